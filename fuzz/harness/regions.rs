@@ -21,10 +21,8 @@ pub fn load(bytes: &[u8]) -> bool {
 fn load_image(image: Vec<u8>) -> bool {
     let image = Arc::new(Mutex::new(image));
     // The caller of `load` says which table it expects: here, the one that the image claims to be.
-    let Ok((TableHeader { volume, region_bytes, count, .. }, _)) = read_header(&Image(image.clone()), &PathBuf::new())
-    else {
-        return false;
-    };
+    let Ok(newest) = read_header(&Image(image.clone()), &PathBuf::new()) else { return false };
+    let TableHeader { volume, region_bytes, count, .. } = newest.header;
     let Ok(expected) = first_header(volume, region_bytes, count) else { return false };
     let load = || RegionTableFile::load(Box::new(Image(image.clone())), PathBuf::new(), expected);
     let Ok(mut table) = load() else { return false };
@@ -68,6 +66,10 @@ impl Medium for Image {
     }
 
     fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        let end = offset as usize + bytes.len();
+        if self.length_bytes()? < end as u64 {
+            self.0.lock().unwrap().resize(end, 0);
+        }
         self.with(offset, bytes.len(), |there| there.copy_from_slice(bytes))
     }
 

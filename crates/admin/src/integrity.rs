@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use model::{DAMAGE_BLOCK_BYTES, LostRanges, Snapshot, View};
+use disk_format::DamageNotes;
+use model::{DAMAGE_BLOCK_BYTES, LostRanges, NodeName, Snapshot, View};
 
 /// The damage of a disk, in one folder or with copies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +23,9 @@ pub struct Integrity {
     pub unrepaired_bytes: u64,
     /// When the last scheduled scrub ended, in seconds since 1970. `None` before the first.
     pub scrubbed: Option<u64>,
+    /// The small files of the copies that were found damaged within 90 days.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub damaged_files: Vec<DamagedFile>,
     /// One entry for each copy. Empty for a disk in one folder.
     pub copies: Vec<CopyIntegrity>,
 }
@@ -34,6 +38,28 @@ pub struct LostPlace {
     /// The oldest snapshot that contains the range. `None` if it was written after the last snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<String>,
+}
+
+/// A small file of a copy that was found damaged, such as its marks or its region table.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DamagedFile {
+    /// `None` for a disk in one folder.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// The path within the folder.
+    pub name: String,
+    /// When the damage was last seen, in seconds since 1970.
+    #[serde(rename = "found")]
+    pub found_s: u64,
+}
+
+impl DamagedFile {
+    /// The files that the notes of a copy name.
+    pub fn of_notes(notes: &DamageNotes, node: Option<&NodeName>) -> Vec<DamagedFile> {
+        let node = node.map(NodeName::to_string);
+        let files = notes.recent_files();
+        files.map(|file| DamagedFile { node: node.clone(), name: file.name.clone(), found_s: file.noted_s }).collect()
+    }
 }
 
 /// The damage of one copy.

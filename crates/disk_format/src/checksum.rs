@@ -2,8 +2,11 @@
 //!
 //! The checksum is found by its position, not by parsing. So it can be verified before the format is known, and by hand
 //! with `head -n -2 FILE | sha256sum`.
+//!
+//! Small records of one line have a shorter checksum, which releases up to 0.8.0 neither write nor read.
 
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
 
 /// Renders a record as indented JSON with its checksum. The record must be a struct with named fields.
@@ -31,6 +34,29 @@ pub fn verify(content: &[u8]) -> Result<(), ChecksumError> {
     Ok(())
 }
 
+/// Renders a record as one line of JSON with a short checksum. The record must be a struct with named fields.
+pub(crate) fn render_line(record: &impl Serialize) -> Vec<u8> {
+    let body = serde_json::to_string(record).expect("a record has string keys only");
+    let covered = body.strip_suffix('}').expect("JSON of a struct ends this way");
+    format!("{covered}{LINE_HEAD}{}", line_tail(covered)).into_bytes()
+}
+
+/// Parses what [`render_line`] has produced, or the same record without a checksum. `None` if it is damaged.
+pub(crate) fn parse_line<T: DeserializeOwned>(content: &[u8]) -> Option<T> {
+    let line = str::from_utf8(content).ok()?.trim_end();
+    if let Some((covered, tail)) = line.rsplit_once(LINE_HEAD)
+        && tail != line_tail(covered)
+    {
+        return None;
+    }
+    serde_json::from_str(line).ok()
+}
+
+/// The digits of a short checksum, and the end of its line.
+fn line_tail(covered: &str) -> String {
+    format!("{}\"}}", &hex(&Sha256::digest(covered).into())[..LINE_DIGITS])
+}
+
 /// The part of an intact content that its checksum covers.
 #[cfg(any(test, feature = "testing"))]
 pub fn covered(content: &[u8]) -> &[u8] {
@@ -55,6 +81,8 @@ pub(super) fn hex(bytes: &[u8; 32]) -> String {
 
 pub(super) const CHECKSUM_HEAD: &str = "  \"checksum\": \"";
 const CHECKSUM_TAIL: &str = "\"\n}\n";
+const LINE_HEAD: &str = ",\"checksum\":\"";
+const LINE_DIGITS: usize = 16;
 
 #[cfg(test)]
 mod tests {

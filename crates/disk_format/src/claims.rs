@@ -13,7 +13,7 @@ use std::time::SystemTime;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::Store;
+use crate::{Store, checksum};
 use block_io::replace::{Draft, OWNER_ONLY};
 
 /// The content of the file `claims`. Only the process with the volume's exclusive lock changes it.
@@ -36,7 +36,7 @@ struct Followed {
 impl Claims {
     pub fn read(store: &Store) -> Claims {
         let content = fs::read(store.dir().join(CLAIMS_FILE)).unwrap_or_default();
-        serde_json::from_slice(&content).unwrap_or_default()
+        checksum::parse_line(&content).unwrap_or_default()
     }
 
     /// Whether another user may have written to the volume since this claim.
@@ -73,7 +73,7 @@ impl Claims {
     /// Replaces the file. The volume is used without that, too, as it has to be on a full disk.
     fn write(&self, store: &Store) {
         // Without a sync: after a power loss, no guest resumes.
-        let fill = |file: &mut fs::File| file.write_all(&serde_json::to_vec(self)?);
+        let fill = |file: &mut fs::File| file.write_all(&checksum::render_line(self));
         if let Err(error) =
             Draft::write(store.dir(), CLAIMS_FILE, OWNER_ONLY, fill).and_then(|mut draft| draft.install())
         {

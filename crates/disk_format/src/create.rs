@@ -14,7 +14,7 @@ use super::device::{self, DEVICE_FILE};
 use super::layers::{self, LayerList, SnapshotError};
 use super::{
     DATA_FILE, LockMode, NEW_SUPERBLOCK_FILE, ORIGIN_LINK, SUPERBLOCK_FILE, StoreError, Superblock, length_bytes, lock,
-    open_data, open_folder, origin_link, sums,
+    open_data, open_folder, origin_link, sums, superblock_file,
 };
 use block_io::replace::{Draft, OWNER_ONLY};
 use model::{Layer, Origin};
@@ -117,6 +117,7 @@ pub fn create(
         }
         return Err(error);
     }
+    superblock_file(dir).refresh_spare();
     files.keep();
     made.keep();
     Ok(LockedFiles { folder, data })
@@ -272,7 +273,7 @@ mod tests {
         let error = create(dir.path(), &superblock(2048), Content::Zeros).unwrap_err();
         assert!(matches!(error, StoreError::Exists { .. }), "{error}");
         assert_eq!(std::fs::read(dir.path().join(SUPERBLOCK_FILE)).unwrap(), before);
-        assert_eq!(names_in(dir.path()), ["data", "volume.json"]);
+        assert_eq!(names_in(dir.path()), ["data", "volume.json", "volume.json.spare"]);
     }
 
     #[test]
@@ -308,7 +309,7 @@ mod tests {
             create(dir.path(), &superblock(1024), Content::Zeros).unwrap();
             let store = Store::open(dir.path(), LockMode::Exclusive).unwrap();
             assert_eq!(store.superblock().size_bytes, 1024);
-            assert_eq!(names_in(dir.path()), ["data", "volume.json"]);
+            assert_eq!(names_in(dir.path()), ["data", "volume.json", "volume.json.spare"]);
         }
     }
 

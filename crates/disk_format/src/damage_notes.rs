@@ -1,4 +1,5 @@
-//! The file `damage.json` of a copy: ranges that a merge or a reader of a snapshot could not read.
+//! The file `damage.json` of a copy: ranges that a merge or a reader of a snapshot could not read, and small files that
+//! were found damaged.
 //!
 //! Only the volume's writer can heal a copy, and it does not see those reads. So it looks at the notes now and then.
 //! Any process may add one. The notes are hints: if one is lost, the next read or scrub finds the damage again.
@@ -12,7 +13,7 @@ use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Store, give_to_owner, read_view_record, sums};
+use super::{Store, checksum, give_to_owner, read_view_record, sums};
 use block_io::replace::OWNER_ONLY;
 
 /// The latest notes of a copy.
@@ -22,6 +23,19 @@ pub struct DamageNotes {
     pub count: u64,
     /// The last ones, oldest first.
     pub latest: Vec<DamageNote>,
+    /// The last files that were found damaged, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub files: Vec<FileNote>,
+}
+
+/// A file of a copy that was found damaged, although no sector may be lost.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileNote {
+    /// The path within the folder of the copy.
+    pub name: String,
+    /// When the damage was last seen, in seconds since 1970.
+    #[serde(rename = "noted")]
+    pub noted_s: u64,
 }
 
 /// A range in which some block cannot be read. An empty one says that a crash has left the copy with zones in doubt.
@@ -38,11 +52,32 @@ impl DamageNotes {
     /// Reads the notes of the copy in `dir`. A missing or damaged file has none.
     pub fn read(dir: &Path) -> DamageNotes {
         let text = process::small_file::read(&dir.join(DAMAGE_FILE), FILE_MEBIBYTES_MAX).unwrap_or_default();
-        serde_json::from_slice(&text).unwrap_or_default()
+        checksum::parse_line(&text).unwrap_or_default()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.count == 0
+        self.count == 0 && self.files.is_empty()
+    }
+
+    /// The files that were found damaged within the last 90 days.
+    pub fn recent_files(&self) -> impl Iterator<Item = &FileNote> {
+        self.files.iter().filter(|note| note.noted_s.abs_diff(now_s()) < FILE_NOTE_S)
+    }
+
+    /// Whether the file at `path`, in the folder `dir`, is one of the [recent files](Self::recent_files).
+    pub(crate) fn names_file(&self, dir: &Path, path: &Path) -> bool {
+        self.recent_files().any(|note| dir.join(&note.name) == path)
+    }
+
+    /// Adds a note of a file, unless there is a recent one. Returns whether it was added.
+    fn add_file(&mut self, note: FileNote) -> bool {
+        if self.files.iter().any(|other| other.name == note.name && other.noted_s.abs_diff(note.noted_s) < REPEAT_S) {
+            return false;
+        }
+        self.files.retain(|other| other.name != note.name);
+        self.files.push(note);
+        self.files.drain(..self.files.len().saturating_sub(FILES_MAX));
+        true
     }
 
     /// The notes that follow the first `count`, as far as they are kept.
@@ -87,26 +122,45 @@ pub(crate) fn note(dir: &Path, range: Range<u64>) {
     }
 }
 
+/// Notes that the file at `path` in the folder `dir` is damaged, if this process may write there.
+pub(crate) fn note_file(dir: &Path, path: &Path) {
+    let name = path.strip_prefix(dir).unwrap_or(path).to_string_lossy().into_owned();
+    if let Err(error) = change(dir, |notes| notes.add_file(FileNote { name, noted_s: now_s() })) {
+        log::debug!("{}: cannot note the damage: {error}", dir.display());
+    }
+}
+
 fn add(dir: &Path, range: Range<u64>) -> io::Result<()> {
+    change(dir, |notes| notes.add(DamageNote { offset: range.start, len: range.end - range.start, noted_s: now_s() }))
+}
+
+/// Applies `change` to the notes, and stores them if it returns true.
+fn change(dir: &Path, change: impl FnOnce(&mut DamageNotes) -> bool) -> io::Result<()> {
     let mut options = File::options();
     options.write(true).create(true).truncate(false).mode(OWNER_ONLY).custom_flags(libc::O_NOFOLLOW);
     let file = options.open(dir.join(DAMAGE_FILE))?;
     give_to_owner(dir, &file);
     file.try_lock()?;
     let mut notes = DamageNotes::read(dir);
-    let noted_s = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-    if !notes.add(DamageNote { offset: range.start, len: range.end - range.start, noted_s }) {
+    if !change(&mut notes) {
         return Ok(());
     }
-    let mut text = serde_json::to_vec(&notes)?;
+    let mut text = checksum::render_line(&notes);
     // One write replaces all, and readers see no rest of a longer text.
     text.resize(text.len().max(file.metadata()?.len() as usize), b' ');
     file.write_all_at(&text, 0)
 }
 
+fn now_s() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}
+
 pub(crate) const DAMAGE_FILE: &str = "damage.json";
 const FILE_MEBIBYTES_MAX: u64 = 1;
 const LATEST_MAX: usize = 32;
+const FILES_MAX: usize = 8;
+/// How long the status names a damaged file.
+const FILE_NOTE_S: u64 = 90 * 24 * 3600;
 /// After this many seconds, a range that still cannot be read is noted again.
 const REPEAT_S: u64 = 600;
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::{GeometryError, SuperblockError};
+use super::{GeometryError, SuperblockError, is_interrupted, superblock_file};
 use block_io::replace::ReplaceError;
 use block_io::size;
 
@@ -12,7 +12,7 @@ use block_io::size;
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// No folder, or no `volume.json` in it.
-    #[error("{} is not a volume: {}", .dir.display(), what_to_check(.empty.as_deref()))]
+    #[error("{} is not a volume: {}", .dir.display(), what_to_check(.dir, .empty.as_deref()))]
     NotAVolume {
         dir: PathBuf,
         /// The folder or its parent, if that is empty, which suggests that a disk is not mounted there.
@@ -50,7 +50,7 @@ pub enum StoreError {
     )]
     Written { path: PathBuf },
     /// `volume.json` is damaged, or of another version.
-    #[error("{} cannot be used: {reason}: {}", .path.display(), remedy(.reason))]
+    #[error("{} cannot be used: {reason}: {}", .path.display(), remedy(.path, .reason))]
     Superblock { path: PathBuf, reason: SuperblockError },
     /// There is no `data`, or it is a link to nothing.
     #[error("{} does not exist: restore it, or the device that it links to", .path.display())]
@@ -147,12 +147,13 @@ impl From<ReplaceError> for StoreError {
     }
 }
 
-fn what_to_check(empty: Option<&Path>) -> String {
+fn what_to_check(dir: &Path, empty: Option<&Path>) -> String {
     match empty {
         Some(empty) => format!(
             "{} is empty: check that its disk is mounted, or create a volume with `sealblk volume create`",
             empty.display()
         ),
+        None if has_spare(dir) && !is_interrupted(dir) => format!("its volume.json is missing: {RESTORE_SPARE}"),
         None => "check the path, or create one with `sealblk volume create`".to_owned(),
     }
 }
@@ -164,11 +165,20 @@ fn is_empty_folder(dir: &Path) -> bool {
     entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found"))
 }
 
-fn remedy(reason: &SuperblockError) -> &'static str {
+fn remedy(path: &Path, reason: &SuperblockError) -> &'static str {
     match reason {
+        SuperblockError::Damaged(_) if path.parent().is_some_and(has_spare) => RESTORE_SPARE,
         SuperblockError::Damaged(_) => "restore it from a backup",
         SuperblockError::UnknownFormat { .. } | SuperblockError::UnknownFeatures(_) => {
             "use the version of sealblk that has served the volume, or a newer one"
         }
     }
 }
+
+/// Whether the volume in `dir` has an intact spare of its `volume.json`.
+fn has_spare(dir: &Path) -> bool {
+    superblock_file(dir).read_spare().is_some()
+}
+
+const RESTORE_SPARE: &str =
+    "restore it from volume.json.spare, or from a backup if sealblk 0.8.0 or earlier has used the volume last";

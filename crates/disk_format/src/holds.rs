@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::StoreError;
+use super::{StoreError, checksum};
 use block_io::replace::{Draft, OWNER_ONLY};
 use model::Layer;
 
@@ -38,10 +38,10 @@ impl Hold {
         serde_json::to_string(self).expect("a record of strings and numbers")
     }
 
-    /// Parses what [`render`](Self::render) has written.
+    /// Parses what [`render`](Self::render) or a [`HoldFolder`] has written.
     pub fn parse(content: &[u8]) -> io::Result<Hold> {
-        serde_json::from_slice(content)
-            .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "it is no hold of a clone"))
+        checksum::parse_line(content)
+            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "it is no hold of a clone"))
     }
 }
 
@@ -91,7 +91,8 @@ impl HoldFolder {
         }
         let mut draft = Draft::write(&self.0, &hold.clone.to_string(), OWNER_ONLY, |file| {
             give(file);
-            writeln!(file, "{}", hold.render())
+            file.write_all(&checksum::render_line(hold))?;
+            writeln!(file)
         })?;
         draft.sync()?;
         draft.install()?;

@@ -6,6 +6,7 @@
 //! | `data` | the sectors, sector *n* at offset *n* × sector size: a sparse file, or a symbolic link to a block device or to a file elsewhere |
 //! | `data.sums`, `data.zones` | the checksums of `data`: see [`sums`] |
 //! | `scrub.json` | how far the scrub has come |
+//! | `damage.json` | the [`DamageNotes`] |
 //! | `layers` | what was written since each snapshot: see [`layers`] |
 //! | `origin` | for a clone, a symbolic link to its parent's folder or to its image |
 //! | `holds` | which clones need its snapshots: see [`holds`] |
@@ -14,7 +15,7 @@
 //! | `claims` | the [`Claims`]: which guests another user has followed |
 //! | `volume.json.deleted` | the superblock of a volume whose deletion was interrupted |
 //! | `*.new` | a file that is about to replace the other one; only a crash leaves it behind |
-//! | `*.spare` | room for the next content of `volume.json` or `view.json`, for when the disk is full |
+//! | `*.spare` | `volume.json` or `view.json` again, and room for its next content on a full disk |
 //!
 //! A replicated volume has more:
 //!
@@ -24,7 +25,6 @@
 //! | `view.json` | the view that the copy accepted last; here it is just bytes |
 //! | `last-flush` | the [`LastFlushFile`] |
 //! | `writer.sock` | the admin socket of the writer |
-//! | `damage.json` | the [`DamageNotes`] |
 //! | `overwritten` | the blocks that a majority has outvoted |
 //!
 //! Invariants:
@@ -38,6 +38,8 @@ pub mod checksum;
 mod claims;
 mod create;
 mod damage_notes;
+#[cfg(test)]
+mod damage_tests;
 mod delete;
 mod device;
 mod device_change;
@@ -73,7 +75,7 @@ use rustix::io::Errno;
 
 pub use claims::Claims;
 use create::Content;
-pub use damage_notes::{DamageNote, DamageNotes};
+pub use damage_notes::{DamageNote, DamageNotes, FileNote};
 pub use delete::{FolderRecord, finish_deletion, is_interrupted, keep_for_clones, kept_folder, mark_deleted, user_of};
 pub use device::linked_device;
 pub use device_change::{DeviceChange, Evidence, Tally};

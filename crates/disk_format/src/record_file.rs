@@ -4,6 +4,9 @@
 //! **spare**, a preallocated file beside it, and the two files exchange their names. The old record becomes the next
 //! spare. So this never needs a new block, and frees none that another program could take.
 //!
+//! Between two replacements the spare has the same content as the record, so that an operator can restore a damaged
+//! record. sealblk does not do that by itself, because releases up to 0.8.0 change the record alone.
+//!
 //! Invariant: the spare is written only when its name is durable, so a crash leaves either the old record or the new
 //! one, intact.
 
@@ -49,9 +52,29 @@ impl RecordFile<'_> {
     /// Durably replaces the record. The caller must hold the locks of the copy.
     pub(crate) fn replace(&self, content: &[u8]) -> Result<(), ReplaceError> {
         match self.replace_by_new_file(content) {
-            Err(ReplaceError::Untouched { source, .. }) if source.lacks_room() => self.replace_by_spare(content),
-            replaced => replaced,
+            Err(ReplaceError::Untouched { source, .. }) if source.lacks_room() => self.replace_by_spare(content)?,
+            replaced => replaced?,
         }
+        self.copy_to_spare(content);
+        Ok(())
+    }
+
+    /// Gives the spare the content of the record, if that is intact. The caller must hold the locks of the copy.
+    pub(crate) fn refresh_spare(&self) {
+        let Some(content) = self.read().ok().filter(|content| checksum::verify(content).is_ok()) else { return };
+        // An earlier process may have ended in the middle of an exchange.
+        if self.read_spare().as_ref() != Some(&content) && self.sync_folder().is_ok() {
+            self.copy_to_spare(&content);
+        }
+    }
+
+    /// The content of the spare, if that is an intact record.
+    pub(crate) fn read_spare(&self) -> Option<Vec<u8>> {
+        // A named pipe would wait for its writer.
+        let path = Some(self.spare_path()).filter(|path| path.is_file())?;
+        let mut content = Vec::new();
+        File::open(path).ok()?.take(self.bytes_max as u64).read_to_end(&mut content).ok()?;
+        checksum::verify(&content).is_ok().then_some(content)
     }
 
     /// Creates and allocates the spare, unless it exists.
@@ -92,16 +115,26 @@ impl RecordFile<'_> {
     fn write_spare(&self, content: &[u8]) -> io::Result<()> {
         // An earlier process may have ended in the middle of an exchange.
         self.sync_folder()?;
+        self.fill_spare(content)?.sync_all()
+    }
+
+    /// Writes the spare, whose name must be durable, without a sync. The record is whole without it.
+    fn copy_to_spare(&self, content: &[u8]) {
+        if let Err(error) = self.fill_spare(content) {
+            log::debug!("{}: cannot write it: {error}", self.spare_path().display());
+        }
+    }
+
+    fn fill_spare(&self, content: &[u8]) -> io::Result<File> {
         let spare = self.open_spare()?;
         spare.write_all_at(content, 0)?;
         let is_shorter = (content.len() as u64) < spare.metadata()?.len();
         if is_shorter {
             spare.set_len(content.len() as u64)?;
         }
-        spare.sync_all()?;
         // Shortening a file frees the blocks behind its end. The record is whole without them.
         let _ = allocate(&spare, (content.len() + GROWTH_BYTES) as u64);
-        Ok(())
+        Ok(spare)
     }
 
     fn exchange(&self) -> io::Result<()> {
@@ -116,8 +149,9 @@ impl RecordFile<'_> {
     }
 
     fn open_spare(&self) -> io::Result<File> {
-        let spare =
-            File::options().write(true).create(true).truncate(false).mode(OWNER_ONLY).open(self.spare_path())?;
+        let mut options = File::options();
+        options.write(true).create(true).truncate(false).mode(OWNER_ONLY).custom_flags(libc::O_NOFOLLOW);
+        let spare = options.open(self.spare_path())?;
         give_to_owner(self.dir, &spare);
         Ok(spare)
     }

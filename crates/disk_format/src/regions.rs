@@ -6,8 +6,7 @@
 //! This module does not interpret the numbers, except that a row has a view in its upper 40 bits and the intent in the
 //! lowest one.
 //!
-//! The file `regions` has two blocks with the same header, and then the blocks of the rows, which are zeros until they
-//! are written. `docs/format.md` has the bytes. A checkpoint is part of the header. It is written to one of the two
+//! The file `regions` has two blocks with the same header, and then the blocks of the rows. `docs/format.md` has the bytes. A checkpoint is part of the header. It is written to one of the two
 //! header blocks, together with the rows, so it costs no sync of its own.
 //!
 //! How it can fail:
@@ -15,7 +14,9 @@
 //! - **A crash during a change.** Each block is old or new, and so is each row. The second header is written only when
 //!   the first is durable. So one of them is always whole, and no single damaged block lowers the accepted view.
 //! - **A damaged block of rows.** Its regions count as written in the accepted view with intent, so replication
-//!   compares them. That is always safe, because no row can have a higher view.
+//!   compares them. That is always safe, because no row can have a higher view. A block that cannot be read, or that the
+//!   file has lost at its end, is damaged, too. So is a block of zeros, once the table is **dense**: opening it writes
+//!   all blocks, and then says so in the header.
 //! - **A process that ended before its sync, or whose sync failed.** The next process may read from the page cache what
 //!   is not on the disk. So opening a table writes again what it has read.
 //! - **A failed write or sync is final.** The content of the disk is then unknown, and the table refuses every change
@@ -27,6 +28,7 @@ mod error;
 #[path = "../../../fuzz/harness/regions.rs"]
 pub mod fuzz;
 mod medium;
+mod read;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -36,10 +38,12 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use uuid::Uuid;
 
-use block::{BLOCK_BYTES, Block, ROWS_PER_BLOCK, TableHeader, VIEW_MAX, rows_from_block, rows_to_block};
+use block::{BLOCK_BYTES, Block, ROWS_PER_BLOCK, TableHeader, VIEW_MAX, rows_to_block};
 use medium::{Medium, TableFile};
+use read::{Loaded, NewestHeader, read_header, read_rows};
 
-use super::reserve::allocate_whole;
+use super::damage_notes;
+use super::reserve::{RoomError, allocate_whole};
 use block_io::replace::{Draft, OWNER_ONLY, ReplaceError};
 pub use error::RegionTableError;
 
@@ -52,11 +56,12 @@ pub struct RegionTableFile {
     rows: Vec<u64>,
     /// True after a failed change, when the disk may differ from `header` and `rows`.
     has_failed: bool,
+    /// True if some block was damaged when the table was opened.
+    was_damaged: bool,
 }
 
 impl RegionTableFile {
-    /// Creates the table of the volume in `dir` as a sparse file, and opens it. Every row is 0, and no view is
-    /// accepted.
+    /// Creates the table of the volume in `dir`, and opens it. Every row is 0, and no view is accepted.
     ///
     /// A failed creation can be repeated. Fails with [`RegionTableError::Exists`] if there is a table.
     pub fn create(
@@ -99,14 +104,18 @@ impl RegionTableFile {
 
     /// Opens the table of the volume in `dir`, and makes its content durable. If the volume has grown, it adds rows.
     ///
-    /// Fails if there is no table, or if it is damaged or belongs to another volume.
+    /// Fails if there is no table, or if it has no intact header or belongs to another volume.
     pub fn open(dir: &Path, volume: Uuid, region_bytes: u64, count: u32) -> Result<RegionTableFile, RegionTableError> {
         let path = dir.join(REGIONS_FILE);
-        match TableFile::open(dir, &path) {
-            Ok(file) => Self::load(Box::new(file), path, first_header(volume, region_bytes, count)?),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(RegionTableError::Missing { path }),
-            Err(error) => Err(RegionTableError::io(&path, "open")(error)),
+        let table = match TableFile::open(dir, &path) {
+            Ok(file) => Self::load(Box::new(file), path, first_header(volume, region_bytes, count)?)?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(RegionTableError::Missing { path }),
+            Err(error) => return Err(RegionTableError::io(&path, "open")(error)),
+        };
+        if table.was_damaged {
+            damage_notes::note_file(dir, &table.path);
         }
+        Ok(table)
     }
 
     /// Reads the highest view that the copy in `dir` has accepted, or 0 if there is none.
@@ -264,7 +273,7 @@ impl RegionTableFile {
         if length_bytes < table_bytes(0) {
             return Err(RegionTableError::TooShort { path, length_bytes, table_bytes: table_bytes(expected.count) });
         }
-        let (header, place) = read_header(medium.as_ref(), &path)?;
+        let NewestHeader { header, place, is_other_damaged } = read_header(medium.as_ref(), &path)?;
         if header.volume != expected.volume {
             return Err(RegionTableError::OtherVolume { path, found: header.volume, expected: expected.volume });
         }
@@ -275,13 +284,10 @@ impl RegionTableFile {
                 expected: (expected.count, expected.region_bytes),
             });
         }
-        if length_bytes < table_bytes(header.count) {
-            return Err(RegionTableError::TooShort { path, length_bytes, table_bytes: table_bytes(header.count) });
-        }
-        let Loaded { mut rows, mut written } =
+        let Loaded { mut rows, mut written, damaged } =
             read_rows(medium.as_ref(), &header, &path).map_err(RegionTableError::io(&path, "read"))?;
         let has_grown = header.count < expected.count;
-        let header = TableHeader { count: expected.count, ..header };
+        let mut header = TableHeader { count: expected.count, ..header };
         if has_grown {
             // The volume has grown. Its new regions were never written.
             rows.resize(header.count as usize, 0);
@@ -290,23 +296,32 @@ impl RegionTableFile {
                 written.push(last);
             }
         }
-        let blocks = written.into_iter().map(|number| {
-            let place = place_of(number);
-            (place, rows_to_block(&block_rows(&rows, number), place))
-        });
+        let write_blocks = |numbers: Vec<usize>| {
+            let blocks = numbers.into_iter().map(|number| {
+                let place = place_of(number);
+                (place, rows_to_block(&block_rows(&rows, number), place))
+            });
+            write_runs(medium.as_ref(), &runs_of(blocks))
+        };
         // The header that was read is overwritten last, when the other one is the same.
         let [first, second] = HEADER_PLACES;
         let other = if place == first { second } else { first };
         let write_again = || {
-            write_runs(medium.as_ref(), &runs_of(blocks))?;
-            if has_grown {
-                // No header may announce rows beyond the end of the file.
+            let is_dense = match write_blocks((0..rows.len().div_ceil(ROWS_PER_BLOCK)).collect()) {
+                Ok(()) => true,
+                Err(error) if error.lacks_room() => write_blocks(written).map(|()| false)?,
+                Err(error) => return Err(error),
+            };
+            if has_grown || is_dense != header.is_dense {
+                // No header may announce blocks that the file lacks.
                 medium.sync()?;
             }
+            header.is_dense = is_dense;
             write_headers(medium.as_ref(), header, [other, place])
         };
         write_again().map_err(RegionTableError::io(&path, "write again"))?;
-        Ok(RegionTableFile { path, medium, header, rows, has_failed: false })
+        let was_damaged = is_other_damaged || damaged > 0;
+        Ok(RegionTableFile { path, medium, header, rows, has_failed: false, was_damaged })
     }
 }
 
@@ -329,72 +344,11 @@ fn peek_header(dir: &Path, volume: Uuid) -> Result<Option<(TableFile, TableHeade
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(RegionTableError::io(path, "open")(error)),
     };
-    let (header, _) = read_header(&file, path)?;
+    let NewestHeader { header, .. } = read_header(&file, path)?;
     if header.volume != volume {
         return Err(RegionTableError::OtherVolume { path: path.to_owned(), found: header.volume, expected: volume });
     }
     Ok(Some((file, header)))
-}
-
-/// Reads both headers, and returns the newer intact one with its block number.
-fn read_header(medium: &dyn Medium, path: &Path) -> Result<(TableHeader, u64), RegionTableError> {
-    let mut newest: Option<(TableHeader, u64)> = None;
-    for place in HEADER_PLACES {
-        let mut block = [0; BLOCK_BYTES];
-        medium.read(&mut block, offset_of(place)).map_err(RegionTableError::io(path, "read"))?;
-        let found = TableHeader::from_block(&block, place)
-            .map_err(|found| RegionTableError::UnknownFormat { path: path.to_owned(), found })?;
-        match (found, newest) {
-            (None, _) => log::warn!("{}: the header at {} is damaged", path.display(), offset_of(place)),
-            (Some(header), Some((other, _))) if header.generation <= other.generation => {}
-            (Some(header), _) => newest = Some((header, place)),
-        }
-    }
-    newest.ok_or_else(|| RegionTableError::Damaged { path: path.to_owned() })
-}
-
-/// The rows that were read from a table.
-struct Loaded {
-    rows: Vec<u64>,
-    /// The numbers of the blocks that are not sparse.
-    written: Vec<usize>,
-}
-
-fn read_rows(medium: &dyn Medium, header: &TableHeader, path: &Path) -> io::Result<Loaded> {
-    let count = header.count as usize;
-    let mut loaded = Loaded { rows: Vec::with_capacity(count), written: Vec::new() };
-    let unknown = header.accepted << VIEW_SHIFT | 1;
-    let mut damaged = 0_u64;
-    let mut first_damaged = 0;
-    let blocks = count.div_ceil(ROWS_PER_BLOCK);
-    let mut run = vec![0; RUN_BYTES_MAX.min(blocks * BLOCK_BYTES)];
-    for start in (0..blocks).step_by(RUN_BYTES_MAX / BLOCK_BYTES) {
-        let run_bytes = run.len().min((blocks - start) * BLOCK_BYTES);
-        medium.read(&mut run[..run_bytes], offset_of(place_of(start)))?;
-        let (whole, _) = run[..run_bytes].as_chunks::<BLOCK_BYTES>();
-        for (number, block) in (start..).zip(whole) {
-            let rows = rows_from_block(block, place_of(number)).unwrap_or_else(|| {
-                if damaged == 0 {
-                    first_damaged = offset_of(place_of(number));
-                }
-                damaged += 1;
-                [unknown; ROWS_PER_BLOCK]
-            });
-            if *block != [0; BLOCK_BYTES] {
-                loaded.written.push(number);
-            }
-            let wanted = ROWS_PER_BLOCK.min(count - loaded.rows.len());
-            loaded.rows.extend_from_slice(&rows[..wanted]);
-        }
-    }
-    if damaged > 0 {
-        log::warn!(
-            "{}: {damaged} blocks are damaged, the first one at {first_damaged}: their regions will be compared with \
-             the other copies",
-            path.display()
-        );
-    }
-    Ok(loaded)
 }
 
 /// Neighbouring blocks, which go to the disk in one write.
@@ -461,7 +415,16 @@ fn first_header(volume: Uuid, region_bytes: u64, count: u32) -> Result<TableHead
     if count > REGIONS_MAX {
         return Err(RegionTableError::TooManyRegions { count });
     }
-    Ok(TableHeader { generation: 1, volume, region_bytes, count, accepted: 0, checkpoint: 0, noted_s: 0 })
+    Ok(TableHeader {
+        generation: 1,
+        volume,
+        region_bytes,
+        count,
+        accepted: 0,
+        checkpoint: 0,
+        noted_s: 0,
+        is_dense: false,
+    })
 }
 
 /// The place for the header that follows `header`, if only one is written. It is never the place of `header` itself.

@@ -12,7 +12,7 @@ use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
-use super::{give_to_owner, linked_device};
+use super::{checksum, give_to_owner, linked_device};
 use block_io::replace::OWNER_ONLY;
 use model::{AcceptedBlocks, LostRange, LostRanges};
 use process::locks::lock;
@@ -39,10 +39,12 @@ pub struct ScrubFile {
 }
 
 impl ScrubFile {
-    /// Reads the file. `None` if it is missing or damaged.
+    /// Reads the file. `None` if it is missing or empty.
+    ///
+    /// A damaged file reads as a scrub that is overdue, because only a scrub finds the lost blocks again.
     pub fn read(dir: &Path) -> Option<ScrubFile> {
         let text = process::small_file::read(&dir.join(SCRUB_FILE), FILE_MEBIBYTES_MAX).ok()?;
-        serde_json::from_slice(&text).ok()
+        (!text.is_empty()).then(|| checksum::parse_line(&text).unwrap_or_default())
     }
 
     /// Creates the file, unless it exists. The caller has the lock of the volume.
@@ -77,7 +79,7 @@ impl ScrubFile {
             return Ok(());
         }
         let file = open(dir, linked_device(dir).is_none())?;
-        let mut text = serde_json::to_vec(&after)?;
+        let mut text = checksum::render_line(&after);
         // One write replaces all, and readers see no rest of a longer text.
         text.resize(text.len().max(file.metadata()?.len() as usize), b' ');
         file.write_all_at(&text, 0)

@@ -102,10 +102,9 @@ impl Store {
     /// Divides a volume of `size_bytes` into parts of `part_bytes`, and returns the indexes of those that contain data
     /// or marks.
     pub fn parts_with_data(&self, part_bytes: u64, size_bytes: u64) -> Result<Vec<u64>, StoreError> {
-        let layers = folder::numbered(&self.dir)?.into_iter().map(|(_, path)| path);
         let mut parts = BTreeSet::new();
-        for path in layers.chain([self.data_path.clone()]) {
-            let found = self.find_parts(&path, part_bytes, size_bytes);
+        for (layer, path) in self.files_of_sectors()? {
+            let found = self.find_parts(layer, &path, part_bytes, size_bytes);
             parts.extend(found.map_err(StoreError::io(&path, "find the holes of"))?);
         }
         Ok(parts.into_iter().collect())
@@ -113,12 +112,12 @@ impl Store {
 
     /// Whether any sector was written, zeroed or discarded in the file of a layer above `data`.
     pub fn has_writes_in(&self, layer: Layer) -> Result<bool, StoreError> {
-        for (number, path) in folder::numbered(&self.dir)? {
+        for (number, path) in self.files_of_sectors()? {
             if number != layer {
                 continue;
             }
             let size_bytes = self.superblock().size_bytes;
-            let parts = self.find_parts(&path, size_bytes, size_bytes);
+            let parts = self.find_parts(layer, &path, size_bytes, size_bytes);
             if !parts.map_err(StoreError::io(&path, "find the holes of"))?.is_empty() {
                 return Ok(true);
             }
@@ -127,13 +126,22 @@ impl Store {
     }
 
     /// Returns the indexes of the parts of `part_bytes`, below `size_bytes`, in which one file has data or marks.
-    fn find_parts(&self, path: &Path, part_bytes: u64, size_bytes: u64) -> io::Result<Vec<u64>> {
-        if folder::is_marks(path) {
-            return marks::marked_parts(&File::open(path)?, part_bytes, size_bytes);
-        }
+    fn find_parts(&self, layer: Layer, path: &Path, part_bytes: u64, size_bytes: u64) -> io::Result<Vec<u64>> {
         let file = BlockFile::open_buffered(path, true)?;
         sums::attach(&file, &self.dir, true)?;
-        find_parts(&file, part_bytes, size_bytes)
+        let mut parts = find_parts(&file, part_bytes, size_bytes)?;
+        if layer != Layer::LOWEST {
+            parts.extend(marks::marked_parts(&self.dir, layer, part_bytes, size_bytes)?);
+        }
+        Ok(parts)
+    }
+
+    /// Lists `data` and the files of sectors above it, each with its number.
+    fn files_of_sectors(&self) -> Result<Vec<(Layer, PathBuf)>, StoreError> {
+        let mut files = folder::numbered(&self.dir)?;
+        files.retain(|(_, path)| !folder::is_marks(path));
+        files.push((Layer::LOWEST, self.data_path.clone()));
+        Ok(files)
     }
 
     /// Syncs all files of the copy, to make the writes of other processes durable.

@@ -259,7 +259,7 @@ fn snapshot_clone_and_deletion_can_be_repeated_for_ever() {
     }
     host.assert_has("golden@v1", &golden());
     assert_eq!(host.json("snapshots golden")["snapshots"].as_array().unwrap().len(), 1);
-    assert!(fs::read_dir(host.path("golden/layers")).unwrap().count() < 8 && !host.path("golden/holds").exists());
+    assert!(fs::read_dir(host.path("golden/layers")).unwrap().count() < 12 && !host.path("golden/holds").exists());
 }
 
 #[test]

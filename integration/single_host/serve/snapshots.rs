@@ -250,7 +250,7 @@ fn space_is_what_the_list_says_and_returns_in_any_order_without_a_second_trim() 
             say("delete-snapshot", served.socket(), &[&format!("s{number}"), "--wait"]);
         }
         await_merged(volume.directory());
-        assert!(guest.read(0, 16 * MIB) == content && used_kib(&volume) < 8 * 1024 + 100, "{}", used_kib(&volume));
+        assert!(guest.read(0, 16 * MIB) == content && used_kib(&volume) < 8 * 1024 + 128, "{}", used_kib(&volume));
     }
 }
 

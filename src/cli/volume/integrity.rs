@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use crate::cli::{CliError, duration, size};
-use admin::integrity::{Integrity, LostPlace};
+use admin::integrity::{DamagedFile, Integrity, LostPlace};
 use admin::snapshots::now_s;
 use admin::volume_status::VolumeStatus;
 use manager::orders::{Order, Terms, give};
@@ -43,6 +43,11 @@ pub fn for_people(integrity: &Integrity) -> String {
     for copy in integrity.copies.iter().filter(|copy| copy.healed_blocks > 0) {
         let verdict = if copy.rotting { ", which KEEPS ROTTING" } else { "" };
         let _ = writeln!(text, "healed        {} on {}{verdict}", blocks(copy.healed_blocks), copy.node);
+    }
+    for DamagedFile { node, name, found_s } in &integrity.damaged_files {
+        let node = node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
+        let age = duration::rounded(now_s().saturating_sub(*found_s));
+        let _ = writeln!(text, "damaged file  {name}{node}, found {age} ago");
     }
     if integrity.lost_blocks > 0 {
         let _ = writeln!(text, "LOST          {} cannot be read", blocks(integrity.lost_blocks));
@@ -93,13 +98,18 @@ pub mod tests {
             lost: vec![LostPlace { offset: 8192, len: 4096, snapshot: Some("monday".to_owned()) }],
             unrepaired_bytes: 4096,
             scrubbed: Some(1),
+            damaged_files: vec![DamagedFile {
+                node: Some("node-a".to_owned()),
+                name: "regions".to_owned(),
+                found_s: 1,
+            }],
             copies: vec![copy],
         }
     }
 
     #[test]
     fn damage_is_named_with_its_copy_and_its_place() {
-        let text = for_people(&Integrity { scrubbed: None, ..example() });
+        let text = for_people(&Integrity { scrubbed: None, damaged_files: Vec::new(), ..example() });
         let lines = [
             "sums          on, but up to 64 MiB are not checked yet",
             "healed        17 blocks on node-a, which KEEPS ROTTING",

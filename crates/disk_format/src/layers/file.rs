@@ -128,9 +128,9 @@ impl LayerFile {
     /// Only for a file that was just opened, and that no process has changed since its last sync.
     pub(super) fn assume_synced(&self) {
         if let Some(marks) = &self.marks {
-            marks.durability.changes.store(0, Ordering::Release);
+            marks.assume_synced();
         }
-        self.durability.changes.store(0, Ordering::Release);
+        self.durability.assume_synced();
     }
 
     fn perform(&self, operation: Operation, segments: &[Segment]) -> io::Result<()> {
@@ -159,6 +159,13 @@ impl Durability {
     /// Records a change. Call it after the change has ended, and before its completion is reported.
     pub(super) fn changed(&self) {
         self.changes.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// Records that the file has no unsynced changes.
+    pub(super) fn assume_synced(&self) {
+        if let Some(synced) = &mut *lock(&self.synced) {
+            *synced = self.changes.load(Ordering::Acquire);
+        }
     }
 
     /// Syncs `file` if it has unsynced changes.

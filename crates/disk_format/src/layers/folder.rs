@@ -3,6 +3,7 @@
 //! | file | what it is |
 //! | --- | --- |
 //! | `N`, `N.marks` | the sectors and marks of the file with this number |
+//! | `N.marks.twin`, `N.marks.changing`, `0.marks` | a second file with the same marks: see [`twin`] |
 //! | `N.sums`, `N.zones` | its checksums: see [`sums`] |
 //! | `next`, `next.marks` | the files for the next snapshot, created in advance so that the guest does not wait for that |
 //! | `reserve` | space that is given up temporarily on a full disk: see [`reserve`](crate::reserve) |
@@ -17,11 +18,11 @@ use rustix::fs::{FallocateFlags, FlockOperation, SeekFrom};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
-use super::SnapshotError;
 use super::file::LayerFile;
 use super::files::Files;
 use super::list::{FILES_PREPARED_MAX, LayerList};
 use super::marks::Marks;
+use super::{SnapshotError, twin};
 use crate::reserve::{Reserve, Share, allocate_whole};
 use crate::{
     Cipher, DATA_FILE, SectorSize, Store, StoreError, give_to_owner, read_record, store_record, sums, superblock_file,
@@ -113,8 +114,8 @@ impl Store {
         prepare_with_reserve(self.dir())
     }
 
-    /// Removes the files that crashes and failed snapshots have left. The caller must have opened the store with
-    /// [`LockMode::Exclusive`](crate::LockMode::Exclusive).
+    /// Removes the files that crashes and failed snapshots have left, and brings the spare of `volume.json` up to date.
+    /// The caller must have opened the store with [`LockMode::Exclusive`](crate::LockMode::Exclusive).
     pub fn tidy_layers(&self) -> Result<(), StoreError> {
         tidy(self.dir(), &self.layers()?)
     }
@@ -139,6 +140,9 @@ pub(super) fn open(
     let data = data.map_err(StoreError::io(&path, "open"))?;
     let mode = OpenMode { caching: data.caching(), sector_bytes, read_only, has_sums };
     let length_bytes = length_of(&path)?;
+    if !read_only {
+        twin::forget_outdated(dir, &list)?;
+    }
     let mut open = vec![Arc::new(LayerFile::new(Layer::LOWEST, data, None))];
     for entry in &list.0[..count] {
         check_file(dir, entry.layer, length_bytes)?;
@@ -197,9 +201,8 @@ fn open_file(dir: &Path, layer: Layer, mode: OpenMode) -> Result<LayerFile, Stor
     };
     let sectors = sectors.and_then(|sectors| with_sums(sectors, dir, mode.has_sums, mode.read_only));
     let sectors = sectors.map_err(StoreError::io(&path, "open"))?;
-    let path = marks_path(dir, layer);
-    let marks = Marks::open(path.clone(), layer, Reserve::of(dir), mode.read_only);
-    let marks = marks.map_err(StoreError::io(&path, "open"))?;
+    let marks = Marks::open(dir, layer, length_of(&dir.join(DATA_FILE))?, mode.read_only);
+    let marks = marks.map_err(StoreError::io(&marks_path(dir, layer), "open"))?;
     Ok(LayerFile::new(layer, sectors, Some(marks)))
 }
 
@@ -216,16 +219,31 @@ pub(crate) fn make(dir: &Path, layer: Layer, has_sums: bool) -> Result<(), Snaps
     prepare_with_reserve(dir)?;
     let folder = dir.join(FOLDER);
     for (next, path) in [(NEXT, sectors_path(dir, layer)), (NEXT_MARKS, marks_path(dir, layer))] {
-        fs::rename(folder.join(next), &path).map_err(StoreError::io(&path, "create"))?;
+        let next = folder.join(next);
+        empty_if_damaged(&next).map_err(StoreError::io(&next, "write"))?;
+        fs::rename(next, &path).map_err(StoreError::io(&path, "create"))?;
     }
     let path = sectors_path(dir, layer);
     // An earlier layer of this number may have left its sums.
     sums::remove(&path)?;
+    twin::remove(dir, layer)?;
     sync(&folder)?;
     if has_sums {
         sums::create(dir, &path, length_of(&path)?, block_io::sums::Content::Zeros);
     }
     Ok(())
+}
+
+/// Durably empties a prepared file that has got some content while it waited for its snapshot.
+fn empty_if_damaged(path: &Path) -> io::Result<()> {
+    if allocated_bytes(&path.metadata()?) == 0 || is_empty(path).unwrap_or(false) {
+        return Ok(());
+    }
+    let file = File::options().write(true).open(path)?;
+    let length_bytes = file.metadata()?.len();
+    file.set_len(0)?;
+    file.set_len(length_bytes)?;
+    file.sync_all()
 }
 
 fn prepare_with_reserve(dir: &Path) -> Result<(), SnapshotError> {
@@ -302,13 +320,16 @@ pub(super) fn keep_room(dir: &Path, list: &LayerList) {
     Reserve::of(dir).keep();
     for entry in list.0.iter().rev() {
         allocate_whole(&marks_path(dir, entry.layer));
+        allocate_whole(&twin::twin_path(dir, entry.layer));
     }
 }
 
 /// Extends the files of the list to fit a volume of `size_bytes`.
 pub(crate) fn lengthen(dir: &Path, list: &LayerList, size_bytes: u64) -> Result<(), StoreError> {
     for entry in &list.0 {
-        for (path, wanted_bytes) in with_lengths(dir, entry.layer, size_bytes) {
+        let twin_path = twin::twin_path(dir, entry.layer);
+        let twin = twin::is_current(dir, entry.layer).then(|| (twin_path, Marks::file_bytes(size_bytes)));
+        for (path, wanted_bytes) in with_lengths(dir, entry.layer, size_bytes).into_iter().chain(twin) {
             let lengthen = |file: File| {
                 file.set_len(wanted_bytes.max(file.metadata()?.len()))?;
                 file.sync_all()
@@ -340,18 +361,23 @@ pub(crate) fn check(dir: &Path, list: &LayerList, length_bytes: u64) -> Result<(
 }
 
 fn check_file(dir: &Path, layer: Layer, size_bytes: u64) -> Result<(), StoreError> {
+    let has_whole_twin = |wanted_bytes| {
+        twin::is_current(dir, layer) && length_of(&twin::twin_path(dir, layer)).is_ok_and(|bytes| bytes >= wanted_bytes)
+    };
     for (path, wanted_bytes) in with_lengths(dir, layer, size_bytes) {
         match path.metadata() {
+            Ok(file) if file.len() >= wanted_bytes => {}
+            _ if is_marks(&path) && has_whole_twin(wanted_bytes) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(StoreError::NoLayer { path }),
             Err(error) => return Err(StoreError::io(&path, "examine")(error)),
-            Ok(file) if file.len() < wanted_bytes => return Err(StoreError::LayerTooShort { path, wanted_bytes }),
-            Ok(_) => {}
+            Ok(_) => return Err(StoreError::LayerTooShort { path, wanted_bytes }),
         }
     }
     Ok(())
 }
 
-/// Removes the unlisted files that contain no data. If the list is empty, removes the folder, too.
+/// Removes the unlisted files that contain no data. If the list is empty, removes the folder, too. Then brings the spare
+/// of `volume.json` up to date.
 pub(crate) fn tidy(dir: &Path, list: &LayerList) -> Result<(), StoreError> {
     for path in unlisted(dir, list)? {
         if is_empty(&path).map_err(StoreError::io(&path, "read"))? {
@@ -362,11 +388,13 @@ pub(crate) fn tidy(dir: &Path, list: &LayerList) -> Result<(), StoreError> {
     if list.is_empty() {
         remove_folder(dir)?;
     }
+    superblock_file(dir).refresh_spare();
     Ok(())
 }
 
 /// Removes the sectors and the marks of a file that is no longer in the list.
 pub(super) fn remove(dir: &Path, layer: Layer) -> Result<(), StoreError> {
+    twin::remove(dir, layer)?;
     sums::remove(&sectors_path(dir, layer))?;
     remove_file(&sectors_path(dir, layer))?;
     remove_file(&marks_path(dir, layer))
@@ -381,10 +409,12 @@ pub(crate) fn remove_all(dir: &Path) -> Result<(), StoreError> {
     remove_folder(dir)
 }
 
-/// Removes the folder `layers` and the spare of `volume.json`. The folder stays if it contains foreign files.
+/// Removes the folder `layers`, and the spare of `volume.json` with its room for a long list. The folder stays if it
+/// contains foreign files.
 fn remove_folder(dir: &Path) -> Result<(), StoreError> {
     let folder = dir.join(FOLDER);
     if folder.is_dir() {
+        twin::remove_all(dir)?;
         for name in [NEXT, NEXT_MARKS, RESERVE] {
             remove_file(&folder.join(name))?;
         }
@@ -396,6 +426,19 @@ fn remove_folder(dir: &Path) -> Result<(), StoreError> {
 
 /// Lists the files of sectors and of marks in the folder, each with its number.
 pub(crate) fn numbered(dir: &Path) -> Result<Vec<(Layer, PathBuf)>, StoreError> {
+    let mut files = Vec::new();
+    for (name, path) in entries(dir)? {
+        let digits = name.strip_suffix(MARKS).unwrap_or(&name);
+        // The number 0 belongs to the seal of the twins.
+        if let Ok(number @ 1..) = digits.parse() {
+            files.push((Layer(number), path));
+        }
+    }
+    Ok(files)
+}
+
+/// Lists the names and paths of all files in the folder.
+pub(super) fn entries(dir: &Path) -> Result<Vec<(String, PathBuf)>, StoreError> {
     let folder = dir.join(FOLDER);
     let entries = match fs::read_dir(&folder) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
@@ -406,11 +449,8 @@ pub(crate) fn numbered(dir: &Path) -> Result<Vec<(Layer, PathBuf)>, StoreError> 
     let mut files = Vec::new();
     for entry in entries {
         let entry = entry.map_err(StoreError::io(&folder, "read"))?;
-        let name = entry.file_name();
-        let Some(name) = name.to_str() else { continue };
-        let digits = name.strip_suffix(MARKS).unwrap_or(name);
-        if let Ok(number) = digits.parse() {
-            files.push((Layer(number), entry.path()));
+        if let Ok(name) = entry.file_name().into_string() {
+            files.push((name, entry.path()));
         }
     }
     Ok(files)
@@ -445,6 +485,11 @@ pub(super) fn is_lock_wanted(dir: &Path) -> bool {
     rustix::fs::flock(&folder, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK)
 }
 
+/// The path of the folder `layers` of the copy in `dir`.
+pub(super) fn path(dir: &Path) -> PathBuf {
+    dir.join(FOLDER)
+}
+
 pub(super) fn sectors_path(dir: &Path, layer: Layer) -> PathBuf {
     dir.join(FOLDER).join(layer.to_string())
 }
@@ -453,7 +498,7 @@ pub(crate) fn reserve_path(dir: &Path) -> PathBuf {
     dir.join(FOLDER).join(RESERVE)
 }
 
-fn marks_path(dir: &Path, layer: Layer) -> PathBuf {
+pub(super) fn marks_path(dir: &Path, layer: Layer) -> PathBuf {
     dir.join(FOLDER).join(format!("{layer}{MARKS}"))
 }
 
@@ -466,7 +511,7 @@ fn with_lengths(dir: &Path, layer: Layer, size_bytes: u64) -> [(PathBuf, u64); 2
 fn unlisted(dir: &Path, list: &LayerList) -> Result<Vec<PathBuf>, StoreError> {
     let mut paths = Vec::new();
     for (layer, path) in numbered(dir)? {
-        if !list.0.iter().any(|entry| entry.layer == layer) {
+        if !list.has(layer) {
             paths.push(path);
         }
     }
@@ -511,7 +556,7 @@ fn sync(folder: &Path) -> Result<(), StoreError> {
 }
 
 const FOLDER: &str = "layers";
-const MARKS: &str = ".marks";
+pub(super) const MARKS: &str = ".marks";
 const NEXT: &str = "next";
 const NEXT_MARKS: &str = "next.marks";
 const RESERVE: &str = "reserve";

@@ -2,16 +2,18 @@
 
 use std::io;
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::files::Files;
 use super::{BLOCK_BYTES, folder};
-use crate::{StoreError, read_record};
+use crate::holds::HoldFolder;
+use crate::{StoreError, damage_notes, read_record};
 use block_io::buffer::Scratch;
 use model::{Layer, LostRange, Snapshot};
 
 /// The files of a copy, open for a scrub. Snapshots that are taken later are not covered.
 pub struct Inspection {
+    dir: PathBuf,
     files: Files,
     size_bytes: u64,
     scratch: Scratch,
@@ -25,6 +27,7 @@ impl Inspection {
             // A merge may have removed files meanwhile. So errors count only if the list is unchanged.
             if files.is_ok() || folder::read_list(dir)? == list {
                 return Ok(Inspection {
+                    dir: dir.to_owned(),
                     files: files?,
                     size_bytes: superblock.size_bytes,
                     scratch: Scratch::default(),
@@ -66,6 +69,20 @@ impl Inspection {
             self.search(layer, range.clone(), &mut lost)?;
         }
         Ok(lost)
+    }
+
+    /// Reads all marks and holds, and notes the damaged files in the copy's [`DamageNotes`](crate::DamageNotes).
+    pub fn note_damaged_files(&self) -> io::Result<()> {
+        for marks in self.files.open.iter().filter_map(|file| file.marks.as_ref()) {
+            marks.inspect()?;
+        }
+        if let Err(StoreError::Io { path, source, .. }) = HoldFolder::of(&self.dir).list()
+            && (source.kind() == io::ErrorKind::InvalidData || super::is_unreadable(&source))
+        {
+            log::warn!("{} is damaged: check the drive", path.display());
+            damage_notes::note_file(&self.dir, &path);
+        }
+        Ok(())
     }
 
     /// Reads a range of one layer, and halves it until each failure is that of one block.

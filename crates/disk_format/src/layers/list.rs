@@ -72,6 +72,16 @@ impl LayerList {
         self.0.iter().any(Entry::is_to_merge)
     }
 
+    /// Whether the list has the file with this number.
+    pub(super) fn has(&self, layer: Layer) -> bool {
+        self.0.iter().any(|entry| entry.layer == layer)
+    }
+
+    /// Whether the file with this number waits to be merged, or the file above it does.
+    pub(super) fn takes_part_in_merge(&self, layer: Layer) -> bool {
+        self.0.iter().skip_while(|entry| entry.layer != layer).take(2).any(Entry::is_to_merge)
+    }
+
     /// The feature flags that a program must know to open a copy with this list.
     pub(crate) fn features(&self) -> &'static [&'static str] {
         match self.origin() {

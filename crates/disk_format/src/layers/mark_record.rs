@@ -60,6 +60,15 @@ impl Bits {
         self.unknown.set(blocks, false);
     }
 
+    /// Returns these marks, with each block unknown that has another state in `other`.
+    pub(super) fn doubt_differences(mut self, other: &Bits) -> Bits {
+        for index in 0..BITMAP_BYTES {
+            self.unknown.0[index] |= other.unknown.0[index] | (self.marked.0[index] ^ other.marked.0[index]);
+            self.marked.0[index] &= other.marked.0[index];
+        }
+        self
+    }
+
     /// Marks the blocks that are marked in `other`.
     pub(super) fn add(&mut self, other: &Bits) {
         for (index, added) in other.marked.0.into_iter().enumerate() {
@@ -99,7 +108,7 @@ pub(super) type Record = [u8; RECORD_BYTES];
 
 /// The file and the chunk to which a record belongs. The record's checksum covers both, so a misplaced record is
 /// detected.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Place {
     pub(super) layer: Layer,
     pub(super) chunk: u64,

@@ -1,69 +1,98 @@
 //! The marks of a layer file. A mark says that a block was discarded or zeroed, so that lower files must not show
 //! through.
 //!
-//! The marks are stored in a separate file, with one [record](super::mark_record) for each chunk. A record of all zeros
-//! has no marks. A record lies within one sector, so a disk writes it completely or not at all.
+//! The marks are stored in a separate file, with one [record](super::mark_record) for each chunk, and again in its
+//! [twin](super::twin). A record of all zeros has no marks. A record lies within one sector, so a disk writes it
+//! completely or not at all.
 //!
-//! A damaged record reads as what can be salvaged of it. The process that writes the copy replaces the record with
-//! that.
+//! Each read compares the two records. If one is damaged, the other one counts; if both are, what can be salvaged of
+//! them. The process that writes the copy stores the result in both files. Any process notes the damage for the status.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufReader, Read};
-use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
 use super::CHUNK_BYTES;
-use super::file::Durability;
+use super::folder::{self, marks_path};
+use super::mark_file::{MarkFile, PAGE_RECORDS, Stored};
+use super::mark_pair::{Agreement, Pair};
 pub(super) use super::mark_record::Bits;
-use super::mark_record::{Place, RECORD_BYTES, Record};
-#[cfg(test)]
-use super::tests::journal::{self, Event};
-use crate::reserve::{Reserve, Share};
+use super::mark_record::{Place, RECORD_BYTES};
+use super::twin::{self, Twin};
+use crate::{DamageNotes, LockHolder, damage_notes, give_to_owner};
 use block_io::holes::is_zero;
+use block_io::replace::OWNER_ONLY;
 use model::Layer;
 use process::locks::lock;
 
-/// An open file of marks.
+/// The open marks of a layer file.
 pub(super) struct Marks {
-    file: File,
-    path: PathBuf,
+    dir: PathBuf,
     layer: Layer,
+    /// The number of records in each file.
+    chunks: u64,
+    first: MarkFile,
+    twin: Option<Twin>,
     read_only: bool,
-    reserve: Reserve,
     /// Held from reading a record until writing it back.
     changing: Mutex<()>,
-    /// Caches the last damaged record, because salvaging takes long and a read-only process cannot store the result.
+    /// Caches a reader's last verdict on damage, because it takes long and a read-only process cannot store it.
     salvaged: Mutex<Option<Salvaged>>,
     /// The chunk that was last logged as damaged, to avoid repeating the message.
     logged_chunk: AtomicU64,
-    pub(super) durability: Durability,
+    /// True once the log has said that one of the two files is damaged.
+    has_warned: AtomicBool,
 }
 
-/// A damaged record, and the marks that were recovered from it.
+/// Damaged records, and the marks that were recovered from them.
 #[derive(Clone, Copy)]
 struct Salvaged {
-    chunk: u64,
-    record: Record,
+    pair: Pair,
     bits: Bits,
 }
 
 impl Marks {
-    pub(super) fn open(path: PathBuf, layer: Layer, reserve: Reserve, read_only: bool) -> io::Result<Marks> {
-        Ok(Marks {
-            file: File::options().read(true).write(!read_only).open(&path)?,
-            path,
+    /// Opens the marks of `layer` in the copy in `dir`, whose files of sectors have `size_bytes`.
+    ///
+    /// Unless `read_only`, it mends what a crash or known damage has left different in the two files.
+    pub(super) fn open(dir: &Path, layer: Layer, size_bytes: u64, read_only: bool) -> io::Result<Marks> {
+        let path = marks_path(dir, layer);
+        let length_bytes = Marks::file_bytes(size_bytes);
+        let has_twin = twin::is_current(dir, layer);
+        if has_twin && !read_only && !path.exists() {
+            give_to_owner(dir, &File::options().write(true).create_new(true).mode(OWNER_ONLY).open(&path)?);
+        }
+        let first = MarkFile::open(dir, path, read_only)?;
+        if first.is_missing() && !has_twin {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        let twin = if has_twin || read_only {
+            Twin::open(dir, layer, read_only)?
+        } else {
+            Twin::create(dir, layer, &first, length_bytes)?
+        };
+        let marks = Marks {
+            dir: dir.to_owned(),
             layer,
+            chunks: size_bytes.div_ceil(CHUNK_BYTES),
+            first,
+            twin,
             read_only,
-            reserve,
             changing: Mutex::default(),
             salvaged: Mutex::default(),
             logged_chunk: AtomicU64::new(u64::MAX),
-            durability: Durability::default(),
-        })
+            has_warned: AtomicBool::new(false),
+        };
+        if !read_only {
+            marks.recover(length_bytes)?;
+        }
+        Ok(marks)
     }
 
     /// The length of the file of marks for a volume of `size_bytes`.
@@ -71,108 +100,233 @@ impl Marks {
         size_bytes.div_ceil(CHUNK_BYTES) * RECORD_BYTES as u64
     }
 
-    /// Reads the marks of a chunk. If the record is damaged and the file is writable, also stores what was salvaged.
+    /// Reads the marks of a chunk. If a record is damaged and the files are writable, also mends it.
     pub(super) fn read(&self, chunk: u64) -> io::Result<Bits> {
-        if let Some(bits) = self.place(chunk).parse(&self.read_record(chunk)?) {
+        if let Some(bits) = self.pair(chunk)?.agreed() {
             return Ok(bits);
         }
-        // That read may have seen half of a write.
+        // That read may have seen half of a change.
         if self.read_only {
             return self.read_beside_another_process(chunk);
         }
         let _changing = lock(&self.changing);
-        let record = self.read_record(chunk)?;
-        let bits = self.decode(chunk, &record);
-        // If this fails, the next read tries again.
-        let _ = self.store(chunk, &record, &bits);
-        Ok(bits)
+        self.read_and_mend(chunk)
     }
 
     /// Applies `change` to the marks of a chunk, and stores them without a sync.
     pub(super) fn change(&self, chunk: u64, change: impl FnOnce(&mut Bits)) -> io::Result<()> {
         let _changing = lock(&self.changing);
-        let record = self.read_record(chunk)?;
-        let mut bits = self.decode(chunk, &record);
+        let before = self.read_and_mend(chunk)?;
+        let mut bits = before;
         change(&mut bits);
-        self.store(chunk, &record, &bits)
+        if bits == before {
+            return Ok(());
+        }
+        if let Some(twin) = self.twin() {
+            twin.raise_flag()?;
+        }
+        let records = [self.place(chunk).render(&bits)];
+        self.first.write(chunk, &records)?;
+        match self.twin() {
+            Some(twin) => twin.write(chunk, &records),
+            None => Ok(()),
+        }
     }
 
     pub(super) fn sync(&self) -> io::Result<()> {
-        self.durability.sync(&self.file, false)
+        self.first.sync()?;
+        match self.twin() {
+            Some(twin) => twin.sync(),
+            None => Ok(()),
+        }
+    }
+
+    /// Records that the marks need no sync until their next change.
+    pub(super) fn assume_synced(&self) {
+        self.first.durability.assume_synced();
+    }
+
+    /// Reads all records from the drive, so that their damage is noted.
+    pub(super) fn inspect(&self) -> io::Result<()> {
+        if self.first.is_missing() && folder::read_list(&self.dir).is_ok_and(|list| list.has(self.layer)) {
+            self.note_damage(&self.first);
+        }
+        self.first.forget_cached();
+        if let Some(twin) = self.twin() {
+            twin.file.forget_cached();
+        }
+        for page in self.stored_pages()? {
+            for pair in self.pairs_of(page)?.iter().filter(|pair| pair.agreed().is_none()) {
+                match self.read(pair.place.chunk) {
+                    Err(error) if !super::is_unreadable(&error) => return Err(error),
+                    _ => {}
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Logs the damage in `chunk`, and returns the error for a read that depends on an unknown mark there.
     pub(super) fn unknown_error(&self, chunk: u64) -> io::Error {
         if self.logged_chunk.swap(chunk, Ordering::Relaxed) != chunk {
-            log::error!("{}: {}", self.path.display(), describe_damage(chunk));
+            log::error!("{}: {}", self.first.path.display(), describe_damage(chunk));
         }
         io::Error::from_raw_os_error(libc::EIO)
     }
 
-    /// Rereads a record that looks damaged a few times before salvaging it, because another process may be writing it.
+    /// Makes the two files equal if they may differ: after a crash, a truncation, or damage that a reader has noted.
+    fn recover(&self, length_bytes: u64) -> io::Result<()> {
+        let Some(twin) = self.twin() else { return Ok(()) };
+        twin.file.durability.assume_synced();
+        let was_cut = self.first.lengthen(length_bytes)?;
+        if was_cut {
+            self.note_damage(&self.first);
+        }
+        let was_twin_short = twin.file.lengthen(length_bytes)?;
+        let notes = DamageNotes::read(&self.dir);
+        let is_noted = [&self.first, &twin.file].iter().any(|file| notes.names_file(&self.dir, &file.path));
+        let has_crashed = twin.is_flagged();
+        if !has_crashed && !was_cut && !was_twin_short && !is_noted {
+            return Ok(());
+        }
+        let agreement = if has_crashed { Agreement::Uncertain } else { Agreement::Certain };
+        for page in self.stored_pages()? {
+            self.mend_page(page, agreement)?;
+        }
+        // The process that has crashed may have left its changes in the page cache.
+        twin.file.durability.changed();
+        self.sync()?;
+        twin.lower_flag();
+        Ok(())
+    }
+
+    /// Reads the marks of a chunk, and mends their page if necessary. The caller must hold `changing`.
+    fn read_and_mend(&self, chunk: u64) -> io::Result<Bits> {
+        let pair = self.pair(chunk)?;
+        if let Some(bits) = pair.agreed() {
+            return Ok(bits);
+        }
+        if let Err(error) = self.mend_page(chunk / PAGE_RECORDS as u64, Agreement::Certain) {
+            log::debug!("{}: cannot mend the marks: {error}", self.first.path.display());
+        }
+        // The page was read again for that, so a single wrong read has done no harm.
+        self.pair(chunk)?.judge(Agreement::Certain).ok_or_else(|| self.unknown_error(chunk))
+    }
+
+    /// Stores in both files what is certain of the records in one page. Only one thread at a time may call this.
+    fn mend_page(&self, page: u64, agreement: Agreement) -> io::Result<()> {
+        let pairs = self.pairs_of(page)?;
+        if pairs.iter().all(|pair| pair.agreed().is_some()) {
+            return Ok(());
+        }
+        let mut records = Vec::new();
+        for pair in &pairs {
+            self.note_damage_in(pair, agreement);
+            // A drive may read the page later, so nothing is stored in its place.
+            let Some(bits) = pair.judge(agreement) else { return Ok(()) };
+            records.push(pair.place.render(&bits));
+        }
+        let first_chunk = page * PAGE_RECORDS as u64;
+        if pairs.iter().any(|pair| pair.first == Stored::Unreadable || pair.twin == Some(Stored::Unreadable)) {
+            // The kernel would have to read a page of which only a part is written.
+            records.resize(PAGE_RECORDS, [0; RECORD_BYTES]);
+        }
+        if pairs.iter().zip(&records).any(|(pair, record)| pair.first.bytes() != Some(record)) {
+            self.first.write(first_chunk, &records)?;
+        }
+        match self.twin() {
+            Some(twin) => twin.write(first_chunk, &records),
+            None => Ok(()),
+        }
+    }
+
+    /// Judges records that are damaged or differ, while another process may be changing them.
     fn read_beside_another_process(&self, chunk: u64) -> io::Result<Bits> {
-        let mut record = self.read_record(chunk)?;
-        for _ in 0..TRIES {
-            if self.place(chunk).parse(&record).is_some() || self.salvaged_before(chunk, &record).is_some() {
+        let mut pair = self.pair(chunk)?;
+        if let Some(Salvaged { bits, .. }) = lock(&self.salvaged).filter(|salvaged| salvaged.pair == pair) {
+            return Ok(bits);
+        }
+        let twin = self.twin().filter(|twin| twin.is_current());
+        let is_flagged = twin.is_some_and(Twin::is_flagged);
+        let is_held = LockHolder::read(&self.dir).is_ok_and(|holder| holder.is_some_and(|holder| holder.is_alive()));
+        // Without the flag, records that are the same before and after the look at it were not being changed.
+        let may_change = twin.is_none() || (is_flagged && is_held);
+        let mut is_steady = true;
+        for tries in 1..=TRIES {
+            let earlier = std::mem::replace(&mut pair, self.pair(chunk)?);
+            is_steady &= earlier == pair;
+            if let Some(bits) = (Pair { twin: twin.and(pair.twin), ..pair }).agreed() {
+                return Ok(bits);
+            }
+            if (is_steady && !may_change) || tries == TRIES {
                 break;
             }
             thread::sleep(PAUSE);
-            record = self.read_record(chunk)?;
         }
-        Ok(self.decode(chunk, &record))
+        let counted = Pair { twin: twin.and(pair.twin), ..pair };
+        let agreement = if is_flagged || !is_steady { Agreement::Uncertain } else { Agreement::Certain };
+        if is_steady {
+            self.note_damage_in(&counted, agreement);
+            // A process that lives has made the files equal when it opened them.
+            if is_held && counted.is_first_blank() && !folder::needs_merge(&self.dir) {
+                self.note_damage(&self.first);
+            }
+        }
+        let bits = counted.judge(agreement).ok_or_else(|| self.unknown_error(chunk))?;
+        *lock(&self.salvaged) = Some(Salvaged { pair, bits });
+        Ok(bits)
     }
 
-    /// Decodes a record, salvaging it and logging the damage if necessary.
-    fn decode(&self, chunk: u64, record: &Record) -> Bits {
-        let place = self.place(chunk);
-        if let Some(bits) = place.parse(record) {
-            return bits;
+    fn note_damage_in(&self, pair: &Pair, agreement: Agreement) {
+        if pair.is_first_damaged(agreement) {
+            self.note_damage(&self.first);
         }
-        if let Some(bits) = self.salvaged_before(chunk, record) {
-            return bits;
+        if let Some(twin) = self.twin()
+            && pair.is_twin_damaged(agreement)
+        {
+            self.note_damage(&twin.file);
         }
-        let bits = place.salvage(record);
-        let path = self.path.display();
-        if bits.has_unknown() {
-            log::error!("{path}: {}", describe_damage(chunk));
-            self.logged_chunk.store(chunk, Ordering::Relaxed);
-        } else {
-            log::warn!(
-                "{path}: corrected a wrong bit in the marks from byte {} on: check the disk",
-                chunk * CHUNK_BYTES
-            );
-        }
-        *lock(&self.salvaged) = Some(Salvaged { chunk, record: *record, bits });
-        bits
     }
 
-    fn salvaged_before(&self, chunk: u64, record: &Record) -> Option<Bits> {
-        let salvaged = (*lock(&self.salvaged))?;
-        if salvaged.chunk != chunk || salvaged.record != *record {
-            return None;
+    fn note_damage(&self, file: &MarkFile) {
+        if !self.has_warned.swap(true, Ordering::Relaxed) {
+            log::warn!("{} is damaged: check the drive", file.path.display());
         }
-        Some(salvaged.bits)
+        damage_notes::note_file(&self.dir, &file.path);
     }
 
-    /// Stores `bits` as the record of `chunk`, unless the stored record `before` is the same. The caller must hold
-    /// `changing`.
-    fn store(&self, chunk: u64, before: &Record, bits: &Bits) -> io::Result<()> {
-        let record = self.place(chunk).render(bits);
-        if record == *before {
-            return Ok(());
-        }
-        let offset = chunk * RECORD_BYTES as u64;
-        let written = self.reserve.lend(Share::Half, || self.file.write_all_at(&record, offset));
-        #[cfg(test)]
-        journal::note(&self.file, |file| Event::Write { file, offset, bytes: record.to_vec() });
-        self.durability.changed();
-        written
+    fn pair(&self, chunk: u64) -> io::Result<Pair> {
+        let first = self.first.record(chunk)?;
+        let twin = self.twin().map(|twin| twin.file.record(chunk)).transpose()?;
+        Ok(Pair { place: self.place(chunk), first, twin })
     }
 
-    fn read_record(&self, chunk: u64) -> io::Result<Record> {
-        let mut record = [0; RECORD_BYTES];
-        self.file.read_exact_at(&mut record, chunk * RECORD_BYTES as u64)?;
-        Ok(record)
+    /// The pairs of one page, up to the last chunk.
+    fn pairs_of(&self, page: u64) -> io::Result<Vec<Pair>> {
+        let firsts = self.first.page(page)?;
+        let twins = self.twin().map(|twin| twin.file.page(page)).transpose()?;
+        let mut pairs = Vec::new();
+        for (index, first) in firsts.into_iter().enumerate() {
+            let place = self.place(page * PAGE_RECORDS as u64 + index as u64);
+            let twin = twins.as_ref().map(|twins| twins[index]);
+            if place.chunk < self.chunks {
+                pairs.push(Pair { place, first, twin });
+            }
+        }
+        Ok(pairs)
+    }
+
+    /// The pages in which one of the files has no hole.
+    fn stored_pages(&self) -> io::Result<BTreeSet<u64>> {
+        let mut pages = self.first.stored_pages()?;
+        if let Some(twin) = self.twin() {
+            pages.extend(twin.file.stored_pages()?);
+        }
+        Ok(pages)
+    }
+
+    fn twin(&self) -> Option<&Twin> {
+        self.twin.as_ref().filter(|twin| !twin.is_given_up())
     }
 
     fn place(&self, chunk: u64) -> Place {
@@ -180,11 +334,39 @@ impl Marks {
     }
 }
 
+impl Drop for Marks {
+    fn drop(&mut self) {
+        if let Some(twin) = self.twin()
+            && twin.has_own_flag()
+            && self.sync().is_ok()
+        {
+            twin.lower_flag();
+        }
+    }
+}
+
 /// Divides a volume of `size_bytes` into parts of `part_bytes`, and returns the indexes of the parts that may have
 /// marks.
 ///
-/// It reads every record of `file`. Holes would tell nothing, because a file of marks is allocated in advance.
-pub(crate) fn marked_parts(file: &File, part_bytes: u64, size_bytes: u64) -> io::Result<Vec<u64>> {
+/// It reads every record of the marks of `layer`, and of their twin.
+pub(crate) fn marked_parts(dir: &Path, layer: Layer, part_bytes: u64, size_bytes: u64) -> io::Result<Vec<u64>> {
+    let first = match File::open(marks_path(dir, layer)) {
+        // A crash may leave an unlisted file of sectors without its marks.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        file => parts_in(&file?, part_bytes, size_bytes),
+    };
+    if !twin::is_current(dir, layer) {
+        return first;
+    }
+    let twin = File::open(twin::twin_path(dir, layer)).and_then(|file| parts_in(&file, part_bytes, size_bytes));
+    match (first, twin) {
+        (Ok(first), Ok(twin)) => Ok([first, twin].concat()),
+        (first, twin) => first.or(twin),
+    }
+}
+
+/// Does the work of [`marked_parts`] for one file. Holes would tell nothing, because the file is allocated in advance.
+fn parts_in(file: &File, part_bytes: u64, size_bytes: u64) -> io::Result<Vec<u64>> {
     let chunks = (file.metadata()?.len() / RECORD_BYTES as u64).min(size_bytes.div_ceil(CHUNK_BYTES));
     let mut reader = BufReader::new(file);
     let mut record = [0; RECORD_BYTES];

@@ -23,6 +23,7 @@
 //! | `list` | which files there are and which snapshots, as `volume.json` says |
 //! | `folder` | makes, checks and removes the files |
 //! | `file`, `marks`, `mark_record` | one file with its marks |
+//! | `mark_file`, `twin`, `mark_pair` | the two files that store the marks, and which of them counts |
 //! | `files` | reads through several files |
 //! | `stack`, `write` | the stack in the process that holds the lock: its snapshots, reads and writes |
 //! | `chunks` | locks for each 4 MiB, and maps of which file to read first |
@@ -54,6 +55,8 @@ mod inspection;
 mod layout;
 mod list;
 mod loss;
+mod mark_file;
+mod mark_pair;
 mod mark_record;
 pub(crate) mod marks;
 mod merge;
@@ -65,6 +68,7 @@ mod search;
 mod stack;
 #[cfg(test)]
 mod tests;
+mod twin;
 mod write;
 
 use std::ops::Range;
@@ -115,7 +119,7 @@ pub fn is_lacking(sector: &[u8]) -> bool {
 
 /// Whether a read has failed because some block is damaged or unproven. File systems with checksums have errors of their
 /// own.
-fn is_unreadable(error: &std::io::Error) -> bool {
+pub(crate) fn is_unreadable(error: &std::io::Error) -> bool {
     let errno = error.raw_os_error();
     matches!(errno, Some(libc::EIO | libc::EBADMSG | libc::EILSEQ | libc::ENODATA | libc::EUCLEAN))
         || errno == Some(block_io::sums::UNPROVEN.0)

@@ -33,6 +33,8 @@ pub struct TableHeader {
     pub checkpoint: u64,
     /// When the copy set it, in seconds since 1970.
     pub noted_s: u64,
+    /// True if every block of rows was written, so that a block of zeros is damaged. Releases up to 0.8.0 clear it.
+    pub is_dense: bool,
 }
 
 impl TableHeader {
@@ -49,6 +51,7 @@ impl TableHeader {
         fields.extend_from_slice(&self.accepted.to_le_bytes());
         fields.extend_from_slice(&self.checkpoint.to_le_bytes());
         fields.extend_from_slice(&self.noted_s.to_le_bytes());
+        fields.push(self.is_dense.into());
         block[..fields.len()].copy_from_slice(&fields);
         add_checksum(&mut block, place);
         block
@@ -77,6 +80,7 @@ impl TableHeader {
             accepted: u64::from_le_bytes(fields.take()),
             checkpoint: u64::from_le_bytes(fields.take()),
             noted_s: u64::from_le_bytes(fields.take()),
+            is_dense: fields.take() == [1],
         };
         // A row has no room for a higher view, so a copy never accepts one.
         if header.accepted > VIEW_MAX {
@@ -162,6 +166,7 @@ mod tests {
             accepted: 9,
             checkpoint: 10,
             noted_s: 11,
+            is_dense: true,
         }
     }
 
@@ -177,7 +182,8 @@ mod tests {
         assert_eq!(block[48..56], [9, 0, 0, 0, 0, 0, 0, 0]);
         assert_eq!(block[56..64], [10, 0, 0, 0, 0, 0, 0, 0]);
         assert_eq!(block[64..72], [11, 0, 0, 0, 0, 0, 0, 0]);
-        assert_eq!(block[72..504], [0; 432]);
+        assert_eq!(block[72], 1);
+        assert_eq!(block[73..504], [0; 431]);
         let covered = [&[1, 0, 0, 0, 0, 0, 0, 0], &block[..504]].concat();
         assert_eq!(block[504..], aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &covered).as_ref()[..8]);
         assert_eq!(TableHeader::from_block(&block, 1), Ok(Some(header())));

@@ -41,7 +41,7 @@ pub enum RegionTableError {
         /// Number and size of the volume's regions.
         expected: (u32, u64),
     },
-    /// The file is shorter than its header says.
+    /// The file is shorter than its headers.
     #[error("{} has {length_bytes} bytes and needs {table_bytes}: remove this copy and add it again", .path.display())]
     TooShort { path: PathBuf, length_bytes: u64, table_bytes: u64 },
     /// A table cannot have so many regions.

@@ -57,6 +57,8 @@ impl TableFile {
         let mut scratch = Scratch::default();
         let aligned = scratch.bytes(bytes.len());
         aligned.copy_from_slice(bytes);
+        #[cfg(test)]
+        crate::damage_tests::bad_sector::write(&self.file, offset, bytes.len());
         self.reserve.lend(Share::All, || {
             let mut done = 0;
             while done < aligned.len() {
@@ -79,6 +81,8 @@ impl Medium for TableFile {
     }
 
     fn read(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
+        #[cfg(test)]
+        crate::damage_tests::bad_sector::read(&self.file, offset, bytes.len())?;
         let mut scratch = Scratch::default();
         let aligned = scratch.bytes(bytes.len());
         self.file.read_exact_at(aligned, offset)?;

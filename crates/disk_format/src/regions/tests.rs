@@ -1,6 +1,5 @@
 //! A region table after crashes, failed writes and damage.
 
-use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, Mutex};
 
 use super::*;
@@ -363,13 +362,13 @@ fn a_power_loss_while_a_table_grows_costs_no_row() {
     table.set_accepted(2, &[(0, 5), (199, 5)]).unwrap();
     let image = disk.lock().unwrap().durable.clone();
     let mut wanted = table.rows().to_vec();
-    wanted.resize(3 * COUNT as usize, 0);
+    wanted.resize(2 * COUNT as usize, 0);
     let mut failures = 0;
     for work_left in 0..12 {
-        let (disk, table) = Disk { work_left, ..Disk::of(image.clone()) }.load_with(3 * COUNT);
+        let (disk, table) = Disk { work_left, ..Disk::of(image.clone()) }.load_with(2 * COUNT);
         failures += u32::from(table.is_err());
         for lost in disk.lock().unwrap().after_power_loss() {
-            let (_, table) = lost.load_with(3 * COUNT);
+            let (_, table) = lost.load_with(2 * COUNT);
             let table = table.unwrap();
             assert_eq!((table.accepted(), table.rows()), (2, wanted.as_slice()), "after {work_left} steps");
         }
@@ -378,24 +377,36 @@ fn a_power_loss_while_a_table_grows_costs_no_row() {
 }
 
 #[test]
-fn a_truncated_file_is_refused() {
+fn a_file_without_both_headers_is_refused() {
     let image = Disk::created().durable;
-    for length in [0, 1, 1023, 1024, image.len() - 1] {
+    for length in [0, 1, 1023] {
         let (_, table) = Disk::of(image[..length].to_vec()).load();
         assert!(matches!(table, Err(RegionTableError::TooShort { .. })), "{length} bytes");
     }
 }
 
 #[test]
-fn a_huge_table_is_sparse() {
+fn blocks_of_zeros_are_no_damage_in_the_table_of_an_earlier_release() {
+    let mut image = Disk::created().durable;
+    let header = TableHeader { accepted: 4, ..first_header(VOLUME, REGION_BYTES, COUNT).unwrap() };
+    image.fill(0);
+    image[..HEADERS_BYTES].copy_from_slice(HEADER_PLACES.map(|place| header.to_block(place)).as_flattened());
+    for work_left in 0..8 {
+        let (disk, _) = Disk { work_left, ..Disk::of(image.clone()) }.load();
+        for lost in disk.lock().unwrap().after_power_loss() {
+            let table = lost.load().1.unwrap();
+            assert!(table.header.is_dense && !table.was_damaged && table.rows() == [0; COUNT as usize]);
+        }
+    }
+}
+
+#[test]
+fn a_huge_table_keeps_its_rows() {
     let dir = tempfile::tempdir().unwrap();
-    let allocated = || std::fs::metadata(dir.path().join(REGIONS_FILE)).unwrap().blocks() * 512;
     let mut table = RegionTableFile::create(dir.path(), VOLUME, REGION_BYTES, REGIONS_MAX).unwrap();
-    assert!(allocated() <= 64 << 10, "{} bytes", allocated());
     table.set_rows(&[(REGIONS_MAX - 1, 9), (500_000, 9)]).unwrap();
     drop(table);
     let table = RegionTableFile::open(dir.path(), VOLUME, REGION_BYTES, REGIONS_MAX).unwrap();
-    assert!(allocated() <= 128 << 10, "{} bytes", allocated());
     assert_eq!(table.rows().len(), REGIONS_MAX as usize);
     assert_eq!(table.rows().iter().sum::<u64>(), 18);
     assert_eq!(table.rows()[REGIONS_MAX as usize - 1], 9);

@@ -6,12 +6,12 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use admin::integrity::Integrity;
+use admin::integrity::{DamagedFile, Integrity};
 use admin::messages::{Failure, FoundRange, ScrubLine, ScrubOutcome, ScrubRequest};
 use admin::snapshots::now_s;
 use block_io::background::{BackgroundPace, WorkStep};
 use disk_format::layers::{self, Inspection};
-use disk_format::{ScrubFile, StoreError, sums};
+use disk_format::{DamageNotes, ScrubFile, StoreError, sums};
 use model::{DAMAGE_BLOCK_BYTES, LostRange, LostRanges};
 use replication::writer::Outcome;
 
@@ -69,6 +69,13 @@ impl Pass {
         self.pace.count(Instant::now(), requests);
         let at_rate = Duration::from_secs_f64(work.bytes as f64 / self.rate as f64).saturating_sub(work.took);
         Ok(Step { lost, pause: self.pace.pause_after(work, RATE_MIN).max(at_rate) })
+    }
+
+    /// Ends a pass that has read the whole disk: reads the small files, too, and records the time.
+    pub(super) fn end(&self) -> Result<(), Failure> {
+        self.inspection.note_damaged_files()?;
+        note_end(&self.dir);
+        Ok(())
     }
 
     /// Replaces what the list of lost blocks says about a range that was read.
@@ -133,7 +140,7 @@ pub fn run(
             return Err("the scrub was cut short: give the command again".into());
         }
     }
-    note_end(dir);
+    pass.end()?;
     let unchecked_bytes = Some(sums::unchecked_bytes(dir)?);
     Ok(ScrubOutcome { size, repaired_bytes: 0, left_bytes, untold: 0, unchecked_bytes, members: Vec::new() })
 }
@@ -145,12 +152,13 @@ pub fn integrity(dir: &Path) -> Result<Integrity, StoreError> {
         sums: sums::has_sums(dir)?,
         unchecked_bytes: Some(sums::unchecked_bytes(dir)?),
         scrubbed: file.was_scrubbed.then_some(file.ended_s),
+        damaged_files: DamagedFile::of_notes(&DamageNotes::read(dir), None),
         ..Integrity::of_lost(&file.lost, &layers::read_list(dir)?.snapshots())
     })
 }
 
 /// Records that a scrub has read the whole disk.
-pub(super) fn note_end(dir: &Path) {
+fn note_end(dir: &Path) {
     keep(dir, |file| {
         file.ended_s = now_s();
         file.was_scrubbed = true;

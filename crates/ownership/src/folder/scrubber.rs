@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::scrub::{Pass, keep, note_end};
+use super::scrub::{Pass, keep};
 use admin::messages::Failure;
 use admin::snapshots::now_s;
 use block_io::disk::OnUnreadable;
@@ -147,7 +147,9 @@ impl Work {
             }
             self.sleep(step.pause)?;
         }
-        note_end(&self.dir);
+        if let Err(error) = pass.end() {
+            return Ok(Err(error));
+        }
         match lost_bytes {
             0 => log::info!("{}: the scrub has found no damage", self.dir.display()),
             _ => {

@@ -17,7 +17,7 @@ use super::comparison::Comparer;
 use super::connector::Connector;
 use super::shared::{Shared, SharedState};
 use crate::measure::{Measurement, Measuring};
-use admin::integrity::Integrity;
+use admin::integrity::{DamagedFile, Integrity};
 use admin::snapshots::now_s;
 use disk_format::DamageNotes;
 use model::{AcceptedBlocks, CopyDamage, NodeName, View};
@@ -178,6 +178,9 @@ impl DamageWatch {
             // A replica of 0.7.0 has no sums, and does not say so.
             let space = measured.get(&member.node).map(|copy| &copy.space);
             copy.unchecked_bytes = space.map(|space| space.unchecked_bytes.unwrap_or(space.copy_bytes));
+            if let Some(space) = space {
+                integrity.damaged_files.extend(DamagedFile::of_notes(&space.damage, Some(&member.node)));
+            }
         }
         drop(measured);
         integrity.unchecked_bytes = integrity.copies.iter().filter_map(|copy| copy.unchecked_bytes).max();

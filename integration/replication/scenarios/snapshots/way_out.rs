@@ -177,14 +177,18 @@ fn scrub_repairs_damaged_marks() {
     assert_eq!(guest.ranges(DISCARD, &[(128, 128, 0)]), OK);
     guest.flush();
     let layer = disk_format::layers::read_list(&nodes.copy(1)).unwrap().top();
-    let marks = File::options().write(true).open(nodes.copy(1).join(format!("layers/{layer}.marks"))).unwrap();
-    marks.write_all_at(&[0x5a; 256], 0).unwrap();
-    drop(marks);
+    for name in [format!("layers/{layer}.marks"), format!("layers/{layer}.marks.twin")] {
+        let marks = File::options().write(true).open(nodes.copy(1).join(name)).unwrap();
+        marks.write_all_at(&[0x5a; 256], 0).unwrap();
+    }
 
     assert_eq!(guest.ranges(DISCARD, &[(512, 8, 0)]), OK);
     nodes.volume(0, "snapshot", &["b"]).unwrap();
     succeed(&mut nodes.verify(0, &["--repair"]));
     succeed(&mut nodes.verify(0, &[]));
     assert_eq!(nodes.status(0).in_sync, 3);
+    wait_until("the damaged file in the status", || {
+        nodes.volume(0, "status", &[]).unwrap().contains(".marks on node-b")
+    });
     assert!(content(&nodes.copy(1), "b", &nodes.key()) == guest.read(0, 4 * MIB));
 }

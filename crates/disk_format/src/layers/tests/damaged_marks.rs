@@ -17,9 +17,24 @@ fn discarded_over_a_snapshot() -> (Disk, Stack) {
     (disk, stack)
 }
 
+/// Damages the marks of a layer and their twin alike.
 fn overwrite_marks(disk: &Disk, layer: u64, bytes: &[u8]) {
-    let marks = File::options().write(true).open(disk.dir.join(format!("layers/{layer}.marks"))).unwrap();
-    marks.write_all_at(bytes, 0).unwrap();
+    overwrite(disk, &format!("{layer}.marks"), bytes);
+    overwrite(disk, &format!("{layer}.marks.twin"), bytes);
+}
+
+fn overwrite(disk: &Disk, name: &str, bytes: &[u8]) {
+    let file = File::options().write(true).open(disk.dir.join("layers").join(name)).unwrap();
+    file.write_all_at(bytes, 0).unwrap();
+}
+
+/// Runs `work` on the stack as release 0.8.0 would, which leaves the twin of layer 1 as it is.
+fn without_twin(disk: &Disk, work: impl FnOnce(&Stack)) {
+    let twin = disk.dir.join("layers/1.marks.twin");
+    let before = fs::read(&twin).unwrap();
+    work(&disk.stack());
+    fs::write(&twin, before).unwrap();
+    File::open(twin).unwrap().set_modified(std::time::SystemTime::UNIX_EPOCH).unwrap();
 }
 
 fn is_unreadable(stack: &Stack, sector: u64) -> bool {
@@ -129,6 +144,55 @@ fn merge_into_a_file_with_damaged_marks_keeps_the_error() {
     assert!(try_to_merge(&stack));
     assert_eq!((stack.numbers(0..8), stack.numbers(16..24)), (vec![0; 8], vec![2; 8]));
     assert!(is_unreadable(&stack, 8) && is_unreadable(&stack, 24));
+}
+
+#[test]
+fn marks_that_are_lost_to_zeros_beside_a_guest_or_after_a_kill_bring_no_old_data() {
+    let (disk, stack) = discarded_over_a_snapshot();
+    overwrite(&disk, "1.marks", &[0; 512]);
+    assert_eq!(stack.numbers(8..16), [0; 8]);
+    assert_eq!(crate::DamageNotes::read(&disk.dir).files[0].name, "layers/1.marks");
+
+    drop(stack);
+    fs::write(disk.dir.join("layers/1.marks.changing"), "").unwrap();
+    overwrite(&disk, "1.marks", &[0; 512]);
+    assert_eq!(disk.stack().numbers(8..16), [0; 8]);
+}
+
+#[test]
+fn lost_write_of_marks_fails_only_the_blocks_that_it_has_changed() {
+    let (disk, stack) = discarded_over_a_snapshot();
+    let earlier = fs::read(disk.dir.join("layers/1.marks")).unwrap();
+    stack.discard(16..24);
+    drop(stack);
+    overwrite(&disk, "1.marks", &earlier);
+    let stack = disk.stack();
+    assert!(is_unreadable(&stack, 16));
+    assert_eq!((stack.numbers(0..16), stack.numbers(24..32)), ([[1; 8], [0; 8]].concat(), vec![1; 8]));
+}
+
+#[test]
+fn twin_does_not_undo_what_an_earlier_release_has_written() {
+    let (disk, stack) = discarded_over_a_snapshot();
+    drop(stack);
+    without_twin(&disk, |stack| {
+        stack.remove_from_layer(Layer(1), 0..CHUNK_BYTES).unwrap();
+        stack.snap("b");
+    });
+    fs::remove_file(disk.dir.join("layers/0.marks")).unwrap();
+    assert_eq!((disk.snapshot("b", 8..16), disk.stack().numbers(8..16)), (vec![1; 8], vec![1; 8]));
+    assert!(crate::DamageNotes::read(&disk.dir).is_empty());
+}
+
+#[test]
+fn twin_does_not_undo_an_unfinished_merge_of_an_earlier_release() {
+    let (disk, stack) = discarded_over_a_snapshot();
+    stack.put(8..16, 2);
+    stack.delete(&named("a")).unwrap();
+    drop(stack);
+    without_twin(&disk, |stack| _ = stack.merge_step(&|| true).unwrap());
+    assert_eq!(disk.stack().numbers(8..16), [2; 8]);
+    assert!(crate::DamageNotes::read(&disk.dir).is_empty());
 }
 
 const RUBBISH: &[u8] = &[0x5a; 200];

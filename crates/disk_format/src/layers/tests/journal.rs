@@ -20,6 +20,11 @@ pub(crate) enum Event {
     Sync {
         file: String,
     },
+    /// The flag of a twin was durably raised, or was lowered.
+    Flag {
+        file: String,
+        is_raised: bool,
+    },
     /// `volume.json` was replaced by this.
     List(Vec<u8>),
 }
@@ -45,6 +50,10 @@ pub(crate) fn note(file: impl AsFd, event: impl FnOnce(String) -> Event) {
         let path = std::fs::read_link(format!("/proc/self/fd/{}", file.as_fd().as_raw_fd())).unwrap();
         event(path.file_name().unwrap().to_str().unwrap().to_owned())
     });
+}
+
+pub(crate) fn note_flag(path: &Path, is_raised: bool) {
+    add(|| Event::Flag { file: path.file_name().unwrap().to_str().unwrap().to_owned(), is_raised });
 }
 
 pub(crate) fn note_list(dir: &Path) {

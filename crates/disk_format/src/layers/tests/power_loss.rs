@@ -140,15 +140,21 @@ fn crashed(first_record: &[u8], events: &[Event], random: &mut Random) -> Disk {
     let open = |file: &str| {
         let path = if file == "data" { dir.join(file) } else { dir.join("layers").join(file) };
         let opened = File::options().write(true).create(true).truncate(false).open(path).unwrap();
-        opened.set_len(if file.ends_with("marks") { Marks::file_bytes(SIZE_BYTES) } else { SIZE_BYTES }).unwrap();
+        opened.set_len(if file.contains("marks") { Marks::file_bytes(SIZE_BYTES) } else { SIZE_BYTES }).unwrap();
         opened
     };
     open("data");
-    for entry in crate::read_record(&dir).unwrap().1.0 {
+    let list = crate::read_record(&dir).unwrap().1;
+    for entry in &list.0 {
         open(&entry.layer.to_string());
         open(&format!("{}.marks", entry.layer));
     }
     for (index, event) in events.iter().enumerate() {
+        match event {
+            Event::Flag { file, is_raised: true } => fs::write(dir.join("layers").join(file), "").unwrap(),
+            Event::Flag { file, is_raised: false } => _ = fs::remove_file(dir.join("layers").join(file)),
+            _ => {}
+        }
         let (Event::Write { file, .. } | Event::Punch { file, .. }) = event else { continue };
         let is_synced = events[index..].iter().any(|later| matches!(later, Event::Sync { file: it } if it == file));
         match event {
@@ -158,9 +164,13 @@ fn crashed(first_record: &[u8], events: &[Event], random: &mut Random) -> Disk {
                 let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
                 rustix::fs::fallocate(open(file), punch, *offset, *len).unwrap();
             }
-            Event::Sync { .. } | Event::List(_) => {}
+            Event::Sync { .. } | Event::List(_) | Event::Flag { .. } => {}
         }
     }
+    for entry in &list.0 {
+        open(&format!("{}.marks.twin", entry.layer)).set_modified(std::time::SystemTime::now()).unwrap();
+    }
+    fs::write(dir.join("layers/0.marks"), "").unwrap();
     Disk { store: Store::open(&dir, LockMode::Exclusive).unwrap(), dir, _parent: parent }
 }
 
@@ -212,6 +222,7 @@ fn lose_power(make: fn() -> Disk, first: &Model) {
             assert_eq!(AREAS.map(|area| stack.numbers(area)), found, "seed {seed}, event {cut}: after the merges");
             let plain_record = disk.store.superblock().render_with(&LayerList::default(), true);
             assert_eq!(fs::read(disk.dir.join("volume.json")).unwrap(), plain_record);
+            assert!(crate::DamageNotes::read(&disk.dir).is_empty(), "seed {seed}, event {cut}: a false alarm");
             assert!(is_clone || plain_record == first_record);
             assert!(!disk.dir.join("layers").exists(), "seed {seed}, event {cut}");
         }

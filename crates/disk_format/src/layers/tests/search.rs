@@ -145,7 +145,8 @@ fn block_with_a_damaged_mark_counts_as_data() {
     stack.discard(8..16);
     stack.snap("b");
     assert_eq!(next_data(&open(&disk, "b"), 0), SECTORS);
-    let marks = File::options().write(true).open(disk.dir.join("layers/1.marks")).unwrap();
-    marks.write_all_at(&[0xff; 8], 0).unwrap();
+    for name in ["layers/1.marks", "layers/1.marks.twin"] {
+        File::options().write(true).open(disk.dir.join(name)).unwrap().write_all_at(&[0xff; 8], 0).unwrap();
+    }
     assert_eq!(next_data(&open(&disk, "b"), 0), 8);
 }

@@ -120,6 +120,7 @@ fn missing_short_and_unlisted_files_are_named() {
             opened => Ok(opened.unwrap_err().to_string()),
         })
     };
+    fs::remove_file(dir.join("layers/1.marks.twin")).unwrap();
     for name in ["layers/1", "layers/1.marks"] {
         let (path, away) = (dir.join(name), dir.join("away"));
         fs::rename(&path, &away).unwrap();
