@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use block_io::sums::LENGTH_BYTES_MAX;
 use disk_format::DamageNotes;
 use model::{DAMAGE_BLOCK_BYTES, LostRanges, NodeName, Snapshot, View};
 
@@ -9,8 +10,11 @@ use model::{DAMAGE_BLOCK_BYTES, LostRanges, NodeName, Snapshot, View};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Integrity {
-    /// True if the disk is meant to have sums.
+    /// True if the disk is meant to have checksums, and is not too large for them.
     pub sums: bool,
+    /// Set if the disk cannot have checksums, or if some of its files have none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub no_checksums: Option<NoChecksums>,
     /// The stored bytes that no sum protects, on the copy that has the most. `None` if no copy was asked.
     pub unchecked_bytes: Option<u64>,
     /// How many blocks were healed on the present copies.
@@ -28,6 +32,17 @@ pub struct Integrity {
     pub damaged_files: Vec<DamagedFile>,
     /// One entry for each copy. Empty for a disk in one folder.
     pub copies: Vec<CopyIntegrity>,
+}
+
+/// Why a disk has no checksums, whatever its setting is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum NoChecksums {
+    /// The disk is larger than checksums can cover.
+    TooLarge,
+    /// Some file of some copy goes without them.
+    #[serde(other)]
+    Missing,
 }
 
 /// A range of a disk that no copy can read.
@@ -89,12 +104,26 @@ impl Integrity {
         let copies: Vec<CopyIntegrity> = copies.collect();
         let scrub = view.upkeep.scrub.unwrap_or_default();
         Integrity {
-            sums: view.upkeep.sums == Some(true),
             healed_blocks: copies.iter().fold(0, |blocks, copy| blocks.saturating_add(copy.healed_blocks)),
             unrepaired_bytes: scrub.wrong_bytes,
             scrubbed: Some(scrub.ended_s).filter(|ended_s| *ended_s > 0),
             copies,
             ..Integrity::of_lost(&view.upkeep.lost, &view.snapshots)
+        }
+        .with_sums(view.upkeep.sums == Some(true), view.size_bytes)
+    }
+
+    /// Adds whether a disk of `size_bytes` has checksums, if its setting is `is_wanted`.
+    pub fn with_sums(self, is_wanted: bool, size_bytes: u64) -> Integrity {
+        let is_too_large = size_bytes > LENGTH_BYTES_MAX;
+        let no_checksums = is_too_large.then_some(NoChecksums::TooLarge);
+        Integrity { sums: is_wanted && !is_too_large, no_checksums, ..self }
+    }
+
+    /// Adds that some file has no checksums. That is worth telling only if the disk is meant to have them.
+    pub fn note_missing_sums(&mut self) {
+        if self.sums {
+            self.no_checksums = Some(NoChecksums::Missing);
         }
     }
 

@@ -17,6 +17,8 @@ use super::{
     open_data, open_folder, origin_link, sums, superblock_file,
 };
 use block_io::replace::{Draft, OWNER_ONLY};
+use block_io::size;
+use block_io::sums::LENGTH_BYTES_MAX;
 use model::{Layer, Origin};
 
 /// The folder and the data of a volume, both locked exclusively.
@@ -47,6 +49,7 @@ pub fn create(
         Content::Device(path) => Some(Device::hold(path, superblock.size_bytes)?),
         Content::Zeros | Content::Origin(..) => None,
     };
+    let has_sums = has_sums && !is_too_large_for_sums(dir, superblock);
     let has_sums = has_sums && !device.as_ref().is_some_and(Device::may_be_written_elsewhere);
     let origin = match content {
         Content::Origin(origin, _) => Some(origin),
@@ -121,6 +124,16 @@ pub fn create(
     files.keep();
     made.keep();
     Ok(LockedFiles { folder, data })
+}
+
+/// Whether the volume is larger than checksums can cover. Warns if so.
+fn is_too_large_for_sums(dir: &Path, superblock: &Superblock) -> bool {
+    let is_too_large = superblock.size_bytes > LENGTH_BYTES_MAX;
+    if is_too_large {
+        let limit = size::rounded(LENGTH_BYTES_MAX);
+        log::warn!("{}: the volume gets no checksums, because it has more than {limit}", dir.display());
+    }
+    is_too_large
 }
 
 fn make_first_layer(dir: &Path, has_sums: bool) -> Result<(), StoreError> {

@@ -38,6 +38,20 @@ pub fn has_sums(dir: &Path) -> Result<bool, StoreError> {
     Ok(serde_json::from_slice::<Features>(&content).is_ok_and(|features| features.has(FEATURE)))
 }
 
+/// Whether some file of the copy in `dir` goes without checksums, although it has data or a process holds it. That is so
+/// if they were deleted, or if the file system had no room for them or cannot map them. Needs no lock.
+pub fn are_missing(dir: &Path) -> Result<bool, StoreError> {
+    let is_held = crate::LockHolder::read(dir).is_ok_and(|holder| holder.is_some_and(|holder| holder.is_alive()));
+    for path in sector_files(dir)? {
+        let has_files = beside(&path, TABLE).exists() && beside(&path, MAP).exists();
+        let has_data = path.metadata().is_ok_and(|file| !file.is_file() || folder::allocated_bytes(&file) > 0);
+        if !has_files && (has_data || (is_held && path.ends_with(DATA_FILE))) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// How many stored bytes of the copy in `dir` no sum protects, at most. Needs no lock.
 pub fn unchecked_bytes(dir: &Path) -> Result<u64, StoreError> {
     let has_sums = has_sums(dir)?;

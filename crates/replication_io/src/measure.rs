@@ -76,7 +76,7 @@ pub fn folder(dir: &Path) -> Result<FreeSpace, StoreError> {
         modified_ns: store.modified().and_then(nanoseconds),
         clock_ns: nanoseconds(SystemTime::now()),
         made_s: made_s(dir),
-        has_sums: sums::has_sums(dir)?,
+        has_sums: sums::has_sums(dir)? && !sums::are_missing(dir)?,
         unchecked_bytes: sums::unchecked_bytes(dir).ok(),
         damage: DamageNotes::read(dir),
         ..file_system(place)?

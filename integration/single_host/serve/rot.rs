@@ -6,7 +6,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use admin::integrity::{Integrity, LostPlace};
+use admin::integrity::{Integrity, LostPlace, NoChecksums};
 use support::clones::{MIB, without_fill};
 use support::configuration::Configuration;
 use support::guest::Guest;
@@ -268,6 +268,20 @@ fn idle_disk_gets_sums_for_the_data_that_it_has() {
     disk.assert_undamaged();
     flip(&disk.0.data_path(), AT);
     assert_only_one_block_fails(&mut Served::start(&disk.0).guest(), &content());
+}
+
+#[test]
+fn disk_that_is_too_large_for_checksums_says_so() {
+    let disk = Disk(Volume::create_in("/dev/shm".as_ref(), Configuration::USUAL, SIZE as u64));
+    let warning = succeed(&mut disk.command("volume resize volume 257T")).stderr;
+    assert!(String::from_utf8_lossy(&warning).contains("no checksums any more"), "{warning:?}");
+    let said = succeed(&mut disk.command("volume set volume --sums on")).stdout;
+    assert!(String::from_utf8_lossy(&said).contains("off, because"), "{said:?}");
+    let new = Disk(Volume::create_in("/dev/shm".as_ref(), Configuration::USUAL, 257 << 40));
+    for disk in [disk, new] {
+        let integrity = disk.integrity();
+        assert_eq!((integrity.sums, integrity.no_checksums), (false, Some(NoChecksums::TooLarge)));
+    }
 }
 
 #[test]

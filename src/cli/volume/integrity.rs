@@ -3,9 +3,10 @@
 use std::fmt::Write;
 
 use crate::cli::{CliError, duration, size};
-use admin::integrity::{DamagedFile, Integrity, LostPlace};
+use admin::integrity::{DamagedFile, Integrity, LostPlace, NoChecksums};
 use admin::snapshots::now_s;
 use admin::volume_status::VolumeStatus;
+use block_io::sums::LENGTH_BYTES_MAX;
 use manager::orders::{Order, Terms, give};
 use manager::{Handle, Kind};
 use ownership::folder;
@@ -66,12 +67,22 @@ pub fn for_people(integrity: &Integrity) -> String {
 }
 
 fn sums(integrity: &Integrity) -> String {
+    match integrity.no_checksums {
+        Some(NoChecksums::TooLarge) => return format!("off, because {}", size_limit()),
+        Some(NoChecksums::Missing) => return "on, but some files have no checksums at present".to_owned(),
+        None => {}
+    }
     match (integrity.sums, integrity.unchecked_bytes) {
         (false, _) => "off".to_owned(),
         (true, None) => "on".to_owned(),
         (true, Some(0)) => "on, for all data".to_owned(),
         (true, Some(bytes)) => format!("on, but up to {} are not checked yet", size::rounded(bytes)),
     }
+}
+
+/// The reason why a large disk has no checksums, as a clause.
+pub fn size_limit() -> String {
+    format!("a disk of more than {} cannot have checksums", size::rounded(LENGTH_BYTES_MAX))
 }
 
 pub fn blocks(count: u64) -> String {
@@ -92,6 +103,7 @@ pub mod tests {
             CopyIntegrity { node: "node-a".to_owned(), healed_blocks: 17, unchecked_bytes: Some(1), rotting: true };
         Integrity {
             sums: true,
+            no_checksums: Some(NoChecksums::Missing),
             unchecked_bytes: Some(64 << 20),
             healed_blocks: 17,
             lost_blocks: 1,
@@ -109,7 +121,8 @@ pub mod tests {
 
     #[test]
     fn damage_is_named_with_its_copy_and_its_place() {
-        let text = for_people(&Integrity { scrubbed: None, damaged_files: Vec::new(), ..example() });
+        let text =
+            for_people(&Integrity { scrubbed: None, no_checksums: None, damaged_files: Vec::new(), ..example() });
         let lines = [
             "sums          on, but up to 64 MiB are not checked yet",
             "healed        17 blocks on node-a, which KEEPS ROTTING",

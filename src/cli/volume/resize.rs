@@ -2,8 +2,10 @@
 
 use clap::Args;
 
+use super::integrity;
 use crate::cli::disk_args::{DiskArg, VolumeArgs};
 use crate::cli::{CliError, output, size, usage};
+use block_io::sums::LENGTH_BYTES_MAX;
 use manager::orders::{Order, Terms, give};
 
 #[derive(Args)]
@@ -24,6 +26,11 @@ const EXAMPLES: &str = "  \
 
 pub fn run(args: &ResizeArgs) -> Result<(), CliError> {
     let volume = args.volume.resolve_in_site(&args.disk.disk)?;
+    let loses_checksums =
+        args.size > LENGTH_BYTES_MAX && integrity::of_disk(&volume).is_some_and(|integrity| integrity.sums);
     give::<()>(&volume, &Order::Resize { size_bytes: args.size }, Terms::default())?;
+    if loses_checksums {
+        log::warn!("{volume} has no checksums any more, because {}", integrity::size_limit());
+    }
     output::print(&format!("{volume} has {} now\n", size::exact(args.size)))
 }

@@ -14,6 +14,7 @@ use crate::cli::disk;
 use crate::cli::disk_args::DiskArg;
 use crate::cli::io_limits::LimitArgs;
 use crate::cli::{CliError, output, usage};
+use admin::integrity::NoChecksums;
 use admin::volume_status::{ReplicationStatus, StatusSource, VolumeStatus};
 use block_io::throttle::IoLimits;
 use manager::Handle;
@@ -85,7 +86,8 @@ pub fn run(args: &SetArgs) -> Result<(), CliError> {
         copy_count::set(volume, count, &args.spec)?;
     }
     if let Some(sums) = args.sums {
-        let lost_blocks = integrity::of_disk(volume).map_or(0, |integrity| integrity.lost_blocks);
+        let before = integrity::of_disk(volume).unwrap_or_default();
+        let lost_blocks = before.lost_blocks;
         if sums == Switch::Off && lost_blocks > 0 {
             log::warn!(
                 "without sums, the guest gets wrong data for {} that had failed",
@@ -93,7 +95,9 @@ pub fn run(args: &SetArgs) -> Result<(), CliError> {
             );
         }
         give::<()>(volume, &Order::SetSums(sums == Switch::On), Terms::default())?;
+        let too_large = format!("checksums: off, because {}\n", integrity::size_limit());
         output::print(match sums {
+            Switch::On if before.no_checksums == Some(NoChecksums::TooLarge) => &too_large,
             Switch::On => "sums: on. `sealblk disk status` shows how much is not checked yet\n",
             Switch::Off => "sums: off\n",
         })?;

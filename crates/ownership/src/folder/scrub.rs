@@ -11,7 +11,7 @@ use admin::messages::{Failure, FoundRange, ScrubLine, ScrubOutcome, ScrubRequest
 use admin::snapshots::now_s;
 use block_io::background::{BackgroundPace, WorkStep};
 use disk_format::layers::{self, Inspection};
-use disk_format::{DamageNotes, ScrubFile, StoreError, sums};
+use disk_format::{DamageNotes, ScrubFile, StoreError, read_superblock, sums};
 use model::{DAMAGE_BLOCK_BYTES, LostRange, LostRanges};
 use replication::writer::Outcome;
 
@@ -148,13 +148,17 @@ pub fn run(
 /// The damage of the volume in `dir`, as far as it is known. Needs no lock.
 pub fn integrity(dir: &Path) -> Result<Integrity, StoreError> {
     let file = ScrubFile::read(dir).unwrap_or_default();
-    Ok(Integrity {
-        sums: sums::has_sums(dir)?,
+    let integrity = Integrity {
         unchecked_bytes: Some(sums::unchecked_bytes(dir)?),
         scrubbed: file.was_scrubbed.then_some(file.ended_s),
         damaged_files: DamagedFile::of_notes(&DamageNotes::read(dir), None),
         ..Integrity::of_lost(&file.lost, &layers::read_list(dir)?.snapshots())
-    })
+    };
+    let mut integrity = integrity.with_sums(sums::has_sums(dir)?, read_superblock(dir)?.size_bytes);
+    if sums::are_missing(dir)? {
+        integrity.note_missing_sums();
+    }
+    Ok(integrity)
 }
 
 /// Records that a scrub has read the whole disk.

@@ -182,6 +182,9 @@ impl DamageWatch {
                 integrity.damaged_files.extend(DamagedFile::of_notes(&space.damage, Some(&member.node)));
             }
         }
+        if view.present().any(|member| measured.get(&member.node).is_some_and(|copy| !copy.space.has_sums)) {
+            integrity.note_missing_sums();
+        }
         drop(measured);
         integrity.unchecked_bytes = integrity.copies.iter().filter_map(|copy| copy.unchecked_bytes).max();
         self.is_asked.store(true, Ordering::Relaxed);

@@ -11,6 +11,7 @@ use support::networked::{Nodes, Plan, name, succeed};
 use support::pattern::pattern;
 use support::request::{DISCARD, OK};
 use support::snapshots::{await_merged, content};
+use support::wait_until;
 use tempfile::TempDir;
 
 const PLAN: Plan = Plan { size_bytes: 8 << 20, ..Plan::USUAL };
