@@ -92,6 +92,7 @@ mod tests {
                     left_bytes: 0,
                     untold: 0,
                     unchecked_bytes: None,
+                    unverified_bytes: 0,
                     members: vec![Compared { node: "a".to_owned(), bytes: 1 << 20 }],
                 }),
             ],

@@ -179,6 +179,11 @@ pub enum CliError {
     )]
     Damaged { volume: String, lost: String },
     #[error(
+        "up to {unverified} of {volume} could not be checked, because their checksums are damaged, missing, or outdated by a \
+         crash: check the files in the guest. The disk gets new checksums when a VM uses it"
+    )]
+    Unverified { volume: String, unverified: String },
+    #[error(
         "no process serves {}, so there is none to replace. A running disk keeps its socket: to move it, restart the service",
         .socket.display()
     )]

@@ -234,6 +234,9 @@ pub struct ScrubOutcome {
     /// For a volume in one folder, the stored bytes that were only read, because no sum protects them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unchecked_bytes: Option<u64>,
+    /// For a volume in one folder that is meant to have checksums, the bytes whose checksums are damaged or missing.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub unverified_bytes: u64,
     /// How much of each member's copy was compared. Empty for a volume in one folder.
     pub members: Vec<Compared>,
 }
@@ -251,6 +254,10 @@ impl ScrubOutcome {
     pub fn is_equal(&self) -> bool {
         self.left_bytes == 0 && self.members.iter().all(|member| member.bytes >= self.size)
     }
+}
+
+fn is_zero(count: &u64) -> bool {
+    *count == 0
 }
 
 #[cfg(test)]
@@ -367,6 +374,7 @@ mod tests {
             left_bytes,
             untold: 0,
             unchecked_bytes: None,
+            unverified_bytes: 0,
             members: vec![Compared { node: "a".to_owned(), bytes: 100 }, Compared { node: "b".to_owned(), bytes }],
         };
         assert!(outcome(0, 100).is_equal());

@@ -520,6 +520,7 @@ mod tests {
                 left_bytes: 0,
                 untold: 0,
                 unchecked_bytes: None,
+                unverified_bytes: 0,
                 members: Vec::new(),
             })
         }

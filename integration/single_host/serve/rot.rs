@@ -271,6 +271,27 @@ fn idle_disk_gets_sums_for_the_data_that_it_has() {
 }
 
 #[test]
+fn scrub_of_a_stopped_disk_fails_if_its_checksums_are_damaged_or_missing() {
+    let disk = Disk::new(Configuration::USUAL);
+    for name in ["volume/data.sums", "volume/data.zones"] {
+        let path = disk.path(name);
+        let good = fs::read(&path).unwrap();
+        let with_zeros = [&[0; 512], &good[512..]].concat();
+        for damaged in [Some(&with_zeros[..]), Some(&[][..]), None] {
+            match damaged {
+                Some(content) => fs::write(&path, content).unwrap(),
+                None => fs::remove_file(&path).unwrap(),
+            }
+            let said = fail(&mut disk.command("volume scrub volume"));
+            assert!(said.contains("could not be checked"), "{name}: {said}");
+        }
+        assert_eq!(disk.integrity().no_checksums, Some(NoChecksums::Missing));
+        fs::write(&path, good).unwrap();
+        disk.assert_undamaged();
+    }
+}
+
+#[test]
 fn disk_that_is_too_large_for_checksums_says_so() {
     let disk = Disk(Volume::create_in("/dev/shm".as_ref(), Configuration::USUAL, SIZE as u64));
     let warning = succeed(&mut disk.command("volume resize volume 257T")).stderr;

@@ -107,7 +107,15 @@ mod tests {
     fn outcome(bytes_of_b: u64) -> ScrubOutcome {
         let members = [("a", 8), ("b", bytes_of_b), ("c", 8)];
         let members = members.map(|(node, bytes)| Compared { node: node.to_owned(), bytes }).into();
-        ScrubOutcome { size: 8, repaired_bytes: 0, left_bytes: 0, untold: 0, unchecked_bytes: None, members }
+        ScrubOutcome {
+            size: 8,
+            repaired_bytes: 0,
+            left_bytes: 0,
+            untold: 0,
+            unchecked_bytes: None,
+            unverified_bytes: 0,
+            members,
+        }
     }
 
     #[test]

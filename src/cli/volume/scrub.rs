@@ -161,6 +161,10 @@ fn conclude(args: &ScrubArgs, volume: &Handle, outcome: &ScrubOutcome, findings:
     if outcome.members.is_empty() && outcome.left_bytes > 0 {
         return Err(CliError::Damaged { volume: volume.to_string(), lost: size::rounded(outcome.left_bytes) });
     }
+    if outcome.unverified_bytes > 0 {
+        let unverified = size::rounded(outcome.unverified_bytes);
+        return Err(CliError::Unverified { volume: volume.to_string(), unverified });
+    }
     if !outcome.is_equal() {
         return Err(CliError::NotEqual { volume: volume.to_string(), what: what_is_left(outcome) });
     }
@@ -189,7 +193,7 @@ fn for_people(outcome: &ScrubOutcome) -> String {
         text += &format!("repaired {}\n", size::rounded(outcome.repaired_bytes));
     }
     match outcome.unchecked_bytes {
-        _ if !outcome.is_equal() => {}
+        _ if !outcome.is_equal() || outcome.unverified_bytes > 0 => {}
         None => text += "the copies are equal\n",
         Some(0) => text += "every block matches its sum\n",
         Some(bytes) => text += &format!("every block can be read, but up to {} have no sums\n", size::rounded(bytes)),
@@ -251,7 +255,7 @@ pub mod tests {
         };
         let mut lines: Vec<ScrubLine> = outcomes.map(found).into();
         lines.push(ScrubLine::Progress { position: 0, size: 1 });
-        lines.push(ScrubLine::Outcome(ScrubOutcome { unchecked_bytes: Some(1), ..outcome(0, 1) }));
+        lines.push(ScrubLine::Outcome(ScrubOutcome { unchecked_bytes: Some(1), unverified_bytes: 1, ..outcome(0, 1) }));
         lines.push(ScrubLine::Refused("busy".to_owned()));
         [as_json, as_earlier_json]
             .map(|as_json| lines.iter().map(|line| serde_json::from_str(&as_json(line)).unwrap()).collect())
@@ -260,7 +264,15 @@ pub mod tests {
     fn outcome(left_bytes: u64, bytes: u64) -> ScrubOutcome {
         let member = |node: &str, bytes| Compared { node: node.to_owned(), bytes };
         let members = vec![member("node-a", 8192), member("node-b", bytes)];
-        ScrubOutcome { size: 8192, repaired_bytes: 512, left_bytes, untold: 0, unchecked_bytes: None, members }
+        ScrubOutcome {
+            size: 8192,
+            repaired_bytes: 512,
+            left_bytes,
+            untold: 0,
+            unchecked_bytes: None,
+            unverified_bytes: 0,
+            members,
+        }
     }
 
     #[test]

@@ -61,6 +61,7 @@ use std::io;
 use std::ops::Range;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, RwLock};
 
 use rustix::fs::{Advice, SeekFrom};
@@ -190,6 +191,13 @@ impl BlockFile {
             self.replace_checks(Checks::Read(reader));
         }
         Ok(())
+    }
+
+    /// How many bytes were read that neither match their checksums nor are known to be damaged, because those checksums are
+    /// damaged, missing or outdated. `None` unless [`read_sums`](Self::read_sums) checks the reads.
+    pub fn unverified_bytes(&self) -> Option<u64> {
+        let Checks::Read(reader) = &*self.checks() else { return None };
+        Some(reader.unverified_blocks.load(Ordering::Relaxed) * BLOCK_BYTES)
     }
 
     /// Ends all checks. The table must be durably deleted first.

@@ -10,6 +10,7 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -39,6 +40,8 @@ pub(super) struct Reader {
     is_ciphertext: bool,
     id: TableId,
     length_bytes: u64,
+    /// How many blocks were read that neither match nor are known to be damaged.
+    pub(super) unverified_blocks: AtomicU64,
 }
 
 /// A block that does not match, as one look has seen it.
@@ -64,6 +67,7 @@ impl Reader {
             id: table.id()?,
             table,
             length_bytes,
+            unverified_blocks: AtomicU64::new(0),
         }))
     }
 
@@ -123,6 +127,7 @@ impl Reader {
             return offset >= self.length_bytes;
         }
         let mut unsummed_zone = None;
+        let mut unsummed_blocks = 0;
         // SAFETY: passed on to the caller.
         for (block, sum) in blocks_of(&range).zip(unsafe { sums_of(segments, Sum::of) }) {
             let zone = block / ZONE_BLOCKS;
@@ -137,7 +142,9 @@ impl Reader {
                 return false;
             }
             unsummed_zone = Some(zone);
+            unsummed_blocks += 1;
         }
+        self.count_unverified(unsummed_blocks);
         true
     }
 
@@ -161,6 +168,7 @@ impl Reader {
         let mut is_cache_dropped = false;
         for _ in 0..LOOKS_MAX {
             if self.is_outdated(zone) {
+                self.count_unverified(self.map.is_broken().into());
                 return Ok(());
             }
             if let Some(holder) = Holder::of(self.id)
@@ -206,11 +214,18 @@ impl Reader {
                 report_damage(file, block);
                 return Err(DAMAGED);
             }
+            self.count_unverified(1);
             let has_no_sum = record == Record::Blank && seen.stored == Sum::HOLE;
             return if has_no_sum { Ok(()) } else { on_unproven };
         }
         // The block is written again and again. Its holder checks it.
         Ok(())
+    }
+
+    fn count_unverified(&self, blocks: u64) {
+        if blocks > 0 {
+            self.unverified_blocks.fetch_add(blocks, Ordering::Relaxed);
+        }
     }
 
     fn record(&self, zone: u64) -> Record {

@@ -17,6 +17,8 @@ pub struct Inspection {
     files: Files,
     size_bytes: u64,
     scratch: Scratch,
+    /// How much was read of files that have no usable checksums at all.
+    unsummed_bytes: u64,
 }
 
 impl Inspection {
@@ -31,6 +33,7 @@ impl Inspection {
                     files: files?,
                     size_bytes: superblock.size_bytes,
                     scratch: Scratch::default(),
+                    unsummed_bytes: 0,
                 });
             }
         }
@@ -68,7 +71,18 @@ impl Inspection {
         for layer in self.layers() {
             self.search(layer, range.clone(), &mut lost)?;
         }
+        for file in &self.files.open {
+            if file.sectors.unverified_bytes().is_none() && file.has_data(&range)? {
+                self.unsummed_bytes += range.end - range.start;
+            }
+        }
         Ok(lost)
+    }
+
+    /// How many bytes, at most, [`find_lost`](Self::find_lost) has read without a checksum that confirms them.
+    pub fn unverified_bytes(&self) -> u64 {
+        let of_files = self.files.open.iter().filter_map(|file| file.sectors.unverified_bytes());
+        self.unsummed_bytes + of_files.sum::<u64>()
     }
 
     /// Reads all marks and holds, and notes the damaged files in the copy's [`DamageNotes`](crate::DamageNotes).

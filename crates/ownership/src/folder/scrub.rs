@@ -20,6 +20,8 @@ pub(super) struct Pass {
     dir: PathBuf,
     inspection: Inspection,
     opened: Instant,
+    /// The unverified bytes of the inspections before the present one.
+    earlier_unverified_bytes: u64,
     /// Everything before this byte has been read.
     pub(super) position: u64,
     /// The most bytes to read in a second.
@@ -40,6 +42,7 @@ impl Pass {
             dir: dir.to_owned(),
             inspection: Inspection::open(dir)?,
             opened: Instant::now(),
+            earlier_unverified_bytes: 0,
             position: from / DAMAGE_BLOCK_BYTES * DAMAGE_BLOCK_BYTES,
             rate,
             pace: BackgroundPace::default(),
@@ -50,10 +53,16 @@ impl Pass {
         self.inspection.size_bytes()
     }
 
+    /// How many bytes, at most, the pass has read without a checksum that confirms them.
+    pub(super) fn unverified_bytes(&self) -> u64 {
+        self.earlier_unverified_bytes + self.inspection.unverified_bytes()
+    }
+
     /// Reads the next stored piece before `end`, and records what is lost there. `requests` is the guest's count.
     pub(super) fn step(&mut self, end: u64, requests: u64) -> Result<Step, Failure> {
         // Snapshots come and go, and an open file keeps its space.
         if self.opened.elapsed() >= REOPEN_EVERY {
+            self.earlier_unverified_bytes = self.unverified_bytes();
             self.inspection = Inspection::open(&self.dir)?;
             self.opened = Instant::now();
         }
@@ -141,8 +150,15 @@ pub fn run(
         }
     }
     pass.end()?;
-    let unchecked_bytes = Some(sums::unchecked_bytes(dir)?);
-    Ok(ScrubOutcome { size, repaired_bytes: 0, left_bytes, untold: 0, unchecked_bytes, members: Vec::new() })
+    let Integrity { sums: has_sums, unchecked_bytes, .. } = integrity(dir)?;
+    let unverified_bytes = if has_sums { pass.unverified_bytes() } else { 0 };
+    let unchecked_bytes = match unchecked_bytes.unwrap_or_default() {
+        // An empty disk without checksums must not pass for one that has them.
+        0 if !has_sums => Some(size),
+        bytes => Some(bytes.max(unverified_bytes)),
+    };
+    let members = Vec::new();
+    Ok(ScrubOutcome { size, repaired_bytes: 0, left_bytes, untold: 0, unchecked_bytes, unverified_bytes, members })
 }
 
 /// The damage of the volume in `dir`, as far as it is known. Needs no lock.

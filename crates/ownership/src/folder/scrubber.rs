@@ -151,6 +151,13 @@ impl Work {
             return Ok(Err(error));
         }
         match lost_bytes {
+            0 if pass.unverified_bytes() > 0 => {
+                let unverified = rounded(pass.unverified_bytes());
+                log::info!(
+                    "{}: every block can be read, but no checksum confirms up to {unverified}",
+                    self.dir.display()
+                )
+            }
             0 => log::info!("{}: the scrub has found no damage", self.dir.display()),
             _ => {
                 log::error!("{}: {} cannot be read: see `sealblk disk status`", self.dir.display(), rounded(lost_bytes))

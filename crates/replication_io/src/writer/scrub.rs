@@ -214,6 +214,7 @@ fn outcome(state: &SharedState, round: &ScrubPass) -> ScrubOutcome {
         left_bytes: round.left_bytes,
         untold: state.rounds.untold,
         unchecked_bytes: None,
+        unverified_bytes: 0,
         members: members.collect(),
     }
 }
