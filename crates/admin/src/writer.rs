@@ -249,6 +249,9 @@ impl State {
                     log::warn!("cannot start a thread for a client of the admin socket: {error}");
                 }
             }
+            if let Some(last) = in_copy.and_then(Arc::into_inner) {
+                drop_apart(last);
+            }
         }
     }
 
@@ -257,8 +260,8 @@ impl State {
     fn listener_in_copy(&self) -> Option<Arc<AdminListener>> {
         let mut claimed = lock(&self.claimed);
         let Claimed { writer, in_copy, .. } = claimed.as_mut()?;
-        if !writer.has_local_copy() {
-            *in_copy = None;
+        if let Some(listener) = in_copy.take_if(|_| !writer.has_local_copy()) {
+            drop_apart(listener);
         }
         in_copy.clone()
     }
@@ -290,6 +293,12 @@ impl State {
         // This fails only when the counter is full, and then the descriptor is readable.
         let _ = self.changed.write(1);
     }
+}
+
+/// Drops the listener in a copy's folder in a thread of its own, because closing it waits for a drive that may hang.
+fn drop_apart(listener: impl Send + 'static) {
+    // Without a thread, the listener is dropped here.
+    let _ = thread::Builder::new().name("admin-close".to_owned()).spawn(move || drop(listener));
 }
 
 fn answer(client: &Client, request: AdminRequest, state: &State) -> io::Result<()> {

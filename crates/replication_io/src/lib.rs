@@ -19,6 +19,7 @@
 pub mod copy;
 #[cfg(feature = "testing")]
 mod earlier_protocol;
+mod errands;
 pub mod measure;
 pub mod permit;
 pub mod presence;

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use uuid::Uuid;
 
+use super::errands::Errands;
 use super::wire::FreeSpace;
 use super::{each, transport};
 use disk_format::{DamageNotes, LockMode, Store, StoreError, sums};
@@ -44,7 +45,7 @@ impl Measuring<'_> {
     fn copy(&self, member: Member) -> Option<Measurement> {
         let asked = SystemTime::now();
         let space = match self.dir {
-            Some(dir) if member.node == *self.node => folder(dir).map_err(|error| error.to_string()),
+            Some(dir) if member.node == *self.node => own_folder(dir),
             _ => {
                 let deadline = Instant::now() + self.timeout;
                 let answer =
@@ -62,6 +63,16 @@ impl Measuring<'_> {
                 None
             }
         }
+    }
+}
+
+/// Measures the copy on this node, unless its drive hangs.
+fn own_folder(dir: &Path) -> Result<FreeSpace, String> {
+    static ERRANDS: Errands = Errands::new();
+    let dir = dir.to_owned();
+    match ERRANDS.run(move || folder(&dir)) {
+        Some(measured) => measured.map_err(|error| error.to_string()),
+        None => Err("its drive does not answer".to_owned()),
     }
 }
 

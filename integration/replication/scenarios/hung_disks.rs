@@ -1,11 +1,12 @@
 //! Hung disks. A replica acknowledges writes before its disk has done them: they must survive when the disk hangs and
-//! the process is killed. A writer whose own disk hangs must not give up other copies.
+//! the process is killed. A writer whose own disk hangs goes on with the other copies.
 
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::process::Command;
 use std::thread;
 
+use model::{MemberIndex, View};
 use rustix::process::Signal;
 use support::loopback::{Frozen, LoopDevice, Mount, run};
 use support::networked::{Nodes, PEER_TIMEOUT_TIME, Plan, name};
@@ -58,7 +59,7 @@ fn writes_acknowledged_before_replica_crash_are_resent() {
 }
 
 #[test]
-fn hung_disk_of_writer_drops_no_other_copy() {
+fn guest_goes_on_while_disk_of_writer_hangs() {
     let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let disk = Mount::ext4(LoopDevice::attach(folder.path(), 256 << 20, 512), folder.path());
     let mut nodes = Nodes::start(&Plan::USUAL);
@@ -67,20 +68,18 @@ fn hung_disk_of_writer_drops_no_other_copy() {
     nodes.await_in_sync(0);
     let load = Load::start(&writer.socket, new_model(&Plan::USUAL), Manner::usual(32));
     load.await_progress(1000);
-    for _ in 0..TURNS {
-        load.rest(true);
-        // After this, every region needs an intent on the disk before its next write.
-        nodes.await_settled(0);
-        let view = nodes.status(0).view;
-        let frozen = Frozen::freeze(&disk.path);
-        load.rest(false);
-        load.await_standstill("the guest's writes while a disk holds still");
-        thread::sleep(PEER_TIMEOUT_TIME * 2);
-        drop(frozen);
-        load.await_progress(1000);
-        let status = nodes.status(0);
-        assert_eq!((status.in_sync, status.view), (3, view), "{status:#?}");
-    }
+    load.rest(true);
+    // After this, every region needs an intent on the disk before its next write.
+    nodes.await_settled(0);
+    let frozen = Frozen::freeze(&disk.path);
+    load.rest(false);
+    load.await_progress(1000);
+    let is_alone_behind = |view: &View| view.in_sync().eq([MemberIndex(1), MemberIndex(2)]);
+    load.await_that("only the writer's own copy is behind", || is_alone_behind(&nodes.view()));
+    // The writes that the disk has kept land now, and the guest has written their blocks again.
+    drop(frozen);
+    nodes.await_in_sync(0);
+    load.await_progress(1000);
     load.finish();
     writer.process.terminate();
     nodes.assert_equal();

@@ -156,6 +156,7 @@ fn writer_options(args: &ServeArgs, object: Option<&Object>) -> Options {
             EngineChoice::Fixed(kind) => Some(kind),
         },
         queues: args.tuning.queues,
+        poll_limit: Duration::from_micros(args.tuning.poll_us),
         peer_timeout: args.replication.peer_timeout(),
         below_min,
         resync_rate: args.tuning.resync_rate(),

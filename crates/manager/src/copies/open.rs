@@ -57,6 +57,8 @@ pub struct Options {
     /// The I/O engine for the copy on this node. `None` chooses the engine that suits the disk.
     pub engine: Option<EngineKind>,
     pub queues: u16,
+    /// See [`Setup::poll_limit`].
+    pub poll_limit: Duration,
     /// How long a copy may take to answer before the volume continues without that copy.
     pub peer_timeout: Duration,
     pub below_min: BelowMin,
@@ -70,6 +72,7 @@ impl Default for Options {
         Options {
             engine: None,
             queues: 1,
+            poll_limit: Duration::ZERO,
             peer_timeout: Duration::from_secs(3),
             below_min: BelowMin::Error,
             resync_rate: ResyncRate { min: 16 << 20, max: 1 << 30 },
@@ -107,6 +110,7 @@ pub fn open(opening: Opening<'_>) -> Result<Opened, ManagerError> {
         tls,
         right: WriteRight::of_key(signer),
         queues: options.queues + fill_queues,
+        poll_limit: options.poll_limit,
         opening_time: options.peer_timeout,
         scrub: options.scrub,
         settings: writer_settings(&options),

@@ -103,6 +103,7 @@ impl Repair {
             tls: self.tls,
             right: self.right,
             queues: 0,
+            poll_limit: options.poll_limit,
             opening_time: options.peer_timeout,
             scrub: None,
             settings: writer_settings(&options),

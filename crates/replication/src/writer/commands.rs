@@ -7,6 +7,8 @@
 //! A late answer may be the fault of this process: the thread of a channel did not get to read its sockets. So before a
 //! member is given up for it, [`Action::Drain`] has the channel read everything that has arrived.
 //!
+//! The copy in this process is given up like any other when its drive hangs, but only while another copy in sync answers.
+//!
 //! Invariant: nothing waits for a channel on which the guest has no request, because its thread may sleep on something
 //! other than its sockets. Only reads that another member has answered can be unanswered there.
 
@@ -23,6 +25,10 @@ pub struct Commands {
     table: Slab<Command>,
     /// Channels that were asked to read what has arrived.
     draining: BTreeSet<ChannelId>,
+    /// The time of the last tick.
+    ticked: Time,
+    /// When this process last went on after a standstill, in which the copy in this process could not answer.
+    resumed: Time,
 }
 
 /// A request to a member.
@@ -265,6 +271,10 @@ impl Writer {
 
     /// Asks each channel on which an answer is late to read its sockets.
     pub(super) fn check_answers(&mut self) {
+        if self.now.since_us(self.commands.ticked) > self.settings.peer_timeout_us / 2 {
+            self.commands.resumed = self.now;
+        }
+        self.commands.ticked = self.now;
         let channels: BTreeSet<ChannelId> = self.late_commands().map(|command| command.channel).collect();
         for channel in channels {
             if self.commands.draining.insert(channel) {
@@ -280,30 +290,48 @@ impl Writer {
         }
         let late = self.late_commands().filter(|command| command.channel == channel);
         let late: MemberSet = late.map(|command| command.member).collect();
-        for member in late.iter() {
+        let local: MemberSet = self.local.into_iter().collect();
+        for member in late.without(local).iter() {
             self.time_out(member, Loss::Slow);
+        }
+        // If no copy answers, the one that stays is the one that has every acknowledged write for certain.
+        if let Some(local) = self.local
+            && late.contains(local)
+            && self.can_do_without(local)
+        {
+            self.time_out(local, Loss::Slow);
         }
         self.advance();
     }
 
-    /// The commands whose timeout is over. Those of this process's own copy never time out, because its disk may still
-    /// use the guest's memory.
+    /// Whether the guest can be served without waiting for `local`, the copy in this process.
+    fn can_do_without(&self, local: MemberIndex) -> bool {
+        let others = self.answering().without(MemberSet::only(local));
+        let is_late = |member| self.commands.to(member).any(|command| self.is_late(command));
+        let answers = others.iter().any(|member| !is_late(member));
+        let has_had_time = self.now.since_us(self.commands.resumed) > self.settings.peer_timeout_us
+            && self.now.since_us(self.commands.ticked) <= self.settings.peer_timeout_us / 2;
+        answers && has_had_time
+    }
+
+    /// The commands whose timeout is over.
     fn late_commands(&self) -> impl Iterator<Item = &Command> {
-        self.commands.table.iter().map(|(_, command)| command).filter(|command| {
-            let is_sent = match self.member(command.member).link {
-                Link::Up { .. } => true,
-                Link::Replaying(_) => command.purpose == Purpose::Replay,
-                Link::Down { .. } | Link::Connecting { .. } => false,
-            };
-            let timeout_us = match command.request {
-                Request::Write { sparse: true, durable: false, .. } => {
-                    self.settings.peer_timeout_us.max(RESYNC_TIMEOUT_US_MIN)
-                }
-                _ => self.settings.peer_timeout_us,
-            };
-            let is_late = self.now.since_us(command.issued) > timeout_us;
-            is_sent && is_late && Some(command.member) != self.local
-        })
+        self.commands.table.iter().map(|(_, command)| command).filter(|command| self.is_late(command))
+    }
+
+    fn is_late(&self, command: &Command) -> bool {
+        let is_sent = match self.member(command.member).link {
+            Link::Up { .. } => true,
+            Link::Replaying(_) => command.purpose == Purpose::Replay,
+            Link::Down { .. } | Link::Connecting { .. } => false,
+        };
+        let timeout_us = match command.request {
+            Request::Write { sparse: true, durable: false, .. } => {
+                self.settings.peer_timeout_us.max(RESYNC_TIMEOUT_US_MIN)
+            }
+            _ => self.settings.peer_timeout_us,
+        };
+        is_sent && self.now.since_us(command.issued) > timeout_us
     }
 
     /// Reports that the connections of a channel have ended while the guest had no request in flight on it. The

@@ -83,8 +83,6 @@ struct GuestRequest {
     tried: MemberSet,
     /// For a read: the members that were so slow that others were asked.
     slow: MemberSet,
-    /// For a read: whether a disk of this process may still be using the buffer.
-    is_lent: bool,
     error: Option<i32>,
     /// For a read that failed on every copy: it is tried once more when the unreadable blocks have been examined, and
     /// perhaps repaired.
@@ -232,7 +230,6 @@ impl Writer {
             state: Progress::Waiting,
             tried: MemberSet::EMPTY,
             slow: MemberSet::EMPTY,
-            is_lent: false,
             error: None,
             is_last_try: false,
             has_met_unproven: false,
@@ -341,7 +338,6 @@ impl Writer {
 
     fn send_read(&mut self, key: usize, member: MemberIndex) {
         let request = &mut self.guest.requests[key];
-        request.is_lent |= Some(member) == self.local;
         request.state = Progress::Sent(MemberSet::only(member));
         let channel = request.channel;
         let token = request.token;
@@ -356,7 +352,7 @@ impl Writer {
         let (offset, len) = request.range();
         let tried = request.tried;
         let slow = request.slow.or(MemberSet::only(member));
-        let is_free = !request.is_lent && !self.is_held() && self.has_lease() && !self.ranges.is_taken(offset, len);
+        let is_free = !self.is_held() && self.has_lease() && !self.ranges.is_taken(offset, len);
         if !is_free || self.waits_for_reconcile(offset, len) {
             return;
         }

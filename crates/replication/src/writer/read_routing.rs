@@ -11,8 +11,7 @@
 //! A read that has waited for long is **hedged**: it is sent to another member that is likely to be quicker, and the
 //! answer of the first one is ignored. The command stays in the table until that answer comes, so a member that answers
 //! nothing is still given up for it. Invariant: the bytes of an ignored answer go nowhere; [`Action::Abandon`] says so
-//! before the other member is asked. Reads of a disk in this process are not hedged: the kernel may still write to
-//! their buffer.
+//! before the other member is asked.
 //!
 //! This file affects only how long reads take. Which copies may be read is decided in `guest_io`.
 
@@ -83,10 +82,8 @@ impl Writer {
     /// The copy to read from: the one in this process, else the one that is likely to answer first.
     pub(super) fn reader(&self, tried: MemberSet) -> Option<MemberIndex> {
         let candidates = self.remaining().without(tried);
-        match self.local {
-            Some(local) if candidates.contains(local) && !self.is_silent(local) => Some(local),
-            _ => self.best_reader(candidates),
-        }
+        let local = self.local.filter(|&local| candidates.contains(local) && self.answering().contains(local));
+        local.or_else(|| self.best_reader(candidates))
     }
 
     /// The one of `candidates` that is likely to answer a read first.
@@ -107,9 +104,6 @@ impl Writer {
 
     /// Sends reads that have waited for too long to other members.
     pub(super) fn hedge_reads(&mut self) {
-        if self.local.is_some() {
-            return;
-        }
         let patience_us = self.settings.peer_timeout_us / HEDGE_DIVISOR;
         let late = self.commands.iter().filter(|(_, command)| self.now.since_us(command.sent) > patience_us);
         let late = late.filter_map(|(id, command)| match (command.purpose, &command.request) {

@@ -345,6 +345,7 @@ const BEHIND: u128 = 0;
 const ADDED: u128 = 1000;
 const RETIRED: u128 = 2000;
 
+mod hung_drive;
 mod membership;
 mod rollback;
 

@@ -1,24 +1,24 @@
 //! One channel of the writer: its connections with all members.
 //!
 //! A channel belongs to one thread. Each queue of the device has a channel for its requests, which the queue's own
-//! thread drives, so that no other thread has to be woken for them. The control channel has a thread of its own.
+//! thread drives, so that no other thread has to be woken for the network. The control channel has a thread of its
+//! own. No channel waits for a drive: see `disk_thread`.
 
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{BorrowedFd, OwnedFd};
 use std::sync::Arc;
 
 use rustix::event::{PollFd, PollFlags, Timespec, epoll};
 
 use super::channel_event::ChannelEvent;
-use super::local_channel::{LocalAnswer, LocalChannel};
+use super::disk_thread::LocalAnswer;
+use super::local_channel::LocalChannel;
 use super::local_replica::LocalReplica;
 use super::memory::{Memory, Outgoing};
 use super::peer::{PeerConnection, PeerError};
 use super::shared::Shared;
-use crate::copy::shared_replica::SharedReplica;
-use block_io::WAKERS_MAX;
 use model::{MEMBERS_MAX, MemberIndex, ViewNumber};
-use replication::message::Reply;
+use replication::message::{Reply, Welcome};
 use replication::replica::ConnectionId;
 use replication::writer::{ChannelId, Time};
 
@@ -31,6 +31,8 @@ pub(super) struct Channel {
     /// The member whose copy is in this process.
     here: Option<MemberIndex>,
     local: LocalChannel,
+    /// The most operations that the disk of that copy has in flight for this channel.
+    depth: usize,
     copy: Option<Arc<LocalReplica>>,
     memory: Memory,
     epoll: OwnedFd,
@@ -38,8 +40,6 @@ pub(super) struct Channel {
     events: Vec<ChannelEvent>,
     replies: Vec<MemberReply>,
     received: Vec<(u64, Reply)>,
-    /// Requests that waited for memory, and can be sent now.
-    again: Vec<Outgoing>,
     for_control: Vec<ForControl>,
     /// True if the writer waits to be told that every socket was drained.
     to_look: bool,
@@ -64,7 +64,7 @@ pub(super) enum ForControl {
     /// The copy in this process is no longer a member.
     CloseCopy,
     /// The copy in this process has answered the hello of its session.
-    LocalAnswered(LocalAnswer),
+    LocalWelcomed(Welcome),
 }
 
 impl Channel {
@@ -83,13 +83,14 @@ impl Channel {
         };
         add(shared.events(id).waker()?, EVENTS)?;
         if let Some(copy) = &copy {
-            add(copy.events(id.0).waker()?, LOCAL_EVENTS)?;
+            add(copy.reports(id.0).waker()?, LOCAL_EVENTS)?;
         }
         Ok(Channel {
             id,
             peers: (0..MEMBERS_MAX).map(|_| PeerConnection::default()).collect(),
             here: shared.look(|state| state.local()),
-            local: LocalChannel::new(depth),
+            local: LocalChannel::new(),
+            depth,
             copy,
             memory: Memory::new(shared.clone(), pieces_max),
             shared,
@@ -98,7 +99,6 @@ impl Channel {
             events: Vec::new(),
             replies: Vec::new(),
             received: Vec::new(),
-            again: Vec::new(),
             for_control: Vec::new(),
             to_look: false,
             has_slept: false,
@@ -125,14 +125,16 @@ impl Channel {
         std::mem::take(&mut self.for_control)
     }
 
-    /// Adopts the channel's connection with the copy in this process. Fails if no engine for the disk can be created.
-    pub(super) fn join(
-        &mut self,
-        replica: Arc<SharedReplica>,
-        session: u64,
-        connection: ConnectionId,
-    ) -> io::Result<()> {
-        self.local.joined(replica, session, connection)
+    /// Adopts the channel's connection with the copy in this process. Ends the session if no thread can be started for it.
+    pub(super) fn join(&mut self, session: u64, connection: ConnectionId) {
+        let Some(copy) = &self.copy else { return };
+        match copy.connect(connection, self.depth) {
+            Ok(connection) => self.local.joined(session, connection),
+            Err(error) => {
+                self.local.joined(session, None);
+                self.local_answered(LocalAnswer::Failed(error));
+            }
+        }
     }
 
     /// Does everything that can be done without waiting, but returns as soon as requests of the guest have ended. Fails
@@ -151,20 +153,16 @@ impl Channel {
     pub(super) fn work(&mut self) {
         loop {
             self.take_events();
-            // The local disk comes first, so that it works while the requests are encrypted for the replicas.
-            self.work_locally();
             self.send_queued();
+            self.receive_locally();
             self.receive();
-            for outgoing in std::mem::take(&mut self.again) {
-                self.send(outgoing);
-            }
             if self.replies.is_empty() && !self.to_look && !self.shared.events(self.id).has_events() {
                 break;
             }
             self.report();
             self.take_events();
             // The guest can work on its first completions while the rest are collected.
-            if self.memory.has_ended() && !self.to_look && self.again.is_empty() {
+            if self.memory.has_ended() && !self.to_look {
                 break;
             }
         }
@@ -173,7 +171,7 @@ impl Channel {
 
     /// Sleeps until there is something to [`drive`](Self::drive), or one of `wakers` is readable. May return early.
     ///
-    /// It watches one waker fewer than an engine can. Fails if the sockets cannot be polled.
+    /// Fails if the sockets cannot be polled.
     pub(super) fn wait(&mut self, wakers: &[BorrowedFd<'_>]) -> io::Result<()> {
         if self.shared.events(self.id).has_events() {
             return Ok(());
@@ -182,23 +180,11 @@ impl Channel {
             peer.watch(&self.epoll, number)?;
         }
         self.has_slept = true;
-        // An engine wants each waker in the same place at every call.
-        let mut watched = vec![self.epoll.as_fd()];
-        watched.extend_from_slice(&wakers[..wakers.len().min(WAKERS_MAX - 1)]);
-        match self.local.busy_session() {
-            Some(session) => {
-                if let Err(error) = session.wait(&watched) {
-                    self.give_up_local(&error);
-                }
-                Ok(())
-            }
-            None => {
-                let mut polled: Vec<_> = watched.iter().map(|fd| PollFd::new(fd, PollFlags::IN)).collect();
-                match rustix::event::poll(&mut polled, None) {
-                    Ok(_) | Err(rustix::io::Errno::INTR) => Ok(()),
-                    Err(error) => Err(error.into()),
-                }
-            }
+        let mut polled = vec![PollFd::new(&self.epoll, PollFlags::IN)];
+        polled.extend(wakers.iter().map(|waker| PollFd::new(waker, PollFlags::IN)));
+        match rustix::event::poll(&mut polled, None) {
+            Ok(_) | Err(rustix::io::Errno::INTR) => Ok(()),
+            Err(error) => Err(error.into()),
         }
     }
 
@@ -233,6 +219,7 @@ impl Channel {
             ChannelEvent::Send { member, id, view, request, payload } => {
                 self.send(Outgoing { member, id, view, request, payload });
             }
+            ChannelEvent::Abandon { member, id } if Some(member) == self.here => self.local.abandon(id),
             ChannelEvent::Abandon { member, id } => self.peers[usize::from(member.0)].abandon(id),
             ChannelEvent::Complete { token, result } => self.memory.end(token, result),
             ChannelEvent::Connected { member, session, connection } => {
@@ -240,24 +227,14 @@ impl Channel {
                 let connected = peer.connected(session, connection, &mut self.memory);
                 self.check(member, connected);
             }
-            ChannelEvent::Joined { session, connection } => {
-                let Some(replica) = self.copy.as_ref().and_then(|copy| copy.replica()) else { return };
-                if let Err(error) = self.local.joined(replica, session, connection) {
-                    log::error!("the copy on this node cannot be used: {error}");
-                    self.local_failed(None);
-                }
-            }
+            ChannelEvent::Joined { session, connection } => self.join(session, connection),
             ChannelEvent::Disconnect { member } if Some(member) == self.here => {
-                self.disconnect_local();
-                self.memory.forget_postponed(member);
+                self.local.disconnect();
                 if self.id == ChannelId::CONTROL {
                     self.for_control.push(ForControl::LeaveLocal);
                 }
             }
-            ChannelEvent::Disconnect { member } => {
-                self.peers[usize::from(member.0)].disconnect();
-                self.memory.forget_postponed(member);
-            }
+            ChannelEvent::Disconnect { member } => self.peers[usize::from(member.0)].disconnect(),
             ChannelEvent::JoinLocal { session, view } => {
                 self.for_control.push(ForControl::JoinLocal { session, view });
             }
@@ -284,14 +261,16 @@ impl Channel {
         let member = outgoing.member;
         if Some(member) == self.here {
             self.local.send(outgoing);
-        } else if let Some(outgoing) = self.memory.may_send(outgoing) {
+        } else {
             let sent = self.peers[usize::from(member.0)].send(outgoing, &mut self.memory);
             self.check(member, sent);
         }
     }
 
-    /// Sends as much of the queued requests as the sockets accept.
+    /// Sends as much of the queued requests as the disk thread and the sockets accept.
     fn send_queued(&mut self) {
+        // The local disk comes first, so that it works while the sockets are written.
+        self.local.send_queued(&self.memory);
         for (index, peer) in (0u8..).zip(&mut self.peers) {
             if let Err(error) = peer.send_queued() {
                 fail(&self.shared, self.id, MemberIndex(index), peer, &error);
@@ -313,37 +292,36 @@ impl Channel {
         }
     }
 
-    /// Does what the copy in this process has to do, and takes its replies.
-    fn work_locally(&mut self) {
-        // A copy that is no longer a member finishes what it has begun, and its replies are dropped.
+    /// Takes the replies of the copy in this process.
+    fn receive_locally(&mut self) {
         let Some(copy) = &self.copy else { return };
         let session = self.local.number();
-        let worked = self.local.work(copy.events(self.id.0), &mut self.memory, &mut self.received, &mut self.again);
+        let answer = self.local.receive(copy.reports(self.id.0), &mut self.memory, &mut self.received);
         for (id, reply) in self.received.drain(..) {
             self.replies.extend(self.here.map(|member| MemberReply { member, session, id, reply }));
         }
-        match self.local.take_answer() {
-            Some(answer) if self.id == ChannelId::CONTROL => self.for_control.push(ForControl::LocalAnswered(answer)),
-            Some(LocalAnswer::Refused(superseded)) => self.local_failed(superseded),
-            _ => {}
-        }
-        if let Err(error) = worked {
-            self.give_up_local(&error);
+        if let Some(answer) = answer {
+            self.local_answered(answer);
         }
     }
 
-    /// Ends the session with the local copy after its engine has failed. The writer repeats the channel's requests in
-    /// another session.
-    fn give_up_local(&mut self, error: &io::Error) {
-        log::error!("the I/O engine of a queue failed: {error}: opening the copy on this node again");
-        self.disconnect_local();
-        self.local.finish(&mut self.memory);
-        self.local_failed(None);
-    }
-
-    fn disconnect_local(&mut self) {
-        if let Some(copy) = &self.copy {
-            self.local.disconnect(copy.events(self.id.0), &mut self.memory);
+    /// Acts on what the copy in this process says about its session. If the session is over, the writer repeats the
+    /// channel's requests in another one.
+    fn local_answered(&mut self, answer: LocalAnswer) {
+        match answer {
+            LocalAnswer::Welcome(welcome) if self.id == ChannelId::CONTROL => {
+                self.for_control.push(ForControl::LocalWelcomed(welcome));
+            }
+            LocalAnswer::Welcome(_) => {}
+            LocalAnswer::Refused(superseded) => self.local_failed(superseded),
+            LocalAnswer::Failed(error) => {
+                log::error!("the I/O engine of the copy on this node failed: {error}");
+                let node = self.here.map(|member| self.shared.look(|state| state.node(member).clone()));
+                if let Some(node) = node {
+                    self.shared.note_error(&node, error.to_string(), false);
+                }
+                self.local_failed(None);
+            }
         }
     }
 
@@ -378,14 +356,6 @@ impl Channel {
     }
 }
 
-impl Drop for Channel {
-    /// Waits for the disk, because the replica must learn every result. The connection stays for the next queue on this
-    /// channel.
-    fn drop(&mut self) {
-        self.local.finish(&mut self.memory);
-    }
-}
-
 /// Ends the session of a connection that cannot be used any more.
 fn fail(shared: &Arc<Shared>, channel: ChannelId, member: MemberIndex, peer: &mut PeerConnection, error: &PeerError) {
     let session = peer.session;
@@ -396,7 +366,7 @@ fn fail(shared: &Arc<Shared>, channel: ChannelId, member: MemberIndex, peer: &mu
     shared.disconnected(Some(channel), member, session, None);
 }
 
-/// The epoll tokens: the channel's events, those of its connection with the local copy, and from `PEERS` on the remote
+/// The epoll tokens: the channel's events, the reports of its disk thread, and from `PEERS` on the remote
 /// members.
 const EVENTS: u64 = 0;
 const LOCAL_EVENTS: u64 = 1;

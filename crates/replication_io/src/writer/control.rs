@@ -3,13 +3,13 @@
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
 
 use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec};
 
 use super::certificate_watch::CertificateWatch;
 use super::channel::{Channel, ForControl};
-use super::local_channel::LocalAnswer;
 use super::local_replica::LocalReplica;
 use super::shared::Shared;
 use super::slow_copies::SlowCopies;
@@ -26,7 +26,7 @@ pub(super) struct Control {
     /// The copy in this process. `local` is its member.
     copy: Option<Arc<LocalReplica>>,
     local: Option<MemberIndex>,
-    /// The copy after it was removed from the members, until no channel uses it any more.
+    /// The copy after it was removed from the members, until no thread uses it any more.
     to_close: Option<Arc<LocalReplica>>,
     writer: WriterId,
     timer: OwnedFd,
@@ -34,8 +34,6 @@ pub(super) struct Control {
     joining: Option<(u64, ViewNumber)>,
     /// The present session with the copy in this process, and the connections of all channels, in their order.
     joined: Option<(u64, Vec<ConnectionId>)>,
-    /// The connections of the session before, for which channels may still have events.
-    old: Vec<ConnectionId>,
     certificates: CertificateWatch,
     slow_copies: SlowCopies,
 }
@@ -67,7 +65,6 @@ impl Control {
             timer,
             joining: None,
             joined: None,
-            old: Vec::new(),
             certificates,
             slow_copies: SlowCopies::default(),
         })
@@ -79,7 +76,7 @@ impl Control {
             if let Err(error) = self.turn() {
                 // The guest's requests have channels of their own and go on. This is tried again.
                 log::error!("the control channel failed: {error}");
-                std::thread::sleep(Duration::from_millis(100));
+                thread::sleep(Duration::from_millis(100));
             }
         }
         self.leave_local();
@@ -92,7 +89,9 @@ impl Control {
             if self.joining.is_some() {
                 self.join_local();
             }
-            self.to_close.take_if(|copy| copy.close_if_unused());
+            if let Some(copy) = self.to_close.take_if(|copy| !copy.is_used()) {
+                self.close_removed(copy);
+            }
             self.certificates.tick();
             self.slow_copies.tick(&self.shared);
         }
@@ -113,16 +112,11 @@ impl Control {
                     self.leave_local();
                     self.to_close = self.copy.take();
                 }
-                ForControl::LocalAnswered(LocalAnswer::Welcome(welcome)) => {
+                ForControl::LocalWelcomed(welcome) => {
                     if let Some(member) = self.local
                         && let Some((session, connections)) = &self.joined
                     {
                         self.shared.joined(member, *session, connections.clone(), welcome);
-                    }
-                }
-                ForControl::LocalAnswered(LocalAnswer::Refused(superseded)) => {
-                    if let Some((session, _)) = self.joined {
-                        self.local_failed(session, superseded);
                     }
                 }
             }
@@ -133,46 +127,45 @@ impl Control {
     fn join_local(&mut self) {
         let Some((session, view)) = self.joining else { return };
         let Some(copy) = self.copy.clone() else { return };
-        match copy.reopened() {
+        match copy.prepare_session() {
             Ok(Some(replica)) => {
                 self.joining = None;
-                for connection in std::mem::take(&mut self.old) {
-                    replica.leave(connection);
-                }
                 let volume = replica.copy().superblock().id;
                 let hello = Hello { volume, view, writer: self.writer.clone(), session, channel: 0, proof: None };
                 let connections = copy.join(&replica, &hello);
-                let joined = self.channel.join(replica, session, connections[0]);
+                self.channel.join(session, connections[0]);
                 self.joined = Some((session, connections));
-                if let Err(error) = joined {
-                    log::error!("the copy on this node cannot be used: {error}");
-                    self.shared.note_error(&self.writer.node, error.to_string(), false);
-                    self.local_failed(session, None);
-                }
             }
-            // A channel still finishes requests to the failed copy.
+            // The next tick brings another try.
             Ok(None) => {}
             Err(error) => {
                 log::error!("{error}");
                 self.shared.note_error(&self.writer.node, error.to_string(), true);
                 self.joining = None;
-                self.local_failed(session, None);
+                if let Some(member) = self.local {
+                    self.shared.disconnected(Some(ChannelId::CONTROL), member, session, None);
+                }
             }
         }
     }
 
     fn leave_local(&mut self) {
         self.joining = None;
-        let Some((_, connections)) = self.joined.take() else { return };
-        if let Some(replica) = self.copy.as_ref().and_then(|copy| copy.replica()) {
-            LocalReplica::close_connections(&replica, &connections);
+        self.joined = None;
+        if let Some(copy) = &self.copy {
+            copy.leave();
         }
-        self.old = connections;
     }
 
-    fn local_failed(&self, session: u64, superseded: Option<ViewNumber>) {
-        if let Some(member) = self.local {
-            self.shared.disconnected(Some(ChannelId::CONTROL), member, session, superseded);
+    /// Closes a copy that is no longer a member. Another thread does that, because the drive may hang.
+    fn close_removed(&mut self, copy: Arc<LocalReplica>) {
+        let theirs = copy.clone();
+        let close = move || {
+            theirs.close();
+            log::info!("{}: closed, as the volume continues without this copy", theirs.dir().display());
+        };
+        if thread::Builder::new().name("close-copy".to_owned()).spawn(close).is_err() {
+            self.to_close = Some(copy);
         }
     }
 }

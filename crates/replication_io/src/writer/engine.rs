@@ -125,7 +125,7 @@ impl Drop for ReplicatedEngine {
     fn drop(&mut self) {
         if let Some(channel) = self.channel.take() {
             let id = channel.id();
-            // This ends what the disk is doing. Only then may another queue have the channel.
+            // Only when its connections are closed may another queue have the channel.
             drop(channel);
             self.shared.vacate(id);
         }

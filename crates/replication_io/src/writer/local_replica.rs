@@ -1,47 +1,88 @@
 //! The copy in the writer's own process.
 //!
 //! The writer sends it requests as it does to the others, without a network in between: each channel has a connection
-//! with the [`Replica`](replication::replica::Replica), and does its disk operations itself (`local_channel`).
+//! with the [`Replica`](replication::replica::Replica), and a thread for its disk operations (`disk_thread`).
 //!
-//! A copy that has failed is opened again, in a new incarnation, once every channel has let go of it.
+//! A session begins only when the threads of the session before have ended. So the writes that a hung drive has kept
+//! land before those of a resync. A copy that has failed is then opened again, in a new incarnation.
+//!
+//! Only [`LocalReplica::close`] waits for the drive.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread;
+use std::sync::{Arc, Mutex};
+use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use super::disk_thread::{DiskReport, LocalConnection};
 use crate::copy::shared_replica::{SessionEvent, SharedReplica};
 use crate::copy::{CopyError, OpenCopy};
 use block_io::EngineKind;
 use block_io::event_queue::EventQueue;
 use model::Incarnation;
+use process::locks::lock;
 use replication::message::Hello;
 use replication::open_limit::OpenLimit;
 use replication::replica::ConnectionId;
+use replication::writer::ChannelId;
 
 /// The copy in this process, shared by all channels.
 pub(super) struct LocalReplica {
     dir: PathBuf,
     kind: Option<EngineKind>,
-    replica: Mutex<Option<Arc<SharedReplica>>>,
+    /// The longest time that the disk thread of a queue polls before it sleeps.
+    poll_limit: Duration,
+    slot: Mutex<Slot>,
+    session: Mutex<LocalSession>,
     /// True if the folder of the open copy was deleted.
     is_deleted: AtomicBool,
     next_connection: AtomicU64,
-    /// For each channel, the queue of the replica's actions for it.
-    events: Vec<Arc<EventQueue<SessionEvent>>>,
+    /// For each channel, the queue of the reports of its disk threads.
+    reports: Vec<Arc<EventQueue<DiskReport>>>,
+}
+
+/// Whether the copy is open.
+#[derive(Default)]
+enum Slot {
+    Open(Arc<SharedReplica>),
+    /// A thread closes the copy, and opens it again.
+    Opening(JoinHandle<Result<Arc<OpenCopy>, CopyError>>),
+    #[default]
+    Closed,
+}
+
+/// The last session with the copy.
+#[derive(Default)]
+struct LocalSession {
+    /// The connection of each channel. Empty once the session has ended.
+    connections: Vec<Arc<LocalConnection>>,
+    /// The threads of the connections that a channel has used. They outlast the session while the drive hangs.
+    threads: Vec<DiskThread>,
+}
+
+struct DiskThread {
+    connection: ConnectionId,
+    handle: JoinHandle<()>,
 }
 
 impl LocalReplica {
     /// Wraps a copy that has just been opened, for a writer with `channels` channels.
-    pub(super) fn new(copy: Arc<OpenCopy>, kind: Option<EngineKind>, channels: u16) -> LocalReplica {
+    pub(super) fn new(
+        copy: Arc<OpenCopy>,
+        kind: Option<EngineKind>,
+        poll_limit: Duration,
+        channels: u16,
+    ) -> LocalReplica {
         LocalReplica {
             dir: copy.dir().to_owned(),
             kind,
-            replica: Mutex::new(Some(Arc::new(SharedReplica::new(copy)))),
+            poll_limit,
+            slot: Mutex::new(Slot::Open(Arc::new(SharedReplica::new(copy)))),
+            session: Mutex::default(),
             is_deleted: AtomicBool::new(false),
             next_connection: AtomicU64::new(1),
-            events: (0..channels).map(|_| Arc::default()).collect(),
+            reports: (0..channels).map(|_| Arc::default()).collect(),
         }
     }
 
@@ -52,12 +93,15 @@ impl LocalReplica {
 
     /// The replica, if the copy is open.
     pub(super) fn replica(&self) -> Option<Arc<SharedReplica>> {
-        self.lock().clone()
+        match &*lock(&self.slot) {
+            Slot::Open(replica) => Some(replica.clone()),
+            Slot::Opening(_) | Slot::Closed => None,
+        }
     }
 
-    /// The queue of the replica's actions for `channel`.
-    pub(super) fn events(&self, channel: u16) -> &Arc<EventQueue<SessionEvent>> {
-        &self.events[usize::from(channel)]
+    /// The queue on which the disk threads of `channel` report.
+    pub(super) fn reports(&self, channel: u16) -> &EventQueue<DiskReport> {
+        &self.reports[usize::from(channel)]
     }
 
     /// Notes that the copy's folder was deleted, so that the next session opens the folder anew.
@@ -65,84 +109,139 @@ impl LocalReplica {
         self.is_deleted.store(true, Ordering::Release);
     }
 
-    /// Returns the replica, after opening the copy again if it has failed. Returns `None` while a channel still holds
-    /// the failed one.
-    pub(super) fn reopened(&self) -> Result<Option<Arc<SharedReplica>>, CopyError> {
-        let mut slot = self.lock();
-        if let Some(replica) = &*slot {
-            if !replica.copy().replica().has_failed() && !self.is_deleted.load(Ordering::Acquire) {
-                return Ok(Some(replica.clone()));
+    /// Returns the replica for a new session. Returns `None` while the disk finishes the requests of the last session,
+    /// and while a copy that has failed is opened again.
+    pub(super) fn prepare_session(&self) -> Result<Option<Arc<SharedReplica>>, CopyError> {
+        if lock(&self.session).threads.iter().any(|thread| !thread.handle.is_finished()) {
+            return Ok(None);
+        }
+        let mut slot = lock(&self.slot);
+        match &*slot {
+            Slot::Open(replica) if !self.must_reopen(replica) => return Ok(Some(replica.clone())),
+            Slot::Open(replica) if is_used(replica) => return Ok(None),
+            Slot::Opening(thread) if !thread.is_finished() => return Ok(None),
+            _ => {}
+        }
+        match std::mem::take(&mut *slot) {
+            Slot::Opening(thread) => {
+                let Ok(opened) = thread.join() else { return Ok(None) };
+                let replica = Arc::new(SharedReplica::new(opened?));
+                log::info!("{}: opened again", self.dir.display());
+                *slot = Slot::Open(replica.clone());
+                Ok(Some(replica))
             }
-            if is_used(replica) {
-                return Ok(None);
+            old => {
+                *slot = self.begin_opening(old);
+                Ok(None)
             }
         }
-        // Its lock has to go before the folder can be opened again.
-        *slot = None;
-        self.is_deleted.store(false, Ordering::Release);
-        let replica = Arc::new(SharedReplica::new(OpenCopy::open(&self.dir, self.kind)?));
-        log::info!("{}: opened again", self.dir.display());
-        *slot = Some(replica.clone());
-        Ok(Some(replica))
     }
 
-    /// Says hello on a connection for each channel. The replica's answer comes as an event for channel 0.
+    fn must_reopen(&self, replica: &SharedReplica) -> bool {
+        replica.copy().replica().has_failed() || self.is_deleted.load(Ordering::Acquire)
+    }
+
+    fn begin_opening(&self, old: Slot) -> Slot {
+        self.is_deleted.store(false, Ordering::Release);
+        let dir = self.dir.clone();
+        let kind = self.kind;
+        let open = move || {
+            // Its lock has to go before the folder can be opened again.
+            drop(old);
+            OpenCopy::open(&dir, kind)
+        };
+        match thread::Builder::new().name("open-copy".to_owned()).spawn(open) {
+            Ok(thread) => Slot::Opening(thread),
+            Err(error) => {
+                log::warn!("{}: cannot start a thread: {error}", self.dir.display());
+                Slot::Closed
+            }
+        }
+    }
+
+    /// Says hello on a connection for each channel. The replica's answer is reported to channel 0, once that has called
+    /// [`connect`](Self::connect).
     pub(super) fn join(&self, replica: &Arc<SharedReplica>, hello: &Hello) -> Vec<ConnectionId> {
-        let mut connections = Vec::new();
-        for (channel, events) in (0u16..).zip(&self.events) {
-            let connection = ConnectionId(self.next_connection.fetch_add(1, Ordering::Relaxed));
-            replica.join(connection, events.clone());
+        let mut session = LocalSession::default();
+        for (channel, reports) in (0u16..).zip(&self.reports) {
+            let id = ConnectionId(self.next_connection.fetch_add(1, Ordering::Relaxed));
+            let poll_limit = if ChannelId(channel) == ChannelId::CONTROL { Duration::ZERO } else { self.poll_limit };
+            let connection = Arc::new(LocalConnection::new(id, reports.clone(), poll_limit));
+            replica.join(id, connection.events.clone());
             let hello = Hello { channel, ..hello.clone() };
             replica.notify(|replica| {
-                replica.hello(connection, &hello);
-                replica.keep_regions_open(connection, OpenLimit::DEFAULT);
+                replica.hello(id, &hello);
+                replica.keep_regions_open(id, OpenLimit::DEFAULT);
             });
-            connections.push(connection);
+            session.connections.push(connection);
         }
-        connections
+        let ids = session.connections.iter().map(|connection| connection.id).collect();
+        *lock(&self.session) = session;
+        ids
     }
 
-    /// Ends connections; their channels finish what is in flight.
-    pub(super) fn close_connections(replica: &Arc<SharedReplica>, connections: &[ConnectionId]) {
-        for &connection in connections {
-            replica.notify(|replica| replica.closed(connection));
+    /// Returns a connection, or `None` if its session has ended. The first call starts the connection's thread, for at
+    /// most `depth` disk operations in flight.
+    pub(super) fn connect(&self, id: ConnectionId, depth: usize) -> io::Result<Option<Arc<LocalConnection>>> {
+        let mut session = lock(&self.session);
+        let Some(connection) = session.connections.iter().find(|connection| connection.id == id).cloned() else {
+            return Ok(None);
+        };
+        if session.threads.iter().all(|thread| thread.connection != id) {
+            let Some(replica) = self.replica() else { return Ok(None) };
+            let theirs = connection.clone();
+            let handle = thread::Builder::new().name("disk".to_owned()).spawn(move || theirs.run(replica, depth))?;
+            session.threads.push(DiskThread { connection: id, handle });
+        }
+        Ok(Some(connection))
+    }
+
+    /// Ends the session. The disk finishes what it has begun, and begins nothing else.
+    pub(super) fn leave(&self) {
+        let connections = std::mem::take(&mut lock(&self.session).connections);
+        let replica = self.replica();
+        for connection in connections {
+            if let Some(replica) = &replica {
+                replica.notify(|replica| replica.closed(connection.id));
+                replica.leave(connection.id);
+            }
+            connection.events.push(SessionEvent::Close);
         }
     }
 
-    /// Syncs and closes the copy for good, unless a channel still holds it. Returns true if it is closed.
-    pub(super) fn close_if_unused(&self) -> bool {
-        let is_used = self.lock().as_ref().is_some_and(is_used);
-        if !is_used {
-            self.close();
-            log::info!("{}: closed, as the volume continues without this copy", self.dir.display());
-        }
-        !is_used
+    /// Whether a thread still works on the open copy.
+    pub(super) fn is_used(&self) -> bool {
+        matches!(&*lock(&self.slot), Slot::Open(replica) if is_used(replica))
     }
 
-    /// Waits until no channel holds the copy, at most for `time`.
+    /// Waits until no thread works on the copy, at most for `time`.
     pub(super) fn await_unused(&self, time: Duration) {
         let deadline = Instant::now() + time;
-        while self.lock().as_ref().is_some_and(is_used) && Instant::now() < deadline {
+        while self.is_used() && Instant::now() < deadline {
             thread::sleep(UNUSED_LOOK);
         }
     }
 
-    /// Syncs and closes the copy. If a channel still holds it, its lock stays until that channel has ended.
+    /// Syncs and closes the copy. If a thread still works on it, its lock stays until that thread has ended.
     ///
     /// Returns the incarnation if the copy was open, is no longer used, and all its data is durable.
     pub(super) fn close(&self) -> Option<Incarnation> {
-        let replica = self.lock().take()?;
-        let is_unused = !is_used(&replica);
-        let incarnation = replica.sync();
-        if is_unused { incarnation } else { None }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Arc<SharedReplica>>> {
-        self.replica.lock().unwrap_or_else(PoisonError::into_inner)
+        let slot = std::mem::take(&mut *lock(&self.slot));
+        match slot {
+            Slot::Open(replica) => {
+                let is_unused = !is_used(&replica);
+                replica.sync().filter(|_| is_unused)
+            }
+            Slot::Opening(thread) => {
+                drop(thread.join());
+                None
+            }
+            Slot::Closed => None,
+        }
     }
 }
 
-/// Whether a channel or the thread that persists still holds the copy.
+/// Whether a disk thread or the thread that persists still holds the copy.
 fn is_used(replica: &Arc<SharedReplica>) -> bool {
     Arc::strong_count(replica) > 1 || Arc::strong_count(replica.copy()) > 1
 }

@@ -2,9 +2,9 @@
 //!
 //! [`ReplicatedVolume`] runs the [`Writer`] state machine on real sockets, disks and clocks. Its work is divided into
 //! **channels**. Each queue of the device has one, driven by the queue's own thread, so that a write goes from the
-//! guest's ring to the sockets and the disk, and the answers come back, without waking another thread. One more channel
-//! is for control. The state machine decides for all of them behind one lock, which is never held while bytes are
-//! moved.
+//! guest's ring to the sockets, and the answers come back, without waking another thread. One more channel is for
+//! control. The state machine decides for all of them behind one lock, which is never held while bytes are moved. The
+//! drive of this node may hang, so only threads that nothing else depends on wait for it.
 //!
 //! | file | what it does |
 //! | --- | --- |
@@ -13,7 +13,8 @@
 //! | `peer` | a channel's connection with a member on another node |
 //! | `take_copy` | opens the copy on this node, which another process may have open |
 //! | `local_replica`, `local_channel` | the copy in this process, and a channel's connection with it |
-//! | `memory` | the bytes of a channel's requests, and which of them a disk uses |
+//! | `disk_thread` | does the disk operations of such a connection |
+//! | `memory` | the bytes of a channel's requests |
 //! | `engine` | the requests of a queue, as an engine |
 //! | `control` | the thread of the control channel, and the passing of time |
 //! | `connector` | makes connections with members |
@@ -38,6 +39,7 @@ mod comparison;
 mod connector;
 mod control;
 mod damage_watch;
+mod disk_thread;
 mod engine;
 mod error;
 mod event_log;
@@ -70,6 +72,7 @@ use rustix::io::Errno;
 use uuid::Uuid;
 
 use super::copy::OpenCopy;
+use super::errands::Errands;
 use super::measure::Measurement;
 use super::permit::WriteRight;
 use admin::volume_status::ReplicationStatus;
@@ -123,6 +126,8 @@ pub struct Setup {
     pub right: WriteRight,
     /// The most queues that are served at a time.
     pub queues: u16,
+    /// The longest time that the thread which serves this node's copy to a queue polls before it sleeps.
+    pub poll_limit: Duration,
     /// The longest time to make a connection.
     pub opening_time: Duration,
     /// When the copies are scrubbed; none for never.
@@ -158,7 +163,7 @@ impl ReplicatedVolume {
     ///
     /// The guest may be served once [`wait_until_served`](Self::wait_until_served) returns true.
     pub fn attach(setup: &Setup, claim: AttachOptions) -> Result<ReplicatedVolume, AttachError> {
-        let Setup { node, engine, superblock, tls, right, queues, opening_time, scrub, settings } = setup;
+        let Setup { node, engine, superblock, tls, right, queues, poll_limit, opening_time, scrub, settings } = setup;
         let AttachOptions { mut views, view, mut shown, copy, kind, last, queues: expected, admin } = claim;
         let volume = superblock.id;
         if view.volume != volume {
@@ -193,7 +198,7 @@ impl ReplicatedVolume {
         {
             shown.push((local, copy.replica().welcome().shown()));
         }
-        let copy = copy.map(|copy| Arc::new(LocalReplica::new(copy, *engine, channels)));
+        let copy = copy.map(|copy| Arc::new(LocalReplica::new(copy, *engine, *poll_limit, channels)));
         let connector = Arc::new(Connector::new(volume, id.clone(), tls.clone(), right.clone(), *opening_time));
         let dir = copy.as_ref().map(|copy| copy.dir().to_owned());
         let watch = Arc::new(DamageWatch::new(connector.clone(), dir.clone()));
@@ -321,8 +326,7 @@ impl ReplicatedVolume {
     pub fn seek(&self, place: SeekFrom) -> Option<Result<u64, Errno>> {
         let replica = self.copy.as_ref()?.replica()?;
         let is_equal = self.shared.with_writer(None, |state, now| {
-            let is_in_sync = state.writer.view().in_sync().any(|member| Some(member) == state.local());
-            is_in_sync && state.writer.is_quiet() && state.writer.may_read(now)
+            state.is_local_in_sync() && state.writer.is_quiet() && state.writer.may_read(now)
         });
         if !is_equal {
             return None;
@@ -493,14 +497,21 @@ impl ReplicatedVolume {
         if control.join().is_err() {
             log::error!("the control thread of the writer has panicked");
         }
-        if let Some(copy) = &self.copy {
-            // The threads of queues let go of it now.
-            copy.await_unused(CHANNELS_TIME_MAX);
-        }
-        if let Some(admin) = &self.admin {
-            admin.released(self.claim);
-        }
-        self.copy.as_ref()?.close()
+        let admin = self.admin.clone();
+        let copy = self.copy.clone();
+        let claim = self.claim;
+        let close = move || {
+            if let Some(copy) = &copy {
+                copy.await_unused(DISK_THREADS_TIME_MAX);
+            }
+            if let Some(admin) = admin {
+                admin.released(claim);
+            }
+            copy?.close()
+        };
+        // A copy that is not in sync is not worth a long wait, and may have left because its drive hangs.
+        let is_in_sync = self.shared.look(|state| state.is_local_in_sync());
+        if self.copy.is_some() && !is_in_sync { Errands::new().run(close)? } else { close() }
     }
 
     fn spawn(&mut self, name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
@@ -532,8 +543,8 @@ const FLUSH_TIME_MAX: Duration = Duration::from_secs(30);
 const CLEAN_TIME_MAX: Duration = Duration::from_millis(500);
 const CLEAN_LOOK: Duration = Duration::from_millis(1);
 const SETTLE_TIME_MAX: Duration = Duration::from_secs(3);
-/// How long the threads of queues may take to let go of the copy. Only a hanging disk delays them.
-const CHANNELS_TIME_MAX: Duration = Duration::from_secs(5);
+/// How long the disk threads may take to let go of the copy. Only a hanging drive delays them.
+const DISK_THREADS_TIME_MAX: Duration = Duration::from_secs(4);
 /// How often the thread that watches for a stop looks again. Normally it is woken earlier.
 const WATCH_TIME: Duration = Duration::from_secs(60);
 const TICK_MIN: Duration = Duration::from_millis(5);

@@ -13,6 +13,7 @@ use uuid::Uuid;
 use super::damage_watch::DamageWatch;
 use super::scrub::{self, End, Event, Owner};
 use super::shared::{Shared, SharedState};
+use crate::errands::Errands;
 use admin::messages::ScrubOutcome;
 use block_io::replace::replace;
 use block_io::size::rounded;
@@ -53,14 +54,16 @@ struct Scheduler<'a> {
     dir: Option<PathBuf>,
     schedule: &'a ScrubSchedule,
     record: Record,
+    /// Writes the record, as the drive may hang.
+    errands: Errands,
 }
 
 /// Scrubs the copies whenever it is time, until the volume is closed.
 pub(super) fn run(shared: &Arc<Shared>, watch: &DamageWatch, dir: Option<PathBuf>, schedule: &ScrubSchedule) {
     let began = Instant::now();
     let kept = dir.as_deref().and_then(read);
-    let mut scheduler =
-        Scheduler { shared, dir, schedule, record: kept.unwrap_or(Record { ended: now(), position: 0 }) };
+    let record = kept.unwrap_or(Record { ended: now(), position: 0 });
+    let mut scheduler = Scheduler { shared, dir, schedule, record, errands: Errands::new() };
     if kept.is_none() {
         scheduler.keep_in_folder();
     }
@@ -137,7 +140,10 @@ impl Scheduler<'_> {
     fn keep_in_folder(&self) {
         // After the copy was removed, its folder may be gone or belong to another process.
         let has_copy = self.shared.look(|state| state.local().is_some());
-        keep(self.dir.as_deref().filter(|_| has_copy), &self.record);
+        if has_copy && let Some(dir) = self.dir.clone() {
+            let record = self.record;
+            self.errands.run(move || keep(&dir, &record));
+        }
     }
 
     fn keep_in_view(&self, record: ScrubRecord) {
@@ -182,8 +188,7 @@ fn read(dir: &Path) -> Option<Record> {
     Some(Record { ended: record.ended.min(now()), ..record })
 }
 
-fn keep(dir: Option<&Path>, record: &Record) {
-    let Some(dir) = dir else { return };
+fn keep(dir: &Path, record: &Record) {
     let text = serde_json::to_vec(record).expect("a record of numbers");
     if let Err(error) = replace(dir, RECORD_FILE, &text) {
         log::warn!("cannot record the progress of the scrub: {error}");
@@ -220,10 +225,10 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(read(folder.path()), None);
         let record = Record { ended: 1_700_000_000, position: 3 << 20 };
-        keep(Some(folder.path()), &record);
+        keep(folder.path(), &record);
         assert_eq!(read(folder.path()), Some(record));
         // A clock that was wrong must not put the next scrub off for years.
-        keep(Some(folder.path()), &Record { ended: u64::MAX, position: 1 });
+        keep(folder.path(), &Record { ended: u64::MAX, position: 1 });
         assert!(read(folder.path()).unwrap().ended <= now());
         std::fs::write(folder.path().join(RECORD_FILE), "{").unwrap();
         assert_eq!(read(folder.path()), None);

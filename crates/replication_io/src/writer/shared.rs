@@ -545,6 +545,11 @@ impl SharedState {
         self.local
     }
 
+    /// Whether the view in force calls the copy in this process in sync.
+    pub(crate) fn is_local_in_sync(&self) -> bool {
+        self.writer.view().in_sync().any(|member| Some(member) == self.local)
+    }
+
     /// The node of a member.
     pub(crate) fn node(&self, member: MemberIndex) -> &NodeName {
         &self.writer.view().members[usize::from(member.0)].node

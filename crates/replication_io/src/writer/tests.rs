@@ -174,6 +174,7 @@ impl Cluster {
             tls: Arc::new(Reloading::open(paths).unwrap()),
             right: crate::permit::WriteRight::of_key(Some(self.signer())),
             queues: 2,
+            poll_limit: Duration::ZERO,
             opening_time: Duration::from_secs(2),
             scrub: None,
             settings: self.settings(),
