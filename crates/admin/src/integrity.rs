@@ -98,7 +98,7 @@ impl Integrity {
                 node: member.node.to_string(),
                 healed_blocks: damage.map_or(0, |damage| damage.healed_blocks),
                 unchecked_bytes: None,
-                rotting: damage.is_some_and(|damage| damage.keeps_rotting()),
+                rotting: damage.is_some_and(|damage| damage.keeps_rotting(crate::snapshots::now_s())),
             }
         });
         let copies: Vec<CopyIntegrity> = copies.collect();

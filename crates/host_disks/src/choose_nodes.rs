@@ -21,8 +21,8 @@ pub enum PlacementRefusal {
     TooFewNodes { fit: usize, wanted: usize, unfit: Vec<UnfitNode> },
 }
 
-/// Chooses `count` of the site's nodes: this host first, and then by zone and free space. Fails if fewer nodes can take
-/// a copy now, or if a volume of the site has the disk's name.
+/// Chooses `count` of the site's nodes: this host first, and then by zone and free space. Drives that keep rotting
+/// come last. Fails if fewer nodes can take a copy now, or if a volume of the site has the disk's name.
 pub fn choose_nodes(host: &Host, disk: &DiskName, volume: Uuid, count: usize) -> Result<Vec<NewMember>, DiskError> {
     let refusal = |reason| DiskError::NotPlaced { name: disk.clone(), reason };
     let options = host.options.clone().with_defaults()?;

@@ -131,16 +131,22 @@ impl CopyDamage {
         self.places = self.places.saturating_add(places);
     }
 
-    /// Whether the copy was healed so often that its drive is not to be trusted.
-    pub fn keeps_rotting(&self) -> bool {
-        self.places >= ROTTING_PLACES
+    /// Whether the copy was healed so often lately that its drive is not to be trusted.
+    pub fn keeps_rotting(&self, now_s: u64) -> bool {
+        self.places >= ROTTING_PLACES && self.since_s.abs_diff(now_s) <= ROTTING_TIME_S
+    }
+
+    /// Whether the places were counted before the member's present copy was made at `made_s`, as on a drive that has
+    /// been replaced since.
+    pub fn is_of_earlier_copy(&self, made_s: u64) -> bool {
+        self.places > 0 && self.since_s < made_s
     }
 }
 
 /// A copy keeps rotting if it is healed at this many places within [`ROTTING_TIME_S`].
 const ROTTING_PLACES: u32 = 16;
-/// Three times the default interval of scrubs.
-const ROTTING_TIME_S: u64 = 90 * 24 * 3600;
+/// For how long rot counts against a copy or a drive: three times the default interval of scrubs.
+pub const ROTTING_TIME_S: u64 = 90 * 24 * 3600;
 
 #[cfg(test)]
 mod tests {
@@ -174,8 +180,9 @@ mod tests {
         let day = |number: u64| 1_700_000_000 + number * 24 * 3600;
         copy.count_healed(500, ROTTING_PLACES - 1, day(0));
         copy.count_healed(1, 1, day(91));
-        assert!(!copy.keeps_rotting());
+        assert!(!copy.keeps_rotting(day(91)));
         copy.count_healed(1, ROTTING_PLACES - 1, day(150));
-        assert_eq!((copy.keeps_rotting(), copy.healed_blocks), (true, 502));
+        assert_eq!((copy.keeps_rotting(day(150)), copy.healed_blocks), (true, 502));
+        assert!(!copy.keeps_rotting(day(182)));
     }
 }

@@ -28,7 +28,7 @@ pub use accepted::{AcceptedBlocks, Place};
 pub use check::{LEASE_MS_MAX, ViewError, ViewFault, is_address};
 pub use checkpoint::{Checkpoint, FlushNumber};
 pub use claim_kind::ClaimKind;
-pub use damage::{CopyDamage, DAMAGE_BLOCK_BYTES, LOST_RANGES_MAX, LostRange, LostRanges};
+pub use damage::{CopyDamage, DAMAGE_BLOCK_BYTES, LOST_RANGES_MAX, LostRange, LostRanges, ROTTING_TIME_S};
 pub use edition::Edition;
 pub use evidence::{DIVERGED_FEATURE, Evidence, Position, RESUMPTIONS_MAX, Resumption};
 pub use failure_mode::{FailureMode, FailureModeError};

@@ -179,6 +179,14 @@ fn judge_node(state: &SiteState, hosts: &Hosts<'_>, name: &NodeName, node: &Node
     {
         report.add(Kind::Node, &subject, fault, format!("sealblk replica status    # on {name}"));
     }
+    if node.is_rotting() && node.standing != Standing::Gone {
+        let drain = if state.is_cluster {
+            format!("kubectl annotate node {name} sealblk.io/evacuate=true")
+        } else {
+            format!("sealblk node drain {name}")
+        };
+        report.add(Kind::Node, &subject, "its drive keeps rotting", format!("{drain}    # then replace the drive"));
+    }
     if let Some(known) = inventory
         && is_space_low(known.free_bytes, known.total_bytes)
     {

@@ -6,7 +6,7 @@
 //! copies, too.
 //!
 //! The first copy goes to the node of the first pod that uses the volume, if that node is known. The others are
-//! [spread](manager::upkeep::placement) over zones and free space.
+//! [spread](manager::upkeep::placement) over zones and free space. Drives that keep rotting come last.
 
 use std::time::{Duration, Instant};
 
@@ -51,27 +51,32 @@ pub fn choose(
              a StorageClass with fewer `replicas`"
         )));
     }
-    let candidate = |member: NewMember, weight: f64| {
+    let candidate = |member: NewMember, weight: f64, is_rotting: bool| {
         let is_consumer = consumer == Some(member.node.as_str());
-        Candidate { member, weight: if is_consumer { f64::INFINITY } else { weight } }
+        Candidate { member, weight: if is_consumer { f64::INFINITY } else { weight }, is_rotting }
     };
 
     // In a large cluster only some nodes are asked. This order puts nodes of all zones among the first.
-    let candidates = members.into_iter().map(|member| candidate(member, 1.0)).collect();
+    let candidates = members.into_iter().map(|member| candidate(member, 1.0, false)).collect();
     let order = spread(candidates, Uuid::new_v4(), ready);
     let mut fitting = Vec::new();
     let mut failures = Vec::new();
     for batch in order.chunks(ASKED_AT_ONCE) {
-        for (member, free_bytes) in measure(batch, configs, size_bytes) {
-            match free_bytes {
-                Ok(bytes) if bytes >= size_bytes => fitting.push(candidate(member, bytes as f64)),
+        for (member, answer) in measure(batch, configs, size_bytes) {
+            match answer {
+                Ok(room) if room.free_bytes >= size_bytes => {
+                    fitting.push(candidate(member, room.free_bytes as f64, room.is_rotting));
+                }
                 Ok(_) => {}
                 Err(error) => failures.push(error.to_string()),
             }
         }
-        if fitting.len() >= count {
-            return Ok(spread(fitting, Uuid::new_v4(), count));
+        if fitting.iter().filter(|candidate| !candidate.is_rotting).count() >= count {
+            break;
         }
+    }
+    if fitting.len() >= count {
+        return Ok(spread(fitting, Uuid::new_v4(), count));
     }
 
     if fitting.len() + failures.len() >= count {
@@ -93,7 +98,7 @@ pub fn capacity(access: &Access, configs: &Configs, count: usize) -> Result<u64,
     let mut free_bytes = Vec::new();
     for batch in members(access)?.chunks(ASKED_AT_ONCE) {
         for (_, answer) in measure(batch, configs, BYTES_MAX) {
-            free_bytes.extend(answer.ok());
+            free_bytes.extend(answer.ok().map(|room| room.free_bytes));
         }
     }
     free_bytes.sort_unstable();
@@ -113,18 +118,18 @@ fn members(access: &Access) -> Result<Vec<NewMember>, Status> {
 
 /// Asks replicas how many bytes their file systems have left. An older replica cannot tell, and is taken to have
 /// `unknown` bytes.
-fn measure(members: &[NewMember], configs: &Configs, unknown: u64) -> Vec<(NewMember, Result<u64, OpenError>)> {
+fn measure(members: &[NewMember], configs: &Configs, unknown: u64) -> Vec<(NewMember, Result<FreeSpace, OpenError>)> {
     let deadline = Instant::now() + ANSWER_TIME;
     each(members.to_vec(), |member| {
         let room = transport::measure(&member.address, &member.node, configs, None, deadline);
-        (member, free_bytes(room, unknown))
+        (member, bounded(room, unknown))
     })
 }
 
-fn free_bytes(answer: Result<FreeSpace, OpenError>, unknown: u64) -> Result<u64, OpenError> {
+fn bounded(answer: Result<FreeSpace, OpenError>, unknown: u64) -> Result<FreeSpace, OpenError> {
     match answer {
-        Ok(room) => Ok(room.free_bytes.min(BYTES_MAX)),
-        Err(error) if error.is_not_understood() => Ok(unknown),
+        Ok(room) => Ok(FreeSpace { free_bytes: room.free_bytes.min(BYTES_MAX), ..room }),
+        Err(error) if error.is_not_understood() => Ok(FreeSpace { free_bytes: unknown, ..FreeSpace::default() }),
         Err(error) => Err(error),
     }
 }
@@ -195,6 +200,7 @@ mod tests {
 
     #[test]
     fn older_replicas_get_copies_and_no_answer_is_too_large() {
+        let free_bytes = |answer, unknown| bounded(answer, unknown).map(|room| room.free_bytes);
         let refused =
             |code| Err(OpenError::Refused { node: "node-a".parse().unwrap(), refusal: OpeningRefusal::new(code, "") });
         assert_eq!(free_bytes(refused(RefusalCode::Malformed), 5).unwrap(), 5);

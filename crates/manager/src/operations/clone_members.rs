@@ -21,18 +21,27 @@ pub(super) struct CloneMembers {
 
 impl CloneMembers {
     /// Takes the parent's members that answer, and other nodes of the site in place of the rest. If the site has too few
-    /// other nodes, entered nodes that are down stay members.
+    /// other nodes, entered nodes that are down stay members. A member whose drive keeps rotting stays only if no sound
+    /// drive can take its place.
     pub fn of(parent: &View, clone: Uuid, options: &VolumeOptions, configs: &Configs) -> CloneMembers {
         let mut members: Vec<NewMember> = parent.present().map(Member::as_new).collect();
         members.retain(|member| parent.replacements().all(|pair| pair.old != member.node));
         let count = members.len();
-        let find_if_down = |member: &NewMember| {
-            let measured =
-                transport::measure(&member.address, &member.node, configs, None, Instant::now() + ANSWER_TIME);
-            measured.is_err_and(|error| !error.is_not_understood()).then(|| member.clone())
+        let mut down = Vec::new();
+        let mut rotting = Vec::new();
+        let measure = |member: NewMember| {
+            let deadline = Instant::now() + ANSWER_TIME;
+            let measured = transport::measure(&member.address, &member.node, configs, None, deadline);
+            (member, measured)
         };
-        let down: Vec<NewMember> = each(members.iter().collect(), find_if_down).into_iter().flatten().collect();
-        if down.is_empty() {
+        for (member, measured) in each(members.clone(), measure) {
+            match measured {
+                Ok(space) if space.is_rotting => rotting.push(member),
+                Err(error) if !error.is_not_understood() => down.push(member),
+                Ok(_) | Err(_) => {}
+            }
+        }
+        if down.is_empty() && rotting.is_empty() {
             return CloneMembers { all: members, absent: Vec::new() };
         }
 
@@ -46,11 +55,16 @@ impl CloneMembers {
         let mut candidates = Vec::new();
         for (name, node) in &site.nodes {
             if let Ok(free_bytes) = node.room_for_new_volume() {
-                candidates.push(Candidate { member: node.as_member(name), weight: free_bytes as f64 });
+                candidates.push(Candidate::of(name, node, free_bytes as f64));
             }
         }
 
-        members.retain(|member| !down.contains(member));
+        members.retain(|member| !down.contains(member) && !rotting.contains(member));
+        candidates.extend(rotting.into_iter().map(|member| Candidate {
+            member,
+            weight: f64::INFINITY,
+            is_rotting: true,
+        }));
         let mut chosen = CloneMembers { all: complete(members, candidates, clone, count), absent: Vec::new() };
         for member in down.into_iter().take(count - chosen.all.len()) {
             if entered.contains_key(&member.node) {

@@ -109,7 +109,7 @@ pub enum Outlook {
 
 impl Health {
     /// Judges the copies of a volume. `lost` are the silent nodes that are not expected back.
-    pub(super) fn of(view: &View, site: &Site, lost: &HashSet<&NodeName>) -> Health {
+    pub(super) fn of(view: &View, site: &Site, lost: &HashSet<&NodeName>, now_s: u64) -> Health {
         let mut copies = Vec::new();
         let mut causes = BTreeMap::new();
         for member in view.present() {
@@ -128,13 +128,7 @@ impl Health {
             causes,
             origin: None,
             wrong_bytes: view.upkeep.scrub.unwrap_or_default().wrong_bytes.max(view.upkeep.lost.bytes()),
-            rotting: view
-                .upkeep
-                .damage
-                .iter()
-                .filter(|copy| copy.keeps_rotting())
-                .map(|copy| copy.node.clone())
-                .collect(),
+            rotting: site.rotting_copies(view, now_s),
             outlook: None,
         }
     }

@@ -4,7 +4,7 @@ use super::Cause;
 use super::health::{Condition, CopyHealth, Health};
 use super::placement::is_same_host;
 use super::site::{Node, Site, SiteVolume, Standing};
-use model::{ClaimKind, NodeName, View, ViewNumber};
+use model::{ClaimKind, MEMBERS_MAX, NodeName, View, ViewNumber};
 use replication_io::measure::margin_bytes;
 use replication_io::wire::ListedCopy;
 
@@ -32,6 +32,8 @@ pub(super) enum Need {
         old: NodeName,
         is_planned: bool,
     },
+    /// The copy on this node is in sync, and a sound drive or another host would be a better place for it.
+    Improve(NodeName),
     CatchUp(NodeName),
     /// A former member has writes that the copies in sync lack. It takes the place of `old`, so that a writer meets it.
     Recall {
@@ -142,7 +144,8 @@ impl Case<'_> {
             if replacement.is_some_and(|pair| pair.old == *name) {
                 continue;
             }
-            if *condition == Condition::Missing && self.room_beside_copy(node).is_some() {
+            let has_better_node = node.is_rotting() && self.sound_openings().next().is_some();
+            if *condition == Condition::Missing && self.room_beside_copy(node).is_some() && !has_better_node {
                 return Some(Need::Recreate(name.clone()));
             }
             let is_hopeless =
@@ -201,25 +204,34 @@ impl Case<'_> {
             let is_writer = view.writer.as_ref().is_some_and(|writer| writer.node == member.node);
             node.standing == Standing::Open && !is_writer && copies_beside(node) > 1
         })?;
-        for (name, node) in &self.site.nodes {
-            if copies_beside(node) == 0 && self.may_rebuild_on(name) && self.room_beside_copy(node).is_some() {
-                return Some(Need::Replace { old: crowded.node.clone(), is_planned: true });
-            }
-        }
-        None
+        let has_free_host = self.sound_openings().any(|node| copies_beside(node) == 0);
+        has_free_host.then(|| Need::Improve(crowded.node.clone()))
     }
 
-    /// The need to replace a copy that keeps rotting, if some other node can take a copy.
+    /// The need to replace a copy that keeps rotting, if a node with a sound drive can take a copy.
     pub fn need_of_sound_drive(&self) -> Option<Need> {
         let view = self.view();
         if !self.health.is_whole() || !self.volume.is_managed || view.replacements().next().is_some() {
             return None;
         }
         let rotting = self.health.rotting.first()?;
-        let can_take_copy = |(name, node): (&NodeName, &Node)| {
-            view.member_on(name).is_none() && self.may_rebuild_on(name) && self.room_beside_copy(node).is_some()
+        self.sound_openings().next().map(|_| Need::Improve(rotting.clone()))
+    }
+
+    /// The nodes that could become members now, whose drives do not rot, and on which no rebuild has failed.
+    fn sound_openings(&self) -> impl Iterator<Item = &Node> {
+        let has_free_place = self.view().present().count() < MEMBERS_MAX;
+        let is_open = move |name: &NodeName, node: &Node| {
+            let fits = self.may_rebuild_on(name) && self.room_beside_copy(node).is_some();
+            has_free_place && fits && self.view().member_on(name).is_none()
         };
-        self.site.nodes.iter().any(can_take_copy).then(|| Need::Replace { old: rotting.clone(), is_planned: true })
+        let nodes = self.site.nodes.iter().filter(|(name, node)| !node.is_rotting() && !self.has_failed_on(name));
+        nodes.filter(move |(name, node)| is_open(name, node)).map(|(_, node)| node)
+    }
+
+    /// Whether a rebuild on a node was given up.
+    pub fn has_failed_on(&self, node: &NodeName) -> bool {
+        self.site.listed(node, self.view().volume).is_some_and(|copy| copy.is_unfinished)
     }
 
     /// Notes the nodes that cannot take a new copy because they keep an old one.

@@ -1,14 +1,15 @@
 //! Chooses the nodes for new copies.
 //!
-//! Copies are spread over as many hosts as possible, and then over as many zones. Nodes with one address, such as the
-//! replicas of two drives, are one host. Beyond that chance decides, and a node with twice the free space
-//! is twice as likely. So new copies do not all go to the emptiest node.
+//! A drive that keeps rotting gets a copy only if no other node is left. Copies are spread over as many hosts as possible,
+//! and then over as many zones. Nodes with one address, such as the replicas of two drives, are one host. Beyond that
+//! chance decides, and a node with twice the free space is twice as likely. So new copies do not all go to the emptiest
+//! node.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use uuid::Uuid;
 
-use super::site::{Site, Standing};
+use super::site::{Node, Site, Standing};
 use model::{NewMember, NodeName};
 
 /// A node that can take a copy.
@@ -17,6 +18,15 @@ pub struct Candidate {
     pub member: NewMember,
     /// How likely the node is chosen, compared with others. A node of infinite weight is the first of its zone.
     pub weight: f64,
+    /// True if the node's drive keeps rotting.
+    pub is_rotting: bool,
+}
+
+impl Candidate {
+    /// A node of a surveyed site.
+    pub fn of(name: &NodeName, node: &Node, weight: f64) -> Candidate {
+        Candidate { member: node.as_member(name), weight, is_rotting: node.is_rotting() }
+    }
 }
 
 /// The active nodes of a site, by whether they can take a copy of a new volume.
@@ -41,7 +51,7 @@ impl Openings {
         let mut openings = Openings::default();
         for (name, node) in site.nodes.iter().filter(|(_, node)| node.standing == Standing::Open) {
             match node.room_for_new_volume() {
-                Ok(bytes) => openings.candidates.push(Candidate { member: node.as_member(name), weight: bytes as f64 }),
+                Ok(bytes) => openings.candidates.push(Candidate::of(name, node, bytes as f64)),
                 Err(why) => openings.unfit.push(UnfitNode { name: name.clone(), why }),
             }
         }
@@ -81,8 +91,8 @@ fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
-/// Draws up to `count` candidates by their weights. Each has the fewest [`Neighbours`] among those before it. The same
-/// `seed` draws the same nodes.
+/// Draws up to `count` candidates by their weights. Sound drives come first, and each has the fewest [`Neighbours`]
+/// among those before it. The same `seed` draws the same nodes.
 pub fn spread(candidates: Vec<Candidate>, seed: Uuid, count: usize) -> Vec<NewMember> {
     complete(Vec::new(), candidates, seed, count)
 }
@@ -96,8 +106,8 @@ pub fn complete(
 ) -> Vec<NewMember> {
     candidates.sort_by_cached_key(|candidate| lot(candidate, seed));
     while chosen.len() < count {
-        let neighbours = |index: &usize| Neighbours::of(&candidates[*index].member, &chosen);
-        let Some(next) = (0..candidates.len()).min_by_key(neighbours) else { break };
+        let rank = |&index: &usize| (candidates[index].is_rotting, Neighbours::of(&candidates[index].member, &chosen));
+        let Some(next) = (0..candidates.len()).min_by_key(rank) else { break };
         chosen.push(candidates.remove(next).member);
     }
     chosen
@@ -126,7 +136,7 @@ mod tests {
         for (index, zone) in zones.iter().enumerate() {
             let node = format!("node-{index}").parse().unwrap();
             let member = NewMember { node, address: format!("10.0.0.{index}:7420"), zone: zone.parse().ok() };
-            candidates.push(Candidate { member, weight: 1.0 });
+            candidates.push(Candidate { member, weight: 1.0, is_rotting: false });
         }
         candidates
     }

@@ -116,7 +116,7 @@ impl Planner {
         for volume in &site.volumes {
             // A volume without a copy in sync was deleted, or is being made.
             if volume.view.in_sync().next().is_some() {
-                let health = Health::of(&volume.view, site, &lost);
+                let health = Health::of(&volume.view, site, &lost, now.unix_s);
                 cases.push(Case {
                     site,
                     volume,
@@ -382,7 +382,7 @@ impl Round {
         let failures = earlier.as_ref().map_or(0, |offer| offer.task.failures);
         let unserved_since = earlier.as_ref().map_or(self.now.elapsed, |offer| offer.unserved_since);
         let (step, stage) = match earlier {
-            Some(Offer { task, stage: stage @ Stage::Open(_), .. }) if is_receiver_ready(case, &task.step) => {
+            Some(Offer { task, stage: stage @ Stage::Open(_), .. }) if is_receiver_ready(case, &need, &task.step) => {
                 (task.step, stage)
             }
             _ => (self.begin(case, &need, failures)?, Stage::Open(self.now.elapsed)),
@@ -426,6 +426,14 @@ impl Round {
                 let new = case.site.nodes[&new].as_member(&new);
                 Step::Members(MemberRepair::Replace(ReplaceMember { old, new, is_planned: true }))
             }
+            Need::Improve(old) => {
+                let new = self.choose_node(case, &old, failures)?;
+                // The sound drives may have promised their room to other volumes.
+                if case.site.nodes[&new.node].is_rotting() {
+                    return Err(Outlook::Queued);
+                }
+                Step::Members(MemberRepair::Replace(ReplaceMember { old, new, is_planned: true }))
+            }
             Need::Replace { old, is_planned } => {
                 let new = self.choose_node(case, &old, failures)?;
                 Step::Members(MemberRepair::Replace(ReplaceMember { old, new, is_planned }))
@@ -465,13 +473,13 @@ impl Round {
                 && let Some(room) = case.room_beside_copy(node)
                 && let Some(room) = room.checked_sub(self.load.awaited_bytes(name))
             {
-                candidates.push(Candidate { member: node.as_member(name), weight: room as f64 + 1.0 });
+                candidates.push(Candidate::of(name, node, room as f64 + 1.0));
             }
         }
-        // A node on which a rebuild was given up is the last choice.
-        let has_failed = |node: &NodeName| case.site.listed(node, view.volume).is_some_and(|copy| copy.is_unfinished);
-        let rank =
-            |candidate: &Candidate| (has_failed(&candidate.member.node), Neighbours::of(&candidate.member, &staying));
+        // A node on which a rebuild was given up is the last choice, and a rotting drive the last but one.
+        let rank = |Candidate { member, is_rotting, .. }: &Candidate| {
+            (case.has_failed_on(&member.node), *is_rotting, Neighbours::of(member, &staying))
+        };
         let best = candidates.iter().map(rank).min().ok_or(Outlook::NoNode)?;
         candidates.retain(|candidate| rank(candidate) == best);
         candidates.retain(|candidate| self.load.allows_rebuild(case, &candidate.member.node));
@@ -528,11 +536,14 @@ fn outdated_member<'a>(case: &'a Case<'_>) -> Option<&'a NodeName> {
 }
 
 /// Whether the node that an offered replacement names can still take the copy.
-fn is_receiver_ready(case: &Case<'_>, step: &Step) -> bool {
+fn is_receiver_ready(case: &Case<'_>, need: &Need, step: &Step) -> bool {
     let Step::Members(MemberRepair::Replace(order)) = step else { return true };
     let Some(node) = case.site.nodes.get(&order.new.node) else { return false };
     if case.ahead.as_ref() == Some(&order.new.node) {
         return true;
+    }
+    if matches!(need, Need::Improve(_)) && node.is_rotting() {
+        return false;
     }
     case.view().member_on(&order.new.node).is_none()
         && case.room_beside_copy(node).is_some()

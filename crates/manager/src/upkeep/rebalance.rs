@@ -3,8 +3,8 @@
 //! A rebalance is a list of [`Move`]s that [`choose_moves`] makes once. The planner then carries each move out as a
 //! planned replacement, after all repairs. So the old copy goes only when the new one is in sync.
 //!
-//! Invariants: a move never puts more copies of a volume on one host or in one zone, and never takes a copy off the node
-//! at which the volume is at home.
+//! Invariants: a move never puts more copies of a volume on one host or in one zone, never puts a copy on a drive that
+//! keeps rotting, and never takes a copy off the node at which the volume is at home.
 
 use std::collections::BTreeMap;
 
@@ -57,7 +57,10 @@ impl Move {
             return MoveState::Pending;
         }
         let fits = case.room_beside_copy(target).is_some() && case.may_rebuild_on(&self.to);
-        if fits && keeps_spread(&members_of(case.site, view), &self.from, &target.as_member(&self.to)) {
+        if fits
+            && !target.is_rotting()
+            && keeps_spread(&members_of(case.site, view), &self.from, &target.as_member(&self.to))
+        {
             MoveState::Ready
         } else {
             MoveState::Over
@@ -209,8 +212,9 @@ impl<'a> Movable<'a> {
         if self.case.view().member_on(to).is_some() || self.members.iter().any(|member| member.node == *to) {
             return false;
         }
-        let room = self.case.room_beside_copy(&self.case.site.nodes[to]);
-        room.is_some_and(|room| room >= target.awaited_bytes)
+        let node = &self.case.site.nodes[to];
+        self.case.room_beside_copy(node).is_some_and(|room| room >= target.awaited_bytes)
+            && !node.is_rotting()
             && self.case.may_rebuild_on(to)
             && keeps_spread(&self.members, &source.member.node, &target.member)
     }

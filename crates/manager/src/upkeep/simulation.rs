@@ -1,5 +1,5 @@
 //! Runs the planner in worlds made of seeds: all nodes are replaced, while planners and repairs are killed, two planners
-//! run at once, tasks come late, machines start and move, and lost nodes return.
+//! run at once, tasks come late, machines start and move, lost nodes return, and drives rot.
 //!
 //! The writers here only model the real one, whose own simulator is in the crate `replication`. They check each order
 //! by the real rules. `UPKEEP_SEEDS` is the number of worlds.
@@ -14,7 +14,7 @@ use uuid::Uuid;
 use super::tests::{IN_SYNC, name};
 use super::*;
 use admin::messages::MemberRepair;
-use model::{ClaimKind, Member, MemberState, NodeName, View, WriterId};
+use model::{ClaimKind, CopyDamage, Member, MemberState, NodeName, View, WriterId};
 use replication::writer::check_end_of_replacement;
 use replication_io::wire::ListedCopy;
 
@@ -36,6 +36,8 @@ struct SimulatedNode {
     drain: Drain,
     /// For each copy, how many writes it has.
     copies: HashMap<Uuid, u64>,
+    /// True once a copy on the present drive has kept rotting.
+    is_rotting: bool,
 }
 
 struct SimulatedVolume {
@@ -84,7 +86,13 @@ impl World {
 
     fn add_node(&mut self) -> NodeName {
         let node = name(&format!("n{}", self.nodes.len()));
-        let new = SimulatedNode { is_up: true, standing: Standing::Open, drain: Drain::None, copies: HashMap::new() };
+        let new = SimulatedNode {
+            is_up: true,
+            standing: Standing::Open,
+            drain: Drain::None,
+            copies: HashMap::new(),
+            is_rotting: false,
+        };
         self.nodes.insert(node.clone(), new);
         node
     }
@@ -118,6 +126,10 @@ impl World {
                 self.node(node).is_up = farewell == Farewell::Reinstall;
                 if farewell == Farewell::Reinstall {
                     self.node(node).copies.clear();
+                    self.node(node).is_rotting = false;
+                    for volume in &mut self.volumes {
+                        volume.view.upkeep.damage.retain(|damage| damage.node != *node);
+                    }
                 }
                 return self.run_until("the repair", World::is_whole);
             }
@@ -179,10 +191,24 @@ impl World {
             let node = up[self.random.usize(..up.len())].clone();
             self.claim(volume, node, ClaimKind::Service);
         }
+        if self.chance(300) {
+            self.rot();
+        }
         if self.chance(100) {
             let dead = self.nodes.values_mut().find(|node| !node.is_up && node.standing != Standing::Gone);
             dead.into_iter().for_each(|node| node.is_up = true);
         }
+    }
+
+    /// Lets a copy be healed so often that it keeps rotting.
+    fn rot(&mut self) {
+        let index = self.random.usize(..self.volumes.len());
+        let view = &mut self.volumes[index].view;
+        let members: Vec<NodeName> = view.present().map(|member| member.node.clone()).collect();
+        let node = members[self.random.usize(..members.len())].clone();
+        view.upkeep.damage.retain(|damage| damage.node != node);
+        view.upkeep.damage.push(CopyDamage { places: 16, ..CopyDamage::new(node.clone()) });
+        self.node(&node).is_rotting = true;
     }
 
     fn claim(&mut self, volume: usize, node: NodeName, kind: ClaimKind) {
@@ -204,7 +230,8 @@ impl World {
         for (name, simulated) in &self.nodes {
             let mut node = Node { drain: simulated.drain, ..Node::new(format!("{name}:1"), None, simulated.standing) };
             if simulated.is_up {
-                let mut inventory = Inventory { free_bytes: 1 << 40, ..Inventory::default() };
+                let mut inventory =
+                    Inventory { free_bytes: 1 << 40, is_rotting: simulated.is_rotting, ..Inventory::default() };
                 for id in simulated.copies.keys() {
                     let volume = &self.volumes[id.as_u128() as usize];
                     let is_in_use = volume.has_writer && volume.view.member_on(name).is_some();
@@ -221,6 +248,7 @@ impl World {
         let site = self.site();
         let plan = self.planners[planner].plan(&site, Now { elapsed: Duration::from_secs(self.second), unix_s: 0 });
         for task in plan.tasks {
+            self.check_move(&task);
             let delay = if self.chance(20) { self.random.u64(..200) } else { 0 };
             self.mail.push((self.second + delay, task));
         }
@@ -328,6 +356,14 @@ impl World {
         assert_eq!(view.wanted_copies(), *wanted, "{view:?}");
         let has_all_writes = |member: &Member| self.nodes[&member.node].copies.get(&view.volume) == Some(writes);
         assert!(view.present().any(|member| view.is_in_sync(&member.node) && has_all_writes(member)), "{view:?}");
+    }
+
+    /// Checks that a good copy goes to a rotting drive only if its own node is going away.
+    fn check_move(&self, task: &Task) {
+        let Step::Members(MemberRepair::Replace(order)) = &task.step else { return };
+        let old = &self.nodes[&order.old];
+        let may_stay = old.standing == Standing::Open && self.reaches(&order.old, task.volume);
+        assert!(!may_stay || !self.nodes[&order.new.node].is_rotting, "{task:?}");
     }
 
     fn is_member(&self, node: &NodeName) -> bool {

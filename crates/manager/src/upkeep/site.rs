@@ -96,6 +96,8 @@ pub struct Inventory {
     /// The size of the file system with the copies.
     pub total_bytes: u64,
     pub copies: HashMap<Uuid, ListedCopy>,
+    /// True if a copy on the node's drive has kept rotting lately. That copy may be gone by now.
+    pub is_rotting: bool,
 }
 
 impl Site {
@@ -127,6 +129,31 @@ impl Site {
             }
         }
         Ok(())
+    }
+
+    /// Marks the drives on which a view says that a copy keeps rotting. A replica tells that itself only when the copy has
+    /// accepted the view, and a replica of 0.8.0 never does.
+    pub(super) fn mark_rotting_drives(&mut self, now_s: u64) {
+        let mut rotting = Vec::new();
+        for SiteVolume { view, .. } in &self.volumes {
+            rotting.extend(self.rotting_copies(view, now_s));
+        }
+        for name in rotting {
+            if let Some(Node { answer: Answer::Inventory(inventory), .. }) = self.nodes.get_mut(&name) {
+                inventory.is_rotting = true;
+            }
+        }
+    }
+
+    /// The nodes that have listed a copy of a volume which keeps rotting.
+    pub(super) fn rotting_copies(&self, view: &View, now_s: u64) -> Vec<NodeName> {
+        let mut nodes = Vec::new();
+        for damage in view.upkeep.damage.iter().filter(|damage| damage.keeps_rotting(now_s)) {
+            if self.listed(&damage.node, view.volume).is_some_and(|copy| !damage.is_of_earlier_copy(copy.made_s)) {
+                nodes.push(damage.node.clone());
+            }
+        }
+        nodes
     }
 
     /// The volumes that have no view although a writer has used their copies, each with the nodes of these copies.
@@ -170,6 +197,11 @@ impl Node {
     /// What is wrong with the node's drive, if its replica has said so.
     pub fn drive_fault(&self) -> Option<&str> {
         if let Answer::DriveFault(fault) = &self.answer { Some(fault) } else { None }
+    }
+
+    /// Whether the node's drive keeps rotting. The node then gets a copy only if no other node can take it.
+    pub fn is_rotting(&self) -> bool {
+        self.inventory().is_some_and(|inventory| inventory.is_rotting)
     }
 
     /// Whether the node has [too little room](is_short_of_room) for a rebuild to go on.

@@ -20,6 +20,7 @@ impl Site {
                 node.answer = ask(name, node, configs);
             }
         });
+        self.mark_rotting_drives(admin::snapshots::now_s());
     }
 }
 
@@ -30,7 +31,12 @@ fn ask(name: &NodeName, node: &Node, configs: &Configs) -> Answer {
             let known_bytes = listed.copies.iter().fold(listed.free_bytes, |sum, copy| sum.saturating_add(copy.bytes));
             let total_bytes = listed.total_bytes.unwrap_or(known_bytes);
             let copies = listed.copies.into_iter().map(|copy| (copy.volume, copy)).collect();
-            Answer::Inventory(Inventory { free_bytes: listed.free_bytes, total_bytes, copies })
+            Answer::Inventory(Inventory {
+                free_bytes: listed.free_bytes,
+                total_bytes,
+                copies,
+                is_rotting: listed.is_rotting,
+            })
         }
         Err(error) if error.is_not_understood() => Answer::Outdated,
         Err(error) => {

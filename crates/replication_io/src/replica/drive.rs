@@ -16,12 +16,13 @@ use rustix::fs::{Mode, OFlags};
 use uuid::Uuid;
 
 use super::drive_note::NotePlace;
+use super::drive_rot::DriveRot;
 use process::locks::lock;
 use process::wait::Wait;
 
 /// The drive on which a replica keeps its copies.
-#[derive(Default)]
 pub struct Drive {
+    pub rot: DriveRot,
     state: Mutex<DriveState>,
 }
 
@@ -50,9 +51,9 @@ pub enum DriveFault {
 impl Drive {
     /// Checks that the drive of `root` is there, and starts the thread that tries it. The thread ends with the drive.
     pub fn watch(root: &Path, state_dir: Option<&Path>) -> io::Result<Arc<Drive>> {
-        let drive = Arc::new(Drive::default());
         let marked = std::fs::read_to_string(root.join(MARK_FILE)).unwrap_or_default();
         let id = marked.trim().parse().unwrap_or_else(|_| Uuid::new_v4());
+        let drive = Arc::new(Drive { rot: DriveRot::read(root, id), state: Mutex::default() });
         let place = NotePlace::of(root, state_dir)?;
         if place.is_drive_missing(id) {
             drive.note(Some(DriveFault::Missing { note: place.file }));

@@ -5,6 +5,7 @@ use std::path::Path;
 use uuid::Uuid;
 
 use super::ServerState;
+use super::drive_rot::DriveRot;
 use super::examine::records;
 use super::leftover::copies_in;
 use super::refusal_log::Denied;
@@ -30,26 +31,29 @@ pub fn inventory(state: &ServerState, after: Option<Uuid>) -> Result<Report, Den
     found.truncate(PAGE_COPIES_MAX);
 
     let FreeSpace { free_bytes, total_bytes, .. } = measure::file_system(root)?;
-    let mut page = InventoryPage { free_bytes, total_bytes, copies: Vec::new(), more };
+    let mut page = InventoryPage { free_bytes, total_bytes, more, ..InventoryPage::default() };
     for (volume, dir) in found {
         let mut copy = ListedCopy { volume, is_in_use: copies.has_user(volume), ..ListedCopy::default() };
-        if let Err(denied) = inspect(&dir, names, &mut copy) {
+        if let Err(denied) = inspect(&dir, names, &state.drive.rot, &mut copy) {
             // Other errors may pass, such as a lack of file descriptors. A writer changes a copy's files at any time.
             copy.is_damaged = denied.code() == RefusalCode::Damaged && !copy.is_in_use;
         }
         page.copies.push(copy);
     }
+    page.is_rotting = state.drive.rot.is_rotting();
     Ok(Report::Inventory(page))
 }
 
-/// Checks the records of the copy in `dir`, and fills in its size, its age and its position.
-fn inspect(dir: &Path, names: &PeerNames, copy: &mut ListedCopy) -> Result<(), Denied> {
+/// Checks the records of the copy in `dir`, and fills in its size, its age and its position. `rot` learns what
+/// the records say of the drive.
+fn inspect(dir: &Path, names: &PeerNames, rot: &DriveRot, copy: &mut ListedCopy) -> Result<(), Denied> {
     let store = Store::open(dir, LockMode::Inspect)?;
     copy.bytes = store.allocated_bytes()?;
     copy.made_s = measure::made_s(dir).unwrap_or(0);
     copy.damage_notes = DamageNotes::read(dir).count;
     copy.written_ns = store.last_write().and_then(measure::nanoseconds);
     let records = records(dir, copy.volume)?;
+    rot.learn_from(dir, &records.view, names);
     copy.position = Some(records.position());
     let is_added = |member: &Member| names.has(member.node.as_str()) && member.state == MemberState::Added;
     copy.is_unfinished = records.checkpoint == Checkpoint::default() && records.view.members.iter().any(is_added);

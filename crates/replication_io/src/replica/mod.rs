@@ -11,6 +11,7 @@
 //! | `refusal_log` | the reasons for which a connection is refused, in the log and on the wire |
 //! | `root` | holds the folder of the copies, and notices when a disk was mounted over it |
 //! | `drive`, `drive_note` | tries the drive of the copies, and notices one that is not mounted |
+//! | `drive_rot` | remembers that the drive keeps rotting |
 //! | `create` | makes a copy of a volume that is new on this node |
 //! | `orders` | checks who gives an order, and carries it out |
 //! | `examine` | reads the records of a copy without opening it |
@@ -41,6 +42,7 @@ mod create;
 mod descriptors;
 mod drive;
 mod drive_note;
+mod drive_rot;
 mod error;
 mod examine;
 mod fence;

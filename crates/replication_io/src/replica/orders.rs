@@ -60,7 +60,7 @@ pub fn obey<'a>(
         Order::Lengthen { size_bytes } => lengthen(state, volume, *size_bytes),
         Order::Measure => {
             state.drive.check()?;
-            measure(&state.copies, volume)
+            measure(state, volume)
         }
         #[cfg(feature = "testing")]
         Order::PrepareSnapshot if !crate::earlier_protocol::knows_snapshots() => Err(WireError::UnknownOrder.into()),
@@ -158,7 +158,7 @@ fn delete(state: &ServerState, volume: Uuid, deleted: ViewNumber, address: Socke
     {
         return Err(Refusal::Superseded(accepted.number).into());
     }
-    state.copies.delete(volume, Instant::now() + PATIENCE)?;
+    state.delete_copy(volume, Instant::now() + PATIENCE)?;
     log::info!("deleted the copy of volume {volume}, which was deleted from {address}");
     Ok(Report::Done)
 }

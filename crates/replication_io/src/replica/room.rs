@@ -4,20 +4,21 @@ use std::path::Path;
 
 use uuid::Uuid;
 
-use super::open_copies::OpenCopies;
+use super::ServerState;
 use super::refusal_log::Denied;
 use crate::measure;
-use crate::wire::Report;
+use crate::wire::{FreeSpace, Report};
 use disk_format::StoreError;
 
 /// Measures the file system of the copies, and the space that the copy of `volume` takes. `volume` may be nil, for no
 /// copy.
-pub fn measure(copies: &OpenCopies, volume: Uuid) -> Result<Report, Denied> {
+pub fn measure(state: &ServerState, volume: Uuid) -> Result<Report, Denied> {
+    let copies = &state.copies;
     let space = match measure::folder(&copies.dir(volume)) {
         Err(StoreError::NotAVolume { .. }) => measure::file_system(copies.root())?,
         space => space?,
     };
-    Ok(Report::Measured(space))
+    Ok(Report::Measured(FreeSpace { is_rotting: state.drive.rot.is_rotting(), ..space }))
 }
 
 /// The free space on the file system of `root`.

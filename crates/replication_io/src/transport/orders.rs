@@ -188,6 +188,7 @@ pub fn inventory(
         };
         all.free_bytes = page.free_bytes;
         all.total_bytes = page.total_bytes;
+        all.is_rotting = page.is_rotting;
         all.copies.extend(page.copies);
         if !page.more {
             return Ok(all);

@@ -15,6 +15,9 @@ pub struct InventoryPage {
     pub copies: Vec<ListedCopy>,
     /// True if more copies follow the last one of this page.
     pub more: bool,
+    /// True if the node's drive keeps rotting. Replicas up to 0.8.0 never say so.
+    #[serde(rename = "rotting", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_rotting: bool,
 }
 
 /// One copy on a node.

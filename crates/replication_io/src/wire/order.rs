@@ -164,6 +164,9 @@ pub struct FreeSpace {
     pub unchecked_bytes: Option<u64>,
     #[serde(default, skip_serializing_if = "DamageNotes::is_empty")]
     pub damage: DamageNotes,
+    /// True if the node's drive keeps rotting. Replicas up to 0.8.0 never say so.
+    #[serde(rename = "rotting", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_rotting: bool,
 }
 
 /// An order, with the fields that all orders share.

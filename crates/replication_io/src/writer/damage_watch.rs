@@ -131,6 +131,7 @@ impl DamageWatch {
         shared.with_writer(None, |state, now| {
             for Measurement { node, space, .. } in &measurements {
                 follow_notes(state, now, node, &space.damage);
+                forget_rot_of_earlier_copy(state, now, node, space.made_s.unwrap_or(0));
             }
             let view = state.writer.view_with_records();
             let is_learning = |copy: &Measurement| {
@@ -297,6 +298,18 @@ fn follow_notes(state: &mut SharedState, now: Time, node: &NodeName, notes: &Dam
     let mut damage = view.upkeep.damage;
     entry_of(&mut damage, node).notes = notes.count - (new.len() - taken) as u64;
     state.writer.record(now, UpkeepRecords { damage: Some(damage), scrub_due_s, ..UpkeepRecords::default() });
+}
+
+/// Lets the count of healed places begin anew if a member's copy was made after it began, as on a new drive.
+fn forget_rot_of_earlier_copy(state: &mut SharedState, now: Time, node: &NodeName, made_s: u64) {
+    let view = state.writer.view_with_records();
+    if view.damage_of(node).is_some_and(|damage| damage.is_of_earlier_copy(made_s)) {
+        let mut damage = view.upkeep.damage;
+        let entry = entry_of(&mut damage, node);
+        entry.places = 0;
+        entry.since_s = 0;
+        state.writer.record(now, UpkeepRecords { damage: Some(damage), ..UpkeepRecords::default() });
+    }
 }
 
 fn entry_of<'a>(damage: &'a mut Vec<CopyDamage>, node: &NodeName) -> &'a mut CopyDamage {

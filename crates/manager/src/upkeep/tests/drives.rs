@@ -105,7 +105,7 @@ fn nodes_with_one_address_are_one_failure_domain() {
     assert_eq!(bench.steps(0), ["replace the copy on b by one on d"]);
 
     let candidates = [("a", 1e9), ("c", 1e9), ("d", 1.0)]
-        .map(|(node, weight)| placement::Candidate { member: bench.node(node).as_member(&name(node)), weight });
+        .map(|(node, weight)| placement::Candidate::of(&name(node), bench.node(node), weight));
     assert_eq!(placement::spread(candidates.to_vec(), id(0), 2)[1].node, name("d"));
 }
 

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::transport::{OrderScope, delete, examine, lengthen, measure, order};
+use crate::transport::{OrderScope, delete, examine, inventory, lengthen, measure, order};
 use crate::wire::{Order, ProtocolVersion, Report};
+use admin::snapshots::now_s;
+use model::CopyDamage;
 use tls::ALPN;
 
 /// The configurations of node a, of today and as a node of version 4 has them.
@@ -71,5 +73,27 @@ fn order_of_later_release_is_refused_as_unknown() {
         let error = give(Order::Unknown).unwrap_err();
         assert!(error.is_not_understood() && code(&error) == Some(RefusalCode::UnknownOrder), "{version:?}: {error}");
         assert!(matches!(give(Order::Measure), Ok(Report::Measured(_))));
+    }
+}
+
+#[test]
+fn rot_of_a_copy_is_remembered_for_the_drive_after_its_deletion_and_a_restart() {
+    // Places that were counted before the copy was made are those of another drive.
+    for (since_s, is_rotting) in [(now_s() + 3600, true), (now_s() - 3600, false)] {
+        let scene = Scene::new();
+        let replica = scene.run();
+        let node_b = node("node-b");
+        let configs = scene.node("node-a");
+        let signer = scene.signer();
+        let mut view = scene.view(1);
+        view.upkeep.damage.push(CopyDamage { places: 16, since_s, ..CopyDamage::new(node_b.clone()) });
+        let superblock = scene.superblock().render();
+        create(&replica.address, &node_b, &configs, superblock, &view, signer.as_ref(), deadline()).unwrap();
+        delete(&replica.address, &node_b, &configs, &scene.view(2), signer.as_ref(), deadline()).unwrap();
+        replica.end().unwrap();
+
+        let replica = scene.run();
+        assert_eq!(inventory(&replica.address, &node_b, &configs, deadline()).unwrap().is_rotting, is_rotting);
+        assert_eq!(measure(&replica.address, &node_b, &configs, None, deadline()).unwrap().is_rotting, is_rotting);
     }
 }

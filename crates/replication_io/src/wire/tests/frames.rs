@@ -622,6 +622,7 @@ const ROOM: FreeSpace = FreeSpace {
     has_sums: false,
     unchecked_bytes: None,
     damage: disk_format::DamageNotes { count: 0, latest: Vec::new(), files: Vec::new() },
+    is_rotting: false,
 };
 const ID: u64 = 0x0102_0304_0506_0708;
 const PINNED_VIEW: &str = concat!(

@@ -53,7 +53,12 @@ pub(super) fn pinned() -> Vec<Pinned> {
         ),
         report(
             "report-inventory",
-            Report::Inventory(InventoryPage { free_bytes: 1, total_bytes: None, copies: vec![copy], more: true }),
+            Report::Inventory(InventoryPage {
+                free_bytes: 1,
+                copies: vec![copy],
+                more: true,
+                ..InventoryPage::default()
+            }),
             &format!(r#"{{"report":"inventory","free_bytes":1,"copies":[{copy_json}],"more":true}}"#),
         ),
         order(
