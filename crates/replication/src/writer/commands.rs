@@ -307,11 +307,15 @@ impl Writer {
     /// Whether the guest can be served without waiting for `local`, the copy in this process.
     fn can_do_without(&self, local: MemberIndex) -> bool {
         let others = self.answering().without(MemberSet::only(local));
-        let is_late = |member| self.commands.to(member).any(|command| self.is_late(command));
-        let answers = others.iter().any(|member| !is_late(member));
+        let answers = others.iter().any(|member| !self.is_overdue(member));
         let has_had_time = self.now.since_us(self.commands.resumed) > self.settings.peer_timeout_us
             && self.now.since_us(self.commands.ticked) <= self.settings.peer_timeout_us / 2;
         answers && has_had_time
+    }
+
+    /// Whether a member has left a command unanswered for longer than its timeout.
+    pub(super) fn is_overdue(&self, member: MemberIndex) -> bool {
+        self.commands.to(member).any(|command| self.is_late(command))
     }
 
     /// The commands whose timeout is over.

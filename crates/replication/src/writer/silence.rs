@@ -217,7 +217,7 @@ impl Writer {
         }
         let has_answered = |&member: &MemberIndex| {
             let entry = self.member(member);
-            entry.heard >= since || Some(member) == self.local && !entry.is_lost()
+            entry.heard >= since || Some(member) == self.local && !entry.is_lost() && !self.is_overdue(member)
         };
         let present: MemberSet = self.within_reach().iter().filter(has_answered).collect();
         if self.are_enough(present) { silent } else { MemberSet::EMPTY }

@@ -51,6 +51,13 @@ fn guest_waits_for_a_hung_local_copy_while_no_other_answers() {
 }
 
 #[test]
+fn silent_copies_do_not_leave_for_a_hung_local_copy() {
+    let mut bench = Bench::with_unanswered_write(&[1, 1, 1]);
+    bench.pass(TIMEOUT_US * 4);
+    assert!(bench.swaps().iter().all(|swap| !swap.contains(&BEHIND)), "{:?}", bench.swaps());
+}
+
+#[test]
 fn standstill_of_the_process_does_not_count_against_the_local_copy() {
     let mut bench = Bench::with_unanswered_write(&[1, 1, 1]);
     bench.answer_remotely();
