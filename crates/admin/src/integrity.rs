@@ -1,10 +1,10 @@
-//! What a status says about damage: what was healed, what is lost, and what no sum protects.
+//! What a status says about damage: what was healed, what is lost, and what no checksum protects.
 
 use serde::{Deserialize, Serialize};
 
 use block_io::sums::LENGTH_BYTES_MAX;
 use disk_format::DamageNotes;
-use model::{DAMAGE_BLOCK_BYTES, LostRanges, NodeName, Snapshot, View};
+use model::{AcceptedBlocks, DAMAGE_BLOCK_BYTES, LostRanges, NodeName, Snapshot, View};
 
 /// The damage of a disk, in one folder or with copies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,7 +15,7 @@ pub struct Integrity {
     /// Set if the disk cannot have checksums, or if some of its files have none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub no_checksums: Option<NoChecksums>,
-    /// The stored bytes that no sum protects, on the copy that has the most. `None` if no copy was asked.
+    /// The stored bytes that no checksum protects, on the copy that has the most. `None` if no copy was asked.
     pub unchecked_bytes: Option<u64>,
     /// How many blocks were healed on the present copies.
     pub healed_blocks: u64,
@@ -23,6 +23,9 @@ pub struct Integrity {
     pub lost_blocks: u64,
     /// Where those blocks are.
     pub lost: Vec<LostPlace>,
+    /// The blocks that were accepted unproven after a power cut, for as long as that is of use.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub accepted: Option<AcceptedBlocks>,
     /// The bytes in which the last scrub has left the copies different, or unreadable.
     pub unrepaired_bytes: u64,
     /// When the last scheduled scrub ended, in seconds since 1970. `None` before the first.
@@ -110,7 +113,14 @@ impl Integrity {
             copies,
             ..Integrity::of_lost(&view.upkeep.lost, &view.snapshots)
         }
+        .with_accepted(&view.upkeep.accepted)
         .with_sums(view.upkeep.sums == Some(true), view.size_bytes)
+    }
+
+    /// Adds a record of accepted blocks, unless it is empty or has expired.
+    pub fn with_accepted(self, record: &AcceptedBlocks) -> Integrity {
+        let is_current = !record.is_empty() && !record.has_expired(crate::snapshots::now_s());
+        Integrity { accepted: is_current.then(|| record.clone()), ..self }
     }
 
     /// Adds whether a disk of `size_bytes` has checksums, if its setting is `is_wanted`.

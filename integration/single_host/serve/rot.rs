@@ -327,6 +327,23 @@ fn lost_block_stays_lost_after_a_kill() {
 }
 
 #[test]
+fn status_names_the_blocks_that_are_accepted_after_a_power_cut() {
+    let disk = Disk::new(Configuration::USUAL);
+    let on_drive = rot::ChecksumsOnDrive::of(disk.0.directory());
+    let served = Served::start(&disk.0);
+    served.guest().write(AT, &pattern(2, 8192));
+    served.kill();
+    on_drive.come_back();
+
+    let served = Served::start(&disk.0);
+    assert!(served.guest().read(AT, 8192) == pattern(2, 8192));
+    served.terminate().assert_clean();
+    let accepted = disk.integrity().accepted.expect("a record");
+    assert_eq!((accepted.blocks, accepted.within(0..u64::MAX)), (2, Some(AT..AT + 8192)));
+    disk.assert_undamaged();
+}
+
+#[test]
 fn kills_under_load_cause_no_false_alarm() {
     let disk = Disk(Volume::create(Configuration::USUAL, SIZE as u64));
     let mut model = Model::new(SIZE / BLOCK);

@@ -1,4 +1,4 @@
-//! A disk's sums, scrubs and damage, and the lines of `sealblk volume status` about them.
+//! A disk's checksums, scrubs and damage, and the lines of `sealblk volume status` about them.
 
 use std::fmt::Write;
 
@@ -9,6 +9,7 @@ use admin::volume_status::VolumeStatus;
 use block_io::sums::LENGTH_BYTES_MAX;
 use manager::orders::{Order, Terms, give};
 use manager::{Handle, Kind};
+use model::{AcceptedBlocks, Place};
 use ownership::folder;
 
 /// What is known of a disk's damage. `None` if nobody tells, as a process of 0.7.0 does not.
@@ -37,7 +38,7 @@ pub fn fail_if_lost(handle: &Handle, lost_bytes: u64) -> Result<(), CliError> {
 }
 
 pub fn for_people(integrity: &Integrity) -> String {
-    let mut text = format!("sums          {}\n", sums(integrity));
+    let mut text = format!("checksums     {}\n", sums(integrity));
     if let Some(ended_s) = integrity.scrubbed {
         let _ = writeln!(text, "scrubbed      {} ago", duration::rounded(now_s().saturating_sub(ended_s)));
     }
@@ -49,6 +50,9 @@ pub fn for_people(integrity: &Integrity) -> String {
         let node = node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
         let age = duration::rounded(now_s().saturating_sub(*found_s));
         let _ = writeln!(text, "damaged file  {name}{node}, found {age} ago");
+    }
+    if let Some(record) = &integrity.accepted {
+        text += &accepted(record);
     }
     if integrity.lost_blocks > 0 {
         let _ = writeln!(text, "LOST          {} cannot be read", blocks(integrity.lost_blocks));
@@ -62,6 +66,18 @@ pub fn for_people(integrity: &Integrity) -> String {
     } else if integrity.unrepaired_bytes > 0 {
         let bytes = size::rounded(integrity.unrepaired_bytes);
         let _ = writeln!(text, "UNREPAIRED    {bytes} were wrong at the last scrub: see `sealblk disk scrub`");
+    }
+    text
+}
+
+fn accepted(record: &AcceptedBlocks) -> String {
+    let age = duration::rounded(now_s().saturating_sub(record.accepted_s));
+    let mut text = format!("accepted      {} without proof after a power cut, {age} ago\n", blocks(record.blocks));
+    for Place { offset, len } in record.places.iter().take(PLACES_MAX) {
+        let _ = writeln!(text, "              within {len} bytes at {offset}");
+    }
+    if record.places.len() > PLACES_MAX {
+        let _ = writeln!(text, "              --json shows {} more places", record.places.len() - PLACES_MAX);
     }
     text
 }
@@ -89,7 +105,7 @@ pub fn blocks(count: u64) -> String {
     if count == 1 { "1 block".to_owned() } else { format!("{count} blocks") }
 }
 
-/// How many lost ranges are listed.
+/// How many lost or accepted ranges are listed.
 const PLACES_MAX: usize = 8;
 
 #[cfg(test)]
@@ -108,6 +124,12 @@ pub mod tests {
             healed_blocks: 17,
             lost_blocks: 1,
             lost: vec![LostPlace { offset: 8192, len: 4096, snapshot: Some("monday".to_owned()) }],
+            accepted: Some(AcceptedBlocks {
+                blocks: 2,
+                places: vec![Place { offset: 65536, len: 8192 }],
+                accepted_s: 1,
+                absent: vec!["node-b".parse().unwrap()],
+            }),
             unrepaired_bytes: 4096,
             scrubbed: Some(1),
             damaged_files: vec![DamagedFile {
@@ -121,10 +143,10 @@ pub mod tests {
 
     #[test]
     fn damage_is_named_with_its_copy_and_its_place() {
-        let text =
-            for_people(&Integrity { scrubbed: None, no_checksums: None, damaged_files: Vec::new(), ..example() });
+        let timeless = Integrity { scrubbed: None, accepted: None, damaged_files: Vec::new(), ..example() };
+        let text = for_people(&Integrity { no_checksums: None, ..timeless });
         let lines = [
-            "sums          on, but up to 64 MiB are not checked yet",
+            "checksums     on, but up to 64 MiB are not checked yet",
             "healed        17 blocks on node-a, which KEEPS ROTTING",
             "LOST          1 block cannot be read",
             "              4096 bytes at 8192, from before snapshot monday",

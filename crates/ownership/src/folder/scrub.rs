@@ -170,6 +170,7 @@ pub fn integrity(dir: &Path) -> Result<Integrity, StoreError> {
         damaged_files: DamagedFile::of_notes(&DamageNotes::read(dir), None),
         ..Integrity::of_lost(&file.lost, &layers::read_list(dir)?.snapshots())
     };
+    let integrity = integrity.with_accepted(&file.accepted);
     let mut integrity = integrity.with_sums(sums::has_sums(dir)?, read_superblock(dir)?.size_bytes);
     if sums::are_missing(dir)? {
         integrity.note_missing_sums();
