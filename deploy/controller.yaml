@@ -49,7 +49,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: controller
-          image: sealblk:0.8.0
+          image: sealblk:0.9.0
           command: [sealblk]
           args:
             - controller

@@ -37,7 +37,7 @@ spec:
         - {operator: Exists}
       containers:
         - name: exporter
-          image: sealblk:0.8.0
+          image: sealblk:0.9.0
           command: [sealblk]
           args: [metrics, --listen=0.0.0.0:9475]
           ports:
@@ -98,7 +98,7 @@ spec:
         - {operator: Exists}
       containers:
         - name: exporter
-          image: sealblk:0.8.0
+          image: sealblk:0.9.0
           command: [sealblk]
           args: [metrics, --listen=0.0.0.0:9475]
           ports:

@@ -150,7 +150,7 @@ groups:
     for: 1h
     labels: {severity: warning}
     annotations:
-      summary: "{{ $value | humanize1024 }}B of {{ $labels.name }} have no sums, and get none"
+      summary: "{{ $value | humanize1024 }}B of {{ $labels.name }} have no checksums, and get none"
       description: "Rot there is not found at the read. The logs of the disk and of its replicas say why."
   - alert: SealblkUpkeepStalls
     expr: time() - sealblk_upkeep_round_timestamp_seconds > 120

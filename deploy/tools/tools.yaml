@@ -34,7 +34,7 @@ spec:
           type: RuntimeDefault
       initContainers:
         - name: first-certificate
-          image: sealblk:0.8.0
+          image: sealblk:0.9.0
           command: [sealblk]
           args: [tls, request, /tls, --name=sealblk-csi, --once]
           securityContext: &confined
@@ -46,7 +46,7 @@ spec:
             - {name: tls, mountPath: /tls}
       containers:
         - name: sealblk
-          image: sealblk:0.8.0
+          image: sealblk:0.9.0
           command: [sealblk]
           args: [tls, request, /tls, --name=sealblk-csi]
           # The credentials for the target of backups.

@@ -108,12 +108,12 @@ fn encode_statuses(disks: &[Disk], families: &mut Families<'_>) -> fmt::Result {
     })?;
     family(
         "unchecked",
-        "Stored data that no sum protects, on the copy with the most",
+        "Stored data that no checksum protects, on the copy with the most",
         Some(Unit::Bytes),
         Gauge,
         |volume| one_gauge(volume.integrity.as_ref().and_then(|integrity| integrity.unchecked_bytes)),
     )?;
-    family("sums", "Whether the disk is meant to have sums", None, Gauge, |volume| {
+    family("sums", "Whether the disk is meant to have checksums", None, Gauge, |volume| {
         one_gauge(volume.integrity.as_ref().map(|integrity| integrity.sums.into()))
     })?;
     family("lost_blocks", "Blocks of 4 KiB that no copy can read", None, Gauge, |volume| {

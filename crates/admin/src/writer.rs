@@ -57,7 +57,7 @@ pub trait Process: Snapshots + Send + Sync {
 
     /// Gives a volume in one folder sums, or takes them away.
     fn set_sums(&self, _has_sums: bool) -> Result<(), Failure> {
-        Err("this process cannot change the sums".into())
+        Err("this process cannot change the checksums".into())
     }
 
     /// Scrubs a volume in one folder, as [`Writer::scrub`] does with copies.

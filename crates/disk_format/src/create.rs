@@ -194,8 +194,8 @@ impl Device {
         let is_on_network = device::is_on_network(&self.file);
         if is_on_network {
             log::warn!(
-                "{}: the volume gets no sums, because other hosts may reach this device. If all hosts use this one \
-                 directory, run `sealblk disk set DISK --sums on`",
+                "{}: the volume gets no checksums, because other hosts may reach this device. If all hosts use this one \
+                 directory, run `sealblk disk set DISK --checksums on`",
                 self.path.display()
             );
         }

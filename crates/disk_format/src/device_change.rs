@@ -135,7 +135,7 @@ impl DeviceChange {
         }
         match sums::open_for_reading(&link).and_then(StoredSums::open) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-            opened => opened.map_err(StoreError::io(&link, "read the sums of")),
+            opened => opened.map_err(StoreError::io(&link, "read the checksums of")),
         }
     }
 

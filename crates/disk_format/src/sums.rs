@@ -73,7 +73,7 @@ pub fn unchecked_bytes(dir: &Path) -> Result<u64, StoreError> {
             Ok(bytes) => unchecked_bytes += bytes,
             // A merge has just removed the file.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(StoreError::io(&path, "examine the sums of")(error)),
+            Err(error) => return Err(StoreError::io(&path, "examine the checksums of")(error)),
         }
     }
     Ok(unchecked_bytes)
@@ -96,7 +96,7 @@ impl Store {
             return Ok(());
         }
         remove(&path)?;
-        sync_folder_of(&path).map_err(StoreError::io(&path, "remove the sums of"))
+        sync_folder_of(&path).map_err(StoreError::io(&path, "remove the checksums of"))
     }
 }
 
@@ -107,7 +107,7 @@ pub(crate) fn set(dir: &Path, is_wanted: bool, open: &[&BlockFile]) -> Result<()
     }
     for path in sector_files(dir)? {
         remove(&path)?;
-        sync_folder_of(&path).map_err(StoreError::io(&path, "remove the sums of"))?;
+        sync_folder_of(&path).map_err(StoreError::io(&path, "remove the checksums of"))?;
     }
     for file in open {
         file.drop_sums();
@@ -115,7 +115,7 @@ pub(crate) fn set(dir: &Path, is_wanted: bool, open: &[&BlockFile]) -> Result<()
     let (superblock, list) = read_record(dir)?;
     superblock_file(dir).replace(&superblock.render_with(&list, is_wanted))?;
     for file in open.iter().filter(|_| is_wanted) {
-        hold(file, dir).map_err(StoreError::io(file.path(), "create the sums of"))?;
+        hold(file, dir).map_err(StoreError::io(file.path(), "create the checksums of"))?;
     }
     Ok(())
 }
@@ -126,7 +126,7 @@ pub(crate) fn create(dir: &Path, path: &Path, length_bytes: u64, content: Conten
         return;
     }
     if let Err(error) = open_for_writing(dir, path).and_then(|files| files.format(length_bytes, content)) {
-        log::debug!("{}: cannot create its sums: {error}", path.display());
+        log::debug!("{}: cannot create its checksums: {error}", path.display());
     }
 }
 
@@ -174,7 +174,10 @@ fn hold(file: &BlockFile, dir: &Path) -> io::Result<()> {
     };
     match held {
         Err(error) if error.lacks_room() || is_unsupported(&error) => {
-            log::warn!("{}: reads are not checked, because the file cannot have sums now: {error}", path.display());
+            log::warn!(
+                "{}: reads are not checked, because the file cannot have checksums now: {error}",
+                path.display()
+            );
             remove(path).map_err(io::Error::other)?;
             sync_folder_of(path)
         }

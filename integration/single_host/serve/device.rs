@@ -142,7 +142,7 @@ fn disk_follows_its_sectors_only_to_a_device_that_has_them() {
         symlink("/dev/gone", volume.data_path()).unwrap();
     };
     lose_device();
-    assert!(fail(&mut set("--yes --device", &old)).contains("differ from the disk's sums"));
+    assert!(fail(&mut set("--yes --device", &old)).contains("differ from the disk's checksums"));
     flip(&newer.path, 0);
     assert!(fail(&mut set("--device", &newer)).contains("--yes"));
     flip(&newer.path, 0);

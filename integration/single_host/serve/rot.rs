@@ -66,7 +66,7 @@ impl Disk {
 
     fn assert_undamaged(&self) {
         let said = succeed(&mut self.command("volume scrub volume")).stdout;
-        assert_eq!(String::from_utf8_lossy(&said), "every block matches its sum\n");
+        assert_eq!(String::from_utf8_lossy(&said), "every block matches its checksum\n");
     }
 }
 
@@ -243,7 +243,7 @@ fn sums_come_and_go_under_a_guest_and_the_last_release_opens_a_disk_without_them
     succeed(&mut disk.with_key("volume snapshot volume monday"));
     for sums in ["off", "on", "off", "on"] {
         load.await_progress(300);
-        succeed(&mut disk.command(&format!("volume set volume --sums {sums}")));
+        succeed(&mut disk.command(&format!("volume set volume --checksums {sums}")));
         assert_eq!(disk.integrity().sums, sums == "on");
     }
     disk.await_checked();
@@ -330,12 +330,12 @@ fn lost_block_stays_lost_after_a_kill() {
 fn status_names_the_blocks_that_are_accepted_after_a_power_cut() {
     let disk = Disk::new(Configuration::USUAL);
     let on_drive = rot::ChecksumsOnDrive::of(disk.0.directory());
-    let served = Served::start(&disk.0);
+    let mut served = Served::start(&disk.0);
     served.guest().write(AT, &pattern(2, 8192));
     served.kill();
     on_drive.come_back();
 
-    let served = Served::start(&disk.0);
+    let served = served.start_again(&disk.0);
     assert!(served.guest().read(AT, 8192) == pattern(2, 8192));
     served.terminate().assert_clean();
     let accepted = disk.integrity().accepted.expect("a record");

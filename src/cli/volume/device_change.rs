@@ -35,10 +35,12 @@ fn doubt(evidence: Evidence, device: &Path) -> Result<Option<String>, CliError> 
     match evidence {
         Evidence::SameDevice => Ok(None),
         Evidence::OldDevice(tally) if tally.differing_bytes > 0 => Err(refusal(tally, "the old device")),
-        Evidence::Sums(tally) if tally.differing_bytes > tally.equal_bytes => Err(refusal(tally, "the disk's sums")),
+        Evidence::Sums(tally) if tally.differing_bytes > tally.equal_bytes => {
+            Err(refusal(tally, "the disk's checksums"))
+        }
         // A copy of a failing device has gaps.
         Evidence::Sums(tally) if tally.differing_bytes > 0 => Ok(Some(format!(
-            "{} on {} differ from the disk's sums. The guest gets errors for these blocks until it writes them.",
+            "{} on {} differ from the disk's checksums. The guest gets errors for these blocks until it writes them.",
             size::rounded(tally.differing_bytes),
             device.display()
         ))),

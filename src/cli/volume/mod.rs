@@ -56,7 +56,7 @@ pub enum VolumeCommand {
     List(Box<ListArgs>),
     /// Show what a disk is doing, where its time goes, and which of its copies are in sync
     Status(StatusArgs),
-    /// Change the limits, sums or device of a disk, or the copies, name or failure mode of a replicated disk
+    /// Change the limits, checksums or device of a disk, or the copies, name or failure mode of a replicated disk
     Set(Box<SetArgs>),
     /// Give a volume in one directory copies on other nodes
     Replicate(Box<ReplicateArgs>),

@@ -195,8 +195,10 @@ fn for_people(outcome: &ScrubOutcome) -> String {
     match outcome.unchecked_bytes {
         _ if !outcome.is_equal() || outcome.unverified_bytes > 0 => {}
         None => text += "the copies are equal\n",
-        Some(0) => text += "every block matches its sum\n",
-        Some(bytes) => text += &format!("every block can be read, but up to {} have no sums\n", size::rounded(bytes)),
+        Some(0) => text += "every block matches its checksum\n",
+        Some(bytes) => {
+            text += &format!("every block can be read, but up to {} have no checksums\n", size::rounded(bytes))
+        }
     }
     text
 }

@@ -28,7 +28,7 @@ pub struct SetArgs {
     #[command(flatten)]
     disk: DiskArg,
     /// Give the disk checksums, by which damage is found at the read, or take them away
-    #[arg(long, value_name = "STATE")]
+    #[arg(long = "checksums", visible_alias = "sums", value_name = "STATE")]
     sums: Option<Switch>,
     /// For a stopped disk on a block device: use this device, to which the sectors were copied. The command compares them
     #[arg(long, value_name = "PATH")]
@@ -60,7 +60,7 @@ enum Switch {
 const EXAMPLES: &str = "  \
   sealblk volume set disk.sock --iops 1000 --iops-burst 3000
   sealblk volume set disk.sock --iops 0 --bandwidth 100M
-  sealblk volume set vm-7 --sums on
+  sealblk volume set vm-7 --checksums on
   sealblk volume set vm-7 --copies 3
   sealblk volume set disk.sock --name vm-7 --failure-mode hard";
 
@@ -71,7 +71,7 @@ pub fn run(args: &SetArgs) -> Result<(), CliError> {
     let has_limits = limits != IoLimits::default();
     if !has_settings && !has_limits && args.sums.is_none() && args.copies.is_none() && args.device.is_none() {
         return Err(CliError::Usage(
-            "give a limit to change, such as --iops 1000, or --sums, --device, --copies, --name or --failure-mode"
+            "give a limit to change, such as --iops 1000, or --checksums, --device, --copies, --name or --failure-mode"
                 .to_owned(),
         ));
     }
@@ -90,7 +90,7 @@ pub fn run(args: &SetArgs) -> Result<(), CliError> {
         let lost_blocks = before.lost_blocks;
         if sums == Switch::Off && lost_blocks > 0 {
             log::warn!(
-                "without sums, the guest gets wrong data for {} that had failed",
+                "without checksums, the guest gets wrong data for {} that had failed",
                 integrity::blocks(lost_blocks)
             );
         }
@@ -98,8 +98,8 @@ pub fn run(args: &SetArgs) -> Result<(), CliError> {
         let too_large = format!("checksums: off, because {}\n", integrity::size_limit());
         output::print(match sums {
             Switch::On if before.no_checksums == Some(NoChecksums::TooLarge) => &too_large,
-            Switch::On => "sums: on. `sealblk disk status` shows how much is not checked yet\n",
-            Switch::Off => "sums: off\n",
+            Switch::On => "checksums: on. `sealblk disk status` shows how much is not checked yet\n",
+            Switch::Off => "checksums: off\n",
         })?;
     }
     if has_limits {

@@ -232,7 +232,7 @@ impl ZoneTable {
             && matches!(error.raw_os_error(), Some(libc::EAGAIN | libc::EACCES))
         {
             if Instant::now() >= deadline {
-                return Err(io::Error::new(io::ErrorKind::ResourceBusy, "another process writes its sums"));
+                return Err(io::Error::new(io::ErrorKind::ResourceBusy, "another process writes its checksums"));
             }
             std::thread::sleep(Duration::from_millis(1));
         }

@@ -170,7 +170,7 @@ impl OpenCopy {
         };
         match changed {
             Ok(()) => *lock(&self.has_sums) = Some(is_wanted),
-            Err(error) => log::warn!("{}: cannot change whether the copy has sums: {error}", self.dir().display()),
+            Err(error) => log::warn!("{}: cannot change whether the copy has checksums: {error}", self.dir().display()),
         }
     }
 

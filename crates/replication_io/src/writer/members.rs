@@ -140,7 +140,7 @@ impl Members {
             log::info!("the volume has the name {name} now");
         }
         if let Some(has_sums) = settings.sums {
-            log::info!("the volume has {} now", if has_sums { "sums" } else { "no sums" });
+            log::info!("the volume has {} now", if has_sums { "checksums" } else { "no checksums" });
             self.watch.follow_up(shared);
             await_records(shared);
         }
