@@ -122,6 +122,8 @@ fn snapshot_waits_for_regions_to_be_reconciled() {
     let mut bench = Bench::claim_with(Some(MemberIndex(0)), &[1, 1], true, FailureMode::AlwaysOn);
     bench.wrong = vec![(1, 0, super::Wrong::Differs(1))];
     bench.held = |request| matches!(request, Request::Read { .. });
+    // Otherwise the writer would give the copy up that does not answer.
+    bench.blind = true;
     bench.run();
     bench.take(1, "daily");
     bench.pass(5_100_000);

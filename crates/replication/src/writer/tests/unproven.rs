@@ -23,7 +23,7 @@ impl Bench {
     }
 
     /// The members that were sent such a request, in order.
-    fn asked(&self, is_meant: fn(&Request) -> bool) -> Vec<u8> {
+    fn receivers(&self, is_meant: fn(&Request) -> bool) -> Vec<u8> {
         let members = self.seen.iter().filter_map(|action| match action {
             Action::Send { member, request, .. } if is_meant(request) => Some(member.0),
             _ => None,
@@ -32,11 +32,11 @@ impl Bench {
     }
 
     fn savers(&self) -> Vec<u8> {
-        self.asked(|request| matches!(request, Request::Save { offset: 512, len: 512, .. }))
+        self.receivers(|request| matches!(request, Request::Save { offset: 512, len: 512, .. }))
     }
 
     fn provers(&self) -> Vec<u8> {
-        self.asked(|request| matches!(request, Request::Prove { .. }))
+        self.receivers(|request| matches!(request, Request::Prove { .. }))
     }
 
     fn await_all_in_sync(&mut self) {
@@ -112,7 +112,7 @@ fn resync_carries_a_lost_block_after_the_member_has_saved_its_own() {
     let mut bench = Bench::after_power_cut(2, &[1], &[(0, 512, Wrong::Unreadable)]);
     bench.failing = |request| matches!(request, Request::Recall { .. });
     bench.await_all_in_sync();
-    let losers = bench.asked(|request| *request == Request::Lose { offset: 512, len: 512, layer: None });
+    let losers = bench.receivers(|request| *request == Request::Lose { offset: 512, len: 512, layer: None });
     assert_eq!((bench.savers(), losers), (vec![1], vec![1]));
     assert_eq!(bench.writer.lost_ranges().bytes(), 512);
 }
