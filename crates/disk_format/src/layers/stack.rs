@@ -19,6 +19,7 @@ use crate::{Store, StoreError, read_view_record, sums};
 use block_io::blocking::Blocking;
 use block_io::buffer::Scratch;
 use block_io::file::BlockFile;
+use block_io::holes::is_zero;
 use block_io::segments::{Cursor, Segment, total};
 use block_io::sums::OnUnproven;
 use block_io::{LayerAccess, Operation};
@@ -253,11 +254,26 @@ impl Stack {
     /// The sum that a block of a layer is meant to have. `None` unless one file's block alone makes up that of the layer.
     pub fn kept_sum(&self, layer: Layer, offset: u64) -> Option<u32> {
         let files = self.now().files;
-        let [file] = &files.open[files.of_layer(layer)?] else { return None };
-        let marks = file.marks_of(offset / super::CHUNK_BYTES).ok()?;
-        let mut unmarked = marks;
-        unmarked.unmark(super::blocks(&(offset..offset + super::BLOCK_BYTES)));
-        file.sectors.kept_sum(offset).filter(|_| marks == unmarked)
+        let own = &files.open[files.of_layer(layer)?];
+        let block = offset..offset + super::BLOCK_BYTES;
+        let mut with_data = Vec::new();
+        for file in own.iter().rev() {
+            let marks = file.marks_of(offset / super::CHUNK_BYTES).ok()?;
+            let mut unmarked = marks;
+            unmarked.unmark(super::blocks(&block));
+            if marks != unmarked {
+                return None;
+            }
+            if file.has_data(&block).ok()? {
+                with_data.push(file);
+            }
+        }
+        let highest = with_data.first().copied().or(own.last())?;
+        // While a merge waits, a lower file shows through the empty sectors of the highest one.
+        if with_data.len() > 1 && highest.read_unchecked(offset).ok()?.chunks(files.sector_bytes).any(is_zero) {
+            return None;
+        }
+        highest.sectors.kept_sum(offset)
     }
 
     /// Makes all completed changes durable.

@@ -102,6 +102,8 @@ fn merge_of_a_copy_carries_a_block_only_when_no_other_copy_can_have_it() {
     stack.delete(&named("a")).unwrap();
     record_view(&disk, &[SECOND_BLOCK], MemberState::Behind);
     assert_merge_waits(&disk, &stack);
+    let good = block_io::sums::sum_of(sectors_of(&[2; 8], &mut Scratch::default()));
+    assert_eq!(stack.kept_sum(Layer::LOWEST, BLOCK_BYTES), Some(good), "the absent copy cannot prove its block");
     record_view(&disk, &[SECOND_BLOCK], IN_SYNC);
     assert_merge_ends(&stack);
     assert_eq!(lost_blocks(&disk), [SECOND_BLOCK]);
