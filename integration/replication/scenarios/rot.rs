@@ -171,8 +171,9 @@ fn block_that_no_copy_can_read_is_named_and_its_loss_can_be_accepted() {
     assert_eq!(disk.integrity().lost, [LostPlace { offset: AT, len: 4096, snapshot: None }]);
 
     disk.nodes.volume(0, "add-member", &[&disk.nodes.member(2)]).unwrap();
+    wait_until("the new copy", || disk.nodes.view().in_sync().count() == 3);
     assert!(disk.nodes.volume(0, "scrub", &["--repair"]).is_err());
-    assert_eq!(disk.nodes.view().in_sync().count(), 2, "a copy lacks the block, and counts as whole");
+    assert_eq!(disk.guest.call(0, &Request::read(AT, 4096)).status, IOERR, "the new copy has made the block up");
     let _ = disk.nodes.volume(0, "scrub", &["--repair", "--trust", "node-a"]);
     disk.nodes.await_in_sync(0);
     let mut expected = content();

@@ -272,6 +272,7 @@ impl Writer {
         let behind = answers.clone().filter(|(member, _)| witnesses.contains(*member));
         let behind_unproven = unproven.clone().filter(|answer| witnesses.contains(answer.member));
         Evidence {
+            unasked: witnesses.without(answers.clone().map(|(member, _)| member).collect()),
             in_sync: answers.filter(|(member, _)| remaining.contains(*member)).collect(),
             unproven: unproven.filter(|answer| remaining.contains(answer.member)).collect(),
             behind: behind.filter_map(|(member, digest)| Some((member, digest?))).collect(),

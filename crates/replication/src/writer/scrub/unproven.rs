@@ -50,6 +50,8 @@ pub struct Absence {
 
 /// The answers of one check, sorted by what they are worth.
 pub(super) struct Evidence {
+    /// The copies that are behind, and could have answered but were not asked.
+    pub(super) unasked: MemberSet,
     /// The answers of the copies in sync. `None` stands for a copy that cannot read the range, or has unproven blocks.
     pub(super) in_sync: Vec<(MemberIndex, Option<Digest>)>,
     pub(super) unproven: Vec<UnprovenAnswer>,
@@ -151,7 +153,7 @@ impl Writer {
             self.end_check(number);
             return true;
         }
-        if !todo.settling.consults && !self.witnesses().is_empty() {
+        if !evidence.unasked.is_empty() {
             self.change_settling(number, |settling| settling.consults = true);
             self.repeat_check(number, 0);
             return true;
