@@ -58,18 +58,6 @@ pub enum MemberEdit {
     },
 }
 
-impl MemberEdit {
-    /// Whether the edit can be the operator's answer to copies that are gone for good. Silent copies leave the view for
-    /// such an edit.
-    fn is_remedy(&self) -> bool {
-        match self {
-            Self::Add(_) | Self::Remove { .. } | Self::Replace(_) | Self::EndReplacement { .. } => true,
-            Self::Set(settings) => settings.failure_mode.is_some(),
-            Self::TakeSnapshot { .. } | Self::HideSnapshot { .. } | Self::DeleteSnapshot { .. } => false,
-        }
-    }
-}
-
 /// Settings of a volume that its view keeps. Those that are `None` stay as they are.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ViewSettings {
@@ -127,10 +115,6 @@ pub enum EditRefusal {
         "in mode {mode} writes need {min} copies, and {in_sync} are in sync: wait until the others are, or remove them"
     )]
     ModeTooStrict { mode: FailureMode, in_sync: usize, min: usize },
-    #[error(
-        "nothing was changed, as the copy on node {0} does not answer, and writes need it: bring that node back, or remove its copy"
-    )]
-    SilentCopy(NodeName),
     #[error("the volume has {SNAPSHOTS_MAX} snapshots, which is the maximum: delete one first")]
     TooManySnapshots,
     /// The copy on this node has not flushed for the snapshot in time, has failed to, or was lost meanwhile.
@@ -170,9 +154,9 @@ impl Membership {
         self.pending.is_some()
     }
 
-    /// Whether the next view can include an edit that is a remedy for copies that are gone.
-    pub fn has_due_remedy(&self) -> bool {
-        self.pending.as_ref().is_some_and(|pending| pending.is_due && pending.edit.is_remedy())
+    /// Whether an edit waits for nothing but the silent copies. A snapshot cannot become due beside those.
+    pub fn waits_for_silent_copies(&self) -> bool {
+        self.taking.is_some() || self.pending.as_ref().is_some_and(|pending| pending.is_due)
     }
 
     /// Notes that a change of the view has held the guest's requests for `pause_us`.
@@ -190,7 +174,7 @@ impl Writer {
         if !self.enter(now) {
             return;
         }
-        if edit.is_remedy() && (self.membership.is_changing() || self.change.is_stored()) {
+        if self.membership.is_changing() || self.change.is_stored() {
             // The change before this one may be waiting for silent copies.
             self.overrule_silence();
         }
@@ -225,24 +209,13 @@ impl Writer {
                 }
                 // Settings that the view has already need no new one.
                 self.edit_adopted();
-                self.refuse_edit_for_silence();
             }
             Err(refusal) => self.end_edit(Err(refusal)),
         }
     }
 
-    /// Refuses an edit that would wait for a silent copy without end. A snapshot has a timeout of its own.
-    fn refuse_edit_for_silence(&mut self) {
-        let Some(Edit { edit, .. }) = &self.membership.pending else { return };
-        let Some(member) = self.silent().iter().next() else { return };
-        if self.are_too_many_silent() && !edit.is_remedy() && self.membership.taking.is_none() {
-            let node = self.view.members[usize::from(member.0)].node.clone();
-            self.end_edit(Err(EditRefusal::SilentCopy(node)));
-        }
-    }
-
-    /// The view in force as it would be without the silent copies, which leave with a remedy.
-    fn view_for_remedy(&self) -> View {
+    /// The view in force as it would be without the silent copies, which leave for an edit.
+    fn view_without_silent(&self) -> View {
         let mut view = self.view.clone();
         for member in self.silent().iter() {
             view.members[usize::from(member.0)].state = MemberState::Behind;
@@ -274,11 +247,11 @@ impl Writer {
             MemberEdit::Remove { node } => self.check_removal(node),
             MemberEdit::Replace(order) if order.has_begun(&self.view) => Ok(false),
             MemberEdit::Replace(order) => {
-                order.check(&self.view_for_remedy())?;
+                order.check(&self.view_without_silent())?;
                 self.check_addition(&order.new)
             }
             MemberEdit::EndReplacement { leaving } => {
-                check_end_of_replacement(&self.view_for_remedy(), leaving)?;
+                check_end_of_replacement(&self.view_without_silent(), leaving)?;
                 self.check_removal(leaving)
             }
             MemberEdit::Set(settings) => self.check_mode(&settings.applied_to(&self.view)),

@@ -195,7 +195,8 @@ impl Writer {
 
     /// Whether the silent copies have to leave even if too few others stay.
     fn must_go_on(&self) -> bool {
-        let is_ordered = self.roll_call.is_overruled || self.membership.has_due_remedy() && !self.change.is_stored();
+        let is_ordered =
+            self.roll_call.is_overruled || self.membership.waits_for_silent_copies() && !self.change.is_stored();
         // A write that was sent cannot fail while a copy that lacks it is in sync.
         let has_write = |member| self.commands.to(member).any(|command| command.is_of_guest());
         let must_fail = self.settings.below_min == BelowMin::Error && self.silent().iter().any(has_write);

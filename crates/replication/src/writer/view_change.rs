@@ -152,7 +152,7 @@ impl Writer {
         let Some(next) = next else { return };
         let leaving = self.silent();
         // An operator's order stands, whoever returns.
-        let may_withdraw = !leaving.is_empty() && !self.membership.has_due_remedy();
+        let may_withdraw = !leaving.is_empty() && !self.membership.waits_for_silent_copies();
         let keeping = if may_withdraw { self.view_without(MemberSet::EMPTY) } else { None };
         let rival = keeping.map(Rival::Keeping);
         let step = Step::Storing { retry_at: None };

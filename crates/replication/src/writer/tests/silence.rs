@@ -78,13 +78,17 @@ fn swap_with_unknown_outcome_is_withdrawn() {
 }
 
 #[test]
-fn silent_copies_leave_only_for_an_edit_that_is_a_remedy() {
+fn silent_copies_leave_for_a_snapshot_so_that_the_last_copy_can_be_backed_up() {
     let mut bench = cut_off();
-    let rename = ViewSettings { name: "new".parse().ok(), ..ViewSettings::default() };
-    bench.writer.change_members(Time(bench.now), 1, MemberEdit::Set(rename));
-    bench.run();
-    let is_refusal = |action: &Action| matches!(action, Action::Edited { result: Err(EditRefusal::SilentCopy(_)), .. });
-    assert!(bench.find(is_refusal).is_some());
+    bench.change(2, MemberEdit::TakeSnapshot { name: "rescue".parse().unwrap(), taken_s: 7 });
+    bench.pass(TIMEOUT_US * 2);
+    assert!(bench.find(|action| matches!(action, Action::Edited { token: 2, result: Ok(()), .. })).is_some());
+    assert_eq!(bench.swaps()[0], [1, BEHIND, BEHIND]);
+}
+
+#[test]
+fn silent_copies_leave_for_the_removal_of_one() {
+    let mut bench = cut_off();
     bench.writer.change_members(Time(bench.now), 2, MemberEdit::Remove { node: "node-2".parse().unwrap() });
     bench.pass(TIMEOUT_US * 2);
     assert_eq!(bench.swaps(), [[1, BEHIND, RETIRED]]);
