@@ -19,7 +19,7 @@ fn status_of_unused_volume_says_what_there_is_and_fails() {
     let id = info["id"].as_str().unwrap();
     let expected = format!(
         "volume        disk ({id})\ndisk          10 GiB, encrypted, 0 bytes used on disk\nVM            none\n\
-         sums          on, for all data\n"
+         checksums     on, for all data\n"
     );
     assert_eq!(shown("volume status disk"), expected);
     for arguments in ["volume status disk --json", "volume status disk --json --watch"] {

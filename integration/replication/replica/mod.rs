@@ -12,7 +12,7 @@ use std::os::unix::fs::FileExt;
 use std::process::Command;
 
 use model::ViewNumber;
-use replication::message::{Reply, Request};
+use replication::message::{Reply, Request, Welcome};
 use replication_io::transport::OpenError;
 use support::escape::{assert_confined, assert_no_escape};
 use support::process::Process;
@@ -27,7 +27,7 @@ fn copy_survives_replica_restart() {
     assert_ne!(node.address().port(), 0);
     let made = writer.create(&nodes, node.address()).unwrap();
     let mut session = writer.open(&nodes, node.address(), 1, 1, true).unwrap();
-    assert_eq!(session.welcome, made);
+    assert_eq!(Welcome { last_flush: None, ..session.welcome }, made);
     assert_eq!(session.accept(writer.view(2)), Reply::Done);
     let data: Vec<u8> = (0..16384_u32).map(|index| (index % 251) as u8 + 1).collect();
     assert_eq!(session.write(4096, &data), Reply::Done);

@@ -276,10 +276,11 @@ fn copy_that_a_crash_has_left_behind_gives_a_block_that_the_other_has_lost() {
 }
 
 #[test]
-fn rot_that_a_crash_has_hidden_is_healed_by_a_scrub_that_nobody_asks_for() {
+fn rot_that_a_power_cut_leaves_unproven_is_healed_by_a_scrub_that_nobody_asks_for() {
     let Disk { guest, writer, mut nodes } = Disk::serve(&Plan::USUAL);
     writer.process.kill();
     drop(guest);
+    rot::ChecksumsOnDrive::of(&nodes.copy(0)).come_back();
     let data = nodes.copy(0).join("data");
     let good = stored_block(&data, AT);
     flip(&data, AT);

@@ -483,7 +483,8 @@ impl Writer {
             request.is_last_try = true;
             request.settlings += u8::from(std::mem::take(&mut request.has_met_unproven));
             request.tried = MemberSet::EMPTY;
-            self.note_unreadable_everywhere(member, if may_be_settled { UNPROVEN } else { errno }, offset, len);
+            let errno = if may_be_settled { UNPROVEN } else { errno };
+            self.note_unreadable_everywhere(member, errno, offset, len);
         }
         self.guest.put_back(key);
         true

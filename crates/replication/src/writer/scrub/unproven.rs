@@ -132,14 +132,16 @@ impl Writer {
         true
     }
 
-    /// Judges a range that differs after a crash, before it is reconciled. Saves the blocks that nothing speaks against.
+    /// Judges a range that differs after a crash, before it is reconciled. Saves the verified blocks that may give way.
     pub(super) fn judge_before_reconcile(&mut self, number: u64, todo: Todo, evidence: &Evidence) {
         let verdict = weigh(&evidence.in_sync, None, MemberSet::EMPTY);
         let is_disputed = self.reconcile.saves_differences && verdict.right != verdict.readable;
         if is_disputed && todo.len > u64::from(self.settings.scrub_block_bytes) {
             return self.split(number);
         }
-        if !is_disputed || !verdict.right.is_empty() || !self.save_first(number, todo, verdict.readable) {
+        // A majority decides nothing for certain, because its copies may have been rolled back together.
+        let at_risk = verdict.readable.without(verdict.right);
+        if !is_disputed || !self.save_first(number, todo, at_risk) {
             self.end_check(number);
         }
     }

@@ -108,6 +108,13 @@ fn verified_blocks_in_dispute_after_a_crash_of_all_copies_are_saved() {
 }
 
 #[test]
+fn verified_block_is_saved_before_a_majority_replaces_it_after_a_crash_of_all_copies() {
+    let mut bench = Bench::after_power_cut(3, &[], &[(1, 512, Wrong::Differs(7))]);
+    bench.pass(SETTLE_US);
+    assert_eq!(bench.savers(), [1]);
+}
+
+#[test]
 fn resync_carries_a_lost_block_after_the_member_has_saved_its_own() {
     let mut bench = Bench::after_power_cut(2, &[1], &[(0, 512, Wrong::Unreadable)]);
     bench.failing = |request| matches!(request, Request::Recall { .. });
