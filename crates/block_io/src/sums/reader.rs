@@ -214,7 +214,8 @@ impl Reader {
                 report_damage(file, block);
                 return Err(DAMAGED);
             }
-            self.count_unverified(1);
+            // A write that a kill has cut short is no cause for alarm: it was never acknowledged.
+            self.count_unverified((!self.was_in_flight(block)).into());
             let has_no_sum = record == Record::Blank && seen.stored == Sum::HOLE;
             return if has_no_sum { Ok(()) } else { on_unproven };
         }
@@ -241,6 +242,12 @@ impl Reader {
             return writes.all(|write| !write.blocks.contains(&block));
         }
         self.map.total(zone) == last.total(zone, recorded)
+    }
+
+    /// Whether a holder was writing a block when it was killed.
+    fn was_in_flight(&self, block: u64) -> bool {
+        let last = LastFlights::read(&self.flight_log, self.length_bytes);
+        last.is_some_and(|last| last.writes.iter().any(|write| write.blocks.contains(&block)))
     }
 
     /// Whether a holder has found the block damaged, and has not written it since.
