@@ -53,6 +53,8 @@ impl Writer {
             return;
         }
         match self.view.snapshot(name).map(|snapshot| snapshot.committed) {
+            // The silent copies leave first, because a copy that leaves during the flush fails the snapshot.
+            None if self.are_too_many_silent() => {}
             None if step == Step::Asked && self.view.snapshots.len() < SNAPSHOTS_MAX => {
                 self.enter_step(Step::Flushing);
                 // A copy that has yet to answer for an earlier attempt is not asked twice.
