@@ -96,12 +96,12 @@ pub fn list(args: &ListArgs) -> Result<(), CliError> {
 pub fn delete(args: &DeleteArgs) -> Result<(), CliError> {
     let SnapshotRef { disk, name } = args.snapshot.get()?;
     let volume = args.volume.resolve_in_site(&disk)?;
-    let before = if args.wait { snapshots::names(&volume)? } else { Vec::new() };
-    match snapshots::delete(&volume, &name)? {
-        Removal::Deleted { clones } => {
+    let removal = snapshots::delete(&volume, &name)?;
+    match &removal {
+        Removal::Deleted { clones, .. } => {
             output::print(&format!("deleted snapshot {name} of {volume}\n"))?;
             if !clones.is_empty() {
-                let clones = named(&clones);
+                let clones = named(clones);
                 return output::show(&format!("its space returns with the last clone that needs it: {clones}\n"));
             }
         }
@@ -122,14 +122,14 @@ pub fn delete(args: &DeleteArgs) -> Result<(), CliError> {
     if !args.wait {
         return Ok(());
     }
-    integrity::fail_if_lost(&volume, lost_in_merged_layer(&volume, &before, &name))
+    integrity::fail_if_lost(&volume, lost_in_merged_layer(&volume, &removal))
 }
 
-/// The size of the lost blocks in the layer that has taken the data of the `deleted` snapshot. `before` are the snapshots
-/// from before the deletion. If the snapshot is not among them, all layers count.
-fn lost_in_merged_layer(volume: &Handle, before: &[SnapshotName], deleted: &SnapshotName) -> u64 {
-    let Some(position) = before.iter().position(|name| name == deleted) else { return integrity::lost_bytes(volume) };
-    let next = before.get(position + 1).map(SnapshotName::as_str);
+/// The size of the lost blocks in the layer that has taken the data of a deleted snapshot. If an earlier command has
+/// deleted the snapshot, all layers count.
+fn lost_in_merged_layer(volume: &Handle, removal: &Removal) -> u64 {
+    let Removal::Deleted { next, .. } = removal else { return integrity::lost_bytes(volume) };
+    let next = next.as_ref().map(SnapshotName::as_str);
     let places = integrity::of_disk(volume).unwrap_or_default().lost;
     places.iter().filter(|place| place.snapshot.as_deref() == next).map(|place| place.len).sum()
 }

@@ -24,8 +24,8 @@ pub struct Taken {
 
 /// The result of [`delete`].
 pub enum Removal {
-    /// The snapshot is deleted. Its space stays in use while these clones need it.
-    Deleted { clones: Vec<CloneStatus> },
+    /// The snapshot is deleted. Its space stays in use while these clones need it. `next` is the snapshot that followed it.
+    Deleted { clones: Vec<CloneStatus>, next: Option<SnapshotName> },
     /// There was no such snapshot. `is_merging` is true if the space of an earlier deletion has yet to return.
     Absent { is_merging: bool },
 }
@@ -56,9 +56,11 @@ pub fn delete(volume: &Handle, name: &SnapshotName) -> Result<Removal, ManagerEr
     if !edit(volume, SnapshotEdit::Delete(name.clone()), Terms::default())?.is_changed {
         return Ok(Removal::Absent { is_merging: before.merging_bytes.is_some() });
     }
-    let deleted = before.snapshots.into_iter().find(|snapshot| snapshot.name == *name);
+    let mut snapshots = before.snapshots.into_iter();
+    let deleted = snapshots.find(|snapshot| snapshot.name == *name);
+    let next = snapshots.next().map(|snapshot| snapshot.name);
     let clones = deleted.and_then(|snapshot| snapshot.needed_by).unwrap_or_default();
-    Ok(Removal::Deleted { clones })
+    Ok(Removal::Deleted { clones, next })
 }
 
 /// Takes or deletes a snapshot, and warns of each file system that was not frozen for it.
