@@ -337,6 +337,7 @@ fn status_names_the_blocks_that_are_accepted_after_a_power_cut() {
 
     let served = served.start_again(&disk.0);
     assert!(served.guest().read(AT, 8192) == pattern(2, 8192));
+    disk.await_checked();
     served.terminate().assert_clean();
     let accepted = disk.integrity().accepted.expect("a record");
     assert_eq!((accepted.blocks, accepted.within(0..u64::MAX)), (2, Some(AT..AT + 8192)));
@@ -378,20 +379,26 @@ fn guest_that_changes_its_buffer_in_flight_causes_no_false_alarm() {
         // SAFETY: the guest's memory stays mapped for longer than the scope below.
         let word = unsafe { std::sync::atomic::AtomicU16::from_ptr(word) };
         let is_over = AtomicBool::new(false);
-        let statuses: Vec<u8> = thread::scope(|scope| {
+        let mut statuses = Vec::new();
+        thread::scope(|scope| {
             scope.spawn(|| {
                 while !is_over.load(Ordering::Relaxed) {
                     word.fetch_add(1, Ordering::Relaxed);
                 }
             });
-            let offsets = (0..FILLED as u64).step_by(marker.len());
-            let requests = offsets.flat_map(|at| [Request::write(at, &marker), Request::read(at, marker.len())]);
-            let statuses = requests.map(|request| guest.call(0, &request).status).collect();
+            // On a busy machine, the other thread may get no processor during a whole pass.
+            let has_changed_a_write = (0..100).any(|_| {
+                let offsets = (0..FILLED as u64).step_by(marker.len());
+                let requests = offsets.flat_map(|at| [Request::write(at, &marker), Request::read(at, marker.len())]);
+                statuses.extend(requests.map(|request| guest.call(0, &request).status));
+                let has_failed = statuses.iter().any(|&status| status != OK);
+                has_failed
+                    || guest.read(0, FILLED).chunks(marker.len()).filter(|written| *written != marker).count() > 1
+            });
             is_over.store(true, Ordering::Relaxed);
-            statuses
+            assert!(has_changed_a_write);
         });
         assert!(statuses.iter().all(|&status| status == OK), "{statuses:?}");
-        assert!(guest.read(0, FILLED).chunks(marker.len()).any(|written| written != marker));
         disk.assert_undamaged();
     }
 }
