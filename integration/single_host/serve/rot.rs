@@ -336,8 +336,10 @@ fn status_names_the_blocks_that_are_accepted_after_a_power_cut() {
     on_drive.come_back();
 
     let served = served.start_again(&disk.0);
-    assert!(served.guest().read(AT, 8192) == pattern(2, 8192));
+    let mut guest = served.guest();
+    assert!(guest.read(AT, 8192) == pattern(2, 8192));
     disk.await_checked();
+    drop(guest);
     served.terminate().assert_clean();
     let accepted = disk.integrity().accepted.expect("a record");
     assert_eq!((accepted.blocks, accepted.within(0..u64::MAX)), (2, Some(AT..AT + 8192)));
