@@ -10,6 +10,7 @@ use crate::cli::{CliError, output, size, usage};
 use admin::snapshots::{CloneStatus, SnapshotFailure, SnapshotList, SnapshotStatus};
 use manager::operations::merge::{Merge, Patience, merge};
 use manager::operations::snapshots::{self, Removal};
+use manager::orders::turn::Turn;
 use manager::{Handle, ManagerError, SnapshotRef};
 use model::SnapshotName;
 
@@ -122,6 +123,8 @@ pub fn delete(args: &DeleteArgs) -> Result<(), CliError> {
     if !args.wait {
         return Ok(());
     }
+    // This may open the folder, which other commands would take for a service.
+    let _turn = Turn::of_volume(&volume, None)?;
     integrity::fail_if_lost(&volume, lost_in_merged_layer(&volume, &removal))
 }
 

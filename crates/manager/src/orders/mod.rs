@@ -27,7 +27,7 @@ mod order;
 mod process;
 mod refusal;
 pub mod site;
-pub(crate) mod turn;
+pub mod turn;
 
 use std::time::{Instant, SystemTime};
 

@@ -17,7 +17,7 @@ use uuid::Uuid;
 use crate::{Handle, ManagerError};
 
 /// This command's turn, until it is dropped. No data depends on it: commands without a turn only refuse each other.
-pub(crate) struct Turn(UnixListener);
+pub struct Turn(UnixListener);
 
 impl Turn {
     /// Calls [`wait_until`](Self::wait_until) for the volume of a handle.

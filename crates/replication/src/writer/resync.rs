@@ -83,7 +83,7 @@ pub struct Backlog {
     flushed: Time,
     /// How many pieces may be on their way to the member.
     pieces_max: usize,
-    pub(super) overwrites: Overwrites,
+    pub(super) overwrites: Box<Overwrites>,
 }
 
 impl Backlog {
@@ -99,7 +99,7 @@ impl Backlog {
             began_in: ViewNumber::NONE,
             flushed: now,
             pieces_max: 1,
-            overwrites: Overwrites::default(),
+            overwrites: Box::default(),
         }
     }
 
