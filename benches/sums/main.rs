@@ -162,7 +162,7 @@ impl Bench {
                 longest_ms[side as usize].push(measured.max_us / 1000.0);
                 Ok(measured.window.rate())
             })?;
-            let [without, with] = longest_ms.map(|longest| Spread::of(longest.into_iter()));
+            let [without, with] = longest_ms.map(Spread::of);
             println!("    the longest request: {with:.0} ms with checksums, and {without:.0} ms without");
         }
         Ok(())
