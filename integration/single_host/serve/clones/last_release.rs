@@ -32,6 +32,8 @@ fn snapshots_and_a_clone_of_a_deleted_parent_are_read_filled_and_merged() {
     let parent = host.path(&host.volumes()[0]);
     assert!(run(&released, &host, "vm", "export vm@monday -") == monday);
     assert!(run(&released, &host, "vm", "export vm -") == content);
+    // That release deletes only the files that it knows, and then keeps the folder.
+    remove_twins(&parent);
     run(&released, &host, "vm", "fill vm");
     assert!(!parent.exists(), "the deleted parent has outlasted its last clone");
     host.assert_has("vm@monday", &monday);
@@ -50,6 +52,15 @@ fn clone_of_an_image_is_read() {
     served.terminate();
     drop_sums(&host, "vm");
     assert!(run(&releases::program(), &host, "vm", "export vm -") == content);
+}
+
+fn remove_twins(dir: &Path) {
+    for entry in std::fs::read_dir(dir.join("layers")).unwrap() {
+        let path = entry.unwrap().path();
+        if path.extension().is_some_and(|extension| extension == "twin" || extension == "changing") {
+            std::fs::remove_file(path).unwrap();
+        }
+    }
 }
 
 fn drop_sums(host: &Host, volume: &str) {
