@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::history::is_default;
-use crate::{Checkpoint, Kinship, NodeName, Shown, View, ViewNumber};
+use crate::{Checkpoint, Kinship, MemberIndex, NodeName, Shown, View, ViewNumber};
 
 /// The feature flag of a view whose copies have diverged. It keeps writers of earlier releases away, too.
 pub const DIVERGED_FEATURE: &str = "diverged";
@@ -32,6 +32,9 @@ pub struct Evidence {
     /// The nodes whose copies have gone back in time, and are not in sync again. Their region tables prove nothing.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub reverted: Vec<NodeName>,
+    /// The nodes whose copies may have flushed writes that the others lack, and are not in sync again. They save what differs.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub disputed: Vec<NodeName>,
     /// The view with which the present [edition](crate::Edition) has begun. 0 if no writer has recorded one.
     #[serde(skip_serializing_if = "is_default")]
     pub edition: ViewNumber,
@@ -73,6 +76,11 @@ impl Evidence {
 }
 
 impl View {
+    /// Whether a member has a copy that is yet to be resynced.
+    pub fn is_out_of_sync(&self, member: MemberIndex) -> bool {
+        !self.is_retired(member) && self.in_sync().all(|other| other != member)
+    }
+
     /// Whether a copy is too old to be one of the copies that this view calls in sync. A copy in sync may lack the last
     /// checkpoint, but not one that commits a snapshot or a fill.
     pub fn is_too_old(&self, copy: Position) -> bool {

@@ -289,6 +289,33 @@ fn rot_that_a_power_cut_leaves_unproven_is_healed_by_a_scrub_that_nobody_asks_fo
 }
 
 #[test]
+fn copy_that_boots_late_saves_the_flushed_write_that_a_rollback_has_taken_from_the_other() {
+    let Disk { mut guest, writer, mut nodes } =
+        Disk::serve(&Plan { nodes: 2, failure_mode: "alwayson", ..Plan::USUAL });
+    let data = [0, 1].map(|node| nodes.copy(node).join("data"));
+    guest.write(0, &pattern(2, BLOCK));
+    guest.flush();
+    let earlier = fs::read(&data[0]).unwrap();
+    let checksums = rot::ChecksumsOnDrive::of(&nodes.copy(0));
+    guest.write(AT, &pattern(3, BLOCK));
+    guest.flush();
+    writer.process.kill();
+    drop(guest);
+    (0..2).for_each(|node| nodes.kill_replica(node));
+    let flushed = stored_block(&data[1], AT);
+    fs::write(&data[0], earlier).unwrap();
+    checksums.come_back();
+    nodes.start_replica(0);
+
+    let writer = nodes.serve(0, &[]);
+    Guest::connect(&writer.socket).write(AT + 8192, &pattern(4, BLOCK));
+    nodes.start_replica(1);
+    nodes.await_in_sync(0);
+    let saved = fs::read(nodes.copy(1).join("overwritten")).unwrap();
+    assert!(saved.starts_with(format!("sealblk: offset={AT} len=4096 ").as_bytes()) && saved[512..] == flushed);
+}
+
+#[test]
 fn disk_of_the_last_release_gets_sums_under_its_guest_and_goes_back_without_them() {
     let before = releases::program();
     let mut nodes = Nodes::start_with(&Plan::USUAL, &before);

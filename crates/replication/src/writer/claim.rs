@@ -143,6 +143,7 @@ impl Writer {
 
     fn gather(&mut self, claim: View) {
         self.replace_view(claim);
+        self.resume_disputes();
         let since = self.now;
         let accepted = self.now;
         self.phase = Phase::Gathering(Gathering { since, accepted, lease_is_over: false, tables: BTreeMap::new() });

@@ -141,6 +141,11 @@ impl Writer {
         self.damage.saved_bytes <= SAVED_BYTES_MAX
     }
 
+    /// Whether blocks in dispute are still saved. They leave half of the room to blocks that are known to be doubtful.
+    pub(super) fn may_save_disputed(&self) -> bool {
+        self.damage.saved_bytes < SAVED_BYTES_MAX / 2
+    }
+
     /// Reports whether some copy has bytes that no sum protects. If so, a planned replacement that begins from now on
     /// ends only after a comparison of the copies.
     pub fn set_has_unchecked_bytes(&mut self, has_unchecked_bytes: bool) {

@@ -373,8 +373,11 @@ impl Writer {
             pending = pending.or(self.flushers());
         }
         for member in self.everyone() {
-            if operation != GuestOperation::Flush && !in_sync.contains(member) && self.takes_write(member, offset, len)
-            {
+            if operation == GuestOperation::Flush || in_sync.contains(member) {
+                continue;
+            }
+            self.note_write_since_dispute(member, operation, offset..offset + len);
+            if self.takes_write(member, offset, len) {
                 pending.insert(member);
             }
         }

@@ -7,6 +7,7 @@
 //! - **When a writer attaches**, that copy is the source of the reconciliation (see `reconcile`).
 //! - **While it serves**, a copy that returns with a lower number than it had answered for **lags**. It is resynced if
 //!   another copy in sync has come further. It stays if none has, or if the others are silent.
+//! - **A copy that is away** meanwhile keeps what differs (see `dispute`).
 
 use super::{Loss, MemberSet, Time, Writer};
 use crate::message::Welcome;
@@ -65,6 +66,8 @@ impl Writer {
                 let entry = self.member_mut(member);
                 entry.last_flush = entry.lag.take().map(|lag| lag.shown);
             }
+            let shown = self.remaining().iter().filter_map(|member| self.member(member).last_flush).max();
+            self.dispute_those_beyond(shown);
         }
         self.ping();
     }

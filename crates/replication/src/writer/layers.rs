@@ -28,6 +28,8 @@ pub struct LayersToCopy {
     pub doubted: MemberSet,
     /// True if some member has unproven blocks in the piece.
     pub has_unproven: bool,
+    /// True if the members have read different bytes in some layer.
+    pub is_unequal: bool,
 }
 
 /// What is known about the top layer of a piece.
@@ -37,6 +39,8 @@ pub enum TopLayer {
     Differs,
     /// The region has an intent, but few of its pieces may have been written.
     MayDiffer,
+    /// The same, and it matters which bytes differ. So even the layers are compared that are copied anyway.
+    Disputed,
 }
 
 /// The comparisons under way, by the numbers of their pieces.
@@ -83,7 +87,12 @@ impl Writer {
         if top == TopLayer::Differs || !self.are_digests_sound(members) {
             differing.layers.push(unasked.remove(0));
         }
-        differing.layers.extend(unasked.pop_if(|_| self.view.origin.is_some()));
+        if self.view.origin.is_some() {
+            differing.layers.extend(unasked.pop());
+        }
+        if top == TopLayer::Disputed {
+            unasked = self.view.layers().rev().collect();
+        }
         let len = len as u32;
         let digests = BTreeMap::new();
         let comparison =
@@ -171,6 +180,7 @@ impl Writer {
             Reply::DigestOf(digest) if first.is_none_or(|first| first == digest) => {}
             Reply::DigestOf(_) => {
                 comparison.differing.layers.push(layer);
+                comparison.differing.is_unequal = true;
                 let members = comparison.members;
                 if self.is_complete_on(members, layer) {
                     self.note_correction();

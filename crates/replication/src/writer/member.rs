@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::dispute::Dispute;
 use super::health::AnswerTime;
 use super::idle_intents::Settled;
 use super::last_flush::Lag;
@@ -114,6 +115,8 @@ pub struct MemberEntry {
     pub takes_losses: bool,
     /// How the member has last left the in-sync set, if that was under this writer.
     pub absence: Option<Absence>,
+    /// Set from when the copy has left with writes that the others may lack, until it is in sync again.
+    pub dispute: Option<Dispute>,
     /// True if the copy was [too old](model::View::is_too_old) to be in sync when it last connected.
     pub is_too_old: bool,
     /// True from when the copy was seen to have gone back in time, until it is in sync again.
@@ -321,6 +324,7 @@ impl MemberEntry {
             knows_sums: false,
             takes_losses: false,
             absence: None,
+            dispute: None,
             is_too_old: false,
             has_gone_back: false,
             found: ViewNumber::NONE,
@@ -456,6 +460,7 @@ impl MemberEntry {
         let open = self.syncing().map(|(_, backlog)| backlog.take_open()).unwrap_or_default();
         self.enter(JoinState::InSync);
         self.has_gone_back = false;
+        self.dispute = None;
         self.backoff.in_sync_since = Some(now);
         self.backoff.delay_us = BACKOFF_US_MIN;
         open

@@ -43,6 +43,7 @@
 //! | `edition` | recording in the view that the bytes of a snapshot were corrected |
 //! | `rollback` | copies and view stores that have gone back in time |
 //! | `last_flush` | copies that have gone back by less than a checkpoint |
+//! | `dispute` | copies that were away when that may have happened |
 //! | `rate_limit` | how fast resyncs and scrubs may go |
 //! | `health` | what an operator sees of a slow volume |
 //! | `stop` | why a writer stops |
@@ -52,6 +53,7 @@ mod claim;
 mod commands;
 mod continuation;
 mod damage;
+mod dispute;
 mod edition;
 mod extents;
 mod fill;

@@ -2,14 +2,16 @@
 //!
 //! - A block that was [accepted](model::AcceptedBlocks) while the member was away may be damaged. The member saves its own
 //!   block before it gets the accepted one.
+//! - A block that is in dispute (see `dispute`) may be a flushed write that only the member has. The member saves it, too.
 //! - A block that no copy in sync can read, and that the member could not supply either, is **given up**. The member saves its
 //!   block, and then gets the loss in place of bytes. So the resync ends, and the block stays lost.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::extents::Extents;
-use super::{MemberSet, Writer};
+use super::{JoinState, MemberEntry, MemberSet, Writer};
+use crate::region::RegionIndex;
 use model::{Checkpoint, Layer, MemberIndex};
 
 /// The blocks of one member's resync that are not simply overwritten.
@@ -19,11 +21,17 @@ pub struct Overwrites {
     given_up: BTreeMap<Layer, Extents>,
     /// How many blocks were given up in this resync.
     given_up_blocks: u64,
+    /// The regions whose differing blocks are saved.
+    pub disputed: BTreeSet<RegionIndex>,
+    /// The offsets at which differing pieces of those regions were halved.
+    halved_at: BTreeSet<u64>,
 }
 
 impl Overwrites {
-    /// Shortens a piece, so that it is either one block that was given up, or has no such block.
+    /// Shortens a piece, so that it is either one block that was given up, or has no such block. A piece
+    /// that was halved stays so.
     pub fn cut(&self, offset: u64, len: u64, block_bytes: u64) -> u64 {
+        let len = self.halved_at.range(offset + 1..).next().map_or(len, |&end| len.min(end - offset));
         let first = self.given_up.values().filter_map(|blocks| blocks.first_within(offset, offset + len)).min();
         match first {
             None => len,
@@ -52,7 +60,30 @@ impl Overwrites {
     }
 }
 
+impl MemberEntry {
+    /// The overwrites of the member's resync, if it has one.
+    pub fn overwrites(&self) -> Option<&Overwrites> {
+        let JoinState::Syncing(_, backlog) = self.state() else { return None };
+        Some(&backlog.overwrites)
+    }
+}
+
 impl Writer {
+    /// Has a member's piece that differs begin anew in halves, if it is in dispute and larger than a block.
+    pub(super) fn halves_disputed_piece(&mut self, member: MemberIndex, range: Range<u64>) -> bool {
+        let block_bytes = u64::from(self.settings.scrub_block_bytes);
+        let middle = (range.start + 1).max(range.start.midpoint(range.end) / block_bytes * block_bytes);
+        let middle = middle.next_multiple_of(block_bytes);
+        if middle >= range.end || !self.is_in_dispute(member, &range) {
+            return false;
+        }
+        let Some((_, backlog)) = self.member_mut(member).syncing() else { return false };
+        backlog.overwrites.halved_at.insert(middle);
+        // A piece that waits for its range may be cut differently now.
+        self.ranges.unwant_all();
+        true
+    }
+
     /// Reports whether a member's replica knows [`Request::Lose`](crate::message::Request::Lose).
     pub fn set_takes_losses(&mut self, member: MemberIndex, takes_losses: bool) {
         self.member_mut(member).takes_losses = takes_losses;
@@ -82,8 +113,10 @@ impl Writer {
             return None;
         }
         let accepted = self.accepted_without(member, range.clone());
+        let is_one_block = range.end - range.start <= self.settings.scrub_block_bytes.into();
+        let is_in_dispute = is_one_block && self.is_in_dispute(member, &range);
         let (_, backlog) = self.member_mut(member).syncing()?;
-        let part = if backlog.overwrites.is_given_up(layer, &range) { range } else { accepted? };
+        let part = if is_in_dispute || backlog.overwrites.is_given_up(layer, &range) { range } else { accepted? };
         let is_wanted = !backlog.overwrites.is_saved(layer, &part) && self.may_save(part.end - part.start);
         is_wanted.then_some(part)
     }

@@ -123,7 +123,7 @@ impl Writer {
         let candidates = self.in_sync().without(self.lost());
         let do_all_note_flushes = candidates.iter().all(|member| self.member(member).last_flush.is_some());
         self.reconcile.source = candidates.iter().max_by_key(|&member| {
-            let last_flush = self.member(member).last_flush.filter(|_| do_all_note_flushes);
+            let last_flush = if do_all_note_flushes { self.member(member).last_flush } else { None };
             (self.member(member).checkpoint, last_flush, Some(member) == self.local, std::cmp::Reverse(member))
         });
         let newest = self.reconcile.source.map(|source| self.member(source).checkpoint);

@@ -221,6 +221,7 @@ impl Writer {
             backlog.stale.extend(written.map(|(index, _)| RegionIndex(index)));
             backlog.suspect.clone_from(&backlog.stale);
         }
+        backlog.overwrites.disputed = self.disputed_regions(member, rows);
         // The member may have what the copies in sync have lost.
         self.scrub.forget_hopeless();
         self.member_mut(member).enter(JoinState::Syncing(Stage::Prepared, backlog));
@@ -324,6 +325,9 @@ impl Writer {
                 top = TopLayer::MayDiffer;
             }
         }
+        if self.is_in_dispute(member, &(offset..offset + len)) {
+            top = TopLayer::Disputed;
+        }
         let number = self.next_piece_number();
         let to_copy = LayersToCopy::default();
         let piece = Piece { target: Some(member), offset, len, holds, begun: self.now, layer: None, to_copy };
@@ -353,7 +357,13 @@ impl Writer {
             self.adapt_pieces_max(number);
             return self.end_resync_piece(number);
         }
+        let Piece { target, offset, len, .. } = *piece;
+        let is_unequal = to_copy.is_unequal;
         piece.to_copy = to_copy;
+        if is_unequal && target.is_some_and(|member| self.halves_disputed_piece(member, offset..offset + len)) {
+            self.resync.rate.gives_back(len / 4 * 3);
+            return self.resync_unread(number);
+        }
         self.resync_next_layer(number);
     }
 

@@ -196,7 +196,7 @@ impl Writer {
     /// Records in a view which of its copies are [reverted](Self::is_reverted).
     fn note_reverted(&self, next: &mut View) {
         let reverted = self.present().filter(|&member| self.is_reverted(member));
-        let behind = reverted.filter(|&member| !next.is_retired(member) && next.in_sync().all(|other| other != member));
+        let behind = reverted.filter(|&member| next.is_out_of_sync(member));
         let nodes = behind.map(|member| self.view.members[usize::from(member.0)].node.clone());
         next.history.evidence.reverted = nodes.collect();
     }
@@ -204,6 +204,7 @@ impl Writer {
     /// Fills in the history of a view that is about to be stored.
     pub(super) fn note_history(&self, next: &mut View) {
         self.note_reverted(next);
+        self.note_disputed(next);
         // Members that join with this view have noted the checkpoint, too.
         let noted = next.in_sync().filter_map(|member| self.members.get(usize::from(member.0)));
         let checkpoints = noted.map(|member| member.checkpoint);
@@ -216,8 +217,8 @@ impl Writer {
         if next.in_sync().any(|member| !self.in_sync().contains(member)) {
             next.history.evidence.resynced = self.view.number;
         }
-        let is_in_sync = |member: MemberIndex| next.is_retired(member) || next.in_sync().any(|other| other == member);
-        if self.phase == Phase::Serving && (0..next.members.len() as u8).map(MemberIndex).all(is_in_sync) {
+        let mut members = (0..next.members.len() as u8).map(MemberIndex);
+        if self.phase == Phase::Serving && !members.any(|member| next.is_out_of_sync(member)) {
             next.history.forget_earlier_writers();
         }
     }

@@ -320,6 +320,7 @@ impl Writer {
             return self.start_over(member);
         }
         self.note_absence(member, loss);
+        self.dispute_if_uncompared(member, loss);
         let entry = self.member_mut(member);
         entry.enter(JoinState::Lost);
         entry.interrupted = None;

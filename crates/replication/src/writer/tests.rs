@@ -3,6 +3,7 @@
 
 mod continuation;
 mod damage;
+mod dispute;
 mod edition;
 mod fill;
 mod health;
@@ -24,7 +25,8 @@ use super::*;
 use crate::message::{Reply, Request, UNPROVEN, Welcome};
 use crate::region::Row;
 use model::{
-    Checkpoint, FailureMode, Incarnation, Layer, MEMBERS_MAX, Member, MemberState, NewMember, Shown, ViewNumber,
+    Checkpoint, FailureMode, FlushNumber, Incarnation, Layer, MEMBERS_MAX, Member, MemberState, NewMember, Shown,
+    ViewNumber,
 };
 
 const REGION_BYTES: u64 = 4096;
@@ -57,6 +59,8 @@ struct Bench {
     /// The last checkpoint that each copy has noted, and the last view that it has accepted.
     checkpoints: BTreeMap<u8, Checkpoint>,
     shown: BTreeMap<u8, Shown>,
+    /// The last flush that each copy shows in its welcome.
+    last_flushes: BTreeMap<u8, FlushNumber>,
     /// Copies that cannot be reached.
     deaf: Vec<u8>,
     /// Whether channels do not get to read their sockets.
@@ -122,6 +126,7 @@ impl Bench {
             other_rows: BTreeMap::new(),
             checkpoints: BTreeMap::new(),
             shown: BTreeMap::new(),
+            last_flushes: BTreeMap::new(),
             deaf: Vec::new(),
             blind: false,
             stores: true,
@@ -180,7 +185,7 @@ impl Bench {
                         accepted: shown.map_or(ViewNumber::NONE, |shown| shown.accepted),
                         attachment: shown.and_then(|shown| shown.attachment),
                         checkpoint,
-                        last_flush: None,
+                        last_flush: self.last_flushes.get(&member.0).copied(),
                     };
                     self.writer.connected(now, member, session, welcome);
                 }

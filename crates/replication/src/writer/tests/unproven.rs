@@ -39,7 +39,7 @@ impl Bench {
         self.receivers(|request| matches!(request, Request::Prove { .. }))
     }
 
-    fn await_all_in_sync(&mut self) {
+    pub(super) fn await_all_in_sync(&mut self) {
         self.deaf.clear();
         self.pass(30_000_000);
         assert!(self.writer.is_settled(), "{:?}", self.writer.describe());

@@ -1,0 +1,126 @@
+//! Copies that have left the in-sync set while no copy that stayed was sure to have every flushed write.
+//!
+//! A copy that was rolled back by a moment looks like one that has lost power (see `last_flush`). If the volume goes on from
+//! such a copy, the copy that is away may be the only one with some flushed write. So that copy is **disputed** until it is in
+//! sync again. Its resync narrows each difference down to blocks, and the copy saves these before it gets the others' bytes.
+//!
+//! Only the regions count that the copy wrote last, and only the blocks that the guest has not written since.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use super::extents::Extents;
+use super::{GuestOperation, Loss, MemberSet, Phase, Writer};
+use crate::region::{RegionIndex, Row};
+use model::{FlushNumber, MemberIndex, View};
+
+/// What the writer knows about a copy that may be disputed.
+#[derive(Debug, Default)]
+pub struct Dispute {
+    /// The last flush of the copies that stayed, if one of them is sure of it. Then only a later flush disputes it.
+    stayed_at: Option<FlushNumber>,
+    /// What the guest has written since the copy left, as far as this writer has seen it.
+    rewritten: Extents,
+}
+
+impl Writer {
+    /// Disputes a member that is about to leave the in-sync set, if it has not been compared with the others since a crash.
+    pub(super) fn dispute_if_uncompared(&mut self, member: MemberIndex, loss: Loss) {
+        if loss == Loss::WentBack || !self.in_sync().contains(member) {
+            return;
+        }
+        if matches!(self.phase, Phase::Gathering(_) | Phase::Recording) {
+            let staying = self.remaining().without(MemberSet::only(member));
+            let whole = staying.iter().filter(|&other| self.is_recorded(other));
+            match whole.map(|other| self.member(other).last_flush).max() {
+                // A replica of an earlier release does not number its flushes.
+                Some(None) => {}
+                Some(stayed_at) => self.dispute(member, stayed_at),
+                None => self.dispute(member, None),
+            }
+        } else if self.reconcile.saves_differences && self.unreconciled_regions() > 0 {
+            self.dispute(member, None);
+        }
+    }
+
+    /// Disputes the members that are away and have answered a later flush than `shown`, from which the volume goes on.
+    pub(super) fn dispute_those_beyond(&mut self, shown: Option<FlushNumber>) {
+        let present: MemberSet = self.present().collect();
+        for member in present.without(self.remaining()).iter() {
+            if self.member(member).last_flush > shown {
+                self.dispute(member, None);
+            }
+        }
+    }
+
+    /// Takes over the disputes that earlier writers have recorded in the view.
+    pub(super) fn resume_disputes(&mut self) {
+        for member in self.everyone() {
+            let node = &self.view.members[usize::from(member.0)].node;
+            if self.view.history.evidence.disputed.contains(node) {
+                self.dispute(member, None);
+            }
+        }
+    }
+
+    fn dispute(&mut self, member: MemberIndex, stayed_at: Option<FlushNumber>) {
+        let dispute = self.member_mut(member).dispute.get_or_insert_default();
+        dispute.stayed_at = stayed_at;
+    }
+
+    fn is_disputed(&self, member: MemberIndex) -> bool {
+        let entry = self.member(member);
+        let Some(dispute) = &entry.dispute else { return false };
+        dispute.stayed_at.is_none_or(|stayed_at| entry.last_flush > Some(stayed_at))
+    }
+
+    /// Records in a view which of its copies are disputed.
+    pub(super) fn note_disputed(&self, next: &mut View) {
+        let disputed = self.present().filter(|&member| self.is_disputed(member) && next.is_out_of_sync(member));
+        let nodes = disputed.map(|member| self.view.members[usize::from(member.0)].node.clone());
+        next.history.evidence.disputed = nodes.collect();
+    }
+
+    /// Notes a write that a member out of sync does not get from the guest.
+    pub(super) fn note_write_since_dispute(
+        &mut self,
+        member: MemberIndex,
+        operation: GuestOperation,
+        range: Range<u64>,
+    ) {
+        // A fill replaces nothing that the guest has written.
+        let is_of_guest = matches!(operation, GuestOperation::Write { .. } | GuestOperation::Zero { .. });
+        if let Some(dispute) = &mut self.member_mut(member).dispute
+            && is_of_guest
+            && dispute.rewritten.count() < REWRITTEN_MAX
+        {
+            dispute.rewritten.add(range.start, range.end);
+        }
+    }
+
+    /// The regions in which a member with these rows may have flushed writes that the copies in sync lack.
+    pub(super) fn disputed_regions(&mut self, member: MemberIndex, rows: &[Row]) -> BTreeSet<RegionIndex> {
+        if !self.is_disputed(member) {
+            self.member_mut(member).dispute = None;
+            return BTreeSet::new();
+        }
+        // The others may lack the last checkpoint, which has cleared the intents of the regions with the latest stamp.
+        let latest = rows.iter().filter(|row| !row.intent).map(|row| row.written).max();
+        let is_recent = |row: &Row| row.intent || Some(row.written) == latest && *row != Row::default();
+        (0u32..).zip(rows).filter(|(_, row)| is_recent(row)).map(|(index, _)| RegionIndex(index)).collect()
+    }
+
+    /// Whether a member that gets `range` in its resync has to save the blocks that differ there.
+    pub(super) fn is_in_dispute(&self, member: MemberIndex, range: &Range<u64>) -> bool {
+        let entry = self.member(member);
+        let (Some(dispute), Some(overwrites)) = (&entry.dispute, entry.overwrites()) else { return false };
+        let mut regions = self.regions.touched(range.start, range.end - range.start);
+        entry.knows_sums
+            && self.may_save_disputed()
+            && regions.any(|region| overwrites.disputed.contains(&region))
+            && !dispute.rewritten.covers(range.start, range.end)
+    }
+}
+
+/// How many rewritten ranges are noted. Further ones are saved like blocks in dispute.
+const REWRITTEN_MAX: usize = 1 << 16;

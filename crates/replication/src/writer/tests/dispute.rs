@@ -1,0 +1,81 @@
+//! Copies that were away while the volume went on from a copy that may have been rolled back.
+
+use super::*;
+
+/// The block in which only the second copy has the last flushed write.
+const FLUSHED: (u8, u64, Wrong) = (1, REGION_BYTES + 1536, Wrong::Differs(7));
+
+impl Bench {
+    /// A writer that has claimed a volume whose copies are in these incarnations, and show these counts of flushes.
+    fn after_crash(incarnations: [u128; 2], counts: [u64; 2], late: &[u8]) -> Bench {
+        let mut bench = Bench::claim(&incarnations, true);
+        for (member, count) in (0..).zip(counts) {
+            bench.writer.set_knows_sums(MemberIndex(member), true);
+            bench.checkpoints.insert(member, Checkpoint(5));
+            bench.last_flushes.insert(member, FlushNumber { view: ViewNumber(1), count });
+        }
+        bench.deaf = late.to_vec();
+        bench.wrong = vec![FLUSHED];
+        while bench.find(|action| *action == Action::Serve).is_none() {
+            bench.pass(100_000);
+        }
+        bench
+    }
+
+    /// Lets all copies come into sync, and returns the offsets of the blocks that the second one has saved.
+    fn saved_in_resync(&mut self) -> Vec<u64> {
+        self.await_all_in_sync();
+        assert_eq!(self.wrong, []);
+        assert_eq!(self.writer.view().history.evidence.disputed, []);
+        let offsets = self.seen.iter().filter_map(|action| match *action {
+            Action::Send { member, request: Request::Save { offset, len, .. }, .. } => {
+                assert_eq!((member, len), (MemberIndex(1), 512));
+                Some(offset)
+            }
+            _ => None,
+        });
+        offsets.collect()
+    }
+}
+
+#[test]
+fn copy_that_boots_late_saves_what_differs_unless_the_guest_has_written_it_since() {
+    // The late copy has lost power, so its number is no proof.
+    let mut bench = Bench::after_crash([2, 2], [9, 3], &[1]);
+    bench.write(1, 1);
+    bench.wrong.push((1, REGION_BYTES, Wrong::Differs(1)));
+    assert_eq!(bench.saved_in_resync(), [FLUSHED.1]);
+}
+
+#[test]
+fn next_writer_knows_that_a_copy_is_disputed() {
+    let first = Bench::after_crash([2, 2], [9, 10], &[1]);
+    let mut bench = Bench::attach(first.writer.view().clone(), None, &[2, 2], true);
+    bench.writer.set_knows_sums(MemberIndex(1), true);
+    bench.checkpoints = first.checkpoints;
+    bench.shown = first.shown;
+    bench.wrong = first.wrong;
+    assert_eq!(bench.saved_in_resync(), [FLUSHED.1]);
+}
+
+#[test]
+fn copy_that_has_not_restarted_is_disputed_only_by_a_later_flush() {
+    for late in [&[][..], &[1]] {
+        assert_eq!(Bench::after_crash([1, 2], [9, 10], late).saved_in_resync(), [FLUSHED.1]);
+        assert!(Bench::after_crash([1, 2], [9, 9], late).saved_in_resync().is_empty());
+    }
+}
+
+#[test]
+fn silent_copy_saves_what_differs_if_the_other_has_returned_without_a_flush() {
+    let mut bench = Bench::after_crash([1, 1], [0, 0], &[]);
+    bench.pass(10 * SETTLE_US);
+    bench.submit(1, GuestOperation::Write { offset: FLUSHED.1, len: 512, durable: true });
+    bench.deaf = vec![1];
+    bench.restart(0, 2);
+    bench.write(2, 0);
+    bench.pass(10 * TIMEOUT_US);
+    assert_eq!(bench.ended(2), Some(Ok(())));
+    bench.wrong = vec![FLUSHED];
+    assert_eq!(bench.saved_in_resync(), [FLUSHED.1]);
+}
