@@ -23,8 +23,8 @@ fn guest_sees_no_rot_through_kills_and_power_cuts_with_three_copies() {
 }
 
 fn guest_sees_no_rot(copies: usize) {
-    let mut nodes =
-        Nodes::start(&Plan { nodes: copies, size_bytes: 16 * MIB, failure_mode: "alwayson", ..Plan::USUAL });
+    let plan = Plan { nodes: copies, size_bytes: 16 * MIB, sector_bytes: 512, failure_mode: "alwayson", ..Plan::USUAL };
+    let mut nodes = Nodes::start(&plan);
     let mut writer = nodes.serve(0, &[]);
     let link = tempfile::tempdir().unwrap();
     let socket = link.path().join("socket");

@@ -46,6 +46,7 @@ pub struct Plan {
     /// More nodes, without replicas.
     pub diskless: usize,
     pub size_bytes: u64,
+    pub sector_bytes: u32,
     pub failure_mode: &'static str,
     /// How long a new writer waits for nodes that it cannot reach.
     pub lease: &'static str,
@@ -94,6 +95,7 @@ impl Plan {
         spares: 0,
         diskless: 0,
         size_bytes: 64 << 20,
+        sector_bytes: 4096,
         failure_mode: "soft",
         lease: "3s",
         revocation: false,
@@ -483,7 +485,13 @@ impl Nodes {
 
     fn create_volume(&mut self, plan: &Plan) {
         let mut command = self.command(0, "volume");
-        command.args(["create", "--size", &plan.size_bytes.to_string(), "--sector-size", "4096"]);
+        command.args([
+            "create",
+            "--size",
+            &plan.size_bytes.to_string(),
+            "--sector-size",
+            &plan.sector_bytes.to_string(),
+        ]);
         command.args(key_of(plan.encrypted)).args(["--view", "file:views", "--failure-mode", plan.failure_mode]);
         for &node in plan.writers {
             command.args(["--writer", &name(node)]);
