@@ -259,7 +259,9 @@ fn snapshot_clone_and_deletion_can_be_repeated_for_ever() {
     }
     host.assert_has("golden@v1", &golden());
     assert_eq!(host.json("snapshots golden")["snapshots"].as_array().unwrap().len(), 1);
-    assert!(fs::read_dir(host.path("golden/layers")).unwrap().count() < 12 && !host.path("golden/holds").exists());
+    let names = fs::read_dir(host.path("golden/layers")).unwrap().map(|entry| entry.unwrap().file_name());
+    let names: Vec<_> = names.filter(|name| name != "0.marks").collect();
+    assert!(names.len() < 8 && !host.path("golden/holds").exists(), "{names:?}");
 }
 
 #[test]
