@@ -16,11 +16,11 @@
 mod layers;
 mod measurement;
 mod room;
+mod target;
 
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::BorrowedFd;
-use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -29,79 +29,15 @@ use slab::Slab;
 use measurement::Measurement;
 pub use room::PAUSE as FULL_DISK_PAUSE;
 use room::{Parked, Room};
+pub use target::Target;
 
 use super::buffer::{BUFFER_BYTES_MAX, Buffer, BufferPool};
-use super::disk::DiskState;
 use super::extent::Extent;
 use super::holes::{Run, block_runs};
 use super::segments::{Cursor, Segment, clear, total};
 use super::timer::Timer;
 use super::zeroing::Zeroing;
 use super::{Completion, Engine, Errno, Operation, SEGMENTS_MAX, sigbus};
-
-/// The destination of requests: a disk, and the cipher for its data, if any.
-pub trait Target {
-    /// The disk's shared state.
-    fn disk(&self) -> &DiskState;
-
-    /// Whether the memory of writes stays unchanged while they are in flight. That of a guest may not.
-    fn has_steady_memory(&self) -> bool {
-        false
-    }
-
-    /// The size in bytes of a unit of encryption. None if the data is stored as it is.
-    fn sealed_unit(&self) -> Option<usize> {
-        None
-    }
-
-    /// Encrypts the next `len` bytes of `segments` into `buffer`, for byte `offset` of the disk.
-    ///
-    /// # Safety
-    ///
-    /// At least `len` readable bytes must remain after `cursor`, and `buffer` must have room for them. `offset` and
-    /// `len` are multiples of the unit.
-    unsafe fn seal(&self, segments: &[Segment], cursor: &mut Cursor, buffer: *mut u8, len: usize, offset: u64) {
-        let _ = (segments, cursor, buffer, len, offset);
-    }
-
-    /// Decrypts `memory`, which was read from byte `offset` of the disk, in place.
-    ///
-    /// # Safety
-    ///
-    /// `memory` must be writable. `offset` and its length are multiples of the unit.
-    unsafe fn open(&self, memory: Segment, offset: u64) {
-        let _ = (memory, offset);
-    }
-}
-
-impl<T: Target> Target for Arc<T> {
-    #[inline]
-    fn disk(&self) -> &DiskState {
-        (**self).disk()
-    }
-
-    #[inline]
-    fn has_steady_memory(&self) -> bool {
-        (**self).has_steady_memory()
-    }
-
-    #[inline]
-    fn sealed_unit(&self) -> Option<usize> {
-        (**self).sealed_unit()
-    }
-
-    #[inline]
-    unsafe fn seal(&self, segments: &[Segment], cursor: &mut Cursor, buffer: *mut u8, len: usize, offset: u64) {
-        // SAFETY: the caller upholds the same contract.
-        unsafe { (**self).seal(segments, cursor, buffer, len, offset) };
-    }
-
-    #[inline]
-    unsafe fn open(&self, memory: Segment, offset: u64) {
-        // SAFETY: the caller upholds the same contract.
-        unsafe { (**self).open(memory, offset) };
-    }
-}
 
 /// The request queue of one thread. `T` is the token by which the thread identifies a request.
 pub struct RequestQueue<D, T = u64> {

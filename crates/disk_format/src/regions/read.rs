@@ -66,8 +66,11 @@ pub(super) fn read_rows(medium: &dyn Medium, header: &TableHeader, path: &Path) 
         let run = read_run(medium, place_of(start), RUN_BLOCKS_MAX.min(blocks - start))?;
         for (number, block) in (start..).zip(run) {
             let is_blank = block == Some([0; BLOCK_BYTES]);
-            let block = block.filter(|_| !(is_blank && header.is_dense));
-            let rows = block.and_then(|block| rows_from_block(&block, place_of(number)));
+            let rows = match block {
+                Some(_) if is_blank && header.is_dense => None,
+                Some(block) => rows_from_block(&block, place_of(number)),
+                None => None,
+            };
             if rows.is_none() {
                 loaded.damaged += 1;
             }

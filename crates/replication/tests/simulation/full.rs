@@ -1,10 +1,8 @@
 //! All disks run full at the same write, as equal nodes do, and nothing else goes wrong. The writer has to go on.
 
-use replication::writer::{BelowMin, WriterSettings};
-
 use crate::random::Random;
 use crate::run;
-use crate::world::{Checksums, Scenario, World};
+use crate::world::World;
 
 #[test]
 fn writer_goes_on_when_all_disks_fill_at_once() {
@@ -12,7 +10,7 @@ fn writer_goes_on_when_all_disks_fill_at_once() {
     let mut refused = 0;
     let seeds = first..first + crate::setting("FULL_SEEDS", SEEDS);
     for seed in seeds.chain(REGRESSIONS.iter().copied()) {
-        let mut world = World::new(seed, scenario(seed));
+        let mut world = World::new(seed, run::scenario_without_faults(seed));
         world.trace = (crate::setting("TRACE", 0) > 0).then(Vec::new);
         let lived = live(&mut world, seed);
         world.trace.iter().flatten().for_each(|line| println!("{line}"));
@@ -22,24 +20,6 @@ fn writer_goes_on_when_all_disks_fill_at_once() {
         refused += world.counts.writes_without_room;
     }
     assert!(refused > 0, "no write has found a disk full");
-}
-
-fn scenario(seed: u64) -> Scenario {
-    let scenario = run::scenario(seed);
-    Scenario {
-        others: usize::from(scenario.away),
-        restless: false,
-        changing: false,
-        uneven: false,
-        rotten: false,
-        checksums: Checksums::None,
-        troubled: 0,
-        stale: None,
-        narrowing: None,
-        fills: None,
-        settings: WriterSettings { below_min: BelowMin::Suspend, ..scenario.settings },
-        ..scenario
-    }
 }
 
 fn live(world: &mut World, seed: u64) -> Result<(), String> {

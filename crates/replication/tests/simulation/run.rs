@@ -115,6 +115,12 @@ pub fn scenario(seed: u64) -> Scenario {
 
 /// The scenario of a seed for a test that causes its own faults.
 pub fn calm_scenario(seed: u64) -> Scenario {
+    let scenario = scenario_without_faults(seed);
+    Scenario { link_us: 300, disk_us: scenario.disk_us.min(1_000), ..scenario }
+}
+
+/// The same with the seed's own speeds of links and disks.
+pub fn scenario_without_faults(seed: u64) -> Scenario {
     let scenario = scenario(seed);
     Scenario {
         others: usize::from(scenario.away),
@@ -124,8 +130,6 @@ pub fn calm_scenario(seed: u64) -> Scenario {
         rotten: false,
         checksums: Checksums::None,
         troubled: 0,
-        link_us: 300,
-        disk_us: scenario.disk_us.min(1_000),
         stale: None,
         narrowing: None,
         fills: None,

@@ -230,7 +230,8 @@ impl LocalReplica {
         match slot {
             Slot::Open(replica) => {
                 let is_unused = !is_used(&replica);
-                replica.sync().filter(|_| is_unused)
+                let incarnation = replica.sync();
+                if is_unused { incarnation } else { None }
             }
             Slot::Opening(thread) => {
                 drop(thread.join());

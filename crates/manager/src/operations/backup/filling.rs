@@ -207,8 +207,10 @@ impl<B: Bookmark> Destination for Writer<'_, '_, B> {
         }
         decrypt(&self.cipher, self.sector_bytes, offset, &mut sectors);
         self.content.write(offset, &mut sectors)?;
-        for range in lost.into_iter().filter(|_| self.marks_lost) {
-            self.content.mark_lost(range)?;
+        if self.marks_lost {
+            for range in lost {
+                self.content.mark_lost(range)?;
+            }
         }
         self.content.start_write_back(offset..offset + sectors.len() as u64)?;
         self.unsaved_bytes += sectors.len() as u64;

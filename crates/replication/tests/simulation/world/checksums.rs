@@ -35,7 +35,10 @@ impl World {
     /// Does to the checksums of a node what a crash does.
     pub(super) fn crash_checksums(&mut self, node: usize, crash: Crash) {
         let checksums = self.scenario.checksums;
-        let Some(disk) = self.nodes[node].disk.as_mut().filter(|_| checksums != Checksums::None) else { return };
+        if checksums == Checksums::None {
+            return;
+        }
+        let Some(disk) = self.nodes[node].disk.as_mut() else { return };
         for layer in disk.layers.values_mut() {
             if checksums == Checksums::ComputedAnew(crash) {
                 layer.compute_sums();
