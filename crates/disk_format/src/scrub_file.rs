@@ -65,7 +65,7 @@ impl ScrubFile {
         }
     }
 
-    /// Changes the file, without syncing it. Only [`create`](Self::create) makes the file of a volume on a device.
+    /// Changes the file, and syncs it if it tells of new damage. Only [`create`](Self::create) makes the file of a volume on a device.
     pub fn change(dir: &Path, change: impl FnOnce(&mut ScrubFile)) -> io::Result<()> {
         static ONE_THREAD: Mutex<()> = Mutex::new(());
         let _alone = lock(&ONE_THREAD);
@@ -82,7 +82,14 @@ impl ScrubFile {
         let mut text = checksum::render_line(&after);
         // One write replaces all, and readers see no rest of a longer text.
         text.resize(text.len().max(file.metadata()?.len() as usize), b' ');
-        file.write_all_at(&text, 0)
+        file.write_all_at(&text, 0)?;
+        if after.has_news_for(&before.unwrap_or_default()) { file.sync_data() } else { Ok(()) }
+    }
+
+    /// Whether the file has more lost blocks than `earlier`, or the first blocks that were accepted after a power cut.
+    fn has_news_for(&self, earlier: &ScrubFile) -> bool {
+        self.lost.bytes() > earlier.lost.bytes()
+            || self.accepted.accepted_s.abs_diff(earlier.accepted.accepted_s) > ACCEPTING_PAUSE_S
     }
 }
 
@@ -94,3 +101,5 @@ fn open(dir: &Path, may_create: bool) -> io::Result<File> {
 
 pub(crate) const SCRUB_FILE: &str = "scrub.json";
 const FILE_MEBIBYTES_MAX: u64 = 1;
+/// Blocks that are accepted within this time of others cause no sync, which would hold the guest up.
+const ACCEPTING_PAUSE_S: u64 = 5;

@@ -230,6 +230,31 @@ fn block_that_all_copies_have_lost_stays_lost_through_a_merge_a_backup_and_a_fil
 }
 
 #[test]
+fn block_that_only_a_snapshot_has_lost_goes_with_the_snapshot() {
+    let mut disk = Disk::serve(&Plan { nodes: 2, ..Plan::USUAL });
+    disk.nodes.volume(0, "snapshot", &["monday"]).unwrap();
+    disk.write(&pattern(2, FILLED));
+    (0..2).for_each(|node| flip(&disk.data(node), AT));
+    disk.nodes.volume(0, "scrub", &[]).unwrap_err();
+    assert_eq!(disk.integrity().lost_blocks, 1);
+    disk.nodes.volume(0, "delete-snapshot", &["monday", "--wait"]).unwrap();
+    assert_eq!(disk.integrity().lost, []);
+}
+
+#[test]
+fn process_on_standby_tells_of_lost_blocks() {
+    let Disk { guest, mut writer, nodes } = Disk::serve(&Plan { nodes: 2, ..Plan::USUAL });
+    (0..2).for_each(|node| flip(&nodes.copy(node).join("data"), AT));
+    nodes.volume(0, "scrub", &[]).unwrap_err();
+    wait_until("the lost block in the view", || !nodes.view().upkeep.lost.is_empty());
+    drop(guest);
+    support::nodes::fail(&mut nodes.with_view(0, &format!("export {} exported --key file:key", nodes.id())));
+    writer.process.await_line("on standby");
+    let mut status = Command::new(support::paths::sealblk_program());
+    assert_eq!(rot::integrity(status.args(["volume", "status"]).arg(&writer.socket)).lost_blocks, 1);
+}
+
+#[test]
 fn backup_reads_around_damage_and_has_it_healed() {
     let disk = Disk::serve(&Plan::USUAL);
     disk.nodes.volume(0, "snapshot", &["monday"]).unwrap();

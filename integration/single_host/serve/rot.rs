@@ -334,6 +334,8 @@ fn status_names_the_blocks_that_are_accepted_after_a_power_cut() {
     served.guest().write(AT, &pattern(2, 8192));
     served.kill();
     on_drive.come_back();
+    let said = String::from_utf8(succeed(&mut disk.with_key("volume export volume exported")).stderr).unwrap();
+    assert!(said.contains(&format!("no checksum proves the block at byte {AT}")), "{said}");
 
     let served = served.start_again(&disk.0);
     let mut guest = served.guest();
@@ -344,6 +346,17 @@ fn status_names_the_blocks_that_are_accepted_after_a_power_cut() {
     let accepted = disk.integrity().accepted.expect("a record");
     assert_eq!((accepted.blocks, accepted.within(0..u64::MAX)), (2, Some(AT..AT + 8192)));
     disk.assert_undamaged();
+}
+
+#[test]
+fn import_takes_the_blocks_that_it_replaces_off_the_list_of_lost_ones() {
+    let disk = Disk::new(Configuration::USUAL);
+    flip(&disk.path("volume/data"), AT);
+    fail(&mut disk.command("volume scrub volume"));
+    assert_eq!(disk.integrity().lost_blocks, 1);
+    fs::write(disk.path("image"), content()).unwrap();
+    succeed(&mut disk.with_key("volume import volume image"));
+    assert_eq!(disk.integrity().lost, []);
 }
 
 #[test]

@@ -14,7 +14,8 @@ use crate::cli::progress::{self, Meter};
 use crate::cli::{CliError, log_lines, output, signals, size, usage};
 use disk_format::StoreError;
 use manager::handle::Finished;
-use manager::{DiskRef, Handle, ManagerError};
+use manager::{DiskRef, Handle, Kind, ManagerError};
+use ownership::folder::scrub::recheck_lost;
 use ownership::service::ClaimError;
 use volume::VolumeError;
 use volume::image::content::VolumeContent;
@@ -74,7 +75,12 @@ pub fn import(args: &ImportArgs) -> Result<(), CliError> {
     let handle = args.disk.resolve(&args.volume)?;
     map::check_not_mapped(&handle)?;
     match handle.write_content(|volume| import_into(args, volume.content())) {
-        Ok(finished) => conclude(&handle, finished),
+        Ok(finished) => {
+            if let Ok(Kind::Folder(dir)) = handle.kind() {
+                recheck_lost(dir);
+            }
+            conclude(&handle, finished)
+        }
         Err(ManagerError::Content(error)) => Err(ImportError::Refused(error).into()),
         Err(error) => Err(error.into()),
     }

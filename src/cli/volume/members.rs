@@ -250,7 +250,9 @@ pub fn relocate(args: &MoveArgs) -> Result<(), CliError> {
     }
     let volume = spec.object(handle, &before)?;
     let has_several_copies = before.present().filter(|member| !member.joining).count() > 1;
-    let needs_comparison = has_several_copies && comparison::has_unchecked_bytes(handle);
+    // A process on standby has not asked the copies.
+    let is_on_standby = before.source == StatusSource::Standby;
+    let needs_comparison = has_several_copies && (is_on_standby || comparison::has_unchecked_bytes(handle));
     warn_of_zones(&before, Some(new), Some(from));
     if new_copy.is_none() {
         add_member(handle, volume.as_ref(), new)?;

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use clap::Args;
 use serde::Serialize;
 
+use super::integrity;
 use crate::cli::disk_args::{self, DiskArg};
 use crate::cli::progress::Meter;
 use crate::cli::{CliError, output, size, usage};
@@ -157,6 +158,12 @@ impl Findings {
 fn conclude(args: &ScrubArgs, volume: &Handle, outcome: &ScrubOutcome, findings: &Findings) -> Result<(), CliError> {
     if !args.json {
         output::show(&(findings.sum() + &for_people(outcome)))?;
+        if let Some(accepted) = integrity::of_disk(volume).and_then(|integrity| integrity.accepted) {
+            let blocks = integrity::blocks(accepted.blocks);
+            log::warn!(
+                "the checksums of {blocks} were accepted without proof after a power cut: see `sealblk disk status`"
+            );
+        }
     }
     if outcome.members.is_empty() && outcome.left_bytes > 0 {
         return Err(CliError::Damaged { volume: volume.to_string(), lost: size::rounded(outcome.left_bytes) });

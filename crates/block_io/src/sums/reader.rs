@@ -42,6 +42,8 @@ pub(super) struct Reader {
     length_bytes: u64,
     /// How many blocks were read that neither match nor are known to be damaged.
     pub(super) unverified_blocks: AtomicU64,
+    /// How many unproven blocks were returned.
+    warnings: AtomicU64,
 }
 
 /// A block that does not match, as one look has seen it.
@@ -68,6 +70,7 @@ impl Reader {
             table,
             length_bytes,
             unverified_blocks: AtomicU64::new(0),
+            warnings: AtomicU64::new(0),
         }))
     }
 
@@ -215,12 +218,32 @@ impl Reader {
                 return Err(DAMAGED);
             }
             // A write that a kill has cut short is no cause for alarm: it was never acknowledged.
-            self.count_unverified((!self.was_in_flight(block)).into());
-            let has_no_sum = record == Record::Blank && seen.stored == Sum::HOLE;
-            return if has_no_sum { Ok(()) } else { on_unproven };
+            let was_in_flight = self.was_in_flight(block);
+            self.count_unverified((!was_in_flight).into());
+            if record == Record::Blank && seen.stored == Sum::HOLE {
+                return Ok(());
+            }
+            if self.on_unproven == OnUnproven::Accept && !was_in_flight {
+                self.warn_of_unproven(file, offset);
+            }
+            return on_unproven;
         }
         // The block is written again and again. Its holder checks it.
         Ok(())
+    }
+
+    /// Names the first unproven blocks that a read returns. No record tells of them until a holder has accepted them.
+    fn warn_of_unproven(&self, file: &BlockFile, offset: u64) {
+        let path = file.path().display();
+        match self.warnings.fetch_add(1, Ordering::Relaxed) {
+            0..WARNINGS_MAX => log::warn!(
+                "{path}: no checksum proves the block at byte {offset}: it was written just before a power cut, or is damaged"
+            ),
+            WARNINGS_MAX => {
+                log::warn!("{path}: more blocks lack a proof: serve the disk, and see `sealblk disk status`")
+            }
+            _ => {}
+        }
     }
 
     fn count_unverified(&self, blocks: u64) {
@@ -260,3 +283,4 @@ impl Reader {
 const WRITE_TIME_MAX: Duration = if cfg!(test) { Duration::from_millis(200) } else { Duration::from_secs(2) };
 const LOOK: Duration = Duration::from_millis(20);
 const LOOKS_MAX: usize = 1000;
+const WARNINGS_MAX: u64 = 8;

@@ -415,6 +415,12 @@ fn remove_folder(dir: &Path) -> Result<(), StoreError> {
     let folder = dir.join(FOLDER);
     if folder.is_dir() {
         twin::remove_all(dir)?;
+        for (name, _) in entries(dir)? {
+            // An earlier release deletes a layer without all the files of its checksums.
+            if let Some(number) = name.split('.').next().and_then(|digits| digits.parse().ok()) {
+                sums::remove(&sectors_path(dir, Layer(number)))?;
+            }
+        }
         for name in [NEXT, NEXT_MARKS, RESERVE] {
             remove_file(&folder.join(name))?;
         }

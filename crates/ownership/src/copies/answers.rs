@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::Inner;
 use crate::changes::Change;
+use admin::integrity::Integrity;
 use admin::messages::{Failure, Successor, WriterPresence};
 use admin::snapshots::{CloneStatus, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots};
 use admin::volume_status::{ReplicationStatus, StatusSource};
@@ -58,6 +59,11 @@ impl Process for Answers {
         let inner = self.0.upgrade().ok_or("this process is stopping")?;
         let (_, view) = inner.load()?;
         Ok(Some(ReplicationStatus { source: StatusSource::Standby, ..ReplicationStatus::of_store(&view) }))
+    }
+
+    fn integrity(&self) -> Option<Integrity> {
+        let (_, view) = self.0.upgrade()?.load().ok()?;
+        Some(Integrity::of_view(&view))
     }
 
     fn presence(&self) -> WriterPresence {

@@ -161,6 +161,26 @@ pub fn run(
     Ok(ScrubOutcome { size, repaired_bytes: 0, left_bytes, untold: 0, unchecked_bytes, unverified_bytes, members })
 }
 
+/// Records which blocks of a range are lost in the volume in `dir`.
+pub(super) fn examine(dir: &Path, range: Range<u64>) {
+    let examined = Pass::begin(dir, range.start, u64::MAX).map_err(Failure::from).and_then(|mut pass| {
+        while pass.position < range.end.min(pass.size_bytes()) {
+            pass.step(range.end, 0)?;
+        }
+        Ok(())
+    });
+    if let Err(error) = examined {
+        log::debug!("{}: cannot look for lost blocks: {error}", dir.display());
+    }
+}
+
+/// Reads the lost blocks of the volume in `dir` again, after a command has written the volume.
+pub fn recheck_lost(dir: &Path) {
+    for range in ScrubFile::read(dir).unwrap_or_default().lost.iter() {
+        examine(dir, range.offset..range.end());
+    }
+}
+
 /// The damage of the volume in `dir`, as far as it is known. Needs no lock.
 pub fn integrity(dir: &Path) -> Result<Integrity, StoreError> {
     let file = ScrubFile::read(dir).unwrap_or_default();

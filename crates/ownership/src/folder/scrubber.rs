@@ -3,14 +3,13 @@
 //! It sleeps until a scrub is due, so an idle disk takes no processor time.
 
 use std::io;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::scrub::{Pass, keep};
+use super::scrub::{Pass, examine, keep};
 use admin::messages::Failure;
 use admin::snapshots::now_s;
 use block_io::disk::OnUnreadable;
@@ -87,7 +86,7 @@ impl Work {
             if !file.lost.is_empty() && Instant::now() >= self.recheck_at {
                 // The guest may have written the blocks anew.
                 for range in file.lost.iter() {
-                    self.examine(range.offset..range.end().min(range.offset + RECHECK_BYTES_MAX));
+                    examine(&self.dir, range.offset..range.end().min(range.offset + RECHECK_BYTES_MAX));
                 }
                 self.recheck_pause = (self.recheck_pause * 2).min(RECHECK_PAUSE_MAX);
                 self.recheck_at = Instant::now() + self.recheck_pause;
@@ -171,7 +170,7 @@ impl Work {
         match self.failed_reads.recv_timeout(time) {
             Ok(Extent { len: 0, .. }) => Ok(()),
             Ok(Extent { offset, len }) => {
-                self.examine(offset..offset + len);
+                examine(&self.dir, offset..offset + len);
                 self.recheck_pause = RECHECK_PAUSE_MIN;
                 self.recheck_at = Instant::now() + RECHECK_PAUSE_MIN;
                 // A guest may repeat the read as fast as it fails.
@@ -180,19 +179,6 @@ impl Work {
             }
             Err(RecvTimeoutError::Timeout) => Ok(()),
             Err(RecvTimeoutError::Disconnected) => Err(Stopped),
-        }
-    }
-
-    /// Records which blocks of a range are lost.
-    fn examine(&self, range: Range<u64>) {
-        let examined = Pass::begin(&self.dir, range.start, u64::MAX).map_err(Failure::from).and_then(|mut pass| {
-            while pass.position < range.end.min(pass.size_bytes()) {
-                pass.step(range.end, 0)?;
-            }
-            Ok(())
-        });
-        if let Err(error) = examined {
-            log::debug!("{}: cannot look for lost blocks: {error}", self.dir.display());
         }
     }
 }

@@ -4,6 +4,9 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use log::Level;
 
 use super::OpenCopy;
 use block_io::Errno;
@@ -69,7 +72,11 @@ impl OpenCopy {
         let dir = self.dir().display();
         match self.store.save_overwritten(layer, offset, bytes) {
             Ok(()) => {
-                log::debug!("{dir}: saved {} bytes at {offset} in the file `overwritten`, before a repair", bytes.len())
+                let level = if self.has_saved.swap(true, Ordering::Relaxed) { Level::Debug } else { Level::Warn };
+                log::log!(
+                    level,
+                    "{dir}: the file `overwritten` keeps blocks that other copies replace, from byte {offset}"
+                );
             }
             Err(error) => {
                 log::error!("{dir}: cannot save {} bytes at {offset} before a repair: {error}", bytes.len());

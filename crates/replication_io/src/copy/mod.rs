@@ -30,6 +30,7 @@ pub mod turned_away;
 
 use std::io;
 use std::path::Path;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use rustix::fs::SeekFrom;
@@ -70,6 +71,8 @@ pub struct OpenCopy {
     disk: DiskState,
     /// What the copy was last made to have because of a view.
     has_sums: Mutex<Option<bool>>,
+    /// True once the log has named the file `overwritten`.
+    has_saved: AtomicBool,
     /// Declared before the store, so that the file `holder` is removed before the lock is released.
     _holder: LockHolder,
     store: Store,
@@ -135,6 +138,7 @@ impl OpenCopy {
             last_flush: last_flush.ok().map(Mutex::new),
             disk,
             has_sums: Mutex::default(),
+            has_saved: AtomicBool::new(false),
             _holder: holder,
             store,
         };

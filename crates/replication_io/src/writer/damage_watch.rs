@@ -252,6 +252,19 @@ pub(super) fn record_damage(shared: &Arc<Shared>) {
     });
 }
 
+/// Checks the lost blocks again and records the result, because a merge may have put newer data in their place.
+pub(super) fn recheck_lost(shared: &Arc<Shared>) {
+    if shared.look(|state| state.writer.lost_ranges().is_empty()) {
+        return;
+    }
+    shared.with_writer(None, |state, now| state.writer.check_lost_ranges(now));
+    let deadline = Instant::now() + CHECK_TIME;
+    while shared.look(|state| state.writer.has_unchecked_ranges()) && Instant::now() < deadline {
+        std::thread::sleep(CHECK_LOOK);
+    }
+    record_damage(shared);
+}
+
 /// Waits briefly until the view in force has all records. Returns false if it has not.
 pub(super) fn await_records(shared: &Shared) -> bool {
     let is_stored = |state: &SharedState| state.writer.has_stored_records();
@@ -342,6 +355,9 @@ const RECORD_PAUSE: Duration = Duration::from_secs(2);
 /// A drive may take many seconds to fail a read, so lost blocks are tried less and less often.
 const RECHECK_PAUSE_MIN: Duration = Duration::from_secs(10);
 const RECHECK_PAUSE_MAX: Duration = Duration::from_secs(3600);
+/// How long a command waits for the checks of lost blocks, and how often it looks.
+const CHECK_TIME: Duration = Duration::from_secs(5);
+const CHECK_LOOK: Duration = Duration::from_millis(10);
 const STORE_TIME: Duration = Duration::from_secs(10);
 const EARLY_SCRUB_S: u64 = 3600;
 const SCRUB_PAUSE_S_MIN: u64 = 24 * 3600;

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use super::ReplicatedVolume;
 use super::connector::Connector;
+use super::damage_watch::recheck_lost;
 use super::members::{EDIT_TIME, MembersError};
 use crate::transport::{OrderScope, order};
 use crate::wire::{Order, Report};
@@ -43,7 +44,9 @@ impl ReplicatedVolume {
     /// Removes a snapshot from the view, so that the copies merge its layer. After an error the snapshot may still
     /// exist.
     pub fn drop_snapshot(&self, name: &SnapshotName) -> Result<Duration, SnapshotFailure> {
-        self.change_snapshots(MemberEdit::DeleteSnapshot { name: name.clone() })
+        let pause = self.change_snapshots(MemberEdit::DeleteSnapshot { name: name.clone() })?;
+        recheck_lost(&self.shared);
+        Ok(pause)
     }
 
     fn change_snapshots(&self, edit: MemberEdit) -> Result<Duration, SnapshotFailure> {

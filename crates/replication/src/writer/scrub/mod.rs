@@ -250,6 +250,11 @@ impl Writer {
         !self.scrub.checks.is_empty()
     }
 
+    /// Whether some range that a copy could not read is yet to be checked.
+    pub fn has_unchecked_ranges(&self) -> bool {
+        !self.scrub.unreadable.is_empty()
+    }
+
     /// Checks a range that a copy could not read for a merge or a reader of snapshots, and heals it. Returns false if
     /// too many ranges wait for their checks.
     pub fn check_range(&mut self, now: Time, member: MemberIndex, offset: u64, len: u64) -> bool {
