@@ -23,6 +23,8 @@ fn writes_acknowledged_before_replica_crash_are_resent() {
     move_copies(&mut nodes, STILL, &disk);
     let writer = nodes.serve(0, &[]);
     nodes.await_in_sync(0);
+    // A frozen file system also stops the entry in the flight log, which comes before the acknowledgement.
+    nodes.drop_sums(0);
     let load = Load::start(&writer.socket, new_model(&Plan::USUAL), Manner::usual(31));
     load.await_progress(2000);
 
