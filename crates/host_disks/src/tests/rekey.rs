@@ -1,6 +1,8 @@
 //! `disk rekey`, killed. Then the operator gives the command again, cancels it, or uses the disk first.
 
 use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
 
 use super::kill;
 use super::world::{DATA, World};
@@ -66,6 +68,36 @@ fn killed_cancel_is_finished_by_the_same_command() {
             assert_has_old_key(world);
         },
     );
+}
+
+#[test]
+fn lost_block_stays_lost_under_the_new_key() {
+    const OTHER_BLOCK: u64 = 8192;
+    for world in [World::alone(), World::in_site()] {
+        let world = with_saved_key(world);
+        let written = world.volume("a").write_content(|claimed| claimed.content().write(OTHER_BLOCK, &mut [DATA; 512]));
+        written.unwrap().outcome.unwrap();
+        damage_first_blocks(&world.path(""));
+        rekey(&world).unwrap();
+        let read = |offset| {
+            let mut sector = [0; 512];
+            let finished = world.volume("a").read_content(|content| content.read(offset, &mut sector)).unwrap();
+            finished.outcome.map(|()| sector[0]).ok()
+        };
+        assert_eq!([read(0), read(OTHER_BLOCK)], [None, Some(DATA)]);
+    }
+}
+
+/// Overwrites the first bytes of each file `data` below a folder.
+fn damage_first_blocks(folder: &Path) {
+    for entry in fs::read_dir(folder).unwrap().map(Result::unwrap) {
+        if entry.file_type().unwrap().is_dir() {
+            damage_first_blocks(&entry.path());
+        } else if entry.file_name() == "data" {
+            let file = fs::File::options().write(true).open(entry.path()).unwrap();
+            file.write_all_at(b"damaged", 0).unwrap();
+        }
+    }
 }
 
 /// Adds the disk `a`, and saves its key for comparison.
