@@ -39,6 +39,14 @@ impl Bench {
 }
 
 #[test]
+fn copy_with_the_later_flush_prevails_if_both_answer() {
+    let mut bench = Bench::after_crash([2, 2], [9, 10], &[]);
+    bench.pass(SETTLE_US);
+    let is_write_to = |to| move |action: &Action| matches!(action, Action::Send { member, request: Request::Write { .. }, .. } if member.0 == to);
+    assert!(bench.find(is_write_to(0)).is_some() && bench.find(is_write_to(1)).is_none());
+}
+
+#[test]
 fn copy_that_boots_late_saves_what_differs_unless_the_guest_has_written_it_since() {
     // The late copy has lost power, so its number is no proof.
     let mut bench = Bench::after_crash([2, 2], [9, 3], &[1]);

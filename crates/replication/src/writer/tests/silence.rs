@@ -59,6 +59,20 @@ fn reads_wait_when_neither_the_copies_nor_the_store_answer() {
 }
 
 #[test]
+fn silent_copy_has_time_to_return_after_the_store() {
+    let mut bench = serving(2, FailureMode::AlwaysOn);
+    bench.deaf = vec![1];
+    bench.reads_store = false;
+    bench.write(1, 0);
+    bench.pass(TIMEOUT_US * 5);
+    bench.reads_store = true;
+    bench.pass(TIMEOUT_US / 2);
+    assert!(bench.swaps().is_empty(), "{:?}", bench.swaps());
+    bench.pass(TIMEOUT_US);
+    assert_eq!(bench.swaps(), [[1, BEHIND]]);
+}
+
+#[test]
 fn swap_with_unknown_outcome_is_withdrawn() {
     for is_stored_late in [false, true] {
         let mut bench = serving(2, FailureMode::AlwaysOn);
