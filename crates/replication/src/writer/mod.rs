@@ -431,7 +431,7 @@ impl Writer {
     pub fn describe(&self) -> impl std::fmt::Debug + '_ {
         (
             (&self.phase, &self.change, &self.roll_call, &self.store_watch, &self.membership, &self.correction),
-            (&self.members, &self.commands, &self.guest, &self.room),
+            (&self.members, &self.commands, &self.guest, &self.room, &self.ranges),
             (&self.intents, &self.unflushed, &self.reconcile, &self.resync, &self.comparisons, &self.scrub),
         )
     }

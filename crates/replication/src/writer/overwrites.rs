@@ -79,8 +79,6 @@ impl Writer {
         }
         let Some((_, backlog)) = self.member_mut(member).syncing() else { return false };
         backlog.overwrites.halved_at.insert(middle);
-        // A piece that waits for its range may be cut differently now.
-        self.ranges.unwant_all();
         true
     }
 
@@ -99,8 +97,6 @@ impl Writer {
             {
                 backlog.overwrites.given_up_blocks += 1;
                 backlog.overwrites.given_up.entry(layer).or_default().add(block.start, block.end);
-                // A piece that waits for its range may be cut differently now.
-                self.ranges.unwant_all();
             }
         }
     }

@@ -10,6 +10,8 @@ pub struct Ranges {
     held: BTreeMap<u64, u64>,
     /// Ranges that a piece waits for. No new request of the guest may take them.
     wanted: Vec<(u64, u64)>,
+    /// The same for resyncs. Their next pieces change with each answer, so they ask anew whenever they go on.
+    wanted_by_resyncs: Vec<(u64, u64)>,
 }
 
 impl Ranges {
@@ -20,7 +22,8 @@ impl Ranges {
     /// Whether the range is held or wanted, so that a request of the guest has to wait.
     pub fn is_taken(&self, offset: u64, len: u64) -> bool {
         let end = offset + len;
-        self.is_held(offset, len) || self.wanted.iter().any(|&(start, stop)| start < end && offset < stop)
+        let mut wanted = self.wanted.iter().chain(&self.wanted_by_resyncs);
+        self.is_held(offset, len) || wanted.any(|&(start, stop)| start < end && offset < stop)
     }
 
     pub fn hold(&mut self, offset: u64, len: u64) {
@@ -42,8 +45,13 @@ impl Ranges {
         }
     }
 
-    pub fn unwant_all(&mut self) {
-        self.wanted.clear();
+    /// Reserves a range until the next [`unwant_for_resyncs`](Self::unwant_for_resyncs).
+    pub fn want_for_resync(&mut self, offset: u64, len: u64) {
+        self.wanted_by_resyncs.push((offset, offset + len));
+    }
+
+    pub fn unwant_for_resyncs(&mut self) {
+        self.wanted_by_resyncs.clear();
     }
 
     pub fn unwant(&mut self, offset: u64, len: u64) {

@@ -237,6 +237,7 @@ impl Writer {
     /// Begins to send pieces until as many are in flight as the settings allow. Each member has its own share, so that
     /// one that does not answer does not hold up the others.
     pub(super) fn pump_resync(&mut self) {
+        self.ranges.unwant_for_resyncs();
         if self.is_held() {
             return;
         }
@@ -303,17 +304,15 @@ impl Writer {
         // Copies that failed to read the range are examined afterwards.
         let Some(source) = self.reader(self.unreadable_on(offset, len)) else { return false };
         if !self.resync.rate.takes(self.now, len) {
-            self.ranges.unwant(offset, len);
             return false;
         }
         let holds = self.member(member).stage() == Some(Stage::CatchingUp);
         if holds {
             if self.ranges.is_held(offset, len) {
                 self.resync.rate.gives_back(len);
-                self.ranges.want(offset, len);
+                self.ranges.want_for_resync(offset, len);
                 return false;
             }
-            self.ranges.unwant(offset, len);
             self.ranges.hold(offset, len);
         }
         let regions = self.regions;
@@ -577,8 +576,6 @@ impl Writer {
                 self.end_resync_piece(number);
             }
         }
-        // A piece for the member may have been waiting for its range. Others that wait ask for theirs again.
-        self.ranges.unwant_all();
     }
 
     /// Asks a member that has received everything to flush.

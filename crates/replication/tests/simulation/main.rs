@@ -67,7 +67,7 @@ fn any_seed_holds() {
 
 #[test]
 fn regression_seeds_hold() {
-    for &seed in REGRESSIONS {
+    for &seed in REGRESSIONS.iter().chain(REGRESSIONS_WITH_CHECKSUMS) {
         check(seed, &run(seed, false));
     }
 }
@@ -129,7 +129,10 @@ const SEEDS_DEFAULT: u64 = 500;
 /// Among this many seeds every kind of event happens.
 const EVENTFUL_SEEDS: u64 = 100;
 
-/// Seeds that once found a bug.
+/// Seeds that once found a bug in a world with checksums.
+const REGRESSIONS_WITH_CHECKSUMS: &[u64] = &[1802];
+
+/// Seeds that once found a bug in a world without.
 const REGRESSIONS: &[u64] = &[
     7, 11, 14, 27, 72, 79, 118, 190, 260, 316, 336, 429, 655, 786, 1139, 1220, 1463, 1701, 1864, 3170, 6714, 7511,
     8052, 8661, 8700, 14698, 14714, 19955, 20408, 25072, 29803, 36456, 74980, 84145,

@@ -320,7 +320,11 @@ impl World {
                     reason,
                     StopReason::WentBack { .. } | StopReason::CopiesWentBack { .. } | StopReason::Diverged { .. }
                 ) {
-                    if !self.must_not_be_served() {
+                    // The writer may have read the store just before the operator recovered the view.
+                    let recovered = self.store.view.history.recovered;
+                    let is_recovered_since =
+                        matches!(reason, StopReason::WentBack { stored, .. } if stored < recovered);
+                    if !self.must_not_be_served() && !is_recovered_since {
                         return self.fail(format!("nothing went back, and a writer stopped: {reason}"));
                     }
                     self.at(self.now + 100_000, Event::Recover);
