@@ -22,6 +22,7 @@ use block_io::file::BlockFile;
 use block_io::holes::is_zero;
 use block_io::segments::{Cursor, Segment, total};
 use block_io::sums::OnUnproven;
+use block_io::sums::sum_of;
 use block_io::{LayerAccess, Operation};
 use model::{Layer, Origin, SNAPSHOTS_MAX, Snapshot, SnapshotName, View};
 use process::locks::lock;
@@ -273,7 +274,10 @@ impl Stack {
         if with_data.len() > 1 && highest.read_unchecked(offset).ok()?.chunks(files.sector_bytes).any(is_zero) {
             return None;
         }
-        highest.sectors.kept_sum(offset)
+        let kept = highest.sectors.kept_sum(offset)?;
+        // The damage may be a stray write into a hole, through which a lower file is meant to show.
+        let is_meant_as_hole = kept == sum_of(&[]);
+        if with_data.len() > 1 && is_meant_as_hole { None } else { Some(kept) }
     }
 
     /// Makes all completed changes durable.

@@ -22,7 +22,7 @@ use std::ops::Range;
 
 use super::extents::Extents;
 use super::{Action, ChannelId, LayersToCopy, Loss, MemberSet, Payload, Purpose, TopLayer, Writer};
-use crate::message::{Reply, Request};
+use crate::message::{Reply, Request, UNPROVEN};
 use crate::region::{RegionIndex, Regions};
 use model::{Layer, MemberIndex};
 
@@ -42,8 +42,8 @@ pub struct Reconcile {
     pieces: BTreeMap<u64, ReconcilePiece>,
     /// True if no copy certainly has every acknowledged write, so that blocks in dispute are saved.
     pub saves_differences: bool,
-    /// The offsets of the unfinished pieces that were given to a check.
-    checked: BTreeSet<u64>,
+    /// How often each unfinished piece was given to a check, by its offset.
+    checked: BTreeMap<u64, u8>,
 }
 
 #[derive(Debug)]
@@ -58,6 +58,8 @@ struct ReconcilePiece {
     parts: Vec<Range<u64>>,
     /// The copies that could not read the present part, which is one block.
     failed: MemberSet,
+    /// Whether one of them has refused it as unproven.
+    is_unproven: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -211,6 +213,7 @@ impl Writer {
             to_copy,
             parts: Vec::new(),
             failed: MemberSet::EMPTY,
+            is_unproven: false,
         };
         self.reconcile.pieces.insert(number, piece);
         self.compare_layers(number, self.in_sync(), TopLayer::MayDiffer, offset, len);
@@ -223,13 +226,19 @@ impl Writer {
             return self.end_reconcile_piece(number, false);
         };
         let needs_check = !to_copy.is_empty() && (to_copy.has_unproven || self.reconcile.saves_differences);
-        if needs_check && self.reconcile.checked.insert(piece.offset) {
-            let range = piece.offset..piece.offset + piece.len;
-            self.check_before_reconcile(range);
-            return self.end_reconcile_piece(number, false);
+        if needs_check && !self.reconcile.checked.contains_key(&piece.offset) {
+            return self.check_reconcile_piece(number);
         }
         piece.to_copy = to_copy;
         self.reconcile_next_part(number);
+    }
+
+    /// Gives a piece to a check, after which it begins anew.
+    fn check_reconcile_piece(&mut self, number: u64) {
+        let Some(&ReconcilePiece { offset, len, .. }) = self.reconcile.pieces.get(&number) else { return };
+        *self.reconcile.checked.entry(offset).or_default() += 1;
+        self.check_before_reconcile(offset..offset + len);
+        self.end_reconcile_piece(number, false);
     }
 
     /// Begins to copy the next part or layer of a piece, or ends the piece. Each part gets a piece number and a buffer of
@@ -237,6 +246,12 @@ impl Writer {
     fn reconcile_next_part(&mut self, number: u64) {
         let Some(mut piece) = self.reconcile.pieces.remove(&number) else { return };
         if self.source_of(&piece).is_none() {
+            // No comparison shows the unproven blocks of a fill, or those of a power cut since the last check.
+            let checks = self.reconcile.checked.get(&piece.offset).copied().unwrap_or(0);
+            if std::mem::take(&mut piece.is_unproven) && checks < CHECKS_OF_PIECE_MAX {
+                self.reconcile.pieces.insert(number, piece);
+                return self.check_reconcile_piece(number);
+            }
             // No copy can read the block, so none has anything that the others lack.
             piece.parts.pop();
             piece.failed = MemberSet::EMPTY;
@@ -264,7 +279,7 @@ impl Writer {
         let is_zeros = match reply {
             Reply::Data | Reply::Cleared => false,
             Reply::Zeros => true,
-            Reply::Failed(_) => return self.reconcile_unreadable(number, member),
+            Reply::Failed(errno) => return self.reconcile_unreadable(number, member, errno),
             _ => {
                 self.reconcile_lost(number, member);
                 return self.protocol_error(member);
@@ -277,6 +292,7 @@ impl Writer {
         let len = part.end - part.start;
         let layer = piece.layer;
         piece.failed = MemberSet::EMPTY;
+        piece.is_unproven = false;
         piece.state = PieceState::Writing(targets);
         let request = if is_zeros {
             Request::Zero { offset, len, durable: true, layer }
@@ -291,7 +307,7 @@ impl Writer {
     }
 
     /// Splits a part that its source cannot read, down to single blocks. For those, the other copies are tried.
-    fn reconcile_unreadable(&mut self, number: u64, member: MemberIndex) {
+    fn reconcile_unreadable(&mut self, number: u64, member: MemberIndex, errno: i32) {
         if self.in_sync().without(self.lost()) == MemberSet::only(member) {
             // There is no other copy that this one could differ from.
             return self.end_reconcile_piece(number, true);
@@ -303,7 +319,10 @@ impl Writer {
                 let middle = part.start + ((part.end - part.start) / 2).next_multiple_of(block_bytes);
                 piece.parts.extend([middle..part.end, part.start..middle]);
             }
-            None => piece.failed.insert(member),
+            None => {
+                piece.failed.insert(member);
+                piece.is_unproven |= errno == UNPROVEN;
+            }
         }
         self.reconcile_next_part(number);
     }
@@ -359,5 +378,7 @@ impl Writer {
     }
 }
 
+/// How often a piece is checked before its unproven blocks count as unreadable.
+const CHECKS_OF_PIECE_MAX: u8 = 4;
 /// How many pieces that the guest waits for are remembered; all others are compared in order.
 const URGENT_MAX: usize = 64;

@@ -275,6 +275,7 @@ pub fn end(world: &mut World) {
             disk.fail_write = false;
         }
     }
+    world.note(|| "the faults end".to_owned());
     world.regain_lost();
     world.heal_at(now + 1);
     for node in 0..world.nodes.len() {

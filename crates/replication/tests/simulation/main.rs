@@ -67,7 +67,7 @@ fn any_seed_holds() {
 
 #[test]
 fn regression_seeds_hold() {
-    for &seed in REGRESSIONS.iter().chain(REGRESSIONS_WITH_CHECKSUMS) {
+    for &seed in REGRESSIONS.iter().chain(REGRESSIONS_WITH_CHECKSUMS).chain(REGRESSIONS_WITH_ROT) {
         check(seed, &run(seed, false));
     }
 }
@@ -131,6 +131,8 @@ const EVENTFUL_SEEDS: u64 = 100;
 
 /// Seeds that once found a bug in a world with checksums.
 const REGRESSIONS_WITH_CHECKSUMS: &[u64] = &[1802];
+/// The same with `ROT=1`. These seeds always have rot.
+const REGRESSIONS_WITH_ROT: &[u64] = &[4946, 5473, 7604, 7640, 7723, 12352];
 
 /// Seeds that once found a bug in a world without.
 const REGRESSIONS: &[u64] = &[

@@ -33,7 +33,8 @@ pub fn scenario(seed: u64) -> Scenario {
     let others = random.below(2) as usize;
     // Each feature has random numbers of its own, so that seeds without it do not change when it is added.
     let mut of_members = Random::new(!seed ^ 0x6d656d62657273);
-    let rotten = seed.is_multiple_of(4) || crate::setting("ROT", 0) > 0 && seed % 16 != 9;
+    let wants_rot = crate::setting("ROT", 0) > 0 || crate::REGRESSIONS_WITH_ROT.contains(&seed);
+    let rotten = seed.is_multiple_of(4) || wants_rot && seed % 16 != 9;
     // One seed in 16 has backups, and none of the regression seeds.
     let backups = (seed % 16 == 9).then(|| Random::new(!seed ^ 0x6261636b757073));
     // Three seeds in 14, and none of the regression seeds.

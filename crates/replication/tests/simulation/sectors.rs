@@ -213,10 +213,12 @@ impl Sectors {
     /// Takes the layer above in. What was not durable in either is not durable afterwards.
     pub fn merge(&mut self, upper: &Sectors) {
         for (at, (sector, above)) in self.sectors.iter_mut().zip(&upper.sectors).enumerate() {
+            // The checksum of a hole says nothing about what shows through it.
+            let hides_data = above.sum() == 0 && sector.value() != 0;
             let shown = |&value: &Value| if value == 0 { sector.values.clone() } else { vec![value] };
             sector.values = above.values.iter().flat_map(shown).collect();
             if above.value() != 0 {
-                sector.sums = vec![above.sum()];
+                sector.sums = vec![if hides_data { LOST } else { above.sum() }];
                 self.unproven.remove(&at);
             }
             if upper.unproven.contains_key(&at) {

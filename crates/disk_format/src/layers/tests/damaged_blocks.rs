@@ -111,6 +111,20 @@ fn merge_of_a_copy_carries_a_block_only_when_no_other_copy_can_have_it() {
 }
 
 #[test]
+fn stray_write_above_data_does_not_pass_for_a_hole_of_the_merged_layer() {
+    let disk = Disk::in_memory();
+    let stack = disk.stack();
+    stack.put(0..32, 1);
+    stack.snap("a");
+    stack.put(0..8, 2);
+    let upper = File::options().write(true).open(disk.dir.join("layers/1")).unwrap();
+    upper.write_all_at(&[7; BLOCK_BYTES as usize], BLOCK_BYTES).unwrap();
+    assert_eq!(stack.kept_sum(Layer(1), BLOCK_BYTES), Some(0));
+    stack.delete(&named("a")).unwrap();
+    assert_eq!(stack.kept_sum(Layer::LOWEST, BLOCK_BYTES), None, "a copy that lacks the block would heal it");
+}
+
+#[test]
 fn merge_of_a_copy_waits_at_a_damaged_block_until_the_block_is_repaired() {
     let (disk, stack) = written_over_a_snapshot();
     damage(&disk, "layers/1");

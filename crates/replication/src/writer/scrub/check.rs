@@ -439,9 +439,17 @@ impl Writer {
     }
 
     pub(in crate::writer) fn heal_read(&mut self, number: u64, member: MemberIndex, reply: Reply) {
+        // A change of the view does not wait for a witness.
+        let is_overtaken = !self.in_sync().contains(member) && (self.is_held() || !self.witnesses().contains(member));
         let Some(check) = self.scrub.checks.get_mut(&number) else { return };
         let State::Reading { wrong, finding, .. } = check.state else { return };
         let Finding { offset, len, .. } = finding;
+        if is_overtaken {
+            check.todo.is_recalled = false;
+            check.todo.witnesses = MemberSet::EMPTY;
+            self.actions.push(Action::CopyEnded { copy: number });
+            return self.repeat_check(number, 0);
+        }
         if reply == Reply::Failed(UNPROVEN) && check.todo.is_recalled && check.todo.witnesses.contains(member) {
             // The block matches the checksum that the copies in sync have kept, which proves it.
             check.todo.is_recalled = false;

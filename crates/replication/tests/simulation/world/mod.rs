@@ -551,15 +551,18 @@ impl World {
         let is_common = |layer: &&Layer| copies.iter().all(|disk| disk.layers.contains_key(layer));
         let common = copies.iter().take(1).flat_map(|disk| disk.layers.keys().filter(is_common).copied());
         let bounds: Vec<Layer> = common.chain([Layer(u64::MAX)]).collect();
-        let differ = bounds.windows(2).any(|bounds| {
-            (first..first + count).any(|sector| {
+        let differing = bounds.windows(2).find_map(|bounds| {
+            (first..first + count).find(|&sector| {
                 let values: Vec<Value> = copies.iter().map(|disk| disk.value(bounds[0]..bounds[1], sector)).collect();
                 values.iter().any(|&value| value != values[0]) && !values.iter().any(|&value| is_rot(value))
             })
         });
         let volatile = copies.iter().any(|disk| !disk.is_durable(first, count));
-        if differ || volatile {
-            let what = if differ { "differs among the copies in sync" } else { "is not durable" };
+        if differing.is_some() || volatile {
+            let what = match differing {
+                Some(sector) => format!("differs among the copies in sync in sector {sector}"),
+                None => "is not durable".to_owned(),
+            };
             self.fail(format!("region {} {what}, and no row says so", region.0));
         }
     }

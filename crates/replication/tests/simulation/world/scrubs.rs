@@ -80,7 +80,13 @@ impl World {
         // A copy that has failed answers every request with an error. Its process may have ended since.
         let may_have_failed = |node: usize| self.has_failed(node) || self.nodes[node].holder.is_none();
         let has_failed = finding.unreadable.iter().any(|member| may_have_failed(node(member)));
-        if !has_failed && !disks.into_iter().any(is_wrong) {
+        // Sectors may have become readable while the answer was on its way.
+        let asked = self.now.saturating_sub(self.scenario.settings.peer_timeout_us);
+        let was_lost = |disk: &Disk| {
+            let sectors = disk.layers.get(&finding.layer.unwrap_or(Layer::LOWEST));
+            self.peace && finding.is_lost() && sectors.is_some_and(|sectors| !sectors.was_readable(start, count, asked))
+        };
+        if !has_failed && !disks.into_iter().any(|disk| is_wrong(disk) || was_lost(disk)) {
             self.fail(format!("process {number} says that equal copies differ: {finding:?}"));
         }
     }
