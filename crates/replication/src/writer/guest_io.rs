@@ -511,11 +511,11 @@ impl Writer {
         self.guest.put_back(key);
     }
 
-    /// Makes the members that are joining start over, because they may have a write that `last`, the last copy in sync,
-    /// has failed.
+    /// Gives up the members that are joining or about to leave, because they may have a write that `last`, the last copy
+    /// that stays in sync, has failed.
     fn lose_those_with_more(&mut self, last: MemberIndex) {
         for other in self.everyone() {
-            if other != last && self.member(other).receives() && !self.in_sync().contains(other) {
+            if other != last && (self.member(other).receives() || self.in_sync().contains(other)) {
                 self.lose(other, Loss::Left);
             }
         }
