@@ -250,10 +250,7 @@ fn space_is_what_the_list_says_and_returns_in_any_order_without_a_second_trim() 
             say("delete-snapshot", served.socket(), &[&format!("s{number}"), "--wait"]);
         }
         await_merged(volume.directory());
-        let kib_of = |name| fs::metadata(volume.directory().join(name)).unwrap().blocks() / 2;
-        let fixed_kib = kib_of("volume.json.spare") + kib_of("data.flight");
-        let used_kib = used_kib(&volume) - fixed_kib;
-        assert!(guest.read(0, 16 * MIB) == content && used_kib < 8 * 1024 + 100, "{used_kib} and {fixed_kib}");
+        assert!(guest.read(0, 16 * MIB) == content && used_kib(&volume) < 8 * 1024 + 128, "{}", used_kib(&volume));
     }
 }
 
