@@ -2,13 +2,14 @@
 //! A merge saves the remains of lost blocks here, too.
 //!
 //! A majority can be wrong, so a person may need such a block. Each one follows a line of text of 512 bytes, which says
-//! where it was. When the file is full it becomes `overwritten.old`, and the earlier file of that name is dropped.
+//! where it was. A large file becomes `overwritten.old` when a new incident begins, and the earlier file of that name is
+//! dropped. So the blocks of one incident stay together, however many they are.
 
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use super::{Store, give_to_owner, with_reserve};
 use block_io::replace::OWNER_ONLY;
@@ -31,7 +32,7 @@ pub(crate) fn save(dir: &Path, layer: Layer, offset: u64, bytes: &[u8]) -> io::R
 
 fn append(dir: &Path, record: &[u8]) -> io::Result<()> {
     let path = dir.join(SAVED_FILE);
-    if path.metadata().is_ok_and(|file| file.len() >= FILE_BYTES_MAX) {
+    if path.metadata().is_ok_and(|file| file.len() >= FILE_BYTES_MAX && !is_recent(&file)) {
         fs::rename(&path, dir.join(OLD_SAVED_FILE))?;
     }
     let mut options = File::options();
@@ -48,7 +49,33 @@ fn append(dir: &Path, record: &[u8]) -> io::Result<()> {
     if length == 0 { File::open(dir)?.sync_all() } else { Ok(()) }
 }
 
+/// Whether a file was written so lately that the next record belongs to the same incident.
+fn is_recent(file: &fs::Metadata) -> bool {
+    let age = file.modified().ok().and_then(|time| time.elapsed().ok());
+    age.is_some_and(|age| age < INCIDENT_GAP)
+}
+
 pub(crate) const SAVED_FILE: &str = "overwritten";
 pub(crate) const OLD_SAVED_FILE: &str = "overwritten.old";
 const LINE_BYTES: usize = 512;
 const FILE_BYTES_MAX: u64 = 64 << 20;
+const INCIDENT_GAP: Duration = Duration::from_secs(24 * 3600);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_file_is_set_aside_only_between_incidents() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = File::create(dir.path().join(SAVED_FILE)).unwrap();
+        file.set_len(FILE_BYTES_MAX).unwrap();
+        save(dir.path(), Layer::LOWEST, 0, &[1; 512]).unwrap();
+        assert!(!dir.path().join(OLD_SAVED_FILE).exists());
+
+        file.set_modified(SystemTime::now() - INCIDENT_GAP).unwrap();
+        save(dir.path(), Layer::LOWEST, 0, &[2; 512]).unwrap();
+        assert_eq!(dir.path().join(OLD_SAVED_FILE).metadata().unwrap().len(), FILE_BYTES_MAX + 1024);
+        assert_eq!(dir.path().join(SAVED_FILE).metadata().unwrap().len(), 1024);
+    }
+}

@@ -32,7 +32,8 @@ pub struct Evidence {
     /// The nodes whose copies have gone back in time, and are not in sync again. Their region tables prove nothing.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub reverted: Vec<NodeName>,
-    /// The nodes whose copies may have flushed writes that the others lack, and are not in sync again. They save what differs.
+    /// The nodes whose copies may have flushed writes that the others lack, and are not in sync again. They save what
+    /// differs, and sealblk does not delete them by itself.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub disputed: Vec<NodeName>,
     /// The view with which the present [edition](crate::Edition) has begun. 0 if no writer has recorded one.
@@ -59,6 +60,9 @@ pub struct Position {
     pub shown: Shown,
     /// The last checkpoint that the copy has noted.
     pub checkpoint: Checkpoint,
+    /// True if the copy is known to have intents, and so may have writes beyond that checkpoint.
+    #[serde(rename = "intents", default, skip_serializing_if = "is_default")]
+    pub has_intents: bool,
 }
 
 impl Evidence {
@@ -102,6 +106,14 @@ impl View {
             .any(|resumed| copy.shown.accepted < resumed.view && resumed.checkpoint.is_far_behind(copy.checkpoint))
     }
 
+    /// Whether the copy on a node may be the only one with some flushed write, which nothing can prove or rule out.
+    pub fn disputes(&self, node: &NodeName, copy: Position) -> bool {
+        let evidence = &self.history.evidence;
+        let left = evidence.resumptions.iter().find(|resumed| copy.shown.accepted < resumed.view);
+        let was_at_rest = !copy.has_intents && left.is_some_and(|resumed| copy.checkpoint <= resumed.checkpoint);
+        evidence.disputed.contains(node) && !was_at_rest
+    }
+
     /// Whether the copies in sync have all that a copy has, so that sealblk may delete or reuse a former member's copy.
     pub fn supersedes(&self, copy: Position) -> bool {
         // A store that was restored from a backup may not know the member yet. And a recovery removes members that have
@@ -123,7 +135,20 @@ mod tests {
         Position {
             shown: Shown { accepted: ViewNumber(accepted), attachment: None },
             checkpoint: Checkpoint(checkpoint),
+            has_intents: false,
         }
+    }
+
+    #[test]
+    fn disputed_copy_is_cleared_only_if_it_was_at_rest_and_no_further_than_the_others() {
+        let node: NodeName = "b".parse().unwrap();
+        let mut view = View { number: ViewNumber(900), ..View::example([Member::example("a", MemberState::Behind)]) };
+        view.history.evidence.resume(Resumption { view: ViewNumber(8), checkpoint: Checkpoint(20) });
+        assert!(!view.disputes(&node, position(6, 21)));
+        view.history.evidence.disputed.push(node.clone());
+        assert!(view.disputes(&node, position(6, 21)));
+        assert!(view.disputes(&node, Position { has_intents: true, ..position(6, 20) }));
+        assert!(!view.disputes(&node, position(6, 20)));
     }
 
     #[test]

@@ -62,6 +62,11 @@ pub enum MemberState {
 #[serde(transparent)]
 pub struct Incarnation(pub Uuid);
 
+impl Incarnation {
+    /// What a view records for a copy in sync whose writer has served a guest without reaching it. No copy has this value.
+    pub const UNREACHED: Incarnation = Incarnation(Uuid::max());
+}
+
 /// The index of a member in [`View::members`](crate::View::members).
 ///
 /// It stays the same as long as the node is a member. After the node is removed, a later view may give the index to

@@ -47,7 +47,7 @@ impl Welcome {
     }
 
     pub fn position(&self) -> Position {
-        Position { shown: self.shown(), checkpoint: self.checkpoint }
+        Position { shown: self.shown(), checkpoint: self.checkpoint, has_intents: false }
     }
 }
 
@@ -75,7 +75,7 @@ impl Examination {
     }
 
     pub fn position(&self) -> Position {
-        Position { shown: self.shown(), checkpoint: self.checkpoint }
+        Position { shown: self.shown(), checkpoint: self.checkpoint, has_intents: self.open_regions > 0 }
     }
 }
 

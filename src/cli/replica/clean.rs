@@ -30,8 +30,8 @@ pub struct CleanArgs {
     /// this while a volume is being created, or if this node stores volumes whose lists are kept elsewhere
     #[arg(long)]
     empty: bool,
-    /// Also delete the copies that `disk salvage` or `disk restore-view` has given up. They have writes that no other
-    /// copy has
+    /// Also delete the copies that `disk salvage` or `disk restore-view` has given up, and those that were replaced
+    /// after a crash of all copies. They may have writes that no other copy has
     #[arg(long)]
     given_up: bool,
     #[command(flatten)]

@@ -209,6 +209,11 @@ fn judge_copies(state: &SiteState, view: &View, health: &Health, report: &mut Re
         let description = format!("{} cannot be read, or differ between the copies", size::rounded(health.wrong_bytes));
         report.add(Kind::Damage, &subject, description, format!("sealblk disk status {disk}"));
     }
+    for node in state.reading.site.disputed_leftovers(view) {
+        let description = format!("{node} keeps a former copy, which has the last writes before a crash");
+        let remedy = format!("sealblk replica clean --given-up    # on {node}, unless the guest misses data");
+        report.add(Kind::Space, &subject, description, remedy);
+    }
     let remarks = Health { wrong_bytes: 0, ..health.clone() }.remarks();
     if remarks.is_empty() || is_only_moving(state, view, health) {
         return;

@@ -8,7 +8,7 @@ use super::{ManagerError, Views};
 use crate::catalog::ViewCatalog;
 use crate::holds::is_garbage;
 use disk_format::{LockMode, Store};
-use model::{DiskName, NodeName, Parent, View, ViewNumber};
+use model::{DiskName, NodeName, Parent, Position, View, ViewNumber};
 use replication_io::copy::{CopyError, recorded_view};
 use replication_io::replica::leftover::{Leftover, judge, position_of};
 use view_store::{RecordDamage, ViewStoreError};
@@ -26,7 +26,8 @@ pub struct Judged {
 pub enum Verdict {
     Needed,
     Leftover(Leftover),
-    /// The node is no member, and its copy may have writes that a person has given up in a recovery.
+    /// The node is no member, and its copy may have writes that a person has given up in a recovery, or
+    /// that a crash of the other copies has left in dispute.
     GivenUp,
     /// No writer has used the copy, and the store has no view of it. A failed creation leaves such a copy, but the view
     /// may also be in another store.
@@ -72,6 +73,13 @@ fn is_given_up(accepted: ViewNumber, stored: &View, names: &[NodeName]) -> bool 
     !is_member && is_decided && stored.in_sync().next().is_some()
 }
 
+/// Whether only a dispute keeps the copy of a former member.
+fn is_disputed(copy: Position, stored: &View, names: &[NodeName]) -> bool {
+    let mut settled = stored.clone();
+    settled.history.evidence.disputed.clear();
+    judge(copy, &settled, names).is_some()
+}
+
 /// What can be read of a copy on this node.
 struct LocalCopy {
     /// The last view that the copy has accepted.
@@ -93,6 +101,7 @@ impl LocalCopy {
             Ok(Some(recorded)) => match judge(position_of(dir, recorded), stored, names) {
                 Some(leftover) => Verdict::Leftover(leftover),
                 None if is_given_up(recorded.number, stored, names) => Verdict::GivenUp,
+                None if is_disputed(position_of(dir, recorded), stored, names) => Verdict::GivenUp,
                 None => Verdict::Needed,
             },
             _ if stored.is_deleted() => Verdict::Leftover(Leftover::Deleted),

@@ -44,6 +44,7 @@ pub(super) fn find(site: &Site, health: &HashMap<Uuid, Health>) -> Vec<Leftover>
                 Some(volume) if !volume.is_managed => false,
                 Some(volume) if volume.view.is_deleted() => true,
                 Some(volume) if volume.view.member_on(name).is_some() => false,
+                Some(volume) if is_disputed(&volume.view, name, copy) => false,
                 Some(volume) => health.get(id).is_some_and(|health| can_spare(&volume.view, health, node, copy)),
             };
             if is_leftover {
@@ -53,6 +54,18 @@ pub(super) fn find(site: &Site, health: &HashMap<Uuid, Health>) -> Vec<Leftover>
     }
     leftovers.sort();
     leftovers
+}
+
+fn is_disputed(view: &View, node: &NodeName, copy: &ListedCopy) -> bool {
+    copy.position.is_some_and(|position| view.disputes(node, position))
+}
+
+impl Site {
+    /// The former members of a volume whose copies stay until a person deletes them, because they are in dispute.
+    pub fn disputed_leftovers<'a>(&'a self, view: &'a View) -> impl Iterator<Item = &'a NodeName> {
+        let former = view.history.evidence.disputed.iter().filter(|node| view.member_on(node).is_none());
+        former.filter(|node| self.listed(node, view.volume).is_some_and(|copy| is_disputed(view, node, copy)))
+    }
 }
 
 /// Whether a volume can do without the copy of a former member.

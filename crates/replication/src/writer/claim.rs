@@ -6,7 +6,8 @@
 //! 3. **Gathering.** It asks every copy in sync to accept that view, which cuts the old writer off from the copy, and
 //!    for its region table. Copies that do not answer in time leave the view. The old writer may still read from those
 //!    until its lease ends, so the writer waits for that *before* it removes them: if it ended in between, the next
-//!    writer would not know of them, and would not wait.
+//!    writer would not know of them, and would not wait. They stay if the guest cannot write without them (see
+//!    `unreached`).
 //! 4. **Recording.** A copy in the incarnation that the view names has every acknowledged write. If some copies are in
 //!    theirs and others have restarted, those others may lack writes and leave the view for a resync. If all have
 //!    restarted, each has at least what was flushed, and all stay. The view records the incarnations before the guest
@@ -215,7 +216,7 @@ impl Writer {
             return;
         }
         let here: MemberSet = self.in_sync().iter().filter(|&member| self.member(member).is_in_sync()).collect();
-        let missing = self.in_sync().without(here);
+        let missing = self.in_sync().without(here).without(self.unreached.members);
         if self.in_sync().iter().all(|member| self.member(member).is_too_old) {
             return self.stop(StopReason::CopiesWentBack { noted: self.view.history.checkpoint });
         }
@@ -230,6 +231,7 @@ impl Writer {
             if let Phase::Gathering(gathering) = &mut self.phase {
                 gathering.lease_is_over = true;
             }
+            self.keep_if_needed(missing);
             for member in missing.iter() {
                 let loss = if self.member(member).is_too_old { Loss::WentBack } else { Loss::Unreachable };
                 self.mark_lost(member, loss);
@@ -257,7 +259,8 @@ impl Writer {
         }
         let here = self.in_sync().without(self.lost());
         tables.retain(|&member, _| !self.member(member).is_lost());
-        if self.has_changed(&tables) {
+        // What the guest has read from another copy may differ on these.
+        if self.has_changed(&tables) || self.continuation.is_some() && self.were_all_unreached(here) {
             return self.give_back();
         }
         // The next checkpoint follows one that all copies have noted.
@@ -271,9 +274,12 @@ impl Writer {
             self.unflushed.expose();
             self.intents.flush_soon(self.now);
         }
-        if self.in_sync().len() > 1 {
+        if self.in_sync().without(self.unreached.members).len() > 1 {
             self.reconcile.begin(self.regions, self.intents.open_regions());
             self.reconcile.saves_differences = !here.iter().any(|member| self.is_recorded(member));
+        }
+        for member in here.without(outlived).iter() {
+            self.member_mut(member).dispute = None;
         }
         for member in outlived.iter() {
             self.mark_lost(member, Loss::Restarted);
@@ -304,12 +310,13 @@ impl Writer {
         if self.change.is_under_way() || self.wanted_view().is_some() {
             return;
         }
-        if self.in_sync().len() == 1 {
+        if self.in_sync().without(self.unreached.members).len() == 1 {
             // There is no other copy to differ from.
             self.reconcile.clear();
         }
         self.phase = Phase::Serving;
         self.actions.push(Action::Serve);
+        self.silence_unreached();
         self.consider_change();
         self.dispatch();
     }

@@ -228,7 +228,7 @@ impl Writer {
             Purpose::ReconcileWrite(piece) => self.reconcile_written(piece, member, reply),
             Purpose::ResyncRead(piece) => self.resync_read(piece, member, reply),
             Purpose::ResyncWrite(piece) => self.resync_written(piece, member, reply),
-            Purpose::ResyncSave(piece) => self.resync_saved(piece, &command.request),
+            Purpose::ResyncSave(piece) => self.resync_saved(piece, member, &command.request, reply),
             Purpose::ResyncLose(piece) => self.resync_loss_written(piece, member, reply),
             Purpose::ResyncFlush => self.resync_flushed(member, reply),
             Purpose::ResyncClearIntents => self.expect_done(member, reply),

@@ -135,15 +135,10 @@ impl Writer {
         parts.reduce(|one, other| one.start.min(other.start)..one.end.max(other.end))
     }
 
-    /// Counts bytes that are about to be saved. Returns false if they would push this writer's earlier ones out of the file.
+    /// Counts bytes that are about to be saved. Returns false if this writer has had enough of them saved.
     pub(super) fn may_save(&mut self, bytes: u64) -> bool {
         self.damage.saved_bytes = self.damage.saved_bytes.saturating_add(bytes);
         self.damage.saved_bytes <= SAVED_BYTES_MAX
-    }
-
-    /// Whether blocks in dispute are still saved. They leave half of the room to blocks that are known to be doubtful.
-    pub(super) fn may_save_disputed(&self) -> bool {
-        self.damage.saved_bytes < SAVED_BYTES_MAX / 2
     }
 
     /// Reports whether some copy has bytes that no sum protects. If so, a planned replacement that begins from now on
@@ -253,7 +248,7 @@ impl Writer {
     }
 }
 
-/// A copy keeps the last 64 MiB that it has saved, with a line of text for each range.
+/// How much one writer has the copies save of blocks that are probably wrong. Blocks in dispute do not count.
 const SAVED_BYTES_MAX: u64 = 56 << 20;
 /// Blocks that are healed one after the other within this distance count as one place.
 const PLACE_BYTES: u64 = 1 << 20;

@@ -2,7 +2,8 @@
 //!
 //! A copy that was rolled back by a moment looks like one that has lost power (see `last_flush`). If the volume goes on from
 //! such a copy, the copy that is away may be the only one with some flushed write. So that copy is **disputed** until it is in
-//! sync again. Its resync narrows each difference down to blocks, and the copy saves these before it gets the others' bytes.
+//! sync again. In its resync the copy saves all that differs, before it gets the others' bytes. The first differences are
+//! narrowed down to blocks, and later ones are saved in whole pieces, which is quicker.
 //!
 //! Only the regions count that the copy wrote last, and only the blocks that the guest has not written since.
 
@@ -15,7 +16,7 @@ use crate::region::{RegionIndex, Row};
 use model::{FlushNumber, MemberIndex, View};
 
 /// What the writer knows about a copy that may be disputed.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Dispute {
     /// The last flush of the copies that stayed, if one of them is sure of it. Then only a later flush disputes it.
     stayed_at: Option<FlushNumber>,
@@ -56,16 +57,22 @@ impl Writer {
     /// Takes over the disputes that earlier writers have recorded in the view.
     pub(super) fn resume_disputes(&mut self) {
         for member in self.everyone() {
-            let node = &self.view.members[usize::from(member.0)].node;
-            if self.view.history.evidence.disputed.contains(node) {
-                self.dispute(member, None);
-            }
+            self.resume_dispute(member);
+        }
+    }
+
+    /// Takes over the dispute that the view records for a member's node, if there is one.
+    pub(super) fn resume_dispute(&mut self, member: MemberIndex) {
+        let node = &self.view.members[usize::from(member.0)].node;
+        if self.view.history.evidence.disputed.contains(node) {
+            self.dispute(member, None);
         }
     }
 
     fn dispute(&mut self, member: MemberIndex, stayed_at: Option<FlushNumber>) {
-        let dispute = self.member_mut(member).dispute.get_or_insert_default();
-        dispute.stayed_at = stayed_at;
+        let new = || Dispute { stayed_at, rewritten: Extents::default() };
+        let dispute = self.member_mut(member).dispute.get_or_insert_with(new);
+        dispute.stayed_at = dispute.stayed_at.min(stayed_at);
     }
 
     fn is_disputed(&self, member: MemberIndex) -> bool {
@@ -74,11 +81,16 @@ impl Writer {
         dispute.stayed_at.is_none_or(|stayed_at| entry.last_flush > Some(stayed_at))
     }
 
-    /// Records in a view which of its copies are disputed.
+    /// Records in a view which copies are disputed. A removed member stays so, because its copy may still be on its node.
     pub(super) fn note_disputed(&self, next: &mut View) {
-        let disputed = self.present().filter(|&member| self.is_disputed(member) && next.is_out_of_sync(member));
-        let nodes = disputed.map(|member| self.view.members[usize::from(member.0)].node.clone());
-        next.history.evidence.disputed = nodes.collect();
+        let compared = next.in_sync().collect::<MemberSet>().without(self.unreached.members);
+        let members = self.present().filter(|&member| self.is_disputed(member) && !compared.contains(member));
+        let nodes = members.map(|member| self.view.members[usize::from(member.0)].node.clone());
+        let mut disputed = std::mem::take(&mut next.history.evidence.disputed);
+        disputed.retain(|node| self.view.member_on(node).is_none());
+        disputed.extend(nodes);
+        disputed.drain(..disputed.len().saturating_sub(DISPUTED_MAX));
+        next.history.evidence.disputed = disputed;
     }
 
     /// Notes a write that a member out of sync does not get from the guest.
@@ -116,7 +128,6 @@ impl Writer {
         let (Some(dispute), Some(overwrites)) = (&entry.dispute, entry.overwrites()) else { return false };
         let mut regions = self.regions.touched(range.start, range.end - range.start);
         entry.knows_sums
-            && self.may_save_disputed()
             && regions.any(|region| overwrites.disputed.contains(&region))
             && !dispute.rewritten.covers(range.start, range.end)
     }
@@ -124,3 +135,5 @@ impl Writer {
 
 /// How many rewritten ranges are noted. Further ones are saved like blocks in dispute.
 const REWRITTEN_MAX: usize = 1 << 16;
+/// How many disputed nodes a view remembers, with the removed ones.
+const DISPUTED_MAX: usize = 32;

@@ -398,9 +398,11 @@ impl Writer {
             let member = MemberIndex(index as u8);
             if index >= self.members.len() {
                 self.members.push(super::MemberEntry::new(now));
+                self.resume_dispute(member);
             } else if old.is_retired(member) && !self.view.is_retired(member) {
                 self.members[index].replace(now);
                 self.scrub.forget_compared(member);
+                self.resume_dispute(member);
             } else if old.members[index].address != self.view.members[index].address
                 && let Link::Down { retry_at } = &mut self.members[index].link
             {

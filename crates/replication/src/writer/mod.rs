@@ -23,6 +23,7 @@
 //! | `member` | the states of a member |
 //! | `sessions` | connecting to members, and giving them up |
 //! | `silence` | copies in sync that do not answer, and when they leave the view |
+//! | `unreached` | copies in sync that have not answered the claim, and stay in the view |
 //! | `commands` | requests to members, until they are answered |
 //! | `guest_io` | reads, writes and flushes of the guest |
 //! | `read_routing` | which copy a read goes to |
@@ -80,6 +81,7 @@ mod silence;
 mod snapshots;
 mod stop;
 mod unflushed;
+mod unreached;
 mod view_change;
 
 use crate::open_limit::OpenLimit;
@@ -117,6 +119,7 @@ pub use scrub::{Finding, Outcome, Repair, ScrubPass, ScrubPlan, ScrubRefusal};
 use silence::{RollCall, StoreWatch};
 pub use stop::StopReason;
 use unflushed::UnflushedLog;
+use unreached::Unreached;
 use view_change::ViewChange;
 
 /// Microseconds on the caller's clock, which never goes back.
@@ -201,6 +204,7 @@ pub struct Writer {
     change: ViewChange,
     roll_call: RollCall,
     store_watch: StoreWatch,
+    unreached: Unreached,
     membership: Membership,
     fill: Fill,
     intents: Intents,
@@ -257,6 +261,7 @@ impl Writer {
             change: ViewChange::new(now),
             roll_call: RollCall::default(),
             store_watch: StoreWatch::default(),
+            unreached: Unreached::default(),
             membership: Membership::default(),
             fill: Fill::default(),
             intents: Intents::new(regions, now.after_us(settings.intent_flush_interval_us)),
@@ -431,7 +436,7 @@ impl Writer {
     pub fn describe(&self) -> impl std::fmt::Debug + '_ {
         (
             (&self.phase, &self.change, &self.roll_call, &self.store_watch, &self.membership, &self.correction),
-            (&self.members, &self.commands, &self.guest, &self.room, &self.ranges),
+            (&self.unreached, &self.members, &self.commands, &self.guest, &self.room, &self.ranges),
             (&self.intents, &self.unflushed, &self.reconcile, &self.resync, &self.comparisons, &self.scrub),
         )
     }

@@ -25,6 +25,8 @@ pub struct Overwrites {
     pub disputed: BTreeSet<RegionIndex>,
     /// The offsets at which differing pieces of those regions were halved.
     halved_at: BTreeSet<u64>,
+    /// The differing pieces of those regions that are not halved any further.
+    differing: Extents,
 }
 
 impl Overwrites {
@@ -74,11 +76,16 @@ impl Writer {
         let block_bytes = u64::from(self.settings.scrub_block_bytes);
         let middle = (range.start + 1).max(range.start.midpoint(range.end) / block_bytes * block_bytes);
         let middle = middle.next_multiple_of(block_bytes);
-        if middle >= range.end || !self.is_in_dispute(member, &range) {
+        if !self.is_in_dispute(member, &range) {
             return false;
         }
         let Some((_, backlog)) = self.member_mut(member).syncing() else { return false };
-        backlog.overwrites.halved_at.insert(middle);
+        let overwrites = &mut backlog.overwrites;
+        if middle >= range.end || overwrites.halved_at.len() >= HALVINGS_MAX {
+            overwrites.differing.add(range.start, range.end);
+            return false;
+        }
+        overwrites.halved_at.insert(middle);
         true
     }
 
@@ -109,14 +116,18 @@ impl Writer {
             return None;
         }
         let accepted = self.accepted_without(member, range.clone());
-        let is_one_block = range.end - range.start <= self.settings.scrub_block_bytes.into();
-        let is_in_dispute = is_one_block && self.is_in_dispute(member, &range);
+        let is_in_dispute = self.is_in_dispute(member, &range);
         let (_, backlog) = self.member_mut(member).syncing()?;
+        let is_in_dispute = is_in_dispute && backlog.overwrites.differing.overlaps(range.start, range.end);
         let part = if is_in_dispute || backlog.overwrites.is_given_up(layer, &range) { range } else { accepted? };
-        let is_wanted = !backlog.overwrites.is_saved(layer, &part) && self.may_save(part.end - part.start);
-        is_wanted.then_some(part)
+        if backlog.overwrites.is_saved(layer, &part) {
+            return None;
+        }
+        (is_in_dispute || self.may_save(part.end - part.start)).then_some(part)
     }
 }
 
 /// How many lost blocks one resync carries. With more, a drive is failing, and the member may be the better copy.
 const GIVEN_UP_BLOCKS_MAX: u64 = 4096;
+/// How often one resync halves a piece in dispute. Each part costs the member a sync of its file.
+const HALVINGS_MAX: usize = if cfg!(test) { 8 } else { 4096 };

@@ -488,8 +488,13 @@ impl Writer {
         backlog.overwrites.is_given_up(layer.unwrap_or(Layer::LOWEST), &(offset..offset + len))
     }
 
-    /// Begins a piece anew whose member has saved its bytes, or could not read them.
-    pub(super) fn resync_saved(&mut self, number: u64, request: &Request) {
+    /// Begins a piece anew whose member has saved its bytes, or could not read them. A member without room for them
+    /// starts over.
+    pub(super) fn resync_saved(&mut self, number: u64, member: MemberIndex, request: &Request, reply: Reply) {
+        if matches!(reply, Reply::Failed(errno) if super::is_no_room(errno)) {
+            self.end_resync_piece(number);
+            return self.expect_done(member, reply);
+        }
         if let Some(&Piece { target: Some(member), .. }) = self.resync.pieces.get(&number)
             && let Some((_, backlog)) = self.member_mut(member).syncing()
             && let &Request::Save { offset, len, layer } = request

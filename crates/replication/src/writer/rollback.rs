@@ -169,7 +169,8 @@ impl Writer {
     /// the writer ended just then, but no more.
     pub(super) fn gone_back(&self) -> MemberSet {
         let newest = self.in_sync().iter().map(|member| self.member(member).checkpoint).max().unwrap_or_default();
-        self.in_sync().iter().filter(|&member| self.member(member).checkpoint.is_far_behind(newest)).collect()
+        let reached = self.in_sync().without(self.unreached.members);
+        reached.iter().filter(|&member| self.member(member).checkpoint.is_far_behind(newest)).collect()
     }
 
     /// Checks a copy in sync that has connected again. Returns true if it has gone back in time, as it lacks a
@@ -213,7 +214,16 @@ impl Writer {
             let checkpoint = checkpoints.max().unwrap_or_default();
             return next.history.evidence.resume(Resumption { view: next.number, checkpoint });
         }
+        let unreached = self.unreached.members;
+        if next.in_sync().any(|member| unreached.contains(member)) {
+            // Nothing is known of their checkpoints.
+            return;
+        }
         next.history.checkpoint = checkpoints.min().unwrap_or_default();
+        if !unreached.is_empty() {
+            let resumption = Resumption { view: next.number, checkpoint: next.history.checkpoint };
+            next.history.evidence.resume(resumption);
+        }
         if next.in_sync().any(|member| !self.in_sync().contains(member)) {
             next.history.evidence.resynced = self.view.number;
         }

@@ -90,6 +90,7 @@ impl Writer {
         let entry = self.member_mut(member);
         entry.heard = since;
         entry.retry_at(again);
+        self.unreached.has_answered |= self.unreached.members.contains(member);
         self.advance();
     }
 
@@ -324,7 +325,9 @@ impl Writer {
         let entry = self.member_mut(member);
         entry.enter(JoinState::Lost);
         entry.interrupted = None;
-        self.actions.push(Action::Lost(member, loss));
+        if !self.unreached.members.contains(member) {
+            self.actions.push(Action::Lost(member, loss));
+        }
         self.cancel_all_commands(member);
         self.reconcile_source_lost(member);
     }

@@ -90,9 +90,13 @@ impl Writer {
         if loss == Loss::Slow {
             self.interrupt(member);
         }
-        if self.is_silent(member) {
-            return;
+        if !self.is_silent(member) {
+            self.fall_silent(member, loss);
         }
+    }
+
+    /// Begins the silence of a copy in sync, and a roll call.
+    pub(super) fn fall_silent(&mut self, member: MemberIndex, loss: Loss) {
         if self.silent().is_empty() {
             self.roll_call = RollCall::default();
         }
@@ -200,7 +204,7 @@ impl Writer {
         // A write that was sent cannot fail while a copy that lacks it is in sync.
         let has_write = |member| self.commands.to(member).any(|command| command.is_of_guest());
         let must_fail = self.settings.below_min == BelowMin::Error && self.silent().iter().any(has_write);
-        is_ordered || must_fail
+        is_ordered || must_fail || self.unreached.has_answered
     }
 
     /// Lets the silent copies leave even if too few others stay, because an operator's order waits for that.
@@ -235,6 +239,7 @@ impl Writer {
         for member in members.iter() {
             let loss = self.member(member).silence.map_or(Loss::Unreachable, |silence| silence.loss);
             self.mark_lost(member, loss);
+            self.release_unreached(member);
         }
     }
 

@@ -16,6 +16,7 @@ mod scrub;
 mod silence;
 mod snapshots;
 mod unproven;
+mod unreached;
 
 use std::collections::BTreeMap;
 
@@ -73,6 +74,8 @@ struct Bench {
     held: fn(&Request) -> bool,
     held_back: Vec<(MemberIndex, u64)>,
     failing: fn(&Request) -> bool,
+    /// Which requests find no room.
+    full: fn(&Request) -> bool,
     /// Copies that are wrong in these blocks until those are written, or cannot be read there.
     wrong: Vec<(u8, u64, Wrong)>,
     /// The only layer in which those blocks are wrong. `None` for all layers.
@@ -134,6 +137,7 @@ impl Bench {
             held: |_| false,
             held_back: Vec::new(),
             failing: |_| false,
+            full: |_| false,
             wrong: Vec::new(),
             wrong_layer: None,
             seen: Vec::new(),
@@ -194,6 +198,10 @@ impl Bench {
                 if let Request::Accept(view) = &request {
                     let attachment = view.writer.as_ref().map(|writer| writer.attachment);
                     self.shown.insert(member.0, Shown { accepted: view.number, attachment });
+                }
+                if (self.full)(&request) {
+                    let session = self.sessions[usize::from(member.0)];
+                    return self.writer.replied(now, member, session, id, Reply::Failed(28));
                 }
                 if (self.held)(&request) {
                     self.held_back.push((member, id));

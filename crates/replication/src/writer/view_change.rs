@@ -18,7 +18,7 @@ use super::{
     Action, ChannelId, JoinState, Link, Loss, MemberSet, Payload, Phase, Purpose, Stage, StopReason, Time, Writer,
 };
 use crate::message::{Reply, Request};
-use model::{Layer, MemberIndex, MemberState, View, ViewNumber};
+use model::{Incarnation, Layer, MemberIndex, MemberState, View, ViewNumber};
 
 /// The state of changes of the view.
 #[derive(Debug)]
@@ -180,6 +180,11 @@ impl Writer {
             let member = self.member(index);
             let state = &mut next.members[usize::from(index.0)].state;
             match (*state, member.incarnation) {
+                (MemberState::InSync(_), _) if self.unreached.members.without(leaving).contains(index) => {
+                    if is_gathered {
+                        *state = MemberState::InSync(Incarnation::UNREACHED);
+                    }
+                }
                 (MemberState::InSync(_), _) if member.is_lost() || leaving.contains(index) => {
                     *state = MemberState::Behind
                 }
@@ -418,6 +423,8 @@ impl Writer {
     fn adopt(&mut self, next: View) {
         let old = self.replace_view(next);
         self.take_places(&old);
+        self.unreached.members = self.unreached.members.and(self.in_sync());
+        self.unreached.has_answered &= !self.unreached.members.is_empty();
         self.local = self.local.filter(|&local| !self.view.is_retired(local));
         let number = self.view.number;
         self.intents.adopt(number);

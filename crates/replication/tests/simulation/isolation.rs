@@ -2,7 +2,7 @@
 //!
 //! - A copy leaves the stored view only if that lets writes go on.
 //! - While the writer reaches the store and a copy, the guest reads.
-//! - When everything returns at once, no copy leaves.
+//! - When everything returns at once, no copy leaves, unless the writer has restarted meanwhile.
 //! - When the writer's node dies instead, another node serves the volume.
 
 use replication::writer::Time;
@@ -33,7 +33,7 @@ fn live(world: &mut World, seed: u64) -> Result<(), String> {
     let mut random = Random::new(seed ^ 0x69_736f_6c61_7465);
     step(world, 3_000_000)?;
     let (&process, served) = world.processes.iter().next().ok_or("nobody serves")?;
-    let victim = Victim { process, node: served.node };
+    let mut victim = Victim { process, node: served.node };
     let members = world.scenario.members;
     let has_copy = victim.node < members;
     let can_write_alone = has_copy && world.store.view.in_sync_min() == 1;
@@ -50,6 +50,9 @@ fn live(world: &mut World, seed: u64) -> Result<(), String> {
         step(world, world.now + random.below(world.scenario.settings.peer_timeout_us / 8))?;
     }
     step(world, world.now + random.between(5_000_000, 12_000_000))?;
+    if has_store && has_copy && random.chance(50) {
+        victim = restart(world, victim)?;
+    }
     if has_store && has_copy {
         check_lease(world, victim)?;
     }
@@ -57,7 +60,9 @@ fn live(world: &mut World, seed: u64) -> Result<(), String> {
         expect_in_sync(world, 1)?;
     } else if random.chance(50) {
         world.heal_at(world.now);
-        watch(world, members)?;
+        if victim.process == process {
+            watch(world, members)?;
+        }
     } else if !can_write_alone {
         world.store.cut_off.clear();
         watch(world, members)?;
@@ -66,6 +71,15 @@ fn live(world: &mut World, seed: u64) -> Result<(), String> {
     world.heal_at(world.now);
     run::settle(world)?;
     run::check_copies(world)
+}
+
+/// Kills the writer, and starts another on its node.
+fn restart(world: &mut World, victim: Victim) -> Result<Victim, String> {
+    world.kill_process(victim.process);
+    world.attach_on_at(victim.node, world.now);
+    step(world, world.now + WATCH_US)?;
+    let (&process, _) = world.processes.iter().find(|(_, process)| process.served).ok_or("nobody serves")?;
+    Ok(Victim { process, ..victim })
 }
 
 fn check_lease(world: &mut World, victim: Victim) -> Result<(), String> {

@@ -37,12 +37,14 @@ pub fn copies_in(root: &Path) -> std::io::Result<Vec<(Uuid, PathBuf)>> {
 /// Reads how far the copy in `dir` has come. `recorded` is the last view that the copy has accepted.
 pub fn position_of(dir: &Path, recorded: &View) -> Position {
     let attachment = recorded.writer.as_ref().map(|writer| writer.attachment);
-    let checkpoint = match RegionTableFile::peek(dir, recorded.volume) {
-        Ok(Some(table)) => Checkpoint(table.checkpoint),
+    let shown = Shown { accepted: recorded.number, attachment };
+    match RegionTableFile::peek(dir, recorded.volume) {
+        Ok(Some(table)) => {
+            Position { shown, checkpoint: Checkpoint(table.checkpoint), has_intents: table.open_regions > 0 }
+        }
         // A copy that cannot tell may be ahead of all others.
-        Ok(None) | Err(_) => Checkpoint(u64::MAX),
-    };
-    Position { shown: Shown { accepted: recorded.number, attachment }, checkpoint }
+        Ok(None) | Err(_) => Position { shown, checkpoint: Checkpoint(u64::MAX), has_intents: true },
+    }
 }
 
 /// Returns why a copy can be deleted, or `None` if it must stay.
@@ -55,8 +57,9 @@ pub fn judge(copy: Position, stored: &View, names: &[NodeName]) -> Option<Leftov
 
     let is_member = names.iter().any(|name| stored.member_on(name).is_some());
 
+    let is_disputed = names.iter().any(|name| stored.disputes(name, copy));
     let has_copy_in_sync = stored.in_sync().next().is_some();
-    if names.is_empty() || is_member || !stored.supersedes(copy) || !has_copy_in_sync {
+    if names.is_empty() || is_member || is_disputed || !stored.supersedes(copy) || !has_copy_in_sync {
         return None;
     }
     Some(Leftover::Removed)
@@ -85,7 +88,7 @@ mod tests {
     fn only_copies_that_the_stored_view_gives_up_are_leftovers() {
         let recorded = view();
         let shown = Shown { accepted: recorded.number, attachment: Some(Uuid::from_u128(1)) };
-        let copy = Position { shown, checkpoint: Checkpoint(3) };
+        let copy = Position { shown, checkpoint: Checkpoint(3), has_intents: true };
         let b = [name("b")];
         assert_eq!(judge(copy, &recorded, &b), None, "a member");
         assert_eq!(judge(copy, &recorded.deleted(ViewNumber::NONE), &b), Some(Leftover::Deleted));
@@ -95,6 +98,10 @@ mod tests {
         assert_eq!(judge(copy, &removed, &b), Some(Leftover::Removed));
         assert_eq!(judge(copy, &removed, &[name("b"), name("a")]), None, "the node has a new name");
         assert_eq!(judge(copy, &removed, &[]), None, "the node has no name");
+
+        let mut disputed = removed.clone();
+        disputed.history.evidence.disputed.push(name("b"));
+        assert_eq!(judge(copy, &disputed, &b), None, "it may have flushed writes of its own");
 
         let old = View { number: ViewNumber(4), ..removed.clone() };
         assert_eq!(judge(copy, &old, &b), None, "the store went back in time");

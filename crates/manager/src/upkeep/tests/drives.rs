@@ -10,7 +10,7 @@ impl Bench {
 
     fn place(&mut self, node: &str, accepted: u64, checkpoint: u64) {
         let shown = Shown { accepted: ViewNumber(accepted), attachment: None };
-        self.copy(node).position = Some(Position { shown, checkpoint: Checkpoint(checkpoint) });
+        self.copy(node).position = Some(Position { shown, checkpoint: Checkpoint(checkpoint), has_intents: false });
     }
 
     /// Five nodes, and a volume on the first three that node a serves.
@@ -138,6 +138,20 @@ fn former_member_with_writes_of_its_own_is_neither_deleted_nor_rebuilt() {
     bench.delete("c");
     assert_eq!(bench.outlook(4, 0), Some(Outlook::NoNode));
     assert!(bench.plan(5).health[&id(0)].remarks().contains("d: it keeps an old copy"));
+}
+
+#[test]
+fn former_member_in_dispute_keeps_its_copy() {
+    let mut bench = Bench::served();
+    bench.view(0).number = ViewNumber(20);
+    bench.give_copy("d", 0);
+    bench.place("d", 5, 11);
+    bench.view(0).history.evidence.resume(Resumption { view: ViewNumber(7), checkpoint: Checkpoint(10) });
+    assert_eq!(bench.plan(0).leftovers.len(), 1);
+    bench.view(0).history.evidence.disputed.push(name("d"));
+    assert_eq!(bench.plan(1).leftovers, []);
+    let view = bench.view(0).clone();
+    assert_eq!(bench.site.disputed_leftovers(&view).collect::<Vec<_>>(), [&name("d")]);
 }
 
 #[test]

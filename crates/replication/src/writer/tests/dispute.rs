@@ -87,3 +87,40 @@ fn silent_copy_saves_what_differs_if_the_other_has_returned_without_a_flush() {
     bench.wrong = vec![FLUSHED];
     assert_eq!(bench.saved_in_resync(), [FLUSHED.1]);
 }
+
+#[test]
+fn copy_saves_all_that_differs_however_much_that_is() {
+    let mut bench = Bench::after_crash([2, 2], [9, 3], &[1]);
+    bench.wrong = (0..4 * REGION_BYTES).step_by(512).map(|offset| (1, offset, Wrong::Differs(7))).collect();
+    bench.await_all_in_sync();
+    let saved = bench.seen.iter().filter_map(|action| match *action {
+        Action::Send { request: Request::Save { len, .. }, .. } => Some(u64::from(len)),
+        _ => None,
+    });
+    assert!(saved.clone().any(|len| len > 512), "no piece was saved whole");
+    assert_eq!(saved.sum::<u64>(), 4 * REGION_BYTES);
+}
+
+#[test]
+fn copy_without_room_to_save_is_not_overwritten() {
+    let mut bench = Bench::after_crash([2, 2], [9, 3], &[1]);
+    bench.full = |request| matches!(request, Request::Save { .. });
+    bench.deaf.clear();
+    bench.pass(20 * TIMEOUT_US);
+    assert_eq!(bench.wrong, [FLUSHED]);
+    bench.full = |_| false;
+    bench.await_all_in_sync();
+}
+
+#[test]
+fn removed_copy_stays_disputed_and_saves_when_it_is_added_again() {
+    let mut bench = Bench::after_crash([2, 2], [9, 3], &[1]);
+    let member = bench.writer.view().members[1].as_new();
+    bench.change(1, MemberEdit::Remove { node: member.node.clone() });
+    bench.change(2, MemberEdit::Set(ViewSettings { sums: Some(true), ..ViewSettings::default() }));
+    bench.pass(TIMEOUT_US);
+    assert_eq!(bench.writer.view().history.evidence.disputed, std::slice::from_ref(&member.node));
+    bench.change(3, MemberEdit::Add(member));
+    bench.writer.set_knows_sums(MemberIndex(1), true);
+    assert_eq!(bench.saved_in_resync(), [FLUSHED.1]);
+}

@@ -172,7 +172,8 @@ impl World {
         process.served = true;
         let attached = process.attached;
         let view = process.writer.view();
-        let in_sync: Vec<usize> = view.in_sync().map(|member| node_of(view, member)).collect();
+        let reached = view.in_sync().filter(|&member| !process.writer.is_given_up(member));
+        let in_sync: Vec<usize> = reached.map(|member| node_of(view, member)).collect();
         let view = view.number;
         self.at(now, Event::GuestActs { process: number });
         if view < self.guest_view {
