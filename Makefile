@@ -25,7 +25,7 @@ PACKAGE ?= $(CARGO_TARGET_DIR)/sealblk.deb
 PLATFORMS ?= amd64 arm64
 
 # The commit of the release from which tests upgrade.
-export LAST_RELEASE := 8732e75
+export LAST_RELEASE := de26e3ea
 # What `make container` runs.
 TARGET ?= test
 

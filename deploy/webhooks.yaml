@@ -85,6 +85,40 @@ webhooks:
     matchPolicy: Equivalent
     sideEffects: None
     timeoutSeconds: 10
+  # A namespace key is replaced only by a rotation. These conditions decide, and the controller only words the refusal.
+  - name: namespace-keys.sealblk.io
+    clientConfig:
+      service:
+        name: sealblk-controller
+        namespace: sealblk-system
+        path: /namespace-keys
+        port: 443
+    rules:
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [UPDATE]
+        resources: [secrets]
+        scope: Namespaced
+    matchConditions:
+      # 32 bytes take 44 characters. A key of another length opens nothing.
+      - name: secret-has-a-namespace-key
+        expression: request.name == "storageos-namespace-key" && size(oldObject.?data.?key.orValue("")) == 44
+      - name: a-key-is-dropped
+        expression: >-
+          object.?data.?key.orValue("") != oldObject.?data.?key.orValue("")
+          || has(oldObject.data.next) && object.?data.?next.orValue("") != oldObject.data.next
+          || has(oldObject.data.old) && object.?data.?old.orValue("") == ""
+      - name: no-rotation-ends
+        expression: object.?data.?key.orValue("") != oldObject.?data.?next.orValue("none")
+      - name: no-person-insists
+        expression: >-
+          object.metadata.?annotations[?"sealblk.io/replace-key"].orValue("")
+          in ["", oldObject.metadata.?annotations[?"sealblk.io/replace-key"].orValue("")]
+    failurePolicy: Fail
+    admissionReviewVersions: [v1]
+    matchPolicy: Equivalent
+    sideEffects: None
+    timeoutSeconds: 10
 ---
 # These change an object a little, and refuse none. Without an answer the API server goes on, but for new volumes of sealblk:
 # the provisioner tries again.

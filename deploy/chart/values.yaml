@@ -47,7 +47,7 @@ backup:
   schedule: "0 2 * * *"
   keepDaily: 7
   keepWeekly: 4
-  # The time within which all backups are read back, or "off".
+  # The time within which all backups are read back, such as 30d, 2w or 1y, or "off".
   verify: 30d
   # How long the backups of a deleted PVC stay, or "off" for ever.
   expire: "off"
@@ -59,3 +59,6 @@ backup:
   sidecarResources: {}
   tolerations: []
   nodeSelector: {}
+
+# Do not set this. It shows whether `helm upgrade --reuse-values` has brought the values of an earlier chart along.
+valuesOfChart:

@@ -243,7 +243,7 @@ fn migrated_guest_keeps_disk_when_it_is_cut_off_and_source_goes_on() {
     migration.assert_arrived();
     hosts.nodes.network.isolate(1);
     migration.resume_source();
-    hosts.await_line(0, "the volume cannot be served yet");
+    hosts.await_line(0, CHANGED);
     hosts.nodes.network.heal();
     let mut guest = migration.leave();
     guest.assert_works();

@@ -16,7 +16,8 @@ use super::PATIENCE;
 pub struct LoopDevice {
     /// The device node.
     pub path: PathBuf,
-    backing: PathBuf,
+    /// The file with its content, which lies behind the caches of the device.
+    pub backing: PathBuf,
 }
 
 impl LoopDevice {

@@ -1,9 +1,11 @@
 //! Earlier releases: what each has stored, and the program of the last one, which `make test-upgrade` builds.
 
 use std::path::PathBuf;
+use std::process::Command;
 use std::{fs, thread};
 
 use crate::archive;
+use crate::loopback::run;
 use crate::paths::{repository, target_folder};
 
 /// The program of the last release. Call this in the test's own thread.
@@ -18,6 +20,14 @@ pub fn program() -> PathBuf {
     program
 }
 
+/// A file of the repository, as the last release has it.
+pub fn file(path: &str) -> String {
+    let mut git = Command::new("git");
+    // The clone may belong to another user than the test.
+    git.args(["-c", "safe.directory=*", "show"]).arg(format!("{COMMIT}:{path}"));
+    run(git.current_dir(repository()))
+}
+
 /// The archive of this name of each release that has stored one. Fails if no release has.
 pub fn archives(name: &str) -> Vec<PathBuf> {
     let releases = fs::read_dir(repository().join("integration/upgrade/stored")).expect("the releases");
@@ -29,4 +39,4 @@ pub fn archives(name: &str) -> Vec<PathBuf> {
 }
 
 /// The commit of the last release.
-const COMMIT: &str = "8732e75";
+pub const COMMIT: &str = "de26e3ea";

@@ -19,15 +19,30 @@ pub const CHECKS: SettingsChecks = SettingsChecks { disk: check_disk_file, repli
 
 /// Fails if `sealblk serve` would refuse a disk's file for its names or values. The error names the file and the line.
 ///
-/// The file may lack `socket`, which the command line of a service can add.
+/// The file may lack `socket`, and the partner of any option, which the command line of a service can add.
 pub fn check_disk_file(file: &Path) -> Result<(), ManagerError> {
+    missing_partner(file).map(drop)
+}
+
+/// As [`check_disk_file`], and returns the error that `sealblk serve` gives unless its command line adds an option.
+pub fn missing_partner(file: &Path) -> Result<Option<ManagerError>, ManagerError> {
     let command = ServeArgs::augment_args(Command::new("serve"));
     let command = command.mut_arg("socket", optional);
     let command = command.mut_arg("socket_group", |arg| arg.value_parser(any_group));
-    let matches = config::parse_file(command, file)?;
+    let matches = match config::parse_file(command, file) {
+        Ok(matches) => matches,
+        Err(error) if lacks_option_of_service(&error) => return Ok(Some(error)),
+        Err(error) => return Err(error),
+    };
     let failed = |what: String| ManagerError::SettingsFile { file: file.to_owned(), line: None, what };
     let limits = LimitArgs::from_arg_matches(&matches).map_err(|error| failed(error.to_string()))?;
-    limits.check().map_err(|error| failed(error.to_string()))
+    Ok(limits.check().err().map(|error| failed(error.to_string())))
+}
+
+/// Whether an error asks for an option that only the service reads. The nightly run sees no command line of a service.
+fn lacks_option_of_service(error: &ManagerError) -> bool {
+    let ManagerError::SettingsFile { what, .. } = error else { return false };
+    what.starts_with("missing --") && !what.contains("--backup-")
 }
 
 /// As [`check_disk_file`], for `sealblk replica`. The file may lack `root` and `listen`.
@@ -78,8 +93,7 @@ mod tests {
             ("read-only: ture", "FILE, line 2: unexpected value 'ture'"),
             ("socket-group: 4294967295", "FILE, line 2: invalid value"),
             ("config: other", "FILE, line 2: the argument '--config <FILE>' cannot be used multiple times"),
-            ("scrub-repair: true", "FILE: missing --scrub-every"),
-            ("iops-burst: 5", "FILE: "),
+            ("backup-freeze: sync", "FILE: missing --backup-thaw"),
             ("help: true", "FILE"),
         ] {
             let mistake = mistake(check_disk_file, &format!("dir: /disk\n{line}\n")).expect(line);
@@ -93,5 +107,10 @@ mod tests {
     fn what_the_host_or_a_command_line_supplies_is_no_mistake() {
         assert_eq!(mistake(check_disk_file, "dir: /nowhere\nkey: file:/none\nsocket-group: hidden-group\n"), None);
         assert_eq!(mistake(check_replica_file, "root: /nowhere\n"), None);
+        for line in ["scrub-repair: true", "iops-burst: 5", "tls-cert: /cert.pem"] {
+            let text = format!("dir: /disk\n{line}\n");
+            assert_eq!(mistake(check_disk_file, &text), None, "{line}");
+            assert!(mistake(|file| missing_partner(file)?.map_or(Ok(()), Err), &text).is_some(), "{line}");
+        }
     }
 }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use manager::times::{self, DAY};
+
 /// Parses a time of at most a day: a whole number with `ms`, `s`, `m`, `h` or `d`, or what [`rounded`] writes.
 pub fn parse(text: &str) -> Result<Duration, String> {
     let duration = read(text)?;
@@ -33,22 +35,27 @@ pub fn rounded(seconds: u64) -> String {
 
 /// Parses a time of any length.
 pub fn read(text: &str) -> Result<Duration, String> {
-    let refused = || "write a whole number with ms, s, m, h or d, such as 30s".to_owned();
-    let digits = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(refused)?;
-    let (number, unit) = text.split_at(digits);
-    let number: u64 = number.parse().map_err(|_| refused())?;
-    let milliseconds = match unit.trim_start() {
-        "ms" => 1,
-        "s" | "second" | "seconds" => 1000,
-        "m" | "minute" | "minutes" => 60_000,
-        "h" | "hour" | "hours" => 3_600_000,
-        "d" | "day" | "days" => 86_400_000,
-        _ => return Err(refused()),
-    };
-    number.checked_mul(milliseconds).map(Duration::from_millis).ok_or_else(refused)
+    times::parse(text).ok_or_else(|| "write a whole number with ms, s, m, h, d, w or y, such as 30s".to_owned())
 }
 
-const DAY: Duration = Duration::from_secs(24 * 3600);
+/// Parses a time with `parse`, or a word for never.
+fn or_never(text: &str, parse: fn(&str) -> Result<Duration, String>) -> Result<Duration, String> {
+    if times::is_never(text) {
+        return Ok(times::NEVER);
+    }
+    parse(text).map_err(|advice| format!("{advice}, or never"))
+}
+
+/// Parses a delay of at most a day, or `never`.
+pub fn parse_delay(text: &str) -> Result<Duration, String> {
+    or_never(text, parse)
+}
+
+/// Parses a delay of a second to a year, or `never`.
+pub fn parse_long_delay(text: &str) -> Result<Duration, String> {
+    or_never(text, parse_interval)
+}
+
 const PATIENCE_MIN: Duration = Duration::from_millis(100);
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
@@ -77,6 +84,25 @@ mod tests {
         assert_eq!(parse_interval("7d"), Ok(7 * DAY));
         assert_eq!(parse_interval("1s"), Ok(Duration::from_secs(1)));
         assert!(parse_interval("0s").is_err() && parse_interval("999ms").is_err() && parse_interval("367d").is_err());
+    }
+
+    #[test]
+    fn every_setting_for_a_time_takes_the_same_words() {
+        let parses = |command: &str, option: &str, value: &str| {
+            let line = format!("sealblk {command} --{option}={value}");
+            <crate::cli::Cli as clap::Parser>::try_parse_from(line.split(' ')).is_ok()
+        };
+        let serve = "serve d --socket s";
+        let settings =
+            [(serve, "scrub-every"), (serve, "backup-verify"), ("upkeep", "scrub-every"), ("upkeep", "replace-after")];
+        for (command, option) in settings {
+            for value in ["off", "never", "false", "2w", "1y", "3days", "48h"] {
+                assert!(parses(command, option, value), "{option} {value}");
+            }
+            assert!(!parses(command, option, "soon") && !parses(command, option, "0d"));
+        }
+        assert!(parses(serve, "fill-after", "never") && parses(serve, "fill-after", "off"));
+        assert_eq!(parse_interval("2w"), Ok(14 * DAY));
     }
 
     #[test]

@@ -57,6 +57,9 @@ pub enum CliError {
     /// `sealblk check-config` has found mistakes, and printed them.
     #[error("{problems} of {files} files cannot be used")]
     BadConfig { problems: usize, files: usize },
+    /// `sealblk go-back` has found obstacles, and printed them.
+    #[error("this host is not ready for {release}: see the lines above with FIRST or FAILED ({obstacles})")]
+    CannotGoBack { release: String, obstacles: usize },
     /// `sealblk status` has found problems, and printed them.
     #[error("found {}", counted(*.problems, "problem"))]
     NotWell { problems: usize },

@@ -47,7 +47,9 @@ pub struct GenerateArgs {
 
 const GENERATE_EXAMPLES: &str = "  \
   sealblk key generate --output key.yaml
-  sealblk key generate --namespace vms --pvc disk-0 | kubectl apply -f -";
+  sealblk key generate --namespace vms --pvc disk-0 \\
+      --namespace-key kubernetes:vms/storageos-namespace-key |
+      kubectl create -f -";
 
 /// Runs a subcommand of `sealblk key`.
 pub fn run(command: KeyCommand) -> Result<(), CliError> {

@@ -24,6 +24,7 @@ mod etcd_args;
 #[path = "../../fuzz/harness/cli.rs"]
 pub mod fuzz;
 mod generate_docs;
+mod go_back;
 mod help_groups;
 mod io_limits;
 mod journal;
@@ -110,6 +111,8 @@ enum Command {
     Tls(tls::TlsCommand),
     /// Check the settings files of this host's disks and replica, also while they are in use
     CheckConfig(check_config::CheckConfigArgs),
+    /// Prepare this host for an earlier release: say what stands in the way, and undo what is safe to undo
+    GoBack(go_back::GoBackArgs),
     /// Measure how fast this host encrypts
     Benchmark(benchmark::BenchmarkArgs),
     /// Serve a volume to a VM over vhost-user
@@ -239,6 +242,7 @@ fn protected() -> Result<u8, CliError> {
         Command::Map(args) => map::run(&args, is_in_writeback)?,
         Command::Freeze(args) => map::freeze(&args),
         Command::Mounts(command) => mounts::run(&command)?,
+        Command::GoBack(args) => go_back::run(&args)?,
         Command::Top(args) => top::run(&args)?,
         Command::Metrics(args) => metrics::run(args)?,
         Command::Replica(args) => replica::run(args)?,
@@ -281,6 +285,15 @@ const CLOSED_PIPE: u8 = 128 + libc::SIGPIPE as u8;
 fn one_line(text: &str) -> String {
     let words = text.split(|c: char| c.is_whitespace() || c.is_control());
     words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ")
+}
+
+/// Writes a text as one word of a shell's command line.
+fn shell_word(text: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/:._-@+=,".contains(c);
+    if !text.is_empty() && text.chars().all(is_plain) {
+        return text.to_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 #[cfg(test)]

@@ -242,7 +242,7 @@ fn serve(
 fn disk_for_guest(args: &ServeArgs, service: Service) -> Result<Disk, CliError> {
     service.volume().throttle().change(args.limits.change()).map_err(|error| CliError::Usage(error.to_string()))?;
     let serial = args.disk.serial.unwrap_or_else(|| default_serial(service.volume()));
-    let service = service.with_fill(args.tuning.fill());
+    let service = service.with_fill(args.tuning.fill()).trusting_arrivals(args.disk.trust_saved_vm);
     Ok(Disk::new(service, serial, args.tuning.queues).with_discard_granularity(args.disk.discard_granularity))
 }
 

@@ -96,6 +96,7 @@ pub fn run(args: &StatusArgs) -> Result<(), CliError> {
 pub fn reporter(survey: Survey, options: VolumeOptions) -> Reporter {
     let survey = survey.with_answer_time(ANSWER_TIME_FOR_OTHERS);
     Arc::new(move || {
+        let options = options.clone().with_late_defaults();
         let mut findings = host::findings(&survey, &options);
         site::judge_certificate_files(&options, &mut findings);
         findings.shorten();

@@ -5,13 +5,14 @@ use std::time::Duration;
 use clap::{Args, value_parser};
 
 use super::duration;
+use manager::times;
 use manager::upkeep::Policy;
 
 /// When copies are replaced and scrubbed.
 #[derive(Args)]
 pub struct PolicyArgs {
-    /// How long a node may be offline before its copies are rebuilt on other nodes
-    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration::parse_interval, help_heading = HEADING)]
+    /// How long a node may be offline before its copies are rebuilt on other nodes, or never
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration::parse_long_delay, help_heading = HEADING)]
     replace_after: Duration,
     /// How many copies a node receives at a time
     #[arg(long, value_name = "COUNT", default_value = "4", value_parser = value_parser!(u8).range(1..=32), help_heading = HEADING)]
@@ -36,7 +37,7 @@ impl PolicyArgs {
 }
 
 pub fn schedule(text: &str) -> Result<Schedule, String> {
-    if text == "never" {
+    if times::is_never(text) {
         return Ok(Schedule(None));
     }
     let every = duration::parse_interval(text).map_err(|advice| format!("{advice}, or never"))?;

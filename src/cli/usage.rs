@@ -157,6 +157,37 @@ mod tests {
         }
     }
 
+    /// The words of each command of sealblk in some examples, as a shell would split them.
+    fn commands_in(examples: &str) -> Vec<Vec<String>> {
+        let joined = examples.replace("\\\n", " ");
+        let commands = joined.split(['\n', '|']).map(str::trim).filter(|line| line.starts_with("sealblk "));
+        let split = |line: &str| {
+            let line = line.split(['<', '>', '#']).next().unwrap_or_default();
+            let parts = line.split(['\'', '"']).enumerate();
+            let words = parts
+                .flat_map(|(index, part)| if index % 2 == 1 { vec![part] } else { part.split_whitespace().collect() });
+            words.map(str::to_owned).collect()
+        };
+        commands.map(split).collect()
+    }
+
+    #[test]
+    fn every_example_is_a_command_that_the_parser_takes() {
+        fn check(command: &Command) {
+            command.get_subcommands().for_each(check);
+            let examples = command.get_after_help().map(StyledStr::to_string).unwrap_or_default();
+            assert!(!examples.contains("kubectl apply"), "that would overwrite an object: {examples}");
+            for words in commands_in(&examples).iter().filter(|words| !words.contains(&"--config".to_owned())) {
+                // The group `kvm` need not exist here.
+                let words = words.iter().map(|word| if word == "kvm" { "0" } else { word });
+                if let Err(error) = Cli::try_parse_from(words.clone()) {
+                    assert!(!error.use_stderr(), "{:?}: {error}", words.collect::<Vec<_>>());
+                }
+            }
+        }
+        check(&Cli::command());
+    }
+
     #[test]
     fn every_command_ends_its_help_with_two_examples_that_fit_a_small_terminal() {
         fn check(command: &Command, path: &str) {

@@ -107,14 +107,21 @@ impl<'a> Archive<'a> {
     /// Fails if a backup has stored its list and has no manifest. Most likely the target has lost that manifest.
     pub fn check_no_manifest_is_lost(&self, backups: &Backups) -> Result<(), BackupError> {
         for &id in &backups.unfinished {
-            match self.objects.get(&self.list_name(id), 0) {
-                Err(BackupError::Missing { .. }) => {}
-                Err(error) if !error.is_of_one_object() => return Err(error),
-                // The list is longer than was asked for, unless the disk is empty.
-                Ok(_) | Err(_) => return Err(BackupError::Missing { object: self.manifest_name(id) }),
+            if self.has_list(id)? {
+                return Err(BackupError::Missing { object: self.manifest_name(id) });
             }
         }
         Ok(())
+    }
+
+    /// Whether a backup has stored its list.
+    pub(crate) fn has_list(&self, id: BackupId) -> Result<bool, BackupError> {
+        match self.objects.get(&self.list_name(id), 0) {
+            Err(BackupError::Missing { .. }) => Ok(false),
+            Err(error) if !error.is_of_one_object() => Err(error),
+            // The list is longer than was asked for, unless the disk is empty.
+            Ok(_) | Err(_) => Ok(true),
+        }
     }
 
     /// Reads the manifest and the list of a finished backup.
@@ -132,6 +139,12 @@ impl<'a> Archive<'a> {
             check_digest(&name, list.sha256(), manifest.contents.list_sha256)?;
             Ok(list)
         })
+    }
+
+    /// Reads the list of a backup that has no manifest.
+    pub(crate) fn unowned_list(&self, id: BackupId) -> Result<PieceList, BackupError> {
+        let name = self.list_name(id);
+        self.fetch(&name, UNOWNED_LIST_BYTES_MAX, |stored| PieceList::decode(&name, stored, u64::MAX))
     }
 
     /// Reads the stored form of a piece, and checks its digest.
@@ -219,3 +232,5 @@ const MANIFEST: &str = "manifest";
 pub const LIST: &str = "list";
 pub const WRONG_DIGEST: &str = "its SHA-256 is wrong";
 const LISTS_MAX: usize = 20;
+/// The list of a full disk of 300 TiB fits.
+const UNOWNED_LIST_BYTES_MAX: u64 = 16 << 30;

@@ -8,6 +8,7 @@ pub fn delete(archive: Archive<'_>, id: BackupId) -> Result<(), BackupError> {
     if archive.backups()?.is_protected(id) {
         return Err(BackupError::Protected { id });
     }
+    mark_deleted(archive, id);
     archive.objects.delete(&archive.manifest_name(id))?;
     archive.objects.delete(&archive.claim_name(id))
 }
@@ -25,16 +26,28 @@ pub(crate) fn delete_unless_pinned(archive: Archive<'_>, id: BackupId) -> Result
         Err(error) if error.is_damage() => None,
         Err(error) => return Err(error),
     };
+    let deletion = mark_deleted(archive, id);
     archive.objects.delete(&name)?;
-    let is_new_pin = |mark: Mark| !before.marks.contains(&mark) && !matches!(mark.kind, MarkKind::VolumeGone { .. });
+    let is_pin = |mark: Mark| matches!(mark.kind, MarkKind::Protected | MarkKind::Held { .. });
+    let is_new_pin = |mark: Mark| is_pin(mark) && !before.marks.contains(&mark);
     if archive.backups()?.marks_on(id).any(is_new_pin)
         && let Some(manifest) = manifest
     {
         archive.objects.put(&name, &manifest)?;
+        deletion.delete(archive)?;
         return Ok(false);
     }
     archive.objects.delete(&archive.claim_name(id))?;
     Ok(true)
+}
+
+/// Tells later sweeps that a backup is deleted on purpose. A full target may refuse the mark, and must not stop a prune.
+fn mark_deleted(archive: Archive<'_>, id: BackupId) -> Mark {
+    let mark = Mark { backup: id, kind: MarkKind::Deleted };
+    if let Err(error) = mark.store(archive) {
+        log::debug!("{error}");
+    }
+    mark
 }
 
 /// Deletes the claim of a backup that a list has shown as unfinished. If that backup still runs, it will fail.

@@ -117,7 +117,7 @@ impl OwnLine<'_> {
                 deleted.push(id);
             }
         }
-        if !deleted.is_empty() && !matches!(sweep(archive)?, Swept::Deleted { .. }) {
+        if !deleted.is_empty() && !matches!(sweep(archive, &deleted)?, Swept::Deleted { .. }) {
             log::warn!("the space of volume {} returns with a later `sealblk backup prune`", archive.volume);
         }
         Ok(deleted)
@@ -127,7 +127,7 @@ impl OwnLine<'_> {
     fn sightings(&self) -> BTreeSet<u64> {
         let time_of = |mark: Mark| match mark.kind {
             MarkKind::VolumeGone { seen_s } => Some(seen_s),
-            MarkKind::Protected | MarkKind::Held { .. } => None,
+            MarkKind::Protected | MarkKind::Held { .. } | MarkKind::Deleted => None,
         };
         self.backups.marks_on(self.newest.id).filter_map(time_of).collect()
     }

@@ -56,7 +56,7 @@ mod permit;
 mod piece;
 mod pvc;
 mod read;
-mod retention;
+pub mod retention;
 pub mod review;
 pub mod snapshot_name;
 mod spool;

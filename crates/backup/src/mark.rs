@@ -25,6 +25,8 @@ pub enum MarkKind {
     Held { since_s: u64, destination: u32 },
     /// A schedule has seen that the backup's volume is deleted.
     VolumeGone { seen_s: u64 },
+    /// The backup is deleted on purpose, so a sweep may free its space.
+    Deleted,
 }
 
 impl Mark {
@@ -32,6 +34,7 @@ impl Mark {
     pub fn parse(backup: BackupId, text: &str) -> Option<Mark> {
         let kind = match text.split('-').collect::<Vec<_>>()[..] {
             ["protected"] => MarkKind::Protected,
+            ["deleted"] => MarkKind::Deleted,
             ["held", since_s, destination] => MarkKind::Held {
                 since_s: since_s.parse().ok()?,
                 destination: u32::from_str_radix(destination, 16).ok()?,
@@ -60,6 +63,7 @@ impl fmt::Display for MarkKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             MarkKind::Protected => f.write_str("protected"),
+            MarkKind::Deleted => f.write_str("deleted"),
             MarkKind::Held { since_s, destination } => write!(f, "held-{since_s}-{destination:08x}"),
             MarkKind::VolumeGone { seen_s } => write!(f, "gone-{seen_s}"),
         }
@@ -69,6 +73,11 @@ impl fmt::Display for MarkKind {
 impl Backups {
     pub fn is_protected(&self, id: BackupId) -> bool {
         self.marks.contains(&Mark { backup: id, kind: MarkKind::Protected })
+    }
+
+    /// Whether a backup has a mark that it is deleted on purpose.
+    pub(crate) fn is_marked_deleted(&self, id: BackupId) -> bool {
+        self.marks.contains(&Mark { backup: id, kind: MarkKind::Deleted })
     }
 
     /// Whether a restore reads a backup, or was interrupted and may go on.

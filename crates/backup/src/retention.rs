@@ -39,7 +39,18 @@ impl Retention {
         }
         Ok(())
     }
+
+    /// The options of `sealblk backup prune` that give these rules.
+    pub fn as_options(&self) -> String {
+        let rules = [("last", self.last), ("daily", self.daily), ("weekly", self.weekly), ("monthly", self.monthly)];
+        let given = rules.iter().filter(|(_, count)| *count > 0);
+        let options = given.map(|(period, count)| format!("--keep-{period} {}", count.min(&ALL_AS_COUNT)));
+        options.collect::<Vec<_>>().join(" ")
+    }
 }
+
+/// The count that stands for `all` where only numbers are taken.
+pub const ALL_AS_COUNT: usize = 999_999;
 
 /// Parses a setting such as `daily=7,weekly=4`, `daily=7,monthly=all` or `all`.
 impl FromStr for Retention {

@@ -14,8 +14,8 @@ pub enum DeviceError {
     Kernel(#[source] io::Error),
     #[error("no disk answers at {}: {source}", .socket.display())]
     NoDisk { socket: PathBuf, source: io::Error },
-    #[error("the disk at {} has refused the block device, as when a VM uses it: see its log", .socket.display())]
-    Refused { socket: PathBuf },
+    #[error("the disk at {} has refused the block device, as when a VM uses it ({source}): see its log", .socket.display())]
+    Refused { socket: PathBuf, source: vhost::Error },
     #[error("another host, VM or command has had the disk")]
     Lost,
     #[error("the disk has stayed away after the signal to end")]

@@ -5,7 +5,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
-use rustix::fs::{CWD, IFlags, Mode, OFlags, ioctl_getflags, ioctl_setflags, openat};
+use rustix::fs::{CWD, Dir, IFlags, Mode, OFlags, ioctl_getflags, ioctl_setflags, openat};
 use rustix::mount::{OpenTreeFlags, open_tree};
 
 /// The folder at a mount point itself, whether something is mounted there or not.
@@ -20,6 +20,17 @@ impl MountPoint {
         // This copy of the parent has none of the mounts below it.
         let bare = open_tree(CWD, parent, OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC)?;
         Ok(MountPoint(openat(bare, name, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?))
+    }
+
+    /// The name of some entry of the folder. The flag of the folder protects none of them.
+    pub fn some_entry(&self) -> io::Result<Option<String>> {
+        for entry in Dir::read_from(&self.0)? {
+            let name = entry?.file_name().to_string_lossy().into_owned();
+            if name != "." && name != ".." {
+                return Ok(Some(name));
+            }
+        }
+        Ok(None)
     }
 
     pub fn is_immutable(&self) -> io::Result<bool> {

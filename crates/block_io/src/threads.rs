@@ -199,6 +199,17 @@ impl ThreadEngine {
         self.in_flight += 1;
     }
 
+    /// Takes the operations that the pool has completed.
+    fn reap(&mut self, completions: &mut Vec<Completion>) {
+        self.done.take(&mut self.taken);
+        for (completion, mut segments) in self.taken.drain(..) {
+            segments.clear();
+            self.spare.push(segments);
+            self.in_flight -= 1;
+            completions.push(completion);
+        }
+    }
+
     /// Passes the submitted operations to the pool.
     pub fn hand_over(&mut self) {
         let count = self.pending.len();
@@ -219,9 +230,11 @@ impl Drop for ThreadEngine {
     fn drop(&mut self) {
         let mut completions = Vec::new();
         while self.in_flight > 0 {
-            if self.wait(&[]).and_then(|()| self.drive(&mut completions)).is_err() {
-                return;
+            // Waiting needs a descriptor, which the process may lack.
+            if self.wait(&[]).is_err() {
+                thread::sleep(POLL_PAUSE);
             }
+            self.reap(&mut completions);
         }
     }
 }
@@ -233,13 +246,7 @@ impl Engine for ThreadEngine {
 
     fn drive(&mut self, completions: &mut Vec<Completion>) -> io::Result<()> {
         self.hand_over();
-        self.done.take(&mut self.taken);
-        for (completion, mut segments) in self.taken.drain(..) {
-            segments.clear();
-            self.spare.push(segments);
-            self.in_flight -= 1;
-            completions.push(completion);
-        }
+        self.reap(completions);
         Ok(())
     }
 
@@ -262,4 +269,6 @@ impl FileEngine for ThreadEngine {
 const THREADS: usize = 8;
 /// How long a thread of a pool on demand waits for a job before it ends.
 const IDLE_TIME: Duration = Duration::from_secs(2);
+/// How often an engine that cannot wait looks for completions.
+const POLL_PAUSE: Duration = Duration::from_millis(1);
 const START_PAUSE: Duration = Duration::from_secs(1);

@@ -3,6 +3,8 @@
 //!
 //! An error means that the driver broke the ring itself. The worker then stops serving the queue.
 
+pub mod volume_mark;
+
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 
@@ -325,7 +327,7 @@ fn guest(error: vm_memory::GuestMemoryError) -> RingError {
 }
 
 /// Flags, index, elements and `avail_event`.
-fn used_ring_bytes(queue: &Queue) -> u64 {
+pub(crate) fn used_ring_bytes(queue: &Queue) -> u64 {
     USED_RING_OFFSET + USED_ELEMENT_BYTES * u64::from(queue.size()) + 2
 }
 

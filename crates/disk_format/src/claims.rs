@@ -3,24 +3,27 @@
 //! A guest that resumes must find its disk as it left it. Its `sealblk serve` checks that, but a new process knows
 //! nothing of the time before its start. So each user of the volume notes in the file `claims` whom it follows.
 //!
-//! The record can only prove a change. If the file is missing, or an earlier release has not kept it, guests resume.
+//! If the file is missing, or an earlier release has not kept it, guests resume. Only a guest whose
+//! [departure](Claims::note_departure) was noted needs the record, because a folder without that note is an older copy.
 
 use std::collections::VecDeque;
 use std::fs;
-use std::io::Write;
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::{Store, checksum};
-use block_io::replace::{Draft, OWNER_ONLY};
+use block_io::replace::replace;
 
 /// The content of the file `claims`. Only the process with the volume's exclusive lock changes it.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Claims {
     /// The claim of the last user. `None` after a command.
     last: Option<Uuid>,
+    /// True once the guest of `last` has stopped, with all its writes on the drive.
+    #[serde(default)]
+    has_departed: bool,
     /// The newest comes last.
     followed: VecDeque<Followed>,
 }
@@ -31,6 +34,8 @@ struct Followed {
     claim: Uuid,
     /// When the data was last written before that user. `None` on a block device, which keeps no such time.
     last_write: Option<SystemTime>,
+    #[serde(default)]
+    has_departed: bool,
 }
 
 impl Claims {
@@ -45,12 +50,25 @@ impl Claims {
         followed.last_write.is_none() || followed.last_write != store.last_write()
     }
 
+    /// Whether the folder has all that the guest of this claim wrote before it departed.
+    pub fn has_departure(&self, claim: Uuid) -> bool {
+        let is_last = self.last == Some(claim) && self.has_departed;
+        is_last || self.followed.iter().any(|followed| followed.claim == claim && followed.has_departed)
+    }
+
+    /// Notes that the guest of this claim has stopped, and may be saved. Returns whether the note is stored.
+    pub fn note_departure(mut self, store: &Store, claim: Uuid) -> bool {
+        self.has_departed = true;
+        self.last == Some(claim) && self.write(store)
+    }
+
     /// Notes the claim of a guest or a program. `resumed` is the same guest's claim before.
     pub fn note_claim(mut self, store: &Store, claim: Uuid, resumed: Option<Uuid>) {
         if self.last != resumed {
             self.follow_last(store);
         }
         self.last = Some(claim);
+        self.has_departed = false;
         self.write(store);
     }
 
@@ -67,18 +85,14 @@ impl Claims {
         if self.followed.len() >= FOLLOWED_MAX {
             self.followed.pop_front();
         }
-        self.followed.push_back(Followed { claim, last_write: store.last_write() });
+        self.followed.push_back(Followed { claim, last_write: store.last_write(), has_departed: self.has_departed });
     }
 
-    /// Replaces the file. The volume is used without that, too, as it has to be on a full disk.
-    fn write(&self, store: &Store) {
-        // Without a sync: after a power loss, no guest resumes.
-        let fill = |file: &mut fs::File| file.write_all(&checksum::render_line(self));
-        if let Err(error) =
-            Draft::write(store.dir(), CLAIMS_FILE, OWNER_ONLY, fill).and_then(|mut draft| draft.install())
-        {
-            log::debug!("{}: the claim is not noted: {}", store.dir().display(), error.into_parts().1);
-        }
+    /// Replaces the file durably, as a saved guest outlasts a power loss, and returns whether that has worked. The volume is
+    /// used in any case, as it has to be on a full disk.
+    fn write(&self, store: &Store) -> bool {
+        let written = replace(store.dir(), CLAIMS_FILE, &checksum::render_line(self));
+        written.inspect_err(|error| log::debug!("the claim is not noted: {error}")).is_ok()
     }
 }
 

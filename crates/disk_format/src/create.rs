@@ -50,7 +50,8 @@ pub fn create(
         Content::Zeros | Content::Origin(..) => None,
     };
     let has_sums = has_sums && !is_too_large_for_sums(dir, superblock);
-    let has_sums = has_sums && !device.as_ref().is_some_and(Device::may_be_written_elsewhere);
+    // A rollback by LVM or ZFS, or another host, writes a device past this folder's sums.
+    let has_sums = has_sums && device.is_none();
     let origin = match content {
         Content::Origin(origin, _) => Some(origin),
         Content::Zeros | Content::Device(_) => None,
@@ -187,19 +188,6 @@ impl Device {
         // /dev/disk/by-* stay the same after a reboot, and the ones that they point to may not.
         let path = std::path::absolute(path).map_err(StoreError::io(path, "resolve"))?;
         Ok(Device { path, file })
-    }
-
-    /// Whether other hosts may write the device past this folder's sums. Warns if so.
-    fn may_be_written_elsewhere(&self) -> bool {
-        let is_on_network = device::is_on_network(&self.file);
-        if is_on_network {
-            log::warn!(
-                "{}: the volume gets no checksums, because other hosts may reach this device. If all hosts use this one \
-                 directory, run `sealblk disk set DISK --checksums on`",
-                self.path.display()
-            );
-        }
-        is_on_network
     }
 }
 

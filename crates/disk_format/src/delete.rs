@@ -17,8 +17,8 @@ use super::holds::HoldFolder;
 use super::layers::LayerList;
 use super::record_file::{RecordFile, SPARE_SUFFIX};
 use super::{
-    DATA_FILE, LockHolder, LockMode, SUPERBLOCK_FILE, StoreError, Superblock, layers, lock, open_data, open_folder,
-    origin_link, read_record, read_superblock, superblock_file,
+    DATA_FILE, LockHolder, LockMode, SUPERBLOCK_FILE, Store, StoreError, Superblock, layers, lock, open_data,
+    open_folder, origin_link, read_record, read_superblock, superblock_file,
 };
 
 /// What the folder of a volume says of the volume's family, also while the volume is being deleted.
@@ -123,6 +123,29 @@ fn remove_data(dir: &Path) -> Result<(), StoreError> {
         remove(&dir.join(format!("{name}{SPARE_SUFFIX}")))?;
     }
     Ok(())
+}
+
+impl Store {
+    /// Removes the files that releases before 0.9.0 do not know, and would not delete with the volume. Later releases make
+    /// them anew. The caller must hold the exclusive locks.
+    pub fn remove_files_of_0_9(&self) -> Result<(), StoreError> {
+        let layers = self.dir().join(layers::folder::FOLDER);
+        // The twins count only beside this file.
+        remove(&layers.join("0.marks"))?;
+        if let Ok(folder) = File::open(&layers) {
+            sync(&folder, &layers)?;
+        }
+        let entries = [self.dir(), &layers].into_iter().flat_map(fs::read_dir).flatten().flatten();
+        for entry in entries {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let is_of_layer = entry.path().starts_with(&layers)
+                && [".twin", ".changing", ".flight"].iter().any(|end| name.ends_with(end));
+            if is_of_layer || name == "data.flight" || name == crate::last_flush::LAST_FLUSH_FILE {
+                remove(&entry.path())?;
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Frees the path of a deleted volume that has clones, by moving it to its [`kept_folder`]. Returns that.

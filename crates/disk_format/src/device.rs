@@ -100,26 +100,6 @@ pub fn linked_device(dir: &Path) -> Option<PathBuf> {
     dir.join(DATA_FILE).read_link().ok()
 }
 
-/// Whether `data` is a device that lies on a storage network, directly or below LVM, RAID or multipath.
-pub fn is_on_network(data: &File) -> bool {
-    matches!(folder_in_sysfs(data), Ok(Some(folder)) if leads_to_network(&folder))
-}
-
-/// The same for the device whose folder in sysfs is `folder`.
-fn leads_to_network(folder: &Path) -> bool {
-    let Ok(folder) = folder.canonicalize() else { return false };
-    let is_of_network = |part: &str| NETWORK_PARTS.iter().any(|start| part.starts_with(start));
-    if folder.iter().filter_map(|part| part.to_str()).any(is_of_network) {
-        return true;
-    }
-    let disk = if folder.join("partition").exists() { folder.join("..") } else { folder };
-    let lower = ["slaves", "multipath"].into_iter().flat_map(|name| fs::read_dir(disk.join(name)));
-    lower.flatten().flatten().any(|device| leads_to_network(&device.path()))
-}
-
-/// How names begin on the path in sysfs of a device of iSCSI, Fibre Channel, NVMe over Fabrics, Ceph, DRBD or NBD.
-const NETWORK_PARTS: [&str; 6] = ["session", "rport-", "nvme-fabrics", "rbd", "drbd", "nbd"];
-
 /// Compares a recorded identity with that of the device whose folder in sysfs is `folder`.
 fn compare(recorded: &DeviceIdentity, folder: &Path, device: PathBuf, dir: &Path) -> Result<(), StoreError> {
     let present = DeviceIdentity::described_in(folder);
@@ -249,20 +229,6 @@ mod tests {
         );
         assert_eq!(identity("md127", &[("md/uuid", "3f2a-77\n")]), "md-uuid 3f2a-77\n");
         assert_eq!(identity("vda", &[("serial", "\n")]), "");
-    }
-
-    #[test]
-    fn network_is_found_below_other_devices() {
-        let root = tempfile::tempdir().unwrap();
-        let disk = |name| described(root.path(), name, &[("slaves/.keep", "")]);
-        let local = disk("pci0000:00/ata1/host0/block/sda");
-        let remote = disk("platform/host3/session1/target3:0:0/block/sdb");
-        let mapped = disk("virtual/block/dm-0");
-        let partition = described(root.path(), "virtual/block/dm-0/dm-0p1", &[("partition", "1")]);
-        symlink(&local, mapped.join("slaves/sda")).unwrap();
-        assert!(!leads_to_network(&local) && !leads_to_network(&partition));
-        symlink(&remote, mapped.join("slaves/sdb")).unwrap();
-        assert!(leads_to_network(&remote) && leads_to_network(&mapped) && leads_to_network(&partition));
     }
 
     #[test]

@@ -4,12 +4,15 @@
 //! has a field which must not be ignored names a flag in its field `features`. A sealblk that does not know the flag
 //! refuses the record, and says that a newer version is needed. Such a record is not damaged.
 
+use std::path::Path;
+
 use serde::Deserialize;
 
+use crate::{StoreError, read_view_record, superblock_file};
 use model::{DIVERGED_FEATURE, KEPT_FEATURE, ORIGIN_FEATURE, SNAPSHOTS_FEATURE};
 
 /// The features that this sealblk knows.
-const KNOWN: &[&str] =
+pub const KNOWN: &[&str] =
     &[crate::layers::FEATURE, crate::sums::FEATURE, SNAPSHOTS_FEATURE, ORIGIN_FEATURE, KEPT_FEATURE, DIVERGED_FEATURE];
 
 /// The feature flags of a record, parsed without the rest of it.
@@ -20,7 +23,7 @@ pub struct Features {
 }
 
 impl Features {
-    pub(crate) fn has(&self, name: &str) -> bool {
+    pub fn has(&self, name: &str) -> bool {
         self.features.iter().any(|feature| feature == name)
     }
 
@@ -28,6 +31,19 @@ impl Features {
     pub fn check(&self) -> Result<(), UnknownFeatures> {
         check(&self.features)
     }
+}
+
+/// The feature flags of the volume in `dir`, with those of the last view that it has accepted. Needs no lock.
+pub fn of_folder(dir: &Path) -> Result<Features, StoreError> {
+    let file = superblock_file(dir);
+    let superblock = file.read().map_err(StoreError::io(&file.path(), "read"))?;
+    let view = read_view_record(dir)?.unwrap_or_default();
+    let mut features = Vec::new();
+    // No release opens a damaged record.
+    for record in [superblock, view].iter().filter_map(|record| serde_json::from_slice::<Features>(record).ok()) {
+        features.extend(record.features);
+    }
+    Ok(Features { features })
 }
 
 /// Fails if a record with these feature flags needs a newer sealblk.

@@ -278,7 +278,7 @@ impl Store {
         }
     }
 
-    /// Creates a volume with sums in `dir`, and opens it with [`LockMode::Exclusive`].
+    /// Creates a volume in `dir`, and opens it with [`LockMode::Exclusive`]. It has sums unless it is on a device.
     ///
     /// It creates the folder, too, but not its parent. `data` becomes a sparse file of the volume's size, or a link to
     /// `device`: a block device or file that is long enough, and whose content is kept. A failed creation can be

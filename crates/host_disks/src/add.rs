@@ -22,8 +22,10 @@ use crate::{Caller, DiskError, Host, crash, hidden, remove};
 use crypto::xts::XtsKey;
 use disk_format::SectorSize;
 use keys::generate::new_volume_key;
+use manager::installed::DiskFile;
 use manager::operations::clone::{NewClone, clone};
 use manager::operations::create::{Image, NewCopies, NewDisk, NewPlace, create};
+use manager::orders::{Order, Terms, give};
 use manager::{Handle, SnapshotRef, VolumeOptions};
 use model::{DiskName, FailureMode, NewMember, SnapshotName};
 
@@ -37,6 +39,8 @@ pub struct AddRequest {
     /// The source of the key of the origin's volume, unless its disk's settings name it.
     pub source_key: Option<String>,
     pub sector_size: Option<SectorSize>,
+    /// `None` for the default.
+    pub has_checksums: Option<bool>,
     /// The block device for the sectors, in place of a sparse file.
     pub device: Option<PathBuf>,
     /// True if the device is taken whatever it contains.
@@ -321,6 +325,10 @@ impl<'a> Addition<'a> {
 
     fn serve(&mut self) -> Result<(), DiskError> {
         self.creation.note_volume(self.host)?;
+        if let Some(has_checksums) = self.request.has_checksums {
+            let disk = DiskFile::read(&self.host.root.disk_file(&self.request.name))?;
+            give::<()>(&self.host.volume_of(&disk)?, &Order::SetSums(has_checksums), Terms::default())?;
+        }
         self.creation.serve(self.host)
     }
 

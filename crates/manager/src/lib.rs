@@ -44,6 +44,7 @@ pub mod settings;
 pub mod settings_edit;
 #[cfg(any(test, feature = "testing"))]
 pub mod simulation;
+pub mod times;
 pub mod upkeep;
 pub mod wrapped_keys;
 

@@ -16,21 +16,29 @@ pub struct Change {
     name: String,
     /// `None` removes the setting.
     value: Option<String>,
+    /// If set, the lines of a setting that is removed stay as comments, which begin with this text.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    remark: Option<String>,
 }
 
 impl Change {
     pub fn set(name: &str, value: impl ToString) -> Change {
-        Change { name: name.to_owned(), value: Some(value.to_string()) }
+        Change { name: name.to_owned(), value: Some(value.to_string()), remark: None }
     }
 
     pub fn remove(name: &str) -> Change {
-        Change { name: name.to_owned(), value: None }
+        Change { name: name.to_owned(), value: None, remark: None }
+    }
+
+    /// Turns the lines of a setting into comments that begin with `remark`.
+    pub fn hide(name: &str, remark: &str) -> Change {
+        Change { remark: Some(remark.to_owned()), ..Change::remove(name) }
     }
 
     /// Whether a line of a file has this setting.
     fn is_for(&self, line: &[u8]) -> bool {
-        let Some(rest) = line.strip_prefix(self.name.as_bytes()) else { return false };
-        rest.trim_ascii_start().starts_with(b":")
+        let Some(colon) = line.iter().position(|&byte| byte == b':') else { return false };
+        String::from_utf8_lossy(&line[..colon]).trim().trim_matches(['"', '\'']) == self.name
     }
 
     /// The line of a file with this setting. Empty for a setting that is removed.
@@ -81,21 +89,44 @@ fn write_draft(file: &Path, changes: &[Change]) -> io::Result<Draft> {
 fn changed_text(content: &[u8], changes: &[Change]) -> Vec<u8> {
     let lines: Vec<&[u8]> = content.split_inclusive(|byte| *byte == b'\n').collect();
     let mut text = Vec::new();
+    let mut found = Vec::new();
+    // All names have the indentation of the first one. A line with more goes on with the value above it.
+    let margin =
+        lines.iter().find(|line| has_content(line) && !line.starts_with(b"---")).map_or(0, |line| indentation(line));
+    let mut current: Option<&Change> = None;
     for line in &lines {
-        match changes.iter().find(|change| change.is_for(line)) {
-            Some(change) => text.extend_from_slice(change.line().as_bytes()),
+        let is_first = has_content(line) && indentation(line) <= margin;
+        if is_first {
+            current = changes.iter().find(|change| change.is_for(line));
+            found.extend(current.map(|change| &change.name));
+        }
+        match current.filter(|_| has_content(line)) {
             None => text.extend_from_slice(line),
+            Some(Change { remark: Some(remark), .. }) => text.extend([b"# ", remark.as_bytes(), line].concat()),
+            Some(change) if is_first && change.value.is_some() => {
+                text.extend([&line[..margin.min(indentation(line))], change.line().as_bytes()].concat());
+            }
+            Some(_) => {}
         }
     }
     if !text.is_empty() && !text.ends_with(b"\n") {
         text.push(b'\n');
     }
     for change in changes {
-        if !lines.iter().any(|line| change.is_for(line)) {
+        if !found.contains(&&change.name) {
             text.extend_from_slice(change.line().as_bytes());
         }
     }
     text
+}
+
+/// Whether a line is neither empty nor a comment.
+fn has_content(line: &[u8]) -> bool {
+    line.trim_ascii().first().is_some_and(|&byte| byte != b'#')
+}
+
+fn indentation(line: &[u8]) -> usize {
+    line.iter().take_while(|&&byte| byte == b' ').count()
 }
 
 #[cfg(test)]

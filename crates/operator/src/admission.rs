@@ -20,7 +20,7 @@ use crate::provisioning;
 use crate::pvc::Pvc;
 use crate::review::{self, BadReview, parse};
 use crate::server::{Review, Reviewed};
-use crate::{classes, evictions};
+use crate::{classes, evictions, namespace_keys};
 use crate::{machines, migrations};
 use keys::names::{NameError, SECRET_NAME_ANNOTATION};
 use process::log_limit::LogLimit;
@@ -86,6 +86,7 @@ impl Review for Admission {
             Reviewed::Volume => key_place::review(body),
             Reviewed::Machine => machines::review(&self.client, body).await,
             Reviewed::Eviction => evictions::review(&self.client, body).await,
+            Reviewed::NamespaceKey => namespace_keys::review(body),
             Reviewed::Migration => migrations::review(&self.client, body).await,
         }
     }

@@ -25,6 +25,7 @@
 //! | `key_place` | names the volume's Secret in a new PersistentVolume |
 //! | `migrations` | refuses live migrations that would fail because of a disk |
 //! | `evictions` | holds the eviction of a storage node's guard that does not run |
+//! | `namespace_keys` | refuses a change that would drop a namespace's key |
 //! | `machines` | names sealblk's disks on virtual machines of KubeVirt |
 //! | `review`, `server`, [`certificate`] | the format of reviews, their HTTPS server, and its certificate |
 //! | `classes`, `encryption` | whether a PVC or its StorageClass asks for encryption |
@@ -46,6 +47,7 @@ mod key_place;
 mod last_key;
 mod machines;
 mod migrations;
+mod namespace_keys;
 mod own_key;
 pub mod process;
 mod protection;

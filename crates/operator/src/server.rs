@@ -60,6 +60,8 @@ pub enum Reviewed {
     Migration,
     /// `/evictions`: the eviction of a guard.
     Eviction,
+    /// `/namespace-keys`: a change that would drop a namespace's key.
+    NamespaceKey,
 }
 
 impl Reviewed {
@@ -72,6 +74,7 @@ impl Reviewed {
             "/machines" => Some(Reviewed::Machine),
             "/migrations" => Some(Reviewed::Migration),
             "/evictions" => Some(Reviewed::Eviction),
+            "/namespace-keys" => Some(Reviewed::NamespaceKey),
             _ => None,
         }
     }

@@ -30,6 +30,8 @@ pub struct Service {
     read_only: bool,
     ownership: Box<dyn Ownership>,
     fill: FillSettings,
+    /// True if a guest that was migrated or restored here goes on whatever it has left.
+    trusts_arrivals: bool,
     state: Mutex<State>,
     /// Notified when the volume's user changes, for waiting programs and guests.
     changed: Condvar,
@@ -87,6 +89,11 @@ pub trait Ownership: Send + Sync {
     ///
     /// After an error, writes since the guest's last flush may be lost.
     fn rest(&self, attachment: Arc<Attachment>) -> io::Result<()>;
+
+    /// The version of the content that the guest of a claim has just left [at rest](Self::rest). `None` if there is none.
+    fn version_at_rest(&self, _claim: Uuid) -> Option<ContentVersion> {
+        None
+    }
 
     /// Ends the claim that this process may keep while at rest, so that the next claim can tell a resuming guest
     /// whether others have written.
@@ -163,13 +170,39 @@ pub struct Guest {
     /// The [claim](Attachment::claim) under which the guest last used the disk through the same VMM. `None` if it has
     /// migrated here, because then the writes since are its own.
     pub last_claim: Option<Uuid>,
+    /// How the guest has left its volume, if it was migrated or restored here and has brought a record of that.
+    pub departure: Option<Departure>,
     /// How many of the guest's queues are ready to start.
     pub queues: usize,
     /// True for a program on this host instead of a guest. A program never resumes under another claim.
     pub is_program: bool,
 }
 
+/// The volume that a guest has left, and its content at that moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Departure {
+    pub volume: Uuid,
+    /// `None` if it is not known.
+    pub version: Option<ContentVersion>,
+}
+
+/// A value by which a volume can tell whether it was written since.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ContentVersion {
+    /// For a volume in one folder: the claim of the guest.
+    Claim(Uuid),
+    /// The same, where the folder has recorded the end of the claim. An older copy of the folder lacks that record.
+    NotedClaim(Uuid),
+    /// For a volume with copies: the latest stamp in its region table.
+    LastWrite(u64),
+}
+
 impl Guest {
+    /// The content that a guest expects which was migrated or restored here.
+    pub fn expected_version(&self) -> Option<ContentVersion> {
+        self.departure?.version
+    }
+
     /// The claim from which the guest resumes, or `None` if it does not resume.
     pub fn last_served(&self) -> Option<Uuid> {
         if self.goes_on { self.last_claim } else { None }
@@ -196,6 +229,12 @@ pub enum ClaimError {
          systems: restart it"
     )]
     Changed,
+    /// The guest was saved or migrated, and the disk was written since.
+    #[error(
+        "the disk has changed since this virtual machine was saved, as by a revert or an import, and the machine would damage \
+         its file systems: discard the saved state, and start the machine anew"
+    )]
+    ChangedSinceSaved,
     /// The guest resumes, and has used another volume until now.
     #[error(
         "the virtual machine has been running on volume {used}, and would damage this one: serve that volume on this socket, or restart the machine"
@@ -222,7 +261,7 @@ impl ClaimError {
     /// Whether every later claim for the same guest fails, too, because the volume has had another user.
     pub fn is_final(&self) -> bool {
         match self {
-            ClaimError::Changed => true,
+            ClaimError::Changed | ClaimError::ChangedSinceSaved => true,
             ClaimError::Failed(error) => matches!(error.downcast_ref(), Some(AttachError::Fenced { .. })),
             _ => false,
         }
@@ -272,6 +311,7 @@ impl Service {
             read_only,
             ownership,
             fill: FillSettings::default(),
+            trusts_arrivals: false,
             state: Mutex::default(),
             changed: Condvar::new(),
             log_limit,
@@ -281,6 +321,16 @@ impl Service {
     /// Sets when and how fast a clone is filled. The lowest rate holds for merges, too.
     pub fn with_fill(self, fill: FillSettings) -> Service {
         Service { fill, ..self }
+    }
+
+    /// Sets whether a guest that was migrated or restored here may go on although it has left other content.
+    pub fn trusting_arrivals(self, trusts_arrivals: bool) -> Service {
+        Service { trusts_arrivals, ..self }
+    }
+
+    /// What the guest of a claim has left, now that its rings have stopped.
+    pub fn departure(&self, claim: Uuid) -> Departure {
+        Departure { volume: self.volume.id(), version: self.ownership.version_at_rest(claim) }
     }
 
     pub fn volume(&self) -> &Volume {
@@ -294,7 +344,11 @@ impl Service {
 
     /// Returns the attachment on which to start a ring. The first ring claims the volume, unless the guest [has
     /// left](Ownership::claim).
-    pub fn claim(&self, guest: Guest, is_there: &dyn Fn() -> bool) -> Result<Arc<Attachment>, ClaimError> {
+    pub fn claim(&self, mut guest: Guest, is_there: &dyn Fn() -> bool) -> Result<Arc<Attachment>, ClaimError> {
+        guest.departure.take_if(|_| self.trusts_arrivals);
+        if let Some(departure) = guest.departure.filter(|departure| departure.volume != self.volume.id()) {
+            return Err(ClaimError::OtherVolume { used: departure.volume });
+        }
         let mut state = self.without_programs()?;
         if let Some(VolumeUser::Guest(attachment, _)) = &state.claimed {
             return Ok(attachment.clone());

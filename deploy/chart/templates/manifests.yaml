@@ -13,6 +13,9 @@
   {{- $object := fromYaml $text -}}
   {{- if has $object.kind (list "Deployment" "DaemonSet") -}}
     {{- include "sealblk.pod" (dict "pod" $object.spec.template "values" $values) -}}
+    {{- if and (eq $object.metadata.name "sealblk-controller") (ne $values.image ($.Files.Get "defaults.yaml" | fromYaml).image) -}}
+      {{- $_ := set $object.metadata "annotations" (merge (dict "sealblk.io/chart" $.Chart.Version) ($object.metadata.annotations | default dict)) -}}
+    {{- end -}}
     {{- $text = toYaml $object -}}
   {{- else if eq $object.kind "PodTemplate" -}}
     {{- include "sealblk.pod" (dict "pod" $object.template "values" $values) -}}

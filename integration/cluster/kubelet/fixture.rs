@@ -9,7 +9,7 @@ use support::cluster::{Cluster, Program, binary};
 use support::helm::Helm;
 use support::nodes::succeed;
 use support::paths::sealblk_program;
-use support::wait_until;
+use support::{releases, wait_until};
 use tempfile::TempDir;
 
 use super::node::Node;
@@ -33,6 +33,11 @@ pub struct Fixture {
 impl Fixture {
     /// Returns when every kubelet knows the driver, and both Deployments are available.
     pub fn start() -> Fixture {
+        Fixture::start_with(None)
+    }
+
+    /// The same with the chart and the program of the last release, if that program is given.
+    pub fn start_with(released: Option<&Path>) -> Fixture {
         let cluster = Cluster::start(&API_SERVER_FLAGS);
         let mut redirect = Command::new("iptables");
         redirect.args("--table nat --append PREROUTING --destination 10.0.0.1 --protocol tcp --dport 443".split(' '));
@@ -40,6 +45,7 @@ impl Fixture {
         let programs = [cluster.start_controller_manager_with_grace(GRACE), cluster.start_scheduler()];
         let layer = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for the nodes");
         let mut make = Command::new(Path::new(FOLDER).join("layer"));
+        make.envs(released.map(|program| ("RELEASED", program)));
         succeed(make.arg(layer.path()).arg(binary("kubelet")).arg(sealblk_program()));
         let nodes = (0..NODES).map(|index| Node::boot(&cluster, index, layer.path())).collect();
         let namespace = cluster.namespace("vms");
@@ -51,14 +57,17 @@ impl Fixture {
         fixture.certify_as_first_release(&fixture.nodes[0]);
         monitoring::define_kinds(&fixture.cluster);
         let helm = Helm::new(&fixture.cluster);
-        helm.run(&[
-            "install",
-            "sealblk",
-            &helm.chart,
-            "--take-ownership",
-            "--values",
-            &format!("{FOLDER}/values.yaml"),
-        ]);
+        let values = format!("{FOLDER}/values.yaml");
+        let install = ["install", "sealblk", "--take-ownership", "--values", &values];
+        if released.is_some() {
+            let chart = helm.released(releases::COMMIT, "localhost/sealblk").chart;
+            let version = chart.rsplit('-').next().and_then(|file| file.strip_suffix(".tgz")).expect("a version");
+            fixture.tag_image("released", version);
+            fixture.tag_image("test", env!("CARGO_PKG_VERSION"));
+            helm.run(&[&install[..], &[&chart, "--set", &format!("image=localhost/sealblk:{version}")]].concat());
+        } else {
+            helm.run(&[&install[..], &[&helm.chart]].concat());
+        }
         wait_until("the controllers on node-a", || fixture.nodes_of_controllers() == ["node-a"; 4]);
         fixture.cluster.kubectl(&[&["uncordon"], &later[..]].concat());
         for node in &fixture.nodes[..COPIES] {
@@ -75,6 +84,13 @@ impl Fixture {
         let all_serve = ["wait", "deployment", "--all", "--for=condition=Available", "--timeout=180s"];
         fixture.cluster.kubectl(&[&["-n", SYSTEM], &all_serve[..]].concat());
         fixture
+    }
+
+    fn tag_image(&self, present: &str, new: &str) {
+        for node in &self.nodes {
+            node.host
+                .run(&format!("ctr --namespace k8s.io images tag localhost/sealblk:{present} localhost/sealblk:{new}"));
+        }
     }
 
     /// The nodes of the pods `sealblk-controller`, and then those of the pods `sealblk-csi`.

@@ -10,6 +10,7 @@
 //! | `backups` | the CronJob and the pod of `deploy/backup` |
 //! | `outages` | the faults from which databases come back by themselves |
 //! | `monitoring` | a Prometheus with what the chart gives its operator |
+//! | `upgrade` | the upgrade of such a cluster by Helm |
 //! | `steps` | prints the time of each step |
 //!
 //! Needs root.
@@ -25,3 +26,4 @@ mod outages;
 mod registrar;
 mod scenarios;
 mod steps;
+mod upgrade;

@@ -5,14 +5,17 @@ use std::process::Command;
 use std::time::Instant;
 
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use support::PATIENCE;
 use support::cluster::Cluster;
 use support::helm::Helm;
 use support::nodes::fail;
 use support::paths::sealblk_program;
+use support::releases;
 use tempfile::TempDir;
 
 use super::admission::secret_name;
+use super::commands::documented;
 use super::controller::{
     CONTROLLER_ACCOUNT, DEPLOY, NODE_ACCOUNT, Replica, SYSTEM, await_key, bind_keys, claim, encrypted, start_process,
 };
@@ -87,9 +90,18 @@ fn helm_chart_installs_the_manifests_and_its_removal_keeps_volumes() {
     // On such a cluster the nodes' pods would never start.
     let refusal = fail(&mut helm.command(&["template", chart, "--kube-version", "1.28.0"]));
     assert!(refusal.contains("kubeVersion: >=1.29"), "{refusal}");
-    for mistake in ["fenceAllPod=true", "kubeletDir=/my kubelet", "csi.resources.limit.memory=1Gi"] {
-        let refusal = fail(&mut helm.command(&["template", chart, "--set", mistake]));
-        assert!(refusal.contains("schema"), "{refusal}");
+    assert!(fail(&mut helm.command(&["template", chart, "--set", "kubeletDir=/my kubelet"])).contains("schema"));
+    // Release 0.7.0 has taken any value.
+    let unknown =
+        "fenceAllPod=true,csi.resources.limit.memory=1Gi,x-anchor.a=b,monitoring.enabled=true,defaultClass=no";
+    let notes = helm.run(&["install", "sealblk", chart, "--dry-run=client", "--set", unknown]);
+    assert!(notes.contains("no effect: csi.resources.limit fenceAllPod monitoring.enabled x-anchor"), "{notes}");
+    for time in ["1w", "1y", "48h", "3660d", "7 days", "never", "0d", "12h", "11y", "1x", "soon"] {
+        let values = format!("backup.enabled=true,backup.verify={time}");
+        let is_rendered = helm.command(&["template", chart, "--set", &values]).output().unwrap().status.success();
+        let mut job = std::process::Command::new(support::paths::sealblk_program());
+        let is_taken = job.args(["backup", "pvcs", "--verify", time, "--help"]).output().unwrap().status.success();
+        assert_eq!(is_rendered, is_taken, "{time}");
     }
     let keeps_none = "backup.enabled=true,backup.keepDaily=0,backup.keepWeekly=0";
     assert!(fail(&mut helm.command(&["template", chart, "--set", keeps_none])).contains("would keep no backup"));
@@ -137,6 +149,48 @@ fn helm_chart_installs_the_manifests_and_its_removal_keeps_volumes() {
     assert!(cluster.kubectl(&["get", "storageclass", "sealblk"]).contains("(default)"));
     assert!(!cluster.kubectl(&["get", "storageclass", "sealblk-ext4"]).contains("(default)"));
     assert_values_reach_their_pods(&cluster);
+}
+
+#[test]
+fn documented_helm_upgrades_bring_the_new_image_to_every_chart_up_to_the_last_release() {
+    for commit in ["8732e75", releases::COMMIT] {
+        let cluster = Cluster::start(&[]);
+        let helm = Helm::new(&cluster);
+        let released = helm.released(commit, "registry.example/sealblk");
+        let new_image = format!("registry.example/sealblk:{}", env!("CARGO_PKG_VERSION"));
+        let images = |kinds: &str| {
+            let objects = cluster.kubectl(&["get", kinds, "-A", "-o", "jsonpath={..image}"]);
+            objects.split(' ').filter(|image| image.contains("sealblk")).map(str::to_owned).collect::<BTreeSet<_>>()
+        };
+        helm.run(&["install", "sealblk", &released.chart]);
+        cluster.kubectl(&["apply", "-k", &format!("{}/backup", released.deploy)]);
+
+        let without_operator = "monitoring.podMonitor=false,monitoring.prometheusRule=false";
+        helm.run_documented(
+            &documented("kubernetes/monitoring.md", "## Collect metrics"),
+            &["--set", without_operator],
+        );
+        assert_eq!(images("daemonsets"), BTreeSet::from([new_image.clone()]), "{commit}");
+        helm.run(&["rollback", "sealblk"]);
+        helm.run_documented(&documented("upgrade.md", "### With Helm"), &["--set", "backup.enabled=true,image=null"]);
+        assert_eq!(images("daemonsets,deployments,cronjobs").len(), 1, "{commit}");
+
+        // A tag of the user's own says nothing about the release.
+        helm.run(&["uninstall", "sealblk"]);
+        helm.run(&[
+            "install",
+            "sealblk",
+            &released.chart,
+            "--take-ownership",
+            "--force-conflicts",
+            "--set",
+            "image=own:a",
+        ]);
+        let upgrade = ["upgrade", "sealblk", &helm.chart, "--reuse-values"];
+        assert!(fail(&mut helm.command(&upgrade)).contains("is that of the earlier release"));
+        helm.run(&[&upgrade[..], &["--set", "image=own:b"]].concat());
+        helm.run(&upgrade);
+    }
 }
 
 fn assert_values_reach_their_pods(cluster: &Cluster) {

@@ -15,6 +15,7 @@ mod kms;
 mod large_objects;
 mod machines;
 mod memory;
+mod namespace_keys;
 mod node_certificates;
 mod permissions;
 mod protection;

@@ -7,6 +7,15 @@ use support::wait_until;
 use super::{Host, PACKAGES};
 
 #[test]
+fn disk_is_added_without_checksums_on_request() {
+    let host = Host::with_package();
+    host.run("sealblk disk add golden --size 4M --checksums off && sealblk disk snapshot golden@v1");
+    host.run("sealblk disk add vm-1 --from golden@v1 --checksums off && sealblk disk add vm-2 --size 4M");
+    let with_checksums = host.run("cd /var/lib/sealblk && grep --files-with-matches sums */volume.json");
+    assert_eq!(with_checksums, "vm-2/volume.json\n");
+}
+
+#[test]
 fn disk_is_added_and_removed_as_a_whole() {
     let host = Host::with_package();
     let before = host.everything();

@@ -1,9 +1,19 @@
 //! Installing the package into an image, and removing it.
 
-use support::host::PACKAGES;
+use std::process::Command;
+
+use support::host::{PACKAGES, check};
 
 use super::Host;
 use super::SETTINGS;
+
+#[test]
+fn lintian_finds_no_error_in_the_package() {
+    let folder = tempfile::tempdir().unwrap();
+    let package = folder.path().join("sealblk.deb");
+    super::copy_package_to(&package);
+    check(&Command::new("lintian").args(["--allow-root", "--fail-on", "error"]).arg(package).output().unwrap());
+}
 
 #[test]
 fn package_installs_without_proc() {
@@ -41,28 +51,39 @@ fn removal_of_package_names_disks_that_are_served() {
 }
 
 #[test]
-fn going_back_removes_the_sums_and_hides_the_settings_that_the_earlier_release_refuses() {
+fn going_back_undoes_what_it_can_and_is_refused_otherwise() {
     let host = Host::with_package();
-    let defaults = "queues: 2\nbackup: /srv/backups\nbackup-keep: last=3\nbackup-expire: 9d\n";
+    let defaults = "backup: /srv/backups\nbackup-keep: last=3\nbackup-expire: >-\n  9d\n";
     host.write("etc/sealblk/defaults.yaml", defaults);
-    host.run("sealblk key generate --output /etc/sealblk/keys/vm-1.yaml");
-    host.run("sealblk volume create /var/lib/sealblk/vm-1 --size 64M --key file:/etc/sealblk/keys/vm-1.yaml");
-    host.write("etc/sealblk/disks/vm-1.yaml", &format!("{SETTINGS}scrub-every: 7d\n"));
+    host.run("sealblk disk add golden --size 4M && sealblk disk snapshot golden@v1 && sealblk disk add vm-1 --from golden@v1");
+    host.run("sealblk disk remove golden --yes && echo 'scrub-every: 7d' >>/etc/sealblk/disks/vm-1.yaml");
     let go_back_to = |version: &str| {
         let control =
             format!("Package: sealblk\nVersion: {version}\nArchitecture: all\nMaintainer: a\nDescription: a\n");
         host.run("mkdir --parents /srv/earlier/DEBIAN");
         host.write("srv/earlier/DEBIAN/control", &control);
-        host.run("dpkg-deb --build /srv/earlier && dpkg --install /srv/earlier.deb 2>&1")
+        // dpkg asks this script when that of the present package has failed.
+        host.write("srv/earlier/DEBIAN/prerm", "#!/bin/sh\n");
+        host.run("chmod 755 /srv/earlier/DEBIAN/prerm && dpkg-deb --build /srv/earlier && dpkg --install /srv/earlier.deb 2>&1 || true")
     };
-    let in_force = || host.run("grep --invert-match '^#' /etc/sealblk/defaults.yaml");
+    let in_force = || host.run("grep --invert-match '^#' /etc/sealblk/defaults.yaml || true");
+    let with_checksums =
+        || host.run("grep --files-with-matches --recursive --include volume.json sums /var/lib/sealblk | wc --lines");
+
+    let refusal = go_back_to("0.5.0-1");
+    assert!(refusal.contains("FIRST fill all clones"), "{refusal}");
+    assert_eq!(host.run("dpkg-query --show --showformat '${Status}' sealblk"), "install ok installed");
+    assert_eq!((in_force().as_str(), with_checksums().as_str()), (defaults, "2\n"));
 
     go_back_to("0.7.0-1");
-    host.run("! grep sums /var/lib/sealblk/vm-1/volume.json && ! grep ^scrub /etc/sealblk/disks/vm-1.yaml");
-    assert_eq!(in_force(), defaults.replace("backup-expire: 9d\n", ""));
+    host.run("! grep ^scrub /etc/sealblk/disks/vm-1.yaml && ! command -v sealblk");
+    assert_eq!(
+        (in_force().as_str(), with_checksums().as_str()),
+        ("backup: /srv/backups\nbackup-keep: last=3\n", "0\n")
+    );
     host.install_package();
-    assert!(go_back_to("0.6.0-1").contains("makes no backups"));
-    assert_eq!(in_force(), "queues: 2\n");
+    assert!(go_back_to("0.6.0-1").contains("0.6.0 refuses backup"));
+    assert_eq!(in_force(), "");
     host.install_package();
     assert_eq!(in_force(), defaults);
 }

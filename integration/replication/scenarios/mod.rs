@@ -33,6 +33,7 @@ mod resync;
 mod room;
 mod rot;
 mod sandbox;
+mod saved_guests;
 mod scrub;
 mod sealed_backups;
 mod snapshot_reads;

@@ -346,6 +346,7 @@ fn disk_of_the_last_release_gets_sums_under_its_guest_and_goes_back_without_them
     let mut nodes = Nodes::start_with(&Plan::USUAL, &before);
     let mut writer = nodes.serve(0, &PATIENT);
     nodes.await_in_sync(0);
+    nodes.drop_sums(0);
     let load = Load::start(&writer.socket, Model::new(FILLED / BLOCK), Manner::usual(3));
     let has_sums = |nodes: &Nodes, node| nodes.copy(node).join("data.zones").exists();
     let upgrade = |nodes: &mut Nodes, node| {
@@ -359,9 +360,8 @@ fn disk_of_the_last_release_gets_sums_under_its_guest_and_goes_back_without_them
     assert!(!integrity(&nodes).sums && !has_sums(&nodes, 0));
 
     nodes.volume(0, "set", &["--sums", "on"]).unwrap();
-    wait_until("the sums of the upgraded nodes", || has_sums(&nodes, 0) && has_sums(&nodes, 1));
+    wait_until("the sums of all nodes", || (0..3).all(|node| has_sums(&nodes, node)));
     load.await_progress(100);
-    assert!(!has_sums(&nodes, 2));
     upgrade(&mut nodes, 2);
     nodes.await_in_sync(0);
     wait_until("sums for all data", || has_sums(&nodes, 2) && integrity(&nodes).unchecked_bytes == Some(0));

@@ -128,6 +128,8 @@ fn edition_does_not_return_after_a_writer_of_the_last_release() {
     let mut nodes = Nodes::start_with(&Plan::USUAL, &before);
     let mut writer = nodes.serve(0, &[]);
     nodes.await_in_sync(0);
+    // With checksums, the repair would restore the content, and the edition would stay.
+    nodes.drop_sums(0);
     nodes.volume(0, "snapshot", &["monday"]).expect("a snapshot");
     let mut editions = vec![edition(&nodes.view())];
     for program in [Path::new(sealblk_program()), &before] {

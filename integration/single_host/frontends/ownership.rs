@@ -301,3 +301,73 @@ fn running_guest_is_refused_another_volume_and_goes_on_with_its_own() {
     guest.reconnect(right.socket());
     assert!(guest.read(0, BYTES) == pattern(1, BYTES));
 }
+
+/// Stops the rings of a guest, as QEMU does before it saves or migrates the guest's memory.
+fn save(guest: &mut Guest) {
+    (0..guest.rings.len()).for_each(|queue| _ = guest.stop_queue(queue));
+}
+
+fn assert_cannot_arrive(guest: &mut Guest, served: &mut Served, reason: &str) {
+    assert!(catch_unwind(AssertUnwindSafe(|| guest.migrate(served.socket()))).is_err(), "the guest goes on");
+    served.wait_for("the reason", |served| served.stderr().contains(reason));
+}
+
+#[test]
+fn migrated_guest_is_refused_another_volume_and_goes_on_with_a_copy_of_its_own() {
+    let [own, other] = [(); 2].map(|()| Volume::create(Configuration::USUAL, SIZE));
+    let source = Served::start(&own);
+    let mut wrong = Served::start(&other);
+    overwrite(&wrong, &pattern(2, BYTES));
+    let mut guest = source.guest_as(Options::CLOUD_HYPERVISOR.queues(2));
+    guest.write(0, &pattern(1, BYTES));
+    save(&mut guest);
+    source.terminate().assert_clean();
+    assert_cannot_arrive(&mut guest, &mut wrong, "has been running on volume");
+
+    // The copy has other inodes and times.
+    let moved = own.folder().join("moved");
+    fs::rename(own.directory(), &moved).unwrap();
+    run(Command::new("cp").arg("--recursive").arg(&moved).arg(own.directory()));
+    let target = Served::start(&own);
+    guest.migrate(target.socket());
+    assert!(guest.read(0, BYTES) == pattern(1, BYTES));
+}
+
+#[test]
+fn saved_guest_cannot_go_on_after_an_import_a_revert_a_rollback_or_another_guest() {
+    for change in ["import", "revert", "rollback", "guest"] {
+        let volume = Volume::create(Configuration::USUAL, SIZE);
+        let command = |words: &str| {
+            let mut command = Command::new(sealblk_program());
+            run(command.current_dir(volume.folder()).arg("volume").args(words.split(' ')).args(volume.key_arguments()));
+        };
+        command("snapshot volume@empty");
+        let served = Served::start(&volume);
+        let mut guest = served.guest_as(Options::CLOUD_HYPERVISOR);
+        guest.write(0, &pattern(0, BYTES));
+        let older = volume.folder().join("older");
+        run(Command::new("cp").arg("--archive").arg(volume.directory()).arg(&older));
+        guest.write(0, &pattern(1, BYTES));
+        save(&mut guest);
+        served.terminate().assert_clean();
+        fs::write(volume.folder().join("image"), pattern(2, BYTES)).unwrap();
+        match change {
+            "import" => command("import volume image"),
+            "revert" => command("revert volume@empty"),
+            "rollback" => {
+                fs::remove_dir_all(volume.directory()).unwrap();
+                fs::rename(&older, volume.directory()).unwrap();
+            }
+            _ => overwrite(&Served::start(&volume), &pattern(2, BYTES)),
+        }
+        assert_cannot_arrive(
+            &mut guest,
+            &mut Served::start(&volume),
+            "has changed since this virtual machine was saved",
+        );
+
+        let trusting = Served::start_with(&volume, &["--trust-saved-vm"]);
+        guest.migrate(trusting.socket());
+        guest.write(0, &pattern(3, BYTES));
+    }
+}

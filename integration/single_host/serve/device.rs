@@ -228,3 +228,32 @@ fn zeroing_a_part_of_a_block_leaves_discards_as_they_are() {
     drop(guest);
     served.terminate().assert_clean();
 }
+
+#[test]
+fn device_that_is_rolled_back_is_read_unless_it_was_given_checksums() {
+    for option in ["--force", "--checksums=on"] {
+        let folder = folder();
+        let device = LoopDevice::attach(folder.path(), SIZE, 512);
+        let sealblk = |words: &str| {
+            let mut command = Command::new(sealblk_program());
+            command.current_dir(folder.path()).arg("volume").args(words.split(' '));
+            command
+        };
+        succeed(sealblk(&format!("create disk --size 1M --no-encryption {option} --device")).arg(&device.path));
+        let import = |seed| {
+            fs::write(folder.path().join("image"), pattern(seed, MIB)).unwrap();
+            succeed(&mut sealblk("import disk image --raw --no-encryption"));
+            succeed(&mut sealblk("scrub disk"));
+        };
+        import(1);
+        let snapshot = fs::read(&device.path).unwrap();
+        import(2);
+        fs::write(&device.path, snapshot).unwrap();
+        let export = || sealblk("export disk - --no-encryption");
+        if option == "--checksums=on" {
+            assert!(fail(&mut export()).contains("such as a rollback by LVM or ZFS"));
+            succeed(&mut sealblk("set disk --checksums off"));
+        }
+        assert!(succeed(&mut export()).stdout == pattern(1, MIB));
+    }
+}

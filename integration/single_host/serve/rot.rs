@@ -236,7 +236,7 @@ fn scheduled_scrub_finds_damage_that_the_guest_does_not_read() {
 }
 
 #[test]
-fn sums_come_and_go_under_a_guest_and_the_last_release_opens_a_disk_without_them() {
+fn sums_come_and_go_under_a_guest_and_the_last_release_opens_the_disk_either_way() {
     let disk = Disk(Volume::create(Configuration::USUAL, SIZE as u64));
     let served = Served::start(&disk.0);
     let load = Load::start(served.socket(), Model::new(SIZE / BLOCK), Manner::usual(5));
@@ -254,7 +254,7 @@ fn sums_come_and_go_under_a_guest_and_the_last_release_opens_a_disk_without_them
 
     let mut export = Command::new(releases::program());
     export.args(["volume", "export"]).arg(disk.0.directory()).arg("-").args(disk.0.key_arguments());
-    assert!(fail(&mut export).contains("sums"));
+    assert!(succeed(&mut export).stdout == content);
     succeed(&mut disk.command("volume set volume --sums off"));
     assert!(succeed(&mut export).stdout == content);
 }

@@ -1,19 +1,20 @@
 //! `sealblk backup prune` and `sealblk backup delete`: delete backups, and free their space.
 
-use clap::Args;
+use clap::{ArgGroup, Args};
 use serde::Serialize;
 use uuid::Uuid;
 
 use super::{Failures, TargetArg};
+use crate::cli::volume::activity::counted;
 use crate::cli::volume::operation_progress::OperationProgress;
-use crate::cli::{CliError, one_line, output, usage};
+use crate::cli::{CliError, one_line, output, shell_word, usage};
 use admin::snapshots::now_s;
-use backup::review::{Check, Review, Reviewed, Swept, review, sweep};
-use backup::{Archive, BackupError, BackupId, Retention};
-use manager::operations::backup::{BackupRef, Watching, archives_of, find_even_unfinished};
+use backup::review::{Check, GivenUp, Review, Reviewed, Swept, review, sweep};
+use backup::{Archive, BackupError, BackupId, Retention, Target};
+use manager::operations::backup::{BackupRef, Surplus, Watching, archives_of, find_even_unfinished};
 
 #[derive(Args)]
-#[command(after_help = usage::examples(PRUNE_EXAMPLES), mut_group("keep", |keep| keep.required(true)))]
+#[command(after_help = usage::examples(PRUNE_EXAMPLES), group = ArgGroup::new("what").args(WHAT).required(true).multiple(true))]
 pub struct PruneArgs {
     #[command(flatten)]
     target: TargetArg,
@@ -22,6 +23,12 @@ pub struct PruneArgs {
     disk: Option<String>,
     #[command(flatten)]
     keep: KeepArgs,
+    /// Apply the rules to all backups of a disk together, whichever copy of its directory has made them
+    #[arg(long, requires = "keep")]
+    across_directories: bool,
+    /// Also delete the pieces of backups that have vanished from the target without being deleted
+    #[arg(long)]
+    unowned: bool,
     /// Only say what would be deleted
     #[arg(long)]
     dry_run: bool,
@@ -62,6 +69,9 @@ impl KeepArgs {
     }
 }
 
+/// The options of which a prune needs one.
+const WHAT: [&str; 5] = ["keep_last", "keep_daily", "keep_weekly", "keep_monthly", "unowned"];
+
 const PRUNE_EXAMPLES: &str = "  \
   sealblk backup prune /mnt/backups --keep-daily 7 --keep-weekly 4
   sealblk backup prune s3://backups --disk vm-1 --keep-last 3 --dry-run";
@@ -92,6 +102,10 @@ pub struct Pruned {
     waits_for: Option<BackupId>,
     /// The kept backups that are not whole.
     damaged: Vec<BackupId>,
+    /// The backups that have vanished without being deleted, and whose pieces stay.
+    unowned: Vec<BackupId>,
+    /// How many backups stay only because another copy of the disk's directory has made them.
+    of_other_directories: usize,
     /// A damaged backup, because of which no space was freed.
     #[serde(skip)]
     unsure_of: Option<BackupId>,
@@ -100,13 +114,13 @@ pub struct Pruned {
 }
 
 pub fn run(args: &PruneArgs) -> Result<(), CliError> {
-    let retention = args.keep.retention().expect("the parser requires one of the options");
+    let retention = args.keep.retention().unwrap_or(Retention::ALL);
     retention.check().map_err(CliError::usage)?;
     let target = args.target.open()?;
     let mut failures = Failures::default();
     let mut reports = Vec::new();
     for archive in archives_of(&target, args.disk.as_deref())? {
-        let reviewed = match prune(archive, retention, args.dry_run) {
+        let reviewed = match prune(archive, retention, args) {
             Ok(reviewed) => reviewed,
             Err(error) => {
                 failures.note_of_archive(archive, &target, error.into())?;
@@ -117,7 +131,8 @@ pub fn run(args: &PruneArgs) -> Result<(), CliError> {
         if !args.json {
             output::show(&pruned.lines())?;
         }
-        if pruned.log_damage(&reviewed) > 0 {
+        pruned.log_surplus(&reviewed, &target, retention);
+        if pruned.log_damage(&reviewed) > 0 || reviewed.has_lost_newest {
             failures.0 += 1;
         }
         reports.push(pruned);
@@ -128,9 +143,15 @@ pub fn run(args: &PruneArgs) -> Result<(), CliError> {
     failures.into_result("disks could not be pruned, or have damaged backups")
 }
 
-fn prune(archive: Archive<'_>, retention: Retention, is_dry_run: bool) -> Result<Reviewed, BackupError> {
-    let request =
-        Review { check: Check::Unrecorded, retention: Some(retention), is_dry_run, now_s: now_s(), known_list: None };
+fn prune(archive: Archive<'_>, retention: Retention, args: &PruneArgs) -> Result<Reviewed, BackupError> {
+    let request = Review {
+        check: Check::Unrecorded,
+        retention: Some(retention),
+        is_dry_run: args.dry_run,
+        now_s: now_s(),
+        known_list: None,
+        given_up: GivenUp { is_unowned: args.unowned, is_other_lines: args.across_directories },
+    };
     review(archive, request, &mut Watching(&mut OperationProgress::default()))
 }
 
@@ -145,6 +166,8 @@ impl Pruned {
             deleted: reviewed.deleted.iter().copied().collect(),
             waits_for: if let Some(Swept::WaitsFor(id)) = reviewed.swept { Some(id) } else { None },
             damaged: damaged.map(|verdict| verdict.id).collect(),
+            unowned: reviewed.unowned.iter().copied().collect(),
+            of_other_directories: reviewed.spared.backups,
             unsure_of: if let Some(Swept::UnsureOf(id)) = reviewed.swept { Some(id) } else { None },
             is_dry_run,
         }
@@ -175,6 +198,39 @@ impl Pruned {
         self.damaged.len() as u64
     }
 
+    /// Logs what stays beyond the rules. Returns what of that lasts until a person acts.
+    pub fn log_surplus(&self, reviewed: &Reviewed, target: &Target, retention: Retention) -> Vec<Surplus> {
+        let place = shell_word(&target.place().to_string());
+        let prune = format!("sealblk backup prune {place} --disk {}", self.volume);
+        let mut lasting = Vec::new();
+        if let Some(last) = self.unowned.last() {
+            let vanished = counted(self.unowned.len(), "backup");
+            let surplus = Surplus {
+                description: format!("the target has pieces of {vanished} without a manifest, up to {last}"),
+                remedy: format!("{prune} --unowned    # only if {}/backups cannot be put back", self.volume),
+            };
+            self.warn_of(&surplus);
+            lasting.push(surplus);
+        }
+        if reviewed.spared.backups > 0 {
+            let spared = counted(reviewed.spared.backups, "backup");
+            let surplus = Surplus {
+                description: format!("keeps {spared} beyond the rules, which other copies of its directory have made"),
+                remedy: format!("{prune} {} --across-directories", retention.as_options()),
+            };
+            self.warn_of(&surplus);
+            if reviewed.spared.of_ended_lines > 0 {
+                lasting.push(surplus);
+            }
+        }
+        lasting
+    }
+
+    fn warn_of(&self, surplus: &Surplus) {
+        let text = format!("{}: {}", self.disk_name(), surplus.description);
+        log::warn!("{}. To delete them: {}", one_line(&text), surplus.remedy);
+    }
+
     fn disk_name(&self) -> String {
         self.disk.clone().unwrap_or_else(|| self.volume.to_string())
     }
@@ -188,7 +244,7 @@ pub fn delete(args: &DeleteArgs) -> Result<(), CliError> {
     let found = find_even_unfinished(&target, &args.backup)?;
     backup::delete::delete(found.archive, found.id)?;
     output::show(&format!("deleted {}\n", args.backup))?;
-    match sweep(found.archive) {
+    match sweep(found.archive, &[found.id]) {
         Ok(Swept::WaitsFor(id)) => output::print(&waiting_line(found.archive.volume, id)),
         Ok(Swept::UnsureOf(id)) => Err(CliError::Backups(unsure_line(found.archive.volume, id).trim_end().to_owned())),
         Ok(Swept::Deleted { .. }) => Ok(()),
@@ -220,6 +276,8 @@ pub(super) fn example() -> Pruned {
         deleted: vec![id],
         waits_for: Some(id),
         damaged: vec![id],
+        unowned: vec![id],
+        of_other_directories: 1,
         unsure_of: None,
         is_dry_run: false,
     }

@@ -1,15 +1,17 @@
 //! What a schedule does for a volume after each backup: it checks the volume's backups, and prunes them.
 
+use uuid::Uuid;
+
 use super::create::describe_loss;
 use super::prune::Pruned;
 use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, output};
 use admin::snapshots::now_s;
 use backup::create::Created;
-use backup::review::{Check, Review, review};
-use backup::{Archive, BackupError, Retention};
+use backup::review::{Check, GivenUp, Review, review};
+use backup::{Archive, BackupError, Retention, Target};
 use manager::operations::Progress;
-use manager::operations::backup::Watching;
+use manager::operations::backup::{Surplus, Watching};
 
 /// What a schedule's settings say.
 #[derive(Clone, Copy)]
@@ -23,13 +25,15 @@ pub struct Rules {
 pub struct Outcome {
     /// How many backups are not whole. The log names each.
     pub damaged: u64,
+    pub surplus: Vec<Surplus>,
     /// An error if the new backup is among them or has lost blocks, or if a part of the work was not done.
     pub result: Result<(), CliError>,
 }
 
 /// Checks and prunes the backups of one volume, and prints the result. `created` is tonight's backup.
 pub fn run(
-    archive: Archive<'_>,
+    target: &Target,
+    volume: Uuid,
     rules: Rules,
     created: Option<Created>,
     progress: &mut OperationProgress,
@@ -37,6 +41,7 @@ pub fn run(
     if !progress.goes_on() {
         return Err(BackupError::Stopped.into());
     }
+    let archive = Archive::new(target, volume);
     let new = created.as_ref().map(|created| created.manifest.id);
     let loss = created.as_ref().and_then(|created| describe_loss(&created.manifest));
     let request = Review {
@@ -45,6 +50,7 @@ pub fn run(
         is_dry_run: false,
         now_s: now_s(),
         known_list: created.and_then(|created| created.base_list),
+        given_up: GivenUp::default(),
     };
     let reviewed = review(archive, request, &mut Watching(progress));
     progress.end_phase();
@@ -53,6 +59,7 @@ pub fn run(
     if rules.retention.is_some() {
         output::show(&pruned.lines())?;
     }
+    let surplus = pruned.log_surplus(&reviewed, target, rules.retention.unwrap_or(Retention::ALL));
     let damaged = pruned.log_damage(&reviewed);
 
     let mut result = Ok(());
@@ -61,10 +68,12 @@ pub fn run(
     {
         let what = format!("the new backup {id} is not whole in the target: the next backup mends it");
         result = Err(CliError::Backups(what));
+    } else if reviewed.has_lost_newest {
+        result = Err(CliError::Backups("backups have vanished from the target".to_owned()));
     } else if let Some(loss) = loss {
         result = Err(CliError::LostBlocks(loss));
     } else if let Some(error) = reviewed.unrecorded {
         result = Err(CliError::Backups(format!("the check is not recorded: {error}")));
     }
-    Ok(Outcome { damaged, result })
+    Ok(Outcome { damaged, surplus, result })
 }

@@ -8,7 +8,7 @@ use super::{Failures, TargetArg};
 use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, KeyArgs, output, size, usage};
 use admin::snapshots::now_s;
-use backup::review::{Check, Review, review};
+use backup::review::{Check, GivenUp, Review, review};
 use backup::{Archive, BackupError, BackupId, Manifest};
 use crypto::xts::XtsKey;
 use keys::NamespaceKeys;
@@ -124,7 +124,14 @@ impl Keys {
 /// Checks the backups of one archive. An error says nothing about them.
 fn judge(archive: Archive<'_>, keys: &Keys, progress: &mut OperationProgress) -> Result<Vec<Verdict>, BackupError> {
     let check = if has_only_other_keys(archive, keys)? { Check::Unrecorded } else { Check::Everything };
-    let request = Review { check, retention: None, is_dry_run: false, now_s: now_s(), known_list: None };
+    let request = Review {
+        check,
+        retention: None,
+        is_dry_run: false,
+        now_s: now_s(),
+        known_list: None,
+        given_up: GivenUp::default(),
+    };
     let reviewed = review(archive, request, &mut Watching(progress))?;
     if let Some(error) = reviewed.unrecorded {
         log::warn!("the list and the next backup do not learn of this check: {error}");

@@ -160,8 +160,8 @@ fn look_after(
         Outcome::Skipped(reason) => output::show(&format!("skipped {pvc}: {reason}\n")),
         Outcome::BackedUp(created) => {
             create::report(&created)?;
-            let archive = Archive::new(request.target, created.manifest.disk.volume);
-            let outcome = upkeep::run(archive, rules, Some(*created), progress)?;
+            let volume = created.manifest.disk.volume;
+            let outcome = upkeep::run(request.target, volume, rules, Some(*created), progress)?;
             outcome.result?;
             match outcome.damaged {
                 0 => Ok(()),
@@ -170,7 +170,7 @@ fn look_after(
         }
         Outcome::Failed { volume, error } => {
             // The target may be full.
-            if let Err(error) = upkeep::run(Archive::new(request.target, volume), rules, None, progress) {
+            if let Err(error) = upkeep::run(request.target, volume, rules, None, progress) {
                 log::warn!("{pvc} was not pruned: {error}");
             }
             Err(failed(error))

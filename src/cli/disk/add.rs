@@ -8,6 +8,7 @@ use super::host::{Terminal, this_host};
 use super::install::SocketGroupArg;
 use crate::cli::member_arg::{self, MEMBER, MemberArg};
 use crate::cli::volume::create::sector_size_parser;
+use crate::cli::volume::set::Switch;
 use crate::cli::{CliError, output, size, usage};
 use disk_format::SectorSize;
 use host_disks::add::{AddRequest, Added, Origin, add};
@@ -38,6 +39,9 @@ pub struct AddArgs {
     /// Size of a sector in bytes: 512 or 4096 [default: 512]
     #[arg(long, value_name = "BYTES", value_parser = sector_size_parser(), hide_possible_values = true)]
     sector_size: Option<SectorSize>,
+    /// Whether the disk has checksums [default: on, but off for a device]
+    #[arg(long, value_name = "STATE")]
+    checksums: Option<Switch>,
     /// Block device to store the disk on, instead of a sparse file
     #[arg(long, value_name = "PATH", conflicts_with = "nodes")]
     device: Option<PathBuf>,
@@ -98,6 +102,7 @@ pub fn run(args: &AddArgs) -> Result<(), CliError> {
         origin: args.from.clone(),
         source_key: args.source_key.clone(),
         sector_size: args.sector_size,
+        has_checksums: args.checksums.map(|state| state == Switch::On),
         device: args.device.clone(),
         may_overwrite_device: args.force,
         key: args.key.clone(),

@@ -30,7 +30,7 @@ pub fn keep_renewing(options: &VolumeOptions, dir: &Path) {
 }
 
 fn renew(options: &VolumeOptions, dir: &Path) -> io::Result<()> {
-    let options = options.clone().with_defaults().ok();
+    let options = options.clone().with_late_defaults().with_defaults().ok();
     let etcd = options.and_then(|options| options.view.as_ref()?.membership(&options.etcd));
     let Some(mut etcd) = etcd else { return FILE.remove(dir) };
     let mut state = EtcdState::default();

@@ -89,6 +89,7 @@ fn example_host() -> Host {
             checked_s: 1,
             damaged: 0,
             mended_pieces: 0,
+            surplus: Vec::new(),
             has_failed: false,
         }],
         failed_devices: vec![FailedDevice::now("a", None)],

@@ -114,6 +114,10 @@ pub(super) struct DiskArgs {
     /// Time between two scrubs, such as 7d, or never [default: 30d, with --scrub-repair]
     #[arg(long, value_name = "TIME", value_parser = upkeep_args::schedule)]
     scrub_every: Option<Schedule>,
+    /// Let a VM that was saved or migrated go on, even if it has run on another volume or the disk has changed since.
+    /// Only for a disk that has exactly the content which the VM left, as after `disk rekey`
+    #[arg(long)]
+    pub(super) trust_saved_vm: bool,
     /// Refuse all writes
     #[arg(long)]
     pub(super) read_only: bool,
@@ -192,8 +196,8 @@ pub(super) struct TuningArgs {
     /// How long stopping may wait for the guest's requests in progress, and for a last flush
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = duration::parse_timeout)]
     pub(super) stop_timeout: Duration,
-    /// How long a VM uses a clone before the clone is filled from its origin [default: 60s]
-    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
+    /// How long a VM uses a clone before the clone is filled from its origin, or never [default: 60s]
+    #[arg(long, value_name = "TIME", value_parser = duration::parse_delay)]
     fill_after: Option<Duration>,
     /// Maximum rate per second of a resync, for all copies together, and of a clone's fill. The rate drops while the
     /// guest slows down [default: 1G]

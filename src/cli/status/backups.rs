@@ -16,6 +16,9 @@ pub fn judge_disks(recorded: &[ScheduledDisk], unreached: &[UnreachedDisk], find
         if let Some(description) = trouble_of(disk) {
             findings.add(Kind::Backup, format!("disk {}", disk.name), description, RUN_AGAIN);
         }
+        for surplus in &disk.surplus {
+            findings.add(Kind::Backup, format!("disk {}", disk.name), &surplus.description, &surplus.remedy);
+        }
     }
     for disk in unreached {
         findings.backups.count(0);
@@ -77,6 +80,7 @@ const UNCHECKED_MAX_S: u64 = 54 * 3600;
 #[cfg(test)]
 mod tests {
     use super::*;
+    use manager::operations::backup::Surplus;
 
     fn remedies(recorded: &[ScheduledDisk], unreached: &[UnreachedDisk]) -> Vec<String> {
         let mut findings = Findings::default();
@@ -101,6 +105,7 @@ mod tests {
         assert_eq!(problems(|disk| disk.checked_s = 0), 1);
         assert_eq!(problems(|disk| disk.has_failed = true), 1);
         assert_eq!(problems(|disk| disk.damaged = 1), 1);
+        assert_eq!(problems(|disk| disk.surplus.push(Surplus { description: "a".into(), remedy: "b".into() })), 1);
     }
 
     #[test]

@@ -7,10 +7,12 @@ use super::report::{DriveRow, Kind, is_space_low};
 use super::{backups, site};
 use crate::cli::metrics::duties;
 use crate::cli::metrics::survey::Survey;
-use crate::cli::size;
+use crate::cli::{one_line, shell_word, size};
 use crate::metrics::{Answer, Disk, Duty, Host, Obstacle, Replica, UnitState};
 use admin::snapshots::now_s;
 use admin::volume_status::{StatusSource, VolumeStatus};
+use host_disks::Root;
+use host_disks::mounts::guard::{self, Exposed};
 use manager::VolumeOptions;
 use manager::installed::DiskFile;
 
@@ -23,6 +25,7 @@ pub fn findings(survey: &Survey, options: &VolumeOptions) -> Findings {
     let duties = duties::observe(survey, &host.backups, &files);
     backups::judge_disks(&host.backups, &duties.unreached, &mut findings);
     site::judge_certificate(options, &mut findings);
+    judge_mount_points(&mut findings);
     for unit in &duties.units {
         judge_unit(unit, &mut findings);
     }
@@ -67,6 +70,18 @@ fn judge(host: &Host, files: &[DiskFile], findings: &mut Findings) {
         findings
             .add(Kind::Service, "upkeep", description, "systemctl restart sealblk-upkeep")
             .unless(Excuse::NoSiteOfHosts);
+    }
+}
+
+fn judge_mount_points(findings: &mut Findings) {
+    for Exposed { disk, mount_point, entry } in guard::exposed(&Root::new("/")).unwrap_or_default() {
+        let description = format!(
+            "{} is on the host's own drive, and takes unencrypted data while the disk is not mounted",
+            mount_point.join(entry).display()
+        );
+        let dir = shell_word(&mount_point.display().to_string());
+        let remedy = format!("umount {dir}; chattr -i {dir}    # then empty it, run chattr +i, and mount it again");
+        findings.add(Kind::Space, format!("disk {disk}"), one_line(&description), remedy);
     }
 }
 

@@ -8,11 +8,14 @@ use clap::{ArgGroup, Args};
 use uuid::Uuid;
 
 use super::device_content::known_content;
+use super::set::Switch;
 use crate::cli::etcd_args::EtcdArgs;
 use crate::cli::member_arg::{self, MEMBER, MemberArg};
 use crate::cli::{CliError, KeyArgs, TlsArgs, disk_args, duration, output, size, usage};
 use disk_format::SectorSize;
+use manager::Handle;
 use manager::operations::create::{Content, Created, Image, NewCopies, NewDisk, NewPlace, create};
+use manager::orders::{Order, Terms, give};
 use manager::{ViewPlace, VolumeOptions};
 use model::{DiskName, FailureMode, NodeName};
 
@@ -55,6 +58,9 @@ struct NewDiskArgs {
     /// Size of a sector in bytes, which is also the unit of encryption: 512 or 4096 [default: 512]
     #[arg(long, value_name = "BYTES", hide_possible_values = true, value_parser = sector_size_parser())]
     sector_size: Option<SectorSize>,
+    /// Whether the disk has checksums [default: on, but off for a device]
+    #[arg(long, value_name = "STATE")]
+    checksums: Option<Switch>,
     /// Block device or file to store the disk on, instead of a sparse file in the directory
     #[arg(long, value_name = "PATH")]
     device: Option<PathBuf>,
@@ -124,7 +130,14 @@ pub fn run(args: &CreateArgs) -> Result<(), CliError> {
     };
     let image = disk.from.as_deref().map(|path| Image { path, is_raw: disk.raw });
     let new = NewDisk { size_bytes: disk.size, sector_size: disk.sector_size, image, place };
-    report(&create(&new, options)?)
+    let created = create(&new, options.clone())?;
+    report(&created)?;
+    let Some(checksums) = disk.checksums else { return Ok(()) };
+    let volume = match dir {
+        Some(dir) => Handle::of_folder(dir.clone(), options),
+        None => Handle::of_id(created.id, options),
+    };
+    Ok(give(&volume, &Order::SetSums(checksums == Switch::On), Terms::default())?)
 }
 
 /// Tells the user of a new volume.

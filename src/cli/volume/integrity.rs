@@ -6,7 +6,7 @@ use crate::cli::{CliError, duration, size};
 use admin::integrity::{DamagedFile, Integrity, LostPlace, NoChecksums};
 use admin::snapshots::now_s;
 use admin::volume_status::VolumeStatus;
-use block_io::sums::LENGTH_BYTES_MAX;
+use block_io::sums::{LENGTH_BYTES_MAX, MANY_BLOCKS};
 use manager::orders::{Order, Terms, give};
 use manager::{Handle, Kind};
 use model::{AcceptedBlocks, Place};
@@ -62,6 +62,9 @@ pub fn for_people(integrity: &Integrity) -> String {
         }
         if integrity.lost.len() > PLACES_MAX {
             let _ = writeln!(text, "              --json shows {} more places", integrity.lost.len() - PLACES_MAX);
+        }
+        if integrity.sums && integrity.copies.is_empty() && integrity.lost_blocks >= MANY_BLOCKS {
+            text += "              If a rollback or another host has written the disk: sealblk disk set DISK --checksums off\n";
         }
     } else if integrity.unrepaired_bytes > 0 {
         let bytes = size::rounded(integrity.unrepaired_bytes);

@@ -25,7 +25,7 @@ mod replicate;
 mod resize;
 mod revert;
 pub(super) mod scrub;
-mod set;
+pub(super) mod set;
 pub(super) mod snapshots;
 pub(super) mod status;
 pub(super) mod sync_progress;

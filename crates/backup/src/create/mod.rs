@@ -79,6 +79,9 @@ pub fn create(objects: &dyn Objects, new: NewBackup<'_>, watcher: &mut dyn Watch
         return Err(BackupError::WrongPermit { volume: new.disk.volume });
     }
     let created = claim::store(archive, &new).and_then(|id| store_backup(archive, id, new, watcher));
+    if let Err(BackupError::Superseded { id }) = created {
+        withdraw_list(archive, id);
+    }
     if let Err(error) = &created
         && let Err(second) = give_up_if_full(archive, error)
     {
@@ -100,6 +103,13 @@ fn give_up_if_full(archive: Archive<'_>, error: &BackupError) -> Result<(), Back
         return Ok(());
     }
     unfinished.into_iter().try_for_each(|id| abandon(archive, id))
+}
+
+/// Deletes the list of a backup that will get no manifest. A sweep would take the list for that of a lost backup.
+fn withdraw_list(archive: Archive<'_>, id: BackupId) {
+    if let Err(error) = archive.objects.delete(&archive.list_name(id)) {
+        log::debug!("{error}");
+    }
 }
 
 /// Stores the pieces, the list and the manifest of the backup that has this claim.
@@ -198,7 +208,11 @@ fn finish(archive: Archive<'_>, manifest: &Manifest, permit: &BackupPermit) -> R
     if !archive.backups()?.claimed.contains(&id) {
         return Err(BackupError::Superseded { id });
     }
-    archive.objects.put(&name, &manifest.encode(permit).into())?;
+    let stored = archive.objects.put(&name, &manifest.encode(permit).into());
+    if matches!(stored, Err(BackupError::Full { .. } | BackupError::Refused { .. })) && !archive.has_unlisted(&name)? {
+        withdraw_list(archive, id);
+    }
+    stored?;
     if !archive.backups()?.claimed.contains(&id) {
         archive.objects.delete(&name)?;
         return Err(BackupError::Superseded { id });

@@ -3,14 +3,17 @@
 //! The rules are applied to each line twice: to all its backups, and to its whole backups alone. A backup stays if either
 //! keeps it. So a damaged backup never takes the place of a whole one.
 //!
+//! A line has **ended** if a newer line has come from the same path of the same host, as after the directory was put back
+//! from a copy. Once a backup of the newer line has been read back whole, the ended line counts as a part of that line.
+//!
 //! For each block that a kept backup has lost, the newest earlier backup that has the block stays, too.
 
 use std::collections::{BTreeSet, HashMap};
 
-use super::survey::Judged;
+use super::survey::{Judged, Verdict};
 use crate::line::Line;
 use crate::retention::Quota;
-use crate::{BackupError, Backups, Lines, LostRanges, Retention};
+use crate::{BackupError, Backups, DAY_S, Lines, LostRanges, Manifest, Retention};
 
 /// The decision about backups that come newest first.
 pub struct Choice<'a> {
@@ -22,6 +25,28 @@ pub struct Choice<'a> {
     wanted: HashMap<Line, Vec<LostRanges>>,
     /// The lines of the last backup with a manifest. A backup without one is taken for a part of those lines.
     last_lines: BTreeSet<Line>,
+    /// True if all lines of one writer's key count as one.
+    is_one_line: bool,
+    /// What is known of each line that was seen so far.
+    seen: HashMap<Line, SeenLine>,
+    /// The places from which the backups so far have come, with the lines of a backup that was read back whole.
+    places: HashMap<Place, Option<BTreeSet<Line>>>,
+    /// When the newest backup began, in seconds since 1970.
+    newest_s: Option<u64>,
+}
+
+struct SeenLine {
+    /// The lines whose rules apply to the backups of this one.
+    counts_as: BTreeSet<Line>,
+    has_ended: bool,
+}
+
+/// Where backups come from. The writer's key keeps those of a stranger apart.
+#[derive(PartialEq, Eq, Hash)]
+struct Place {
+    writer_public_key: [u8; 32],
+    host: Option<String>,
+    directory: Option<String>,
 }
 
 struct Quotas {
@@ -30,7 +55,7 @@ struct Quotas {
 }
 
 impl<'a> Choice<'a> {
-    pub fn new(retention: Retention, backups: &'a Backups) -> Choice<'a> {
+    pub fn new(retention: Retention, backups: &'a Backups, is_one_line: bool) -> Choice<'a> {
         Choice {
             retention,
             backups,
@@ -38,6 +63,10 @@ impl<'a> Choice<'a> {
             quotas: HashMap::new(),
             wanted: HashMap::new(),
             last_lines: BTreeSet::new(),
+            is_one_line,
+            seen: HashMap::new(),
+            places: HashMap::new(),
+            newest_s: None,
         }
     }
 
@@ -56,6 +85,43 @@ impl<'a> Choice<'a> {
             }
         }
         is_kept || is_supplier
+    }
+
+    /// Whether the directory that has made the last backup makes no backups any more.
+    pub fn has_line_ended(&self) -> bool {
+        self.last_lines.iter().all(|line| self.seen[line].has_ended)
+    }
+
+    /// The lines whose rules apply to the next backup.
+    fn lines_of(&mut self, manifest: &Manifest, verdict: &Verdict) -> BTreeSet<Line> {
+        let place = self.place_of(manifest);
+        let earlier = place.as_ref().and_then(|place| self.places.get(place));
+        // Two directories at one path may take turns, as on drives that are swapped.
+        let heirs = earlier.cloned().flatten().filter(|_| self.is_one_line || !manifest.provenance.has_rival);
+        let newest_s = *self.newest_s.get_or_insert(manifest.begun_s());
+        let has_ended = earlier.is_some() || newest_s.saturating_sub(manifest.begun_s()) > IDLE_LINE_S;
+        let mut lines = BTreeSet::new();
+        for line in self.lines.of(manifest) {
+            let new = || SeenLine { counts_as: heirs.clone().unwrap_or_else(|| BTreeSet::from([line])), has_ended };
+            lines.extend(&self.seen.entry(line).or_insert_with(new).counts_as);
+        }
+        if let Some(place) = place {
+            let heirs = self.places.entry(place).or_default();
+            if self.is_one_line || verdict.problem.is_none() && verdict.read_s.is_some() {
+                heirs.get_or_insert_with(|| lines.clone());
+            }
+        }
+        lines
+    }
+
+    /// `None` if the manifest names no directory.
+    fn place_of(&self, manifest: &Manifest) -> Option<Place> {
+        let writer_public_key = manifest.disk.writer_public_key;
+        if self.is_one_line {
+            return Some(Place { writer_public_key, host: None, directory: None });
+        }
+        let home = manifest.provenance.home.as_ref()?;
+        Some(Place { writer_public_key, host: home.host.clone(), directory: Some(home.directory.clone()?) })
     }
 
     /// Whether the next backup, which has lost these blocks, has a block that is wanted. Only a whole backup ends the
@@ -85,7 +151,7 @@ impl<'a> Choice<'a> {
         let is_lasting = verdict.problem.as_ref().is_some_and(BackupError::is_damage);
         let time_s = match &verdict.manifest {
             Some(manifest) => {
-                self.last_lines = self.lines.of(manifest);
+                self.last_lines = self.lines_of(manifest, verdict);
                 manifest.begun_s()
             }
             None if is_lasting => verdict.id.begun_s(),
@@ -107,3 +173,6 @@ impl<'a> Choice<'a> {
         is_kept
     }
 }
+
+/// A line counts as ended if its last backup is older than the newest one of its volume by more than this.
+const IDLE_LINE_S: u64 = 7 * DAY_S;

@@ -26,6 +26,7 @@ use choice::Choice;
 pub use record::{CheckRecord, Checked};
 use survey::Survey;
 pub use survey::Verdict;
+use sweep::Absences;
 pub use sweep::{Swept, sweep};
 
 /// A request for a review.
@@ -38,6 +39,16 @@ pub struct Review {
     /// The time, in seconds since 1970.
     pub now_s: u64,
     pub known_list: Option<KnownList>,
+    pub given_up: GivenUp,
+}
+
+/// What a person has given up, beyond what the rules delete by themselves.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct GivenUp {
+    /// The objects of backups that have vanished without being deleted.
+    pub is_unowned: bool,
+    /// The backups that stay only because another directory has made them.
+    pub is_other_lines: bool,
 }
 
 /// The list of a backup that the caller has just fetched.
@@ -67,8 +78,21 @@ pub struct Reviewed {
     pub deleted: BTreeSet<BackupId>,
     /// `None` if the review was not asked to free space.
     pub swept: Option<Swept>,
+    /// The backups that have vanished without being deleted. Their objects stay.
+    pub unowned: BTreeSet<BackupId>,
+    /// True if the newest backup is among those, or the newest one of the last check. No prune has deleted that one.
+    pub has_lost_newest: bool,
+    pub spared: Spared,
     /// Why the findings could not be stored in the target.
     pub unrecorded: Option<BackupError>,
+}
+
+/// How many backups stay only because the rules apply to each directory of a volume by itself.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Spared {
+    pub backups: usize,
+    /// Those among them whose directories make no backups any more.
+    pub of_ended_lines: usize,
 }
 
 impl Reviewed {
@@ -95,12 +119,18 @@ pub fn review(archive: Archive<'_>, request: Review, watcher: &mut dyn Watcher) 
     let mut survey = Survey::begin(archive, request.known_list)?;
     let mut unrecorded = reading::take_turn(&mut survey, &mut record, &backups, request.check, request.now_s, watcher)?;
 
-    let mut choice = Choice::new(request.retention.unwrap_or(Retention::ALL), &backups);
+    let retention = request.retention.unwrap_or(Retention::ALL);
+    let mut choice = Choice::new(retention, &backups, request.given_up.is_other_lines);
+    let mut as_one_line = Choice::new(retention, &backups, true);
+    let mut spared = Spared::default();
     let mut kept = Vec::new();
     let mut dropped = Vec::new();
     for &id in backups.finished.iter().rev() {
         let Some(judged) = survey.judge(id, &record)? else { continue };
+        let is_kept_anyway = as_one_line.keeps(&judged);
         if choice.keeps(&judged) {
+            spared.backups += usize::from(!is_kept_anyway);
+            spared.of_ended_lines += usize::from(!is_kept_anyway && choice.has_line_ended());
             survey.count(&judged)?;
             kept.push(judged.verdict);
         } else {
@@ -110,6 +140,7 @@ pub fn review(archive: Archive<'_>, request: Review, watcher: &mut dyn Watcher) 
 
     let mut deleted = BTreeSet::new();
     let mut swept = None;
+    let is_unowned_given_up = request.given_up.is_unowned;
     if may_delete {
         for verdict in dropped.into_iter().rev() {
             if delete_unless_pinned(archive, verdict.id)? {
@@ -119,10 +150,17 @@ pub fn review(archive: Archive<'_>, request: Review, watcher: &mut dyn Watcher) 
             }
         }
         abandon_overtaken(archive, &backups)?;
-        swept = Some(sweep::finish(&mut survey)?);
-    } else if request.retention.is_some() {
-        deleted.extend(dropped.iter().map(|verdict| verdict.id));
+        swept = Some(sweep::finish(&mut survey, &Absences { deleted: &deleted, is_unowned_given_up })?);
+    } else {
+        let absences = Absences { deleted: &deleted, is_unowned_given_up };
+        survey.unowned = sweep::find_unowned(&survey, &archive.backups()?, &absences)?;
+        if request.retention.is_some() {
+            deleted.extend(dropped.iter().map(|verdict| verdict.id));
+        }
     }
+    let unowned = std::mem::take(&mut survey.unowned);
+    let was_newest = |&id: &BackupId| Some(id) > backups.last_id() || record.backups.keys().next_back() == Some(&id);
+    let has_lost_newest = survey.inventory.lists.intersection(&unowned).any(was_newest);
 
     forget_deleted_meanwhile(archive, &mut kept)?;
     kept.extend(without_manifest);
@@ -130,7 +168,7 @@ pub fn review(archive: Archive<'_>, request: Review, watcher: &mut dyn Watcher) 
     if request.check != Check::Unrecorded && !kept.is_empty() {
         unrecorded = unrecorded.or(record.store(archive, &kept, request.now_s).err());
     }
-    Ok(Reviewed { kept, deleted, swept, unrecorded })
+    Ok(Reviewed { kept, deleted, swept, unowned, has_lost_newest, spared, unrecorded })
 }
 
 /// The verdicts on backups that were finished, and have only their claim now.

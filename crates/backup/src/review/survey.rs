@@ -32,6 +32,8 @@ pub struct Survey<'a> {
     pub inventory: Inventory,
     /// The backups whose pieces are counted in the inventory.
     pub counted: BTreeSet<BackupId>,
+    /// The backups that a sweep has found [unowned](super::sweep).
+    pub unowned: BTreeSet<BackupId>,
     /// For some pieces that were not listed, whether the target has given them nonetheless.
     unlisted: HashMap<PieceName, bool>,
     known_list: Option<KnownList>,
@@ -40,7 +42,14 @@ pub struct Survey<'a> {
 impl<'a> Survey<'a> {
     pub fn begin(archive: Archive<'a>, known_list: Option<KnownList>) -> Result<Survey<'a>, BackupError> {
         let inventory = Inventory::take(archive)?;
-        Ok(Survey { archive, inventory, counted: BTreeSet::new(), unlisted: HashMap::new(), known_list })
+        Ok(Survey {
+            archive,
+            inventory,
+            counted: BTreeSet::new(),
+            unowned: BTreeSet::new(),
+            unlisted: HashMap::new(),
+            known_list,
+        })
     }
 
     /// Checks one backup. Returns `None` if it has been deleted.

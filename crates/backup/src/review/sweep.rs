@@ -1,4 +1,8 @@
 //! Deletes the objects that no backup needs.
+//!
+//! The absence of a manifest proves nothing: fsck may have moved it, or a copy of the target may not have brought it yet.
+//! So a list without a manifest is **unowned**, unless its backup is known to be deleted on purpose. Such a list stays
+//! with its pieces until a person gives it up. So do the pieces of an archive that has no trace of any backup.
 
 use std::collections::BTreeSet;
 
@@ -19,13 +23,50 @@ pub enum Swept {
     UnsureOf(BackupId),
 }
 
-/// Deletes the objects that no backup needs.
-pub fn sweep(archive: Archive<'_>) -> Result<Swept, BackupError> {
-    finish(&mut Survey::begin(archive, None)?)
+/// What a sweep knows about the backups that have no manifest.
+pub(super) struct Absences<'a> {
+    /// The backups that this process has deleted.
+    pub deleted: &'a BTreeSet<BackupId>,
+    /// True if a person has given up all that is unowned.
+    pub is_unowned_given_up: bool,
+}
+
+/// Deletes the objects that no backup needs, after the caller has deleted these backups.
+pub fn sweep(archive: Archive<'_>, deleted: &[BackupId]) -> Result<Swept, BackupError> {
+    let deleted = &deleted.iter().copied().collect();
+    finish(&mut Survey::begin(archive, None)?, &Absences { deleted, is_unowned_given_up: false })
+}
+
+/// The backups of which a survey has found objects, and that have vanished without being deleted.
+pub(super) fn find_unowned(
+    survey: &Survey<'_>,
+    backups: &Backups,
+    absences: &Absences<'_>,
+) -> Result<BTreeSet<BackupId>, BackupError> {
+    let archive = survey.archive;
+    if absences.is_unowned_given_up {
+        return Ok(BTreeSet::new());
+    }
+    let is_deleted = |id: &BackupId| absences.deleted.contains(id) || backups.is_marked_deleted(*id);
+    let has_deletion = !absences.deleted.is_empty() || backups.marks.iter().any(|mark| is_deleted(&mark.backup));
+    let mut absent = survey.inventory.lists.clone();
+    if absent.is_empty() && backups.last_id().is_none() && !has_deletion {
+        absent = survey.inventory.owners_of_uncounted();
+    }
+    absent.retain(|id| !backups.finished.contains(id) && !backups.claimed.contains(id) && !is_deleted(id));
+    let mut unowned = BTreeSet::new();
+    for id in absent {
+        // Another host may have swept since the survey.
+        let is_swept = survey.inventory.lists.contains(&id) && !archive.has_list(id)?;
+        if !is_swept && !archive.has_unlisted(&archive.manifest_name(id))? {
+            unowned.insert(id);
+        }
+    }
+    Ok(unowned)
 }
 
 /// Deletes the objects of a survey that no backup needs.
-pub(super) fn finish(survey: &mut Survey<'_>) -> Result<Swept, BackupError> {
+pub(super) fn finish(survey: &mut Survey<'_>, absences: &Absences<'_>) -> Result<Swept, BackupError> {
     let archive = survey.archive;
     // The order matters: the owner of each surveyed object has its claim by now, unless it was deleted.
     let backups = archive.backups()?;
@@ -35,6 +76,14 @@ pub(super) fn finish(survey: &mut Survey<'_>) -> Result<Swept, BackupError> {
     for &id in &backups.finished {
         if let Some(obstacle) = count(survey, id)? {
             return Ok(obstacle);
+        }
+    }
+    survey.unowned = find_unowned(survey, &backups, absences)?;
+    for id in survey.unowned.clone() {
+        match archive.unowned_list(id) {
+            Ok(list) => survey.count_list(id, &list)?,
+            Err(error) if error.is_of_one_object() => return Ok(Swept::UnsureOf(id)),
+            Err(error) => return Err(error),
         }
     }
     for id in presumed_deleted(survey, &backups) {

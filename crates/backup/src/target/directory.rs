@@ -4,12 +4,14 @@
 //! land on the drive below the mount point.
 
 use std::ffi::CStr;
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
-use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags};
+use rustix::fs::{Advice, AtFlags, Dir, FileType, Mode, OFlags};
 use rustix::io::Errno;
 
 use crate::objects::{Listed, Visitor};
@@ -79,6 +81,7 @@ impl Directory {
         if status.len() > bytes_max {
             return Err(BackupError::oversized(name, bytes_max));
         }
+        forget_cached(&file, &status);
         let mut read_part = |length_bytes: u64| {
             let mut part = Vec::with_capacity(length_bytes as usize);
             (&mut file).take(length_bytes).read_to_end(&mut part).map_err(unreadable)?;
@@ -239,6 +242,15 @@ fn give_to_owner(parent: &OwnedFd, name: &str) {
     }
 }
 
+/// Drops a file from the page cache, so that a read shows what the drive has. Pages that are yet to be written would stay.
+fn forget_cached(file: &File, status: &Metadata) {
+    let now_s = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    if now_s.abs_diff(status.ctime().unsigned_abs()) < WRITEBACK_S_MAX {
+        let _ = file.sync_data();
+    }
+    let _ = rustix::fs::fadvise(file, 0, None, Advice::DontNeed);
+}
+
 fn write_durably(mut file: File, content: &Spool) -> io::Result<()> {
     for part in content.parts(PART_BYTES) {
         file.write_all(&part.map_err(io::Error::other)?)?;
@@ -268,3 +280,5 @@ const DRAFT_MARK: char = '#';
 /// A piece fits.
 const PART_BYTES: usize = 2 << 20;
 const CONCURRENCY: usize = 8;
+/// The kernel writes a changed page back well within this time.
+const WRITEBACK_S_MAX: u64 = 300;

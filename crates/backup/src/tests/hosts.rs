@@ -144,7 +144,12 @@ fn run_hosts(seed: u64) {
         assert!(restore(&target, id).unwrap() == Image::of_marks(&marks).bytes, "seed {seed}");
     }
     back_up(&target, &image([1, 2, 0], NOW_S)).unwrap();
-    assert!(matches!(prune(&target, "last=1").unwrap().swept, Some(Swept::Deleted { .. })), "seed {seed}");
+    // A backup that is killed between its list and its manifest looks like one whose manifest is lost.
+    let given_up = GivenUp { is_unowned: true, ..GivenUp::default() };
+    assert!(
+        matches!(prune_giving_up(&target, "last=1", given_up).unwrap().swept, Some(Swept::Deleted { .. })),
+        "seed {seed}"
+    );
     assert_eq!(
         target.names().len(),
         5,

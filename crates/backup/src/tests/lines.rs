@@ -2,6 +2,7 @@
 
 use super::volume::Directory;
 use super::*;
+use crate::review::Spared;
 
 /// The first mark of each backup, oldest first.
 fn first_marks(target: &Memory) -> Vec<u8> {
@@ -84,4 +85,37 @@ fn move_makes_no_rival_on_drives_that_take_turns() {
         assert!(!disk.good_night(&drives[number % 2], day(number as u64)).manifest.provenance.has_rival);
     }
     assert_eq!(drives.map(|drive| drive.finished().len()), [2, 2], "nothing proves the move");
+}
+
+/// A target with four backups, each from a fresh copy of one directory at `path`.
+fn staged(path: Option<&'static str>) -> (Memory, Directory) {
+    let target = Memory::default();
+    let mut disk = Directory::new(&[0], "last=2");
+    disk.path = path;
+    for (number, home) in (0..).zip(["a", "b", "c", "d"]) {
+        disk.marks[0] += 1;
+        disk.copy_to(home).good_night(&target, day(number));
+    }
+    (target, disk)
+}
+
+#[test]
+fn earlier_directories_at_one_path_are_named_until_a_newer_backup_is_read_back() {
+    let (target, mut disk) = staged(Some("/stage/vm"));
+    assert_eq!(prune(&target, "last=2").unwrap().spared, Spared { backups: 2, of_ended_lines: 2 });
+    disk.marks[0] += 1;
+    disk.check = Check::Everything;
+    disk.copy_to("e").good_night(&target, day(4));
+    assert_eq!(first_marks(&target), [4, 5]);
+}
+
+#[test]
+fn directories_at_other_paths_are_pruned_together_only_on_request() {
+    let (target, mut disk) = staged(None);
+    disk.marks[0] += 1;
+    disk.check = Check::Everything;
+    let reviewed = disk.copy_to("e").night(&target, day(9)).reviewed.unwrap();
+    assert_eq!(reviewed.spared, Spared { backups: 3, of_ended_lines: 2 });
+    prune_giving_up(&target, "last=2", GivenUp { is_other_lines: true, ..GivenUp::default() }).unwrap();
+    assert_eq!(first_marks(&target), [4, 5]);
 }

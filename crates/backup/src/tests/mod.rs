@@ -9,6 +9,7 @@ mod lost_blocks;
 mod marks;
 mod scale;
 mod stories;
+mod unowned;
 mod volume;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +19,7 @@ use std::sync::Mutex;
 use uuid::Uuid;
 
 use crate::create::{Created, NewBackup, Present, Source, create};
-use crate::review::{Check, Review, Reviewed, review};
+use crate::review::{Check, GivenUp, Review, Reviewed, review};
 use crate::{Archive, BackupError, BackupId, BackupPermit, DAY_S, Destination, Disk, Listed, LostRanges, Objects};
 use crate::{OnDamage, PIECE_BYTES, Piece, Provenance, Retention, Spool, Visitor, Watcher};
 use crypto::derive::{WriterKey, writer_public_key};
@@ -251,8 +252,13 @@ impl Destination for Restored {
 
 /// Prunes as the command does.
 fn prune(objects: &dyn Objects, rules: &str) -> Result<Reviewed, BackupError> {
+    prune_giving_up(objects, rules, GivenUp::default())
+}
+
+fn prune_giving_up(objects: &dyn Objects, rules: &str, given_up: GivenUp) -> Result<Reviewed, BackupError> {
     let retention = Some(rules.parse().unwrap());
-    let request = Review { check: Check::Unrecorded, retention, is_dry_run: false, now_s: NOW_S, known_list: None };
+    let request =
+        Review { check: Check::Unrecorded, retention, is_dry_run: false, now_s: NOW_S, known_list: None, given_up };
     review(Archive::new(objects, VOLUME), request, &mut Unwatched)
 }
 

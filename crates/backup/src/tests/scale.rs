@@ -128,7 +128,14 @@ fn night_of_a_large_disk_takes_little_memory() {
     assert_eq!((created.manifest.contents.pieces, created.read_bytes), (pieces, pieces.div_ceil(STRIDE) * PIECE_BYTES));
     let retention = Some("last=1".parse().unwrap());
     let known_list = created.base_list;
-    let request = Review { check: Check::Presence, retention, is_dry_run: false, now_s: NOW_S, known_list };
+    let request = Review {
+        check: Check::Presence,
+        retention,
+        is_dry_run: false,
+        now_s: NOW_S,
+        known_list,
+        given_up: GivenUp::default(),
+    };
     let reviewed = review(Archive::new(&target, VOLUME), request, &mut Unwatched).unwrap();
     assert!(reviewed.has_whole(created.manifest.id));
     assert_eq!(reviewed.swept, Some(crate::review::Swept::Deleted { pieces: pieces.div_ceil(STRIDE) as usize }));

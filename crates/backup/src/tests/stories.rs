@@ -154,7 +154,7 @@ fn prune_deletes_no_good_backup_in_favour_of_a_damaged_one() {
     assert_eq!(target.finished(), [good, lacking, newest]);
 
     crate::delete::delete(archive, newest).unwrap();
-    assert_eq!(sweep(archive).unwrap(), Swept::Deleted { pieces: 1 });
+    assert_eq!(sweep(archive, &[]).unwrap(), Swept::Deleted { pieces: 1 });
 }
 
 #[test]

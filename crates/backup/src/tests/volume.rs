@@ -8,6 +8,7 @@ use crate::{Home, snapshot_name};
 pub struct Directory {
     /// Empty for release 0.7.0, which records no home.
     pub home: &'static str,
+    pub path: Option<&'static str>,
     pub marks: Vec<u8>,
     pub snapshots: Vec<Taken>,
     pub edition: Option<String>,
@@ -38,7 +39,16 @@ struct Changes<'a> {
 impl Directory {
     pub fn new(marks: &[u8], rules: &'static str) -> Directory {
         let marks = marks.to_vec();
-        Directory { home: "a", marks, snapshots: Vec::new(), edition: None, rules, check: Check::Presence, count: 0 }
+        Directory {
+            home: "a",
+            path: None,
+            marks,
+            snapshots: Vec::new(),
+            edition: None,
+            rules,
+            check: Check::Presence,
+            count: 0,
+        }
     }
 
     pub fn copy_to(&self, home: &'static str) -> Directory {
@@ -59,7 +69,7 @@ impl Directory {
         self.snapshots.push(Taken { snapshot: image.snapshot.clone(), marks: self.marks.clone() });
 
         let snapshots: Vec<Snapshot> = self.snapshots.iter().map(|taken| taken.snapshot.clone()).collect();
-        let home = Home { id: self.home.to_owned(), host: None, directory: None, object: None };
+        let home = Home { id: self.home.to_owned(), host: None, directory: self.path.map(str::to_owned), object: None };
         let mut provenance = Provenance::new(home, self.edition.clone(), Some(self.home.to_owned()));
         provenance.home.take_if(|home| home.id.is_empty());
         let source = Changes { image, directory: self };
@@ -84,7 +94,8 @@ impl Directory {
         let mut created = self.back_up(target, now_s);
         let known_list = created.as_mut().ok().and_then(|created| created.base_list.take());
         let retention = Some(self.rules.parse::<Retention>().unwrap());
-        let request = Review { check: self.check, retention, is_dry_run: false, now_s, known_list };
+        let request =
+            Review { check: self.check, retention, is_dry_run: false, now_s, known_list, given_up: GivenUp::default() };
         Night { created, reviewed: review(Archive::new(target, VOLUME), request, &mut Unwatched) }
     }
 

@@ -78,7 +78,7 @@ impl Backend {
         match self.set_up(stream) {
             Ok(connection) => Ok(connection),
             Err(_) if self.is_refused_for_good() => Err(DeviceError::Lost),
-            Err(_) => Err(DeviceError::Refused { socket: self.socket.clone() }),
+            Err(source) => Err(DeviceError::Refused { socket: self.socket.clone(), source }),
         }
     }
 

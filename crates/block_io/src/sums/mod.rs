@@ -75,6 +75,7 @@ use doubt::Settling;
 use holder::{HeldSums, Holder};
 use map::SumMap;
 use process::locks::unpoisoned;
+pub use read::MANY_BLOCKS;
 use reader::Reader;
 pub use stored::StoredSums;
 pub use sum::LOST_BLOCK;

@@ -221,8 +221,15 @@ pub(super) fn report_damage(file: &BlockFile, block: u64) {
     if count.is_power_of_two() {
         let path = file.path().display();
         let offset = block * BLOCK_BYTES;
+        let is_device = file.path().is_symlink();
+        let advice = if is_device || count >= MANY_BLOCKS { OUTSIDE_WRITER } else { "" };
         log::warn!(
-            "{path}: the block at byte {offset} does not match its checksum ({count} so far): see `sealblk disk scrub`"
+            "{path}: the block at byte {offset} does not match its checksum ({count} so far): see `sealblk disk scrub`{advice}"
         );
     }
 }
+
+/// So many failed blocks are more likely to come from another writer than from rot.
+pub const MANY_BLOCKS: u64 = 16;
+const OUTSIDE_WRITER: &str = ". If many blocks fail, something else may have written the disk, such as a rollback by LVM or ZFS, or \
+                              another host. Then `sealblk disk set DISK --checksums off` lets the guest read them";

@@ -5,6 +5,7 @@
 //! A ring that the front end never starts has no thread and no I/O engine.
 
 mod cache;
+mod departure;
 mod reclaim;
 
 use std::fs::File;
@@ -87,6 +88,8 @@ pub(super) struct RingState {
     is_detached: bool,
     /// True once the ring has started on this connection.
     has_run: bool,
+    /// True if the ring has started since the front end has last stopped all rings.
+    has_run_since_rest: bool,
     /// True if the guest has changed the cache mode since the ring started last.
     is_mark_outdated: bool,
 }
@@ -157,12 +160,16 @@ impl Rings {
 
     /// Stops a ring, and returns the index of the next available element.
     pub fn stop(&mut self, index: u32) -> Result<u16, SessionError> {
-        let (_, ring) = self.ring(index)?;
+        let (index, ring) = self.ring(index)?;
+        let was_running = ring.worker.is_some();
         ring.halt();
         // Only a new kick eventfd may start the ring again.
         ring.kick = None;
         let next_available = ring.next_available;
         self.rest_if_stopped();
+        if was_running {
+            self.mark_departure(index);
+        }
         self.check()?;
         Ok(next_available)
     }
@@ -200,8 +207,12 @@ impl Rings {
         let (index, ring) = self.ring(index)?;
         ring.enabled = enabled;
         if !enabled {
+            let was_running = ring.worker.is_some();
             ring.halt();
             self.rest_if_stopped();
+            if was_running {
+                self.mark_departure(index);
+            }
             return Ok(());
         }
         self.start_if_ready(index)
@@ -393,8 +404,10 @@ impl Rings {
         }
         let mut served = served.map_err(|error| SessionError::Inflight(format!("queue {index}: {error}")))?;
         let kick = kick.try_clone().map_err(host)?;
+        self.erase_departure(index);
         self.share_cache_mode(index, &served).map_err(|_| SessionError::RingAddress { index })?;
         let ring = &mut self.rings[usize::from(index)];
+        ring.has_run_since_rest = true;
         if self.is_logging
             && let Some(log) = &self.log
             && let Some(used) = addresses.in_log(&self.table)
@@ -424,7 +437,9 @@ impl Rings {
         let goes_on = self.rings.iter().any(|ring| ring.kick.is_some() && ring.next_available != 0);
         let remembered = || self.inflight.as_ref().and_then(InflightMemory::last_claim);
         let queues = self.rings.iter().filter(|ring| ring.kick.is_some() && ring.addresses.is_some()).count();
-        Guest { goes_on, last_claim: self.last_claim.or_else(remembered), queues, is_program: false }
+        let last_claim = self.last_claim.or_else(remembered);
+        let departure = if goes_on && last_claim.is_none() { self.find_departure() } else { None };
+        Guest { goes_on, last_claim, departure, queues, is_program: false }
     }
 }
 
@@ -460,6 +475,7 @@ impl RingState {
             is_broken: false,
             is_detached: false,
             has_run: false,
+            has_run_since_rest: false,
             is_mark_outdated: false,
         }
     }

@@ -561,7 +561,7 @@ fn sync(folder: &Path) -> Result<(), StoreError> {
     File::open(folder).and_then(|folder| folder.sync_all()).map_err(StoreError::io(folder, "sync"))
 }
 
-const FOLDER: &str = "layers";
+pub(crate) const FOLDER: &str = "layers";
 pub(super) const MARKS: &str = ".marks";
 const NEXT: &str = "next";
 const NEXT_MARKS: &str = "next.marks";

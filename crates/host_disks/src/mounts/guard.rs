@@ -93,11 +93,33 @@ impl Guard {
     }
 }
 
+/// An entry in the folder below a mount, on the host's own drive. It takes plain text while the disk is not mounted.
+pub struct Exposed {
+    pub disk: String,
+    pub mount_point: PathBuf,
+    pub entry: String,
+}
+
+/// Finds the mount points whose own folders are not empty. Only root can look below a mount.
+pub fn exposed(root: &Root) -> io::Result<Vec<Exposed>> {
+    let mounts = wanted(root)?;
+    let mut found = Vec::new();
+    for mount in mounts.iter().filter(|mount| !is_inner(mount, &mounts)) {
+        if let Ok(Some(entry)) = MountPoint::open(&mount.dir).and_then(|point| point.some_entry()) {
+            found.push(Exposed { disk: mount.disk.clone(), mount_point: mount.dir.clone(), entry });
+        }
+    }
+    Ok(found)
+}
+
+fn is_inner(mount: &WantedMount, all: &[WantedMount]) -> bool {
+    all.iter().any(|outer| outer.dir != mount.dir && mount.dir.starts_with(&outer.dir))
+}
+
 /// Whether the folder of a mount exists, or may be made. A bind mount may be of a file, and the folder of a mount
 /// inside another one belongs on the outer disk.
 fn has_folder_to_guard(mount: &WantedMount, all: &[WantedMount]) -> bool {
-    let is_inner = all.iter().any(|outer| outer.dir != mount.dir && mount.dir.starts_with(&outer.dir));
-    if is_inner || mount.kind == MountKind::Bind { mount.dir.is_dir() } else { true }
+    if is_inner(mount, all) || mount.kind == MountKind::Bind { mount.dir.is_dir() } else { true }
 }
 
 const LIST: &str = "immutable.json";

@@ -118,6 +118,7 @@ impl World {
             origin: None,
             source_key: None,
             sector_size: None,
+            has_checksums: None,
             device: None,
             may_overwrite_device: false,
             key: None,

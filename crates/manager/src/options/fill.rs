@@ -25,6 +25,11 @@ impl VolumeOptions {
         Ok(self)
     }
 
+    /// Names the host's defaults if their file has been created since these options were made. For services.
+    pub fn with_late_defaults(self) -> VolumeOptions {
+        VolumeOptions { defaults: self.defaults.or_else(defaults::file), ..self }
+    }
+
     /// Fills only the view and the options for etcd, for a command that talks to no other node.
     pub fn with_default_view(mut self) -> Result<VolumeOptions, ManagerError> {
         let Some(file) = self.defaults.clone() else { return Ok(self) };

@@ -160,11 +160,35 @@ impl Inner {
         let rest = Instant::now() + REST_PATIENCE;
         loop {
             let stored = self.await_rest(rest, deadline, is_there)?;
+            if guest.last_served().is_some()
+                && let Some(missing) = self.cut_off_from(&stored.view)
+            {
+                if Instant::now() >= deadline {
+                    return Err(failed(AttachError::Waiting { nodes: missing.join(", ") }));
+                }
+                thread::sleep(LOOK);
+                continue;
+            }
             match self.attach(stored, guest, kind, false) {
                 Err(error) if error.is_in_use() && Instant::now() < rest => thread::sleep(RETRY),
                 attached => return attached.map_err(failed),
             }
         }
+    }
+
+    /// The nodes in sync that do not answer, if another node has claimed the volume and this one reaches a single copy,
+    /// with which no guest can write.
+    ///
+    /// A guest that resumes must not claim the volume back then. That claim would end the other node's, which would come
+    /// again, and neither would be served.
+    fn cut_off_from(&self, view: &View) -> Option<Vec<String>> {
+        let Setup { node, tls, opening_time, .. } = &self.plan.setup;
+        if view.in_sync_min() == 1 || view.holder().is_none_or(|holder| holder.node == *node) {
+            return None;
+        }
+        let missing = presence::missing(view, node, self.plan.copy.dir(), &tls.current(), *opening_time);
+        let is_alone = !missing.is_empty() && view.in_sync().count() - missing.len() <= 1;
+        is_alone.then(|| missing.iter().map(ToString::to_string).collect())
     }
 
     /// Waits until no other guest uses the volume, and returns the stored view.

@@ -43,19 +43,21 @@ use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, RwLock};
+use std::time::Duration;
 
 use uuid::Uuid;
 use vmm_sys_util::eventfd::EventFd;
 
 use super::changes::ChangeRequests;
 use super::clones::Clones;
-use super::service::{ChangeError, ClaimError, Description, Guest, Ownership};
+use super::service::{ChangeError, ClaimError, ContentVersion, Description, Guest, Ownership};
 use admin::snapshots::SnapshotEdit;
 use admin::writer::WriterAdmin;
 use answers::Answers;
 use loan::Loan;
 use model::{ClaimKind, NodeName};
 use process::locks::lock;
+use replication::region::Stamp;
 use replication::writer::StopReason;
 use replication_io::presence;
 use replication_io::writer::{AttachError, Setup};
@@ -210,7 +212,20 @@ impl Copies {
 
 impl Ownership for Copies {
     fn claim(&self, guest: Guest, is_there: &dyn Fn() -> bool) -> Result<Arc<Attachment>, ClaimError> {
-        self.0.claim(guest, ClaimKind::Service, is_there)
+        let attachment = self.0.claim(guest, ClaimKind::Service, is_there)?;
+        if let Some(ContentVersion::LastWrite(expected)) = guest.expected_version()
+            && attachment.copies().is_some_and(|copies| copies.last_write(Duration::ZERO) != Some(Stamp(expected)))
+        {
+            let _ = self.0.rest(&attachment);
+            return Err(ClaimError::ChangedSinceSaved);
+        }
+        Ok(attachment)
+    }
+
+    fn version_at_rest(&self, claim: Uuid) -> Option<ContentVersion> {
+        let attachment = lock(&self.0.state).claimed.clone().filter(|attachment| attachment.claim() == claim)?;
+        let stamp = attachment.copies()?.last_write(CHECKPOINT_PATIENCE)?;
+        Some(ContentVersion::LastWrite(stamp.0))
     }
 
     fn rest(&self, attachment: Arc<Attachment>) -> io::Result<()> {
@@ -273,3 +288,6 @@ impl CopyPlace {
         }
     }
 }
+
+/// How long a guest that stops waits until the copies have noted its last writes.
+const CHECKPOINT_PATIENCE: Duration = Duration::from_secs(1);

@@ -19,7 +19,7 @@ use uuid::Uuid;
 
 use super::changes::{Change, ChangeRequests};
 use super::clones::Clones;
-use super::service::{ChangeError, ClaimError, Description, Guest, Ownership};
+use super::service::{ChangeError, ClaimError, ContentVersion, Description, Guest, Ownership};
 use admin::integrity::Integrity;
 use admin::messages::{Failure, ScrubLine, ScrubOutcome, ScrubRequest, Successor, WriterPresence};
 use admin::snapshots::{CloneStatus, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots};
@@ -77,6 +77,8 @@ struct State {
     holder: Option<LockHolder>,
     /// The state in which each claim of this process left the files, kept until its guest claims the volume again.
     left: HashMap<Uuid, Changed>,
+    /// The last claim whose end the folder has recorded.
+    noted_departure: Option<Uuid>,
     /// True if a program holds the present claim. A program never resumes, so its claim is not recorded in `left`.
     is_program: bool,
     /// True if the last flush has failed.
@@ -210,6 +212,14 @@ impl Folder {
         if guest.last_served().is_some_and(is_changed) {
             return Err(ClaimError::Changed);
         }
+        let is_other_content = |version| match version {
+            ContentVersion::Claim(claim) => claims.is_changed_since(claim, store),
+            ContentVersion::NotedClaim(claim) => !claims.has_departure(claim) || claims.is_changed_since(claim, store),
+            ContentVersion::LastWrite(_) => false,
+        };
+        if guest.expected_version().is_some_and(is_other_content) {
+            return Err(ClaimError::ChangedSinceSaved);
+        }
         if !self.read_only
             && let Err(error) = snapshots::drop_unneeded(store, &*self.clones)
         {
@@ -275,6 +285,11 @@ impl Ownership for Folder {
         drop(attachment);
         if let Ok(store) = self.store() {
             if !state.is_program {
+                // Hosts that share a device may each have a folder of their own.
+                let is_in_folder = store.last_write().is_some();
+                if is_in_folder && !self.read_only && Claims::read(store).note_departure(store, claim) {
+                    state.noted_departure = Some(claim);
+                }
                 state.left.insert(claim, Changed::of(store));
             }
             store.unlock();
@@ -282,6 +297,11 @@ impl Ownership for Folder {
         drop(state);
         self.merge_when_idle();
         flushed
+    }
+
+    fn version_at_rest(&self, claim: Uuid) -> Option<ContentVersion> {
+        let is_noted = lock(&self.state).noted_departure == Some(claim);
+        Some(if is_noted { ContentVersion::NotedClaim(claim) } else { ContentVersion::Claim(claim) })
     }
 
     fn resize(&self, size_bytes: u64) -> Result<(), ChangeError> {

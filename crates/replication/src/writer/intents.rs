@@ -290,6 +290,14 @@ impl Writer {
             && !self.may_have_idle_intents()
     }
 
+    /// The stamp of the volume's last write. `None` while some copy in sync has an intent.
+    pub fn last_write(&self) -> Option<Stamp> {
+        if self.phase != Phase::Serving || !self.intents.is_clear() || self.intents.clearing_unanswered > 0 {
+            return None;
+        }
+        self.intents.rows.iter().map(|row| row.written).max()
+    }
+
     /// Whether the copies say that no region of the volume has ever been written.
     pub fn is_unwritten(&self) -> bool {
         self.phase == Phase::Serving && self.intents.rows.iter().all(|row| *row == Row::default())

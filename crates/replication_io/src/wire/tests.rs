@@ -91,6 +91,7 @@ fn frames_of_a_version_stay_as_they_are() {
         (include_str!("tests/version-6.txt"), 27),
         (include_str!("tests/version-7.txt"), 27),
         (include_str!("tests/version-8.txt"), 29),
+        (include_str!("tests/version-9.txt"), 41),
     ];
     for (frames, kinds_of_version) in versions {
         let mut kinds = BTreeSet::new();

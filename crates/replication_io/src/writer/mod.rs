@@ -90,7 +90,7 @@ use local_replica::LocalReplica;
 use members::Members;
 use model::{ClaimKind, Incarnation, LostRange, MemberIndex, NodeName, Origin, Shown, View, ViewNumber, WriterId};
 use process::locks::lock;
-use replication::region::Regions;
+use replication::region::{Regions, Stamp};
 use replication::writer::{self, BelowMin, ChannelId, StopReason, Writer};
 pub use scrub_schedule::ScrubSchedule;
 use shared::Shared;
@@ -396,6 +396,18 @@ impl ReplicatedVolume {
     /// Whether nothing has ever been written to the volume.
     pub fn is_unwritten(&self) -> bool {
         self.shared.look(|state| state.writer.is_unwritten())
+    }
+
+    /// The stamp of the volume's last write. `None` if some region still has an intent when the patience ends.
+    pub fn last_write(&self, patience: Duration) -> Option<Stamp> {
+        let deadline = Instant::now() + patience;
+        loop {
+            let stamp = self.shared.look(|state| state.writer.last_write());
+            if stamp.is_some() || Instant::now() >= deadline {
+                return stamp;
+            }
+            self.shared.wait(CLEAN_LOOK, |state| state.writer.last_write().is_some()).ok()?;
+        }
     }
 
     /// The view in force.

@@ -3,7 +3,7 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 
-use support::nodes::fail;
+use support::nodes::{fail, succeed};
 
 use super::Disk;
 
@@ -33,10 +33,16 @@ fn variables_of_the_file_have_their_effect() {
 }
 
 #[test]
-fn mistake_fails_the_run_after_the_backups_and_shows_no_secret() {
-    let mut disk = disk_with_file("# S3\nAWS_SECRET_ACCESS_KEY: hush\nhush/1=\n");
-    let said = fail(&mut disk.command(RUN));
+fn line_that_systemd_skips_is_named_without_its_secret_and_fails_no_run() {
+    let mut disk = disk_with_file("[default]\nAWS_SECRET_ACCESS_KEY: hush\nhush/1=\n");
+    fs::write(
+        disk.path("disks/vm-1.yaml"),
+        fs::read_to_string(disk.path("disks/vm-1.yaml")).unwrap() + "iops-burst: 9\n",
+    )
+    .unwrap();
+    let said = String::from_utf8(succeed(&mut disk.command(RUN)).stderr).unwrap();
     assert!(said.contains("backup.env: line 2: ") && said.contains("line 3: ") && !said.contains("hush"), "{said}");
+    assert!(said.contains("unless the command line of its service has that"), "{said}");
     disk.variables.clear();
     disk.assert_restores("vm-1", &disk.content);
 }

@@ -6,6 +6,7 @@ mod interruptions;
 mod losses;
 mod s3;
 mod schedule;
+mod slips;
 mod stored;
 
 use std::fs;

@@ -201,3 +201,22 @@ fn backups_expire_only_by_the_setting_and_only_when_their_volume_is_gone() {
     let names: Vec<&str> = listed.as_array().unwrap().iter().map(|backup| backup["disk"].as_str().unwrap()).collect();
     assert_eq!(names, ["parked", "volume"]);
 }
+
+#[test]
+fn night_names_the_backups_of_earlier_copies_of_the_directory_with_the_command_that_ends_them() {
+    let disk = Disk::scheduled("backup-keep: last=1\nbackup-verify: off\n");
+    succeed(Command::new("cp").args(["--archive", "volume", "original"]).current_dir(disk.volume.folder()));
+    for day in 0..2 {
+        succeed(
+            Command::new("sh")
+                .args(["-c", "mv volume old-$0; cp --archive original volume", &day.to_string()])
+                .current_dir(disk.volume.folder()),
+        );
+        succeed(&mut disk.night(day));
+    }
+    let record: serde_json::Value = serde_json::from_slice(&fs::read(disk.path(".backups")).unwrap()).unwrap();
+    let remedy = record[0]["surplus"][0]["remedy"].as_str().expect("a finding for `sealblk status`");
+    assert_eq!(disk.backup_count(), 2);
+    disk.run(remedy.strip_prefix("sealblk ").unwrap());
+    assert_eq!(disk.backup_count(), 1);
+}

@@ -5,6 +5,7 @@ use std::process::Command;
 
 use support::clones::{MIB, change, golden};
 use support::nodes::succeed;
+use support::paths::sealblk_program;
 use support::releases;
 
 use super::Host;
@@ -23,8 +24,6 @@ fn snapshots_and_a_clone_of_a_deleted_parent_are_read_filled_and_merged() {
     change(&mut guest, &mut content, 2);
     drop(guest);
     served.terminate();
-    drop_sums(&host, "golden");
-    drop_sums(&host, "vm");
     assert!(run(&released, &host, "golden", "export golden@v1 -") == golden());
     assert!(run(&released, &host, "golden", "export golden -")[..MIB] == [7; MIB]);
 
@@ -33,7 +32,7 @@ fn snapshots_and_a_clone_of_a_deleted_parent_are_read_filled_and_merged() {
     assert!(run(&released, &host, "vm", "export vm@monday -") == monday);
     assert!(run(&released, &host, "vm", "export vm -") == content);
     // That release deletes only the files that it knows, and then keeps the folder.
-    remove_twins(&parent);
+    go_back(&host);
     run(&released, &host, "vm", "fill vm");
     assert!(!parent.exists(), "the deleted parent has outlasted its last clone");
     host.assert_has("vm@monday", &monday);
@@ -50,21 +49,14 @@ fn clone_of_an_image_is_read() {
     change(&mut guest, &mut content, 1);
     drop(guest);
     served.terminate();
-    drop_sums(&host, "vm");
     assert!(run(&releases::program(), &host, "vm", "export vm -") == content);
 }
 
-fn remove_twins(dir: &Path) {
-    for entry in std::fs::read_dir(dir.join("layers")).unwrap() {
-        let path = entry.unwrap().path();
-        if path.extension().is_some_and(|extension| extension == "twin" || extension == "changing") {
-            std::fs::remove_file(path).unwrap();
-        }
-    }
-}
-
-fn drop_sums(host: &Host, volume: &str) {
-    succeed(&mut host.volume(&format!("set {volume} --sums off")));
+/// Runs `sealblk go-back` on a host whose only disk is `vm`.
+fn go_back(host: &Host) {
+    let script = r#"mount -t tmpfs none /etc && mount -t tmpfs none /var/lib && mkdir -p /etc/sealblk/disks
+                    echo "dir: $1" >/etc/sealblk/disks/vm.yaml && "$0" go-back 0.8.0"#;
+    succeed(Command::new("unshare").args(["--mount", "sh", "-ec", script, sealblk_program()]).arg(host.path("vm")));
 }
 
 /// Runs `PROGRAM volume WORDS` with the key of a volume, and returns its output.

@@ -1,7 +1,7 @@
 //! `backup.env`: the file with the environment variables of nightly backups, such as the credentials of S3.
 //!
-//! The file contains secrets, so no message shows a value or a wrong line. A mistake makes the command fail, but only
-//! after the command has done all that it can: disks with a directory as target need nothing from the file.
+//! The file contains secrets, so no message shows a value or a wrong line. A line that cannot be read is skipped with
+//! a warning, as systemd skips it. A wrong value makes the command fail, but only after the command has done all that it can: disks with a directory as target need nothing from the file.
 
 mod syntax;
 
@@ -113,7 +113,8 @@ impl VariablesFile {
             file.assignments.push(assignment);
         }
         for (line, mistake) in parsed.mistakes {
-            file.problems.push(Problem { line: Some(line), what: mistake.to_string(), severity: Severity::Mistake });
+            let what = format!("this line is skipped: {mistake}");
+            file.problems.push(Problem { line: Some(line), what, severity: Severity::Doubt });
         }
         let is_public = opened.metadata()?.mode() & libc::S_IROTH != 0;
         if is_public && file.assignments.iter().any(is_secret) {

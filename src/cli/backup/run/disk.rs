@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 
-use crate::cli::config_check::check_disk_file;
+use crate::cli::config_check::{check_disk_file, missing_partner};
 use crate::cli::{CliError, disk_args, one_line};
 use manager::installed::DiskFile;
 use manager::operations::backup::{Schedule, ScheduledDisk};
@@ -129,7 +129,9 @@ fn handle_of(file: &Path) -> Result<Handle, ManagerError> {
 
 /// Fails for any mistake because of which the disk's rules may not be those that the user has meant.
 fn check_settings(disk: &DiskFile, defaults: &Settings) -> Result<(), CliError> {
-    check_disk_file(&disk.file)?;
+    if let Some(doubt) = missing_partner(&disk.file)? {
+        log::warn!("{doubt}, unless the command line of its service has that");
+    }
     if disk.settings.contains_key("backup-keep") {
         return Ok(Schedule::check_rules(&disk.file, &disk.settings)?);
     }

@@ -218,10 +218,11 @@ fn finish(
 
 fn review(member: &mut Member<'_>, created: Option<Created>, progress: &mut OperationProgress) -> Result<(), CliError> {
     let disk = &mut *member.disk;
-    let archive = Archive::new(&member.target, disk.volume.id()?);
     let rules = upkeep::Rules { retention: disk.schedule.retention, check: disk.schedule.check };
-    let outcome = upkeep::run(archive, rules, created, progress)?;
+    let outcome = upkeep::run(&member.target, disk.volume.id()?, rules, created, progress)?;
     disk.state.damaged = outcome.damaged;
+    // The host that prunes reports what stays beyond its rules.
+    disk.state.surplus = outcome.surplus;
     disk.state.checked_s = now_s();
     outcome.result
 }

@@ -26,6 +26,8 @@ pub enum Failure {
     Broken(Cause),
     #[error("the server does not answer as S3 does, because {0}: check AWS_ENDPOINT_URL")]
     NotS3(&'static str),
+    #[error("the bucket does not list the object")]
+    Unlisted,
     /// The library has not made the request, for example because it got no credentials.
     #[error("{}", with_first_cause(.0))]
     Library(Cause),
@@ -69,13 +71,14 @@ impl Failure {
         match self {
             Failure::Answer(answer) => answer.may_pass(),
             Failure::Silence(_) | Failure::NoConnection { .. } | Failure::Broken(_) => true,
-            Failure::Untrusted { .. } | Failure::NotS3(_) | Failure::Library(_) => false,
+            Failure::Untrusted { .. } | Failure::NotS3(_) | Failure::Unlisted | Failure::Library(_) => false,
         }
     }
 
     pub fn meaning(&self) -> Meaning {
         match self {
             Failure::Answer(answer) => answer.meaning(),
+            Failure::Unlisted => Meaning::Absent,
             _ => Meaning::Unusable,
         }
     }
@@ -84,6 +87,11 @@ impl Failure {
     pub fn may_be_unsupported(&self) -> bool {
         let Failure::Answer(answer) = self else { return false };
         matches!(answer.status.as_u16(), 400 | 405 | 501) && answer.meaning() == Meaning::Refused && !answer.may_pass()
+    }
+
+    /// Whether this is a 404 without a code of S3. A proxy gives such answers while the server behind it restarts.
+    pub fn is_bare_404(&self) -> bool {
+        matches!(self, Failure::Answer(answer) if answer.is_bare_404())
     }
 
     /// Whether the server no longer knows an upload in parts.
@@ -134,14 +142,18 @@ impl Answer {
             return false;
         }
         let is_passing_status = matches!(self.status.as_u16(), 408 | 429 | 500 | 502..);
-        is_passing_status || PASSING.contains(&self.code.as_str())
+        is_passing_status || self.is_bare_404() || PASSING.contains(&self.code.as_str())
+    }
+
+    fn is_bare_404(&self) -> bool {
+        self.status == StatusCode::NOT_FOUND && !self.code.starts_with("NoSuch")
     }
 
     fn meaning(&self) -> Meaning {
         if self.is_full() {
             return Meaning::Full;
         }
-        if self.advice().is_some() {
+        if self.advice().is_some() || self.is_bare_404() {
             return Meaning::Unusable;
         }
         match self.status.as_u16() {
@@ -181,6 +193,7 @@ impl Answer {
             }
             _ if self.status == StatusCode::UNAUTHORIZED => Some(CHECK_KEYS),
             _ if self.status.is_redirection() => Some(CHECK_REGION),
+            _ if self.is_bare_404() => Some("check AWS_ENDPOINT_URL, and the server behind a proxy"),
             _ => None,
         }
     }
@@ -317,6 +330,7 @@ mod tests {
             (500, "InternalError", "", Meaning::Refused),
             (503, "SlowDown", "Request quota exceeded", Meaning::Unusable),
             (502, "", "", Meaning::Unusable),
+            (404, "", "", Meaning::Unusable),
         ] {
             let failure = answer(status, code, message);
             assert_eq!((failure.meaning(), failure.may_pass()), (meaning, true), "{failure}");

@@ -76,6 +76,14 @@ impl Bucket {
         }
     }
 
+    /// Asks once whether the bucket lists a key. It is the first of all keys that begin with it.
+    pub(super) async fn is_listed(&self, key: &Path) -> Result<bool, Failure> {
+        let mut options = PaginatedListOptions::default();
+        options.extensions.insert(WantsDocument);
+        let page = self.fetch_page(key.as_ref(), options).await?;
+        Ok(page.objects.iter().any(|object| object.key == key.as_ref()))
+    }
+
     async fn fetch_page(&self, prefix: &str, options: PaginatedListOptions) -> Result<Page, Failure> {
         let prefix = (!prefix.is_empty()).then_some(prefix);
         let answer = self.client.store().list_paginated(prefix, options).await?;

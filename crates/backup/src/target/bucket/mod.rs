@@ -22,7 +22,8 @@ mod settings;
 mod transport;
 mod upload;
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use futures::TryStreamExt;
 use object_store::ObjectStoreExt;
@@ -60,6 +61,7 @@ pub fn open_with(bucket: &str, prefix: &str, variables: &[Variable]) -> Result<B
         client: Client::new(&settings, bucket)?,
         runtime: tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?,
         sends_md5: AtomicBool::new(!settings.names_checksum() && !is_directory_bucket),
+        has_answered: AtomicBool::new(false),
     }))
 }
 
@@ -90,6 +92,8 @@ struct Bucket {
     runtime: Runtime,
     /// False if the user has chosen another checksum, or the server takes no MD5.
     sends_md5: AtomicBool,
+    /// True once a request has succeeded, which shows that the address is right.
+    has_answered: AtomicBool,
 }
 
 impl Bucket {
@@ -102,7 +106,31 @@ impl Bucket {
     where
         Failure: From<E>,
     {
-        repeat::repeat(PATIENCE, || Ok(self.runtime.block_on(attempt())?))
+        let began = Instant::now();
+        repeat::repeat(PATIENCE, || match self.runtime.block_on(attempt()).map_err(Failure::from) {
+            Ok(answer) => {
+                self.has_answered.store(true, Ordering::Relaxed);
+                Ok(answer)
+            }
+            Err(failure) if failure.is_bare_404() && self.may_be_no_bucket(began) => {
+                Err(Failure::NotS3("it answers 404 without a code"))
+            }
+            Err(failure) => Err(failure),
+        })
+    }
+
+    /// Whether a request that has got nothing but bare 404s since `began` has probably gone to a wrong address.
+    fn may_be_no_bucket(&self, began: Instant) -> bool {
+        !self.has_answered.load(Ordering::Relaxed) && began.elapsed() > PATIENCE_WITH_STRANGER
+    }
+
+    /// Passes on the outcome of an attempt for one object. After a bare 404, the bucket's list decides whether the object
+    /// is absent, because some servers give no code for that.
+    async fn confirm<T>(&self, key: &Path, outcome: Result<T, Failure>) -> Result<T, Failure> {
+        match outcome {
+            Err(failure) if failure.is_bare_404() && !self.is_listed(key).await? => Err(Failure::Unlisted),
+            outcome => outcome,
+        }
     }
 
     /// One attempt to read an object. Another attempt would not mend the inner error.
@@ -145,7 +173,8 @@ impl Objects for Bucket {
 
     fn get(&self, name: &str, bytes_max: u64) -> Result<Spool, BackupError> {
         let key = self.key(name)?;
-        let failure = match self.request(async || self.download(&key, name, bytes_max).await) {
+        let failure = match self.request(async || self.confirm(&key, self.download(&key, name, bytes_max).await).await)
+        {
             Ok(outcome) => return outcome,
             Err(failure) => failure,
         };
@@ -184,7 +213,8 @@ impl Objects for Bucket {
     fn delete(&self, name: &str) -> Result<(), BackupError> {
         let key = self.key(name)?;
         // It is safe to repeat a deletion that got no answer, because no name is used again.
-        match self.request(async || self.client.store().delete(&key).await) {
+        let delete = async || self.client.store().delete(&key).await.map_err(Failure::from);
+        match self.request(async || self.confirm(&key, delete().await).await) {
             Err(failure) if failure.meaning() != Meaning::Absent => Err(self.unusable(failure)),
             _ => Ok(()),
         }
@@ -196,3 +226,5 @@ impl Objects for Bucket {
 }
 
 const CONCURRENCY: usize = 8;
+/// For how long a server that has never answered as S3 does is asked again.
+const PATIENCE_WITH_STRANGER: Duration = Duration::from_secs(5);

@@ -33,7 +33,9 @@ pub use find::{BackupRef, Found, archives_of, find, find_even_unfinished};
 pub use home::{is_deleted, schedule_of_host};
 pub use mounts::check_mounted;
 pub use restore::{RestoredCopies, RestoredVolume, restore_copies, restore_folder};
-pub use schedule::{Days, FreezeCommands, NightlyJob, Schedule, ScheduledDisk, ScheduledExpiry, ScheduledTarget};
+pub use schedule::{
+    Days, FreezeCommands, NightlyJob, Schedule, ScheduledDisk, ScheduledExpiry, ScheduledTarget, Surplus,
+};
 pub use wrapped_key::{unwrap_key, wrap_key};
 
 use super::Progress;

@@ -9,9 +9,9 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::ManagerError;
 use crate::installed::DiskFile;
 use crate::settings::{self, Settings};
+use crate::{ManagerError, times};
 use backup::review::Check;
 use backup::{Retention, TargetPlace};
 
@@ -57,13 +57,13 @@ impl FromStr for Days {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Days, &'static str> {
-        if settings::boolean(text) == Some(false) {
+        if times::is_never(text) {
             return Ok(Days(None));
         }
-        let number = ["d", "day", "days"].iter().find_map(|unit| text.strip_suffix(unit));
-        match number.and_then(|number| number.trim_end().parse().ok()) {
-            Some(days @ 1..=DAYS_MAX) => Ok(Days(Some(days))),
-            _ => Err("write 1d to 3660d, or off"),
+        let time = times::parse(text).filter(|time| *time >= times::DAY);
+        match time.map(|time| time.as_secs().div_ceil(times::DAY.as_secs())) {
+            Some(days @ ..=DAYS_MAX) => Ok(Days(Some(days))),
+            _ => Err("write 1d to 3660d, such as 30d, 2w or 1y, or off"),
         }
     }
 }
@@ -165,6 +165,16 @@ pub struct ScheduledDisk {
     /// How many lost pieces the last backup has stored again.
     #[serde(default)]
     pub mended_pieces: u64,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub surplus: Vec<Surplus>,
+}
+
+/// Something that a target keeps beyond a disk's rules, until a person gives it up.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Surplus {
+    pub description: String,
+    /// The command that deletes it.
+    pub remedy: String,
 }
 
 /// The state of the CronJob that backs a cluster's PVCs up. Times are in seconds since 1970.

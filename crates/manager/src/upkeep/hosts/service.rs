@@ -120,7 +120,7 @@ impl Service {
     }
 
     fn try_round(&mut self, troubles: &mut Vec<String>) -> Result<Round, ManagerError> {
-        let mut options = self.settings.options.clone().with_defaults()?;
+        let mut options = self.settings.options.clone().with_late_defaults().with_defaults()?;
         let Some(place) = options.view.clone() else { return Ok(Round::NoSite) };
         if options.root.is_none() {
             options.root = Some(replica_root(&self.settings, troubles)?);

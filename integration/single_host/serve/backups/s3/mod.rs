@@ -5,6 +5,8 @@ mod objects;
 mod server;
 mod variables;
 
+use std::time::{Duration, Instant};
+
 use support::configuration::Configuration;
 use support::nodes::{fail, succeed};
 use support::pattern::pattern;
@@ -59,6 +61,39 @@ fn backups_outlast_faults_of_the_line_and_long_lists() {
     );
     disk.assert_restores("volume", &second.content);
 }
+
+#[test]
+fn bare_404_of_a_proxy_is_no_lost_piece_and_a_server_without_codes_works() {
+    let mut disk = Disk::with_data();
+    let server = Server::start(disk.volume.folder());
+    let line = Line::start(server.port);
+    disk.target = "s3://backups/site-a".to_owned();
+    disk.variables = server::variables(line.port);
+    let backup = disk.back_up();
+    let outage = || {
+        let mut began = None;
+        move |request: &Request| {
+            if request.has("/pieces/") && !request.has("/list") {
+                began.get_or_insert_with(Instant::now);
+            }
+            if began.is_some_and(|began| began.elapsed() < Duration::from_secs(2)) { BARE_404 } else { Fault::None }
+        }
+    };
+    line.follow(outage());
+    disk.assert_restores(&backup.name, &backup.content);
+    line.follow(outage());
+    disk.run("backup verify TARGET");
+
+    // A prune asks for a mark that does not exist.
+    line.follow(|request| if request.has(".protected") && !request.has("list-type") { BARE_404 } else { Fault::None });
+    disk.back_up();
+    assert!(disk.run("backup prune TARGET --keep-last 1").contains("keeps 1 of 2"));
+
+    line.follow(|_| BARE_404);
+    assert!(fail(&mut disk.command("backup list TARGET")).contains("check AWS_ENDPOINT_URL"));
+}
+
+const BARE_404: Fault = Fault::Error(404, "");
 
 /// A rule that has one of the faults in every so many requests.
 fn every(period: usize) -> impl FnMut(&Request) -> Fault {

@@ -1,0 +1,78 @@
+//! Manifests that are away for a while.
+
+use super::volume::Directory;
+use super::*;
+use crate::review::Swept;
+
+/// Takes the objects with one of these texts in their names out of a target.
+fn set_aside(target: &Memory, texts: &[&str]) -> Vec<(String, Spool)> {
+    let mut aside = Vec::new();
+    for name in texts.iter().flat_map(|text| target.names_with(text)) {
+        aside.push((name.clone(), target.get(&name, u64::MAX).unwrap()));
+        target.delete(&name).unwrap();
+    }
+    aside
+}
+
+fn put_back(target: &Memory, aside: Vec<(String, Spool)>) {
+    for (name, content) in aside {
+        target.put(&name, &content).unwrap();
+    }
+}
+
+#[test]
+fn backups_restore_when_their_manifests_return_after_prunes_and_nights() {
+    for away in [&["/backups/"][..], &[".manifest"]] {
+        let target = Memory::default();
+        let mut disk = Directory::new(&[1, 2], "last=1");
+        let id = disk.good_night(&target, day(0)).manifest.id;
+        let bytes = disk.bytes();
+        let aside = set_aside(&target, away);
+        let pruned = prune(&target, "last=1").unwrap();
+        assert!(pruned.has_lost_newest || pruned.kept[0].problem.is_some(), "{away:?}");
+        for number in 1..=3 {
+            disk.marks = vec![1, 10 + number as u8];
+            let reviewed = disk.night(&target, day(number)).reviewed.unwrap();
+            assert_eq!(Vec::from_iter(reviewed.unowned), [id], "{away:?}");
+        }
+        assert_eq!(target.finished().len(), 1, "the other backups are pruned as usual");
+        put_back(&target, aside);
+        assert!(restore(&target, id).unwrap() == bytes, "{away:?}");
+    }
+}
+
+#[test]
+fn pieces_stay_that_a_vanished_backup_shares_with_a_deleted_one() {
+    let target = Memory::default();
+    let images = [Image::of_marks(&[1, 2]), Image::of_marks(&[1, 3]), Image::of_marks(&[4, 5])];
+    let ids = images.each_ref().map(|image| back_up(&target, image).unwrap().manifest.id);
+    let aside = set_aside(&target, &[&format!("/backups/{}", ids[1])]);
+    assert_eq!(prune(&target, "last=1").unwrap().swept, Some(Swept::Deleted { pieces: 1 }));
+    put_back(&target, aside);
+    assert!(restore(&target, ids[1]).unwrap() == images[1].bytes);
+}
+
+#[test]
+fn unowned_objects_go_only_on_request() {
+    for away in [&["/backups/"][..], &["/backups/", "/list"]] {
+        let target = Memory::default();
+        back_up(&target, &Image::of_marks(&[1, 2])).unwrap();
+        set_aside(&target, away);
+        let names = target.names();
+        assert_eq!(prune(&target, "last=1").unwrap().unowned.len(), 1);
+        assert_eq!(target.names(), names);
+        prune_giving_up(&target, "all", GivenUp { is_unowned: true, ..GivenUp::default() }).unwrap();
+        assert!(target.names().is_empty());
+    }
+}
+
+#[test]
+fn later_prune_frees_the_space_of_a_deleted_backup() {
+    let target = Memory::default();
+    let old = back_up(&target, &Image::of_marks(&[1])).unwrap().manifest.id;
+    back_up(&target, &Image::of_marks(&[2])).unwrap();
+    crate::delete::delete(target.archive(), old).unwrap();
+    let pruned = prune(&target, "all").unwrap();
+    assert_eq!((pruned.swept, pruned.unowned.len()), (Some(Swept::Deleted { pieces: 1 }), 0));
+    assert!(target.names_with(&old.to_string()).is_empty());
+}

@@ -1,0 +1,65 @@
+//! Leaves a [mark](crate::ring::volume_mark) with a guest whose rings stop, and finds the mark when such a guest arrives.
+
+use virtio_queue::QueueT;
+
+use super::{RingState, Rings};
+use crate::ring::used_ring_bytes;
+use crate::ring::volume_mark::{StoppedRing, VolumeMark};
+use ownership::service::Departure;
+
+impl Rings {
+    /// Marks a ring that the front end has just stopped, if that was the last one. The memory of rings that have stopped
+    /// earlier may have another use by now.
+    pub(super) fn mark_departure(&mut self, index: u16) {
+        if self.rings.iter().any(|ring| ring.worker.is_some()) || self.check().is_err() {
+            return;
+        }
+        let completed = self.completed(|ring| ring.has_run_since_rest);
+        for ring in &mut self.rings {
+            ring.has_run_since_rest = false;
+        }
+        let (Some(claim), Some(ring)) = (self.last_claim, self.stopped_ring(index)) else { return };
+        let departure = self.disk.service().departure(claim);
+        if let Err(error) = ring.write_mark(VolumeMark { departure, completed }) {
+            log::debug!("queue {index} gets no mark: {error}");
+        }
+        let addresses = self.rings[usize::from(index)].addresses;
+        if let Some(log) = self.log.as_ref().filter(|_| self.is_logging)
+            && let Some(used) = addresses.and_then(|addresses| addresses.in_log(&self.table))
+        {
+            log.mark(used, used_ring_bytes(&ring.queue));
+        }
+    }
+
+    /// What the marks in the rings that are about to start say of the guest's departure from another process.
+    pub(super) fn find_departure(&self) -> Option<Departure> {
+        let is_starting = |ring: &RingState| ring.kick.is_some();
+        let mut marks = self.stopped_rings(is_starting).filter_map(|ring| ring.read_mark().ok()?);
+        let mark = marks.next()?;
+        let is_current = mark.completed == self.completed(is_starting);
+        Some(Departure { version: mark.departure.version.filter(|_| is_current), ..mark.departure })
+    }
+
+    /// Removes the mark of a ring that starts.
+    pub(super) fn erase_departure(&self, index: u16) {
+        if let Some(Err(error)) = self.stopped_ring(index).map(|ring| ring.erase_mark()) {
+            log::debug!("queue {index} keeps its mark: {error}");
+        }
+    }
+
+    /// The sum of the used indices of some rings.
+    fn completed(&self, counts: impl Fn(&RingState) -> bool) -> u16 {
+        self.stopped_rings(counts).map(|ring| ring.queue.next_used()).fold(0, u16::wrapping_add)
+    }
+
+    fn stopped_rings(&self, fits: impl Fn(&RingState) -> bool) -> impl Iterator<Item = StoppedRing<'_>> {
+        let indexes = (0..).zip(&self.rings).filter(move |(_, ring)| fits(ring));
+        indexes.filter_map(|(index, _)| self.stopped_ring(index))
+    }
+
+    fn stopped_ring(&self, index: u16) -> Option<StoppedRing<'_>> {
+        let ring = &self.rings[usize::from(index)];
+        let queue = ring.queue(index, ring.addresses?, &self.table).ok()?;
+        Some(StoppedRing { queue, memory: self.table.memory()? })
+    }
+}

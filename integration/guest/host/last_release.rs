@@ -1,0 +1,119 @@
+//! A host goes from the package of the last release to this one and back, while a guest writes to a disk of every kind.
+
+use std::fs;
+use std::process::Command;
+
+use support::host::{PACKAGES, check};
+use support::model::{BLOCK, Model};
+use support::paths::repository;
+use support::workload::{Load, Manner};
+use support::{releases, wait_until};
+
+use super::Host;
+
+#[test]
+fn disks_of_every_kind_are_upgraded_and_go_back_under_their_guests() {
+    let host = Host::boot("debian-host", PACKAGES);
+    package_last_release(&host);
+    host.copy_package();
+    host.run("echo g kvm - | systemd-sysusers - && dpkg --install /released.deb");
+    host.run(DISKS_IN_FOLDERS);
+    host.run(SITE);
+    host.run(DISKS_WITH_COPIES);
+    let start = |(seed, disk): (u64, &str)| {
+        let manner = Manner { seed, depth: 1, reads: 50 };
+        Load::start(&host.path(&format!("run/sealblk/{disk}")), Model::new(WRITTEN_BYTES / BLOCK), manner)
+    };
+    let loads: Vec<Load> = (0..).zip(DISKS).map(start).collect();
+    let install = |package: &str| {
+        host.run(&format!(
+            "dpkg --install {package} && systemctl restart sealblk-replica && systemctl reload 'sealblk@*'"
+        ));
+        host.run("sealblk check-config");
+        loads.iter().for_each(|load| load.await_progress(50));
+    };
+
+    install("/sealblk.deb");
+    for disk in DISKS.iter().filter(|disk| **disk != "on-device") {
+        host.run(&format!("sealblk disk snapshot {disk}@upgraded"));
+    }
+    host.run(NEW_SETTINGS);
+    install("/released.deb");
+    assert!(!host.run("sealblk --version").contains(env!("CARGO_PKG_VERSION")));
+    host.run("sealblk disk delete-snapshot plain@upgraded --wait");
+    install("/sealblk.deb");
+    host.run("grep ^trust-saved-vm /etc/sealblk/disks/plain.yaml");
+
+    loads.into_iter().for_each(|load| _ = load.finish());
+    host.run("systemctl stop 'sealblk@*'");
+    for disk in DISKS {
+        let tail = format!("sealblk disk export {disk} - | tail --bytes 1M | cmp - /srv/tail");
+        host.run(&format!("{tail} && sealblk disk scrub {disk}"));
+    }
+}
+
+#[test]
+fn upkeep_finds_defaults_that_come_after_its_start() {
+    let host = Host::with_package();
+    host.run("systemctl start sealblk-upkeep");
+    host.run(SITE);
+    wait_until("a round of upkeep", || host.path("run/sealblk/.upkeep-summary").exists());
+}
+
+/// Puts the program and the maintainer scripts of the last release into a package at `/released.deb`.
+fn package_last_release(host: &Host) {
+    let folder = tempfile::tempdir().unwrap();
+    let package = folder.path().join("released.deb");
+    let mut make = Command::new("make");
+    make.arg("package").arg(format!("PROGRAM={}", releases::program().display()));
+    make.arg(format!("PACKAGE={}", package.display())).arg("PACKAGE_OPTIONS=--fast --deb-version 0.8.0-1");
+    check(&make.env_remove("MAKEFLAGS").current_dir(repository()).output().unwrap());
+    fs::copy(package, host.path("released.deb")).unwrap();
+    host.run("dpkg-deb --raw-extract /released.deb /srv/released");
+    for script in ["postinst", "prerm"] {
+        host.write(
+            &format!("srv/released/DEBIAN/{script}"),
+            &releases::file(&format!("deploy/package/scripts/{script}")),
+        );
+    }
+    host.run("chmod 755 /srv/released/DEBIAN/p* && dpkg-deb -Znone --build /srv/released /released.deb");
+}
+
+const DISKS: [&str; 8] =
+    ["plain", "of-image", "of-deleted", "of-rekeyed", "of-outside", "on-device", "copies", "of-copies"];
+/// The guests write to the first MiB of each disk. The last one has the content of the image.
+const WRITTEN_BYTES: usize = 1 << 20;
+
+const DISKS_IN_FOLDERS: &str = "set -e; cd /srv
+head --bytes 1M /dev/urandom >tail
+truncate --size 3M image && cat tail >>image
+for disk in plain deleted rekeyed; do
+    sealblk disk add $disk --size 4M && sealblk disk import $disk image && sealblk disk snapshot $disk@v1
+done
+sealblk disk add of-image --from image
+sealblk disk add of-deleted --from deleted@v1 && sealblk disk remove deleted --yes
+sealblk disk add of-rekeyed --from rekeyed@v1 && sealblk disk rekey rekeyed --yes
+sealblk key generate --output outside.yaml
+sealblk volume create outside --size 4M --key file:outside.yaml
+sealblk volume import outside image --key file:outside.yaml && sealblk volume snapshot ./outside@v1
+sealblk disk add of-outside --from /srv/outside@v1 --source-key file:/srv/outside.yaml
+truncate --size 4M device
+sealblk disk add on-device --size 4M --device /srv/device && sealblk disk import on-device image";
+
+const SITE: &str = "set -e; tls=/etc/sealblk/tls
+sealblk tls bootstrap $tls --node node-a && mkdir /srv/views
+printf '%s\\n' \"tls-cert: $tls/node-a/cert.pem\" \"tls-key: $tls/node-a/key.pem\" \"tls-ca: $tls/ca.pem\" >/srv/certificate
+echo 'view: file:/srv/views' | cat - /srv/certificate >/etc/sealblk/defaults.yaml
+printf '%s\\n' 'root: /var/lib/sealblk' 'listen: 127.0.0.1:7420' | cat - /srv/certificate >/etc/sealblk/replica.yaml
+systemctl start sealblk-replica";
+
+const DISKS_WITH_COPIES: &str = "set -e; cd /srv
+sealblk disk add copies --size 4M --member node-a=127.0.0.1:7420
+sealblk disk import copies image && sealblk disk snapshot copies@v1
+sealblk disk add of-copies --from copies@v1";
+
+const NEW_SETTINGS: &str = "set -e; cd /etc/sealblk
+printf '%s\\n' 'trust-saved-vm: true' 'scrub-every: 2w' 'fill-after: never' >>disks/plain.yaml
+echo 'backup-verify: 1y' >>defaults.yaml
+echo 'scrub-every: off' >upkeep.yaml
+sealblk check-config";

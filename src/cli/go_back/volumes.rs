@@ -1,0 +1,168 @@
+//! The features of the disk format that earlier releases refuse, on all volumes that this host's disks need.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::{Obstacle, Release, Remedy};
+use crate::cli::volume::integrity;
+use crate::cli::{CliError, disk_args};
+use disk_format::{LockMode, Store, features, kept_folder, layers, origin_link, sums};
+use manager::installed::{DISKS, DiskFile, VOLUMES, disk_files, replica_root};
+use manager::orders::{Order, Terms, give};
+use manager::{Handle, ManagerError};
+
+/// A feature flag of `volume.json` or of a view.
+struct Feature {
+    name: &'static str,
+    since: Release,
+    /// What the user calls it.
+    noun: &'static str,
+    /// What a person has to do. `None` for the checksums, which the command removes.
+    advice: Option<&'static str>,
+}
+
+const FEATURES: &[Feature] = &[
+    Feature { name: "sums", since: Release::minor(8), noun: "checksums", advice: None },
+    Feature { name: "diverged", since: Release::minor(8), noun: "diverged copies", advice: Some(CHOOSE_SIDE) },
+    Feature { name: "origin", since: Release::minor(6), noun: "clones", advice: Some(FILL) },
+    Feature { name: "kept", since: Release::minor(6), noun: "clones", advice: Some(FILL) },
+    Feature { name: "snapshots", since: Release::minor(5), noun: "snapshots", advice: Some(DELETE_SNAPSHOTS) },
+    Feature { name: "layers", since: Release::minor(5), noun: "snapshots", advice: Some(DELETE_SNAPSHOTS) },
+];
+const CHOOSE_SIDE: &str = "choose one side with `sealblk disk restore-view`";
+const FILL: &str = "fill all clones with `sealblk disk fill`";
+const DELETE_SNAPSHOTS: &str = "delete its snapshots with `sealblk disk delete-snapshot --wait`";
+
+/// The folders of volumes, each with the disk that names it, if one does.
+type Folders = BTreeMap<PathBuf, Option<DiskFile>>;
+
+pub(super) fn obstacles(release: Release) -> Result<Vec<Obstacle>, CliError> {
+    let mut obstacles = Vec::new();
+    if FEATURES.iter().all(|feature| feature.since <= release) {
+        return Ok(obstacles);
+    }
+    for (dir, disk) in folders()? {
+        let subject = disk.as_ref().map_or_else(|| dir.display().to_string(), |disk| format!("disk {}", disk.name));
+        let flags = match features::of_folder(&dir) {
+            Ok(flags) => flags,
+            Err(error) => {
+                let remedy = Remedy::ByHand("make its directory readable".to_owned());
+                obstacles.push(Obstacle { subject, what: error.to_string(), remedy });
+                continue;
+            }
+        };
+        let mut lacking: Vec<&Feature> =
+            FEATURES.iter().filter(|feature| release < feature.since && flags.has(feature.name)).collect();
+        lacking.dedup_by_key(|feature| feature.noun);
+        for feature in lacking {
+            let remedy = match feature.advice {
+                Some(advice) => Remedy::ByHand(advice.to_owned()),
+                None => remedy_for_checksums(&dir, disk.clone()),
+            };
+            obstacles.push(Obstacle {
+                subject: subject.clone(),
+                what: format!("{release} has no {}", feature.noun),
+                remedy,
+            });
+        }
+    }
+    Ok(obstacles)
+}
+
+/// Removes the files that a release would leave behind when it deletes a volume. They do no other harm, so a volume that is
+/// in use keeps them.
+pub(super) fn remove_unknown_files(release: Release) -> Result<(), CliError> {
+    if release >= Release::minor(9) {
+        return Ok(());
+    }
+    for dir in folders()?.into_keys().filter(|dir| disk_format::user_of(dir).is_none()) {
+        if let Err(error) = Store::open(&dir, LockMode::Exclusive).and_then(|store| store.remove_files_of_0_9()) {
+            log::debug!("{error}");
+        }
+    }
+    Ok(())
+}
+
+/// The folders of this host's disks and copies, of the volumes beside them, and of all their ancestors.
+fn folders() -> Result<Folders, CliError> {
+    let mut folders = Folders::new();
+    for file in disk_files(Path::new(DISKS))? {
+        if let Ok(disk) = DiskFile::read(&file)
+            && let Some(dir) = disk.folder()
+        {
+            // A read-only disk cannot take orders, and may name a snapshot as DIR@NAME.
+            let without_snapshot = dir.to_str().and_then(|text| text.rsplit_once('@')).map(|(dir, _)| dir.into());
+            let dir = if dir.exists() { dir } else { without_snapshot.unwrap_or(dir) };
+            add(&mut folders, &dir, Some(disk).filter(|disk| !disk.is_read_only));
+        }
+    }
+    for root in [PathBuf::from(VOLUMES), replica_root()] {
+        for entry in fs::read_dir(root).into_iter().flatten().flatten() {
+            add(&mut folders, &entry.path(), None);
+        }
+    }
+    Ok(folders)
+}
+
+/// Adds a folder if it has a volume, and the folders of that volume's ancestors.
+fn add(folders: &mut Folders, dir: &Path, disk: Option<DiskFile>) {
+    let Some(dir) = dir.canonicalize().ok().filter(|dir| disk_format::is_volume(dir)) else { return };
+    if let Some(known) = folders.get_mut(&dir) {
+        *known = known.take().or(disk);
+        return;
+    }
+    folders.insert(dir.clone(), disk);
+    let Ok(list) = layers::read_list(&dir) else { return };
+    if let Some(parent) = list.origin().and_then(|origin| origin.parent())
+        && let Ok(link) = origin_link(&dir).read_link()
+    {
+        let place = dir.join(link);
+        add(folders, &kept_folder(&place, parent.volume), None);
+        if disk_format::read_superblock(&place).is_ok_and(|superblock| superblock.id == parent.volume) {
+            add(folders, &place, None);
+        }
+    }
+}
+
+fn remedy_for_checksums(dir: &Path, disk: Option<DiskFile>) -> Remedy {
+    let handle = match disk {
+        Some(disk) => Handle::of_disk(disk, disk_args::options()),
+        None => Ok(Handle::of_folder(dir.to_owned(), disk_args::options())),
+    };
+    let known = handle.as_ref().ok().and_then(integrity::of_disk);
+    let known = known.or_else(|| ownership::folder::scrub::integrity(dir).ok());
+    if known.is_some_and(|integrity| integrity.lost_blocks > 0) {
+        let advice = "overwrite or restore its lost blocks: without checksums, the guest would get wrong data for them";
+        return Remedy::ByHand(advice.to_owned());
+    }
+    let dir = dir.to_owned();
+    let description =
+        "remove the checksums. After the next upgrade, `sealblk disk set --checksums on` brings them back";
+    Remedy::Undo { description: description.to_owned(), work: Box::new(move || remove_checksums(&dir, handle)) }
+}
+
+/// Gives the order to the volume's writer. No order reaches a deleted parent, a copy that is out of sync, or a volume whose key
+/// this host lacks, so such a folder is changed directly.
+fn remove_checksums(dir: &Path, handle: Result<Handle, ManagerError>) -> Result<(), CliError> {
+    let ordered = handle.and_then(|handle| give::<()>(&handle, &Order::SetSums(false), Terms::default()));
+    if !sums::has_sums(dir).map_err(ManagerError::from)? {
+        return Ok(());
+    }
+    match Store::open(dir, LockMode::Exclusive).and_then(|store| store.set_sums(false, &[])) {
+        Ok(()) => Ok(()),
+        Err(error) => Err(ordered.err().unwrap_or(error.into()).into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_feature_of_the_disk_format_is_in_the_table() {
+        for name in features::KNOWN {
+            assert!(FEATURES.iter().any(|feature| feature.name == *name), "{name}");
+        }
+    }
+}
