@@ -47,8 +47,13 @@ fn disks_of_every_kind_are_upgraded_and_go_back_under_their_guests() {
     loads.into_iter().for_each(|load| _ = load.finish());
     host.run("systemctl stop 'sealblk@*'");
     for disk in DISKS {
-        let tail = format!("sealblk disk export {disk} - | tail --bytes 1M | cmp - /srv/tail");
-        host.run(&format!("{tail} && sealblk disk scrub {disk}"));
+        host.run(&format!(
+            "sealblk disk export {disk} /srv/{disk}.raw && tail --bytes 1M /srv/{disk}.raw | cmp - /srv/tail"
+        ));
+    }
+    // The others have a single member, which a scrub cannot compare.
+    for disk in DISKS.iter().filter(|disk| !disk.ends_with("copies")) {
+        host.run(&format!("sealblk disk scrub {disk}"));
     }
 }
 
