@@ -288,7 +288,9 @@ pub fn others(line: &str, accepted: bool) -> Vec<String> {
     let options = command.get_arguments().filter_map(|option| Some((option, option.get_long()?)));
     let others =
         options.filter(|(option, name)| !is_in_line(name) && with_some_value(line, option).is_ok() == accepted);
-    others.map(|(_, name)| name.to_owned()).collect()
+    let names =
+        others.flat_map(|(option, name)| option.get_all_aliases().unwrap_or_default().into_iter().chain([name]));
+    names.map(str::to_owned).collect()
 }
 
 /// Parses the line with one more option, and the first of `VALUES` that fits it.

@@ -99,6 +99,9 @@ impl Offers {
         let arguments: Vec<Arg> = command.get_arguments().cloned().collect();
         let mut position = 0;
         for argument in &arguments {
+            for alias in argument.get_all_aliases().unwrap_or_default() {
+                self.add_argument(command, argument, vec![format!("--{alias}")], path);
+            }
             let words = match argument.get_long() {
                 Some(name) => vec![format!("--{name}")],
                 None => {
@@ -122,7 +125,7 @@ impl Offers {
     /// `words` is the option, or a word for each argument up to this one.
     fn add_argument(&mut self, command: &mut Command, argument: &Arg, mut words: Vec<String>, path: &str) {
         let name = match argument.get_long() {
-            Some(name) => format!("{path} --{name}"),
+            Some(_) => format!("{path} {}", words[0]),
             None => format!("{path} <{}>", words.len()),
         };
         if !argument.is_required_set() {

@@ -160,7 +160,7 @@ mod tests {
     /// The words of each command of sealblk in some examples, as a shell would split them.
     fn commands_in(examples: &str) -> Vec<Vec<String>> {
         let joined = examples.replace("\\\n", " ");
-        let commands = joined.split(['\n', '|']).map(str::trim).filter(|line| line.starts_with("sealblk "));
+        let commands = joined.split(['\n', '|', '&']).map(str::trim).filter(|line| line.starts_with("sealblk "));
         let split = |line: &str| {
             let line = line.split(['<', '>', '#']).next().unwrap_or_default();
             let parts = line.split(['\'', '"']).enumerate();

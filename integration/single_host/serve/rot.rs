@@ -217,7 +217,10 @@ fn damage_on_a_block_device_is_found() {
     let device = LoopDevice::attach(folder.path(), SIZE as u64, 512);
     let disk = Disk(Volume::create(Configuration::USUAL, SIZE as u64));
     fs::remove_dir_all(disk.0.directory()).unwrap();
-    succeed(&mut disk.with_key(&format!("volume create volume --size {SIZE} --device {}", device.path.display())));
+    succeed(
+        &mut disk
+            .with_key(&format!("volume create volume --size {SIZE} --checksums on --device {}", device.path.display())),
+    );
     let served = Served::start(&disk.0);
     let mut guest = served.guest();
     guest.write(0, &content());

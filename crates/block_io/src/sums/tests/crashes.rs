@@ -69,11 +69,13 @@ fn cut_power(random: &mut Random) {
 /// Flips a bit in a block, on the drive: each version of the block has the flip.
 fn rot(folder: &Folder, number: u64, random: &mut Random) {
     let offset = block(number).start + random.below(BLOCK_BYTES);
+    // A sync in between would note a version that has the flip already.
+    let mut drive = lock(&DRIVE);
     let file = folder.open_file("data");
     let mut byte = [0];
     file.read_exact_at(&mut byte, offset).unwrap();
     file.write_all_at(&[byte[0] ^ 4], offset).unwrap();
-    for version in &mut lock(&DRIVE)[0].versions {
+    for version in &mut drive[0].versions {
         version[offset as usize] ^= 4;
     }
 }

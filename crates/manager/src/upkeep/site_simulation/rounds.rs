@@ -99,8 +99,15 @@ impl World {
                 self.events.push(Event::TakenBack);
             }
             MemberRepair::Recreate { node } => {
-                let view = process.writer.view();
                 let host = self.host_of(&node);
+                if self.hosts[host].is_usable()
+                    && self.hosts[host].copy().is_none()
+                    && process.writer.view().is_in_sync(&node)
+                    && let Some(member) = process.writer.view().member_on(&node)
+                {
+                    process.writer.give_up_deleted(self.now(), member);
+                }
+                let view = process.writer.view();
                 let host = &mut self.hosts[host];
                 if view.member_on(&node).is_some()
                     && !view.is_in_sync(&node)
