@@ -120,8 +120,9 @@ pub fn run(args: &PruneArgs) -> Result<(), CliError> {
     let mut failures = Failures::default();
     let mut reports = Vec::new();
     for archive in archives_of(&target, args.disk.as_deref())? {
-        let reviewed = match prune(archive, retention, args) {
-            Ok(reviewed) => reviewed,
+        let pruned = count_given_up(archive, args).and_then(|given_up| Ok((given_up, prune(archive, retention, args)?)));
+        let (given_up, reviewed) = match pruned {
+            Ok(both) => both,
             Err(error) => {
                 failures.note_of_archive(archive, &target, error.into())?;
                 continue;
@@ -130,6 +131,7 @@ pub fn run(args: &PruneArgs) -> Result<(), CliError> {
         let pruned = Pruned::of(archive, &reviewed, args.dry_run);
         if !args.json {
             output::show(&pruned.lines())?;
+            output::show(&pruned.given_up_line(given_up))?;
         }
         pruned.log_surplus(&reviewed, &target, retention);
         if pruned.log_damage(&reviewed) > 0 || reviewed.has_lost_newest {
@@ -141,6 +143,22 @@ pub fn run(args: &PruneArgs) -> Result<(), CliError> {
         output::print(&output::json(&reports))?;
     }
     failures.into_result("disks could not be pruned, or have damaged backups")
+}
+
+/// How many vanished backups lose their pieces to `--unowned`.
+fn count_given_up(archive: Archive<'_>, args: &PruneArgs) -> Result<usize, BackupError> {
+    if !args.unowned {
+        return Ok(0);
+    }
+    let request = Review {
+        check: Check::Unrecorded,
+        retention: Some(Retention::ALL),
+        is_dry_run: true,
+        now_s: now_s(),
+        known_list: None,
+        given_up: GivenUp::default(),
+    };
+    Ok(review(archive, request, &mut Watching(&mut OperationProgress::default()))?.unowned.len())
 }
 
 fn prune(archive: Archive<'_>, retention: Retention, args: &PruneArgs) -> Result<Reviewed, BackupError> {
@@ -185,6 +203,14 @@ impl Pruned {
         // Another host may just have deleted that backup.
         let unsure_of = self.unsure_of.filter(|id| self.damaged.contains(id));
         text + &unsure_of.map(|id| unsure_line(self.volume, id)).unwrap_or_default()
+    }
+
+    fn given_up_line(&self, backups: usize) -> String {
+        if backups == 0 || self.waits_for.is_some() || self.unsure_of.is_some() {
+            return String::new();
+        }
+        let verb = if self.is_dry_run { "would delete" } else { "deleted" };
+        format!("{verb} the pieces of {} without a manifest\n", counted(backups, "backup"))
     }
 
     /// Logs each damaged backup, and returns their number.
@@ -254,8 +280,8 @@ pub fn delete(args: &DeleteArgs) -> Result<(), CliError> {
 
 fn waiting_line(volume: Uuid, unfinished: BackupId) -> String {
     format!(
-        "no space was freed, because a backup is running or was interrupted. Prune again after the next backup, or \
-         remove the unfinished one: sealblk backup delete {volume}@{unfinished} TARGET\n"
+        "no space was freed, because a backup is running or was interrupted, or its manifest is away. Prune again after the \
+         next backup, or give that backup up: sealblk backup delete {volume}@{unfinished} TARGET\n"
     )
 }
 

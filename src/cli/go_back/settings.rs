@@ -5,6 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::cli::backup::environment;
 use super::{Obstacle, Release, Remedy};
 use crate::cli::{CliError, upkeep};
 use backup::retention::ALL_AS_COUNT;
@@ -72,6 +73,14 @@ pub(super) fn obstacles(release: Release) -> Result<Vec<Obstacle>, CliError> {
         let is_of_one_folder = path.starts_with(DISKS) && DiskFile::read(&path).is_ok_and(|disk| !disk.is_replicated());
         obstacles.extend(File { reader, settings, is_of_one_folder }.obstacle(&path, release));
     }
+    let skipped = environment::skipped_lines();
+    if release == Release::minor(8) && !skipped.is_empty() {
+        obstacles.push(Obstacle {
+            subject: environment::INSTALLED.to_owned(),
+            what: format!("{release} fails each night for a line that is no NAME=VALUE"),
+            remedy: Remedy::ByHand(format!("put a # before line {}", skipped.join(", "))),
+        });
+    }
     Ok(obstacles)
 }
 
@@ -97,7 +106,9 @@ impl File {
                     changes.push(Change::hide(name, &format!("needs {since}: ")));
                 }
                 Edit::Rewrite(value) => {
-                    steps.push(format!("write {name} as {value}"));
+                    let is_shorter = times::is_never(&setting.value) && !times::is_never(&value);
+                    let remark = if is_shorter { format!(" ({release} has no longer time)") } else { String::new() };
+                    steps.push(format!("write {name} as {value}{remark}"));
                     changes.push(Change::set(name, value));
                 }
             }

@@ -180,10 +180,8 @@ impl Writer {
             let member = self.member(index);
             let state = &mut next.members[usize::from(index.0)].state;
             match (*state, member.incarnation) {
-                (MemberState::InSync(_), _) if self.unreached.members.without(leaving).contains(index) => {
-                    if is_gathered {
-                        *state = MemberState::InSync(Incarnation::UNREACHED);
-                    }
+                (MemberState::InSync(known), _) if self.unreached.members.without(leaving).contains(index) => {
+                    *state = MemberState::InSync(if is_gathered { Incarnation::UNREACHED } else { known });
                 }
                 (MemberState::InSync(_), _) if member.is_lost() || leaving.contains(index) => {
                     *state = MemberState::Behind

@@ -65,6 +65,12 @@ pub fn check(path: &Path) -> Result<(), CliError> {
     Err(CliError::Config { file: path.to_owned(), line: None, what: problems.join("; ") })
 }
 
+/// The numbers of the lines that cannot be read in the installed file.
+pub fn skipped_lines() -> Vec<String> {
+    let bytes = process::small_file::read(Path::new(INSTALLED), 1);
+    bytes.iter().flat_map(|bytes| syntax::parse(bytes).mistakes).map(|(line, _)| line.to_string()).collect()
+}
+
 /// The file that the environment names. Without one, `backup run` takes the installed file, so that it works by hand
 /// as in the service, unless the user has set variables for S3 or may not read that file.
 fn file_of(command: &BackupCommand) -> Option<VariablesFile> {
