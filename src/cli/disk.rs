@@ -11,7 +11,7 @@
 //! | `host` | this host and its terminal, as the library needs them |
 
 pub(super) mod add;
-mod attach;
+pub(super) mod attach;
 mod detach;
 pub(super) mod host;
 pub(super) mod install;

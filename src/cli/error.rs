@@ -65,6 +65,9 @@ pub enum CliError {
     NotWell { problems: usize },
     #[error(transparent)]
     Site(#[from] SiteError),
+    /// `site recover` has named them.
+    #[error("{disks} of the site's disks are not back yet: see `sealblk status`")]
+    NotAllRecovered { disks: usize },
     /// `disk attach --from` has logged why.
     #[error("{failed} of {disks} disks were not attached")]
     NotAllAttached { failed: usize, disks: usize },

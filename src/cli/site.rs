@@ -3,6 +3,7 @@
 //! The crate [`site_setup`] does the work. This module has the arguments and the reports.
 
 mod invitation_file;
+mod recover;
 mod tend;
 
 use std::net::IpAddr;
@@ -10,17 +11,22 @@ use std::path::PathBuf;
 use std::time::SystemTime;
 
 use clap::{Args, Subcommand};
+use uuid::Uuid;
 
 use super::disk::add::USUAL_COPIES;
 use super::disk::host::this_host;
 use super::{CliError, duration, output, usage};
 use host_disks::Host;
+use manager::ManagerError;
 use manager::upkeep::Standing;
 use manager::upkeep::hosts::HostSite;
 use model::{NodeName, Zone};
 use site_setup::invite::{InviteRequest, Role};
+use site_setup::node::HostAddress;
+use site_setup::record::HostRecord;
 use site_setup::seating::{Seating, VOTERS};
 use site_setup::{SiteFiles, SiteNode};
+use view_store::site::RecordKind;
 
 #[derive(Subcommand)]
 pub enum SiteCommand {
@@ -30,8 +36,14 @@ pub enum SiteCommand {
     Invite(InviteArgs),
     /// Make this host the node that an invitation names. A host that has joined already gets a new certificate
     Join(JoinArgs),
-    /// Renew this node's certificate for a year, for sealblk and for etcd
+    /// Make the site work again on this host, after it has lost most of its hosts or all of etcd
+    Recover(recover::RecoverArgs),
+    /// Give this host a new address. If several hosts have moved, name them all, on each of them
+    Move(recover::MoveArgs),
+    /// Renew this node's certificate now. The hosts of a site also do that by themselves
     Renew(RenewArgs),
+    /// Give the site a new certificate authority, and all hosts new certificates, while the disks run
+    ReplaceCa(ReplaceCaArgs),
     /// Undo the setup of this host, after `sealblk node remove` or on a site without disks. Keys are moved aside
     Leave(LeaveArgs),
     /// Look after the members of etcd, for the service of the package
@@ -44,9 +56,9 @@ pub enum SiteCommand {
 struct NodeArgs {
     /// Name of the node, such as the host's name
     name: NodeName,
-    /// IP address at which the other hosts reach the node
+    /// IP address or host name at which the other hosts reach the node
     #[arg(value_parser = node_address)]
-    address: IpAddr,
+    address: HostAddress,
     /// Failure domain of the node, such as a rack. A disk's copies are spread over zones
     #[arg(long)]
     zone: Option<Zone>,
@@ -103,6 +115,14 @@ const RENEW_EXAMPLES: &str = "  \
   ssh root@10.0.0.2 sealblk site renew";
 
 #[derive(Args)]
+#[command(after_help = usage::examples(REPLACE_CA_EXAMPLES))]
+pub struct ReplaceCaArgs {}
+
+const REPLACE_CA_EXAMPLES: &str = "  \
+  sealblk site replace-ca
+  sealblk node remove node-b && sealblk site replace-ca";
+
+#[derive(Args)]
 #[command(after_help = usage::examples(LEAVE_EXAMPLES))]
 pub struct LeaveArgs {}
 
@@ -127,7 +147,7 @@ impl InviteArgs {
 
 impl NodeArgs {
     fn node(&self) -> SiteNode {
-        SiteNode { name: self.name.clone(), address: self.address }
+        SiteNode { name: self.name.clone(), address: self.address.clone() }
     }
 }
 
@@ -137,7 +157,10 @@ pub fn run(command: &SiteCommand) -> Result<(), CliError> {
         SiteCommand::Init(args) => init(args),
         SiteCommand::Invite(args) => invite(args),
         SiteCommand::Join(args) => join(args),
+        SiteCommand::Recover(args) => recover::recover(args),
+        SiteCommand::Move(args) => recover::relocate(args),
         SiteCommand::Renew(_) => renew(),
+        SiteCommand::ReplaceCa(_) => replace_ca(),
         SiteCommand::Leave(_) => leave(),
         SiteCommand::Tend => tend::run(),
     }
@@ -196,6 +219,13 @@ fn renew() -> Result<(), CliError> {
     output::print(&format!("this node's certificate is valid for {}\n", duration::rounded(left.as_secs())))
 }
 
+fn replace_ca() -> Result<(), CliError> {
+    let host = this_host();
+    site_setup::replace_ca::replace_ca(&host)?;
+    let folder = SiteFiles::new(&host.root).authority();
+    output::print(&format!("all hosts trust only the new authority. Save {} again\n", folder.display()))
+}
+
 fn leave() -> Result<(), CliError> {
     let left = site_setup::leave::leave(&this_host())?;
     let mut text = format!("this host is no longer {}\n", left.node);
@@ -208,9 +238,29 @@ fn leave() -> Result<(), CliError> {
     output::print(&text)
 }
 
+/// Notes whether a volume is meant to have one copy, which the status otherwise takes for a problem. Does nothing on a site
+/// that was set up by hand.
+pub fn note_single_copy(volume: Uuid, is_meant: bool) {
+    let host = this_host();
+    if HostRecord::member(&SiteFiles::new(&host.root)).is_err() {
+        return;
+    }
+    let note = || -> Result<(), ManagerError> {
+        let mut site = HostSite::open(&host.options.clone().with_defaults()?)?;
+        let name = volume.to_string();
+        match is_meant {
+            true => Ok(site.store().put(RecordKind::SingleCopy, &name, b"{}")?),
+            false => Ok(site.store().remove(RecordKind::SingleCopy, &name)?),
+        }
+    };
+    if let Err(error) = note() {
+        log::warn!("the site has not noted how many copies the disk is meant to have: {error}");
+    }
+}
+
 /// Waits until etcd has the members that it should have, and names them. Does nothing on a site that was set up by hand.
 pub fn report_etcd() -> Result<(), CliError> {
-    match site_setup::tend::await_settled(&this_host())? {
+    match site_setup::members::await_settled(&this_host())? {
         Some(seating) => output::show(&voters_for_people(&seating)),
         None => Ok(()),
     }
@@ -226,16 +276,14 @@ fn voters_for_people(seating: &Seating) -> String {
 }
 
 /// Parses an address at which other hosts can reach a node.
-fn node_address(text: &str) -> Result<IpAddr, String> {
-    let Ok(address) = text.parse::<IpAddr>() else {
-        return Err("write an IP address without a port, such as 10.0.0.1".to_owned());
+fn node_address(text: &str) -> Result<HostAddress, String> {
+    let address: HostAddress = text.parse()?;
+    let is_unreachable = match &address {
+        HostAddress::Ip(IpAddr::V6(ip)) if ip.is_unicast_link_local() => true,
+        HostAddress::Ip(ip) => ip.is_unspecified() || ip.is_loopback() || ip.is_multicast(),
+        HostAddress::Name(name) => name == "localhost",
     };
-    let address = address.to_canonical();
-    let is_link_local = matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
-    if address.is_unspecified() || address.is_loopback() || address.is_multicast() || is_link_local {
-        return Err("other hosts cannot reach a node at that address".to_owned());
-    }
-    Ok(address)
+    if is_unreachable { Err("other hosts cannot reach a node at that address".to_owned()) } else { Ok(address) }
 }
 
 #[cfg(test)]
@@ -245,8 +293,10 @@ mod tests {
     #[test]
     fn address_of_a_node_is_one_that_other_hosts_can_reach() {
         assert_eq!(node_address("::ffff:10.0.0.1"), node_address("10.0.0.1"));
-        assert!(node_address("fd00::1").is_ok());
-        for text in ["", "node-a", "10.0.0.1:7420", "10.0.0.1/24", "0.0.0.0", "127.0.0.1", "::1", "fe80::1"] {
+        assert!(node_address("fd00::1").is_ok() && node_address("Node-A.example").is_ok());
+        for text in
+            ["", "localhost", "10.0.0.256", "10.0.0.1:7420", "10.0.0.1/24", "0.0.0.0", "127.0.0.1", "::1", "fe80::1"]
+        {
             assert!(node_address(text).is_err(), "{text}");
         }
     }

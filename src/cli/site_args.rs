@@ -1,6 +1,9 @@
 //! The options by which a command reaches all nodes and volumes of a site.
 
+use std::collections::HashSet;
+
 use clap::Args;
+use uuid::Uuid;
 
 use super::cluster::ListedCluster;
 use super::etcd_args::EtcdArgs;
@@ -9,9 +12,10 @@ use manager::operations::backup::NightlyJob;
 use manager::orders::site::AskedHost;
 use manager::upkeep::hosts::{HostSite, Reading, label};
 use manager::upkeep::{Site, VolumeLabel};
-use manager::{ViewPlace, VolumeOptions, defaults};
+use manager::{ManagerError, ViewPlace, VolumeOptions, defaults};
 use model::{NodeName, View};
 use tls::Reloading;
+use view_store::site::RecordKind;
 
 /// The store of views, and this node's certificate.
 #[derive(Args)]
@@ -121,6 +125,13 @@ impl ListAccess {
             Source::Hosts(store) => Ok(store.hosts_of(nodes)?),
             Source::Cluster(_) => Ok(Vec::new()),
         }
+    }
+
+    /// Reads which volumes have a record of a kind. A cluster has no such records.
+    pub fn marked(&mut self, kind: RecordKind) -> Result<HashSet<Uuid>, CliError> {
+        let Source::Hosts(site) = &mut self.source else { return Ok(HashSet::new()) };
+        let records = site.store().list(kind).map_err(ManagerError::from)?;
+        Ok(records.iter().filter_map(|record| record.name.parse().ok()).collect())
     }
 
     /// Reads the state of a cluster's nightly backups. `None` without such backups, and for hosts.

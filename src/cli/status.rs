@@ -3,7 +3,7 @@
 //! | module | contents |
 //! | --- | --- |
 //! | this one | asks everything at once, within one time limit |
-//! | `host`, `backups`, `site`, `etcd`, `other_hosts` | the figures and the problems in each answer |
+//! | `host`, `backups`, `site`, `site_keys`, `etcd`, `other_hosts` | the figures and the problems in each answer |
 //! | `findings` | what one host has found, as it travels to another |
 //! | `report` | the result, for people and as JSON |
 
@@ -14,6 +14,7 @@ mod host;
 mod other_hosts;
 pub(super) mod report;
 mod site;
+mod site_keys;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,14 +24,16 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 
+use super::disk::host::this_host;
 use super::metrics::HostArgs;
 use super::metrics::survey::Survey;
 use super::site_args::{self, SiteArgs};
 use super::{CliError, limits, output, usage};
 use manager::VolumeOptions;
-use manager::orders::site::Reporter;
+use manager::orders::site::{Inquiry, Reporter};
 use report::{Kind, Report};
 use site::{Hosts, SiteState};
+use site_setup::{SiteFiles, news};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -62,7 +65,8 @@ pub fn run(args: &StatusArgs) -> Result<(), CliError> {
     let options = args.site.options();
     let own = in_thread(move || host::findings(&survey, &options));
     let mut report = Report::default();
-    let site_state = ask_site(&args.site, deadline, &mut report);
+    let is_outside = site::judge_exclusion(&mut report);
+    let site_state = if is_outside { None } else { ask_site(&args.site, deadline, &mut report) };
     site::judge_membership(site_state.as_ref(), &mut report);
     let own = answer_by(&own, deadline);
     if let Some(state) = &site_state {
@@ -92,10 +96,13 @@ pub fn run(args: &StatusArgs) -> Result<(), CliError> {
     if problems == 0 { Ok(()) } else { Err(CliError::NotWell { problems }) }
 }
 
-/// Makes the function by which `sealblk upkeep` answers a `sealblk status` on another host.
+/// Makes the function by which `sealblk upkeep` answers a `sealblk status` or a `sealblk-site` on another host.
 pub fn reporter(survey: Survey, options: VolumeOptions) -> Reporter {
     let survey = survey.with_answer_time(ANSWER_TIME_FOR_OTHERS);
-    Arc::new(move || {
+    Arc::new(move |inquiry| {
+        if matches!(inquiry, Inquiry::News) {
+            return news::answer(&SiteFiles::new(&this_host().root));
+        }
         let options = options.clone().with_late_defaults();
         let mut findings = host::findings(&survey, &options);
         site::judge_certificate_files(&options, &mut findings);
@@ -131,11 +138,11 @@ fn ask_site(args: &SiteArgs, deadline: Instant, report: &mut Report) -> Option<S
     let state = answer.as_ref().and_then(|answer| answer.as_ref().ok());
     let has_store = match members.map(|members| answer_by(&members, deadline)) {
         Some(Some(Ok(survey))) => {
-            etcd::judge(&survey, state, report);
+            etcd::judge(&survey, state, site::own_node().is_some(), report);
             survey.has_majority
         }
         Some(_) => {
-            etcd::judge_silence(report);
+            etcd::judge_silence(site::own_node().is_some(), report);
             false
         }
         None => true,

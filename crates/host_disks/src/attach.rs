@@ -18,7 +18,7 @@ use crypto::xts::XtsKey;
 use keys::wrapped::UnwrapError;
 use manager::installed::DiskFile;
 use manager::wrapped_keys::WrappedKeys;
-use manager::{Handle, Kind, ManagerError, Replicated, VolumeOptions, defaults, settings};
+use manager::{Handle, Kind, ManagerError, Replicated, VolumeOptions, defaults, settings, shared_settings};
 use model::{DiskName, ImageFile, NodeName, OriginSource, View};
 use view_store::site::AllViews;
 
@@ -176,7 +176,8 @@ impl<'a> Attachment<'a> {
             key: key.map(|key| key.source.as_str()),
             serial: serial.as_deref(),
         };
-        settings.write(self.host)?;
+        let shared = shared_settings::changes_for(volume.options(), self.id, key.map(|key| &key.key))?;
+        settings.write_with(self.host, &shared)?;
         let started = self.store_key_and_start(volume, key.map(|key| &key.key), wrapped_keys, serial.as_deref());
         if started.is_err() && self.host.service(&self.name).disable_and_stop().is_ok() {
             let _ = remove_file(&self.host.root.disk_file(&self.name));

@@ -10,6 +10,8 @@ use crate::new_settings::default_group;
 use crate::remove::{KeyFate, KeyKept, Removal, RemoveRefusal, fate_of_key};
 use crate::{DiskError, Host};
 use manager::installed::{self, DiskFile};
+use manager::settings_edit::Change;
+use manager::shared_settings::changes_for;
 use manager::wrapped_keys::{Unwrapped, WrappedKeys};
 use model::DiskName;
 
@@ -63,6 +65,12 @@ fn wrapped_key(host: &Host, disk: &DiskFile) -> Result<Option<Unwrapped>, DiskEr
     Ok(keys.get(volume.id()?)?)
 }
 
+/// Reads the disk's settings back from the store of views.
+fn shared_settings(host: &Host, disk: &DiskFile) -> Result<Vec<Change>, DiskError> {
+    let volume = host.volume_of(disk)?;
+    Ok(changes_for(volume.options()?, volume.id()?, volume.key()?)?)
+}
+
 /// The key file is deleted only if the wrapped key is the same key, and nothing else on this host needs the file.
 fn plan_key(
     host: &Host,
@@ -89,6 +97,7 @@ fn plan_key(
 
 /// The settings that `disk attach` would not write again, and the changes to the service.
 fn lost_settings(host: &Host, name: &DiskName, disk: &DiskFile, wrapped: Option<&Unwrapped>) -> Vec<Lost> {
+    let shared = shared_settings(host, disk).unwrap_or_default();
     let mut lost = Vec::new();
     for (setting, value) in &disk.settings {
         let value = value.value.as_str();
@@ -98,7 +107,7 @@ fn lost_settings(host: &Host, name: &DiskName, disk: &DiskFile, wrapped: Option<
             "socket" => installed::of_service(value) == host.root.socket(name),
             "socket-group" => default_group() == Some(value),
             "serial" => matches!(wrapped, Some(wrapped) if wrapped.serial.as_deref() == Some(value)),
-            _ => false,
+            _ => shared.contains(&Change::set(setting, value)),
         };
         if !comes_back {
             lost.push(Lost::Setting { name: setting.clone(), value: value.to_owned() });

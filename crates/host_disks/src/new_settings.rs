@@ -11,6 +11,7 @@ use crate::files::{source_of, write_new};
 use crate::{DiskError, Host, Root, hidden};
 use keys::KeySource;
 use manager::installed::VOLUMES;
+use manager::settings_edit::Change;
 use manager::{ManagerError, settings};
 use model::DiskName;
 
@@ -29,8 +30,15 @@ pub(crate) struct NewSettings<'a> {
 impl NewSettings<'_> {
     /// Creates the settings file, and checks that the service can use its paths. After an error there is no new file.
     pub fn write(&self, host: &Host) -> Result<(), DiskError> {
+        self.write_with(host, &[])
+    }
+
+    /// As [`write`](Self::write), with further settings.
+    pub fn write_with(&self, host: &Host, more: &[Change]) -> Result<(), DiskError> {
         let file = host.root.disk_file(self.name);
-        write_new(&file, &self.text(&host.root)?, 0o644).map_err(not_opened(&file))?;
+        let mut text = self.text(&host.root)?;
+        text.extend(more.iter().map(Change::line));
+        write_new(&file, &text, 0o644).map_err(not_opened(&file))?;
         let check = || hidden::check(&file, &settings::read(&file)?, &host.service(self.name));
         if let Err(error) = check() {
             let _ = fs::remove_file(&file);

@@ -28,6 +28,11 @@ pub enum Order {
     /// Does not wait until the service is ready.
     StartInBackground,
     Stop,
+    StopInBackground,
+    /// The service keeps the sockets that systemd stores for it.
+    RestartInBackground,
+    /// Ends the processes at once. systemd then starts the service as after a crash.
+    Kill,
     Reload,
     ResetFailed,
     Revert,
@@ -41,7 +46,9 @@ impl Order {
             Order::Enable => "enable",
             Order::Disable => "disable",
             Order::Start | Order::StartInBackground => "start",
-            Order::Stop => "stop",
+            Order::Stop | Order::StopInBackground => "stop",
+            Order::RestartInBackground => "restart",
+            Order::Kill => "kill",
             Order::Reload => "reload",
             Order::ResetFailed => "reset-failed",
             Order::Revert => "revert",
@@ -89,6 +96,22 @@ impl Service {
     /// Starts the service, and does not wait until it is ready.
     pub fn start_in_background(&self) -> Result<(), ServiceError> {
         self.order(Order::StartInBackground)
+    }
+
+    pub fn stop(&self) -> Result<(), ServiceError> {
+        self.order(Order::Stop)
+    }
+
+    pub fn stop_in_background(&self) -> Result<(), ServiceError> {
+        self.order(Order::StopInBackground)
+    }
+
+    pub fn kill(&self) -> Result<(), ServiceError> {
+        self.order(Order::Kill)
+    }
+
+    pub fn restart_in_background(&self) -> Result<(), ServiceError> {
+        self.order(Order::RestartInBackground)
     }
 
     /// Stops the service if it runs, and starts it.
@@ -179,7 +202,10 @@ impl Systemd for Systemctl {
     fn order(&self, order: Order, unit: &str) -> Result<(), ServiceFailure> {
         let unit = if order == Order::DaemonReload { None } else { Some(unit) };
         match order {
-            Order::StartInBackground => systemctl(&[order.verb(), "--no-block"], unit)?,
+            Order::StartInBackground | Order::StopInBackground | Order::RestartInBackground => {
+                systemctl(&[order.verb(), "--no-block"], unit)?
+            }
+            Order::Kill => systemctl(&[order.verb(), "--signal=KILL"], unit)?,
             _ => systemctl(&[order.verb()], unit)?,
         };
         Ok(())

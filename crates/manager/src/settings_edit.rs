@@ -11,7 +11,7 @@ use crate::settings;
 use block_io::replace::{Draft, OWNER_ONLY};
 
 /// The new value of one setting.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
     name: String,
     /// `None` removes the setting.

@@ -51,21 +51,23 @@ pub(crate) fn store_with_serial_if_missing(volume: &Handle, serial: Option<&str>
     keys.put(replicated, key, serial)
 }
 
-/// Removes the records of all destroyed volumes of the site. This needs no wrapping key.
+/// Removes the keys and the other records of all destroyed volumes of the site. This needs no wrapping key.
 ///
 /// The record of a volume without a view stays, because a lost view can be restored.
 pub fn remove_of_destroyed(options: &VolumeOptions) -> Result<(), ManagerError> {
     let Some(mut site) = site_of(options)? else { return Ok(()) };
-    let records = site.list(RecordKind::Key)?;
+    let mut records = Vec::new();
+    for kind in RecordKind::OF_VOLUMES {
+        records.extend(site.list(kind)?.into_iter().map(|record| (kind, record.name)));
+    }
     if records.is_empty() {
         return Ok(());
     }
-    let names: BTreeSet<String> = records.into_iter().map(|record| record.name).collect();
-    for view in site.views()?.views {
-        let name = view.volume.to_string();
-        if view.is_deleted() && names.contains(&name) {
-            site.remove(RecordKind::Key, &name)?;
-        }
+    let views = site.views()?.views;
+    let destroyed: BTreeSet<String> =
+        views.iter().filter(|view| view.is_deleted()).map(|view| view.volume.to_string()).collect();
+    for (kind, name) in records.iter().filter(|(_, name)| destroyed.contains(name)) {
+        site.remove(*kind, name)?;
     }
     Ok(())
 }

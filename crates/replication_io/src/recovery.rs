@@ -211,6 +211,76 @@ pub fn salvage(stored: Option<&View>, answers: &[NodeAnswer], node: &NodeName, c
     next
 }
 
+/// The view of a volume in a store that is built anew.
+pub struct Rebuilt {
+    pub view: View,
+    /// The node whose outdated copy goes on, if no copy in sync is left.
+    pub salvaged: Option<NodeName>,
+}
+
+/// How far a stored view can be trusted to be the last one that its writer has stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Freshness {
+    /// The view is from a member of the store, which had every change within moments.
+    Current,
+    /// The view is from a file that is some seconds behind.
+    Lagging,
+}
+
+/// Builds the view by which a volume goes on without the nodes that are lost. Their copies stay as they are until an
+/// administrator adds these nodes again. `answers` are those of the other nodes.
+///
+/// A writer on a surviving node stays in a view that is current, or that all copies confirm, so that its guest can go on. Fails if the copies disagree, or if
+/// none answers.
+pub fn rebuild(
+    stored: Option<&View>,
+    freshness: Freshness,
+    answers: &[NodeAnswer],
+    is_lost: impl Fn(&NodeName) -> bool,
+) -> Result<Rebuilt, RecoveryError> {
+    let restored = match restore(stored, answers, None) {
+        Err(RecoveryError::NeverServed) => None,
+        restored => restored?,
+    };
+    let mut rebuilt = match best(stored, answers, None) {
+        Ok((node, copy)) => Rebuilt { view: salvage(stored, answers, node, copy), salvaged: Some(node.clone()) },
+        Err(RecoveryError::NotNeeded { .. }) => {
+            Rebuilt { view: restored.or_else(|| stored.cloned()).ok_or(RecoveryError::NeverServed)?, salvaged: None }
+        }
+        Err(error) => return Err(error),
+    };
+    let view = &mut rebuilt.view;
+    if rebuilt.salvaged.is_none() && !view.present().any(|member| is_lost(&member.node)) {
+        let has_answered = |member: &Member| said(answers).iter().any(|(node, _)| **node == member.node);
+        // Together, all copies know the last view that was in force.
+        if view.present().all(has_answered)
+            && let Some(newest) = newest_view(stored, answers).filter(|newest| newest.number < view.number)
+        {
+            view.writer.clone_from(&newest.writer);
+            view.history.reigns.clone_from(&newest.history.reigns);
+            view.upkeep.lender.clone_from(&newest.upkeep.lender);
+            view.number = renumbered(view).number;
+        }
+        return Ok(rebuilt);
+    }
+    if freshness == Freshness::Current && view.writer.as_ref().is_some_and(|writer| !is_lost(&writer.node)) {
+        *view = renumbered(view);
+        view.history.recovered = view.number;
+    } else {
+        *view = view.recovered(renumbered(view).number);
+    }
+    for member in view.members.iter_mut().filter(|member| is_lost(&member.node)) {
+        member.state = MemberState::Retired;
+    }
+    view.upkeep.replacements.retain(|pair| !is_lost(&pair.old) && !is_lost(&pair.new));
+    Ok(rebuilt)
+}
+
+/// The same view with a number that no copy knows.
+pub fn renumbered(view: &View) -> View {
+    View { number: ViewNumber(view.number.0 + SKIPPED), ..view.clone() }
+}
+
 /// The answers of the nodes whose copies could be examined.
 fn said(answers: &[NodeAnswer]) -> Vec<(&NodeName, &Examination)> {
     answers.iter().filter_map(|answer| Some((&answer.node, answer.result.as_ref().ok()?))).collect()
@@ -334,6 +404,30 @@ mod tests {
         let chosen = restore(Some(&old), &other, Some(&name("c"))).unwrap().unwrap();
         let given_up = other[0].result.as_ref().unwrap().shown();
         assert_eq!((chosen.number, chosen.history.kinship(given_up)), (ViewNumber(10), Kinship::GivenUp));
+    }
+
+    #[test]
+    fn rebuilt_view_goes_on_without_the_lost_nodes_and_never_guesses() {
+        let stored = view(9, 1, [IN_SYNC, IN_SYNC, MemberState::Behind]);
+        let all = ["a", "b", "c"].map(|node| answer(node, &stored, 12));
+        assert_eq!(rebuild(Some(&stored), Freshness::Current, &all, |_| false).unwrap().view, stored);
+        let outdated = view(8, 1, [IN_SYNC; 3]);
+        let restored = rebuild(Some(&outdated), Freshness::Lagging, &all, |_| false).unwrap().view;
+        assert!(restored.writer == stored.writer && restored.members == stored.members && restored.check().is_ok());
+        for (survivor, is_salvaged) in [("a", false), ("c", true)] {
+            let rebuilt = rebuild(Some(&stored), Freshness::Current, &[answer(survivor, &stored, 12)], |node| {
+                node.as_str() != survivor
+            })
+            .unwrap();
+            assert_eq!((rebuilt.salvaged.is_some(), rebuilt.view.writer.is_none()), (is_salvaged, is_salvaged));
+            assert!(rebuilt.view.present().count() == 1 && rebuilt.view.is_in_sync(&name(survivor)));
+            assert!(rebuilt.view.number.0 > SKIPPED && rebuilt.view.check().is_ok());
+        }
+        let lagging = rebuild(Some(&stored), Freshness::Lagging, &all[..1], |node| node.as_str() != "a").unwrap();
+        assert_eq!(lagging.view.writer, None, "the writer may have dropped that copy since");
+        let other = [answer("a", &stored, 12), answer("b", &view(6, 2, [IN_SYNC; 3]), 5)];
+        assert!(matches!(rebuild(None, Freshness::Current, &other, |_| false), Err(RecoveryError::Histories { .. })));
+        assert!(matches!(rebuild(Some(&stored), Freshness::Current, &[], |_| true), Err(RecoveryError::Nobody { .. })));
     }
 
     #[test]

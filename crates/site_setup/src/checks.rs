@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener};
 
 use crate::local_etcd::LocalEtcd;
-use crate::node::address_in;
+use crate::node::{CLIENT_PORT, HostAddress, PEER_PORT, REPLICA_PORT};
 use crate::record::{HostRecord, Stage};
 use crate::secrets::certificate_paths;
 use crate::{SiteError, SiteFiles, SiteNode, files};
@@ -14,21 +14,22 @@ use manager::{defaults, settings};
 use model::NodeName;
 use view_store::site::{NodeRecord, NodeState};
 
-/// Fails unless this host can become `node`, or is that node. `command` is the subcommand that asks. Returns how far an
-/// earlier command has come.
-pub(crate) fn check_host(host: &Host, node: &SiteNode, command: &str) -> Result<Option<Stage>, SiteError> {
+/// Fails unless this host can become `node`, or is that node. `command` is the subcommand that asks. Only `join` may
+/// change the address. Returns the record of an earlier command.
+pub(crate) fn check_host(host: &Host, node: &SiteNode, command: &str) -> Result<Option<HostRecord>, SiteError> {
     let files = SiteFiles::new(&host.root);
     let record = HostRecord::read(&files)?;
     if let Some(record) = &record {
-        if record.node != *node {
+        if record.node.name != node.name {
             return Err(SiteError::OtherNode { node: record.node.clone() });
+        }
+        if record.node.address != node.address && record.stage == Stage::Member && command != "join" {
+            return Err(SiteError::HasMoved { node: record.node.clone(), address: node.address.clone() });
         }
         record.stage.check_allows(Some(command))?;
     }
-    if let Err(error) = TcpListener::bind(SocketAddr::new(node.address, 0))
-        && error.kind() == ErrorKind::AddrNotAvailable
-    {
-        return Err(SiteError::OtherAddress { address: node.address });
+    if !node.address.is_local() {
+        return Err(SiteError::OtherAddress { address: node.address.clone() });
     }
     if files::exists(&host.root.replica_file())? {
         settings::read(&host.root.replica_file())?;
@@ -40,10 +41,10 @@ pub(crate) fn check_host(host: &Host, node: &SiteNode, command: &str) -> Result<
     if record.is_none() {
         check_ports(node)?;
     }
-    Ok(record.map(|record| record.stage))
+    Ok(record)
 }
 
-fn check_no_setup_by_hand(files: &SiteFiles) -> Result<(), SiteError> {
+pub(crate) fn check_no_defaults_by_hand(files: &SiteFiles) -> Result<(), SiteError> {
     let file = files.root.defaults();
     if files::exists(&file)? {
         let present = defaults::read(&file)?;
@@ -51,6 +52,11 @@ fn check_no_setup_by_hand(files: &SiteFiles) -> Result<(), SiteError> {
             return Err(SiteError::ForeignSetting { file, name });
         }
     }
+    Ok(())
+}
+
+fn check_no_setup_by_hand(files: &SiteFiles) -> Result<(), SiteError> {
+    check_no_defaults_by_hand(files)?;
     let mut paths = vec![files.wrapping_key(), files.authority()];
     for dir in [files.certificate(), files.etcd_certificate()] {
         let tls = certificate_paths(&dir);
@@ -65,8 +71,16 @@ fn check_no_setup_by_hand(files: &SiteFiles) -> Result<(), SiteError> {
 }
 
 fn check_ports(node: &SiteNode) -> Result<(), SiteError> {
-    for address in node.etcd_addresses().into_iter().chain([node.replica()]) {
-        TcpListener::bind(address).map_err(|source| SiteError::PortTaken { address, source })?;
+    // The etcd that Debian has started listens on the loopback interface until it is taken over.
+    for ip in node.address.resolve().into_iter().filter(|ip| !ip.is_loopback()) {
+        for address in [CLIENT_PORT, PEER_PORT, REPLICA_PORT].map(|port| SocketAddr::new(ip, port)) {
+            match TcpListener::bind(address) {
+                Err(source) if source.kind() != ErrorKind::AddrNotAvailable => {
+                    return Err(SiteError::PortTaken { address, source });
+                }
+                _ => {}
+            }
+        }
     }
     Ok(())
 }
@@ -75,8 +89,8 @@ fn check_ports(node: &SiteNode) -> Result<(), SiteError> {
 pub(crate) fn check_no_other_node(nodes: &BTreeMap<NodeName, NodeRecord>, new: &SiteNode) -> Result<(), SiteError> {
     for (name, record) in nodes {
         let has_name = *name == new.name;
-        let is_on_host = address_in(&record.address) == Some(new.address);
-        let has_address = record.address == new.replica().to_string();
+        let is_on_host = HostAddress::of_endpoint(&record.address).as_ref() == Some(&new.address);
+        let has_address = record.address == new.replica() || new.address.to_string() == name.as_str();
         if record.state != NodeState::Removed && (has_name && !is_on_host || !has_name && has_address) {
             return Err(SiteError::NodeExists { node: name.clone(), address: record.address.clone() });
         }

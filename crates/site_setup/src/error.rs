@@ -1,11 +1,12 @@
 //! Why a command for a site has failed.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use crate::SiteNode;
 use crate::invitation::InvitationError;
+use crate::node::HostAddress;
 use host_disks::systemd::{NoServices, ServiceError};
 use keys::KeyError;
 use manager::ManagerError;
@@ -38,11 +39,17 @@ pub enum SiteError {
     File { path: PathBuf, source: io::Error },
 
     #[error("this host does not have the address {address}: give the command on the host that has it")]
-    OtherAddress { address: IpAddr },
+    OtherAddress { address: HostAddress },
+    #[error("this host is {node}: to change its address, run `sealblk site move {address}`")]
+    HasMoved { node: SiteNode, address: HostAddress },
     #[error("cannot listen on {address}: {source}: stop the program that has this port")]
     PortTaken { address: SocketAddr, source: io::Error },
     #[error("etcd is not installed: run `apt install etcd-server`")]
     NoEtcd,
+    #[error("etcd does not run on this host, as `etcd --version` fails: run `apt install --reinstall etcd-server`")]
+    BrokenEtcd,
+    #[error("etcd {version} cannot add a member without a risk to its majority: install etcd 3.4 or later")]
+    OldEtcd { version: String },
     #[error("this host has an etcd that sealblk has not set up, as {0}")]
     ForeignEtcd(#[from] ForeignEtcd),
     #[error("{} is from another setup, and is not overwritten: move the file away", .path.display())]
@@ -87,6 +94,38 @@ pub enum SiteError {
     NoMajority,
     #[error("etcd does not have the members that it should have yet: see `journalctl -u sealblk-site` on each host")]
     Unsettled,
+    #[error("the defaults name an etcd from before the site's last recovery: invite this host again")]
+    EarlierEtcd,
+
+    #[error("etcd has its majority, so there is nothing to recover: see `sealblk status`")]
+    HasMajority,
+    #[error("the site works on another host, which has recovered it or removed this host: see `sealblk status`")]
+    RecoveredElsewhere,
+    #[error("this host is not part of a site, and there is no {}: mount the drive of a node there", .path.display())]
+    NoDump { path: PathBuf },
+    #[error("the drive is that of {node}: name this host's address, as in `sealblk site recover {}=ADDRESS`", .node.name)]
+    DriveOfOtherAddress { node: SiteNode },
+    #[error("this host's replica does not answer: see `journalctl -u sealblk-replica`")]
+    OwnReplicaSilent,
+    #[error("the site has no node {node}")]
+    UnknownNode { node: NodeName },
+    #[error("etcd has to be built anew, and some disks would lose copies or writes: `sealblk site recover` names them")]
+    MoveLoses,
+
+    #[error(
+        "node {node} cannot take part, as its service sealblk-site has not reported: upgrade sealblk there, or run \
+         `sealblk node remove {node}`"
+    )]
+    Untended { node: NodeName },
+    #[error(
+        "the new authority waits for {}. The hosts go on by themselves once these are back or removed",
+        .nodes.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")
+    )]
+    AuthorityWaits { nodes: Vec<NodeName> },
+    #[error("the site's authority is being replaced: `sealblk site replace-ca` waits for the end of that")]
+    AuthorityChanges,
+    #[error("{} does not open the key of the site's new authority, so that authority is not trusted", .file.display())]
+    SuccessorUnopened { file: PathBuf },
 }
 
 /// Why a site still needs a host.

@@ -65,6 +65,26 @@ impl SiteFiles {
         self.root.locks().join(".reload")
     }
 
+    /// The file that exists while etcd runs with other settings or authorities than its files have.
+    pub(crate) fn restart_due(&self) -> PathBuf {
+        self.root.locks().join(".restart-etcd")
+    }
+
+    /// The file with this host's [news](crate::news).
+    pub(crate) fn news(&self) -> PathBuf {
+        self.root.locks().join(".news")
+    }
+
+    /// The file with the certificates that etcd refuses.
+    pub(crate) fn revocation_list(&self) -> PathBuf {
+        self.etcd_certificate().join("revoked.crl")
+    }
+
+    /// The file with the content of the old etcd, during a recovery.
+    pub(crate) fn recovery_dump(&self) -> PathBuf {
+        self.root.below("/etc/sealblk/site-dump.json")
+    }
+
     /// Waits for the lock of these files.
     pub(crate) fn lock(&self) -> Result<SiteLock, SiteError> {
         let locks = self.root.locks();
@@ -98,13 +118,18 @@ pub(crate) fn exists(path: &Path) -> Result<bool, SiteError> {
 /// A file that is to be written.
 pub(crate) struct NewFile<'a> {
     pub path: &'a Path,
-    pub text: &'a str,
+    pub content: &'a [u8],
     pub mode: u32,
 }
 
 /// Creates or replaces a file at one instant, durably. Without an `owner`, the file is root's.
 pub(crate) fn write(path: &Path, text: &str, mode: u32, owner: Option<&User>) -> Result<(), SiteError> {
-    write_together(&[NewFile { path, text, mode }], owner)
+    write_together(&[NewFile { path, content: text.as_bytes(), mode }], owner)
+}
+
+/// As [`write()`], for a file of root that is no text.
+pub(crate) fn write_bytes(path: &Path, content: &[u8], mode: u32) -> Result<(), SiteError> {
+    write_together(&[NewFile { path, content, mode }], None)
 }
 
 /// As [`write()`], for files that fit only each other. Nothing waits for the drive between their replacements.
@@ -130,7 +155,7 @@ impl NewFile<'_> {
             if let Some(owner) = owner {
                 fchown(&*file, Some(owner.uid.as_raw()), Some(owner.gid.as_raw()))?;
             }
-            file.write_all(self.text.as_bytes())?;
+            file.write_all(self.content)?;
             file.sync_all()
         };
         Draft::write(dir, &name, self.mode, fill)

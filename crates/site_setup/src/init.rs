@@ -14,7 +14,7 @@ pub fn init(host: &Host, node: &SiteNode, zone: Option<&Zone>) -> Result<(), Sit
     host.systemd.check_running()?;
     let files = SiteFiles::new(&host.root);
     let lock = files.lock()?;
-    if check_host(host, node, "init")? != Some(Stage::Member) {
+    if check_host(host, node, "init")?.is_none_or(|record| record.stage != Stage::Member) {
         found(host, node)?;
     } else if install::view_in_defaults(&files)?.is_none() && LocalEtcd::new(host, node).has_data()? {
         // This host's own member leads to the others.
@@ -28,7 +28,7 @@ pub fn init(host: &Host, node: &SiteNode, zone: Option<&Zone>) -> Result<(), Sit
 /// Makes the keys, the settings and the etcd of a new site.
 fn found(host: &Host, node: &SiteNode) -> Result<(), SiteError> {
     let files = SiteFiles::new(&host.root);
-    HostRecord::write(&files, node, Stage::Founding)?;
+    HostRecord::new(node, Stage::Founding).write(&files)?;
     secrets::create_missing_keys(&files)?;
     let certificate = NodeCertificate::issue(&secrets::read_authority(&files)?, node)?;
     install::install_certificate(&files, &certificate)?;
@@ -37,5 +37,5 @@ fn found(host: &Host, node: &SiteNode) -> Result<(), SiteError> {
     etcd.found()?;
     install::write_replica_settings(&files, node)?;
     install::write_defaults(&files, &format!("etcd:{}", node.client_url()))?;
-    HostRecord::write(&files, node, Stage::Member)
+    HostRecord::new(node, Stage::Member).write(&files)
 }

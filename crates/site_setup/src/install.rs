@@ -5,7 +5,10 @@ use std::time::{Duration, Instant};
 
 use crate::error::of_file;
 use crate::files::{self, PUBLIC};
+use crate::host_state::HostState;
 use crate::local_etcd::LocalEtcd;
+use crate::node::REPLICA_PORT;
+use crate::roster::Roster;
 use crate::secrets::{NodeCertificate, certificate_paths};
 use crate::{SiteError, SiteFiles, SiteNode};
 use host_disks::{Host, Service};
@@ -14,12 +17,14 @@ use manager::upkeep::hosts::HostSite;
 use manager::{VolumeOptions, defaults, settings};
 use model::Zone;
 use replication_io::transport;
+use view_store::membership::Membership;
 use view_store::site::{NodeRecord, NodeState};
 
 /// Gives sealblk and etcd a certificate. Both read the new files without a restart.
 pub(crate) fn install_certificate(files: &SiteFiles, certificate: &NodeCertificate) -> Result<(), SiteError> {
-    certificate.write(&files.certificate(), None)?;
-    certificate.write(&files.etcd_certificate(), Some(&LocalEtcd::user()?))
+    // That of sealblk says whether a renewal is due, so it comes last.
+    certificate.write(&files.etcd_certificate(), Some(&LocalEtcd::user()?))?;
+    certificate.write(&files.certificate(), None)
 }
 
 /// Names the site's etcd and this host's keys in the defaults. Other defaults stay.
@@ -56,7 +61,7 @@ pub(crate) fn write_replica_settings(files: &SiteFiles, node: &SiteNode) -> Resu
     if !files::exists(&file)? || !settings::read(&file)?.contains_key("root") {
         changes.push(Change::set("root", files.root.volumes().display()));
     }
-    changes.push(Change::set("listen", node.replica()));
+    changes.push(Change::set("listen", node.address.listener(REPLICA_PORT)));
     change_settings(&file, &changes)
 }
 
@@ -75,18 +80,43 @@ pub(crate) fn options_of_services(host: &Host) -> Result<VolumeOptions, SiteErro
     Ok(options.with_defaults()?)
 }
 
-/// Starts the replica, and enters the node once its replica answers. A node that is draining goes on with that.
-pub(crate) fn enter_node(host: &Host, node: &SiteNode, zone: Option<&Zone>) -> Result<(), SiteError> {
-    service(host, "sealblk-replica").enable_and_start()?;
-    let options = options_of_services(host)?;
-    let address = node.replica().to_string();
-    let deadline = Instant::now() + ANSWER_TIME;
-    let answer = transport::inventory(&address, &node.name, &options.certificate()?.current(), deadline);
-    answer.map_err(|error| SiteError::NoReplica(Box::new(error)))?;
+/// The way to the members of the site's etcd.
+pub(crate) fn membership(options: &VolumeOptions) -> Result<Box<dyn Membership>, SiteError> {
+    options.view_place()?.membership(&options.etcd).ok_or(SiteError::NoSite)
+}
 
-    let mut site = HostSite::open(&options)?;
+/// Reads all of the site's etcd.
+pub(crate) fn read_roster(host: &Host) -> Result<Roster, SiteError> {
+    let dump = membership(&options_of_services(host)?)?.database().dump(None)?;
+    Roster::of(dump.unwrap_or_default())
+}
+
+/// Starts the replica, and fails unless it answers.
+pub(crate) fn start_replica(host: &Host, node: &SiteNode) -> Result<(), SiteError> {
+    service(host, "sealblk-replica").enable_and_start()?;
+    let configs = options_of_services(host)?.certificate()?.current();
+    let answer = transport::inventory(&node.replica(), &node.name, &configs, Instant::now() + ANSWER_TIME);
+    answer.map(drop).map_err(|error| SiteError::NoReplica(Box::new(error)))
+}
+
+/// Starts the replica, and enters the node once its replica answers.
+pub(crate) fn enter_node(host: &Host, node: &SiteNode, zone: Option<&Zone>) -> Result<(), SiteError> {
+    start_replica(host, node)?;
+    let mut site = HostSite::open(&options_of_services(host)?)?;
+    let record = node_record(node, zone, site.nodes()?.remove(&node.name));
+    let mut state = HostState::read(site.store(), &node.name)?.unwrap_or_default();
+    state.refresh(&SiteFiles::new(&host.root), node)?;
+    state.is_proven &= LocalEtcd::new(host, node).has_data()?;
+    // Other hosts take a node without a state for one of an earlier release.
+    state.store(site.store(), &node.name)?;
+    Ok(site.put_node(&node.name, &record)?)
+}
+
+/// The record of a node that is entered. A node that is draining goes on with that.
+pub(crate) fn node_record(node: &SiteNode, zone: Option<&Zone>, earlier: Option<NodeRecord>) -> NodeRecord {
+    let address = node.replica();
     let mut record = NodeRecord { address, left_addresses: Vec::new(), zone: zone.cloned(), state: NodeState::Active };
-    if let Some(earlier) = site.nodes()?.remove(&node.name) {
+    if let Some(earlier) = earlier {
         record.zone = record.zone.or(earlier.zone);
         record.left_addresses = earlier.left_addresses;
         record.left_addresses.push(earlier.address);
@@ -95,7 +125,7 @@ pub(crate) fn enter_node(host: &Host, node: &SiteNode, zone: Option<&Zone>) -> R
             record.state = NodeState::Draining;
         }
     }
-    Ok(site.put_node(&node.name, &record)?)
+    record
 }
 
 /// Starts the services that look after the site, now and at each boot. The replica's service brings upkeep at a boot.

@@ -10,6 +10,7 @@ use sha2::{Digest, Sha256};
 use zeroize::Zeroizing;
 
 use crate::SiteNode;
+use crate::news::Generation;
 use crate::secrets::{NodeCertificate, SiteKeys};
 use model::Zone;
 use process::small_file;
@@ -21,6 +22,8 @@ pub struct Invitation {
     pub(crate) zone: Option<Zone>,
     /// The site's etcd, as the setting `view`.
     pub(crate) view: String,
+    #[serde(default, skip_serializing_if = "Generation::is_first")]
+    pub(crate) generation: Generation,
     pub(crate) certificate: NodeCertificate,
     /// `None` for a host that only stores copies.
     pub(crate) keys: Option<SiteKeys>,
@@ -96,6 +99,7 @@ mod tests {
         let invitation = Invitation {
             node: SiteNode { name: "node-b".parse().unwrap(), address: "fd00::2".parse().unwrap() },
             zone: None,
+            generation: Generation::default(),
             view: "etcd:https://[fd00::1]:2379".to_owned(),
             certificate: NodeCertificate { authority: "a".to_owned(), certificate: "c".to_owned(), key: secret("k") },
             keys: Some(SiteKeys { authority_key: secret("ak"), wrapping_key: secret("wk") }),

@@ -3,15 +3,19 @@
 //! The site notes which nodes were invited for storage only. So the invitation that renews the certificate of such a node
 //! does not bring it the keys by mistake.
 
+use std::time::{Duration, Instant};
+
 use crate::checks::check_no_other_node;
 use crate::invitation::Invitation;
 use crate::record::HostRecord;
 use crate::secrets::{self, NodeCertificate, SiteKeys};
-use crate::{SiteError, SiteFiles, SiteNode, install};
+use crate::{SiteError, SiteFiles, SiteNode, install, replace_ca};
 use host_disks::Host;
 use manager::upkeep::hosts::HostSite;
 use manager::{ManagerError, defaults, settings};
-use model::Zone;
+use model::{NodeName, Zone};
+use replication_io::transport;
+use view_store::site::{NodeRecord, NodeState, RecordKind};
 
 /// A request to invite a host.
 pub struct InviteRequest {
@@ -31,11 +35,16 @@ pub enum Role {
 /// Makes an invitation with a new certificate.
 pub fn invite(host: &Host, request: InviteRequest) -> Result<Invitation, SiteError> {
     let files = SiteFiles::new(&host.root);
-    HostRecord::member(&files)?;
+    let generation = HostRecord::member(&files)?.generation;
     let authority = secrets::read_authority(&files)?;
     let mut site = HostSite::open(&install::options_of_services(host)?)?;
     let role = match site.nodes() {
-        Ok(nodes) => {
+        Ok(mut nodes) => {
+            let is_new = nodes.get(&request.node.name).is_none_or(|known| known.state == NodeState::Removed);
+            if is_new && site.store().get(RecordKind::Site, replace_ca::RECORD)?.is_some() {
+                return Err(SiteError::AuthorityChanges);
+            }
+            nodes.retain(|name, known| *name != request.node.name || answers(host, name, known));
             check_no_other_node(&nodes, &request.node)?;
             settle_role(&mut site, &request)?
         }
@@ -50,8 +59,16 @@ pub fn invite(host: &Host, request: InviteRequest) -> Result<Invitation, SiteErr
     let view = settings::value(&defaults, "view").ok_or(SiteError::NoSite)?.to_owned();
     let certificate = NodeCertificate::issue(&authority, &request.node)?;
     let keys = if role == Role::StorageOnly { None } else { Some(SiteKeys::read(&files, &authority)?) };
-    Ok(Invitation { node: request.node, zone: request.zone, view, certificate, keys })
+    Ok(Invitation { node: request.node, zone: request.zone, view, generation, certificate, keys })
 }
+
+/// Whether a node answers at the address in its record. If it does not, the node may have moved.
+fn answers(host: &Host, name: &NodeName, record: &NodeRecord) -> bool {
+    let Ok(Ok(tls)) = install::options_of_services(host).map(|options| options.certificate()) else { return true };
+    transport::newest_version(&record.address, name, &tls.current(), Instant::now() + ANSWER_TIME).is_ok()
+}
+
+const ANSWER_TIME: Duration = Duration::from_secs(3);
 
 /// Decides whether the host gets the keys, and notes that in the site.
 fn settle_role(site: &mut HostSite, request: &InviteRequest) -> Result<Role, SiteError> {

@@ -3,47 +3,78 @@
 //! The join itself never changes the members of etcd. It starts the [service](crate::tend) that does.
 
 use std::path::Path;
+use std::slice;
 
 use crate::checks::{check_host, check_no_other_node};
+use crate::disks::{self, Refresh};
 use crate::invitation::Invitation;
 use crate::local_etcd::LocalEtcd;
 use crate::node::{client_urls_in, view_of};
 use crate::record::{HostRecord, Stage};
 use crate::secrets::certificate_paths;
-use crate::{SiteError, SiteFiles, files, install};
+use crate::{SiteError, SiteFiles, SiteNode, files, install, relocate, trust};
 use host_disks::Host;
 use manager::options::EtcdOptions;
 use manager::upkeep::hosts::HostSite;
 use manager::{ManagerError, VolumeOptions};
+use tls::certificate::Certificate;
+use view_store::site::RecordKind;
 
 /// Sets this host up as the node that an invitation names, or finishes an interrupted attempt. A host that is that
-/// node already gets the invitation's certificate.
+/// node already gets the invitation's certificate and address.
 pub fn join(host: &Host, invitation: &Invitation) -> Result<(), SiteError> {
     host.systemd.check_running()?;
     let node = &invitation.node;
     let files = SiteFiles::new(&host.root);
     let lock = files.lock()?;
-    let stage = check_host(host, node, "join")?;
+    let earlier = check_host(host, node, "join")?;
     check_same_site(&files, invitation)?;
-    let is_member = stage == Some(Stage::Member);
-    try_certificate(&files, invitation, is_member)?;
-    if !is_member {
-        HostRecord::write(&files, node, Stage::Joining)?;
+    let member = earlier.filter(|record| record.stage == Stage::Member);
+    try_certificate(&files, invitation, member.is_some())?;
+    if member.is_none() {
+        HostRecord::new(node, Stage::Joining).write(&files)?;
     }
 
     install::install_certificate(&files, &invitation.certificate)?;
     if let Some(keys) = &invitation.keys {
         keys.write(&files, &invitation.certificate.authority)?;
     }
-    if !is_member {
-        LocalEtcd::new(host, node).take_over()?;
-        install::write_replica_settings(&files, node)?;
+    let etcd = LocalEtcd::new(host, node);
+    let generation =
+        member.as_ref().map_or(invitation.generation, |record| record.generation.max(invitation.generation));
+    match &member {
+        Some(record) if record.generation < generation => {
+            etcd.vacate()?;
+            disks::order(host, Refresh::ReloadOrRestart)?;
+            install::write_defaults(&files, &invitation.view)?;
+        }
+        Some(record) if invitation.generation < record.generation && install::view_in_defaults(&files)?.is_some() => {}
+        _ => install::write_defaults(&files, &with_known_members(&files, &invitation.view)?)?,
     }
-    install::write_defaults(&files, &with_known_members(&files, &invitation.view)?)?;
+    match member {
+        Some(record) if record.node != *node => _ = relocate::move_own_services(host, record, slice::from_ref(node))?,
+        Some(_) => {}
+        None => {
+            etcd.take_over()?;
+            install::write_replica_settings(&files, node)?;
+            mark_orphans(host, node)?;
+        }
+    }
     install::enter_node(host, node, invitation.zone.as_ref())?;
-    HostRecord::write(&files, node, Stage::Member)?;
+    HostRecord { generation, ..HostRecord::new(node, Stage::Member) }.write(&files)?;
     drop(lock);
     install::start_services(host)
+}
+
+/// Marks the volumes that an earlier host of this node has served, so that the status names them until a host has them.
+fn mark_orphans(host: &Host, node: &SiteNode) -> Result<(), SiteError> {
+    let mut site = HostSite::open(&install::options_of_services(host)?)?;
+    for view in site.store().views()?.views {
+        if view.home_node() == Some(&node.name) && !view.is_deleted() && !view.is_kept {
+            site.store().put(RecordKind::Orphan, &view.volume.to_string(), b"{}")?;
+        }
+    }
+    Ok(())
 }
 
 /// Adds the members of etcd that this host knows to those of an invitation, which may be old.
@@ -58,9 +89,9 @@ fn with_known_members(files: &SiteFiles, invited: &str) -> Result<String, SiteEr
 /// Fails if this host has the authority or the wrapping key of another site.
 fn check_same_site(files: &SiteFiles, invitation: &Invitation) -> Result<(), SiteError> {
     let file = certificate_paths(&files.certificate()).ca;
-    if let Some(trusted) = files::read(&file)?
-        && !trusted.contains(invitation.certificate.authority.trim())
-    {
+    let trusted = trust::trusted(files)?;
+    let invited = Certificate::parse(&invitation.certificate.authority).map(|authority| authority.key_id);
+    if !trusted.is_empty() && !trusted.iter().any(|authority| Some(&authority.key_id) == invited.as_ref()) {
         return Err(SiteError::OtherSite { file });
     }
     let file = files.wrapping_key();

@@ -5,9 +5,12 @@
 use std::path::{Path, PathBuf};
 
 use crate::checks::site_settings;
+use crate::dump_file::DumpFile;
 use crate::error::{Need, of_file};
 use crate::local_etcd::LocalEtcd;
+use crate::news::News;
 use crate::record::{HostRecord, Stage};
+use crate::roster::Roster;
 use crate::secrets::certificate_paths;
 use crate::{SiteError, SiteFiles, SiteNode, files, install};
 use host_disks::Host;
@@ -30,11 +33,13 @@ pub fn leave(host: &Host) -> Result<Left, SiteError> {
     host.systemd.check_running()?;
     let files = SiteFiles::new(&host.root);
     let _lock = files.lock()?;
-    let HostRecord { node, stage } = HostRecord::read(&files)?.ok_or(SiteError::NoSite)?;
-    if stage != Stage::Leaving {
-        check_not_needed(host, &node, stage)?;
-        HostRecord::write(&files, &node, Stage::Leaving)?;
+    let record = HostRecord::read(&files)?.ok_or(SiteError::NoSite)?;
+    let node = record.node.clone();
+    if record.stage != Stage::Leaving {
+        check_not_needed(host, &record)?;
+        HostRecord { stage: Stage::Leaving, ..record }.write(&files)?;
     }
+    let dump_file = DumpFile::path(&host.root.replica_root());
     install::service(host, "sealblk-site").disable_and_stop()?;
     install::service(host, "sealblk-replica").disable_and_stop()?;
     let etcd = LocalEtcd::new(host, &node);
@@ -47,11 +52,11 @@ pub fn leave(host: &Host) -> Result<Left, SiteError> {
         install::change_settings(&host.root.defaults(), &removals)?;
     }
     let of_etcd = certificate_paths(&files.etcd_certificate());
-    for path in [of_etcd.key, of_etcd.cert, of_etcd.ca] {
+    for path in [of_etcd.key, of_etcd.cert, of_etcd.ca, files.revocation_list(), files.news()] {
         remove_durably(&path).map_err(of_file(&path))?;
     }
     let mut kept = Vec::new();
-    for path in [files.wrapping_key(), files.authority(), files.certificate(), host.root.replica_file()] {
+    for path in [files.wrapping_key(), files.authority(), files.certificate(), dump_file, host.root.replica_file()] {
         kept.extend(move_aside(&path)?);
     }
     remove_durably(&files.record()).map_err(of_file(&files.record()))?;
@@ -59,7 +64,8 @@ pub fn leave(host: &Host) -> Result<Left, SiteError> {
 }
 
 /// Fails unless the site has given this node up, or consists of this node and has no volume.
-fn check_not_needed(host: &Host, node: &SiteNode, stage: Stage) -> Result<(), SiteError> {
+fn check_not_needed(host: &Host, record: &HostRecord) -> Result<(), SiteError> {
+    let node = &record.node;
     for file in installed::disk_files(&host.root.disks())? {
         let disk = DiskFile::read(&file)?;
         if disk.replicated_id().is_some() {
@@ -70,9 +76,19 @@ fn check_not_needed(host: &Host, node: &SiteNode, stage: Stage) -> Result<(), Si
     let options = if has_defaults { install::options_of_services(host)? } else { VolumeOptions::default() };
     let Some(place) = &options.view else {
         // An interrupted setup may not have come as far as the defaults.
-        return if stage == Stage::Member { Err(SiteError::NoView) } else { Ok(()) };
+        return if record.stage == Stage::Member { Err(SiteError::NoView) } else { Ok(()) };
     };
-    let mut reading = HostSite::open(&options)?.read()?;
+    let mut reading = match HostSite::open(&options)?.read() {
+        Ok(reading) => reading,
+        // etcd refuses a removed node, but only once that node has no seat.
+        Err(error) => {
+            return match news_of_others(host)?.filter(|news| news.removed.contains(&node.name)) {
+                Some(news) if news.unreplaced.contains(&node.name) => Err(Need::Copies.into()),
+                Some(_) => Ok(()),
+                None => Err(error.into()),
+            };
+        }
+    };
     if let Some(error) = reading.unreadable.pop() {
         return Err(error.into());
     }
@@ -92,6 +108,12 @@ fn check_not_needed(host: &Host, node: &SiteNode, stage: Stage) -> Result<(), Si
         return Err(Need::Seat.into());
     }
     Ok(())
+}
+
+fn news_of_others(host: &Host) -> Result<Option<News>, SiteError> {
+    let Some(file) = DumpFile::read(&DumpFile::path(&host.root.replica_root()))? else { return Ok(None) };
+    let roster = Roster::of(file.dump)?;
+    News::ask(host, &roster, roster.present().cloned().collect())
 }
 
 /// Gives a file or a folder a name that nothing has yet. Returns the new path, unless there was nothing to move.

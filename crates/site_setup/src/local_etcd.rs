@@ -4,16 +4,21 @@
 //! to start. Otherwise it would found an empty etcd, or vote without its log.
 
 use std::path::PathBuf;
+use std::process::Command;
 
 use nix::unistd::User;
 
 use crate::error::{ForeignEtcd, of_file};
 use crate::files::{self, PUBLIC};
+use crate::news::Generation;
+use crate::node::{CLIENT_PORT, PEER_PORT};
+use crate::seating::Seating;
 use crate::secrets::certificate_paths;
-use crate::{SiteError, SiteFiles, SiteNode};
+use crate::{SiteError, SiteFiles, SiteNode, revocation, room};
 use host_disks::systemd::State;
 use host_disks::{Host, Service};
-use manager::durable::move_durably;
+use manager::ViewPlace;
+use manager::durable::{move_durably, remove_durably};
 use manager::options::EtcdOptions;
 use view_store::membership::EtcdMember;
 
@@ -28,6 +33,8 @@ pub(crate) struct LocalEtcd<'a> {
 enum FirstStart<'a> {
     /// It founds an etcd with one member.
     Found,
+    /// It founds an etcd that no earlier member takes for its own, on a port that no other host knows.
+    FoundUnseen(Generation),
     /// It joins these members, among which it is listed.
     Join(&'a [EtcdMember]),
     Fail,
@@ -50,6 +57,7 @@ impl<'a> LocalEtcd<'a> {
         if self.service.property("LoadState")? == "not-found" {
             return Err(SiteError::NoEtcd);
         }
+        check_version()?;
         if self.is_own()? {
             return Ok(());
         }
@@ -96,6 +104,62 @@ impl<'a> LocalEtcd<'a> {
         self.start(&FirstStart::Found)
     }
 
+    /// Starts the first member of an etcd that is to be filled, and returns the way to it. The data of an earlier attempt goes.
+    pub fn found_unseen(&self, generation: Generation) -> Result<ViewPlace, SiteError> {
+        self.service.disable_and_stop()?;
+        files::remove_folder(&self.data())?;
+        self.write_settings(&FirstStart::FoundUnseen(generation))?;
+        self.service.enable_and_start()?;
+        let view = format!("etcd:{}", self.node.address.url(UNSEEN_PORT));
+        Ok(view.parse().map_err(manager::ManagerError::usage)?)
+    }
+
+    /// Lets the member listen on the usual port.
+    pub fn open_to_all(&self) -> Result<(), SiteError> {
+        self.write_settings(&FirstStart::Fail)?;
+        Ok(self.service.restart()?)
+    }
+
+    /// Lets the member listen on the node's address, which has changed. The member waits for the others in the background.
+    pub fn listen_anew(&self) -> Result<(), SiteError> {
+        self.write_settings(&FirstStart::Fail)?;
+        if self.has_data()? {
+            self.service.restart_in_background()?;
+        }
+        Ok(())
+    }
+
+    /// Adds the settings that an earlier release has not written. Those that a person has changed stay.
+    pub fn add_missing_settings(&self) -> Result<(), SiteError> {
+        revocation::create_missing_list(&self.files)?;
+        let earlier = files::read(&self.settings_file())?.unwrap_or_default();
+        let mut missing = self.own_settings(&FirstStart::Fail);
+        missing.retain(|(name, _)| !earlier.contains(&format!("ETCD_{name}=")));
+        if missing.is_empty() || !earlier.starts_with(HEADING) {
+            return Ok(());
+        }
+        let added: String = missing.iter().map(|(name, value)| format!("ETCD_{name}={value}\n")).collect();
+        files::write(&self.files.restart_due(), "", PUBLIC, None)?;
+        files::write(&self.settings_file(), &format!("{}\n{added}", earlier.trim_end()), PUBLIC, None)
+    }
+
+    /// Whether etcd runs with other settings or authorities than its files have.
+    pub fn is_restart_due(&self) -> Result<bool, SiteError> {
+        files::exists(&self.files.restart_due())
+    }
+
+    pub fn restart_if_due(&self) -> Result<(), SiteError> {
+        if !self.is_restart_due()? {
+            return Ok(());
+        }
+        if matches!(self.service.property("ActiveState")?.as_str(), "active" | "activating") {
+            log::info!("restarting etcd for its new settings");
+            self.service.stop()?;
+            self.service.start_in_background()?;
+        }
+        remove_durably(&self.files.restart_due()).map_err(of_file(&self.files.restart_due()))
+    }
+
     /// Starts the member that `members` list for this host.
     pub fn join(&self, members: &[EtcdMember]) -> Result<(), SiteError> {
         self.start(&FirstStart::Join(members))
@@ -108,20 +172,34 @@ impl<'a> LocalEtcd<'a> {
     }
 
     /// Finishes a start that was interrupted, and starts an etcd that has failed, as before the network is up. An etcd
-    /// that an administrator has stopped stays off.
-    pub fn keep_running(&self) -> Result<(), SiteError> {
+    /// that an administrator has stopped stays off. Returns whether etcd had failed.
+    pub fn keep_running(&self) -> Result<bool, SiteError> {
         if !self.has_data()? {
-            return Ok(());
+            return Ok(false);
         }
         let settings = files::read(&self.settings_file())?.unwrap_or_default();
         if settings.contains(FIRST_START) {
             self.write_settings(&FirstStart::Fail)?;
         }
-        if self.service.property("ActiveState")? == "failed" {
-            log::info!("starting etcd, which has failed");
-            self.service.start_in_background()?;
+        if settings.contains(TOKEN) {
+            self.service.restart_in_background()?;
         }
-        Ok(())
+        let has_failed = self.service.property("ActiveState")? == "failed";
+        if has_failed {
+            log::info!("starting etcd, which has failed");
+            if room::is_short(&self.data()) {
+                room::free_reserve(&self.data());
+            }
+            self.service.start_in_background()?;
+        } else if let Err(error) = room::set_aside(&self.data()) {
+            log::debug!("cannot set space aside for etcd: {error}");
+        }
+        Ok(has_failed)
+    }
+
+    /// Whether a full drive may be the reason why etcd fails.
+    pub fn lacks_room(&self) -> bool {
+        room::is_short(&self.data())
     }
 
     /// Whether etcd has the log of a member.
@@ -134,10 +212,16 @@ impl<'a> LocalEtcd<'a> {
         Ok(files::exists(&self.data())? || self.service.state()? != State::default())
     }
 
+    /// Whether this host has lost its seat, and has not stopped its member yet.
+    pub fn is_left_over(&self, seating: &Seating) -> Result<bool, SiteError> {
+        Ok(seating.seat_of(self.node).is_none() && self.is_in_use()?)
+    }
+
     /// Stops etcd, and moves its data aside. That replaces the data of the seat before.
     pub fn vacate(&self) -> Result<(), SiteError> {
         self.service.disable_and_stop()?;
         let data = self.data();
+        room::free_reserve(&data);
         if !files::exists(&data)? {
             return Ok(());
         }
@@ -151,6 +235,7 @@ impl<'a> LocalEtcd<'a> {
     }
 
     fn write_settings(&self, first_start: &FirstStart<'_>) -> Result<(), SiteError> {
+        revocation::create_missing_list(&self.files)?;
         let earlier = files::read(&self.settings_file())?.unwrap_or_default();
         files::write(&self.settings_file(), &self.settings(first_start, &earlier), PUBLIC, None)
     }
@@ -165,7 +250,12 @@ impl<'a> LocalEtcd<'a> {
         for (name, value) in &own {
             text += &format!("ETCD_{name}={value}\n");
         }
-        let is_own = |line: &str| own.iter().any(|(name, _)| line.starts_with(&format!("ETCD_{name}=")));
+        if let FirstStart::FoundUnseen(generation) = first_start {
+            text += &format!("{TOKEN}{}\n", generation.token);
+        }
+        let is_own = |line: &str| {
+            line.starts_with(TOKEN) || own.iter().any(|(name, _)| line.starts_with(&format!("ETCD_{name}=")))
+        };
         for line in earlier.lines().filter(|line| has_settings(line) && !is_own(line)) {
             text += &format!("{line}\n");
         }
@@ -174,7 +264,9 @@ impl<'a> LocalEtcd<'a> {
 
     /// The names and values of the settings that sealblk decides.
     fn own_settings(&self, first_start: &FirstStart<'_>) -> Vec<(&'static str, String)> {
-        let client_url = self.node.client_url();
+        let address = &self.node.address;
+        let client_port = if matches!(first_start, FirstStart::FoundUnseen(_)) { UNSEEN_PORT } else { CLIENT_PORT };
+        let revoked = self.files.revocation_list().display().to_string();
         let peer_url = self.node.peer_url();
         let mut peers = vec![format!("{}={peer_url}", self.node.name)];
         if let FirstStart::Join(members) = first_start {
@@ -183,15 +275,16 @@ impl<'a> LocalEtcd<'a> {
                 peers.push(format!("{name}={}", member.peer_url));
             }
         }
-        let state = if matches!(first_start, FirstStart::Found) { "new" } else { "existing" };
+        let state =
+            if matches!(first_start, FirstStart::Found | FirstStart::FoundUnseen(_)) { "new" } else { "existing" };
         let tls = certificate_paths(&self.files.etcd_certificate());
         let [cert, key, ca] = [tls.cert, tls.key, tls.ca].map(|path| path.display().to_string());
         vec![
             ("NAME", self.node.name.to_string()),
             ("DATA_DIR", self.data().display().to_string()),
-            ("LISTEN_CLIENT_URLS", client_url.clone()),
-            ("ADVERTISE_CLIENT_URLS", client_url),
-            ("LISTEN_PEER_URLS", peer_url.clone()),
+            ("LISTEN_CLIENT_URLS", format!("https://{}", address.listener(client_port))),
+            ("ADVERTISE_CLIENT_URLS", address.url(client_port)),
+            ("LISTEN_PEER_URLS", format!("https://{}", address.listener(PEER_PORT))),
             ("INITIAL_ADVERTISE_PEER_URLS", peer_url),
             ("INITIAL_CLUSTER", peers.join(",")),
             ("INITIAL_CLUSTER_STATE", state.to_owned()),
@@ -206,6 +299,10 @@ impl<'a> LocalEtcd<'a> {
             ("PEER_CERT_FILE", cert),
             ("PEER_KEY_FILE", key),
             ("PEER_TRUSTED_CA_FILE", ca),
+            ("CLIENT_CRL_FILE", revoked.clone()),
+            ("PEER_CRL_FILE", revoked),
+            // A member whose data differs from that of the others fails, and is then replaced.
+            ("EXPERIMENTAL_INITIAL_CORRUPT_CHECK", "true".to_owned()),
         ]
     }
 
@@ -218,6 +315,15 @@ impl<'a> LocalEtcd<'a> {
     }
 }
 
+/// Fails for an etcd that does not run, or that makes a voter of each new member.
+fn check_version() -> Result<(), SiteError> {
+    let output = Command::new("etcd").arg("--version").output().map_err(|_| SiteError::NoEtcd)?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    let version = text.lines().find_map(|line| line.strip_prefix("etcd Version: ")).ok_or(SiteError::BrokenEtcd)?;
+    let numbers: Vec<u32> = version.split('.').map_while(|number| number.parse().ok()).collect();
+    if numbers[..] < VERSION_MIN[..] { Err(SiteError::OldEtcd { version: version.to_owned() }) } else { Ok(()) }
+}
+
 /// Whether the text of an environment file has more than comments.
 fn has_settings(text: &str) -> bool {
     text.lines().map(str::trim).any(|line| !line.is_empty() && !line.starts_with(['#', ';']))
@@ -227,5 +333,10 @@ fn has_settings(text: &str) -> bool {
 const HEADING: &str = "# Written by `sealblk site`, which keeps the settings that you add.";
 /// The line that marks the settings for a member's first start.
 const FIRST_START: &str = "# This member has not started yet.";
+/// The setting from which a new etcd derives its id.
+const TOKEN: &str = "ETCD_INITIAL_CLUSTER_TOKEN=sealblk-";
+const UNSEEN_PORT: u16 = 2378;
+/// The first release of etcd that has learners.
+const VERSION_MIN: [u32; 2] = [3, 4];
 const DEBIANS_DATA: &str = "/var/lib/etcd/default";
 const DEBIANS_ETCD: &str = "etcd:http://localhost:2379,http://127.0.0.1:2379";

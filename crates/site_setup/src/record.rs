@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::of_file;
 use crate::files::{self, PUBLIC};
+use crate::news::Generation;
 use crate::{SiteError, SiteFiles, SiteNode};
 
 /// What this host is in its site.
@@ -14,6 +15,12 @@ use crate::{SiteError, SiteFiles, SiteNode};
 pub struct HostRecord {
     pub node: SiteNode,
     pub stage: Stage,
+    /// The etcd that this host belongs to.
+    #[serde(default, skip_serializing_if = "Generation::is_first")]
+    pub generation: Generation,
+    /// True if the host has heard that its node is removed.
+    #[serde(default, rename = "removed", skip_serializing_if = "std::ops::Not::not")]
+    pub is_removed: bool,
 }
 
 /// How far the setup of a host has come.
@@ -27,6 +34,8 @@ pub enum Stage {
     Member,
     /// `site leave` has seen that the site does not need the host.
     Leaving,
+    /// `site recover` has given the old etcd up.
+    Recovering,
 }
 
 impl Stage {
@@ -37,6 +46,7 @@ impl Stage {
             Stage::Joining => Some("join"),
             Stage::Member => None,
             Stage::Leaving => Some("leave"),
+            Stage::Recovering => Some("recover"),
         }
     }
 
@@ -50,6 +60,10 @@ impl Stage {
 }
 
 impl HostRecord {
+    pub(crate) fn new(node: &SiteNode, stage: Stage) -> HostRecord {
+        HostRecord { node: node.clone(), stage, generation: Generation::default(), is_removed: false }
+    }
+
     /// Reads the record. `None` on a host that no command for a site has set up.
     pub fn read(files: &SiteFiles) -> Result<Option<HostRecord>, SiteError> {
         let file = files.record();
@@ -60,16 +74,15 @@ impl HostRecord {
         }
     }
 
-    /// The node of a host whose setup has ended.
-    pub fn member(files: &SiteFiles) -> Result<SiteNode, SiteError> {
+    /// The record of a host whose setup has ended.
+    pub fn member(files: &SiteFiles) -> Result<HostRecord, SiteError> {
         let record = HostRecord::read(files)?.ok_or(SiteError::NoSite)?;
         record.stage.check_allows(None)?;
-        Ok(record.node)
+        Ok(record)
     }
 
-    pub(crate) fn write(files: &SiteFiles, node: &SiteNode, stage: Stage) -> Result<(), SiteError> {
-        let record = HostRecord { node: node.clone(), stage };
-        let text = serde_json::to_string_pretty(&record).expect("a record of strings");
+    pub(crate) fn write(&self, files: &SiteFiles) -> Result<(), SiteError> {
+        let text = serde_json::to_string_pretty(self).expect("a record of strings");
         files::write(&files.record(), &(text + "\n"), PUBLIC, None)
     }
 }

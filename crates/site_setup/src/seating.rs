@@ -3,26 +3,31 @@
 //!
 //! - A site with three nodes has three voters. A smaller site has one, as two voters would need both hosts.
 //! - A host begins as a learner, and votes only once it runs and has caught up. So a failed join costs no majority.
+//! - The step from one voter to three passes through two. So it begins only when two further hosts are *proven*: each has
+//!   been the learner, and has answered.
 //! - A node that is draining or removed hands its seat on. A voter goes only if a majority of the others answers.
+//! - So does a voter that shares its zone with another, if a zone without a voter has a node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use crate::SiteError;
-use crate::node::address_in;
+use crate::host_state::HostState;
+use crate::node::{CLIENT_PORT, HostAddress, view_of};
+use crate::roster::Roster;
+use crate::{SiteError, SiteNode, install};
+use host_disks::Host;
 use manager::VolumeOptions;
-use manager::upkeep::hosts::HostSite;
-use model::NodeName;
+use model::{NodeName, Zone};
 use replication_io::{each, transport};
-use view_store::membership::{EtcdMember, MemberId, Membership};
+use view_store::membership::{EtcdMember, EtcdSurvey, MemberId};
 use view_store::site::{NodeRecord, NodeState};
 
 /// The members of etcd, and the nodes that could become members.
 #[derive(Clone, Debug)]
 pub struct Seating {
     pub seats: Vec<Seat>,
-    /// The active nodes without a seat whose replicas answer. They are asked only while a seat is free.
-    pub waiting: Vec<NodeName>,
+    /// The nodes that may apply for the next seat.
+    pub waiting: Vec<Candidate>,
 }
 
 /// A member of etcd, with what the site's administrators have decided for its host.
@@ -31,6 +36,16 @@ pub struct Seat {
     pub member: EtcdMember,
     /// `None` for a member on a host that is no node. Such a member is left alone.
     pub state: Option<NodeState>,
+    zone: Option<Zone>,
+    is_proven: bool,
+}
+
+/// An active node without a seat, whose replica answers.
+#[derive(Clone, Debug)]
+pub struct Candidate {
+    pub name: NodeName,
+    zone: Option<Zone>,
+    is_proven: bool,
 }
 
 /// A change that any host may make.
@@ -42,33 +57,109 @@ pub enum SeatChange {
 
 impl Seating {
     /// Reads the members and the nodes. Fails unless a majority of etcd confirms them.
-    pub fn read(options: &VolumeOptions, etcd: &mut dyn Membership) -> Result<Seating, SiteError> {
-        let survey = etcd.survey()?;
+    pub(crate) fn read(host: &Host) -> Result<Seating, SiteError> {
+        let options = install::options_of_services(host)?;
+        let survey = install::membership(&options)?.survey()?;
         if !survey.has_majority {
             return Err(SiteError::NoMajority);
         }
-        let nodes = HostSite::open(options)?.nodes()?;
-        let seats = survey.members.into_iter().map(|member| Seat { state: state_of(&member, &nodes), member });
-        let mut seating = Seating { seats: seats.collect(), waiting: Vec::new() };
-        if seating.has_free_seat() {
-            seating.waiting = seating.find_waiting(nodes, options)?;
-        }
-        Ok(seating)
+        Seating::of(survey, &install::read_roster(host)?, &options)
     }
 
-    fn find_waiting(
-        &self,
-        mut nodes: BTreeMap<NodeName, NodeRecord>,
-        options: &VolumeOptions,
-    ) -> Result<Vec<NodeName>, SiteError> {
-        let is_seated = |node: &NodeRecord| self.seats.iter().any(|seat| is_on_host_of(&seat.member, node));
-        nodes.retain(|_, node| node.state == NodeState::Active && !is_seated(node));
+    /// Asks the nodes that could take a seat whether they run.
+    pub(crate) fn of(survey: EtcdSurvey, roster: &Roster, options: &VolumeOptions) -> Result<Seating, SiteError> {
+        // A host of release 0.8.0 proves nothing, and takes its seat all the same.
+        let is_proven = |name: &NodeName| HostState::of(&roster.dump, name).is_none_or(|state| state.is_proven);
+        let mut seats = Vec::new();
+        for member in survey.members {
+            let on_host =
+                roster.nodes.iter().find(|(_, node)| node.state != NodeState::Removed && is_on_host_of(&member, node));
+            seats.push(Seat {
+                state: state_of(&member, &roster.nodes),
+                zone: on_host.and_then(|(_, node)| node.zone.clone()),
+                is_proven: on_host.is_none_or(|(name, _)| is_proven(name)),
+                member,
+            });
+        }
+        let seating = Seating { seats, waiting: Vec::new() };
+        let is_seated = |node: &NodeRecord| seating.seats.iter().any(|seat| is_on_host_of(&seat.member, node));
+        let is_wanted = |node: &NodeRecord| seating.has_free_seat() || seating.is_new_zone(&node.zone);
+        let asked = roster
+            .nodes
+            .iter()
+            .filter(|(_, node)| node.state == NodeState::Active && !is_seated(node) && is_wanted(node));
         let configs = options.certificate()?.current();
         let deadline = Instant::now() + ANSWER_TIME;
-        let answers = each(nodes.into_iter().collect(), |(name, node): (NodeName, NodeRecord)| {
-            transport::newest_version(&node.address, &name, &configs, deadline).ok().map(|_| name)
+        let answers = each(asked.collect(), |(name, node): (&NodeName, &NodeRecord)| {
+            transport::newest_version(&node.address, name, &configs, deadline).ok()?;
+            Some(Candidate { name: name.clone(), zone: node.zone.clone(), is_proven: is_proven(name) })
         });
-        Ok(answers.into_iter().flatten().collect())
+        Ok(seating.with_candidates(answers.into_iter().flatten().collect()))
+    }
+
+    /// Chooses the candidates that may apply, and the voter that has to make room for another zone.
+    fn with_candidates(mut self, mut candidates: Vec<Candidate>) -> Seating {
+        let has_new_zone = candidates.iter().any(|candidate| self.is_new_zone(&candidate.zone));
+        if has_new_zone {
+            candidates.retain(|candidate| self.is_new_zone(&candidate.zone));
+        }
+        let learns_new_zone = self.learner().is_some_and(|seat| seat.stays() && self.is_new_zone(&seat.zone));
+        let is_improvable = (has_new_zone || learns_new_zone) && self.voters().all(|seat| seat.member.answers);
+        if self.staying_voters() > VOTERS || self.staying_voters() == VOTERS && is_improvable {
+            self.drain_crowded_zone();
+        }
+        // The seat of the learner is where a host proves itself.
+        let is_proving = self.has_single_voter() && self.learner().is_none();
+        if candidates.iter().any(|candidate| candidate.is_proven != is_proving) {
+            candidates.retain(|candidate| candidate.is_proven != is_proving);
+        }
+        if self.has_free_seat() {
+            self.waiting = candidates;
+        }
+        self
+    }
+
+    /// Lets one of the voters that share a zone hand its seat on.
+    fn drain_crowded_zone(&mut self) {
+        let staying = || self.voters().filter(|seat| seat.stays());
+        let is_crowded = |seat: &&Seat| staying().filter(|other| other.zone == seat.zone).count() > 1;
+        let crowded = staying().filter(|seat| seat.state.is_some()).filter(is_crowded);
+        let leaver = crowded.max_by_key(|seat| (!seat.member.answers, &seat.member.name)).map(|seat| seat.member.id);
+        if let Some(seat) = self.seats.iter_mut().find(|seat| Some(seat.member.id) == leaver) {
+            seat.state = Some(NodeState::Draining);
+        }
+    }
+
+    /// Whether this is a zone in which no voter stays.
+    fn is_new_zone(&self, zone: &Option<Zone>) -> bool {
+        zone.is_some() && !self.voters().any(|seat| seat.stays() && seat.zone == *zone)
+    }
+
+    /// The seat of a node, at its present address.
+    pub(crate) fn seat_of(&self, node: &SiteNode) -> Option<&Seat> {
+        self.seats.iter().find(|seat| seat.member.peer_url == node.peer_url())
+    }
+
+    /// The seat of a member that has started under the name of a node, at any address.
+    pub(crate) fn seat_named(&self, node: &NodeName) -> Option<&Seat> {
+        self.seats.iter().find(|seat| seat.member.name.as_deref() == Some(node.as_str()))
+    }
+
+    /// The setting `view` that names all members.
+    pub(crate) fn view(&self) -> String {
+        let addresses = self.seats.iter().filter_map(|seat| HostAddress::of_endpoint(&seat.member.peer_url));
+        view_of(addresses.map(|address| address.url(CLIENT_PORT)).collect::<BTreeSet<_>>())
+    }
+
+    /// Whether etcd has reached its quota, and takes no changes.
+    pub(crate) fn is_full(&self) -> bool {
+        self.seats.iter().flat_map(|seat| &seat.member.alarms).any(|alarm| alarm.contains("NOSPACE"))
+    }
+
+    /// Whether a host that waits can bring etcd further than a silent learner does.
+    pub(crate) fn gains_by_other_learner(&self) -> bool {
+        let is_on_trial = self.has_single_voter() && self.learner().is_some_and(|seat| !seat.is_proven);
+        !is_on_trial || !matches!(&self.waiting[..], [only] if only.is_proven)
     }
 
     /// The next change that any host may make.
@@ -82,6 +173,9 @@ impl Seating {
             if learner.member.answers && self.wants_voter() {
                 return Some(SeatChange::Promote(learner.member.id));
             }
+            if learner.member.answers && learner.is_proven && !self.waiting.is_empty() {
+                return Some(SeatChange::Remove(learner.member.id));
+            }
         }
         let leaver = self.voters().find(|seat| self.is_due_to_go(seat) && self.can_do_without(seat.member.id))?;
         Some(SeatChange::Remove(leaver.member.id))
@@ -90,10 +184,10 @@ impl Seating {
     /// Whether no host has anything left to do.
     pub fn is_settled(&self) -> bool {
         let awaits_learner = match self.learner() {
-            Some(learner) => !learner.member.answers,
+            Some(learner) => !learner.member.answers || !self.waiting.is_empty(),
             None => !self.waiting.is_empty() && self.takes_learner(),
         };
-        self.next_change().is_none() && !awaits_learner
+        self.next_change().is_none() && !awaits_learner && !self.is_full()
     }
 
     /// Whether etcd accepts a new learner. It has only one at a time, and takes none while a voter is away.
@@ -132,7 +226,12 @@ impl Seating {
 
     /// Whether a further voter makes etcd safer. A second one does only if a third can follow, or the first leaves.
     fn wants_voter(&self) -> bool {
-        self.voters().count() > 1 || self.staying_voters() == 0 || !self.waiting.is_empty()
+        !self.has_single_voter() || self.waiting.iter().any(|candidate| candidate.is_proven)
+    }
+
+    /// Whether etcd has one voter, which stays.
+    fn has_single_voter(&self) -> bool {
+        self.voters().count() == 1 && self.staying_voters() == 1
     }
 
     /// Whether a voter has handed its seat on, or has to go first for that.
@@ -169,7 +268,8 @@ fn state_of(member: &EtcdMember, nodes: &BTreeMap<NodeName, NodeRecord>) -> Opti
 }
 
 fn is_on_host_of(member: &EtcdMember, node: &NodeRecord) -> bool {
-    address_in(&node.address).is_some_and(|address| address_in(&member.peer_url) == Some(address))
+    HostAddress::of_endpoint(&node.address)
+        .is_some_and(|address| HostAddress::of_endpoint(&member.peer_url) == Some(address))
 }
 
 /// How many voters a site of at least so many nodes has.
@@ -193,7 +293,11 @@ mod tests {
             };
             seats.push(seat(id, word.contains('V'), !word.contains('-'), state));
         }
-        Seating { seats, waiting: vec!["node-x".parse().unwrap(); waiting] }
+        Seating { seats, waiting: vec![candidate(None, true); waiting] }
+    }
+
+    fn candidate(zone: Option<&str>, is_proven: bool) -> Candidate {
+        Candidate { name: "node-x".parse().unwrap(), zone: zone.map(|zone| zone.parse().unwrap()), is_proven }
     }
 
     fn seat(id: u64, votes: bool, answers: bool, state: NodeState) -> Seat {
@@ -210,6 +314,8 @@ mod tests {
                 alarms: Vec::new(),
             },
             state: Some(state),
+            zone: None,
+            is_proven: true,
         }
     }
 
@@ -252,6 +358,37 @@ mod tests {
         for members in ["V L-", "V V L-", "Vd L-"] {
             assert_eq!(seating(members, 1).next_change(), None, "{members}");
             assert!(!seating(members, 1).is_settled(), "{members}");
+        }
+    }
+
+    #[test]
+    fn second_voter_comes_only_when_a_third_host_has_run_etcd() {
+        let with = |members, is_proven| seating(members, 0).with_candidates(vec![candidate(None, is_proven)]);
+        assert_eq!(with("V L", false).next_change(), Some(SeatChange::Remove(MemberId(1))));
+        assert_eq!(with("V L", true).next_change(), Some(SeatChange::Promote(MemberId(1))));
+        let mut failed = with("V L-", true);
+        failed.seats[1].is_proven = false;
+        assert!(failed.next_change().is_none() && !failed.gains_by_other_learner());
+    }
+
+    #[test]
+    fn voter_of_a_crowded_zone_hands_its_seat_to_a_new_zone() {
+        let in_zones = |members, zones: &str, candidates: &[&str]| {
+            let mut seating = seating(members, 0);
+            for (seat, zone) in seating.seats.iter_mut().zip(zones.split(' ')) {
+                seat.zone = zone.parse().ok();
+            }
+            seating.with_candidates(candidates.iter().map(|zone| candidate(Some(zone), false)).collect())
+        };
+        assert_eq!(in_zones("V V V", "x x y", &["y", "z"]).waiting.len(), 1);
+        assert_eq!(in_zones("V V V L", "x x y z", &[]).next_change(), Some(SeatChange::Promote(MemberId(3))));
+        assert_eq!(in_zones("V V V V", "x x y z", &[]).next_change(), Some(SeatChange::Remove(MemberId(1))));
+        for settled in [
+            in_zones("V V V", "x y z", &["w"]),
+            in_zones("V V V", "x x y", &["y"]),
+            in_zones("V V V-", "x x y", &["z"]),
+        ] {
+            assert!(settled.is_settled() && settled.waiting.is_empty(), "{settled:?}");
         }
     }
 

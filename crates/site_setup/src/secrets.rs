@@ -13,6 +13,7 @@ use block_io::replace::OWNER_ONLY;
 use keys::generate::{KeyRequest, manifest_of, new_volume_key};
 use tls::TlsPaths;
 use tls::authority::{Authority, Life};
+use tls::certificate::Certificate;
 
 /// The certificate of a node, with its key and its authority, in PEM.
 #[derive(Serialize, Deserialize)]
@@ -35,15 +36,9 @@ pub(crate) struct SiteKeys {
 }
 
 impl NodeCertificate {
-    /// Makes a certificate with the node's name and address, which is valid from now on.
+    /// Makes a certificate with the node's name and address.
     pub fn issue(authority: &Authority, node: &SiteNode) -> Result<NodeCertificate, SiteError> {
-        let now = SystemTime::now();
-        if authority.life().end <= now {
-            return Err(SiteError::AuthorityExpired);
-        }
-        let mut life = Life::from_now(now, CERTIFICATE_LIFE);
-        life.end = life.end.min(authority.life().end);
-        let issued = authority.issue(&[node.name.to_string(), node.address.to_string()], life)?;
+        let issued = authority.issue(&node.certified_names(), life_under(authority)?)?;
         Ok(NodeCertificate {
             authority: authority.certificate().to_owned(),
             certificate: issued.certificate,
@@ -58,8 +53,8 @@ impl NodeCertificate {
         if !files::exists(&paths.ca)? {
             files::write(&paths.ca, &self.authority, PUBLIC, owner)?;
         }
-        let key = NewFile { path: &paths.key, text: &self.key, mode: OWNER_ONLY };
-        let certificate = NewFile { path: &paths.cert, text: &self.certificate, mode: PUBLIC };
+        let key = NewFile { path: &paths.key, content: self.key.as_bytes(), mode: OWNER_ONLY };
+        let certificate = NewFile { path: &paths.cert, content: self.certificate.as_bytes(), mode: PUBLIC };
         files::write_together(&[key, certificate], owner)
     }
 }
@@ -85,14 +80,39 @@ impl SiteKeys {
 
 /// Makes the authority and the wrapping key of a new site, unless an interrupted command has made them.
 pub(crate) fn create_missing_keys(files: &SiteFiles) -> Result<(), SiteError> {
-    if !has_authority(files)? {
-        write_authority(files, &Authority::create(Life::from_now(SystemTime::now(), AUTHORITY_LIFE))?)?;
-    }
+    create_missing_authority(files)?;
     if !files::exists(&files.wrapping_key())? {
         let manifest = manifest_of(&new_volume_key()?, &KeyRequest::default())?;
         files::write(&files.wrapping_key(), &manifest, OWNER_ONLY, None)?;
     }
     Ok(())
+}
+
+pub(crate) fn create_missing_authority(files: &SiteFiles) -> Result<(), SiteError> {
+    if has_authority(files)? {
+        return Ok(());
+    }
+    write_authority(files, &Authority::create(Life::from_now(SystemTime::now(), AUTHORITY_LIFE))?)
+}
+
+/// The life of a new certificate. It begins with that of the authority, so a clock that runs ahead does no harm.
+pub(crate) fn life_under(authority: &Authority) -> Result<Life, SiteError> {
+    let now = SystemTime::now();
+    let Life { begin, end } = authority.life();
+    if end <= now {
+        return Err(SiteError::AuthorityExpired);
+    }
+    Ok(Life { begin, end: end.min(now + CERTIFICATE_LIFE) })
+}
+
+pub(crate) fn own_certificate(files: &SiteFiles) -> Result<Certificate, SiteError> {
+    let path = certificate_paths(&files.certificate()).cert;
+    let text = files::read_present(&path)?;
+    Certificate::parse(&text).ok_or(tls::FilesError::NoCertificate { path }.into())
+}
+
+pub(crate) fn certificate_of(authority: &Authority) -> Certificate {
+    Certificate::parse(authority.certificate()).expect("an authority has a certificate")
 }
 
 pub(crate) fn read_authority(files: &SiteFiles) -> Result<Authority, SiteError> {
@@ -102,12 +122,12 @@ pub(crate) fn read_authority(files: &SiteFiles) -> Result<Authority, SiteError> 
     Ok(Authority::from_pem(&files::read_present(&dir.join(AUTHORITY))?, &key)?)
 }
 
-fn has_authority(files: &SiteFiles) -> Result<bool, SiteError> {
+pub(crate) fn has_authority(files: &SiteFiles) -> Result<bool, SiteError> {
     files::exists(&files.authority().join(AUTHORITY_KEY))
 }
 
 /// Writes the key last, so that an authority with a key is whole.
-fn write_authority(files: &SiteFiles, authority: &Authority) -> Result<(), SiteError> {
+pub(crate) fn write_authority(files: &SiteFiles, authority: &Authority) -> Result<(), SiteError> {
     let dir = files.authority();
     files::make_folder(&dir, 0o700)?;
     files::write(&dir.join(AUTHORITY), authority.certificate(), PUBLIC, None)?;
@@ -121,6 +141,6 @@ pub(crate) fn certificate_paths(dir: &Path) -> TlsPaths {
 
 const AUTHORITY: &str = "ca.pem";
 const AUTHORITY_KEY: &str = "ca-key.pem";
-const DAY: Duration = Duration::from_secs(24 * 3600);
-const AUTHORITY_LIFE: Duration = DAY.saturating_mul(3652);
+pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
+pub(crate) const AUTHORITY_LIFE: Duration = DAY.saturating_mul(3652);
 const CERTIFICATE_LIFE: Duration = DAY.saturating_mul(365);

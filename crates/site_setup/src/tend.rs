@@ -1,39 +1,48 @@
-//! The service by which each host looks after the site's etcd.
+//! The service by which each host looks after the site's etcd and its own certificate.
 //!
-//! In each round the host makes the next change of the [`Seating`], starts or stops its own member, and keeps the
-//! members' addresses in its defaults.
+//! In each round the host reads all of etcd, and keeps a [dump](crate::dump_file) of it. A duty that fails stops no other.
 
 use std::collections::BTreeSet;
-use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::error::of_file;
-use crate::files::{self, PUBLIC};
+use crate::dump_file::DumpKeeper;
+use crate::host_state::HostState;
 use crate::local_etcd::LocalEtcd;
-use crate::node::{address_in, client_url, client_urls_in, view_of};
+use crate::members::Members;
+use crate::news::{Generation, News};
 use crate::record::HostRecord;
-use crate::seating::{Seat, SeatChange, Seating};
-use crate::{SiteError, SiteFiles, SiteNode, install};
+use crate::roster::Roster;
+use crate::seating::Seating;
+use crate::{SiteError, SiteFiles, SiteNode, disks, install, renew, replace_ca, revocation};
 use host_disks::Host;
-use manager::durable::remove_durably;
-use manager::settings_edit::Change;
-use manager::{VolumeOptions, defaults, installed, settings};
-use view_store::membership::{MemberId, Membership};
+use manager::VolumeOptions;
+use manager::upkeep::hosts::HostSite;
+use model::NodeName;
+use view_store::membership::Membership;
+use view_store::site::{RecordKind, SiteStore};
 
-/// The part of one host in looking after etcd.
+/// The part of one host in looking after its site.
 pub struct Tender {
     host: Host,
     files: SiteFiles,
-    silent_learner: Option<Silence>,
-    /// The voter that should have given its seat up by itself.
-    late_leaver: Option<Silence>,
+    members: Members,
+    dump_keeper: DumpKeeper,
+    /// What etcd had when it was read last.
+    roster: Option<Roster>,
+    published: Option<News>,
+    /// The content of etcd's list of revoked certificates.
+    revoked: Option<BTreeSet<String>>,
+    /// When other hosts were last asked for news.
+    asked: Option<Instant>,
+    /// The position among the nodes of the one that is asked next.
+    next_asked: usize,
+    troubles: Vec<SiteError>,
 }
 
-/// The time since which a member has not done what it should, in any round.
-#[derive(Clone, Copy)]
-struct Silence {
-    member: MemberId,
-    since: Instant,
+/// The result of a round.
+pub struct Round {
+    pub pace: Pace,
+    pub troubles: Vec<SiteError>,
 }
 
 /// Whether the next round has something to do.
@@ -45,193 +54,207 @@ pub enum Pace {
 
 impl Tender {
     pub fn new(host: Host) -> Tender {
-        Tender { files: SiteFiles::new(&host.root), host, silent_learner: None, late_leaver: None }
+        Tender {
+            files: SiteFiles::new(&host.root),
+            host,
+            members: Members::default(),
+            dump_keeper: DumpKeeper::default(),
+            roster: None,
+            published: None,
+            revoked: None,
+            asked: None,
+            next_asked: 0,
+            troubles: Vec::new(),
+        }
     }
 
-    /// Makes one round, with at most one change of the members.
-    pub fn round(&mut self) -> Result<Pace, SiteError> {
+    /// Makes one round, with at most one change of etcd's members.
+    pub fn round(&mut self) -> Round {
+        let pace = self.try_round().unwrap_or_else(|error| {
+            self.troubles.push(error);
+            Pace::Busy
+        });
+        Round { pace, troubles: std::mem::take(&mut self.troubles) }
+    }
+
+    fn try_round(&mut self) -> Result<Pace, SiteError> {
         let _lock = self.files.lock()?;
-        let earlier_silence = self.silent_learner.take();
-        let late_leaver = self.late_leaver.take();
-        let node = HostRecord::member(&self.files)?;
-        let local = LocalEtcd::new(&self.host, &node);
-        // The majority may depend on this member.
-        local.keep_running()?;
+        let record = HostRecord::member(&self.files)?;
+        let node = &record.node;
+        let local = LocalEtcd::new(&self.host, node);
+        // The majority may depend on this certificate, and on this member.
+        if !record.is_removed {
+            self.troubles.extend(renew::renew_own_if_due(&self.files, node).err());
+        }
+        self.troubles.extend(local.add_missing_settings().err());
+        self.troubles.extend(self.members.keep_running(&local).err());
+
         let options = install::options_of_services(&self.host)?;
-        let mut etcd = membership(&options)?;
-        let seating = Seating::read(&options, &mut *etcd)?;
-        self.silent_learner = silence_of_learner(&seating, earlier_silence);
-        self.note_members(&seating)?;
-
-        let own = seating.seats.iter().find(|seat| seat.member.peer_url == node.peer_url());
-        match (seating.next_change(), own) {
-            (Some(SeatChange::Remove(id)), _)
-                if seating.is_handed_over(id) && own.is_none_or(|seat| seat.member.id != id) =>
-            {
-                let late = Silence::of(id, late_leaver);
-                self.late_leaver = Some(late);
-                if late.since.elapsed() > LEAVER_PATIENCE {
-                    make_change(SeatChange::Remove(id), &seating, &mut *etcd)?;
-                }
-            }
-            (Some(change), _) => make_change(change, &seating, &mut *etcd)?,
-            (None, Some(seat)) => occupy(seat, &seating, &local, &mut *etcd)?,
-            (None, None) if local.is_in_use()? => {
-                log::info!("stopping etcd, as this host has no seat");
-                local.vacate()?;
-                return Ok(Pace::Busy);
-            }
-            (None, None) => self.apply_for_seat(&node, &seating, &mut *etcd)?,
+        let mut etcd = install::membership(&options)?;
+        let seating = self.read_etcd(&options, &mut *etcd, record.generation);
+        let dump = self.roster.as_ref().filter(|_| seating.is_ok()).map(|roster| &roster.dump);
+        self.troubles.extend(self.dump_keeper.keep(self.host.root.replica_root(), node, dump).err());
+        let is_all_well = seating.as_ref().is_ok_and(|seating| seating.voters().all(|seat| seat.member.answers));
+        if self.ask_for_news(&record, is_all_well)? {
+            return Ok(Pace::Busy);
         }
-        Ok(if seating.is_settled() { Pace::Settled } else { Pace::Busy })
-    }
-
-    /// Takes a free seat as a learner. A learner that stays silent makes room for this host.
-    fn apply_for_seat(&self, node: &SiteNode, seating: &Seating, etcd: &mut dyn Membership) -> Result<(), SiteError> {
-        if !seating.waiting.contains(&node.name) {
-            return Ok(());
-        }
-        if seating.takes_learner() {
-            etcd.add_learner(&node.peer_url())?;
-            log::info!("this host has become a learner of etcd");
-        } else if let Some(silence) = self.silent_learner
-            && silence.since.elapsed() > LEARNER_PATIENCE
-        {
-            make_change(SeatChange::Remove(silence.member), seating, etcd)?;
-        }
-        Ok(())
-    }
-
-    /// Writes the members' addresses into the defaults. Disks read those only at their start, so they are reloaded for a
-    /// new member.
-    fn note_members(&self, seating: &Seating) -> Result<(), SiteError> {
-        let addresses = seating.seats.iter().filter_map(|seat| address_in(&seat.member.peer_url));
-        let urls: BTreeSet<String> = addresses.map(client_url).collect();
-        let file = self.host.root.defaults();
-        let defaults = defaults::read(&file)?;
-        let view = settings::value(&defaults, "view").unwrap_or_default();
-        let known = client_urls_in(view);
-        let reload_due = self.files.reload_due();
-        if !urls.is_empty() && urls != known {
-            if !urls.is_subset(&known) {
-                files::write(&reload_due, "", PUBLIC, None)?;
-            }
-            let view = view_of(urls);
-            install::change_settings(&file, &[Change::set("view", &view)])?;
-            log::info!("the defaults now have `view: {view}`");
-        }
-        if files::exists(&reload_due)? {
-            self.reload_disks()?;
-            remove_durably(&reload_due).map_err(of_file(&reload_due))?;
-        }
-        Ok(())
-    }
-
-    /// Reloads the services of the replicated disks. Their virtual machines go on.
-    fn reload_disks(&self) -> Result<(), SiteError> {
-        for file in installed::disk_files(&self.host.root.disks())? {
-            let Ok(disk) = installed::DiskFile::read(&file) else { continue };
-            let service = install::service(&self.host, &format!("sealblk@{}", disk.name));
-            if disk.replicated_id().is_some()
-                && service.state()?.is_active
-                && let Err(error) = service.reload()
-            {
-                log::warn!("disk {} does not know etcd's new member until it is reloaded: {error}", disk.name);
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Starts this host's member for the first time. A member that has lost its data gives its seat up, and the host then
-/// applies anew.
-fn occupy(seat: &Seat, seating: &Seating, local: &LocalEtcd<'_>, etcd: &mut dyn Membership) -> Result<(), SiteError> {
-    let member = &seat.member;
-    if member.name.is_none() {
-        let members: Vec<_> = seating.seats.iter().map(|seat| seat.member.clone()).collect();
-        local.join(&members)?;
-        log::info!("etcd runs on this host");
-        return Ok(());
-    }
-    if !member.answers && !local.has_data()? && seating.can_do_without(member.id) {
-        log::warn!("this host's etcd has lost its data");
-        make_change(SeatChange::Remove(member.id), seating, etcd)?;
-    }
-    Ok(())
-}
-
-fn make_change(change: SeatChange, seating: &Seating, etcd: &mut dyn Membership) -> Result<(), SiteError> {
-    let name_of = |id: MemberId| {
-        let member = seating.seats.iter().map(|seat| &seat.member).find(|member| member.id == id);
-        member.map(|member| member.name.clone().unwrap_or_else(|| member.peer_url.clone())).unwrap_or_default()
-    };
-    match change {
-        SeatChange::Promote(id) => {
-            etcd.promote(id)?;
-            log::info!("member {} of etcd votes now", name_of(id));
-        }
-        SeatChange::Remove(id) => {
-            etcd.remove(id)?;
-            log::info!("member {} of etcd is removed", name_of(id));
-        }
-    }
-    Ok(())
-}
-
-fn silence_of_learner(seating: &Seating, earlier: Option<Silence>) -> Option<Silence> {
-    let learner = seating.learner().filter(|seat| !seat.member.answers && seat.state.is_some())?;
-    Some(Silence::of(learner.member.id, earlier))
-}
-
-impl Silence {
-    /// Goes on with the `earlier` silence if it is that of the same member.
-    fn of(member: MemberId, earlier: Option<Silence>) -> Silence {
-        earlier.filter(|silence| silence.member == member).unwrap_or(Silence { member, since: Instant::now() })
-    }
-}
-
-/// Waits until the hosts have given etcd the members that it should have. Returns `None` at once on a host whose etcd
-/// sealblk does not look after.
-pub fn await_settled(host: &Host) -> Result<Option<Seating>, SiteError> {
-    if HostRecord::read(&SiteFiles::new(&host.root))?.is_none() {
-        return Ok(None);
-    }
-    let begun = Instant::now();
-    let mut has_told = false;
-    loop {
-        let options = install::options_of_services(host)?;
-        let error = match Seating::read(&options, &mut *membership(&options)?) {
-            Ok(seating) if seating.is_settled() => return Ok(Some(seating)),
-            // The learner is the only one that is missing, and no host waits for its seat.
-            Ok(seating) if is_only_learner_away(&seating) => return Ok(Some(seating)),
-            Ok(_) => SiteError::Unsettled,
-            Err(error) => error,
+        let Ok(seating) = seating else {
+            // The restart cannot cost a majority that this host has seen.
+            local.restart_if_due()?;
+            return if record.is_removed { Ok(Pace::Settled) } else { seating.map(|_| Pace::Busy) };
         };
-        if begun.elapsed() > SETTLING_TIME {
-            return Err(error);
+        let roster = self.roster.take().expect("etcd was read");
+        let pace = self.work(&record, &roster, &seating, &options, &mut *etcd);
+        self.roster = Some(roster);
+        pace
+    }
+
+    /// Reads the content and the members of etcd.
+    fn read_etcd(
+        &mut self,
+        options: &VolumeOptions,
+        etcd: &mut dyn Membership,
+        generation: Generation,
+    ) -> Result<Seating, SiteError> {
+        let survey = etcd.survey()?;
+        if !survey.has_majority {
+            return Err(SiteError::NoMajority);
         }
-        if begun.elapsed() > QUIET_TIME && !has_told {
-            log::info!("waiting, as {error}");
-            has_told = true;
+        if let Some(dump) = etcd.database().dump(self.roster.as_ref().map(|roster| &roster.dump))? {
+            if Generation::of(&dump) < generation {
+                return Err(SiteError::EarlierEtcd);
+            }
+            self.roster = Some(Roster::of(dump)?);
         }
-        thread::sleep(LOOK_INTERVAL);
+        Seating::of(survey, self.roster.as_ref().expect("a first dump is new"), options)
+    }
+
+    /// Asks other hosts whether etcd was rebuilt, or this host was removed. Returns whether that has changed anything.
+    fn ask_for_news(&mut self, record: &HostRecord, is_all_well: bool) -> Result<bool, SiteError> {
+        if self.asked.is_some_and(|asked| asked.elapsed() < NEWS_INTERVAL) {
+            return Ok(false);
+        }
+        let of_drive = match (&self.roster, self.dump_keeper.kept()) {
+            (None, Some(kept)) => Some(Roster::of(kept.clone())?),
+            _ => None,
+        };
+        let Some(roster) = self.roster.as_ref().or(of_drive.as_ref()) else { return Ok(false) };
+        let mut nodes: Vec<NodeName> = roster.present().filter(|name| **name != record.node.name).cloned().collect();
+        if is_all_well && self.asked.is_some() && !nodes.is_empty() {
+            self.next_asked = (self.next_asked + 1) % nodes.len();
+            nodes = vec![nodes.swap_remove(self.next_asked)];
+        }
+        let news = News::ask(&self.host, roster, nodes);
+        self.asked = Some(Instant::now());
+        news?.map_or(Ok(false), |news| news.follow(&self.host, record))
+    }
+
+    /// Does the duties that need a majority of etcd.
+    fn work(
+        &mut self,
+        record: &HostRecord,
+        roster: &Roster,
+        seating: &Seating,
+        options: &VolumeOptions,
+        etcd: &mut dyn Membership,
+    ) -> Result<Pace, SiteError> {
+        let node = &record.node;
+        let news = News::of(roster, seating);
+        if news.follow(&self.host, record)? {
+            return Ok(Pace::Busy);
+        }
+        if self.published.as_ref() != Some(&news) {
+            news.publish(&self.files)?;
+            self.published = Some(news);
+        }
+        let mut site = HostSite::open(options)?;
+        let store = site.store();
+        let duties = [
+            self.restore_keys(roster, store),
+            self.claim_orphans(roster, store),
+            revocation::revoke_removed(roster, seating, store),
+            self.update_revocation_list(roster, options),
+            replace_ca::advance(&self.files, node, roster, store),
+            renew::offer_to_others(&self.files, roster, store),
+            renew::accept_offer(&self.files, node, roster, store),
+        ];
+        self.troubles.extend(duties.into_iter().filter_map(Result::err));
+        let local = LocalEtcd::new(&self.host, node);
+        let changed = self.members.advance(&self.host, node, seating, etcd);
+        let is_restarting = local.is_restart_due()?;
+        if is_restarting && is_turn_to_restart(node, roster, seating) {
+            local.restart_if_due()?;
+        }
+        if !record.is_removed {
+            self.troubles.extend(self.publish_state(node, roster, seating, store).err());
+        }
+        changed?;
+        disks::refresh_if_due(&self.host)?;
+        let is_settled = seating.is_settled() && !is_restarting && replace_ca::successor(roster).is_none();
+        Ok(if is_settled && !local.is_left_over(seating)? { Pace::Settled } else { Pace::Busy })
+    }
+
+    /// Stores the wrapped keys that this host's drive has, and etcd has lost.
+    fn restore_keys(&self, roster: &Roster, store: &mut dyn SiteStore) -> Result<(), SiteError> {
+        for (name, key) in self.dump_keeper.kept().iter().flat_map(|kept| kept.records(RecordKind::Key)) {
+            if roster.dump.record(RecordKind::Key, name).is_none()
+                && name.parse().ok().and_then(|volume| roster.dump.view(volume)).is_some_and(|view| !view.is_deleted())
+            {
+                store.put(RecordKind::Key, name, key.as_bytes())?;
+                log::warn!("etcd had lost the wrapped key of volume {name}, which is stored again");
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the marks of volumes that had lost their host, and are disks of this one.
+    fn claim_orphans(&self, roster: &Roster, store: &mut dyn SiteStore) -> Result<(), SiteError> {
+        for (name, _) in roster.dump.records(RecordKind::Orphan) {
+            if disks::replicated(&self.host)?.iter().any(|disk| disk.replicated_id() == name.parse().ok()) {
+                store.remove(RecordKind::Orphan, name)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn update_revocation_list(&mut self, roster: &Roster, options: &VolumeOptions) -> Result<(), SiteError> {
+        let serials = revocation::revoked(roster, options.tls.as_ref().and_then(|tls| tls.crl.as_deref()))?;
+        if self.revoked.as_ref() != Some(&serials) {
+            revocation::write_list(&self.files, &serials)?;
+            self.revoked = Some(serials);
+        }
+        Ok(())
+    }
+
+    fn publish_state(
+        &self,
+        node: &SiteNode,
+        roster: &Roster,
+        seating: &Seating,
+        store: &mut dyn SiteStore,
+    ) -> Result<(), SiteError> {
+        let stored = HostState::of(&roster.dump, &node.name);
+        let mut state = stored.clone().unwrap_or_default();
+        state.refresh(&self.files, node)?;
+        match seating.seat_of(node) {
+            Some(seat) if seat.member.answers => state.is_proven = true,
+            Some(seat) if !seat.member.votes && self.members.has_failed() => state.is_proven = false,
+            _ => {}
+        }
+        if stored.as_ref() == Some(&state) { Ok(()) } else { state.store(store, &node.name) }
     }
 }
 
-fn is_only_learner_away(seating: &Seating) -> bool {
-    let has_started = seating.learner().is_some_and(|seat| seat.member.name.is_some() && !seat.member.answers);
-    has_started && seating.waiting.is_empty() && seating.next_change().is_none()
+/// Whether this host's etcd can restart without a loss of the majority that a wait would avoid.
+fn is_turn_to_restart(node: &SiteNode, roster: &Roster, seating: &Seating) -> bool {
+    if !seating.seat_of(node).is_some_and(|seat| seat.member.votes && seat.member.answers) {
+        return true;
+    }
+    let is_voter = |name: &NodeName| seating.seat_named(name).is_some_and(|seat| seat.member.votes);
+    let mut due = roster
+        .states()
+        .filter(|(name, state)| is_voter(name) && state.as_ref().is_some_and(|state| state.is_restart_due));
+    due.next().is_some_and(|(first, _)| *first == node.name) && seating.voters().all(|seat| seat.member.answers)
 }
 
-fn membership(options: &VolumeOptions) -> Result<Box<dyn Membership>, SiteError> {
-    options.view_place()?.membership(&options.etcd).ok_or(SiteError::NoSite)
-}
-
-/// How long a learner may be silent while another host waits for its seat.
-const LEARNER_PATIENCE: Duration = Duration::from_secs(60);
-/// How long the host of a voter that hands etcd over has to note its successor, and to leave.
-const LEAVER_PATIENCE: Duration = Duration::from_secs(40);
-const SETTLING_TIME: Duration = Duration::from_secs(150);
-/// After this time, a command says what it waits for.
-const QUIET_TIME: Duration = Duration::from_secs(20);
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+const NEWS_INTERVAL: Duration = Duration::from_secs(4);

@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType,
+    SubjectPublicKeyInfo,
 };
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -16,6 +17,7 @@ use uuid::Uuid;
 use x509_parser::prelude::{FromDer, X509Certificate};
 use zeroize::Zeroizing;
 
+use super::certificate;
 use super::peer::time;
 use process::small_file;
 
@@ -57,6 +59,9 @@ pub enum AuthorityError {
     /// The certificate is not that of an authority, or the key belongs to another certificate.
     #[error("the authority's certificate cannot sign others, or does not fit its key: restore both from a backup")]
     NoAuthority,
+    /// Another program has made the authority.
+    #[error("sealblk has not made the authority, and cannot renew it: run `sealblk site replace-ca`")]
+    Foreign,
 }
 
 impl Life {
@@ -70,10 +75,25 @@ impl Life {
 impl Authority {
     /// Creates an authority with a new key and a unique name.
     pub fn create(life: Life) -> Result<Authority, AuthorityError> {
-        let key = new_key()?;
-        let mut parameters = CertificateParams::default();
         let id = Uuid::new_v4().simple().to_string();
-        parameters.distinguished_name = name(&format!("sealblk authority {}", &id[..12]));
+        Authority::with_key(new_key()?, &format!("sealblk authority {}", &id[..12]), life)
+    }
+
+    /// The same authority with a later end. Its name and its key stay, so the certificates of both are interchangeable.
+    pub fn renewed(&self, end: SystemTime) -> Result<Authority, AuthorityError> {
+        let parsed = |authority: &Authority| certificate::Certificate::parse(&authority.certificate);
+        let own = parsed(self).ok_or(AuthorityError::NoAuthority)?;
+        let key = KeyPair::from_pem(&self.key()).map_err(AuthorityError::Damaged)?;
+        let renewed = Authority::with_key(key, &own.common_name, Life { end, ..self.life })?;
+        if parsed(&renewed).is_none_or(|new| new.subject != own.subject) {
+            return Err(AuthorityError::Foreign);
+        }
+        Ok(renewed)
+    }
+
+    fn with_key(key: KeyPair, common_name: &str, life: Life) -> Result<Authority, AuthorityError> {
+        let mut parameters = CertificateParams::default();
+        parameters.distinguished_name = name(common_name);
         parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         parameters.not_before = life.begin.into();
@@ -147,6 +167,17 @@ impl Authority {
         Ok(self.certify(&[node.to_owned()], subject, &request.0.public_key, life)?.pem())
     }
 
+    /// Issues a certificate, in PEM, for the key of an `earlier` one.
+    pub fn sign_again(
+        &self,
+        earlier: &certificate::Certificate,
+        names: &[String],
+        life: Life,
+    ) -> Result<String, AuthorityError> {
+        let key = SubjectPublicKeyInfo::from_der(&earlier.public_key_info).map_err(AuthorityError::Make)?;
+        Ok(self.certify(names, name(&earlier.common_name), &key, life)?.pem())
+    }
+
     fn certify(
         &self,
         names: &[String],
@@ -164,7 +195,6 @@ impl Authority {
         parameters.signed_by(key, &self.issuer).map_err(AuthorityError::Make)
     }
 
-    #[cfg(any(test, feature = "testing"))]
     pub(super) fn issuer(&self) -> &Issuer<'static, KeyPair> {
         &self.issuer
     }

@@ -21,10 +21,12 @@
 //! | [`credential`] | checks a peer's certificate again while its connection lasts |
 //! | [`error`] | the reasons why there is no connection |
 //! | [`authority`] | makes certificates |
+//! | [`certificate`] | what a certificate says, and revocation lists |
 //! | [`bootstrap`] | makes a folder of certificates for a cluster without an authority |
 
 pub mod authority;
 pub mod bootstrap;
+pub mod certificate;
 mod configs;
 pub mod credential;
 pub mod error;

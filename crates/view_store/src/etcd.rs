@@ -12,6 +12,7 @@
 //!
 //! There is no open connection between two changes.
 
+mod database;
 mod members;
 mod site;
 

@@ -15,11 +15,13 @@
 //! and refuse every request.
 //!
 //! [`record`] is a view as the content of a file or an etcd key. Beside a view are the [holds](ViewStore::holds) of its
-//! clones. [`site`] lists the views of a folder or an etcd, and keeps the records of nodes and keys there.
+//! clones. [`site`] lists the views of a folder or an etcd, and keeps the records of nodes and keys there. A
+//! [`dump`] has all of that at one time.
 //!
 //! A store can be unreachable, and it can fail in the middle of a change. The errors say whether nothing has changed
 //! ([`ViewStoreError::Unavailable`]), or the change may have happened ([`ViewStoreError::Unknown`]).
 
+pub mod dump;
 mod error;
 #[cfg_attr(not(feature = "cluster"), path = "without_cluster/etcd.rs")]
 pub mod etcd;

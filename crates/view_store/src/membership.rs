@@ -1,6 +1,7 @@
 //! The members of an etcd, as its own API lists and changes them.
 
 use crate::ViewStoreError;
+use crate::dump::Database;
 
 /// The way to the list of an etcd's members.
 pub trait Membership: Send {
@@ -13,11 +14,17 @@ pub trait Membership: Send {
     /// Lets a learner vote. etcd refuses until the learner has caught up.
     fn promote(&mut self, member: MemberId) -> Result<(), ViewStoreError>;
 
+    /// Gives a member another address.
+    fn set_peer_url(&mut self, member: MemberId, peer_url: &str) -> Result<(), ViewStoreError>;
+
     /// Removes a member for good.
     fn remove(&mut self, member: MemberId) -> Result<(), ViewStoreError>;
 
     /// Whether any key was ever stored in this etcd, by any program.
     fn was_used(&mut self) -> Result<bool, ViewStoreError>;
+
+    /// The way to the content of this etcd.
+    fn database(&self) -> Box<dyn Database>;
 }
 
 /// The members of an etcd at one time.

@@ -40,9 +40,27 @@ pub enum RecordKind {
     Move,
     /// The mark of a node that was invited without the site's keys, under the node's name.
     StorageOnly,
+    /// The settings of a volume's disk, under the volume's id.
+    Settings,
+    /// What a host says of its certificates and its etcd, under the name of its node.
+    HostState,
+    /// A new certificate for a host that cannot make one, under the name of its node.
+    Certificate,
+    /// A certificate that etcd refuses, under its serial number.
+    Revoked,
+    /// A fact about the site as a whole.
+    Site,
+    /// The mark of a volume that is meant to have a single copy, under the volume's id.
+    SingleCopy,
+    /// The mark of a volume whose host was installed anew, under the volume's id.
+    Orphan,
 }
 
 impl RecordKind {
+    /// The kinds whose records belong to a volume, and go when it is destroyed.
+    pub const OF_VOLUMES: [RecordKind; 4] =
+        [RecordKind::Key, RecordKind::Settings, RecordKind::SingleCopy, RecordKind::Orphan];
+
     /// The subfolder, or the part of an etcd key, that has the records of this kind.
     pub(crate) fn folder(self) -> &'static str {
         match self {
@@ -51,6 +69,13 @@ impl RecordKind {
             RecordKind::Host => "hosts",
             RecordKind::Move => "moves",
             RecordKind::StorageOnly => "storage-only",
+            RecordKind::Settings => "settings",
+            RecordKind::HostState => "host-states",
+            RecordKind::Certificate => "certificates",
+            RecordKind::Revoked => "revoked",
+            RecordKind::Site => "site",
+            RecordKind::SingleCopy => "single-copy",
+            RecordKind::Orphan => "orphans",
         }
     }
 }

@@ -60,9 +60,9 @@ fn service_starts_after_its_copy_has_moved(host: &Host) {
     host.run("rm -r /var/lib/sealblk/*-*");
     host.run("systemctl restart sealblk@s && sealblk check-config && sealblk volume snapshot s moved");
 
-    host.run("echo 'iops: 100' >>/etc/sealblk/disks/s.yaml");
+    host.run("echo 'engine: threads' >>/etc/sealblk/disks/s.yaml");
     assert!(host.fail(DETACH).contains("confirm with --yes"));
-    assert!(host.run("sealblk disk detach s --yes").contains("lost      iops: 100"));
+    assert!(host.run("sealblk disk detach s --yes").contains("lost      engine: threads"));
     assert!(host.run(ATTACH).contains("/run/sealblk/s"));
     assert!(Guest::connect(&host.path("run/sealblk/s")).read(1 << 20, 4096) == pattern(2, 4096));
 }

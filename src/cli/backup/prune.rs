@@ -120,7 +120,8 @@ pub fn run(args: &PruneArgs) -> Result<(), CliError> {
     let mut failures = Failures::default();
     let mut reports = Vec::new();
     for archive in archives_of(&target, args.disk.as_deref())? {
-        let pruned = count_given_up(archive, args).and_then(|given_up| Ok((given_up, prune(archive, retention, args)?)));
+        let pruned =
+            count_given_up(archive, args).and_then(|given_up| Ok((given_up, prune(archive, retention, args)?)));
         let (given_up, reviewed) = match pruned {
             Ok(both) => both,
             Err(error) => {

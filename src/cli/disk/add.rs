@@ -7,6 +7,7 @@ use clap::Args;
 use super::host::{Terminal, this_host};
 use super::install::SocketGroupArg;
 use crate::cli::member_arg::{self, MEMBER, MemberArg};
+use crate::cli::site;
 use crate::cli::volume::create::sector_size_parser;
 use crate::cli::volume::set::Switch;
 use crate::cli::{CliError, output, size, usage};
@@ -112,6 +113,11 @@ pub fn run(args: &AddArgs) -> Result<(), CliError> {
         failure_mode: args.failure_mode,
     };
     let added = add(&host, &request, &Terminal)?;
+    if (args.copies == Some(1) || args.members.len() == 1)
+        && let Some(volume) = host.read_disk(&args.name)?.replicated_id()
+    {
+        site::note_single_copy(volume, true);
+    }
     output::show(&report(&request, &added, &host.root))
 }
 

@@ -15,7 +15,7 @@ use host_disks::attach::{AttachRequest, Wanted, attach, served_by};
 use manager::installed::DiskFile;
 use manager::upkeep::hosts::label;
 use manager::{Handle, Kind, ManagerError, defaults};
-use model::{DiskName, NodeName, View};
+use model::{DiskName, NodeName};
 use replication_io::each;
 
 #[derive(Args)]
@@ -62,21 +62,35 @@ pub fn run(args: &AttachArgs) -> Result<(), CliError> {
     }
 }
 
-/// Attaches the disks of a node, several at once, as each may wait for that node. A disk that fails stops no other.
+/// Attaches the disks of a node.
 fn attach_all(node: &NodeName, args: &AttachArgs) -> Result<(), CliError> {
     let views = served_by(&this_host(), node)?;
     if views.is_empty() {
         return Err(CliError::Usage(format!("no disk was served by {node} last: see `sealblk disk list --all`")));
     }
+    let volumes: Vec<_> = views.iter().map(|view| (view.volume, label(view))).collect();
+    attach_volumes(&volumes, args.socket.given())
+}
+
+/// Attaches volumes, each with its label, several at once, as each may wait for a node. A disk that fails stops no other.
+pub(in crate::cli) fn attach_volumes(volumes: &[(Uuid, String)], socket_group: Option<&str>) -> Result<(), CliError> {
     let mut attached = 0;
-    for batch in views.chunks(ATTACHED_AT_ONCE) {
-        let results = each(batch.iter().collect(), |view: &View| {
-            attach_one(Wanted::Id(view.volume), args).map_err(|error| log::warn!("{}: {error}", label(view)))
+    for batch in volumes.chunks(ATTACHED_AT_ONCE) {
+        let results = each(batch.iter().collect(), |(volume, label): &(Uuid, String)| {
+            let socket_group = socket_group.map(str::to_owned);
+            let request = AttachRequest {
+                volume: Wanted::Id(*volume),
+                name: None,
+                key: None,
+                no_encryption: false,
+                socket_group,
+            };
+            attach_and_report(&request).map_err(|error| log::warn!("{label}: {error}"))
         });
         attached += results.iter().flatten().count();
     }
-    if attached < views.len() {
-        return Err(CliError::NotAllAttached { failed: views.len() - attached, disks: views.len() });
+    if attached < volumes.len() {
+        return Err(CliError::NotAllAttached { failed: volumes.len() - attached, disks: volumes.len() });
     }
     Ok(())
 }
@@ -91,7 +105,11 @@ fn attach_one(volume: Wanted, args: &AttachArgs) -> Result<(), CliError> {
         no_encryption: args.no_encryption,
         socket_group: args.socket.given().map(str::to_owned),
     };
-    let attached = attach(&this_host(), &request)?;
+    attach_and_report(&request)
+}
+
+fn attach_and_report(request: &AttachRequest) -> Result<(), CliError> {
+    let attached = attach(&this_host(), request)?;
     output::show(&report(&attached.disk, attached.is_key_wrapped)?)?;
     // The disk is attached, whether or not this can be found out.
     if has_lost_its_backups(&attached.disk).unwrap_or(false) {

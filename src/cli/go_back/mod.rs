@@ -4,6 +4,7 @@
 //! setting, a value or a feature of the disk format adds it to the tables in `settings` and `volumes`. Tests check that.
 
 mod settings;
+mod site;
 mod volumes;
 
 use std::fmt;
@@ -58,6 +59,7 @@ pub fn run(args: &GoBackArgs) -> Result<(), CliError> {
     // Disks come first, because their processes and commands still read the settings.
     let mut obstacles = volumes::obstacles(release)?;
     obstacles.extend(settings::obstacles(release)?);
+    obstacles.extend(site::obstacles(release)?);
     let needs_person = obstacles.iter().any(|obstacle| matches!(obstacle.remedy, Remedy::ByHand(_)));
     let mut may_undo = !args.dry_run && (args.force || !needs_person);
     let mut left = 0;

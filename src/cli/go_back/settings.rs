@@ -5,8 +5,8 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::cli::backup::environment;
 use super::{Obstacle, Release, Remedy};
+use crate::cli::backup::environment;
 use crate::cli::{CliError, upkeep};
 use backup::retention::ALL_AS_COUNT;
 use manager::installed::{DISKS, DiskFile, REPLICA, disk_files};

@@ -4,12 +4,14 @@ use clap::Args;
 
 use super::{known, record};
 use crate::cli::confirm::confirm;
+use crate::cli::disk::host::this_host;
 use crate::cli::site_args::SiteArgs;
 use crate::cli::volume::activity::counted;
 use crate::cli::{CliError, output, usage};
 use manager::upkeep::Condition;
 use manager::upkeep::hosts::{Reading, label};
 use model::NodeName;
+use site_setup::SiteFiles;
 use view_store::site::NodeState;
 
 #[derive(Args)]
@@ -44,6 +46,11 @@ pub fn run(args: &RemoveArgs) -> Result<(), CliError> {
     access.store.put_node(name, &removed)?;
     let next = if copies > 0 { ": `sealblk disk list --all` shows how far its copies are replaced" } else { "" };
     output::print(&format!("node {name} is removed{next}\n"))?;
+    if SiteFiles::new(&this_host().root).record().exists() && !access.store.is_storage_only(name)? {
+        output::print(
+            "That host has the authority's key. If it may be in other hands, run `sealblk site replace-ca`.\n",
+        )?;
+    }
     args.site.report_etcd()
 }
 

@@ -1,4 +1,4 @@
-//! `sealblk site tend`: the rounds of the service that looks after etcd's members.
+//! `sealblk site tend`: the rounds of the service that looks after etcd and this host's certificate.
 
 use std::os::fd::AsFd;
 use std::thread;
@@ -18,22 +18,20 @@ pub fn run() -> Result<(), CliError> {
 /// Makes one round after another. The log names each trouble once.
 fn make_rounds() {
     let mut tender = Tender::new(this_host());
-    let mut last_trouble = None;
+    let mut logged = Vec::new();
     loop {
         let round = tender.round();
-        let trouble = round.as_ref().err().map(ToString::to_string);
-        if let Some(text) = &trouble
-            && trouble != last_trouble
-        {
-            log::warn!("{text}");
+        let troubles: Vec<String> = round.troubles.iter().map(ToString::to_string).collect();
+        for trouble in troubles.iter().filter(|trouble| !logged.contains(*trouble)) {
+            log::warn!("{trouble}");
         }
-        last_trouble = trouble;
-        thread::sleep(match round {
-            Ok(Pace::Settled) => IDLE_INTERVAL,
-            Ok(Pace::Busy) | Err(_) => BUSY_INTERVAL,
+        logged = troubles;
+        thread::sleep(match round.pace {
+            Pace::Settled => IDLE_INTERVAL,
+            Pace::Busy => BUSY_INTERVAL,
         });
     }
 }
 
-const IDLE_INTERVAL: Duration = Duration::from_secs(10);
+const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 const BUSY_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,15 +1,16 @@
 //! The problems of the etcd that has a site's views.
 
 use super::report::{Kind, MemberRow, Report};
-use super::site::SiteState;
+use super::site::{SiteState, own_node};
 use site_setup::seating::VOTERS;
 use view_store::membership::EtcdSurvey;
 
-/// Adds etcd's members and their problems to a report.
-pub fn judge(survey: &EtcdSurvey, site: Option<&SiteState>, report: &mut Report) {
+/// Adds etcd's members and their problems to a report. `is_tended` is true for an etcd that `sealblk site` has set up.
+pub fn judge(survey: &EtcdSurvey, site: Option<&SiteState>, is_tended: bool, report: &mut Report) {
     if !survey.has_majority {
         let description = "it has no majority, so no disk can start, and writes wait once a copy fails";
-        report.add(Kind::Etcd, "etcd", description, "systemctl start etcd    # on the hosts of its members");
+        let remedy = if is_tended { RECOVER } else { "systemctl start etcd    # on the hosts of its members" };
+        report.add(Kind::Etcd, "etcd", description, remedy);
     }
     for member in &survey.members {
         let name = member.name.clone().unwrap_or_else(|| member.peer_url.clone());
@@ -26,13 +27,18 @@ pub fn judge(survey: &EtcdSurvey, site: Option<&SiteState>, report: &mut Report)
         } else if member.is_cut_off {
             let remedy = format!("journalctl -u etcd    # on {name}; check the network for {}", member.peer_url);
             report.add(Kind::Etcd, &subject, "runs, and does not reach the other members", remedy);
-        } else if !member.answers && !is_host_down {
+        } else if !member.answers && !is_host_down && (survey.has_majority || !is_tended || is_own(&name)) {
             report.add(Kind::Etcd, &subject, "does not answer", format!("systemctl start etcd    # on {name}"));
         }
         for alarm in &member.alarms {
-            report.add(Kind::Etcd, &subject, alarm.trim(), "etcdctl alarm list");
+            let remedy = if is_tended { "journalctl -u sealblk-site -u etcd" } else { "journalctl -u etcd" };
+            report.add(Kind::Etcd, &subject, alarm.trim(), format!("{remedy}    # on {name}"));
         }
         report.etcd_members.push(MemberRow { member: name, votes: member.votes, responds: member.answers });
+    }
+    if is_tended && let Some(zone) = site.and_then(|site| site.zone_with_majority(survey)) {
+        let description = format!("most of its voters are in the zone {zone}, whose loss would stop the site");
+        report.add(Kind::Etcd, "etcd", description, "journalctl -u sealblk-site    # on the nodes without etcd");
     }
     let voters = survey.voters().count();
     if voters < VOTERS && site.is_some_and(|site| site.active_nodes() >= VOTERS) {
@@ -42,10 +48,16 @@ pub fn judge(survey: &EtcdSurvey, site: Option<&SiteState>, report: &mut Report)
 }
 
 /// Reports that no member has answered.
-pub fn judge_silence(report: &mut Report) {
-    let remedy = "systemctl status etcd    # on the hosts of its members; if all were replaced, invite this host again";
+pub fn judge_silence(is_tended: bool, report: &mut Report) {
+    let remedy = if is_tended { RECOVER } else { "systemctl status etcd    # on the hosts of its members" };
     report.add(Kind::Etcd, "etcd", "no member answers", remedy);
 }
+
+fn is_own(member: &str) -> bool {
+    own_node().is_some_and(|node| node.name.as_str() == member)
+}
+
+const RECOVER: &str = "sealblk site recover    # only if the other hosts, or their etcd, are gone for good";
 
 #[cfg(test)]
 mod tests {
@@ -65,12 +77,15 @@ mod tests {
         };
         let remedies = |members, has_majority| {
             let mut report = Report::default();
-            judge(&EtcdSurvey { members, has_majority }, None, &mut report);
+            judge(&EtcdSurvey { members, has_majority }, None, false, &mut report);
             report.remedies()
         };
         assert!(remedies(vec![member("a", true, &[])], true).is_empty());
         assert_eq!(remedies(vec![member("a", false, &[])], true), ["etcd on a: systemctl start etcd    # on a"]);
-        assert_eq!(remedies(vec![member("a", true, &["alarm:NOSPACE"])], true), ["etcd on a: etcdctl alarm list"]);
+        assert_eq!(
+            remedies(vec![member("a", true, &["alarm:NOSPACE"])], true),
+            ["etcd on a: journalctl -u etcd    # on a"]
+        );
         assert_eq!(remedies(vec![member("a", true, &[])], false).len(), 1);
     }
 }

@@ -120,6 +120,7 @@ impl Finding {
 /// Adds to a remedy on which host it has to be given.
 pub fn on_host(remedy: &str, node: &NodeName) -> String {
     match remedy.split_once("    # ") {
+        Some((_, remark)) if remark.starts_with("on ") => remedy.to_owned(),
         Some((command, remark)) => format!("{command}    # on {node}; {remark}"),
         None => format!("{remedy}    # on {node}"),
     }

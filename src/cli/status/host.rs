@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::findings::{Excuse, Findings};
 use super::report::{DriveRow, Kind, is_space_low};
-use super::{backups, site};
+use super::{backups, site, site_keys};
 use crate::cli::metrics::duties;
 use crate::cli::metrics::survey::Survey;
 use crate::cli::{one_line, shell_word, size};
@@ -25,6 +25,7 @@ pub fn findings(survey: &Survey, options: &VolumeOptions) -> Findings {
     let duties = duties::observe(survey, &host.backups, &files);
     backups::judge_disks(&host.backups, &duties.unreached, &mut findings);
     site::judge_certificate(options, &mut findings);
+    site_keys::judge(options, &files, &mut findings);
     judge_mount_points(&mut findings);
     for unit in &duties.units {
         judge_unit(unit, &mut findings);
@@ -154,7 +155,7 @@ fn judge_process(status: &VolumeStatus, name: &str, volume: &str, findings: &mut
         if !copies.writable {
             findings.add(Kind::NotServed, subject, "its writes wait for copies", remedy);
         } else if copies.in_sync < wanted {
-            let description = format!("{}/{wanted} copies in sync", copies.in_sync);
+            let description = format!("degraded, with {}/{wanted} copies in sync", copies.in_sync);
             findings.add(Kind::Copies, subject, description, remedy).unless(in_site());
         }
     }

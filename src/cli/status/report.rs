@@ -173,7 +173,7 @@ impl Report {
         if self.nodes.is_empty() || self.nodes.len() > NODE_LINES_MAX {
             return String::new();
         }
-        let mut rows = vec![["NODE", "STATE", "ANSWERS", "USED", "FREE", "PROMISED"].map(str::to_owned)];
+        let mut rows = vec![["NODE", "STATE", "ANSWERS", "USED", "FREE", "PROVISIONED"].map(str::to_owned)];
         for node in &self.nodes {
             rows.push([
                 node.node.clone(),
@@ -226,7 +226,7 @@ impl Report {
             size::rounded(self.nodes.iter().filter_map(bytes).fold(0, u64::saturating_add))
         };
         format!(
-            "{} of {} answering, with {} used, {} free and {} promised",
+            "{} of {} answering, with {} used, {} free and {} provisioned",
             self.nodes.iter().filter(|node| node.answers).count(),
             self.nodes.len(),
             sum(|node| node.used_bytes),

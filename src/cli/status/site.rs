@@ -9,19 +9,24 @@ use uuid::Uuid;
 use super::findings::Findings;
 use super::report::{Kind, NodeRow, Report, is_space_low};
 use super::{backups, in_thread, other_hosts};
+use crate::cli::disk::add::USUAL_COPIES;
 use crate::cli::disk::host::this_host;
 use crate::cli::node::list::state_of;
 use crate::cli::volume::list_all;
 use crate::cli::{CliError, duration, site_args, size};
 use manager::operations::backup::NightlyJob;
-use manager::orders::site::{AskedHost, HostAnswer};
+use manager::orders::site::{AskedHost, HostAnswer, Inquiry};
 use manager::upkeep::hosts::Reading;
 use manager::upkeep::{CopyCount, Health, Node, Outlook, Plan, SiteVolume, Standing};
 use manager::{ManagerError, VolumeOptions};
-use model::{NodeName, View};
-use site_setup::SiteFiles;
+use model::{NodeName, View, Zone};
 use site_setup::record::HostRecord;
+use site_setup::seating::VOTERS;
+use site_setup::{SiteFiles, SiteNode};
 use tls::PeerNames;
+use tls::certificate::Certificate;
+use view_store::membership::EtcdSurvey;
+use view_store::site::RecordKind;
 
 /// What the store and the nodes have answered.
 pub struct SiteState {
@@ -33,6 +38,10 @@ pub struct SiteState {
     /// The names in the certificate of this host.
     own_names: PeerNames,
     nightly_job: Result<Option<NightlyJob>, CliError>,
+    /// The volumes that are meant to have one copy.
+    singles: HashSet<Uuid>,
+    /// The volumes whose host was installed anew.
+    orphans: HashSet<Uuid>,
     /// The answers of the other hosts, which may still be on their way.
     pub host_answers: Receiver<Vec<HostAnswer>>,
 }
@@ -62,8 +71,10 @@ impl SiteState {
         let mut reading = access.read()?;
         let hosts = access.hosts_of(other_hosts::to_ask(&reading.site, &configs.names))?;
         let for_hosts = configs.clone();
-        let host_answers = in_thread(move || AskedHost::ask_all(hosts, &for_hosts, deadline));
+        let host_answers = in_thread(move || AskedHost::ask_all(hosts, Inquiry::Report, &for_hosts, deadline));
         let nightly_job = access.nightly_job();
+        let singles = access.marked(RecordKind::SingleCopy)?;
+        let orphans = access.marked(RecordKind::Orphan)?;
         reading.survey(&configs, &[]);
         access.find_stale_views(&mut reading.site)?;
         let mut labels = HashMap::new();
@@ -80,6 +91,8 @@ impl SiteState {
             is_cluster: access.is_cluster(),
             own_names: configs.names.clone(),
             nightly_job,
+            singles,
+            orphans,
             host_answers,
         })
     }
@@ -90,6 +103,17 @@ impl SiteState {
 
     pub fn active_nodes(&self) -> usize {
         self.reading.site.nodes.values().filter(|node| node.standing == Standing::Open).count()
+    }
+
+    /// The zone that has a majority of etcd's voters, although the active nodes have a zone for each voter.
+    pub fn zone_with_majority(&self, etcd: &EtcdSurvey) -> Option<&Zone> {
+        let active = self.reading.site.nodes.iter().filter(|(_, node)| node.standing == Standing::Open);
+        let zones: HashSet<&Zone> = active.clone().filter_map(|(_, node)| node.zone.as_ref()).collect();
+        let votes = |name: &NodeName| etcd.voters().any(|voter| voter.name.as_deref() == Some(name.as_str()));
+        let voters_in =
+            |zone: &Zone| active.clone().filter(|(name, node)| node.zone.as_ref() == Some(zone) && votes(name)).count();
+        let has_enough = zones.len() >= VOTERS;
+        zones.into_iter().find(|zone| has_enough && 2 * voters_in(zone) > etcd.voters().count())
     }
 
     /// Whether a node of this name is silent, and has not been given up.
@@ -123,6 +147,7 @@ impl SiteState {
 pub fn judge(state: &SiteState, hosts: &Hosts<'_>, report: &mut Report) {
     let served: HashSet<&String> = hosts.all().flat_map(|host| &host.served).collect();
     let installed: HashSet<&String> = hosts.all().flat_map(|host| &host.disks).collect();
+    let is_tended = own_node().is_some();
     for (name, node) in &state.reading.site.nodes {
         judge_node(state, hosts, name, node, report);
     }
@@ -136,7 +161,20 @@ pub fn judge(state: &SiteState, hosts: &Hosts<'_>, report: &mut Report) {
             judge_home(state, hosts, &volume.view, report);
         }
         let is_idle = !state.is_cluster && !volume.view.is_kept && !state.is_in_use(&volume.view);
-        report.disks.on_no_host += usize::from(is_idle && !installed.contains(&id));
+        let has_no_host = is_idle && !installed.contains(&id);
+        report.disks.on_no_host += usize::from(has_no_host);
+        let label = &state.labels[&volume.view.volume];
+        if has_no_host && state.orphans.contains(&volume.view.volume) {
+            let description = "its host was installed anew, so no host serves it or backs it up";
+            let remedy = format!("sealblk disk attach {label}    # on the host that takes over");
+            report.add(Kind::NotServed, format!("disk {label}"), description, remedy);
+        }
+        let possible = state.active_nodes().min(USUAL_COPIES);
+        let is_single = volume.view.wanted_copies() == 1 && !volume.view.is_kept;
+        if is_single && possible > 1 && is_tended && !state.singles.contains(&volume.view.volume) {
+            let remedy = format!("sealblk disk set {label} --copies {possible}    # or --copies 1, if one is enough");
+            report.add(Kind::Copies, format!("disk {label}"), "has a single copy, and is lost with its node", remedy);
+        }
     }
     for error in &state.reading.unreadable {
         report.add(Kind::Unseen, "a list of copies", error, "sealblk disk list --all");
@@ -233,7 +271,8 @@ fn judge_copies(state: &SiteState, view: &View, health: &Health, report: &mut Re
         Some(Outlook::NoNode) => "sealblk node add NAME ADDRESS".to_owned(),
         _ => "sealblk disk list --all    # shows how far the repair is".to_owned(),
     };
-    report.add(Kind::Copies, &subject, format!("{} copies in sync: {remarks}", health.count()), remedy);
+    let degraded = if health.count().is_complete() { "" } else { "degraded, with " };
+    report.add(Kind::Copies, &subject, format!("{degraded}{} copies in sync: {remarks}", health.count()), remedy);
 }
 
 /// Whether a volume has all its copies, and a rebalance or a drain is moving one without any trouble.
@@ -269,7 +308,7 @@ pub fn judge_certificate(options: &VolumeOptions, findings: &mut Findings) {
     let Ok(certificate) = options.certificate() else { return };
     let life = certificate.current().not_after.duration_since(SystemTime::now()).unwrap_or_default();
     findings.certificate_seconds = Some(life.as_secs());
-    if life < CERTIFICATE_LIFE_MIN {
+    if life < warning_time(&options) {
         findings.add(
             Kind::Certificate,
             CERTIFICATE,
@@ -279,9 +318,17 @@ pub fn judge_certificate(options: &VolumeOptions, findings: &mut Findings) {
     }
 }
 
+/// How long before its end a certificate is a problem. A short-lived certificate of another program gets less time.
+fn warning_time(options: &VolumeOptions) -> Duration {
+    let text = options.tls.as_ref().and_then(|tls| std::fs::read_to_string(&tls.cert).ok()).unwrap_or_default();
+    let length = Certificate::parse(&text).and_then(|own| own.life.end.duration_since(own.life.begin).ok());
+    let is_long = own_node().is_some() || length.is_some_and(|length| length > 4 * WARNING_TIME);
+    if is_long { WARNING_TIME } else { CERTIFICATE_LIFE_MIN }
+}
+
 /// Reports that this node's certificate cannot be used, so that nothing can be asked.
 pub fn judge_unusable_certificate(error: &ManagerError, report: &mut Report) {
-    let remedy = if rustix::process::geteuid().is_root() { renewal() } else { "sudo sealblk status" };
+    let remedy = if rustix::process::geteuid().is_root() { renewal() } else { "sudo sealblk status".to_owned() };
     report.add(Kind::Certificate, CERTIFICATE, error, remedy);
 }
 
@@ -297,10 +344,51 @@ pub fn judge_certificate_files(options: &VolumeOptions, findings: &mut Findings)
 
 /// Reports a host that has joined a site, and whose defaults no longer name the site's store.
 pub fn judge_missing_store(report: &mut Report) {
-    if HostRecord::member(&SiteFiles::new(&this_host().root)).is_ok() {
-        let remedy = "sealblk site join    # with a new invitation from another host";
-        report.add(Kind::Unseen, "the site", "this host's defaults have no `view`", remedy);
+    if let Some(node) = own_node() {
+        report.add(Kind::Unseen, "the site", "this host's defaults have no `view`", invitation(&node, own_role()));
     }
+}
+
+/// Reports a host that cannot ask its site, because it is removed or has lost its address. Returns whether it is such a host.
+pub fn judge_exclusion(report: &mut Report) -> bool {
+    let Ok(HostRecord { node, is_removed, .. }) = HostRecord::member(&SiteFiles::new(&this_host().root)) else {
+        return false;
+    };
+    if is_removed {
+        let remedy = format!("{}; or run `sealblk site leave` here", invitation(&node, own_role()));
+        report.add(Kind::Node, "this host", "is not among the nodes of its site", remedy);
+        return true;
+    }
+    if node.address.is_local() {
+        return false;
+    }
+    let new =
+        node.address.local_neighbor().map_or("\"$(hostname -I | cut -d ' ' -f 1)\"".to_owned(), |ip| ip.to_string());
+    let description = format!("does not have its address {} any more", node.address);
+    report.add(
+        Kind::Node,
+        "this host",
+        description,
+        format!("sealblk site move {new}    # if that is its new address"),
+    );
+    true
+}
+
+/// The node that `sealblk site` has made of this host.
+pub fn own_node() -> Option<SiteNode> {
+    HostRecord::member(&SiteFiles::new(&this_host().root)).ok().map(|record| record.node)
+}
+
+/// The remedy that invites a node again. `role` is an option with a space before it, or empty.
+pub fn invitation(node: &SiteNode, role: &str) -> String {
+    let SiteNode { name, address } = node;
+    format!(
+        "sealblk site invite {name} {address}{role} | ssh root@{address} sealblk site join    # on another host with the keys"
+    )
+}
+
+fn own_role() -> &'static str {
+    if has_authority() { "" } else { " --storage-only" }
 }
 
 /// Reports a command for this host's place in its site that has not ended, and a host that the site has given up.
@@ -317,21 +405,18 @@ pub fn judge_membership(state: Option<&SiteState>, report: &mut Report) {
     let Some(state) = state else { return };
     let own = state.reading.site.nodes.get(&record.node.name);
     if own.is_none_or(|node| matches!(node.standing, Standing::Gone | Standing::Unlisted)) {
-        let remedy =
-            format!("sealblk node add {} {}    # or `sealblk site leave`", record.node.name, record.node.address);
+        let remedy = format!("{}; or run `sealblk site leave` here", invitation(&record.node, own_role()));
         report.add(Kind::Node, "this host", "is not among the nodes of its site", remedy);
     }
 }
 
 /// The command that renews this node's certificate.
-fn renewal() -> &'static str {
-    if has_authority() {
-        return "sealblk site renew";
+fn renewal() -> String {
+    match own_node() {
+        _ if has_authority() => "sealblk site renew".to_owned(),
+        Some(node) => invitation(&node, own_role()),
+        None => "sealblk tls bootstrap DIR --node NAME --renew    # then install the files".to_owned(),
     }
-    if SiteFiles::new(&this_host().root).record().exists() {
-        return "sealblk site invite NAME ADDRESS --storage-only | ssh root@ADDRESS sealblk site join    # from a host with the keys";
-    }
-    "sealblk tls bootstrap DIR --node NAME --renew    # then install the files"
 }
 
 fn has_authority() -> bool {
@@ -339,5 +424,6 @@ fn has_authority() -> bool {
 }
 
 const CERTIFICATE: &str = "the certificate";
+const WARNING_TIME: Duration = Duration::from_secs(30 * 24 * 3600);
 /// The limit of the alert `SealblkCertificateEndsSoon`.
 const CERTIFICATE_LIFE_MIN: Duration = Duration::from_secs(7 * 24 * 3600);

@@ -4,7 +4,7 @@ use uuid::Uuid;
 
 use super::comparison;
 use super::members::{self, SpecArgs};
-use crate::cli::{CliError, output, site_args};
+use crate::cli::{CliError, output, site, site_args};
 use admin::volume_status::{MemberStatus, ReplicationStatus};
 use manager::upkeep::placement::{Neighbours, Openings, complete};
 use manager::upkeep::{Condition, Health, Node, Site};
@@ -56,6 +56,7 @@ pub fn set(volume: &Handle, count: usize, spec: &SpecArgs) -> Result<(), CliErro
             output::print(&format!("node {node} gives its copy up\n"))?;
         }
     }
+    site::note_single_copy(id, count == 1);
     if count == 1 {
         log::warn!("with one copy, the disk is lost with its node");
     }

@@ -19,7 +19,7 @@ pub(super) mod list_all;
 mod members;
 mod mount;
 pub(super) mod operation_progress;
-mod recover;
+pub(super) mod recover;
 mod rename;
 mod replicate;
 mod resize;

@@ -318,7 +318,7 @@ fn complete_until(copy: &Examination) -> String {
 }
 
 /// Formats a time in seconds since 1970, and says how long ago it was.
-fn time(second: u64) -> String {
+pub(in crate::cli) fn time(second: u64) -> String {
     if second == 0 {
         return "its creation".to_owned();
     }

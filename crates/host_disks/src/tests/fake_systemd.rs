@@ -73,10 +73,10 @@ impl Systemd for FakeSystemd {
         match order {
             Order::Enable => state.is_enabled = true,
             Order::Disable => state.is_enabled = false,
-            Order::Start | Order::StartInBackground => state.is_active = true,
-            Order::Stop => state.is_active = false,
+            Order::Start | Order::StartInBackground | Order::RestartInBackground => state.is_active = true,
+            Order::Stop | Order::StopInBackground => state.is_active = false,
             Order::Revert => fs::remove_dir_all(self.root.service_changes(&name)).unwrap(),
-            Order::Reload | Order::ResetFailed | Order::DaemonReload => {}
+            Order::Kill | Order::Reload | Order::ResetFailed | Order::DaemonReload => {}
         }
         Ok(())
     }

@@ -25,6 +25,7 @@ use crate::{ManagerError, VolumeOptions};
 use model::{NodeName, View};
 use tls::Configs;
 use view_store::ViewStoreError;
+use view_store::dump::Dump;
 use view_store::site::{NodeRecord, NodeState, RecordKind, SiteStore};
 
 pub use service::{Round, Service, ServiceSettings};
@@ -53,6 +54,16 @@ impl HostSite {
             Some(store) => Ok(HostSite { store }),
             None => Err(ManagerError::usage("that --view is of one volume: write file:DIR or etcd:URL,...")),
         }
+    }
+
+    /// The site that a dump describes.
+    pub fn of_dump(dump: Dump) -> HostSite {
+        HostSite { store: Box::new(dump) }
+    }
+
+    /// The store, for records that upkeep does not know.
+    pub fn store(&mut self) -> &mut dyn SiteStore {
+        &mut *self.store
     }
 
     /// Reads the records of all nodes.

@@ -1,14 +1,17 @@
 //! Lists and changes the members of an etcd.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use etcd_client::{Client, Member, MemberAddOptions, StatusResponse};
+use etcd_client::{Client, GetOptions, Member, MemberAddOptions};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use uuid::Uuid;
 
-use super::{Endpoints, EtcdError, EtcdTls, EtcdViews};
+use super::database::EtcdDatabase;
+use super::{Endpoints, EtcdError, EtcdTls, EtcdViews, is_refusal};
 use crate::ViewStoreError;
+use crate::dump::Database;
 use crate::membership::{EtcdMember, EtcdSurvey, MemberId, Membership};
 
 /// The members of the etcd that has a site's views.
@@ -68,6 +71,14 @@ impl Membership for EtcdMembers {
         self.change(async |client| client.member_promote(member.0).await)
     }
 
+    fn set_peer_url(&mut self, member: MemberId, peer_url: &str) -> Result<(), ViewStoreError> {
+        self.change(async |client| client.member_update(member.0, [peer_url.to_owned()]).await)
+    }
+
+    fn database(&self) -> Box<dyn Database> {
+        Box::new(EtcdDatabase(self.etcd.clone()))
+    }
+
     fn remove(&mut self, member: MemberId) -> Result<(), ViewStoreError> {
         self.change(async |client| client.member_remove(member.0).await)
     }
@@ -110,18 +121,25 @@ async fn list_of_any_member(etcd: EtcdViews) -> Option<Vec<Member>> {
 
 /// Asks all members for their status at once. The result is sorted by name.
 async fn ask_each(etcd: &EtcdViews, listed: Vec<Member>, has_majority: bool) -> Vec<EtcdMember> {
-    let mut questions = Vec::new();
-    for member in &listed {
-        questions.push(tokio::spawn(timeout(STATUS_TIME, status_of(etcd.clone(), member.clone()))));
+    // A member may advertise a URL that this host cannot reach, or none that it can.
+    let advertised = listed.iter().flat_map(Member::client_urls);
+    let urls: BTreeSet<&String> = advertised.chain(&etcd.endpoints.0).collect();
+    let mut questions = JoinSet::new();
+    for url in urls {
+        questions.spawn(timeout(STATUS_TIME, condition_at(etcd.clone(), url.clone())));
+    }
+    let mut conditions: Vec<Condition> = Vec::new();
+    while let Some(answer) = questions.join_next().await {
+        conditions.extend(answer.ok().and_then(Result::ok).flatten());
+        if listed.iter().all(|member| conditions.iter().any(|condition| condition.member == member.id())) {
+            break;
+        }
     }
     let mut members = Vec::new();
-    for (member, question) in listed.iter().zip(questions) {
-        let status = match question.await {
-            Ok(Ok(status)) => status,
-            _ => None,
-        };
-        let errors = status.iter().flat_map(StatusResponse::errors);
-        let is_cut_off = has_majority && status.as_ref().is_some_and(|status| status.leader() == NO_LEADER);
+    for member in &listed {
+        let status = conditions.iter().find(|condition| condition.member == member.id());
+        let errors = status.iter().flat_map(|condition| &condition.errors);
+        let is_cut_off = has_majority && status.is_some_and(|condition| condition.lacks_leader);
         members.push(EtcdMember {
             id: MemberId(member.id()),
             name: Some(member.name().to_owned()).filter(|name| !name.is_empty()),
@@ -136,13 +154,29 @@ async fn ask_each(etcd: &EtcdViews, listed: Vec<Member>, has_majority: bool) -> 
     members
 }
 
-/// The status of a member. `None` unless that member answers at its URL.
-async fn status_of(etcd: EtcdViews, member: Member) -> Option<StatusResponse> {
-    let url = member.client_urls().first()?;
-    let mut client = etcd.connect_to(url, false).await.ok()?;
-    let status = client.status().await.ok()?;
-    let is_that_member = status.header()?.member_id() == member.id();
-    is_that_member.then_some(status)
+/// What a member says of itself.
+struct Condition {
+    member: u64,
+    lacks_leader: bool,
+    errors: Vec<String>,
+}
+
+/// The condition of the member that answers at a URL.
+async fn condition_at(etcd: EtcdViews, url: String) -> Option<Condition> {
+    let mut client = etcd.connect_to(&url, false).await.ok()?;
+    match client.status().await {
+        Ok(status) => Some(Condition {
+            member: status.header()?.member_id(),
+            lacks_leader: status.leader() == NO_LEADER,
+            errors: status.errors().to_vec(),
+        }),
+        // Some releases of etcd tell their status only to administrators.
+        Err(error) if is_refusal(&error) || error.to_string().contains("permission denied") => {
+            let answer = client.get(etcd.key.as_str(), Some(GetOptions::new().with_serializable())).await.ok()?;
+            Some(Condition { member: answer.header()?.member_id(), lacks_leader: false, errors: Vec::new() })
+        }
+        Err(_) => None,
+    }
 }
 
 const NO_LEADER: u64 = 0;

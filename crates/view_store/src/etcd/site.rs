@@ -105,4 +105,4 @@ fn unknown(etcd: &EtcdViews, error: etcd_client::Error) -> ViewStoreError {
 }
 
 /// How many keys one request reads. So many of the longest views fit into the 4 MiB of a gRPC message.
-const PAGE_KEYS: i64 = 60;
+pub(super) const PAGE_KEYS: i64 = 60;

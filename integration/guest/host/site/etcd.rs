@@ -1,18 +1,66 @@
-//! The rarer days of a site's etcd: one voter that leaves, a learner that dies, expired certificates, and a new authority.
+//! The rarer days of a site's etcd: members that leave, die, fail to start or are damaged, a full database, and zones.
 
-use std::path::Path;
-use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
 use std::time::Duration;
 
 use support::guest::Guest;
 use support::pattern::pattern;
 
-use super::super::copies::blocks;
+use super::certificates::sign_again;
 use super::hosts::{A, B, C, D, Site, patiently};
 
 #[test]
-fn etcd_survives_a_handover_a_dead_learner_expired_certificates_and_a_new_authority() {
+fn failed_join_costs_nothing_and_etcd_is_mended_and_spread_over_zones() {
+    let site = Site::boot();
+    site.run(A, "sealblk site init node-a 10.0.0.1 --zone rack-1");
+    site.run(A, "sealblk site invite node-b 10.0.0.2 --zone rack-1 | ssh 10.0.0.2 sealblk site join");
+    failed_third_join_leaves_one_voter(&site);
+    damaged_member_is_replaced(&site);
+    full_database_is_mended(&site);
+    site.run(A, "sealblk site invite node-d 10.0.0.4 --zone rack-3 | ssh 10.0.0.4 sealblk site join");
+    assert_eq!(site.voters(A), "node-a node-c node-d");
+    site.await_well(&[A]);
+}
+
+fn failed_third_join_leaves_one_voter(site: &Site) {
+    let join = "sealblk site invite node-c 10.0.0.3 --zone rack-2 | ssh 10.0.0.3 sealblk site join";
+    let stand_in = |version| format!("#!/bin/sh\n[ \"$1\" = --version ] && echo etcd Version: {version}\n");
+    site.hosts[C].run("mv /usr/bin/etcd /usr/bin/etcd.real && install /dev/null /usr/bin/etcd");
+    site.hosts[C].write("usr/bin/etcd", &stand_in("3.3.25"));
+    assert!(site.fail(A, join).contains("install etcd 3.4 or later"));
+
+    site.hosts[C].write("usr/bin/etcd", &stand_in("3.4.23"));
+    thread::scope(|scope| {
+        let mut joining = site.hosts[A].command(join);
+        scope.spawn(move || joining.output());
+        patiently("attempts of the third host", || {
+            assert_eq!(site.voters(A), "node-a");
+            site.hosts[C].run("journalctl -u etcd").matches("Failed to start").count() > 3
+        });
+        site.hosts[C].run("mv /usr/bin/etcd.real /usr/bin/etcd");
+    });
+    assert_eq!(site.voters(A), "node-a node-b node-c");
+}
+
+fn damaged_member_is_replaced(site: &Site) {
+    let database = "/var/lib/etcd/sealblk/member/snap/db";
+    site.hosts[B]
+        .run(&format!("systemctl stop etcd && head --bytes 64K /dev/urandom >{database} && ! systemctl start etcd"));
+    site.await_well(&[A]);
+    assert_eq!(site.voters(A), "node-a node-b node-c");
+}
+
+fn full_database_is_mended(site: &Site) {
+    site.hosts[A].run("echo ETCD_QUOTA_BACKEND_BYTES=2000000 >>/etc/default/etcd && systemctl restart etcd");
+    site.hosts[A].write("fill", FILL_HISTORY);
+    site.hosts[A].run("bash /fill");
+    patiently("mending", || site.hosts[A].run("journalctl -u sealblk-site").contains("reached its quota"));
+    site.await_well(&[A]);
+    site.run(A, "sealblk disk add vm --size 4M");
+}
+
+#[test]
+fn etcd_survives_a_handover_a_dead_learner_and_expired_certificates() {
     let mut site = Site::boot();
     site.run(A, "sealblk site init node-a 10.0.0.1");
     // The first host misses the join, as it can between two of its rounds.
@@ -31,7 +79,6 @@ fn etcd_survives_a_handover_a_dead_learner_expired_certificates_and_a_new_author
     Guest::connect(&socket).write(0, &pattern(1, 65536));
     site.await_well(&SURVIVORS);
 
-    while_a_guest_writes(&socket, || authority_is_replaced(&site));
     storage_only_host_gets_the_keys(&site);
     expired_certificates_are_renewed(&site);
     site.run(C, "sealblk disk snapshot vm@later");
@@ -80,27 +127,6 @@ fn await_learner(site: &Site, node: &str) {
     });
 }
 
-/// Does the work while a guest writes, flushes and reads the second MiB of a disk, without a failed request.
-fn while_a_guest_writes(socket: &Path, work: impl FnOnce()) {
-    // The sender is also dropped by a panic of the work.
-    let (is_working, ended) = channel::<()>();
-    thread::scope(|scope| {
-        scope.spawn(move || {
-            let mut guest = Guest::connect(socket);
-            let mut round = 0;
-            while ended.recv_timeout(Duration::from_millis(50)) == Err(RecvTimeoutError::Timeout) {
-                round += 1;
-                guest.write(1 << 20, &pattern(round, 4096));
-                guest.flush();
-                assert!(guest.read(1 << 20, 4096) == pattern(round, 4096));
-            }
-            assert!(round > 10, "{round}");
-        });
-        work();
-        drop(is_working);
-    });
-}
-
 fn storage_only_host_gets_the_keys(site: &Site) {
     site.hosts[C].run("test ! -e /etc/sealblk/authority && test ! -e /etc/sealblk/wrapping-key.yaml");
     site.run(A, "sealblk site invite node-c 10.0.0.3 --with-keys | ssh 10.0.0.3 sealblk site join");
@@ -111,41 +137,28 @@ fn storage_only_host_gets_the_keys(site: &Site) {
 /// All hosts were off for more than a year.
 fn expired_certificates_are_renewed(site: &Site) {
     for host in SURVIVORS {
-        site.hosts[host].run(EXPIRE);
+        site.hosts[host].run(&format!("systemctl stop sealblk-site && {}", sign_again("authority", -1)));
     }
     for host in SURVIVORS {
-        site.hosts[host].run("systemctl restart --no-block etcd sealblk-replica sealblk-upkeep sealblk-site");
+        site.hosts[host].run("systemctl restart --no-block etcd sealblk-replica sealblk-upkeep");
     }
     assert!(site.fail(A, "sealblk site invite node-e 10.0.0.5").contains("add --storage-only or --with-keys"));
+    site.run(A, &site.remedy(A, "sealblk site renew"));
     for host in SURVIVORS {
-        assert!(site.remedies(host).contains(&"sealblk site renew".to_owned()));
-        site.run(host, "sealblk site renew");
+        site.hosts[host].run("systemctl start sealblk-site");
     }
     site.await_well(&SURVIVORS);
-}
-
-fn authority_is_replaced(site: &Site) {
-    let old = site.hosts[C].run("cat /etc/sealblk/tls/ca.pem");
-    let page = include_str!("../../../../docs/hosts/certificates.md");
-    let steps: [_; 3] = blocks(page, "Replace the CA of a site");
-    // Each step runs in a shell of its own.
-    let hosts = steps[0].lines().next().unwrap();
-    for step in &steps {
-        let commands = format!("set -e; cd /root; {hosts}\n{step}");
-        site.run(A, &commands.replace("10.0.0.2", "10.0.0.4"));
-        site.await_well(&SURVIVORS);
-    }
-    assert!(!site.hosts[C].run("cat /etc/sealblk/tls/ca.pem /etc/etcd/ca.pem").contains(old.trim()));
-    // A change of the view needs etcd, which knows only the new authority. The disk's service has run all the time.
-    site.run(A, "sealblk disk resize vm 128M");
 }
 
 /// The hosts that are left after the death of the learner.
 const SURVIVORS: [usize; 3] = [A, C, D];
 
-/// Signs the host's certificate again, with an end that has passed.
-const EXPIRE: &str = "set -e; cd /etc/sealblk
-    openssl x509 -x509toreq -in tls/cert.pem -key tls/key.pem -copy_extensions copy -out /tmp/request
-    openssl x509 -req -in /tmp/request -CA authority/ca.pem -CAkey authority/ca-key.pem -copy_extensions copy -days -1 \
-        -out /tmp/expired.pem
-    cat /tmp/expired.pem | tee tls/cert.pem >/etc/etcd/cert.pem";
+/// Overwrites one key until etcd has no room for its history.
+const FILL_HISTORY: &str = r#"
+body="{\"key\":\"YQ==\",\"value\":\"$(head --bytes 150000 /dev/zero | base64 --wrap 0)\"}"
+for attempt in {1..60}; do
+    printf 'POST /v3/kv/put HTTP/1.0\r\nContent-Length: %d\r\n\r\n%s' ${#body} "$body" |
+        openssl s_client -quiet -connect 10.0.0.1:2379 -cert /etc/etcd/cert.pem -key /etc/etcd/key.pem | grep 'space exceeded' && exit
+done
+exit 1
+"#;

@@ -1,16 +1,20 @@
 //! Four booted hosts in one network, on which root can log in to each other.
 
 use std::fs;
+use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use support::guest::Guest;
 use support::host::check;
+use support::pattern::pattern;
 use tempfile::TempDir;
 
 use super::super::Host;
-use super::super::copies::ETCD_PACKAGES;
+use super::super::copies::{ETCD_PACKAGES, THREE_HOSTS, blocks};
+use super::load::GentleLoad;
 
 /// Four hosts with the package and Debian's etcd. The last one has the switch between them.
 pub struct Site {
@@ -36,6 +40,45 @@ impl Site {
         }
         site.share_ssh_key();
         site
+    }
+
+    /// Boots the hosts, and makes a site of the first three, as the manual says.
+    pub fn of_three() -> Site {
+        let site = Site::boot();
+        let [setup, _, _, _] = blocks(THREE_HOSTS, "Set up the site");
+        setup.lines().for_each(|command| _ = site.run(A, command));
+        site
+    }
+
+    /// Adds a disk, and writes to its last MiB.
+    pub fn add_disk(&self, host: usize, disk: &str) {
+        self.run(host, &format!("sealblk disk add {disk} --size 4M"));
+        let mut guest = Guest::connect(&self.socket(host, disk));
+        guest.write(DATA_OFFSET, &pattern(1, DATA_BYTES));
+        guest.flush();
+    }
+
+    pub fn assert_has_data(&self, host: usize, disk: &str) {
+        assert!(Guest::connect(&self.socket(host, disk)).read(DATA_OFFSET, DATA_BYTES) == pattern(1, DATA_BYTES));
+    }
+
+    /// Starts a guest that writes and checks the first blocks of a disk.
+    pub fn load(&self, host: usize, disk: &str) -> GentleLoad {
+        GentleLoad::start(&self.socket(host, disk))
+    }
+
+    pub fn socket(&self, host: usize, disk: &str) -> PathBuf {
+        self.hosts[host].path(&format!("run/sealblk/{disk}"))
+    }
+
+    /// Waits until the status has a remedy that begins in this way, and returns it.
+    pub fn remedy(&self, host: usize, beginning: &str) -> String {
+        let mut found = None;
+        patiently(beginning, || {
+            found = self.remedies(host).into_iter().find(|remedy| remedy.starts_with(beginning));
+            found.is_some()
+        });
+        found.unwrap()
     }
 
     fn share_ssh_key(&self) {
@@ -126,6 +169,8 @@ pub const A: usize = 0;
 pub const B: usize = 1;
 pub const C: usize = 2;
 pub const D: usize = 3;
+const DATA_OFFSET: u64 = 3 << 20;
+const DATA_BYTES: usize = 65536;
 const PATIENCE: Duration = Duration::from_secs(90);
 const INTERVAL: Duration = Duration::from_millis(500);
 

@@ -1,7 +1,11 @@
 //! A site of four booted hosts, set up and repaired by the commands of the manual.
 
+mod addresses;
+mod certificates;
 mod etcd;
 mod hosts;
+mod load;
+mod recovery;
 
 use std::time::{Duration, Instant};
 
@@ -171,10 +175,15 @@ fn stopped_units_and_a_missing_backup_have_their_metrics(site: &Site) {
 
 fn host_without_its_defaults_is_not_well(site: &Site) {
     site.hosts[C].run("rm /etc/sealblk/defaults.yaml");
-    assert_eq!(site.remedies(C), ["sealblk site join    # with a new invitation from another host"]);
+    let remedy = site.remedy(C, "sealblk site invite");
     assert!(site.fail(C, "sealblk site leave").contains("the site cannot be asked"));
-    site.run(A, "sealblk site invite node-c 10.0.0.3 | ssh 10.0.0.3 sealblk site join");
+    site.run(A, &remedy);
     site.await_well(&[C]);
+
+    site.hosts[C].run("cd /etc/sealblk && rm wrapping-key.yaml && sealblk key generate --output wrapping-key.yaml");
+    site.run(C, &site.remedy(A, "mv "));
+    site.run(A, &site.remedy(A, "sealblk site invite"));
+    site.await_well(&[A]);
 }
 
 fn lost_key_of_a_certificate_is_noticed_on_other_hosts(site: &Site) {
@@ -249,7 +258,7 @@ fn returning_host_takes_the_seat_of_a_drained_one(site: &mut Site) {
     assert!(site.run(B, "sealblk node drain node-c").contains("etcd votes on node-a, node-b, node-d\n"));
     assert!(site.fail(C, "sealblk site leave").contains("it is still a node"));
     site.run(B, "sealblk node remove node-c --yes");
-    assert!(site.remedies(C)[0].contains("site leave"));
+    assert!(site.remedy(C, "sealblk site invite").contains("site leave"));
     site.run(C, "sealblk site leave");
     site.hosts[C].cut_power();
     site.await_well(&[B, D]);

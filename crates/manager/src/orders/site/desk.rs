@@ -31,8 +31,8 @@ pub struct Desk {
     pub reporter: Reporter,
 }
 
-/// Makes the report of this host, which any node may ask for.
-pub type Reporter = Arc<dyn Fn() -> serde_json::Value + Send + Sync>;
+/// Answers the questions about this host, which any node may ask.
+pub type Reporter = Arc<dyn Fn(Inquiry) -> serde_json::Value + Send + Sync>;
 
 /// Why a connection has brought no order that this host takes.
 #[derive(Debug, thiserror::Error)]
@@ -77,7 +77,7 @@ impl Desk {
         };
         let letter = match request {
             Request::Order(letter) => letter,
-            Request::Inquiry(Inquiry::Report) => return Ok(line.send(&Reply::Report((self.reporter)()))?),
+            Request::Inquiry(inquiry) => return Ok(line.send(&Reply::Report((self.reporter)(inquiry)))?),
         };
         if let Err(denial) = self.check_right(&letter, line.tls()) {
             let refusal = match denial {

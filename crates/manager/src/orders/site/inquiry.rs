@@ -48,26 +48,26 @@ impl AskedHost {
     }
 
     /// Asks all hosts at once.
-    pub fn ask_all(hosts: Vec<AskedHost>, configs: &Configs, deadline: Instant) -> Vec<HostAnswer> {
-        each(hosts, |host: AskedHost| HostAnswer { report: host.ask(configs, deadline), node: host.node })
+    pub fn ask_all(hosts: Vec<AskedHost>, inquiry: Inquiry, configs: &Configs, deadline: Instant) -> Vec<HostAnswer> {
+        each(hosts, |host: AskedHost| HostAnswer { report: host.ask(inquiry, configs, deadline), node: host.node })
     }
 
-    fn ask(&self, configs: &Configs, deadline: Instant) -> Result<serde_json::Value, InquiryError> {
+    fn ask(&self, inquiry: Inquiry, configs: &Configs, deadline: Instant) -> Result<serde_json::Value, InquiryError> {
         let address = self.address.as_ref().ok_or(InquiryError::NoAddress)?;
         let unreachable = |source| InquiryError::Unreachable { address: address.clone(), source };
         let stream = open(address).map_err(unreachable)?;
         let mut line = Line::new(tls::connect(stream, configs.client.clone(), self.node.as_str(), deadline)?);
-        match converse(&mut line, deadline).map_err(unreachable)? {
+        match converse(&mut line, inquiry, deadline).map_err(unreachable)? {
             Reply::Report(report) => Ok(report),
             _ => Err(InquiryError::NotUnderstood),
         }
     }
 }
 
-fn converse(line: &mut Line, deadline: Instant) -> io::Result<Reply> {
+fn converse(line: &mut Line, inquiry: Inquiry, deadline: Instant) -> io::Result<Reply> {
     let time_left = || deadline.checked_duration_since(Instant::now()).ok_or(io::ErrorKind::TimedOut);
     await_ready(line, time_left()?)?;
-    line.send(&Inquiry::Report)?;
+    line.send(&inquiry)?;
     line.tls().stream.set_read_timeout(Some(time_left()?))?;
     line.receive()
 }

@@ -27,3 +27,4 @@ pub(crate) use desk::Desk;
 pub use desk::Reporter;
 pub use inquiry::{AskedHost, HostAnswer, InquiryError};
 pub(crate) use listener::Listener;
+pub use wire::Inquiry;

@@ -22,10 +22,13 @@ pub(super) enum Request {
 }
 
 /// A question about the host itself.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Inquiry {
+pub enum Inquiry {
+    /// What the host has found about itself.
     Report,
+    /// What the host knows of its site, for a host that cannot ask etcd.
+    News,
 }
 
 /// An order for one volume.

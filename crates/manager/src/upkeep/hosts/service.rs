@@ -17,6 +17,7 @@ use super::{HostSite, Reading, chores, label, lasting};
 use crate::copies::origin::Host;
 use crate::installed::{DiskFile, SettingsChecks, VOLUMES, disk_files, of_service};
 use crate::orders::site::{Desk, Listener, Reporter};
+use crate::shared_settings::Sharer;
 use crate::upkeep::{Jobs, Leftover, Now, Plan, Planner, Policy, Site, Task};
 use crate::{ManagerError, VolumeOptions, settings};
 use admin::client::replica_status;
@@ -50,6 +51,7 @@ pub struct Service {
     tasks: Jobs<Task>,
     leftovers: Jobs<Leftover>,
     chores: Chores,
+    sharer: Sharer,
     /// What the log has last said of each volume that is not well.
     remarks: HashMap<Uuid, String>,
     troubles: Troubles,
@@ -101,6 +103,7 @@ impl Service {
             tasks: Jobs::default(),
             leftovers: Jobs::default(),
             chores: Chores { thread: None, next: started, troubles: Troubles::default() },
+            sharer: Sharer::default(),
             remarks: HashMap::new(),
             troubles: Troubles::default(),
         }
@@ -155,6 +158,18 @@ impl Service {
         self.log_health(&site, &plan);
 
         let disks = read_disks(&self.settings, troubles)?;
+        for disk in &disks {
+            let id = disk.replicated_id();
+            let Some(view) = site.volumes.iter().map(|volume| &volume.view).find(|view| Some(view.volume) == id) else {
+                continue;
+            };
+            let is_home = view.home_node().is_some_and(|node| names.contains(node));
+            if !view.is_deleted()
+                && let Err(error) = self.sharer.share(&options, disk, is_home)
+            {
+                troubles.push(format!("the settings of disk {} do not follow it to other hosts: {error}", disk.name));
+            }
+        }
         let keys = Keys::new(options.clone(), disks, &site);
         let workshop = Arc::new(Workshop { options, place, host, names, keys });
         self.start_tasks(&workshop, &plan);

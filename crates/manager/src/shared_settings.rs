@@ -1,0 +1,169 @@
+//! Keeps the settings of a replicated disk beside its view, so that they follow the disk to a host that attaches it.
+//!
+//! The settings file stays what the service reads, and the file that was edited last gives the record. Some settings name
+//! commands that root runs, and every node can write to the store. So the record is wrapped under the volume's key. The record of
+//! a volume without encryption has no settings for backups.
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::installed::DiskFile;
+use crate::settings::Settings;
+use crate::settings_edit::Change;
+use crate::{Handle, ManagerError, VolumeOptions, defaults};
+use crypto::wrap::Wrapping;
+use crypto::xts::XtsKey;
+use view_store::site::{RecordKind, SiteStore};
+
+/// The settings of a disk that do not depend on its host.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SharedSettings {
+    /// Those of the disk's file.
+    own: BTreeMap<String, String>,
+    /// The settings for backups in the defaults of its host.
+    inherited: BTreeMap<String, String>,
+}
+
+/// The record of a volume, as JSON.
+#[derive(Serialize, Deserialize)]
+struct Record {
+    /// When the file was changed, in milliseconds since 1970.
+    changed_ms: u64,
+    /// The settings as JSON, wrapped if the volume has a key, in Base64.
+    settings: String,
+}
+
+/// Stores the settings of a host's disks when they change.
+#[derive(Default)]
+pub struct Sharer {
+    /// The settings of each volume when they were last compared with its record.
+    compared: HashMap<Uuid, SharedSettings>,
+}
+
+impl Sharer {
+    /// Brings the record of a disk up to date, unless another host has a later file. `is_home` is true if this host is the one
+    /// that serves the disk.
+    pub fn share(&mut self, options: &VolumeOptions, disk: &DiskFile, is_home: bool) -> Result<(), ManagerError> {
+        let Some(volume) = disk.replicated_id().filter(|_| !disk.has_view) else { return Ok(()) };
+        let inherited = if is_home { defaults_of(options)? } else { Settings::new() };
+        let mut settings = SharedSettings { own: shared_among(&disk.settings), inherited: shared_among(&inherited) };
+        let earlier = self.compared.get(&volume);
+        if earlier == Some(&settings) {
+            return Ok(());
+        }
+        let seen = settings.clone();
+        let is_edited = earlier.is_some_and(|earlier| earlier.own != settings.own);
+        let Some(mut site) = options.view_place()?.site(&options.etcd) else { return Ok(()) };
+        let handle = Handle::of_disk_by_id(disk.clone(), options.clone())?;
+        let key = handle.key()?;
+        let modified = disk.file.metadata().and_then(|file| file.modified()).unwrap_or_else(|_| SystemTime::now());
+        let mut changed_ms = modified.duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as u64);
+        let stored = read(&mut *site, volume, key)?;
+        if let Some((stored_ms, stored)) = &stored {
+            if !is_edited && changed_ms <= *stored_ms {
+                settings.own.clone_from(&stored.own);
+            }
+            if !is_home {
+                settings.inherited.clone_from(&stored.inherited);
+            }
+            changed_ms = changed_ms.max(*stored_ms);
+        }
+        if stored.map(|(_, stored)| stored).unwrap_or_default() != settings {
+            let record = Record { changed_ms, settings: STANDARD.encode(settings.seal(volume, key)) };
+            site.put(
+                RecordKind::Settings,
+                &volume.to_string(),
+                &serde_json::to_vec(&record).expect("a record of strings"),
+            )?;
+        }
+        self.compared.insert(volume, seen);
+        Ok(())
+    }
+}
+
+/// The changes that give a new settings file the shared settings of its volume. A host with a default for backups keeps it.
+pub fn changes_for(options: &VolumeOptions, volume: Uuid, key: Option<&XtsKey>) -> Result<Vec<Change>, ManagerError> {
+    let Some(mut site) = options.view_place()?.site(&options.etcd) else { return Ok(Vec::new()) };
+    let Some((_, SharedSettings { own, mut inherited })) = read(&mut *site, volume, key)? else {
+        return Ok(Vec::new());
+    };
+    if defaults_of(options)?.contains_key("backup") {
+        inherited.clear();
+    }
+    inherited.extend(own);
+    inherited.retain(|name, _| NAMES.contains(&name.as_str()) && (key.is_some() || !name.starts_with("backup")));
+    Ok(inherited.iter().map(|(name, value)| Change::set(name, value)).collect())
+}
+
+/// Reads the record of a volume: its time and its settings. `None` also for a record that the key does not open.
+fn read(
+    site: &mut dyn SiteStore,
+    volume: Uuid,
+    key: Option<&XtsKey>,
+) -> Result<Option<(u64, SharedSettings)>, ManagerError> {
+    let Some(content) = site.get(RecordKind::Settings, &volume.to_string())? else { return Ok(None) };
+    let open = |record: Record| {
+        let mut bytes = STANDARD.decode(record.settings).ok()?;
+        if let Some(key) = key {
+            bytes = Wrapping { key, volume, context: CONTEXT }.unwrap(&bytes)?.to_vec();
+        }
+        Some((record.changed_ms, serde_json::from_slice(&bytes).ok()?))
+    };
+    let opened = serde_json::from_slice(&content).ok().and_then(open);
+    if opened.is_none() {
+        log::warn!("the stored settings of volume {volume} are damaged or forged, and are not used");
+    }
+    Ok(opened)
+}
+
+impl SharedSettings {
+    fn seal(&self, volume: Uuid, key: Option<&XtsKey>) -> Vec<u8> {
+        let mut json = serde_json::to_vec(self).expect("a record of strings");
+        let Some(key) = key else { return json };
+        json.resize(json.len().next_multiple_of(WRAPPED_BLOCK_BYTES), b' ');
+        Wrapping { key, volume, context: CONTEXT }.wrap(&json)
+    }
+}
+
+fn defaults_of(options: &VolumeOptions) -> Result<Settings, ManagerError> {
+    options.defaults.as_deref().map_or_else(|| Ok(Settings::new()), defaults::read)
+}
+
+fn shared_among(settings: &Settings) -> BTreeMap<String, String> {
+    let shared = settings.iter().filter(|(name, _)| NAMES.contains(&name.as_str()));
+    shared.map(|(name, setting)| (name.clone(), setting.value.clone())).collect()
+}
+
+/// The settings that follow a disk.
+const NAMES: &[&str] = &[
+    "backup",
+    "backup-keep",
+    "backup-verify",
+    "backup-group",
+    "backup-freeze",
+    "backup-thaw",
+    "iops",
+    "iops-burst",
+    "bandwidth",
+    "bandwidth-burst",
+    "burst-time",
+    "scrub-every",
+    "scrub-rate",
+    "scrub-repair",
+    "on-full",
+    "below-min",
+    "peer-timeout",
+    "stop-timeout",
+    "discard-granularity",
+    "queues",
+    "fill-after",
+    "resync-rate-min",
+    "resync-rate-max",
+];
+const CONTEXT: &[u8] = b"settings";
+const WRAPPED_BLOCK_BYTES: usize = 8;

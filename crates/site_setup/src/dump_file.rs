@@ -1,0 +1,99 @@
+//! The dump of the site's etcd that each host keeps beside its copies, so that any one drive can rebuild etcd.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::thread::{self, JoinHandle};
+
+use serde::{Deserialize, Serialize};
+
+use crate::error::of_file;
+use crate::{SiteError, SiteNode, files};
+use admin::client::replica_status;
+use block_io::replace::OWNER_ONLY;
+use disk_format::checksum;
+use replication_io::replica::leftover::copies_in;
+use view_store::dump::Dump;
+
+/// The content of the file: JSON with a checksum.
+#[derive(Serialize, Deserialize)]
+pub struct DumpFile {
+    /// The node that has written the file.
+    pub node: SiteNode,
+    pub dump: Dump,
+    /// True if the dump was read from a member after etcd had stopped changing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_from_member: bool,
+}
+
+/// Keeps the file up to date, on a thread of its own, as the drive may hang.
+#[derive(Default)]
+pub(crate) struct DumpKeeper {
+    writing: Option<JoinHandle<Result<Option<Dump>, SiteError>>>,
+    /// What the file had after the last attempt.
+    kept: Option<Dump>,
+}
+
+impl DumpFile {
+    /// The path of the file in the folder of a replica's copies.
+    pub fn path(root: &Path) -> PathBuf {
+        root.join(".site-dump.json")
+    }
+
+    /// Reads a file. `None` if it does not exist or is damaged.
+    pub fn read(path: &Path) -> Result<Option<DumpFile>, SiteError> {
+        let content = match std::fs::read(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            read => read.map_err(of_file(path))?,
+        };
+        let parsed = checksum::verify(&content).ok().and_then(|()| serde_json::from_slice(&content).ok());
+        if parsed.is_none() {
+            log::warn!("{} is damaged, and is not used", path.display());
+        }
+        Ok(parsed)
+    }
+
+    pub(crate) fn write(&self, path: &Path) -> Result<(), SiteError> {
+        files::write_bytes(path, &checksum::render(self), OWNER_ONLY)
+    }
+}
+
+impl DumpKeeper {
+    /// The content of the file.
+    pub fn kept(&self) -> Option<&Dump> {
+        self.kept.as_ref()
+    }
+
+    /// Begins to store a dump, unless the file has it. Without a dump, only reads the file. Returns the error of the
+    /// attempt before.
+    pub fn keep(&mut self, root: PathBuf, node: &SiteNode, dump: Option<&Dump>) -> Result<(), SiteError> {
+        let mut earlier = Ok(());
+        if let Some(ended) = self.writing.take_if(|writing| writing.is_finished()) {
+            earlier = ended.join().unwrap_or(Ok(None)).map(|kept| self.kept = kept);
+        }
+        let is_kept =
+            |kept: &Dump| dump.is_none_or(|dump| (dump.cluster, dump.revision) == (kept.cluster, kept.revision));
+        if self.writing.is_none() && !self.kept.as_ref().is_some_and(is_kept) {
+            let file = dump.map(|dump| DumpFile { node: node.clone(), dump: dump.clone(), is_from_member: false });
+            let path = DumpFile::path(&root);
+            let started = thread::Builder::new().name("dump".to_owned()).spawn(move || update(&root, file));
+            self.writing = Some(started.map_err(of_file(&path))?);
+        }
+        earlier
+    }
+}
+
+/// Replaces the file, and returns its content. What etcd has lost of the volumes with a copy here stays in the file.
+fn update(root: &Path, new: Option<DumpFile>) -> Result<Option<Dump>, SiteError> {
+    let path = DumpFile::path(root);
+    let earlier = DumpFile::read(&path)?.map(|file| file.dump);
+    // The replica knows whether its drive is mounted.
+    let has_drive = matches!(replica_status(root), Ok(Some(status)) if status.drive_fault.is_none());
+    let Some(mut file) = new.filter(|_| has_drive) else { return Ok(earlier) };
+    if let Some(earlier) = &earlier {
+        for (volume, _) in copies_in(root).map_err(of_file(root))? {
+            file.dump.keep_from(earlier, volume);
+        }
+    }
+    file.write(&path)?;
+    Ok(Some(file.dump))
+}

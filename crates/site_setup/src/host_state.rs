@@ -1,0 +1,64 @@
+//! What each host says of itself in the site's etcd, so that the hosts can wait for each other.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{SiteError, SiteFiles, SiteNode, files, secrets, trust};
+use model::NodeName;
+use tls::certificate::Certificate;
+use view_store::dump::Dump;
+use view_store::site::{RecordKind, SiteStore};
+
+/// The record that a host stores under the name of its node. A host of release 0.8.0 has none.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct HostState {
+    /// The address that the node's certificate needs.
+    pub address: String,
+    /// The node's certificate, in PEM.
+    pub certificate: String,
+    /// The serial numbers of all certificates that the node has had.
+    pub serials: BTreeSet<String>,
+    /// The keys of the authorities that the host and its running etcd trust.
+    pub trusts: BTreeSet<String>,
+    /// True if the host has the authority's key.
+    pub can_sign: bool,
+    /// True if the host's etcd has worked as a member, the last time that it was one.
+    pub is_proven: bool,
+    pub is_restart_due: bool,
+}
+
+impl HostState {
+    pub fn of(dump: &Dump, node: &NodeName) -> Option<HostState> {
+        serde_json::from_str(dump.record(RecordKind::HostState, node.as_str())?).ok()
+    }
+
+    pub fn read(store: &mut dyn SiteStore, node: &NodeName) -> Result<Option<HostState>, SiteError> {
+        let content = store.get(RecordKind::HostState, node.as_str())?;
+        Ok(content.and_then(|content| serde_json::from_slice(&content).ok()))
+    }
+
+    /// Brings the state up to date with this host's files.
+    pub fn refresh(&mut self, files: &SiteFiles, node: &SiteNode) -> Result<(), SiteError> {
+        let certificate = secrets::own_certificate(files)?;
+        self.address = node.address.to_string();
+        self.serials.insert(certificate.serial);
+        self.certificate = certificate.pem;
+        self.can_sign = secrets::has_authority(files)?;
+        self.is_restart_due = files::exists(&files.restart_due())?;
+        if !self.is_restart_due {
+            self.trusts = trust::trusted(files)?.into_iter().map(|authority| authority.key_id).collect();
+        }
+        Ok(())
+    }
+
+    pub fn store(&self, store: &mut dyn SiteStore, node: &NodeName) -> Result<(), SiteError> {
+        let content = serde_json::to_vec(self).expect("a record of strings");
+        Ok(store.put(RecordKind::HostState, node.as_str(), &content)?)
+    }
+
+    pub fn certificate(&self) -> Option<Certificate> {
+        Certificate::parse(&self.certificate)
+    }
+}

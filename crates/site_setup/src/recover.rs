@@ -1,0 +1,332 @@
+//! Builds a new etcd on this host, after the site has lost its majority or all of etcd.
+//!
+//! The content comes from the newest [dump](crate::dump_file), and each view is checked against the copies that answer.
+//! Nodes that do not answer are removed. The other hosts follow by themselves, when they hear the [news](crate::news).
+//!
+//! Invariant: no other host sees the new etcd before it is complete, and no copy is changed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use uuid::Uuid;
+
+use crate::disks::{self, Refresh};
+use crate::dump_file::DumpFile;
+use crate::error::of_file;
+use crate::files::SiteLock;
+use crate::local_etcd::LocalEtcd;
+use crate::news::{Generation, News};
+use crate::record::{HostRecord, Stage};
+use crate::roster::Roster;
+use crate::{SiteError, SiteFiles, SiteNode, checks, install, relocate, renew, secrets};
+use host_disks::Host;
+use manager::durable::remove_durably;
+use manager::upkeep::hosts::{HostSite, label};
+use manager::upkeep::{Node, Site, Standing};
+use model::{NodeName, View};
+use replication_io::recovery::{self, Freshness, NodeAnswer, RecoveryError};
+use replication_io::replica::leftover::copies_in;
+use replication_io::{each, transport};
+use tls::Configs;
+use view_store::dump::Dump;
+use view_store::site::{NodeRecord, NodeState, RecordKind};
+
+/// A recovery that has not changed the site yet.
+pub struct Recovery {
+    record: HostRecord,
+    /// The content of the new etcd.
+    dump: Dump,
+    /// The content of the old one.
+    found: DumpFile,
+    pub survivors: Vec<NodeName>,
+    /// The nodes that do not answer, and are given up.
+    pub lost: Vec<NodeName>,
+    pub disks: Vec<RecoveredDisk>,
+    _lock: SiteLock,
+}
+
+/// A volume, and what becomes of it.
+pub struct RecoveredDisk {
+    pub volume: Uuid,
+    pub label: String,
+    pub fate: Fate,
+    /// The number of copies before the recovery.
+    pub wanted_copies: usize,
+    /// True if the node that has served the disk is given up.
+    pub has_lost_host: bool,
+}
+
+/// What becomes of a volume.
+pub enum Fate {
+    /// The volume keeps all its copies.
+    Whole,
+    /// The volume goes on with the copies on these nodes. One of them was in sync, as far as the survivors know.
+    Reduced(Vec<NodeName>),
+    /// The volume goes on from the outdated copy on this node, which has all writes up to this time, in seconds since 1970.
+    Salvaged { node: NodeName, complete_s: u64 },
+    /// No copy answers. The view stays as it was.
+    NoCopy,
+    /// The copies disagree. The view stays as it was, and a person has to choose.
+    Undecided(RecoveryError),
+}
+
+/// Asks the nodes and their copies, and plans the recovery. `moved` are the nodes that have a new address.
+///
+/// A host that has only a node's drive is set up as that node first.
+pub fn prepare(host: &Host, moved: &[SiteNode]) -> Result<Recovery, SiteError> {
+    host.systemd.check_running()?;
+    let files = SiteFiles::new(&host.root);
+    let lock = files.lock()?;
+    let record = match HostRecord::read(&files)? {
+        Some(record) => record,
+        None => take_place_of_drive(host, moved)?,
+    };
+    record.stage.check_allows(Some("recover"))?;
+    if record.stage == Stage::Member && has_majority(host) {
+        return Err(SiteError::HasMajority);
+    }
+    let record = relocate::move_own_services(host, record, moved)?;
+    plan(host, record, moved, lock)
+}
+
+pub(crate) fn has_majority(host: &Host) -> bool {
+    let survey = || Ok::<_, SiteError>(install::membership(&install::options_of_services(host)?)?.survey()?);
+    // One look may fall into an election.
+    (0..2).any(|_| survey().is_ok_and(|survey| survey.has_majority))
+}
+
+/// Makes this host the node whose drive it has.
+fn take_place_of_drive(host: &Host, moved: &[SiteNode]) -> Result<HostRecord, SiteError> {
+    let files = SiteFiles::new(&host.root);
+    let path = DumpFile::path(&host.root.replica_root());
+    let Some(DumpFile { node, .. }) = DumpFile::read(&path)? else { return Err(SiteError::NoDump { path }) };
+    let node = moved.iter().find(|moved| moved.name == node.name).cloned().unwrap_or(node);
+    if !node.address.is_local() {
+        return Err(SiteError::DriveOfOtherAddress { node });
+    }
+    checks::check_no_defaults_by_hand(&files)?;
+    LocalEtcd::new(host, &node).check_free()?;
+    let record = HostRecord::new(&node, Stage::Recovering);
+    record.write(&files)?;
+    Ok(record)
+}
+
+pub(crate) fn plan(host: &Host, record: HostRecord, moved: &[SiteNode], lock: SiteLock) -> Result<Recovery, SiteError> {
+    start_own_replica(host, &record)?;
+    let (found, freshness) = newest_dump(host)?;
+    let mut dump = found.clone();
+    for node in moved.iter().chain([&record.node]) {
+        let earlier = HostSite::of_dump(dump.clone()).nodes()?.remove(&node.name);
+        if earlier.is_none() && *node != record.node {
+            return Err(SiteError::UnknownNode { node: node.name.clone() });
+        }
+        set_node(&mut dump, &node.name, &install::node_record(node, None, earlier));
+    }
+    check_no_later_generation(host, &record, &dump)?;
+    let configs = install::options_of_services(host)?.certificate()?.current();
+    let Inquest { site, mut answers } = Inquest::hold(&mut dump, &configs)?;
+    let silent: BTreeSet<&NodeName> =
+        site.nodes.iter().filter(|(_, node)| node.is_silent()).map(|(name, _)| name).collect();
+
+    let volumes: BTreeSet<Uuid> = dump.volumes().chain(answers.keys().copied()).collect();
+    let mut disks = Vec::new();
+    for volume in volumes {
+        disks.extend(recover_volume(
+            &mut dump,
+            freshness,
+            volume,
+            answers.remove(&volume).unwrap_or_default(),
+            &site,
+            &silent,
+        ));
+    }
+    disks.sort_by(|one, other| one.label.cmp(&other.label));
+    let mut survivors = Vec::new();
+    let mut lost = Vec::new();
+    for (name, node) in site.nodes.iter().filter(|(_, node)| node.standing != Standing::Gone) {
+        if node.is_silent() {
+            set_node(&mut dump, name, &record_of(node, NodeState::Removed));
+            lost.push(name.clone());
+        } else {
+            survivors.push(name.clone());
+        }
+    }
+    if !survivors.contains(&record.node.name) {
+        return Err(SiteError::OwnReplicaSilent);
+    }
+    let found = DumpFile { node: record.node.clone(), dump: found, is_from_member: freshness == Freshness::Current };
+    Ok(Recovery { record, dump, found, survivors, lost, disks, _lock: lock })
+}
+
+impl Recovery {
+    /// Replaces etcd, and starts this host's services.
+    pub fn carry_out(self, host: &Host) -> Result<(), SiteError> {
+        let Recovery { mut record, mut dump, found, _lock: lock, .. } = self;
+        let files = SiteFiles::new(&host.root);
+        let node = record.node.clone();
+        let etcd = LocalEtcd::new(host, &node);
+        let generation = record.generation.max(Generation::of(&found.dump)).next();
+        generation.store_in(&mut dump);
+        found.write(&files.recovery_dump())?;
+        if record.stage == Stage::Member {
+            etcd.vacate()?;
+            record.stage = Stage::Recovering;
+            record.write(&files)?;
+        }
+        let mut options = install::options_of_services(host)?;
+        options.view = Some(etcd.found_unseen(generation)?);
+        install::membership(&options)?.database().load(&dump)?;
+
+        install::write_defaults(&files, &format!("etcd:{}", node.client_url()))?;
+        disks::order(host, Refresh::ReloadOrRestart)?;
+        HostRecord { generation, ..HostRecord::new(&node, Stage::Member) }.write(&files)?;
+        etcd.open_to_all()?;
+        remove_durably(&files.recovery_dump()).map_err(of_file(&files.recovery_dump()))?;
+        disks::refresh_if_due(host)?;
+        drop(lock);
+        install::start_services(host)
+    }
+}
+
+/// Gives this host a valid certificate and its settings, if it lacks them, and starts its replica.
+fn start_own_replica(host: &Host, record: &HostRecord) -> Result<(), SiteError> {
+    let files = SiteFiles::new(&host.root);
+    let node = &record.node;
+    if secrets::own_certificate(&files).is_err() {
+        secrets::create_missing_authority(&files)?;
+        renew::renew_own(&files, node)?;
+    }
+    renew::renew_own_if_due(&files, node)?;
+    if install::view_in_defaults(&files)?.is_none() {
+        LocalEtcd::new(host, node).take_over()?;
+        install::write_replica_settings(&files, node)?;
+        install::write_defaults(&files, &format!("etcd:{}", node.client_url()))?;
+    }
+    install::start_replica(host, node)
+}
+
+/// The newest content of the old etcd that its members, this host's drive or an interrupted recovery have.
+fn newest_dump(host: &Host) -> Result<(Dump, Freshness), SiteError> {
+    let root = host.root.replica_root();
+    let mut dumps = install::membership(&install::options_of_services(host)?)?.database().dumps_of_members();
+    let mut freshness = if dumps.is_empty() { Freshness::Lagging } else { Freshness::Current };
+    dumps.extend(DumpFile::read(&DumpFile::path(&root))?.map(|file| file.dump));
+    if let Some(file) = DumpFile::read(&SiteFiles::new(&host.root).recovery_dump())? {
+        freshness = if file.is_from_member { Freshness::Current } else { freshness };
+        dumps.push(file.dump);
+    }
+    dumps.sort_by_key(|dump| (Generation::of(dump), dump.revision));
+    let mut newest = dumps.pop().unwrap_or_default();
+    for (volume, _) in copies_in(&root).unwrap_or_default() {
+        dumps.iter().rev().for_each(|earlier| newest.keep_from(earlier, volume));
+    }
+    Ok((newest, freshness))
+}
+
+/// Fails if another host has recovered the site already.
+fn check_no_later_generation(host: &Host, record: &HostRecord, dump: &Dump) -> Result<(), SiteError> {
+    let roster = Roster::of(dump.clone())?;
+    let others = roster.present().filter(|name| **name != record.node.name).cloned().collect();
+    let Some(news) = News::ask(host, &roster, others)? else { return Ok(()) };
+    let is_later = news.generation > record.generation.max(Generation::of(dump));
+    if is_later || news.removed.contains(&record.node.name) { Err(SiteError::RecoveredElsewhere) } else { Ok(()) }
+}
+
+/// The nodes, and what their copies say of themselves.
+struct Inquest {
+    site: Site,
+    answers: BTreeMap<Uuid, Vec<NodeAnswer>>,
+}
+
+impl Inquest {
+    /// Asks the nodes of a dump. Nodes that only a copy names are asked, too, and added to the dump.
+    fn hold(dump: &mut Dump, configs: &Configs) -> Result<Inquest, SiteError> {
+        loop {
+            let mut site = HostSite::of_dump(dump.clone()).read()?.site;
+            site.survey(configs);
+            let mut answers: BTreeMap<Uuid, Vec<NodeAnswer>> = BTreeMap::new();
+            let examined = each(site.nodes.iter().collect(), |(name, node)| examine_all(name, node, configs));
+            for (volume, answer) in examined.into_iter().flatten() {
+                answers.entry(volume).or_default().push(answer);
+            }
+            let copies = answers.values().flatten().flat_map(|answer| &answer.result);
+            let members = copies.flat_map(|copy| copy.view.present());
+            let unknown: Vec<_> = members.filter(|member| !site.nodes.contains_key(&member.node)).collect();
+            if unknown.is_empty() {
+                return Ok(Inquest { site, answers });
+            }
+            for member in unknown {
+                let node = Node::new(member.address.clone(), member.zone.clone(), Standing::Open);
+                set_node(dump, &member.node, &record_of(&node, NodeState::Active));
+            }
+        }
+    }
+}
+
+fn examine_all(name: &NodeName, node: &Node, configs: &Configs) -> Vec<(Uuid, NodeAnswer)> {
+    let examine = |&volume: &Uuid| {
+        let result = transport::examine(&node.address, name, configs, volume, Instant::now() + ANSWER_TIME);
+        (volume, NodeAnswer { node: name.clone(), result: result.map(|(examination, _)| examination) })
+    };
+    node.inventory().iter().flat_map(|inventory| inventory.copies.keys()).map(examine).collect()
+}
+
+/// Puts the view with which a volume goes on into the dump. Returns `None` for a deleted volume.
+fn recover_volume(
+    dump: &mut Dump,
+    freshness: Freshness,
+    volume: Uuid,
+    mut answers: Vec<NodeAnswer>,
+    site: &Site,
+    lost: &BTreeSet<&NodeName>,
+) -> Option<RecoveredDisk> {
+    let stored = dump.view(volume);
+    let newest = recovery::newest_view(stored.as_ref(), &answers)?.clone();
+    if stored.as_ref().is_some_and(View::is_deleted) {
+        return None;
+    }
+    answers.retain(|answer| newest.member_on(&answer.node).is_some());
+    let fate = match recovery::rebuild(stored.as_ref(), freshness, &answers, |node| lost.contains(node)) {
+        Ok(rebuilt) => {
+            let view = with_new_addresses(rebuilt.view, site);
+            dump.set_view(&view);
+            match rebuilt.salvaged {
+                Some(node) => {
+                    let copy =
+                        answers.iter().filter(|answer| answer.node == node).flat_map(|answer| &answer.result).next();
+                    Fate::Salvaged { complete_s: copy.map_or(0, |copy| copy.noted_s), node }
+                }
+                None if view.present().count() == newest.present().count() => Fate::Whole,
+                None => Fate::Reduced(view.present().map(|member| member.node.clone()).collect()),
+            }
+        }
+        Err(RecoveryError::Nobody { .. }) => Fate::NoCopy,
+        Err(disagreement) => Fate::Undecided(disagreement),
+    };
+    let has_lost_host = !newest.is_kept && newest.home_node().is_some_and(|node| lost.contains(node));
+    Some(RecoveredDisk { volume, label: label(&newest), fate, wanted_copies: newest.wanted_copies(), has_lost_host })
+}
+
+/// The next view, with the present addresses of members that have moved. The same view if none has.
+fn with_new_addresses(view: View, site: &Site) -> View {
+    let mut next = recovery::renumbered(&view);
+    for member in &mut next.members {
+        if let Some(node) = site.nodes.get(&member.node)
+            && node.left_addresses.contains(&member.address)
+        {
+            member.address.clone_from(&node.address);
+        }
+    }
+    if next.members == view.members { view } else { next }
+}
+
+fn record_of(node: &Node, state: NodeState) -> NodeRecord {
+    let Node { address, left_addresses, zone, .. } = node.clone();
+    NodeRecord { address, left_addresses, zone, state }
+}
+
+fn set_node(dump: &mut Dump, name: &NodeName, record: &NodeRecord) {
+    dump.set_record(RecordKind::Node, name.as_str(), serde_json::to_string(record).expect("a record of strings"));
+}
+
+const ANSWER_TIME: Duration = Duration::from_secs(5);

@@ -1,0 +1,107 @@
+//! Moves hosts to new addresses.
+//!
+//! Members of etcd find each other by addresses that only a majority can change. If the hosts that have moved leave no
+//! majority, the last of them [builds etcd anew](crate::recover), and gives nothing up.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crate::disks::{self, Refresh};
+use crate::dump_file::DumpFile;
+use crate::local_etcd::LocalEtcd;
+use crate::node::{CLIENT_PORT, HostAddress, client_urls_in, view_of};
+use crate::record::{HostRecord, Stage};
+use crate::recover::{self, Fate};
+use crate::roster::Roster;
+use crate::{SiteError, SiteFiles, SiteNode, install, renew};
+use host_disks::Host;
+use manager::settings_edit::Change;
+use model::NodeName;
+
+/// How far a move has come.
+pub enum Moved {
+    /// The site knows this host's new address.
+    Done,
+    /// etcd has no majority, and these nodes do not answer at their addresses.
+    Awaits(Vec<NodeName>),
+}
+
+/// Gives nodes new addresses, of which this host may be one.
+pub fn relocate(host: &Host, moved: &[SiteNode]) -> Result<Moved, SiteError> {
+    host.systemd.check_running()?;
+    let files = SiteFiles::new(&host.root);
+    let lock = files.lock()?;
+    let record = HostRecord::read(&files)?.ok_or(SiteError::NoSite)?;
+    record.stage.check_allows(Some("recover"))?;
+    let record = move_own_services(host, record, moved)?;
+    let deadline = Instant::now() + MAJORITY_TIME;
+    while record.stage == Stage::Member && Instant::now() < deadline {
+        if recover::has_majority(host) {
+            install::enter_node(host, &record.node, None)?;
+            drop(lock);
+            install::start_services(host)?;
+            return Ok(Moved::Done);
+        }
+        thread::sleep(LOOK_INTERVAL);
+    }
+    let recovery = recover::plan(host, record, moved, lock)?;
+    if !recovery.lost.is_empty() {
+        return Ok(Moved::Awaits(recovery.lost));
+    }
+    if recovery.disks.iter().any(|disk| matches!(disk.fate, Fate::Reduced(_) | Fate::Salvaged { .. })) {
+        return Err(SiteError::MoveLoses);
+    }
+    recovery.carry_out(host)?;
+    Ok(Moved::Done)
+}
+
+/// Has this host's services listen on the address that `moved` gives its node, and look for etcd at the new addresses.
+pub(crate) fn move_own_services(host: &Host, earlier: HostRecord, moved: &[SiteNode]) -> Result<HostRecord, SiteError> {
+    let files = SiteFiles::new(&host.root);
+    let node = moved.iter().find(|node| node.name == earlier.node.name).unwrap_or(&earlier.node).clone();
+    if !node.address.is_local() {
+        return Err(SiteError::OtherAddress { address: node.address });
+    }
+    if moved.is_empty() {
+        return Ok(earlier);
+    }
+    follow_in_defaults(host, &earlier.node, moved)?;
+    if node == earlier.node {
+        return Ok(earlier);
+    }
+    renew::renew_own_if_due(&files, &node)?;
+    install::write_replica_settings(&files, &node)?;
+    LocalEtcd::new(host, &node).listen_anew()?;
+    install::service(host, "sealblk-replica").restart()?;
+    let record = HostRecord { node, ..earlier };
+    record.write(&files)?;
+    Ok(record)
+}
+
+/// Replaces the addresses of moved nodes in the setting `view`.
+fn follow_in_defaults(host: &Host, own: &SiteNode, moved: &[SiteNode]) -> Result<(), SiteError> {
+    let Some(view) = install::view_in_defaults(&SiteFiles::new(&host.root))? else { return Ok(()) };
+    let dump = DumpFile::read(&DumpFile::path(&host.root.replica_root()))?.map(|file| file.dump);
+    let roster = Roster::of(dump.unwrap_or_default())?;
+    let mut urls = client_urls_in(&view);
+    for node in moved {
+        let known = roster.nodes.get(&node.name);
+        if node.name == own.name {
+            urls.remove(&own.client_url());
+        } else if let Some(earlier) = known.and_then(|known| HostAddress::of_endpoint(&known.address)) {
+            urls.remove(&earlier.url(CLIENT_PORT));
+        } else if !roster.nodes.is_empty() {
+            return Err(SiteError::UnknownNode { node: node.name.clone() });
+        }
+    }
+    urls.extend(moved.iter().map(SiteNode::client_url));
+    if urls != client_urls_in(&view) {
+        disks::order(host, Refresh::ReloadOrRestart)?;
+        install::change_settings(&host.root.defaults(), &[Change::set("view", view_of(urls))])?;
+    }
+    Ok(())
+}
+
+/// How long etcd may take to start and to elect a leader.
+const MAJORITY_TIME: Duration = Duration::from_secs(10);
+const LOOK_INTERVAL: Duration = Duration::from_millis(500);

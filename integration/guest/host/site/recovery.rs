@@ -1,0 +1,86 @@
+//! The worst days of a site: most of its hosts are lost, or all of etcd, or all but one drive.
+
+use support::guest::Guest;
+use support::pattern::pattern;
+
+use super::hosts::{A, B, C, D, Site, patiently};
+
+#[test]
+fn survivor_recovers_the_site_and_the_lost_hosts_rejoin() {
+    let mut site = Site::of_three();
+    site.add_disk(A, "own");
+    site.add_disk(B, "other");
+    site.run(B, "echo 'backup: /srv' >>/etc/sealblk/defaults.yaml; echo 'iops: 777' >>/etc/sealblk/disks/other.yaml");
+    patiently("dump with the settings", || {
+        site.hosts[A].run("cat /var/lib/sealblk/.site-dump.json").contains("settings/")
+    });
+    assert!(site.fail(A, "sealblk site recover --yes").contains("nothing to recover"));
+    let load = site.load(A, "own");
+    site.hosts[B].cut_power();
+    site.hosts[C].cut_power();
+    patiently("advice to recover", || site.remedies(A).iter().any(|remedy| remedy.starts_with("sealblk site recover")));
+
+    let asked = site.output(A, "sealblk site recover");
+    assert!(!asked.status.success() && String::from_utf8_lossy(&asked.stdout).contains("GIVEN UP: node-b, node-c"));
+    assert!(site.hosts[A].is_killed_at("fsync", 12, "sealblk site recover --yes"));
+    site.run(A, "sealblk site recover --yes");
+    load.await_progress();
+    site.assert_has_data(A, "other");
+    assert!(site.run(A, "cat /etc/sealblk/disks/other.yaml").ends_with("backup: /srv\niops: 777\n"));
+    site.run(A, "sed -i /^backup:/d /etc/sealblk/disks/other.yaml");
+    Guest::connect(&site.socket(A, "other")).write(0, &pattern(9, 4096));
+    site.await_well(&[A]);
+
+    // Together they have a majority of the old etcd.
+    for host in [B, C] {
+        site.hosts[host].0.boot_again_in_any_state();
+        site.connect(host);
+    }
+    for host in [B, C] {
+        patiently("notice of the recovery", || {
+            site.remedies(host).iter().any(|one| one.starts_with("sealblk site invite"))
+        });
+    }
+    patiently("end of the old disk", || site.hosts[B].run("systemctl is-active sealblk@other || true") != "active\n");
+    for host in [B, C] {
+        site.hosts[host].run("systemctl start ssh");
+        site.run(A, &site.remedy(host, "sealblk site invite"));
+    }
+    assert_eq!(site.voters(A), "node-a node-b node-c");
+    site.run(A, &site.remedy(A, "sealblk disk set own"));
+    site.run(A, &site.remedy(A, "sealblk disk set other"));
+    site.run(B, "sealblk disk detach other");
+    site.await_well(&[A, B, C]);
+    assert!(Guest::connect(&site.socket(A, "other")).read(0, 4096) == pattern(9, 4096));
+    load.finish();
+}
+
+#[test]
+fn lost_etcd_is_rebuilt_from_the_drives_and_one_drive_is_enough() {
+    let mut site = Site::of_three();
+    site.add_disk(A, "running");
+    site.add_disk(B, "detached");
+    site.run(B, "sealblk disk snapshot detached@kept && sealblk disk detach detached && rm -f /etc/sealblk/keys/*");
+    let load = site.load(A, "running");
+    patiently("dump with the snapshot", || site.hosts[C].run("cat /var/lib/sealblk/.site-dump.json").contains("kept"));
+    for host in [A, B, C] {
+        site.hosts[host].run("systemctl stop etcd && rm -r /var/lib/etcd/*");
+    }
+    assert!(!site.run(C, "sealblk site recover --yes").contains("GIVEN UP"));
+    site.await_well(&[A, B, C]);
+    assert_eq!(site.voters(A), "node-a node-b node-c");
+    site.run(A, "sealblk disk snapshot running@later && sealblk disk attach detached");
+    site.assert_has_data(A, "detached");
+    load.finish();
+
+    site.run(
+        C,
+        "tar -cS /var/lib/sealblk /etc/sealblk/wrapping-key.yaml /etc/sealblk/authority | ssh 10.0.0.4 'cat >/saved'",
+    );
+    for host in [A, B, C] {
+        site.hosts[host].cut_power();
+    }
+    site.run(D, "tar -xf /saved -C / && sealblk site recover 10.0.0.4 --yes");
+    site.assert_has_data(D, "detached");
+    site.await_well(&[D]);
+}

@@ -1,0 +1,31 @@
+//! What an earlier release does not know of a site that `sealblk site` has set up.
+
+use super::{Obstacle, Release, Remedy};
+use crate::cli::CliError;
+use crate::cli::disk::host::this_host;
+use site_setup::SiteFiles;
+use site_setup::dump_file::DumpFile;
+use site_setup::node::HostAddress;
+use site_setup::record::{HostRecord, Stage};
+
+pub(super) fn obstacles(release: Release) -> Result<Vec<Obstacle>, CliError> {
+    let root = this_host().root;
+    let record = HostRecord::read(&SiteFiles::new(&root))?;
+    let Some(record) = record.filter(|_| release < Release::minor(9)) else { return Ok(Vec::new()) };
+    let mut obstacles = Vec::new();
+    let mut add = |what: &str, advice: &str| {
+        let what = format!("{release} cannot {what}");
+        obstacles.push(Obstacle { subject: "the site".to_owned(), what, remedy: Remedy::ByHand(advice.to_owned()) });
+    };
+    if record.stage == Stage::Recovering {
+        add("finish a recovery", "run `sealblk site recover`");
+    }
+    let dump = DumpFile::read(&DumpFile::path(&root.replica_root()))?.map(|file| file.dump).unwrap_or_default();
+    if matches!(record.node.address, HostAddress::Name(_)) || site_setup::node::has_host_names(&dump) {
+        add("look after hosts that have a name as their address", "give each an IP address with `sealblk site move`");
+    }
+    if !site_setup::replace_ca::awaited(dump).is_empty() {
+        add("finish the replacement of the authority", "run `sealblk site replace-ca`");
+    }
+    Ok(obstacles)
+}

@@ -1,0 +1,159 @@
+//! `sealblk site recover` and `site move`: the commands that may build the site's etcd anew.
+
+use std::str::FromStr;
+
+use clap::Args;
+
+use super::{node_address, report_etcd};
+use crate::cli::confirm::confirm;
+use crate::cli::disk::attach::attach_volumes;
+use crate::cli::disk::host::this_host;
+use crate::cli::volume::recover::time;
+use crate::cli::{CliError, output, table, usage};
+use host_disks::Host;
+use model::NodeName;
+use site_setup::dump_file::DumpFile;
+use site_setup::node::HostAddress;
+use site_setup::record::HostRecord;
+use site_setup::recover::{Fate, RecoveredDisk, Recovery};
+use site_setup::relocate::Moved;
+use site_setup::{SiteError, SiteFiles, SiteNode};
+
+#[derive(Args)]
+#[command(after_help = usage::examples(RECOVER_EXAMPLES))]
+pub struct RecoverArgs {
+    /// New address of a surviving node. Without NODE, that of this host
+    #[arg(value_name = "[NODE=]ADDRESS")]
+    moved: Vec<NewAddress>,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+}
+
+const RECOVER_EXAMPLES: &str = "  \
+  sealblk site recover
+  sealblk site recover node-a=10.1.0.1 --yes";
+
+#[derive(Args)]
+#[command(after_help = usage::examples(MOVE_EXAMPLES))]
+pub struct MoveArgs {
+    /// New address of a node. Without NODE, that of this host
+    #[arg(value_name = "[NODE=]ADDRESS", required = true)]
+    moved: Vec<NewAddress>,
+}
+
+const MOVE_EXAMPLES: &str = "  \
+  sealblk site move 10.0.0.13
+  sealblk site move node-a=10.1.0.1 node-b=10.1.0.2 node-c=10.1.0.3";
+
+/// The new address of a node.
+#[derive(Clone)]
+struct NewAddress {
+    /// `None` for this host's node.
+    node: Option<NodeName>,
+    address: HostAddress,
+}
+
+impl FromStr for NewAddress {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<NewAddress, String> {
+        let Some((node, address)) = text.split_once('=') else {
+            return Ok(NewAddress { node: None, address: node_address(text)? });
+        };
+        let node = node.parse::<NodeName>().map_err(|error| error.to_string())?;
+        Ok(NewAddress { node: Some(node), address: node_address(address)? })
+    }
+}
+
+pub fn recover(args: &RecoverArgs) -> Result<(), CliError> {
+    let host = this_host();
+    let recovery = site_setup::recover::prepare(&host, &nodes_of(&host, &args.moved)?)?;
+    output::show(&describe(&recovery))?;
+    confirm(args.yes, "Go on?")?;
+    let goes_on = |disk: &&RecoveredDisk| !matches!(disk.fate, Fate::NoCopy | Fate::Undecided(_));
+    let taken_over = recovery.disks.iter().filter(goes_on).filter(|disk| disk.has_lost_host);
+    let taken_over: Vec<_> = taken_over.map(|disk| (disk.volume, disk.label.clone())).collect();
+    let left_out = recovery.disks.len() - recovery.disks.iter().filter(goes_on).count();
+    let has_lost_nodes = !recovery.lost.is_empty();
+    recovery.carry_out(&host)?;
+    output::print("the site has a new etcd\n")?;
+    let attached = attach_volumes(&taken_over, None);
+    report_etcd()?;
+    if has_lost_nodes {
+        output::print(
+            "Invite new hosts, or the old ones. `sealblk status` then says how the disks get their copies back.\n",
+        )?;
+    }
+    attached?;
+    if left_out > 0 { Err(CliError::NotAllRecovered { disks: left_out }) } else { Ok(()) }
+}
+
+pub fn relocate(args: &MoveArgs) -> Result<(), CliError> {
+    let host = this_host();
+    let moved = site_setup::relocate::relocate(&host, &nodes_of(&host, &args.moved)?)?;
+    output::print(&format!("this host is {}\n", own_node(&host)?))?;
+    match moved {
+        Moved::Done => report_etcd(),
+        Moved::Awaits(nodes) => output::print(&format!(
+            "etcd has no majority yet. Give this command on {}, with the new addresses of all hosts. If they are gone for \
+             good, run `sealblk site recover`.\n",
+            list(&nodes)
+        )),
+    }
+}
+
+fn nodes_of(host: &Host, moved: &[NewAddress]) -> Result<Vec<SiteNode>, CliError> {
+    let mut nodes: Vec<SiteNode> = Vec::new();
+    for NewAddress { node, address } in moved.iter().cloned() {
+        let name = node.map_or_else(|| own_node(host).map(|own| own.name), Ok)?;
+        if nodes.iter().any(|other| other.name == name || other.address == address) {
+            return Err(CliError::usage("name each node and each address once"));
+        }
+        nodes.push(SiteNode { name, address });
+    }
+    Ok(nodes)
+}
+
+/// The node that this host is, or whose drive it has.
+fn own_node(host: &Host) -> Result<SiteNode, SiteError> {
+    if let Some(record) = HostRecord::read(&SiteFiles::new(&host.root))? {
+        return Ok(record.node);
+    }
+    let file = DumpFile::read(&DumpFile::path(&host.root.replica_root()))?;
+    file.map(|file| file.node).ok_or(SiteError::NoSite)
+}
+
+/// Says what a recovery keeps and what it gives up.
+fn describe(recovery: &Recovery) -> String {
+    let mut text = format!("The site goes on with {}, and with a new etcd.\n", list(&recovery.survivors));
+    if !recovery.lost.is_empty() {
+        text += &format!("These nodes do not answer, and are GIVEN UP: {}.\n", list(&recovery.lost));
+    }
+    let rows: Vec<_> = recovery.disks.iter().map(|disk| [format!("  {}", disk.label), describe_fate(disk)]).collect();
+    text += &table::format(&rows);
+    if !recovery.lost.is_empty() {
+        text += "Writes that only those nodes have are LOST. Make sure that they are off:\n\
+                 if they are only cut off, their VMs run on, and what they write is lost, too.\n";
+    }
+    text
+}
+
+fn describe_fate(disk: &RecoveredDisk) -> String {
+    let host = if disk.has_lost_host { ", and moves to this host" } else { "" };
+    match &disk.fate {
+        Fate::Whole => format!("keeps all its copies{host}"),
+        Fate::Reduced(nodes) => {
+            format!("keeps {} of {} copies, on {}{host}", nodes.len(), disk.wanted_copies, list(nodes))
+        }
+        Fate::Salvaged { node, complete_s } => {
+            format!("LOSES the writes after {}: only the outdated copy on {node} is left{host}", time(*complete_s))
+        }
+        Fate::NoCopy => "has NO COPY that answers: it needs one of its nodes, or a backup".to_owned(),
+        Fate::Undecided(reason) => format!("stays STOPPED until `sealblk disk restore-view`: {reason}"),
+    }
+}
+
+fn list(nodes: &[NodeName]) -> String {
+    nodes.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")
+}
