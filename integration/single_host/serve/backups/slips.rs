@@ -21,7 +21,8 @@ fn prune_keeps_the_pieces_of_vanished_backups_until_it_is_asked() {
 
     fs::remove_dir_all(archive.join("backups")).unwrap();
     let remedy = said.split_once("To delete them: sealblk ").unwrap().1.split_once("    #").unwrap().0;
-    assert!(succeed(&mut disk.command(remedy)).contains("deleted the pieces of 1 backup without a manifest"));
+    let said = String::from_utf8(succeed(&mut disk.command(remedy)).stdout).unwrap();
+    assert!(said.contains("deleted the pieces of 1 backup without a manifest"), "{said}");
     let owners = fs::read_dir(archive.join("pieces")).unwrap();
     assert_eq!(owners.flat_map(|owner| fs::read_dir(owner.unwrap().path()).unwrap()).count(), 0);
 }
