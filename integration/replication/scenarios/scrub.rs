@@ -6,7 +6,7 @@ use std::io;
 use std::os::unix::fs::{FileExt, symlink};
 use std::path::Path;
 use std::process::{Output, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use admin::messages::{FoundRange, ScrubLine, ScrubOutcome};
 use admin::volume_status::CopyState;
@@ -109,10 +109,12 @@ fn repair_of_a_snapshot_begins_an_edition_and_ordinary_life_does_not() {
         flip(&nodes, 1, FILLED + block * MIB, 1);
     }
     let before = nodes.view().number;
+    let began = Instant::now();
     let said = verify(&nodes, &["--repair"]);
     writer.process.kill();
     assert_eq!(said.outcome.map(|outcome| outcome.repaired_bytes), Some(8 * 4096), "{}", said.error);
-    let records_of_damage = 2;
+    // What was healed is recorded at once, every two seconds, and at the end.
+    let records_of_damage = 2 + began.elapsed().as_secs() / 2;
     assert!(nodes.view().number.0 <= before.0 + 2 + records_of_damage, "a view for each block");
     let second = edition(&nodes.view());
     assert_ne!(second, first);
