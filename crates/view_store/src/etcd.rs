@@ -174,7 +174,8 @@ impl EtcdViews {
     /// Reads the key from one endpoint.
     async fn ask(mut self, index: usize) -> Result<Reached, ViewStoreError> {
         let mut client = self.connect(index).await.map_err(|failure| self.unavailable(failure))?;
-        let stored = self.get(&mut client).await?;
+        let answer = tokio::time::timeout(FIRST_ANSWER_TIME, self.get(&mut client)).await;
+        let stored = answer.map_err(|_| self.unavailable(EtcdError("no member answers in time".into())))??;
         LAST_REACHED.store(index, Ordering::Relaxed);
         Ok(Reached { client, stored, seen: self.seen })
     }
@@ -418,6 +419,9 @@ const HEAD_START: Duration = Duration::from_millis(250);
 const CONNECT_TIME: Duration = Duration::from_secs(3);
 /// etcd needs less to answer that it has no quorum.
 const REQUEST_TIME: Duration = Duration::from_secs(8);
+/// The limit of a connection's first request. The two limits above leave out the TLS handshake, which a member that has
+/// started without a majority never answers.
+const FIRST_ANSWER_TIME: Duration = CONNECT_TIME.saturating_add(REQUEST_TIME);
 /// How often a change is repeated if the key has changed and the view has not.
 const TRIES_MAX: u32 = 5;
 const PAUSE_MIN: Duration = Duration::from_millis(250);

@@ -1,9 +1,10 @@
 //! Reads and fills all keys of a site in an etcd, and frees that etcd's space.
 
 use etcd_client::{AlarmAction, AlarmOptions, AlarmType, Client, CompactionOptions, GetOptions, Txn, TxnOp};
+use tokio::time::timeout;
 
-use super::EtcdViews;
 use super::site::PAGE_KEYS;
+use super::{EtcdViews, FIRST_ANSWER_TIME};
 use crate::ViewStoreError;
 use crate::dump::{Database, Dump};
 
@@ -57,7 +58,7 @@ impl Database for EtcdDatabase {
 
 async fn of_member(etcd: EtcdViews, url: String) -> Option<Dump> {
     let mut client = etcd.connect_to(&url, false).await.ok()?;
-    let dump = begin(&mut client, &etcd.key).await.ok()?;
+    let dump = timeout(FIRST_ANSWER_TIME, begin(&mut client, &etcd.key)).await.ok()?.ok()?;
     fill(&mut client, &etcd.key, dump).await.ok()
 }
 

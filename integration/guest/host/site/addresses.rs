@@ -17,7 +17,7 @@ fn one_host_and_then_all_hosts_move_under_a_guest() {
         site.hosts[host].run(&format!("ip address flush dev lan && ip address add 10.1.0.{}/24 dev lan", host + 1));
     }
     for host in [A, B, C] {
-        site.run(host, "sealblk site move node-a=10.1.0.1 node-b=10.1.0.2 node-c=10.1.0.3");
+        site.run(host, "timeout 75 sealblk site move node-a=10.1.0.1 node-b=10.1.0.2 node-c=10.1.0.3");
     }
     site.await_well(&[A, B, C]);
     assert_eq!(site.voters(B), "node-a node-b node-c");
