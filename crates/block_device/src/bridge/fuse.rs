@@ -102,7 +102,8 @@ impl Fuse {
             return match Errno::from_io_error(&error) {
                 Some(Errno::AGAIN) => Ok(Received::Nothing),
                 Some(Errno::INTR | Errno::NOENT) => Ok(Received::Answered),
-                Some(Errno::NODEV) => Ok(Received::End),
+                // Linux says ECONNABORTED if the file system ends while it takes a request from its queue.
+                Some(Errno::NODEV | Errno::CONNABORTED) => Ok(Received::End),
                 _ => Err(error),
             };
         }
