@@ -259,6 +259,16 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "`sealblk metrics` does not answer on {{ $labels.instance }}"
+- name: sealblk-host-status
+  rules:
+  # This covers each problem that has no rule of its own. Every host of a site finds the site's problems.
+  - alert: SealblkStatusBad
+    expr: max without (instance, subject) (sealblk_status_findings) > 0
+    for: 20m
+    labels: {severity: warning}
+    annotations:
+      summary: "`sealblk status` finds a problem of the kind {{ $labels.kind }}"
+      description: "Run `sealblk status`, which names each problem and its remedy."
 - name: sealblk-host-units
   rules:
   - alert: SealblkUnitStopped

@@ -48,6 +48,10 @@ pub fn request(bytes: &[u8]) -> bool {
     device::request::fuzz::parse(bytes)
 }
 
+pub fn site(bytes: &[u8]) -> bool {
+    manager::orders::site::fuzz::read_message(bytes) | site_setup::fuzz::read(bytes)
+}
+
 pub fn store(bytes: &[u8]) -> bool {
     disk_format::fuzz::load(bytes)
 }
@@ -83,6 +87,7 @@ mod tests {
         owner: 10,
         replication: 23,
         request: 6,
+        site: 12,
         store: 6,
         vhost: 3,
         views: 4,

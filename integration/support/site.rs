@@ -156,9 +156,18 @@ impl Site {
     }
 
     pub fn start_upkeep(&mut self, host: usize) {
+        self.upkeep[host] = Some(self.nodes.start(&format!("upkeep-{}", name(host)), &mut self.upkeep_command(host)));
+    }
+
+    /// The same for an upkeep that tries to escape: see [`escape`](super::escape).
+    pub fn start_upkeep_taken_over(&mut self, host: usize, folder: &Path) {
+        self.upkeep[host] = Some(self.nodes.start("upkeep", self.upkeep_command(host).env("SEALBLK_ESCAPE", folder)));
+    }
+
+    fn upkeep_command(&self, host: usize) -> Command {
         let (settings, run) = (self.settings(host), self.run_dir(host));
         let words = format!("upkeep --settings {} --metrics-dir {} {}", settings.display(), run.display(), self.policy);
-        self.upkeep[host] = Some(self.begin(host, &words));
+        self.command(host, &words)
     }
 
     /// Starts the replica and the upkeep of a host.

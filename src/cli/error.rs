@@ -64,6 +64,8 @@ pub enum CliError {
     #[error("found {}", counted(*.problems, "problem"))]
     NotWell { problems: usize },
     #[error(transparent)]
+    OnStatus(#[from] super::status::OnStatusError),
+    #[error(transparent)]
     Site(#[from] SiteError),
     /// `site recover` has named them.
     #[error("{disks} of the site's disks are not back yet: see `sealblk status`")]

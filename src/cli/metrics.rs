@@ -4,9 +4,10 @@ mod devices;
 mod disks;
 pub(super) mod duties;
 pub(super) mod etcd;
+pub(super) mod findings;
 mod looks;
 mod settings;
-mod state_file;
+pub(super) mod state_file;
 mod storage;
 pub(super) mod survey;
 pub(super) mod upkeep;
@@ -50,6 +51,11 @@ impl HostArgs {
     pub fn missing_dir(&self) -> Option<&Path> {
         let is_usual = |dir: &Path| dir == Path::new(SERVED) || dir == Path::new(VOLUMES);
         self.dirs.iter().map(PathBuf::as_path).find(|dir| !is_usual(dir) && matches!(dir.try_exists(), Ok(false)))
+    }
+
+    /// The first directory, in which `sealblk metrics` looks for state files.
+    pub fn state_dir(&self) -> &Path {
+        &self.dirs[0]
     }
 
     pub fn survey(&self) -> Survey {

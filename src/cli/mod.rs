@@ -218,8 +218,10 @@ fn protected() -> Result<u8, CliError> {
         Ok(cli) => cli,
         Err(error) => return without_command(&line, &error),
     };
-    if let Command::Replica(args) = &mut command {
-        args.start_helper()?;
+    match &mut command {
+        Command::Replica(args) => args.start_helper()?,
+        Command::Upkeep(_) => upkeep::start_helper(),
+        _ => {}
     }
     let is_in_writeback = command.is_in_writeback() && process::writeback::join().is_ok();
     let backup_variables = match &command {

@@ -16,7 +16,8 @@ use admin::replica_status::ReplicaStatus;
 use block_io::EngineKind;
 use manager::options::warn_of_no_effect;
 use model::NodeName;
-use process::sandbox::{self, Needs, Network, helper};
+use process::sandbox::helper::{self, Grants};
+use process::sandbox::{self, Needs, Network};
 use replication_io::replica::{ReplicaServer, ReplicaSettings};
 use tls::Reloading;
 
@@ -87,7 +88,7 @@ impl ReplicaArgs {
     pub fn start_helper(&mut self) -> Result<(), CliError> {
         if self.is_daemon() {
             self.keep.tls.fill_from_defaults()?;
-            helper::start(self.keep.tls.files());
+            helper::start(Grants { files: self.keep.tls.files(), ..Grants::default() });
         }
         Ok(())
     }

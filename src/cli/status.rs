@@ -6,12 +6,14 @@
 //! | `host`, `backups`, `site`, `site_keys`, `etcd`, `other_hosts` | the figures and the problems in each answer |
 //! | `findings` | what one host has found, as it travels to another |
 //! | `report` | the result, for people and as JSON |
+//! | `record` | the result for the exporter, and for the command `on-status` |
 
 mod backups;
 mod etcd;
 mod findings;
 mod host;
 mod other_hosts;
+mod record;
 pub(super) mod report;
 mod site;
 mod site_keys;
@@ -31,6 +33,7 @@ use super::site_args::{self, SiteArgs};
 use super::{CliError, limits, output, usage};
 use manager::VolumeOptions;
 use manager::orders::site::{Inquiry, Reporter};
+pub use record::OnStatusError;
 use report::{Kind, Report};
 use site::{Hosts, SiteState};
 use site_setup::{SiteFiles, news};
@@ -41,6 +44,10 @@ pub struct StatusArgs {
     /// Print JSON
     #[arg(long)]
     json: bool,
+    /// Print nothing. Leave the findings for `sealblk metrics` in the first DIR, and run the command `on-status` of the
+    /// defaults after a change
+    #[arg(long, conflicts_with = "json")]
+    record: bool,
     #[command(flatten)]
     host: HostArgs,
     #[command(flatten)]
@@ -88,6 +95,9 @@ pub fn run(args: &StatusArgs) -> Result<(), CliError> {
     }
 
     let problems = report.finish();
+    if args.record {
+        return record::record(&report, args.host.state_dir());
+    }
     if args.json {
         output::print(&output::json(&report))?;
     } else {

@@ -10,6 +10,7 @@ use admin::discovery::Unseen;
 use admin::snapshots::{SnapshotList, Snapshots};
 use disk_format::{Cipher, StoreError};
 use manager::folder_snapshots::Unserved;
+use model::NodeName;
 use replication_io::copy::recorded_view;
 
 /// A volume in one folder, or this node's copy of a replicated one. Its data may be missing.
@@ -23,6 +24,9 @@ pub struct StoredVolume {
     pub size_bytes: u64,
     pub is_encrypted: bool,
     pub snapshots: SnapshotList,
+    pub is_copy: bool,
+    /// The node that serves the volume, by the last view that the copy has accepted.
+    pub last_writer: Option<NodeName>,
 }
 
 impl StoredVolume {
@@ -48,7 +52,10 @@ impl StoredVolume {
         })?;
         let mut name = dir.display().to_string();
         let mut size_bytes = superblock.size_bytes;
-        if let Ok(Some(view)) = recorded_view(dir, superblock.id) {
+        let view = recorded_view(dir, superblock.id).ok().flatten();
+        let is_copy = view.is_some();
+        let last_writer = view.as_ref().and_then(|view| view.serving_node().cloned());
+        if let Some(view) = view {
             // The superblock of a copy keeps the size with which the volume began.
             size_bytes = view.size_bytes;
             if let Some(recorded) = view.name {
@@ -62,6 +69,8 @@ impl StoredVolume {
             inode: (folder.dev(), folder.ino()),
             name,
             size_bytes,
+            is_copy,
+            last_writer,
             is_encrypted: superblock.cipher != Cipher::None,
             snapshots: Unserved(dir.to_owned()).list().unwrap_or_default(),
         })

@@ -1,7 +1,12 @@
 //! `sealblk upkeep`: the service by which a host takes its part in keeping all copies complete.
 
+mod confinement;
+
+use std::io;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -11,13 +16,16 @@ use super::metrics::survey::Survey;
 use super::metrics::{duties, etcd, upkeep as summary_file};
 use super::site_args::SiteArgs;
 use super::upkeep_args::PolicyArgs;
-use super::{CliError, config, config_check, duration, limits, service_manager, signals, status, usage};
+use super::{CliError, config, config_check, duration, limits, log_lines, service_manager, signals, status, usage};
 use admin::discovery::SERVED;
+use confinement::Reach;
+pub use confinement::start_helper;
 use manager::VolumeOptions;
 use manager::installed::VOLUMES;
 use manager::upkeep::hosts::{HostSite, Round, Service, ServiceSettings};
 use manager::upkeep::{Summary, VolumeLabel};
 use model::View;
+use process::sandbox::helper;
 
 #[derive(Args)]
 #[command(arg = config::option(CONFIG), after_help = usage::examples(EXAMPLES))]
@@ -38,6 +46,9 @@ pub struct UpkeepArgs {
     /// Port on which this host takes the orders that commands on other hosts give for its disks. 0 takes none
     #[arg(long, value_name = "PORT", default_value_t = 7419)]
     port: u16,
+    /// Keep all privileges after the start, to find out whether their loss causes a problem
+    #[arg(long)]
+    no_sandbox: bool,
     #[command(flatten)]
     policy: PolicyArgs,
     #[command(flatten)]
@@ -64,8 +75,20 @@ pub fn run(args: UpkeepArgs) -> Result<(), CliError> {
     dirs.extend(options.root.clone());
     let survey = || Survey::new(dirs.clone(), Some(args.settings.clone()));
     let reporter = status::reporter(survey(), options.clone());
-    watch_duties(survey(), args.metrics_dir.clone())?;
-    watch_etcd(options.clone(), args.metrics_dir.clone())?;
+    let reach =
+        Reach { options: options.clone(), settings_dir: args.settings.clone(), metrics_dir: args.metrics_dir.clone() };
+    let threads = Threads::default();
+    if let Some(granted) = reach.confine(args.no_sandbox)? {
+        let has_ended = threads.has_ended.clone();
+        threads.repeat("reach", args.interval, move || {
+            has_ended.fetch_or(!granted.covers(&reach.places()), Ordering::Relaxed);
+            Ok(())
+        })?;
+    }
+    let (of_duties, dir) = (survey(), args.metrics_dir.clone());
+    threads.repeat("duties", duties::INTERVAL.duration(), move || duties::renew(&of_duties, &dir))?;
+    let (of_etcd, dir) = (options.clone(), args.metrics_dir.clone());
+    threads.repeat("etcd", etcd::INTERVAL.duration(), move || etcd::renew(&of_etcd, &dir))?;
     let settings = ServiceSettings {
         options,
         reporter,
@@ -75,9 +98,19 @@ pub fn run(args: UpkeepArgs) -> Result<(), CliError> {
         port,
     };
     service_manager::tell("READY=1");
-    let rounds = move || make_rounds(Service::new(settings), args.interval, &args.metrics_dir);
-    signals::do_until("rounds", stop.as_fd(), Duration::ZERO, rounds).map_err(CliError::Signals)?;
-    Ok(())
+    helper::note_start();
+    let rounds = move || make_rounds(Service::new(settings), args.interval, &args.metrics_dir, &threads.has_ended);
+    if signals::do_until("rounds", stop.as_fd(), Duration::ZERO, rounds).map_err(CliError::Signals)?.is_none() {
+        return Ok(());
+    }
+    log::info!("the settings lead to other directories or programs now: starting again, to reach them");
+    match helper::start_anew(stop.as_fd())? {
+        0 => Ok(()),
+        status => {
+            log_lines::end("");
+            super::exit(status)
+        }
+    }
 }
 
 /// Checks the options that the command line gives. The host's defaults may still change while the service runs.
@@ -91,22 +124,40 @@ pub fn check(args: &UpkeepArgs) -> Result<(), CliError> {
     Ok(())
 }
 
-fn watch_etcd(options: VolumeOptions, metrics_dir: PathBuf) -> Result<(), CliError> {
-    let watch = move || etcd::keep_renewing(&options, &metrics_dir);
-    thread::Builder::new().name("etcd".to_owned()).spawn(watch).map_err(CliError::Signals)?;
-    Ok(())
+/// The threads that work beside the rounds.
+#[derive(Default)]
+struct Threads {
+    /// True once another process has to take over.
+    has_ended: Arc<AtomicBool>,
 }
 
-fn watch_duties(survey: Survey, metrics_dir: PathBuf) -> Result<(), CliError> {
-    let watch = move || duties::keep_renewing(&survey, &metrics_dir);
-    thread::Builder::new().name("duties".to_owned()).spawn(watch).map_err(CliError::Signals)?;
-    Ok(())
+impl Threads {
+    /// Starts a thread that does some work again and again.
+    fn repeat(
+        &self,
+        name: &'static str,
+        pause: Duration,
+        work: impl Fn() -> io::Result<()> + Send + 'static,
+    ) -> Result<(), CliError> {
+        let has_ended = self.has_ended.clone();
+        let run = move || {
+            while !has_ended.load(Ordering::Relaxed) {
+                // The rounds warn of a folder that cannot be written.
+                if let Err(error) = work() {
+                    log::debug!("cannot note the state of {name}: {error}");
+                }
+                thread::sleep(pause);
+            }
+        };
+        thread::Builder::new().name(name.to_owned()).spawn(run).map_err(CliError::Signals)?;
+        Ok(())
+    }
 }
 
-/// Makes one round after another, until the process ends.
-fn make_rounds(mut service: Service, interval: Duration, metrics_dir: &Path) {
+/// Makes one round after another.
+fn make_rounds(mut service: Service, interval: Duration, metrics_dir: &Path, has_ended: &AtomicBool) {
     let mut has_warned = false;
-    loop {
+    while !has_ended.load(Ordering::Relaxed) {
         let mut pause = interval;
         let noted = match service.round() {
             Round::NoSite => summary_file::remove(metrics_dir),

@@ -11,6 +11,7 @@ mod devices;
 mod duties;
 mod etcd;
 mod family;
+mod findings;
 mod replicas;
 mod snapshots;
 mod upkeep;
@@ -33,6 +34,7 @@ pub use duties::{Duties, Duty, UnitState, UnreachedDisk};
 pub use etcd::{EtcdMemberState, EtcdState};
 pub use family::path_label;
 use family::{Families, Labels, Value};
+pub use findings::Finding;
 use manager::operations::backup::ScheduledDisk;
 use manager::upkeep::Summary;
 pub use snapshots::StoredSnapshots;
@@ -65,6 +67,8 @@ pub struct Host {
     pub etcd: Option<EtcdState>,
     /// The duties of this host, as its upkeep has seen them. `None` if the host has none.
     pub duties: Option<Duties>,
+    /// The problems that `sealblk status --record` has last found on this host.
+    pub findings: Vec<Finding>,
     /// The disks with nightly backups.
     pub backups: Vec<ScheduledDisk>,
     pub failed_devices: Vec<FailedDevice>,
@@ -131,6 +135,7 @@ impl Collector for Host {
         snapshots::encode(&self.snapshots, &mut families)?;
         backups::encode(&self.backups, &mut families)?;
         devices::encode(&self.failed_devices, &mut families)?;
+        findings::encode(&self.findings, &mut families)?;
         if let Some(summary) = &self.upkeep {
             upkeep::encode(summary, &mut families)?;
         }

@@ -32,6 +32,9 @@ use crate::mapping::{Mapping, MappingState};
 use crate::{DeviceError, lock_file};
 use messages::{Report, Request, Task};
 
+/// The program of the running process.
+pub const THIS_PROGRAM: &str = "/proc/self/exe";
+
 /// The means to freeze the file systems on one block device.
 #[derive(Clone, Debug)]
 pub struct Freezer {
@@ -58,7 +61,7 @@ impl Freezer {
     pub fn of(mapping: &Mapping) -> Option<Freezer> {
         let MappingState::Working(device) = mapping.state() else { return None };
         let marker = mapping.link().with_added_extension(MARKER_EXTENSION);
-        Some(Freezer { program: "/proc/self/exe".into(), device, marker })
+        Some(Freezer { program: THIS_PROGRAM.into(), device, marker })
     }
 
     /// Writes out and freezes all file systems on the device, within this time.
@@ -120,15 +123,25 @@ impl Freezer {
 
     /// Starts the helper, and returns the socket that is its standard input and output.
     fn spawn_helper(&self) -> io::Result<UnixStream> {
+        let mut command = helper_command(&self.program);
+        if let Some(spawned) = process::sandbox::helper::spawn(&command) {
+            return spawned;
+        }
         let (ours, theirs) = UnixStream::pair()?;
-        let mut command = Command::new(&self.program);
-        command.arg0("sealblk").arg("freeze").env_remove("NOTIFY_SOCKET");
-        command.stdin(OwnedFd::from(theirs.try_clone()?)).stdout(OwnedFd::from(theirs)).stderr(Stdio::null());
-        // Ctrl-C ends the caller alone.
-        let mut helper = command.process_group(0).spawn()?;
+        command.stdin(OwnedFd::from(theirs.try_clone()?)).stdout(OwnedFd::from(theirs));
+        let mut helper = command.spawn()?;
         thread::Builder::new().name("freeze".to_owned()).spawn(move || helper.wait())?;
         Ok(ours)
     }
+}
+
+/// The command that starts the helper. `program` is sealblk.
+pub fn helper_command(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.arg0("sealblk").arg("freeze").env_remove("NOTIFY_SOCKET").stderr(Stdio::null());
+    // Ctrl-C ends the caller alone.
+    command.process_group(0);
+    command
 }
 
 impl Frozen {

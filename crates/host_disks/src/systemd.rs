@@ -5,6 +5,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
+use process::sandbox::helper;
+
 use serde::{Deserialize, Serialize};
 
 /// The service manager of a host.
@@ -212,14 +214,33 @@ impl Systemd for Systemctl {
     }
 
     fn property(&self, unit: &str, name: &str) -> Result<String, ServiceFailure> {
-        systemctl(&["show", "--value", "--property", name], Some(unit))
+        let mut command = property_command(unit, name);
+        let Some(spawned) = helper::spawn(&command) else { return output_of(&mut command) };
+        let value = spawned.and_then(io::read_to_string).map_err(ServiceFailure::NotRun)?;
+        if value.is_empty() {
+            return Err(ServiceFailure::Refused { said: "it has failed".to_owned() });
+        }
+        Ok(value.trim().to_owned())
     }
+}
+
+/// The command that prints a property of a unit.
+pub fn property_command(unit: &str, name: &str) -> Command {
+    systemctl_command(&["show", "--value", "--property", name], Some(unit))
 }
 
 /// Runs `systemctl`, and returns its output.
 pub(crate) fn systemctl(arguments: &[&str], unit: Option<&str>) -> Result<String, ServiceFailure> {
+    output_of(&mut systemctl_command(arguments, unit))
+}
+
+fn systemctl_command(arguments: &[&str], unit: Option<&str>) -> Command {
     let mut systemctl = Command::new("systemctl");
     systemctl.args(["--quiet", "--no-ask-password"]).args(arguments).arg("--").args(unit).stdin(Stdio::null());
+    systemctl
+}
+
+fn output_of(systemctl: &mut Command) -> Result<String, ServiceFailure> {
     let output = systemctl.output().map_err(ServiceFailure::NotRun)?;
     if !output.status.success() {
         // Only the first line is kept. The others recommend commands that show nothing once the service is gone.

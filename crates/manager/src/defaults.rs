@@ -1,5 +1,5 @@
 //! The host's defaults, in `/etc/sealblk/defaults.yaml`: this node's certificate, the place of its views, the
-//! site's wrapping key, and the target of nightly backups.
+//! site's wrapping key, the target of nightly backups, and the command that hears of its status.
 //!
 //! [`VolumeOptions::with_defaults`](crate::VolumeOptions::with_defaults) fills them into what a command line leaves out.
 
@@ -73,7 +73,7 @@ fn with_absolute_path(name: &str, value: &str, file: &Path) -> Result<String, St
         "backup" => value.parse::<ScheduledTarget>().map(|_| value.to_owned()).map_err(str::to_owned),
         "backup-keep" => value.parse::<Retention>().map(|_| value.to_owned()).map_err(str::to_owned),
         "backup-verify" | "backup-expire" => value.parse::<Days>().map(|_| value.to_owned()).map_err(str::to_owned),
-        "etcd-prefix" => Ok(value.to_owned()),
+        "etcd-prefix" | "on-status" => Ok(value.to_owned()),
         // The keys of disks are written with this prefix.
         "wrapping-key" => Ok(file.with_file_name(value.trim_start_matches("file:")).display().to_string()),
         _ if NAMES.contains(&name) => Ok(file.with_file_name(value).display().to_string()),
@@ -117,6 +117,7 @@ pub const NAMES: &[&str] = &[
     "backup-keep",
     "backup-verify",
     "backup-expire",
+    "on-status",
 ];
 pub(crate) const CERTIFICATE: &[&str] = &["tls-cert", "tls-key", "tls-ca"];
 pub(crate) const ETCD_IDENTITY: &[&str] = &["etcd-cert", "etcd-key"];

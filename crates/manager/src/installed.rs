@@ -199,7 +199,12 @@ pub fn key_file(name: &DiskName) -> PathBuf {
 
 /// The folder in which the service `sealblk-replica` keeps its copies.
 pub fn replica_root() -> PathBuf {
-    let replica = settings::read(Path::new(REPLICA)).unwrap_or_default();
+    replica_root_by(Path::new(REPLICA))
+}
+
+/// The same by another settings file of a replica, whose mistakes are ignored.
+pub fn replica_root_by(file: &Path) -> PathBuf {
+    let replica = settings::read(file).unwrap_or_default();
     of_service(settings::value(&replica, "root").unwrap_or(VOLUMES))
 }
 

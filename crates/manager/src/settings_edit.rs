@@ -16,7 +16,7 @@ pub struct Change {
     name: String,
     /// `None` removes the setting.
     value: Option<String>,
-    /// If set, the lines of a setting that is removed stay as comments, which begin with this text.
+    /// If set, the lines of the setting are comments, which begin with this text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     remark: Option<String>,
 }
@@ -35,6 +35,11 @@ impl Change {
         Change { remark: Some(remark.to_owned()), ..Change::remove(name) }
     }
 
+    /// A comment for a new file, with a setting after the text `remark`.
+    pub fn propose(name: &str, value: &str, remark: &str) -> Change {
+        Change { remark: Some(remark.to_owned()), ..Change::set(name, value) }
+    }
+
     /// Whether a line of a file has this setting.
     fn is_for(&self, line: &[u8]) -> bool {
         let Some(colon) = line.iter().position(|&byte| byte == b':') else { return false };
@@ -43,9 +48,10 @@ impl Change {
 
     /// The line of a file with this setting. Empty for a setting that is removed.
     pub fn line(&self) -> String {
-        match &self.value {
-            Some(value) => settings::line(&self.name, value),
-            None => String::new(),
+        match (&self.value, &self.remark) {
+            (Some(value), None) => settings::line(&self.name, value),
+            (Some(value), Some(remark)) => format!("# {remark}{}", settings::line(&self.name, value)),
+            (None, _) => String::new(),
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! The settings file stays what the service reads, and the file that was edited last gives the record. Some settings name
 //! commands that root runs, and every node can write to the store. So the record is wrapped under the volume's key. The record of
-//! a volume without encryption has no settings for backups.
+//! a volume without encryption gives no settings for backups, and only proposes their target to a person.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::installed::DiskFile;
+use crate::operations::backup::ScheduledTarget;
 use crate::settings::Settings;
 use crate::settings_edit::Change;
 use crate::{Handle, ManagerError, VolumeOptions, defaults};
@@ -96,8 +97,21 @@ pub fn changes_for(options: &VolumeOptions, volume: Uuid, key: Option<&XtsKey>) 
         inherited.clear();
     }
     inherited.extend(own);
+    let unproven_target = inherited.get("backup").filter(|target| key.is_none() && is_target(target));
+    let proposal = unproven_target.map(|target| Change::propose("backup", target, UNCONFIRMED));
     inherited.retain(|name, _| NAMES.contains(&name.as_str()) && (key.is_some() || !name.starts_with("backup")));
-    Ok(inherited.iter().map(|(name, value)| Change::set(name, value)).collect())
+    Ok(inherited.iter().map(|(name, value)| Change::set(name, value)).chain(proposal).collect())
+}
+
+/// The target of backups that a disk's file only proposes.
+pub fn proposed_target(disk: &DiskFile) -> Option<String> {
+    let text = std::fs::read_to_string(&disk.file).ok()?;
+    let prefix = format!("# {UNCONFIRMED}backup: ");
+    text.lines().find_map(|line| line.strip_prefix(&prefix)).map(str::to_owned)
+}
+
+fn is_target(text: &str) -> bool {
+    !text.contains(char::is_control) && matches!(text.parse(), Ok(ScheduledTarget(Some(_))))
 }
 
 /// Reads the record of a volume: its time and its settings. `None` also for a record that the key does not open.
@@ -165,5 +179,7 @@ const NAMES: &[&str] = &[
     "resync-rate-min",
     "resync-rate-max",
 ];
+/// The beginning of the comment with a proposed setting.
+pub const UNCONFIRMED: &str = "unconfirmed: ";
 const CONTEXT: &[u8] = b"settings";
 const WRAPPED_BLOCK_BYTES: usize = 8;

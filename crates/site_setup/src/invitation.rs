@@ -51,18 +51,7 @@ impl Invitation {
         // Buffers that never grow leave no copies behind.
         let mut content = Zeroizing::new(Vec::with_capacity(BUFFER_BYTES));
         serde_json::to_writer(&mut *content, self).expect("a record of strings");
-        let digest = Sha256::digest(&content);
-        content.extend_from_slice(&digest);
-        let mut text = Zeroizing::new(String::with_capacity(2 * BUFFER_BYTES));
-        text.push_str(BEGIN);
-        for line in content.chunks(LINE_BYTES) {
-            text.push('\n');
-            STANDARD.encode_string(line, &mut text);
-        }
-        text.push('\n');
-        text.push_str(END);
-        text.push('\n');
-        text
+        armor(&content)
     }
 
     /// Finds an invitation in a text, as any editor may have saved it.
@@ -80,6 +69,21 @@ impl Invitation {
         }
         serde_json::from_slice(json).map_err(|_| InvitationError::Newer)
     }
+}
+
+/// Adds the digest to some JSON, and puts both between the marks.
+pub(crate) fn armor(json: &[u8]) -> Zeroizing<String> {
+    let content = Zeroizing::new([json, &Sha256::digest(json)].concat());
+    let mut text = Zeroizing::new(String::with_capacity(2 * BUFFER_BYTES));
+    text.push_str(BEGIN);
+    for line in content.chunks(LINE_BYTES) {
+        text.push('\n');
+        STANDARD.encode_string(line, &mut text);
+    }
+    text.push('\n');
+    text.push_str(END);
+    text.push('\n');
+    text
 }
 
 const BEGIN: &str = "-----BEGIN SEALBLK INVITATION-----";

@@ -23,6 +23,9 @@ mod disks;
 pub mod dump_file;
 pub mod error;
 mod files;
+#[cfg(feature = "testing")]
+#[path = "../../../fuzz/harness/site.rs"]
+pub mod fuzz;
 mod host_state;
 pub mod init;
 mod install;

@@ -301,6 +301,9 @@ impl<'a> LocalEtcd<'a> {
             ("PEER_TRUSTED_CA_FILE", ca),
             ("CLIENT_CRL_FILE", revoked.clone()),
             ("PEER_CRL_FILE", revoked),
+            // etcd 3.5.16 leaves promoted members in its database as learners (etcd-io/etcd#19557). 3.6 mends that, but
+            // checks this limit first. Earlier releases ignore the setting.
+            ("MAX_LEARNERS", "9".to_owned()),
             // A member whose data differs from that of the others fails, and is then replaced.
             ("EXPERIMENTAL_INITIAL_CORRUPT_CHECK", "true".to_owned()),
         ]

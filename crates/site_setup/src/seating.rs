@@ -164,6 +164,11 @@ impl Seating {
 
     /// The next change that any host may make.
     pub fn next_change(&self) -> Option<SeatChange> {
+        // From 3.6 on, etcd accepts two hosts that apply at the same time.
+        let learners = self.seats.iter().filter(|seat| !seat.member.votes && seat.state.is_some());
+        if learners.clone().count() > 1 {
+            return learners.max_by_key(|seat| seat.member.id.0).map(|seat| SeatChange::Remove(seat.member.id));
+        }
         if let Some(learner) = self.learner()
             && learner.state.is_some()
         {
@@ -448,5 +453,10 @@ mod tests {
         assert_eq!(state(2, true), Some(NodeState::Active));
         assert_eq!(state(2, false), Some(NodeState::Removed));
         assert_eq!(state(3, false), None);
+    }
+
+    #[test]
+    fn second_learner_makes_way() {
+        assert_eq!(seating("V L L", 0).next_change(), Some(SeatChange::Remove(MemberId(2))));
     }
 }

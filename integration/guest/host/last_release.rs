@@ -65,8 +65,8 @@ fn upkeep_finds_defaults_that_come_after_its_start() {
     wait_until("a round of upkeep", || host.path("run/sealblk/.upkeep-summary").exists());
 }
 
-/// Puts the program and the maintainer scripts of the last release into a package at `/released.deb`.
-fn package_last_release(host: &Host) {
+/// Puts the program, the units and the maintainer scripts of the last release into a package at `/released.deb`.
+pub fn package_last_release(host: &Host) {
     let folder = tempfile::tempdir().unwrap();
     let package = folder.path().join("released.deb");
     let mut make = Command::new("make");
@@ -81,9 +81,14 @@ fn package_last_release(host: &Host) {
             &releases::file(&format!("deploy/package/scripts/{script}")),
         );
     }
+    host.run(&format!("rm /{UNITS}/sealblk-status.*"));
+    for unit in host.run(&format!("ls /{UNITS} | grep '[.]service$'")).lines() {
+        host.write(&format!("{UNITS}/{unit}"), &releases::file(&format!("deploy/package/{unit}")));
+    }
     host.run("chmod 755 /srv/released/DEBIAN/p* && dpkg-deb -Znone --build /srv/released /released.deb");
 }
 
+const UNITS: &str = "srv/released/usr/lib/systemd/system";
 const DISKS: [&str; 8] =
     ["plain", "of-image", "of-deleted", "of-rekeyed", "of-outside", "on-device", "copies", "of-copies"];
 /// The guests write to the first MiB of each disk. The last one has the content of the image.

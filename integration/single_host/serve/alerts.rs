@@ -68,6 +68,14 @@ fn stopped_unit_and_disk_that_no_nightly_run_has_reached_raise_alerts() {
 }
 
 #[test]
+fn any_finding_of_the_status_raises_one_alert_for_all_hosts() {
+    let own = (r#"sealblk_status_findings{instance="a",kind="certificate",subject="the wrapping key"}"#, 1.0, 0.0);
+    let other =
+        (r#"sealblk_status_findings{instance="b",kind="certificate",subject="the wrapping key on a"}"#, 1.0, 0.0);
+    check(&[&[own], &[own, other]], &["SealblkStatusBad"]);
+}
+
+#[test]
 fn backups_that_no_host_checks_raise_an_alert() {
     let old = (r#"sealblk_backup_checked_timestamp_seconds{instance="a",volume="v",name="n"}"#, -3.0 * DAY, 0.0);
     let new = (r#"sealblk_backup_checked_timestamp_seconds{instance="b",volume="v",name="n"}"#, -2.0 * DAY, 0.0);

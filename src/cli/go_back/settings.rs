@@ -25,7 +25,8 @@ enum Reader {
 
 /// The settings that later releases have brought, with the release of each.
 const NEW_NAMES: &[(Reader, Release, &[&str])] = &[
-    (Reader::Disk, Release::minor(9), &["trust-saved-vm"]),
+    (Reader::Disk, Release::minor(9), &["trust-saved-vm", "on-status"]),
+    (Reader::Upkeep, Release::minor(9), &["no-sandbox"]),
     (
         Reader::Disk,
         Release::minor(8),

@@ -3,9 +3,10 @@
 //!
 //! The exporter cannot look itself, as it sees neither systemd nor the host's defaults.
 
+use std::io;
 use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, SystemTime};
-use std::{io, thread};
 
 use super::state_file::StateFile;
 use super::survey::Survey;
@@ -13,6 +14,7 @@ use crate::cli::disk::host::this_host;
 use crate::metrics::{Duties, Duty, UnitState, UnreachedDisk};
 use admin::snapshots::now_s;
 use host_disks::Service;
+use host_disks::systemd::property_command;
 use manager::defaults;
 use manager::installed::DiskFile;
 use manager::operations::backup::{Schedule, ScheduledDisk};
@@ -25,18 +27,17 @@ pub fn read(dir: &Path) -> Option<Duties> {
     (now_s().abs_diff(duties.time_s) <= FILE_AGE_MAX_S).then_some(duties)
 }
 
-/// Renews the file until the process ends.
-pub fn keep_renewing(survey: &Survey, dir: &Path) {
-    loop {
-        // Upkeep warns of a folder that it cannot write.
-        if let Err(error) = renew(survey, dir) {
-            log::debug!("cannot note the state of the host's duties: {error}");
-        }
-        thread::sleep(INTERVAL.duration());
-    }
+/// The commands by which the units are asked for.
+pub fn commands() -> Vec<Command> {
+    let units = [Duty::EtcdMembers, Duty::NightlyBackups].map(|duty| duty.unit());
+    units.iter().flat_map(|unit| [ACTIVE_STATE, LOAD_STATE].map(|name| property_command(unit, name))).collect()
 }
 
-fn renew(survey: &Survey, dir: &Path) -> io::Result<()> {
+/// How often upkeep renews the file.
+pub const INTERVAL: Wait = Wait { real: Duration::from_secs(30), short: Duration::from_secs(1) };
+
+/// Renews the file.
+pub fn renew(survey: &Survey, dir: &Path) -> io::Result<()> {
     let duties = observe(survey, &survey.recorded_backups(), &survey.disk_files());
     if duties.units.is_empty() && duties.unreached.is_empty() {
         return FILE.remove(dir);
@@ -95,8 +96,8 @@ fn needed_units(has_backups: bool) -> Vec<UnitState> {
     let mut units = Vec::new();
     for duty in duties {
         let service = Service::of_unit(host.systemd.clone(), duty.unit().to_owned());
-        let is_running = service.property("ActiveState").ok().map(|state| state != "inactive" && state != "failed");
-        if is_running == Some(false) && service.property("LoadState").is_ok_and(|state| state != "loaded") {
+        let is_running = service.property(ACTIVE_STATE).ok().map(|state| state != "inactive" && state != "failed");
+        if is_running == Some(false) && service.property(LOAD_STATE).is_ok_and(|state| state != "loaded") {
             continue;
         }
         units.push(UnitState { duty, is_running });
@@ -107,7 +108,8 @@ fn needed_units(has_backups: bool) -> Vec<UnitState> {
 /// The limit of the alerts `SealblkBackupOld` and `SealblkPvcBackupsOld`.
 pub const BACKUP_AGE_MAX_S: u64 = 30 * 3600;
 const FILE: StateFile = StateFile(".duties");
-const INTERVAL: Wait = Wait { real: Duration::from_secs(30), short: Duration::from_secs(1) };
+const ACTIVE_STATE: &str = "ActiveState";
+const LOAD_STATE: &str = "LoadState";
 const FILE_AGE_MAX_S: u64 = 120;
 
 #[cfg(test)]

@@ -2,9 +2,9 @@
 //!
 //! A thread of its own asks etcd, because the rounds of upkeep wait for an etcd without a majority.
 
+use std::io;
 use std::path::Path;
 use std::time::Duration;
-use std::{io, thread};
 
 use super::state_file::StateFile;
 use crate::metrics::{EtcdMemberState, EtcdState};
@@ -18,18 +18,8 @@ pub fn read(dir: &Path) -> Option<EtcdState> {
     (now_s().abs_diff(state.time_s) <= AGE_SECONDS_MAX).then_some(state)
 }
 
-/// Renews the state until the process ends. `options` are those of the command line.
-pub fn keep_renewing(options: &VolumeOptions, dir: &Path) {
-    loop {
-        // Upkeep warns of a folder that it cannot write.
-        if let Err(error) = renew(options, dir) {
-            log::debug!("cannot note the state of etcd: {error}");
-        }
-        thread::sleep(INTERVAL.duration());
-    }
-}
-
-fn renew(options: &VolumeOptions, dir: &Path) -> io::Result<()> {
+/// Renews the state. `options` are those of the command line.
+pub fn renew(options: &VolumeOptions, dir: &Path) -> io::Result<()> {
     let options = options.clone().with_late_defaults().with_defaults().ok();
     let etcd = options.and_then(|options| options.view.as_ref()?.membership(&options.etcd));
     let Some(mut etcd) = etcd else { return FILE.remove(dir) };
@@ -47,5 +37,6 @@ fn renew(options: &VolumeOptions, dir: &Path) -> io::Result<()> {
 }
 
 const FILE: StateFile = StateFile(".etcd-state");
-const INTERVAL: Wait = Wait { real: Duration::from_secs(15), short: Duration::from_secs(1) };
+/// How often upkeep renews the state.
+pub const INTERVAL: Wait = Wait { real: Duration::from_secs(15), short: Duration::from_secs(1) };
 const AGE_SECONDS_MAX: u64 = 60;

@@ -14,9 +14,9 @@ use super::disks::{self, Remembered};
 use super::looks::{Looks, Seen};
 use super::settings::Settings;
 use super::storage::Storage;
-use super::{devices, duties, etcd, upkeep};
+use super::{devices, duties, etcd, findings, upkeep};
 use crate::cli::stored_volume::StoredVolume;
-use crate::metrics::{Answer, Duties, EtcdState, Host, Obstacle, Replica, StoredSnapshots};
+use crate::metrics::{Answer, Duties, EtcdState, Finding, Host, Obstacle, Replica, StoredSnapshots};
 use admin::client::replica_status;
 use admin::discovery::ask;
 use admin::failed_devices::FailedDevice;
@@ -39,6 +39,7 @@ pub struct Survey {
     upkeep: Looks<Option<Summary>>,
     etcd: Looks<Option<EtcdState>>,
     duties: Looks<Option<Duties>>,
+    findings: Looks<Vec<Finding>>,
     backups: Looks<Vec<ScheduledDisk>>,
     devices: Looks<Vec<FailedDevice>>,
     remembered: Mutex<Remembered>,
@@ -56,6 +57,7 @@ impl Survey {
             upkeep: Looks::new(upkeep::read, FOLDER_TIME),
             etcd: Looks::new(etcd::read, FOLDER_TIME),
             duties: Looks::new(duties::read, FOLDER_TIME),
+            findings: Looks::new(findings::read, FOLDER_TIME),
             backups: Looks::new(ScheduledDisk::read_all, FOLDER_TIME),
             devices: Looks::new(devices::read, FOLDER_TIME),
             remembered: Mutex::default(),
@@ -88,6 +90,7 @@ impl Survey {
         let etcd = self.etcd.begin(self.dirs.iter().cloned().collect());
         let duties = self.duties.begin(self.dirs.iter().cloned().collect());
         let backups = self.backups.begin(self.dirs.iter().cloned().collect());
+        let findings = self.findings.begin(self.dirs.iter().cloned().collect());
         let devices = self.devices.begin(self.dirs.iter().cloned().collect());
         let mut host = Host::default();
         let settings = self.read_settings(&mut host);
@@ -123,6 +126,7 @@ impl Survey {
         host.etcd = first_in_time(etcd);
         host.duties = first_in_time(duties);
         host.backups = joined(backups);
+        host.findings = joined(findings);
         host.failed_devices = joined(devices);
         host
     }

@@ -82,6 +82,7 @@ fn example_host() -> Host {
             units: vec![metrics::UnitState { duty: metrics::Duty::EtcdMembers, is_running: Some(true) }],
             unreached: vec![metrics::UnreachedDisk { name: "a".to_owned(), volume: None, is_overdue: false }],
         }),
+        findings: vec![metrics::Finding { kind: "node".to_owned(), subject: "a".to_owned() }],
         backups: vec![ScheduledDisk {
             name: "a".to_owned(),
             volume: Some(Uuid::nil()),

@@ -37,7 +37,7 @@ fn add_file(page: &mut Page, command: &Command) {
     page.table(HEADER, &rows);
 }
 
-/// Adds the settings of `defaults.yaml`. All but one are options of `sealblk serve`, too.
+/// Adds the settings of `defaults.yaml`. Most are options of `sealblk serve`, too.
 fn add_defaults(page: &mut Page, program: &Command) {
     page.heading(2, "Defaults of a host");
     page.paragraph(&format!(
@@ -53,6 +53,7 @@ fn add_defaults(page: &mut Page, program: &Command) {
         rows.push(match (*name, option) {
             ("view", _) => VIEW.map(str::to_owned),
             ("wrapping-key", _) => WRAPPING_KEY.map(str::to_owned),
+            ("on-status", _) => ON_STATUS.map(str::to_owned),
             ("backup-expire", _) => BACKUP_EXPIRE.map(str::to_owned),
             (_, Some(option)) => row(option),
             (_, None) => panic!("the default `{name}` is no option of `serve`: describe it here"),
@@ -84,6 +85,11 @@ const WRAPPING_KEY: [&str; 2] = [
 const BACKUP_EXPIRE: [&str; 2] = [
     "`backup-expire: DAYS`",
     "How long the nightly backups of a disk stay after the disk was deleted, such as 90d. Default: off, so they stay.",
+];
+
+const ON_STATUS: [&str; 2] = [
+    "`on-status: COMMAND`",
+    "Shell command that runs as root when `sealblk status` turns bad or well. It gets the status as its input.",
 ];
 
 const INTRODUCTION: &str = "\

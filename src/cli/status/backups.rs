@@ -4,10 +4,13 @@ use super::findings::Findings;
 use super::report::{Kind, Report};
 use crate::cli::metrics::duties::BACKUP_AGE_MAX_S;
 use crate::cli::volume::activity::counted;
-use crate::cli::{CliError, duration};
+use crate::cli::{CliError, duration, shell_word};
 use crate::metrics::UnreachedDisk;
 use admin::snapshots::now_s;
+use manager::defaults;
+use manager::installed::DiskFile;
 use manager::operations::backup::{NightlyJob, ScheduledDisk};
+use manager::shared_settings::{self, UNCONFIRMED};
 
 /// Judges the record of this host's last nightly run, and the disks that no run has reached yet.
 pub fn judge_disks(recorded: &[ScheduledDisk], unreached: &[UnreachedDisk], findings: &mut Findings) {
@@ -26,6 +29,20 @@ pub fn judge_disks(recorded: &[ScheduledDisk], unreached: &[UnreachedDisk], find
             let remedy = "systemctl enable --now sealblk-backup.timer; systemctl start sealblk-backup";
             findings.add(Kind::Backup, format!("disk {}", disk.name), "no nightly run has backed it up", remedy);
         }
+    }
+}
+
+/// Reports the disks that have had nightly backups on another host, and get none on this one.
+pub fn judge_vanished(disks: &[DiskFile], findings: &mut Findings) {
+    if defaults::of_host().is_ok_and(|defaults| defaults.contains_key("backup")) {
+        return;
+    }
+    for disk in disks.iter().filter(|disk| !disk.settings.contains_key("backup")) {
+        let Some(target) = shared_settings::proposed_target(disk) else { continue };
+        let description = format!("has had nightly backups to {target} on another host, and gets none");
+        let file = shell_word(&disk.file.display().to_string());
+        let remedy = format!("sed -i 's/^# {UNCONFIRMED}//' {file}    # if that target is right; or add `backup: off`");
+        findings.add(Kind::Backup, format!("disk {}", disk.name), description, remedy);
     }
 }
 

@@ -24,6 +24,7 @@ pub fn findings(survey: &Survey, options: &VolumeOptions) -> Findings {
     judge(&host, &files, &mut findings);
     let duties = duties::observe(survey, &host.backups, &files);
     backups::judge_disks(&host.backups, &duties.unreached, &mut findings);
+    backups::judge_vanished(&files, &mut findings);
     site::judge_certificate(options, &mut findings);
     site_keys::judge(options, &files, &mut findings);
     judge_mount_points(&mut findings);

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cli::volume::activity::counted;
 use crate::cli::{duration, size, table};
+use crate::metrics::Finding;
 use admin::snapshots::now_s;
 
 /// All that the command has seen.
@@ -139,6 +140,13 @@ pub enum Kind {
     Backup,
 }
 
+impl Kind {
+    /// The kind as the JSON has it.
+    fn name(self) -> String {
+        serde_json::to_value(self).and_then(serde_json::from_value).expect("a kind is a string")
+    }
+}
+
 impl Report {
     /// Adds a problem.
     pub fn add(&mut self, kind: Kind, subject: impl Display, description: impl Display, remedy: impl Display) {
@@ -156,6 +164,12 @@ impl Report {
         self.problems.sort_by_key(|problem| problem.kind);
         self.ok = self.problems.is_empty();
         self.problems.len()
+    }
+
+    /// The problems as the exporter reports them.
+    pub fn findings(&self) -> Vec<Finding> {
+        let finding = |problem: &Problem| Finding { kind: problem.kind.name(), subject: problem.subject.clone() };
+        self.problems.iter().map(finding).collect()
     }
 
     pub fn for_people(&self) -> String {

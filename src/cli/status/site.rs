@@ -20,7 +20,7 @@ use manager::upkeep::hosts::Reading;
 use manager::upkeep::{CopyCount, Health, Node, Outlook, Plan, SiteVolume, Standing};
 use manager::{ManagerError, VolumeOptions};
 use model::{NodeName, View, Zone};
-use site_setup::record::HostRecord;
+use site_setup::record::{HostRecord, Stage};
 use site_setup::seating::VOTERS;
 use site_setup::{SiteFiles, SiteNode};
 use tls::PeerNames;
@@ -259,16 +259,21 @@ fn judge_copies(state: &SiteState, view: &View, health: &Health, report: &mut Re
     let remedy = match &health.outlook {
         Some(Outlook::Diverged(_) | Outlook::StaleView) => format!("sealblk disk restore-view {disk}"),
         Some(Outlook::NoSource) => format!("sealblk disk salvage {disk}    # only if no copy in sync returns"),
-        Some(Outlook::NoNode) if state.is_cluster => {
-            "kubectl label node NAME node-restriction.kubernetes.io/sealblk-replica=true".to_owned()
-        }
+        Some(Outlook::NoNode) if state.is_cluster => asking(
+            "Name of a further node",
+            "name",
+            "kubectl label node $name node-restriction.kubernetes.io/sealblk-replica=true",
+        ),
         Some(Outlook::NoNode) if health.count().is_complete() => {
             "sealblk node list    # a node that is to go needs a successor; or lower `disk set --copies`".to_owned()
         }
         Some(Outlook::NoNode) if has_authority() => {
-            "sealblk site invite NAME ADDRESS | ssh root@ADDRESS sealblk site join".to_owned()
+            asking(NEW_NODE, "name address", "sealblk site invite $name $address | ssh root@$address sealblk site join")
         }
-        Some(Outlook::NoNode) => "sealblk node add NAME ADDRESS".to_owned(),
+        Some(Outlook::NoNode) if own_node().is_some() => {
+            "sealblk status    # on a host with the keys, which can add a node".to_owned()
+        }
+        Some(Outlook::NoNode) => asking(NEW_NODE, "name address", "sealblk node add $name $address"),
         _ => "sealblk disk list --all    # shows how far the repair is".to_owned(),
     };
     let degraded = if health.count().is_complete() { "" } else { "degraded, with " };
@@ -399,7 +404,11 @@ pub fn judge_membership(state: Option<&SiteState>, report: &mut Report) {
         Err(error) => return report.add(Kind::Unseen, "this host", error, "sudo sealblk status"),
     };
     if let Some(command) = record.stage.unfinished_command() {
-        let remedy = format!("sealblk site {command}    # as before");
+        let remedy = match record.stage {
+            Stage::Founding => format!("sealblk site init {} {}    # as before", record.node.name, record.node.address),
+            Stage::Joining => format!("{}; add --storage-only if you did before", invitation(&record.node, "")),
+            _ => format!("sealblk site {command}    # as before"),
+        };
         return report.add(Kind::Node, "this host", "its setup was interrupted", remedy);
     }
     let Some(state) = state else { return };
@@ -415,14 +424,24 @@ fn renewal() -> String {
     match own_node() {
         _ if has_authority() => "sealblk site renew".to_owned(),
         Some(node) => invitation(&node, own_role()),
-        None => "sealblk tls bootstrap DIR --node NAME --renew    # then install the files".to_owned(),
+        None => asking(
+            "Directory of the CA, and name of the node",
+            "dir name",
+            "sealblk tls bootstrap $dir --node $name --renew    # then install the files",
+        ),
     }
+}
+
+/// A remedy that asks for the `variables` of a command, which only a person knows.
+fn asking(question: &str, variables: &str, command: &str) -> String {
+    format!("read -rp '{question}: ' {variables} && {command}")
 }
 
 fn has_authority() -> bool {
     SiteFiles::new(&this_host().root).authority().exists()
 }
 
+const NEW_NODE: &str = "Name and address of a further host";
 const CERTIFICATE: &str = "the certificate";
 const WARNING_TIME: Duration = Duration::from_secs(30 * 24 * 3600);
 /// The limit of the alert `SealblkCertificateEndsSoon`.

@@ -62,7 +62,7 @@ pub fn judge(options: &VolumeOptions, disks: &[DiskFile], findings: &mut Finding
 /// Whether an encrypted disk of the site has no wrapped key.
 fn is_only_key(disk: &DiskFile, dump: &Dump) -> bool {
     let Some(volume) = disk.replicated_id().filter(|_| disk.key_file().is_some()) else { return false };
-    dump.view(volume).is_some() && dump.record(RecordKind::Certificate, &volume.to_string()).is_none()
+    dump.view(volume).is_some() && dump.record(RecordKind::Key, &volume.to_string()).is_none()
 }
 
 fn move_aside(file: &Path) -> String {

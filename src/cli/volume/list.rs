@@ -11,12 +11,14 @@ use super::list_all;
 use crate::cli::site_args::SiteArgs;
 use crate::cli::stored_volume::StoredVolume;
 use crate::cli::{CliError, disk_args, output, size, unseen, usage};
+use admin::client::replica_status;
 use admin::discovery::{SERVED, search};
 use admin::volume_status::VolumeStatus;
 use manager::catalog::FolderCatalog;
 use manager::handle::{DeletedVolumes, is_name_of_other_volume};
 use manager::installed::VOLUMES;
 use manager::options::EtcdOptions;
+use model::NodeName;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -55,6 +57,12 @@ struct Listed {
     /// True if the volume stays only for its clones. For a copy, the store of the views is asked only if another volume
     /// has the same name.
     deleted: bool,
+    /// True for a copy, whose volume another host may serve.
+    #[serde(skip)]
+    is_copy: bool,
+    /// The node whose writer is connected to the copy.
+    #[serde(skip)]
+    writer: Option<NodeName>,
 }
 
 impl Listed {
@@ -68,6 +76,8 @@ impl Listed {
             dir: Some(stored.dir.display().to_string()),
             socket: None,
             machine: None,
+            is_copy: stored.is_copy,
+            writer: stored.last_writer,
         }
     }
 
@@ -82,6 +92,8 @@ impl Listed {
             socket: Some(socket.display().to_string()),
             machine: device.machine.map(|machine| machine.name),
             deleted: false,
+            is_copy: false,
+            writer: None,
         }
     }
 }
@@ -109,6 +121,7 @@ pub fn run(args: &ListArgs) -> Result<(), CliError> {
     }
     let mut volumes: Vec<Listed> = by_id.into_values().collect();
     take_names_from_deleted(&mut volumes);
+    forget_absent_writers(&mut volumes);
     volumes.sort_by(|one, other| one.name.cmp(&other.name));
 
     unseen::report(&args.dirs, volumes.len(), unseen::sentence(&found.unread, &found.unanswered))?;
@@ -134,13 +147,28 @@ fn take_names_from_deleted(volumes: &mut [Listed]) {
     }
 }
 
+/// Keeps the last writer of a copy only if the copy's replica has a connection from it.
+fn forget_absent_writers(volumes: &mut [Listed]) {
+    let mut replicas = BTreeMap::new();
+    for listed in volumes.iter_mut().filter(|listed| listed.writer.is_some()) {
+        let root = listed.dir.as_deref().and_then(|dir| Path::new(dir).parent()).unwrap_or(Path::new(VOLUMES));
+        let replica = replicas.entry(root.to_owned()).or_insert_with(|| replica_status(root).ok().flatten());
+        let mut copies = replica.iter().flat_map(|replica| &replica.copies);
+        if !copies.any(|copy| copy.volume.to_string() == listed.volume && copy.connections > 0) {
+            listed.writer = None;
+        }
+    }
+}
+
 /// Formats the list. Unless all processes have answered, any volume without a socket may be served after all.
 fn table(volumes: &[Listed], all_have_answered: bool) -> String {
     let width = volumes.iter().map(|listed| listed.name.chars().count()).fold("VOLUME".len(), usize::max);
     let mut text = format!("{:width$}  {:>8}  {:16}  SOCKET\n", "VOLUME", "SIZE", "VM");
     for listed in volumes {
+        let elsewhere = listed.writer.as_ref().map(|node| format!("on {node}"));
         let machine = match (&listed.socket, &listed.machine) {
             _ if listed.deleted => "deleted",
+            (None, _) if all_have_answered && listed.is_copy => elsewhere.as_deref().unwrap_or("not served here"),
             (None, _) if all_have_answered => "not served",
             (None, _) => "not served?",
             (Some(_), None) => "none",
@@ -168,6 +196,8 @@ pub mod tests {
             socket: Some("a".into()),
             machine: Some("a".to_owned()),
             deleted: false,
+            is_copy: false,
+            writer: None,
         };
         serde_json::to_value([listed]).unwrap()
     }

@@ -5,6 +5,8 @@ use std::path::Path;
 
 use super::VolumeOptions;
 use crate::ManagerError;
+use crate::installed::DiskFile;
+use cluster_names::Access;
 use crypto::xts::XtsKey;
 use keys::{Cluster, KeyError, KeySource, SourceError};
 use view_store::kubernetes::{KeyPlace, Spec, VolumeName};
@@ -103,6 +105,13 @@ impl VolumeOptions {
         let namespace_key = self.key.namespace_key.clone();
         let key = KeyOptions { source, no_encryption: false, namespace_key, is_one_of_two: true };
         VolumeOptions { key, ..self.clone() }
+    }
+
+    /// The way to the cluster from which the key of a disk is read. `None` for a key in another place.
+    pub fn cluster_with_key_of(&self, disk: &DiskFile) -> Option<Access> {
+        let mut options = self.clone();
+        options.fill_key(&disk.settings);
+        options.is_key_in_cluster().ok()?.then_some(options.cluster.access)
     }
 
     /// Whether the volume's key, or the namespace's key, is read from a cluster.

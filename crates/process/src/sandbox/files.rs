@@ -26,7 +26,9 @@ pub fn ruleset(needs: &Needs) -> Result<Option<OwnedFd>, RulesetError> {
     if needs.network != Network::Listening {
         ruleset = ruleset.scope(Scope::Signal)?;
     }
-    if !env::var_os("NOTIFY_SOCKET").is_some_and(|place| place.as_bytes().starts_with(b"@")) {
+    let is_notified_abstractly = env::var_os("NOTIFY_SOCKET").is_some_and(|place| place.as_bytes().starts_with(b"@"));
+    // Commands take their turns at a volume by abstract sockets.
+    if !is_notified_abstractly && !needs.looks_after_others {
         ruleset = ruleset.scope(Scope::AbstractUnixSocket)?;
     }
     let writes = needs.writes.iter().cloned().chain(needs.writes_later.as_deref().map(existing));

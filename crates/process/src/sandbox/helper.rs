@@ -1,22 +1,24 @@
-//! The helper of a replica: a second process, which stays outside of the sandbox.
+//! The helper of a replica, or of upkeep: a second process, which stays outside of the sandbox.
 //!
-//! A sandbox cannot be widened later, so the helper does what the replica's sandbox forbids:
+//! A sandbox cannot be widened later, so the helper does what the sandbox forbids:
 //!
 //! - It opens the certificate files ([`open`]). A renewal may put new files into another folder and repoint a symlink.
+//! - It starts programs whose command lines were fixed at its start ([`spawn`]).
 //! - It starts a new replica when a disk was mounted over the folder of the copies ([`start_anew`]). The first replica
 //!   then only waits for the new one, because service managers and shells know the first replica's process id.
 //!
 //! The helper starts before the replica has any connection. It accepts only one-byte requests from the replica, and
-//! exits when the replica does.
+//! exits when the replica does. All that is said of a replica here holds for upkeep, too.
 
 use std::env;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
 use std::mem;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process;
+use std::process::{self, Child, Command, Stdio};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
@@ -31,22 +33,30 @@ use crate::locks::lock;
 /// The helper of this process.
 struct Helper {
     socket: Mutex<UnixStream>,
-    files: Vec<PathBuf>,
+    grants: Grants,
 }
 
-/// Forks the helper, if possible. `files` are the files that the replica reloads when they change. The process must
-/// still be single-threaded. The call also returns in each replica that the helper forks later.
-pub fn start(files: Vec<PathBuf>) {
+/// All that a process may ask of its helper.
+#[derive(Default)]
+pub struct Grants {
+    /// The files that the process reloads when they change.
+    pub files: Vec<PathBuf>,
+    pub programs: Vec<Command>,
+}
+
+/// Forks the helper, if possible. The process must still be single-threaded. The call also returns in each replica that
+/// the helper forks later.
+pub fn start(mut grants: Grants) {
     let Ok((replica, helper)) = UnixStream::pair() else { return };
     let socket = match fork() {
         Ok(Some(_)) => replica,
         Ok(None) => {
             drop(replica);
-            attend(&helper, &files)
+            attend(&helper, &mut Attendant { grants: &mut grants, children: Vec::new() })
         }
         Err(_) => return,
     };
-    let _ = HELPER.set(Helper { socket: Mutex::new(socket), files });
+    let _ = HELPER.set(Helper { socket: Mutex::new(socket), grants });
 }
 
 /// Whether this process has a helper.
@@ -61,15 +71,31 @@ pub fn has_started() -> bool {
 /// `PermissionDenied` if there is no helper, or the file was not passed to `start`. `BrokenPipe` if the helper has
 /// exited. Otherwise the operating system's error.
 pub fn open(path: &Path) -> io::Result<File> {
-    let known = HELPER.get().and_then(|helper| Some((helper, helper.files.iter().position(|file| file == path)?)));
-    let Some((helper, index)) = known else { return Err(io::Error::from_raw_os_error(libc::EACCES)) };
-    let mut socket = lock(&helper.socket);
-    socket.write_all(&[index as u8])?;
-    let mut error = [0; 4];
-    match socket.recv_with_fd(&mut error)? {
-        (_, Some(file)) => Ok(file),
-        (0, None) => Err(io::Error::new(ErrorKind::BrokenPipe, SandboxError::HelperEnded)),
-        (_, None) => Err(io::Error::from_raw_os_error(i32::from_ne_bytes(error))),
+    let helper = HELPER.get().ok_or(Errno::ACCESS)?;
+    let index = helper.grants.files.iter().position(|file| file == path).ok_or(Errno::ACCESS)?;
+    helper.ask_for_descriptor(index)
+}
+
+/// Asks the helper to start a program, and returns the socket that is its standard input and output. `None` unless the
+/// helper was started with the same command line.
+pub fn spawn(command: &Command) -> Option<io::Result<UnixStream>> {
+    let helper = HELPER.get()?;
+    let is_same =
+        |other: &Command| other.get_program() == command.get_program() && other.get_args().eq(command.get_args());
+    let index = helper.grants.files.len() + helper.grants.programs.iter().position(is_same)?;
+    Some(helper.ask_for_descriptor(index).map(|socket| OwnedFd::from(socket).into()))
+}
+
+impl Helper {
+    fn ask_for_descriptor(&self, index: usize) -> io::Result<File> {
+        let mut socket = lock(&self.socket);
+        socket.write_all(&[index as u8])?;
+        let mut error = [0; 4];
+        match socket.recv_with_fd(&mut error)? {
+            (_, Some(file)) => Ok(file),
+            (0, None) => Err(io::Error::new(ErrorKind::BrokenPipe, SandboxError::HelperEnded)),
+            (_, None) => Err(io::Error::from_raw_os_error(i32::from_ne_bytes(error))),
+        }
     }
 }
 
@@ -100,8 +126,17 @@ pub fn start_anew(stop: BorrowedFd<'_>) -> Result<u8, SandboxError> {
 }
 
 /// The helper's main loop. Returns only in a newly forked replica, with that replica's socket to the helper.
-fn attend(mut first: &UnixStream, files: &[PathBuf]) -> UnixStream {
+fn attend(mut first: &UnixStream, attendant: &mut Attendant<'_>) -> UnixStream {
     let signals = block_signals();
+    for program in &mut attendant.grants.programs {
+        let unblock = move || {
+            // SAFETY: the set is live.
+            unsafe { libc::sigprocmask(libc::SIG_SETMASK, &signals, std::ptr::null_mut()) };
+            Ok(())
+        };
+        // SAFETY: sigprocmask(2) may be called after a fork.
+        unsafe { program.pre_exec(unblock) };
+    }
     set_name(c"sealblk-helper");
     loop {
         match receive(first) {
@@ -109,7 +144,7 @@ fn attend(mut first: &UnixStream, files: &[PathBuf]) -> UnixStream {
             // The first replica is not restarted: if it fails to start, the service fails to start.
             Some(STARTED) => {}
             Some(START_ANEW) => break,
-            Some(request) => answer(first, files, request),
+            Some(request) => attendant.answer(first, request),
         }
     }
     let helper = rustix::process::getpid();
@@ -118,7 +153,7 @@ fn attend(mut first: &UnixStream, files: &[PathBuf]) -> UnixStream {
         match fork() {
             Ok(Some(replica)) => {
                 drop(theirs);
-                if let Some(status) = accompany(replica, &ours, first, files) {
+                if let Some(status) = accompany(replica, &ours, first, attendant) {
                     let _ = first.write_all(&[status]);
                     process::exit(0);
                 }
@@ -133,7 +168,7 @@ fn attend(mut first: &UnixStream, files: &[PathBuf]) -> UnixStream {
 }
 
 /// Serves a forked replica until it exits. Returns its exit status, or `None` if another replica must be started.
-fn accompany(pid: Pid, mut replica: &UnixStream, first: &UnixStream, files: &[PathBuf]) -> Option<u8> {
+fn accompany(pid: Pid, mut replica: &UnixStream, first: &UnixStream, attendant: &mut Attendant<'_>) -> Option<u8> {
     let mut has_started = false;
     let mut is_anew = false;
     let mut is_stopping = false;
@@ -153,7 +188,7 @@ fn accompany(pid: Pid, mut replica: &UnixStream, first: &UnixStream, files: &[Pa
                     // This replica need not wait for its successor, because no service manager knows its process id.
                     let _ = replica.write_all(&[0]);
                 }
-                Some(request) => answer(replica, files, request),
+                Some(request) => attendant.answer(replica, request),
             },
             Err(_) => process::exit(1),
         }
@@ -178,16 +213,38 @@ fn accompany(pid: Pid, mut replica: &UnixStream, first: &UnixStream, files: &[Pa
     Some(status)
 }
 
-/// Opens a file for a replica.
-fn answer(replica: &UnixStream, files: &[PathBuf], request: u8) {
-    let opened = match files.get(usize::from(request)) {
-        Some(path) => File::open(path),
-        None => Err(ErrorKind::InvalidInput.into()),
-    };
-    let error = opened.as_ref().err().map_or(0, |error| error.raw_os_error().unwrap_or(libc::EINVAL));
-    let descriptors: Vec<_> = opened.iter().map(File::as_raw_fd).collect();
-    // Sending fails only if the replica has exited.
-    let _ = replica.send_with_fds(&[&error.to_ne_bytes()[..]], &descriptors);
+/// The state of the helper's process.
+struct Attendant<'a> {
+    grants: &'a mut Grants,
+    /// The programs whose end the helper has not seen yet.
+    children: Vec<Child>,
+}
+
+impl Attendant<'_> {
+    /// Opens a file, or starts a program, for a replica.
+    fn answer(&mut self, replica: &UnixStream, request: u8) {
+        let index = usize::from(request);
+        let opened = match self.grants.files.get(index) {
+            Some(path) => File::open(path).map(OwnedFd::from),
+            None => self.spawn(index - self.grants.files.len()),
+        };
+        let error = opened.as_ref().err().map_or(0, |error| error.raw_os_error().unwrap_or(libc::EINVAL));
+        let descriptors: Vec<_> = opened.iter().map(OwnedFd::as_raw_fd).collect();
+        // Sending fails only if the replica has exited.
+        let _ = replica.send_with_fds(&[&error.to_ne_bytes()[..]], &descriptors);
+    }
+
+    fn spawn(&mut self, index: usize) -> io::Result<OwnedFd> {
+        self.children.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
+        let program = self.grants.programs.get_mut(index).ok_or(ErrorKind::InvalidInput)?;
+        let (ours, theirs) = UnixStream::pair()?;
+        program.stdin(OwnedFd::from(theirs.try_clone()?)).stdout(OwnedFd::from(theirs));
+        let spawned = program.spawn();
+        // The command would keep the program's end of the socket open.
+        program.stdin(Stdio::null()).stdout(Stdio::null());
+        self.children.push(spawned?);
+        Ok(ours.into())
+    }
 }
 
 /// Reads one byte. Returns `None` if the other process has exited.
@@ -253,7 +310,7 @@ fn set_name(name: &std::ffi::CStr) {
 
 static HELPER: OnceLock<Helper> = OnceLock::new();
 
-// Request codes. A smaller number is the index of a file to open.
+// Request codes. A smaller number is the index of a file to open, or else of a program after the files.
 const STARTED: u8 = 253;
 const START_ANEW: u8 = 254;
 const STOP: u8 = 255;

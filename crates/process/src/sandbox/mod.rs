@@ -10,7 +10,7 @@
 //! | Landlock ([`files`]) | files outside the volume; on newer kernels also TCP, and signals to other processes |
 //! | seccomp ([`syscalls`]) | system calls that the process does not need, such as `execve` |
 //!
-//! A replica's [`helper`] does what the replica needs later but the sandbox forbids.
+//! A [`helper`] does what a replica or upkeep needs later but the sandbox forbids.
 //!
 //! The process cannot be dumped or traced from its very start (`keys::protection`).
 //!
@@ -51,6 +51,8 @@ pub struct Needs {
     /// True if the process runs programs chosen by the user, whose needs are unknown. Landlock and seccomp are then not
     /// applied.
     pub runs_programs: bool,
+    /// True if the process looks after the disks of other processes, which may belong to any user and may begin later.
+    pub looks_after_others: bool,
 }
 
 /// How a process talks with other processes.
@@ -73,7 +75,7 @@ pub enum SandboxError {
         path.display()
     )]
     Access { path: PathBuf, source: io::Error },
-    #[error("the helper of this replica was ended: start the replica again")]
+    #[error("the helper of this process was ended: start the service again")]
     HelperEnded,
 }
 
@@ -82,7 +84,16 @@ impl Needs {
     pub fn of(network: Network) -> Needs {
         let writes = Vec::new();
         let reads = Vec::new();
-        Needs { writes, writes_later: None, writes_mounted: None, reads, sockets: None, network, runs_programs: false }
+        Needs {
+            writes,
+            writes_later: None,
+            writes_mounted: None,
+            reads,
+            sockets: None,
+            network,
+            runs_programs: false,
+            looks_after_others: false,
+        }
     }
 
     /// The files that the process requires, each with the access that it needs.
@@ -94,6 +105,9 @@ impl Needs {
     /// The capabilities to keep: none, unless the process needs another user's file. Then it keeps root's privileges
     /// over such files, and a replica also keeps `CAP_KILL`, to stop that user's `serve` after a takeover.
     fn capabilities(&self) -> u32 {
+        if self.looks_after_others {
+            return threads::CAP_DAC_OVERRIDE | threads::CAP_LEASE;
+        }
         let folders = self.writes_later.iter().chain(&self.sockets).map(|path| (path.clone(), WRITE));
         let files = self.files().flat_map(|(path, access)| inside(path).map(move |path| (path, access)));
         let all: Vec<_> = files.chain(folders).collect();
@@ -126,7 +140,7 @@ pub fn enter(needs: &Needs) -> Result<(), SandboxError> {
         log::warn!("cannot restrict every thread of this process: {error}");
     }
     HAS_ENTERED.store(true, Ordering::Release);
-    needs.files().try_for_each(|(path, access)| check_access(path, access))?;
+    let usable = needs.files().try_for_each(|(path, access)| check_access(path, access));
     if needs.runs_programs {
         log::warn!(
             "this process can use all files and run programs, as the kubeconfig names a program that gets credentials: use a \
@@ -135,7 +149,7 @@ pub fn enter(needs: &Needs) -> Result<(), SandboxError> {
     } else if let Err(error) = syscalls::restrict(needs.network) {
         log::warn!("cannot restrict the system calls of this process: {error}");
     }
-    Ok(())
+    usable
 }
 
 /// Runs `look` in a thread with no more capabilities than a process has after [`enter`], and returns the result.

@@ -60,6 +60,29 @@ fn full_database_is_mended(site: &Site) {
 }
 
 #[test]
+fn etcd_outlasts_drives_that_a_thin_disk_has_filled() {
+    let site = Site::boot();
+    for host in [A, B, C] {
+        site.hosts[host].run(ONE_SMALL_DRIVE);
+    }
+    site.set_up();
+    site.add_disk(B, "small");
+    let load = site.load(B, "small");
+    site.run(A, "sealblk disk add big --size 1G");
+    site.output(A, "timeout 60 sealblk disk import big - --raw </dev/urandom");
+    for host in [A, B, C] {
+        site.hosts[host].run("cat /dev/zero >/drive/rest; systemctl restart --no-block etcd");
+    }
+    patiently("majority", || site.output(A, "sealblk node list").status.success());
+    site.run(B, "systemctl restart sealblk@small");
+    assert!(site.hosts[A].is_killed_at("fsync", 2, "sealblk disk remove big --yes"));
+    site.run(A, "sealblk disk remove big --yes");
+    site.await_well(&[A, B, C]);
+    load.finish();
+    site.assert_has_data(B, "small");
+}
+
+#[test]
 fn etcd_survives_a_handover_a_dead_learner_and_expired_certificates() {
     let mut site = Site::boot();
     site.run(A, "sealblk site init node-a 10.0.0.1");
@@ -152,6 +175,13 @@ fn expired_certificates_are_renewed(site: &Site) {
 
 /// The hosts that are left after the death of the learner.
 const SURVIVORS: [usize; 3] = [A, C, D];
+
+/// Puts etcd and the copies on one file system.
+const ONE_SMALL_DRIVE: &str = "set -e; systemctl stop etcd; mkdir /drive; mount -t tmpfs -o size=640M drive /drive
+for dir in etcd sealblk; do
+    mkdir -p /var/lib/$dir && cp -a /var/lib/$dir /drive && mount --bind /drive/$dir /var/lib/$dir
+done
+rm -rf /var/lib/etcd/default";
 
 /// Overwrites one key until etcd has no room for its history.
 const FILL_HISTORY: &str = r#"

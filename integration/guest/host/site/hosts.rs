@@ -45,9 +45,13 @@ impl Site {
     /// Boots the hosts, and makes a site of the first three, as the manual says.
     pub fn of_three() -> Site {
         let site = Site::boot();
-        let [setup, _, _, _] = blocks(THREE_HOSTS, "Set up the site");
-        setup.lines().for_each(|command| _ = site.run(A, command));
+        site.set_up();
         site
+    }
+
+    pub fn set_up(&self) {
+        let [setup, _, _, _] = blocks(THREE_HOSTS, "Set up the site");
+        setup.lines().for_each(|command| _ = self.run(A, command));
     }
 
     /// Adds a disk, and writes to its last MiB.

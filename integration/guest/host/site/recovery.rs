@@ -66,6 +66,7 @@ fn lost_etcd_is_rebuilt_from_the_drives_and_one_drive_is_enough() {
     for host in [A, B, C] {
         site.hosts[host].run("systemctl stop etcd && rm -r /var/lib/etcd/*");
     }
+    assert!(site.hosts[C].is_killed_at("fsync", 20, "sealblk site recover --yes"));
     assert!(!site.run(C, "sealblk site recover --yes").contains("GIVEN UP"));
     site.await_well(&[A, B, C]);
     assert_eq!(site.voters(A), "node-a node-b node-c");

@@ -17,7 +17,7 @@ use backup::{Retention, TargetPlace};
 
 /// The value of the setting `backup`. `None` stands for `off`.
 #[derive(Clone, Debug)]
-pub struct ScheduledTarget(Option<TargetPlace>);
+pub struct ScheduledTarget(pub(crate) Option<TargetPlace>);
 
 impl FromStr for ScheduledTarget {
     type Err = &'static str;

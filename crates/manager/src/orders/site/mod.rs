@@ -18,6 +18,9 @@
 mod address;
 mod courier;
 mod desk;
+#[cfg(feature = "testing")]
+#[path = "../../../../../fuzz/harness/orders.rs"]
+pub mod fuzz;
 mod inquiry;
 mod listener;
 mod wire;

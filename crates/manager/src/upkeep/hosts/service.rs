@@ -15,11 +15,11 @@ use super::keys::Keys;
 use super::work::Workshop;
 use super::{HostSite, Reading, chores, label, lasting};
 use crate::copies::origin::Host;
-use crate::installed::{DiskFile, SettingsChecks, VOLUMES, disk_files, of_service};
+use crate::installed::{self, DiskFile, SettingsChecks, disk_files};
 use crate::orders::site::{Desk, Listener, Reporter};
 use crate::shared_settings::Sharer;
 use crate::upkeep::{Jobs, Leftover, Now, Plan, Planner, Policy, Site, Task};
-use crate::{ManagerError, VolumeOptions, settings};
+use crate::{ManagerError, VolumeOptions};
 use admin::client::replica_status;
 use model::NodeName;
 use process::locks::lock;
@@ -296,8 +296,7 @@ fn read_disks(service: &ServiceSettings, troubles: &mut Vec<String>) -> Result<V
 /// Settings that the replica would refuse are a trouble. The folder then counts only while a replica runs in it.
 fn replica_root(service: &ServiceSettings, troubles: &mut Vec<String>) -> Result<PathBuf, ManagerError> {
     let file = service.settings_dir.join("replica.yaml");
-    let replica = settings::read(&file).unwrap_or_default();
-    let root = of_service(settings::value(&replica, "root").unwrap_or(VOLUMES));
+    let root = installed::replica_root_by(&file);
     if file.exists()
         && let Err(mistake) = (service.checks.replica)(&file)
     {

@@ -1,0 +1,52 @@
+//! A site that the last release has set up gets this release, goes back, and lives through its worst day.
+
+use super::super::last_release::package_last_release;
+use super::certificates::sign_again;
+use super::hosts::{A, B, C, D, Site, patiently};
+
+#[test]
+fn site_of_an_earlier_version_renews_goes_back_and_recovers() {
+    let mut site = Site::boot();
+    package_last_release(&site.hosts[A]);
+    site.run(A, "for host in 2 3; do scp -q /released.deb 10.0.0.$host:/; done");
+    for host in [A, B, C] {
+        site.hosts[host].run("dpkg --install /released.deb");
+    }
+    site.set_up();
+    site.add_disk(A, "own");
+    site.add_disk(B, "other");
+    site.hosts[B].run("echo 'backup: /srv' >>/etc/sealblk/disks/other.yaml");
+    let load = site.load(A, "own");
+
+    install(&site, "/sealblk.deb");
+    site.hosts[C].run(&sign_again("/etc/sealblk/authority", 1));
+    site.await_well(&[A, B, C]);
+    site.hosts[A]
+        .run("echo 'on-status: logger' >>/etc/sealblk/defaults.yaml && systemctl is-active sealblk-status.timer");
+    install(&site, "/released.deb");
+    site.run(A, "sealblk disk snapshot own@back && test -z \"$(systemctl --failed --quiet)\"");
+    install(&site, "/sealblk.deb");
+    patiently("dump with all", || {
+        let dump = site.hosts[A].run("cat /var/lib/sealblk/.site-dump.json");
+        dump.contains("settings/") && dump.contains("back")
+    });
+
+    site.hosts[B].cut_power();
+    site.hosts[C].cut_power();
+    site.remedy(A, "sealblk site recover");
+    site.run(A, "sealblk site recover --yes");
+    site.assert_has_data(A, "other");
+    site.hosts[A].run("grep -x 'backup: /srv' /etc/sealblk/disks/other.yaml");
+    site.run(A, "sealblk site invite node-d 10.0.0.4 | ssh 10.0.0.4 sealblk site join");
+    site.run(D, "sealblk disk attach other");
+    load.finish();
+}
+
+/// Installs a package on one host after the other, as the manual says.
+fn install(site: &Site, package: &str) {
+    for host in [C, B, A] {
+        site.run(host, &format!("dpkg --install {package} && systemctl restart sealblk-replica"));
+        site.run(host, "systemctl reload 'sealblk@*' && sealblk check-config");
+        site.await_well(&[host]);
+    }
+}

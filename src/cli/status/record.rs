@@ -1,0 +1,120 @@
+//! `sealblk status --record`: leaves the findings for the exporter, and tells the command `on-status` of a change.
+
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitStatus, Stdio};
+use std::{env, io};
+
+use serde::{Deserialize, Serialize};
+
+use super::report::Report;
+use crate::cli::CliError;
+use crate::cli::metrics::findings;
+use crate::cli::metrics::state_file::StateFile;
+use manager::{defaults, settings};
+
+/// The kinds of the problems in a status. All is well without any.
+type Kinds = BTreeSet<String>;
+
+/// What one run leaves for the next.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Memory {
+    /// What the last run has seen.
+    seen: Kinds,
+    /// What the command has heard of since all was last well.
+    told: Kinds,
+    /// The last command in the defaults, for the time in which those cannot be read.
+    command: Option<String>,
+}
+
+/// Why the command has not heard of a change.
+#[derive(Debug, thiserror::Error)]
+pub enum OnStatusError {
+    #[error("cannot run the command `on-status`: {0}")]
+    NotRun(#[from] io::Error),
+    #[error("the command `on-status` has failed ({0}), and runs again the next time")]
+    Failed(ExitStatus),
+}
+
+/// Records a finished report in the folder `dir`.
+pub fn record(report: &Report, dir: &Path) -> Result<(), CliError> {
+    let found = report.findings();
+    let present: Kinds = found.iter().map(|finding| finding.kind.clone()).collect();
+    let noted = findings::write(dir, found);
+
+    // The second folder outlasts a reboot, and the first one has room when the drive is full.
+    let lasting_dir = env::var_os("STATE_DIRECTORY").map(PathBuf::from);
+    let earlier: Memory = MEMORY.read(dir).or_else(|| MEMORY.read(lasting_dir.as_ref()?)).unwrap_or_default();
+    let command = match defaults::of_host() {
+        Ok(defaults) => settings::value(&defaults, "on-status").map(str::to_owned),
+        Err(_) => earlier.command.clone(),
+    };
+    let mut memory = Memory { seen: present.clone(), told: earlier.told.clone(), command };
+    let mut told = Ok(());
+    if let Some(command) = &memory.command
+        && let Some(news) = earlier.news(&present)
+    {
+        told = tell(command, report, present.is_empty());
+        if told.is_ok() {
+            memory.told = news;
+        }
+    }
+    if let Some(lasting_dir) = lasting_dir.filter(|_| memory != earlier)
+        && let Err(error) = MEMORY.write(&lasting_dir, &memory)
+    {
+        log::warn!("cannot write to {}: {error}", lasting_dir.display());
+    }
+    noted.and(MEMORY.write(dir, &memory)).map_err(|source| CliError::Open { path: dir.to_owned(), source })?;
+    Ok(told?)
+}
+
+impl Memory {
+    /// What the command will have heard of, if it is due. A state counts once two runs in a row have seen it.
+    fn news(&self, present: &Kinds) -> Option<Kinds> {
+        if present.is_empty() && self.seen.is_empty() {
+            return (!self.told.is_empty()).then(Kinds::new);
+        }
+        let has_news = present.intersection(&self.seen).any(|kind| !self.told.contains(kind));
+        has_news.then(|| &self.told | present)
+    }
+}
+
+fn tell(command: &str, report: &Report, is_well: bool) -> Result<(), OnStatusError> {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", command]).env("SEALBLK_STATUS", if is_well { "well" } else { "bad" });
+    let mut child = shell.stdin(Stdio::piped()).spawn()?;
+    let mut input = child.stdin.take().expect("the input is a pipe");
+    // The command need not read its input.
+    let _ = input.write_all(report.for_people().as_bytes());
+    drop(input);
+    let status = child.wait()?;
+    if status.success() { Ok(()) } else { Err(OnStatusError::Failed(status)) }
+}
+
+const MEMORY: StateFile = StateFile(".on-status");
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Marks the runs that tell the command. Each word is a run, and each letter a kind of problem.
+    fn calls(runs: &str) -> String {
+        let mut memory = Memory::default();
+        let mut marks = String::new();
+        for run in runs.split(' ') {
+            let present: Kinds = run.chars().filter(|kind| *kind != '-').map(String::from).collect();
+            let news = memory.news(&present);
+            marks.push(if news.is_some() { '!' } else { '.' });
+            memory = Memory { seen: present, told: news.unwrap_or(memory.told), command: None };
+        }
+        marks
+    }
+
+    #[test]
+    fn command_hears_once_of_each_lasting_kind_and_of_the_end() {
+        assert_eq!(calls("- - a - a -"), "......");
+        assert_eq!(calls("a a a - a - - -"), ".!....!.");
+        assert_eq!(calls("a a ab ab b ab ab - - a a"), ".!.!....!.!");
+    }
+}
