@@ -75,7 +75,7 @@ fn etcd_outlasts_drives_that_a_thin_disk_has_filled() {
     }
     patiently("majority", || site.output(A, "sealblk node list").status.success());
     site.run(B, "systemctl restart sealblk@small");
-    assert!(site.hosts[A].is_killed_at("fsync", 2, "sealblk disk remove big --yes"));
+    assert!(site.hosts[A].is_killed_at("connect", 6, "sealblk disk remove big --yes"));
     site.run(A, "sealblk disk remove big --yes");
     site.await_well(&[A, B, C]);
     load.finish();

@@ -16,7 +16,7 @@ fn mistakes_in_the_setup_change_nothing_or_are_undone() {
     init_by_mistake_is_undone(&site);
     // This invitation, too, knows only the first member.
     site.run(A, "sealblk site invite node-b 10.0.0.2 | ssh 10.0.0.2 'cat >/old-invitation'");
-    assert!(site.hosts[B].is_killed_at("fsync", 6, "sealblk site join /old-invitation"));
+    assert!(site.hosts[B].is_killed_at("fsync", 16, "sealblk site join /old-invitation"));
     site.run(A, &site.remedy(B, "sealblk site invite node-b"));
     site.run(A, commands[2]);
     assert_eq!(site.voters(A), "node-a node-b node-c");

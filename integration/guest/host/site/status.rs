@@ -69,10 +69,9 @@ fn command_and_metric_follow_the_status(site: &Site) {
 }
 
 fn backups_that_stay_behind_are_noticed(site: &Site) {
-    site.run(
-        A,
-        "sealblk disk add open --size 4M --no-encryption && echo 'backup: /srv' >>/etc/sealblk/disks/open.yaml",
-    );
+    let members = "--member node-a=10.0.0.1:7420 --member node-b=10.0.0.2:7420";
+    site.run(A, &format!("sealblk volume create --size 4M --name open --no-encryption {members}"));
+    site.run(A, "sealblk disk attach open --no-encryption && echo 'backup: /srv' >>/etc/sealblk/disks/open.yaml");
     patiently("stored settings", || site.hosts[B].run("cat /var/lib/sealblk/.site-dump.json").contains("settings/"));
     site.run(A, "sealblk disk detach open --yes");
     site.run(B, "sealblk disk attach open --no-encryption && ! grep ^backup /etc/sealblk/disks/open.yaml");

@@ -5,7 +5,7 @@ use super::certificates::sign_again;
 use super::hosts::{A, B, C, D, Site, patiently};
 
 #[test]
-fn site_of_an_earlier_version_renews_goes_back_and_recovers() {
+fn site_of_the_last_release_renews_goes_back_and_recovers() {
     let mut site = Site::boot();
     package_last_release(&site.hosts[A]);
     site.run(A, "for host in 2 3; do scp -q /released.deb 10.0.0.$host:/; done");
