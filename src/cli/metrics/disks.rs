@@ -113,6 +113,8 @@ mod tests {
                 size_bytes: 512,
                 is_encrypted: true,
                 snapshots: Default::default(),
+                is_copy: false,
+                last_writer: None,
             }
         };
         let copy = stored(&format!("/var/lib/sealblk/{id}"), "vm-7");
