@@ -251,8 +251,9 @@ const EVENTS: [(&str, usize, &str); 4] = [
     ("upgraded disks", HOME, UPGRADE),
     ("killed replica", 1, KILL_REPLICA),
 ];
+/// A driver that is just starting would begin the upgrade, and be stopped before it can log the end.
 const UPGRADE: &str = "\
-cd /home/kubernetes/bin && cp sealblk new && mv new sealblk && systemctl restart sealblk-csi
+systemctl stop sealblk-csi && cd /home/kubernetes/bin && cp sealblk new && mv new sealblk && systemctl start sealblk-csi
 timeout 180 sh -c 'until [ $(journalctl --unit sealblk-csi | grep --count new.version) = 2 ]; do sleep 0.2; done'";
 const KILL_REPLICA: &str = "pkill -KILL --full 'sealblk [r]eplica'";
 const FILL: &str = "\

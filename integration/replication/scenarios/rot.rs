@@ -378,6 +378,9 @@ fn disk_of_the_last_release_gets_sums_under_its_guest_and_goes_back_without_them
     nodes.await_in_sync(0);
     load.await_progress(100);
     load.finish();
+    // On a slow machine a copy may have timed out meanwhile. A failure shows the log of the last writer.
+    nodes.await_in_sync(0);
+    eprintln!("{}", writer.process.said());
     writer.process.terminate();
     nodes.assert_equal();
 }

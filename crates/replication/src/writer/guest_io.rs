@@ -398,6 +398,12 @@ impl Writer {
         }
     }
 
+    /// Whether a write or a flush of the guest waits for a member. A member that was lost at its start has no command for it.
+    pub(super) fn is_owing_write(&self, member: MemberIndex) -> bool {
+        let mut writes = self.guest.requests.iter().filter(|(_, request)| !request.is_read() && !request.is_own());
+        writes.any(|(_, request)| matches!(request.state, Progress::Sent(pending) if pending.contains(member)))
+    }
+
     /// The copies that have to take part in a flush: those in sync, and those that may be in sync before the flush has
     /// ended. The latter may have writes in their caches that they got since their last flush.
     pub(super) fn flushers(&self) -> MemberSet {

@@ -202,7 +202,8 @@ impl Writer {
         let is_ordered =
             self.roll_call.is_overruled || self.membership.waits_for_silent_copies() && !self.change.is_stored();
         // A write that was sent cannot fail while a copy that lacks it is in sync.
-        let has_write = |member| self.commands.to(member).any(|command| command.is_of_guest());
+        let has_write =
+            |member| self.commands.to(member).any(|command| command.is_of_guest()) || self.is_owing_write(member);
         let must_fail = self.settings.below_min == BelowMin::Error && self.silent().iter().any(has_write);
         is_ordered || must_fail || self.unreached.has_answered
     }

@@ -118,3 +118,17 @@ fn writes_fail_beside_silent_copies_if_they_must_not_wait() {
     assert_eq!(bench.ended(1), Some(Err(5)));
     assert!(bench.swaps().is_empty());
 }
+
+#[test]
+fn write_that_began_beside_one_silent_copy_fails_when_a_second_falls_silent() {
+    let mut bench = serving(3, FailureMode::Soft);
+    bench.writer.settings.below_min = BelowMin::Error;
+    bench.reads_store = false;
+    bench.lose(1);
+    bench.write(1, 0);
+    assert_eq!(bench.ended(1), None);
+    bench.lose(2);
+    bench.reads_store = true;
+    bench.pass(TIMEOUT_US * 5);
+    assert_eq!(bench.ended(1), Some(Err(5)));
+}
