@@ -190,6 +190,11 @@ impl GuestIo {
         }
     }
 
+    /// Whether a request has yet to end.
+    pub fn has_requests(&self) -> bool {
+        !self.requests.is_empty()
+    }
+
     pub fn operation(&self, key: usize) -> GuestOperation {
         self.requests[key].operation
     }
@@ -396,12 +401,6 @@ impl Writer {
         for member in pending.without(self.lost()).iter() {
             self.issue(member, channel, Purpose::Guest(key), operation.request(), payload);
         }
-    }
-
-    /// Whether a write or a flush of the guest waits for a member. A member that was lost at its start has no command for it.
-    pub(super) fn is_owing_write(&self, member: MemberIndex) -> bool {
-        let mut writes = self.guest.requests.iter().filter(|(_, request)| !request.is_read() && !request.is_own());
-        writes.any(|(_, request)| matches!(request.state, Progress::Sent(pending) if pending.contains(member)))
     }
 
     /// The copies that have to take part in a flush: those in sync, and those that may be in sync before the flush has

@@ -202,9 +202,11 @@ impl Writer {
         let is_ordered =
             self.roll_call.is_overruled || self.membership.waits_for_silent_copies() && !self.change.is_stored();
         // A write that was sent cannot fail while a copy that lacks it is in sync.
-        let has_write =
-            |member| self.commands.to(member).any(|command| command.is_of_guest()) || self.is_owing_write(member);
-        let must_fail = self.settings.below_min == BelowMin::Error && self.silent().iter().any(has_write);
+        let has_write = |member| self.commands.to(member).any(|command| command.is_of_guest());
+        // Requests wait for a stored view to come into force, and every copy in sync has to accept that view.
+        let is_request_held = self.change.is_stored() && self.guest.has_requests();
+        let is_request_stuck = is_request_held || self.silent().iter().any(has_write);
+        let must_fail = self.settings.below_min == BelowMin::Error && is_request_stuck;
         is_ordered || must_fail || self.unreached.has_answered
     }
 

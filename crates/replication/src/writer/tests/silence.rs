@@ -119,16 +119,59 @@ fn writes_fail_beside_silent_copies_if_they_must_not_wait() {
     assert!(bench.swaps().is_empty());
 }
 
-#[test]
-fn write_that_began_beside_one_silent_copy_fails_when_a_second_falls_silent() {
-    let mut bench = serving(3, FailureMode::Soft);
+/// What happens to a writer of three copies, of which the last one stays.
+#[derive(Clone, Copy, Debug)]
+enum Event {
+    Lose(u8),
+    /// The copy stops answering, and the writer has yet to notice.
+    Hang(u8),
+    Write,
+    Read,
+    /// The store holds its answer to the next view back.
+    DelayStore,
+    ResumeStore,
+}
+
+const EVENTS: [Event; 7] =
+    [Event::Lose(0), Event::Lose(1), Event::Hang(1), Event::Write, Event::Read, Event::DelayStore, Event::ResumeStore];
+
+/// Whether each request ends, although the lost copies stay away.
+fn requests_end_after(events: &[Event]) -> bool {
+    let mut bench = Bench::claim_in_mode(&[1, 1, 1], false, FailureMode::Soft);
+    bench.run();
     bench.writer.settings.below_min = BelowMin::Error;
-    bench.reads_store = false;
-    bench.lose(1);
-    bench.write(1, 0);
-    assert_eq!(bench.ended(1), None);
-    bench.lose(2);
-    bench.reads_store = true;
-    bench.pass(TIMEOUT_US * 5);
-    assert_eq!(bench.ended(1), Some(Err(5)));
+    let mut tokens = Vec::new();
+    for (token, &event) in (0..).zip(events.iter().chain([&Event::ResumeStore])) {
+        match event {
+            Event::Lose(member) => bench.lose(member),
+            Event::Hang(member) => bench.deaf.push(member),
+            Event::Write => bench.write(token, token % 2),
+            Event::Read => bench.submit(token, GuestOperation::Read { offset: 0, len: 512 }),
+            Event::DelayStore => bench.stores = false,
+            Event::ResumeStore => {
+                bench.stores = true;
+                bench.writer.swapped(Time(bench.now), Swapped::Stored);
+                bench.run();
+            }
+        }
+        if matches!(event, Event::Write | Event::Read) {
+            tokens.push(token);
+        }
+    }
+    let have_ended = |bench: &Bench| tokens.iter().all(|&token| bench.ended(token).is_some());
+    let deadline = bench.now + TIMEOUT_US * 8;
+    while !have_ended(&bench) && bench.now < deadline {
+        bench.pass(TIMEOUT_US / 10);
+    }
+    have_ended(&bench)
+}
+
+#[test]
+fn requests_that_must_not_wait_end_in_any_order_of_losses() {
+    const LENGTH: u32 = 4;
+    for number in 0..EVENTS.len().pow(LENGTH) {
+        let event_at = |place| EVENTS[number / EVENTS.len().pow(place) % EVENTS.len()];
+        let events: Vec<Event> = (0..LENGTH).map(event_at).collect();
+        assert!(requests_end_after(&events), "{events:?}");
+    }
 }
