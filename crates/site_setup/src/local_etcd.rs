@@ -124,9 +124,19 @@ impl<'a> LocalEtcd<'a> {
     pub fn listen_anew(&self) -> Result<(), SiteError> {
         self.write_settings(&FirstStart::Fail)?;
         if self.has_data()? {
-            self.service.restart_in_background()?;
+            self.end_at_once()?;
+            self.service.start_in_background()?;
         }
         Ok(())
+    }
+
+    /// Stops etcd by a kill, which its data survives. With connections to addresses that are gone, etcd may not end before
+    /// systemd's time limit.
+    fn end_at_once(&self) -> Result<(), SiteError> {
+        self.service.stop_in_background()?;
+        // This fails if etcd has ended already.
+        let _ = self.service.kill();
+        Ok(self.service.stop()?)
     }
 
     /// Adds the settings that an earlier release has not written. Those that a person has changed stay.
@@ -219,6 +229,7 @@ impl<'a> LocalEtcd<'a> {
 
     /// Stops etcd, and moves its data aside. That replaces the data of the seat before.
     pub fn vacate(&self) -> Result<(), SiteError> {
+        self.end_at_once()?;
         self.service.disable_and_stop()?;
         let data = self.data();
         room::free_reserve(&data);

@@ -34,15 +34,10 @@ pub fn relocate(host: &Host, moved: &[SiteNode]) -> Result<Moved, SiteError> {
     let record = HostRecord::read(&files)?.ok_or(SiteError::NoSite)?;
     record.stage.check_allows(Some("recover"))?;
     let record = move_own_services(host, record, moved)?;
-    let deadline = Instant::now() + MAJORITY_TIME;
-    while record.stage == Stage::Member && Instant::now() < deadline {
-        if recover::has_majority(host) {
-            install::enter_node(host, &record.node, None)?;
-            drop(lock);
-            install::start_services(host)?;
-            return Ok(Moved::Done);
-        }
-        thread::sleep(LOOK_INTERVAL);
+    if record.stage == Stage::Member && enter_with_majority(host, &record.node)? {
+        drop(lock);
+        install::start_services(host)?;
+        return Ok(Moved::Done);
     }
     let recovery = recover::plan(host, record, moved, lock)?;
     if !recovery.lost.is_empty() {
@@ -53,6 +48,25 @@ pub fn relocate(host: &Host, moved: &[SiteNode]) -> Result<Moved, SiteError> {
     }
     recovery.carry_out(host)?;
     Ok(Moved::Done)
+}
+
+/// Stores the node's record in etcd. Returns false if etcd finds no majority.
+fn enter_with_majority(host: &Host, node: &SiteNode) -> Result<bool, SiteError> {
+    let begun = Instant::now();
+    let mut has_seen_majority = false;
+    loop {
+        has_seen_majority = has_seen_majority || recover::has_majority(host);
+        if has_seen_majority {
+            match install::enter_node(host, node, None) {
+                // If this host's member was the leader, the others elect a new one.
+                Err(error) if begun.elapsed() < ELECTION_TIME => log::debug!("{error}"),
+                entered => return entered.map(|()| true),
+            }
+        } else if begun.elapsed() > MAJORITY_TIME {
+            return Ok(false);
+        }
+        thread::sleep(LOOK_INTERVAL);
+    }
 }
 
 /// Has this host's services listen on the address that `moved` gives its node, and look for etcd at the new addresses.
@@ -104,4 +118,6 @@ fn follow_in_defaults(host: &Host, own: &SiteNode, moved: &[SiteNode]) -> Result
 
 /// How long etcd may take to start and to elect a leader.
 const MAJORITY_TIME: Duration = Duration::from_secs(10);
+/// How long a majority that was seen may stay without a leader.
+const ELECTION_TIME: Duration = Duration::from_secs(30);
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);

@@ -138,12 +138,16 @@ impl Host {
 impl Drop for Host {
     fn drop(&mut self) {
         if thread::panicking() {
-            let log = self.command("systemctl --failed; journalctl --boot --unit 'sealblk*' --output cat").output();
+            let log = self.command(LOOK_BACK).output();
             eprintln!("--- the host's log ---\n{}", log.map_or_else(|error| error.to_string(), |output| text(&output)));
         }
         self.cut_power();
     }
 }
+
+/// What a failed test shows of each host. Of etcd, it has only what systemd says.
+const LOOK_BACK: &str = "systemctl --failed; systemctl list-jobs; systemctl status 'sealblk*' --lines 0 | grep ─
+    journalctl --boot --no-hostname --output short-monotonic --unit 'sealblk*' --unit etcd | grep --invert-match ' etcd\\['";
 
 /// Makes what [`Host::boot`] needs, for tests without a way to the mirror.
 pub fn make_debian(name: &str, packages: &str) {

@@ -44,6 +44,8 @@ fn survivor_recovers_the_site_and_the_lost_hosts_rejoin() {
     patiently("end of the old disk", || site.hosts[B].run("systemctl is-active sealblk@other || true") != "active\n");
     for host in [B, C] {
         site.hosts[host].run("systemctl start ssh");
+        // The network of the host before its power cut may still answer.
+        patiently("login", || site.output(A, &format!("ssh 10.0.0.{} true", host + 1)).status.success());
         site.run(A, &site.remedy(host, "sealblk site invite"));
     }
     assert_eq!(site.voters(A), "node-a node-b node-c");
@@ -66,7 +68,7 @@ fn lost_etcd_is_rebuilt_from_the_drives_and_one_drive_is_enough() {
     for host in [A, B, C] {
         site.hosts[host].run("systemctl stop etcd && rm -r /var/lib/etcd/*");
     }
-    assert!(site.hosts[C].is_killed_at("fsync", 20, "sealblk site recover --yes"));
+    assert!(site.hosts[C].is_killed_at("fsync", 8, "sealblk site recover --yes"));
     assert!(!site.run(C, "sealblk site recover --yes").contains("GIVEN UP"));
     site.await_well(&[A, B, C]);
     assert_eq!(site.voters(A), "node-a node-b node-c");
