@@ -16,6 +16,7 @@ mod verify;
 
 use clap::{Args, Subcommand};
 
+use super::disk::host::this_host;
 use super::{CliError, cluster, usage};
 use backup::{Archive, BackupError, Target, TargetPlace};
 
@@ -78,6 +79,13 @@ pub fn run(command: BackupCommand) -> Result<(), CliError> {
         BackupCommand::Run(args) => run::run(&args),
         BackupCommand::Pvcs(args) => cluster::back_up_pvcs(*args),
         BackupCommand::RestorePvcs(args) => cluster::restore_pvcs(*args),
+    }
+}
+
+/// Notes a target that has wrapped keys, so that a rotation of the wrapping key reaches it.
+fn note_target(target: &Target) {
+    if let Err(error) = host_disks::wrapping::ledger::note_target(&this_host(), target) {
+        log::warn!("`sealblk key rotate` will need --target {}: {error}", target.place());
     }
 }
 

@@ -114,7 +114,7 @@ fn check_defaults(file: &Path) -> Result<(), CliError> {
         Reloading::open(paths)?;
     }
     if let Some(file) = defaults::wrapping_key_file(&settings) {
-        wrapped_keys::load_wrapping_key(file)?;
+        wrapped_keys::load_ring(&file)?;
     }
     for name in ["etcd-ca", "etcd-cert", "etcd-key"] {
         if let Some(path) = settings::value(&settings, name) {

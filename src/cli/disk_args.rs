@@ -92,6 +92,13 @@ impl VolumeArgs {
         Ok(volume)
     }
 
+    /// Finds the volume of a disk on any host of a site, for a command that reads or writes its data.
+    pub fn resolve_content(&self, disk: &DiskRef) -> Result<Handle, CliError> {
+        let volume = Handle::resolve_content(disk, self.options())?;
+        warn_of_settings(&volume);
+        Ok(volume)
+    }
+
     /// Finds the volume of a disk, for a command that works on any host of a site.
     pub fn resolve_in_site(&self, disk: &DiskRef) -> Result<Handle, CliError> {
         let volume = Handle::resolve_in_site(disk, self.options())?;

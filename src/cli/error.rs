@@ -67,6 +67,10 @@ pub enum CliError {
     OnStatus(#[from] super::status::OnStatusError),
     #[error(transparent)]
     Site(#[from] SiteError),
+    #[error("{places} of the places with keys could not be brought up to date")]
+    NotWrapped { places: usize },
+    #[error("the rotation has not ended, so keep both files: {0}")]
+    RotationWaits(String),
     /// `site recover` has named them.
     #[error("{disks} of the site's disks are not back yet: see `sealblk status`")]
     NotAllRecovered { disks: usize },

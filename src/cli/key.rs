@@ -1,4 +1,7 @@
-//! `sealblk key`: creates keys as Secret manifests, and checks and replaces the keys of a Kubernetes namespace.
+//! `sealblk key`: a host's wrapping key, new keys as Secret manifests, and the keys of a Kubernetes namespace.
+
+mod rotate;
+pub(super) mod wrapping;
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -15,6 +18,15 @@ use manager::options::{is_in_cluster, namespace_source};
 
 #[derive(Subcommand)]
 pub enum KeyCommand {
+    /// Write the one file that brings all disks back: the wrapping key. A host without such a key gets one
+    Save(wrapping::SaveArgs),
+    /// Give a new host the saved wrapping key
+    Load(wrapping::LoadArgs),
+    /// Replace the wrapping key on all hosts and in all backup targets, and destroy the earlier one
+    Rotate(rotate::RotateArgs),
+    /// Wrap the keys that this host's disks and their backups lack. That also happens each night
+    #[command(after_help = usage::examples(wrapping::WRAP_EXAMPLES))]
+    Wrap,
     /// Create a volume key, and a namespace key unless one is given, as Secret manifests
     Generate(GenerateArgs),
     /// Rotate the key of a namespace, and wrap the namespace's volume keys with the new key
@@ -51,9 +63,20 @@ const GENERATE_EXAMPLES: &str = "  \
       --namespace-key kubernetes:vms/storageos-namespace-key |
       kubectl create -f -";
 
+impl KeyCommand {
+    /// Whether the command works on the targets of this host's backups.
+    pub fn reaches_targets(&self) -> bool {
+        matches!(self, KeyCommand::Save(_) | KeyCommand::Load(_) | KeyCommand::Rotate(_) | KeyCommand::Wrap)
+    }
+}
+
 /// Runs a subcommand of `sealblk key`.
 pub fn run(command: KeyCommand) -> Result<(), CliError> {
     match command {
+        KeyCommand::Save(args) => wrapping::save(&args),
+        KeyCommand::Load(args) => wrapping::load(&args),
+        KeyCommand::Rotate(args) => rotate::run(&args),
+        KeyCommand::Wrap => wrapping::wrap(),
         KeyCommand::Generate(args) => generate(args),
         KeyCommand::RotateNamespace(args) => cluster::rotate_keys(args),
         KeyCommand::Verify(args) => cluster::verify_keys(args),

@@ -60,6 +60,7 @@ impl KeyArgs {
             no_encryption: self.choice.no_encryption,
             namespace_key: self.namespace_key.clone(),
             is_one_of_two: false,
+            loaded: None,
         }
     }
 

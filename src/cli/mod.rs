@@ -63,6 +63,8 @@ mod volume;
 use std::io::{self, Write};
 use std::sync::OnceLock;
 
+use self::backup::BackupCommand;
+use self::backup::environment::DefaultFile;
 use clap::error::ErrorKind;
 use clap::{Parser, Subcommand};
 
@@ -224,11 +226,14 @@ fn protected() -> Result<u8, CliError> {
         _ => {}
     }
     let is_in_writeback = command.is_in_writeback() && process::writeback::join().is_ok();
-    let backup_variables = match &command {
-        // SAFETY: this process has only one thread so far.
-        Command::Backup(command) => unsafe { backup::environment::load(command) },
+    let default_file = match &command {
+        Command::Backup(BackupCommand::Run(_)) => Some(DefaultFile::Installed),
+        Command::Key(command) if command.reaches_targets() => Some(DefaultFile::Installed),
+        Command::Backup(_) => Some(DefaultFile::None),
         _ => None,
     };
+    // SAFETY: this process has only one thread so far.
+    let backup_variables = default_file.and_then(|default| unsafe { backup::environment::load(default) });
     // This starts the first thread besides this one.
     log_lines::start(command.is_daemon(), verbose).map_err(CliError::Log)?;
     match command {

@@ -170,18 +170,11 @@ fn init(args: &InitArgs) -> Result<(), CliError> {
     let host = this_host();
     let node = args.node.node();
     site_setup::init::init(&host, &node, args.node.zone.as_ref())?;
-    let files = SiteFiles::new(&host.root);
     output::print(&format!(
         "this host is {node}\n\
          \n\
-         Save these outside of the site, where only you can read them:\n  \
-         {}  opens every disk with copies\n  \
-         {}          lets hosts join\n\
-         A backup opens only with its disk's own key, so also save /etc/sealblk/keys whenever you add a disk.\n\
-         \n\
-         Add a host with `sealblk site invite NAME ADDRESS | ssh root@ADDRESS sealblk site join`.\n",
-        files.wrapping_key().display(),
-        files.authority().display()
+         Save the site's wrapping key once, with `sealblk key save FILE`. That file brings all disks back.\n\
+         Add a host with `sealblk site invite NAME ADDRESS | ssh root@ADDRESS sealblk site join`.\n"
     ))
 }
 
@@ -220,10 +213,8 @@ fn renew() -> Result<(), CliError> {
 }
 
 fn replace_ca() -> Result<(), CliError> {
-    let host = this_host();
-    site_setup::replace_ca::replace_ca(&host)?;
-    let folder = SiteFiles::new(&host.root).authority();
-    output::print(&format!("all hosts trust only the new authority. Save {} again\n", folder.display()))
+    site_setup::replace_ca::replace_ca(&this_host())?;
+    output::print("all hosts trust only the new authority\n")
 }
 
 fn leave() -> Result<(), CliError> {

@@ -3,7 +3,7 @@
 //! | module | contents |
 //! | --- | --- |
 //! | this one | asks everything at once, within one time limit |
-//! | `host`, `backups`, `site`, `site_keys`, `etcd`, `other_hosts` | the figures and the problems in each answer |
+//! | `host`, `backups`, `site`, `keys`, `plain_keys`, `etcd`, `other_hosts` | the figures and the problems in each answer |
 //! | `findings` | what one host has found, as it travels to another |
 //! | `report` | the result, for people and as JSON |
 //! | `record` | the result for the exporter, and for the command `on-status` |
@@ -12,11 +12,12 @@ mod backups;
 mod etcd;
 mod findings;
 mod host;
+mod keys;
 mod other_hosts;
+mod plain_keys;
 mod record;
 pub(super) mod report;
 mod site;
-mod site_keys;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,7 +37,7 @@ use manager::orders::site::{Inquiry, Reporter};
 pub use record::OnStatusError;
 use report::{Kind, Report};
 use site::{Hosts, SiteState};
-use site_setup::{SiteFiles, news};
+use site_setup::{SiteFiles, news, rotate};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -109,9 +110,11 @@ pub fn run(args: &StatusArgs) -> Result<(), CliError> {
 /// Makes the function by which `sealblk upkeep` answers a `sealblk status` or a `sealblk-site` on another host.
 pub fn reporter(survey: Survey, options: VolumeOptions) -> Reporter {
     let survey = survey.with_answer_time(ANSWER_TIME_FOR_OTHERS);
-    Arc::new(move |inquiry| {
-        if matches!(inquiry, Inquiry::News) {
-            return news::answer(&SiteFiles::new(&this_host().root));
+    Arc::new(move |inquiry, asking| {
+        match inquiry {
+            Inquiry::News => return news::answer(&SiteFiles::new(&this_host().root)),
+            Inquiry::WrappingKey => return rotate::answer(&SiteFiles::new(&this_host().root), asking),
+            Inquiry::Report => {}
         }
         let options = options.clone().with_late_defaults();
         let mut findings = host::findings(&survey, &options);

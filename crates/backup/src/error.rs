@@ -34,6 +34,8 @@ pub enum BackupError {
     WrongKey { source_of_key: Option<String> },
     #[error("the backup has no key that this namespace key opens")]
     WrongNamespaceKey,
+    #[error("the target has no key of it that this wrapping key opens")]
+    WrongWrappingKey,
     #[error("the permit is not one for volume {volume}: make one with `sealblk backup permit`")]
     WrongPermit { volume: Uuid },
     #[error("backup {id} was deleted while it ran, as a prune does if a later backup of the disk has finished first")]

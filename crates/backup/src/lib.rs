@@ -12,6 +12,7 @@
 //! | `archive` | the names of one volume's objects, and which backups exist |
 //! | `id`, `digest`, `piece`, `list`, `lost`, `manifest`, `pvc`, `mark` | the stored forms |
 //! | `inventory` | the pieces that an archive has |
+//! | `key_objects` | the wrapped key of a volume, and the labels of a target |
 //! | `line` | tells apart the backups of two directories with the same volume |
 //! | `snapshot_name` | the names of the snapshots that are taken for backups |
 //! | `permit` | the right to sign the backups of a volume |
@@ -45,6 +46,7 @@ pub mod expiry;
 pub mod fuzz;
 mod id;
 mod inventory;
+pub mod key_objects;
 mod line;
 mod list;
 mod lost;

@@ -40,7 +40,7 @@ pub struct Disk {
     pub writer_public_key: [u8; 32],
     /// Where the volume's key was, such as `file:/etc/sealblk/keys/vm-1.yaml`. `None` if that was not known.
     pub key: Option<String>,
-    /// True if the user has confirmed that the key is backed up elsewhere.
+    /// True if the user has confirmed that the key is backed up elsewhere, or if the archive has got the wrapped key.
     pub key_is_saved: bool,
     /// `None` unless the backup was made as that of a PVC. The name is `NAMESPACE/NAME` then.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -13,6 +13,7 @@
 //! | `device` | the identity of that block device |
 //! | `holder` | the [`LockHolder`]: which process has the locks |
 //! | `claims` | the [`Claims`]: which guests another user has followed |
+//! | `wrapped-key.json` | the key of a volume without copies, under the wrapping key of its host; here it is just a name |
 //! | `volume.json.deleted` | the superblock of a volume whose deletion was interrupted |
 //! | `*.new` | a file that is about to replace the other one; only a crash leaves it behind |
 //! | `*.spare` | `volume.json` or `view.json` again, and room for its next content on a full disk |
@@ -463,6 +464,8 @@ fn length_bytes(data: &File) -> io::Result<u64> {
 
 /// The name of the superblock's file in the folder of a volume.
 pub const SUPERBLOCK_FILE: &str = "volume.json";
+/// The file with the volume's key in wrapped form.
+pub const WRAPPED_KEY_FILE: &str = "wrapped-key.json";
 /// The superblock's [`Draft`](block_io::replace::Draft).
 const NEW_SUPERBLOCK_FILE: &str = "volume.json.new";
 const DATA_FILE: &str = "data";

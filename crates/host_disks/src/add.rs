@@ -374,7 +374,7 @@ impl<'a> Addition<'a> {
     fn settings(&self) -> NewSettings<'_> {
         NewSettings {
             name: &self.request.name,
-            id: self.creation.id,
+            place: self.creation.place(self.host),
             socket_group: self.request.socket_group.as_deref(),
             key: Some(&self.key_source),
             serial: None,

@@ -11,9 +11,10 @@ use std::path::PathBuf;
 use uuid::Uuid;
 
 use crate::attach_key::DiskKey;
+use crate::error::UsageError;
 use crate::files::{check_socket_name, is_empty_file, is_taken, remove_file};
-use crate::new_settings::{NewSettings, absolute_source, default_group};
-use crate::{DiskError, Host, crash};
+use crate::new_settings::{NewSettings, Place, absolute_source, default_group};
+use crate::{DiskError, Host, attach_folder, crash};
 use crypto::xts::XtsKey;
 use keys::wrapped::UnwrapError;
 use manager::installed::DiskFile;
@@ -22,7 +23,7 @@ use manager::{Handle, Kind, ManagerError, Replicated, VolumeOptions, defaults, s
 use model::{DiskName, ImageFile, NodeName, OriginSource, View};
 use view_store::site::AllViews;
 
-/// A request to serve a replicated volume on this host.
+/// A request to serve an existing volume on this host.
 pub struct AttachRequest {
     pub volume: Wanted,
     /// The name of the disk on this host. `None` for the name of the volume.
@@ -39,19 +40,28 @@ pub struct AttachRequest {
 pub enum Wanted {
     Name(DiskName),
     Id(Uuid),
+    /// The folder of a volume without copies.
+    Folder(PathBuf),
 }
 
 /// A disk that has been attached, and whose service runs.
 pub struct Attached {
     pub disk: DiskFile,
-    /// True if the key is also kept wrapped beside the view.
+    /// True if the key is also kept in wrapped form.
     pub is_key_wrapped: bool,
 }
 
 /// Attaches a disk, or finishes an interrupted attempt.
 pub fn attach(host: &Host, request: &AttachRequest) -> Result<Attached, DiskError> {
     host.systemd.check_running()?;
-    let attachment = Attachment::find(host, request)?;
+    let attachment = match &request.volume {
+        Wanted::Folder(dir) => return attach_folder::attach(host, request, dir),
+        Wanted::Name(name) if is_only_folder(host, name) => {
+            return attach_folder::attach(host, request, &host.root.folder(name));
+        }
+        Wanted::Name(name) => Attachment::find(host, request, id_of_name(host, name)?, Some(name))?,
+        Wanted::Id(id) => Attachment::find(host, request, *id, None)?,
+    };
     let name = &attachment.name;
     let _lock = host.lock_settled(name)?;
     let file = host.root.disk_file(name);
@@ -91,18 +101,15 @@ struct Attachment<'a> {
 }
 
 impl<'a> Attachment<'a> {
-    /// Finds the volume, and the name of its disk. A replicated disk of this host comes before the site's names.
-    fn find(host: &'a Host, request: &'a AttachRequest) -> Result<Attachment<'a>, DiskError> {
-        let id = match &request.volume {
-            Wanted::Name(name) => id_of_name(host, name)?,
-            Wanted::Id(id) => *id,
-        };
-        let own_name = match &request.volume {
-            Wanted::Name(name) => Some(name.clone()),
-            Wanted::Id(_) => None,
-        };
+    /// Finds the name for the disk of a volume. `own_name` is the name by which the user has named the volume.
+    fn find(
+        host: &'a Host,
+        request: &'a AttachRequest,
+        id: Uuid,
+        own_name: Option<&DiskName>,
+    ) -> Result<Attachment<'a>, DiskError> {
         let serving = disk_with_volume(host, id)?;
-        let name = match request.name.clone().or(serving.clone()).or(own_name) {
+        let name = match request.name.clone().or(serving.clone()).or(own_name.cloned()) {
             Some(name) => name,
             None => name_in_view(host, id)?,
         };
@@ -171,7 +178,7 @@ impl<'a> Attachment<'a> {
         }
         let settings = NewSettings {
             name: &self.name,
-            id: Some(self.id),
+            place: Place::Copies(self.id),
             socket_group: self.request.socket_group.as_deref().or(default_group()),
             key: key.map(|key| key.source.as_str()),
             serial: serial.as_deref(),
@@ -280,6 +287,18 @@ impl<'a> Attachment<'a> {
     }
 }
 
+/// Whether the usual folder of a name has a volume without copies, and no replicated volume has that name.
+fn is_only_folder(host: &Host, name: &DiskName) -> bool {
+    if !disk_format::is_volume(&host.root.folder(name)) {
+        return false;
+    }
+    matches!(
+        id_of_name(host, name),
+        Err(DiskError::NotAttached { reason: AttachRefusal::Unknown, .. }
+            | DiskError::Usage(UsageError::NoDefaults { .. }))
+    )
+}
+
 /// The id of the volume that a replicated disk of this host has, or else of the site's volume of this name.
 fn id_of_name(host: &Host, name: &DiskName) -> Result<Uuid, DiskError> {
     if let Ok(disk) = DiskFile::read(&host.root.disk_file(name))
@@ -337,6 +356,8 @@ pub enum AttachRefusal {
     Ambiguous { ids: Vec<Uuid> },
     #[error("it has no copies")]
     NoCopies,
+    #[error("it is one copy of a replicated volume: give its name or its id, or see `sealblk site recover`")]
+    OneCopy,
     #[error("disk {disk} has that volume")]
     OtherName { disk: DiskName },
     #[error("this host has another disk of that name: choose a name with --name")]
@@ -358,7 +379,7 @@ pub enum AttachRefusal {
 /// Why the key of a volume does not come from beside its view.
 #[derive(Debug, thiserror::Error)]
 pub enum NoWrappedKey {
-    #[error("{} names no `wrapping-key`", defaults::DEFAULTS)]
+    #[error("{} names no `wrapping-key` (see `sealblk key load`)", defaults::DEFAULTS)]
     NoWrappingKey,
     #[error("the volume has no wrapped key")]
     NoRecord,

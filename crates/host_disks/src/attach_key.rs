@@ -58,7 +58,7 @@ impl DiskKey {
     }
 
     /// Chooses the file for an unwrapped key. A file with another key is never replaced, as backups may need that key.
-    fn with_file(host: &Host, key: XtsKey, name: &DiskName, volume: Uuid) -> Result<DiskKey, DiskError> {
+    pub fn with_file(host: &Host, key: XtsKey, name: &DiskName, volume: Uuid) -> Result<DiskKey, DiskError> {
         let usual = host.root.key_file(name);
         let second = usual.with_file_name(format!("{name}.key-{}.yaml", short(volume)));
         for file in [&usual, &second] {

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::files::{fingerprint, is_empty_file, is_taken, key_in};
+use crate::new_settings::Place;
 use crate::systemd::State;
 use crate::{DiskError, Host, crash};
 use manager::installed::DiskFile;
@@ -114,9 +115,17 @@ impl Creation {
         host.journal().store_creation(self)
     }
 
-    /// Whether the disk's key is also kept wrapped beside the view. Fails if the wrapping key cannot be read.
+    /// Where the volume is.
+    pub(crate) fn place(&self, host: &Host) -> Place {
+        self.id.map_or_else(|| Place::Folder(host.root.folder(&self.name)), Place::Copies)
+    }
+
+    /// Whether the disk's key is also kept in wrapped form. Fails for a replicated disk if the wrapping key cannot be read.
     pub fn wraps_key(&self, host: &Host) -> Result<bool, DiskError> {
-        Ok(self.id.is_some() && WrappedKeys::open(&host.options)?.is_some())
+        if self.id.is_some() {
+            return Ok(WrappedKeys::open(&host.options)?.is_some());
+        }
+        Ok(matches!(wrapped_keys::ring_of(&host.options), Ok(Some(_))))
     }
 
     /// Stores the wrapped key of a disk that has its volume and its settings, and starts the service.

@@ -14,6 +14,7 @@ use crate::rekey::RekeyRefusal;
 use crate::remove::RemoveRefusal;
 use crate::rename::RenameRefusal;
 use crate::systemd::{NoServices, ServiceError};
+use crate::wrapping::WrappingError;
 use keys::{KeyError, SourceError};
 use manager::{ManagerError, defaults};
 use model::DiskName;
@@ -31,6 +32,8 @@ pub enum DiskError {
     Caller(Box<dyn Error + Send + Sync>),
     #[error("cannot manage the services of disks: {0}")]
     NoServices(#[from] NoServices),
+    #[error(transparent)]
+    Wrapping(#[from] WrappingError),
     #[error(transparent)]
     Service(#[from] ServiceError),
 

@@ -15,7 +15,7 @@ use crypto::derive::key_check;
 use crypto::xts::XtsKey;
 use keys::generate::{KeyRequest, manifest_of};
 use keys::{Cluster, KeySource};
-use manager::durable::{move_durably, remove_durably, sync_folder_of};
+use manager::durable::{move_durably, remove_durably, shred, sync_folder_of};
 use manager::settings_edit::{self, Change};
 use model::DiskName;
 
@@ -61,6 +61,12 @@ pub fn write_new(path: &Path, text: &str, mode: u32) -> io::Result<()> {
 pub fn remove_file(path: &Path) -> Result<(), DiskError> {
     crash::point();
     remove_durably(path).map_err(|source| DiskError::Remove { path: path.to_owned(), source })
+}
+
+/// Removes a file with a key, if it exists, and overwrites its content.
+pub fn shred_file(path: &Path) -> Result<(), DiskError> {
+    crash::point();
+    shred(path).map_err(|source| DiskError::Remove { path: path.to_owned(), source })
 }
 
 /// Renames a file or a folder.

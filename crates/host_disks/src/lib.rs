@@ -10,7 +10,8 @@
 //! | module | contents |
 //! | --- | --- |
 //! | [`add`], [`restore`] | a new disk: empty, from an origin, or from a backup |
-//! | [`attach`], [`detach`] | brings a replicated volume to this host, and takes it off |
+//! | [`attach`], `attach_folder`, [`detach`] | brings an existing volume to this host, and takes a replicated one off |
+//! | [`wrapping`] | the wrapping key: how it is saved, loaded and rotated |
 //! | [`remove`], [`rename`], [`rekey`] | the other commands |
 //! | [`journal`], `creation` | the records of unfinished commands, and the lock of a disk's name |
 //! | [`host`], [`root`], [`systemd`] | the disks, the paths and the services of a host |
@@ -25,6 +26,7 @@
 
 pub mod add;
 pub mod attach;
+mod attach_folder;
 mod attach_key;
 pub mod choose_nodes;
 mod crash;
@@ -47,6 +49,7 @@ pub mod systemd;
 #[cfg(test)]
 mod tests;
 pub mod users;
+pub mod wrapping;
 
 use std::path::Path;
 

@@ -1,7 +1,7 @@
 //! The settings file of a new disk.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use nix::unistd::Group;
 use uuid::Uuid;
@@ -18,13 +18,18 @@ use model::DiskName;
 /// The settings of a new disk.
 pub(crate) struct NewSettings<'a> {
     pub name: &'a DiskName,
-    /// The id of a replicated volume. With the id in its settings, the service starts whether or not this host has a
-    /// copy. `None` for a volume in the disk's usual folder.
-    pub id: Option<Uuid>,
+    pub place: Place,
     pub socket_group: Option<&'a str>,
     /// The source of the key. `None` for a volume that is not encrypted.
     pub key: Option<&'a str>,
     pub serial: Option<&'a str>,
+}
+
+/// Where the volume of a disk is.
+pub(crate) enum Place {
+    Folder(PathBuf),
+    /// On several nodes. With the id in its settings, the service starts whether or not this host has a copy.
+    Copies(Uuid),
 }
 
 impl NewSettings<'_> {
@@ -49,9 +54,9 @@ impl NewSettings<'_> {
 
     fn text(&self, root: &Root) -> Result<String, DiskError> {
         let mut text = String::new();
-        match self.id {
-            None => text += &settings::line("dir", &root.folder(self.name).display().to_string()),
-            Some(id) => {
+        match &self.place {
+            Place::Folder(dir) => text += &settings::line("dir", &dir.display().to_string()),
+            Place::Copies(id) => {
                 text += &settings::line("id", &id.to_string());
                 if let Some(replica_root) = unusual_replica_root(&root.replica_file())? {
                     text += &settings::line("root", &replica_root);

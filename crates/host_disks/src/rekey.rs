@@ -27,7 +27,7 @@ use manager::installed::DiskFile;
 use manager::operations::rekey::{Rekeying, Stage};
 use manager::operations::snapshots;
 use manager::settings_edit::{self, Change};
-use manager::wrapped_keys::WrappedKeys;
+use manager::wrapped_keys::{self, WrappedKeys};
 use manager::{Handle, settings};
 use model::{DiskName, SnapshotName};
 
@@ -61,6 +61,8 @@ pub struct FinalKeys {
 /// A disk that has its new key.
 pub struct Rekeyed {
     pub keys: FinalKeys,
+    /// True if the new key is also kept in wrapped form.
+    pub is_key_wrapped: bool,
     pub other_hosts: OtherHosts,
     /// The result of bringing the service back into its earlier state.
     pub started: Result<(), ServiceError>,
@@ -130,7 +132,8 @@ impl Rotation<'_> {
         let started = old.host.service(&rekey.name).enter(rekey.service);
         // A service that does not start needs other help than this command.
         old.host.journal().end_change(&rekey.name)?;
-        Ok(Rekeyed { keys: rekey.final_keys(), other_hosts: old.other_hosts(), started })
+        let is_key_wrapped = matches!(wrapped_keys::ring_of(&old.host.options), Ok(Some(_)));
+        Ok(Rekeyed { keys: rekey.final_keys(), is_key_wrapped, other_hosts: old.other_hosts(), started })
     }
 }
 
@@ -219,10 +222,10 @@ impl Rekey {
         if !disk.settings.contains_key("serial") {
             settings.push(Change::set("serial", serial_of(disk, old_id)));
         }
+        let options = old.volume.options()?;
+        // A wrapping key that cannot be read has to show before the disk is stopped.
+        wrapped_keys::ring_of(options)?;
         if disk.is_replicated() {
-            let options = old.volume.options()?;
-            // A wrapping key that cannot be read has to show before the disk is stopped.
-            WrappedKeys::open(options)?;
             settings.push(Change::set("id", attempt));
             if disk.dir.is_some() {
                 settings.push(Change::remove("dir"));

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::creation::has_data;
-use crate::files::{is_taken, key_in, opens_folder, remove_dead_sockets, remove_file};
+use crate::files::{is_taken, key_in, opens_folder, remove_dead_sockets, remove_file, shred_file};
 use crate::host::{has_key_file, may_have_volume_of, may_need_key_file};
 use crate::journal::NameLock;
 use crate::systemd::State;
@@ -166,7 +166,7 @@ impl<'a> Removal<'a> {
                     log::warn!("the volume was not there, so its key is kept: {}", key.display());
                 }
             }
-            KeyFate::Deleted(key) | KeyFate::OnlyWrapped(key) => remove_file(key)?,
+            KeyFate::Deleted(key) | KeyFate::OnlyWrapped(key) => shred_file(key)?,
             KeyFate::Stays(_) => {}
         }
         if let Some(socket) = &self.disk.socket {

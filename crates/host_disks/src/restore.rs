@@ -18,6 +18,7 @@ use crate::creation::{Creation, Found};
 use crate::error::{Remedy, UsageError, not_opened};
 use crate::files::{
     check_socket_name, is_empty_file, is_key_in_file, is_taken, move_file, opens_folder, remove_file, source_of,
+    write_key,
 };
 use crate::journal::NameLock;
 use crate::new_settings::{NewSettings, absolute_source};
@@ -36,7 +37,7 @@ pub struct RestoreRequest<'a> {
     pub is_replicated: bool,
     /// How many nodes are to be chosen for copies. `None` if the caller names them.
     pub node_count: Option<usize>,
-    /// The options of the command line, with the source of `key`.
+    /// The options of the command line, with the source of `key` unless that came from the backup.
     pub options: &'a VolumeOptions,
     pub key: &'a XtsKey,
 }
@@ -75,8 +76,9 @@ impl Restoration {
             _ => Vec::new(),
         };
         let key_source = match options.key_source()? {
-            Some(KeySource::File(file)) => source_of(&install_key(host, name, &file, request.key)?),
-            _ => absolute_source(options.key.source.as_deref().unwrap_or_default())?,
+            Some(KeySource::File(file)) => source_of(&install_key(host, name, Some(&file), request.key)?),
+            None => source_of(&install_key(host, name, None, request.key)?),
+            Some(_) => absolute_source(options.key.source.as_deref().unwrap_or_default())?,
         };
         host.journal().store_creation(&creation)?;
         Ok(Restoration { host: host.clone(), creation, key_source, nodes, _lock: lock })
@@ -113,7 +115,7 @@ impl Restoration {
         }
         if !(was_interrupted && is_taken(&file)) {
             let key = Some(self.key_source.as_str());
-            NewSettings { name, id: self.creation.id, socket_group, key, serial: None }.write(host)?;
+            NewSettings { name, place: self.creation.place(host), socket_group, key, serial: None }.write(host)?;
         }
         self.creation.serve(host)?;
         host.journal().end_creation(name)
@@ -160,8 +162,8 @@ fn check_names(host: &Host, name: &DiskName) -> Result<(), DiskError> {
     Ok(())
 }
 
-/// Copies the user's key file to where the disk's service can read it, and returns that path.
-fn install_key(host: &Host, name: &DiskName, source: &Path, key: &XtsKey) -> Result<PathBuf, DiskError> {
+/// Copies the user's key file to where the disk's service can read it, or writes a key without a file there. Returns that path.
+fn install_key(host: &Host, name: &DiskName, source: Option<&Path>, key: &XtsKey) -> Result<PathBuf, DiskError> {
     let file = host.root.key_file(name);
     if is_taken(&file) {
         if is_key_in_file(key, &file) {
@@ -170,7 +172,13 @@ fn install_key(host: &Host, name: &DiskName, source: &Path, key: &XtsKey) -> Res
         return Err(name_taken(name, file));
     }
     let draft = file.with_extension("restoring");
-    copy_privately(source, &draft).map_err(not_opened(&draft))?;
+    match source {
+        Some(source) => copy_privately(source, &draft).map_err(not_opened(&draft))?,
+        None => {
+            remove_file(&draft)?;
+            write_key(&draft, key)?;
+        }
+    }
     if !is_key_in_file(key, &draft) {
         let _ = fs::remove_file(&draft);
         return Err(UsageError::KeyOfRestore.into());

@@ -33,6 +33,16 @@ impl Root {
         self.below(installed::key_file(name))
     }
 
+    /// The folder with the key files.
+    pub fn keys(&self) -> PathBuf {
+        self.below(installed::KEYS)
+    }
+
+    /// The usual file of the wrapping key.
+    pub fn wrapping_key(&self) -> PathBuf {
+        self.below("/etc/sealblk/wrapping-key.yaml")
+    }
+
     /// The folder with the volumes that have no copies.
     pub fn volumes(&self) -> PathBuf {
         self.below(VOLUMES)

@@ -69,6 +69,18 @@ pub fn manifest_of(key: &XtsKey, request: &KeyRequest) -> Result<Zeroizing<Strin
     Ok(text)
 }
 
+/// The manifest of a wrapping key, as hosts keep it and users save it.
+pub fn wrapping_key_manifest(key: &XtsKey) -> Result<Zeroizing<String>, KeyError> {
+    let _wiping = Wiping::start();
+    let request = KeyRequest { namespace_keys: Some(NamespaceKey::generate()?.into()), ..KeyRequest::default() };
+    let manifest = manifest_of(key, &request)?;
+    let id = crate::ring::KeyId::of(key);
+    Ok(Zeroizing::new(format!(
+        "# sealblk wrapping key {id}. `sealblk key load FILE` gives it to a new host.\n{}",
+        *manifest
+    )))
+}
+
 /// A comment in the manifest, for the person who is about to apply it.
 const WARNING: &str = "\
 # A new key for the namespace. Never let it replace one that is there already: what is wrapped under that one would be\n\

@@ -18,6 +18,7 @@ pub mod generate;
 pub mod manifest;
 pub mod names;
 pub mod protection;
+pub mod ring;
 pub mod secret;
 pub mod wrapped;
 
@@ -153,6 +154,16 @@ pub fn passed(fields: &HashMap<String, String>) -> Result<(XtsKey, Zeroizing<Vec
     let manifest = Zeroizing::new(manifest.to_string().into_bytes());
     let key = volume_key(Path::new("the request"), &manifest, None)?;
     Ok((key, manifest))
+}
+
+/// The key in content that was a key file. `name` stands for that content in errors.
+///
+/// # Errors
+///
+/// [`KeyError`] if the content does not have exactly one valid key.
+pub fn parse(name: &Path, content: &[u8]) -> Result<XtsKey, KeyError> {
+    let _wiping = Wiping::start();
+    volume_key(name, content, None)
 }
 
 /// The volume key in the content of a file.

@@ -43,6 +43,18 @@ impl WrappedKey {
         WrappedKey { format: FORMAT, wrapped: STANDARD.encode(wrapped), serial: None }
     }
 
+    /// Wraps the wrapping key that follows an `earlier` one, for its way to another host.
+    pub fn of_successor(earlier: &XtsKey, successor: &XtsKey) -> WrappedKey {
+        let wrapped =
+            Wrapping { key: earlier, volume: Uuid::nil(), context: SUCCESSOR_CONTEXT }.wrap(successor.bytes());
+        WrappedKey { format: FORMAT, wrapped: STANDARD.encode(wrapped), serial: None }
+    }
+
+    /// Unwraps what [`of_successor`](Self::of_successor) has made.
+    pub fn open_successor(&self, earlier: &XtsKey) -> Option<XtsKey> {
+        self.unwrap(Wrapping { key: earlier, volume: Uuid::nil(), context: SUCCESSOR_CONTEXT }).ok()
+    }
+
     /// Parses a stored record.
     pub fn parse(content: &[u8]) -> Result<WrappedKey, UnwrapError> {
         #[derive(Deserialize)]
@@ -65,8 +77,11 @@ impl WrappedKey {
 
     /// Unwraps the key into locked memory.
     pub fn open(&self, wrapping_key: &XtsKey, volume: Uuid) -> Result<XtsKey, UnwrapError> {
+        self.unwrap(Wrapping { key: wrapping_key, volume, context: CONTEXT })
+    }
+
+    fn unwrap(&self, wrapping: Wrapping<'_>) -> Result<XtsKey, UnwrapError> {
         let wrapped = STANDARD.decode(&self.wrapped).map_err(|_| UnwrapError::Damaged)?;
-        let wrapping = Wrapping { key: wrapping_key, volume, context: CONTEXT };
         let bytes = wrapping.unwrap(&wrapped).ok_or(UnwrapError::Mismatch)?;
         match XtsKey::from_bytes(&bytes) {
             Ok(key) => Ok(key),
@@ -79,6 +94,7 @@ impl WrappedKey {
 const FORMAT: u32 = 1;
 /// The contexts of a clone's origin begin with a digit, so none of them equals this one.
 const CONTEXT: &[u8] = b"volume key";
+const SUCCESSOR_CONTEXT: &[u8] = b"next wrapping key";
 
 #[cfg(test)]
 mod tests {

@@ -1,7 +1,7 @@
 //! Changes to the names of files that survive a power cut.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -42,4 +42,19 @@ pub fn is_mount_point(dir: &Path) -> bool {
         (Ok(own), Ok(above)) => own.dev() != above.dev(),
         _ => false,
     }
+}
+
+/// Removes a file with a key, as [`remove_durably`] does, and then overwrites its blocks unless it has another name. A
+/// file system that copies on write, and an SSD, may keep them all the same.
+pub fn shred(path: &Path) -> io::Result<()> {
+    let is_file = path.symlink_metadata().is_ok_and(|status| status.is_file());
+    let opened = if is_file { File::options().write(true).open(path).ok() } else { None };
+    remove_durably(path)?;
+    let Some(mut file) = opened else { return Ok(()) };
+    let status = file.metadata()?;
+    if status.nlink() == 0 {
+        // This fails on a full file system that copies on write, where it has no use.
+        let _ = io::copy(&mut io::repeat(0).take(status.len()), &mut file).and_then(|_| file.sync_data());
+    }
+    Ok(())
 }

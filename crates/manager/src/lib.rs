@@ -19,7 +19,7 @@
 //! | [`driver`] | the life cycle of `Volume` objects, for the CSI driver |
 //! | [`folder_clone`], [`folder_snapshots`] | the steps that only a volume in one folder has |
 //! | [`copies`] | the steps that only a replicated volume has |
-//! | [`wrapped_keys`] | the keys that are kept beside the views, under the wrapping key of a site |
+//! | [`wrapped_keys`] | the keys that are kept with the data, under the wrapping key of a host or a site |
 //! | [`durable`] | renames and removals that survive a power cut |
 
 pub mod catalog;

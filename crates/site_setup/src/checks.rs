@@ -8,8 +8,9 @@ use crate::local_etcd::LocalEtcd;
 use crate::node::{CLIENT_PORT, HostAddress, PEER_PORT, REPLICA_PORT};
 use crate::record::{HostRecord, Stage};
 use crate::secrets::certificate_paths;
-use crate::{SiteError, SiteFiles, SiteNode, files};
+use crate::{SiteError, SiteFiles, SiteNode, files, secrets};
 use host_disks::Host;
+use manager::wrapped_keys::load_ring;
 use manager::{defaults, settings};
 use model::NodeName;
 use view_store::site::{NodeRecord, NodeState};
@@ -35,7 +36,7 @@ pub(crate) fn check_host(host: &Host, node: &SiteNode, command: &str) -> Result<
         settings::read(&host.root.replica_file())?;
     }
     if record.is_none() {
-        check_no_setup_by_hand(&files)?;
+        check_no_setup_by_hand(&files, command)?;
     }
     LocalEtcd::new(host, node).check_free()?;
     if record.is_none() {
@@ -47,7 +48,10 @@ pub(crate) fn check_host(host: &Host, node: &SiteNode, command: &str) -> Result<
 pub(crate) fn check_no_defaults_by_hand(files: &SiteFiles) -> Result<(), SiteError> {
     let file = files.root.defaults();
     if files::exists(&file)? {
-        let present = defaults::read(&file)?;
+        let mut present = defaults::read(&file)?;
+        if defaults::wrapping_key_file(&present) == Some(files.wrapping_key()) {
+            present.remove("wrapping-key");
+        }
         if let Some(name) = site_settings().find(|name| present.contains_key(*name)) {
             return Err(SiteError::ForeignSetting { file, name });
         }
@@ -55,9 +59,14 @@ pub(crate) fn check_no_defaults_by_hand(files: &SiteFiles) -> Result<(), SiteErr
     Ok(())
 }
 
-fn check_no_setup_by_hand(files: &SiteFiles) -> Result<(), SiteError> {
+/// A saved wrapping key may be in its place, and for a new site a saved authority, too.
+fn check_no_setup_by_hand(files: &SiteFiles, command: &str) -> Result<(), SiteError> {
     check_no_defaults_by_hand(files)?;
-    let mut paths = vec![files.wrapping_key(), files.authority()];
+    if files::exists(&files.wrapping_key())? {
+        load_ring(&files.wrapping_key())?;
+    }
+    let is_authority_usable = command == "init" && secrets::read_authority(files).is_ok();
+    let mut paths = if is_authority_usable { Vec::new() } else { vec![files.authority()] };
     for dir in [files.certificate(), files.etcd_certificate()] {
         let tls = certificate_paths(&dir);
         paths.extend([tls.cert, tls.key, tls.ca]);
@@ -100,5 +109,5 @@ pub(crate) fn check_no_other_node(nodes: &BTreeMap<NodeName, NodeRecord>, new: &
 
 /// The names of the defaults that belong to a site.
 pub(crate) fn site_settings() -> impl Iterator<Item = &'static str> {
-    defaults::NAMES.iter().copied().filter(|name| !name.starts_with("backup"))
+    defaults::NAMES.iter().copied().filter(|name| !name.starts_with("backup") && *name != "on-status")
 }

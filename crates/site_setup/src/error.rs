@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use crate::SiteNode;
 use crate::invitation::InvitationError;
 use crate::node::HostAddress;
+use host_disks::DiskError;
 use host_disks::systemd::{NoServices, ServiceError};
 use keys::KeyError;
 use manager::ManagerError;
@@ -62,6 +63,10 @@ pub enum SiteError {
     OtherSite { file: PathBuf },
     #[error("the invitation has another wrapping key than {}: move the wrong one away", .file.display())]
     OtherWrappingKey { file: PathBuf },
+    #[error("{node} has another wrapping key than this host: see `sealblk status`")]
+    KeysDiffer { node: NodeName },
+    #[error(transparent)]
+    Wrapping(Box<DiskError>),
     #[error("`sealblk site {command}` has not ended on this host: give that command again")]
     Unfinished { command: &'static str },
     #[error("this host is not part of a site that `sealblk site init` has made")]
@@ -159,4 +164,10 @@ pub enum ForeignEtcd {
 /// Returns a function that names the file of an I/O error.
 pub(crate) fn of_file(path: &Path) -> impl FnOnce(io::Error) -> SiteError {
     move |source| SiteError::File { path: path.to_owned(), source }
+}
+
+impl From<DiskError> for SiteError {
+    fn from(error: DiskError) -> SiteError {
+        SiteError::Wrapping(Box::new(error))
+    }
 }

@@ -42,7 +42,7 @@ impl SiteFiles {
     }
 
     pub fn wrapping_key(&self) -> PathBuf {
-        self.root.below("/etc/sealblk/wrapping-key.yaml")
+        self.root.wrapping_key()
     }
 
     /// The folder with this node's certificate.
@@ -73,6 +73,11 @@ impl SiteFiles {
     /// The file with this host's [news](crate::news).
     pub(crate) fn news(&self) -> PathBuf {
         self.root.locks().join(".news")
+    }
+
+    /// The file with a new wrapping key for the hosts that have yet to [take it](crate::rotate).
+    pub(crate) fn key_offer(&self) -> PathBuf {
+        self.root.locks().join(".key-offer")
     }
 
     /// The file with the certificates that etcd refuses.

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::rotate::KeyState;
 use crate::{SiteError, SiteFiles, SiteNode, files, secrets, trust};
+use host_disks::Host;
 use model::NodeName;
 use tls::certificate::Certificate;
 use view_store::dump::Dump;
@@ -27,6 +29,9 @@ pub(crate) struct HostState {
     /// True if the host's etcd has worked as a member, the last time that it was one.
     pub is_proven: bool,
     pub is_restart_due: bool,
+    /// `None` for a host without a wrapping key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keys: Option<KeyState>,
 }
 
 impl HostState {
@@ -40,7 +45,12 @@ impl HostState {
     }
 
     /// Brings the state up to date with this host's files.
-    pub fn refresh(&mut self, files: &SiteFiles, node: &SiteNode) -> Result<(), SiteError> {
+    pub fn refresh(&mut self, host: &Host, node: &SiteNode) -> Result<(), SiteError> {
+        let files = &SiteFiles::new(&host.root);
+        // The status names a key that cannot be read. Until it is mended, a rotation waits for this host.
+        if let Ok(keys) = KeyState::of(host) {
+            self.keys = keys;
+        }
         let certificate = secrets::own_certificate(files)?;
         self.address = node.address.to_string();
         self.serials.insert(certificate.serial);

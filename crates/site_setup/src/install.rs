@@ -105,7 +105,7 @@ pub(crate) fn enter_node(host: &Host, node: &SiteNode, zone: Option<&Zone>) -> R
     let mut site = HostSite::open(&options_of_services(host)?)?;
     let record = node_record(node, zone, site.nodes()?.remove(&node.name));
     let mut state = HostState::read(site.store(), &node.name)?.unwrap_or_default();
-    state.refresh(&SiteFiles::new(&host.root), node)?;
+    state.refresh(host, node)?;
     state.is_proven &= LocalEtcd::new(host, node).has_data()?;
     // Other hosts take a node without a state for one of an earlier release.
     state.store(site.store(), &node.name)?;

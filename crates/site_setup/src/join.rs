@@ -13,9 +13,12 @@ use crate::node::{client_urls_in, view_of};
 use crate::record::{HostRecord, Stage};
 use crate::secrets::certificate_paths;
 use crate::{SiteError, SiteFiles, SiteNode, files, install, relocate, trust};
-use host_disks::Host;
+use crypto::xts::XtsKey;
+use host_disks::{Host, wrapping};
+use keys::ring::KeyId;
 use manager::options::EtcdOptions;
 use manager::upkeep::hosts::HostSite;
+use manager::wrapped_keys::load_ring;
 use manager::{ManagerError, VolumeOptions};
 use tls::certificate::Certificate;
 use view_store::site::RecordKind;
@@ -30,6 +33,7 @@ pub fn join(host: &Host, invitation: &Invitation) -> Result<(), SiteError> {
     let earlier = check_host(host, node, "join")?;
     check_same_site(&files, invitation)?;
     let member = earlier.filter(|record| record.stage == Stage::Member);
+    let new_key = new_wrapping_key(&files, invitation, member.as_ref())?;
     try_certificate(&files, invitation, member.is_some())?;
     if member.is_none() {
         HostRecord::new(node, Stage::Joining).write(&files)?;
@@ -38,6 +42,10 @@ pub fn join(host: &Host, invitation: &Invitation) -> Result<(), SiteError> {
     install::install_certificate(&files, &invitation.certificate)?;
     if let Some(keys) = &invitation.keys {
         keys.write(&files, &invitation.certificate.authority)?;
+    }
+    if let Some(key) = &new_key {
+        wrapping::replace(host, key)?;
+        log::warn!("this host's own wrapping key gives way to the site's: the site's saved file opens its disks soon");
     }
     let etcd = LocalEtcd::new(host, node);
     let generation =
@@ -86,7 +94,7 @@ fn with_known_members(files: &SiteFiles, invited: &str) -> Result<String, SiteEr
     Ok(view_of(urls))
 }
 
-/// Fails if this host has the authority or the wrapping key of another site.
+/// Fails if this host has the authority of another site.
 fn check_same_site(files: &SiteFiles, invitation: &Invitation) -> Result<(), SiteError> {
     let file = certificate_paths(&files.certificate()).ca;
     let trusted = trust::trusted(files)?;
@@ -94,14 +102,31 @@ fn check_same_site(files: &SiteFiles, invitation: &Invitation) -> Result<(), Sit
     if !trusted.is_empty() && !trusted.iter().any(|authority| Some(&authority.key_id) == invited.as_ref()) {
         return Err(SiteError::OtherSite { file });
     }
-    let file = files.wrapping_key();
-    if let Some(keys) = &invitation.keys
-        && let Some(present) = files::read(&file)?
-        && present != keys.wrapping_key
-    {
-        return Err(SiteError::OtherWrappingKey { file });
-    }
     Ok(())
+}
+
+/// The invitation's wrapping key, if it has to replace this host's. That is so for a host that has run disks alone, and for a
+/// removed host that has missed a rotation.
+fn new_wrapping_key(
+    files: &SiteFiles,
+    invitation: &Invitation,
+    member: Option<&HostRecord>,
+) -> Result<Option<XtsKey>, SiteError> {
+    let file = files.wrapping_key();
+    if !files::exists(&file)? {
+        return Ok(None);
+    }
+    let Some(keys) = &invitation.keys else {
+        // The host would wrap the keys of the site's disks under a key that no other host has.
+        return if member.is_none() { Err(SiteError::ForeignFile { path: file }) } else { Ok(None) };
+    };
+    let key = keys.parse_wrapping_key()?;
+    let is_outside = member.is_none_or(|record| record.is_removed);
+    match load_ring(&file) {
+        Ok(ring) if ring.has(KeyId::of(&key)) => Ok(None),
+        Ok(_) if is_outside => Ok(Some(key)),
+        _ => Err(SiteError::OtherWrappingKey { file }),
+    }
 }
 
 /// Fails unless the invitation's certificate is valid by this host's clock, and opens the site's etcd. A member does not

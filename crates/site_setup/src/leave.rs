@@ -52,11 +52,13 @@ pub fn leave(host: &Host) -> Result<Left, SiteError> {
         install::change_settings(&host.root.defaults(), &removals)?;
     }
     let of_etcd = certificate_paths(&files.etcd_certificate());
-    for path in [of_etcd.key, of_etcd.cert, of_etcd.ca, files.revocation_list(), files.news()] {
+    for path in [of_etcd.key, of_etcd.cert, of_etcd.ca, files.revocation_list(), files.news(), files.key_offer()] {
         remove_durably(&path).map_err(of_file(&path))?;
     }
     let mut kept = Vec::new();
-    for path in [files.wrapping_key(), files.authority(), files.certificate(), dump_file, host.root.replica_file()] {
+    let mut paths = keys::ring::earlier_files(&files.wrapping_key());
+    paths.extend([files.wrapping_key(), files.authority(), files.certificate(), dump_file, host.root.replica_file()]);
+    for path in paths {
         kept.extend(move_aside(&path)?);
     }
     remove_durably(&files.record()).map_err(of_file(&files.record()))?;

@@ -5,7 +5,7 @@
 //!
 //! | module | contents |
 //! | --- | --- |
-//! | [`init`], [`invite`], [`join`], [`leave`], [`recover`], [`relocate`], [`renew`], [`replace_ca`] | the commands |
+//! | [`init`], [`invite`], [`join`], [`leave`], [`recover`], [`relocate`], [`renew`], [`replace_ca`], [`rotate`] | the commands |
 //! | [`invitation`] | the secret text that brings a host its certificate and its keys |
 //! | [`node`], [`record`] | a node's name and addresses, and the file that says that this host is that node |
 //! | [`tend`] | the rounds of the service on each host |
@@ -45,6 +45,7 @@ pub mod replace_ca;
 mod revocation;
 mod room;
 mod roster;
+pub mod rotate;
 pub mod seating;
 mod secret_text;
 mod secrets;

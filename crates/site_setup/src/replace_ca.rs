@@ -21,7 +21,7 @@ use crypto::wrap::Wrapping;
 use crypto::xts::XtsKey;
 use host_disks::Host;
 use manager::upkeep::hosts::HostSite;
-use manager::wrapped_keys::load_wrapping_key;
+use manager::wrapped_keys::load_ring;
 use model::NodeName;
 use tls::authority::{Authority, Life};
 use tls::certificate::Certificate;
@@ -147,14 +147,14 @@ impl Successor {
         let key = authority.key();
         let mut padded = Zeroizing::new(vec![b'\n'; key.len().next_multiple_of(WRAPPED_BLOCK_BYTES)]);
         padded[..key.len()].copy_from_slice(key.as_bytes());
-        let wrapped = wrapping(&load_wrapping_key(files.wrapping_key())?, &certificate).wrap(&padded);
+        let wrapped = wrapping(&load_ring(&files.wrapping_key())?.present, &certificate).wrap(&padded);
         Ok(Successor { certificate: certificate.pem, wrapped_key: STANDARD.encode(wrapped) })
     }
 
     fn open(&self, files: &SiteFiles, certificate: &Certificate) -> Result<Authority, SiteError> {
-        let wrapping_key = load_wrapping_key(files.wrapping_key())?;
+        let ring = load_ring(&files.wrapping_key())?;
         let wrapped = STANDARD.decode(&self.wrapped_key).unwrap_or_default();
-        let key = wrapping(&wrapping_key, certificate).unwrap(&wrapped);
+        let key = ring.keys().find_map(|key| wrapping(key, certificate).unwrap(&wrapped));
         let key = key.ok_or_else(|| SiteError::SuccessorUnopened { file: files.wrapping_key() })?;
         Ok(Authority::from_pem(&self.certificate, str::from_utf8(&key).unwrap_or_default())?)
     }

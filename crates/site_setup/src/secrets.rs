@@ -10,7 +10,8 @@ use zeroize::Zeroizing;
 use crate::files::{self, NewFile, PUBLIC};
 use crate::{SiteError, SiteFiles, SiteNode};
 use block_io::replace::OWNER_ONLY;
-use keys::generate::{KeyRequest, manifest_of, new_volume_key};
+use crypto::xts::XtsKey;
+use keys::generate::{new_volume_key, wrapping_key_manifest};
 use tls::TlsPaths;
 use tls::authority::{Authority, Life};
 use tls::certificate::Certificate;
@@ -62,8 +63,13 @@ impl NodeCertificate {
 impl SiteKeys {
     /// Reads the keys of this host.
     pub fn read(files: &SiteFiles, authority: &Authority) -> Result<SiteKeys, SiteError> {
-        manager::wrapped_keys::load_wrapping_key(files.wrapping_key())?;
+        manager::wrapped_keys::load_ring(&files.wrapping_key())?;
         Ok(SiteKeys { authority_key: authority.key(), wrapping_key: files::read_present(&files.wrapping_key())? })
+    }
+
+    /// The wrapping key itself.
+    pub fn parse_wrapping_key(&self) -> Result<XtsKey, SiteError> {
+        Ok(keys::parse(Path::new("the invitation"), self.wrapping_key.as_bytes())?)
     }
 
     /// Writes the files that are missing. No key is ever replaced.
@@ -82,7 +88,7 @@ impl SiteKeys {
 pub(crate) fn create_missing_keys(files: &SiteFiles) -> Result<(), SiteError> {
     create_missing_authority(files)?;
     if !files::exists(&files.wrapping_key())? {
-        let manifest = manifest_of(&new_volume_key()?, &KeyRequest::default())?;
+        let manifest = wrapping_key_manifest(&new_volume_key()?)?;
         files::write(&files.wrapping_key(), &manifest, OWNER_ONLY, None)?;
     }
     Ok(())

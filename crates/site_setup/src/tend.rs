@@ -12,6 +12,7 @@ use crate::members::Members;
 use crate::news::{Generation, News};
 use crate::record::HostRecord;
 use crate::roster::Roster;
+use crate::rotate::{self, Rotator};
 use crate::seating::Seating;
 use crate::{SiteError, SiteFiles, SiteNode, disks, install, renew, replace_ca, revocation};
 use host_disks::Host;
@@ -27,6 +28,7 @@ pub struct Tender {
     files: SiteFiles,
     members: Members,
     dump_keeper: DumpKeeper,
+    rotator: Rotator,
     /// What etcd had when it was read last.
     roster: Option<Roster>,
     published: Option<News>,
@@ -59,6 +61,7 @@ impl Tender {
             host,
             members: Members::default(),
             dump_keeper: DumpKeeper::default(),
+            rotator: Rotator::default(),
             roster: None,
             published: None,
             revoked: None,
@@ -175,6 +178,7 @@ impl Tender {
             revocation::revoke_removed(roster, seating, store),
             self.update_revocation_list(roster, options),
             replace_ca::advance(&self.files, node, roster, store),
+            self.rotator.advance(&self.host, roster, self.dump_keeper.kept(), store),
             renew::offer_to_others(&self.files, roster, store),
             renew::accept_offer(&self.files, node, roster, store),
         ];
@@ -190,7 +194,8 @@ impl Tender {
         }
         changed?;
         disks::refresh_if_due(&self.host)?;
-        let is_settled = seating.is_settled() && !is_restarting && replace_ca::successor(roster).is_none();
+        let is_changing = is_restarting || replace_ca::successor(roster).is_some() || rotate::is_under_way(roster);
+        let is_settled = seating.is_settled() && !is_changing;
         Ok(if is_settled && !local.is_left_over(seating)? { Pace::Settled } else { Pace::Busy })
     }
 
@@ -235,7 +240,7 @@ impl Tender {
     ) -> Result<(), SiteError> {
         let stored = HostState::of(&roster.dump, &node.name);
         let mut state = stored.clone().unwrap_or_default();
-        state.refresh(&self.files, node)?;
+        state.refresh(&self.host, node)?;
         match seating.seat_of(node) {
             Some(seat) if seat.member.answers => state.is_proven = true,
             Some(seat) if !seat.member.votes && self.members.has_failed() => state.is_proven = false,

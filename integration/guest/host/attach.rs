@@ -73,7 +73,7 @@ fn wrapped_key_brings_a_disk_back_and_goes_with_its_volume() {
     let before = host.everything();
     host.add_with_content("s", MEMBERS, "image");
     assert_eq!(host.wrapped_keys(), "");
-    host.run(documented_commands());
+    host.run(WRAPPING_KEY_BY_HAND);
     assert!(host.run(ATTACH).contains("and wrapped beside the view"));
     let first = host.id_of("s");
     assert_eq!(host.wrapped_keys(), format!("{first}.json\n"));
@@ -149,12 +149,10 @@ fn disk_add_chooses_this_host_and_then_other_zones() {
     assert_eq!(host.everything(), before);
 }
 
-/// The commands of `docs/hosts/keys.md` that give a host a wrapping key.
-fn documented_commands() -> &'static str {
-    let page = include_str!("../../../docs/hosts/keys.md");
-    let section = page.split_once("# Set up the wrapping key\n").unwrap().1;
-    section.split("```").nth(1).unwrap().strip_prefix("sh\n").unwrap()
-}
+/// The commands by which the manual of 0.8.0 gives a host a wrapping key.
+const WRAPPING_KEY_BY_HAND: &str = "sealblk key generate --output /etc/sealblk/wrapping-key.yaml
+    echo 'wrapping-key: /etc/sealblk/wrapping-key.yaml' >> /etc/sealblk/defaults.yaml
+    sealblk check-config";
 
 impl Host {
     /// The names of the files with wrapped keys.

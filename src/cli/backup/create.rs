@@ -76,6 +76,9 @@ pub fn run(args: &CreateArgs) -> Result<(), CliError> {
     for disk in &named {
         jobs.push(prepare(args, disk, &target)?);
     }
+    if jobs.iter().any(BackupJob::stores_key) {
+        super::note_target(&target);
+    }
     args.freeze.around(|| Ok(jobs.iter_mut().try_for_each(BackupJob::take_snapshot)?))?;
 
     let is_single = jobs.len() == 1;
@@ -210,8 +213,8 @@ fn remind_of_key(created: &Created) {
     }
     let key = disk.key.as_ref().map(|source| format!(" ({source})")).unwrap_or_default();
     log::warn!(
-        "only the key of {}{key} opens this backup, and the key is not in the backup. Save the key elsewhere, then confirm \
-         that once with `sealblk backup create --key-is-saved`",
+        "only the key of {}{key} opens this backup, and the key is not in the backup. Run `sealblk key save FILE` once. Or \
+         save the key elsewhere, then confirm that once with `sealblk backup create --key-is-saved`",
         disk.name
     );
 }

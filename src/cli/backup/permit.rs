@@ -32,7 +32,7 @@ Then, on a node with a copy of the disk:
   sealblk backup create vm-1@monday /mnt/backups --permit vm-1.permit";
 
 pub fn run(args: &PermitArgs) -> Result<(), CliError> {
-    let volume = args.disk.resolve(&args.volume)?;
+    let volume = args.volume.resolve_content(&args.disk.disk)?;
     let text = output::json(&issue_permit(&volume)?);
     let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&args.output);
     let written = created.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()));

@@ -1,6 +1,7 @@
 //! `sealblk backup restore`: makes a new disk from a backup.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use clap::Args;
 
@@ -14,11 +15,12 @@ use crate::cli::disk_args::VolumeArgs;
 use crate::cli::member_arg::{self, MEMBER, MemberArg};
 use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, output, usage};
-use backup::{Backup, LostRanges, Manifest, OnDamage};
+use backup::{Archive, Backup, LostRanges, Manifest, OnDamage, Target};
 use crypto::xts::XtsKey;
 use host_disks::restore::RestoreRequest;
-use manager::VolumeOptions;
+use keys::ring::KeyRing;
 use manager::operations::backup::{BackupRef, RestoredCopies, RestoredVolume, find, restore_copies, restore_folder};
+use manager::{ManagerError, VolumeOptions, wrapped_keys};
 use model::{DiskName, FailureMode, NewMember};
 
 #[derive(Args)]
@@ -51,6 +53,9 @@ pub struct RestoreArgs {
     /// Only make the replicated volume, without settings and service on this host
     #[arg(long, requires = "nodes", conflicts_with_all = ["dir", "socket_group"])]
     no_service: bool,
+    /// The saved wrapping key that opens the key in the target [default: this host's wrapping key]
+    #[arg(long, value_name = "FILE", conflicts_with = "key")]
+    wrapping_key: Option<PathBuf>,
     #[command(flatten)]
     partial: PartialArg,
     #[command(flatten)]
@@ -60,10 +65,10 @@ pub struct RestoreArgs {
 }
 
 const EXAMPLES: &str = "  \
-  sealblk backup restore vm-1 /mnt/backups --key file:vm-1.yaml
+  sealblk backup restore vm-1 /mnt/backups
   sealblk backup restore vm-1 s3://backups --key file:vm-1.yaml --copies 3
   sealblk backup restore vm-1@20261224T020000Z-5f0c93a1 /mnt/backups \\
-      --key file:vm-1.yaml --name vm-1-old";
+      --wrapping-key sealblk.key --name vm-1-old";
 
 pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
     let target = args.target.open()?;
@@ -74,8 +79,11 @@ pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
         }
         _ => error.into(),
     })?;
-    let options = args.volume.options();
-    let key = load_key(&options, &backup.manifest)?;
+    let mut options = args.volume.options();
+    let key = if options.key.source.is_some() { options.load_key(None)? } else { wrapped_key(args, &target, &backup)? };
+    let key = key.ok_or_else(|| missing_key(&backup.manifest))?;
+    backup.manifest.check_key(&key)?;
+    options.key.loaded = Some(Arc::new(key.try_clone().map_err(ManagerError::from)?));
     let what = format!("{}@{}", backup.manifest.disk.name, found.id);
     let on_damage = args.partial.on_damage();
     let list_lost =
@@ -139,14 +147,27 @@ pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
     partial::into_result(&backup.manifest, &lost)
 }
 
-fn load_key(options: &VolumeOptions, manifest: &Manifest) -> Result<XtsKey, CliError> {
-    let key = if options.key.source.is_some() { options.load_key(None)? } else { None };
-    let Some(key) = key else {
-        let earlier = manifest.disk.key.as_ref().map(|source| format!(". At the backup it was {source}"));
-        return Err(CliError::Usage(format!("give the disk's key with --key{}", earlier.unwrap_or_default())));
+/// The key that the target has, or else the site. `None` if no wrapping key opens one.
+fn wrapped_key(args: &RestoreArgs, target: &Target, backup: &Backup<'_>) -> Result<Option<XtsKey>, CliError> {
+    let archive = Archive::new(target, backup.manifest.disk.volume);
+    if let Some(file) = &args.wrapping_key {
+        return Ok(wrapped_keys::archive::get(&KeyRing::load(file)?, archive)?);
+    }
+    let options = args.volume.options();
+    let Some(ring) = wrapped_keys::ring_of(&options)? else { return Ok(None) };
+    let Some(key) = wrapped_keys::archive::get(&ring, archive)? else {
+        return Ok(wrapped_keys::load(&options, archive.volume)?);
     };
-    manifest.check_key(&key)?;
-    Ok(key)
+    super::note_target(target);
+    Ok(Some(key))
+}
+
+fn missing_key(manifest: &Manifest) -> CliError {
+    let earlier = manifest.disk.key.as_ref().map(|source| format!(". At the backup it was {source}"));
+    CliError::Usage(format!(
+        "give the disk's key with --key{}. Or give --wrapping-key the file that was saved for these backups",
+        earlier.unwrap_or_default()
+    ))
 }
 
 fn new_name(args: &RestoreArgs, manifest: &Manifest) -> Result<DiskName, CliError> {

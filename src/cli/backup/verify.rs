@@ -1,5 +1,7 @@
 //! `sealblk backup verify`: reads backups back, and checks them.
 
+use std::path::PathBuf;
+
 use clap::Args;
 use serde::Serialize;
 use uuid::Uuid;
@@ -12,7 +14,8 @@ use backup::review::{Check, GivenUp, Review, review};
 use backup::{Archive, BackupError, BackupId, Manifest};
 use crypto::xts::XtsKey;
 use keys::NamespaceKeys;
-use manager::VolumeOptions;
+use keys::ring::KeyRing;
+use manager::{VolumeOptions, wrapped_keys};
 use manager::operations::backup::{Watching, archives_of, unwrap_key};
 
 #[derive(Args)]
@@ -26,12 +29,16 @@ pub struct VerifyArgs {
     /// Print JSON
     #[arg(long)]
     json: bool,
+    /// Also prove that this saved wrapping key opens the backups
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["key", "namespace_key"])]
+    wrapping_key: Option<PathBuf>,
     #[command(flatten)]
     key: KeyArgs,
 }
 
 const EXAMPLES: &str = "  \
   sealblk backup verify /mnt/backups
+  sealblk backup verify /mnt/backups --wrapping-key sealblk.key
   sealblk backup verify /mnt/backups --disk vm-1 --key file:saved-key.yaml
 
 Without --key, the command finds damage. With --key, it also proves that the
@@ -59,12 +66,16 @@ pub fn run(args: &VerifyArgs) -> Result<(), CliError> {
         VolumeOptions { key: args.key.options(), cluster: args.key.cluster_options(), ..VolumeOptions::default() };
     let key = if options.key.source.is_some() { options.load_key(None)? } else { None };
     let namespace_keys = if key.is_none() { options.load_namespace_keys()? } else { None };
-    let keys = Keys { key, namespace_keys };
+    let ring = args.wrapping_key.as_deref().map(KeyRing::load).transpose()?;
+    let mut keys = Keys { key, namespace_keys, is_key_required: ring.is_some() };
     let target = args.target.open()?;
     let mut verdicts = Vec::new();
     let mut progress = OperationProgress::default();
     let mut failures = Failures::default();
     for archive in archives_of(&target, args.disk.as_deref())? {
+        if let Some(ring) = &ring {
+            keys.key = wrapped_keys::archive::get(ring, archive)?;
+        }
         let judged = judge(archive, &keys, &mut progress);
         progress.end_phase();
         match judged {
@@ -105,13 +116,17 @@ pub fn run(args: &VerifyArgs) -> Result<(), CliError> {
 struct Keys {
     key: Option<XtsKey>,
     namespace_keys: Option<NamespaceKeys>,
+    /// True if `key` is what a wrapping key has opened in the present archive.
+    is_key_required: bool,
 }
 
 impl Keys {
     /// Fails if a given key does not open a backup.
     fn check(&self, manifest: &Manifest) -> Result<(), BackupError> {
-        if let Some(key) = &self.key {
-            manifest.check_key(key)?;
+        match &self.key {
+            Some(key) => manifest.check_key(key)?,
+            None if self.is_key_required => return Err(BackupError::WrongWrappingKey),
+            None => {}
         }
         if let Some(namespace_keys) = &self.namespace_keys {
             let key = unwrap_key(manifest, namespace_keys).ok_or(BackupError::WrongNamespaceKey)?;
@@ -160,7 +175,7 @@ fn has_only_other_keys(archive: Archive<'_>, keys: &Keys) -> Result<bool, Backup
             Ok(_) | Err(_) => {}
         }
     }
-    Ok(keys.key.is_some() || keys.namespace_keys.is_some())
+    Ok(keys.is_key_required || keys.key.is_some() || keys.namespace_keys.is_some())
 }
 
 impl Verdict {

@@ -165,10 +165,16 @@ fn report(request: &AddRequest, added: &Added, root: &Root) -> String {
     }
     text += &format!("settings  {}\n", root.disk_file(name).display());
     if let Some(key) = &added.new_key {
-        let advice = if added.is_key_wrapped { WRAPPED } else { ". Back it up: without it the disk is lost" };
+        let advice = if added.is_key_wrapped { wrapped_at(!members.is_empty()) } else { NOT_WRAPPED };
         text += &format!("key       {}{advice}\n", key.display());
     }
     text
 }
 
-const WRAPPED: &str = ", and wrapped beside the view";
+/// Completes the line with a disk's key file.
+pub(super) fn wrapped_at(is_replicated: bool) -> &'static str {
+    if is_replicated { ", and wrapped beside the view" } else { ", and wrapped with the volume" }
+}
+
+pub(super) const NOT_WRAPPED: &str =
+    ". Back it up: without it the disk is lost\n          `sealblk key save FILE` does that once for all disks";

@@ -1,10 +1,11 @@
-//! `sealblk disk attach`: serves an existing replicated volume of the site on this host.
+//! `sealblk disk attach`: serves an existing volume on this host.
 
 use std::str::FromStr;
 
 use clap::Args;
 use uuid::Uuid;
 
+use super::add::wrapped_at;
 use super::host::this_host;
 use super::install::SocketGroupArg;
 use crate::cli::{CliError, output, usage};
@@ -21,7 +22,7 @@ use replication_io::each;
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct AttachArgs {
-    /// Name or id of a replicated volume, as in `sealblk disk list --all`
+    /// Name or id of a replicated volume, as in `sealblk disk list --all`; or the directory of a volume without copies
     #[arg(value_name = "DISK", value_parser = wanted, required_unless_present = "from")]
     volume: Option<Wanted>,
     /// Attach all disks that this node serves, or has served last
@@ -44,12 +45,14 @@ pub struct AttachArgs {
 const EXAMPLES: &str = "  \
   sealblk disk attach vm-7
   sealblk disk attach --from node-a
+  sealblk disk attach /mnt/old-drive/vm-1
   sealblk disk attach vm-7 --key file:/etc/sealblk/keys/backup/vm-7.yaml";
 
-/// Parses the name or the id of a volume.
+/// Parses the name, the id or the directory of a volume.
 fn wanted(text: &str) -> Result<Wanted, <DiskName as FromStr>::Err> {
     match Uuid::try_parse(text) {
         Ok(id) => Ok(Wanted::Id(id)),
+        Err(_) if text.contains('/') => Ok(Wanted::Folder(text.into())),
         Err(_) => text.parse().map(Wanted::Name),
     }
 }
@@ -152,7 +155,7 @@ fn report(disk: &DiskFile, is_wrapped: bool) -> Result<String, CliError> {
     text += &format!("settings  {}\n", disk.file.display());
     if let Some(source) = &disk.key {
         let key = source.trim_start_matches("file:");
-        let wrapped = if is_wrapped { ", and wrapped beside the view" } else { "" };
+        let wrapped = if is_wrapped { wrapped_at(disk.is_replicated()) } else { "" };
         text += &format!("key       {key}{wrapped}\n");
     }
     Ok(text)

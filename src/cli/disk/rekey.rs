@@ -2,6 +2,7 @@
 
 use clap::Args;
 
+use super::add::{NOT_WRAPPED, wrapped_at};
 use super::host::{Terminal, host_of};
 use crate::cli::confirm::confirm;
 use crate::cli::volume::integrity;
@@ -78,7 +79,9 @@ fn describe(name: &DiskName, summary: &Summary) -> String {
 
 fn report(name: &DiskName, rekeyed: &Rekeyed, root: &Root) -> String {
     let mut text = format!("disk {name} has a new key\n");
-    text += &format!("new key    {}. Back it up: without it the disk is lost\n", rekeyed.keys.new.display());
+    let is_replicated = !matches!(rekeyed.other_hosts, OtherHosts::None);
+    let advice = if rekeyed.is_key_wrapped { wrapped_at(is_replicated) } else { NOT_WRAPPED };
+    text += &format!("new key    {}{advice}\n", rekeyed.keys.new.display());
     text += &format!("old key    {}. Destroy it once no backup needs it\n", rekeyed.keys.old);
     let advice = match rekeyed.other_hosts {
         OtherHosts::None => return text,

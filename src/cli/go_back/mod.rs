@@ -3,6 +3,7 @@
 //! The command first finds all that stands in the way, and changes nothing if a person has to act. A release that brings a
 //! setting, a value or a feature of the disk format adds it to the tables in `settings` and `volumes`. Tests check that.
 
+mod keys;
 mod settings;
 mod site;
 mod volumes;
@@ -60,6 +61,7 @@ pub fn run(args: &GoBackArgs) -> Result<(), CliError> {
     let mut obstacles = volumes::obstacles(release)?;
     obstacles.extend(settings::obstacles(release)?);
     obstacles.extend(site::obstacles(release)?);
+    obstacles.extend(keys::obstacle(release));
     let needs_person = obstacles.iter().any(|obstacle| matches!(obstacle.remedy, Remedy::ByHand(_)));
     let mut may_undo = !args.dry_run && (args.force || !needs_person);
     let mut left = 0;
@@ -83,6 +85,7 @@ pub fn run(args: &GoBackArgs) -> Result<(), CliError> {
     }
     if may_undo {
         volumes::remove_unknown_files(release)?;
+        keys::remove_wrapped_keys(release)?;
     }
     match left {
         0 if args.dry_run => output::print(&format!("this host can go back to {release}\n")),

@@ -53,6 +53,7 @@ fn add_defaults(page: &mut Page, program: &Command) {
         rows.push(match (*name, option) {
             ("view", _) => VIEW.map(str::to_owned),
             ("wrapping-key", _) => WRAPPING_KEY.map(str::to_owned),
+            ("backup-keys", _) => BACKUP_KEYS.map(str::to_owned),
             ("on-status", _) => ON_STATUS.map(str::to_owned),
             ("backup-expire", _) => BACKUP_EXPIRE.map(str::to_owned),
             (_, Some(option)) => row(option),
@@ -79,7 +80,12 @@ const VIEW: [&str; 2] = ["`view: PLACE`", "Where the lists of copies are kept: f
 
 const WRAPPING_KEY: [&str; 2] = [
     "`wrapping-key: FILE`",
-    "Key that encrypts the keys of replicated disks, so that they can be stored beside the views.",
+    "Key that encrypts the keys of disks, so that they can be stored with the disks and their backups.",
+];
+
+const BACKUP_KEYS: [&str; 2] = [
+    "`backup-keys: off`",
+    "Keeps the wrapped keys of disks out of backup targets. A restore then needs the disk's own key.",
 ];
 
 const BACKUP_EXPIRE: [&str; 2] = [

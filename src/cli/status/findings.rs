@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use serde::{Deserialize, Serialize};
 
-use super::report::{BackupCounts, DriveRow, Kind, Report};
+use super::report::{BackupCounts, DriveRow, Kind, Remark, Report};
 use super::site::SiteState;
 use model::NodeName;
 
@@ -21,6 +21,7 @@ pub struct Findings {
     /// How long the certificate is still valid. `None` for a host without one.
     pub certificate_seconds: Option<u64>,
     problems: Vec<Finding>,
+    remarks: Vec<Remark>,
     /// How many problems are left out, because there are too many to send.
     untold: usize,
 }
@@ -66,11 +67,21 @@ impl Findings {
         })
     }
 
+    /// Adds a risk that the user may have chosen, and that makes no status fail.
+    pub fn remark(&mut self, subject: impl Display, description: impl Display, remedy: impl Display) {
+        self.remarks.push(Remark {
+            subject: subject.to_string(),
+            description: description.to_string(),
+            remedy: remedy.to_string(),
+        });
+    }
+
     /// Leaves out the least urgent problems, so that the rest fits into one message.
     pub fn shorten(&mut self) {
         self.problems.sort_by_key(|problem| (problem.unless.is_some(), problem.kind));
         self.untold = self.problems.len().saturating_sub(SENT_PROBLEMS_MAX);
         self.problems.truncate(SENT_PROBLEMS_MAX);
+        self.remarks.truncate(SENT_PROBLEMS_MAX);
     }
 
     /// Adds the findings to a report. `node` names the host, unless it is this one.
@@ -83,6 +94,7 @@ impl Findings {
         let Some(node) = node else {
             report.disks.on_this_host = self.disks.len();
             report.drives = self.drives;
+            report.remarks.splice(..0, self.remarks);
             for Finding { kind, subject, description, remedy, .. } in problems {
                 report.add(kind, subject, description, remedy);
             }
@@ -92,6 +104,9 @@ impl Findings {
         report.disks.on_other_hosts += self.disks.len();
         for Finding { kind, subject, description, remedy, .. } in problems {
             report.add(kind, format!("{subject} on {node}"), description, on_host(&remedy, node));
+        }
+        for remark in self.remarks {
+            report.remarks.push(Remark { subject: format!("{} on {node}", remark.subject), ..remark });
         }
         if self.untold > 0 {
             let description = format!("has {} more findings", self.untold);

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::findings::{Excuse, Findings};
 use super::report::{DriveRow, Kind, is_space_low};
-use super::{backups, site, site_keys};
+use super::{backups, keys, site};
 use crate::cli::metrics::duties;
 use crate::cli::metrics::survey::Survey;
 use crate::cli::{one_line, shell_word, size};
@@ -26,7 +26,7 @@ pub fn findings(survey: &Survey, options: &VolumeOptions) -> Findings {
     backups::judge_disks(&host.backups, &duties.unreached, &mut findings);
     backups::judge_vanished(&files, &mut findings);
     site::judge_certificate(options, &mut findings);
-    site_keys::judge(options, &files, &mut findings);
+    keys::judge(options, &files, &mut findings);
     judge_mount_points(&mut findings);
     for unit in &duties.units {
         judge_unit(unit, &mut findings);

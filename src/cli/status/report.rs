@@ -5,7 +5,7 @@ use std::fmt::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::cli::volume::activity::counted;
-use crate::cli::{duration, size, table};
+use crate::cli::{duration, one_line, size, table};
 use crate::metrics::Finding;
 use admin::snapshots::now_s;
 
@@ -25,6 +25,7 @@ pub struct Report {
     /// How long the certificate that ends first is still valid.
     pub certificate_seconds: Option<u64>,
     problems: Vec<Problem>,
+    pub remarks: Vec<Remark>,
 }
 
 /// A node of the site.
@@ -124,6 +125,15 @@ struct Problem {
     remedy: String,
 }
 
+/// A risk that the user may have chosen.
+#[derive(Serialize, Deserialize)]
+pub struct Remark {
+    pub subject: String,
+    pub description: String,
+    /// The command or the step that ends the risk.
+    pub remedy: String,
+}
+
 /// The kinds of problems, in the order in which a person should look at them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -176,6 +186,7 @@ impl Report {
         let mut text = self.node_table();
         text += &table::format(&self.summary());
         text += "\n";
+        text += &self.remark_list();
         if self.ok {
             text += "All is well.\n";
         }
@@ -249,6 +260,25 @@ impl Report {
         )
     }
 
+    /// Two lines for each remark. Subjects with the same remark share them.
+    fn remark_list(&self) -> String {
+        let mut groups: Vec<Vec<&Remark>> = Vec::new();
+        for remark in &self.remarks {
+            match groups.iter_mut().find(|group| group[0].description == remark.description) {
+                Some(group) => group.push(remark),
+                None => groups.push(vec![remark]),
+            }
+        }
+        let mut text = String::new();
+        for group in groups {
+            let subjects: Vec<&str> = group.iter().map(|remark| remark.subject.as_str()).collect();
+            let Remark { description, remedy, .. } = group[0];
+            let line = one_line(&format!("Note: {}: {description}", subjects.join(", ")));
+            text += &format!("{line}\n      To change that: {}\n", one_line(remedy));
+        }
+        if text.is_empty() { text } else { text + "\n" }
+    }
+
     /// Two lines for each problem. A dead host gives many disks the same problem, which is listed once.
     fn problem_list(&self) -> String {
         let mut groups: Vec<Vec<&Problem>> = Vec::new();
@@ -309,6 +339,7 @@ pub mod tests {
             nodes: ["active", "draining", "removed", "unlisted"].map(node).into(),
             etcd_members: vec![MemberRow { member: a(), votes: true, responds: true }],
             drives: vec![DriveRow { mount_point: a(), total_bytes: 1, available_bytes: 1 }],
+            remarks: vec![Remark { subject: a(), description: a(), remedy: a() }],
             backups: BackupCounts {
                 scheduled_disks: 1,
                 oldest_check_s: Some(1),

@@ -35,7 +35,7 @@ const EXAMPLES: &str = "  \
   sealblk volume fill disk --key file:key.yaml";
 
 pub fn run(args: &FillArgs) -> Result<(), CliError> {
-    let volume = args.disk.resolve(&args.volume)?;
+    let volume = args.volume.resolve_content(&args.disk.disk)?;
     let remedy = if args.without_origin {
         Remedy::GiveUpOrigin
     } else if args.trust_image {

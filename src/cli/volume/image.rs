@@ -72,7 +72,7 @@ const EXPORT_EXAMPLES: &str = "  \
 
 /// Runs `volume import`.
 pub fn import(args: &ImportArgs) -> Result<(), CliError> {
-    let handle = args.disk.resolve(&args.volume)?;
+    let handle = args.volume.resolve_content(&args.disk.disk)?;
     map::check_not_mapped(&handle)?;
     match handle.write_content(|volume| import_into(args, volume.content())) {
         Ok(finished) => {
@@ -133,10 +133,10 @@ pub fn export(args: &ExportArgs) -> Result<(), CliError> {
     let interrupted = target.clone();
     signals::before_ending(move || abandon(&interrupted)).map_err(CliError::Signals)?;
     if let Some(snapshot) = snapshot_in(&args.disk)? {
-        let mut content = args.volume.resolve(&snapshot.disk)?.read_snapshot(&snapshot.name)?;
+        let mut content = args.volume.resolve_content(&snapshot.disk)?.read_snapshot(&snapshot.name)?;
         return export_from(args, &target, &mut content);
     }
-    let handle = args.volume.resolve(&args.disk)?;
+    let handle = args.volume.resolve_content(&args.disk)?;
     map::check_not_mapped(&handle)?;
     let served = |owner| CliError::ExportServed { volume: handle.to_string(), owner };
     match handle.read_content(|content| export_from(args, &target, content)) {

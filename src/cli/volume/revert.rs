@@ -46,7 +46,7 @@ const EXAMPLES: &str = "  \
 /// Runs `volume revert`.
 pub fn run(args: &RevertArgs) -> Result<(), CliError> {
     let snapshot = args.snapshot.get()?;
-    let handle = args.volume.resolve(&snapshot.disk)?;
+    let handle = args.volume.resolve_content(&snapshot.disk)?;
     map::check_not_mapped(&handle)?;
     // A mistyped name must not take the volume from a process that has it at rest.
     drop(handle.read_snapshot(&snapshot.name)?);

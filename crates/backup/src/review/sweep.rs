@@ -106,6 +106,7 @@ pub(super) fn finish(survey: &mut Survey<'_>, absences: &Absences<'_>) -> Result
     }
     if survey.counted.is_empty() {
         CheckRecord::delete_all(archive)?;
+        archive.delete_keys_if_empty()?;
     }
     if let Some(&newest) = backups.finished.last() {
         archive.tidy_before(newest);

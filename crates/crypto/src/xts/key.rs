@@ -44,6 +44,14 @@ impl XtsKey {
         key.checked()
     }
 
+    /// Copies the key into further locked memory.
+    pub fn try_clone(&self) -> Result<XtsKey, LockedError> {
+        match XtsKey::from_bytes(self.bytes()) {
+            Err(XtsKeyError::Memory(error)) => Err(error),
+            copy => Ok(copy.expect("the bytes are those of a key")),
+        }
+    }
+
     /// Draws a new key from the kernel's random number generator, straight into locked memory.
     pub fn generate() -> Result<XtsKey, XtsKeyError> {
         let mut key = XtsKey::blank()?;

@@ -12,3 +12,4 @@ mod remove;
 mod rename;
 mod restore;
 mod world;
+mod wrapping;

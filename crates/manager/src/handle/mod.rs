@@ -38,7 +38,7 @@ use uuid::Uuid;
 use crate::copies::origin::Host;
 use crate::installed::DiskFile;
 use crate::options::ClusterOptions;
-use crate::{ManagerError, ViewPlace, VolumeOptions};
+use crate::{ManagerError, ViewPlace, VolumeOptions, wrapped_keys};
 use crypto::xts::XtsKey;
 use model::{DiskName, SnapshotName};
 use view_store::ClusterVolume;
@@ -69,8 +69,8 @@ pub struct Handle {
     options: VolumeOptions,
     /// Whether the name of a PVC stands for the PVC's volume.
     accepts_pvc: bool,
-    /// Whether the site's wrapping key supplies a key that the options do not name.
-    uses_wrapped_key: bool,
+    /// Whether this node's copy may show that the volume needs no key, if the options say nothing of one.
+    trusts_copy_for_cipher: bool,
     kind: OnceLock<Kind>,
     /// The key, once it is loaded. A pipe delivers it only once.
     key: OnceLock<Option<XtsKey>>,
@@ -146,7 +146,7 @@ impl Handle {
             socket: None,
             options,
             accepts_pvc: true,
-            uses_wrapped_key: false,
+            trusts_copy_for_cipher: false,
             kind: OnceLock::new(),
             key: OnceLock::new(),
         }
@@ -172,9 +172,9 @@ impl Handle {
         Ok(())
     }
 
-    /// Lets the handle take its key from the site's wrapped keys, if neither an option nor a disk's settings name one.
-    pub fn with_wrapped_key(mut self) -> Handle {
-        self.uses_wrapped_key = true;
+    /// Lets a replicated volume without encryption do without `--no-encryption`. For commands that write no data.
+    pub fn trusting_copy_for_cipher(mut self) -> Handle {
+        self.trusts_copy_for_cipher = true;
         self
     }
 
@@ -222,7 +222,8 @@ impl Handle {
     }
 
     /// The key of the volume, or `None` if it is not encrypted. The first call loads it from the source that the
-    /// command line, the disk's settings or the `Volume` object name.
+    /// command line, the disk's settings or the `Volume` object name. Without a source, the volume's
+    /// [wrapped key](crate::wrapped_keys) is taken.
     pub fn key(&self) -> Result<Option<&XtsKey>, ManagerError> {
         self.key_unless(None)
     }
@@ -233,13 +234,19 @@ impl Handle {
             return Ok(key.as_ref());
         }
         let key = match self.kind()? {
-            Kind::Copies(replicated) if self.uses_wrapped_key && replicated.lacks_key_source() => {
-                replicated.load_key_of_site()?
+            Kind::Copies(replicated) if replicated.lacks_key_source() => {
+                replicated.load_key_of_site(self.trusts_copy_for_cipher)?
             }
             Kind::Copies(replicated) => replicated.load_key(stop)?,
             Kind::Folder(dir) if self.options.key.is_missing() && matches!(dir.try_exists(), Ok(false)) => {
                 let reason = format!("there is no disk or volume {}: see `sealblk disk list`", dir.display());
                 return Err(ManagerError::usage(reason));
+            }
+            Kind::Folder(dir) | Kind::OneCopy(dir) if self.options.key.is_missing() => {
+                match wrapped_keys::folder::load(&self.options, dir)? {
+                    Some(key) => Some(key),
+                    None => self.options.load_key(stop)?,
+                }
             }
             Kind::Folder(_) | Kind::OneCopy(_) => self.options.load_key(stop)?,
         };

@@ -150,9 +150,10 @@ impl Replicated {
         self.options.key.is_missing() && self.place.object().is_none()
     }
 
-    /// Loads the key from the site's wrapped keys. Returns `None` if this node's copy shows that there is no key.
-    pub(super) fn load_key_of_site(&self) -> Result<Option<XtsKey>, ManagerError> {
-        if let Ok(superblock) = disk_format::read_superblock(&self.copy_dir())
+    /// Loads the key from the site's wrapped keys. Returns `None` if this node's copy is trusted, and shows that there is no key.
+    pub(super) fn load_key_of_site(&self, trusts_copy: bool) -> Result<Option<XtsKey>, ManagerError> {
+        if trusts_copy
+            && let Ok(superblock) = disk_format::read_superblock(&self.copy_dir())
             && superblock.id == self.id
             && superblock.cipher == Cipher::None
         {
@@ -160,6 +161,9 @@ impl Replicated {
         }
         if let Some(key) = wrapped_keys::load(&self.options, self.id)? {
             return Ok(Some(key));
+        }
+        if !trusts_copy {
+            return self.options.load_key(None);
         }
         Err(ManagerError::Usage(format!("give --key SOURCE or --no-encryption: {}", Refusal::NoKey)))
     }

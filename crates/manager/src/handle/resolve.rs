@@ -56,8 +56,13 @@ impl Handle {
     }
 
     /// Does what [`resolve`](Self::resolve) does, for a command that works on any host of a site. A name that this
-    /// host does not know is looked up in the site's views, and the site's wrapping key supplies a missing key.
+    /// host does not know is looked up in the site's views.
     pub fn resolve_in_site(argument: &DiskRef, options: VolumeOptions) -> Result<Handle, ManagerError> {
+        Ok(Handle::resolve_content(argument, options)?.trusting_copy_for_cipher())
+    }
+
+    /// As [`resolve_in_site`](Self::resolve_in_site), for a command that reads or writes the volume's data.
+    pub fn resolve_content(argument: &DiskRef, options: VolumeOptions) -> Result<Handle, ManagerError> {
         let mut handle = Handle::resolve(argument, options)?;
         if let Target::Path(path) = &handle.target
             && handle.disk.is_none()
@@ -71,7 +76,7 @@ impl Handle {
         if handle.disk.is_none() && matches!(handle.target, Target::Id(_) | Target::Name(..)) {
             handle.options.root.get_or_insert_with(installed::replica_root);
         }
-        Ok(handle.with_wrapped_key())
+        Ok(handle)
     }
 
     /// Makes the handle of a volume that is about to get copies: the argument is a disk's name, or a folder.

@@ -2,6 +2,7 @@
 
 use std::os::fd::BorrowedFd;
 use std::path::Path;
+use std::sync::Arc;
 
 use super::VolumeOptions;
 use crate::ManagerError;
@@ -24,11 +25,16 @@ pub struct KeyOptions {
     pub namespace_key: Option<String>,
     /// True if the command uses the keys of two volumes. `namespace_key` may then belong to the other one alone.
     pub is_one_of_two: bool,
+    /// The key itself, if the command has it already.
+    pub loaded: Option<Arc<XtsKey>>,
 }
 
 impl KeyOptions {
     /// Whether a settings file may supply the key.
     pub(crate) fn is_missing(&self) -> bool {
+        if self.loaded.is_some() {
+            return false;
+        }
         if self.is_one_of_two {
             return self.source.is_none();
         }
@@ -39,6 +45,9 @@ impl KeyOptions {
 impl VolumeOptions {
     /// Loads the key. `None` with `--no-encryption`. Gives up with [`KeyError::Stopped`] once `stop` is readable.
     pub fn load_key(&self, stop: Option<BorrowedFd<'_>>) -> Result<Option<XtsKey>, ManagerError> {
+        if let Some(key) = &self.key.loaded {
+            return Ok(Some(key.try_clone()?));
+        }
         match self.key_source()? {
             Some(source) => self.load_key_from(&source, stop).map(Some),
             None if self.key.no_encryption => Ok(None),
@@ -103,7 +112,7 @@ impl VolumeOptions {
     /// The same options with `source` in place of `--key`, for a command that uses the keys of two volumes.
     pub fn with_other_key(&self, source: Option<String>) -> VolumeOptions {
         let namespace_key = self.key.namespace_key.clone();
-        let key = KeyOptions { source, no_encryption: false, namespace_key, is_one_of_two: true };
+        let key = KeyOptions { source, no_encryption: false, namespace_key, is_one_of_two: true, loaded: None };
         VolumeOptions { key, ..self.clone() }
     }
 

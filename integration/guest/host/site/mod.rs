@@ -4,6 +4,7 @@ mod addresses;
 mod certificates;
 mod etcd;
 mod hosts;
+mod keys;
 mod load;
 mod nodes;
 mod recovery;

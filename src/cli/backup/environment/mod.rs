@@ -11,7 +11,6 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{env, fmt};
 
-use super::BackupCommand;
 use crate::cli::CliError;
 use backup::variables::{self, Severity, Variable};
 use syntax::Assignment;
@@ -19,13 +18,20 @@ use syntax::Assignment;
 /// The path of the file in the Debian package.
 pub const INSTALLED: &str = "/etc/sealblk/backup.env";
 
+/// The file that a command reads if the environment names none.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum DefaultFile {
+    Installed,
+    None,
+}
+
 /// Adds the variables of the file to the environment of this process, if the command has such a file.
 ///
 /// # Safety
 ///
 /// The process must have only one thread.
-pub unsafe fn load(command: &BackupCommand) -> Option<VariablesFile> {
-    let file = file_of(command)?;
+pub unsafe fn load(default: DefaultFile) -> Option<VariablesFile> {
+    let file = file_of(default)?;
     for assignment in &file.assignments {
         // SAFETY: no other thread can read the environment.
         unsafe { env::set_var(&assignment.name, &assignment.value) };
@@ -71,14 +77,14 @@ pub fn skipped_lines() -> Vec<String> {
     bytes.iter().flat_map(|bytes| syntax::parse(bytes).mistakes).map(|(line, _)| line.to_string()).collect()
 }
 
-/// The file that the environment names. Without one, `backup run` takes the installed file, so that it works by hand
+/// The file that the environment names. Without one, a command may take the installed file, so that it works by hand
 /// as in the service, unless the user has set variables for S3 or may not read that file.
-fn file_of(command: &BackupCommand) -> Option<VariablesFile> {
+fn file_of(default: DefaultFile) -> Option<VariablesFile> {
     let named = env::var_os(VARIABLE);
     let path = match &named {
         Some(path) if path.is_empty() => return None,
         Some(path) => Path::new(path),
-        None if matches!(command, BackupCommand::Run(_)) && !has_own_variables() => Path::new(INSTALLED),
+        None if default == DefaultFile::Installed && !has_own_variables() => Path::new(INSTALLED),
         None => return None,
     };
     match VariablesFile::read(path) {

@@ -156,7 +156,7 @@ fn back_up(members: &[Member<'_>], schedule: &str, progress: &mut OperationProgr
 }
 
 fn prepare<'a>(member: &'a Member<'_>, schedule: &'a str) -> Result<BackupJob<'a>, ManagerError> {
-    BackupJob::prepare(BackupRequest {
+    let job = BackupJob::prepare(BackupRequest {
         volume: &member.disk.volume,
         target: &member.target,
         snapshot: None,
@@ -167,7 +167,11 @@ fn prepare<'a>(member: &'a Member<'_>, schedule: &'a str) -> Result<BackupJob<'a
         courier: &NoCourier,
         pvc: None,
         schedule: Some(schedule),
-    })
+    })?;
+    if job.stores_key() {
+        crate::cli::backup::note_target(&member.target);
+    }
+    Ok(job)
 }
 
 /// The different commands of a group. There are none while its VM does not run on this host.

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 
 use super::{Failures, expire};
+use crate::cli::key::wrapping::wrap_or_warn;
 use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, disk_args, usage};
 use backup::{BackupError, Manifest, Target, TargetPlace};
@@ -71,6 +72,9 @@ pub fn run(args: &RunArgs) -> Result<(), CliError> {
     let states = disks.states();
     store_states(&args.state, &states)?;
 
+    if progress.goes_on() {
+        wrap_or_warn();
+    }
     let mut expired = Ok(());
     if let Some(expiry) = ScheduledExpiry::of(&defaults)
         && progress.goes_on()

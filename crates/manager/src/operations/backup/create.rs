@@ -16,12 +16,13 @@ use super::{home, mounts};
 use crate::operations::merge::{Patience, merge};
 use crate::operations::{Progress, snapshots};
 use crate::orders::{Courier, Terms};
-use crate::{Handle, Kind, ManagerError};
+use crate::{Handle, Kind, ManagerError, wrapped_keys};
 use admin::snapshots::{SnapshotEdit, now_s};
 use backup::create::{Created, NewBackup, Source, create};
 use backup::{Archive, BackupError, BackupPermit, Disk, Manifest, Provenance, Pvc, Target, TargetPlace, snapshot_name};
 use crypto::derive::WriterKey;
 use crypto::xts::XtsKey;
+use keys::ring::KeyRing;
 use model::SnapshotName;
 use volume::Volume;
 
@@ -68,6 +69,8 @@ pub struct BackupJob<'a> {
     target: &'a Target,
     courier: &'a dyn Courier,
     key: Option<&'a XtsKey>,
+    /// `None` if the backup does not get the key.
+    ring: Option<KeyRing>,
     permit: BackupPermit,
     disk: Disk,
     schedule: Option<&'a str>,
@@ -107,13 +110,14 @@ impl<'a> BackupJob<'a> {
             Some(pvc) => (pvc.name, Some(pvc.key_source), Some(pvc.record)),
             None => (name_of(volume, superblock.id)?, key_source_of(volume)?, None),
         };
+        let ring = if key.is_some() && pvc.is_none() { ring_for_backups(volume)? } else { None };
         let disk = Disk {
             volume: superblock.id,
             name,
             sector_size_bytes: superblock.sector_size.bytes(),
             writer_public_key,
             key: key_source.or_else(|| earlier_disk?.key.clone()),
-            key_is_saved: request.key_is_saved || earlier_disk.is_some_and(|disk| disk.key_is_saved),
+            key_is_saved: ring.is_some() || request.key_is_saved || earlier_disk.is_some_and(|disk| disk.key_is_saved),
             pvc,
         };
         let (snapshot, run) = match request.snapshot {
@@ -129,6 +133,7 @@ impl<'a> BackupJob<'a> {
             target: request.target,
             courier: request.courier,
             key,
+            ring,
             permit,
             disk,
             schedule: request.schedule,
@@ -139,6 +144,11 @@ impl<'a> BackupJob<'a> {
         };
         job.delete_leftovers(Run::leftovers_at_start)?;
         Ok(job)
+    }
+
+    /// Whether the target gets the volume's key in wrapped form.
+    pub fn stores_key(&self) -> bool {
+        self.ring.is_some()
     }
 
     /// Takes the snapshot, unless the user has named one.
@@ -174,9 +184,12 @@ impl<'a> BackupJob<'a> {
             is_of_target: &|name| snapshot_name::is_of_target(name, self.target.place()),
             look_at_volume: &|| source::present(self.volume).map_err(|error| io::Error::other(error.to_string())),
         };
+        self.store_wrapped_key()?;
         let created = create(self.target, new, &mut Watching(progress)).map_err(|error| refusal(self.volume, error))?;
         drop(source);
         self.is_snapshot_unused = false;
+        // A prune may have deleted the key of an archive that had no backup.
+        self.store_wrapped_key()?;
         if self.run.is_none()
             && let Err(error) = mounts::note_mount_point(self.volume, self.target)
         {
@@ -189,6 +202,12 @@ impl<'a> BackupJob<'a> {
                 .trouble(&format!("the backup is complete, but the snapshot of an earlier one stays for now: {error}"));
         }
         Ok(created)
+    }
+
+    /// Stores the volume's key with its backups, if this host has a wrapping key.
+    fn store_wrapped_key(&self) -> Result<(), ManagerError> {
+        let (Some(ring), Some(key)) = (&self.ring, self.key) else { return Ok(()) };
+        wrapped_keys::archive::put(ring, Archive::new(self.target, self.disk.volume), key)
     }
 
     fn free_earlier_snapshots(&self, progress: &mut dyn Progress) -> Result<(), ManagerError> {
@@ -231,6 +250,14 @@ impl Drop for BackupJob<'_> {
             log::warn!("if snapshot {} was taken, the next backup deletes it: {error}", self.snapshot);
         }
     }
+}
+
+/// The wrapping keys for the backups of a volume. A backup without its key is better than none.
+fn ring_for_backups(volume: &Handle) -> Result<Option<KeyRing>, ManagerError> {
+    Ok(wrapped_keys::archive::ring_for(volume.options()?).unwrap_or_else(|error| {
+        log::warn!("the backup of {volume} does not get the wrapped key: {error}");
+        None
+    }))
 }
 
 /// Makes a permit for the backups of a volume, with the volume's key.

@@ -156,7 +156,7 @@ impl Rekeying {
         Ok(())
     }
 
-    /// Stores the new key beside the view of a replicated clone, if this host has a wrapping key. `serial` is the
+    /// Stores the new key with the clone, if this host has a wrapping key. `serial` is the
     /// serial number that the disk keeps.
     pub fn store_wrapped_key(&self, old: &Handle, serial: &str) -> Result<(), ManagerError> {
         wrapped_keys::store_with_serial_if_missing(&self.new_handle(old)?, Some(serial))

@@ -31,8 +31,8 @@ pub struct Desk {
     pub reporter: Reporter,
 }
 
-/// Answers the questions about this host, which any node may ask.
-pub type Reporter = Arc<dyn Fn(Inquiry) -> serde_json::Value + Send + Sync>;
+/// Answers the questions about this host, which any node may ask. It is told the names of that node.
+pub type Reporter = Arc<dyn Fn(Inquiry, &PeerNames) -> serde_json::Value + Send + Sync>;
 
 /// Why a connection has brought no order that this host takes.
 #[derive(Debug, thiserror::Error)]
@@ -77,7 +77,10 @@ impl Desk {
         };
         let letter = match request {
             Request::Order(letter) => letter,
-            Request::Inquiry(inquiry) => return Ok(line.send(&Reply::Report((self.reporter)(inquiry)))?),
+            Request::Inquiry(inquiry) => {
+                let report = (self.reporter)(inquiry, &line.tls().peer);
+                return Ok(line.send(&Reply::Report(report))?);
+            }
         };
         if let Err(denial) = self.check_right(&letter, line.tls()) {
             let refusal = match denial {
@@ -152,7 +155,7 @@ impl Desk {
             Some(disk) => Handle::of_disk_by_id(disk, self.options.clone())?,
             None => Handle::of_id(volume, self.options.clone()),
         };
-        Ok(handle.with_wrapped_key())
+        Ok(handle.trusting_copy_for_cipher())
     }
 }
 

@@ -1,6 +1,7 @@
 //! Asks the other hosts of a site what they see of themselves, for `sealblk status`.
 //!
-//! Any node's certificate may ask. The answer has names and problems of disks, and nothing that opens one.
+//! Any node's certificate may ask. The answer has names and problems of disks, and nothing that opens one
+//! without a wrapping key.
 
 use std::io;
 use std::time::Instant;

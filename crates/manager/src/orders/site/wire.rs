@@ -29,6 +29,8 @@ pub enum Inquiry {
     Report,
     /// What the host knows of its site, for a host that cannot ask etcd.
     News,
+    /// The host's new wrapping key, wrapped under the earlier ones.
+    WrappingKey,
 }
 
 /// An order for one volume.

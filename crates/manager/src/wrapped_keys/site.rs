@@ -1,25 +1,22 @@
-//! Keeps the keys of replicated volumes beside their views, wrapped under the site's wrapping key.
-//!
-//! The host's [defaults] name the wrapping key. Every host with that key can then serve every volume.
+//! The wrapped key beside the view of a replicated volume. With it, every host with the wrapping key can serve the volume.
 //!
 //! A record stays until its volume is destroyed, so a deleted parent keeps its record while clones need it. A new
 //! record and a deletion meet without a lock. One process stores the record and then reads the view. The other stores
 //! the view and then reads the records. So at least one of the two removes the record.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use uuid::Uuid;
 
+use super::{Unwrapped, ring_of};
 use crate::copies::lookup;
-use crate::{Handle, Kind, ManagerError, Replicated, VolumeOptions, defaults, settings};
+use crate::{Handle, Kind, ManagerError, Replicated, VolumeOptions};
 use crypto::xts::XtsKey;
 use disk_format::Superblock;
-use keys::KeySource;
-use keys::wrapped::{UnwrapError, WrappedKey};
+use keys::ring::KeyRing;
 use model::View;
-use view_store::site::{RecordKind, SiteStore};
+use view_store::site::{RecordKind, SiteRecord, SiteStore};
 use volume::Volume;
 
 /// Loads a volume's key from its record. `None` if this host has no wrapping key, or the volume has no record.
@@ -28,15 +25,18 @@ pub fn load(options: &VolumeOptions, volume: Uuid) -> Result<Option<XtsKey>, Man
     Ok(keys.get(volume)?.map(|found| found.key))
 }
 
-/// Stores the key of a replicated disk, if this host has a wrapping key and the volume has no record yet.
-pub fn store_if_missing(volume: &Handle) -> Result<(), ManagerError> {
-    let serial = volume.disk().and_then(|disk| settings::value(&disk.settings, "serial"));
-    store_with_serial_if_missing(volume, serial)
+/// Whether the site has any wrapped key.
+pub fn has_records(options: &VolumeOptions) -> Result<bool, ManagerError> {
+    let Some(mut site) = site_of(options)? else { return Ok(false) };
+    Ok(!site.list(RecordKind::Key)?.is_empty())
 }
 
-/// As [`store_if_missing`], for a volume that no disk's settings name yet.
-pub(crate) fn store_with_serial_if_missing(volume: &Handle, serial: Option<&str>) -> Result<(), ManagerError> {
-    let Kind::Copies(replicated) = volume.kind()? else { return Ok(()) };
+/// Stores the record of a volume that has none.
+pub(super) fn store_if_missing(
+    volume: &Handle,
+    replicated: &Replicated,
+    serial: Option<&str>,
+) -> Result<(), ManagerError> {
     let Some(mut keys) = WrappedKeys::open(replicated.options())? else { return Ok(()) };
     if keys.read(replicated.id)?.is_some() {
         return Ok(());
@@ -85,48 +85,64 @@ pub fn remove_of_destroyed_or_warn(volume: &Handle) {
 /// The wrapped keys of a site, with the key that opens them.
 pub struct WrappedKeys {
     site: Box<dyn SiteStore>,
-    wrapping_key: XtsKey,
-    /// The file of the wrapping key.
-    file: PathBuf,
-}
-
-/// The content of a volume's record.
-pub struct Unwrapped {
-    pub key: XtsKey,
-    /// The setting `serial` of the volume's disk.
-    pub serial: Option<String>,
+    ring: KeyRing,
 }
 
 impl WrappedKeys {
     /// Loads the wrapping key. `None` if the defaults name none, or if the view is in no folder and in no etcd.
     pub fn open(options: &VolumeOptions) -> Result<Option<WrappedKeys>, ManagerError> {
-        let Some(defaults_file) = &options.defaults else { return Ok(None) };
+        if options.defaults.is_none() {
+            return Ok(None);
+        }
         let Some(site) = site_of(options)? else { return Ok(None) };
-        let Some(file) = defaults::wrapping_key_file(&defaults::read(defaults_file)?) else { return Ok(None) };
-        let wrapping_key = load_wrapping_key(file.clone())?;
-        Ok(Some(WrappedKeys { site, wrapping_key, file }))
+        Ok(ring_of(options)?.map(|ring| WrappedKeys { site, ring }))
     }
 
     /// Reads and opens the record of a volume. `None` if the volume has no record.
     pub fn get(&mut self, volume: Uuid) -> Result<Option<Unwrapped>, ManagerError> {
         let Some(content) = self.read(volume)? else { return Ok(None) };
-        match self.open_record(volume, &content) {
+        match self.ring.open(volume, &content) {
             Ok(found) => Ok(Some(found)),
-            Err(source) => Err(ManagerError::WrappedKey { volume, file: self.file.clone(), source }),
+            Err(source) => Err(ManagerError::WrappedKey { volume, file: self.ring.file.clone(), source }),
         }
     }
 
     /// Creates or replaces the record of a volume. The caller has checked that `key` opens the volume.
     pub fn put(&mut self, volume: &Replicated, key: &XtsKey, serial: Option<&str>) -> Result<(), ManagerError> {
         self.warn_if_foreign()?;
-        let mut record = WrappedKey::new(&self.wrapping_key, volume.id, key);
-        record.serial = serial.map(str::to_owned);
         let name = volume.id.to_string();
-        self.site.put(RecordKind::Key, &name, &record.render())?;
+        self.site.put(RecordKind::Key, &name, &self.ring.wrap(volume.id, key, serial))?;
         if volume.store().read()?.is_deleted() {
             self.site.remove(RecordKind::Key, &name)?;
         }
         Ok(())
+    }
+
+    /// Wraps all records anew that only an earlier wrapping key opens. The caller then calls [`remove_of_destroyed`], as a
+    /// volume may be destroyed meanwhile.
+    pub fn rewrap(&mut self) -> Result<(), ManagerError> {
+        for record in self.rewrapped()? {
+            self.site.put(RecordKind::Key, &record.name, &record.content)?;
+        }
+        Ok(())
+    }
+
+    /// Whether only an earlier wrapping key opens some record.
+    pub fn has_outdated(&mut self) -> Result<bool, ManagerError> {
+        Ok(!self.rewrapped()?.is_empty())
+    }
+
+    /// The records that should replace the outdated ones.
+    fn rewrapped(&mut self) -> Result<Vec<SiteRecord>, ManagerError> {
+        let mut records = Vec::new();
+        for SiteRecord { name, content } in self.site.list(RecordKind::Key)? {
+            let Ok(volume) = name.parse() else { continue };
+            let unopened = |source| ManagerError::WrappedKey { volume, file: self.ring.file.clone(), source };
+            records.extend(
+                self.ring.rewrap(volume, &content).map_err(unopened)?.map(|content| SiteRecord { name, content }),
+            );
+        }
+        Ok(records)
     }
 
     /// Warns if the site has records and this host's wrapping key opens none. Otherwise the mistake would show only
@@ -135,13 +151,13 @@ impl WrappedKeys {
         let records = self.site.list(RecordKind::Key)?;
         for record in &records {
             if let Ok(volume) = record.name.parse()
-                && self.open_record(volume, &record.content).is_ok()
+                && self.ring.open(volume, &record.content).is_ok()
             {
                 return Ok(());
             }
         }
         if !records.is_empty() {
-            let file = self.file.display();
+            let file = self.ring.file.display();
             log::warn!("{file} opens none of the site's wrapped keys: check that all hosts have the same wrapping key");
         }
         Ok(())
@@ -150,21 +166,10 @@ impl WrappedKeys {
     fn read(&mut self, volume: Uuid) -> Result<Option<Vec<u8>>, ManagerError> {
         Ok(self.site.get(RecordKind::Key, &volume.to_string())?)
     }
-
-    fn open_record(&self, volume: Uuid, content: &[u8]) -> Result<Unwrapped, UnwrapError> {
-        let record = WrappedKey::parse(content)?;
-        let key = record.open(&self.wrapping_key, volume)?;
-        Ok(Unwrapped { key, serial: record.serial })
-    }
-}
-
-/// Loads a wrapping key from its file.
-pub fn load_wrapping_key(file: PathBuf) -> Result<XtsKey, ManagerError> {
-    KeySource::File(file).load(None, &keys::Cluster::default()).map_err(ManagerError::WrappingKey)
 }
 
 /// The store of the site that the options or the host's defaults name.
-fn site_of(options: &VolumeOptions) -> Result<Option<Box<dyn SiteStore>>, ManagerError> {
+pub fn site_of(options: &VolumeOptions) -> Result<Option<Box<dyn SiteStore>>, ManagerError> {
     if let Some(place) = &options.view {
         return Ok(place.site(&options.etcd));
     }

@@ -1,0 +1,98 @@
+//! The objects that keep a volume's key in wrapped form, and those by which a host recognizes a target.
+//!
+//! This crate opens no key. Each object is named after the wrapping key that opens it.
+
+use std::collections::BTreeSet;
+
+use uuid::Uuid;
+
+use crate::inventory::Inventory;
+use crate::{Archive, BackupError, Objects};
+
+impl Archive<'_> {
+    /// The names of the wrapping keys under which the archive has its key.
+    pub fn wrapping_keys(&self) -> Result<BTreeSet<String>, BackupError> {
+        names_in(self.objects, &self.directory(KEYS))
+    }
+
+    /// Reads the volume's key as one wrapping key has wrapped it. `None` if there is no such object, or it is too long.
+    pub fn wrapped_key(&self, wrapping_key: &str) -> Result<Option<Vec<u8>>, BackupError> {
+        // Some servers deny the access to an object that does not exist.
+        if !self.wrapping_keys()?.contains(wrapping_key) {
+            return Ok(None);
+        }
+        match self.objects.get(&self.key_name(wrapping_key), KEY_BYTES_MAX) {
+            Ok(content) => Ok(Some(content.to_bytes()?.to_vec())),
+            Err(error) if error.is_damage() => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Stores a wrapped key, and reads it back.
+    pub fn store_wrapped_key(&self, wrapping_key: &str, content: &[u8]) -> Result<(), BackupError> {
+        let name = self.key_name(wrapping_key);
+        self.objects.put(&name, &content.to_vec().into())?;
+        if self.objects.get(&name, KEY_BYTES_MAX)?.to_bytes()? != content {
+            return Err(BackupError::damaged(&name, "it is not what was just stored"));
+        }
+        Ok(())
+    }
+
+    pub fn delete_wrapped_key(&self, wrapping_key: &str) -> Result<(), BackupError> {
+        self.objects.delete(&self.key_name(wrapping_key))
+    }
+
+    /// Deletes the wrapped keys if the archive has no trace of a backup.
+    pub fn delete_keys_if_empty(&self) -> Result<(), BackupError> {
+        let names = self.wrapping_keys()?;
+        if names.is_empty() || !self.is_empty()? {
+            return Ok(());
+        }
+        for name in names {
+            let content = self.wrapped_key(&name)?;
+            self.delete_wrapped_key(&name)?;
+            // A backup that has begun meanwhile may have seen the key.
+            if let Some(content) = content
+                && self.backups()?.last_id().is_some()
+            {
+                self.store_wrapped_key(&name, &content)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn is_empty(&self) -> Result<bool, BackupError> {
+        if self.backups()?.last_id().is_some() {
+            return Ok(false);
+        }
+        let inventory = Inventory::take(*self)?;
+        Ok(inventory.lists.is_empty() && inventory.pieces().next().is_none())
+    }
+
+    fn key_name(&self, wrapping_key: &str) -> String {
+        format!("{}{wrapping_key}", self.directory(KEYS))
+    }
+}
+
+/// The labels of a target. They tell it from a bare mount point, and from another drive at the same path.
+pub fn labels(target: &dyn Objects) -> Result<BTreeSet<Uuid>, BackupError> {
+    Ok(names_in(target, LABELS)?.iter().filter_map(|name| name.parse().ok()).collect())
+}
+
+/// Gives a target a label. Hosts that do so at once leave several.
+pub fn add_label(target: &dyn Objects, label: Uuid) -> Result<(), BackupError> {
+    target.put(&format!("{LABELS}{label}"), &b"sealblk\n".to_vec().into())
+}
+
+fn names_in(objects: &dyn Objects, directory: &str) -> Result<BTreeSet<String>, BackupError> {
+    let mut names = BTreeSet::new();
+    objects.list(directory, &mut |listed| {
+        names.extend(listed.name.strip_prefix(directory).map(str::to_owned));
+        Ok(())
+    })?;
+    Ok(names)
+}
+
+const KEYS: &str = "keys";
+const LABELS: &str = "labels/";
+const KEY_BYTES_MAX: u64 = 64 << 10;

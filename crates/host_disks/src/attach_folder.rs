@@ -1,0 +1,80 @@
+//! Attaches a disk without copies: makes the folder of a volume a disk of this host, as after its drive has moved here.
+
+use std::path::Path;
+
+use crate::attach::{AttachRefusal, AttachRequest, Attached, NoWrappedKey};
+use crate::attach_key::DiskKey;
+use crate::files::{check_socket_name, is_empty_file, is_taken, remove_file, source_of};
+use crate::new_settings::{NewSettings, Place, absolute_source, default_group};
+use crate::{DiskError, Host};
+use manager::wrapped_keys::{self, folder};
+use manager::{ManagerError, installed};
+use model::DiskName;
+use volume::Volume;
+
+/// Attaches the volume in `dir`, or finishes an interrupted attempt.
+pub(crate) fn attach(host: &Host, request: &AttachRequest, dir: &Path) -> Result<Attached, DiskError> {
+    let dir = &std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
+    let superblock = disk_format::read_superblock(dir).map_err(ManagerError::from)?;
+    let own_name = || dir.file_name()?.to_str()?.parse::<DiskName>().ok();
+    let name = &request.name.clone().or_else(own_name).ok_or(DiskError::Nameless { volume: superblock.id })?;
+    let refusal = |reason| DiskError::NotAttached { name: name.clone(), reason };
+    if installed::is_copy(dir) {
+        return Err(refusal(AttachRefusal::OneCopy));
+    }
+    let _lock = host.lock_settled(name)?;
+    let file = host.root.disk_file(name);
+    if is_empty_file(&file) {
+        // A command was killed while it wrote the settings.
+        remove_file(&file)?;
+    }
+    let has_folder = |disk: &installed::DiskFile| {
+        !disk.is_read_only && disk.dir.as_deref().is_some_and(|other| installed::is_same(other, dir))
+    };
+    match host.disks()?.into_iter().find(has_folder).and_then(|disk| disk.name.parse::<DiskName>().ok()) {
+        Some(disk) if disk != *name => return Err(refusal(AttachRefusal::OtherName { disk })),
+        Some(_) => {}
+        None if is_taken(&file) => return Err(refusal(AttachRefusal::NameTaken)),
+        None => install(host, request, name, dir)?,
+    }
+    let disk = host.read_disk(name)?;
+    wrapped_keys::store_if_missing(&host.volume_of(&disk)?)?;
+    host.service(name).enable_and_start()?;
+    let is_key_wrapped = wrapped_keys::ring_of(&host.options)?.is_some() && disk.key_file().is_some();
+    Ok(Attached { disk, is_key_wrapped })
+}
+
+/// Checks the key, and writes its file and the settings.
+fn install(host: &Host, request: &AttachRequest, name: &DiskName, dir: &Path) -> Result<(), DiskError> {
+    let refusal = |reason| DiskError::NotAttached { name: name.clone(), reason };
+    check_socket_name(name)?;
+    let socket = host.root.socket(name);
+    if is_taken(&socket) {
+        return Err(refusal(AttachRefusal::SocketTaken { socket }));
+    }
+    let superblock = disk_format::read_superblock(dir).map_err(ManagerError::from)?;
+    let ring = wrapped_keys::ring_of(&host.options)?;
+    let wrapped = ring.as_ref().map(|ring| folder::get(ring, dir));
+    let serial = wrapped.iter().flatten().flatten().find_map(|found| found.serial.clone());
+    let usual = host.root.key_file(name);
+    let no_key = |missing| refusal(AttachRefusal::NoKey { missing, file: usual.clone() });
+    let key = match (&request.key, wrapped) {
+        _ if request.no_encryption => None,
+        (Some(text), _) => Some(DiskKey::load(host, absolute_source(text)?)?),
+        (None, Some(Ok(Some(found)))) => Some(DiskKey::with_file(host, found.key, name, superblock.id)?),
+        (None, _) if is_taken(&usual) => Some(DiskKey::load(host, source_of(&usual))?),
+        (None, Some(Ok(None))) => return Err(no_key(NoWrappedKey::NoRecord)),
+        (None, Some(Err(error))) => return Err(error.into()),
+        (None, None) => return Err(no_key(NoWrappedKey::NoWrappingKey)),
+    };
+    Volume::elsewhere(superblock, key.as_ref().map(|key| &key.key)).map_err(ManagerError::from)?;
+    key.iter().try_for_each(DiskKey::write_file)?;
+    let settings = NewSettings {
+        name,
+        place: Place::Folder(dir.to_owned()),
+        socket_group: request.socket_group.as_deref().or(default_group()),
+        key: key.as_ref().map(|key| key.source.as_str()),
+        serial: serial.as_deref(),
+    };
+    settings.write(host).inspect_err(|_| key.iter().for_each(DiskKey::remove_new_file))
+}

@@ -1,0 +1,219 @@
+//! The saved file brings disks back, also during and after a rotation that is killed.
+
+use std::fs;
+use std::path::Path;
+
+use super::kill;
+use super::world::{DATA, World, name};
+use crate::error::DiskError;
+use crate::files::fingerprint;
+use crate::wrapping::ledger::{Ledger, note_target};
+use crate::wrapping::{self, WrappingError};
+use backup::{Archive, Target, TargetPlace};
+use crypto::xts::XtsKey;
+use keys::ring::KeyRing;
+use manager::operations::Quiet;
+use manager::operations::backup::{BackupJob, BackupRequest, Right};
+use manager::orders::NoCourier;
+use manager::wrapped_keys::{archive, folder};
+
+fn new_key() -> XtsKey {
+    XtsKey::from_bytes(&Vec::from_iter(1..=64)).unwrap()
+}
+
+/// The ring of a user who has only this key.
+fn saved(key: XtsKey) -> KeyRing {
+    KeyRing { file: "saved".into(), present: key, earlier: Vec::new() }
+}
+
+impl World {
+    fn with_wrapping_key(mut self) -> World {
+        wrapping::create(&self.host).unwrap();
+        self.host.options.defaults = Some(self.host.root.defaults());
+        self
+    }
+
+    fn target(&self) -> Target {
+        fs::create_dir_all(self.path("backups")).unwrap();
+        Target::open(&TargetPlace::Directory(self.path("backups"))).unwrap()
+    }
+
+    fn with_backup(self) -> World {
+        let target = self.target();
+        let volume = self.volume("a");
+        let request = BackupRequest {
+            volume: &volume,
+            target: &target,
+            snapshot: None,
+            right: Right::Key,
+            is_full: false,
+            key_is_saved: false,
+            courier: &NoCourier,
+            pvc: None,
+            schedule: None,
+        };
+        note_target(&self.host, &target).unwrap();
+        let mut job = BackupJob::prepare(request).unwrap();
+        job.take_snapshot().unwrap();
+        job.run(&mut Quiet).unwrap();
+        self
+    }
+
+    fn rotate(&self) -> Result<(), DiskError> {
+        wrapping::replace(&self.host, &new_key())?;
+        wrapping::wrap_all(&self.host)?;
+        wrapping::retire(&self.host)
+    }
+
+    fn ring(&self) -> KeyRing {
+        wrapping::required_ring(&self.host).unwrap()
+    }
+
+    /// The fingerprints of the keys that a ring finds in the target.
+    fn keys_in_target(&self, ring: &KeyRing) -> Vec<[u8; 32]> {
+        let target = self.target();
+        let archives = Archive::all(&target).unwrap();
+        archives.into_iter().filter_map(|one| archive::get(ring, one).unwrap()).map(|key| fingerprint(&key)).collect()
+    }
+
+    /// Takes away what a host has besides its drive with the data, and its wrapping key.
+    fn lose_settings_and_keys(&self) {
+        self.host.service(&name("a")).disable_and_stop().unwrap();
+        fs::remove_file(self.key_file("a")).unwrap();
+        fs::remove_file(self.host.root.disk_file(&name("a"))).unwrap();
+    }
+}
+
+fn alone() -> World {
+    World::alone().with_wrapping_key().with_disk()
+}
+
+#[test]
+fn killed_rotation_loses_no_key_and_is_finished_by_the_same_steps() {
+    for set_up in [|| alone().with_backup(), || World::in_site().with_disk().with_backup()] {
+        kill::at_each_point(set_up, World::rotate, |world| {
+            let key = world.key_of("a").unwrap();
+            assert_eq!(world.keys_in_target(&world.ring()), [key]);
+            world.lose_settings_and_keys();
+            world.rotate().unwrap();
+            assert!(keys::ring::earlier_files(&world.ring().file).is_empty());
+            assert_eq!(world.keys_in_target(&saved(new_key())), [key]);
+            world.attach("a").unwrap();
+            world.assert_serves("a", DATA);
+        });
+    }
+}
+
+#[test]
+fn earlier_key_opens_nothing_after_a_rotation_and_is_overwritten() {
+    let world = alone().with_backup();
+    let earlier = world.ring();
+    let file = fs::File::open(&earlier.file).unwrap();
+    world.rotate().unwrap();
+    assert!(world.keys_in_target(&earlier).is_empty());
+    assert!(folder::get(&earlier, &world.host.root.folder(&name("a"))).is_err());
+    assert!(std::io::read_to_string(file).unwrap().bytes().all(|byte| byte == 0));
+}
+
+#[test]
+fn rotation_waits_for_each_drive_that_has_had_backups_at_one_path() {
+    let swap = |world: &World, away: &str, back: &str| {
+        fs::rename(world.path("backups"), world.path(away)).unwrap();
+        let _ = fs::rename(world.path(back), world.path("backups"));
+    };
+    let world = alone().with_backup();
+    swap(&world, "first", "none");
+    let world = world.with_backup();
+    assert!(matches!(world.rotate(), Err(DiskError::Wrapping(WrappingError::StillNeeded))));
+    swap(&world, "second", "first");
+    world.rotate().unwrap();
+    assert_eq!(world.keys_in_target(&saved(new_key())).len(), 1);
+    swap(&world, "first", "second");
+    assert_eq!(world.keys_in_target(&saved(new_key())).len(), 1);
+}
+
+#[test]
+fn rotation_waits_for_the_drive_of_a_disk() {
+    let world = alone();
+    let dir = world.host.root.folder(&name("a"));
+    fs::rename(&dir, world.path("unmounted")).unwrap();
+    assert!(matches!(world.rotate(), Err(DiskError::Wrapping(WrappingError::StillNeeded))));
+    fs::rename(world.path("unmounted"), &dir).unwrap();
+    world.rotate().unwrap();
+    assert!(folder::get(&saved(new_key()), &dir).unwrap().is_some());
+}
+
+#[test]
+fn disks_and_backups_from_before_the_wrapping_key_get_their_keys_also_after_a_change_of_key() {
+    let world = World::alone().with_disk().with_backup();
+    let first = world.key_of("a").unwrap();
+    world.rekey("a").unwrap();
+    let world = world.with_backup().with_wrapping_key();
+    Ledger::of(&world.host.root).add(&world.target()).unwrap();
+    assert!(wrapping::wrap_all(&world.host).unwrap().failures.is_empty());
+    let found = world.keys_in_target(&world.ring());
+    assert!(found.contains(&first) && found.contains(&world.key_of("a").unwrap()));
+    world.lose_settings_and_keys();
+    world.attach("a").unwrap();
+    world.assert_serves("a", DATA);
+}
+
+#[test]
+fn key_stays_while_a_target_has_pieces_and_goes_with_the_last_backup() {
+    let world = alone().with_backup();
+    let target = world.target();
+    let archive = Archive::all(&target).unwrap()[0];
+    let manifests = world.path("backups").join(archive.volume.to_string()).join("backups");
+    fs::rename(&manifests, world.path("lost+found")).unwrap();
+    backup::review::sweep(archive, &[]).unwrap();
+    world.rotate().unwrap();
+    assert_eq!(world.keys_in_target(&world.ring()).len(), 1);
+
+    fs::rename(world.path("lost+found"), &manifests).unwrap();
+    let id = *archive.backups().unwrap().finished.first().unwrap();
+    backup::delete::delete(archive, id).unwrap();
+    backup::review::sweep(archive, &[id]).unwrap();
+    assert!(archive.wrapping_keys().unwrap().is_empty());
+}
+
+#[test]
+fn setting_keeps_keys_out_of_targets() {
+    let world = alone();
+    let defaults = world.host.root.defaults();
+    fs::write(&defaults, fs::read_to_string(&defaults).unwrap() + "backup-keys: off\n").unwrap();
+    let world = world.with_backup();
+    Ledger::of(&world.host.root).add(&world.target()).unwrap();
+    wrapping::wrap_all(&world.host).unwrap();
+    assert!(world.keys_in_target(&world.ring()).is_empty());
+}
+
+#[test]
+fn killed_attach_of_a_folder_is_finished_by_the_same_command_and_keeps_the_serial_number() {
+    let set_up = || {
+        let world = alone();
+        world.rekey("a").unwrap();
+        world.lose_settings_and_keys();
+        world
+    };
+    kill::at_each_point(
+        set_up,
+        |world| world.attach("a"),
+        |world| {
+            world.attach("a").unwrap();
+            world.assert_serves("a", DATA);
+            assert!(world.host.read_disk(&name("a")).unwrap().settings.contains_key("serial"));
+        },
+    );
+}
+
+#[test]
+fn no_key_and_no_file_is_overwritten() {
+    let world = alone();
+    let id = world.ring().id();
+    assert!(matches!(wrapping::install(&world.host, &new_key()), Err(DiskError::Wrapping(WrappingError::OtherKey))));
+    assert_eq!(world.ring().id(), id);
+    let save = |file: &Path| wrapping::save(file, &world.ring().present);
+    assert!(matches!(save(&world.key_file("a")), Err(DiskError::Wrapping(WrappingError::FileExists(_)))));
+    save(&world.path("saved")).unwrap();
+    save(&world.path("saved")).unwrap();
+}

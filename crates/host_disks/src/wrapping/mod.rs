@@ -1,0 +1,172 @@
+//! The host's wrapping key, whose saved copy is all that brings its disks back.
+//!
+//! A rotation has three steps. [`replace`] makes another key the present one, and keeps the earlier key. [`wrap_all`] wraps
+//! the key of each volume anew. [`retire`] destroys the earlier key. Each step can be repeated after a kill.
+//!
+//! | module | contents |
+//! | --- | --- |
+//! | this one | the files of the wrapping key |
+//! | [`ledger`] | the targets in which this host has stored keys, and how far a rotation has come |
+//! | `wrap` | brings the wrapped keys in all places up to date |
+
+pub mod ledger;
+mod wrap;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use zeroize::Zeroizing;
+
+use crate::error::not_changed;
+use crate::files::{change_settings, is_taken, link, shred_file, write_new};
+use crate::{DiskError, Host, crash};
+use block_io::replace::{self, OWNER_ONLY};
+use crypto::xts::XtsKey;
+use keys::generate::{new_volume_key, wrapping_key_manifest};
+use keys::ring::{self, KeyId, KeyRing};
+use ledger::Ledger;
+use manager::defaults;
+use manager::settings_edit::Change;
+use manager::wrapped_keys::{self, WrappedKeys};
+
+pub use wrap::{Failure, Wrapped, wrap_all};
+
+/// Why a command for the wrapping key has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum WrappingError {
+    #[error(
+        "this host has no wrapping key: `sealblk key save FILE` makes one, and `sealblk key load FILE` takes a saved one"
+    )]
+    NoKey,
+    #[error(
+        "this host has another wrapping key. To restore backups of another site, give `sealblk backup restore` the file with \
+         --wrapping-key. To replace this host's key, add --replace"
+    )]
+    OtherKey,
+    #[error("{} exists, and may be the only copy of a key: name a new file", .0.display())]
+    FileExists(PathBuf),
+    #[error("{} does not read back as it was written", .0.display())]
+    NotReadBack(PathBuf),
+    #[error("the earlier wrapping key stays, as some keys are not wrapped anew yet: run `sealblk key rotate`")]
+    StillNeeded,
+    #[error("it is not the target in which this host has stored keys: mount or plug in that drive")]
+    OtherTarget,
+}
+
+/// Loads the host's wrapping keys. `None` if its defaults name none.
+pub fn ring(host: &Host) -> Result<Option<KeyRing>, DiskError> {
+    present_file(host)?.map(|file| Ok(wrapped_keys::load_ring(&file)?)).transpose()
+}
+
+/// As [`ring()`], but fails without a wrapping key.
+pub fn required_ring(host: &Host) -> Result<KeyRing, DiskError> {
+    ring(host)?.ok_or(WrappingError::NoKey.into())
+}
+
+/// Makes a wrapping key for a host that has none. A key that an interrupted command has left is taken.
+pub fn create(host: &Host) -> Result<KeyRing, DiskError> {
+    let file = host.root.wrapping_key();
+    if !is_taken(&file) {
+        write_present(&file, &new_volume_key()?)?;
+    }
+    let ring = wrapped_keys::load_ring(&file)?;
+    name_in_defaults(host, &file)?;
+    Ok(ring)
+}
+
+/// Makes a saved key the wrapping key of a host that has no other.
+pub fn install(host: &Host, key: &XtsKey) -> Result<(), DiskError> {
+    let file = present_file(host)?.unwrap_or_else(|| host.root.wrapping_key());
+    if is_taken(&file) && KeyId::of(&ring::load_key(&file)?) != KeyId::of(key) {
+        return Err(WrappingError::OtherKey.into());
+    }
+    replace(host, key)
+}
+
+/// Makes a key the present wrapping key. The key before it stays, until [`retire`].
+pub fn replace(host: &Host, key: &XtsKey) -> Result<(), DiskError> {
+    let named = present_file(host)?.unwrap_or_else(|| host.root.wrapping_key());
+    let file = ring::without_links(&named);
+    let present = if is_taken(&file) { Some(KeyId::of(&ring::load_key(&file)?)) } else { None };
+    if present != Some(KeyId::of(key)) {
+        Ledger::of(&host.root).forget_progress()?;
+        if let Some(id) = present {
+            keep_as_earlier(&file, id)?;
+        }
+        write_present(&file, key)?;
+    }
+    name_in_defaults(host, &named)
+}
+
+/// Destroys the earlier wrapping keys. Fails unless the present one is seen to open all that they have opened.
+pub fn retire(host: &Host) -> Result<(), DiskError> {
+    let ring = required_ring(host)?;
+    if !ring.earlier.is_empty() {
+        let mut is_needed = !Ledger::of(&host.root).is_complete(ring.id())?;
+        if let Some(mut keys) = WrappedKeys::open(&with_own_defaults(host).options)? {
+            is_needed |= keys.has_outdated()?;
+        }
+        if is_needed {
+            return Err(WrappingError::StillNeeded.into());
+        }
+    }
+    ring::earlier_files(&ring.file).iter().try_for_each(|file| shred_file(file))
+}
+
+/// The content of the file that a user saves.
+pub fn saved_form(key: &XtsKey) -> Result<Zeroizing<String>, DiskError> {
+    Ok(wrapping_key_manifest(key)?)
+}
+
+/// Writes a key to a file for the user, and reads it back. A file that has this key already stays as it is.
+pub fn save(file: &Path, key: &XtsKey) -> Result<(), DiskError> {
+    let has_key = || file.is_file() && ring::load_key(file).is_ok_and(|found| KeyId::of(&found) == KeyId::of(key));
+    if has_key() {
+        return Ok(());
+    }
+    if is_taken(file) {
+        return Err(WrappingError::FileExists(file.to_owned()).into());
+    }
+    write_new(file, &saved_form(key)?, OWNER_ONLY).map_err(not_changed(file))?;
+    if has_key() { Ok(()) } else { Err(WrappingError::NotReadBack(file.to_owned()).into()) }
+}
+
+/// The host with the defaults of its services, also if that file is newer than this process.
+fn with_own_defaults(host: &Host) -> Host {
+    let mut host = host.clone();
+    host.options.defaults = Some(host.root.defaults()).filter(|file| is_taken(file));
+    host
+}
+
+fn present_file(host: &Host) -> Result<Option<PathBuf>, DiskError> {
+    let Some(file) = with_own_defaults(host).options.defaults else { return Ok(None) };
+    Ok(defaults::wrapping_key_file(&defaults::read(&file)?))
+}
+
+fn keep_as_earlier(file: &Path, id: KeyId) -> Result<(), DiskError> {
+    let earlier = ring::earlier_file(file, id);
+    if ring::load_key(&earlier).is_ok_and(|key| KeyId::of(&key) == id) {
+        return Ok(());
+    }
+    link(file, &earlier)
+}
+
+fn write_present(file: &Path, key: &XtsKey) -> Result<(), DiskError> {
+    let dir = file.parent().unwrap_or(file);
+    let name = file.file_name().unwrap_or_default().to_string_lossy();
+    fs::create_dir_all(dir).map_err(not_changed(dir))?;
+    crash::point();
+    replace::replace(dir, &name, saved_form(key)?.as_bytes()).map_err(|error| not_changed(file)(error.into_parts().1))
+}
+
+fn name_in_defaults(host: &Host, file: &Path) -> Result<(), DiskError> {
+    if present_file(host)?.is_some() {
+        return Ok(());
+    }
+    let defaults = host.root.defaults();
+    let setting = Change::set("wrapping-key", file.display());
+    if is_taken(&defaults) {
+        return change_settings(&defaults, &[setting]);
+    }
+    write_new(&defaults, &setting.line(), 0o644).map_err(not_changed(&defaults))
+}

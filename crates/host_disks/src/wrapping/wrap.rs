@@ -1,0 +1,227 @@
+//! Brings the wrapped keys in all places up to date: adds those that are missing, and wraps those of earlier keys anew.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::PathBuf;
+
+use super::ledger::{KnownTarget, Ledger};
+use super::{WrappingError, required_ring, with_own_defaults};
+use crate::error::not_opened;
+use crate::files::key_in;
+use crate::{DiskError, Host, crash};
+use backup::{Archive, Manifest, Target, TargetPlace, key_objects};
+use crypto::xts::XtsKey;
+use keys::ring::KeyRing;
+use manager::installed::{self, DiskFile};
+use manager::operations::backup::Schedule;
+use manager::wrapped_keys::{self, WrappedKeys, archive, folder};
+use manager::{ManagerError, defaults};
+
+/// The outcome of [`wrap_all`].
+#[derive(Default)]
+pub struct Wrapped {
+    /// The targets that are up to date.
+    pub targets: BTreeSet<String>,
+    /// The names of the disks whose backups the wrapping key does not open, as this host lacks their keys.
+    pub foreign_backups: BTreeSet<String>,
+    pub failures: Vec<Failure>,
+}
+
+/// A place that was not brought up to date.
+pub struct Failure {
+    /// The disk, the directory or the target.
+    pub subject: String,
+    pub error: DiskError,
+}
+
+/// Brings all places up to date. A place that fails stops no other.
+pub fn wrap_all(host: &Host) -> Result<Wrapped, DiskError> {
+    let host = &with_own_defaults(host);
+    let mut pass = Pass { host, ring: required_ring(host)?, disks: host.disks()?, outcome: Wrapped::default() };
+    let ledger = Ledger::of(&host.root);
+    let id = pass.ring.id();
+    let is_rotating = !pass.ring.earlier.is_empty();
+
+    pass.wrap_keys_of_disks();
+    // Only a rotation has to wait for these. A key that is in no record does not depend on the earlier wrapping key.
+    let missing = pass.outcome.failures.len();
+    pass.rewrap_volumes()?;
+    pass.enter_scheduled_targets(&ledger)?;
+    if pass.outcome.failures.len() == missing {
+        ledger.change(|entries| entries.volumes_wrapped_with = Some(id))?;
+    }
+
+    for entry in ledger.read()?.targets {
+        let known = entry.target;
+        match pass.wrap_target(&known) {
+            Ok(()) => {
+                ledger.change(|entries| {
+                    let same = entries.targets.iter_mut().filter(|entry| entry.target == known);
+                    same.for_each(|entry| entry.wrapped_with = Some(id));
+                })?;
+                pass.outcome.targets.insert(known.place);
+            }
+            // A drive may be plugged in only now and then.
+            Err(error) if entry.wrapped_with == Some(id) => log::debug!("{}: {error}", known.place),
+            Err(error) if !is_rotating => log::warn!("backup target {}: {error}", known.place),
+            Err(error) => pass.note(format!("backup target {}", known.place), Err(error)),
+        }
+    }
+    Ok(pass.outcome)
+}
+
+/// One run of [`wrap_all`].
+struct Pass<'a> {
+    host: &'a Host,
+    ring: KeyRing,
+    disks: Vec<DiskFile>,
+    outcome: Wrapped,
+}
+
+/// An archive whose key has yet to be found.
+struct Lacking<'a> {
+    archive: Archive<'a>,
+    newest: Manifest,
+}
+
+impl Pass<'_> {
+    fn wrap_keys_of_disks(&mut self) {
+        for disk in self.disks.clone().iter().filter(|disk| !disk.is_read_only && disk.object.is_none()) {
+            crash::point();
+            let stored = self.host.volume_of(disk).and_then(|volume| Ok(wrapped_keys::store_if_missing(&volume)?));
+            self.note(format!("disk {}", disk.name), stored);
+        }
+    }
+
+    /// Wraps the records in the site's store and in all folders anew, also those of volumes that are no disk.
+    fn rewrap_volumes(&mut self) -> Result<(), DiskError> {
+        if self.ring.earlier.is_empty() {
+            return Ok(());
+        }
+        crash::point();
+        let in_site = self.rewrap_in_site();
+        self.note("the site's keys".to_owned(), in_site);
+        for dir in self.folders()? {
+            crash::point();
+            // The drive of a disk may not be mounted.
+            let superblock = disk_format::read_superblock(&dir).map_err(ManagerError::from);
+            let rewrapped = superblock.and_then(|_| folder::rewrap(&self.ring, &dir));
+            self.note(dir.display().to_string(), rewrapped.map_err(DiskError::from));
+        }
+        Ok(())
+    }
+
+    fn rewrap_in_site(&self) -> Result<(), DiskError> {
+        let Some(mut keys) = WrappedKeys::open(&self.host.options)? else { return Ok(()) };
+        keys.rewrap()?;
+        Ok(wrapped_keys::remove_of_destroyed(&self.host.options)?)
+    }
+
+    /// The folders of all disks without copies, parked ones included, and the volumes in the usual directories.
+    fn folders(&self) -> Result<BTreeSet<PathBuf>, DiskError> {
+        let mut folders = BTreeSet::new();
+        for disk in self.disks.iter().filter(|disk| !disk.is_read_only && !disk.is_replicated()) {
+            folders.extend(disk.dir.clone());
+        }
+        let mut others = Vec::new();
+        for file in installed::all_files(&self.host.root.disks())? {
+            others.extend(DiskFile::read(&file).ok().and_then(|disk| disk.dir));
+        }
+        for root in [self.host.root.volumes(), self.host.root.replica_root()].iter().filter(|root| root.exists()) {
+            for entry in fs::read_dir(root).map_err(not_opened(root))? {
+                others.push(entry.map_err(not_opened(root))?.path());
+            }
+        }
+        folders.extend(others.into_iter().filter(|dir| dir.join(disk_format::WRAPPED_KEY_FILE).exists()));
+        folders.retain(|dir| !disk_format::is_interrupted(dir));
+        Ok(folders)
+    }
+
+    /// Enters the targets of the nightly backups into the ledger. One without backups may be a bare mount point.
+    fn enter_scheduled_targets(&mut self, ledger: &Ledger) -> Result<(), DiskError> {
+        if !archive::are_keys_allowed(&self.host.options)? {
+            return Ok(());
+        }
+        let defaults = defaults::read(&self.host.root.defaults())?;
+        let mut places: Vec<TargetPlace> = Vec::new();
+        for schedule in self.disks.iter().filter_map(|disk| Schedule::of(disk, &defaults).ok().flatten()) {
+            if !places.contains(&schedule.target) {
+                places.push(schedule.target);
+            }
+        }
+        let enter = |place: &TargetPlace| {
+            let target = Target::open(place).map_err(ManagerError::from)?;
+            let has_backups = !Archive::all(&target).map_err(ManagerError::from)?.is_empty();
+            if has_backups { ledger.add(&target) } else { Ok(()) }
+        };
+        for place in places {
+            // A target that has keys of this host is in the ledger already.
+            if let Err(error) = enter(&place) {
+                log::warn!("backup target {place}: {error}");
+            }
+        }
+        Ok(())
+    }
+
+    fn wrap_target(&mut self, known: &KnownTarget) -> Result<(), DiskError> {
+        let place = known.place.parse().map_err(ManagerError::usage)?;
+        let target = Target::open(&place).map_err(ManagerError::from)?;
+        if !known.is(&known.place, &key_objects::labels(&target).map_err(ManagerError::from)?) {
+            return Err(WrappingError::OtherTarget.into());
+        }
+        Ok(self.wrap_archives(&target)?)
+    }
+
+    fn wrap_archives(&mut self, target: &Target) -> Result<(), ManagerError> {
+        let mut lacking = Vec::new();
+        for archive in Archive::all(target)? {
+            archive.delete_keys_if_empty()?;
+            crash::point();
+            if let Some(key) = archive::get(&self.ring, archive)? {
+                archive::put(&self.ring, archive, &key)?;
+            } else if let Some(newest) = archive.usable_manifests(&archive.backups()?).next().transpose()?
+                && newest.disk.pvc.is_none()
+            {
+                lacking.push(Lacking { archive, newest });
+            }
+        }
+        if !lacking.is_empty() && archive::are_keys_allowed(&self.host.options)? {
+            self.supply_keys(&mut lacking)?;
+            self.outcome.foreign_backups.extend(lacking.into_iter().map(|one| one.newest.disk.name));
+        }
+        Ok(())
+    }
+
+    /// Stores the keys that this host has, and removes their archives from the list.
+    fn supply_keys(&self, lacking: &mut Vec<Lacking<'_>>) -> Result<(), ManagerError> {
+        let mut files = installed::all_files(&self.host.root.keys())?;
+        files.extend(self.disks.iter().filter_map(DiskFile::key_file));
+        // A pipe would wait for its writer.
+        for key in files.iter().filter(|file| file.is_file()).filter_map(|file| key_in(file)) {
+            self.supply(&key, lacking)?;
+        }
+        let is_of_cluster =
+            |one: &&Lacking<'_>| one.newest.disk.key.as_ref().is_some_and(|key| !key.starts_with("file:"));
+        let volumes: Vec<_> = lacking.iter().filter(|one| !is_of_cluster(one)).map(|one| one.archive.volume).collect();
+        let Some(mut in_site) = WrappedKeys::open(&self.host.options)? else { return Ok(()) };
+        for volume in volumes {
+            match in_site.get(volume) {
+                Ok(Some(found)) => self.supply(&found.key, lacking)?,
+                Ok(None) | Err(ManagerError::WrappedKey { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    fn supply(&self, key: &XtsKey, lacking: &mut Vec<Lacking<'_>>) -> Result<(), ManagerError> {
+        for opened in lacking.extract_if(.., |one| one.newest.check_key(key).is_ok()) {
+            archive::put(&self.ring, opened.archive, key)?;
+        }
+        Ok(())
+    }
+
+    fn note(&mut self, subject: String, result: Result<(), DiskError>) {
+        self.outcome.failures.extend(result.err().map(|error| Failure { subject, error }));
+    }
+}

@@ -1,0 +1,90 @@
+//! The wrapped key in the folder of a volume. It goes where the folder goes, and is deleted with the volume.
+
+use std::fs::{OpenOptions, Permissions};
+use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use super::{Unwrapped, is_in_cluster, ring_of};
+use crate::durable::{move_durably, remove_durably};
+use crate::{Handle, ManagerError, VolumeOptions};
+use crypto::xts::XtsKey;
+use disk_format::{Cipher, WRAPPED_KEY_FILE};
+use keys::ring::KeyRing;
+use keys::wrapped::UnwrapError;
+use process::small_file;
+use volume::Volume;
+
+/// Loads the key of a folder from its record. `None` if the folder has no record, or this host no wrapping key.
+pub fn load(options: &VolumeOptions, dir: &Path) -> Result<Option<XtsKey>, ManagerError> {
+    if !dir.join(WRAPPED_KEY_FILE).exists() {
+        return Ok(None);
+    }
+    let Some(ring) = ring_of(options)? else { return Ok(None) };
+    Ok(get(&ring, dir)?.map(|found| found.key))
+}
+
+/// Reads and opens the record in a folder. `None` if there is none.
+pub fn get(ring: &KeyRing, dir: &Path) -> Result<Option<Unwrapped>, ManagerError> {
+    let path = dir.join(WRAPPED_KEY_FILE);
+    let content = match small_file::read(&path, 1) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        read => read.map_err(|source| ManagerError::Open { path, source })?,
+    };
+    let volume = disk_format::read_superblock(dir)?.id;
+    match ring.open(volume, &content) {
+        Ok(found) => Ok(Some(found)),
+        Err(source) => Err(ManagerError::WrappedKey { volume, file: ring.file.clone(), source }),
+    }
+}
+
+/// Wraps the record in a folder anew, if only an earlier wrapping key opens it.
+pub fn rewrap(ring: &KeyRing, dir: &Path) -> Result<(), ManagerError> {
+    match get_unless_foreign(ring, dir)? {
+        Some(found) if found.is_outdated => put(ring, dir, &found.key, found.serial.as_deref()),
+        _ => Ok(()),
+    }
+}
+
+/// Stores the record unless the present wrapping key opens the one that is there.
+pub(super) fn store_if_missing(volume: &Handle, dir: &Path, serial: Option<&str>) -> Result<(), ManagerError> {
+    let options = volume.options()?;
+    let Some(ring) = ring_of(options)? else { return Ok(()) };
+    let superblock = disk_format::read_superblock(dir)?;
+    if superblock.cipher == Cipher::None || is_in_cluster(options) {
+        return Ok(());
+    }
+    if let Some(found) = get_unless_foreign(&ring, dir)? {
+        let serial = serial.or(found.serial.as_deref());
+        let is_current = !found.is_outdated && serial == found.serial.as_deref();
+        return if is_current { Ok(()) } else { put(&ring, dir, &found.key, serial) };
+    }
+    let Some(key) = volume.key()? else { return Ok(()) };
+    // Checks the key.
+    Volume::elsewhere(superblock, Some(key))?;
+    put(&ring, dir, key, serial)
+}
+
+/// As [`get`], but a record that is damaged, or wrapped under a key of another host, counts as none.
+pub fn get_unless_foreign(ring: &KeyRing, dir: &Path) -> Result<Option<Unwrapped>, ManagerError> {
+    match get(ring, dir) {
+        Err(ManagerError::WrappedKey { source: UnwrapError::Mismatch | UnwrapError::Damaged, .. }) => Ok(None),
+        found => found,
+    }
+}
+
+fn put(ring: &KeyRing, dir: &Path, key: &XtsKey, serial: Option<&str>) -> Result<(), ManagerError> {
+    let content = ring.wrap(disk_format::read_superblock(dir)?.id, key, serial);
+    let path = dir.join(WRAPPED_KEY_FILE);
+    let draft = dir.join(format!("{WRAPPED_KEY_FILE}.new"));
+    let write = || {
+        // The folder may belong to another user, whose link must not lead root to another file.
+        remove_durably(&draft)?;
+        let mut file = OpenOptions::new().write(true).create_new(true).open(&draft)?;
+        file.set_permissions(Permissions::from_mode(0o644))?;
+        file.write_all(&content)?;
+        file.sync_all()?;
+        move_durably(&draft, &path)
+    };
+    write().map_err(|source| ManagerError::Open { path: path.clone(), source })
+}

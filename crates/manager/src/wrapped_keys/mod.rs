@@ -1,0 +1,54 @@
+//! Keeps the key of each volume wherever its data is, wrapped under the wrapping key that the host's [defaults] name.
+//!
+//! So the wrapping key and any one place with the data bring a disk back.
+//!
+//! | module | where the wrapped key is |
+//! | --- | --- |
+//! | `site` | beside the view of a replicated volume |
+//! | [`folder`] | in the folder of a volume without copies |
+//! | [`archive`] | with the backups of a volume |
+
+pub mod archive;
+pub mod folder;
+mod site;
+
+use std::path::Path;
+
+use crate::{Handle, Kind, ManagerError, VolumeOptions, defaults, settings};
+use keys::KeySource;
+use keys::ring::KeyRing;
+
+pub use keys::ring::Unwrapped;
+pub use site::{WrappedKeys, has_records, load, remove_of_destroyed, remove_of_destroyed_or_warn, site_of};
+
+/// Loads the wrapping keys that the host's defaults name. `None` if they name none.
+pub fn ring_of(options: &VolumeOptions) -> Result<Option<KeyRing>, ManagerError> {
+    let Some(defaults_file) = &options.defaults else { return Ok(None) };
+    let file = defaults::wrapping_key_file(&defaults::read(defaults_file)?);
+    file.as_deref().map(load_ring).transpose()
+}
+
+/// Loads a wrapping key from its file, with the earlier ones beside it.
+pub fn load_ring(file: &Path) -> Result<KeyRing, ManagerError> {
+    KeyRing::load(file).map_err(ManagerError::WrappingKey)
+}
+
+/// Stores the key of a disk with its volume, if this host has a wrapping key and the volume has no record yet.
+pub fn store_if_missing(volume: &Handle) -> Result<(), ManagerError> {
+    let serial = volume.disk().and_then(|disk| settings::value(&disk.settings, "serial"));
+    store_with_serial_if_missing(volume, serial)
+}
+
+/// As [`store_if_missing`], for a volume that no disk's settings name yet.
+pub(crate) fn store_with_serial_if_missing(volume: &Handle, serial: Option<&str>) -> Result<(), ManagerError> {
+    match volume.kind()? {
+        Kind::Copies(replicated) => site::store_if_missing(volume, replicated, serial),
+        Kind::Folder(dir) => folder::store_if_missing(volume, dir, serial),
+        Kind::OneCopy(_) => Ok(()),
+    }
+}
+
+/// Whether a key is kept in a cluster. Such a key is not stored in folders and targets, so that it ends with its Secret.
+pub fn is_in_cluster(options: &VolumeOptions) -> bool {
+    matches!(options.key_source(), Ok(Some(KeySource::Kubernetes { .. } | KeySource::Pvc { .. })))
+}

@@ -1,0 +1,104 @@
+//! The one saved file, and the rotation of the wrapping key.
+
+use serde_json::Value;
+
+use super::hosts::{A, B, C, D, Site, patiently};
+
+#[test]
+fn saved_file_and_backups_bring_all_disks_back_on_a_new_site() {
+    let mut site = Site::of_three();
+    site.run(D, "ssh 10.0.0.1 sealblk key save - >/root/site.key && chmod 600 /root/site.key");
+    site.add_disk(A, "copies");
+    site.run(A, "sealblk disk add folder --size 4M --no-copies && echo plain | sealblk disk import folder - --raw");
+    site.run(A, "sealblk disk rekey copies --yes && sealblk disk rekey folder --yes");
+    site.run(
+        A,
+        "mkdir /backups && echo 'backup: /backups' >>/etc/sealblk/defaults.yaml && systemctl start sealblk-backup",
+    );
+    site.await_well(&[A]);
+    // A host without settings for a disk needs no key either.
+    let checksum = "sealblk disk export copies - | sha256sum";
+    assert_eq!(site.run(B, checksum), site.run(A, checksum));
+    site.run(
+        A,
+        "tar -cS /backups /var/lib/sealblk/folder --transform s,var/lib/sealblk,drive, | ssh 10.0.0.4 tar -xC /",
+    );
+    for host in [A, B, C] {
+        site.hosts[host].cut_power();
+    }
+
+    assert!(site.fail(D, "sealblk backup restore copies /backups").contains("--wrapping-key"));
+    site.run(D, "sealblk backup verify /backups --wrapping-key /root/site.key");
+    site.run(D, "sealblk backup restore folder /backups --wrapping-key /root/site.key --dir /srv/look");
+    site.run(D, "sealblk key load /root/site.key && sealblk site init node-d 10.0.0.4");
+    site.run(D, "sealblk backup restore copies /backups --copies 1");
+    site.assert_has_data(D, "copies");
+    assert_eq!(site.run(D, "sealblk disk export /drive/folder - | head -c 6"), "plain\n");
+    site.run(D, "sealblk disk attach /drive/folder");
+    assert_eq!(site.run(D, "sealblk disk export folder - | head -c 6"), "plain\n");
+    site.await_well(&[D]);
+}
+
+#[test]
+fn rotation_waits_for_hosts_and_targets_and_erases_a_removed_disk() {
+    let mut site = Site::of_three();
+    site.run(A, "sealblk key save /root/old.key");
+    site.add_disk(A, "running");
+    site.add_disk(B, "detached");
+    site.add_disk(A, "erased");
+    site.run(B, "mkdir /backups && sealblk backup create detached /backups && sealblk disk detach detached");
+    site.run(C, "mkdir /usb && sealblk backup create running /usb && mv /usb /unplugged");
+    site.run(A, "sealblk disk remove erased --yes");
+    let load = site.load(A, "running");
+    site.hosts[B].cut_power();
+
+    assert!(site.fail(A, "sealblk key rotate /root/old.key --yes").contains("name a new file"));
+    assert!(site.fail(A, "sealblk key rotate /root/new.key").contains("nothing was changed"));
+    site.fail(A, "timeout -s KILL 15 sealblk key rotate /root/new.key --yes");
+    let first_line = "head -n 1 /etc/sealblk/wrapping-key.yaml";
+    patiently("the new key", || site.hosts[C].run(first_line) == site.hosts[A].run("head -n 1 /root/new.key"));
+    site.remedy(C, "sealblk key rotate");
+    site.hosts[B].0.boot_again_in_any_state();
+    site.connect(B);
+    assert!(site.fail(C, "sealblk key rotate").contains("backup target /usb"));
+    site.run(A, "ls /etc/sealblk/wrapping-key.yaml.*");
+    site.run(C, "mv /unplugged /usb && systemctl start sealblk-keys");
+    site.run(A, "sealblk key rotate /root/new.key --yes");
+    load.finish();
+    site.await_well(&[A, B, C]);
+
+    let old_key = site.hosts[A].run("sed -n 's/^  key: //p' /root/old.key | head -n 1");
+    for host in [A, B, C] {
+        site.run(host, &format!("! grep -rlF -- {} /etc /var/lib /run/sealblk-locks", old_key.trim()));
+    }
+    site.run(C, "sealblk disk attach detached");
+    site.assert_has_data(C, "detached");
+    site.hosts[B].run("scp -q 10.0.0.1:/root/old.key 10.0.0.1:/root/new.key /root/");
+    assert!(!site.output(B, "sealblk backup verify /backups --wrapping-key /root/old.key").status.success());
+    site.run(B, "sealblk backup restore detached /backups --wrapping-key /root/new.key --dir /srv/new");
+    assert!(site.fail(A, "sealblk key rotate /root/new.key --yes").contains("name a new file"));
+}
+
+#[test]
+fn single_host_saves_one_file_and_then_joins_a_site_with_its_disks() {
+    let site = Site::boot();
+    let remarks = |host| -> Vec<Value> {
+        site.status(host)["remarks"].as_array().unwrap().iter().map(|remark| remark["subject"].clone()).collect()
+    };
+    site.add_disk(B, "own");
+    site.run(B, "mkdir /backups && sealblk backup create own /backups && sealblk status || true");
+    assert!(remarks(B).contains(&"disk own".into()));
+    site.run(B, "echo 'backup: /backups' >>/etc/sealblk/disks/own.yaml && sealblk key save /root/own.key");
+    assert!(!remarks(B).contains(&"disk own".into()));
+    site.run(B, "sealblk backup restore own /backups --wrapping-key /root/own.key --dir /srv/first");
+    site.run(B, "sed -i /^backup:/d /etc/sealblk/disks/own.yaml && sealblk key rotate /root/second.key --yes");
+
+    site.run(B, "sealblk go-back 0.8.0 && test ! -e /var/lib/sealblk/own/wrapped-key.json");
+    site.run(B, &site.remedy(B, "sealblk key wrap"));
+
+    site.run(A, "sealblk site init node-a 10.0.0.1");
+    site.run(A, "sealblk site invite node-b 10.0.0.2 | ssh 10.0.0.2 sealblk site join");
+    site.await_well(&[A, B]);
+    site.run(B, "ssh 10.0.0.1 sealblk key save - | sealblk backup restore own /backups --wrapping-key /dev/stdin --dir /srv/second");
+    site.run(B, "sealblk disk remove own --yes && test ! -e /var/lib/sealblk/own");
+}

@@ -1,0 +1,46 @@
+//! What an earlier release does not know of wrapping keys.
+
+use std::path::Path;
+
+use super::{Obstacle, Release, Remedy};
+use crate::cli::CliError;
+use crate::cli::disk::host::this_host;
+use host_disks::wrapping;
+use manager::durable::remove_durably;
+use manager::installed::{DISKS, DiskFile, disk_files};
+use manager::{Handle, ManagerError};
+use volume::Volume;
+
+pub(super) fn obstacle(release: Release) -> Option<Obstacle> {
+    let ring = wrapping::ring(&this_host()).ok()??;
+    (release < SINCE && !ring.earlier.is_empty()).then(|| Obstacle {
+        subject: ring.file.display().to_string(),
+        what: format!("{release} cannot finish the rotation of the wrapping key"),
+        remedy: Remedy::ByHand("run `sealblk key rotate`".to_owned()),
+    })
+}
+
+/// Removes the wrapped keys from the folders of disks, as the release would leave them behind when it deletes a disk. The next
+/// upgrade makes them anew.
+pub(super) fn remove_wrapped_keys(release: Release) -> Result<(), CliError> {
+    if release >= SINCE {
+        return Ok(());
+    }
+    for disk in disk_files(Path::new(DISKS))?.iter().filter_map(|file| DiskFile::read_absolute(file).ok()) {
+        let Some(dir) = disk.folder() else { continue };
+        let path = dir.join(disk_format::WRAPPED_KEY_FILE);
+        if path.exists() && disk.key_file().is_some_and(|file| file.is_file()) && check_key(disk, &dir).is_ok() {
+            remove_durably(&path).map_err(|source| CliError::Open { path, source })?;
+        }
+    }
+    Ok(())
+}
+
+/// Fails unless the key file of a disk opens its folder.
+fn check_key(disk: DiskFile, dir: &Path) -> Result<(), ManagerError> {
+    let volume = Handle::of_disk(disk, this_host().options)?;
+    Volume::elsewhere(disk_format::read_superblock(dir)?, volume.key()?)?;
+    Ok(())
+}
+
+const SINCE: Release = Release::minor(9);

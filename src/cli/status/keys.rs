@@ -1,0 +1,168 @@
+//! The problems of a host's wrapping key, and the disks that the saved file would not bring back.
+
+use std::path::Path;
+use std::time::Duration;
+
+use uuid::Uuid;
+
+use super::findings::Findings;
+use super::report::Kind;
+use super::site::invitation;
+use crate::cli::disk::host::this_host;
+use crate::cli::shell_word;
+use host_disks::Root;
+use host_disks::wrapping::ledger::Ledger;
+use keys::ring::KeyRing;
+use manager::installed::DiskFile;
+use manager::operations::backup::Schedule;
+use manager::settings::Settings;
+use manager::wrapped_keys::{self, folder, load_ring};
+use manager::{VolumeOptions, defaults};
+use site_setup::dump_file::DumpFile;
+use site_setup::record::HostRecord;
+use site_setup::{SiteFiles, rotate};
+use view_store::dump::Dump;
+use view_store::site::{RecordKind, SiteStore};
+
+/// Judges the keys of this host. The dump of etcd on its drive comes first, so that a silent etcd delays nothing.
+pub fn judge(options: &VolumeOptions, disks: &[DiskFile], findings: &mut Findings) {
+    let Ok(defaults) = options.defaults.as_deref().map(defaults::read).transpose() else { return };
+    let defaults = defaults.unwrap_or_default();
+    if !rustix::process::geteuid().is_root() {
+        return;
+    }
+    let root = this_host().root;
+    let files = SiteFiles::new(&root);
+    let node = HostRecord::member(&files).ok().map(|record| record.node);
+    let dump = DumpFile::read(&DumpFile::path(&root.replica_root())).ok().flatten().map(|file| file.dump);
+    let dump = dump.filter(|_| node.is_some()).unwrap_or_default();
+    let disks: Vec<&DiskFile> = disks.iter().filter(|disk| !disk.is_read_only && disk.key_file().is_some()).collect();
+    let file = defaults::wrapping_key_file(&defaults);
+    let file = file.or_else(|| (node.is_some() && files.authority().exists()).then(|| files.wrapping_key()));
+    super::plain_keys::remark(disks.iter().filter_map(|disk| disk.key_file()).chain(file.clone()), findings);
+    let Some(file) = file else {
+        let remedy = node.as_ref().map_or_else(|| SAVE.to_owned(), |node| invitation(node, " --with-keys"));
+        for disk in disks {
+            if is_only_key(disk, &dump) {
+                let description = "only this host has its key, as a host for storage only cannot share keys";
+                findings.add(Kind::Certificate, format!("disk {}", disk.name), description, &remedy);
+            } else if disk.replicated_id().is_none_or(|volume| dump.view(volume).is_none()) {
+                findings.remark(
+                    format!("disk {}", disk.name),
+                    "needs its own key file after the loss of this host",
+                    &remedy,
+                );
+            }
+        }
+        return;
+    };
+    let remedy = node.map_or_else(|| "sealblk check-config".to_owned(), |node| invitation(&node, ""));
+    match load_ring(&file) {
+        Err(error) if !file.exists() => _ = findings.add(Kind::Certificate, SUBJECT, error, remedy),
+        Err(error) => _ = findings.add(Kind::Certificate, SUBJECT, error, move_aside(&file)),
+        Ok(ring) if opens_no_disk(&ring, &dump) => {
+            findings.add(Kind::Certificate, SUBJECT, "opens none of the site's disks", move_aside(&file));
+        }
+        Ok(ring) => {
+            judge_other_hosts(&ring, &dump, findings);
+            judge_folders(&ring, &disks, findings);
+            judge_site(&ring, options, &disks, dump, findings);
+            judge_backups(&ring, &root, &defaults, &disks, findings);
+        }
+    }
+}
+
+fn opens_no_disk(ring: &KeyRing, dump: &Dump) -> bool {
+    let mut volumes = dump.records(RecordKind::Key).filter_map(|(name, _)| name.parse().ok()).peekable();
+    volumes.peek().is_some() && !volumes.any(|volume| opens(ring, dump, volume))
+}
+
+fn judge_other_hosts(ring: &KeyRing, dump: &Dump, findings: &mut Findings) {
+    if let Some(node) = rotate::nodes_with_other_keys(dump.clone(), ring).first() {
+        let remedy = "sealblk key load /dev/stdin --replace    # with the saved file, on the host whose key is wrong";
+        findings.add(Kind::Certificate, SUBJECT, format!("differs from that of {node}"), remedy);
+    } else if !ring.earlier.is_empty() {
+        let description = "its rotation has not ended, so some disks or backups may need the earlier file";
+        findings.add(Kind::Certificate, SUBJECT, description, "sealblk key rotate");
+    }
+}
+
+fn judge_folders(ring: &KeyRing, disks: &[&DiskFile], findings: &mut Findings) {
+    for disk in disks.iter().filter(|disk| !disk.is_replicated()) {
+        // Another finding names a folder that cannot be read.
+        if let Some(dir) = disk.dir.as_deref().filter(|dir| disk_format::is_volume(dir))
+            && matches!(folder::get_unless_foreign(ring, dir), Ok(None))
+        {
+            findings.add(Kind::Certificate, format!("disk {}", disk.name), NOT_OPENED, WRAP);
+        }
+    }
+}
+
+/// Judges the records of this host's replicated disks. The store is asked only for those that the dump lacks.
+fn judge_site(ring: &KeyRing, options: &VolumeOptions, disks: &[&DiskFile], mut dump: Dump, findings: &mut Findings) {
+    let unopened = |dump: &Dump| -> Vec<(&DiskFile, Uuid)> {
+        let replicated = disks.iter().filter_map(|&disk| Some((disk, disk.replicated_id()?)));
+        replicated.filter(|&(_, volume)| !opens(ring, dump, volume)).collect()
+    };
+    if unopened(&dump).is_empty() {
+        return;
+    }
+    let mut options = options.clone();
+    options.cluster.timeout = Some(STORE_TIME);
+    // Another finding names a store that does not answer.
+    let Ok(Some(mut store)) = wrapped_keys::site_of(&options) else { return };
+    let Ok(records) = store.list(RecordKind::Key) else { return };
+    for record in records {
+        let _ = dump.put(RecordKind::Key, &record.name, &record.content);
+    }
+    let Ok(all) = store.views() else { return };
+    for (disk, volume) in unopened(&dump) {
+        if !all.views.iter().any(|view| view.volume == volume && !view.is_deleted()) {
+            continue;
+        }
+        let remedy = match (dump.record(RecordKind::Key, &volume.to_string()), &disk.key) {
+            (Some(_), Some(key)) => format!("sealblk disk attach {} --key {}", disk.name, shell_word(key)),
+            _ => WRAP.to_owned(),
+        };
+        findings.add(Kind::Certificate, format!("disk {}", disk.name), NOT_OPENED, remedy);
+    }
+}
+
+fn judge_backups(ring: &KeyRing, root: &Root, defaults: &Settings, disks: &[&DiskFile], findings: &mut Findings) {
+    if !defaults::allows_keys_in_backups(defaults) {
+        for disk in disks.iter().filter(|disk| matches!(Schedule::of(disk, defaults), Ok(Some(_)))) {
+            let remedy = format!("save {}", root.keys().display());
+            findings.remark(
+                format!("disk {}", disk.name),
+                "its backups need its own key file: `backup-keys` is off",
+                remedy,
+            );
+        }
+        return;
+    }
+    let Ok(entries) = Ledger::of(root).read() else { return };
+    for target in entries.targets_behind(ring.id()) {
+        findings.remark(format!("backup target {}", target.place), "its earlier backups may lack their keys", WRAP);
+    }
+}
+
+fn opens(ring: &KeyRing, dump: &Dump, volume: Uuid) -> bool {
+    dump.record(RecordKind::Key, &volume.to_string()).is_some_and(|record| ring.open(volume, record.as_bytes()).is_ok())
+}
+
+/// Whether an encrypted disk of the site has no wrapped key.
+fn is_only_key(disk: &DiskFile, dump: &Dump) -> bool {
+    let Some(volume) = disk.replicated_id() else { return false };
+    dump.view(volume).is_some() && dump.record(RecordKind::Key, &volume.to_string()).is_none()
+}
+
+fn move_aside(file: &Path) -> String {
+    let file = shell_word(&file.display().to_string());
+    format!("mv --backup=numbered {file} {file}.wrong    # then run `sealblk status` again")
+}
+
+const SUBJECT: &str = "the wrapping key";
+const NOT_OPENED: &str = "the saved wrapping key would not bring it back";
+const SAVE: &str = "sealblk key save /root/sealblk.key    # and move that file elsewhere";
+const WRAP: &str = "sealblk key wrap";
+const STORE_TIME: Duration = Duration::from_secs(1);
