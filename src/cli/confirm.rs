@@ -10,9 +10,7 @@ pub fn confirm(yes: bool, question: &str) -> Result<(), CliError> {
     if yes {
         return Ok(());
     }
-    if !std::io::stdin().is_terminal() {
-        return Err(CliError::Usage("nothing was changed: confirm with --yes".to_owned()));
-    }
+    check_can_ask(yes)?;
     eprint!("{question} Type yes: ");
     let _ = std::io::stderr().flush();
     let mut answer = String::new();
@@ -21,4 +19,12 @@ pub fn confirm(yes: bool, question: &str) -> Result<(), CliError> {
         (Ok(_), "yes") => Ok(()),
         _ => Err(CliError::NotConfirmed),
     }
+}
+
+/// Fails if [`confirm`] will fail for lack of a terminal.
+pub fn check_can_ask(yes: bool) -> Result<(), CliError> {
+    if yes || std::io::stdin().is_terminal() {
+        return Ok(());
+    }
+    Err(CliError::Usage("nothing was changed: confirm with --yes".to_owned()))
 }

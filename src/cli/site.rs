@@ -169,11 +169,17 @@ pub fn run(command: &SiteCommand) -> Result<(), CliError> {
 fn init(args: &InitArgs) -> Result<(), CliError> {
     let host = this_host();
     let node = args.node.node();
+    let had_key = host.root.wrapping_key().exists();
     site_setup::init::init(&host, &node, args.node.zone.as_ref())?;
+    let saved = if had_key {
+        "The site has the wrapping key that this host had. Unless you have that file, save it"
+    } else {
+        "Save the site's wrapping key"
+    };
     output::print(&format!(
         "this host is {node}\n\
          \n\
-         Save the site's wrapping key once, with `sealblk key save FILE`. That file brings all disks back.\n\
+         {saved} once, with `sealblk key save FILE`.\n\
          Add a host with `sealblk site invite NAME ADDRESS | ssh root@ADDRESS sealblk site join`.\n"
     ))
 }

@@ -200,7 +200,7 @@ impl Rotator {
     fn start_rewrap(&mut self, host: &Host) -> Result<(), SiteError> {
         if self.started.is_none_or(|started| started.elapsed() > RETRY_INTERVAL) {
             self.started = Some(Instant::now());
-            install::service(host, "sealblk-keys").start_in_background()?;
+            install::service(host, wrapping::WRAPPING_SERVICE).start_in_background()?;
         }
         Ok(())
     }

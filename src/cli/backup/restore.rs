@@ -165,7 +165,8 @@ fn wrapped_key(args: &RestoreArgs, target: &Target, backup: &Backup<'_>) -> Resu
 fn missing_key(manifest: &Manifest) -> CliError {
     let earlier = manifest.disk.key.as_ref().map(|source| format!(". At the backup it was {source}"));
     CliError::Usage(format!(
-        "give the disk's key with --key{}. Or give --wrapping-key the file that was saved for these backups",
+        "load the file that was saved for these backups with `sealblk key load FILE`, or give it as --wrapping-key. Without \
+         one, give the disk's key with --key{}",
         earlier.unwrap_or_default()
     ))
 }

@@ -15,8 +15,8 @@ use backup::{Archive, BackupError, BackupId, Manifest};
 use crypto::xts::XtsKey;
 use keys::NamespaceKeys;
 use keys::ring::KeyRing;
-use manager::{VolumeOptions, wrapped_keys};
 use manager::operations::backup::{Watching, archives_of, unwrap_key};
+use manager::{VolumeOptions, wrapped_keys};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 
 use super::wrapping::{hand_out, into_result, is_in_site, is_stream};
-use crate::cli::confirm::confirm;
+use crate::cli::confirm::{check_can_ask, confirm};
 use crate::cli::disk::host::this_host;
 use crate::cli::{CliError, output, shell_word, usage};
 use backup::{Target, TargetPlace};
@@ -94,6 +94,7 @@ fn begin(host: &Host, file: &Path, is_in_site: bool, is_confirmed: bool) -> Resu
     if is_in_site {
         rotate::check_can_begin(host)?;
     }
+    check_can_ask(is_confirmed)?;
     ledger.change(|entries| entries.rotation = Some(id))?;
     hand_out(file, &key)?;
     let question = "The earlier file will stop opening disks and backups. Is the new one stored away from this host?";
@@ -122,8 +123,10 @@ fn wait(host: &Host, id: KeyId, matters: impl Fn(&Awaited) -> bool) -> Result<()
                 awaited.retain(&matters);
                 match awaited.first() {
                     None => return Ok(()),
-                    Some(first @ Awaited::Target { .. }) => return Err(given_up(first)),
                     Some(_) if awaited != last => last_progress = Instant::now(),
+                    Some(first @ Awaited::Target { .. }) if last_progress.elapsed() > REPORTING_TIME => {
+                        return Err(given_up(first));
+                    }
                     Some(first) if last_progress.elapsed() > PATIENCE => return Err(given_up(first)),
                     Some(_) => {}
                 }
@@ -169,4 +172,6 @@ fn report(host: &Host, id: KeyId, is_in_site: bool, is_output_taken: bool) -> Re
 const GIVE_UP: &str = "Mend that, or give a target up with --forget, and run `sealblk key rotate`";
 /// How long the command waits for the next step of any host.
 const PATIENCE: Duration = Duration::from_secs(120);
+/// How long a host may take to tell the site of a target that it has just been given.
+const REPORTING_TIME: Duration = Duration::from_secs(15);
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);

@@ -106,7 +106,8 @@ impl Findings {
             report.add(kind, format!("{subject} on {node}"), description, on_host(&remedy, node));
         }
         for remark in self.remarks {
-            report.remarks.push(Remark { subject: format!("{} on {node}", remark.subject), ..remark });
+            let subject = format!("{} on {node}", remark.subject);
+            report.remarks.push(Remark { subject, ..remark });
         }
         if self.untold > 0 {
             let description = format!("has {} more findings", self.untold);

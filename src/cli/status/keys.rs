@@ -39,7 +39,10 @@ pub fn judge(options: &VolumeOptions, disks: &[DiskFile], findings: &mut Finding
     let disks: Vec<&DiskFile> = disks.iter().filter(|disk| !disk.is_read_only && disk.key_file().is_some()).collect();
     let file = defaults::wrapping_key_file(&defaults);
     let file = file.or_else(|| (node.is_some() && files.authority().exists()).then(|| files.wrapping_key()));
-    super::plain_keys::remark(disks.iter().filter_map(|disk| disk.key_file()).chain(file.clone()), findings);
+    super::plain_keys::remark(
+        file.clone().into_iter().chain(disks.iter().filter_map(|disk| disk.key_file())),
+        findings,
+    );
     let Some(file) = file else {
         let remedy = node.as_ref().map_or_else(|| SAVE.to_owned(), |node| invitation(node, " --with-keys"));
         for disk in disks {

@@ -10,8 +10,8 @@ use super::findings::Findings;
 pub fn remark(mut files: impl Iterator<Item = PathBuf>, findings: &mut Findings) {
     if let Some(file) = files.find(|file| is_exposed(file)) {
         let dir = file.parent().unwrap_or(&file).display();
-        let description = format!("lie unencrypted in {dir}, so a thief of that drive can read the disks");
-        findings.remark("the keys", description, "encrypt that drive, for example with LUKS");
+        let description = "has unencrypted keys, so a thief of its drive can read the disks";
+        findings.remark(dir, description, "encrypt that drive, for example with LUKS");
     }
 }
 

@@ -260,7 +260,7 @@ impl Report {
         )
     }
 
-    /// Two lines for each remark. Subjects with the same remark share them.
+    /// Two lines for each remark. Subjects with the same remark share them. Only the remedies of problems are indented.
     fn remark_list(&self) -> String {
         let mut groups: Vec<Vec<&Remark>> = Vec::new();
         for remark in &self.remarks {
@@ -273,8 +273,10 @@ impl Report {
         for group in groups {
             let subjects: Vec<&str> = group.iter().map(|remark| remark.subject.as_str()).collect();
             let Remark { description, remedy, .. } = group[0];
+            let place =
+                if subjects.iter().any(|subject| subject.contains(" on ")) { ", on each such host" } else { "" };
             let line = one_line(&format!("Note: {}: {description}", subjects.join(", ")));
-            text += &format!("{line}\n      To change that: {}\n", one_line(remedy));
+            text += &format!("{line}\nTo change that{place}: {}\n", one_line(remedy));
         }
         if text.is_empty() { text } else { text + "\n" }
     }

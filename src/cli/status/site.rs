@@ -7,7 +7,7 @@ use std::time::{Duration, Instant, SystemTime};
 use uuid::Uuid;
 
 use super::findings::Findings;
-use super::report::{Kind, NodeRow, Report, is_space_low};
+use super::report::{Kind, NodeRow, Remark, Report, is_space_low};
 use super::{backups, in_thread, other_hosts};
 use crate::cli::disk::add::USUAL_COPIES;
 use crate::cli::disk::host::this_host;
@@ -171,9 +171,8 @@ pub fn judge(state: &SiteState, hosts: &Hosts<'_>, report: &mut Report) {
         }
         let possible = state.active_nodes().min(USUAL_COPIES);
         let is_single = volume.view.wanted_copies() == 1 && !volume.view.is_kept;
-        if is_single && possible > 1 && is_tended && !state.singles.contains(&volume.view.volume) {
-            let remedy = format!("sealblk disk set {label} --copies {possible}    # or --copies 1, if one is enough");
-            report.add(Kind::Copies, format!("disk {label}"), "has a single copy, and is lost with its node", remedy);
+        if is_single && is_tended && !state.singles.contains(&volume.view.volume) {
+            note_single_copy(label, possible, report);
         }
     }
     for error in &state.reading.unreadable {
@@ -235,6 +234,18 @@ fn judge_node(state: &SiteState, hosts: &Hosts<'_>, name: &NodeName, node: &Node
             description,
             "fstrim --all    # in the guests; or delete snapshots, or add a node",
         );
+    }
+}
+
+/// Names a disk that has one copy by accident, as after a recovery. That is a problem once the site has nodes for more.
+fn note_single_copy(label: &str, possible: usize, report: &mut Report) {
+    let subject = format!("disk {label}");
+    let description = "has a single copy, and is lost with its node".to_owned();
+    if possible > 1 {
+        let remedy = format!("sealblk disk set {label} --copies {possible}    # or --copies 1, if one is enough");
+        report.add(Kind::Copies, subject, description, remedy);
+    } else {
+        report.remarks.push(Remark { subject, description, remedy: "add hosts with `sealblk site invite`".to_owned() });
     }
 }
 

@@ -10,9 +10,10 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::WRAPPING_SERVICE;
 use crate::error::{not_changed, not_opened};
-use crate::{DiskError, Host, Root, crash};
-use backup::{Target, key_objects};
+use crate::{DiskError, Host, Root, Service, crash};
+use backup::{Archive, Target, key_objects};
 use block_io::replace::replace;
 use keys::ring::KeyId;
 use manager::ManagerError;
@@ -51,12 +52,22 @@ pub struct TargetEntry {
     pub wrapped_with: Option<KeyId>,
 }
 
-/// Enters a target to which backups go, or from which they have come, if this host stores keys with its backups.
+/// Enters a target to which backups go, or from which they have come, if this host stores keys with its backups. The
+/// earlier backups in a new target then get their keys, too.
 pub fn note_target(host: &Host, target: &Target) -> Result<(), DiskError> {
     // Other defaults are not those of this host's services.
     let is_of_host = host.options.defaults.as_ref() == Some(&host.root.defaults());
-    if is_of_host && archive::are_keys_allowed(&host.options)? && wrapped_keys::ring_of(&host.options)?.is_some() {
-        Ledger::of(&host.root).add(target)?;
+    if !is_of_host || !archive::are_keys_allowed(&host.options)? {
+        return Ok(());
+    }
+    let Some(ring) = wrapped_keys::ring_of(&host.options)? else { return Ok(()) };
+    let ledger = Ledger::of(&host.root);
+    let Some(new) = ledger.add(target)? else { return Ok(()) };
+    if Archive::all(target).map_err(ManagerError::from)?.is_empty() {
+        return ledger.note_wrapped(&new, ring.id());
+    }
+    if let Err(error) = Service::new(host.systemd.clone(), WRAPPING_SERVICE.to_owned()).start_in_background() {
+        log::debug!("the earlier backups get their keys at night: {error}");
     }
     Ok(())
 }
@@ -81,8 +92,8 @@ impl Ledger {
         Ok(entries.volumes_wrapped_with == Some(key) && entries.targets_behind(key).next().is_none())
     }
 
-    /// Enters a target, unless the ledger has it. A target without a label gets one.
-    pub fn add(&self, target: &Target) -> Result<(), DiskError> {
+    /// Enters a target, unless the ledger has it. A target without a label gets one. Returns the entry if it is new.
+    pub fn add(&self, target: &Target) -> Result<Option<KnownTarget>, DiskError> {
         let mut labels = key_objects::labels(target).map_err(ManagerError::from)?;
         if labels.is_empty() {
             let label = Uuid::new_v4();
@@ -91,10 +102,22 @@ impl Ledger {
         }
         let place = target.place().to_string();
         let label = *labels.first().expect("the target has a label");
+        let mut new = None;
         self.change(|entries| {
             if !entries.targets.iter().any(|entry| entry.target.is(&place, &labels)) {
-                entries.targets.push(TargetEntry { target: KnownTarget { place, label }, wrapped_with: None });
+                let target = KnownTarget { place, label };
+                new = Some(target.clone());
+                entries.targets.push(TargetEntry { target, wrapped_with: None });
             }
+        })?;
+        Ok(new)
+    }
+
+    /// Notes that this key opens all archives of a target that the host can open.
+    pub(super) fn note_wrapped(&self, target: &KnownTarget, key: KeyId) -> Result<(), DiskError> {
+        self.change(|entries| {
+            let same = entries.targets.iter_mut().filter(|entry| entry.target == *target);
+            same.for_each(|entry| entry.wrapped_with = Some(key));
         })
     }
 

@@ -170,3 +170,6 @@ fn name_in_defaults(host: &Host, file: &Path) -> Result<(), DiskError> {
     }
     write_new(&defaults, &setting.line(), 0o644).map_err(not_changed(&defaults))
 }
+
+/// The service that runs [`wrap_all`].
+pub const WRAPPING_SERVICE: &str = "sealblk-keys";

@@ -55,10 +55,7 @@ pub fn wrap_all(host: &Host) -> Result<Wrapped, DiskError> {
         let known = entry.target;
         match pass.wrap_target(&known) {
             Ok(()) => {
-                ledger.change(|entries| {
-                    let same = entries.targets.iter_mut().filter(|entry| entry.target == known);
-                    same.for_each(|entry| entry.wrapped_with = Some(id));
-                })?;
+                ledger.note_wrapped(&known, id)?;
                 pass.outcome.targets.insert(known.place);
             }
             // A drive may be plugged in only now and then.
@@ -152,7 +149,7 @@ impl Pass<'_> {
         let enter = |place: &TargetPlace| {
             let target = Target::open(place).map_err(ManagerError::from)?;
             let has_backups = !Archive::all(&target).map_err(ManagerError::from)?.is_empty();
-            if has_backups { ledger.add(&target) } else { Ok(()) }
+            if has_backups { ledger.add(&target).map(drop) } else { Ok(()) }
         };
         for place in places {
             // A target that has keys of this host is in the ledger already.

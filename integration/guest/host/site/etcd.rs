@@ -74,7 +74,11 @@ fn etcd_outlasts_drives_that_a_thin_disk_has_filled() {
         site.hosts[host].run("cat /dev/zero >/drive/rest; systemctl restart --no-block etcd");
     }
     patiently("majority", || site.output(A, "sealblk node list").status.success());
-    site.run(B, "systemctl restart sealblk@small");
+    // As after a reboot of a host whose /tmp is on the full drive, too.
+    site.run(
+        B,
+        "mount -t tmpfs -o nr_inodes=1 tmpfs /tmp && systemctl restart sealblk-site sealblk-upkeep sealblk@small",
+    );
     assert!(site.hosts[A].is_killed_at("connect", 6, "sealblk disk remove big --yes"));
     site.run(A, "sealblk disk remove big --yes");
     site.await_well(&[A, B, C]);

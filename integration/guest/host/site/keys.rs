@@ -54,6 +54,7 @@ fn rotation_waits_for_hosts_and_targets_and_erases_a_removed_disk() {
 
     assert!(site.fail(A, "sealblk key rotate /root/old.key --yes").contains("name a new file"));
     assert!(site.fail(A, "sealblk key rotate /root/new.key").contains("nothing was changed"));
+    site.run(A, "test ! -e /root/new.key");
     site.fail(A, "timeout -s KILL 15 sealblk key rotate /root/new.key --yes");
     let first_line = "head -n 1 /etc/sealblk/wrapping-key.yaml";
     patiently("the new key", || site.hosts[C].run(first_line) == site.hosts[A].run("head -n 1 /root/new.key"));
@@ -77,6 +78,15 @@ fn rotation_waits_for_hosts_and_targets_and_erases_a_removed_disk() {
     assert!(!site.output(B, "sealblk backup verify /backups --wrapping-key /root/old.key").status.success());
     site.run(B, "sealblk backup restore detached /backups --wrapping-key /root/new.key --dir /srv/new");
     assert!(site.fail(A, "sealblk key rotate /root/new.key --yes").contains("name a new file"));
+
+    site.run(B, "scp -qr /backups 10.0.0.1:/");
+    site.hosts[B].cut_power();
+    site.run(A, "sealblk node remove node-b --yes");
+    assert!(site.fail(A, "sealblk key rotate /root/third.key --yes").contains("--target /backups"));
+    site.run(
+        A,
+        "sealblk key rotate --target /backups && sealblk backup verify /backups --wrapping-key /root/third.key",
+    );
 }
 
 #[test]

@@ -30,6 +30,7 @@ fn survivor_recovers_the_site_and_the_lost_hosts_rejoin() {
     site.run(A, "sed -i /^backup:/d /etc/sealblk/disks/other.yaml");
     Guest::connect(&site.socket(A, "other")).write(0, &pattern(9, 4096));
     site.await_well(&[A]);
+    assert!(site.status(A)["remarks"].to_string().contains("has a single copy"));
 
     // Together they have a majority of the old etcd.
     for host in [B, C] {
