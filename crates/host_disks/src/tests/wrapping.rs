@@ -39,6 +39,12 @@ impl World {
     }
 
     fn with_backup(self) -> World {
+        self.back_up(|| ());
+        self
+    }
+
+    /// Makes a backup, and calls `meanwhile` once it has its snapshot.
+    fn back_up(&self, meanwhile: impl FnOnce()) {
         let target = self.target();
         let volume = self.volume("a");
         let request = BackupRequest {
@@ -55,8 +61,8 @@ impl World {
         note_target(&self.host, &target).unwrap();
         let mut job = BackupJob::prepare(request).unwrap();
         job.take_snapshot().unwrap();
+        meanwhile();
         job.run(&mut Quiet).unwrap();
-        self
     }
 
     fn rotate(&self) -> Result<(), DiskError> {
@@ -113,6 +119,27 @@ fn earlier_key_opens_nothing_after_a_rotation_and_is_overwritten() {
     assert!(world.keys_in_target(&earlier).is_empty());
     assert!(folder::get(&earlier, &world.host.root.folder(&name("a"))).is_err());
     assert!(std::io::read_to_string(file).unwrap().bytes().all(|byte| byte == 0));
+}
+
+#[test]
+fn backup_that_outlasts_a_rotation_opens_only_with_the_new_key() {
+    let world = alone();
+    let earlier = world.ring();
+    world.back_up(|| world.rotate().unwrap());
+    assert_eq!(world.keys_in_target(&saved(new_key())), [world.key_of("a").unwrap()]);
+    assert!(world.keys_in_target(&earlier).is_empty());
+}
+
+#[test]
+fn target_is_reported_as_open_only_if_all_its_backups_have_their_keys() {
+    let world = World::alone().with_disk().with_backup().with_wrapping_key();
+    Ledger::of(&world.host.root).add(&world.target()).unwrap();
+    fs::rename(world.key_file("a"), world.path("elsewhere")).unwrap();
+    let wrapped = wrapping::wrap_all(&world.host).unwrap();
+    assert!(wrapped.targets.is_empty());
+    assert_eq!(wrapped.foreign_backups.len(), 1);
+    fs::rename(world.path("elsewhere"), world.key_file("a")).unwrap();
+    assert_eq!(wrapping::wrap_all(&world.host).unwrap().targets.len(), 1);
 }
 
 #[test]

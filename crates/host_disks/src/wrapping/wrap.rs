@@ -20,7 +20,7 @@ use manager::{ManagerError, defaults};
 /// The outcome of [`wrap_all`].
 #[derive(Default)]
 pub struct Wrapped {
-    /// The targets that are up to date.
+    /// The targets in which the wrapping key opens the backups of all disks.
     pub targets: BTreeSet<String>,
     /// The names of the disks whose backups the wrapping key does not open, as this host lacks their keys.
     pub foreign_backups: BTreeSet<String>,
@@ -54,10 +54,7 @@ pub fn wrap_all(host: &Host) -> Result<Wrapped, DiskError> {
     for entry in ledger.read()?.targets {
         let known = entry.target;
         match pass.wrap_target(&known) {
-            Ok(()) => {
-                ledger.note_wrapped(&known, id)?;
-                pass.outcome.targets.insert(known.place);
-            }
+            Ok(()) => ledger.note_wrapped(&known, id)?,
             // A drive may be plugged in only now and then.
             Err(error) if entry.wrapped_with == Some(id) => log::debug!("{}: {error}", known.place),
             Err(error) if !is_rotating => log::warn!("backup target {}: {error}", known.place),
@@ -184,7 +181,10 @@ impl Pass<'_> {
         }
         if !lacking.is_empty() && archive::are_keys_allowed(&self.host.options)? {
             self.supply_keys(&mut lacking)?;
-            self.outcome.foreign_backups.extend(lacking.into_iter().map(|one| one.newest.disk.name));
+            self.outcome.foreign_backups.extend(lacking.iter().map(|one| one.newest.disk.name.clone()));
+        }
+        if lacking.is_empty() {
+            self.outcome.targets.insert(target.place().to_string());
         }
         Ok(())
     }

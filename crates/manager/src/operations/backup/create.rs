@@ -69,8 +69,7 @@ pub struct BackupJob<'a> {
     target: &'a Target,
     courier: &'a dyn Courier,
     key: Option<&'a XtsKey>,
-    /// `None` if the backup does not get the key.
-    ring: Option<KeyRing>,
+    stores_key: bool,
     permit: BackupPermit,
     disk: Disk,
     schedule: Option<&'a str>,
@@ -110,14 +109,14 @@ impl<'a> BackupJob<'a> {
             Some(pvc) => (pvc.name, Some(pvc.key_source), Some(pvc.record)),
             None => (name_of(volume, superblock.id)?, key_source_of(volume)?, None),
         };
-        let ring = if key.is_some() && pvc.is_none() { ring_for_backups(volume)? } else { None };
+        let stores_key = key.is_some() && pvc.is_none() && ring_for_backups(volume)?.is_some();
         let disk = Disk {
             volume: superblock.id,
             name,
             sector_size_bytes: superblock.sector_size.bytes(),
             writer_public_key,
             key: key_source.or_else(|| earlier_disk?.key.clone()),
-            key_is_saved: ring.is_some() || request.key_is_saved || earlier_disk.is_some_and(|disk| disk.key_is_saved),
+            key_is_saved: stores_key || request.key_is_saved || earlier_disk.is_some_and(|disk| disk.key_is_saved),
             pvc,
         };
         let (snapshot, run) = match request.snapshot {
@@ -133,7 +132,7 @@ impl<'a> BackupJob<'a> {
             target: request.target,
             courier: request.courier,
             key,
-            ring,
+            stores_key,
             permit,
             disk,
             schedule: request.schedule,
@@ -148,7 +147,7 @@ impl<'a> BackupJob<'a> {
 
     /// Whether the target gets the volume's key in wrapped form.
     pub fn stores_key(&self) -> bool {
-        self.ring.is_some()
+        self.stores_key
     }
 
     /// Takes the snapshot, unless the user has named one.
@@ -188,7 +187,7 @@ impl<'a> BackupJob<'a> {
         let created = create(self.target, new, &mut Watching(progress)).map_err(|error| refusal(self.volume, error))?;
         drop(source);
         self.is_snapshot_unused = false;
-        // A prune may have deleted the key of an archive that had no backup.
+        // Meanwhile a prune may have deleted the key of an archive that had no backup, or a rotation may have ended.
         self.store_wrapped_key()?;
         if self.run.is_none()
             && let Err(error) = mounts::note_mount_point(self.volume, self.target)
@@ -204,10 +203,11 @@ impl<'a> BackupJob<'a> {
         Ok(created)
     }
 
-    /// Stores the volume's key with its backups, if this host has a wrapping key.
+    /// Stores the volume's key with its backups, under the wrapping key that this host has now.
     fn store_wrapped_key(&self) -> Result<(), ManagerError> {
-        let (Some(ring), Some(key)) = (&self.ring, self.key) else { return Ok(()) };
-        wrapped_keys::archive::put(ring, Archive::new(self.target, self.disk.volume), key)
+        let (true, Some(key)) = (self.stores_key, self.key) else { return Ok(()) };
+        let Some(ring) = ring_for_backups(self.volume)? else { return Ok(()) };
+        wrapped_keys::archive::put(&ring, Archive::new(self.target, self.disk.volume), key)
     }
 
     fn free_earlier_snapshots(&self, progress: &mut dyn Progress) -> Result<(), ManagerError> {
