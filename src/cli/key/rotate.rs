@@ -160,7 +160,10 @@ fn report(host: &Host, id: KeyId, is_in_site: bool, is_output_taken: bool) -> Re
              `sealblk key load FILE --replace` and `sealblk key rotate`"
         )
     } else {
-        format!("only the wrapping key {id} opens the disks and their backups. Destroy all copies of the earlier file")
+        format!(
+            "the wrapping key {id} has replaced the earlier one\n\
+             Destroy the earlier file, unless you still need a copy of a target, or a target that you have given up."
+        )
     };
     if is_output_taken {
         log::info!("{text}");
