@@ -1,13 +1,14 @@
 //! The problems of a host's wrapping key, and the disks that the saved file would not bring back.
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
 use super::findings::Findings;
 use super::report::Kind;
 use super::site::invitation;
+use super::{answer_by, in_thread};
 use crate::cli::disk::host::this_host;
 use crate::cli::shell_word;
 use host_disks::Root;
@@ -22,7 +23,7 @@ use site_setup::dump_file::DumpFile;
 use site_setup::record::HostRecord;
 use site_setup::{SiteFiles, rotate};
 use view_store::dump::Dump;
-use view_store::site::{RecordKind, SiteStore};
+use view_store::site::{RecordKind, SiteRecord, SiteStore};
 
 /// Judges the keys of this host. The dump of etcd on its drive comes first, so that a silent etcd delays nothing.
 pub fn judge(options: &VolumeOptions, disks: &[DiskFile], findings: &mut Findings) {
@@ -34,11 +35,10 @@ pub fn judge(options: &VolumeOptions, disks: &[DiskFile], findings: &mut Finding
     let root = this_host().root;
     let files = SiteFiles::new(&root);
     let node = HostRecord::member(&files).ok().map(|record| record.node);
-    let dump = DumpFile::read(&DumpFile::path(&root.replica_root())).ok().flatten().map(|file| file.dump);
-    let dump = dump.filter(|_| node.is_some()).unwrap_or_default();
+    let dump = if node.is_some() { dump_on_drive(&root) } else { Dump::default() };
     let disks: Vec<&DiskFile> = disks.iter().filter(|disk| !disk.is_read_only && disk.key_file().is_some()).collect();
-    let file = defaults::wrapping_key_file(&defaults);
-    let file = file.or_else(|| (node.is_some() && files.authority().exists()).then(|| files.wrapping_key()));
+    let should_have_key = node.is_some() && files.authority().exists();
+    let file = defaults::wrapping_key_file(&defaults).or_else(|| should_have_key.then(|| files.wrapping_key()));
     super::plain_keys::remark(
         file.clone().into_iter().chain(disks.iter().filter_map(|disk| disk.key_file())),
         findings,
@@ -75,6 +75,14 @@ pub fn judge(options: &VolumeOptions, disks: &[DiskFile], findings: &mut Finding
     }
 }
 
+/// This host's dump of etcd. It is empty if it cannot be read.
+fn dump_on_drive(root: &Root) -> Dump {
+    match DumpFile::read(&DumpFile::path(&root.replica_root())) {
+        Ok(Some(file)) => file.dump,
+        Ok(None) | Err(_) => Dump::default(),
+    }
+}
+
 fn opens_no_disk(ring: &KeyRing, dump: &Dump) -> bool {
     let mut volumes = dump.records(RecordKind::Key).filter_map(|(name, _)| name.parse().ok()).peekable();
     volumes.peek().is_some() && !volumes.any(|volume| opens(ring, dump, volume))
@@ -82,7 +90,7 @@ fn opens_no_disk(ring: &KeyRing, dump: &Dump) -> bool {
 
 fn judge_other_hosts(ring: &KeyRing, dump: &Dump, findings: &mut Findings) {
     if let Some(node) = rotate::nodes_with_other_keys(dump.clone(), ring).first() {
-        let remedy = "sealblk key load /dev/stdin --replace    # with the saved file, on the host whose key is wrong";
+        let remedy = "sealblk key load - --replace    # with the saved file, on the host whose key is wrong";
         findings.add(Kind::Certificate, SUBJECT, format!("differs from that of {node}"), remedy);
     } else if !ring.earlier.is_empty() {
         let description = "its rotation has not ended, so some disks or backups may need the earlier file";
@@ -110,17 +118,15 @@ fn judge_site(ring: &KeyRing, options: &VolumeOptions, disks: &[&DiskFile], mut 
     if unopened(&dump).is_empty() {
         return;
     }
-    let mut options = options.clone();
-    options.cluster.timeout = Some(STORE_TIME);
+    let options = options.clone();
+    let answer = in_thread(move || ask_store(&options));
     // Another finding names a store that does not answer.
-    let Ok(Some(mut store)) = wrapped_keys::site_of(&options) else { return };
-    let Ok(records) = store.list(RecordKind::Key) else { return };
-    for record in records {
+    let Some(stored) = answer_by(&answer, Instant::now() + STORE_TIME).flatten() else { return };
+    for record in stored.keys {
         let _ = dump.put(RecordKind::Key, &record.name, &record.content);
     }
-    let Ok(all) = store.views() else { return };
     for (disk, volume) in unopened(&dump) {
-        if !all.views.iter().any(|view| view.volume == volume && !view.is_deleted()) {
+        if !stored.volumes.contains(&volume) {
             continue;
         }
         let remedy = match (dump.record(RecordKind::Key, &volume.to_string()), &disk.key) {
@@ -129,6 +135,21 @@ fn judge_site(ring: &KeyRing, options: &VolumeOptions, disks: &[&DiskFile], mut 
         };
         findings.add(Kind::Certificate, format!("disk {}", disk.name), NOT_OPENED, remedy);
     }
+}
+
+/// What the site's store has now.
+struct Stored {
+    keys: Vec<SiteRecord>,
+    /// The volumes that are not deleted.
+    volumes: Vec<Uuid>,
+}
+
+fn ask_store(options: &VolumeOptions) -> Option<Stored> {
+    let mut store = wrapped_keys::site_of(options).ok()??;
+    let keys = store.list(RecordKind::Key).ok()?;
+    let views = store.views().ok()?.views;
+    let volumes = views.iter().filter(|view| !view.is_deleted()).map(|view| view.volume).collect();
+    Some(Stored { keys, volumes })
 }
 
 fn judge_backups(ring: &KeyRing, root: &Root, defaults: &Settings, disks: &[&DiskFile], findings: &mut Findings) {
@@ -168,4 +189,5 @@ const SUBJECT: &str = "the wrapping key";
 const NOT_OPENED: &str = "the saved wrapping key would not bring it back";
 const SAVE: &str = "sealblk key save /root/sealblk.key    # and move that file elsewhere";
 const WRAP: &str = "sealblk key wrap";
+/// How long the store may take to answer.
 const STORE_TIME: Duration = Duration::from_secs(1);
