@@ -64,15 +64,7 @@ pub fn wrapping_key_file(defaults: &Settings) -> Option<PathBuf> {
 
 /// Whether backups get the key of their volume in wrapped form.
 pub fn allows_keys_in_backups(defaults: &Settings) -> bool {
-    settings::value(defaults, "backup-keys").and_then(switch) != Some(false)
-}
-
-fn switch(value: &str) -> Option<bool> {
-    match value {
-        "on" => Some(true),
-        "off" => Some(false),
-        _ => settings::boolean(value),
-    }
+    settings::value(defaults, "backup-keys").and_then(settings::boolean) != Some(false)
 }
 
 /// The value of a default, with its path made absolute. The error says why the file cannot contain this setting.
@@ -86,7 +78,7 @@ fn with_absolute_path(name: &str, value: &str, file: &Path) -> Result<String, St
         "backup" => value.parse::<ScheduledTarget>().map(|_| value.to_owned()).map_err(str::to_owned),
         "backup-keep" => value.parse::<Retention>().map(|_| value.to_owned()).map_err(str::to_owned),
         "backup-verify" | "backup-expire" => value.parse::<Days>().map(|_| value.to_owned()).map_err(str::to_owned),
-        "backup-keys" => switch(value).map(|_| value.to_owned()).ok_or_else(|| "write on or off".to_owned()),
+        "backup-keys" => settings::boolean(value).map(|_| value.to_owned()).ok_or_else(|| "write on or off".to_owned()),
         "etcd-prefix" | "on-status" => Ok(value.to_owned()),
         // The keys of disks are written with this prefix.
         "wrapping-key" => Ok(file.with_file_name(value.trim_start_matches("file:")).display().to_string()),

@@ -18,7 +18,6 @@ pub const REPLICA: &str = "/etc/sealblk/replica.yaml";
 /// The folder with the volumes that have no copies, and with this node's copies of replicated volumes.
 pub const VOLUMES: &str = "/var/lib/sealblk";
 /// The folder with the keys that `sealblk disk add` makes, as `NAME.yaml`.
-/// The folder with the key files of the disks.
 pub const KEYS: &str = "/etc/sealblk/keys";
 
 /// The parsers of the services, which fail for a file that the service would refuse.

@@ -15,7 +15,6 @@ mod site;
 use std::path::Path;
 
 use crate::{Handle, Kind, ManagerError, VolumeOptions, defaults, settings};
-use keys::KeySource;
 use keys::ring::KeyRing;
 
 pub use keys::ring::Unwrapped;
@@ -50,5 +49,5 @@ pub(crate) fn store_with_serial_if_missing(volume: &Handle, serial: Option<&str>
 
 /// Whether a key is kept in a cluster. Such a key is not stored in folders and targets, so that it ends with its Secret.
 pub fn is_in_cluster(options: &VolumeOptions) -> bool {
-    matches!(options.key_source(), Ok(Some(KeySource::Kubernetes { .. } | KeySource::Pvc { .. })))
+    matches!(options.key_source(), Ok(Some(source)) if crate::options::is_in_cluster(&source))
 }
