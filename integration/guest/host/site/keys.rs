@@ -17,7 +17,8 @@ fn saved_file_and_backups_bring_all_disks_back_on_a_new_site() {
     );
     site.await_well(&[A]);
     // A host without settings for a disk needs no key either.
-    let checksum = "sealblk disk export copies - | sha256sum";
+    let checksum =
+        "sealblk disk export copies - >/root/copies.img && test -s /root/copies.img && sha256sum /root/copies.img";
     assert_eq!(site.run(B, checksum), site.run(A, checksum));
     site.run(
         A,
@@ -48,7 +49,12 @@ fn rotation_waits_for_hosts_and_targets_and_erases_a_removed_disk() {
     site.add_disk(A, "erased");
     site.run(B, "mkdir /backups && sealblk backup create detached /backups && sealblk disk detach detached");
     site.run(C, "mkdir /usb && sealblk backup create running /usb && mv /usb /unplugged");
+    let records = "grep -o 'keys/[0-9a-f-]*' /var/lib/sealblk/.site-dump.json | wc -l";
+    patiently("three keys in the dump", || site.run(C, records) == "3\n");
     site.run(A, "sealblk disk remove erased --yes");
+    let old_key = site.run(A, "sed -n 's/^  key: //p' /root/old.key | head -n 1");
+    let find_old_key = format!("grep -rlF -- {} /etc /var/lib /run/sealblk-locks || true", old_key.trim());
+    assert!(site.run(C, &find_old_key).contains("/etc/sealblk/wrapping-key.yaml"));
     let load = site.load(A, "running");
     site.hosts[B].cut_power();
 
@@ -68,9 +74,9 @@ fn rotation_waits_for_hosts_and_targets_and_erases_a_removed_disk() {
     load.finish();
     site.await_well(&[A, B, C]);
 
-    let old_key = site.hosts[A].run("sed -n 's/^  key: //p' /root/old.key | head -n 1");
     for host in [A, B, C] {
-        site.run(host, &format!("! grep -rlF -- {} /etc /var/lib /run/sealblk-locks", old_key.trim()));
+        assert_eq!(site.run(host, &find_old_key), "");
+        patiently("dump without the removed disk's key", || site.run(host, records) == "2\n");
     }
     site.run(C, "sealblk disk attach detached");
     site.assert_has_data(C, "detached");
@@ -87,6 +93,11 @@ fn rotation_waits_for_hosts_and_targets_and_erases_a_removed_disk() {
         A,
         "sealblk key rotate --target /backups && sealblk backup verify /backups --wrapping-key /root/third.key",
     );
+
+    site.run(A, "mv /backups /given-up");
+    assert!(site.fail(A, "sealblk key rotate /root/fourth.key --yes").contains("--forget"));
+    assert!(site.run(A, "sealblk key rotate --forget /backups").contains("a target that you have given up"));
+    site.run(A, "sealblk backup verify /given-up --wrapping-key /root/third.key");
 }
 
 #[test]

@@ -77,14 +77,12 @@ fn lost_etcd_is_rebuilt_from_the_drives_and_one_drive_is_enough() {
     site.assert_has_data(A, "detached");
     load.finish();
 
-    site.run(
-        C,
-        "tar -cS /var/lib/sealblk /etc/sealblk/wrapping-key.yaml /etc/sealblk/authority | ssh 10.0.0.4 'cat >/saved'",
-    );
+    site.run(C, "tar -cS /var/lib/sealblk | ssh 10.0.0.4 tar -xC /");
+    site.run(C, "sealblk key save - | ssh 10.0.0.4 'umask 077 && cat >/root/site.key'");
     for host in [A, B, C] {
         site.hosts[host].cut_power();
     }
-    site.run(D, "tar -xf /saved -C / && sealblk site recover 10.0.0.4 --yes");
+    site.run(D, "sealblk key load /root/site.key && sealblk site recover 10.0.0.4 --yes");
     site.assert_has_data(D, "detached");
     site.await_well(&[D]);
 }
