@@ -17,7 +17,7 @@ use crypto::LockedError;
 use disk_format::{StoreError, TooManyWriters};
 use keys::{KeyError, SourceError};
 use model::{DiskName, NodeName, SnapshotName, ViewError, ViewNumber};
-use ownership::service::ClaimError;
+use ownership::contract::ClaimError;
 use replication_io::copy::CopyError;
 use replication_io::snapshot::ReadError;
 use replication_io::transport::OpenError;

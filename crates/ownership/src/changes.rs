@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use vmm_sys_util::eventfd::EventFd;
 
-use super::service::{ChangeError, ClaimError};
+use super::contract::{ChangeError, ClaimError};
 use admin::snapshots::SnapshotEdit;
 use process::locks::lock;
 

@@ -8,6 +8,7 @@
 //! | module | contents |
 //! | --- | --- |
 //! | [`service`] | what a device knows of this: claims for a guest's rings, and for programs that open the volume as a file |
+//! | [`contract`] | what each kind of volume does for the service |
 //! | [`folder`] | a volume in one folder changes hands by a lock |
 //! | [`copies`] | one with several copies changes hands by its view |
 //! | [`snapshot`] | a snapshot is only read, and needs no owner |
@@ -16,6 +17,7 @@
 
 pub mod changes;
 pub mod clones;
+pub mod contract;
 pub mod copies;
 pub mod folder;
 pub mod service;

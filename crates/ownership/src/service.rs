@@ -1,4 +1,4 @@
-//! The [`Service`], by which a device claims and releases its volume, and the [`Ownership`] trait behind it.
+//! The [`Service`], by which a device claims and releases its volume.
 //!
 //! Programs on this host may also use the volume as a file. That claims it as a guest's rings do, from their first read
 //! or write until they have closed the file. A program that writes gets a new claim, so that a paused guest which
@@ -8,17 +8,14 @@ use std::io;
 use std::os::fd::BorrowedFd;
 use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
 use super::changes::{Change, ChangeRequests};
-use admin::snapshots::{SnapshotEdit, SnapshotFailure};
-use block_io::size;
-use disk_format::{GeometryError, StoreError};
+use super::contract::{ChangeError, ClaimError, Departure, Description, Guest, Ownership};
 use process::locks::{lock, unpoisoned};
 use process::log_limit::LogLimit;
-use replication_io::writer::AttachError;
 use volume::Volume;
 use volume::attachment::Attachment;
 use volume::origin::{FillSettings, Filler};
@@ -74,232 +71,6 @@ enum VolumeUser {
     /// A claim for programs is beginning or ending. That can take as long as the disk or a copy needs, so the state is
     /// not locked meanwhile: a VMM must still get its answers.
     Changing { program: String },
-}
-
-/// The way in which a process acquires a volume, and lets others have it. A folder uses a lock, and a replicated volume
-/// its view.
-pub trait Ownership: Send + Sync {
-    /// Makes this process the one that uses the volume. May wait briefly for the present owner to come to rest.
-    ///
-    /// Claims nothing once `is_there` returns false, because the guest has left and may continue elsewhere. After an
-    /// error nothing has changed, and the claim can be tried again.
-    fn claim(&self, guest: Guest, is_there: &dyn Fn() -> bool) -> Result<Arc<Attachment>, ClaimError>;
-
-    /// Makes everything durable, and lets others claim the volume. Call it when no ring runs and nothing is in flight.
-    ///
-    /// After an error, writes since the guest's last flush may be lost.
-    fn rest(&self, attachment: Arc<Attachment>) -> io::Result<()>;
-
-    /// The version of the content that the guest of a claim has just left [at rest](Self::rest). `None` if there is none.
-    fn version_at_rest(&self, _claim: Uuid) -> Option<ContentVersion> {
-        None
-    }
-
-    /// Ends the claim that this process may keep while at rest, so that the next claim can tell a resuming guest
-    /// whether others have written.
-    ///
-    /// After an error, acknowledged writes may be lost.
-    fn end_claim(&self) -> io::Result<()> {
-        Ok(())
-    }
-
-    /// Grows the volume while it is at rest: first all copies, and then [`Volume::size_bytes`].
-    ///
-    /// After an error the volume has the old size or the new one, and the call can be repeated.
-    fn resize(&self, size_bytes: u64) -> Result<(), ChangeError>;
-
-    /// Takes or deletes a snapshot, while the volume is at rest.
-    fn edit_snapshots(&self, _: &SnapshotEdit) -> Result<(), ChangeError> {
-        Err(ClaimError::Failed("this process uses the volume".into()).into())
-    }
-
-    /// Gives a volume in one folder sums, or takes them away. Copies follow their view instead.
-    fn set_sums(&self, _has_sums: bool) -> Result<(), ChangeError> {
-        Err(ChangeError::ReadOnly)
-    }
-
-    /// Updates [`Volume::size_bytes`], because another process may have grown the volume while this one was on standby.
-    ///
-    /// Some VMMs ask for the size only once, before they start a ring.
-    fn learn_size(&self) {}
-
-    /// Describes the volume as it is now, whichever process has changed it last, and updates [`Volume::size_bytes`].
-    ///
-    /// Claims nothing. Fails if the size cannot be determined.
-    fn describe(&self) -> Result<Description, ClaimError> {
-        Ok(Description::default())
-    }
-
-    /// The queue of requests to change the volume. `None` if it cannot be changed.
-    fn changes(&self) -> Option<&ChangeRequests> {
-        None
-    }
-
-    /// A descriptor that is readable while the claim is lost, because another process has taken the volume over. `None`
-    /// if that cannot happen.
-    fn lost(&self) -> Option<BorrowedFd<'_>> {
-        None
-    }
-
-    /// Whether a claim that is [lost](Self::lost) may have gone only to orders and repairs. These change nothing that a
-    /// guest sees, so the guest can claim the volume again and go on.
-    fn may_be_only_lent(&self, _claim: Uuid) -> bool {
-        false
-    }
-
-    /// Ends the service in order. The volume must be at rest. After an error, acknowledged writes may be lost.
-    fn close(&self) -> io::Result<()>;
-}
-
-/// The time and the space that programs see when they `stat` the volume as a file. `None` stands for unknown.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Description {
-    /// When the volume was last written, or a later time. A new volume has the time 1970, so that programs which skip
-    /// newer files still write to it.
-    pub modified: Option<SystemTime>,
-    /// The space that a complete copy takes.
-    pub allocated_bytes: Option<u64>,
-}
-
-/// What is known of the guest that a claim is made for.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Guest {
-    /// True if the guest resumes where it was, as after a pause, a migration, or a restart of this process. Such a
-    /// guest would not notice that another one has changed the disk meanwhile.
-    pub goes_on: bool,
-    /// The [claim](Attachment::claim) under which the guest last used the disk through the same VMM. `None` if it has
-    /// migrated here, because then the writes since are its own.
-    pub last_claim: Option<Uuid>,
-    /// How the guest has left its volume, if it was migrated or restored here and has brought a record of that.
-    pub departure: Option<Departure>,
-    /// How many of the guest's queues are ready to start.
-    pub queues: usize,
-    /// True for a program on this host instead of a guest. A program never resumes under another claim.
-    pub is_program: bool,
-}
-
-/// The volume that a guest has left, and its content at that moment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Departure {
-    pub volume: Uuid,
-    /// `None` if it is not known.
-    pub version: Option<ContentVersion>,
-}
-
-/// A value by which a volume can tell whether it was written since.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ContentVersion {
-    /// For a volume in one folder: the claim of the guest.
-    Claim(Uuid),
-    /// The same, where the folder has recorded the end of the claim. An older copy of the folder lacks that record.
-    NotedClaim(Uuid),
-    /// For a volume with copies: the latest stamp in its region table.
-    LastWrite(u64),
-}
-
-impl Guest {
-    /// The content that a guest expects which was migrated or restored here.
-    pub fn expected_version(&self) -> Option<ContentVersion> {
-        self.departure?.version
-    }
-
-    /// The claim from which the guest resumes, or `None` if it does not resume.
-    pub fn last_served(&self) -> Option<Uuid> {
-        if self.goes_on { self.last_claim } else { None }
-    }
-}
-
-/// The reason why a volume cannot be claimed now.
-#[derive(Debug, thiserror::Error)]
-pub enum ClaimError {
-    #[error("the virtual machine has disconnected")]
-    Left,
-    /// Another VMM has started rings on the volume.
-    #[error("the volume is in use by {owner}: stop the virtual machine there first")]
-    InUse {
-        /// A node or a process.
-        owner: String,
-    },
-    /// Programs on this host use the volume as a file.
-    #[error("the volume is in use by {program}, which has its file disk.img open: end that program first")]
-    Open { program: String },
-    /// The guest resumes, and another guest may have changed the disk meanwhile.
-    #[error(
-        "another virtual machine has changed the disk since this one used it last, and this one would damage its file \
-         systems: restart it"
-    )]
-    Changed,
-    /// The guest was saved or migrated, and the disk was written since.
-    #[error(
-        "the disk has changed since this virtual machine was saved, as by a revert or an import, and the machine would damage \
-         its file systems: discard the saved state, and start the machine anew"
-    )]
-    ChangedSinceSaved,
-    /// The guest resumes, and has used another volume until now.
-    #[error(
-        "the virtual machine has been running on volume {used}, and would damage this one: serve that volume on this socket, or restart the machine"
-    )]
-    OtherVolume { used: Uuid },
-    /// The writer does not answer. A loan does not take the volume from it, because it may only be slow.
-    #[error(
-        "node {node} serves the volume and does not answer, so its virtual machine may still run: check that node, and try again"
-    )]
-    Silent { node: String },
-    /// The writer does not answer, and may be the only one that has its last writes.
-    #[error(
-        "node {node} was writing to the volume and does not answer, so its virtual machine may still run: check that node. If the \
-         VM has ended, serve the volume once on any node, as a pod does, or remove the node, and try again"
-    )]
-    Unsettled { node: String },
-    #[error("other commands have kept the volume busy for minutes: try again")]
-    Busy,
-    #[error(transparent)]
-    Failed(Box<dyn std::error::Error + Send + Sync>),
-}
-
-impl ClaimError {
-    /// Whether every later claim for the same guest fails, too, because the volume has had another user.
-    pub fn is_final(&self) -> bool {
-        match self {
-            ClaimError::Changed | ClaimError::ChangedSinceSaved => true,
-            ClaimError::Failed(error) => matches!(error.downcast_ref(), Some(AttachError::Fenced { .. })),
-            _ => false,
-        }
-    }
-}
-
-/// The reason why a [`Change`] was not made.
-#[derive(Debug, thiserror::Error)]
-pub enum ChangeError {
-    #[error("it is served read-only")]
-    ReadOnly,
-    #[error("its virtual machine is moving to another host: try again later")]
-    Migrating,
-    #[error(transparent)]
-    Geometry(#[from] GeometryError),
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    /// The new size would need larger regions, but their size was fixed when the volume was created.
-    #[error("a volume with copies that began with its size can grow to {}: copy it into a larger one", size::exact(*.max_bytes))]
-    TooLarge { max_bytes: u64 },
-    /// A copy in sync could not be extended.
-    #[error("the copy on node {node} did not grow: {reason}")]
-    Copy { node: String, reason: String },
-    #[error(transparent)]
-    Claim(#[from] ClaimError),
-    #[error("not everything that was written can be made durable: {0}")]
-    Flush(io::Error),
-    #[error(transparent)]
-    Snapshot(#[from] SnapshotFailure),
-}
-
-impl From<ChangeError> for SnapshotFailure {
-    fn from(error: ChangeError) -> SnapshotFailure {
-        match error {
-            ChangeError::Snapshot(failure) => failure,
-            error => SnapshotFailure::other(error),
-        }
-    }
 }
 
 impl Service {

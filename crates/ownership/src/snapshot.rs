@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use super::service::{ChangeError, ClaimError, Description, Guest, Ownership};
+use super::contract::{ChangeError, ClaimError, Description, Guest, Ownership};
 use volume::attachment::Attachment;
 use volume::snapshot::SnapshotContent;
 

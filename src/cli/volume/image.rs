@@ -15,8 +15,8 @@ use crate::cli::{CliError, log_lines, output, signals, size, usage};
 use disk_format::StoreError;
 use manager::handle::Finished;
 use manager::{DiskRef, Handle, Kind, ManagerError};
+use ownership::contract::ClaimError;
 use ownership::folder::scrub::recheck_lost;
-use ownership::service::ClaimError;
 use volume::VolumeError;
 use volume::image::content::VolumeContent;
 use volume::image::{

@@ -16,7 +16,7 @@ use super::small_writes::{Added, SmallWrites};
 use crate::Disk;
 use block_io::buffer::Scratch;
 use block_io::holes::is_zero;
-use ownership::service::ClaimError;
+use ownership::contract::ClaimError;
 use process::locks::{lock, unpoisoned};
 use process::log_limit::LogLimit;
 use volume::Volume;

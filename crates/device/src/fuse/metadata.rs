@@ -18,7 +18,7 @@ use std::time::{Duration, SystemTime};
 
 use super::directory::BLOCK_BYTES;
 use crate::Disk;
-use ownership::service::{ClaimError, Description};
+use ownership::contract::{ClaimError, Description};
 use process::locks::lock;
 
 pub struct Metadata {

@@ -12,7 +12,7 @@ use vm_memory::{Bytes, GuestAddress};
 
 use super::{RingError, USED_ELEMENT_BYTES, USED_RING_OFFSET, field, guest};
 use crate::GuestMemory;
-use ownership::service::{ContentVersion, Departure};
+use ownership::contract::{ContentVersion, Departure};
 
 /// The content of a mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -33,7 +33,7 @@ use vhost::vhost_user::Error as VhostError;
 
 use crate::refusal::SHARE_MEMORY;
 use block_io::Detached;
-use ownership::service::ClaimError;
+use ownership::contract::ClaimError;
 
 /// Why a message of the front end is refused. The front end gets an error, and the connection may continue.
 #[derive(Debug, thiserror::Error)]

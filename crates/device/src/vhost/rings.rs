@@ -34,7 +34,7 @@ use crate::worker::{Notifier, Start, Worker};
 use block_io::Detached;
 use block_io::adaptive_poll::AdaptivePoll;
 use cache::GuestHistory;
-use ownership::service::{ClaimError, Guest};
+use ownership::contract::{ClaimError, Guest};
 use volume::attachment::Attachment;
 
 /// The most descriptors that a queue may have.

@@ -36,7 +36,7 @@ use crate::dirty_log::DirtyLog;
 use crate::{Disk, features};
 use block_io::adaptive_poll::AdaptivePoll;
 use ownership::changes::Change;
-use ownership::service::ChangeError;
+use ownership::contract::ChangeError;
 use process::locks::lock;
 
 /// The connection with one front end. When it is dropped, no request is in flight.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use super::open::Opened;
 use crate::ManagerError;
+use ownership::contract::{ClaimError, Ownership};
 use ownership::copies::Copies;
-use ownership::service::{ClaimError, Ownership};
 use replication_io::writer::ReplicatedVolume;
 use volume::attachment::Attachment;
 use volume::image::content::Served;

@@ -13,7 +13,7 @@ use super::open::{Opened, Opening, Options, open};
 use crate::simulation::Nodes;
 use crypto::xts::XtsKey;
 use model::NodeName;
-use ownership::service::ClaimError;
+use ownership::contract::ClaimError;
 use tls::Configs;
 use view_store::kubernetes::Spec;
 use view_store::{FileViews, ViewStore, ViewStoreError};

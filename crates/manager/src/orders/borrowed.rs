@@ -17,9 +17,9 @@ use crypto::derive::WriterKey;
 use disk_format::layers::Stack;
 use disk_format::{LockMode, Store};
 use model::{ClaimKind, NodeName};
+use ownership::contract::{ChangeError, ClaimError, Ownership};
 use ownership::copies::repair::RepairClaim;
 use ownership::folder;
-use ownership::service::{ChangeError, ClaimError, Ownership};
 use replication::writer::{StopReason, ViewSettings};
 use replication_io::permit::WriteRight;
 

@@ -20,7 +20,7 @@ use admin::snapshots::{SnapshotEdit, Snapshots};
 use disk_format::holds::Hold;
 use keys::Cluster;
 use model::{View, ViewNumber};
-use ownership::service::Ownership;
+use ownership::contract::Ownership;
 use view_store::kubernetes::{Spec, VolumeName};
 use view_store::{Swap, ViewStore, ViewStoreError};
 use volume::origin::{NewOrigin, fill};

@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use super::loan::is_lent;
 use super::{Begun, Copies, CopyPlace, Inner, Sharing};
-use crate::service::{ClaimError, Guest};
+use crate::contract::{ClaimError, Guest};
 use admin::messages::Successor;
 use model::{ClaimKind, MemberIndex, Shown, Since, View};
 use process::locks::lock;
@@ -98,7 +98,7 @@ impl Copies {
 }
 
 impl Inner {
-    /// Claims the volume for `guest`: see [`Ownership::claim`](crate::service::Ownership::claim).
+    /// Claims the volume for `guest`: see [`Ownership::claim`](crate::contract::Ownership::claim).
     pub(super) fn claim(
         self: &Arc<Self>,
         guest: Guest,

@@ -7,14 +7,14 @@
 use std::time::{Duration, SystemTime};
 
 use super::Inner;
-use crate::service::{ClaimError, Description};
+use crate::contract::{ClaimError, Description};
 use model::View;
 use process::locks::lock;
 use replication_io::measure::Measuring;
 use replication_io::writer::ReplicatedVolume;
 
 impl Inner {
-    /// Describes the volume as it is now: see [`Ownership::describe`](crate::service::Ownership::describe).
+    /// Describes the volume as it is now: see [`Ownership::describe`](crate::contract::Ownership::describe).
     pub(super) fn describe(&self) -> Result<Description, ClaimError> {
         let volume = &self.plan.volume;
         let state = lock(&self.state);

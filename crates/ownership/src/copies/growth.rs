@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use super::Inner;
 use super::claim::{CLAIM_TIME_MAX, REST_PATIENCE, Stored, failed, waiting};
-use crate::service::{ChangeError, Guest};
+use crate::contract::{ChangeError, Guest};
 use disk_format::{GeometryError, SectorSize, Superblock, check_geometry};
 use model::{ClaimKind, Member, MemberState, View};
 use replication::region::Regions;

@@ -18,7 +18,7 @@ use uuid::Uuid;
 use super::claim::{CLAIM_TIME_MAX, REST_PATIENCE, Stored, failed, in_sync, owner, waiting};
 use super::lender::Lender;
 use super::{Copies, Inner, Sharing};
-use crate::service::{ClaimError, Guest};
+use crate::contract::{ClaimError, Guest};
 use model::{ClaimKind, Since, View, WriterId};
 use process::backoff::Backoff;
 use process::locks::lock;
@@ -37,7 +37,7 @@ pub(super) struct Loan {
 }
 
 impl Copies {
-    /// Borrows the volume for an order that needs a queue, such as a fill. [`close`](crate::service::Ownership::close)
+    /// Borrows the volume for an order that needs a queue, such as a fill. [`close`](crate::contract::Ownership::close)
     /// hands it back.
     ///
     /// After an error nothing was taken from the writer.

@@ -50,7 +50,7 @@ use vmm_sys_util::eventfd::EventFd;
 
 use super::changes::ChangeRequests;
 use super::clones::Clones;
-use super::service::{ChangeError, ClaimError, ContentVersion, Description, Guest, Ownership};
+use super::contract::{ChangeError, ClaimError, ContentVersion, Description, Guest, Ownership};
 use admin::snapshots::SnapshotEdit;
 use admin::writer::WriterAdmin;
 use answers::Answers;

@@ -12,7 +12,7 @@ use uuid::Uuid;
 use super::claim::{CLAIM_TIME_MAX, failed, in_sync, owner};
 use super::lender::Lender;
 use super::loan::{ANSWER_TIME, Loan, Watch, check_not_diverged, writer_node};
-use crate::service::ClaimError;
+use crate::contract::ClaimError;
 use model::{ClaimKind, Kinship, View, WriterId};
 use process::wait::Wait;
 use replication::writer::StopReason;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Copies, Inner};
-use crate::service::{ClaimError, Guest};
+use crate::contract::{ClaimError, Guest};
 use admin::snapshots::{Cause, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots};
 use disk_format::Cipher;
 use disk_format::layers::SnapshotError;

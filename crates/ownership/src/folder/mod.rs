@@ -19,7 +19,7 @@ use uuid::Uuid;
 
 use super::changes::{Change, ChangeRequests};
 use super::clones::Clones;
-use super::service::{ChangeError, ClaimError, ContentVersion, Description, Guest, Ownership};
+use super::contract::{ChangeError, ClaimError, ContentVersion, Description, Guest, Ownership};
 use admin::integrity::Integrity;
 use admin::messages::{Failure, ScrubLine, ScrubOutcome, ScrubRequest, Successor, WriterPresence};
 use admin::snapshots::{CloneStatus, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots};

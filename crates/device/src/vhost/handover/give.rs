@@ -22,7 +22,7 @@ use crate::cache_mode::CacheMode;
 use crate::config::WRITEBACK_OFFSET;
 use crate::vhost::rings::{QUEUES_MAX, RingState};
 use crate::vhost::session::{FrontendConnection, FrontendSession, PROTOCOL_FEATURES};
-use ownership::service::ClaimError;
+use ownership::contract::ClaimError;
 use process::locks::lock;
 
 /// How a hand-over has ended.

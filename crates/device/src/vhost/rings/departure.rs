@@ -5,7 +5,7 @@ use virtio_queue::QueueT;
 use super::{RingState, Rings};
 use crate::ring::used_ring_bytes;
 use crate::ring::volume_mark::{StoppedRing, VolumeMark};
-use ownership::service::Departure;
+use ownership::contract::Departure;
 
 impl Rings {
     /// Marks a ring that the front end has just stopped, if that was the last one. The memory of rings that have stopped
