@@ -134,6 +134,12 @@ impl ListAccess {
         Ok(records.iter().filter_map(|record| record.name.parse().ok()).collect())
     }
 
+    /// Reads whether the hosts are replacing their authority.
+    pub fn is_replacing_authority(&mut self) -> Result<bool, CliError> {
+        let Source::Hosts(site) = &mut self.source else { return Ok(false) };
+        Ok(site_setup::replace_ca::is_under_way(site.store())?)
+    }
+
     /// Reads the state of a cluster's nightly backups. `None` without such backups, and for hosts.
     pub fn nightly_job(&self) -> Result<Option<NightlyJob>, CliError> {
         match &self.source {

@@ -75,6 +75,11 @@ pub fn replace_ca(host: &Host) -> Result<(), SiteError> {
     Err(SiteError::AuthorityWaits { nodes: awaited })
 }
 
+/// Whether a replacement has begun and not ended.
+pub fn is_under_way(store: &mut dyn SiteStore) -> Result<bool, SiteError> {
+    Ok(store.get(RecordKind::Site, RECORD)?.is_some())
+}
+
 /// The authority that is replacing the present one.
 pub(crate) fn successor(roster: &Roster) -> Option<Certificate> {
     Certificate::parse(&Successor::of(&roster.dump)?.certificate)

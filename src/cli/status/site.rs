@@ -42,6 +42,7 @@ pub struct SiteState {
     singles: HashSet<Uuid>,
     /// The volumes whose host was installed anew.
     orphans: HashSet<Uuid>,
+    is_replacing_authority: bool,
     /// The answers of the other hosts, which may still be on their way.
     pub host_answers: Receiver<Vec<HostAnswer>>,
 }
@@ -75,6 +76,7 @@ impl SiteState {
         let nightly_job = access.nightly_job();
         let singles = access.marked(RecordKind::SingleCopy)?;
         let orphans = access.marked(RecordKind::Orphan)?;
+        let is_replacing_authority = access.is_replacing_authority()?;
         reading.survey(&configs, &[]);
         access.find_stale_views(&mut reading.site)?;
         let mut labels = HashMap::new();
@@ -93,6 +95,7 @@ impl SiteState {
             nightly_job,
             singles,
             orphans,
+            is_replacing_authority,
             host_answers,
         })
     }
@@ -183,6 +186,11 @@ pub fn judge(state: &SiteState, hosts: &Hosts<'_>, report: &mut Report) {
             let remedy = format!("sealblk disk restore-view --id {volume} --member {}", nodes[0]);
             report.add(Kind::Copies, format!("volume {volume}"), "has copies, and no list of copies", remedy);
         }
+    }
+    if state.is_replacing_authority {
+        let description = "its replacement has not ended, so some hosts still trust the earlier one";
+        let remedy = "sealblk site replace-ca    # on a host with the keys; names the hosts that it waits for";
+        report.add(Kind::Certificate, "the CA", description, remedy);
     }
     report.disks.copies_to_move = state.reading.site.moves.len().saturating_sub(state.plan.ended_moves.len());
     match &state.nightly_job {

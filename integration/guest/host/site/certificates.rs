@@ -21,8 +21,11 @@ fn certificates_renew_themselves_the_authority_is_replaced_and_a_removed_node_is
     assert!(site.status(A)["certificate_seconds"].as_u64().unwrap() > 360 * 24 * 3600);
 
     let old = site.hosts[C].run("cat /etc/sealblk/tls/ca.pem");
+    site.hosts[D].run("systemctl stop sealblk-site");
     assert!(site.hosts[B].is_killed_at("clock_nanosleep", 2, "sealblk site replace-ca"));
-    site.run(B, "sealblk site replace-ca");
+    let remedy = site.remedy(B, "sealblk site replace-ca");
+    site.hosts[D].run("systemctl start sealblk-site");
+    site.run(B, &remedy);
     for host in [A, B, C, D] {
         assert!(!site.hosts[host].run("cat /etc/sealblk/tls/ca.pem /etc/etcd/ca.pem").contains(old.trim()));
     }
