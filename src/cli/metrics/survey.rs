@@ -69,6 +69,11 @@ impl Survey {
         Survey { disks: Looks::new(ask, time), replicas: Looks::new(replica_status, time), ..self }
     }
 
+    /// The directories with the volumes and the sockets.
+    pub fn dirs(&self) -> &[PathBuf] {
+        &self.dirs
+    }
+
     /// Whether the survey is of the services that the package has installed.
     pub fn is_of_package(&self) -> bool {
         self.settings_dir == Some(super::settings::installed())

@@ -1,5 +1,7 @@
 //! The problems of nightly backups: those of a host's disks, and those of a cluster's PVCs.
 
+use std::path::Path;
+
 use super::findings::Findings;
 use super::report::{Kind, Report};
 use crate::cli::metrics::duties::BACKUP_AGE_MAX_S;
@@ -9,8 +11,16 @@ use crate::metrics::UnreachedDisk;
 use admin::snapshots::now_s;
 use manager::defaults;
 use manager::installed::DiskFile;
-use manager::operations::backup::{NightlyJob, ScheduledDisk};
+use manager::operations::backup::{NightlyJob, ScheduledDisk, unfinished_restores};
 use manager::shared_settings::{self, UNCONFIRMED};
+
+/// Remarks on the restores in a directory that have not ended, as they take space and are no disks yet.
+pub fn remark_on_restores(dir: &Path, findings: &mut Findings) {
+    for restore in unfinished_restores(dir) {
+        let remedy = format!("unless it runs, give the same command again; or give up with `{}`", restore.removal);
+        findings.remark(format!("disk {}", restore.name), "its restore has not ended", remedy);
+    }
+}
 
 /// Judges the record of this host's last nightly run, and the disks that no run has reached yet.
 pub fn judge_disks(recorded: &[ScheduledDisk], unreached: &[UnreachedDisk], findings: &mut Findings) {

@@ -25,6 +25,9 @@ pub fn findings(survey: &Survey, options: &VolumeOptions) -> Findings {
     let duties = duties::observe(survey, &host.backups, &files);
     backups::judge_disks(&host.backups, &duties.unreached, &mut findings);
     backups::judge_vanished(&files, &mut findings);
+    for dir in survey.dirs() {
+        backups::remark_on_restores(dir, &mut findings);
+    }
     site::judge_certificate(options, &mut findings);
     keys::judge(options, &files, &mut findings);
     judge_mount_points(&mut findings);

@@ -26,7 +26,30 @@ fn what_would_be_missed_later_is_found_and_reaches_a_command_and_a_metric() {
     lists_name_the_serving_host(&site);
     command_and_metric_follow_the_status(&site);
     backups_that_stay_behind_are_noticed(&site);
+    interrupted_restores_are_named_and_can_be_given_up(&site);
     missing_node_is_added_by_the_remedy(&site);
+}
+
+fn interrupted_restores_are_named_and_can_be_given_up(site: &Site) {
+    site.add_disk(B, "original");
+    site.run(B, "mkdir /once && sealblk backup create original /once");
+    let remedy = || {
+        let status = site.status(B);
+        let mut remarks = status["remarks"].as_array().unwrap().iter();
+        let remark = remarks.find(|remark| remark["subject"] == "disk half")?;
+        Some(remark["remedy"].as_str().unwrap().to_owned())
+    };
+    for place in ["--no-copies", "--copies 3"] {
+        let restore = format!("sealblk backup restore original /once --name half {place}");
+        let mut kills = 0;
+        while remedy().is_none() {
+            kills += 1;
+            assert!(site.hosts[B].is_killed_at("fsync", kills, &restore));
+        }
+        site.run(B, remedy().unwrap().split('`').nth(1).unwrap());
+        assert_eq!(remedy(), None);
+        assert_eq!(site.status(B)["disks"]["in_site"], 2);
+    }
 }
 
 fn upkeep_is_confined(site: &Site) {

@@ -32,7 +32,9 @@ pub use filling::{Bookmark, Filling};
 pub use find::{BackupRef, Found, archives_of, find, find_even_unfinished};
 pub use home::{is_deleted, schedule_of_host};
 pub use mounts::check_mounted;
-pub use restore::{RestoredCopies, RestoredVolume, restore_copies, restore_folder};
+pub use restore::{
+    RestoredCopies, RestoredVolume, UnfinishedRestore, restore_copies, restore_folder, unfinished_restores,
+};
 pub use schedule::{
     Days, FreezeCommands, NightlyJob, Schedule, ScheduledDisk, ScheduledExpiry, ScheduledTarget, Surplus,
 };

@@ -50,7 +50,7 @@ pub fn restore_folder(
         return Err(refusal("it exists already, and a restore overwrites nothing".to_owned()));
     }
     let Some(name) = dir.file_name() else { return Err(refusal("name a new directory".to_owned())) };
-    let draft = dir.with_file_name(format!(".{}.restoring", name.display()));
+    let draft = dir.with_file_name(format!(".{}{UNFINISHED}", name.display()));
     let mut journal = Journal::of_draft(backup, &draft, &key)?;
     let volume = Handle::of_folder(draft.clone(), VolumeOptions::default()).with_key(Some(key));
     let mut filling = filling_of(backup, &volume, on_damage, dir)?;
@@ -68,6 +68,30 @@ pub fn restore_folder(
     move_durably(&draft, dir).map_err(|error| refusal(error.to_string()))?;
     filling.end();
     Ok(lost)
+}
+
+/// A restore that runs, or was interrupted.
+pub struct UnfinishedRestore {
+    /// The name that the volume is to get.
+    pub name: String,
+    /// The command that deletes what is restored so far.
+    pub removal: String,
+}
+
+/// Finds the unfinished restores whose volumes or journals are in a directory.
+pub fn unfinished_restores(dir: &Path) -> Vec<UnfinishedRestore> {
+    let restore_at = |path: PathBuf| {
+        let name = path.file_name()?.to_str()?.strip_prefix('.')?.strip_suffix(UNFINISHED)?;
+        let name: DiskName = name.parse().ok()?;
+        if path.is_dir() {
+            return Some(UnfinishedRestore { name: name.to_string(), removal: format!("rm -r {}", path.display()) });
+        }
+        let record: Record = serde_json::from_slice(&fs::read(&path).ok()?).ok()?;
+        let removal = format!("sealblk volume delete {}; rm {}", record.volume, path.display());
+        Some(UnfinishedRestore { name: name.to_string(), removal })
+    };
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.filter_map(|entry| restore_at(entry.path())).collect()
 }
 
 fn is_full(error: &io::Error) -> bool {
@@ -123,7 +147,7 @@ pub fn restore_copies(
 ) -> Result<RestoredVolume, ManagerError> {
     let Some(key) = options.load_key(None)? else { return Err(ManagerError::usage("give the disk's key with --key")) };
     backup.manifest.check_key(&key)?;
-    let path = options.root().join(format!(".{}.restoring", copies.name));
+    let path = options.root().join(format!(".{}{UNFINISHED}", copies.name));
     let mut journal = match Journal::of_interrupted_copies(&path, backup, options)? {
         Some(journal) => journal,
         None => create_unnamed(backup, copies, &path, options)?,
@@ -264,3 +288,6 @@ pub(super) fn sector_size(backup: &Backup<'_>) -> Result<SectorSize, ManagerErro
     let size = SectorSize::try_from(backup.manifest.disk.sector_size_bytes);
     size.map_err(|error| ManagerError::Volume(error.into()))
 }
+
+/// The suffix of the hidden draft or journal of a restore.
+const UNFINISHED: &str = ".restoring";
