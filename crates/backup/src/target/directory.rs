@@ -197,18 +197,21 @@ impl Objects for Directory {
 
     fn delete(&self, name: &str) -> Result<(), BackupError> {
         let failed = |error: io::Error| self.failed(&format!("cannot delete {name}"), error);
-        match rustix::fs::unlinkat(&self.top, name, AtFlags::empty()).map_err(io::Error::from) {
-            Ok(()) => {}
-            Err(error) if is_absence(&error) => return Ok(()),
-            Err(error) => return Err(failed(error)),
-        }
-        // After a power cut, a deleted backup must not come back without its pieces.
-        if let Some((directory, _)) = name.rsplit_once('/')
-            && directory.ends_with("/backups")
+        if let Err(error) = rustix::fs::unlinkat(&self.top, name, AtFlags::empty()).map_err(io::Error::from)
+            && !is_absence(&error)
         {
-            open_directory(self.top.as_fd(), directory).and_then(|opened| sync_directory(&opened)).map_err(failed)?;
+            return Err(failed(error));
         }
-        Ok(())
+        // After a power cut, a deleted backup must not come back without its pieces, and neither must a retired key. A command
+        // that was killed may have deleted the file.
+        let Some((directory, _)) = name.rsplit_once('/') else { return Ok(()) };
+        if !directory.ends_with("/backups") && !directory.ends_with("/keys") {
+            return Ok(());
+        }
+        match open_directory(self.top.as_fd(), directory) {
+            Err(error) if is_absence(&error) => Ok(()),
+            opened => opened.and_then(|opened| sync_directory(&opened)).map_err(failed),
+        }
     }
 
     fn tidy(&self, directory: &str, end: &str) {

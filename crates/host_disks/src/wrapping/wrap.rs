@@ -11,7 +11,8 @@ use crate::files::key_in;
 use crate::{DiskError, Host, crash};
 use backup::{Archive, Manifest, Target, TargetPlace, key_objects};
 use crypto::xts::XtsKey;
-use keys::ring::KeyRing;
+use keys::ring::{KeyRing, without_links};
+use manager::durable::sync_folder_of;
 use manager::installed::{self, DiskFile};
 use manager::operations::backup::Schedule;
 use manager::wrapped_keys::{self, WrappedKeys, archive, folder};
@@ -41,6 +42,11 @@ pub fn wrap_all(host: &Host) -> Result<Wrapped, DiskError> {
     let ledger = Ledger::of(&host.root);
     let id = pass.ring.id();
     let is_rotating = !pass.ring.earlier.is_empty();
+    if is_rotating {
+        // A command that was killed may have written the present key, which is then not durable yet.
+        let file = without_links(&pass.ring.file);
+        sync_folder_of(&file).map_err(not_opened(&file))?;
+    }
 
     pass.wrap_keys_of_disks();
     // Only a rotation has to wait for these. A key that is in no record does not depend on the earlier wrapping key.

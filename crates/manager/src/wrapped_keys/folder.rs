@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use super::{Unwrapped, is_in_cluster, ring_of};
-use crate::durable::{move_durably, remove_durably};
+use crate::durable::{move_durably, remove_durably, sync_folder_of};
 use crate::{Handle, ManagerError, VolumeOptions};
 use crypto::xts::XtsKey;
 use disk_format::{Cipher, WRAPPED_KEY_FILE};
@@ -42,7 +42,12 @@ pub fn get(ring: &KeyRing, dir: &Path) -> Result<Option<Unwrapped>, ManagerError
 pub fn rewrap(ring: &KeyRing, dir: &Path) -> Result<(), ManagerError> {
     match get_unless_foreign(ring, dir)? {
         Some(found) if found.is_outdated => put(ring, dir, &found.key, found.serial.as_deref()),
-        _ => Ok(()),
+        // A command that was killed may have written the record, which is then not durable yet.
+        Some(_) => {
+            let path = dir.join(WRAPPED_KEY_FILE);
+            sync_folder_of(&path).map_err(|source| ManagerError::Open { path, source })
+        }
+        None => Ok(()),
     }
 }
 
