@@ -39,6 +39,8 @@ fn interrupted_restores_are_named_and_can_be_given_up(site: &Site) {
         let remark = remarks.find(|remark| remark["subject"] == "disk half")?;
         Some(remark["remedy"].as_str().unwrap().to_owned())
     };
+    let in_site = || site.status(B)["disks"]["in_site"].clone();
+    let before = in_site();
     for place in ["--no-copies", "--copies 3"] {
         let restore = format!("sealblk backup restore original /once --name half {place}");
         let mut kills = 0;
@@ -48,7 +50,7 @@ fn interrupted_restores_are_named_and_can_be_given_up(site: &Site) {
         }
         site.run(B, remedy().unwrap().split('`').nth(1).unwrap());
         assert_eq!(remedy(), None);
-        assert_eq!(site.status(B)["disks"]["in_site"], 2);
+        assert_eq!(in_site(), before);
     }
 }
 
