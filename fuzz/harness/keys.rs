@@ -5,8 +5,10 @@ use std::path::Path;
 
 use super::cluster::error::PvcName;
 use super::cluster::session::secret_of_answer;
+use super::locked::{self, LockedFile};
 use super::names::{KEY_FIELD, Namespace, ObjectName};
 use super::{KeyOrigin, manifest, namespace_keys, secret, volume_key};
+use crypto::xts::XtsKey;
 use process::alloc::Wiping;
 
 /// Opens `bytes` as a key file and as an API server's answer. Accepts them if they hold a key or name a Secret. Asserts
@@ -21,7 +23,14 @@ pub fn open(bytes: &[u8]) -> bool {
         assert!(key.bytes() == unwrapped.bytes(), "a Secret holds two keys");
     }
     let is_file = key.is_some() || unwrapped.is_some() || namespace.is_some();
-    is_file | is_answer(bytes).unwrap_or(false)
+    is_file | is_locked(bytes) | is_answer(bytes).unwrap_or(false)
+}
+
+/// Opens `bytes` as a locked file, and as the recovery file of a host key.
+fn is_locked(bytes: &[u8]) -> bool {
+    let host_key = XtsKey::from_bytes(&Vec::from_iter(0..64)).expect("a good key");
+    let plain = checked(LockedFile::parse(bytes)).and_then(|file| checked(file.open_with(&host_key)));
+    plain.is_some() | locked::key_in_text(bytes).is_some()
 }
 
 fn is_answer(bytes: &[u8]) -> Option<bool> {

@@ -97,6 +97,8 @@ pub enum CliError {
     Source(#[from] SourceError),
     #[error(transparent)]
     Key(#[from] KeyError),
+    #[error("the recovery key was not handed out, so nothing was changed: {0}")]
+    RecoveryNotPrinted(#[source] Box<CliError>),
     #[error(transparent)]
     ClusterCommand(#[from] cluster::CommandError),
     #[error(transparent)]

@@ -1,6 +1,8 @@
-//! `sealblk key`: a host's wrapping key, new keys as Secret manifests, and the keys of a Kubernetes namespace.
+//! `sealblk key`: a host's wrapping key and its lock, new keys as Secret manifests, and the keys of a Kubernetes namespace.
 
+mod lock;
 mod rotate;
+mod watch;
 pub(super) mod wrapping;
 
 use std::fs::{self, File, OpenOptions};
@@ -10,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 
+use super::disk::host::this_host;
 use super::key_args::ClusterArgs;
 use super::{CliError, cluster, output, usage};
 use keys::generate::{self, KeyRequest, Namespace, PvcLabel};
@@ -27,6 +30,16 @@ pub enum KeyCommand {
     /// Wrap the keys that this host's disks and their backups lack. That also happens each night
     #[command(after_help = usage::examples(wrapping::WRAP_EXAMPLES))]
     Wrap,
+    /// Keep this host's keys off its drive: encrypt them under a host key that a TPM, a Tang server or a program seals
+    Lock(lock::LockArgs),
+    /// Open the host key of a locked host, which also happens at each boot
+    Unlock(lock::UnlockArgs),
+    /// Open the host key, and check its seal each day. The service sealblk-unlock runs this
+    #[command(hide = true)]
+    Watch,
+    /// Lend their keys to the disks of a locked host that have a user of their own. The services of disks run this
+    #[command(hide = true)]
+    Lend,
     /// Create a volume key, and a namespace key unless one is given, as Secret manifests
     Generate(GenerateArgs),
     /// Rotate the key of a namespace, and wrap the namespace's volume keys with the new key
@@ -64,6 +77,10 @@ const GENERATE_EXAMPLES: &str = "  \
       kubectl create -f -";
 
 impl KeyCommand {
+    pub fn is_daemon(&self) -> bool {
+        matches!(self, KeyCommand::Watch)
+    }
+
     /// Whether the command works on the targets of this host's backups.
     pub fn reaches_targets(&self) -> bool {
         matches!(self, KeyCommand::Save(_) | KeyCommand::Load(_) | KeyCommand::Rotate(_) | KeyCommand::Wrap)
@@ -77,6 +94,10 @@ pub fn run(command: KeyCommand) -> Result<(), CliError> {
         KeyCommand::Load(args) => wrapping::load(&args),
         KeyCommand::Rotate(args) => rotate::run(&args),
         KeyCommand::Wrap => wrapping::wrap(),
+        KeyCommand::Lock(args) => lock::lock(&args),
+        KeyCommand::Unlock(args) => lock::unlock(&args),
+        KeyCommand::Watch => watch::run(),
+        KeyCommand::Lend => Ok(host_disks::lock::lend(&this_host().root)?),
         KeyCommand::Generate(args) => generate(args),
         KeyCommand::RotateNamespace(args) => cluster::rotate_keys(args),
         KeyCommand::Verify(args) => cluster::verify_keys(args),
@@ -95,13 +116,16 @@ fn generate(args: GenerateArgs) -> Result<(), CliError> {
         KeyRequest { namespace: args.namespace, pvc: args.pvc, namespace_keys, wrapped_only: args.wrapped_only };
     let manifest = generate::generate(&request)?;
     match &args.output {
-        Some(path) => write_new(path, &manifest).map_err(|source| CliError::KeyFile { path: path.clone(), source }),
+        Some(path) => {
+            let stored = host_disks::lock::stored_form(&this_host().root, path, manifest.as_bytes())?;
+            write_new(path, &stored).map_err(|source| CliError::KeyFile { path: path.clone(), source })
+        }
         None => output::print(&manifest),
     }
 }
 
 /// Writes a manifest durably to a new file that only its owner can read. Leaves no file behind if that fails.
-fn write_new(path: &Path, manifest: &str) -> io::Result<()> {
+fn write_new(path: &Path, manifest: &[u8]) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     let written = write_durably(&mut file, path, manifest);
     if written.is_err() {
@@ -110,8 +134,8 @@ fn write_new(path: &Path, manifest: &str) -> io::Result<()> {
     written
 }
 
-fn write_durably(file: &mut File, path: &Path, manifest: &str) -> io::Result<()> {
-    file.write_all(manifest.as_bytes())?;
+fn write_durably(file: &mut File, path: &Path, manifest: &[u8]) -> io::Result<()> {
+    file.write_all(manifest)?;
     file.sync_all()?;
     // After a power cut a volume must not be there without its key. But a user may write to a folder, and not read it.
     let folder = std::path::absolute(path)?.with_file_name("");

@@ -155,6 +155,7 @@ impl Command {
             Command::Replica(args) => args.is_daemon(),
             Command::Tls(command) => command.is_daemon(),
             Command::Site(command) => command.is_daemon(),
+            Command::Key(command) => command.is_daemon(),
             _ => false,
         }
     }

@@ -3,7 +3,7 @@
 //! | module | contents |
 //! | --- | --- |
 //! | this one | asks everything at once, within one time limit |
-//! | `host`, `backups`, `site`, `keys`, `plain_keys`, `etcd`, `other_hosts` | the figures and the problems in each answer |
+//! | `host`, `backups`, `site`, `keys`, `lock`, `etcd`, `other_hosts` | the figures and the problems in each answer |
 //! | `findings` | what one host has found, as it travels to another |
 //! | `report` | the result, for people and as JSON |
 //! | `record` | the result for the exporter, and for the command `on-status` |
@@ -13,8 +13,8 @@ mod etcd;
 mod findings;
 mod host;
 mod keys;
+mod lock;
 mod other_hosts;
-mod plain_keys;
 mod record;
 pub(super) mod report;
 mod site;

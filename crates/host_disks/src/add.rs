@@ -271,7 +271,7 @@ impl<'a> Addition<'a> {
 
     fn create_key_and_volume(&self) -> Result<(), DiskError> {
         if let KeyPlan::New(key) = &self.key {
-            write_key(&self.host.root.key_file(&self.request.name), key)?;
+            write_key(&self.host.root, &self.host.root.key_file(&self.request.name), key)?;
         }
         crash::point();
         match &self.parent {

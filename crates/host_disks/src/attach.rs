@@ -139,7 +139,7 @@ impl<'a> Attachment<'a> {
         check_key(volume, key.as_ref().map(|key| &key.key))?;
 
         if let Some(key) = &key {
-            key.write_file()?;
+            key.write_file(&self.host.root)?;
         }
         let started = self.write_settings_and_start(volume, key.as_ref(), wrapped_keys);
         if started.is_err()

@@ -68,7 +68,7 @@ fn install(host: &Host, request: &AttachRequest, name: &DiskName, dir: &Path) ->
         (None, None) => return Err(no_key(NoWrappedKey::NoWrappingKey)),
     };
     Volume::elsewhere(superblock, key.as_ref().map(|key| &key.key)).map_err(ManagerError::from)?;
-    key.iter().try_for_each(DiskKey::write_file)?;
+    key.iter().try_for_each(|key| key.write_file(&host.root))?;
     let settings = NewSettings {
         name,
         place: Place::Folder(dir.to_owned()),

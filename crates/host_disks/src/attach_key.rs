@@ -7,7 +7,7 @@ use uuid::Uuid;
 use crate::attach::{AttachRefusal, NoWrappedKey};
 use crate::error::not_changed;
 use crate::files::{is_key_in_file, is_taken, remove_file, source_of};
-use crate::{DiskError, Host, crash};
+use crate::{DiskError, Host, Root, crash, lock};
 use block_io::replace::replace;
 use crypto::xts::XtsKey;
 use keys::KeySource;
@@ -74,13 +74,14 @@ impl DiskKey {
     }
 
     /// Writes the key file, if the key has none yet. The file appears whole or not at all.
-    pub fn write_file(&self) -> Result<(), DiskError> {
+    pub fn write_file(&self, root: &Root) -> Result<(), DiskError> {
         let Some(file) = &self.new_file else { return Ok(()) };
         let manifest = manifest_of(&self.key, &KeyRequest::default())?;
+        let stored = lock::stored_form(root, file, manifest.as_bytes())?;
         let dir = file.parent().unwrap_or(file);
         let name = file.file_name().unwrap_or_default().to_string_lossy();
         crash::point();
-        replace(dir, &name, manifest.as_bytes()).map_err(|error| not_changed(file)(error.into_parts().1))
+        replace(dir, &name, &stored).map_err(|error| not_changed(file)(error.into_parts().1))
     }
 
     /// Removes the file that [`write_file`](Self::write_file) has made.

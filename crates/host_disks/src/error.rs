@@ -10,6 +10,7 @@ use crate::attach::AttachRefusal;
 use crate::choose_nodes::PlacementRefusal;
 use crate::hidden::Obstacle;
 use crate::journal::CommandLine;
+use crate::lock::LockError;
 use crate::rekey::RekeyRefusal;
 use crate::remove::RemoveRefusal;
 use crate::rename::RenameRefusal;
@@ -34,6 +35,8 @@ pub enum DiskError {
     NoServices(#[from] NoServices),
     #[error(transparent)]
     Wrapping(#[from] WrappingError),
+    #[error(transparent)]
+    Lock(#[from] LockError),
     #[error(transparent)]
     Service(#[from] ServiceError),
 

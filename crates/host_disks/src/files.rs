@@ -9,7 +9,7 @@ use std::path::Path;
 use uuid::Uuid;
 
 use crate::error::{UsageError, not_changed};
-use crate::{DiskError, crash};
+use crate::{DiskError, Root, crash, lock};
 use block_io::replace::OWNER_ONLY;
 use crypto::derive::key_check;
 use crypto::xts::XtsKey;
@@ -41,12 +41,12 @@ pub fn are_links_of_one_file(one: &Path, other: &Path) -> bool {
 }
 
 /// Writes a file that does not exist yet. After an error there is no new file.
-pub fn write_new(path: &Path, text: &str, mode: u32) -> io::Result<()> {
+pub fn write_new(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     crash::point();
     let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
     crash::point();
     let mut write = || {
-        file.write_all(text.as_bytes())?;
+        file.write_all(content)?;
         file.sync_all()?;
         sync_folder_of(path)
     };
@@ -92,9 +92,15 @@ pub fn change_settings(file: &Path, changes: &[Change]) -> Result<(), DiskError>
 }
 
 /// Writes a key to a new file that only its owner can read.
-pub fn write_key(file: &Path, key: &XtsKey) -> Result<(), DiskError> {
+pub fn write_key(root: &Root, file: &Path, key: &XtsKey) -> Result<(), DiskError> {
     let manifest = manifest_of(key, &KeyRequest::default())?;
-    write_new(file, &manifest, OWNER_ONLY).map_err(|source| DiskError::KeyFile { path: file.to_owned(), source })
+    write_key_file(root, file, manifest.as_bytes())
+}
+
+/// As [`write_key`], for the plain content of a key file.
+pub fn write_key_file(root: &Root, file: &Path, plain: &[u8]) -> Result<(), DiskError> {
+    let stored = lock::stored_form(root, file, plain)?;
+    write_new(file, &stored, OWNER_ONLY).map_err(|source| DiskError::KeyFile { path: file.to_owned(), source })
 }
 
 /// The key in a file. `None` if the file cannot be read.

@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use crate::creation::Creation;
 use crate::error::{not_changed, not_opened};
 use crate::files::{is_taken, remove_file};
+use crate::lock::KeysInUse;
 use crate::rekey::Rekey;
 use crate::rename::Rename;
 use crate::{DiskError, Root, crash};
@@ -51,18 +52,23 @@ impl Journal<'_> {
 
     /// Finds the change that involves a disk's name, as its old name or as its new one.
     pub fn change_of(&self, name: &DiskName) -> Result<Option<Unfinished>, DiskError> {
+        Ok(self.changes()?.into_iter().find(|change| change.names().contains(&name)))
+    }
+
+    fn changes(&self) -> Result<Vec<Unfinished>, DiskError> {
+        let mut changes = Vec::new();
         for file in all_files(&self.root.journal())? {
-            if file.extension() != Some(CHANGE.as_ref()) {
-                continue;
-            }
-            // The file is missing if another command has just ended.
-            if let Some(change) = read::<Unfinished>(&file).map_err(not_opened(&file))?
-                && change.names().contains(&name)
-            {
-                return Ok(Some(change));
+            if file.extension() == Some(CHANGE.as_ref()) {
+                // The file is missing if another command has just ended.
+                changes.extend(read::<Unfinished>(&file).map_err(not_opened(&file))?);
             }
         }
-        Ok(None)
+        Ok(changes)
+    }
+
+    /// Fails if a change of any disk is unfinished.
+    pub fn check_no_changes(&self) -> Result<(), DiskError> {
+        self.changes()?.first().map_or(Ok(()), |change| Err(change.in_the_way()))
     }
 
     /// Fails if an unfinished change involves a disk's name.
@@ -197,6 +203,7 @@ impl fmt::Display for CommandLine {
 /// A lock that keeps other commands from changing a disk of this name, until it is dropped or this process ends.
 pub struct NameLock {
     _file: File,
+    _keys: KeysInUse,
 }
 
 impl NameLock {
@@ -209,8 +216,9 @@ impl NameLock {
             File::create(&path)
         };
         let file = open().map_err(not_changed(&path))?;
+        let keys = KeysInUse::share(root).map_err(not_changed(&locks))?;
         match file.try_lock() {
-            Ok(()) => Ok(NameLock { _file: file }),
+            Ok(()) => Ok(NameLock { _file: file, _keys: keys }),
             Err(TryLockError::WouldBlock) => Err(DiskError::Busy { name: name.clone() }),
             Err(TryLockError::Error(source)) => Err(not_opened(&path)(source)),
         }

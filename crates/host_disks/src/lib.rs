@@ -12,6 +12,7 @@
 //! | [`add`], [`restore`] | a new disk: empty, from an origin, or from a backup |
 //! | [`attach`], `attach_folder`, [`detach`] | brings an existing volume to this host, and takes a replicated one off |
 //! | [`wrapping`] | the wrapping key: how it is saved, loaded and rotated |
+//! | [`lock`] | the host key, under which all key files are locked |
 //! | [`remove`], [`rename`], [`rekey`] | the other commands |
 //! | [`journal`], `creation` | the records of unfinished commands, and the lock of a disk's name |
 //! | [`host`], [`root`], [`systemd`] | the disks, the paths and the services of a host |
@@ -37,6 +38,7 @@ mod files;
 pub mod hidden;
 pub mod host;
 pub mod journal;
+pub mod lock;
 pub mod mounts;
 pub mod new_settings;
 pub mod rekey;

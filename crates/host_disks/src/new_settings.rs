@@ -43,7 +43,7 @@ impl NewSettings<'_> {
         let file = host.root.disk_file(self.name);
         let mut text = self.text(&host.root)?;
         text.extend(more.iter().map(Change::line));
-        write_new(&file, &text, 0o644).map_err(not_opened(&file))?;
+        write_new(&file, text.as_bytes(), 0o644).map_err(not_opened(&file))?;
         let check = || hidden::check(&file, &settings::read(&file)?, &host.service(self.name));
         if let Err(error) = check() {
             let _ = fs::remove_file(&file);

@@ -284,7 +284,7 @@ impl Rekey {
 
     fn make_clone(&mut self, old: &OldDisk<'_>, caller: &dyn Caller) -> Result<(), DiskError> {
         old.host.service(&self.name).disable_and_stop()?;
-        self.keys.generate(&old.disk)?;
+        self.keys.generate(&old.host.root, &old.disk)?;
         crash::point();
         Ok(self.volume.make_clone(&old.volume, &mut *caller.progress())?)
     }

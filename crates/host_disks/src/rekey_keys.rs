@@ -14,7 +14,7 @@ use uuid::Uuid;
 use crate::error::not_changed;
 use crate::files::{is_taken, link, move_file, remove_file, write_key};
 use crate::host::{has_key_file, may_need_key_file};
-use crate::{DiskError, crash};
+use crate::{DiskError, Root, crash};
 use keys::generate::new_volume_key;
 use manager::installed::DiskFile;
 use manager::operations::rekey::short;
@@ -56,8 +56,8 @@ impl KeyFiles {
 
     /// Writes the new key durably. It gets the owner and the permissions of the old key, as the disk's service may run
     /// as a user of its own.
-    pub fn generate(&self, disk: &DiskFile) -> Result<(), DiskError> {
-        write_key(&self.draft, &new_volume_key()?)?;
+    pub fn generate(&self, root: &Root, disk: &DiskFile) -> Result<(), DiskError> {
+        write_key(root, &self.draft, &new_volume_key()?)?;
         let Some(old_key) = disk.key_file() else { return Ok(()) };
         crash::point();
         copy_owner_and_permissions(&old_key, &self.draft).map_err(not_changed(&self.draft))

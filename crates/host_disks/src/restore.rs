@@ -4,9 +4,7 @@
 //! the volume, so that no service ever serves half a restore. Once the volume is whole, the journal's record lets the
 //! same restore go on from there.
 
-use std::fs::{self, File, OpenOptions};
-use std::io;
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::thread;
 
@@ -18,12 +16,11 @@ use crate::creation::{Creation, Found};
 use crate::error::{Remedy, UsageError, not_opened};
 use crate::files::{
     check_socket_name, is_empty_file, is_key_in_file, is_taken, move_file, opens_folder, remove_file, source_of,
-    write_key,
+    write_key, write_key_file,
 };
 use crate::journal::NameLock;
 use crate::new_settings::{NewSettings, absolute_source};
-use crate::{DiskError, Host, crash};
-use block_io::replace::OWNER_ONLY;
+use crate::{DiskError, Host};
 use crypto::xts::XtsKey;
 use keys::KeySource;
 use manager::VolumeOptions;
@@ -172,12 +169,11 @@ fn install_key(host: &Host, name: &DiskName, source: Option<&Path>, key: &XtsKey
         return Err(name_taken(name, file));
     }
     let draft = file.with_extension("restoring");
+    remove_file(&draft)?;
     match source {
-        Some(source) => copy_privately(source, &draft).map_err(not_opened(&draft))?,
-        None => {
-            remove_file(&draft)?;
-            write_key(&draft, key)?;
-        }
+        Some(source) if source.is_file() => write_key_file(&host.root, &draft, &keys::read_plain(source)?)?,
+        Some(_) => return Err(UsageError::KeyOfRestore.into()),
+        None => write_key(&host.root, &draft, key)?,
     }
     if !is_key_in_file(key, &draft) {
         let _ = fs::remove_file(&draft);
@@ -185,15 +181,6 @@ fn install_key(host: &Host, name: &DiskName, source: Option<&Path>, key: &XtsKey
     }
     move_file(&draft, &file).map_err(not_opened(&file))?;
     Ok(file)
-}
-
-fn copy_privately(from: &Path, to: &Path) -> io::Result<()> {
-    crash::point();
-    let mut copy = OpenOptions::new().write(true).create(true).truncate(true).mode(OWNER_ONLY).open(to)?;
-    if from.is_file() {
-        io::copy(&mut File::open(from)?, &mut copy)?;
-    }
-    copy.sync_all()
 }
 
 fn name_taken(name: &DiskName, path: PathBuf) -> DiskError {

@@ -18,6 +18,11 @@ impl Root {
         Root(dir.into())
     }
 
+    /// The folder with all settings and keys.
+    pub fn settings(&self) -> PathBuf {
+        self.below("/etc/sealblk")
+    }
+
     /// The folder with the settings files of the disks.
     pub fn disks(&self) -> PathBuf {
         self.below(DISKS)
@@ -41,6 +46,11 @@ impl Root {
     /// The usual file of the wrapping key.
     pub fn wrapping_key(&self) -> PathBuf {
         self.below("/etc/sealblk/wrapping-key.yaml")
+    }
+
+    /// The file with the key of the site's authority.
+    pub fn authority_key(&self) -> PathBuf {
+        self.below("/etc/sealblk/authority/ca-key.pem")
     }
 
     /// The folder with the volumes that have no copies.
@@ -106,7 +116,12 @@ impl Root {
 
     /// The link by which a disk gets its block device at each boot.
     pub fn map_at_boot(&self, name: &str) -> PathBuf {
-        self.below(UNITS).join(format!("multi-user.target.wants/sealblk-map@{name}.service"))
+        self.at_boot(&format!("sealblk-map@{name}"))
+    }
+
+    /// The link by which a service starts at each boot.
+    pub fn at_boot(&self, service: &str) -> PathBuf {
+        self.below(UNITS).join(format!("multi-user.target.wants/{service}.service"))
     }
 
     /// The folder of the [journal](crate::journal).

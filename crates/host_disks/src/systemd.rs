@@ -95,6 +95,10 @@ impl Service {
         self.order(Order::Start)
     }
 
+    pub fn start(&self) -> Result<(), ServiceError> {
+        self.order(Order::Start)
+    }
+
     /// Starts the service, and does not wait until it is ready.
     pub fn start_in_background(&self) -> Result<(), ServiceError> {
         self.order(Order::StartInBackground)

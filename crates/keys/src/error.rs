@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::cluster::ClusterError;
+use super::locked::Shut;
 use super::names::{NameError, Namespace, ObjectName};
 use cluster_names::WithoutCluster;
 use crypto::LockedError;
@@ -36,6 +37,8 @@ pub enum SourceError {
 pub enum KeyError {
     #[error("cannot read key file {}: {source}: check its path and permissions", .path.display())]
     Read { path: PathBuf, source: io::Error },
+    #[error("key file {} is locked, and {reason}", .path.display())]
+    Locked { path: PathBuf, reason: Shut },
     #[error("key file {} is larger than a Secret can be: check its path", .path.display())]
     TooLarge { path: PathBuf },
     #[error(

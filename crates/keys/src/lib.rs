@@ -1,7 +1,7 @@
 //! Reads the key that a source on the command line names, and makes new ones.
 //!
 //! A source is a file with 64 raw bytes, a file with a Kubernetes Secret manifest in the format of StorageOS
-//! ([`secret`]), or a Secret in a cluster, read through the API server ([`cluster`]). All memory that the key passes
+//! ([`secret`]), either of them [`locked`], or a Secret in a cluster, read through the API server ([`cluster`]). All memory that the key passes
 //! through is wiped when it is freed ([`alloc`](process::alloc)); one copy remains, in the locked pages of the
 //! [`XtsKey`].
 //!
@@ -15,6 +15,7 @@ mod error;
 #[path = "../../../fuzz/harness/keys.rs"]
 pub mod fuzz;
 pub mod generate;
+pub mod locked;
 pub mod manifest;
 pub mod names;
 pub mod protection;
@@ -91,13 +92,13 @@ impl KeySource {
     /// The volume key of a file. The caller holds a [`Wiping`] guard.
     fn read_volume_key(&self, namespace_keys: Option<&NamespaceKeys>) -> Result<XtsKey, KeyError> {
         let KeySource::File(path) = self else { return Err(SourceError::NoPath.into()) };
-        volume_key(path, &read(path)?, namespace_keys)
+        volume_key(path, &read_plain(path)?, namespace_keys)
     }
 
     /// The namespace's keys of a file. The caller holds a [`Wiping`] guard.
     fn read_namespace_keys(&self) -> Result<NamespaceKeys, KeyError> {
         let KeySource::File(path) = self else { return Err(SourceError::NoPath.into()) };
-        self::namespace_keys(path, &read(path)?)
+        self::namespace_keys(path, &read_plain(path)?)
     }
 }
 
@@ -164,6 +165,32 @@ pub fn passed(fields: &HashMap<String, String>) -> Result<(XtsKey, Zeroizing<Vec
 pub fn parse(name: &Path, content: &[u8]) -> Result<XtsKey, KeyError> {
     let _wiping = Wiping::start();
     volume_key(name, content, None)
+}
+
+/// Whether some content has the length of a raw key, of a volume or of a namespace.
+pub fn has_length_of_key(content: &[u8]) -> bool {
+    [secret::VOLUME_KEY_BYTES, secret::NAMESPACE_KEY_BYTES].contains(&content.len())
+}
+
+/// Whether some content is a manifest with the key of a volume or of a namespace in the clear.
+pub fn has_plain_key(content: &[u8]) -> bool {
+    const KIND: &[u8] = b"Secret";
+    let _wiping = Wiping::start();
+    // Most files are not worth parsing.
+    if !process::small_file::as_utf8(content).windows(KIND.len()).any(|window| window == KIND) {
+        return false;
+    }
+    let secrets = manifest::parse(Path::new(""), content, secret::VOLUME_KEY_BYTES).unwrap_or_default();
+    secrets.iter().any(|secret| matches!(secret.field(names::KEY_FIELD), Ok(Some(key)) if has_length_of_key(&key)))
+}
+
+/// Reads a key file, and opens it if it is [locked].
+///
+/// # Errors
+///
+/// [`KeyError`] if the file cannot be read or opened.
+pub fn read_plain(path: &Path) -> Result<Zeroizing<Vec<u8>>, KeyError> {
+    locked::opened(path, read(path)?)
 }
 
 /// The volume key in the content of a file.

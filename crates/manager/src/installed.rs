@@ -141,6 +141,13 @@ impl DiskFile {
         Some(of_service(path))
     }
 
+    /// The file with the key of the namespace, which unwraps the disk's key.
+    pub fn namespace_key_file(&self) -> Option<PathBuf> {
+        let source = settings::value(&self.settings, "namespace-key")?;
+        let path = source.strip_prefix("file:").unwrap_or(source);
+        (!source.starts_with("kubernetes:")).then(|| of_service(path))
+    }
+
     /// Whether some setting has `path` as its value, even one with a misspelt name.
     pub fn mentions(&self, path: &Path) -> bool {
         self.settings.values().any(|setting| {

@@ -11,7 +11,9 @@ use crate::files::{self, NewFile, PUBLIC};
 use crate::{SiteError, SiteFiles, SiteNode};
 use block_io::replace::OWNER_ONLY;
 use crypto::xts::XtsKey;
+use host_disks::lock;
 use keys::generate::{new_volume_key, wrapping_key_manifest};
+use process::small_file;
 use tls::TlsPaths;
 use tls::authority::{Authority, Life};
 use tls::certificate::Certificate;
@@ -63,8 +65,8 @@ impl NodeCertificate {
 impl SiteKeys {
     /// Reads the keys of this host.
     pub fn read(files: &SiteFiles, authority: &Authority) -> Result<SiteKeys, SiteError> {
-        manager::wrapped_keys::load_ring(&files.wrapping_key())?;
-        Ok(SiteKeys { authority_key: authority.key(), wrapping_key: files::read_present(&files.wrapping_key())? })
+        let ring = manager::wrapped_keys::load_ring(&files.wrapping_key())?;
+        Ok(SiteKeys { authority_key: authority.key(), wrapping_key: wrapping_key_manifest(&ring.present)? })
     }
 
     /// The wrapping key itself.
@@ -78,7 +80,7 @@ impl SiteKeys {
             write_authority(files, &Authority::from_pem(authority_certificate, &self.authority_key)?)?;
         }
         if !files::exists(&files.wrapping_key())? {
-            files::write(&files.wrapping_key(), &self.wrapping_key, OWNER_ONLY, None)?;
+            write_key(files, &files.wrapping_key(), &self.wrapping_key)?;
         }
         Ok(())
     }
@@ -89,7 +91,7 @@ pub(crate) fn create_missing_keys(files: &SiteFiles) -> Result<(), SiteError> {
     create_missing_authority(files)?;
     if !files::exists(&files.wrapping_key())? {
         let manifest = wrapping_key_manifest(&new_volume_key()?)?;
-        files::write(&files.wrapping_key(), &manifest, OWNER_ONLY, None)?;
+        write_key(files, &files.wrapping_key(), &manifest)?;
     }
     Ok(())
 }
@@ -122,22 +124,32 @@ pub(crate) fn certificate_of(authority: &Authority) -> Certificate {
 }
 
 pub(crate) fn read_authority(files: &SiteFiles) -> Result<Authority, SiteError> {
-    let dir = files.authority();
-    let file = dir.join(AUTHORITY_KEY);
-    let Some(key) = files::read(&file)? else { return Err(SiteError::NoAuthority { file }) };
-    Ok(Authority::from_pem(&files::read_present(&dir.join(AUTHORITY))?, &key)?)
+    let file = files.root.authority_key();
+    if !files::exists(&file)? {
+        return Err(SiteError::NoAuthority { file });
+    }
+    let key = small_file::as_utf8(&keys::read_plain(&file)?);
+    let certificate = files::read_present(&files.authority().join(AUTHORITY))?;
+    Ok(Authority::from_pem(&certificate, str::from_utf8(&key).unwrap_or_default())?)
 }
 
 pub(crate) fn has_authority(files: &SiteFiles) -> Result<bool, SiteError> {
-    files::exists(&files.authority().join(AUTHORITY_KEY))
+    files::exists(&files.root.authority_key())
 }
 
 /// Writes the key last, so that an authority with a key is whole.
 pub(crate) fn write_authority(files: &SiteFiles, authority: &Authority) -> Result<(), SiteError> {
     let dir = files.authority();
     files::make_folder(&dir, 0o700)?;
+    let file = files.root.authority_key();
+    // This fails on a host whose keys are shut, which must keep the certificate of its key.
+    let key = lock::stored_form(&files.root, &file, authority.key().as_bytes())?;
     files::write(&dir.join(AUTHORITY), authority.certificate(), PUBLIC, None)?;
-    files::write(&dir.join(AUTHORITY_KEY), &authority.key(), OWNER_ONLY, None)
+    files::write_bytes(&file, &key, OWNER_ONLY)
+}
+
+fn write_key(files: &SiteFiles, file: &Path, plain: &str) -> Result<(), SiteError> {
+    files::write_bytes(file, &lock::stored_form(&files.root, file, plain.as_bytes())?, OWNER_ONLY)
 }
 
 /// The files of a node's certificate in a folder.
@@ -146,7 +158,6 @@ pub(crate) fn certificate_paths(dir: &Path) -> TlsPaths {
 }
 
 const AUTHORITY: &str = "ca.pem";
-const AUTHORITY_KEY: &str = "ca-key.pem";
 pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
 pub(crate) const AUTHORITY_LIFE: Duration = DAY.saturating_mul(3652);
 const CERTIFICATE_LIFE: Duration = DAY.saturating_mul(365);

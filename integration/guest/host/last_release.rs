@@ -81,7 +81,7 @@ pub fn package_last_release(host: &Host) {
             &releases::file(&format!("deploy/package/scripts/{script}")),
         );
     }
-    host.run(&format!("rm /{UNITS}/sealblk-status.* /{UNITS}/sealblk-keys.service"));
+    host.run(&format!("rm /{UNITS}/sealblk-status.* /{UNITS}/sealblk-keys.service /{UNITS}/*unlock*"));
     for unit in host.run(&format!("ls /{UNITS} | grep '[.]service$'")).lines() {
         host.write(&format!("{UNITS}/{unit}"), &releases::file(&format!("deploy/package/{unit}")));
     }

@@ -6,6 +6,7 @@ mod backups;
 mod copies;
 mod disks;
 mod driver;
+mod key_power_cuts;
 mod kubevirt;
 mod last_release;
 mod libvirt;
@@ -130,7 +131,7 @@ fn package_has_units_manual_and_completions() {
     let units = "sealblk@vm-1.service sealblk-replica.service sealblk-csi.service sealblk-metrics.service \
                  sealblk-upkeep.service sealblk-map@vm-1.service sealblk-backup.service sealblk-backup.timer \
                  sealblk-freeze.socket sealblk-freeze@1.service sealblk-status.service sealblk-status.timer \
-                 sealblk-keys.service";
+                 sealblk-keys.service sealblk-unlock.service run-sealblk.unlocked.mount";
     assert_eq!(host.run(&format!("systemd-analyze verify {units} 2>&1")), "");
     let page = host.run("MANWIDTH=100 man sealblk-serve");
     assert!(page.contains("--socket-group <GROUP>") && page.contains("\n       sealblk serve disk --socket"), "{page}");

@@ -130,6 +130,11 @@ impl Host {
         Path::new("/proc").join(&self.systemd).join("root").join(path)
     }
 
+    /// The folder with all that the host has written to its system's drive. It outlasts a power cut.
+    pub fn drive(&self) -> PathBuf {
+        self.folder.path().join("upper")
+    }
+
     pub fn write(&self, path: &str, text: &str) {
         fs::write(self.path(path), text).unwrap();
     }

@@ -1,10 +1,11 @@
-//! What an earlier release does not know of wrapping keys.
+//! What an earlier release does not know of wrapping keys, and of locked keys.
 
 use std::path::Path;
 
 use super::{Obstacle, Release, Remedy};
 use crate::cli::CliError;
 use crate::cli::disk::host::this_host;
+use host_disks::lock::{self, LockState};
 use host_disks::wrapping;
 use manager::durable::remove_durably;
 use manager::installed::{DISKS, DiskFile, disk_files};
@@ -12,6 +13,14 @@ use manager::{Handle, ManagerError};
 use volume::Volume;
 
 pub(super) fn obstacle(release: Release) -> Option<Obstacle> {
+    let root = this_host().root;
+    if release < SINCE && lock::state(&root) != LockState::Plain {
+        return Some(Obstacle {
+            subject: root.settings().display().to_string(),
+            what: format!("{release} cannot open locked keys"),
+            remedy: Remedy::ByHand("run `sealblk key unlock --for-good`".to_owned()),
+        });
+    }
     let ring = wrapping::ring(&this_host()).ok()??;
     (release < SINCE && !ring.earlier.is_empty()).then(|| Obstacle {
         subject: ring.file.display().to_string(),

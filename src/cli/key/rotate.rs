@@ -96,7 +96,7 @@ fn begin(host: &Host, file: &Path, is_in_site: bool, is_confirmed: bool) -> Resu
     }
     check_can_ask(is_confirmed)?;
     ledger.change(|entries| entries.rotation = Some(id))?;
-    hand_out(file, &key)?;
+    hand_out(host, file, &key)?;
     let question = "The earlier file will stop opening disks and backups. Is the new one stored away from this host?";
     confirm(is_confirmed, question)?;
     Ok(rotate::begin(host, &key)?)

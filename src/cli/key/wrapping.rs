@@ -7,8 +7,8 @@ use clap::Args;
 use crate::cli::disk::host::this_host;
 use crate::cli::{CliError, one_line, output, usage};
 use crypto::xts::XtsKey;
-use host_disks::Host;
 use host_disks::wrapping::{self, Wrapped};
+use host_disks::{DiskError, Host, lock};
 use keys::ring::{KeyId, load_key};
 use site_setup::record::HostRecord;
 use site_setup::{SiteFiles, rotate};
@@ -51,7 +51,7 @@ pub fn save(args: &SaveArgs) -> Result<(), CliError> {
             wrapping::create(&host)?
         }
     };
-    hand_out(&args.file, &ring.present)?;
+    hand_out(&host, &args.file, &ring.present)?;
     into_result(wrapping::wrap_all(&host)?)?;
     if !ring.earlier.is_empty() {
         log::warn!("a rotation has not ended, so keep the earlier file, too: see `sealblk key rotate`");
@@ -115,7 +115,11 @@ pub fn wrap_or_warn() {
 }
 
 /// Gives the user a key, in a file or on standard output.
-pub(super) fn hand_out(file: &Path, key: &XtsKey) -> Result<(), CliError> {
+pub(super) fn hand_out(host: &Host, file: &Path, key: &XtsKey) -> Result<(), CliError> {
+    if lock::is_locked(&host.root) {
+        let destination = if is_stream(file) { Path::new("/dev/stdout") } else { file };
+        lock::check_is_elsewhere(&host.root, destination).map_err(DiskError::from)?;
+    }
     if is_stream(file) {
         return output::print(&wrapping::saved_form(key)?);
     }

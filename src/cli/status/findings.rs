@@ -16,6 +16,8 @@ pub struct Findings {
     pub disks: Vec<String>,
     /// The ids of the volumes that a process of the host serves, or stands by for.
     pub served: Vec<String>,
+    /// The ids of the volumes with a copy on the host whose keys its wrapping key does not open.
+    pub unopened: Vec<String>,
     pub backups: BackupCounts,
     pub drives: Vec<DriveRow>,
     /// How long the certificate is still valid. `None` for a host without one.

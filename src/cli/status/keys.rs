@@ -1,5 +1,6 @@
 //! The problems of a host's wrapping key, and the disks that the saved file would not bring back.
 
+use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -39,10 +40,11 @@ pub fn judge(options: &VolumeOptions, disks: &[DiskFile], findings: &mut Finding
     let disks: Vec<&DiskFile> = disks.iter().filter(|disk| !disk.is_read_only && disk.key_file().is_some()).collect();
     let should_have_key = node.is_some() && files.authority().exists();
     let file = defaults::wrapping_key_file(&defaults).or_else(|| should_have_key.then(|| files.wrapping_key()));
-    super::plain_keys::remark(
-        file.clone().into_iter().chain(disks.iter().filter_map(|disk| disk.key_file())),
-        findings,
-    );
+    let key_files = file.clone().into_iter().chain(disks.iter().filter_map(|disk| disk.key_file()));
+    let are_keys_readable = super::lock::judge(&root, key_files, findings);
+    if !are_keys_readable {
+        return;
+    }
     let Some(file) = file else {
         let remedy = node.as_ref().map_or_else(|| SAVE.to_owned(), |node| invitation(node, " --with-keys"));
         for disk in disks {
@@ -69,7 +71,7 @@ pub fn judge(options: &VolumeOptions, disks: &[DiskFile], findings: &mut Finding
         Ok(ring) => {
             judge_other_hosts(&ring, &dump, findings);
             judge_folders(&ring, &disks, findings);
-            judge_site(&ring, options, &disks, dump, findings);
+            judge_site(&ring, &root, options, &disks, dump, findings);
             judge_backups(&ring, &root, &defaults, &disks, findings);
         }
     }
@@ -109,13 +111,20 @@ fn judge_folders(ring: &KeyRing, disks: &[&DiskFile], findings: &mut Findings) {
     }
 }
 
-/// Judges the records of this host's replicated disks. The store is asked only for those that the dump lacks.
-fn judge_site(ring: &KeyRing, options: &VolumeOptions, disks: &[&DiskFile], mut dump: Dump, findings: &mut Findings) {
+/// Judges the records of this host's replicated disks and of its copies. The store is asked only for those that the dump lacks.
+fn judge_site(
+    ring: &KeyRing,
+    root: &Root,
+    options: &VolumeOptions,
+    disks: &[&DiskFile],
+    mut dump: Dump,
+    findings: &mut Findings,
+) {
     let unopened = |dump: &Dump| -> Vec<(&DiskFile, Uuid)> {
         let replicated = disks.iter().filter_map(|&disk| Some((disk, disk.replicated_id()?)));
         replicated.filter(|&(_, volume)| !opens(ring, dump, volume)).collect()
     };
-    if unopened(&dump).is_empty() {
+    if unopened(&dump).is_empty() && unopened_copies(ring, root, &dump).is_empty() {
         return;
     }
     let options = options.clone();
@@ -125,6 +134,7 @@ fn judge_site(ring: &KeyRing, options: &VolumeOptions, disks: &[&DiskFile], mut 
     for record in stored.keys {
         let _ = dump.put(RecordKind::Key, &record.name, &record.content);
     }
+    findings.unopened = unopened_copies(ring, root, &dump).iter().map(Uuid::to_string).collect();
     for (disk, volume) in unopened(&dump) {
         if !stored.volumes.contains(&volume) {
             continue;
@@ -135,6 +145,17 @@ fn judge_site(ring: &KeyRing, options: &VolumeOptions, disks: &[&DiskFile], mut 
         };
         findings.add(Kind::Certificate, format!("disk {}", disk.name), NOT_OPENED, remedy);
     }
+}
+
+/// The encrypted volumes with a copy on this host whose keys the ring does not find in the dump.
+fn unopened_copies(ring: &KeyRing, root: &Root, dump: &Dump) -> Vec<Uuid> {
+    let dir = root.replica_root();
+    let is_encrypted = |volume: &Uuid| {
+        disk_format::read_superblock(&dir.join(volume.to_string())).is_ok_and(|found| found.key_check.is_some())
+    };
+    let entries = fs::read_dir(&dir).into_iter().flatten().flatten();
+    let volumes = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    volumes.filter(|&volume| !opens(ring, dump, volume)).filter(is_encrypted).collect()
 }
 
 /// What the site's store has now.
@@ -186,8 +207,8 @@ fn move_aside(file: &Path) -> String {
 }
 
 const SUBJECT: &str = "the wrapping key";
-const NOT_OPENED: &str = "the saved wrapping key would not bring it back";
-const SAVE: &str = "sealblk key save /root/sealblk.key    # and move that file elsewhere";
+pub const NOT_OPENED: &str = "the saved wrapping key would not bring it back";
+const SAVE: &str = "sealblk key save /run/sealblk.key    # and move that file elsewhere";
 const WRAP: &str = "sealblk key wrap";
 /// How long the store may take to answer.
 const STORE_TIME: Duration = Duration::from_secs(1);

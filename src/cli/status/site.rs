@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use super::findings::Findings;
 use super::report::{Kind, NodeRow, Remark, Report, is_space_low};
-use super::{backups, in_thread, other_hosts};
+use super::{backups, in_thread, keys, other_hosts};
 use crate::cli::disk::add::USUAL_COPIES;
 use crate::cli::disk::host::this_host;
 use crate::cli::node::list::state_of;
@@ -150,6 +150,7 @@ impl SiteState {
 pub fn judge(state: &SiteState, hosts: &Hosts<'_>, report: &mut Report) {
     let served: HashSet<&String> = hosts.all().flat_map(|host| &host.served).collect();
     let installed: HashSet<&String> = hosts.all().flat_map(|host| &host.disks).collect();
+    let unopened: HashSet<&String> = hosts.all().flat_map(|host| &host.unopened).collect();
     let is_tended = own_node().is_some();
     for (name, node) in &state.reading.site.nodes {
         judge_node(state, hosts, name, node, report);
@@ -171,6 +172,13 @@ pub fn judge(state: &SiteState, hosts: &Hosts<'_>, report: &mut Report) {
             let description = "its host was installed anew, so no host serves it or backs it up";
             let remedy = format!("sealblk disk attach {label}    # on the host that takes over");
             report.add(Kind::NotServed, format!("disk {label}"), description, remedy);
+        }
+        if has_no_host && unopened.contains(&id) && volume.view.name.is_some() {
+            report.remarks.push(Remark {
+                subject: format!("disk {label}"),
+                description: keys::NOT_OPENED.to_owned(),
+                remedy: format!("sealblk disk attach {label} --key file:PATH    # with the disk's own key file"),
+            });
         }
         let possible = state.active_nodes().min(USUAL_COPIES);
         let is_single = volume.view.wanted_copies() == 1 && !volume.view.is_kept;
@@ -452,7 +460,7 @@ fn renewal() -> String {
 }
 
 /// A remedy that asks for the `variables` of a command, which only a person knows.
-fn asking(question: &str, variables: &str, command: &str) -> String {
+pub fn asking(question: &str, variables: &str, command: &str) -> String {
     format!("read -rp '{question}: ' {variables} && {command}")
 }
 

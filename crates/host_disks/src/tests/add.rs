@@ -89,7 +89,7 @@ fn folder_with_data_is_never_taken_for_half_made() {
 fn key_that_a_killed_add_has_not_written_is_neither_used_nor_removed() {
     let world = with_key_and_no_volume();
     fs::remove_file(world.key_file("a")).unwrap();
-    write_key(&world.key_file("a"), &new_volume_key().unwrap()).unwrap();
+    write_key(&world.host.root, &world.key_file("a"), &new_volume_key().unwrap()).unwrap();
     let key = world.key_of("a");
     assert!(matches!(add(&world), Err(DiskError::NameTaken { .. })));
     world.remove("a").unwrap();

@@ -61,6 +61,12 @@ impl Systemd for FakeSystemd {
         if order != Order::ResetFailed {
             crash::point();
         }
+        if !unit.starts_with("sealblk@") {
+            if order == Order::Enable {
+                fs::create_dir_all(self.root.at_boot(unit.trim_end_matches(".service"))).unwrap();
+            }
+            return Ok(());
+        }
         let name = disk_of(unit);
         if order == Order::Start {
             let can_serve = self.can_serve(&name);

@@ -6,6 +6,7 @@ mod add;
 mod attach;
 mod fake_systemd;
 pub mod kill;
+mod lock;
 mod rekey;
 mod released;
 mod remove;

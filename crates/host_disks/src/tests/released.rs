@@ -105,7 +105,7 @@ fn add_of_release_0_7_is_taken_back_by_remove() {
     for settings in ["", SETTINGS] {
         let world = World::alone();
         fs::write(world.path("etc/sealblk/disks/a.yaml"), with_root(&world, settings)).unwrap();
-        write_key(&world.key_file("a"), &new_volume_key().unwrap()).unwrap();
+        write_key(&world.host.root, &world.key_file("a"), &new_volume_key().unwrap()).unwrap();
         assert!(matches!(world.add("a"), Err(DiskError::NameTaken { .. })));
         world.remove("a").unwrap();
         assert_eq!(world.files(), ["keys/a.yaml"]);
@@ -164,7 +164,7 @@ fn with_killed_rekey(progress: Progress) -> World {
     let attempt: Uuid = "5f0c93a1-62b4-4f5e-9d55-3f2a9f2b8c11".parse().unwrap();
     let mut rekeying = Rekeying::plan(&old, attempt, source_of(&draft), &name("a")).unwrap();
     world.host.service(&name("a")).disable_and_stop().unwrap();
-    write_key(&draft, &new_volume_key().unwrap()).unwrap();
+    write_key(&world.host.root, &draft, &new_volume_key().unwrap()).unwrap();
     if progress >= Progress::HasClone {
         rekeying.make_clone(&old, &mut Quiet).unwrap();
     }

@@ -58,7 +58,7 @@ fn restore_that_fails_before_its_volume_leaves_only_its_key() {
 #[test]
 fn restore_replaces_no_other_key() {
     let world = with_saved_key(World::alone());
-    write_key(&world.key_file("a"), &new_volume_key().unwrap()).unwrap();
+    write_key(&world.host.root, &world.key_file("a"), &new_volume_key().unwrap()).unwrap();
     let other = world.key_of("a");
     assert!(matches!(restore_monday(&world), Err(DiskError::NameTaken { .. })));
     assert_eq!(world.key_of("a"), other);
@@ -66,7 +66,7 @@ fn restore_replaces_no_other_key() {
 }
 
 pub fn with_saved_key(world: World) -> World {
-    write_key(&world.path(SAVED_KEY), &new_volume_key().unwrap()).unwrap();
+    write_key(&world.host.root, &world.path(SAVED_KEY), &new_volume_key().unwrap()).unwrap();
     world
 }
 

@@ -260,7 +260,7 @@ impl Site {
         let tls = Fixture::create();
         let paths = tls.node("node-a");
         let wrapping_key = world.path("srv/wrapping-key.yaml");
-        write_key(&wrapping_key, &new_volume_key().unwrap()).unwrap();
+        write_key(&world.host.root, &wrapping_key, &new_volume_key().unwrap()).unwrap();
         let line = |setting: &str, path: &Path| settings::line(setting, &path.display().to_string());
         let mut defaults = settings::line("view", &source_of(&world.path("srv/views")));
         defaults += &line("tls-cert", &paths.cert);

@@ -19,7 +19,7 @@ use zeroize::Zeroizing;
 
 use crate::error::not_changed;
 use crate::files::{change_settings, is_taken, link, shred_file, write_new};
-use crate::{DiskError, Host, crash};
+use crate::{DiskError, Host, crash, lock};
 use block_io::replace::{self, OWNER_ONLY};
 use crypto::xts::XtsKey;
 use keys::generate::{new_volume_key, wrapping_key_manifest};
@@ -67,7 +67,7 @@ pub fn required_ring(host: &Host) -> Result<KeyRing, DiskError> {
 pub fn create(host: &Host) -> Result<KeyRing, DiskError> {
     let file = host.root.wrapping_key();
     if !is_taken(&file) {
-        write_present(&file, &new_volume_key()?)?;
+        write_present(host, &file, &new_volume_key()?)?;
     }
     let ring = wrapped_keys::load_ring(&file)?;
     name_in_defaults(host, &file)?;
@@ -93,7 +93,7 @@ pub fn replace(host: &Host, key: &XtsKey) -> Result<(), DiskError> {
         if let Some(id) = present {
             keep_as_earlier(&file, id)?;
         }
-        write_present(&file, key)?;
+        write_present(host, &file, key)?;
     }
     name_in_defaults(host, &named)
 }
@@ -127,7 +127,7 @@ pub fn save(file: &Path, key: &XtsKey) -> Result<(), DiskError> {
     if is_taken(file) {
         return Err(WrappingError::FileExists(file.to_owned()).into());
     }
-    write_new(file, &saved_form(key)?, OWNER_ONLY).map_err(not_changed(file))?;
+    write_new(file, saved_form(key)?.as_bytes(), OWNER_ONLY).map_err(not_changed(file))?;
     if has_key() { Ok(()) } else { Err(WrappingError::NotReadBack(file.to_owned()).into()) }
 }
 
@@ -151,12 +151,13 @@ fn keep_as_earlier(file: &Path, id: KeyId) -> Result<(), DiskError> {
     link(file, &earlier)
 }
 
-fn write_present(file: &Path, key: &XtsKey) -> Result<(), DiskError> {
+fn write_present(host: &Host, file: &Path, key: &XtsKey) -> Result<(), DiskError> {
     let dir = file.parent().unwrap_or(file);
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     fs::create_dir_all(dir).map_err(not_changed(dir))?;
+    let stored = lock::stored_form(&host.root, file, saved_form(key)?.as_bytes())?;
     crash::point();
-    replace::replace(dir, &name, saved_form(key)?.as_bytes()).map_err(|error| not_changed(file)(error.into_parts().1))
+    replace::replace(dir, &name, &stored).map_err(|error| not_changed(file)(error.into_parts().1))
 }
 
 fn name_in_defaults(host: &Host, file: &Path) -> Result<(), DiskError> {
@@ -168,7 +169,7 @@ fn name_in_defaults(host: &Host, file: &Path) -> Result<(), DiskError> {
     if is_taken(&defaults) {
         return change_settings(&defaults, &[setting]);
     }
-    write_new(&defaults, &setting.line(), 0o644).map_err(not_changed(&defaults))
+    write_new(&defaults, setting.line().as_bytes(), 0o644).map_err(not_changed(&defaults))
 }
 
 /// The service that runs [`wrap_all`].

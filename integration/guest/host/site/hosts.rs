@@ -24,12 +24,16 @@ pub struct Site {
 
 impl Site {
     pub fn boot() -> Site {
+        Site::boot_debian("debian-etcd", ETCD_PACKAGES)
+    }
+
+    /// Boots the hosts with the Debian of this name, which has these packages.
+    pub fn boot_debian(name: &str, packages: &str) -> Site {
         let layer = tempfile::tempdir().unwrap();
         fs::create_dir(layer.path().join("etc")).unwrap();
         fs::write(layer.path().join("etc/hosts"), "127.0.0.1 localhost\n").unwrap();
         let boot = |_| {
-            let host =
-                Host(support::host::Host::boot_with("debian-etcd", ETCD_PACKAGES, layer.path().to_str().unwrap()));
+            let host = Host(support::host::Host::boot_with(name, packages, layer.path().to_str().unwrap()));
             host.install_package();
             host
         };
@@ -106,6 +110,13 @@ impl Site {
         for number in [host + 101, host + 1] {
             self.hosts[host].run(&format!("ip address add 10.0.0.{number}/24 dev lan && ip link set lan up"));
         }
+    }
+
+    /// Cuts the power of a host, and boots it again.
+    pub fn reboot(&mut self, host: usize) {
+        self.hosts[host].cut_power();
+        self.hosts[host].0.boot_again_in_any_state();
+        self.connect(host);
     }
 
     /// Runs a command line on a host, and prints it with its output.

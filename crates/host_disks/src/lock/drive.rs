@@ -1,25 +1,36 @@
-//! The remark for keys that lie unencrypted on a drive.
+//! Whether the thief of a drive could read a file.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::{Path, absolute};
 
-use super::findings::Findings;
+use super::LockError;
+use crate::Root;
 
-/// Makes one remark if any of these key files is on a drive that sealblk does not see encrypted.
-pub fn remark(mut files: impl Iterator<Item = PathBuf>, findings: &mut Findings) {
-    if let Some(file) = files.find(|file| is_exposed(file)) {
-        let dir = file.parent().unwrap_or(&file).display();
-        let description = "has unencrypted keys, so a thief of its drive can read the disks";
-        findings.remark(dir, description, "encrypt that drive, for example with LUKS");
-    }
+/// Whether a file or a directory is on a drive that sealblk does not see encrypted.
+pub fn is_exposed(path: &Path) -> bool {
+    let Ok(status) = path.metadata() else { return false };
+    let is_in_memory = rustix::fs::statfs(path).is_ok_and(|found| IN_MEMORY.contains(&(found.f_type as u32)));
+    let number = format!("{}:{}", rustix::fs::major(status.dev()), rustix::fs::minor(status.dev()));
+    let is_stored = status.is_file() || status.is_dir();
+    is_stored && !is_in_memory && !is_encrypted(&Path::new("/sys/dev/block").join(number))
 }
 
-fn is_exposed(file: &Path) -> bool {
-    let Ok(status) = file.metadata() else { return false };
-    let is_in_memory = rustix::fs::statfs(file).is_ok_and(|found| IN_MEMORY.contains(&(found.f_type as u32)));
-    let number = format!("{}:{}", rustix::fs::major(status.dev()), rustix::fs::minor(status.dev()));
-    status.is_file() && !is_in_memory && !is_encrypted(&Path::new("/sys/dev/block").join(number))
+/// Fails if a new file with a plain key would be on an exposed file system with the host's keys or volumes. A pipe is not.
+pub fn check_is_elsewhere(root: &Root, file: &Path) -> Result<(), LockError> {
+    let file = match file.metadata() {
+        Ok(status) if !status.is_file() => return Ok(()),
+        Ok(_) => file.canonicalize(),
+        Err(_) => absolute(file),
+    };
+    let Ok(file) = file else { return Ok(()) };
+    let dir = file.parent().unwrap_or(&file);
+    let device = |dir: &Path| dir.metadata().ok().map(|status| status.dev());
+    let own = [root.settings(), root.volumes(), root.replica_root()];
+    if is_exposed(dir) && own.iter().any(|own| device(own) == device(dir)) {
+        return Err(LockError::OnOwnDrive(file));
+    }
+    Ok(())
 }
 
 /// Whether the block device with this directory in sysfs is one of dm-crypt, or lies only on such devices.

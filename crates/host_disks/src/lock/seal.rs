@@ -1,0 +1,102 @@
+//! The file with the sealed host key.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::{LockError, SealError, Sealer};
+use crate::error::{not_changed, not_opened};
+use crate::{DiskError, Root, crash};
+use block_io::replace::replace;
+use crypto::xts::XtsKey;
+use keys::ring::KeyId;
+use keys::wrapped::WrappedKey;
+
+/// A host key in sealed form. Only root may read it, as a Tang server opens it for anyone.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Seal {
+    format: u32,
+    pub host_key: KeyId,
+    pub with: Sealer,
+    /// The output of the sealer, in base64.
+    sealed: String,
+    /// The host keys under which some files are still locked, wrapped under the sealed one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    earlier: Vec<WrappedKey>,
+}
+
+impl Seal {
+    pub fn path(root: &Root) -> PathBuf {
+        root.settings().join(FILE)
+    }
+
+    /// Seals a host key, and sees that the seal opens. `scratch` is a directory in memory for the sealer.
+    pub fn create(host_key: &XtsKey, sealer: Sealer, scratch: &Path) -> Result<Seal, LockError> {
+        let sealed = match sealer.seal(host_key, scratch) {
+            Ok(sealed) => STANDARD.encode(sealed),
+            Err(source) => return Err(LockError::NotSealed { sealer, source }),
+        };
+        let seal = Seal { format: FORMAT, host_key: KeyId::of(host_key), with: sealer, sealed, earlier: Vec::new() };
+        match seal.open(scratch) {
+            Ok(_) => Ok(seal),
+            Err(source) => Err(LockError::NotReopened { sealer: seal.with, source }),
+        }
+    }
+
+    /// Reads the seal of a host. `None` if the host has none.
+    pub fn read(root: &Root) -> Result<Option<Seal>, DiskError> {
+        #[derive(Deserialize)]
+        struct Head {
+            format: u32,
+        }
+        let path = Seal::path(root);
+        let content = match fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            read => read.map_err(not_opened(&path))?,
+        };
+        if serde_json::from_slice::<Head>(&content).is_ok_and(|head| head.format > FORMAT) {
+            return Err(LockError::NewerSeal(path).into());
+        }
+        Ok(Some(serde_json::from_slice(&content).map_err(|_| LockError::DamagedSeal(path))?))
+    }
+
+    /// As [`read`](Self::read), but a damaged seal counts as none.
+    pub fn read_unless_damaged(root: &Root) -> Result<Option<Seal>, DiskError> {
+        match Seal::read(root) {
+            Err(DiskError::Lock(LockError::DamagedSeal(_))) => Ok(None),
+            read => read,
+        }
+    }
+
+    /// Replaces the seal of a host, durably.
+    pub fn store(&self, root: &Root) -> Result<(), DiskError> {
+        let path = Seal::path(root);
+        let content = serde_json::to_vec_pretty(self).map_err(|error| not_changed(&path)(error.into()))?;
+        crash::point();
+        replace(&root.settings(), FILE, &content).map_err(|error| not_changed(&path)(error.into_parts().1))
+    }
+
+    /// Has the sealer open the host key.
+    pub fn open(&self, scratch: &Path) -> Result<XtsKey, SealError> {
+        let sealed = STANDARD.decode(&self.sealed).unwrap_or_default();
+        let key = self.with.open(&sealed, scratch)?;
+        if KeyId::of(&key) == self.host_key { Ok(key) } else { Err(SealError::NoKey) }
+    }
+
+    /// The earlier host keys that this seal keeps.
+    pub fn earlier_keys(&self, host_key: &XtsKey) -> Vec<XtsKey> {
+        self.earlier.iter().filter_map(|wrapped| wrapped.open(host_key, Uuid::nil()).ok()).collect()
+    }
+
+    pub fn set_earlier_keys(&mut self, host_key: &XtsKey, earlier: &[XtsKey]) {
+        self.earlier = earlier.iter().map(|key| WrappedKey::new(host_key, Uuid::nil(), key)).collect();
+    }
+}
+
+const FILE: &str = "sealed-host-key.json";
+const FORMAT: u32 = 1;
