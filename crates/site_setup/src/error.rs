@@ -61,6 +61,8 @@ pub enum SiteError {
     OtherNode { node: SiteNode },
     #[error("this host belongs to another site, whose authority is in {}: see `sealblk site leave`", .file.display())]
     OtherSite { file: PathBuf },
+    #[error("the site's wrapping key has changed since this invitation was made: make a new one")]
+    OutdatedInvitation,
     #[error("the invitation has another wrapping key than {}: move the wrong one away", .file.display())]
     OtherWrappingKey { file: PathBuf },
     #[error("{node} has another wrapping key than this host: see `sealblk status`")]

@@ -11,10 +11,12 @@ use crate::invitation::Invitation;
 use crate::local_etcd::LocalEtcd;
 use crate::node::{client_urls_in, view_of};
 use crate::record::{HostRecord, Stage};
+use crate::roster::Roster;
 use crate::secrets::certificate_paths;
-use crate::{SiteError, SiteFiles, SiteNode, files, install, relocate, trust};
+use crate::{SiteError, SiteFiles, SiteNode, files, install, relocate, rotate, trust};
 use crypto::xts::XtsKey;
 use host_disks::{Host, wrapping};
+use keys::KeyError;
 use keys::ring::KeyId;
 use manager::options::EtcdOptions;
 use manager::upkeep::hosts::HostSite;
@@ -33,8 +35,12 @@ pub fn join(host: &Host, invitation: &Invitation) -> Result<(), SiteError> {
     let earlier = check_host(host, node, "join")?;
     check_same_site(&files, invitation)?;
     let member = earlier.filter(|record| record.stage == Stage::Member);
-    let new_key = new_wrapping_key(&files, invitation, member.as_ref())?;
-    try_certificate(&files, invitation, member.is_some())?;
+    let new_key = new_wrapping_key(&files, invitation, member.is_some())?;
+    // A member does not ask etcd without need, as its majority may depend on the new certificate.
+    let asks_site = member.is_none() || new_key.is_some();
+    if let Some(roster) = try_certificate(&files, invitation, asks_site)? {
+        check_fits_site(&files, invitation, &roster, member.as_ref())?;
+    }
     if member.is_none() {
         HostRecord::new(node, Stage::Joining).write(&files)?;
     }
@@ -107,39 +113,57 @@ fn check_same_site(files: &SiteFiles, invitation: &Invitation) -> Result<(), Sit
 
 /// The invitation's wrapping key, if it has to replace this host's. That is so for a host that has run disks alone, and for a
 /// removed host that has missed a rotation.
-fn new_wrapping_key(
-    files: &SiteFiles,
-    invitation: &Invitation,
-    member: Option<&HostRecord>,
-) -> Result<Option<XtsKey>, SiteError> {
+fn new_wrapping_key(files: &SiteFiles, invitation: &Invitation, is_member: bool) -> Result<Option<XtsKey>, SiteError> {
     let file = files.wrapping_key();
     if !files::exists(&file)? {
         return Ok(None);
     }
     let Some(keys) = &invitation.keys else {
         // The host would wrap the keys of the site's disks under a key that no other host has.
-        return if member.is_none() { Err(SiteError::ForeignFile { path: file }) } else { Ok(None) };
+        return if is_member { Ok(None) } else { Err(SiteError::ForeignFile { path: file }) };
     };
     let key = keys.parse_wrapping_key()?;
-    let is_outside = member.is_none_or(|record| record.is_removed);
     match load_ring(&file) {
         Ok(ring) if ring.has(KeyId::of(&key)) => Ok(None),
-        Ok(_) if is_outside => Ok(Some(key)),
-        _ => Err(SiteError::OtherWrappingKey { file }),
+        Ok(_) => Ok(Some(key)),
+        Err(error @ ManagerError::WrappingKey(KeyError::Locked { .. })) => Err(error.into()),
+        Err(_) => Err(SiteError::OtherWrappingKey { file }),
     }
 }
 
-/// Fails unless the invitation's certificate is valid by this host's clock, and opens the site's etcd. A member does not
-/// ask etcd, whose majority may depend on that certificate.
-fn try_certificate(files: &SiteFiles, invitation: &Invitation, is_member: bool) -> Result<(), SiteError> {
+/// Fails unless the site has room for the invited node, and still has the invitation's wrapping key. A `member` is here to
+/// replace its own key, which only a removed one may.
+fn check_fits_site(
+    files: &SiteFiles,
+    invitation: &Invitation,
+    roster: &Roster,
+    member: Option<&HostRecord>,
+) -> Result<(), SiteError> {
+    let name = &invitation.node.name;
+    match member {
+        None => check_no_other_node(&roster.nodes, &invitation.node)?,
+        // A host that was off has not heard of its removal.
+        Some(record) if record.is_removed || !roster.present().any(|present| present == name) => {}
+        Some(_) => return Err(SiteError::OtherWrappingKey { file: files.wrapping_key() }),
+    }
+    let Some(keys) = &invitation.keys else { return Ok(()) };
+    // The other hosts would take a key that replaces theirs on this host for a new one.
+    if rotate::is_retired(roster, name, KeyId::of(&keys.parse_wrapping_key()?)) {
+        return Err(SiteError::OutdatedInvitation);
+    }
+    Ok(())
+}
+
+/// Fails unless the invitation's certificate is valid by this host's clock. With `asks_site`, reads the site's etcd with it.
+fn try_certificate(files: &SiteFiles, invitation: &Invitation, asks_site: bool) -> Result<Option<Roster>, SiteError> {
     let dir = files.trial_certificate();
     files::remove_folder(&dir)?;
-    let tried = try_certificate_in(&dir, invitation, is_member);
+    let tried = try_certificate_in(&dir, invitation, asks_site);
     files::remove_folder(&dir)?;
     tried
 }
 
-fn try_certificate_in(dir: &Path, invitation: &Invitation, is_member: bool) -> Result<(), SiteError> {
+fn try_certificate_in(dir: &Path, invitation: &Invitation, asks_site: bool) -> Result<Option<Roster>, SiteError> {
     invitation.certificate.write(dir, None)?;
     let tls = certificate_paths(dir);
     let etcd = EtcdOptions {
@@ -151,9 +175,10 @@ fn try_certificate_in(dir: &Path, invitation: &Invitation, is_member: bool) -> R
     let view = invitation.view.parse().map_err(ManagerError::usage)?;
     let options = VolumeOptions { view: Some(view), tls: Some(tls), etcd, ..VolumeOptions::default() };
     options.certificate()?;
-    if is_member {
-        return Ok(());
+    if !asks_site {
+        return Ok(None);
     }
-    let nodes = HostSite::open(&options)?.nodes().map_err(|error| SiteError::Unreachable(Box::new(error)))?;
-    check_no_other_node(&nodes, &invitation.node)
+    let dump = install::membership(&options)?.database().dump(None);
+    let dump = dump.map_err(|error| SiteError::Unreachable(Box::new(error.into())))?;
+    Roster::of(dump.unwrap_or_default()).map(Some)
 }

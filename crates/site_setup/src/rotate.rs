@@ -206,6 +206,12 @@ impl Rotator {
     }
 }
 
+/// Whether the hosts other than that of `node` have wrapping keys, and this one is the present key of none.
+pub(crate) fn is_retired(roster: &Roster, node: &NodeName, key: KeyId) -> bool {
+    let mut of_others = key_states(roster).filter(|(other, _)| *other != node).peekable();
+    of_others.peek().is_some() && !of_others.any(|(_, keys)| keys.present == key)
+}
+
 /// Whether some host has an earlier key.
 pub(crate) fn is_under_way(roster: &Roster) -> bool {
     key_states(roster).any(|(_, keys)| keys.is_rotating())

@@ -123,3 +123,61 @@ fn single_host_saves_one_file_and_then_joins_a_site_with_its_disks() {
     site.run(B, "ssh 10.0.0.1 sealblk key save - | sealblk backup restore own /backups --wrapping-key /dev/stdin --dir /srv/second");
     site.run(B, "sealblk disk remove own --yes && test ! -e /var/lib/sealblk/own");
 }
+
+#[test]
+fn rotation_reaches_s3_and_a_host_that_joins_again() {
+    let site = Site::with_key_servers();
+    site.set_up();
+    site.start_s3(A);
+    site.run(A, "sealblk key save /root/old.key");
+    site.add_disk(A, "vm");
+    site.run(A, "echo 'backup: s3://backups' >>/etc/sealblk/disks/vm.yaml && systemctl start sealblk-backup");
+    let opens = |file: &str| {
+        let verify = format!("sealblk backup verify s3://backups --wrapping-key {file}");
+        site.output(A, &format!("set -a; . /etc/sealblk/backup.env; {verify}")).status.success()
+    };
+    assert!(opens("/root/old.key"));
+    site.run(C, "systemctl stop sealblk-site sealblk-replica sealblk-upkeep etcd");
+    site.run(A, "sealblk node remove node-c --yes && sealblk site invite node-d 10.0.0.4 --output /root/invitation");
+
+    site.run(B, "sealblk key rotate /root/new.key --yes && scp -q /root/new.key 10.0.0.1:/root/");
+    assert!(opens("/root/new.key") && !opens("/root/old.key"));
+    site.run(A, "ssh 10.0.0.4 sealblk key load - </root/new.key");
+    assert!(site.fail(A, "ssh 10.0.0.4 sealblk site join </root/invitation").contains("make a new one"));
+    site.run(A, "sealblk site invite node-c 10.0.0.3 | ssh 10.0.0.3 sealblk site join");
+    site.await_well(&[A, B, C]);
+    site.run(C, "test -z \"$(ls /etc/sealblk | grep wrapping-key.yaml.)\"");
+    site.run(A, "sealblk disk detach vm");
+    site.run(C, "sealblk disk attach vm");
+    site.assert_has_data(C, "vm");
+}
+
+#[test]
+fn site_without_its_service_is_rotated_host_by_host_and_keys_stay_out_of_backups_on_request() {
+    let site = Site::of_three();
+    site.add_disk(A, "first");
+    site.add_disk(B, "second");
+    site.add_disk(B, "detached");
+    for host in [A, B, C] {
+        site.run(host, "systemctl disable --now sealblk-site && rm /etc/sealblk/site.json");
+    }
+    site.run(B, "echo 'backup-keys: off' >>/etc/sealblk/defaults.yaml && sealblk disk detach detached");
+    site.run(B, "mkdir /backups && sealblk backup create second /backups");
+    site.run(B, "echo 'backup: /backups' >>/etc/sealblk/disks/second.yaml && dpkg --install /sealblk.deb");
+    site.run(B, "systemctl start sealblk-keys sealblk-backup && ! grep -rl wrapped /backups");
+
+    let has_remark = |host| site.status(host)["remarks"].to_string().contains("disk attach detached --key");
+    assert!(!has_remark(B));
+
+    site.run(A, "sealblk key rotate /root/new.key --yes");
+    site.fail(B, "sealblk status");
+    assert!(has_remark(B));
+    for host in ["10.0.0.2", "10.0.0.3"] {
+        site.run(A, &format!("ssh {host} 'sealblk key load - --replace && sealblk key rotate' </root/new.key"));
+    }
+    site.run(B, "sealblk disk detach second && ! grep -rl wrapped /backups");
+    for disk in ["second", "detached"] {
+        site.run(C, &format!("sealblk disk attach {disk}"));
+        site.assert_has_data(C, disk);
+    }
+}
