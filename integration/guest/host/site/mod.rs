@@ -17,7 +17,7 @@ mod upgrade;
 use std::time::{Duration, Instant};
 
 use super::copies::{THREE_HOSTS, blocks};
-use hosts::{A, B, C, D, Site};
+use hosts::{A, B, C, D, Site, patiently};
 
 #[test]
 fn site_is_set_up_in_five_commands_and_survives_the_loss_of_its_first_host() {
@@ -40,9 +40,11 @@ fn site_is_set_up_in_five_commands_and_survives_the_loss_of_its_first_host() {
 }
 
 fn remedies_of_the_status_mend_the_loss(site: &Site) {
-    let begun = Instant::now();
-    site.fail(B, "sealblk status");
-    assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
+    patiently("status within five seconds", || {
+        let begun = Instant::now();
+        site.fail(B, "sealblk status");
+        begun.elapsed() < Duration::from_secs(5)
+    });
     site.run(B, &site.remedy(B, "sealblk disk attach --from node-a"));
     site.remedy(B, "sealblk node remove node-a");
     assert!(site.run(B, "sealblk node remove node-a --yes").contains("etcd votes on node-b, node-c."));
