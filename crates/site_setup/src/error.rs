@@ -61,6 +61,12 @@ pub enum SiteError {
     OtherNode { node: SiteNode },
     #[error("this host belongs to another site, whose authority is in {}: see `sealblk site leave`", .file.display())]
     OtherSite { file: PathBuf },
+    #[error(
+        "the site still runs on {}, so nothing was changed. Run `sealblk site invite {} {} | ssh root@{} sealblk site join` there. If \
+         etcd has no majority, first run `sealblk site recover` there",
+        .running.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", "), .node.name, .node.address, .node.address
+    )]
+    OthersRun { running: Vec<NodeName>, node: SiteNode },
     #[error("the site's wrapping key has changed since this invitation was made: make a new one")]
     OutdatedInvitation,
     #[error("the invitation has another wrapping key than {}: move the wrong one away", .file.display())]

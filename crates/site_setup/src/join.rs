@@ -13,7 +13,7 @@ use crate::node::{client_urls_in, view_of};
 use crate::record::{HostRecord, Stage};
 use crate::roster::Roster;
 use crate::secrets::certificate_paths;
-use crate::{SiteError, SiteFiles, SiteNode, files, install, relocate, rotate, trust};
+use crate::{SiteError, SiteFiles, SiteNode, files, install, relocate, rotate, stand_in, trust};
 use crypto::xts::XtsKey;
 use host_disks::{Host, wrapping};
 use keys::KeyError;
@@ -32,6 +32,7 @@ pub fn join(host: &Host, invitation: &Invitation) -> Result<(), SiteError> {
     let node = &invitation.node;
     let files = SiteFiles::new(&host.root);
     let lock = files.lock()?;
+    stand_in::withdraw(host)?;
     let earlier = check_host(host, node, "join")?;
     check_same_site(&files, invitation)?;
     let member = earlier.filter(|record| record.stage == Stage::Member);

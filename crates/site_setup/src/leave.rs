@@ -12,7 +12,7 @@ use crate::news::News;
 use crate::record::{HostRecord, Stage};
 use crate::roster::Roster;
 use crate::secrets::certificate_paths;
-use crate::{SiteError, SiteFiles, SiteNode, files, install};
+use crate::{SiteError, SiteFiles, SiteNode, files, install, stand_in};
 use host_disks::Host;
 use manager::VolumeOptions;
 use manager::durable::{move_durably, remove_durably};
@@ -33,6 +33,9 @@ pub fn leave(host: &Host) -> Result<Left, SiteError> {
     host.systemd.check_running()?;
     let files = SiteFiles::new(&host.root);
     let _lock = files.lock()?;
+    if let Some(node) = stand_in::withdraw(host)? {
+        return Ok(Left { node, kept: Vec::new() });
+    }
     let record = HostRecord::read(&files)?.ok_or(SiteError::NoSite)?;
     let node = record.node.clone();
     if record.stage != Stage::Leaving {
@@ -119,7 +122,7 @@ fn news_of_others(host: &Host) -> Result<Option<News>, SiteError> {
 }
 
 /// Gives a file or a folder a name that nothing has yet. Returns the new path, unless there was nothing to move.
-fn move_aside(path: &Path) -> Result<Option<PathBuf>, SiteError> {
+pub(crate) fn move_aside(path: &Path) -> Result<Option<PathBuf>, SiteError> {
     if !files::exists(path)? {
         return Ok(None);
     }

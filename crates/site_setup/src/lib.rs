@@ -12,6 +12,7 @@
 //! | [`seating`], [`members`] | decide which hosts are members of etcd, and carry that out |
 //! | [`dump_file`], `roster`, `host_state` | the content of etcd beside the copies, and the records of the hosts in it |
 //! | [`news`] | what hosts tell each other without etcd |
+//! | `stand_in` | a new host with the drive of a node, before its recovery |
 //! | `trust`, `revocation` | the certificates that this host accepts |
 //! | `local_etcd`, `room`, `disks` | Debian's etcd on this host, its space, and the services of its disks |
 //! | `checks`, `install`, `secrets`, `secret_text`, `files` | the steps that the commands share |
@@ -49,6 +50,7 @@ pub mod rotate;
 pub mod seating;
 mod secret_text;
 mod secrets;
+mod stand_in;
 pub mod tend;
 mod trust;
 

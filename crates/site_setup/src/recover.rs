@@ -18,7 +18,7 @@ use crate::local_etcd::LocalEtcd;
 use crate::news::{Generation, News};
 use crate::record::{HostRecord, Stage};
 use crate::roster::Roster;
-use crate::{SiteError, SiteFiles, SiteNode, checks, install, relocate, renew, secrets};
+use crate::{SiteError, SiteFiles, SiteNode, install, relocate, renew, secrets, stand_in};
 use host_disks::Host;
 use manager::durable::remove_durably;
 use manager::upkeep::hosts::{HostSite, label};
@@ -77,9 +77,11 @@ pub fn prepare(host: &Host, moved: &[SiteNode]) -> Result<Recovery, SiteError> {
     host.systemd.check_running()?;
     let files = SiteFiles::new(&host.root);
     let lock = files.lock()?;
+    // The other nodes may have come back since an earlier plan.
+    stand_in::withdraw(host)?;
     let record = match HostRecord::read(&files)? {
         Some(record) => record,
-        None => take_place_of_drive(host, moved)?,
+        None => stand_in::set_up(host, moved)?,
     };
     record.stage.check_allows(Some("recover"))?;
     if record.stage == Stage::Member && has_majority(host) {
@@ -93,22 +95,6 @@ pub(crate) fn has_majority(host: &Host) -> bool {
     let survey = || Ok::<_, SiteError>(install::membership(&install::options_of_services(host)?)?.survey()?);
     // One look may fall into an election.
     (0..2).any(|_| survey().is_ok_and(|survey| survey.has_majority))
-}
-
-/// Makes this host the node whose drive it has.
-fn take_place_of_drive(host: &Host, moved: &[SiteNode]) -> Result<HostRecord, SiteError> {
-    let files = SiteFiles::new(&host.root);
-    let path = DumpFile::path(&host.root.replica_root());
-    let Some(DumpFile { node, .. }) = DumpFile::read(&path)? else { return Err(SiteError::NoDump { path }) };
-    let node = moved.iter().find(|moved| moved.name == node.name).cloned().unwrap_or(node);
-    if !node.address.is_local() {
-        return Err(SiteError::DriveOfOtherAddress { node });
-    }
-    checks::check_no_defaults_by_hand(&files)?;
-    LocalEtcd::new(host, &node).check_free()?;
-    let record = HostRecord::new(&node, Stage::Recovering);
-    record.write(&files)?;
-    Ok(record)
 }
 
 pub(crate) fn plan(host: &Host, record: HostRecord, moved: &[SiteNode], lock: SiteLock) -> Result<Recovery, SiteError> {
@@ -159,6 +145,11 @@ pub(crate) fn plan(host: &Host, record: HostRecord, moved: &[SiteNode], lock: Si
 }
 
 impl Recovery {
+    /// Drops the plan. A host that was set up only for the plan is no node any more.
+    pub fn decline(self, host: &Host) -> Result<(), SiteError> {
+        stand_in::withdraw(host).map(drop)
+    }
+
     /// Replaces etcd, and starts this host's services.
     pub fn carry_out(self, host: &Host) -> Result<(), SiteError> {
         let Recovery { mut record, mut dump, found, _lock: lock, .. } = self;

@@ -70,7 +70,10 @@ pub fn recover(args: &RecoverArgs) -> Result<(), CliError> {
     let host = this_host();
     let recovery = site_setup::recover::prepare(&host, &nodes_of(&host, &args.moved)?)?;
     output::show(&describe(&recovery))?;
-    confirm(args.yes, "Go on?")?;
+    if let Err(refusal) = confirm(args.yes, "Go on?") {
+        recovery.decline(&host)?;
+        return Err(refusal);
+    }
     let goes_on = |disk: &&RecoveredDisk| !matches!(disk.fate, Fate::NoCopy | Fate::Undecided(_));
     let taken_over = recovery.disks.iter().filter(goes_on).filter(|disk| disk.has_lost_host);
     let taken_over: Vec<_> = taken_over.map(|disk| (disk.volume, disk.label.clone())).collect();

@@ -82,7 +82,35 @@ fn lost_etcd_is_rebuilt_from_the_drives_and_one_drive_is_enough() {
     for host in [A, B, C] {
         site.hosts[host].cut_power();
     }
-    site.run(D, "sealblk key load /root/site.key && sealblk site recover 10.0.0.4 --yes");
+    site.run(D, "sealblk key load /root/site.key");
+    assert!(site.fail(D, "sealblk site recover 10.0.0.4").contains("nothing was changed"));
+    site.run(D, "test ! -e /etc/sealblk/site.json && ! systemctl is-active sealblk-replica");
+    site.run(D, "sealblk site recover 10.0.0.4 --yes");
     site.assert_has_data(D, "detached");
     site.await_well(&[D]);
+}
+
+#[test]
+fn new_host_with_the_drive_of_a_node_does_not_split_a_site_that_runs() {
+    let mut site = Site::of_three();
+    site.add_disk(C, "vm");
+    patiently("dump with the disk", || site.hosts[C].run("cat /var/lib/sealblk/.site-dump.json").contains("keys/"));
+    site.run(C, "systemctl stop sealblk@vm sealblk-replica && tar -cS /var/lib/sealblk | ssh 10.0.0.4 tar -xC /");
+    site.hosts[C].cut_power();
+    site.run(D, "ip address add 10.0.0.3/24 dev lan");
+    assert!(site.fail(D, "sealblk site recover --yes").contains("still runs on node-a, node-b"));
+
+    // The question of a recovery is left unanswered while the others are away.
+    for host in [A, B] {
+        site.run(host, "systemctl stop sealblk-replica");
+    }
+    site.fail(D, "mkfifo /silence && timeout -s KILL 30 script -qec 'sealblk site recover' /dev/null <>/silence");
+    site.run(D, "grep recovering /etc/sealblk/site.json");
+    for host in [A, B] {
+        site.run(host, "systemctl start sealblk-replica && ip neighbor flush all");
+    }
+    site.run(A, "ssh-keygen -R 10.0.0.3; sealblk site invite node-c 10.0.0.3 | ssh root@10.0.0.3 sealblk site join");
+    site.run(D, "sealblk disk attach vm");
+    site.assert_has_data(D, "vm");
+    site.await_well(&[A, D]);
 }
