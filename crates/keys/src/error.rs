@@ -39,6 +39,8 @@ pub enum KeyError {
     Read { path: PathBuf, source: io::Error },
     #[error("key file {} is locked, and {reason}", .path.display())]
     Locked { path: PathBuf, reason: Shut },
+    #[error("{} is the recovery file of a locked host, which only `sealblk key unlock --from` takes", .path.display())]
+    RecoveryFile { path: PathBuf },
     #[error("key file {} is larger than a Secret can be: check its path", .path.display())]
     TooLarge { path: PathBuf },
     #[error(

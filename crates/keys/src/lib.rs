@@ -198,6 +198,9 @@ fn volume_key(path: &Path, content: &[u8], namespace_keys: Option<&NamespaceKeys
     if content.len() == secret::VOLUME_KEY_BYTES {
         return secret::xts_key(content, || KeyOrigin::raw(path));
     }
+    if process::small_file::as_utf8(content).starts_with(locked::RECOVERY_HEADING.as_bytes()) {
+        return Err(KeyError::RecoveryFile { path: path.to_owned() });
+    }
     let secrets = manifest::parse(path, content, secret::VOLUME_KEY_BYTES)?;
     secret::open_volume_key(&secret::pick_volume_secret(path, secrets)?, namespace_keys)
 }

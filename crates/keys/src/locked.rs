@@ -133,20 +133,23 @@ pub fn line_of(host_key: &XtsKey) -> Zeroizing<String> {
     line
 }
 
-/// The host key in a text with such a line. Comments and white space are ignored.
+/// The host key in a text with such a line. The line may be broken, or be joined with others.
 pub fn key_in_text(text: &[u8]) -> Option<XtsKey> {
     let _wiping = Wiping::start();
     let text = small_file::as_utf8(text);
-    let lines = text.split(|byte| matches!(byte, b'\n' | b'\r'));
-    let data = lines.filter(|line| !line.trim_ascii_start().starts_with(b"#"));
-    let encoded: Vec<u8> = data.flatten().copied().filter(|byte| !byte.is_ascii_whitespace()).collect();
-    XtsKey::from_bytes(&STANDARD.decode(encoded).ok()?).ok()
+    let lines = text.split(|byte| matches!(byte, b'\n' | b'\r')).map(<[u8]>::trim_ascii);
+    let is_base64 = |line: &&[u8]| line.iter().all(|byte| byte.is_ascii_alphanumeric() || b"+/=".contains(byte));
+    let joined: Vec<u8> = lines.filter(is_base64).flatten().copied().collect();
+    let key_in = |encoded: &[u8]| XtsKey::from_bytes(&STANDARD.decode(encoded).ok()?).ok();
+    key_in(&joined).or_else(|| text.split(u8::is_ascii_whitespace).find_map(key_in))
 }
 
 fn wrapping(host_key: &XtsKey) -> Wrapping<'_> {
     Wrapping { key: host_key, volume: Uuid::nil(), context: CONTEXT }
 }
 
+/// The beginning of a recovery file.
+pub const RECOVERY_HEADING: &str = "# sealblk host key";
 /// The suffix of the files that [`LockedFile::lent_file`] names.
 pub const LENT_SUFFIX: &str = "lent";
 const FORMAT: u32 = 1;
@@ -195,7 +198,8 @@ mod tests {
         let (start, end) = line.split_at(64);
         let text = format!("# a comment\r\n  {start}\r\n{end}\r\n");
         let utf16: Vec<u8> = "\u{feff}".encode_utf16().chain(text.encode_utf16()).flat_map(u16::to_le_bytes).collect();
-        for saved in [line.as_bytes(), text.as_bytes(), &utf16] {
+        let joined = format!("Welcome\n# a comment {}", *line);
+        for saved in [line.as_bytes(), text.as_bytes(), joined.as_bytes(), &utf16] {
             assert_eq!(key_in_text(saved).unwrap().bytes(), key_from(0).bytes());
         }
         assert!(key_in_text(b"").is_none());

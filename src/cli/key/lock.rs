@@ -31,6 +31,9 @@ pub struct UnlockArgs {
     /// Take the host key from the recovery file, or from standard input with -
     #[arg(long, value_name = "FILE")]
     from: Option<PathBuf>,
+    /// The recovery file is that of another host, whose key files this host is to read until its next boot
+    #[arg(long, requires = "from", conflicts_with = "for_good")]
+    foreign: bool,
     /// Store all keys unencrypted again, and remove the seal
     #[arg(long)]
     for_good: bool,
@@ -84,8 +87,13 @@ fn print_recovery(locking: &Locking) -> Result<(), CliError> {
 pub fn unlock(args: &UnlockArgs) -> Result<(), CliError> {
     let host = this_host();
     let is_shut = matches!(lock::state(&host.root), LockState::Shut { .. });
-    match &args.from {
-        Some(file) => recover(&host, if is_stream(file) { Path::new("/dev/stdin") } else { file })?,
+    let from = args.from.as_deref().map(|file| if is_stream(file) { Path::new("/dev/stdin") } else { file });
+    match from {
+        Some(file) if args.foreign => {
+            let id = lock::open_foreign(&host, file)?;
+            output::show(&format!("this host can read the files that are locked under the host key {id}\n"))?;
+        }
+        Some(file) => recover(&host, file)?,
         None if args.for_good && !is_shut => {}
         None => {
             let sealer = lock::open_seal(&host)?;
@@ -105,7 +113,6 @@ fn recover(host: &Host, file: &Path) -> Result<(), CliError> {
     match recovered {
         Recovered::SealOpens => {}
         Recovered::SealedAnew => output::show("The TPM has sealed the host key anew.\n")?,
-        Recovered::NoSeal if lock::state(&host.root) == LockState::Plain => {}
         Recovered::NoSeal => log::warn!("this host has no seal for the next boot: run `sealblk key lock` anew"),
         Recovered::SealFails(error) => log::warn!("{error}. If that lasts, seal the key anew with `sealblk key lock`"),
     }

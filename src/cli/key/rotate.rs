@@ -116,6 +116,7 @@ fn forget(host: &Host, place: &TargetPlace, id: KeyId, is_in_site: bool) -> Resu
 /// Waits until nothing that `matters` is awaited, as long as the site makes progress.
 fn wait(host: &Host, id: KeyId, matters: impl Fn(&Awaited) -> bool) -> Result<(), CliError> {
     let mut last = Vec::new();
+    let mut reported = None;
     let mut last_progress = Instant::now();
     loop {
         match rotate::awaited(host, id) {
@@ -128,6 +129,10 @@ fn wait(host: &Host, id: KeyId, matters: impl Fn(&Awaited) -> bool) -> Result<()
                         return Err(given_up(first));
                     }
                     Some(first) if last_progress.elapsed() > PATIENCE => return Err(given_up(first)),
+                    Some(first) if last_progress.elapsed() > REPORTING_TIME && reported.as_ref() != Some(first) => {
+                        log::info!("waiting for {first}");
+                        reported = Some(first.clone());
+                    }
                     Some(_) => {}
                 }
                 last = awaited;

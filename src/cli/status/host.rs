@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use super::findings::{Excuse, Findings};
+use super::lock::{UNLOCK, are_keys_shut};
 use super::report::{DriveRow, Kind, is_space_low};
 use super::{backups, keys, site};
 use crate::cli::metrics::duties;
@@ -131,6 +132,7 @@ fn judge_disk(disk: &Disk, service: Option<&str>, findings: &mut Findings) {
         }
         Answer::NoProcess => {
             let remedy = match service {
+                Some(_) if are_keys_shut() => UNLOCK.to_owned(),
                 Some(name) => format!("systemctl start sealblk@{name}"),
                 None => "sealblk disk list    # then serve it again, or remove its sockets".to_owned(),
             };

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use super::findings::Findings;
 use super::report::Kind;
 use super::site::asking;
+use crate::cli::disk::host::this_host;
 use crate::cli::shell_word;
 use host_disks::Root;
 use host_disks::lock::{self, LockState, is_exposed};
@@ -21,8 +22,7 @@ pub fn judge(root: &Root, files: impl Iterator<Item = PathBuf>, findings: &mut F
         }
         LockState::Shut { failure } => {
             let reason = failure.unwrap_or_else(|| "the seal has not been opened since the boot".to_owned());
-            let remedy = "sealblk key unlock    # if that fails, add --from and the recovery file";
-            findings.add(Kind::Service, SUBJECT, format!("they are locked, so no disk can start: {reason}"), remedy);
+            findings.add(Kind::Service, SUBJECT, format!("they are locked, so no disk can start: {reason}"), UNLOCK);
             return false;
         }
         LockState::Open { failure, opens_at_boot } => {
@@ -39,6 +39,12 @@ pub fn judge(root: &Root, files: impl Iterator<Item = PathBuf>, findings: &mut F
     true
 }
 
+/// Whether this host waits for its seal to open.
+pub fn are_keys_shut() -> bool {
+    let root = this_host().root;
+    lock::is_locked(&root) && matches!(lock::state(&root), LockState::Shut { .. })
+}
+
 fn remark_on_plain_keys(mut files: impl Iterator<Item = PathBuf>, findings: &mut Findings) {
     if let Some(file) = files.find(|file| file.is_file() && is_exposed(file)) {
         let dir = file.parent().unwrap_or(&file).display();
@@ -48,6 +54,14 @@ fn remark_on_plain_keys(mut files: impl Iterator<Item = PathBuf>, findings: &mut
 }
 
 fn judge_plain_keys_of_locked_host(root: &Root, findings: &mut Findings) {
+    if lock::has_earlier_host_key(root) {
+        findings.add(
+            Kind::Certificate,
+            SUBJECT,
+            "the earlier recovery file still opens some of them",
+            "sealblk key lock",
+        );
+    }
     let plain = lock::plain_keys(root);
     for file in plain.lockable {
         findings.add(Kind::Certificate, file.display(), PLAIN, "sealblk key lock");
@@ -59,5 +73,6 @@ fn judge_plain_keys_of_locked_host(root: &Root, findings: &mut Findings) {
     }
 }
 
+pub const UNLOCK: &str = "sealblk key unlock    # if that fails, add --from and the recovery file";
 const SUBJECT: &str = "the keys";
 const PLAIN: &str = "has an unencrypted key, although this host is locked";

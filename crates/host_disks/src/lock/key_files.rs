@@ -16,7 +16,7 @@ use crate::{DiskError, Root, crash};
 use block_io::replace::OWNER_ONLY;
 use keys::KeyError;
 use keys::locked::{self, LockedFile};
-use keys::ring::{earlier_files, without_links};
+use keys::ring::{KeyId, earlier_files, without_links};
 use manager::defaults;
 use manager::installed::{DiskFile, all_files};
 use process::small_file::{self, Content};
@@ -42,7 +42,7 @@ pub(super) struct Ownership {
 /// The plain key files of a host.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct PlainKeys {
-    /// The files that `key lock` locks.
+    /// The files that `key lock` locks, or destroys after an interruption.
     pub lockable: Vec<PathBuf>,
     /// The files that it leaves alone, and that a thief could read.
     pub others: Vec<PathBuf>,
@@ -51,6 +51,7 @@ pub struct PlainKeys {
 /// Finds the plain key files of a host, as far as this process can see them.
 pub fn plain_keys(root: &Root) -> PlainKeys {
     let mut plain = PlainKeys::default();
+    plain.lockable.extend(leftovers(root));
     // People put the file of `key save` there at first.
     let in_home = regular_files(&root.below("/root")).into_iter().filter(|path| is_manifest_with_key(path));
     let mut paths = candidates(root);
@@ -95,11 +96,14 @@ pub(super) fn is_own(root: &Root, file: &Path) -> bool {
 
 /// Destroys what an interrupted [`KeyFile::rewrite`] has left. The caller has seen that all key files open.
 pub(super) fn remove_leftovers(root: &Root) -> Result<(), DiskError> {
+    leftovers(root).iter().try_for_each(|file| shred_file(file))
+}
+
+fn leftovers(root: &Root) -> BTreeSet<PathBuf> {
     let named = named(root);
     let beside_named = named.iter().flat_map(|file| [hidden(file, NEXT), hidden(file, FORMER)]);
-    let mut files = files_below(&without_links(&root.settings()));
-    files.extend(beside_named);
-    files.iter().filter(|file| is_leftover(file) && is_taken(file)).try_for_each(|file| shred_file(file))
+    let files = files_below(&without_links(&root.settings())).into_iter().chain(beside_named);
+    files.filter(|file| is_leftover(file) && is_taken(file)).collect()
 }
 
 impl KeyFile {
@@ -123,6 +127,11 @@ impl KeyFile {
     fn is_lockable(&self, root: &Root) -> bool {
         let is_foreign_authority = is_of_authority(&self.path) && self.path != without_links(&root.authority_key());
         is_own(root, &self.path) && !is_foreign_authority && self.content.len() <= PLAIN_BYTES_MAX
+    }
+
+    /// The host key under which the file is locked.
+    pub fn host_key(&self) -> Option<KeyId> {
+        self.locked.as_ref()?.host_key_id().ok()
     }
 
     /// The plain content.

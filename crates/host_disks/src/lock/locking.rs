@@ -20,7 +20,7 @@ use crate::{DiskError, Host};
 use block_io::replace::OWNER_ONLY;
 use crypto::xts::XtsKey;
 use keys::generate::new_volume_key;
-use keys::locked::{self, LockedFile};
+use keys::locked::{self, LockedFile, RECOVERY_HEADING};
 use keys::ring::KeyId;
 use manager::durable::sync_folder_of;
 use process::small_file;
@@ -87,7 +87,7 @@ impl Locking {
     pub fn recovery_text(&self) -> Zeroizing<String> {
         let host_name = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         let mut text = Zeroizing::new(String::with_capacity(RECOVERY_BYTES_MAX));
-        *text += &format!("# sealblk host key {} of {}.", self.seal.host_key, host_name.trim());
+        *text += &format!("{RECOVERY_HEADING} {} of {}.", self.seal.host_key, host_name.trim());
         *text += " `sealblk key unlock --from FILE` opens that host without its seal.\n";
         *text += &locked::line_of(&self.host_key);
         text
@@ -117,8 +117,8 @@ impl Locking {
         let mut files = key_files::read_all(root)?;
         check_all_open(&files)?;
         key_files::remove_leftovers(root)?;
-        files.retain(|file| host_key_of(file) != Some(self.seal.host_key));
-        let earlier_ids: BTreeSet<KeyId> = files.iter().filter_map(host_key_of).collect();
+        files.retain(|file| file.host_key() != Some(self.seal.host_key));
+        let earlier_ids: BTreeSet<KeyId> = files.iter().filter_map(KeyFile::host_key).collect();
         let earlier: Option<Vec<XtsKey>> = earlier_ids.iter().map(|&id| self.memory.get(id)).collect();
         let earlier = earlier.ok_or(LockError::Shut)?;
 
@@ -128,7 +128,7 @@ impl Locking {
         for file in &files {
             file.rewrite(&LockedFile::new(&file.open()?, &self.host_key, self.memory.dir()).render())?;
         }
-        if !earlier.is_empty() {
+        if self.seal.has_earlier_keys() {
             self.seal.set_earlier_keys(&self.host_key, &[]);
             self.seal.store(root)?;
         }
@@ -151,10 +151,6 @@ impl Locking {
 
 pub(super) fn check_all_open(files: &[KeyFile]) -> Result<(), DiskError> {
     files.iter().try_for_each(|file| file.open().map(drop))
-}
-
-fn host_key_of(file: &KeyFile) -> Option<KeyId> {
-    file.locked.as_ref()?.host_key_id().ok()
 }
 
 /// The host key for a recovery file: a new one, or the one that the same command has written there before.

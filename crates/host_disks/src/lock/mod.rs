@@ -45,7 +45,7 @@ pub use drive::{check_is_elsewhere, is_exposed};
 pub use key_files::{PlainKeys, plain_keys};
 pub use locking::{LockRequest, Locked, Locking, Recovery};
 pub use sealer::{SealError, Sealer};
-pub use unlocking::{Recovered, lend, open_seal, recover, remove_lock};
+pub use unlocking::{Recovered, lend, open_foreign, open_seal, recover, remove_lock};
 
 /// Why a command for the lock has failed.
 #[derive(Debug, thiserror::Error)]
@@ -56,7 +56,7 @@ pub enum LockError {
     Shut,
     #[error("name a new file for the recovery key, and say with --with what seals the host key")]
     Incomplete,
-    #[error("{sealer} cannot seal the host key: {source}. Nothing was changed")]
+    #[error("{sealer} cannot seal the host key: {source}. {}Nothing was changed", .sealer.advice())]
     NotSealed { sealer: Sealer, source: SealError },
     #[error("{sealer} does not open what it has sealed: {source}. Nothing was changed")]
     NotReopened { sealer: Sealer, source: SealError },
@@ -68,7 +68,10 @@ pub enum LockError {
     NewerSeal(PathBuf),
     #[error("{} is no recovery file of `sealblk key lock`", .0.display())]
     NoRecoveryFile(PathBuf),
-    #[error("that file has the host key {found}, and this host needs the one with {needed}")]
+    #[error(
+        "that file has the host key {found}, and this host's is {needed}: the file is mistyped, outdated, or of another host. For \
+         the key files of another host, add --foreign"
+    )]
     OtherHostKey { found: KeyId, needed: KeyId },
     #[error("{} is on a drive of this host, where a thief would find the key: name a file elsewhere, or in /run", .0.display())]
     OnOwnDrive(PathBuf),
@@ -100,6 +103,11 @@ pub fn state(root: &Root) -> LockState {
         Ok(None) if !key_files::has_locked(root) => LockState::Plain,
         Ok(None) | Err(_) => LockState::SealLost,
     }
+}
+
+/// Whether a `key lock` was interrupted while it replaced the host key, so that the earlier recovery file still opens some keys.
+pub fn has_earlier_host_key(root: &Root) -> bool {
+    matches!(Seal::read(root), Ok(Some(seal)) if seal.has_earlier_keys())
 }
 
 /// Whether new keys of this host are locked.

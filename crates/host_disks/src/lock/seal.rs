@@ -88,6 +88,10 @@ impl Seal {
         if KeyId::of(&key) == self.host_key { Ok(key) } else { Err(SealError::NoKey) }
     }
 
+    pub fn has_earlier_keys(&self) -> bool {
+        !self.earlier.is_empty()
+    }
+
     /// The earlier host keys that this seal keeps.
     pub fn earlier_keys(&self, host_key: &XtsKey) -> Vec<XtsKey> {
         self.earlier.iter().filter_map(|wrapped| wrapped.open(host_key, Uuid::nil()).ok()).collect()

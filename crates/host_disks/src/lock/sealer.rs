@@ -79,6 +79,14 @@ impl Sealer {
         locked::key_in_text(&run(self.opening_command(), sealed, scratch)?).ok_or(SealError::NoKey)
     }
 
+    /// What to check if sealing fails, as a sentence and a space. It may be empty.
+    pub(super) fn advice(&self) -> &'static str {
+        match self {
+            Sealer::Tang { thumbprint: Some(_), .. } => "Check the address and the thumbprint. ",
+            _ => "",
+        }
+    }
+
     fn sealing_command(&self) -> Command {
         match self {
             // By default systemd-creds falls back to a secret on the same drive.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::key_files;
+use super::key_files::{self, KeyFile};
 use super::locking::check_all_open;
 use super::memory::Memory;
 use super::seal::Seal;
@@ -38,30 +38,46 @@ pub fn open_seal(host: &Host) -> Result<Sealer, DiskError> {
 
 /// Opens the host key by its recovery file.
 pub fn recover(host: &Host, file: &Path) -> Result<Recovered, DiskError> {
-    host.systemd.check_running()?;
-    let text = small_file::read(file, 1).map_err(not_opened(file))?;
-    let host_key = locked::key_in_text(&text).ok_or_else(|| LockError::NoRecoveryFile(file.to_owned()))?;
+    let host_key = read_recovery(host, file)?;
+    let found = KeyId::of(&host_key);
     let seal = Seal::read_unless_damaged(&host.root)?;
+    let needed = match &seal {
+        Some(seal) => vec![seal.host_key],
+        None => key_files::read_all(&host.root)?.iter().filter_map(KeyFile::host_key).collect(),
+    };
+    if !needed.contains(&found) {
+        let refusal = needed.first().map_or(LockError::NotLocked, |&needed| LockError::OtherHostKey { found, needed });
+        return Err(refusal.into());
+    }
     let memory = Memory::mount(host)?;
-    // The key of another host opens the files on that host's drive.
-    let own_seal = seal.as_ref().filter(|seal| seal.host_key == KeyId::of(&host_key));
-    admit(host, &memory, &host_key, own_seal)?;
+    admit(host, &memory, &host_key, seal.as_ref())?;
     let Some(seal) = seal else {
         check_all_open(&key_files::read_all(&host.root)?)?;
         return Ok(Recovered::NoSeal);
     };
-    let Some(own_key) = memory.get(seal.host_key) else {
-        return Err(LockError::OtherHostKey { found: KeyId::of(&host_key), needed: seal.host_key }.into());
-    };
     // A server that does not open the seal may be another one, so only a person has a server seal anew.
     if matches!(seal.with, Sealer::Tpm { .. }) {
-        return seal_anew(host, &memory, seal, &own_key);
+        return seal_anew(host, &memory, seal, &host_key);
     }
     match try_seal(&seal, &memory) {
         Ok(_) => Ok(Recovered::SealOpens),
         Err(DiskError::Lock(failure)) => Ok(Recovered::SealFails(failure)),
         Err(error) => Err(error),
     }
+}
+
+/// Opens the host key of another host until the next boot, for the key files from its drive. Returns the id of that key.
+pub fn open_foreign(host: &Host, file: &Path) -> Result<KeyId, DiskError> {
+    let host_key = read_recovery(host, file)?;
+    admit(host, &Memory::mount(host)?, &host_key, None)?;
+    Ok(KeyId::of(&host_key))
+}
+
+fn read_recovery(host: &Host, file: &Path) -> Result<XtsKey, DiskError> {
+    host.systemd.check_running()?;
+    let text = small_file::read(file, 1).map_err(not_opened(file))?;
+    let host_key = if keys::has_plain_key(&text) { None } else { locked::key_in_text(&text) };
+    Ok(host_key.ok_or_else(|| LockError::NoRecoveryFile(file.to_owned()))?)
 }
 
 /// Makes all key files plain, and then removes the seal.

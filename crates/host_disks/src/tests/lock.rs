@@ -1,5 +1,6 @@
 //! A locked host has no plain key, and no kill, failing sealer or lost seal costs a key.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::PathBuf;
@@ -68,6 +69,19 @@ impl World {
         assert_eq!(lock::plain_keys(&self.host.root), PlainKeys::default());
     }
 
+    /// Checks that a locked host without a finding has only files that its present host key opens.
+    fn assert_status_sees_what_is_left(&self) {
+        let root = &self.host.root;
+        if !lock::is_locked(root) || lock::has_earlier_host_key(root) || !lock::plain_keys(root).lockable.is_empty() {
+            return;
+        }
+        self.assert_has_no_plain_key();
+        let files = self.settings_and_keys();
+        let locked = files.iter().filter_map(|(_, content)| LockedFile::parse(content).ok());
+        let host_keys: BTreeSet<_> = locked.map(|file| file.host_key_id().unwrap()).collect();
+        assert_eq!(host_keys.len(), 1);
+    }
+
     #[track_caller]
     fn assert_keys_open(&self) {
         self.assert_serves("a", DATA);
@@ -90,6 +104,7 @@ fn killed_lock_loses_no_key_and_is_finished_by_the_same_command() {
             |world| world.lock(Some("new.key")),
             |world| {
                 world.assert_keys_open();
+                world.assert_status_sees_what_is_left();
                 world.lock(Some("new.key")).unwrap();
                 world.assert_has_no_plain_key();
                 assert_eq!(world.settings_and_keys().len(), 4);
@@ -216,9 +231,10 @@ fn earlier_recovery_file_opens_nothing_and_a_foreign_file_is_not_overwritten() {
     let world = plain().locked();
     world.lock(Some("new.key")).unwrap();
     assert!(matches!(world.lock(Some("first.key")), Err(DiskError::Wrapping(WrappingError::FileExists(_)))));
-    world.lose_memory();
     let refusal = lock::recover(&world.host, &world.path("first.key"));
     assert!(matches!(refusal, Err(DiskError::Lock(LockError::OtherHostKey { .. }))));
+    world.lose_memory();
+    lock::open_foreign(&world.host, &world.path("first.key")).unwrap();
     assert_eq!(world.key_of("a"), None);
 }
 

@@ -54,7 +54,7 @@ impl Site {
         patiently("Vault", || self.output(D, &format!("{administrator}; vault kv put secret/a b=c")).status.success());
         let [on_server, settings, command] = blocks(KEYS, "Seal with Vault or OpenBao");
         self.run(D, &format!("{administrator}\n{on_server}"));
-        let settings = settings.replace("https://vault.example.com", "http://10.0.0.4");
+        let settings = settings.replace("https://vault.example.com", "http://10.0.0.4").replace('\n', "\r\n");
         self.hosts[host].write("etc/sealblk/vault.env", &settings);
         command.trim_end()
     }

@@ -129,7 +129,7 @@ fn recovery_file_opens_a_host_after_a_firmware_update_and_the_lock_can_go() {
     Guest::connect(&site.socket(A, "vm-1/blk")).read(0, 512);
 
     site.run(A, "scp -q /etc/sealblk/keys/vm.yaml 10.0.0.2:/etc/sealblk/keys/pulled.yaml");
-    site.run(D, "ssh 10.0.0.2 sealblk key unlock --from - </root/host.key");
+    site.run(D, "ssh 10.0.0.2 sealblk key unlock --foreign --from - </root/host.key");
     site.run(B, "sealblk volume create /srv/new --size 1M --key file:/etc/sealblk/keys/pulled.yaml");
 
     assert!(site.output(A, "sealblk go-back 0.8.0 --dry-run").stdout.escape_ascii().to_string().contains("--for-good"));
