@@ -20,6 +20,7 @@ pub mod dirty_log;
 pub mod escape;
 pub mod exporter;
 pub mod features;
+pub mod gentle_load;
 pub mod guest;
 pub mod helm;
 pub mod host;

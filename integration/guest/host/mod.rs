@@ -20,16 +20,11 @@ mod rename;
 mod site;
 mod test_packages;
 
-use std::env;
-use std::fs::{self, File};
 use std::ops::{Deref, DerefMut};
-use std::path::Path;
-use std::process::{self, Command};
 
 use support::guest::Guest;
-use support::host::{PACKAGES, check};
+use support::host::{PACKAGES, copy_package_to};
 use support::machine::{Machine, Start};
-use support::paths::{repository, sealblk_program};
 use support::pattern::pattern;
 
 const SETTINGS: &str = "\
@@ -200,24 +195,4 @@ impl DerefMut for Host {
     fn deref_mut(&mut self) -> &mut Self::Target {
         &mut self.0
     }
-}
-
-/// Copies the package of the program under test, which is made once in a run.
-fn copy_package_to(destination: &Path) {
-    let package = concat!(env!("CARGO_TARGET_TMPDIR"), "/sealblk.deb");
-    let made_in = format!("{package}.run");
-    let lock = File::create(format!("{package}.lock")).unwrap();
-    lock.lock().unwrap();
-    // Under `cargo test`, all tests of a run are in one process.
-    let run = env::var("NEXTEST_RUN_ID").unwrap_or_else(|_| process::id().to_string());
-    if fs::read_to_string(&made_in).unwrap_or_default() != run {
-        let mut make = Command::new("make");
-        make.arg("package").arg(format!("PROGRAM={}", sealblk_program()));
-        make.arg(format!("PACKAGE={package}")).arg("PACKAGE_OPTIONS=--fast").env_remove("MAKEFLAGS");
-        make.current_dir(repository());
-        check(&make.output().unwrap());
-        fs::write(&made_in, run).unwrap();
-    }
-    fs::copy(package, destination).unwrap();
-    lock.unlock().unwrap();
 }

@@ -11,7 +11,7 @@ use super::SETTINGS;
 fn lintian_finds_no_error_in_the_package() {
     let folder = tempfile::tempdir().unwrap();
     let package = folder.path().join("sealblk.deb");
-    super::copy_package_to(&package);
+    support::host::copy_package_to(&package);
     check(&Command::new("lintian").args(["--allow-root", "--fail-on", "error"]).arg(package).output().unwrap());
 }
 

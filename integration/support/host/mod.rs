@@ -1,8 +1,9 @@
 //! A Debian with systemd, in namespaces of its own.
 
-use std::fs;
+use std::env;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{self, Child, Command, Output, Stdio};
 use std::thread;
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use super::wait_until;
-use crate::paths::{scratch_folder, target_folder};
+use crate::paths::{repository, scratch_folder, sealblk_program, target_folder};
 
 /// A clean Debian, whose first process is systemd.
 pub struct Host {
@@ -165,6 +166,26 @@ fn script(name: &str, packages: &str) -> Command {
     boot.args(["--pdeathsig", "TERM", concat!(env!("CARGO_MANIFEST_DIR"), "/support/host/boot")]);
     boot.arg(target_folder().join(name)).arg(packages).stdin(Stdio::null());
     boot
+}
+
+/// Copies the package of the program under test, which is made once in a run.
+pub fn copy_package_to(destination: &Path) {
+    let package = scratch_folder().join("sealblk.deb").display().to_string();
+    let made_in = format!("{package}.run");
+    let lock = File::create(format!("{package}.lock")).unwrap();
+    lock.lock().unwrap();
+    // Under `cargo test`, all tests of a run are in one process.
+    let run = env::var("NEXTEST_RUN_ID").unwrap_or_else(|_| process::id().to_string());
+    if fs::read_to_string(&made_in).unwrap_or_default() != run {
+        let mut make = Command::new("make");
+        make.arg("package").arg(format!("PROGRAM={}", sealblk_program()));
+        make.arg(format!("PACKAGE={package}")).arg("PACKAGE_OPTIONS=--fast").env_remove("MAKEFLAGS");
+        make.current_dir(repository());
+        check(&make.output().unwrap());
+        fs::write(&made_in, run).unwrap();
+    }
+    fs::copy(package, destination).unwrap();
+    lock.unlock().unwrap();
 }
 
 /// The output of a command, which must have succeeded.

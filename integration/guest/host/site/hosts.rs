@@ -7,6 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use support::gentle_load::GentleLoad;
 use support::guest::Guest;
 use support::host::check;
 use support::pattern::pattern;
@@ -14,7 +15,6 @@ use tempfile::TempDir;
 
 use super::super::Host;
 use super::super::copies::{ETCD_PACKAGES, THREE_HOSTS, blocks};
-use super::load::GentleLoad;
 
 /// Four hosts with the package and Debian's etcd. The last one has the switch between them.
 pub struct Site {

@@ -6,7 +6,6 @@ mod etcd;
 mod hosts;
 mod key_servers;
 mod keys;
-mod load;
 mod lock;
 mod nodes;
 mod recovery;

@@ -1,4 +1,4 @@
-//! A guest that leaves the processor to the hosts of a site.
+//! A guest that leaves the processor to booted hosts, and goes on when its disk is restarted.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -6,26 +6,30 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use support::guest::Guest;
-use support::pattern::pattern;
-use support::request::{Layout, OK, Request};
 use vhost::VhostBackend;
 
-use super::hosts::patiently;
+use super::guest::Guest;
+use super::pattern::pattern;
+use super::request::{Layout, OK, Request};
+use super::wait_until;
 
 /// A guest that writes, flushes and reads a few times a second. No request may fail.
 pub struct GentleLoad {
     thread: JoinHandle<()>,
     rounds: Arc<AtomicU64>,
+    /// The longest time that a request has taken.
+    longest_us: Arc<AtomicU64>,
     /// The guest ends when this is dropped.
     stop: Sender<()>,
 }
 
 impl GentleLoad {
     pub fn start(socket: &Path) -> GentleLoad {
-        let mut machine = Machine { guest: Guest::connect(socket), socket: socket.to_owned() };
+        let longest_us = Arc::new(AtomicU64::new(0));
+        let mut machine =
+            Machine { guest: Guest::connect(socket), socket: socket.to_owned(), longest_us: longest_us.clone() };
         machine.guest.stay();
         let rounds = Arc::new(AtomicU64::new(0));
         let counted = rounds.clone();
@@ -43,7 +47,7 @@ impl GentleLoad {
                 counted.fetch_add(1, Ordering::Relaxed);
             }
         });
-        let load = GentleLoad { thread, rounds, stop };
+        let load = GentleLoad { thread, rounds, longest_us, stop };
         load.await_progress();
         load
     }
@@ -51,8 +55,13 @@ impl GentleLoad {
     /// Waits until the guest has read each of its blocks again.
     pub fn await_progress(&self) {
         let goal = self.rounds.load(Ordering::Relaxed) + BLOCKS;
-        patiently("progress of the guest", || self.thread.is_finished() || self.rounds.load(Ordering::Relaxed) > goal);
+        wait_until("progress of the guest", || self.thread.is_finished() || self.rounds.load(Ordering::Relaxed) > goal);
         assert!(!self.thread.is_finished(), "the guest has failed");
+    }
+
+    /// The longest time that a request has taken since the last call.
+    pub fn longest(&self) -> Duration {
+        Duration::from_micros(self.longest_us.swap(0, Ordering::Relaxed))
     }
 
     pub fn finish(self) {
@@ -62,19 +71,21 @@ impl GentleLoad {
     }
 }
 
-/// A guest with a hypervisor that connects again, as QEMU does.
+/// A guest with a hypervisor that connects again at once, as Cloud Hypervisor does.
 struct Machine {
     guest: Guest,
     socket: PathBuf,
+    longest_us: Arc<AtomicU64>,
 }
 
 impl Machine {
     fn call(&mut self, request: &Request<'_>) -> Vec<u8> {
         let guest = &mut self.guest;
+        let begun = Instant::now();
         let pending = guest.submit(0, request, &Layout::usual(request));
         guest.kick(0);
         while guest.rings[0].used_index(&guest.memory) == guest.rings[0].taken() {
-            thread::sleep(PAUSE);
+            thread::sleep(LOOK);
             if guest.frontend.get_features().is_err()
                 && catch_unwind(AssertUnwindSafe(|| guest.reconnect(&self.socket))).is_ok()
             {
@@ -83,6 +94,7 @@ impl Machine {
             }
         }
         let reply = guest.finish(&pending);
+        self.longest_us.fetch_max(begun.elapsed().as_micros() as u64, Ordering::Relaxed);
         assert_eq!(reply.status, OK, "{request:?}");
         reply.data
     }
@@ -91,3 +103,4 @@ impl Machine {
 const BLOCKS: u64 = 8;
 const BLOCK_BYTES: usize = 4096;
 const PAUSE: Duration = Duration::from_millis(50);
+const LOOK: Duration = Duration::from_millis(10);
