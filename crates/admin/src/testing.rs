@@ -16,7 +16,7 @@ pub fn device() -> DeviceStatus {
         origin: None,
         encrypted: true,
         process: 812,
-        machine: Some(Machine { name: "vm-1".to_owned(), process: 900, seconds: 7200, has_left: false }),
+        machine: Some(Machine { name: "vm-1".to_owned(), process: 900, seconds: 7200, ..Machine::default() }),
         connections: 1,
         limits: IoLimits::default(),
         activity: Activity::default(),

@@ -13,7 +13,7 @@ use std::time::SystemTime;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::{Store, checksum};
+use crate::{Store, StoreError, checksum};
 use block_io::replace::replace;
 
 /// The content of the file `claims`. Only the process with the volume's exclusive lock changes it.
@@ -42,6 +42,22 @@ impl Claims {
     pub fn read(store: &Store) -> Claims {
         let content = fs::read(store.dir().join(CLAIMS_FILE)).unwrap_or_default();
         checksum::parse_line(&content).unwrap_or_default()
+    }
+
+    /// The claim of the last user. `None` after a command.
+    pub fn last(&self) -> Option<Uuid> {
+        self.last
+    }
+
+    /// Whether the volume has had this claim, or has inherited it.
+    pub fn knows(&self, claim: Uuid) -> bool {
+        self.last == Some(claim) || self.followed.iter().any(|followed| followed.claim == claim)
+    }
+
+    /// Lets the guest of a claim on another volume go on with this one, which is new and has the same content.
+    pub fn inherit(store: &Store, claim: Uuid) -> Result<(), StoreError> {
+        let claims = Claims { last: Some(claim), ..Claims::default() };
+        Ok(replace(store.dir(), CLAIMS_FILE, &checksum::render_line(&claims))?)
     }
 
     /// Whether another user may have written to the volume since this claim.

@@ -28,6 +28,12 @@ pub trait Ownership: Send + Sync {
     /// After an error, writes since the guest's last flush may be lost.
     fn rest(&self, attachment: Arc<Attachment>) -> io::Result<()>;
 
+    /// Whether the volume remembers a claim. A claim on another volume is known only to the clone that has replaced
+    /// that volume. False, too, if the record cannot be read now.
+    fn knows_claim(&self, _claim: Uuid) -> bool {
+        false
+    }
+
     /// The version of the content that the guest of a claim has just left [at rest](Self::rest). `None` if there is none.
     fn version_at_rest(&self, _claim: Uuid) -> Option<ContentVersion> {
         None

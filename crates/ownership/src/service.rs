@@ -108,6 +108,11 @@ impl Service {
         &self.volume
     }
 
+    /// Whether a guest of another volume may go on with this one: see [`Ownership::knows_claim`].
+    pub fn has_inherited(&self, guest: Guest) -> bool {
+        guest.last_claim.is_some_and(|claim| self.ownership.knows_claim(claim))
+    }
+
     /// Whether writes are refused.
     pub fn read_only(&self) -> bool {
         self.read_only

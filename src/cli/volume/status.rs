@@ -503,7 +503,10 @@ pub mod tests {
         let pvc = Some(PvcRef { namespace: "a".to_owned(), name: "a".to_owned() });
         let mut device =
             DeviceStatus { pvc, allocated_bytes: Some(1), origin: Some(activity::tests::example_origin()), ..device() };
-        device.machine.as_mut().unwrap().has_left = true;
+        let machine = device.machine.as_mut().unwrap();
+        machine.has_left = true;
+        machine.keeps_requests = true;
+        machine.is_migrating = true;
         let integrity = || Some(crate::cli::volume::integrity::tests::example());
         let seen = |source| Seen {
             device: Some(device.clone()),

@@ -124,10 +124,10 @@ impl Statistics {
         *lock(&self.connected) = machine.map(|machine| (machine, Instant::now()));
     }
 
-    /// Records that the connection of the virtual machine has ended, and its last writes may still need a flush.
-    pub fn note_machine_left(&self) {
+    /// Changes what is known of the virtual machine, if one is connected.
+    pub fn update_machine(&self, update: impl FnOnce(&mut Machine)) {
         if let Some((machine, _)) = lock(&self.connected).as_mut() {
-            machine.has_left = true;
+            update(machine);
         }
     }
 

@@ -71,6 +71,12 @@ pub struct Machine {
     /// True from the end of its connection until its last writes are durable.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_left: bool,
+    /// True if it keeps the record of its requests in flight, without which it cannot go on with another process.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_requests: bool,
+    /// True while it is moving to another host.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_migrating: bool,
 }
 
 /// What the queues of a disk have done in some time. Counters only grow, until the process ends.

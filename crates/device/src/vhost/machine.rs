@@ -13,7 +13,7 @@ pub fn behind(connection: &impl AsFd) -> Machine {
     let process = process_behind(connection);
     let read = |file: &str| fs::read(format!("/proc/{process}/{file}")).unwrap_or_default();
     let name = name_of(&read("cmdline")).unwrap_or_else(|| String::from_utf8_lossy(&read("comm")).trim().to_owned());
-    Machine { name, process, seconds: 0, has_left: false }
+    Machine { name, process, ..Machine::default() }
 }
 
 /// The id of the peer's process; 0 if that process is not visible from here.

@@ -541,6 +541,7 @@ fn claim(
     }
     if let Some(used) = inflight.and_then(InflightMemory::last_volume)
         && used != disk.service().volume().id()
+        && !disk.service().has_inherited(guest)
     {
         return Err(ClaimError::OtherVolume { used });
     }

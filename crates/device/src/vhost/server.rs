@@ -199,6 +199,7 @@ fn converse(
     // the device up.
     let mut is_announced = false;
     let mut is_reclaiming = false;
+    let statistics = disk.service().volume().statistics();
     loop {
         if is_reclaiming && connection.session().rings.reclaim().map_err(io::Error::other)? {
             log::info!("the volume was only borrowed: the virtual machine goes on");
@@ -214,6 +215,11 @@ fn converse(
         // At the end of a migration the guest is paused while the volume is flushed. Frequent flushes beforehand keep
         // that pause short.
         let is_migrating = connection.session().rings.is_migrating();
+        let keeps_requests = connection.session().rings.inflight.is_some();
+        statistics.update_machine(|machine| {
+            machine.is_migrating = is_migrating;
+            machine.keeps_requests = keeps_requests;
+        });
         let has_news = !is_announced && connection.session().has_new_config();
         let limit = (is_migrating || has_news).then_some(QUIET_INTERVAL);
         let limit = if is_reclaiming { Some(RECLAIM_PAUSE) } else { limit };
@@ -221,7 +227,7 @@ fn converse(
             Some(0) => {
                 let handled = connection.handle();
                 if !matches!(handled, Ok(Some(_))) {
-                    disk.service().volume().statistics().note_machine_left();
+                    statistics.update_machine(|machine| machine.has_left = true);
                     return handled.map(|_| None);
                 }
                 is_announced = false;

@@ -55,7 +55,7 @@ use admin::snapshots::SnapshotEdit;
 use admin::writer::WriterAdmin;
 use answers::Answers;
 use loan::Loan;
-use model::{ClaimKind, NodeName};
+use model::{ClaimKind, NodeName, Since};
 use process::locks::lock;
 use replication::region::Stamp;
 use replication::writer::StopReason;
@@ -220,6 +220,10 @@ impl Ownership for Copies {
             return Err(ClaimError::ChangedSinceSaved);
         }
         Ok(attachment)
+    }
+
+    fn knows_claim(&self, claim: Uuid) -> bool {
+        self.0.load().is_ok_and(|(_, view)| view.history.since(claim) != Since::Unknown)
     }
 
     fn version_at_rest(&self, claim: Uuid) -> Option<ContentVersion> {

@@ -299,6 +299,10 @@ impl Ownership for Folder {
         flushed
     }
 
+    fn knows_claim(&self, claim: Uuid) -> bool {
+        self.store().is_ok_and(|store| Claims::read(store).knows(claim))
+    }
+
     fn version_at_rest(&self, claim: Uuid) -> Option<ContentVersion> {
         let is_noted = lock(&self.state).noted_departure == Some(claim);
         Some(if is_noted { ContentVersion::NotedClaim(claim) } else { ContentVersion::Claim(claim) })
