@@ -20,6 +20,7 @@ mod name;
 mod node;
 mod origin;
 mod snapshot;
+mod successor;
 mod upkeep;
 mod view;
 mod zone;

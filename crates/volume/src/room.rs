@@ -58,11 +58,12 @@ impl Room {
     /// it.
     pub fn of_attachment(attachment: &Attachment) -> Vec<Room> {
         let Some(copies) = attachment.copies() else { return Room::of_folder(attachment.volume()) };
-        copies
-            .measure()
-            .into_iter()
-            .map(|copy| Room { node: Some(copy.node), space: copy.space, has_margin: true })
-            .collect()
+        copies.measure().into_iter().map(|copy| Room::of_copy(copy.node, copy.space)).collect()
+    }
+
+    /// The measurement that a node has sent of its copy.
+    pub fn of_copy(node: NodeName, space: FreeSpace) -> Room {
+        Room { node: Some(node), space, has_margin: true }
     }
 
     /// The same measurement for a writer that may use all free space.

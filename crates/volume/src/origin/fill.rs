@@ -6,6 +6,9 @@
 //!
 //! A block that the origin has [lost](crate::loss) for certain is lost in the clone, too.
 //!
+//! The end of the fill destroys the parent of a [successor](model::View::is_successor). So the record of a successor says
+//! that all is filled only once all its copies are in sync.
+//!
 //! A fill ends in three steps: the record says that all is filled, the parent is released, and the record drops the
 //! origin. After a crash at any of these steps, the next fill continues from there.
 
@@ -26,7 +29,7 @@ use block_io::buffer::{BUFFER_BYTES_MAX, Scratch};
 use block_io::holes::is_zero;
 use block_io::segments::Segment;
 use block_io::sums::LOST_BLOCK;
-use model::{Layer, LostRange};
+use model::{Layer, LostRange, NodeName};
 use process::locks::lock;
 use replication::writer::{RateLimit, ResyncRate, Time};
 use replication_io::snapshot::Sought;
@@ -44,6 +47,8 @@ pub enum FillError {
     LostBlock { offset: u64, source: CannotMarkLost },
     #[error("the fill cannot go on: {0}")]
     LittleRoom(#[from] LittleRoom),
+    #[error("the old volume stays until the copy on node {node} is in sync")]
+    CopyOutOfSync { node: NodeName },
     #[error("the clone is filled, and cannot tell its parent: {0}")]
     Release(io::Error),
 }
@@ -160,7 +165,11 @@ impl Fill<'_> {
             for &offset in &piece.lost {
                 self.note_lost(offset);
             }
-            self.reached = piece.offset + piece.len as u64;
+            let end = piece.offset + piece.len as u64;
+            if end == self.reader.size_bytes {
+                self.check_copies_of_successor()?;
+            }
+            self.reached = end;
             lock(&self.reader.state).filled_bytes = self.reached;
             if noted.elapsed() >= NOTE_INTERVAL {
                 self.attachment.note_filled(self.reached)?;
@@ -168,6 +177,20 @@ impl Fill<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Fails for a successor, unless all its copies have all data on their drives.
+    fn check_copies_of_successor(&mut self) -> Result<(), FillError> {
+        let Some(copies) = self.attachment.copies().filter(|copies| copies.view().is_successor()) else {
+            return Ok(());
+        };
+        self.note()?;
+        // A copy that has just failed counts as in sync until it misses a request.
+        self.attachment.flush()?;
+        match copies.view().copy_out_of_sync() {
+            Some(node) => Err(FillError::CopyOutOfSync { node: node.clone() }),
+            None => Ok(()),
+        }
     }
 
     /// Fails if there are `lost` blocks, and some copy of the clone would take them for data.
