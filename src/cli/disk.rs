@@ -16,7 +16,7 @@ mod detach;
 pub(super) mod host;
 pub(super) mod install;
 pub(super) mod map;
-mod rekey;
+pub(super) mod rekey;
 mod remove;
 pub(super) mod rename;
 pub(super) mod restored;
@@ -42,7 +42,7 @@ pub enum DiskCommand {
     Unmap(map::UnmapArgs),
     /// Give a disk another name, with its volume, settings, key, socket and service
     Rename(rename::RenameArgs),
-    /// Encrypt a disk with a new key (key rotation), while its VM is off. The disk's snapshots are deleted
+    /// Encrypt a disk with a new key (key rotation), also while its VM runs. The disk's snapshots are deleted
     Rekey(rekey::RekeyArgs),
     #[command(flatten)]
     Volume(Box<VolumeAlias>),

@@ -51,6 +51,8 @@ pub enum CliError {
     /// A command has done its work, and its result has lost blocks.
     #[error("{0}")]
     LostBlocks(String),
+    #[error("the old key of disk {name} still opens {remains}. `sealblk disk rekey {name}` then finishes the change")]
+    OldKeyOpens { name: model::DiskName, remains: manager::operations::rekey::Remains },
     /// A settings file cannot be used.
     #[error("{}{}: {what}", .file.display(), .line.map_or(String::new(), |line| format!(", line {line}")))]
     Config { file: PathBuf, line: Option<u64>, what: String },

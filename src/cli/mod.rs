@@ -134,6 +134,9 @@ enum Command {
     /// Release the parent of a clone that `sealblk serve` has filled
     #[command(hide = true)]
     ReleaseParent(serve::origin::HelperArgs),
+    /// Switch a disk to its new key before its service starts, for the services of the package
+    #[command(hide = true)]
+    SwitchVolume(disk::rekey::SwitchArgs),
     /// Keep a file system frozen for another sealblk, which takes a snapshot
     #[command(hide = true)]
     Freeze(map::FreezeArgs),
@@ -260,6 +263,7 @@ fn protected() -> Result<u8, CliError> {
         Command::CheckConfig(args) => check_config::run(args)?,
         Command::Benchmark(args) => benchmark::run(&args)?,
         Command::ReleaseParent(args) => serve::origin::help(&args)?,
+        Command::SwitchVolume(args) => disk::rekey::switch(&args)?,
         Command::GenerateDocs(args) => generate_docs::run(&args)?,
     }
     Ok(0)

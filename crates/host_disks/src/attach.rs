@@ -85,11 +85,15 @@ pub fn served_by(host: &Host, node: &NodeName) -> Result<Vec<View>, DiskError> {
     Ok(all.views)
 }
 
+/// The views of the site, without the clones of changes of key that have not become their disks.
 fn all_views(host: &Host) -> Result<AllViews, DiskError> {
     host.check_defaults()?;
     let options = host.options.clone().with_defaults()?;
     let mut site = options.view_place()?.site(&options.etcd).expect("the defaults name a directory or an etcd");
-    Ok(site.views()?)
+    let mut all = site.views()?;
+    let site_views = all.views.clone();
+    all.views.retain(|view| !view.is_unused_successor(&site_views));
+    Ok(all)
 }
 
 /// A volume that is to be served as a disk of this host.

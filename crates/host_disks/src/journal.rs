@@ -7,9 +7,10 @@
 //! | --- | --- | --- |
 //! | `NAME.json` | `disk rename`, `disk rekey` | are refused |
 //! | `NAME.creation` | `disk add`, `backup restore` | work with what there is, and remove the record |
+//! | `NAME.remains` | `disk rekey`, while only old data is left to go | work, and may remove the record |
 //!
-//! Release 0.7.0 reads every `.json` file there, and fails for all disks if it does not know one. So a creation has
-//! another suffix.
+//! Release 0.7.0 reads every `.json` file there, and fails for all disks if it does not know one. So the other records
+//! have other suffixes.
 
 use std::fmt;
 use std::fs::{self, DirBuilder, File, TryLockError};
@@ -71,6 +72,21 @@ impl Journal<'_> {
         self.changes()?.first().map_or(Ok(()), |change| Err(change.in_the_way()))
     }
 
+    /// Finds the change of a disk's key. Reads no record of another disk.
+    pub fn rekey_of(&self, name: &DiskName) -> Result<Option<Rekey>, DiskError> {
+        let file = self.file(name, CHANGE);
+        match read(&file).map_err(not_opened(&file))? {
+            Some(Unfinished::Rekey(rekey)) => Ok(Some(rekey)),
+            Some(Unfinished::Rename(_)) | None => Ok(None),
+        }
+    }
+
+    /// Finds a change of key that has only to see the old data go.
+    pub fn remains_of(&self, name: &DiskName) -> Result<Option<Rekey>, DiskError> {
+        let file = self.file(name, REMAINS);
+        read(&file).map_err(not_opened(&file))
+    }
+
     /// Fails if an unfinished change involves a disk's name.
     pub fn check_no_change(&self, name: &DiskName) -> Result<(), DiskError> {
         match self.change_of(name)? {
@@ -94,8 +110,14 @@ impl Journal<'_> {
         let names = change.names();
         for name in &names {
             self.remove(name, CREATION)?;
+            self.remove(name, REMAINS)?;
         }
         self.store(names[0], CHANGE, change)
+    }
+
+    /// Stores a change of key that has only to see the old data go. Such a record is in the way of no other command.
+    pub fn store_remains(&self, rekey: &Rekey) -> Result<(), DiskError> {
+        self.store(&rekey.name, REMAINS, rekey)
     }
 
     /// Stores a creation durably, in place of any earlier creation of that name.
@@ -119,6 +141,11 @@ impl Journal<'_> {
     /// Removes the record of a disk's creation, if there is one.
     pub fn end_creation(&self, name: &DiskName) -> Result<(), DiskError> {
         self.remove(name, CREATION)
+    }
+
+    /// Removes the record of a disk's old data, if there is one.
+    pub fn end_remains(&self, name: &DiskName) -> Result<(), DiskError> {
+        self.remove(name, REMAINS)
     }
 
     fn store(&self, name: &DiskName, suffix: &str, record: &impl Serialize) -> Result<(), DiskError> {
@@ -209,20 +236,35 @@ pub struct NameLock {
 impl NameLock {
     /// Takes the lock, and fails if another command has it.
     pub fn take(root: &Root, name: &DiskName) -> Result<NameLock, DiskError> {
-        let locks = root.locks();
-        let path = locks.join(name.as_str());
-        let open = || {
-            DirBuilder::new().recursive(true).mode(0o700).create(&locks)?;
-            File::create(&path)
-        };
-        let file = open().map_err(not_changed(&path))?;
-        let keys = KeysInUse::share(root).map_err(not_changed(&locks))?;
+        let path = root.locks().join(name.as_str());
+        let file = open_lock(root, &path)?;
+        let keys = KeysInUse::share(root).map_err(not_changed(&root.locks()))?;
         match file.try_lock() {
             Ok(()) => Ok(NameLock { _file: file, _keys: keys }),
             Err(TryLockError::WouldBlock) => Err(DiskError::Busy { name: name.clone() }),
             Err(TryLockError::Error(source)) => Err(not_opened(&path)(source)),
         }
     }
+}
+
+/// A lock that keeps a command and the start of a disk's service from changing the record of a new key at the same time.
+pub(crate) struct SwitchLock {
+    _file: File,
+}
+
+impl SwitchLock {
+    /// Waits for the lock.
+    pub fn take(root: &Root, name: &DiskName) -> Result<SwitchLock, DiskError> {
+        let path = root.locks().join(format!("{name}@switch"));
+        let file = open_lock(root, &path)?;
+        file.lock().map_err(not_opened(&path))?;
+        Ok(SwitchLock { _file: file })
+    }
+}
+
+fn open_lock(root: &Root, path: &Path) -> Result<File, DiskError> {
+    let made = DirBuilder::new().recursive(true).mode(0o700).create(root.locks());
+    made.and_then(|()| File::create(path)).map_err(not_changed(path))
 }
 
 /// Reads a record. `None` if its file does not exist.
@@ -236,3 +278,4 @@ fn read<T: DeserializeOwned>(file: &Path) -> io::Result<Option<T>> {
 
 const CHANGE: &str = "json";
 const CREATION: &str = "creation";
+const REMAINS: &str = "remains";

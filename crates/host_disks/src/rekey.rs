@@ -1,12 +1,19 @@
 //! Gives a disk a new key under its old name.
 //!
 //! The [manager](manager::operations::rekey) replaces the volume. This module adds the service, the
-//! [key files](crate::rekey_keys) and the settings, and keeps the state in the [journal](crate::journal):
+//! [key files](crate::rekey_keys) and the settings, and keeps the state in the [journal](crate::journal). For a disk
+//! that is not in use the steps are:
 //!
 //! 1. The record is stored, the service is stopped, and the new key is written.
 //! 2. The volume is cloned, and the record says so. If this step fails, the attempt is discarded.
 //! 3. The clone is filled, and replaces the old volume. The record says so.
-//! 4. The keys and the settings change, the service starts, and the record is removed.
+//! 4. The keys and the settings change, and the service starts.
+//! 5. The command sees that the old volume is gone, and removes the record.
+//!
+//! For a disk with a `guest`, `switch` has other steps in place of the first four.
+
+mod guest;
+mod switch;
 
 use std::path::PathBuf;
 
@@ -24,12 +31,17 @@ use crate::{Caller, DiskError, Host, crash};
 use admin::snapshots::CloneStatus;
 use device::Serial;
 use manager::installed::DiskFile;
-use manager::operations::rekey::{Rekeying, Stage};
+use manager::operations::rekey::{Rekeying, Remains, Stage};
 use manager::operations::snapshots;
 use manager::settings_edit::{self, Change};
 use manager::wrapped_keys::{self, WrappedKeys};
 use manager::{Handle, settings};
 use model::{DiskName, SnapshotName};
+use switch::Switch;
+
+pub(crate) use guest::Guest;
+pub use guest::GuestRefusal;
+pub use switch::{before_start, has_unfinished_switch};
 
 /// A change of key that can begin, or go on.
 pub struct Rotation<'a> {
@@ -49,6 +61,10 @@ pub struct Summary {
     /// The clones, for which the old volume stays.
     pub clones: Vec<CloneStatus>,
     pub is_replicated: bool,
+    /// True if a virtual machine or a block device uses the disk, and goes on doing so.
+    pub is_in_use: bool,
+    /// True if the new key will also be kept in wrapped form.
+    pub is_key_wrapped: bool,
 }
 
 /// Where the two keys are at the end.
@@ -66,6 +82,17 @@ pub struct Rekeyed {
     pub other_hosts: OtherHosts,
     /// The result of bringing the service back into its earlier state.
     pub started: Result<(), ServiceError>,
+    /// What the old key still opens. The same command looks again.
+    pub remains: Option<Remains>,
+}
+
+/// What [`cancel`] has done.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Cancelled {
+    /// The disk keeps its old key.
+    Change,
+    /// The disk has its new key, and no command waits for the end of the old volume any more.
+    WaitForRemains,
 }
 
 /// How other hosts with settings for the disk get the new settings and the new key.
@@ -83,6 +110,11 @@ pub enum OtherHosts {
 pub enum RekeyRefusal {
     #[error(transparent)]
     InUse(InUse),
+    #[error(transparent)]
+    Guest(GuestRefusal),
+    /// The start of the service could not switch to the clone. Only the text of its error has reached this process.
+    #[error("{0}")]
+    NotSwitched(String),
     #[error("disk {other} has the same volume")]
     SameVolume { other: String },
     #[error("it is read-only")]
@@ -95,7 +127,15 @@ pub enum RekeyRefusal {
 
 /// Finds the interrupted attempt that can go on, or plans a new one. An attempt that cannot go on is discarded.
 pub fn prepare<'a>(host: &'a Host, name: &DiskName) -> Result<Rotation<'a>, DiskError> {
-    let mut old = OldDisk::open(host, name)?;
+    prepare_with(host, name, guest::find)
+}
+
+/// Finds the guest of a disk. Fails if the disk has a user that could not go on with a new key.
+pub(crate) type FindGuest = fn(&Host, &DiskFile) -> Result<Option<Guest>, DiskError>;
+
+/// As [`prepare`], with another way to find the guest.
+pub(crate) fn prepare_with<'a>(host: &'a Host, name: &DiskName, find: FindGuest) -> Result<Rotation<'a>, DiskError> {
+    let mut old = OldDisk::open(host, name, find)?;
     if let Some(earlier) = old.interrupted.take() {
         if earlier.can_go_on(&old)? {
             return Ok(Rotation { old, rekey: earlier, summary: None });
@@ -103,18 +143,28 @@ pub fn prepare<'a>(host: &'a Host, name: &DiskName) -> Result<Rotation<'a>, Disk
         log::info!("beginning anew: the earlier attempt has no clone, or the disk was used since");
         earlier.discard(&old)?;
     }
-    old.check_unused()?;
+    let guest = old.guest()?;
     let others = host.other_disks(&old.disk)?;
-    let rekey = Rekey::plan(&old, &others)?;
+    let mut rekey = Rekey::plan(&old, &others)?;
+    if let Some(guest) = guest {
+        rekey.plan_switch(&old, guest)?;
+    }
     let summary = rekey.summary(&old, &others)?;
     Ok(Rotation { old, rekey, summary: Some(summary) })
 }
 
+/// Whether a change of key has begun for a disk, and has not seen the old data go.
+pub fn is_unfinished(host: &Host, name: &DiskName) -> bool {
+    let journal = host.journal();
+    matches!(journal.rekey_of(name), Ok(Some(_))) || matches!(journal.remains_of(name), Ok(Some(_)))
+}
+
 /// Takes an interrupted attempt back, so that the disk keeps its key.
-pub fn cancel(host: &Host, name: &DiskName) -> Result<(), DiskError> {
-    let old = OldDisk::open(host, name)?;
+pub fn cancel(host: &Host, name: &DiskName) -> Result<Cancelled, DiskError> {
+    let old = OldDisk::open(host, name, guest::find)?;
     match &old.interrupted {
-        Some(earlier) => earlier.discard(&old),
+        Some(earlier) if earlier.awaits_remains => host.journal().end_remains(name).map(|()| Cancelled::WaitForRemains),
+        Some(earlier) => earlier.discard(&old).map(|()| Cancelled::Change),
         None => Err(old.refusal(RekeyRefusal::NothingToCancel)),
     }
 }
@@ -123,17 +173,25 @@ impl Rotation<'_> {
     /// Takes all steps that are left.
     pub fn carry_out(self, caller: &dyn Caller) -> Result<Rekeyed, DiskError> {
         let Rotation { old, mut rekey, summary } = self;
-        if summary.is_some() {
-            rekey.begin(&old, caller)?;
+        let is_new = summary.is_some();
+        let mut started = Ok(());
+        if rekey.switch.is_some() {
+            if is_new {
+                rekey = rekey.have_switched(&old, caller)?;
+            }
+            rekey.await_fill(old.host, caller).map_err(|error| rekey.interrupted(error))?;
+        } else if !rekey.awaits_remains {
+            if is_new {
+                rekey.begin(&old, caller)?;
+            }
+            let replaced = rekey.replace_volume(&old, caller).and_then(|()| rekey.switch_files(&old.disk));
+            replaced.map_err(|error| rekey.interrupted(error))?;
+            // A service that does not start needs other help than this command.
+            started = old.host.service(&rekey.name).enter(rekey.service);
         }
-        if let Err(error) = rekey.replace_volume(&old, caller).and_then(|()| rekey.switch_files(&old)) {
-            return Err(rekey.interrupted(error));
-        }
-        let started = old.host.service(&rekey.name).enter(rekey.service);
-        // A service that does not start needs other help than this command.
-        old.host.journal().end_change(&rekey.name)?;
-        let is_key_wrapped = matches!(wrapped_keys::ring_of(&old.host.options), Ok(Some(_)));
-        Ok(Rekeyed { keys: rekey.final_keys(), is_key_wrapped, other_hosts: old.other_hosts(), started })
+        let remains = rekey.end(old.host).map_err(|error| rekey.interrupted(error))?;
+        let is_key_wrapped = old.has_wrapping_key();
+        Ok(Rekeyed { keys: rekey.final_keys(), is_key_wrapped, other_hosts: old.other_hosts(), started, remains })
     }
 }
 
@@ -145,20 +203,35 @@ struct OldDisk<'a> {
     volume: Handle,
     /// The journal's record of an earlier attempt.
     interrupted: Option<Rekey>,
+    find_guest: FindGuest,
     _lock: NameLock,
 }
 
 impl<'a> OldDisk<'a> {
-    fn open(host: &'a Host, name: &DiskName) -> Result<OldDisk<'a>, DiskError> {
+    fn open(host: &'a Host, name: &DiskName, find_guest: FindGuest) -> Result<OldDisk<'a>, DiskError> {
         let lock = host.lock(name)?;
-        let interrupted = match host.journal().change_of(name)? {
+        switch::settle(host, name)?;
+        let mut interrupted = match host.journal().change_of(name)? {
             Some(Unfinished::Rekey(rekey)) => Some(rekey),
             Some(other) => return Err(other.in_the_way()),
             None => None,
         };
         let disk = host.read_disk(name)?;
         let volume = host.volume_of(&disk)?;
-        Ok(OldDisk { host, name: name.clone(), disk, volume, interrupted, _lock: lock })
+        if interrupted.is_none() {
+            // The settings may have been replaced by hand since.
+            interrupted = host.journal().remains_of(name)?.filter(|rekey| rekey.volume.new_id == volume.id().ok());
+        }
+        Ok(OldDisk { host, name: name.clone(), disk, volume, interrupted, find_guest, _lock: lock })
+    }
+
+    /// The guest that goes on using the disk. `None` if the disk is not in use.
+    fn guest(&self) -> Result<Option<Guest>, DiskError> {
+        let guest = (self.find_guest)(self.host, &self.disk)?;
+        if guest.is_none() {
+            self.check_unused()?;
+        }
+        Ok(guest)
     }
 
     fn check_unused(&self) -> Result<(), DiskError> {
@@ -166,6 +239,10 @@ impl<'a> OldDisk<'a> {
             Some(user) => Err(self.refusal(RekeyRefusal::InUse(user))),
             None => Ok(()),
         }
+    }
+
+    fn has_wrapping_key(&self) -> bool {
+        matches!(wrapped_keys::ring_of(&self.host.options), Ok(Some(_)))
     }
 
     fn other_hosts(&self) -> OtherHosts {
@@ -196,6 +273,12 @@ pub(crate) struct Rekey {
     volume: Rekeying,
     /// True once the clone has replaced the old volume. The settings may name either volume from then on.
     is_replaced: bool,
+    /// Set if the disk stays in use.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    switch: Option<Switch>,
+    /// True once only the last step is left.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    awaits_remains: bool,
 }
 
 impl Rekey {
@@ -241,6 +324,8 @@ impl Rekey {
             settings,
             volume,
             is_replaced: false,
+            switch: None,
+            awaits_remains: false,
         })
     }
 
@@ -260,12 +345,26 @@ impl Rekey {
                 offered.push(snapshot.name);
             }
         }
-        let is_replicated = old.disk.is_replicated();
-        Ok(Summary { keys: self.final_keys(), disks_with_old_key, snapshots: offered, clones, is_replicated })
+        Ok(Summary {
+            keys: self.final_keys(),
+            disks_with_old_key,
+            snapshots: offered,
+            clones,
+            is_replicated: old.disk.is_replicated(),
+            is_in_use: self.switch.is_some(),
+            is_key_wrapped: old.has_wrapping_key(),
+        })
     }
 
     fn can_go_on(&self, old: &OldDisk<'_>) -> Result<bool, DiskError> {
-        Ok(self.is_replaced || self.volume.stage(&old.volume)? != Stage::Stale)
+        if self.is_replaced {
+            return Ok(true);
+        }
+        // The guest has gone on with the old volume.
+        if self.switch.is_some() {
+            return Ok(false);
+        }
+        Ok(self.volume.stage(&old.volume)? != Stage::Stale)
     }
 
     /// Takes steps 1 and 2.
@@ -274,9 +373,7 @@ impl Rekey {
         old.check_unused()?;
         self.store(old.host)?;
         if let Err(error) = self.make_clone(old, caller) {
-            if let Err(second) = self.discard(old) {
-                log::warn!("{second}: run `sealblk disk rekey {} --cancel`", self.name);
-            }
+            self.discard_or_warn(old);
             return Err(error);
         }
         self.store(old.host)
@@ -309,9 +406,26 @@ impl Rekey {
         self.store(old.host)
     }
 
-    fn switch_files(&self, old: &OldDisk<'_>) -> Result<(), DiskError> {
+    fn switch_files(&self, disk: &DiskFile) -> Result<(), DiskError> {
         self.keys.swap()?;
-        change_settings(&old.disk.file, &self.settings)
+        change_settings(&disk.file, &self.settings)
+    }
+
+    /// Takes step 5. While the old key still opens something, a record stays that lets other commands work.
+    fn end(&self, host: &Host) -> Result<Option<Remains>, DiskError> {
+        let new = host.volume_of(&host.read_disk(&self.name)?)?;
+        let old_key = match &self.keys.retired {
+            Some(path) => source_of(path),
+            None => self.old_key.clone(),
+        };
+        crash::point();
+        let remains = self.volume.clear_remains(&new, &old_key)?;
+        match remains {
+            Some(_) => host.journal().store_remains(&Rekey { switch: None, awaits_remains: true, ..self.clone() })?,
+            None => host.journal().end_remains(&self.name)?,
+        }
+        host.journal().end_change(&self.name)?;
+        Ok(remains)
     }
 
     /// Takes everything back that the attempt has done. The new key goes only after the data that depends on it.
@@ -319,11 +433,21 @@ impl Rekey {
         if self.is_replaced || self.volume.stage(&old.volume)? == Stage::OldDeleted {
             return Err(self.interrupted(DiskError::PastReturn { name: self.name.clone() }));
         }
+        self.await_guest(old);
         crash::point();
         self.volume.discard(&old.volume)?;
         self.keys.discard()?;
-        old.host.service(&self.name).restore(self.service);
+        if self.switch.is_none() {
+            old.host.service(&self.name).restore(self.service);
+        }
         old.host.journal().end_change(&self.name)
+    }
+
+    /// As [`discard`](Self::discard), for a command that fails anyway.
+    fn discard_or_warn(&self, old: &OldDisk<'_>) {
+        if let Err(error) = self.discard(old) {
+            log::warn!("{error}: run `sealblk disk rekey {} --cancel`", self.name);
+        }
     }
 
     fn store(&self, host: &Host) -> Result<(), DiskError> {

@@ -178,6 +178,7 @@ impl<'a> Removal<'a> {
             service.revert()?;
         }
         self.host.journal().end_creation(&self.name)?;
+        self.host.journal().end_remains(&self.name)?;
         remove_file(&self.disk.file)
     }
 

@@ -32,6 +32,7 @@ pub enum Order {
     Stop,
     StopInBackground,
     /// The service keeps the sockets that systemd stores for it.
+    Restart,
     RestartInBackground,
     /// Ends the processes at once. systemd then starts the service as after a crash.
     Kill,
@@ -49,7 +50,7 @@ impl Order {
             Order::Disable => "disable",
             Order::Start | Order::StartInBackground => "start",
             Order::Stop | Order::StopInBackground => "stop",
-            Order::RestartInBackground => "restart",
+            Order::Restart | Order::RestartInBackground => "restart",
             Order::Kill => "kill",
             Order::Reload => "reload",
             Order::ResetFailed => "reset-failed",
@@ -114,6 +115,11 @@ impl Service {
 
     pub fn kill(&self) -> Result<(), ServiceError> {
         self.order(Order::Kill)
+    }
+
+    /// Restarts the service so that its virtual machine waits, and returns when the first try to start has ended.
+    pub fn restart_keeping_sockets(&self) -> Result<(), ServiceError> {
+        self.order(Order::Restart)
     }
 
     pub fn restart_in_background(&self) -> Result<(), ServiceError> {

@@ -186,6 +186,8 @@ pub enum ManagerError {
     HalfRenamed { place: String, reason: String },
     #[error("{place} keeps its key: {reason}")]
     NotRekeyed { place: String, reason: String },
+    #[error("{place} cannot get a new key while it is in use: {reason}")]
+    UnreadyForKey { place: String, reason: Box<crate::operations::rekey::Unready> },
     #[error(transparent)]
     Backup(#[from] backup::BackupError),
     #[error("{target} has no backup of {wanted}: see `sealblk backup list`")]

@@ -75,12 +75,7 @@ impl Sharer {
             changed_ms = changed_ms.max(*stored_ms);
         }
         if stored.map(|(_, stored)| stored).unwrap_or_default() != settings {
-            let record = Record { changed_ms, settings: STANDARD.encode(settings.seal(volume, key)) };
-            site.put(
-                RecordKind::Settings,
-                &volume.to_string(),
-                &serde_json::to_vec(&record).expect("a record of strings"),
-            )?;
+            write(&mut *site, volume, key, changed_ms, &settings)?;
         }
         self.compared.insert(volume, seen);
         Ok(())
@@ -101,6 +96,14 @@ pub fn changes_for(options: &VolumeOptions, volume: Uuid, key: Option<&XtsKey>) 
     let proposal = unproven_target.map(|target| Change::propose("backup", target, UNCONFIRMED));
     inherited.retain(|name, _| NAMES.contains(&name.as_str()) && (key.is_some() || !name.starts_with("backup")));
     Ok(inherited.iter().map(|(name, value)| Change::set(name, value)).chain(proposal).collect())
+}
+
+/// Gives the volume that replaces `old` the record of `old`, if there is one.
+pub(crate) fn pass_on(old: &Handle, new: &Handle) -> Result<(), ManagerError> {
+    let options = old.options()?;
+    let Some(mut site) = options.view_place()?.site(&options.etcd) else { return Ok(()) };
+    let Some((changed_ms, settings)) = read(&mut *site, old.id()?, old.key()?)? else { return Ok(()) };
+    write(&mut *site, new.id()?, new.key()?, changed_ms, &settings)
 }
 
 /// The target of backups that a disk's file only proposes.
@@ -133,6 +136,18 @@ fn read(
         log::warn!("the stored settings of volume {volume} are damaged or forged, and are not used");
     }
     Ok(opened)
+}
+
+fn write(
+    site: &mut dyn SiteStore,
+    volume: Uuid,
+    key: Option<&XtsKey>,
+    changed_ms: u64,
+    settings: &SharedSettings,
+) -> Result<(), ManagerError> {
+    let record = Record { changed_ms, settings: STANDARD.encode(settings.seal(volume, key)) };
+    let content = serde_json::to_vec(&record).expect("a record of strings");
+    Ok(site.put(RecordKind::Settings, &volume.to_string(), &content)?)
 }
 
 impl SharedSettings {

@@ -3,6 +3,7 @@
 use std::fs;
 use std::process::Command;
 
+use support::gentle_load::GentleLoad;
 use support::host::{PACKAGES, check};
 use support::model::{BLOCK, Model};
 use support::paths::repository;
@@ -10,6 +11,8 @@ use support::workload::{Load, Manner};
 use support::{releases, wait_until};
 
 use super::Host;
+use super::lookalikes::MEMBERS;
+use super::rekey::REKEY;
 
 #[test]
 fn disks_of_every_kind_are_upgraded_and_go_back_under_their_guests() {
@@ -58,6 +61,30 @@ fn disks_of_every_kind_are_upgraded_and_go_back_under_their_guests() {
 }
 
 #[test]
+fn disk_gets_new_keys_beside_the_last_release() {
+    let host = Host::with_replicas();
+    host.run("mkdir /srv/released && systemctl stop node-b");
+    fs::copy(releases::program(), host.path("srv/released/sealblk")).unwrap();
+    let tls = "--tls-cert /srv/tls/node-b/cert.pem --tls-key /srv/tls/node-b/key.pem --tls-ca /srv/tls/ca.pem";
+    host.run(&format!("systemd-run -p Type=notify {RELEASED} replica --root /srv/b --listen 127.0.0.1:7421 {tls}"));
+    host.add_with_content("s", MEMBERS, "first");
+
+    // The fill begins with a handler for signals, which needs a pair of sockets.
+    assert!(host.is_killed_at("socketpair", 1, &format!("{RELEASED} disk rekey s --yes")));
+    assert!(host.run(REKEY).contains("An earlier command has made that key"));
+    assert_eq!(host.content("s"), "first\n");
+
+    let old_id = host.id_of("s");
+    let load = GentleLoad::start(&host.path("run/sealblk/s"));
+    host.run(&format!("{REKEY} && test ! -e /srv/b/{old_id}"));
+    load.finish();
+    host.await_no_machine("s");
+    let sum = host.run("sealblk disk export s - | md5sum");
+    host.run("systemctl stop sealblk@s && sealblk go-back 0.8.0");
+    assert_eq!(host.run(&format!("{RELEASED} disk export s - | md5sum")), sum);
+}
+
+#[test]
 fn upkeep_finds_defaults_that_come_after_its_start() {
     let host = Host::with_package();
     host.run("systemctl start sealblk-upkeep");
@@ -88,6 +115,7 @@ pub fn package_last_release(host: &Host) {
     host.run("chmod 755 /srv/released/DEBIAN/p* && dpkg-deb -Znone --build /srv/released /released.deb");
 }
 
+const RELEASED: &str = "/srv/released/sealblk";
 const UNITS: &str = "srv/released/usr/lib/systemd/system";
 const DISKS: [&str; 8] =
     ["plain", "of-image", "of-deleted", "of-rekeyed", "of-outside", "on-device", "copies", "of-copies"];

@@ -16,6 +16,7 @@ mod map;
 mod metrics;
 mod package;
 mod rekey;
+mod rekey_in_use;
 mod rename;
 mod site;
 mod test_packages;

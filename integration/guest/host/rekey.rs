@@ -1,6 +1,6 @@
 //! `sealblk disk rekey`, also when it is killed, and when the disk is used in between.
 
-use support::guest::Guest;
+use support::guest::{Guest, Options};
 use support::killed::{is_killed, strace_arguments};
 use support::request::{OK, WRITE_ZEROES};
 use support::wait_until;
@@ -8,8 +8,8 @@ use support::wait_until;
 use super::Host;
 use super::lookalikes::MEMBERS;
 
-const KEY: &str = "/etc/sealblk/keys/s.yaml";
-const REKEY: &str = "sealblk disk rekey s --yes";
+pub(super) const KEY: &str = "/etc/sealblk/keys/s.yaml";
+pub(super) const REKEY: &str = "sealblk disk rekey s --yes";
 
 #[test]
 fn rekey_says_what_becomes_of_snapshots_and_clones_and_keeps_the_name() {
@@ -20,9 +20,9 @@ fn rekey_says_what_becomes_of_snapshots_and_clones_and_keeps_the_name() {
     host.run(&format!("echo friday | sealblk volume import s - --raw && cp {KEY} /srv/leaked"));
     let id = host.run("sealblk volume info s | sed -n 's/^id *//p' | tr -d -");
 
-    let mut guest = Guest::connect(&host.path("run/sealblk/s"));
+    let mut guest = Guest::connect_as(&host.path("run/sealblk/s"), Options::FIRECRACKER);
     guest.read(0, 512);
-    assert!(host.fail(REKEY).contains("uses it: shut that down first"));
+    assert!(host.fail(REKEY).contains("its VM cannot connect again"));
     drop(guest);
     host.await_no_machine("s");
     let unchanged = host.everything();
@@ -36,7 +36,7 @@ fn rekey_says_what_becomes_of_snapshots_and_clones_and_keeps_the_name() {
     assert!(host.fail("sealblk disk rekey s --cancel").contains("no change of its key is under way"));
     assert_eq!(host.everything(), unchanged);
 
-    assert!(host.run(REKEY).contains("disk s has a new key"));
+    assert!(host.fail(REKEY).contains("still opens the old volume, which stays for /var/lib/sealblk/clone"));
     host.run("sealblk check-config && systemctl is-enabled sealblk@s && cmp /srv/leaked /etc/sealblk/keys/s.old-*");
     assert_eq!(Guest::connect(&host.path("run/sealblk/s")).read(0, 512)[..8], *b"friday\n\0");
     host.await_no_machine("s");
@@ -77,9 +77,14 @@ fn rekey_takes_another_node_in_place_of_one_that_is_down() {
     host.run("mkdir /srv/c");
     host.start_replica("c", 7422);
     host.run("sealblk node add node-c 127.0.0.1:7422 && systemctl stop node-b");
-    assert!(host.run(REKEY).contains("disk s has a new key"));
+    let refusal = host.fail(REKEY);
+    assert!(refusal.contains("still opens copies of the old volume") && refusal.contains("node-b"), "{refusal}");
     assert_eq!(host.content("s"), "first\n");
     host.run("test -s /srv/c/*/data && sealblk volume list --all | grep 2/2");
+
+    host.start_replica("b", 7421);
+    assert!(host.run(REKEY).contains("An earlier command has made that key"));
+    host.run("test ! -e /srv/b/*/data");
 }
 
 #[test]

@@ -3,13 +3,13 @@
 use clap::Args;
 
 use super::add::{NOT_WRAPPED, wrapped_at};
-use super::host::{Terminal, host_of};
+use super::host::{Terminal, host_of, this_host};
 use crate::cli::confirm::confirm;
 use crate::cli::volume::integrity;
 use crate::cli::volume::snapshots::named;
 use crate::cli::{CliError, output, usage};
 use host_disks::Root;
-use host_disks::rekey::{self, OtherHosts, Rekeyed, Summary};
+use host_disks::rekey::{self, Cancelled, OtherHosts, Rekeyed, Summary};
 use manager::Handle;
 use model::{DiskName, SnapshotName};
 
@@ -27,6 +27,13 @@ pub struct RekeyArgs {
     cancel: bool,
 }
 
+#[derive(Args)]
+pub struct SwitchArgs {
+    /// Name of the disk whose service is about to start
+    #[arg(value_name = "DISK")]
+    name: DiskName,
+}
+
 const EXAMPLES: &str = "  \
   sealblk disk rekey vm-7
   sealblk disk rekey vm-7 --cancel";
@@ -35,26 +42,46 @@ pub fn run(args: &RekeyArgs) -> Result<(), CliError> {
     let name = &args.name;
     let host = host_of(name);
     if args.cancel {
-        rekey::cancel(&host, name)?;
-        return output::print(&format!("disk {name} keeps its key\n"));
+        return match rekey::cancel(&host, name)? {
+            Cancelled::Change => output::print(&format!("disk {name} keeps its key\n")),
+            Cancelled::WaitForRemains => output::print(&format!(
+                "disk {name} keeps its new key, and the old key may still open the old volume\n"
+            )),
+        };
     }
     let rotation = rekey::prepare(&host, name)?;
+    let is_resumed = rotation.summary.is_none();
     if let Some(summary) = &rotation.summary {
         output::show(&describe(name, summary))?;
-        confirm(args.yes, "The disk cannot be used until all its data is copied. Go on?")?;
+        confirm(args.yes, if summary.is_in_use { QUESTION_IN_USE } else { QUESTION_UNUSED })?;
     }
     let rekeyed = rotation.carry_out(&Terminal)?;
     output::show(&report(name, &rekeyed, &host.root))?;
+    if is_resumed {
+        output::show("An earlier command has made that key.\n")?;
+    }
     rekeyed.started?;
+    if let Some(remains) = rekeyed.remains {
+        return Err(CliError::OldKeyOpens { name: name.clone(), remains });
+    }
     let Ok(disk) = host.read_disk(name) else { return Ok(()) };
     let Ok(volume) = Handle::of_disk_by_id(disk, host.options.clone()) else { return Ok(()) };
     integrity::fail_if_lost(&volume, integrity::lost_bytes(&volume))
+}
+
+/// Runs `sealblk switch-volume`, for the unit of a disk's service.
+pub fn switch(args: &SwitchArgs) -> Result<(), CliError> {
+    Ok(rekey::before_start(&this_host(), &args.name)?)
 }
 
 /// Says what becomes of the keys, the snapshots and the clones.
 fn describe(name: &DiskName, summary: &Summary) -> String {
     let mut text = format!("disk       {name}: its data is copied, and takes its space twice until the end\n");
     text += &format!("new key    {}\n", summary.keys.new.display());
+    if summary.is_in_use && !summary.is_key_wrapped {
+        text +=
+            "           ONLY that file opens the disk while the data is copied: run `sealblk key save FILE` first\n";
+    }
     text += &format!("old key    stays, as {}\n", summary.keys.old);
     for other in &summary.disks_with_old_key {
         text += &format!("           disk {other} has the old key, too, and keeps it\n");
@@ -83,6 +110,9 @@ fn report(name: &DiskName, rekeyed: &Rekeyed, root: &Root) -> String {
     let advice = if rekeyed.is_key_wrapped { wrapped_at(is_replicated) } else { NOT_WRAPPED };
     text += &format!("new key    {}{advice}\n", rekeyed.keys.new.display());
     text += &format!("old key    {}. Destroy it once no backup needs it\n", rekeyed.keys.old);
+    if rekeyed.remains.is_none() {
+        text += "old data   is deleted, so the old key opens only earlier backups\n";
+    }
     let advice = match rekeyed.other_hosts {
         OtherHosts::None => return text,
         OtherHosts::Attach => format!("run `sealblk disk detach {name}` and `sealblk disk attach {name}`"),
@@ -93,3 +123,6 @@ fn report(name: &DiskName, rekeyed: &Rekeyed, root: &Root) -> String {
     text += &format!("On other hosts with settings for this disk: {advice}\n");
     text
 }
+
+const QUESTION_UNUSED: &str = "The disk cannot be used until all its data is copied. Go on?";
+const QUESTION_IN_USE: &str = "The disk stays in use. Its service restarts once, and its VM has to reconnect. Go on?";

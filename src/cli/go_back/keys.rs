@@ -1,4 +1,4 @@
-//! What an earlier release does not know of wrapping keys, and of locked keys.
+//! What an earlier release does not know of wrapping keys, of locked keys, and of new keys for disks in use.
 
 use std::path::Path;
 
@@ -6,10 +6,11 @@ use super::{Obstacle, Release, Remedy};
 use crate::cli::CliError;
 use crate::cli::disk::host::this_host;
 use host_disks::lock::{self, LockState};
-use host_disks::wrapping;
+use host_disks::{rekey, wrapping};
 use manager::durable::remove_durably;
 use manager::installed::{DISKS, DiskFile, disk_files};
 use manager::{Handle, ManagerError};
+use model::DiskName;
 use volume::Volume;
 
 pub(super) fn obstacle(release: Release) -> Option<Obstacle> {
@@ -27,6 +28,26 @@ pub(super) fn obstacle(release: Release) -> Option<Obstacle> {
         what: format!("{release} cannot finish the rotation of the wrapping key"),
         remedy: Remedy::ByHand("run `sealblk key rotate`".to_owned()),
     })
+}
+
+/// The disks whose change of key the release could not finish.
+pub(super) fn unfinished_switches(release: Release) -> Result<Vec<Obstacle>, CliError> {
+    let mut obstacles = Vec::new();
+    if release >= SINCE {
+        return Ok(obstacles);
+    }
+    for file in disk_files(Path::new(DISKS))? {
+        if let Some(Ok(name)) = file.file_stem().map(|stem| stem.to_string_lossy().parse::<DiskName>())
+            && rekey::has_unfinished_switch(&this_host(), &name)
+        {
+            obstacles.push(Obstacle {
+                subject: format!("disk {name}"),
+                what: format!("{release} cannot finish a change of key that began while the disk was in use"),
+                remedy: Remedy::ByHand(format!("run `sealblk disk rekey {name}`")),
+            });
+        }
+    }
+    Ok(obstacles)
 }
 
 /// Removes the wrapped keys from the folders of disks, as the release would leave them behind when it deletes a disk. The next

@@ -62,6 +62,7 @@ pub fn run(args: &GoBackArgs) -> Result<(), CliError> {
     obstacles.extend(settings::obstacles(release)?);
     obstacles.extend(site::obstacles(release)?);
     obstacles.extend(keys::obstacle(release));
+    obstacles.extend(keys::unfinished_switches(release)?);
     let needs_person = obstacles.iter().any(|obstacle| matches!(obstacle.remedy, Remedy::ByHand(_)));
     let mut may_undo = !args.dry_run && (args.force || !needs_person);
     let mut left = 0;

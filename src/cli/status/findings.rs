@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::report::{BackupCounts, DriveRow, Kind, Remark, Report};
 use super::site::SiteState;
-use model::NodeName;
+use model::{NodeName, View};
 
 /// The figures and the problems of a host, before they are compared with its site.
 #[derive(Default, Serialize, Deserialize)]
@@ -87,7 +87,10 @@ impl Findings {
     }
 
     /// Adds the findings to a report. `node` names the host, unless it is this one.
-    pub fn add_to(self, report: &mut Report, site: Option<&SiteState>, node: Option<&NodeName>) {
+    pub fn add_to(mut self, report: &mut Report, site: Option<&SiteState>, node: Option<&NodeName>) {
+        if let Some(site) = site {
+            self.judge_deleted_volumes(site);
+        }
         report.backups.add(&self.backups);
         if let Some(seconds) = self.certificate_seconds {
             report.certificate_seconds = Some(report.certificate_seconds.unwrap_or(u64::MAX).min(seconds));
@@ -114,6 +117,17 @@ impl Findings {
         if self.untold > 0 {
             let description = format!("has {} more findings", self.untold);
             report.add(Kind::Unseen, format!("node {node}"), description, on_host("sealblk status", node));
+        }
+    }
+
+    /// Adds the disks whose settings name a volume that another host has deleted.
+    fn judge_deleted_volumes(&mut self, site: &SiteState) {
+        let views: Vec<&View> = self.disks.iter().filter_map(|volume| site.view_of(volume)).collect();
+        for view in views.into_iter().filter(|view| view.is_kept || view.is_deleted()) {
+            let Some(name) = &view.name else { continue };
+            let description = "its settings name a deleted volume, as after `disk rekey` on another host";
+            let remedy = format!("sealblk disk detach {name} && sealblk disk attach {name}");
+            self.add(Kind::NotServed, format!("disk {name}"), description, remedy);
         }
     }
 }

@@ -6,14 +6,15 @@ use super::findings::{Excuse, Findings};
 use super::lock::{UNLOCK, are_keys_shut};
 use super::report::{DriveRow, Kind, is_space_low};
 use super::{backups, keys, site};
+use crate::cli::disk::host::this_host;
 use crate::cli::metrics::duties;
 use crate::cli::metrics::survey::Survey;
 use crate::cli::{one_line, shell_word, size};
 use crate::metrics::{Answer, Disk, Duty, Host, Obstacle, Replica, UnitState};
 use admin::snapshots::now_s;
 use admin::volume_status::{StatusSource, VolumeStatus};
-use host_disks::Root;
 use host_disks::mounts::guard::{self, Exposed};
+use host_disks::{Root, rekey};
 use manager::VolumeOptions;
 use manager::installed::DiskFile;
 
@@ -32,6 +33,7 @@ pub fn findings(survey: &Survey, options: &VolumeOptions) -> Findings {
     site::judge_certificate(options, &mut findings);
     keys::judge(options, &files, &mut findings);
     judge_mount_points(&mut findings);
+    note_changes_of_key(&files, &mut findings);
     for unit in &duties.units {
         judge_unit(unit, &mut findings);
     }
@@ -88,6 +90,16 @@ fn judge_mount_points(findings: &mut Findings) {
         let dir = shell_word(&mount_point.display().to_string());
         let remedy = format!("umount {dir}; chattr -i {dir}    # then empty it, run chattr +i, and mount it again");
         findings.add(Kind::Space, format!("disk {disk}"), one_line(&description), remedy);
+    }
+}
+
+fn note_changes_of_key(files: &[DiskFile], findings: &mut Findings) {
+    let host = this_host();
+    for name in files.iter().filter_map(|file| file.name.parse().ok()) {
+        if rekey::is_unfinished(&host, &name) {
+            let description = "its change of key has not ended, so the old key may still open its data";
+            findings.remark(format!("disk {name}"), description, format!("sealblk disk rekey {name}"));
+        }
     }
 }
 

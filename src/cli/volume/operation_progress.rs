@@ -42,6 +42,10 @@ impl Progress for OperationProgress {
         self.meter("copied").show(done_bytes, Some(total_bytes));
     }
 
+    fn compared(&mut self, done_bytes: u64, total_bytes: u64) {
+        self.meter("checked").show(done_bytes, Some(total_bytes));
+    }
+
     fn goes_on(&mut self) -> bool {
         match self.stop.get_or_insert_with(signals::stop) {
             Ok(stop) => !matches!(signals::is_asked(stop, Duration::ZERO), Ok(true)),

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 use crate::files::opens_folder;
 use crate::systemd::{NoServices, Order, ServiceFailure, State};
-use crate::{Root, Systemd, crash};
+use crate::{DiskError, Host, Root, Systemd, crash, rekey};
 use manager::installed::DiskFile;
 use manager::{Handle, Kind, ManagerError, VolumeOptions};
 use model::DiskName;
@@ -35,6 +35,12 @@ impl FakeSystemd {
         let mut states = self.states.lock().unwrap().clone();
         states.retain(|_, state| *state != State::default());
         states.keys().map(|unit| disk_of(unit).to_string()).collect()
+    }
+
+    /// Does what the unit of a disk does before its process starts.
+    fn run_before_start(&self, name: &DiskName) -> Result<(), DiskError> {
+        let systemd = Arc::new(FakeSystemd::new(self.root.clone(), self.options.clone()));
+        rekey::before_start(&Host { root: self.root.clone(), systemd, options: self.options.clone() }, name)
     }
 
     fn can_serve(&self, name: &DiskName) -> Result<bool, ManagerError> {
@@ -68,7 +74,8 @@ impl Systemd for FakeSystemd {
             return Ok(());
         }
         let name = disk_of(unit);
-        if order == Order::Start {
+        if matches!(order, Order::Start | Order::Restart) {
+            self.run_before_start(&name).map_err(|error| ServiceFailure::Refused { said: error.to_string() })?;
             let can_serve = self.can_serve(&name);
             if self.is_broken.load(Ordering::Relaxed) || !matches!(can_serve, Ok(true)) {
                 return Err(ServiceFailure::Refused { said: format!("{can_serve:?}") });
@@ -79,7 +86,9 @@ impl Systemd for FakeSystemd {
         match order {
             Order::Enable => state.is_enabled = true,
             Order::Disable => state.is_enabled = false,
-            Order::Start | Order::StartInBackground | Order::RestartInBackground => state.is_active = true,
+            Order::Start | Order::StartInBackground | Order::Restart | Order::RestartInBackground => {
+                state.is_active = true
+            }
             Order::Stop | Order::StopInBackground => state.is_active = false,
             Order::Revert => fs::remove_dir_all(self.root.service_changes(&name)).unwrap(),
             Order::Kill | Order::Reload | Order::ResetFailed | Order::DaemonReload => {}

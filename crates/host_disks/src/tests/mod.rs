@@ -8,6 +8,7 @@ mod fake_systemd;
 pub mod kill;
 mod lock;
 mod rekey;
+mod rekey_in_use;
 mod released;
 mod remove;
 mod rename;

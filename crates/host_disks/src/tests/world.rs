@@ -166,11 +166,12 @@ impl World {
 
     pub fn rekey(&self, disk: &str) -> Result<(), DiskError> {
         let rekeyed = rekey::prepare(&self.host, &name(disk))?.carry_out(&Silent)?;
+        assert!(rekeyed.remains.is_none(), "{:?}", rekeyed.remains);
         Ok(rekeyed.started?)
     }
 
     pub fn cancel_rekey(&self, disk: &str) -> Result<(), DiskError> {
-        rekey::cancel(&self.host, &name(disk))
+        rekey::cancel(&self.host, &name(disk)).map(drop)
     }
 
     pub fn volume(&self, disk: &str) -> Handle {
@@ -284,7 +285,7 @@ impl Site {
 }
 
 /// The [`Caller`] that shows nothing.
-struct Silent;
+pub struct Silent;
 
 impl Caller for Silent {
     fn progress(&self) -> Box<dyn Progress> {

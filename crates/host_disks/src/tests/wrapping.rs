@@ -83,7 +83,7 @@ impl World {
     }
 
     /// Takes away what a host has besides its drive with the data, and its wrapping key.
-    fn lose_settings_and_keys(&self) {
+    pub(super) fn lose_settings_and_keys(&self) {
         self.host.service(&name("a")).disable_and_stop().unwrap();
         fs::remove_file(self.key_file("a")).unwrap();
         fs::remove_file(self.host.root.disk_file(&name("a"))).unwrap();

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::open::writer_key;
 use super::{ManagerError, lookup};
 use crate::catalog::Life;
 use crypto::derive::WriterKey;
@@ -203,6 +204,26 @@ fn ask(stored: &View, members: &Members) -> Vec<Asked> {
     })
 }
 
+/// Has these nodes delete their copies of a destroyed volume, whether or not its view still names them. Without the key
+/// this only shows that they have none.
+///
+/// # Errors
+///
+/// [`ManagerError::CopiesLeft`].
+pub(crate) fn delete_copies_on(
+    nodes: Vec<Member>,
+    deleted: &View,
+    views: &mut dyn ViewStore,
+    configs: Arc<Configs>,
+    key: Option<&XtsKey>,
+) -> Result<(), ManagerError> {
+    let gone = nodes.iter().map(|member| member.node.clone()).filter(|node| views.is_gone(node)).collect();
+    let members = Members { configs, time_each: CHECK_TIME, gone };
+    let signer = writer_key(key, deleted.volume)?;
+    delete_copies(&View { members: nodes, ..deleted.clone() }, &members, signer.as_ref())?;
+    Ok(())
+}
+
 /// Has every node that may have a copy of a deleted volume delete it. Returns the nodes that have done so. A node without a copy
 /// is neither among them nor an error.
 ///
@@ -234,4 +255,6 @@ pub(super) fn delete_copies(
 const END_PATIENCE: Duration = Duration::from_secs(1);
 /// How long a node that no longer exists may take to answer.
 const GONE_TIME: Duration = Duration::from_secs(1);
+/// How long a node may take to delete a copy that should be gone already.
+const CHECK_TIME: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_millis(50);

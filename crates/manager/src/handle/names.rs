@@ -14,7 +14,7 @@ use crate::installed::{self, DiskFile, VOLUMES, is_same};
 use crate::options::ClusterOptions;
 use crate::{ManagerError, VolumeOptions};
 use admin::discovery::{SERVED, search};
-use model::DiskName;
+use model::{DiskName, View};
 use replication_io::copy::recorded_view;
 use replication_io::replica::leftover::copies_in;
 use view_store::ViewStoreError;
@@ -83,8 +83,9 @@ pub(super) fn replicated(name: &DiskName, options: &VolumeOptions) -> Result<Opt
 pub(super) fn in_site(name: &DiskName, options: &VolumeOptions) -> Result<Option<Uuid>, ManagerError> {
     let Ok(options) = options.clone().with_default_view() else { return Ok(None) };
     let Some(mut store) = options.view.as_ref().and_then(|place| place.site(&options.etcd)) else { return Ok(None) };
-    let mut views = store.views()?.views;
-    views.retain(|view| view.name.as_ref() == Some(name) && !view.is_kept && !view.is_deleted());
+    let all = store.views()?.views;
+    let mut views: Vec<&View> = all.iter().filter(|view| view.name.as_ref() == Some(name)).collect();
+    views.retain(|view| !view.is_kept && !view.is_deleted() && !view.is_unused_successor(&all));
     if views.len() > 1 {
         let ids: Vec<String> = views.iter().map(|view| view.volume.to_string()).collect();
         let ids = ids.join(", ");

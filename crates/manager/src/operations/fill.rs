@@ -77,6 +77,16 @@ pub fn fill<E: From<ManagerError>>(
     Ok(filled?)
 }
 
+/// Has the process at a place fill a clone beside its virtual machine, and waits for the end.
+pub(super) fn fill_in_process(
+    volume: &Handle,
+    process: &Path,
+    progress: &mut dyn Progress,
+) -> Result<(), ManagerError> {
+    order_fill(process)?;
+    await_process(volume, process, progress)
+}
+
 /// Fills a clone in this process. No virtual machine may run on the clone.
 pub fn fill_here(
     volume: &Handle,
@@ -283,4 +293,4 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long the fill of another process may stand still, as it does at a snapshot or a reload.
 const REST_TIME: Duration = Duration::from_secs(5);
 /// How long the replicas may take to say whether a writer is connected.
-const ANSWER_TIME: Duration = Duration::from_secs(3);
+pub(super) const ANSWER_TIME: Duration = Duration::from_secs(3);

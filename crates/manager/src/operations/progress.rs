@@ -8,6 +8,9 @@ pub trait Progress {
     /// A backup or a restore has copied so many bytes.
     fn copied(&mut self, _done_bytes: u64, _total_bytes: u64) {}
 
+    /// A scrub has reached this byte of the volume.
+    fn compared(&mut self, _done_bytes: u64, _total_bytes: u64) {}
+
     /// Called often during a fill that runs in this process, a backup and a restore. Returning false stops that work.
     fn goes_on(&mut self) -> bool {
         true

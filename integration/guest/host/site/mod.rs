@@ -9,6 +9,7 @@ mod keys;
 mod lock;
 mod nodes;
 mod recovery;
+mod rekey;
 mod setup;
 mod status;
 mod upgrade;

@@ -85,6 +85,13 @@ impl Run {
     }
 }
 
+/// Whether a process of this host is making a backup of a volume.
+pub fn is_under_way(volume: &Handle) -> Result<bool, ManagerError> {
+    let id = volume.id()?;
+    let snapshots = crate::operations::snapshots::names(volume)?;
+    Ok(snapshots.iter().any(|snapshot| is_running(id, snapshot)))
+}
+
 /// A name that tells this host from the others that may back a replicated volume up. Pods share their certificate, and
 /// hosts may share their name.
 fn host_name(volume: &Handle) -> Result<Option<String>, ManagerError> {

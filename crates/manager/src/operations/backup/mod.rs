@@ -31,6 +31,7 @@ pub use edition::edition;
 pub use filling::{Bookmark, Filling};
 pub use find::{BackupRef, Found, archives_of, find, find_even_unfinished};
 pub use home::{is_deleted, schedule_of_host};
+pub use leftovers::is_under_way;
 pub use mounts::check_mounted;
 pub use restore::{
     RestoredCopies, RestoredVolume, UnfinishedRestore, restore_copies, restore_folder, unfinished_restores,

@@ -55,19 +55,32 @@ pub(super) fn move_into_place(clone: &Path, place: &Path) -> Result<(), ManagerE
     }
     let move_all = || {
         if place.exists() {
-            for entry in fs::read_dir(place)? {
-                let entry = entry?;
-                let destination = clone.join(entry.file_name());
-                if destination.symlink_metadata().is_ok() {
-                    return Err(io::Error::other(format!("{} is in the way", entry.path().display())));
-                }
-                move_durably(&entry.path(), &destination)?;
-            }
+            move_entries(place, clone)?;
         }
         // A rename replaces an empty folder.
         move_durably(clone, place)
     };
     move_all().map_err(failed("move", clone))
+}
+
+/// Moves the user's own files from the hidden folder of the destroyed volume to `place`, and removes that folder.
+pub(super) fn take_files_of_user(kept: &Path, place: &Path) -> Result<(), ManagerError> {
+    if !kept.exists() {
+        return Ok(());
+    }
+    move_entries(kept, place).and_then(|()| fs::remove_dir(kept)).map_err(failed("move the files of", kept))
+}
+
+fn move_entries(from: &Path, to: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let destination = to.join(entry.file_name());
+        if destination.symlink_metadata().is_ok() {
+            return Err(io::Error::other(format!("{} is in the way", entry.path().display())));
+        }
+        move_durably(&entry.path(), &destination)?;
+    }
+    Ok(())
 }
 
 /// Removes the files and the hold of a clone whose creation in the folder `clone` was interrupted.

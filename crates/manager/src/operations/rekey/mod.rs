@@ -6,6 +6,9 @@
 //! 2. [`Rekeying::fill`] copies all data into the clone.
 //! 3. [`Rekeying::replace_old`] deletes the old volume, and gives its folder or its name to the clone.
 //!
+//! Under a guest, step 3 comes before step 2: see `switch`. `readiness` checks beforehand that the fill will then succeed,
+//! and `guest_fill` waits for that fill. In both orders, [`Rekeying::clear_remains`] comes last.
+//!
 //! The deletion is the point of no return. Until then the old volume is whole and may be used again, on any host. So
 //! it is deleted only if nothing has changed it since the snapshot. Otherwise the clone is
 //! [discarded](Rekeying::discard).
@@ -14,8 +17,12 @@
 //! last. Each step can be repeated after a crash: [`Rekeying::stage`] says where to go on.
 
 mod folder;
+mod guest_fill;
+mod readiness;
+mod remains;
+mod switch;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -35,10 +42,14 @@ use crate::durable::is_mount_point;
 use crate::{Handle, Kind, ManagerError, Replicated, wrapped_keys};
 use admin::snapshots::{SnapshotEdit, SnapshotFailure, Snapshots};
 use disk_format::{Cipher, LockMode, Store};
-use model::{DiskName, Member, OriginSource, SnapshotName};
+use model::{DiskName, Member, MemberState, OriginSource, SnapshotName};
 use view_store::ViewStoreError;
 use view_store::kubernetes::Spec;
 use volume::Volume;
+
+pub use guest_fill::{Absence, RETURN_TIME, await_fill};
+pub use readiness::{Unready, check_ready, scrub_and_await_backups};
+pub use remains::Remains;
 
 /// One attempt to give a volume a new key. Its methods take the handle of the old volume.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -54,8 +65,14 @@ pub struct Rekeying {
     folder: Option<PathBuf>,
     /// The name that a replicated clone gets at the end.
     name: DiskName,
-    /// For a replicated volume: the claim under which the snapshot was taken. Every later writer has another claim.
+    /// For a replicated volume: the last claim before the snapshot. Every later writer has another claim.
     claim: Option<Uuid>,
+    /// True if the clone replaces the old volume before it is filled.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_under_guest: bool,
+    /// The nodes that were members of a replicated volume, and may not have deleted their copies yet.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    former_members: Vec<Member>,
 }
 
 /// How far an attempt has come.
@@ -81,6 +98,8 @@ impl Rekeying {
             folder: None,
             name: name.clone(),
             claim: None,
+            is_under_guest: false,
+            former_members: Vec::new(),
         };
         match old.kind()? {
             Kind::OneCopy(dir) => return Err(ManagerError::OneCopy { dir: dir.clone() }),
@@ -113,6 +132,8 @@ impl Rekeying {
                 {
                     return Err(refusal(old, "it still reads its image: run `sealblk disk fill` for it first"));
                 }
+                planned.former_members = view.members.clone();
+                planned.former_members.retain(|member| member.state == MemberState::Retired);
                 if let Some(name) = view.name {
                     planned.name = name;
                 }
@@ -127,32 +148,31 @@ impl Rekeying {
             return Ok(Stage::Stale);
         }
         if !is_live(&mut *self.old_catalog(old)?)? {
-            return Ok(Stage::OldDeleted);
+            return if self.is_under_guest { self.stage_after_deletion(old) } else { Ok(Stage::OldDeleted) };
         }
-        let is_clone_live = self.has_clone(old)? && is_live(&mut *self.new_handle(old)?.catalog()?)?;
-        if is_clone_live && self.is_unchanged(old)? { Ok(Stage::Cloned) } else { Ok(Stage::Stale) }
+        if self.is_clone_live(old)? && self.is_unchanged(old)? { Ok(Stage::Cloned) } else { Ok(Stage::Stale) }
     }
 
     /// Takes the snapshot, and makes the clone. Fails if any process serves the old volume, on any host.
     pub fn make_clone(&mut self, old: &Handle, progress: &mut dyn Progress) -> Result<(), ManagerError> {
         match old.kind()? {
+            _ if self.is_under_guest => self.take_snapshot_for_guest(old)?,
             Kind::Copies(replicated) => self.claim = Some(self.take_snapshot_under_claim(old, replicated)?),
             Kind::Folder(dir) | Kind::OneCopy(dir) => {
                 drop(Store::open_unused(dir)?);
                 snapshots::take(old, &self.snapshot())?;
             }
         }
-        let snapshot = self.snapshot();
         let new = NewClone {
             folder: &self.clone_folder().unwrap_or_default(),
-            name: snapshot.as_str(),
+            name: &self.draft_name(),
             id: self.attempt,
             key: &self.new_key,
             size_bytes: None,
             members: &[],
             failure_mode: None,
         };
-        self.new_id = Some(clone(old, &snapshot, &new, progress)?.id);
+        self.new_id = Some(clone(old, &self.snapshot(), &new, progress)?.id);
         Ok(())
     }
 
@@ -194,8 +214,11 @@ impl Rekeying {
         if self.stage(old)? == Stage::OldDeleted {
             return Err(refusal(old, "the old volume is deleted, so the change cannot be taken back"));
         }
-        if self.has_clone(old)? {
-            delete::delete(&self.new_handle(old)?)?;
+        let new = self.new_handle(old)?;
+        // An earlier call has ended if the caller has already removed the key of a deleted clone.
+        if self.is_clone_live(old)? || (self.has_clone(old)? && new.key().is_ok()) {
+            self.rule_out_switch(old)?;
+            delete::delete(&new)?;
         }
         let mut catalog = self.old_catalog(old)?;
         match self.clone_folder() {
@@ -258,11 +281,8 @@ impl Rekeying {
         }
         match deletion.carry_out() {
             Ok(_) => Ok(()),
-            Err(ManagerError::CopiesLeft { volume, left, .. }) => {
-                let reasons = crate::reasons(&left);
-                log::warn!("copies of the old volume {volume} are left: {reasons}. Run `sealblk replica clean` there");
-                Ok(())
-            }
+            // The last step reports these copies.
+            Err(ManagerError::CopiesLeft { .. }) => Ok(()),
             Err(error) => Err(error),
         }
     }
@@ -300,6 +320,10 @@ impl Rekeying {
         }
     }
 
+    fn is_clone_live(&self, old: &Handle) -> Result<bool, ManagerError> {
+        Ok(self.has_clone(old)? && !self.new_handle(old)?.is_deleted()?)
+    }
+
     /// Whether the clone has a record, even one that says that the clone is deleted.
     fn has_clone(&self, old: &Handle) -> Result<bool, ManagerError> {
         if let Some(dir) = self.clone_folder() {
@@ -321,20 +345,31 @@ impl Rekeying {
         let (Some(place), Some(clone)) = (&self.folder, self.clone_folder()) else {
             return Ok(Handle::of_id(self.attempt, options));
         };
-        let is_in_place = matches!(disk_format::read_superblock(place), Ok(found) if Some(found.id) == self.new_id);
-        Ok(Handle::of_folder(if is_in_place { place.clone() } else { clone }, options))
+        Ok(Handle::of_folder(if self.is_clone_in(place) { place.clone() } else { clone }, options))
+    }
+
+    fn is_clone_in(&self, dir: &Path) -> bool {
+        matches!(disk_format::read_superblock(dir), Ok(found) if Some(found.id) == self.new_id)
     }
 
     /// The folder in which the clone is made, beside the old folder.
     fn clone_folder(&self) -> Option<PathBuf> {
         let mut path = self.folder.clone()?.into_os_string();
-        path.push(format!(".{}", self.snapshot()));
+        path.push(format!(".{}", self.draft_name()));
         Some(path.into())
     }
 
-    /// The name of the snapshot. A replicated clone has the same name until the end.
+    /// The name of the snapshot.
     fn snapshot(&self) -> SnapshotName {
-        format!("rekey-{}", short(self.attempt)).parse().expect("letters, digits and a hyphen")
+        if self.is_under_guest {
+            return SnapshotName::for_successor(self.attempt);
+        }
+        self.draft_name().parse().expect("letters, digits and a hyphen")
+    }
+
+    /// The name with which a replicated clone is made, and the suffix of the folder of another clone.
+    fn draft_name(&self) -> String {
+        format!("rekey-{}", short(self.attempt))
     }
 }
 

@@ -1,0 +1,88 @@
+//! A new key for a running disk of a site, while its guest moves or its host dies.
+
+use std::process::{Child, Stdio};
+
+use support::host::check;
+use support::migration::Guest;
+
+use super::super::rekey_in_use::SLOW_FILL;
+use super::hosts::{A, B, C, Site, patiently};
+
+#[test]
+fn guest_moves_to_another_host_during_the_fill() {
+    let site = Site::of_three();
+    site.run(A, "sealblk disk add vm --size 64M");
+    site.run(B, "sealblk disk attach vm");
+    site.slow_fill_down();
+    let old_id = site.hosts[A].id_of("vm");
+    let guest = Guest::boot(&site.socket(A, "vm"));
+
+    let mut migration = guest.begin_to_move_slowly(&site.socket(B, "vm"));
+    assert!(site.fail(A, REKEY).contains("its VM is moving to another host"));
+    migration.cancel();
+    let mut guest = migration.stay();
+
+    let command = site.switch();
+    guest.assert_works();
+    site.run(B, &site.remedy(A, "sealblk disk detach vm && sealblk disk attach vm"));
+    let (guest, _) = guest.move_to(&site.socket(B, "vm"));
+    assert!(site.run(B, "sealblk disk info vm").contains("origin"), "the fill has ended before the move");
+    site.run(B, "sed -i /^resync-rate/d /etc/sealblk/disks/vm.yaml && systemctl reload sealblk@vm");
+    site.run(B, "sealblk disk fill vm");
+    println!("{}", check(&command.wait_with_output().unwrap()));
+    assert!([A, B, C].iter().all(|host| !site.has_copy(*host, &old_id)));
+    guest.end();
+}
+
+#[test]
+fn other_host_ends_the_fill_after_the_death_of_the_first() {
+    let mut site = Site::of_three();
+    site.run(A, "sealblk disk add vm --size 16M");
+    site.run(A, "head --bytes 16M /dev/urandom >/srv/image && sealblk disk import vm /srv/image --raw");
+    let sum = site.run(A, "tail --bytes 15M /srv/image | md5sum");
+    site.slow_fill_down();
+    let old_id = site.hosts[A].id_of("vm");
+    let serial = site.run(A, &format!("echo serial: {}", &old_id.replace('-', "")[..20]));
+    let load = site.load(A, "vm");
+    let mut command = site.switch();
+    load.finish();
+    site.hosts[A].cut_power();
+    assert!(!command.wait().unwrap().success());
+
+    patiently("new leader of etcd", || site.output(B, "sealblk disk attach vm").status.success());
+    assert_eq!(site.run(B, "grep ^serial: /etc/sealblk/disks/vm.yaml"), serial);
+    site.run(B, "sed -i /^resync-rate/d /etc/sealblk/disks/vm.yaml && systemctl restart sealblk@vm");
+    let load = site.load(B, "vm");
+    assert!(site.fail(B, "sealblk disk fill vm").contains("until the copy on node node-a is in sync"));
+    assert!(site.has_copy(B, &old_id));
+
+    site.hosts[A].boot_again_in_any_state();
+    site.connect(A);
+    patiently("end of the change", || site.output(A, REKEY).status.success());
+    assert!([A, B, C].iter().all(|host| !site.has_copy(*host, &old_id)));
+    load.finish();
+    site.hosts[B].await_no_machine("vm");
+    assert_eq!(site.run(B, "sealblk disk export vm - | tail --bytes 15M | md5sum"), sum);
+}
+
+impl Site {
+    fn slow_fill_down(&self) {
+        self.run(A, &format!("printf '{SLOW_FILL}' >>/etc/sealblk/disks/vm.yaml && systemctl restart sealblk@vm"));
+    }
+
+    /// Starts the command on the first host, and returns it when the disk has switched to the new key.
+    fn switch(&self) -> Child {
+        let mut command = self.hosts[A].command(REKEY).stdout(Stdio::piped()).spawn().unwrap();
+        patiently("switch", || {
+            assert!(command.try_wait().unwrap().is_none(), "the command has ended");
+            self.hosts[A].run("cat /etc/sealblk/unfinished/vm.json || true").contains("\"done\"")
+        });
+        command
+    }
+
+    fn has_copy(&self, host: usize, volume: &str) -> bool {
+        self.hosts[host].path(&format!("var/lib/sealblk/{volume}")).exists()
+    }
+}
+
+const REKEY: &str = "sealblk disk rekey vm --yes";
