@@ -43,7 +43,7 @@ PACKAGE_OF_CRATE = $(if $(filter sealblk%,$(CRATE)),,sealblk-)$(subst _,-,$(notd
 .PHONY: build dist package cargo-deb image chart demo container packages packages-to-compile-tests root-on-debian
 .PHONY: unit check test test-host test-upgrade test-cluster test-system test-stories stories-and-lint gate
 .PHONY: test-long test-cipher test-variants test-shipped test-only test-all test-aarch64 simulate simulate-backups mutations chaos fuzz
-.PHONY: fmt lint lint-demo doc site reference audit bench bench-replication bench-sums bench-recovery bench-volumes bench-rebuild bench-backup
+.PHONY: fmt lint lint-demo doc site reference audit bench bench-replication bench-sums bench-recovery bench-volumes bench-rebuild bench-rekey bench-backup
 .NOTPARALLEL:
 
 build: packages
@@ -235,6 +235,11 @@ bench-volumes: packages-bench
 # The rebuild of a lost node's copies, beside `cp`. Its 50 volumes of 1 GiB need some 150 GiB: VOLUMES=5 takes fewer.
 bench-rebuild: packages-bench
 	cargo bench --bench rebuild
+
+# How long a guest waits while its disk gets a new key, on a booted host with the package. Needs root.
+bench-rekey: root-on-debian
+	.ci/prepare shipped
+	cargo bench --bench rekey
 
 # Backups and a restore beside restic, restores of half-empty pages, and backups after pgbench. The last two need root.
 bench-backup: packages-bench
