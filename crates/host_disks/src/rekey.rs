@@ -82,8 +82,10 @@ pub struct Rekeyed {
     pub other_hosts: OtherHosts,
     /// The result of bringing the service back into its earlier state.
     pub started: Result<(), ServiceError>,
-    /// What the old key still opens. The same command looks again.
+    /// What the old key still opens.
     pub remains: Option<Remains>,
+    /// True if the change ends only with the `remains`, for which the same command looks again.
+    pub awaits_remains: bool,
 }
 
 /// What [`cancel`] has done.
@@ -191,7 +193,9 @@ impl Rotation<'_> {
         }
         let remains = rekey.end(old.host).map_err(|error| rekey.interrupted(error))?;
         let is_key_wrapped = old.has_wrapping_key();
-        Ok(Rekeyed { keys: rekey.final_keys(), is_key_wrapped, other_hosts: old.other_hosts(), started, remains })
+        let awaits_remains = rekey.ends_with_remains();
+        let other_hosts = old.other_hosts();
+        Ok(Rekeyed { keys: rekey.final_keys(), is_key_wrapped, other_hosts, started, remains, awaits_remains })
     }
 }
 
@@ -411,7 +415,12 @@ impl Rekey {
         change_settings(&disk.file, &self.settings)
     }
 
-    /// Takes step 5. While the old key still opens something, a record stays that lets other commands work.
+    /// Whether the change ends only with the old data. Scripts for release 0.8.0 rely on an earlier end for a disk that is not in use.
+    fn ends_with_remains(&self) -> bool {
+        self.switch.is_some() || self.awaits_remains
+    }
+
+    /// Takes step 5. While the change waits for old data, a record stays that lets other commands work.
     fn end(&self, host: &Host) -> Result<Option<Remains>, DiskError> {
         let new = host.volume_of(&host.read_disk(&self.name)?)?;
         let old_key = match &self.keys.retired {
@@ -420,9 +429,10 @@ impl Rekey {
         };
         crash::point();
         let remains = self.volume.clear_remains(&new, &old_key)?;
-        match remains {
-            Some(_) => host.journal().store_remains(&Rekey { switch: None, awaits_remains: true, ..self.clone() })?,
-            None => host.journal().end_remains(&self.name)?,
+        if remains.is_some() && self.ends_with_remains() {
+            host.journal().store_remains(&Rekey { switch: None, awaits_remains: true, ..self.clone() })?;
+        } else {
+            host.journal().end_remains(&self.name)?;
         }
         host.journal().end_change(&self.name)?;
         Ok(remains)

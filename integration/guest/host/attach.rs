@@ -91,7 +91,7 @@ fn wrapped_key_brings_a_disk_back_and_goes_with_its_volume() {
 
     // The old volume stays for its clone, and so does its wrapped key.
     host.run("sealblk volume snapshot s v1 && sealblk disk add c --from s@v1 && sealblk disk detach c");
-    assert!(host.run("! sealblk disk rekey s --yes").contains("`sealblk disk attach s`"));
+    assert!(host.run("sealblk disk rekey s --yes").contains("`sealblk disk attach s`"));
     assert_eq!(host.wrapped_keys().lines().count(), 3);
     let serial = host.run("grep ^serial: /etc/sealblk/disks/s.yaml");
     // As on a host that still has the old key under the usual name.

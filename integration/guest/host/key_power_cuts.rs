@@ -2,14 +2,18 @@
 //!
 //! Keys, volumes and backups are on three drives of their own. A cut keeps what has reached each drive, and loses the page cache.
 
+use support::guest::Guest;
+use support::pattern::pattern;
 use support::search::Traces;
+use support::wait_until;
 
 use super::Host;
+use super::rekey::REKEY;
 
 #[test]
 fn power_cut_at_any_step_of_a_lock_loses_no_key_and_leaves_none_in_free_blocks() {
     let host = Host::with_key_drives();
-    let key_file = host.path("etc/sealblk/keys/vm.yaml");
+    let key_file = host.path("etc/sealblk/keys/s.yaml");
     let key = keys::ring::load_key(&key_file).unwrap();
     let traces_on_drive = || Traces::of(&[key.bytes()]).count_in_file(&host.path("srv/keys.img"));
     assert!(traces_on_drive() > 0);
@@ -22,7 +26,7 @@ fn power_cut_at_any_step_of_a_lock_loses_no_key_and_leaves_none_in_free_blocks()
 
     host.cut_at_each_step("sealblk key lock /run/new.key", || host.assert_keys_open());
     host.cut_at_each_step("sealblk key unlock --for-good", || host.assert_keys_open());
-    host.run("grep --quiet Secret /etc/sealblk/keys/vm.yaml");
+    host.run("grep --quiet Secret /etc/sealblk/keys/s.yaml");
 }
 
 #[test]
@@ -55,11 +59,45 @@ fn rotation_that_was_killed_and_finished_outlasts_a_power_cut() {
     }
 }
 
+#[test]
+fn power_cut_at_any_step_of_a_switch_to_a_new_key_loses_no_flushed_write() {
+    let host = Host::with_key_drives();
+    host.let_switch_be_killed();
+    host.run(&copy("img", "start"));
+    let socket = host.path("run/sealblk/s");
+    for nth in 1.. {
+        host.boot_from("start");
+        host.run("systemctl start sealblk@s");
+        let data = pattern(nth.into(), 65536);
+        let mut guest = Guest::connect(&socket);
+        guest.write(1 << 20, &data);
+        guest.flush();
+        host.plan_kill_of_switch(nth, "sleep infinity");
+        let mut command = host.begin_rekey();
+        wait_until("the kill or the switch", || host.path("srv/killed").exists() || host.has_switched());
+        host.run(&format!("kill -KILL $(cat /srv/command); {}", copy("img", "cut")));
+        command.wait().unwrap();
+        drop(guest);
+
+        host.boot_from("cut");
+        println!("cut before fsync {nth}");
+        host.run("systemctl start sealblk@s");
+        assert!(Guest::connect(&socket).read(1 << 20, data.len()) == data);
+        host.await_no_machine("s");
+        host.run(REKEY);
+        host.assert_keys_open();
+        assert!(Guest::connect(&socket).read(1 << 20, data.len()) == data);
+        if !host.path("srv/killed").exists() {
+            return assert!(nth > 20, "only {nth} steps");
+        }
+    }
+}
+
 impl Host {
     fn assert_only_new_key_opens(&self) {
         self.run(&format!("{VERIFY} /run/new.key && ! {VERIFY} /run/old.key"));
-        self.run("rm /etc/sealblk/keys/vm.yaml /etc/sealblk/disks/vm.yaml");
-        assert_eq!(self.run("sealblk disk export /var/lib/sealblk/vm - | head --bytes 5"), "data\n");
+        self.run("rm /etc/sealblk/keys/s.yaml /etc/sealblk/disks/s.yaml");
+        assert_eq!(self.run("sealblk disk export /var/lib/sealblk/s - | head --bytes 5"), "data\n");
     }
 
     fn with_key_drives() -> Host {
@@ -68,8 +106,8 @@ impl Host {
         host.run("chmod +x /usr/bin/sealer");
         host.run("cd /srv; for drive in keys volumes backups; do truncate -s 256M $drive.img; mkfs.ext4 -q -J size=4 $drive.img; done");
         host.run(&format!("{MOUNT}; systemd-tmpfiles --create sealblk.conf"));
-        host.run("sealblk disk add vm --size 4M && echo data | sealblk disk import vm - --raw");
-        host.run("sealblk key save /run/old.key && sealblk backup create vm /mnt && systemctl stop sealblk@vm && sync");
+        host.run("sealblk disk add s --size 4M && echo data | sealblk disk import s - --raw");
+        host.run("sealblk key save /run/old.key && sealblk backup create s /mnt && systemctl stop sealblk@s && sync");
         host
     }
 
@@ -100,7 +138,7 @@ impl Host {
     }
 
     fn assert_keys_open(&self) {
-        assert_eq!(self.run("sealblk check-config >&2 && sealblk disk export vm - | head --bytes 5"), "data\n");
+        assert_eq!(self.run("sealblk check-config >&2 && sealblk disk export s - | head --bytes 5"), "data\n");
     }
 }
 

@@ -36,7 +36,10 @@ fn rekey_says_what_becomes_of_snapshots_and_clones_and_keeps_the_name() {
     assert!(host.fail("sealblk disk rekey s --cancel").contains("no change of its key is under way"));
     assert_eq!(host.everything(), unchanged);
 
-    assert!(host.fail(REKEY).contains("still opens the old volume, which stays for /var/lib/sealblk/clone"));
+    assert!(
+        host.run(&format!("{REKEY} 2>&1"))
+            .contains("still opens the old volume, which stays for /var/lib/sealblk/clone")
+    );
     host.run("sealblk check-config && systemctl is-enabled sealblk@s && cmp /srv/leaked /etc/sealblk/keys/s.old-*");
     assert_eq!(Guest::connect(&host.path("run/sealblk/s")).read(0, 512)[..8], *b"friday\n\0");
     host.await_no_machine("s");
@@ -77,14 +80,10 @@ fn rekey_takes_another_node_in_place_of_one_that_is_down() {
     host.run("mkdir /srv/c");
     host.start_replica("c", 7422);
     host.run("sealblk node add node-c 127.0.0.1:7422 && systemctl stop node-b");
-    let refusal = host.fail(REKEY);
-    assert!(refusal.contains("still opens copies of the old volume") && refusal.contains("node-b"), "{refusal}");
+    let said = host.run(&format!("{REKEY} 2>&1"));
+    assert!(said.contains("still opens copies of the old volume") && said.contains("node-b"), "{said}");
     assert_eq!(host.content("s"), "first\n");
     host.run("test -s /srv/c/*/data && sealblk volume list --all | grep 2/2");
-
-    host.start_replica("b", 7421);
-    assert!(host.run(REKEY).contains("An earlier command has made that key"));
-    host.run("test ! -e /srv/b/*/data");
 }
 
 #[test]

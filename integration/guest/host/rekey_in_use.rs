@@ -162,6 +162,25 @@ fn old_volume_stays_until_all_copies_of_the_clone_are_in_sync() {
 }
 
 #[test]
+fn command_fails_while_the_old_volume_stays_for_a_clone() {
+    let host = Host::with_disk(Storage::Folder);
+    let load = GentleLoad::start(&host.path(SOCKET));
+    let add_clone = "sealblk disk snapshot s@base && sealblk disk add c --from s@base";
+    host.run(add_clone);
+    for _ in 0..2 {
+        assert!(host.fail(REKEY).contains("still opens the old volume, which stays for /var/lib/sealblk/c"));
+    }
+    let new_key = host.run(&format!("cat {KEY}"));
+    host.run(&format!("sealblk disk remove c --yes && {REKEY}"));
+    assert_eq!(host.run(&format!("cat {KEY}")), new_key);
+
+    host.run(add_clone);
+    host.fail(REKEY);
+    host.run(&format!("sealblk disk rekey s --cancel && {REKEY}"));
+    load.finish();
+}
+
+#[test]
 fn guest_that_could_not_go_on_keeps_its_key() {
     let host = Host::with_disk(Storage::Copies);
     let socket = host.path(SOCKET);
@@ -283,7 +302,7 @@ impl Host {
     }
 
     /// Starts the command, whose process id is then in `/srv/command`.
-    fn begin_rekey(&self) -> Child {
+    pub(super) fn begin_rekey(&self) -> Child {
         self.run(&format!("cp {KEY} /srv/leaked"));
         let mut command = self.command(&format!("echo $$ >/srv/command; exec {REKEY}"));
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
@@ -296,7 +315,7 @@ impl Host {
         said
     }
 
-    fn has_switched(&self) -> bool {
+    pub(super) fn has_switched(&self) -> bool {
         self.command("grep -qs '\"done\"' /etc/sealblk/unfinished/s.json").status().unwrap().success()
     }
 
@@ -366,7 +385,7 @@ impl Host {
     }
 
     /// Has the service run its switch under `strace` once, whenever a test has planned that.
-    fn let_switch_be_killed(&self) {
+    pub(super) fn let_switch_be_killed(&self) {
         self.write("srv/switch-volume", SWITCH);
         self.run("mkdir /etc/systemd/system/sealblk@s.service.d");
         self.write(OVERRIDE, "[Service]\nExecStartPre=\nExecStartPre=+/bin/sh /srv/switch-volume\n");
@@ -374,7 +393,7 @@ impl Host {
     }
 
     /// Has the next switch be killed at a flush. `afterwards` is a command that runs then.
-    fn plan_kill_of_switch(&self, call: u32, afterwards: &str) {
+    pub(super) fn plan_kill_of_switch(&self, call: u32, afterwards: &str) {
         self.run("rm -f /srv/killed");
         self.write("srv/afterwards", afterwards);
         self.write("srv/strace", &strace_arguments("fsync", call).join(" "));

@@ -61,8 +61,10 @@ pub fn run(args: &RekeyArgs) -> Result<(), CliError> {
         output::show("An earlier command has made that key.\n")?;
     }
     rekeyed.started?;
-    if let Some(remains) = rekeyed.remains {
-        return Err(CliError::OldKeyOpens { name: name.clone(), remains });
+    match rekeyed.remains {
+        Some(remains) if rekeyed.awaits_remains => return Err(CliError::OldKeyOpens { name: name.clone(), remains }),
+        Some(remains) => log::warn!("the old key of disk {name} still opens {remains}"),
+        None => {}
     }
     let Ok(disk) = host.read_disk(name) else { return Ok(()) };
     let Ok(volume) = Handle::of_disk_by_id(disk, host.options.clone()) else { return Ok(()) };

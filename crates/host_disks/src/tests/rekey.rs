@@ -7,7 +7,7 @@ use std::path::Path;
 use super::kill;
 use super::world::{DATA, Silent, World, name};
 use crate::DiskError;
-use crate::rekey::{self, Cancelled, RekeyRefusal};
+use crate::rekey::{self, RekeyRefusal};
 use manager::operations::rekey::Remains;
 
 fn rekey(world: &World) -> Result<(), DiskError> {
@@ -72,24 +72,10 @@ fn killed_cancel_is_finished_by_the_same_command() {
 }
 
 #[test]
-fn old_volume_that_stays_for_a_clone_is_reported_until_it_is_gone() {
+fn unused_disk_names_the_old_volume_that_stays_for_a_clone_and_waits_for_nothing() {
     let world = World::alone().with_disk().with_clone();
-    let remains = || rekey::prepare(&world.host, &name("a")).unwrap().carry_out(&Silent).unwrap().remains;
-    assert!(matches!(remains(), Some(Remains::ForClones(clones)) if clones.len() == 1 && clones[0].ends_with("/c")));
-    let new_key = world.key_of("a");
-    assert!(remains().is_some() && rekey::is_unfinished(&world.host, &name("a")));
-    drop(world.host.lock_settled(&name("a")).expect("other commands work"));
-
-    world.remove("c").unwrap();
-    assert!(remains().is_none() && !rekey::is_unfinished(&world.host, &name("a")));
-    assert_eq!(world.key_of("a"), new_key);
-}
-
-#[test]
-fn cancel_ends_the_wait_for_the_old_volume() {
-    let world = World::alone().with_disk().with_clone();
-    rekey::prepare(&world.host, &name("a")).unwrap().carry_out(&Silent).unwrap();
-    assert_eq!(rekey::cancel(&world.host, &name("a")).unwrap(), Cancelled::WaitForRemains);
+    let rekeyed = rekey::prepare(&world.host, &name("a")).unwrap().carry_out(&Silent).unwrap();
+    assert!(matches!(rekeyed.remains, Some(Remains::ForClones(_))) && !rekeyed.awaits_remains);
     let second_key = world.key_of("a");
     rekey(&world).unwrap();
     assert_ne!(world.key_of("a"), second_key);
