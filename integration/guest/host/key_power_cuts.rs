@@ -82,9 +82,13 @@ fn power_cut_at_any_step_of_a_switch_to_a_new_key_loses_no_flushed_write() {
         host.boot_from("cut");
         println!("cut before fsync {nth}");
         host.run("systemctl start sealblk@s");
-        assert!(Guest::connect(&socket).read(1 << 20, data.len()) == data);
+        let mut guest = Guest::connect(&socket);
+        guest.stay();
+        assert!(guest.read(1 << 20, data.len()) == data);
+        // Either command deletes one of the two volumes.
+        host.run(&format!("test ! -e /etc/sealblk/unfinished/s.json || sealblk disk rekey s --cancel || {REKEY}"));
+        drop(guest);
         host.await_no_machine("s");
-        host.run(REKEY);
         host.assert_keys_open();
         assert!(Guest::connect(&socket).read(1 << 20, data.len()) == data);
         if !host.path("srv/killed").exists() {

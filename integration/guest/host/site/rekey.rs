@@ -13,7 +13,8 @@ fn guest_moves_to_another_host_during_the_fill() {
     let site = Site::of_three();
     site.run(A, "sealblk disk add vm --size 64M");
     site.run(B, "sealblk disk attach vm");
-    site.slow_fill_down();
+    // The fill has to outlast the migration, also on a busy machine.
+    site.slow_fill_down(&SLOW_FILL.replace("1M", "128K"));
     let old_id = site.hosts[A].id_of("vm");
     let guest = Guest::boot(&site.socket(A, "vm"));
 
@@ -40,7 +41,7 @@ fn other_host_ends_the_fill_after_the_death_of_the_first() {
     site.run(A, "sealblk disk add vm --size 16M");
     site.run(A, "head --bytes 16M /dev/urandom >/srv/image && sealblk disk import vm /srv/image --raw");
     let sum = site.run(A, "tail --bytes 15M /srv/image | md5sum");
-    site.slow_fill_down();
+    site.slow_fill_down(SLOW_FILL);
     let old_id = site.hosts[A].id_of("vm");
     let serial = site.run(A, &format!("echo serial: {}", &old_id.replace('-', "")[..20]));
     let load = site.load(A, "vm");
@@ -66,8 +67,8 @@ fn other_host_ends_the_fill_after_the_death_of_the_first() {
 }
 
 impl Site {
-    fn slow_fill_down(&self) {
-        self.run(A, &format!("printf '{SLOW_FILL}' >>/etc/sealblk/disks/vm.yaml && systemctl restart sealblk@vm"));
+    fn slow_fill_down(&self, settings: &str) {
+        self.run(A, &format!("printf '{settings}' >>/etc/sealblk/disks/vm.yaml && systemctl restart sealblk@vm"));
     }
 
     /// Starts the command on the first host, and returns it when the disk has switched to the new key.
