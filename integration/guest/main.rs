@@ -6,6 +6,7 @@
 
 mod block_device;
 mod crashes;
+mod firmware;
 mod host;
 mod migration;
 mod rot;
@@ -167,30 +168,6 @@ fn give_back(guest: &mut RunningMachine, disk: &Disk) {
     guest.all_ok(&["discard-reads", "all"]);
     let empty = allocated_at(guest, "all-discarded");
     assert!(empty < MIB, "{empty} bytes allocated on an empty disk");
-}
-
-#[test]
-fn bios_boots_from_disk() {
-    let image = Images::get().boot_disk();
-    let disk = Disk::create(256, 512);
-    disk.import(&image);
-    let image = fs::read(&image).expect("the boot disk");
-    let digest = md5(&image);
-    let megabytes = (image.len() as u64 / MIB).to_string();
-
-    let backend = Backend::start(&disk, Engine::IoUring, &[] as &[&str]);
-    let mut guest =
-        Machine { disk: &backend.socket(), queues: 1, start: Start::Firmware, job: include_str!("firmware.sh") }.boot();
-    for then in ["reboot", "end"] {
-        guest.booted();
-        let command_line = guest.ok("kernel");
-        assert!(command_line.contains("BOOT_IMAGE=(hd0,msdos1)/vmlinuz"), "{command_line}");
-        guest.answer_to("megabytes", &megabytes);
-        assert_eq!(guest.ok("digest"), digest);
-        guest.answer_to("then", then);
-    }
-    guest.done();
-    backend.stop();
 }
 
 #[test]

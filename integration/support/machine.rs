@@ -62,7 +62,8 @@ impl Machine<'_> {
         machine
     }
 
-    fn start(self, arguments: &[&str]) -> RunningMachine {
+    /// As [`boot`](Self::boot), with further arguments for QEMU.
+    pub fn start(self, arguments: &[&str]) -> RunningMachine {
         let images = Images::get();
         // Not in the target folder, whose path may be longer than a socket address holds.
         let folder = tempfile::tempdir().expect("a temporary directory");
@@ -150,6 +151,11 @@ impl RunningMachine {
     pub fn booted(&mut self) {
         let said = self.next();
         assert!(said == Said::Booted, "expected BOOTED, the guest said {said:?}");
+    }
+
+    /// As [`booted`](Self::booted), after a firmware that may write to all serial ports.
+    pub fn booted_by_firmware(&mut self) {
+        while !self.next_line().ends_with("BOOTED") {}
     }
 
     /// The next step is `name`, and it went well; its detail.
@@ -249,7 +255,7 @@ impl RunningMachine {
         RunningMachine { child, monitor: None, line, console, folder, begun, deadline }
     }
 
-    fn next(&mut self) -> Said {
+    fn next_line(&mut self) -> String {
         let mut bytes = Vec::new();
         loop {
             match self.line.read_until(b'\n', &mut bytes) {
@@ -265,6 +271,11 @@ impl RunningMachine {
         }
         let text = String::from_utf8_lossy(&bytes).trim().to_owned();
         println!("{:7.2} s: {text}", self.begun.elapsed().as_secs_f64());
+        text
+    }
+
+    fn next(&mut self) -> Said {
+        let text = self.next_line();
         let (word, rest) = text.split_once(' ').unwrap_or((&text, ""));
         match word {
             "BOOTED" => Said::Booted,
