@@ -4,7 +4,7 @@
 //!
 //! | module | contents |
 //! | --- | --- |
-//! | `add`, `remove`, `attach`, `detach`, `rename`, `rekey` | the commands |
+//! | `add`, `remove`, `attach`, `detach`, `rename`, `rekey`, `print` | the commands |
 //! | `map` | the commands `map` and `unmap` |
 //! | `restored` | the disk that `backup restore` makes |
 //! | `install` | the option for the socket of a new disk |
@@ -16,6 +16,7 @@ mod detach;
 pub(super) mod host;
 pub(super) mod install;
 pub(super) mod map;
+mod print;
 pub(super) mod rekey;
 mod remove;
 pub(super) mod rename;
@@ -30,6 +31,8 @@ use super::volume::aliases::VolumeAlias;
 pub enum DiskCommand {
     /// Create a key, a volume and its settings, and serve the disk from now on
     Add(Box<add::AddArgs>),
+    /// Print what a hypervisor needs for a disk: libvirt's XML, or the arguments of virt-install, QEMU or Cloud Hypervisor
+    Print(print::PrintArgs),
     /// Stop serving a disk, and delete its volume, settings and key
     Remove(remove::RemoveArgs),
     /// Serve an existing replicated volume on this host from now on
@@ -51,6 +54,7 @@ pub enum DiskCommand {
 pub fn run(command: DiskCommand) -> Result<(), CliError> {
     match command {
         DiskCommand::Add(args) => add::run(&args),
+        DiskCommand::Print(args) => print::run(&args),
         DiskCommand::Remove(args) => remove::run(&args),
         DiskCommand::Attach(args) => attach::run(&args),
         DiskCommand::Detach(args) => detach::run(&args),

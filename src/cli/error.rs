@@ -84,6 +84,12 @@ pub enum CliError {
     /// A command for a disk of this host has failed.
     #[error(transparent)]
     Disk(DiskError),
+    #[error(transparent)]
+    Domain(#[from] host_disks::libvirt::DomainError),
+    #[error("libvirt has no VM {name} on this host: see `virsh list --all`, as root")]
+    NoDomain { name: String },
+    #[error("{} would need quotes: give the socket a path of letters, digits and ./_-", .socket.display())]
+    OddSocket { socket: PathBuf },
     #[error("{name} is not a volume here, but the name of a disk: `sealblk disk remove {name}` deletes that")]
     IsDisk { name: String },
     #[error(

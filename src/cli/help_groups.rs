@@ -53,7 +53,7 @@ const OF_PROGRAM: &[Group] = &[
 const OF_DISKS: &[Group] = &[
     Group {
         heading: "Daily work",
-        commands: &["add", "create", "list", "status", "info", "set", "resize", "rename", "remove", "delete"],
+        commands: &["add", "create", "print", "list", "status", "info", "set", "resize", "rename", "remove", "delete"],
     },
     Group {
         heading: "Snapshots and clones",

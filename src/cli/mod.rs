@@ -30,6 +30,7 @@ mod io_limits;
 mod journal;
 mod key;
 mod key_args;
+mod libvirt;
 mod limits;
 mod log_lines;
 mod map;
@@ -143,6 +144,9 @@ enum Command {
     /// Look after the mounts of mapped disks, for the services of the package
     #[command(hide = true, subcommand)]
     Mounts(mounts::MountsCommand),
+    /// Look after the disks of libvirt's VMs, for the hook and the services of the package
+    #[command(hide = true, subcommand)]
+    Libvirt(libvirt::LibvirtCommand),
     /// Write manual pages and shell completions into a directory
     #[command(hide = true)]
     GenerateDocs(generate_docs::GenerateDocsArgs),
@@ -253,6 +257,7 @@ fn protected() -> Result<u8, CliError> {
         Command::Map(args) => map::run(&args, is_in_writeback)?,
         Command::Freeze(args) => map::freeze(&args),
         Command::Mounts(command) => mounts::run(&command)?,
+        Command::Libvirt(command) => libvirt::run(&command)?,
         Command::GoBack(args) => go_back::run(&args)?,
         Command::Top(args) => top::run(&args)?,
         Command::Metrics(args) => metrics::run(args)?,

@@ -18,6 +18,7 @@ mod other_hosts;
 mod record;
 pub(super) mod report;
 mod site;
+mod vms;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -20,6 +20,7 @@ use super::{CliError, config, config_check, duration, limits, log_lines, service
 use admin::discovery::SERVED;
 use confinement::Reach;
 pub use confinement::start_helper;
+use host_disks::sockets;
 use manager::VolumeOptions;
 use manager::installed::VOLUMES;
 use manager::upkeep::hosts::{HostSite, Round, Service, ServiceSettings};
@@ -89,6 +90,8 @@ pub fn run(args: UpkeepArgs) -> Result<(), CliError> {
     threads.repeat("duties", duties::INTERVAL.duration(), move || duties::renew(&of_duties, &dir))?;
     let (of_etcd, dir) = (options.clone(), args.metrics_dir.clone());
     threads.repeat("etcd", etcd::INTERVAL.duration(), move || etcd::renew(&of_etcd, &dir))?;
+    let of_sockets = survey();
+    threads.repeat("sockets", args.interval, move || have_sockets_mended(&of_sockets))?;
     let settings = ServiceSettings {
         options,
         reporter,
@@ -152,6 +155,14 @@ impl Threads {
         thread::Builder::new().name(name.to_owned()).spawn(run).map_err(CliError::Signals)?;
         Ok(())
     }
+}
+
+/// Starts the service that gives sockets back to their owners, if one needs that.
+fn have_sockets_mended(survey: &Survey) -> io::Result<()> {
+    if survey.disk_files().iter().any(sockets::is_disowned) {
+        helper::spawn(&sockets::mend_command()).transpose()?;
+    }
+    Ok(())
 }
 
 /// Makes one round after another.

@@ -310,6 +310,11 @@ fn id_of_name(host: &Host, name: &DiskName) -> Result<Uuid, DiskError> {
     {
         return Ok(id);
     }
+    id_in_site(host, name)
+}
+
+/// The id of the site's only volume of this name.
+pub(crate) fn id_in_site(host: &Host, name: &DiskName) -> Result<Uuid, DiskError> {
     let all = all_views(host)?;
     for error in &all.unreadable {
         log::warn!("{error}");

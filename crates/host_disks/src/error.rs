@@ -10,6 +10,7 @@ use crate::attach::AttachRefusal;
 use crate::choose_nodes::PlacementRefusal;
 use crate::hidden::Obstacle;
 use crate::journal::CommandLine;
+use crate::libvirt::VmRefusal;
 use crate::lock::LockError;
 use crate::rekey::RekeyRefusal;
 use crate::remove::RemoveRefusal;
@@ -68,6 +69,8 @@ pub enum DiskError {
     NotRenamed { name: DiskName, reason: RenameRefusal },
     #[error("{name} keeps its key: {reason}")]
     NotRekeyed { name: DiskName, reason: RekeyRefusal },
+    #[error("the VM cannot get the disk {}: {reason}", .socket.display())]
+    NotForVm { socket: PathBuf, reason: VmRefusal },
     #[error("disk {name} cannot return to its old key, as its old volume is deleted")]
     PastReturn { name: DiskName },
 

@@ -17,6 +17,7 @@
 //! | [`journal`], `creation` | the records of unfinished commands, and the lock of a disk's name |
 //! | [`host`], [`root`], [`systemd`] | the disks, the paths and the services of a host |
 //! | [`users`] | the virtual machine or block device that uses a disk |
+//! | [`libvirt`], [`sockets`] | libvirt's VMs and its hook, and who may connect to a disk |
 //! | [`mounts`] | the mounts of mapped disks: before they come, and when the host shuts down |
 //! | [`hidden`] | the paths that a service cannot use |
 //! | [`new_settings`], [`choose_nodes`] | the settings file of a new disk, and the nodes for its copies |
@@ -38,6 +39,7 @@ mod files;
 pub mod hidden;
 pub mod host;
 pub mod journal;
+pub mod libvirt;
 pub mod lock;
 pub mod mounts;
 pub mod new_settings;
@@ -47,6 +49,7 @@ pub mod remove;
 pub mod rename;
 pub mod restore;
 pub mod root;
+pub mod sockets;
 pub mod systemd;
 #[cfg(test)]
 mod tests;

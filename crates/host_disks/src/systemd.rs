@@ -10,7 +10,7 @@ use process::sandbox::helper;
 use serde::{Deserialize, Serialize};
 
 /// The service manager of a host.
-pub trait Systemd {
+pub trait Systemd: Send + Sync {
     /// Fails unless this process can start and stop services.
     fn check_running(&self) -> Result<(), NoServices>;
 
@@ -244,7 +244,7 @@ pub(crate) fn systemctl(arguments: &[&str], unit: Option<&str>) -> Result<String
     output_of(&mut systemctl_command(arguments, unit))
 }
 
-fn systemctl_command(arguments: &[&str], unit: Option<&str>) -> Command {
+pub(crate) fn systemctl_command(arguments: &[&str], unit: Option<&str>) -> Command {
     let mut systemctl = Command::new("systemctl");
     systemctl.args(["--quiet", "--no-ask-password"]).args(arguments).arg("--").args(unit).stdin(Stdio::null());
     systemctl

@@ -1,9 +1,13 @@
 //! Finds the virtual machine or the block device that uses a disk.
 
+use std::path::Path;
+
 use crate::{DiskError, Root};
 use admin::client::volume_status;
+use admin::volume_status::VolumeStatus;
 use block_device::bridge::PROCESS_NAME;
 use block_device::mapping::{Mapping, MappingState};
+use block_io::statistics::Machine;
 use manager::ManagerError;
 use manager::installed::DiskFile;
 
@@ -18,6 +22,12 @@ pub enum InUse {
     Machine { name: String, process: i32 },
 }
 
+impl From<Machine> for InUse {
+    fn from(Machine { name, process, .. }: Machine) -> InUse {
+        if name == PROCESS_NAME { InUse::Bridge { process } } else { InUse::Machine { name, process } }
+    }
+}
+
 /// Finds the block device or the virtual machine that uses a disk.
 pub(crate) fn user_of(root: &Root, disk: &DiskFile) -> Result<Option<InUse>, DiskError> {
     if is_mapped(root, &disk.name) {
@@ -29,18 +39,16 @@ pub(crate) fn user_of(root: &Root, disk: &DiskFile) -> Result<Option<InUse>, Dis
 /// Finds the virtual machine that is connected to a disk, also through another socket than the settings say.
 pub fn machine_of(disk: &DiskFile) -> Result<Option<InUse>, DiskError> {
     for place in [disk.socket.clone(), disk.folder()].into_iter().flatten() {
-        let status = volume_status(&place).map_err(|source| ManagerError::Silent { place, source })?;
-        if let Some(status) = status
-            && let Some(machine) = status.device.machine
-        {
-            let process = machine.process;
-            if machine.name == PROCESS_NAME {
-                return Ok(Some(InUse::Bridge { process }));
-            }
-            return Ok(Some(InUse::Machine { name: machine.name, process }));
+        if let Some(machine) = status_at(&place)?.and_then(|status| status.device.machine) {
+            return Ok(Some(machine.into()));
         }
     }
     Ok(None)
+}
+
+/// The status of the process that serves a socket or a folder. `None` if there is no such process.
+pub(crate) fn status_at(place: &Path) -> Result<Option<VolumeStatus>, DiskError> {
+    Ok(volume_status(place).map_err(|source| ManagerError::Silent { place: place.to_owned(), source })?)
 }
 
 /// Whether a disk has a block device, or gets one at the next boot.

@@ -43,6 +43,8 @@ fn disks_of_every_kind_are_upgraded_and_go_back_under_their_guests() {
     host.run(NEW_SETTINGS);
     install("/released.deb");
     assert!(!host.run("sealblk --version").contains(env!("CARGO_PKG_VERSION")));
+    // dpkg keeps the hook for libvirt, which must not call the earlier program.
+    host.run("echo \"<disk type='vhostuser'>\" | /etc/libvirt/hooks/qemu.d/sealblk vm start begin -");
     host.run("sealblk disk delete-snapshot plain@upgraded --wait");
     install("/sealblk.deb");
     host.run("grep ^trust-saved-vm /etc/sealblk/disks/plain.yaml");
@@ -109,6 +111,8 @@ pub fn package_last_release(host: &Host) {
         );
     }
     host.run(&format!("rm /{UNITS}/sealblk-status.* /{UNITS}/sealblk-keys.service /{UNITS}/*unlock*"));
+    host.run(&format!("rm -r /{UNITS}/sealblk-sockets.service /srv/released/etc/libvirt"));
+    host.run("sed -i /libvirt/d /srv/released/DEBIAN/conffiles");
     for unit in host.run(&format!("ls /{UNITS} | grep '[.]service$'")).lines() {
         host.write(&format!("{UNITS}/{unit}"), &releases::file(&format!("deploy/package/{unit}")));
     }

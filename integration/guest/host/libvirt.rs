@@ -1,4 +1,4 @@
-//! Debian's libvirt runs a machine on a disk that the package's service serves, as in `docs/hosts/hypervisors.md`.
+//! Debian's libvirt runs a machine on a disk that the package's service serves. Its definition is written by hand.
 
 use std::fs;
 use std::thread;
@@ -54,11 +54,9 @@ pub fn prepare_libvirt(host: &Host) {
     host.run("systemctl restart libvirtd");
 }
 
-/// The machine of the documentation, emulated and without a network. It boots our kernel, which has no disk to boot from.
+/// The machine of the manual of 0.8.0, emulated and without a network. It boots our kernel, which has no disk to boot from.
 pub fn domain() -> String {
-    let page = include_str!("../../../docs/hosts/hypervisors.md");
-    let (_, xml) = page.split_once("```xml\n").unwrap();
-    let (xml, _) = xml.split_once("```").unwrap();
+    let xml = include_str!("libvirt.xml");
     let kernel = format!(
         "hvm</type><kernel>/boot/vmlinuz</kernel><initrd>/boot/initramfs</initrd><cmdline>{}</cmdline>",
         Images::get().arguments()
@@ -76,7 +74,7 @@ pub fn domain() -> String {
         ("<features>", "<sysinfo type='fwcfg'><entry name='opt/sealblk/job' file='/boot/job'/></sysinfo><features>"),
     ];
     changes.into_iter().fold(xml.to_owned(), |xml, (from, to)| {
-        assert!(xml.contains(from), "{from} is not in the documentation any more");
+        assert!(xml.contains(from), "{from} is not in the definition");
         xml.replacen(from, to, 1)
     })
 }
@@ -119,5 +117,6 @@ impl<'a> Guest<'a> {
     }
 }
 
-/// What a host with libvirt is made of.
-pub const PACKAGES: &str = "systemd,libvirt-daemon-system,libvirt-clients,qemu-system-x86";
+/// What a host with libvirt is made of. It can be part of a site.
+pub const PACKAGES: &str = "systemd,dbus,iproute2,mawk,strace,etcd-server,openssh-server,openssl,\
+                            libvirt-daemon-system,libvirt-clients,qemu-system-x86,qemu-utils,virtinst";

@@ -127,7 +127,7 @@ fn package_has_units_manual_and_completions() {
     let units = "sealblk@vm-1.service sealblk-replica.service sealblk-csi.service sealblk-metrics.service \
                  sealblk-upkeep.service sealblk-map@vm-1.service sealblk-backup.service sealblk-backup.timer \
                  sealblk-freeze.socket sealblk-freeze@1.service sealblk-status.service sealblk-status.timer \
-                 sealblk-keys.service sealblk-unlock.service run-sealblk.unlocked.mount";
+                 sealblk-keys.service sealblk-sockets.service sealblk-unlock.service run-sealblk.unlocked.mount";
     assert_eq!(host.run(&format!("systemd-analyze verify {units} 2>&1")), "");
     let page = host.run("MANWIDTH=100 man sealblk-serve");
     assert!(page.contains("--socket-group <GROUP>") && page.contains("\n       sealblk serve disk --socket"), "{page}");

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::findings::{Excuse, Findings};
 use super::lock::{UNLOCK, are_keys_shut};
 use super::report::{DriveRow, Kind, is_space_low};
-use super::{backups, keys, site};
+use super::{backups, keys, site, vms};
 use crate::cli::disk::host::this_host;
 use crate::cli::metrics::duties;
 use crate::cli::metrics::survey::Survey;
@@ -32,6 +32,7 @@ pub fn findings(survey: &Survey, options: &VolumeOptions) -> Findings {
     }
     site::judge_certificate(options, &mut findings);
     keys::judge(options, &files, &mut findings);
+    vms::judge(&files, &mut findings);
     judge_mount_points(&mut findings);
     note_changes_of_key(&files, &mut findings);
     for unit in &duties.units {

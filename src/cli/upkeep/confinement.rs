@@ -14,10 +14,12 @@ use manager::{ViewPlace, VolumeOptions};
 use process::sandbox::helper::{self, Grants};
 use process::sandbox::{self, Needs, Network};
 
-/// Starts the helper, which asks systemd and freezes file systems. This process must have only one thread.
+/// Starts the helper, which asks systemd, has sockets mended, and freezes file systems.
+/// This process must have only one thread.
 pub fn start_helper() {
     let mut programs = duties::commands();
     programs.push(freeze::helper_command(Path::new(freeze::THIS_PROGRAM)));
+    programs.push(host_disks::sockets::mend_command());
     helper::start(Grants { programs, ..Grants::default() });
 }
 

@@ -14,6 +14,8 @@ use crate::cli::{CliError, disk_args, output, size, unseen, usage};
 use admin::client::replica_status;
 use admin::discovery::{SERVED, search};
 use admin::volume_status::VolumeStatus;
+use host_disks::Root;
+use host_disks::libvirt::Domain;
 use manager::catalog::FolderCatalog;
 use manager::handle::{DeletedVolumes, is_name_of_other_volume};
 use manager::installed::VOLUMES;
@@ -54,6 +56,9 @@ struct Listed {
     socket: Option<String>,
     /// The name of the connected virtual machine.
     machine: Option<String>,
+    /// The names of libvirt's VMs on this host that have the socket as a disk, whether or not they run.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    libvirt_vms: Vec<String>,
     /// True if the volume stays only for its clones. For a copy, the store of the views is asked only if another volume
     /// has the same name.
     deleted: bool,
@@ -76,12 +81,14 @@ impl Listed {
             dir: Some(stored.dir.display().to_string()),
             socket: None,
             machine: None,
+            libvirt_vms: Vec::new(),
             is_copy: stored.is_copy,
             writer: stored.last_writer,
         }
     }
 
-    fn of_served(socket: &Path, status: VolumeStatus) -> Listed {
+    fn of_served(socket: &Path, status: VolumeStatus, domains: &[Domain]) -> Listed {
+        let naming = domains.iter().filter(|domain| domain.disk_at(socket).is_some());
         let device = status.device;
         Listed {
             volume: device.volume,
@@ -91,6 +98,7 @@ impl Listed {
             dir: None,
             socket: Some(socket.display().to_string()),
             machine: device.machine.map(|machine| machine.name),
+            libvirt_vms: naming.map(|domain| domain.name.clone()).collect(),
             deleted: false,
             is_copy: false,
             writer: None,
@@ -112,8 +120,9 @@ pub fn run(args: &ListArgs) -> Result<(), CliError> {
     for stored in StoredVolume::read_all(&found.volumes, &mut found.unread) {
         by_id.insert(stored.id.to_string(), Listed::of_stored(stored));
     }
+    let domains = Domain::all(&Root::new("/"));
     for (socket, status) in found.served {
-        let mut listed = Listed::of_served(&socket, status);
+        let mut listed = Listed::of_served(&socket, status, &domains);
         if let Some(stored) = by_id.remove(&listed.volume) {
             listed.dir = stored.dir;
         }
@@ -160,26 +169,37 @@ fn forget_absent_writers(volumes: &mut [Listed]) {
     }
 }
 
-/// Formats the list. Unless all processes have answered, any volume without a socket may be served after all.
+/// Formats the list.
 fn table(volumes: &[Listed], all_have_answered: bool) -> String {
     let width = volumes.iter().map(|listed| listed.name.chars().count()).fold("VOLUME".len(), usize::max);
-    let mut text = format!("{:width$}  {:>8}  {:16}  SOCKET\n", "VOLUME", "SIZE", "VM");
-    for listed in volumes {
-        let elsewhere = listed.writer.as_ref().map(|node| format!("on {node}"));
-        let machine = match (&listed.socket, &listed.machine) {
-            _ if listed.deleted => "deleted",
-            (None, _) if all_have_answered && listed.is_copy => elsewhere.as_deref().unwrap_or("not served here"),
-            (None, _) if all_have_answered => "not served",
-            (None, _) => "not served?",
-            (Some(_), None) => "none",
-            (Some(_), Some(name)) if name.is_empty() => "unknown",
-            (Some(_), Some(name)) => name,
-        };
+    let machines: Vec<String> = volumes.iter().map(|listed| vm_column(listed, all_have_answered)).collect();
+    let vm_width = machines.iter().map(|machine| machine.chars().count()).fold(16, usize::max);
+    let mut text = format!("{:width$}  {:>8}  {:vm_width$}  SOCKET\n", "VOLUME", "SIZE", "VM");
+    for (listed, machine) in volumes.iter().zip(machines) {
         let socket = listed.socket.as_deref().unwrap_or("-");
         let size = size::rounded(listed.size_bytes);
-        text += &format!("{:width$}  {size:>8}  {machine:16}  {socket}\n", listed.name);
+        text += &format!("{:width$}  {size:>8}  {machine:vm_width$}  {socket}\n", listed.name);
     }
     text
+}
+
+/// Names the VMs of a volume. Unless all processes have answered, any volume without a socket may be served after all.
+fn vm_column(listed: &Listed, all_have_answered: bool) -> String {
+    let others = listed.libvirt_vms.iter().filter(|name| Some(*name) != listed.machine.as_ref());
+    let mut names: Vec<String> = others.map(|name| format!("{name} (off)")).collect();
+    let elsewhere = listed.writer.as_ref().map(|node| format!("on {node}"));
+    let first = match (&listed.socket, &listed.machine) {
+        _ if listed.deleted => "deleted",
+        (None, _) if all_have_answered && listed.is_copy => elsewhere.as_deref().unwrap_or("not served here"),
+        (None, _) if all_have_answered => "not served",
+        (None, _) => "not served?",
+        (Some(_), None) if names.is_empty() => "none",
+        (Some(_), None) => return names.join(", "),
+        (Some(_), Some(name)) if name.is_empty() => "unknown",
+        (Some(_), Some(name)) => name,
+    };
+    names.insert(0, first.to_owned());
+    names.join(", ")
 }
 
 #[cfg(test)]
@@ -195,6 +215,7 @@ pub mod tests {
             dir: Some("a".into()),
             socket: Some("a".into()),
             machine: Some("a".to_owned()),
+            libvirt_vms: vec!["a".to_owned()],
             deleted: false,
             is_copy: false,
             writer: None,

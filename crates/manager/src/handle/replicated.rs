@@ -3,6 +3,7 @@
 use std::os::fd::BorrowedFd;
 use std::path::PathBuf;
 use std::sync::OnceLock;
+use std::time::Duration;
 
 use uuid::Uuid;
 
@@ -16,6 +17,8 @@ use disk_format::Cipher;
 use keys::Cluster;
 use model::{SnapshotName, View};
 use ownership::copies::Sharing;
+use replication::presence::Availability;
+use replication_io::presence;
 use view_store::{ClusterVolume, ViewStore, ViewStoreError};
 use volume::snapshot::SnapshotContent;
 
@@ -108,6 +111,13 @@ impl Replicated {
         Ok(self.host.get_or_init(|| host).clone())
     }
 
+    /// Asks the copies of the stored `view` whether the volume has a writer, and whether its guest runs.
+    pub fn availability(&self, view: &View) -> Result<Availability, ManagerError> {
+        let host = self.host()?;
+        let (availability, _) = presence::ask(view, &host.node, &self.copy_dir(), &host.tls.current(), ANSWER_TIME);
+        Ok(availability)
+    }
+
     /// Opens the volume for a command, and checks the key. The volume is not claimed yet.
     pub fn open(&self, key: Option<&XtsKey>) -> Result<Opened, ManagerError> {
         let host = self.host()?;
@@ -176,3 +186,6 @@ impl Replicated {
         }
     }
 }
+
+/// How long a copy may take to say what it knows of the writer.
+const ANSWER_TIME: Duration = Duration::from_secs(3);

@@ -24,7 +24,6 @@ use disk_format::{LockMode, StoreError};
 use model::{Origin, View};
 use replication::presence::Availability;
 use replication::writer::ResyncRate;
-use replication_io::presence;
 use volume::Volume;
 use volume::attachment::Attachment;
 use volume::origin::{self, FillError};
@@ -214,8 +213,7 @@ fn check_no_other_writer(
     if is_idle_here && writer.node == host.node {
         return Ok(());
     }
-    let (availability, _) = presence::ask(view, &host.node, &replicated.copy_dir(), &host.tls.current(), ANSWER_TIME);
-    if matches!(availability, Availability::AtRest | Availability::Running) {
+    if matches!(replicated.availability(view)?, Availability::AtRest | Availability::Running) {
         let advice = "name its socket there while a VM runs, or stop that process";
         return Err(not_filled(volume, format!("it is served on node {}: {advice}", writer.node)));
     }
@@ -292,5 +290,3 @@ fn not_filled(place: impl ToString, reason: impl ToString) -> ManagerError {
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long the fill of another process may stand still, as it does at a snapshot or a reload.
 const REST_TIME: Duration = Duration::from_secs(5);
-/// How long the replicas may take to say whether a writer is connected.
-pub(super) const ANSWER_TIME: Duration = Duration::from_secs(3);

@@ -6,6 +6,7 @@ mod etcd;
 mod hosts;
 mod key_servers;
 mod keys;
+mod libvirt;
 mod lock;
 mod nodes;
 mod recovery;

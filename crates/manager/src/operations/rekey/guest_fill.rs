@@ -9,13 +9,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::operations::Progress;
-use crate::operations::fill::{ANSWER_TIME, Remedy, fill, fill_in_process};
+use crate::operations::fill::{Remedy, fill, fill_in_process};
 use crate::{Handle, Kind, ManagerError};
 use admin::client::volume_status;
 use disk_format::layers::read_list;
 use model::Origin;
 use replication::presence::Availability;
-use replication_io::presence;
 
 /// What it means if the guest does not use the volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,8 +92,7 @@ fn runs_elsewhere(volume: &Handle) -> Result<bool, ManagerError> {
     if view.serving_node().is_none_or(|node| *node == host.node) {
         return Ok(false);
     }
-    let (availability, _) = presence::ask(&view, &host.node, &replicated.copy_dir(), &host.tls.current(), ANSWER_TIME);
-    Ok(availability == Availability::Running)
+    Ok(replicated.availability(&view)? == Availability::Running)
 }
 
 const MOVED: &str = "the VM runs on another host, which goes on with the fill after a delay, or at `sealblk disk fill`";

@@ -1,0 +1,41 @@
+//! The problems between this host's disks and libvirt's VMs.
+
+use super::findings::Findings;
+use super::report::Kind;
+use crate::cli::shell_word;
+use host_disks::libvirt::Domain;
+use host_disks::{Root, sockets};
+use manager::installed::DiskFile;
+
+/// Looks at the sockets of the disks, and at the VMs that name them.
+pub fn judge(disks: &[DiskFile], findings: &mut Findings) {
+    let root = Root::new("/");
+    let mut domains = Domain::all(&root);
+    // A disk most likely belongs to the VM that runs, or else to the one that was defined first.
+    domains.sort_by_cached_key(|domain| (!domain.is_active, domain.defined_at(&root)));
+    for disk in disks {
+        if sockets::is_disowned(disk) {
+            let description = "its socket belongs to root:root, so QEMU cannot connect";
+            let remedy = format!("systemctl start {}", sockets::MENDING_UNIT);
+            findings.add(Kind::NotServed, format!("disk {}", disk.name), description, remedy);
+        }
+        if !disk.is_read_only {
+            judge_sharing(disk, &domains, findings);
+        }
+    }
+}
+
+fn judge_sharing(disk: &DiskFile, domains: &[Domain], findings: &mut Findings) {
+    let Some(socket) = &disk.socket else { return };
+    let mut users = domains.iter().filter_map(|domain| Some((&domain.name, domain.disk_at(socket)?)));
+    let Some((first, _)) = users.next() else { return };
+    for (other, its_disk) in users {
+        let description = format!("the VMs {first} and {other} both name it, as after virt-clone");
+        let remedy = format!(
+            "virsh detach-disk --config --domain {} {}    # if the disk is not that VM's",
+            shell_word(other),
+            shell_word(&its_disk.target)
+        );
+        findings.add(Kind::NotServed, format!("disk {}", disk.name), description, remedy);
+    }
+}
