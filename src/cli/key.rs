@@ -29,7 +29,7 @@ pub enum KeyCommand {
     Rotate(rotate::RotateArgs),
     /// Wrap the keys that this host's disks and their backups lack. That also happens each night
     #[command(after_help = usage::examples(wrapping::WRAP_EXAMPLES))]
-    Wrap,
+    Wrap(wrapping::WrapArgs),
     /// Keep this host's keys off its drive: encrypt them under a host key that a TPM, a Tang server or a program seals
     Lock(lock::LockArgs),
     /// Open the host key of a locked host, which also happens at each boot
@@ -83,7 +83,7 @@ impl KeyCommand {
 
     /// Whether the command works on the targets of this host's backups.
     pub fn reaches_targets(&self) -> bool {
-        matches!(self, KeyCommand::Save(_) | KeyCommand::Load(_) | KeyCommand::Rotate(_) | KeyCommand::Wrap)
+        matches!(self, KeyCommand::Save(_) | KeyCommand::Load(_) | KeyCommand::Rotate(_) | KeyCommand::Wrap(_))
     }
 }
 
@@ -93,7 +93,7 @@ pub fn run(command: KeyCommand) -> Result<(), CliError> {
         KeyCommand::Save(args) => wrapping::save(&args),
         KeyCommand::Load(args) => wrapping::load(&args),
         KeyCommand::Rotate(args) => rotate::run(&args),
-        KeyCommand::Wrap => wrapping::wrap(),
+        KeyCommand::Wrap(args) => wrapping::wrap(&args),
         KeyCommand::Lock(args) => lock::lock(&args),
         KeyCommand::Unlock(args) => lock::unlock(&args),
         KeyCommand::Watch => watch::run(),

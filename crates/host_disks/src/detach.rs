@@ -9,7 +9,6 @@ use crate::files::{is_key_in_file, is_taken};
 use crate::new_settings::default_group;
 use crate::remove::{KeyFate, KeyKept, Removal, RemoveRefusal, fate_of_key};
 use crate::{DiskError, Host};
-use manager::Handle;
 use manager::installed::{self, DiskFile};
 use manager::settings_edit::Change;
 use manager::shared_settings::changes_for;
@@ -48,38 +47,27 @@ pub fn plan<'a>(host: &'a Host, request: &DetachRequest) -> Result<Detachment<'a
     if disk.replicated_id().is_none() {
         return Err(DiskError::NotRemoved { name: name.clone(), reason: RemoveRefusal::NotReplicated });
     }
-    let wrapped = host.volume_of(&disk).and_then(|volume| wrapped_key(&volume)).unwrap_or_else(|error| {
+    let wrapped = wrapped_key(host, &disk).unwrap_or_else(|error| {
         log::warn!("{error}");
         None
     });
     let key = plan_key(host, request, &disk, wrapped.as_ref())?;
-    let shared = host.volume_of(&disk).and_then(|volume| shared_settings(&volume)).unwrap_or_default();
-    let lost = lost_settings(host, name, &disk, wrapped.as_ref(), &shared);
+    let lost = lost_settings(host, name, &disk, wrapped.as_ref());
     let removal = Removal::keeping_volume(host, name, disk, lock).with_key(key);
     removal.check_unused()?;
     Ok(Detachment { removal, lost })
 }
 
-/// Whether `successor` has a wrapped key, and would bring all settings of a disk back if it were attached in its place.
-pub(crate) fn is_replaceable(
-    host: &Host,
-    name: &DiskName,
-    disk: &DiskFile,
-    successor: &Handle,
-) -> Result<bool, DiskError> {
-    let Some(wrapped) = wrapped_key(successor)? else { return Ok(false) };
-    let shared = changes_for(successor.options()?, successor.id()?, Some(&wrapped.key))?;
-    Ok(lost_settings(host, name, disk, Some(&wrapped), &shared).is_empty())
-}
-
 /// Reads the disk's key back from the store of views.
-fn wrapped_key(volume: &Handle) -> Result<Option<Unwrapped>, DiskError> {
+fn wrapped_key(host: &Host, disk: &DiskFile) -> Result<Option<Unwrapped>, DiskError> {
+    let volume = host.volume_of(disk)?;
     let Some(mut keys) = WrappedKeys::open(volume.options()?)? else { return Ok(None) };
     Ok(keys.get(volume.id()?)?)
 }
 
 /// Reads the disk's settings back from the store of views.
-fn shared_settings(volume: &Handle) -> Result<Vec<Change>, DiskError> {
+fn shared_settings(host: &Host, disk: &DiskFile) -> Result<Vec<Change>, DiskError> {
+    let volume = host.volume_of(disk)?;
     Ok(changes_for(volume.options()?, volume.id()?, volume.key()?)?)
 }
 
@@ -108,13 +96,8 @@ fn plan_key(
 }
 
 /// The settings that `disk attach` would not write again, and the changes to the service.
-fn lost_settings(
-    host: &Host,
-    name: &DiskName,
-    disk: &DiskFile,
-    wrapped: Option<&Unwrapped>,
-    shared: &[Change],
-) -> Vec<Lost> {
+fn lost_settings(host: &Host, name: &DiskName, disk: &DiskFile, wrapped: Option<&Unwrapped>) -> Vec<Lost> {
+    let shared = shared_settings(host, disk).unwrap_or_default();
     let mut lost = Vec::new();
     for (setting, value) in &disk.settings {
         let value = value.value.as_str();

@@ -6,12 +6,21 @@ use clap::Args;
 
 use crate::cli::disk::host::this_host;
 use crate::cli::{CliError, one_line, output, usage};
+use backup::{Target, TargetPlace};
 use crypto::xts::XtsKey;
+use host_disks::wrapping::ledger::Ledger;
 use host_disks::wrapping::{self, Wrapped};
 use host_disks::{DiskError, Host, lock};
 use keys::ring::{KeyId, load_key};
 use site_setup::record::HostRecord;
 use site_setup::{SiteFiles, rotate};
+
+#[derive(Args)]
+pub struct WrapArgs {
+    /// A further target whose backups get their keys from now on, such as one that is written with permits
+    #[arg(long = "target", value_name = "TARGET")]
+    targets: Vec<TargetPlace>,
+}
 
 #[derive(Args)]
 #[command(after_help = usage::examples(SAVE_EXAMPLES))]
@@ -95,8 +104,21 @@ pub fn load(args: &LoadArgs) -> Result<(), CliError> {
     into_result(wrapping::wrap_all(&host)?)
 }
 
-pub fn wrap() -> Result<(), CliError> {
-    into_result(wrapping::wrap_all(&this_host())?)?;
+pub fn wrap(args: &WrapArgs) -> Result<(), CliError> {
+    let host = this_host();
+    wrapping::required_ring(&host)?;
+    let mut places = Vec::new();
+    for place in &args.targets {
+        let target = Target::open(place)?;
+        Ledger::of(&host.root).add(&target)?;
+        places.push(target.place().to_string());
+    }
+    let wrapped = wrapping::wrap_all(&host)?;
+    places.retain(|place| !wrapped.targets.contains(place));
+    into_result(wrapped)?;
+    if !places.is_empty() {
+        return Err(CliError::NotWrapped { places: places.len() });
+    }
     output::show("the wrapping key opens all disks of this host\n")
 }
 

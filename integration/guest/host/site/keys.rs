@@ -5,6 +5,18 @@ use serde_json::Value;
 use super::hosts::{A, B, C, D, Site, patiently};
 
 #[test]
+fn backup_with_a_permit_gets_its_wrapped_key_from_a_host_with_keys() {
+    let host = super::super::Host::with_package();
+    host.run("sealblk disk add vm --size 4M && sealblk key save /run/saved.key && sealblk disk snapshot vm@monday");
+    host.run("sealblk backup permit vm --output /srv/permit && mkdir /srv/backups");
+    // As on a node for storage only, no defaults name a wrapping key.
+    let create = "SEALBLK_DEFAULTS=/dev/null sealblk backup create vm@monday /srv/backups --permit /srv/permit 2>&1";
+    assert!(host.run(create).contains("sealblk key wrap --target"));
+    let verify = "sealblk backup verify /srv/backups --wrapping-key /run/saved.key";
+    host.run(&format!("! {verify} && sealblk key wrap --target /srv/backups && {verify}"));
+}
+
+#[test]
 fn saved_file_and_backups_bring_all_disks_back_on_a_new_site() {
     let mut site = Site::of_three();
     site.run(D, "ssh 10.0.0.1 sealblk key save - >/root/site.key && chmod 600 /root/site.key");
