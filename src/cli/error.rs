@@ -88,6 +88,8 @@ pub enum CliError {
     Domain(#[from] host_disks::libvirt::DomainError),
     #[error("libvirt has no VM {name} on this host: see `virsh list --all`, as root")]
     NoDomain { name: String },
+    #[error("this host has no disk {name}: if its site has one, run `sealblk disk attach {name}`")]
+    NotOfThisHost { name: DiskName },
     #[error("{} would need quotes: give the socket a path of letters, digits and ./_-", .socket.display())]
     OddSocket { socket: PathBuf },
     #[error("{name} is not a volume here, but the name of a disk: `sealblk disk remove {name}` deletes that")]

@@ -115,6 +115,7 @@ pub fn reporter(survey: Survey, options: VolumeOptions) -> Reporter {
         match inquiry {
             Inquiry::News => return news::answer(&SiteFiles::new(&this_host().root)),
             Inquiry::WrappingKey => return rotate::answer(&SiteFiles::new(&this_host().root), asking),
+            Inquiry::Machine(volume) => return host_disks::libvirt::machine_with(&survey.disk_files(), volume).into(),
             Inquiry::Report => {}
         }
         let options = options.clone().with_late_defaults();

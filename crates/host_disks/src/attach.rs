@@ -14,12 +14,12 @@ use crate::attach_key::DiskKey;
 use crate::error::UsageError;
 use crate::files::{check_socket_name, is_empty_file, is_taken, remove_file};
 use crate::new_settings::{NewSettings, Place, absolute_source, default_group};
-use crate::{DiskError, Host, attach_folder, crash};
+use crate::{DiskError, Host, attach_folder, attach_successor, crash};
 use crypto::xts::XtsKey;
 use keys::wrapped::UnwrapError;
 use manager::installed::DiskFile;
 use manager::wrapped_keys::WrappedKeys;
-use manager::{Handle, Kind, ManagerError, Replicated, VolumeOptions, defaults, settings, shared_settings};
+use manager::{Handle, Kind, ManagerError, Replicated, defaults, settings, shared_settings};
 use model::{DiskName, ImageFile, NodeName, OriginSource, View};
 use view_store::site::AllViews;
 
@@ -134,8 +134,7 @@ impl<'a> Attachment<'a> {
         if is_taken(&socket) {
             return Err(self.refusal(AttachRefusal::SocketTaken { socket }));
         }
-        let options = VolumeOptions { root: Some(self.host.root.replica_root()), ..self.host.options.clone() };
-        let handle = Handle::of_id(self.id, options);
+        let handle = self.host.volume_by_id(self.id);
         let volume = self.replicated(&handle)?;
         self.check_image(volume, &volume.view()?)?;
         let mut wrapped_keys = WrappedKeys::open(volume.options())?;
@@ -212,12 +211,22 @@ impl<'a> Attachment<'a> {
         options.key.no_encryption = self.request.no_encryption;
         let handle = Handle::of_disk_by_id(disk.clone(), options)?;
         if handle.is_deleted()? {
-            return Err(self.refusal(AttachRefusal::Deleted { disk: self.name.clone() }));
+            return self.resume_with_successor(&disk);
         }
         let volume = self.replicated(&handle)?;
         let wrapped_keys = WrappedKeys::open(volume.options())?;
         check_key(volume, handle.key()?)?;
         self.store_key_and_start(volume, handle.key()?, wrapped_keys, settings::value(&disk.settings, "serial"))
+    }
+
+    /// Goes on with a disk whose volume is deleted, if the user has asked for nothing but the disk's name.
+    fn resume_with_successor(&self, disk: &DiskFile) -> Result<bool, DiskError> {
+        if !matches!(self.request, AttachRequest { volume: Wanted::Name(_), key: None, no_encryption: false, .. }) {
+            return Err(self.refusal(AttachRefusal::Deleted { disk: self.name.clone() }));
+        }
+        attach_successor::follow(self.host, &self.name, disk)?;
+        self.host.service(&self.name).enable_and_start()?;
+        Ok(true)
     }
 
     fn store_key_and_start(

@@ -64,6 +64,11 @@ impl Host {
         Ok(Handle::of_disk_by_id(disk.clone(), self.options.clone())?)
     }
 
+    /// The handle of a replicated volume that need not be a disk of this host.
+    pub(crate) fn volume_by_id(&self, id: Uuid) -> Handle {
+        Handle::of_id(id, VolumeOptions { root: Some(self.root.replica_root()), ..self.options.clone() })
+    }
+
     /// The disks that have a service. Settings that cannot be read are skipped, as no service runs with them.
     pub(crate) fn disks(&self) -> Result<Vec<DiskFile>, DiskError> {
         let files = installed::disk_files(&self.root.disks())?;

@@ -10,7 +10,7 @@
 //! | module | contents |
 //! | --- | --- |
 //! | [`add`], [`restore`] | a new disk: empty, from an origin, or from a backup |
-//! | [`attach`], `attach_folder`, [`detach`] | brings an existing volume to this host, and takes a replicated one off |
+//! | [`attach`], `attach_folder`, `attach_successor`, [`detach`] | brings an existing volume to this host, and takes a replicated one off |
 //! | [`wrapping`] | the wrapping key: how it is saved, loaded and rotated |
 //! | [`lock`] | the host key, under which all key files are locked |
 //! | [`remove`], [`rename`], [`rekey`] | the other commands |
@@ -30,6 +30,7 @@ pub mod add;
 pub mod attach;
 mod attach_folder;
 mod attach_key;
+mod attach_successor;
 pub mod choose_nodes;
 mod crash;
 mod creation;

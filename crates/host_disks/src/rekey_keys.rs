@@ -12,9 +12,10 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::error::not_changed;
-use crate::files::{is_taken, link, move_file, remove_file, write_key};
+use crate::files::{is_empty_file, is_key_in_file, is_taken, link, move_file, remove_file, write_key};
 use crate::host::{has_key_file, may_need_key_file};
 use crate::{DiskError, Root, crash};
+use crypto::xts::XtsKey;
 use keys::generate::new_volume_key;
 use manager::installed::DiskFile;
 use manager::operations::rekey::short;
@@ -54,11 +55,20 @@ impl KeyFiles {
         KeyFiles { draft, new: usual, retired: Some(retired) }
     }
 
+    /// Makes the new key, and [writes](Self::write) it.
+    pub fn generate(&self, root: &Root, disk: &DiskFile) -> Result<(), DiskError> {
+        self.write(root, disk, &new_volume_key()?)
+    }
+
     /// Writes the new key durably. It gets the owner and the permissions of the old key, as the disk's service may run
     /// as a user of its own.
-    pub fn generate(&self, root: &Root, disk: &DiskFile) -> Result<(), DiskError> {
-        write_key(root, &self.draft, &new_volume_key()?)?;
-        let Some(old_key) = disk.key_file() else { return Ok(()) };
+    pub fn write(&self, root: &Root, disk: &DiskFile, key: &XtsKey) -> Result<(), DiskError> {
+        // An earlier attempt may have been killed here.
+        if is_empty_file(&self.draft) || is_key_in_file(key, &self.draft) {
+            remove_file(&self.draft)?;
+        }
+        write_key(root, &self.draft, key)?;
+        let Some(old_key) = disk.key_file().filter(|file| is_taken(file)) else { return Ok(()) };
         crash::point();
         copy_owner_and_permissions(&old_key, &self.draft).map_err(not_changed(&self.draft))
     }

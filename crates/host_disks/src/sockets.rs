@@ -87,11 +87,19 @@ pub fn check(socket: &Path, account: Option<Account>) -> Result<VolumeStatus, Di
     if !is_taken(socket) {
         return Err(refused(VmRefusal::NotServed));
     }
-    let status = status_at(socket)?.ok_or_else(|| refused(VmRefusal::NotServed))?;
+    let status = status_behind(socket)?.ok_or_else(|| refused(VmRefusal::NotServed))?;
     if let Some(account) = account {
         account.try_socket(socket).map_err(|source| refused(VmRefusal::Closed { account, source }))?;
     }
     Ok(status)
+}
+
+/// The status of the process behind a socket, or behind a link to one.
+pub(crate) fn status_behind(socket: &Path) -> Result<Option<VolumeStatus>, DiskError> {
+    match (status_at(socket)?, socket.canonicalize()) {
+        (None, Ok(resolved)) if resolved != socket => status_at(&resolved),
+        (status, _) => Ok(status),
+    }
 }
 
 /// Whether the socket of a disk has been given to `root:root`, against the disk's settings.

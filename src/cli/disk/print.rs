@@ -7,17 +7,19 @@ use std::process::Command;
 
 use clap::{Args, ValueEnum};
 
-use super::host::{read_disk, this_host};
+use super::host::{host_of, this_host};
 use crate::cli::{CliError, output, shell_word, size, usage};
+use admin::discovery::SERVED;
 use host_disks::libvirt::{Domain, VmRefusal};
 use host_disks::users::InUse;
 use host_disks::{DiskError, sockets};
+use manager::installed::DiskFile;
 use manager::settings;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct PrintArgs {
-    /// Name of a disk of this host, or the path of a socket
+    /// Name of a disk of this host, or the path of a socket, such as ./disk.sock
     #[arg(value_name = "DISK", required = true)]
     disks: Vec<String>,
     /// The program that gets the output: XML for libvirt, and arguments for the others
@@ -27,7 +29,7 @@ pub struct PrintArgs {
     #[arg(long, value_name = "NAME")]
     vm: Option<String>,
     /// With qemu and cloud-hypervisor: also print the arguments for shared memory of this size, which the disk needs
-    #[arg(long, value_name = "SIZE", value_parser = size::parse)]
+    #[arg(long, value_name = "SIZE", value_parser = memory_size)]
     memory: Option<u64>,
 }
 
@@ -87,6 +89,12 @@ impl PrintArgs {
     }
 }
 
+/// Parses the size of a VM's memory. Other programs take a bare number for MiB.
+fn memory_size(text: &str) -> Result<u64, String> {
+    let bytes = size::parse(text).map_err(|error| error.to_string())?;
+    if bytes < 16 << 20 { Err("give at least 16M, with a unit, as in 2G".to_owned()) } else { Ok(bytes) }
+}
+
 fn find_domain(name: &str) -> Result<Domain, CliError> {
     let found = Domain::all(&this_host().root).into_iter().find(|domain| domain.name == name);
     found.ok_or_else(|| CliError::NoDomain { name: name.to_owned() })
@@ -94,15 +102,17 @@ fn find_domain(name: &str) -> Result<Domain, CliError> {
 
 impl Served {
     fn find(name: &str, domain: Option<&Domain>) -> Result<Served, CliError> {
+        let disk = if name.contains('/') { None } else { Some(attached_disk(name)?) };
         let mut socket = std::path::absolute(name).unwrap_or_else(|_| PathBuf::from(name));
         let mut queues = None;
-        let mut disk = None;
-        if let Ok(name) = name.parse() {
-            let found = read_disk(&name)?;
-            sockets::mend(&found)?;
-            socket = found.socket.clone().unwrap_or_else(|| this_host().root.socket(&name));
-            queues = settings::value(&found.settings, "queues").and_then(|queues| queues.parse().ok());
-            disk = Some(found);
+        if let Some(disk) = &disk {
+            sockets::mend(disk)?;
+            socket = disk.socket.clone().unwrap_or_else(|| Path::new(SERVED).join(name));
+            queues = settings::value(&disk.settings, "queues").and_then(|queues| queues.parse().ok());
+        }
+        if let Some(present) = domain.and_then(|domain| domain.disk_at(&socket)) {
+            let reason = VmRefusal::Twice { target: present.target.clone() };
+            return Err(DiskError::NotForVm { socket, reason }.into());
         }
         let device = sockets::check(&socket, domain.and_then(|domain| domain.account))?.device;
         let rival = match (device.machine, &disk) {
@@ -118,6 +128,14 @@ impl Served {
             log::warn!("{refusal}");
         }
         Ok(Served { socket: plain_text(&socket)?, id: device.volume.chars().take(8).collect(), queues })
+    }
+}
+
+fn attached_disk(name: &str) -> Result<DiskFile, CliError> {
+    let parsed = name.parse().map_err(|error| CliError::Usage(format!("'{name}': {error}")))?;
+    match host_of(&parsed).read_disk(&parsed) {
+        Err(DiskError::NoDisk { name, .. }) => Err(CliError::NotOfThisHost { name }),
+        read => Ok(read?),
     }
 }
 
@@ -211,6 +229,12 @@ mod tests {
         let of = |release| reconnect_option(&format!("QEMU emulator version {release} (Debian 1:7)"));
         assert_eq!([of("7.2.22"), of("9.1.3")], ["reconnect=1"; 2]);
         assert_eq!([of("9.2.0"), of("10.0.2"), reconnect_option("")], ["reconnect-ms=1000"; 3]);
+    }
+
+    #[test]
+    fn memory_needs_a_unit() {
+        assert!(memory_size("2048").is_err());
+        assert_eq!(memory_size("2G"), Ok(2 << 30));
     }
 
     #[test]

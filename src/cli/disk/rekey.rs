@@ -117,7 +117,7 @@ fn report(name: &DiskName, rekeyed: &Rekeyed, root: &Root) -> String {
     }
     let advice = match rekeyed.other_hosts {
         OtherHosts::None => return text,
-        OtherHosts::Attach => format!("run `sealblk disk detach {name}` and `sealblk disk attach {name}`"),
+        OtherHosts::Attach => format!("run `sealblk disk attach {name}`"),
         OtherHosts::CopyFiles => {
             format!("copy {} and the new key there, and restart sealblk@{name}", root.disk_file(name).display())
         }

@@ -126,8 +126,11 @@ impl Findings {
         for view in views.into_iter().filter(|view| view.is_kept || view.is_deleted()) {
             let Some(name) = &view.name else { continue };
             let description = "its settings name a deleted volume, as after `disk rekey` on another host";
-            let remedy = format!("sealblk disk detach {name} && sealblk disk attach {name}");
-            self.add(Kind::NotServed, format!("disk {name}"), description, remedy);
+            let subject = format!("disk {name}");
+            // The other problems of that disk follow from this one.
+            self.problems.retain(|problem| problem.subject != subject);
+            let remedy = format!("sealblk disk attach {name} || sealblk disk detach {name}");
+            self.add(Kind::NotServed, subject, description, remedy);
         }
     }
 }

@@ -32,7 +32,7 @@ pub fn findings(survey: &Survey, options: &VolumeOptions) -> Findings {
     }
     site::judge_certificate(options, &mut findings);
     keys::judge(options, &files, &mut findings);
-    vms::judge(&files, &mut findings);
+    vms::judge(&files, &idle_disks(&host, &files), &mut findings);
     judge_mount_points(&mut findings);
     note_changes_of_key(&files, &mut findings);
     for unit in &duties.units {
@@ -80,6 +80,12 @@ fn judge(host: &Host, files: &[DiskFile], findings: &mut Findings) {
             .add(Kind::Service, "upkeep", description, "systemctl restart sealblk-upkeep")
             .unless(Excuse::NoSiteOfHosts);
     }
+}
+
+/// The names of the disks whose processes say that no VM is connected.
+fn idle_disks<'a>(host: &Host, files: &'a [DiskFile]) -> Vec<&'a str> {
+    let is_idle = |disk: &&Disk| matches!(&disk.answer, Answer::Status(status) if status.device.machine.is_none());
+    host.disks.iter().filter(is_idle).filter_map(|disk| service_of(disk, files)).collect()
 }
 
 fn judge_mount_points(findings: &mut Findings) {

@@ -7,8 +7,8 @@ use host_disks::libvirt::Domain;
 use host_disks::{Root, sockets};
 use manager::installed::DiskFile;
 
-/// Looks at the sockets of the disks, and at the VMs that name them.
-pub fn judge(disks: &[DiskFile], findings: &mut Findings) {
+/// Looks at the sockets of the disks, and at the VMs that name them. `idle` names the disks whose processes have no VM.
+pub fn judge(disks: &[DiskFile], idle: &[&str], findings: &mut Findings) {
     let root = Root::new("/");
     let mut domains = Domain::all(&root);
     // A disk most likely belongs to the VM that runs, or else to the one that was defined first.
@@ -18,10 +18,22 @@ pub fn judge(disks: &[DiskFile], findings: &mut Findings) {
             let description = "its socket belongs to root:root, so QEMU cannot connect";
             let remedy = format!("systemctl start {}", sockets::MENDING_UNIT);
             findings.add(Kind::NotServed, format!("disk {}", disk.name), description, remedy);
+        } else if idle.contains(&disk.name.as_str()) {
+            judge_idle(disk, &domains, findings);
         }
         if !disk.is_read_only {
             judge_sharing(disk, &domains, findings);
         }
+    }
+}
+
+/// Reports a VM that runs and has not got its disk, as after a refusal, or without `reconnect`.
+fn judge_idle(disk: &DiskFile, domains: &[Domain], findings: &mut Findings) {
+    let Some(socket) = &disk.socket else { return };
+    for domain in domains.iter().filter(|domain| domain.disk_at(socket).is_some_and(|disk| disk.is_running)) {
+        let description = format!("the VM {} runs, and is not connected to it", domain.name);
+        let remedy = format!("journalctl --lines 20 --unit sealblk@{}    # the VM may need a new start", disk.name);
+        findings.add(Kind::NotServed, format!("disk {}", disk.name), description, remedy);
     }
 }
 

@@ -186,7 +186,7 @@ fn table(volumes: &[Listed], all_have_answered: bool) -> String {
 /// Names the VMs of a volume. Unless all processes have answered, any volume without a socket may be served after all.
 fn vm_column(listed: &Listed, all_have_answered: bool) -> String {
     let others = listed.libvirt_vms.iter().filter(|name| Some(*name) != listed.machine.as_ref());
-    let mut names: Vec<String> = others.map(|name| format!("{name} (off)")).collect();
+    let mut names: Vec<String> = others.map(|name| format!("{name} (not connected)")).collect();
     let elsewhere = listed.writer.as_ref().map(|node| format!("on {node}"));
     let first = match (&listed.socket, &listed.machine) {
         _ if listed.deleted => "deleted",

@@ -17,11 +17,11 @@ use crate::detach::{self, DetachRequest};
 use crate::error::{UsageError, not_changed};
 use crate::files::is_taken;
 use crate::remove::{KeyFate, KeyKept};
-use crate::users::{InUse, is_mapped, status_at};
+use crate::users::{InUse, is_mapped};
 use crate::{Caller, DiskError, Host, Service, rekey, sockets};
 use admin::volume_status::{StatusSource, VolumeStatus};
 use manager::installed::{DiskFile, is_same};
-use manager::{Handle, Kind, VolumeOptions};
+use manager::{Handle, Kind};
 use model::DiskName;
 use replication_io::each;
 
@@ -113,7 +113,7 @@ impl Hook<'_> {
             return Ok(Some(Backend::Attached(name, Box::new(disk))));
         }
         if is_taken(socket) {
-            return Ok(matches!(status_at(socket), Ok(Some(_))).then_some(Backend::ByHand));
+            return Ok(matches!(sockets::status_behind(socket), Ok(Some(_))).then_some(Backend::ByHand));
         }
         let name = socket.file_name().and_then(|name| name.to_str()?.parse().ok());
         let Some(name) = name.filter(|name| self.host.root.socket(name) == socket) else { return Ok(None) };
@@ -128,6 +128,7 @@ impl Hook<'_> {
     }
 
     fn id_in_site(&self, socket: &Path, name: &DiskName) -> Result<Uuid, DiskError> {
+        rivals::await_store(&self.host.options)?;
         match attach::id_in_site(self.host, name) {
             Err(
                 DiskError::NotAttached { reason: AttachRefusal::Unknown, .. }
@@ -151,17 +152,26 @@ impl Hook<'_> {
         {
             return Err(refused(socket, VmRefusal::InUse(machine.into())));
         }
-        // A writer needs no store of views for its next guest.
-        if start == Start::Incoming || status.as_ref().is_some_and(is_writer) {
-            return Ok(());
-        }
         let rival = match backend {
-            Backend::ByHand => None,
-            Backend::Attached(name, disk) if self.is_outdated(disk) => {
-                rivals::find_elsewhere(&self.volume(self.id_in_site(socket, name)?))?
+            Backend::Attached(name, disk) if rivals::can_change_hosts(disk) => {
+                let volume = self.host.volume_of(disk)?;
+                let has_volume = status.as_ref().is_some_and(is_writer);
+                if !has_volume {
+                    rivals::await_store(volume.options()?)?;
+                }
+                if start == Start::Incoming {
+                    None
+                } else if has_volume {
+                    // A writer needs no store of views for its next guest.
+                    rivals::ask_hosts(&volume).unwrap_or_default()
+                } else if self.is_outdated(disk) {
+                    rivals::find_elsewhere(&self.host.volume_by_id(self.id_in_site(socket, name)?))?
+                } else {
+                    rivals::find_elsewhere(&volume)?
+                }
             }
-            Backend::Attached(_, disk) => rivals::find_rival(self.host, disk)?,
-            Backend::InSite(id) => rivals::find_elsewhere(&self.volume(*id))?,
+            Backend::InSite(id) if start != Start::Incoming => rivals::find_elsewhere(&self.host.volume_by_id(*id))?,
+            Backend::Attached(..) | Backend::InSite(_) | Backend::ByHand => None,
         };
         match rival {
             Some(reason) => Err(refused(socket, reason)),
@@ -171,12 +181,12 @@ impl Hook<'_> {
 
     fn serve(&self, disk: &VmDisk<'_>) -> Result<(), DiskError> {
         let VmDisk { socket, backend, may_wait } = disk;
-        let status = status_at(socket).ok().flatten();
+        let status = sockets::status_behind(socket).ok().flatten();
         match backend {
             Backend::ByHand => {}
-            Backend::InSite(id) => self.attach(*id)?,
+            Backend::InSite(id) => self.attach(Wanted::Id(*id))?,
             Backend::Attached(..) if status.as_ref().is_some_and(is_writer) => {}
-            Backend::Attached(name, disk) if self.is_outdated(disk) => self.attach_successor(socket, name)?,
+            Backend::Attached(name, disk) if self.is_outdated(disk) => self.attach(Wanted::Name(name.clone()))?,
             Backend::Attached(..) if status.is_some() => {}
             Backend::Attached(..) if *may_wait => return Ok(()),
             Backend::Attached(_, disk) if disk.settings.contains_key("take-over") => {
@@ -193,8 +203,7 @@ impl Hook<'_> {
         sockets::check(socket, self.domain.account).map(drop)
     }
 
-    fn attach(&self, id: Uuid) -> Result<(), DiskError> {
-        let volume = Wanted::Id(id);
+    fn attach(&self, volume: Wanted) -> Result<(), DiskError> {
         let request = AttachRequest { volume, name: None, key: None, no_encryption: false, socket_group: None };
         attach::attach(self.host, &request).map(drop)
     }
@@ -202,19 +211,7 @@ impl Hook<'_> {
     /// Whether a disk's settings name a deleted volume, as after a change of key on another host.
     fn is_outdated(&self, disk: &DiskFile) -> bool {
         let is_deleted = |volume: Handle| matches!(volume.is_deleted(), Ok(true));
-        disk.replicated_id().is_some() && !disk.is_read_only && self.host.volume_of(disk).is_ok_and(is_deleted)
-    }
-
-    /// Replaces an outdated disk by the volume that has its name now. Earlier backups may need the old key file.
-    fn attach_successor(&self, socket: &Path, name: &DiskName) -> Result<(), DiskError> {
-        let id = self.id_in_site(socket, name)?;
-        let detachment = detach::plan(self.host, &DetachRequest { name: name.clone(), keep_key: true })?;
-        if !detach::is_replaceable(self.host, name, &detachment.removal.disk, &self.volume(id))? {
-            let reason = AttachRefusal::Deleted { disk: name.clone() };
-            return Err(DiskError::NotAttached { name: name.clone(), reason });
-        }
-        detachment.removal.carry_out(self.caller)?;
-        self.attach(id)
+        rivals::can_change_hosts(disk) && self.host.volume_of(disk).is_ok_and(is_deleted)
     }
 
     /// Whether a disk's service runs, or keeps trying to start.
@@ -279,10 +276,6 @@ impl Hook<'_> {
         Ok(disk.and_then(|disk| Some((disk.name.parse().ok()?, disk))))
     }
 
-    fn volume(&self, id: Uuid) -> Handle {
-        Handle::of_id(id, VolumeOptions { root: Some(self.host.root.replica_root()), ..self.host.options.clone() })
-    }
-
     fn leave(&self, note: Note) -> Result<(), DiskError> {
         let dir = self.host.root.below(NOTES);
         fs::create_dir_all(&dir).and_then(|()| fs::write(self.file_of(note), "")).map_err(not_changed(&dir))
@@ -317,7 +310,7 @@ fn all_at_once(
 fn settled_status(socket: &Path) -> Option<VolumeStatus> {
     let deadline = Instant::now() + LEAVING_TIME;
     loop {
-        let status = status_at(socket).ok()??;
+        let status = sockets::status_behind(socket).ok()??;
         if status.device.machine.is_none() || Instant::now() >= deadline {
             return Some(status);
         }

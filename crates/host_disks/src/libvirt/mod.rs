@@ -20,7 +20,7 @@ use crate::users::InUse;
 use model::NodeName;
 
 pub use domain::{Domain, DomainDisk, DomainError};
-pub use rivals::find_rival;
+pub use rivals::{find_rival, machine_with};
 
 /// Why a VM cannot get a disk.
 #[derive(Debug, thiserror::Error)]
@@ -33,6 +33,8 @@ pub enum VmRefusal {
     InUseElsewhere { node: NodeName },
     #[error("none of its copies in sync answers: see `sealblk status`")]
     NoCopyAnswers,
+    #[error("it has that disk already, as {target}")]
+    Twice { target: String },
     #[error("neither this host nor its site has such a disk. A disk without copies stays on its own host")]
     Unknown,
     #[error("no process answers there: see `sealblk status`")]

@@ -5,48 +5,71 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use uuid::Uuid;
+
 use super::VmRefusal;
+use crate::users::status_at;
 use crate::{DiskError, Host};
-use block_io::statistics::Machine;
-use manager::handle::StateElsewhere;
 use manager::installed::DiskFile;
-use manager::{Handle, Kind};
+use manager::orders::site::{AskedHost, HostAnswer, Inquiry};
+use manager::wrapped_keys::site_of;
+use manager::{Handle, Kind, VolumeOptions};
 use model::ClaimKind;
 use replication::presence::Availability;
+use view_store::ViewStoreError;
+use view_store::site::RecordKind;
 
 /// Finds the reason why a VM on this host would not get a disk from another host, or must not take it.
 pub fn find_rival(host: &Host, disk: &DiskFile) -> Result<Option<VmRefusal>, DiskError> {
-    if disk.is_read_only || disk.replicated_id().is_none() {
+    if !can_change_hosts(disk) {
         return Ok(None);
     }
     find_elsewhere(&host.volume_of(disk)?)
+}
+
+/// The name of the VM that is connected to a volume on this host, for the [`Inquiry`] of another host.
+pub fn machine_with(disks: &[DiskFile], volume: Uuid) -> Option<String> {
+    let disk = disks.iter().find(|disk| !disk.is_read_only && disk.replicated_id() == Some(volume))?;
+    let machine = status_at(disk.socket.as_ref()?).ok()??.device.machine?;
+    (!machine.has_left).then_some(machine.name)
+}
+
+/// Whether VMs on other hosts of the site could claim a disk's volume.
+pub(super) fn can_change_hosts(disk: &DiskFile) -> bool {
+    !disk.is_read_only && disk.replicated_id().is_some()
+}
+
+/// Fails unless the store of views answers soon. The death of a host may have left etcd without a leader for a moment.
+pub(super) fn await_store(options: &VolumeOptions) -> Result<(), DiskError> {
+    let Some(mut store) = site_of(options)? else { return Ok(()) };
+    let deadline = Instant::now() + ELECTION_TIME;
+    loop {
+        match store.list(RecordKind::Host) {
+            Err(ViewStoreError::Unavailable { .. }) if Instant::now() < deadline => thread::sleep(LOOK),
+            listed => return Ok(listed.map(drop)?),
+        }
+    }
 }
 
 /// As [`find_rival`], for a volume that need not be attached.
 ///
 /// The copies take the guest of a host that has just died for running. So this may wait until that host's lease ends.
 pub(super) fn find_elsewhere(volume: &Handle) -> Result<Option<VmRefusal>, DiskError> {
+    if let Some(refusal) = ask_hosts(volume)? {
+        return Ok(Some(refusal));
+    }
     let Kind::Copies(replicated) = volume.kind()? else { return Ok(None) };
     let own_node = replicated.host()?.node;
     let begun = Instant::now();
     loop {
         let view = replicated.view()?;
         let has_lease_ended = begun.elapsed() > Duration::from_millis(view.lease_ms.into());
-        let is_running = match replicated.availability(&view)? {
-            Availability::Free => return Ok(None),
+        match replicated.availability(&view)? {
+            Availability::Running if view.claim_kind() == Some(ClaimKind::Service) => {}
             Availability::Unknown => return Ok(Some(VmRefusal::NoCopyAnswers)),
-            Availability::AtRest => false,
-            Availability::Running => view.claim_kind() == Some(ClaimKind::Service),
-        };
+            Availability::Running | Availability::AtRest | Availability::Free => return Ok(None),
+        }
         let Some(node) = view.serving_node().filter(|node| **node != own_node).cloned() else { return Ok(None) };
-        if let StateElsewhere::Served(status) = volume.state_elsewhere()
-            && let Some(Machine { name, has_left: false, .. }) = status.device.machine
-        {
-            return Ok(Some(VmRefusal::MachineElsewhere { name, node }));
-        }
-        if !is_running {
-            return Ok(None);
-        }
         if has_lease_ended {
             return Ok(Some(VmRefusal::InUseElsewhere { node }));
         }
@@ -54,4 +77,23 @@ pub(super) fn find_elsewhere(volume: &Handle) -> Result<Option<VmRefusal>, DiskE
     }
 }
 
+/// Asks all other hosts for a VM with the volume. The view does not name the host at which a paused VM has arrived.
+pub(super) fn ask_hosts(volume: &Handle) -> Result<Option<VmRefusal>, DiskError> {
+    let Kind::Copies(replicated) = volume.kind()? else { return Ok(None) };
+    let Some(mut store) = site_of(replicated.options())? else { return Ok(None) };
+    let tls = replicated.host()?.tls.current();
+    let names = store.list(RecordKind::Host)?.into_iter().map(|record| record.name);
+    let others = names.filter(|name| !tls.names.has(name)).filter_map(|name| name.parse().ok()).collect();
+    let hosts = AskedHost::look_up(&mut *store, others)?;
+    let answers = AskedHost::ask_all(hosts, Inquiry::Machine(replicated.id), &tls, Instant::now() + ANSWER_TIME);
+    for HostAnswer { node, report } in answers {
+        if let Ok(serde_json::Value::String(name)) = report {
+            return Ok(Some(VmRefusal::MachineElsewhere { name, node }));
+        }
+    }
+    Ok(None)
+}
+
+const ELECTION_TIME: Duration = Duration::from_secs(10);
+const ANSWER_TIME: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(200);

@@ -55,3 +55,34 @@ fn detach_keeps_a_key_that_is_not_wrapped() {
     world.detach("a").unwrap();
     attach_again(&world);
 }
+
+#[test]
+fn killed_attach_after_a_new_key_on_another_host_keeps_both_keys_and_the_settings() {
+    let with_outdated_files = || {
+        let world = World::in_site().with_disk();
+        let settings = world.path("etc/sealblk/disks/a.yaml");
+        let old_settings = fs::read_to_string(&settings).unwrap() + "engine: threads\n";
+        world.rekey("a").unwrap();
+        fs::write(settings, old_settings).unwrap();
+        fs::copy(retired_key(&world), world.path("srv/old-key")).unwrap();
+        fs::rename(retired_key(&world), world.key_file("a")).unwrap();
+        world
+    };
+    kill::at_each_point(
+        with_outdated_files,
+        |world| world.attach("a"),
+        |world| {
+            world.attach("a").unwrap();
+            assert_eq!(fs::read(retired_key(world)).unwrap(), fs::read(world.path("srv/old-key")).unwrap());
+            fs::remove_file(retired_key(world)).unwrap();
+            attach_again(world);
+            let settings = fs::read_to_string(world.path("etc/sealblk/disks/a.yaml")).unwrap();
+            assert!(settings.contains("engine: threads") && settings.contains("serial:"), "{settings}");
+        },
+    );
+}
+
+fn retired_key(world: &World) -> std::path::PathBuf {
+    let file = world.files().into_iter().find(|file| file.starts_with("keys/a.old-")).unwrap();
+    world.path("etc/sealblk").join(file)
+}

@@ -37,6 +37,9 @@ fn vm_is_installed_gets_a_disk_migrates_and_starts_elsewhere_after_a_power_cut()
     site.await_result(B, "flushed");
 
     site.hosts[B].cut_power();
+    // etcd has no leader for a moment, as if the dead host had been that.
+    site.run(C, "systemctl stop sealblk-site && systemctl kill --signal STOP etcd");
+    site.run(C, "systemd-run sh -c 'sleep 5; systemctl kill --signal CONT etcd'");
     let said = fs::read_to_string(site.hosts[B].drive().join(GUEST_LOG)).unwrap();
     let flushed: u32 = details(&said, "flushed").pop().unwrap().parse().unwrap();
     site.run(A, "virsh start vm-1");
@@ -64,10 +67,14 @@ fn hook_keeps_what_only_its_host_has_and_follows_a_new_key() {
     site.run(A, "sealblk disk rekey vm-1 --yes && echo 'poll-us: 0' >>/etc/sealblk/disks/vm-1.yaml");
     site.migrate(A, B);
     site.await_result(B, "flushed");
-    site.run(B, "cmp /etc/sealblk/keys/vm-1.yaml /srv/old-key");
+    site.run(B, "cmp /etc/sealblk/keys/vm-1.old-*.yaml /srv/old-key");
     site.run(A, "grep poll-us /etc/sealblk/disks/vm-1.yaml && systemctl is-active sealblk@vm-1");
 
+    site.run(B, "virsh suspend vm-1 && virsh dumpxml --inactive vm-1 >/srv/vm-1.xml");
     site.migrate(B, A);
+    site.run(B, "virsh define /srv/vm-1.xml");
+    site.assert_no_start(B, "vm-1", "virtual machine vm-1 uses it on node node-a");
+    site.run(A, "virsh resume vm-1");
     site.await_result(A, "flushed");
     site.run(A, "sealblk disk add local --size 4M --no-copies");
     site.run(A, "sealblk disk print local --for libvirt --vm vm-1 | virsh attach-device vm-1 /dev/stdin");
@@ -80,6 +87,7 @@ fn hook_keeps_what_only_its_host_has_and_follows_a_new_key() {
     }
     site.run(A, "virsh destroy vm-1 && virsh start vm-1 && ! journalctl -t sealblk | grep 'stays on this host'");
     site.await_result(A, "flushed");
+    assert!(site.fail(B, "timeout 50 virsh start vm-1").contains("of etcd at"));
 }
 
 #[test]
@@ -102,15 +110,21 @@ fn slips_under_libvirt_are_refused_found_or_mended() {
     assert!(print("data").contains("QEMU's user libvirt-qemu cannot open it"));
     run("systemctl stop sealblk@data");
     assert!(print("data").contains("no process answers there"));
-    assert!(print("vm-1").contains("virtual machine vm-1"));
+    assert!(print("vm-1").contains("it has that disk already, as vda"));
     run("sealblk disk remove data --yes");
 
     run("virsh destroy vm-1 && virt-clone --original vm-1 --name clone --auto-clone");
     run("systemctl stop sealblk@vm-1 && virsh start vm-1");
-    assert!(run("sealblk disk list").contains("vm-1, clone (off)"));
+    assert!(run("sealblk disk list").contains("vm-1, clone (not connected)"));
+    assert!(site.fail(D, "sealblk disk print other --for qemu").contains("this host has no disk other"));
     site.assert_no_start(D, "clone", "virtual machine vm-1");
     run(&site.remedy(D, "virsh detach-disk --config --domain clone"));
     site.await_well(&[D]);
+
+    assert!(site.fail(D, "sealblk disk print vm-1 --for libvirt --vm clone").contains("virtual machine vm-1"));
+    run("kill -STOP $(cat /run/libvirt/qemu/vm-1.pid) && systemctl restart sealblk@vm-1");
+    run(&site.remedy(D, "journalctl"));
+    run("kill -CONT $(cat /run/libvirt/qemu/vm-1.pid)");
 
     // Neither a VM that runs nor a VM without such a disk depends on the program.
     run("chmod -x /usr/bin/sealblk && systemctl restart libvirtd && virsh start clone && virsh destroy clone");

@@ -25,7 +25,7 @@ fn guest_moves_to_another_host_during_the_fill() {
 
     let command = site.switch();
     guest.assert_works();
-    site.run(B, &site.remedy(A, "sealblk disk detach vm && sealblk disk attach vm"));
+    site.run(B, &site.remedy(A, "sealblk disk attach vm"));
     let (guest, _) = guest.move_to(&site.socket(B, "vm"));
     assert!(site.run(B, "sealblk disk info vm").contains("origin"), "the fill has ended before the move");
     site.run(B, "sed -i /^resync-rate/d /etc/sealblk/disks/vm.yaml && systemctl reload sealblk@vm");

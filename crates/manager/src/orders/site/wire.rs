@@ -31,6 +31,8 @@ pub enum Inquiry {
     News,
     /// The host's new wrapping key, wrapped under the earlier ones.
     WrappingKey,
+    /// The name of the VM that is connected to this volume on the host, or `null`.
+    Machine(Uuid),
 }
 
 /// An order for one volume.
