@@ -164,6 +164,9 @@ pub enum ClaimError {
         /// A node or a process.
         owner: String,
     },
+    /// The guest resumes, and another guest has got the volume meanwhile, as after the loss of this node.
+    #[error("the volume is in use by {owner}, which has taken over from the virtual machine here: stop the one here")]
+    Superseded { owner: String },
     /// Programs on this host use the volume as a file.
     #[error("the volume is in use by {program}, which has its file disk.img open: end that program first")]
     Open { program: String },

@@ -50,8 +50,9 @@ fn second_writer_is_on_standby_while_guest_runs() {
     let refused = nodes.volume_at(1, &second.socket, "remove-member", &["node-c"]).unwrap_err();
     assert!(refused.contains("not served here, but on node node-a"), "{refused}");
     assert!(is_refused(&second.socket), "two guests use the volume");
-    second.process.await_line("in use by a virtual machine on node node-a");
-    assert!(second.process.said().contains("--take-over"), "{}", second.process.said());
+    second.process.await_line("in use by a virtual machine on node node-a: stop the virtual machine there first");
+    // A fenced guest that reboots gets this refusal, too.
+    assert!(!second.process.said().contains("--take-over"), "{}", second.process.said());
 
     load.await_progress(300);
     assert_eq!(nodes.stored_view(), view, "nothing was claimed");
@@ -181,6 +182,21 @@ fn guest_cannot_go_on_after_another_has_written() {
     third.process.terminate();
     second.process.terminate();
     nodes.assert_equal();
+}
+
+#[test]
+fn fenced_guest_is_told_to_stop_and_not_to_take_the_disk_back() {
+    let (mut nodes, first, mut guest) = with_guest();
+    first.process.kill();
+    let second = nodes.serve(1, &[]);
+    let mut successor = Guest::connect(&second.socket);
+    successor.write(0, &[2; BLOCK]);
+    let mut returned = nodes.serve(0, &[]);
+    assert!(catch_unwind(AssertUnwindSafe(|| guest.reconnect(&returned.socket))).is_err());
+    returned.process.await_line("in use by a virtual machine on node node-b");
+    let said = returned.process.said();
+    assert!(said.contains("stop the one here") && !said.contains("--take-over"), "{said}");
+    successor.write(0, &[3; BLOCK]);
 }
 
 /// Checks that orders from another node are refused for this reason, and claim nothing.

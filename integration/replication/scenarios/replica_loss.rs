@@ -58,6 +58,8 @@ fn partition_drops_copy_and_heals() {
         let fixture = fixture(4);
         fixture.nodes.network.cut(0, 1);
         fixture.await_gone(1, PAUSE_MAX, timing);
+        let said = fixture.writer.process.said();
+        assert!(said.contains("no longer in sync") && !said.contains("too slow"), "{said}");
         fixture.nodes.network.heal();
         fixture.end();
     });

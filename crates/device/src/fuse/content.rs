@@ -184,7 +184,6 @@ impl FileContent {
             // KubeVirt reads the file on the target of every migration. That is no fault, and needs no advice.
             ClaimError::InUse { owner } => {
                 if let Some(held_back) = self.log_limit.allow() {
-                    let owner = owner.split_once(", ").map_or(&*owner, |(owner, _advice)| owner);
                     log::info!("{} cannot use disk.img: the volume is in use by {owner}{held_back}", program());
                 }
                 Errno::EBUSY

@@ -159,7 +159,12 @@ impl Inner {
     ) -> Result<Arc<Attachment>, ClaimError> {
         let rest = Instant::now() + REST_PATIENCE;
         loop {
-            let stored = self.await_rest(rest, deadline, is_there)?;
+            let stored = match self.await_rest(rest, deadline, is_there) {
+                Err(ClaimError::InUse { owner }) if guest.last_served().is_some() => {
+                    return Err(ClaimError::Superseded { owner });
+                }
+                stored => stored?,
+            };
             if guest.last_served().is_some()
                 && let Some(missing) = self.cut_off_from(&stored.view)
             {
@@ -391,7 +396,7 @@ pub(super) fn owner(view: &View) -> String {
         Some(writer) => format!(" on node {}", writer.node),
         None => String::new(),
     };
-    format!("a virtual machine{node}, from which `sealblk serve --take-over` would take it")
+    format!("a virtual machine{node}")
 }
 
 pub(super) fn failed(error: AttachError) -> ClaimError {

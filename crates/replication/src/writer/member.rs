@@ -281,7 +281,8 @@ pub enum SyncState {
 pub enum Loss {
     #[error("it cannot be reached")]
     Unreachable,
-    #[error("it is too slow")]
+    /// An answer is overdue. The writer cannot tell a slow drive from a dead node or a cut cable.
+    #[error("it does not answer in time: check the node, the network and the drive")]
     Slow,
     /// The copy is in a new incarnation, and may have lost what it had not flushed.
     #[error("it has restarted")]
