@@ -46,6 +46,13 @@ impl Obstacle {
             None => Obstacle::Unknown,
         }
     }
+
+    /// Finds a process that has a regular file of this file system open.
+    pub fn of_files_on(file_system: Dev) -> Option<Obstacle> {
+        let is_user = |process: &Process| process.descriptors().any(|link| is_file_on(&link, file_system));
+        let process = processes().find(is_user)?;
+        Some(Obstacle::Opened { process: process.0, name: process.name() })
+    }
 }
 
 /// The processes that this process sees.
@@ -69,9 +76,13 @@ impl Process {
     /// Whether the process has one of these devices open, or a file or folder on one of them.
     pub fn has_open(self, numbers: &[Dev]) -> bool {
         let folder = self.folder();
-        let descriptors = fs::read_dir(folder.join("fd")).into_iter().flatten().flatten().map(|entry| entry.path());
-        let mut links = ["cwd", "root", "exe"].map(|name| folder.join(name)).into_iter().chain(descriptors);
+        let mut links = ["cwd", "root", "exe"].map(|name| folder.join(name)).into_iter().chain(self.descriptors());
         links.any(|link| device_of(&link).is_some_and(|number| numbers.contains(&number)))
+    }
+
+    /// The links to the open files of the process.
+    fn descriptors(self) -> impl Iterator<Item = PathBuf> {
+        fs::read_dir(self.folder().join("fd")).into_iter().flatten().flatten().map(|entry| entry.path())
     }
 
     /// Whether the namespace of the process has a mount of one of these devices.
@@ -88,6 +99,13 @@ fn device_of(file: &Path) -> Option<Dev> {
         FileType::BlockDevice => Some(makedev(found.stx_rdev_major, found.stx_rdev_minor)),
         _ => Some(makedev(found.stx_dev_major, found.stx_dev_minor)),
     }
+}
+
+/// Whether a path leads to a regular file on this file system.
+fn is_file_on(path: &Path, file_system: Dev) -> bool {
+    let Ok(found) = statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::TYPE) else { return false };
+    let is_regular = FileType::from_raw_mode(found.stx_mode.into()) == FileType::RegularFile;
+    is_regular && makedev(found.stx_dev_major, found.stx_dev_minor) == file_system
 }
 
 /// The name of a device of the device mapper, such as a logical volume.

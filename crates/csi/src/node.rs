@@ -112,6 +112,7 @@ impl NodeService {
         secrets: &HashMap<String, String>,
     ) -> Result<(), Status> {
         let _turn = self.pending.enter(&name.to_string())?;
+        disk.cancel_unstaging()?;
         if disk.is_served() {
             capability.check(disk.kind())?;
         } else {
@@ -167,7 +168,7 @@ impl NodeService {
             device.unstage(staging)?;
         }
         let _turn = self.pending.enter(id)?;
-        self.disks.disk(id).end()?;
+        self.disks.disk(id).unstage()?;
         Ok(NodeUnstageVolumeResponse {})
     }
 
@@ -192,6 +193,7 @@ impl NodeService {
             return Err(Status::failed_precondition(format!("volume {id} is not staged on this node")));
         }
         capability.check(disk.kind())?;
+        disk.cancel_unstaging()?;
 
         let folder = disk.published();
         if is_within(&folder, target) {

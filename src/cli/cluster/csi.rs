@@ -261,6 +261,14 @@ fn look_after_disks(node: &Arc<NodeService>, namespace: Namespace) -> Result<(),
         }
     })?;
     let theirs = node.clone();
+    // The end of a disk may take long, and must not delay the restart of another.
+    spawn("unstaging", move || {
+        loop {
+            theirs.disks.finish_unstaging(&theirs.pending);
+            thread::sleep(MEND_INTERVAL);
+        }
+    })?;
+    let theirs = node.clone();
     in_background("failures", async move || failures::follow(theirs).await)?;
     let (heard, notices) = mpsc::channel();
     let theirs = node.clone();

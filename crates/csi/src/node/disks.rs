@@ -9,6 +9,7 @@
 //! | `lock` | locked for as long as `serve` runs, because it is the process's standard input |
 //! | `one-node` | for ReadWriteOnce: `take` until this node has claimed the volume, and then `keep` |
 //! | `kind` | what pods get, unless that is the folder `pod` |
+//! | `unstaged` | exists while the disk [stays only for the users of `disk.img`](unstage) |
 //! | `moves` | the [addresses of nodes that have moved](Moves) |
 //! | `log` | the log of `serve`, which the driver [copies to the journal](disk_log) |
 //! | `pod` | the folder that pods see, which `serve` answers for: the volume as `disk.img`, and the socket `blk` |
@@ -34,6 +35,7 @@
 mod bridge;
 mod disk_log;
 mod shutdown;
+mod unstage;
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
