@@ -60,6 +60,7 @@ spec:
             - --node-authority=sealblk-system/sealblk-authority
             - --node-account=sealblk-replicas/sealblk-csi-node
             - --service-account=sealblk-system/sealblk-csi
+            - --tool-accounts=sealblk-system/sealblk-tools,sealblk-system/sealblk-backup
           ports:
             - name: https
               containerPort: 8443

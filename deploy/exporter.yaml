@@ -1,5 +1,8 @@
 # `sealblk metrics` on each node: see docs/kubernetes/monitoring.md.
 #
+# The container `collector` is root, as the sockets of the disks are. It opens no port, and reads no requests. The container
+# `exporter` answers Prometheus, and sees nothing of the node.
+#
 # Only storage nodes have /var/lib/sealblk, and no pod may make it elsewhere: an empty directory would hide that a drive
 # is not mounted. So these nodes have a DaemonSet of their own.
 apiVersion: apps/v1
@@ -39,13 +42,31 @@ spec:
         - name: exporter
           image: sealblk:0.9.0
           command: [sealblk]
-          args: [metrics, --listen=0.0.0.0:9475]
+          args: [metrics, --listen=0.0.0.0:9475, --from-socket=/relay/metrics]
           ports:
             - {name: metrics, containerPort: 9475}
           resources:
-            requests: {cpu: 5m, memory: 32Mi}
+            requests: {cpu: 1m, memory: 8Mi}
             limits: {memory: 256Mi}
-          # Root, because the sockets of the disks are.
+          securityContext:
+            runAsNonRoot: true
+            runAsUser: 65532
+            runAsGroup: 65532
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+            seccompProfile:
+              type: RuntimeDefault
+          volumeMounts:
+            - {name: relay, mountPath: /relay, readOnly: true}
+        - name: collector
+          image: sealblk:0.9.0
+          command: [sealblk]
+          args: [metrics, --to-socket=/relay/metrics]
+          resources:
+            requests: {cpu: 4m, memory: 24Mi}
+            limits: {memory: 256Mi}
           securityContext:
             runAsUser: 0
             runAsGroup: 0
@@ -56,9 +77,12 @@ spec:
             seccompProfile:
               type: RuntimeDefault
           volumeMounts:
+            - {name: relay, mountPath: /relay}
             - {name: disks, mountPath: /run/sealblk, readOnly: true, mountPropagation: HostToContainer}
             - {name: copies, mountPath: /var/lib/sealblk, readOnly: true, mountPropagation: HostToContainer}
       volumes:
+        - name: relay
+          emptyDir: {medium: Memory}
         - name: disks
           hostPath: {path: /run/sealblk, type: DirectoryOrCreate}
         - name: copies
@@ -100,13 +124,31 @@ spec:
         - name: exporter
           image: sealblk:0.9.0
           command: [sealblk]
-          args: [metrics, --listen=0.0.0.0:9475]
+          args: [metrics, --listen=0.0.0.0:9475, --from-socket=/relay/metrics]
           ports:
             - {name: metrics, containerPort: 9475}
           resources:
-            requests: {cpu: 5m, memory: 32Mi}
+            requests: {cpu: 1m, memory: 8Mi}
             limits: {memory: 256Mi}
-          # Root, because the sockets of the disks are.
+          securityContext:
+            runAsNonRoot: true
+            runAsUser: 65532
+            runAsGroup: 65532
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+            seccompProfile:
+              type: RuntimeDefault
+          volumeMounts:
+            - {name: relay, mountPath: /relay, readOnly: true}
+        - name: collector
+          image: sealblk:0.9.0
+          command: [sealblk]
+          args: [metrics, --to-socket=/relay/metrics]
+          resources:
+            requests: {cpu: 4m, memory: 24Mi}
+            limits: {memory: 256Mi}
           securityContext:
             runAsUser: 0
             runAsGroup: 0
@@ -117,7 +159,10 @@ spec:
             seccompProfile:
               type: RuntimeDefault
           volumeMounts:
+            - {name: relay, mountPath: /relay}
             - {name: disks, mountPath: /run/sealblk, readOnly: true, mountPropagation: HostToContainer}
       volumes:
+        - name: relay
+          emptyDir: {medium: Memory}
         - name: disks
           hostPath: {path: /run/sealblk, type: DirectoryOrCreate}

@@ -4,8 +4,8 @@
 #   kubectl apply -k deploy/
 #
 # Not in here, as they need an address, a number or another version: disruption-budget.yaml and
-# replicas/disruption-budget.yaml (Kubernetes 1.21), volume-rules.yaml (1.25), network-policies.yaml, priority-quotas.yaml.
-# Nor are csi/snapshot-class.yaml and pod-monitor.yaml, whose kinds not every cluster has.
+# replicas/disruption-budget.yaml (Kubernetes 1.21), volume-rules.yaml (1.25), network-policies.yaml, metrics-policies.yaml,
+# priority-quotas.yaml. Nor are csi/snapshot-class.yaml and pod-monitor.yaml, whose kinds not every cluster has.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -23,7 +23,7 @@ spec:
             app.kubernetes.io/component: backup
         spec:
           restartPolicy: Never
-          serviceAccountName: sealblk-csi
+          serviceAccountName: sealblk-backup
           enableServiceLinks: false
           nodeSelector:
             kubernetes.io/os: linux

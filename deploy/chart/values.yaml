@@ -16,6 +16,10 @@ defaultExt4Class: false
 # the label storageos.com/fenced=true do.
 fenceAllPods: false
 
+# The only namespaces, besides sealblk-system, in which sealblk may use Secrets, such as [vms, images]. They have to exist.
+# PVCs of sealblk in other namespaces stay pending. With none, sealblk may use the Secrets of every namespace.
+keyNamespaces: []
+
 # The root directory of the kubelets.
 kubeletDir: /var/lib/kubelet
 # The kubelets' kubeconfig on the nodes. Those of kubeadm, RKE2, K3s, k0s, MicroK8s, GKE, EKS and AKS are found without it.
@@ -37,6 +41,8 @@ monitoring:
   prometheusRule: false
   # The labels by which your Prometheus selects them, such as {release: kube-prometheus-stack}.
   labels: {}
+  # The only namespaces whose pods may read the metrics, such as [monitoring]. With none, every pod may. Needs no operator.
+  scraperNamespaces: []
 
 # The pod sealblk-tools, for commands. Backups bring it, too.
 tools: {enabled: false, resources: {}, sidecarResources: {}, tolerations: [], nodeSelector: {}}

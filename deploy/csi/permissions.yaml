@@ -31,6 +31,10 @@ rules:
   - apiGroups: [""]
     resources: [pods]
     verbs: [list, delete]
+  # The pod of a VM does not name the hotplugged disks.
+  - apiGroups: [kubevirt.io]
+    resources: [virtualmachineinstances]
+    verbs: [get]
   - apiGroups: [""]
     resources: [events]
     verbs: [create, get, list, watch, update, patch]
@@ -40,9 +44,6 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims/status]
     verbs: [patch]
-  - apiGroups: [""]
-    resources: [secrets]
-    verbs: [get]
   # For the sidecars alone, from here on.
   - apiGroups: [""]
     resources: [persistentvolumes]
@@ -80,6 +81,21 @@ subjects:
     name: sealblk-csi
     namespace: sealblk-system
 ---
+# To keep the driver from the Secrets of other namespaces, bind this role by namespace: see docs/kubernetes/security.md.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: sealblk-csi-keys
+  labels:
+    app.kubernetes.io/name: sealblk
+    app.kubernetes.io/component: csi
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: sealblk-keys
+subjects:
+  - {kind: ServiceAccount, name: sealblk-csi, namespace: sealblk-system}
+---
 # The driver keeps the key of each volume in a Secret here. By leases, controllers and their sidecars agree on who works. The
 # provisioner keeps objects that say how large a new volume can be, and looks up the Deployment that they belong to.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -93,14 +109,14 @@ metadata:
 rules:
   - apiGroups: [""]
     resources: [secrets]
-    verbs: [create, patch, delete]
-  # By which it tells the nodes of changes, and remembers destroyed volumes.
+    verbs: [get, create, patch, delete]
+  # By which it tells the nodes of changes, remembers destroyed volumes, and records the pods that wait on lost nodes.
   - apiGroups: [""]
     resources: [configmaps]
     verbs: [create]
   - apiGroups: [""]
     resources: [configmaps]
-    resourceNames: [sealblk-notices, sealblk-destroyed]
+    resourceNames: [sealblk-notices, sealblk-destroyed, sealblk-waiting]
     verbs: [get, patch]
   - apiGroups: [coordination.k8s.io]
     resources: [leases]

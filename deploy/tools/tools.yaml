@@ -20,10 +20,14 @@ spec:
         app.kubernetes.io/name: sealblk
         app.kubernetes.io/component: tools
     spec:
-      serviceAccountName: sealblk-csi
+      serviceAccountName: sealblk-tools
       enableServiceLinks: false
       nodeSelector:
         kubernetes.io/os: linux
+      # Kubernetes would leave a pod on a lost node for five minutes.
+      tolerations:
+        - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 5}
+        - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 5}
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532

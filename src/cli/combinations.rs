@@ -190,7 +190,7 @@ const WAYS: &[Way] = &[
     Way { line: "replica --root d --listen 127.0.0.1:1 --tls-cert c --tls-key k --tls-ca a", refused: &[] },
     Way {
         line: "controller --tls-cert c --tls-key k",
-        refused: &["node-authority", "node-account", "service-account", "tls-secret"],
+        refused: &["node-authority", "node-account", "service-account", "tool-accounts", "tls-secret"],
     },
     Way {
         line: "controller --tls-secret a/b --service-name c --node-authority a/b --node-account a/b --service-account a/b",

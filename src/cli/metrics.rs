@@ -6,21 +6,25 @@ pub(super) mod duties;
 pub(super) mod etcd;
 pub(super) mod findings;
 mod looks;
+mod relay;
 mod settings;
 pub(super) mod state_file;
 mod storage;
 pub(super) mod survey;
 pub(super) mod upkeep;
 
+use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf, absolute};
 use std::sync::Arc;
 
 use clap::Args;
 
+use super::metrics_server::MetricsText;
 use super::{CliError, limits, metrics_server, service_manager, signals, usage};
 use crate::metrics;
 use admin::discovery::SERVED;
+use device::vhost::socket::{Socket, SocketError};
 use manager::installed::VOLUMES;
 use survey::Survey;
 
@@ -32,6 +36,12 @@ pub struct MetricsArgs {
     /// Address and port for Prometheus. Clients need no password, and read the names of volumes and VMs
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:9475")]
     listen: SocketAddr,
+    /// Open no port, and give the metrics to a `sealblk metrics --from-socket` through this Unix socket
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["listen", "from_socket"])]
+    to_socket: Option<PathBuf>,
+    /// Get the metrics from a `sealblk metrics --to-socket`, so that this process needs no access to the disks
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["dirs", "settings"])]
+    from_socket: Option<PathBuf>,
 }
 
 /// The arguments that say where the disks of this host are.
@@ -79,13 +89,25 @@ pub fn run(args: MetricsArgs) -> Result<(), CliError> {
     let stop = signals::stop_daemon().map_err(CliError::Signals)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(CliError::Signals)?;
     limits::raise_open_files();
-    let listen = args.listen;
-    let survey = args.host.survey();
+    let text: MetricsText = match args.from_socket {
+        Some(socket) => Arc::new(move || relay::fetch(&socket)),
+        None => {
+            let survey = args.host.survey();
+            Arc::new(move || metrics::text(survey.host()).map_err(io::Error::other))
+        }
+    };
 
+    if let Some(path) = args.to_socket {
+        let socket = Socket::bind(&path, relay::PERMISSIONS)?;
+        log::info!("ready: {}", path.display());
+        service_manager::tell("READY=1");
+        let offered = runtime.block_on(relay::offer(&socket, text, stop));
+        return Ok(offered.map_err(|source| SocketError::Io { path, source })?);
+    }
+    let listen = args.listen;
     let failed = |source| CliError::Listen { address: listen, source };
     let listener = TcpListener::bind(listen).map_err(failed)?;
     log::info!("ready: http://{}/metrics", listener.local_addr().map_err(failed)?);
     service_manager::tell("READY=1");
-    let text = Arc::new(move || metrics::text(survey.host()));
     runtime.block_on(metrics_server::serve(listener, text, Some(stop))).map_err(failed)
 }

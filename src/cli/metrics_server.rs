@@ -1,10 +1,10 @@
 //! Answers Prometheus over HTTP.
 
 use std::convert::Infallible;
+use std::io;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fmt, io};
 
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
@@ -20,7 +20,7 @@ use crate::metrics;
 use process::accept;
 
 /// Formats the present metrics. It may block.
-pub type MetricsText = Arc<dyn Fn() -> Result<String, fmt::Error> + Send + Sync>;
+pub type MetricsText = Arc<dyn Fn() -> io::Result<String> + Send + Sync>;
 
 /// Answers requests until `stop` is readable, or without `stop` for ever.
 pub async fn serve(listener: std::net::TcpListener, text: MetricsText, stop: Option<UnixStream>) -> io::Result<()> {
@@ -52,7 +52,10 @@ async fn answer(request: Request<Incoming>, text: MetricsText) -> Result<Respons
     let (status, kind, text) = if request.uri().path() == "/metrics" {
         match tokio::task::spawn_blocking(move || text()).await {
             Ok(Ok(text)) => (StatusCode::OK, metrics::CONTENT_TYPE, text),
-            _ => (StatusCode::INTERNAL_SERVER_ERROR, "text/plain", "the metrics cannot be written\n".to_owned()),
+            Ok(Err(error)) => {
+                (StatusCode::INTERNAL_SERVER_ERROR, "text/plain", format!("there are no metrics: {error}\n"))
+            }
+            Err(_) => (StatusCode::INTERNAL_SERVER_ERROR, "text/plain", "the metrics cannot be written\n".to_owned()),
         }
     } else {
         (StatusCode::NOT_FOUND, "text/plain", "there is /metrics\n".to_owned())
@@ -61,6 +64,6 @@ async fn answer(request: Request<Incoming>, text: MetricsText) -> Result<Respons
     Ok(response.body(Full::new(text.into())).expect("the headers are constant"))
 }
 
-const CLIENTS_MAX: usize = 16;
+pub const CLIENTS_MAX: usize = 16;
 /// Longer than the usual interval of Prometheus, which keeps its connection.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(150);

@@ -14,6 +14,8 @@ pub struct Accounts {
     pub node: Account,
     /// The account whose pods get a certificate for the account's own name.
     pub service: Account,
+    /// The accounts whose pods get a certificate for the name of `service`, too.
+    pub tools: Vec<Account>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,7 +57,7 @@ impl Accounts {
         let user = spec.username.as_deref().unwrap_or_default();
         let name = if user == self.node.user() {
             node(spec).ok_or(Denial::NoNode)?
-        } else if user == self.service.user() {
+        } else if user == self.service.user() || self.tools.iter().any(|tool| user == tool.user()) {
             self.service.name.as_str()
         } else {
             return Err(Denial::Account { user: user.to_owned(), expected: self.node.to_string() });
@@ -110,7 +112,11 @@ mod tests {
     }
 
     fn accounts() -> Accounts {
-        Accounts { node: account("replicas", "node"), service: account("system", "csi") }
+        Accounts {
+            node: account("replicas", "node"),
+            service: account("system", "csi"),
+            tools: vec![account("system", "tools")],
+        }
     }
 
     fn request(user: &str, node: Option<&str>, name: &str) -> CertificateSigningRequestSpec {
@@ -133,6 +139,8 @@ mod tests {
         assert_eq!(check("replicas:node", Some("node-a"), "node-b"), Err(refusal("node-a")));
         assert_eq!(check("replicas:node", Some("node-a"), "csi"), Err(refusal("node-a")));
         assert_eq!(check("system:csi", Some("node-a"), "node-a"), Err(refusal("csi")));
+        assert_eq!(check("system:tools", Some("node-a"), "csi").unwrap(), "csi");
+        assert_eq!(check("system:tools", Some("node-a"), "node-a"), Err(refusal("csi")));
         assert_eq!(check("replicas:node", None, "node-a"), Err(Denial::NoNode));
         for user in ["replicas:csi", "system:node", "replicas:node2", ""] {
             assert!(matches!(check(user, Some("node-a"), "node-a"), Err(Denial::Account { .. })), "{user}");

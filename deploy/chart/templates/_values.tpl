@@ -69,7 +69,7 @@
 {{- with $values.imagePullSecrets }}{{ $_ := set $spec "imagePullSecrets" . }}{{ end -}}
 {{- with $own.tolerations }}{{ $_ := set $spec "tolerations" (concat ($spec.tolerations | default list) .) }}{{ end -}}
 {{- with $own.nodeSelector }}{{ $_ := set $spec "nodeSelector" (mergeOverwrite ($spec.nodeSelector | default dict) .) }}{{ end -}}
-{{- $workers := list "controller" "csi" "install" "replica" "exporter" "sealblk" -}}
+{{- $workers := list "controller" "csi" "install" "replica" "exporter" "collector" "sealblk" -}}
 {{- range $container := concat ($spec.initContainers | default list) $spec.containers -}}
   {{- if hasPrefix "sealblk:" $container.image -}}
     {{- $_ := set $container "image" $values.image -}}

@@ -24,6 +24,14 @@
     {{- $_ := set $object.spec "schedule" $values.backup.schedule -}}
     {{- include "sealblk.pod" (dict "pod" $object.spec.jobTemplate.spec.template "values" $values) -}}
     {{- $text = toYaml $object -}}
+  {{- else if and $values.keyNamespaces (eq $object.kind "ClusterRoleBinding") (hasSuffix "-keys" $object.metadata.name) -}}
+    {{- $bindings := list -}}
+    {{- $_ := set $object "kind" "RoleBinding" -}}
+    {{- range $namespace := append $values.keyNamespaces "sealblk-system" | uniq -}}
+      {{- $_ := set $object.metadata "namespace" $namespace -}}
+      {{- $bindings = append $bindings (toYaml $object) -}}
+    {{- end -}}
+    {{- $text = join "\n---\n" $bindings -}}
   {{- else if eq $object.kind "StorageClass" -}}
     {{- $isDefault := get $defaultClasses $object.metadata.name | toString -}}
     {{- $_ := set $object.metadata.annotations "storageclass.kubernetes.io/is-default-class" $isDefault -}}

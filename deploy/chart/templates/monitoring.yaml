@@ -17,3 +17,7 @@ metadata: {{- toYaml $monitor.metadata | nindent 2 }}
 spec:
   groups: {{- toYaml $groups | nindent 4 }}
 {{- end }}
+{{- with $values.monitoring.scraperNamespaces }}
+---
+{{ $.Files.Get "manifests/metrics-policies.yaml" | replace "[monitoring]" (toJson .) }}
+{{- end }}

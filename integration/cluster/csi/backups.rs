@@ -280,14 +280,15 @@ impl<'a> Site<'a> {
         Site { platform, folder }
     }
 
-    /// `sealblk backup` with these words, and with the account of the tools' pod.
+    /// `sealblk backup` with these words, and with the account of the nightly job or of the tools' pod.
     fn backup(&self, words: &str) -> Command {
         let nodes = &self.platform.fixture.cluster;
         let mut command = nodes.command("backup");
         for word in words.split(' ') {
             command.arg(if word == "target" { self.folder.join(word) } else { word.into() });
         }
-        command.arg("--kubeconfig").arg(self.platform.cluster.kubeconfig(SYSTEM, "sealblk-csi"));
+        let account = if words.starts_with("pvcs ") { "sealblk-backup" } else { "sealblk-tools" };
+        command.arg("--kubeconfig").arg(self.platform.cluster.kubeconfig(SYSTEM, account));
         nodes.identify(NODES, &mut command);
         command
     }

@@ -2,9 +2,10 @@
 
 use std::process::Command;
 
+use serde_json::json;
 use support::wait_until;
 
-use super::fixture::{FOLDER, Fixture};
+use super::fixture::{COMPONENT, FOLDER, Fixture};
 use crate::kubernetes::commands::{documented, replaced, run_commands};
 use crate::kubernetes::controller::SYSTEM;
 
@@ -16,6 +17,17 @@ pub fn install(fixture: &Fixture, target_node: usize) {
     let commands = documented(PAGE, "## Use a directory");
     run_commands(cluster, &replaced(&commands, "-k deploy/backup", &format!("-k {FOLDER}/manifests/backup")));
     run_commands(cluster, &replaced(&documented(PAGE, "## 2. Choose the namespaces"), "vms", &fixture.namespace));
+}
+
+/// Takes the target away from the pod of the tools, which can then run on any node, and moves the pod to this node.
+pub fn move_tools(fixture: &Fixture, node: &str) {
+    let term = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]});
+    let preferred = json!({"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100, "preference": term}]});
+    let volume = json!({"name": "backups", "persistentVolumeClaim": null, "emptyDir": {}});
+    let patch = json!({"spec": {"template": {"spec": {"affinity": {"nodeAffinity": preferred}, "volumes": [volume]}}}});
+    fixture.cluster.kubectl(&["-n", SYSTEM, "patch", "deployment/sealblk-tools", "-p", &patch.to_string()]);
+    let nodes = ["-n", SYSTEM, "get", "pods", "-l", &format!("{COMPONENT}=tools"), "-o", "jsonpath={..spec.nodeName}"];
+    wait_until("the tools on their new node", || fixture.cluster.kubectl(&nodes) == node);
 }
 
 /// Runs the CronJob now, and returns its log.

@@ -14,6 +14,7 @@ use tempfile::TempDir;
 
 use super::fixture::{COPIES, Fixture};
 use crate::kubernetes::controller::SYSTEM;
+use crate::kubernetes::replicas::REPLICAS;
 
 /// Killed on drop.
 pub struct Prometheus {
@@ -63,6 +64,8 @@ impl Prometheus {
         let of_pvc = format!("sealblk_volume_writable{{namespace='{}',instance='node-a'}}", fixture.namespace);
         assert!(!self.query(&of_pvc).is_empty());
 
+        assert_exporter_sees_no_disk(fixture);
+
         let declared = self.ask("metadata");
         let is_declared = |metric: &String| declared.get(metric).is_some();
         let groups = spec_of(fixture, "prometheusrule")["groups"].clone();
@@ -93,6 +96,14 @@ impl Prometheus {
         let answer: Value = serde_json::from_slice(&curl.output().expect("curl").stdout).unwrap_or_default();
         answer["data"].clone()
     }
+}
+
+/// Checks that the process on the network is not root, and has neither the sockets and keys nor the copies.
+fn assert_exporter_sees_no_disk(fixture: &Fixture) {
+    let root = fixture.await_container(REPLICAS, "exporter", "exporter");
+    let status = fs::read_to_string(root.join("proc/1/status")).expect("the status of its process");
+    assert!(status.contains("Uid:\t65532\t"), "{status}");
+    assert!(!root.join("run/sealblk").exists() && !root.join("var/lib/sealblk").exists());
 }
 
 fn spec_of(fixture: &Fixture, kind: &str) -> Value {

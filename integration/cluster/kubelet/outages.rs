@@ -9,8 +9,8 @@ use support::wait_until;
 use super::applications::{HOME, SPARE};
 use super::database::{Database, Load, run_databases_on};
 use super::fixture::{COMPONENT, Fixture};
-use super::registrar;
 use super::steps::Steps;
+use super::{backups, registrar};
 use crate::kubernetes::controller::{SYSTEM, condition};
 
 /// A database, and the clients that write to it.
@@ -40,9 +40,10 @@ pub fn pods_with_failed_mounts_are_replaced(fixture: &Fixture, steps: &mut Steps
     steps.done("new pods after a failed device and a failed file system");
 }
 
-/// The node of the databases also has a copy of each volume, and the controller that leads.
+/// The node of the databases also has a copy of each volume, the pod of the tools, and the controller that leads.
 pub fn databases_and_controller_leave_a_node_that_is_cut_off(fixture: &Fixture, loads: [Loaded; 2], steps: &mut Steps) {
     let home = &fixture.nodes[HOME];
+    backups::move_tools(fixture, &home.name);
     move_leader_home(fixture);
     run_databases_on(fixture, SPARE);
     let databases = loads.each_ref().map(|loaded| Database { fixture, name: loaded.name });
@@ -79,6 +80,9 @@ pub fn databases_and_controller_leave_a_node_that_is_cut_off(fixture: &Fixture, 
         let running = pods["items"].as_array().expect("pods").iter().filter(|pod| pod["status"]["phase"] == "Running");
         running.filter(|pod| !is_home(fixture, pod)).count() == 4
     });
+    let status = backups::status_in_tools(fixture);
+    assert!(status.contains("node node-a: does not answer"), "{status}");
+    steps.done("status from the tools on another node");
 
     home.set_connected(true);
     wait_until("the end of the late write", || late_writer.try_wait().expect("its state").is_some());

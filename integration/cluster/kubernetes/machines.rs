@@ -136,7 +136,7 @@ fn example_machines_use_class_of_driver() {
 }
 
 /// Of one of KubeVirt's kinds, as far as the webhooks are concerned. Its status is no subresource.
-fn definition(kind: &str, short: &str) -> Value {
+pub fn definition(kind: &str, short: &str) -> Value {
     let singular = kind.to_lowercase();
     let schema = json!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true });
     let names = json!({

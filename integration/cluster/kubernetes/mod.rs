@@ -13,7 +13,7 @@ mod evictions;
 mod https;
 mod kms;
 mod large_objects;
-mod machines;
+pub mod machines;
 mod memory;
 mod namespace_keys;
 mod node_certificates;

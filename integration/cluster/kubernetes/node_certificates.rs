@@ -370,9 +370,9 @@ impl<'a> Nodes<'a> {
 }
 
 /// The options of `deploy/controller.yaml` that are about nodes.
-pub fn options() -> [&'static str; 3] {
+pub fn options() -> [&'static str; 4] {
     static MANIFEST: &str = include_str!("../../../deploy/controller.yaml");
-    ["--node-authority=", "--node-account=", "--service-account="].map(|option| {
+    ["--node-authority=", "--node-account=", "--service-account=", "--tool-accounts="].map(|option| {
         let mut arguments = MANIFEST.lines().filter_map(|line| line.trim().strip_prefix("- "));
         arguments.find(|argument| argument.starts_with(option)).expect("an argument of the controller")
     })

@@ -7,9 +7,12 @@ use std::process::Output;
 use serde_json::json;
 use support::PATIENCE;
 use support::cluster::Cluster;
+use support::helm::Helm;
 
 use super::admission::{list, secret_name};
-use super::controller::{CONTROLLER_ACCOUNT, Controller, NODE_ACCOUNT, SYSTEM, await_obstacle, bind_keys, encrypted};
+use super::controller::{
+    CONTROLLER_ACCOUNT, Controller, DEPLOY, NODE_ACCOUNT, SYSTEM, await_obstacle, bind_keys, encrypted,
+};
 use super::replicas::{self, REPLICAS};
 use super::tenant::assert_success;
 
@@ -90,6 +93,60 @@ fn controller_can_be_limited_to_namespaces() {
     await_obstacle(&cluster, &outside, "sealed", "forbidden");
     // It can still read the storage classes of the cluster.
     assert_success(&controller.try_claim(&outside, "plain", &json!({}), Some("plain")));
+}
+
+#[test]
+fn backup_job_and_tools_have_no_right_on_pods_and_no_way_to_another_account() {
+    let cluster = Cluster::shared();
+    let _controller = Controller::start(cluster, &[]);
+    cluster.kubectl(&["apply", "-k", &format!("{DEPLOY}/backup")]);
+    let [job, tools] = ["cronjob/sealblk-backup", "deployment/sealblk-tools"].map(|workload| {
+        let name = cluster.kubectl(&["-n", SYSTEM, "get", workload, "-o", "jsonpath={..serviceAccountName}"]);
+        Account { cluster, kubeconfig: cluster.kubeconfig(SYSTEM, &name) }
+    });
+    for account in [&job, &tools] {
+        account.is_allowed(&["get", "namespaces"]);
+        for right in ["delete pods", "list pods", "create pods", "create secrets", "list secrets", "patch nodes"] {
+            assert!(!account.may(right, SYSTEM), "{right}");
+        }
+    }
+    for right in ["create persistentvolumeclaims", "patch persistentvolumes", "delete secrets"] {
+        assert!(tools.may(right, SYSTEM) && !job.may(right, SYSTEM), "{right}");
+    }
+}
+
+#[test]
+fn chart_keeps_keys_and_metrics_to_the_namespaces_in_its_values() {
+    let cluster = Cluster::start(&[]);
+    let helm = Helm::new(&cluster);
+    let inside = cluster.namespace("inside");
+    helm.run(&["install", "sealblk", &helm.chart, "--set", "backup.enabled=true"]);
+    assert!(!cluster.exists(REPLICAS, "networkpolicy/sealblk-metrics"));
+    let names = [CONTROLLER_ACCOUNT, "sealblk-csi", "sealblk-tools", "sealblk-backup"];
+    let accounts = names.map(|name| Account { cluster: &cluster, kubeconfig: cluster.kubeconfig(SYSTEM, name) });
+    let elsewhere = ["-n", "kube-system", "auth", "can-i", "get", "secrets"];
+    accounts.iter().for_each(|account| account.is_allowed(&elsewhere));
+
+    let values = format!("keyNamespaces={{{inside}}},monitoring.scraperNamespaces={{one,two}}");
+    helm.run(&["upgrade", "sealblk", &helm.chart, "--reuse-values", "--set", &values]);
+    for account in &accounts {
+        account.is_no_longer_allowed(&elsewhere);
+        assert!(account.may("get secrets", &inside) && account.may("get secrets", SYSTEM));
+    }
+    for (namespace, workload) in [
+        (REPLICAS, "daemonset/sealblk-exporter"),
+        (REPLICAS, "daemonset/sealblk-storage-exporter"),
+        (SYSTEM, "deployment/sealblk-csi"),
+    ] {
+        let policy = &cluster.get(namespace, "networkpolicy/sealblk-metrics")["spec"];
+        let labels = &cluster.get(namespace, workload)["spec"]["template"]["metadata"]["labels"];
+        let selected = policy["podSelector"]["matchLabels"].as_object().expect("labels");
+        assert!(selected.iter().all(|(label, value)| labels[label] == *value), "{workload}");
+        let ports = cluster.kubectl(&["-n", namespace, "get", workload, "-o", "jsonpath={..ports[*].name}"]);
+        let rule = &policy["ingress"][0];
+        assert_eq!(rule["ports"][0]["port"], ports);
+        assert_eq!(rule["from"][0]["namespaceSelector"]["matchExpressions"][0]["values"], json!(["one", "two"]));
+    }
 }
 
 /// The kubelet hands a node its keys. The nodes' own account reads none, except where an administrator has bound the
@@ -196,6 +253,14 @@ impl Account<'_> {
             let reason = String::from_utf8_lossy(&output.stderr);
             assert!(std::time::Instant::now() < deadline, "{arguments:?}: {reason}");
         }
+    }
+
+    /// Asks the authorizer about a right, such as `delete pods`.
+    fn may(&self, right: &str, namespace: &str) -> bool {
+        let (verb, resource) = right.split_once(' ').expect("a verb and a resource");
+        let output = self.run(&self.kubeconfig, &["-n", namespace, "auth", "can-i", verb, resource]);
+        assert!(output.status.success() || output.stdout.starts_with(b"no"), "{output:?}");
+        output.status.success()
     }
 
     fn is_no_longer_allowed(&self, arguments: &[&str]) {

@@ -21,6 +21,25 @@ use support::wait_until;
 const OF_CONTROLLER: &str = "sealblk_upkeep_leading";
 
 #[test]
+fn exporter_relays_the_metrics_of_a_collector_and_fails_without_one() {
+    let volume = Volume::create(Configuration::USUAL, SIZE);
+    let served = Served::start(&volume);
+    let folder = tempfile::TempDir::new().unwrap();
+    let socket = folder.path().join("relay");
+    let exporter = Exporter::start([Path::new("--from-socket"), &socket]);
+    // The second collector finds the socket of the killed one.
+    for _ in 0..2 {
+        let (head, body) = get(exporter.address, "/metrics");
+        assert!(head.contains(" 500 ") && body.contains("the collector on"), "{head}{body}");
+        let mut command = Command::new(support::paths::sealblk_program());
+        command.args(["metrics", "--to-socket"]).arg(&socket).arg(served.socket().parent().unwrap());
+        let collector = Process::start("collector", folder.path(), &mut command);
+        exporter.await_value("sealblk_volume_served", "", 1.0);
+        collector.kill();
+    }
+}
+
+#[test]
 fn prometheus_scrapes_every_metric_that_rules_and_dashboard_use() {
     let parent = tempfile::Builder::new().prefix("a\"} b\\c\nd").tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let volume = Volume::create_in(parent.path(), Configuration::USUAL, SIZE);

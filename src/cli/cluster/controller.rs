@@ -88,6 +88,9 @@ struct NodeArgs {
     /// ServiceAccount whose pods get a certificate for the name of the account
     #[arg(long, value_name = "NAMESPACE/NAME", requires = "node_authority")]
     service_account: Option<NamespacedName>,
+    /// Further ServiceAccounts whose pods get a certificate for the name of --service-account
+    #[arg(long, value_name = "NAMESPACE/NAME", value_delimiter = ',', requires = "node_authority")]
+    tool_accounts: Vec<NamespacedName>,
 }
 
 /// Arguments of earlier versions.
@@ -146,7 +149,11 @@ pub fn run(args: ControllerArgs) -> Result<(), CliError> {
 impl NodeArgs {
     fn settings(self) -> Option<signer::SignerSettings> {
         let account = |name: NamespacedName| Account { namespace: name.namespace, name: name.name };
-        let accounts = Accounts { node: account(self.node_account?), service: account(self.service_account?) };
+        let accounts = Accounts {
+            node: account(self.node_account?),
+            service: account(self.service_account?),
+            tools: self.tool_accounts.into_iter().map(account).collect(),
+        };
         let NamespacedName { namespace, name: secret } = self.node_authority?;
         Some(signer::SignerSettings { namespace, secret, accounts })
     }

@@ -4,7 +4,7 @@ pub(super) mod install;
 mod shutdown;
 
 use std::ffi::OsString;
-use std::io::Read;
+use std::io::{self, Read};
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -218,7 +218,9 @@ fn run_controller(controller: &Arc<ControllerService>, endpoint: &Path, stop: Un
 /// Starts the thread that answers Prometheus.
 fn serve_metrics(controller: Arc<ControllerService>, address: SocketAddr) -> Result<(), CliError> {
     let listener = TcpListener::bind(address).map_err(|source| CliError::Listen { address, source })?;
-    let text = Arc::new(move || metrics::controller::text(controller.lead.is_gained(), controller.upkeep_summary()));
+    let text = Arc::new(move || {
+        metrics::controller::text(controller.lead.is_gained(), controller.upkeep_summary()).map_err(io::Error::other)
+    });
     in_background("metrics", async move || {
         if let Err(error) = metrics_server::serve(listener, text, None).await {
             log::error!("cannot answer Prometheus on {address}: {error}");

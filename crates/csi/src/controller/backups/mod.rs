@@ -1,6 +1,6 @@
 //! Backs PVCs up, and makes new PVCs from their backups.
 //!
-//! This runs in a pod of its own, with the account of the driver's controller. It has no copy of any volume: it orders
+//! This runs in a pod of its own, with an account of `deploy/tools`. It has no copy of any volume: it orders
 //! snapshots as the controller does, and reads and writes through the replicas.
 //!
 //! | file | contents |
