@@ -11,7 +11,7 @@ use super::{CliError, TlsArgs, disk_args, site};
 use manager::operations::backup::NightlyJob;
 use manager::orders::site::AskedHost;
 use manager::upkeep::hosts::{HostSite, Reading, label};
-use manager::upkeep::{Site, VolumeLabel};
+use manager::upkeep::{Site, VolumeLabel, Waiting};
 use manager::{ManagerError, ViewPlace, VolumeOptions, defaults};
 use model::{NodeName, View};
 use tls::Reloading;
@@ -145,6 +145,14 @@ impl ListAccess {
         match &self.source {
             Source::Hosts(_) => Ok(None),
             Source::Cluster(cluster) => cluster.nightly_job(),
+        }
+    }
+
+    /// Reads which pods and VMs wait on the lost nodes of a cluster that was read.
+    pub fn waiting(&self) -> Result<Waiting, CliError> {
+        match &self.source {
+            Source::Hosts(_) => Ok(Waiting::default()),
+            Source::Cluster(cluster) => cluster.waiting(),
         }
     }
 

@@ -8,7 +8,7 @@ use super::CliError;
 use cluster_names::name::Namespace;
 use cluster_names::{Access, WithoutCluster};
 use manager::operations::backup::NightlyJob;
-use manager::upkeep::{Site, VolumeLabel};
+use manager::upkeep::{Site, VolumeLabel, Waiting};
 use model::View;
 
 pub use refuse as back_up_pvcs;
@@ -71,6 +71,10 @@ impl ListedCluster {
     }
 
     pub fn nightly_job(&self) -> Result<Option<NightlyJob>, CliError> {
+        match *self {}
+    }
+
+    pub fn waiting(&self) -> Result<Waiting, CliError> {
         match *self {}
     }
 

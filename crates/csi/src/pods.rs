@@ -1,6 +1,7 @@
 //! Finds and deletes the pods of a node.
 
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{DeleteParams, ListParams, Preconditions};
 use kube::{Api, Client, ResourceExt};
 
@@ -10,10 +11,26 @@ pub async fn of_node(client: &Client, node: &str) -> Result<Vec<Pod>, kube::Erro
     Ok(Api::<Pod>::all(client.clone()).list(&ListParams::default().fields(&selector)).await?.items)
 }
 
-/// The kind of the object that makes a new pod in the place of this one, such as `StatefulSet`.
+/// Lists all pods of a node.
+pub async fn of_node_with_finished(client: &Client, node: &str) -> Result<Vec<Pod>, kube::Error> {
+    let selector = format!("spec.nodeName={node}");
+    Ok(Api::<Pod>::all(client.clone()).list(&ListParams::default().fields(&selector)).await?.items)
+}
+
+/// Whether all containers of the pod have ended for good.
+pub fn has_finished(pod: &Pod) -> bool {
+    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
+    matches!(phase, Some("Succeeded" | "Failed"))
+}
+
+/// The object that makes a new pod in the place of this one.
+pub fn controller(pod: &Pod) -> Option<&OwnerReference> {
+    pod.owner_references().iter().find(|owner| owner.controller == Some(true))
+}
+
+/// The kind of the pod's controller, such as `StatefulSet`.
 pub fn controller_kind(pod: &Pod) -> Option<&str> {
-    let controller = pod.owner_references().iter().find(|owner| owner.controller == Some(true))?;
-    Some(&controller.kind)
+    Some(&controller(pod)?.kind)
 }
 
 /// The pod as `NAMESPACE/NAME`.

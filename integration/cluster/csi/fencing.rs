@@ -11,37 +11,43 @@ use support::nodes::succeed;
 use support::wait_until;
 
 use super::fixture::{Fixture, server};
+use crate::kubernetes::controller::DEPLOY;
 use crate::volumes::fixture::{NODES, name};
 
 /// The node of the pods, which has no replica.
-const LOST: usize = NODES;
+pub const LOST: usize = NODES;
 
 /// A namespace with pods on the node [`LOST`].
-struct Tenant<'a> {
-    cluster: &'a Cluster,
-    namespace: &'a str,
+pub struct Tenant<'a> {
+    pub cluster: &'a Cluster,
+    pub namespace: &'a str,
 }
 
 impl<'a> Tenant<'a> {
-    fn of(fixture: &'a Fixture) -> Tenant<'a> {
+    pub fn of(fixture: &'a Fixture) -> Tenant<'a> {
         Tenant { cluster: &fixture.cluster.cluster, namespace: &fixture.cluster.namespace }
     }
 
     /// Makes a PVC that is bound to this volume.
-    fn claim(&self, pvc: &str, driver: &str, id: &str) {
+    pub fn claim(&self, pvc: &str, driver: &str, id: &str) {
+        self.claim_as("ReadWriteOnce", pvc, driver, id);
+    }
+
+    /// The same, with this access mode.
+    pub fn claim_as(&self, mode: &str, pvc: &str, driver: &str, id: &str) {
         let size = json!({"storage": "1Gi"});
         let csi = json!({"driver": driver, "volumeHandle": id});
         self.cluster.create(&json!({
             "apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": pvc},
-            "spec": {"accessModes": ["ReadWriteOnce"], "capacity": size, "csi": csi},
+            "spec": {"accessModes": [mode], "capacity": size, "csi": csi},
         }));
         self.cluster.create(&json!({
             "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"namespace": self.namespace, "name": pvc},
-            "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": size}, "volumeName": pvc},
+            "spec": {"accessModes": [mode], "resources": {"requests": size}, "volumeName": pvc},
         }));
     }
 
-    fn start_pod(&self, pod: &str, label: Option<&str>, controller: Option<&str>, pvcs: &[&str]) {
+    pub fn start_pod(&self, pod: &str, label: Option<&str>, controller: Option<&str>, pvcs: &[&str]) {
         let owner = |kind| json!({"apiVersion": "apps/v1", "kind": kind, "name": pod, "uid": pod, "controller": true});
         let volumes: Value =
             pvcs.iter().map(|pvc| json!({"name": pvc, "persistentVolumeClaim": {"claimName": pvc}})).collect();
@@ -56,17 +62,17 @@ impl<'a> Tenant<'a> {
         }));
     }
 
-    fn pods(&self) -> String {
+    pub fn pods(&self) -> String {
         self.cluster.kubectl(&["-n", self.namespace, "get", "pods", "-o", "jsonpath={.items[*].metadata.name}"])
     }
 
-    fn await_event(&self, pod: &str, text: &str) {
+    pub fn await_event(&self, pod: &str, text: &str) {
         let of_pod = format!("involvedObject.name={pod}");
         let events = || self.cluster.kubectl(&["-n", self.namespace, "get", "events", "--field-selector", &of_pod]);
         wait_until(text, || events().contains(text));
     }
 
-    fn set_ready(&self, node: usize, status: &str) {
+    pub fn set_ready(&self, node: usize, status: &str) {
         let patch = json!({"status": {"conditions": [{"type": "Ready", "status": status}]}}).to_string();
         self.cluster.kubectl(&["patch", "node", &name(node), "--subresource=status", "-p", &patch]);
     }
@@ -94,6 +100,15 @@ fn pod_moves_only_when_its_node_is_lost_to_all_and_its_volume_can_follow() {
     // Only the kubelet has stopped.
     tenant.set_ready(LOST, "Unknown");
     tenant.await_event("labelled", "the copies of PVC ours still hear from the node");
+    let status = await_status(&fixture, "/labelled: stays on node node-d, which is not ready: the copies of PVC ours");
+    for (pod, reason) in [
+        ("unlabelled", "the pod does not have the label"),
+        ("bare", "the pod has no controller"),
+        ("mixed", "PVC foreign is not sealblk's"),
+    ] {
+        assert!(status.contains(&format!("/{pod}: stays on node node-d, which is not ready: {reason}")), "{status}");
+    }
+    assert!(!status.contains("/daemon") && !status.contains("/foreign"), "{status}");
     tenant.set_ready(0, "Unknown");
     tenant.await_event("labelled", "too many nodes have vanished at once");
     kill_process(server(&fixture.disks(LOST)[0]).unwrap(), Signal::STOP).unwrap();
@@ -116,6 +131,46 @@ fn pod_moves_only_when_its_node_is_lost_to_all_and_its_volume_can_follow() {
     let tenant = Tenant::of(&fixture);
     tenant.await_event("unlabelled", "deleted");
     assert_eq!(tenant.pods(), "bare daemon exempt foreign mixed");
+}
+
+#[test]
+fn new_leader_does_not_take_an_old_loss_for_a_new_one() {
+    let mut fixture = Fixture::start();
+    let id = fixture.create("pvc-1");
+    fixture.drivers.remove(&format!("controller-{NODES}")).unwrap().terminate();
+    let tenant = Tenant::of(&fixture);
+    let long_ago = json!({"type": "Ready", "status": "Unknown", "lastTransitionTime": "2020-01-01T00:00:00Z"});
+    tenant.cluster.create(&json!({
+        "apiVersion": "v1", "kind": "Node", "metadata": {"name": "off"}, "status": {"conditions": [long_ago]},
+    }));
+    tenant.cluster.create(&json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name(LOST)}}));
+    tenant.claim("ours", "csi.sealblk.io", &id);
+    tenant.start_pod("labelled", Some("true"), Some("StatefulSet"), &["ours"]);
+    tenant.set_ready(LOST, "Unknown");
+    await_status(&fixture, "node node-d, node off: is not ready, and sealblk-csi has not reported");
+
+    fixture.start_controller();
+    let tenant = Tenant::of(&fixture);
+    tenant.await_event("labelled", "node node-d");
+    let events = tenant.cluster.kubectl(&["-n", tenant.namespace, "get", "events"]);
+    assert!(!events.contains("too many nodes"), "{events}");
+    tenant.await_event("labelled", "deleted");
+}
+
+/// Runs `sealblk status` with the account of the tools' pod until it prints this text, and returns all that it prints.
+pub fn await_status(fixture: &Fixture, text: &str) -> String {
+    let cluster = &fixture.cluster.cluster;
+    cluster.kubectl(&["apply", "-f", &format!("{DEPLOY}/tools/permissions.yaml")]);
+    let mut command = fixture.cluster.command("status");
+    command.env("KUBECONFIG", cluster.kubeconfig("sealblk-system", "sealblk-tools"));
+    fixture.cluster.identify(NODES, &mut command);
+    let mut printed = String::new();
+    wait_until(text, || {
+        printed = String::from_utf8(command.output().unwrap().stdout).unwrap();
+        printed.contains(text)
+    });
+    println!("{printed}");
+    printed
 }
 
 fn assert_lists_show_the_cluster(fixture: &Fixture) {

@@ -10,6 +10,7 @@ mod conformance;
 mod devices;
 mod fencing;
 pub mod fixture;
+mod kubevirt;
 mod lead;
 mod nodes;
 mod other_claims;

@@ -7,7 +7,7 @@ use crate::cli::CliError;
 use csi::controller::ClusterSite;
 use keys::Cluster;
 use manager::operations::backup::NightlyJob;
-use manager::upkeep::{Site, VolumeLabel};
+use manager::upkeep::{Site, VolumeLabel, Waiting};
 use model::View;
 
 /// The cluster of this pod, or of the variable `KUBECONFIG`.
@@ -34,6 +34,10 @@ impl ListedCluster {
 
     pub fn nightly_job(&self) -> Result<Option<NightlyJob>, CliError> {
         Ok(self.0.nightly_job().map_err(CommandError::Site)?)
+    }
+
+    pub fn waiting(&self) -> Result<Waiting, CliError> {
+        Ok(self.0.waiting().map_err(CommandError::Site)?)
     }
 
     pub fn label(&self, view: &View) -> VolumeLabel {

@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use super::findings::Findings;
 use super::report::{Kind, NodeRow, Remark, Report, is_space_low};
-use super::{backups, in_thread, keys, other_hosts};
+use super::{backups, in_thread, keys, other_hosts, workloads};
 use crate::cli::disk::add::USUAL_COPIES;
 use crate::cli::disk::host::this_host;
 use crate::cli::node::list::state_of;
@@ -17,7 +17,7 @@ use crate::cli::{CliError, duration, site_args, size};
 use manager::operations::backup::NightlyJob;
 use manager::orders::site::{AskedHost, HostAnswer, Inquiry};
 use manager::upkeep::hosts::Reading;
-use manager::upkeep::{CopyCount, Health, Node, Outlook, Plan, SiteVolume, Standing};
+use manager::upkeep::{CopyCount, Health, Node, Outlook, Plan, SiteVolume, Standing, Waiting};
 use manager::{ManagerError, VolumeOptions};
 use model::{NodeName, View, Zone};
 use site_setup::record::{HostRecord, Stage};
@@ -38,6 +38,7 @@ pub struct SiteState {
     /// The names in the certificate of this host.
     own_names: PeerNames,
     nightly_job: Result<Option<NightlyJob>, CliError>,
+    waiting: Result<Waiting, CliError>,
     /// The volumes that are meant to have one copy.
     singles: HashSet<Uuid>,
     /// The volumes whose host was installed anew.
@@ -74,6 +75,7 @@ impl SiteState {
         let for_hosts = configs.clone();
         let host_answers = in_thread(move || AskedHost::ask_all(hosts, Inquiry::Report, &for_hosts, deadline));
         let nightly_job = access.nightly_job();
+        let waiting = access.waiting();
         let singles = access.marked(RecordKind::SingleCopy)?;
         let orphans = access.marked(RecordKind::Orphan)?;
         let is_replacing_authority = access.is_replacing_authority()?;
@@ -93,6 +95,7 @@ impl SiteState {
             is_cluster: access.is_cluster(),
             own_names: configs.names.clone(),
             nightly_job,
+            waiting,
             singles,
             orphans,
             is_replacing_authority,
@@ -201,6 +204,7 @@ pub fn judge(state: &SiteState, hosts: &Hosts<'_>, report: &mut Report) {
         report.add(Kind::Certificate, "the CA", description, remedy);
     }
     report.disks.copies_to_move = state.reading.site.moves.len().saturating_sub(state.plan.ended_moves.len());
+    workloads::judge(state.waiting.as_ref(), report);
     match &state.nightly_job {
         Ok(Some(job)) => backups::judge_job(job, report),
         Ok(None) => {}

@@ -23,6 +23,7 @@
 //! | `leftovers` | copies that no volume needs |
 //! | [`hosts`] | the records of nodes, and the service of a host without Kubernetes |
 //! | `summary` | the result of a round, for metrics |
+//! | `waiting` | the pods and VMs on a cluster's lost nodes, for `sealblk status` |
 //! | `task`, `jobs`, `repair` | a task, the threads that carry tasks out, and the work on a volume without a writer |
 
 mod drains;
@@ -49,6 +50,7 @@ mod survey;
 mod task;
 #[cfg(test)]
 mod tests;
+mod waiting;
 
 pub use drains::DrainVerdict;
 pub use health::{Cause, Condition, CopyCount, CopyHealth, Health, Outlook};
@@ -60,3 +62,4 @@ pub use repair::{Repair, order_writer};
 pub use site::{Answer, Drain, Inventory, Node, Site, SiteVolume, Standing};
 pub use summary::{NodeSummary, Summary, VolumeLabel, VolumeSummary};
 pub use task::{Runner, Step, Task};
+pub use waiting::{Waiting, WaitingWorkload};

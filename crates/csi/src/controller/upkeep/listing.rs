@@ -1,15 +1,17 @@
 //! The nodes and the volumes of a cluster, read once for a command that lists them.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::batch::v1::CronJob;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::Timestamp;
 use kube::{Api, Client};
 use uuid::Uuid;
 
+use super::fencing::record::{self, Record};
 use super::label_of;
 use super::watched::Objects;
 use keys::Cluster;
@@ -17,7 +19,7 @@ use keys::names::SYSTEM_NAMESPACE;
 use kubernetes::ConnectError;
 use manager::in_cluster;
 use manager::operations::backup::NightlyJob;
-use manager::upkeep::{Site, VolumeLabel};
+use manager::upkeep::{Site, VolumeLabel, Waiting};
 use view_store::ViewStoreError;
 use view_store::kubernetes::WatchedVolume;
 
@@ -26,6 +28,8 @@ pub struct ClusterSite {
     cluster: Cluster<'static>,
     /// The volumes of the last [`read`](Self::read), by their ids.
     volumes: HashMap<Uuid, Arc<WatchedVolume>>,
+    /// The nodes that were not ready then, each with the time of its loss.
+    lost: BTreeMap<String, Timestamp>,
 }
 
 /// Why the site of a cluster cannot be read.
@@ -41,20 +45,34 @@ pub enum SiteError {
     Timeout,
     #[error("cannot read the CronJob {BACKUP_JOB}: {0}")]
     NightlyJob(#[source] Box<kube::Error>),
+    #[error("cannot read the ConfigMap {name}: {0}", name = record::NAME)]
+    Waiting(#[source] Box<kube::Error>),
     #[error(transparent)]
     View(#[from] ViewStoreError),
 }
 
 impl ClusterSite {
     pub fn new(cluster: Cluster<'static>) -> ClusterSite {
-        ClusterSite { cluster, volumes: HashMap::new() }
+        ClusterSite { cluster, volumes: HashMap::new(), lost: BTreeMap::new() }
     }
 
     /// Reads all nodes and all views. No node is asked yet.
     pub fn read(&mut self) -> Result<Site, SiteError> {
         let objects = self.request(Objects::read)?;
         self.volumes = objects.volumes.iter().map(|volume| (volume.view.volume, volume.clone())).collect();
+        self.lost = objects.lost_nodes();
         Ok(objects.site())
+    }
+
+    /// Reads which pods and VMs wait on the nodes that were not ready at the last [`read`](Self::read).
+    pub fn waiting(&self) -> Result<Waiting, SiteError> {
+        if self.lost.is_empty() {
+            return Ok(Waiting::default());
+        }
+        match self.request(Record::read) {
+            Err(SiteError::Request(error)) => Err(SiteError::Waiting(error)),
+            answer => Ok(answer?.waiting_on(&self.lost)),
+        }
     }
 
     /// Reads the CronJob of the nightly backups. `None` if the cluster has none.

@@ -311,6 +311,11 @@ impl Objects {
         Ok(Objects { nodes: list(Api::<Node>::all(client)).await?, volumes, guards: None })
     }
 
+    /// The nodes that are not ready, each with the time of its loss.
+    pub fn lost_nodes(&self) -> BTreeMap<String, Timestamp> {
+        self.nodes.iter().filter_map(|(name, node)| Some((name.clone(), node.lost_at?))).collect()
+    }
+
     /// The site, whose nodes have not been asked yet.
     pub fn site(&self) -> Site {
         let mut site = Site::default();
