@@ -84,8 +84,13 @@ fn judge(host: &Host, files: &[DiskFile], findings: &mut Findings) {
 
 /// The names of the disks whose processes say that no VM is connected.
 fn idle_disks<'a>(host: &Host, files: &'a [DiskFile]) -> Vec<&'a str> {
-    let is_idle = |disk: &&Disk| matches!(&disk.answer, Answer::Status(status) if status.device.machine.is_none());
-    host.disks.iter().filter(is_idle).filter_map(|disk| service_of(disk, files)).collect()
+    let names_where = |has_machine: bool| -> Vec<&'a str> {
+        let fits = |disk: &&Disk| matches!(&disk.answer, Answer::Status(status) if status.device.machine.is_some() == has_machine);
+        host.disks.iter().filter(fits).filter_map(|disk| service_of(disk, files)).collect()
+    };
+    // A second process may serve a snapshot of a disk, or stand by for it.
+    let used = names_where(true);
+    names_where(false).into_iter().filter(|name| !used.contains(name)).collect()
 }
 
 fn judge_mount_points(findings: &mut Findings) {
