@@ -1,6 +1,6 @@
 //! The host's wrapping key, whose saved copy is all that brings its disks back.
 //!
-//! A rotation has three steps. [`replace`] makes another key the present one, and keeps the earlier key. [`wrap_all`] wraps
+//! A rotation has three steps. [`replace()`] makes another key the present one, and keeps the earlier key. [`wrap_all`] wraps
 //! the key of each volume anew. [`retire`] destroys the earlier key. Each step can be repeated after a kill.
 //!
 //! | module | contents |
