@@ -48,7 +48,7 @@ pub fn are_keys_shut() -> bool {
 fn remark_on_plain_keys(mut files: impl Iterator<Item = PathBuf>, findings: &mut Findings) {
     if let Some(file) = files.find(|file| file.is_file() && is_exposed(file)) {
         let dir = file.parent().unwrap_or(&file).display();
-        let description = "has unencrypted keys, so a thief of its drive can read the disks";
+        let description = "the keys there are unencrypted, so a thief of their drive can read the disks";
         findings.remark(dir, description, "see `sealblk key lock --help`, or encrypt that drive with LUKS");
     }
 }
