@@ -127,7 +127,8 @@ fn disk_that_comes_late_is_mounted_and_its_mount_point_takes_no_files() {
     let host = with_line_of_fstab();
     let succeeds = |command: &str| host.command(command).output().unwrap().status.success();
     wait_until("an immutable mount point", || succeeds("lsattr -d /srv/data | grep '^....i'"));
-    assert!(succeeds("! sealblk status | grep unencrypted"));
+    let status = host.run("sealblk status || true");
+    assert!(status.contains("the keys there are unencrypted") && !status.contains("unencrypted data"), "{status}");
     host.run("chattr -i /srv/data && mkdir /srv/data/old && chattr +i /srv/data");
     host.run("sealblk status | grep '/srv/data/old is on the host.s own drive, and takes unencrypted data'");
     host.run("chattr -i /srv/data && rmdir /srv/data/old && chattr +i /srv/data");
