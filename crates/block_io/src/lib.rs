@@ -97,6 +97,8 @@ pub enum LayerAccess {
     Write,
     /// Remove the range from the layer.
     Remove,
+    /// Make the range read as zeros, and hide the lower layers.
+    Hide,
 }
 
 /// The `fallocate` mode by which a range is made to read as zeros.

@@ -13,6 +13,7 @@ mod edition;
 mod evidence;
 #[cfg(any(test, feature = "testing"))]
 mod example;
+mod extents;
 mod failure_mode;
 mod history;
 mod member;
@@ -32,6 +33,7 @@ pub use claim_kind::ClaimKind;
 pub use damage::{CopyDamage, DAMAGE_BLOCK_BYTES, LOST_RANGES_MAX, LostRange, LostRanges, ROTTING_TIME_S};
 pub use edition::Edition;
 pub use evidence::{DIVERGED_FEATURE, Evidence, Position, RESUMPTIONS_MAX, Resumption};
+pub use extents::{ExtentKind, ExtentList, StoredExtent};
 pub use failure_mode::{FailureMode, FailureModeError};
 pub use history::{History, Kinship, REIGNS_MAX, Reign, Shown, Since};
 pub use member::{Incarnation, MEMBERS_MAX, Member, MemberIndex, MemberState, NewMember};

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::region::{RegionIndex, Row, Stamp};
-use model::{Checkpoint, FlushNumber, Incarnation, Layer, Position, Shown, View, ViewNumber, WriterId};
+use model::{Checkpoint, ExtentList, FlushNumber, Incarnation, Layer, Position, Shown, View, ViewNumber, WriterId};
 
 /// The first message of a writer on a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -129,6 +129,10 @@ pub enum Request {
     /// Make one block fail its reads until it is written again, because no copy in sync can read it. It is ordered like a
     /// write, and fails with `EOPNOTSUPP` on a copy without checksums.
     Lose { offset: u64, len: u32, layer: Option<Layer> },
+    /// Return where any layer stores something, for a range or a first part of it. It is ordered like a read.
+    Extents { offset: u64, len: u64 },
+    /// Make a range of a layer hide the lower layers, as a discard does in the top layer. It is ordered like a write.
+    Hide { offset: u64, len: u32, layer: Layer },
     /// Return rows of the region table.
     Rows {
         first: RegionIndex,
@@ -197,6 +201,7 @@ pub enum Reply {
         is_recent: bool,
     },
     Rows(Vec<Row>),
+    Extents(ExtentList),
     /// The request has failed with this error number of errno(3).
     Failed(i32),
     /// The copy has accepted this higher view, and refuses the request.
@@ -210,6 +215,8 @@ pub type Digest = [u8; 32];
 pub const UNPROVEN: i32 = 130;
 /// The largest size of one write, read or digest.
 pub const PAYLOAD_BYTES_MAX: u32 = 1 << 18;
+/// The largest range of one [`Request::Hide`].
+pub const HIDDEN_BYTES_MAX: u32 = 1 << 30;
 /// The largest number of rows in one answer.
 pub const ROWS_MAX: u32 = 1 << 16;
 /// The largest number of regions in one [`Request::Settle`].

@@ -35,7 +35,7 @@ use write_behind::{HeldRequest, Span, WriteBehind, written_range};
 use super::message::{Digest, Reply, Request, RequestId, Welcome};
 use super::open_limit::{OpenLimit, Slack};
 use super::region::{RegionIndex, Regions, Row};
-use model::{Checkpoint, FlushNumber, Incarnation, Layer, View, ViewNumber, WriterId};
+use model::{Checkpoint, ExtentList, FlushNumber, Incarnation, Layer, View, ViewNumber, WriterId};
 
 /// A connection. Numbers are never used twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -266,12 +266,13 @@ impl Replica {
 
     fn begin(&mut self, connection: ConnectionId, view: ViewNumber, id: u64, request: Request) {
         match request {
-            Request::Write { .. } | Request::Zero { .. } | Request::Lose { .. } => {
+            Request::Write { .. } | Request::Zero { .. } | Request::Lose { .. } | Request::Hide { .. } => {
                 self.begin_write(connection, view, id, request)
             }
             Request::Flush
             | Request::Read { .. }
             | Request::Digest { .. }
+            | Request::Extents { .. }
             | Request::Save { .. }
             | Request::Prove { .. }
             | Request::Recall { .. } => self.apply(connection, id, request),
@@ -447,7 +448,8 @@ impl Replica {
             (Ok(Applied::Unproven { digest, is_recent }), Request::Digest { .. }) => {
                 Reply::Unproven { digest, is_recent }
             }
-            (Ok(_), Request::Digest { .. } | Request::Recall { .. }) => Reply::Failed(EIO),
+            (Ok(Applied::Extents(list)), Request::Extents { .. }) => Reply::Extents(list),
+            (Ok(_), Request::Digest { .. } | Request::Recall { .. } | Request::Extents { .. }) => Reply::Failed(EIO),
             (Ok(Applied::Zeros), Request::Read { .. }) => Reply::Zeros,
             (Ok(Applied::Cleared), Request::Read { .. }) => Reply::Cleared,
             (Ok(Applied::Done), Request::Read { .. }) => Reply::Data,
@@ -494,7 +496,7 @@ impl Replica {
 }
 
 /// The result of an operation that has succeeded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Applied {
     /// For a read: the bytes are there.
     Done,
@@ -503,6 +505,7 @@ pub enum Applied {
     /// For a read of a layer: the bytes are there, and none of them is data.
     Cleared,
     Digest(Digest),
+    Extents(ExtentList),
     /// For a digest: see [`Reply::Unproven`].
     Unproven {
         digest: Digest,

@@ -11,7 +11,7 @@ impl<D: Target, T> RequestQueue<D, T> {
     ///
     /// # Safety
     ///
-    /// As for [`read`](Self::read). `memory` is as long as the range, and there is none for [`LayerAccess::Remove`].
+    /// As for [`read`](Self::read). `memory` is as long as the range, and there is none unless bytes are moved.
     pub unsafe fn use_layer(
         &mut self,
         token: T,

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 
+use super::CHUNK_BYTES;
 use super::marks::{Bits, Marks};
 #[cfg(test)]
 use super::tests::journal::{self, Event};
@@ -92,6 +93,16 @@ impl LayerFile {
     /// Returns true if `range` may contain data, and false if it is certainly a hole.
     pub(super) fn has_data(&self, range: &Range<u64>) -> io::Result<bool> {
         Ok(self.next_data(range.clone())?.is_some())
+    }
+
+    /// Returns the first offset of a range whose chunk may have marks, or damaged records of them.
+    pub(super) fn next_marks(&self, range: Range<u64>) -> io::Result<Option<u64>> {
+        let Some(marks) = self.marks.as_ref().filter(|_| !range.is_empty()) else { return Ok(None) };
+        if !self.sectors.knows_holes() {
+            return Ok(Some(range.start));
+        }
+        let found = marks.next_stored(range.start / CHUNK_BYTES)?.saturating_mul(CHUNK_BYTES);
+        Ok((found < range.end).then_some(found.max(range.start)))
     }
 
     pub(super) fn marks_of(&self, chunk: u64) -> io::Result<Bits> {

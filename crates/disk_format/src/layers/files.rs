@@ -242,8 +242,11 @@ impl Files {
                 written[unit as usize] = true;
                 at = range.start + (unit + 1) * unit_bytes;
             }
-            for (chunk, part) in chunk_parts(range.clone()) {
-                let marks = file.marks_of(chunk)?;
+            at = range.start;
+            while let Some(found) = file.next_marks(at..range.end)? {
+                at = range.end.min(found + CHUNK_BYTES);
+                let part = found..at;
+                let marks = file.marks_of(found / CHUNK_BYTES)?;
                 if marks == Bits::NONE {
                     continue;
                 }

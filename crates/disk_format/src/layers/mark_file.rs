@@ -48,6 +48,10 @@ impl MarkFile {
             Err(error) if read_only && error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error),
         };
+        if let Some(file) = &file {
+            // The file is allocated in advance, and a page that was read ahead would no longer count as a hole.
+            let _ = rustix::fs::fadvise(file, 0, None, Advice::Random);
+        }
         Ok(MarkFile { file, path, reserve: Reserve::of(dir), durability: Durability::default() })
     }
 
@@ -66,6 +70,16 @@ impl MarkFile {
         let mut stored = [Stored::Missing; PAGE_RECORDS];
         self.read(page * PAGE_RECORDS as u64, &mut [[0; RECORD_BYTES]; PAGE_RECORDS], &mut stored)?;
         Ok(stored)
+    }
+
+    /// The first chunk from `chunk` on whose record is not a hole. A record that is missing is no hole.
+    pub(super) fn next_stored(&self, chunk: u64) -> io::Result<u64> {
+        let Some(file) = &self.file else { return Ok(chunk) };
+        let offset = match rustix::fs::seek(file, SeekFrom::Data(chunk * RECORD_BYTES as u64)) {
+            Err(Errno::NXIO) => file.metadata()?.len(),
+            found => found?,
+        };
+        Ok(chunk.max(offset / RECORD_BYTES as u64))
     }
 
     /// The numbers of the pages that are not holes.

@@ -113,6 +113,15 @@ impl Marks {
         self.read_and_mend(chunk)
     }
 
+    /// The first chunk from `chunk` on whose record is not a hole in both files.
+    pub(super) fn next_stored(&self, chunk: u64) -> io::Result<u64> {
+        let in_first = self.first.next_stored(chunk)?;
+        match self.twin() {
+            Some(twin) if in_first > chunk => Ok(in_first.min(twin.file.next_stored(chunk)?)),
+            _ => Ok(in_first),
+        }
+    }
+
     /// Applies `change` to the marks of a chunk, and stores them without a sync.
     pub(super) fn change(&self, chunk: u64, change: impl FnOnce(&mut Bits)) -> io::Result<()> {
         let _changing = lock(&self.changing);

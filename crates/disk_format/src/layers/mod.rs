@@ -33,6 +33,7 @@
 //! | `patterns` | finds and writes patterns in the memory of a request |
 //! | `reader`, `layout` | reads a snapshot without a lock, and says which of its files has a range |
 //! | `inspection` | reads all layers without a lock, to find lost blocks |
+//! | `extents` | lists where any layer stores something, for the writer |
 //! | `search` | finds the data of a snapshot, without what the guest has discarded |
 //!
 //! Invariants:
@@ -48,6 +49,7 @@ mod carry;
 mod chunks;
 mod engine;
 mod error;
+mod extents;
 mod file;
 mod files;
 pub(crate) mod folder;
@@ -75,6 +77,7 @@ use std::ops::Range;
 
 pub use engine::ServedStack;
 pub use error::SnapshotError;
+pub use extents::extents_of_file;
 pub use folder::{LayerUsage, SnapshotUsage, needs_merge, read_list, usage};
 pub use inspection::Inspection;
 pub use layout::{FileRange, SnapshotLayout};

@@ -364,6 +364,7 @@ impl Blocking for Stack {
             Operation::Layer { layer, offset, len, access } => match access {
                 LayerAccess::Read => self.read_layer(Layer(layer), offset, bytes)?,
                 LayerAccess::Write => self.write_layer(Layer(layer), offset, bytes)?,
+                LayerAccess::Hide => self.hide_in_layer(Layer(layer), offset..offset + u64::from(len))?,
                 LayerAccess::Remove => self.remove_from_layer(Layer(layer), offset..offset + u64::from(len))?,
             },
         }

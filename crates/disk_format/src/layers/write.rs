@@ -167,15 +167,29 @@ impl Stack {
         let own = files.of_layer(layer).ok_or(Errno::INVAL)?;
         if own.start == 0 && files.list.keeps_dropped_origin() {
             // The zeros have to hide the origin, too, in case a salvage brings it back.
-            for (chunk, part) in chunk_parts(range) {
-                self.clear(&files, merge.files_to_write(&files, own.end - 1, chunk).start, part.clone())?;
-                settle_marks(&files, own.clone(), &part)?;
-            }
-            return Ok(());
+            return self.clear_layer(&Current { files, merge }, own, range);
         }
         for (_, part) in chunk_parts(range) {
             self.remove(&files, own.clone(), &part)?;
             settle_marks(&files, own.clone(), &part)?;
+        }
+        Ok(())
+    }
+
+    /// Makes a range of a layer read as zeros, and hide the lower layers. Fails with `EINVAL` if there is no such layer.
+    pub fn hide_in_layer(&self, layer: Layer, range: Range<u64>) -> io::Result<()> {
+        let _between_steps = unpoisoned(self.merging.read());
+        let current = self.now();
+        let own = current.files.of_layer(layer).ok_or(Errno::INVAL)?;
+        self.clear_layer(&current, own, range)
+    }
+
+    /// Clears a range of the layer that consists of the files `own`.
+    fn clear_layer(&self, current: &Current, own: Range<usize>, range: Range<u64>) -> io::Result<()> {
+        let Current { files, merge } = current;
+        for (chunk, part) in chunk_parts(range) {
+            self.clear(files, merge.files_to_write(files, own.end - 1, chunk).start, part.clone())?;
+            settle_marks(files, own.clone(), &part)?;
         }
         Ok(())
     }

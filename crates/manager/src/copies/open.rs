@@ -215,7 +215,7 @@ pub(crate) fn writer_settings(options: &Options) -> writer::WriterSettings {
         open_limit: OpenLimit::DEFAULT,
         unflushed_bytes_max: 64 << 20,
         copy_chunk_bytes: PAYLOAD_BYTES_MAX,
-        copies_in_flight_max: 8,
+        copies_in_flight_max: 16,
         scrub_block_bytes: 4096,
         resync_rate: options.resync_rate,
     }

@@ -180,6 +180,7 @@ impl Replica {
             | Request::Save { layer: Some(layer), .. }
             | Request::Prove { layer: Some(layer), .. }
             | Request::Lose { layer: Some(layer), .. }
+            | Request::Hide { layer, .. }
             | Request::Recall { layer: Some(layer), .. }
                 if self.lacks(*layer) =>
             {

@@ -101,6 +101,7 @@ fn range(request: &Request) -> Option<Span> {
         | Request::Save { offset, len, .. }
         | Request::Prove { offset, len, .. }
         | Request::Recall { offset, len, .. } => Some(Span { offset, len: len.into() }),
+        Request::Extents { offset, len } => Some(Span { offset, len }),
         ref request => written_range(request),
     }
 }
@@ -108,7 +109,7 @@ fn range(request: &Request) -> Option<Span> {
 /// The range that a request changes.
 pub(super) fn written_range(request: &Request) -> Option<Span> {
     match *request {
-        Request::Write { offset, len, .. } | Request::Lose { offset, len, .. } => {
+        Request::Write { offset, len, .. } | Request::Lose { offset, len, .. } | Request::Hide { offset, len, .. } => {
             Some(Span { offset, len: len.into() })
         }
         Request::Zero { offset, len, .. } => Some(Span { offset, len }),

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 
 use super::member::MemberEntry;
 use super::rollback::Asking;
-use super::{Action, ChannelId, JoinState, Loss, MemberSet, Payload, Purpose, StopReason, Time, Writer};
+use super::{Action, ChannelId, JoinState, Loss, MemberSet, Payload, Purpose, StopReason, Surveyor, Time, Writer};
 use crate::message::{ROWS_MAX, Reply, Request};
 use crate::region::{RegionIndex, Row};
 use model::{MemberIndex, MemberState, View, ViewNumber};
@@ -313,6 +313,7 @@ impl Writer {
         if self.in_sync().without(self.unreached.members).len() == 1 {
             // There is no other copy to differ from.
             self.reconcile.clear();
+            self.end_survey(Surveyor::Reconcile);
         }
         self.phase = Phase::Serving;
         self.actions.push(Action::Serve);

@@ -80,6 +80,8 @@ pub enum Purpose {
     Finish,
     /// The digest of one layer of a piece that is resynced or reconciled, by the piece's number.
     LayerDigest(u64),
+    /// The extents for a survey, by its number.
+    Survey(u64),
     /// The digest for a scrub, by the number of the check.
     Digest(u64),
     HealRecall(u64),
@@ -242,6 +244,7 @@ impl Writer {
             Purpose::ChangeFlush => self.change_flushed(member, reply),
             Purpose::SnapshotFlush => self.snapshot_flushed(member, reply),
             Purpose::LayerDigest(piece) => self.layer_digested(piece, member, &command.request, reply),
+            Purpose::Survey(number) => self.surveyed(number, member, reply),
             Purpose::Digest(check) => self.digested(check, member, reply),
             Purpose::HealRecall(check) => self.recalled(check, member, reply),
             Purpose::HealSave(check) => self.heal_saved(check, member, reply),
@@ -375,6 +378,7 @@ impl Writer {
 
     /// Removes all commands of a member that will not answer, and tells those who wait for them.
     pub(super) fn cancel_all_commands(&mut self, member: MemberIndex) {
+        self.end_surveys_of(member);
         let keys = self.commands_of(|command| command.member == member);
         let purposes: Vec<Purpose> = keys.into_iter().map(|key| self.commands.table.remove(key).purpose).collect();
         self.member_mut(member).outstanding = 0;
@@ -398,7 +402,7 @@ impl Writer {
                 Purpose::ClearIntents => self.intents.clearing_ended(),
                 Purpose::Rows | Purpose::IntentFlush(_) | Purpose::Finish | Purpose::Replay => {}
                 Purpose::ResyncWrite(_) | Purpose::ResyncFlush | Purpose::ResyncClearIntents => {}
-                Purpose::ResyncSave(_) | Purpose::ResyncLose(_) => {}
+                Purpose::ResyncSave(_) | Purpose::ResyncLose(_) | Purpose::Survey(_) => {}
                 Purpose::SnapshotFlush => self.snapshot_flush_lost(member),
                 Purpose::IdleIntents | Purpose::LayerDigest(_) | Purpose::Late | Purpose::Ping => {}
             }

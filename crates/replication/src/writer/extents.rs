@@ -1,6 +1,7 @@
 //! A set of bytes of the volume, as ranges.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use super::unflushed::cover;
 
@@ -60,6 +61,18 @@ impl Extents {
             if start + len < end {
                 self.ranges.insert(start + len, end);
             }
+        }
+    }
+
+    pub fn contains(&self, offset: u64) -> bool {
+        self.overlaps(offset, offset + 1)
+    }
+
+    /// The first offset after the start of `range` at which a range of the set begins or ends, or else the end of `range`.
+    pub fn next_border(&self, range: Range<u64>) -> u64 {
+        match self.ranges.range(..=range.start).next_back() {
+            Some((_, &stop)) if stop > range.start => stop.min(range.end),
+            _ => self.first_within(range.start, range.end).unwrap_or(range.end),
         }
     }
 

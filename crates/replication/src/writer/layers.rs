@@ -63,6 +63,12 @@ struct Comparison {
 }
 
 impl LayersToCopy {
+    /// The given layers of a view, in any order.
+    pub fn new(view: ViewNumber, mut layers: Vec<Layer>) -> LayersToCopy {
+        layers.sort_unstable_by(|one, other| other.cmp(one));
+        LayersToCopy { view, layers, ..LayersToCopy::default() }
+    }
+
     pub fn is_empty(&self) -> bool {
         self.layers.is_empty()
     }

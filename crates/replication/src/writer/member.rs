@@ -111,6 +111,8 @@ pub struct MemberEntry {
     /// True if the replica knows [`Request::Save`](crate::message::Request::Save) and
     /// [`Request::Recall`](crate::message::Request::Recall).
     pub knows_sums: bool,
+    /// True if the replica knows [`Request::Extents`](crate::message::Request::Extents).
+    pub knows_extents: bool,
     /// True if the replica knows [`Request::Lose`](crate::message::Request::Lose).
     pub takes_losses: bool,
     /// How the member has last left the in-sync set, if that was under this writer.
@@ -323,6 +325,7 @@ impl MemberEntry {
             unseen_row: None,
             may_show_lost_bytes: false,
             knows_sums: false,
+            knows_extents: false,
             takes_losses: false,
             absence: None,
             dispute: None,

@@ -37,6 +37,7 @@
 //! | `idle_intents` | intents of regions that a crashed copy had only kept open |
 //! | `reconcile` | making regions equal that a crash left different |
 //! | `resync` | sending members what they lack |
+//! | `survey` | where the copies store nothing, so that no job reads there |
 //! | `overwrites` | the blocks that a resync has saved first, and the lost ones that it carries |
 //! | `layers` | which layers of a piece differ, and have to be copied |
 //! | `unflushed` | acknowledged writes that may not be durable, and their replay |
@@ -80,6 +81,7 @@ mod sessions;
 mod silence;
 mod snapshots;
 mod stop;
+mod survey;
 mod unflushed;
 mod unreached;
 mod view_change;
@@ -113,11 +115,12 @@ use reconcile::Reconcile;
 pub use replacement::{ReplaceMember, check_end_of_replacement};
 use resync::Resync;
 use room::{Room, is_no_room};
-pub use scrub::CHECKS_MAX;
+
 use scrub::Scrub;
 pub use scrub::{Finding, Outcome, Repair, ScrubPass, ScrubPlan, ScrubRefusal};
 use silence::{RollCall, StoreWatch};
 pub use stop::StopReason;
+use survey::{Stretch, Surveyor, Surveys};
 use unflushed::UnflushedLog;
 use unreached::Unreached;
 use view_change::ViewChange;
@@ -160,6 +163,14 @@ pub struct WriterSettings {
     /// The smallest range that is reported as wrong and repaired: a multiple of the sector size, and a power of two.
     pub scrub_block_bytes: u32,
     pub resync_rate: ResyncRate,
+}
+
+impl WriterSettings {
+    /// How many ranges are checked at the same time. Checks that were given up count until their answers have come, so
+    /// there is always room for several.
+    pub fn checks_max(&self) -> usize {
+        self.copies_in_flight_max.max(4)
+    }
 }
 
 /// What happens to writes and flushes when fewer copies are in sync than the failure mode asks for.
@@ -212,6 +223,7 @@ pub struct Writer {
     reconcile: Reconcile,
     resync: Resync,
     comparisons: Comparisons,
+    surveys: Surveys,
     scrub: Scrub,
     correction: Option<Correction>,
     damage: Damage,
@@ -269,6 +281,7 @@ impl Writer {
             reconcile: Reconcile::default(),
             resync: Resync::new(settings.resync_rate, now),
             comparisons: Comparisons::default(),
+            surveys: Surveys::default(),
             scrub: Scrub::default(),
             correction: None,
             next_piece: 0,
@@ -418,7 +431,8 @@ impl Writer {
 
     /// Whether nothing is under way except requests of the guest. Members may be absent.
     pub fn is_quiet(&self) -> bool {
-        let is_minor = |command: &Command| matches!(command.purpose, Purpose::Ping | Purpose::Digest(_));
+        let is_minor =
+            |command: &Command| matches!(command.purpose, Purpose::Ping | Purpose::Digest(_) | Purpose::Survey(_));
         self.phase == Phase::Serving
             && !self.change.is_under_way()
             && self.silent().is_empty()
@@ -436,7 +450,7 @@ impl Writer {
     pub fn describe(&self) -> impl std::fmt::Debug + '_ {
         (
             (&self.phase, &self.change, &self.roll_call, &self.store_watch, &self.membership, &self.correction),
-            (&self.unreached, &self.members, &self.commands, &self.guest, &self.room, &self.ranges),
+            (&self.unreached, &self.members, &self.commands, &self.guest, &self.room, &self.ranges, &self.surveys),
             (&self.intents, &self.unflushed, &self.reconcile, &self.resync, &self.comparisons, &self.scrub),
         )
     }

@@ -3,6 +3,10 @@
 //! Invariant: held ranges never overlap. So all copies apply overlapping writes in the same order.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
+
+use super::extents::Extents;
+use super::survey::Surveyor;
 
 #[derive(Debug, Default)]
 pub struct Ranges {
@@ -12,6 +16,23 @@ pub struct Ranges {
     wanted: Vec<(u64, u64)>,
     /// The same for resyncs. Their next pieces change with each answer, so they ask anew whenever they go on.
     wanted_by_resyncs: Vec<(u64, u64)>,
+    watches: BTreeMap<Surveyor, Watch>,
+}
+
+/// The part of a survey's window that has neither data nor been held since the survey began, in whole units.
+#[derive(Debug)]
+struct Watch {
+    untouched: Extents,
+    unit_bytes: u64,
+}
+
+impl Watch {
+    fn touch(&mut self, range: Range<u64>) {
+        if !range.is_empty() {
+            self.untouched
+                .remove(range.start / self.unit_bytes * self.unit_bytes, range.end.next_multiple_of(self.unit_bytes));
+        }
+    }
 }
 
 impl Ranges {
@@ -31,6 +52,36 @@ impl Ranges {
         if len > 0 {
             self.held.insert(offset, offset + len);
         }
+        if !self.watches.is_empty() {
+            self.watches.values_mut().for_each(|watch| watch.touch(offset..offset + len));
+            self.watches.retain(|_, watch| watch.untouched.count() <= WATCHED_RANGES_MAX);
+        }
+    }
+
+    /// Begins to note for a job which parts of `window` are held, now or later.
+    pub fn watch(&mut self, job: Surveyor, window: Range<u64>, unit_bytes: u64) {
+        let mut watch = Watch { untouched: Extents::default(), unit_bytes };
+        watch.untouched.add(window.start, window.end);
+        for (&start, &end) in &self.held {
+            watch.touch(start..end);
+        }
+        self.watches.insert(job, watch);
+    }
+
+    /// Takes a range out of the untouched part of a job's window.
+    pub fn touch_for(&mut self, job: Surveyor, range: Range<u64>) {
+        if let Some(watch) = self.watches.get_mut(&job) {
+            watch.touch(range);
+        }
+    }
+
+    /// The untouched part of a job's window. `None` after scattered writes have cut it into too many ranges.
+    pub fn untouched(&self, job: Surveyor) -> Option<&Extents> {
+        self.watches.get(&job).map(|watch| &watch.untouched)
+    }
+
+    pub fn unwatch(&mut self, job: Surveyor) {
+        self.watches.remove(&job);
     }
 
     /// Releases the range that begins at `offset`.
@@ -54,6 +105,11 @@ impl Ranges {
         self.wanted_by_resyncs.clear();
     }
 
+    /// Drops the reservations of all pieces in a range.
+    pub fn unwant_within(&mut self, range: Range<u64>) {
+        self.wanted.retain(|(start, _)| !range.contains(start));
+    }
+
     pub fn unwant(&mut self, offset: u64, len: u64) {
         self.wanted.retain(|&wanted| wanted != (offset, offset + len));
     }
@@ -63,6 +119,8 @@ fn overlaps(held: &BTreeMap<u64, u64>, start: u64, end: u64) -> bool {
     // Held ranges do not overlap, so only the last one that begins before `end` can overlap this one.
     held.range(..end).next_back().is_some_and(|(_, &stop)| stop > start)
 }
+
+const WATCHED_RANGES_MAX: usize = 1 << 17;
 
 #[cfg(test)]
 mod tests {

@@ -97,6 +97,7 @@ impl RateLimit {
         let Window { writes, total_us, .. } = self.window;
         self.window = Window { since: now, ..Window::default() };
         let rate = match total_us.checked_div(writes) {
+            None if self.best_us.is_none() => self.bounds.max,
             None => self.rate.saturating_mul(2),
             Some(mean_us) => {
                 // The best time rises slowly with what the guest writes.

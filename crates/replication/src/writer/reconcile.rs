@@ -15,13 +15,13 @@
 //! because an earlier flush already covers what the guest finds there.
 //!
 //! Each piece holds its range like a write of the guest, so that it can neither overwrite anything newer nor be
-//! overtaken. It covers its range in all layers (see `layers`).
+//! overtaken. It covers its range in all layers (see `layers`). Where no copy has data, no piece is needed (see `survey`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 use super::extents::Extents;
-use super::{Action, ChannelId, LayersToCopy, Loss, MemberSet, Payload, Purpose, TopLayer, Writer};
+use super::{Action, ChannelId, LayersToCopy, Loss, MemberSet, Payload, Purpose, Stretch, Surveyor, TopLayer, Writer};
 use crate::message::{Reply, Request, UNPROVEN};
 use crate::region::{RegionIndex, Regions};
 use model::{Layer, MemberIndex};
@@ -100,16 +100,15 @@ impl Reconcile {
         self.pieces.contains_key(&number)
     }
 
-    /// The offset of the next piece; those that the guest waits for come first.
-    fn next_offset(&mut self) -> Option<u64> {
+    /// The offset of the next piece that the guest waits for.
+    fn next_urgent(&mut self) -> Option<u64> {
         while let Some(&offset) = self.urgent.front() {
-            if self.unbegun.overlaps(offset, offset + 1) {
+            if self.unbegun.contains(offset) {
                 return Some(offset);
             }
             self.urgent.pop_front();
         }
-        let (offset, _) = self.unbegun.first(1)?;
-        Some(offset)
+        None
     }
 }
 
@@ -178,10 +177,25 @@ impl Writer {
             return;
         }
         while self.reconcile.pieces.len() < self.settings.copies_in_flight_max && self.can_reconcile() {
-            let Some(offset) = self.reconcile.next_offset() else { return };
+            let Some(offset) = self.reconcile.next_urgent().or_else(|| self.reconcile_holes()) else { return };
             if !self.reconcile_piece(offset) {
                 return;
             }
+        }
+    }
+
+    /// Reconciles the ranges before the next piece with data, and returns the offset of that piece. Returns `None` at the
+    /// end, and while a survey is awaited.
+    fn reconcile_holes(&mut self) -> Option<u64> {
+        loop {
+            let (offset, len) = self.reconcile.unbegun.first(u64::MAX)?;
+            let Stretch::Empty { end } = self.stretch_at(Surveyor::Reconcile, self.in_sync(), offset)? else {
+                return Some(offset);
+            };
+            let end = end.min(offset + len);
+            self.reconcile.unbegun.remove(offset, end);
+            self.ranges.unwant_within(offset..end);
+            self.note_reconciled(offset..end);
         }
     }
 
@@ -368,12 +382,19 @@ impl Writer {
             return self.reconcile.unbegun.add(piece.offset, end);
         }
         self.reconcile.checked.remove(&piece.offset);
-        self.reconcile.doubtful.remove(piece.offset, end);
-        for region in self.regions.touched(piece.offset, piece.len) {
+        self.note_reconciled(piece.offset..end);
+    }
+
+    fn note_reconciled(&mut self, range: Range<u64>) {
+        self.reconcile.doubtful.remove(range.start, range.end);
+        for region in self.regions.touched(range.start, range.end - range.start) {
             let (start, end) = self.regions.range(region);
             if !self.reconcile.doubtful.overlaps(start, end) {
                 self.reconcile.pending.remove(&region);
             }
+        }
+        if self.reconcile.pending.is_empty() {
+            self.end_survey(Surveyor::Reconcile);
         }
     }
 }

@@ -7,6 +7,8 @@
 //! **Intents.** A region with an intent on the member may hardly have been written. So its pieces are compared first,
 //! and sent only if they differ. It is left out if the writer knows that it was not written (see `idle_intents`).
 //!
+//! **Holes.** Nothing is read where neither the member nor its source has data (see `holes`).
+//!
 //! **Catching up.** When little is left, or when a round has left hardly less than the one before, the member catches
 //! up. From then on the guest's writes go to it too, and wait for it as for a copy in sync. It gets the rest, flushes,
 //! and joins. A member that cannot take the data fast enough never comes so far, and never slows the guest down.
@@ -25,6 +27,8 @@
 //! follows a snapshot that is taken or deleted: equal layers are merged alike, and a new one has only writes that it
 //! misses or gets.
 
+mod holes;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::extents::Extents;
@@ -33,7 +37,7 @@ use super::overwrites::Overwrites;
 use super::scrub::Prospect;
 use super::{
     Action, ChannelId, JoinState, LayersToCopy, Loss, MemberEntry, MemberSet, Payload, Purpose, RateLimit, ResyncRate,
-    Stage, Time, TopLayer, Writer,
+    Stage, Stretch, Surveyor, Time, TopLayer, Writer,
 };
 use crate::message::{Reply, Request, SETTLED_MAX, UNPROVEN};
 use crate::region::{RegionIndex, Regions, Row, Stamp};
@@ -58,6 +62,8 @@ struct Piece {
     /// The layer that is being copied, and those that follow; none without snapshots.
     layer: Option<Layer>,
     to_copy: LayersToCopy,
+    /// True if the piece has no data, and only clears its range in those layers.
+    hides: bool,
 }
 
 /// What a member has yet to be sent.
@@ -297,16 +303,28 @@ impl Writer {
         }
     }
 
-    /// Begins to copy a piece to a member; returns false if there is none, or it has to wait.
+    /// Begins to copy a piece to a member, or passes over a hole. Returns false if nothing is left, or the piece has to wait.
     fn send_piece(&mut self, member: MemberIndex) -> bool {
         let len_max = u64::from(self.settings.copy_chunk_bytes);
         let Some((offset, len)) = self.next_piece(member, len_max) else { return false };
         // Copies that failed to read the range are examined afterwards.
         let Some(source) = self.reader(self.unreadable_on(offset, len)) else { return false };
+        let holds = self.member(member).stage() == Some(Stage::CatchingUp);
+        let len = match self.stretch_at(Surveyor::Resync(member), [source, member].into_iter().collect(), offset) {
+            None => return false,
+            Some(Stretch::Empty { end }) => {
+                self.take_from_backlog(member, offset..end);
+                return true;
+            }
+            Some(Stretch::Cleared { end, layers }) if !holds => {
+                self.begin_hiding(member, offset..end, layers);
+                return true;
+            }
+            Some(Stretch::Data { end } | Stretch::Cleared { end, .. }) => len.min(end - offset),
+        };
         if !self.resync.rate.takes(self.now, len) {
             return false;
         }
-        let holds = self.member(member).stage() == Some(Stage::CatchingUp);
         if holds {
             if self.ranges.is_held(offset, len) {
                 self.resync.rate.gives_back(len);
@@ -329,7 +347,8 @@ impl Writer {
         }
         let number = self.next_piece_number();
         let to_copy = LayersToCopy::default();
-        let piece = Piece { target: Some(member), offset, len, holds, begun: self.now, layer: None, to_copy };
+        let piece =
+            Piece { target: Some(member), offset, len, holds, begun: self.now, layer: None, to_copy, hides: false };
         if !self.view.has_layers() && top == TopLayer::Differs {
             self.read_resync_piece(number, piece, source);
         } else {
@@ -370,6 +389,9 @@ impl Writer {
     /// the held range.
     fn resync_next_layer(&mut self, number: u64) {
         let Some(mut piece) = self.resync.pieces.remove(&number) else { return };
+        if piece.hides {
+            return self.hide_next_layer(number, piece);
+        }
         let source = self.reader(self.unreadable_on(piece.offset, piece.len));
         let (Some(layer), Some(source), Some(_)) = (self.next_layer(&mut piece.to_copy), source, piece.target) else {
             self.resync.pieces.insert(number, piece);
@@ -415,6 +437,8 @@ impl Writer {
                 // The round has ended.
                 let missed = std::mem::take(&mut backlog.missed);
                 backlog.suspect.clear();
+                // The guest may have discarded what the last survey has seen.
+                self.ranges.unwatch(Surveyor::Resync(member));
                 let is_read = backlog.unreadable_since.take().is_none();
                 let is_little = missed.bytes() <= len_max * LITTLE_PIECES;
                 let is_hardly_less = missed.bytes() > backlog.round_bytes / 2;
@@ -560,6 +584,9 @@ impl Writer {
 
     fn end_resync_piece(&mut self, number: u64) {
         if let Some(piece) = self.resync.pieces.remove(&number) {
+            if let Some(member) = piece.target {
+                self.ranges.touch_for(Surveyor::Resync(member), piece.offset..piece.offset + piece.len);
+            }
             if piece.holds {
                 self.ranges.release(piece.offset);
             }
@@ -585,6 +612,7 @@ impl Writer {
 
     /// Asks a member that has received everything to flush.
     pub(super) fn finish_resync(&mut self, member: MemberIndex) {
+        self.end_survey(Surveyor::Resync(member));
         self.member_mut(member).enter_stage(Stage::Finishing);
         self.issue(member, ChannelId::CONTROL, Purpose::Finish, Request::Flush, Payload::None);
     }

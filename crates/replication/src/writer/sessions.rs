@@ -240,6 +240,7 @@ impl Writer {
         let now = self.now;
         let may_be_in_sync = self.owed().contains(member);
         self.void_checks(member);
+        self.end_surveys_of(member);
         let entry = self.member_mut(member);
         if entry.is_down() {
             return;
@@ -267,6 +268,7 @@ impl Writer {
     fn disconnect(&mut self, member: MemberIndex) {
         let now = self.now;
         self.void_checks(member);
+        self.end_surveys_of(member);
         let entry = self.member_mut(member);
         if !entry.is_down() {
             entry.link_down(now);

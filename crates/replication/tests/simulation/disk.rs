@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;
 
-use model::{Checkpoint, FlushNumber, Layer, View};
+use model::{Checkpoint, ExtentKind, ExtentList, FlushNumber, Layer, View};
 use replication::message::UNPROVEN;
 use replication::region::{RegionIndex, Row};
 
@@ -153,6 +153,22 @@ impl Disk {
                 (start..start + count).all(is_readable).then(|| values.collect())
             }
         }
+    }
+
+    /// Where any layer stores something. A zeroing counts as data, because the checks tell one zeroing from another.
+    pub fn extents(&self, start: usize, count: usize) -> ExtentList {
+        let offset = |sector: usize| sector as u64 * SECTOR_BYTES;
+        let origin = self.accepted.as_ref().and_then(|view| view.origin.as_ref());
+        let keeps_dropped_origin = origin.is_some_and(|origin| origin.is_dropped);
+        let mut list = ExtentList { end: offset(start + count), extents: Vec::new() };
+        for sector in start..start + count {
+            if keeps_dropped_origin
+                || self.layers.values().any(|layer| layer.value(sector) != 0 || !layer.is_readable(sector, 1))
+            {
+                list.push(offset(sector)..offset(sector + 1), ExtentKind::Data);
+            }
+        }
+        list
     }
 
     /// The error number of a read that has failed.

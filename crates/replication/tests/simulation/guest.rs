@@ -20,6 +20,8 @@ pub struct Guest {
     mood_until: u64,
     /// Requests of an earlier writer are done again, before there are new ones.
     repeats: bool,
+    /// True if nearly all requests go to the first sectors, so that the holes behind them fill slowly.
+    is_thin: bool,
 }
 
 #[derive(Debug)]
@@ -36,7 +38,7 @@ pub struct Request {
 }
 
 impl Guest {
-    pub fn new(seed: u64) -> Self {
+    pub fn new(seed: u64, is_thin: bool) -> Self {
         let mut random = Random::new(seed);
         let pause_us = *random.pick(&[200, 2_000, 20_000]);
         let depth = random.between(1, 12) as usize;
@@ -50,6 +52,7 @@ impl Guest {
             only_reads: false,
             mood_until: 0,
             repeats: false,
+            is_thin,
         }
     }
 
@@ -86,6 +89,7 @@ impl Guest {
             self.mood_until = now + self.random.between(100_000, 6_000_000);
         }
         let count = self.random.between(1, 6) as usize;
+        let sectors = if self.is_thin && self.random.chance(97) { sectors / 3 } else { sectors };
         let start = self.random.below((sectors - count + 1) as u64) as usize;
         let kind = if self.only_reads { READ } else { self.random.below(100) };
         Some(match kind {

@@ -325,7 +325,7 @@ impl Fleet {
             node,
             state: State::Off,
             process: None,
-            guest: Some(Guest::new(self.random.next())),
+            guest: Some(Guest::new(self.random.next(), false)),
             last: None,
             was_migrated: source.is_some(),
             migrated: None,

@@ -69,6 +69,7 @@ pub fn scenario(seed: u64) -> Scenario {
         away,
         restless,
         changing,
+        thin: Random::new(seed ^ 0x7468_696e).chance(50),
         sectors: random.between(24, 64) as usize,
         region_sectors: *random.pick(&[4, 8, 16]),
         channels: random.between(1, 3) as u16,

@@ -12,7 +12,8 @@ use super::OpenCopy;
 use block_io::Errno;
 use block_io::file::BlockFile;
 use block_io::sums::OnUnproven;
-use model::Layer;
+use disk_format::layers::extents_of_file;
+use model::{ExtentList, Layer};
 
 impl OpenCopy {
     /// Changes what the copy makes of unproven blocks. A writer of release 0.8.0 or older cannot settle them.
@@ -21,6 +22,15 @@ impl OpenCopy {
             Some(served) => served.stack().set_on_unproven(on_unproven),
             None => self.engines.file().set_on_unproven(on_unproven),
         }
+    }
+
+    /// Where the copy stores something, for `Request::Extents`.
+    pub(super) fn extents(&self, range: Range<u64>) -> Result<ExtentList, i32> {
+        let listed = match self.stack.get() {
+            Some(served) => served.stack().extents(range),
+            None => extents_of_file(self.engines.file(), range),
+        };
+        listed.map_err(|error| Errno::from(error).0)
     }
 
     /// Reads a range of a layer with its unproven blocks.

@@ -2,7 +2,7 @@
 //!
 //! A [`RequestQueue`] moves the bytes. This adds what only replicas need: buffers for reads, the detection of reads
 //! that are all zeros, and digests. The driving thread computes a digest itself, which takes up to a millisecond. So a
-//! writer asks for digests on its control connection, on which no guest waits.
+//! writer asks for digests and extents on its control connection, on which no guest waits.
 
 use std::collections::VecDeque;
 use std::io;
@@ -36,7 +36,7 @@ pub struct Executor<T> {
     next: VecDeque<RunningRequest<T>>,
     /// Reads that wait for a buffer.
     starved: VecDeque<RunningRequest<T>>,
-    refused: Vec<Ended<T>>,
+    ended_at_once: Vec<Ended<T>>,
     completions: Vec<Completion<RunningRequest<T>>>,
 }
 
@@ -113,7 +113,7 @@ impl<T> Executor<T> {
             buffers: BufferPool::new(POOL_BYTES_MAX),
             next: VecDeque::new(),
             starved: VecDeque::new(),
-            refused: Vec::new(),
+            ended_at_once: Vec::new(),
             completions: Vec::new(),
         }
     }
@@ -133,19 +133,21 @@ impl<T> Executor<T> {
     ///
     /// A request that is out of range, or whose memory is too short, ends with `EINVAL` and touches nothing.
     pub fn apply(&mut self, tag: T, request: Request, payload: DiskMemory) {
-        let errno = if !self.is_valid(&request, &payload) {
-            libc::EINVAL
+        let result = if !self.is_valid(&request, &payload) {
+            Err(libc::EINVAL)
         } else if matches!(request, Request::Lose { .. }) && !self.queue.target().can_hold_losses() {
-            libc::EOPNOTSUPP
+            Err(libc::EOPNOTSUPP)
+        } else if let Request::Extents { offset, len } = request {
+            self.queue.target().extents(offset..offset + len).map(Applied::Extents)
         } else {
             return self.next.push_back(RunningRequest { tag, request, payload });
         };
-        self.refused.push(Ended { tag, result: Err(errno), buffer: payload.into_buffer() });
+        self.ended_at_once.push(Ended { tag, result, buffer: payload.into_buffer() });
     }
 
     /// Makes progress without waiting, and appends the completed requests to `ended`. Fails if the engine has failed.
     pub fn drive(&mut self, ended: &mut Vec<Ended<T>>) -> io::Result<()> {
-        ended.append(&mut self.refused);
+        ended.append(&mut self.ended_at_once);
         self.begin_next()?;
         let mut completions = std::mem::take(&mut self.completions);
         let driven = self.queue.drive(&mut completions);
@@ -159,7 +161,7 @@ impl<T> Executor<T> {
     /// `wakers` must be the same at every call, and at most [`WAKERS_MAX`](block_io::WAKERS_MAX). Fails if the engine
     /// has failed.
     pub fn wait(&mut self, wakers: &[BorrowedFd<'_>]) -> io::Result<()> {
-        if !self.refused.is_empty() {
+        if !self.ended_at_once.is_empty() {
             return Ok(());
         }
         // The caller may have given buffers back that reads wait for, and nothing else would end the sleep.
@@ -169,14 +171,14 @@ impl<T> Executor<T> {
 
     /// The number of requests that have not ended.
     pub fn in_flight(&self) -> usize {
-        self.queue.in_flight() + self.next.len() + self.starved.len() + self.refused.len()
+        self.queue.in_flight() + self.next.len() + self.starved.len() + self.ended_at_once.len()
     }
 
     /// Abandons a failed engine, and returns the tags of all requests and the buffers. Waits until the kernel no longer
     /// uses their memory.
     pub fn abort(self) -> (Vec<T>, BufferPool) {
         let begun = self.queue.abort().chain(self.next).chain(self.starved).map(|job| job.tag);
-        (begun.chain(self.refused.into_iter().map(|ended| ended.tag)).collect(), self.buffers)
+        (begun.chain(self.ended_at_once.into_iter().map(|ended| ended.tag)).collect(), self.buffers)
     }
 
     fn is_valid(&self, request: &Request, payload: &DiskMemory) -> bool {
@@ -191,7 +193,8 @@ impl<T> Executor<T> {
                 offset.is_multiple_of(BLOCK_BYTES) && u64::from(len) <= BLOCK_BYTES && room.is_none()
             }
             Request::Write { len, .. } => room.is_some_and(|room| len as usize <= room),
-            Request::Zero { .. } | Request::Flush => true,
+            Request::Zero { .. } | Request::Extents { .. } | Request::Flush => true,
+            Request::Hide { layer, .. } => layer != Layer::LOWEST,
             _ => false,
         };
         // Without snapshots, `data` is the lowest layer and the only one.
@@ -254,6 +257,7 @@ impl<T> Executor<T> {
                     (LayerAccess::Write, offset, len.into(), memory(len), durable)
                 }
                 Request::Lose { offset, len, .. } => (LayerAccess::Write, offset, len.into(), memory(len), false),
+                Request::Hide { offset, len, .. } => (LayerAccess::Hide, offset, len.into(), None, false),
                 Request::Zero { offset, len, durable, .. } => (LayerAccess::Remove, offset, len, None, durable),
                 Request::Read { offset, len, .. }
                 | Request::Digest { offset, len, .. }
@@ -383,6 +387,7 @@ fn layer_of(request: &Request) -> Option<Layer> {
         | Request::Lose { layer, .. }
         | Request::Recall { layer, .. } => layer,
         Request::Write { layer, .. } | Request::Zero { layer, .. } => layer,
+        Request::Hide { layer, .. } => Some(layer),
         _ => None,
     }
 }

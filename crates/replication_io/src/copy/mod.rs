@@ -329,8 +329,9 @@ impl OpenCopy {
             | Request::Save { offset, len, .. }
             | Request::Prove { offset, len, .. }
             | Request::Lose { offset, len, .. }
+            | Request::Hide { offset, len, .. }
             | Request::Recall { offset, len, .. } => self.has_range(offset, len.into()),
-            Request::Zero { offset, len, .. } => self.has_range(offset, len),
+            Request::Extents { offset, len } | Request::Zero { offset, len, .. } => self.has_range(offset, len),
             Request::Rows { first, count } => {
                 let end = first.0.checked_add(count);
                 (1..=ROWS_MAX).contains(&count) && end.is_some_and(|end| end <= self.regions.count())

@@ -31,6 +31,7 @@ use block_io::buffer::{BUFFER_BYTES_MAX, Buffer, BufferPool, buffer_bytes};
 use block_io::event_queue::EventQueue;
 use block_io::sums::OnUnproven;
 use model::ViewNumber;
+use model::{ExtentList, StoredExtent};
 use replication::message::{Hello, PAYLOAD_BYTES_MAX, Reply, Request, Welcome};
 use replication::open_limit::OpenLimit;
 use replication::replica::{ConnectionId, FlightId, Refusal};
@@ -429,6 +430,7 @@ impl RemoteWriter {
             | Request::Recall { len, .. }
             | Request::Prove { len, .. }
             | Request::Lose { len, .. } => (buffer_bytes(*len as usize), 0),
+            Request::Extents { .. } => (ExtentList::EXTENTS_MAX * size_of::<StoredExtent>(), 0),
             Request::Rows { count, .. } => (*count as usize * 8, 0),
             Request::Settle { regions, .. } => (regions.len() * 12, 0),
             _ => (0, 0),

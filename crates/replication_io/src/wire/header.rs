@@ -18,7 +18,7 @@ use super::released_orders::{
 };
 use super::snapshot::WITHHELD_BODY_BYTES_MAX;
 use super::view::VIEW_BYTES_MAX;
-use model::{Layer, ViewNumber};
+use model::{ExtentList, Layer, ViewNumber};
 use replication::message::{PAYLOAD_BYTES_MAX, ROWS_MAX, SETTLED_MAX};
 
 /// Bytes of a header.
@@ -226,6 +226,10 @@ pub enum FrameKind {
     Lose = 0x18,
     /// [`Query::ReadUnproven`](super::Query::ReadUnproven).
     SnapshotReadUnproven = 0x19,
+    /// [`Request::Extents`](replication::message::Request::Extents).
+    Extents = 0x1a,
+    /// [`Request::Hide`](replication::message::Request::Hide).
+    Hide = 0x1b,
     /// The opening is accepted.
     Welcome = 0x81,
     /// The opening is refused.
@@ -266,6 +270,8 @@ pub enum FrameKind {
     Cleared = 0x93,
     /// [`Reply::Unproven`](replication::message::Reply::Unproven).
     Unproven = 0x94,
+    /// [`Reply::Extents`](replication::message::Reply::Extents).
+    ExtentList = 0x95,
 }
 
 impl FrameKind {
@@ -277,11 +283,11 @@ impl FrameKind {
             Self::Welcome | Self::Report | Self::Description | Self::Examined => Role::Answer,
             Self::Obeyed | Self::Measured | Self::Refused => Role::Answer,
             Self::Accept | Self::Write | Self::Clear | Self::Zero | Self::Flush => Role::Request,
-            Self::Prove | Self::Lose => Role::Request,
+            Self::Prove | Self::Lose | Self::Extents | Self::Hide => Role::Request,
             Self::Read | Self::Digest | Self::Save | Self::Recall | Self::Rows | Self::Settle | Self::Ping => {
                 Role::Request
             }
-            Self::Done | Self::Data | Self::Zeros | Self::DigestOf | Self::RowList => Role::Reply,
+            Self::Done | Self::Data | Self::Zeros | Self::DigestOf | Self::RowList | Self::ExtentList => Role::Reply,
             Self::Cleared | Self::Failed | Self::Superseded | Self::Unproven => Role::Reply,
             Self::SnapshotRead | Self::SnapshotReadUnproven | Self::SnapshotSeek => Role::Query,
             Self::SnapshotData | Self::SnapshotZeros | Self::SnapshotFound | Self::SnapshotWithheld => Role::Finding,
@@ -315,7 +321,7 @@ impl FrameKind {
             }
             Self::Cleared => Rules { body: CLEARED_BODY_BYTES..=CLEARED_BODY_BYTES, ..plain },
             Self::Zero => Rules { flags: DURABLE | LAYER, offset: true, body: 8..=8, ..plain },
-            Self::Read | Self::Digest | Self::Save | Self::Recall | Self::Prove | Self::Lose => {
+            Self::Read | Self::Digest | Self::Save | Self::Recall | Self::Prove | Self::Lose | Self::Hide => {
                 Rules { flags: LAYER, offset: true, body: 4..=4, ..plain }
             }
             Self::Rows | Self::SnapshotRead | Self::SnapshotReadUnproven => {
@@ -334,6 +340,10 @@ impl FrameKind {
             Self::DigestOf => Rules { body: 32..=32, ..plain },
             Self::Unproven => Rules { body: 33..=33, ..plain },
             Self::RowList => Rules { body: 0..=ROWS_MAX * 8, body_unit: 8, ..plain },
+            Self::Extents => Rules { offset: true, body: 8..=8, ..plain },
+            Self::ExtentList => {
+                Rules { offset: true, body: 0..=ExtentList::EXTENTS_MAX as u32 * 24, body_unit: 24, ..plain }
+            }
             Self::Failed => Rules { body: 4..=4, ..plain },
             Self::Superseded => Rules { view: true, ..plain },
             Self::SnapshotSeek => Rules { offset: true, body: 1..=1, ..plain },
@@ -373,6 +383,8 @@ impl TryFrom<u8> for FrameKind {
             0x17 => Self::Prove,
             0x18 => Self::Lose,
             0x19 => Self::SnapshotReadUnproven,
+            0x1a => Self::Extents,
+            0x1b => Self::Hide,
             0x81 => Self::Welcome,
             0x82 => Self::Refused,
             0x83 => Self::Done,
@@ -393,6 +405,7 @@ impl TryFrom<u8> for FrameKind {
             0x92 => Self::SnapshotWithheld,
             0x93 => Self::Cleared,
             0x94 => Self::Unproven,
+            0x95 => Self::ExtentList,
             kind => return Err(WireError::UnknownKind { kind }),
         })
     }

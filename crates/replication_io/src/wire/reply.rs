@@ -3,6 +3,7 @@
 use super::body::Body;
 use super::header::{FrameHeader, FrameKind, Role};
 use super::{ClearedMap, WireError};
+use model::{ExtentKind, ExtentList, Layer, StoredExtent};
 use replication::message::Reply;
 use replication::region::{Row, Stamp};
 
@@ -39,6 +40,7 @@ impl ReplyFrame {
             FrameKind::RowList => {
                 Reply::Rows(body.arrays().iter().map(|bits| Row::from_bits(u64::from_le_bytes(*bits))).collect())
             }
+            FrameKind::ExtentList => Reply::Extents(decode_extents(header.offset, &mut body)?),
             FrameKind::Failed => Reply::Failed(check_error_number(body.u32()? as i32)?),
             FrameKind::Superseded => Reply::Superseded(header.view),
             // `expect` lets no other kind pass.
@@ -83,9 +85,48 @@ pub fn encode_reply(id: u64, reply: &Reply, payload_bytes: u32, out: &mut Vec<u8
             let body: Vec<u8> = rows.iter().flat_map(|row| row.to_bits().to_le_bytes()).collect();
             header(FrameKind::RowList).append(&body, out)
         }
+        Reply::Extents(list) => {
+            FrameHeader { offset: list.end, ..header(FrameKind::ExtentList) }.append(&encode_extents(list)?, out)
+        }
         Reply::Failed(error) => header(FrameKind::Failed).append(&check_error_number(*error)?.to_le_bytes(), out),
         Reply::Superseded(view) => FrameHeader { view: *view, ..header(FrameKind::Superseded) }.append(&[], out),
     }
+}
+
+fn decode_extents(end: u64, body: &mut Body<'_>) -> Result<ExtentList, WireError> {
+    let mut extents = Vec::new();
+    let (entries, _) = body.arrays::<8>().as_chunks::<3>();
+    for entry in entries {
+        let [start, stop, layer] = entry.map(u64::from_le_bytes);
+        let kind = if Layer(layer) == Layer::LOWEST { ExtentKind::Data } else { ExtentKind::Cleared(Layer(layer)) };
+        let extent = StoredExtent { range: start..stop, kind };
+        check_extent(&extent, end)?;
+        extents.push(extent);
+    }
+    Ok(ExtentList { end, extents })
+}
+
+fn encode_extents(list: &ExtentList) -> Result<Vec<u8>, WireError> {
+    let mut body = Vec::new();
+    for extent in &list.extents {
+        check_extent(extent, list.end)?;
+        let layer = match extent.kind {
+            ExtentKind::Data => Layer::LOWEST,
+            ExtentKind::Cleared(layer) => layer,
+        };
+        for number in [extent.range.start, extent.range.end, layer.0] {
+            body.extend_from_slice(&number.to_le_bytes());
+        }
+    }
+    Ok(body)
+}
+
+/// Fails if an extent is empty, or reaches beyond the `end` of its list.
+fn check_extent(extent: &StoredExtent, end: u64) -> Result<(), WireError> {
+    if extent.range.is_empty() || extent.range.end > end {
+        return Err(WireError::Field { kind: FrameKind::ExtentList, field: "extent" });
+    }
+    Ok(())
 }
 
 /// Fails if a number is not one of errno(3). People would read 0 as success.

@@ -4,7 +4,7 @@ use super::body::Body;
 use super::header::{FrameHeader, FrameKind, Role};
 use super::{ClearedMap, WireError, view};
 use model::{Checkpoint, Layer, View, ViewNumber};
-use replication::message::{PAYLOAD_BYTES_MAX, ROWS_MAX, Request};
+use replication::message::{HIDDEN_BYTES_MAX, PAYLOAD_BYTES_MAX, ROWS_MAX, Request};
 use replication::region::{RegionIndex, Stamp};
 
 /// A request with its view and id.
@@ -49,6 +49,11 @@ impl RequestFrame {
             FrameKind::Recall => Request::Recall { offset, len: body.u32()?, layer },
             FrameKind::Prove => Request::Prove { offset, len: body.u32()?, layer },
             FrameKind::Lose => Request::Lose { offset, len: body.u32()?, layer },
+            FrameKind::Extents => Request::Extents { offset, len: body.u64()? },
+            FrameKind::Hide => {
+                let layer = layer.ok_or(WireError::Field { kind, field: "layer" })?;
+                Request::Hide { offset, len: body.u32()?, layer }
+            }
             FrameKind::Rows => {
                 let count = body.u32()?;
                 let first = u32::try_from(offset);
@@ -108,6 +113,11 @@ pub fn encode_request(view: ViewNumber, id: u64, request: &Request, out: &mut Ve
         &Request::Save { offset, len, layer } => of_range(FrameKind::Save, offset, len, layer, out),
         &Request::Prove { offset, len, layer } => of_range(FrameKind::Prove, offset, len, layer, out),
         &Request::Lose { offset, len, layer } => of_range(FrameKind::Lose, offset, len, layer, out),
+        &Request::Hide { offset, len, layer } => of_range(FrameKind::Hide, offset, len, Some(layer), out),
+        &Request::Extents { offset, len } => {
+            check_range(FrameKind::Extents, request)?;
+            FrameHeader { offset, ..header(FrameKind::Extents) }.append(&len.to_le_bytes(), out)
+        }
         Request::Rows { first, count } => {
             check_range(FrameKind::Rows, request)?;
             FrameHeader { offset: first.0.into(), ..header(FrameKind::Rows) }.append(&count.to_le_bytes(), out)
@@ -158,7 +168,8 @@ fn check_range(kind: FrameKind, request: &Request) -> Result<(), WireError> {
         | Request::Prove { offset, len, .. }
         | Request::Lose { offset, len, .. }
         | Request::Recall { offset, len, .. } => (offset, len.into(), PAYLOAD_BYTES_MAX.into(), u64::MAX),
-        Request::Zero { offset, len, .. } => (offset, len, u64::MAX, u64::MAX),
+        Request::Hide { offset, len, .. } => (offset, len.into(), HIDDEN_BYTES_MAX.into(), u64::MAX),
+        Request::Extents { offset, len } | Request::Zero { offset, len, .. } => (offset, len, u64::MAX, u64::MAX),
         Request::Rows { first, count } => (first.0.into(), count.into(), ROWS_MAX.into(), u32::MAX.into()),
         _ => return Ok(()),
     };

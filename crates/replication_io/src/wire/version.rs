@@ -19,7 +19,7 @@ use super::WireError;
 /// | 7 | views have an origin, and reads say which sectors a clone lacks |
 /// | 8 | discarded sectors of a layer are sent as a map |
 /// | 9 | a replica may keep regions open, its digests may spare it a write, and it saves what a repair overwrites |
-/// | 10 | a replica tells unproven blocks from damaged ones, takes lost blocks, and tells its last flush |
+/// | 10 | a replica tells unproven blocks from damaged ones, takes lost blocks, and tells its last flush and its extents |
 ///
 /// Every change of the bytes or of what a peer may rely on makes a new version. The header of a frame, the first 12 bytes of
 /// an opening, and a whole refusal are the same in all versions. So two peers without a common
@@ -44,7 +44,7 @@ pub enum ProtocolVersion {
     V8 = 8,
     /// Adds `Save` and `Recall`. A writer asks for the rows in each session, and a replica drops its cache with a copy.
     V9 = 9,
-    /// Adds `Prove`, `Lose`, `Unproven` and `SnapshotReadUnproven`, and the last flush in `Welcome`.
+    /// Adds `Prove`, `Lose`, `Extents`, `Hide`, `ExtentList`, `Unproven` and `SnapshotReadUnproven`, and the last flush in `Welcome`.
     V10 = 10,
 }
 

@@ -181,7 +181,7 @@ impl ReplicatedVolume {
         };
         let id = WriterId { node: node.clone(), attachment: kind.attachment(Uuid::new_v4()) };
         let channels = queues + 1;
-        let pieces_max = settings.copies_in_flight_max * 4 + writer::CHECKS_MAX * 2;
+        let pieces_max = settings.copies_in_flight_max * 4 + settings.checks_max() * 2;
         let tick = Duration::from_micros(settings.ping_interval_us.min(settings.store_retry_us) / 8);
         let tick = tick.clamp(TICK_MIN, TICK_MAX);
         let began = shared::uptime();

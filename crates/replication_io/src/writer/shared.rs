@@ -275,11 +275,12 @@ impl Shared {
                 connections.iter().any(|(_, connection, _)| connection.newest_version() < ProtocolVersion::V9);
             state.writer.set_may_show_lost_bytes(member, is_earlier);
             state.writer.set_knows_sums(member, !is_earlier);
-            let takes_losses =
+            let is_current =
                 connections.iter().all(|(_, connection, _)| connection.newest_version() >= ProtocolVersion::V10);
-            state.writer.set_takes_losses(member, takes_losses);
+            state.writer.set_takes_losses(member, is_current);
+            state.writer.set_knows_extents(member, is_current);
             let node = state.node(member).clone();
-            if takes_losses {
+            if is_current {
                 state.unaware_of_loss.remove(&node);
             } else {
                 state.unaware_of_loss.insert(node);
@@ -319,6 +320,7 @@ impl Shared {
             state.joined = connections;
             state.writer.set_knows_sums(member, true);
             state.writer.set_takes_losses(member, true);
+            state.writer.set_knows_extents(member, true);
         });
     }
 

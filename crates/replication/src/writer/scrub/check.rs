@@ -2,7 +2,7 @@
 
 use super::majority::weigh;
 use super::unproven::{Evidence, UnprovenAnswer};
-use super::{CHECKS_MAX, CheckReason, Finding, HOPELESS_MAX, Hopeless, Outcome, Repair, Todo};
+use super::{CheckReason, Finding, HOPELESS_MAX, Hopeless, Outcome, Repair, Todo};
 use crate::message::{Digest, Reply, Request, UNPROVEN};
 use crate::writer::{Action, ChannelId, MemberSet, Payload, Purpose, Writer};
 use model::{Layer, LostRange, MemberIndex};
@@ -46,7 +46,7 @@ impl Writer {
     /// Asks all copies in sync for a digest; returns false if the range has to wait for the guest or a region to be
     /// reconciled.
     pub(super) fn begin_check(&mut self, todo: Todo) -> bool {
-        debug_assert!(self.scrub.checks.len() < CHECKS_MAX);
+        debug_assert!(self.scrub.checks.len() < self.settings.checks_max());
         let layer = self.view.layers().rfind(|&layer| layer <= todo.layer).unwrap_or(Layer::LOWEST);
         let todo = Todo { layer, ..todo };
         let Todo { offset, len, .. } = todo;
@@ -332,7 +332,7 @@ impl Writer {
         self.actions.push(Action::Found(finding));
     }
 
-    fn note_compared(&mut self, todo: &Todo, readable: MemberSet) {
+    pub(super) fn note_compared(&mut self, todo: &Todo, readable: MemberSet) {
         if let Some(pass) = &mut self.scrub.pass
             && todo.reason == CheckReason::Pass(pass.so_far.number)
             && todo.counts

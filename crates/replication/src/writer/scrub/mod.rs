@@ -3,7 +3,7 @@
 //! A **pass** goes over the volume a range at a time, and asks every copy in sync for the digest of what it stores
 //! there. Each check holds its range like a write of the guest. So no write is in flight in it, and copies in sync must
 //! have equal bytes. Where they differ, or where a copy cannot be read, the range is split down to single blocks. What
-//! is wrong with a block is a [`Finding`].
+//! is wrong with a block is a [`Finding`]. A pass reads nothing where no copy has data (see `survey`).
 //!
 //! A block is **repaired** by writing the bytes of a right copy to the wrong ones, and is then compared once more.
 //! Right is what more than half of the readable copies have, or the copy that the operator trusts. If neither exists
@@ -31,11 +31,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use super::extents::Extents;
-use super::{Action, MemberSet, Phase, RateLimit, ResyncRate, Time, Writer};
+use super::{Action, MemberSet, Phase, RateLimit, ResyncRate, Stretch, Surveyor, Time, Writer};
 use crate::message::UNPROVEN;
 use check::Check;
 pub(super) use majority::weigh;
-use model::{Layer, LostRanges, MemberIndex};
+use model::{Layer, LostRange, LostRanges, MemberIndex};
 pub use report::{Finding, Outcome, Repair, ScrubPass, ScrubPlan, ScrubRefusal};
 pub(super) use unproven::Absence;
 use unproven::Settling;
@@ -224,6 +224,7 @@ impl Writer {
             return;
         }
         self.scrub.pass = None;
+        self.end_survey(Surveyor::Scrub);
         self.unwant_check();
         self.scrub.todo.retain(|todo| todo.reason != CheckReason::Pass(number) || todo.repairing.is_some());
         self.void_checks_where(|check| check.todo.reason == CheckReason::Pass(number));
@@ -377,7 +378,7 @@ impl Writer {
         noted.map(|noted| noted.member).collect()
     }
 
-    /// Begins checks until [`CHECKS_MAX`] are under way, or the next one has to wait.
+    /// Begins checks until as many are under way as the settings allow, or the next one has to wait.
     pub(super) fn pump_checks(&mut self) {
         self.resume_settling();
         if self.scrub.pass.is_none() && self.scrub.todo.is_empty() {
@@ -391,7 +392,7 @@ impl Writer {
         if self.awaits_correcting_view() {
             self.unwant_check();
         }
-        while self.scrub.checks.len() < CHECKS_MAX {
+        while self.scrub.checks.len() < self.settings.checks_max() {
             let Some(todo) = self.next_todo() else { break };
             if self.must_wait_alone(todo) || !self.begin_check(todo) {
                 self.scrub.todo.push(todo);
@@ -427,16 +428,39 @@ impl Writer {
         if let Some(todo) = self.scrub.todo.pop() {
             return Some(todo);
         }
+        let offset = self.skip_to_data()?;
         let end = self.regions.size_bytes();
         let pass = self.scrub.pass.as_mut()?;
-        let offset = pass.next;
-        let len = u64::from(self.settings.copy_chunk_bytes).min(end - pass.next.min(end));
-        if len == 0 || !pass.rate.takes(self.now, len) {
+        let len = u64::from(self.settings.copy_chunk_bytes).min(end - offset);
+        if !pass.rate.takes(self.now, len) {
             return None;
         }
         pass.next += len;
         let reason = CheckReason::Pass(pass.so_far.number);
         Some(Todo::new(offset, len, reason))
+    }
+
+    /// Moves the pass to the next piece in which some copy has data. Returns `None` at the end, and while a survey is awaited.
+    fn skip_to_data(&mut self) -> Option<u64> {
+        let members = self.in_sync();
+        loop {
+            let offset = self.scrub.pass.as_ref()?.next;
+            if offset >= self.regions.size_bytes() {
+                return None;
+            }
+            let Stretch::Empty { end } = self.stretch_at(Surveyor::Scrub, members, offset)? else {
+                return Some(offset);
+            };
+            let len = end - offset;
+            let layers: Vec<Layer> = self.view.layers().collect();
+            for layer in layers {
+                self.note_readable(LostRange { layer, offset, len });
+            }
+            let pass = self.scrub.pass.as_mut()?;
+            pass.next = end;
+            let reason = CheckReason::Pass(pass.so_far.number);
+            self.note_compared(&Todo::new(offset, len, reason), members);
+        }
     }
 
     fn unwant_check(&mut self) {
@@ -460,14 +484,13 @@ impl Writer {
             return self.consider_change();
         }
         if let Some(pass) = self.scrub.pass.take() {
+            self.end_survey(Surveyor::Scrub);
             let end = self.regions.size_bytes();
             self.actions.push(Action::ScrubEnded(Box::new(ScrubPass { position: end, ..pass.so_far })));
         }
     }
 }
 
-/// How many ranges are checked at the same time.
-pub const CHECKS_MAX: usize = 4;
 /// How many unreadable ranges are noted at the same time.
 const UNREADABLE_MAX: usize = 32;
 /// How long before a range that could not be repaired is checked again.

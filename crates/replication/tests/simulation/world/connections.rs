@@ -150,9 +150,11 @@ impl World {
         {
             entry.is_up = true;
             let session = entry.number;
+            let is_thin = self.scenario.thin;
             let has_checksums = self.has_checksums();
             self.with_writer(number, |writer, now| {
                 writer.set_knows_sums(member, true);
+                writer.set_knows_extents(member, is_thin);
                 writer.set_takes_losses(member, has_checksums);
                 writer.connected(now, member, session, welcome);
             });

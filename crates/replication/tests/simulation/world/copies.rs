@@ -343,6 +343,15 @@ impl World {
                     () => Ok(Applied::Unproven { digest, is_recent: sectors.is_recent(start, count) }),
                 };
             }
+            Request::Extents { offset, len } => {
+                // A copy may stop looking anywhere.
+                let count = if self.random.chance(50) {
+                    len / SECTOR_BYTES
+                } else {
+                    self.random.between(1, len / SECTOR_BYTES)
+                };
+                result = Ok(Applied::Extents(disk.extents(sector(offset), count as usize)));
+            }
             Request::Recall { offset, layer, .. } => {
                 let sectors = &disk.layers[&layer.unwrap_or(Layer::LOWEST)];
                 let has_kept_sum = has_checksums && sectors.is_damaged(sector(offset), 1);

@@ -56,6 +56,8 @@ pub struct Scenario {
     pub away: bool,
     /// Whether most faults are restarts of all copies, but not of the writer.
     pub restless: bool,
+    /// Whether the guest leaves much of the disk empty, and the replicas tell their extents.
+    pub thin: bool,
     /// Whether members are added and removed.
     pub changing: bool,
     pub sectors: usize,

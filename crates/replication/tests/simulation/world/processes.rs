@@ -111,7 +111,7 @@ impl World {
                 last.into_iter().for_each(|last| writer.continue_guest(last));
                 (guest, Some(machine))
             }
-            None => (Guest::new(self.random.next()), None),
+            None => (Guest::new(self.random.next(), self.scenario.thin), None),
         };
         self.processes.insert(
             number,

@@ -8,7 +8,7 @@ use crate::wire::{
     Answer, InventoryPage, ListedCopy, Opening, Order, OrderFrame, ProtocolVersion, Query, ReplyFrame, Report,
     RequestFrame,
 };
-use model::{Checkpoint, Layer, NodeName, Snapshot, ViewNumber};
+use model::{Checkpoint, ExtentKind, ExtentList, Layer, NodeName, Snapshot, ViewNumber};
 use replication::message::{Reply, Request};
 
 /// A frame's name, the frame, and its bytes in hexadecimal.
@@ -22,6 +22,8 @@ pub(super) fn pinned() -> Vec<Pinned> {
     let snapshot_json = r#"{"layer":3,"name":"monday","taken_s":7,"size_bytes":512,"sealed":9}"#;
     let copy = ListedCopy { volume: VOLUME, bytes: 2, made_s: 3, is_in_use: true, ..ListedCopy::default() };
     let copy_json = format!(r#"{{"volume":"{VOLUME}","bytes":2,"made_s":3,"used":true,"damaged":false}}"#);
+    let mut extents = ExtentList::all_data(4096..8192);
+    extents.push(0..512, ExtentKind::Cleared(Layer(3)));
     let of_block = |name, kind: &str, request| {
         let frame = RequestFrame { view: ViewNumber(5), id: 9, request, cleared: Default::default() };
         let rest = "04 0000 04000000 0500000000000000 0900000000000000 0010000000000000 0300000000000000 00020000";
@@ -42,6 +44,24 @@ pub(super) fn pinned() -> Vec<Pinned> {
                 0,
             ),
             format!("94 00 0000 21000000 0000000000000000 0900000000000000 0000000000000000 {} 01", "55".repeat(32)),
+        ),
+        of_block("hide", "1b", Request::Hide { offset: 4096, len: 512, layer: Layer(3) }),
+        (
+            "extents",
+            Frame::Request(RequestFrame {
+                view: ViewNumber(5),
+                id: 9,
+                request: Request::Extents { offset: 4096, len: 1 << 40 },
+                cleared: None,
+            }),
+            "1a 00 0000 08000000 0500000000000000 0900000000000000 0010000000000000 0000000000010000".to_owned(),
+        ),
+        (
+            "extent-list",
+            Frame::Reply(ReplyFrame { id: 9, reply: Reply::Extents(extents), cleared: None }, 0),
+            "95 00 0000 30000000 0000000000000000 0900000000000000 0020000000000000 \
+             0010000000000000 0020000000000000 0000000000000000 0000000000000000 0002000000000000 0300000000000000"
+                .to_owned(),
         ),
         of_block("save", "15", Request::Save { offset: 4096, len: 512, layer: Some(Layer(3)) }),
         of_block("recall", "16", Request::Recall { offset: 4096, len: 512, layer: Some(Layer(3)) }),
