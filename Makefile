@@ -43,7 +43,7 @@ PACKAGE_OF_CRATE = $(if $(filter sealblk%,$(CRATE)),,sealblk-)$(subst _,-,$(notd
 .PHONY: build dist package cargo-deb image chart demo container packages packages-to-compile-tests root-on-debian
 .PHONY: unit check test test-host test-upgrade test-cluster test-system test-stories stories-and-lint gate
 .PHONY: test-long test-cipher test-variants test-shipped test-only test-all test-aarch64 simulate simulate-backups mutations chaos fuzz
-.PHONY: fmt lint lint-demo doc site reference audit bench bench-replication bench-sums bench-recovery bench-volumes bench-rebuild bench-rekey bench-backup
+.PHONY: fmt lint lint-demo doc site reference audit bench bench-replication bench-jobs bench-sums bench-recovery bench-volumes bench-rebuild bench-rekey bench-backup
 .NOTPARALLEL:
 
 build: packages
@@ -219,6 +219,10 @@ bench: packages-bench
 # CEPH=1 runs Ceph beside them.
 bench-replication: packages-bench $(if $(filter 1,$(CEPH)),packages-bench-ceph)
 	cargo bench --bench replication
+
+# Jobs over a whole disk: beside `dd`, in a large thin disk, and over a slow link. Needs root, and fails where an aim is missed.
+bench-jobs: packages-bench
+	cargo bench --bench jobs
 
 # What sums and scrubs cost. Its disk with cold sums needs 65 GiB: COLD_GIB=8 takes less.
 bench-sums: packages-bench

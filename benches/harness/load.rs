@@ -166,6 +166,16 @@ pub fn scatter(socket: &Path, size: u64, percent: u64) -> Outcome<()> {
     drive(&mut front_end.queues[0], &front_end.buffers[0], &workload, Flushing::Never, |_| offsets.next(), |_| {})
 }
 
+/// Writes `count` blocks of 4 KiB at random, and returns the guest, which is still connected and has not flushed.
+pub fn write_blocks(socket: &Path, size: u64, count: usize) -> Outcome<FrontEnd> {
+    let workload = Workload { bytes: 4096, depth: 32, ..FILL };
+    let mut front_end = FrontEnd::connect(socket, &workload)?;
+    let mut random = Random::new(1);
+    let mut offsets = (0..count).map(|_| random.next() % (size / 4096) * 4096);
+    drive(&mut front_end.queues[0], &front_end.buffers[0], &workload, Flushing::Never, |_| offsets.next(), |_| {})?;
+    Ok(front_end)
+}
+
 const FILL: Workload =
     Workload { id: "fill", name: "fill", write: true, random: false, bytes: 1 << 20, depth: 8, queues: 1 };
 

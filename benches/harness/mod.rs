@@ -9,6 +9,7 @@ pub mod disks;
 pub mod drive;
 pub mod fio;
 pub mod front_end;
+pub mod link;
 pub mod listening;
 pub mod load;
 pub mod machine;

@@ -1,10 +1,12 @@
-//! Three nodes on the loopback interface, volumes with a copy on each, and a fourth node without copies.
+//! Three nodes on the loopback interface, volumes with a copy on each, and two more nodes without copies.
 
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
+use super::link::Link;
 use super::scratch::{Program, finish};
 use super::sealblk::{PACKAGE, Sealblk};
 use super::{Outcome, listening};
@@ -16,21 +18,30 @@ pub struct Nodes {
     /// Where each node's replica listens.
     addresses: Vec<String>,
     pub replicas: Vec<Program>,
+    /// The links through which the nodes are reached, if any.
+    links: Vec<Link>,
 }
 
 impl Nodes {
     /// Makes the certificates in `folder`, and starts the replicas.
     pub fn start(sealblk: &Sealblk, folder: &Path) -> Outcome<Nodes> {
-        let mut bootstrap = sealblk.command(&["tls", "bootstrap", "--node", WITHOUT_COPY]);
+        let mut bootstrap = sealblk.command(&["tls", "bootstrap"]);
         bootstrap.args(NAMES.map(|name| format!("--node={name}"))).arg(folder.join("tls"));
         finish(&mut bootstrap, PACKAGE)?;
         fs::create_dir(folder.join("views"))?;
-        fs::create_dir(folder.join(WITHOUT_COPY))?;
-        let mut nodes =
-            Nodes { sealblk: sealblk.clone(), folder: folder.to_owned(), addresses: Vec::new(), replicas: Vec::new() };
+
+        let mut nodes = Nodes {
+            sealblk: sealblk.clone(),
+            folder: folder.to_owned(),
+            addresses: Vec::new(),
+            replicas: Vec::new(),
+            links: Vec::new(),
+        };
         for name in NAMES {
             fs::create_dir(folder.join(name))?;
             nodes.addresses.push(format!("127.0.0.1:{}", free_port()?));
+        }
+        for _ in 0..COPIES {
             nodes.start_next_replica()?;
         }
         Ok(nodes)
@@ -58,10 +69,24 @@ impl Nodes {
     /// Creates a volume with further `options` of `volume create`, and returns the folder of its copy on the first node.
     pub fn create(&self, size: u64, key: &str, options: &[&str]) -> Outcome<PathBuf> {
         let mut create = self.command(&["volume", "create", "--size", &size.to_string(), "--key", key]);
-        for (name, address) in NAMES.iter().zip(&self.addresses) {
-            create.arg(format!("--member={name}={address}"));
-        }
-        self.make_volume(create.args(options))
+        self.make_volume(create.args(self.member_options()).args(options))
+    }
+
+    /// The options that put the copies of a new volume on the first three nodes.
+    pub fn member_options(&self) -> Vec<String> {
+        (0..COPIES).map(|index| format!("--member={}", self.member(index))).collect()
+    }
+
+    /// The name and the address of a node, as commands take them.
+    pub fn member(&self, index: usize) -> String {
+        let address = self.links.get(index).map_or(&self.addresses[index], |link| &link.address);
+        format!("{}={address}", NAMES[index])
+    }
+
+    /// Lets the volumes that are created from now on reach their copies with this round trip.
+    pub fn set_round_trip(&mut self, round_trip: Duration) -> Outcome<()> {
+        self.links = self.addresses.iter().map(|address| Link::to(address, round_trip)).collect::<Outcome<_>>()?;
+        Ok(())
     }
 
     /// Clones a snapshot, and returns the folder of the clone's copy on the first node.
@@ -91,7 +116,8 @@ impl Nodes {
         listening::start("serve", serve, socket, &self.folder, PACKAGE)
     }
 
-    fn make_volume(&self, command: &mut Command) -> Outcome<PathBuf> {
+    /// Runs a command that makes a volume, and returns the folder of its copy on the first node.
+    pub fn make_volume(&self, command: &mut Command) -> Outcome<PathBuf> {
         let before = self.copies()?;
         finish(command, PACKAGE)?;
         Ok(self.copies()?.into_iter().find(|copy| !before.contains(copy)).ok_or("no copy was made")?)
@@ -103,7 +129,8 @@ impl Nodes {
         Ok(folders.filter(|path| path.join("volume.json").exists()).collect())
     }
 
-    fn command(&self, arguments: &[&str]) -> Command {
+    /// A command on the first node.
+    pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = self.command_on(NAMES[0], arguments);
         command.arg(self.view_option());
         command
@@ -130,7 +157,7 @@ pub fn free_port() -> Outcome<u16> {
 
 /// How many copies each volume has.
 pub const COPIES: usize = 3;
-const NAMES: [&str; COPIES] = ["node-0", "node-1", "node-2"];
-const WITHOUT_COPY: &str = "node-3";
+pub const NAMES: [&str; 5] = ["node-0", "node-1", "node-2", "node-3", "node-4"];
+const WITHOUT_COPY: &str = NAMES[COPIES];
 /// The socket of a replica, in its root.
 const CONTROL_SOCKET: &str = ".control";

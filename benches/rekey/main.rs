@@ -15,6 +15,7 @@ mod harness;
 
 use std::path::Path;
 use std::process::ExitCode;
+use std::time::Instant;
 
 use support::gentle_load::GentleLoad;
 use support::host::{Host, PACKAGES, copy_package_to};
@@ -69,7 +70,29 @@ fn run() -> Outcome<bool> {
             guest.finish();
         }
     }
-    Ok(is_reached)
+    Ok(compare_sizes(&host, rounds) && is_reached)
+}
+
+/// Times the change of key for the same data in a small and a large disk. Returns whether the size hardly matters.
+fn compare_sizes(host: &Host, rounds: usize) -> bool {
+    println!("\n256 MiB of data: the time in a disk of 1 TiB, as a multiple of that in one of 10 GiB");
+    let mut is_reached = true;
+    for Disk { name, label, options } in DISKS {
+        let [small, large] = [10, 1024].map(|gib| {
+            host.run(&format!("sealblk disk add {name}-{gib} --size {gib}G {options}"));
+            host.run(&format!("head --bytes 256M /dev/urandom | sealblk disk import {name}-{gib} - --raw"));
+            format!("sealblk disk rekey {name}-{gib} --yes")
+        });
+        let seconds = |command: &str| {
+            let began = Instant::now();
+            host.run(command);
+            began.elapsed().as_secs_f64()
+        };
+        let ratio = Spread::of((0..rounds).map(|_| seconds(&large) / seconds(&small)));
+        println!("{label:32} {ratio:.2}");
+        is_reached &= ratio.median <= 2.0;
+    }
+    is_reached
 }
 
 /// Boots a host with the package and three replicas.

@@ -1,13 +1,10 @@
 //! Untrusted text on the command line, and in answers that a terminal shows.
 
-use std::time::{Duration, Instant};
-
 use clap::Parser;
 
 use super::cluster::controller::parse_life;
 use super::member_arg::MemberArg;
 use super::output::printable;
-use super::volume::sync_progress::Pace;
 use super::volume::{image, scrub, status};
 use super::{Cli, duration, size, tls, usage};
 use device::Serial;
@@ -63,15 +60,12 @@ fn is_command(text: &str) -> bool {
     }
 }
 
-/// Shows each line of `bytes` as an answer of the process that serves a volume, one a second. Asserts that no control
+/// Shows each line of `bytes` as an answer of the process that serves a volume. Asserts that no control
 /// character reaches the terminal.
 pub fn show(bytes: &[u8]) -> bool {
-    let mut pace = Pace::default();
-    let begin = Instant::now();
     let mut shown = false;
-    for (second, line) in (0u32..).zip(bytes.split(|&byte| byte == b'\n')).take(LINES_MAX) {
-        let now = begin + Duration::from_secs(second.into());
-        let text = status::shown(line, &mut pace, now).or_else(|| scrub::shown(line)).map(|text| printable(&text));
+    for line in bytes.split(|&byte| byte == b'\n').take(LINES_MAX) {
+        let text = status::shown(line).or_else(|| scrub::shown(line)).map(|text| printable(&text));
         assert!(text.as_ref().is_none_or(|text| text.chars().all(|c| c == '\n' || !c.is_control())), "{text:?}");
         shown |= text.is_some();
     }

@@ -4,42 +4,59 @@ use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-use super::{duration, size};
+use super::{duration, one_line, size};
+use block_io::pass::{JobKind, JobMeter, JobStatus, Progress, Watcher};
 
 /// Whether standard error can show bars. A terminal cannot if TERM is not set, or `dumb`.
 pub fn has_bars() -> bool {
     !ProgressDrawTarget::stderr().is_hidden()
 }
 
-/// Shows how many bytes of a long task are done. The bar disappears when the meter is dropped.
+/// Shows the line of a job, as `disk status` has it. The bar disappears when the meter is dropped.
 pub struct Meter {
-    /// The first word of each line, such as `exported`.
-    verb: &'static str,
+    job: JobMeter,
+    /// The node whose copy a resync writes.
+    node: Option<String>,
     bar: ProgressBar,
     lines: LineTimer,
 }
 
-impl Meter {
-    pub fn new(verb: &'static str) -> Meter {
-        let bar = ProgressBar::no_length().with_style(style("{bytes} {binary_bytes_per_sec}"));
-        Meter { verb, bar, lines: LineTimer::start() }
+impl Default for Meter {
+    fn default() -> Meter {
+        let bar = ProgressBar::no_length().with_style(style(""));
+        Meter { job: JobMeter::default(), node: None, bar, lines: LineTimer::start() }
     }
+}
 
-    /// Updates the progress. `total_bytes` is `None` if the end is not known, as for a pipe.
-    pub fn show(&mut self, done_bytes: u64, total_bytes: Option<u64>) {
-        if self.bar.is_hidden() {
-            if let Some(elapsed) = self.lines.due(Instant::now()) {
-                log::info!("{} {}", self.verb, summary(done_bytes, total_bytes, elapsed));
-            }
+impl Watcher for Meter {
+    fn advanced(&mut self, progress: Progress) {
+        let now = Instant::now();
+        self.job.note(progress, now);
+        if self.bar.is_hidden() && !self.lines.is_due(now) {
             return;
         }
-        if let Some(total_bytes) = total_bytes
-            && self.bar.length() != Some(total_bytes)
-        {
-            self.bar.set_style(style("{wide_bar} {percent}% {bytes}/{total_bytes} {binary_bytes_per_sec} {eta}"));
-            self.bar.set_length(total_bytes);
+        let Some(status) = self.job.status(now) else { return };
+        let node = self.node.clone().filter(|_| progress.job == JobKind::Resync);
+        let status = JobStatus { node, ..status };
+        if self.bar.is_hidden() {
+            log::info!("{}", job_line(&status));
+        } else {
+            draw(&self.bar, &status);
         }
-        self.bar.set_position(done_bytes);
+    }
+
+    fn trouble(&mut self, reason: &str) {
+        self.job.note_error(reason);
+        self.beside(|| log::warn!("{reason}"));
+    }
+}
+
+impl Meter {
+    /// A meter for the resync of the copy on a node.
+    pub fn of_copy(node: &str) -> Meter {
+        let mut meter = Meter::default();
+        meter.node = Some(node.to_owned());
+        meter
     }
 
     /// Hides the bar while `say` writes lines to the terminal.
@@ -55,39 +72,53 @@ impl Drop for Meter {
 }
 
 /// Decides when to log a line of progress: never for a short command, and once a minute for a long one.
-pub struct LineTimer {
-    begun: Instant,
+struct LineTimer {
     next: Instant,
 }
 
 impl LineTimer {
-    pub fn start() -> LineTimer {
-        let begun = Instant::now();
-        LineTimer { begun, next: begun + FIRST_LINE }
+    fn start() -> LineTimer {
+        LineTimer { next: Instant::now() + FIRST_LINE }
     }
 
-    /// The time since the start, if a line is due now.
-    pub fn due(&mut self, now: Instant) -> Option<Duration> {
+    fn is_due(&mut self, now: Instant) -> bool {
         if now < self.next {
-            return None;
+            return false;
         }
         self.next = now + LINE_INTERVAL;
-        Some(now - self.begun)
+        true
     }
 }
 
-/// Formats a line of progress, such as `600 MiB of 2 GiB (29 %), 60 MiB/s, 24 s left`.
-fn summary(done_bytes: u64, total_bytes: Option<u64>, elapsed: Duration) -> String {
-    let rate = done_bytes / elapsed.as_secs().max(1);
-    let done = size::rounded(done_bytes);
-    let speed = size::rounded(rate);
-    let Some(total_bytes @ 1..) = total_bytes else { return format!("{done}, {speed}/s") };
-    let percent = size::percent(done_bytes, total_bytes);
-    let mut text = format!("{done} of {} ({percent} %), {speed}/s", size::rounded(total_bytes));
-    if let Some(seconds) = total_bytes.saturating_sub(done_bytes).checked_div(rate) {
+/// Shows a job in a bar.
+pub fn draw(bar: &ProgressBar, status: &JobStatus) {
+    bar.set_style(style("{bar:10} {wide_msg}"));
+    bar.set_length(status.progress.total_bytes.unwrap_or(u64::MAX));
+    bar.set_position(status.progress.done_bytes);
+    bar.set_message(job_line(status));
+}
+
+/// Describes a job, such as `export: 600 MiB of 2 GiB (29 %), 60 MiB/s, 24 s left`.
+pub fn job_line(status: &JobStatus) -> String {
+    let Progress { job, done_bytes, total_bytes } = status.progress;
+    let mut text = job.to_string();
+    if let Some(node) = &status.node {
+        text += &format!(" of {node}");
+    }
+    text += &format!(": {}", size::rounded(done_bytes));
+    if let Some(total_bytes @ 1..) = total_bytes {
+        text += &format!(" of {} ({} %)", size::rounded(total_bytes), size::percent(done_bytes, total_bytes));
+    }
+    if let Some(rate) = status.bytes_per_second {
+        text += &format!(", {}/s", size::rounded(rate));
+    }
+    if let Some(seconds) = status.seconds_left {
         text += &format!(", {} left", duration::rounded(seconds));
     }
-    text
+    if let Some(error) = &status.last_error {
+        text += &format!("; last error: {error}");
+    }
+    one_line(&text)
 }
 
 /// The style of a bar, from a template of the crate `indicatif`.
@@ -105,17 +136,24 @@ mod tests {
     #[test]
     fn progress_lines_begin_after_ten_seconds_and_come_once_a_minute() {
         let mut lines = LineTimer::start();
-        let begun = lines.begun;
-        let due = (0..140).filter(|&second| lines.due(begun + Duration::from_secs(second)).is_some());
+        let begun = lines.next - FIRST_LINE;
+        let due = (0..140).filter(|&second| lines.is_due(begun + Duration::from_secs(second)));
         assert_eq!(due.collect::<Vec<_>>(), [10, 70, 130]);
     }
 
     #[test]
     fn progress_line_has_only_what_is_known() {
-        let line = |done, total| summary(done, total, Duration::from_secs(10));
-        assert_eq!(line(600 << 20, Some(2 << 30)), "600 MiB of 2 GiB (29 %), 60 MiB/s, 24 s left");
-        assert_eq!(line(600 << 20, None), "600 MiB, 60 MiB/s");
-        assert_eq!(line(0, Some(1 << 30)), "0 bytes of 1 GiB (0 %), 0 bytes/s");
-        assert_eq!(line(0, Some(0)), "0 bytes, 0 bytes/s");
+        let line = |done_bytes, total_bytes| {
+            let begun = Instant::now();
+            let now = begun + Duration::from_secs(10);
+            let mut meter = JobMeter::default();
+            meter.note(Progress { job: JobKind::Import, done_bytes: 0, total_bytes }, begun);
+            meter.note(Progress { job: JobKind::Import, done_bytes, total_bytes }, now);
+            job_line(&meter.status(now).unwrap())
+        };
+        assert_eq!(line(600 << 20, Some(2 << 30)), "import: 600 MiB of 2 GiB (29 %), 60 MiB/s, 24 s left");
+        assert_eq!(line(600 << 20, None), "import: 600 MiB, 60 MiB/s");
+        assert_eq!(line(0, Some(1 << 30)), "import: 0 bytes of 1 GiB (0 %), 0 bytes/s");
+        assert_eq!(line(0, Some(0)), "import: 0 bytes, 0 bytes/s");
     }
 }

@@ -197,7 +197,7 @@ mod tests {
         let disks = devices.map(|device| Disk {
             name: DiskName::of(&device),
             is_expected: true,
-            answer: Answer::Status(VolumeStatus { device, copies: None, integrity: None }),
+            answer: Answer::Status(VolumeStatus { device, jobs: Vec::new(), copies: None, integrity: None }),
         });
         let text = text(Host { disks: disks.into(), ..Host::default() }).unwrap();
         let capacities = text.lines().filter(|line| line.starts_with("sealblk_volume_capacity_bytes{"));

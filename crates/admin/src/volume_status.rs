@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::integrity::Integrity;
+use block_io::pass::JobStatus;
 use block_io::statistics::DeviceStatus;
 use model::{DiskName, FailureMode, MemberState, Placement, Spread, View, Zone};
 use replication::region::Regions;
@@ -21,6 +22,9 @@ pub struct VolumeStatus {
     /// The damage of the disk. `None` from a process of 0.7.0, and for a snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub integrity: Option<Integrity>,
+    /// The jobs that run in the process.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub jobs: Vec<JobStatus>,
 }
 
 /// The state of a replicated volume.
@@ -245,7 +249,8 @@ mod tests {
         let text = r#"{"volume":"v","view":3,"writer":"node-b","failure_mode":"soft","in_sync":1,"writable":true,
             "unreconciled_regions":0,"region_bytes":0,"spread":null,"members":[]}"#;
         for copies in [None, Some(serde_json::from_str::<ReplicationStatus>(text).unwrap())] {
-            let status = VolumeStatus { device: device(), copies, integrity: Some(Integrity::default()) };
+            let status =
+                VolumeStatus { device: device(), jobs: Vec::new(), copies, integrity: Some(Integrity::default()) };
             let text = serde_json::to_string(&status).unwrap();
             assert_eq!(serde_json::from_str::<VolumeStatus>(&text).unwrap(), status, "{text}");
             assert_eq!(text.contains("in_sync"), status.copies.is_some());

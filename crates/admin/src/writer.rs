@@ -24,6 +24,7 @@ use super::server::{AdminListener, Client};
 use super::snapshots::{Cause, Edited, SnapshotEdit, SnapshotFailure, Snapshots};
 use super::socket::SocketPlace;
 use super::volume_status::{ReplicationStatus, VolumeStatus};
+use block_io::pass::JobStatus;
 use block_io::statistics::{DeviceStatus, PvcRef};
 use block_io::throttle::IoLimits;
 use model::{Incarnation, NewMember, NodeName};
@@ -68,6 +69,9 @@ pub trait Process: Snapshots + Send + Sync {
     /// Tells which claim this process holds, and whether a guest uses the volume.
     fn presence(&self) -> WriterPresence;
 
+    /// The jobs that run in this process, without those of a [`Writer`].
+    fn jobs(&self) -> Vec<JobStatus>;
+
     /// Grows the volume, and waits until the guest can use the new size. After an error the size may be the old or the
     /// new one.
     fn resize(&self, size_bytes: u64) -> Result<(), Failure>;
@@ -88,6 +92,9 @@ pub trait Writer: Send + Sync {
 
     /// The damage of the copies.
     fn integrity(&self) -> Integrity;
+
+    /// The resyncs, the comparison and the scrub that are running.
+    fn jobs(&self) -> Vec<JobStatus>;
 
     /// Returns false once this node's copy has been removed from the volume.
     fn has_local_copy(&self) -> bool;
@@ -328,7 +335,9 @@ fn answer_as_writer(client: &Client, request: AdminRequest, state: &State) -> io
         return on_standby(client, &request, state);
     };
     match request {
-        AdminRequest::Status => send_status(client, state, Some(writer.status()), Some(writer.integrity())),
+        AdminRequest::Status => {
+            send_status(client, state, Some(writer.status()), Some(writer.integrity()), writer.jobs())
+        }
         AdminRequest::AddMember(new) => client.send(&ChangeResult::from(writer.add_member(&new))),
         AdminRequest::RemoveMember { node } => client.send(&ChangeResult::from(writer.remove_member(&node))),
         AdminRequest::Repair(repair) => client.send(&ChangeResult::from(writer.repair(&repair))),
@@ -366,12 +375,14 @@ fn send_status(
     state: &State,
     copies: Option<ReplicationStatus>,
     integrity: Option<Integrity>,
+    mut jobs: Vec<JobStatus>,
 ) -> io::Result<()> {
     let Some(mut device) = state.process.device() else { return client.refuse("this process is stopping") };
     if let Some(ReplicationStatus { name: Some(name), .. }) = &copies {
         device.name = name.to_string();
     }
-    client.send(&VolumeStatus { device, copies, integrity })
+    jobs.extend(state.process.jobs());
+    client.send(&VolumeStatus { device, copies, integrity, jobs })
 }
 
 /// Answers a request for the writer in a process that is none: another process holds the claim, or the volume has no
@@ -379,7 +390,9 @@ fn send_status(
 fn on_standby(client: &Client, request: &AdminRequest, state: &State) -> io::Result<()> {
     let status = state.process.status();
     let reason = match (status, request) {
-        (Ok(copies), AdminRequest::Status) => return send_status(client, state, copies, state.process.integrity()),
+        (Ok(copies), AdminRequest::Status) => {
+            return send_status(client, state, copies, state.process.integrity(), Vec::new());
+        }
         (Ok(None), AdminRequest::SetSums { sums }) => {
             return client.send(&ChangeResult::from(state.process.set_sums(*sums)));
         }
@@ -433,6 +446,10 @@ mod tests {
     }
 
     impl Process for Idle {
+        fn jobs(&self) -> Vec<JobStatus> {
+            Vec::new()
+        }
+
         fn device(&self) -> Option<DeviceStatus> {
             Some(device())
         }
@@ -486,6 +503,10 @@ mod tests {
     }
 
     impl Writer for Claimant {
+        fn jobs(&self) -> Vec<JobStatus> {
+            Vec::new()
+        }
+
         fn status(&self) -> ReplicationStatus {
             ReplicationStatus { source: StatusSource::Writer, ..Idle.status().unwrap().unwrap() }
         }

@@ -86,3 +86,9 @@ impl BackupError {
         self.is_damage() || matches!(self, BackupError::Unreadable { .. } | BackupError::Newer { .. })
     }
 }
+
+impl From<block_io::pass::Stopped> for BackupError {
+    fn from(_: block_io::pass::Stopped) -> BackupError {
+        BackupError::Stopped
+    }
+}

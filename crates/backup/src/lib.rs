@@ -53,7 +53,6 @@ mod lost;
 mod manifest;
 mod mark;
 mod objects;
-mod parallel;
 mod permit;
 mod piece;
 mod pvc;
@@ -67,6 +66,7 @@ mod target;
 mod tests;
 
 pub use archive::{Archive, Backups};
+use block_io::pass::Watcher;
 pub use error::BackupError;
 pub use id::BackupId;
 pub use line::Lines;
@@ -83,11 +83,5 @@ pub use retention::Retention;
 pub use spool::{Spool, SpoolWriter};
 pub use target::variables;
 pub use target::{Target, TargetPlace};
-
-/// Receives the progress of an operation.
-pub trait Watcher {
-    /// So many bytes of the disk are done. Returning false stops the operation with [`BackupError::Stopped`].
-    fn advance(&mut self, done_bytes: u64, total_bytes: u64) -> bool;
-}
 
 const DAY_S: u64 = 24 * 3600;

@@ -1,10 +1,11 @@
 //! Reads the pieces of a finished backup, and checks each against the signed list.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
+use std::thread;
 
 use crate::list::Entry;
-use crate::{Archive, BackupError, LostRanges, Manifest, PIECE_BYTES, PieceList, Watcher, parallel, piece};
+use crate::{Archive, BackupError, LostRanges, Manifest, PIECE_BYTES, PieceList, Watcher, piece};
+use block_io::pass::{Flight, JobKind, Pass};
 
 /// A finished backup whose manifest and list are checked.
 pub struct Backup<'a> {
@@ -23,8 +24,8 @@ pub struct Piece {
 
 /// Receives the pieces of a backup.
 pub trait Destination {
-    /// Takes one piece. Pieces come in any order.
-    fn write(&mut self, piece: Piece) -> Result<(), BackupError>;
+    /// Takes the next pieces.
+    fn write(&mut self, pieces: Vec<Piece>) -> Result<(), BackupError>;
 
     /// All pieces before this offset have been written, and none of them is lost.
     fn reach(&mut self, offset: u64) -> Result<(), BackupError>;
@@ -54,34 +55,33 @@ impl Backup<'_> {
         watcher: &mut dyn Watcher,
     ) -> Result<LostRanges, BackupError> {
         let total_bytes = self.list.entry_count() * PIECE_BYTES;
-        let mut done_bytes = 0;
+        let is_written =
+            |entry: &Result<Entry, _>| entry.as_ref().is_ok_and(|entry| self.range(entry.index).end <= start);
+        let written_bytes = self.list.entries().take_while(is_written).count() as u64 * PIECE_BYTES;
+        let mut pass = Pass::new(JobKind::Restore, Some(total_bytes), watcher).from(written_bytes);
         let mut lost = LostRanges::default();
-        for batch in parallel::batches(self.list.entries()) {
-            let mut batch = batch?;
-            let listed = batch.len();
-            batch.retain(|entry| self.range(entry.index).end > start);
-            done_bytes += (listed - batch.len()) as u64 * PIECE_BYTES;
-
-            let mut unwritten: BTreeSet<u64> = batch.iter().map(|entry| entry.index).collect();
-            let collect = |fetched: Fetched| {
-                if let Some(piece) = fetched.piece {
-                    destination.write(piece)?;
-                    unwritten.remove(&fetched.index);
+        thread::scope(|scope| {
+            let entries = self.list.entries().skip_while(is_written);
+            let flight = Flight::start(scope, self.archive.objects.concurrency(), entries, |entry| {
+                self.fetch(&entry, on_damage)
+            })?;
+            while let Some(fetched) = pass.next_pieces(&flight)? {
+                let fetched_bytes = fetched.len() as u64 * PIECE_BYTES;
+                let mut pieces = Vec::new();
+                let mut end = start;
+                for Fetched { index, piece } in fetched {
+                    end = (index + 1) * PIECE_BYTES;
+                    match piece {
+                        Some(piece) => pieces.push(piece),
+                        None => lost.add(self.range(index)),
+                    }
                 }
-                if lost.0.is_empty() {
-                    let after_batch = batch.last().map_or(0, |last| last.index + 1);
-                    destination.reach(unwritten.first().unwrap_or(&after_batch) * PIECE_BYTES)?;
-                }
-                done_bytes += PIECE_BYTES;
-                if watcher.advance(done_bytes, total_bytes) { Ok(()) } else { Err(BackupError::Stopped) }
-            };
-            let fetch = |entry: &Entry| self.fetch(entry, on_damage);
-            parallel::for_each(&batch, self.archive.objects.concurrency(), fetch, collect)?;
-            for index in unwritten {
-                lost.add(self.range(index));
+                destination.write(pieces)?;
+                destination.reach(lost.0.first().map_or(end, |first| first.start))?;
+                pass.advance_by(fetched_bytes)?;
             }
-        }
-        Ok(lost)
+            Ok(lost)
+        })
     }
 
     fn fetch(&self, entry: &Entry, on_damage: OnDamage) -> Result<Fetched, BackupError> {

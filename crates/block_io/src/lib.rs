@@ -11,11 +11,10 @@
 //! [`mod@file`] decides between direct and buffered I/O, and [`disk`] on what a failed sync means. [`buffer`] has
 //! aligned buffers, and [`holes`] finds blocks that need not be stored. [`event_queue`] and [`adaptive_poll`] serve
 //! threads that poll. [`mod@replace`] is for small files, which are written as a whole. [`statistics`] counts without
-//! locks what a disk's queues have done, and [`throttle`] limits it. [`background`] paces work that runs beside a guest.
+//! locks what a disk's queues have done, and [`throttle`] limits it. [`pass`] takes a job over a whole volume.
 //! [`sums`] turns damage into errors. [`size`] writes sizes for messages.
 
 pub mod adaptive_poll;
-pub mod background;
 pub mod blocking;
 pub mod buffer;
 pub mod disk;
@@ -25,6 +24,7 @@ pub mod file;
 pub mod full_disk;
 pub mod holes;
 pub mod inline;
+pub mod pass;
 pub mod replace;
 pub mod request_queue;
 pub mod segments;

@@ -11,6 +11,7 @@ use super::create::Device;
 use super::device::{self, DEVICE_FILE};
 use super::{DATA_FILE, LockMode, StoreError, delete, layers, lock, lock_folder, open_data, open_folder};
 use super::{read_superblock, sums};
+use block_io::pass::{JobKind, Watcher};
 use block_io::sums::{BLOCK_BYTES, StoredSums};
 
 /// A change of a volume's device that is not made yet. The volume and both devices are locked.
@@ -68,13 +69,13 @@ impl DeviceChange {
         Ok(DeviceChange { dir: dir.to_owned(), folder, size_bytes, new, old })
     }
 
-    /// Reads the new device. `progress` gets the bytes that are done, and their total.
-    pub fn compare(&self, progress: &mut dyn FnMut(u64, u64)) -> Result<Evidence, StoreError> {
+    /// Reads the new device.
+    pub fn compare(&self, watcher: &mut dyn Watcher) -> Result<Evidence, StoreError> {
         if let Some(old) = &self.old
             && !is_same_file(old, &self.new.file)
         {
             let mut content = [0; BLOCK_BYTES as usize];
-            let tally = self.tally(progress, |offset, block| {
+            let tally = self.tally(watcher, |offset, block| {
                 // The old device may be failing, which is why its sectors were copied.
                 old.read_exact_at(&mut content[..block.len()], offset).ok()?;
                 Some(content[..block.len()] == *block)
@@ -85,7 +86,7 @@ impl DeviceChange {
             return Ok(Evidence::SameDevice);
         }
         let Some(stored) = self.stored_sums()? else { return Ok(Evidence::None) };
-        Ok(Evidence::Sums(self.tally(progress, |offset, block| stored.matches(offset, block))?))
+        Ok(Evidence::Sums(self.tally(watcher, |offset, block| stored.matches(offset, block))?))
     }
 
     /// Makes the new device that of the volume. After a crash the volume refuses to start, until this is repeated.
@@ -108,7 +109,7 @@ impl DeviceChange {
     /// Reads all blocks of the new device. `is_equal` returns `None` for a block that it cannot judge.
     fn tally(
         &self,
-        progress: &mut dyn FnMut(u64, u64),
+        watcher: &mut dyn Watcher,
         mut is_equal: impl FnMut(u64, &[u8]) -> Option<bool>,
     ) -> Result<Tally, StoreError> {
         let mut tally = Tally::default();
@@ -123,7 +124,7 @@ impl DeviceChange {
                     Some(true) | None => {}
                 }
             }
-            progress(start + part.len() as u64, self.size_bytes);
+            watcher.advanced(JobKind::Compare.at(start + part.len() as u64, self.size_bytes));
         }
         Ok(tally)
     }

@@ -60,7 +60,7 @@ pub mod wrapping;
 use std::path::Path;
 
 use manager::Handle;
-use manager::operations::Progress;
+use manager::operations::Watcher;
 use manager::operations::delete::KeyUse;
 
 pub use error::DiskError;
@@ -71,7 +71,7 @@ pub use systemd::{Service, Systemctl, Systemd};
 /// The steps that the program shares with its commands for bare volumes, and shows to the user.
 pub trait Caller {
     /// Returns the receiver for the progress of one long step. It is dropped at the end of that step.
-    fn progress(&self) -> Box<dyn Progress>;
+    fn progress(&self) -> Box<dyn Watcher>;
 
     /// Fails if a block device has content that the new volume in `dir` would overwrite.
     fn check_device(&self, device: &Path, dir: &Path) -> Result<(), DiskError>;

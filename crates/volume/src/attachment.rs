@@ -1,6 +1,7 @@
 //! A volume in service: opened, its key checked, and with I/O engines for its sectors.
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use rustix::fs::SeekFrom;
@@ -133,6 +134,34 @@ impl Attachment {
             // A copy may be longer than its volume.
             (Some(Ok(at)), SeekFrom::Data(_)) if at >= size_bytes => Err(Errno::NXIO.into()),
             (Some(found), _) => Ok(found?.min(size_bytes)),
+        }
+    }
+
+    /// The first offset of a range at which the disk or one of its snapshots may have data, or the end of the range.
+    ///
+    /// Unlike [`seek`](Self::seek), this asks the copies of a replicated volume, and waits for them.
+    pub(crate) fn find_data(&self, range: Range<u64>) -> io::Result<u64> {
+        let found = match self.copies() {
+            Some(copies) => self.find_data_in(copies, range.clone()).map_err(io::Error::from),
+            None => self.seek(SeekFrom::Data(range.start)),
+        };
+        match found {
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::NXIO) => Ok(range.end),
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => Ok(range.start),
+            found => Ok(found?.min(range.end)),
+        }
+    }
+
+    fn find_data_in(&self, copies: &ReplicatedVolume, range: Range<u64>) -> Result<u64, Errno> {
+        let own = |place| match place {
+            SeekFrom::Data(at) => Ok(copies.find_data(at..range.end)),
+            _ => Err(Errno::INVAL),
+        };
+        let place = SeekFrom::Data(range.start);
+        match (self.origin(), self.volume.origin()) {
+            (Some(record), Some(reader)) => reader.lseek_with(record.unfilled(), place, own),
+            (Some(_), None) => Ok(range.start),
+            (None, _) => own(place),
         }
     }
 

@@ -33,6 +33,7 @@ use uuid::Uuid;
 
 use block_io::EngineKind;
 use block_io::file::BlockFile;
+use block_io::pass::{JobStatus, board};
 use block_io::statistics::{DeviceStatus, PvcRef, Statistics};
 use block_io::throttle::Throttle;
 use crypto::xts::{Implementation, Xts, XtsKey};
@@ -376,6 +377,18 @@ impl Volume {
     /// The statistics of the guests' requests in this process.
     pub fn statistics(&self) -> &Statistics {
         &self.statistics
+    }
+
+    /// How many requests the guests of this process have made so far.
+    pub fn requests(&self) -> u64 {
+        self.statistics().activity().all().latencies.count()
+    }
+
+    /// The jobs that threads of this process run on the volume, without those of a writer.
+    pub fn jobs(&self) -> Vec<JobStatus> {
+        let mut jobs = self.location.folder().map(board::jobs_in).unwrap_or_default();
+        jobs.extend(self.origin().and_then(|origin| origin.job()));
+        jobs
     }
 
     /// The I/O limits for the guests' requests in this process.

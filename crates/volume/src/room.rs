@@ -39,6 +39,8 @@ pub struct LittleRoom {
 pub struct RoomGuard {
     /// How much may be written before the next measurement.
     allowed_bytes: u64,
+    /// What the last measurement has allowed.
+    granted_bytes: u64,
     measured: Instant,
     /// For a writer that replaces the content of a volume, the measurements from before it began.
     replaced: Vec<Room>,
@@ -120,7 +122,7 @@ impl RoomGuard {
     ///
     /// `rooms` are the measurements from before the first write.
     pub fn replacing(rooms: Vec<Room>) -> RoomGuard {
-        RoomGuard { allowed_bytes: 0, measured: Instant::now(), replaced: rooms }
+        RoomGuard { allowed_bytes: 0, granted_bytes: 0, measured: Instant::now(), replaced: rooms }
     }
 
     /// Checks that a write of `bytes` leaves the margin free. Calls `measure` if the last measurement is used up or too
@@ -141,10 +143,16 @@ impl RoomGuard {
                 allowed_bytes = allowed_bytes.min(room.spare_bytes());
             }
             self.allowed_bytes = allowed_bytes;
+            self.granted_bytes = allowed_bytes;
             self.measured = Instant::now();
         }
         self.allowed_bytes = self.allowed_bytes.saturating_sub(bytes);
         Ok(())
+    }
+
+    /// The most to ask for at once, so that a large write is not refused where small ones would fit.
+    pub fn step_bytes(&self) -> u64 {
+        self.granted_bytes / 4
     }
 
     /// Returns true if the volume now takes more space than the content that is being replaced, or if none is replaced.

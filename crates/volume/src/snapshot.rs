@@ -18,7 +18,7 @@ use rustix::io::Errno;
 use sha2::{Digest, Sha256};
 use uuid::Uuid;
 
-use super::image::content::VolumeContent;
+use super::image::content::{VolumeContent, is_aligned};
 use super::loss::Loss;
 use super::origin::{self, OriginError, OriginReader};
 use super::storage::Storage;
@@ -157,9 +157,13 @@ impl VolumeContent for SnapshotContent {
     }
 
     fn read(&mut self, at: u64, plain: &mut [u8]) -> io::Result<()> {
-        let aligned = self.aligned.bytes(plain.len());
-        self.sectors.read_patiently(at, aligned)?;
-        plain.copy_from_slice(aligned);
+        if is_aligned(plain) {
+            self.sectors.read_patiently(at, plain)?;
+        } else {
+            let aligned = self.aligned.bytes(plain.len());
+            self.sectors.read_patiently(at, aligned)?;
+            plain.copy_from_slice(aligned);
+        }
         self.volume.storage.open(at, plain);
         Ok(())
     }

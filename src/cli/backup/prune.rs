@@ -11,7 +11,7 @@ use crate::cli::{CliError, one_line, output, shell_word, usage};
 use admin::snapshots::now_s;
 use backup::review::{Check, GivenUp, Review, Reviewed, Swept, review, sweep};
 use backup::{Archive, BackupError, BackupId, Retention, Target};
-use manager::operations::backup::{BackupRef, Surplus, Watching, archives_of, find_even_unfinished};
+use manager::operations::backup::{BackupRef, Surplus, archives_of, find_even_unfinished};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(PRUNE_EXAMPLES), group = ArgGroup::new("what").args(WHAT).required(true).multiple(true))]
@@ -159,7 +159,7 @@ fn count_given_up(archive: Archive<'_>, args: &PruneArgs) -> Result<usize, Backu
         known_list: None,
         given_up: GivenUp::default(),
     };
-    Ok(review(archive, request, &mut Watching(&mut OperationProgress::default()))?.unowned.len())
+    Ok(review(archive, request, &mut OperationProgress::default())?.unowned.len())
 }
 
 fn prune(archive: Archive<'_>, retention: Retention, args: &PruneArgs) -> Result<Reviewed, BackupError> {
@@ -171,7 +171,7 @@ fn prune(archive: Archive<'_>, retention: Retention, args: &PruneArgs) -> Result
         known_list: None,
         given_up: GivenUp { is_unowned: args.unowned, is_other_lines: args.across_directories },
     };
-    review(archive, request, &mut Watching(&mut OperationProgress::default()))
+    review(archive, request, &mut OperationProgress::default())
 }
 
 impl Pruned {

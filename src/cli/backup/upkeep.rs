@@ -10,8 +10,8 @@ use admin::snapshots::now_s;
 use backup::create::Created;
 use backup::review::{Check, GivenUp, Review, review};
 use backup::{Archive, BackupError, Retention, Target};
-use manager::operations::Progress;
-use manager::operations::backup::{Surplus, Watching};
+use manager::operations::Watcher;
+use manager::operations::backup::Surplus;
 
 /// What a schedule's settings say.
 #[derive(Clone, Copy)]
@@ -52,7 +52,7 @@ pub fn run(
         known_list: created.and_then(|created| created.base_list),
         given_up: GivenUp::default(),
     };
-    let reviewed = review(archive, request, &mut Watching(progress));
+    let reviewed = review(archive, request, progress);
     progress.end_phase();
     let reviewed = reviewed?;
     let pruned = Pruned::of(archive, &reviewed, false);

@@ -15,7 +15,7 @@ use backup::{Archive, BackupError, BackupId, Manifest};
 use crypto::xts::XtsKey;
 use keys::NamespaceKeys;
 use keys::ring::KeyRing;
-use manager::operations::backup::{Watching, archives_of, unwrap_key};
+use manager::operations::backup::{archives_of, unwrap_key};
 use manager::{VolumeOptions, wrapped_keys};
 
 #[derive(Args)]
@@ -147,7 +147,7 @@ fn judge(archive: Archive<'_>, keys: &Keys, progress: &mut OperationProgress) ->
         known_list: None,
         given_up: GivenUp::default(),
     };
-    let reviewed = review(archive, request, &mut Watching(progress))?;
+    let reviewed = review(archive, request, progress)?;
     if let Some(error) = reviewed.unrecorded {
         log::warn!("the list and the next backup do not learn of this check: {error}");
     }

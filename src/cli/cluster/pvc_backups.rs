@@ -17,7 +17,7 @@ use csi::controller::backups::{
 };
 use keys::{Namespace, ObjectName};
 use manager::VolumeOptions;
-use manager::operations::Progress;
+use manager::operations::Watcher;
 use manager::operations::backup::Days;
 use manager::options::{KeyOptions, own_name};
 

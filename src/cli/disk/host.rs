@@ -10,7 +10,7 @@ use crate::cli::{CliError, config_check, disk_args};
 use host_disks::{Caller, DiskError, Host, Root, Systemctl};
 use manager::Handle;
 use manager::installed::{self, DiskFile};
-use manager::operations::Progress;
+use manager::operations::Watcher;
 use manager::operations::delete::KeyUse;
 use model::DiskName;
 
@@ -35,7 +35,7 @@ pub fn read_disk(name: &DiskName) -> Result<DiskFile, CliError> {
 pub struct Terminal;
 
 impl Caller for Terminal {
-    fn progress(&self) -> Box<dyn Progress> {
+    fn progress(&self) -> Box<dyn Watcher> {
         Box::new(OperationProgress::default())
     }
 

@@ -101,8 +101,12 @@ fn example_disks() -> Vec<Disk> {
     let device = DeviceStatus { origin: Some(activity::tests::example_origin()), ..admin::testing::device() };
     let name = DiskName::of(&device);
     let copies = ReplicationStatus { certificate_seconds: Some(1), ..status::tests::waiting() };
-    let status =
-        VolumeStatus { device, copies: Some(copies), integrity: Some(crate::cli::volume::integrity::tests::example()) };
+    let status = VolumeStatus {
+        device,
+        jobs: Vec::new(),
+        copies: Some(copies),
+        integrity: Some(crate::cli::volume::integrity::tests::example()),
+    };
     let answers = [Answer::Status(status), Answer::Unknown(Obstacle::Timeout)];
     answers.map(|answer| Disk { name: name.clone(), is_expected: true, answer }).into()
 }

@@ -256,7 +256,7 @@ mod tests {
     fn disk_is_well_only_if_its_process_has_said_so() {
         let status = |lost_blocks| {
             let integrity = Some(Integrity { lost_blocks, ..Integrity::default() });
-            Answer::Status(VolumeStatus { device: device(), copies: None, integrity })
+            Answer::Status(VolumeStatus { device: device(), jobs: Vec::new(), copies: None, integrity })
         };
         assert!(remedies(with_disk(status(0))).is_empty());
         assert_eq!(remedies(with_disk(status(1))), ["disk vm-1: sealblk disk status vm-1"]);

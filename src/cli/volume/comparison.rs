@@ -9,6 +9,7 @@ use super::members::{refused, status};
 use crate::cli::{CliError, progress};
 use admin::messages::{FoundRange, ScrubLine, ScrubOutcome, ScrubRequest};
 use admin::volume_status::CopyState;
+use block_io::pass::{JobKind, Watcher};
 use manager::orders::{Order, Refusal, Terms, give};
 use manager::{Handle, ManagerError};
 use model::NodeName;
@@ -71,11 +72,11 @@ fn compared_bytes(outcome: &ScrubOutcome, node: &str) -> u64 {
 
 /// Runs a scrub that does not repair, and shows its progress. Waits for a scrub that another command has begun.
 fn compare(handle: &Handle, on_found: &dyn Fn(&FoundRange)) -> Result<ScrubOutcome, ManagerError> {
-    let meter = RefCell::new(progress::Meter::new("compared"));
+    let meter = RefCell::new(progress::Meter::default());
     let watcher = |line| {
         match line {
             ScrubLine::Found(found) => on_found(&found),
-            ScrubLine::Progress { position, size } => meter.borrow_mut().show(position, Some(size)),
+            ScrubLine::Progress { position, size } => meter.borrow_mut().advanced(JobKind::Scrub.at(position, size)),
             _ => {}
         }
         true

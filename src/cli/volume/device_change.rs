@@ -13,9 +13,7 @@ pub fn set(volume: &Handle, device: &Path, yes: bool) -> Result<(), CliError> {
         return Err(CliError::usage("--device is for a disk that was made with --device, and this one has copies"));
     };
     let change = DeviceChange::prepare(dir, device)?;
-    let mut meter = progress::Meter::new("compared");
-    let evidence = change.compare(&mut |done_bytes, total_bytes| meter.show(done_bytes, Some(total_bytes)))?;
-    drop(meter);
+    let evidence = change.compare(&mut progress::Meter::default())?;
     if let Some(doubt) = doubt(evidence, device)? {
         output::show(&format!("{doubt}\n"))?;
         confirm(yes, "The guest will overwrite this device. Use it?")?;

@@ -14,14 +14,13 @@ use crate::cli::progress::{self, Meter};
 use crate::cli::{CliError, log_lines, output, signals, size, usage};
 use disk_format::StoreError;
 use manager::handle::Finished;
+use manager::operations::CommandJob;
 use manager::{DiskRef, Handle, Kind, ManagerError};
 use ownership::contract::ClaimError;
 use ownership::folder::scrub::recheck_lost;
 use volume::VolumeError;
 use volume::image::content::VolumeContent;
-use volume::image::{
-    self, ExportError, ExportFile, Image, ImageError, ImportError, ImportOptions, Imported, Progress, Target,
-};
+use volume::image::{self, ExportError, ExportFile, Image, ImageError, ImportError, ImportOptions, Imported, Target};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(IMPORT_EXAMPLES))]
@@ -95,7 +94,8 @@ fn import_into(args: &ImportArgs, content: &mut dyn Target) -> Result<(), CliErr
         let stop = signals::stop().map_err(CliError::Signals)?;
         let image = Image::new(file, &args.file).until(stop);
         let options = ImportOptions { raw, sha256: args.sha256 };
-        Ok(image::import(content, image, &options, &mut show_progress("imported"))?)
+        let id = content.volume().id();
+        Ok(image::import(content, image, &options, &mut CommandJob::on(id, &mut Meter::default()))?)
     };
     let mut imported = import(args.raw);
     // What guests write to the start of a disk, such as LUKS, can look like a format that is refused.
@@ -157,7 +157,8 @@ fn conclude(handle: &Handle, finished: Finished<Result<(), CliError>>) -> Result
 }
 
 fn export_from(args: &ExportArgs, target: &ExportFile, content: &mut dyn VolumeContent) -> Result<(), CliError> {
-    let progress = &mut show_progress("exported");
+    let mut meter = Meter::default();
+    let progress = &mut CommandJob::on(content.volume().id(), &mut meter);
     if !is_standard(&args.file) {
         return Ok(target.write(content, args.force, progress)?);
     }
@@ -196,10 +197,4 @@ fn is_standard(file: &Path) -> bool {
 
 fn open_error(path: &Path) -> impl FnOnce(io::Error) -> CliError {
     move |source| CliError::Open { path: path.to_owned(), source }
-}
-
-/// Returns a function that shows the progress of an import or an export.
-fn show_progress(verb: &'static str) -> impl FnMut(Progress) {
-    let mut meter = Meter::new(verb);
-    move |Progress { done_bytes, total_bytes }| meter.show(done_bytes, total_bytes)
 }

@@ -8,13 +8,13 @@ use clap::Args;
 
 use super::comparison::{self, Likeness};
 use super::integrity;
-use super::sync_progress::{self, Bars, Pace};
 use crate::cli::disk_args::{self, DiskArg};
 use crate::cli::key_args::ClusterArgs;
 use crate::cli::member_arg::{MEMBER, MemberArg};
-use crate::cli::progress::{self, LineTimer};
+use crate::cli::progress;
 use crate::cli::{CliError, output, usage};
 use admin::volume_status::{CopyState, LastTrouble, MemberStatus, ReplicationStatus, StatusSource, VolumeStatus};
+use block_io::pass::{Countdown, JobKind, Watcher};
 use manager::handle::object_or_pvc;
 use manager::options::volume_name;
 use manager::orders::{Order, Refusal, Terms, give};
@@ -322,18 +322,13 @@ pub(super) fn status(handle: &Handle) -> Result<ReplicationStatus, CliError> {
 /// not help, as with a full disk.
 fn await_in_sync(handle: &Handle, node: &NodeName) -> Result<(), CliError> {
     let begun = Instant::now();
-    let bars = if progress::has_bars() { Some(Bars::default()) } else { None };
-    let mut pace = Pace::default();
-    let mut lines = LineTimer::start();
+    let mut meter = progress::Meter::of_copy(node.as_str());
+    let mut countdown = Countdown::default();
     let mut last_reason = None;
     let mut behind_bytes = 0;
     let mut advanced = Instant::now();
     loop {
         let status = status(handle)?;
-        pace.note(&status, Instant::now());
-        if let Some(bars) = &bars {
-            bars.show(&status, &pace);
-        }
         let Some(member) = copy_on(&status, node) else {
             return Err(refused(handle, format!("node {node} was removed before it was in sync")));
         };
@@ -351,11 +346,7 @@ fn await_in_sync(handle: &Handle, node: &NodeName) -> Result<(), CliError> {
                 return Err(CliError::NotSyncing { volume: handle.to_string(), node: node.clone(), reason });
             }
             if last_reason.as_ref() != Some(&reason) {
-                let warn = || log::warn!("node {node} is not in sync yet: {reason}");
-                match &bars {
-                    Some(bars) => bars.beside(warn),
-                    None => warn(),
-                }
+                meter.trouble(&format!("node {node} is not in sync yet: {reason}"));
                 last_reason = Some(reason);
             }
         }
@@ -371,9 +362,7 @@ fn await_in_sync(handle: &Handle, node: &NodeName) -> Result<(), CliError> {
             }
             advanced = Instant::now();
         }
-        if bars.is_none() && lines.due(Instant::now()).is_some() {
-            log::info!("{}", sync_progress::line(member, &status, &pace));
-        }
+        meter.advanced(countdown.progress(JobKind::Resync, member.behind_bytes));
         thread::sleep(INTERVAL);
     }
 }

@@ -6,15 +6,12 @@ use std::time::Duration;
 
 use crate::cli::progress::Meter;
 use crate::cli::signals;
-use manager::operations::Progress;
+use manager::operations::{Progress, Watcher};
 
-/// The [`Progress`] of a command. Its bar goes when this is dropped.
+/// The [`Watcher`] of a command. Its bar goes when this is dropped.
 #[derive(Default)]
 pub struct OperationProgress {
-    /// The meter of the present phase, and the verb that it shows.
-    meter: Option<(&'static str, Meter)>,
-    /// The most that a merge has had left to move.
-    merge_total_bytes: u64,
+    meter: Meter,
     /// Readable after a signal. Until a fill runs in this process, a signal ends the process at once.
     stop: Option<io::Result<UnixStream>>,
 }
@@ -22,28 +19,18 @@ pub struct OperationProgress {
 impl OperationProgress {
     /// Removes the bar, so that the command can print a line.
     pub fn end_phase(&mut self) {
-        self.meter = None;
-        self.merge_total_bytes = 0;
+        self.meter = Meter::default();
     }
 
-    fn meter(&mut self, verb: &'static str) -> &mut Meter {
-        self.meter.take_if(|(shown, _)| *shown != verb);
-        let (_, meter) = self.meter.get_or_insert_with(|| (verb, Meter::new(verb)));
-        meter
+    /// A watcher that stops the operation once `stop` is readable.
+    pub fn until(stop: UnixStream) -> OperationProgress {
+        OperationProgress { meter: Meter::default(), stop: Some(Ok(stop)) }
     }
 }
 
-impl Progress for OperationProgress {
-    fn filled(&mut self, done_bytes: u64, total_bytes: u64) {
-        self.meter("filled").show(done_bytes, Some(total_bytes));
-    }
-
-    fn copied(&mut self, done_bytes: u64, total_bytes: u64) {
-        self.meter("copied").show(done_bytes, Some(total_bytes));
-    }
-
-    fn compared(&mut self, done_bytes: u64, total_bytes: u64) {
-        self.meter("checked").show(done_bytes, Some(total_bytes));
+impl Watcher for OperationProgress {
+    fn advanced(&mut self, progress: Progress) {
+        self.meter.advanced(progress);
     }
 
     fn goes_on(&mut self) -> bool {
@@ -54,16 +41,7 @@ impl Progress for OperationProgress {
         }
     }
 
-    fn merging(&mut self, left_bytes: u64) {
-        self.merge_total_bytes = self.merge_total_bytes.max(left_bytes);
-        let total_bytes = self.merge_total_bytes;
-        self.meter("merged").show(total_bytes - left_bytes, Some(total_bytes));
-    }
-
     fn trouble(&mut self, reason: &str) {
-        match &self.meter {
-            Some((_, meter)) => meter.beside(|| log::warn!("{reason}")),
-            None => log::warn!("{reason}"),
-        }
+        self.meter.trouble(reason);
     }
 }

@@ -2,8 +2,6 @@
 //!
 //! The command has the volume to itself from the comparison until the last flush, so no write is lost between.
 
-use std::ops::ControlFlow;
-use std::os::unix::net::UnixStream;
 use std::thread;
 use std::time::Duration;
 
@@ -11,16 +9,16 @@ use clap::Args;
 use jiff::Timestamp;
 
 use super::integrity;
+use super::operation_progress::OperationProgress;
 use crate::cli::disk::map;
 use crate::cli::disk_args::{SnapshotArg, VolumeArgs};
-use crate::cli::progress::Meter;
 use crate::cli::{CliError, output, signals, size, usage};
 use disk_format::StoreError;
 use manager::handle::Exclusive;
+use manager::operations::CommandJob;
 use manager::{Handle, ManagerError};
 use model::SnapshotName;
 use volume::VolumeError;
-use volume::image::Progress;
 use volume::image::content::VolumeContent;
 use volume::image::revert::{self, Comparison, Sources};
 use volume::snapshot::SnapshotContent;
@@ -87,15 +85,17 @@ struct Reverted {
 
 impl Revert<'_> {
     fn carry_out(&self, volume: &mut dyn Exclusive) -> Result<Reverted, CliError> {
-        let stop = signals::stop().map_err(CliError::Signals)?;
+        let mut progress = OperationProgress::until(signals::stop().map_err(CliError::Signals)?);
+        let id = volume.content().volume().id();
         let mut snapshots = OpenSnapshots { wanted: self.handle.read_snapshot(self.wanted)?, newest: None };
         let newest = self.newest_snapshot(volume)?;
         if newest != *self.wanted {
             snapshots.newest = Some(self.handle.read_snapshot(&newest)?);
         }
         let mut comparison =
-            revert::compare(volume.content(), &mut snapshots.sources(), &mut watcher("compared", &stop))
+            revert::compare(volume.content(), &mut snapshots.sources(), &mut CommandJob::on(id, &mut progress))
                 .map_err(|error| self.refused(error))?;
+        progress.end_phase();
 
         // An interrupted revert has kept the state from before already, and has added only sectors of the wanted
         // snapshot since.
@@ -116,9 +116,10 @@ impl Revert<'_> {
             Some(name)
         };
 
-        revert::reserve(volume.content(), &mut snapshots.sources(), &comparison, &mut watcher("reserved", &stop))
+        let mut job = CommandJob::on(id, &mut progress);
+        revert::reserve(volume.content(), &mut snapshots.sources(), &comparison, &mut job)
             .map_err(|error| self.refused(error))?;
-        revert::apply(volume.content(), &mut snapshots.sources(), &comparison, &mut watcher("reverted", &stop))
+        revert::apply(volume.content(), &mut snapshots.sources(), &comparison, &mut job)
             .map_err(|error| self.unfinished(error, kept.clone()))?;
         Ok(Reverted { differing_bytes: comparison.differing_bytes, lost_bytes: comparison.lost_bytes, kept })
     }
@@ -177,20 +178,8 @@ struct OpenSnapshots {
 impl OpenSnapshots {
     fn sources(&mut self) -> Sources<'_> {
         let top = self.newest.as_ref().unwrap_or(&self.wanted).snapshot().layer;
-        let newest = self.newest.as_mut().map(|newest| newest as &mut dyn VolumeContent);
+        let newest = self.newest.as_mut().map(|newest| newest as &mut (dyn VolumeContent + Send));
         Sources { wanted: &mut self.wanted, newest, top }
-    }
-}
-
-/// Returns a function that shows the progress of a stage, and stops the stage when `stop` is readable.
-fn watcher(verb: &'static str, stop: &UnixStream) -> impl FnMut(Progress) -> ControlFlow<()> {
-    let mut meter = Meter::new(verb);
-    move |Progress { done_bytes, total_bytes }| {
-        meter.show(done_bytes, total_bytes);
-        match signals::is_asked(stop, Duration::ZERO) {
-            Ok(true) => ControlFlow::Break(()),
-            _ => ControlFlow::Continue(()),
-        }
     }
 }
 

@@ -11,6 +11,7 @@ use crate::cli::disk_args::{self, DiskArg};
 use crate::cli::progress::Meter;
 use crate::cli::{CliError, output, size, usage};
 use admin::messages::{FoundRange, ScrubLine, ScrubOutcome, ScrubRequest};
+use block_io::pass::{JobKind, Watcher};
 use manager::Handle;
 use manager::orders::{Order, Refusal, Terms, give};
 use model::NodeName;
@@ -53,7 +54,7 @@ fn compare(args: &ScrubArgs, as_json: fn(&ScrubLine) -> String) -> Result<(), Cl
     let request =
         ScrubRequest { repair: args.repair, trust: args.trust.as_ref().map(NodeName::to_string), rate: args.rate };
     let as_json = args.json.then_some(as_json);
-    let screen = Screen { as_json, meter: Meter::new("compared"), findings: Findings::default(), printed: Ok(()) };
+    let screen = Screen { as_json, meter: Meter::default(), findings: Findings::default(), printed: Ok(()) };
     let screen = RefCell::new(screen);
     let watcher = |line| screen.borrow_mut().show(&line);
     let outcome =
@@ -89,7 +90,7 @@ impl Screen {
             return false;
         }
         if let ScrubLine::Progress { position, size } = line {
-            self.meter.show(*position, Some(*size));
+            self.meter.advanced(JobKind::Scrub.at(*position, *size));
         }
         if let Some(as_json) = self.as_json {
             self.meter.beside(|| self.printed = output::print(&(as_json(line) + "\n")));

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use clap::Args;
 use serde::Serialize;
@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use super::activity;
 use super::info::Info;
-use super::sync_progress::{Bars, Pace};
+use super::sync_progress::Bars;
 use crate::cli::disk_args::{self, DISK_HELP, disk_parser};
 use crate::cli::etcd_args::EtcdArgs;
 use crate::cli::key_args::ClusterArgs;
@@ -21,8 +21,10 @@ use admin::integrity::Integrity;
 use admin::volume_status::{
     CopyState, LastTrouble, MemberStatus, NextView, ReplicationStatus, StatusSource, VolumeStatus,
 };
+use block_io::pass::JobStatus;
 use block_io::statistics::{Activity, DeviceStatus, OriginStatus};
 use manager::handle::{LocalCopy, StateElsewhere, VolumeState};
+use manager::operations::jobs_of_commands;
 use manager::options::volume_name;
 use manager::{DiskRef, Handle, ViewPlace, VolumeOptions};
 use model::View;
@@ -80,6 +82,9 @@ struct Seen {
     /// The origin of a replicated clone. The `device` of a served clone has it, too.
     #[serde(skip_serializing_if = "Option::is_none")]
     origin: Option<OriginStatus>,
+    /// The jobs of the process that serves the volume, and those of commands on this host.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    jobs: Vec<JobStatus>,
     /// Lines about a deleted volume, or about this node's copy.
     #[serde(skip)]
     remarks: String,
@@ -105,6 +110,9 @@ pub fn run(args: &StatusArgs) -> Result<(), CliError> {
         let mut seen = Seen::of(state)?;
         if args.disk.is_some() && seen.lacks_writer(args.json) {
             seen = seen.with(handle.state_elsewhere())?;
+        }
+        if let Ok(id) = handle.id() {
+            seen.jobs.extend(jobs_of_commands(id));
         }
         let is_shown = screen.show(&seen)?;
         if let Some(Unused { dir, .. }) = seen.unused {
@@ -145,7 +153,7 @@ impl StatusArgs {
 /// Prints one state after another, in the form that the arguments ask for.
 struct Screen<'a> {
     args: &'a StatusArgs,
-    pace: Pace,
+
     /// The progress bars of `--watch` on a terminal.
     bars: Option<Bars>,
     /// The counters of the previous state. The text shows the activity since then.
@@ -156,14 +164,11 @@ impl Screen<'_> {
     fn new(args: &StatusArgs) -> Screen<'_> {
         let has_bars = args.watch && !args.json && progress::has_bars();
         let bars = if has_bars { Some(Bars::default()) } else { None };
-        Screen { args, pace: Pace::default(), bars, earlier: None }
+        Screen { args, bars, earlier: None }
     }
 
     /// Prints a state. Returns false, and prints nothing, if a second state is needed to tell what the machine does.
     fn show(&mut self, seen: &Seen) -> Result<bool, CliError> {
-        if let Some(copies) = &seen.copies {
-            self.pace.note(copies, Instant::now());
-        }
         let now = seen.device.as_ref().map(|device| device.activity.clone());
         let earlier = std::mem::replace(&mut self.earlier, now);
         if self.args.json {
@@ -174,13 +179,13 @@ impl Screen<'_> {
         if let Some(bars) = &self.bars
             && let Some(copies) = &seen.copies
         {
-            bars.show(copies, &self.pace);
+            bars.show(copies, &seen.jobs);
             return Ok(true);
         }
         if earlier.is_none() && matches!(seen.device, Some(DeviceStatus { machine: Some(_), .. })) {
             return Ok(false);
         }
-        let mut text = output::printable(&seen.for_people(earlier.as_ref(), &self.pace));
+        let mut text = output::printable(&seen.for_people(earlier.as_ref()));
         if output::is_coloured(&std::io::stdout()) {
             text = highlight(&text);
         }
@@ -193,9 +198,9 @@ impl Seen {
     fn of(state: VolumeState) -> Result<Seen, CliError> {
         Ok(match state {
             VolumeState::Served(status) => {
-                let VolumeStatus { device, copies, integrity } = *status;
+                let VolumeStatus { device, copies, integrity, jobs } = *status;
                 let origin = if copies.is_some() { device.origin.clone() } else { None };
-                Seen { device: Some(device), copies, integrity, origin, ..Seen::default() }
+                Seen { device: Some(device), copies, integrity, jobs, origin, ..Seen::default() }
             }
             VolumeState::Stored { view, copy } => {
                 let mut seen = Seen::of_view(&view, ReplicationStatus::of_store(&view));
@@ -255,10 +260,10 @@ impl Seen {
         }
     }
 
-    fn for_people(&self, earlier: Option<&Activity>, pace: &Pace) -> String {
+    fn for_people(&self, earlier: Option<&Activity>) -> String {
         let mut text = String::new();
         if let Some(copies) = &self.copies {
-            text += &for_people(copies, pace);
+            text += &for_people(copies);
         }
         if let Some(device) = &self.device {
             let mut storage = "copies";
@@ -286,6 +291,9 @@ impl Seen {
         }
         if let Some(integrity) = &self.integrity {
             text += &super::integrity::for_people(integrity);
+        }
+        for job in &self.jobs {
+            let _ = writeln!(text, "job           {}", progress::job_line(job));
         }
         text + &self.remarks
     }
@@ -315,16 +323,16 @@ fn names_of_node(copy: &Path) -> Option<Vec<String>> {
 
 /// Parses a status in JSON, and returns its text for people. `None` if the line is no status.
 #[cfg(any(test, feature = "testing"))]
-pub fn shown(line: &[u8], pace: &mut Pace, now: Instant) -> Option<String> {
-    if let Ok(VolumeStatus { device, copies, integrity }) = serde_json::from_slice(line) {
-        return Some(Seen { device: Some(device), copies, integrity, ..Seen::default() }.for_people(None, pace));
+pub fn shown(line: &[u8]) -> Option<String> {
+    if let Ok(VolumeStatus { device, copies, integrity, jobs }) = serde_json::from_slice(line) {
+        return Some(Seen { device: Some(device), copies, integrity, jobs, ..Seen::default() }.for_people(None));
     }
     let status: ReplicationStatus = serde_json::from_slice(line).ok()?;
-    pace.note(&status, now);
-    Some(for_people(&status, pace))
+
+    Some(for_people(&status))
 }
 
-fn for_people(status: &ReplicationStatus, pace: &Pace) -> String {
+fn for_people(status: &ReplicationStatus) -> String {
     let mut text = String::new();
     let writer = status.writer.as_deref().unwrap_or("none");
     match status.source {
@@ -382,7 +390,7 @@ fn for_people(status: &ReplicationStatus, pace: &Pace) -> String {
         let _ = writeln!(text, "certificate   {}", time_left(seconds));
     }
     for member in status.present() {
-        let _ = writeln!(text, "{}", member_line(member, status.source, pace));
+        let _ = writeln!(text, "{}", member_line(member, status.source));
         if let Some(trouble) = &member.trouble
             && is_of_interest(member, trouble)
         {
@@ -398,9 +406,11 @@ fn for_people(status: &ReplicationStatus, pace: &Pace) -> String {
     text
 }
 
-fn member_line(member: &MemberStatus, source: StatusSource, pace: &Pace) -> String {
+fn member_line(member: &MemberStatus, source: StatusSource) -> String {
     let mut line = format!("  {:<20} {:<22} {}", member.node, member.address, state_name(member, source));
-    line += &pace.to_go(member);
+    if member.behind_bytes > 0 {
+        line += &format!(", up to {} to go", size::rounded(member.behind_bytes));
+    }
     if let Some(zone) = &member.zone {
         let _ = write!(line, ", zone {zone}");
     }
@@ -508,10 +518,18 @@ pub mod tests {
         machine.keeps_requests = true;
         machine.is_migrating = true;
         let integrity = || Some(crate::cli::volume::integrity::tests::example());
+        let job = JobStatus {
+            progress: block_io::pass::JobKind::Resync.at(1, 2),
+            node: Some("a".to_owned()),
+            bytes_per_second: Some(1),
+            seconds_left: Some(1),
+            last_error: Some("a".to_owned()),
+        };
         let seen = |source| Seen {
             device: Some(device.clone()),
             copies: Some(copies(source)),
             integrity: integrity(),
+            jobs: vec![job.clone()],
             ..Seen::default()
         };
         let sources = [StatusSource::Writer, StatusSource::Store, StatusSource::Copy, StatusSource::Standby];
@@ -523,9 +541,7 @@ pub mod tests {
 
     #[test]
     fn status_shows_how_much_a_copy_has_to_sync() {
-        let mut pace = Pace::default();
-        pace.note(&status(8 << 20), Instant::now());
-        let text = for_people(&status(8 << 20), &pace);
+        let text = for_people(&status(8 << 20));
         assert!(text.contains("in sync       1 of 2, mode soft\n"), "{text}");
         assert!(text.contains("10.0.0.1:7420          syncing, up to 8 MiB to go\n"), "{text}");
         assert!(!text.contains("NOT SERVED") && !text.contains("writes"), "{text}");
@@ -549,7 +565,7 @@ pub mod tests {
     #[test]
     fn status_shows_what_writes_wait_for_and_the_trouble_of_each_copy() {
         let mut status = waiting();
-        let text = for_people(&status, &Pace::default());
+        let text = for_people(&status);
         for line in [
             "writes        wait until the view is changed: node-b has to leave it first",
             "oldest write  has been waiting for 12 s",
@@ -562,14 +578,14 @@ pub mod tests {
         }
         // The copy is in sync again, and the trouble older than an hour.
         (status.members[1].state, status.members[1].connected) = (CopyState::InSync, true);
-        assert!(!for_people(&status, &Pace::default()).contains("ago"));
+        assert!(!for_people(&status).contains("ago"));
         status.members[1].trouble.as_mut().unwrap().seconds_ago = 5;
-        assert!(for_people(&status, &Pace::default()).contains("\n    resolved, 5 s ago: cannot reach"));
+        assert!(for_people(&status).contains("\n    resolved, 5 s ago: cannot reach"));
     }
 
     #[test]
     fn recorded_states_are_not_shown_as_current() {
-        let told_by = |source| for_people(&ReplicationStatus { source, ..status(0) }, &Pace::default());
+        let told_by = |source| for_people(&ReplicationStatus { source, ..status(0) });
         let text = told_by(StatusSource::Copy);
         assert!(text.starts_with("NOT SERVED HERE: this is the last state that the copy on this node knows"), "{text}");
         assert!(text.contains("not in sync\n") && !text.contains("offline"), "a copy cannot know that: {text}");
@@ -579,30 +595,26 @@ pub mod tests {
     #[test]
     fn zones_are_shown_if_there_are_any() {
         let mut status = status(0);
-        assert!(!for_people(&status, &Pace::default()).contains("zone"));
+        assert!(!for_people(&status).contains("zone"));
         status.spread = Some(false);
         status.members[0].zone = Some("eu-1a".parse().unwrap());
-        let text = for_people(&status, &Pace::default());
+        let text = for_people(&status);
         assert!(text.contains("in sync, zone eu-1a\n"), "{text}");
         assert!(text.contains("zones         all copies in sync are in one zone\n"), "{text}");
     }
 
     #[test]
     fn impossible_figures_do_not_overflow() {
-        let (mut pace, began) = (Pace::default(), Instant::now());
-        for (behind, second) in [(u64::MAX, 0), (u64::MAX - 1, 4000)] {
-            pace.note(&status(behind), began + Duration::from_secs(second));
-        }
         let impossible =
             ReplicationStatus { unreconciled_regions: usize::MAX, region_bytes: u64::MAX, ..status(u64::MAX) };
-        assert!(for_people(&impossible, &pace).contains("to compare    up to 16777216 TiB"));
+        assert!(for_people(&impossible).contains("to compare    up to 16777216 TiB"));
     }
 
     #[test]
     fn removed_members_are_not_counted() {
         let mut status = status(0);
         status.members[1].state = CopyState::Retired;
-        let text = for_people(&status, &Pace::default());
+        let text = for_people(&status);
         assert!(text.contains("in sync       1 of 1, mode soft\n"), "{text}");
         assert!(text.ends_with("\nremoved       node-b\n"), "{text}");
     }

@@ -1,7 +1,8 @@
 //! Reads pieces, and stores those that the target lacks.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::io;
+use std::thread;
 
 use super::Source;
 use super::plan::{Plan, Reading, Step};
@@ -9,8 +10,8 @@ use crate::digest::Digest;
 use crate::inventory::{Condition, Inventory};
 use crate::list::{Entry, ListWriter, PieceName};
 use crate::lost::{BLOCK_BYTES, RANGES_MAX};
-use crate::{Archive, BackupError, BackupId, LostRanges, PIECE_BYTES, PieceList, Spool, Watcher, parallel, piece};
-use block_io::buffer::Scratch;
+use crate::{Archive, BackupError, BackupId, LostRanges, PIECE_BYTES, PieceList, Spool, Watcher, piece};
+use block_io::pass::{Flight, JobKind, Pass, PieceBuffers};
 use block_io::sums::LOST_BLOCK;
 
 /// The stored pieces that a new backup may share, because no sweep deletes them while the backup has its claim.
@@ -72,43 +73,40 @@ impl Storing<'_> {
         let mut list = ListWriter::default();
         let mut totals = Totals::default();
         let mut lost = LostRanges::default();
-        for steps in parallel::batches(plan.steps()) {
-            let steps = steps?;
-            let mut names = HashMap::new();
-            let mut losses = BTreeMap::new();
-            let collect = |Outcome { piece, lost }| {
-                losses.insert(piece.index, lost);
-                names.insert(piece.index, piece.name);
-                totals.read_bytes += self.length(piece.index);
-                totals.added_bytes += piece.added_bytes;
-                totals.mended_pieces += u64::from(piece.is_mended);
-                if watcher.advance(totals.read_bytes, plan.read_bytes) { Ok(()) } else { Err(BackupError::Stopped) }
-            };
+        let mut pass = Pass::new(JobKind::Backup, Some(plan.read_bytes), watcher);
+        let buffers = PieceBuffers::default();
+        let readings = plan.steps().filter_map(|step| step.map(reading_of).transpose());
+        thread::scope(|scope| {
             let threads = self.archive.objects.concurrency();
-            parallel::for_each(&readings_in(&steps), threads, |reading| self.read_and_store(reading), collect)?;
-            for range in losses.into_values().flat_map(|of_piece| of_piece.0) {
-                lost.add(range);
-            }
-            if lost.0.len() > RANGES_MAX {
-                return Err(BackupError::TooManyLosses);
-            }
-            for step in steps {
-                match step {
-                    Step::Keep(entry) => list.append(entry)?,
-                    Step::Read(Reading { index, .. }) => {
-                        if let Some(name) = names[&index] {
-                            list.append(Entry { index, name })?;
-                        }
-                    }
+            let flight = Flight::start(scope, threads, readings, |reading| self.read_and_store(&reading, &buffers))?;
+            for step in plan.steps() {
+                if let Step::Keep(entry) = step? {
+                    list.append(entry)?;
+                    continue;
                 }
+                let outcome = pass.next_piece(&flight)?.expect("the flight has each reading of the plan");
+                let StoredPiece { index, name, added_bytes, is_mended } = outcome.piece;
+                if let Some(name) = name {
+                    list.append(Entry { index, name })?;
+                }
+                for range in outcome.lost.0 {
+                    lost.add(range);
+                }
+                if lost.0.len() > RANGES_MAX {
+                    return Err(BackupError::TooManyLosses);
+                }
+                totals.read_bytes += self.length(index);
+                totals.added_bytes += added_bytes;
+                totals.mended_pieces += u64::from(is_mended);
+                pass.advance_by(self.length(index))?;
             }
-        }
-        Ok(Stored { list: list.finish()?, lost, totals })
+            Ok(Stored { list: list.finish()?, lost, totals })
+        })
     }
 
-    fn read_and_store(&self, reading: &Reading) -> Result<Outcome, BackupError> {
-        let mut scratch = Scratch::default();
-        let ciphertext = scratch.bytes(self.length(reading.index) as usize);
+    fn read_and_store(&self, reading: &Reading, buffers: &PieceBuffers) -> Result<Outcome, BackupError> {
+        let mut buffer = buffers.take(piece::range(reading.index, self.source.snapshot().size_bytes));
+        let ciphertext = buffer.bytes();
         let lost = self.read(reading.index * PIECE_BYTES, ciphertext)?;
         Ok(Outcome { piece: self.store(reading, ciphertext)?, lost })
     }
@@ -175,10 +173,9 @@ impl Storing<'_> {
     }
 }
 
-fn readings_in(steps: &[Step]) -> Vec<Reading> {
-    let reading = |step: &Step| match step {
-        Step::Read(reading) => Some(*reading),
+fn reading_of(step: Step) -> Option<Reading> {
+    match step {
+        Step::Read(reading) => Some(reading),
         Step::Keep(_) => None,
-    };
-    steps.iter().filter_map(reading).collect()
+    }
 }

@@ -1,11 +1,16 @@
 //! Reads pieces back. A damaged piece gets a note in the target, so that the next backup stores it again.
 
+use std::sync::Mutex;
+use std::thread;
+
 use super::record::Slices;
 use super::survey::Survey;
 use super::{Check, CheckRecord};
 use crate::inventory::{Condition, slice_of};
 use crate::list::PieceName;
-use crate::{Archive, BackupError, Backups, PIECE_BYTES, Watcher, parallel};
+use crate::{Archive, BackupError, Backups, PIECE_BYTES, Watcher};
+use block_io::pass::{Flight, JobKind, Pass};
+use process::locks::lock;
 
 /// A piece to read.
 struct Due {
@@ -65,26 +70,25 @@ fn read_back(
     let inventory = &mut survey.inventory;
     let total_bytes =
         inventory.count_pieces(|slice, condition| slices[slice] || condition != Condition::Good) * PIECE_BYTES;
-    let mut done_bytes = 0;
-    let mut findings = Findings::default();
-    for batch in parallel::batches(inventory.pieces()) {
-        let mut due = Vec::new();
-        for piece in batch? {
-            let was_in_doubt = inventory.condition(piece) != Some(Condition::Good);
-            if was_in_doubt || slices[slice_of(piece.digest)] {
-                due.push(Due { piece, was_in_doubt });
-            }
-        }
-        let collect = |finding: Finding| {
-            inventory.set_condition(finding.piece, finding.condition);
+    let mut pass = Pass::new(JobKind::Verify, Some(total_bytes), watcher);
+    let pieces = inventory.pieces();
+    let inventory = Mutex::new(inventory);
+    let if_due = |piece: PieceName| {
+        let was_in_doubt = lock(&inventory).condition(piece) != Some(Condition::Good);
+        (was_in_doubt || slices[slice_of(piece.digest)]).then_some(Due { piece, was_in_doubt })
+    };
+    let due = pieces.filter_map(|piece| piece.map(if_due).transpose());
+    thread::scope(|scope| {
+        let flight = Flight::start(scope, archive.objects.concurrency(), due, |due| read(archive, &due, may_write))?;
+        let mut findings = Findings::default();
+        while let Some(finding) = pass.next_piece(&flight)? {
+            lock(&inventory).set_condition(finding.piece, finding.condition);
             findings.has_new_damage |= finding.is_new_damage;
-            findings.unrecorded = findings.unrecorded.take().or(finding.unrecorded);
-            done_bytes += PIECE_BYTES;
-            if watcher.advance(done_bytes, total_bytes) { Ok(()) } else { Err(BackupError::Stopped) }
-        };
-        parallel::for_each(&due, archive.objects.concurrency(), |due| read(archive, due, may_write), collect)?;
-    }
-    Ok(findings)
+            findings.unrecorded = findings.unrecorded.or(finding.unrecorded);
+            pass.advance_by(PIECE_BYTES)?;
+        }
+        Ok(findings)
+    })
 }
 
 fn read(archive: Archive<'_>, due: &Due, may_write: bool) -> Result<Finding, BackupError> {

@@ -5,11 +5,13 @@
 //! with its pieces until a person gives it up. So do the pieces of an archive that has no trace of any backup.
 
 use std::collections::BTreeSet;
+use std::thread;
 
 use super::CheckRecord;
 use super::survey::Survey;
 use crate::list::PieceName;
-use crate::{Archive, BackupError, BackupId, Backups, parallel};
+use crate::{Archive, BackupError, BackupId, Backups};
+use block_io::pass::{Flight, JobKind, Pass, Unwatched};
 
 /// The outcome of a [`sweep`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,15 +139,19 @@ fn presumed_deleted(survey: &Survey<'_>, backups: &Backups) -> BTreeSet<BackupId
 
 fn delete_pieces(survey: &Survey<'_>) -> Result<usize, BackupError> {
     let archive = survey.archive;
-    let delete = |piece: &PieceName| archive.objects.delete(&archive.piece_name(*piece));
-    let mut deleted = 0;
-    for batch in parallel::batches(survey.inventory.pieces()) {
-        let mut unneeded = batch?;
-        unneeded.retain(|&piece| !survey.inventory.is_counted(piece));
-        parallel::for_each(&unneeded, archive.objects.concurrency(), delete, Ok)?;
-        deleted += unneeded.len();
-    }
-    Ok(deleted)
+    let inventory = &survey.inventory;
+    let delete = |piece: PieceName| archive.objects.delete(&archive.piece_name(piece));
+    let unneeded = inventory.pieces().filter(|piece| !matches!(piece, Ok(piece) if inventory.is_counted(*piece)));
+    thread::scope(|scope| {
+        let flight = Flight::start(scope, archive.objects.concurrency(), unneeded, delete)?;
+        let mut watcher = Unwatched;
+        let mut pass = Pass::new(JobKind::Verify, None, &mut watcher);
+        let mut deleted = 0;
+        while pass.next_piece(&flight)?.is_some() {
+            deleted += 1;
+        }
+        Ok(deleted)
+    })
 }
 
 /// Deletes the notes of damage whose pieces are gone.

@@ -21,7 +21,8 @@ use uuid::Uuid;
 use crate::create::{Created, NewBackup, Present, Source, create};
 use crate::review::{Check, GivenUp, Review, Reviewed, review};
 use crate::{Archive, BackupError, BackupId, BackupPermit, DAY_S, Destination, Disk, Listed, LostRanges, Objects};
-use crate::{OnDamage, PIECE_BYTES, Piece, Provenance, Retention, Spool, Visitor, Watcher};
+use crate::{OnDamage, PIECE_BYTES, Piece, Provenance, Retention, Spool, Visitor};
+use block_io::pass::Unwatched;
 use crypto::derive::{WriterKey, writer_public_key};
 use crypto::xts::XtsKey;
 use model::{Layer, Snapshot};
@@ -173,14 +174,6 @@ impl Source for Image {
     }
 }
 
-struct Unwatched;
-
-impl Watcher for Unwatched {
-    fn advance(&mut self, _done_bytes: u64, _total_bytes: u64) -> bool {
-        true
-    }
-}
-
 fn key(first: u8) -> XtsKey {
     let bytes: [u8; 64] = std::array::from_fn(|index| first.wrapping_add(index as u8));
     XtsKey::from_bytes(&bytes).unwrap()
@@ -238,9 +231,11 @@ impl Restored {
 }
 
 impl Destination for Restored {
-    fn write(&mut self, piece: Piece) -> Result<(), BackupError> {
-        self.bytes[piece.offset as usize..][..piece.ciphertext.len()].copy_from_slice(&piece.ciphertext);
-        self.lost.extend(piece.lost);
+    fn write(&mut self, pieces: Vec<Piece>) -> Result<(), BackupError> {
+        for piece in pieces {
+            self.bytes[piece.offset as usize..][..piece.ciphertext.len()].copy_from_slice(&piece.ciphertext);
+            self.lost.extend(piece.lost);
+        }
         Ok(())
     }
 

@@ -14,8 +14,9 @@ use super::holder::{Holder, is_closable};
 use super::zones::State;
 use super::{BLOCK_BYTES, PIECE_BYTES, bytes_of_zone, split};
 use crate::Errno;
-use crate::background::{BackgroundPace, WorkStep};
 use crate::buffer::Scratch;
+use crate::pass::board::ListedJob;
+use crate::pass::{JobKind, Pace, Pass, Stopped};
 use process::locks::{lock, try_lock, unpoisoned};
 
 /// The thread of one file, and its orders.
@@ -55,8 +56,8 @@ struct MapSync {
     took: Duration,
 }
 
-/// The pace of the keeper whose turn it is to scan.
-static PACE: Mutex<Option<BackgroundPace>> = Mutex::new(None);
+/// Held by the keeper whose turn it is to scan.
+static TURN: Mutex<()> = Mutex::new(());
 /// The requests to all files of this process, counted only while a keeper scans.
 static REQUESTS: AtomicU64 = AtomicU64::new(0);
 static IS_COUNTING: AtomicBool = AtomicBool::new(false);
@@ -268,26 +269,34 @@ impl Holder {
         }
         let mut is_complete = true;
         let mut scratch = Scratch::default();
-        for number in self.zones_to_scan() {
-            let mut turn = loop {
-                match try_lock(&PACE) {
+        let numbers = self.zones_to_scan();
+        let zones = numbers.iter().map(|&number| bytes_of_zone(number, self.length_bytes));
+        let total_bytes = zones.map(|zone| zone.end - zone.start).sum();
+        let mut job = ListedJob::on(self.data.path(), || self.keeper.pause(Duration::ZERO));
+        let requests = || REQUESTS.load(Ordering::Relaxed);
+        let pace = Pace::beside_guest(RATE_MIN..=u64::MAX, &requests).at_half_time();
+        let mut pass = Pass::new(JobKind::Checksum, Some(total_bytes), &mut job).at_pace(pace);
+        for number in numbers {
+            let turn = loop {
+                match try_lock(&TURN) {
                     Some(turn) => break turn,
                     None if self.keeper.pause(TURN_LOOK) => self.tend_zones(),
                     None => return false,
                 }
             };
-            if !self.is_sound() || !self.keeper.pause(Duration::ZERO) {
+            if !self.is_sound() || pass.pause(Duration::ZERO).is_err() {
                 return false;
             }
             self.set_scanned(number, true);
             IS_COUNTING.store(true, Ordering::Relaxed);
-            let scanned = self.scan(number, turn.get_or_insert_default(), &mut scratch);
+            let scanned = self.scan(number, &mut pass, &mut scratch);
             IS_COUNTING.store(false, Ordering::Relaxed);
             drop(turn);
             if let Err(error) = scanned {
                 if std::mem::replace(&mut is_complete, false) && error != STOPPED {
                     let path = self.data.path().display();
                     log::warn!("{path}: cannot check all blocks of zone {number}, and will try again: {error}");
+                    pass.trouble(&error.to_string());
                 }
                 self.set_scanned(number, false);
             }
@@ -302,27 +311,24 @@ impl Holder {
         }
     }
 
-    /// Compares the blocks of one zone with their checksums, piece after piece, while writes go on.
-    fn scan(self: &Arc<Self>, number: u64, pace: &mut BackgroundPace, scratch: &mut Scratch) -> Result<(), Errno> {
+    /// Compares the blocks of one zone with their checksums, while writes go on. A piece holds its blocks, so only one is in
+    /// flight.
+    fn scan(self: &Arc<Self>, number: u64, pass: &mut Pass<'_>, scratch: &mut Scratch) -> Result<(), Errno> {
+        let zone = bytes_of_zone(number, self.length_bytes);
+        let mut advance = |over: Range<u64>, read_bytes| {
+            pass.advance_to(pass.position() + over.end - over.start, read_bytes).map_err(|Stopped| STOPPED)
+        };
         self.erase(number)?;
         if self.settle_hole(number) {
-            return Ok(());
+            return advance(zone, 0);
         }
         self.map.allocate(number)?;
         self.resume_sums(number);
         let mut result = Ok(());
-        for piece in split(bytes_of_zone(number, self.length_bytes), PIECE_BYTES, self.length_bytes) {
-            let began = Instant::now();
-            let scanned = self.scan_piece(piece, scratch);
-            let took = began.elapsed();
-            let bytes = scanned.unwrap_or(PIECE_BYTES);
+        for piece in split(zone, PIECE_BYTES, self.length_bytes) {
+            let scanned = self.scan_piece(piece.clone(), scratch);
             result = result.and(scanned.map(|_| ()));
-            pace.count(Instant::now(), REQUESTS.load(Ordering::Relaxed));
-            // Guests of other processes may use the same drive.
-            let pause = pace.pause_after(WorkStep { bytes, took }, RATE_MIN).max(took);
-            if bytes > 0 && !self.keeper.pause(pause) {
-                return Err(STOPPED);
-            }
+            advance(piece, scanned.unwrap_or(PIECE_BYTES))?;
         }
         result
     }

@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use tonic::Status;
 
-use manager::operations::Progress;
+use block_io::pass::{JobKind, Progress};
+use manager::operations::Watcher;
 use process::alloc::Wiping;
 use process::locks::{lock, unpoisoned};
 use view_store::kubernetes::VolumeName;
@@ -129,15 +130,17 @@ impl Fill {
     }
 }
 
-impl Progress for &Fill {
-    fn filled(&mut self, done_bytes: u64, _total_bytes: u64) {
-        let mut state = lock(&self.state);
-        state.moved = Some(Instant::now());
-        state.reached_bytes = done_bytes;
+impl Watcher for &Fill {
+    fn advanced(&mut self, progress: Progress) {
+        if progress.job == JobKind::Fill {
+            lock(&self.state).reached_bytes = progress.done_bytes;
+        }
     }
 
     fn goes_on(&mut self) -> bool {
-        !lock(&self.state).is_stopped
+        let mut state = lock(&self.state);
+        state.moved = Some(Instant::now());
+        !state.is_stopped
     }
 }
 
@@ -177,7 +180,7 @@ mod tests {
             fills.start(&volume(number), move |mut fill| {
                 begun.send(number).unwrap();
                 while fill.goes_on() {
-                    fill.filled(7, 8);
+                    fill.advanced(JobKind::Fill.at(7, 8));
                     thread::sleep(Duration::from_millis(5));
                 }
                 Ok(())

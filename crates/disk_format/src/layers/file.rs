@@ -172,6 +172,11 @@ impl Durability {
         self.changes.fetch_add(1, Ordering::AcqRel);
     }
 
+    /// How many changes have ended.
+    pub(super) fn changes(&self) -> u64 {
+        self.changes.load(Ordering::Acquire)
+    }
+
     /// Records that the file has no unsynced changes.
     pub(super) fn assume_synced(&self) {
         if let Some(synced) = &mut *lock(&self.synced) {

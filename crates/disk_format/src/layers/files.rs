@@ -11,7 +11,7 @@ use super::file::LayerFile;
 use super::list::LayerList;
 use super::marks::Bits;
 use super::{BLOCK_BYTES, CHUNK_BYTES, LACKING, blocks, chunk_parts, fill_cleared, is_cleared, is_unreadable};
-use block_io::buffer::Scratch;
+use block_io::buffer::{BUFFER_ALIGN, Scratch};
 use block_io::holes::is_zero;
 use model::Layer;
 
@@ -144,7 +144,14 @@ impl Files {
         let mut doubted = Vec::new();
         for file in self.open[files.clone()].iter().rev() {
             let (Some(&first), Some(&last)) = (lacking.first(), lacking.last()) else { break };
-            if let Some(found) = file.next_data(at(first)..at(last + 1))? {
+            let found = file.next_data(at(first)..at(last + 1))?;
+            if found == Some(offset)
+                && lacking.len() * unit == bytes.len()
+                && bytes.as_ptr().addr().is_multiple_of(BUFFER_ALIGN)
+            {
+                self.read_file(file, offset, bytes)?;
+                lacking.retain(|&sector| is_zero(&bytes[sector * unit..][..unit]));
+            } else if let Some(found) = found {
                 let first = (found - offset) as usize / unit;
                 let read = scratch.bytes((last + 1 - first) * unit);
                 if let Err(error) = self.read_file(file, at(first), read) {

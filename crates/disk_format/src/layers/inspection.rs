@@ -3,12 +3,13 @@
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::files::Files;
 use super::{BLOCK_BYTES, folder};
 use crate::holds::HoldFolder;
 use crate::{StoreError, damage_notes, read_record};
-use block_io::buffer::Scratch;
+use block_io::pass::PieceBuffers;
 use model::{Layer, LostRange, Snapshot};
 
 /// The files of a copy, open for a scrub. Snapshots that are taken later are not covered.
@@ -16,9 +17,9 @@ pub struct Inspection {
     dir: PathBuf,
     files: Files,
     size_bytes: u64,
-    scratch: Scratch,
+    buffers: PieceBuffers,
     /// How much was read of files that have no usable checksums at all.
-    unsummed_bytes: u64,
+    unsummed_bytes: AtomicU64,
 }
 
 impl Inspection {
@@ -32,8 +33,8 @@ impl Inspection {
                     dir: dir.to_owned(),
                     files: files?,
                     size_bytes: superblock.size_bytes,
-                    scratch: Scratch::default(),
-                    unsummed_bytes: 0,
+                    buffers: PieceBuffers::default(),
+                    unsummed_bytes: AtomicU64::new(0),
                 });
             }
         }
@@ -66,14 +67,14 @@ impl Inspection {
     }
 
     /// Reads whole blocks in all layers, and returns those that cannot be read.
-    pub fn find_lost(&mut self, range: Range<u64>) -> io::Result<Vec<LostRange>> {
+    pub fn find_lost(&self, range: Range<u64>) -> io::Result<Vec<LostRange>> {
         let mut lost = Vec::new();
         for layer in self.layers() {
             self.search(layer, range.clone(), &mut lost)?;
         }
         for file in &self.files.open {
             if file.sectors.unverified_bytes().is_none() && file.has_data(&range)? {
-                self.unsummed_bytes += range.end - range.start;
+                self.unsummed_bytes.fetch_add(range.end - range.start, Ordering::Relaxed);
             }
         }
         Ok(lost)
@@ -82,7 +83,7 @@ impl Inspection {
     /// How many bytes, at most, [`find_lost`](Self::find_lost) has read without a checksum that confirms them.
     pub fn unverified_bytes(&self) -> u64 {
         let of_files = self.files.open.iter().filter_map(|file| file.sectors.unverified_bytes());
-        self.unsummed_bytes + of_files.sum::<u64>()
+        self.unsummed_bytes.load(Ordering::Relaxed) + of_files.sum::<u64>()
     }
 
     /// Reads all marks and holds, and notes the damaged files in the copy's [`DamageNotes`](crate::DamageNotes).
@@ -100,10 +101,11 @@ impl Inspection {
     }
 
     /// Reads a range of one layer, and halves it until each failure is that of one block.
-    fn search(&mut self, layer: Layer, range: Range<u64>, lost: &mut Vec<LostRange>) -> io::Result<()> {
+    fn search(&self, layer: Layer, range: Range<u64>, lost: &mut Vec<LostRange>) -> io::Result<()> {
         let Some(own) = self.files.of_layer(layer) else { return Ok(()) };
         let len = range.end - range.start;
-        match self.files.read(own, range.start, self.scratch.bytes(len as usize), |_| ()) {
+        let read = self.files.read(own, range.start, self.buffers.take(range.clone()).bytes(), |_| ());
+        match read {
             Ok(()) => {}
             Err(error) if !super::is_unreadable(&error) => return Err(error),
             Err(_) if len > BLOCK_BYTES => {

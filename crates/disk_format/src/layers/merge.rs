@@ -7,6 +7,8 @@
 //! The guest may write to the upper file meanwhile. In the chunks of the present step its writes go to both files, and
 //! in finished chunks to the lower file. So a merge ends under any load.
 //!
+//! Chunks in which the upper file is empty need none of that, and long runs of them are passed over.
+//!
 //! A chunk that meets an [`Obstacle`] is left for later. It delays neither the other chunks nor the merges of other
 //! files.
 
@@ -189,6 +191,7 @@ impl Stack {
         should_stop: &dyn Fn() -> bool,
     ) -> io::Result<Moved> {
         let began = Instant::now();
+        let chunks = self.pass_empty_chunks(files, upper, chunks)?;
         let mut copied = chunks.start..chunks.start;
         let mut moved = Moved::default();
         let mut buffers = Buffers::default();
@@ -213,6 +216,9 @@ impl Stack {
             if moved.copied_bytes >= STEP_BYTES || began.elapsed() >= STEP_TIME || should_stop() {
                 break;
             }
+            if chunk.is_multiple_of(GAP_CHUNKS) && next_stored_chunk(files, upper, copied.end)? > chunk + GAP_CHUNKS {
+                break;
+            }
         }
         files.open[upper - 1].sync()?;
         let file = &files.open[upper];
@@ -231,6 +237,45 @@ impl Stack {
             }
         }
         Ok(moved)
+    }
+
+    /// Finishes the first of `chunks` as far as the upper file is empty there, and returns the rest.
+    fn pass_empty_chunks(&self, files: &Files, upper: usize, mut chunks: Range<u64>) -> io::Result<Range<u64>> {
+        let file = &files.open[upper];
+        // The guest's writes will go to the lower file, and no crash may bring back a mark that hides them.
+        file.sync_marks()?;
+        let began = Instant::now();
+        let mut seen_changes = None;
+        let mut empty_end = chunks.start;
+        while !chunks.is_empty() && began.elapsed() < STEP_TIME {
+            let _alone = self.chunks.hold(chunks.start);
+            // A write counts as a change before it leaves its chunk.
+            let changes = Some(file.durability.changes());
+            if changes != seen_changes {
+                seen_changes = changes;
+                empty_end = next_stored_chunk(files, upper, chunks.start)?;
+            }
+            if chunks.start >= empty_end {
+                break;
+            }
+            self.chunks.forget_map(chunks.start);
+            let merge = &mut lock(&self.current).merge;
+            if merge.done == chunks.start {
+                merge.done += 1;
+            }
+            chunks.start += 1;
+            merge.next = chunks.start;
+            merge.step = chunks.start..chunks.start;
+        }
+        Ok(chunks)
+    }
+
+    /// The space of the files that wait for a merge.
+    pub(super) fn bytes_to_merge(&self) -> u64 {
+        let files = self.now().files;
+        let waiting = files.list.0.iter().zip(&files.open[1..]).filter(|(entry, _)| entry.is_to_merge());
+        let statuses = waiting.filter_map(|(_, file)| rustix::fs::fstat(&file.sectors).ok());
+        statuses.map(|status| status.st_blocks as u64 * 512).sum()
     }
 
     /// Copies one chunk into the lower file. On a full disk it first frees space with
@@ -392,6 +437,14 @@ impl Stack {
     }
 }
 
+/// The first chunk from `chunk` on in which a file may have sectors or marks. The result may lie beyond the last chunk.
+fn next_stored_chunk(files: &Files, file: usize, chunk: u64) -> io::Result<u64> {
+    let rest = chunk * CHUNK_BYTES..files.length_bytes;
+    let sectors = files.open[file].next_data(rest.clone())?.unwrap_or(u64::MAX);
+    let marks = files.open[file].next_marks(rest)?.unwrap_or(u64::MAX);
+    Ok(sectors.min(marks) / CHUNK_BYTES)
+}
+
 /// Splits a range into pieces of [`PIECE_BYTES`].
 fn pieces(range: Range<u64>) -> impl Iterator<Item = Range<u64>> {
     range.clone().step_by(PIECE_BYTES).map(move |start| start..range.end.min(start + PIECE_BYTES as u64))
@@ -407,3 +460,5 @@ const STEP_BYTES: u64 = 16 << 20;
 const STEP_TIME: Duration = Duration::from_millis(50);
 /// How much of a chunk is copied at once. Requests to the chunk wait for that long.
 const PIECE_BYTES: usize = 256 << 10;
+/// A step ends before so many empty chunks. Fewer of them cost less than the flush of another step.
+const GAP_CHUNKS: u64 = 256;

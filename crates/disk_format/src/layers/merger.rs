@@ -2,16 +2,17 @@
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::folder;
 use super::merge::{Obstacle, Step};
 use super::stack::Stack;
 use crate::{Store, StoreError};
-use block_io::background::{BackgroundPace, WorkStep};
-use process::locks::{lock, unpoisoned};
+use block_io::pass::board::ListedJob;
+use block_io::pass::{JobKind, Pace, Pass, Stopped};
+use process::locks::lock;
 
 /// Owns the thread that merges deleted snapshots. The thread runs only while there is something to merge.
 ///
@@ -26,7 +27,6 @@ struct Shared {
     /// The rate that a merge keeps even beside a busy guest, in bytes a second.
     rate_min: AtomicU64,
     state: Mutex<State>,
-    changed: Condvar,
 }
 
 #[derive(Default)]
@@ -38,7 +38,7 @@ struct State {
 impl Merger {
     pub(super) fn new(stack: Arc<Stack>) -> Merger {
         let rate_min = AtomicU64::new(RATE_MIN);
-        let shared = Arc::new(Shared { stack, rate_min, state: Mutex::default(), changed: Condvar::new() });
+        let shared = Arc::new(Shared { stack, rate_min, state: Mutex::default() });
         Merger { shared, thread: Mutex::default() }
     }
 
@@ -53,7 +53,7 @@ impl Merger {
             return;
         }
         let shared = self.shared.clone();
-        match thread::Builder::new().name("merge".to_owned()).spawn(move || shared.run()) {
+        match thread::Builder::new().name("merge".to_owned()).spawn(move || _ = shared.run()) {
             Ok(thread) => {
                 state.is_running = true;
                 // An earlier thread has cleared `is_running` and will not lock the state again, so it can be joined
@@ -71,7 +71,7 @@ impl Merger {
 impl Drop for Merger {
     fn drop(&mut self) {
         lock(&self.shared.state).is_stopping = true;
-        self.shared.changed.notify_all();
+
         if let Some(thread) = lock(&self.thread).take() {
             let _ = thread.join();
         }
@@ -80,45 +80,45 @@ impl Drop for Merger {
 
 impl Shared {
     /// The body of the thread: takes steps, with pauses for the guest, until all is merged or the merger is dropped.
-    fn run(&self) {
+    fn run(&self) -> Result<(), Stopped> {
         let stack = &self.stack;
         let dir = stack.dir.display();
+        let is_stopping = || lock(&self.state).is_stopping;
+        let requests = || stack.requests.load(Ordering::Relaxed);
+        let mut job = ListedJob::on(&stack.dir, || !is_stopping());
+        let mut pass = Pass::new(JobKind::Merge, None, &mut job);
+        let mut rate_min = None;
         let mut logged = Vec::new();
-        let mut pace = BackgroundPace::default();
-        pace.count(Instant::now(), stack.requests.load(Ordering::Relaxed));
         loop {
-            let began = Instant::now();
-            let step = stack.merge_step(&|| lock(&self.state).is_stopping);
-            pace.count(Instant::now(), stack.requests.load(Ordering::Relaxed));
-            let (pause, complaint) = match step {
-                Ok(Some(Step { obstacle: Some(obstacle), .. })) => (RETRY, Some(obstacle.to_string())),
-                Ok(Some(step)) => (self.pause_after(&pace, step, began.elapsed()), None),
-                Ok(None) => (Duration::ZERO, None),
-                Err(error) => (RETRY, Some(error.to_string())),
-            };
-            if let Some(reason) = complaint
-                && !logged.contains(&reason)
-                && logged.len() < REASONS_MAX
-            {
-                log::error!("{dir}: a deleted snapshot keeps its space for now: {reason}");
-                logged.push(reason);
+            let set_rate_min = self.rate_min.load(Ordering::Relaxed);
+            if rate_min.replace(set_rate_min) != Some(set_rate_min) {
+                pass = pass.at_pace(Pace::beside_guest(set_rate_min..=u64::MAX, &requests));
             }
+            let step = stack.merge_step(&is_stopping).map(Option::unwrap_or_default);
             let mut state = lock(&self.state);
             if !stack.list().needs_merge() {
                 log::info!("{dir}: the space of deleted snapshots is free");
                 state.is_running = false;
-                return;
+                return Ok(());
             }
-            let (state, _) = unpoisoned(self.changed.wait_timeout_while(state, pause, |state| !state.is_stopping));
-            if state.is_stopping {
-                return;
+            drop(state);
+            let reason = match step {
+                Ok(Step { moved, obstacle: None }) => {
+                    pass.count_down_to(stack.bytes_to_merge(), moved.chunk_bytes)?;
+                    pass.pause(PAUSE_MIN)?;
+                    continue;
+                }
+                Ok(Step { obstacle: Some(obstacle), .. }) => obstacle.to_string(),
+                Err(error) => error.to_string(),
+            };
+            pass.count_down_to(stack.bytes_to_merge(), 0)?;
+            pass.trouble(&reason);
+            if !logged.contains(&reason) && logged.len() < REASONS_MAX {
+                log::error!("{dir}: a deleted snapshot keeps its space for now: {reason}");
+                logged.push(reason);
             }
+            pass.pause(RETRY)?;
         }
-    }
-
-    fn pause_after(&self, pace: &BackgroundPace, step: Step, took: Duration) -> Duration {
-        let work = WorkStep { bytes: step.moved.chunk_bytes, took };
-        pace.pause_after(work, self.rate_min.load(Ordering::Relaxed)).max(PAUSE_MIN)
     }
 }
 
@@ -130,7 +130,9 @@ pub fn merge_at_rest(store: &Store, should_stop: &dyn Fn() -> bool) -> Result<bo
     let stack = Stack::open(store, false)?;
     let should_stop = || should_stop() || folder::is_lock_wanted(store.dir());
     let mut passes_in_vain = 0;
-    while stack.list().needs_merge() && !should_stop() {
+    let mut job = ListedJob::on(store.dir(), || !should_stop());
+    let mut pass = Pass::new(JobKind::Merge, None, &mut job);
+    while stack.list().needs_merge() && pass.count_down_to(stack.bytes_to_merge(), 0).is_ok() {
         let Some(step) = stack.merge_step(&should_stop)? else { break };
         // The readable pieces of a damaged chunk are copied again in each pass.
         if step.moved.freed_bytes > 0 {

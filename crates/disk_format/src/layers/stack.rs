@@ -17,7 +17,7 @@ use super::{SnapshotError, chunk_parts, folder};
 use crate::reserve::Reserve;
 use crate::{Store, StoreError, read_view_record, sums};
 use block_io::blocking::Blocking;
-use block_io::buffer::Scratch;
+use block_io::buffer::{BUFFER_ALIGN, Scratch};
 use block_io::file::BlockFile;
 use block_io::holes::is_zero;
 use block_io::segments::{Cursor, Segment, total};
@@ -335,6 +335,14 @@ impl Stack {
 
 impl Blocking for Stack {
     unsafe fn perform(&self, operation: Operation, segments: &[Segment]) -> Result<(), block_io::Errno> {
+        // The memory of a request to a layer is never the guest's, so it needs no private copy.
+        if let (Operation::Layer { layer, offset, access: LayerAccess::Write, .. }, [memory]) = (operation, segments)
+            && memory.is_aligned(BUFFER_ALIGN, 1)
+        {
+            // SAFETY: the caller keeps the memory readable, and nothing writes to it meanwhile.
+            let bytes = unsafe { std::slice::from_raw_parts(memory.base, memory.len) };
+            return Ok(self.write_layer(Layer(layer), offset, bytes)?);
+        }
         let mut scratch = Scratch::default();
         let bytes = scratch.bytes(total(segments));
         let is_read = matches!(operation, Operation::Read { .. } | Operation::Layer { access: LayerAccess::Read, .. });

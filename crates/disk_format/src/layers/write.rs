@@ -66,6 +66,19 @@ impl Stack {
         let Current { files, merge } = self.now();
         let own = files.of_layer(layer).ok_or(Errno::INVAL)?;
         let unit = files.sector_bytes;
+        // A fill rewrites even equal sectors, because those of an earlier attempt may only be in the page cache.
+        let is_fill = own.start == 0 && files.list.unfilled().contains(&offset);
+        if is_fill && own == (0..1) && bytes.chunks(unit).all(|sector| !is_zero(sector) && !is_cleared(sector)) {
+            for (_, part) in chunk_parts(offset..offset + bytes.len() as u64) {
+                self.write_file(
+                    &files,
+                    0,
+                    part.start,
+                    &bytes[(part.start - offset) as usize..(part.end - offset) as usize],
+                )?;
+            }
+            return Ok(());
+        }
         let mut scratch = Scratch::default();
         let present = scratch.bytes(bytes.len());
         let is_readable = match files.read(own.clone(), offset, present, |_| ()) {
@@ -73,8 +86,6 @@ impl Stack {
             Err(error) if is_unreadable(&error) => false,
             Err(error) => return Err(error),
         };
-        // A fill rewrites even equal sectors, because those of an earlier attempt may only be in the page cache.
-        let is_fill = own.start == 0 && files.list.unfilled().contains(&offset);
         let mut changes = Vec::with_capacity(bytes.len() / unit);
         for (wanted, present) in bytes.chunks(unit).zip(present.chunks(unit)) {
             let change = if is_fill && !is_zero(wanted) && !is_cleared(wanted) {

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::{Guest, GuestRefusal, OldDisk, Rekey, RekeyRefusal, serial_of};
 use crate::journal::{NameLock, SwitchLock};
 use crate::{Caller, DiskError, Host, crash};
-use manager::operations::Quiet;
+use manager::operations::Unwatched;
 use manager::operations::rekey::{Absence, RETURN_TIME, await_fill, check_ready, scrub_and_await_backups};
 use model::DiskName;
 
@@ -182,7 +182,7 @@ impl Rekey {
         let disk = host.read_disk(&self.name)?;
         let old = host.volume_of(&disk)?;
         crash::point();
-        self.volume.make_clone(&old, &mut Quiet)?;
+        self.volume.make_clone(&old, &mut Unwatched)?;
         self.store(host)?;
         crash::point();
         self.volume.store_wrapped_key(&old, &serial_of(&disk, self.volume.old_id))?;

@@ -11,7 +11,7 @@ use super::world::{DATA, World, name};
 use crate::DiskError;
 use crate::files::{source_of, write_key};
 use keys::generate::new_volume_key;
-use manager::operations::Quiet;
+use manager::operations::Unwatched;
 use manager::operations::rekey::{Rekeying, short};
 
 const RENAME: &str = r#"{
@@ -81,18 +81,18 @@ fn rename_of_release_0_7_is_finished() {
 
 #[test]
 fn rekey_of_release_0_7_is_finished() {
-    for progress in [Progress::HasKey, Progress::HasClone, Progress::IsReplaced] {
+    for progress in [Watcher::HasKey, Watcher::HasClone, Watcher::IsReplaced] {
         let world = with_killed_rekey(progress);
         finish(&world, DATA);
         let settings = fs::read_to_string(world.path("etc/sealblk/disks/a.yaml")).unwrap();
         let has_gone_on = settings.contains("serial: 6c1f1f0a62b44f5e9d55\n");
-        assert_eq!(has_gone_on, progress != Progress::HasKey);
+        assert_eq!(has_gone_on, progress != Watcher::HasKey);
     }
 }
 
 #[test]
 fn rekey_of_release_0_7_is_cancelled() {
-    for progress in [Progress::HasKey, Progress::HasClone] {
+    for progress in [Watcher::HasKey, Watcher::HasClone] {
         let world = with_killed_rekey(progress);
         world.cancel_rekey("a").unwrap();
         assert_has_old_key(&world);
@@ -150,13 +150,13 @@ fn release_0_7_can_read_the_journal() {
 
 /// How far a change of key has come.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Progress {
+enum Watcher {
     HasKey,
     HasClone,
     IsReplaced,
 }
 
-fn with_killed_rekey(progress: Progress) -> World {
+fn with_killed_rekey(progress: Watcher) -> World {
     let world = with_saved_key(World::alone());
     let record = with_ids(&world, REKEY);
     let old = world.volume("a");
@@ -165,12 +165,12 @@ fn with_killed_rekey(progress: Progress) -> World {
     let mut rekeying = Rekeying::plan(&old, attempt, source_of(&draft), &name("a")).unwrap();
     world.host.service(&name("a")).disable_and_stop().unwrap();
     write_key(&world.host.root, &draft, &new_volume_key().unwrap()).unwrap();
-    if progress >= Progress::HasClone {
-        rekeying.make_clone(&old, &mut Quiet).unwrap();
+    if progress >= Watcher::HasClone {
+        rekeying.make_clone(&old, &mut Unwatched).unwrap();
     }
-    let is_replaced = progress == Progress::IsReplaced;
+    let is_replaced = progress == Watcher::IsReplaced;
     if is_replaced {
-        rekeying.fill(&old, &mut Quiet).unwrap();
+        rekeying.fill(&old, &mut Unwatched).unwrap();
         rekeying.replace_old(&old).unwrap();
     }
     let record = record.replace("$NEW_ID", &serde_json::to_string(&rekeying.new_id).unwrap());

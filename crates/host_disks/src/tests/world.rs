@@ -19,7 +19,7 @@ use crate::{Caller, DiskError, Host, Root, rekey, rename};
 use keys::generate::new_volume_key;
 use manager::installed::all_files;
 use manager::operations::delete::{self, KeyUse};
-use manager::operations::{Progress, Quiet, snapshots};
+use manager::operations::{Unwatched, Watcher, snapshots};
 use manager::{Handle, SnapshotRef, VolumeOptions, settings};
 use model::{DiskName, NewMember};
 use replication_io::replica::{ReplicaServer, ReplicaSettings};
@@ -288,8 +288,8 @@ impl Site {
 pub struct Silent;
 
 impl Caller for Silent {
-    fn progress(&self) -> Box<dyn Progress> {
-        Box::new(Quiet)
+    fn progress(&self) -> Box<dyn Watcher> {
+        Box::new(Unwatched)
     }
 
     fn check_device(&self, _device: &Path, _dir: &Path) -> Result<(), DiskError> {

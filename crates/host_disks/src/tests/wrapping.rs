@@ -12,7 +12,7 @@ use crate::wrapping::{self, WrappingError};
 use backup::{Archive, Target, TargetPlace};
 use crypto::xts::XtsKey;
 use keys::ring::KeyRing;
-use manager::operations::Quiet;
+use manager::operations::Unwatched;
 use manager::operations::backup::{BackupJob, BackupRequest, Right};
 use manager::orders::NoCourier;
 use manager::wrapped_keys::{archive, folder};
@@ -62,7 +62,7 @@ impl World {
         let mut job = BackupJob::prepare(request).unwrap();
         job.take_snapshot().unwrap();
         meanwhile();
-        job.run(&mut Quiet).unwrap();
+        job.run(&mut Unwatched).unwrap();
     }
 
     fn rotate(&self) -> Result<(), DiskError> {

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use uuid::Uuid;
 
-use super::Progress;
+use super::Watcher;
 use super::clone_members::CloneMembers;
 use super::create::{Content, CopiesRequest, Created, Site};
 use super::fill::{self, Remedy};
@@ -48,7 +48,7 @@ pub fn clone(
     parent: &Handle,
     snapshot: &SnapshotName,
     new: &NewClone<'_>,
-    progress: &mut dyn Progress,
+    progress: &mut dyn Watcher,
 ) -> Result<Created, ManagerError> {
     check_process(parent, snapshot)?;
     let has_options_for_copies = !new.members.is_empty() || new.failure_mode.is_some();

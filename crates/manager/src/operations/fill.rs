@@ -9,13 +9,15 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::Progress;
+use super::Watcher;
 use super::merge::{Patience, merge_folder};
 use crate::catalog::ParentLink;
 use crate::copies::open::Opened;
+use crate::operations::CommandJob;
 use crate::orders::{Addressee, Order, Refusal, Terms, execute};
 use crate::{Handle, Kind, ManagerError, Replicated};
 use admin::client;
+use block_io::pass::JobKind;
 use block_io::size;
 use block_io::statistics::DeviceStatus;
 use crypto::xts::XtsKey;
@@ -49,7 +51,7 @@ pub fn fill<E: From<ManagerError>>(
     volume: &Handle,
     remedy: Remedy,
     confirm_loss: impl FnOnce(&Origin) -> Result<(), E>,
-    progress: &mut dyn Progress,
+    progress: &mut dyn Watcher,
 ) -> Result<(), E> {
     let process = volume.process()?;
     if let Some(process) = &process {
@@ -77,11 +79,7 @@ pub fn fill<E: From<ManagerError>>(
 }
 
 /// Has the process at a place fill a clone beside its virtual machine, and waits for the end.
-pub(super) fn fill_in_process(
-    volume: &Handle,
-    process: &Path,
-    progress: &mut dyn Progress,
-) -> Result<(), ManagerError> {
+pub(super) fn fill_in_process(volume: &Handle, process: &Path, progress: &mut dyn Watcher) -> Result<(), ManagerError> {
     order_fill(process)?;
     await_process(volume, process, progress)
 }
@@ -91,7 +89,7 @@ pub fn fill_here(
     volume: &Handle,
     remedy: Remedy,
     rate: ResyncRate,
-    progress: &mut dyn Progress,
+    progress: &mut dyn Watcher,
 ) -> Result<(), ManagerError> {
     let mut fill = Fill { remedy, rate, progress };
     match volume.kind()? {
@@ -139,11 +137,11 @@ fn is_declined(error: &ManagerError) -> bool {
 }
 
 /// Waits until the process that serves a clone has filled it.
-fn await_process(volume: &Handle, process: &Path, progress: &mut dyn Progress) -> Result<(), ManagerError> {
+fn await_process(volume: &Handle, process: &Path, progress: &mut dyn Watcher) -> Result<(), ManagerError> {
     let mut last_seen_filling = Instant::now();
     let mut trouble_began: Option<Instant> = None;
     while let Some(origin) = status_of(volume, process)?.origin {
-        progress.filled(origin.filled_bytes, origin.size_bytes);
+        progress.advanced(JobKind::Fill.at(origin.filled_bytes, origin.size_bytes));
         if origin.filling {
             last_seen_filling = Instant::now();
         } else if last_seen_filling.elapsed() > REST_TIME {
@@ -224,7 +222,7 @@ fn check_no_other_writer(
 struct Fill<'a> {
     remedy: Remedy,
     rate: ResyncRate,
-    progress: &'a mut dyn Progress,
+    progress: &'a mut dyn Watcher,
 }
 
 impl Fill<'_> {
@@ -259,22 +257,21 @@ impl Fill<'_> {
 
     fn copy_origin(&mut self, attachment: &Attachment) -> Result<(), ManagerError> {
         let location = attachment.volume().location();
-        let Some(record) = attachment.origin() else { return Ok(()) };
+        if attachment.origin().is_none() {
+            return Ok(());
+        }
         if self.remedy == Remedy::TrustImage
             && let Some(origin) = attachment.volume().origin()
         {
             origin.trust_image().map_err(|error| not_filled(location, error))?;
         }
-        let mut goes_on = |reached_bytes| {
-            self.progress.filled(reached_bytes, record.size_bytes);
-            self.progress.goes_on()
-        };
+        let mut job = CommandJob::on(attachment.volume().id(), self.progress);
         let fill = if self.remedy == Remedy::GiveUpOrigin { origin::fill_around_damage } else { origin::fill };
-        match fill(attachment, self.rate, &mut goes_on) {
+        match fill(attachment, self.rate, &mut job) {
             Ok(()) => Ok(()),
             Err(FillError::Origin(_)) if self.remedy == Remedy::GiveUpOrigin => {
                 let filled_bytes = attachment.origin().map_or(0, |origin| origin.filled_bytes);
-                origin::give_up(attachment, &mut goes_on).map_err(|error| not_filled(location, error))?;
+                origin::give_up(attachment, &mut job).map_err(|error| not_filled(location, error))?;
                 log::warn!("the origin's data from {} on is lost", size::exact(filled_bytes));
                 Ok(())
             }

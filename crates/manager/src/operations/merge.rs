@@ -8,10 +8,12 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::Progress;
+use super::Watcher;
 use super::snapshots::Access;
+use crate::operations::CommandJob;
 use crate::orders::turn::Turn;
 use crate::{Handle, Kind, ManagerError};
+use block_io::pass::{Countdown, JobKind};
 use disk_format::{LockMode, Store, layers};
 
 /// How long the caller waits for a merge.
@@ -33,7 +35,7 @@ pub enum Merge {
 }
 
 /// Merges the deleted snapshots of a volume on this node, or waits for the process that does so.
-pub fn merge(volume: &Handle, patience: Patience, progress: &mut dyn Progress) -> Result<Merge, ManagerError> {
+pub fn merge(volume: &Handle, patience: Patience, progress: &mut dyn Watcher) -> Result<Merge, ManagerError> {
     let turn = Turn::of_volume(volume, None)?;
     let access = Access::to(volume)?;
     drop(turn);
@@ -50,9 +52,10 @@ pub fn merge(volume: &Handle, patience: Patience, progress: &mut dyn Progress) -
 }
 
 /// Merges in a folder that no process serves.
-pub(super) fn merge_folder(dir: &Path, patience: Patience, progress: &mut dyn Progress) -> Result<Merge, ManagerError> {
+pub(super) fn merge_folder(dir: &Path, patience: Patience, progress: &mut dyn Watcher) -> Result<Merge, ManagerError> {
     let id = disk_format::read_superblock(dir)?.id;
-    let progress = RefCell::new(progress);
+    let job = RefCell::new(CommandJob::on(id, progress));
+    let countdown = RefCell::new(Countdown::default());
     let next_report = Cell::new(Instant::now());
     loop {
         let turn = Turn::wait_for(id);
@@ -64,7 +67,8 @@ pub(super) fn merge_folder(dir: &Path, patience: Patience, progress: &mut dyn Pr
             }
             if Instant::now() >= next_report.get() {
                 let usage = layers::usage(dir).unwrap_or_default();
-                progress.borrow_mut().merging(usage.merging_bytes.unwrap_or(0));
+                job.borrow_mut()
+                    .advanced(countdown.borrow_mut().progress(JobKind::Merge, usage.merging_bytes.unwrap_or(0)));
                 next_report.set(Instant::now() + POLL_INTERVAL);
             }
             began.elapsed() > TURN_TIME && turn.as_ref().is_some_and(Turn::is_wanted)
@@ -83,8 +87,9 @@ pub(super) fn merge_folder(dir: &Path, patience: Patience, progress: &mut dyn Pr
 }
 
 /// Waits until another process has merged the files of this node. Fails if damage keeps stopping that merge.
-fn await_merge(volume: &Handle, access: &Access<'_>, progress: &mut dyn Progress) -> Result<(), ManagerError> {
+fn await_merge(volume: &Handle, access: &Access<'_>, progress: &mut dyn Watcher) -> Result<(), ManagerError> {
     let id = volume.id()?;
+    let mut countdown = Countdown::default();
     let mut least_bytes = u64::MAX;
     let mut last_advance = Instant::now();
     let patience = if volume.is_replicated()? { HEALING_TIME } else { OBSTACLE_TIME };
@@ -112,7 +117,7 @@ fn await_merge(volume: &Handle, access: &Access<'_>, progress: &mut dyn Progress
             least_bytes = left_bytes;
             last_advance = Instant::now();
         }
-        progress.merging(left_bytes);
+        progress.advanced(countdown.progress(JobKind::Merge, left_bytes));
         thread::sleep(POLL_INTERVAL);
     }
 }

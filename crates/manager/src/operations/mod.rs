@@ -14,13 +14,14 @@
 pub mod backup;
 pub mod clone;
 mod clone_members;
+mod command_jobs;
 pub mod create;
 pub mod delete;
 pub mod fill;
 pub mod merge;
-mod progress;
 pub mod rekey;
 pub mod rename;
 pub mod snapshots;
 
-pub use progress::{Progress, Quiet};
+pub use block_io::pass::{Progress, Unwatched, Watcher};
+pub use command_jobs::{CommandJob, jobs_of_commands};

@@ -8,11 +8,14 @@ use std::time::Duration;
 
 use super::{Order, Outcome, Refusal, Terms, Unsettled};
 use crate::folder_snapshots::Unserved;
+use crate::operations::{CommandJob, Unwatched, Watcher};
 use crate::upkeep::repair::{Repair, Resync, Unclaimed, await_resync};
 use crate::{Handle, Kind, ManagerError, Replicated};
+use admin::messages::ScrubLine;
 use admin::messages::{Failure, ScrubRequest};
 use admin::snapshots::{Cause, SnapshotEdit, SnapshotFailure, Snapshots};
 use admin::writer::Writer;
+use block_io::pass::JobKind;
 use crypto::derive::WriterKey;
 use disk_format::layers::Stack;
 use disk_format::{LockMode, Store};
@@ -156,7 +159,14 @@ impl Borrower<'_> {
         if let Some(dir) = self.folder() {
             // This gives the better error for a folder without a volume.
             Store::open(dir, LockMode::Inspect)?;
-            let outcome = folder::scrub::run(dir, request, &|| 0, &mut |line| (terms.watcher)(line));
+            let mut unwatched = Unwatched;
+            let mut job = CommandJob::on(disk_format::read_superblock(dir)?.id, &mut unwatched);
+            let outcome = folder::scrub::run(dir, request, &|| 0, &mut |line| {
+                if let ScrubLine::Progress { position, size } = line {
+                    job.advanced(JobKind::Scrub.at(position, size));
+                }
+                (terms.watcher)(line)
+            });
             return Ok(Outcome::Scrub(outcome.map_err(|error| self.failed(error))?));
         }
         let claim = self.claim_as_repair()?;

@@ -63,7 +63,7 @@ impl Turn {
 
 /// Whether the holder of a turn may make this command wait. Any user can bind an abstract name, so only root and this
 /// user count.
-fn is_trusted(holder: &UnixStream) -> bool {
+pub(crate) fn is_trusted(holder: &UnixStream) -> bool {
     let Ok(credentials) = rustix::net::sockopt::socket_peercred(holder) else { return false };
     credentials.uid.is_root() || credentials.uid == rustix::process::geteuid()
 }

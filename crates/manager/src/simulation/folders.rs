@@ -94,7 +94,7 @@ impl World for Folders {
             let process = process.clone();
             origin.set_release(Box::new(move |_, _| process.change(|| link.release()).map_err(io::Error::other)));
         }
-        fill(&attachment, FILL_RATE, &mut |_| true)?;
+        fill(&attachment, FILL_RATE, &mut |_| ())?;
         drop(attachment);
         if let Some(parent) = link.and_then(|link| link.catalog()) {
             collect_or_warn(&mut InTurn { process: process.clone(), catalog: Box::new(parent) });

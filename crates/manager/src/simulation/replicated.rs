@@ -162,7 +162,7 @@ impl World for Replicated {
 
     fn fill(&self, process: &Process, id: Uuid) -> Outcome<()> {
         let claimed = self.open(process, id)?.claim()?;
-        let filled = fill(claimed.attachment(), FILL_RATE, &mut |_| true);
+        let filled = fill(claimed.attachment(), FILL_RATE, &mut |_| ());
         claimed.release()?;
         Ok(filled?)
     }

@@ -13,6 +13,7 @@ use admin::messages::{Failure, Successor, WriterPresence};
 use admin::snapshots::{CloneStatus, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots};
 use admin::volume_status::{ReplicationStatus, StatusSource};
 use admin::writer::Process;
+use block_io::pass::JobStatus;
 use block_io::statistics::{DeviceStatus, PvcRef};
 use block_io::throttle::IoLimits;
 use model::{Incarnation, SnapshotName};
@@ -77,6 +78,10 @@ impl Process for Answers {
         let inner = self.0.upgrade().ok_or("this process is stopping")?;
         inner.changes.ask(Change::Resize(size_bytes))?;
         Ok(())
+    }
+
+    fn jobs(&self) -> Vec<JobStatus> {
+        self.0.upgrade().map(|inner| inner.plan.volume.jobs()).unwrap_or_default()
     }
 
     fn fill(&self) -> Result<(), Failure> {

@@ -27,6 +27,7 @@ use admin::volume_status::ReplicationStatus;
 use admin::writer::{Process, WriterAdmin};
 use block_io::EngineKind;
 use block_io::full_disk::OnFull;
+use block_io::pass::JobStatus;
 use block_io::statistics::{DeviceStatus, PvcRef};
 use block_io::throttle::IoLimits;
 use disk_format::{Claims, LockHolder, LockMode, ScrubFile, Store, StoreError, layers, read_superblock, user_of};
@@ -429,7 +430,11 @@ impl Process for Answers {
         request: &ScrubRequest,
         report: &mut dyn FnMut(ScrubLine) -> bool,
     ) -> Result<ScrubOutcome, Failure> {
-        scrub::run(self.dir()?, request, &|| self.volume.statistics().activity().all().latencies.count(), report)
+        scrub::run(self.dir()?, request, &|| self.volume.requests(), report)
+    }
+
+    fn jobs(&self) -> Vec<JobStatus> {
+        self.volume.jobs()
     }
 
     fn presence(&self) -> WriterPresence {

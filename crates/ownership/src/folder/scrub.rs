@@ -2,50 +2,60 @@
 //!
 //! A scrub takes no lock and changes no block, so it runs beside a guest as well as on an idle disk.
 
+use std::cell::{Cell, RefCell};
+use std::io;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::sync::Arc;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use admin::integrity::{DamagedFile, Integrity};
 use admin::messages::{Failure, FoundRange, ScrubLine, ScrubOutcome, ScrubRequest};
 use admin::snapshots::now_s;
-use block_io::background::{BackgroundPace, WorkStep};
+use block_io::pass::board::ListedJob;
+use block_io::pass::{Flight, JobKind, Pace, Pass, Pieces, Stopped, Unwatched};
 use disk_format::layers::{self, Inspection};
 use disk_format::{DamageNotes, ScrubFile, StoreError, read_superblock, sums};
 use model::{DAMAGE_BLOCK_BYTES, LostRange, LostRanges};
 use replication::writer::Outcome;
 
-/// A walk through the stored blocks of a volume.
-pub(super) struct Pass {
-    dir: PathBuf,
-    inspection: Inspection,
-    opened: Instant,
-    /// The unverified bytes of the inspections before the present one.
+/// A scrub of the volume in a folder.
+pub(super) struct FolderScrub<'a> {
+    dir: &'a Path,
+    /// The files from which the last piece was read.
+    inspection: Arc<Inspection>,
+    /// The unverified bytes of the inspections before that one.
     earlier_unverified_bytes: u64,
-    /// Everything before this byte has been read.
-    pub(super) position: u64,
-    /// The most bytes to read in a second.
-    rate: u64,
-    pace: BackgroundPace,
+    /// How many bytes could not be read.
+    pub(super) lost_bytes: u64,
 }
 
-/// What one step of a pass has found.
-pub(super) struct Step {
-    pub(super) lost: Vec<LostRange>,
-    /// How long to wait before the next step.
-    pub(super) pause: Duration,
+/// Why a scrub has ended early.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ScrubError {
+    #[error("the scrub was cut short: give the command again")]
+    Stopped(#[from] Stopped),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Read(#[from] io::Error),
 }
 
-impl Pass {
-    pub(super) fn begin(dir: &Path, from: u64, rate: u64) -> Result<Pass, StoreError> {
-        Ok(Pass {
-            dir: dir.to_owned(),
-            inspection: Inspection::open(dir)?,
-            opened: Instant::now(),
+/// A piece of a scrub, and the blocks that it has lost, once it is read.
+struct ScrubPiece {
+    range: Range<u64>,
+    inspection: Arc<Inspection>,
+    lost: Vec<LostRange>,
+}
+
+impl<'a> FolderScrub<'a> {
+    pub(super) fn open(dir: &'a Path) -> Result<FolderScrub<'a>, StoreError> {
+        Ok(FolderScrub {
+            dir,
+            inspection: Arc::new(Inspection::open(dir)?),
             earlier_unverified_bytes: 0,
-            position: from / DAMAGE_BLOCK_BYTES * DAMAGE_BLOCK_BYTES,
-            rate,
-            pace: BackgroundPace::default(),
+            lost_bytes: 0,
         })
     }
 
@@ -53,37 +63,63 @@ impl Pass {
         self.inspection.size_bytes()
     }
 
-    /// How many bytes, at most, the pass has read without a checksum that confirms them.
+    /// How many bytes, at most, the scrub has read without a checksum that confirms them.
     pub(super) fn unverified_bytes(&self) -> u64 {
         self.earlier_unverified_bytes + self.inspection.unverified_bytes()
     }
 
-    /// Reads the next stored piece before `end`, and records what is lost there. `requests` is the guest's count.
-    pub(super) fn step(&mut self, end: u64, requests: u64) -> Result<Step, Failure> {
-        // Snapshots come and go, and an open file keeps its space.
-        if self.opened.elapsed() >= REOPEN_EVERY {
-            self.earlier_unverified_bytes = self.unverified_bytes();
-            self.inspection = Inspection::open(&self.dir)?;
-            self.opened = Instant::now();
-        }
-        let began = Instant::now();
+    /// Reads what is stored from the position of `pass` up to `end`, and records what is lost there. `after_step` gets the
+    /// findings of each step.
+    pub(super) fn read_to(
+        &mut self,
+        end: u64,
+        pass: &mut Pass<'_>,
+        mut after_step: impl FnMut(&mut Pass<'_>, Vec<FoundRange>),
+    ) -> Result<(), ScrubError> {
         let end = end.next_multiple_of(DAMAGE_BLOCK_BYTES).min(self.size_bytes());
-        let start = self.inspection.next_stored(self.position)?.min(end);
-        let piece = start..end.min(start + PIECE_BYTES);
-        let lost = self.inspection.find_lost(piece.clone())?;
-        self.record(self.position..piece.end, &lost);
-        self.position = self.position.max(piece.end);
-
-        let work = WorkStep { bytes: piece.end - piece.start, took: began.elapsed() };
-        self.pace.count(Instant::now(), requests);
-        let at_rate = Duration::from_secs_f64(work.bytes as f64 / self.rate as f64).saturating_sub(work.took);
-        Ok(Step { lost, pause: self.pace.pause_after(work, RATE_MIN).max(at_rate) })
+        let mut recorded = pass.position() / DAMAGE_BLOCK_BYTES * DAMAGE_BLOCK_BYTES;
+        let read =
+            |piece: ScrubPiece| Ok(ScrubPiece { lost: piece.inspection.find_lost(piece.range.clone())?, ..piece });
+        thread::scope(|scope| {
+            let flight = Flight::start(scope, THREADS, self.pieces(recorded..end), read)?;
+            while let Some(ScrubPiece { range, inspection, lost }) = pass.next_piece(&flight)? {
+                if !Arc::ptr_eq(&self.inspection, &inspection) {
+                    self.earlier_unverified_bytes = self.unverified_bytes();
+                    self.inspection = inspection;
+                }
+                self.record(recorded..range.end, &lost);
+                recorded = range.end;
+                self.lost_bytes += lost.iter().map(|range| range.len).sum::<u64>();
+                after_step(pass, lost.iter().map(|range| self.found(range)).collect());
+                pass.advance_to(range.end, range.end - range.start)?;
+            }
+            self.record(recorded..end, &[]);
+            Ok(())
+        })
     }
 
-    /// Ends a pass that has read the whole disk: reads the small files, too, and records the time.
-    pub(super) fn end(&self) -> Result<(), Failure> {
+    /// The stored pieces of a range, unread.
+    fn pieces(&self, range: Range<u64>) -> impl Iterator<Item = Result<ScrubPiece, ScrubError>> + use<'a> {
+        let dir = self.dir;
+        let mut inspection = self.inspection.clone();
+        let mut opened = Instant::now();
+        let mut pieces = Pieces::of(range);
+        let mut next = move || {
+            // Snapshots come and go, and an open file keeps its space.
+            if opened.elapsed() >= REOPEN_EVERY {
+                inspection = Arc::new(Inspection::open(dir)?);
+                opened = Instant::now();
+            }
+            let range = pieces.next(1, |at| inspection.next_stored(at))?;
+            Ok(range.map(|range| ScrubPiece { range, inspection: inspection.clone(), lost: Vec::new() }))
+        };
+        std::iter::from_fn(move || next().transpose())
+    }
+
+    /// Ends a scrub that has read the whole disk: reads the small files, too, and records the time.
+    pub(super) fn end(&self) -> io::Result<()> {
         self.inspection.note_damaged_files()?;
-        note_end(&self.dir);
+        note_end(self.dir);
         Ok(())
     }
 
@@ -99,7 +135,7 @@ impl Pass {
                 lost.add(range);
             }
         };
-        keep(&self.dir, |file| change(&mut file.lost));
+        keep(self.dir, |file| change(&mut file.lost));
     }
 
     fn found(&self, range: &LostRange) -> FoundRange {
@@ -125,33 +161,30 @@ pub fn run(
     if request.trust.is_some() {
         return Err("the volume is not replicated, so there is no copy to trust".into());
     }
-    let mut pass = Pass::begin(dir, 0, request.rate.unwrap_or(u64::MAX).max(1))?;
-    let size = pass.size_bytes();
-    let mut left_bytes = 0;
+    let mut scrub = FolderScrub::open(dir)?;
+    let size = scrub.size_bytes();
+    let report = RefCell::new(report);
+    let is_heard = Cell::new(true);
+    let tell = |line| is_heard.set(is_heard.get() && report.borrow_mut()(line));
+    let position = Cell::new(0);
     let mut reported = Instant::now();
-    while pass.position < size {
-        let step = pass.step(size, requests())?;
-        left_bytes += step.lost.iter().map(|range| range.len).sum::<u64>();
-        let mut is_heard = step.lost.iter().all(|range| report(ScrubLine::Found(pass.found(range))));
-        let resume_at = Instant::now() + step.pause;
-        loop {
-            if reported.elapsed() >= REPORT_EVERY {
-                is_heard &= report(ScrubLine::Progress { position: pass.position, size });
-                reported = Instant::now();
-            }
-            let left = resume_at.saturating_duration_since(Instant::now());
-            if left.is_zero() || !is_heard {
-                break;
-            }
-            std::thread::sleep(left.min(REPORT_EVERY));
+    let mut job = ListedJob::on(dir, || {
+        if reported.elapsed() >= REPORT_EVERY {
+            tell(ScrubLine::Progress { position: position.get(), size });
+            reported = Instant::now();
         }
-        if !is_heard {
-            return Err("the scrub was cut short: give the command again".into());
-        }
-    }
-    pass.end()?;
+        is_heard.get()
+    });
+    let mut pass =
+        Pass::new(JobKind::Scrub, Some(size), &mut job).at_pace(pace(request.rate.unwrap_or(u64::MAX), requests));
+    scrub.read_to(size, &mut pass, |pass, found| {
+        position.set(pass.position());
+        found.into_iter().map(ScrubLine::Found).for_each(tell);
+    })?;
+    scrub.end()?;
+    let left_bytes = scrub.lost_bytes;
     let Integrity { sums: has_sums, unchecked_bytes, .. } = integrity(dir)?;
-    let unverified_bytes = if has_sums { pass.unverified_bytes() } else { 0 };
+    let unverified_bytes = if has_sums { scrub.unverified_bytes() } else { 0 };
     let unchecked_bytes = match unchecked_bytes.unwrap_or_default() {
         // An empty disk without checksums must not pass for one that has them.
         0 if !has_sums => Some(size),
@@ -161,14 +194,17 @@ pub fn run(
     Ok(ScrubOutcome { size, repaired_bytes: 0, left_bytes, untold: 0, unchecked_bytes, unverified_bytes, members })
 }
 
+/// The pace of a scrub that reads at most `rate` bytes a second.
+pub(super) fn pace(rate: u64, requests: &dyn Fn() -> u64) -> Pace<'_> {
+    Pace::beside_guest(RATE_MIN..=rate, requests)
+}
+
 /// Records which blocks of a range are lost in the volume in `dir`.
 pub(super) fn examine(dir: &Path, range: Range<u64>) {
-    let examined = Pass::begin(dir, range.start, u64::MAX).map_err(Failure::from).and_then(|mut pass| {
-        while pass.position < range.end.min(pass.size_bytes()) {
-            pass.step(range.end, 0)?;
-        }
-        Ok(())
-    });
+    let mut watcher = Unwatched;
+    let mut pass = Pass::new(JobKind::Scrub, None, &mut watcher).from(range.start);
+    let opened = FolderScrub::open(dir).map_err(ScrubError::from);
+    let examined = opened.and_then(|mut scrub| scrub.read_to(range.end, &mut pass, |_, _| ()));
     if let Err(error) = examined {
         log::debug!("{}: cannot look for lost blocks: {error}", dir.display());
     }
@@ -214,7 +250,8 @@ pub(super) fn keep(dir: &Path, change: impl FnOnce(&mut ScrubFile)) {
     }
 }
 
-const PIECE_BYTES: u64 = 1 << 20;
+/// How many pieces are read at once.
+const THREADS: usize = 4;
 /// The lowest rate beside a busy guest, in bytes a second.
 const RATE_MIN: u64 = 2 << 20;
 const REOPEN_EVERY: Duration = Duration::from_secs(5);

@@ -9,11 +9,12 @@ use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::scrub::{Pass, examine, keep};
-use admin::messages::Failure;
+use super::scrub::{FolderScrub, ScrubError, examine, keep, pace};
 use admin::snapshots::now_s;
 use block_io::disk::OnUnreadable;
 use block_io::extent::Extent;
+use block_io::pass::board::ListedJob;
+use block_io::pass::{JobKind, Pass, Stopped};
 use block_io::size::rounded;
 use disk_format::{LockHolder, ScrubFile};
 use model::{LOST_RANGES_MAX, LostRanges};
@@ -36,9 +37,6 @@ struct Work {
     recheck_at: Instant,
     recheck_pause: Duration,
 }
-
-/// The process is stopping.
-struct Stopped;
 
 impl Scrubber {
     pub(super) fn start(volume: &Arc<Volume>, dir: &Path, schedule: Option<ScrubSchedule>) -> io::Result<Scrubber> {
@@ -94,9 +92,11 @@ impl Work {
             let mut sleep = self.time_to_scrub(&file, began_s);
             if let Some(schedule) = self.schedule.filter(|_| sleep.is_zero()) {
                 match self.scrub(file.position, schedule.rate) {
-                    Ok(Ok(())) => {}
-                    Ok(Err(error)) => log::warn!("{}: the scrub has stopped: {error}", self.dir.display()),
-                    Err(stopped) => return stopped,
+                    Ok(()) | Err(ScrubError::Stopped(_)) => {}
+                    Err(error) => log::warn!("{}: the scrub has stopped: {error}", self.dir.display()),
+                }
+                if let Err(stopped) = self.sleep(Duration::ZERO) {
+                    return stopped;
                 }
                 // A scrub that could not be recorded is not repeated at once.
                 self.not_before = Instant::now() + schedule.every.min(RETRY);
@@ -121,48 +121,33 @@ impl Work {
     }
 
     /// Scrubs from `from` to the end. Gives way to another process that has the volume, and scrubs it by itself.
-    fn scrub(&mut self, from: u64, rate: u64) -> Result<Result<(), Failure>, Stopped> {
-        let mut pass = match Pass::begin(&self.dir, from, rate) {
-            Ok(pass) => pass,
-            Err(error) => return Ok(Err(error.into())),
-        };
-        let mut lost_bytes = 0;
-        let mut kept = Instant::now();
-        while pass.position < pass.size_bytes() {
-            if LockHolder::read(&self.dir)
-                .is_ok_and(|holder| holder.is_some_and(|holder| !holder.is_self() && holder.is_alive()))
-            {
-                return Ok(Ok(()));
+    fn scrub(&mut self, from: u64, rate: u64) -> Result<(), ScrubError> {
+        let dir = &self.dir.clone();
+        let volume = self.volume.clone();
+        let requests = || volume.upgrade().map_or(0, |volume| volume.requests());
+        let is_taken = || matches!(LockHolder::read(dir), Ok(Some(holder)) if !holder.is_self() && holder.is_alive());
+        let mut job =
+            ListedJob::on(dir, || self.sleep(Duration::ZERO).is_ok() && volume.strong_count() > 0 && !is_taken());
+        let mut scrub = FolderScrub::open(dir)?;
+        let mut pass =
+            Pass::new(JobKind::Scrub, Some(scrub.size_bytes()), &mut job).from(from).at_pace(pace(rate, &requests));
+        pass.check()?;
+        scrub.read_to(scrub.size_bytes(), &mut pass, |pass, _| {
+            if let Some(position) = pass.position_to_store(KEEP_EVERY) {
+                keep(dir, |file| file.position = position);
             }
-            let requests = self.volume.upgrade().ok_or(Stopped)?.statistics().activity().all().latencies.count();
-            let step = match pass.step(pass.size_bytes(), requests) {
-                Ok(step) => step,
-                Err(error) => return Ok(Err(error)),
-            };
-            lost_bytes += step.lost.iter().map(|range| range.len).sum::<u64>();
-            if kept.elapsed() >= KEEP_EVERY {
-                keep(&self.dir, |file| file.position = pass.position);
-                kept = Instant::now();
+        })?;
+        scrub.end()?;
+        let dir = dir.display();
+        match scrub.lost_bytes {
+            0 if scrub.unverified_bytes() > 0 => {
+                let unverified = rounded(scrub.unverified_bytes());
+                log::info!("{dir}: every block can be read, but no checksum confirms up to {unverified}")
             }
-            self.sleep(step.pause)?;
+            0 => log::info!("{dir}: the scrub has found no damage"),
+            lost_bytes => log::error!("{dir}: {} cannot be read: see `sealblk disk status`", rounded(lost_bytes)),
         }
-        if let Err(error) = pass.end() {
-            return Ok(Err(error));
-        }
-        match lost_bytes {
-            0 if pass.unverified_bytes() > 0 => {
-                let unverified = rounded(pass.unverified_bytes());
-                log::info!(
-                    "{}: every block can be read, but no checksum confirms up to {unverified}",
-                    self.dir.display()
-                )
-            }
-            0 => log::info!("{}: the scrub has found no damage", self.dir.display()),
-            _ => {
-                log::error!("{}: {} cannot be read: see `sealblk disk status`", self.dir.display(), rounded(lost_bytes))
-            }
-        }
-        Ok(Ok(()))
+        Ok(())
     }
 
     /// Sleeps for `time`, or until it has looked into a failed read.

@@ -220,4 +220,4 @@ impl Writer {
 }
 
 /// How many layers of a piece are compared at the same time. A copy has to read them all within the peer timeout.
-const LAYERS_AT_ONCE: usize = 8;
+const LAYERS_AT_ONCE: usize = 4;

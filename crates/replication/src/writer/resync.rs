@@ -115,8 +115,10 @@ impl Backlog {
     }
 
     fn bytes(&self, regions: &Regions) -> u64 {
-        let stale = self.stale.iter().map(|&region| regions.range(region)).map(|(start, end)| end - start);
-        stale.sum::<u64>() + self.sending.bytes() + self.missed.bytes()
+        // Only the last region of a volume may be short.
+        let (start, end) = self.stale.last().map_or((0, 0), |&last| regions.range(last));
+        let stale_bytes = self.stale.len().saturating_sub(1) as u64 * regions.region_bytes() + end - start;
+        stale_bytes + self.sending.bytes() + self.missed.bytes()
     }
 
     /// Notes a write of the guest that the member does not get.

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::extents::Extents;
-use super::{ChannelId, MemberSet, Payload, Purpose, Writer};
+use super::{ChannelId, MemberSet, Payload, Phase, Purpose, Time, Writer};
 use crate::message::{Reply, Request};
 use model::{ExtentKind, ExtentList, Layer, MemberIndex, StoredExtent, ViewNumber};
 
@@ -30,6 +30,8 @@ pub enum Surveyor {
     Scrub,
     Reconcile,
     Resync(MemberIndex),
+    /// A job of the caller, such as an export.
+    Caller,
 }
 
 /// What the copies of a job have from some offset up to `end`.
@@ -88,6 +90,21 @@ impl Writer {
         self.member_mut(member).knows_extents = knows_extents;
     }
 
+    /// An offset up to which no copy in sync has data in any layer, from `offset` on. That is `offset` itself where there may
+    /// be data, and while not all copies can be asked. Returns `None` while a survey is awaited.
+    pub fn end_of_hole(&mut self, now: Time, offset: u64) -> Option<u64> {
+        if !self.enter(now) || self.phase != Phase::Serving || offset >= self.regions.size_bytes() {
+            return Some(offset);
+        }
+        if self.is_held() || !self.are_all_here() {
+            return Some(offset);
+        }
+        match self.stretch_at(Surveyor::Caller, self.in_sync(), offset)? {
+            Stretch::Empty { end } if self.may_read(now) => Some(end),
+            _ => Some(offset),
+        }
+    }
+
     /// What lies ahead of a job at `offset`. Returns `None` while the job has to wait for a survey of `members`.
     pub(super) fn stretch_at(&mut self, job: Surveyor, members: MemberSet, offset: u64) -> Option<Stretch> {
         if members.iter().any(|member| !self.member(member).knows_extents) {
@@ -140,7 +157,7 @@ impl Writer {
     fn survey_unit_bytes(&self, job: Surveyor) -> u64 {
         match job {
             Surveyor::Scrub | Surveyor::Reconcile => self.piece_bytes(),
-            Surveyor::Resync(_) => self.settings.scrub_block_bytes.into(),
+            Surveyor::Resync(_) | Surveyor::Caller => self.settings.scrub_block_bytes.into(),
         }
     }
 

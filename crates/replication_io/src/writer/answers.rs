@@ -10,6 +10,7 @@ use super::{comparison, damage_watch};
 use admin::integrity::Integrity;
 use admin::messages::{Failure, MemberRepair, ScrubLine, ScrubOutcome, ScrubRequest};
 use admin::volume_status::ReplicationStatus;
+use block_io::pass::JobStatus;
 use model::{NewMember, NodeName};
 use replication::writer::{Repair, ScrubPlan, ViewSettings};
 
@@ -24,6 +25,14 @@ impl admin::writer::Writer for Answers {
         let end = self.members.connector.tls.current().not_after;
         let seconds = end.duration_since(SystemTime::now()).unwrap_or_default().as_secs();
         ReplicationStatus { certificate_seconds: Some(seconds), ..self.shared.status() }
+    }
+
+    fn jobs(&self) -> Vec<JobStatus> {
+        let status = self.shared.status();
+        self.shared.with_writer(None, |state, _| {
+            state.jobs.note(&state.writer);
+            state.jobs.list(&status)
+        })
     }
 
     fn integrity(&self) -> Integrity {

@@ -85,7 +85,10 @@ impl Control {
     fn turn(&mut self) -> io::Result<()> {
         let mut ticks = [0; 8];
         if rustix::io::read(&self.timer, &mut ticks).is_ok() {
-            self.shared.with_writer(Some(ChannelId::CONTROL), |state, now| state.writer.tick(now));
+            self.shared.with_writer(Some(ChannelId::CONTROL), |state, now| {
+                state.writer.tick(now);
+                state.jobs.note(&state.writer);
+            });
             if self.joining.is_some() {
                 self.join_local();
             }

@@ -43,6 +43,7 @@ mod disk_thread;
 mod engine;
 mod error;
 mod event_log;
+mod jobs;
 mod last_errors;
 mod local_channel;
 mod local_replica;

@@ -21,6 +21,7 @@ use rustix::time::{ClockId, clock_gettime};
 use super::certificate_watch::Trusted;
 use super::channel_event::ChannelEvent;
 use super::connector::{Call, Purpose};
+use super::jobs::JobMeters;
 use super::last_errors::{LastError, LastErrors};
 use super::members::MembersError;
 use super::scrub::Rounds;
@@ -81,6 +82,7 @@ pub(crate) struct SharedState {
     /// The scrub under way.
     pub(crate) rounds: Rounds,
     pub(crate) last_errors: LastErrors,
+    pub(crate) jobs: JobMeters,
     /// The nodes whose replicas were last seen with a protocol that has no lost blocks.
     pub(crate) unaware_of_loss: BTreeSet<NodeName>,
     served: bool,
@@ -142,6 +144,7 @@ impl Shared {
             next_edit: 0,
             rounds: Rounds::default(),
             last_errors: LastErrors::default(),
+            jobs: JobMeters::default(),
             served: false,
             shown,
             stop: None,

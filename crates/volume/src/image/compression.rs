@@ -21,8 +21,8 @@ pub enum Compression {
 
 impl Compression {
     /// Decompresses a stream. A truncated stream and a wrong checksum are errors.
-    pub fn decode<'a>(self, compressed: impl Read + 'a) -> impl Read + 'a {
-        let decoder: Box<dyn Read + 'a> = match self {
+    pub fn decode<'a>(self, compressed: impl Read + Send + 'a) -> impl Read + Send + 'a {
+        let decoder: Box<dyn Read + Send + 'a> = match self {
             Compression::Gzip => Box::new(MultiGzDecoder::new(compressed)),
             Compression::Xz => Box::new(XzReader::new_mem_limit(BufReader::new(compressed), true, XZ_MEMORY_KIB_MAX)),
             Compression::Zstd => Box::new(ZstdReader::new(compressed)),
@@ -34,7 +34,7 @@ impl Compression {
 /// Turns a decoder's errors into messages for users.
 struct Explained<'a> {
     compression: Compression,
-    decoder: Box<dyn Read + 'a>,
+    decoder: Box<dyn Read + Send + 'a>,
 }
 
 impl Read for Explained<'_> {

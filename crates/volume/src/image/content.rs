@@ -14,12 +14,32 @@ use crate::attachment::Attachment;
 use crate::queue_io::{Extent, QueueIo};
 use crate::{Volume, origin};
 use block_io::blocking::Blocking;
-use block_io::buffer::Scratch;
+use block_io::buffer::{BUFFER_ALIGN, Scratch};
 use block_io::file::BlockFile;
 use block_io::segments::Segment;
 use block_io::{Operation, ZeroMethod};
 use disk_format::layers::{Inspection, Stack, may_be_loss};
 use replication_io::snapshot::{LostBlock, ReadError};
+
+/// Whole sectors that are to be written. They may be encrypted in place.
+pub struct Plaintext<'a> {
+    pub at: u64,
+    pub bytes: &'a mut [u8],
+}
+
+impl<'a> Plaintext<'a> {
+    /// The parts at `runs`, which are ranges of the bytes in ascending order.
+    pub(super) fn parts(mut self, runs: Vec<Range<usize>>) -> impl Iterator<Item = Plaintext<'a>> {
+        let mut cut = 0;
+        runs.into_iter().map(move |run| {
+            let (front, rest) = std::mem::take(&mut self.bytes).split_at_mut(run.end - cut);
+            let bytes = &mut front[run.start - cut..];
+            self.bytes = rest;
+            cut = run.end;
+            Plaintext { at: self.at + run.start as u64, bytes }
+        })
+    }
+}
 
 /// Blocking access to the plaintext of a volume or a snapshot.
 pub trait VolumeContent {
@@ -36,13 +56,13 @@ pub trait VolumeContent {
         if let Some(range) = zeroed {
             self.zero(range)?;
         }
-        self.write_runs(at, plain, &data)
+        self.write_runs(Plaintext { at, bytes: plain }.parts(data).collect())
     }
 
-    /// Writes these `runs` of `plain`, in any order. `plain` begins at the offset `at`, and may be encrypted in place.
-    fn write_runs(&mut self, at: u64, plain: &mut [u8], runs: &[Range<usize>]) -> io::Result<()> {
+    /// Does what [`write_data`](Self::write_data) does for each run, in any order.
+    fn write_runs(&mut self, runs: Vec<Plaintext<'_>>) -> io::Result<()> {
         for run in runs {
-            self.write_data(at + run.start as u64, &mut plain[run.clone()])?;
+            self.write_data(run.at, run.bytes)?;
         }
         Ok(())
     }
@@ -62,9 +82,7 @@ pub trait VolumeContent {
     }
 
     /// The start of the next sector from `at` on that may have data, or `end` if there is none before it.
-    fn next_data(&mut self, at: u64, _end: u64) -> io::Result<u64> {
-        Ok(at)
-    }
+    fn next_data(&mut self, at: u64, end: u64) -> io::Result<u64>;
 }
 
 /// Direct access to the files of a volume without copies, which this process has locked.
@@ -120,6 +138,10 @@ impl DataFile<'_> {
     /// Reads ciphertext, including that of an origin.
     fn read_sealed(&mut self, at: u64, sealed: &mut [u8]) -> io::Result<()> {
         match &mut self.files {
+            Files::Stack(stack, _) if is_aligned(sealed) => {
+                stack.read(at, sealed)?;
+                Ok(origin::complete(self.volume.origin().as_deref(), self.volume.storage.unit(), at, sealed)?)
+            }
             Files::Stack(stack, aligned) => {
                 let aligned = aligned.bytes(sealed.len());
                 stack.read(at, aligned)?;
@@ -324,13 +346,12 @@ impl VolumeContent for Served {
     }
 
     /// Has all runs in flight together, so that they take one round trip to the copies.
-    fn write_runs(&mut self, at: u64, plain: &mut [u8], runs: &[Range<usize>]) -> io::Result<()> {
+    fn write_runs(&mut self, runs: Vec<Plaintext<'_>>) -> io::Result<()> {
         self.finish(|queue| {
-            for run in runs {
-                let bytes = &plain[run.clone()];
+            for Plaintext { at, bytes } in runs {
                 let memory = Segment::new(bytes.as_ptr().cast_mut(), bytes.len());
                 // SAFETY: as in `read`. A write only reads its memory.
-                unsafe { queue.write(0, at + run.start as u64, &[memory], false) };
+                unsafe { queue.write(0, at, &[memory], false) };
             }
         })
     }
@@ -345,6 +366,16 @@ impl VolumeContent for Served {
     fn sync(&mut self) -> io::Result<()> {
         self.finish(|queue| queue.flush(0))
     }
+
+    fn next_data(&mut self, at: u64, end: u64) -> io::Result<u64> {
+        let unit_bytes = u64::from(self.volume().sector_size_bytes());
+        Ok((self.attachment.find_data(at..end)? / unit_bytes * unit_bytes).clamp(at, end))
+    }
+}
+
+/// Whether memory is aligned for direct I/O.
+pub(crate) fn is_aligned(bytes: &[u8]) -> bool {
+    bytes.as_ptr().addr().is_multiple_of(BUFFER_ALIGN)
 }
 
 /// Wraps an I/O error of the volume's storage, and names the volume in it.
@@ -381,7 +412,7 @@ fn write_zeros(data: &BlockFile, range: Range<u64>) -> io::Result<()> {
 
 /// The largest sector size of disks.
 const DEVICE_SECTOR_BYTES: u64 = 4096;
-/// The depth of the queue. Requests are made one at a time, but each is cut into pieces that are in flight together.
-const REQUESTS_MAX: usize = 16;
+/// The depth of the queue. The requests of one call are cut into parts that are in flight together.
+const REQUESTS_MAX: usize = 64;
 /// The most that one request zeroes, so that a copy on a disk without holes still answers in time.
-const ZEROED_BYTES_MAX: usize = 64 << 20;
+pub(super) const ZEROED_BYTES_MAX: usize = 64 << 20;

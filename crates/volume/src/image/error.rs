@@ -122,6 +122,10 @@ pub enum ImageError {
     LittleRoom { path: PathBuf, source: LittleRoom },
     #[error("the import of {} was interrupted", .path.display())]
     Stopped { path: PathBuf },
+    #[error(transparent)]
+    Interrupted(#[from] block_io::pass::Stopped),
+    #[error("cannot start a thread: {0}")]
+    Thread(io::Error),
     #[error("image {} is the volume's own data: name another file", .path.display())]
     Itself { path: PathBuf },
     #[error("{} is the image that the volume still reads: name another file", .path.display())]

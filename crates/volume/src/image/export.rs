@@ -2,19 +2,23 @@
 
 use std::fs::File;
 use std::io::{self, Write};
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
 use std::path::Path;
+use std::sync::mpsc;
+use std::thread;
 
-use rustix::fs::{FlockOperation, OFlags, SeekFrom};
+use rustix::fs::{Advice, FlockOperation, OFlags, SeekFrom};
 use rustix::io::Errno;
 
 use super::content::VolumeContent;
-use super::{BUFFER_BYTES, HEAD_BYTES, Image, ImageError, Progress, UNFINISHED, data_bytes, pieces};
+use super::{HEAD_BYTES, Image, ImageError, UNFINISHED};
 use crate::Volume;
 use crate::origin::OriginReader;
 use block_io::file::is_written_by_qemu;
 use block_io::holes;
+use block_io::pass::{Flight, JobKind, Pass, PieceBuffer, PieceBuffers, Pieces, Watcher};
 
 /// Writes the whole content of a volume to `image`, and makes it durable.
 ///
@@ -30,7 +34,7 @@ pub fn export(
     content: &mut dyn VolumeContent,
     image: Image,
     overwrite: bool,
-    progress: &mut dyn FnMut(Progress),
+    watcher: &mut dyn Watcher,
 ) -> Result<(), ImageError> {
     let target = ImageTarget { file: &image.file, kind: check(content.volume(), &image, overwrite)? };
     let location = content.volume().location().clone();
@@ -48,36 +52,12 @@ pub fn export(
     if target.kind == TargetKind::Sparse {
         total_bytes = 0;
         for range in [&middle, &tail, &head] {
-            total_bytes += data_bytes(range.clone(), |at| content.next_data(at, range.end)).map_err(data_error)?;
+            total_bytes +=
+                Pieces::of(range.clone()).total_bytes(|at| content.next_data(at, range.end)).map_err(data_error)?;
         }
     }
-    let mut buffer = vec![0; BUFFER_BYTES];
-    let mut done_bytes = 0;
-    let mut advance = |bytes| {
-        done_bytes += bytes;
-        progress(Progress { done_bytes, total_bytes: Some(total_bytes.max(done_bytes)) });
-    };
-    let mut copy = |range: Range<u64>| {
-        let mut at = range.start;
-        while at < range.end {
-            let next = content.next_data(at, range.end).map_err(data_error)?;
-            if target.kind != TargetKind::Sparse && next > at {
-                buffer.fill(0);
-                for (at, length) in pieces(at..next, buffer.len()) {
-                    target.write(at, &buffer[..length]).map_err(write_error)?;
-                    advance(length as u64);
-                }
-            }
-            at = next;
-            let length = buffer.len().min((range.end - at) as usize);
-            let piece = &mut buffer[..length];
-            content.read(at, piece).map_err(data_error)?;
-            target.write(at, piece).map_err(write_error)?;
-            advance(length as u64);
-            at += length as u64;
-        }
-        Ok::<(), ImageError>(())
-    };
+    let mut pass = Pass::new(JobKind::Export, Some(total_bytes), watcher);
+    let mut copy = |range| copy(content, range, &target, &image, &mut pass);
     if target.kind == TargetKind::Stream {
         copy(0..size_bytes)?;
         return target.sync().map_err(write_error);
@@ -87,9 +67,86 @@ pub fn export(
     target.sync().map_err(write_error)?;
     copy(tail)?;
     copy(head)?;
-    let first = &mut buffer[..first_end as usize];
+    let first = &mut vec![0; first_end as usize];
     content.read(0, first).map_err(data_error)?;
     target.finish(first, size_bytes).map_err(write_error)
+}
+
+/// Copies a range of a volume. This thread reads the next piece while another one writes.
+fn copy(
+    content: &mut dyn VolumeContent,
+    range: Range<u64>,
+    target: &ImageTarget<'_>,
+    image: &Image,
+    pass: &mut Pass<'_>,
+) -> Result<(), ImageError> {
+    let location = content.volume().location().clone();
+    let data_error = |source| ImageError::of_data(&location, source);
+    let write = |mut piece: PieceBuffer| {
+        target.write(piece.range.start, piece.bytes()).map_err(|error| image.write_error(error))?;
+        Ok::<_, ImageError>(piece.length_bytes())
+    };
+    thread::scope(|scope| {
+        let (to_write, read) = mpsc::channel();
+        let flight = Flight::start(scope, 1, read.into_iter().map(Ok), write).map_err(ImageError::Thread)?;
+        let mut reading = Reading::new(content, range, target.kind != TargetKind::Sparse);
+        let mut is_writing = false;
+        while let Some(piece) = reading.next(pass.step_pieces()).map_err(data_error)? {
+            // After a failure the flight has the reason.
+            let _ = to_write.send(piece);
+            if std::mem::replace(&mut is_writing, true)
+                && let Some(bytes) = pass.next_piece(&flight)?
+            {
+                pass.advance_by(bytes)?;
+            }
+        }
+        drop(to_write);
+        while let Some(bytes) = pass.next_piece(&flight)? {
+            pass.advance_by(bytes)?;
+        }
+        Ok(())
+    })
+}
+
+/// Reads the pieces of a range of a volume.
+struct Reading<'a> {
+    content: &'a mut dyn VolumeContent,
+    end: u64,
+    pieces: Pieces,
+    buffers: PieceBuffers,
+    /// True if holes are pieces, too. They are not read.
+    has_zeros: bool,
+    /// Then, where the last search has found data.
+    next_data: u64,
+}
+
+impl Reading<'_> {
+    fn new(content: &mut dyn VolumeContent, range: Range<u64>, has_zeros: bool) -> Reading<'_> {
+        Reading {
+            content,
+            end: range.end,
+            pieces: Pieces::of(range),
+            buffers: PieceBuffers::default(),
+            has_zeros,
+            next_data: 0,
+        }
+    }
+
+    /// Reads up to `count` pieces as one.
+    fn next(&mut self, count: usize) -> io::Result<Option<PieceBuffer>> {
+        let next_data = |at| if self.has_zeros { Ok(at) } else { self.content.next_data(at, self.end) };
+        let Some(range) = self.pieces.next(count, next_data)? else { return Ok(None) };
+        if self.has_zeros && self.next_data < range.start {
+            self.next_data = self.content.next_data(range.start, self.end)?;
+        }
+        let mut piece = self.buffers.take(range.clone());
+        if range.end <= self.next_data {
+            piece.bytes().fill(0);
+        } else {
+            self.content.read(range.start, piece.bytes())?;
+        }
+        Ok(Some(piece))
+    }
 }
 
 /// Checks that an export may write to `image`, and returns what kind of target it is.
@@ -137,16 +194,13 @@ fn is_read_by(origin: &OriginReader, file: &File) -> bool {
 /// Returns true if an export to a regular file takes at most `room_bytes`. It reads the volume to find out.
 pub fn fits(content: &mut dyn VolumeContent, room_bytes: u64) -> io::Result<bool> {
     let size_bytes = content.volume().size_bytes();
-    let mut buffer = vec![0; BUFFER_BYTES];
-    let mut at = 0;
+    let mut reading = Reading::new(content, 0..size_bytes, false);
     let mut needed_bytes = 0;
-    while at < size_bytes && needed_bytes <= room_bytes {
-        at = content.next_data(at, size_bytes)?;
-        let piece = &mut buffer[..(size_bytes - at).min(BUFFER_BYTES as u64) as usize];
-        content.read(at, piece)?;
-        let written = holes::runs(piece, SPARSE_BLOCK_BYTES).filter(|run| !run.hole);
+    while needed_bytes <= room_bytes
+        && let Some(mut piece) = reading.next(1)?
+    {
+        let written = holes::runs(piece.bytes(), SPARSE_BLOCK_BYTES).filter(|run| !run.hole);
         needed_bytes += written.map(|run| run.range.len() as u64).sum::<u64>();
-        at += piece.len() as u64;
     }
     Ok(needed_bytes <= room_bytes)
 }
@@ -242,11 +296,15 @@ impl ImageTarget<'_> {
                 for run in holes::runs(piece, SPARSE_BLOCK_BYTES).filter(|run| !run.hole) {
                     self.file.write_all_at(&piece[run.range.clone()], at + run.range.start as u64)?;
                 }
-                Ok(())
             }
-            TargetKind::Device => self.file.write_all_at(piece, at),
-            TargetKind::Stream => (&mut &*self.file).write_all(piece),
+            TargetKind::Device => self.file.write_all_at(piece, at)?,
+            TargetKind::Stream => return (&mut &*self.file).write_all(piece),
         }
+        // This begins to write the piece back, and frees the cache of earlier ones. The sync at the end reports any failure.
+        let start = at.saturating_sub(CACHED_BYTES);
+        let _ =
+            rustix::fs::fadvise(self.file, start, NonZeroU64::new(at + piece.len() as u64 - start), Advice::DontNeed);
+        Ok(())
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -263,6 +321,8 @@ impl ImageTarget<'_> {
 
 /// The size of a hole in an exported file: the usual block size of a file system.
 const SPARSE_BLOCK_BYTES: usize = 4096;
+/// How far behind a write the page cache is freed.
+const CACHED_BYTES: u64 = 64 << 20;
 /// The size of the last write, which replaces [`UNFINISHED`]. It is a multiple of every sector size.
 const FIRST_BYTES: u64 = 4096;
 
@@ -295,6 +355,10 @@ mod tests {
     struct Failing<'a>(DataFile<'a>);
 
     impl VolumeContent for Failing<'_> {
+        fn next_data(&mut self, at: u64, _: u64) -> io::Result<u64> {
+            Ok(at)
+        }
+
         fn volume(&self) -> &Volume {
             self.0.volume()
         }

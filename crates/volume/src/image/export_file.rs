@@ -14,7 +14,8 @@ use std::sync::Mutex;
 use super::content::VolumeContent;
 use super::draft::{Draft, NoDraft};
 use super::export::{check, export, fits};
-use super::{ExportError, Image, ImageError, Progress, Remains};
+use super::{ExportError, Image, ImageError, Remains};
+use block_io::pass::Watcher;
 use block_io::replace::OWNER_ONLY;
 use process::locks::lock;
 
@@ -46,7 +47,7 @@ impl ExportFile {
         &self,
         content: &mut dyn VolumeContent,
         overwrite: bool,
-        progress: &mut dyn FnMut(Progress),
+        watcher: &mut dyn Watcher,
     ) -> Result<(), ExportError> {
         let present = match OpenOptions::new().write(true).open(&self.name) {
             Ok(file) => Some(Image::new(file, &self.name)),
@@ -62,7 +63,7 @@ impl ExportFile {
             None => true,
         };
         if wants_draft {
-            match self.write_draft(content, earlier, progress) {
+            match self.write_draft(content, earlier, watcher) {
                 Ok(written) => return self.end(written),
                 Err(NoDraft::Busy) => return Err(ImageError::Busy { path: self.name.clone() }.into()),
                 Err(why) => {
@@ -84,7 +85,7 @@ impl ExportFile {
                 created.map_err(|error| self.open_error(error))?
             }
         };
-        self.write_into(content, file, overwrite, progress)
+        self.write_into(content, file, overwrite, watcher)
     }
 
     /// Writes the whole content of a volume in place into an open file, such as standard output.
@@ -93,12 +94,12 @@ impl ExportFile {
         content: &mut dyn VolumeContent,
         file: File,
         overwrite: bool,
-        progress: &mut dyn FnMut(Progress),
+        watcher: &mut dyn Watcher,
     ) -> Result<(), ExportError> {
         let image = Image::new(file, &self.name);
         check(content.volume(), &image, overwrite)?;
         *lock(&self.stage) = Stage::InPlace;
-        self.end(export(content, image, overwrite, progress))
+        self.end(export(content, image, overwrite, watcher))
     }
 
     /// Removes the draft, because the process is about to exit. Returns what is left under the name, or `None` if the
@@ -118,7 +119,7 @@ impl ExportFile {
         &self,
         content: &mut dyn VolumeContent,
         earlier: Option<&File>,
-        progress: &mut dyn FnMut(Progress),
+        watcher: &mut dyn Watcher,
     ) -> Result<Result<(), ImageError>, NoDraft> {
         let needed_bytes = needed_bytes_max(content);
         let mut stage = lock(&self.stage);
@@ -127,7 +128,7 @@ impl ExportFile {
         *stage = Stage::Drafting(draft);
         drop(stage);
 
-        let written = image.and_then(|image| export(content, image, true, progress)).and_then(|()| self.install());
+        let written = image.and_then(|image| export(content, image, true, watcher)).and_then(|()| self.install());
         let why = match &written {
             Err(ImageError::Write { source, .. }) if earlier.is_some() => match source.kind() {
                 // The free space says nothing of quotas.

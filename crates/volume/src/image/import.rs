@@ -1,17 +1,20 @@
 //! Imports an image into a volume.
 
 use std::io;
+use std::thread;
 
 use sha2::{Digest, Sha256};
 
-use super::content::{VolumeContent, data_error};
+use super::content::{Plaintext, VolumeContent, data_error};
 use super::format::Format;
 use super::partition_table::PartitionTable;
+use super::reading::{ImagePiece, ImageReading};
 use super::source::{self, ImageBytes, ImageDisk};
 use super::target::{BLOCK_BYTES, is_allocated};
-use super::{BUFFER_BYTES, HEAD_BYTES, Image, ImageError, ImportError, Progress, Target, UNFINISHED, data_bytes};
+use super::{BUFFER_BYTES, HEAD_BYTES, Image, ImageError, ImportError, Target, UNFINISHED};
 use crate::room::{LittleRoom, Room, RoomGuard};
 use block_io::holes::is_zero;
+use block_io::pass::{Flight, JobKind, Pass, Pieces, Watcher};
 use model::Layer;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -32,18 +35,18 @@ pub struct Imported {
 
 /// Durably replaces the content of a volume by the disk in `image`, followed by zeros.
 ///
-/// `progress` counts the data in the image, or for a compressed file the bytes of that file. Errors in pipes and
+/// The progress counts the data in the image, or for a compressed file the bytes of that file. Errors in pipes and
 /// compressed images may show only after a part was written. The volume then begins with zeros, so that it does not
 /// look complete.
 pub fn import(
     content: &mut dyn Target,
     image: Image,
     options: &ImportOptions,
-    progress: &mut dyn FnMut(Progress),
+    watcher: &mut dyn Watcher,
 ) -> Result<Imported, ImportError> {
     let mut digest = Sha256::new();
     let import = Import::begin(content, &image, options, &mut digest).map_err(ImportError::Refused)?;
-    let without_head = import.copy_all_but_head(progress).map_err(ImportError::Partial)?;
+    let without_head = import.copy_all_but_head(watcher).map_err(ImportError::Partial)?;
     let WithoutHead { head, piped_sha256, imported } = without_head;
     if let Some(expected) = piped_sha256 {
         check_digest(&image, digest, &expected).map_err(ImportError::Partial)?;
@@ -177,7 +180,7 @@ impl<'a> Import<'a> {
             Ok(())
         };
         // Try an upper bound first. An exact count takes as long as reading the image, and is rarely needed.
-        let bytes_max = data_bytes(0..length_bytes, |at| self.disk.next_data(at)).unwrap_or(length_bytes);
+        let bytes_max = Pieces::of(0..length_bytes).total_bytes(|at| self.disk.next_data(at)).unwrap_or(length_bytes);
         if check(bytes_max).is_ok() {
             return Ok(());
         }
@@ -194,99 +197,88 @@ impl<'a> Import<'a> {
         let mut buffer = vec![0; BUFFER_BYTES];
         let mut stored = vec![0; BUFFER_BYTES];
         let mut count = 0;
-        let mut at = 0;
-        while at < length_bytes {
+        let mut pieces = Pieces::of(0..length_bytes);
+        while let Some(piece) = pieces.next(1, |at| disk.next_data(at)).map_err(read_error)? {
             if image.is_stopped(false).map_err(read_error)? {
                 return Err(ImageError::Stopped { path: image.name.clone() });
             }
-            let next = disk.next_data(at).map_err(read_error)?;
-            at = at.max(next - next % BLOCK_BYTES as u64);
-            let length = disk.read(at, &mut buffer).map_err(read_error)?;
+            let at = piece.start;
+            let length = disk.read(at, &mut buffer[..(piece.end - at) as usize]).map_err(read_error)?;
             if top != Layer::LOWEST && length > 0 {
                 let stored = &mut stored[..length.next_multiple_of(sector_bytes)];
                 content.read_top(top, at, stored).map_err(|error| data_error(content.volume(), error))?;
             }
             let blocks = buffer[..length].chunks(BLOCK_BYTES).zip(stored.chunks(BLOCK_BYTES));
             count += blocks.filter(|(block, stored)| !is_zero(block) && !is_allocated(stored)).count() as u64;
-            at += BUFFER_BYTES as u64;
         }
         Ok(count)
     }
 
     /// Replaces the whole content of the volume, but leaves its first [`HEAD_BYTES`] as zeros.
-    fn copy_all_but_head(mut self, progress: &mut dyn FnMut(Progress)) -> Result<WithoutHead, ImageError> {
+    fn copy_all_but_head(mut self, watcher: &mut dyn Watcher) -> Result<WithoutHead, ImageError> {
         let Import { content, image, disk, head, .. } = &mut self;
-        let location = content.volume().location().clone();
-        let data_error = |source| ImageError::Data { volume: location.clone(), source };
-        let read_error = |error| image.read_error(error);
-        let size_bytes = content.volume().size_bytes();
-        let head_bytes = head.len() as u64;
-        // The copy below reports an image that cannot be read.
-        let rest = disk.length_bytes().and_then(|length| data_bytes(head_bytes..length, |at| disk.next_data(at)).ok());
-        let mut done_bytes = head_bytes;
-        let total_bytes = rest.map(|rest| head_bytes + rest);
-        let mut guard = RoomGuard::replacing(rooms(*content));
-        // Durable before any other write: a power failure must not leave the old beginning in front of new data.
-        content.zero(0..size_bytes.min(HEAD_BYTES as u64)).map_err(data_error)?;
-        content.sync().map_err(data_error)?;
-
-        let unit_bytes = content.volume().sector_size_bytes() as usize;
-        let mut buffer = vec![0; BUFFER_BYTES];
-        let mut length_bytes = head.len() as u64;
-        let mut at = length_bytes.next_multiple_of(unit_bytes as u64);
-        let mut is_end = head.len() < HEAD_BYTES;
-        let mut write_back_from = at;
-        while !is_end {
-            if image.is_stopped(false).map_err(read_error)? {
-                return Err(ImageError::Stopped { path: image.name.clone() });
-            }
-            let next = disk.next_data(at).map_err(read_error)?;
-            let next = (next / unit_bytes as u64 * unit_bytes as u64).max(at);
-            content.zero(at..next.min(size_bytes)).map_err(data_error)?;
-            at = next;
-            let length = disk.read(at, &mut buffer).map_err(read_error)?;
-            if length as u64 > size_bytes.saturating_sub(at) {
-                return Err(ImageError::Overflow { path: image.name.clone(), size_bytes });
-            }
-            let padded = length.next_multiple_of(unit_bytes);
-            buffer[length..padded].fill(0);
-            let blocks = buffer[..padded].chunks(BLOCK_BYTES).filter(|block| !is_zero(block)).count();
-            if blocks > 0
-                && let Err(source) = guard.allow((blocks * BLOCK_BYTES) as u64, || rooms(*content))
-            {
-                // A part of an image is of no use, and the guests need the room.
-                content.zero(0..at).map_err(data_error)?;
-                return Err(ImageError::LittleRoom { path: image.name.clone(), source });
-            }
-            content.write(at, &mut buffer[..padded]).map_err(data_error)?;
-            length_bytes = at + length as u64;
-            at += padded as u64;
-            is_end = length < buffer.len();
-            done_bytes += length as u64;
-            let counted = Progress { done_bytes, total_bytes: total_bytes.map(|total| total.max(done_bytes)) };
-            progress(if total_bytes.is_some() { counted } else { position_in_file(image).unwrap_or(counted) });
-            if at - write_back_from >= WRITE_BACK_BYTES {
-                content.start_write_back(write_back_from..at).map_err(data_error)?;
-                write_back_from = at;
-            }
-        }
-        content.zero(at.min(size_bytes)..size_bytes).map_err(data_error)?;
-        content.sync().map_err(data_error)?;
+        let mut reading = ImageReading::behind_head(image, disk.as_mut(), head.len(), content.volume());
+        let mut pass = Pass::new(JobKind::Import, reading.total_bytes(), watcher);
+        thread::scope(|scope| {
+            let flight = Flight::start(scope, 1, &mut reading, Ok).map_err(ImageError::Thread)?;
+            write_body(*content, image, &flight, &mut pass).inspect_err(|_| image.give_up())
+        })?;
+        let length_bytes = reading.length_bytes();
         self.check_whole(length_bytes)?;
         let imported = Imported { length_bytes, format: self.format };
         Ok(WithoutHead { head: self.head, piped_sha256: self.piped_sha256, imported })
     }
 }
 
+/// Durably replaces the whole content of a volume by the pieces of `flight`, with zeros around them.
+fn write_body(
+    content: &mut dyn Target,
+    image: &Image,
+    flight: &Flight<ImagePiece, ImageError>,
+    pass: &mut Pass<'_>,
+) -> Result<(), ImageError> {
+    let location = content.volume().location().clone();
+    let data_error = |source| ImageError::Data { volume: location.clone(), source };
+    let size_bytes = content.volume().size_bytes();
+    let mut guard = RoomGuard::replacing(rooms(content));
+
+    // Durable before any other write: a power failure must not leave the old beginning in front of new data.
+    let mut replaced = size_bytes.min(HEAD_BYTES as u64);
+    content.zero(0..replaced).map_err(data_error)?;
+    content.sync().map_err(data_error)?;
+
+    while let Some(mut pieces) = pass.next_pieces(flight)? {
+        let mut writes = Vec::new();
+        let mut position = pass.position();
+        let mut step_bytes = 0;
+        let mut data_bytes = 0;
+        for piece in &mut pieces {
+            let range = piece.sectors.range.clone();
+            content.clear(replaced..range.start).map_err(data_error)?;
+            replaced = range.end;
+            position = piece.position;
+            step_bytes += piece.sectors.length_bytes();
+            data_bytes += piece.data_bytes;
+            writes.push(Plaintext { at: range.start, bytes: piece.sectors.bytes() });
+        }
+        if data_bytes > 0
+            && let Err(source) = guard.allow(data_bytes, || rooms(content))
+        {
+            // A part of an image is of no use, and the guests need the room.
+            content.clear(0..replaced).map_err(data_error)?;
+            return Err(ImageError::LittleRoom { path: image.name.clone(), source });
+        }
+        content.write_pieces(writes).map_err(data_error)?;
+        pass.advance_to(position, step_bytes)?;
+        pass.limit_step(guard.step_bytes());
+    }
+    content.clear(replaced..size_bytes).map_err(data_error)?;
+    content.sync().map_err(data_error)
+}
+
 /// Measures the room for an import. An image that fits is imported, even into the margin.
 fn rooms(content: &dyn Target) -> Vec<Room> {
     content.rooms().into_iter().map(Room::without_margin).collect()
-}
-
-/// How much of an image file has been read. `None` for a pipe.
-fn position_in_file(image: &Image) -> Option<Progress> {
-    let file = image.file.metadata().ok().filter(|file| file.is_file())?;
-    Some(Progress { done_bytes: rustix::fs::tell(&image.file).ok()?, total_bytes: Some(file.len()) })
 }
 
 fn write_head(content: &mut dyn VolumeContent, mut head: Vec<u8>) -> io::Result<()> {
@@ -303,6 +295,3 @@ fn check_digest(image: &Image, digest: Sha256, expected: &[u8; 32]) -> Result<()
     let digits = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     Err(ImageError::Digest { path: image.name.clone(), found: digits(&found), expected: digits(expected) })
 }
-
-/// How much is written between two starts of write-back: enough to avoid many small extents on the disk.
-const WRITE_BACK_BYTES: u64 = 16 << 20;

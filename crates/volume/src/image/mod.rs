@@ -26,6 +26,7 @@ pub mod fuzz;
 mod import;
 mod partition_table;
 mod qcow2;
+mod reading;
 pub mod revert;
 mod source;
 mod sparse_write;
@@ -35,6 +36,7 @@ mod tests;
 
 use std::fs::File;
 use std::io::{self, Read};
+use std::net::Shutdown;
 use std::ops::Range;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
@@ -51,14 +53,6 @@ pub use import::{ImportOptions, Imported, import};
 pub use target::Target;
 
 use super::Volume;
-
-/// The progress of an import or an export. Skipped holes do not count.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Progress {
-    pub done_bytes: u64,
-    /// `None` when a pipe is imported.
-    pub total_bytes: Option<u64>,
-}
 
 /// An open image to read or write, and its name in errors.
 #[derive(Debug)]
@@ -93,6 +87,14 @@ impl Image {
         }
     }
 
+    /// Ends a read that waits for a pipe, and all later ones.
+    fn give_up(&self) {
+        if let Some(stop) = &self.stop {
+            // After a failure, the read ends with the next bytes.
+            let _ = stop.shutdown(Shutdown::Read);
+        }
+    }
+
     fn read_error(&self, source: io::Error) -> ImageError {
         match self.is_stopped(false) {
             Ok(true) => ImageError::Stopped { path: self.name.clone() },
@@ -118,19 +120,6 @@ fn pieces(range: Range<u64>, length_max: usize) -> impl Iterator<Item = (u64, us
     starts.map(move |start| (start, (range.end - start).min(length_max as u64) as usize))
 }
 
-/// Counts the bytes of `range` that a copy will read, if it begins each buffer where `next_data` finds data.
-fn data_bytes<E>(range: Range<u64>, mut next_data: impl FnMut(u64) -> Result<u64, E>) -> Result<u64, E> {
-    let mut at = range.start;
-    let mut bytes = 0;
-    while at < range.end {
-        at = next_data(at)?.clamp(at, range.end);
-        let length = (range.end - at).min(BUFFER_BYTES as u64);
-        at += length;
-        bytes += length;
-    }
-    Ok(bytes)
-}
-
 /// Reads until the buffer is full or the source ends.
 fn read_full(source: &mut (impl Read + ?Sized), buffer: &mut [u8]) -> io::Result<usize> {
     let mut length = 0;
@@ -146,7 +135,7 @@ fn read_full(source: &mut (impl Read + ?Sized), buffer: &mut [u8]) -> io::Result
 }
 
 /// The length of a read or write: a multiple of every sector size.
-const BUFFER_BYTES: usize = 1 << 20;
+const BUFFER_BYTES: usize = block_io::pass::PIECE_BYTES as usize;
 
 /// Size of the part of a disk that is written last.
 const HEAD_BYTES: usize = BUFFER_BYTES;

@@ -14,7 +14,7 @@ use super::{BUFFER_BYTES, Image, ImageError, read_full};
 use block_io::file::is_written_by_qemu;
 
 /// The disk in an image. Unless its length is known, it can be read only once, from start to end.
-pub trait ImageDisk {
+pub trait ImageDisk: Send {
     /// The length, if it is known in advance.
     fn length_bytes(&self) -> Option<u64>;
     /// The next offset from `at` on that may have data. Everything before it is zeros.
@@ -59,7 +59,7 @@ pub fn open<'a>(bytes: ImageBytes<'a>, raw: bool) -> Result<(Box<dyn ImageDisk +
 }
 
 /// Reads enough of `bytes` to detect a format. Returns that beginning, and a reader that starts over from it.
-fn peek<'a>(mut bytes: impl Read + 'a) -> io::Result<(Vec<u8>, Box<dyn Read + 'a>)> {
+fn peek<'a>(mut bytes: impl Read + Send + 'a) -> io::Result<(Vec<u8>, Box<dyn Read + Send + 'a>)> {
     let mut head = vec![0; Format::HEAD_BYTES];
     let length = read_full(&mut bytes, &mut head)?;
     head.truncate(length);
@@ -203,7 +203,7 @@ impl ImageDisk for Qcow2<FileExtent<'_>> {
 }
 
 /// A disk that can only be read in order.
-struct Stream<'a>(Box<dyn Read + 'a>);
+struct Stream<'a>(Box<dyn Read + Send + 'a>);
 
 impl ImageDisk for Stream<'_> {
     fn length_bytes(&self) -> Option<u64> {

@@ -3,11 +3,11 @@
 use std::io;
 use std::ops::Range;
 
-use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 
-use super::content::{DataFile, Served, VolumeContent};
+use super::content::{DataFile, Plaintext, Served, VolumeContent, ZEROED_BYTES_MAX};
 use super::pieces;
+use super::sparse_write::SparseWrite;
 use crate::loss::CannotMarkLost;
 use crate::queue_io::Extent;
 use crate::room::Room;
@@ -35,8 +35,26 @@ pub trait Target: VolumeContent {
     /// Removes a range from the top layer, so that the newest snapshot shows through. This frees space, and needs none.
     fn remove_top(&mut self, top: Layer, range: Range<u64>) -> io::Result<()>;
 
-    /// Returns the first offset from `at` on at which any layer may have data, or `end` if there is none.
-    fn next_stored(&mut self, at: u64, end: u64) -> io::Result<u64>;
+    /// Does what [`zero`](VolumeContent::zero) does, but passes over the ranges in which no layer has data.
+    fn clear(&mut self, range: Range<u64>) -> io::Result<()> {
+        zero_data(self, range)
+    }
+
+    /// Does what [`write`](VolumeContent::write) does for pieces in ascending order, with all of them in flight together.
+    fn write_pieces(&mut self, pieces: Vec<Plaintext<'_>>) -> io::Result<()> {
+        let (Some(first), Some(last)) = (pieces.first(), pieces.last()) else { return Ok(()) };
+        let span = first.at..last.at + last.bytes.len() as u64;
+        let mut runs = Vec::new();
+        for piece in pieces {
+            let SparseWrite { zeroed, data } = SparseWrite::plan(piece.at, piece.bytes);
+            if let Some(range) = zeroed {
+                self.clear(range)?;
+            }
+            runs.extend(piece.parts(data));
+        }
+        self.write_runs(runs)?;
+        self.start_write_back(span)
+    }
 
     /// Checks that the volume can be given [lost blocks](crate::loss).
     fn check_can_mark_lost(&self) -> Result<(), CannotMarkLost>;
@@ -57,6 +75,17 @@ pub trait Target: VolumeContent {
         self.note_lost(LostRange { layer: self.top_layer(), offset: range.start, len: range.end - range.start });
         Ok(())
     }
+}
+
+fn zero_data(content: &mut (impl VolumeContent + ?Sized), mut range: Range<u64>) -> io::Result<()> {
+    while !range.is_empty() {
+        let start = content.next_data(range.start, range.end)?;
+        range.start = range.end.min((start + 1).next_multiple_of(ZEROED_BYTES_MAX as u64));
+        if start < range.end {
+            content.zero(start..range.start)?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns true if a block that was [read from the top layer](Target::read_top) is allocated there, so that a write to
@@ -90,8 +119,9 @@ impl Target for DataFile<'_> {
         self.stack().ok_or(Errno::INVAL)?.remove_from_layer(top, range)
     }
 
-    fn next_stored(&mut self, at: u64, end: u64) -> io::Result<u64> {
-        self.next_data(at, end)
+    fn clear(&mut self, range: Range<u64>) -> io::Result<()> {
+        // One file takes one hole, whatever its size.
+        if self.stack().is_none() { self.zero(range) } else { zero_data(self, range) }
     }
 
     fn check_can_mark_lost(&self) -> Result<(), CannotMarkLost> {
@@ -138,14 +168,6 @@ impl Target for Served {
             self.finish(|queue| unsafe { queue.use_layer(0, top.0, LayerAccess::Remove, extent, None, false) })?;
         }
         Ok(())
-    }
-
-    fn next_stored(&mut self, at: u64, end: u64) -> io::Result<u64> {
-        match self.seek(SeekFrom::Data(at)) {
-            Ok(found) => Ok(found.clamp(at, end)),
-            Err(error) if Errno::from_io_error(&error) == Some(Errno::NXIO) => Ok(end),
-            Err(error) => Err(error),
-        }
     }
 
     fn check_can_mark_lost(&self) -> Result<(), CannotMarkLost> {

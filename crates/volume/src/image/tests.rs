@@ -15,6 +15,7 @@ use super::*;
 use crate::attachment::Attachment;
 use crate::{Creation, Volume};
 use block_io::EngineKind;
+use block_io::pass::Progress;
 use crypto::xts::XtsKey;
 use disk_format::{LockMode, SectorSize, Store};
 

@@ -1,7 +1,7 @@
 //! The fill: copies the origin into the lowest layer of its clone.
 //!
-//! The guest never writes to that layer, so the fill needs no locks. A helper thread reads the origin, and the caller's
-//! thread writes the data. The helper is never joined, because a machine that stops or migrates must not wait for an
+//! The guest never writes to that layer, so the fill needs no locks. Helper threads read the origin, and the caller's
+//! thread writes the data. The helpers are never joined, because a machine that stops or migrates must not wait for an
 //! unreachable parent.
 //!
 //! A block that the origin has [lost](crate::loss) for certain is lost in the clone, too.
@@ -14,8 +14,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use super::{OriginError, OriginReader};
@@ -24,14 +22,14 @@ use crate::loss::{CannotMarkLost, Loss};
 use crate::queue_io::{Extent, QueueIo};
 use crate::room::{LittleRoom, Room, RoomGuard};
 use block_io::LayerAccess;
-use block_io::background::{BackgroundPace, WorkStep};
 use block_io::buffer::{BUFFER_BYTES_MAX, Scratch};
 use block_io::holes::is_zero;
+use block_io::pass::{Flight, JobKind, Pace, Pass, PieceBuffer, PieceBuffers, Pieces, Progress, Stopped, Watcher};
 use block_io::segments::Segment;
 use block_io::sums::LOST_BLOCK;
 use model::{Layer, LostRange, NodeName};
 use process::locks::lock;
-use replication::writer::{RateLimit, ResyncRate, Time};
+use replication::writer::ResyncRate;
 use replication_io::snapshot::Sought;
 
 /// The reason why a fill ended early. The progress that it has recorded stays.
@@ -53,20 +51,24 @@ pub enum FillError {
     Release(io::Error),
 }
 
+impl From<Stopped> for FillError {
+    fn from(_: Stopped) -> FillError {
+        FillError::Stopped
+    }
+}
+
 /// Fills a clone completely, and then drops its origin. Does nothing for a volume that is not a clone.
-///
-/// It calls `goes_on` often with the offset that it has reached, and stops when that returns false.
-pub fn fill(attachment: &Attachment, rate: ResyncRate, goes_on: &mut dyn FnMut(u64) -> bool) -> Result<(), FillError> {
-    fill_with(attachment, rate, OnDamage::CarryLoss, goes_on)
+pub fn fill(attachment: &Attachment, rate: ResyncRate, watcher: &mut dyn Watcher) -> Result<(), FillError> {
+    fill_with(attachment, rate, OnDamage::CarryLoss, watcher)
 }
 
 /// Does what [`fill`] does, but takes zeros for the damaged blocks of the origin, and logs their places.
 pub fn fill_around_damage(
     attachment: &Attachment,
     rate: ResyncRate,
-    goes_on: &mut dyn FnMut(u64) -> bool,
+    watcher: &mut dyn Watcher,
 ) -> Result<(), FillError> {
-    fill_with(attachment, rate, OnDamage::TakeZeros, goes_on)
+    fill_with(attachment, rate, OnDamage::TakeZeros, watcher)
 }
 
 /// What a fill does about a block of the origin that cannot be read.
@@ -81,102 +83,147 @@ fn fill_with(
     attachment: &Attachment,
     rate: ResyncRate,
     on_damage: OnDamage,
-    goes_on: &mut dyn FnMut(u64) -> bool,
+    watcher: &mut dyn Watcher,
 ) -> Result<(), FillError> {
-    let Some(reader) = attachment.volume().origin() else { return Ok(()) };
-    let Some(origin) = attachment.origin() else { return Ok(()) };
-    let mut fill = Fill { attachment, reader, goes_on, queue: None, reached: origin.filled_bytes };
-    if !origin.is_filled() {
+    Fill::run(attachment, rate, watcher, |fill| {
         fill.queue = Some(attachment.queue(REQUESTS_MAX)?);
-        let copied = fill.copy(rate, on_damage);
+        let copied = fill.copy(on_damage);
         if matches!(copied, Ok(()) | Err(FillError::Origin(_) | FillError::LostBlock { .. } | FillError::LittleRoom(_)))
         {
-            fill.note()?;
+            fill.note(fill.pass.position())?;
         }
-        copied?;
-    }
-    fill.end()
+        copied
+    })
 }
 
 /// Drops the origin of a clone without copying the rest of it. The missing sectors read as zeros from then on.
-pub fn give_up(attachment: &Attachment, goes_on: &mut dyn FnMut(u64) -> bool) -> Result<(), FillError> {
-    let Some(reader) = attachment.volume().origin() else { return Ok(()) };
-    let Some(origin) = attachment.origin() else { return Ok(()) };
-    let mut fill = Fill { attachment, reader, goes_on, queue: None, reached: origin.size_bytes };
-    fill.note()?;
-    fill.end()
+pub fn give_up(attachment: &Attachment, watcher: &mut dyn Watcher) -> Result<(), FillError> {
+    Fill::run(attachment, ResyncRate::UNBOUNDED, watcher, |fill| fill.note(fill.reader.size_bytes))
 }
 
 /// A fill in progress.
 struct Fill<'a> {
     attachment: &'a Attachment,
     reader: Arc<OriginReader>,
-    goes_on: &'a mut dyn FnMut(u64) -> bool,
+    pass: Pass<'a>,
     /// The queue for writes to the clone. `None` if nothing is to be written, or after the queue has failed.
     queue: Option<QueueIo>,
-    /// The offset below which all writes have completed.
-    reached: u64,
+}
+
+/// A watcher that also stops the fill once this process has lost the volume.
+struct WhileServed<'a> {
+    attachment: &'a Attachment,
+    watcher: &'a mut dyn Watcher,
+    loss: Option<io::Error>,
+}
+
+impl Watcher for WhileServed<'_> {
+    fn advanced(&mut self, progress: Progress) {
+        self.watcher.advanced(progress);
+    }
+
+    fn goes_on(&mut self) -> bool {
+        if !self.watcher.goes_on() {
+            return false;
+        }
+        if let Some(copies) = self.attachment.copies() {
+            self.loss = copies.wait_until_served(Duration::ZERO).err().map(io::Error::other);
+        }
+        self.loss.is_none()
+    }
 }
 
 /// Sectors of the origin, encrypted with the clone's key. Between two pieces the origin has only holes.
 struct Piece {
-    offset: u64,
-    len: usize,
-    memory: Scratch,
-    /// The offsets of the blocks that the origin has lost. They have the pattern of a lost block in `memory`.
+    sealed: PieceBuffer,
+    /// The offsets of the blocks that the origin has lost. They have the pattern of a lost block in `sealed`.
     lost: Vec<u64>,
-    /// How long it took to read the sectors.
-    read_time: Duration,
 }
 
 impl Fill<'_> {
-    /// Copies the rest of the origin at the given rate, and records the progress from time to time.
-    fn copy(&mut self, rate: ResyncRate, on_damage: OnDamage) -> Result<(), FillError> {
-        let (sender, pieces) = sync_channel(PIECES_AHEAD);
-        let reader = self.reader.clone();
-        let start = self.reached;
-        thread::Builder::new()
-            .name("origin".to_owned())
-            .spawn(move || read_ahead(&reader, start, on_damage, &sender))?;
-        let mut pace = Pace::new(rate);
-        let mut noted = Instant::now();
+    /// Lets `complete` record that all is filled, unless the record says so already. Then ends the fill.
+    fn run(
+        attachment: &Attachment,
+        rate: ResyncRate,
+        watcher: &mut dyn Watcher,
+        complete: impl FnOnce(&mut Fill<'_>) -> Result<(), FillError>,
+    ) -> Result<(), FillError> {
+        let Some(reader) = attachment.volume().origin() else { return Ok(()) };
+        let Some(origin) = attachment.origin() else { return Ok(()) };
+        let mut watcher = WhileServed { attachment, watcher, loss: None };
+        let requests = || attachment.volume().requests();
+        let pace = Pace::beside_guest(rate.min..=rate.max, &requests);
+        let pass =
+            Pass::new(JobKind::Fill, Some(origin.size_bytes), &mut watcher).from(origin.filled_bytes).at_pace(pace);
+        let mut fill = Fill { attachment, reader, pass, queue: None };
+        let completed = if origin.is_filled() { Ok(()) } else { complete(&mut fill) };
+        let ended = completed.and_then(|()| fill.end());
+        match watcher.loss {
+            Some(loss) => Err(loss.into()),
+            None => ended,
+        }
+    }
+
+    /// Copies the rest of the origin, and records the progress from time to time.
+    fn copy(&mut self, on_damage: OnDamage) -> Result<(), FillError> {
+        self.pass.check()?;
+        let flight = self.read_ahead(on_damage)?;
         let mut guard = RoomGuard::new();
-        while self.reached < self.reader.size_bytes {
-            let mut piece = self.receive(&pieces)??;
-            let sealed = piece.memory.bytes(piece.len);
-            let mut parts = Vec::new();
-            for (index, part) in sealed.chunks_mut(BUFFER_BYTES_MAX).enumerate() {
-                if !is_zero(part) {
-                    parts.push((piece.offset + (index * BUFFER_BYTES_MAX) as u64, part));
-                }
+        while let Some(mut pieces) = self.pass.next_pieces(&flight)? {
+            let written_bytes = self.write(&mut pieces, &mut guard)?;
+            let end = pieces.last().map_or(self.pass.position(), |last| last.sealed.range.end);
+            if end < self.reader.size_bytes {
+                self.advance_to(end, written_bytes)?;
             }
-            if !parts.is_empty() {
-                let bytes = (parts.len() * BUFFER_BYTES_MAX) as u64;
-                while !pace.takes(self.attachment, bytes) {
-                    self.pause(PACE_LOOK)?;
-                }
-                guard.allow(bytes, || Room::of_attachment(self.attachment))?;
-                self.check_can_mark(&piece.lost)?;
-                let began = Instant::now();
-                self.use_layer(Layer::LOWEST, LayerAccess::Write, parts)?;
-                self.check_can_mark(&piece.lost)?;
-                pace.wrote(WorkStep { bytes, took: piece.read_time + began.elapsed() });
-            }
-            for &offset in &piece.lost {
-                self.note_lost(offset);
-            }
-            let end = piece.offset + piece.len as u64;
-            if end == self.reader.size_bytes {
-                self.check_copies_of_successor()?;
-            }
-            self.reached = end;
-            lock(&self.reader.state).filled_bytes = self.reached;
-            if noted.elapsed() >= NOTE_INTERVAL {
-                self.attachment.note_filled(self.reached)?;
-                noted = Instant::now();
+            self.pass.limit_step(guard.step_bytes());
+            if let Some(position) = self.pass.position_to_store(NOTE_INTERVAL) {
+                self.attachment.note_filled(position)?;
             }
         }
-        Ok(())
+        self.check_copies_of_successor()?;
+        self.advance_to(self.reader.size_bytes, 0)
+    }
+
+    fn read_ahead(&self, on_damage: OnDamage) -> io::Result<Flight<Piece, FillError>> {
+        let seeker = self.reader.clone();
+        let rest = Pieces::of(self.pass.position()..seeker.size_bytes);
+        let pieces = rest.found_by(move |at| Ok(seeker.seek(at, Sought::Data)?));
+        let reader = self.reader.clone();
+        let buffers = PieceBuffers::default();
+        Flight::start_detached(READERS, pieces, move |range| {
+            let mut sealed = buffers.take(range);
+            let lost = read_around_damage(&reader, sealed.range.start, sealed.bytes(), on_damage)?;
+            Ok(Piece { sealed, lost })
+        })
+    }
+
+    /// Writes pieces to the lowest layer, and returns the size of their parts that are not holes.
+    fn write(&mut self, pieces: &mut [Piece], guard: &mut RoomGuard) -> Result<u64, FillError> {
+        let mut parts = Vec::new();
+        let mut lost = Vec::new();
+        for piece in pieces {
+            lost.append(&mut piece.lost);
+            let offsets = piece.sealed.range.clone().step_by(BUFFER_BYTES_MAX);
+            parts.extend(
+                offsets.zip(piece.sealed.bytes().chunks_mut(BUFFER_BYTES_MAX)).filter(|(_, part)| !is_zero(part)),
+            );
+        }
+        let bytes = (parts.len() * BUFFER_BYTES_MAX) as u64;
+        if !parts.is_empty() {
+            guard.allow(bytes, || Room::of_attachment(self.attachment))?;
+            self.check_can_mark(&lost)?;
+            self.use_layer(Layer::LOWEST, LayerAccess::Write, parts)?;
+            self.check_can_mark(&lost)?;
+        }
+        for offset in lost {
+            self.note_lost(offset);
+        }
+        Ok(bytes)
+    }
+
+    fn advance_to(&mut self, position: u64, written_bytes: u64) -> Result<(), FillError> {
+        lock(&self.reader.state).filled_bytes = position;
+        Ok(self.pass.advance_to(position, written_bytes)?)
     }
 
     /// Fails for a successor, unless all its copies have all data on their drives.
@@ -184,7 +231,7 @@ impl Fill<'_> {
         let Some(copies) = self.attachment.copies().filter(|copies| copies.view().is_successor()) else {
             return Ok(());
         };
-        self.note()?;
+        self.note(self.pass.position())?;
         // A copy that has just failed counts as in sync until it misses a request.
         self.attachment.flush()?;
         match copies.view().copy_out_of_sync() {
@@ -233,14 +280,14 @@ impl Fill<'_> {
     }
 
     /// Records the progress, and waits until the stored record shows it.
-    fn note(&mut self) -> Result<(), FillError> {
+    fn note(&mut self, filled_bytes: u64) -> Result<(), FillError> {
         loop {
-            self.attachment.note_filled(self.reached)?;
+            self.attachment.note_filled(filled_bytes)?;
             let Some(origin) = self.attachment.origin() else { return Ok(()) };
-            if origin.filled_bytes >= self.reached {
+            if origin.filled_bytes >= filled_bytes {
                 return Ok(());
             }
-            self.pause(LOOK)?;
+            self.pass.pause(LOOK)?;
         }
     }
 
@@ -251,82 +298,16 @@ impl Fill<'_> {
         state.filled_bytes = self.reader.size_bytes;
         state.is_filled = true;
         drop(state);
-        let reader = self.reader.clone();
-        let (sender, released) = sync_channel(1);
-        thread::Builder::new().name("release".to_owned()).spawn(move || sender.send(reader.release()))?;
-        self.receive(&released)?.map_err(FillError::Release)?;
+        let reader = std::iter::once(Ok(self.reader.clone()));
+        let release = Flight::start_detached(1, reader, |reader| reader.release().map_err(FillError::Release))?;
+        self.pass.next_piece(&release)?;
         self.attachment.drop_origin()?;
         while self.attachment.origin().is_some() {
-            self.pause(LOOK)?;
+            self.pass.pause(LOOK)?;
         }
         self.reader.follow(None);
         Ok(())
     }
-
-    /// Waits for a message from a helper thread, and checks meanwhile whether the fill may go on.
-    fn receive<T>(&mut self, receiver: &Receiver<T>) -> Result<T, FillError> {
-        loop {
-            self.pause(Duration::ZERO)?;
-            match receiver.recv_timeout(LOOK) {
-                Ok(received) => return Ok(received),
-                Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => return Err(io::Error::other("a thread has panicked").into()),
-            }
-        }
-    }
-
-    /// Sleeps for `time`. Fails first if the caller wants the fill to stop, or if this process has lost the volume.
-    fn pause(&mut self, time: Duration) -> Result<(), FillError> {
-        if !(self.goes_on)(self.reached) {
-            return Err(FillError::Stopped);
-        }
-        if let Some(queue) = &mut self.queue {
-            queue.drive(&mut Vec::new())?;
-        }
-        if let Some(copies) = self.attachment.copies() {
-            copies.wait_until_served(Duration::ZERO).map_err(io::Error::other)?;
-        }
-        thread::sleep(time);
-        Ok(())
-    }
-}
-
-/// Reads the origin from `at` on and sends the pieces, until the end, the first error, or the receiver is dropped.
-///
-/// The last piece ends where the origin does, and may be empty.
-fn read_ahead(
-    reader: &OriginReader,
-    mut at: u64,
-    on_damage: OnDamage,
-    pieces: &SyncSender<Result<Piece, OriginError>>,
-) {
-    while at < reader.size_bytes {
-        let piece = match read_piece(reader, at, on_damage) {
-            Ok(piece) => piece,
-            Err(error) => {
-                let _ = pieces.send(Err(error));
-                return;
-            }
-        };
-        at = piece.offset + piece.len as u64;
-        if pieces.send(Ok(piece)).is_err() {
-            return;
-        }
-    }
-}
-
-/// Reads the first piece of the origin from `at` on that may contain data.
-fn read_piece(reader: &OriginReader, at: u64, on_damage: OnDamage) -> Result<Piece, OriginError> {
-    let data = reader.seek(at, Sought::Data)?;
-    let offset = if data == reader.size_bytes { data } else { (data / BLOCK_BYTES * BLOCK_BYTES).max(at) };
-    let len = (reader.size_bytes - offset).min(PIECE_BYTES) as usize;
-    let mut memory = Scratch::default();
-    let began = Instant::now();
-    let mut lost = Vec::new();
-    if len > 0 {
-        lost = read_around_damage(reader, offset, memory.bytes(len), on_damage)?;
-    }
-    Ok(Piece { offset, len, memory, lost, read_time: began.elapsed() })
 }
 
 /// Reads the bytes of a piece, block by block if it is damaged. Returns the offsets of the blocks that stay lost.
@@ -371,79 +352,12 @@ impl OnDamage {
     }
 }
 
-/// Limits the rate of a fill as that of a resync, and pauses after each piece as a merge does after each step.
-struct Pace {
-    limit: RateLimit,
-    rate_min: u64,
-    background: BackgroundPace,
-    /// The last piece that was written, and when.
-    last: Option<WrittenPiece>,
-    began: Instant,
-    /// The last reading of the guest's statistics.
-    seen: Option<GuestFigures>,
-}
-
-#[derive(Clone, Copy)]
-struct WrittenPiece {
-    step: WorkStep,
-    ended: Instant,
-}
-
-/// The guest's requests so far, at one moment.
-#[derive(Clone, Copy)]
-struct GuestFigures {
-    read_at: Instant,
-    requests: u64,
-    /// The sum of the requests' latencies.
-    total_us: u64,
-}
-
-impl Pace {
-    fn new(rate: ResyncRate) -> Pace {
-        Pace {
-            limit: RateLimit::new(rate, Time(0)),
-            rate_min: rate.min,
-            background: BackgroundPace::default(),
-            last: None,
-            began: Instant::now(),
-            seen: None,
-        }
-    }
-
-    fn wrote(&mut self, step: WorkStep) {
-        self.last = Some(WrittenPiece { step, ended: Instant::now() });
-    }
-
-    /// Returns true, and counts the bytes, if the rate allows the fill to write `bytes` now.
-    fn takes(&mut self, attachment: &Attachment, bytes: u64) -> bool {
-        let is_recent = matches!(self.seen, Some(seen) if seen.read_at.elapsed() < FIGURES_INTERVAL);
-        if !is_recent {
-            let all = attachment.volume().statistics().activity().all();
-            let requests = all.latencies.count();
-            let total_us = all.total_ns / 1000;
-            self.background.count(Instant::now(), requests);
-            if let Some(earlier) = self.seen.replace(GuestFigures { read_at: Instant::now(), requests, total_us }) {
-                self.limit.served(requests.saturating_sub(earlier.requests), total_us.saturating_sub(earlier.total_us));
-            }
-        }
-        if let Some(last) = self.last
-            && last.ended.elapsed() < self.background.pause_after(last.step, self.rate_min)
-        {
-            return false;
-        }
-        self.limit.takes(Time(self.began.elapsed().as_micros() as u64), bytes)
-    }
-}
-
-/// The size of a piece. It is small, because a machine that stops waits until the present piece is written.
-const PIECE_BYTES: u64 = 1 << 20;
-const PIECES_AHEAD: usize = 2;
-const REQUESTS_MAX: usize = PIECE_BYTES as usize / BUFFER_BYTES_MAX;
+/// How many threads read the origin.
+const READERS: usize = 4;
+const REQUESTS_MAX: usize = 64;
 const BLOCK_BYTES: u64 = 4096;
 /// How often the progress is recorded, and so how much work a crash or a migration loses. With copies, each record is a
 /// new view.
 const NOTE_INTERVAL: Duration = Duration::from_secs(5);
-const FIGURES_INTERVAL: Duration = Duration::from_millis(100);
-/// How often a waiting fill checks whether it is to stop. A migration may wait this long for it.
+/// How often a fill looks at what it waits for.
 const LOOK: Duration = Duration::from_millis(10);
-const PACE_LOOK: Duration = Duration::from_millis(5);

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use super::{FillError, OriginError, OriginReader, fill};
 use crate::attachment::Attachment;
+use block_io::pass::{JobMeter, JobStatus, Progress, Watcher};
 use process::locks::lock;
 use replication::writer::ResyncRate;
 
@@ -94,12 +95,10 @@ fn run(attachment: &Attachment, reader: &OriginReader, settings: FillSettings, s
             Some(origin) => origin.filled_bytes,
             None => 0,
         };
-        let filled = fill(attachment, settings.rate, &mut |reached| {
-            if reached > start {
-                lock(&reader.state).obstacle = None;
-            }
-            stopped.try_recv() == Err(TryRecvError::Empty)
-        });
+        let filled = fill(attachment, settings.rate, &mut Background { reader, start, stopped });
+        if let Err(error) = &filled {
+            lock(&reader.state).meter.note_error(&error.to_string());
+        }
         let pause = match filled {
             Ok(()) => {
                 log::info!("{volume}: filled, and needs {} no more", reader.source);
@@ -122,7 +121,37 @@ fn run(attachment: &Attachment, reader: &OriginReader, settings: FillSettings, s
     }
     let record = attachment.origin();
     lock(&reader.state).is_filling = false;
+    lock(&reader.state).meter = JobMeter::default();
     reader.follow(record.as_ref());
+}
+
+/// The watcher of one attempt of the thread.
+struct Background<'a> {
+    reader: &'a OriginReader,
+    /// The position at which the attempt began.
+    start: u64,
+    stopped: &'a Receiver<()>,
+}
+
+impl Watcher for Background<'_> {
+    fn advanced(&mut self, progress: Progress) {
+        let mut state = lock(&self.reader.state);
+        state.meter.note(progress, Instant::now());
+        if progress.done_bytes > self.start {
+            state.obstacle = None;
+        }
+    }
+
+    fn goes_on(&mut self) -> bool {
+        self.stopped.try_recv() == Err(TryRecvError::Empty)
+    }
+}
+
+impl OriginReader {
+    /// The fill that runs in the background.
+    pub(crate) fn job(&self) -> Option<JobStatus> {
+        lock(&self.state).meter.status(Instant::now())
+    }
 }
 
 /// How often the thread checks during the delay whether a user has asked for the fill.

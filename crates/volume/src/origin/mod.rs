@@ -41,6 +41,7 @@ use super::loss::Loss;
 use super::snapshot::SnapshotContent;
 use super::storage::Storage;
 use block_io::holes;
+use block_io::pass::JobMeter;
 use block_io::statistics::OriginStatus;
 use crypto::xts::XtsKey;
 use disk_format::StoreError;
@@ -124,6 +125,7 @@ struct State {
     /// The number of [`Filler`]s that exist for this clone.
     fillers: usize,
     is_filling: bool,
+    meter: JobMeter,
     /// True once a fill in this process has recorded that the whole origin is copied.
     is_filled: bool,
 }

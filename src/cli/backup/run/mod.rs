@@ -19,7 +19,7 @@ use crate::cli::{CliError, disk_args, usage};
 use backup::{BackupError, Manifest, Target, TargetPlace};
 use disk::{Disks, NightlyDisk};
 use manager::installed::{DISKS, VOLUMES, disk_files};
-use manager::operations::Progress;
+use manager::operations::Watcher;
 use manager::operations::backup::{
     Schedule, ScheduledDisk, ScheduledExpiry, check_mounted, is_deleted, schedule_of_host,
 };

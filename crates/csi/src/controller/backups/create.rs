@@ -11,7 +11,7 @@ use crate::controller::orders::ByNotices;
 use backup::create::Created;
 use backup::{Manifest, Pvc, Target};
 use keys::Namespace;
-use manager::operations::Progress;
+use manager::operations::Watcher;
 use manager::operations::backup::{BackupJob, BackupRequest, PvcOfVolume, Right};
 use manager::{ManagerError, ViewPlace};
 use view_store::kubernetes::Found;
@@ -92,7 +92,7 @@ impl PvcBackups {
         &self,
         name: &PvcName,
         request: &PvcBackupRequest<'_>,
-        progress: &mut dyn Progress,
+        progress: &mut dyn Watcher,
     ) -> Result<Outcome, PvcBackupError> {
         let _runtime = self.runtime.enter();
         let Some(pvc) = self.objects.pvc(name)? else { return Ok(Outcome::Skipped(Skipped::Deleted)) };
@@ -116,7 +116,7 @@ impl PvcBackups {
         pvc: &PersistentVolumeClaim,
         volume: &BoundVolume,
         request: &PvcBackupRequest<'_>,
-        progress: &mut dyn Progress,
+        progress: &mut dyn Watcher,
     ) -> Result<Created, PvcBackupError> {
         let key = self.describe_key(name, pvc, volume)?;
         let spec = pvc.spec.clone().unwrap_or_default();

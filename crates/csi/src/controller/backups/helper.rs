@@ -19,7 +19,7 @@ use crate::notices::tag;
 use backup::BackupError;
 use keys::names::CSI_DRIVER;
 use keys::{Namespace, ObjectName};
-use manager::operations::Progress;
+use manager::operations::Watcher;
 
 /// The helper PVC for one final PVC. It need not exist.
 pub(super) struct Helper<'a> {
@@ -50,7 +50,7 @@ impl<'a> Helper<'a> {
     }
 
     /// Returns the helper once it is bound to a volume that is empty, or that has only pieces of this backup.
-    pub fn provide(&self, order: &Order, progress: &mut dyn Progress) -> Result<PersistentVolumeClaim, PvcBackupError> {
+    pub fn provide(&self, order: &Order, progress: &mut dyn Watcher) -> Result<PersistentVolumeClaim, PvcBackupError> {
         let manifest = self.manifest(order)?;
         match self.read()? {
             Some(earlier) if self.is_usable(&earlier, order)? => {}
@@ -138,7 +138,7 @@ impl<'a> Helper<'a> {
         &self,
         helper: &PersistentVolumeClaim,
         destination: &PersistentVolumeClaim,
-        progress: &mut dyn Progress,
+        progress: &mut dyn Watcher,
     ) -> Result<(), PvcBackupError> {
         let name = volume_name(helper).unwrap_or_default();
         let volume: ObjectName = name.parse().map_err(|_| PvcBackupError::NoPersistentVolume(name.to_owned()))?;
@@ -179,7 +179,7 @@ pub(super) fn lost_bytes(pvc: &PersistentVolumeClaim) -> u64 {
 fn wait_for<T>(
     pvc: &PvcName,
     what: &'static str,
-    progress: &mut dyn Progress,
+    progress: &mut dyn Watcher,
     ask: impl Fn() -> Result<Option<T>, PvcBackupError>,
 ) -> Result<T, PvcBackupError> {
     let began = Instant::now();

@@ -13,7 +13,7 @@ use super::{BoundVolume, FoundPvc, PvcBackupError, PvcBackups, PvcName};
 use backup::{BackupError, LostRanges, Manifest, OnDamage, Pvc};
 use crypto::xts::XtsKey;
 use keys::NamespaceKeys;
-use manager::operations::Progress;
+use manager::operations::Watcher;
 use manager::operations::backup::{Bookmark, Filling};
 use view_store::kubernetes::Size;
 
@@ -52,7 +52,7 @@ impl PvcBackups {
     pub fn restore(
         &self,
         request: &PvcRestoreRequest<'_>,
-        progress: &mut dyn Progress,
+        progress: &mut dyn Watcher,
     ) -> Result<Restored, PvcBackupError> {
         let _runtime = self.runtime.enter();
         let FoundPvc { name, id, archive } = request.backup;
@@ -144,7 +144,7 @@ fn finish_earlier(
     helper: &Helper<'_>,
     existing: &PersistentVolumeClaim,
     backup: &str,
-    progress: &mut dyn Progress,
+    progress: &mut dyn Watcher,
 ) -> Result<Restored, PvcBackupError> {
     if existing.metadata.deletion_timestamp.is_some() {
         return Err(PvcBackupError::BeingDeleted);

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-use super::Watching;
 use super::leftovers::Run;
 use super::source::{self, Ciphertext};
 use super::{home, mounts};
+use crate::operations::CommandJob;
 use crate::operations::merge::{Patience, merge};
-use crate::operations::{Progress, snapshots};
+use crate::operations::{Watcher, snapshots};
 use crate::orders::{Courier, Terms};
 use crate::{Handle, Kind, ManagerError, wrapped_keys};
 use admin::snapshots::{SnapshotEdit, now_s};
@@ -160,7 +160,7 @@ impl<'a> BackupJob<'a> {
     }
 
     /// Copies the snapshot to the target, and then deletes the snapshot of the backup before.
-    pub fn run(mut self, progress: &mut dyn Progress) -> Result<Created, ManagerError> {
+    pub fn run(mut self, progress: &mut dyn Watcher) -> Result<Created, ManagerError> {
         // The edition comes before any read, so that a repair during the backup leads to another one.
         let edition = source::edition(self.volume)?;
         let provenance = Provenance::new(home::describe(self.volume)?, edition, self.schedule.map(str::to_owned));
@@ -184,7 +184,8 @@ impl<'a> BackupJob<'a> {
             look_at_volume: &|| source::present(self.volume).map_err(|error| io::Error::other(error.to_string())),
         };
         self.store_wrapped_key()?;
-        let created = create(self.target, new, &mut Watching(progress)).map_err(|error| refusal(self.volume, error))?;
+        let created = create(self.target, new, &mut CommandJob::on(self.volume.id()?, progress))
+            .map_err(|error| refusal(self.volume, error))?;
         drop(source);
         self.is_snapshot_unused = false;
         // Meanwhile a prune may have deleted the key of an archive that had no backup, or a rotation may have ended.
@@ -210,7 +211,7 @@ impl<'a> BackupJob<'a> {
         wrapped_keys::archive::put(&ring, Archive::new(self.target, self.disk.volume), key)
     }
 
-    fn free_earlier_snapshots(&self, progress: &mut dyn Progress) -> Result<(), ManagerError> {
+    fn free_earlier_snapshots(&self, progress: &mut dyn Watcher) -> Result<(), ManagerError> {
         self.delete_leftovers(Run::leftovers_at_end)?;
         // Nobody else merges in a folder that no process serves.
         if !self.volume.is_replicated()? && self.volume.process()?.is_none() {

@@ -8,15 +8,16 @@ use std::io;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::Watching;
 use super::restore::sector_size;
-use crate::operations::Progress;
+use crate::operations::CommandJob;
+use crate::operations::Watcher;
 use crate::{Handle, ManagerError};
 use admin::snapshots::now_s;
 use backup::{Backup, BackupError, Destination, Hold, LostRanges, OnDamage, PIECE_BYTES, Piece};
 use block_io::holes;
 use crypto::xts::{Xts, XtsKey};
 use volume::image::Target;
+use volume::image::content::Plaintext;
 
 /// The durable note of how far a restore has come.
 pub trait Bookmark {
@@ -62,12 +63,13 @@ impl<'a> Filling<'a> {
     }
 
     /// Writes all pieces, durably. No prune deletes the backup from now on, until [`end`](Self::end).
-    pub fn run<B: Bookmark>(&mut self, bookmark: &mut B, progress: &mut dyn Progress) -> Result<LostRanges, B::Error> {
+    pub fn run<B: Bookmark>(&mut self, bookmark: &mut B, progress: &mut dyn Watcher) -> Result<LostRanges, B::Error> {
         let manifest = &self.backup.manifest;
         manifest.check_key(self.key).map_err(ManagerError::from)?;
         renew(&mut self.hold);
         // A prune that has not seen the hold has deleted the manifest by now.
         self.backup.archive.manifest(manifest.id).map_err(ManagerError::from)?;
+        let progress = &mut CommandJob::on(self.volume.id()?, progress);
         let mut is_told = false;
         loop {
             let error = match self.attempt(bookmark, progress) {
@@ -99,7 +101,7 @@ impl<'a> Filling<'a> {
     fn attempt<B: Bookmark>(
         &mut self,
         bookmark: &mut B,
-        progress: &mut dyn Progress,
+        progress: &mut dyn Watcher,
     ) -> Result<LostRanges, Failure<B::Error>> {
         let finished = self.volume.write_content(|claimed| self.write(claimed.content(), bookmark, progress));
         let finished = finished.map_err(Failure::Volume)?;
@@ -112,7 +114,7 @@ impl<'a> Filling<'a> {
         &mut self,
         content: &mut dyn Target,
         bookmark: &mut B,
-        progress: &mut dyn Progress,
+        progress: &mut dyn Watcher,
     ) -> Result<LostRanges, Failure<B::Error>> {
         let other = |error: ManagerError| Failure::Other(error.into());
         let start = bookmark.read().map_err(Failure::Other)?;
@@ -136,7 +138,7 @@ impl<'a> Filling<'a> {
             unsaved_bytes: 0,
             unsaved_bytes_max: (self.backup.manifest.contents.pieces / SAVES_MIN).max(8) * PIECE_BYTES,
         };
-        match self.backup.read(start, self.on_damage, &mut writer, &mut Watching(progress)) {
+        match self.backup.read(start, self.on_damage, &mut writer, progress) {
             Ok(lost) => match writer.content.sync() {
                 Ok(()) => Ok(lost),
                 Err(error) => Err(Failure::Volume(BackupError::Disk(error).into())),
@@ -200,20 +202,22 @@ impl<B: Bookmark> Writer<'_, '_, B> {
 }
 
 impl<B: Bookmark> Destination for Writer<'_, '_, B> {
-    fn write(&mut self, piece: Piece) -> Result<(), BackupError> {
-        let Piece { offset, ciphertext: mut sectors, lost } = piece;
-        for range in &lost {
-            sectors[(range.start - offset) as usize..(range.end - offset) as usize].fill(0);
-        }
-        decrypt(&self.cipher, self.sector_bytes, offset, &mut sectors);
-        self.content.write(offset, &mut sectors)?;
-        if self.marks_lost {
+    fn write(&mut self, mut pieces: Vec<Piece>) -> Result<(), BackupError> {
+        let mut writes = Vec::new();
+        for Piece { offset, ciphertext: sectors, lost } in &mut pieces {
             for range in lost {
+                sectors[(range.start - *offset) as usize..(range.end - *offset) as usize].fill(0);
+            }
+            decrypt(&self.cipher, self.sector_bytes, *offset, sectors);
+            self.unsaved_bytes += sectors.len() as u64;
+            writes.push(Plaintext { at: *offset, bytes: sectors });
+        }
+        self.content.write_pieces(writes)?;
+        if self.marks_lost {
+            for range in pieces.into_iter().flat_map(|piece| piece.lost) {
                 self.content.mark_lost(range)?;
             }
         }
-        self.content.start_write_back(offset..offset + sectors.len() as u64)?;
-        self.unsaved_bytes += sectors.len() as u64;
         renew(self.hold);
         Ok(())
     }

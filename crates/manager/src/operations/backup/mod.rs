@@ -40,16 +40,3 @@ pub use schedule::{
     Days, FreezeCommands, NightlyJob, Schedule, ScheduledDisk, ScheduledExpiry, ScheduledTarget, Surplus,
 };
 pub use wrapped_key::{unwrap_key, wrap_key};
-
-use super::Progress;
-use backup::Watcher;
-
-/// Passes the progress of the crate `backup` on.
-pub struct Watching<'a>(pub &'a mut dyn Progress);
-
-impl Watcher for Watching<'_> {
-    fn advance(&mut self, done_bytes: u64, total_bytes: u64) -> bool {
-        self.0.copied(done_bytes, total_bytes);
-        self.0.goes_on()
-    }
-}

@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use super::{Bookmark, Filling};
 use crate::durable::{move_durably, remove_durably};
-use crate::operations::Progress;
+use crate::operations::Watcher;
 use crate::operations::create::{NewCopies, NewDisk, NewPlace, create};
 use crate::operations::rename::rename;
 use crate::{Handle, Kind, ManagerError, VolumeOptions};
@@ -42,7 +42,7 @@ pub fn restore_folder(
     dir: &Path,
     key: XtsKey,
     on_damage: OnDamage,
-    progress: &mut dyn Progress,
+    progress: &mut dyn Watcher,
 ) -> Result<LostRanges, ManagerError> {
     let refusal = |reason: String| ManagerError::NotRestored { place: dir.display().to_string(), reason };
     backup.manifest.check_key(&key)?;
@@ -143,7 +143,7 @@ pub fn restore_copies(
     copies: &RestoredCopies<'_>,
     options: &VolumeOptions,
     on_damage: OnDamage,
-    progress: &mut dyn Progress,
+    progress: &mut dyn Watcher,
 ) -> Result<RestoredVolume, ManagerError> {
     let Some(key) = options.load_key(None)? else { return Err(ManagerError::usage("give the disk's key with --key")) };
     backup.manifest.check_key(&key)?;

@@ -8,10 +8,11 @@ use std::path::PathBuf;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::operations::Progress;
+use crate::operations::Watcher;
 use crate::operations::fill::{Remedy, fill, fill_in_process};
 use crate::{Handle, Kind, ManagerError};
 use admin::client::volume_status;
+use block_io::pass::JobKind;
 use disk_format::layers::read_list;
 use model::Origin;
 use replication::presence::Availability;
@@ -31,7 +32,7 @@ pub enum Absence {
 pub fn await_fill(
     volume: &Handle,
     absence: impl Fn() -> Absence,
-    progress: &mut dyn Progress,
+    progress: &mut dyn Watcher,
 ) -> Result<(), ManagerError> {
     let mut last_seen = Instant::now();
     let mut has_moved = false;
@@ -48,7 +49,7 @@ pub fn await_fill(
                 progress.trouble(MOVED);
             }
             has_moved = true;
-            progress.filled(origin.filled_bytes, origin.size_bytes);
+            progress.advanced(JobKind::Fill.at(origin.filled_bytes, origin.size_bytes));
             last_seen = Instant::now();
         } else {
             let has_waited = last_seen.elapsed() > RETURN_TIME;
@@ -66,7 +67,7 @@ pub fn await_fill(
     Ok(())
 }
 
-fn fill_without_guest(volume: &Handle, progress: &mut dyn Progress) -> Result<(), ManagerError> {
+fn fill_without_guest(volume: &Handle, progress: &mut dyn Watcher) -> Result<(), ManagerError> {
     fill(volume, Remedy::None, |_| Ok(()), progress)
 }
 

@@ -33,7 +33,7 @@ use super::delete::{self, KeyUse};
 use super::fill::{FULL_RATE, Remedy, fill_here};
 use super::merge::{Patience, merge};
 use super::snapshots::{self, Removal};
-use super::{Progress, Quiet, rename};
+use super::{Unwatched, Watcher, rename};
 use crate::catalog::{Catalog, FolderCatalog, Life};
 use crate::collect::{collect_or_warn, release};
 use crate::copies::count::good_copies;
@@ -154,7 +154,7 @@ impl Rekeying {
     }
 
     /// Takes the snapshot, and makes the clone. Fails if any process serves the old volume, on any host.
-    pub fn make_clone(&mut self, old: &Handle, progress: &mut dyn Progress) -> Result<(), ManagerError> {
+    pub fn make_clone(&mut self, old: &Handle, progress: &mut dyn Watcher) -> Result<(), ManagerError> {
         match old.kind()? {
             _ if self.is_under_guest => self.take_snapshot_for_guest(old)?,
             Kind::Copies(replicated) => self.claim = Some(self.take_snapshot_under_claim(old, replicated)?),
@@ -183,7 +183,7 @@ impl Rekeying {
     }
 
     /// Copies all data into the clone. This also proves that the stored new key opens the clone.
-    pub fn fill(&self, old: &Handle, progress: &mut dyn Progress) -> Result<(), ManagerError> {
+    pub fn fill(&self, old: &Handle, progress: &mut dyn Watcher) -> Result<(), ManagerError> {
         fill_here(&self.new_handle(old)?, Remedy::None, FULL_RATE, progress)
     }
 
@@ -230,7 +230,7 @@ impl Rekeying {
             && is_live(&mut *catalog)?
             && let Removal::Deleted { .. } = snapshots::delete(old, &self.snapshot())?
         {
-            merge(old, Patience::Moment, &mut Quiet)?;
+            merge(old, Patience::Moment, &mut Unwatched)?;
         }
         Ok(())
     }

@@ -4,10 +4,11 @@ use std::cell::RefCell;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::operations::{Progress, backup};
+use crate::operations::{Watcher, backup};
 use crate::orders::{Order, Terms, give};
 use crate::{Handle, Kind, ManagerError};
 use admin::messages::{ScrubLine, ScrubOutcome, ScrubRequest};
+use block_io::pass::JobKind;
 use block_io::size;
 use disk_format::LockMode;
 use disk_format::layers::read_list;
@@ -68,11 +69,11 @@ pub fn check_ready(volume: &Handle) -> Result<(), ManagerError> {
 }
 
 /// Reads all copies, because a deleted volume has no writer that heals a block. Then waits until no backup runs.
-pub fn scrub_and_await_backups(volume: &Handle, progress: &mut dyn Progress) -> Result<(), ManagerError> {
+pub fn scrub_and_await_backups(volume: &Handle, progress: &mut dyn Watcher) -> Result<(), ManagerError> {
     let progress = RefCell::new(progress);
     let watcher = |line| {
         if let ScrubLine::Progress { position, size } = line {
-            progress.borrow_mut().compared(position, size);
+            progress.borrow_mut().advanced(JobKind::Scrub.at(position, size));
         }
         true
     };

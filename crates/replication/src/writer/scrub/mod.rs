@@ -403,7 +403,7 @@ impl Writer {
     }
 
     /// Whether every copy that the view lists as in sync can be compared now.
-    fn are_all_here(&self) -> bool {
+    pub(super) fn are_all_here(&self) -> bool {
         self.in_sync() == self.remaining() && self.in_sync().iter().all(|member| self.member(member).is_up())
     }
 

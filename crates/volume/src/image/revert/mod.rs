@@ -17,22 +17,24 @@ mod piece;
 mod tests;
 
 use std::io;
-use std::ops::ControlFlow;
+use std::sync::mpsc;
+use std::thread;
 
-use super::content::{VolumeContent, data_error};
-use super::{BUFFER_BYTES, HEAD_BYTES, ImageError, Progress, Target, data_bytes};
+use super::content::{Plaintext, VolumeContent, data_error};
+use super::{BUFFER_BYTES, HEAD_BYTES, ImageError, Target};
 use crate::room::{LittleRoom, RoomGuard};
 use block_io::holes::is_zero;
+use block_io::pass::{Flight, JobKind, PIECE_BYTES, Pass, Pieces, Stopped, Watcher};
 use model::Layer;
 use piece::Piece;
 
 /// The snapshots that a revert reads.
 pub struct Sources<'a> {
     /// The snapshot to revert to. If the volume has grown since, the rest of it becomes zeros.
-    pub wanted: &'a mut dyn VolumeContent,
+    pub wanted: &'a mut (dyn VolumeContent + Send),
     /// The newest snapshot, whose content shows through wherever the top layer is empty. `None` if it is the wanted
     /// one.
-    pub newest: Option<&'a mut dyn VolumeContent>,
+    pub newest: Option<&'a mut (dyn VolumeContent + Send)>,
     /// The layer that began with the newest snapshot.
     pub top: Layer,
 }
@@ -71,8 +73,11 @@ pub enum RevertError {
     Image(#[from] ImageError),
 }
 
-/// A callback that receives the progress of a stage, and may stop it.
-pub type Watcher<'a> = &'a mut dyn FnMut(Progress) -> ControlFlow<()>;
+impl From<Stopped> for RevertError {
+    fn from(_: Stopped) -> RevertError {
+        RevertError::Stopped
+    }
+}
 
 impl Comparison {
     /// Returns true if the volume is in a state that a revert from the newest snapshot to the wanted one passes
@@ -118,33 +123,22 @@ impl Comparison {
             self.pieces.push(piece.at);
         }
     }
-
-    /// Tells the watcher that `done` pieces are finished. Fails if the watcher stops the stage.
-    fn report(&self, done: usize, watcher: Watcher<'_>) -> Result<(), RevertError> {
-        let total_bytes = Some((self.pieces.len() * BUFFER_BYTES) as u64);
-        report(Progress { done_bytes: (done * BUFFER_BYTES) as u64, total_bytes }, watcher)
-    }
 }
 
 /// Compares `target` with the wanted snapshot. Writes nothing.
 pub fn compare(
     target: &mut dyn Target,
     sources: &mut Sources<'_>,
-    watcher: Watcher<'_>,
+    watcher: &mut dyn Watcher,
 ) -> Result<Comparison, RevertError> {
     let size_bytes = target.volume().size_bytes();
-    let total_bytes = data_bytes(0..size_bytes, |at| next_piece(target, at))?;
+    let pieces = Pieces::of(0..size_bytes).found_by(|at| next_piece(target, at));
+    let offsets: Vec<u64> = pieces.map(|piece| piece.map(|piece| piece.start)).collect::<Result<_, _>>()?;
     let mut comparison = Comparison::default();
-    let mut piece = Piece::default();
-    let mut done_bytes = 0;
-    let mut at = next_piece(target, 0)?;
-    while at < size_bytes {
-        report(Progress { done_bytes, total_bytes: Some(total_bytes.max(done_bytes)) }, watcher)?;
-        piece.read(target, sources, at)?;
-        comparison.add(&piece);
-        done_bytes += BUFFER_BYTES as u64;
-        at = next_piece(target, at + BUFFER_BYTES as u64)?;
-    }
+    for_each_piece(JobKind::Compare, target, sources, &offsets, watcher, |_, piece| {
+        comparison.add(piece);
+        Ok(())
+    })?;
     Ok(comparison)
 }
 
@@ -155,7 +149,7 @@ pub fn reserve(
     target: &mut dyn Target,
     sources: &mut Sources<'_>,
     comparison: &Comparison,
-    watcher: Watcher<'_>,
+    watcher: &mut dyn Watcher,
 ) -> Result<(), RevertError> {
     if comparison.needed_bytes == 0 {
         return Ok(());
@@ -177,7 +171,7 @@ pub fn apply(
     target: &mut dyn Target,
     sources: &mut Sources<'_>,
     comparison: &Comparison,
-    watcher: Watcher<'_>,
+    watcher: &mut dyn Watcher,
 ) -> Result<(), RevertError> {
     let mut piece = Piece::default();
     if comparison.body_differs {
@@ -185,17 +179,11 @@ pub fn apply(
         change(target, |target| clear_head(target, &piece))?;
         change(target, |target| target.sync())?;
     }
-    for (done, &at) in comparison.pieces.iter().enumerate() {
-        if at == 0 {
-            // The head comes last.
-            continue;
-        }
-        comparison.report(done, watcher)?;
-        piece.read(target, sources, at)?;
-        for (run, step) in piece.steps() {
-            change(target, |target| piece.take_step(target, sources.top, run, step))?;
-        }
-    }
+    let top = sources.top;
+    let body = comparison.pieces.strip_prefix(&[0]).unwrap_or(&comparison.pieces);
+    for_each_piece(JobKind::Revert, target, sources, body, watcher, |target, piece| {
+        Ok(change(target, |target| piece.take_steps(target, top))?)
+    })?;
     change(target, |target| target.sync())?;
 
     piece.read(target, sources, 0)?;
@@ -212,26 +200,53 @@ fn reserve_pieces(
     sources: &mut Sources<'_>,
     comparison: &Comparison,
     reserved: &mut Vec<u64>,
-    watcher: Watcher<'_>,
+    watcher: &mut dyn Watcher,
 ) -> Result<(), RevertError> {
     let mut guard = RoomGuard::new();
-    let mut piece = Piece::default();
-    for (done, &at) in comparison.pieces.iter().enumerate() {
-        comparison.report(done, watcher)?;
-        piece.read(target, sources, at)?;
+    for_each_piece(JobKind::Reserve, target, sources, &comparison.pieces, watcher, |target, piece| {
         let runs = piece.unreserved();
         if runs.is_empty() {
-            continue;
+            return Ok(());
         }
         guard.allow(runs.iter().map(|run| run.len() as u64).sum(), || target.rooms())?;
-        reserved.push(at);
-        for run in runs {
-            // Zeros are encrypted like other data, so they take space, too.
-            let start = piece.placed(&run).start;
-            change(target, |target| target.write_data(start, &mut piece.present[run]))?;
-        }
-    }
+        reserved.push(piece.at);
+        // Zeros are encrypted like other data, so they take space, too.
+        let present = Plaintext { at: piece.at, bytes: &mut piece.present };
+        Ok(change(target, |target| target.write_runs(present.parts(runs).collect()))?)
+    })?;
     Ok(change(target, |target| target.sync())?)
+}
+
+/// Reads the pieces at `offsets`, and gives each to `work`. Another thread reads the snapshots ahead.
+fn for_each_piece(
+    job: JobKind,
+    target: &mut dyn Target,
+    sources: &mut Sources<'_>,
+    offsets: &[u64],
+    watcher: &mut dyn Watcher,
+    mut work: impl FnMut(&mut dyn Target, &mut Piece) -> Result<(), RevertError>,
+) -> Result<(), RevertError> {
+    let size_bytes = target.volume().size_bytes();
+    let top = sources.top;
+    let mut pass = Pass::new(job, Some(offsets.len() as u64 * PIECE_BYTES), watcher);
+    let (done, spare) = mpsc::channel::<Piece>();
+    let read_ahead = move |&at: &u64| {
+        let mut piece = spare.try_recv().unwrap_or_default();
+        piece.read_snapshots(sources, at, size_bytes)?;
+        Ok::<_, RevertError>(piece)
+    };
+    thread::scope(|scope| {
+        let flight = Flight::start(scope, 1, offsets.iter().map(read_ahead), Ok).map_err(ImageError::Thread)?;
+        pass.check()?;
+        while let Some(mut piece) = pass.next_piece(&flight)? {
+            piece.read_present(target, top)?;
+            work(target, &mut piece)?;
+            // After the last piece the memory is of no more use.
+            let _ = done.send(piece);
+            pass.advance_by(PIECE_BYTES)?;
+        }
+        Ok(())
+    })
 }
 
 /// Frees the blocks that were reserved in the pieces at the offsets `reserved`, without changing the content of
@@ -263,23 +278,14 @@ fn clear_head(target: &mut dyn Target, head: &Piece) -> io::Result<()> {
 /// is none.
 fn next_piece(target: &mut dyn Target, at: u64) -> Result<u64, ImageError> {
     let size_bytes = target.volume().size_bytes();
-    if at >= size_bytes {
-        return Ok(size_bytes);
-    }
-    let found = target.next_stored(at, size_bytes).map_err(|error| data_error(target.volume(), error))?;
+
+    let found = target.next_data(at, size_bytes).map_err(|error| data_error(target.volume(), error))?;
     Ok(if found < size_bytes { found - found % BUFFER_BYTES as u64 } else { size_bytes })
 }
 
 /// Runs `make` on the target, and adds the volume's name to its error.
 fn change(target: &mut dyn Target, make: impl FnOnce(&mut dyn Target) -> io::Result<()>) -> Result<(), ImageError> {
     make(target).map_err(|error| data_error(target.volume(), error))
-}
-
-fn report(progress: Progress, watcher: Watcher<'_>) -> Result<(), RevertError> {
-    match watcher(progress) {
-        ControlFlow::Continue(()) => Ok(()),
-        ControlFlow::Break(()) => Err(RevertError::Stopped),
-    }
 }
 
 const _: () = assert!(HEAD_BYTES == BUFFER_BYTES, "the head is the first piece");

@@ -4,7 +4,7 @@ use std::io;
 use std::ops::Range;
 
 use super::Sources;
-use crate::image::content::{VolumeContent, data_error};
+use crate::image::content::{Plaintext, VolumeContent, data_error};
 use crate::image::target::{BLOCK_BYTES, is_allocated};
 use crate::image::{BUFFER_BYTES, ImageError, Target};
 use crate::loss::Loss;
@@ -35,6 +35,7 @@ pub struct Piece {
     stored: Vec<u8>,
     /// The offsets of the blocks that the wanted snapshot has lost.
     lost_in_wanted: Vec<u64>,
+    lost_in_newest: Vec<u64>,
     sector_bytes: usize,
 }
 
@@ -59,23 +60,36 @@ struct Part<'a> {
 impl Piece {
     /// Reads the piece that begins at `at`.
     pub fn read(&mut self, target: &mut dyn Target, sources: &mut Sources<'_>, at: u64) -> Result<(), ImageError> {
-        let length = (target.volume().size_bytes() - at).min(BUFFER_BYTES as u64) as usize;
+        self.read_snapshots(sources, at, target.volume().size_bytes())?;
+        self.read_present(target, sources.top)
+    }
+
+    /// Reads what the snapshots have of the piece at `at`, in a volume of `size_bytes`.
+    pub fn read_snapshots(&mut self, sources: &mut Sources<'_>, at: u64, size_bytes: u64) -> Result<(), ImageError> {
+        let length = (size_bytes - at).min(BUFFER_BYTES as u64) as usize;
         self.at = at;
-        self.sector_bytes = target.volume().sector_size_bytes() as usize;
+        self.sector_bytes = sources.wanted.volume().sector_size_bytes() as usize;
         for buffer in [&mut self.present, &mut self.wanted, &mut self.newest, &mut self.stored] {
             buffer.resize(length, 0);
         }
-        let lost_in_top = read_top(target, sources.top, at, &mut self.stored)?;
+
         let is_certain = |_, error: &io::Error| Loss::of_error(error) == Some(Loss::Certain);
         self.lost_in_wanted = read_padded(sources.wanted, at, &mut self.wanted, is_certain)?;
-        let lost_in_newest = match &mut sources.newest {
+        self.lost_in_newest = match &mut sources.newest {
             Some(newest) => read_padded(*newest, at, &mut self.newest, is_certain)?,
             None => {
                 self.newest.copy_from_slice(&self.wanted);
                 self.lost_in_wanted.clone()
             }
         };
-        let mut lost = lost_in_top.iter().chain(&self.lost_in_wanted).chain(&lost_in_newest);
+        Ok(())
+    }
+
+    /// Reads what the volume has of the piece, after [`read_snapshots`](Self::read_snapshots).
+    pub fn read_present(&mut self, target: &mut dyn Target, top: Layer) -> Result<(), ImageError> {
+        let at = self.at;
+        let lost_in_top = read_top(target, top, at, &mut self.stored)?;
+        let mut lost = lost_in_top.iter().chain(&self.lost_in_wanted).chain(&self.lost_in_newest);
         if let Some(&offset) = lost.next()
             && let Err(source) = target.check_can_mark_lost()
         {
@@ -86,7 +100,7 @@ impl Piece {
             return Ok(());
         }
         let is_explained = |part: Range<u64>, _: &io::Error| {
-            lost_in_top.iter().chain(&lost_in_newest).any(|offset| part.contains(offset))
+            lost_in_top.iter().chain(&self.lost_in_newest).any(|offset| part.contains(offset))
         };
         read_padded(target, at, &mut self.present, is_explained).map(drop)
     }
@@ -169,6 +183,18 @@ impl Piece {
             }
             if is_zero(block.present) { Some(Step::Zero) } else { None }
         })
+    }
+
+    /// Takes all [`steps`](Self::steps), with the writes in flight together.
+    pub fn take_steps(&mut self, target: &mut dyn Target, top: Layer) -> io::Result<()> {
+        let mut written = Vec::new();
+        for (run, step) in self.steps() {
+            match step {
+                Step::Write => written.push(run),
+                Step::Remove | Step::Zero => self.take_step(target, top, run, step)?,
+            }
+        }
+        target.write_runs(Plaintext { at: self.at, bytes: &mut self.wanted }.parts(written).collect())
     }
 
     /// Applies one step to `target`. A write encrypts the run in place, so this piece's wanted bytes there are invalid

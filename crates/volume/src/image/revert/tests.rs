@@ -8,6 +8,7 @@ use super::*;
 use crate::image::content::DataFile;
 use crate::snapshot::SnapshotContent;
 use crate::{Creation, Volume};
+use block_io::pass::{Progress, Unwatched};
 use crypto::xts::XtsKey;
 use disk_format::layers::Stack;
 use disk_format::{LockMode, SectorSize};
@@ -84,28 +85,36 @@ impl Disk {
         let mut wanted = open(self.snapshots[0]);
         let mut newest = self.snapshots[1..].last().map(|name| open(name));
         let mut target = DataFile::writable(&self.volume).unwrap();
-        let newest = newest.as_mut().map(|newest| newest as &mut dyn VolumeContent);
+        let newest = newest.as_mut().map(|newest| newest as &mut (dyn VolumeContent + Send));
         let mut sources = Sources { wanted: &mut wanted, newest, top: target.top_layer() };
         run(&mut target, &mut sources)
     }
 
     fn compare(&self) -> Comparison {
-        self.stage(|target, sources| compare(target, sources, &mut go_on).unwrap())
+        self.stage(|target, sources| compare(target, sources, &mut Unwatched).unwrap())
     }
 
     fn revert(&self) {
         let comparison = self.compare();
-        self.stage(|target, sources| reserve(target, sources, &comparison, &mut go_on).unwrap());
-        self.stage(|target, sources| apply(target, sources, &comparison, &mut go_on).unwrap());
+        self.stage(|target, sources| reserve(target, sources, &comparison, &mut Unwatched).unwrap());
+        self.stage(|target, sources| apply(target, sources, &comparison, &mut Unwatched).unwrap());
     }
 }
 
-fn go_on(_: Progress) -> ControlFlow<()> {
-    ControlFlow::Continue(())
+/// Stops a stage after its third piece.
+#[derive(Default)]
+struct StopHalfway {
+    done_bytes: u64,
 }
 
-fn stop_halfway(progress: Progress) -> ControlFlow<()> {
-    if progress.done_bytes < 3 * MIB as u64 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+impl Watcher for StopHalfway {
+    fn advanced(&mut self, progress: Progress) {
+        self.done_bytes = progress.done_bytes;
+    }
+
+    fn goes_on(&mut self) -> bool {
+        self.done_bytes < 3 * MIB as u64
+    }
 }
 
 #[test]
@@ -120,13 +129,13 @@ fn interrupted_revert_has_no_head_and_is_finished_without_room_or_snapshot() {
         let before = disk.take_snapshot("kept");
         let comparison = comparison.above_new_snapshot();
 
-        disk.stage(|target, sources| reserve(target, sources, &comparison, &mut go_on).unwrap());
+        disk.stage(|target, sources| reserve(target, sources, &comparison, &mut Unwatched).unwrap());
         assert!(disk.content() == before, "reserving has changed the disk");
         let reserved = disk.allocated_blocks();
         let reserved_blocks = reserved.iter().filter(|is_allocated| **is_allocated).count() as u64;
         assert_eq!(reserved_blocks, comparison.needed_bytes.div_ceil(4096));
 
-        let stopped = disk.stage(|target, sources| apply(target, sources, &comparison, &mut stop_halfway));
+        let stopped = disk.stage(|target, sources| apply(target, sources, &comparison, &mut StopHalfway::default()));
         assert!(matches!(stopped, Err(RevertError::Stopped)));
         assert!(is_zero(&disk.content()[..MIB]), "half a revert looks like a disk");
         let rest = disk.compare();
@@ -145,7 +154,7 @@ fn guest_that_ran_on_half_a_revert_has_unsaved_data() {
     disk.use_as_guest();
     disk.take_snapshot("kept");
     let comparison = disk.compare();
-    disk.stage(|target, sources| apply(target, sources, &comparison, &mut stop_halfway).unwrap_err());
+    disk.stage(|target, sources| apply(target, sources, &comparison, &mut StopHalfway::default()).unwrap_err());
     DataFile::writable(&disk.volume).unwrap().write(2 * MIB as u64, &mut [0x77; 512]).unwrap();
     assert!(!disk.compare().is_on_its_way());
 }
@@ -158,7 +167,7 @@ fn interrupted_reservation_gives_its_room_back() {
     disk.use_as_guest();
     let before = disk.take_snapshot("kept");
     let comparison = disk.compare();
-    disk.stage(|target, sources| reserve(target, sources, &comparison, &mut stop_halfway).unwrap_err());
+    disk.stage(|target, sources| reserve(target, sources, &comparison, &mut StopHalfway::default()).unwrap_err());
     assert!(disk.content() == before);
     assert!(!disk.allocated_blocks().contains(&true));
 }

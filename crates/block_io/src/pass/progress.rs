@@ -1,0 +1,169 @@
+//! How far a job is, and how it tells that to a command or to the status.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+/// Receives the progress of a job, and may stop it. A function of the [`Progress`] is a watcher, too.
+pub trait Watcher {
+    fn advanced(&mut self, _progress: Progress) {}
+
+    /// Whether the job may go on. The job asks after each step, and often while it waits.
+    fn goes_on(&mut self) -> bool {
+        true
+    }
+
+    /// The job does not get on for this reason, and tries again.
+    fn trouble(&mut self, reason: &str) {
+        log::warn!("{reason}");
+    }
+}
+
+/// The watcher of a caller that shows no progress.
+pub struct Unwatched;
+
+impl Watcher for Unwatched {}
+
+impl<F: FnMut(Progress)> Watcher for F {
+    fn advanced(&mut self, progress: Progress) {
+        self(progress);
+    }
+}
+
+/// How far a job is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    pub job: JobKind,
+    pub done_bytes: u64,
+    /// `None` if the end is not known, as for a pipe.
+    pub total_bytes: Option<u64>,
+}
+
+/// What a job does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum JobKind {
+    Import,
+    Export,
+    Backup,
+    /// Reads the pieces of backups in their target.
+    Verify,
+    Restore,
+    /// Compares the copies after a crash, or a disk with a snapshot or a device.
+    Compare,
+    /// Allocates the space for a revert.
+    Reserve,
+    Revert,
+    Fill,
+    Merge,
+    /// Computes the checksums of blocks that have none, or checks those that a power cut has put in doubt.
+    Checksum,
+    Scrub,
+    Resync,
+    /// A job of a later release.
+    #[serde(other)]
+    Other,
+}
+
+impl JobKind {
+    /// The progress of such a job with a known end.
+    pub fn at(self, done_bytes: u64, total_bytes: u64) -> Progress {
+        Progress { job: self, done_bytes, total_bytes: Some(total_bytes) }
+    }
+}
+
+/// The same word as in JSON.
+impl fmt::Display for JobKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+/// Derives the progress of a job that only knows how much is left.
+#[derive(Debug, Default)]
+pub struct Countdown {
+    left_bytes_max: u64,
+}
+
+impl Countdown {
+    pub fn progress(&mut self, job: JobKind, left_bytes: u64) -> Progress {
+        self.left_bytes_max = self.left_bytes_max.max(left_bytes);
+        job.at(self.left_bytes_max - left_bytes, self.left_bytes_max)
+    }
+}
+
+/// A running job, as `disk status` lists it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobStatus {
+    #[serde(flatten)]
+    pub progress: Progress,
+    /// The node whose copy a resync writes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// The recent rate. `None` at first.
+    pub bytes_per_second: Option<u64>,
+    /// The time to the end at that rate. `None` while the job stands still.
+    pub seconds_left: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_error: Option<String>,
+}
+
+/// Measures the rate of a job from its progress.
+#[derive(Debug, Default)]
+pub struct JobMeter {
+    latest: Option<Progress>,
+    /// Earlier progress, the oldest first.
+    samples: VecDeque<Sample>,
+    last_error: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    at: Instant,
+    done_bytes: u64,
+}
+
+impl JobMeter {
+    /// Notes the progress at the time `now`. Another kind of job begins a new measurement.
+    pub fn note(&mut self, progress: Progress, now: Instant) {
+        if self.latest.is_some_and(|latest| latest.job != progress.job) {
+            *self = JobMeter::default();
+        }
+        self.latest = Some(progress);
+        // The job has begun anew, or has got more to do.
+        self.samples.retain(|sample| sample.done_bytes <= progress.done_bytes);
+        if self.samples.back().is_none_or(|last| now - last.at >= SAMPLE_INTERVAL) {
+            self.samples.push_back(Sample { at: now, done_bytes: progress.done_bytes });
+        }
+        while self.samples.get(1).is_some_and(|second| now - second.at >= WINDOW) {
+            self.samples.pop_front();
+        }
+    }
+
+    pub fn note_error(&mut self, reason: &str) {
+        self.last_error = Some(reason.to_owned());
+    }
+
+    /// The job at the time `now`. `None` before its first progress.
+    pub fn status(&self, now: Instant) -> Option<JobStatus> {
+        let progress = self.latest?;
+        let bytes_per_second = self.rate(progress, now);
+        let left_bytes = progress.total_bytes.map(|total| total.saturating_sub(progress.done_bytes));
+        let seconds_left = left_bytes.zip(bytes_per_second).and_then(|(left, rate)| left.checked_div(rate));
+        Some(JobStatus { progress, node: None, bytes_per_second, seconds_left, last_error: self.last_error.clone() })
+    }
+
+    fn rate(&self, progress: Progress, now: Instant) -> Option<u64> {
+        if now - self.samples.back()?.at > WINDOW {
+            return Some(0);
+        }
+        let first = self.samples.front().filter(|first| now - first.at >= SAMPLE_INTERVAL)?;
+        Some(((progress.done_bytes - first.done_bytes) as f64 / (now - first.at).as_secs_f64()) as u64)
+    }
+}
+
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+/// The time over which a rate is measured.
+const WINDOW: Duration = Duration::from_secs(20);

@@ -1,0 +1,96 @@
+//! The jobs of a writer, for the status and for commands that pass over holes.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::ReplicatedVolume;
+use admin::volume_status::ReplicationStatus;
+use block_io::pass::{Countdown, JobKind, JobMeter, JobStatus};
+use model::{MemberIndex, NodeName};
+use replication::writer::{SyncState, Writer};
+
+/// Measures the resyncs, the comparison after a crash, and the scrub of a writer.
+#[derive(Debug, Default)]
+pub(crate) struct JobMeters(BTreeMap<WriterJob, Measured>);
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct WriterJob {
+    kind: JobKind,
+    node: Option<NodeName>,
+}
+
+#[derive(Debug, Default)]
+struct Measured {
+    countdown: Countdown,
+    meter: JobMeter,
+}
+
+impl JobMeters {
+    /// Notes how far the jobs are, and forgets those that have ended.
+    pub(super) fn note(&mut self, writer: &Writer) {
+        let now = Instant::now();
+        let size_bytes = writer.regions().size_bytes();
+        let mut earlier = std::mem::take(&mut self.0);
+        let mut note = |job: WriterJob, left_bytes: u64| {
+            let mut measured = earlier.remove(&job).unwrap_or_default();
+            let progress = match job.kind {
+                JobKind::Scrub => job.kind.at(size_bytes - left_bytes, size_bytes),
+                kind => measured.countdown.progress(kind, left_bytes),
+            };
+            measured.meter.note(progress, now);
+            self.0.insert(job, measured);
+        };
+        if writer.unreconciled_regions() > 0 {
+            let left_bytes = writer.unreconciled_regions() as u64 * writer.regions().region_bytes();
+            note(WriterJob { kind: JobKind::Compare, node: None }, left_bytes.min(size_bytes));
+        }
+        if let Some(pass) = writer.scrub_progress() {
+            note(WriterJob { kind: JobKind::Scrub, node: None }, size_bytes.saturating_sub(pass.position));
+        }
+        for (index, member) in (0u8..).map(MemberIndex).zip(&writer.view().members) {
+            if writer.sync_state(index) > SyncState::Fetching && !writer.view().is_in_sync(&member.node) {
+                note(WriterJob { kind: JobKind::Resync, node: Some(member.node.clone()) }, writer.bytes_to_send(index));
+            }
+        }
+    }
+
+    /// The jobs. The error of a resync is the last one of its copy. The other jobs wait for any copy that is away.
+    pub(super) fn list(&self, status: &ReplicationStatus) -> Vec<JobStatus> {
+        let describe = |(job, measured): (&WriterJob, &Measured)| {
+            let node = job.node.as_ref().map(NodeName::to_string);
+            let mut concerned = status.present().filter(|member| match &node {
+                Some(node) => member.node == *node,
+                None => !member.connected,
+            });
+            let last_error =
+                concerned.find_map(|member| Some(format!("{}: {}", member.node, member.trouble.as_ref()?.reason)));
+            Some(JobStatus { node: node.clone(), last_error, ..measured.meter.status(Instant::now())? })
+        };
+        self.0.iter().filter_map(describe).collect()
+    }
+}
+
+impl ReplicatedVolume {
+    /// The first offset of a range at which some layer may have data. It lies at or beyond the end if there is none.
+    ///
+    /// Blocks until the copies in sync have answered. Where they cannot, everything counts as data.
+    pub fn find_data(&self, mut range: Range<u64>) -> u64 {
+        let mut asked = Instant::now();
+        while !range.is_empty() && asked.elapsed() < SURVEY_PATIENCE {
+            match self.shared.with_writer(None, |state, now| state.writer.end_of_hole(now, range.start)) {
+                Some(end) if end == range.start => break,
+                Some(end) => {
+                    range.start = end;
+                    asked = Instant::now();
+                }
+                None => thread::sleep(SURVEY_LOOK.max(asked.elapsed() / 4)),
+            }
+        }
+        range.start
+    }
+}
+
+const SURVEY_LOOK: Duration = Duration::from_micros(100);
+const SURVEY_PATIENCE: Duration = Duration::from_secs(3);
