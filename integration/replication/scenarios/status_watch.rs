@@ -45,6 +45,6 @@ fn status_watch_shows_resync_progress() {
 
 /// Every percentage that the progress bar of node-b has shown.
 fn percents(shown: &str) -> impl Iterator<Item = u32> {
-    let bars = shown.split("node-b syncing").skip(1);
-    bars.filter_map(|bar| bar.split_once('%')?.0.rsplit(' ').next()?.parse().ok())
+    let bars = shown.split("resync of node-b").skip(1);
+    bars.filter_map(|bar| bar.split_once(" %")?.0.rsplit('(').next()?.parse().ok())
 }

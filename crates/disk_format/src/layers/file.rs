@@ -101,7 +101,7 @@ impl LayerFile {
         if !self.sectors.knows_holes() {
             return Ok(Some(range.start));
         }
-        let found = marks.next_stored(range.start / CHUNK_BYTES)?.saturating_mul(CHUNK_BYTES);
+        let found = marks.next_stored(range.start / CHUNK_BYTES..range.end.div_ceil(CHUNK_BYTES))? * CHUNK_BYTES;
         Ok((found < range.end).then_some(found.max(range.start)))
     }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
@@ -15,6 +16,7 @@ use super::mark_record::{RECORD_BYTES, Record};
 #[cfg(test)]
 use super::tests::journal::{self, Event};
 use crate::reserve::{Reserve, Share};
+use block_io::holes::is_zero;
 
 /// An open file of records.
 pub(super) struct MarkFile {
@@ -72,14 +74,28 @@ impl MarkFile {
         Ok(stored)
     }
 
-    /// The first chunk from `chunk` on whose record is not a hole. A record that is missing is no hole.
-    pub(super) fn next_stored(&self, chunk: u64) -> io::Result<u64> {
-        let Some(file) = &self.file else { return Ok(chunk) };
-        let offset = match rustix::fs::seek(file, SeekFrom::Data(chunk * RECORD_BYTES as u64)) {
-            Err(Errno::NXIO) => file.metadata()?.len(),
-            found => found?,
-        };
-        Ok(chunk.max(offset / RECORD_BYTES as u64))
+    /// The first of `chunks` whose record is not blank, or their end. A record that is missing or unreadable is not blank.
+    pub(super) fn next_stored(&self, mut chunks: Range<u64>) -> io::Result<u64> {
+        let Some(file) = &self.file else { return Ok(chunks.start) };
+        while !chunks.is_empty() {
+            let offset = match rustix::fs::seek(file, SeekFrom::Data(chunks.start * RECORD_BYTES as u64)) {
+                Err(Errno::NXIO) => file.metadata()?.len(),
+                found => found?,
+            };
+            chunks.start = chunks.start.max(offset / RECORD_BYTES as u64);
+            if chunks.is_empty() {
+                break;
+            }
+            // A page that was merely read is no hole either.
+            let page = self.page(chunks.start / PAGE_RECORDS as u64)?;
+            let rest = &page[chunks.start as usize % PAGE_RECORDS..];
+            let blank = rest.iter().take_while(|stored| stored.bytes().is_some_and(|record| is_zero(record))).count();
+            chunks.start += blank as u64;
+            if blank < rest.len() {
+                break;
+            }
+        }
+        Ok(chunks.start.min(chunks.end))
     }
 
     /// The numbers of the pages that are not holes.

@@ -11,6 +11,7 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufReader, Read};
+use std::ops::Range;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -113,12 +114,12 @@ impl Marks {
         self.read_and_mend(chunk)
     }
 
-    /// The first chunk from `chunk` on whose record is not a hole in both files.
-    pub(super) fn next_stored(&self, chunk: u64) -> io::Result<u64> {
-        let in_first = self.first.next_stored(chunk)?;
+    /// The first of `chunks` whose record is not blank in both files, or their end.
+    pub(super) fn next_stored(&self, chunks: Range<u64>) -> io::Result<u64> {
+        let in_first = self.first.next_stored(chunks.clone())?;
         match self.twin() {
-            Some(twin) if in_first > chunk => Ok(in_first.min(twin.file.next_stored(chunk)?)),
-            _ => Ok(in_first),
+            Some(twin) => twin.file.next_stored(chunks.start..in_first),
+            None => Ok(in_first),
         }
     }
 

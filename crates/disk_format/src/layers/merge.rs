@@ -216,7 +216,8 @@ impl Stack {
             if moved.copied_bytes >= STEP_BYTES || began.elapsed() >= STEP_TIME || should_stop() {
                 break;
             }
-            if chunk.is_multiple_of(GAP_CHUNKS) && next_stored_chunk(files, upper, copied.end)? > chunk + GAP_CHUNKS {
+            let looks_ahead = copied.end.is_multiple_of(GAP_CHUNKS);
+            if looks_ahead && next_stored_chunk(files, upper, copied.end)? == copied.end + GAP_CHUNKS {
                 break;
             }
         }
@@ -251,7 +252,7 @@ impl Stack {
             let _alone = self.chunks.hold(chunks.start);
             // A write counts as a change before it leaves its chunk.
             let changes = Some(file.durability.changes());
-            if changes != seen_changes {
+            if changes != seen_changes || chunks.start >= empty_end {
                 seen_changes = changes;
                 empty_end = next_stored_chunk(files, upper, chunks.start)?;
             }
@@ -437,11 +438,12 @@ impl Stack {
     }
 }
 
-/// The first chunk from `chunk` on in which a file may have sectors or marks. The result may lie beyond the last chunk.
+/// The first chunk from `chunk` on in which a file may have sectors or marks. The search ends after [`GAP_CHUNKS`].
 fn next_stored_chunk(files: &Files, file: usize, chunk: u64) -> io::Result<u64> {
-    let rest = chunk * CHUNK_BYTES..files.length_bytes;
-    let sectors = files.open[file].next_data(rest.clone())?.unwrap_or(u64::MAX);
-    let marks = files.open[file].next_marks(rest)?.unwrap_or(u64::MAX);
+    let end = (chunk + GAP_CHUNKS) * CHUNK_BYTES;
+    let searched = chunk * CHUNK_BYTES..files.length_bytes.min(end);
+    let sectors = files.open[file].next_data(searched.clone())?.unwrap_or(end);
+    let marks = files.open[file].next_marks(searched)?.unwrap_or(end);
     Ok(sectors.min(marks) / CHUNK_BYTES)
 }
 

@@ -7,6 +7,7 @@ pub(super) mod journal;
 mod power_loss;
 mod search;
 mod stories;
+mod thin;
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! How fast resyncs, scrubs and fills may go without slowing the guest down.
+//! How fast resyncs and scrubs may go without slowing the guest down.
 //!
 //! A budget of bytes grows with time at some rate, and each piece takes its length from it. The rate follows the guest:
 //! a few times a second the limit compares how long the guest's writes take with the best time of late. If they take
@@ -49,15 +49,15 @@ impl RateLimit {
         RateLimit { bounds, rate, budget: rate / BURST_DIVISOR, debt: 0, filled: now, window, best_us: None }
     }
 
-    /// Notes the end of a guest's write that was submitted at `submitted`.
-    pub(super) fn wrote(&mut self, now: Time, submitted: Time) {
-        self.served(1, now.since_us(submitted));
+    /// Goes to the highest rate at once, for a job that begins while the guest writes nothing.
+    pub(super) fn skip_slow_start(&mut self) {
+        self.rate = self.rate.max(self.bounds.max);
     }
 
-    /// Notes that `requests` of the guest have ended, which took `total_us` together.
-    pub fn served(&mut self, requests: u64, total_us: u64) {
-        self.window.writes += requests;
-        self.window.total_us += total_us;
+    /// Notes the end of a guest's write that was submitted at `submitted`.
+    pub(super) fn wrote(&mut self, now: Time, submitted: Time) {
+        self.window.writes += 1;
+        self.window.total_us += now.since_us(submitted);
     }
 
     /// Takes the bytes of a piece from the budget; returns false if the piece has to wait.
@@ -97,7 +97,6 @@ impl RateLimit {
         let Window { writes, total_us, .. } = self.window;
         self.window = Window { since: now, ..Window::default() };
         let rate = match total_us.checked_div(writes) {
-            None if self.best_us.is_none() => self.bounds.max,
             None => self.rate.saturating_mul(2),
             Some(mean_us) => {
                 // The best time rises slowly with what the guest writes.

@@ -232,6 +232,9 @@ impl Writer {
         backlog.overwrites.disputed = self.disputed_regions(member, rows);
         // The member may have what the copies in sync have lost.
         self.scrub.forget_hopeless();
+        if self.intents.is_clear() {
+            self.resync.rate.skip_slow_start();
+        }
         self.member_mut(member).enter(JoinState::Syncing(Stage::Prepared, backlog));
         self.consider_change();
     }

@@ -211,7 +211,10 @@ impl Writer {
         // A pass has a minimum rate, so that it ends even if the guest never rests.
         let rate = ResyncRate { min: plan.rate / MIN_RATE_DIVISOR, max: plan.rate };
         let rate = if plan.rate == u64::MAX { ResyncRate::UNBOUNDED } else { rate };
-        let rate = RateLimit::new(rate, self.now);
+        let mut rate = RateLimit::new(rate, self.now);
+        if self.intents.is_clear() {
+            rate.skip_slow_start();
+        }
         let given_up = if plan.accepts_loss { self.lost_ranges().clone() } else { LostRanges::default() };
         self.scrub.pass = Some(Pass { plan, rate, next: plan.from, so_far, given_up });
         self.advance();
