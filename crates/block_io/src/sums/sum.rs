@@ -1,5 +1,8 @@
 //! The sum of a block, and its share in the total of a zone.
 
+#[cfg(target_arch = "x86_64")]
+mod folding;
+
 use std::sync::LazyLock;
 
 use super::{BLOCK_BYTES, ZONE_BLOCKS};
@@ -14,6 +17,13 @@ impl Sum {
 
     /// The sum of a block. A short block counts as filled up with zeros.
     pub(super) fn of(block: &[u8]) -> Sum {
+        #[cfg(target_arch = "x86_64")]
+        if folding::is_best()
+            && let Ok(block) = block.try_into()
+        {
+            // SAFETY: the processor has the instructions.
+            return Sum(unsafe { folding::crc(block) });
+        }
         if block.len() == BLOCK {
             return Sum(crc_fast::crc32_iscsi(block) ^ CRC_OF_ZEROS);
         }
@@ -116,6 +126,16 @@ mod tests {
         assert_eq!(Sum::of(&block[..512]), Sum::of(&[&block[..512], &[0; BLOCK - 512]].concat()));
         assert_eq!(Sum(1).share(0), 0x5692_161d_100b_05e5);
         assert_ne!(Sum(1).share(1), Sum(1).share(0));
+    }
+
+    /// A CRC is linear, so single bits stand for all blocks.
+    #[test]
+    fn sum_of_each_single_bit_is_that_of_the_usual_crc() {
+        for bit in 0..8 * BLOCK {
+            let mut block = [0; BLOCK];
+            block[bit / 8] = 1 << (bit % 8);
+            assert_eq!(Sum::of(&block), Sum(crc_fast::crc32_iscsi(&block) ^ CRC_OF_ZEROS), "{bit}");
+        }
     }
 
     #[test]
