@@ -14,7 +14,7 @@ use slab::Slab;
 
 use super::blocking::skip;
 use super::file::BlockFile;
-use super::segments::Segment;
+use super::segments::{Segment, total};
 use super::{Completion, Engine, Errno, FileEngine, Operation, WATCHED_MAX};
 
 /// Whether this process may make a ring that does what the engine needs.
@@ -41,6 +41,8 @@ pub struct UringEngine {
     again: Vec<usize>,
     /// Entries in the submission queue.
     queued: usize,
+    /// The bytes of the operations that have begun since the kernel was last entered.
+    queued_bytes: usize,
     /// Which of the wakers a poll request is watching.
     watched: [bool; WATCHED_MAX],
 }
@@ -53,6 +55,13 @@ struct Flight {
     other: Option<RawFd>,
     segments: Vec<Segment>,
     first: usize,
+}
+
+/// The completions that one call has reaped so far.
+#[derive(Default)]
+struct Reaped {
+    operations: usize,
+    bytes_read: usize,
 }
 
 impl UringEngine {
@@ -74,6 +83,7 @@ impl UringEngine {
             spare: Vec::new(),
             again: Vec::new(),
             queued: 0,
+            queued_bytes: 0,
             watched: [false; WATCHED_MAX],
         })
     }
@@ -97,7 +107,8 @@ impl UringEngine {
         flight.advance(0);
         let key = self.flights.insert(flight);
         self.push(key);
-        if self.queued >= QUEUED_MAX {
+        self.queued_bytes += total(segments);
+        if self.queued >= QUEUED_MAX || self.queued_bytes >= BATCH_BYTES {
             self.pass_on();
         }
     }
@@ -139,6 +150,7 @@ impl UringEngine {
             self.ring.submitter().enter::<libc::sigset_t>(to_submit, min_complete, IORING_ENTER_GETEVENTS, None)
         };
         self.queued = self.ring.submission().len();
+        self.queued_bytes = 0;
         match result {
             Ok(_) => Ok(()),
             // A signal, or completions to reap first: both are over by the next call.
@@ -153,22 +165,21 @@ impl UringEngine {
         queue.taskrun() || queue.cq_overflow()
     }
 
-    /// Takes entries off the completion queue until it is empty or `left` operations have completed. Counts `left`
-    /// down.
-    fn reap(&mut self, completions: &mut Vec<Completion>, left: &mut usize) {
-        while *left > 0 {
+    /// Takes entries off the completion queue until it is empty or `reaped` is a full batch.
+    fn reap(&mut self, completions: &mut Vec<Completion>, reaped: &mut Reaped) {
+        while reaped.operations < REAPED_MAX && reaped.bytes_read < BATCH_BYTES {
             let Some(entry) = self.ring.completion().next() else { return };
             if entry.user_data() >= WAKER_TOKEN {
                 self.watched[(entry.user_data() - WAKER_TOKEN) as usize] = false;
-            } else if let Some(completion) = self.settle(entry.user_data() as usize, entry.result()) {
+            } else if let Some(completion) = self.settle(entry.user_data() as usize, entry.result(), reaped) {
                 completions.push(completion);
-                *left -= 1;
+                reaped.operations += 1;
             }
         }
     }
 
     /// Handles one entry of the completion queue. Returns the completion if the entry ends its operation.
-    fn settle(&mut self, key: usize, result: i32) -> Option<Completion> {
+    fn settle(&mut self, key: usize, result: i32, reaped: &mut Reaped) -> Option<Completion> {
         let flight = self.flights.get_mut(key)?;
         let result = match (result, flight.operation) {
             (error @ ..=-1, _) => match Errno(-error) {
@@ -179,6 +190,9 @@ impl UringEngine {
                 error => Err(error),
             },
             (moved, Operation::Read { .. } | Operation::Write { .. }) => {
+                if matches!(flight.operation, Operation::Read { .. }) {
+                    reaped.bytes_read += moved as usize;
+                }
                 flight.advance(moved as usize);
                 if flight.remaining().is_empty() {
                     Ok(())
@@ -209,11 +223,11 @@ impl Engine for UringEngine {
         if self.flights.is_empty() {
             return Ok(());
         }
-        let mut left = REAPED_MAX;
-        self.reap(completions, &mut left);
+        let mut reaped = Reaped::default();
+        self.reap(completions, &mut reaped);
         if self.queued > 0 || completions.is_empty() && self.has_work() {
             self.enter(0)?;
-            self.reap(completions, &mut left);
+            self.reap(completions, &mut reaped);
         }
         if !self.again.is_empty() {
             for key in mem::take(&mut self.again) {
@@ -238,8 +252,7 @@ impl Engine for UringEngine {
         self.enter(1)?;
         // With nothing in flight `drive` would not look at the ring: note here which polls fired.
         if self.flights.is_empty() {
-            let mut left = REAPED_MAX;
-            self.reap(&mut Vec::new(), &mut left);
+            self.reap(&mut Vec::new(), &mut Reaped::default());
         }
         Ok(())
     }
@@ -375,11 +388,34 @@ const QUEUED_MAX: usize = 8;
 /// Completions that one `drive` returns. When many operations complete at once, the driver can work on the first while
 /// the rest are decrypted, and the disk gets its next request sooner.
 const REAPED_MAX: usize = 8;
+/// A batch of either kind also ends at this many bytes, because the cipher takes its time by the byte.
+const BATCH_BYTES: usize = 512 << 10;
 const IORING_ENTER_GETEVENTS: u32 = 1;
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn large_reads_are_passed_on_and_reaped_in_batches_of_bytes() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(BATCH_BYTES as u64).unwrap();
+        let file = Arc::new(BlockFile::open(file.path(), false, 512).unwrap());
+        let mut memory = crate::buffer::Scratch::default();
+        let mut engine = UringEngine::new(file, 8).unwrap();
+        for half in memory.bytes(2 * BATCH_BYTES).chunks_mut(BATCH_BYTES / 2) {
+            let segments = [Segment::new(half.as_mut_ptr(), half.len())];
+            // SAFETY: the memory outlives the engine.
+            unsafe { engine.submit(Operation::Read { offset: 0 }, &segments, 0) };
+        }
+        assert_eq!(engine.queued, 0);
+        engine.enter(4).unwrap();
+        let mut completions = Vec::new();
+        for expected in [2, 4] {
+            engine.drive(&mut completions).unwrap();
+            assert_eq!(completions.len(), expected);
+        }
+    }
 
     /// Otherwise the next process that opens the volume waits until the kernel has freed the ring.
     #[test]
