@@ -5,6 +5,7 @@
 //! sealed (encrypted) and opened (decrypted):
 //!
 //! - A **read** into aligned memory goes straight there and is opened in place; any other goes through buffers.
+//!   So does a large, encrypted read while buffers are plentiful (`large_buffers`).
 //! - A **write** is sealed from memory into buffers in one pass, and exactly those bytes go to the disk. Without a
 //!   cipher and without sums, aligned memory is written as it lies.
 //! - **Zeroing** and **discarding** punch holes, which needs no key. A disk that cannot do that is asked to zero the
@@ -13,6 +14,7 @@
 //! Buffer memory is bounded: a request that gets no buffer waits its turn. A request that finds the disk full gives up
 //! its buffers and is retried from the beginning (`room`).
 
+mod large_buffers;
 mod layers;
 mod measurement;
 mod room;
@@ -137,7 +139,7 @@ impl<D: Target, T> RequestQueue<D, T> {
             engine,
             sealed_unit: target.sealed_unit(),
             target,
-            buffers: BufferPool::new(BUFFERED_BYTES_MAX),
+            buffers: BufferPool::new(BUFFERED_BYTES_MAX).with_early_huge_pages(),
             zeros: None,
             requests: Slab::new(),
             pieces: Slab::new(),
@@ -357,7 +359,7 @@ impl<D: Target, T> RequestQueue<D, T> {
             return is_new_read && matches!(request.segments[..], [only] if self.engine.reads_into(only));
         };
         let sealed_unit = self.sealed_unit;
-        if request.issued > 0 || request.segments.len() > SEGMENTS_MAX {
+        if request.issued > 0 || request.segments.len() > SEGMENTS_MAX || self.prefers_buffers(request) {
             return false;
         }
         // A guest may change its buffer in flight, and the disk would get other bytes than were summed.
@@ -557,9 +559,11 @@ impl<D: Target, T> RequestQueue<D, T> {
                 // the segments writable, and the cursor stands where this piece begins.
                 unsafe {
                     if is_sealed {
-                        self.target.open(Segment::new(buffer.as_ptr(), len), request.offset + start as u64);
+                        let sealed = Segment::new(buffer.as_ptr(), len);
+                        self.target.open_into(sealed, &request.segments, cursor, request.offset + start as u64);
+                    } else {
+                        cursor.scatter(&request.segments, buffer.as_ptr(), len);
                     }
-                    cursor.scatter(&request.segments, buffer.as_ptr(), len);
                 }
             }
             _ => {}

@@ -515,7 +515,8 @@ impl<'a> QueueWorker<'a> {
         let wakers = unsafe {
             [BorrowedFd::borrow_raw(self.control.wake.as_raw_fd()), BorrowedFd::borrow_raw(self.kick.as_raw_fd())]
         };
-        let until = self.allowance.next_look().into_iter().chain(self.doubt).min();
+        let idle_check = self.queue.free_idle_buffers();
+        let until = self.allowance.next_look().into_iter().chain(self.doubt).chain(idle_check).min();
         self.queue.wait_until(until, &wakers).map_err(ServiceError::QueueIo)?;
         if self.doubt.take_if(|doubt| Instant::now() >= *doubt).is_some() {
             self.log_doubt();

@@ -53,9 +53,58 @@ pub unsafe fn seal(
 ///
 /// `base` must be readable and writable for `len` bytes, a multiple of `unit_bytes`.
 pub unsafe fn open(xts: &Xts, base: *mut u8, len: usize, unit_bytes: usize, first_unit: u64) {
+    // SAFETY: passed on to the caller.
+    unsafe { open_to(xts, base, base, len, unit_bytes, first_unit) };
+}
+
+/// Decrypts the sectors of `buffer` into `segments`, from `cursor` on. Holes become zeros.
+///
+/// # Safety
+///
+/// `buffer` must be writable, and its length a multiple of `unit_bytes`. As many writable bytes must remain after
+/// `cursor`, and not overlap the buffer.
+pub unsafe fn open_into(
+    xts: &Xts,
+    buffer: Segment,
+    segments: &[Segment],
+    mut cursor: Cursor,
+    unit_bytes: usize,
+    first_unit: u64,
+) {
+    let mut done = 0;
+    while done < buffer.len {
+        let unit = first_unit + (done / unit_bytes) as u64;
+        let Some(piece) = cursor.peek(segments) else { return };
+        let sealed = buffer.base.wrapping_add(done);
+        let whole = piece.len.min(buffer.len - done) / unit_bytes * unit_bytes;
+        if whole > 0 {
+            cursor.take(segments, whole);
+            // SAFETY: `whole` bytes remain in the buffer, and the piece has room for them.
+            unsafe { open_to(xts, sealed, piece.base, whole, unit_bytes, unit) };
+            done += whole;
+        } else {
+            // The sector is split over segments: decrypt it in the buffer, then scatter it.
+            // SAFETY: a unit remains in the buffer and in the segments.
+            unsafe {
+                open(xts, sealed, unit_bytes, unit_bytes, unit);
+                cursor.scatter(segments, sealed, unit_bytes);
+            }
+            done += unit_bytes;
+        }
+    }
+}
+
+/// Decrypts sectors from `base` to `target`. Holes become zeros.
+///
+/// # Safety
+///
+/// `base` must be readable and `target` writable for `len` bytes, a multiple of `unit_bytes`. The two ranges are the
+/// same, or do not overlap.
+#[inline]
+unsafe fn open_to(xts: &Xts, base: *mut u8, target: *mut u8, len: usize, unit_bytes: usize, first_unit: u64) {
     let mut done = 0;
     while done < len {
-        // SAFETY: all addresses are below `base + len`.
+        // SAFETY: all addresses are within the two ranges.
         unsafe {
             let mut run = done;
             while run < len && !is_zero_raw(base.add(run), unit_bytes) {
@@ -63,7 +112,10 @@ pub unsafe fn open(xts: &Xts, base: *mut u8, len: usize, unit_bytes: usize, firs
             }
             if run > done {
                 let unit = first_unit + (done / unit_bytes) as u64;
-                xts.decrypt_raw(base.add(done), base.add(done), run - done, unit_bytes, unit);
+                xts.decrypt_raw(base.add(done), target.add(done), run - done, unit_bytes, unit);
+            }
+            if run < len && target != base {
+                target.add(run).write_bytes(0, unit_bytes);
             }
             done = run + unit_bytes;
         }
@@ -102,6 +154,28 @@ mod tests {
                 seal(&xts, &segments, &mut cursor, sealed[1024..].as_mut_ptr(), 1024, 512, 42);
             }
             assert_eq!(sealed, expected, "{lengths:?}");
+        }
+    }
+
+    #[test]
+    fn buffer_with_holes_decrypts_into_any_segments() {
+        let xts = xts();
+        let mut plain: Vec<u8> = (0..2048u32).map(|index| (index % 251) as u8).collect();
+        let mut disk = plain.clone();
+        xts.encrypt(&mut disk, 512, 40);
+        for hole in [512..1024, 1536..2048] {
+            disk[hole.clone()].fill(0);
+            plain[hole].fill(0);
+        }
+        for border in [0, 1, 512, 700, 1024, 1535, 2047] {
+            let mut sealed = disk.clone();
+            let buffer = Segment::new(sealed.as_mut_ptr(), sealed.len());
+            let mut opened = vec![0xa5; 2560];
+            let base = opened.as_mut_ptr();
+            let segments = [Segment::new(base, border), Segment::new(base.wrapping_add(border), opened.len() - border)];
+            // SAFETY: the segments cover `opened`, which is longer than the buffer.
+            unsafe { open_into(&xts, buffer, &segments, Cursor::default(), 512, 40) };
+            assert_eq!(opened, [&plain[..], &[0xa5; 512]].concat(), "{border}");
         }
     }
 

@@ -267,4 +267,15 @@ impl Target for AttachedStorage {
         // SAFETY: passed on to the caller.
         unsafe { self.storage.open_raw(offset, memory) };
     }
+
+    unsafe fn open_into(&self, buffer: Segment, segments: &[Segment], mut cursor: Cursor, offset: u64) {
+        let unit = self.storage.unit();
+        // SAFETY: passed on to the caller.
+        unsafe {
+            match &self.storage.cipher {
+                Some(xts) => sectors::open_into(xts, buffer, segments, cursor, unit, offset / unit as u64),
+                None => cursor.scatter(segments, buffer.base, buffer.len),
+            }
+        }
+    }
 }

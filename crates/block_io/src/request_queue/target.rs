@@ -38,6 +38,19 @@ pub trait Target {
     unsafe fn open(&self, memory: Segment, offset: u64) {
         let _ = (memory, offset);
     }
+
+    /// Decrypts `buffer`, which was read from byte `offset` of the disk, into `segments` from `cursor` on.
+    ///
+    /// # Safety
+    ///
+    /// As for [`open`](Self::open). As many writable bytes as the buffer has must remain after `cursor`.
+    unsafe fn open_into(&self, buffer: Segment, segments: &[Segment], mut cursor: Cursor, offset: u64) {
+        // SAFETY: passed on to the caller.
+        unsafe {
+            self.open(buffer, offset);
+            cursor.scatter(segments, buffer.base, buffer.len);
+        }
+    }
 }
 
 impl<T: Target> Target for Arc<T> {
@@ -66,5 +79,11 @@ impl<T: Target> Target for Arc<T> {
     unsafe fn open(&self, memory: Segment, offset: u64) {
         // SAFETY: the caller upholds the same contract.
         unsafe { (**self).open(memory, offset) };
+    }
+
+    #[inline]
+    unsafe fn open_into(&self, buffer: Segment, segments: &[Segment], cursor: Cursor, offset: u64) {
+        // SAFETY: the caller upholds the same contract.
+        unsafe { (**self).open_into(buffer, segments, cursor, offset) };
     }
 }

@@ -287,6 +287,8 @@ impl WriterConnection {
     /// Returns true if another request may be accepted. Borrows more memory if that helps.
     fn has_room(&mut self) -> bool {
         while self.is_full() && self.requests() < REQUESTS_MAX && self.writer.grant.grow() {
+            // Two steps make room for a huge page of buffers.
+            self.writer.grant.grow();
             self.session.buffers().set_bytes_max(self.writer.grant.bytes());
         }
         !self.is_full()

@@ -117,6 +117,24 @@ fn writes_are_read_back_and_stored_encrypted() {
     });
 }
 
+/// The first of these reads go through buffers, and the others straight into their memory.
+#[test]
+fn large_reads_beyond_the_buffer_memory_are_all_decrypted() {
+    const READ_BYTES: usize = 1 << 20;
+    let (_folder, attachment) = attach(SectorSize::Bytes512, true, block_io::EngineKind::Uring);
+    let mut queue = attachment.queue(64).unwrap();
+    let mut plain = pattern(READ_BYTES, 1);
+    write(&mut queue, 0, &mut plain, &[]);
+    let mut scratch = block_io::buffer::Scratch::default();
+    let memory = scratch.bytes(20 * READ_BYTES);
+    for (token, target) in (0..).zip(memory.chunks_mut(READ_BYTES)) {
+        // SAFETY: `memory` outlives the requests, which `done` waits for.
+        unsafe { queue.read(token, 0, &split(target, &[4096, 300 << 10])) };
+    }
+    done(&mut queue);
+    assert!(memory.chunks(READ_BYTES).all(|read| read == plain));
+}
+
 #[test]
 fn unwritten_and_zeroed_ranges_read_as_zeros() {
     for_each_setting(|attachment, queue, _| {
