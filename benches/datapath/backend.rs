@@ -48,7 +48,7 @@ enum Make {
 
 /// Ratios compare the first with the others.
 pub const KINDS: [Kind; 6] = [
-    Kind { id: "sealblk-xts", name: "sealblk", make: Make::Sealblk { encrypted: true, binary: None } },
+    Kind { id: DEFAULT_DISK, name: "sealblk", make: Make::Sealblk { encrypted: true, binary: None } },
     Kind {
         id: "sealblk-plain",
         name: "sealblk, not encrypted",
@@ -73,6 +73,10 @@ impl Kind {
         // Leaked, as the names of baselines are.
         let name = peer.name.clone().leak();
         Self { id: name, name, make: Make::Peer(peer) }
+    }
+
+    pub fn is_peer(&self) -> bool {
+        matches!(self.make, Make::Peer(_))
     }
 
     /// Whether it works on the shared file.
@@ -317,6 +321,8 @@ fn trial(server: &Server, size: u64) -> Outcome<f64> {
     Ok(product)
 }
 
+/// The id of sealblk with default settings.
+pub const DEFAULT_DISK: &str = "sealblk-xts";
 /// The id of the back end on a ready-made daemon.
 pub const DAEMON: &str = "daemon";
 const SECRET: &str = "secret,id=s,data=benchmark";

@@ -6,7 +6,8 @@
 //!
 //! Beside these stands a back end on a ready-made [`daemon`]. That one is also [killed](killed), as is sealblk.
 //!
-//! Any further back end takes part as a [`peer`].
+//! Any further back end takes part as a [`peer`]. **The aim** is that sealblk's default disk, with encryption and
+//! checksums, is ahead of each peer, such as SPDK, in every workload.
 //!
 //! It runs on a disk and then on tmpfs, where only CPU time counts. [`setting`] lists the environment variables.
 
@@ -22,9 +23,9 @@ mod workload;
 use std::env;
 use std::ffi::OsString;
 
-use backend::Backend;
+use backend::{Backend, Kind};
 use harness::Outcome;
-use harness::comparison::Comparison;
+use harness::comparison::{Aim, Comparison};
 use harness::scratch::{self, Scratch};
 use setting::Setting;
 
@@ -54,7 +55,9 @@ fn run() -> Outcome<()> {
             size: setting.size,
             scratch: &scratch,
         };
-        comparison.run(|index, workload| backends[index].run(workload, setting.seconds))?;
+        comparison.run_with_aims(&aims(&setting.backends), |index, workload| {
+            backends[index].run(workload, setting.seconds)
+        })?;
         for Backend { kind, how, .. } in backends.iter().filter(|backend| !backend.how.is_empty()) {
             println!("\n{}: {how}", kind.name);
         }
@@ -63,4 +66,11 @@ fn run() -> Outcome<()> {
         killed::compare()?;
     }
     Ok(())
+}
+
+/// The aims of the default disk: one for each peer.
+fn aims(kinds: &[Kind]) -> Vec<Aim> {
+    let Some(backend) = kinds.iter().position(|kind| kind.id == backend::DEFAULT_DISK) else { return Vec::new() };
+    let peers = (0..kinds.len()).filter(|&index| kinds[index].is_peer());
+    peers.map(|baseline| Aim { backend, baseline, ratio_min: 1.0 }).collect()
 }

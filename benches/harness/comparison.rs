@@ -22,10 +22,24 @@ pub struct Comparison<'a> {
     pub scratch: &'a Scratch,
 }
 
+/// The least rate that one back end should reach in each workload, as a multiple of another's. The median decides.
+pub struct Aim {
+    /// The index of the back end that is judged.
+    pub backend: usize,
+    /// The index of the back end that it is compared with.
+    pub baseline: usize,
+    pub ratio_min: f64,
+}
+
 impl Comparison<'_> {
     /// Measures with `run`, which takes the index of a back end, and prints medians over the rounds with the smallest and
     /// the largest.
     pub fn run(&self, run: impl Fn(usize, &Workload) -> Outcome<Sample>) -> Outcome<()> {
+        self.run_with_aims(&[], run)
+    }
+
+    /// Does what [`run`](Self::run) does, and prints whether each aim holds.
+    pub fn run_with_aims(&self, aims: &[Aim], run: impl Fn(usize, &Workload) -> Outcome<Sample>) -> Outcome<()> {
         let mut samples = vec![vec![Vec::with_capacity(self.rounds); self.backends.len()]; self.workloads.len()];
         for round in 0..self.rounds {
             eprintln!("  round {} of {}", round + 1, self.rounds);
@@ -40,7 +54,21 @@ impl Comparison<'_> {
             }
         }
         self.print(&samples);
+        for aim in aims {
+            self.print_verdicts(aim, &samples);
+        }
         Ok(())
+    }
+
+    fn print_verdicts(&self, aim: &Aim, samples: &[Vec<Vec<Sample>>]) {
+        let Aim { backend, baseline, ratio_min } = *aim;
+        println!("\nAim ({}): at least {ratio_min} of {}", self.backends[backend], self.backends[baseline]);
+        for (workload, samples) in self.workloads.iter().zip(samples) {
+            let rounds = samples[backend].iter().zip(&samples[baseline]);
+            let ratio = Spread::of(rounds.map(|(own, other)| own.operations / other.operations));
+            let verdict = if ratio.median >= ratio_min { "holds" } else { "MISSED" };
+            println!("  {:44} {verdict:7} {ratio:.2}", workload.name);
+        }
     }
 
     /// `samples` are by workload, back end and round.

@@ -3,6 +3,9 @@
 //! written at once. The baseline of reads is one plain disk. The limit is also measured with a flush each second,
 //! which shows what the checkpoints cost on this drive.
 //!
+//! All disks have the default settings, and so checksums. **The aim** of writes is 0.9 of the limit at depth, and 0.65
+//! at depth 1.
+//!
 //! Each row is measured in rounds. A round runs every back end once, in an order that changes. The machine drifts, so
 //! what counts is the ratio to the baseline within a round. A missed aim fails the run, with a line that names it.
 //!

@@ -23,10 +23,10 @@ impl Row {
 pub const ROWS: [Row; 6] = [
     Row { workload: RANDOM_READ, flushing: Flushing::Never, ratio_min: Some(0.95) },
     Row { workload: SEQUENTIAL_READ, flushing: Flushing::Never, ratio_min: None },
-    Row { workload: RANDOM_WRITE, flushing: Flushing::Never, ratio_min: Some(0.8) },
-    Row { workload: SINGLE_WRITE, flushing: Flushing::Never, ratio_min: Some(0.6) },
+    Row { workload: RANDOM_WRITE, flushing: Flushing::Never, ratio_min: Some(0.9) },
+    Row { workload: SINGLE_WRITE, flushing: Flushing::Never, ratio_min: Some(0.65) },
     Row { workload: FLUSHED_WRITE, flushing: Flushing::AfterEachWrite, ratio_min: None },
-    Row { workload: SEQUENTIAL_WRITE, flushing: Flushing::Never, ratio_min: Some(0.8) },
+    Row { workload: SEQUENTIAL_WRITE, flushing: Flushing::Never, ratio_min: Some(0.9) },
 ];
 
 const FLUSHED_WRITE: Workload =

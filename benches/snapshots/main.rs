@@ -3,6 +3,9 @@
 //! Beside them stand the same disk without a snapshot, a new thin disk, and `qemu-storage-daemon` with its `copy-before-write`
 //! filter on a raw image. Then the same for a clone, before and during its fill. `DIR`, `ROUNDS`, `SECONDS` and `MIB` in the
 //! environment change where and how long it measures, and `PARTS` chooses among `writes`, `reads` and `clones`.
+//!
+//! All disks have the default settings, and so checksums. **The aim** is that first random writes after a snapshot, and to a
+//! new clone, reach 0.9 of `fio` on a new sparse file.
 
 mod disk;
 #[path = "../harness/mod.rs"]
@@ -15,7 +18,7 @@ use std::path::PathBuf;
 use tempfile::NamedTempFile;
 
 use disk::{Disk, State};
-use harness::comparison::Comparison;
+use harness::comparison::{Aim, Comparison};
 use harness::fio::Fio;
 use harness::scratch::{self, Scratch};
 use harness::setting::chosen;
@@ -80,21 +83,22 @@ fn compare(comparison: &Comparison<'_>, states: &[State]) -> Outcome<()> {
     if comparison.workloads.iter().any(|workload| workload.write)
         && let Some(full) = kept.into_inner().get(&0)
     {
-        compare_with_file_system(comparison, full)?;
+        compare_with_file_system(comparison)?;
         println!("\nUnder random writes, a snapshot held requests for {:.0} ms", full.pause_ms(&RANDOM_WRITE)?);
     }
     Ok(())
 }
 
-/// Compares first writes after a snapshot with their limit: `fio` on a new sparse file.
-fn compare_with_file_system(first_writes: &Comparison<'_>, full: &Disk) -> Outcome<()> {
+/// Compares first writes after a snapshot and to a new clone with their limit: `fio` on a new sparse file.
+fn compare_with_file_system(first_writes: &Comparison<'_>) -> Outcome<()> {
     let Comparison { scratch, size, seconds, .. } = *first_writes;
-    let backends = vec![State::Full.name(), State::Changed(0).name(), "fio, new sparse file"];
+    let backends = vec!["fio, new sparse file", State::Changed(0).name(), State::Clone.name()];
     let title = "First writes beside their limit";
     let comparison = Comparison { title, backends, workloads: &[RANDOM_WRITE], ..*first_writes };
-    comparison.run(|index, workload| match index {
-        0 => full.run(workload, seconds),
+    let aims = [1, 2].map(|backend| Aim { backend, baseline: 0, ratio_min: 0.9 });
+    comparison.run_with_aims(&aims, |index, workload| match index {
         1 => Disk::make(State::Changed(0), scratch, size)?.run(workload, seconds),
+        2 => Disk::make(State::Clone, scratch, size)?.run(workload, seconds),
         _ => {
             let file = NamedTempFile::new_in(scratch.path())?;
             file.as_file().set_len(size)?;
