@@ -4,6 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::failure::Failure;
+use process::backoff::Backoff;
 
 /// For how long a request is repeated. That outlasts a restart of the server.
 pub const PATIENCE: Duration = Duration::from_secs(180);
@@ -13,7 +14,7 @@ pub const PATIENCE: Duration = Duration::from_secs(180);
 /// A single attempt can take longer than the patience on a slow line, so a passing failure always gets a second one.
 pub fn repeat<T>(patience: Duration, mut attempt: impl FnMut() -> Result<T, Failure>) -> Result<T, Failure> {
     let began = Instant::now();
-    let mut pause = PAUSE_FIRST;
+    let mut backoff = Backoff::new(PAUSE_FIRST, PAUSE_MAX);
     let mut is_first = true;
     loop {
         let failure = match attempt() {
@@ -21,16 +22,9 @@ pub fn repeat<T>(patience: Duration, mut attempt: impl FnMut() -> Result<T, Fail
             outcome => return outcome,
         };
         log::debug!("repeating a request: {failure}");
-        thread::sleep(with_jitter(pause));
-        pause = PAUSE_MAX.min(2 * pause);
+        thread::sleep(backoff.pause());
         is_first = false;
     }
-}
-
-/// Between half of a pause and all of it, so that the requests of several threads and hosts drift apart.
-fn with_jitter(pause: Duration) -> Duration {
-    let share = f64::from(getrandom::u32().unwrap_or(0)) / f64::from(u32::MAX);
-    pause.mul_f64(1.0 - share / 2.0)
 }
 
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
