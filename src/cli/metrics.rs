@@ -8,7 +8,6 @@ pub(super) mod findings;
 mod looks;
 mod relay;
 mod settings;
-pub(super) mod state_file;
 mod storage;
 pub(super) mod survey;
 pub(super) mod upkeep;

@@ -2,14 +2,14 @@
 //!
 //! A pod is replaced within seconds, so an entry outlasts its failure. Otherwise no scrape would see it.
 
-use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
 use crate::snapshots::now_s;
 use block_io::statistics::PvcRef;
+use disk_format::{StateFile, StateKind};
 
 /// The last failure of a volume's device.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,7 +25,7 @@ pub struct FailedDevice {
 
 /// The list of one driver.
 pub struct FailedDevices {
-    file: PathBuf,
+    file: StateFile<Vec<FailedDevice>>,
     entries: Vec<FailedDevice>,
     /// What the file has.
     stored: Vec<FailedDevice>,
@@ -40,9 +40,8 @@ impl FailedDevice {
 impl FailedDevices {
     /// Reads the list of the driver that has its disks in `run_dir`.
     pub fn of_driver(run_dir: &Path) -> FailedDevices {
-        let file = run_dir.with_added_extension(EXTENSION);
-        let stored: Vec<FailedDevice> =
-            serde_json::from_slice(&fs::read(&file).unwrap_or_default()).unwrap_or_default();
+        let file = StateFile::new(run_dir.with_added_extension(EXTENSION), StateKind::Report);
+        let stored: Vec<FailedDevice> = file.read().unwrap_or_default();
         FailedDevices { file, entries: stored.clone(), stored }
     }
 
@@ -66,9 +65,7 @@ impl FailedDevices {
         if self.entries == self.stored {
             return Ok(());
         }
-        let draft = self.file.with_added_extension("new");
-        fs::write(&draft, serde_json::to_vec(&self.entries)?)?;
-        fs::rename(draft, &self.file)?;
+        self.file.write(&self.entries)?;
         self.stored = self.entries.clone();
         Ok(())
     }

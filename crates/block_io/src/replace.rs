@@ -113,6 +113,11 @@ impl ReplaceError {
         }
     }
 
+    /// Returns the operating system's error.
+    pub fn into_source(self) -> io::Error {
+        self.into_parts().1
+    }
+
     fn untouched(path: &Path) -> impl FnOnce(io::Error) -> ReplaceError {
         let path = path.to_owned();
         move |source| ReplaceError::Untouched { path, source }

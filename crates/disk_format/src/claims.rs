@@ -7,14 +7,12 @@
 //! [departure](Claims::note_departure) was noted needs the record, because a folder without that note is an older copy.
 
 use std::collections::VecDeque;
-use std::fs;
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::{Store, StoreError, checksum};
-use block_io::replace::replace;
+use crate::{StateFile, StateKind, Store, StoreError};
 
 /// The content of the file `claims`. Only the process with the volume's exclusive lock changes it.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -40,8 +38,7 @@ struct Followed {
 
 impl Claims {
     pub fn read(store: &Store) -> Claims {
-        let content = fs::read(store.dir().join(CLAIMS_FILE)).unwrap_or_default();
-        checksum::parse_line(&content).unwrap_or_default()
+        file_of(store).read().unwrap_or_default()
     }
 
     /// The claim of the last user. `None` after a command.
@@ -57,7 +54,7 @@ impl Claims {
     /// Lets the guest of a claim on another volume go on with this one, which is new and has the same content.
     pub fn inherit(store: &Store, claim: Uuid) -> Result<(), StoreError> {
         let claims = Claims { last: Some(claim), ..Claims::default() };
-        Ok(replace(store.dir(), CLAIMS_FILE, &checksum::render_line(&claims))?)
+        file_of(store).write(&claims).map_err(StoreError::io(&store.dir().join(CLAIMS_FILE), "write"))
     }
 
     /// Whether another user may have written to the volume since this claim.
@@ -107,9 +104,13 @@ impl Claims {
     /// Replaces the file durably, as a saved guest outlasts a power loss, and returns whether that has worked. The volume is
     /// used in any case, as it has to be on a full disk.
     fn write(&self, store: &Store) -> bool {
-        let written = replace(store.dir(), CLAIMS_FILE, &checksum::render_line(self));
+        let written = file_of(store).write(self);
         written.inspect_err(|error| log::debug!("the claim is not noted: {error}")).is_ok()
     }
+}
+
+fn file_of(store: &Store) -> StateFile<Claims> {
+    StateFile::new(store.dir().join(CLAIMS_FILE), StateKind::Record)
 }
 
 pub(crate) const CLAIMS_FILE: &str = "claims";

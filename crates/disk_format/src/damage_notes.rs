@@ -4,17 +4,14 @@
 //! Only the volume's writer can heal a copy, and it does not see those reads. So it looks at the notes now and then.
 //! Any process may add one. The notes are hints: if one is lost, the next read or scrub finds the damage again.
 
-use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Store, checksum, give_to_owner, read_view_record, sums};
-use block_io::replace::OWNER_ONLY;
+use super::{StateFile, StateKind, Store, read_view_record, sums};
 
 /// The latest notes of a copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,8 +48,7 @@ pub struct DamageNote {
 impl DamageNotes {
     /// Reads the notes of the copy in `dir`. A missing or damaged file has none.
     pub fn read(dir: &Path) -> DamageNotes {
-        let text = process::small_file::read(&dir.join(DAMAGE_FILE), FILE_MEBIBYTES_MAX).unwrap_or_default();
-        checksum::parse_line(&text).unwrap_or_default()
+        file_in(dir).read().unwrap_or_default()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -136,19 +132,18 @@ fn add(dir: &Path, range: Range<u64>) -> io::Result<()> {
 
 /// Applies `change` to the notes, and stores them if it returns true.
 fn change(dir: &Path, change: impl FnOnce(&mut DamageNotes) -> bool) -> io::Result<()> {
-    let mut options = File::options();
-    options.write(true).create(true).truncate(false).mode(OWNER_ONLY).custom_flags(libc::O_NOFOLLOW);
-    let file = options.open(dir.join(DAMAGE_FILE))?;
-    give_to_owner(dir, &file);
-    file.try_lock()?;
+    let file = file_in(dir);
+    let lock = file.open()?;
+    lock.try_lock()?;
     let mut notes = DamageNotes::read(dir);
     if !change(&mut notes) {
         return Ok(());
     }
-    let mut text = checksum::render_line(&notes);
-    // One write replaces all, and readers see no rest of a longer text.
-    text.resize(text.len().max(file.metadata()?.len() as usize), b' ');
-    file.write_all_at(&text, 0)
+    file.write(&notes)
+}
+
+fn file_in(dir: &Path) -> StateFile<DamageNotes> {
+    StateFile::new(dir.join(DAMAGE_FILE), StateKind::RecordInPlace)
 }
 
 fn now_s() -> u64 {
@@ -156,7 +151,6 @@ fn now_s() -> u64 {
 }
 
 pub(crate) const DAMAGE_FILE: &str = "damage.json";
-const FILE_MEBIBYTES_MAX: u64 = 1;
 const LATEST_MAX: usize = 32;
 const FILES_MAX: usize = 8;
 /// How long the status names a damaged file.

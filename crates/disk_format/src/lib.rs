@@ -60,6 +60,7 @@ mod reserve;
 mod saved_blocks;
 mod scrub_file;
 mod sector_file;
+mod state_file;
 pub mod sums;
 mod superblock;
 mod view_record;
@@ -91,6 +92,7 @@ pub use regions::{RegionTableError, RegionTableFile};
 pub use reserve::{keep_node_reserve, with_node_reserve, with_reserve};
 pub use scrub_file::ScrubFile;
 pub use sector_file::{SectorFile, has_sectors_on, is_sector_file};
+pub use state_file::{StateFile, StateKind};
 pub use superblock::{
     Cipher, Damage, FORMAT, GeometryError, SectorSize, Superblock, SuperblockError, TooManyWriters, check_geometry,
 };

@@ -1,20 +1,17 @@
-//! The file `scrub.json` of a volume in one folder: how far its scrub has come, and which blocks are lost.
+//! The file `scrub.json` of a volume or copy: how far its scrub has come. A volume in one folder also lists its lost blocks there.
 //!
 //! The file is rewritten in place. For a volume on a block device, a change of the folder would tell a paused guest that
 //! another process has had the disk.
 
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Mutex;
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
-use super::{checksum, give_to_owner, linked_device};
-use block_io::replace::OWNER_ONLY;
-use model::{AcceptedBlocks, LostRange, LostRanges};
+use super::{StateFile, StateKind, linked_device};
+use model::{AcceptedBlocks, LostRange, LostRanges, ScrubRecord};
 use process::locks::lock;
 
 /// The content of `scrub.json`.
@@ -43,13 +40,17 @@ impl ScrubFile {
     ///
     /// A damaged file reads as a scrub that is overdue, because only a scrub finds the lost blocks again.
     pub fn read(dir: &Path) -> Option<ScrubFile> {
-        let text = process::small_file::read(&dir.join(SCRUB_FILE), FILE_MEBIBYTES_MAX).ok()?;
-        (!text.is_empty()).then(|| checksum::parse_line(&text).unwrap_or_default())
+        file_in(dir).read_or(ScrubFile::default())
+    }
+
+    /// The end of the last scrub, and the position of the present one.
+    pub fn record(&self) -> ScrubRecord {
+        ScrubRecord { ended_s: self.ended_s, position: self.position, wrong_bytes: 0 }
     }
 
     /// Creates the file, unless it exists. The caller has the lock of the volume.
     pub fn create(dir: &Path) -> io::Result<()> {
-        open(dir, true)?;
+        file_in(dir).open()?;
         ScrubFile::change(dir, |_| ())
     }
 
@@ -72,18 +73,16 @@ impl ScrubFile {
         let before = ScrubFile::read(dir);
         let now_s = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         let mut after = before.clone().unwrap_or(ScrubFile { ended_s: now_s, ..ScrubFile::default() });
-        // A clock that was wrong must not put the next scrub off for years.
-        after.ended_s = after.ended_s.min(now_s);
         change(&mut after);
         if before.as_ref() == Some(&after) {
             return Ok(());
         }
-        let file = open(dir, linked_device(dir).is_none())?;
-        let mut text = checksum::render_line(&after);
-        // One write replaces all, and readers see no rest of a longer text.
-        text.resize(text.len().max(file.metadata()?.len() as usize), b' ');
-        file.write_all_at(&text, 0)?;
-        if after.has_news_for(&before.unwrap_or_default()) { file.sync_data() } else { Ok(()) }
+        let file = file_in(dir);
+        if linked_device(dir).is_some() && !file.exists() {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        file.write(&after)?;
+        if after.has_news_for(&before.unwrap_or_default()) { file.open()?.sync_data() } else { Ok(()) }
     }
 
     /// Whether the file has more lost blocks than `earlier`, or the first blocks that were accepted after a power cut.
@@ -93,13 +92,10 @@ impl ScrubFile {
     }
 }
 
-fn open(dir: &Path, may_create: bool) -> io::Result<File> {
-    let mut options = File::options();
-    options.write(true).create(may_create).truncate(false).mode(OWNER_ONLY).custom_flags(libc::O_NOFOLLOW);
-    options.open(dir.join(SCRUB_FILE)).inspect(|file| give_to_owner(dir, file))
+fn file_in(dir: &Path) -> StateFile<ScrubFile> {
+    StateFile::new(dir.join(SCRUB_FILE), StateKind::RecordInPlace)
 }
 
 pub(crate) const SCRUB_FILE: &str = "scrub.json";
-const FILE_MEBIBYTES_MAX: u64 = 1;
 /// Blocks that are accepted within this time of others cause no sync, which would hold the guest up.
 const ACCEPTING_PAUSE_S: u64 = 5;

@@ -20,6 +20,7 @@ mod member;
 mod name;
 mod node;
 mod origin;
+mod scrub_clock;
 mod snapshot;
 mod successor;
 mod upkeep;
@@ -40,6 +41,7 @@ pub use member::{Incarnation, MEMBERS_MAX, Member, MemberIndex, MemberState, New
 pub use name::{DiskName, DiskNameError, SnapshotName, SnapshotNameError};
 pub use node::{NodeName, NodeNameError};
 pub use origin::{ImageFile, KEPT_FEATURE, ORIGIN_FEATURE, Origin, OriginSource, Parent};
+pub use scrub_clock::ScrubClock;
 pub use snapshot::{Layer, SNAPSHOTS_FEATURE, SNAPSHOTS_MAX, Snapshot, Unservable};
 pub use upkeep::{Replacement, ScrubRecord, Upkeep};
 pub use view::{View, ViewNumber, WriterId};

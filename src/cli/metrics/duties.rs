@@ -8,11 +8,11 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use super::state_file::StateFile;
 use super::survey::Survey;
 use crate::cli::disk::host::this_host;
 use crate::metrics::{Duties, Duty, UnitState, UnreachedDisk};
 use admin::snapshots::now_s;
+use disk_format::{StateFile, StateKind};
 use host_disks::Service;
 use host_disks::systemd::property_command;
 use manager::defaults;
@@ -23,7 +23,7 @@ use site_setup::SiteFiles;
 
 /// Reads the duties in a folder, unless upkeep has stopped renewing them.
 pub fn read(dir: &Path) -> Option<Duties> {
-    let duties: Duties = FILE.read(dir)?;
+    let duties: Duties = file_in(dir).read()?;
     (now_s().abs_diff(duties.time_s) <= FILE_AGE_MAX_S).then_some(duties)
 }
 
@@ -40,9 +40,9 @@ pub const INTERVAL: Wait = Wait { real: Duration::from_secs(30), short: Duration
 pub fn renew(survey: &Survey, dir: &Path) -> io::Result<()> {
     let duties = observe(survey, &survey.recorded_backups(), &survey.disk_files());
     if duties.units.is_empty() && duties.unreached.is_empty() {
-        return FILE.remove(dir);
+        return file_in(dir).remove();
     }
-    FILE.write(dir, &duties)
+    file_in(dir).write(&duties)
 }
 
 /// Compares the disks' settings with the record of the last nightly run, and asks systemd for the units.
@@ -107,7 +107,12 @@ fn needed_units(has_backups: bool) -> Vec<UnitState> {
 
 /// The limit of the alerts `SealblkBackupOld` and `SealblkPvcBackupsOld`.
 pub const BACKUP_AGE_MAX_S: u64 = 30 * 3600;
-const FILE: StateFile = StateFile(".duties");
+
+fn file_in(dir: &Path) -> StateFile<Duties> {
+    StateFile::new(dir.join(FILE), StateKind::Report)
+}
+
+const FILE: &str = ".duties";
 const ACTIVE_STATE: &str = "ActiveState";
 const LOAD_STATE: &str = "LoadState";
 const FILE_AGE_MAX_S: u64 = 120;

@@ -6,15 +6,15 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use super::state_file::StateFile;
 use crate::metrics::{EtcdMemberState, EtcdState};
 use admin::snapshots::now_s;
+use disk_format::{StateFile, StateKind};
 use manager::VolumeOptions;
 use process::wait::Wait;
 
 /// Reads the state in a folder, unless upkeep has stopped renewing it.
 pub fn read(dir: &Path) -> Option<EtcdState> {
-    let state: EtcdState = FILE.read(dir)?;
+    let state: EtcdState = file_in(dir).read()?;
     (now_s().abs_diff(state.time_s) <= AGE_SECONDS_MAX).then_some(state)
 }
 
@@ -22,7 +22,7 @@ pub fn read(dir: &Path) -> Option<EtcdState> {
 pub fn renew(options: &VolumeOptions, dir: &Path) -> io::Result<()> {
     let options = options.clone().with_late_defaults().with_defaults().ok();
     let etcd = options.and_then(|options| options.view.as_ref()?.membership(&options.etcd));
-    let Some(mut etcd) = etcd else { return FILE.remove(dir) };
+    let Some(mut etcd) = etcd else { return file_in(dir).remove() };
     let mut state = EtcdState::default();
     if let Ok(survey) = etcd.survey() {
         state.has_majority = survey.has_majority;
@@ -33,10 +33,14 @@ pub fn renew(options: &VolumeOptions, dir: &Path) -> io::Result<()> {
         }
     }
     state.time_s = now_s();
-    FILE.write(dir, &state)
+    file_in(dir).write(&state)
 }
 
-const FILE: StateFile = StateFile(".etcd-state");
+fn file_in(dir: &Path) -> StateFile<EtcdState> {
+    StateFile::new(dir.join(FILE), StateKind::Report)
+}
+
+const FILE: &str = ".etcd-state";
 /// How often upkeep renews the state.
 pub const INTERVAL: Wait = Wait { real: Duration::from_secs(15), short: Duration::from_secs(1) };
 const AGE_SECONDS_MAX: u64 = 60;

@@ -5,9 +5,9 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::state_file::StateFile;
 use crate::metrics::Finding;
 use admin::snapshots::now_s;
+use disk_format::{StateFile, StateKind};
 
 #[derive(Serialize, Deserialize)]
 struct Record {
@@ -18,7 +18,7 @@ struct Record {
 
 /// Reads the findings in a folder. A file that is no longer renewed is itself the only finding.
 pub fn read(dir: &Path) -> Vec<Finding> {
-    match FILE.read::<Record>(dir) {
+    match file_in(dir).read() {
         Some(record) if now_s().abs_diff(record.time_s) <= AGE_MAX_S => record.findings,
         Some(_) => vec![Finding { kind: "unseen".to_owned(), subject: "sealblk-status.timer".to_owned() }],
         None => Vec::new(),
@@ -27,10 +27,14 @@ pub fn read(dir: &Path) -> Vec<Finding> {
 
 /// Replaces the findings in a folder.
 pub fn write(dir: &Path, findings: Vec<Finding>) -> io::Result<()> {
-    FILE.write(dir, &Record { time_s: now_s(), findings })
+    file_in(dir).write(&Record { time_s: now_s(), findings })
 }
 
-const FILE: StateFile = StateFile(".findings");
+fn file_in(dir: &Path) -> StateFile<Record> {
+    StateFile::new(dir.join(FILE), StateKind::Report)
+}
+
+const FILE: &str = ".findings";
 const AGE_MAX_S: u64 = 600;
 
 #[cfg(test)]
@@ -42,7 +46,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         write(folder.path(), Vec::new()).unwrap();
         assert!(read(folder.path()).is_empty());
-        FILE.write(folder.path(), &Record { time_s: now_s() - 2 * AGE_MAX_S, findings: Vec::new() }).unwrap();
+        file_in(folder.path()).write(&Record { time_s: now_s() - 2 * AGE_MAX_S, findings: Vec::new() }).unwrap();
         assert_eq!(read(folder.path())[0].kind, "unseen");
     }
 }

@@ -5,13 +5,13 @@
 use std::io;
 use std::path::Path;
 
-use super::state_file::StateFile;
 use admin::snapshots::now_s;
+use disk_format::{StateFile, StateKind};
 use manager::upkeep::Summary;
 
 /// Reads the summary in a folder. Of a summary that upkeep has stopped renewing, only the time is left.
 pub fn read(dir: &Path) -> Option<Summary> {
-    let summary: Summary = FILE.read(dir)?;
+    let summary: Summary = file_in(dir).read()?;
     if now_s().abs_diff(summary.time_s) > AGE_SECONDS_MAX {
         return Some(Summary { time_s: summary.time_s, ..Summary::default() });
     }
@@ -20,12 +20,12 @@ pub fn read(dir: &Path) -> Option<Summary> {
 
 /// Replaces the summary in a folder.
 pub fn write(dir: &Path, summary: &Summary) -> io::Result<()> {
-    FILE.write(dir, summary)
+    file_in(dir).write(summary)
 }
 
 /// Leaves an empty summary unless there is one. Its age then tells how long upkeep has been failing.
 pub fn note_failure(dir: &Path) -> io::Result<()> {
-    if FILE.exists(dir) {
+    if file_in(dir).exists() {
         return Ok(());
     }
     write(dir, &Summary { time_s: now_s(), ..Summary::default() })
@@ -33,8 +33,12 @@ pub fn note_failure(dir: &Path) -> io::Result<()> {
 
 /// Removes the summary, on a host that belongs to no site.
 pub fn remove(dir: &Path) -> io::Result<()> {
-    FILE.remove(dir)
+    file_in(dir).remove()
 }
 
-const FILE: StateFile = StateFile(".upkeep-summary");
+fn file_in(dir: &Path) -> StateFile<Summary> {
+    StateFile::new(dir.join(FILE), StateKind::Report)
+}
+
+const FILE: &str = ".upkeep-summary";
 const AGE_SECONDS_MAX: u64 = 30;

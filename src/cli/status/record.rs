@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::report::Report;
 use crate::cli::CliError;
 use crate::cli::metrics::findings;
-use crate::cli::metrics::state_file::StateFile;
+use disk_format::{StateFile, StateKind};
 use manager::{defaults, settings};
 
 /// The kinds of the problems in a status. All is well without any.
@@ -45,7 +45,7 @@ pub fn record(report: &Report, dir: &Path) -> Result<(), CliError> {
 
     // The second folder outlasts a reboot, and the first one has room when the drive is full.
     let lasting_dir = env::var_os("STATE_DIRECTORY").map(PathBuf::from);
-    let earlier: Memory = MEMORY.read(dir).or_else(|| MEMORY.read(lasting_dir.as_ref()?)).unwrap_or_default();
+    let earlier: Memory = memory_in(dir).read().or_else(|| memory_in(lasting_dir.as_ref()?).read()).unwrap_or_default();
     let command = match defaults::of_host() {
         Ok(defaults) => settings::value(&defaults, "on-status").map(str::to_owned),
         Err(_) => earlier.command.clone(),
@@ -61,11 +61,11 @@ pub fn record(report: &Report, dir: &Path) -> Result<(), CliError> {
         }
     }
     if let Some(lasting_dir) = lasting_dir.filter(|_| memory != earlier)
-        && let Err(error) = MEMORY.write(&lasting_dir, &memory)
+        && let Err(error) = memory_in(&lasting_dir).write(&memory)
     {
         log::warn!("cannot write to {}: {error}", lasting_dir.display());
     }
-    noted.and(MEMORY.write(dir, &memory)).map_err(|source| CliError::Open { path: dir.to_owned(), source })?;
+    noted.and(memory_in(dir).write(&memory)).map_err(|source| CliError::Open { path: dir.to_owned(), source })?;
     Ok(told?)
 }
 
@@ -92,7 +92,11 @@ fn tell(command: &str, report: &Report, is_well: bool) -> Result<(), OnStatusErr
     if status.success() { Ok(()) } else { Err(OnStatusError::Failed(status)) }
 }
 
-const MEMORY: StateFile = StateFile(".on-status");
+fn memory_in(dir: &Path) -> StateFile<Memory> {
+    StateFile::new(dir.join(MEMORY), StateKind::Report)
+}
+
+const MEMORY: &str = ".on-status";
 
 #[cfg(test)]
 mod tests {

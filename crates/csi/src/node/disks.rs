@@ -60,6 +60,7 @@ use tonic::Status;
 use super::mounts::{is_same, is_within, unmount_all};
 use crate::notices::tag;
 use crate::request::{BusyVolumes, of_device};
+use block_io::replace::{Draft, ReplaceError};
 use device::fuse::connection::{self, AllowedUsers};
 use device::vhost::listener;
 use disk_log::DiskLog;
@@ -320,9 +321,8 @@ impl NodeDisk<'_> {
 
     /// Replaces a file in the disk's folder atomically.
     fn write(&self, name: &str, text: &str) -> io::Result<()> {
-        let draft = self.dir.join(format!("{name}.next"));
-        fs::write(&draft, text)?;
-        fs::rename(&draft, self.dir.join(name))
+        let draft = Draft::write(&self.dir, name, 0o644, |file| file.write_all(text.as_bytes()));
+        draft.and_then(|mut draft| draft.install()).map_err(ReplaceError::into_source)
     }
 
     fn key(&self) -> PathBuf {

@@ -4,7 +4,7 @@ use super::Cause;
 use super::health::{Condition, CopyHealth, Health};
 use super::placement::is_same_host;
 use super::site::{Node, Site, SiteVolume, Standing};
-use model::{ClaimKind, MEMBERS_MAX, NodeName, View, ViewNumber};
+use model::{ClaimKind, MEMBERS_MAX, NodeName, ScrubClock, ScrubRecord, View, ViewNumber};
 use replication_io::measure::margin_bytes;
 use replication_io::wire::ListedCopy;
 
@@ -284,12 +284,14 @@ impl Case<'_> {
         let record = view.upkeep.scrub.unwrap_or_default();
         let listed = self.health.copies.iter().filter_map(|copy| self.site.listed(&copy.node, view.volume));
         let made_s = listed.map(|copy| copy.made_s).min()?;
-        // A time far ahead comes from a clock that was wrong.
-        let ended_s = if record.ended_s > now_s.saturating_add(every_s) { 0 } else { record.ended_s };
-        let is_due = ended_s.max(made_s) <= now_s.saturating_sub(every_s) || view.is_early_scrub_due(now_s);
+        let clock = ScrubClock { now_s, every_s };
+        let ended_s = clock.credible(record.ended_s);
+        // New copies need no scrub yet.
+        let last = ScrubRecord { ended_s: ended_s.max(clock.credible(made_s)), ..record };
+        let is_due = clock.is_due(last) || view.is_early_scrub_due(now_s);
         // A lost block is noted again at each read, and no scrub heals it.
         let may_help = view.upkeep.lost.is_empty() || ended_s + LOST_SCRUB_PAUSE_S <= now_s;
-        let is_needed = record.position > 0 || is_due || (may_help && self.has_new_damage_notes());
+        let is_needed = is_due || (may_help && self.has_new_damage_notes());
         is_needed.then_some(Need::Scrub { position: record.position })
     }
 

@@ -17,6 +17,7 @@ use block_io::extent::Extent;
 use block_io::size::rounded;
 use disk_format::{LockHolder, ScrubFile};
 use model::{LOST_RANGES_MAX, LostRanges};
+use process::backoff::Backoff;
 use replication_io::writer::ScrubSchedule;
 use volume::Volume;
 
@@ -34,7 +35,7 @@ struct Work {
     /// No scheduled scrub begins before this time.
     not_before: Instant,
     recheck_at: Instant,
-    recheck_pause: Duration,
+    rechecks: Backoff,
 }
 
 /// The process is stopping.
@@ -51,7 +52,7 @@ impl Scrubber {
             failed_reads,
             not_before: Instant::now() + delay,
             recheck_at: Instant::now() + RECHECK_PAUSE_MIN,
-            recheck_pause: RECHECK_PAUSE_MIN,
+            rechecks: Backoff::new(2 * RECHECK_PAUSE_MIN, RECHECK_PAUSE_MAX),
         };
         thread::Builder::new().name("scrub".to_owned()).spawn(move || work.run())?;
         Ok(Scrubber { failed_reads: sender })
@@ -88,10 +89,9 @@ impl Work {
                 for range in file.lost.iter() {
                     examine(&self.dir, range.offset..range.end().min(range.offset + RECHECK_BYTES_MAX));
                 }
-                self.recheck_pause = (self.recheck_pause * 2).min(RECHECK_PAUSE_MAX);
-                self.recheck_at = Instant::now() + self.recheck_pause;
+                self.recheck_at = Instant::now() + self.rechecks.pause();
             }
-            let mut sleep = self.time_to_scrub(&file, began_s);
+            let mut sleep = self.time_to_scrub(&file);
             if let Some(schedule) = self.schedule.filter(|_| sleep.is_zero()) {
                 match self.scrub(file.position, schedule.rate) {
                     Ok(Ok(())) => {}
@@ -111,12 +111,9 @@ impl Work {
         }
     }
 
-    fn time_to_scrub(&self, file: &ScrubFile, began_s: u64) -> Duration {
+    fn time_to_scrub(&self, file: &ScrubFile) -> Duration {
         let Some(schedule) = self.schedule else { return SLEEP_MAX };
-        // A clock that was ahead must not put the next scrub off for years.
-        let ended_s = if file.ended_s > now_s() { began_s } else { file.ended_s };
-        let age = Duration::from_secs(now_s().saturating_sub(ended_s));
-        let until_due = if file.position > 0 { Duration::ZERO } else { schedule.every.saturating_sub(age) };
+        let until_due = Duration::from_secs(schedule.clock().seconds_left(file.record()));
         until_due.max(self.not_before.saturating_duration_since(Instant::now())).min(SLEEP_MAX)
     }
 
@@ -171,7 +168,7 @@ impl Work {
             Ok(Extent { len: 0, .. }) => Ok(()),
             Ok(Extent { offset, len }) => {
                 examine(&self.dir, offset..offset + len);
-                self.recheck_pause = RECHECK_PAUSE_MIN;
+                self.rechecks.succeeded();
                 self.recheck_at = Instant::now() + RECHECK_PAUSE_MIN;
                 // A guest may repeat the read as fast as it fails.
                 thread::sleep(EXAMINE_PAUSE);

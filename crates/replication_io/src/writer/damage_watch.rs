@@ -21,6 +21,7 @@ use admin::integrity::{DamagedFile, Integrity};
 use admin::snapshots::now_s;
 use disk_format::DamageNotes;
 use model::{AcceptedBlocks, CopyDamage, NodeName, View};
+use process::backoff::Backoff;
 use process::locks::lock;
 use replication::writer::{Time, UpkeepRecords};
 
@@ -45,7 +46,7 @@ struct Timers {
     shape: Shape,
     record_at: Instant,
     recheck_at: Instant,
-    recheck_pause: Duration,
+    rechecks: Backoff,
 }
 
 /// The parts of a view whose change can bring notes of damage.
@@ -98,12 +99,11 @@ impl DamageWatch {
             timers.record_at = now + RECORD_PAUSE;
         }
         if shared.look(|state| state.writer.lost_ranges().is_empty()) {
-            timers.recheck_pause = RECHECK_PAUSE_MIN;
+            timers.rechecks.succeeded();
             timers.recheck_at = now + RECHECK_PAUSE_MIN;
         } else if now >= timers.recheck_at {
             shared.with_writer(None, |state, now| state.writer.check_lost_ranges(now));
-            timers.recheck_pause = (timers.recheck_pause * 2).min(RECHECK_PAUSE_MAX);
-            timers.recheck_at = now + timers.recheck_pause;
+            timers.recheck_at = now + timers.rechecks.pause();
         }
     }
 
@@ -205,7 +205,7 @@ impl Timers {
             shape,
             record_at: now,
             recheck_at: now + RECHECK_PAUSE_MIN,
-            recheck_pause: RECHECK_PAUSE_MIN,
+            rechecks: Backoff::new(2 * RECHECK_PAUSE_MIN, RECHECK_PAUSE_MAX),
         }
     }
 

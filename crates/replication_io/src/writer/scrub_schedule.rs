@@ -5,9 +5,8 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
-use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::damage_watch::DamageWatch;
@@ -15,9 +14,10 @@ use super::scrub::{self, End, Event, Owner};
 use super::shared::{Shared, SharedState};
 use crate::errands::Errands;
 use admin::messages::ScrubOutcome;
-use block_io::replace::replace;
+use admin::snapshots::now_s;
 use block_io::size::rounded;
-use model::ScrubRecord;
+use disk_format::ScrubFile;
+use model::{ScrubClock, ScrubRecord};
 use replication::writer::{Outcome, Repair, ScrubPlan, ScrubRefusal, UpkeepRecords};
 
 /// When and how the copies are scrubbed.
@@ -32,6 +32,11 @@ pub struct ScrubSchedule {
 }
 
 impl ScrubSchedule {
+    /// The rule for when a scrub is due, at the present time.
+    pub fn clock(&self) -> ScrubClock {
+        ScrubClock { now_s: now_s(), every_s: self.every.as_secs() }
+    }
+
     /// How long after the start of its process an overdue scrub of a volume begins. After an upgrade or a long stop,
     /// the disks of a host are not to begin all at once.
     pub fn delay_of(&self, volume: Uuid) -> Duration {
@@ -39,21 +44,13 @@ impl ScrubSchedule {
     }
 }
 
-/// The progress of scheduled scrubs, as stored in `scrub.json`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Record {
-    /// When the last scrub ended, or when the schedule was first set: seconds since 1970.
-    ended: u64,
-    /// The scrub under way has compared everything before this byte.
-    position: u64,
-}
-
 /// The scheduled scrubs of one claim.
 struct Scheduler<'a> {
     shared: &'a Arc<Shared>,
     dir: Option<PathBuf>,
     schedule: &'a ScrubSchedule,
-    record: Record,
+    /// Before the first scrub, the end is the time at which the schedule was first set.
+    record: ScrubRecord,
     /// Writes the record, as the drive may hang.
     errands: Errands,
 }
@@ -61,8 +58,8 @@ struct Scheduler<'a> {
 /// Scrubs the copies whenever it is time, until the volume is closed.
 pub(super) fn run(shared: &Arc<Shared>, watch: &DamageWatch, dir: Option<PathBuf>, schedule: &ScrubSchedule) {
     let began = Instant::now();
-    let kept = dir.as_deref().and_then(read);
-    let record = kept.unwrap_or(Record { ended: now(), position: 0 });
+    let kept = dir.as_deref().and_then(ScrubFile::read).map(|file| file.record());
+    let record = kept.unwrap_or(ScrubRecord { ended_s: now_s(), ..ScrubRecord::default() });
     let mut scheduler = Scheduler { shared, dir, schedule, record, errands: Errands::new() };
     if kept.is_none() {
         scheduler.keep_in_folder();
@@ -72,17 +69,19 @@ pub(super) fn run(shared: &Arc<Shared>, watch: &DamageWatch, dir: Option<PathBuf
     while !shared.is_closing() && !shared.is_stopped() {
         let view = shared.look(|state| state.writer.view_with_records());
         let stored = view.upkeep.scrub.unwrap_or_default();
-        // A clock that was ahead must not put the next scrub off for years.
-        if (1..=now()).contains(&stored.ended_s) && (is_guessed || stored.ended_s > scheduler.record.ended) {
-            scheduler.record = Record { ended: stored.ended_s, position: 0 };
+        let clock = schedule.clock();
+        let own_end_s = if is_guessed { 0 } else { clock.credible(scheduler.record.ended_s) };
+        if clock.credible(stored.ended_s) > own_end_s {
+            scheduler.record = stored;
             is_guessed = false;
         }
         scheduler.record.position = scheduler.record.position.max(stored.position);
         // A process without a copy has no record of its own, and may be started anew more often than scrubs are due.
         let made_s = watch.made_s().filter(|_| scheduler.dir.is_none() && stored.ended_s == 0);
-        let age_s = now().saturating_sub(scheduler.record.ended.min(made_s.unwrap_or(u64::MAX)));
-        let is_due = age_s >= schedule.every.as_secs() && began.elapsed() >= delay;
-        if is_due || scheduler.record.position > 0 || view.is_early_scrub_due(now()) {
+        let ended_s = scheduler.record.ended_s.min(made_s.unwrap_or(u64::MAX));
+        let last = ScrubRecord { ended_s, ..scheduler.record };
+        let may_begin = last.position > 0 || began.elapsed() >= delay;
+        if (clock.is_due(last) && may_begin) || view.is_early_scrub_due(clock.now_s) {
             scheduler.scrub_once(stored);
         } else {
             let time = (schedule.every / SPREAD_DIVISOR).clamp(PAUSE, LOOK_MAX);
@@ -127,8 +126,8 @@ impl Scheduler<'_> {
         });
         match ended {
             Ok(End::Done(outcome)) => {
-                self.record = Record { ended: now(), position: 0 };
-                self.keep_in_view(ScrubRecord { ended_s: self.record.ended, position: 0, wrong_bytes });
+                self.record = ScrubRecord { ended_s: now_s(), position: 0, wrong_bytes };
+                self.keep_in_view(self.record);
                 log_outcome(&outcome, from);
             }
             Ok(End::GivenUp(position)) => self.record.position = position,
@@ -181,26 +180,19 @@ fn pause(shared: &Arc<Shared>, time: Duration) {
     let _ = shared.wait(time, |_| shared.is_closing());
 }
 
-fn read(dir: &Path) -> Option<Record> {
-    let text = process::small_file::read(&dir.join(RECORD_FILE), RECORD_MEBIBYTES_MAX).ok()?;
-    // A damaged record counts as none.
-    let record: Record = serde_json::from_slice(&text).ok()?;
-    Some(Record { ended: record.ended.min(now()), ..record })
-}
-
-fn keep(dir: &Path, record: &Record) {
-    let text = serde_json::to_vec(record).expect("a record of numbers");
-    if let Err(error) = replace(dir, RECORD_FILE, &text) {
-        log::warn!("cannot record the progress of the scrub: {error}");
+/// Stores the record in the `scrub.json` of a copy.
+fn keep(dir: &Path, record: &ScrubRecord) {
+    let kept = ScrubFile::change(dir, |file| {
+        // Lost and accepted blocks stem from the time before the volume had copies. The view lists them now.
+        let merge_obstacle = file.merge_obstacle.take();
+        *file =
+            ScrubFile { ended_s: record.ended_s, position: record.position, merge_obstacle, ..ScrubFile::default() };
+    });
+    if let Err(error) = kept {
+        log::warn!("{}: cannot record the progress of the scrub: {error}", dir.display());
     }
 }
 
-fn now() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
-}
-
-const RECORD_FILE: &str = "scrub.json";
-const RECORD_MEBIBYTES_MAX: u64 = 1;
 const KEEP_EVERY: Duration = Duration::from_secs(60);
 const STORE_EVERY: Duration = Duration::from_secs(900);
 const PAUSE: Duration = Duration::from_secs(1);
@@ -221,16 +213,19 @@ mod tests {
     }
 
     #[test]
-    fn scrub_record_survives_and_damaged_one_is_ignored() {
+    fn scrub_record_and_merge_obstacle_of_a_copy_do_not_overwrite_each_other() {
         let folder = tempfile::tempdir().unwrap();
-        assert_eq!(read(folder.path()), None);
-        let record = Record { ended: 1_700_000_000, position: 3 << 20 };
-        keep(folder.path(), &record);
-        assert_eq!(read(folder.path()), Some(record));
-        // A clock that was wrong must not put the next scrub off for years.
-        keep(folder.path(), &Record { ended: u64::MAX, position: 1 });
-        assert!(read(folder.path()).unwrap().ended <= now());
-        std::fs::write(folder.path().join(RECORD_FILE), "{").unwrap();
-        assert_eq!(read(folder.path()), None);
+        let dir = folder.path();
+        // The file as 0.8.0 writes it.
+        std::fs::write(dir.join("scrub.json"), r#"{"ended":7,"position":4096}"#).unwrap();
+        ScrubFile::change(dir, |file| file.merge_obstacle = Some("damage".to_owned())).unwrap();
+        let mut record = ScrubFile::read(dir).unwrap().record();
+        assert_eq!((record.ended_s, record.position), (7, 4096));
+
+        record.position = 8192;
+        keep(dir, &record);
+        let file = ScrubFile::read(dir).unwrap();
+        assert_eq!(file.record(), record);
+        assert_eq!(file.merge_obstacle.as_deref(), Some("damage"));
     }
 }

@@ -10,14 +10,14 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{Bookmark, Filling};
-use crate::durable::{move_durably, remove_durably};
+use crate::durable::move_durably;
 use crate::operations::Progress;
 use crate::operations::create::{NewCopies, NewDisk, NewPlace, create};
 use crate::operations::rename::rename;
 use crate::{Handle, Kind, ManagerError, VolumeOptions};
 use backup::{Backup, BackupError, BackupId, LostRanges, OnDamage};
 use crypto::xts::XtsKey;
-use disk_format::{LockMode, SectorSize, Store};
+use disk_format::{LockMode, SectorSize, StateFile, StateKind, Store};
 use model::{DiskName, FailureMode, NewMember};
 use view_store::ViewStoreError;
 use volume::{Creation, Volume};
@@ -86,7 +86,7 @@ pub fn unfinished_restores(dir: &Path) -> Vec<UnfinishedRestore> {
         if path.is_dir() {
             return Some(UnfinishedRestore { name: name.to_string(), removal: format!("rm -r {}", path.display()) });
         }
-        let record: Record = serde_json::from_slice(&fs::read(&path).ok()?).ok()?;
+        let record = Journal::file(&path).read()?;
         let removal = format!("sealblk volume delete {}; rm {}", record.volume, path.display());
         Some(UnfinishedRestore { name: name.to_string(), removal })
     };
@@ -210,7 +210,7 @@ impl Journal {
     }
 
     fn load(path: &Path) -> Option<Journal> {
-        let record = serde_json::from_slice(&fs::read(path).ok()?).ok()?;
+        let record = Journal::file(path).read()?;
         Some(Journal { path: path.to_owned(), record })
     }
 
@@ -258,15 +258,16 @@ impl Journal {
         }
     }
 
+    fn file(path: &Path) -> StateFile<Record> {
+        StateFile::new(path.to_owned(), StateKind::DurableReport)
+    }
+
     fn write(&self) -> io::Result<()> {
-        let draft = self.path.with_added_extension("new");
-        fs::write(&draft, serde_json::to_vec(&self.record)?)?;
-        fs::File::open(&draft)?.sync_all()?;
-        move_durably(&draft, &self.path)
+        Journal::file(&self.path).write(&self.record)
     }
 
     fn remove(self) -> Result<(), ManagerError> {
-        let removed = remove_durably(&self.path.with_added_extension("new")).and_then(|()| remove_durably(&self.path));
+        let removed = Journal::file(&self.path).remove();
         removed.map_err(|source| ManagerError::Open { path: self.path, source })
     }
 }

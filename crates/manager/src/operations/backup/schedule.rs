@@ -1,8 +1,6 @@
 //! The settings of a disk's nightly backups, and the record of their outcome that `sealblk metrics` reads.
 
-use std::fs::{self, Permissions};
 use std::io;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::str::FromStr;
 
@@ -14,6 +12,7 @@ use crate::settings::{self, Settings};
 use crate::{ManagerError, times};
 use backup::review::Check;
 use backup::{Retention, TargetPlace};
+use disk_format::{StateFile, StateKind};
 
 /// The value of the setting `backup`. `None` stands for `off`.
 #[derive(Clone, Debug)]
@@ -191,24 +190,22 @@ pub struct NightlyJob {
 impl ScheduledDisk {
     /// Reads the record in a directory. It is empty if there is none.
     pub fn read_all(dir: &Path) -> Vec<ScheduledDisk> {
-        let record = fs::read(dir.join(FILE)).unwrap_or_default();
-        serde_json::from_slice(&record).unwrap_or_default()
+        file_in(dir).read().unwrap_or_default()
     }
 
     /// Replaces the record in a directory, so that a reader never sees a part of it.
     pub fn write_all(dir: &Path, disks: &[ScheduledDisk]) -> io::Result<()> {
         if disks.is_empty() {
-            return crate::durable::remove_durably(&dir.join(FILE));
+            return file_in(dir).remove();
         }
-        let draft = dir.join(DRAFT);
-        fs::write(&draft, serde_json::to_vec(disks)?)?;
-        fs::set_permissions(&draft, Permissions::from_mode(0o644))?;
-        fs::File::open(&draft)?.sync_all()?;
-        crate::durable::move_durably(&draft, &dir.join(FILE))
+        file_in(dir).write(&disks.to_vec())
     }
+}
+
+fn file_in(dir: &Path) -> StateFile<Vec<ScheduledDisk>> {
+    StateFile::new(dir.join(FILE), StateKind::DurableReport)
 }
 
 const DAYS_MAX: u64 = 3660;
 /// No disk's directory has such a name.
 const FILE: &str = ".backups";
-const DRAFT: &str = ".backups.new";
