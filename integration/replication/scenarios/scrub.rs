@@ -275,6 +275,8 @@ fn member_changes_during_verify() {
         let mut nodes = Nodes::start(&plan);
         let mut writer = nodes.serve(0, &[&["--scrub-every", "1s", "--scrub-rate", "64M"], &PATIENT[..]].concat());
         nodes.await_in_sync(0);
+        // A scrub passes over holes, and would end too soon.
+        Guest::connect(&writer.socket).write(0, &vec![0; plan.size_bytes as usize]);
         let model = Model::new(plan.size_bytes as usize / BLOCK);
         let load = Load::start(&writer.socket, model, Manner::usual(91));
         load.await_progress(300);
