@@ -230,6 +230,11 @@ pub enum CliError {
          scrub {disk}`, and then run `sealblk disk remove-member {disk} {from}`"
     )]
     HalfMoved { disk: String, from: NodeName, to: NodeName, doubt: String },
+    #[error(
+        "the copy on node {from} stays for now: {obstacle}. The move goes on once that is resolved. To call it off, run `sealblk \
+         disk remove-member {disk} {to}`"
+    )]
+    MoveHeldUp { disk: String, from: NodeName, to: NodeName, obstacle: String },
     #[error("node {node}: {reason}")]
     NodeKept { node: NodeName, reason: String },
     #[error("no copy is moved, as node {node} {reason}")]

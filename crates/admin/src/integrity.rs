@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use block_io::sums::LENGTH_BYTES_MAX;
 use disk_format::DamageNotes;
-use model::{AcceptedBlocks, DAMAGE_BLOCK_BYTES, LostRanges, NodeName, Snapshot, View};
+use model::{AcceptedBlocks, DAMAGE_BLOCK_BYTES, LostRanges, NodeName, Replacement, Snapshot, View};
 
 /// The damage of a disk, in one folder or with copies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +35,30 @@ pub struct Integrity {
     pub damaged_files: Vec<DamagedFile>,
     /// One entry for each copy. Empty for a disk in one folder.
     pub copies: Vec<CopyIntegrity>,
+    /// The copies that stay until their successors are known to be good. `None` for a disk in one folder, and if the
+    /// answer has come from or through a process of 0.8.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replacements: Option<Vec<ReplacementStatus>>,
+}
+
+/// A copy that is being replaced, as by a move or a drain.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplacementStatus {
+    pub old: NodeName,
+    pub new: NodeName,
+    /// True if the new copy is in sync, and the old copy stays until the copies were compared.
+    pub comparing: bool,
+    /// Why the old copy stays until an operator acts or a node returns. Only the writer knows that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub obstacle: Option<String>,
+}
+
+impl ReplacementStatus {
+    /// The part that a view can tell.
+    pub fn of_view(view: &View, pair: &Replacement) -> ReplacementStatus {
+        let comparing = view.awaits_comparison(pair);
+        ReplacementStatus { old: pair.old.clone(), new: pair.new.clone(), comparing, obstacle: None }
+    }
 }
 
 /// Why a disk has no checksums, whatever its setting is.
@@ -107,6 +131,7 @@ impl Integrity {
         let copies: Vec<CopyIntegrity> = copies.collect();
         let scrub = view.upkeep.scrub.unwrap_or_default();
         Integrity {
+            replacements: Some(view.replacements().map(|pair| ReplacementStatus::of_view(view, pair)).collect()),
             healed_blocks: copies.iter().fold(0, |blocks, copy| blocks.saturating_add(copy.healed_blocks)),
             unrepaired_bytes: scrub.wrong_bytes,
             scrubbed: Some(scrub.ended_s).filter(|ended_s| *ended_s > 0),

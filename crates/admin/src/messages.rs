@@ -62,9 +62,12 @@ pub enum AdminRequest {
     EditSnapshots { edit: SnapshotEdit },
     /// Starts the fill of a clone that a machine uses, without the usual delay. Answered by a [`ChangeResult`].
     Fill,
+    /// Has a process on standby claim the volume again, if a command such as an import has taken the volume from its
+    /// node. Does nothing in any other case. Answered by a [`ChangeResult`].
+    ClaimBack,
 }
 
-/// A change of the members that upkeep orders.
+/// A change of the members that upkeep or `disk move` orders.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "repair", rename_all = "kebab-case")]
 pub enum MemberRepair {

@@ -62,6 +62,7 @@ fn answer(client: &Client, request: AdminRequest, replica: &impl Replica) -> io:
         | AdminRequest::RemoveMember { .. }
         | AdminRequest::SetLimits(_)
         | AdminRequest::Fill
+        | AdminRequest::ClaimBack
         | AdminRequest::Snapshots
         | AdminRequest::EditSnapshots { .. }
         | AdminRequest::SetPvc(_)

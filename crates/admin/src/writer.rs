@@ -65,6 +65,11 @@ pub trait Process: Snapshots + Send + Sync {
         Err("the volume is not replicated".into())
     }
 
+    /// Carries out [`AdminRequest::ClaimBack`].
+    fn claim_back(&self) -> Result<(), Failure> {
+        Ok(())
+    }
+
     /// Tells which claim this process holds, and whether a guest uses the volume.
     fn presence(&self) -> WriterPresence;
 
@@ -317,6 +322,7 @@ fn answer(client: &Client, request: AdminRequest, state: &State) -> io::Result<(
         AdminRequest::Snapshots => client.send(&process.describe()),
         AdminRequest::EditSnapshots { edit } => client.send(&state.edit_snapshots(&edit)),
         AdminRequest::Fill => client.send(&ChangeResult::from(process.fill())),
+        AdminRequest::ClaimBack => client.send(&ChangeResult::from(process.claim_back())),
         AdminRequest::Presence => client.send(&process.presence()),
         request => answer_as_writer(client, request, state),
     }
@@ -342,6 +348,7 @@ fn answer_as_writer(client: &Client, request: AdminRequest, state: &State) -> io
         | AdminRequest::Release { .. }
         | AdminRequest::Resize { .. }
         | AdminRequest::Fill
+        | AdminRequest::ClaimBack
         | AdminRequest::Snapshots
         | AdminRequest::EditSnapshots { .. }
         | AdminRequest::SetPvc(_)
@@ -390,8 +397,8 @@ fn on_standby(client: &Client, request: &AdminRequest, state: &State) -> io::Res
         (Ok(None), _) => "the volume is not replicated".to_owned(),
         (Ok(Some(ReplicationStatus { writer: Some(node), .. })), _) => {
             format!(
-                "the volume is not served here, but on node {node}: run this command there. If that process has ended, as an \
-                 import or export does, start the VM or reload this `sealblk serve` first"
+                "the volume is not served here, but on node {node}: run this command there. If that process has ended, \
+                 start the VM or reload this `sealblk serve` first"
             )
         }
         _ => "the volume is not served here: run this command on the node that serves it".to_owned(),

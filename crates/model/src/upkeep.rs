@@ -95,7 +95,8 @@ impl View {
         self.replacements().filter(|pair| self.awaits_comparison(pair))
     }
 
-    fn awaits_comparison(&self, pair: &Replacement) -> bool {
+    /// Whether both copies of a replacement are in sync, and have yet to be compared.
+    pub fn awaits_comparison(&self, pair: &Replacement) -> bool {
         pair.uncompared.is_some() && self.is_in_sync(&pair.old) && self.is_in_sync(&pair.new)
     }
 

@@ -24,6 +24,8 @@ pub enum Change {
     Snapshots(SnapshotEdit),
     /// Give a volume in one folder sums, or take them away.
     Sums(bool),
+    /// Claim a replicated volume again, after a command has had it.
+    ClaimBack,
 }
 
 /// The queue of requested changes. Its file descriptor is readable while a request waits.

@@ -57,6 +57,11 @@ pub trait Ownership: Send + Sync {
         Err(ClaimError::Failed("this process uses the volume".into()).into())
     }
 
+    /// Claims a replicated volume as at the start of the process, if a command has taken it from this node and has ended.
+    fn claim_back(&self) -> Result<(), ClaimError> {
+        Ok(())
+    }
+
     /// Gives a volume in one folder sums, or takes them away. Copies follow their view instead.
     fn set_sums(&self, _has_sums: bool) -> Result<(), ChangeError> {
         Err(ChangeError::ReadOnly)

@@ -327,6 +327,7 @@ impl Service {
             Change::Resize(size_bytes) => self.ownership.resize(*size_bytes),
             Change::Snapshots(edit) => self.ownership.edit_snapshots(edit),
             Change::Sums(has_sums) => self.ownership.set_sums(*has_sums),
+            Change::ClaimBack => Ok(self.ownership.claim_back()?),
         }
     }
 

@@ -22,6 +22,7 @@ mod limits;
 mod members;
 mod messages;
 mod metrics;
+mod moves;
 mod names;
 mod open_regions;
 mod orders;

@@ -130,20 +130,37 @@ fn resync_does_not_carry_damage_to_another_copy() {
 
 #[test]
 fn move_keeps_a_copy_without_sums_that_differs() {
-    let disk = Disk::serve(&Plan { spares: 1, ..Plan::USUAL });
+    let disk = Disk::serve(&Plan { nodes: 2, spares: 1, ..Plan::USUAL });
     disk.drop_sums();
     // The new copy is made from the local one.
     flip(&disk.data(0), AT);
-    let refusal = disk.nodes.volume(0, "move", &["node-b", &disk.nodes.member(3)]).unwrap_err();
-    assert!(refusal.contains("the copies differ"), "{refusal}");
-    assert_eq!(disk.nodes.view().in_sync().count(), 4);
+    for _ in 0..2 {
+        let refusal = disk.nodes.volume(0, "move", &["node-b", &disk.nodes.member(2)]).unwrap_err();
+        assert!(refusal.contains("the copies differ"), "{refusal}");
+    }
+    assert_eq!(disk.nodes.view().in_sync().count(), 3);
     assert_eq!(disk.integrity().unrepaired_bytes, 4096);
+    let status = disk.nodes.volume(0, "status", &[]).unwrap();
+    assert!(status.contains("node-b by node-c, HELD UP: the copies differ"), "{status}");
+
     disk.nodes.volume(0, "scrub", &["--repair", "--trust", "node-b"]).unwrap();
     assert_eq!(disk.integrity().unrepaired_bytes, 0);
+    wait_until("the end of the move", || disk.nodes.view().present().count() == 2);
 }
 
 #[test]
-fn move_waits_for_another_scrub_before_it_compares() {
+fn move_that_was_called_off_does_not_hold_up_the_next() {
+    let disk = Disk::serve(&Plan { nodes: 2, spares: 2, ..Plan::USUAL });
+    disk.drop_sums();
+    flip(&disk.data(0), AT);
+    disk.nodes.volume(0, "move", &["node-b", &disk.nodes.member(2)]).unwrap_err();
+    disk.nodes.volume(0, "remove-member", &["node-c"]).unwrap();
+    flip(&disk.data(0), AT);
+    disk.nodes.volume(0, "move", &["node-b", &disk.nodes.member(3)]).unwrap();
+}
+
+#[test]
+fn move_waits_for_another_scrub_and_repairs_by_the_majority_of_the_old_copies() {
     let mut disk = Disk::serve(&Plan { spares: 1, ..Plan::USUAL });
     disk.drop_sums();
     flip(&disk.data(0), 0);
@@ -153,11 +170,12 @@ fn move_waits_for_another_scrub_before_it_compares() {
     let mut command = disk.nodes.volume_command(0, &disk.nodes.copy(0), "move");
     command.args(["node-b", &disk.nodes.member(3)]);
     let mut moving = start("move", &mut command);
-    moving.await_line("waiting to compare the copies");
+    moving.await_line("until the copies are compared");
     slow.kill();
-    assert!(!moving.await_end().success());
-    assert!(moving.said().contains("the copies differ"), "{}", moving.said());
-    assert_eq!(disk.nodes.view().in_sync().count(), 4);
+    assert!(moving.await_end().success(), "{}", moving.said());
+    assert_eq!(disk.nodes.view().in_sync().count(), 3);
+    assert!(disk.guest.read(0, FILLED) == content());
+    disk.assert_scrub_finds_nothing();
 }
 
 #[test]

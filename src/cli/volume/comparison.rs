@@ -1,68 +1,58 @@
-//! Compares the copies of a disk before a command removes one, which may have the only good data.
+//! Compares the copies of a disk before a command removes one that no other replaces. That copy may have the only good data.
 
 use std::cell::{Cell, RefCell};
 use std::thread;
 use std::time::Duration;
 
-use super::integrity;
-use super::members::{refused, status};
-use crate::cli::{CliError, progress};
+use super::copy_watch::status;
+use crate::cli::progress;
 use admin::messages::{FoundRange, ScrubLine, ScrubOutcome, ScrubRequest};
 use admin::volume_status::CopyState;
 use manager::orders::{Order, Refusal, Terms, give};
 use manager::{Handle, ManagerError};
 use model::NodeName;
 
-/// Reads all copies, and fails unless they are equal and whole, and those that are `staying` are still in sync.
-pub(super) fn check_copies_are_good(handle: &Handle, staying: &[NodeName]) -> Result<(), CliError> {
-    let outcome = compare(handle, &|_| {})
-        .map_err(|error| refused(handle, format!("all of them stay, as they cannot be compared: {error}")))?;
-    if outcome.left_bytes > 0 {
-        return Err(refused(handle, "all of them stay, as they differ or are damaged: see `sealblk disk scrub`"));
+/// Why no copy may be removed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Doubt {
+    #[error("the copies differ or are damaged")]
+    Damage,
+    #[error("the copies were not compared to their end")]
+    Unfinished,
+    #[error("the copies were not compared ({0})")]
+    Failed(#[from] ManagerError),
+}
+
+/// Reads all copies. Fails unless no readable block differs, and those that are `staying` are whole and still in sync.
+pub(super) fn check_staying(handle: &Handle, staying: &[NodeName]) -> Result<(), Doubt> {
+    let has_damage = Cell::new(false);
+    let outcome = compare(handle, &|found| {
+        if !spares(found, staying) {
+            has_damage.set(true);
+        }
+    })?;
+    if has_damage.get() || outcome.untold > 0 {
+        return Err(Doubt::Damage);
     }
     let status = status(handle)?;
     let in_sync = status.present().filter(|member| member.state == CopyState::InSync);
     let in_sync: Vec<&str> = in_sync.map(|member| member.node.as_str()).collect();
-    if !is_conclusive(&outcome, &in_sync, staying) {
-        return Err(refused(handle, "all of them stay, as some were not compared to their end: see `sealblk status`"));
-    }
-    Ok(())
+    if is_conclusive(&outcome, &in_sync, staying) { Ok(()) } else { Err(Doubt::Unfinished) }
+}
+
+/// Whether a finding is only of blocks that other copies than the `staying` ones cannot read.
+fn spares(found: &FoundRange, staying: &[NodeName]) -> bool {
+    let is_right = |node: &NodeName| found.right.iter().any(|right| right == node.as_str());
+    found.differing.is_empty() && staying.iter().all(is_right)
 }
 
 /// Whether the copies that are `staying` are among those `in_sync`, all of which were compared to their end.
 fn is_conclusive(outcome: &ScrubOutcome, in_sync: &[&str], staying: &[NodeName]) -> bool {
-    let are_compared = in_sync.iter().all(|node| compared_bytes(outcome, node) >= outcome.size);
-    let whole_copies = outcome.members.iter().filter(|copy| copy.bytes >= outcome.size).count();
-    are_compared && whole_copies >= 2 && staying.iter().all(|node| in_sync.contains(&node.as_str()))
-}
-
-/// Whether some copy has data that no sum protects, so that a new copy may get its rot.
-pub(super) fn has_unchecked_bytes(handle: &Handle) -> bool {
-    integrity::of_disk(handle).is_none_or(|integrity| !integrity.sums || integrity.unchecked_bytes > Some(0))
-}
-
-/// The result of the comparison after a move.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Likeness {
-    /// No readable block differs.
-    Equal,
-    Different,
-    /// One of the two copies of the move was away for a part of the comparison.
-    Unknown,
-}
-
-/// Compares the copies after one was moved between these two `nodes`.
-pub(super) fn likeness(handle: &Handle, nodes: [&NodeName; 2]) -> Result<Likeness, ManagerError> {
-    let differ = Cell::new(false);
-    let outcome = compare(handle, &|found| differ.set(differ.get() || !found.differing.is_empty()))?;
-    Ok(if differ.get() { Likeness::Different } else { likeness_without_differences(&outcome, nodes) })
-}
-
-/// Blocks that cannot be read are not compared, and a move is the remedy for them. They excuse no larger gap.
-fn likeness_without_differences(outcome: &ScrubOutcome, nodes: [&NodeName; 2]) -> Likeness {
+    // Blocks that cannot be read are not compared. They excuse no larger gap.
     let readable_bytes = outcome.size.saturating_sub(outcome.left_bytes);
-    let is_whole = nodes.iter().all(|node| compared_bytes(outcome, node.as_str()) >= readable_bytes);
-    if is_whole { Likeness::Equal } else { Likeness::Unknown }
+    let are_compared = in_sync.iter().all(|node| compared_bytes(outcome, node) >= readable_bytes);
+    let whole_copies = outcome.members.iter().filter(|copy| copy.bytes >= readable_bytes).count();
+    are_compared && whole_copies >= 2 && staying.iter().all(|node| in_sync.contains(&node.as_str()))
 }
 
 fn compared_bytes(outcome: &ScrubOutcome, node: &str) -> u64 {
@@ -119,13 +109,10 @@ mod tests {
     }
 
     #[test]
-    fn copy_that_was_away_is_not_known_to_be_equal_and_an_unreadable_one_can_be_moved() {
-        let [from, to] = ["b", "c"].map(|node| node.parse().unwrap());
-        let likeness = |outcome| likeness_without_differences(&outcome, [&from, &to]);
-        assert_eq!(likeness(outcome(8)), Likeness::Equal);
-        assert_eq!(likeness(outcome(4)), Likeness::Unknown);
-        assert_eq!(likeness(ScrubOutcome { left_bytes: 4, ..outcome(4) }), Likeness::Equal);
-        assert_eq!(likeness(ScrubOutcome { left_bytes: 1, ..outcome(4) }), Likeness::Unknown);
+    fn unreadable_blocks_of_a_leaving_copy_excuse_no_larger_gap() {
+        let staying = ["c".parse().unwrap()];
+        assert!(is_conclusive(&ScrubOutcome { left_bytes: 4, ..outcome(4) }, &["a", "b", "c"], &staying));
+        assert!(!is_conclusive(&ScrubOutcome { left_bytes: 1, ..outcome(4) }, &["a", "b", "c"], &staying));
     }
 
     #[test]

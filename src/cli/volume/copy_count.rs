@@ -2,8 +2,8 @@
 
 use uuid::Uuid;
 
-use super::comparison;
 use super::members::{self, SpecArgs};
+use super::{comparison, copy_watch};
 use crate::cli::{CliError, output, site, site_args};
 use admin::volume_status::{MemberStatus, ReplicationStatus};
 use manager::upkeep::placement::{Neighbours, Openings, complete};
@@ -19,7 +19,7 @@ pub fn set(volume: &Handle, count: usize, spec: &SpecArgs) -> Result<(), CliErro
             format!("it has none: stop it, and use `sealblk disk replicate --copies {count}`"),
         ));
     }
-    let status = members::status(volume)?;
+    let status = copy_watch::status(volume)?;
     let object = spec.object(volume, &status)?;
     let mut access = site_args::open_to_list(spec.options())?;
     let mut reading = access.read()?;
@@ -49,7 +49,10 @@ pub fn set(volume: &Handle, count: usize, spec: &SpecArgs) -> Result<(), CliErro
         };
         staying.retain(|node| !surplus.contains(node));
         if surplus.iter().any(|node| health.condition_of(node) == Some(Condition::InSync)) {
-            comparison::check_copies_are_good(volume, &staying)?;
+            let checked = comparison::check_staying(volume, &staying);
+            checked.map_err(|doubt| {
+                members::refused(volume, format!("all of them stay, as {doubt}: see `sealblk disk scrub`"))
+            })?;
         }
         for node in &surplus {
             members::remove_member(volume, object.as_ref(), node)?;

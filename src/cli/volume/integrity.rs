@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use crate::cli::{CliError, duration, size};
-use admin::integrity::{DamagedFile, Integrity, LostPlace, NoChecksums};
+use admin::integrity::{DamagedFile, Integrity, LostPlace, NoChecksums, ReplacementStatus};
 use admin::snapshots::now_s;
 use admin::volume_status::VolumeStatus;
 use block_io::sums::{LENGTH_BYTES_MAX, MANY_BLOCKS};
@@ -41,6 +41,14 @@ pub fn for_people(integrity: &Integrity) -> String {
     let mut text = format!("checksums     {}\n", sums(integrity));
     if let Some(ended_s) = integrity.scrubbed {
         let _ = writeln!(text, "scrubbed      {} ago", duration::rounded(now_s().saturating_sub(ended_s)));
+    }
+    for ReplacementStatus { old, new, comparing, obstacle } in integrity.replacements.iter().flatten() {
+        let state = match obstacle {
+            Some(obstacle) => format!(", HELD UP: {obstacle}"),
+            None if *comparing => ", once the copies are compared".to_owned(),
+            None => String::new(),
+        };
+        let _ = writeln!(text, "replacing     {old} by {new}{state}");
     }
     for copy in integrity.copies.iter().filter(|copy| copy.healed_blocks > 0) {
         let verdict = if copy.rotting { ", which KEEPS ROTTING" } else { "" };
@@ -141,13 +149,19 @@ pub mod tests {
                 found_s: 1,
             }],
             copies: vec![copy],
+            replacements: Some(vec![ReplacementStatus {
+                old: "node-a".parse().unwrap(),
+                new: "node-d".parse().unwrap(),
+                comparing: true,
+                obstacle: Some("the copies differ".to_owned()),
+            }]),
         }
     }
 
     #[test]
     fn damage_is_named_with_its_copy_and_its_place() {
         let timeless = Integrity { scrubbed: None, accepted: None, damaged_files: Vec::new(), ..example() };
-        let text = for_people(&Integrity { no_checksums: None, ..timeless });
+        let text = for_people(&Integrity { no_checksums: None, replacements: None, ..timeless });
         let lines = [
             "checksums     on, but up to 64 MiB are not checked yet",
             "healed        17 blocks on node-a, which KEEPS ROTTING",

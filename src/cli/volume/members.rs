@@ -1,24 +1,20 @@
-//! `sealblk volume add-member`, `remove-member` and `move`: add and remove copies, also while the guest runs.
+//! `sealblk volume add-member` and `remove-member`: add and remove copies, also while the guest runs.
 
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::thread;
-use std::time::{Duration, Instant};
 
 use clap::Args;
 
-use super::comparison::{self, Likeness};
+use super::copy_watch::{CopyWatch, status};
 use super::integrity;
-use super::sync_progress::{self, Bars, Pace};
 use crate::cli::disk_args::{self, DiskArg};
 use crate::cli::key_args::ClusterArgs;
 use crate::cli::member_arg::{MEMBER, MemberArg};
-use crate::cli::progress::{self, LineTimer};
 use crate::cli::{CliError, output, usage};
-use admin::volume_status::{CopyState, LastTrouble, MemberStatus, ReplicationStatus, StatusSource, VolumeStatus};
+use admin::volume_status::{MemberStatus, ReplicationStatus, StatusSource};
 use manager::handle::object_or_pvc;
 use manager::options::volume_name;
-use manager::orders::{Order, Refusal, Terms, give};
-use manager::{DiskRef, Handle, Kind, ManagerError, VolumeOptions};
+use manager::orders::{Order, Terms, give};
+use manager::{DiskRef, Handle, VolumeOptions};
 use model::{NewMember, NodeName, Placement, Spread};
 use view_store::ClusterVolume;
 use view_store::kubernetes::VolumeName;
@@ -57,25 +53,6 @@ pub struct RemoveMemberArgs {
 const REMOVE_EXAMPLES: &str = "  \
   sealblk volume remove-member disk.sock node-b
   sealblk volume remove-member disk.sock node-b --volume kubernetes:vms/disk-0";
-
-#[derive(Args)]
-#[command(after_help = usage::examples(MOVE_EXAMPLES))]
-pub struct MoveArgs {
-    #[command(flatten)]
-    disk: DiskArg,
-    /// The node that has the copy
-    from: NodeName,
-    /// The node that gets the copy, with the address of its replica unless the site knows it
-    #[arg(value_name = MEMBER)]
-    to: MemberArg,
-    #[command(flatten)]
-    spec: SpecArgs,
-}
-
-const MOVE_EXAMPLES: &str = "  \
-  sealblk volume move vm-7 node-c node-e
-  sealblk volume move disk.sock node-c node-e=10.0.0.5:7420 \\
-      --volume kubernetes:vms/disk-0";
 
 /// The options for a volume of a cluster, whose spec names its members, too.
 #[derive(Args)]
@@ -121,19 +98,19 @@ pub(super) fn refused(handle: &Handle, reason: impl ToString) -> CliError {
 }
 
 /// Adds a new member to the spec before its copy is created, where the volume's rules require that.
-fn declare(handle: &Handle, volume: Option<&ClusterVolume>, new: &NewMember) -> Result<(), CliError> {
+pub(super) fn declare(handle: &Handle, volume: Option<&ClusterVolume>, new: &NewMember) -> Result<(), CliError> {
     let Some(volume) = volume else { return Ok(()) };
     volume.declare_member(new).map_err(|error| refused(handle, error))
 }
 
 /// Sets the members in the spec to those that the volume has now.
-fn update_spec(volume: Option<&ClusterVolume>) -> Result<(), CliError> {
+pub(super) fn update_spec(volume: Option<&ClusterVolume>) -> Result<(), CliError> {
     let Some(volume) = volume else { return Ok(()) };
     volume.adopt_members().map_err(|source| CliError::SpecMembers { volume: volume.name.clone(), source })
 }
 
 /// Warns if a change spreads the copies over fewer zones than possible.
-fn warn_of_zones(before: &ReplicationStatus, added: Option<&NewMember>, removed: Option<&NodeName>) {
+pub(super) fn warn_of_zones(before: &ReplicationStatus, added: Option<&NewMember>, removed: Option<&NodeName>) {
     let mut after: Vec<Placement<'_>> = before.present().map(MemberStatus::placement).collect();
     if let Some(removed) = removed {
         after.retain(|copy| copy.node != removed.as_str());
@@ -167,11 +144,13 @@ pub fn add(args: &AddMemberArgs) -> Result<(), CliError> {
         Some(known) if known.address != member.address => format!("now has the address {}", member.address),
         Some(_) => "has its zone set".to_owned(),
         None if *wait => "has a copy".to_owned(),
-        None if before.source == StatusSource::Writer => "has a copy, which is syncing".to_owned(),
+        None if status(handle).is_ok_and(|now| now.source == StatusSource::Writer) => {
+            "has a copy, which is syncing".to_owned()
+        }
         None => "has an empty copy, which upkeep or the disk's next VM will sync".to_owned(),
     };
     if *wait {
-        await_in_sync(handle, node)?;
+        CopyWatch::new(handle, node).until_in_sync()?;
         output::print(&format!("node {node} {done}, and is in sync\n"))?;
         return integrity::fail_if_lost(handle, integrity::lost_bytes(handle));
     }
@@ -196,7 +175,7 @@ pub fn remove(args: &RemoveMemberArgs) -> Result<(), CliError> {
 
 /// Says whether the copy of a removed node can be deleted. A node that was renamed, and added again under its new
 /// name, still uses that copy.
-fn fate_of_copy(
+pub(super) fn fate_of_copy(
     before: &ReplicationStatus,
     node: &NodeName,
     resolve: impl Fn(&str) -> Option<Vec<SocketAddr>>,
@@ -225,65 +204,11 @@ fn fate_of_copy(
     format!("{deletable}, unless another member is the same host under a new name")
 }
 
-fn resolve(address: &str) -> Option<Vec<SocketAddr>> {
+pub(super) fn resolve(address: &str) -> Option<Vec<SocketAddr>> {
     address.to_socket_addrs().ok().map(Iterator::collect)
 }
 
-/// Runs `volume move`.
-pub fn relocate(args: &MoveArgs) -> Result<(), CliError> {
-    let MoveArgs { disk, from, to: new, spec } = args;
-    let new = &new.resolve(&spec.options())?;
-    let to = &new.node;
-    if from == to {
-        return Err(CliError::usage("name two different nodes"));
-    }
-    let handle = &spec.resolve(&disk.disk)?;
-    let before = status(handle)?;
-    if copy_on(&before, from).is_none() {
-        return Err(refused(handle, format!("node {from} has no copy")));
-    }
-    // An interrupted move may have added the new copy.
-    let new_copy = copy_on(&before, to);
-    if let Some(MemberStatus { joining: false, .. }) = new_copy {
-        let advice = format!("To have one copy fewer, use `sealblk disk remove-member {} {from}`", disk.disk);
-        return Err(refused(handle, format!("node {to} has a copy already. {advice}")));
-    }
-    let volume = spec.object(handle, &before)?;
-    let has_several_copies = before.present().filter(|member| !member.joining).count() > 1;
-    // A process on standby has not asked the copies.
-    let is_on_standby = before.source == StatusSource::Standby;
-    let needs_comparison = has_several_copies && (is_on_standby || comparison::has_unchecked_bytes(handle));
-    warn_of_zones(&before, Some(new), Some(from));
-    if new_copy.is_none() {
-        add_member(handle, volume.as_ref(), new)?;
-    }
-    await_in_sync(handle, to)?;
-    if needs_comparison && let Some(doubt) = reason_to_keep(handle, from, to)? {
-        return Err(CliError::HalfMoved { disk: disk.disk.to_string(), from: from.clone(), to: to.clone(), doubt });
-    }
-    let with_both = status(handle)?;
-    remove_member(handle, volume.as_ref(), from)?;
-    let fate = fate_of_copy(&with_both, from, resolve);
-    output::print(&format!("moved the copy from node {from} to node {to}: {fate}\n"))?;
-    integrity::fail_if_lost(handle, integrity::lost_bytes(handle))
-}
-
-/// Why the old copy has to stay after a move. `None` if the copies are equal, or if the old copy is not in sync.
-fn reason_to_keep(handle: &Handle, from: &NodeName, to: &NodeName) -> Result<Option<String>, CliError> {
-    let doubt = match comparison::likeness(handle, [from, to]) {
-        Ok(Likeness::Equal) => return Ok(None),
-        Ok(Likeness::Different) => return Ok(Some("the copies differ".to_owned())),
-        Ok(Likeness::Unknown) => "the copies were not compared to their end".to_owned(),
-        Err(error) => format!("the copies were not compared ({error})"),
-    };
-    if copy_on(&status(handle)?, from).is_some_and(|copy| copy.state == CopyState::InSync) {
-        return Ok(Some(doubt));
-    }
-    log::warn!("{doubt}");
-    Ok(None)
-}
-
-fn copy_on<'a>(status: &'a ReplicationStatus, node: &NodeName) -> Option<&'a MemberStatus> {
+pub(super) fn copy_on<'a>(status: &'a ReplicationStatus, node: &NodeName) -> Option<&'a MemberStatus> {
     status.present().find(|member| member.node == node.as_str())
 }
 
@@ -300,96 +225,9 @@ pub(super) fn remove_member(handle: &Handle, volume: Option<&ClusterVolume>, nod
     update_spec(volume)
 }
 
-fn change(handle: &Handle, order: &Order) -> Result<(), CliError> {
+pub(super) fn change(handle: &Handle, order: &Order) -> Result<(), CliError> {
     Ok(give(handle, order, Terms::default())?)
 }
-
-/// The state of a volume's copies: as its process knows it, or else as it is stored.
-pub(super) fn status(handle: &Handle) -> Result<ReplicationStatus, CliError> {
-    match give(handle, &Order::Status, Terms::default()) {
-        Ok(VolumeStatus { copies: Some(copies), .. }) => Ok(copies),
-        Ok(_) => Err(ManagerError::NotReplicated { dir: handle.to_string().into() }.into()),
-        Err(error) => match (error.refusal(), handle.kind()) {
-            (Some(Refusal::NotServed), Ok(Kind::Copies(replicated))) => {
-                Ok(ReplicationStatus::of_store(&replicated.view()?))
-            }
-            _ => Err(error.into()),
-        },
-    }
-}
-
-/// Waits until a member is in sync. Shows its progress, and logs the reasons that keep it back. Fails if waiting does
-/// not help, as with a full disk.
-fn await_in_sync(handle: &Handle, node: &NodeName) -> Result<(), CliError> {
-    let begun = Instant::now();
-    let bars = if progress::has_bars() { Some(Bars::default()) } else { None };
-    let mut pace = Pace::default();
-    let mut lines = LineTimer::start();
-    let mut last_reason = None;
-    let mut behind_bytes = 0;
-    let mut advanced = Instant::now();
-    loop {
-        let status = status(handle)?;
-        pace.note(&status, Instant::now());
-        if let Some(bars) = &bars {
-            bars.show(&status, &pace);
-        }
-        let Some(member) = copy_on(&status, node) else {
-            return Err(refused(handle, format!("node {node} was removed before it was in sync")));
-        };
-        if member.state == CopyState::InSync {
-            return Ok(());
-        }
-        if status.source != StatusSource::Writer {
-            change(handle, &Order::CatchUp(node.clone()))?;
-        }
-        if let Some(trouble) = &member.trouble
-            && is_news(trouble, begun.elapsed())
-        {
-            let reason = trouble.reason.clone();
-            if trouble.is_lasting {
-                return Err(CliError::NotSyncing { volume: handle.to_string(), node: node.clone(), reason });
-            }
-            if last_reason.as_ref() != Some(&reason) {
-                let warn = || log::warn!("node {node} is not in sync yet: {reason}");
-                match &bars {
-                    Some(bars) => bars.beside(warn),
-                    None => warn(),
-                }
-                last_reason = Some(reason);
-            }
-        }
-        if std::mem::replace(&mut behind_bytes, member.behind_bytes) != member.behind_bytes || !member.connected {
-            advanced = Instant::now();
-        } else if advanced.elapsed() >= STALL_TIME {
-            if integrity::lost_bytes(handle) > 0 {
-                return Err(CliError::NotSyncing {
-                    volume: handle.to_string(),
-                    node: node.clone(),
-                    reason: LOSS.into(),
-                });
-            }
-            advanced = Instant::now();
-        }
-        if bars.is_none() && lines.due(Instant::now()).is_some() {
-            log::info!("{}", sync_progress::line(member, &status, &pace));
-        }
-        thread::sleep(INTERVAL);
-    }
-}
-
-/// Whether trouble has happened during the wait. This command may have removed the cause of earlier trouble.
-fn is_news(trouble: &LastTrouble, waited: Duration) -> bool {
-    trouble.seconds_ago < waited.as_secs()
-}
-
-/// How often the progress of a copy is checked.
-const INTERVAL: Duration = Duration::from_millis(500);
-/// How long the resync of a disk with lost blocks may stand still.
-const STALL_TIME: Duration = Duration::from_secs(60);
-/// The reason that is given then.
-const LOSS: &str = "it stands still, and the disk has lost blocks, which a new copy takes only with checksums and a later \
-                    release than 0.8.0 (see `sealblk disk status`)";
 
 #[cfg(test)]
 mod tests {
@@ -415,13 +253,5 @@ mod tests {
         assert!(fate("gone.example:7420", "gone.example:7420").starts_with("KEEP"));
         assert!(fate("gone.example:7420", "new.example:7420").contains("unless another member"));
         assert!(fate("old.example:7420", "else.example:7420").starts_with("upkeep or `sealblk replica clean` deletes"));
-    }
-
-    #[test]
-    fn trouble_from_before_the_wait_is_ignored() {
-        let trouble = |seconds_ago| LastTrouble { seconds_ago, reason: "no".to_owned(), is_lasting: true };
-        assert!(!is_news(&trouble(0), Duration::from_millis(900)));
-        assert!(is_news(&trouble(0), Duration::from_secs(1)));
-        assert!(!is_news(&trouble(3), Duration::from_secs(3)));
     }
 }

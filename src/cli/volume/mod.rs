@@ -5,6 +5,7 @@ pub(super) mod aliases;
 pub(super) mod clone;
 mod comparison;
 mod copy_count;
+mod copy_watch;
 pub(super) mod create;
 pub(super) mod delete;
 mod device_change;
@@ -20,6 +21,7 @@ mod members;
 mod mount;
 pub(super) mod operation_progress;
 pub(super) mod recover;
+mod relocate;
 mod rename;
 mod replicate;
 mod resize;
@@ -38,8 +40,9 @@ use delete::DeleteArgs;
 use image::{ExportArgs, ImportArgs};
 use info::InfoArgs;
 use list::ListArgs;
-use members::{AddMemberArgs, MoveArgs, RemoveMemberArgs};
+use members::{AddMemberArgs, RemoveMemberArgs};
 use recover::RecoverArgs;
+use relocate::MoveArgs;
 use replicate::ReplicateArgs;
 use resize::ResizeArgs;
 use scrub::ScrubArgs;
@@ -116,7 +119,7 @@ pub fn run(command: VolumeCommand) -> Result<(), CliError> {
         VolumeCommand::Replicate(args) => replicate::run(&args),
         VolumeCommand::AddMember(args) => members::add(&args),
         VolumeCommand::RemoveMember(args) => members::remove(&args),
-        VolumeCommand::Move(args) => members::relocate(&args),
+        VolumeCommand::Move(args) => relocate::run(&args),
         VolumeCommand::Scrub(args) => scrub::run(&args),
         VolumeCommand::Verify(args) => scrub::verify(&args),
         VolumeCommand::RestoreView(args) => recover::restore(&args),

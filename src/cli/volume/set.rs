@@ -7,9 +7,10 @@ use clap::{Args, ValueEnum};
 
 use super::activity;
 use super::copy_count;
+use super::copy_watch;
 use super::device_change;
 use super::integrity;
-use super::members::{self, SpecArgs};
+use super::members::SpecArgs;
 use crate::cli::disk;
 use crate::cli::disk_args::DiskArg;
 use crate::cli::io_limits::LimitArgs;
@@ -110,7 +111,7 @@ pub fn run(args: &SetArgs) -> Result<(), CliError> {
 
 /// Stores a new name or failure mode in the view.
 fn set_view(volume: &Handle, settings: ViewSettings, spec: &SpecArgs) -> Result<(), CliError> {
-    let object = spec.object(volume, &members::status(volume)?)?;
+    let object = spec.object(volume, &copy_watch::status(volume)?)?;
     give::<()>(volume, &Order::SetView(settings.clone()), Terms::default())?;
     if let Some(object) = object {
         object.adopt_failure_mode().map_err(|source| CliError::SpecMode { volume: object.name.clone(), source })?;

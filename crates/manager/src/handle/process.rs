@@ -61,6 +61,17 @@ impl Handle {
         find_served(|status| status.copies.is_some() && status.device.name == pvc)
     }
 
+    /// Prepares for the removal of this node's copy, in whose folder the serving process then stops listening. Returns
+    /// false if this handle has no other way to learn the state of the volume.
+    pub fn outlast_own_copy(&mut self) -> bool {
+        let Some(dir) = self.named_process().filter(|place| place.is_dir()) else { return true };
+        if let Some(socket) = idle_process(&dir) {
+            self.socket = Some(socket);
+            return true;
+        }
+        matches!(self.kind(), Ok(Kind::Copies(_)))
+    }
+
     /// The sockets of all processes of this host that have the volume open, including those on standby.
     pub fn processes(&self) -> Vec<PathBuf> {
         let Ok(id) = self.id() else { return Vec::new() };

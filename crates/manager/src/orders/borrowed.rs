@@ -38,11 +38,10 @@ pub(super) fn carry_out(volume: &Handle, order: &Order, terms: Terms<'_>) -> Res
         Order::SetSums(has_sums) => borrower.set_sums(*has_sums),
         Order::AddMember(new) => borrower.under_loan(|writer| writer.add_member(new)),
         Order::RemoveMember(node) => borrower.under_loan(|writer| writer.remove_member(node)),
+        Order::Repair(repair) => borrower.under_loan(|writer| writer.repair(repair)),
         Order::CatchUp(node) => borrower.catch_up(node),
         Order::Scrub(request) => borrower.scrub(request, terms),
-        Order::Status | Order::SetLimits(_) | Order::SetPvc(_) | Order::Fill | Order::Repair(_) => {
-            Err(borrower.not_served())
-        }
+        Order::Status | Order::SetLimits(_) | Order::SetPvc(_) | Order::Fill => Err(borrower.not_served()),
     }
 }
 

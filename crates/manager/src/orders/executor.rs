@@ -58,12 +58,16 @@ fn execute_by_writer(volume: &Handle, order: &Order, terms: Terms<'_>) -> Result
 
 fn execute_by_any(volume: &Handle, order: &Order, terms: Terms<'_>) -> Result<Outcome, ManagerError> {
     let _turn = take_turn(volume, order, terms)?;
-    let Some(process) = find_process(volume, order)? else {
+    let Some(mut process) = find_process(volume, order)? else {
         device::warn_if_waiting(volume, order);
         return borrowed::carry_out(volume, order, terms);
     };
-    if process.is_on_standby() && order.doer() == Doer::Writer && borrowed::is_possible(volume) {
-        return borrowed::carry_out(volume, order, terms);
+    if process.is_on_standby() && order.doer() == Doer::Writer {
+        if borrowed::is_possible(volume) {
+            return borrowed::carry_out(volume, order, terms);
+        }
+        // The disk is served by hand, so only its process has the key.
+        process = process.claim_back().map_err(|refusal| refusal.of(order, volume))?;
     }
     hand_over(&process, order, terms).map_err(|refusal| refusal.of(order, volume))
 }

@@ -39,7 +39,7 @@ pub enum Order {
     RemoveMember(NodeName),
     /// Syncs the copy on a node for a while, if the volume has no writer that does so by itself.
     CatchUp(NodeName),
-    /// Begins a repair for upkeep.
+    /// Begins a repair for upkeep, or the move of a copy.
     Repair(MemberRepair),
     /// Compares the copies, and reports a [`ScrubOutcome`].
     Scrub(ScrubRequest),
@@ -65,6 +65,11 @@ pub(super) enum Doer {
 }
 
 impl Order {
+    /// Whether the order begins the move of a copy. That is the only repair that a command gives.
+    pub(super) fn is_move(&self) -> bool {
+        matches!(self, Order::Repair(MemberRepair::Replace(order)) if order.is_planned)
+    }
+
     pub(super) fn subject(&self) -> Subject {
         match self {
             Order::Status | Order::EditSnapshots(_) | Order::SetPvc(_) | Order::Fill => Subject::Volume,
@@ -103,12 +108,12 @@ impl Order {
             | Order::SetSums(_)
             | Order::AddMember(_)
             | Order::RemoveMember(_) => true,
+            Order::Repair(_) => self.is_move(),
             Order::Status
             | Order::SetLimits(_)
             | Order::SetPvc(_)
             | Order::Fill
             | Order::CatchUp(_)
-            | Order::Repair(_)
             | Order::Scrub(_) => false,
         }
     }

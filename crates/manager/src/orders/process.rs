@@ -44,6 +44,16 @@ impl Process {
         matches!(&self.status, Ok(VolumeStatus { copies: Some(copies), .. }) if copies.source != StatusSource::Writer)
     }
 
+    /// Has a process on standby claim its volume again, if only a command has displaced it. Returns the process as it
+    /// is then.
+    pub fn claim_back(self) -> Result<Process, Refusal> {
+        match client::change(&self.place, &AdminRequest::ClaimBack) {
+            Ok(()) => Process::greet(&self.place),
+            Err(AskError::UnknownRequest) => Ok(self),
+            Err(error) => Err(error.into()),
+        }
+    }
+
     /// Sends the order, and waits for its outcome.
     pub fn ask(&self, order: &Order, terms: Terms<'_>) -> Result<Outcome, Refusal> {
         match self.send(order, terms) {

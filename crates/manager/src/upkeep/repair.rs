@@ -179,8 +179,14 @@ pub(crate) fn await_resync(writer: &ReplicatedVolume, receiver: Option<&NodeName
             take_back_if_full(writer, &view)?;
             measured = Instant::now();
         }
+        if !is_lagging
+            && last_progress.elapsed() > OBSTACLE_TIME
+            && let Some(obstacle) = writer.replacements().into_iter().find_map(|pair| pair.obstacle)
+        {
+            return Err(obstacle);
+        }
         if last_progress.elapsed() > STALL_TIME {
-            return Err(if is_comparing && !is_lagging { DISPUTED.to_owned() } else { stall(&status) });
+            return Err(stall(&status));
         }
         thread::sleep(LOOK);
     }
@@ -217,12 +223,13 @@ fn failed(step: &Step, reason: impl std::fmt::Display) -> ManagerError {
     ManagerError::Upkeep(format!("cannot {step}: {reason}"))
 }
 
-const DISPUTED: &str = "the copies differ, so the old one stays: see `sealblk disk scrub`";
 /// How long the members may take to send the superblock. A node that is down delays a repair by as much.
 const LOOKUP_TIME: Duration = Duration::from_millis(1500);
 const RESYNC_TIME_MAX: Duration = Duration::from_secs(50 * 60);
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 const STALL_TIME: Duration = Duration::from_secs(30);
+/// How long a repair waits for an obstacle to pass, such as a copy that has not connected yet.
+const OBSTACLE_TIME: Duration = Duration::from_secs(2);
 /// How long a scrub keeps the volume before other tasks get their turn.
 const SCRUB_TIME_MAX: Duration = Duration::from_secs(300);
 /// The most bytes of each copy that a scrub reads in a second.

@@ -66,6 +66,16 @@ impl Process for Answers {
         Some(Integrity::of_view(&view))
     }
 
+    fn claim_back(&self) -> Result<(), Failure> {
+        let inner = self.0.upgrade().ok_or("this process is stopping")?;
+        let (_, view) = inner.load()?;
+        if inner.is_displaced_by_command(&view) {
+            // Only the thread that serves the VMM may claim the volume.
+            inner.changes.ask(Change::ClaimBack)?;
+        }
+        Ok(())
+    }
+
     fn presence(&self) -> WriterPresence {
         let Some(inner) = self.0.upgrade() else { return WriterPresence { attachment: None, guest_is_running: false } };
         let state = lock(&inner.state);

@@ -63,6 +63,24 @@ impl Copies {
         }
     }
 
+    /// See [`Ownership::claim_back`](crate::contract::Ownership::claim_back).
+    pub(super) fn claim_after_command(&self) -> Result<(), ClaimError> {
+        let (_, view) = self.0.load().map_err(|error| failed(error.into()))?;
+        if !self.0.is_displaced_by_command(&view) {
+            return Ok(());
+        }
+        self.0.check_fence(&view).map_err(failed)?;
+        let deadline = Instant::now() + CLAIM_TIME_MAX;
+        match self.begin(false, |_| Instant::now() < deadline).map_err(failed)? {
+            Begun::Serving(_) => {
+                log::info!("this process serves the volume again, after a command has had it");
+                Ok(())
+            }
+            Begun::Standby(_) => Err(ClaimError::Failed("another command has the volume: wait for its end".into())),
+            Begun::Stopped => Err(failed(AttachError::Waiting { nodes: in_sync(&view).join(", ") })),
+        }
+    }
+
     /// Makes one attempt to claim the volume. Returns `None` if another process has claimed it at the same time.
     fn claim_at_start(
         &self,
@@ -133,6 +151,15 @@ impl Inner {
                 Ok(false) => return Err(waiting(&attachment)),
             }
         }
+    }
+
+    /// Whether this process is on standby because of a command that has run on this node, or has taken the volume from it.
+    pub(super) fn is_displaced_by_command(&self, view: &View) -> bool {
+        let Some(holder) = view.holder() else { return false };
+        let own = &self.plan.setup.node;
+        let is_on_standby = self.plan.sharing != Sharing::Unserved && lock(&self.state).claimed.is_none();
+        let is_here = holder.node == *own || view.home_node() == Some(own);
+        is_on_standby && is_here && ClaimKind::of(holder.attachment) == ClaimKind::Command
     }
 
     /// Returns true if a guest that resumes from the claim `last` may use the present claim.

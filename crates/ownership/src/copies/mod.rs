@@ -249,6 +249,10 @@ impl Ownership for Copies {
         Ok(())
     }
 
+    fn claim_back(&self) -> Result<(), ClaimError> {
+        self.claim_after_command()
+    }
+
     fn learn_size(&self) {
         if lock(&self.0.state).claimed.is_some() {
             return;

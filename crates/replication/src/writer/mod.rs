@@ -112,7 +112,7 @@ use ranges::Ranges;
 pub use rate_limit::{RateLimit, ResyncRate};
 use read_routing::ReadRouting;
 use reconcile::Reconcile;
-pub use replacement::{ReplaceMember, check_end_of_replacement};
+pub use replacement::{Hindrance, ReplaceMember, check_end_of_replacement};
 use resync::Resync;
 use room::{Room, is_no_room};
 

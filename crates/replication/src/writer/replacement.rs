@@ -61,6 +61,19 @@ pub fn check_end_of_replacement(view: &View, leaving: &NodeName) -> Result<(), E
     Err(EditRefusal::StillNeeded(leaving.clone()))
 }
 
+/// Why a replacement does not end although its new copy is in sync.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Hindrance {
+    #[error("the copies differ, and the old one may have the only good data: see `sealblk disk scrub`")]
+    CopiesDiffer,
+    #[error("the copies cannot be compared while node {0} does not answer")]
+    Silent(NodeName),
+    #[error("node {0} serves the volume, and without encryption only a member may do that: serve it on another node")]
+    WriterMustStay(NodeName),
+    #[error(transparent)]
+    Removal(EditRefusal),
+}
+
 impl Writer {
     /// Keeps this writer's node a member, whatever replacement is due. The copies of a volume without encryption accept
     /// no other writer.
@@ -83,15 +96,34 @@ impl Writer {
         true
     }
 
+    /// What keeps a replacement from ending, other than work that is under way. Only the caller, which runs the
+    /// comparison, knows of [`Hindrance::CopiesDiffer`].
+    pub fn hindrance(&self, pair: &Replacement) -> Option<Hindrance> {
+        if self.phase != Phase::Serving {
+            return None;
+        }
+        if self.view.awaits_comparison(pair) {
+            let silent = self.silent().iter().next()?;
+            return Some(Hindrance::Silent(self.view.members[usize::from(silent.0)].node.clone()));
+        }
+        self.reason_to_keep(self.view.due_to_leave(pair)?)
+    }
+
+    fn reason_to_keep(&self, leaving: &NodeName) -> Option<Hindrance> {
+        if self.membership.must_stay && *leaving == self.me.node {
+            return Some(Hindrance::WriterMustStay(leaving.clone()));
+        }
+        // The failure mode may need this member until another replacement has ended.
+        self.check_removal(leaving).err().map(Hindrance::Removal)
+    }
+
     /// A member that has to leave now, because the other member of its replacement is in sync and connected.
     pub(super) fn next_to_leave(&self) -> Option<NodeName> {
         for pair in self.view.replacements() {
             let Some(leaving) = self.view.due_to_leave(pair) else { continue };
             let staying = if *leaving == pair.old { &pair.new } else { &pair.old };
             let Some(staying) = self.view.member_on(staying) else { continue };
-            let is_writer_kept = self.membership.must_stay && *leaving == self.me.node;
-            // The failure mode may need this member until another replacement has ended.
-            let is_kept = is_writer_kept || self.check_removal(leaving).is_err();
+            let is_kept = self.reason_to_keep(leaving).is_some();
             if self.remaining().contains(staying) && self.member(staying).is_up() && !is_kept {
                 return Some(leaving.clone());
             }

@@ -6,12 +6,14 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::damage_watch::await_records;
 use super::scrub::{self, End, Event, Owner};
 use super::scrub_schedule::beginning;
 use super::shared::{Shared, SharedState};
+use admin::integrity::ReplacementStatus;
 use admin::messages::{FoundRange, ScrubOutcome};
 use model::{NodeName, Replacement, ScrubRecord, View};
-use replication::writer::{Comparison, Outcome, Repair, ScrubPlan, UpkeepRecords};
+use replication::writer::{Comparison, Hindrance, Outcome, Repair, ScrubPlan, UpkeepRecords};
 
 /// Runs the comparisons of one claim.
 pub(super) struct Comparer {
@@ -19,16 +21,19 @@ pub(super) struct Comparer {
     rate: u64,
     /// No comparison begins before this time.
     retry_at: Instant,
+    /// True if the last comparison could not begin, as beside the scrub of a client.
+    was_refused: bool,
 }
 
 impl Comparer {
     pub(super) fn new(rate: u64) -> Comparer {
-        Comparer { rate, retry_at: Instant::now() }
+        Comparer { rate, retry_at: Instant::now(), was_refused: false }
     }
 
     pub(super) fn is_due(&self, state: &SharedState) -> bool {
         let writer = &state.writer;
-        let may_begin = Instant::now() >= self.retry_at && writer.has_stored_records();
+        let retry_at = state.disputed_until.unwrap_or(self.retry_at);
+        let may_begin = Instant::now() >= retry_at && writer.has_stored_records();
         may_begin && writer.view().awaited_comparisons().next().is_some() && are_all_here(state)
     }
 
@@ -38,13 +43,17 @@ impl Comparer {
         let pairs: Vec<&Replacement> = view.awaited_comparisons().collect();
         let position = pairs.iter().filter_map(|pair| pair.uncompared).min().unwrap_or(0);
         let from = beginning(position, piece_bytes, view.size_bytes);
-        log::info!("comparing the copies from byte {from} on, before one of them is removed");
+        if !self.was_refused {
+            log::info!("comparing the copies from byte {from} on, before one of them is removed");
+        }
+        shared.with_writer(None, |state, _| state.disputed_until = None);
+        let old: Vec<&str> = pairs.iter().map(|pair| pair.old.as_str()).collect();
         let mut disputed = Disputed::default();
         let mut recorded = Instant::now();
         let plan = ScrubPlan { from, repair: Repair::Majority, rate: self.rate, accepts_loss: false };
         let end = scrub::run(shared, Owner::Client, plan, |event| {
             match event {
-                Event::Found(found) => disputed.note(&found),
+                Event::Found(found) => disputed.note(&found, &old),
                 Event::Position(position) if recorded.elapsed() >= RECORD_EVERY => {
                     record(shared, &view, Some(disputed.limit(position)), None);
                     recorded = Instant::now();
@@ -54,19 +63,30 @@ impl Comparer {
             shared.look(|state| state.writer.view().in_sync().eq(view.in_sync()))
         });
         self.retry_at = Instant::now() + RETRY;
+        self.was_refused = end.is_err();
         match end {
             Ok(End::Done(outcome)) if disputed.first.is_some() || outcome.untold > 0 => {
-                let old: Vec<&str> = pairs.iter().map(|pair| pair.old.as_str()).collect();
                 log::error!("the copies differ, so that on {} stays: see `sealblk disk scrub`", old.join(", "));
                 record(shared, &view, Some(disputed.first.unwrap_or(from)), Some(outcome.left_bytes));
-                self.retry_at = Instant::now() + DISPUTE_RETRY;
+                // A command that has borrowed the volume ends its claim when it learns of the dispute.
+                await_records(shared);
+                shared.with_writer(None, |state, _| state.disputed_until = Some(Instant::now() + DISPUTE_RETRY));
             }
+            Ok(End::Done(outcome)) if has_gap(&outcome, from, &pairs) => {}
             Ok(End::Done(_)) if shared.look(|state| state.writer.view().in_sync().eq(view.in_sync())) => {
                 record(shared, &view, None, None);
             }
             Ok(End::Done(_) | End::GivenUp(_)) | Err(_) => {}
         }
     }
+}
+
+/// Whether a copy of these replacements was away for a part of a comparison that has begun at the byte `from`.
+fn has_gap(outcome: &ScrubOutcome, from: u64, pairs: &[&Replacement]) -> bool {
+    // Blocks that cannot be read are not compared.
+    let wanted_bytes = outcome.size.saturating_sub(from + outcome.left_bytes + outcome.repaired_bytes);
+    let takes_part = |node: &str| pairs.iter().any(|pair| pair.old.as_str() == node || pair.new.as_str() == node);
+    outcome.members.iter().any(|copy| takes_part(&copy.node) && copy.bytes < wanted_bytes)
 }
 
 /// The blocks that some copy can read, and in which the copies still differ.
@@ -76,9 +96,14 @@ struct Disputed {
 }
 
 impl Disputed {
-    fn note(&mut self, found: &FoundRange) {
+    /// Takes a finding into account. `old` has the nodes whose copies are to leave.
+    fn note(&mut self, found: &FoundRange, old: &[&str]) {
         let is_readable = !found.right.is_empty() || !found.differing.is_empty();
-        if is_readable && found.outcome != Outcome::Repaired {
+        // A failing drive may take no repair, and the replacement is the remedy for that.
+        let is_only_old_bad = found.differing.is_empty()
+            && !found.unreadable.is_empty()
+            && found.unreadable.iter().all(|node| old.contains(&node.as_str()));
+        if is_readable && !is_only_old_bad && found.outcome != Outcome::Repaired {
             self.first = Some(self.limit(found.offset));
         }
     }
@@ -89,6 +114,20 @@ impl Disputed {
     }
 }
 
+/// The replacements under way, each with what keeps it from ending.
+pub(super) fn replacements(state: &SharedState) -> Vec<ReplacementStatus> {
+    let view = state.writer.view();
+    let mut replacements = Vec::new();
+    for pair in view.replacements() {
+        let mut status = ReplacementStatus::of_view(view, pair);
+        let is_disputed = status.comparing && state.disputed_until.is_some();
+        let hindrance = if is_disputed { Some(Hindrance::CopiesDiffer) } else { state.writer.hindrance(pair) };
+        status.obstacle = hindrance.map(|hindrance| hindrance.to_string());
+        replacements.push(status);
+    }
+    replacements
+}
+
 /// Takes a scrub of a client that has found all copies equal for the comparison. `view` is from its beginning.
 ///
 /// What the scrub has left wrong is recorded, so that the status and the alerts show it.
@@ -96,6 +135,7 @@ pub(super) fn note_scrub(shared: &Arc<Shared>, view: &View, outcome: &ScrubOutco
     if outcome.is_equal() {
         let has_differed = view.upkeep.scrub.is_some_and(|record| record.wrong_bytes > 0);
         record(shared, view, None, has_differed.then_some(0));
+        shared.with_writer(None, |state, _| state.disputed_until = None);
     } else if outcome.left_bytes > 0 {
         shared.with_writer(None, |state, now| {
             let last = state.writer.view_with_records().upkeep.scrub.unwrap_or_default();
@@ -122,5 +162,29 @@ fn are_all_here(state: &SharedState) -> bool {
 
 const RECORD_EVERY: Duration = Duration::from_secs(120);
 const RETRY: Duration = Duration::from_secs(1);
-/// The pause after a comparison that has left differences. A scrub by an operator ends the wait, too.
+/// The pause after a comparison that has left differences. A scrub that finds none ends the wait, and so does a new
+/// replacement.
 const DISPUTE_RETRY: Duration = Duration::from_secs(3600);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn block_that_only_the_old_copy_cannot_read_does_not_keep_that_copy() {
+        let found = FoundRange {
+            offset: 4096,
+            len: 4096,
+            before_snapshot: None,
+            right: vec!["a".to_owned(), "c".to_owned()],
+            differing: Vec::new(),
+            unreadable: vec!["b".to_owned()],
+            outcome: Outcome::Failed,
+        };
+        let mut disputed = Disputed::default();
+        disputed.note(&found, &["b"]);
+        assert_eq!(disputed.first, None);
+        disputed.note(&found, &["a"]);
+        assert_eq!(disputed.first, Some(4096));
+    }
+}

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use super::comparison::Comparer;
+use super::comparison::{self, Comparer};
 use super::connector::Connector;
 use super::shared::{Shared, SharedState};
 use crate::measure::{Measurement, Measuring};
@@ -174,6 +174,7 @@ impl DamageWatch {
             view
         });
         let mut integrity = Integrity::of_view(&view);
+        integrity.replacements = Some(shared.look(comparison::replacements));
         let measured = lock(&self.measured);
         for (copy, member) in integrity.copies.iter_mut().zip(view.present()) {
             // A replica of 0.7.0 has no sums, and does not say so.

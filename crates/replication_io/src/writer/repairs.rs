@@ -9,6 +9,7 @@ use super::damage_watch::{await_records, record_damage};
 use super::members::{COPY_TIME, EDIT_TIME, FIND_TIME, Members, MembersError, member_on};
 use super::scrub::{self, End, Event, Owner};
 use super::shared::Shared;
+use admin::integrity::ReplacementStatus;
 use admin::messages::{Failure, MemberRepair};
 use admin::snapshots::now_s;
 use model::{NewMember, NodeName, ScrubRecord};
@@ -89,14 +90,21 @@ impl Members {
         self.check_new_member(node)?;
         self.check_replicas_take_new_fields(shared)?;
         let has_unchecked_bytes = order.is_planned && self.watch.has_unchecked_bytes(shared);
-        shared.with_writer(None, |state, _| state.writer.set_has_unchecked_bytes(has_unchecked_bytes));
+        shared.with_writer(None, |state, _| {
+            state.writer.set_has_unchecked_bytes(has_unchecked_bytes);
+            state.disputed_until = None;
+        });
         self.connector.while_adding(node, || {
             shared.change_members(MemberEdit::Replace(order.clone()), EDIT_TIME)?;
-            let made = self.recreate(shared, node);
-            if let Err(MembersError::NewCopy { .. }) = made {
-                shared.change_members(MemberEdit::EndReplacement { leaving: node.clone() }, EDIT_TIME)?;
+            match self.recreate(shared, node) {
+                // The node had an old copy, which is in sync already.
+                Err(MembersError::Refused(EditRefusal::NotLost(_))) => Ok(()),
+                Err(error @ MembersError::NewCopy { .. }) => {
+                    shared.change_members(MemberEdit::EndReplacement { leaving: node.clone() }, EDIT_TIME)?;
+                    Err(error)
+                }
+                made => made,
             }
-            made
         })?;
         log::info!("the copy on node {node} is to replace that on node {}", order.old);
         Ok(())
@@ -161,6 +169,11 @@ impl ReplicatedVolume {
     /// How far the present scrub or comparison has come, in bytes. `None` if none is running.
     pub fn scrub_position(&self) -> Option<u64> {
         self.shared.look(|state| state.writer.scrub_progress()).map(|pass| pass.position)
+    }
+
+    /// The replacements under way, each with what keeps it from ending.
+    pub fn replacements(&self) -> Vec<ReplacementStatus> {
+        self.shared.look(super::comparison::replacements)
     }
 
     /// Whether every copy is in sync and connected.

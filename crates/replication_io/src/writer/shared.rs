@@ -80,6 +80,8 @@ pub(crate) struct SharedState {
     next_edit: u64,
     /// The scrub under way.
     pub(crate) rounds: Rounds,
+    /// Set while the last comparison for a replacement has left differences: the time of the next one.
+    pub(super) disputed_until: Option<Instant>,
     pub(crate) last_errors: LastErrors,
     /// The nodes whose replicas were last seen with a protocol that has no lost blocks.
     pub(crate) unaware_of_loss: BTreeSet<NodeName>,
@@ -141,6 +143,7 @@ impl Shared {
             edits: BTreeMap::new(),
             next_edit: 0,
             rounds: Rounds::default(),
+            disputed_until: None,
             last_errors: LastErrors::default(),
             served: false,
             shown,

@@ -73,3 +73,20 @@ fn fewer_copies_are_refused_until_those_that_stay_are_seen_to_be_good() {
     assert!(site.run("disk list --all").contains(" 1/1 "));
     site.assert_has(COMPUTE, &disk, "", &content());
 }
+
+#[test]
+fn move_of_an_idle_disk_keeps_the_old_copy_while_the_copies_differ() {
+    let (site, disk) = start("");
+    let command = |words: &str| site.command_as_installed(COMPUTE, words);
+    succeed(&mut command("disk set vm --sums off"));
+    // No two copies agree.
+    (0..2).for_each(|host| flip(&site.copy(host, &disk).join("data"), host as u64));
+    let refusal = fail(&mut command("disk move vm node-c node-d"));
+    assert!(refusal.contains("node-c stays for now: the copies differ"), "{refusal}");
+
+    succeed(&mut command("disk scrub vm --repair --trust node-c"));
+    // The writer of the scrub may have ended the move.
+    command("disk move vm node-c node-d").output().unwrap();
+    site.await_all_on([0, 1, 3]);
+    site.assert_has(COMPUTE, &disk, "", &content());
+}

@@ -108,7 +108,7 @@ impl Desk {
 
     fn check_right(&self, letter: &Letter, connection: &Established) -> Result<(), Denial> {
         let unchecked = |error| Denial::Unchecked(Box::new(error));
-        if matches!(letter.order, Order::SetPvc(_) | Order::Fill | Order::Repair(_)) {
+        if matches!(letter.order, Order::SetPvc(_) | Order::Fill | Order::Repair(_)) && !letter.order.is_move() {
             return Err(Denial::LocalOrder);
         }
         let volume = self.handle(letter.volume).map_err(unchecked)?;
