@@ -32,20 +32,13 @@ impl Watcher for Meter {
     fn advanced(&mut self, progress: Progress) {
         let now = Instant::now();
         self.job.note(progress, now);
-        if self.bar.is_hidden() && !self.lines.is_due(now) {
-            return;
-        }
-        let Some(status) = self.job.status(now) else { return };
-        let node = self.node.clone().filter(|_| progress.job == JobKind::Resync);
-        let status = JobStatus { node, ..status };
-        if self.bar.is_hidden() {
-            log::info!("{}", job_line(&status));
-        } else {
-            draw(&self.bar, &status);
-        }
-    }
+        if let Some(status) = self.job.status(now) {
+let node = self.node.clone().filter(|_| progress.job == JobKind::Resync);
+self.show(&JobStatus { node, ..status });
+}
+}
 
-    fn trouble(&mut self, reason: &str) {
+fn trouble(&mut self, reason: &str) {
         self.job.note_error(reason);
         self.beside(|| log::warn!("{reason}"));
     }
@@ -59,7 +52,16 @@ impl Meter {
         meter
     }
 
-    /// Hides the bar while `say` writes lines to the terminal.
+    /// Shows a job that another process measures.
+pub fn show(&mut self, status: &JobStatus) {
+if !self.bar.is_hidden() {
+draw(&self.bar, status);
+} else if self.lines.is_due(Instant::now()) {
+log::info!("{}", job_line(status));
+}
+}
+
+/// Hides the bar while `say` writes lines to the terminal.
     pub fn beside(&self, say: impl FnOnce()) {
         self.bar.suspend(say);
     }

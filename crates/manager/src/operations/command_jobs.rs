@@ -1,4 +1,4 @@
-//! The jobs that commands run on this host, such as a backup or an import, for `disk status`.
+//! The jobs that commands run on this host, such as a backup or the repair of an idle disk, for `disk status`.
 //!
 //! A command answers on an abstract Unix socket whose name contains the volume's id. The socket needs no space on a full disk,
 //! and vanishes with a command that is killed. Only root and the command's own user are told.
@@ -21,16 +21,16 @@ use process::locks::lock;
 pub struct CommandJob<'a> {
     watcher: &'a mut dyn Watcher,
     meter: Arc<Mutex<JobMeter>>,
-    /// `None` if the job cannot be shown. It runs all the same.
-    listener: Option<Arc<UnixListener>>,
+    _socket: JobSocket,
 }
 
 impl CommandJob<'_> {
-    pub fn on(volume: Uuid, watcher: &mut dyn Watcher) -> CommandJob<'_> {
-        let meter = Arc::<Mutex<JobMeter>>::default();
-        let listener = listen(volume, meter.clone()).inspect_err(|error| log::debug!("the job is not listed: {error}"));
-        CommandJob { watcher, meter, listener: listener.ok() }
-    }
+pub fn on(volume: Uuid, watcher: &mut dyn Watcher) -> CommandJob<'_> {
+let meter = Arc::<Mutex<JobMeter>>::default();
+let theirs = meter.clone();
+let socket = JobSocket::open(volume, move || Vec::from_iter(lock(&theirs).status(Instant::now())));
+CommandJob { watcher, meter, _socket: socket }
+}
 }
 
 impl Watcher for CommandJob<'_> {
@@ -49,7 +49,19 @@ impl Watcher for CommandJob<'_> {
     }
 }
 
-impl Drop for CommandJob<'_> {
+/// Answers [`jobs_of_commands`] until it is dropped.
+pub(crate) struct JobSocket {
+/// `None` if the jobs cannot be shown. They run all the same.
+listener: Option<Arc<UnixListener>>,
+}
+
+impl JobSocket {
+pub(crate) fn open(volume: Uuid, jobs: impl Fn() -> Vec<JobStatus> + Send + 'static) -> JobSocket {
+JobSocket { listener: listen(volume, jobs).inspect_err(|error| log::debug!("the job is not listed: {error}")).ok() }
+}
+}
+
+impl Drop for JobSocket {
     fn drop(&mut self) {
         if let Some(listener) = &self.listener {
             // This ends the thread.
@@ -60,30 +72,30 @@ impl Drop for CommandJob<'_> {
 
 /// The jobs that commands run on a volume. A command that is suspended does not answer, and is left out.
 pub fn jobs_of_commands(volume: Uuid) -> Vec<JobStatus> {
-    names(volume).filter_map(|name| ask(&name).ok().flatten()).collect()
+    names(volume).flat_map(|name| ask(&name).unwrap_or_default()).collect()
 }
 
-fn listen(volume: Uuid, meter: Arc<Mutex<JobMeter>>) -> io::Result<Arc<UnixListener>> {
+fn listen(volume: Uuid, jobs: impl Fn() -> Vec<JobStatus> + Send + 'static) -> io::Result<Arc<UnixListener>> {
     let bind = |name| UnixListener::bind_addr(&SocketAddr::from_abstract_name(name)?);
     let listener = Arc::new(names(volume).find_map(|name| bind(name).ok()).ok_or(io::ErrorKind::AddrInUse)?);
     let theirs = listener.clone();
     thread::Builder::new().name("job".to_owned()).spawn(move || {
         for client in theirs.incoming().map_while(Result::ok).filter(is_trusted) {
-            let status = lock(&meter).status(Instant::now());
+            
             // A client that has left needs no answer.
-            let _ = serde_json::to_writer(io::BufWriter::new(client), &status);
+            let _ = serde_json::to_writer(io::BufWriter::new(client), &jobs());
         }
     })?;
     Ok(listener)
 }
 
-fn ask(name: &str) -> io::Result<Option<JobStatus>> {
+fn ask(name: &str) -> io::Result<Vec<JobStatus>> {
     // Any user may have bound the name, and a listener with a full queue would keep a blocking socket waiting.
     let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
     let command = UnixStream::from(rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?);
     rustix::net::connect(&command, &SocketAddrUnix::new_abstract_name(name.as_bytes())?)?;
     if !is_trusted(&command) {
-        return Ok(None);
+        return Ok(Vec::new());
     }
     command.set_nonblocking(false)?;
     command.set_read_timeout(Some(ANSWER_TIME))?;

@@ -27,13 +27,9 @@ impl admin::writer::Writer for Answers {
         ReplicationStatus { certificate_seconds: Some(seconds), ..self.shared.status() }
     }
 
-    fn jobs(&self) -> Vec<JobStatus> {
-        let status = self.shared.status();
-        self.shared.with_writer(None, |state, _| {
-            state.jobs.note(&state.writer);
-            state.jobs.list(&status)
-        })
-    }
+fn jobs(&self) -> Vec<JobStatus> {
+super::jobs::of(&self.shared)
+}
 
     fn integrity(&self) -> Integrity {
         self.members.watch.integrity(&self.shared)

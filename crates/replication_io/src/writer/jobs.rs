@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use super::ReplicatedVolume;
+use super::shared::Shared;
 use admin::volume_status::ReplicationStatus;
 use block_io::pass::{Countdown, JobKind, JobMeter, JobStatus};
 use model::{MemberIndex, NodeName};
@@ -57,7 +59,7 @@ impl JobMeters {
     }
 
     /// The jobs. The error of a resync is the last one of its copy. The other jobs wait for any copy that is away.
-    pub(super) fn list(&self, status: &ReplicationStatus) -> Vec<JobStatus> {
+    fn list(&self, status: &ReplicationStatus) -> Vec<JobStatus> {
         let describe = |(job, measured): (&WriterJob, &Measured)| {
             let node = job.node.as_ref().map(NodeName::to_string);
             let mut concerned = status.present().filter(|member| match &node {
@@ -72,7 +74,22 @@ impl JobMeters {
     }
 }
 
+/// The jobs that a writer runs now.
+pub(super) fn of(shared: &Arc<Shared>) -> Vec<JobStatus> {
+let status = shared.status();
+shared.with_writer(None, |state, _| {
+state.jobs.note(&state.writer);
+state.jobs.list(&status)
+})
+}
+
 impl ReplicatedVolume {
+/// A function that lists the writer's jobs. It does not keep the volume open.
+pub fn job_list(&self) -> impl Fn() -> Vec<JobStatus> + Send + use<> {
+let shared = Arc::downgrade(&self.shared);
+move || shared.upgrade().map(|shared| of(&shared)).unwrap_or_default()
+}
+
     /// The first offset of a range at which some layer may have data. It lies at or beyond the end if there is none.
     ///
     /// Blocks until the copies in sync have answered. Where they cannot, everything counts as data.
