@@ -33,12 +33,12 @@ impl Watcher for Meter {
         let now = Instant::now();
         self.job.note(progress, now);
         if let Some(status) = self.job.status(now) {
-let node = self.node.clone().filter(|_| progress.job == JobKind::Resync);
-self.show(&JobStatus { node, ..status });
-}
-}
+            let node = self.node.clone().filter(|_| progress.job == JobKind::Resync);
+            self.show(&JobStatus { node, ..status });
+        }
+    }
 
-fn trouble(&mut self, reason: &str) {
+    fn trouble(&mut self, reason: &str) {
         self.job.note_error(reason);
         self.beside(|| log::warn!("{reason}"));
     }
@@ -53,15 +53,15 @@ impl Meter {
     }
 
     /// Shows a job that another process measures.
-pub fn show(&mut self, status: &JobStatus) {
-if !self.bar.is_hidden() {
-draw(&self.bar, status);
-} else if self.lines.is_due(Instant::now()) {
-log::info!("{}", job_line(status));
-}
-}
+    pub fn show(&mut self, status: &JobStatus) {
+        if !self.bar.is_hidden() {
+            draw(&self.bar, status);
+        } else if self.lines.is_due(Instant::now()) {
+            log::info!("{}", job_line(status));
+        }
+    }
 
-/// Hides the bar while `say` writes lines to the terminal.
+    /// Hides the bar while `say` writes lines to the terminal.
     pub fn beside(&self, say: impl FnOnce()) {
         self.bar.suspend(say);
     }

@@ -22,7 +22,7 @@ use model::NodeName;
 pub(super) struct CopiesReport {
     pub copies: ReplicationStatus,
     pub integrity: Integrity,
-jobs: Vec<JobStatus>,
+    jobs: Vec<JobStatus>,
 }
 
 impl CopiesReport {
@@ -37,7 +37,8 @@ impl CopiesReport {
                     let view = replicated.view()?;
                     Ok(CopiesReport {
                         copies: ReplicationStatus::of_store(&view),
-                        integrity: Integrity::of_view(&view), jobs: Vec::new(),
+                        integrity: Integrity::of_view(&view),
+                        jobs: Vec::new(),
                     })
                 }
                 _ => Err(error),
@@ -113,7 +114,7 @@ impl<'a> CopyWatch<'a> {
     }
 
     fn wait_a_while(&mut self, report: &CopiesReport) -> Result<(), CliError> {
-let status = &report.copies;
+        let status = &report.copies;
         let Some(member) = copy_on(status, self.node) else {
             return Err(refused(self.handle, format!("node {} was removed before it was in sync", self.node)));
         };
@@ -131,24 +132,26 @@ let status = &report.copies;
     }
 
     /// Borrows an idle volume for the resync. Another thread shows the job meanwhile.
-fn catch_up(&mut self) -> Result<(), CliError> {
-let id = self.handle.id()?;
-let meter = &mut self.display.meter;
-thread::scope(|scope| {
-let (_working, ended) = mpsc::channel::<()>();
-scope.spawn(move || {
-while ended.recv_timeout(PAUSE_MAX) == Err(RecvTimeoutError::Timeout) {
-let jobs = jobs_of_commands(id);
-if let Some(job) = jobs.iter().find(|job| matches!(job.progress.job, JobKind::Resync | JobKind::Scrub)) {
-meter.show(job);
-}
-}
-});
-change(self.handle, &Order::CatchUp(self.node.clone()))
-})
-}
+    fn catch_up(&mut self) -> Result<(), CliError> {
+        let id = self.handle.id()?;
+        let meter = &mut self.display.meter;
+        thread::scope(|scope| {
+            let (_working, ended) = mpsc::channel::<()>();
+            scope.spawn(move || {
+                while ended.recv_timeout(PAUSE_MAX) == Err(RecvTimeoutError::Timeout) {
+                    let jobs = jobs_of_commands(id);
+                    if let Some(job) =
+                        jobs.iter().find(|job| matches!(job.progress.job, JobKind::Resync | JobKind::Scrub))
+                    {
+                        meter.show(job);
+                    }
+                }
+            });
+            change(self.handle, &Order::CatchUp(self.node.clone()))
+        })
+    }
 
-/// Logs what keeps the copy back, and fails if that is lasting.
+    /// Logs what keeps the copy back, and fails if that is lasting.
     fn check_trouble(&mut self, member: &MemberStatus) -> Result<(), CliError> {
         let Some(trouble) = &member.trouble else { return Ok(()) };
         if !is_news(trouble, self.begun.elapsed()) {
@@ -188,37 +191,37 @@ change(self.handle, &Order::CatchUp(self.node.clone()))
 
 /// The progress of a wait.
 struct SyncDisplay {
-meter: Meter,
-countdown: Countdown,
-last_said: String,
+    meter: Meter,
+    countdown: Countdown,
+    last_said: String,
 }
 
 impl SyncDisplay {
-fn new(node: &NodeName) -> SyncDisplay {
-SyncDisplay { meter: Meter::of_copy(node.as_str()), countdown: Countdown::default(), last_said: String::new() }
-}
+    fn new(node: &NodeName) -> SyncDisplay {
+        SyncDisplay { meter: Meter::of_copy(node.as_str()), countdown: Countdown::default(), last_said: String::new() }
+    }
 
-/// Shows the writer's resync of the member, or the scrub that follows it.
-fn show(&mut self, member: &MemberStatus, jobs: &[JobStatus]) {
-let is_awaited = |job: &&JobStatus| match member.state {
-CopyState::InSync => job.progress.job == JobKind::Scrub,
-_ => job.node.as_ref() == Some(&member.node),
-};
-if let Some(job) = jobs.iter().find(is_awaited) {
-self.meter.show(job);
-} else if member.behind_bytes > 0 {
-// A writer of release 0.8.0 lists no jobs.
-self.meter.advanced(self.countdown.progress(JobKind::Resync, member.behind_bytes));
-}
-}
+    /// Shows the writer's resync of the member, or the scrub that follows it.
+    fn show(&mut self, member: &MemberStatus, jobs: &[JobStatus]) {
+        let is_awaited = |job: &&JobStatus| match member.state {
+            CopyState::InSync => job.progress.job == JobKind::Scrub,
+            _ => job.node.as_ref() == Some(&member.node),
+        };
+        if let Some(job) = jobs.iter().find(is_awaited) {
+            self.meter.show(job);
+        } else if member.behind_bytes > 0 {
+            // A writer of release 0.8.0 lists no jobs.
+            self.meter.advanced(self.countdown.progress(JobKind::Resync, member.behind_bytes));
+        }
+    }
 
-/// Logs a message, unless it repeats the last one.
+    /// Logs a message, unless it repeats the last one.
     fn say_once(&mut self, level: log::Level, message: String) {
         if message == self.last_said {
             return;
         }
         self.meter.beside(|| log::log!(level, "{message}"));
-self.last_said = message;
+        self.last_said = message;
     }
 }
 

@@ -138,7 +138,7 @@ impl Relocation<'_> {
 
     /// Whether the new copy may have got damage that the old copy does not have.
     fn may_have_copied_damage(&self) -> bool {
-        let CopiesReport { copies, integrity } = &self.before;
+        let CopiesReport { copies, integrity, .. } = &self.before;
         let has_several_copies = copies.present().filter(|member| !member.joining).count() > 1;
         // Only a writer has asked the copies.
         let is_checked =

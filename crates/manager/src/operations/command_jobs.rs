@@ -25,12 +25,12 @@ pub struct CommandJob<'a> {
 }
 
 impl CommandJob<'_> {
-pub fn on(volume: Uuid, watcher: &mut dyn Watcher) -> CommandJob<'_> {
-let meter = Arc::<Mutex<JobMeter>>::default();
-let theirs = meter.clone();
-let socket = JobSocket::open(volume, move || Vec::from_iter(lock(&theirs).status(Instant::now())));
-CommandJob { watcher, meter, _socket: socket }
-}
+    pub fn on(volume: Uuid, watcher: &mut dyn Watcher) -> CommandJob<'_> {
+        let meter = Arc::<Mutex<JobMeter>>::default();
+        let theirs = meter.clone();
+        let socket = JobSocket::open(volume, move || Vec::from_iter(lock(&theirs).status(Instant::now())));
+        CommandJob { watcher, meter, _socket: socket }
+    }
 }
 
 impl Watcher for CommandJob<'_> {
@@ -51,14 +51,16 @@ impl Watcher for CommandJob<'_> {
 
 /// Answers [`jobs_of_commands`] until it is dropped.
 pub(crate) struct JobSocket {
-/// `None` if the jobs cannot be shown. They run all the same.
-listener: Option<Arc<UnixListener>>,
+    /// `None` if the jobs cannot be shown. They run all the same.
+    listener: Option<Arc<UnixListener>>,
 }
 
 impl JobSocket {
-pub(crate) fn open(volume: Uuid, jobs: impl Fn() -> Vec<JobStatus> + Send + 'static) -> JobSocket {
-JobSocket { listener: listen(volume, jobs).inspect_err(|error| log::debug!("the job is not listed: {error}")).ok() }
-}
+    pub(crate) fn open(volume: Uuid, jobs: impl Fn() -> Vec<JobStatus> + Send + 'static) -> JobSocket {
+        JobSocket {
+            listener: listen(volume, jobs).inspect_err(|error| log::debug!("the job is not listed: {error}")).ok(),
+        }
+    }
 }
 
 impl Drop for JobSocket {
@@ -81,7 +83,6 @@ fn listen(volume: Uuid, jobs: impl Fn() -> Vec<JobStatus> + Send + 'static) -> i
     let theirs = listener.clone();
     thread::Builder::new().name("job".to_owned()).spawn(move || {
         for client in theirs.incoming().map_while(Result::ok).filter(is_trusted) {
-            
             // A client that has left needs no answer.
             let _ = serde_json::to_writer(io::BufWriter::new(client), &jobs());
         }

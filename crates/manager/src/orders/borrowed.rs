@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::{Order, Outcome, Refusal, Terms, Unsettled};
 use crate::folder_snapshots::Unserved;
-use crate::operations::{CommandJob, Unwatched, Watcher};
+use crate::operations::{CommandJob, JobSocket, Unwatched, Watcher};
 use crate::upkeep::repair::{Repair, Resync, Unclaimed, await_resync};
 use crate::{Handle, Kind, ManagerError, Replicated};
 use admin::messages::ScrubLine;
@@ -169,7 +169,8 @@ impl Borrower<'_> {
             return Ok(Outcome::Scrub(outcome.map_err(|error| self.failed(error))?));
         }
         let claim = self.claim_as_repair()?;
-        let outcome = claim.writer.as_writer().scrub(request, &mut |line| (terms.watcher)(line));
+        let _listed = JobSocket::open(claim.writer.view().volume, claim.writer.job_list());
+let outcome = claim.writer.as_writer().scrub(request, &mut |line| (terms.watcher)(line));
         if let Err(StopReason::Replaced(_)) = claim.writer.wait_until_served(Duration::ZERO) {
             return Err(self.failed("another process has taken the volume: give the command again"));
         }

@@ -136,7 +136,7 @@ fn take(step: &Step, writer: &ReplicatedVolume) -> Result<(), String> {
         Step::CatchUp(_) => {}
         Step::Scrub { .. } => {
             let _listed = JobSocket::open(writer.view().volume, writer.job_list());
-let deadline = Instant::now() + SCRUB_TIME_MAX;
+            let deadline = Instant::now() + SCRUB_TIME_MAX;
             let goes_on = || Instant::now() < deadline && writer.is_whole();
             return writer.scrub(SCRUB_RATE, goes_on).map(drop).map_err(|error| error.to_string());
         }
@@ -150,7 +150,7 @@ let deadline = Instant::now() + SCRUB_TIME_MAX;
 /// Waits until the `receiver` and all connected copies are in sync, and no replacement is due to end.
 pub(crate) fn await_resync(writer: &ReplicatedVolume, receiver: Option<&NodeName>) -> Result<Resync, String> {
     let _listed = JobSocket::open(writer.view().volume, writer.job_list());
-let deadline = Instant::now() + RESYNC_TIME_MAX;
+    let deadline = Instant::now() + RESYNC_TIME_MAX;
     let mut last_progress = Instant::now();
     let mut compared = None;
     let mut least_behind = HashMap::new();

@@ -27,9 +27,9 @@ impl admin::writer::Writer for Answers {
         ReplicationStatus { certificate_seconds: Some(seconds), ..self.shared.status() }
     }
 
-fn jobs(&self) -> Vec<JobStatus> {
-super::jobs::of(&self.shared)
-}
+    fn jobs(&self) -> Vec<JobStatus> {
+        super::jobs::of(&self.shared)
+    }
 
     fn integrity(&self) -> Integrity {
         self.members.watch.integrity(&self.shared)

@@ -76,19 +76,19 @@ impl JobMeters {
 
 /// The jobs that a writer runs now.
 pub(super) fn of(shared: &Arc<Shared>) -> Vec<JobStatus> {
-let status = shared.status();
-shared.with_writer(None, |state, _| {
-state.jobs.note(&state.writer);
-state.jobs.list(&status)
-})
+    let status = shared.status();
+    shared.with_writer(None, |state, _| {
+        state.jobs.note(&state.writer);
+        state.jobs.list(&status)
+    })
 }
 
 impl ReplicatedVolume {
-/// A function that lists the writer's jobs. It does not keep the volume open.
-pub fn job_list(&self) -> impl Fn() -> Vec<JobStatus> + Send + use<> {
-let shared = Arc::downgrade(&self.shared);
-move || shared.upgrade().map(|shared| of(&shared)).unwrap_or_default()
-}
+    /// A function that lists the writer's jobs. It does not keep the volume open.
+    pub fn job_list(&self) -> impl Fn() -> Vec<JobStatus> + Send + use<> {
+        let shared = Arc::downgrade(&self.shared);
+        move || shared.upgrade().map(|shared| of(&shared)).unwrap_or_default()
+    }
 
     /// The first offset of a range at which some layer may have data. It lies at or beyond the end if there is none.
     ///
