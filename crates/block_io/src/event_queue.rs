@@ -2,14 +2,10 @@
 //!
 //! The receiving thread sleeps in a poll, an epoll set or an engine, together with its sockets and disk. So the queue
 //! has an eventfd, which is readable from the first event until the thread takes what has come.
-//!
-//! A sender writes the eventfd after it has released the lock. The woken thread often takes the sender's core at once,
-//! and would otherwise go back to sleep on that lock. So a signal may arrive after its event was taken, and the
-//! receiving thread must call [`EventQueue::take`] after every sleep.
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use vmm_sys_util::eventfd::EventFd;
@@ -17,23 +13,24 @@ use vmm_sys_util::eventfd::EventFd;
 /// Events of type `T`, in the order in which they were pushed.
 #[derive(Debug)]
 pub struct EventQueue<T> {
-    events: Mutex<Vec<T>>,
+    state: Mutex<State<T>>,
     /// Whether events or a wake-up are pending. Changed under the lock, and read without it to skip an empty queue.
     is_pending: AtomicBool,
-    /// How many signals are in the eventfd, or on their way there. Changed under the lock.
-    unread_signals: AtomicU64,
     /// Created when the receiving thread first asks for its waker.
     eventfd: OnceLock<EventFd>,
 }
 
+#[derive(Debug)]
+struct State<T> {
+    events: Vec<T>,
+    /// True while the eventfd is readable.
+    is_signaled: bool,
+}
+
 impl<T> Default for EventQueue<T> {
     fn default() -> Self {
-        Self {
-            events: Mutex::default(),
-            is_pending: AtomicBool::new(false),
-            unread_signals: AtomicU64::new(0),
-            eventfd: OnceLock::new(),
-        }
+        let state = State { events: Vec::new(), is_signaled: false };
+        Self { state: Mutex::new(state), is_pending: AtomicBool::new(false), eventfd: OnceLock::new() }
     }
 }
 
@@ -45,11 +42,11 @@ impl<T> EventQueue<T> {
     /// When the process has no descriptors left.
     pub fn waker(&self) -> io::Result<BorrowedFd<'_>> {
         if self.eventfd.get().is_none() {
-            let queued = self.lock();
+            let mut state = self.lock();
             // If another thread was quicker, its eventfd stays.
             let _ = self.eventfd.set(EventFd::new(libc::EFD_NONBLOCK | libc::EFD_CLOEXEC)?);
             if self.has_events() {
-                self.signal(queued);
+                self.signal(&mut state);
             }
         }
         let eventfd = self.eventfd.get().expect("it was just made");
@@ -69,17 +66,15 @@ impl<T> EventQueue<T> {
 
     /// Moves all events to the end of `events`. Costs no lock and no system call if there are none.
     pub fn take(&self, events: &mut Vec<T>) {
-        if !self.has_events() && !self.has_unread_signals() {
+        if !self.has_events() {
             return;
         }
-        let mut queued = self.lock();
+        let mut state = self.lock();
         self.is_pending.store(false, Ordering::Release);
-        if self.has_unread_signals()
-            && let Some(Ok(signals)) = self.eventfd.get().map(EventFd::read)
-        {
-            self.unread_signals.fetch_sub(signals, Ordering::AcqRel);
+        if std::mem::take(&mut state.is_signaled) {
+            let _ = self.eventfd.get().map(EventFd::read);
         }
-        events.append(&mut queued);
+        events.append(&mut state.events);
     }
 
     /// Whether there may be something to [`take`](Self::take).
@@ -89,40 +84,37 @@ impl<T> EventQueue<T> {
 
     /// Removes the events for which `keep` is false.
     pub fn retain(&self, keep: impl FnMut(&T) -> bool) {
-        self.lock().retain(keep);
+        self.lock().events.retain(keep);
     }
 
     /// Ends the sleep of the receiving thread without an event.
     pub fn wake(&self) {
-        let queued = self.lock();
+        let mut state = self.lock();
         self.is_pending.store(true, Ordering::Release);
-        self.signal(queued);
+        self.signal(&mut state);
     }
 
     fn add(&self, event: T, wake: bool) {
-        let mut queued = self.lock();
-        queued.push(event);
+        let mut state = self.lock();
+        state.events.push(event);
         // If something was pending, the thread has been woken for it or is about to look.
         if !self.is_pending.swap(true, Ordering::AcqRel) && wake {
-            self.signal(queued);
+            self.signal(&mut state);
         }
     }
 
-    /// Releases the lock, and makes the eventfd readable.
-    fn signal(&self, queued: MutexGuard<'_, Vec<T>>) {
-        let Some(eventfd) = self.eventfd.get() else { return };
-        self.unread_signals.fetch_add(1, Ordering::AcqRel);
-        drop(queued);
-        // The write fails only if the counter is full, and then the eventfd is readable anyway.
-        let _ = eventfd.write(1);
+    fn signal(&self, state: &mut State<T>) {
+        if !state.is_signaled
+            && let Some(eventfd) = self.eventfd.get()
+        {
+            // The write fails only if the counter is full, and then the eventfd is readable anyway.
+            let _ = eventfd.write(1);
+            state.is_signaled = true;
+        }
     }
 
-    fn has_unread_signals(&self) -> bool {
-        self.unread_signals.load(Ordering::Acquire) > 0
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<T>> {
-        self.events.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, State<T>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -164,19 +156,6 @@ mod tests {
         let queue = EventQueue::default();
         queue.push(1);
         assert!(is_readable(&queue));
-    }
-
-    #[test]
-    fn signal_that_arrives_after_its_event_was_taken_is_cleared() {
-        let queue = EventQueue::default();
-        assert!(!is_readable(&queue));
-        // A sender that loses its core before it writes the eventfd.
-        queue.push_own(1);
-        queue.unread_signals.fetch_add(1, Ordering::AcqRel);
-        assert_eq!(take(&queue), [1]);
-        queue.eventfd.get().unwrap().write(1).unwrap();
-        assert!(take(&queue).is_empty());
-        assert!(!is_readable(&queue) && !queue.has_unread_signals());
     }
 
     #[test]
