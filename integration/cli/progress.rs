@@ -10,7 +10,7 @@ use crate::Bench;
 
 /// Whether a line reports progress, as any import or export may on a slow machine.
 pub fn is_line(line: &str) -> bool {
-    line.starts_with("sealblk: imported ") || line.starts_with("sealblk: exported ")
+    line.starts_with("sealblk: import: ") || line.starts_with("sealblk: export: ")
 }
 
 #[test]

@@ -170,7 +170,7 @@ impl Borrower<'_> {
         }
         let claim = self.claim_as_repair()?;
         let _listed = JobSocket::open(claim.writer.view().volume, claim.writer.job_list());
-let outcome = claim.writer.as_writer().scrub(request, &mut |line| (terms.watcher)(line));
+        let outcome = claim.writer.as_writer().scrub(request, &mut |line| (terms.watcher)(line));
         if let Err(StopReason::Replaced(_)) = claim.writer.wait_until_served(Duration::ZERO) {
             return Err(self.failed("another process has taken the volume: give the command again"));
         }

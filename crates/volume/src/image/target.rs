@@ -3,6 +3,7 @@
 use std::io;
 use std::ops::Range;
 
+use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 
 use super::content::{DataFile, Plaintext, Served, VolumeContent, ZEROED_BYTES_MAX};
@@ -54,6 +55,12 @@ pub trait Target: VolumeContent {
         }
         self.write_runs(runs)?;
         self.start_write_back(span)
+    }
+
+    /// Does what [`next_data`](VolumeContent::next_data) does, but may believe this node's copy alone. That finds holes beside
+    /// replicas of release 0.8.0, too.
+    fn next_stored(&mut self, at: u64, end: u64) -> io::Result<u64> {
+        self.next_data(at, end)
     }
 
     /// Checks that the volume can be given [lost blocks](crate::loss).
@@ -168,6 +175,14 @@ impl Target for Served {
             self.finish(|queue| unsafe { queue.use_layer(0, top.0, LayerAccess::Remove, extent, None, false) })?;
         }
         Ok(())
+    }
+
+    fn next_stored(&mut self, at: u64, end: u64) -> io::Result<u64> {
+        match self.seek(SeekFrom::Data(at)) {
+            Ok(found) => self.next_data(found.clamp(at, end), end),
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::NXIO) => Ok(end),
+            Err(error) => Err(error),
+        }
     }
 
     fn check_can_mark_lost(&self) -> Result<(), CannotMarkLost> {

@@ -279,7 +279,7 @@ fn clear_head(target: &mut dyn Target, head: &Piece) -> io::Result<()> {
 fn next_piece(target: &mut dyn Target, at: u64) -> Result<u64, ImageError> {
     let size_bytes = target.volume().size_bytes();
 
-    let found = target.next_data(at, size_bytes).map_err(|error| data_error(target.volume(), error))?;
+    let found = target.next_stored(at, size_bytes).map_err(|error| data_error(target.volume(), error))?;
     Ok(if found < size_bytes { found - found % BUFFER_BYTES as u64 } else { size_bytes })
 }
 
