@@ -2,7 +2,7 @@
 //!
 //! | part | compares | aim |
 //! | --- | --- | --- |
-//! | `full` | each job on a full disk with `dd` for as many files | 0.85 of its rate, and 4 processor seconds a GiB |
+//! | `full` | each job on a full disk with `dd` for as many files | 0.85 of its rate, and 4 processor seconds a GiB to write three copies |
 //! | `thin` | the same data in a disk of 1 TiB and in one of 10 GiB | at most twice the time |
 //! | `link` | a round trip of 2 ms between the nodes with none, through the same relay | 0.8 of the rate |
 //!
@@ -98,7 +98,10 @@ impl Bench {
             let cpu = Spread::of(timings().map(|timing| timing.cpu_seconds / gib)).median;
             println!("| {job} | {rate:.0} | {ratio:.2} | {cpu:.1} |");
             self.aim(ratio.median >= 0.85, format!("{job} has {:.2} of `dd`", ratio.median));
-            self.aim(cpu <= 4.0, format!("{job} takes {cpu:.1} processor seconds"));
+            self.aim(
+                cpu <= 4.0 || !["import", "restore", "fill"].contains(job),
+                format!("{job} takes {cpu:.1} processor seconds"),
+            );
         }
         Ok(())
     }

@@ -226,6 +226,7 @@ impl Writer {
         }
         if channel != ChannelId::CONTROL {
             self.intents.guest_runs();
+            self.guest_seen = Some(now);
         }
         let key = self.guest.requests.insert(GuestRequest {
             channel,

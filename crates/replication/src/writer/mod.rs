@@ -170,7 +170,7 @@ impl WriterSettings {
     /// How many ranges are checked at the same time. Checks that were given up count until their answers have come, so
     /// there is always room for several.
     pub fn checks_max(&self) -> usize {
-        self.copies_in_flight_max.max(4)
+        self.copies_in_flight_max.max(scrub::CHECKS_BESIDE_GUEST)
     }
 }
 
@@ -211,6 +211,8 @@ pub struct Writer {
     /// Ranges that are being written or copied.
     ranges: Ranges,
     guest: GuestIo,
+    /// When the guest has last made a request.
+    guest_seen: Option<Time>,
     read_routing: ReadRouting,
     room: Room,
     change: ViewChange,
@@ -269,6 +271,7 @@ impl Writer {
             commands: Commands::default(),
             ranges: Ranges::default(),
             guest: GuestIo::default(),
+            guest_seen: None,
             read_routing: ReadRouting::default(),
             room: Room::default(),
             change: ViewChange::new(now),
@@ -344,6 +347,17 @@ impl Writer {
         if self.phase != Phase::Stopped {
             self.phase = Phase::Stopped;
             self.actions.push(Action::Stop(reason));
+        }
+    }
+
+    /// How many pieces of a job may be in flight: `most`, but no more than `beside_guest` while the guest's requests would wait
+    /// behind them.
+    fn depth(&self, most: usize, beside_guest: usize) -> usize {
+        const BUSY_US: u64 = 100_000;
+        if self.guest_seen.is_some_and(|seen| self.now.since_us(seen) < BUSY_US) {
+            most.min(beside_guest)
+        } else {
+            most
         }
     }
 

@@ -258,7 +258,7 @@ impl Writer {
             is_ready && matches!(entry.stage(), Some(Stage::Resyncing | Stage::CatchingUp))
         };
         let members: MemberSet = self.everyone().filter(is_sent_to).collect();
-        let share = (self.settings.copies_in_flight_max / members.len().max(1)).max(1);
+        let share = (self.depth(self.settings.copies_in_flight_max, PIECES_BESIDE_GUEST) / members.len().max(1)).max(1);
         for member in members.iter() {
             if !self.flush_resync(member) {
                 while self.has_room(member, share) && self.send_piece(member) {}
@@ -640,6 +640,8 @@ impl Writer {
     }
 }
 
+/// How many pieces are in flight beside a busy guest.
+const PIECES_BESIDE_GUEST: usize = 8;
 const EOPNOTSUPP: i32 = 95;
 /// The number of pieces up to which a backlog is small enough for the member to catch up.
 const LITTLE_PIECES: u64 = 4;

@@ -91,7 +91,11 @@ fn copy(
         let flight = Flight::start(scope, 1, read.into_iter().map(Ok), write).map_err(ImageError::Thread)?;
         let mut reading = Reading::new(content, range, target.kind != TargetKind::Sparse);
         let mut is_writing = false;
-        while let Some(piece) = reading.next(pass.step_pieces()).map_err(data_error)? {
+        let ended = loop {
+            let piece = match reading.next(pass.step_pieces()) {
+                Ok(Some(piece)) => piece,
+                ended => break ended,
+            };
             // After a failure the flight has the reason.
             let _ = to_write.send(piece);
             if std::mem::replace(&mut is_writing, true)
@@ -99,12 +103,12 @@ fn copy(
             {
                 pass.advance_by(bytes)?;
             }
-        }
+        };
         drop(to_write);
         while let Some(bytes) = pass.next_piece(&flight)? {
             pass.advance_by(bytes)?;
         }
-        Ok(())
+        ended.map(drop).map_err(data_error)
     })
 }
 

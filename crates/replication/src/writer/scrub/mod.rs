@@ -395,7 +395,7 @@ impl Writer {
         if self.awaits_correcting_view() {
             self.unwant_check();
         }
-        while self.scrub.checks.len() < self.settings.checks_max() {
+        while self.scrub.checks.len() < self.depth(self.settings.checks_max(), CHECKS_BESIDE_GUEST) {
             let Some(todo) = self.next_todo() else { break };
             if self.must_wait_alone(todo) || !self.begin_check(todo) {
                 self.scrub.todo.push(todo);
@@ -494,6 +494,8 @@ impl Writer {
     }
 }
 
+/// How many ranges are checked at the same time beside a busy guest.
+pub(super) const CHECKS_BESIDE_GUEST: usize = 4;
 /// How many unreadable ranges are noted at the same time.
 const UNREADABLE_MAX: usize = 32;
 /// How long before a range that could not be repaired is checked again.
