@@ -31,3 +31,21 @@ fn slow_import_logs_its_progress() {
     let said = said();
     assert!(is_line(&said) && said.contains(" MiB, ") && said.ends_with("/s\n"), "{said:?}");
 }
+
+#[test]
+fn status_watches_the_import_into_a_disk_without_a_vm() {
+    let bench = Bench::new();
+    bench.run("volume create disk --size 1G --key file:key");
+    let mut import = bench.command("volume import disk - --key file:key").stdin(Stdio::piped()).spawn().unwrap();
+    import.stdin.as_mut().unwrap().write_all(&vec![1; 2 << 20]).unwrap();
+    let status = || bench.command("volume status disk").output().unwrap().stdout;
+    support::wait_until("the job", || String::from_utf8_lossy(&status()).contains("import: 2 MiB"));
+
+    let log = File::create(bench.path("log")).unwrap();
+    let mut watch = bench.command("volume status disk --watch").stdout(log).spawn().unwrap();
+    support::wait_until("a second line", || {
+        fs::read_to_string(bench.path("log")).unwrap().matches("import: ").count() > 1
+    });
+    assert!(import.wait().unwrap().success());
+    assert_eq!(watch.wait().unwrap().code(), Some(1));
+}

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use super::{duration, one_line, size};
-use block_io::pass::{JobKind, JobMeter, JobStatus, Progress, Watcher};
+use block_io::pass::{JobMeter, JobStatus, Progress, Watcher};
 
 /// Whether standard error can show bars. A terminal cannot if TERM is not set, or `dumb`.
 pub fn has_bars() -> bool {
@@ -33,8 +33,7 @@ impl Watcher for Meter {
         let now = Instant::now();
         self.job.note(progress, now);
         if let Some(status) = self.job.status(now) {
-            let node = self.node.clone().filter(|_| progress.job == JobKind::Resync);
-            self.show(&JobStatus { node, ..status });
+            self.show(&JobStatus { node: self.node.clone(), ..status });
         }
     }
 
@@ -104,8 +103,8 @@ pub fn draw(bar: &ProgressBar, status: &JobStatus) {
 pub fn job_line(status: &JobStatus) -> String {
     let Progress { job, done_bytes, total_bytes } = status.progress;
     let mut text = job.to_string();
-    if let Some(node) = &status.node {
-        text += &format!(" of {node}");
+    if let Some(subject) = status.node.as_ref().or(status.file.as_ref()) {
+        text += &format!(" of {subject}");
     }
     text += &format!(": {}", size::rounded(done_bytes));
     if let Some(total_bytes @ 1..) = total_bytes {
@@ -134,6 +133,7 @@ const LINE_INTERVAL: Duration = Duration::from_secs(60);
 #[cfg(test)]
 mod tests {
     use super::*;
+    use block_io::pass::JobKind;
 
     #[test]
     fn progress_lines_begin_after_ten_seconds_and_come_once_a_minute() {

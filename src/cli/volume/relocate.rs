@@ -58,7 +58,11 @@ pub fn run(args: &MoveArgs) -> Result<(), CliError> {
 
     relocation.check()?;
     relocation.begin(can_watch)?;
-    CopyWatch::new(&handle, &to.node).until_it_replaces(from)?;
+    let watched = CopyWatch::new(&handle, &to.node).until_it_replaces(from);
+    if let Err(CliError::Manager(_)) = &watched {
+        log::warn!("the move has begun, and is not undone: see `sealblk disk status`, or give the command again");
+    }
+    watched?;
     let after = CopiesReport::of(&handle)?;
     if copy_on(&after.copies, from).is_some() {
         relocation.remove_old_copy()?;

@@ -114,8 +114,12 @@ pub fn run(args: &StatusArgs) -> Result<(), CliError> {
         if let Ok(id) = handle.id() {
             seen.jobs.extend(jobs_of_commands(id));
         }
+        if seen.unused.is_some() {
+            seen.jobs.extend(jobs_of_idle_process(&handle));
+        }
         let is_shown = screen.show(&seen)?;
-        if let Some(Unused { dir, .. }) = seen.unused {
+        let watches_jobs = args.watch && !seen.jobs.is_empty();
+        if !watches_jobs && let Some(Unused { dir, .. }) = seen.unused {
             return Err(CliError::NotInUse { dir });
         }
         match &stop {
@@ -129,6 +133,13 @@ pub fn run(args: &StatusArgs) -> Result<(), CliError> {
         bars.leave();
     }
     Ok(())
+}
+
+/// The jobs of a process that serves a volume without a VM.
+fn jobs_of_idle_process(handle: &Handle) -> Vec<JobStatus> {
+    let Ok(Some(place)) = handle.process() else { return Vec::new() };
+    let Ok(Some(status)) = admin::client::volume_status(&place) else { return Vec::new() };
+    status.jobs
 }
 
 impl StatusArgs {
@@ -521,6 +532,7 @@ pub mod tests {
         let job = JobStatus {
             progress: block_io::pass::JobKind::Resync.at(1, 2),
             node: Some("a".to_owned()),
+            file: Some("a".to_owned()),
             bytes_per_second: Some(1),
             seconds_left: Some(1),
             last_error: Some("a".to_owned()),

@@ -48,6 +48,10 @@ impl<F: FnMut() -> bool> Watcher for ListedJob<F> {
 /// The jobs on the folder of a volume.
 pub fn jobs_in(dir: &Path) -> Vec<JobStatus> {
     let entries = lock(&ENTRIES);
-    let own = entries.iter().filter_map(Weak::upgrade).filter(|entry| entry.path.starts_with(dir));
-    own.filter_map(|entry| lock(&entry.meter).status(Instant::now())).collect()
+    let describe = |entry: Arc<Entry>| {
+        let file = entry.path.strip_prefix(dir).ok()?.display().to_string();
+        let status = lock(&entry.meter).status(Instant::now())?;
+        Some(JobStatus { file: (!file.is_empty()).then_some(file), ..status })
+    };
+    entries.iter().filter_map(Weak::upgrade).filter_map(describe).collect()
 }

@@ -1,7 +1,9 @@
 //! The pieces of a job that are in flight: threads work on them, and the job takes the results in the order of the pieces.
 
+use std::any::Any;
 use std::collections::VecDeque;
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, Condvar, Mutex};
 use std::thread::{self, Scope};
 use std::time::Duration;
@@ -29,7 +31,8 @@ struct State<T, E> {
     taken: usize,
     allowed: usize,
     is_closed: bool,
-    has_panicked: bool,
+    /// The panic of a thread, which goes on in the job's own thread.
+    panic: Option<Box<dyn Any + Send>>,
 }
 
 /// What the threads of a flight share besides its results.
@@ -50,11 +53,12 @@ impl<T: Send, E: Send> Flight<T, E> {
         T: 'scope,
         E: 'scope,
     {
-        Flight::start_by(threads, pieces, work, |builder, body| builder.spawn_scoped(scope, body).map(drop))
+        Flight::start_by("pass", threads, pieces, work, |builder, body| builder.spawn_scoped(scope, body).map(drop))
     }
 
     /// Starts threads that nothing waits for, because a piece may take long to fail.
     pub fn start_detached<P>(
+        name: &str,
         threads: usize,
         pieces: impl Iterator<Item = Result<P, E>> + Send + 'static,
         work: impl Fn(P) -> Result<T, E> + Send + Sync + 'static,
@@ -63,10 +67,11 @@ impl<T: Send, E: Send> Flight<T, E> {
         T: 'static,
         E: 'static,
     {
-        Flight::start_by(threads, pieces, work, |builder, body| builder.spawn(body).map(drop))
+        Flight::start_by(name, threads, pieces, work, |builder, body| builder.spawn(body).map(drop))
     }
 
     fn start_by<'a, P>(
+        name: &str,
         threads: usize,
         pieces: impl Iterator<Item = Result<P, E>> + Send + 'a,
         work: impl Fn(P) -> Result<T, E> + Send + Sync + 'a,
@@ -77,7 +82,7 @@ impl<T: Send, E: Send> Flight<T, E> {
         E: 'a,
     {
         assert!(threads > 0, "a flight without threads never ends");
-        let state = State { results: VecDeque::new(), taken: 0, allowed: 0, is_closed: false, has_panicked: false };
+        let state = State { results: VecDeque::new(), taken: 0, allowed: 0, is_closed: false, panic: None };
         let shared =
             Arc::new(Shared { state: Mutex::new(state), has_room: Condvar::new(), has_result: Condvar::new() });
         let flight = Flight { shared, depth: STEP_PIECES_MAX.max(threads * PIECES_OF_THREAD) };
@@ -86,7 +91,7 @@ impl<T: Send, E: Send> Flight<T, E> {
             let worker = Worker(flight.shared.clone());
             let crew = crew.clone();
             spawn(
-                thread::Builder::new().name("pass".to_owned()),
+                thread::Builder::new().name(name.to_owned()),
                 Box::new(move || worker.run(&crew.pieces, &crew.work)),
             )?;
         }
@@ -109,7 +114,10 @@ impl<T, E> Flight<T, E> {
         let state = lock(&self.shared.state);
         let (mut state, _) =
             unpoisoned(self.shared.has_result.wait_timeout_while(state, patience, |state| !state.is_ready()));
-        assert!(!state.has_panicked, "a thread of a pass has panicked");
+        if let Some(panic) = state.panic.take() {
+            drop(state);
+            resume_unwind(panic);
+        }
         if !state.is_ready() {
             return None;
         }
@@ -150,6 +158,12 @@ struct Worker<T, E>(Arc<Shared<T, E>>);
 
 impl<T, E> Worker<T, E> {
     fn run<P>(&self, pieces: &Mutex<impl Iterator<Item = Result<P, E>>>, work: impl Fn(P) -> Result<T, E>) {
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| self.work_through(pieces, work))) {
+            lock(&self.0.state).panic = Some(panic);
+        }
+    }
+
+    fn work_through<P>(&self, pieces: &Mutex<impl Iterator<Item = Result<P, E>>>, work: impl Fn(P) -> Result<T, E>) {
         let shared = &self.0;
         loop {
             let mut pieces = lock(pieces);
@@ -175,12 +189,6 @@ impl<T, E> Worker<T, E> {
                 shared.has_result.notify_all();
             }
         }
-    }
-}
-
-impl<T, E> Drop for Worker<T, E> {
-    fn drop(&mut self) {
-        lock(&self.0.state).has_panicked |= thread::panicking();
     }
 }
 

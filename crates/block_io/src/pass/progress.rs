@@ -102,6 +102,9 @@ pub struct JobStatus {
     /// The node whose copy a resync writes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
+    /// The file in the folder of the volume, for a job that runs once for each file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file: Option<String>,
     /// The recent rate. `None` at first.
     pub bytes_per_second: Option<u64>,
     /// The time to the end at that rate. `None` while the job stands still.
@@ -152,7 +155,14 @@ impl JobMeter {
         let bytes_per_second = self.rate(progress, now);
         let left_bytes = progress.total_bytes.map(|total| total.saturating_sub(progress.done_bytes));
         let seconds_left = left_bytes.zip(bytes_per_second).and_then(|(left, rate)| left.checked_div(rate));
-        Some(JobStatus { progress, node: None, bytes_per_second, seconds_left, last_error: self.last_error.clone() })
+        Some(JobStatus {
+            progress,
+            node: None,
+            file: None,
+            bytes_per_second,
+            seconds_left,
+            last_error: self.last_error.clone(),
+        })
     }
 
     fn rate(&self, progress: Progress, now: Instant) -> Option<u64> {

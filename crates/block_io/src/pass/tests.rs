@@ -97,7 +97,7 @@ fn pass_beside_a_busy_guest_begins_nothing_during_its_pauses() {
 #[test]
 fn pass_stops_while_a_piece_hangs() {
     let (_never, hanging) = std::sync::mpsc::channel::<Result<(), Failure>>();
-    let flight = Flight::start_detached(1, hanging.into_iter(), Ok).unwrap();
+    let flight = Flight::start_detached("hanging", 1, hanging.into_iter(), Ok).unwrap();
     let mut watcher = ListedJob::on(Path::new("hanging"), || false);
     assert_eq!(Pass::new(JobKind::Fill, None, &mut watcher).next_piece(&flight), Err(Failure::Stopped));
 }
@@ -146,6 +146,7 @@ fn job_is_listed_for_its_own_folder_while_it_runs() {
     job.advanced(JobKind::Merge.at(1, 2));
     job.trouble("the disk is full");
     assert_eq!(jobs_in(Path::new("disks/one"))[0].last_error.as_deref(), Some("the disk is full"));
+    assert_eq!(jobs_in(Path::new("disks/one"))[0].file.as_deref(), Some("data"));
     assert_eq!(jobs_in(Path::new("disks/on")), []);
     drop(job);
     assert_eq!(jobs_in(Path::new("disks/one")), []);

@@ -97,7 +97,10 @@ impl LayerFile {
 
     /// Returns the first offset of a range whose chunk may have marks, or damaged records of them.
     pub(super) fn next_marks(&self, range: Range<u64>) -> io::Result<Option<u64>> {
-        let Some(marks) = self.marks.as_ref().filter(|_| !range.is_empty()) else { return Ok(None) };
+        let Some(marks) = &self.marks else { return Ok(None) };
+        if range.is_empty() {
+            return Ok(None);
+        }
         if !self.sectors.knows_holes() {
             return Ok(Some(range.start));
         }

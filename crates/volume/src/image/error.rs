@@ -99,7 +99,8 @@ pub enum ImageError {
         volume_bytes: u64,
     },
     #[error(
-        "image {} is incomplete, as it ends after {}, within a sector: download it again (`--raw` imports it as it is)",
+        "image {} is incomplete, as it ends after {}, within a sector: download it again (`--raw` imports it as it is, so \
+         unpack a compressed image first)",
         .path.display(), exact(*.length_bytes)
     )]
     PartOfSector { path: PathBuf, length_bytes: u64 },
@@ -137,7 +138,8 @@ pub enum ImageError {
         .path.display(), exact(*.length_bytes), exact(*.size_bytes)
     )]
     DeviceTooSmall { path: PathBuf, length_bytes: u64, size_bytes: u64 },
-    #[error("image {} is an export that was interrupted or has failed: export it again (`--raw` imports it as it is)", .path.display())]
+    #[error("image {} is an export that was interrupted or has failed: export it again (`--raw` imports it as it is, so \
+             unpack a compressed image first)", .path.display())]
     Unfinished { path: PathBuf },
     #[error(
         "the export does not fit: in place of {} its file system has room for only {}: make room, or name another file",

@@ -190,7 +190,7 @@ impl Fill<'_> {
         let pieces = rest.found_by(move |at| Ok(seeker.seek(at, Sought::Data)?));
         let reader = self.reader.clone();
         let buffers = PieceBuffers::default();
-        Flight::start_detached(READERS, pieces, move |range| {
+        Flight::start_detached("origin", READERS, pieces, move |range| {
             let mut sealed = buffers.take(range);
             let lost = read_around_damage(&reader, sealed.range.start, sealed.bytes(), on_damage)?;
             Ok(Piece { sealed, lost })
@@ -299,7 +299,8 @@ impl Fill<'_> {
         state.is_filled = true;
         drop(state);
         let reader = std::iter::once(Ok(self.reader.clone()));
-        let release = Flight::start_detached(1, reader, |reader| reader.release().map_err(FillError::Release))?;
+        let release =
+            Flight::start_detached("release", 1, reader, |reader| reader.release().map_err(FillError::Release))?;
         self.pass.next_piece(&release)?;
         self.attachment.drop_origin()?;
         while self.attachment.origin().is_some() {
