@@ -79,7 +79,7 @@ fn merge_keeps_what_is_written_into_the_holes_that_it_passes_over() {
                 let now = stack.now();
                 let reached = now.merge.merged_bytes(&now.files, now.files.top());
                 // Within a GiB that the merge has found empty, and has begun to pass over.
-                if reached % GIB > 0 && seen.replace(reached / GIB) != Some(reached / GIB) {
+                if !reached.is_multiple_of(GIB) && seen.replace(reached / GIB) != Some(reached / GIB) {
                     let offset = reached.next_multiple_of(GIB) - 4096;
                     stack.put(sectors(offset, 512), 7);
                     written.push(offset);
