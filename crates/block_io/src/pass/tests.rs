@@ -122,7 +122,7 @@ fn pause_grows_with_the_load_of_the_guest_and_keeps_to_the_rates() {
     };
     assert_eq!([0, 50, 500, 50_000].map(|load| pause_ms(load, 0..=u64::MAX)), [0, 3, 30, 30]);
     assert_eq!(pause_ms(50_000, 100 * MIB..=u64::MAX), 8);
-    assert_eq!(pause_ms(0, 100 * MIB..=10 * MIB), 98);
+    assert_eq!(pause_ms(0, RangeInclusive::new(100 * MIB, 10 * MIB)), 98);
 }
 
 #[test]
