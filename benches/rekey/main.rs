@@ -178,9 +178,9 @@ const FRONT_ENDS: [FrontEnd; 2] = [
 const SITE: &str = r#"set -e; cd /srv
 mkdir views b c
 # The root is an overlay, whose holes sealblk does not trust.
-for dir in /var/lib/sealblk /srv/b /srv/c; do
-    mkdir -p $dir /srv$dir; cp -a $dir/. /srv$dir; mount --bind /srv$dir $dir
-done
+mkdir -p /var/lib/sealblk a
+cp -a /var/lib/sealblk/. a
+mount --bind a /var/lib/sealblk
 sealblk tls bootstrap tls --node node-a --node node-b --node node-c
 printf '%s\n' 'view: file:/srv/views' 'tls-cert: /srv/tls/node-a/cert.pem' 'tls-key: /srv/tls/node-a/key.pem' \
     'tls-ca: /srv/tls/ca.pem' >/etc/sealblk/defaults.yaml
