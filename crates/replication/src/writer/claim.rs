@@ -10,8 +10,8 @@
 //!    `unreached`).
 //! 4. **Recording.** A copy in the incarnation that the view names has every acknowledged write. If some copies are in
 //!    theirs and others have restarted, those others may lack writes and leave the view for a resync. If all have
-//!    restarted, each has at least what was flushed, and all stay. The view records the incarnations before the guest
-//!    is served, so that the next writer can tell as well.
+//!    restarted, each has at least what was flushed, and all stay that a guest could have read. The view records the
+//!    incarnations before the guest is served, so that the next writer can tell as well.
 //! 5. **Serving.** A guest that goes on must find the volume as it left it (see `continuation`). Regions with an intent
 //!    may still differ between the copies. They are made equal before the guest sees them (see `reconcile`).
 
@@ -260,7 +260,7 @@ impl Writer {
         let here = self.in_sync().without(self.lost());
         tables.retain(|&member, _| !self.member(member).is_lost());
         // What the guest has read from another copy may differ on these.
-        if self.has_changed(&tables) || self.continuation.is_some() && self.were_all_unreached(here) {
+        if self.has_changed(&tables) || self.continuation.is_some() && here.without(self.once_unreached()).is_empty() {
             return self.give_back();
         }
         // The next checkpoint follows one that all copies have noted.
@@ -289,7 +289,7 @@ impl Writer {
         self.check_attach();
     }
 
-    /// The restarted copies that may have lost writes which other copies still have.
+    /// The copies that others prevail over: restarted ones that may have lost writes, and ones that a guest has not read from.
     fn outlived(&self, tables: &BTreeMap<MemberIndex, Vec<Row>>) -> MemberSet {
         let here = self.in_sync().without(self.lost());
         let whole: MemberSet = here.iter().filter(|&member| self.is_recorded(member)).collect();
@@ -297,7 +297,8 @@ impl Writer {
         let first = tables.values().next();
         let is_at_rest =
             tables.values().all(|rows| Some(rows) == first) && !first.into_iter().flatten().any(|row| row.intent);
-        if whole.is_empty() || is_at_rest { MemberSet::EMPTY } else { here.without(whole) }
+        let prevailing = if whole.is_empty() { here.without(self.once_unreached()) } else { whole };
+        if prevailing.is_empty() || is_at_rest { MemberSet::EMPTY } else { here.without(prevailing) }
     }
 
     /// Whether a copy is in the incarnation that the view names.

@@ -47,9 +47,9 @@ impl Writer {
         }
     }
 
-    /// Whether an earlier writer has served its guest without any of these copies.
-    pub(super) fn were_all_unreached(&self, members: MemberSet) -> bool {
+    /// The copies in sync without which an earlier writer has served its guest.
+    pub(super) fn once_unreached(&self) -> MemberSet {
         let state = |member: MemberIndex| self.view.members[usize::from(member.0)].state;
-        members.iter().all(|member| state(member) == MemberState::InSync(Incarnation::UNREACHED))
+        self.in_sync().iter().filter(|&member| state(member) == MemberState::InSync(Incarnation::UNREACHED)).collect()
     }
 }

@@ -65,6 +65,15 @@ fn copy_that_the_guest_has_read_prevails_under_the_next_writer() {
 }
 
 #[test]
+fn copy_that_the_guest_has_read_prevails_also_after_its_restart() {
+    let first = alone();
+    let mut bench = Bench::attach(first.writer.view().clone(), Some(MemberIndex(1)), &[2, 1, 1], true);
+    bench.shown.clone_from(&first.shown);
+    let bench = bench.serving_without(&[]);
+    assert_eq!(bench.swaps()[1], [2, BEHIND, BEHIND]);
+}
+
+#[test]
 fn unreached_copies_leave_for_a_failure_mode_that_does_without_them() {
     let mut bench = alone();
     bench.write(1, 0);
