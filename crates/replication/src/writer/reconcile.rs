@@ -349,8 +349,9 @@ impl Writer {
     }
 
     pub(super) fn reconcile_written(&mut self, number: u64, member: MemberIndex, reply: Reply) {
-        self.reconcile_lost(number, member);
+        // A copy that has failed must count as lost before the piece ends, or the piece would pass for reconciled.
         self.expect_done(member, reply);
+        self.reconcile_lost(number, member);
     }
 
     /// Notes that a member has nothing more to do for a piece: it has written the piece, or is gone. A copy that is

@@ -15,6 +15,7 @@ mod room;
 mod scrub;
 mod silence;
 mod snapshots;
+mod survey;
 mod unproven;
 mod unreached;
 
@@ -431,6 +432,23 @@ fn read_waits_until_region_is_reconciled_on_every_copy_in_the_view() {
     assert!(!bench.sent(7), "the view still calls the other copy in sync");
     bench.stores = true;
     bench.held = |_| false;
+    bench.writer.swapped(Time(bench.now), Swapped::Stored);
+    bench.run();
+    assert_eq!(bench.ended(7), Some(Ok(())));
+}
+
+#[test]
+fn read_waits_until_a_copy_that_could_not_be_reconciled_has_left_the_view() {
+    let mut bench = Bench::claim(&[1, 1], true);
+    bench.wrong = vec![(1, 0, Wrong::Differs(1))];
+    bench.held = |request| matches!(request, Request::Write { .. });
+    bench.run();
+    bench.submit(7, GuestOperation::Read { offset: 0, len: 512 });
+    bench.stores = false;
+    let (member, id) = bench.held_back.remove(0);
+    bench.reply(member, id, Reply::Failed(5));
+    bench.run();
+    assert!(!bench.sent(7));
     bench.writer.swapped(Time(bench.now), Swapped::Stored);
     bench.run();
     assert_eq!(bench.ended(7), Some(Ok(())));
