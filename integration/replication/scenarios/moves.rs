@@ -48,7 +48,9 @@ fn move_that_the_last_release_has_left_half_done_is_ended() {
     nodes.install(0, sealblk_program().as_ref());
     // The new copy must not come into sync before the command runs.
     nodes.stop_replica(3);
-    let _writer = nodes.replace(0, writer);
+    let mut writer = nodes.replace(0, writer);
+    // Only from its claim on does a process listen in the folder, by which the command names the disk.
+    writer.process.await_line("this node now serves the volume");
     let mut moving = begin_move(&nodes);
     moving.await_line("not in sync yet");
     nodes.start_replica(3);

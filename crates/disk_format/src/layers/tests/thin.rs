@@ -1,6 +1,5 @@
 //! Extents and merges of a large stack that is nearly empty.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use super::*;
@@ -70,26 +69,19 @@ fn merge_keeps_what_is_written_into_the_holes_that_it_passes_over() {
     let stack = disk.stack();
     stack.take(&named("monday"), 1, THIN_BYTES).unwrap();
     stack.delete(&named("monday")).unwrap();
-    let is_merged = AtomicBool::new(false);
-    let mut written = Vec::new();
+    let written = sectors(5 * CHUNK_BYTES, 512);
+    let merged_bytes = || {
+        let now = stack.now();
+        now.merge.merged_bytes(&now.files, now.files.top())
+    };
     thread::scope(|scope| {
-        scope.spawn(|| {
-            let mut seen = None;
-            while !is_merged.load(Ordering::Relaxed) {
-                let now = stack.now();
-                let reached = now.merge.merged_bytes(&now.files, now.files.top());
-                // Within a GiB that the merge has found empty, and has begun to pass over.
-                if !reached.is_multiple_of(GIB) && seen.replace(reached / GIB) != Some(reached / GIB) {
-                    let offset = reached.next_multiple_of(GIB) - 4096;
-                    stack.put(sectors(offset, 512), 7);
-                    written.push(offset);
-                }
-            }
-        });
-        stack.merge_all();
-        is_merged.store(true, Ordering::Relaxed);
+        // The merge stops here, after it has found the following chunks empty.
+        let _held = stack.chunks.hold(2);
+        scope.spawn(|| stack.merge_all());
+        while merged_bytes() < 2 * CHUNK_BYTES {
+            thread::yield_now();
+        }
+        stack.put(written.clone(), 7);
     });
-    for offset in written {
-        assert_eq!(stack.numbers(sectors(offset, 512)), [7], "byte {offset}");
-    }
+    assert_eq!(stack.numbers(written), [7]);
 }
