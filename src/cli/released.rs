@@ -209,6 +209,8 @@ pub fn printed() -> Vec<(&'static str, Vec<Value>)> {
     let copy = |state| CopyStatus { volume: uuid::Uuid::nil(), name: "a".parse().ok(), view: 1, state, connections: 1 };
     let copies = states.into_iter().map(copy).collect();
     let replica = ReplicaStatus {
+        drives: Vec::new(),
+        unused_mounts: Vec::new(),
         drive_fault: Some("a".to_owned()),
         nodes: vec!["a".to_owned()],
         certificate_seconds: 1,

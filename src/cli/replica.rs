@@ -88,7 +88,8 @@ impl ReplicaArgs {
     pub fn start_helper(&mut self) -> Result<(), CliError> {
         if self.is_daemon() {
             self.keep.tls.fill_from_defaults()?;
-            helper::start(Grants { files: self.keep.tls.files(), ..Grants::default() });
+            let linker = self.keep.root.clone().map(replication_io::replica::linker);
+            helper::start(Grants { files: self.keep.tls.files(), linker, ..Grants::default() });
         }
         Ok(())
     }
@@ -123,6 +124,7 @@ fn keep(args: KeepArgs) -> Result<(), CliError> {
     };
     let server = ReplicaServer::start(root.clone(), listener, tls, settings)?;
     confine(args.no_sandbox, root.clone())?;
+    server.find_drives()?;
     service_manager::tell("READY=1");
     helper::note_start();
     let is_elsewhere = server.is_elsewhere();

@@ -20,7 +20,7 @@ use uuid::Uuid;
 
 use super::lines;
 use super::messages::{
-    AdminRequest, ChangeResult, Released, ScrubLine, ScrubOutcome, ScrubRequest, Successor, WriterPresence,
+    AdminRequest, ChangeResult, DriveChange, Released, ScrubLine, ScrubOutcome, ScrubRequest, Successor, WriterPresence,
 };
 use super::replica::RELEASE_TIME;
 use super::replica_status::ReplicaStatus;
@@ -148,6 +148,14 @@ pub fn release(root: &Path, volume: Uuid) -> io::Result<Option<Incarnation>> {
 /// Asks the replica that keeps its copies in `root` to delete the copy of `volume`.
 pub fn delete_copy(root: &Path, volume: Uuid) -> io::Result<Option<ChangeResult>> {
     request(&SocketPlace::of_replica(root), &AdminRequest::Delete { volume }, RELEASE_TIME + ANSWER_TIME)
+}
+
+/// Asks the replica that keeps its copies in `root` to change a drive.
+pub fn change_drive(root: &Path, change: DriveChange) -> Result<(), AskError> {
+    match AskError::flatten(request(&SocketPlace::of_replica(root), &AdminRequest::Drive(change), CHANGE_TIME))? {
+        ChangeResult::Done => Ok(()),
+        ChangeResult::Failed { reason } => Err(AskError::Failed(reason)),
+    }
 }
 
 /// Asks the writer that has the copy in `dir` open whether a guest uses the volume.

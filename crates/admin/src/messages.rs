@@ -11,13 +11,13 @@ use uuid::Uuid;
 use super::snapshots::SnapshotEdit;
 use block_io::statistics::PvcRef;
 use block_io::throttle::IoLimits;
-use model::{Incarnation, NewMember, NodeName, ViewNumber};
+use model::{DriveId, DriveState, FormerCopy, Incarnation, NewMember, NodeName, ViewNumber};
 use replication::writer;
 
 /// A request on an admin socket.
 ///
-/// A process that serves a volume answers all requests except [`Delete`](Self::Delete). A replica answers only
-/// `Delete`, [`Status`](Self::Status) and [`Release`](Self::Release).
+/// A process that serves a volume answers all requests except [`Delete`](Self::Delete) and [`Drive`](Self::Drive). A
+/// replica answers only those two, [`Status`](Self::Status) and [`Release`](Self::Release).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "request", rename_all = "kebab-case")]
 pub enum AdminRequest {
@@ -65,6 +65,26 @@ pub enum AdminRequest {
     /// Has a process on standby claim the volume again, if a command such as an import has taken the volume from its
     /// node. Does nothing in any other case. Answered by a [`ChangeResult`].
     ClaimBack,
+    /// Changes a drive of a replica, or a copy on one. Answered by a [`ChangeResult`].
+    Drive(DriveChange),
+}
+
+/// A request about the drives of a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "change", rename_all = "kebab-case")]
+pub enum DriveChange {
+    /// Drains, removes or activates a drive. A sound drive is removed only if it is empty.
+    Set {
+        drive: DriveId,
+        state: DriveState,
+    },
+    /// Makes a former copy the node's copy again. The present copy, which no writer may be using, becomes a former one.
+    Recall(FormerCopy),
+    DeleteFormer(FormerCopy),
+    /// Drops the link to a copy on a faulty drive. The node finds that copy again if the drive returns.
+    Forget {
+        volume: Uuid,
+    },
 }
 
 /// A change of the members that upkeep or `disk move` orders.
@@ -79,6 +99,16 @@ pub enum MemberRepair {
     Abandon { node: NodeName },
     /// Stores the address to which a member's node has moved.
     Readdress { node: NodeName, address: String },
+    /// Begins the comparison that has to pass before the sound copy of a member is renewed.
+    Compare { node: NodeName },
+    /// Has a member make its copy anew on another of its drives.
+    Renew {
+        node: NodeName,
+        /// The drive that has the copy. A late or repeated order fails by this.
+        from: DriveId,
+        /// How many other copies have to be in sync, if the copy is sound.
+        others_min: usize,
+    },
 }
 
 /// The answer to a request that was not understood or not begun.
@@ -299,6 +329,7 @@ mod tests {
             ),
             (
                 AdminRequest::SetView(writer::ViewSettings {
+                    class: None,
                     name: "vm-7".parse().ok(),
                     failure_mode: "hard".parse().ok(),
                     sums: None,

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
-use super::messages::{AdminRequest, ChangeResult, Failure, Released};
+use super::messages::{AdminRequest, ChangeResult, DriveChange, Failure, Released};
 use super::replica_status::ReplicaStatus;
 use super::server::{AdminListener, Client};
 use super::socket::SocketPlace;
@@ -29,6 +29,8 @@ pub trait Replica: Send + Sync + 'static {
 
     /// Deletes the copy of a volume that no longer needs it. The error is the reason for keeping the copy.
     fn delete(&self, volume: Uuid, deadline: Instant) -> Result<(), Failure>;
+
+    fn change_drive(&self, change: DriveChange) -> Result<(), Failure>;
 }
 
 /// Creates the admin socket in `root`, the folder of the copies. The caller must hold that folder's lock.
@@ -56,6 +58,7 @@ fn answer(client: &Client, request: AdminRequest, replica: &impl Replica) -> io:
             Err(error) => client.send(&ChangeResult::from(Err(error))),
         },
         AdminRequest::Delete { volume } => client.send(&ChangeResult::from(replica.delete(volume, deadline))),
+        AdminRequest::Drive(change) => client.send(&ChangeResult::from(replica.change_drive(change))),
         AdminRequest::Presence
         | AdminRequest::Resize { .. }
         | AdminRequest::AddMember(_)

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use model::DiskName;
+use model::{DiskName, DriveReport};
 
 /// The state of a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -12,16 +12,22 @@ pub struct ReplicaStatus {
     pub nodes: Vec<String>,
     /// Seconds until the certificate expires; 0 if it has expired.
     pub certificate_seconds: u64,
-    /// The free space on the file system of the copies, if it is known.
+    /// The free space of the drive that has most, if it is known.
     #[serde(default)]
     pub free_bytes: Option<u64>,
     /// A message about a writer that was refused for its protocol version, and still tries to connect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refused_version: Option<String>,
-    /// Why the drive can keep no copies, if it is missing, fails or hangs.
+    /// Why the root can keep no copies, if it is missing, fails or hangs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drive_fault: Option<String>,
-    /// The open copies: those that a writer uses, or has used less than a minute ago.
+    /// The root and the drives below it. Empty for a replica up to 0.8.0.
+    #[serde(default)]
+    pub drives: Vec<DriveReport>,
+    /// The mount points below `_drives` that are not used, as they do not have the form CLASS/NAME or are too many.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unused_mounts: Vec<String>,
+    /// The open copies on sound drives: those that a writer uses, or has used less than a minute ago.
     pub copies: Vec<CopyStatus>,
 }
 
@@ -94,6 +100,8 @@ mod tests {
         let copies = states.iter().map(copy).collect();
         let nodes = vec!["node-a".to_owned()];
         ReplicaStatus {
+            drives: Vec::new(),
+            unused_mounts: Vec::new(),
             nodes,
             certificate_seconds: 60,
             free_bytes: None,

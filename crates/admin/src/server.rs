@@ -52,6 +52,11 @@ impl AdminListener {
         }
     }
 
+    /// Leaves the socket file as it is from now on, because its path may lead to another socket, or to a hung drive.
+    pub fn abandon(&self) {
+        self.is_closed.store(true, Ordering::Release);
+    }
+
     /// Accepts the next client without blocking. Returns `None` if none waits. Clients above the limit are refused.
     pub fn accept(&self) -> Option<Client> {
         loop {

@@ -204,6 +204,20 @@ impl WriterAdmin {
         Ok(())
     }
 
+    /// Listens in the folder of this node's copy, which the process has opened anew.
+    pub fn reopened(&self, claim: Uuid, dir: &Path) -> io::Result<()> {
+        let mut listener = Some(Arc::new(listen_in_folder(dir)?));
+        if let Some(claimed) = lock(&self.state.claimed).as_mut().filter(|claimed| claimed.claim == claim) {
+            std::mem::swap(&mut claimed.in_copy, &mut listener);
+        }
+        if let Some(unused) = listener {
+            unused.abandon();
+            drop_apart(unused);
+        }
+        self.state.wake();
+        Ok(())
+    }
+
     /// Records that a claim ends. Call it before the process releases the lock of its copy.
     pub fn released(&self, claim: Uuid) {
         let ended = lock(&self.state.claimed).take_if(|claimed| claimed.claim == claim);
@@ -351,7 +365,9 @@ fn answer_as_writer(client: &Client, request: AdminRequest, state: &State) -> io
         AdminRequest::SetSums { sums } => client
             .send(&ChangeResult::from(writer.set_view(ViewSettings { sums: Some(sums), ..ViewSettings::default() }))),
         AdminRequest::Scrub(request) => send_scrub(client, |report| writer.scrub(&request, report)),
-        AdminRequest::Delete { .. } => client.refuse("the volume is served: stop this process first"),
+        AdminRequest::Delete { .. } | AdminRequest::Drive(_) => {
+            client.refuse("the volume is served: stop this process first")
+        }
         // The caller has answered these.
         AdminRequest::Presence
         | AdminRequest::Release { .. }

@@ -18,6 +18,9 @@ pub enum StoreError {
         /// The folder or its parent, if that is empty, which suggests that a disk is not mounted there.
         empty: Option<PathBuf>,
     },
+    /// The replica has barred the way to the drive with this copy.
+    #[error("{} is on drive {drive}, which is not mounted or hangs: see `sealblk drive list`", .dir.display())]
+    DriveAway { dir: PathBuf, drive: model::DriveName },
     /// The folder already contains a `volume.json`.
     #[error("{} is already a volume: choose another directory", .dir.display())]
     Exists { dir: PathBuf },

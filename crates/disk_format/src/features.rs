@@ -9,11 +9,18 @@ use std::path::Path;
 use serde::Deserialize;
 
 use crate::{StoreError, read_view_record, superblock_file};
-use model::{DIVERGED_FEATURE, KEPT_FEATURE, ORIGIN_FEATURE, SNAPSHOTS_FEATURE};
+use model::{CLASS_FEATURE, DIVERGED_FEATURE, KEPT_FEATURE, ORIGIN_FEATURE, SNAPSHOTS_FEATURE};
 
 /// The features that this sealblk knows.
-pub const KNOWN: &[&str] =
-    &[crate::layers::FEATURE, crate::sums::FEATURE, SNAPSHOTS_FEATURE, ORIGIN_FEATURE, KEPT_FEATURE, DIVERGED_FEATURE];
+pub const KNOWN: &[&str] = &[
+    crate::layers::FEATURE,
+    crate::sums::FEATURE,
+    SNAPSHOTS_FEATURE,
+    ORIGIN_FEATURE,
+    KEPT_FEATURE,
+    DIVERGED_FEATURE,
+    CLASS_FEATURE,
+];
 
 /// The feature flags of a record, parsed without the rest of it.
 #[derive(Debug, Deserialize)]

@@ -53,6 +53,7 @@ mod holder;
 pub mod holds;
 mod last_flush;
 pub mod layers;
+pub mod node_root;
 mod record_bytes;
 mod record_file;
 mod regions;

@@ -5,14 +5,14 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::Mutex;
+
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
 use super::{StateFile, StateKind, linked_device};
 use model::{AcceptedBlocks, LostRange, LostRanges, ScrubRecord};
-use process::locks::lock;
+use process::locks::{FileSystemLocks, lock};
 
 /// The content of `scrub.json`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,8 +68,9 @@ impl ScrubFile {
 
     /// Changes the file, and syncs it if it tells of new damage. Only [`create`](Self::create) makes the file of a volume on a device.
     pub fn change(dir: &Path, change: impl FnOnce(&mut ScrubFile)) -> io::Result<()> {
-        static ONE_THREAD: Mutex<()> = Mutex::new(());
-        let _alone = lock(&ONE_THREAD);
+        static TURNS: FileSystemLocks = FileSystemLocks::new();
+        let turn = TURNS.of(dir);
+        let _alone = lock(&turn);
         let before = ScrubFile::read(dir);
         let now_s = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         let mut after = before.clone().unwrap_or(ScrubFile { ended_s: now_s, ..ScrubFile::default() });

@@ -38,7 +38,7 @@ pub fn choose_nodes(host: &Host, disk: &DiskName, volume: Uuid, count: usize) ->
     reading.site.nodes.retain(|_, node| node.standing == Standing::Open);
     reading.site.survey(&this_node.tls.current());
 
-    let Openings { mut candidates, unfit } = Openings::of(&reading.site);
+    let Openings { mut candidates, unfit } = Openings::of(&reading.site, model::DriveClass::DEFAULT);
     if let Some(own) = candidates.iter_mut().find(|candidate| candidate.member.node == this_node.node) {
         own.weight = f64::INFINITY;
     }

@@ -15,6 +15,7 @@ use crate::files::{fingerprint, is_empty_file, is_taken, key_in};
 use crate::new_settings::Place;
 use crate::systemd::State;
 use crate::{DiskError, Host, crash};
+use disk_format::node_root::copy_dir;
 use manager::installed::DiskFile;
 use manager::wrapped_keys::{self, WrappedKeys};
 use manager::{Handle, Kind, ManagerError};
@@ -82,7 +83,7 @@ impl Creation {
         match replicated.view() {
             Ok(_) => Ok(Found::Volume),
             Err(ManagerError::Views(ViewStoreError::NotFound { .. })) => {
-                let copy = host.root.replica_root().join(id.to_string());
+                let copy = copy_dir(&host.root.replica_root(), id);
                 Ok(if has_data(&copy, id) { Found::Other } else { Found::Nothing })
             }
             Err(ManagerError::Views(ViewStoreError::Deleted { .. } | ViewStoreError::Kept { .. })) => Ok(Found::Other),

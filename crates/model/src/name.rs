@@ -104,7 +104,7 @@ impl fmt::Display for SnapshotName {
 #[error("a snapshot's name has 1 to {NAME_BYTES_MAX} {NAME_RULE}")]
 pub struct SnapshotNameError;
 
-fn is_name(text: &str) -> bool {
+pub(crate) fn is_name(text: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     text.len() <= NAME_BYTES_MAX
         && text.starts_with(|first: char| first.is_ascii_alphanumeric())
@@ -112,9 +112,9 @@ fn is_name(text: &str) -> bool {
         && Uuid::try_parse(text).is_err()
 }
 
-const NAME_BYTES_MAX: usize = 63;
+pub(crate) const NAME_BYTES_MAX: usize = 63;
 /// What [`is_name`] requires besides the length, as error messages put it.
-const NAME_RULE: &str =
+pub(crate) const NAME_RULE: &str =
     "of the characters a-z, A-Z, 0-9, '-', '_' and '.', begins with a letter or digit, and is no UUID";
 
 #[cfg(test)]

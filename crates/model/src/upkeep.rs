@@ -5,7 +5,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{AcceptedBlocks, ClaimKind, CopyDamage, LostRanges, MemberState, NodeName, View, ViewNumber, WriterId};
+use crate::{
+    AcceptedBlocks, ClaimKind, CopyDamage, DriveClass, LostRanges, MemberState, NodeName, View, ViewNumber, WriterId,
+};
 
 /// The records of a volume's upkeep.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +36,11 @@ pub struct Upkeep {
     /// The members whose copies were found damaged.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub damage: Vec<CopyDamage>,
+    /// The class of the drives for the copies. Any but the default one keeps writers of earlier releases away.
+    #[serde(default, skip_serializing_if = "DriveClass::is_default")]
+    pub class: DriveClass,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub renewal: Option<RenewalCheck>,
 }
 
 impl Upkeep {
@@ -56,6 +63,21 @@ pub struct Replacement {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uncompared: Option<u64>,
 }
+
+/// The comparison of all copies that comes before a node gives up a sound copy, to make it anew on another drive.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RenewalCheck {
+    pub node: NodeName,
+    /// The byte from which the comparison has to go on. `None` once the other copies have all that this one has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uncompared: Option<u64>,
+    /// When this was recorded, in seconds since 1970.
+    #[serde(rename = "time")]
+    pub time_s: u64,
+}
+
+/// How long a [`RenewalCheck`] holds.
+const RENEWAL_CHECK_S: u64 = 24 * 3600;
 
 /// The progress and the result of upkeep's scrubs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,6 +120,24 @@ impl View {
     /// Whether both copies of a replacement are in sync, and have yet to be compared.
     pub fn awaits_comparison(&self, pair: &Replacement) -> bool {
         pair.uncompared.is_some() && self.is_in_sync(&pair.old) && self.is_in_sync(&pair.new)
+    }
+
+    /// The class of the drives for the copies.
+    pub fn class(&self) -> &DriveClass {
+        &self.upkeep.class
+    }
+
+    /// The check that a writer has to carry out. It rests while a copy is not in sync, or the copies are known to differ.
+    pub fn awaited_renewal_check(&self) -> Option<&RenewalCheck> {
+        let check = self.upkeep.renewal.as_ref()?;
+        let can_pass = self.copy_out_of_sync().is_none() && self.upkeep.scrub.unwrap_or_default().wrong_bytes == 0;
+        (check.uncompared.is_some() && self.is_in_sync(&check.node) && can_pass).then_some(check)
+    }
+
+    /// Whether a recent comparison has shown that the volume can do without the copy on `node`.
+    pub fn has_passed_renewal_check(&self, node: &NodeName, now_s: u64) -> bool {
+        let Some(check) = &self.upkeep.renewal else { return false };
+        check.node == *node && check.uncompared.is_none() && check.time_s.abs_diff(now_s) <= RENEWAL_CHECK_S
     }
 
     /// The record of the damage of the copy on `node`, if any was found.

@@ -9,8 +9,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use uuid::Uuid;
 
 use crate::{
-    DIVERGED_FEATURE, DiskName, Evidence, FailureMode, History, KEPT_FEATURE, Member, MemberIndex, MemberState,
-    NodeName, ORIGIN_FEATURE, Origin, Placement, SNAPSHOTS_FEATURE, Snapshot, Spread, Upkeep,
+    CLASS_FEATURE, DIVERGED_FEATURE, DiskName, Evidence, FailureMode, History, KEPT_FEATURE, Member, MemberIndex,
+    MemberState, NodeName, ORIGIN_FEATURE, Origin, Placement, SNAPSHOTS_FEATURE, Snapshot, Spread, Upkeep,
 };
 
 /// The configuration of a replicated volume. Every change makes a new view.
@@ -71,6 +71,9 @@ impl View {
         }
         if self.history.evidence.diverged.is_some() {
             features.push(DIVERGED_FEATURE);
+        }
+        if !self.class().is_default() {
+            features.push(CLASS_FEATURE);
         }
         features
     }

@@ -9,6 +9,7 @@
 //! | [`backoff`] | the pauses between retries |
 //! | [`locks`] | locks that a panic does not poison |
 //! | [`log_limit`] | limits how often a log line is repeated |
+//! | [`mount_table`] | reads which file systems are mounted |
 //! | [`small_file`] | reads settings and certificates whole, up to a limit |
 //! | [`wait`] | waits that tests can shorten |
 //! | [`writeback`] | keeps a process that serves a block device from waiting for its own work |
@@ -18,6 +19,7 @@ pub mod alloc;
 pub mod backoff;
 pub mod locks;
 pub mod log_limit;
+pub mod mount_table;
 #[cfg(feature = "testing")]
 pub mod probe;
 pub mod sandbox;

@@ -17,6 +17,7 @@
 //! Everything here sees only ciphertext.
 
 pub mod copy;
+pub mod drive_choice;
 #[cfg(feature = "testing")]
 mod earlier_protocol;
 mod errands;

@@ -147,7 +147,7 @@ pub fn must_bypass_own_copy(view: &View, node: &NodeName, configs: &Configs) -> 
         return false;
     }
     let address = &view.members[usize::from(own.0)].address;
-    let measured = transport::measure(address, node, configs, None, Instant::now() + ANSWER_TIME_MAX);
+    let measured = transport::measure(address, node, configs, Some(view.volume), Instant::now() + ANSWER_TIME_MAX);
     measured.is_err_and(|error| error.drive_fault().is_some())
 }
 

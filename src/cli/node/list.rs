@@ -69,7 +69,7 @@ fn listed<'a>(reading: &Reading, name: &'a NodeName, node: &'a Node) -> Listed<'
         outdated: matches!(node.answer, Answer::Outdated),
         drive_fault: node.drive_fault(),
         copies: node.inventory().map(|inventory| inventory.copies.len()),
-        free_bytes: node.inventory().map(|inventory| inventory.free_bytes),
+        free_bytes: node.inventory().map(|inventory| inventory.free_bytes()),
         copies_to_move: copies_to_move(reading, name, node),
     }
 }

@@ -114,6 +114,8 @@ fn example_disks() -> Vec<Disk> {
 fn example_replicas() -> Vec<Replica> {
     let copy = CopyStatus { volume: Uuid::nil(), name: None, view: 1, state: LocalCopyState::InSync, connections: 1 };
     let status = ReplicaStatus {
+        drives: Vec::new(),
+        unused_mounts: Vec::new(),
         drive_fault: None,
         nodes: Vec::new(),
         certificate_seconds: 1,

@@ -221,6 +221,8 @@ mod tests {
         let state = LocalCopyState::Behind;
         let copies = vec![CopyStatus { volume, name: "vm-7".parse().ok(), view: 7, state, connections: 5 }];
         let status = ReplicaStatus {
+            drives: Vec::new(),
+            unused_mounts: Vec::new(),
             drive_fault: None,
             nodes: vec!["node-a".to_owned()],
             certificate_seconds: 3 * 86_400 + 5,

@@ -12,6 +12,7 @@ use super::{Attached, Request, ServeArgs, origin};
 use crate::cli::{CliError, output, size};
 use block_io::statistics::PvcRef;
 use crypto::xts::XtsKey;
+use disk_format::node_root::copy_dir;
 use disk_format::{LockMode, Store};
 use keys::KeySource;
 use manager::copies::open::{Opened, Opening, Options, open};
@@ -98,7 +99,7 @@ pub(super) fn check(options: &VolumeOptions, named: &CopiesOf) -> Result<(), Cli
     if let Some(KeySource::File(_)) = options.key_source()? {
         let key = options.load_key(None)?;
         if let CopiesOf::Id(id) = named {
-            let own_copy = options.root().join(id.to_string());
+            let own_copy = copy_dir(options.root(), *id);
             if disk_format::is_volume(&own_copy) {
                 origin::paths(&Volume::of_copy(&own_copy, key.as_ref())?)?;
             }

@@ -12,6 +12,7 @@ use super::site::invitation;
 use super::{answer_by, in_thread};
 use crate::cli::disk::host::this_host;
 use crate::cli::shell_word;
+use disk_format::node_root::copy_dir;
 use host_disks::Root;
 use host_disks::wrapping::ledger::Ledger;
 use keys::ring::KeyRing;
@@ -151,7 +152,7 @@ fn judge_site(
 fn unopened_copies(ring: &KeyRing, root: &Root, dump: &Dump) -> Vec<Uuid> {
     let dir = root.replica_root();
     let is_encrypted = |volume: &Uuid| {
-        disk_format::read_superblock(&dir.join(volume.to_string())).is_ok_and(|found| found.key_check.is_some())
+        disk_format::read_superblock(&copy_dir(&dir, *volume)).is_ok_and(|found| found.key_check.is_some())
     };
     let entries = fs::read_dir(&dir).into_iter().flatten().flatten();
     let volumes = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());

@@ -220,7 +220,7 @@ fn judge_node(state: &SiteState, hosts: &Hosts<'_>, name: &NodeName, node: &Node
         state: state_of(node.standing),
         answers: !node.is_silent(),
         used_bytes: inventory.map(|known| known.copies.values().map(|copy| copy.bytes).fold(0, u64::saturating_add)),
-        free_bytes: inventory.map(|known| known.free_bytes),
+        free_bytes: inventory.map(|known| known.free_bytes()),
         promised_bytes: state.reading.volumes_on(name).map(|view| view.size_bytes).fold(0, u64::saturating_add),
     });
     if state.is_missed(name, node) && hosts.is_up(name, state) {
@@ -236,7 +236,7 @@ fn judge_node(state: &SiteState, hosts: &Hosts<'_>, name: &NodeName, node: &Node
     {
         report.add(Kind::Node, &subject, fault, format!("sealblk replica status    # on {name}"));
     }
-    if node.is_rotting() && node.standing != Standing::Gone {
+    if node.drives().iter().any(|drive| drive.is_rotting) && node.standing != Standing::Gone {
         let drain = if state.is_cluster {
             format!("kubectl annotate node {name} sealblk.io/evacuate=true")
         } else {
@@ -244,7 +244,7 @@ fn judge_node(state: &SiteState, hosts: &Hosts<'_>, name: &NodeName, node: &Node
         };
         report.add(Kind::Node, &subject, "its drive keeps rotting", format!("{drain}    # then replace the drive"));
     }
-    if let Some(known) = inventory
+    if let Some(known) = node.drives().first()
         && is_space_low(known.free_bytes, known.total_bytes)
     {
         let description = format!("has only {} free", size::rounded(known.free_bytes));

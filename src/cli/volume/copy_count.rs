@@ -85,7 +85,7 @@ pub fn choose_with(
 
 /// Adds nodes of a surveyed site to the `present` members, by zone and free space, until there are `count`.
 fn choose_more(site: &Site, present: Vec<NewMember>, volume: Uuid, count: usize) -> Result<Vec<NewMember>, CliError> {
-    let mut candidates = Openings::of(site).candidates;
+    let mut candidates = Openings::of(site, model::DriveClass::DEFAULT).candidates;
     candidates.retain(|candidate| present.iter().all(|member| member.node != candidate.member.node));
     let chosen = complete(present, candidates, volume, count);
     if chosen.len() < count {

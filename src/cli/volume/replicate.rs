@@ -19,6 +19,7 @@ use crate::cli::member_arg::{self, MEMBER, MemberArg};
 use crate::cli::{CliError, duration, output, replica, usage};
 use block_io::replace::{Draft, OWNER_ONLY};
 use disk_format::Cipher;
+use disk_format::node_root::copy_dir;
 use manager::copies::create::Maker;
 use manager::copies::replicate::Replication;
 use manager::installed::{DiskFile, VOLUMES};
@@ -80,7 +81,7 @@ pub fn run(args: &ReplicateArgs) -> Result<(), CliError> {
     if !disk_format::is_volume(&dir)
         && let Some(id) = moved_volume(root, object.as_ref(), name.as_ref())
     {
-        dir = root.join(id.to_string());
+        dir = copy_dir(&root, id);
     }
     let superblock = disk_format::read_superblock(&dir)?;
     let id = superblock.id;

@@ -67,7 +67,7 @@ const EXAMPLES: &str = "  \
 
 pub fn run(args: &SetArgs) -> Result<(), CliError> {
     let limits = args.limits.change();
-    let settings = ViewSettings { name: args.name.clone(), failure_mode: args.failure_mode, sums: None };
+    let settings = ViewSettings { name: args.name.clone(), failure_mode: args.failure_mode, sums: None, class: None };
     let has_settings = settings != ViewSettings::default();
     let has_limits = limits != IoLimits::default();
     if !has_settings && !has_limits && args.sums.is_none() && args.copies.is_none() && args.device.is_none() {

@@ -1,6 +1,6 @@
 //! The keeper: a thread that scans the zones in doubt, closes quiet zones, and syncs the map after the file was synced.
 //!
-//! The thread runs only while it has such work. One keeper of a process scans at a time, and leaves a busy guest
+//! The thread runs only while it has such work. One keeper at a time scans on each drive, and leaves a busy guest
 //! fifteen sixteenths of the time.
 
 use std::ops::Range;
@@ -17,7 +17,7 @@ use crate::Errno;
 use crate::buffer::Scratch;
 use crate::pass::board::ListedJob;
 use crate::pass::{JobKind, Pace, Pass, Stopped};
-use process::locks::{lock, try_lock, unpoisoned};
+use process::locks::{FileSystemLocks, lock, try_lock, unpoisoned};
 
 /// The thread of one file, and its orders.
 #[derive(Default)]
@@ -57,15 +57,15 @@ struct MapSync {
 }
 
 /// Held by the keeper whose turn it is to scan.
-static TURN: Mutex<()> = Mutex::new(());
+static TURNS: FileSystemLocks = FileSystemLocks::new();
 /// The requests to all files of this process, counted only while a keeper scans.
 static REQUESTS: AtomicU64 = AtomicU64::new(0);
-static IS_COUNTING: AtomicBool = AtomicBool::new(false);
+static SCANS: AtomicU64 = AtomicU64::new(0);
 
 /// Counts a request, by which a scan slows down.
 #[inline]
 pub(super) fn count_request() {
-    if IS_COUNTING.load(Ordering::Relaxed) {
+    if SCANS.load(Ordering::Relaxed) > 0 {
         REQUESTS.fetch_add(1, Ordering::Relaxed);
     }
 }
@@ -276,9 +276,10 @@ impl Holder {
         let requests = || REQUESTS.load(Ordering::Relaxed);
         let pace = Pace::beside_guest(RATE_MIN..=u64::MAX, &requests).at_half_time();
         let mut pass = Pass::new(JobKind::Checksum, Some(total_bytes), &mut job).from(0).at_pace(pace);
+        let turns = TURNS.of(self.data.path());
         for number in numbers {
             let turn = loop {
-                match try_lock(&TURN) {
+                match try_lock(&turns) {
                     Some(turn) => break turn,
                     None if self.keeper.pause(TURN_LOOK) => self.tend_zones(),
                     None => return false,
@@ -288,9 +289,9 @@ impl Holder {
                 return false;
             }
             self.set_scanned(number, true);
-            IS_COUNTING.store(true, Ordering::Relaxed);
+            SCANS.fetch_add(1, Ordering::Relaxed);
             let scanned = self.scan(number, &mut pass, &mut scratch);
-            IS_COUNTING.store(false, Ordering::Relaxed);
+            SCANS.fetch_sub(1, Ordering::Relaxed);
             drop(turn);
             if let Err(error) = scanned {
                 if std::mem::replace(&mut is_complete, false) && error != STOPPED {

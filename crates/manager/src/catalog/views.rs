@@ -14,6 +14,7 @@ use crate::{ManagerError, Views};
 use admin::snapshots::{Cause, SnapshotEdit, SnapshotFailure, Snapshots};
 use crypto::xts::XtsKey;
 use disk_format::holds::Hold;
+use disk_format::node_root::copy_dir;
 use model::View;
 use ownership::contract::Ownership;
 use ownership::copies::Sharing;
@@ -115,7 +116,7 @@ impl<'a> ViewCatalog<'a> {
     fn edit_as_writer(&mut self, edit: &SnapshotEdit) -> Result<(), ManagerError> {
         let host = self.host.clone().ok_or(Obstacle::NoRight)?;
         let view = self.store.load()?;
-        let own_copy = host.root.join(view.volume.to_string());
+        let own_copy = copy_dir(&host.root, view.volume);
         let (availability, _) = presence::ask(&view, &host.node, &own_copy, &host.tls.current(), self.time_each);
         if availability != Availability::Free {
             return Err(Obstacle::Served.into());

@@ -7,8 +7,9 @@ use uuid::Uuid;
 use super::{ManagerError, Views};
 use crate::catalog::ViewCatalog;
 use crate::holds::is_garbage;
+use disk_format::node_root;
 use disk_format::{LockMode, Store};
-use model::{DiskName, NodeName, Parent, Position, View, ViewNumber};
+use model::{Checkpoint, DiskName, FormerCopy, NodeName, Parent, Position, View, ViewNumber};
 use replication_io::copy::{CopyError, recorded_view};
 use replication_io::replica::leftover::{Leftover, judge, position_of};
 use view_store::{RecordDamage, ViewStoreError};
@@ -63,6 +64,31 @@ pub fn judge_copies(
         judged.push(Judged { volume, name, allocated_bytes, verdict });
     }
     Ok(judged)
+}
+
+/// Compares a former copy of this node with the stored view. It is needed until all members are in sync without a loss.
+pub fn judge_former(root: &Path, former: FormerCopy, stored: &View) -> Verdict {
+    let dir = node_root::former_dir(root, former);
+    let position = match recorded_view(&dir, former.volume) {
+        Ok(Some(recorded)) if recorded.number > stored.number => return Verdict::Needed,
+        _ if stored.is_deleted() => return Verdict::Leftover(Leftover::Deleted),
+        Ok(Some(recorded)) => Some(position_of(&dir, &recorded)),
+        Ok(None) | Err(_) => None,
+    };
+    let was_never_complete = position.is_some_and(|position| {
+        position.checkpoint == Checkpoint::default() && stored.history.checkpoint > position.checkpoint
+    });
+    if stored.copy_out_of_sync().is_some() && !was_never_complete {
+        return Verdict::Needed;
+    }
+    let is_superseded = |position: Position| {
+        stored.supersedes(position) && !node_root::is_disputed(root, former.volume, position.shown.accepted)
+    };
+    if position.is_some_and(is_superseded) && stored.upkeep.lost.is_empty() {
+        Verdict::Leftover(Leftover::Removed)
+    } else {
+        Verdict::GivenUp
+    }
 }
 
 /// Whether a recovery has made the volume go on without this node, and no decision is due. A copy that has `accepted` the

@@ -17,6 +17,7 @@ use block_io::EngineKind;
 use block_io::statistics::PvcRef;
 use crypto::derive::WriterKey;
 use crypto::xts::XtsKey;
+use disk_format::node_root::copy_dir;
 use disk_format::{Cipher, StoreError};
 use model::{NodeName, View};
 use ownership::copies::{Copies, CopyPlace, Plan, Sharing};
@@ -92,7 +93,7 @@ pub struct Opened {
 pub fn open(opening: Opening<'_>) -> Result<Opened, ManagerError> {
     let copy = match &opening.dir {
         Some(dir) => CopyPlace::Always(dir.clone()),
-        None => CopyPlace::IfMember(opening.root.join(opening.view.volume.to_string())),
+        None => CopyPlace::IfMember(copy_dir(opening.root, opening.view.volume)),
     };
     let volume = opening.unlock(&copy)?;
     let volume = opening.connect_origin(volume, &copy)?;

@@ -14,6 +14,7 @@ use crate::catalog::{Catalog, Key, ViewCatalog};
 use crate::{collect, holds};
 use crypto::xts::XtsKey;
 use disk_format::holds::Hold;
+use disk_format::node_root::copy_dir;
 use model::{ImageFile, NodeName, Origin, OriginSource, Parent, View};
 use process::locks::lock;
 use tls::Reloading;
@@ -103,7 +104,7 @@ impl ParentOpener {
             key: Some(key),
             node: self.node.clone(),
             tls: self.tls.clone(),
-            dir: self.root.as_ref().map(|root| root.join(parent.volume.to_string())),
+            dir: self.root.as_ref().map(|root| copy_dir(root, parent.volume)),
         };
         read_for_clone(reading).map_err(OriginError::away)
     }

@@ -21,6 +21,7 @@ use super::create::{Maker, NewVolume};
 use crate::durable::move_durably;
 use crypto::xts::XtsKey;
 use disk_format::holds::HoldFolder;
+use disk_format::node_root::copy_dir;
 use disk_format::{RegionTableFile, Store, StoreError};
 use model::{Checkpoint, DiskName, Incarnation, Member, MemberState, NewMember, NodeName, Upkeep, View, ViewNumber};
 use replication::region::{Regions, Row, Stamp};
@@ -89,7 +90,7 @@ impl Replication<'_> {
         {
             return Err(self.unfit(Unfit::IsCopy));
         }
-        let destination = self.root.join(superblock.id.to_string());
+        let destination = copy_dir(self.root, superblock.id);
         self.check_move(&store, &destination)?;
         match views.read() {
             Ok(stored) if stored == first => {}

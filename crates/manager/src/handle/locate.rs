@@ -10,6 +10,7 @@ use uuid::Uuid;
 use super::{Handle, Kind, Replicated, Target, process, resolve};
 use crate::installed::{DiskFile, is_copy, is_live_copy};
 use crate::{ManagerError, ViewPlace, VolumeOptions, in_cluster};
+use disk_format::node_root::copy_dir;
 use disk_format::{LockMode, Store};
 use model::DiskName;
 use view_store::kubernetes::VolumeName;
@@ -208,7 +209,7 @@ impl Handle {
             Target::Path(path) => Some(path.clone()),
             Target::Id(id) | Target::Name(_, id) => match (&self.options.root, &self.disk) {
                 (None, Some(disk)) => disk.folder(),
-                _ => Some(self.options.root().join(id.to_string())),
+                _ => Some(copy_dir(self.options.root(), *id)),
             },
             Target::Object(_) => None,
         }

@@ -14,6 +14,7 @@ use crate::orders::Refusal;
 use crate::{ManagerError, ViewPlace, Views, VolumeOptions, in_cluster, wrapped_keys};
 use crypto::xts::XtsKey;
 use disk_format::Cipher;
+use disk_format::node_root::copy_dir;
 use keys::Cluster;
 use model::{SnapshotName, View};
 use ownership::copies::Sharing;
@@ -98,7 +99,7 @@ impl Replicated {
     pub fn copy_dir(&self) -> PathBuf {
         match &self.dir {
             Some(dir) => dir.clone(),
-            None => self.options.root().join(self.id.to_string()),
+            None => copy_dir(self.options.root(), self.id),
         }
     }
 

@@ -54,8 +54,8 @@ impl CloneMembers {
         site.survey(configs);
         let mut candidates = Vec::new();
         for (name, node) in &site.nodes {
-            if let Ok(free_bytes) = node.room_for_new_volume() {
-                candidates.push(Candidate::of(name, node, free_bytes as f64));
+            if let Ok(free_bytes) = node.room_for_new_volume(parent.class()) {
+                candidates.push(Candidate::of(name, node, parent.class(), free_bytes as f64));
             }
         }
 

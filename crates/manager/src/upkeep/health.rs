@@ -5,8 +5,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::drives::{DriveKey, DriveWait};
+use super::site::is_nearly_full;
 use super::site::{Answer, Site};
-use model::{Kinship, Member, MemberState, NodeName, Position, View};
+use model::{DriveReport, Kinship, Member, MemberState, NodeName, Position, View};
 
 /// The copies that a volume really has.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,6 +27,12 @@ pub struct Health {
     pub rotting: Vec<NodeName>,
     /// What upkeep does about the volume. `None` if there is nothing to do.
     pub outlook: Option<Outlook>,
+}
+
+/// The silent nodes and the faulty drives that are not expected back.
+pub(super) struct Lost<'a> {
+    pub nodes: HashSet<&'a NodeName>,
+    pub drives: HashSet<DriveKey>,
 }
 
 /// The condition of the copy on one node.
@@ -91,12 +99,16 @@ pub enum Outlook {
     Stuck,
     /// The copy on this node has writes that the copies in sync lack.
     Diverged(NodeName),
+    /// A former copy on this node has such writes.
+    FormerAhead(NodeName),
     /// A copy knows a later view than the stored one.
     StaleView,
     /// Too many nodes are away for any copy to be replaced.
     Halted,
     /// No node can take a new copy.
     NoNode,
+    /// The copy on this node has to leave its drive, and cannot yet.
+    DriveWaits(NodeName, DriveWait),
     /// No copy in sync answers.
     NoSource,
     /// The replica on this node is too old to take part in a repair.
@@ -108,8 +120,8 @@ pub enum Outlook {
 }
 
 impl Health {
-    /// Judges the copies of a volume. `lost` are the silent nodes that are not expected back.
-    pub(super) fn of(view: &View, site: &Site, lost: &HashSet<&NodeName>, now_s: u64) -> Health {
+    /// Judges the copies of a volume.
+    pub(super) fn of(view: &View, site: &Site, lost: &Lost<'_>, now_s: u64) -> Health {
         let mut copies = Vec::new();
         let mut causes = BTreeMap::new();
         for member in view.present() {
@@ -192,6 +204,10 @@ fn cause(member: &Member, view: &View, site: &Site) -> Option<Cause> {
         return Some(Cause::Drive(fault.to_owned()));
     }
     let copy = site.listed(&member.node, view.volume)?;
+    let drive = site.drive_of(&member.node, view.volume);
+    if let Some(DriveReport { name, fault: Some(fault), .. }) = drive {
+        return Some(Cause::Drive(format!("its drive {name} {fault}")));
+    }
     let is_in_sync = matches!(member.state, MemberState::InSync(_));
     if let Some(position) = copy.position
         && position.shown.accepted <= view.number
@@ -203,7 +219,7 @@ fn cause(member: &Member, view: &View, site: &Site) -> Option<Cause> {
             return Some(Cause::WentBack);
         }
     }
-    if !is_in_sync && node.is_short_of_room() {
+    if !is_in_sync && drive.is_some_and(is_nearly_full) {
         return Some(Cause::Full);
     }
     None
@@ -225,7 +241,7 @@ fn lags_at_rest(position: Position, view: &View, site: &Site) -> bool {
     lags
 }
 
-fn condition(member: &Member, view: &View, site: &Site, lost: &HashSet<&NodeName>) -> Condition {
+fn condition(member: &Member, view: &View, site: &Site, lost: &Lost<'_>) -> Condition {
     let is_view_doubted = view.history.evidence.diverged.is_some() || site.stale.contains(&view.volume);
     let as_in_view = match member.state {
         MemberState::InSync(_) if is_view_doubted => Condition::Behind,
@@ -233,11 +249,18 @@ fn condition(member: &Member, view: &View, site: &Site, lost: &HashSet<&NodeName
         MemberState::Behind | MemberState::Added | MemberState::Retired => Condition::Behind,
     };
     match site.nodes.get(&member.node).map(|node| &node.answer) {
-        None | Some(Answer::Silent | Answer::DriveFault(_)) if lost.contains(&member.node) => Condition::Lost,
+        None | Some(Answer::Silent | Answer::DriveFault(_)) if lost.nodes.contains(&member.node) => Condition::Lost,
         None | Some(Answer::Silent | Answer::DriveFault(_)) => Condition::Away,
         Some(Answer::Outdated) => as_in_view,
         Some(Answer::Inventory(inventory)) => match inventory.copies.get(&view.volume) {
             None => Condition::Missing,
+            Some(copy) if inventory.drive_of(copy).is_some_and(|drive| drive.fault.is_some()) => {
+                if lost.drives.contains(&DriveKey::of(&member.node, copy.drive)) {
+                    Condition::Lost
+                } else {
+                    Condition::Away
+                }
+            }
             Some(copy) if copy.is_damaged => Condition::Damaged,
             Some(_) => as_in_view,
         },
@@ -266,10 +289,11 @@ impl Outlook {
             Outlook::Queued => "queued",
             Outlook::AwaitsReturn => "awaits-return",
             Outlook::Stuck => "stuck",
-            Outlook::Diverged(_) => "diverged",
+            Outlook::Diverged(_) | Outlook::FormerAhead(_) => "diverged",
             Outlook::StaleView => "stale-view",
             Outlook::Halted => "halted",
             Outlook::NoNode => "no-node",
+            Outlook::DriveWaits(..) => "drive-waits",
             Outlook::NoSource => "no-source",
             Outlook::Outdated(_) => "outdated",
             Outlook::Failing(_) => "failing",
@@ -325,11 +349,13 @@ impl fmt::Display for Outlook {
             Outlook::Queued => f.write_str("the repair waits for its turn"),
             Outlook::AwaitsReturn => f.write_str("a copy is replaced if its node stays away"),
             Outlook::Stuck => f.write_str("the repair is stuck, and the copy is replaced if that lasts"),
+Outlook::FormerAhead(node) => write!(f, "a former copy on {node} has writes that all copies lack: see `sealblk drive recall`"),
 Outlook::Diverged(node) => write!(f, "the copies have DIVERGED, and {node} has writes that others lack: see `sealblk disk restore-view`"),
 Outlook::StaleView => f.write_str("the list of copies is outdated, and the disk cannot start: see `sealblk disk restore-view`"),
 Outlook::Halted => f.write_str("no copy is replaced while half of the nodes do not answer"),
             Outlook::NoNode => f.write_str("no node can take a new copy: add a node, or make room"),
-            Outlook::NoSource => {
+            Outlook::DriveWaits(node, wait) => write!(f, "the copy on {node} cannot leave its drive, as {wait}"),
+Outlook::NoSource => {
                 f.write_str("no copy in sync answers: bring a node back, or see `sealblk disk salvage`")
             }
             Outlook::Outdated(node) => write!(f, "the repair waits until sealblk is upgraded on {node}"),

@@ -8,13 +8,14 @@ use uuid::Uuid;
 
 use super::health::Health;
 use super::site::{Site, Standing};
-use super::{Node, Outlook};
+use super::{Outlook, is_nearly_full};
 use crate::copies::count::good_copies;
-use crate::copies::leftovers::{Verdict, judge_copies};
+use crate::copies::leftovers::{Verdict, judge_copies, judge_former};
 use crate::{ManagerError, Views};
-use admin::client::delete_copy;
-use admin::messages::ChangeResult;
-use model::{Checkpoint, NodeName, View};
+use admin::client::{change_drive, delete_copy};
+use admin::messages::{ChangeResult, DriveChange};
+use disk_format::node_root::{copy_dir, former_dir};
+use model::{Checkpoint, DriveReport, DriveState, FormerCopy, NodeName, View};
 use replication_io::copy::recorded_view;
 use replication_io::replica::leftover::position_of;
 use replication_io::wire::ListedCopy;
@@ -25,9 +26,22 @@ use tls::Configs;
 pub struct Leftover {
     pub node: NodeName,
     pub volume: Uuid,
+    #[serde(default)]
+    pub kind: LeftoverKind,
 }
 
-/// Lists the copies of deleted volumes, and those of whole volumes on nodes that are no members.
+/// What a node has left of a volume.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum LeftoverKind {
+    #[default]
+    Copy,
+    Former(FormerCopy),
+    /// The link to a copy on a faulty drive. It would keep the node from getting a new copy.
+    Link,
+}
+
+/// Lists the copies of deleted volumes, and the former copies and those of former members of whole volumes.
 ///
 /// A copy whose volume is unknown stays, because its view may have been lost.
 pub(super) fn find(site: &Site, health: &HashMap<Uuid, Health>) -> Vec<Leftover> {
@@ -38,21 +52,35 @@ pub(super) fn find(site: &Site, health: &HashMap<Uuid, Health>) -> Vec<Leftover>
         if node.standing == Standing::Unlisted {
             continue;
         }
-        for (id, copy) in &inventory.copies {
+        for copy in inventory.all_copies() {
+            let id = &copy.volume;
+            let Some(drive) = inventory.drive_of(copy) else { continue };
+            let kind = match copy.as_former() {
+                Some(_) if drive.fault.is_some() => continue,
+                Some(former) => LeftoverKind::Former(former),
+                None if drive.fault.is_some() => LeftoverKind::Link,
+                None => LeftoverKind::Copy,
+            };
+            // The link reminds the site that a deleted volume is not gone yet.
+            let may_return = kind == LeftoverKind::Link && drive.state != DriveState::Removed;
             let is_leftover = match volumes.get(id) {
-                None => site.destroyed.contains(id),
+                None => site.destroyed.contains(id) && !may_return,
                 Some(volume) if !volume.is_managed => false,
-                Some(volume) if volume.view.is_deleted() => true,
-                Some(volume) if volume.view.member_on(name).is_some() => false,
+                Some(volume) if volume.view.is_deleted() => !may_return,
+                Some(_) if copy.former.is_some() && (copy.is_disputed || copy.position.is_none()) => false,
+                Some(volume) if copy.former.is_none() && volume.view.member_on(name).is_some() => false,
+                Some(_) if kind == LeftoverKind::Link => !site.stale.contains(id),
                 Some(volume) if is_disputed(&volume.view, name, copy) => false,
-                Some(volume) => health.get(id).is_some_and(|health| can_spare(&volume.view, health, node, copy)),
+                Some(volume) => health.get(id).is_some_and(|health| can_spare(&volume.view, health, drive, copy)),
             };
             if is_leftover {
-                leftovers.push(Leftover { node: name.clone(), volume: *id });
+                leftovers.push(Leftover { node: name.clone(), volume: *id, kind });
             }
         }
     }
     leftovers.sort();
+    // A node has one job at a time for a volume.
+    leftovers.dedup_by(|one, other| one.node == other.node && one.volume == other.volume);
     leftovers
 }
 
@@ -69,13 +97,14 @@ impl Site {
 }
 
 /// Whether a volume can do without the copy of a former member.
-fn can_spare(view: &View, health: &Health, node: &Node, copy: &ListedCopy) -> bool {
-    let is_doubted = matches!(health.outlook, Some(Outlook::Diverged(_) | Outlook::StaleView));
+fn can_spare(view: &View, health: &Health, drive: &DriveReport, copy: &ListedCopy) -> bool {
+    let is_doubted =
+        matches!(health.outlook, Some(Outlook::Diverged(_) | Outlook::FormerAhead(_) | Outlook::StaleView));
     if is_doubted || copy.position.is_some_and(|position| !view.supersedes(position)) {
         return false;
     }
     // An old copy may still save a volume that lacks others. Half of a copy is not worth a full node.
-    let is_taken_back = copy.is_unfinished && node.is_short_of_room() && health.count().in_sync > 0;
+    let is_taken_back = copy.is_unfinished && is_nearly_full(drive) && health.count().in_sync > 0;
     (health.is_whole() && health.wrong_bytes == 0) || is_taken_back
 }
 
@@ -93,7 +122,33 @@ impl Leftover {
     /// Has the replica of this node delete the copy, if the stored view and the members agree. `views` is `None` for a
     /// volume that was destroyed with its view. `root` is the replica's folder.
     pub fn delete(&self, root: &Path, views: Option<Views>, configs: &Configs) -> Result<(), ManagerError> {
-        let dir = root.join(self.volume.to_string());
+        let change = match self.kind {
+            LeftoverKind::Copy => return self.delete_copy(root, views, configs),
+            LeftoverKind::Link => DriveChange::Forget { volume: self.volume },
+            LeftoverKind::Former(former) => {
+                if let Some(views) = views {
+                    let stored = views().read()?;
+                    if !matches!(judge_former(root, former, &stored), Verdict::Leftover(_)) {
+                        return Err(self.kept("it may have data that the members lack: see `sealblk replica clean`"));
+                    }
+                    self.check_members(&stored, &former_dir(root, former), configs)?;
+                }
+                DriveChange::DeleteFormer(former)
+            }
+        };
+        change_drive(root, change).map_err(|error| self.kept(error))
+    }
+
+    /// Asks the members themselves, as the plan may be some seconds old.
+    fn check_members(&self, stored: &View, dir: &Path, configs: &Configs) -> Result<(), ManagerError> {
+        if good_copies(stored, configs) < copies_to_stay(stored, dir) {
+            return Err(self.kept("not all members answer with a copy in sync"));
+        }
+        Ok(())
+    }
+
+    fn delete_copy(&self, root: &Path, views: Option<Views>, configs: &Configs) -> Result<(), ManagerError> {
+        let dir = copy_dir(root, self.volume);
         if !dir.exists() {
             return Ok(());
         }
@@ -103,11 +158,7 @@ impl Leftover {
             if !judged.iter().any(|copy| matches!(copy.verdict, Verdict::Leftover(_))) {
                 return Err(self.kept("it may have data that the members lack: see `sealblk replica clean`"));
             }
-            // The plan may be some seconds old.
-            let stored = views().read()?;
-            if good_copies(&stored, configs) < copies_to_stay(&stored, &dir) {
-                return Err(self.kept("not all members answer with a copy in sync"));
-            }
+            self.check_members(&views().read()?, &dir, configs)?;
         }
         match delete_copy(root, self.volume) {
             Ok(Some(ChangeResult::Done)) => {

@@ -16,6 +16,7 @@
 //! | `health` | the condition of each copy |
 //! | `stalls` | which resyncs make no progress, and which nodes stay full |
 //! | `needs` | what one volume needs next |
+//! | `drives` | which copies have to leave their drives |
 //! | `planner`, `offers`, `load` | which needs become tasks now |
 //! | [`placement`] | which nodes get new copies |
 //! | `rebalance` | which copies move to an emptier node |
@@ -27,6 +28,7 @@
 //! | `task`, `jobs`, `repair` | a task, the threads that carry tasks out, and the work on a volume without a writer |
 
 mod drains;
+mod drives;
 mod health;
 pub mod hosts;
 mod jobs;
@@ -53,13 +55,14 @@ mod tests;
 mod waiting;
 
 pub use drains::DrainVerdict;
+pub use drives::DriveWait;
 pub use health::{Cause, Condition, CopyCount, CopyHealth, Health, Outlook};
 pub use jobs::Jobs;
-pub use leftovers::Leftover;
+pub use leftovers::{Leftover, LeftoverKind};
 pub use planner::{Now, Plan, Planner, Policy};
 pub use rebalance::{Move, choose_moves};
 pub use repair::{Repair, order_writer};
-pub use site::{Answer, Drain, Inventory, Node, Site, SiteVolume, Standing};
+pub use site::{Answer, Drain, Inventory, Node, Site, SiteVolume, Standing, is_full, is_nearly_full};
 pub use summary::{NodeSummary, Summary, VolumeLabel, VolumeSummary};
 pub use task::{Runner, Step, Task};
 pub use waiting::{Waiting, WaitingWorkload};

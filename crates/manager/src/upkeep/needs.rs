@@ -4,8 +4,8 @@ use super::Cause;
 use super::health::{Condition, CopyHealth, Health};
 use super::placement::is_same_host;
 use super::site::{Node, Site, SiteVolume, Standing};
-use model::{ClaimKind, MEMBERS_MAX, NodeName, ScrubClock, ScrubRecord, View, ViewNumber};
-use replication_io::measure::margin_bytes;
+use model::{ClaimKind, DriveId, DriveReport, MEMBERS_MAX, NodeName, ScrubClock, ScrubRecord, View, ViewNumber};
+use replication_io::drive_choice::room_beside;
 use replication_io::wire::ListedCopy;
 
 /// One volume in one round.
@@ -28,6 +28,14 @@ pub(super) enum Need {
     Abandon(NodeName),
     /// A member has lost its copy, and can take a new one.
     Recreate(NodeName),
+    /// The copies have to be compared before the sound one on this node is renewed.
+    Compare(NodeName),
+    /// A member is to make its copy anew on another of its drives.
+    Renew {
+        node: NodeName,
+        from: DriveId,
+        others_min: usize,
+    },
     Replace {
         old: NodeName,
         is_planned: bool,
@@ -105,9 +113,12 @@ impl Case<'_> {
         if node.standing != Standing::Open {
             return None;
         }
-        let inventory = node.inventory()?;
-        let margin_bytes = margin_bytes(inventory.total_bytes).max(FREE_BYTES_MIN);
-        inventory.free_bytes.checked_sub(self.copy_bytes().saturating_add(margin_bytes))
+        room_beside(node.best_drive(self.view().class())?, self.copy_bytes())
+    }
+
+    /// The drive that has the copy on `node`.
+    pub fn drive_on(&self, node: &NodeName) -> Option<&DriveReport> {
+        self.site.drive_of(node, self.view().volume)
     }
 
     /// Whether a node that is no member has no copy, or one that a rebuild may overwrite.
@@ -144,7 +155,7 @@ impl Case<'_> {
             if replacement.is_some_and(|pair| pair.old == *name) {
                 continue;
             }
-            let has_better_node = node.is_rotting() && self.sound_openings().next().is_some();
+            let has_better_node = node.is_rotting(self.view().class()) && self.sound_openings().next().is_some();
             if *condition == Condition::Missing && self.room_beside_copy(node).is_some() && !has_better_node {
                 return Some(Need::Recreate(name.clone()));
             }
@@ -167,7 +178,8 @@ impl Case<'_> {
             let is_planned = self.site.nodes[node].is_leaving() || pressed.contains(node);
             if self.is_given_up(node, *condition) {
                 // A writer whose guest is quiet has not noticed the dead drive, and would say that the copy is not lost.
-                let is_unnoticed = self.view().is_in_sync(node) && self.site.nodes[node].drive_fault().is_some();
+                let is_unnoticed =
+                    self.view().is_in_sync(node) && matches!(self.health.causes.get(node), Some(Cause::Drive(_)));
                 let is_planned = is_planned || is_unnoticed;
                 return Some(Need::Replace { old: node.clone(), is_planned });
             }
@@ -204,7 +216,7 @@ impl Case<'_> {
             let is_writer = view.writer.as_ref().is_some_and(|writer| writer.node == member.node);
             node.standing == Standing::Open && !is_writer && copies_beside(node) > 1
         })?;
-        let has_free_host = self.sound_openings().any(|node| copies_beside(node) == 0);
+        let has_free_host = self.sound_openings().any(|(_, node)| copies_beside(node) == 0);
         has_free_host.then(|| Need::Improve(crowded.node.clone()))
     }
 
@@ -219,14 +231,18 @@ impl Case<'_> {
     }
 
     /// The nodes that could become members now, whose drives do not rot, and on which no rebuild has failed.
-    fn sound_openings(&self) -> impl Iterator<Item = &Node> {
+    pub fn sound_openings(&self) -> impl Iterator<Item = (&NodeName, &Node)> {
         let has_free_place = self.view().present().count() < MEMBERS_MAX;
         let is_open = move |name: &NodeName, node: &Node| {
             let fits = self.may_rebuild_on(name) && self.room_beside_copy(node).is_some();
             has_free_place && fits && self.view().member_on(name).is_none()
         };
-        let nodes = self.site.nodes.iter().filter(|(name, node)| !node.is_rotting() && !self.has_failed_on(name));
-        nodes.filter(move |(name, node)| is_open(name, node)).map(|(_, node)| node)
+        let nodes = self
+            .site
+            .nodes
+            .iter()
+            .filter(|(name, node)| !node.is_rotting(self.view().class()) && !self.has_failed_on(name));
+        nodes.filter(move |(name, node)| is_open(name, node))
     }
 
     /// Whether a rebuild on a node was given up.
@@ -306,5 +322,3 @@ impl Case<'_> {
 
 /// The shortest time between two scrubs that notes of damage cause, in a volume with lost blocks.
 const LOST_SCRUB_PAUSE_S: u64 = 24 * 3600;
-/// The least free space that a new copy has to leave on its node, for the guests of the copies that are there.
-const FREE_BYTES_MIN: u64 = 64 << 20;

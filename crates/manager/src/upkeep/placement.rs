@@ -1,7 +1,7 @@
 //! Chooses the nodes for new copies.
 //!
 //! A drive that keeps rotting gets a copy only if no other node is left. Copies are spread over as many hosts as possible,
-//! and then over as many zones. Nodes with one address, such as the replicas of two drives, are one host. Beyond that
+//! and then over as many zones. Nodes with one address, such as two replicas on two ports, are one host. Beyond that
 //! chance decides, and a node with twice the free space is twice as likely. So new copies do not all go to the emptiest
 //! node.
 
@@ -10,7 +10,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use uuid::Uuid;
 
 use super::site::{Node, Site, Standing};
-use model::{NewMember, NodeName};
+use model::{DriveClass, NewMember, NodeName};
 
 /// A node that can take a copy.
 #[derive(Clone, Debug)]
@@ -24,8 +24,8 @@ pub struct Candidate {
 
 impl Candidate {
     /// A node of a surveyed site.
-    pub fn of(name: &NodeName, node: &Node, weight: f64) -> Candidate {
-        Candidate { member: node.as_member(name), weight, is_rotting: node.is_rotting() }
+    pub fn of(name: &NodeName, node: &Node, class: &DriveClass, weight: f64) -> Candidate {
+        Candidate { member: node.as_member(name), weight, is_rotting: node.is_rotting(class) }
     }
 }
 
@@ -47,11 +47,11 @@ pub struct UnfitNode {
 
 impl Openings {
     /// Sorts the nodes of a surveyed site.
-    pub fn of(site: &Site) -> Openings {
+    pub fn of(site: &Site, class: &DriveClass) -> Openings {
         let mut openings = Openings::default();
         for (name, node) in site.nodes.iter().filter(|(_, node)| node.standing == Standing::Open) {
-            match node.room_for_new_volume() {
-                Ok(bytes) => openings.candidates.push(Candidate::of(name, node, bytes as f64)),
+            match node.room_for_new_volume(class) {
+                Ok(bytes) => openings.candidates.push(Candidate::of(name, node, class, bytes as f64)),
                 Err(why) => openings.unfit.push(UnfitNode { name: name.clone(), why }),
             }
         }

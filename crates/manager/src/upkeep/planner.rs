@@ -1,6 +1,6 @@
 //! Turns the state of a site into a plan. There is no I/O here, and no clock.
 //!
-//! The planner remembers only since when a node has been silent or held, which resyncs stall, and which tasks have failed.
+//! The planner remembers only since when a node or a drive has been away or held, which resyncs stall, and which tasks have failed.
 //! A planner that starts anew therefore waits longer, and decides nothing else differently.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 use super::drains::{DrainTurns, DrainVerdict};
+use super::drives::{DriveWatch, DriveWork};
+use super::health::Lost;
 use super::health::{Condition, CopyCount, Health, Outlook};
 use super::leftovers::{self, Leftover};
 use super::load::Load;
@@ -22,6 +24,8 @@ use super::task::{Runner, Step, Task};
 use admin::messages::MemberRepair;
 use model::{Kinship, MEMBERS_MAX, NewMember, NodeName, View};
 use replication::writer::ReplaceMember;
+use replication_io::drive_choice::room_beside;
+use replication_io::wire::ListedCopy;
 
 /// The settings of upkeep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,6 +91,7 @@ pub struct Planner {
     held_since: HashMap<NodeName, Duration>,
     drain_turns: DrainTurns,
     stalls: Stalls,
+    drives: DriveWatch,
     offers: HashMap<Uuid, Offer>,
 }
 
@@ -96,6 +101,7 @@ struct Round {
     now: Now,
     is_halted: bool,
     load: Load,
+    drives: DriveWork,
     /// The offers of the round before. Each volume takes its own out.
     earlier: HashMap<Uuid, Offer>,
     offers: HashMap<Uuid, Offer>,
@@ -110,7 +116,10 @@ impl Planner {
     /// Plans a round. The site has every node that a view names: see [`Site::add_other_members`].
     pub fn plan(&mut self, site: &Site, now: Now) -> Plan {
         let is_halted = are_too_many_silent(site);
-        let lost = self.lost_nodes(site, is_halted, now);
+        let lost = Lost {
+            nodes: self.lost_nodes(site, is_halted, now),
+            drives: self.drives.lost(site, now.elapsed, self.policy.replace_after),
+        };
         let mut ahead = copies_ahead(site);
         let mut cases = Vec::new();
         for volume in &site.volumes {
@@ -136,6 +145,7 @@ impl Planner {
             now,
             is_halted,
             load: Load::new(self.policy.rebuilds_max),
+            drives: self.drives.work(site, &cases, now.elapsed, self.policy.replace_after),
             earlier: std::mem::take(&mut self.offers),
             offers: HashMap::new(),
             tasks: Vec::new(),
@@ -243,6 +253,9 @@ impl Round {
             return Some(Outlook::StaleView);
         }
         let node = case.ahead.clone()?;
+        if !case.site.listed(&node, case.view().volume).is_some_and(|copy| is_ahead(case.view(), copy)) {
+            return Some(Outlook::FormerAhead(node));
+        }
         let can_be_claimed = case.volume.is_managed && case.health.count().in_sync > 0;
         if can_be_claimed && let Some(need) = case.need_of_verdict(&node) {
             self.offer(case, need);
@@ -259,7 +272,7 @@ impl Round {
         let moved = case.need_of_address();
         let is_changing = replacing.is_some() || moved.is_some() || case.view().replacements().next().is_some();
         if case.health.is_whole() && !is_changing {
-            return None;
+            return self.change_drive(case);
         }
         if case.health.count().in_sync == 0 {
             return Some(Outlook::NoSource);
@@ -267,7 +280,7 @@ impl Round {
         if !case.volume.is_managed {
             return Some(Outlook::Unmanaged);
         }
-        if let Some(need) = moved.or_else(|| case.need_in_place()) {
+        if let Some(need) = moved.or_else(|| case.need_in_place()).or_else(|| case.need_of_renewal(!self.is_halted)) {
             return Some(self.offer(case, need));
         }
         let mut obstacle = if self.is_halted { Outlook::Halted } else { Outlook::AwaitsReturn };
@@ -277,6 +290,10 @@ impl Round {
             obstacle = self.offer(case, need);
             if obstacle != Outlook::NoNode {
                 return Some(obstacle);
+            }
+            // A full drive may have a neighbour with room.
+            if let Some(outlook) = self.change_drive(case) {
+                return Some(outlook);
             }
         }
         let outlook = match case.need_of_writer() {
@@ -291,6 +308,21 @@ impl Round {
             return Some(Outlook::Stuck);
         }
         Some(outlook)
+    }
+
+    /// Offers the next step of a whole volume that has a copy on the wrong drive.
+    fn change_drive(&mut self, case: &Case<'_>) -> Option<Outlook> {
+        if !case.volume.is_managed {
+            return DriveWork::default().need_of(case, self.now.unix_s).map(|_| Outlook::Unmanaged);
+        }
+        let is_comparing =
+            case.view().awaited_renewal_check().is_some() && matches!(case.activity(), Activity::Served(_));
+        Some(match self.drives.need_of(case, self.now.unix_s)? {
+            Ok(_) if self.is_halted => Outlook::Halted,
+            Ok(Need::Compare(_)) if is_comparing => Outlook::Repairing,
+            Ok(need) => self.offer(case, need),
+            Err(outlook) => outlook,
+        })
     }
 
     /// Offers the moves for which the repairs leave time, one for a volume. Returns the moves that are over.
@@ -321,7 +353,7 @@ impl Round {
     /// Offers the scrub of an idle volume, if one is due.
     fn scrub(&mut self, case: &Case<'_>) {
         let Some(every) = self.policy.scrub_every else { return };
-        if case.health.outlook.is_some() || !case.volume.is_managed {
+        if !matches!(case.health.outlook, None | Some(Outlook::DriveWaits(..))) || !case.volume.is_managed {
             return;
         }
         if let Some(need) = case.need_of_scrub(self.now.unix_s, every.as_secs())
@@ -420,6 +452,14 @@ impl Round {
             }
             Need::Recreate(node) if self.is_room_promised(case, &node) => return Err(Outlook::Queued),
             Need::Recreate(node) => Step::Members(MemberRepair::Recreate { node }),
+            Need::Compare(node) => Step::Members(MemberRepair::Compare { node }),
+            Need::Renew { node, from, others_min } => {
+                let room = case.other_drive(&node).and_then(|drive| room_beside(&drive, case.copy_bytes()));
+                if room < Some(self.load.awaited_bytes(&node)) {
+                    return Err(Outlook::Queued);
+                }
+                Step::Members(MemberRepair::Renew { node, from, others_min })
+            }
             Need::CatchUp(node) => Step::CatchUp(node),
             Need::Move { new, .. } if self.is_room_promised(case, &new) => return Err(Outlook::Queued),
             Need::Move { old, new } => {
@@ -429,7 +469,7 @@ impl Round {
             Need::Improve(old) => {
                 let new = self.choose_node(case, &old, failures)?;
                 // The sound drives may have promised their room to other volumes.
-                if case.site.nodes[&new.node].is_rotting() {
+                if case.site.nodes[&new.node].is_rotting(case.view().class()) {
                     return Err(Outlook::Queued);
                 }
                 Step::Members(MemberRepair::Replace(ReplaceMember { old, new, is_planned: true }))
@@ -473,7 +513,7 @@ impl Round {
                 && let Some(room) = case.room_beside_copy(node)
                 && let Some(room) = room.checked_sub(self.load.awaited_bytes(name))
             {
-                candidates.push(Candidate::of(name, node, room as f64 + 1.0));
+                candidates.push(Candidate::of(name, node, view.class(), room as f64 + 1.0));
             }
         }
         // A node on which a rebuild was given up is the last choice, and a rotting drive the last but one.
@@ -494,16 +534,19 @@ fn copies_ahead(site: &Site) -> HashMap<Uuid, NodeName> {
     let views: HashMap<Uuid, &View> = site.volumes.iter().map(|volume| (volume.view.volume, &*volume.view)).collect();
     let mut ahead = HashMap::new();
     for (name, node) in &site.nodes {
-        for copy in node.inventory().iter().flat_map(|inventory| inventory.copies.values()) {
-            let (Some(view), Some(position)) = (views.get(&copy.volume), copy.position) else { continue };
-            let is_foreign =
-                position.shown.accepted <= view.number && view.history.kinship(position.shown) == Kinship::Other;
-            if is_foreign || view.has_bypassed(position) {
+        for copy in node.inventory().iter().flat_map(|inventory| inventory.all_copies()) {
+            if views.get(&copy.volume).is_some_and(|view| is_ahead(view, copy)) {
                 ahead.entry(copy.volume).or_insert_with(|| name.clone());
             }
         }
     }
     ahead
+}
+
+fn is_ahead(view: &View, copy: &ListedCopy) -> bool {
+    let Some(position) = copy.position else { return false };
+    let is_foreign = position.shown.accepted <= view.number && view.history.kinship(position.shown) == Kinship::Other;
+    is_foreign || view.has_bypassed(position)
 }
 
 /// Whether at least two nodes, and half of all, are silent. The fault is then more likely the network's.
@@ -542,7 +585,7 @@ fn is_receiver_ready(case: &Case<'_>, need: &Need, step: &Step) -> bool {
     if case.ahead.as_ref() == Some(&order.new.node) {
         return true;
     }
-    if matches!(need, Need::Improve(_)) && node.is_rotting() {
+    if matches!(need, Need::Improve(_)) && node.is_rotting(case.view().class()) {
         return false;
     }
     case.view().member_on(&order.new.node).is_none()

@@ -6,7 +6,7 @@
 //! Invariants: a move never puts more copies of a volume on one host or in one zone, never puts a copy on a drive that
 //! keeps rotting, and never takes a copy off the node at which the volume is at home.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -16,7 +16,7 @@ use super::needs::Case;
 use super::placement::Neighbours;
 use super::planner::Plan;
 use super::site::{Site, SiteVolume, Standing};
-use model::{NewMember, NodeName, View};
+use model::{DriveClass, NewMember, NodeName, View};
 
 /// The wish that one copy of a volume goes to another node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,7 +58,7 @@ impl Move {
         }
         let fits = case.room_beside_copy(target).is_some() && case.may_rebuild_on(&self.to);
         if fits
-            && !target.is_rotting()
+            && !target.is_rotting(view.class())
             && keeps_spread(&members_of(case.site, view), &self.from, &target.as_member(&self.to))
         {
             MoveState::Ready
@@ -73,15 +73,18 @@ impl Move {
 /// Copies go from the fullest node to the emptiest, the largest first, and no copy moves twice. Nodes that do not answer
 /// and volumes that need a repair are left out.
 pub fn choose_moves(site: &Site, plan: &Plan) -> Vec<Move> {
-    let mut balance = Balance::of(site, plan);
+    let classes: BTreeSet<&DriveClass> = site.volumes.iter().map(|volume| volume.view.class()).collect();
     let mut moves = Vec::new();
-    while let Some(step) = balance.next_step() {
-        moves.push(balance.take(step));
+    for class in classes {
+        let mut balance = Balance::of(site, plan, class);
+        while let Some(step) = balance.next_step() {
+            moves.push(balance.take(step));
+        }
     }
     moves
 }
 
-/// The site as it will be after the moves that are chosen so far.
+/// One class of drives of the site, as it will be after the moves that are chosen so far.
 struct Balance<'a> {
     nodes: BTreeMap<&'a NodeName, Share>,
     /// The largest volume comes first.
@@ -116,18 +119,27 @@ struct Step<'a> {
 }
 
 impl<'a> Balance<'a> {
-    fn of(site: &'a Site, plan: &Plan) -> Balance<'a> {
+    fn of(site: &'a Site, plan: &Plan, class: &DriveClass) -> Balance<'a> {
         let mut nodes = BTreeMap::new();
         for (name, node) in site.nodes.iter().filter(|(_, node)| node.standing == Standing::Open) {
             let Some(inventory) = node.inventory() else { continue };
-            let used_bytes: f64 = inventory.copies.values().map(|copy| copy.bytes as f64).sum();
-            let capacity = used_bytes + inventory.free_bytes as f64 + 1.0;
+            if node.best_drive(class).is_none() {
+                continue;
+            }
+            let copies = inventory
+                .copies
+                .values()
+                .filter(|copy| inventory.drive_of(copy).is_some_and(|drive| drive.name.class() == class));
+            let used_bytes: f64 = copies.map(|copy| copy.bytes as f64).sum();
+            let free_bytes: f64 =
+                inventory.drives.iter().filter(|drive| drive.takes(class)).map(|drive| drive.free_bytes as f64).sum();
+            let capacity = used_bytes + free_bytes + 1.0;
             let member = node.as_member(name);
             nodes.insert(name, Share { member, load: 0.0, capacity, awaited_bytes: 0, movable: Vec::new() });
         }
 
         let mut volumes = Vec::new();
-        for volume in &site.volumes {
+        for volume in site.volumes.iter().filter(|volume| volume.view.class() == class) {
             let Some(health) = plan.health.get(&volume.view.volume) else { continue };
             let movable = Movable::of(site, volume, health);
             for member in &movable.members {
@@ -214,24 +226,24 @@ impl<'a> Movable<'a> {
         }
         let node = &self.case.site.nodes[to];
         self.case.room_beside_copy(node).is_some_and(|room| room >= target.awaited_bytes)
-            && !node.is_rotting()
+            && !node.is_rotting(self.case.view().class())
             && self.case.may_rebuild_on(to)
             && keeps_spread(&self.members, &source.member.node, &target.member)
     }
 }
 
 /// Whether all copies of a volume are in sync, and none is being replaced.
-fn is_at_rest(view: &View, health: &Health) -> bool {
+pub(super) fn is_at_rest(view: &View, health: &Health) -> bool {
     health.is_whole() && view.replacements().next().is_none()
 }
 
 /// The members of a volume, with the addresses and zones that their nodes have now.
-fn members_of(site: &Site, view: &View) -> Vec<NewMember> {
+pub(super) fn members_of(site: &Site, view: &View) -> Vec<NewMember> {
     view.present().map(|member| site.nodes[&member.node].as_member(&member.node)).collect()
 }
 
 /// Whether the copy on `from` would have no more neighbours on the target than it has now.
-fn keeps_spread(members: &[NewMember], from: &NodeName, target: &NewMember) -> bool {
+pub(super) fn keeps_spread(members: &[NewMember], from: &NodeName, target: &NewMember) -> bool {
     let Some(source) = members.iter().find(|member| member.node == *from) else { return false };
     let staying: Vec<NewMember> = members.iter().filter(|member| member.node != *from).cloned().collect();
     Neighbours::of(target, &staying).is_within(Neighbours::of(source, &staying))

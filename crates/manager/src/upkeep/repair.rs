@@ -16,6 +16,7 @@ use crate::{ManagerError, Views};
 use admin::messages::MemberRepair;
 use admin::volume_status::{CopyState, ReplicationStatus};
 use disk_format::Superblock;
+use disk_format::node_root::copy_dir;
 use model::{NodeName, View};
 use ownership::contract::ClaimError;
 use ownership::copies::repair::{RepairClaim, RepairPlan};
@@ -109,7 +110,7 @@ impl Repair {
             scrub: None,
             settings: writer_settings(&options),
         };
-        let own_copy = self.root.join(view.volume.to_string());
+        let own_copy = copy_dir(&self.root, view.volume);
         let plan = RepairPlan { setup, views: &*self.views, own_copy: &own_copy, is_writer_lost: self.is_writer_lost };
         Ok(plan.claim()?)
     }
@@ -162,7 +163,7 @@ pub(crate) fn await_resync(writer: &ReplicatedVolume, receiver: Option<&NodeName
         let is_awaited = |node: &str| receiver.is_some_and(|receiver| receiver.as_str() == node);
         let mut lagging = status.present().filter(|member| member.state != CopyState::InSync);
         let is_lagging = lagging.any(|member| member.connected || is_awaited(&member.node));
-        let is_comparing = view.awaited_comparisons().next().is_some();
+        let is_comparing = view.awaited_comparisons().next().is_some() || view.awaited_renewal_check().is_some();
         if !is_lagging && !is_comparing && view.replacements().all(|pair| view.due_to_leave(pair).is_none()) {
             return Ok(Resync::Finished);
         }

@@ -14,7 +14,7 @@ use uuid::Uuid;
 use super::tests::{IN_SYNC, name};
 use super::*;
 use admin::messages::MemberRepair;
-use model::{ClaimKind, CopyDamage, Member, MemberState, NodeName, View, WriterId};
+use model::{ClaimKind, CopyDamage, DriveReport, Member, MemberState, NodeName, View, WriterId};
 use replication::writer::check_end_of_replacement;
 use replication_io::wire::ListedCopy;
 
@@ -230,8 +230,11 @@ impl World {
         for (name, simulated) in &self.nodes {
             let mut node = Node { drain: simulated.drain, ..Node::new(format!("{name}:1"), None, simulated.standing) };
             if simulated.is_up {
-                let mut inventory =
-                    Inventory { free_bytes: 1 << 40, is_rotting: simulated.is_rotting, ..Inventory::default() };
+                let mut inventory = Inventory::of_root(DriveReport {
+                    free_bytes: 1 << 40,
+                    is_rotting: simulated.is_rotting,
+                    ..DriveReport::default()
+                });
                 for id in simulated.copies.keys() {
                     let volume = &self.volumes[id.as_u128() as usize];
                     let is_in_use = volume.has_writer && volume.view.member_on(name).is_some();
@@ -255,7 +258,7 @@ impl World {
         for (node, verdict) in plan.drains {
             self.node(&node).drain = if verdict == DrainVerdict::Passes { Drain::Allowed } else { Drain::Held };
         }
-        for Leftover { node, volume } in plan.leftovers {
+        for Leftover { node, volume, .. } in plan.leftovers {
             self.node(&node).copies.remove(&volume);
         }
     }

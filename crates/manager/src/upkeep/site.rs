@@ -6,9 +6,10 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 use super::rebalance::Move;
-use model::{NewMember, NodeName, View, ViewNumber, Zone};
+use model::{DriveClass, DriveReport, NewMember, NodeName, View, ViewNumber, Zone};
+use replication_io::drive_choice;
 use replication_io::measure::margin_bytes;
-use replication_io::wire::ListedCopy;
+use replication_io::wire::{InventoryPage, ListedCopy};
 
 /// The nodes and the volumes of a cluster, or of the hosts that share a store of views.
 ///
@@ -89,15 +90,62 @@ pub enum Answer {
     Inventory(Inventory),
 }
 
-/// The copies that a node has.
+/// The drives and the copies that a node has.
 #[derive(Clone, Debug, Default)]
 pub struct Inventory {
-    pub free_bytes: u64,
-    /// The size of the file system with the copies.
-    pub total_bytes: u64,
+    /// The root, and the drives below it.
+    pub drives: Vec<DriveReport>,
     pub copies: HashMap<Uuid, ListedCopy>,
-    /// True if a copy on the node's drive has kept rotting lately. That copy may be gone by now.
-    pub is_rotting: bool,
+    /// The [former copies](model::FormerCopy) on the sound drives.
+    pub former: Vec<ListedCopy>,
+    /// False for a replica up to 0.8.0, which knows neither drives nor classes.
+    pub knows_drives: bool,
+}
+
+impl Inventory {
+    pub fn of(listed: InventoryPage) -> Inventory {
+        let InventoryPage { free_bytes, total_bytes, copies, is_rotting, mut drives, .. } = listed;
+        let knows_drives = !drives.is_empty();
+        if !knows_drives {
+            // A replica of 0.7 does not tell the size of its file system.
+            let known_bytes = copies.iter().fold(free_bytes, |sum, copy| sum.saturating_add(copy.bytes));
+            let total_bytes = total_bytes.unwrap_or(known_bytes);
+            drives.push(DriveReport {
+                free_bytes,
+                total_bytes,
+                is_rotting,
+                copies: copies.len(),
+                ..DriveReport::default()
+            });
+        }
+        let (former, present): (Vec<_>, Vec<_>) = copies.into_iter().partition(|copy| copy.former.is_some());
+        Inventory {
+            drives,
+            copies: present.into_iter().map(|copy| (copy.volume, copy)).collect(),
+            former,
+            knows_drives,
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn of_root(root: DriveReport) -> Inventory {
+        Inventory { drives: vec![root], knows_drives: true, ..Inventory::default() }
+    }
+
+    /// The free space of all sound drives that are meant for copies. One copy has to fit on one of them.
+    pub fn free_bytes(&self) -> u64 {
+        let open = self.drives.iter().filter(|drive| drive.takes(drive.name.class()));
+        open.fold(0, |sum, drive| sum.saturating_add(drive.free_bytes))
+    }
+
+    pub fn drive_of(&self, copy: &ListedCopy) -> Option<&DriveReport> {
+        self.drives.iter().find(|drive| drive.id == copy.drive)
+    }
+
+    /// The present copies, and then the former ones.
+    pub fn all_copies(&self) -> impl Iterator<Item = &ListedCopy> {
+        self.copies.values().chain(&self.former)
+    }
 }
 
 impl Site {
@@ -136,11 +184,14 @@ impl Site {
     pub(super) fn mark_rotting_drives(&mut self, now_s: u64) {
         let mut rotting = Vec::new();
         for SiteVolume { view, .. } in &self.volumes {
-            rotting.extend(self.rotting_copies(view, now_s));
+            rotting.extend(self.rotting_copies(view, now_s).into_iter().map(|name| (name, view.volume)));
         }
-        for name in rotting {
-            if let Some(Node { answer: Answer::Inventory(inventory), .. }) = self.nodes.get_mut(&name) {
-                inventory.is_rotting = true;
+        for (name, volume) in rotting {
+            if let Some(Node { answer: Answer::Inventory(Inventory { drives, copies, .. }), .. }) =
+                self.nodes.get_mut(&name)
+                && let Some(drive) = drives.iter_mut().find(|drive| drive.id == copies[&volume].drive)
+            {
+                drive.is_rotting = true;
             }
         }
     }
@@ -171,6 +222,11 @@ impl Site {
         unknown
     }
 
+    /// The drive on which a node has its copy of a volume.
+    pub fn drive_of(&self, node: &NodeName, volume: Uuid) -> Option<&DriveReport> {
+        self.nodes.get(node)?.inventory()?.drive_of(self.listed(node, volume)?)
+    }
+
     /// The copy of a volume that a node has listed.
     pub fn listed(&self, node: &NodeName, volume: Uuid) -> Option<&ListedCopy> {
         self.nodes.get(node)?.inventory()?.copies.get(&volume)
@@ -194,24 +250,24 @@ impl Node {
         matches!(self.answer, Answer::Silent)
     }
 
-    /// What is wrong with the node's drive, if its replica has said so.
+    /// What is wrong with the node's root, if its replica has said so.
     pub fn drive_fault(&self) -> Option<&str> {
         if let Answer::DriveFault(fault) = &self.answer { Some(fault) } else { None }
     }
 
-    /// Whether the node's drive keeps rotting. The node then gets a copy only if no other node can take it.
-    pub fn is_rotting(&self) -> bool {
-        self.inventory().is_some_and(|inventory| inventory.is_rotting)
+    /// The drives that the node has listed.
+    pub fn drives(&self) -> &[DriveReport] {
+        self.inventory().map_or(&[], |inventory| &inventory.drives)
     }
 
-    /// Whether the node has [too little room](is_short_of_room) for a rebuild to go on.
-    pub fn is_short_of_room(&self) -> bool {
-        self.inventory().is_some_and(|inventory| is_short_of_room(inventory.free_bytes, inventory.total_bytes))
+    /// The drive that has most room for a new copy of this class.
+    pub fn best_drive(&self, class: &DriveClass) -> Option<&DriveReport> {
+        drive_choice::best(self.drives(), class)
     }
 
-    /// Whether the writes of guests find no room on the node.
-    pub fn is_full(&self) -> bool {
-        self.inventory().is_some_and(|inventory| inventory.free_bytes < FULL_BYTES)
+    /// Whether a new copy would be on a drive that keeps rotting. The node then gets it only if no other node can take it.
+    pub fn is_rotting(&self, class: &DriveClass) -> bool {
+        self.best_drive(class).is_some_and(|drive| drive.is_rotting)
     }
 
     /// Whether all copies have to move off the node.
@@ -229,16 +285,19 @@ impl Node {
         }
     }
 
-    /// The free space of the node. The error says why the node can take no copy of a new volume.
-    pub fn room_for_new_volume(&self) -> Result<u64, String> {
+    /// The free space of the node's best drive. The error says why the node can take no copy of a new volume.
+    pub fn room_for_new_volume(&self, class: &DriveClass) -> Result<u64, String> {
         match &self.answer {
             Answer::Silent => Err("does not answer".to_owned()),
             Answer::Outdated => Err("has a replica of an older sealblk".to_owned()),
             Answer::DriveFault(fault) => Err(format!("says that {fault}")),
-            Answer::Inventory(inventory) if inventory.free_bytes < NEW_VOLUME_BYTES_MIN => {
-                Err(format!("has only {} free", block_io::size::rounded(inventory.free_bytes)))
-            }
-            Answer::Inventory(inventory) => Ok(inventory.free_bytes),
+            Answer::Inventory(_) => match self.best_drive(class) {
+                None => Err(format!("has no drive of the class {class} that takes copies")),
+                Some(drive) if drive.free_bytes < NEW_VOLUME_BYTES_MIN => {
+                    Err(format!("has only {} free", block_io::size::rounded(drive.free_bytes)))
+                }
+                Some(drive) => Ok(drive.free_bytes),
+            },
         }
     }
 
@@ -246,6 +305,16 @@ impl Node {
     pub fn as_member(&self, name: &NodeName) -> NewMember {
         NewMember { node: name.clone(), address: self.address.clone(), zone: self.zone.clone() }
     }
+}
+
+/// Whether the writes of guests find no room on a drive.
+pub fn is_full(drive: &DriveReport) -> bool {
+    drive.fault.is_none() && drive.free_bytes < FULL_BYTES
+}
+
+/// Whether a drive has [too little room](is_short_of_room) for a rebuild to go on.
+pub fn is_nearly_full(drive: &DriveReport) -> bool {
+    drive.fault.is_none() && is_short_of_room(drive.free_bytes, drive.total_bytes)
 }
 
 /// Whether half of the margin of a file system is used up. A rebuild begins only if it leaves the whole margin.

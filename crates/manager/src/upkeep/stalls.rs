@@ -6,6 +6,7 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::needs::{Activity, Case};
+use super::site::{is_full, is_nearly_full};
 use super::{Cause, Condition, Outlook, Site};
 use model::{Checkpoint, NodeName};
 use replication_io::wire::ListedCopy;
@@ -46,7 +47,7 @@ impl Stalls {
             for node in behind {
                 let id = CopyId { volume: case.view().volume, node };
                 let Some(&listed) = case.site.listed(&id.node, id.volume) else { continue };
-                let is_full = case.site.nodes[&id.node].is_full();
+                let is_full = case.drive_on(&id.node).is_some_and(is_full);
                 let stalled_for = match earlier.get(&id) {
                     Some(before) if !is_full && has_progressed(&before.listed, &listed) => Duration::ZERO,
                     Some(before) if before.has_turn => before.stalled_for + passed,
@@ -85,7 +86,7 @@ impl Stalls {
         pressed: &mut HashMap<Uuid, Vec<NodeName>>,
     ) {
         let earlier = std::mem::take(&mut self.full_since);
-        for (name, _) in site.nodes.iter().filter(|(_, node)| node.is_full()) {
+        for (name, _) in site.nodes.iter().filter(|(_, node)| node.drives().iter().any(is_full)) {
             // One copy moves at a time, as that may make room for all others.
             if cases.iter().any(|case| case.view().replacement_of(name).is_some() || case.stalled.contains(name)) {
                 continue;
@@ -117,13 +118,15 @@ fn has_progressed(before: &ListedCopy, now: &ListedCopy) -> bool {
 fn fills_its_node(case: &Case<'_>, node: &NodeName, listed: &ListedCopy) -> bool {
     let is_new_member = case.view().replacement_of(node).is_some_and(|pair| pair.new == *node);
     let was_never_complete = listed.position.is_some_and(|position| position.checkpoint == Checkpoint::default());
-    (is_new_member || was_never_complete) && case.site.nodes[node].is_short_of_room()
+    (is_new_member || was_never_complete) && case.drive_on(node).is_some_and(is_nearly_full)
 }
 
 /// Whether a served volume has too few copies with room for a write, and one of its full copies is on `node`.
 fn waits_for_room_on(case: &Case<'_>, node: &NodeName) -> bool {
-    let with_room = case.health.nodes_with(Condition::InSync).filter(|other| !case.site.nodes[*other].is_full());
+    let with_room =
+        case.health.nodes_with(Condition::InSync).filter(|other| !case.drive_on(other).is_some_and(is_full));
     case.health.condition_of(node) == Some(Condition::InSync)
+        && case.drive_on(node).is_some_and(is_full)
         && with_room.count() < case.view().in_sync_min()
         && matches!(case.activity(), Activity::Served(_))
 }

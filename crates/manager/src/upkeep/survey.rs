@@ -26,18 +26,7 @@ impl Site {
 
 fn ask(name: &NodeName, node: &Node, configs: &Configs) -> Answer {
     match transport::inventory(&node.address, name, configs, Instant::now() + ANSWER_TIME) {
-        Ok(listed) => {
-            // A replica of 0.7 does not tell the size of its file system.
-            let known_bytes = listed.copies.iter().fold(listed.free_bytes, |sum, copy| sum.saturating_add(copy.bytes));
-            let total_bytes = listed.total_bytes.unwrap_or(known_bytes);
-            let copies = listed.copies.into_iter().map(|copy| (copy.volume, copy)).collect();
-            Answer::Inventory(Inventory {
-                free_bytes: listed.free_bytes,
-                total_bytes,
-                copies,
-                is_rotting: listed.is_rotting,
-            })
-        }
+        Ok(listed) => Answer::Inventory(Inventory::of(listed)),
         Err(error) if error.is_not_understood() => Answer::Outdated,
         Err(error) => {
             log::debug!("{error}");

@@ -52,8 +52,13 @@ impl Step {
     pub fn receiver(&self) -> Option<&NodeName> {
         match self {
             Step::Members(MemberRepair::Replace(order)) => Some(&order.new.node),
-            Step::Members(MemberRepair::Recreate { node }) | Step::CatchUp(node) => Some(node),
-            Step::Members(MemberRepair::Abandon { .. } | MemberRepair::Readdress { .. }) | Step::Scrub { .. } => None,
+            Step::Members(MemberRepair::Recreate { node } | MemberRepair::Renew { node, .. }) | Step::CatchUp(node) => {
+                Some(node)
+            }
+            Step::Members(
+                MemberRepair::Abandon { .. } | MemberRepair::Compare { .. } | MemberRepair::Readdress { .. },
+            )
+            | Step::Scrub { .. } => None,
         }
     }
 
@@ -64,11 +69,14 @@ impl Step {
                 let is_replaced = view.member_on(&order.old).is_none() || view.replacement_of(&order.old).is_some();
                 is_replaced || view.member_on(&order.new.node).is_some()
             }
-            Step::Members(MemberRepair::Recreate { node }) => view.member_on(node).is_none(),
+            Step::Members(MemberRepair::Recreate { node } | MemberRepair::Renew { node, .. }) => {
+                view.member_on(node).is_none()
+            }
             Step::Members(MemberRepair::Abandon { node }) => view.replacement_of(node).is_none(),
             Step::Members(MemberRepair::Readdress { node, address }) => {
                 view.present().all(|member| member.node != *node || member.address == *address)
             }
+            Step::Members(MemberRepair::Compare { node }) => !view.is_in_sync(node),
             Step::CatchUp(node) if view.replacement_of(node).is_some() => false,
             Step::CatchUp(node) => view.member_on(node).is_none() || view.is_in_sync(node),
             Step::Scrub { position } => {
@@ -97,6 +105,12 @@ impl fmt::Display for Step {
             Step::Members(MemberRepair::Recreate { node }) => write!(f, "make the copy on {node} anew"),
             Step::Members(MemberRepair::Abandon { node }) => write!(f, "give up the new copy on {node}"),
             Step::Members(MemberRepair::Readdress { node, address }) => write!(f, "follow {node} to {address}"),
+            Step::Members(MemberRepair::Compare { node }) => {
+                write!(f, "compare the copies before that on {node} leaves its drive")
+            }
+            Step::Members(MemberRepair::Renew { node, .. }) => {
+                write!(f, "make the copy on {node} anew on another drive")
+            }
             Step::CatchUp(node) => write!(f, "bring the copy on {node} in sync"),
             Step::Scrub { .. } => f.write_str("compare the copies"),
         }

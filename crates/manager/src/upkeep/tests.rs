@@ -12,8 +12,8 @@ use uuid::Uuid;
 use super::*;
 use admin::messages::MemberRepair;
 use model::{
-    ClaimKind, Incarnation, Member, MemberState, NodeName, Origin, OriginSource, Replacement, ScrubRecord, View,
-    WriterId,
+    ClaimKind, DriveClass, DriveReport, Incarnation, Member, MemberState, NodeName, Origin, OriginSource, Replacement,
+    ScrubRecord, View, WriterId,
 };
 use replication_io::wire::ListedCopy;
 
@@ -37,7 +37,8 @@ impl Bench {
     fn new(nodes: &str) -> Bench {
         let mut site = Site::default();
         for node in nodes.split(' ') {
-            let answer = Answer::Inventory(Inventory { free_bytes: 100 * GIB, ..Inventory::default() });
+            let answer =
+                Answer::Inventory(Inventory::of_root(DriveReport { free_bytes: 100 * GIB, ..DriveReport::default() }));
             site.nodes.insert(name(node), Node { answer, ..Node::new(format!("{node}:7420"), None, Standing::Open) });
         }
         Bench { site, planner: Planner::default() }
@@ -196,7 +197,7 @@ fn new_copy_keeps_to_zones_and_to_free_space() {
         for (node, zone) in [("a", "1"), ("b", "2"), ("same-zone", "1"), ("own-zone", "3"), ("full", "3")] {
             bench.node(node).zone = zone.parse().ok();
         }
-        bench.inventory("full").free_bytes = GIB;
+        bench.inventory("full").drives[0].free_bytes = GIB;
         // The volume's id is the seed of its draw.
         for _ in 0..volumes_before {
             bench.add("a b");
@@ -216,7 +217,7 @@ fn space_is_promised_only_once() {
     let mut bench = Bench::new("a b c");
     bench.add("a b");
     bench.add("a b");
-    bench.inventory("c").free_bytes = 2 * GIB;
+    bench.inventory("c").drives[0].free_bytes = 2 * GIB;
     bench.delete("b");
     assert_eq!(bench.steps(0).len(), 1);
     assert_eq!(bench.steps(1).len(), 1);
@@ -413,7 +414,10 @@ fn only_copies_of_whole_or_destroyed_volumes_are_left_over() {
         bench.give_copy("c", volume);
     }
     let leftovers = bench.plan(0).leftovers;
-    assert_eq!(leftovers, [whole, destroyed].map(|volume| Leftover { node: name("c"), volume: id(volume) }));
+    assert_eq!(
+        leftovers,
+        [whole, destroyed].map(|volume| Leftover { node: name("c"), volume: id(volume), kind: LeftoverKind::Copy })
+    );
 }
 
 /// The controller of a cluster writes to the API server only for a task or for a volume with remarks.

@@ -4,10 +4,11 @@
 //!
 //! - It opens the certificate files ([`open`]). A renewal may put new files into another folder and repoint a symlink.
 //! - It starts programs whose command lines were fixed at its start ([`spawn`]).
+//! - It makes symbolic links of a fixed form ([`link`]). By other links a replica could mislead the processes that have keys.
 //! - It starts a new replica when a disk was mounted over the folder of the copies ([`start_anew`]). The first replica
 //!   then only waits for the new one, because service managers and shells know the first replica's process id.
 //!
-//! The helper starts before the replica has any connection. It accepts only one-byte requests from the replica, and
+//! The helper starts before the replica has any connection. It accepts only these requests from the replica, and
 //! exits when the replica does. All that is said of a replica here holds for upkeep, too.
 
 use std::env;
@@ -42,7 +43,11 @@ pub struct Grants {
     /// The files that the process reloads when they change.
     pub files: Vec<PathBuf>,
     pub programs: Vec<Command>,
+    pub linker: Option<Linker>,
 }
+
+/// A function that checks the description of a link, and makes that link.
+pub type Linker = Box<dyn Fn(&[u8]) -> io::Result<()> + Send + Sync>;
 
 /// Forks the helper, if possible. The process must still be single-threaded. The call also returns in each replica that
 /// the helper forks later.
@@ -86,7 +91,25 @@ pub fn spawn(command: &Command) -> Option<io::Result<UnixStream>> {
     Some(helper.ask_for_descriptor(index).map(|socket| OwnedFd::from(socket).into()))
 }
 
+/// Asks the helper to make a link. `None` unless the helper was started with a [`Linker`].
+pub fn link(description: &[u8]) -> Option<io::Result<()>> {
+    let helper = HELPER.get().filter(|helper| helper.grants.linker.is_some())?;
+    Some(helper.ask_for_link(description))
+}
+
 impl Helper {
+    fn ask_for_link(&self, description: &[u8]) -> io::Result<()> {
+        let len = u8::try_from(description.len()).map_err(|_| Errno::NAMETOOLONG)?;
+        let mut socket = lock(&self.socket);
+        socket.write_all(&[&[LINK, len], description].concat())?;
+        let mut error = [0; 4];
+        socket.read_exact(&mut error)?;
+        match i32::from_ne_bytes(error) {
+            0 => Ok(()),
+            errno => Err(io::Error::from_raw_os_error(errno)),
+        }
+    }
+
     fn ask_for_descriptor(&self, index: usize) -> io::Result<File> {
         let mut socket = lock(&self.socket);
         socket.write_all(&[index as u8])?;
@@ -221,17 +244,26 @@ struct Attendant<'a> {
 }
 
 impl Attendant<'_> {
-    /// Opens a file, or starts a program, for a replica.
+    /// Opens a file, starts a program, or makes a link, for a replica.
     fn answer(&mut self, replica: &UnixStream, request: u8) {
         let index = usize::from(request);
         let opened = match self.grants.files.get(index) {
-            Some(path) => File::open(path).map(OwnedFd::from),
-            None => self.spawn(index - self.grants.files.len()),
+            Some(path) => File::open(path).map(|file| Some(OwnedFd::from(file))),
+            None if request == LINK => self.link(replica).map(|()| None),
+            None => self.spawn(index - self.grants.files.len()).map(Some),
         };
         let error = opened.as_ref().err().map_or(0, |error| error.raw_os_error().unwrap_or(libc::EINVAL));
-        let descriptors: Vec<_> = opened.iter().map(OwnedFd::as_raw_fd).collect();
+        let descriptors: Vec<_> = opened.iter().flatten().map(OwnedFd::as_raw_fd).collect();
         // Sending fails only if the replica has exited.
         let _ = replica.send_with_fds(&[&error.to_ne_bytes()[..]], &descriptors);
+    }
+
+    fn link(&self, mut replica: &UnixStream) -> io::Result<()> {
+        let len = receive(replica).ok_or(ErrorKind::UnexpectedEof)?;
+        let mut description = vec![0; len.into()];
+        replica.read_exact(&mut description)?;
+        let linker = self.grants.linker.as_ref().ok_or(Errno::ACCESS)?;
+        linker(&description)
     }
 
     fn spawn(&mut self, index: usize) -> io::Result<OwnedFd> {
@@ -311,6 +343,7 @@ fn set_name(name: &std::ffi::CStr) {
 static HELPER: OnceLock<Helper> = OnceLock::new();
 
 // Request codes. A smaller number is the index of a file to open, or else of a program after the files.
+const LINK: u8 = 252;
 const STARTED: u8 = 253;
 const START_ANEW: u8 = 254;
 const STOP: u8 = 255;

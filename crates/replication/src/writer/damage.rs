@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::{Finding, Outcome, Phase, Time, Writer};
-use model::{AcceptedBlocks, CopyDamage, Layer, LostRange, LostRanges, MemberIndex, NodeName, ScrubRecord, View};
+use model::{
+    AcceptedBlocks, CopyDamage, Layer, LostRange, LostRanges, MemberIndex, NodeName, RenewalCheck, ScrubRecord, View,
+};
 
 /// The writer's knowledge of damage.
 #[derive(Debug, Default)]
@@ -44,6 +46,7 @@ pub struct UpkeepRecords {
     pub scrub: Option<ScrubRecord>,
     pub scrub_due_s: Option<u64>,
     pub comparison: Option<Comparison>,
+    pub renewal: Option<RenewalCheck>,
 }
 
 /// The progress of the comparison that ends replacements: see [`model::Replacement::uncompared`].
@@ -73,6 +76,9 @@ impl UpkeepRecords {
         }
         view.upkeep.scrub = self.scrub.or(view.upkeep.scrub);
         view.upkeep.scrub_due_s = self.scrub_due_s.or(view.upkeep.scrub_due_s);
+        if let Some(check) = &self.renewal {
+            view.upkeep.renewal = Some(check.clone());
+        }
         if let Some(comparison) = &self.comparison {
             for pair in view.upkeep.replacements.iter_mut().filter(|pair| comparison.new.contains(&pair.new)) {
                 pair.uncompared = pair.uncompared.and(comparison.uncompared);
@@ -164,6 +170,7 @@ impl Writer {
             scrub: records.scrub.or(earlier.scrub),
             scrub_due_s: records.scrub_due_s.or(earlier.scrub_due_s),
             comparison: records.comparison.or(earlier.comparison),
+            renewal: records.renewal.or(earlier.renewal),
         };
         self.forget_stored_records();
         self.consider_change();

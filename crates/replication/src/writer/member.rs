@@ -92,6 +92,8 @@ pub struct MemberEntry {
     pub silence: Option<Silence>,
     /// True if the replica has ended the last session on purpose, and no new one is up.
     pub has_said_goodbye: bool,
+    /// True while the node makes its copy anew.
+    pub is_set_aside: bool,
     /// The number of its newest session.
     pub session: u64,
     /// The incarnation in which the copy has every write that it has acknowledged.
@@ -303,6 +305,8 @@ pub enum Loss {
     GivenUp,
     #[error("its directory was deleted")]
     Deleted,
+    #[error("it is made anew on another drive")]
+    Renewed,
     /// An operator removed the member.
     #[error("it was removed")]
     Removed,
@@ -316,6 +320,7 @@ impl MemberEntry {
             interrupted: None,
             silence: None,
             has_said_goodbye: false,
+            is_set_aside: false,
             session: 0,
             incarnation: None,
             checkpoint: Checkpoint::default(),

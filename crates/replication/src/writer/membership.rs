@@ -23,7 +23,7 @@ use super::replacement::{ReplaceMember, check_end_of_replacement};
 use super::snapshots::Taking;
 use super::{Action, Link, MemberSet, Time, Writer};
 use model::{
-    DiskName, FailureMode, MEMBERS_MAX, Member, MemberIndex, MemberState, NewMember, NodeName, Replacement,
+    DiskName, DriveClass, FailureMode, MEMBERS_MAX, Member, MemberIndex, MemberState, NewMember, NodeName, Replacement,
     SNAPSHOTS_MAX, Snapshot, SnapshotName, View, is_address,
 };
 
@@ -68,6 +68,8 @@ pub struct ViewSettings {
     /// Whether the copies are to have sums.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sums: Option<bool>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub class: Option<DriveClass>,
 }
 
 impl ViewSettings {
@@ -75,6 +77,9 @@ impl ViewSettings {
         let name = self.name.clone().or_else(|| view.name.clone());
         let mut next = View { name, failure_mode: self.failure_mode.unwrap_or(view.failure_mode), ..view.clone() };
         next.upkeep.sums = self.sums.or(view.upkeep.sums);
+        if let Some(class) = &self.class {
+            next.upkeep.class = class.clone();
+        }
         next
     }
 }

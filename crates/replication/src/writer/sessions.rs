@@ -154,6 +154,7 @@ impl Writer {
             let entry = self.member(member);
             let is_wanted = !entry.is_lost() || self.are_too_many_silent();
             match entry.link {
+                Link::Down { .. } if entry.is_set_aside => {}
                 Link::Down { retry_at } if retry_at <= now && is_wanted && !self.is_retired(member) => {
                     self.connect(member);
                 }

@@ -9,6 +9,7 @@ mod fill;
 mod health;
 mod intents;
 mod read_routing;
+mod renewal;
 mod replacement;
 mod resync;
 mod room;

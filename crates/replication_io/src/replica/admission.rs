@@ -22,10 +22,12 @@ use uuid::Uuid;
 
 use super::ServerState;
 use super::connections::ConnectionEntry;
+use super::drive::{Drive, Visit};
 use super::handshake_limit::HandshakeSlot;
 use super::open_copies::{Lease, WriterRequest};
 use super::orders::{Obeyed, obey};
 use super::refusal_log::{Denied, RefusedPeer, kind_of};
+use super::trial::Fault;
 use super::writer_connection::{ConnectionEnd, Resources, WriterConnection};
 use crate::copy::recorded_view;
 use crate::permit::Permit;
@@ -75,9 +77,20 @@ pub fn attend(
         Err(Unread::Denied(denied, volume)) => (volume, denied),
         Err(Unread::Ended(reason)) => return state.refusals.note(&refused(None), "opening", &reason),
     };
+    let denied = doubt_absence(state, denied);
     state.refusals.note(&refused(volume), denied.kind(), &denied);
     queue(&mut connection, &Answer::Refused(denied.refusal()));
     connection.close_gracefully();
+}
+
+/// Keeps the replica from saying that it has no copy while a link leads to a drive, which may just have been unmounted.
+fn doubt_absence(state: &ServerState, denied: Denied) -> Denied {
+    let Denied::NoSuchVolume { volume } = denied else { return denied };
+    match state.drives.of(volume) {
+        Ok(drive) if drive.id.is_root() => denied,
+        Ok(drive) => drive.with_fault(Fault::LacksCopy).into(),
+        Err(fault) => fault.into(),
+    }
 }
 
 /// Performs the TLS handshake. Logs the reason if that fails.
@@ -188,12 +201,14 @@ fn enter(
     permit: Option<Permit>,
     slot: HandshakeSlot,
 ) -> Result<Entered, Denied> {
-    let has_key = admit(state, connection, hello, permit.as_ref())?;
+    let mut slot = Some(slot);
+    let Visit(drive) = &state.drives.of(hello.volume)?.visit(&mut slot)?;
+    let has_key = admit(drive, connection, hello, permit.as_ref())?;
     drop(slot);
     // Reserve file descriptors until everything is open.
-    let _opening = state.descriptors.admit(connection, state.copies.is_in_use(hello.volume))?;
+    let _opening = state.descriptors.admit(connection, drive.copies.is_in_use(hello.volume))?;
     let claim = WriterRequest { volume: hello.volume, node: &hello.writer.node, view: hello.view, has_key };
-    let lease = state.copies.enter(claim, Instant::now() + ENTER_TIMEOUT)?;
+    let lease = drive.copies.enter(claim, Instant::now() + ENTER_TIMEOUT)?;
     let id = state.next_id();
     let resources = Resources::new(&lease, id, state.budget.grant())?;
     Ok(Entered { id, lease, resources, permit })
@@ -230,12 +245,12 @@ pub fn superblock_of(dir: &Path, volume: Uuid) -> Result<Superblock, Denied> {
 }
 
 /// Fails unless the writer may use the copy. Returns true if it has proved that it has the volume's key.
-fn admit(state: &ServerState, connection: &Connection, hello: &Hello, permit: Option<&Permit>) -> Result<bool, Denied> {
+fn admit(drive: &Drive, connection: &Connection, hello: &Hello, permit: Option<&Permit>) -> Result<bool, Denied> {
     let node = &hello.writer.node;
     if !connection.peer().has(node.as_str()) {
         return Err(Denied::Name { node: node.clone() });
     }
-    let dir = state.copies.dir(hello.volume);
+    let dir = drive.copies.dir(hello.volume);
     let superblock = superblock_of(&dir, hello.volume)?;
     if let Some(permit) = permit {
         if permit.node != *node || ClaimKind::of(hello.writer.attachment) != ClaimKind::Repair {
@@ -315,15 +330,6 @@ fn queue(connection: &mut Connection, answer: &Answer) {
     if answer.encode(&mut frame).is_ok() {
         connection.queue(&frame, &[]);
     }
-}
-
-/// Parses the name of a copy's folder, which is the volume's id in its canonical form.
-pub fn volume_of(name: &str) -> Option<Uuid> {
-    let volume = Uuid::try_parse(name).ok()?;
-    if volume.hyphenated().to_string() != name {
-        return None;
-    }
-    Some(volume)
 }
 
 /// A peer that does not acknowledge bytes or keepalives for this long has gone.

@@ -5,12 +5,14 @@ use std::time::{Instant, SystemTime};
 use uuid::Uuid;
 
 use super::refusal_log::Denied;
-use super::{ServerState, status};
+use super::{ServerState, create, renew, status};
 use crate::copy::recorded_view;
-use admin::messages::Failure;
+use admin::messages::{DriveChange, Failure};
 use admin::replica::Replica;
 use admin::replica_status::ReplicaStatus;
-use model::Incarnation;
+use disk_format::node_root::former_name;
+use model::{DriveId, DriveState, Incarnation};
+use process::locks::lock;
 
 impl Replica for ServerState {
     fn status(&self) -> ReplicaStatus {
@@ -18,7 +20,7 @@ impl Replica for ServerState {
     }
 
     fn release(&self, volume: Uuid, deadline: Instant) -> Result<Option<Incarnation>, Failure> {
-        let released = self.copies.release(volume, deadline);
+        let released = self.drives.of(volume)?.copies.release(volume, deadline);
         let incarnation = released.map_err(|_| "the copy is still in use: try again")?;
         log::info!("volume {volume}: closed the copy for another process of this node");
         Ok(incarnation)
@@ -29,15 +31,53 @@ impl Replica for ServerState {
         log::info!("deleted the copy of volume {volume}");
         Ok(())
     }
+
+    fn change_drive(&self, change: DriveChange) -> Result<(), Failure> {
+        match change {
+            DriveChange::Set { drive, state } => self.set_drive(drive, state)?,
+            DriveChange::Recall(former) => renew::recall(&self.drives, former)?,
+            DriveChange::DeleteFormer(former) => {
+                let drive = self.drives.sound(former.drive)?;
+                create::remove(drive.copies.root(), &drive.copies.root().join(former_name(former)))?;
+                drive.measure(&drive.open()?);
+                log::info!("deleted a former copy of volume {} on drive {}", former.volume, drive.name());
+            }
+            DriveChange::Forget { volume } => {
+                let drive = self.drives.links.drive_of(volume);
+                if self.drives.sound(drive).is_err() {
+                    self.drives.links.edit()?.unlink_copy(volume, drive)?;
+                }
+            }
+        }
+        Ok(())
+    }
 }
 
 impl ServerState {
     /// Deletes a copy, and keeps what its records say of the drive.
     pub(super) fn delete_copy(&self, volume: Uuid, deadline: Instant) -> Result<(), Denied> {
-        let dir = self.copies.dir(volume);
+        let drive = self.drives.of(volume)?;
+        let dir = drive.copies.dir(volume);
         if let Ok(Some(view)) = recorded_view(&dir, volume) {
-            self.drive.rot.learn_from(&dir, &view, &self.tls.current().names);
+            drive.rot.learn_from(&dir, &view, &self.tls.current().names);
         }
-        self.copies.delete(volume, deadline)
+        if drive.id.is_root() {
+            return drive.copies.delete(volume, deadline);
+        }
+        let _naming = lock(&drive.naming);
+        drive.copies.delete(volume, deadline)?;
+        Ok(self.drives.links.edit()?.unlink_copy(volume, drive.id)?)
+    }
+
+    fn set_drive(&self, id: DriveId, state: DriveState) -> Result<(), Failure> {
+        let reports = self.drives.reports(&self.drives.of_copies()?);
+        let drive = reports.iter().find(|drive| drive.id == id).ok_or("this node has no such drive")?;
+        if state == DriveState::Removed && id.is_root() {
+            return Err("the root has the links to all drives, and can only be drained".into());
+        }
+        if state == DriveState::Removed && drive.fault.is_none() && drive.copies + drive.former_copies > 0 {
+            return Err("the drive works, and still has copies: drain it first".into());
+        }
+        Ok(self.drives.set_state(id, state)?)
     }
 }

@@ -7,27 +7,59 @@
 use std::fs::File;
 use std::io;
 use std::path::Path;
-use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
 use super::ServerState;
-use super::admission::volume_of;
+use super::drive::Drive;
+use super::handshake_limit::HandshakeSlot;
 use super::open_copies::WriterRequest;
 use super::refusal_log::Denied;
+use super::renew::install;
 use crate::copy::record_view;
 use crate::transport::Connection;
 use crate::wire::Report;
+use disk_format::node_root::{DRIVES, note_dispute, volume_of};
 use disk_format::{RegionTableFile, Store, StoreError, Superblock};
-use model::View;
+use model::{DriveId, NodeName, View};
+use process::locks::lock;
 use replication::region::Regions;
 
 /// Creates and opens a copy for a sender that may write the volume.
 ///
 /// After an error there is no new copy, or a complete one if only opening it has failed.
-pub fn create(state: &ServerState, connection: &Connection, superblock: &[u8], view: &View) -> Result<Report, Denied> {
-    let superblock = Superblock::parse(superblock)?;
+pub fn create(
+    state: &ServerState,
+    connection: &Connection,
+    superblock: &Superblock,
+    view: &View,
+    slot: &mut Option<HandshakeSlot>,
+) -> Result<Report, Denied> {
+    let sender = check_order(state, connection, superblock, view)?;
+    let volume = superblock.id;
+    if let Some(drive) = state.drives.links.find(volume) {
+        state.drives.sound(drive)?;
+        return Err(Denied::Exists { volume });
+    }
+    let visit = state.drives.choose(view, None)?.visit(slot)?;
+    let _opening = state.descriptors.admit(connection, false)?;
+    make(state, &visit.0, superblock, view, None)?;
+    let has_key = superblock.writer_public_key.is_some();
+    let claim = WriterRequest { volume, node: sender, view: view.number, has_key };
+    let lease = visit.0.copies.enter(claim, Instant::now() + ENTER_PATIENCE)?;
+    let replica = lease.replica().copy().replica();
+    log::info!("created a copy of volume {volume}, in view {}", view.number);
+    Ok(Report::Created(replica.welcome()))
+}
+
+/// Checks an order to make a copy, and returns the node that has sent it.
+pub fn check_order<'a>(
+    state: &ServerState,
+    connection: &Connection,
+    superblock: &Superblock,
+    view: &'a View,
+) -> Result<&'a NodeName, Denied> {
     if superblock.id != view.volume {
         return Err(Denied::Mismatch("the view is of another volume than the superblock"));
     }
@@ -46,19 +78,8 @@ pub fn create(state: &ServerState, connection: &Connection, superblock: &[u8], v
         return Err(Denied::Mismatch("this node is not a member of the view"));
     }
 
-    state.drive.check()?;
-    let _opening = state.descriptors.admit(connection, false)?;
-    {
-        let _one_at_a_time = state.creating.lock().unwrap_or_else(PoisonError::into_inner);
-        state.copies.close_gone(superblock.id, Instant::now() + ENTER_PATIENCE)?;
-        make(state.copies.root(), &superblock, view)?;
-    }
-    let has_key = superblock.writer_public_key.is_some();
-    let claim = WriterRequest { volume: superblock.id, node: sender, view: view.number, has_key };
-    let lease = state.copies.enter(claim, Instant::now() + ENTER_PATIENCE)?;
-    let replica = lease.replica().copy().replica();
-    log::info!("created a copy of volume {}, in view {}", superblock.id, view.number);
-    Ok(Report::Created(replica.welcome()))
+    state.drives.root.trials.check()?;
+    Ok(sender)
 }
 
 /// Returns true if `root` contains a copy.
@@ -83,15 +104,13 @@ pub fn clear(root: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes the copy of a volume. No process may have it open.
+/// Removes the copy or former copy in `dir`, on the drive with the folder `root`. No process may have it open.
 ///
 /// After an error the copy is either intact, or the next start removes the rest.
-pub fn remove(root: &Path, volume: Uuid) -> Result<(), Denied> {
-    let name = volume.hyphenated().to_string();
-    let dir = root.join(&name);
-    let draft = root.join(format!("{DRAFT_PREFIX}{name}"));
-    remove_draft(&draft)?;
-    std::fs::rename(&dir, &draft).map_err(failed("rename", &dir))?;
+pub fn remove(root: &Path, dir: &Path) -> Result<(), Denied> {
+    // Another copy of the volume may be in the making.
+    let draft = root.join(format!("{DRAFT_PREFIX}{}", Uuid::new_v4()));
+    disk_format::with_node_reserve(root, || std::fs::rename(dir, &draft)).map_err(failed("rename", dir))?;
     File::open(root).and_then(|root| root.sync_all()).map_err(failed("sync", root))?;
     remove_draft(&draft)
 }
@@ -103,29 +122,47 @@ fn remove_draft(draft: &Path) -> Result<(), Denied> {
     }
 }
 
-fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Denied {
+pub fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Denied + use<> {
     let path = path.to_owned();
     move |source| StoreError::Io { action, path, source }.into()
 }
 
-fn make(root: &Path, superblock: &Superblock, view: &View) -> Result<(), Denied> {
+/// Makes an empty copy on a drive, in the place of the copy on the drive `from`.
+pub fn make(
+    state: &ServerState,
+    drive: &Drive,
+    superblock: &Superblock,
+    view: &View,
+    from: Option<DriveId>,
+) -> Result<(), Denied> {
     let volume = superblock.id;
-    let name = volume.hyphenated().to_string();
-    let dir = root.join(&name);
-    let draft = root.join(format!("{DRAFT_PREFIX}{name}"));
-    if dir.symlink_metadata().is_ok() {
+    let _naming = lock(&drive.naming);
+    drive.copies.close_gone(volume, Instant::now() + ENTER_PATIENCE)?;
+    let folder = drive.open()?;
+    if state.drives.links.find(volume) != from {
         return Err(Denied::Exists { volume });
     }
+    keep_dispute(state, view)?;
+    let name = format!("{DRAFT_PREFIX}{volume}");
+    let draft = if drive.id.is_root() { drive.copies.root().join(name) } else { folder.path().join(name) };
     remove_draft(&draft)?;
-    let made = fill(&draft, superblock, view).and_then(|()| {
-        std::fs::rename(&draft, &dir).map_err(failed("move to its place", &draft))?;
-        File::open(root).and_then(|root| root.sync_all()).map_err(failed("sync", root))
-    });
+    let made =
+        fill(&draft, superblock, view).and_then(|()| install(&state.drives, drive, &folder, &draft, volume, from));
     if made.is_err() {
         // The next attempt removes what is left.
         let _ = std::fs::remove_dir_all(&draft);
     }
     made
+}
+
+/// Remembers it if the view disputes the node's earlier copy, which some drive may still have.
+fn keep_dispute(state: &ServerState, view: &View) -> Result<(), Denied> {
+    let root = state.drives.root_dir();
+    let own = &state.tls.current().names;
+    if root.join(DRIVES).exists() && view.history.evidence.disputed.iter().any(|node| own.has(node.as_str())) {
+        note_dispute(root, view.volume, view.number).map_err(failed("note a dispute in", root))?;
+    }
+    Ok(())
 }
 
 /// Creates all files of a new copy in `dir`.

@@ -1,137 +1,195 @@
-//! Tries the drive of the copies every few seconds.
+//! One drive with its copies: the root, or a file system that is mounted below it.
 //!
-//! A replica on a dead drive still answers pings, and lists its copies from the kernel's caches. So a thread writes a
-//! small file and syncs it. While that fails or hangs, the replica lists no copies and takes no new ones. Copies that
-//! are in use are left to their writers, as one of them may be the last.
+//! Each drive has its own table of open copies, its own threads and its own locks. A thread that others wait for does not
+//! touch a mounted drive itself: it [asks](ask_each) another thread, or gives up its place for a [`Visit`].
 
+use std::collections::HashMap;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
-use std::thread;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, mpsc};
+use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use rustix::fs::{Mode, OFlags};
 use uuid::Uuid;
 
-use super::drive_note::NotePlace;
 use super::drive_rot::DriveRot;
+use super::handshake_limit::HandshakeSlot;
+use super::open_copies::OpenCopies;
+use super::refusal_log::Denied;
+use super::trial::{DriveFault, Fault, Trials, read_mark};
+use super::{ReplicaSettings, TICK};
+use crate::measure;
+use disk_format::node_root::{drive_dir, former_copies_in};
+use model::{DriveId, DriveName, DriveReport};
 use process::locks::lock;
-use process::wait::Wait;
 
-/// The drive on which a replica keeps its copies.
+/// A drive whose id is known.
 pub struct Drive {
+    pub id: DriveId,
+    pub trials: Arc<Trials>,
+    pub copies: Arc<OpenCopies>,
     pub rot: DriveRot,
-    state: Mutex<DriveState>,
+    /// Held while a folder on the drive gets or loses the name of a copy, until the link agrees.
+    pub naming: Mutex<()>,
+    /// The size of each volume that has a copy here, or is about to get one.
+    pub provisioned: Mutex<HashMap<Uuid, u64>>,
+    /// The last [measurement](Self::measure).
+    measured: Mutex<DriveReport>,
+    visits: AtomicUsize,
+    /// The threads that were asked, and have not answered in time.
+    overdue: Mutex<Vec<JoinHandle<()>>>,
 }
 
-#[derive(Default)]
-struct DriveState {
-    /// The fault that the last trial has found.
-    fault: Option<DriveFault>,
-    /// When the trial that is under way began.
-    tried_since: Option<Instant>,
-}
+/// A drive's folder, which stays that drive's if the drive is unmounted meanwhile. So nothing is written to a bare mount
+/// point, and no copy seems to be gone.
+pub struct DriveFolder(pub File);
 
-/// Why a drive can keep no copies. The messages follow the name of a node.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum DriveFault {
-    #[error(
-        "its drive is not mounted: mount it or a new one. To do without it, delete {} and restart the replica",
-        .note.display()
-    )]
-    Missing { note: PathBuf },
-    #[error("its drive fails: {}", io::Error::from_raw_os_error(*.errno))]
-    Failing { errno: i32 },
-    #[error("its drive hangs")]
-    Hanging,
-}
+/// The right of a connection to wait for a drive.
+pub struct Visit(pub Arc<Drive>);
 
 impl Drive {
-    /// Checks that the drive of `root` is there, and starts the thread that tries it. The thread ends with the drive.
-    pub fn watch(root: &Path, state_dir: Option<&Path>) -> io::Result<Arc<Drive>> {
-        let marked = std::fs::read_to_string(root.join(MARK_FILE)).unwrap_or_default();
-        let id = marked.trim().parse().unwrap_or_else(|_| Uuid::new_v4());
-        let drive = Arc::new(Drive { rot: DriveRot::read(root, id), state: Mutex::default() });
-        let place = NotePlace::of(root, state_dir)?;
-        if place.is_drive_missing(id) {
-            drive.note(Some(DriveFault::Missing { note: place.file }));
-            return Ok(drive);
+    /// `mark` is the content of the drive's file `.drive`.
+    pub fn new(root: &Path, mark: Uuid, trials: Arc<Trials>, settings: &ReplicaSettings) -> Drive {
+        let id = if trials.name == DriveName::Root { DriveId::ROOT } else { DriveId(mark) };
+        let dir = drive_dir(root, &trials.name);
+        Drive {
+            id,
+            trials,
+            rot: DriveRot::read(&dir, mark),
+            copies: Arc::new(OpenCopies::new(dir, settings.engine, settings.write_behind_bytes).on_drive(root, id)),
+            naming: Mutex::default(),
+            provisioned: Mutex::default(),
+            measured: Mutex::default(),
+            visits: AtomicUsize::new(0),
+            overdue: Mutex::default(),
         }
-        if let Err(error) = place.write(id) {
-            log::warn!("a start without the drive will go unnoticed: cannot write {}: {error}", place.file.display());
-        }
+    }
 
-        // After a mount, the path leads to another drive, which must not get this drive's id.
-        let folder = File::open(root)?;
-        drive.try_once(&folder, id);
-        let watched = Arc::downgrade(&drive);
-        let keep_trying = move || {
-            loop {
-                thread::sleep(INTERVAL.duration());
-                let Some(drive) = watched.upgrade() else { return };
-                drive.try_once(&folder, id);
+    pub fn name(&self) -> &DriveName {
+        &self.trials.name
+    }
+
+    pub fn with_fault(&self, fault: Fault) -> DriveFault {
+        DriveFault { drive: self.name().clone(), fault }
+    }
+
+    /// Opens the drive's folder. Fails if the path leads elsewhere by now.
+    pub fn open(&self) -> Result<DriveFolder, DriveFault> {
+        let failing = |error: io::Error| self.with_fault(error.into());
+        let folder = File::open(self.copies.root()).map_err(failing)?;
+        if !self.id.is_root() && read_mark(&folder).map_err(failing)? != Some(self.id.0) {
+            return Err(self.with_fault(Fault::Missing));
+        }
+        Ok(DriveFolder(folder))
+    }
+
+    /// Renews the figures of the drive's [report](Self::report).
+    pub fn measure(&self, folder: &DriveFolder) {
+        let Ok(space) = measure::file_system(&folder.path()) else { return };
+        let Ok(former) = former_copies_in(&folder.path(), self.id) else { return };
+        let mut measured = lock(&self.measured);
+        measured.free_bytes = space.free_bytes;
+        measured.total_bytes = space.total_bytes.unwrap_or(0);
+        measured.former_copies = former.len();
+    }
+
+    /// What is known without a look at the drive. The state and the number of copies are left to the caller.
+    pub fn report(&self) -> DriveReport {
+        let measured = lock(&self.measured).clone();
+        let provisioned_bytes = lock(&self.provisioned).values().fold(0, |sum: u64, size| sum.saturating_add(*size));
+        let fault = self.trials.fault().map(|fault| fault.to_string());
+        let is_rotting = self.rot.is_rotting();
+        DriveReport { id: self.id, name: self.name().clone(), fault, provisioned_bytes, is_rotting, ..measured }
+    }
+
+    /// Lets a connection wait for this drive. For a mounted drive the connection gives up its `slot`, which the connections of
+    /// other drives need. The root holds up the whole node in any case.
+    pub fn visit(self: Arc<Self>, slot: &mut Option<HandshakeSlot>) -> Result<Visit, Denied> {
+        let others = self.visits.fetch_add(1, Ordering::Relaxed);
+        let visit = Visit(self);
+        if visit.0.id.is_root() {
+            return Ok(visit);
+        }
+        if others >= VISITS_MAX {
+            return Err(Denied::Busy);
+        }
+        *slot = None;
+        Ok(visit)
+    }
+
+    /// Starts the thread that closes idle copies, and opens those with pending merges. The thread ends with the drive.
+    pub fn tend_idle_copies(&self) -> io::Result<()> {
+        let copies = Arc::downgrade(&self.copies);
+        let tend = move || {
+            for tick in 1.. {
+                let Some(copies) = copies.upgrade() else { return };
+                copies.close_idle(Instant::now());
+                if tick % MERGE_LOOK_TICKS == 0 {
+                    copies.open_for_merges();
+                }
+                drop(copies);
+                thread::sleep(TICK);
             }
         };
-        thread::Builder::new().name("drive".to_owned()).spawn(keep_trying)?;
-        Ok(drive)
+        thread::Builder::new().name("idle-copies".to_owned()).spawn(tend).map(drop)
     }
 
-    /// Fails if the drive is missing, has failed its last trial, or hangs.
-    pub fn check(&self) -> Result<(), DriveFault> {
-        let state = lock(&self.state);
-        if let Some(fault) = &state.fault {
-            return Err(fault.clone());
-        }
-        if state.tried_since.is_some_and(|since| since.elapsed() > HANG_TIME) {
-            return Err(DriveFault::Hanging);
-        }
-        Ok(())
-    }
-
-    /// Fails if the drive is missing. The replica then cannot say that a copy does not exist.
-    pub fn check_presence(&self) -> Result<(), DriveFault> {
-        match self.check() {
-            Err(fault @ DriveFault::Missing { .. }) => Err(fault),
-            _ => Ok(()),
-        }
-    }
-
-    fn try_once(&self, folder: &File, id: Uuid) {
-        lock(&self.state).tried_since = Some(Instant::now());
-        let errno = write_mark(folder, id).err().and_then(|error| error.raw_os_error());
-        match errno {
-            Some(errno) if !OTHER_CAUSES.contains(&errno) => self.note(Some(DriveFault::Failing { errno })),
-            _ => self.note(None),
-        }
-    }
-
-    /// Stores the result of a trial, and logs a change.
-    fn note(&self, fault: Option<DriveFault>) {
-        let mut state = lock(&self.state);
-        match &fault {
-            _ if fault == state.fault => {}
-            Some(fault) => log::error!("this node takes no copies, as {fault}"),
-            None => log::info!("the drive works again"),
-        }
-        *state = DriveState { fault, tried_since: None };
+    fn has_overdue_answer(&self) -> bool {
+        let mut overdue = lock(&self.overdue);
+        overdue.retain(|thread| !thread.is_finished());
+        !overdue.is_empty()
     }
 }
 
-/// Writes the drive's id over itself, which needs no room, and waits until the drive has it.
-fn write_mark(folder: &File, id: Uuid) -> io::Result<()> {
-    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let file = File::from(rustix::fs::openat(folder, MARK_FILE, flags, Mode::RUSR | Mode::WUSR)?);
-    file.write_all_at(format!("{id}\n").as_bytes(), 0)?;
-    file.sync_data()
+impl DriveFolder {
+    pub fn path(&self) -> PathBuf {
+        format!("/proc/self/fd/{}", self.0.as_raw_fd()).into()
+    }
 }
 
-/// The file in the folder of the copies that has the drive's id.
-const MARK_FILE: &str = ".drive";
-/// Errors that are not the drive's: a lack of room, descriptors, memory or rights.
-const OTHER_CAUSES: [i32; 8] =
-    [libc::ENOSPC, libc::EDQUOT, libc::EFBIG, libc::EMFILE, libc::ENFILE, libc::ENOMEM, libc::EACCES, libc::EPERM];
-const INTERVAL: Wait = Wait { real: Duration::from_secs(5), short: Duration::from_secs(1) };
-/// How long a trial may take. A busy drive needs some seconds for a sync.
-const HANG_TIME: Duration = Duration::from_secs(20);
+impl Drop for Visit {
+    fn drop(&mut self) {
+        self.0.visits.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Asks all drives a question at once. A mounted drive that is faulty, or does not answer in time, is missing in the result.
+pub fn ask_each<T: Send + 'static>(
+    drives: &[Arc<Drive>],
+    question: impl Fn(&Drive) -> T + Send + Sync + 'static,
+) -> HashMap<DriveId, T> {
+    let deadline = Instant::now() + ANSWER_TIME;
+    let question = Arc::new(question);
+    let mut asked = Vec::new();
+    for drive in drives {
+        if drive.id.is_root() || drive.trials.fault().is_some() || drive.has_overdue_answer() {
+            continue;
+        }
+        let (sender, receiver) = mpsc::channel();
+        let question = question.clone();
+        let theirs = drive.clone();
+        if let Ok(thread) =
+            thread::Builder::new().name("ask-drive".to_owned()).spawn(move || _ = sender.send(question(&theirs)))
+        {
+            asked.push((drive, thread, receiver));
+        }
+    }
+    let root = drives.iter().filter(|drive| drive.id.is_root());
+    let mut answers: HashMap<DriveId, T> = root.map(|root| (root.id, question(root))).collect();
+    for (drive, thread, receiver) in asked {
+        match receiver.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+            Ok(answer) => _ = answers.insert(drive.id, answer),
+            Err(_) => lock(&drive.overdue).push(thread),
+        }
+    }
+    answers
+}
+
+/// How many connections may be waiting for one drive before they are served.
+const VISITS_MAX: usize = 256;
+/// Upkeep waits three seconds for a whole node.
+const ANSWER_TIME: Duration = Duration::from_secs(2);
+const MERGE_LOOK_TICKS: u64 = 5;

@@ -57,6 +57,11 @@ impl NotePlace {
         note.root == self.root && note.drive != drive && is_beneath
     }
 
+    /// Whether the folder is a whole file system.
+    pub fn is_top_of_file_system(&self) -> bool {
+        self.mounting.is_some_and(|mounting| mounting.depth == 0)
+    }
+
     /// Notes durably that the folder has the id `drive`, and how the folder is mounted.
     pub fn write(&self, drive: Uuid) -> io::Result<()> {
         let Some(mounting) = self.mounting else { return Ok(()) };

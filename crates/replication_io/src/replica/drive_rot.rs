@@ -16,7 +16,7 @@ use crate::measure::made_s;
 use admin::snapshots::now_s;
 use block_io::replace::replace;
 use model::{ROTTING_TIME_S, View};
-use process::locks::lock;
+use process::locks::{lock, try_lock};
 use tls::PeerNames;
 
 /// What a replica knows about the rot of its drive.
@@ -24,6 +24,7 @@ pub struct DriveRot {
     root: PathBuf,
     drive: Uuid,
     state: Mutex<RotState>,
+    storing: Mutex<()>,
 }
 
 struct RotState {
@@ -45,7 +46,7 @@ impl DriveRot {
     /// Reads what is noted in `root`, the folder of the copies on the drive with the id `drive`.
     pub fn read(root: &Path, drive: Uuid) -> DriveRot {
         let state = RotState { found_s: read_note(&root.join(NOTE_FILE), drive), is_unstored: false };
-        DriveRot { root: root.to_owned(), drive, state: Mutex::new(state) }
+        DriveRot { root: root.to_owned(), drive, state: Mutex::new(state), storing: Mutex::default() }
     }
 
     /// Whether a copy on the drive was found to keep rotting within the last [`ROTTING_TIME_S`].
@@ -75,12 +76,16 @@ impl DriveRot {
     }
 
     /// Writes the file if it is outdated. After a failure, the next call tries again.
-    fn store(&self) {
-        let mut state = lock(&self.state);
-        let RotState { found_s: Some(found_s), is_unstored: true } = *state else { return };
+    pub fn store(&self) {
+        // The state stays unlocked while this waits for the drive.
+        let Some(_alone) = try_lock(&self.storing) else { return };
+        let RotState { found_s: Some(found_s), is_unstored: true } = *lock(&self.state) else { return };
         let note = serde_json::to_vec(&RotNote { drive: self.drive, found_s }).expect("an id and a number");
         match replace(&self.root, NOTE_FILE, &note) {
-            Ok(()) => state.is_unstored = false,
+            Ok(()) => {
+                let mut state = lock(&self.state);
+                state.is_unstored = state.found_s != Some(found_s);
+            }
             Err(error) => log::debug!("cannot note that the drive keeps rotting: {error}"),
         }
     }

@@ -28,6 +28,11 @@ pub enum ReplicaError {
     /// A copy could not be closed in time.
     #[error("some copies could not be closed in time: check the disk; flushed writes are safe")]
     Stuck,
+    /// The copies of one drive could not be closed.
+    #[error(
+        "drive {drive} hangs, and its copies could not be closed; flushed writes are safe. Another replica can start now"
+    )]
+    DriveHangs { drive: model::DriveName },
     /// The last sync of a copy has failed.
     #[error(
         "the last flush of {copies} copies failed, and unflushed writes may be lost there: check the disk. Their writers will send these writes again"

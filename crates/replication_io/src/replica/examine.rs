@@ -10,6 +10,7 @@ use std::time::Instant;
 use uuid::Uuid;
 
 use super::ServerState;
+use super::drive::Drive;
 use super::refusal_log::Denied;
 use crate::copy::{CopyError, recorded_view};
 use crate::wire::Report;
@@ -20,15 +21,15 @@ use replication::presence::Presence;
 
 /// Reads the records of a copy, and what the copy knows of its writer. Fails if there is no copy, or its records are
 /// unreadable.
-pub fn examine(state: &ServerState, volume: Uuid) -> Result<Report, Denied> {
-    state.drive.check_presence()?;
-    let dir = &state.copies.dir(volume);
+pub fn examine(state: &ServerState, drive: &Drive, volume: Uuid) -> Result<Report, Denied> {
+    drive.trials.check_presence()?;
+    let dir = &drive.copies.dir(volume);
     if !dir.is_dir() {
         return Err(Denied::NoSuchVolume { volume });
     }
-    let examination = Examination { intact: state.copies.intact_incarnation(volume), ..records(dir, volume)? };
+    let examination = Examination { intact: drive.copies.intact_incarnation(volume), ..records(dir, volume)? };
     let is_foreign = state.refusals.has_foreign_writer(volume, Instant::now());
-    let presence = if is_foreign { Presence::FOREIGN } else { state.copies.presence(volume) };
+    let presence = if is_foreign { Presence::FOREIGN } else { drive.copies.presence(volume) };
     Ok(Report::Examined { examination, presence })
 }
 

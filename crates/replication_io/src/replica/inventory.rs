@@ -1,47 +1,121 @@
 //! Lists the copies of this node, for upkeep. Every node of the cluster may ask, and no copy is opened.
 
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 
 use super::ServerState;
+use super::drive::{Drive, ask_each};
 use super::drive_rot::DriveRot;
 use super::examine::records;
-use super::leftover::copies_in;
 use super::refusal_log::Denied;
+use super::room::of_node;
+use super::trial::{DriveFault, Fault};
 use crate::measure;
 use crate::wire::{FreeSpace, InventoryPage, ListedCopy, PAGE_COPIES_MAX, RefusalCode, Report};
-use disk_format::{DamageNotes, LockMode, Store, StoreError};
-use model::{Checkpoint, Member, MemberState};
+use disk_format::node_root::{former_copies_in, former_name, is_disputed};
+use disk_format::{DamageNotes, LockMode, Store};
+use model::{Checkpoint, DriveId, Member, MemberState};
 use tls::PeerNames;
 
-/// Reports the page of copies whose ids follow `after`.
+/// Reports the page of copies whose ids follow `after`. A copy on a faulty drive is listed as damaged, so that upkeep of
+/// 0.8.0 replaces it on another node.
 ///
-/// Fails if the drive is missing or failing, or the folder cannot be read. An empty list would make upkeep rebuild all
-/// copies here, and a full one would call them healthy.
+/// Fails if the root is missing or failing, or cannot be read. An empty list would make upkeep rebuild all copies here, and
+/// a full one would call them healthy.
 pub fn inventory(state: &ServerState, after: Option<Uuid>) -> Result<Report, Denied> {
-    state.drive.check()?;
-    let copies = &state.copies;
-    let names = &state.tls.current().names;
-    let root = copies.root();
-    let unread = |source| StoreError::Io { action: "list", path: root.to_owned(), source };
-    let mut found = copies_in(root).map_err(unread)?;
-    found.retain(|(volume, _)| Some(*volume) > after);
-    let more = found.len() > PAGE_COPIES_MAX;
-    found.truncate(PAGE_COPIES_MAX);
+    state.drives.root.trials.check()?;
+    let linked = state.drives.of_copies()?;
+    let copies = linked.iter().map(|(&volume, &drive)| ListedCopy { volume, drive, ..ListedCopy::default() });
+    page_of(state, &linked, copies.collect(), after)
+}
 
-    let FreeSpace { free_bytes, total_bytes, .. } = measure::file_system(root)?;
-    let mut page = InventoryPage { free_bytes, total_bytes, more, ..InventoryPage::default() };
-    for (volume, dir) in found {
-        let mut copy = ListedCopy { volume, is_in_use: copies.has_user(volume), ..ListedCopy::default() };
-        if let Err(denied) = inspect(&dir, names, &state.drive.rot, &mut copy) {
-            // Other errors may pass, such as a lack of file descriptors. A writer changes a copy's files at any time.
-            copy.is_damaged = denied.code() == RefusalCode::Damaged && !copy.is_in_use;
-        }
-        page.copies.push(copy);
+/// Reports a page of the former copies on sound drives.
+pub fn former_copies(state: &ServerState, after: Option<Uuid>) -> Result<Report, Denied> {
+    state.drives.root.trials.check()?;
+    let found = ask_each(&state.drives.present(), |drive| former_copies_in(drive.copies.root(), drive.id));
+    let mut former: Vec<_> = found.into_values().flatten().flatten().collect();
+    former.sort();
+    let copies = former.iter().map(|copy| ListedCopy {
+        volume: copy.volume,
+        drive: copy.drive,
+        former: Some(copy.tag),
+        ..ListedCopy::default()
+    });
+    page_of(state, &state.drives.of_copies()?, copies.collect(), after)
+}
+
+/// Has the drives fill in one page of `copies`, which are in the order of their ids.
+fn page_of(
+    state: &ServerState,
+    linked: &BTreeMap<Uuid, DriveId>,
+    mut copies: Vec<ListedCopy>,
+    after: Option<Uuid>,
+) -> Result<Report, Denied> {
+    copies.retain(|copy| Some(copy.volume) > after);
+    let count = copies.len();
+    if let Some(last) = copies.get(PAGE_COPIES_MAX - 1).map(|copy| copy.volume) {
+        copies.retain(|copy| copy.volume <= last);
     }
-    page.is_rotting = state.drive.rot.is_rotting();
-    Ok(Report::Inventory(page))
+    let more = copies.len() < count;
+    let listing = Listing {
+        copies: copies.clone(),
+        names: state.tls.current().names.clone(),
+        root: state.drives.root_dir().to_owned(),
+    };
+    let mut answers = ask_each(&state.drives.present(), move |drive| listing.on(drive));
+    let mut drives = state.drives.reports(linked);
+    let mut listed = Vec::new();
+    for drive in &mut drives {
+        let unseen = copies.iter().filter(|copy| copy.drive == drive.id);
+        let fault = match answers.remove(&drive.id) {
+            Some(Ok(seen)) => {
+                listed.extend(seen);
+                continue;
+            }
+            Some(Err(fault)) if drive.id.is_root() => return Err(fault.into()),
+            Some(Err(DriveFault { fault, .. })) => fault,
+            None => Fault::Hanging,
+        };
+        drive.fault.get_or_insert(fault.to_string());
+        listed.extend(unseen.map(|copy| ListedCopy { is_damaged: true, ..*copy }));
+    }
+    listed.sort_by_key(|copy| copy.volume);
+    let FreeSpace { free_bytes, total_bytes, is_rotting, drives, .. } = of_node(drives);
+    Ok(Report::Inventory(InventoryPage { free_bytes, total_bytes, copies: listed, more, is_rotting, drives }))
+}
+
+/// The question that each drive gets for a page.
+struct Listing {
+    copies: Vec<ListedCopy>,
+    names: PeerNames,
+    root: PathBuf,
+}
+
+impl Listing {
+    fn on(&self, drive: &Drive) -> Result<Vec<ListedCopy>, DriveFault> {
+        let mut copies: Vec<ListedCopy> = self.copies.iter().filter(|copy| copy.drive == drive.id).copied().collect();
+        for copy in &mut copies {
+            let dir = match copy.as_former() {
+                Some(former) => drive.copies.root().join(former_name(former)),
+                None => drive.copies.dir(copy.volume),
+            };
+            copy.is_in_use = copy.former.is_none() && drive.copies.has_user(copy.volume);
+            if let Err(denied) = inspect(&dir, &self.names, &drive.rot, copy) {
+                // Other errors may pass, such as a lack of file descriptors. A writer changes a copy's files at any time.
+                copy.is_damaged = denied.code() == RefusalCode::Damaged && !copy.is_in_use;
+            }
+            if copy.former.is_some()
+                && let Some(position) = copy.position
+            {
+                copy.is_disputed = is_disputed(&self.root, copy.volume, position.shown.accepted);
+            }
+        }
+        // This comes last: without its drive, each copy has looked damaged.
+        drive.measure(&drive.open()?);
+        Ok(copies)
+    }
 }
 
 /// Checks the records of the copy in `dir`, and fills in its size, its age and its position. `rot` learns what

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 
-use super::admission::volume_of;
 use disk_format::RegionTableFile;
+use disk_format::node_root::volume_of;
 use model::{Checkpoint, NodeName, Position, Shown, View};
 
 /// Why a copy is not needed.

@@ -10,7 +10,11 @@
 //! | `admission` | the checks before a copy is opened for a writer |
 //! | `refusal_log` | the reasons for which a connection is refused, in the log and on the wire |
 //! | `root` | holds the folder of the copies, and notices when a disk was mounted over it |
-//! | `drive`, `drive_note` | tries the drive of the copies, and notices one that is not mounted |
+//! | `drives`, `drive` | the root and the drives below it, each with its own copies, threads and locks |
+//! | `mounts` | finds the drives, and notices when they go |
+//! | `trial`, `drive_note` | tries a drive, and notices a root that is not mounted |
+//! | `links`, `tidy` | the links that say on which drive each copy is |
+//! | `renew` | makes a copy anew on another drive |
 //! | `drive_rot` | remembers that the drive keeps rotting |
 //! | `create` | makes a copy of a volume that is new on this node |
 //! | `orders` | checks who gives an order, and carries it out |
@@ -43,16 +47,20 @@ mod descriptors;
 mod drive;
 mod drive_note;
 mod drive_rot;
+mod drives;
 mod error;
 mod examine;
 mod fence;
 mod handshake_limit;
 mod inventory;
 pub mod leftover;
+mod links;
+mod mounts;
 mod open_copies;
 mod orders;
 mod readers;
 mod refusal_log;
+mod renew;
 mod resync_turns;
 mod room;
 mod room_watch;
@@ -60,14 +68,16 @@ mod root;
 mod status;
 #[cfg(test)]
 mod tests;
+mod tidy;
+mod trial;
 mod writer_connection;
 
 use std::io;
 use std::net::TcpListener;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -79,9 +89,9 @@ use block_io::EngineKind;
 use budget::Budget;
 use connections::Connections;
 use descriptors::Descriptors;
-use drive::Drive;
+use drives::Drives;
 pub use handshake_limit::HandshakeLimit;
-use open_copies::OpenCopies;
+
 use readers::Readers;
 use refusal_log::{RefusalLog, RefusedPeer};
 use replication::replica::ConnectionId;
@@ -90,6 +100,7 @@ use root::Root;
 use tls::Reloading;
 
 pub use error::ReplicaError;
+pub use links::linker;
 
 /// Limits and timeouts of a replica.
 #[derive(Clone, Debug)]
@@ -120,17 +131,14 @@ impl Default for ReplicaSettings {
 
 /// What all connections share.
 struct ServerState {
-    copies: Arc<OpenCopies>,
+    drives: Arc<Drives>,
     budget: Arc<Budget>,
     descriptors: Descriptors,
-    drive: Arc<Drive>,
     turns: Arc<Turns>,
     tls: Reloading,
     refusals: RefusalLog,
     connections: Connections,
     readers: Readers,
-    /// Held while a copy is created.
-    creating: Mutex<()>,
     next_id: AtomicU64,
 }
 
@@ -160,13 +168,13 @@ impl ReplicaServer {
     ) -> Result<ReplicaServer, ReplicaError> {
         let server = ReplicaServer::new(root, listener, tls, settings)?;
         let address = server.listener.local_addr().map_err(ReplicaError::Network)?;
-        let ServerState { copies, tls, .. } = &*server.state;
+        let ServerState { drives, tls, .. } = &*server.state;
         let names = tls.current().names.iter().collect::<Vec<_>>().join(", ");
-        log::info!("copies in {}, for node {names}; listening on {address}", copies.root().display());
-        if !create::has_copies(copies.root()) {
+        log::info!("copies in {}, for node {names}; listening on {address}", drives.root_dir().display());
+        if !create::has_copies(drives.root_dir()) {
             log::info!(
                 "{} has no copies: if this node had some, check that its disk is mounted",
-                copies.root().display()
+                drives.root_dir().display()
             );
         }
         Ok(server)
@@ -185,24 +193,28 @@ impl ReplicaServer {
         };
         create::clear(&root).map_err(failed("remove unfinished copies in"))?;
         let admin = listen_for_admin(&held).map_err(failed("listen on the admin socket in"))?;
-        let drive = Drive::watch(&root, settings.state_dir.as_deref()).map_err(failed("watch the drive of"))?;
+        let drives = Drives::new(&root, settings.clone()).map_err(failed("watch the drive of"))?;
         listener.set_nonblocking(true).map_err(ReplicaError::Network)?;
         let handshakes = Arc::new(HandshakeLimit::new().map_err(ReplicaError::Network)?);
         let accepted = AcceptQueue::new(handshakes.clone(), settings.opening_time).map_err(ReplicaError::Network)?;
         let state = Arc::new(ServerState {
-            copies: Arc::new(OpenCopies::new(root, settings.engine, settings.write_behind_bytes)),
+            drives,
             budget: Arc::new(Budget::new(settings.shared_bytes)),
             descriptors: Descriptors::default(),
-            drive,
             turns: Arc::default(),
             tls,
             refusals: RefusalLog::default(),
             connections: Connections::default(),
             readers: Readers::default(),
-            creating: Mutex::new(()),
             next_id: AtomicU64::new(0),
         });
         Ok(ReplicaServer { state, listener, handshakes, accepted, admin, root: held })
+    }
+
+    /// Finds the mounted drives, within some seconds. Call it after the process has entered its sandbox, which needs an answer
+    /// of each thread. [`serve`](Self::serve) calls it if the caller has not.
+    pub fn find_drives(&self) -> Result<(), ReplicaError> {
+        mounts::watch(&self.state.drives).map_err(ReplicaError::Network)
     }
 
     /// Returns a flag that is set once the path of the copies leads to another folder, as after a mount. The replica
@@ -218,7 +230,8 @@ impl ReplicaServer {
         let mut freed = Instant::now();
         let mut reviewed = Instant::now();
         let is_elsewhere = self.root.is_elsewhere();
-        close_idle_copies(&self.state.copies).map_err(ReplicaError::Network)?;
+        self.find_drives()?;
+        self.state.drives.root.tend_idle_copies().map_err(ReplicaError::Network)?;
         while !self.wait(stop)? && !is_elsewhere.load(Ordering::Relaxed) {
             self.accept();
             self.handshakes.acknowledge();
@@ -232,15 +245,17 @@ impl ReplicaServer {
             }
             if freed.elapsed() >= TICK && self.state.budget.was_short() {
                 freed = Instant::now();
-                self.state.copies.free_memory();
+                self.state.drives.present().iter().for_each(|drive| drive.copies.free_memory());
             }
         }
         let ReplicaServer { state, listener, accepted, admin, .. } = self;
         drop((listener, accepted, admin));
         state.readers.close_all();
-        let (copies, connections) = state.copies.counts();
+        let open: Vec<_> = state.drives.present().iter().flat_map(|drive| drive.copies.open_now()).collect();
+        let copies = open.len();
+        let connections: usize = open.iter().map(|copy| copy.connections).sum();
         log::info!("stopping: {copies} copies are open, with {connections} connections");
-        state.copies.close_all(Instant::now() + STOP_TIMEOUT)
+        state.drives.close_all(Instant::now() + STOP_TIMEOUT)
     }
 
     /// Sleeps until there is something to do, at most for a [`TICK`]. Returns true if it is time to stop.
@@ -309,6 +324,9 @@ fn listen_for_admin(root: &Root) -> io::Result<AdminListener> {
     let mut listener = disk_format::with_node_reserve(&path, listen);
     if listener.is_err() {
         for (_, dir) in leftover::copies_in(&path).unwrap_or_default() {
+            if dir.is_symlink() {
+                continue;
+            }
             listener = disk_format::with_reserve(&dir, listen);
             if listener.is_ok() {
                 break;
@@ -319,27 +337,8 @@ fn listen_for_admin(root: &Root) -> io::Result<AdminListener> {
     listener
 }
 
-/// Starts the thread that closes idle copies, and opens those with pending merges. Both may wait for a disk. The thread
-/// ends with the replica.
-fn close_idle_copies(copies: &Arc<OpenCopies>) -> io::Result<()> {
-    let copies = Arc::downgrade(copies);
-    let close = move || {
-        for tick in 1.. {
-            let Some(copies) = copies.upgrade() else { return };
-            copies.close_idle(Instant::now());
-            if tick % MERGE_LOOK_TICKS == 0 {
-                copies.open_for_merges();
-            }
-            drop(copies);
-            thread::sleep(TICK);
-        }
-    };
-    thread::Builder::new().name("idle-copies".to_owned()).spawn(close).map(drop)
-}
-
 /// How often the replica checks what changes with time.
 const TICK: Duration = Duration::from_secs(1);
-const MERGE_LOOK_TICKS: u64 = 5;
 const SHARED_BYTES: usize = 1 << 30;
 /// The default of [`ReplicaSettings::write_behind_bytes`]. A slow disk, with a hundred writes a second, needs a few
 /// seconds for it.

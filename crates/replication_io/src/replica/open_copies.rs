@@ -1,4 +1,4 @@
-//! Opens and closes the copies of this node, and counts their connections.
+//! Opens and closes the copies of one drive, and counts their connections.
 //!
 //! A copy is opened for its first connection. It is closed when it was idle for a while, when it has failed, or when
 //! another process of this node is about to serve it. One thread at a time opens or closes a copy, outside the lock of
@@ -26,14 +26,18 @@ use crate::copy::{CopyError, OpenCopy};
 use admin::client::{release_writer, writer_presence};
 use admin::messages::{ChangeResult, Released, Successor};
 use block_io::EngineKind;
+use disk_format::node_root::{copy_dir, drive_of};
 use disk_format::{LockHolder, LockMode, RegionTableFile, Store, StoreError};
-use model::{Incarnation, NodeName, ViewNumber};
+use model::{DriveId, Incarnation, NodeName, ViewNumber};
 use replication::presence::Presence;
 use replication::replica::Refusal;
 
-/// The table of a replica's open copies.
+/// The table of a drive's open copies.
 pub struct OpenCopies {
     root: PathBuf,
+    /// The node's root, whose links say which copies on the drive count.
+    node_root: PathBuf,
+    drive: DriveId,
     engine: Option<EngineKind>,
     /// How many bytes of writes to one copy may be answered before its disk has done them.
     write_behind_bytes: u64,
@@ -137,6 +141,8 @@ impl OpenCopies {
     /// Creates the table for the copies in `root`, whose folders are named after their volumes.
     pub fn new(root: PathBuf, engine: Option<EngineKind>, write_behind_bytes: u64) -> OpenCopies {
         OpenCopies {
+            node_root: root.clone(),
+            drive: DriveId::ROOT,
             root,
             engine,
             write_behind_bytes,
@@ -146,6 +152,16 @@ impl OpenCopies {
         }
     }
 
+    /// Makes this the table of a drive of the node with that root.
+    pub fn on_drive(self, node_root: &Path, drive: DriveId) -> OpenCopies {
+        OpenCopies { node_root: node_root.to_owned(), drive, ..self }
+    }
+
+    /// Fails if the node's copy of a volume is on another drive by now.
+    fn check_present(&self, volume: Uuid) -> Result<(), Denied> {
+        if drive_of(&copy_dir(&self.node_root, volume)) == self.drive { Ok(()) } else { Err(Denied::Busy) }
+    }
+
     /// The folder of all copies.
     pub fn root(&self) -> &Path {
         &self.root
@@ -153,7 +169,7 @@ impl OpenCopies {
 
     /// The folder of a volume's copy.
     pub fn dir(&self, volume: Uuid) -> PathBuf {
-        self.root.join(volume.hyphenated().to_string())
+        copy_dir(&self.root, volume)
     }
 
     /// Adds a connection to a copy, and opens the copy if it is closed.
@@ -162,6 +178,13 @@ impl OpenCopies {
     /// process is ended. It first gets some time to claim the volume itself. Fails with [`Denied::Busy`] if `deadline`
     /// comes first.
     pub fn enter(self: &Arc<Self>, claim: WriterRequest<'_>, deadline: Instant) -> Result<Lease, Denied> {
+        let lease = self.lease(claim, deadline)?;
+        // A renewal turns the link, and then ends the sessions. So either it finds this lease, or this check fails.
+        self.check_present(claim.volume)?;
+        Ok(lease)
+    }
+
+    fn lease(self: &Arc<Self>, claim: WriterRequest<'_>, deadline: Instant) -> Result<Lease, Denied> {
         let WriterRequest { volume, view, .. } = claim;
         let mut list = self.lock();
         loop {
@@ -243,19 +266,34 @@ impl OpenCopies {
         if self.is_in_use(volume) && !self.presence(volume).is_of_repair() {
             return Err(Denied::Served);
         }
-        self.close(volume, deadline)?;
         let dir = self.dir(volume);
-        let deleted = match Store::open(&dir, LockMode::Exclusive) {
-            Err(StoreError::InUse { .. }) => {
-                let holder = live_holder(&dir);
-                Err(Denied::InUse { pid: holder.map(|holder| holder.pid()) })
-            }
+        self.while_closed(volume, deadline, || match Store::open(&dir, LockMode::Exclusive) {
+            Err(StoreError::InUse { .. }) => Err(Denied::InUse { pid: live_holder(&dir).map(|holder| holder.pid()) }),
             // A damaged copy can be deleted, too. The lock is held until that is done.
-            _held => create::remove(&self.root, volume),
-        };
+            _held => create::remove(&self.root, &dir),
+        })
+    }
+
+    /// Closes a copy in order, and runs `work` before any thread can open it again.
+    pub fn while_closed(
+        &self,
+        volume: Uuid,
+        deadline: Instant,
+        work: impl FnOnce() -> Result<(), Denied>,
+    ) -> Result<(), Denied> {
+        self.close(volume, deadline)?;
+        let done = self.check_present(volume).and_then(|()| work());
         self.lock().volumes.remove(&volume);
         self.changed.notify_all();
-        deleted
+        done
+    }
+
+    /// Tells the connections of a copy to end, and does not wait for them or for the drive.
+    pub fn end_sessions(&self, volume: Uuid) {
+        if let Some(CopySlot::Open { replica, closing, .. }) = self.lock().volumes.get_mut(&volume) {
+            *closing = true;
+            replica.close();
+        }
     }
 
     /// Extends a copy to at least `size_bytes`, closing it for that if it is shorter. Fails if it is still in use at
@@ -272,11 +310,7 @@ impl OpenCopies {
             }
             drop(self.wait(self.lock(), NEW_STEP));
         }
-        self.close(volume, deadline)?;
-        let lengthened = Store::open(&dir, LockMode::Exclusive).and_then(|store| store.lengthen(size_bytes));
-        self.lock().volumes.remove(&volume);
-        self.changed.notify_all();
-        lengthened?;
+        self.while_closed(volume, deadline, || Ok(Store::open(&dir, LockMode::Exclusive)?.lengthen(size_bytes)?))?;
         log::info!("{}: room for {}", dir.display(), block_io::size::rounded(size_bytes));
         Ok(())
     }
@@ -317,7 +351,7 @@ impl OpenCopies {
     ///
     /// Fails with [`Denied::Busy`] if it is still open at `deadline`.
     pub fn close_gone(&self, volume: Uuid, deadline: Instant) -> Result<(), Denied> {
-        if self.dir(volume).symlink_metadata().is_ok() {
+        if self.dir(volume).symlink_metadata().is_ok() && drive_of(&self.dir(volume)).is_root() {
             return Ok(());
         }
         if matches!(self.lock().volumes.get(&volume), Some(CopySlot::Open { .. })) {
@@ -336,7 +370,10 @@ impl OpenCopies {
     /// Opens the copies that have deleted snapshots to merge, unless another process has them open.
     pub fn open_for_merges(&self) {
         for (volume, dir) in copies_in(&self.root).unwrap_or_default() {
-            if !disk_format::layers::needs_merge(&dir) || live_holder(&dir).is_some() {
+            if self.check_present(volume).is_err()
+                || !disk_format::layers::needs_merge(&dir)
+                || live_holder(&dir).is_some()
+            {
                 continue;
             }
             let mut list = self.lock();
@@ -363,6 +400,9 @@ impl OpenCopies {
     pub fn close_idle(&self, now: Instant) {
         let mut list = self.lock();
         let idle = |slot: &CopySlot| match slot {
+            CopySlot::Open { connections: 0, closing: true, idle_since, .. } => {
+                now.saturating_duration_since(*idle_since) >= CLOSING_TIMEOUT
+            }
             CopySlot::Open { connections: 0, idle_since, replica, .. } => {
                 now.saturating_duration_since(*idle_since) >= IDLE && !replica.copy().has_background_work()
             }
@@ -469,12 +509,6 @@ impl OpenCopies {
         }
     }
 
-    /// How many copies are open, and how many connections they have together.
-    pub fn counts(&self) -> (usize, usize) {
-        let list = self.lock();
-        (list.volumes.values().filter(|slot| matches!(slot, CopySlot::Open { .. })).count(), list.connections)
-    }
-
     /// Returns the state of each open copy.
     pub fn open_now(&self) -> Vec<OpenNow> {
         let list = self.lock();
@@ -529,6 +563,7 @@ impl OpenCopies {
     /// Opens a copy for a writer. If a local process holds it, asks that process to give it up, and fences it as a last
     /// resort.
     fn open(&self, claim: WriterRequest<'_>) -> Result<Arc<OpenCopy>, Denied> {
+        self.check_present(claim.volume)?;
         let dir = self.dir(claim.volume);
         let mut opened = OpenCopy::open(&dir, self.engine);
         let began = Instant::now();

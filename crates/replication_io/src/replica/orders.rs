@@ -12,17 +12,19 @@ use uuid::Uuid;
 
 use super::ServerState;
 use super::admission::{ProofScope, check_permit, check_proof, superblock_of};
-use super::create::create;
+use super::create::{check_order, create};
+use super::drive::{Drive, Visit};
 use super::examine::examine;
 use super::handshake_limit::HandshakeSlot;
-use super::inventory::inventory;
+use super::inventory::{former_copies, inventory};
 use super::readers::Reader;
 use super::refusal_log::Denied;
+use super::renew::renew;
 use super::room::measure;
 use crate::copy::recorded_view;
 use crate::permit::Permit;
 use crate::transport::Connection;
-use crate::wire::{Order, OrderFrame, Report, WireError};
+use crate::wire::{Order, OrderFrame, RefusalCode, Report, WireError};
 use crate::writer::snapshots::prepare_copy;
 use disk_format::Superblock;
 use disk_format::layers::SnapshotError;
@@ -38,33 +40,46 @@ pub struct Obeyed<'a> {
 
 /// Carries out an order, if its sender may give it.
 ///
-/// The handshake's slot is held until the end, so that it also limits how many orders run at once.
+/// The handshake's slot, or a visit to a drive in its place, is held until the end,
+/// so that it also limits how many orders run at once.
 pub fn obey<'a>(
     state: &'a ServerState,
     connection: &Connection,
     address: SocketAddr,
     frame: &OrderFrame,
     permit: Option<&Permit>,
-    _slot: HandshakeSlot,
+    slot: HandshakeSlot,
 ) -> Result<Obeyed<'a>, Denied> {
-    match permit {
-        Some(permit) => authenticate_repair(state, connection, frame, permit)?,
-        None => authenticate(state, connection, frame)?,
-    }
     let volume = frame.volume;
+    let mut slot = Some(slot);
+    let drive = match (state.drives.of(volume), &frame.order) {
+        (Err(_), Order::Renew { .. }) => state.drives.root.clone(),
+        (found, _) => found?,
+    };
+    let Visit(drive) = &drive.visit(&mut slot)?;
+    match permit {
+        Some(permit) => authenticate_repair(drive, connection, frame, permit)?,
+        None => authenticate(drive, connection, frame)?,
+    }
     let report = match &frame.order {
-        Order::Create { superblock, view } => create(state, connection, superblock, view),
-        Order::Describe => describe(state, volume),
-        Order::Examine => examine(state, volume),
-        Order::Delete => delete(state, volume, frame.view, address),
-        Order::Lengthen { size_bytes } => lengthen(state, volume, *size_bytes),
-        Order::Measure => {
-            state.drive.check()?;
-            measure(state, volume)
+        Order::Create { superblock, view } => {
+            create(state, connection, &Superblock::parse(superblock)?, view, &mut slot)
         }
+        Order::Renew { superblock, view, from } => {
+            let superblock = Superblock::parse(superblock)?;
+            check_order(state, connection, &superblock, view)?;
+            check_same_volume(state, connection, frame, &superblock)?;
+            renew(state, &superblock, view, *from, &mut slot)
+        }
+        Order::Describe => describe(drive, volume),
+        Order::Examine => examine(state, drive, volume),
+        Order::Delete => delete(state, drive, volume, frame.view, address),
+        Order::Lengthen { size_bytes } => lengthen(drive, volume, *size_bytes),
+        Order::Measure => measure(&state.drives, drive, volume),
+        Order::FormerCopies { after } => former_copies(state, *after),
         #[cfg(feature = "testing")]
         Order::PrepareSnapshot if !crate::earlier_protocol::knows_snapshots() => Err(WireError::UnknownOrder.into()),
-        Order::PrepareSnapshot => prepare_snapshot(state, volume),
+        Order::PrepareSnapshot => prepare_snapshot(drive, volume),
         Order::ReadSnapshot { node, layer } => match Reader::admit(state, connection, volume, *layer, node)? {
             Ok(reader) => {
                 let report = Report::Reading { snapshot: reader.snapshot().clone() };
@@ -87,33 +102,56 @@ pub fn obey<'a>(
 }
 
 /// Fails unless the sender may give the order.
-fn authenticate(state: &ServerState, connection: &Connection, frame: &OrderFrame) -> Result<(), Denied> {
+fn authenticate(drive: &Drive, connection: &Connection, frame: &OrderFrame) -> Result<(), Denied> {
     match &frame.order {
         Order::Describe | Order::Examine | Order::Measure | Order::Inventory { .. } => Ok(()),
-        Order::Permit { .. } | Order::Unknown => Ok(()),
+        Order::FormerCopies { .. } | Order::Permit { .. } | Order::Unknown => Ok(()),
         // There is no copy yet, so the sender is checked against the superblock and the view that it brings.
-        Order::Create { superblock, view } => {
+        Order::Create { superblock, view } | Order::Renew { superblock, view, .. } => {
             check_writer(connection, frame, &Superblock::parse(superblock)?, Some(view))
         }
         _ => {
-            state.drive.check_presence()?;
-            let dir = state.copies.dir(frame.volume);
+            drive.trials.check_presence()?;
+            let dir = drive.copies.dir(frame.volume);
             let superblock = superblock_of(&dir, frame.volume)?;
             check_writer(connection, frame, &superblock, recorded_view(&dir, frame.volume)?.as_ref())
         }
     }
 }
 
+/// Fails unless a sender that may write the volume with the superblock `sent` may also write the present copy. Any node could
+/// otherwise set a copy aside. A copy that is damaged or on a faulty drive is of no use as it is, and counts as none.
+fn check_same_volume(
+    state: &ServerState,
+    connection: &Connection,
+    frame: &OrderFrame,
+    sent: &Superblock,
+) -> Result<(), Denied> {
+    let Ok(drive) = state.drives.sound(state.drives.links.drive_of(frame.volume)) else { return Ok(()) };
+    let dir = drive.copies.dir(frame.volume);
+    let own = match disk_format::read_superblock(&dir).map_err(Denied::from) {
+        Err(denied) if denied.code() == RefusalCode::Damaged => return Ok(()),
+        read => read?,
+    };
+    if own.writer_public_key != sent.writer_public_key {
+        return Err(Denied::WrongProof);
+    }
+    match recorded_view(&dir, frame.volume) {
+        Ok(Some(view)) if own.writer_public_key.is_none() => check_writer(connection, frame, &own, Some(&view)),
+        _ => Ok(()),
+    }
+}
+
 /// Fails unless a permit allows the order. It allows only what a repair needs.
 fn authenticate_repair(
-    state: &ServerState,
+    drive: &Drive,
     connection: &Connection,
     frame: &OrderFrame,
     permit: &Permit,
 ) -> Result<(), Denied> {
     let superblock = match &frame.order {
-        Order::Create { superblock, .. } => Superblock::parse(superblock)?,
-        Order::Lengthen { .. } => superblock_of(&state.copies.dir(frame.volume), frame.volume)?,
+        Order::Create { superblock, .. } | Order::Renew { superblock, .. } => Superblock::parse(superblock)?,
+        Order::Lengthen { .. } => superblock_of(&drive.copies.dir(frame.volume), frame.volume)?,
         _ => return Err(Denied::WrongPermit),
     };
     check_permit(connection, &superblock, permit)
@@ -144,15 +182,21 @@ fn check_writer(
 /// Reports a volume's superblock, which contains its geometry and its key check, but neither key nor content.
 ///
 /// The copy is not locked for this, so a process that holds it is not disturbed.
-fn describe(state: &ServerState, volume: Uuid) -> Result<Report, Denied> {
-    state.drive.check_presence()?;
-    let superblock = superblock_of(&state.copies.dir(volume), volume)?.render();
+fn describe(drive: &Drive, volume: Uuid) -> Result<Report, Denied> {
+    drive.trials.check_presence()?;
+    let superblock = superblock_of(&drive.copies.dir(volume), volume)?.render();
     Ok(Report::Described { superblock })
 }
 
 /// Deletes a copy. `deleted`, the view that deleted the volume, must be higher than the one that the copy has accepted.
-fn delete(state: &ServerState, volume: Uuid, deleted: ViewNumber, address: SocketAddr) -> Result<Report, Denied> {
-    let accepted = recorded_view(&state.copies.dir(volume), volume)?;
+fn delete(
+    state: &ServerState,
+    drive: &Drive,
+    volume: Uuid,
+    deleted: ViewNumber,
+    address: SocketAddr,
+) -> Result<Report, Denied> {
+    let accepted = recorded_view(&drive.copies.dir(volume), volume)?;
     if let Some(accepted) = accepted
         && accepted.number >= deleted
     {
@@ -164,14 +208,14 @@ fn delete(state: &ServerState, volume: Uuid, deleted: ViewNumber, address: Socke
 }
 
 /// Makes a copy at least `size_bytes` long.
-fn lengthen(state: &ServerState, volume: Uuid, size_bytes: u64) -> Result<Report, Denied> {
-    state.copies.lengthen(volume, size_bytes, Instant::now() + PATIENCE)?;
+fn lengthen(drive: &Drive, volume: Uuid, size_bytes: u64) -> Result<Report, Denied> {
+    drive.copies.lengthen(volume, size_bytes, Instant::now() + PATIENCE)?;
     Ok(Report::Done)
 }
 
 /// Makes the files for the next snapshot.
-fn prepare_snapshot(state: &ServerState, volume: Uuid) -> Result<Report, Denied> {
-    match prepare_copy(&state.copies.dir(volume)) {
+fn prepare_snapshot(drive: &Drive, volume: Uuid) -> Result<Report, Denied> {
+    match prepare_copy(&drive.copies.dir(volume)) {
         Ok(()) => Ok(Report::Done),
         Err(SnapshotError::Store(error)) if !error.is_no_room() => Err(error.into()),
         Err(error) => Ok(Report::Unprepared(error.into())),

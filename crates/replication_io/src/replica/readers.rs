@@ -116,7 +116,8 @@ impl<'a> Reader<'a> {
         }
         let _opening = state.descriptors.admit(connection, false)?;
         let seat = Seat::take(state, connection)?;
-        Ok(LocalSnapshot::open(&state.copies.dir(volume), volume, node, layer).map(|local| Reader { seat, local }))
+        let dir = state.drives.of(volume)?.copies.dir(volume);
+        Ok(LocalSnapshot::open(&dir, volume, node, layer).map(|local| Reader { seat, local }))
     }
 
     pub fn snapshot(&self) -> &Snapshot {

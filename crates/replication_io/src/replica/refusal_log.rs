@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use log::Level;
 use uuid::Uuid;
 
-use super::drive::DriveFault;
 use super::fence::FenceError;
+use super::trial::DriveFault;
 use crate::copy::CopyError;
 use crate::wire::{OpeningRefusal, RefusalCode, WireError};
 use disk_format::{StoreError, SuperblockError};
@@ -87,6 +87,8 @@ pub enum Denied {
     Fence(#[from] FenceError),
     #[error(transparent)]
     Drive(#[from] DriveFault),
+    #[error("this node has no drive of the class {class} that takes the copy: see `sealblk drive list`")]
+    NoDrive { class: model::DriveClass },
     /// The copy cannot be opened or made.
     #[error(transparent)]
     Copy(#[from] CopyError),
@@ -134,7 +136,7 @@ impl Denied {
             Self::NoSuchVolume { .. } => RefusalCode::NoSuchVolume,
             Self::Mismatch(_) | Self::Superblock(_) | Self::OtherNode { .. } => RefusalCode::Malformed,
             Self::Exists { .. } => RefusalCode::Exists,
-            Self::Drive(_) => RefusalCode::Damaged,
+            Self::Drive(_) | Self::NoDrive { .. } => RefusalCode::Damaged,
             Self::InUse { .. } | Self::Served | Self::Fence(_) => RefusalCode::InUse,
             Self::Copy(error) if error.is_of_newer_version() => RefusalCode::Internal,
             Self::Copy(CopyError::Store(StoreError::InUse { .. })) => RefusalCode::InUse,

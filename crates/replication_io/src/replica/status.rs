@@ -9,6 +9,7 @@
 use std::time::{Instant, SystemTime};
 
 use super::ServerState;
+use super::drive::{Drive, ask_each};
 use super::open_copies::OpenNow;
 use super::room::free_bytes;
 use crate::copy::recorded_view;
@@ -19,17 +20,33 @@ pub(super) fn of(server: &ServerState, now: SystemTime) -> ReplicaStatus {
     let configs = server.tls.current();
     let nodes: Vec<String> = configs.names.iter().map(str::to_owned).collect();
     let names: Vec<NodeName> = nodes.iter().filter_map(|name| name.parse().ok()).collect();
-    let copies = server.copies.open_now().into_iter().map(|open| {
-        let view = recorded_view(&server.copies.dir(open.volume), open.volume).ok().flatten();
-        let OpenNow { volume, accepted, connections, .. } = open;
-        let name = view.as_ref().and_then(|view| view.name.clone());
-        CopyStatus { volume, name, view: accepted.0, state: state(&open, view.as_ref(), &names), connections }
-    });
-    let certificate_seconds = configs.not_after.duration_since(now).unwrap_or_default().as_secs();
-    let free_bytes = free_bytes(server.copies.root()).ok();
-    let refused_version = server.refusals.of_version(Instant::now());
-    let drive_fault = server.drive.check().err().map(|fault| fault.to_string());
-    ReplicaStatus { certificate_seconds, drive_fault, free_bytes, refused_version, copies: copies.collect(), nodes }
+    let of_drive = move |drive: &Drive| -> Vec<CopyStatus> {
+        drive.copies.open_now().iter().map(|open| of_copy(drive, open, &names)).collect()
+    };
+    let mut copies: Vec<CopyStatus> = ask_each(&server.drives.present(), of_drive).into_values().flatten().collect();
+    copies.sort_by_key(|copy| copy.volume);
+    let drives = server.drives.reports(&server.drives.of_copies().unwrap_or_default());
+    let free_bytes = match drives.len() {
+        1 => free_bytes(server.drives.root_dir()).ok(),
+        _ => drives.iter().filter(|drive| drive.takes(drive.name.class())).map(|drive| drive.free_bytes).max(),
+    };
+    ReplicaStatus {
+        nodes,
+        certificate_seconds: configs.not_after.duration_since(now).unwrap_or_default().as_secs(),
+        free_bytes,
+        refused_version: server.refusals.of_version(Instant::now()),
+        drive_fault: server.drives.root.trials.check().err().map(|fault| fault.to_string()),
+        drives,
+        unused_mounts: server.drives.mounts.unused(),
+        copies,
+    }
+}
+
+fn of_copy(drive: &Drive, open: &OpenNow, names: &[NodeName]) -> CopyStatus {
+    let OpenNow { volume, accepted, connections, .. } = *open;
+    let view = recorded_view(&drive.copies.dir(volume), volume).ok().flatten();
+    let name = view.as_ref().and_then(|view| view.name.clone());
+    CopyStatus { volume, name, view: accepted.0, state: state(open, view.as_ref(), names), connections }
 }
 
 fn state(open: &OpenNow, view: Option<&View>, names: &[NodeName]) -> LocalCopyState {

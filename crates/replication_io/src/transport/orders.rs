@@ -170,7 +170,7 @@ pub fn measure(
     }
 }
 
-/// Asks the replica on `node` for all its copies. The result has the copies of all pages.
+/// Asks the replica on `node` for all its copies. The result has the copies of all pages, and then the former copies.
 ///
 /// If the replica is of version 0.6 or older, the error [`is_not_understood`](OpenError::is_not_understood).
 pub fn inventory(
@@ -180,20 +180,22 @@ pub fn inventory(
     deadline: Instant,
 ) -> Result<InventoryPage, OpenError> {
     let scope = OrderScope::without_view(Uuid::nil());
-    let mut all = InventoryPage::default();
-    loop {
-        let next = Order::Inventory { after: all.copies.last().map(|copy| copy.volume) };
-        let Report::Inventory(page) = order(address, node, configs, scope, next, None, deadline)? else {
-            return Err(wrong_answer(node));
-        };
-        all.free_bytes = page.free_bytes;
-        all.total_bytes = page.total_bytes;
-        all.is_rotting = page.is_rotting;
-        all.copies.extend(page.copies);
-        if !page.more {
-            return Ok(all);
+    let list = |page_after: fn(Option<Uuid>) -> Order| {
+        let mut all = InventoryPage { more: true, ..InventoryPage::default() };
+        while all.more {
+            let next = page_after(all.copies.last().map(|copy| copy.volume));
+            let Report::Inventory(page) = order(address, node, configs, scope, next, None, deadline)? else {
+                return Err(wrong_answer(node));
+            };
+            all = all.followed_by(page);
         }
+        Ok(all)
+    };
+    let present = list(|after| Order::Inventory { after })?;
+    if present.drives.iter().all(|drive| drive.former_copies == 0) {
+        return Ok(present);
     }
+    Ok(present.followed_by(list(|after| Order::FormerCopies { after })?))
 }
 
 /// Finds the newest protocol version that both this process and the replica on `node` speak.

@@ -1,13 +1,15 @@
 //! The list of a node's copies, as its replica reports it.
 
-use model::Position;
+use model::{DriveId, DriveReport, FormerCopy, Position};
+use std::num::NonZeroU32;
+
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 /// One page of the list of a node's copies, in the order of their ids.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InventoryPage {
-    /// Bytes that the file system with the copies has left.
+    /// Bytes that the best drive of the default class has left.
     pub free_bytes: u64,
     /// The size of that file system. `None` from a replica of 0.7.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -18,6 +20,23 @@ pub struct InventoryPage {
     /// True if the node's drive keeps rotting. Replicas up to 0.8.0 never say so.
     #[serde(rename = "rotting", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_rotting: bool,
+    /// The root and the drives below it. Empty from a replica up to 0.8.0.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub drives: Vec<DriveReport>,
+}
+
+impl InventoryPage {
+    /// Joins two pages. A drive that was faulty for either of them counts as faulty.
+    pub(crate) fn followed_by(mut self, mut next: InventoryPage) -> InventoryPage {
+        self.copies.append(&mut next.copies);
+        for faulty in self.drives.into_iter().filter(|drive| drive.fault.is_some()) {
+            match next.drives.iter_mut().find(|drive| drive.id == faulty.id) {
+                Some(drive) => *drive = faulty,
+                None => next.drives.push(faulty),
+            }
+        }
+        InventoryPage { copies: self.copies, ..next }
+    }
 }
 
 /// One copy on a node.
@@ -31,7 +50,7 @@ pub struct ListedCopy {
     /// True if a writer is connected to the copy, or a process of its node has it open.
     #[serde(rename = "used")]
     pub is_in_use: bool,
-    /// True if the copy's files are missing or damaged, so that no writer can open it.
+    /// True if the copy's files are missing, damaged or on a faulty drive, so that no writer can open it.
     #[serde(rename = "damaged")]
     pub is_damaged: bool,
     /// How far the copy has come. `None` if its records cannot be read, and from a replica of 0.7.
@@ -46,11 +65,25 @@ pub struct ListedCopy {
     /// The [count](disk_format::DamageNotes::count) of the copy's notes of damage.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub damage_notes: u64,
+    #[serde(default, skip_serializing_if = "DriveId::is_root")]
+    pub drive: DriveId,
+    /// The tag of a former copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former: Option<NonZeroU32>,
+    /// True if this former copy may have a flushed write that no other copy has.
+    #[serde(rename = "disputed", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_disputed: bool,
+}
+
+impl ListedCopy {
+    pub fn as_former(&self) -> Option<FormerCopy> {
+        Some(FormerCopy { volume: self.volume, drive: self.drive, tag: self.former? })
+    }
 }
 
 fn is_zero(count: &u64) -> bool {
     *count == 0
 }
 
-/// The most copies in a page. An entry has at most 390 bytes.
-pub const PAGE_COPIES_MAX: usize = 600;
+/// The most copies in a page. An entry has at most 480 bytes, and the drives need room, too.
+pub const PAGE_COPIES_MAX: usize = 350;

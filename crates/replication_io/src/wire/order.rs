@@ -14,7 +14,7 @@ use super::opening::{append_proof, decode_has_proof};
 use super::{InventoryPage, ProtocolVersion, WireError, Withheld};
 use admin::snapshots::SnapshotFailure;
 use disk_format::DamageNotes;
-use model::{Layer, NodeName, Snapshot, View, ViewNumber};
+use model::{DriveId, DriveReport, Layer, NodeName, Snapshot, View, ViewNumber};
 use replication::message::{Examination, Welcome};
 use replication::presence::Presence;
 
@@ -33,6 +33,15 @@ pub enum Order {
         superblock: Vec<u8>,
         /// The view of the new copy, which is also that of the frame.
         view: Box<View>,
+    },
+    /// Make the copy of a volume anew on another drive, and keep the old one as a former copy. Answered by [`Report::Done`].
+    Renew {
+        #[serde(with = "text")]
+        superblock: Vec<u8>,
+        /// As for [`Order::Create`]. It does not call the node in sync, and the old copy has accepted no later one.
+        view: Box<View>,
+        /// The drive that has the old copy.
+        from: DriveId,
     },
     /// Describe the volume. There is no proof, since a node that does not know the volume yet cannot make one. Answered
     /// by [`Report::Described`].
@@ -75,6 +84,8 @@ pub enum Order {
         /// The last volume of the page before.
         after: Option<Uuid>,
     },
+    /// List the node's former copies, as [`Order::Inventory`] lists the present ones.
+    FormerCopies { after: Option<Uuid> },
     /// Take a [permit](crate::permit) in place of the proof of the next opening on this connection. The frame's proof
     /// is the permit's signature. Answered by [`Report::Done`].
     Permit { node: NodeName, expires_s: u64 },
@@ -87,6 +98,7 @@ impl Order {
     /// The oldest protocol version that supports this order, if an older replica would silently ignore a part of it.
     pub(super) fn oldest_version(&self) -> Option<ProtocolVersion> {
         match self {
+            Order::Create { view, .. } if !view.class().is_default() => Some(ProtocolVersion::V10),
             Order::Create { view, .. } if view.origin.is_some() => Some(ProtocolVersion::V7),
             Order::Create { view, .. } if !view.snapshots.is_empty() => Some(ProtocolVersion::V6),
             Order::ReadSnapshot { .. } => Some(ProtocolVersion::V6),
@@ -167,6 +179,10 @@ pub struct FreeSpace {
     /// True if the node's drive keeps rotting. Replicas up to 0.8.0 never say so.
     #[serde(rename = "rotting", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_rotting: bool,
+    /// All drives of the node, if it has no copy of the volume. The other figures are then those of the best drive of the
+    /// default class. Empty from a replica up to 0.8.0.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub drives: Vec<DriveReport>,
 }
 
 /// An order, with the fields that all orders share.
@@ -202,7 +218,9 @@ impl OrderFrame {
 
     /// Fails for values out of their bounds.
     pub(super) fn check(&self, kind: FrameKind) -> Result<(), WireError> {
-        let Order::Create { superblock, view } = &self.order else { return Ok(()) };
+        let (Order::Create { superblock, view } | Order::Renew { superblock, view, .. }) = &self.order else {
+            return Ok(());
+        };
         check_superblock(kind, superblock)?;
         view.check().map_err(|source| WireError::View { kind, source })?;
         if view.number != self.view {

@@ -19,7 +19,7 @@ use super::WireError;
 /// | 7 | views have an origin, and reads say which sectors a clone lacks |
 /// | 8 | discarded sectors of a layer are sent as a map |
 /// | 9 | a replica may keep regions open, its digests may spare it a write, and it saves what a repair overwrites |
-/// | 10 | a replica tells unproven blocks from damaged ones, takes lost blocks, and tells its last flush and its extents |
+/// | 10 | a replica tells unproven blocks from damaged ones, takes lost blocks, tells its last flush and its extents, and knows drives |
 ///
 /// Every change of the bytes or of what a peer may rely on makes a new version. The header of a frame, the first 12 bytes of
 /// an opening, and a whole refusal are the same in all versions. So two peers without a common

@@ -87,6 +87,12 @@ mod tests {
                 scrub: Some(model::ScrubRecord { ended_s: u64::MAX, position: u64::MAX, wrong_bytes: u64::MAX }),
                 scrub_due_s: Some(u64::MAX),
                 sums: Some(false),
+                class: "c".repeat(63).parse().unwrap(),
+                renewal: Some(model::RenewalCheck {
+                    node: member(0).node,
+                    uncompared: Some(u64::MAX),
+                    time_s: u64::MAX,
+                }),
                 lost,
                 accepted,
                 damage: (0..MEMBERS_MAX).map(|index| model::CopyDamage::new(member(index).node)).collect(),

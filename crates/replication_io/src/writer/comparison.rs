@@ -1,4 +1,4 @@
-//! Compares the copies before a planned replacement deletes one of them.
+//! Compares the copies before a planned replacement or a renewal gives one of them up.
 //!
 //! Where no sum protects the source of a resync, the new copy may have got its rot, and the old copy may have the only
 //! good block. So the old member stays until a scrub has shown that it has nothing that the others lack.
@@ -12,7 +12,7 @@ use super::scrub_schedule::beginning;
 use super::shared::{Shared, SharedState};
 use admin::integrity::ReplacementStatus;
 use admin::messages::{FoundRange, ScrubOutcome};
-use model::{NodeName, Replacement, ScrubRecord, View};
+use model::{NodeName, RenewalCheck, Replacement, ScrubRecord, View};
 use replication::writer::{Comparison, Hindrance, Outcome, Repair, ScrubPlan, UpkeepRecords};
 
 /// Runs the comparisons of one claim.
@@ -34,20 +34,25 @@ impl Comparer {
         let writer = &state.writer;
         let retry_at = state.disputed_until.unwrap_or(self.retry_at);
         let may_begin = Instant::now() >= retry_at && writer.has_stored_records();
-        may_begin && writer.view().awaited_comparisons().next().is_some() && are_all_here(state)
+        let is_awaited =
+            writer.view().awaited_comparisons().next().is_some() || writer.view().awaited_renewal_check().is_some();
+        may_begin && is_awaited && are_all_here(state)
     }
 
     /// Compares the copies from where the last writer has stopped. `meanwhile` is called a few times a second.
     pub(super) fn compare(&mut self, shared: &Arc<Shared>, mut meanwhile: impl FnMut()) {
         let (view, piece_bytes) = shared.look(|state| (state.writer.view().clone(), state.writer.piece_bytes()));
         let pairs: Vec<&Replacement> = view.awaited_comparisons().collect();
-        let position = pairs.iter().filter_map(|pair| pair.uncompared).min().unwrap_or(0);
+        let renewal = view.awaited_renewal_check();
+        let positions = pairs.iter().map(|pair| pair.uncompared).chain(renewal.map(|check| check.uncompared));
+        let position = positions.flatten().min().unwrap_or(0);
         let from = beginning(position, piece_bytes, view.size_bytes);
         if !self.was_refused {
             log::info!("comparing the copies from byte {from} on, before one of them is removed");
         }
         shared.with_writer(None, |state, _| state.disputed_until = None);
-        let old: Vec<&str> = pairs.iter().map(|pair| pair.old.as_str()).collect();
+        let mut old: Vec<&str> = pairs.iter().map(|pair| pair.old.as_str()).collect();
+        old.extend(renewal.map(|check| check.node.as_str()));
         let mut disputed = Disputed::default();
         let mut recorded = Instant::now();
         let plan = ScrubPlan { from, repair: Repair::Majority, rate: self.rate, accepts_loss: false };
@@ -73,6 +78,7 @@ impl Comparer {
                 shared.with_writer(None, |state, _| state.disputed_until = Some(Instant::now() + DISPUTE_RETRY));
             }
             Ok(End::Done(outcome)) if has_gap(&outcome, from, &pairs) => {}
+            Ok(End::Done(outcome)) if renewal.is_some() && has_gap_among(&outcome, from, |_| true) => {}
             Ok(End::Done(_)) if shared.look(|state| state.writer.view().in_sync().eq(view.in_sync())) => {
                 record(shared, &view, None, None);
             }
@@ -83,9 +89,12 @@ impl Comparer {
 
 /// Whether a copy of these replacements was away for a part of a comparison that has begun at the byte `from`.
 fn has_gap(outcome: &ScrubOutcome, from: u64, pairs: &[&Replacement]) -> bool {
+    has_gap_among(outcome, from, |node| pairs.iter().any(|pair| pair.old.as_str() == node || pair.new.as_str() == node))
+}
+
+fn has_gap_among(outcome: &ScrubOutcome, from: u64, takes_part: impl Fn(&str) -> bool) -> bool {
     // Blocks that cannot be read are not compared.
     let wanted_bytes = outcome.size.saturating_sub(from + outcome.left_bytes + outcome.repaired_bytes);
-    let takes_part = |node: &str| pairs.iter().any(|pair| pair.old.as_str() == node || pair.new.as_str() == node);
     outcome.members.iter().any(|copy| takes_part(&copy.node) && copy.bytes < wanted_bytes)
 }
 
@@ -152,7 +161,10 @@ fn record(shared: &Arc<Shared>, view: &View, uncompared: Option<u64>, wrong_byte
         let last = state.writer.view_with_records().upkeep.scrub.unwrap_or_default();
         let scrub = wrong_bytes.map(|wrong_bytes| ScrubRecord { wrong_bytes, ..last });
         let comparison = Some(Comparison { new, uncompared });
-        state.writer.record(now, UpkeepRecords { comparison, scrub, ..UpkeepRecords::default() });
+        let time_s = admin::snapshots::now_s();
+        let renewal =
+            view.awaited_renewal_check().map(|check| RenewalCheck { node: check.node.clone(), uncompared, time_s });
+        state.writer.record(now, UpkeepRecords { comparison, scrub, renewal, ..UpkeepRecords::default() });
     });
 }
 

@@ -11,15 +11,17 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use super::disk_thread::{DiskReport, LocalConnection};
+use super::take_copy::reopen;
 use crate::copy::shared_replica::{SessionEvent, SharedReplica};
 use crate::copy::{CopyError, OpenCopy};
 use block_io::EngineKind;
 use block_io::event_queue::EventQueue;
+use disk_format::node_root::{in_root, on_drive};
 use model::Incarnation;
 use process::locks::lock;
 use replication::message::Hello;
@@ -29,7 +31,9 @@ use replication::writer::ChannelId;
 
 /// The copy in this process, shared by all channels.
 pub(super) struct LocalReplica {
+    /// The path that leads to the node's present copy.
     dir: PathBuf,
+    on_reopening: OnceLock<OnReopening>,
     kind: Option<EngineKind>,
     /// The longest time that the disk thread of a queue polls before it sleeps.
     poll_limit: Duration,
@@ -41,6 +45,9 @@ pub(super) struct LocalReplica {
     /// For each channel, the queue of the reports of its disk threads.
     reports: Vec<Arc<EventQueue<DiskReport>>>,
 }
+
+/// A function that gets the folder of the copy each time that is opened again.
+type OnReopening = Arc<dyn Fn(&Path) + Send + Sync>;
 
 /// Whether the copy is open.
 #[derive(Default)]
@@ -75,7 +82,8 @@ impl LocalReplica {
         channels: u16,
     ) -> LocalReplica {
         LocalReplica {
-            dir: copy.dir().to_owned(),
+            dir: in_root(copy.dir()),
+            on_reopening: OnceLock::new(),
             kind,
             poll_limit,
             slot: Mutex::new(Slot::Open(Arc::new(SharedReplica::new(copy)))),
@@ -107,6 +115,35 @@ impl LocalReplica {
     /// Notes that the copy's folder was deleted, so that the next session opens the folder anew.
     pub(super) fn note_deleted(&self) {
         self.is_deleted.store(true, Ordering::Release);
+    }
+
+    pub(super) fn on_reopening(&self, then: impl Fn(&Path) + Send + Sync + 'static) {
+        self.on_reopening.get_or_init(|| Arc::new(then));
+    }
+
+    /// Whether the open copy is no longer where the node's present copy is.
+    pub(super) fn has_moved(&self) -> bool {
+        let Some(open) = self.replica().map(|replica| replica.copy().dir().to_owned()) else { return false };
+        on_drive(&self.dir).is_ok_and(|present| present != open)
+    }
+
+    /// Has another thread close the copy, and waits for that at most for `time`. The next session does not wait for the
+    /// threads of a hung drive, which keep the lock of their copy.
+    pub(super) fn let_go(&self, time: Duration) {
+        self.leave();
+        let threads = std::mem::take(&mut lock(&self.session).threads);
+        let slot = std::mem::take(&mut *lock(&self.slot));
+        let (closing, closed) = std::sync::mpsc::channel::<()>();
+        let close = move || {
+            for thread in threads {
+                drop(thread.handle.join());
+            }
+            close_slot(slot);
+            drop(closing);
+        };
+        if thread::Builder::new().name("close-copy".to_owned()).spawn(close).is_ok() {
+            let _ = closed.recv_timeout(time);
+        }
     }
 
     /// Returns the replica for a new session. Returns `None` while the disk finishes the requests of the last session,
@@ -145,10 +182,15 @@ impl LocalReplica {
         self.is_deleted.store(false, Ordering::Release);
         let dir = self.dir.clone();
         let kind = self.kind;
+        let on_reopening = self.on_reopening.get().cloned();
         let open = move || {
             // Its lock has to go before the folder can be opened again.
             drop(old);
-            OpenCopy::open(&dir, kind)
+            let copy = reopen(&dir, kind)?;
+            if let Some(then) = on_reopening {
+                then(copy.dir());
+            }
+            Ok(copy)
         };
         match thread::Builder::new().name("open-copy".to_owned()).spawn(open) {
             Ok(thread) => Slot::Opening(thread),
@@ -227,18 +269,22 @@ impl LocalReplica {
     /// Returns the incarnation if the copy was open, is no longer used, and all its data is durable.
     pub(super) fn close(&self) -> Option<Incarnation> {
         let slot = std::mem::take(&mut *lock(&self.slot));
-        match slot {
-            Slot::Open(replica) => {
-                let is_unused = !is_used(&replica);
-                let incarnation = replica.sync();
-                if is_unused { incarnation } else { None }
-            }
-            Slot::Opening(thread) => {
-                drop(thread.join());
-                None
-            }
-            Slot::Closed => None,
+        close_slot(slot)
+    }
+}
+
+fn close_slot(slot: Slot) -> Option<Incarnation> {
+    match slot {
+        Slot::Open(replica) => {
+            let is_unused = !is_used(&replica);
+            let incarnation = replica.sync();
+            if is_unused { incarnation } else { None }
         }
+        Slot::Opening(thread) => {
+            drop(thread.join());
+            None
+        }
+        Slot::Closed => None,
     }
 }
 

@@ -135,6 +135,11 @@ impl Members {
         if settings.name.is_some() && view.name.is_none() {
             self.check_naming(&view)?;
         }
+        if view.class().is_default() && settings.class.as_ref().is_some_and(|class| !class.is_default()) {
+            self.check_versions(view.present().collect(), ProtocolVersion::V10, |node| {
+                MembersError::TooOldForClasses { node }
+            })?;
+        }
         shared.change_members(MemberEdit::Set(settings.clone()), EDIT_TIME)?;
         if let Some(name) = &settings.name {
             log::info!("the volume has the name {name} now");
@@ -143,6 +148,9 @@ impl Members {
             log::info!("the volume has {} now", if has_sums { "checksums" } else { "no checksums" });
             self.watch.follow_up(shared);
             await_records(shared);
+        }
+        if let Some(class) = &settings.class {
+            log::info!("the volume has the class {class} now");
         }
         if let Some(mode) = settings.failure_mode {
             log::info!("the volume has the failure mode {mode} now");
@@ -155,15 +163,25 @@ impl Members {
         if !self.keeps_names {
             return Err(MembersError::NamedByCluster);
         }
+        let others = view.present().filter(|member| member.node != self.connector.writer.node).collect();
+        self.check_versions(others, ProtocolVersion::V5, |node| MembersError::TooOldForNames { node })
+    }
+
+    /// Fails unless all these members answer, and speak at least the `oldest` version.
+    fn check_versions(
+        &self,
+        members: Vec<&Member>,
+        oldest: ProtocolVersion,
+        too_old: fn(NodeName) -> MembersError,
+    ) -> Result<(), MembersError> {
         let configs = self.connector.tls.current();
         let deadline = Instant::now() + FIND_TIME;
-        let others = view.present().filter(|member| member.node != self.connector.writer.node).collect();
         let check = |Member { node, address, .. }: &Member| match newest_version(address, node, &configs, deadline) {
-            Ok(version) if version >= ProtocolVersion::V5 => Ok(()),
-            Ok(_) => Err(MembersError::TooOldForNames { node: node.clone() }),
+            Ok(version) if version >= oldest => Ok(()),
+            Ok(_) => Err(too_old(node.clone())),
             Err(source) => Err(MembersError::Unasked { source: Box::new(source) }),
         };
-        each(others, check).into_iter().collect()
+        each(members, check).into_iter().collect()
     }
 }
 
@@ -203,11 +221,15 @@ pub(crate) enum MembersError {
     NewCopy { node: NodeName, source: Box<OpenError> },
     #[error("node {node} runs sealblk 0.2 or older: upgrade it, so that copies can be replaced")]
     TooOldForUpkeep { node: NodeName },
+    #[error("the copy on node {node} has left that drive already")]
+    OtherDrive { node: NodeName },
+    #[error("node {node} runs sealblk 0.8 or older: upgrade it before the volume gets a class")]
+    TooOldForClasses { node: NodeName },
     #[error("a volume of a Kubernetes cluster has the name of its PVC, or of its Volume object")]
     NamedByCluster,
     #[error("node {node} runs sealblk 0.2 or older: upgrade it before the volume gets a name")]
     TooOldForNames { node: NodeName },
-    #[error("all nodes have to answer when a volume gets its first name: {source}")]
+    #[error("all nodes have to answer when a volume gets its first name or class: {source}")]
     Unasked { source: Box<OpenError> },
 }
 

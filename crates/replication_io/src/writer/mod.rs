@@ -22,6 +22,7 @@
 //! | `view_updates` | changes the stored view |
 //! | `members` | adds and removes members |
 //! | `repairs` | carries out the orders of upkeep |
+//! | `renewal` | has a member make its copy anew on another drive |
 //! | `snapshots` | takes and deletes snapshots |
 //! | `answers` | what the writer answers on the admin socket |
 //! | `scrub`, `scrub_schedule` | compares the copies, on request and from time to time |
@@ -50,6 +51,7 @@ mod local_replica;
 mod members;
 mod memory;
 mod peer;
+mod renewal;
 mod repairs;
 mod scrub;
 mod scrub_schedule;
@@ -64,7 +66,7 @@ mod view_updates;
 
 use std::io;
 use std::sync::mpsc::{channel, sync_channel};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -199,6 +201,7 @@ impl ReplicatedVolume {
         {
             shown.push((local, copy.replica().welcome().shown()));
         }
+        let opened_dir = copy.as_ref().map(|copy| copy.dir().to_owned());
         let copy = copy.map(|copy| Arc::new(LocalReplica::new(copy, *engine, *poll_limit, channels)));
         let connector = Arc::new(Connector::new(volume, id.clone(), tls.clone(), right.clone(), *opening_time));
         let dir = copy.as_ref().map(|copy| copy.dir().to_owned());
@@ -232,7 +235,8 @@ impl ReplicatedVolume {
         };
         if let Some(admin) = admin {
             let answers = Arc::new(attached.as_writer());
-            admin.claimed(attached.claim, answers, copy.as_ref().map(|copy| copy.dir()))?;
+            admin.claimed(attached.claim, answers, opened_dir.as_deref())?;
+            attached.listen_in_reopened_copy(Arc::downgrade(&admin));
         }
         if let Some(scrub) = *scrub {
             let theirs = shared.clone();
@@ -525,6 +529,19 @@ impl ReplicatedVolume {
         // A copy that is not in sync is not worth a long wait, and may have left because its drive hangs.
         let is_in_sync = self.shared.look(|state| state.is_local_in_sync());
         if self.copy.is_some() && !is_in_sync { Errands::new().run(close)? } else { close() }
+    }
+
+    /// Makes the admin socket in the copy's folder follow a copy that is made anew.
+    fn listen_in_reopened_copy(&self, admin: Weak<WriterAdmin>) {
+        let Some(copy) = &self.copy else { return };
+        let claim = self.claim;
+        copy.on_reopening(move |dir| {
+            if let Some(admin) = admin.upgrade()
+                && let Err(error) = admin.reopened(claim, dir)
+            {
+                log::warn!("commands cannot reach this process by {}: {error}", dir.display());
+            }
+        });
     }
 
     fn spawn(&mut self, name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {

@@ -35,6 +35,8 @@ impl Members {
                 Ok(())
             }
             MemberRepair::Readdress { node, address } => self.readdress(shared, node, address),
+            MemberRepair::Compare { node } => self.begin_renewal_check(shared, node),
+            MemberRepair::Renew { node, from, others_min } => self.renew(shared, node, *from, *others_min),
         }
     }
 
@@ -65,7 +67,8 @@ impl Members {
         }
         let member = view.members[usize::from(index.0)].as_new();
         let found = self.connector.find_copy(&member, Instant::now() + FIND_TIME);
-        if !found.is_err_and(|error| error.is_absent()) {
+        let has_moved = *node == self.connector.writer.node && self.local.as_ref().is_some_and(|copy| copy.has_moved());
+        if !has_moved && !found.is_err_and(|error| error.is_absent()) {
             return Ok(());
         }
         let is_given_up = shared.with_writer(None, |state, now| {

@@ -62,7 +62,8 @@ impl Tables {
         let numbers = device.numbers();
         let twins = self.files.stacked_on(device);
         let is_device = |file: LoopDevice| file == device || twins.contains(&file);
-        let shows_it = |mounted: &&Mounted| mounted.is_on(&numbers) || mounted.device_file().is_some_and(is_device);
+        let shows_it =
+            |mounted: &&Mounted| mounted.is_on(&numbers) || mounts::device_file(mounted).is_some_and(is_device);
         self.mounts.iter().filter(shows_it).map(|mounted| mounted.dir.clone()).collect()
     }
 }

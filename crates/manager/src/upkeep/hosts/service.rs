@@ -18,7 +18,7 @@ use crate::copies::origin::Host;
 use crate::installed::{self, DiskFile, SettingsChecks, disk_files};
 use crate::orders::site::{Desk, Listener, Reporter};
 use crate::shared_settings::Sharer;
-use crate::upkeep::{Jobs, Leftover, Now, Plan, Planner, Policy, Site, Task};
+use crate::upkeep::{Jobs, Leftover, LeftoverKind, Now, Plan, Planner, Policy, Site, Task};
 use crate::{ManagerError, VolumeOptions};
 use admin::client::replica_status;
 use model::NodeName;
@@ -197,7 +197,7 @@ impl Service {
                 // A replica with several names has one folder for all of them.
                 let view = site.volumes.iter().map(|volume| &volume.view).find(|view| view.volume == leftover.volume);
                 let is_member = view.is_some_and(|view| names.iter().any(|name| view.member_on(name).is_some()));
-                if !is_member {
+                if !is_member || matches!(leftover.kind, LeftoverKind::Former(_)) {
                     offers.push((leftover.volume, leftover.clone()));
                 }
             }

@@ -15,6 +15,7 @@ use admin::client::volume_status;
 use admin::messages::MemberRepair;
 use admin::volume_status::StatusSource;
 use crypto::derive::WriterKey;
+use disk_format::node_root::copy_dir;
 use model::NodeName;
 use replication_io::permit::WriteRight;
 
@@ -78,7 +79,7 @@ impl Workshop {
 
     /// Whether writers of a volume need its key, as this node's copy says. `None` on a node without a copy.
     fn is_encrypted(&self, volume: Uuid) -> Option<bool> {
-        let superblock = disk_format::read_superblock(&self.host.root.join(volume.to_string())).ok()?;
+        let superblock = disk_format::read_superblock(&copy_dir(&self.host.root, volume)).ok()?;
         Some(superblock.writer_public_key.is_some())
     }
 

@@ -4,7 +4,7 @@ use fastrand::Rng;
 use uuid::Uuid;
 
 use crate::upkeep::{Answer, Inventory};
-use model::{Checkpoint, FlushNumber, Incarnation, MemberState, NodeName, View};
+use model::{Checkpoint, DriveReport, FlushNumber, Incarnation, MemberState, NodeName, View};
 use replication::message::{Examination, Request};
 use replication::region::{Regions, Row};
 use replication::replica::{Applied, PersistFailure, Replica, ReplicaAction};
@@ -183,7 +183,7 @@ impl Host {
         }
         let total_bytes = 1 << 30;
         let free_bytes = if self.drive.is_full { 0 } else { total_bytes };
-        let mut inventory = Inventory { free_bytes, total_bytes, ..Inventory::default() };
+        let mut inventory = Inventory::of_root(DriveReport { free_bytes, total_bytes, ..DriveReport::default() });
         if let Some(copy) = self.copy() {
             let is_added =
                 copy.view.present().any(|member| member.node == self.name && member.state == MemberState::Added);

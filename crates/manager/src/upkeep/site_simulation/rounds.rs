@@ -94,6 +94,7 @@ impl World {
                 process.writer.change_members(self.now(), 0, MemberEdit::Replace(order));
                 self.events.push(Event::Replaced);
             }
+            MemberRepair::Compare { .. } | MemberRepair::Renew { .. } => unreachable!("each host has one drive"),
             MemberRepair::Abandon { node } => {
                 process.writer.change_members(self.now(), 0, MemberEdit::EndReplacement { leaving: node });
                 self.events.push(Event::TakenBack);

@@ -43,7 +43,7 @@ fn copy_is_not_moved_from_one_rotting_drive_to_another() {
     let mut bench = Bench::new("a b c d");
     bench.add("a b c");
     bench.rot(0, "b");
-    bench.inventory("d").is_rotting = true;
+    bench.inventory("d").drives[0].is_rotting = true;
     assert_eq!(bench.steps(1), NO_STEP);
     assert_eq!(bench.plan(1).health[&id(0)].remarks(), "b: the copy keeps rotting");
 }
@@ -56,7 +56,7 @@ fn rot_of_one_volume_counts_against_the_drive_until_it_is_replaced_or_the_time_i
         bench.rot(0, "b");
         bench.inventory("b").copies.get_mut(&id(0)).unwrap().made_s = made_s;
         bench.site.mark_rotting_drives(now_s);
-        bench.node("b").is_rotting()
+        bench.node("b").is_rotting(DriveClass::DEFAULT)
     };
     assert!(is_marked(1, 5));
     assert!(!is_marked(2, 5));
@@ -68,9 +68,10 @@ fn rotting_drive_gets_a_lost_copy_only_if_no_other_node_can_take_it() {
     let mut bench = Bench::new("a b c d e");
     bench.add("a b c");
     bench.delete("c");
-    *bench.inventory("d") = Inventory { free_bytes: u64::MAX, is_rotting: true, ..Inventory::default() };
+    *bench.inventory("d") =
+        Inventory::of_root(DriveReport { free_bytes: u64::MAX, is_rotting: true, ..DriveReport::default() });
     assert_eq!(bench.steps(0), ["replace the copy on c by one on e"]);
-    bench.inventory("e").free_bytes = 0;
+    bench.inventory("e").drives[0].free_bytes = 0;
     assert_eq!(bench.steps(1), ["replace the copy on c by one on d"]);
 }
 
@@ -79,9 +80,9 @@ fn missing_copy_of_a_rotting_drive_is_made_on_another_node() {
     let mut bench = Bench::new("a b c d");
     bench.add("a b c");
     bench.inventory("c").copies.clear();
-    bench.inventory("c").is_rotting = true;
+    bench.inventory("c").drives[0].is_rotting = true;
     assert_eq!(bench.steps(0), ["replace the copy on c by one on d"]);
-    bench.inventory("d").is_rotting = true;
+    bench.inventory("d").drives[0].is_rotting = true;
     assert_eq!(bench.plan(1).tasks[0].step.receiver(), Some(&name("c")));
 }
 
@@ -91,8 +92,9 @@ fn new_volume_and_rebalance_avoid_a_rotting_drive() {
     for _ in 0..6 {
         bench.add("a b");
     }
-    *bench.inventory("c") = Inventory { free_bytes: 1 << 50, is_rotting: true, ..Inventory::default() };
-    let chosen = placement::spread(placement::Openings::of(&bench.site).candidates, id(9), 3);
+    *bench.inventory("c") =
+        Inventory::of_root(DriveReport { free_bytes: 1 << 50, is_rotting: true, ..DriveReport::default() });
+    let chosen = placement::spread(placement::Openings::of(&bench.site, DriveClass::DEFAULT).candidates, id(9), 3);
     assert_eq!(chosen[2].node, name("c"));
 
     let wish = Move { volume: id(0), from: name("b"), to: name("c") };

@@ -53,10 +53,10 @@ fn resync_is_given_up_only_after_a_whole_delay_without_progress() {
 fn rebuild_leaves_a_twentieth_of_its_node() {
     let mut bench = Bench::served();
     bench.delete("c");
-    bench.inventory("d").total_bytes = 20 * GIB;
-    bench.inventory("d").free_bytes = 2 * GIB - 1;
+    bench.inventory("d").drives[0].total_bytes = 20 * GIB;
+    bench.inventory("d").drives[0].free_bytes = 2 * GIB - 1;
     assert_eq!(bench.outlook(0, 0), Some(Outlook::NoNode));
-    bench.inventory("d").free_bytes = 2 * GIB;
+    bench.inventory("d").drives[0].free_bytes = 2 * GIB;
     assert_eq!(bench.steps(1), REPLACE);
 }
 
@@ -73,21 +73,21 @@ fn rebuild_that_fills_its_node_is_taken_back_and_goes_elsewhere() {
     });
     bench.give_copy("d", 0);
     bench.copy("d").is_unfinished = true;
-    bench.inventory("d").total_bytes = 20 * GIB;
+    bench.inventory("d").drives[0].total_bytes = 20 * GIB;
     assert_eq!(bench.steps(0), NO_STEP);
-    bench.inventory("d").free_bytes = GIB / 4;
+    bench.inventory("d").drives[0].free_bytes = GIB / 4;
     assert_eq!(bench.steps(1), ["give up the new copy on d"]);
 
     bench.view(0).members[3].state = MemberState::Retired;
     bench.node("e").standing = Standing::Open;
-    assert_eq!(bench.plan(2).leftovers, [Leftover { node: name("d"), volume: id(0) }]);
+    assert_eq!(bench.plan(2).leftovers, [Leftover { node: name("d"), volume: id(0), kind: LeftoverKind::Copy }]);
     assert_eq!(bench.steps(3), ["replace the copy on c by one on e"]);
 }
 
 #[test]
 fn full_copy_in_sync_moves_if_the_guest_cannot_write_without_it() {
     let mut bench = Bench::served();
-    bench.inventory("c").free_bytes = 0;
+    bench.inventory("c").drives[0].free_bytes = 0;
     bench.view(0).failure_mode = model::FailureMode::Soft;
     bench.plan(0);
     assert_eq!(bench.steps(DELAY_S), NO_STEP);
@@ -99,13 +99,13 @@ fn full_copy_in_sync_moves_if_the_guest_cannot_write_without_it() {
 fn nodes_with_one_address_are_one_failure_domain() {
     let mut bench = Bench::new("a b c d");
     bench.node("c").address = "a:7421".to_owned();
-    bench.inventory("c").free_bytes = 1 << 60;
+    bench.inventory("c").drives[0].free_bytes = 1 << 60;
     bench.add("a b");
     bench.delete("b");
     assert_eq!(bench.steps(0), ["replace the copy on b by one on d"]);
 
     let candidates = [("a", 1e9), ("c", 1e9), ("d", 1.0)]
-        .map(|(node, weight)| placement::Candidate::of(&name(node), bench.node(node), weight));
+        .map(|(node, weight)| placement::Candidate::of(&name(node), bench.node(node), DriveClass::DEFAULT, weight));
     assert_eq!(placement::spread(candidates.to_vec(), id(0), 2)[1].node, name("d"));
 }
 

@@ -26,9 +26,9 @@ impl Bench {
         view.members.push(Member::example(wish.to.as_str(), IN_SYNC));
         let source = self.inventory(wish.from.as_str());
         let copy = source.copies.remove(&wish.volume).unwrap();
-        source.free_bytes += copy.bytes;
+        source.drives[0].free_bytes += copy.bytes;
         let target = self.inventory(wish.to.as_str());
-        target.free_bytes -= copy.bytes;
+        target.drives[0].free_bytes -= copy.bytes;
         target.copies.insert(wish.volume, copy);
     }
 
@@ -64,8 +64,8 @@ fn new_nodes_get_their_share_and_a_second_rebalance_moves_nothing() {
 #[test]
 fn larger_node_gets_more_and_a_full_node_gets_nothing() {
     let mut bench = Bench::with_volumes("a b c d e", 20);
-    bench.inventory("d").free_bytes = 1000 * GIB;
-    bench.inventory("e").free_bytes = GIB / 2;
+    bench.inventory("d").drives[0].free_bytes = 1000 * GIB;
+    bench.inventory("e").drives[0].free_bytes = GIB / 2;
     assert_eq!(bench.rebalance()[3..], [20, 0]);
 }
 
@@ -73,12 +73,13 @@ fn larger_node_gets_more_and_a_full_node_gets_nothing() {
 fn chosen_moves_fit_on_their_node_together() {
     let mut bench = Bench::with_volumes("a b c d", 20);
     for node in ["a", "b", "c"] {
-        bench.inventory(node).free_bytes = 0;
+        bench.inventory(node).drives[0].free_bytes = 0;
     }
-    *bench.inventory("d") = Inventory { free_bytes: 5 * GIB, total_bytes: 20 * GIB, ..Inventory::default() };
+    *bench.inventory("d") =
+        Inventory::of_root(DriveReport { free_bytes: 5 * GIB, total_bytes: 20 * GIB, ..DriveReport::default() });
     let margin_bytes = replication_io::measure::margin_bytes(20 * GIB);
     assert!(bench.rebalance()[3] > 0);
-    assert!(bench.inventory("d").free_bytes >= margin_bytes);
+    assert!(bench.inventory("d").drives[0].free_bytes >= margin_bytes);
 }
 
 #[test]
@@ -129,10 +130,10 @@ fn five_thousand_volumes_of_any_size_end_up_even() {
         }
     }
     for node in &nodes {
-        bench.inventory(node).free_bytes = 400_000 * GIB - loads.get(node).unwrap_or(&0);
+        bench.inventory(node).drives[0].free_bytes = 400_000 * GIB - loads.get(node).unwrap_or(&0);
     }
     bench.rebalance();
-    let used: Vec<u64> = nodes.iter().map(|node| 400_000 - bench.inventory(node).free_bytes / GIB).collect();
+    let used: Vec<u64> = nodes.iter().map(|node| 400_000 - bench.inventory(node).drives[0].free_bytes / GIB).collect();
     assert!(used.iter().min().unwrap() * 100 > used.iter().max().unwrap() * 94, "{used:?}");
 }
 
@@ -170,7 +171,7 @@ fn move_waits_for_its_node_and_for_repairs() {
 fn move_that_would_now_do_harm_is_over() {
     let changes: [fn(&mut Bench); 5] = [
         |bench| bench.node("e").standing = Standing::Leaving,
-        |bench| bench.inventory("e").free_bytes = GIB,
+        |bench| bench.inventory("e").drives[0].free_bytes = GIB,
         |bench| bench.node("e").address = "b:7421".to_owned(),
         |bench| bench.claim(0, "a", ClaimKind::Service),
         |bench| bench.site.volumes.clear(),

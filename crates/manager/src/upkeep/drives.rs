@@ -1,0 +1,264 @@
+//! Decides which copies have to leave their drives, and where they go.
+//!
+//! A spare node that keeps the spread takes such a copy by a replacement, during which the volume lacks nothing. Without one,
+//! and on the node at which the volume is at home, the node **renews** its copy on another drive. The volume has one copy fewer
+//! meanwhile. So a sound copy is renewed only after a comparison, beside enough others, and as the only one of its drive.
+
+use std::collections::{HashMap, HashSet};
+use std::fmt;
+use std::time::Duration;
+
+use uuid::Uuid;
+
+use super::needs::{Case, Need};
+use super::rebalance::{is_at_rest, keeps_spread, members_of};
+use super::site::is_nearly_full;
+use super::{Condition, CopyHealth, Drain, Outlook, Site};
+use model::{DriveClass, DriveId, DriveReport, DriveState, NodeName};
+use replication_io::drive_choice::{best, room_beside};
+
+/// One drive of a site.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct DriveKey {
+    node: NodeName,
+    drive: DriveId,
+}
+
+/// Why a sound copy cannot leave its drive. No other node can take it either.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DriveWait {
+    NoRoom(DriveClass),
+    /// The guest could not write while the copy is made anew.
+    FailureMode,
+    /// Only one other copy would be in sync.
+    OneOtherCopy,
+    NoOtherCopy,
+    Damage,
+    TooManyFormerCopies,
+}
+
+/// What the planner remembers of drives.
+#[derive(Clone, Debug, Default)]
+pub(super) struct DriveWatch {
+    faulty_since: HashMap<DriveKey, Duration>,
+    nearly_full_since: HashMap<DriveKey, Duration>,
+}
+
+/// The volume whose turn it is on each drive, in one round.
+#[derive(Default)]
+pub(super) struct DriveWork {
+    /// The volumes whose copies are being compared or renewed.
+    renewing: HashMap<DriveKey, Uuid>,
+    /// The volumes whose copies are to make room.
+    surplus: HashMap<DriveKey, Uuid>,
+}
+
+impl DriveKey {
+    pub fn of(node: &NodeName, drive: DriveId) -> DriveKey {
+        DriveKey { node: node.clone(), drive }
+    }
+}
+
+impl DriveWatch {
+    /// Notes which drives are faulty, and returns those that are removed or have been faulty for the `delay`.
+    pub fn lost(&mut self, site: &Site, now: Duration, delay: Duration) -> HashSet<DriveKey> {
+        let earlier = std::mem::take(&mut self.faulty_since);
+        let mut lost = HashSet::new();
+        for (key, drive) in all_drives(site).filter(|(_, drive)| drive.fault.is_some()) {
+            let since = earlier.get(&key).copied().unwrap_or(now);
+            if drive.state == DriveState::Removed || now.saturating_sub(since) >= delay {
+                lost.insert(key.clone());
+            }
+            self.faulty_since.insert(key, since);
+        }
+        lost
+    }
+
+    /// Finds the renewals under way, and a copy for each drive that has been nearly full for the `delay`.
+    pub fn work(&mut self, site: &Site, cases: &[Case<'_>], now: Duration, delay: Duration) -> DriveWork {
+        let mut work = DriveWork::default();
+        for case in cases {
+            work.renewing.extend(case.drives_being_left().into_iter().map(|key| (key, case.view().volume)));
+        }
+        let earlier = std::mem::take(&mut self.nearly_full_since);
+        for (key, drive) in all_drives(site).filter(|(_, drive)| is_nearly_full(drive)) {
+            let former = site.nodes[&key.node].inventory().into_iter().flat_map(|inventory| &inventory.former);
+            let freed_bytes: u64 = former.filter(|copy| copy.drive == drive.id).map(|copy| copy.bytes).sum();
+            let afterwards = DriveReport { free_bytes: drive.free_bytes.saturating_add(freed_bytes), ..drive.clone() };
+            let on_drive =
+                || cases.iter().filter(|case| case.drive_on(&key.node).is_some_and(|own| own.id == drive.id));
+            // One copy moves at a time, as that may make room for all others.
+            if !is_nearly_full(&afterwards) || on_drive().any(|case| case.view().replacement_of(&key.node).is_some()) {
+                continue;
+            }
+            let since = earlier.get(&key).copied().unwrap_or(now);
+            self.nearly_full_since.insert(key.clone(), since);
+            // The largest copy makes the most room. Another one may outgrow it during its comparison.
+            let rank = |case: &&Case<'_>| (case.is_checked_for(&key.node), case.copy_bytes(), case.view().volume);
+            if now.saturating_sub(since) >= delay
+                && let Some(case) = on_drive().filter(|case| case.can_make_room_on(&key.node)).max_by_key(rank)
+            {
+                work.surplus.insert(key.clone(), case.view().volume);
+            }
+        }
+        work
+    }
+}
+
+impl DriveWork {
+    /// The need of a whole volume that has a sound copy on the wrong drive, or the reason why that copy waits.
+    pub fn need_of(&mut self, case: &Case<'_>, now_s: u64) -> Option<Result<Need, Outlook>> {
+        let view = case.view();
+        if !is_at_rest(view, &case.health) {
+            return None;
+        }
+        let mut nodes: Vec<&NodeName> = view.present().map(|member| &member.node).collect();
+        nodes.sort_by_key(|node| !case.is_checked_for(node));
+        let mut waiting = None;
+        for node in nodes {
+            let Some(drive) = case.drive_on(node) else { continue };
+            let key = DriveKey::of(node, drive.id);
+            let is_ordered = drive.state.is_leaving() || drive.name.class() != view.class();
+            let is_advised = self.surplus.get(&key) == Some(&view.volume)
+                || (case.health.rotting.contains(node)
+                    && case.other_drive(node).is_some_and(|other| !other.is_rotting));
+            if !is_ordered && !is_advised {
+                continue;
+            }
+            let renewal = case.planned_renewal(node, drive);
+            if case.has_spare_node(node) && (renewal.is_err() || view.home_node() != Some(node)) {
+                return Some(Ok(Need::Replace { old: node.clone(), is_planned: true }));
+            }
+            match renewal {
+                Ok(_) if *self.renewing.entry(key).or_insert(view.volume) != view.volume => {
+                    waiting = Some(Outlook::Queued)
+                }
+                Ok(need) if view.has_passed_renewal_check(node, now_s) => return Some(Ok(need)),
+                Ok(_) => return Some(Ok(Need::Compare(node.clone()))),
+                Err(wait) if is_ordered => waiting = waiting.or(Some(Outlook::DriveWaits(node.clone(), wait))),
+                Err(_) => {}
+            }
+        }
+        waiting.map(Err)
+    }
+}
+
+impl Case<'_> {
+    /// The need to renew a copy that is damaged, or whose drive is lost or too full for it.
+    pub fn need_of_renewal(&self, may_replace: bool) -> Option<Need> {
+        for CopyHealth { node, condition } in &self.health.copies {
+            let Some(drive) = self.drive_on(node) else { continue };
+            let is_lost = condition.is_lost() || (self.stalled.contains(node) && is_nearly_full(drive));
+            if !is_lost || self.view().replacement_of(node).is_some() || self.has_too_many_former_copies(node) {
+                continue;
+            }
+            let has_better_node = may_replace && self.view().home_node() != Some(node) && self.has_spare_node(node);
+            if !has_better_node && self.other_drive(node).is_some() {
+                return Some(Need::Renew { node: node.clone(), from: drive.id, others_min: OTHERS_MIN });
+            }
+        }
+        None
+    }
+
+    /// The best drive of a member on which its copy could be made anew, if the copy fits there.
+    pub fn other_drive(&self, name: &NodeName) -> Option<DriveReport> {
+        let node = self.site.nodes.get(name).filter(|node| !node.is_leaving())?;
+        let own = self.drive_on(name)?;
+        let others: Vec<DriveReport> = node.drives().iter().filter(|drive| drive.id != own.id).cloned().collect();
+        best(&others, self.view().class()).filter(|drive| room_beside(drive, self.copy_bytes()).is_some()).cloned()
+    }
+
+    fn planned_renewal(&self, node: &NodeName, drive: &DriveReport) -> Result<Need, DriveWait> {
+        let stays_up = |other: &NodeName| matches!(self.site.nodes[other].drain, Drain::None | Drain::Held);
+        let others =
+            self.health.nodes_with(Condition::InSync).filter(|other| *other != node && stays_up(other)).count();
+        let others_min = if drive.state == DriveState::ForceDraining { 1 } else { OTHERS_MIN };
+        match () {
+            () if self.other_drive(node).is_none() => Err(DriveWait::NoRoom(self.view().class().clone())),
+            () if others == 0 => Err(DriveWait::NoOtherCopy),
+            () if others < self.view().in_sync_min() => Err(DriveWait::FailureMode),
+            () if others < others_min => Err(DriveWait::OneOtherCopy),
+            () if self.health.wrong_bytes > 0 => Err(DriveWait::Damage),
+            () if self.has_too_many_former_copies(node) => Err(DriveWait::TooManyFormerCopies),
+            () => Ok(Need::Renew { node: node.clone(), from: drive.id, others_min }),
+        }
+    }
+
+    /// Whether the copy on a node can leave its drive now, and the node has a drive with room.
+    fn can_make_room_on(&self, node: &NodeName) -> bool {
+        let Some(drive) = self.drive_on(node) else { return false };
+        let is_ready = self.volume.is_managed && self.view().is_in_sync(node) && is_at_rest(self.view(), &self.health);
+        is_ready
+            && self.other_drive(node).is_some()
+            && (self.has_spare_node(node) || self.planned_renewal(node, drive).is_ok())
+    }
+
+    /// Whether a node without a copy can take the one on `old`, and keeps the spread over hosts and zones.
+    fn has_spare_node(&self, old: &NodeName) -> bool {
+        let members = members_of(self.site, self.view());
+        self.sound_openings().any(|(name, node)| keeps_spread(&members, old, &node.as_member(name)))
+    }
+
+    /// Whether the view's last check is for the copy on this node.
+    fn is_checked_for(&self, node: &NodeName) -> bool {
+        self.view().upkeep.renewal.as_ref().is_some_and(|check| check.node == *node)
+    }
+
+    /// Renewals that do not end must not fill a node.
+    fn has_too_many_former_copies(&self, node: &NodeName) -> bool {
+        self.drives_with_former_copy(node).count() >= FORMER_COPIES_MAX
+    }
+
+    fn drives_with_former_copy(&self, node: &NodeName) -> impl Iterator<Item = DriveId> {
+        let former = self.site.nodes[node].inventory().into_iter().flat_map(|inventory| &inventory.former);
+        former.filter(|copy| copy.volume == self.view().volume).map(|copy| copy.drive)
+    }
+
+    /// The drives for which this volume is being compared, or whose copy is being made anew.
+    fn drives_being_left(&self) -> Vec<DriveKey> {
+        let mut keys = Vec::new();
+        if let Some(check) =
+            self.view().awaited_renewal_check().filter(|_| self.health.is_whole() && self.is_in_use_anywhere())
+        {
+            keys.extend(self.drive_on(&check.node).map(|drive| DriveKey::of(&check.node, drive.id)));
+        }
+        for node in self.health.nodes_with(Condition::Behind).filter(|node| !self.stalled.contains(node)) {
+            keys.extend(self.drives_with_former_copy(node).map(|drive| DriveKey::of(node, drive)));
+        }
+        keys
+    }
+
+    fn is_in_use_anywhere(&self) -> bool {
+        self.health.copies.iter().any(|copy| self.is_in_use(&copy.node))
+    }
+}
+
+fn all_drives(site: &Site) -> impl Iterator<Item = (DriveKey, &DriveReport)> {
+    site.nodes.iter().flat_map(|(name, node)| node.drives().iter().map(|drive| (DriveKey::of(name, drive.id), drive)))
+}
+
+impl fmt::Display for DriveWait {
+    /// Completes a sentence after "as".
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            DriveWait::NoRoom(class) => {
+                write!(f, "no drive of the class {class} has room for it: add a drive or a node")
+            }
+            DriveWait::FailureMode => {
+                f.write_str("writes would wait meanwhile: add a node, or see `sealblk disk set --failure-mode`")
+            }
+            DriveWait::OneOtherCopy => f.write_str(
+                "only one copy would be in sync meanwhile: add a node, or see `sealblk drive drain --force`",
+            ),
+            DriveWait::NoOtherCopy => f.write_str("there is no other copy to make it anew from: add a node"),
+            DriveWait::Damage => f.write_str("it may have blocks that the other copies lack: see `sealblk disk scrub`"),
+            DriveWait::TooManyFormerCopies => {
+                f.write_str("the node keeps too many former copies: see `sealblk replica clean`")
+            }
+        }
+    }
+}
+
+/// How many other copies stay in sync while a sound one is renewed, unless the drain is forced.
+const OTHERS_MIN: usize = 2;
+const FORMER_COPIES_MAX: usize = 3;
