@@ -197,7 +197,7 @@ impl ControllerService {
 
         let object = in_cluster(&wanted.name, &self.cluster);
         let origin = plan.as_ref().map(|plan| &plan.origin);
-        let view = create_in_cluster(&object, &spec, key, origin, self.maker(&configs))
+        let view = create_in_cluster(&object, &spec, model::DriveClass::default(), key, origin, self.maker(&configs))
             .map_err(|error| status(&wanted.name, error, true))?;
         Ok(view.size_bytes)
     }

@@ -20,7 +20,9 @@ use super::{ManagerError, origin, reasons};
 use crypto::derive::WriterKey;
 use crypto::xts::XtsKey;
 use disk_format::{SectorSize, Superblock};
-use model::{DiskName, Incarnation, Member, MemberState, NewMember, NodeName, Upkeep, View, ViewNumber, WriterId};
+use model::{
+    DiskName, DriveClass, Incarnation, Member, MemberState, NewMember, NodeName, Upkeep, View, ViewNumber, WriterId,
+};
 use replication_io::each;
 use replication_io::transport::{self, OpenError};
 use tls::Configs;
@@ -47,6 +49,7 @@ pub struct Maker<'a> {
 pub fn create_in_cluster(
     object: &ClusterVolume,
     spec: &Spec,
+    class: DriveClass,
     key: &XtsKey,
     origin: Option<&NewOrigin>,
     maker: Maker<'_>,
@@ -61,7 +64,7 @@ pub fn create_in_cluster(
             return Err(ManagerError::Spec { volume: object.name.clone(), what });
         }
         let new = NewVolume::plan(found.uid, spec, Some(key), maker)?;
-        let new = new.cloning(origin, Some(key))?;
+        let new = new.of_class(class).cloning(origin, Some(key))?;
         new.create(&mut *object.views(found.uid))
     };
     let created = create();
@@ -139,6 +142,12 @@ impl NewVolume<'_> {
     /// Gives the volume a name.
     pub fn named(mut self, name: Option<DiskName>) -> Self {
         self.announced.name = name;
+        self
+    }
+
+    /// Keeps the copies on drives of this class.
+    pub fn of_class(mut self, class: DriveClass) -> Self {
+        self.announced.upkeep.class = class;
         self
     }
 
