@@ -38,6 +38,7 @@ mod sandbox;
 mod saved_guests;
 mod scrub;
 mod sealed_backups;
+mod several_drives;
 mod snapshot_reads;
 mod snapshots;
 mod status;

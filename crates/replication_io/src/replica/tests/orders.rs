@@ -97,3 +97,35 @@ fn rot_of_a_copy_is_remembered_for_the_drive_after_its_deletion_and_a_restart() 
         assert_eq!(measure(&replica.address, &node_b, &configs, None, deadline()).unwrap().is_rotting, is_rotting);
     }
 }
+
+#[test]
+fn renewal_needs_the_key_of_the_present_copy_and_a_view_without_it() {
+    let mut scene = Scene::new();
+    let replica = scene.run();
+    scene.create(&replica).unwrap();
+    let refusal = |scene: &Scene, view: View| {
+        let scope = crate::transport::OrderScope::of(&view);
+        let order = crate::wire::Order::Renew {
+            superblock: scene.superblock().render(),
+            view: Box::new(view),
+            from: model::DriveId::ROOT,
+        };
+        let signer = scene.signer();
+        let sent = crate::transport::order(
+            &replica.address,
+            &node("node-b"),
+            &scene.node("node-a"),
+            scope,
+            order,
+            signer.as_ref(),
+            deadline(),
+        );
+        sent.unwrap_err().to_string()
+    };
+    assert!(refusal(&scene, scene.view(2)).contains("no drive of the class default"));
+    let mut in_sync = scene.view(2);
+    in_sync.members[1].state = MemberState::InSync(model::Incarnation(Uuid::new_v4()));
+    assert!(refusal(&scene, in_sync).contains("calls the present copy in sync"));
+    scene.key = None;
+    assert!(refusal(&scene, scene.view(2)).contains("does not have the volume's key"));
+}

@@ -8,7 +8,7 @@ use crate::wire::{
     Answer, InventoryPage, ListedCopy, Opening, Order, OrderFrame, ProtocolVersion, Query, ReplyFrame, Report,
     RequestFrame,
 };
-use model::{Checkpoint, ExtentKind, ExtentList, Layer, NodeName, Snapshot, ViewNumber};
+use model::{Checkpoint, DriveId, DriveReport, ExtentKind, ExtentList, Layer, NodeName, Snapshot, ViewNumber};
 use replication::message::{Reply, Request};
 
 /// A frame's name, the frame, and its bytes in hexadecimal.
@@ -82,6 +82,13 @@ pub(super) fn pinned() -> Vec<Pinned> {
             &format!(r#"{{"report":"inventory","free_bytes":1,"copies":[{copy_json}],"more":true}}"#),
         ),
         order(
+            "order-former-copies",
+            Order::FormerCopies { after: None },
+            None,
+            r#"{"order":"former-copies","after":null}"#,
+        ),
+        former_copies(),
+        order(
             "order-permit",
             Order::Permit { node: node.clone(), expires_s: 7 },
             Some(PROOF),
@@ -99,6 +106,21 @@ pub(super) fn pinned() -> Vec<Pinned> {
             &format!(r#"{{"report":"changes","snapshot":{snapshot_json},"units":[0,5]}}"#),
         ),
     ]
+}
+
+fn former_copies() -> Pinned {
+    let id = DriveId(VOLUME);
+    let copy =
+        ListedCopy { volume: VOLUME, drive: id, former: 7.try_into().ok(), is_disputed: true, ..ListedCopy::default() };
+    let drive =
+        DriveReport { id, name: "hdd/a".parse().unwrap(), fault: Some("hangs".to_owned()), ..DriveReport::default() };
+    let page = InventoryPage { copies: vec![copy], drives: vec![drive], ..InventoryPage::default() };
+    let json = concat!(
+        r#"{"report":"inventory","free_bytes":0,"copies":[{"volume":"ID","bytes":0,"made_s":0,"used":false,"damaged":false,"#,
+        r#""drive":"ID","former":7,"disputed":true}],"more":false,"drives":[{"id":"ID","name":"hdd/a","state":"active","#,
+        r#""fault":"hangs","free_bytes":0,"total_bytes":0,"provisioned_bytes":0,"copies":0,"former_copies":0}]}"#,
+    );
+    report("report-former-copies", Report::Inventory(page), &json.replace("ID", &VOLUME.to_string()))
 }
 
 fn order(name: &'static str, order: Order, proof: Option<[u8; 64]>, json: &str) -> Pinned {
