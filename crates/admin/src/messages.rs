@@ -99,7 +99,7 @@ pub enum MemberRepair {
     Abandon { node: NodeName },
     /// Stores the address to which a member's node has moved.
     Readdress { node: NodeName, address: String },
-    /// Begins the comparison that has to pass before the sound copy of a member is renewed.
+    /// Begins the comparison that has to pass before the sound copy of a member is renewed or removed.
     Compare { node: NodeName },
     /// Has a member make its copy anew on another of its drives.
     Renew {
@@ -109,6 +109,10 @@ pub enum MemberRepair {
         /// How many other copies have to be in sync, if the copy is sound.
         others_min: usize,
     },
+    /// Adds a member, unless the volume has `copies` already.
+    Add { new: model::NewMember, copies: usize },
+    /// Removes a member, if `copies` others are in sync. A sound copy has to pass [`Compare`](Self::Compare) first.
+    Remove { node: NodeName, copies: usize },
 }
 
 /// The answer to a request that was not understood or not begun.

@@ -105,11 +105,12 @@ impl View {
         self.replacements().find(|pair| pair.old == *node || pair.new == *node)
     }
 
-    /// Drops the records of replacements that have ended, and those of the damage of former members.
+    /// Drops the records of replacements that have ended, and those of the damage and the check of former members.
     pub fn forget_ended_replacements(&mut self) {
         self.upkeep.replacements = self.replacements().cloned().collect();
         self.upkeep.damage =
             self.upkeep.damage.iter().filter(|copy| self.member_on(&copy.node).is_some()).cloned().collect();
+        self.upkeep.renewal = self.upkeep.renewal.take().filter(|check| self.member_on(&check.node).is_some());
     }
 
     /// The replacements that wait only for a comparison of the copies.

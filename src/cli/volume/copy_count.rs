@@ -5,11 +5,10 @@ use uuid::Uuid;
 use super::members::{self, SpecArgs};
 use super::{comparison, copy_watch};
 use crate::cli::{CliError, output, site, site_args};
-use admin::volume_status::{MemberStatus, ReplicationStatus};
-use manager::upkeep::placement::{Neighbours, Openings, complete};
-use manager::upkeep::{Condition, Health, Node, Site};
+use admin::volume_status::MemberStatus;
+use manager::upkeep::{Condition, choose_more, choose_surplus};
 use manager::{Handle, Kind, VolumeOptions};
-use model::{NewMember, NodeName};
+use model::{DriveClass, NewMember, NodeName};
 
 /// Adds or removes members until the volume has `count`.
 pub fn set(volume: &Handle, count: usize, spec: &SpecArgs) -> Result<(), CliError> {
@@ -27,7 +26,7 @@ pub fn set(volume: &Handle, count: usize, spec: &SpecArgs) -> Result<(), CliErro
     access.find_stale_views(&mut reading.site)?;
     let id = volume.id()?;
     let plan = reading.judge();
-    let Some(health) = plan.health.get(&id) else {
+    let Some((view, health)) = reading.view_of(id).zip(plan.health.get(&id)) else {
         return Err(members::refused(volume, "it is not a volume of this host's site"));
     };
     if health.copies.len() != health.wanted {
@@ -37,13 +36,14 @@ pub fn set(volume: &Handle, count: usize, spec: &SpecArgs) -> Result<(), CliErro
 
     if count >= present.len() {
         let known = present.len();
-        for new in &choose_more(&reading.site, present, id, count)?[known..] {
+        let chosen = choose_more(&reading.site, present, id, view.class(), count);
+        for new in &enough(chosen, count)?[known..] {
             members::add_member(volume, object.as_ref(), new)?;
             output::print(&format!("node {} gets a copy, which syncs in the background\n", new.node))?;
         }
     } else {
         let mut staying: Vec<NodeName> = present.iter().map(|member| member.node.clone()).collect();
-        let Some(surplus) = choose_surplus(&reading.site, present, health, &status, count) else {
+        let Some(surplus) = choose_surplus(&reading.site, view, health, count) else {
             let reason = format!("fewer than {count} of its copies are in sync and answer: see `sealblk status`");
             return Err(members::refused(volume, reason));
         };
@@ -80,54 +80,16 @@ pub fn choose_with(
     let Some((name, node)) = nodes.find(|(name, _)| own.iter().any(|own| own == name.as_str())) else {
         return Err(CliError::usage("this host is not a node of the site: see `sealblk node add`, or give --member"));
     };
-    choose_more(&reading.site, vec![node.as_member(name)], volume, count)
+    let chosen = choose_more(&reading.site, vec![node.as_member(name)], volume, DriveClass::DEFAULT, count);
+    enough(chosen, count)
 }
 
-/// Adds nodes of a surveyed site to the `present` members, by zone and free space, until there are `count`.
-fn choose_more(site: &Site, present: Vec<NewMember>, volume: Uuid, count: usize) -> Result<Vec<NewMember>, CliError> {
-    let mut candidates = Openings::of(site, model::DriveClass::DEFAULT).candidates;
-    candidates.retain(|candidate| present.iter().all(|member| member.node != candidate.member.node));
-    let chosen = complete(present, candidates, volume, count);
+/// Fails if fewer than `count` nodes were found.
+fn enough(chosen: Vec<NewMember>, count: usize) -> Result<Vec<NewMember>, CliError> {
     if chosen.len() < count {
         return Err(CliError::TooFewNodes { fit: chosen.len(), wanted: count });
     }
     Ok(chosen)
-}
-
-/// The members to remove, so that `count` stay. `None` unless all that stay are in sync and answer.
-fn choose_surplus(
-    site: &Site,
-    mut staying: Vec<NewMember>,
-    health: &Health,
-    status: &ReplicationStatus,
-    count: usize,
-) -> Option<Vec<NodeName>> {
-    let is_good = |member: &NewMember| health.condition_of(&member.node) == Some(Condition::InSync);
-    let mut surplus = Vec::new();
-    while staying.len() > count {
-        let rank = |index: &usize| {
-            let member = &staying[*index];
-            Dispensability {
-                is_lacking: !is_good(member),
-                is_leaving: site.nodes.get(&member.node).is_some_and(Node::is_leaving),
-                is_remote: status.writer.as_deref() != Some(member.node.as_str()),
-                neighbours: Neighbours::of(member, &staying),
-            }
-        };
-        let next = (0..staying.len()).max_by_key(rank)?;
-        surplus.push(staying.remove(next).node);
-    }
-    staying.iter().all(is_good).then_some(surplus)
-}
-
-/// How well a volume can do without a copy. The fields are in the order of their weight.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Dispensability {
-    is_lacking: bool,
-    is_leaving: bool,
-    /// False on the node that serves the volume.
-    is_remote: bool,
-    neighbours: Neighbours,
 }
 
 fn as_member(status: &MemberStatus) -> Option<NewMember> {

@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::count::CountObstacle;
 use super::drives::{DriveKey, DriveWait};
 use super::site::is_nearly_full;
 use super::site::{Answer, Site};
@@ -109,6 +110,8 @@ pub enum Outlook {
     NoNode,
     /// The copy on this node has to leave its drive, and cannot yet.
     DriveWaits(NodeName, DriveWait),
+    /// The volume cannot get the number of copies that was asked for.
+    CountUnmet(CountObstacle),
     /// No copy in sync answers.
     NoSource,
     /// The replica on this node is too old to take part in a repair.
@@ -294,6 +297,7 @@ impl Outlook {
             Outlook::Halted => "halted",
             Outlook::NoNode => "no-node",
             Outlook::DriveWaits(..) => "drive-waits",
+            Outlook::CountUnmet(_) => "count-unmet",
             Outlook::NoSource => "no-source",
             Outlook::Outdated(_) => "outdated",
             Outlook::Failing(_) => "failing",
@@ -349,13 +353,14 @@ impl fmt::Display for Outlook {
             Outlook::Queued => f.write_str("the repair waits for its turn"),
             Outlook::AwaitsReturn => f.write_str("a copy is replaced if its node stays away"),
             Outlook::Stuck => f.write_str("the repair is stuck, and the copy is replaced if that lasts"),
-Outlook::FormerAhead(node) => write!(f, "a former copy on {node} has writes that all copies lack: see `sealblk drive recall`"),
-Outlook::Diverged(node) => write!(f, "the copies have DIVERGED, and {node} has writes that others lack: see `sealblk disk restore-view`"),
-Outlook::StaleView => f.write_str("the list of copies is outdated, and the disk cannot start: see `sealblk disk restore-view`"),
-Outlook::Halted => f.write_str("no copy is replaced while half of the nodes do not answer"),
+            Outlook::FormerAhead(node) => write!(f, "a former copy on {node} has writes that all copies lack: see `sealblk drive recall`"),
+            Outlook::Diverged(node) => write!(f, "the copies have DIVERGED, and {node} has writes that others lack: see `sealblk disk restore-view`"),
+            Outlook::StaleView => f.write_str("the list of copies is outdated, and the disk cannot start: see `sealblk disk restore-view`"),
+            Outlook::Halted => f.write_str("no copy is replaced while half of the nodes do not answer"),
             Outlook::NoNode => f.write_str("no node can take a new copy: add a node, or make room"),
             Outlook::DriveWaits(node, wait) => write!(f, "the copy on {node} cannot leave its drive, as {wait}"),
-Outlook::NoSource => {
+            Outlook::CountUnmet(obstacle) => write!(f, "the number of copies cannot be changed, as {obstacle}"),
+            Outlook::NoSource => {
                 f.write_str("no copy in sync answers: bring a node back, or see `sealblk disk salvage`")
             }
             Outlook::Outdated(node) => write!(f, "the repair waits until sealblk is upgraded on {node}"),

@@ -146,7 +146,7 @@ impl HostSite {
         for view in all.views {
             let writer_node = view.holder().and_then(|writer| site.nodes.get(&writer.node));
             let is_writer_gone = writer_node.is_some_and(|node| node.standing == Standing::Gone);
-            site.volumes.push(SiteVolume { view: Arc::new(view), is_managed: true, is_writer_gone });
+            site.volumes.push(SiteVolume { is_writer_gone, ..SiteVolume::new(Arc::new(view)) });
         }
         site.add_other_members(|_| Standing::Unlisted);
         Ok(Reading { site, unreadable: all.unreadable })

@@ -20,6 +20,8 @@
 //! | `planner`, `offers`, `load` | which needs become tasks now |
 //! | [`placement`] | which nodes get new copies |
 //! | `rebalance` | which copies move to an emptier node |
+//! | `follow` | which copies move to the node that serves their volume |
+//! | `count` | which copies come or go when their number changes |
 //! | `drains` | which nodes a cluster can do without |
 //! | `leftovers` | copies that no volume needs |
 //! | [`hosts`] | the records of nodes, and the service of a host without Kubernetes |
@@ -27,8 +29,10 @@
 //! | `waiting` | the pods and VMs on a cluster's lost nodes, for `sealblk status` |
 //! | `task`, `jobs`, `repair` | a task, the threads that carry tasks out, and the work on a volume without a writer |
 
+mod count;
 mod drains;
 mod drives;
+mod follow;
 mod health;
 pub mod hosts;
 mod jobs;
@@ -54,6 +58,7 @@ mod task;
 mod tests;
 mod waiting;
 
+pub use count::{CountObstacle, choose_more, choose_surplus};
 pub use drains::DrainVerdict;
 pub use drives::DriveWait;
 pub use health::{Cause, Condition, CopyCount, CopyHealth, Health, Outlook};

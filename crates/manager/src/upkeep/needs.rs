@@ -28,7 +28,7 @@ pub(super) enum Need {
     Abandon(NodeName),
     /// A member has lost its copy, and can take a new one.
     Recreate(NodeName),
-    /// The copies have to be compared before the sound one on this node is renewed.
+    /// The copies have to be compared before the sound one on this node is renewed or removed.
     Compare(NodeName),
     /// A member is to make its copy anew on another of its drives.
     Renew {
@@ -48,8 +48,23 @@ pub(super) enum Need {
         former: NodeName,
         old: NodeName,
     },
+    /// The volume is to have only this many `copies`, and can best do without the one on `node`.
+    Remove {
+        node: NodeName,
+        copies: usize,
+    },
+    /// The volume is to have more `copies` than the `present` ones.
+    Add {
+        present: usize,
+        copies: usize,
+    },
     /// A rebalance wants the copy on `old` to be on `new`.
     Move {
+        old: NodeName,
+        new: NodeName,
+    },
+    /// The copy on `old` is to be on `new`, which serves the volume.
+    Follow {
         old: NodeName,
         new: NodeName,
     },
@@ -133,8 +148,14 @@ impl Case<'_> {
         }
     }
 
+    /// Whether a node is no member, and can take a new copy.
+    pub fn can_join(&self, name: &NodeName) -> bool {
+        let has_room = self.site.nodes.get(name).is_some_and(|node| self.room_beside_copy(node).is_some());
+        has_room && self.view().member_on(name).is_none() && self.may_rebuild_on(name)
+    }
+
     /// Whether waiting does not bring a copy into sync.
-    fn is_given_up(&self, node: &NodeName, condition: Condition) -> bool {
+    pub fn is_given_up(&self, node: &NodeName, condition: Condition) -> bool {
         condition.is_lost() || self.stalled.contains(node)
     }
 

@@ -1,7 +1,7 @@
 //! Turns the state of a site into a plan. There is no I/O here, and no clock.
 //!
-//! The planner remembers only since when a node or a drive has been away or held, which resyncs stall, and which tasks have failed.
-//! A planner that starts anew therefore waits longer, and decides nothing else differently.
+//! The planner remembers only since when a node or a drive has been away or held, which resyncs stall, which tasks have failed,
+//! and the [stays](super::follow) of volumes. A planner that starts anew therefore waits longer, and repairs nothing differently.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::{Duration, Instant};
@@ -10,6 +10,7 @@ use uuid::Uuid;
 
 use super::drains::{DrainTurns, DrainVerdict};
 use super::drives::{DriveWatch, DriveWork};
+use super::follow::Stays;
 use super::health::Lost;
 use super::health::{Condition, CopyCount, Health, Outlook};
 use super::leftovers::{self, Leftover};
@@ -92,6 +93,7 @@ pub struct Planner {
     drain_turns: DrainTurns,
     stalls: Stalls,
     drives: DriveWatch,
+    stays: Stays,
     offers: HashMap<Uuid, Offer>,
 }
 
@@ -111,6 +113,11 @@ struct Round {
 impl Planner {
     pub fn new(policy: Policy) -> Planner {
         Planner { policy, ..Planner::default() }
+    }
+
+    /// Forgets all but the stays, after a time without rounds. A node that was silent before may have answered meanwhile.
+    pub fn forget_faults(&mut self) {
+        *self = Planner { stays: std::mem::take(&mut self.stays), ..Planner::new(self.policy) };
     }
 
     /// Plans a round. The site has every node that a view names: see [`Site::add_other_members`].
@@ -136,6 +143,7 @@ impl Planner {
             }
         }
         self.stalls.mark(&mut cases, now.elapsed, self.policy.replace_after);
+        self.stays.note(&cases, &self.offers, now.elapsed);
         let drains = self.drain_turns.judge(site, &cases, now.elapsed);
         let mut pressed = self.pressed_copies(&drains, &cases, now);
         self.stalls.relieve_full_nodes(site, &cases, self.policy.replace_after, &mut pressed);
@@ -163,9 +171,20 @@ impl Planner {
                 case.note_copies_in_the_way();
             }
         }
+        for case in &mut cases {
+            round.add_copy(case);
+        }
         let ended_moves = round.rebalance(site, &mut cases);
-        for case in &cases {
+        for case in &mut cases {
+            if let Some(need) = self.stays.need_of(case, now.elapsed) {
+                round.offer_move(case, need);
+            }
+        }
+        for case in &mut cases {
             round.scrub(case);
+            if case.health.outlook.is_none() {
+                case.health.outlook = case.count_obstacle().map(Outlook::CountUnmet);
+            }
         }
 
         self.offers = round.offers;
@@ -270,6 +289,13 @@ impl Round {
             .or_else(|| case.need_of_sound_drive())
             .or_else(|| case.need_of_other_host());
         let moved = case.need_of_address();
+        // A surplus copy needs neither a repair nor another place.
+        if moved.is_none()
+            && !self.is_halted
+            && let Some(need) = case.need_of_fewer_copies(self.now.unix_s)
+        {
+            return Some(self.offer(case, need));
+        }
         let is_changing = replacing.is_some() || moved.is_some() || case.view().replacements().next().is_some();
         if case.health.is_whole() && !is_changing {
             return self.change_drive(case);
@@ -315,14 +341,22 @@ impl Round {
         if !case.volume.is_managed {
             return DriveWork::default().need_of(case, self.now.unix_s).map(|_| Outlook::Unmanaged);
         }
-        let is_comparing =
-            case.view().awaited_renewal_check().is_some() && matches!(case.activity(), Activity::Served(_));
         Some(match self.drives.need_of(case, self.now.unix_s)? {
             Ok(_) if self.is_halted => Outlook::Halted,
-            Ok(Need::Compare(_)) if is_comparing => Outlook::Repairing,
             Ok(need) => self.offer(case, need),
             Err(outlook) => outlook,
         })
+    }
+
+    /// Offers one more copy to a volume that is to have more, and needs no repair.
+    fn add_copy(&mut self, case: &mut Case<'_>) {
+        let is_free = matches!(case.health.outlook, None | Some(Outlook::DriveWaits(..)));
+        if is_free
+            && !self.is_halted
+            && let Some(need) = case.need_of_more_copies()
+        {
+            case.health.outlook = Some(self.offer(case, need));
+        }
     }
 
     /// Offers the moves for which the repairs leave time, one for a volume. Returns the moves that are over.
@@ -339,15 +373,20 @@ impl Round {
             };
             match wish.state(case) {
                 MoveState::Over => ended.push(wish.clone()),
-                MoveState::Ready if case.health.outlook.is_none() && !self.is_halted => {
-                    let outlook = self.offer(case, Need::Move { old: wish.from.clone(), new: wish.to.clone() });
-                    // A volume that waits for its move needs no repair.
-                    case.health.outlook = Some(outlook).filter(|outlook| *outlook != Outlook::Queued);
-                }
-                MoveState::Ready | MoveState::Pending => {}
+                MoveState::Ready => self.offer_move(case, Need::Move { old: wish.from.clone(), new: wish.to.clone() }),
+                MoveState::Pending => {}
             }
         }
         ended
+    }
+
+    /// Offers a move that the volume can do without, unless the volume has other work.
+    fn offer_move(&mut self, case: &mut Case<'_>, need: Need) {
+        if case.health.outlook.is_none() && !self.is_halted {
+            let outlook = self.offer(case, need);
+            // A volume that waits for its move needs no repair.
+            case.health.outlook = Some(outlook).filter(|outlook| *outlook != Outlook::Queued);
+        }
     }
 
     /// Offers the scrub of an idle volume, if one is due.
@@ -371,6 +410,10 @@ impl Round {
             if let Some(offer) = self.earlier.remove(&volume) {
                 self.offers.insert(volume, Offer { stage: Stage::Running, ..offer });
             }
+            return Outlook::Repairing;
+        }
+        let is_comparing = case.view().awaited_renewal_check().is_some() && matches!(activity, Activity::Served(_));
+        if is_comparing && matches!(need, Need::Compare(_)) {
             return Outlook::Repairing;
         }
         if activity == Activity::Busy {
@@ -461,13 +504,24 @@ impl Round {
                 Step::Members(MemberRepair::Renew { node, from, others_min })
             }
             Need::CatchUp(node) => Step::CatchUp(node),
-            Need::Move { new, .. } if self.is_room_promised(case, &new) => return Err(Outlook::Queued),
-            Need::Move { old, new } => {
+            Need::Remove { node, copies } => Step::Members(MemberRepair::Remove { node, copies }),
+            Need::Add { copies, .. } => {
+                // Some node has room, which it may have promised to other volumes.
+                let new = self.choose_node(case, None, failures).map_err(|_| Outlook::Queued)?;
+                Step::Members(MemberRepair::Add { new, copies })
+            }
+            Need::Follow { new, .. } if case.room_after_following(&new) < Some(self.load.awaited_bytes(&new)) => {
+                return Err(Outlook::Queued);
+            }
+            Need::Move { new, .. } | Need::Follow { new, .. } if self.is_room_promised(case, &new) => {
+                return Err(Outlook::Queued);
+            }
+            Need::Move { old, new } | Need::Follow { old, new } => {
                 let new = case.site.nodes[&new].as_member(&new);
                 Step::Members(MemberRepair::Replace(ReplaceMember { old, new, is_planned: true }))
             }
             Need::Improve(old) => {
-                let new = self.choose_node(case, &old, failures)?;
+                let new = self.choose_node(case, Some(&old), failures)?;
                 // The sound drives may have promised their room to other volumes.
                 if case.site.nodes[&new.node].is_rotting(case.view().class()) {
                     return Err(Outlook::Queued);
@@ -475,7 +529,7 @@ impl Round {
                 Step::Members(MemberRepair::Replace(ReplaceMember { old, new, is_planned: true }))
             }
             Need::Replace { old, is_planned } => {
-                let new = self.choose_node(case, &old, failures)?;
+                let new = self.choose_node(case, Some(&old), failures)?;
                 Step::Members(MemberRepair::Replace(ReplaceMember { old, new, is_planned }))
             }
         };
@@ -493,15 +547,15 @@ impl Round {
         case.room_beside_copy(&case.site.nodes[node]).is_some_and(|room| room < self.load.awaited_bytes(node))
     }
 
-    /// Chooses the node that replaces `old`. A busy node in the right zone is worth the wait.
-    fn choose_node(&self, case: &Case<'_>, old: &NodeName, failures: u32) -> Result<NewMember, Outlook> {
+    /// Chooses the node for a new copy, which may replace `old`. A busy node in the right zone is worth the wait.
+    fn choose_node(&self, case: &Case<'_>, old: Option<&NodeName>, failures: u32) -> Result<NewMember, Outlook> {
         let view = case.view();
         if view.present().count() == MEMBERS_MAX {
             return Err(Outlook::NoNode);
         }
         let mut staying = Vec::new();
         for member in view.present() {
-            let is_replaced = member.node == *old || view.replacements().any(|pair| pair.old == member.node);
+            let is_replaced = Some(&member.node) == old || view.replacements().any(|pair| pair.old == member.node);
             if !is_replaced {
                 staying.push(case.site.nodes[&member.node].as_member(&member.node));
             }
@@ -578,8 +632,11 @@ fn outdated_member<'a>(case: &'a Case<'_>) -> Option<&'a NodeName> {
     members.find(|node| matches!(case.site.nodes[*node].answer, Answer::Outdated))
 }
 
-/// Whether the node that an offered replacement names can still take the copy.
+/// Whether the node that an offered replacement or addition names can still take the copy.
 fn is_receiver_ready(case: &Case<'_>, need: &Need, step: &Step) -> bool {
+    if let Step::Members(MemberRepair::Add { new, .. }) = step {
+        return case.can_join(&new.node);
+    }
     let Step::Members(MemberRepair::Replace(order)) = step else { return true };
     let Some(node) = case.site.nodes.get(&order.new.node) else { return false };
     if case.ahead.as_ref() == Some(&order.new.node) {
@@ -602,7 +659,7 @@ fn is_writer_lost(case: &Case<'_>) -> bool {
 /// The node that runs a repair. That is the receiver, so that the data crosses the network only once. After a failure
 /// the nodes with copies in sync take turns with it.
 fn runner(case: &Case<'_>, step: &Step, failures: u32) -> NodeName {
-    let sources = case.health.nodes_with(Condition::InSync);
+    let sources = case.health.nodes_with(Condition::InSync).filter(|node| step.removed() != Some(*node));
     let nodes: Vec<&NodeName> = step.receiver().into_iter().chain(sources).collect();
     nodes[failures as usize % nodes.len()].clone()
 }

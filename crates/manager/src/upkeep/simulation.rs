@@ -222,6 +222,8 @@ impl World {
         let mut site = Site::default();
         for volume in &self.volumes {
             site.volumes.push(SiteVolume {
+                wanted_copies: None,
+                follow_after: None,
                 view: Arc::new(volume.view.clone()),
                 is_managed: true,
                 is_writer_gone: false,

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use uuid::Uuid;
 
@@ -34,6 +35,17 @@ pub struct SiteVolume {
     pub is_managed: bool,
     /// True if the node of the last writer no longer exists.
     pub is_writer_gone: bool,
+    /// The number of copies that the volume is to get. With `None` the number stays as it is.
+    pub wanted_copies: Option<usize>,
+    /// How long a node has to serve the volume before a copy moves there. With `None` no copy follows.
+    pub follow_after: Option<Duration>,
+}
+
+impl SiteVolume {
+    /// A volume that upkeep repairs, and otherwise leaves as it is.
+    pub fn new(view: Arc<View>) -> SiteVolume {
+        SiteVolume { view, is_managed: true, is_writer_gone: false, wanted_copies: None, follow_after: None }
+    }
 }
 
 /// A node that keeps copies, or may get some.

@@ -52,14 +52,23 @@ impl Step {
     pub fn receiver(&self) -> Option<&NodeName> {
         match self {
             Step::Members(MemberRepair::Replace(order)) => Some(&order.new.node),
+            Step::Members(MemberRepair::Add { new, .. }) => Some(&new.node),
             Step::Members(MemberRepair::Recreate { node } | MemberRepair::Renew { node, .. }) | Step::CatchUp(node) => {
                 Some(node)
             }
             Step::Members(
-                MemberRepair::Abandon { .. } | MemberRepair::Compare { .. } | MemberRepair::Readdress { .. },
+                MemberRepair::Abandon { .. }
+                | MemberRepair::Compare { .. }
+                | MemberRepair::Readdress { .. }
+                | MemberRepair::Remove { .. },
             )
             | Step::Scrub { .. } => None,
         }
+    }
+
+    /// The node that the step removes from the members.
+    pub(super) fn removed(&self) -> Option<&NodeName> {
+        if let Step::Members(MemberRepair::Remove { node, .. }) = self { Some(node) } else { None }
     }
 
     /// Whether `view` shows that the step was taken, or has lost its purpose.
@@ -77,6 +86,12 @@ impl Step {
                 view.present().all(|member| member.node != *node || member.address == *address)
             }
             Step::Members(MemberRepair::Compare { node }) => !view.is_in_sync(node),
+            Step::Members(MemberRepair::Add { new, copies }) => {
+                view.member_on(&new.node).is_some() || view.wanted_copies() >= *copies
+            }
+            Step::Members(MemberRepair::Remove { node, copies }) => {
+                view.member_on(node).is_none() || view.wanted_copies() <= *copies
+            }
             Step::CatchUp(node) if view.replacement_of(node).is_some() => false,
             Step::CatchUp(node) => view.member_on(node).is_none() || view.is_in_sync(node),
             Step::Scrub { position } => {
@@ -111,6 +126,8 @@ impl fmt::Display for Step {
             Step::Members(MemberRepair::Renew { node, .. }) => {
                 write!(f, "make the copy on {node} anew on another drive")
             }
+            Step::Members(MemberRepair::Add { new, .. }) => write!(f, "add a copy on {}", new.node),
+            Step::Members(MemberRepair::Remove { node, .. }) => write!(f, "remove the copy on {node}"),
             Step::CatchUp(node) => write!(f, "bring the copy on {node} in sync"),
             Step::Scrub { .. } => f.write_str("compare the copies"),
         }

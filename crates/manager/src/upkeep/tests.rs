@@ -49,7 +49,7 @@ impl Bench {
         let index = self.site.volumes.len();
         let members = nodes.split(' ').map(|node| Member::example(node, IN_SYNC));
         let view = Arc::new(View { volume: id(index), ..View::example(members) });
-        self.site.volumes.push(SiteVolume { view, is_managed: true, is_writer_gone: false });
+        self.site.volumes.push(SiteVolume::new(view));
         for node in nodes.split(' ') {
             self.give_copy(node, index);
         }

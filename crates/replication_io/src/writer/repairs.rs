@@ -1,5 +1,5 @@
 //! What upkeep orders a writer to do: begin or abandon a replacement, make a missing copy anew, follow a node to
-//! its new address, and scrub.
+//! its new address, change the number of copies, and scrub.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -37,7 +37,27 @@ impl Members {
             MemberRepair::Readdress { node, address } => self.readdress(shared, node, address),
             MemberRepair::Compare { node } => self.begin_renewal_check(shared, node),
             MemberRepair::Renew { node, from, others_min } => self.renew(shared, node, *from, *others_min),
+            MemberRepair::Add { new, copies } => {
+                let has_enough = shared.look(|state| state.writer.view().wanted_copies() >= *copies);
+                if has_enough { Ok(()) } else { self.add(shared, new) }
+            }
+            MemberRepair::Remove { node, copies } => self.remove_surplus(shared, node, *copies),
         }
+    }
+
+    /// Carries out [`MemberRepair::Remove`].
+    fn remove_surplus(&self, shared: &Arc<Shared>, node: &NodeName, copies: usize) -> Result<(), MembersError> {
+        self.drop_if_deleted(shared, node)?;
+        let view = shared.look(|state| state.writer.view().clone());
+        let mut sound = shared.look(|state| state.linked_members());
+        sound.retain(|member| view.is_in_sync(&member.node));
+        let others = sound.iter().filter(|member| member.node != *node).count();
+        let is_sound = others < sound.len();
+        let is_unchecked = is_sound && !view.has_passed_renewal_check(node, now_s());
+        if others < copies || is_unchecked || view.replacements().next().is_some() {
+            return Err(EditRefusal::StillNeeded(node.clone()).into());
+        }
+        self.remove(shared, node)
     }
 
     /// Stores the new address of a member, if its node answers there. The node may have lost its copy.

@@ -333,7 +333,11 @@ impl Objects {
             let is_ours = volume.is_of_driver || view.present().any(|member| site.nodes.contains_key(&member.node));
             if is_ours && ids.insert(view.volume) {
                 let is_writer_gone = view.holder().is_some_and(|writer| !self.nodes.contains_key(writer.node.as_str()));
-                site.volumes.push(SiteVolume { view: view.clone(), is_managed: volume.is_of_driver, is_writer_gone });
+                site.volumes.push(SiteVolume {
+                    is_managed: volume.is_of_driver,
+                    is_writer_gone,
+                    ..SiteVolume::new(view.clone())
+                });
             }
         }
         site.add_other_members(|name| self.nodes.get(name.as_str()).map_or(Standing::Gone, |node| node.standing));

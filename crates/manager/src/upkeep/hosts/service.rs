@@ -114,8 +114,7 @@ impl Service {
         let mut troubles = Vec::new();
         let round = self.try_round(&mut troubles).unwrap_or_else(|error| {
             troubles.push(format!("upkeep waits: {error}"));
-            // A node that was silent before may have answered while this host could not look.
-            self.planner = Planner::new(self.settings.policy);
+            self.planner.forget_faults();
             Round::Failed
         });
         self.troubles.log(troubles);

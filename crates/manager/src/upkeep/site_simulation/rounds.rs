@@ -29,7 +29,7 @@ impl World {
 
     fn site(&self) -> Site {
         let mut site = Site::default();
-        site.volumes.push(SiteVolume { view: Arc::new(self.view.clone()), is_managed: true, is_writer_gone: false });
+        site.volumes.push(SiteVolume::new(Arc::new(self.view.clone())));
         for (index, host) in self.hosts.iter().enumerate() {
             let node = Node::new(format!("{}:1", host.name), None, Standing::Open);
             site.nodes.insert(host.name.clone(), Node { answer: host.answer(self.is_in_use(index)), ..node });
@@ -120,6 +120,7 @@ impl World {
                 }
             }
             MemberRepair::Readdress { .. } => unreachable!("no host moves"),
+            MemberRepair::Add { .. } | MemberRepair::Remove { .. } => unreachable!("the number of copies stays"),
         }
     }
 }
