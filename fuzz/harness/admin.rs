@@ -76,7 +76,7 @@ mod tests {
         assert_line(
             "verification",
             &[
-                ScrubLine::Progress { position: 4096, size: 1 << 20 },
+                ScrubLine::Progress { position: 4096, size: 1 << 20, data: None },
                 ScrubLine::Found(FoundRange {
                     before_snapshot: None,
                     offset: 4096,

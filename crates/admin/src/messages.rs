@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::snapshots::SnapshotEdit;
+use block_io::pass::DataProgress;
 use block_io::statistics::PvcRef;
 use block_io::throttle::IoLimits;
 use model::{DriveId, DriveState, FormerCopy, Incarnation, NewMember, NodeName, ViewNumber};
@@ -196,6 +197,9 @@ pub enum ScrubLine {
         position: u64,
         /// Size of the volume in bytes.
         size: u64,
+        /// The progress without the holes. Release 0.8.0 does not send it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        data: Option<DataProgress>,
     },
     /// A range in which copies differ or cannot be read. It may have been repaired.
     Found(FoundRange),

@@ -563,7 +563,7 @@ mod tests {
             request: &ScrubRequest,
             report: &mut dyn FnMut(ScrubLine) -> bool,
         ) -> Result<ScrubOutcome, Failure> {
-            assert!(report(ScrubLine::Progress { position: 0, size: 4096 }));
+            assert!(report(ScrubLine::Progress { position: 0, size: 4096, data: None }));
             if request.repair {
                 return Err("no copy to repair".into());
             }

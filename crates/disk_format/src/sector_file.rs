@@ -180,6 +180,11 @@ impl Store {
 pub struct SectorFile(PathBuf);
 
 impl SectorFile {
+    /// The file of the volume in `dir`, which need not be open.
+    pub fn in_folder(dir: &Path) -> SectorFile {
+        SectorFile(dir.join(DATA_FILE))
+    }
+
     /// The path, for messages and for the sandbox.
     pub fn path(&self) -> &Path {
         &self.0

@@ -44,3 +44,39 @@ fn status_lists_jobs_with_rate_time_left_and_last_error_until_they_end() {
     await_job(&nodes, "resync of node-b: ", " left; last error: node-b: ");
     writer.process.terminate();
 }
+
+/// Waits until a job has a time left, and checks it against 32 MiB of data at 1 MiB/s. The holes would take days.
+fn assert_time_is_that_of_the_data(nodes: &Nodes, kind: &str) {
+    wait_until(kind, || {
+        let output = nodes.volume_command(0, &nodes.copy(0), "status").arg("--json").output().unwrap();
+        let status: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+        let mut jobs = status["jobs"].as_array().into_iter().flatten();
+        let Some(job) = jobs.find(|job| job["job"] == kind) else { return false };
+        let Some(seconds) = job["seconds_left"].as_u64() else { return false };
+        assert!(seconds < 3600, "{job}");
+        assert!(job["bytes_per_second"].as_u64().unwrap() < 16 << 20, "{job}");
+        true
+    });
+}
+
+#[test]
+fn rate_and_time_left_on_a_thin_disk_count_no_holes() {
+    let mut nodes = Nodes::start(&Plan { size_bytes: 200 << 30, ..Plan::USUAL });
+    let writer = nodes.serve(0, &["--resync-rate-min", "1M", "--resync-rate-max", "1M"]);
+    nodes.await_in_sync(0);
+    nodes.kill_replica(1);
+    let mut guest = Guest::connect(&writer.socket);
+    for gib in 0..32 {
+        guest.write(gib << 30, &pattern(1, MIB));
+    }
+    guest.flush();
+    nodes.await_out_of_sync(0, 1);
+
+    let mut scrub = nodes.verify(0, &["--rate", "1M"]).stdout(Stdio::null()).spawn().unwrap();
+    assert_time_is_that_of_the_data(&nodes, "scrub");
+    scrub.kill().unwrap();
+    scrub.wait().unwrap();
+    nodes.start_replica(1);
+    assert_time_is_that_of_the_data(&nodes, "resync");
+    writer.process.terminate();
+}

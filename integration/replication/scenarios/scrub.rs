@@ -48,7 +48,7 @@ fn hear(output: Output) -> Said {
         match serde_json::from_str(line).unwrap_or_else(|error| panic!("{line}: {error}")) {
             ScrubLine::Found(found) => said.found.push(found),
             ScrubLine::Outcome(outcome) => said.outcome = Some(outcome),
-            ScrubLine::Progress { position, size } => assert!(position <= size),
+            ScrubLine::Progress { position, size, .. } => assert!(position <= size),
             ScrubLine::Refused(_) => {}
         }
     }

@@ -66,7 +66,9 @@ fn compare(handle: &Handle, on_found: &dyn Fn(&FoundRange)) -> Result<ScrubOutco
     let watcher = |line| {
         match line {
             ScrubLine::Found(found) => on_found(&found),
-            ScrubLine::Progress { position, size } => meter.borrow_mut().advanced(JobKind::Scrub.at(position, size)),
+            ScrubLine::Progress { position, size, data } => {
+                meter.borrow_mut().advanced(JobKind::Scrub.at(position, size).with_data(data))
+            }
             _ => {}
         }
         true

@@ -211,7 +211,7 @@ impl SyncDisplay {
             self.meter.show(job);
         } else if member.behind_bytes > 0 {
             // A writer of release 0.8.0 lists no jobs.
-            self.meter.advanced(self.countdown.progress(JobKind::Resync, member.behind_bytes));
+            self.meter.advanced(self.countdown.progress(JobKind::Resync, member.behind_bytes).with_data(None));
         }
     }
 

@@ -89,8 +89,8 @@ impl Screen {
         if self.printed.is_err() {
             return false;
         }
-        if let ScrubLine::Progress { position, size } = line {
-            self.meter.advanced(JobKind::Scrub.at(*position, *size));
+        if let ScrubLine::Progress { position, size, data } = line {
+            self.meter.advanced(JobKind::Scrub.at(*position, *size).with_data(*data));
         }
         if let Some(as_json) = self.as_json {
             self.meter.beside(|| self.printed = output::print(&(as_json(line) + "\n")));
@@ -116,6 +116,10 @@ fn as_json(line: &ScrubLine) -> String {
         ScrubLine::Outcome(outcome) => {
             let outcome = Outcome { outcome, healed_bytes: outcome.repaired_bytes };
             serde_json::to_string(&BTreeMap::from([("outcome", outcome)]))
+        }
+        // The estimate is only for the bar.
+        &ScrubLine::Progress { position, size, .. } => {
+            serde_json::to_string(&ScrubLine::Progress { position, size, data: None })
         }
         _ => serde_json::to_string(line),
     };
@@ -264,7 +268,7 @@ pub mod tests {
             })
         };
         let mut lines: Vec<ScrubLine> = outcomes.map(found).into();
-        lines.push(ScrubLine::Progress { position: 0, size: 1 });
+        lines.push(ScrubLine::Progress { position: 0, size: 1, data: JobKind::Scrub.at(0, 1).data });
         lines.push(ScrubLine::Outcome(ScrubOutcome { unchecked_bytes: Some(1), unverified_bytes: 1, ..outcome(0, 1) }));
         lines.push(ScrubLine::Refused("busy".to_owned()));
         [as_json, as_earlier_json]

@@ -27,17 +27,27 @@ pub use flight::Flight;
 pub use memory::{PieceBuffer, PieceBuffers};
 pub use pace::Pace;
 pub use pieces::{PIECE_BYTES, Pieces};
-pub use progress::{Countdown, JobKind, JobMeter, JobStatus, Progress, Unwatched, Watcher};
+pub use progress::{Countdown, DataProgress, JobKind, JobMeter, JobStatus, Progress, Unwatched, Watcher};
 
 /// A job on its way over a volume.
 pub struct Pass<'a> {
     progress: Progress,
+    scale: Scale,
+    /// The data of all steps so far.
+    moved_bytes: u64,
     watcher: &'a mut dyn Watcher,
     pace: Pace<'a>,
     step_began: Instant,
     /// How many pieces the next step may take.
     step_pieces: usize,
     position_stored: Instant,
+}
+
+/// What the position of a pass counts.
+#[derive(Clone, Copy)]
+enum Scale {
+    Data,
+    DataAndHoles { allocated_bytes: Option<u64> },
 }
 
 /// The error of a pass whose watcher has told it to stop.
@@ -48,22 +58,45 @@ pub struct Stopped;
 impl<'a> Pass<'a> {
     /// Begins a pass at position 0 and at full speed. `total_bytes` is its last position, if that is known.
     ///
-    /// A position is an offset in the volume, or a count of bytes for a job that knows its data in advance.
+    /// A position counts bytes of data, unless the pass goes [over holes](Self::over_holes).
     pub fn new(job: JobKind, total_bytes: Option<u64>, watcher: &'a mut dyn Watcher) -> Pass<'a> {
         let now = Instant::now();
-        let progress = Progress { job, done_bytes: 0, total_bytes };
-        Pass { progress, watcher, pace: Pace::full_speed(), step_began: now, step_pieces: 1, position_stored: now }
+        let progress = Progress::of_data(job, 0, total_bytes);
+        Pass {
+            progress,
+            scale: Scale::Data,
+            moved_bytes: 0,
+            watcher,
+            pace: Pace::full_speed(),
+            step_began: now,
+            step_pieces: 1,
+            position_stored: now,
+        }
+    }
+
+    /// Lets the position count holes, too, as an offset in the volume does. Without the `allocated_bytes` of the volume, the
+    /// job has no time left to show.
+    pub fn over_holes(self, allocated_bytes: Option<u64>) -> Pass<'a> {
+        Pass { scale: Scale::DataAndHoles { allocated_bytes }, ..self }
     }
 
     /// Goes on where an earlier pass has ended.
     pub fn from(mut self, position: u64) -> Pass<'a> {
         self.progress.done_bytes = position;
-        self.watcher.advanced(self.progress);
+        self.watcher.advanced(self.progress());
         self
     }
 
     pub fn at_pace(self, pace: Pace<'a>) -> Pass<'a> {
         Pass { pace, ..self }
+    }
+
+    pub fn progress(&self) -> Progress {
+        let Progress { job, done_bytes, total_bytes, .. } = self.progress;
+        match self.scale {
+            Scale::Data => Progress::of_data(job, done_bytes, total_bytes),
+            Scale::DataAndHoles { allocated_bytes } => self.progress.over_holes(self.moved_bytes, allocated_bytes),
+        }
     }
 
     pub fn position(&self) -> u64 {
@@ -126,8 +159,9 @@ impl<'a> Pass<'a> {
             self.step_pieces = (self.step_pieces * 2).min(STEP_PIECES_MAX);
         }
         self.progress.done_bytes = position;
+        self.moved_bytes += moved_bytes;
         self.progress.total_bytes = self.progress.total_bytes.map(|total| total.max(position));
-        self.watcher.advanced(self.progress);
+        self.watcher.advanced(self.progress());
         let pause = self.pace.pause_after(moved_bytes, took, Instant::now());
         self.pause(pause)
     }

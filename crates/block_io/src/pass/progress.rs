@@ -39,6 +39,40 @@ pub struct Progress {
     pub done_bytes: u64,
     /// `None` if the end is not known, as for a pipe.
     pub total_bytes: Option<u64>,
+    /// The basis of the rate and the time left. `None` if only a position is known, which counts holes.
+    #[serde(skip)]
+    pub data: Option<DataProgress>,
+}
+
+/// The progress of a job without the holes, which take no time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataProgress {
+    /// How much data the job has read or written.
+    pub moved_bytes: u64,
+    /// About how much data lies ahead. `None` if that is not known.
+    pub ahead_bytes: Option<u64>,
+}
+
+impl Progress {
+    /// The progress of a job whose `done_bytes` are all data.
+    pub fn of_data(job: JobKind, done_bytes: u64, total_bytes: Option<u64>) -> Progress {
+        let ahead_bytes = total_bytes.map(|total| total.saturating_sub(done_bytes));
+        Progress { job, done_bytes, total_bytes, data: Some(DataProgress { moved_bytes: done_bytes, ahead_bytes }) }
+    }
+
+    /// The same position for a job that passes over holes, and has moved `moved_bytes` of a copy that takes
+    /// `allocated_bytes`. What lies ahead is unknown once the job has moved more than that.
+    pub fn over_holes(self, moved_bytes: u64, allocated_bytes: Option<u64>) -> Progress {
+        let range_bytes = self.total_bytes.unwrap_or(u64::MAX).saturating_sub(self.done_bytes);
+        let unmoved_bytes = allocated_bytes.and_then(|allocated| allocated.checked_sub(moved_bytes));
+        let ahead_bytes = unmoved_bytes.map(|unmoved| unmoved.min(range_bytes));
+        self.with_data(Some(DataProgress { moved_bytes, ahead_bytes }))
+    }
+
+    /// The same position, with another basis for the rate and the time left.
+    pub fn with_data(self, data: Option<DataProgress>) -> Progress {
+        Progress { data, ..self }
+    }
 }
 
 /// What a job does.
@@ -68,9 +102,9 @@ pub enum JobKind {
 }
 
 impl JobKind {
-    /// The progress of such a job with a known end.
+    /// The progress of such a job with a known end and without holes.
     pub fn at(self, done_bytes: u64, total_bytes: u64) -> Progress {
-        Progress { job: self, done_bytes, total_bytes: Some(total_bytes) }
+        Progress::of_data(self, done_bytes, Some(total_bytes))
     }
 }
 
@@ -105,9 +139,9 @@ pub struct JobStatus {
     /// The file in the folder of the volume, for a job that runs once for each file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file: Option<String>,
-    /// The recent rate. `None` at first.
+    /// The recent rate, without holes. `None` at first, and if the job does not count its data.
     pub bytes_per_second: Option<u64>,
-    /// The time to the end at that rate. `None` while the job stands still.
+    /// The time to the end at that rate. `None` while the job stands still, and if the data ahead is not known.
     pub seconds_left: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_error: Option<String>,
@@ -125,7 +159,7 @@ pub struct JobMeter {
 #[derive(Clone, Copy, Debug)]
 struct Sample {
     at: Instant,
-    done_bytes: u64,
+    moved_bytes: u64,
 }
 
 impl JobMeter {
@@ -135,10 +169,11 @@ impl JobMeter {
             *self = JobMeter::default();
         }
         self.latest = Some(progress);
+        let Some(DataProgress { moved_bytes, .. }) = progress.data else { return };
         // The job has begun anew, or has got more to do.
-        self.samples.retain(|sample| sample.done_bytes <= progress.done_bytes);
+        self.samples.retain(|sample| sample.moved_bytes <= moved_bytes);
         if self.samples.back().is_none_or(|last| now - last.at >= SAMPLE_INTERVAL) {
-            self.samples.push_back(Sample { at: now, done_bytes: progress.done_bytes });
+            self.samples.push_back(Sample { at: now, moved_bytes });
         }
         while self.samples.get(1).is_some_and(|second| now - second.at >= WINDOW) {
             self.samples.pop_front();
@@ -149,11 +184,14 @@ impl JobMeter {
         self.last_error = Some(reason.to_owned());
     }
 
-    /// The job at the time `now`. `None` before its first progress.
+    /// The job at the time `now`. `None` before its first progress, and while it has neither work nor an error.
     pub fn status(&self, now: Instant) -> Option<JobStatus> {
         let progress = self.latest?;
+        if progress.total_bytes == Some(0) && self.last_error.is_none() {
+            return None;
+        }
         let bytes_per_second = self.rate(progress, now);
-        let left_bytes = progress.total_bytes.map(|total| total.saturating_sub(progress.done_bytes));
+        let left_bytes = progress.data.and_then(|data| data.ahead_bytes);
         let seconds_left = left_bytes.zip(bytes_per_second).and_then(|(left, rate)| left.checked_div(rate));
         Some(JobStatus {
             progress,
@@ -166,11 +204,12 @@ impl JobMeter {
     }
 
     fn rate(&self, progress: Progress, now: Instant) -> Option<u64> {
+        let moved_bytes = progress.data?.moved_bytes;
         if now - self.samples.back()?.at > WINDOW {
             return Some(0);
         }
         let first = self.samples.front().filter(|first| now - first.at >= SAMPLE_INTERVAL)?;
-        Some(((progress.done_bytes - first.done_bytes) as f64 / (now - first.at).as_secs_f64()) as u64)
+        Some(((moved_bytes - first.moved_bytes) as f64 / (now - first.at).as_secs_f64()) as u64)
     }
 }
 

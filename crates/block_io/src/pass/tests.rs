@@ -151,3 +151,36 @@ fn job_is_listed_for_its_own_folder_while_it_runs() {
     drop(job);
     assert_eq!(jobs_in(Path::new("disks/one")), []);
 }
+
+#[test]
+fn holes_count_neither_for_the_rate_nor_for_the_time_left() {
+    const TIB: u64 = 1 << 40;
+    let figures = |allocated_bytes, position| {
+        let mut watcher = super::Unwatched;
+        let mut pass = Pass::new(JobKind::Scrub, Some(TIB), &mut watcher).over_holes(allocated_bytes);
+        let began = Instant::now();
+        let now = began + Duration::from_secs(2);
+        let mut meter = JobMeter::default();
+        meter.note(pass.progress(), began);
+        pass.advance_to(position, 4 * MIB).unwrap();
+        meter.note(pass.progress(), now);
+        let status = meter.status(now).unwrap();
+        (status.bytes_per_second, status.seconds_left)
+    };
+    assert_eq!(figures(Some(40 * MIB), 4 * MIB), (Some(2 * MIB), Some(18)));
+    assert_eq!(figures(Some(40 * MIB), TIB / 2), (Some(2 * MIB), Some(18)));
+    assert_eq!(figures(Some(40 * MIB), TIB - 6 * MIB), (Some(2 * MIB), Some(3)));
+    assert_eq!(figures(Some(MIB), TIB / 2), (Some(2 * MIB), None));
+    assert_eq!(figures(None, TIB / 2), (Some(2 * MIB), None));
+}
+
+#[test]
+fn merge_without_work_is_listed_only_with_an_error() {
+    let dir = Path::new("disks/merged");
+    let mut job = ListedJob::on(dir, || true);
+    let mut pass = Pass::new(JobKind::Merge, None, &mut job);
+    pass.count_down_to(0, 0).unwrap();
+    assert_eq!(jobs_in(dir), []);
+    pass.trouble("the disk is full");
+    assert_eq!(jobs_in(dir).len(), 1);
+}

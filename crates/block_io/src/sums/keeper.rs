@@ -275,7 +275,7 @@ impl Holder {
         let mut job = ListedJob::on(self.data.path(), || self.keeper.pause(Duration::ZERO));
         let requests = || REQUESTS.load(Ordering::Relaxed);
         let pace = Pace::beside_guest(RATE_MIN..=u64::MAX, &requests).at_half_time();
-        let mut pass = Pass::new(JobKind::Checksum, Some(total_bytes), &mut job).from(0).at_pace(pace);
+        let mut pass = Pass::new(JobKind::Checksum, Some(total_bytes), &mut job).over_holes(None).from(0).at_pace(pace);
         let turns = TURNS.of(self.data.path());
         for number in numbers {
             let turn = loop {

@@ -141,7 +141,7 @@ fn await_process(volume: &Handle, process: &Path, progress: &mut dyn Watcher) ->
     let mut last_seen_filling = Instant::now();
     let mut trouble_began: Option<Instant> = None;
     while let Some(origin) = status_of(volume, process)?.origin {
-        progress.advanced(JobKind::Fill.at(origin.filled_bytes, origin.size_bytes));
+        progress.advanced(JobKind::Fill.at(origin.filled_bytes, origin.size_bytes).with_data(None));
         if origin.filling {
             last_seen_filling = Instant::now();
         } else if last_seen_filling.elapsed() > REST_TIME {

@@ -161,8 +161,8 @@ impl Borrower<'_> {
             let mut unwatched = Unwatched;
             let mut job = CommandJob::on(disk_format::read_superblock(dir)?.id, &mut unwatched);
             let outcome = folder::scrub::run(dir, request, &|| 0, &mut |line| {
-                if let ScrubLine::Progress { position, size } = line {
-                    job.advanced(JobKind::Scrub.at(position, size));
+                if let ScrubLine::Progress { position, size, data } = line {
+                    job.advanced(JobKind::Scrub.at(position, size).with_data(data));
                 }
                 (terms.watcher)(line)
             });

@@ -16,7 +16,7 @@ use admin::snapshots::now_s;
 use block_io::pass::board::ListedJob;
 use block_io::pass::{Flight, JobKind, Pace, Pass, Pieces, Stopped, Unwatched};
 use disk_format::layers::{self, Inspection};
-use disk_format::{DamageNotes, ScrubFile, StoreError, read_superblock, sums};
+use disk_format::{DamageNotes, ScrubFile, SectorFile, StoreError, read_superblock, sums};
 use model::{DAMAGE_BLOCK_BYTES, LostRange, LostRanges};
 use replication::writer::Outcome;
 
@@ -61,6 +61,12 @@ impl<'a> FolderScrub<'a> {
 
     pub(super) fn size_bytes(&self) -> u64 {
         self.inspection.size_bytes()
+    }
+
+    /// About how much a whole scrub reads. A block device has no holes.
+    pub(super) fn allocated_bytes(&self) -> Option<u64> {
+        let allocated = SectorFile::in_folder(self.dir).allocated_bytes().ok()?;
+        Some(allocated.unwrap_or(self.size_bytes()))
     }
 
     /// How many bytes, at most, the scrub has read without a checksum that confirms them.
@@ -166,19 +172,20 @@ pub fn run(
     let report = RefCell::new(report);
     let is_heard = Cell::new(true);
     let tell = |line| is_heard.set(is_heard.get() && report.borrow_mut()(line));
-    let position = Cell::new(0);
+    let progress = Cell::new(JobKind::Scrub.at(0, size).with_data(None));
     let mut reported = Instant::now();
     let mut job = ListedJob::on(dir, || {
         if reported.elapsed() >= REPORT_EVERY {
-            tell(ScrubLine::Progress { position: position.get(), size });
+            tell(ScrubLine::Progress { position: progress.get().done_bytes, size, data: progress.get().data });
             reported = Instant::now();
         }
         is_heard.get()
     });
-    let mut pass =
-        Pass::new(JobKind::Scrub, Some(size), &mut job).at_pace(pace(request.rate.unwrap_or(u64::MAX), requests));
+    let mut pass = Pass::new(JobKind::Scrub, Some(size), &mut job)
+        .over_holes(scrub.allocated_bytes())
+        .at_pace(pace(request.rate.unwrap_or(u64::MAX), requests));
     scrub.read_to(size, &mut pass, |pass, found| {
-        position.set(pass.position());
+        progress.set(pass.progress());
         found.into_iter().map(ScrubLine::Found).for_each(tell);
     })?;
     scrub.end()?;

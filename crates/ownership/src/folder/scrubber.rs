@@ -126,8 +126,10 @@ impl Work {
         let mut job =
             ListedJob::on(dir, || self.sleep(Duration::ZERO).is_ok() && volume.strong_count() > 0 && !is_taken());
         let mut scrub = FolderScrub::open(dir)?;
-        let mut pass =
-            Pass::new(JobKind::Scrub, Some(scrub.size_bytes()), &mut job).from(from).at_pace(pace(rate, &requests));
+        let mut pass = Pass::new(JobKind::Scrub, Some(scrub.size_bytes()), &mut job)
+            .over_holes(scrub.allocated_bytes())
+            .from(from)
+            .at_pace(pace(rate, &requests));
         pass.check()?;
         scrub.read_to(scrub.size_bytes(), &mut pass, |pass, _| {
             if let Some(position) = pass.position_to_store(KEEP_EVERY) {

@@ -79,6 +79,8 @@ pub struct Backlog {
     missed: Extents,
     /// How much there was to send when this round began.
     round_bytes: u64,
+    /// The size of the pieces with data that all rounds have begun.
+    begun_bytes: u64,
     /// When a piece turned out to be unreadable on every copy. Cleared when the piece is tried again.
     unreadable_since: Option<Time>,
     /// Regions whose intents on this copy only this writer can clear.
@@ -100,6 +102,7 @@ impl Backlog {
             sending: Extents::default(),
             missed: Extents::default(),
             round_bytes: u64::MAX,
+            begun_bytes: 0,
             unreadable_since: None,
             open: BTreeSet::new(),
             began_in: ViewNumber::NONE,
@@ -191,6 +194,12 @@ impl Writer {
     pub fn bytes_to_send(&self, member: MemberIndex) -> u64 {
         let JoinState::Syncing(_, backlog) = self.member(member).state() else { return 0 };
         backlog.bytes(&self.regions)
+    }
+
+    /// How much data the resync of a member has begun to compare or send. Holes do not count.
+    pub fn resynced_data_bytes(&self, member: MemberIndex) -> u64 {
+        let JoinState::Syncing(_, backlog) = self.member(member).state() else { return 0 };
+        backlog.begun_bytes
     }
 
     /// Members that the guest's writes and changes of the view wait for: those that may be in sync, and those that
@@ -341,6 +350,7 @@ impl Writer {
         let regions = self.regions;
         let mut top = TopLayer::Differs;
         if let Some((_, backlog)) = self.member_mut(member).syncing() {
+            backlog.begun_bytes += len;
             backlog.sending.take_first(len);
             backlog.open.extend(regions.touched(offset, len));
             if regions.touched(offset, len).all(|region| backlog.suspect.contains(&region)) {

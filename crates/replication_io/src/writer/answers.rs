@@ -10,7 +10,7 @@ use super::{comparison, damage_watch};
 use admin::integrity::Integrity;
 use admin::messages::{Failure, MemberRepair, ScrubLine, ScrubOutcome, ScrubRequest};
 use admin::volume_status::ReplicationStatus;
-use block_io::pass::JobStatus;
+use block_io::pass::{JobKind, JobStatus};
 use model::{NewMember, NodeName};
 use replication::writer::{Repair, ScrubPlan, ViewSettings};
 
@@ -65,9 +65,14 @@ impl admin::writer::Writer for Answers {
         let plan = ScrubPlan { from: 0, repair, rate: request.rate.unwrap_or(RATE_DEFAULT), accepts_loss };
         let view = self.shared.look(|state| state.writer.view().clone());
         let size = self.shared.look(|state| state.writer.regions().size_bytes());
+        let allocated_bytes = super::jobs::allocated_bytes(&self.shared);
         let ended = scrub::run(&self.shared, Owner::Client, plan, |event| {
             report(match event {
-                Event::Position(position) => ScrubLine::Progress { position, size },
+                Event::Position(position) => {
+                    let moved_bytes = self.shared.look(|state| state.writer.scrubbed_data_bytes());
+                    let progress = JobKind::Scrub.at(position, size).over_holes(moved_bytes, allocated_bytes);
+                    ScrubLine::Progress { position, size, data: progress.data }
+                }
                 Event::Found(found) => ScrubLine::Found(found),
             })
         });

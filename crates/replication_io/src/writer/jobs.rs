@@ -10,12 +10,19 @@ use super::ReplicatedVolume;
 use super::shared::Shared;
 use admin::volume_status::ReplicationStatus;
 use block_io::pass::{Countdown, JobKind, JobMeter, JobStatus};
+use disk_format::SectorFile;
 use model::{MemberIndex, NodeName};
 use replication::writer::{SyncState, Writer};
 
 /// Measures the resyncs, the comparison after a crash, and the scrub of a writer.
 #[derive(Debug, Default)]
-pub(crate) struct JobMeters(BTreeMap<WriterJob, Measured>);
+pub(crate) struct JobMeters {
+    running: BTreeMap<WriterJob, Measured>,
+    /// The copy in this process. The space that it takes tells how much data a job has ahead.
+    pub(super) local_copy: Option<SectorFile>,
+    /// That space, when the jobs were last listed.
+    allocated_bytes: Option<u64>,
+}
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct WriterJob {
@@ -34,26 +41,32 @@ impl JobMeters {
     pub(super) fn note(&mut self, writer: &Writer) {
         let now = Instant::now();
         let size_bytes = writer.regions().size_bytes();
-        let mut earlier = std::mem::take(&mut self.0);
-        let mut note = |job: WriterJob, left_bytes: u64| {
+        let mut earlier = std::mem::take(&mut self.running);
+        let mut note = |job: WriterJob, left_bytes: u64, moved_bytes: Option<u64>| {
             let mut measured = earlier.remove(&job).unwrap_or_default();
-            let progress = match job.kind {
+            let position = match job.kind {
                 JobKind::Scrub => job.kind.at(size_bytes - left_bytes, size_bytes),
                 kind => measured.countdown.progress(kind, left_bytes),
             };
+            let progress = match moved_bytes {
+                Some(moved_bytes) => position.over_holes(moved_bytes, self.allocated_bytes),
+                None => position.with_data(None),
+            };
             measured.meter.note(progress, now);
-            self.0.insert(job, measured);
+            self.running.insert(job, measured);
         };
         if writer.unreconciled_regions() > 0 {
             let left_bytes = writer.unreconciled_regions() as u64 * writer.regions().region_bytes();
-            note(WriterJob { kind: JobKind::Compare, node: None }, left_bytes.min(size_bytes));
+            note(WriterJob { kind: JobKind::Compare, node: None }, left_bytes.min(size_bytes), None);
         }
         if let Some(pass) = writer.scrub_progress() {
-            note(WriterJob { kind: JobKind::Scrub, node: None }, size_bytes.saturating_sub(pass.position));
+            let left_bytes = size_bytes.saturating_sub(pass.position);
+            note(WriterJob { kind: JobKind::Scrub, node: None }, left_bytes, Some(writer.scrubbed_data_bytes()));
         }
         for (index, member) in (0u8..).map(MemberIndex).zip(&writer.view().members) {
             if writer.sync_state(index) > SyncState::Fetching && !writer.view().is_in_sync(&member.node) {
-                note(WriterJob { kind: JobKind::Resync, node: Some(member.node.clone()) }, writer.bytes_to_send(index));
+                let job = WriterJob { kind: JobKind::Resync, node: Some(member.node.clone()) };
+                note(job, writer.bytes_to_send(index), Some(writer.resynced_data_bytes(index)));
             }
         }
     }
@@ -70,17 +83,29 @@ impl JobMeters {
                 concerned.find_map(|member| Some(format!("{}: {}", member.node, member.trouble.as_ref()?.reason)));
             Some(JobStatus { node: node.clone(), last_error, ..measured.meter.status(Instant::now())? })
         };
-        self.0.iter().filter_map(describe).collect()
+        self.running.iter().filter_map(describe).collect()
     }
 }
 
 /// The jobs that a writer runs now.
 pub(super) fn of(shared: &Arc<Shared>) -> Vec<JobStatus> {
     let status = shared.status();
+    let has_jobs = shared.look(|state| !state.jobs.running.is_empty());
+    let allocated_bytes = if has_jobs { allocated_bytes(shared) } else { None };
     shared.with_writer(None, |state, _| {
+        state.jobs.allocated_bytes = allocated_bytes;
         state.jobs.note(&state.writer);
         state.jobs.list(&status)
     })
+}
+
+/// The space that the copy in this process takes, if that copy is in sync. The drive is asked without the writer's lock.
+pub(super) fn allocated_bytes(shared: &Shared) -> Option<u64> {
+    if !shared.look(|state| state.is_local_in_sync()) {
+        return None;
+    }
+    let copy = shared.look(|state| state.jobs.local_copy.clone())?;
+    copy.allocated_bytes().ok()?
 }
 
 impl ReplicatedVolume {

@@ -222,6 +222,9 @@ impl ReplicatedVolume {
         let (calls, called) = channel();
         let shared = Arc::new(Shared::new(began, writer, local, shown, usize::from(channels), orders, calls));
         shared.expect_queues(expected);
+        if let Some(dir) = &dir {
+            shared.measure_jobs_by(dir);
+        }
         let mut attached = ReplicatedVolume {
             claim: id.attachment,
             engine_kind: *engine,

@@ -10,6 +10,7 @@
 mod dispatch;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -32,6 +33,7 @@ use crate::wire::ProtocolVersion;
 use admin::volume_status::ReplicationStatus;
 use block_io::event_queue::EventQueue;
 use block_io::segments::Segment;
+use disk_format::SectorFile;
 use model::{MEMBERS_MAX, Member, MemberIndex, NodeName, Shown, ViewNumber};
 use replication::message::Welcome;
 use replication::replica::ConnectionId;
@@ -186,6 +188,11 @@ impl Shared {
     /// Runs `look` on the locked state, without changing it.
     pub(crate) fn look<R>(&self, look: impl FnOnce(&SharedState) -> R) -> R {
         look(&self.lock())
+    }
+
+    /// Names the folder of the copy in this process, by whose space the jobs estimate their time.
+    pub(super) fn measure_jobs_by(&self, dir: &Path) {
+        self.lock().jobs.local_copy = Some(SectorFile::in_folder(dir));
     }
 
     /// The state of the volume, for people and programs.

@@ -49,7 +49,7 @@ pub fn await_fill(
                 progress.trouble(MOVED);
             }
             has_moved = true;
-            progress.advanced(JobKind::Fill.at(origin.filled_bytes, origin.size_bytes));
+            progress.advanced(JobKind::Fill.at(origin.filled_bytes, origin.size_bytes).with_data(None));
             last_seen = Instant::now();
         } else {
             let has_waited = last_seen.elapsed() > RETURN_TIME;

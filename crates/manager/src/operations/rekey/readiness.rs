@@ -72,8 +72,8 @@ pub fn check_ready(volume: &Handle) -> Result<(), ManagerError> {
 pub fn scrub_and_await_backups(volume: &Handle, progress: &mut dyn Watcher) -> Result<(), ManagerError> {
     let progress = RefCell::new(progress);
     let watcher = |line| {
-        if let ScrubLine::Progress { position, size } = line {
-            progress.borrow_mut().advanced(JobKind::Scrub.at(position, size));
+        if let ScrubLine::Progress { position, size, data } = line {
+            progress.borrow_mut().advanced(JobKind::Scrub.at(position, size).with_data(data));
         }
         true
     };

@@ -67,6 +67,8 @@ struct Pass {
     rate: RateLimit,
     /// The first byte that no check has covered yet.
     next: u64,
+    /// The size of the pieces with data that the pass has begun.
+    begun_bytes: u64,
     so_far: ScrubPass,
     /// The blocks that get zeros if still no copy can read them.
     given_up: LostRanges,
@@ -216,7 +218,7 @@ impl Writer {
             rate.skip_slow_start();
         }
         let given_up = if plan.accepts_loss { self.lost_ranges().clone() } else { LostRanges::default() };
-        self.scrub.pass = Some(Pass { plan, rate, next: plan.from, so_far, given_up });
+        self.scrub.pass = Some(Pass { plan, rate, next: plan.from, begun_bytes: 0, so_far, given_up });
         self.advance();
         Ok(number)
     }
@@ -243,6 +245,11 @@ impl Writer {
     pub fn scrub_progress(&self) -> Option<ScrubPass> {
         let pass = self.scrub.pass.as_ref()?;
         Some(ScrubPass { position: self.scrub.position(pass), ..pass.so_far.clone() })
+    }
+
+    /// How much data the pass under way has begun to check. Holes do not count.
+    pub fn scrubbed_data_bytes(&self) -> u64 {
+        self.scrub.pass.as_ref().map_or(0, |pass| pass.begun_bytes)
     }
 
     /// Whether the buffer of [`Payload::Copy`](crate::writer::Payload::Copy) with this number belongs to a repair.
@@ -439,6 +446,7 @@ impl Writer {
             return None;
         }
         pass.next += len;
+        pass.begun_bytes += len;
         let reason = CheckReason::Pass(pass.so_far.number);
         Some(Todo::new(offset, len, reason))
     }
