@@ -5,6 +5,7 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::process::Command;
 
+use rustix::process::Signal;
 use serde_json::Value;
 use support::guest::Guest;
 use support::networked::{Nodes, Plan, succeed};
@@ -154,4 +155,31 @@ fn restore_waits_through_a_restart_of_all_replicas() {
     (0..3).for_each(|node| nodes.start_replica(node));
     assert!(process.await_end().success());
     assert!(succeed(&mut nodes.with_view(2, &format!("export {restored} - --key file:key"))).stdout == content);
+}
+
+#[test]
+fn restore_that_is_interrupted_while_it_makes_its_copies_names_the_ways_on() {
+    let mut nodes = Nodes::start(&Plan { diskless: 0, ..PLAN });
+    let id = nodes.id();
+    fs::create_dir(nodes.path("target")).unwrap();
+    let writer = nodes.serve(0, &[]);
+    nodes.await_in_sync(0);
+    Guest::connect(&writer.socket).write(0, &pattern(1, 2 * MIB));
+    succeed(&mut nodes.backup(0, &format!("create {id} target --key file:key")));
+
+    let members = [0, 1, 2].map(|node| format!("--member {}", nodes.member(node))).join(" ");
+    let restore = format!("restore {id} target --key file:key --no-service --name restored {members}");
+    // The creation waits for this replica.
+    nodes.signal_replica(2, Signal::STOP);
+    let mut process = Process::start("restore", &nodes.path(""), &mut nodes.backup(0, &restore));
+    let journal = nodes.copy(0).with_file_name(".restored.restoring");
+    process.await_that("written its journal", |_| journal.exists());
+    process.signal(Signal::INT);
+    nodes.signal_replica(2, Signal::CONT);
+    assert_eq!(process.await_end().code(), Some(1));
+
+    let said = String::from_utf8(succeed(&mut nodes.backup(0, &restore)).stdout).unwrap();
+    let restored = said.split_whitespace().last().unwrap();
+    let ways_on = format!("again to go on, or give up with `sealblk volume delete {restored}`");
+    assert!(process.said().contains(&ways_on), "{}", process.said());
 }

@@ -89,7 +89,7 @@ pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
     let list_lost =
         |skipped: &LostRanges| partial::list_lost(&what, &skipped.clone().joined_with(&backup.manifest.contents.lost));
     if let Some(dir) = &args.dir {
-        let lost = restore_folder(&backup, dir, key, on_damage, &mut OperationProgress::default())?;
+        let lost = restore_folder(&backup, dir, key, on_damage, &mut OperationProgress::catching_signals())?;
         output::show(&format!("restored {what} in {}\n", dir.display()))?;
         list_lost(&lost)?;
         return partial::into_result(&backup.manifest, &lost);
@@ -133,7 +133,7 @@ pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
         id = Some(restored.id);
         lost = restored.lost;
     } else {
-        lost = restore_folder(&backup, &disk.folder(), key, on_damage, &mut OperationProgress::default())?;
+        lost = restore_folder(&backup, &disk.folder(), key, on_damage, &mut OperationProgress::catching_signals())?;
     }
     // The service may fail to start, and no later command knows these ranges.
     list_lost(&lost)?;
@@ -187,5 +187,5 @@ fn make_copies(
     options: &VolumeOptions,
 ) -> Result<RestoredVolume, CliError> {
     let copies = RestoredCopies { name, members, failure_mode: args.failure_mode };
-    Ok(restore_copies(backup, &copies, options, args.partial.on_damage(), &mut OperationProgress::default())?)
+    Ok(restore_copies(backup, &copies, options, args.partial.on_damage(), &mut OperationProgress::catching_signals())?)
 }

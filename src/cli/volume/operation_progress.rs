@@ -22,6 +22,11 @@ impl OperationProgress {
         self.meter = Meter::default();
     }
 
+    /// A watcher that catches signals from now on, for an operation that makes something before its first step.
+    pub fn catching_signals() -> OperationProgress {
+        OperationProgress { meter: Meter::default(), stop: Some(signals::stop()) }
+    }
+
     /// A watcher that stops the operation once `stop` is readable.
     pub fn until(stop: UnixStream) -> OperationProgress {
         OperationProgress { meter: Meter::default(), stop: Some(Ok(stop)) }
