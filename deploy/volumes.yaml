@@ -42,6 +42,7 @@ spec:
         - {name: Upkeep, type: string, jsonPath: .status.observed.upkeep}
         - {name: Kind, type: string, jsonPath: .spec.kind, priority: 1}
         - {name: Nodes, type: string, jsonPath: .status.nodes, priority: 1}
+        - {name: Drive-Class, type: string, jsonPath: .status.view.upkeep.class, priority: 1}
         - {name: Spread, type: string, jsonPath: '.status.conditions[?(@.type=="Spread")].status', priority: 1}
         - {name: View, type: integer, jsonPath: .status.view.number, priority: 1}
         - {name: Mode, type: string, jsonPath: .spec.failureMode, priority: 1}
@@ -155,6 +156,32 @@ spec:
                         type: string
                         maxLength: 63
                         pattern: ^[A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?$
+                copies:
+                  description: >-
+                    The number of copies that the CSI driver brings about, as a VolumeAttributesClass or a label of the
+                    claim has asked. If this is missing, the volume keeps as many as it has.
+                  type: integer
+                  minimum: 1
+                  maximum: 8
+                replicasLabel:
+                  description: The claim's label storageos.com/replicas, as the CSI driver saw it last.
+                  type: object
+                  required: [claimUid, value]
+                  properties:
+                    claimUid: {type: string, maxLength: 36}
+                    value: {type: string, maxLength: 63}
+                driveClass:
+                  description: >-
+                    The class of drives that a VolumeAttributesClass has asked for. The class in force is
+                    status.view.upkeep.class.
+                  type: string
+                  maxLength: 63
+                  pattern: ^[A-Za-z0-9][-A-Za-z0-9_.]*$
+                dataLocality:
+                  description: >-
+                    A copy follows the volume to the node that serves it. The claim's label
+                    storageos.com/automatic-data-locality wins over this.
+                  type: boolean
                 writers:
                   description: Nodes that may write the volume beside its members, if it is not encrypted.
                   type: array
@@ -362,7 +389,9 @@ spec:
                       format: int64
                     leaseMilliseconds: {type: integer, format: int64}
                     upkeep:
-                      description: The copies that are being replaced, the writer before a repair, and the last scrub.
+                      description: >-
+                        The class of the drives, the copies that are being replaced or renewed, the writer before a repair,
+                        and the last scrub.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     features:

@@ -8,6 +8,7 @@
 //! | `create`, `clones` | the call CreateVolume, and what it adds for a clone |
 //! | `kinds` | chooses whether pods get a disk, a block device or a file system |
 //! | `delete` | deletes volumes and snapshots |
+//! | `modify` | applies a VolumeAttributesClass |
 //! | `volumes` | the other calls on volumes |
 //! | `snapshots` | the calls on snapshots |
 //! | `orders` | gets a volume's writer to take or delete a snapshot |
@@ -27,6 +28,7 @@ mod delete;
 mod fills;
 mod kinds;
 mod lead;
+mod modify;
 mod orders;
 mod parameters;
 mod parents;

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::kubernetes::VolumeName;
 use block_io::statistics::PvcRef;
 use block_io::throttle::IoLimits;
-use model::{FailureMode, Layer, NewMember, NodeName};
+use model::{DriveClass, FailureMode, Layer, NewMember, NodeName};
 
 /// The properties of a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +35,17 @@ pub struct Spec {
     pub has_own_key: bool,
     /// The nodes that keep copies.
     pub members: Vec<NewMember>,
+    /// The number of copies that upkeep brings about. With `None` the volume keeps as many as it has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copies: Option<usize>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replicas_label: Option<ReplicasLabel>,
+    /// The class that the volume's writer is to store in the view. With `None` the view keeps its class.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drive_class: Option<DriveClass>,
+    /// True if a copy follows the volume to the node that serves it, unless a label of the PVC forbids that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub data_locality: bool,
     /// Nodes that may write a volume without encryption beside its members.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub writers: Vec<NodeName>,
@@ -69,6 +80,10 @@ impl Spec {
             pvc: None,
             has_own_key: false,
             members,
+            copies: None,
+            replicas_label: None,
+            drive_class: None,
+            data_locality: false,
             writers: Vec::new(),
             failure_mode: failure_mode_default(),
             below_min: BelowMinimum::default(),
@@ -100,6 +115,16 @@ impl Spec {
             (None, _) => None,
         }
     }
+}
+
+/// The label `storageos.com/replicas` of a volume's PVC, as the CSI driver saw it last. Only a change of it counts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ReplicasLabel {
+    #[serde(rename = "claimUid")]
+    pub pvc_uid: String,
+    /// Empty if the PVC has no such label.
+    pub value: String,
 }
 
 /// The form in which pods get a volume.

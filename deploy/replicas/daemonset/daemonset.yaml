@@ -73,9 +73,9 @@ spec:
           ports:
             - {name: replica, containerPort: 7420}
           # By the socket in the folder of the copies. A probe of the port would say only that the kernel listens, and
-          # each would be one more stranger in the log.
+          # each would be one more stranger in the log. With --json or --ready, the command reads no drive.
           livenessProbe:
-            exec: {command: [sealblk, replica, status, /var/lib/sealblk]}
+            exec: {command: [sealblk, replica, status, /var/lib/sealblk, --json]}
             initialDelaySeconds: 10
             periodSeconds: 20
             timeoutSeconds: 10
@@ -101,7 +101,8 @@ spec:
             seccompProfile:
               type: RuntimeDefault
           volumeMounts:
-            - {name: copies, mountPath: /var/lib/sealblk}
+            # The pod has to see the drives that are mounted and unmounted below _drives while it runs.
+            - {name: copies, mountPath: /var/lib/sealblk, mountPropagation: HostToContainer}
             - {name: state, mountPath: /var/lib/sealblk-replica}
             - {name: tls, mountPath: /tls, readOnly: true}
             - {name: trusted, mountPath: /authorities, readOnly: true}

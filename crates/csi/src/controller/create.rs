@@ -11,7 +11,8 @@ use kube::ResourceExt;
 use tonic::{Code, Status};
 
 use super::clones::CloneSource;
-use super::parameters::{Parameters, changed_limits, object_name};
+use super::parameters::{Parameters, attributes, object_name};
+use super::upkeep::replicas_label;
 use super::{ControllerService, kinds, message, placement, status};
 use crate::messages::{CapacityRange, CreateVolumeRequest, CreateVolumeResponse};
 use crate::request::{
@@ -26,7 +27,8 @@ use keys::names::{ENCRYPTION, KEY_SECRET_ATTRIBUTE, KIND_ATTRIBUTE, SECRET_NAME_
 use kubernetes::helper_pvc;
 use manager::copies::create::{NewVolume, create_in_cluster};
 use manager::in_cluster;
-use view_store::kubernetes::{Found, Holder, KeyPlace, Limits, Spec, VolumeKind, VolumeName};
+use model::{DriveClass, View};
+use view_store::kubernetes::{Attributes, Found, Holder, KeyPlace, Spec, VolumeKind, VolumeName};
 
 /// The volume that a request asks for.
 struct Wanted {
@@ -36,7 +38,8 @@ struct Wanted {
     /// The size of an empty volume. A clone may take the size of its source instead.
     size_bytes: u64,
     parameters: Parameters,
-    limits: Limits,
+    /// What the VolumeAttributesClass says. It wins over the StorageClass and the labels.
+    attributes: Attributes,
     source: Option<CloneSource>,
     kind: VolumeKind,
     /// The key in the request's secrets, or else in the PVC's Secret.
@@ -94,7 +97,6 @@ impl ControllerService {
             capabilities.push(Capability::parse(Some(capability), Code::InvalidArgument)?);
         }
         let mut parameters = Parameters::parse(&request.parameters)?;
-        let limits = changed_limits(IoLimits::default(), &request.mutable_parameters)?;
         let range = request.capacity_range;
         let size_bytes = size_bytes(range, SIZE_BYTES_DEFAULT)?;
         let source = match &request.volume_content_source {
@@ -107,11 +109,13 @@ impl ControllerService {
             parameters.redundancy =
                 parameters.redundancy.with_labels(pvc.labels()).map_err(Status::invalid_argument)?;
         }
+        let failure_mode = parameters.redundancy.failure_mode();
+        let attributes = attributes(IoLimits::default(), failure_mode, &request.mutable_parameters)?;
         let secrets = self.secrets_for(request, pvc.as_ref())?;
         let (key, _) = key(&secrets, "csi.storage.k8s.io/provisioner-secret-name")?;
         let kind = self.choose_kind(&name, &capabilities, source.as_ref(), pvc.as_ref())?;
         let size_bytes = kinds::size_for(kind, size_bytes, range)?;
-        Ok(Wanted { name, range, size_bytes, parameters, limits, source, kind, key, secrets, pvc_name, pvc })
+        Ok(Wanted { name, range, size_bytes, parameters, attributes, source, kind, key, secrets, pvc_name, pvc })
     }
 
     /// The fields of the new volume's key. If the class names no key, as those of StorageOS do not, the PVC does.
@@ -169,13 +173,13 @@ impl ControllerService {
             return Ok(None);
         }
 
-        let size_bytes = view.sized(spec.size.0).size_bytes;
-        if !wanted.is_met_by(&spec, size_bytes) {
+        let view = view.sized(spec.size.0);
+        if !wanted.is_met_by(&spec, &view) {
             return Err(Status::already_exists(format!("volume {name} exists with another size or parameters")));
         }
         // The PVC may have got another VolumeAttributesClass since the earlier call.
-        object.limit(wanted.limits).map_err(of_store)?;
-        Ok(Some(size_bytes))
+        self.apply_attributes(name, &view, &wanted.attributes)?;
+        Ok(Some(view.size_bytes))
     }
 
     /// Chooses nodes for the copies, and makes the volume there. Returns its size.
@@ -191,13 +195,14 @@ impl ControllerService {
         }
 
         let configs = self.tls.current();
-        let copies = wanted.parameters.redundancy.copies();
+        let copies = wanted.attributes.copies.unwrap_or(wanted.parameters.redundancy.copies());
+        let class = wanted.drive_class();
         let consumer = wanted.pvc.as_ref().and_then(placement::consumer);
-        spec.members = placement::choose(&self.cluster.access, &configs, copies, spec.size.0, consumer)?;
+        spec.members = placement::choose(&self.cluster.access, &configs, copies, class, spec.size.0, consumer)?;
 
         let object = in_cluster(&wanted.name, &self.cluster);
         let origin = plan.as_ref().map(|plan| &plan.origin);
-        let view = create_in_cluster(&object, &spec, model::DriveClass::default(), key, origin, self.maker(&configs))
+        let view = create_in_cluster(&object, &spec, class.clone(), key, origin, self.maker(&configs))
             .map_err(|error| status(&wanted.name, error, true))?;
         Ok(view.size_bytes)
     }
@@ -229,12 +234,18 @@ impl Wanted {
         if namespace == own_namespace { None } else { Some(VolumeName::from((namespace, object))) }
     }
 
-    /// Whether an existing volume of this spec and size is what the request asks for.
-    fn is_met_by(&self, spec: &Spec, size_bytes: u64) -> bool {
+    /// The class of the drives for the copies. That of a clone's source does not count.
+    fn drive_class(&self) -> &DriveClass {
+        self.attributes.drive_class.as_ref().unwrap_or(&self.parameters.drive_class)
+    }
+
+    /// Whether an existing volume of this spec and view is what the request asks for, apart from its attributes.
+    fn is_met_by(&self, spec: &Spec, view: &View) -> bool {
         let wanted_source = self.source.as_ref().map(|source| source.snapshot.to_string());
         let actual_source = spec.source.as_ref().map(|source| source.snapshot.clone());
         let has_same_content = actual_source == wanted_source && spec.kind == self.kind;
-        is_in_range(self.range, size_bytes) && self.parameters.are_of(spec) && has_same_content
+        let is_class_met = spec.drive_class.is_some() || *view.class() == self.parameters.drive_class;
+        is_in_range(self.range, view.size_bytes) && self.parameters.are_of(spec) && has_same_content && is_class_met
     }
 
     /// Whether the PVC may have the name of its key from a user of another namespace. The operator gives such a PVC
@@ -259,7 +270,11 @@ impl Wanted {
             kind: self.kind,
             has_own_key,
             failure_mode: self.parameters.redundancy.failure_mode(),
-            limits: self.limits,
+            limits: self.attributes.limits,
+            copies: self.attributes.copies,
+            replicas_label: self.pvc.as_ref().and_then(replicas_label),
+            drive_class: self.attributes.drive_class.clone(),
+            data_locality: self.parameters.data_locality,
             ..Spec::new(self.size_bytes, self.parameters.sector_size.bytes(), Vec::new())
         }
     }

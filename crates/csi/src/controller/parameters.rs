@@ -7,19 +7,22 @@ use std::str::FromStr;
 use sha2::{Digest, Sha256};
 use tonic::Status;
 
-use super::redundancy::{Redundancy, TRUE};
+use super::redundancy::{DATA_LOCALITY, Redundancy, TRUE, check_copies, parse_bool, parse_copies};
 use block_io::statistics::PvcRef;
 use block_io::throttle::{IoLimits, LimitsError};
 use disk_format::SectorSize;
 use keys::names::{ENCRYPTION, KEY_FORM, KEY_FORM_CLEAR, ObjectName};
-use model::SnapshotName;
-use view_store::kubernetes::{Limits, Size, Spec};
+use model::{DriveClass, FailureMode, SnapshotName};
+use view_store::kubernetes::{Attributes, Limits, Size, Spec};
 
 /// The parameters of a StorageClass, and those that the provisioner adds.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Parameters {
     pub redundancy: Redundancy,
     pub sector_size: SectorSize,
+    pub drive_class: DriveClass,
+    /// See [`Spec::data_locality`].
+    pub data_locality: bool,
     /// The namespace of the PVC, which the provisioner adds with `--extra-create-metadata`.
     namespace: Option<String>,
     /// The name of the PVC.
@@ -58,6 +61,8 @@ impl Parameters {
         let mut parsed = Parameters {
             redundancy: Redundancy::default(),
             sector_size: SectorSize::Bytes512,
+            drive_class: DriveClass::default(),
+            data_locality: false,
             namespace: None,
             pvc: None,
         };
@@ -76,6 +81,10 @@ impl Parameters {
                     let size = value.parse().ok().and_then(|bytes: u32| bytes.try_into().ok());
                     parsed.sector_size = size.ok_or_else(|| wrong("512 or 4096"))?;
                 }
+                "driveClass" => {
+                    parsed.drive_class = value.parse().map_err(|error| wrong(&format!("valid: {error}")))?;
+                }
+                DATA_LOCALITY => parsed.data_locality = parse_bool(value).ok_or_else(|| wrong("true or false"))?,
                 // The operator reads these when it makes the key. A volume without a key is refused in any case.
                 ENCRYPTION if TRUE.contains(&value.as_str()) => {}
                 ENCRYPTION => return Err(wrong("true: every volume of this driver is encrypted")),
@@ -109,11 +118,17 @@ impl Parameters {
     }
 }
 
-/// Applies the parameters of a VolumeAttributesClass to the `present` limits of a disk. A limit that they do not name
-/// stays, and 0 removes a limit.
-pub fn changed_limits(present: IoLimits, parameters: &HashMap<String, String>) -> Result<Limits, Status> {
+/// Parses the parameters of a VolumeAttributesClass, for a volume with the `present` limits and this failure mode. A limit
+/// that they do not name stays, and 0 removes a limit.
+pub fn attributes(
+    present: IoLimits,
+    mode: FailureMode,
+    parameters: &HashMap<String, String>,
+) -> Result<Attributes, Status> {
     let refused = |what: String| Status::invalid_argument(format!("the VolumeAttributesClass cannot be used: {what}"));
     let mut change = Limits::default();
+    let mut copies = None;
+    let mut drive_class = None;
     for (name, value) in parameters {
         let size = || {
             // The API server has no larger numbers.
@@ -126,6 +141,16 @@ pub fn changed_limits(present: IoLimits, parameters: &HashMap<String, String>) -
             "bandwidth" => change.bandwidth = Some(size()?),
             "bandwidthBurst" => change.bandwidth_burst = Some(size()?),
             "burstSeconds" => change.burst_seconds = Some(size()?.0),
+            "replicas" => {
+                let count = parse_copies(value)
+                    .map_err(|allowed| refused(format!("{name} is {value:?}, and not {allowed}")))?;
+                check_copies(count, mode).map_err(|error| refused(error.to_string()))?;
+                copies = Some(count);
+            }
+            "driveClass" => {
+                let class = value.parse().map_err(|error| refused(format!("{name} is {value:?}: {error}")))?;
+                drive_class = Some(class);
+            }
             // What the resizer adds with `--extra-modify-metadata`.
             _ if name.starts_with("csi.storage.k8s.io/") => {}
             _ => return Err(refused(format!("it has an unknown parameter, {name}"))),
@@ -140,7 +165,7 @@ pub fn changed_limits(present: IoLimits, parameters: &HashMap<String, String>) -
             }
         })
     })?;
-    Ok(limits.into())
+    Ok(Attributes { limits: limits.into(), copies, drive_class })
 }
 
 /// The longest name of a volume. With the longest namespace its id takes 127 bytes, and the specification allows 128.
@@ -169,6 +194,9 @@ mod tests {
             ("sectorSize", "1024"),
             ("failureMode", "none"),
             ("Replicas", "3"),
+            ("driveClass", ""),
+            ("driveClass", "hdd/a"),
+            (DATA_LOCALITY, "yes"),
         ] {
             assert_eq!(parse(&[(name, value)]).unwrap_err().code(), tonic::Code::InvalidArgument, "{name}: {value}");
         }
@@ -178,7 +206,7 @@ mod tests {
     fn limits_are_changed_by_what_a_class_names() {
         let changed = |present: Limits, parameters: &[(&str, &str)]| {
             let parameters = parameters.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect();
-            changed_limits(present.into(), &parameters)
+            attributes(present.into(), FailureMode::AtLeast(2), &parameters).map(|attributes| attributes.limits)
         };
         let slow = changed(Limits::default(), &[("iops", "100"), ("iopsBurst", "300")]).unwrap();
         let both = changed(slow, &[("bandwidth", "10Mi")]).unwrap();
@@ -194,6 +222,9 @@ mod tests {
             ("bandwidth", "100"),
             ("bandwidthBurst", "20Mi"),
             ("burstSeconds", "1.5"),
+            ("replicas", "1"),
+            ("replicas", "9"),
+            ("driveClass", "../hdd"),
         ] {
             assert_eq!(changed(slow, &[(name, value)]).unwrap_err().code(), tonic::Code::InvalidArgument, "{name}");
         }

@@ -1,9 +1,9 @@
 //! Chooses the nodes for a volume's copies.
 //!
 //! Candidates are the nodes that carry the label of the replicas, are ready and not cordoned, and whose replicas
-//! answer. A copy goes only where the whole volume fits at that moment. Disks are thin, so together they may later need
-//! more space than there is. During an upgrade, replicas of an older version cannot tell their free space: they may get
-//! copies, too.
+//! answer. A copy goes only where the whole volume fits on one drive of its class at that moment. Disks are thin, so
+//! together they may later need more space than there is. During an upgrade, replicas of an older version cannot tell
+//! their free space: they may get copies of the default class, too.
 //!
 //! The first copy goes to the node of the first pod that uses the volume, if that node is known. The others are
 //! [spread](manager::upkeep::placement) over zones and free space. Drives that keep rotting come last.
@@ -21,10 +21,10 @@ use super::redundancy::TRUE;
 use crate::request::unavailable;
 use kubernetes::{self, Access};
 use manager::upkeep::placement::{Candidate, spread};
-use model::NewMember;
-use replication_io::each;
+use model::{DriveClass, NewMember};
 use replication_io::transport::{self, OpenError};
 use replication_io::wire::FreeSpace;
+use replication_io::{drive_choice, each};
 use tls::Configs;
 
 /// The node that the scheduler has chosen for the first pod with this PVC. `None` if the StorageClass does not wait for
@@ -36,14 +36,18 @@ pub fn consumer(pvc: &PersistentVolumeClaim) -> Option<&str> {
 /// Chooses `count` nodes for a volume, `consumer` among them if it can keep a copy.
 ///
 /// UNAVAILABLE if the API server or the replicas do not answer. RESOURCE_EXHAUSTED if too few nodes have space.
+/// FAILED_PRECONDITION while a node is too old for the class.
 pub fn choose(
     access: &Access,
     configs: &Configs,
     count: usize,
+    class: &DriveClass,
     size_bytes: u64,
     consumer: Option<&str>,
 ) -> Result<Vec<NewMember>, Status> {
-    let members = members(access)?;
+    let nodes = storage_nodes(access)?;
+    check_releases(class, &nodes, configs)?;
+    let members = usable_members(&nodes);
     let ready = members.len();
     if ready < count {
         return Err(Status::resource_exhausted(format!(
@@ -62,7 +66,7 @@ pub fn choose(
     let mut fitting = Vec::new();
     let mut failures = Vec::new();
     for batch in order.chunks(ASKED_AT_ONCE) {
-        for (member, answer) in measure(batch, configs, size_bytes) {
+        for (member, answer) in measure(batch, configs, class, size_bytes) {
             match answer {
                 Ok(room) if room.free_bytes >= size_bytes => {
                     fitting.push(candidate(member, room.free_bytes as f64, room.is_rotting));
@@ -85,8 +89,8 @@ pub fn choose(
         return Err(unavailable(format!("too few nodes for {count} copies: {}", failures.join("; "))));
     }
     Err(Status::resource_exhausted(format!(
-        "a volume of {} needs {count} nodes with as much free space, and {} have it: make room, or label more nodes \
-         with {LABEL}",
+        "a volume of {} needs {count} nodes with as much free space on one drive of the class {class}, and {} have it: \
+         make room, add drives, or label more nodes with {LABEL}",
         block_io::size::rounded(size_bytes),
         fitting.len()
     )))
@@ -94,10 +98,14 @@ pub fn choose(
 
 /// The size in bytes of the largest volume with `count` copies that can be made now, at most [`BYTES_MAX`]. Nodes that
 /// do not answer do not count.
-pub fn capacity(access: &Access, configs: &Configs, count: usize) -> Result<u64, Status> {
+pub fn capacity(access: &Access, configs: &Configs, count: usize, class: &DriveClass) -> Result<u64, Status> {
+    let nodes = storage_nodes(access)?;
+    if check_releases(class, &nodes, configs).is_err() {
+        return Ok(0);
+    }
     let mut free_bytes = Vec::new();
-    for batch in members(access)?.chunks(ASKED_AT_ONCE) {
-        for (_, answer) in measure(batch, configs, BYTES_MAX) {
+    for batch in usable_members(&nodes).chunks(ASKED_AT_ONCE) {
+        for (_, answer) in measure(batch, configs, class, BYTES_MAX) {
             free_bytes.extend(answer.ok().map(|room| room.free_bytes));
         }
     }
@@ -106,32 +114,75 @@ pub fn capacity(access: &Access, configs: &Configs, count: usize) -> Result<u64,
     Ok(free_bytes.get(count - 1).copied().unwrap_or(0))
 }
 
-/// Lists the nodes that may keep copies.
-fn members(access: &Access) -> Result<Vec<NewMember>, Status> {
+/// Lists the nodes that have the label of the replicas.
+fn storage_nodes(access: &Access) -> Result<Vec<Node>, Status> {
     let nodes = Handle::current().block_on(async {
         let client = kubernetes::connect(access).await.map_err(unavailable)?;
         let nodes = Api::<Node>::all(client).list(&ListParams::default().labels(LABEL)).await;
         nodes.map_err(|error| unavailable(format!("cannot list the nodes: {error}")))
     })?;
-    Ok(nodes.iter().filter(|node| is_usable(node)).filter_map(member).collect())
+    Ok(nodes.items)
 }
 
-/// Asks replicas how many bytes their file systems have left. An older replica cannot tell, and is taken to have
-/// `unknown` bytes.
-fn measure(members: &[NewMember], configs: &Configs, unknown: u64) -> Vec<(NewMember, Result<FreeSpace, OpenError>)> {
+/// The nodes that may get new copies.
+fn usable_members(nodes: &[Node]) -> Vec<NewMember> {
+    nodes.iter().filter(|node| is_usable(node)).filter_map(member).collect()
+}
+
+/// Fails if the release on a node would refuse the view of a volume with this class. A node that does not answer is passed
+/// over, because one dead node must not stop all new volumes.
+fn check_releases(class: &DriveClass, nodes: &[Node], configs: &Configs) -> Result<(), Status> {
+    if class.is_default() {
+        return Ok(());
+    }
+    let members: Vec<NewMember> = nodes.iter().filter_map(member).collect();
+    for batch in members.chunks(ASKED_AT_ONCE) {
+        for (member, answer) in measure(batch, configs, class, 0) {
+            if answer.is_ok_and(|room| !room.knows_classes) {
+                let reason =
+                    format!("the class {class} cannot be used until sealblk is upgraded on node {}", member.node);
+                return Err(Status::failed_precondition(reason));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The room on a node's best drive of one class.
+struct Room {
+    /// At most [`BYTES_MAX`], and 0 if no drive of the class takes copies.
+    free_bytes: u64,
+    is_rotting: bool,
+    /// False for a replica up to 0.8.0.
+    knows_classes: bool,
+}
+
+/// Asks replicas for their room. An older replica cannot tell, and is taken to have `unknown` bytes.
+fn measure(
+    members: &[NewMember],
+    configs: &Configs,
+    class: &DriveClass,
+    unknown: u64,
+) -> Vec<(NewMember, Result<Room, OpenError>)> {
     let deadline = Instant::now() + ANSWER_TIME;
     each(members.to_vec(), |member| {
-        let room = transport::measure(&member.address, &member.node, configs, None, deadline);
-        (member, bounded(room, unknown))
+        let answer = transport::measure(&member.address, &member.node, configs, None, deadline);
+        (member, room_of(answer, class, unknown))
     })
 }
 
-fn bounded(answer: Result<FreeSpace, OpenError>, unknown: u64) -> Result<FreeSpace, OpenError> {
-    match answer {
-        Ok(room) => Ok(FreeSpace { free_bytes: room.free_bytes.min(BYTES_MAX), ..room }),
-        Err(error) if error.is_not_understood() => Ok(FreeSpace { free_bytes: unknown, ..FreeSpace::default() }),
-        Err(error) => Err(error),
-    }
+fn room_of(answer: Result<FreeSpace, OpenError>, class: &DriveClass, unknown: u64) -> Result<Room, OpenError> {
+    let space = match answer {
+        Err(error) if error.is_not_understood() => FreeSpace { free_bytes: unknown, ..FreeSpace::default() },
+        answer => answer?,
+    };
+    let knows_classes = !space.drives.is_empty();
+    let (free_bytes, is_rotting) = match drive_choice::best(&space.drives, class) {
+        Some(drive) => (drive.free_bytes, drive.is_rotting),
+        None if !knows_classes && class.is_default() => (space.free_bytes, space.is_rotting),
+        None => (0, false),
+    };
+    Ok(Room { free_bytes: free_bytes.min(BYTES_MAX), is_rotting, knows_classes })
 }
 
 /// Whether a node has the label of the replicas.
@@ -200,7 +251,7 @@ mod tests {
 
     #[test]
     fn older_replicas_get_copies_and_no_answer_is_too_large() {
-        let free_bytes = |answer, unknown| bounded(answer, unknown).map(|room| room.free_bytes);
+        let free_bytes = |answer, unknown| room_of(answer, DriveClass::DEFAULT, unknown).map(|room| room.free_bytes);
         let refused =
             |code| Err(OpenError::Refused { node: "node-a".parse().unwrap(), refusal: OpeningRefusal::new(code, "") });
         assert_eq!(free_bytes(refused(RefusalCode::Malformed), 5).unwrap(), 5);

@@ -36,8 +36,7 @@ impl Redundancy {
     pub fn take(&mut self, name: &str, value: &str) -> Result<bool, String> {
         match name {
             "replicas" => {
-                let count = value.parse().ok().filter(|count| (1..=MEMBERS_MAX).contains(count));
-                self.copies = Some(count.ok_or_else(|| format!("a number from 1 to {MEMBERS_MAX}"))?);
+                self.copies = Some(parse_copies(value)?);
                 self.is_storageos = false;
             }
             "failureMode" => {
@@ -45,8 +44,7 @@ impl Redundancy {
                 self.failure_mode = Some(Mode::Named(mode));
             }
             REPLICAS => {
-                let count = number(value).ok_or_else(|| format!("a number from 0 to {REPLICAS_MAX}"))?;
-                self.copies = Some(count + 1);
+                self.copies = Some(copies_of_storageos(value)?);
                 self.is_storageos = true;
             }
             FAILURE_MODE => self.failure_mode = Some(mode_of_storageos(value)?),
@@ -86,6 +84,42 @@ impl Redundancy {
     }
 }
 
+/// Parses the parameter `replicas`. The error says which values are allowed.
+pub fn parse_copies(text: &str) -> Result<usize, String> {
+    let count = text.parse().ok().filter(|count| (1..=MEMBERS_MAX).contains(count));
+    count.ok_or_else(|| format!("a number from 1 to {MEMBERS_MAX}"))
+}
+
+/// The number of copies that a value of [`REPLICAS`] stands for. The error says which values are allowed.
+pub fn copies_of_storageos(text: &str) -> Result<usize, String> {
+    let replicas = number(text).ok_or_else(|| format!("a number from 0 to {REPLICAS_MAX}"))?;
+    Ok(replicas + 1)
+}
+
+/// The error for fewer copies than each write needs.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the volume's failure mode needs {needed} copies for each write, so the volume cannot have only {copies}")]
+pub struct TooFewCopies {
+    needed: u8,
+    copies: usize,
+}
+
+/// Fails if a volume with this many copies would break the promise of its failure mode.
+pub fn check_copies(copies: usize, mode: FailureMode) -> Result<(), TooFewCopies> {
+    match mode {
+        FailureMode::AtLeast(needed) if copies < usize::from(needed) => Err(TooFewCopies { needed, copies }),
+        _ => Ok(()),
+    }
+}
+
+/// Parses a truth value as StorageOS does.
+pub fn parse_bool(text: &str) -> Option<bool> {
+    if FALSE.contains(&text) {
+        return Some(false);
+    }
+    TRUE.contains(&text).then_some(true)
+}
+
 /// Parses a failure mode of StorageOS. The error says which values are allowed.
 fn mode_of_storageos(text: &str) -> Result<Mode, String> {
     match text {
@@ -106,8 +140,11 @@ fn number(text: &str) -> Option<usize> {
 
 /// What Go's `strconv.ParseBool` takes for true.
 pub const TRUE: [&str; 6] = ["1", "t", "T", "TRUE", "true", "True"];
+const FALSE: [&str; 6] = ["0", "f", "F", "FALSE", "false", "False"];
 const COPIES_DEFAULT: usize = 3;
-const REPLICAS: &str = "storageos.com/replicas";
+/// The label or parameter by which a copy follows its volume to the node that serves it.
+pub const DATA_LOCALITY: &str = "storageos.com/automatic-data-locality";
+pub const REPLICAS: &str = "storageos.com/replicas";
 const FAILURE_MODE: &str = "storageos.com/failure-mode";
 /// The most replicas that StorageOS allowed.
 const REPLICAS_MAX: usize = 5;

@@ -5,17 +5,16 @@ use std::collections::HashMap;
 use tokio::runtime::Handle;
 use tonic::{Code, Status};
 
-use super::parameters::{Parameters, changed_limits};
+use super::parameters::Parameters;
 use super::{ControllerService, PAGE_ENTRIES_MAX, TIME_EACH, is_offered, message, placement};
 use crate::messages::controller_get_volume_response::VolumeStatus;
 use crate::messages::list_volumes_response::Entry;
 use crate::messages::validate_volume_capabilities_response::Confirmed;
 use crate::messages::{
     ControllerExpandVolumeRequest, ControllerExpandVolumeResponse, ControllerGetVolumeRequest,
-    ControllerGetVolumeResponse, ControllerModifyVolumeRequest, ControllerModifyVolumeResponse,
-    ControllerPublishVolumeRequest, ControllerPublishVolumeResponse, ControllerUnpublishVolumeRequest,
-    ControllerUnpublishVolumeResponse, GetCapacityRequest, GetCapacityResponse, ListVolumesRequest,
-    ListVolumesResponse, ValidateVolumeCapabilitiesRequest, ValidateVolumeCapabilitiesResponse,
+    ControllerGetVolumeResponse, ControllerPublishVolumeRequest, ControllerPublishVolumeResponse,
+    ControllerUnpublishVolumeRequest, ControllerUnpublishVolumeResponse, GetCapacityRequest, GetCapacityResponse,
+    ListVolumesRequest, ListVolumesResponse, ValidateVolumeCapabilitiesRequest, ValidateVolumeCapabilitiesResponse,
 };
 use crate::request::{
     Capability, UNIT_BYTES, is_in_range, missing, no_volume, of_store, page_length, size_bytes, unavailable,
@@ -99,26 +98,6 @@ impl ControllerService {
         Ok(ListVolumesResponse { entries, next_token: page.next })
     }
 
-    /// Stores new limits for a volume. The nodes that serve the volume [follow](crate::node::changes) them.
-    pub fn controller_modify_volume(
-        &self,
-        request: ControllerModifyVolumeRequest,
-    ) -> Result<ControllerModifyVolumeResponse, Status> {
-        let id = &request.volume_id;
-        let name = volume_name(id)?;
-        if request.mutable_parameters.is_empty() {
-            return Err(missing("mutable_parameters"));
-        }
-        let name = name.ok_or_else(|| no_volume(id))?;
-        let _turn = self.await_turn(&name)?;
-        let volume = in_cluster(&name, &self.cluster);
-        let (spec, _) = volume.read().map_err(of_store)?;
-        let limits = changed_limits(spec.limits.into(), &request.mutable_parameters)?;
-        volume.limit(limits).map_err(of_store)?;
-        self.wake_nodes(id);
-        Ok(ControllerModifyVolumeResponse {})
-    }
-
     /// Stores a new size for a volume. The node that serves the volume enlarges it, now or when it next serves it.
     pub fn controller_expand_volume(
         &self,
@@ -162,13 +141,14 @@ impl ControllerService {
         if request.volume_capabilities.iter().any(Capability::is_impossible) {
             return Ok(GetCapacityResponse::default());
         }
-        let bytes = placement::capacity(&self.cluster.access, &self.tls.current(), parameters.redundancy.copies())?;
+        let copies = parameters.redundancy.copies();
+        let bytes = placement::capacity(&self.cluster.access, &self.tls.current(), copies, &parameters.drive_class)?;
         let available_capacity = (bytes / UNIT_BYTES * UNIT_BYTES) as i64;
         Ok(GetCapacityResponse { available_capacity, ..GetCapacityResponse::default() })
     }
 
     /// Reads the spec and the view of a volume that exists for Kubernetes.
-    fn read_offered(&self, name: &VolumeName) -> Result<(Spec, View), Status> {
+    pub(super) fn read_offered(&self, name: &VolumeName) -> Result<(Spec, View), Status> {
         let (spec, view) = in_cluster(name, &self.cluster).read().map_err(of_store)?;
         match view {
             Some(view) if is_offered(&spec) => {
@@ -180,7 +160,7 @@ impl ControllerService {
     }
 
     /// Asks the nodes that serve a volume to read its spec now. Without this notice they read it some seconds later.
-    fn wake_nodes(&self, id: &str) {
+    pub(super) fn wake_nodes(&self, id: &str) {
         if let Err(reason) = self.notify(TIME_EACH, async |notices| notices.wake(id).await) {
             log::warn!("the node that serves volume {id} learns of its change late: {reason}");
         }

@@ -107,7 +107,7 @@ impl Follower<'_> {
         let socket = self.node.disks.disk(volume).admin_socket();
         // If no process serves the disk now, the next one reads the spec when it starts.
         let Some(VolumeStatus { device, copies, .. }) = client::volume_status(&socket)? else { return Ok(()) };
-        let spec = ClusterVolume { timeout: ANSWER_TIME, ..in_cluster(&name, &self.node.cluster) }.spec()?;
+        let (spec, view) = ClusterVolume { timeout: ANSWER_TIME, ..in_cluster(&name, &self.node.cluster) }.read()?;
         change(&socket, &Order::SetLimits(IoLimits::from(spec.limits).replacing()))?;
         if let Some(pvc) = spec.pvc_of(&name)
             && device.pvc.as_ref() != Some(&pvc)
@@ -115,7 +115,7 @@ impl Follower<'_> {
             change(&socket, &Order::SetPvc(pvc))?;
         }
 
-        // Only the writer can change the size and the members.
+        // Only the writer can change the size, the members and the class.
         let Some(copies) = copies else { return Ok(()) };
         if copies.source != StatusSource::Writer {
             return Ok(());
@@ -133,6 +133,11 @@ impl Follower<'_> {
                 let moved = NewMember { node: member.node.parse()?, address: address.to_owned(), zone: None };
                 change(&socket, &Order::AddMember(moved))?;
             }
+        }
+        if let Some(class) = spec.drive_class
+            && view.is_some_and(|view| *view.class() != class)
+        {
+            change(&socket, &Order::set_class(class))?;
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use admin::snapshots::{Edited, SnapshotEdit};
 use admin::volume_status::VolumeStatus;
 use block_io::statistics::PvcRef;
 use block_io::throttle::IoLimits;
-use model::{NewMember, NodeName};
+use model::{DriveClass, NewMember, NodeName};
 use replication::writer::ViewSettings;
 
 /// What the writer of a volume is to do. The outcome is [`Outcome::Done`], unless a variant names another.
@@ -65,6 +65,11 @@ pub(super) enum Doer {
 }
 
 impl Order {
+    /// The order that changes the class of a volume's drives.
+    pub fn set_class(class: DriveClass) -> Order {
+        Order::SetView(ViewSettings { class: Some(class), ..ViewSettings::default() })
+    }
+
     /// Whether the order begins the move of a copy. That is the only repair that a command gives.
     pub(super) fn is_move(&self) -> bool {
         matches!(self, Order::Repair(MemberRepair::Replace(order)) if order.is_planned)

@@ -34,7 +34,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-pub use crate::spec::{BelowMinimum, Holder, KeyPlace, Limits, Size, Source, Spec, VolumeKind};
+pub use crate::spec::{BelowMinimum, Holder, KeyPlace, Limits, ReplicasLabel, Size, Source, Spec, VolumeKind};
 pub use name::{VolumeName, VolumeNameError};
 pub use object::{AccessError, list, list_parents};
 use object::{Conversation, FINALIZER, VolumeObject};
@@ -47,7 +47,7 @@ use crate::{RecordDamage, ViewStore, ViewStoreError, block_on, check_usable};
 use block_io::statistics::PvcRef;
 use kubernetes::name::system_namespace;
 use kubernetes::{Access, RequestError};
-use model::{Member, NewMember, View};
+use model::{DriveClass, Member, NewMember, View};
 
 /// A `Volume` object, and how to reach it.
 #[derive(Clone, Debug)]
@@ -67,6 +67,14 @@ pub struct Found {
     /// `None` until the copies are made.
     pub view: Option<View>,
     pub snapshot_refusal: Option<SnapshotRefusal>,
+}
+
+/// The fields of a spec that a VolumeAttributesClass sets. Those that are `None` stay as they are.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Attributes {
+    pub limits: Limits,
+    pub copies: Option<usize>,
+    pub drive_class: Option<DriveClass>,
 }
 
 /// The outcome of a request. The outer error says that no runtime could be started, so nothing was sent.
@@ -250,13 +258,29 @@ impl ClusterVolume {
         })
     }
 
-    /// Replaces the limits in the spec.
-    pub fn limit(&self, limits: Limits) -> Result<(), ViewStoreError> {
+    /// Stores attributes in the spec.
+    pub fn modify(&self, attributes: &Attributes) -> Result<(), ViewStoreError> {
         self.change_spec(|spec, _| {
-            if spec.limits == limits {
+            let copies = attributes.copies.or(spec.copies);
+            let class = attributes.drive_class.as_ref().or(spec.drive_class.as_ref());
+            if spec.limits == attributes.limits && spec.copies == copies && spec.drive_class.as_ref() == class {
                 return Ok(None);
             }
-            Ok(Some(json!({"limits": limits.as_patch()})))
+            Ok(Some(json!({"limits": attributes.limits.as_patch(), "copies": copies, "driveClass": class})))
+        })
+    }
+
+    /// Notes the label of the PVC, unless it is noted. `copies` returns the field of that name for the spec that it gets.
+    pub fn note_replicas_label(
+        &self,
+        label: &ReplicasLabel,
+        copies: impl Fn(&Spec) -> Option<usize>,
+    ) -> Result<(), ViewStoreError> {
+        self.change_spec(|spec, _| {
+            if spec.replicas_label.as_ref() == Some(label) {
+                return Ok(None);
+            }
+            Ok(Some(json!({"replicasLabel": label, "copies": copies(spec)})))
         })
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-pub use crate::spec::{BelowMinimum, Holder, KeyPlace, Limits, Size, Source, Spec, VolumeKind};
+pub use crate::spec::{BelowMinimum, Holder, KeyPlace, Limits, ReplicasLabel, Size, Source, Spec, VolumeKind};
 
 use crate::{ViewStore, ViewStoreError};
 use cluster_names::name::{Namespace, ObjectName};

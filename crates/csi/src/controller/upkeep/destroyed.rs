@@ -20,7 +20,8 @@ use crate::notices::get_or_create;
 use admin::snapshots::now_s;
 use kubernetes::name::Namespace;
 use manager::upkeep::Site;
-use model::{MemberState, View};
+use model::{MemberState, NodeName, View};
+use process::locks::lock;
 
 /// What upkeep has read of the list.
 #[derive(Default)]
@@ -42,8 +43,8 @@ impl Known {
         site: &mut Site,
     ) -> Result<(), Failure> {
         let volumes: HashSet<Uuid> = objects.volumes.iter().map(|volume| volume.view.volume).collect();
-        let listed = site.nodes.values().filter_map(|node| node.inventory()).flat_map(|found| found.copies.keys());
-        let unknown: HashSet<Uuid> = listed.filter(|id| !volumes.contains(id)).copied().collect();
+        let listed = site.nodes.values().filter_map(|node| node.inventory()).flat_map(|found| found.all_copies());
+        let unknown: HashSet<Uuid> = listed.map(|copy| copy.volume).filter(|id| !volumes.contains(id)).collect();
         let is_old = self.read_at.is_none_or(|time| time.elapsed() > READ_INTERVAL);
         if !unknown.is_empty() && (is_old || !unknown.is_subset(&self.unknown)) {
             let maps = Api::<ConfigMap>::namespaced(client.clone(), namespace.as_str());
@@ -57,13 +58,29 @@ impl Known {
     }
 }
 
+/// The nodes on which the deletion of a volume may leave a former copy, or a copy on a drive that is away.
+pub fn nodes_with_remains(site: &Site) -> HashSet<NodeName> {
+    let mut nodes = HashSet::new();
+    for (name, node) in &site.nodes {
+        if node
+            .drives()
+            .iter()
+            .any(|drive| drive.fault.is_some() || drive.former_copies > 0 || drive.state.is_leaving())
+        {
+            nodes.insert(name.clone());
+        }
+    }
+    nodes
+}
+
 impl ControllerService {
     /// Adds a volume that is being destroyed to the list, unless all nodes that ever had a copy are there to delete it.
     pub(in crate::controller) fn note_destroyed(&self, view: &View) {
-        let is_certain = view
-            .members
-            .iter()
-            .all(|member| member.state != MemberState::Retired && self.upkeep.watched.is_open(&member.node));
+        let deletes_all =
+            |node: &NodeName| self.upkeep.watched.is_open(node) && !lock(&self.upkeep.with_remains).contains(node);
+        // A renewal may have left a former copy since the last round.
+        let is_certain = view.upkeep.renewal.is_none()
+            && view.members.iter().all(|member| member.state != MemberState::Retired && deletes_all(&member.node));
         if !is_certain && let Err(error) = self.add_to_destroyed(view.volume) {
             log::warn!("a node that is away may keep its copy of volume {}: {error}", view.volume);
         }

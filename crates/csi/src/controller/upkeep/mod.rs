@@ -5,8 +5,9 @@
 //!
 //! | file | contents |
 //! | --- | --- |
-//! | `watched` | the nodes, volumes and guards, as watches keep them |
+//! | `watched` | the nodes, volumes, PVCs and guards, as watches keep them |
 //! | `reports` | the status of volumes, and the condition of their PVCs |
+//! | `labels` | what the labels of bound PVCs ask for |
 //! | `offers` | the tasks for the nodes, with their permits |
 //! | `guards` | what holds a drain up, and what keeps a replica on a node that is leaving |
 //! | `fencing` | deletes the pods of a lost node, so that they start on another |
@@ -17,13 +18,14 @@
 mod destroyed;
 mod fencing;
 mod guards;
+mod labels;
 mod listing;
 mod offers;
 mod reports;
 mod spread;
 mod watched;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::error::Error;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -36,10 +38,12 @@ use super::ControllerService;
 pub use fencing::FencedPods;
 use fencing::Fencing;
 use guards::Guards;
+use labels::Labels;
+pub(super) use labels::replicas_label;
 pub use listing::{ClusterSite, SiteError};
 use manager::in_cluster;
 use manager::upkeep::{Now, Plan, Planner, Policy, Site, Summary, VolumeLabel};
-use model::View;
+use model::{NodeName, View};
 use offers::Offers;
 use process::alloc::Wiping;
 use process::locks::lock;
@@ -56,6 +60,8 @@ pub struct Upkeep {
     watched: Watched,
     /// The result of the last round.
     summary: Mutex<Arc<Summary>>,
+    /// The nodes that had a faulty drive or a former copy in the last round.
+    with_remains: Mutex<HashSet<NodeName>>,
 }
 
 /// What one round knows.
@@ -75,6 +81,7 @@ struct Rounds {
     planner: Planner,
     offers: Offers,
     reports: Reports,
+    labels: Labels,
     guards: Guards,
     fencing: Fencing,
     spread: Spread,
@@ -107,6 +114,7 @@ impl ControllerService {
             planner: Planner::new(policy),
             offers: Offers::default(),
             reports: Reports::default(),
+            labels: Labels::default(),
             guards: Guards::default(),
             fencing: Fencing::new(fenced, policy.replace_after),
             spread: Spread::default(),
@@ -137,6 +145,7 @@ impl Rounds {
         };
         let mut site = objects.site();
         site.survey(&service.tls.current());
+        *lock(&service.upkeep.with_remains) = destroyed::nodes_with_remains(&site);
         let volumes: HashMap<Uuid, &WatchedVolume> =
             objects.volumes.iter().map(|volume| (volume.view.volume, &**volume)).collect();
         let checked = site.find_stale_views(|id| {
@@ -164,6 +173,8 @@ impl Rounds {
         self.warn("offer repairs to the nodes", offered);
         let reported = self.reports.update(&round, &self.offers);
         self.warn("update the status of volumes", reported);
+        let followed = self.labels.update(&round);
+        self.warn("follow the labels of PVCs", followed);
         let spread = self.spread.update(&round);
         self.warn("spread the pods of the controllers", spread);
         round.plan.is_busy

@@ -1,10 +1,10 @@
-//! Tells people the health of volumes: in the status of each `Volume`, and by a condition of its PVC.
+//! Tells people the health of volumes: in the status of each `Volume`, by a condition of its PVC, and by events.
 //!
 //! An object is written only when there is something else to say.
 
 use std::collections::{BTreeSet, HashMap};
 
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use kube::Api;
@@ -15,8 +15,9 @@ use uuid::Uuid;
 
 use super::offers::Offers;
 use super::{Failure, Round, request};
+use crate::events;
 use manager::in_cluster;
-use manager::upkeep::{Condition, Health};
+use manager::upkeep::{Condition, Health, Outlook};
 use model::{NodeName, View, ViewNumber};
 use replication_io::each;
 use view_store::kubernetes::{Observed, WatchedVolume};
@@ -113,7 +114,57 @@ fn write(round: &Round<'_>, volume: &WatchedVolume, report: &Report) -> Result<b
     // The PVC comes first, because only the volume's status shows that a report is due. It must not hold that one up.
     let told = tell_pvc(round, volume, report.observed.as_ref());
     let is_written = in_cluster(&volume.name, &round.service.cluster).observe(report.view, report.observed.clone())?;
+    if is_written {
+        warn_of_new_outlook(round, volume);
+    }
     told.map(|()| is_written)
+}
+
+/// Sends an event when upkeep begins to wait for a person, although all copies of the volume may be in sync.
+fn warn_of_new_outlook(round: &Round<'_>, volume: &WatchedVolume) {
+    let Some(outlook) = &round.plan.health[&volume.view.volume].outlook else { return };
+    let reason = match outlook {
+        Outlook::CountUnmet { .. } => "CopyCountUnmet",
+        Outlook::DriveWaits(..) => "DriveWaits",
+        Outlook::Diverged(_) | Outlook::FormerAhead(_) => "CopiesDiverged",
+        _ => return,
+    };
+    let before = volume.observed.as_ref().and_then(|observed| observed.upkeep.as_deref());
+    if before != Some(outlook.name()) {
+        round.warn_of(volume, reason, &outlook.to_string());
+    }
+}
+
+impl Round<'_> {
+    /// Gives a volume of the driver, and its PVC, an event of the type `Warning`.
+    pub(super) fn warn_of(&self, volume: &WatchedVolume, reason: &str, message: &str) {
+        log::warn!("volume {}: {message}", volume.name);
+        let mut objects = vec![ObjectReference {
+            api_version: Some("sealblk.io/v1alpha1".to_owned()),
+            kind: Some("Volume".to_owned()),
+            namespace: Some(volume.name.namespace().to_owned()),
+            name: Some(volume.name.name().to_owned()),
+            uid: Some(volume.view.volume.to_string()),
+            ..ObjectReference::default()
+        }];
+        if let Some(name) = volume.spec.pvc_of(&volume.name)
+            && let Some(pvc) = self.objects.pvc_of(volume)
+        {
+            objects.push(ObjectReference {
+                api_version: Some("v1".to_owned()),
+                kind: Some("PersistentVolumeClaim".to_owned()),
+                namespace: Some(name.namespace),
+                name: Some(name.name),
+                uid: Some(pvc.replicas.pvc_uid.clone()),
+                ..ObjectReference::default()
+            });
+        }
+        for object in objects {
+            if let Err(error) = request(events::warn(self.client, object, reason, message)) {
+                log::warn!("an event of volume {} is lost: {error}", volume.name);
+            }
+        }
+    }
 }
 
 /// Gives the volume's PVC the condition [`PVC_CONDITION`], or takes it away.

@@ -1,4 +1,4 @@
-//! Keeps the cluster's nodes, volumes and guards in memory, by watches, and makes a [`Site`] of them.
+//! Keeps the cluster's nodes, volumes, PVCs and guards in memory, by watches, and makes a [`Site`] of them.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt::Debug;
@@ -7,7 +7,7 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
 use futures::StreamExt;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams};
@@ -17,6 +17,7 @@ use serde::de::DeserializeOwned;
 
 use super::Failure;
 use super::guards::{self, COPIES_LABEL, GUARD_LABEL};
+use super::labels::BoundPvc;
 use crate::controller::placement::{is_cordoned, is_evacuated, is_labelled, is_usable, member};
 use crate::notices::PAUSE;
 use kubernetes::Access;
@@ -32,6 +33,7 @@ use view_store::kubernetes::WatchedVolume;
 pub struct Watched {
     nodes: Cache<ClusterNode>,
     volumes: Cache<WatchedVolume>,
+    pvcs: Cache<BoundPvc>,
     guards: Cache<GuardPod>,
     budgets: Cache<Budget>,
 }
@@ -41,6 +43,8 @@ pub struct Objects {
     /// All nodes of the cluster, also those without a replica.
     pub nodes: BTreeMap<String, Arc<ClusterNode>>,
     pub volumes: Vec<Arc<WatchedVolume>>,
+    /// The PVCs by `NAMESPACE/NAME`. Empty while they are not watched.
+    pvcs: BTreeMap<String, Arc<BoundPvc>>,
     /// `None` while the guards cannot be watched. The volumes are repaired all the same.
     pub guards: Option<GuardObjects>,
 }
@@ -126,6 +130,7 @@ impl Watched {
         futures::join!(
             self.nodes.follow(access, Api::<Node>::all, &all),
             self.volumes.follow(access, all_volumes, &all),
+            self.pvcs.follow(access, Api::<PersistentVolumeClaim>::all, &all),
             self.guards.follow(access, pods, &of_guards),
             self.budgets.follow(access, budgets, &of_guards),
         );
@@ -146,7 +151,8 @@ impl Watched {
             (Some(pods), Some(budgets)) => Some(GuardObjects { pods, budgets }),
             _ => None,
         };
-        Some(Objects { nodes: self.nodes.objects()?, volumes, guards })
+        let pvcs = self.pvcs.objects().unwrap_or_default();
+        Some(Objects { nodes: self.nodes.objects()?, volumes, pvcs, guards })
     }
 
     /// Whether the node exists, has the label of the replicas, and is ready. False if that is not known.
@@ -225,6 +231,18 @@ impl Cached for WatchedVolume {
 
     fn key(object: &DynamicObject) -> String {
         format!("{}/{}", object.namespace().unwrap_or_default(), object.name_any())
+    }
+}
+
+impl Cached for BoundPvc {
+    type Object = PersistentVolumeClaim;
+
+    fn of(pvc: &PersistentVolumeClaim) -> Option<BoundPvc> {
+        BoundPvc::read(pvc)
+    }
+
+    fn key(pvc: &PersistentVolumeClaim) -> String {
+        format!("{}/{}", pvc.namespace().unwrap_or_default(), pvc.name_any())
     }
 }
 
@@ -308,7 +326,15 @@ impl Objects {
     /// Reads the volumes and the nodes once.
     pub async fn read(client: Client) -> Result<Objects, kube::Error> {
         let volumes = list(all_volumes(client.clone())).await?.into_values().collect();
-        Ok(Objects { nodes: list(Api::<Node>::all(client)).await?, volumes, guards: None })
+        Ok(Objects { nodes: list(Api::<Node>::all(client)).await?, volumes, pvcs: BTreeMap::new(), guards: None })
+    }
+
+    /// The PVC that has a volume now.
+    pub fn pvc_of(&self, volume: &WatchedVolume) -> Option<&BoundPvc> {
+        let name = volume.spec.pvc_of(&volume.name)?;
+        let pvc = self.pvcs.get(&format!("{}/{}", name.namespace, name.name))?;
+        // A later PVC may have the name.
+        if pvc.volume == volume.name.name() { Some(pvc) } else { None }
     }
 
     /// The nodes that are not ready, each with the time of its loss.
@@ -334,9 +360,12 @@ impl Objects {
             if is_ours && ids.insert(view.volume) {
                 let is_writer_gone = view.holder().is_some_and(|writer| !self.nodes.contains_key(writer.node.as_str()));
                 site.volumes.push(SiteVolume {
+                    view: view.clone(),
                     is_managed: volume.is_of_driver,
                     is_writer_gone,
-                    ..SiteVolume::new(view.clone())
+                    // No PVC could take back the count of a deleted volume.
+                    wanted_copies: volume.spec.copies.filter(|_| !volume.spec.kept_for_snapshots && !view.is_kept),
+                    follow_after: self.pvc_of(volume).and_then(|pvc| pvc.follow_after(&volume.spec)),
                 });
             }
         }
