@@ -242,7 +242,8 @@ impl Drop for Fixture {
     /// Ends the disks, which outlive the driver.
     fn drop(&mut self) {
         self.drivers.clear();
-        for disk in (0..=NODES).flat_map(|node| self.disks(node)) {
+        // The first node that a test adds may have disks, too.
+        for disk in (0..=NODES + 1).flat_map(|node| self.disks(node)) {
             let mapping = Mapping::new(disk.join("device"));
             if let MappingState::Working(device) = mapping.state() {
                 device.stacked().into_iter().for_each(|twin| drop(twin.detach_when_unused()));

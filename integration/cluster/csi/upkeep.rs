@@ -6,20 +6,18 @@
 use std::fs;
 use std::net::Ipv4Addr;
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use csi::messages::*;
 use serde_json::{Value, json};
-use support::clones::{assert_reads, change, golden};
-use support::guest::Guest;
+use support::clones::golden;
 use support::nodes::free_ports;
 use support::timing::repeat_if_late;
 use support::wait_until;
 
 use super::clones::create;
 use super::fixture::{Fixture, LABEL, SIZE};
+use super::guests::verify_during;
 use crate::kubernetes::controller::{SYSTEM, condition};
 use crate::volumes::fixture::{NODES, name, succeed};
 
@@ -69,39 +67,10 @@ impl Upkept {
         Kinds { served, idle, snapshot, clone }
     }
 
-    /// Stages a volume on the node of the guests, and connects a guest.
-    fn boot(&self, id: &str) -> Guest {
-        let before = self.fixture.disks(GUESTS);
-        self.fixture.node(GUESTS).succeed::<()>("Node/NodeStageVolume", &self.fixture.stage_request(id));
-        let disk = self.fixture.disks(GUESTS).into_iter().find(|disk| !before.contains(disk));
-        let mut guest = Guest::connect(&disk.expect("a new disk").join("blk"));
-        guest.stay();
-        guest
-    }
-
     /// Runs `work` while a guest writes to the served volume and compares. Then checks every sector of all volumes.
     fn keep_all_data(&mut self, kinds: &Kinds, work: impl FnOnce(&mut Upkept) + Send) {
-        let mut guest = self.boot(&kinds.served);
-        let mut content = golden();
-        let is_over = AtomicBool::new(false);
-        thread::scope(|scope| {
-            let _end = SetOnDrop(&is_over);
-            let (this, is_over) = (&mut *self, &is_over);
-            let worker = scope.spawn(move || {
-                let _end = SetOnDrop(is_over);
-                work(this);
-            });
-            for seed in 0.. {
-                change(&mut guest, &mut content, seed);
-                assert_reads(&mut guest, &content[..3 << 20]);
-                if is_over.load(Ordering::Relaxed) {
-                    break;
-                }
-                thread::sleep(Duration::from_millis(200));
-            }
-            worker.join().expect("the work");
-        });
-        assert_reads(&mut guest, &content);
+        let mut guest = self.fixture.boot(GUESTS, &kinds.served);
+        verify_during(&mut guest, golden(), || work(self));
         let restored = create(&self.fixture, &self.fixture.restore_request("pvc-restored", &kinds.snapshot));
         for id in [&kinds.idle, &kinds.clone, &restored.volume_id] {
             self.fixture.assert_content(id, &golden(), SIZE);
@@ -185,14 +154,6 @@ impl Upkept {
         let own = requests.iter().filter(|request| request.user.ends_with(":sealblk-csi") && request.verb != "watch");
         // The search for parents is one request for all volumes, and so is the renewal of the controller's Lease.
         own.filter(|request| !request.uri.contains("has-clones") && !request.uri.contains("/leases/")).count()
-    }
-}
-
-struct SetOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for SetOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
     }
 }
 
@@ -356,7 +317,7 @@ fn scrub_repairs_an_idle_volume_and_makes_way_for_a_machine_and_for_a_deletion()
         };
         await_repair();
         let began = Instant::now();
-        let mut guest = upkept.boot(&large);
+        let mut guest = upkept.fixture.boot(GUESTS, &large);
         guest.write(0, &[7; 4096]);
         timing.expect_below("the machine's first write", began.elapsed(), Duration::from_secs(20));
         drop(guest);

@@ -9,6 +9,7 @@
 //! | `database` | PostgreSQL in that cluster, and its clients |
 //! | `backups` | the CronJob and the pod of `deploy/backup` |
 //! | `outages` | the faults from which databases come back by themselves |
+//! | `drives` | drives that come and go under the pods |
 //! | `monitoring` | a Prometheus with what the chart gives its operator |
 //! | `upgrade` | the upgrade of such a cluster by Helm |
 //! | `steps` | prints the time of each step |
@@ -18,6 +19,7 @@
 mod applications;
 mod backups;
 mod database;
+mod drives;
 mod fixture;
 mod host;
 mod monitoring;

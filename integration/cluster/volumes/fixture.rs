@@ -107,6 +107,12 @@ impl Fixture {
         self.nodes.start_replica(node, self.command("replica"), &self.address(node));
     }
 
+    /// The same with the program of the last release.
+    pub fn start_released_replica(&mut self, node: usize) {
+        let command = self.nodes.command_of(&support::releases::program(), "replica");
+        self.nodes.start_replica(node, command, &self.address(node));
+    }
+
     /// Starts the replica of a new node, and returns its number. The number [`NODES`] stays that of a node without one.
     pub fn add_node(&mut self) -> usize {
         let node = self.nodes.count().max(NODES + 1);

@@ -1,0 +1,150 @@
+//! A PVC gets more or fewer copies, and a copy beside its pod.
+
+use std::fs;
+
+use serde_json::{Value, json};
+use support::clones::{assert_reads, golden};
+use support::guest::Guest;
+use support::{releases, wait_until};
+use tonic::Code;
+
+use super::clones::create;
+use super::fixture::{Fixture, SIZE, server};
+use super::guests::verify_during;
+use super::sidecars::text;
+use crate::kubernetes::controller::SYSTEM;
+use crate::volumes::fixture::{NODES, name};
+
+#[test]
+fn attributes_class_adds_and_removes_copies() {
+    let fixture = Fixture::start_upkept(&[]);
+    let mut request = fixture.create_request(VOLUME);
+    request.parameters.insert("failureMode".to_owned(), "2".to_owned());
+    request.mutable_parameters.insert("replicas".to_owned(), "2".to_owned());
+    let id = create(&fixture, &request).volume_id;
+    assert_eq!(fixture.copies().len(), 2);
+    fixture.import(&id, &golden());
+    let refused = fixture.modify(&id, "replicas", "1").unwrap_err();
+    assert!(refused.code() == Code::InvalidArgument && refused.message().contains("needs 2 copies"), "{refused}");
+
+    fixture.modify(&id, "replicas", "3").unwrap();
+    fixture.await_whole(&id, 3);
+    verify_during(&mut fixture.boot(0, &id), golden(), || {
+        fixture.modify(&id, "replicas", "2").unwrap();
+        fixture.await_whole(&id, 2);
+        wait_until("the end of the third copy", || fixture.copies().len() == 2);
+    });
+    assert!(text(&fixture.object(&id)["status"]["nodes"]).contains("node-a"), "the guest's node keeps its copy");
+}
+
+#[test]
+fn label_counts_only_when_it_changes() {
+    let fixture = Fixture::start_upkept(&[]);
+    let namespace = &fixture.cluster.namespace;
+    let mut request = fixture.create_request(VOLUME);
+    request.parameters.insert("failureMode".to_owned(), "2".to_owned());
+    let id = create(&fixture, &request).volume_id;
+    fixture.import(&id, &golden());
+    // As after an upgrade, the spec knows nothing of this label.
+    bind_pvc(&fixture, &json!({"storageos.com/replicas": "1"}));
+    wait_until("the label in the spec", || fixture.object(&id)["spec"]["replicasLabel"]["value"] == "1");
+
+    for (value, words) in [("many", "a number from 0 to 5"), ("0", "needs 2 copies")] {
+        label(&fixture, &format!("storageos.com/replicas={value}"));
+        fixture.await_event(namespace, "LabelRefused", words);
+    }
+    assert!(fixture.object(&id)["spec"]["copies"].is_null());
+    assert_eq!(fixture.copies().len(), 3);
+
+    label(&fixture, "storageos.com/replicas=3");
+    fixture.await_event(namespace, "CopyCountUnmet", "add a node");
+    label(&fixture, "storageos.com/replicas-");
+    fixture.await_whole(&id, 3);
+
+    label(&fixture, "storageos.com/replicas=1");
+    fixture.await_whole(&id, 2);
+    wait_until("the end of the third copy", || fixture.copies().len() == 2);
+    fixture.assert_content(&id, &golden(), SIZE);
+}
+
+#[test]
+fn copy_follows_a_shared_disk_by_its_class_unless_the_pvc_forbids_it() {
+    let mut fixture = Fixture::start_upkept(&[]);
+    bind_pvc(&fixture, &json!({LOCALITY: "false"}));
+    let mut request = fixture.create_request(VOLUME);
+    request.parameters.insert(LOCALITY.to_owned(), "true".to_owned());
+    let id = create(&fixture, &request).volume_id;
+    fixture.import(&id, &golden());
+    let node = fixture.add_storage_node();
+    fixture.start_node(node);
+    let has_copy = || text(&fixture.object(&id)["status"]["nodes"]).contains(&name(node));
+    let mut guest = fixture.boot(node, &id);
+    // Each warning takes a round of upkeep.
+    let content = verify_during(&mut guest, golden(), || {
+        for round in 0..6 {
+            label(&fixture, &format!("storageos.com/replicas=round-{round}"));
+            fixture.await_event(SYSTEM, "LabelRefused", &format!("round-{round}"));
+        }
+    });
+    assert!(!has_copy());
+
+    label(&fixture, &format!("{LOCALITY}-"));
+    wait_until("a copy on the guest's node", has_copy);
+    wait_until("the end of an old copy", || fixture.copies().len() == 2);
+    let disk = fixture.disks(node).remove(0);
+    let copies = fixture.cluster.copies(node).canonicalize().unwrap();
+    wait_until("a writer that has the copy open", || {
+        let Some(process) = server(&disk) else { return false };
+        let files = fs::read_dir(format!("/proc/{}/fd", process.as_raw_nonzero())).into_iter().flatten().flatten();
+        files
+            .filter_map(|file| file.path().read_link().ok())
+            .any(|file| file.starts_with(&copies) && file.ends_with("data"))
+    });
+    drop(guest);
+    assert_reads(&mut Guest::connect(&disk.join("blk")), &content);
+    fixture.await_whole(&id, 3);
+}
+
+#[test]
+fn drivers_of_the_last_release_repair_beside_offers_that_they_do_not_know() {
+    let mut fixture = Fixture::start();
+    let [changed, damaged] = ["pvc-changed", "pvc-damaged"].map(|name| fixture.create(name));
+    fixture.program = Some(releases::program());
+    for node in 0..NODES {
+        fixture.start_node(node);
+    }
+    fixture.modify(&changed, "replicas", "2").unwrap();
+    let offers = || fixture.cluster.cluster.get(SYSTEM, "configmap/sealblk-notices")["data"]["upkeep"].to_string();
+    wait_until("a new kind of offer", || offers().contains("compare"));
+    let copy = fixture.cluster.copies(0).join(text(&fixture.object(&damaged)["metadata"]["uid"]));
+    fixture.cluster.kill_replica(0);
+    fs::remove_dir_all(&copy).unwrap();
+    fixture.cluster.start_replica(0);
+    wait_until("a new copy", || copy.exists());
+    fixture.await_whole(&damaged, 3);
+    assert_eq!(fixture.copies().len(), 6);
+
+    fixture.program = None;
+    for node in 0..NODES {
+        fixture.kill_driver(&format!("node-{node}"));
+        fixture.start_node(node);
+    }
+    fixture.await_whole(&changed, 2);
+}
+
+/// Creates the PVC that the fixture's requests name, for the volume [`VOLUME`].
+fn bind_pvc(fixture: &Fixture, labels: &Value) {
+    fixture.cluster.cluster.create(&json!({
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim",
+        "metadata": {"namespace": fixture.cluster.namespace, "name": "disk", "labels": labels},
+        "spec": {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "64Mi"}},
+                 "storageClassName": "", "volumeName": VOLUME},
+    }));
+}
+
+fn label(fixture: &Fixture, change: &str) {
+    fixture.cluster.cluster.kubectl(&["-n", &fixture.cluster.namespace, "label", "--overwrite", "pvc/disk", change]);
+}
+
+const VOLUME: &str = "pvc-1";
+const LOCALITY: &str = "storageos.com/automatic-data-locality";

@@ -1,0 +1,54 @@
+//! Changes a volume as a VolumeAttributesClass does, and looks at what upkeep makes of it.
+
+use csi::messages::ControllerModifyVolumeRequest;
+use serde_json::Value;
+use support::wait_until;
+use tonic::{Code, Status};
+
+use super::fixture::Fixture;
+use crate::volumes::fixture::NODES;
+
+impl Fixture {
+    /// Starts a cluster in which the storage nodes run the driver, so that upkeep works.
+    pub fn start_upkept(options: &[&str]) -> Fixture {
+        let mut fixture = Fixture::start_with(options);
+        for node in 0..NODES {
+            fixture.start_node(node);
+        }
+        fixture
+    }
+
+    /// Applies a VolumeAttributesClass with one parameter. Repeats the call as the resizer does.
+    pub fn modify(&self, id: &str, name: &str, value: &str) -> Result<(), Status> {
+        let mutable_parameters = [(name.to_owned(), value.to_owned())].into();
+        let request =
+            ControllerModifyVolumeRequest { volume_id: id.to_owned(), mutable_parameters, ..Default::default() };
+        let mut answer = Ok(());
+        wait_until("a final answer", || {
+            answer = self.controller().call("Controller/ControllerModifyVolume", &request);
+            println!("{name} {value}: {answer:?}");
+            !answer.as_ref().is_err_and(|status| status.code() == Code::Unavailable)
+        });
+        answer
+    }
+
+    /// The `Volume` with this id.
+    pub fn object(&self, id: &str) -> Value {
+        let (namespace, name) = id.split_once('/').expect("an id");
+        self.cluster.cluster.get(namespace, &format!("volumes.sealblk.io/{name}"))
+    }
+
+    /// Waits until a volume has this many copies, all in sync, and upkeep has nothing to say about it.
+    pub fn await_whole(&self, id: &str, copies: usize) {
+        wait_until("a whole volume", || {
+            let status = &self.object(id)["status"];
+            status["inSync"] == format!("{copies}/{copies}") && status["observed"].is_null()
+        });
+    }
+
+    /// Waits for an event with this reason, whose message has these words.
+    pub fn await_event(&self, namespace: &str, reason: &str, words: &str) {
+        let get = ["-n", namespace, "get", "events", "-o=json", &format!("--field-selector=reason={reason}")];
+        wait_until(&format!("an event with {words:?}"), || self.cluster.cluster.kubectl(&get).contains(words));
+    }
+}
