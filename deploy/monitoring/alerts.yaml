@@ -95,12 +95,12 @@ groups:
       summary: "Node {{ $labels.node }} does not answer"
       description: "Its disks have to be started on another host. `sealblk status` gives the commands."
   - alert: SealblkDriveFails
-    expr: max without (instance) (sealblk_upkeep_node_drive_fault) == 1
+    expr: max without (instance) (sealblk_upkeep_node_drive_fault or sealblk_upkeep_drive_fault) == 1
     for: 2m
     labels: {severity: critical}
     annotations:
-      summary: "The drive of node {{ $labels.node }} is not mounted, fails or hangs"
-      description: "`sealblk replica status` on that node says which. Its copies are made anew if other nodes have room."
+      summary: "The drive {{ with $labels.drive }}{{ . }} {{ end }}of node {{ $labels.node }} is not mounted, fails or hangs"
+      description: "`sealblk replica status` on that node says which. Its copies are made anew if other drives or nodes have room."
   - alert: SealblkCopiesDiverged
     expr: max without (instance, outlook) (sealblk_upkeep_outlook{outlook=~"diverged|stale-view"})
     labels: {severity: critical}

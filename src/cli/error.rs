@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use uuid::Uuid;
 
+use super::drive::DriveRefusal;
 use crate::cli::volume::activity::counted;
 use crate::cli::{cluster, service_manager};
 use block_device::DeviceError;
@@ -17,7 +18,7 @@ use host_disks::DiskError;
 use host_disks::systemd::ServiceError;
 use keys::{KeyError, SourceError};
 use manager::ManagerError;
-use model::{DiskName, NodeName};
+use model::{DiskName, DriveName, NodeName};
 use process::sandbox::SandboxError;
 use replication::writer::StopReason;
 use replication_io::copy::CopyError;
@@ -237,6 +238,8 @@ pub enum CliError {
     MoveHeldUp { disk: String, from: NodeName, to: NodeName, obstacle: String },
     #[error("node {node}: {reason}")]
     NodeKept { node: NodeName, reason: String },
+    #[error("drive {drive}: {reason}")]
+    Drive { drive: DriveName, reason: DriveRefusal },
     #[error("no copy is moved, as node {node} {reason}")]
     NotRebalanced { node: NodeName, reason: &'static str },
     #[error("{moves} did not take place, as the site has changed or the rebalance was stopped")]

@@ -41,7 +41,7 @@ const HEAD: &str = "{before-help}{about-with-newline}\n{usage-heading} {usage}";
 
 const OF_PROGRAM: &[Group] = &[
     Group { heading: "Daily work", commands: &["status", "disk", "backup", "top"] },
-    Group { heading: "Several hosts", commands: &["site", "node", "tls"] },
+    Group { heading: "Several hosts", commands: &["site", "node", "drive", "tls"] },
     Group { heading: "Single steps", commands: &["volume", "key", "check-config", "go-back", "benchmark"] },
     Group {
         heading: "Services, which systemd or Kubernetes start",

@@ -17,6 +17,7 @@ mod config_check;
 mod confirm;
 mod disk;
 mod disk_args;
+mod drive;
 mod duration;
 mod error;
 mod etcd_args;
@@ -103,6 +104,9 @@ enum Command {
     /// Register, list, rebalance, drain and remove the nodes that store copies
     #[command(subcommand)]
     Node(node::NodeCommand),
+    /// List, drain and remove the drives that store copies
+    #[command(subcommand)]
+    Drive(drive::DriveCommand),
     /// Create, clone and delete volumes that have no settings or service. Its other commands are those of `disk`
     #[command(subcommand)]
     Volume(volume::VolumeCommand),
@@ -252,6 +256,7 @@ fn protected() -> Result<u8, CliError> {
         Command::Volume(command) => volume::run(command)?,
         Command::Backup(command) => backup::environment::report_around(backup_variables, || backup::run(command))?,
         Command::Node(command) => node::run(command)?,
+        Command::Drive(command) => drive::run(command)?,
         Command::Upkeep(args) => upkeep::run(*args)?,
         Command::Serve(args) => serve::run(*args)?,
         Command::Map(args) => map::run(&args, is_in_writeback)?,

@@ -5,9 +5,9 @@
 mod add;
 mod drain;
 pub(super) mod list;
-mod progress;
+pub(super) mod progress;
 mod rebalance;
-mod remove;
+pub(super) mod remove;
 
 use clap::Subcommand;
 

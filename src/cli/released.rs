@@ -11,7 +11,7 @@ use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, Command, CommandFactory};
 use serde_json::{Value, json, to_value};
 
-use super::{Cli, benchmark, combinations, node, replica, volume};
+use super::{Cli, benchmark, combinations, drive, node, replica, volume};
 use admin::replica_status::{CopyStatus, LocalCopyState, ReplicaStatus};
 use admin::snapshots::{CloneStatus, SnapshotList, SnapshotStatus};
 use block_io::throttle::IoLimits;
@@ -209,8 +209,8 @@ pub fn printed() -> Vec<(&'static str, Vec<Value>)> {
     let copy = |state| CopyStatus { volume: uuid::Uuid::nil(), name: "a".parse().ok(), view: 1, state, connections: 1 };
     let copies = states.into_iter().map(copy).collect();
     let replica = ReplicaStatus {
-        drives: Vec::new(),
-        unused_mounts: Vec::new(),
+        drives: drive::list::tests::example_drives(),
+        unused_mounts: vec!["a".to_owned()],
         drive_fault: Some("a".to_owned()),
         nodes: vec!["a".to_owned()],
         certificate_seconds: 1,
@@ -238,6 +238,7 @@ pub fn printed() -> Vec<(&'static str, Vec<Value>)> {
     let [scrub, verify] = volume::scrub::tests::json();
     let mut outputs = vec![
         ("benchmark --json ", vec![benchmark::tests::json()]),
+        ("drive list --json ", vec![drive::list::tests::json()]),
         ("key verify --json ", vec![to_value(keys).unwrap()]),
         ("node list --json ", vec![node::list::tests::json()]),
         ("replica status --json ", vec![serde_json::from_str(&replica).unwrap()]),
@@ -261,7 +262,7 @@ fn settings_in_status() -> Vec<Value> {
     let modes = [FailureMode::Hard, FailureMode::Soft, FailureMode::AlwaysOn, FailureMode::AtLeast(2)];
     let some = Some(1);
     let limits = IoLimits { iops: some, iops_burst: some, bandwidth: some, bandwidth_burst: some, burst_ms: some };
-    modes.map(|mode| json!({"failure_mode": mode, "device": {"limits": limits}})).into()
+    modes.map(|mode| json!({"failure_mode": mode, "class": "a", "device": {"limits": limits}})).into()
 }
 
 fn folder() -> PathBuf {

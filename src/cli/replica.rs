@@ -1,6 +1,7 @@
 //! `sealblk replica`: keeps a node's copies of replicated volumes, for writers on other nodes.
 
 mod clean;
+mod former;
 pub(super) mod status;
 
 use std::net::{SocketAddr, TcpListener};

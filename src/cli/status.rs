@@ -3,13 +3,14 @@
 //! | module | contents |
 //! | --- | --- |
 //! | this one | asks everything at once, within one time limit |
-//! | `host`, `backups`, `site`, `keys`, `lock`, `etcd`, `other_hosts` | the figures and the problems in each answer |
+//! | `host`, `backups`, `site`, `drives`, `keys`, `lock`, `etcd`, `other_hosts` | the figures and the problems in each answer |
 //! | `findings` | what one host has found, as it travels to another |
 //! | `workloads` | the pods and VMs that wait on a cluster's lost nodes |
 //! | `report` | the result, for people and as JSON |
 //! | `record` | the result for the exporter, and for the command `on-status` |
 
 mod backups;
+mod drives;
 mod etcd;
 mod findings;
 mod host;

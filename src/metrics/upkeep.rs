@@ -9,6 +9,7 @@ use super::DiskName;
 use super::family::{Families, Labels, Value};
 use admin::integrity::Integrity;
 use manager::upkeep::{Condition, NodeSummary, Summary, VolumeSummary};
+use model::{DriveReport, DriveState};
 
 /// Writes the families of upkeep.
 pub(super) fn encode(summary: &Summary, families: &mut Families<'_>) -> fmt::Result {
@@ -18,6 +19,7 @@ pub(super) fn encode(summary: &Summary, families: &mut Families<'_>) -> fmt::Res
     let help = "Whether so many nodes are silent that no copy is replaced";
     families.gauge("upkeep_halted", help, None, single(summary.is_halted.into()))?;
     encode_nodes(&summary.nodes, families)?;
+    encode_drives(&summary.nodes, families)?;
     encode_volumes(&summary.volumes, families)?;
     encode_damage(&summary.volumes, families)
 }
@@ -41,6 +43,32 @@ fn encode_nodes(nodes: &[NodeSummary], families: &mut Families<'_>) -> fmt::Resu
     )?;
     let waiting = each(|node| node.drain_waits_for);
     families.gauge("upkeep_node_drain_waits", "Volumes for which a drain of the node waits", None, waiting)
+}
+
+/// Writes the drives that are not removed. The id tells a drive that is away from its successor.
+fn encode_drives(nodes: &[NodeSummary], families: &mut Families<'_>) -> fmt::Result {
+    let mut drives = Vec::new();
+    for node in nodes {
+        for drive in node.drives.iter().filter(|drive| drive.state != DriveState::Removed) {
+            let labels = vec![
+                ("node", node.name.to_string()),
+                ("drive", drive.name.to_string()),
+                ("class", drive.name.class().to_string()),
+                ("id", drive.id.0.to_string()),
+            ];
+            drives.push((labels, drive));
+        }
+    }
+    let each = |value: fn(&DriveReport) -> Option<u64>| {
+        drives.iter().filter_map(move |(labels, drive)| Some((labels.clone(), Value::Gauge(value(drive)?))))
+    };
+    let faults = each(|drive| Some(drive.fault.is_some().into()));
+    families.gauge("upkeep_drive_fault", "Whether a drive is not mounted, fails or hangs", None, faults)?;
+    families.gauge("upkeep_drive_copies", "Copies on a drive", None, each(|drive| Some(drive.copies as u64)))?;
+    let sizes = each(|drive| drive.fault.is_none().then_some(drive.total_bytes));
+    families.gauge("upkeep_drive_size", "Size of a sound drive", Some(Unit::Bytes), sizes)?;
+    let free = each(|drive| drive.fault.is_none().then_some(drive.free_bytes));
+    families.gauge("upkeep_drive_free", "Free space of a sound drive", Some(Unit::Bytes), free)
 }
 
 fn encode_volumes(volumes: &[VolumeSummary], families: &mut Families<'_>) -> fmt::Result {

@@ -17,6 +17,7 @@ use super::client::volume_status;
 use super::socket::{BESIDE, SocketPlace};
 use super::volume_status::VolumeStatus;
 use disk_format::is_volume;
+use disk_format::node_root::{DRIVES, KnownDrive, drive_dir, drive_of, in_root, is_former};
 
 /// The usual folder for the sockets of virtual machines.
 pub const SERVED: &str = "/run/sealblk";
@@ -82,6 +83,23 @@ pub fn walk(dirs: &[PathBuf]) -> Files {
     files
 }
 
+/// The mount points for drives below a node's root, except those of drives that the replica has barred. This touches no drive.
+pub fn drive_dirs(root: &Path) -> Vec<PathBuf> {
+    let known = KnownDrive::all(root);
+    let mut dirs: Vec<PathBuf> = subfolders(&root.join(DRIVES)).iter().flat_map(|class| subfolders(class)).collect();
+    dirs.retain(|dir| {
+        // A drive that is away may have a successor at its place.
+        let here: Vec<&KnownDrive> = known.iter().filter(|drive| drive_dir(root, &drive.name) == *dir).collect();
+        here.is_empty() || here.iter().any(|drive| !drive.is_barred)
+    });
+    dirs
+}
+
+fn subfolders(dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).map(|entry| entry.path()).collect()
+}
+
 /// Asks the process that serves a virtual machine's socket for its status. Returns `None` if no process serves it.
 pub fn ask(socket: &Path) -> io::Result<Option<VolumeStatus>> {
     // Use the admin socket's own path: `socket` may be a link into one of the `DiskMounts`, which can hang.
@@ -109,11 +127,13 @@ fn ask_at_once(sockets: &[PathBuf]) -> Vec<io::Result<Option<VolumeStatus>>> {
 impl Files {
     /// Adds what is in `dir`, and in up to `depth` levels of subfolders.
     fn add(&mut self, dir: &Path, depth: usize, mounts: &DiskMounts) {
-        if mounts.contains(dir) {
+        if is_former(dir) || mounts.contains(dir) {
             return;
         }
         if is_volume(dir) {
-            self.volumes.push(dir.to_owned());
+            // A copy on a drive is known by its link in the root.
+            let link = in_root(dir);
+            self.volumes.push(if drive_of(&link).is_root() { dir.to_owned() } else { link });
             return;
         }
         match self.add_entries(dir, depth, mounts) {
@@ -130,6 +150,11 @@ impl Files {
             let path = entry.path();
             let name = entry.file_name();
             match entry.file_type() {
+                Ok(kind) if kind.is_dir() && name == DRIVES => {
+                    for drive in drive_dirs(dir) {
+                        self.add(&drive, 1, mounts);
+                    }
+                }
                 // Only root may read `lost+found`, which is not worth a warning.
                 Ok(kind) if kind.is_dir() && depth > 0 && name != "lost+found" => self.add(&path, depth - 1, mounts),
                 Ok(kind) if kind.is_socket() && path == SocketPlace::of_replica(dir).path() => {

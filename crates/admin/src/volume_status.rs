@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::integrity::Integrity;
 use block_io::pass::JobStatus;
 use block_io::statistics::DeviceStatus;
-use model::{DiskName, FailureMode, MemberState, Placement, Spread, View, Zone};
+use model::{DiskName, DriveClass, FailureMode, MemberState, Placement, Spread, View, Zone};
 use replication::region::Regions;
 
 /// The status that a process reports for the volume that it serves.
@@ -44,6 +44,9 @@ pub struct ReplicationStatus {
     pub writer: Option<String>,
     /// How many copies have to be in sync.
     pub failure_mode: FailureMode,
+    /// The class of the drives for the copies.
+    #[serde(default, skip_serializing_if = "DriveClass::is_default")]
+    pub class: DriveClass,
     /// How many copies are in sync.
     pub in_sync: usize,
     /// True if writes are accepted. Always false if the source is a copy, which cannot know.
@@ -217,6 +220,7 @@ impl ReplicationStatus {
             view: view.number.0,
             writer: view.holder().map(|writer| writer.node.to_string()),
             failure_mode: view.failure_mode,
+            class: view.class().clone(),
             in_sync,
             writable: in_sync >= view.in_sync_min(),
             writes: None,

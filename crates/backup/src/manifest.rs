@@ -11,7 +11,7 @@ use crate::permit::Signer;
 use crate::{BackupError, BackupId, BackupPermit, LostRanges, PIECE_BYTES, Pvc};
 use crypto::derive::writer_public_key;
 use crypto::xts::XtsKey;
-use model::Snapshot;
+use model::{DriveClass, Snapshot};
 
 /// The signed record of a finished backup.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -45,6 +45,9 @@ pub struct Disk {
     /// `None` unless the backup was made as that of a PVC. The name is `NAMESPACE/NAME` then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pvc: Option<Pvc>,
+    /// The class of drives that the volume kept to. Releases up to 0.8.0 ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub class: Option<DriveClass>,
 }
 
 /// The pieces of a backup.

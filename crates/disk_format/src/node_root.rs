@@ -156,6 +156,11 @@ pub fn former_name(former: FormerCopy) -> String {
     format!("{FORMER_PREFIX}{}-{}", former.volume, former.tag)
 }
 
+/// Whether a folder has the name of a former copy.
+pub fn is_former(dir: &Path) -> bool {
+    dir.file_name().is_some_and(|name| name.to_string_lossy().starts_with(FORMER_PREFIX))
+}
+
 /// The path of a former copy.
 pub fn former_dir(root: &Path, former: FormerCopy) -> PathBuf {
     let drive = if former.drive.is_root() { root.to_owned() } else { drive_link(root, former.drive) };

@@ -26,8 +26,8 @@ use manager::installed::DiskFile;
 use manager::operations::clone::{NewClone, clone};
 use manager::operations::create::{Image, NewCopies, NewDisk, NewPlace, create};
 use manager::orders::{Order, Terms, give};
-use manager::{Handle, SnapshotRef, VolumeOptions};
-use model::{DiskName, FailureMode, NewMember, SnapshotName};
+use manager::{Handle, SnapshotRef, VolumeOptions, drive_class, local_drives};
+use model::{DiskName, DriveClass, DriveName, FailureMode, NewMember, SnapshotName};
 
 /// A request for a new disk.
 #[derive(Clone)]
@@ -53,6 +53,8 @@ pub struct AddRequest {
     /// The nodes for the copies, if the user has chosen them.
     pub members: Vec<NewMember>,
     pub failure_mode: Option<FailureMode>,
+    /// The class of the drives. `None` for that of the parent, or else for the usual place.
+    pub class: Option<DriveClass>,
 }
 
 /// The first content of a new disk.
@@ -66,6 +68,8 @@ pub enum Origin {
 pub struct Added {
     /// The nodes with the copies. Empty for a volume in one folder, and for a clone on the nodes of its parent.
     pub members: Vec<NewMember>,
+    /// The drive that has a volume in one folder.
+    pub drive: DriveName,
     /// The file with the new key, unless the user has given a key.
     pub new_key: Option<PathBuf>,
     /// True if the key is also kept wrapped beside the view.
@@ -82,7 +86,7 @@ pub fn add(host: &Host, request: &AddRequest, caller: &dyn Caller) -> Result<Add
     } else {
         addition.check_names()?;
         addition.check_origin()?;
-        addition.choose_members()?;
+        addition.choose_place()?;
         addition.carry_out()?;
     }
     addition.end()
@@ -193,7 +197,7 @@ impl<'a> Addition<'a> {
             return Ok(true);
         }
         let key = self.options().load_key(None)?;
-        Ok(matches!(key, Some(key) if opens_folder(&key, &self.host.root.folder(&earlier.name))))
+        Ok(matches!(key, Some(key) if opens_folder(&key, &earlier.folder(self.host))))
     }
 
     fn serve_earlier_volume(&mut self) -> Result<(), DiskError> {
@@ -206,7 +210,7 @@ impl<'a> Addition<'a> {
         let root = &self.host.root;
         let name = &self.request.name;
         check_socket_name(name)?;
-        for path in [root.disk_file(name), root.folder(name), root.socket(name)] {
+        for path in [root.disk_file(name), root.find_folder(name), root.socket(name)] {
             if is_taken(&path) {
                 return Err(DiskError::NameTaken { name: name.clone(), path, remedy: Remedy::OtherName });
             }
@@ -238,11 +242,19 @@ impl<'a> Addition<'a> {
         }
     }
 
-    fn choose_members(&mut self) -> Result<(), DiskError> {
-        if let Some(count) = self.request.copies
-            && let Some(id) = self.creation.id
-        {
-            self.creation.members = choose_nodes(self.host, &self.request.name, id, count)?;
+    /// Chooses the nodes for the copies, or the drive for a volume in one folder.
+    fn choose_place(&mut self) -> Result<(), DiskError> {
+        let class = match (&self.request.class, &self.parent) {
+            (None, Some(parent)) => drive_class::of_volume(&parent.volume)?,
+            (class, _) => class.clone(),
+        };
+        if let Some(id) = self.creation.id {
+            if let Some(count) = self.request.copies {
+                self.creation.members =
+                    choose_nodes(self.host, &self.request.name, id, count, &class.unwrap_or_default())?;
+            }
+        } else if let Some(class) = class {
+            self.creation.drive = local_drives::choose(&self.host.root.replica_root(), &class)?;
         }
         Ok(())
     }
@@ -283,13 +295,14 @@ impl<'a> Addition<'a> {
     fn create_clone(&self, parent: &Parent) -> Result<(), DiskError> {
         let request = self.request;
         let new = NewClone {
-            folder: &self.host.root.folder(&request.name),
+            folder: &self.creation.folder(self.host),
             name: request.name.as_str(),
             id: self.creation.id.unwrap_or_default(),
             key: &self.key_source,
             size_bytes: request.size_bytes,
             members: &self.creation.members,
             failure_mode: request.failure_mode,
+            class: if self.creation.id.is_some() { request.class.as_ref() } else { None },
         };
         clone(&parent.volume, &parent.snapshot, &new, &mut *self.caller.progress())?;
         Ok(())
@@ -297,7 +310,7 @@ impl<'a> Addition<'a> {
 
     fn create_volume(&self) -> Result<(), DiskError> {
         let request = self.request;
-        let folder = self.host.root.folder(&request.name);
+        let folder = self.creation.folder(self.host);
         if let Some(device) = &request.device
             && !request.may_overwrite_device
         {
@@ -310,6 +323,7 @@ impl<'a> Addition<'a> {
                 name: Some(request.name.clone()),
                 members: &self.creation.members,
                 failure_mode: request.failure_mode,
+                class: request.class.clone().unwrap_or_default(),
                 lease: None,
                 writers: &[],
             }),
@@ -336,7 +350,12 @@ impl<'a> Addition<'a> {
         let name = &self.request.name;
         self.host.journal().end_creation(name)?;
         let new_key = if self.request.key.is_none() { Some(self.host.root.key_file(name)) } else { None };
-        Ok(Added { members: self.creation.members, new_key, is_key_wrapped: self.wraps_key })
+        Ok(Added {
+            members: self.creation.members,
+            drive: self.creation.drive,
+            new_key,
+            is_key_wrapped: self.wraps_key,
+        })
     }
 
     fn remove_service_and_volume(&self) -> Result<(), DiskError> {
@@ -390,7 +409,7 @@ impl AddRequest {
             Origin::Snapshot(snapshot) => snapshot.to_string(),
             Origin::Image(path) => absolute(path),
         });
-        json!({
+        let mut request = json!({
             "command": "add",
             "size_bytes": self.size_bytes,
             "origin": origin,
@@ -402,6 +421,11 @@ impl AddRequest {
             "copies": self.copies,
             "members": self.members,
             "failure_mode": self.failure_mode,
-        })
+        });
+        // Without a class, the request equals the one that 0.8.0 has recorded.
+        if let Some(class) = &self.class {
+            request["class"] = json!(class);
+        }
+        request
     }
 }

@@ -57,7 +57,7 @@ pub fn attach(host: &Host, request: &AttachRequest) -> Result<Attached, DiskErro
     let attachment = match &request.volume {
         Wanted::Folder(dir) => return attach_folder::attach(host, request, dir),
         Wanted::Name(name) if is_only_folder(host, name) => {
-            return attach_folder::attach(host, request, &host.root.folder(name));
+            return attach_folder::attach(host, request, &host.root.find_folder(name));
         }
         Wanted::Name(name) => Attachment::find(host, request, id_of_name(host, name)?, Some(name))?,
         Wanted::Id(id) => Attachment::find(host, request, *id, None)?,
@@ -302,7 +302,7 @@ impl<'a> Attachment<'a> {
 
 /// Whether the usual folder of a name has a volume without copies, and no replicated volume has that name.
 fn is_only_folder(host: &Host, name: &DiskName) -> bool {
-    if !disk_format::is_volume(&host.root.folder(name)) {
+    if !disk_format::is_volume(&host.root.find_folder(name)) {
         return false;
     }
     matches!(

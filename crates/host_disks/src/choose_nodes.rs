@@ -6,7 +6,7 @@ use crate::{DiskError, Host};
 use manager::upkeep::Standing;
 use manager::upkeep::hosts::HostSite;
 use manager::upkeep::placement::{Openings, UnfitNode, spread};
-use model::{DiskName, NewMember};
+use model::{DiskName, DriveClass, NewMember};
 
 /// Why no nodes were chosen.
 #[derive(Debug, thiserror::Error)]
@@ -23,7 +23,13 @@ pub enum PlacementRefusal {
 
 /// Chooses `count` of the site's nodes: this host first, and then by zone and free space. Drives that keep rotting
 /// come last. Fails if fewer nodes can take a copy now, or if a volume of the site has the disk's name.
-pub fn choose_nodes(host: &Host, disk: &DiskName, volume: Uuid, count: usize) -> Result<Vec<NewMember>, DiskError> {
+pub fn choose_nodes(
+    host: &Host,
+    disk: &DiskName,
+    volume: Uuid,
+    count: usize,
+    class: &DriveClass,
+) -> Result<Vec<NewMember>, DiskError> {
     let refusal = |reason| DiskError::NotPlaced { name: disk.clone(), reason };
     let options = host.options.clone().with_defaults()?;
     let this_node = options.host()?;
@@ -38,7 +44,7 @@ pub fn choose_nodes(host: &Host, disk: &DiskName, volume: Uuid, count: usize) ->
     reading.site.nodes.retain(|_, node| node.standing == Standing::Open);
     reading.site.survey(&this_node.tls.current());
 
-    let Openings { mut candidates, unfit } = Openings::of(&reading.site, model::DriveClass::DEFAULT);
+    let Openings { mut candidates, unfit } = Openings::of(&reading.site, class);
     if let Some(own) = candidates.iter_mut().find(|candidate| candidate.member.node == this_node.node) {
         own.weight = f64::INFINITY;
     }

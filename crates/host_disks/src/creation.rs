@@ -6,7 +6,7 @@
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -15,11 +15,11 @@ use crate::files::{fingerprint, is_empty_file, is_taken, key_in};
 use crate::new_settings::Place;
 use crate::systemd::State;
 use crate::{DiskError, Host, crash};
-use disk_format::node_root::copy_dir;
+use disk_format::node_root::{copy_dir, drive_dir};
 use manager::installed::DiskFile;
 use manager::wrapped_keys::{self, WrappedKeys};
 use manager::{Handle, Kind, ManagerError};
-use model::{DiskName, NewMember};
+use model::{DiskName, DriveName, NewMember};
 use replication_io::copy::recorded_view;
 use view_store::ViewStoreError;
 
@@ -33,6 +33,9 @@ pub struct Creation {
     pub id: Option<Uuid>,
     /// The nodes for the copies. Empty for a volume in one folder, and for a clone on the nodes of its parent.
     pub members: Vec<NewMember>,
+    /// The drive for a volume in one folder.
+    #[serde(default)]
+    pub drive: DriveName,
     /// The [fingerprint] of the key, if the command has generated one.
     pub new_key: Option<[u8; 32]>,
     /// True once the volume is whole. The service starts only afterwards.
@@ -52,7 +55,23 @@ pub enum Found {
 impl Creation {
     /// The record of a command that has made nothing yet.
     pub fn new(name: &DiskName, request: serde_json::Value) -> Creation {
-        Creation { name: name.clone(), request, id: None, members: Vec::new(), new_key: None, has_volume: false }
+        Creation {
+            name: name.clone(),
+            request,
+            id: None,
+            members: Vec::new(),
+            drive: DriveName::Root,
+            new_key: None,
+            has_volume: false,
+        }
+    }
+
+    /// The folder of the volume, unless it is replicated.
+    pub fn folder(&self, host: &Host) -> PathBuf {
+        match &self.drive {
+            DriveName::Root => host.root.folder(&self.name),
+            drive => drive_dir(&host.root.replica_root(), drive).join(self.name.as_str()),
+        }
     }
 
     /// Whether the disk's settings file is missing, is empty, or names the volume of this creation.
@@ -64,7 +83,7 @@ impl Creation {
         let Ok(disk) = DiskFile::read_absolute(&file) else { return false };
         match self.id {
             Some(id) => disk.dir.is_none() && disk.id == Some(id),
-            None => disk.dir == Some(host.root.folder(&self.name)),
+            None => disk.dir == Some(self.folder(host)),
         }
     }
 
@@ -77,7 +96,7 @@ impl Creation {
 
     /// Looks at the place of the volume.
     pub fn find_volume(&self, host: &Host) -> Result<Found, DiskError> {
-        let Some(id) = self.id else { return Ok(find_in_folder(&host.root.folder(&self.name))) };
+        let Some(id) = self.id else { return Ok(find_in_folder(&self.folder(host))) };
         let volume = Handle::of_id(id, host.options.clone());
         let Kind::Copies(replicated) = volume.kind()? else { return Ok(Found::Other) };
         match replicated.view() {
@@ -102,7 +121,7 @@ impl Creation {
 
     /// Removes the folder of a volume whose creation was interrupted. Any other folder stays.
     pub fn remove_half_made_folder(&self, host: &Host) -> Result<(), DiskError> {
-        let dir = host.root.folder(&self.name);
+        let dir = self.folder(host);
         if self.id.is_some() || !is_half_made(&dir) {
             return Ok(());
         }
@@ -118,7 +137,7 @@ impl Creation {
 
     /// Where the volume is.
     pub(crate) fn place(&self, host: &Host) -> Place {
-        self.id.map_or_else(|| Place::Folder(host.root.folder(&self.name)), Place::Copies)
+        self.id.map_or_else(|| Place::Folder(self.folder(host)), Place::Copies)
     }
 
     /// Whether the disk's key is also kept in wrapped form. Fails for a replicated disk if the wrapping key cannot be read.

@@ -284,7 +284,7 @@ fn forget_creation_without_files(host: &Host, name: &DiskName) {
     // The command may still run.
     let Ok(_lock) = host.lock(name) else { return };
     let Some(creation) = host.journal().creation_of(name) else { return };
-    let paths = [host.root.disk_file(name), host.root.key_file(name), host.root.folder(name)];
+    let paths = [host.root.disk_file(name), host.root.key_file(name), creation.folder(host)];
     if !creation.has_volume && !paths.iter().any(|path| is_taken(path)) {
         let _ = host.journal().end_creation(name);
     }

@@ -21,10 +21,12 @@ use crate::files::{
 use crate::journal::NameLock;
 use crate::new_settings::{NewSettings, absolute_source};
 use crate::{DiskError, Host};
+use admin::discovery::drive_dirs;
 use crypto::xts::XtsKey;
 use keys::KeySource;
-use manager::VolumeOptions;
-use model::{DiskName, NewMember};
+use manager::operations::backup::unfinished_restores;
+use manager::{VolumeOptions, local_drives};
+use model::{DiskName, DriveClass, DriveName, NewMember};
 
 /// A request for a disk from a backup.
 pub struct RestoreRequest<'a> {
@@ -34,6 +36,8 @@ pub struct RestoreRequest<'a> {
     pub is_replicated: bool,
     /// How many nodes are to be chosen for copies. `None` if the caller names them.
     pub node_count: Option<usize>,
+    /// The class of the drives. `None` for the usual place.
+    pub class: Option<&'a DriveClass>,
     /// The options of the command line, with the source of `key` unless that came from the backup.
     pub options: &'a VolumeOptions,
     pub key: &'a XtsKey,
@@ -58,7 +62,7 @@ impl Restoration {
             Some(earlier) => Creation { has_volume: true, ..earlier },
             None => {
                 check_names(host, name)?;
-                Creation::new(name, request.for_journal())
+                Creation { drive: request.choose_drive(host)?, ..Creation::new(name, request.for_journal()) }
             }
         };
         if options.view.is_some() || options.root.is_some() {
@@ -69,7 +73,9 @@ impl Restoration {
         }
         // A refusal must not leave the key under the name of another disk of the site.
         let nodes = match request.node_count {
-            Some(count) if !creation.has_volume => choose_nodes(host, name, Uuid::new_v4(), count)?,
+            Some(count) if !creation.has_volume => {
+                choose_nodes(host, name, Uuid::new_v4(), count, request.class.unwrap_or(DriveClass::DEFAULT))?
+            }
             _ => Vec::new(),
         };
         let key_source = match options.key_source()? {
@@ -94,7 +100,7 @@ impl Restoration {
 
     /// The directory of the volume, unless it is replicated.
     pub fn folder(&self) -> PathBuf {
-        self.host.root.folder(&self.creation.name)
+        self.creation.folder(&self.host)
     }
 
     /// Writes the settings and starts the service. `id` is that of a replicated volume that the caller has just made.
@@ -139,9 +145,25 @@ impl RestoreRequest<'_> {
         let is_whole = match earlier.id {
             Some(_) => earlier.find_volume(host)? == Found::Volume,
             // A restored folder gets its name last.
-            None => !self.is_replicated && opens_folder(self.key, &host.root.folder(self.name)),
+            None => !self.is_replicated && opens_folder(self.key, &earlier.folder(host)),
         };
         Ok(if is_whole { Some(earlier) } else { None })
+    }
+
+    /// Chooses the drive for a volume in one folder. An interrupted restore goes on where it has begun.
+    fn choose_drive(&self, host: &Host) -> Result<DriveName, DiskError> {
+        let Some(class) = self.class.filter(|_| !self.is_replicated) else { return Ok(DriveName::Root) };
+        let root = host.root.replica_root();
+        for dir in drive_dirs(&root) {
+            let has_begun = unfinished_restores(&dir).iter().any(|restore| restore.name == self.name.as_str());
+            if has_begun
+                && let Some(drive) = local_drives::drive_under(&dir)
+                && drive.class() == class
+            {
+                return Ok(drive);
+            }
+        }
+        Ok(local_drives::choose(&root, class)?)
     }
 
     fn for_journal(&self) -> serde_json::Value {
@@ -151,7 +173,7 @@ impl RestoreRequest<'_> {
 
 fn check_names(host: &Host, name: &DiskName) -> Result<(), DiskError> {
     check_socket_name(name)?;
-    for path in [host.root.disk_file(name), host.root.folder(name), host.root.socket(name)] {
+    for path in [host.root.disk_file(name), host.root.find_folder(name), host.root.socket(name)] {
         if is_taken(&path) {
             return Err(name_taken(name, path));
         }

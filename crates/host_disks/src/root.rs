@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use admin::discovery::SERVED;
+use admin::discovery::{SERVED, drive_dirs};
 use block_device::mapping::Mapping;
 use manager::installed::{self, DISKS, REPLICA, VOLUMES};
 use manager::{defaults, settings};
@@ -61,6 +61,16 @@ impl Root {
     /// The folder that `disk add` gives a volume without copies.
     pub fn folder(&self, name: &DiskName) -> PathBuf {
         self.volumes().join(name.as_str())
+    }
+
+    /// The folder of this name on one of the host's drives, if there is one. Otherwise the usual [`folder`](Self::folder).
+    pub fn find_folder(&self, name: &DiskName) -> PathBuf {
+        let usual = self.folder(name);
+        if usual.symlink_metadata().is_ok() {
+            return usual;
+        }
+        let mut on_drives = drive_dirs(&self.replica_root()).into_iter().map(|dir| dir.join(name.as_str()));
+        on_drives.find(|dir| dir.exists()).unwrap_or(usual)
     }
 
     /// The socket that `disk add` gives a disk.

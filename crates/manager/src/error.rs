@@ -11,6 +11,7 @@ use crate::catalog::Obstacle;
 use crate::copies::create::Abandoned;
 use crate::copies::lookup::LookupError;
 use crate::copies::replicate::Unfit;
+use crate::drive_class::ClassRefusal;
 use crate::orders::{Refusal, Refused};
 use admin::snapshots::SnapshotFailure;
 use crypto::LockedError;
@@ -36,6 +37,8 @@ pub enum ManagerError {
     /// The arguments are wrong, or an option is missing.
     #[error("{0}")]
     Usage(String),
+    #[error(transparent)]
+    Class(#[from] ClassRefusal),
     /// A settings file cannot be used.
     #[error("{}{}: {what}", .file.display(), .line.map_or(String::new(), |line| format!(", line {line}")))]
     SettingsFile { file: PathBuf, line: Option<u64>, what: String },

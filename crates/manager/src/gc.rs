@@ -19,6 +19,8 @@ use crate::holds::status_of;
 use crate::installed::{self, DISKS, DiskFile, SettingsChecks, VOLUMES};
 use crate::plan::{HoldState, State, Step};
 use crate::{DiskRef, ManagerError};
+use admin::discovery::drive_dirs;
+use disk_format::node_root::is_former;
 use model::SnapshotName;
 
 /// What a run has done to a volume, and what stays.
@@ -151,6 +153,7 @@ pub fn volumes_of_host(checks: SettingsChecks) -> Result<HostVolumes, ManagerErr
     let mut mistakes = Vec::new();
     let mut ids = BTreeSet::new();
     let mut roots = BTreeSet::from([PathBuf::from(VOLUMES), installed::replica_root()]);
+    roots.extend(drive_dirs(&installed::replica_root()));
     for file in installed::disk_files(Path::new(DISKS))? {
         let disk = match DiskFile::read_checked(&file, checks) {
             Ok(disk) => disk,
@@ -192,7 +195,7 @@ fn folders_in(root: &Path) -> Result<BTreeSet<PathBuf>, ManagerError> {
     let mut folders = BTreeSet::new();
     for entry in entries {
         let entry = entry.map_err(failed)?;
-        if entry.file_type().map_err(failed)?.is_dir() {
+        if entry.file_type().map_err(failed)?.is_dir() && !is_former(&entry.path()) {
             folders.insert(entry.path());
         }
     }

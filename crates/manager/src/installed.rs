@@ -9,6 +9,7 @@ use uuid::Uuid;
 use crate::settings::{self, Settings};
 use crate::{ManagerError, SnapshotRef, defaults};
 use admin::client::replica_status;
+use disk_format::node_root::in_root;
 use model::DiskName;
 
 /// The folder with the settings of each disk, as `NAME.yaml`, which the service `sealblk@NAME` reads.
@@ -232,6 +233,7 @@ pub fn is_copy(dir: &Path) -> bool {
 /// The id in a path `ROOT/ID`, where ROOT belongs to the package's replica or to another replica that runs.
 fn id_in_root(dir: &Path) -> Option<Uuid> {
     let id_in_path = |path: PathBuf| {
+        let path = in_root(&path);
         let id = path.file_name()?.to_str()?.parse().ok()?;
         let root = path.parent()?;
         let is_root = is_same(root, &replica_root()) || matches!(replica_status(root), Ok(Some(_)));

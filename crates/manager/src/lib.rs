@@ -16,6 +16,7 @@
 //! | [`holds`] | the holds of clones, for a new clone, a writer and a list |
 //! | [`recovery`] | stores a recovered view, and looks after the volume's relatives |
 //! | [`upkeep`] | keeps the copies of all volumes complete: finds lost copies, and has them replaced |
+//! | [`local_drives`], [`drive_class`] | the drives of this host, and whether a site can keep a volume on a class of drives |
 //! | [`driver`] | the life cycle of `Volume` objects, for the CSI driver |
 //! | [`folder_clone`], [`folder_snapshots`] | the steps that only a volume in one folder has |
 //! | [`copies`] | the steps that only a replicated volume has |
@@ -27,6 +28,7 @@ pub mod collect;
 pub mod copies;
 pub mod defaults;
 pub mod delete;
+pub mod drive_class;
 pub mod driver;
 pub mod durable;
 mod error;
@@ -36,6 +38,7 @@ pub mod gc;
 pub mod handle;
 pub mod holds;
 pub mod installed;
+pub mod local_drives;
 pub mod operations;
 pub mod options;
 pub mod orders;

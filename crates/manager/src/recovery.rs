@@ -3,9 +3,12 @@
 use crate::catalog::{Catalog, Need, ViewCatalog};
 use crate::copies::origin::views_of;
 use crate::holds::{is_garbage, status_of};
+use crate::upkeep::Site;
 use crate::{ManagerError, Views};
 use disk_format::holds::Hold;
-use model::{Parent, View};
+use model::{Kinship, Parent, View};
+use replication::message::Examination;
+use replication_io::recovery::RecoveryError;
 use view_store::{Swap, ViewStoreError};
 use volume::snapshot::unfilled;
 
@@ -90,4 +93,20 @@ pub fn view_to_recover(views: &Views) -> Result<Option<View>, ManagerError> {
         }
         Err(error) => Err(error.into()),
     }
+}
+
+/// Fails if a member of `view` keeps a former copy that is newer than the `chosen` one, from which a salvage would continue.
+/// The chosen copy may be the almost empty one that a node was making anew. `site` is surveyed.
+pub fn check_no_newer_former(site: &Site, view: &View, chosen: &Examination) -> Result<(), RecoveryError> {
+    for member in view.present() {
+        let Some(inventory) = site.nodes.get(&member.node).and_then(|node| node.inventory()) else { continue };
+        let former = inventory.former.iter().filter(|copy| copy.volume == view.volume);
+        let mut positions = former.filter_map(|copy| copy.position);
+        if positions
+            .any(|former| former.checkpoint > chosen.checkpoint && view.history.kinship(former.shown) == Kinship::Same)
+        {
+            return Err(RecoveryError::FormerIsNewer { node: member.node.clone() });
+        }
+    }
+    Ok(())
 }

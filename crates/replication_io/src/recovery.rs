@@ -329,6 +329,11 @@ pub enum RecoveryError {
     /// The copies have only the view with which they were made.
     #[error("no copy that answers was ever served, so none knows which are in sync: use `sealblk disk salvage`")]
     NeverServed,
+    /// A node was making its copy anew, and the copy that it has set aside is newer than all present ones.
+    #[error(
+        "node {node} keeps a former copy that is newer: run `sealblk drive recall` there, then `sealblk disk salvage`"
+    )]
+    FormerIsNewer { node: NodeName },
     /// A copy in sync has answered.
     #[error(
         "node {node} has a copy that is in sync: serve the volume as usual, after `sealblk disk restore-view` if its list of copies is lost"

@@ -1,5 +1,6 @@
 //! The dump of the site's etcd that each host keeps beside its copies, so that any one drive can rebuild etcd.
 
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::thread::{self, JoinHandle};
@@ -7,10 +8,15 @@ use std::thread::{self, JoinHandle};
 use serde::{Deserialize, Serialize};
 
 use crate::error::of_file;
+use crate::news::Generation;
 use crate::{SiteError, SiteNode, files};
 use admin::client::replica_status;
+use admin::discovery::drive_dirs;
 use block_io::replace::OWNER_ONLY;
 use disk_format::checksum;
+use disk_format::node_root::{KnownDrive, drive_link};
+use manager::durable::is_mount_point;
+use model::DriveId;
 use replication_io::replica::leftover::copies_in;
 use view_store::dump::Dump;
 
@@ -25,9 +31,16 @@ pub struct DumpFile {
     pub(crate) is_from_member: bool,
 }
 
-/// Keeps the file up to date, on a thread of its own, as the drive may hang.
+/// Keeps the file up to date in the root and on each drive.
 #[derive(Default)]
 pub(crate) struct DumpKeeper {
+    root: FileKeeper,
+    drives: BTreeMap<DriveId, FileKeeper>,
+}
+
+/// Keeps the file of one drive up to date, on a thread of its own, as the drive may hang.
+#[derive(Default)]
+struct FileKeeper {
     writing: Option<JoinHandle<Result<Option<Dump>, SiteError>>>,
     /// What the file had after the last attempt.
     kept: Option<Dump>,
@@ -37,6 +50,23 @@ impl DumpFile {
     /// The path of the file in the folder of a replica's copies.
     pub fn path(root: &Path) -> PathBuf {
         root.join(".site-dump.json")
+    }
+
+    /// The files that the drives below a root have.
+    pub(crate) fn paths_on_drives(root: &Path) -> Vec<PathBuf> {
+        drive_dirs(root).iter().map(|dir| DumpFile::path(dir)).filter(|path| path.exists()).collect()
+    }
+
+    /// Reads the file in a root. If the root has none, as on a new system's drive, reads the newest one on the drives.
+    pub(crate) fn of_node(root: &Path) -> Result<Option<DumpFile>, SiteError> {
+        if let Some(file) = DumpFile::read(&DumpFile::path(root))? {
+            return Ok(Some(file));
+        }
+        let mut found = Vec::new();
+        for path in DumpFile::paths_on_drives(root) {
+            found.extend(DumpFile::read(&path)?);
+        }
+        Ok(found.into_iter().max_by_key(|file| (Generation::of(&file.dump), file.dump.revision)))
     }
 
     /// Reads a file. `None` if it does not exist or is damaged.
@@ -58,14 +88,26 @@ impl DumpFile {
 }
 
 impl DumpKeeper {
-    /// The content of the file.
+    /// The content of the file in the root.
     pub fn kept(&self) -> Option<&Dump> {
-        self.kept.as_ref()
+        self.root.kept.as_ref()
     }
 
     /// Begins to store a dump, unless the file has it. Without a dump, only reads the file. Returns the error of the
     /// attempt before.
     pub fn keep(&mut self, root: PathBuf, node: &SiteNode, dump: Option<&Dump>) -> Result<(), SiteError> {
+        for drive in KnownDrive::all(&root).into_iter().filter(|drive| !drive.is_barred) {
+            // The replica reports a drive that fails or is full.
+            if let Err(error) = self.drives.entry(drive.id).or_default().keep(root.clone(), drive.id, node, dump) {
+                log::debug!("drive {}: {error}", drive.name);
+            }
+        }
+        self.root.keep(root, DriveId::ROOT, node, dump)
+    }
+}
+
+impl FileKeeper {
+    fn keep(&mut self, root: PathBuf, drive: DriveId, node: &SiteNode, dump: Option<&Dump>) -> Result<(), SiteError> {
         let mut earlier = Ok(());
         if let Some(ended) = self.writing.take_if(|writing| writing.is_finished()) {
             earlier = ended.join().unwrap_or(Ok(None)).map(|kept| self.kept = kept);
@@ -75,7 +117,7 @@ impl DumpKeeper {
         if self.writing.is_none() && !self.kept.as_ref().is_some_and(is_kept) {
             let file = dump.map(|dump| DumpFile { node: node.clone(), dump: dump.clone(), is_from_member: false });
             let path = DumpFile::path(&root);
-            let started = thread::Builder::new().name("dump".to_owned()).spawn(move || update(&root, file));
+            let started = thread::Builder::new().name("dump".to_owned()).spawn(move || update(&root, drive, file));
             self.writing = Some(started.map_err(of_file(&path))?);
         }
         earlier
@@ -83,14 +125,16 @@ impl DumpKeeper {
 }
 
 /// Replaces the file, and returns its content. What etcd has lost of the volumes with a copy here stays in the file.
-fn update(root: &Path, new: Option<DumpFile>) -> Result<Option<Dump>, SiteError> {
-    let path = DumpFile::path(root);
+fn update(root: &Path, drive: DriveId, new: Option<DumpFile>) -> Result<Option<Dump>, SiteError> {
+    let dir = if drive.is_root() { root.to_owned() } else { drive_link(root, drive) };
+    let path = DumpFile::path(&dir);
     let earlier = DumpFile::read(&path)?.map(|file| file.dump);
     // The replica knows whether its drive is mounted.
-    let has_drive = matches!(replica_status(root), Ok(Some(status)) if status.drive_fault.is_none());
+    let has_root = matches!(replica_status(root), Ok(Some(status)) if status.drive_fault.is_none());
+    let has_drive = has_root && (drive.is_root() || is_mount_point(&dir));
     let Some(mut file) = new.filter(|_| has_drive) else { return Ok(earlier) };
     if let Some(earlier) = &earlier {
-        for (volume, _) in copies_in(root).map_err(of_file(root))? {
+        for (volume, _) in copies_in(&dir).map_err(of_file(&dir))? {
             file.dump.keep_from(earlier, volume);
         }
     }

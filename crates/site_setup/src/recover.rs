@@ -21,6 +21,7 @@ use crate::roster::Roster;
 use crate::{SiteError, SiteFiles, SiteNode, install, relocate, renew, secrets, stand_in};
 use host_disks::Host;
 use manager::durable::remove_durably;
+use manager::recovery::check_no_newer_former;
 use manager::upkeep::hosts::{HostSite, label};
 use manager::upkeep::{Node, Site, Standing};
 use model::{NodeName, View};
@@ -201,7 +202,7 @@ fn newest_dump(host: &Host) -> Result<(Dump, Freshness), SiteError> {
     let root = host.root.replica_root();
     let mut dumps = install::membership(&install::options_of_services(host)?)?.database().dumps_of_members();
     let mut freshness = if dumps.is_empty() { Freshness::Lagging } else { Freshness::Current };
-    dumps.extend(DumpFile::read(&DumpFile::path(&root))?.map(|file| file.dump));
+    dumps.extend(DumpFile::of_node(&root)?.map(|file| file.dump));
     if let Some(file) = DumpFile::read(&SiteFiles::new(&host.root).recovery_dump())? {
         freshness = if file.is_from_member { Freshness::Current } else { freshness };
         dumps.push(file.dump);
@@ -277,7 +278,11 @@ fn recover_volume(
         return None;
     }
     answers.retain(|answer| newest.member_on(&answer.node).is_some());
-    let fate = match recovery::rebuild(stored.as_ref(), freshness, &answers, |node| lost.contains(node)) {
+    let mut rebuilt = recovery::rebuild(stored.as_ref(), freshness, &answers, |node| lost.contains(node));
+    if let Ok((_, salvaged)) = recovery::best(stored.as_ref(), &answers, None) {
+        rebuilt = check_no_newer_former(site, &newest, salvaged).and(rebuilt);
+    }
+    let fate = match rebuilt {
         Ok(rebuilt) => {
             let view = with_new_addresses(rebuilt.view, site);
             dump.set_view(&view);

@@ -25,7 +25,9 @@ use tls::certificate::Certificate;
 pub(crate) fn set_up(host: &Host, moved: &[SiteNode]) -> Result<HostRecord, SiteError> {
     let files = SiteFiles::new(&host.root);
     let path = DumpFile::path(&host.root.replica_root());
-    let Some(DumpFile { node, dump, .. }) = DumpFile::read(&path)? else { return Err(SiteError::NoDump { path }) };
+    let Some(DumpFile { node, dump, .. }) = DumpFile::of_node(&host.root.replica_root())? else {
+        return Err(SiteError::NoDump { path });
+    };
     let node = moved.iter().find(|moved| moved.name == node.name).cloned().unwrap_or(node);
     if !node.address.is_local() {
         return Err(SiteError::DriveOfOtherAddress { node });
@@ -54,7 +56,7 @@ pub(crate) fn withdraw(host: &Host) -> Result<Option<SiteNode>, SiteError> {
     if files::exists(&files.recovery_dump())? {
         return Ok(None);
     }
-    let Some(on_drive) = DumpFile::read(&DumpFile::path(&host.root.replica_root()))? else { return Ok(None) };
+    let Some(on_drive) = DumpFile::of_node(&host.root.replica_root())? else { return Ok(None) };
     install::service(host, "sealblk-replica").disable_and_stop()?;
     if files::exists(&host.root.defaults())? {
         let removals: Vec<Change> =

@@ -21,7 +21,7 @@ use host_disks::restore::RestoreRequest;
 use keys::ring::KeyRing;
 use manager::operations::backup::{BackupRef, RestoredCopies, RestoredVolume, find, restore_copies, restore_folder};
 use manager::{ManagerError, VolumeOptions, wrapped_keys};
-use model::{DiskName, FailureMode, NewMember};
+use model::{DiskName, DriveClass, FailureMode, NewMember};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -46,6 +46,9 @@ pub struct RestoreArgs {
     /// Keep the disk in one directory of this host, also on a site
     #[arg(long, conflicts_with = "nodes")]
     no_copies: bool,
+    /// Keep the disk on drives of this class [default: the class in the backup]
+    #[arg(long, conflicts_with = "dir")]
+    class: Option<DriveClass>,
     /// How many copies must be in sync for writes: all (hard), all but one (soft), one (alwayson), or a number
     /// [default: soft]
     #[arg(long, value_name = "MODE", requires = "nodes", conflicts_with = "dir")]
@@ -95,12 +98,13 @@ pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
         return partial::into_result(&backup.manifest, &lost);
     }
     let name = new_name(args, &backup.manifest)?;
+    let class = class_of(args, &backup.manifest);
     let has_choice = args.copies.is_some() || !args.members.is_empty() || args.no_copies;
     let copies = if has_choice { args.copies } else { usual_copies(&this_host(), &name)? };
     let named = member_arg::resolve(&args.members, &options)?;
     if args.no_service {
         let members = match copies {
-            Some(count) => RestoredDisk::choose_nodes(&name, count)?,
+            Some(count) => RestoredDisk::choose_nodes(&name, count, class.unwrap_or(DriveClass::DEFAULT))?,
             None => named,
         };
         let RestoredVolume { id, lost } = make_copies(args, &members, &backup, &name, &options)?;
@@ -119,6 +123,7 @@ pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
         backup: Some(&attempt),
         is_replicated,
         node_count: copies,
+        class,
         options: &options,
         key: &key,
     })?;
@@ -179,6 +184,10 @@ fn new_name(args: &RestoreArgs, manifest: &Manifest) -> Result<DiskName, CliErro
     earlier.parse().map_err(|_| CliError::Usage(format!("{earlier} cannot be the name of a disk: give --name")))
 }
 
+fn class_of<'a>(args: &'a RestoreArgs, manifest: &'a Manifest) -> Option<&'a DriveClass> {
+    args.class.as_ref().or(manifest.disk.class.as_ref())
+}
+
 fn make_copies(
     args: &RestoreArgs,
     members: &[NewMember],
@@ -186,6 +195,7 @@ fn make_copies(
     name: &DiskName,
     options: &VolumeOptions,
 ) -> Result<RestoredVolume, CliError> {
-    let copies = RestoredCopies { name, members, failure_mode: args.failure_mode };
+    let class = class_of(args, &backup.manifest).unwrap_or(DriveClass::DEFAULT);
+    let copies = RestoredCopies { name, members, class, failure_mode: args.failure_mode };
     Ok(restore_copies(backup, &copies, options, args.partial.on_damage(), &mut OperationProgress::catching_signals())?)
 }

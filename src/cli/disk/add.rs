@@ -17,7 +17,7 @@ use host_disks::error::UsageError;
 use host_disks::{Host, Root};
 use manager::SnapshotRef;
 use manager::upkeep::hosts::HostSite;
-use model::{DiskName, FailureMode, MEMBERS_MAX};
+use model::{DiskName, DriveClass, DriveName, FailureMode, MEMBERS_MAX};
 use site_setup::SiteFiles;
 use site_setup::record::HostRecord;
 use view_store::site::NodeState;
@@ -47,7 +47,7 @@ pub struct AddArgs {
     #[arg(long, value_name = "PATH", conflicts_with = "nodes")]
     device: Option<PathBuf>,
     /// Use the device even if it contains a file system, another volume or other data, which the guest can overwrite
-    #[arg(long, requires = "device", conflicts_with_all = ["nodes", "from"])]
+    #[arg(long, requires = "device", conflicts_with_all = ["nodes", "from", "class"])]
     force: bool,
     /// Use this key instead of a new one: file:PATH, kubernetes:NAMESPACE/NAME or pvc:NAMESPACE/NAME
     #[arg(long, value_name = "SOURCE")]
@@ -65,6 +65,9 @@ pub struct AddArgs {
     /// Keep the disk in one directory of this host, also on a site
     #[arg(long, conflicts_with = "nodes")]
     no_copies: bool,
+    /// Keep the disk on drives of this class, such as nvme: see `sealblk drive list`. A clone gets its parent's class
+    #[arg(long, conflicts_with = "device")]
+    class: Option<DriveClass>,
     /// How many copies must be in sync for writes: all (hard), all but one (soft), one (alwayson), or a number
     /// [default: soft]
     #[arg(long, value_name = "MODE", requires = "nodes")]
@@ -111,6 +114,7 @@ pub fn run(args: &AddArgs) -> Result<(), CliError> {
         copies: args.copies_on(&host)?,
         members: member_arg::resolve(&args.members, &host.options)?,
         failure_mode: args.failure_mode,
+        class: args.class.clone(),
     };
     let added = add(&host, &request, &Terminal)?;
     if (args.copies == Some(1) || args.members.len() == 1)
@@ -162,6 +166,9 @@ fn report(request: &AddRequest, added: &Added, root: &Root) -> String {
     if copies.is_some() {
         let nodes: Vec<&str> = members.iter().map(|member| member.node.as_str()).collect();
         text += &format!("copies    {}\n", nodes.join(", "));
+    }
+    if added.drive != DriveName::Root {
+        text += &format!("drive     {}\n", added.drive);
     }
     text += &format!("settings  {}\n", root.disk_file(name).display());
     if let Some(key) = &added.new_key {

@@ -8,7 +8,7 @@ use super::host::this_host;
 use crate::cli::CliError;
 use host_disks::choose_nodes::choose_nodes;
 use host_disks::restore::{Restoration, RestoreRequest};
-use model::{DiskName, NewMember};
+use model::{DiskName, DriveClass, NewMember};
 
 /// A disk whose name is free and whose key is in its place.
 pub struct RestoredDisk {
@@ -29,8 +29,8 @@ impl RestoredDisk {
     }
 
     /// Chooses the nodes for the copies of a volume that becomes no disk of this host.
-    pub fn choose_nodes(name: &DiskName, count: usize) -> Result<Vec<NewMember>, CliError> {
-        Ok(choose_nodes(&this_host(), name, Uuid::new_v4(), count)?)
+    pub fn choose_nodes(name: &DiskName, count: usize, class: &DriveClass) -> Result<Vec<NewMember>, CliError> {
+        Ok(choose_nodes(&this_host(), name, Uuid::new_v4(), count, class)?)
     }
 
     /// Whether an interrupted restore of the same backup has made the volume.

@@ -59,6 +59,7 @@ pub fn run(args: &GoBackArgs) -> Result<(), CliError> {
     let release = args.release;
     // Disks come first, because their processes and commands still read the settings.
     let mut obstacles = volumes::obstacles(release)?;
+    obstacles.extend(volumes::copies_on_drives(release));
     obstacles.extend(settings::obstacles(release)?);
     obstacles.extend(site::obstacles(release)?);
     obstacles.extend(keys::obstacle(release));

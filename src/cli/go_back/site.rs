@@ -1,8 +1,10 @@
 //! What an earlier release does not know of a site that `sealblk site` has set up.
 
+use super::volumes::DROP_CLASS;
 use super::{Obstacle, Release, Remedy};
 use crate::cli::CliError;
 use crate::cli::disk::host::this_host;
+use manager::upkeep::hosts::label;
 use site_setup::SiteFiles;
 use site_setup::dump_file::DumpFile;
 use site_setup::node::HostAddress;
@@ -23,6 +25,11 @@ pub(super) fn obstacles(release: Release) -> Result<Vec<Obstacle>, CliError> {
     let dump = DumpFile::read(&DumpFile::path(&root.replica_root()))?.map(|file| file.dump).unwrap_or_default();
     if matches!(record.node.address, HostAddress::Name(_)) || site_setup::node::has_host_names(&dump) {
         add("look after hosts that have a name as their address", "give each an IP address with `sealblk site move`");
+    }
+    for view in dump.volumes().filter_map(|volume| dump.view(volume)) {
+        if !view.is_deleted() && !view.class().is_default() {
+            add(&format!("read the list of copies of {}, which names a class of drives", label(&view)), DROP_CLASS);
+        }
     }
     if !site_setup::replace_ca::awaited(dump).is_empty() {
         add("finish the replacement of the authority", "run `sealblk site replace-ca`");

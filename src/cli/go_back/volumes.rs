@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 
 use super::{Obstacle, Release, Remedy};
 use crate::cli::volume::integrity;
-use crate::cli::{CliError, disk_args};
+use crate::cli::{CliError, disk_args, drive};
+use admin::discovery::drive_dirs;
+use disk_format::node_root::{drives_of_copies, is_former};
 use disk_format::{LockMode, Store, features, kept_folder, layers, origin_link, sums};
 use manager::installed::{DISKS, DiskFile, VOLUMES, disk_files, replica_root};
 use manager::orders::{Order, Terms, give};
@@ -23,6 +25,7 @@ struct Feature {
 }
 
 const FEATURES: &[Feature] = &[
+    Feature { name: "drive-class", since: Release::minor(9), noun: "classes of drives", advice: Some(DROP_CLASS) },
     Feature { name: "sums", since: Release::minor(8), noun: "checksums", advice: None },
     Feature { name: "diverged", since: Release::minor(8), noun: "diverged copies", advice: Some(CHOOSE_SIDE) },
     Feature { name: "origin", since: Release::minor(6), noun: "clones", advice: Some(FILL) },
@@ -31,6 +34,7 @@ const FEATURES: &[Feature] = &[
     Feature { name: "layers", since: Release::minor(5), noun: "snapshots", advice: Some(DELETE_SNAPSHOTS) },
 ];
 const CHOOSE_SIDE: &str = "choose one side with `sealblk disk restore-view`";
+pub(super) const DROP_CLASS: &str = "run `sealblk disk set --class default` for it";
 const FILL: &str = "fill all clones with `sealblk disk fill`";
 const DELETE_SNAPSHOTS: &str = "delete its snapshots with `sealblk disk delete-snapshot --wait`";
 
@@ -70,6 +74,20 @@ pub(super) fn obstacles(release: Release) -> Result<Vec<Obstacle>, CliError> {
     Ok(obstacles)
 }
 
+/// The copies on drives below the root. Releases up to 0.8.0 open them, but can neither delete them nor serve them on this node.
+pub(super) fn copies_on_drives(release: Release) -> Option<Obstacle> {
+    let copies = drives_of_copies(&replica_root()).ok()?;
+    let count = copies.values().filter(|drive| !drive.is_root()).count();
+    if release >= Release::minor(9) || count == 0 {
+        return None;
+    }
+    Some(Obstacle {
+        subject: format!("{} below _drives", drive::copies(count)),
+        what: format!("{release} knows only one drive"),
+        remedy: Remedy::ByHand("move them away with `sealblk node drain` or `sealblk drive drain`".to_owned()),
+    })
+}
+
 /// Removes the files that a release would leave behind when it deletes a volume. They do no other harm, so a volume that is
 /// in use keeps them.
 pub(super) fn remove_unknown_files(release: Release) -> Result<(), CliError> {
@@ -97,7 +115,7 @@ fn folders() -> Result<Folders, CliError> {
             add(&mut folders, &dir, Some(disk).filter(|disk| !disk.is_read_only));
         }
     }
-    for root in [PathBuf::from(VOLUMES), replica_root()] {
+    for root in [PathBuf::from(VOLUMES), replica_root()].into_iter().chain(drive_dirs(&replica_root())) {
         for entry in fs::read_dir(root).into_iter().flatten().flatten() {
             add(&mut folders, &entry.path(), None);
         }
@@ -107,7 +125,9 @@ fn folders() -> Result<Folders, CliError> {
 
 /// Adds a folder if it has a volume, and the folders of that volume's ancestors.
 fn add(folders: &mut Folders, dir: &Path, disk: Option<DiskFile>) {
-    let Some(dir) = dir.canonicalize().ok().filter(|dir| disk_format::is_volume(dir)) else { return };
+    let Some(dir) = dir.canonicalize().ok().filter(|dir| disk_format::is_volume(dir) && !is_former(dir)) else {
+        return;
+    };
     if let Some(known) = folders.get_mut(&dir) {
         *known = known.take().or(disk);
         return;

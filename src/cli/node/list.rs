@@ -7,7 +7,7 @@ use crate::cli::site_args::{SiteArgs, check_complete};
 use crate::cli::{CliError, output, size, table, usage};
 use manager::upkeep::hosts::Reading;
 use manager::upkeep::{Answer, Node, Standing};
-use model::{NodeName, Zone};
+use model::{DriveReport, NodeName, Zone};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -36,6 +36,9 @@ struct Listed<'a> {
     outdated: bool,
     /// Why the node's drive can keep no copies.
     drive_fault: Option<&'a str>,
+    /// `drive list --json` prints these.
+    #[serde(skip)]
+    drives: &'a [DriveReport],
     /// The copies that the node has listed, also those that no volume needs.
     copies: Option<usize>,
     free_bytes: Option<u64>,
@@ -68,6 +71,7 @@ fn listed<'a>(reading: &Reading, name: &'a NodeName, node: &'a Node) -> Listed<'
         answers: !node.is_silent(),
         outdated: matches!(node.answer, Answer::Outdated),
         drive_fault: node.drive_fault(),
+        drives: node.drives(),
         copies: node.inventory().map(|inventory| inventory.copies.len()),
         free_bytes: node.inventory().map(|inventory| inventory.free_bytes()),
         copies_to_move: copies_to_move(reading, name, node),
@@ -115,7 +119,12 @@ fn for_people(nodes: &[Listed<'_>], remedy: &str) -> String {
         ]);
     }
     let mut text = table::format(&rows);
-    for Listed { node, drive_fault, .. } in nodes {
+    for Listed { node, drive_fault, drives, .. } in nodes {
+        for drive in *drives {
+            if let Some(fault) = &drive.fault {
+                text += &format!("\n{node}: its drive {} {fault}\n", drive.name);
+            }
+        }
         if let Some(fault) = drive_fault {
             text += &format!("\n{node}: {fault}\n");
         }
@@ -145,6 +154,7 @@ pub mod tests {
             answers: true,
             outdated: false,
             drive_fault: Some("a"),
+            drives: &[],
             copies: Some(1),
             free_bytes: Some(1),
             copies_to_move: 1,

@@ -11,7 +11,7 @@ use model::{ClaimKind, NodeName, View};
 pub struct Transfer<'a> {
     pub view: &'a View,
     pub from: &'a NodeName,
-    /// `None` if upkeep chooses the node.
+    /// `None` if upkeep chooses the node. Equal to `from` while that node makes its copy anew on another drive.
     pub to: Option<&'a NodeName>,
 }
 
@@ -62,8 +62,12 @@ pub fn largest_copy_bytes(reading: &Reading, view: &View) -> u64 {
 }
 
 /// The bytes of a copy, less those that have reached its new node.
-fn bytes_to_move(reading: &Reading, Transfer { view, from, .. }: &Transfer<'_>) -> u64 {
-    let arrived = view.replacement_of(from).map_or(0, |pair| bytes_on(reading, view, &pair.new));
+fn bytes_to_move(reading: &Reading, Transfer { view, from, to }: &Transfer<'_>) -> u64 {
+    let arrived = match view.replacement_of(from) {
+        Some(pair) => bytes_on(reading, view, &pair.new),
+        None if *to == Some(from) => bytes_on(reading, view, from),
+        None => 0,
+    };
     largest_copy_bytes(reading, view).saturating_sub(arrived)
 }
 
@@ -90,7 +94,8 @@ fn obstacles(reading: &Reading, transfers: &[Transfer<'_>], is_stalled: bool) ->
             (None, _) if to.is_some() && health.is_some_and(|health| !health.count().is_complete()) => {
                 "its move waits until all its copies are in sync: see `sealblk status`".to_owned()
             }
-            (None, _) if is_copied && view.awaited_comparisons().next().is_some() => {
+            (None, _) if view.awaited_renewal_check().is_some() => "its copies are being compared first".to_owned(),
+(None, _) if is_copied && view.awaited_comparisons().next().is_some() => {
                 "the old copy stays until the copies are compared. If they differ, see `sealblk disk scrub`".to_owned()
             }
             (None, _) if !is_copied && !view.upkeep.lost.is_empty() => {
@@ -120,4 +125,4 @@ pub fn server_of<'a>(reading: &Reading, view: &'a View) -> Option<&'a NodeName> 
 
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
 /// After this time without progress, the command names the volumes that it waits for.
-const STALL_TIME: Duration = Duration::from_secs(30);
+pub const STALL_TIME: Duration = Duration::from_secs(30);

@@ -10,7 +10,7 @@ use crate::cli::volume::activity::counted;
 use crate::cli::{CliError, output, usage};
 use manager::upkeep::Condition;
 use manager::upkeep::hosts::{Reading, label};
-use model::NodeName;
+use model::{NodeName, View};
 use site_setup::SiteFiles;
 use view_store::site::NodeState;
 
@@ -41,7 +41,11 @@ pub fn run(args: &RemoveArgs) -> Result<(), CliError> {
         log::warn!("one more volume may have a copy on node {name}: {error}");
     }
     let copies = reading.volumes_on(name).count();
-    output::show(&format!("node {name} is a member of {}\n{}", counted(copies, "volume"), dangers(&reading, name)))?;
+    let mut dangers = dangers(&reading, name, |_| true);
+    if !dangers.is_empty() {
+        dangers += "Without this node, these volumes may lose data. If it still runs, use `sealblk node drain`.\n";
+    }
+    output::show(&format!("node {name} is a member of {}\n{dangers}", counted(copies, "volume")))?;
     confirm(args.yes, &format!("Is node {name} gone for good?"))?;
     access.store.put_node(name, &removed)?;
     let next = if copies > 0 { ": `sealblk disk list --all` shows how far its copies are replaced" } else { "" };
@@ -54,20 +58,17 @@ pub fn run(args: &RemoveArgs) -> Result<(), CliError> {
     args.site.report_etcd()
 }
 
-/// A line for each volume that may be lost with the node.
-fn dangers(reading: &Reading, node: &NodeName) -> String {
+/// A line for each volume that may be lost with its copy on a node. `is_given_up` tells which of those copies go.
+pub fn dangers(reading: &Reading, node: &NodeName, is_given_up: impl Fn(&View) -> bool) -> String {
     let plan = reading.judge();
     let mut text = String::new();
-    for view in reading.volumes_on(node).filter(|view| view.is_in_sync(node)) {
+    for view in reading.volumes_on(node).filter(|view| view.is_in_sync(node) && is_given_up(view)) {
         let Some(health) = plan.health.get(&view.volume) else { continue };
         if view.in_sync().count() == 1 {
             text += &format!("  {}: its ONLY copy in sync is on this node\n", label(view));
         } else if health.nodes_with(Condition::InSync).all(|other| other == node) {
             text += &format!("  {}: no other copy in sync answers\n", label(view));
         }
-    }
-    if !text.is_empty() {
-        text += "Without this node, these volumes may lose data. If it still runs, use `sealblk node drain`.\n";
     }
     text
 }

@@ -141,6 +141,7 @@ fn example_upkeep() -> Summary {
         answers: true,
         is_expected: true,
         has_drive_fault: true,
+        drives: vec![model::DriveReport::default()],
         copies: 1,
         drain_waits_for: 0,
     };

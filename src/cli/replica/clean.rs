@@ -6,15 +6,16 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use uuid::Uuid;
 
+use super::former::{self, JudgedFormer};
 use crate::cli::confirm::confirm;
 use crate::cli::etcd_args::EtcdArgs;
 use crate::cli::key_args::ClusterArgs;
 use crate::cli::{CliError, disk_args, output, size, usage};
-use admin::client::delete_copy;
-use admin::messages::ChangeResult;
+use admin::client::{change_drive, delete_copy};
+use admin::messages::{ChangeResult, DriveChange};
 use manager::copies::leftovers::{self, Judged, Verdict};
 use manager::{ViewPlace, VolumeOptions};
-use model::{DiskName, NodeName};
+use model::{DiskName, FormerCopy, NodeName};
 use replication_io::replica::leftover::{Leftover, copies_in};
 
 #[derive(Args)]
@@ -75,18 +76,27 @@ impl ViewsArgs {
 /// Runs `replica clean`.
 pub fn run(args: &CleanArgs) -> Result<(), CliError> {
     let options = args.views.with_defaults()?;
-    let nodes = super::ask(&args.root)?.nodes;
+    let status = super::ask(&args.root)?;
+    let nodes = status.nodes;
     let found = judge_copies(&args.root, &nodes, &options)?;
-    output::print(&for_people(&found))?;
+    let former = former::judge(&args.root, &status.drives, &options)?;
+    output::print(&(for_people(&found) + &former::for_people(&former)))?;
     let leftovers = args.leftovers(&found);
-    if leftovers.is_empty() {
+    let former_leftovers = args.former_leftovers(&former);
+    let count = leftovers.len() + former_leftovers.len();
+    if count == 0 {
         return output::print("no copy can be deleted\n");
     }
-    confirm(args.yes, &format!("Delete the copies that are not needed ({})?", leftovers.len()))?;
+    confirm(args.yes, &format!("Delete the copies that are not needed ({count})?"))?;
     // The volumes may have changed while the user read the list.
     for volume in args.leftovers(&judge_copies(&args.root, &nodes, &options)?) {
         if leftovers.contains(&volume) {
             delete(&args.root, volume)?;
+        }
+    }
+    for copy in args.former_leftovers(&former::judge(&args.root, &status.drives, &options)?) {
+        if former_leftovers.contains(&copy) {
+            delete_former(&args.root, copy)?;
         }
     }
     Ok(())
@@ -95,13 +105,21 @@ pub fn run(args: &CleanArgs) -> Result<(), CliError> {
 impl CleanArgs {
     /// The volumes whose copies this command deletes.
     fn leftovers(&self, copies: &[Judged]) -> Vec<Uuid> {
-        let is_leftover = |copy: &&Judged| match copy.verdict {
+        copies.iter().filter(|copy| self.deletes(&copy.verdict)).map(|copy| copy.volume).collect()
+    }
+
+    /// The former copies that this command deletes.
+    fn former_leftovers(&self, copies: &[JudgedFormer]) -> Vec<FormerCopy> {
+        copies.iter().filter(|copy| self.deletes(&copy.verdict)).map(|copy| copy.former.copy).collect()
+    }
+
+    fn deletes(&self, verdict: &Verdict) -> bool {
+        match verdict {
             Verdict::Leftover(_) => true,
             Verdict::Empty => self.empty,
             Verdict::GivenUp => self.given_up,
             Verdict::Needed | Verdict::Unknown(_) => false,
-        };
-        copies.iter().filter(is_leftover).map(|copy| copy.volume).collect()
+        }
     }
 }
 
@@ -112,6 +130,14 @@ fn delete(root: &Path, volume: Uuid) -> Result<(), CliError> {
         Ok(Some(ChangeResult::Failed { reason })) => Err(CliError::CopyKept { volume, reason }),
         Ok(None) => Err(CliError::NoReplica { root: root.to_owned() }),
         Err(source) => Err(CliError::ReplicaStatus { root: root.to_owned(), source }),
+    }
+}
+
+fn delete_former(root: &Path, copy: FormerCopy) -> Result<(), CliError> {
+    let volume = copy.volume;
+    match change_drive(root, DriveChange::DeleteFormer(copy)) {
+        Ok(()) => output::print(&format!("deleted a former copy of {volume}\n")),
+        Err(error) => Err(CliError::CopyKept { volume, reason: error.to_string() }),
     }
 }
 

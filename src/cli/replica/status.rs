@@ -8,7 +8,8 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use super::clean::{self, ViewsArgs};
-use crate::cli::{CliError, duration, output, size, usage};
+use super::former;
+use crate::cli::{CliError, drive, duration, output, size, usage};
 use admin::replica_status::{CopyStatus, LocalCopyState, ReplicaStatus};
 use manager::copies::leftovers::{Judged, Verdict};
 use model::DiskName;
@@ -48,6 +49,10 @@ pub fn run(args: &ReplicaStatusArgs) -> Result<(), CliError> {
         None => for_people(&status) + &idle_lines(&all_idle(&args.root, &status)?),
     };
     output::print(&text)?;
+    if !args.json && !args.ready && status.drives.iter().any(|drive| drive.former_copies > 0) {
+        let former = former::judge(&args.root, &status.drives, &args.views.with_defaults()?)?;
+        output::print(&former::for_people(&former))?;
+    }
     if args.ready
         && let Some(what) = status.obstacle()
     {
@@ -173,6 +178,16 @@ fn for_people(status: &ReplicaStatus) -> String {
     }
     if let Some(fault) = &status.drive_fault {
         let _ = writeln!(text, "NO COPIES     {fault}");
+    }
+    if status.drives.len() > 1 {
+        for report in &status.drives {
+            let mut facts = vec![drive::list::state_of(report).to_owned(), drive::copies(report.copies)];
+            facts.extend(drive::list::remarks(report));
+            let _ = writeln!(text, "drive         {}: {}", report.name, facts.join(", "));
+        }
+    }
+    for mount_point in &status.unused_mounts {
+        let _ = writeln!(text, "NOT USED      {}", output::printable(mount_point));
     }
     if let Some(refused) = &status.refused_version {
         let _ = writeln!(text, "versions      {refused}");

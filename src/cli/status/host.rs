@@ -9,14 +9,16 @@ use super::{backups, keys, site, vms};
 use crate::cli::disk::host::this_host;
 use crate::cli::metrics::duties;
 use crate::cli::metrics::survey::Survey;
-use crate::cli::{one_line, shell_word, size};
+use crate::cli::{one_line, shell_word, site_args, size};
 use crate::metrics::{Answer, Disk, Duty, Host, Obstacle, Replica, UnitState};
+use admin::discovery::drive_dirs;
 use admin::snapshots::now_s;
 use admin::volume_status::{StatusSource, VolumeStatus};
 use host_disks::mounts::guard::{self, Exposed};
 use host_disks::{Root, rekey};
 use manager::VolumeOptions;
 use manager::installed::DiskFile;
+use model::DriveState;
 
 /// Looks at this host's disks, drives, backups and certificate. `options` are those of the command line.
 pub fn findings(survey: &Survey, options: &VolumeOptions) -> Findings {
@@ -29,6 +31,13 @@ pub fn findings(survey: &Survey, options: &VolumeOptions) -> Findings {
     backups::judge_vanished(&files, &mut findings);
     for dir in survey.dirs() {
         backups::remark_on_restores(dir, &mut findings);
+        // A drive may have begun to hang.
+        if host.unread.is_empty() {
+            drive_dirs(dir).iter().for_each(|drive| backups::remark_on_restores(drive, &mut findings));
+        }
+    }
+    if !options.clone().with_defaults().is_ok_and(|options| site_args::has_site(&options)) {
+        host.replicas.iter().for_each(|replica| judge_drives(replica, &mut findings));
     }
     site::judge_certificate(options, &mut findings);
     keys::judge(options, &files, &mut findings);
@@ -211,6 +220,22 @@ fn judge_replica(replica: &Replica, findings: &mut Findings) {
             if let Some(trouble) = status.drive_fault.as_ref().or(status.refused_version.as_ref()) {
                 findings.add(Kind::Service, subject, trouble, look);
             }
+            for mount_point in &status.unused_mounts {
+                let description = "is not used: a node has up to 128 drives, each at _drives/CLASS/NAME";
+                let remedy = format!("umount {}    # then mount it at such a place", shell_word(mount_point));
+                findings.add(Kind::Space, format!("the mount at {mount_point}"), description, remedy);
+            }
+        }
+    }
+}
+
+/// Names the faulty drives of a host that has no site to report them.
+fn judge_drives(replica: &Replica, findings: &mut Findings) {
+    let Answer::Status(status) = &replica.answer else { return };
+    for drive in status.drives.iter().filter(|drive| !drive.id.is_root() && drive.state != DriveState::Removed) {
+        if let Some(fault) = &drive.fault {
+            let remedy = format!("sealblk drive list --root {}", replica.root.display());
+            findings.add(Kind::Node, format!("drive {}", drive.name), fault, remedy);
         }
     }
 }

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant, SystemTime};
 use uuid::Uuid;
 
 use super::findings::Findings;
-use super::report::{Kind, NodeRow, Remark, Report, is_space_low};
-use super::{backups, in_thread, keys, other_hosts, workloads};
+use super::report::{Kind, NodeRow, Remark, Report};
+use super::{backups, drives, in_thread, keys, other_hosts, workloads};
 use crate::cli::disk::add::USUAL_COPIES;
 use crate::cli::disk::host::this_host;
 use crate::cli::node::list::state_of;
@@ -236,24 +236,13 @@ fn judge_node(state: &SiteState, hosts: &Hosts<'_>, name: &NodeName, node: &Node
     {
         report.add(Kind::Node, &subject, fault, format!("sealblk replica status    # on {name}"));
     }
-    if node.drives().iter().any(|drive| drive.is_rotting) && node.standing != Standing::Gone {
+    if node.standing != Standing::Gone {
         let drain = if state.is_cluster {
             format!("kubectl annotate node {name} sealblk.io/evacuate=true")
         } else {
             format!("sealblk node drain {name}")
         };
-        report.add(Kind::Node, &subject, "its drive keeps rotting", format!("{drain}    # then replace the drive"));
-    }
-    if let Some(known) = node.drives().first()
-        && is_space_low(known.free_bytes, known.total_bytes)
-    {
-        let description = format!("has only {} free", size::rounded(known.free_bytes));
-        report.add(
-            Kind::Space,
-            &subject,
-            description,
-            "fstrim --all    # in the guests; or delete snapshots, or add a node",
-        );
+        drives::judge(name, node.drives(), &drain, report);
     }
 }
 
@@ -289,6 +278,10 @@ fn judge_copies(state: &SiteState, view: &View, health: &Health, report: &mut Re
     }
     let remedy = match &health.outlook {
         Some(Outlook::Diverged(_) | Outlook::StaleView) => format!("sealblk disk restore-view {disk}"),
+        Some(Outlook::FormerAhead(node)) => {
+            format!("sealblk drive recall {}    # on {node}; stop the disk first", view.volume)
+        }
+        Some(Outlook::DriveWaits(..)) => "sealblk drive list".to_owned(),
         Some(Outlook::NoSource) => format!("sealblk disk salvage {disk}    # only if no copy in sync returns"),
         Some(Outlook::NoNode) if state.is_cluster => asking(
             "Name of a further node",
@@ -315,7 +308,9 @@ fn judge_copies(state: &SiteState, view: &View, health: &Health, report: &mut Re
 fn is_only_moving(state: &SiteState, view: &View, health: &Health) -> bool {
     let site = &state.reading.site;
     let is_drained = view.present().any(|member| site.nodes[&member.node].standing == Standing::Leaving);
-    let is_moved = is_drained || site.moves.iter().any(|wish| wish.volume == view.volume);
+    let mut drives = view.present().filter_map(|member| site.drive_of(&member.node, view.volume));
+    let leaves_drive = drives.any(|drive| drive.state.is_leaving() || drive.name.class() != view.class());
+    let is_moved = is_drained || leaves_drive || site.moves.iter().any(|wish| wish.volume == view.volume);
     let is_under_way = matches!(health.outlook, None | Some(Outlook::Due | Outlook::Repairing | Outlook::Queued));
     let has_trouble = !health.causes.is_empty() || !health.rotting.is_empty();
     let has_origin = health.origin.is_none_or(CopyCount::is_complete);

@@ -12,7 +12,7 @@ use crate::cli::member_arg::{self, MEMBER, MemberArg};
 use crate::cli::{CliError, size, usage};
 use manager::operations::clone::{NewClone, clone};
 use manager::{Handle, SnapshotRef};
-use model::FailureMode;
+use model::{DriveClass, FailureMode};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -38,6 +38,9 @@ pub struct CloneArgs {
     /// [default: the parent's mode]
     #[arg(long, value_name = "MODE", help_heading = "Replication")]
     failure_mode: Option<FailureMode>,
+    /// Keep the copies on drives of this class [default: the parent's class]
+    #[arg(long, help_heading = "Replication")]
+    class: Option<DriveClass>,
     #[command(flatten)]
     volume: VolumeArgs,
 }
@@ -62,6 +65,7 @@ pub fn run(args: &CloneArgs) -> Result<(), CliError> {
         key,
         size_bytes: args.size,
         members: &members,
+        class: args.class.as_ref(),
         failure_mode: args.failure_mode,
     };
     let created = clone(&parent, &args.snapshot.name, &new, &mut OperationProgress::default())?;

@@ -71,6 +71,7 @@ pub fn choose_with(
     own: &[String],
     options: &VolumeOptions,
     volume: Uuid,
+    class: &DriveClass,
     count: usize,
 ) -> Result<Vec<NewMember>, CliError> {
     let mut access = site_args::open_to_list(options.clone())?;
@@ -80,7 +81,7 @@ pub fn choose_with(
     let Some((name, node)) = nodes.find(|(name, _)| own.iter().any(|own| own == name.as_str())) else {
         return Err(CliError::usage("this host is not a node of the site: see `sealblk node add`, or give --member"));
     };
-    let chosen = choose_more(&reading.site, vec![node.as_member(name)], volume, DriveClass::DEFAULT, count);
+    let chosen = choose_more(&reading.site, vec![node.as_member(name)], volume, class, count);
     enough(chosen, count)
 }
 

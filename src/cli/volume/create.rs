@@ -17,7 +17,7 @@ use manager::Handle;
 use manager::operations::create::{Content, Created, Image, NewCopies, NewDisk, NewPlace, create};
 use manager::orders::{Order, Terms, give};
 use manager::{ViewPlace, VolumeOptions};
-use model::{DiskName, FailureMode, NodeName};
+use model::{DiskName, DriveClass, FailureMode, NodeName};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -84,6 +84,9 @@ struct NewCopiesArgs {
     /// Name of the disk in lists, metrics and commands, such as vm-7
     #[arg(long, conflicts_with = "dir")]
     name: Option<DiskName>,
+    /// Keep the copies on drives of this class, such as nvme: see `sealblk drive list`
+    #[arg(long, conflicts_with = "dir")]
+    class: Option<DriveClass>,
     /// How many copies must be in sync for writes: all (hard), all but one (soft), one (alwayson), or a number
     #[arg(long, value_name = "MODE", default_value = "soft", requires = "copies")]
     failure_mode: FailureMode,
@@ -123,6 +126,7 @@ pub fn run(args: &CreateArgs) -> Result<(), CliError> {
             id: Uuid::new_v4(),
             name: replication.name.clone(),
             members: &members,
+            class: replication.class.clone().unwrap_or_default(),
             failure_mode: Some(replication.failure_mode),
             lease: Some(replication.lease),
             writers: &replication.writers,

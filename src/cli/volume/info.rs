@@ -8,7 +8,8 @@ use crate::cli::disk_args::{self, DiskArg};
 use crate::cli::{CliError, output, size, usage};
 use block_io::statistics::OriginStatus;
 use disk_format::{Cipher, LockMode, Store};
-use manager::Handle;
+use manager::{Handle, local_drives};
+use model::DriveName;
 use replication_io::copy::recorded_view;
 
 #[derive(Args)]
@@ -42,6 +43,9 @@ pub(super) struct Info {
     cipher: &'static str,
     key_check_present: bool,
     pub allocated_bytes: u64,
+    /// The drive that has the folder, unless that is the root.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    drive: Option<DriveName>,
     /// The origin of a clone that is not filled yet.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub origin: Option<OriginStatus>,
@@ -62,6 +66,7 @@ impl Info {
             cipher: superblock.cipher.name(),
             key_check_present: superblock.key_check.is_some(),
             allocated_bytes: store.allocated_bytes()?,
+            drive: local_drives::drive_under(store.dir()),
             origin: store.layers()?.origin().map(activity::stored_origin),
         })
     }
@@ -72,12 +77,13 @@ impl Info {
 
     fn for_people(&self) -> String {
         let cipher = if self.is_encrypted() { self.cipher } else { "none" };
+        let drive = self.drive.as_ref().map(|drive| format!("drive         {drive}\n")).unwrap_or_default();
         format!(
             "id            {}\n\
              size          {}\n\
              used on disk  {}\n\
              encryption    {cipher}\n\
-             sector size   {} bytes\n",
+             sector size   {} bytes\n{drive}",
             self.id,
             size::exact(self.size_bytes),
             size::exact(self.allocated_bytes),
@@ -103,6 +109,7 @@ pub mod tests {
             cipher: cipher.name(),
             key_check_present: true,
             allocated_bytes: 1,
+            drive: "a/a".parse().ok(),
             origin: Some(activity::tests::example_origin()),
         }
     }

@@ -17,7 +17,10 @@ use crate::cli::key_args::ClusterArgs;
 use crate::cli::member_arg::{self, MEMBER, MemberArg};
 use crate::cli::{CliError, TlsArgs, duration, output, size};
 use disk_format::Superblock;
-use manager::recovery::{ParentState, orphans, parent_state, rejoin_parent, store, view_to_recover};
+use manager::recovery::{
+    ParentState, check_no_newer_former, orphans, parent_state, rejoin_parent, store, view_to_recover,
+};
+use manager::upkeep::{Node, Site, Standing};
 use manager::{DiskRef, Handle, ViewPlace, Views, VolumeOptions};
 use model::{MemberState, NodeName, Parent, View, ViewNumber};
 use replication::message::Examination;
@@ -93,6 +96,10 @@ pub fn restore(args: &RecoverArgs) -> Result<(), CliError> {
 pub fn salvage(args: &RecoverArgs) -> Result<(), CliError> {
     let known = Known::gather(args)?;
     let (node, copy) = recovery::best(known.stored.as_ref(), &known.answers, args.node.as_ref())?;
+    if args.node.is_none() {
+        let view = recovery::newest_view(known.stored.as_ref(), &known.answers).unwrap_or(&copy.view);
+        check_no_newer_former(&known.survey(view), view, copy)?;
+    }
     let next = recovery::salvage(known.stored.as_ref(), &known.answers, node, copy);
     let mut text = known.describe_copies();
     text += &known.describe_lost_writes(node, copy);
@@ -168,6 +175,16 @@ impl Known {
         }
         let answers = recovery::examine_copies(to_ask, volume.id, &tls.current(), TIME_EACH);
         Ok(Known { id: volume.id, views, tls, stored, answers })
+    }
+
+    /// Asks the members of a view for all their copies.
+    fn survey(&self, view: &View) -> Site {
+        let mut site = Site::default();
+        for member in view.present() {
+            site.nodes.insert(member.node.clone(), Node::new(member.address.clone(), None, Standing::Unlisted));
+        }
+        site.survey(&self.tls.current());
+        site
     }
 
     /// Whether a copy has writes that the copies in sync lack.

@@ -21,9 +21,9 @@ use block_io::replace::{Draft, OWNER_ONLY};
 use disk_format::Cipher;
 use disk_format::node_root::copy_dir;
 use manager::copies::create::Maker;
-use manager::copies::replicate::Replication;
+use manager::copies::replicate::{Replication, drive_for_copy};
 use manager::installed::{DiskFile, VOLUMES};
-use manager::{DiskRef, Handle, ViewPlace, defaults, in_cluster, settings};
+use manager::{DiskRef, Handle, ViewPlace, defaults, drive_class, in_cluster, settings};
 use model::{DiskName, FailureMode, NewMember};
 use replication_io::copy::recorded_view;
 use replication_io::replica::leftover::copies_in;
@@ -86,13 +86,15 @@ pub fn run(args: &ReplicateArgs) -> Result<(), CliError> {
     let superblock = disk_format::read_superblock(&dir)?;
     let id = superblock.id;
     let own_names = replica::ask(root)?.nodes;
+    let drive = drive_for_copy(root, &dir);
     let members = match args.copies {
-        Some(count) => copy_count::choose_with(&own_names, &options, id, count)?,
+        Some(count) => copy_count::choose_with(&own_names, &options, id, drive.class(), count)?,
         None => member_arg::resolve(&args.members, &options)?,
     };
     let own = own_member(&members, &own_names)?;
     let key = options.load_key(None)?;
     let configs = options.certificate()?.current();
+    drive_class::check_new(drive.class(), &members, &options, &configs)?;
 
     let mut spec = Spec {
         encrypted: superblock.cipher != Cipher::None,

@@ -1,5 +1,5 @@
-//! `sealblk volume set`: changes the limits of a served disk, the sums or the device of any disk, or the name, copies or failure mode of a
-//! replicated one.
+//! `sealblk volume set`: changes the limits of a served disk, the sums or the device of any disk, or the name, copies, class or
+//! failure mode of a replicated one.
 
 use std::path::PathBuf;
 
@@ -10,17 +10,18 @@ use super::copy_count;
 use super::copy_watch;
 use super::device_change;
 use super::integrity;
-use super::members::SpecArgs;
-use crate::cli::disk;
+use super::members::{SpecArgs, refused};
 use crate::cli::disk_args::DiskArg;
 use crate::cli::io_limits::LimitArgs;
 use crate::cli::{CliError, output, usage};
+use crate::cli::{disk, site_args};
 use admin::integrity::NoChecksums;
 use admin::volume_status::{ReplicationStatus, StatusSource, VolumeStatus};
 use block_io::throttle::IoLimits;
-use manager::Handle;
+use manager::drive_class::{ClassRefusal, check_change};
 use manager::orders::{Addressee, Order, Terms, execute, give};
-use model::{DiskName, FailureMode};
+use manager::{Handle, Kind, ManagerError};
+use model::{DiskName, DriveClass, FailureMode};
 use replication::writer::ViewSettings;
 
 #[derive(Args)]
@@ -45,6 +46,9 @@ pub struct SetArgs {
     /// Keep this many copies. The command chooses the nodes that get a copy, or that give theirs up
     #[arg(long, value_name = "COUNT", value_parser = disk::add::copy_count, help_heading = REPLICATION)]
     copies: Option<usize>,
+    /// Move the copies to drives of this class, in the background: see `sealblk drive list`
+    #[arg(long, help_heading = REPLICATION)]
+    class: Option<DriveClass>,
     /// How many copies must be in sync for writes: all (hard), all but one (soft), one (alwayson), or a number
     #[arg(long, value_name = "MODE", help_heading = REPLICATION)]
     failure_mode: Option<FailureMode>,
@@ -67,16 +71,24 @@ const EXAMPLES: &str = "  \
 
 pub fn run(args: &SetArgs) -> Result<(), CliError> {
     let limits = args.limits.change();
-    let settings = ViewSettings { name: args.name.clone(), failure_mode: args.failure_mode, sums: None, class: None };
+    let settings = ViewSettings {
+        name: args.name.clone(),
+        failure_mode: args.failure_mode,
+        sums: None,
+        class: args.class.clone(),
+    };
     let has_settings = settings != ViewSettings::default();
     let has_limits = limits != IoLimits::default();
     if !has_settings && !has_limits && args.sums.is_none() && args.copies.is_none() && args.device.is_none() {
         return Err(CliError::Usage(
-            "give a limit to change, such as --iops 1000, or --checksums, --device, --copies, --name or --failure-mode"
+            "give a limit to change, such as --iops 1000, or --checksums, --device, --copies, --class, --name or --failure-mode"
                 .to_owned(),
         ));
     }
     let volume = &args.spec.resolve(&args.disk.disk)?;
+    if let Some(class) = &args.class {
+        check_class(volume, class, &args.spec)?;
+    }
     if let Some(device) = &args.device {
         device_change::set(volume, device, args.yes)?;
     }
@@ -109,7 +121,21 @@ pub fn run(args: &SetArgs) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Stores a new name or failure mode in the view.
+/// Fails unless the site has drives of a class for all copies of a volume.
+fn check_class(volume: &Handle, class: &DriveClass, spec: &SpecArgs) -> Result<(), CliError> {
+    if matches!(volume.kind(), Ok(Kind::Folder(dir)) if disk_format::is_volume(dir)) {
+        return Err(refused(volume, "it has none, and only copies move to other drives: see `sealblk disk replicate`"));
+    }
+    let mut access = site_args::open_to_list(spec.options())?;
+    let mut reading = access.read()?;
+    reading.survey(&access.tls.current(), &[]);
+    let Some(view) = reading.view_of(volume.id()?) else {
+        return Err(refused(volume, "it is not a volume of this host's site"));
+    };
+    Ok(check_change(&reading, view, class).map_err(ManagerError::from)?)
+}
+
+/// Stores a new name, class or failure mode in the view.
 fn set_view(volume: &Handle, settings: ViewSettings, spec: &SpecArgs) -> Result<(), CliError> {
     let object = spec.object(volume, &copy_watch::status(volume)?)?;
     give::<()>(volume, &Order::SetView(settings.clone()), Terms::default())?;
@@ -122,6 +148,13 @@ fn set_view(volume: &Handle, settings: ViewSettings, spec: &SpecArgs) -> Result<
     }
     if let Some(mode) = settings.failure_mode {
         text += &format!("failure mode: {mode}\n");
+    }
+    if let Some(class) = settings.class {
+        // A writer of 0.8.0 ignores the class, and reports success.
+        if copy_watch::status(volume)?.class != class {
+            return Err(ManagerError::from(ClassRefusal::OldWriter).into());
+        }
+        text += &format!("class: {class}. Upkeep moves the copies: see `sealblk drive list`\n");
     }
     output::print(&text)
 }

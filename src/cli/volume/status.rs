@@ -23,6 +23,7 @@ use admin::volume_status::{
 };
 use block_io::pass::JobStatus;
 use block_io::statistics::{Activity, DeviceStatus, OriginStatus};
+use disk_format::node_root::in_root;
 use manager::handle::{LocalCopy, StateElsewhere, VolumeState};
 use manager::operations::jobs_of_commands;
 use manager::options::volume_name;
@@ -327,7 +328,7 @@ fn about_copy(copy: &LocalCopy, stored: &View) -> String {
 
 /// Asks the replica that keeps a copy for the names of its node.
 fn names_of_node(copy: &Path) -> Option<Vec<String>> {
-    let copy = copy.canonicalize().ok()?;
+    let copy = in_root(&copy.canonicalize().ok()?);
     let status = replica_status(copy.parent()?).ok()??;
     Some(status.nodes)
 }
@@ -371,6 +372,9 @@ fn for_people(status: &ReplicationStatus) -> String {
     let writable = if is_short { "; too few for writes" } else { "" };
     let count = status.present().count();
     let _ = writeln!(text, "in sync       {} of {count}, mode {}{writable}", status.in_sync, status.failure_mode);
+    if !status.class.is_default() {
+        let _ = writeln!(text, "class         {}", status.class);
+    }
     if let Some(writes) = &status.writes {
         let _ = writeln!(text, "writes        {writes}");
     }
@@ -492,6 +496,7 @@ pub mod tests {
             trouble: None,
         };
         ReplicationStatus {
+            class: Default::default(),
             volume: "v".to_owned(),
             name: "vm-7".parse().ok(),
             source: StatusSource::Writer,

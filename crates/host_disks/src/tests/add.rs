@@ -29,6 +29,17 @@ fn remove_all(world: &World) {
 }
 
 #[test]
+fn disk_of_a_class_is_not_put_on_a_bare_mount_point() {
+    let world = World::alone();
+    let mount_point = world.path("var/lib/sealblk/_drives/nvme/a");
+    fs::create_dir_all(&mount_point).unwrap();
+    let error = world.add_request(&AddRequest { class: "nvme".parse().ok(), ..world.request("a") }).unwrap_err();
+    assert!(error.to_string().contains("no mounted drive of the class nvme"), "{error}");
+    assert_eq!(fs::read_dir(mount_point).unwrap().count(), 0);
+    assert!(!world.has("etc/sealblk/disks/a.yaml"));
+}
+
+#[test]
 fn killed_add_of_a_folder_is_finished_by_the_same_command() {
     kill::at_each_point(World::alone, add, add_again);
 }

@@ -95,8 +95,15 @@ fn prepare(world: &World, backup: Option<&str>) -> Result<Restoration, DiskError
     let options = VolumeOptions { root: None, ..options(world) };
     let key = key_in(&world.path(SAVED_KEY)).unwrap();
     let is_replicated = !world.members().is_empty();
-    let request =
-        RestoreRequest { name: &name("a"), backup, is_replicated, node_count: None, options: &options, key: &key };
+    let request = RestoreRequest {
+        name: &name("a"),
+        backup,
+        is_replicated,
+        node_count: None,
+        class: None,
+        options: &options,
+        key: &key,
+    };
     Restoration::prepare(&world.host, &request)
 }
 
@@ -109,8 +116,15 @@ fn make_volume(world: &World, restoration: &Restoration) -> Option<Uuid> {
     let mut volume = Handle::of_folder(folder.clone(), options(world));
     if !members.is_empty() {
         let name = Some(name("a"));
-        place =
-            NewPlace::Copies(NewCopies { id, name, members: &members, failure_mode: None, lease: None, writers: &[] });
+        place = NewPlace::Copies(NewCopies {
+            id,
+            name,
+            members: &members,
+            class: Default::default(),
+            failure_mode: None,
+            lease: None,
+            writers: &[],
+        });
         volume = Handle::of_id(id, options(world));
     }
     create(&NewDisk { size_bytes: Some(SIZE_BYTES), sector_size: None, image: None, place }, options(world)).unwrap();

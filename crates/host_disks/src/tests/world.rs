@@ -122,6 +122,7 @@ impl World {
             device: None,
             may_overwrite_device: false,
             key: None,
+            class: None,
             socket_group: None,
             copies: None,
             members: self.members(),

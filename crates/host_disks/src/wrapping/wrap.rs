@@ -9,6 +9,7 @@ use super::{WrappingError, required_ring, with_own_defaults};
 use crate::error::not_opened;
 use crate::files::key_in;
 use crate::{DiskError, Host, crash};
+use admin::discovery::drive_dirs;
 use backup::{Archive, Manifest, Target, TargetPlace, key_objects};
 use crypto::xts::XtsKey;
 use keys::ring::{KeyRing, without_links};
@@ -127,7 +128,9 @@ impl Pass<'_> {
         for file in installed::all_files(&self.host.root.disks())? {
             others.extend(DiskFile::read(&file).ok().and_then(|disk| disk.dir));
         }
-        for root in [self.host.root.volumes(), self.host.root.replica_root()].iter().filter(|root| root.exists()) {
+        let mut roots = vec![self.host.root.volumes(), self.host.root.replica_root()];
+        roots.extend(drive_dirs(&self.host.root.replica_root()));
+        for root in roots.iter().filter(|root| root.exists()) {
             for entry in fs::read_dir(root).map_err(not_opened(root))? {
                 others.push(entry.map_err(not_opened(root))?.path());
             }

@@ -45,8 +45,10 @@ pub fn judge_copies(
 ) -> Result<Vec<Judged>, ManagerError> {
     let mut judged = Vec::new();
     for (volume, dir) in copies {
+        let on_drive = node_root::on_drive(&dir);
         let copy = LocalCopy::read(&dir, volume);
         let verdict = match views(volume)().read() {
+            Ok(_) if on_drive.is_err() => Verdict::Unknown("its drive is not mounted, or hangs".to_owned()),
             // The store has gone back in time.
             Ok(stored) if copy.view().is_some_and(|recorded| recorded.number > stored.number) => Verdict::Needed,
             // The volume's last clone has not got to destroy it.

@@ -5,25 +5,30 @@
 //!    writer syncs them.
 //! 3. The folder gets a region table, in which each region with data counts as written, and then its record of the
 //!    view. From then on no process serves the folder alone.
-//! 4. The folder moves to where the replica of its node keeps copies.
+//! 4. The folder moves to where the replica of its node keeps copies. A folder on one of the node's drives stays on that
+//!    drive, and gives the volume its class.
 //!
 //! Until it has the record, the folder is an ordinary volume and may be used. After a crash at any point the same call
 //! goes on.
 
-use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use std::{io, thread};
 
 use uuid::Uuid;
 
 use super::ManagerError;
 use super::create::{Maker, NewVolume};
 use crate::durable::move_durably;
+use crate::local_drives;
 use crypto::xts::XtsKey;
 use disk_format::holds::HoldFolder;
-use disk_format::node_root::copy_dir;
+use disk_format::node_root::{KnownDrive, copy_dir, drive_dir};
 use disk_format::{RegionTableFile, Store, StoreError};
-use model::{Checkpoint, DiskName, Incarnation, Member, MemberState, NewMember, NodeName, Upkeep, View, ViewNumber};
+use model::{
+    Checkpoint, DiskName, DriveName, Incarnation, Member, MemberState, NewMember, NodeName, Upkeep, View, ViewNumber,
+};
 use replication::region::{Regions, Row, Stamp};
 use replication_io::copy::{CopyError, record_view, recorded_view};
 use view_store::kubernetes::Spec;
@@ -82,7 +87,9 @@ impl Replication<'_> {
         let superblock = store.superblock();
         // Checks the key.
         Volume::elsewhere(superblock.clone(), self.key)?;
-        let first = self.first_view(&store).map_err(CopyError::from)?;
+        let drive = drive_for_copy(self.root, &dir);
+        let mut first = self.first_view(&store).map_err(CopyError::from)?;
+        first.upkeep.class = drive.class().clone();
         first.check()?;
         let recorded = recorded_view(&dir, superblock.id)?;
         if let Some(recorded) = &recorded
@@ -90,8 +97,8 @@ impl Replication<'_> {
         {
             return Err(self.unfit(Unfit::IsCopy));
         }
-        let destination = copy_dir(self.root, superblock.id);
-        self.check_move(&store, &destination)?;
+        let home = drive_dir(self.root, &drive);
+        self.check_move(&store, &home)?;
         match views.read() {
             Ok(stored) if stored == first => {}
             Ok(_) => return Err(self.unfit(Unfit::OtherView)),
@@ -108,8 +115,15 @@ impl Replication<'_> {
         if recorded.is_none() {
             mark_as_copy(&store, &first)?;
         }
-        move_durably(&dir, &destination).map_err(failed("move", &dir))?;
-        Ok(destination)
+        move_durably(&dir, &copy_dir(&home, superblock.id)).map_err(failed("move", &dir))?;
+        let copy = copy_dir(self.root, superblock.id);
+        // The replica makes the link to a copy on a drive after its next trial of that drive.
+        let deadline = Instant::now() + LINK_TIME;
+        while !copy.exists() && Instant::now() < deadline {
+            thread::sleep(LINK_LOOK);
+        }
+        copy.metadata().map_err(failed("find the replica's link", &copy))?;
+        Ok(copy)
     }
 
     /// Makes the `Volume` object, unless an earlier try has made it.
@@ -154,8 +168,8 @@ impl Replication<'_> {
         })
     }
 
-    /// Checks that the folder can move to `destination`, and be a copy there.
-    fn check_move(&self, store: &Store, destination: &Path) -> Result<(), ManagerError> {
+    /// Checks that the folder can move into `home`, and be a copy there.
+    fn check_move(&self, store: &Store, home: &Path) -> Result<(), ManagerError> {
         let dir = store.dir();
         if let Some(device) = store.device() {
             return Err(self.unfit(Unfit::Device(device)));
@@ -169,12 +183,15 @@ impl Replication<'_> {
         if file_system(dir)? != file_system(&dir.join(".."))? {
             return Err(self.unfit(Unfit::MountPoint(self.root.to_owned())));
         }
-        if file_system(dir)? != file_system(self.root)? {
+        if file_system(dir)? != file_system(home)? {
             return Err(self.unfit(Unfit::OtherFileSystem(self.root.to_owned())));
         }
-        let has_moved = destination.canonicalize().is_ok_and(|destination| destination == dir);
-        if destination.symlink_metadata().is_ok() && !has_moved {
-            return Err(self.unfit(Unfit::Occupied(destination.to_owned())));
+        for place in [self.root, home] {
+            let destination = copy_dir(place, store.superblock().id);
+            let has_moved = destination.canonicalize().is_ok_and(|destination| destination == dir);
+            if destination.symlink_metadata().is_ok() && !has_moved {
+                return Err(self.unfit(Unfit::Occupied(destination)));
+            }
         }
         Ok(())
     }
@@ -182,6 +199,13 @@ impl Replication<'_> {
     fn unfit(&self, why: Unfit) -> ManagerError {
         ManagerError::Unfit { dir: self.dir.to_owned(), why }
     }
+}
+
+/// The drive on which the folder `dir` becomes a copy of the replica in `root`.
+pub fn drive_for_copy(root: &Path, dir: &Path) -> DriveName {
+    let is_in_use =
+        |name: &DriveName| KnownDrive::all(root).iter().any(|known| known.name == *name && !known.is_barred);
+    local_drives::drive_under(dir).filter(is_in_use).unwrap_or(DriveName::Root)
 }
 
 /// Gives the folder its region table, and its record of the view.
@@ -210,3 +234,6 @@ fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> CopyEr
     let path = path.to_owned();
     move |source| StoreError::Io { action, path, source }.into()
 }
+
+const LINK_TIME: Duration = Duration::from_secs(60);
+const LINK_LOOK: Duration = Duration::from_millis(50);

@@ -19,6 +19,7 @@ use super::{DiskRef, Handle, Target, names};
 use crate::installed::{self, DiskFile, find_disk, is_same};
 use crate::options::volume_name;
 use crate::{ManagerError, VolumeOptions};
+use disk_format::node_root::in_root;
 use model::DiskName;
 
 impl Handle {
@@ -107,7 +108,7 @@ impl Handle {
         if let Some(id) = disk.replicated_id() {
             disk.id = Some(id);
             if let Some(copy) = disk.dir.take() {
-                let copy = copy.canonicalize().unwrap_or(copy);
+                let copy = in_root(&copy.canonicalize().unwrap_or(copy));
                 options.root = copy.parent().map(Path::to_owned);
             }
         }

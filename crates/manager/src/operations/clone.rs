@@ -17,7 +17,7 @@ use admin::snapshots::SnapshotFailure;
 use crypto::derive::key_check;
 use crypto::xts::{XtsKey, XtsKeyError};
 use disk_format::{Cipher, Superblock};
-use model::{FailureMode, NewMember, OriginSource, SnapshotName};
+use model::{DriveClass, FailureMode, NewMember, OriginSource, SnapshotName};
 use view_store::kubernetes::{Source, Spec};
 use volume::image::content::VolumeContent;
 use volume::origin::NewOrigin;
@@ -39,6 +39,8 @@ pub struct NewClone<'a> {
     pub members: &'a [NewMember],
     /// `None` for the failure mode of the parent.
     pub failure_mode: Option<FailureMode>,
+    /// The class of the drives for the copies. `None` for that of the parent.
+    pub class: Option<&'a DriveClass>,
 }
 
 /// Creates the clone of a snapshot. A clone that would read through too many volumes is filled at once.
@@ -51,7 +53,7 @@ pub fn clone(
     progress: &mut dyn Watcher,
 ) -> Result<Created, ManagerError> {
     check_process(parent, snapshot)?;
-    let has_options_for_copies = !new.members.is_empty() || new.failure_mode.is_some();
+    let has_options_for_copies = !new.members.is_empty() || new.failure_mode.is_some() || new.class.is_some();
     if has_options_for_copies && !parent.is_replicated()? {
         return Err(ManagerError::usage(
             "the clone of a volume in one directory is in a directory, too: fill it, then see `sealblk disk replicate`",
@@ -97,8 +99,9 @@ fn create_copies(
 ) -> Result<Created, ManagerError> {
     let parent_view = parent.view()?;
     let tls = parent.host()?.tls;
+    let class = new.class.unwrap_or(parent_view.class());
     let members = match new.members {
-        [] => CloneMembers::of(&parent_view, new.id, options, &tls.current()),
+        [] => CloneMembers::of(&parent_view, new.id, class, options, &tls.current()),
         named => CloneMembers { all: named.to_vec(), absent: Vec::new() },
     };
     let size_bytes = new.size_bytes.unwrap_or(plan.origin.size_bytes());
@@ -119,6 +122,7 @@ fn create_copies(
         id: new.id,
         name,
         spec: &spec,
+        class: class.clone(),
         key: Some(key),
         origin: Some(&plan.origin),
         is_object_new: true,

@@ -8,10 +8,10 @@ use uuid::Uuid;
 
 use crate::copies::create::{Maker, NewVolume};
 use crate::options::{own_name, warn_of_no_effect};
-use crate::{ManagerError, ViewPlace, VolumeOptions, folder_clone, in_cluster};
+use crate::{ManagerError, ViewPlace, VolumeOptions, drive_class, folder_clone, in_cluster};
 use crypto::xts::XtsKey;
 use disk_format::SectorSize;
-use model::{DiskName, FailureMode, NewMember, NodeName};
+use model::{DiskName, DriveClass, FailureMode, NewMember, NodeName};
 use tls::Reloading;
 use view_store::ClusterVolume;
 use view_store::kubernetes::Spec;
@@ -52,6 +52,7 @@ pub struct NewCopies<'a> {
     pub name: Option<DiskName>,
     /// Empty if an existing `Volume` object describes the volume.
     pub members: &'a [NewMember],
+    pub class: DriveClass,
     /// `None` for the default.
     pub failure_mode: Option<FailureMode>,
     /// `None` for the default.
@@ -136,6 +137,7 @@ fn create_copies(new: &NewDisk<'_>, copies: &NewCopies<'_>, options: &VolumeOpti
         id: copies.id,
         name: copies.name.clone(),
         spec: &description.spec,
+        class: copies.class.clone(),
         key: description.key.as_ref(),
         origin: origin.as_ref(),
         is_object_new: is_described_here,
@@ -221,6 +223,7 @@ pub(super) struct CopiesRequest<'a> {
     pub id: Uuid,
     pub name: Option<DiskName>,
     pub spec: &'a Spec,
+    pub class: DriveClass,
     pub key: Option<&'a XtsKey>,
     pub origin: Option<&'a NewOrigin>,
     /// In a cluster: true if the `Volume` object has yet to be made.
@@ -243,8 +246,11 @@ impl CopiesRequest<'_> {
         let maker = Maker { name: outsider.as_ref(), configs: &configs, time_each: TIME_EACH };
         let new = NewVolume::plan(self.id, self.spec, self.key, maker)?;
         let new = new.named(self.name.clone()).cloning(self.origin, self.key)?;
-        let new = new.without(self.absent);
+        let mut present = self.spec.members.clone();
+        present.retain(|member| !self.absent.contains(&member.node));
+        let new = new.of_class(self.class.clone()).without(self.absent);
         new.check_nodes()?;
+        drive_class::check_new(&self.class, &present, options, &configs)?;
 
         let place = options.view_place()?;
         let object = place.object().map(|name| in_cluster(name, &options.cluster()));

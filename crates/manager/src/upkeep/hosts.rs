@@ -243,6 +243,8 @@ pub fn lasting(health: &Health) -> Health {
             | Outlook::NoSource
             | Outlook::Outdated(_)
             | Outlook::Diverged(_)
+            | Outlook::FormerAhead(_)
+            | Outlook::DriveWaits(..)
             | Outlook::StaleView,
         ) => health.outlook.clone(),
         _ => None,

@@ -11,7 +11,7 @@ use super::planner::Plan;
 use super::site::Site;
 use admin::integrity::Integrity;
 use block_io::statistics::PvcRef;
-use model::{NodeName, View};
+use model::{DriveReport, NodeName, View};
 
 /// The health of a site's nodes and volumes in one round.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +33,9 @@ pub struct NodeSummary {
     /// True if the replica says that its drive is missing, fails or hangs.
     #[serde(default)]
     pub has_drive_fault: bool,
+    /// The drives that the node has listed.
+    #[serde(default)]
+    pub drives: Vec<DriveReport>,
     /// How many volumes have the node as a member.
     pub copies: usize,
     /// How many volumes a drain of the node waits for.
@@ -101,6 +104,7 @@ impl Summary {
                 answers: !node.is_silent(),
                 is_expected: node.is_expected(copies),
                 has_drive_fault: node.drive_fault().is_some(),
+                drives: node.drives().to_vec(),
                 copies,
                 drain_waits_for,
             });

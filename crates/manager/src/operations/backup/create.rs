@@ -16,7 +16,7 @@ use crate::operations::CommandJob;
 use crate::operations::merge::{Patience, merge};
 use crate::operations::{Watcher, snapshots};
 use crate::orders::{Courier, Terms};
-use crate::{Handle, Kind, ManagerError, wrapped_keys};
+use crate::{Handle, Kind, ManagerError, drive_class, wrapped_keys};
 use admin::snapshots::{SnapshotEdit, now_s};
 use backup::create::{Created, NewBackup, Source, create};
 use backup::{Archive, BackupError, BackupPermit, Disk, Manifest, Provenance, Pvc, Target, TargetPlace, snapshot_name};
@@ -118,6 +118,7 @@ impl<'a> BackupJob<'a> {
             key: key_source.or_else(|| earlier_disk?.key.clone()),
             key_is_saved: stores_key || request.key_is_saved || earlier_disk.is_some_and(|disk| disk.key_is_saved),
             pvc,
+            class: drive_class::of_volume(volume)?,
         };
         let (snapshot, run) = match request.snapshot {
             Some(named) => (named, None),

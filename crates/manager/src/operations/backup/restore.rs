@@ -18,7 +18,7 @@ use crate::{Handle, Kind, ManagerError, VolumeOptions};
 use backup::{Backup, BackupError, BackupId, LostRanges, OnDamage};
 use crypto::xts::XtsKey;
 use disk_format::{LockMode, SectorSize, StateFile, StateKind, Store};
-use model::{DiskName, FailureMode, NewMember};
+use model::{DiskName, DriveClass, FailureMode, NewMember};
 use view_store::ViewStoreError;
 use volume::{Creation, Volume};
 
@@ -26,6 +26,7 @@ use volume::{Creation, Volume};
 pub struct RestoredCopies<'a> {
     pub name: &'a DiskName,
     pub members: &'a [NewMember],
+    pub class: &'a DriveClass,
     /// `None` for the default.
     pub failure_mode: Option<FailureMode>,
 }
@@ -179,7 +180,15 @@ fn create_unnamed(
         size_bytes: Some(backup.manifest.snapshot.size_bytes),
         sector_size: Some(sector_size(backup)?),
         image: None,
-        place: NewPlace::Copies(NewCopies { id, name: None, members, failure_mode, lease: None, writers: &[] }),
+        place: NewPlace::Copies(NewCopies {
+            id,
+            name: None,
+            members,
+            class: copies.class.clone(),
+            failure_mode,
+            lease: None,
+            writers: &[],
+        }),
     };
     create(&new, options.clone())?;
     Ok(journal)

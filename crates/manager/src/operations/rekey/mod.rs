@@ -171,6 +171,7 @@ impl Rekeying {
             size_bytes: None,
             members: &[],
             failure_mode: None,
+            class: None,
         };
         self.new_id = Some(clone(old, &self.snapshot(), &new, progress)?.id);
         Ok(())

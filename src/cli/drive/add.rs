@@ -1,0 +1,45 @@
+//! `sealblk drive add`: makes a drive active again. A new drive is active as soon as it is mounted.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+
+use super::{DriveArg, Namesake, OwnDrive};
+use crate::cli::{CliError, output, size, usage};
+use model::DriveState;
+
+#[derive(Args)]
+#[command(after_help = usage::examples(EXAMPLES))]
+pub struct AddArgs {
+    #[command(flatten)]
+    drive: DriveArg,
+}
+
+const EXAMPLES: &str = "  sealblk drive add default/b";
+
+/// Runs `drive add`.
+pub fn run(args: &AddArgs) -> Result<(), CliError> {
+    await_sound(&args.drive)?.set_state(DriveState::Active)?;
+    let drive = args.drive.find(Namesake::Sound)?.report;
+    let name = drive.name;
+    if drive.state == DriveState::Closed {
+        return output::print(&format!("drive {name} keeps its copies. New ones go to the mounted drives\n"));
+    }
+    output::print(&format!("drive {name} takes copies, and has {} free\n", size::rounded(drive.free_bytes)))
+}
+
+/// Gives the replica the time to notice a drive that was just mounted.
+fn await_sound(named: &DriveArg) -> Result<OwnDrive, CliError> {
+    let deadline = Instant::now() + NOTICE_TIME;
+    loop {
+        let found = named.find(Namesake::Sound).and_then(|drive| drive.check_sound().map(|()| drive));
+        match found {
+            Err(CliError::Drive { .. }) if Instant::now() < deadline => thread::sleep(INTERVAL),
+            found => return found,
+        }
+    }
+}
+
+const NOTICE_TIME: Duration = Duration::from_secs(4);
+const INTERVAL: Duration = Duration::from_millis(100);
