@@ -6,11 +6,14 @@
 //! | --- | --- | --- |
 //! | `VOLUMES` | 50 | volumes with a copy on the node that is lost |
 //! | `MIB` | 1024 | the size of each volume, which is full of data |
+//! | `ONLY` | both | `rebuild`, or `follow` for [the reads after a copy has followed its VM](follow) |
 //!
 //! Fails if upkeep reaches less than 0.7 of the rate of `cp`.
 
 #[path = "../harness/mod.rs"]
 mod harness;
+
+mod follow;
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -27,7 +30,13 @@ use harness::setting::number;
 use harness::{Outcome, machine};
 
 fn main() -> ExitCode {
-    match run() {
+    let outcome = match std::env::var("ONLY").ok().as_deref() {
+        None => run().and(follow::run()),
+        Some("rebuild") => run(),
+        Some("follow") => follow::run(),
+        Some(_) => Err("ONLY is rebuild or follow".into()),
+    };
+    match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("rebuild: {error}");

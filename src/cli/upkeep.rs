@@ -52,6 +52,10 @@ pub struct UpkeepArgs {
     no_sandbox: bool,
     #[command(flatten)]
     policy: PolicyArgs,
+    /// How long this host has to serve a disk before one of its copies moves here, or never [default: what `site init` has
+    /// stored, which is 30m; or else never]
+    #[arg(long, value_name = "TIME", value_parser = duration::parse_long_delay, help_heading = "Upkeep")]
+    follow_after: Option<Duration>,
     #[command(flatten)]
     site: SiteArgs,
 }
@@ -98,6 +102,7 @@ pub fn run(args: UpkeepArgs) -> Result<(), CliError> {
         settings_dir: args.settings,
         checks: config_check::CHECKS,
         policy: args.policy.policy(),
+        follow_after: args.follow_after,
         port,
     };
     service_manager::tell("READY=1");

@@ -26,6 +26,8 @@ pub enum Change {
     Sums(bool),
     /// Claim a replicated volume again, after a command has had it.
     ClaimBack,
+    /// Only stop and start the virtqueues. Their start takes up a copy that has come to this node.
+    RestartRings,
 }
 
 /// The queue of requested changes. Its file descriptor is readable while a request waits.

@@ -328,6 +328,7 @@ impl Service {
             Change::Snapshots(edit) => self.ownership.edit_snapshots(edit),
             Change::Sums(has_sums) => self.ownership.set_sums(*has_sums),
             Change::ClaimBack => Ok(self.ownership.claim_back()?),
+            Change::RestartRings => Ok(()),
         }
     }
 

@@ -1,11 +1,14 @@
 //! Makes a new site, whose first node is this host.
 
+use std::time::Duration;
+
 use crate::checks::check_host;
 use crate::local_etcd::LocalEtcd;
 use crate::record::{HostRecord, Stage};
 use crate::secrets::{self, NodeCertificate};
 use crate::{SiteError, SiteFiles, SiteNode, install};
 use host_disks::Host;
+use manager::upkeep::hosts::HostSite;
 use model::Zone;
 
 /// Sets this host up as the first node of a new site, or finishes an interrupted attempt. On a host that is that node
@@ -37,5 +40,9 @@ fn found(host: &Host, node: &SiteNode) -> Result<(), SiteError> {
     etcd.found()?;
     install::write_replica_settings(&files, node)?;
     install::write_defaults(&files, &format!("etcd:{}", node.client_url()))?;
+    HostSite::open(&install::options_of_services(host)?)?.put_follow_after(FOLLOW_AFTER)?;
     HostRecord::new(node, Stage::Member).write(&files)
 }
+
+/// When a copy follows its VM in a new site. A VM that has left its host only for a reboot is back by then.
+const FOLLOW_AFTER: Duration = Duration::from_secs(30 * 60);

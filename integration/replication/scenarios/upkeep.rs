@@ -1,8 +1,9 @@
-//! `sealblk upkeep` and `sealblk node` on a site of hosts. No test here moves a copy by a command for one volume.
+//! `sealblk upkeep` and `sealblk node` on a site of hosts.
 
 mod borrowed;
 mod drives;
 mod events;
+mod follow;
 mod old_copies;
 mod rebalance;
 mod replacement;

@@ -26,7 +26,7 @@ enum Reader {
 /// The settings that later releases have brought, with the release of each.
 const NEW_NAMES: &[(Reader, Release, &[&str])] = &[
     (Reader::Disk, Release::minor(9), &["trust-saved-vm", "on-status", "backup-keys"]),
-    (Reader::Upkeep, Release::minor(9), &["no-sandbox"]),
+    (Reader::Upkeep, Release::minor(9), &["follow-after", "no-sandbox"]),
     (
         Reader::Disk,
         Release::minor(8),

@@ -18,7 +18,7 @@ use super::session::FrontendConnection;
 use super::waiting::{WaitingFrontends, has_left};
 use crate::Disk;
 use block_io::adaptive_poll::AdaptivePoll;
-use ownership::changes::ChangeRequests;
+use ownership::changes::{Change, ChangeRequests};
 
 /// How this process is told to end.
 #[derive(Clone, Copy)]
@@ -234,7 +234,13 @@ fn converse(
             }
             Some(2) => {
                 if let Some(request) = changes.and_then(ChangeRequests::take) {
-                    request.carry_out(|change| connection.change(change));
+                    request.carry_out(|change| match change {
+                        Change::RestartRings => {
+                            is_reclaiming |= connection.session().rings.restart();
+                            Ok(())
+                        }
+                        change => connection.change(change),
+                    });
                     is_announced = false;
                 }
             }

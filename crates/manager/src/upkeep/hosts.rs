@@ -103,6 +103,18 @@ impl HostSite {
         Ok(self.store.remove(RecordKind::StorageOnly, name.as_str())?)
     }
 
+    /// How long a host has to serve a volume before a copy follows, unless the host has its own setting. `None` for never.
+    pub fn follow_after(&mut self) -> Result<Option<Duration>, ManagerError> {
+        let Some(record) = self.store.get(RecordKind::Site, FOLLOW_AFTER)? else { return Ok(None) };
+        let seconds = serde_json::from_slice(&record)
+            .map_err(|error| ManagerError::Upkeep(format!("the site's record {FOLLOW_AFTER} is damaged: {error}")))?;
+        Ok(Some(Duration::from_secs(seconds)))
+    }
+
+    pub fn put_follow_after(&mut self, delay: Duration) -> Result<(), ManagerError> {
+        Ok(self.store.put(RecordKind::Site, FOLLOW_AFTER, delay.as_secs().to_string().as_bytes())?)
+    }
+
     /// Stores the moves of a rebalance, each as a record of its own.
     pub fn put_moves(&mut self, moves: &[Move]) -> Result<(), ManagerError> {
         for wish in moves {
@@ -261,3 +273,6 @@ pub fn label(view: &View) -> String {
         None => view.volume.to_string(),
     }
 }
+
+/// The name of the record with [`HostSite::follow_after`], in seconds.
+const FOLLOW_AFTER: &str = "follow-after";

@@ -1,7 +1,9 @@
 //! The rules of the planner, one by one.
 
+mod count;
 mod damage;
 mod drives;
+mod follow;
 mod rebalance;
 
 use std::sync::Arc;

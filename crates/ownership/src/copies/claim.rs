@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 use super::loan::is_lent;
+use super::own_copy::Uptake;
 use super::{Begun, Copies, CopyPlace, Inner, Sharing};
 use crate::contract::{ClaimError, Guest};
 use admin::messages::Successor;
@@ -312,7 +313,17 @@ impl Inner {
                 log::warn!("serving from the other copies, as the drive of this node is missing or fails: {error}");
                 None
             }
-            taken => taken?,
+            Err(error) if lock(&self.state).uptake == Uptake::Tried => {
+                log::warn!(
+                    "reaching the copy on this node through its replica, as this process cannot open it: {error}"
+                );
+                None
+            }
+            Err(error) => return Err(error),
+            Ok(copy) => {
+                lock(&self.state).uptake = Uptake::NotDue;
+                copy
+            }
         };
         let size_bytes = view.size_bytes;
         let last = guest.last_served();
@@ -387,6 +398,7 @@ impl Inner {
         match &served {
             Ok(true) => {
                 self.watch(copies);
+                self.watch_own_copy(copies);
                 self.collect_later(copies);
             }
             Ok(false) => {}

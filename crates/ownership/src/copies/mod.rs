@@ -14,6 +14,7 @@
 //! | `release` | gives the claim up |
 //! | `description` | finds the size and the time of the volume, for `disk.img` |
 //! | `growth` | makes all copies larger |
+//! | `own_copy` | takes up a copy that has come to this node |
 //! | `snapshots` | lists, takes and deletes snapshots |
 //! | `hidden` | drops deleted snapshots once no clone needs them |
 //! | `answers` | what the admin sockets ask: among others, to give the claim up to another process |
@@ -35,6 +36,7 @@ mod growth;
 mod hidden;
 mod lender;
 mod loan;
+mod own_copy;
 mod release;
 pub mod repair;
 mod snapshots;
@@ -56,6 +58,7 @@ use admin::writer::WriterAdmin;
 use answers::Answers;
 use loan::Loan;
 use model::{ClaimKind, NodeName, Since};
+use own_copy::Uptake;
 use process::locks::lock;
 use replication::region::Stamp;
 use replication::writer::StopReason;
@@ -154,8 +157,13 @@ struct State {
     is_watched: bool,
     /// True while a thread looks after the hidden snapshots.
     is_collecting: bool,
+    /// True while a thread watches for a copy on this node.
+    is_own_copy_watched: bool,
+    uptake: Uptake,
     /// True while a guest has a started virtqueue, or a program or command uses the claim.
     in_use: bool,
+    /// True if the last user of the claim was a program, which has no virtqueues.
+    is_for_program: bool,
     /// A claim whose guest was refused because others have changed the volume since. That guest retries again and
     /// again, and must not claim the volume each time only to be refused.
     overtaken: Option<Uuid>,
@@ -212,7 +220,9 @@ impl Copies {
 
 impl Ownership for Copies {
     fn claim(&self, guest: Guest, is_there: &dyn Fn() -> bool) -> Result<Arc<Attachment>, ClaimError> {
+        self.0.end_claim_without_own_copy();
         let attachment = self.0.claim(guest, ClaimKind::Service, is_there)?;
+        lock(&self.0.state).is_for_program = guest.is_program;
         if let Some(ContentVersion::LastWrite(expected)) = guest.expected_version()
             && attachment.copies().is_some_and(|copies| copies.last_write(Duration::ZERO) != Some(Stamp(expected)))
         {

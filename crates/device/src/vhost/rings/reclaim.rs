@@ -14,6 +14,17 @@ impl Rings {
         was_running && is_at_rest && self.disk.service().may_be_only_lent(claim)
     }
 
+    /// Stops and starts the rings of a guest that runs and is not migrating. Returns true if they have not started, and have
+    /// to [reclaim](Self::reclaim) the volume.
+    pub fn restart(&mut self) -> bool {
+        if !self.are_running() || self.is_migrating() {
+            return false;
+        }
+        // `stop_all` logs its own error.
+        let _ = self.stop_all();
+        self.start_all().is_err()
+    }
+
     /// Claims the volume anew, and starts the rings. Returns false if that has to be tried again.
     ///
     /// # Errors

@@ -34,6 +34,8 @@ pub struct ServiceSettings {
     pub settings_dir: PathBuf,
     pub checks: SettingsChecks,
     pub policy: Policy,
+    /// How long this host has to serve a volume before a copy follows. With `None` the site's record decides.
+    pub follow_after: Option<Duration>,
     /// The port on which the host takes orders from other hosts. `None` takes none.
     pub port: Option<u16>,
     pub reporter: Reporter,
@@ -148,7 +150,13 @@ impl Service {
         *lock(&self.moves) = moves_in(&reading.site);
         reading.survey(&configs, &names);
         connection.site.find_stale_views(&mut reading.site)?;
-        let Reading { site, unreadable } = reading;
+        let Reading { mut site, unreadable } = reading;
+        let follow_after = self.settings.follow_after.or_else(|| connection.follow_after(troubles));
+        // Only the serving host can order the move, and other hosts may have other settings.
+        for volume in &mut site.volumes {
+            let is_served_here = volume.view.serving_node().is_some_and(|node| names.contains(node));
+            volume.follow_after = follow_after.filter(|_| is_served_here);
+        }
         troubles.extend(unreadable.iter().map(|error| format!("a volume gets no upkeep: {error}")));
         let plan = self.planner.plan(&site, Now::since(self.started));
         if let Err(error) = plan.ended_moves.iter().try_for_each(|wish| connection.site.remove_move(wish)) {
@@ -230,6 +238,14 @@ impl Service {
 impl Connection {
     fn open(options: &VolumeOptions) -> Result<Connection, ManagerError> {
         Ok(Connection { options: options.clone(), host: options.host()?, site: HostSite::open(options)? })
+    }
+
+    /// Reads the site's delay for following. An error must not keep upkeep from its repairs.
+    fn follow_after(&mut self, troubles: &mut Vec<String>) -> Option<Duration> {
+        self.site.follow_after().unwrap_or_else(|error| {
+            troubles.push(format!("no copy follows its VM unless you set `follow-after`: {error}"));
+            None
+        })
     }
 
     fn is_for(&self, options: &VolumeOptions) -> bool {
