@@ -44,3 +44,78 @@ fn candidates<'a>(drives: &'a [DriveReport], class: &DriveClass) -> Vec<&'a Driv
 
 /// The least free space that a new copy has to leave on its drive, for the guests of the copies that are there.
 const FREE_BYTES_MIN: u64 = 64 << 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use model::DriveState;
+
+    const GIB: u64 = 1 << 30;
+
+    fn drive(name: &str, free_gib: u64) -> DriveReport {
+        DriveReport {
+            name: name.parse().unwrap(),
+            free_bytes: free_gib * GIB,
+            total_bytes: 100 * GIB,
+            ..DriveReport::default()
+        }
+    }
+
+    fn new_volume(size_gib: u64) -> View {
+        View { number: ViewNumber(1), size_bytes: size_gib * GIB, ..View::example([]) }
+    }
+
+    fn chosen(drives: &[DriveReport], view: &View) -> Option<usize> {
+        let chosen = choose(drives, view)?;
+        drives.iter().position(|drive| drive == chosen)
+    }
+
+    #[test]
+    fn twenty_new_volumes_spread_over_the_drives_even_if_none_fits_at_its_full_size() {
+        for view in [new_volume(1), new_volume(500)] {
+            let mut drives =
+                [drive("root", 100), drive("default/a", 99), drive("default/b", 98), drive("default/c", 97)];
+            for _ in 0..20 {
+                let index = chosen(&drives, &view).unwrap();
+                drives[index].provisioned_bytes += view.size_bytes;
+            }
+            assert_eq!(drives.map(|drive| drive.provisioned_bytes / view.size_bytes), [5; 4]);
+        }
+    }
+
+    #[test]
+    fn rebuild_goes_where_it_fits_and_else_where_most_room_is() {
+        let drives = [drive("default/a", 40), DriveReport { provisioned_bytes: 900 * GIB, ..drive("default/b", 50) }];
+        let for_size = |size_gib| chosen(&drives, &View { number: ViewNumber(2), ..new_volume(size_gib) });
+        assert_eq!([10, 40, 80].map(for_size), [Some(0), Some(1), Some(1)]);
+    }
+
+    #[test]
+    fn only_sound_and_active_drives_of_the_class_are_chosen() {
+        let drives = [
+            drive("hdd/a", 10),
+            DriveReport { state: DriveState::Closed, ..drive("root", 100) },
+            DriveReport { state: DriveState::Draining, ..drive("default/a", 100) },
+            DriveReport { fault: Some("hangs".to_owned()), ..drive("default/b", 100) },
+        ];
+        let mut view = new_volume(1);
+        assert_eq!(chosen(&drives, &view), None);
+        view.upkeep.class = "hdd".parse().unwrap();
+        assert_eq!(chosen(&drives, &view), Some(0));
+    }
+
+    #[test]
+    fn rotting_drive_is_chosen_only_if_the_others_are_full() {
+        let rotting = DriveReport { is_rotting: true, ..drive("default/a", 100) };
+        assert_eq!(chosen(&[rotting.clone(), drive("default/b", 10)], &new_volume(1)), Some(1));
+        assert_eq!(chosen(&[rotting, drive("default/b", 1)], &new_volume(1)), Some(0));
+    }
+
+    #[test]
+    fn copy_has_to_fit_on_one_drive_beside_the_margin() {
+        let drives = [drive("default/a", 30), drive("default/b", 40)];
+        let best = best(&drives, DriveClass::DEFAULT).unwrap();
+        assert_eq!(room_beside(best, 36 * GIB), Some(0));
+        assert_eq!(room_beside(best, 37 * GIB), None);
+    }
+}

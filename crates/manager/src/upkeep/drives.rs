@@ -10,17 +10,20 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
+use super::load::Load;
 use super::needs::{Case, Need};
+use super::placement::{Candidate, spread};
 use super::rebalance::{is_at_rest, keeps_spread, members_of};
 use super::site::is_nearly_full;
-use super::{Condition, CopyHealth, Drain, Outlook, Site};
-use model::{DriveClass, DriveId, DriveReport, DriveState, NodeName};
+use super::{Condition, CopyHealth, Drain, Node, Outlook, Site};
+use model::{DriveClass, DriveId, DriveReport, DriveState, NewMember, NodeName};
 use replication_io::drive_choice::{best, room_beside};
+use replication_io::wire::ListedCopy;
 
 /// One drive of a site.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct DriveKey {
-    node: NodeName,
+    pub node: NodeName,
     drive: DriveId,
 }
 
@@ -62,7 +65,9 @@ impl DriveKey {
 impl DriveWatch {
     /// Notes which drives are faulty, and returns those that are removed or have been faulty for the `delay`.
     pub fn lost(&mut self, site: &Site, now: Duration, delay: Duration) -> HashSet<DriveKey> {
-        let earlier = std::mem::take(&mut self.faulty_since);
+        let earlier = self.faulty_since.clone();
+        // A node that is silent now and then must not put off the loss of its drive for ever.
+        self.faulty_since.retain(|key, _| site.nodes.get(&key.node).is_some_and(Node::is_silent));
         let mut lost = HashSet::new();
         for (key, drive) in all_drives(site).filter(|(_, drive)| drive.fault.is_some()) {
             let since = earlier.get(&key).copied().unwrap_or(now);
@@ -82,11 +87,9 @@ impl DriveWatch {
         }
         let earlier = std::mem::take(&mut self.nearly_full_since);
         for (key, drive) in all_drives(site).filter(|(_, drive)| is_nearly_full(drive)) {
-            let former = site.nodes[&key.node].inventory().into_iter().flat_map(|inventory| &inventory.former);
-            let freed_bytes: u64 = former.filter(|copy| copy.drive == drive.id).map(|copy| copy.bytes).sum();
+            let freed_bytes = cases.iter().map(|case| case.bytes_to_be_freed(&key)).fold(0, u64::saturating_add);
             let afterwards = DriveReport { free_bytes: drive.free_bytes.saturating_add(freed_bytes), ..drive.clone() };
-            let on_drive =
-                || cases.iter().filter(|case| case.drive_on(&key.node).is_some_and(|own| own.id == drive.id));
+            let on_drive = || cases.iter().filter(|case| case.is_on(&key));
             // One copy moves at a time, as that may make room for all others.
             if !is_nearly_full(&afterwards) || on_drive().any(|case| case.view().replacement_of(&key.node).is_some()) {
                 continue;
@@ -127,12 +130,10 @@ impl DriveWork {
             }
             let renewal = case.planned_renewal(node, drive);
             if case.has_spare_node(node) && (renewal.is_err() || view.home_node() != Some(node)) {
-                return Some(Ok(Need::Replace { old: node.clone(), is_planned: true }));
+                return Some(Ok(Need::Vacate(node.clone())));
             }
             match renewal {
-                Ok(_) if *self.renewing.entry(key).or_insert(view.volume) != view.volume => {
-                    waiting = Some(Outlook::Queued)
-                }
+                Ok(_) if self.is_taken(&key, view.volume) => waiting = Some(Outlook::Queued),
                 Ok(need) if view.has_passed_renewal_check(node, now_s) => return Some(Ok(need)),
                 Ok(_) => return Some(Ok(Need::Compare(node.clone()))),
                 Err(wait) if is_ordered => waiting = waiting.or(Some(Outlook::DriveWaits(node.clone(), wait))),
@@ -140,6 +141,21 @@ impl DriveWork {
             }
         }
         waiting.map(Err)
+    }
+
+    /// Gives a volume the turn on its drive if its need has become a task. A volume whose task fails holds up no other.
+    pub fn note_offer(&mut self, case: &Case<'_>, need: &Need, outlook: &Outlook) {
+        if let Need::Compare(node) | Need::Renew { node, .. } = need
+            && *outlook == Outlook::Repairing
+            && let Some(drive) = case.drive_on(node)
+        {
+            self.renewing.insert(DriveKey::of(node, drive.id), case.view().volume);
+        }
+    }
+
+    /// Whether another volume has the turn on a drive.
+    fn is_taken(&self, key: &DriveKey, volume: Uuid) -> bool {
+        self.renewing.get(key).is_some_and(|other| *other != volume)
     }
 }
 
@@ -168,20 +184,52 @@ impl Case<'_> {
         best(&others, self.view().class()).filter(|drive| room_beside(drive, self.copy_bytes()).is_some()).cloned()
     }
 
+    /// Chooses the spare node that takes the copy on `old`. `None` while all are busy, or have promised their room.
+    pub fn choose_spare_node(&self, old: &NodeName, load: &Load, failures: u32) -> Option<NewMember> {
+        let mut candidates = Vec::new();
+        for (name, node) in self.spare_nodes(old) {
+            if load.allows_rebuild(self, name)
+                && let Some(room) = self.room_beside_copy(node)
+                && let Some(room) = room.checked_sub(load.awaited_bytes(name))
+            {
+                candidates.push(Candidate::of(name, node, self.view().class(), room as f64 + 1.0));
+            }
+        }
+        // After a failure, another node gets its chance.
+        let seed = Uuid::from_u128(self.view().volume.as_u128() ^ u128::from(failures));
+        spread(candidates, seed, 1).pop()
+    }
+
+    /// Whether the volume has a copy on this drive.
+    pub fn is_on(&self, key: &DriveKey) -> bool {
+        self.drive_on(&key.node).is_some_and(|drive| drive.id == key.drive)
+    }
+
+    /// The need to renew the sound copy on a drive, or what speaks against that.
     fn planned_renewal(&self, node: &NodeName, drive: &DriveReport) -> Result<Need, DriveWait> {
         let stays_up = |other: &NodeName| matches!(self.site.nodes[other].drain, Drain::None | Drain::Held);
         let others =
             self.health.nodes_with(Condition::InSync).filter(|other| *other != node && stays_up(other)).count();
         let others_min = if drive.state == DriveState::ForceDraining { 1 } else { OTHERS_MIN };
-        match () {
-            () if self.other_drive(node).is_none() => Err(DriveWait::NoRoom(self.view().class().clone())),
-            () if others == 0 => Err(DriveWait::NoOtherCopy),
-            () if others < self.view().in_sync_min() => Err(DriveWait::FailureMode),
-            () if others < others_min => Err(DriveWait::OneOtherCopy),
-            () if self.health.wrong_bytes > 0 => Err(DriveWait::Damage),
-            () if self.has_too_many_former_copies(node) => Err(DriveWait::TooManyFormerCopies),
-            () => Ok(Need::Renew { node: node.clone(), from: drive.id, others_min }),
+        if self.other_drive(node).is_none() {
+            return Err(DriveWait::NoRoom(self.view().class().clone()));
         }
+        if others == 0 {
+            return Err(DriveWait::NoOtherCopy);
+        }
+        if others < self.view().in_sync_min() {
+            return Err(DriveWait::FailureMode);
+        }
+        if others < others_min {
+            return Err(DriveWait::OneOtherCopy);
+        }
+        if self.health.wrong_bytes > 0 {
+            return Err(DriveWait::Damage);
+        }
+        if self.has_too_many_former_copies(node) {
+            return Err(DriveWait::TooManyFormerCopies);
+        }
+        Ok(Need::Renew { node: node.clone(), from: drive.id, others_min })
     }
 
     /// Whether the copy on a node can leave its drive now, and the node has a drive with room.
@@ -193,10 +241,30 @@ impl Case<'_> {
             && (self.has_spare_node(node) || self.planned_renewal(node, drive).is_ok())
     }
 
-    /// Whether a node without a copy can take the one on `old`, and keeps the spread over hosts and zones.
     fn has_spare_node(&self, old: &NodeName) -> bool {
+        self.spare_nodes(old).next().is_some()
+    }
+
+    /// The nodes that can take the copy on `old`, and keep the spread over hosts and zones.
+    fn spare_nodes(&self, old: &NodeName) -> impl Iterator<Item = (&NodeName, &Node)> {
         let members = members_of(self.site, self.view());
-        self.sound_openings().any(|(name, node)| keeps_spread(&members, old, &node.as_member(name)))
+        let openings = self.sound_openings().filter(|(name, _)| !self.has_misplaced_leftover(name));
+        openings.filter(move |(name, node)| keeps_spread(&members, old, &node.as_member(name)))
+    }
+
+    /// Whether a former member still has its copy on an unfit drive. A rebuild would reuse that copy, and move it again.
+    fn has_misplaced_leftover(&self, node: &NodeName) -> bool {
+        self.drive_on(node)
+            .is_some_and(|drive| !drive.takes(self.view().class()) || drive.is_rotting || is_nearly_full(drive))
+    }
+
+    /// The bytes of the former copies on a drive that upkeep deletes once the volume is whole.
+    fn bytes_to_be_freed(&self, key: &DriveKey) -> u64 {
+        let will_go = |copy: &&ListedCopy| {
+            !copy.is_disputed && copy.position.is_some_and(|position| self.view().supersedes(position))
+        };
+        let on_drive = self.former_copies(&key.node).filter(|copy| copy.drive == key.drive);
+        on_drive.filter(will_go).map(|copy| copy.bytes).fold(0, u64::saturating_add)
     }
 
     /// Whether the view's last check is for the copy on this node.
@@ -206,12 +274,12 @@ impl Case<'_> {
 
     /// Renewals that do not end must not fill a node.
     fn has_too_many_former_copies(&self, node: &NodeName) -> bool {
-        self.drives_with_former_copy(node).count() >= FORMER_COPIES_MAX
+        self.former_copies(node).count() >= FORMER_COPIES_MAX
     }
 
-    fn drives_with_former_copy(&self, node: &NodeName) -> impl Iterator<Item = DriveId> {
+    fn former_copies(&self, node: &NodeName) -> impl Iterator<Item = &ListedCopy> {
         let former = self.site.nodes[node].inventory().into_iter().flat_map(|inventory| &inventory.former);
-        former.filter(|copy| copy.volume == self.view().volume).map(|copy| copy.drive)
+        former.filter(|copy| copy.volume == self.view().volume)
     }
 
     /// The drives for which this volume is being compared, or whose copy is being made anew.
@@ -223,7 +291,7 @@ impl Case<'_> {
             keys.extend(self.drive_on(&check.node).map(|drive| DriveKey::of(&check.node, drive.id)));
         }
         for node in self.health.nodes_with(Condition::Behind).filter(|node| !self.stalled.contains(node)) {
-            keys.extend(self.drives_with_former_copy(node).map(|drive| DriveKey::of(node, drive)));
+            keys.extend(self.former_copies(node).map(|copy| DriveKey::of(node, copy.drive)));
         }
         keys
     }
@@ -233,7 +301,8 @@ impl Case<'_> {
     }
 }
 
-fn all_drives(site: &Site) -> impl Iterator<Item = (DriveKey, &DriveReport)> {
+/// The drives of all nodes that have answered.
+pub(super) fn all_drives(site: &Site) -> impl Iterator<Item = (DriveKey, &DriveReport)> {
     site.nodes.iter().flat_map(|(name, node)| node.drives().iter().map(|drive| (DriveKey::of(name, drive.id), drive)))
 }
 

@@ -30,6 +30,8 @@ pub(super) enum Need {
     Recreate(NodeName),
     /// The copies have to be compared before the sound one on this node is renewed or removed.
     Compare(NodeName),
+    /// The sound copy on this node has to leave its drive, and a spare node can take it.
+    Vacate(NodeName),
     /// A member is to make its copy anew on another of its drives.
     Renew {
         node: NodeName,

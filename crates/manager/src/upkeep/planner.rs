@@ -247,7 +247,8 @@ impl Round {
     /// Adds to the load what writers are doing for a volume, and what is still offered.
     fn count_work_under_way(&mut self, case: &Case<'_>) {
         let mut receivers: Vec<&NodeName> = case.health.nodes_with(Condition::Behind).collect();
-        receivers.retain(|node| case.is_in_use(node));
+        // The copies that stall on a full drive would otherwise take the turns of their own renewals.
+        receivers.retain(|node| case.is_in_use(node) && !case.stalled.contains(node));
         let offer = self.earlier.get(&case.view().volume);
         // A task that has failed puts no load on any node.
         let offer = offer.filter(|offer| !matches!(offer.stage, Stage::Failed(_)));
@@ -343,7 +344,11 @@ impl Round {
         }
         Some(match self.drives.need_of(case, self.now.unix_s)? {
             Ok(_) if self.is_halted => Outlook::Halted,
-            Ok(need) => self.offer(case, need),
+            Ok(need) => {
+                let outlook = self.offer(case, need.clone());
+                self.drives.note_offer(case, &need, &outlook);
+                outlook
+            }
             Err(outlook) => outlook,
         })
     }
@@ -495,6 +500,10 @@ impl Round {
             }
             Need::Recreate(node) if self.is_room_promised(case, &node) => return Err(Outlook::Queued),
             Need::Recreate(node) => Step::Members(MemberRepair::Recreate { node }),
+            Need::Vacate(old) => {
+                let new = case.choose_spare_node(&old, &self.load, failures).ok_or(Outlook::Queued)?;
+                Step::Members(MemberRepair::Replace(ReplaceMember { old, new, is_planned: true }))
+            }
             Need::Compare(node) => Step::Members(MemberRepair::Compare { node }),
             Need::Renew { node, from, others_min } => {
                 let room = case.other_drive(&node).and_then(|drive| room_beside(&drive, case.copy_bytes()));

@@ -1,21 +1,22 @@
-//! Notices copies that stay out of sync although their nodes answer, and nodes that stay full.
+//! Notices copies that stay out of sync although their nodes answer, and drives that stay full.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
 use uuid::Uuid;
 
+use super::drives::{DriveKey, all_drives};
 use super::needs::{Activity, Case};
 use super::site::{is_full, is_nearly_full};
 use super::{Cause, Condition, Outlook, Site};
 use model::{Checkpoint, NodeName};
 use replication_io::wire::ListedCopy;
 
-/// What the planner remembers of copies that are behind, and of full nodes.
+/// What the planner remembers of copies that are behind, and of full drives.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Stalls {
     resyncs: HashMap<CopyId, Resync>,
-    full_since: HashMap<NodeName, Duration>,
+    full_since: HashMap<DriveKey, Duration>,
     last_round: Duration,
 }
 
@@ -76,7 +77,7 @@ impl Stalls {
         }
     }
 
-    /// Chooses a copy to move off each node that has been full for the `delay`, and adds it to `pressed`. A full copy
+    /// Chooses a copy to move off each drive that has been full for the `delay`, and adds it to `pressed`. A full copy
     /// stays in sync while the guest cannot write without it, so no resync shows that the guest waits.
     pub fn relieve_full_nodes(
         &mut self,
@@ -86,14 +87,16 @@ impl Stalls {
         pressed: &mut HashMap<Uuid, Vec<NodeName>>,
     ) {
         let earlier = std::mem::take(&mut self.full_since);
-        for (name, _) in site.nodes.iter().filter(|(_, node)| node.drives().iter().any(is_full)) {
+        for (key, _) in all_drives(site).filter(|(_, drive)| is_full(drive)) {
+            let name = &key.node;
+            let on_drive = || cases.iter().filter(|case| case.is_on(&key));
             // One copy moves at a time, as that may make room for all others.
-            if cases.iter().any(|case| case.view().replacement_of(name).is_some() || case.stalled.contains(name)) {
+            if on_drive().any(|case| case.view().replacement_of(name).is_some() || case.stalled.contains(name)) {
                 continue;
             }
-            let since = earlier.get(name).copied().unwrap_or(self.last_round);
-            self.full_since.insert(name.clone(), since);
-            let waiting = cases.iter().filter(|case| waits_for_room_on(case, name));
+            let since = earlier.get(&key).copied().unwrap_or(self.last_round);
+            self.full_since.insert(key.clone(), since);
+            let waiting = on_drive().filter(|case| waits_for_room_on(case, name));
             if self.last_round - since >= delay
                 && let Some(smallest) = waiting.min_by_key(|case| (case.copy_bytes(), case.view().volume))
             {
@@ -126,7 +129,6 @@ fn waits_for_room_on(case: &Case<'_>, node: &NodeName) -> bool {
     let with_room =
         case.health.nodes_with(Condition::InSync).filter(|other| !case.drive_on(other).is_some_and(is_full));
     case.health.condition_of(node) == Some(Condition::InSync)
-        && case.drive_on(node).is_some_and(is_full)
         && with_room.count() < case.view().in_sync_min()
         && matches!(case.activity(), Activity::Served(_))
 }

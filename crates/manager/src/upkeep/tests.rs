@@ -5,6 +5,7 @@ mod damage;
 mod drives;
 mod follow;
 mod rebalance;
+mod renewal;
 
 use std::sync::Arc;
 use std::time::Duration;
