@@ -126,6 +126,7 @@ fn keep(args: KeepArgs) -> Result<(), CliError> {
     let server = ReplicaServer::start(root.clone(), listener, tls, settings)?;
     confine(args.no_sandbox, root.clone())?;
     server.find_drives()?;
+    service_manager::extend_stop(stop.as_fd()).map_err(CliError::Signals)?;
     service_manager::tell("READY=1");
     helper::note_start();
     let is_elsewhere = server.is_elsewhere();

@@ -8,6 +8,8 @@ use std::os::fd::{AsFd, BorrowedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{UnixDatagram, UnixListener};
 use std::sync::LazyLock;
+use std::thread;
+use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, Shutdown, SocketAddrUnix};
@@ -23,6 +25,23 @@ pub fn is_there() -> bool {
 /// Sends a state such as `READY=1`. Does nothing without a service manager.
 pub fn tell(state: &str) {
     tell_with(state, &[]);
+}
+
+/// Starts a thread that keeps asking systemd for more time once `stop` is readable. The unit can then have a short timeout,
+/// which holds for a process that has exited, and of which the kernel keeps a thread.
+pub fn extend_stop(stop: BorrowedFd<'_>) -> io::Result<()> {
+    if !is_there() {
+        return Ok(());
+    }
+    let stop = stop.try_clone_to_owned()?;
+    let extend = move || {
+        while rustix::event::poll(&mut [PollFd::new(&stop, PollFlags::IN)], None) == Err(rustix::io::Errno::INTR) {}
+        for _ in 0..STOP_SECONDS_MAX {
+            tell("EXTEND_TIMEOUT_USEC=5000000");
+            thread::sleep(Duration::from_secs(1));
+        }
+    };
+    thread::Builder::new().name("extend-stop".to_owned()).spawn(extend).map(drop)
 }
 
 /// Whether systemd keeps descriptors for the next process of this service.
@@ -115,3 +134,5 @@ fn send(place: &[u8], state: &str, descriptors: &[BorrowedFd<'_>]) -> io::Result
 /// SD_LISTEN_FDS_START.
 const FIRST_DESCRIPTOR: RawFd = 3;
 const NAME_PREFIX: &str = "listener-";
+/// For how long a process that stops asks for more time.
+const STOP_SECONDS_MAX: u32 = 90;
