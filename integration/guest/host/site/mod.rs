@@ -2,6 +2,7 @@
 
 mod addresses;
 mod certificates;
+mod drives;
 mod etcd;
 mod hosts;
 mod key_servers;

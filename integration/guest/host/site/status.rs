@@ -195,5 +195,5 @@ fn silent_member_of_etcd_is_noticed_and_one_without_data_is_replaced(site: &Site
     assert_eq!(site.voters(C), "node-a node-b node-c");
 }
 
-const SCRAPE: &str =
+pub const SCRAPE: &str =
     r#"bash -c 'exec 3<>/dev/tcp/127.0.0.1/9475; printf "GET /metrics HTTP/1.0\r\n\r\n" >&3; cat <&3'"#;
