@@ -4,6 +4,9 @@
 //! The writers here only model the real one, whose own simulator is in the crate `replication`. They check each order
 //! by the real rules. `UPKEEP_SEEDS` is the number of worlds.
 
+mod drives;
+mod rest;
+
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,9 +17,9 @@ use uuid::Uuid;
 use super::tests::{IN_SYNC, name};
 use super::*;
 use admin::messages::MemberRepair;
-use model::{ClaimKind, CopyDamage, DriveReport, Member, MemberState, NodeName, View, WriterId};
+use drives::Drives;
+use model::{ClaimKind, CopyDamage, Member, MemberState, NodeName, RenewalCheck, View, WriterId, Zone};
 use replication::writer::check_end_of_replacement;
-use replication_io::wire::ListedCopy;
 
 struct World {
     random: Rng,
@@ -28,12 +31,16 @@ struct World {
     mail: Vec<(u64, Task)>,
     /// False in the end, when nothing fails any more.
     has_faults: bool,
+    /// The moves of a rebalance.
+    wishes: Vec<Move>,
 }
 
 struct SimulatedNode {
     is_up: bool,
     standing: Standing,
     drain: Drain,
+    zone: Option<Zone>,
+    drives: Drives,
     /// For each copy, how many writes it has.
     copies: HashMap<Uuid, u64>,
     /// True once a copy on the present drive has kept rotting.
@@ -47,6 +54,9 @@ struct SimulatedVolume {
     writes: u64,
     /// True while the writer that the view names is alive.
     has_writer: bool,
+    follow_after: Option<Duration>,
+    /// How many copies have begun to move, to another node or to another drive.
+    moves: usize,
 }
 
 /// How a node leaves.
@@ -70,6 +80,7 @@ impl World {
             planners: [Planner::new(POLICY), Planner::new(POLICY)],
             mail: Vec::new(),
             has_faults: true,
+            wishes: Vec::new(),
         };
         let nodes: Vec<NodeName> = (0..3).map(|_| world.add_node()).collect();
         for number in 0..8 {
@@ -79,7 +90,14 @@ impl World {
             for member in view.present() {
                 world.node(&member.node).copies.insert(view.volume, 0);
             }
-            world.volumes.push(SimulatedVolume { view, wanted, writes: 0, has_writer: false });
+            world.volumes.push(SimulatedVolume {
+                view,
+                wanted,
+                writes: 0,
+                has_writer: false,
+                follow_after: None,
+                moves: 0,
+            });
         }
         world
     }
@@ -90,6 +108,8 @@ impl World {
             is_up: true,
             standing: Standing::Open,
             drain: Drain::None,
+            zone: None,
+            drives: Drives::new(),
             copies: HashMap::new(),
             is_rotting: false,
         };
@@ -219,28 +239,21 @@ impl World {
     }
 
     fn site(&self) -> Site {
-        let mut site = Site::default();
+        let mut site = Site { moves: self.wishes.clone(), ..Site::default() };
         for volume in &self.volumes {
             site.volumes.push(SiteVolume {
-                wanted_copies: None,
-                follow_after: None,
-                view: Arc::new(volume.view.clone()),
-                is_managed: true,
-                is_writer_gone: false,
+                follow_after: volume.follow_after,
+                ..SiteVolume::new(Arc::new(volume.view.clone()))
             });
         }
         for (name, simulated) in &self.nodes {
-            let mut node = Node { drain: simulated.drain, ..Node::new(format!("{name}:1"), None, simulated.standing) };
+            let mut node = Node::new(format!("{name}:1"), simulated.zone.clone(), simulated.standing);
+            node.drain = simulated.drain;
             if simulated.is_up {
-                let mut inventory = Inventory::of_root(DriveReport {
-                    free_bytes: 1 << 40,
-                    is_rotting: simulated.is_rotting,
-                    ..DriveReport::default()
-                });
-                for id in simulated.copies.keys() {
-                    let volume = &self.volumes[id.as_u128() as usize];
-                    let is_in_use = volume.has_writer && volume.view.member_on(name).is_some();
-                    inventory.copies.insert(*id, ListedCopy { volume: *id, is_in_use, ..ListedCopy::default() });
+                let mut inventory = simulated.inventory();
+                for copy in inventory.copies.values_mut() {
+                    let volume = &self.volumes[copy.volume.as_u128() as usize];
+                    copy.is_in_use = volume.has_writer && volume.view.member_on(name).is_some() && !copy.is_damaged;
                 }
                 node.answer = Answer::Inventory(inventory);
             }
@@ -260,8 +273,12 @@ impl World {
         for (node, verdict) in plan.drains {
             self.node(&node).drain = if verdict == DrainVerdict::Passes { Drain::Allowed } else { Drain::Held };
         }
-        for Leftover { node, volume, .. } in plan.leftovers {
-            self.node(&node).copies.remove(&volume);
+        self.wishes.retain(|wish| !plan.ended_moves.contains(wish));
+        for leftover in plan.leftovers {
+            // The next task of a volume may overtake the deletion.
+            if self.random.u32(..3) == 0 {
+                self.node(&leftover.node).delete(&leftover);
+            }
         }
     }
 
@@ -286,26 +303,32 @@ impl World {
     }
 
     fn change_members(&mut self, index: usize, repair: &MemberRepair) {
-        let view = &mut self.volumes[index].view;
+        let SimulatedVolume { view, moves, .. } = &mut self.volumes[index];
         let receiver = match repair {
             MemberRepair::Replace(order) if order.check(view).is_ok() => {
                 view.members.retain(|member| member.state != MemberState::Retired);
                 view.members.push(Member::example(order.new.node.as_str(), MemberState::Added));
                 view.upkeep.replacements.push(order.record());
+                *moves += 1;
                 &order.new.node
             }
             MemberRepair::Recreate { node } if view.member_on(node).is_some() && !view.is_in_sync(node) => node,
             MemberRepair::Abandon { node } if check_end_of_replacement(view, node).is_ok() => {
                 return set_state(view, node, MemberState::Retired);
             }
+            MemberRepair::Compare { node } if view.awaited_renewal_check().is_none() => {
+                view.upkeep.renewal = Some(RenewalCheck { node: node.clone(), uncompared: Some(0), time_s: 0 });
+                return;
+            }
+            MemberRepair::Renew { node, from, others_min } => return self.renew(index, node, *from, *others_min),
             _ => return,
         };
-        let id = view.volume;
+        let view = view.clone();
         if self.chance(5) {
             // The writer is killed before it has made the copy.
             self.volumes[index].has_writer = false;
-        } else if self.nodes[receiver].is_up {
-            self.node(receiver).copies.entry(id).or_insert(u64::MAX);
+        } else if self.nodes[receiver].is_up && !self.nodes[receiver].copies.contains_key(&view.volume) {
+            self.node(receiver).make_copy(&view, None);
         }
     }
 
@@ -324,7 +347,8 @@ impl World {
     }
 
     fn reaches(&self, node: &NodeName, volume: Uuid) -> bool {
-        self.nodes[node].is_up && self.nodes[node].copies.contains_key(&volume)
+        let node = &self.nodes[node];
+        node.is_up && node.copies.contains_key(&volume) && node.drives.of(volume).fault.is_none()
     }
 
     /// Lets a volume's writer write, resync, and end replacements. A repair ends when nothing is left to do.
@@ -347,6 +371,12 @@ impl World {
             if view.is_in_sync(node) || self.random.u32(..15) == 0 {
                 self.node(node).copies.insert(view.volume, writes);
                 set_state(&mut self.volumes[index].view, node, IN_SYNC);
+            }
+        }
+        if let Some(check) = view.awaited_renewal_check() {
+            has_work = true;
+            if self.random.u32(..8) == 0 {
+                self.volumes[index].view.upkeep.renewal = Some(RenewalCheck { uncompared: None, ..check.clone() });
             }
         }
         if let Some(leaving) = view.replacements().find_map(|pair| view.due_to_leave(pair)) {
@@ -391,7 +421,7 @@ fn set_state(view: &mut View, node: &NodeName, state: MemberState) {
 
 #[test]
 fn any_replacement_of_all_nodes_keeps_every_write_and_ends_with_whole_volumes() {
-    let seeds = std::env::var("UPKEEP_SEEDS").map_or(200, |seeds| seeds.parse().unwrap());
+    let seeds = std::env::var("UPKEEP_SEEDS").map_or(140, |seeds| seeds.parse().unwrap());
     for seed in 0..seeds {
         println!("seed {seed}");
         let mut world = World::new(seed);

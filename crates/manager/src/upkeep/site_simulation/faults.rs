@@ -1,7 +1,7 @@
 //! The faults of the simulated site, and the person who helps when they have ended.
 
 use super::Event;
-use super::host::{BLOCKS, Drive, Mount};
+use super::host::{BLOCKS, Drive, Mount, ROOT};
 use super::rounds::POLICY;
 use super::world::{TICKS_A_SECOND, World};
 use crate::upkeep::{Outlook, Planner};
@@ -19,7 +19,11 @@ impl World {
             if has_rollbacks && self.hosts[host].image.is_none() {
                 self.hosts[host].image = self.hosts[host].copy().cloned();
             }
-            self.strike(host);
+            if self.hosts[host].has_mounted_drives() && self.random.u8(..5) < 2 {
+                self.strike_drive(host);
+            } else {
+                self.strike(host);
+            }
         }
     }
 
@@ -40,9 +44,10 @@ impl World {
             }
             12 => self.is_guest_busy = self.random.u8(..3) > 0,
             13 => self.planner = Planner::new(POLICY),
-            14 if self.hosts.iter().all(|host| !host.drive.is_dead && !host.other_drive.is_dead) => {
+            14 if self.hosts[host].has_mounted_drives() => self.strike_drive(host),
+            14 if self.hosts.iter().all(|host| !host.drive().is_dead && !host.other_drive.is_dead) => {
                 self.note(|| format!("the drive of n{host} dies"));
-                self.hosts[host].drive.is_dead = true;
+                self.hosts[host].drive_mut().is_dead = true;
             }
             15 => self.fill(host),
             16 | 17 => {
@@ -54,13 +59,13 @@ impl World {
                     self.run(1);
                 }
             }
-            _ => self.hosts[host].drive.is_full = false,
+            _ => self.hosts[host].drive_mut().is_full = false,
         }
     }
 
     fn fill(&mut self, host: usize) {
         self.note(|| format!("the drive of n{host} is full"));
-        self.hosts[host].drive.is_full = true;
+        self.hosts[host].drive_mut().is_full = true;
     }
 
     fn power_off(&mut self, index: usize, seconds_max: u64) {
@@ -70,7 +75,8 @@ impl World {
         let host = &mut self.hosts[index];
         host.boots_at = Some(boots_at);
         host.replica = None;
-        if let Some(copy) = &mut host.drive.copy {
+        host.order = None;
+        for copy in host.drives.iter_mut().filter_map(|drive| drive.copy.as_mut()) {
             copy.lose_cache(&mut self.random);
         }
     }
@@ -79,6 +85,7 @@ impl World {
     fn reboot(&mut self, host: usize, seconds_max: u64) {
         self.power_off(host, seconds_max);
         match self.random.u8(..6) {
+            _ if self.hosts[host].has_mounted_drives() => self.spoil_boot(host),
             _ if self.hosts[host].mount != Mount::Mounted => self.mount(host, Mount::Mounted),
             0 => self.mount(host, Mount::Missing),
             1 | 2 => self.mount(host, Mount::Unnoticed),
@@ -89,14 +96,14 @@ impl World {
     fn mount(&mut self, index: usize, mount: Mount) {
         self.note(|| format!("the drive of n{index} is {mount:?}"));
         let host = &mut self.hosts[index];
-        std::mem::swap(&mut host.drive, &mut host.other_drive);
+        std::mem::swap(&mut host.drives[ROOT], &mut host.other_drive);
         host.mount = mount;
     }
 
     /// Restores the image of a host, unless the rollback would be so short that it looks like a crash of the writer.
-    fn roll_back(&mut self, index: usize) {
+    pub fn roll_back(&mut self, index: usize) {
         let Some(image) = self.hosts[index].image.clone() else { return };
-        let Some(copy) = &mut self.hosts[index].drive.copy else { return };
+        let Some(copy) = &mut self.hosts[index].drive_mut().copy else { return };
         if image.checkpoint.next().is_far_behind(copy.checkpoint) {
             *copy = image;
             let checkpoint = copy.checkpoint;
@@ -115,6 +122,7 @@ impl World {
     /// Boots all hosts, and waits until the volume is whole. A dead or full drive stays so if other hosts can stand in.
     pub fn heal(&mut self) {
         self.is_guest_busy = false;
+        self.is_healing = true;
         for host in 0..self.hosts.len() {
             self.power_off(host, 10);
             if self.hosts[host].mount == Mount::Missing {
@@ -124,12 +132,21 @@ impl World {
         for _ in 0..100 {
             self.run(11 * TICKS_A_SECOND);
             let health = self.plan.health[&self.view.volume].clone();
+            self.note(|| format!("upkeep says: {}", health.remarks()));
+            // The drives that are away return only when upkeep has done all it can without them.
+            let is_working =
+                matches!(health.outlook, Some(Outlook::Repairing | Outlook::AwaitsReturn | Outlook::Stuck));
+            if !is_working && self.return_drives() {
+                continue;
+            }
             match health.outlook {
                 None if self.processes.iter().all(|process| process.writer.is_settled()) => return self.check_end(),
                 Some(Outlook::Diverged(_)) if self.hosts.iter().all(|host| host.copy().is_none()) => return,
                 // The person comes when a writer has stored the verdict.
                 Some(Outlook::Diverged(_)) if self.view.history.evidence.diverged.is_none() && health.is_whole() => {}
                 Some(Outlook::Diverged(node)) => self.choose_copy(&node),
+                Some(Outlook::FormerAhead(node)) => self.recall_former_copy(&node),
+                Some(Outlook::DriveWaits(..)) => self.clear_drives(),
                 Some(Outlook::NoNode) => self.replace_drives(),
                 Some(Outlook::NoSource) if !self.salvage() => return,
                 _ => {}
@@ -141,6 +158,7 @@ impl World {
     fn check_end(&self) {
         let members = || self.view.present().map(|member| self.host_of(&member.node));
         self.check_served(members());
+        self.check(members().all(|host| !self.hosts[host].drive().state.is_leaving()), "a drain has not ended");
         let copies: Vec<_> = members().map(|host| self.hosts[host].copy().unwrap()).collect();
         let is_settled = copies.iter().all(|copy| copy.examination().open_regions == 0);
         self.check(!is_settled || copies.iter().all(|copy| copy.blocks == copies[0].blocks), "the copies differ");
@@ -148,13 +166,13 @@ impl World {
 
     /// Makes room, and puts new drives in place of those that are dead or have a copy that a recovery has given up.
     fn replace_drives(&mut self) {
+        self.clear_drives();
         for host in &mut self.hosts {
-            host.drive.is_full = false;
             let is_given_up =
                 host.copy().is_some_and(|copy| copy.examination().view.number < self.view.history.recovered);
-            if host.drive.is_dead || (is_given_up && !self.view.is_in_sync(&host.name)) {
-                host.drive = Drive::default();
-                host.replica = None;
+            if host.drive().is_dead || (is_given_up && !self.view.is_in_sync(&host.name)) {
+                *host.drive_mut() = Drive::default();
+                host.unlink();
             }
         }
     }

@@ -1,10 +1,14 @@
 //! A simulated host: its drives, the copy on each drive, and the replica that has the copy open.
 
+use std::collections::BTreeMap;
+use std::num::NonZeroU32;
+
 use fastrand::Rng;
 use uuid::Uuid;
 
+use super::drives::{RenewalOrder, drive_id};
 use crate::upkeep::{Answer, Inventory};
-use model::{Checkpoint, DriveReport, FlushNumber, Incarnation, MemberState, NodeName, View};
+use model::{Checkpoint, DriveState, FlushNumber, Incarnation, MemberState, NodeName, View, ViewNumber};
 use replication::message::{Examination, Request};
 use replication::region::{Regions, Row};
 use replication::replica::{Applied, PersistFailure, Replica, ReplicaAction};
@@ -13,6 +17,8 @@ use replication_io::wire::ListedCopy;
 /// The content of a block. Each write of the guest has a higher value than all before it.
 pub type Value = u64;
 
+/// The index of the root among the drives of a host.
+pub const ROOT: usize = 0;
 pub const BLOCKS: usize = 8;
 pub const BLOCK_BYTES: u64 = 512;
 
@@ -20,8 +26,13 @@ pub struct Host {
     pub name: NodeName,
     /// The tick at which the host boots. `None` while it runs.
     pub boots_at: Option<u64>,
-    /// The drive that is at the path of the copies.
-    pub drive: Drive,
+    /// The drive that is at the path of the root, and then those that are mounted below it.
+    pub drives: Vec<Drive>,
+    /// The mounted drive to which the link in the root leads.
+    pub link: Option<usize>,
+    /// The view in which the host has last made a copy while its earlier copy was in dispute.
+    pub disputed_in: Option<ViewNumber>,
+    pub order: Option<RenewalOrder>,
     /// The system's drive, or the data drive while that is not mounted.
     pub other_drive: Drive,
     pub mount: Mount,
@@ -42,8 +53,18 @@ pub enum Mount {
 #[derive(Default)]
 pub struct Drive {
     pub copy: Option<StoredCopy>,
+    pub former: BTreeMap<NonZeroU32, StoredCopy>,
+    pub state: DriveState,
+    pub outage: Option<Outage>,
     pub is_dead: bool,
     pub is_full: bool,
+}
+
+/// A fault of a mounted drive that leaves its data intact.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Outage {
+    Absent,
+    Hanging,
 }
 
 #[derive(Clone, Debug)]
@@ -54,7 +75,7 @@ pub struct StoredCopy {
     rows: Vec<Row>,
     pub checkpoint: Checkpoint,
     last_flush: FlushNumber,
-    view: View,
+    pub view: View,
     writes: u64,
 }
 
@@ -106,7 +127,10 @@ impl Host {
         Host {
             name,
             boots_at: None,
-            drive: Drive::default(),
+            drives: vec![Drive::default()],
+            link: None,
+            disputed_in: None,
+            order: None,
             other_drive: Drive::default(),
             mount: Mount::Mounted,
             image: None,
@@ -114,18 +138,36 @@ impl Host {
         }
     }
 
-    /// Whether the host runs, and its replica has a drive that works.
+    /// Whether the host runs, and its replica has a root that works.
     pub fn is_usable(&self) -> bool {
-        self.boots_at.is_none() && self.mount != Mount::Missing && !self.drive.is_dead
+        self.boots_at.is_none() && self.mount != Mount::Missing && !self.drives[ROOT].is_dead
+    }
+
+    /// The index of the drive that has the host's copy.
+    pub fn place(&self) -> Option<usize> {
+        if self.drives[ROOT].copy.is_some() { Some(ROOT) } else { self.link }
+    }
+
+    /// The drive that has the host's copy, or else the root.
+    pub fn drive(&self) -> &Drive {
+        &self.drives[self.place().unwrap_or(ROOT)]
+    }
+
+    pub fn drive_mut(&mut self) -> &mut Drive {
+        let index = self.place().unwrap_or(ROOT);
+        &mut self.drives[index]
     }
 
     /// The copy that the replica can read now.
     pub fn copy(&self) -> Option<&StoredCopy> {
-        self.drive.copy.as_ref().filter(|_| self.is_usable())
+        self.drive().copy.as_ref().filter(|_| self.is_usable() && self.drive().is_sound())
     }
 
     /// Opens the copy for a writer, unless it is open and has not failed.
     pub fn open(&mut self, random: &mut Rng) -> Option<&mut Replica> {
+        if self.drive().outage.is_some() {
+            return None;
+        }
         if self.replica.as_ref().is_none_or(Replica::has_failed) {
             let copy = self.copy()?;
             let incarnation = Incarnation(Uuid::from_u128(random.u128(..)));
@@ -141,6 +183,8 @@ impl Host {
     /// in flight.
     pub fn work(&mut self, value: &mut Value) -> Vec<ReplicaAction> {
         let mut answers = Vec::new();
+        let index = self.place().unwrap_or(ROOT);
+        let drive = &mut self.drives[index];
         while let Some(replica) = &mut self.replica {
             let actions = replica.take_actions();
             if actions.is_empty() {
@@ -149,13 +193,11 @@ impl Host {
             for action in actions {
                 match action {
                     ReplicaAction::Apply { flight, request, .. } => {
-                        replica.applied(flight, self.drive.apply(&request, value))
+                        replica.applied(flight, drive.apply(&request, value))
                     }
-                    ReplicaAction::Persist { .. } if self.drive.is_dead => {
-                        replica.not_persisted(PersistFailure::Final(EIO))
-                    }
+                    ReplicaAction::Persist { .. } if drive.is_dead => replica.not_persisted(PersistFailure::Final(EIO)),
                     ReplicaAction::Persist { rows, checkpoint, view } => {
-                        let copy = self.drive.copy.as_mut().unwrap();
+                        let copy = drive.copy.as_mut().unwrap();
                         for (region, row) in rows {
                             copy.rows[region.0 as usize] = row;
                         }
@@ -165,7 +207,7 @@ impl Host {
                         }
                         replica.persisted();
                     }
-                    ReplicaAction::NoteFlush(flush) => self.drive.copy.as_mut().unwrap().last_flush = flush,
+                    ReplicaAction::NoteFlush(flush) => drive.copy.as_mut().unwrap().last_flush = flush,
                     answer => answers.push(answer),
                 }
             }
@@ -174,34 +216,56 @@ impl Host {
     }
 
     /// The replica's answer to upkeep.
-    pub fn answer(&self, is_in_use: bool) -> Answer {
+    pub fn answer(&self, volume: Uuid, is_in_use: bool) -> Answer {
         if self.boots_at.is_some() {
             return Answer::Silent;
         }
         if !self.is_usable() {
             return Answer::DriveFault("its drive fails".to_owned());
         }
-        let total_bytes = 1 << 30;
-        let free_bytes = if self.drive.is_full { 0 } else { total_bytes };
-        let mut inventory = Inventory::of_root(DriveReport { free_bytes, total_bytes, ..DriveReport::default() });
-        if let Some(copy) = self.copy() {
-            let is_added =
-                copy.view.present().any(|member| member.node == self.name && member.state == MemberState::Added);
-            let listed = ListedCopy {
-                volume: copy.view.volume,
-                is_in_use,
-                position: Some(copy.examination().position()),
-                written_ns: Some(copy.writes),
-                is_unfinished: is_added && copy.checkpoint == Checkpoint(0),
-                ..ListedCopy::default()
+        let mut inventory = Inventory { drives: self.reports(), knows_drives: true, ..Inventory::default() };
+        if let Some(index) = self.place() {
+            let listed = match self.copy() {
+                Some(copy) => ListedCopy { is_in_use, ..self.list(copy, index) },
+                None => ListedCopy { volume, drive: drive_id(index), is_damaged: true, ..ListedCopy::default() },
             };
-            inventory.copies.insert(listed.volume, listed);
+            inventory.copies.insert(volume, listed);
+        }
+        for (index, drive) in self.drives.iter().enumerate().filter(|(_, drive)| drive.is_sound()) {
+            for (tag, copy) in &drive.former {
+                inventory.former.push(ListedCopy {
+                    former: Some(*tag),
+                    is_disputed: self.is_disputed(copy),
+                    ..self.list(copy, index)
+                });
+            }
         }
         Answer::Inventory(inventory)
+    }
+
+    fn list(&self, copy: &StoredCopy, drive: usize) -> ListedCopy {
+        let is_added = copy.view.present().any(|member| member.node == self.name && member.state == MemberState::Added);
+        ListedCopy {
+            volume: copy.view.volume,
+            drive: drive_id(drive),
+            position: Some(copy.examination().position()),
+            written_ns: Some(copy.writes),
+            is_unfinished: is_added && copy.checkpoint == Checkpoint(0),
+            ..ListedCopy::default()
+        }
     }
 }
 
 impl Drive {
+    pub fn is_sound(&self) -> bool {
+        !self.is_dead && self.outage.is_none()
+    }
+
+    /// The folder with the volume's name, and the former copies.
+    pub fn all_copies(&self) -> impl Iterator<Item = &StoredCopy> {
+        self.copy.iter().chain(self.former.values())
+    }
+
     fn apply(&mut self, request: &Request, value: &mut Value) -> Result<Applied, i32> {
         let copy = self.copy.as_mut().unwrap();
         match *request {

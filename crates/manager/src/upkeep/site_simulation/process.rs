@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use uuid::Uuid;
 
-use super::host::{BLOCK_BYTES, BLOCKS, Value, block_at, regions};
+use super::host::{BLOCK_BYTES, BLOCKS, Outage, Value, block_at, regions};
+use super::renewal::Renewing;
 use super::world::World;
 use crate::copies::open::{Options, writer_settings};
 use crate::upkeep::Step;
@@ -22,6 +23,7 @@ pub struct Process {
     pub is_served: bool,
     /// The order of upkeep that the process has yet to carry out.
     pub step: Option<Step>,
+    pub renewing: Option<Renewing>,
     pub sessions: BTreeMap<MemberIndex, Session>,
     /// What the writer has asked for. A process that is killed leaves this undone.
     actions: VecDeque<Action>,
@@ -54,7 +56,8 @@ impl Process {
             node: world.hosts[host].name.clone(),
             attachment: kind.attachment(Uuid::from_u128(world.random.u64(..).into())),
         };
-        let local = world.view.member_on(&id.node).filter(|_| kind == ClaimKind::Service);
+        let is_bypassed = world.hosts[host].has_mounted_drives() && !world.hosts[host].drive().is_sound();
+        let local = world.view.member_on(&id.node).filter(|_| kind == ClaimKind::Service && !is_bypassed);
         if local.is_some() {
             world.hosts[host].copy()?;
         }
@@ -70,6 +73,7 @@ impl Process {
             began: world.tick,
             is_served: false,
             step: None,
+            renewing: None,
             sessions: BTreeMap::new(),
             actions: VecDeque::new(),
             guest: None,
@@ -192,6 +196,9 @@ impl Process {
         payload: Payload,
     ) {
         let Some(&Session { host, connection, .. }) = self.sessions.get(&member) else { return };
+        if world.hosts[host].drive().outage == Some(Outage::Hanging) {
+            return;
+        }
         let mut value = match payload {
             Payload::None => 0,
             Payload::Guest { token, .. } => token,

@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Event;
-use super::host::{BLOCKS, StoredCopy};
+use super::drives::drive_index;
+use super::host::BLOCKS;
 use super::process::Process;
 use super::world::{TICKS_A_SECOND, World};
-use crate::upkeep::{Node, Now, Policy, Runner, Site, SiteVolume, Standing, Step, Task};
+use crate::upkeep::{Leftover, LeftoverKind, Node, Now, Policy, Runner, Site, SiteVolume, Standing, Step, Task};
 use admin::messages::MemberRepair;
-use model::{ClaimKind, NodeName};
+use model::ClaimKind;
 use replication::writer::MemberEdit;
 use replication_io::replica::leftover::judge;
 
@@ -19,7 +20,7 @@ impl World {
     pub fn run_round(&mut self) {
         self.plan = self.planner.plan(&self.site(), Now { elapsed: Duration::from_micros(self.now().0), unix_s: 0 });
         for leftover in self.plan.leftovers.clone() {
-            self.delete_leftover(&leftover.node);
+            self.delete_leftover(&leftover);
         }
         self.mail.extend(self.plan.tasks.clone());
         for task in std::mem::take(&mut self.mail) {
@@ -32,7 +33,10 @@ impl World {
         site.volumes.push(SiteVolume::new(Arc::new(self.view.clone())));
         for (index, host) in self.hosts.iter().enumerate() {
             let node = Node::new(format!("{}:1", host.name), None, Standing::Open);
-            site.nodes.insert(host.name.clone(), Node { answer: host.answer(self.is_in_use(index)), ..node });
+            site.nodes.insert(
+                host.name.clone(),
+                Node { answer: host.answer(self.view.volume, self.is_in_use(index)), ..node },
+            );
         }
         site
     }
@@ -41,17 +45,29 @@ impl World {
         self.processes.iter().flat_map(|process| process.sessions.values()).any(|session| session.host == host)
     }
 
-    fn delete_leftover(&mut self, node: &NodeName) {
+    fn delete_leftover(&mut self, Leftover { node, kind, .. }: &Leftover) {
         let host = self.host_of(node);
-        let position = self.hosts[host].copy().unwrap().examination().position();
-        if self.is_in_use(host) || judge(position, &self.view, std::slice::from_ref(node)).is_none() {
-            return;
-        }
-        self.note(|| format!("{node} deletes its copy"));
         let kept: Vec<usize> = (0..BLOCKS).filter(|block| self.has_flushed(*block)).collect();
-        self.hosts[host].replica = None;
-        self.hosts[host].drive.copy = None;
-        self.events.push(Event::LeftoverDeleted);
+        match kind {
+            LeftoverKind::Copy => {
+                let position = self.hosts[host].copy().unwrap().examination().position();
+                if self.is_in_use(host) || judge(position, &self.view, std::slice::from_ref(node)).is_none() {
+                    return;
+                }
+                self.hosts[host].drive_mut().copy = None;
+                self.hosts[host].unlink();
+                self.events.push(Event::LeftoverDeleted);
+            }
+            LeftoverKind::Former(former) => {
+                self.hosts[host].drives[drive_index(former.drive)].former.remove(&former.tag);
+                self.events.push(Event::FormerDeleted);
+            }
+            LeftoverKind::Link => {
+                self.hosts[host].unlink();
+                self.events.push(Event::LinkDeleted);
+            }
+        }
+        self.note(|| format!("{node} deletes its {kind:?}"));
         self.check(kept.into_iter().all(|block| self.has_flushed(block)), "upkeep has deleted a flushed write");
     }
 
@@ -72,8 +88,13 @@ impl World {
         }
     }
 
-    /// Lets a process go on with its order. Returns false when a repair ends.
+    /// Lets a process go on with its order. Returns false when the process ends.
     pub fn do_upkeep(&mut self, process: &mut Process) -> bool {
+        if let Some(renewing) = process.renewing.take() {
+            process.continue_renewal(self, renewing);
+            return !self.crashes(8);
+        }
+        let is_comparing = process.compare(self);
         if process.is_served
             && let Some(Step::Members(repair)) = process.step.take()
         {
@@ -82,7 +103,7 @@ impl World {
             return true;
         }
         let seconds = (self.tick - process.began) / TICKS_A_SECOND;
-        let is_over = seconds > 30 || (seconds > 2 && process.writer.is_quiet());
+        let is_over = seconds > 30 || (seconds > 2 && process.writer.is_quiet() && !is_comparing);
         !(process.is_repair() && is_over)
     }
 
@@ -94,7 +115,10 @@ impl World {
                 process.writer.change_members(self.now(), 0, MemberEdit::Replace(order));
                 self.events.push(Event::Replaced);
             }
-            MemberRepair::Compare { .. } | MemberRepair::Renew { .. } => unreachable!("each host has one drive"),
+            MemberRepair::Compare { node } => process.begin_renewal_check(self, node),
+            MemberRepair::Renew { node, from, others_min } => {
+                process.begin_renewal(self, &node, drive_index(from), others_min)
+            }
             MemberRepair::Abandon { node } => {
                 process.writer.change_members(self.now(), 0, MemberEdit::EndReplacement { leaving: node });
                 self.events.push(Event::TakenBack);
@@ -102,7 +126,7 @@ impl World {
             MemberRepair::Recreate { node } => {
                 let host = self.host_of(&node);
                 if self.hosts[host].is_usable()
-                    && self.hosts[host].copy().is_none()
+                    && self.hosts[host].place().is_none()
                     && process.writer.view().is_in_sync(&node)
                     && let Some(member) = process.writer.view().member_on(&node)
                 {
@@ -113,9 +137,9 @@ impl World {
                 if view.member_on(&node).is_some()
                     && !view.is_in_sync(&node)
                     && host.is_usable()
-                    && host.copy().is_none()
+                    && host.place().is_none()
+                    && host.create(view)
                 {
-                    host.drive.copy = Some(StoredCopy::empty(view.clone()));
                     self.events.push(Event::Recreated);
                 }
             }

@@ -2,13 +2,13 @@
 
 use fastrand::Rng;
 
-use super::Event;
-use super::host::{BLOCKS, Host, StoredCopy, Value, regions};
+use super::host::{BLOCKS, Drive, Host, ROOT, Value, regions};
 use super::process::Process;
 use super::rounds::POLICY;
+use super::{Event, Layout};
 use crate::upkeep::tests::{IN_SYNC, name};
 use crate::upkeep::{Plan, Planner, Task};
-use model::{ClaimKind, FailureMode, Member, NodeName, View};
+use model::{ClaimKind, DriveState, FailureMode, Member, NodeName, View};
 use replication::writer::Time;
 
 pub struct World {
@@ -23,6 +23,8 @@ pub struct World {
     /// The host on which systemd keeps a `sealblk serve` running. `None` while the volume is idle.
     pub service_host: Option<usize>,
     pub is_guest_busy: bool,
+    /// True once the faults have ended.
+    pub is_healing: bool,
     pub last_value: Value,
     /// For each block, the last write that a flush has covered.
     pub flushed: [Value; BLOCKS],
@@ -36,10 +38,20 @@ pub struct World {
 pub const TICKS_A_SECOND: u64 = 4;
 
 impl World {
-    pub fn new(seed: u64, is_traced: bool) -> World {
+    pub fn new(seed: u64, layout: Layout, is_traced: bool) -> World {
         let mut random = Rng::with_seed(seed);
         let mut hosts: Vec<Host> =
             (0..random.usize(3..=6)).map(|index| Host::new(name(&format!("n{index}")))).collect();
+        if layout == Layout::SeveralDrives {
+            // A spare node would take most copies that leave their drives.
+            hosts.truncate(random.usize(2..=4).max(3));
+            for host in &mut hosts {
+                host.drives.resize_with(random.usize(3..=4), Drive::default);
+                if random.u8(..4) > 0 {
+                    host.drives[ROOT].state = DriveState::Closed;
+                }
+            }
+        }
         let members = &mut hosts[..random.usize(2..=4).min(3)];
         let view = View {
             size_bytes: regions().size_bytes(),
@@ -48,7 +60,7 @@ impl World {
             ..View::example(members.iter().map(|host| Member::example(host.name.as_str(), IN_SYNC)))
         };
         for host in members {
-            host.drive.copy = Some(StoredCopy::empty(view.clone()));
+            host.create(&view);
         }
         World {
             seed,
@@ -60,6 +72,7 @@ impl World {
             processes: Vec::new(),
             service_host: Some(0),
             is_guest_busy: true,
+            is_healing: false,
             last_value: 0,
             flushed: [0; BLOCKS],
             planner: Planner::new(POLICY),
@@ -79,6 +92,11 @@ impl World {
             self.tick += 1;
             for host in &mut self.hosts {
                 host.boots_at.take_if(|tick| *tick <= self.tick);
+            }
+            for host in 0..self.hosts.len() {
+                if self.hosts[host].has_mounted_drives() {
+                    self.tend_drives(host);
+                }
             }
             if self.tick.is_multiple_of(TICKS_A_SECOND) {
                 self.restart_service();
@@ -118,8 +136,12 @@ impl World {
 
     /// Whether a drive that works has the last flushed write of a block, or a later one. It need not be mounted.
     pub fn has_flushed(&self, block: usize) -> bool {
-        let drives = self.hosts.iter().flat_map(|host| [&host.drive, &host.other_drive]).filter(|drive| !drive.is_dead);
-        drives.filter_map(|drive| drive.copy.as_ref()).any(|copy| copy.blocks[block] >= self.flushed[block])
+        let drives = self
+            .hosts
+            .iter()
+            .flat_map(|host| host.drives.iter().chain([&host.other_drive]))
+            .filter(|drive| !drive.is_dead);
+        drives.flat_map(Drive::all_copies).any(|copy| copy.blocks[block] >= self.flushed[block])
     }
 
     /// Checks the copies in sync on these hosts. Only a rollback can make a writer serve old data.
@@ -149,8 +171,11 @@ impl World {
             self.plan.health.values().map(|health| health.remarks()).collect::<String>()
         );
         for host in &self.hosts {
-            if let Some(copy) = &host.drive.copy {
-                text += &format!("{} has {:?} at {:?}\n", host.name, copy.blocks, copy.examination().position());
+            for (index, drive) in host.drives.iter().enumerate() {
+                for copy in drive.all_copies() {
+                    let position = copy.examination().position();
+                    text += &format!("{}/{index} has {:?} at {position:?}\n", host.name, copy.blocks);
+                }
             }
         }
         text
