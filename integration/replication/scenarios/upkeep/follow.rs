@@ -111,6 +111,7 @@ fn writer_takes_up_each_copy_that_a_command_brings() {
 fn writer_that_has_started_without_its_drive_takes_up_the_copy_when_the_drive_is_back() {
     let (mut site, _) = start("");
     site.kill(2);
+    fs::create_dir(site.path("drive")).unwrap();
     let _drive = SmallMemory::mount(site.path("drive"), 512 << 20);
     let place = site.root(2).join("_drives/default/one");
     fs::create_dir_all(&place).unwrap();
