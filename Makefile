@@ -193,14 +193,14 @@ reference: packages-to-compile-tests
 $(MDBOOK):
 	cargo install mdbook --version $(MDBOOK_VERSION) --locked --no-default-features --features search --root $(dir $(@D))
 
-# Licences, duplicates, sources; known vulnerabilities where their database can be reached.
+# Licences, duplicates, sources and known vulnerabilities. The database of advisories comes from GitHub.
 audit: $(CARGO_DENY)
 	$(CARGO_DENY) check bans licenses sources
-	@if $(CARGO_DENY) fetch db; then \
-		$(CARGO_DENY) check advisories; \
-	else \
-		echo "audit: the advisory database cannot be reached; known vulnerabilities were NOT checked"; \
-	fi
+	@$(CARGO_DENY) fetch db || { \
+		echo "The audit has FAILED: the database of advisories cannot be fetched, so no vulnerability was checked." >&2; \
+		exit 1; \
+	}
+	$(CARGO_DENY) check advisories
 
 $(CARGO_DENY):
 	env --unset CARGO_TARGET_DIR CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 \
