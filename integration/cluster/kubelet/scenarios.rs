@@ -11,7 +11,17 @@ use super::registrar;
 use super::steps::Steps;
 use crate::csi::sidecars::{Volume, of};
 
-/// A cluster takes a minute to start, so both stories have the same one.
+#[test]
+fn guest_on_a_claim_moves_and_survives_the_loss_of_its_node() {
+    run_isolated("kubelet::scenarios::guest_on_a_claim_moves_and_survives_the_loss_of_its_node", || {
+        let mut steps = Steps::begin();
+        let mut fixture = Fixture::start();
+        steps.done("cluster with the driver on four nodes");
+        guest_moves_and_restarts(&mut fixture, &mut steps);
+    });
+}
+
+/// The databases get a cluster that has had a guest and a power cut.
 #[test]
 fn guest_and_databases_on_claims_survive_the_loss_of_their_nodes() {
     run_isolated("kubelet::scenarios::guest_and_databases_on_claims_survive_the_loss_of_their_nodes", || {
