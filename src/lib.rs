@@ -12,6 +12,7 @@
 //! | [`csi`] | the driver by which Kubernetes makes volumes and gives them to pods |
 //! | [`operator`] | gives PVCs in a Kubernetes cluster their keys, and protects these; signs the nodes' certificates |
 //! | [`node_certificates`] | how the nodes of a Kubernetes cluster get their certificates |
+//! | [`site_setup`] | makes hosts the nodes of a site, and looks after their etcd |
 //! | [`host_disks`] | the life of a host's disk as a whole: its key file, volume, settings and service |
 //! | [`manager`] | finds, creates, clones and deletes volumes, and frees what no clone needs |
 //! | [`backup`] | snapshots as ciphertext in a directory or in S3: stores, checks and prunes them |

@@ -93,12 +93,17 @@ fn help_begins_with_disk_add_and_has_one_name_for_a_disk() {
     let help = |command: &str| String::from_utf8(bench.run(&format!("{command} --help"))).unwrap();
     assert!(help("").starts_with("sealblk disk add "));
     let volume = help("volume");
-    let listed = volume.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+    assert!(volume.contains("\n  create ") && !volume.contains("\n  salvage "), "{volume}");
+    let lists = volume + &help("disk");
+    let listed = lists.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
     let subcommands: Vec<&str> = listed.filter(|word| word.starts_with(char::is_alphabetic)).collect();
-    assert!(subcommands.contains(&"salvage"), "{volume}");
+    assert!(subcommands.contains(&"salvage"), "{lists}");
     for subcommand in subcommands {
-        // These take folders, or nothing.
-        if ["create", "list", "help"].contains(&subcommand) {
+        // The first three take folders, or nothing. The others are no subcommands of `volume`.
+        let others = [
+            "create", "list", "help", "add", "print", "remove", "map", "unmap", "rekey", "attach", "detach", "sealblk",
+        ];
+        if others.contains(&subcommand) {
             continue;
         }
         let text = help(&format!("volume {subcommand}"));

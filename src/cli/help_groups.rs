@@ -1,7 +1,9 @@
 //! Lists the commands in the help under headings, with the daily ones first. clap has one heading for all subcommands.
 
-use clap::Command;
 use clap::builder::Styles;
+use clap::{Command, Subcommand};
+
+use super::volume::aliases::VolumeAlias;
 
 /// The commands under one heading.
 struct Group {
@@ -12,8 +14,13 @@ struct Group {
 /// Gives the help of `sealblk`, `sealblk disk` and `sealblk volume` their headings.
 pub fn apply(root: Command) -> Command {
     let root = root.mut_subcommand("disk", |disk| grouped(disk, OF_DISKS));
-    let root = root.mut_subcommand("volume", |volume| grouped(volume, OF_DISKS));
+    let root = root.mut_subcommand("volume", |volume| grouped(volume.mut_subcommands(hide_twin), OF_DISKS));
     grouped(root, OF_PROGRAM)
+}
+
+/// Takes a subcommand of `sealblk volume` off the list if `sealblk disk` lists it. It keeps its own help.
+fn hide_twin(subcommand: Command) -> Command {
+    if VolumeAlias::has_subcommand(subcommand.get_name()) { subcommand.hide(true) } else { subcommand }
 }
 
 /// Has clap format one list in the order of the groups, so that all have the same columns, and puts the headings between.
