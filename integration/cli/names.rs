@@ -100,9 +100,7 @@ fn help_begins_with_disk_add_and_has_one_name_for_a_disk() {
     assert!(subcommands.contains(&"salvage"), "{lists}");
     for subcommand in subcommands {
         // The first three take folders, or nothing. The others are no subcommands of `volume`.
-        let others = [
-            "create", "list", "help", "add", "print", "remove", "map", "unmap", "rekey", "attach", "detach", "sealblk",
-        ];
+        let others = ["create", "list", "help", "add", "print", "remove", "map", "unmap", "rekey", "attach", "detach"];
         if others.contains(&subcommand) {
             continue;
         }
