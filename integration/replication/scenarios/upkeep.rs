@@ -1,6 +1,7 @@
 //! `sealblk upkeep` and `sealblk node` on a site of hosts.
 
 mod borrowed;
+mod drive_commands;
 mod drives;
 mod events;
 mod follow;

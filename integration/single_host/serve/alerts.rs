@@ -40,6 +40,14 @@ fn disk_that_hangs_fails_or_reconnects_raises_its_alert() {
 }
 
 #[test]
+fn faulty_drive_beside_a_sound_root_raises_its_alert() {
+    let root = (r#"sealblk_upkeep_node_drive_fault{instance="b",node="a"}"#, 0.0, 0.0);
+    let drive = |value| (r#"sealblk_upkeep_drive_fault{instance="b",node="a",drive="hdd/a"}"#, value, 0.0);
+    check(&[&[root, drive(0.0)]], &[]);
+    check(&[&[root, drive(1.0)]], &["SealblkDriveFails"]);
+}
+
+#[test]
 fn dead_host_raises_its_alert_also_after_its_copies_are_replaced() {
     let silent = (r#"sealblk_upkeep_node_answers{instance="b",node="a"}"#, 0.0, 0.0);
     let copies = |value| (r#"sealblk_upkeep_node_copies{instance="b",node="a"}"#, value, 0.0);

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod certificates;
+mod classes;
 mod drives;
 mod etcd;
 mod hosts;
