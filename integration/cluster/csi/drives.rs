@@ -91,7 +91,7 @@ fn lost_drive_is_rebuilt_beside_it_and_emptied_when_it_returns() {
         mount
     };
     let plugged = plug_in();
-    let [kept, deleted] = ["pvc-kept", "pvc-deleted"].map(|name| fixture.create(name));
+    let [kept, early, deleted] = ["pvc-kept", "pvc-deleted-early", "pvc-deleted"].map(|name| fixture.create(name));
     fixture.import(&kept, &golden());
     let id = report(&fixture, 0, "default/a").unwrap().id;
     let set = |state| change_drive(&fixture.cluster.copies(0), DriveChange::Set { drive: id, state }).unwrap();
@@ -101,14 +101,18 @@ fn lost_drive_is_rebuilt_beside_it_and_emptied_when_it_returns() {
 
     drop(plugged);
     wait_until("the drive in the status", || fixture.object(&kept)["status"].to_string().contains("drive default/a"));
+    let request = DeleteVolumeRequest { volume_id: early.clone(), secrets: fixture.secrets.clone() };
+    assert_eq!(fixture.controller().code::<()>("Controller/DeleteVolume", &request), Code::Unavailable);
     let _other = mount(&fixture, 0, "default/b", 1 << 30);
     wait_until("new copies", || report(&fixture, 0, "default/b").is_some_and(|drive| drive.copies == 2));
     fixture.await_whole(&kept, 3);
     fixture.await_whole(&deleted, 3);
     fixture.delete_volume(&deleted);
+    set(DriveState::Removed);
+    fixture.delete_volume(&early);
 
     let folders = || fs::read_dir(&drive.path).unwrap().flatten().filter(|entry| entry.path().is_dir()).count();
-    assert_eq!(folders(), 2);
+    assert_eq!(folders(), 3);
     let _plugged = plug_in();
     wait_until("the end of the old copies", || folders() == 0);
     fixture.assert_content(&kept, &golden(), SIZE);

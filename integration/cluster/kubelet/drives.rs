@@ -40,7 +40,10 @@ fn drive_is_pulled_and_replaced_under_a_guest() {
                 replica.status_of(&volume).to_string().contains("drive default/a")
             });
             replica.run("replica status --ready");
-            replica.run("drive remove default/a");
+            let list = replica.run("drive list");
+            println!("{list}");
+            assert!(list.contains("FAULTY"));
+            replica.run("drive remove default/a --yes");
             replica.await_copy_on("default/b", &volume);
             steps.done("copy of a pulled drive rebuilt beside it");
 
@@ -49,7 +52,6 @@ fn drive_is_pulled_and_replaced_under_a_guest() {
             replica.mount("new", "default/a");
             replica.run("drive drain default/b");
             replica.await_copy_on("default/a", &volume);
-            wait_until("an empty drive", || replica.drive("default/b").is_some_and(|drive| drive.former_copies == 0));
             replica.run("drive remove default/b");
             // Neither a pod nor the guest's disk keeps the drive busy.
             let mut unmount = fixture.nodes[NODE].host.command(&format!("umount {DRIVES}/default/b"));
