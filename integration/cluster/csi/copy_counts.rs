@@ -9,6 +9,7 @@ use support::{releases, wait_until};
 use tonic::Code;
 
 use super::clones::create;
+use super::drives;
 use super::fixture::{Fixture, SIZE, server};
 use super::guests::verify_during;
 use super::sidecars::text;
@@ -77,6 +78,8 @@ fn copy_follows_a_shared_disk_by_its_class_unless_the_pvc_forbids_it() {
     fixture.import(&id, &golden());
     let node = fixture.add_storage_node();
     fixture.start_node(node);
+    // A fifth of the drive has to be free, which the drive of this machine may not be.
+    let _drive = drives::mount(&fixture, node, "default/a", 1 << 30);
     let has_copy = || text(&fixture.object(&id)["status"]["nodes"]).contains(&name(node));
     let mut guest = fixture.boot(node, &id);
     // Each warning takes a round of upkeep.

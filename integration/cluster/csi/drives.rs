@@ -141,7 +141,8 @@ fn mount_on_all(fixture: &Fixture, drive: &str, bytes: u64) -> Vec<SmallMemory> 
     mounts
 }
 
-fn mount(fixture: &Fixture, node: usize, drive: &str, bytes: u64) -> SmallMemory {
+/// Gives a node a drive in memory.
+pub fn mount(fixture: &Fixture, node: usize, drive: &str, bytes: u64) -> SmallMemory {
     SmallMemory::mount(mount_point(fixture, node, drive), bytes)
 }
 

@@ -203,7 +203,9 @@ impl Borrower<'_> {
     /// a view, so the refusal does not ask for them.
     fn replicated(&self) -> Result<&Replicated, ManagerError> {
         let replicated = match self.volume.kind() {
-            Ok(Kind::Copies(replicated)) if replicated.options().tls.is_some() => replicated,
+            Ok(Kind::Copies(replicated)) if replicated.options().tls.is_some() || replicated.host().is_ok() => {
+                replicated
+            }
             Ok(_) | Err(ManagerError::Usage(_)) => return Err(self.not_served()),
             Err(error) => return Err(error),
         };
