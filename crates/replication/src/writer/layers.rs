@@ -72,6 +72,11 @@ impl LayersToCopy {
     pub fn is_empty(&self) -> bool {
         self.layers.is_empty()
     }
+
+    /// Makes the layer that was taken last the next one again.
+    pub fn put_back(&mut self, layer: Layer) {
+        self.layers.push(layer);
+    }
 }
 
 impl Writer {

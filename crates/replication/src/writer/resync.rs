@@ -527,7 +527,7 @@ impl Writer {
         backlog.overwrites.is_given_up(layer.unwrap_or(Layer::LOWEST), &(offset..offset + len))
     }
 
-    /// Begins a piece anew whose member has saved its bytes, or could not read them. A member without room for them
+    /// Goes on with a piece whose member has saved its bytes, or could not read them. A member without room for them
     /// starts over.
     pub(super) fn resync_saved(&mut self, number: u64, member: MemberIndex, request: &Request, reply: Reply) {
         if matches!(reply, Reply::Failed(errno) if super::is_no_room(errno)) {
@@ -540,7 +540,16 @@ impl Writer {
         {
             backlog.overwrites.note_saved(layer.unwrap_or(Layer::LOWEST), &(offset..offset + u64::from(len)));
         }
-        self.resync_unread(number);
+        self.resync_layer_again(number);
+    }
+
+    /// Copies the present layer of a piece without another comparison. A piece that names no layer begins anew.
+    fn resync_layer_again(&mut self, number: u64) {
+        let Some(Piece { layer: Some(layer), to_copy, .. }) = self.resync.pieces.get_mut(&number) else {
+            return self.resync_unread(number);
+        };
+        to_copy.put_back(*layer);
+        self.resync_next_layer(number);
     }
 
     /// Handles the answer to [`Request::Lose`]. A copy without checksums has to wait until the block can be read.

@@ -124,3 +124,28 @@ fn removed_copy_stays_disputed_and_saves_when_it_is_added_again() {
     bench.writer.set_knows_sums(MemberIndex(1), true);
     assert_eq!(bench.saved_in_resync(), [FLUSHED.1]);
 }
+
+#[test]
+fn piece_is_not_compared_again_after_each_layer_that_is_saved() {
+    let mut bench = Bench::with_snapshots(3, true, |view| {
+        view.members[1].state = MemberState::Behind;
+        view.history.evidence.disputed = vec![view.members[1].node.clone()];
+    });
+    bench.writer.set_knows_sums(MemberIndex(1), true);
+    bench.checkpoints.insert(1, Checkpoint(5));
+    bench.wrong = vec![FLUSHED];
+    bench.await_all_in_sync();
+    let requests = bench.seen.iter().filter_map(|action| match action {
+        Action::Send { member: MemberIndex(1), request, .. } => Some(request),
+        _ => None,
+    });
+    let steps = requests.filter_map(|request| match *request {
+        Request::Digest { offset, layer, .. } if offset == FLUSHED.1 => Some(("compare", layer?.0)),
+        Request::Save { layer, .. } => Some(("save", layer?.0)),
+        Request::Write { layer, .. } => Some(("write", layer?.0)),
+        _ => None,
+    });
+    let comparing = (0..4).map(|layer| ("compare", layer));
+    let copying = (0..4).flat_map(|layer| [("save", layer), ("write", layer)]);
+    assert_eq!(Vec::from_iter(steps), Vec::from_iter(comparing.chain(copying)));
+}
