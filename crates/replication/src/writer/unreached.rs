@@ -7,6 +7,8 @@
 //!   begins, and no intent is cleared.
 //! - They have not been reconciled with what the guest reads. So the view records them in [`Incarnation::UNREACHED`], which
 //!   makes every later writer prefer the copy that was read.
+//! - A writer that reaches only such copies serves no guest that goes on. A new guest finds every flushed write on them. Of the
+//!   writes that were not flushed, it may find others than the guest that only read.
 //! - They leave the view for a resync as soon as one of them answers, or an operator's order needs that.
 
 use super::{Action, Loss, MemberSet, Writer};

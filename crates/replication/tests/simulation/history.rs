@@ -12,12 +12,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::disk::Value;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct History {
     sectors: Vec<Sector>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Sector {
     era_began: u64,
     /// The values that the era may have begun with. The first read that finds one of them decides.

@@ -129,8 +129,8 @@ const SEEDS_DEFAULT: u64 = 500;
 /// Among this many seeds every kind of event happens.
 const EVENTFUL_SEEDS: u64 = 100;
 
-/// Seeds that once found a bug in a world with checksums.
-const REGRESSIONS_WITH_CHECKSUMS: &[u64] = &[1802, 2180, 4396, 8573, 12202];
+/// Seeds that once found a bug in the world that their number gives them, mostly one with checksums.
+const REGRESSIONS_WITH_CHECKSUMS: &[u64] = &[1802, 2180, 4396, 8573, 11517, 12202];
 /// The same with `ROT=1`. These seeds always have rot.
 const REGRESSIONS_WITH_ROT: &[u64] = &[4946, 5473, 7604, 7640, 7723, 12352];
 

@@ -11,6 +11,7 @@ mod connections;
 mod copies;
 mod editions;
 mod fills;
+mod interludes;
 mod presence;
 mod processes;
 mod room;
@@ -40,6 +41,7 @@ pub use checksums::{Checksums, Crash};
 use connections::{Connection, Message};
 use copies::Holder;
 use fills::Fills;
+use interludes::Interlude;
 use processes::Process;
 pub use processes::Served;
 use snapshots::Snapshots;
@@ -115,6 +117,7 @@ pub struct World {
     next_connection: u64,
     pub store: Store,
     pub history: History,
+    interlude: Option<Interlude>,
     pub next_value: Value,
     /// When a copy last lost its cache.
     pub lost_cache: Option<u64>,
@@ -392,6 +395,7 @@ impl World {
             next_connection: 1,
             store: Store::new(view, stale),
             history,
+            interlude: None,
             next_value: 1,
             lost_cache: None,
             guest_began: 0,

@@ -10,6 +10,7 @@ use uuid::Uuid;
 
 use super::connections::Session;
 use super::fills::Filling;
+use super::interludes::unreached_in;
 use super::{Event, TICK_US, World, name_of, node_of};
 use crate::disk::{LACKING, Value, is_of_guest, is_rot};
 use crate::faults::{self, Sequel};
@@ -174,6 +175,8 @@ impl World {
         let view = process.writer.view();
         let reached = view.in_sync().filter(|&member| !process.writer.is_given_up(member));
         let in_sync: Vec<usize> = reached.map(|member| node_of(view, member)).collect();
+        let unreached = unreached_in(view);
+        let is_new_guest = process.machine.is_none();
         let view = view.number;
         self.at(now, Event::GuestActs { process: number });
         if view < self.guest_view {
@@ -182,6 +185,10 @@ impl World {
         }
         self.guest_view = view;
         self.guest_process = number;
+        if is_new_guest {
+            self.skip_interlude(&in_sync);
+        }
+        self.note_unreached(unreached);
         // Acknowledged writes of the guest before may be gone only if they were not flushed, caches were lost since it began, and no
         // copy in sync has lived through that.
         let oldest = in_sync.iter().map(|&node| self.nodes[node].opened).min();
@@ -422,6 +429,7 @@ impl World {
             self.check_stored_fill(&old, next);
             self.check_stored_edition(&old, next);
             self.note_stored(next);
+            self.release_unreached(next);
         }
         self.check_regions();
         self.note(|| format!("store: {result:?} for {} by process {process}", next.number));
@@ -519,6 +527,9 @@ impl World {
         let view = process.writer.view();
         if request.read.is_none() && view.in_sync().count() < view.in_sync_min() {
             return self.fail(format!("acknowledged with too few copies in sync: {request:?}"));
+        }
+        if request.read.is_none() && number == self.guest_process {
+            self.interlude = None;
         }
         if request.flush {
             self.flush_began = self.flush_began.max(request.began);
