@@ -124,6 +124,10 @@ impl LocalReplica {
     /// Whether the open copy is no longer where the node's present copy is.
     pub(super) fn has_moved(&self) -> bool {
         let Some(open) = self.replica().map(|replica| replica.copy().dir().to_owned()) else { return false };
+        self.has_left(&open)
+    }
+
+    fn has_left(&self, open: &Path) -> bool {
         on_drive(&self.dir).is_ok_and(|present| present != open)
     }
 
@@ -175,7 +179,10 @@ impl LocalReplica {
     }
 
     fn must_reopen(&self, replica: &SharedReplica) -> bool {
-        replica.copy().replica().has_failed() || self.is_deleted.load(Ordering::Acquire)
+        let open = replica.copy().dir();
+        // The links are in the root, which the control thread must not wait for if that is the copy's drive.
+        let is_remounted = open != self.dir && self.has_left(open);
+        replica.copy().replica().has_failed() || self.is_deleted.load(Ordering::Acquire) || is_remounted
     }
 
     fn begin_opening(&self, old: Slot) -> Slot {

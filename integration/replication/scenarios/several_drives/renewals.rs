@@ -29,7 +29,7 @@ fn root_is_drained_onto_a_drive_with_snapshots_a_clone_and_the_last_good_block()
     site.assert_has(NODE, &rotten, "", &content());
     site.assert_has(NODE, &parent, "@v1", &content());
     load.finish();
-    site.volume("scrub", &clone, "");
+    site.run(&format!("volume scrub {}", service.socket.display()));
 }
 
 #[test]
