@@ -36,6 +36,10 @@ pub struct Evidence {
     /// differs, and sealblk does not delete them by itself.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub disputed: Vec<NodeName>,
+    /// The last view that has gone on from [unreached](crate::Incarnation::UNREACHED) copies alone. A guest from before it may
+    /// have read an unfinished write that these copies lack.
+    #[serde(skip_serializing_if = "is_default")]
+    pub unread: ViewNumber,
     /// The view with which the present [edition](crate::Edition) has begun. 0 if no writer has recorded one.
     #[serde(skip_serializing_if = "is_default")]
     pub edition: ViewNumber,

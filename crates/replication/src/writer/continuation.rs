@@ -76,6 +76,7 @@ impl Writer {
         continuation.others_since = match self.view.history.since(last) {
             _ if is_present => None,
             Since::Nobody => None,
+            Since::Others(first) if first <= self.view.history.evidence.unread => return false,
             Since::Others(first) => Some(first),
             Since::Unknown => return false,
         };

@@ -212,6 +212,9 @@ impl Writer {
         if matches!(self.phase, Phase::Gathering(_)) {
             // The copies that stay are yet to be checked against the checkpoint of the view.
             let checkpoint = checkpoints.max().unwrap_or_default();
+            if next.in_sync().all(|member| self.once_unreached().contains(member)) {
+                next.history.evidence.unread = next.number;
+            }
             return next.history.evidence.resume(Resumption { view: next.number, checkpoint });
         }
         let unreached = self.unreached.members;

@@ -59,6 +59,20 @@ fn guest_that_has_read_the_dead_copy_does_not_go_on() {
 }
 
 #[test]
+fn guest_that_has_read_the_dead_copy_does_not_go_on_after_an_idle_writer() {
+    let first = alone();
+    let mut view = first.writer.view().clone();
+    let reader = Uuid::from_u128(7);
+    view.history.reigns.last_mut().unwrap().attachment = Some(reader);
+    let idle = Bench::attach(view, Some(MemberIndex(1)), &[1, 1, 1], false).serving_without(&[0]);
+    let mut bench = Bench::attach(idle.writer.view().clone(), Some(MemberIndex(1)), &[1, 1, 1], false);
+    bench.shown.clone_from(&idle.shown);
+    bench.writer.continue_guest(reader);
+    let bench = bench.serving_without(&[0]);
+    assert!(bench.find(|action| *action == Action::Stop(StopReason::Changed)).is_some());
+}
+
+#[test]
 fn copy_that_the_guest_has_read_prevails_under_the_next_writer() {
     let bench = successor(&alone()).serving_without(&[]);
     assert_eq!(bench.swaps()[1], [1, BEHIND, BEHIND]);
