@@ -205,6 +205,11 @@ impl Case<'_> {
         self.drive_on(&key.node).is_some_and(|drive| drive.id == key.drive)
     }
 
+    /// Whether a node has a copy of the volume on a drive that is nearly full.
+    pub fn is_on_full_drive(&self, node: &NodeName) -> bool {
+        self.drive_on(node).is_some_and(is_nearly_full)
+    }
+
     /// The need to renew the sound copy on a drive, or what speaks against that.
     fn planned_renewal(&self, node: &NodeName, drive: &DriveReport) -> Result<Need, DriveWait> {
         let stays_up = |other: &NodeName| matches!(self.site.nodes[other].drain, Drain::None | Drain::Held);
@@ -233,7 +238,7 @@ impl Case<'_> {
     }
 
     /// Whether the copy on a node can leave its drive now, and the node has a drive with room.
-    fn can_make_room_on(&self, node: &NodeName) -> bool {
+    pub fn can_make_room_on(&self, node: &NodeName) -> bool {
         let Some(drive) = self.drive_on(node) else { return false };
         let is_ready = self.volume.is_managed && self.view().is_in_sync(node) && is_at_rest(self.view(), &self.health);
         is_ready
@@ -254,8 +259,7 @@ impl Case<'_> {
 
     /// Whether a former member still has its copy on an unfit drive. A rebuild would reuse that copy, and move it again.
     fn has_misplaced_leftover(&self, node: &NodeName) -> bool {
-        self.drive_on(node)
-            .is_some_and(|drive| !drive.takes(self.view().class()) || drive.is_rotting || is_nearly_full(drive))
+        self.drive_on(node).is_some_and(|drive| !drive.takes(self.view().class()) || drive.is_rotting)
     }
 
     /// The bytes of the former copies on a drive that upkeep deletes once the volume is whole.

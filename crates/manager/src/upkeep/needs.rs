@@ -144,6 +144,8 @@ impl Case<'_> {
         match self.site.listed(node, self.view().volume) {
             None => true,
             Some(copy) if copy.is_damaged => false,
+            // A rebuild would reuse this copy, whatever room the other drives have.
+            Some(_) if self.is_on_full_drive(node) => false,
             Some(ListedCopy { position: Some(position), .. }) => self.view().supersedes(*position),
             // The writer checks all else.
             Some(_) => history.recovered == ViewNumber::NONE,
@@ -276,7 +278,7 @@ impl Case<'_> {
     /// Notes the nodes that cannot take a new copy because they keep an old one.
     pub fn note_copies_in_the_way(&mut self) {
         for name in self.site.nodes.keys() {
-            if self.view().member_on(name).is_none() && !self.may_rebuild_on(name) {
+            if self.view().member_on(name).is_none() && !self.may_rebuild_on(name) && !self.is_on_full_drive(name) {
                 self.health.causes.insert(name.clone(), Cause::InTheWay);
             }
         }

@@ -55,8 +55,8 @@ struct SimulatedVolume {
     /// True while the writer that the view names is alive.
     has_writer: bool,
     follow_after: Option<Duration>,
-    /// How many copies have begun to move, to another node or to another drive.
-    moves: usize,
+    /// The moves that have begun, to another node or to another drive.
+    moves: Vec<String>,
 }
 
 /// How a node leaves.
@@ -96,7 +96,7 @@ impl World {
                 writes: 0,
                 has_writer: false,
                 follow_after: None,
-                moves: 0,
+                moves: Vec::new(),
             });
         }
         world
@@ -309,7 +309,7 @@ impl World {
                 view.members.retain(|member| member.state != MemberState::Retired);
                 view.members.push(Member::example(order.new.node.as_str(), MemberState::Added));
                 view.upkeep.replacements.push(order.record());
-                *moves += 1;
+                moves.push(format!("{}: {:?}", self.second, order.record()));
                 &order.new.node
             }
             MemberRepair::Recreate { node } if view.member_on(node).is_some() && !view.is_in_sync(node) => node,

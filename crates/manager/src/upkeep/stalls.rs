@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use super::drives::{DriveKey, all_drives};
 use super::needs::{Activity, Case};
-use super::site::{is_full, is_nearly_full};
+use super::site::is_full;
 use super::{Cause, Condition, Outlook, Site};
 use model::{Checkpoint, NodeName};
 use replication_io::wire::ListedCopy;
@@ -96,7 +96,8 @@ impl Stalls {
             }
             let since = earlier.get(&key).copied().unwrap_or(self.last_round);
             self.full_since.insert(key.clone(), since);
-            let waiting = on_drive().filter(|case| waits_for_room_on(case, name));
+            // A pressed copy goes to any node. The rules for drives keep the spread, so they come first.
+            let waiting = on_drive().filter(|case| waits_for_room_on(case, name) && !case.can_make_room_on(name));
             if self.last_round - since >= delay
                 && let Some(smallest) = waiting.min_by_key(|case| (case.copy_bytes(), case.view().volume))
             {
@@ -121,7 +122,7 @@ fn has_progressed(before: &ListedCopy, now: &ListedCopy) -> bool {
 fn fills_its_node(case: &Case<'_>, node: &NodeName, listed: &ListedCopy) -> bool {
     let is_new_member = case.view().replacement_of(node).is_some_and(|pair| pair.new == *node);
     let was_never_complete = listed.position.is_some_and(|position| position.checkpoint == Checkpoint::default());
-    (is_new_member || was_never_complete) && case.drive_on(node).is_some_and(is_nearly_full)
+    (is_new_member || was_never_complete) && case.is_on_full_drive(node)
 }
 
 /// Whether a served volume has too few copies with room for a write, and one of its full copies is on `node`.

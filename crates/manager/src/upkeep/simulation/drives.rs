@@ -98,7 +98,7 @@ impl World {
         }
         set_state(view, name, MemberState::Behind);
         node.make_copy(view, Some(from));
-        *moves += 1;
+        moves.push(format!("{}: {name} renews on {}", self.second, node.drives.of(view.volume).name));
         if !old.is_damaged {
             let shown =
                 Shown { accepted: view.number, attachment: view.writer.as_ref().map(|writer| writer.attachment) };

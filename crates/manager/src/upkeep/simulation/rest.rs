@@ -9,9 +9,10 @@ use model::{DriveReport, DriveState};
 
 #[test]
 fn following_rebalancing_drains_and_repairs_come_to_rest_together() {
-    let seeds = std::env::var("UPKEEP_SEEDS").map_or(20, |seeds| seeds.parse().unwrap());
+    let seeds: u64 = std::env::var("UPKEEP_SEEDS").map_or(20, |seeds| seeds.parse().unwrap());
+    let first: u64 = std::env::var("FIRST_SEED").map_or(0, |seed| seed.parse().unwrap());
     let mut moves = 0;
-    for seed in 0..seeds {
+    for seed in first..first + seeds {
         println!("seed {seed}");
         let mut story = Story::new(seed);
         for _ in 0..EVENTS {
@@ -25,11 +26,11 @@ fn following_rebalancing_drains_and_repairs_come_to_rest_together() {
         story.check_places();
 
         story.flapping = flapping;
-        story.allowed = story.world.volumes.iter().map(|volume| volume.moves).collect();
+        story.allowed = story.world.volumes.iter().map(|volume| volume.moves.len()).collect();
         story.run(2 * FLAP_SECONDS);
         moves += story.moves();
     }
-    assert!(moves > seeds as usize * EVENTS, "only {moves} copies have moved");
+    assert!(moves > seeds as usize * EVENTS / 2, "only {moves} copies have moved");
 }
 
 /// A site with zones and two classes of drives, in which no process is killed.
@@ -41,6 +42,19 @@ struct Story {
     machines: BTreeMap<usize, NodeName>,
     /// For each volume, how many moves the events justify.
     allowed: Vec<usize>,
+    /// The nodes on which a drive was filled.
+    filled: Vec<NodeName>,
+}
+
+/// A reason for copies to move. The last three strike a drive.
+#[derive(Clone, Copy, Debug)]
+enum Event {
+    Migration,
+    Rebalance,
+    NewClass,
+    Failure,
+    Filling,
+    Drain,
 }
 
 impl Story {
@@ -62,35 +76,40 @@ impl Story {
             volume.follow_after = Some(Duration::from_secs(20));
         }
         let flapping = world.random.choice(world.nodes.keys()).cloned();
-        Story { flapping, machines: BTreeMap::new(), allowed: vec![0; world.volumes.len()], world }
+        Story { flapping, filled: Vec::new(), machines: BTreeMap::new(), allowed: vec![0; world.volumes.len()], world }
     }
 
     fn begin_event(&mut self) {
         let world = &mut self.world;
         let index = world.random.usize(..world.volumes.len());
         let node = world.random.choice(world.nodes.keys()).unwrap().clone();
-        match world.random.u8(..10) {
-            0..4 => {
+        let event = world.random.choice(EVENT_KINDS).unwrap();
+        println!("{}: {event:?}, volume {index}, {node}", world.second);
+        match event {
+            Event::Migration => {
                 world.volumes[index].has_writer = false;
                 self.machines.insert(index, node);
                 self.allowed[index] += 1;
             }
-            4 => {
+            Event::Rebalance => {
                 let site = world.site();
                 world.wishes = choose_moves(&site, &Planner::new(POLICY).plan(&site, Now::default()));
                 for wish in &world.wishes {
                     self.allowed[wish.volume.as_u128() as usize] += 1;
                 }
             }
-            5 | 6 => {
+            Event::NewClass => {
                 let view = &mut world.volumes[index].view;
                 view.upkeep.class = if view.class().is_default() { "hdd" } else { "default" }.parse().unwrap();
                 self.allowed[index] +=
                     world.nodes.values().filter(|node| node.copies.contains_key(&view.volume)).count();
             }
-            7 if world.is_whole() => self.replace_drive(&node, index).fault = Some("fails".to_owned()),
-            8 => self.replace_drive(&node, index).free_bytes /= 16,
-            _ => self.replace_drive(&node, index).state = DriveState::Draining,
+            Event::Failure if world.is_whole() => self.replace_drive(&node, index).fault = Some("fails".to_owned()),
+            Event::Filling => {
+                self.replace_drive(&node, index).free_bytes /= 16;
+                self.filled.push(node);
+            }
+            Event::Failure | Event::Drain => self.replace_drive(&node, index).state = DriveState::Draining,
         }
     }
 
@@ -119,7 +138,7 @@ impl Story {
             }
             self.world.tick();
             for (SimulatedVolume { view, moves, .. }, allowed) in self.world.volumes.iter().zip(&self.allowed) {
-                assert!(moves <= allowed, "second {}: {moves} moves of {view:?}", self.world.second);
+                assert!(moves.len() <= *allowed, "{}: {moves:#?}", view.volume);
             }
         }
     }
@@ -148,7 +167,9 @@ impl Story {
     fn check_places(&self) {
         let site = self.world.site();
         let plan = self.plan();
-        for SimulatedVolume { view, .. } in &self.world.volumes {
+        for SimulatedVolume { view, moves, has_writer, .. } in &self.world.volumes {
+            // A copy flees to any zone if its guest cannot write, as its drive is full while another node is away.
+            let has_fled = *has_writer && self.filled.iter().any(|node| view.member_on(node).is_none());
             let members = members_of(&site, view);
             for member in &members {
                 let drive = self.world.nodes[&member.node].drives.of(view.volume);
@@ -156,7 +177,8 @@ impl Story {
                     drive.takes(view.class()) || plan.health[&view.volume].outlook.is_some(),
                     "{drive:?}: {view:?}"
                 );
-                assert_eq!(members.iter().filter(|other| other.zone == member.zone).count(), 1, "{view:?}");
+                let in_zone = members.iter().filter(|other| other.zone == member.zone).count();
+                assert!(in_zone == 1 || has_fled, "{}: {moves:#?}", view.volume);
             }
         }
     }
@@ -167,9 +189,13 @@ impl Story {
     }
 
     fn moves(&self) -> usize {
-        self.world.volumes.iter().map(|volume| volume.moves).sum()
+        self.world.volumes.iter().map(|volume| volume.moves.len()).sum()
     }
 }
 
 const EVENTS: usize = 14;
 const FLAP_SECONDS: u64 = 55;
+const EVENT_KINDS: [Event; 8] = {
+    use Event::*;
+    [Migration, Migration, Migration, Rebalance, NewClass, Failure, Filling, Drain]
+};

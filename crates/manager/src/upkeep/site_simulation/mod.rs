@@ -32,7 +32,7 @@ fn nothing_automatic_destroys_a_flushed_write_on_several_drives() {
     use Event::*;
     let expected =
         [SoundCopySetAside, LostCopySetAside, Renewed, RenewalCrashed, ReturnedLate, FormerDeleted, LinkDeleted];
-    simulate(Layout::SeveralDrives, &[], &expected);
+    simulate(Layout::SeveralDrives, DRIVE_REGRESSIONS, &expected);
 }
 
 /// Runs all worlds, also after one has failed.
@@ -94,3 +94,4 @@ const SEEDS: u64 = 75;
 
 /// Seeds that once found a bug.
 const REGRESSIONS: &[u64] = &[219, 1217, 2935, 2995, 3415, 4403, 6312, 7127, 7520, 8061, 8078, 8392];
+const DRIVE_REGRESSIONS: &[u64] = &[690, 732];

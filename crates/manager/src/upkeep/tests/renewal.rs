@@ -255,6 +255,28 @@ fn copies_that_stall_on_a_full_drive_do_not_wait_for_each_other() {
 }
 
 #[test]
+fn rebuild_does_not_reuse_a_leftover_on_a_full_drive() {
+    let mut bench = Bench::with_drives("a b c d", 1);
+    bench.delete("c");
+    bench.drive("d", FIRST).free_bytes = 0;
+    assert_eq!(bench.steps(0), REPLACE);
+    bench.give_copy("d", 0);
+    assert_eq!(bench.outlook(1, 0), Some(Outlook::NoNode));
+}
+
+#[test]
+fn guest_that_waits_for_room_gets_a_renewal_rather_than_two_copies_on_one_host() {
+    let mut bench = Bench::with_drives("a b c d", 1);
+    bench.claim(0, "a", ClaimKind::Service);
+    bench.node("d").address = "a:7421".to_owned();
+    for node in ["b", "c"] {
+        bench.drive(node, FIRST).free_bytes = 0;
+    }
+    bench.plan(0);
+    assert_eq!(bench.steps(DELAY_S), ["compare the copies before that on b leaves its drive"]);
+}
+
+#[test]
 fn each_full_drive_gets_its_own_delay() {
     let mut bench = Bench::with_drives("a b c d", 1);
     bench.view(0).failure_mode = FailureMode::Hard;
