@@ -158,7 +158,7 @@ impl Site {
     /// The name of the drive to which the link of a copy leads. Empty if it leads to none.
     fn drive_of(&self, host: usize, disk: &str) -> String {
         let link = format!("/var/lib/sealblk/{}", self.hosts[A].id_of(disk));
-        let folder = self.hosts[host].run(&format!("readlink --canonicalize-existing {link} || true"));
+        let folder = self.hosts[host].run(&format!("env --chdir={link} pwd -P || true"));
         folder.strip_prefix(DRIVES).and_then(|below| below.split('/').nth(1)).unwrap_or_default().to_owned()
     }
 
