@@ -3,6 +3,7 @@
 //! Fails if the first has less than 0.9 of the rate of the second.
 
 use support::clones::MIB;
+use support::nodes::{name, succeed};
 use support::site::Site;
 
 use super::SPARE;
@@ -11,7 +12,7 @@ use super::harness::workload::{RANDOM_READ, SINGLE_READ};
 use super::harness::{Outcome, load};
 
 pub fn run() -> Outcome<()> {
-    let mut site = Site::new("--interval 500ms --follow-after 1s");
+    let mut site = Site::new("");
     for host in 0..=SPARE {
         site.start_replica(host);
         site.enter(host);
@@ -21,7 +22,9 @@ pub fn run() -> Outcome<()> {
     load::fill(&local.socket, SIZE)?;
     load::fill(&followed.socket, SIZE)?;
     let guest = load::connect_idle(&followed.socket)?;
-    site.start_upkeep(SPARE);
+    // Upkeep would make the same move, but only while a fifth of this machine's drive is free.
+    let words = format!("disk move {} {} {}", followed.socket.display(), name(2), name(SPARE));
+    succeed(&mut site.command(SPARE, &words));
     followed.process.await_line("claiming the volume anew");
     drop(guest);
 

@@ -3,6 +3,7 @@
 use std::fs;
 
 use admin::messages::MemberRepair;
+use manager::settings_edit::{self, Change};
 use manager::upkeep::{Step, order_writer};
 use model::NewMember;
 use support::clones::{MIB, assert_reads};
@@ -45,17 +46,21 @@ fn move_copy(site: &Site, service: &Writer, from: usize, to: usize) {
     succeed(&mut site.command(3, &format!("disk move {} {} {}", service.socket.display(), name(from), name(to))));
 }
 
-/// Puts node-d into the zone of node-c, so that the copy on node-c is the one that follows.
-fn make_zones(site: &Site) {
+/// Gives node-d an empty drive, however full this machine is, and the zone of node-c, whose copy is then the one to follow.
+fn prepare_node_d(site: &mut Site) -> SmallMemory {
+    site.kill(3);
+    let drive = SmallMemory::mount(site.root(3), 512 << 20);
+    site.start_replica(3);
     for (host, zone) in ["x", "y", "z", "z"].into_iter().enumerate() {
         site.run(&format!("node add {} {} --zone {zone}", name(host), site.address(host)));
     }
+    drive
 }
 
 #[test]
 fn copy_follows_a_writing_guest_in_a_new_site_and_the_old_one_goes() {
     let (mut site, disk) = start("");
-    make_zones(&site);
+    let _drive = prepare_node_d(&mut site);
     fs::create_dir_all(site.path("views/site")).unwrap();
     fs::write(site.path("views/site/follow-after.json"), "1").unwrap();
     let mut service = site.serve(3, &disk);
@@ -73,12 +78,13 @@ fn copy_follows_a_writing_guest_in_a_new_site_and_the_old_one_goes() {
     assert_eq!(service.process.said().matches(UPTAKE).count(), 1);
     service.process.terminate();
     assert_equal(&site.copy(3, &disk), [site.copy(0, &disk), site.copy(1, &disk)]);
+    site.kill(3);
 }
 
 #[test]
 fn copy_that_was_moved_away_stays_away_after_a_restart_of_upkeep() {
     let (mut site, disk) = start("--follow-after 1s");
-    make_zones(&site);
+    let _drive = prepare_node_d(&mut site);
     let service = site.serve(3, &disk);
     site.start_upkeep(3);
     site.await_all_on([0, 1, 3]);
@@ -90,6 +96,7 @@ fn copy_that_was_moved_away_stays_away_after_a_restart_of_upkeep() {
     let later = site.create("later", MIB);
     site.serve(3, &later).process.await_line("is to replace");
     assert_eq!(service.process.said().matches("node-d is to replace").count(), 1);
+    site.kill(3);
 }
 
 #[test]
@@ -142,7 +149,9 @@ fn guest_goes_on_if_the_writer_cannot_open_the_new_copy() {
     fs::create_dir(&read_only).unwrap();
     let _mounted = BindMount::mount(&site.root(3), &read_only);
     succeed(std::process::Command::new("mount").args(["-o", "remount,bind,ro"]).arg(&read_only));
-    let words = format!("serve --config {} --root read-only", site.install(3, &disk).display());
+    let file = site.install(3, &disk);
+    settings_edit::rewrite(&file, &[Change::set("root", read_only.display().to_string())]).unwrap();
+    let words = format!("serve --config {}", file.display());
     let mut service = Writer { process: site.begin(3, &words), socket: site.run_dir(3).join("vm") }.serving();
     let load = start_guest(&service);
     move_copy(&site, &service, 2, 3);
