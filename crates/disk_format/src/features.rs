@@ -47,10 +47,19 @@ pub fn of_folder(dir: &Path) -> Result<Features, StoreError> {
     let view = read_view_record(dir)?.unwrap_or_default();
     let mut features = Vec::new();
     // No release opens a damaged record.
-    for record in [superblock, view].iter().filter_map(|record| serde_json::from_slice::<Features>(record).ok()) {
+    if let Ok(record) = serde_json::from_slice::<Features>(&superblock) {
         features.extend(record.features);
     }
+    if let Ok(record) = serde_json::from_slice::<ViewRecord>(&view) {
+        features.extend(record.view.features);
+    }
     Ok(Features { features })
+}
+
+/// A copy's record of its view, of which only the flags are parsed.
+#[derive(Deserialize)]
+struct ViewRecord {
+    view: Features,
 }
 
 /// Fails if a record with these feature flags needs a newer sealblk.
