@@ -132,8 +132,14 @@ mod tests {
             ("sealblk volume remove disk", "did you mean 'remove-member' or 'delete'?"),
             ("sealblk disk delete vm-7", "did you mean 'remove'?"),
             ("sealblk disk create vm-7", "did you mean 'add'?"),
-            ("sealblk list", "did you mean 'disk list' or 'backup list' or 'node list' or 'volume list'?"),
-            ("sealblk ls", "did you mean 'disk list' or 'backup list' or 'node list' or 'volume list'?"),
+            (
+                "sealblk list",
+                "did you mean 'disk list' or 'backup list' or 'node list' or 'drive list' or 'volume list'?",
+            ),
+            (
+                "sealblk ls",
+                "did you mean 'disk list' or 'backup list' or 'node list' or 'drive list' or 'volume list'?",
+            ),
             ("sealblk scrub", "did you mean 'disk scrub' or 'volume scrub'"),
             ("sealblk volume serve", "did you mean 'sealblk serve'?"),
         ] {

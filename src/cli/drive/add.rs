@@ -16,7 +16,9 @@ pub struct AddArgs {
     drive: DriveArg,
 }
 
-const EXAMPLES: &str = "  sealblk drive add default/b";
+const EXAMPLES: &str = "  \
+  sealblk drive add default/b
+  sealblk drive add nvme/a --root /srv/sealblk";
 
 /// Runs `drive add`.
 pub fn run(args: &AddArgs) -> Result<(), CliError> {

@@ -38,7 +38,7 @@ pub fn run(args: &RecallArgs) -> Result<(), CliError> {
     found.retain(|former| args.means(former));
     if found.is_empty() {
         return Err(CliError::Usage(format!(
-            "this node has no such former copy of {disk}: see `sealblk replica status`"
+            "this node has no such former copy of {disk}: `sealblk replica status` lists them"
         )));
     }
     output::show(&for_people(&found))?;

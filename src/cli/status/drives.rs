@@ -52,18 +52,18 @@ fn judge_named(node: &NodeName, drive: &DriveReport, report: &mut Report) {
         report.remarks.push(Remark { subject: subject.clone(), description, remedy: remedy.to_owned() });
     };
     if drive.former_copies > 0 {
-        remark("keeps former copies", "`sealblk replica status` on that node says why");
+        remark("keeps former copies", "wait for upkeep, or see `sealblk replica clean` on that node");
     }
     match drive.state {
         DriveState::Active if drive.id.is_root() => {
             remark(
                 "has the links to all drives, so all copies of the node fail with it",
-                "mount it below `_drives`, too",
+                "mount it below `_drives` instead",
             );
         }
         DriveState::Active | DriveState::Closed => {}
         _ if drive.copies > 0 => {
-            remark(&format!("has {} to give up", copies(drive.copies)), "see `sealblk drive list`")
+            remark(&format!("has {} to give up", copies(drive.copies)), "wait for upkeep, and see `sealblk drive list`")
         }
         _ if drive.former_copies > 0 || drive.id.is_root() => {}
         DriveState::Removed => remark("is removed", "unmount it"),
