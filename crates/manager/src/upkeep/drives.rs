@@ -65,9 +65,7 @@ impl DriveKey {
 impl DriveWatch {
     /// Notes which drives are faulty, and returns those that are removed or have been faulty for the `delay`.
     pub fn lost(&mut self, site: &Site, now: Duration, delay: Duration) -> HashSet<DriveKey> {
-        let earlier = self.faulty_since.clone();
-        // A node that is silent now and then must not put off the loss of its drive for ever.
-        self.faulty_since.retain(|key, _| site.nodes.get(&key.node).is_some_and(Node::is_silent));
+        let earlier = take_times(&mut self.faulty_since, site);
         let mut lost = HashSet::new();
         for (key, drive) in all_drives(site).filter(|(_, drive)| drive.fault.is_some()) {
             let since = earlier.get(&key).copied().unwrap_or(now);
@@ -85,7 +83,7 @@ impl DriveWatch {
         for case in cases {
             work.renewing.extend(case.drives_being_left().into_iter().map(|key| (key, case.view().volume)));
         }
-        let earlier = std::mem::take(&mut self.nearly_full_since);
+        let earlier = take_times(&mut self.nearly_full_since, site);
         for (key, drive) in all_drives(site).filter(|(_, drive)| is_nearly_full(drive)) {
             let freed_bytes = cases.iter().map(|case| case.bytes_to_be_freed(&key)).fold(0, u64::saturating_add);
             let afterwards = DriveReport { free_bytes: drive.free_bytes.saturating_add(freed_bytes), ..drive.clone() };
@@ -210,11 +208,21 @@ impl Case<'_> {
         self.drive_on(node).is_some_and(is_nearly_full)
     }
 
+    /// Whether the sound copy on a node can be renewed once all other copies are in sync.
+    pub fn is_renewable(&self, node: &NodeName) -> bool {
+        let others = self.health.wanted.saturating_sub(1);
+        self.drive_on(node).is_some_and(|drive| self.renewal_beside(others, node, drive).is_ok())
+    }
+
     /// The need to renew the sound copy on a drive, or what speaks against that.
     fn planned_renewal(&self, node: &NodeName, drive: &DriveReport) -> Result<Need, DriveWait> {
         let stays_up = |other: &NodeName| matches!(self.site.nodes[other].drain, Drain::None | Drain::Held);
         let others =
             self.health.nodes_with(Condition::InSync).filter(|other| *other != node && stays_up(other)).count();
+        self.renewal_beside(others, node, drive)
+    }
+
+    fn renewal_beside(&self, others: usize, node: &NodeName, drive: &DriveReport) -> Result<Need, DriveWait> {
         let others_min = if drive.state == DriveState::ForceDraining { 1 } else { OTHERS_MIN };
         if self.other_drive(node).is_none() {
             return Err(DriveWait::NoRoom(self.view().class().clone()));
@@ -238,7 +246,7 @@ impl Case<'_> {
     }
 
     /// Whether the copy on a node can leave its drive now, and the node has a drive with room.
-    pub fn can_make_room_on(&self, node: &NodeName) -> bool {
+    fn can_make_room_on(&self, node: &NodeName) -> bool {
         let Some(drive) = self.drive_on(node) else { return false };
         let is_ready = self.volume.is_managed && self.view().is_in_sync(node) && is_at_rest(self.view(), &self.health);
         is_ready
@@ -253,12 +261,11 @@ impl Case<'_> {
     /// The nodes that can take the copy on `old`, and keep the spread over hosts and zones.
     fn spare_nodes(&self, old: &NodeName) -> impl Iterator<Item = (&NodeName, &Node)> {
         let members = members_of(self.site, self.view());
-        let openings = self.sound_openings().filter(|(name, _)| !self.has_misplaced_leftover(name));
-        openings.filter(move |(name, node)| keeps_spread(&members, old, &node.as_member(name)))
+        self.sound_openings().filter(move |(name, node)| keeps_spread(&members, old, &node.as_member(name)))
     }
 
     /// Whether a former member still has its copy on an unfit drive. A rebuild would reuse that copy, and move it again.
-    fn has_misplaced_leftover(&self, node: &NodeName) -> bool {
+    pub fn has_misplaced_leftover(&self, node: &NodeName) -> bool {
         self.drive_on(node).is_some_and(|drive| !drive.takes(self.view().class()) || drive.is_rotting)
     }
 
@@ -303,6 +310,11 @@ impl Case<'_> {
     fn is_in_use_anywhere(&self) -> bool {
         self.health.copies.iter().any(|copy| self.is_in_use(&copy.node))
     }
+}
+
+/// Takes the times of the last round, and leaves those of silent nodes. A node that flaps would otherwise never reach a delay.
+fn take_times(times: &mut HashMap<DriveKey, Duration>, site: &Site) -> HashMap<DriveKey, Duration> {
+    times.extract_if(|key, _| !site.nodes.get(&key.node).is_some_and(Node::is_silent)).collect()
 }
 
 /// The drives of all nodes that have answered.

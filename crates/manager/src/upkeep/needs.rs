@@ -267,7 +267,7 @@ impl Case<'_> {
             .nodes
             .iter()
             .filter(|(name, node)| !node.is_rotting(self.view().class()) && !self.has_failed_on(name));
-        nodes.filter(move |(name, node)| is_open(name, node))
+        nodes.filter(move |(name, node)| is_open(name, node) && !self.has_misplaced_leftover(name))
     }
 
     /// Whether a rebuild on a node was given up.

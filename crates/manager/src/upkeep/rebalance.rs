@@ -59,6 +59,7 @@ impl Move {
         let fits = case.room_beside_copy(target).is_some() && case.may_rebuild_on(&self.to);
         if fits
             && !target.is_rotting(view.class())
+            && !case.has_misplaced_leftover(&self.to)
             && keeps_spread(&members_of(case.site, view), &self.from, &target.as_member(&self.to))
         {
             MoveState::Ready
@@ -228,6 +229,7 @@ impl<'a> Movable<'a> {
         self.case.room_beside_copy(node).is_some_and(|room| room >= target.awaited_bytes)
             && !node.is_rotting(self.case.view().class())
             && self.case.may_rebuild_on(to)
+            && !self.case.has_misplaced_leftover(to)
             && keeps_spread(&self.members, &source.member.node, &target.member)
     }
 }

@@ -96,8 +96,8 @@ impl Stalls {
             }
             let since = earlier.get(&key).copied().unwrap_or(self.last_round);
             self.full_since.insert(key.clone(), since);
-            // A pressed copy goes to any node. The rules for drives keep the spread, so they come first.
-            let waiting = on_drive().filter(|case| waits_for_room_on(case, name) && !case.can_make_room_on(name));
+            // A pressed copy goes to any node. A renewal keeps the spread, and is worth the wait for the other copies.
+            let waiting = on_drive().filter(|case| waits_for_room_on(case, name) && !case.is_renewable(name));
             if self.last_round - since >= delay
                 && let Some(smallest) = waiting.min_by_key(|case| (case.copy_bytes(), case.view().volume))
             {

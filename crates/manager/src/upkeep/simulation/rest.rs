@@ -12,7 +12,7 @@ fn following_rebalancing_drains_and_repairs_come_to_rest_together() {
     let seeds: u64 = std::env::var("UPKEEP_SEEDS").map_or(20, |seeds| seeds.parse().unwrap());
     let first: u64 = std::env::var("FIRST_SEED").map_or(0, |seed| seed.parse().unwrap());
     let mut moves = 0;
-    for seed in first..first + seeds {
+    for seed in (first..first + seeds).chain(REGRESSIONS) {
         println!("seed {seed}");
         let mut story = Story::new(seed);
         for _ in 0..EVENTS {
@@ -42,8 +42,7 @@ struct Story {
     machines: BTreeMap<usize, NodeName>,
     /// For each volume, how many moves the events justify.
     allowed: Vec<usize>,
-    /// The nodes on which a drive was filled.
-    filled: Vec<NodeName>,
+    has_filled_drive: bool,
 }
 
 /// A reason for copies to move. The last three strike a drive.
@@ -76,7 +75,13 @@ impl Story {
             volume.follow_after = Some(Duration::from_secs(20));
         }
         let flapping = world.random.choice(world.nodes.keys()).cloned();
-        Story { flapping, filled: Vec::new(), machines: BTreeMap::new(), allowed: vec![0; world.volumes.len()], world }
+        Story {
+            flapping,
+            has_filled_drive: false,
+            machines: BTreeMap::new(),
+            allowed: vec![0; world.volumes.len()],
+            world,
+        }
     }
 
     fn begin_event(&mut self) {
@@ -107,7 +112,7 @@ impl Story {
             Event::Failure if world.is_whole() => self.replace_drive(&node, index).fault = Some("fails".to_owned()),
             Event::Filling => {
                 self.replace_drive(&node, index).free_bytes /= 16;
-                self.filled.push(node);
+                self.has_filled_drive = true;
             }
             Event::Failure | Event::Drain => self.replace_drive(&node, index).state = DriveState::Draining,
         }
@@ -143,17 +148,18 @@ impl Story {
         }
     }
 
-    /// Runs until no copy has moved for longer than any delay.
+    /// Runs until upkeep has had no work for longer than any delay.
     fn come_to_rest(&mut self) {
-        for _ in 0..50 {
+        let mut last_work = self.world.second;
+        while self.world.second < last_work + POLICY.replace_after.as_secs() + 30 {
             let before = self.moves();
-            self.run(POLICY.replace_after.as_secs() + 30);
+            self.run(10);
             let plan = self.plan();
-            if self.moves() == before && !plan.is_busy && plan.leftovers.is_empty() && self.is_settled(&plan) {
-                return;
+            if self.moves() > before || !plan.leftovers.is_empty() || !self.is_settled(&plan) {
+                last_work = self.world.second;
             }
+            assert!(last_work < 5000, "the site does not come to rest: {plan:#?}");
         }
-        panic!("the site does not come to rest: {:#?}", self.plan());
     }
 
     /// Whether all volumes are whole. Only one with two copies may have to wait for a person.
@@ -167,9 +173,9 @@ impl Story {
     fn check_places(&self) {
         let site = self.world.site();
         let plan = self.plan();
-        for SimulatedVolume { view, moves, has_writer, .. } in &self.world.volumes {
-            // A copy flees to any zone if its guest cannot write, as its drive is full while another node is away.
-            let has_fled = *has_writer && self.filled.iter().any(|node| view.member_on(node).is_none());
+        for SimulatedVolume { view, moves, has_writer, wanted, .. } in &self.world.volumes {
+            // One of two copies is not renewed. It flees to any zone if the guest cannot write for lack of room.
+            let may_have_fled = *has_writer && *wanted == 2 && self.has_filled_drive;
             let members = members_of(&site, view);
             for member in &members {
                 let drive = self.world.nodes[&member.node].drives.of(view.volume);
@@ -178,7 +184,7 @@ impl Story {
                     "{drive:?}: {view:?}"
                 );
                 let in_zone = members.iter().filter(|other| other.zone == member.zone).count();
-                assert!(in_zone == 1 || has_fled, "{}: {moves:#?}", view.volume);
+                assert!(in_zone == 1 || may_have_fled, "{}: {moves:#?}", view.volume);
             }
         }
     }
@@ -199,3 +205,5 @@ const EVENT_KINDS: [Event; 8] = {
     use Event::*;
     [Migration, Migration, Migration, Rebalance, NewClass, Failure, Filling, Drain]
 };
+/// Seeds that once found a bug.
+const REGRESSIONS: [u64; 2] = [31, 199];

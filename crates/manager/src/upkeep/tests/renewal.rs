@@ -274,6 +274,8 @@ fn guest_that_waits_for_room_gets_a_renewal_rather_than_two_copies_on_one_host()
     }
     bench.plan(0);
     assert_eq!(bench.steps(DELAY_S), ["compare the copies before that on b leaves its drive"]);
+    bench.silence("b");
+    assert_eq!(bench.steps(DELAY_S + 1), NO_STEP);
 }
 
 #[test]
