@@ -58,7 +58,7 @@ impl DumpFile {
     }
 
     /// Reads the file in a root. If the root has none, as on a new system's drive, reads the newest one on the drives.
-    pub(crate) fn of_node(root: &Path) -> Result<Option<DumpFile>, SiteError> {
+    pub fn of_node(root: &Path) -> Result<Option<DumpFile>, SiteError> {
         if let Some(file) = DumpFile::read(&DumpFile::path(root))? {
             return Ok(Some(file));
         }

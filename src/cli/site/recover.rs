@@ -123,7 +123,7 @@ fn own_node(host: &Host) -> Result<SiteNode, SiteError> {
     if let Some(record) = HostRecord::read(&SiteFiles::new(&host.root))? {
         return Ok(record.node);
     }
-    let file = DumpFile::read(&DumpFile::path(&host.root.replica_root()))?;
+    let file = DumpFile::of_node(&host.root.replica_root())?;
     file.map(|file| file.node).ok_or(SiteError::NoSite)
 }
 
