@@ -28,6 +28,8 @@ struct Stay {
     served_since: Option<Duration>,
     /// True if the node has had its copy or its chance.
     is_spent: bool,
+    /// True if the view had a place for the node when the stay was first seen.
+    had_place: bool,
 }
 
 impl Stays {
@@ -37,14 +39,17 @@ impl Stays {
         for case in cases {
             let view = case.view();
             let Some(node) = view.last_serving_node() else { continue };
+            let had_place = view.place_of(node).is_some();
             let mut stay = match earlier.remove(&view.volume) {
                 Some(stay) if stay.node == *node => stay,
-                Some(_) => Stay { node: node.clone(), served_since: None, is_spent: false },
-                None => Stay { node: node.clone(), served_since: None, is_spent: view.place_of(node).is_some() },
+                Some(_) => Stay { node: node.clone(), served_since: None, is_spent: false, had_place },
+                None => Stay { node: node.clone(), served_since: None, is_spent: had_place, had_place },
             };
             // A VM may arrive at the very node whose copy is moving away.
             let is_moving_away = view.replacement_of(node).is_some_and(|pair| pair.old == *node);
             stay.is_spent |= view.member_on(node).is_some() && !is_moving_away;
+            // A small copy may come and go between two rounds.
+            stay.is_spent |= view.place_of(node).is_some() && !stay.had_place;
             stay.is_spent |= offers.get(&view.volume).is_some_and(|offer| has_failed_too_often(offer, node));
             match case.activity() {
                 Activity::Served(_) => stay.served_since = stay.served_since.or(Some(now)),

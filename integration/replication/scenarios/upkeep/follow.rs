@@ -95,7 +95,11 @@ fn copy_that_was_moved_away_stays_away_after_a_restart_of_upkeep() {
     // A disk that comes later shows that upkeep has had its chance.
     let later = site.create("later", MIB);
     site.serve(3, &later).process.await_line("is to replace");
-    assert_eq!(service.process.said().matches("node-d is to replace").count(), 1);
+    assert_eq!(
+        service.process.said().matches("node-d is to replace").count(),
+        2,
+        "once for each disk in the host's log"
+    );
     site.kill(3);
 }
 

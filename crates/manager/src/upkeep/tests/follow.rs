@@ -112,6 +112,7 @@ fn copy_follows_once_for_each_stay() {
 fn restart_brings_no_copy_back_that_has_left_the_serving_node() {
     let mut bench = served_on_d();
     bench.view(0).members.push(Member::example("d", MemberState::Retired));
+    assert_eq!(bench.steps(STAY_S), NO_STEP);
     bench.planner = Planner::default();
     bench.plan(0);
     assert_eq!(bench.steps(STAY_S), NO_STEP);
