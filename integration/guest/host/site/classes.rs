@@ -36,8 +36,9 @@ fn disks_keep_to_their_class_and_one_data_drive_brings_the_site_back() {
     let search = format!("grep -q latest {DRIVE}/.site-dump.json");
     patiently("dump on the drive", || site.output(A, &search).status.success());
 
-    site.run(A, &format!("systemctl stop sealblk-site sealblk-replica && tar -cS {DRIVE} | ssh 10.0.0.4 tar -xC /"));
+    // This also wraps the keys of the disks that are older than the site.
     site.run(A, "sealblk key save - | ssh 10.0.0.4 'umask 077 && cat >/root/site.key'");
+    site.run(A, &format!("systemctl stop sealblk-site sealblk-replica && tar -cS {DRIVE} | ssh 10.0.0.4 tar -xC /"));
     site.hosts[A].cut_power();
     site.run(D, "sealblk key load /root/site.key && sealblk site recover 10.0.0.4 --yes");
     site.run(D, "sealblk disk attach vm && sealblk disk attach local");
