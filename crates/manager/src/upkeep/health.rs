@@ -1,12 +1,14 @@
 //! The health of a volume: what its view says of each copy, checked against what the nodes have answered.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use super::count::CountObstacle;
 use super::drives::{DriveKey, DriveWait};
+use super::needs::Case;
 use super::site::is_nearly_full;
 use super::site::{Answer, Site};
 use model::{DriveReport, Kinship, Member, MemberState, NodeName, Position, View};
@@ -198,6 +200,36 @@ impl Health {
         }
         remarks.join("; ")
     }
+}
+
+/// Collects the health of all volumes, and adds to each unfilled clone how many copies its origin has.
+pub(super) fn with_origins(cases: Vec<Case<'_>>) -> HashMap<Uuid, Health> {
+    let mut counts = HashMap::new();
+    let mut parents = HashMap::new();
+    for case in &cases {
+        counts.insert(case.view().volume, case.health.count());
+        if let Some(parent) = case.view().parent()
+            && case.view().origin.as_ref().is_some_and(|origin| !origin.is_filled())
+        {
+            parents.insert(case.view().volume, parent.volume);
+        }
+    }
+    let mut all = HashMap::new();
+    for Case { volume, mut health, .. } in cases {
+        // The clone of a clone needs the whole line. The weakest volume of that line stands for it.
+        let mut line: Vec<CopyCount> = Vec::new();
+        let mut clone = volume.view.volume;
+        while let Some(parent) = parents.get(&clone)
+            && let Some(count) = counts.get(parent)
+            && line.len() <= parents.len()
+        {
+            line.push(*count);
+            clone = *parent;
+        }
+        health.origin = line.into_iter().min_by_key(|count| (count.is_complete(), count.in_sync));
+        all.insert(volume.view.volume, health);
+    }
+    all
 }
 
 /// Finds what the answer of a member's node holds against its copy.

@@ -12,7 +12,7 @@ use super::drains::{DrainTurns, DrainVerdict};
 use super::drives::{DriveWatch, DriveWork};
 use super::follow::Stays;
 use super::health::Lost;
-use super::health::{Condition, CopyCount, Health, Outlook};
+use super::health::{Condition, Health, Outlook, with_origins};
 use super::leftovers::{self, Leftover};
 use super::load::Load;
 use super::needs::{Activity, Case, Need};
@@ -671,34 +671,4 @@ fn runner(case: &Case<'_>, step: &Step, failures: u32) -> NodeName {
     let sources = case.health.nodes_with(Condition::InSync).filter(|node| step.removed() != Some(*node));
     let nodes: Vec<&NodeName> = step.receiver().into_iter().chain(sources).collect();
     nodes[failures as usize % nodes.len()].clone()
-}
-
-/// Collects the health of all volumes, and adds to each unfilled clone how many copies its origin has.
-fn with_origins(cases: Vec<Case<'_>>) -> HashMap<Uuid, Health> {
-    let mut counts = HashMap::new();
-    let mut parents = HashMap::new();
-    for case in &cases {
-        counts.insert(case.view().volume, case.health.count());
-        if let Some(parent) = case.view().parent()
-            && case.view().origin.as_ref().is_some_and(|origin| !origin.is_filled())
-        {
-            parents.insert(case.view().volume, parent.volume);
-        }
-    }
-    let mut all = HashMap::new();
-    for Case { volume, mut health, .. } in cases {
-        // The clone of a clone needs the whole line. The weakest volume of that line stands for it.
-        let mut line: Vec<CopyCount> = Vec::new();
-        let mut clone = volume.view.volume;
-        while let Some(parent) = parents.get(&clone)
-            && let Some(count) = counts.get(parent)
-            && line.len() <= parents.len()
-        {
-            line.push(*count);
-            clone = *parent;
-        }
-        health.origin = line.into_iter().min_by_key(|count| (count.is_complete(), count.in_sync));
-        all.insert(volume.view.volume, health);
-    }
-    all
 }
