@@ -210,7 +210,8 @@ impl Case<'_> {
 
     /// Whether the sound copy on a node can be renewed once all other copies are in sync.
     pub fn is_renewable(&self, node: &NodeName) -> bool {
-        let others = self.health.wanted.saturating_sub(1);
+        // The failure mode may count both members of a replacement.
+        let others = self.health.copies.len().saturating_sub(1);
         self.drive_on(node).is_some_and(|drive| self.renewal_beside(others, node, drive).is_ok())
     }
 
