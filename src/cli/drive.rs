@@ -57,7 +57,7 @@ pub enum DriveRefusal {
     OldReplica,
     #[error("it {0}. If it is lost for good, run `sealblk drive remove`")]
     Faulty(String),
-    #[error("it works, and still has copies: run `sealblk drive drain` first")]
+    #[error("it works, and still has copies or former copies: run `sealblk drive drain` first")]
     HasCopies,
     #[error("it has disks without copies, which do not move by themselves: {}. Replicate, move or remove them", .0.join(", "))]
     HasDisks(Vec<String>),

@@ -112,10 +112,13 @@ impl View {
 
     /// Whether the copy on a node may be the only one with some flushed write, which nothing can prove or rule out.
     pub fn disputes(&self, node: &NodeName, copy: Position) -> bool {
-        let evidence = &self.history.evidence;
-        let left = evidence.resumptions.iter().find(|resumed| copy.shown.accepted < resumed.view);
-        let was_at_rest = !copy.has_intents && left.is_some_and(|resumed| copy.checkpoint <= resumed.checkpoint);
-        evidence.disputed.contains(node) && !was_at_rest
+        self.history.evidence.disputed.contains(node) && !self.was_left_at_rest(copy)
+    }
+
+    /// Whether a claim has gone on without a copy that had no write beyond those of the others.
+    pub fn was_left_at_rest(&self, copy: Position) -> bool {
+        let left = self.history.evidence.resumptions.iter().find(|resumed| copy.shown.accepted < resumed.view);
+        !copy.has_intents && left.is_some_and(|resumed| copy.checkpoint <= resumed.checkpoint)
     }
 
     /// Whether the copies in sync have all that a copy has, so that sealblk may delete or reuse a former member's copy.

@@ -117,7 +117,7 @@ impl CleanArgs {
         match verdict {
             Verdict::Leftover(_) => true,
             Verdict::Empty => self.empty,
-            Verdict::GivenUp => self.given_up,
+            Verdict::GivenUp | Verdict::Foreign => self.given_up,
             Verdict::Needed | Verdict::Unknown(_) => false,
         }
     }
@@ -158,6 +158,9 @@ pub fn for_people(copies: &[Judged]) -> String {
             Verdict::Leftover(Leftover::Deleted) => "not needed: its volume was deleted",
             Verdict::Leftover(Leftover::Removed) => "not needed: this node was removed from its volume",
             Verdict::GivenUp => "kept, as it may have writes that were given up: `replica clean --given-up` deletes it",
+            Verdict::Foreign => {
+                "kept, as it is another node's, and may be the last: `replica clean --given-up` deletes it"
+            }
             Verdict::Empty => "never used, and its list of copies is not there: `replica clean --empty` deletes it",
             Verdict::Unknown(reason) => &format!("kept: {reason}"),
         };

@@ -43,7 +43,9 @@ pub fn for_people(copies: &[JudgedFormer]) -> String {
         let why = match verdict {
             Verdict::Needed | Verdict::Empty => "kept until all copies of its volume are in sync",
             Verdict::Leftover(_) => "not needed",
-            Verdict::GivenUp => "kept, as it may have data that the copies lack: `replica clean --given-up` deletes it",
+            Verdict::GivenUp | Verdict::Foreign => {
+                "kept, as it may have data that the copies lack: `replica clean --given-up` deletes it"
+            }
             Verdict::Unknown(reason) => &format!("kept: {reason}"),
         };
         let name = name_before(former.view.as_ref().and_then(|view| view.name.as_ref()));

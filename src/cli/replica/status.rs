@@ -98,7 +98,9 @@ struct IdleCopy {
 fn needed_idle(status: &ReplicaStatus, judged: &[Judged]) -> Vec<IdleCopy> {
     let mut idle = Vec::new();
     for copy in judged {
-        if matches!(copy.verdict, Verdict::Needed | Verdict::GivenUp) && !is_in_use(status, copy.volume) {
+        if matches!(copy.verdict, Verdict::Needed | Verdict::GivenUp | Verdict::Foreign)
+            && !is_in_use(status, copy.volume)
+        {
             idle.push(IdleCopy { volume: copy.volume, name: copy.name.clone() });
         }
     }
@@ -151,7 +153,7 @@ impl LeftoverCopy<'_> {
     /// Describes a judged copy. `None` for a copy that is needed.
     fn of(copy: &Judged) -> Option<LeftoverCopy<'_>> {
         let state = match copy.verdict {
-            Verdict::Needed | Verdict::GivenUp => return None,
+            Verdict::Needed | Verdict::GivenUp | Verdict::Foreign => return None,
             Verdict::Leftover(Leftover::Deleted) => "deleted",
             Verdict::Leftover(Leftover::Removed) => "removed",
             Verdict::Empty => "empty",

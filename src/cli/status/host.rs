@@ -52,6 +52,10 @@ pub fn findings(survey: &Survey, options: &VolumeOptions) -> Findings {
 
 fn judge(host: &Host, files: &[DiskFile], findings: &mut Findings) {
     for (path, obstacle) in &host.unread {
+        // The drive of such a copy has a finding of its own.
+        if matches!(obstacle, Obstacle::Error) && !disk_format::node_root::drive_of(path).is_root() {
+            continue;
+        }
         let description = match obstacle {
             Obstacle::Error => "cannot be read, or has a mistake",
             _ => words_for(*obstacle),
@@ -221,7 +225,7 @@ fn judge_replica(replica: &Replica, findings: &mut Findings) {
                 findings.add(Kind::Service, subject, trouble, look);
             }
             for mount_point in &status.unused_mounts {
-                let description = "is not used: a node has up to 128 drives, each at _drives/CLASS/NAME";
+                let description = "is not used: a node has up to 128 drives, each at _drives/CLASS/NAME, with names of letters, digits, '-', '_' and '.'";
                 let remedy = format!("umount {}    # then mount it at such a place", shell_word(mount_point));
                 findings.add(Kind::Space, format!("the mount at {mount_point}"), description, remedy);
             }

@@ -11,7 +11,7 @@ use disk_format::node_root;
 use disk_format::{LockMode, Store};
 use model::{Checkpoint, DiskName, FormerCopy, NodeName, Parent, Position, View, ViewNumber};
 use replication_io::copy::{CopyError, recorded_view};
-use replication_io::replica::leftover::{Leftover, judge, position_of};
+use replication_io::replica::leftover::{Leftover, judge, position_of, was_disputed};
 use view_store::{RecordDamage, ViewStoreError};
 
 /// A copy of this node, and whether its volume needs it.
@@ -30,6 +30,8 @@ pub enum Verdict {
     /// The node is no member, and its copy may have writes that a person has given up in a recovery, or
     /// that a crash of the other copies has left in dispute.
     GivenUp,
+    /// The copy has come with a drive of another node. It may be the very copy that the view calls in sync.
+    Foreign,
     /// No writer has used the copy, and the store has no view of it. A failed creation leaves such a copy, but the view
     /// may also be in another store.
     Empty,
@@ -80,17 +82,32 @@ pub fn judge_former(root: &Path, former: FormerCopy, stored: &View) -> Verdict {
     let was_never_complete = position.is_some_and(|position| {
         position.checkpoint == Checkpoint::default() && stored.history.checkpoint > position.checkpoint
     });
-    if stored.copy_out_of_sync().is_some() && !was_never_complete {
+    // The view of an idle volume does not know of a dead drive.
+    let present = node_root::copy_dir(root, former.volume);
+    let is_present_copy_lost = present.is_symlink() && !matches!(recorded_view(&present, former.volume), Ok(Some(_)));
+    if (stored.copy_out_of_sync().is_some() || is_present_copy_lost) && !was_never_complete {
         return Verdict::Needed;
     }
     let is_superseded = |position: Position| {
-        stored.supersedes(position) && !node_root::is_disputed(root, former.volume, position.shown.accepted)
+        let is_noted = was_disputed(root, former, position.shown.accepted) && !stored.was_left_at_rest(position);
+        stored.supersedes(position) && !is_noted && !is_disputed_anywhere(stored, position)
     };
     if position.is_some_and(is_superseded) && stored.upkeep.lost.is_empty() {
         Verdict::Leftover(Leftover::Removed)
     } else {
         Verdict::GivenUp
     }
+}
+
+/// Whether a copy's own records show that it was made on another node. A removed member may know of its removal.
+fn is_foreign(dir: &Path, recorded: &View, names: &[NodeName]) -> bool {
+    let is_in_root = node_root::drive_of(dir).is_root();
+    !names.iter().any(|name| recorded.member_on(name).is_some() || (is_in_root && recorded.place_of(name).is_some()))
+}
+
+/// Whether a copy is in dispute, whichever node its drive has come from.
+fn is_disputed_anywhere(stored: &View, copy: Position) -> bool {
+    !stored.history.evidence.disputed.is_empty() && !stored.was_left_at_rest(copy)
 }
 
 /// Whether a recovery has made the volume go on without this node, and no decision is due. A copy that has `accepted` the
@@ -127,6 +144,13 @@ impl LocalCopy {
     fn judge_by(&self, dir: &Path, stored: &View, names: &[NodeName]) -> Verdict {
         match &self.recorded {
             Ok(Some(recorded)) => match judge(position_of(dir, recorded), stored, names) {
+                Some(Leftover::Removed) if is_foreign(dir, recorded, names) => {
+                    if is_disputed_anywhere(stored, position_of(dir, recorded)) {
+                        Verdict::GivenUp
+                    } else {
+                        Verdict::Foreign
+                    }
+                }
                 Some(leftover) => Verdict::Leftover(leftover),
                 None if is_given_up(recorded.number, stored, names) => Verdict::GivenUp,
                 None if is_disputed(position_of(dir, recorded), stored, names) => Verdict::GivenUp,

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
+use super::leftovers::is_in_doubt;
 use super::load::Load;
 use super::needs::{Case, Need};
 use super::placement::{Candidate, spread};
@@ -273,7 +274,7 @@ impl Case<'_> {
     /// The bytes of the former copies on a drive that upkeep deletes once the volume is whole.
     fn bytes_to_be_freed(&self, key: &DriveKey) -> u64 {
         let will_go = |copy: &&ListedCopy| {
-            !copy.is_disputed && copy.position.is_some_and(|position| self.view().supersedes(position))
+            !is_in_doubt(self.view(), copy) && copy.position.is_some_and(|position| self.view().supersedes(position))
         };
         let on_drive = self.former_copies(&key.node).filter(|copy| copy.drive == key.drive);
         on_drive.filter(will_go).map(|copy| copy.bytes).fold(0, u64::saturating_add)

@@ -389,11 +389,11 @@ impl fmt::Display for Outlook {
             Outlook::Diverged(node) => write!(f, "the copies have DIVERGED, and {node} has writes that others lack: see `sealblk disk restore-view`"),
             Outlook::StaleView => f.write_str("the list of copies is outdated, and the disk cannot start: see `sealblk disk restore-view`"),
             Outlook::Halted => f.write_str("no copy is replaced while half of the nodes do not answer"),
-            Outlook::NoNode => f.write_str("no node can take a new copy: add a node, or make room"),
+            Outlook::NoNode => f.write_str("no node can take a new copy: add a node or a drive, or make room"),
             Outlook::DriveWaits(node, wait) => write!(f, "the copy on {node} cannot leave its drive, as {wait}"),
             Outlook::CountUnmet(obstacle) => write!(f, "the number of copies cannot be changed, as {obstacle}"),
             Outlook::NoSource => {
-                f.write_str("no copy in sync answers: bring a node back, or see `sealblk disk salvage`")
+                f.write_str("no copy in sync answers: bring a node or a drive back, or see `sealblk disk salvage`")
             }
             Outlook::Outdated(node) => write!(f, "the repair waits until sealblk is upgraded on {node}"),
             Outlook::Failing(node) => {

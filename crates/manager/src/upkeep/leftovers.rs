@@ -67,7 +67,7 @@ pub(super) fn find(site: &Site, health: &HashMap<Uuid, Health>) -> Vec<Leftover>
                 None => site.destroyed.contains(id) && !may_return,
                 Some(volume) if !volume.is_managed => false,
                 Some(volume) if volume.view.is_deleted() => !may_return,
-                Some(_) if copy.former.is_some() && (copy.is_disputed || copy.position.is_none()) => false,
+                Some(volume) if copy.former.is_some() && is_in_doubt(&volume.view, copy) => false,
                 Some(volume) if copy.former.is_none() && volume.view.member_on(name).is_some() => false,
                 Some(_) if kind == LeftoverKind::Link => !site.stale.contains(id),
                 Some(volume) if is_disputed(&volume.view, name, copy) => false,
@@ -82,6 +82,11 @@ pub(super) fn find(site: &Site, health: &HashMap<Uuid, Health>) -> Vec<Leftover>
     // A node has one job at a time for a volume.
     leftovers.dedup_by(|one, other| one.node == other.node && one.volume == other.volume);
     leftovers
+}
+
+/// Whether a former copy is unreadable, or may have a flushed write that no other copy has.
+pub(super) fn is_in_doubt(view: &View, copy: &ListedCopy) -> bool {
+    copy.position.is_none_or(|position| copy.is_disputed && !view.was_left_at_rest(position))
 }
 
 fn is_disputed(view: &View, node: &NodeName, copy: &ListedCopy) -> bool {
@@ -155,7 +160,7 @@ impl Leftover {
         if let Some(views) = views {
             let names = std::slice::from_ref(&self.node);
             let judged = judge_copies(vec![(self.volume, dir.clone())], names, |_| views.clone())?;
-            if !judged.iter().any(|copy| matches!(copy.verdict, Verdict::Leftover(_))) {
+            if !judged.iter().any(|copy| matches!(copy.verdict, Verdict::Leftover(_) | Verdict::Foreign)) {
                 return Err(self.kept("it may have data that the members lack: see `sealblk replica clean`"));
             }
             self.check_members(&views().read()?, &dir, configs)?;

@@ -103,7 +103,7 @@ impl Inner {
     }
 }
 
-/// Looks at the copy on this node from time to time, until the process has no claim.
+/// Looks at the copy on this node, and at that of a clone's parent, from time to time, until the process has no claim.
 fn watch(inner: &Weak<Inner>) {
     let mut pause = LOOK;
     loop {
@@ -116,6 +116,9 @@ fn watch(inner: &Weak<Inner>) {
         }
         drop(state);
 
+        if let Some(origin) = inner.plan.volume.origin() {
+            origin.close_if_outdated();
+        }
         let needs_restart = inner.look_at_own_copy();
         if needs_restart
             && inner.can_claim_anew()

@@ -9,12 +9,13 @@ use super::ServerState;
 use super::drive::{Drive, ask_each};
 use super::drive_rot::DriveRot;
 use super::examine::records;
+use super::leftover::was_disputed;
 use super::refusal_log::Denied;
 use super::room::of_node;
 use super::trial::{DriveFault, Fault};
 use crate::measure;
 use crate::wire::{FreeSpace, InventoryPage, ListedCopy, PAGE_COPIES_MAX, RefusalCode, Report};
-use disk_format::node_root::{former_copies_in, former_name, is_disputed};
+use disk_format::node_root::{former_copies_in, former_name};
 use disk_format::{DamageNotes, LockMode, Store};
 use model::{Checkpoint, DriveId, Member, MemberState};
 use tls::PeerNames;
@@ -106,10 +107,10 @@ impl Listing {
                 // Other errors may pass, such as a lack of file descriptors. A writer changes a copy's files at any time.
                 copy.is_damaged = denied.code() == RefusalCode::Damaged && !copy.is_in_use;
             }
-            if copy.former.is_some()
+            if let Some(former) = copy.as_former()
                 && let Some(position) = copy.position
             {
-                copy.is_disputed = is_disputed(&self.root, copy.volume, position.shown.accepted);
+                copy.is_disputed = was_disputed(&self.root, former, position.shown.accepted);
             }
         }
         // This comes last: without its drive, each copy has looked damaged.

@@ -56,7 +56,10 @@ pub fn recall(drives: &Drives, former: FormerCopy) -> Result<(), Denied> {
     let volume = former.volume;
     let target = drives.sound(former.drive)?;
     let from = drives.links.find(volume);
-    if drives.of(volume).is_ok_and(|drive| drive.copies.has_user(volume)) {
+    if drives
+        .of(volume)
+        .is_ok_and(|drive| drive.copies.has_user(volume) && !drive.copies.presence(volume).is_of_repair())
+    {
         return Err(Denied::Served);
     }
     without_present_copy(drives, volume, ViewNumber::MAX, || {

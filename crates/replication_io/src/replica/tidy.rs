@@ -5,12 +5,14 @@
 //! - A link without its folder goes.
 
 use std::collections::HashMap;
+use std::fs::File;
 
 use uuid::Uuid;
 
 use super::create::failed;
 use super::drive::{Drive, DriveFolder};
 use super::drives::Drives;
+use super::leftover::DISPUTED_FILE;
 use super::refusal_log::Denied;
 use super::renew::{lock_folder, set_aside};
 use crate::copy::recorded_view;
@@ -58,11 +60,18 @@ fn place(drives: &Drives, drive: &Drive, folder: &DriveFolder, volume: Uuid) -> 
     let dir = copy_dir(&folder.path(), volume);
     let accepted = recorded_view(&dir, volume).ok().flatten().map(|view| view.number).unwrap_or_default();
     let editor = drives.links.edit()?;
-    if drives.links.find(volume).is_none() && !is_disputed(drives.root_dir(), volume, accepted) {
+    let is_disputed = is_disputed(drives.root_dir(), volume, accepted);
+    if drives.links.find(volume).is_none() && !is_disputed {
         log::info!("drive {} has a copy of volume {volume}", drive.name());
         return Ok(editor.make(&RootLink::Copy { volume, drive: drive.id })?);
     }
     drop(editor);
     let _unused = lock_folder(&dir)?;
+    if is_disputed && let Err(error) = File::create(dir.join(DISPUTED_FILE)) {
+        log::warn!(
+            "drive {}: only this node knows that the old copy of volume {volume} is in dispute: {error}",
+            drive.name()
+        );
+    }
     set_aside(drive, folder, volume)
 }

@@ -255,6 +255,10 @@ impl SnapshotCopies {
                 Ok(done) => return Ok(done),
                 Err(failure) => failure,
             };
+            // A lane that is rarely used would keep the files of a deleted copy open.
+            for mut other in self.lanes.iter().filter_map(try_lock) {
+                other.take_if(|other| other.node == *node && matches!(other.reader, CopyReader::Local(_)));
+            }
             failed = Some((node.clone(), failure));
             *lane = None;
         }

@@ -301,6 +301,14 @@ impl OriginReader {
         }
     }
 
+    /// Closes a parent whose copy on this node no longer serves it. Its open files would keep their space and their drive.
+    pub fn close_if_outdated(&self) {
+        let local = self.opened_parent().and_then(|parent| parent.sectors.direct());
+        if local.is_some_and(|files| !files.confirms_reads()) {
+            *lock(&self.opened) = None;
+        }
+    }
+
     /// The files of the open parent, if they are on this node and have been read before. Never waits.
     fn parent_files(&self) -> Option<Arc<ParentFiles>> {
         self.opened_parent()?.files()

@@ -38,6 +38,11 @@ fn absent_drive_is_replaced_at_its_place_and_loses_its_copies_when_it_returns() 
     drop(first);
     site.boot(NODE);
     site.await_listed("node-c: its drive default/a is not mounted");
+    // A claim after this restart of all copies leaves the absent one in dispute, but that copy was at rest.
+    for host in [0, 1] {
+        site.kill(host);
+        site.boot(host);
+    }
     let service = site.serve(NODE, &disk);
     let running = Running { load: GentleLoad::start(&service.socket), service, disk: disk.clone() };
     assert_eq!(fs::read_dir(place(&site, A)).unwrap().count(), 0);

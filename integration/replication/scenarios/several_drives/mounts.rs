@@ -68,6 +68,38 @@ fn copies_are_found_after_a_swap_a_new_root_and_a_lost_mark() {
 }
 
 #[test]
+fn last_copy_is_kept_on_another_node_and_used_by_a_new_host_with_its_name() {
+    let a = Drive::new();
+    let mut site = start("");
+    let first = a.plug(&site, A);
+    let disk = idle_disk(&site, "vm");
+    let service = site.serve(0, &disk);
+    for node in ["node-a", "node-b"] {
+        site.run(&format!("volume remove-member {} {node}", service.socket.display()));
+    }
+    service.process.terminate();
+    wait_until("the end of the old copy", || !site.copy(1, &disk).exists());
+    site.kill(NODE);
+    drop(first);
+
+    let elsewhere = site.root(1).join("_drives").join(A);
+    fs::create_dir_all(&elsewhere).unwrap();
+    let second = BindMount::mount(&a.mount.path, &elsewhere);
+    wait_until("the link", || site.copy(1, &disk).exists());
+    let cleaned = site.run("replica clean node-b --yes");
+    assert!(cleaned.contains("it is another node's") && a.has(&disk), "{cleaned}");
+    drop(second);
+
+    fs::remove_dir_all(site.root(NODE)).unwrap();
+    let _third = a.mount_at(&site, B);
+    site.readdress(NODE);
+    site.boot(NODE);
+    site.enter(NODE);
+    site.await_listed("1 volume, 0 incomplete");
+    site.assert_has(NODE, &disk, "", &content());
+}
+
+#[test]
 fn clone_of_a_drive_is_not_used() {
     let [a, b] = [Drive::new(), Drive::new()];
     let mut site = start("");

@@ -16,6 +16,7 @@ fn root_is_drained_onto_a_drive_with_snapshots_a_clone_and_the_last_good_block()
     site.volume("snapshot", &parent, " v1");
     let clone = site.clone_of(&parent, "clone");
     let service = site.serve(NODE, &clone);
+    support::clones::assert_reads(&mut support::guest::Guest::connect(&service.socket), &content());
     let load = GentleLoad::start(&service.socket);
     let rotten = idle_disk(&site, "rotten");
     for host in [0, 1] {
@@ -28,6 +29,11 @@ fn root_is_drained_onto_a_drive_with_snapshots_a_clone_and_the_last_good_block()
     await_on(&site, &[&parent, &clone, &rotten], A);
     site.assert_has(NODE, &rotten, "", &content());
     site.assert_has(NODE, &parent, "@v1", &content());
+    let descriptors = || fs::read_dir(format!("/proc/{}/fd", service.process.pid())).unwrap().flatten();
+    let is_deleted_copy = |file: PathBuf| file.to_string_lossy().contains("/.new-");
+    wait_until("the clone to close its parent", || {
+        !descriptors().any(|open| open.path().read_link().is_ok_and(is_deleted_copy))
+    });
     load.finish();
     site.run(&format!("volume scrub {}", service.socket.display()));
 }
