@@ -81,7 +81,7 @@ pub fn run(args: &ReplicateArgs) -> Result<(), CliError> {
     if !disk_format::is_volume(&dir)
         && let Some(id) = moved_volume(root, object.as_ref(), name.as_ref())
     {
-        dir = copy_dir(&root, id);
+        dir = copy_dir(root, id);
     }
     let superblock = disk_format::read_superblock(&dir)?;
     let id = superblock.id;

@@ -33,7 +33,9 @@ use crate::copy::recorded_view;
 use crate::permit::Permit;
 use crate::proof;
 use crate::transport::{Connection, TransportError};
-use crate::wire::{Answer, Opening, Order, OrderFrame, ProtocolVersion, Report, Role, volume_of_first_release};
+use crate::wire::{
+    Answer, Opening, Order, OrderFrame, ProtocolVersion, Report, Role, WireError, volume_of_first_release,
+};
 use crypto::derive::verify_writer;
 use disk_format::{LockMode, Store, StoreError, Superblock};
 use model::{ClaimKind, ViewNumber};
@@ -74,7 +76,7 @@ pub fn attend(
                 Err(denied) => (Some(frame.volume), denied),
             }
         }
-        Err(Unread::Denied(denied, volume)) => (volume, denied),
+        Err(Unread::Denied(error, volume)) => (volume, error.into()),
         Err(Unread::Ended(reason)) => return state.refusals.note(&refused(None), "opening", &reason),
     };
     let denied = doubt_absence(state, denied);
@@ -123,7 +125,7 @@ fn accept(
 enum Unread {
     /// The first frame is not an opening of this protocol. The id is that of the volume, if the frame reveals it
     /// anyway.
-    Denied(Denied, Option<Uuid>),
+    Denied(WireError, Option<Uuid>),
     /// The connection ended, or the deadline came, before it was complete.
     Ended(String),
 }
@@ -171,15 +173,15 @@ fn read_opening(connection: &mut Connection, deadline: Instant) -> Result<(Openi
 
 fn next_opening(connection: &mut Connection) -> Result<Option<(Opening, ProtocolVersion)>, Unread> {
     let Some(header) = connection.header().map_err(ended)? else { return Ok(None) };
-    header.expect(Role::Opening).map_err(|error| Unread::Denied(error.into(), None))?;
+    header.expect(Role::Opening).map_err(|error| Unread::Denied(error, None))?;
     let Some(body) = connection.body() else { return Ok(None) };
     let opening = Opening::decode(&header, &body);
-    opening.map(Some).map_err(|error| Unread::Denied(error.into(), volume_of_first_release(&header, &body)))
+    opening.map(Some).map_err(|error| Unread::Denied(error, volume_of_first_release(&header, &body)))
 }
 
 fn ended(error: TransportError) -> Unread {
     match error {
-        TransportError::Frame { source, .. } => Unread::Denied(source.into(), None),
+        TransportError::Frame { source, .. } => Unread::Denied(source, None),
         error => Unread::Ended(error.to_string()),
     }
 }
