@@ -9,7 +9,7 @@
 //! | `_drives/.disputed-VOLUME` | the view before which the node's copies may have writes that no other copy has |
 //! | `.former-VOLUME-TAG` | a [`FormerCopy`], in the root or on a drive |
 //!
-//! While a drive hangs or is away, its link is **barred**: it leads to `DRIVE/CLASS/NAME`, and so into itself. Every process
+//! While a drive hangs or is away, its link is **barred**: it leads through `.barred`, a link to itself. Every process
 //! then fails at once where it would hang, and with another error than for a file that does not exist.
 //!
 //! Only the replica changes links. Nothing here touches a drive unless it says so.
@@ -136,7 +136,11 @@ impl RootLink {
             RootLink::Drive(KnownDrive { id, name, is_barred }) => {
                 fs::create_dir_all(root.join(IDS))?;
                 File::open(root.join(DRIVES))?.sync_all()?;
-                let first = if *is_barred { id.0.to_string() } else { "..".to_owned() };
+                let dead_end = root.join(IDS).join(BARRED);
+                if !dead_end.is_symlink() {
+                    with_node_reserve(root, || symlink(BARRED, &dead_end))?;
+                }
+                let first = if *is_barred { BARRED } else { ".." };
                 (drive_link(root, *id), format!("{first}/{name}"))
             }
         };
@@ -196,6 +200,8 @@ fn dispute_file(root: &Path, volume: Uuid) -> StateFile<ViewNumber> {
 }
 
 const IDS: &str = "_drives/.ids";
+/// A link to nothing but itself. realpath(1) never ends on a loop whose path grows with each turn.
+const BARRED: &str = ".barred";
 const FORMER_PREFIX: &str = ".former-";
 
 #[cfg(test)]
