@@ -29,6 +29,11 @@ pub fn room_beside(drive: &DriveReport, copy_bytes: u64) -> Option<u64> {
     drive.free_bytes.checked_sub(copy_bytes.saturating_add(margin_bytes))
 }
 
+/// Whether the writes of guests find no room on a drive.
+pub fn is_full(drive: &DriveReport) -> bool {
+    drive.fault.is_none() && drive.free_bytes < FULL_BYTES
+}
+
 fn room_bytes(drive: &DriveReport) -> u64 {
     room_beside(drive, 0).unwrap_or(0)
 }
@@ -42,6 +47,8 @@ fn candidates<'a>(drives: &'a [DriveReport], class: &DriveClass) -> Vec<&'a Driv
     open
 }
 
+/// The free space below which a file system counts as full.
+pub const FULL_BYTES: u64 = 4 << 20;
 /// The least free space that a new copy has to leave on its drive, for the guests of the copies that are there.
 const FREE_BYTES_MIN: u64 = 64 << 20;
 

@@ -18,7 +18,7 @@ use super::rebalance::{is_at_rest, keeps_spread, members_of};
 use super::site::is_nearly_full;
 use super::{Condition, CopyHealth, Drain, Node, Outlook, Site};
 use model::{DriveClass, DriveId, DriveReport, DriveState, NewMember, NodeName};
-use replication_io::drive_choice::{best, room_beside};
+use replication_io::drive_choice::{best, is_full, room_beside};
 use replication_io::wire::ListedCopy;
 
 /// One drive of a site.
@@ -232,7 +232,8 @@ impl Case<'_> {
         if others == 0 {
             return Err(DriveWait::NoOtherCopy);
         }
-        if others < self.view().in_sync_min() {
+        // Beside a full copy, such writes wait already.
+        if others < self.view().in_sync_min() && !is_full(drive) {
             return Err(DriveWait::FailureMode);
         }
         if others < others_min {

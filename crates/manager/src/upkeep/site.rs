@@ -8,7 +8,8 @@ use uuid::Uuid;
 
 use super::rebalance::Move;
 use model::{DriveClass, DriveReport, NewMember, NodeName, View, ViewNumber, Zone};
-use replication_io::drive_choice;
+pub use replication_io::drive_choice::is_full;
+use replication_io::drive_choice::{self, FULL_BYTES};
 use replication_io::measure::margin_bytes;
 use replication_io::wire::{InventoryPage, ListedCopy};
 
@@ -319,11 +320,6 @@ impl Node {
     }
 }
 
-/// Whether the writes of guests find no room on a drive.
-pub fn is_full(drive: &DriveReport) -> bool {
-    drive.fault.is_none() && drive.free_bytes < FULL_BYTES
-}
-
 /// Whether a drive has [too little room](is_short_of_room) for a rebuild to go on.
 pub fn is_nearly_full(drive: &DriveReport) -> bool {
     drive.fault.is_none() && is_short_of_room(drive.free_bytes, drive.total_bytes)
@@ -334,7 +330,5 @@ pub(super) fn is_short_of_room(free_bytes: u64, total_bytes: u64) -> bool {
     free_bytes < FULL_BYTES.max(margin_bytes(total_bytes) / 2)
 }
 
-/// The free space below which a file system counts as full.
-const FULL_BYTES: u64 = 4 << 20;
 /// A new copy takes almost no space. But a node with less than this would stop the guest's first writes.
 const NEW_VOLUME_BYTES_MIN: u64 = 256 << 20;

@@ -13,6 +13,8 @@ pub enum Renewal {
     OfLostCopy,
     /// The copy is sound. At least so many others have to be in sync, and no write may have to wait.
     Planned { others_min: usize },
+    /// The copy is sound, and its drive is full. Writes that need this copy wait in any case, and only the renewal ends that.
+    OfFullCopy { others_min: usize },
 }
 
 impl Writer {
@@ -30,9 +32,11 @@ impl Writer {
         }
         match renewal {
             Renewal::OfLostCopy => self.overrule_silence(),
-            Renewal::Planned { others_min } => {
+            Renewal::Planned { others_min } | Renewal::OfFullCopy { others_min } => {
+                let may_wait = matches!(renewal, Renewal::OfFullCopy { .. });
+                let needed = if may_wait { others_min } else { others_min.max(self.view.in_sync_min()) };
                 let is_calm = self.unreconciled_regions() == 0 && self.silent().is_empty();
-                if !is_calm || in_sync < others_min.max(self.view.in_sync_min()) {
+                if !is_calm || in_sync < needed {
                     return Err(EditRefusal::StillNeeded(node));
                 }
             }

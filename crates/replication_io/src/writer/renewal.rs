@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use super::damage_watch::await_records;
 use super::members::{COPY_TIME, EDIT_TIME, FIND_TIME, Members, MembersError};
 use super::shared::Shared;
+use crate::drive_choice::is_full;
 use crate::transport::{self, OrderScope};
 use crate::wire::Order;
 use admin::snapshots::now_s;
@@ -40,19 +41,19 @@ impl Members {
     ) -> Result<(), MembersError> {
         let view = shared.look(|state| state.writer.view().clone());
         let index = view.member_on(node).ok_or_else(|| EditRefusal::NotAMember(node.clone()))?;
-        let is_sound = self.is_sound_on(&view, &view.members[usize::from(index.0)], from)?;
+        let renewal = self.kind_of_renewal(&view, &view.members[usize::from(index.0)], from, others_min)?;
         shared.with_writer(None, |state, now| {
             let view = state.writer.view();
             if view.member_on(node) != Some(index) {
                 return Err(EditRefusal::NotAMember(node.clone()));
             }
-            if !is_sound || !view.is_in_sync(node) {
+            if renewal == Renewal::OfLostCopy || !view.is_in_sync(node) {
                 return state.writer.set_aside(now, index, Renewal::OfLostCopy);
             }
             if !view.has_passed_renewal_check(node, now_s()) {
                 return Err(EditRefusal::NotLost(node.clone()));
             }
-            state.writer.set_aside(now, index, Renewal::Planned { others_min })
+            state.writer.set_aside(now, index, renewal)
         })?;
         let renewed = self.order_renewal(shared, index, from);
         shared.forget_errors(node);
@@ -64,14 +65,25 @@ impl Members {
     }
 
     /// Asks a member whether its copy and the drive `from` work. Fails if the copy is on another drive.
-    fn is_sound_on(&self, view: &View, member: &Member, from: DriveId) -> Result<bool, MembersError> {
+    fn kind_of_renewal(
+        &self,
+        view: &View,
+        member: &Member,
+        from: DriveId,
+        others_min: usize,
+    ) -> Result<Renewal, MembersError> {
         let Member { node, address, .. } = member;
         let listed = transport::inventory(address, node, &self.connector.tls.current(), Instant::now() + FIND_TIME);
         let listed = listed.map_err(|source| MembersError::NewCopy { node: node.clone(), source: Box::new(source) })?;
-        match listed.copies.iter().find(|copy| copy.volume == view.volume && copy.former.is_none()) {
-            Some(copy) if copy.drive == from => Ok(!copy.is_damaged),
-            _ => Err(MembersError::OtherDrive { node: node.clone() }),
+        let present = listed.copies.iter().find(|copy| copy.volume == view.volume && copy.former.is_none());
+        let Some(copy) = present.filter(|copy| copy.drive == from) else {
+            return Err(MembersError::OtherDrive { node: node.clone() });
+        };
+        if copy.is_damaged {
+            return Ok(Renewal::OfLostCopy);
         }
+        let is_full = listed.drives.iter().any(|drive| drive.id == from && is_full(drive));
+        Ok(if is_full { Renewal::OfFullCopy { others_min } } else { Renewal::Planned { others_min } })
     }
 
     /// Orders the new copy of a member that is set aside.

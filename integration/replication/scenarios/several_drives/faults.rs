@@ -3,6 +3,8 @@
 use std::process::Command;
 
 use rustix::process::Signal;
+use support::clones::assert_reads;
+use support::guest::Guest;
 use support::loopback::{Frozen, fill, run};
 
 use super::*;
@@ -99,4 +101,24 @@ fn full_drive_gives_its_copy_to_an_empty_one() {
     await_on(&site, &[&running.disk], B);
     wait_until("the end of the old copy", || !a.has(&running.disk) && a.former_copies().is_empty());
     running.finish(&site);
+}
+
+#[test]
+fn full_drive_frees_a_guest_that_needs_all_copies() {
+    let [a, b] = [Drive::new(), Drive::new()];
+    let site = start("--replace-after 2s");
+    let _first = a.plug(&site, A);
+    let disk = site.create("vm", 16 * MIB);
+    let service = site.serve(0, &disk);
+    site.run(&format!("volume set {} --failure-mode hard", service.socket.display()));
+    let _second = b.plug(&site, B);
+    let mut guest = Guest::connect(&service.socket);
+    fill(&a.mount.path);
+    let content = pattern(2, 16 * MIB);
+    for (offset, piece) in (0..).step_by(64 << 10).zip(content.chunks(64 << 10)) {
+        guest.write(offset, piece);
+    }
+    await_on(&site, &[&disk], B);
+    assert_reads(&mut guest, &content);
+    assert_equal(&site.copy(0, &disk), [site.copy(NODE, &disk)]);
 }

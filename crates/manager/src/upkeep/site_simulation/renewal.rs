@@ -53,7 +53,11 @@ impl Process {
         if is_planned && !view.has_passed_renewal_check(node, 0) {
             return;
         }
-        let renewal = if is_planned { Renewal::Planned { others_min } } else { Renewal::OfLostCopy };
+        let renewal = match is_planned {
+            true if world.hosts[host].drives[from].is_full => Renewal::OfFullCopy { others_min },
+            true => Renewal::Planned { others_min },
+            false => Renewal::OfLostCopy,
+        };
         if self.writer.set_aside(world.now(), member, renewal).is_ok() {
             world.events.push(if is_planned { Event::SoundCopySetAside } else { Event::LostCopySetAside });
             self.renewing =
