@@ -16,6 +16,7 @@ use super::needs::{Case, Need};
 use super::placement::{Candidate, spread};
 use super::rebalance::{is_at_rest, keeps_spread, members_of};
 use super::site::is_nearly_full;
+use super::stalls::waits_for_room_on;
 use super::{Condition, CopyHealth, Drain, Node, Outlook, Site};
 use model::{DriveClass, DriveId, DriveReport, DriveState, NewMember, NodeName};
 use replication_io::drive_choice::{best, is_full, room_beside};
@@ -134,6 +135,8 @@ impl DriveWork {
             match renewal {
                 Ok(_) if self.is_taken(&key, view.volume) => waiting = Some(Outlook::Queued),
                 Ok(need) if view.has_passed_renewal_check(node, now_s) => return Some(Ok(need)),
+                // No comparison gets past a write that waits for room. The copy leaves as any full one does.
+                Ok(need) if is_full(drive) && waits_for_room_on(case, node) => return Some(Ok(need)),
                 Ok(_) => return Some(Ok(Need::Compare(node.clone()))),
                 Err(wait) if is_ordered => waiting = waiting.or(Some(Outlook::DriveWaits(node.clone(), wait))),
                 Err(_) => {}

@@ -126,7 +126,7 @@ fn fills_its_node(case: &Case<'_>, node: &NodeName, listed: &ListedCopy) -> bool
 }
 
 /// Whether a served volume has too few copies with room for a write, and one of its full copies is on `node`.
-fn waits_for_room_on(case: &Case<'_>, node: &NodeName) -> bool {
+pub(super) fn waits_for_room_on(case: &Case<'_>, node: &NodeName) -> bool {
     let with_room =
         case.health.nodes_with(Condition::InSync).filter(|other| !case.drive_on(other).is_some_and(is_full));
     case.health.condition_of(node) == Some(Condition::InSync)

@@ -50,7 +50,7 @@ impl Members {
             if renewal == Renewal::OfLostCopy || !view.is_in_sync(node) {
                 return state.writer.set_aside(now, index, Renewal::OfLostCopy);
             }
-            if !view.has_passed_renewal_check(node, now_s()) {
+            if matches!(renewal, Renewal::Planned { .. }) && !view.has_passed_renewal_check(node, now_s()) {
                 return Err(EditRefusal::NotLost(node.clone()));
             }
             state.writer.set_aside(now, index, renewal)

@@ -112,13 +112,41 @@ fn full_drive_frees_a_guest_that_needs_all_copies() {
     let service = site.serve(0, &disk);
     site.run(&format!("volume set {} --failure-mode hard", service.socket.display()));
     let _second = b.plug(&site, B);
+    write_after_filling(&site, &disk, &service, &[&a]);
+}
+
+#[test]
+fn full_drives_of_all_nodes_free_their_guest() {
+    let [full, empty] = [(); 2].map(|()| [Drive::new(), Drive::new(), Drive::new()]);
+    let site = start("--replace-after 2s");
+    let plug = |drive: &Drive, host: usize, name: &str| {
+        let place = site.root(host).join("_drives").join(name);
+        fs::create_dir_all(&place).unwrap();
+        let mounted = BindMount::mount(&drive.mount.path, &place);
+        let listed = || replica_status(&site.root(host)).unwrap().unwrap().drives;
+        wait_until("the drive", || {
+            listed().iter().any(|drive| drive.name.to_string() == name && drive.fault.is_none())
+        });
+        mounted
+    };
+    let _first = [0, 1, 2].map(|host| plug(&full[host], host, A));
+    let disk = site.create("vm", 16 * MIB);
+    let service = site.serve(0, &disk);
+    let _second = [0, 1, 2].map(|host| plug(&empty[host], host, B));
+    write_after_filling(&site, &disk, &service, &full.each_ref());
+}
+
+fn write_after_filling(site: &Site, disk: &Disk, service: &Writer, drives: &[&Drive]) {
     let mut guest = Guest::connect(&service.socket);
-    fill(&a.mount.path);
     let content = pattern(2, 16 * MIB);
     for (offset, piece) in (0..).step_by(64 << 10).zip(content.chunks(64 << 10)) {
+        if offset == MIB as u64 {
+            drives.iter().for_each(|drive| _ = fill(&drive.mount.path));
+        }
         guest.write(offset, piece);
     }
-    await_on(&site, &[&disk], B);
+    wait_until("the end of the old copies", || drives.iter().all(|drive| !drive.has(disk)));
+    await_on(site, &[disk], B);
     assert_reads(&mut guest, &content);
-    assert_equal(&site.copy(0, &disk), [site.copy(NODE, &disk)]);
+    assert_equal(&site.copy(0, disk), [site.copy(1, disk), site.copy(NODE, disk)]);
 }

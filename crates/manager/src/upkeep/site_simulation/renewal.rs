@@ -50,7 +50,7 @@ impl Process {
             return;
         }
         let is_planned = world.hosts[host].copy().is_some() && view.is_in_sync(node);
-        if is_planned && !view.has_passed_renewal_check(node, 0) {
+        if is_planned && !world.hosts[host].drives[from].is_full && !view.has_passed_renewal_check(node, 0) {
             return;
         }
         let renewal = match is_planned {
