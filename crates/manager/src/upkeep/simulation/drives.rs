@@ -92,7 +92,8 @@ impl World {
         let SimulatedVolume { view, moves, .. } = &mut self.volumes[index];
         let node = self.nodes.get_mut(name).unwrap();
         let old = node.list(view.volume);
-        let can_be_spared = view.has_passed_renewal_check(name, 0) && view.in_sync().count() > others_min;
+        let is_full = node.inventory().drives.iter().any(|drive| drive.id == from && crate::upkeep::is_full(drive));
+        let can_be_spared = (is_full || view.has_passed_renewal_check(name, 0)) && view.in_sync().count() > others_min;
         if old.drive != from || view.member_on(name).is_none() || (view.is_in_sync(name) && !can_be_spared) {
             return;
         }

@@ -273,7 +273,7 @@ fn guest_that_waits_for_room_gets_a_renewal_rather_than_two_copies_on_one_host()
         bench.drive(node, FIRST).free_bytes = 0;
     }
     bench.plan(0);
-    assert_eq!(bench.steps(DELAY_S), ["compare the copies before that on b leaves its drive"]);
+    assert_eq!(bench.steps(DELAY_S), ["make the copy on b anew on another drive"]);
     bench.silence("b");
     assert_eq!(bench.steps(DELAY_S + 1), NO_STEP);
 }
