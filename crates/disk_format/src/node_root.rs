@@ -44,7 +44,7 @@ pub fn drive_of(dir: &Path) -> DriveId {
     let linked = || {
         let target = dir.read_link().ok()?;
         let (drive, volume) = target.strip_prefix(IDS).ok()?.to_str()?.split_once('/')?;
-        volume_of(drive).filter(|_| dir.ends_with(volume))
+        if dir.ends_with(volume) { volume_of(drive) } else { None }
     };
     linked().map_or(DriveId::ROOT, DriveId)
 }
@@ -65,7 +65,10 @@ pub fn on_drive(dir: &Path) -> Result<PathBuf, StoreError> {
     // A path that ends with a slash would lead through the link.
     let dir = in_root(dir.components().as_path());
     let id = drive_of(&dir);
-    let (Some(root), Some(name)) = (dir.parent().filter(|_| !id.is_root()), dir.file_name()) else { return Ok(dir) };
+    if id.is_root() {
+        return Ok(dir);
+    }
+    let (Some(root), Some(name)) = (dir.parent(), dir.file_name()) else { return Ok(dir) };
     match KnownDrive::read(root, id) {
         Some(drive) if drive.is_barred => Err(StoreError::DriveAway { dir, drive: drive.name }),
         Some(drive) => Ok(drive_dir(root, &drive.name).join(name)),

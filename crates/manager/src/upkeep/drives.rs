@@ -302,8 +302,9 @@ impl Case<'_> {
     /// The drives for which this volume is being compared, or whose copy is being made anew.
     fn drives_being_left(&self) -> Vec<DriveKey> {
         let mut keys = Vec::new();
-        if let Some(check) =
-            self.view().awaited_renewal_check().filter(|_| self.health.is_whole() && self.is_in_use_anywhere())
+        if let Some(check) = self.view().awaited_renewal_check()
+            && self.health.is_whole()
+            && self.is_in_use_anywhere()
         {
             keys.extend(self.drive_on(&check.node).map(|drive| DriveKey::of(&check.node, drive.id)));
         }
