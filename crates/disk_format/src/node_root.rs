@@ -6,7 +6,6 @@
 //! | `_drives/CLASS/NAME` | the mount point of a drive, with a folder `VOLUME` for each of its copies |
 //! | `_drives/.ids/DRIVE` | a link to the drive's mount point |
 //! | `_drives/.states` | the drives that are drained or removed |
-//! | `_drives/.disputed-VOLUME` | the view before which the node's copies may have writes that no other copy has |
 //! | `.former-VOLUME-TAG` | a [`FormerCopy`], in the root or on a drive |
 //!
 //! While a drive hangs or is away, its link is **barred**: it leads through `.barred`, a link to itself. Every process
@@ -23,8 +22,8 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::{StateFile, StateKind, StoreError, with_node_reserve};
-use model::{DriveId, DriveName, FormerCopy, ViewNumber};
+use crate::{StoreError, with_node_reserve};
+use model::{DriveId, DriveName, FormerCopy};
 
 /// The name of the folder below which drives are mounted. No disk can have this name.
 pub const DRIVES: &str = "_drives";
@@ -185,21 +184,6 @@ pub fn former_copies_in(dir: &Path, drive: DriveId) -> io::Result<Vec<FormerCopy
         found.extend(entry?.file_name().to_str().and_then(parse));
     }
     Ok(found)
-}
-
-/// Notes that the node's copies from before a view are [in dispute](model::Evidence::disputed). The view forgets that as
-/// soon as the node's next copy is in sync, while the drive with the disputed one may return at any time.
-pub fn note_dispute(root: &Path, volume: Uuid, before: ViewNumber) -> io::Result<()> {
-    dispute_file(root, volume).write(&before)
-}
-
-/// Whether a copy whose last view is `accepted` was in dispute when the node made its copy anew.
-pub fn is_disputed(root: &Path, volume: Uuid, accepted: ViewNumber) -> bool {
-    dispute_file(root, volume).read_or(ViewNumber::MAX).is_some_and(|before| accepted <= before)
-}
-
-fn dispute_file(root: &Path, volume: Uuid) -> StateFile<ViewNumber> {
-    StateFile::new(root.join(DRIVES).join(format!(".disputed-{volume}")), StateKind::DurableReport)
 }
 
 const IDS: &str = "_drives/.ids";

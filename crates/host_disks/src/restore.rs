@@ -152,7 +152,10 @@ impl RestoreRequest<'_> {
 
     /// Chooses the drive for a volume in one folder. An interrupted restore goes on where it has begun.
     fn choose_drive(&self, host: &Host) -> Result<DriveName, DiskError> {
-        let Some(class) = self.class.filter(|_| !self.is_replicated) else { return Ok(DriveName::Root) };
+        if self.is_replicated {
+            return Ok(DriveName::Root);
+        }
+        let Some(class) = self.class else { return Ok(DriveName::Root) };
         let root = host.root.replica_root();
         for dir in drive_dirs(&root) {
             let has_begun = unfinished_restores(&dir).iter().any(|restore| restore.name == self.name.as_str());

@@ -36,6 +36,10 @@ pub struct Evidence {
     /// differs, and sealblk does not delete them by itself.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub disputed: Vec<NodeName>,
+    /// The last view that has gone on without a disputed copy for good, as its member was removed or has another copy. The
+    /// drive with that copy may turn up on any node, so all copies from before this view count as disputed.
+    #[serde(skip_serializing_if = "is_default")]
+    pub unsettled: ViewNumber,
     /// The last view that has gone on from [unreached](crate::Incarnation::UNREACHED) copies alone. A guest from before it may
     /// have read an unfinished write that these copies lack.
     #[serde(skip_serializing_if = "is_default")]
@@ -112,13 +116,22 @@ impl View {
 
     /// Whether the copy on a node may be the only one with some flushed write, which nothing can prove or rule out.
     pub fn disputes(&self, node: &NodeName, copy: Position) -> bool {
-        self.history.evidence.disputed.contains(node) && !self.was_left_at_rest(copy)
+        let is_named = self.history.evidence.disputed.contains(node);
+        self.is_unsettled(copy) || (is_named && !self.was_left_at_rest(copy))
+    }
+
+    /// Whether a copy may be the one of an [unsettled](Evidence::unsettled) dispute.
+    pub fn is_unsettled(&self, copy: Position) -> bool {
+        copy.shown.accepted < self.history.evidence.unsettled && !self.was_left_at_rest(copy)
     }
 
     /// Whether a claim has gone on without a copy that had no write beyond those of the others.
-    pub fn was_left_at_rest(&self, copy: Position) -> bool {
+    fn was_left_at_rest(&self, copy: Position) -> bool {
         let left = self.history.evidence.resumptions.iter().find(|resumed| copy.shown.accepted < resumed.view);
-        !copy.has_intents && left.is_some_and(|resumed| copy.checkpoint <= resumed.checkpoint)
+        let Some(resumed) = left else { return false };
+        // Such a copy has left long before that claim.
+        let is_unrelated = copy.checkpoint.is_far_behind(resumed.checkpoint);
+        !copy.has_intents && copy.checkpoint <= resumed.checkpoint && !is_unrelated
     }
 
     /// Whether the copies in sync have all that a copy has, so that sealblk may delete or reuse a former member's copy.
@@ -156,6 +169,7 @@ mod tests {
         assert!(view.disputes(&node, position(6, 21)));
         assert!(view.disputes(&node, Position { has_intents: true, ..position(6, 20) }));
         assert!(!view.disputes(&node, position(6, 20)));
+        assert!(view.disputes(&node, position(3, 10)), "a later claim says nothing about the copy");
     }
 
     #[test]

@@ -11,7 +11,7 @@ use disk_format::node_root;
 use disk_format::{LockMode, Store};
 use model::{Checkpoint, DiskName, FormerCopy, NodeName, Parent, Position, View, ViewNumber};
 use replication_io::copy::{CopyError, recorded_view};
-use replication_io::replica::leftover::{Leftover, judge, position_of, was_disputed};
+use replication_io::replica::leftover::{Leftover, judge, position_of};
 use view_store::{RecordDamage, ViewStoreError};
 
 /// A copy of this node, and whether its volume needs it.
@@ -88,10 +88,7 @@ pub fn judge_former(root: &Path, former: FormerCopy, stored: &View) -> Verdict {
     if (stored.copy_out_of_sync().is_some() || is_present_copy_lost) && !was_never_complete {
         return Verdict::Needed;
     }
-    let is_superseded = |position: Position| {
-        let is_noted = was_disputed(root, former, position.shown.accepted) && !stored.was_left_at_rest(position);
-        stored.supersedes(position) && !is_noted && !is_disputed_anywhere(stored, position)
-    };
+    let is_superseded = |position: Position| stored.supersedes(position) && !stored.is_unsettled(position);
     if position.is_some_and(is_superseded) && stored.upkeep.lost.is_empty() {
         Verdict::Leftover(Leftover::Removed)
     } else {
@@ -103,11 +100,6 @@ pub fn judge_former(root: &Path, former: FormerCopy, stored: &View) -> Verdict {
 fn is_foreign(dir: &Path, recorded: &View, names: &[NodeName]) -> bool {
     let is_in_root = node_root::drive_of(dir).is_root();
     !names.iter().any(|name| recorded.member_on(name).is_some() || (is_in_root && recorded.place_of(name).is_some()))
-}
-
-/// Whether a copy is in dispute, whichever node its drive has come from.
-fn is_disputed_anywhere(stored: &View, copy: Position) -> bool {
-    !stored.history.evidence.disputed.is_empty() && !stored.was_left_at_rest(copy)
 }
 
 /// Whether a recovery has made the volume go on without this node, and no decision is due. A copy that has `accepted` the
@@ -122,6 +114,7 @@ fn is_given_up(accepted: ViewNumber, stored: &View, names: &[NodeName]) -> bool 
 fn is_disputed(copy: Position, stored: &View, names: &[NodeName]) -> bool {
     let mut settled = stored.clone();
     settled.history.evidence.disputed.clear();
+    settled.history.evidence.unsettled = ViewNumber::NONE;
     judge(copy, &settled, names).is_some()
 }
 
@@ -144,13 +137,7 @@ impl LocalCopy {
     fn judge_by(&self, dir: &Path, stored: &View, names: &[NodeName]) -> Verdict {
         match &self.recorded {
             Ok(Some(recorded)) => match judge(position_of(dir, recorded), stored, names) {
-                Some(Leftover::Removed) if is_foreign(dir, recorded, names) => {
-                    if is_disputed_anywhere(stored, position_of(dir, recorded)) {
-                        Verdict::GivenUp
-                    } else {
-                        Verdict::Foreign
-                    }
-                }
+                Some(Leftover::Removed) if is_foreign(dir, recorded, names) => Verdict::Foreign,
                 Some(leftover) => Verdict::Leftover(leftover),
                 None if is_given_up(recorded.number, stored, names) => Verdict::GivenUp,
                 None if is_disputed(position_of(dir, recorded), stored, names) => Verdict::GivenUp,

@@ -383,7 +383,7 @@ impl fmt::Display for Outlook {
                 "a repair is due: if it does not begin, see `journalctl -u sealblk-upkeep` on a host with the volume's key",
             ),
             Outlook::Queued => f.write_str("the repair waits for its turn"),
-            Outlook::AwaitsReturn => f.write_str("a copy is replaced if its node stays away"),
+            Outlook::AwaitsReturn => f.write_str("a copy is replaced if its node or drive stays away"),
             Outlook::Stuck => f.write_str("the repair is stuck, and the copy is replaced if that lasts"),
             Outlook::FormerAhead(node) => write!(f, "a former copy on {node} has writes that all copies lack: see `sealblk drive recall`"),
             Outlook::Diverged(node) => write!(f, "the copies have DIVERGED, and {node} has writes that others lack: see `sealblk disk restore-view`"),

@@ -86,7 +86,7 @@ pub(super) fn find(site: &Site, health: &HashMap<Uuid, Health>) -> Vec<Leftover>
 
 /// Whether a former copy is unreadable, or may have a flushed write that no other copy has.
 pub(super) fn is_in_doubt(view: &View, copy: &ListedCopy) -> bool {
-    copy.position.is_none_or(|position| copy.is_disputed && !view.was_left_at_rest(position))
+    copy.position.is_none_or(|position| view.is_unsettled(position))
 }
 
 fn is_disputed(view: &View, node: &NodeName, copy: &ListedCopy) -> bool {
@@ -94,9 +94,9 @@ fn is_disputed(view: &View, node: &NodeName, copy: &ListedCopy) -> bool {
 }
 
 impl Site {
-    /// The former members of a volume whose copies stay until a person deletes them, because they are in dispute.
+    /// The nodes that are no members of a volume, and whose copies stay until a person deletes them, because they are in dispute.
     pub fn disputed_leftovers<'a>(&'a self, view: &'a View) -> impl Iterator<Item = &'a NodeName> {
-        let former = view.history.evidence.disputed.iter().filter(|node| view.member_on(node).is_none());
+        let former = self.nodes.keys().filter(|node| view.member_on(node).is_none());
         former.filter(|node| self.listed(node, view.volume).is_some_and(|copy| is_disputed(view, node, copy)))
     }
 }

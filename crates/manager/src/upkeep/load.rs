@@ -31,7 +31,10 @@ impl Load {
     pub fn add_rebuild(&mut self, case: &Case<'_>, receiver: &NodeName) {
         // A copy that is about to be renewed begins with nothing.
         let goes_on = case.health.condition_of(receiver).is_none_or(|condition| condition == Condition::Behind);
-        let has_bytes = case.site.listed(receiver, case.view().volume).filter(|_| goes_on).map_or(0, |copy| copy.bytes);
+        let has_bytes = match case.site.listed(receiver, case.view().volume) {
+            Some(copy) if goes_on => copy.bytes,
+            _ => 0,
+        };
         let load = self.nodes.entry(receiver.clone()).or_default();
         load.receiving += 1;
         load.awaited_bytes = load.awaited_bytes.saturating_add(case.copy_bytes().saturating_sub(has_bytes));

@@ -120,7 +120,7 @@ fn silent_node_counts_at_once_and_is_replaced_only_after_the_delay() {
     bench.silence("c");
     let health = bench.plan(10).health[&id(0)].clone();
     assert_eq!(health.count().to_string(), "2/3");
-    assert_eq!(health.remarks(), "c does not answer; a copy is replaced if its node stays away");
+    assert_eq!(health.remarks(), "c does not answer; a copy is replaced if its node or drive stays away");
     assert_eq!(bench.steps(9 + DELAY_S), NO_STEP);
     let task = bench.plan(10 + DELAY_S).tasks.remove(0);
     assert_eq!(task.step.to_string(), "replace the copy on c by one on d");

@@ -12,8 +12,9 @@ use std::ops::Range;
 
 use super::extents::Extents;
 use super::{GuestOperation, Loss, MemberSet, Phase, Writer};
+use crate::message::Welcome;
 use crate::region::{RegionIndex, Row};
-use model::{FlushNumber, MemberIndex, View};
+use model::{Checkpoint, FlushNumber, MemberIndex, Position, View};
 
 /// What the writer knows about a copy that may be disputed.
 #[derive(Debug)]
@@ -22,6 +23,8 @@ pub struct Dispute {
     stayed_at: Option<FlushNumber>,
     /// What the guest has written since the copy left, as far as this writer has seen it.
     rewritten: Extents,
+    /// True if the member may have come back with another copy, whose resync settles nothing.
+    has_other_copy: bool,
 }
 
 impl Writer {
@@ -69,8 +72,22 @@ impl Writer {
         }
     }
 
+    /// Notes whether the copy with which a member out of sync has connected is a disputed one.
+    pub(super) fn match_dispute(&mut self, member: MemberIndex, welcome: &Welcome) {
+        // Its intents are not known yet.
+        let copy = Position { has_intents: true, ..welcome.position() };
+        let is_new = copy.checkpoint == Checkpoint::default();
+        let may_be_forerunner = copy.shown.accepted < self.view.history.evidence.resynced;
+        if let Some(dispute) = &mut self.member_mut(member).dispute {
+            dispute.has_other_copy |= is_new || may_be_forerunner;
+        }
+        if !is_new && self.view.is_unsettled(copy) {
+            self.dispute(member, None);
+        }
+    }
+
     fn dispute(&mut self, member: MemberIndex, stayed_at: Option<FlushNumber>) {
-        let new = || Dispute { stayed_at, rewritten: Extents::default() };
+        let new = || Dispute { stayed_at, rewritten: Extents::default(), has_other_copy: false };
         let dispute = self.member_mut(member).dispute.get_or_insert_with(new);
         dispute.stayed_at = dispute.stayed_at.min(stayed_at);
     }
@@ -85,10 +102,15 @@ impl Writer {
     pub(super) fn note_disputed(&self, next: &mut View) {
         let compared = next.in_sync().collect::<MemberSet>().without(self.unreached.members);
         let members = self.present().filter(|&member| self.is_disputed(member) && !compared.contains(member));
-        let nodes = members.map(|member| self.view.members[usize::from(member.0)].node.clone());
         let mut disputed = std::mem::take(&mut next.history.evidence.disputed);
         disputed.retain(|node| self.view.member_on(node).is_none());
-        disputed.extend(nodes);
+        for member in members {
+            disputed.push(self.view.members[usize::from(member.0)].node.clone());
+            let has_other_copy = self.member(member).dispute.as_ref().is_some_and(|dispute| dispute.has_other_copy);
+            if has_other_copy || next.is_retired(member) {
+                next.history.evidence.unsettled = next.number;
+            }
+        }
         disputed.drain(..disputed.len().saturating_sub(DISPUTED_MAX));
         next.history.evidence.disputed = disputed;
     }

@@ -69,6 +69,9 @@ impl Writer {
             entry.last_flush = welcome.last_flush;
             entry.is_too_old = is_too_old;
             entry.enter(JoinState::Greeted);
+            if !is_in_sync {
+                self.match_dispute(member, &welcome);
+            }
         } else if entry.incarnation == Some(welcome.incarnation) {
             entry.interrupted = None;
             self.resend(member, false);

@@ -14,13 +14,13 @@ use uuid::Uuid;
 use super::ServerState;
 use super::drive::Drive;
 use super::handshake_limit::HandshakeSlot;
-use super::open_copies::WriterRequest;
 use super::refusal_log::Denied;
 use super::renew::install;
+use super::takeover::WriterRequest;
 use crate::copy::record_view;
 use crate::transport::Connection;
 use crate::wire::Report;
-use disk_format::node_root::{DRIVES, note_dispute, volume_of};
+use disk_format::node_root::volume_of;
 use disk_format::{RegionTableFile, Store, StoreError, Superblock};
 use model::{DriveId, NodeName, View};
 use process::locks::lock;
@@ -142,7 +142,6 @@ pub fn make(
     if state.drives.links.find(volume) != from {
         return Err(Denied::Exists { volume });
     }
-    keep_dispute(state, view)?;
     let name = format!("{DRAFT_PREFIX}{volume}");
     let draft = if drive.id.is_root() { drive.copies.root().join(name) } else { folder.path().join(name) };
     remove_draft(&draft)?;
@@ -153,16 +152,6 @@ pub fn make(
         let _ = std::fs::remove_dir_all(&draft);
     }
     made
-}
-
-/// Remembers it if the view disputes the node's earlier copy, which some drive may still have.
-fn keep_dispute(state: &ServerState, view: &View) -> Result<(), Denied> {
-    let root = state.drives.root_dir();
-    let own = &state.tls.current().names;
-    if root.join(DRIVES).exists() && view.history.evidence.disputed.iter().any(|node| own.has(node.as_str())) {
-        note_dispute(root, view.volume, view.number).map_err(failed("note a dispute in", root))?;
-    }
-    Ok(())
 }
 
 /// Creates all files of a new copy in `dir`.

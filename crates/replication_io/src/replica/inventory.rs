@@ -1,7 +1,7 @@
 //! Lists the copies of this node, for upkeep. Every node of the cluster may ask, and no copy is opened.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use uuid::Uuid;
 
@@ -9,7 +9,6 @@ use super::ServerState;
 use super::drive::{Drive, ask_each};
 use super::drive_rot::DriveRot;
 use super::examine::records;
-use super::leftover::was_disputed;
 use super::refusal_log::Denied;
 use super::room::of_node;
 use super::trial::{DriveFault, Fault};
@@ -60,11 +59,7 @@ fn page_of(
         copies.retain(|copy| copy.volume <= last);
     }
     let more = copies.len() < count;
-    let listing = Listing {
-        copies: copies.clone(),
-        names: state.tls.current().names.clone(),
-        root: state.drives.root_dir().to_owned(),
-    };
+    let listing = Listing { copies: copies.clone(), names: state.tls.current().names.clone() };
     let mut answers = ask_each(&state.drives.present(), move |drive| listing.on(drive));
     let mut drives = state.drives.reports(linked);
     let mut listed = Vec::new();
@@ -91,7 +86,6 @@ fn page_of(
 struct Listing {
     copies: Vec<ListedCopy>,
     names: PeerNames,
-    root: PathBuf,
 }
 
 impl Listing {
@@ -106,11 +100,6 @@ impl Listing {
             if let Err(denied) = inspect(&dir, &self.names, &drive.rot, copy) {
                 // Other errors may pass, such as a lack of file descriptors. A writer changes a copy's files at any time.
                 copy.is_damaged = denied.code() == RefusalCode::Damaged && !copy.is_in_use;
-            }
-            if let Some(former) = copy.as_former()
-                && let Some(position) = copy.position
-            {
-                copy.is_disputed = was_disputed(&self.root, former, position.shown.accepted);
             }
         }
         // This comes last: without its drive, each copy has looked damaged.

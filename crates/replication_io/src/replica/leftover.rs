@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use uuid::Uuid;
 
 use disk_format::RegionTableFile;
-use disk_format::node_root::{former_dir, is_disputed, volume_of};
-use model::{Checkpoint, FormerCopy, NodeName, Position, Shown, View, ViewNumber};
+use disk_format::node_root::volume_of;
+use model::{Checkpoint, NodeName, Position, Shown, View};
 
 /// Why a copy is not needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,14 +46,6 @@ pub fn position_of(dir: &Path, recorded: &View) -> Position {
         Ok(None) | Err(_) => Position { shown, checkpoint: Checkpoint(u64::MAX), has_intents: true },
     }
 }
-
-/// Whether a former copy whose last view is `accepted` was in dispute, on this node or on an earlier one of its drive.
-pub fn was_disputed(root: &Path, former: FormerCopy, accepted: ViewNumber) -> bool {
-    is_disputed(root, former.volume, accepted) || former_dir(root, former).join(DISPUTED_FILE).exists()
-}
-
-/// The empty file by which a former copy takes its dispute along to another node.
-pub(super) const DISPUTED_FILE: &str = "disputed";
 
 /// Returns why a copy can be deleted, or `None` if it must stay.
 ///

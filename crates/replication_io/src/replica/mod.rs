@@ -66,6 +66,7 @@ mod room;
 mod room_watch;
 mod root;
 mod status;
+mod takeover;
 #[cfg(test)]
 mod tests;
 mod tidy;

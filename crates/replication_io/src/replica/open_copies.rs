@@ -10,27 +10,24 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
 use super::create;
 use super::error::ReplicaError;
-use super::fence;
 use super::leftover::copies_in;
 use super::refusal_log::Denied;
+use super::takeover::{self, CLOSING_TIMEOUT, NEW_STEP, WriterRequest, held, live_holder, peek_accepted};
+use crate::copy::OpenCopy;
 use crate::copy::shared_replica::SharedReplica;
 use crate::copy::turned_away::TurnedAway;
-use crate::copy::{CopyError, OpenCopy};
-use admin::client::{release_writer, writer_presence};
-use admin::messages::{ChangeResult, Released, Successor};
+use admin::client::writer_presence;
 use block_io::EngineKind;
 use disk_format::node_root::{copy_dir, drive_of};
-use disk_format::{LockHolder, LockMode, RegionTableFile, Store, StoreError};
-use model::{DriveId, Incarnation, NodeName, ViewNumber};
+use disk_format::{LockMode, Store, StoreError};
+use model::{DriveId, Incarnation, ViewNumber};
 use replication::presence::Presence;
-use replication::replica::Refusal;
 
 /// The table of a drive's open copies.
 pub struct OpenCopies {
@@ -94,19 +91,6 @@ enum CopySlot {
         /// The view that the copy had accepted. A higher one shows that the process has claimed the volume.
         accepted: ViewNumber,
     },
-}
-
-/// A writer's request for a copy, after authentication.
-#[derive(Clone, Copy, Debug)]
-pub struct WriterRequest<'a> {
-    /// The volume.
-    pub volume: Uuid,
-    /// The writer's node.
-    pub node: &'a NodeName,
-    /// The writer's view.
-    pub view: ViewNumber,
-    /// True if the writer has proved that it has the volume's key. Only then is another process ended for it.
-    pub has_key: bool,
 }
 
 /// The state of an open copy.
@@ -560,29 +544,11 @@ impl OpenCopies {
         (list, incarnation)
     }
 
-    /// Opens a copy for a writer. If a local process holds it, asks that process to give it up, and fences it as a last
-    /// resort.
+    /// Opens a copy for a writer, also if a replaced process of this node holds it.
     fn open(&self, claim: WriterRequest<'_>) -> Result<Arc<OpenCopy>, Denied> {
         self.check_present(claim.volume)?;
         let dir = self.dir(claim.volume);
-        let mut opened = OpenCopy::open(&dir, self.engine);
-        let began = Instant::now();
-        while is_in_use(&opened) && claim.view > peek_accepted(&dir, claim.volume)? {
-            let given_up = self.ask_for(claim);
-            if given_up.is_none() {
-                // It may be closing the copy already, and not listen any more.
-                if began.elapsed() > CLOSING_TIMEOUT && !(claim.has_key && is_new(&dir)) {
-                    break;
-                }
-                thread::sleep(NEW_STEP);
-            }
-            opened = OpenCopy::open_in(&dir, self.engine, given_up.and_then(|released| released.incarnation));
-        }
-        if is_in_use(&opened) {
-            self.fence(claim, &dir)?;
-            opened = OpenCopy::open(&dir, self.engine);
-        }
-        let copy = opened?;
+        let copy = takeover::open(&dir, self.engine, claim)?;
         copy.replica().write_behind(self.write_behind_bytes);
         let engine = match copy.engine() {
             Some(engine) => format!(", {engine} engine"),
@@ -590,28 +556,6 @@ impl OpenCopies {
         };
         log::info!("{}: opened, in incarnation {}{engine}", dir.display(), copy.incarnation().0);
         Ok(copy)
-    }
-
-    /// Asks the process that holds a copy to give it up. Returns `None` if it keeps the copy.
-    ///
-    /// It agrees if its virtual machine is not running, or if the request proves that it was replaced.
-    fn ask_for(&self, claim: WriterRequest<'_>) -> Option<Released> {
-        let successor =
-            if claim.has_key { Some(Successor { node: claim.node.clone(), view: claim.view }) } else { None };
-        match release_writer(&self.dir(claim.volume), claim.volume, successor) {
-            Ok(Some(released)) if released.outcome == ChangeResult::Done => Some(released),
-            _ => None,
-        }
-    }
-
-    /// Ends the process that holds a copy, if the claim proves that it was replaced.
-    fn fence(&self, claim: WriterRequest<'_>, dir: &Path) -> Result<(), Denied> {
-        let accepted = peek_accepted(dir, claim.volume)?;
-        if claim.view <= accepted || !claim.has_key {
-            let holder = live_holder(dir);
-            return Err(held(claim.view, accepted, holder.map(|holder| holder.pid())));
-        }
-        Ok(fence::end_holder(&Store::open(dir, LockMode::Inspect)?)?)
     }
 
     fn lock(&self) -> MutexGuard<'_, CopyTable> {
@@ -647,37 +591,6 @@ impl Drop for Lease {
     }
 }
 
-/// The refusal for a writer in `view` while another process holds the copy: it was replaced, or has to try again later.
-fn held(view: ViewNumber, accepted: ViewNumber, pid: Option<u32>) -> Denied {
-    if view < accepted { Refusal::Superseded(accepted).into() } else { Denied::InUse { pid } }
-}
-
-/// The running process that is recorded as the holder of the copy in `dir`, if any.
-fn live_holder(dir: &Path) -> Option<LockHolder> {
-    match LockHolder::read(dir) {
-        Ok(Some(holder)) if holder.is_alive() => Some(holder),
-        _ => None,
-    }
-}
-
-fn is_in_use(opened: &Result<Arc<OpenCopy>, CopyError>) -> bool {
-    matches!(opened, Err(CopyError::Store(StoreError::InUse { .. })))
-}
-
-/// Returns true if the process that holds a copy has only just taken it.
-///
-/// It may be about to claim the volume in a higher view than that of the writer which asks for the copy, and looks like
-/// a replaced writer until then.
-fn is_new(dir: &Path) -> bool {
-    let Some(holder) = live_holder(dir) else { return false };
-    holder.held_for().is_some_and(|time| time < CLAIM_TIMEOUT)
-}
-
-/// Reads the view number that a copy has accepted, without taking its lock.
-fn peek_accepted(dir: &Path, volume: Uuid) -> Result<ViewNumber, Denied> {
-    RegionTableFile::peek_accepted(dir, volume).map(ViewNumber).map_err(|error| Denied::Copy(error.into()))
-}
-
 const CONNECTIONS_MAX: usize = 4096;
 /// The most connections of one volume: 256 queues and the control channel, twice, because a new session may begin
 /// before the old one has ended.
@@ -688,11 +601,6 @@ const IDLE: Duration = Duration::from_secs(30);
 const IDLE_MAX: usize = 1024;
 /// How long a released copy is reserved for the process that asked for it.
 const RELEASED: Duration = Duration::from_secs(5);
-/// Time for a process to claim the volume after it has taken the copy.
-const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for a process that was replaced to close its copy by itself.
-const CLOSING_TIMEOUT: Duration = Duration::from_secs(1);
-const NEW_STEP: Duration = Duration::from_millis(5);
 
 #[cfg(test)]
 mod tests {

@@ -5,18 +5,15 @@
 //! - A link without its folder goes.
 
 use std::collections::HashMap;
-use std::fs::File;
 
 use uuid::Uuid;
 
 use super::create::failed;
 use super::drive::{Drive, DriveFolder};
 use super::drives::Drives;
-use super::leftover::DISPUTED_FILE;
 use super::refusal_log::Denied;
 use super::renew::{lock_folder, set_aside};
-use crate::copy::recorded_view;
-use disk_format::node_root::{RootLink, copy_dir, drives_of_copies, is_disputed};
+use disk_format::node_root::{RootLink, copy_dir, drives_of_copies};
 use model::DriveId;
 use process::locks::{lock, try_lock};
 
@@ -58,20 +55,12 @@ fn follow_folders(drives: &Drives, drive: &Drive, folder: &DriveFolder) -> Resul
 /// Makes a folder to which no link leads the node's copy, or else a former one.
 fn place(drives: &Drives, drive: &Drive, folder: &DriveFolder, volume: Uuid) -> Result<(), Denied> {
     let dir = copy_dir(&folder.path(), volume);
-    let accepted = recorded_view(&dir, volume).ok().flatten().map(|view| view.number).unwrap_or_default();
     let editor = drives.links.edit()?;
-    let is_disputed = is_disputed(drives.root_dir(), volume, accepted);
-    if drives.links.find(volume).is_none() && !is_disputed {
+    if drives.links.find(volume).is_none() {
         log::info!("drive {} has a copy of volume {volume}", drive.name());
         return Ok(editor.make(&RootLink::Copy { volume, drive: drive.id })?);
     }
     drop(editor);
     let _unused = lock_folder(&dir)?;
-    if is_disputed && let Err(error) = File::create(dir.join(DISPUTED_FILE)) {
-        log::warn!(
-            "drive {}: only this node knows that the old copy of volume {volume} is in dispute: {error}",
-            drive.name()
-        );
-    }
     set_aside(drive, folder, volume)
 }

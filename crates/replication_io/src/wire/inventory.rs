@@ -70,9 +70,6 @@ pub struct ListedCopy {
     /// The tag of a former copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former: Option<NonZeroU32>,
-    /// True if this former copy may have a flushed write that no other copy has.
-    #[serde(rename = "disputed", default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_disputed: bool,
 }
 
 impl ListedCopy {

@@ -93,7 +93,8 @@ impl Members {
         }
         let view = shared.look(|state| state.writer.view().clone());
         let Member { node, address, .. } = &view.members[usize::from(index.0)];
-        let local = self.local.as_ref().filter(|_| shared.look(|state| state.local()) == Some(index));
+        let is_local = shared.look(|state| state.local()) == Some(index);
+        let local = if is_local { self.local.as_ref() } else { None };
         if let Some(copy) = local {
             copy.let_go(CLOSING_TIME);
         }

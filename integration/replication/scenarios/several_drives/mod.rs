@@ -41,10 +41,15 @@ impl Drive {
         former_copies_in(&self.mount.path, model::DriveId(id)).unwrap()
     }
 
+    fn mount_on(&self, site: &Site, host: usize, name: &str) -> BindMount {
+        let place = site.root(host).join("_drives").join(name);
+        fs::create_dir_all(&place).unwrap();
+        BindMount::mount(&self.mount.path, &place)
+    }
+
     /// Mounts the drive on node-c.
     fn mount_at(&self, site: &Site, name: &str) -> BindMount {
-        fs::create_dir_all(place(site, name)).unwrap();
-        BindMount::mount(&self.mount.path, &place(site, name))
+        self.mount_on(site, NODE, name)
     }
 
     /// The same, and waits until the replica uses the drive.

@@ -82,9 +82,7 @@ fn last_copy_is_kept_on_another_node_and_used_by_a_new_host_with_its_name() {
     site.kill(NODE);
     drop(first);
 
-    let elsewhere = site.root(1).join("_drives").join(A);
-    fs::create_dir_all(&elsewhere).unwrap();
-    let second = BindMount::mount(&a.mount.path, &elsewhere);
+    let second = a.mount_on(&site, 1, A);
     wait_until("the link", || site.copy(1, &disk).exists());
     let cleaned = site.run("replica clean node-b --yes");
     assert!(cleaned.contains("it is another node's") && a.has(&disk), "{cleaned}");

@@ -246,7 +246,7 @@ fn list_says_that_a_repair_is_due_until_a_host_has_the_key() {
     let disk = site.create_with("vm", &pattern(1, MIB));
     site.kill(2);
     let listed = site.run("volume list --all");
-    assert!(listed.contains("node-c does not answer; a copy is replaced if its node stays away"), "{listed}");
+    assert!(listed.contains("node-c does not answer; a copy is replaced if its node or drive stays away"), "{listed}");
     site.run("node remove node-c --yes");
     let listed = site.run("volume list --all");
     assert!(listed.contains("a repair is due") && listed.contains("with the volume's key"), "{listed}");

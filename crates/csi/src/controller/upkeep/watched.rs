@@ -364,7 +364,11 @@ impl Objects {
                     is_managed: volume.is_of_driver,
                     is_writer_gone,
                     // No PVC could take back the count of a deleted volume.
-                    wanted_copies: volume.spec.copies.filter(|_| !volume.spec.kept_for_snapshots && !view.is_kept),
+                    wanted_copies: if volume.spec.kept_for_snapshots || view.is_kept {
+                        None
+                    } else {
+                        volume.spec.copies
+                    },
                     follow_after: self.pvc_of(volume).and_then(|pvc| pvc.follow_after(&volume.spec)),
                 });
             }

@@ -155,7 +155,7 @@ impl Service {
         // Only the serving host can order the move, and other hosts may have other settings.
         for volume in &mut site.volumes {
             let is_served_here = volume.view.serving_node().is_some_and(|node| names.contains(node));
-            volume.follow_after = follow_after.filter(|_| is_served_here);
+            volume.follow_after = if is_served_here { follow_after } else { None };
         }
         troubles.extend(unreadable.iter().map(|error| format!("a volume gets no upkeep: {error}")));
         let plan = self.planner.plan(&site, Now::since(self.started));

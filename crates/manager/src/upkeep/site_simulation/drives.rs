@@ -33,14 +33,9 @@ impl Host {
         self.drives.iter().enumerate().map(|(index, drive)| drive.report(index)).collect()
     }
 
-    pub fn is_disputed(&self, copy: &StoredCopy) -> bool {
-        Some(copy.view.number) <= self.disputed_in
-    }
-
     /// Makes the copy of a host that has none. Returns false if no drive takes it.
     pub fn create(&mut self, view: &View) -> bool {
         let Some(target) = self.choose(view) else { return false };
-        self.keep_dispute(view);
         self.install(StoredCopy::empty(view.clone()), target, None);
         true
     }
@@ -53,7 +48,6 @@ impl Host {
             return false;
         }
         let Some(target) = self.choose(&order.view) else { return false };
-        self.keep_dispute(&order.view);
         self.install(StoredCopy::empty(order.view), target, crash);
         true
     }
@@ -78,7 +72,7 @@ impl Host {
         }
         match &self.drives[index].copy {
             None if self.link == Some(index) => self.link = None,
-            Some(copy) if self.place().is_none() && !self.is_disputed(copy) => self.link = Some(index),
+            Some(_) if self.place().is_none() => self.link = Some(index),
             Some(_) if self.place() != Some(index) => self.drives[index].set_aside(),
             _ => {}
         }
@@ -90,12 +84,6 @@ impl Host {
         reports.retain(|report| Some(drive_index(report.id)) != self.place());
         let target = drive_index(drive_choice::choose(&reports, view)?.id);
         self.drives[target].copy.is_none().then_some(target)
-    }
-
-    fn keep_dispute(&mut self, view: &View) {
-        if self.has_mounted_drives() && view.history.evidence.disputed.contains(&self.name) {
-            self.disputed_in = Some(view.number);
-        }
     }
 
     /// Puts a folder in the place of the present copy.

@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use super::drives::{RenewalOrder, drive_id};
 use crate::upkeep::{Answer, Inventory};
-use model::{Checkpoint, DriveState, FlushNumber, Incarnation, MemberState, NodeName, View, ViewNumber};
+use model::{Checkpoint, DriveState, FlushNumber, Incarnation, MemberState, NodeName, View};
 use replication::message::{Examination, Request};
 use replication::region::{Regions, Row};
 use replication::replica::{Applied, PersistFailure, Replica, ReplicaAction};
@@ -30,8 +30,6 @@ pub struct Host {
     pub drives: Vec<Drive>,
     /// The mounted drive to which the link in the root leads.
     pub link: Option<usize>,
-    /// The view in which the host has last made a copy while its earlier copy was in dispute.
-    pub disputed_in: Option<ViewNumber>,
     pub order: Option<RenewalOrder>,
     /// The system's drive, or the data drive while that is not mounted.
     pub other_drive: Drive,
@@ -129,7 +127,6 @@ impl Host {
             boots_at: None,
             drives: vec![Drive::default()],
             link: None,
-            disputed_in: None,
             order: None,
             other_drive: Drive::default(),
             mount: Mount::Mounted,
@@ -233,11 +230,7 @@ impl Host {
         }
         for (index, drive) in self.drives.iter().enumerate().filter(|(_, drive)| drive.is_sound()) {
             for (tag, copy) in &drive.former {
-                inventory.former.push(ListedCopy {
-                    former: Some(*tag),
-                    is_disputed: self.is_disputed(copy),
-                    ..self.list(copy, index)
-                });
+                inventory.former.push(ListedCopy { former: Some(*tag), ..self.list(copy, index) });
             }
         }
         Answer::Inventory(inventory)

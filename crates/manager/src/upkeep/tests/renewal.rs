@@ -236,7 +236,7 @@ fn full_drive_gives_up_its_largest_copy_and_counts_on_that_room_unless_it_stays_
     assert_eq!(bench.volumes_with_tasks(DELAY_S), [id(1)]);
     bench.renew(1);
     assert_eq!(bench.steps(2 * DELAY_S), NO_STEP);
-    bench.inventory("c").former[0].is_disputed = true;
+    bench.view(1).history.evidence.unsettled = ViewNumber(2);
     bench.plan(3 * DELAY_S);
     assert_eq!(bench.steps(4 * DELAY_S), COMPARE);
 }
@@ -301,7 +301,7 @@ fn former_copy_is_deleted_only_if_the_volume_is_whole_and_has_all_its_data() {
     assert!(matches!(leftovers_after(|_| ())[..], [Leftover { kind: LeftoverKind::Former(_), .. }]));
     assert_eq!(leftovers_after(|bench| bench.view(0).members[2].state = MemberState::Behind), []);
     assert_eq!(leftovers_after(|bench| bench.silence("a")), []);
-    assert_eq!(leftovers_after(|bench| bench.inventory("c").former[0].is_disputed = true), []);
+    assert_eq!(leftovers_after(|bench| bench.view(0).history.evidence.unsettled = ViewNumber(2)), []);
     assert_eq!(leftovers_after(|bench| bench.inventory("c").former[0].position = None), []);
 }
 

@@ -120,8 +120,32 @@ fn removed_copy_stays_disputed_and_saves_when_it_is_added_again() {
     bench.change(2, MemberEdit::Set(ViewSettings { sums: Some(true), ..ViewSettings::default() }));
     bench.pass(TIMEOUT_US);
     assert_eq!(bench.writer.view().history.evidence.disputed, std::slice::from_ref(&member.node));
+    assert_ne!(bench.writer.view().history.evidence.unsettled, ViewNumber::NONE);
     bench.change(3, MemberEdit::Add(member));
     bench.writer.set_knows_sums(MemberIndex(1), true);
+    assert_eq!(bench.saved_in_resync(), [FLUSHED.1]);
+}
+
+#[test]
+fn only_the_disputed_copy_itself_settles_its_dispute() {
+    for (checkpoint, is_settled) in [(Checkpoint(5), true), (Checkpoint::default(), false)] {
+        let mut bench = Bench::after_crash([2, 2], [9, 3], &[1]);
+        bench.checkpoints.insert(1, checkpoint);
+        bench.await_all_in_sync();
+        assert_eq!(bench.writer.view().history.evidence.unsettled == ViewNumber::NONE, is_settled);
+    }
+}
+
+#[test]
+fn copy_of_an_unsettled_dispute_saves_what_differs_on_any_node() {
+    let first = Bench::after_crash([2, 2], [9, 10], &[1]);
+    let mut view = first.writer.view().clone();
+    view.history.evidence = model::Evidence { unsettled: view.number, ..model::Evidence::default() };
+    let mut bench = Bench::attach(view, None, &[2, 2], true);
+    bench.writer.set_knows_sums(MemberIndex(1), true);
+    bench.checkpoints = first.checkpoints;
+    bench.shown = first.shown;
+    bench.wrong = first.wrong;
     assert_eq!(bench.saved_in_resync(), [FLUSHED.1]);
 }
 

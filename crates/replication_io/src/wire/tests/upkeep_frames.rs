@@ -110,14 +110,13 @@ pub(super) fn pinned() -> Vec<Pinned> {
 
 fn former_copies() -> Pinned {
     let id = DriveId(VOLUME);
-    let copy =
-        ListedCopy { volume: VOLUME, drive: id, former: 7.try_into().ok(), is_disputed: true, ..ListedCopy::default() };
+    let copy = ListedCopy { volume: VOLUME, drive: id, former: 7.try_into().ok(), ..ListedCopy::default() };
     let drive =
         DriveReport { id, name: "hdd/a".parse().unwrap(), fault: Some("hangs".to_owned()), ..DriveReport::default() };
     let page = InventoryPage { copies: vec![copy], drives: vec![drive], ..InventoryPage::default() };
     let json = concat!(
         r#"{"report":"inventory","free_bytes":0,"copies":[{"volume":"ID","bytes":0,"made_s":0,"used":false,"damaged":false,"#,
-        r#""drive":"ID","former":7,"disputed":true}],"more":false,"drives":[{"id":"ID","name":"hdd/a","state":"active","#,
+        r#""drive":"ID","former":7}],"more":false,"drives":[{"id":"ID","name":"hdd/a","state":"active","#,
         r#""fault":"hangs","free_bytes":0,"total_bytes":0,"provisioned_bytes":0,"copies":0,"former_copies":0}]}"#,
     );
     report("report-former-copies", Report::Inventory(page), &json.replace("ID", &VOLUME.to_string()))
