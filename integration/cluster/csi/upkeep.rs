@@ -248,6 +248,10 @@ fn nodes_come_back_empty_leave_by_label_and_clean_up_after_themselves() {
         await_rounds(&upkept);
         upkept.requests() == before
     };
+    wait_until("the one look at the controllers' pods", || {
+        let requests = upkept.fixture.cluster.cluster.requests();
+        requests.iter().any(|request| request.uri.contains("component%3Dcontroller"))
+    });
     wait_until("the last requests for the new volumes", are_rounds_quiet);
     assert!(are_rounds_quiet(), "whole volumes cost the API server nothing");
 
@@ -301,10 +305,18 @@ fn scrub_repairs_an_idle_volume_and_makes_way_for_a_machine_and_for_a_deletion()
         upkept.fixture.assert_content(&small, &golden(), SIZE);
         upkept.fixture.delete_volume(&small);
 
-        // A scrub of this volume takes minutes.
         let capacity_range = Some(CapacityRange { required_bytes: 8 << 30, limit_bytes: 0 });
         let request = CreateVolumeRequest { capacity_range, ..upkept.fixture.create_request("pvc-large") };
         let large = create(&upkept.fixture, &request).volume_id;
+        // A scrub passes over holes. These zeros cost it a quarter of a minute.
+        let volume = upkept.status("pvc-large")["view"]["volume"].as_str().unwrap().to_owned();
+        let data = upkept.fixture.cluster.copies(0).join(volume).join("data");
+        let mut file = fs::File::options().write(true).open(data).unwrap();
+        let zeros = vec![0; 1 << 20];
+        for _ in 0..1024 {
+            std::io::Write::write_all(&mut file, &zeros).unwrap();
+        }
+        file.sync_all().unwrap();
         let await_repair = || {
             let is_repair =
                 |view: &Value| view["writer"]["attachment"].as_str().is_some_and(|id| id.starts_with("6d656e64"));

@@ -17,7 +17,7 @@ use crate::catalog::Life;
 use crypto::derive::WriterKey;
 use crypto::xts::XtsKey;
 use disk_format::Superblock;
-use model::{Member, MemberIndex, NodeName, View, ViewNumber};
+use model::{ClaimKind, Member, MemberIndex, NodeName, View, ViewNumber};
 use replication::presence::{Availability, Presence};
 use replication_io::recovery::{self, NodeAnswer};
 use replication_io::transport::OpenError;
@@ -118,6 +118,13 @@ impl Deletion {
         self.stored = match views.swap(self.stored.number, &next)? {
             Swap::Stored => next,
             Swap::Conflict(other) if Life::of_view(&other) == Life::Deleted => other,
+            // A repair makes way for a deletion, but stores its progress until it learns of that.
+            Swap::Conflict(other)
+                if other.writer == self.stored.writer && other.claim_kind() == Some(ClaimKind::Repair) =>
+            {
+                self.stored = other;
+                return self.mark(views);
+            }
             Swap::Conflict(_) => return Err(self.changed()),
         };
         Ok(())
