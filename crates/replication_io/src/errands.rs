@@ -8,19 +8,19 @@ use std::time::Duration;
 use process::locks::lock;
 
 /// Runs one kind of work in threads of its own, one at a time, and gives up waiting for work that takes too long.
-pub(crate) struct Errands {
+pub struct Errands {
     time_max: Duration,
     /// The thread whose work has taken too long. No other work begins until it has ended.
     overdue: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Errands {
-    pub(crate) const fn new() -> Errands {
+    pub const fn new() -> Errands {
         Errands { time_max: TIME_MAX, overdue: Mutex::new(None) }
     }
 
     /// Returns the result of `work`. Returns `None` if the work takes too long and goes on, or if it could not begin.
-    pub(crate) fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    pub fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
         let mut overdue = lock(&self.overdue);
         if overdue.as_ref().is_some_and(|thread| !thread.is_finished()) {
             return None;
@@ -31,6 +31,12 @@ impl Errands {
         let result = receiver.recv_timeout(self.time_max).ok();
         *overdue = result.is_none().then_some(thread);
         result
+    }
+}
+
+impl Default for Errands {
+    fn default() -> Errands {
+        Errands::new()
     }
 }
 

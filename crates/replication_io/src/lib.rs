@@ -20,7 +20,7 @@ pub mod copy;
 pub mod drive_choice;
 #[cfg(feature = "testing")]
 mod earlier_protocol;
-mod errands;
+pub mod errands;
 pub mod measure;
 pub mod permit;
 pub mod presence;

@@ -106,7 +106,7 @@ fn obstacles(reading: &Reading, transfers: &[Transfer<'_>], is_stalled: bool) ->
             (None, Some(server)) if server == from && is_copied => {
                 "a volume without encryption keeps its copy on the node that serves it: serve it on another".to_owned()
             }
-            (None, Some(server)) => format!("nothing moves: see `journalctl -u sealblk-upkeep` on {server}"),
+            (None, Some(server)) => format!("nothing moves: see `journalctl -u sealblk-upkeep` on {server}, whose upkeep has to be of this release"),
             (None, None) => "nothing moves: sealblk-upkeep has to run on a host with the volume's key".to_owned(),
         };
         obstacles.insert(format!("{}: {obstacle}", label(view)));

@@ -40,13 +40,17 @@ const EXAMPLES: &str = "  \
 /// Runs `replica status`.
 pub fn run(args: &ReplicaStatusArgs) -> Result<(), CliError> {
     let status = super::ask(&args.root)?;
+    // This comes first, as a drive may have begun to hang.
+    if !args.json {
+        output::print(&for_people(&status))?;
+    }
     let judged = judge_copies(args, &status)?;
     let text = match &judged {
         _ if args.json => as_json(&status, judged.as_deref()),
-        Some(judged) => for_people(&status) + &idle_lines(&needed_idle(&status, judged)) + &leftovers(judged),
+        Some(judged) => idle_lines(&needed_idle(&status, judged)) + &leftovers(judged),
         // A probe must not wait for a disk that hangs.
-        None if args.ready || status.drive_fault.is_some() => for_people(&status),
-        None => for_people(&status) + &idle_lines(&all_idle(&args.root, &status)?),
+        None if args.ready || status.drive_fault.is_some() => String::new(),
+        None => idle_lines(&all_idle(&args.root, &status)?),
     };
     output::print(&text)?;
     if !args.json && !args.ready && status.drives.iter().any(|drive| drive.former_copies > 0) {

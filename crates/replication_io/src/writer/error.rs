@@ -89,7 +89,9 @@ pub enum AttachError {
     #[error(transparent)]
     Stopped(StopReason),
     /// The process has too few descriptors, threads or memory.
-    #[error("cannot start the threads for a replicated volume: {0}: check the limits of this process")]
+    #[error(
+        "cannot start the threads and sockets of a replicated volume: {0}: check the limits of this process, and the file system of its copy"
+    )]
     System(#[from] io::Error),
 }
 

@@ -3,7 +3,9 @@
 //! Every host makes the same plan. A host takes a task for a writer if that writer is its own, and a repair if it has
 //! the volume's key. Two hosts may begin the same repair. One of them then fails to claim the volume.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
 
 use uuid::Uuid;
 
@@ -15,8 +17,10 @@ use admin::client::volume_status;
 use admin::messages::MemberRepair;
 use admin::volume_status::StatusSource;
 use crypto::derive::WriterKey;
-use disk_format::node_root::copy_dir;
-use model::NodeName;
+use disk_format::node_root::{copy_dir, drive_of};
+use model::{DriveId, NodeName};
+use process::locks::lock;
+use replication_io::errands::Errands;
 use replication_io::permit::WriteRight;
 
 /// What this host has for its work in one round.
@@ -28,6 +32,9 @@ pub(super) struct Workshop {
     pub names: Vec<NodeName>,
     pub keys: Keys,
 }
+
+/// The threads that read superblocks, for each drive.
+static READERS: Mutex<BTreeMap<DriveId, Arc<Errands>>> = Mutex::new(BTreeMap::new());
 
 impl Workshop {
     /// Whether this host tries a task.
@@ -77,9 +84,12 @@ impl Workshop {
         self.options.views(&self.place, volume)
     }
 
-    /// Whether writers of a volume need its key, as this node's copy says. `None` on a node without a copy.
+    /// Whether writers of a volume need its key, as this node's copy says. `None` on a node without a readable copy.
     fn is_encrypted(&self, volume: Uuid) -> Option<bool> {
-        let superblock = disk_format::read_superblock(&copy_dir(&self.host.root, volume)).ok()?;
+        let dir = copy_dir(&self.host.root, volume);
+        // The copy's drive may have begun to hang.
+        let errands = lock(&READERS).entry(drive_of(&dir)).or_default().clone();
+        let superblock = errands.run(move || disk_format::read_superblock(&dir))?.ok()?;
         Some(superblock.writer_public_key.is_some())
     }
 
