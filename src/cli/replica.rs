@@ -1,6 +1,6 @@
 //! `sealblk replica`: keeps a node's copies of replicated volumes, for writers on other nodes.
 
-mod clean;
+pub mod clean;
 mod former;
 pub(super) mod status;
 

@@ -3,12 +3,13 @@
 use crate::catalog::{Catalog, Need, ViewCatalog};
 use crate::copies::origin::views_of;
 use crate::holds::{is_garbage, status_of};
-use crate::upkeep::Site;
+use crate::upkeep::{Node, Site, Standing};
 use crate::{ManagerError, Views};
 use disk_format::holds::Hold;
-use model::{Kinship, Parent, View};
+use model::{Kinship, NodeName, Parent, View};
 use replication::message::Examination;
 use replication_io::recovery::RecoveryError;
+use tls::Configs;
 use view_store::{Swap, ViewStoreError};
 use volume::snapshot::unfilled;
 
@@ -93,6 +94,32 @@ pub fn view_to_recover(views: &Views) -> Result<Option<View>, ManagerError> {
         }
         Err(error) => Err(error.into()),
     }
+}
+
+/// Asks the members of a view for all their copies.
+pub fn survey(view: &View, configs: &Configs) -> Site {
+    let mut site = Site::default();
+    for member in view.present() {
+        site.nodes.insert(member.node.clone(), Node::new(member.address.clone(), None, Standing::Unlisted));
+    }
+    site.survey(configs);
+    site
+}
+
+/// Fails if a member of `view` says that a writer uses its copy.
+pub fn check_unused(view: &View, configs: &Configs) -> Result<(), RecoveryError> {
+    let site = survey(view, configs);
+    match site.nodes.keys().find(|node| site.listed(node, view.volume).is_some_and(|copy| copy.is_in_use)) {
+        Some(node) => Err(RecoveryError::InUse { node: node.clone() }),
+        None => Ok(()),
+    }
+}
+
+/// Stores that the copy on `node` has diverged. No writer and no repair then touches a copy until a person has chosen one.
+pub fn store_divergence(views: &Views, stored: &View, node: &NodeName) -> Result<(), ManagerError> {
+    let mut next = View { number: stored.number.next(), ..stored.clone() };
+    next.history.evidence.diverged = Some(node.clone());
+    store(views, Some(stored), &next)
 }
 
 /// Fails if a member of `view` keeps a former copy that is newer than the `chosen` one, from which a salvage would continue.

@@ -68,7 +68,11 @@ pub fn restore(
         {
             return Ok(Some(reunited(stored, known(Some(stored), answers), node, chosen)));
         }
-        return restored(&chosen.view, known(stored, answers)).map(Some);
+        let mut next = restored(&chosen.view, known(stored, answers))?;
+        if stored.is_some_and(|stored| stored.history.evidence.diverged.is_some()) && next.is_in_sync(node) {
+            keep_side_of(chosen, answers, &mut next);
+        }
+        return Ok(Some(next));
     }
     if let Some(stored) = stored {
         let bypassed = said.iter().find(|(_, copy)| stored.has_bypassed(copy.position())).map(|(node, _)| *node);
@@ -92,6 +96,17 @@ pub fn restore(
         return Ok(None);
     }
     restored(&newest.view, known(stored, answers)).map(Some)
+}
+
+/// Leaves only those copies in sync that show the view of the `chosen` one. Another node may have recalled a former copy.
+fn keep_side_of(chosen: &Examination, answers: &[NodeAnswer], next: &mut View) {
+    let said = said(answers);
+    for member in &mut next.members {
+        let is_on_side = said.iter().any(|(node, copy)| **node == member.node && copy.shown() == chosen.shown());
+        if !is_on_side && matches!(member.state, MemberState::InSync(_)) {
+            member.state = MemberState::Behind;
+        }
+    }
 }
 
 /// Whether the volume has gone on without the writes of a copy, while its store of views was sound.
@@ -334,6 +349,8 @@ pub enum RecoveryError {
         "node {node} keeps a former copy that is newer: run `sealblk drive recall` there, then `sealblk disk salvage`"
     )]
     FormerIsNewer { node: NodeName },
+    #[error("the copy on node {node} is in use: stop the disk's service or pod, or let its repair end")]
+    InUse { node: NodeName },
     /// A copy in sync has answered.
     #[error(
         "node {node} has a copy that is in sync: serve the volume as usual, after `sealblk disk restore-view` if its list of copies is lost"

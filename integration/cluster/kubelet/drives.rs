@@ -61,6 +61,10 @@ fn drive_is_pulled_and_replaced_under_a_guest() {
         assert_eq!(replica.ready_container(), container);
         let sum_on = |node: usize| fixture.nodes[node].host.run("cat /var/lib/sealblk/*-*/data | sha256sum");
         assert!((0..COPIES).all(|node| sum_on(node) == sum_on(NODE)), "the copies differ");
+        drop(guest);
+        fixture.delete_pod("machine", NODE);
+        replica.recall(&volume);
+        steps.done("former copy recalled on its node");
     });
 }
 
@@ -113,6 +117,24 @@ impl ReplicaPod<'_> {
             let status = self.status_of(volume);
             status["inSync"] == "3/3" && status["observed"].is_null()
         });
+    }
+
+    /// Makes a former copy, and recalls it as the manual says.
+    fn recall(&self, volume: &Volume) {
+        let node = &self.fixture.nodes[NODE];
+        let kubeconfig = self.fixture.cluster.kubectl(&["config", "view", "--raw", "--flatten"]);
+        node.host.write("root/admin.conf", &kubeconfig.replace(&self.fixture.cluster.url(), "https://10.0.0.1"));
+        let status = self.status_of(volume);
+        let id = text(&status["view"]["volume"]);
+        let mut recall = node.host.command(&format!(
+            "cd {DRIVES}/default/a && cp -aT {id} .former-{id}-7 && cd /etc/sealblk/tls && \
+             /opt/sealblk/bin/sealblk drive recall {id} --view kubernetes:{SYSTEM}/{} --kubeconfig /root/admin.conf \
+             --tls-cert tls.crt --tls-key tls.key --tls-ca ca.crt --yes",
+            volume.name
+        ));
+        // Upkeep may be quicker, and delete the former copy.
+        wait_until("the recall", || recall.status().expect("running nsenter").success());
+        assert_eq!(self.status_of(volume)["view"]["history"]["evidence"]["diverged"], node.name);
     }
 
     fn status_of(&self, volume: &Volume) -> Value {

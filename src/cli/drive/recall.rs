@@ -1,4 +1,6 @@
 //! `sealblk drive recall`: makes a former copy this node's copy again. The present copy becomes a former one.
+//!
+//! A writer would overwrite one side with the other. So the view first records that the copies have diverged.
 
 use std::num::NonZeroU32;
 
@@ -6,10 +8,14 @@ use clap::Args;
 
 use super::{DriveRefusal, RootArg};
 use crate::cli::confirm::confirm;
-use crate::cli::{CliError, output, replica, table, usage};
+use crate::cli::replica::clean::ViewsArgs;
+use crate::cli::{CliError, TlsArgs, output, replica, table, usage};
 use admin::client::change_drive;
 use admin::messages::DriveChange;
+use manager::VolumeOptions;
 use manager::local_drives::{LocalFormer, former_copies};
+use manager::recovery::{check_unused, store_divergence, view_to_recover};
+use model::{NodeName, View};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -24,6 +30,10 @@ pub struct RecallArgs {
     yes: bool,
     #[command(flatten)]
     root: RootArg,
+    #[command(flatten)]
+    views: ViewsArgs,
+    #[command(flatten)]
+    tls: TlsArgs,
 }
 
 const EXAMPLES: &str = "  \
@@ -34,7 +44,8 @@ const EXAMPLES: &str = "  \
 pub fn run(args: &RecallArgs) -> Result<(), CliError> {
     let root = args.root.dir();
     let disk = &args.disk;
-    let mut found = former_copies(&root, &replica::ask(&root)?.drives)?;
+    let status = replica::ask(&root)?;
+    let mut found = former_copies(&root, &status.drives)?;
     found.retain(|former| args.means(former));
     if found.is_empty() {
         return Err(CliError::Usage(format!(
@@ -43,23 +54,44 @@ pub fn run(args: &RecallArgs) -> Result<(), CliError> {
     }
     output::show(&for_people(&found))?;
     let [former] = &found[..] else { return Err(CliError::usage("name one of these former copies with --tag")) };
-    confirm(args.yes, "Set this node's present copy aside, and use this one?")?;
+    confirm(args.yes, "Set this node's present copy aside, and stop the disk until you have chosen a copy?")?;
+    let node = args.halt_volume(former, &status.nodes)?;
     let refused = |error| CliError::Drive { drive: former.drive.clone(), reason: DriveRefusal::Replica(error) };
     change_drive(&root, DriveChange::Recall(former.copy)).map_err(refused)?;
     output::show(&format!(
         "this node's copy of {disk} is the one on drive {} again\n\
-         Run `sealblk disk salvage` if the copies in sync are lost, or `sealblk disk restore-view` if they lack its writes\n",
+         To go on from it, run `sealblk disk restore-view --node {node}`, or `sealblk disk salvage` if the copies in sync are lost\n",
         former.drive
     ))
 }
 
 impl RecallArgs {
+    /// Keeps all writers away from the volume of a former copy. Returns which of this node's `names` the volume knows.
+    fn halt_volume(&self, former: &LocalFormer, names: &[String]) -> Result<NodeName, CliError> {
+        let options = VolumeOptions { tls: self.tls.paths(), ..self.views.with_defaults()? }.with_defaults()?;
+        let Some(place) = &options.view else { return Err(CliError::usage("give --view")) };
+        let views = options.views(place, former.copy.volume);
+        let Some(stored) = view_to_recover(&views)? else {
+            return Err(CliError::usage("the list of copies is lost: run `sealblk disk restore-view` first"));
+        };
+        let node = former.view.as_ref().and_then(|view| name_in(view, names));
+        let Some(node) = node else { return Err(CliError::usage("that copy is unreadable, or another node's")) };
+        check_unused(&stored, &options.certificate()?.current())?;
+        store_divergence(&views, &stored, &node)?;
+        Ok(node)
+    }
+
     fn means(&self, former: &LocalFormer) -> bool {
         let name = former.view.as_ref().and_then(|view| view.name.as_ref());
         let is_of_disk =
             former.copy.volume.to_string() == self.disk || name.is_some_and(|name| name.as_str() == self.disk);
         is_of_disk && self.tag.is_none_or(|tag| tag == former.copy.tag)
     }
+}
+
+fn name_in(view: &View, names: &[String]) -> Option<NodeName> {
+    let member = view.present().find(|member| names.iter().any(|name| name == member.node.as_str()))?;
+    Some(member.node.clone())
 }
 
 fn for_people(found: &[LocalFormer]) -> String {

@@ -18,9 +18,8 @@ use crate::cli::member_arg::{self, MEMBER, MemberArg};
 use crate::cli::{CliError, TlsArgs, duration, output, size};
 use disk_format::Superblock;
 use manager::recovery::{
-    ParentState, check_no_newer_former, orphans, parent_state, rejoin_parent, store, view_to_recover,
+    ParentState, check_no_newer_former, orphans, parent_state, rejoin_parent, store, survey, view_to_recover,
 };
-use manager::upkeep::{Node, Site, Standing};
 use manager::{DiskRef, Handle, ViewPlace, Views, VolumeOptions};
 use model::{MemberState, NodeName, Parent, View, ViewNumber};
 use replication::message::Examination;
@@ -98,7 +97,7 @@ pub fn salvage(args: &RecoverArgs) -> Result<(), CliError> {
     let (node, copy) = recovery::best(known.stored.as_ref(), &known.answers, args.node.as_ref())?;
     if args.node.is_none() {
         let view = recovery::newest_view(known.stored.as_ref(), &known.answers).unwrap_or(&copy.view);
-        check_no_newer_former(&known.survey(view), view, copy)?;
+        check_no_newer_former(&survey(view, &known.tls.current()), view, copy)?;
     }
     let next = recovery::salvage(known.stored.as_ref(), &known.answers, node, copy);
     let mut text = known.describe_copies();
@@ -175,16 +174,6 @@ impl Known {
         }
         let answers = recovery::examine_copies(to_ask, volume.id, &tls.current(), TIME_EACH);
         Ok(Known { id: volume.id, views, tls, stored, answers })
-    }
-
-    /// Asks the members of a view for all their copies.
-    fn survey(&self, view: &View) -> Site {
-        let mut site = Site::default();
-        for member in view.present() {
-            site.nodes.insert(member.node.clone(), Node::new(member.address.clone(), None, Standing::Unlisted));
-        }
-        site.survey(&self.tls.current());
-        site
     }
 
     /// Whether a copy has writes that the copies in sync lack.

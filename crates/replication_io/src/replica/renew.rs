@@ -51,7 +51,7 @@ pub fn renew(
     Ok(Report::Done)
 }
 
-/// Makes a former copy the node's copy again. Writers then find a copy that has gone back in time, or one that is ahead.
+/// Makes a former copy the node's copy again. The command has stored a view that keeps writers away.
 pub fn recall(drives: &Drives, former: FormerCopy) -> Result<(), Denied> {
     let volume = former.volume;
     let target = drives.sound(former.drive)?;
