@@ -53,7 +53,7 @@ fn add_member_logs_progress_without_a_terminal() {
     let mut add = Command::new(sealblk_program());
     add.args(["volume", "add-member", "--wait"]).arg(&writer.socket).arg(nodes.member(2));
     let mut add = Process::start("add-member", &nodes.path(""), &mut add);
-    add.await_line("sealblk: node-c syncing, up to ");
+    add.await_line("sealblk: resync of node-c: ");
     add.kill();
     drop(guest);
     writer.process.terminate();
