@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use super::each;
 use super::transport::{OpenError, examine};
-use model::{Incarnation, Kinship, Member, MemberState, NodeName, View, ViewNumber};
+use model::{Checkpoint, Incarnation, Kinship, Member, MemberState, NodeName, View, ViewNumber};
 use replication::message::Examination;
 use tls::Configs;
 
@@ -66,6 +66,9 @@ pub fn restore(
         if let Some(stored) = stored
             && is_bypassed(stored, node, chosen)
         {
+            if chosen.checkpoint == Checkpoint::default() && !chosen.view.is_in_sync(node) {
+                return Err(RecoveryError::Unfinished { node: node.clone() });
+            }
             return Ok(Some(reunited(stored, known(Some(stored), answers), node, chosen)));
         }
         let mut next = restored(&chosen.view, known(stored, answers))?;
@@ -121,7 +124,8 @@ fn is_bypassed(stored: &View, node: &NodeName, copy: &Examination) -> bool {
 fn reunited(stored: &View, known: ViewNumber, node: &NodeName, copy: &Examination) -> View {
     let mut next = stored.recovered(known);
     next.history.checkpoint = copy.checkpoint;
-    next.size_bytes = copy.view.size_bytes;
+    // The other copies cannot shrink.
+    next.size_bytes = stored.size_bytes.max(copy.view.size_bytes);
     if stored.member_on(node).is_none() {
         // Upkeep has replaced the copy while its node was away.
         next.members = copy.view.members.clone();
@@ -169,7 +173,10 @@ pub fn best<'a>(
         let is_in_sync = matches!(view.members[usize::from(member.0)].state, MemberState::InSync(_));
         let is_given_up = view.history.kinship(copy.shown()) == Kinship::GivenUp;
         if is_in_sync && !is_given_up && !view.is_too_old(copy.position()) {
-            return Err(RecoveryError::NotNeeded { node: node.clone() });
+            return Err(match view.history.evidence.diverged.clone() {
+                Some(node) => RecoveryError::Diverged { node },
+                None => RecoveryError::NotNeeded { node: node.clone() },
+            });
         }
     }
     let mut wanted = Vec::new();
@@ -351,6 +358,8 @@ pub enum RecoveryError {
     FormerIsNewer { node: NodeName },
     #[error("the copy on node {node} is in use: stop the disk's service or pod, or let its repair end")]
     InUse { node: NodeName },
+    #[error("the copy on node {node} was never complete: name another node, or see `sealblk drive recall`")]
+    Unfinished { node: NodeName },
     /// A copy in sync has answered.
     #[error(
         "node {node} has a copy that is in sync: serve the volume as usual, after `sealblk disk restore-view` if its list of copies is lost"
@@ -377,7 +386,7 @@ const SKIPPED: u64 = 1_000_000;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use model::{Checkpoint, Layer, Snapshot, WriterId};
+    use model::{Layer, Snapshot, WriterId};
 
     const IN_SYNC: MemberState = MemberState::InSync(Incarnation(Uuid::from_u128(1)));
 
@@ -426,6 +435,15 @@ mod tests {
         let chosen = restore(Some(&old), &other, Some(&name("c"))).unwrap().unwrap();
         let given_up = other[0].result.as_ref().unwrap().shown();
         assert_eq!((chosen.number, chosen.history.kinship(given_up)), (ViewNumber(10), Kinship::GivenUp));
+    }
+
+    #[test]
+    fn copy_that_was_never_complete_is_no_side_of_a_divergence() {
+        let mut stored = view(9, 1, [IN_SYNC, IN_SYNC, MemberState::Behind]);
+        stored.history.evidence.diverged = Some(name("c"));
+        let answers = [answer("a", &stored, 12), answer("c", &stored, 0)];
+        assert!(matches!(restore(Some(&stored), &answers, Some(&name("c"))), Err(RecoveryError::Unfinished { .. })));
+        assert!(matches!(best(Some(&stored), &answers, None), Err(RecoveryError::Diverged { .. })));
     }
 
     #[test]

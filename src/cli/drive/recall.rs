@@ -56,11 +56,13 @@ pub fn run(args: &RecallArgs) -> Result<(), CliError> {
     let [former] = &found[..] else { return Err(CliError::usage("name one of these former copies with --tag")) };
     confirm(args.yes, "Set this node's present copy aside, and stop the disk until you have chosen a copy?")?;
     let node = args.halt_volume(former, &status.nodes)?;
+    output::show(&format!("{disk} does not start until you choose a copy with `sealblk disk restore-view`\n"))?;
+    let id = former.copy.volume;
     let refused = |error| CliError::Drive { drive: former.drive.clone(), reason: DriveRefusal::Replica(error) };
     change_drive(&root, DriveChange::Recall(former.copy)).map_err(refused)?;
     output::show(&format!(
         "this node's copy of {disk} is the one on drive {} again\n\
-         To go on from it, run `sealblk disk restore-view --node {node}`, or `sealblk disk salvage` if the copies in sync are lost\n",
+         To go on from it, run `sealblk disk restore-view {id} --node {node}`, or `sealblk disk salvage {id}` if the copies in sync are lost\n",
         former.drive
     ))
 }
@@ -76,6 +78,13 @@ impl RecallArgs {
         };
         let node = former.view.as_ref().and_then(|view| name_in(view, names));
         let Some(node) = node else { return Err(CliError::usage("that copy is unreadable, or another node's")) };
+        if let Some(other) = &stored.history.evidence.diverged
+            && *other != node
+        {
+            return Err(CliError::Usage(format!(
+                "the copy on node {other} has diverged: run `sealblk disk restore-view` first"
+            )));
+        }
         check_unused(&stored, &options.certificate()?.current())?;
         store_divergence(&views, &stored, &node)?;
         Ok(node)

@@ -76,6 +76,8 @@ pub fn judge_former(root: &Path, former: FormerCopy, stored: &View) -> Verdict {
     let position = match recorded_view(&dir, former.volume) {
         Ok(Some(recorded)) if recorded.number > stored.number => return Verdict::Needed,
         _ if stored.is_deleted() => return Verdict::Leftover(Leftover::Deleted),
+        // A person has yet to choose a side.
+        _ if stored.history.evidence.diverged.is_some() => return Verdict::Needed,
         Ok(Some(recorded)) => Some(position_of(&dir, &recorded)),
         Ok(None) | Err(_) => None,
     };

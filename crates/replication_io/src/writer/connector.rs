@@ -153,7 +153,12 @@ impl Connector {
     }
 
     fn begin_session(&self, shared: &Arc<Shared>, call: &Call, channels: &[ChannelId]) -> Result<(), OpenError> {
-        if !matches!(call.peer.state, MemberState::InSync(_)) {
+        let may_be_short = match call.peer.state {
+            // A recovery has chosen this copy, which may be from before a growth.
+            MemberState::InSync(incarnation) => incarnation.0.is_nil(),
+            _ => true,
+        };
+        if may_be_short {
             self.lengthen(shared, call)?;
         }
         // The first connection replaces the session before, so it has to be made before the others.

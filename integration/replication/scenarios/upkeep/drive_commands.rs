@@ -9,7 +9,7 @@ use support::clones::MIB;
 use support::exporter::Exporter;
 use support::gentle_load::GentleLoad;
 use support::loopback::SmallMemory;
-use support::nodes::{Writer, assert_equal, fail, name, succeed};
+use support::nodes::{Writer, fail, name, succeed};
 use support::pattern::pattern;
 use support::site::{COMPUTE, Site};
 use support::{releases, wait_until};
@@ -167,16 +167,22 @@ fn recall_saves_a_disk_whose_other_copies_die_during_a_renewal() {
 
 #[test]
 fn recall_keeps_both_sides_until_one_is_chosen() {
-    for (chosen, seed) in [("node-c", 1), ("node-a", 2)] {
+    let older = [pattern(1, MIB), vec![0; MIB]].concat();
+    let newer = pattern(2, 2 * MIB);
+    for (chosen, content) in [("node-c", &older), ("node-a", &newer)] {
         let mut site = start();
         let _drive = plug(&site, NODE, "default/a");
         let disk = site.create_with("vm", &pattern(1, MIB));
+        site.volume("snapshot", &disk, " early");
         site.kill(NODE);
         let top = place(&site, NODE, "default/a");
         let former = top.join(format!(".former-{}-7", disk.id));
         succeed(Command::new("cp").arg("--archive").arg(top.join(&disk.id)).arg(&former));
         site.start_replica(NODE);
-        site.import(&disk, &pattern(2, MIB));
+        site.volume("delete-snapshot", &disk, " early");
+        site.volume("resize", &disk, " 2M");
+        site.import(&disk, &newer);
+        site.volume("snapshot", &disk, " late");
         let service = site.serve(0, &disk);
         site.await_all_on([0, 1, 2]);
         assert!(refusal(&site, "drive recall vm --root node-c --yes").contains("is in use"));
@@ -184,12 +190,13 @@ fn recall_keeps_both_sides_until_one_is_chosen() {
 
         run(&site, "drive recall vm --root node-c --yes");
         assert!(fail(&mut site.volume_command(0, "export", &disk, " -")).contains("diverged"));
-        assert!(run(&site, "replica clean node-c --yes").contains("no copy can be deleted"));
+        assert!(run(&site, "replica clean node-c --given-up --yes").contains("no copy can be deleted"));
         let said = run(&site, &format!("disk restore-view --id {} --node {chosen} --yes", disk.id));
         assert!(said.contains("LOST") && !said.contains("node-b, node-c"), "{said}");
         site.await_all_on([0, 1, 2]);
-        site.assert_has(NODE, &disk, "", &pattern(seed, MIB));
-        assert_equal(&site.copy(0, &disk), [site.copy(NODE, &disk)]);
+        for host in 0..3 {
+            site.assert_has(host, &disk, "", content);
+        }
     }
 }
 

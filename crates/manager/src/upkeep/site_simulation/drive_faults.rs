@@ -86,6 +86,10 @@ impl World {
         self.note(|| format!("{node} recalls a former copy"));
         self.events.push(Event::Recalled);
         self.processes.clear();
+        let mut halted = self.view.clone();
+        halted.number = halted.number.next();
+        halted.history.evidence.diverged = Some(node.clone());
+        self.store(halted);
         let host = self.host_of(node);
         for (index, drive) in self.hosts[host].drives.iter().enumerate().filter(|(_, drive)| drive.is_sound()) {
             let ahead = drive.former.iter().find(|(_, copy)| self.view.has_bypassed(copy.examination().position()));
