@@ -25,7 +25,7 @@ fn exporter_of_package_sees_disks_and_replica_but_no_keys() {
     host.run("rmdir /run/sealblk");
     host.run("systemctl enable --now sealblk-metrics");
     host.run("systemctl start sealblk@vm-1");
-    assert_eq!(host.run("ls /usr/share/sealblk"), "alerts.yaml\ndashboard.json\n");
+    assert_eq!(host.run("ls /usr/share/sealblk"), "alerts.yaml\ndashboard.json\nseal-with-vault\n");
 
     let await_values = |metric: &str, labels: &str, values: &[f64]| {
         let request = r"exec 3<>/dev/tcp/127.0.0.1/9999; printf 'GET /metrics HTTP/1.0\r\n\r\n' >&3; cat <&3";
