@@ -184,6 +184,27 @@ fn power_loss_keeps_the_same_of_a_clone_that_is_being_filled() {
     lose_power(Disk::clone_in_memory, &Model::of_clone());
 }
 
+/// Random lives seldom lose power just then, and the mark alone would make the block read as zeros.
+#[test]
+fn mark_is_durably_gone_before_a_resync_removes_the_data_of_its_block() {
+    let disk = Disk::in_memory();
+    let stack = disk.stack();
+    let block = 0..crate::layers::BLOCK_BYTES / SECTOR;
+    stack.put(block.clone(), 1);
+    stack.snap("below");
+    stack.discard(block.clone());
+    stack.put(block.clone(), 2);
+    stack.sync().unwrap();
+    let top = stack.list().snapshots()[0].layer;
+    journal::start();
+    stack.write_layer(top, 0, sectors_of(&vec![0; block.count()], &mut Scratch::default())).unwrap();
+    let events = journal::stop();
+    let punched =
+        events.iter().position(|event| matches!(event, Event::Punch { file, .. } if *file == top.to_string()));
+    let is_sync_of_marks = |event: &Event| matches!(event, Event::Sync { file } if file.ends_with(".marks"));
+    assert!(events[..punched.unwrap()].iter().any(is_sync_of_marks));
+}
+
 fn lose_power(make: fn() -> Disk, first: &Model) {
     for seed in seeds(40) {
         let disk = make();
