@@ -198,11 +198,31 @@ fn mark_is_durably_gone_before_a_resync_removes_the_data_of_its_block() {
     let top = stack.list().snapshots()[0].layer;
     journal::start();
     stack.write_layer(top, 0, sectors_of(&vec![0; block.count()], &mut Scratch::default())).unwrap();
-    let events = journal::stop();
-    let punched =
-        events.iter().position(|event| matches!(event, Event::Punch { file, .. } if *file == top.to_string()));
-    let is_sync_of_marks = |event: &Event| matches!(event, Event::Sync { file } if file.ends_with(".marks"));
-    assert!(events[..punched.unwrap()].iter().any(is_sync_of_marks));
+    assert_marks_are_synced_before_punch(&journal::stop(), top);
+}
+
+#[test]
+fn mark_is_durable_before_a_merge_removes_the_data_that_it_hides() {
+    let disk = Disk::in_memory();
+    let stack = disk.stack();
+    let block = 0..crate::layers::BLOCK_BYTES / SECTOR;
+    stack.put(block.clone(), 1);
+    stack.snap("kept");
+    stack.put(block.clone(), 2);
+    stack.snap("deleted");
+    stack.discard(block);
+    let snapshots = stack.list().snapshots();
+    stack.delete(&snapshots[1].name).unwrap();
+    journal::start();
+    stack.merge_all();
+    assert_marks_are_synced_before_punch(&journal::stop(), snapshots[0].layer);
+}
+
+fn assert_marks_are_synced_before_punch(events: &[Event], layer: Layer) {
+    let sectors = layer.to_string();
+    let marks = format!("{layer}.marks");
+    let punched = events.iter().position(|event| matches!(event, Event::Punch { file, .. } if *file == sectors));
+    assert!(events[..punched.unwrap()].iter().any(|event| matches!(event, Event::Sync { file } if *file == marks)));
 }
 
 fn lose_power(make: fn() -> Disk, first: &Model) {
