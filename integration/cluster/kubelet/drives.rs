@@ -128,7 +128,7 @@ impl ReplicaPod<'_> {
         let id = text(&status["view"]["volume"]);
         let mut recall = node.host.command(&format!(
             "cd {DRIVES}/default/a && cp -aT {id} .former-{id}-7 && cd /etc/sealblk/tls && \
-             /opt/sealblk/bin/sealblk drive recall {id} --view kubernetes:{SYSTEM}/{} --kubeconfig /root/admin.conf \
+             PATH=$PATH:/opt/sealblk/bin sealblk drive recall {id} --view kubernetes:{SYSTEM}/{} --kubeconfig /root/admin.conf \
              --tls-cert tls.crt --tls-key tls.key --tls-ca ca.crt --yes",
             volume.name
         ));
