@@ -308,7 +308,7 @@ fn scrub_repairs_an_idle_volume_and_makes_way_for_a_machine_and_for_a_deletion()
         let capacity_range = Some(CapacityRange { required_bytes: 8 << 30, limit_bytes: 0 });
         let request = CreateVolumeRequest { capacity_range, ..upkept.fixture.create_request("pvc-large") };
         let large = create(&upkept.fixture, &request).volume_id;
-        // A scrub passes over holes. These zeros cost it a quarter of a minute.
+        // A scrub passes over holes. These zeros give it something to read.
         let volume = upkept.status("pvc-large")["view"]["volume"].as_str().unwrap().to_owned();
         let data = upkept.fixture.cluster.copies(0).join(volume).join("data");
         let mut file = fs::File::options().write(true).open(data).unwrap();
