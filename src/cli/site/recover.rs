@@ -12,6 +12,7 @@ use crate::cli::volume::recover::time;
 use crate::cli::{CliError, output, table, usage};
 use host_disks::Host;
 use model::NodeName;
+use replication_io::recovery::RecoveryError;
 use site_setup::dump_file::DumpFile;
 use site_setup::node::HostAddress;
 use site_setup::record::HostRecord;
@@ -153,6 +154,7 @@ fn describe_fate(disk: &RecoveredDisk) -> String {
             format!("LOSES the writes after {}: only the outdated copy on {node} is left{host}", time(*complete_s))
         }
         Fate::NoCopy => "has NO COPY that answers: it needs one of its nodes, or a backup".to_owned(),
+        Fate::Undecided(reason @ RecoveryError::FormerIsNewer { .. }) => format!("stays STOPPED, because {reason}"),
         Fate::Undecided(reason) => format!("stays STOPPED until `sealblk disk restore-view`: {reason}"),
     }
 }

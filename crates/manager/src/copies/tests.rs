@@ -12,7 +12,7 @@ use super::delete::Deletion;
 use super::open::{Opened, Opening, Options, open};
 use crate::simulation::Nodes;
 use crypto::xts::XtsKey;
-use model::NodeName;
+use model::{ClaimKind, NodeName, View, WriterId};
 use ownership::contract::ClaimError;
 use tls::Configs;
 use view_store::kubernetes::Spec;
@@ -165,4 +165,22 @@ fn volume_that_is_not_marked_is_not_destroyed() {
     deletion.unlock(Some(&cluster.key)).unwrap();
     assert!(matches!(deletion.destroy(&mut cluster.views()), Err(ManagerError::Changed { .. })));
     assert_eq!(cluster.copies(), 2);
+}
+
+#[test]
+fn deletion_outlasts_a_view_of_a_repair_but_not_one_of_a_service() {
+    for kind in [ClaimKind::Repair, ClaimKind::Service] {
+        let cluster = Cluster::new();
+        let first = cluster.plan().create(&mut cluster.views()).unwrap();
+        let writer = WriterId { node: cluster.caller.clone(), attachment: kind.attachment(Uuid::new_v4()) };
+        let claimed = first.claimed_by(writer);
+        cluster.views().swap(first.number, &claimed).unwrap();
+        let mut deletion = cluster.begin_deletion().unwrap();
+        let progress = View { number: claimed.number.next(), ..claimed.clone() };
+        cluster.views().swap(claimed.number, &progress).unwrap();
+
+        let is_marked = deletion.mark(&mut cluster.views()).is_ok();
+        assert_eq!(is_marked, kind == ClaimKind::Repair);
+        assert_eq!(cluster.views().read().unwrap().is_deleted(), is_marked);
+    }
 }

@@ -5,7 +5,9 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use support::guest::Guest;
 use support::loopback::{self, Frozen};
+use support::pattern::pattern;
 
 use super::hosts::{A, B, C, Site, patiently};
 use super::status::SCRAPE;
@@ -48,6 +50,35 @@ fn host_serves_its_disk_after_a_boot_without_the_drive() {
     site.await_well(&[A]);
     load.finish();
     site.assert_all_copies_have_data();
+}
+
+#[test]
+fn survivor_that_was_making_its_copy_anew_recovers_the_site_with_its_former_copy() {
+    let mut site = Site::of_three();
+    site.add_drive(C, "old");
+    site.add_disk(A, "vm");
+    let slow = r"resync-rate-min: 1M\nresync-rate-max: 1M\n";
+    site.run(A, &format!("printf '{slow}' >>/etc/sealblk/disks/vm.yaml && systemctl restart sealblk@vm"));
+    site.run(A, "sealblk disk resize vm 64M");
+    let content = pattern(2, 1 << 20);
+    let offsets = (44..64).map(|mebibytes| mebibytes << 20);
+    let mut guest = Guest::connect(&site.socket(A, "vm"));
+    offsets.clone().for_each(|offset| guest.write(offset, &content));
+    guest.flush();
+    drop(guest);
+    site.add_drive(C, "new");
+    site.run(C, "sealblk drive drain default/old --no-wait");
+    patiently("new copy", || site.drive_of(C, "vm") == "new");
+    site.hosts[A].cut_power();
+    site.hosts[B].cut_power();
+
+    let recovered = site.output(C, "sealblk site recover --yes");
+    assert!(!recovered.status.success() && String::from_utf8_lossy(&recovered.stdout).contains("sealblk drive recall"));
+    site.run(C, "sealblk drive recall vm --yes && sealblk disk salvage vm --yes && sealblk disk attach vm");
+    let mut guest = Guest::connect(&site.socket(C, "vm"));
+    for offset in offsets {
+        assert!(guest.read(offset, content.len()) == content);
+    }
 }
 
 /// The drive has the copy that the disk's own process holds.

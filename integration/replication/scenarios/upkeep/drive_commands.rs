@@ -174,11 +174,7 @@ fn recall_keeps_both_sides_until_one_is_chosen() {
         let _drive = plug(&site, NODE, "default/a");
         let disk = site.create_with("vm", &pattern(1, MIB));
         site.volume("snapshot", &disk, " early");
-        site.kill(NODE);
-        let top = place(&site, NODE, "default/a");
-        let former = top.join(format!(".former-{}-7", disk.id));
-        succeed(Command::new("cp").arg("--archive").arg(top.join(&disk.id)).arg(&former));
-        site.start_replica(NODE);
+        keep_as_former(&mut site, NODE, &disk.id);
         site.volume("delete-snapshot", &disk, " early");
         site.volume("resize", &disk, " 2M");
         site.import(&disk, &newer);
@@ -198,6 +194,65 @@ fn recall_keeps_both_sides_until_one_is_chosen() {
             site.assert_has(host, &disk, "", content);
         }
     }
+}
+
+#[test]
+fn recall_waits_for_a_lost_view_and_for_the_choice_after_another_recall() {
+    let mut site = start();
+    let _drives = [1, NODE].map(|host| plug(&site, host, "default/a"));
+    let disk = site.create_with("vm", &pattern(1, MIB));
+    for host in [1, NODE] {
+        keep_as_former(&mut site, host, &disk.id);
+    }
+    let recall = "drive recall vm --root node-c --yes";
+    fs::remove_file(site.path(&format!("views/{}.json", disk.id))).unwrap();
+    assert!(refusal(&site, recall).contains("the list of copies is lost"));
+    run(&site, &format!("disk restore-view --id {} --member node-c={} --yes", disk.id, site.address(NODE)));
+
+    succeed(&mut site.command(1, "drive recall vm --root node-b --yes"));
+    assert!(refusal(&site, recall).contains("the copy on node node-b has diverged"));
+    assert!(former_folder(&site, NODE, &disk.id).exists());
+}
+
+#[test]
+fn recall_refuses_the_copy_of_another_node() {
+    let mut site = start();
+    let _own = plug(&site, NODE, "default/a");
+    let disk = site.create_with("vm", &pattern(1, MIB));
+    keep_as_former(&mut site, NODE, &disk.id);
+    site.start_replica(3);
+    let _other = plug(&site, 3, "default/a");
+    succeed(Command::new("mv").args([NODE, 3].map(|host| former_folder(&site, host, &disk.id))));
+    site.kill(3);
+    site.start_replica(3);
+    let said = fail(&mut site.command(3, "drive recall vm --root node-d --yes"));
+    assert!(said.contains("or another node's"), "{said}");
+    site.assert_has(0, &disk, "", &pattern(1, MIB));
+}
+
+#[test]
+fn salvage_goes_on_from_a_copy_that_has_missed_a_growth() {
+    let mut site = start();
+    let disk = site.create_with("vm", &pattern(1, MIB));
+    site.kill(NODE);
+    site.import(&disk, &pattern(2, MIB));
+    site.volume("resize", &disk, " 2M");
+    (0..2).for_each(|host| site.kill(host));
+    site.start_replica(NODE);
+    run(&site, &format!("disk salvage --id {} --yes", disk.id));
+    site.assert_has(NODE, &disk, "", &[pattern(1, MIB), vec![0; MIB]].concat());
+}
+
+/// Duplicates a host's copy as a former one. The host is left without upkeep, which would delete that.
+fn keep_as_former(site: &mut Site, host: usize, volume: &str) {
+    site.kill(host);
+    let present = place(site, host, "default/a").join(volume);
+    succeed(Command::new("cp").arg("--archive").arg(present).arg(former_folder(site, host, volume)));
+    site.start_replica(host);
+}
+
+fn former_folder(site: &Site, host: usize, volume: &str) -> PathBuf {
+    place(site, host, "default/a").join(format!(".former-{volume}-7"))
 }
 
 fn start() -> Site {
