@@ -103,13 +103,18 @@ impl Site {
 
     /// `sealblk` with these words, on a host.
     pub fn command(&self, host: usize, words: &str) -> Command {
+        self.command_of(Path::new(sealblk_program()), host, words)
+    }
+
+    /// Another program with these words, on a host.
+    pub fn command_of(&self, program: &Path, host: usize, words: &str) -> Command {
         let mut words = words.split_whitespace();
-        let mut command = self.nodes.command(words.next().expect("a command"));
+        let mut command = self.nodes.command_of(program, words.next().expect("a command"));
         command.args(words).env("SEALBLK_DEFAULTS", self.settings(host).join("defaults.yaml"));
         command
     }
 
-    /// The same in a mount namespace, in which the host's folders are `/etc/sealblk` and `/run/sealblk`.
+    /// `sealblk` in a mount namespace, in which the host's folders are `/etc/sealblk` and `/run/sealblk`.
     pub fn command_as_installed(&self, host: usize, words: &str) -> Command {
         let mut command = self.nodes.command_of(Path::new("unshare"), "--mount");
         command.args(["sh", "-ec", AS_INSTALLED, "sh"]).arg(self.settings(host)).arg(self.run_dir(host));

@@ -40,6 +40,9 @@ pub struct Evidence {
     /// drive with that copy may turn up on any node, so all copies from before this view count as disputed.
     #[serde(skip_serializing_if = "is_default")]
     pub unsettled: ViewNumber,
+    /// The first resumption whose disputes are on record. Release 0.8.0 drops this with the disputes, and keeps the resumptions.
+    #[serde(rename = "judged", skip_serializing_if = "Option::is_none")]
+    pub judged_from: Option<ViewNumber>,
     /// The last view that has gone on from [unreached](crate::Incarnation::UNREACHED) copies alone. A guest from before it may
     /// have read an unfinished write that these copies lack.
     #[serde(skip_serializing_if = "is_default")]
@@ -76,9 +79,28 @@ pub struct Position {
 impl Evidence {
     /// Records a resumption. Drops the oldest one if the list is full.
     pub fn resume(&mut self, resumption: Resumption) {
+        self.judged_from.get_or_insert(resumption.view);
         self.resumptions.push(resumption);
         let surplus = self.resumptions.len().saturating_sub(RESUMPTIONS_MAX);
         self.resumptions.drain(..surplus);
+    }
+
+    /// Ends all disputes.
+    pub fn settle(&mut self) {
+        self.disputed.clear();
+        self.unsettled = ViewNumber::NONE;
+        self.judged_from = Some(ViewNumber::NONE);
+    }
+
+    /// Whether the disputes of a resumption are on record.
+    fn has_judged(&self, resumed: &Resumption) -> bool {
+        self.judged_from.is_some_and(|first| first <= resumed.view)
+    }
+
+    /// The claim that has gone on without a copy. `None` if the copy has left long before the next such claim.
+    fn resumption_without(&self, copy: Position) -> Option<&Resumption> {
+        let next = self.resumptions.iter().find(|resumed| copy.shown.accepted < resumed.view);
+        next.filter(|resumed| !copy.checkpoint.is_far_behind(resumed.checkpoint))
     }
 
     /// Whether no resumption after this view can have been dropped.
@@ -120,18 +142,17 @@ impl View {
         self.is_unsettled(copy) || (is_named && !self.was_left_at_rest(copy))
     }
 
-    /// Whether a copy may be the one of an [unsettled](Evidence::unsettled) dispute.
+    /// Whether a copy may be the one of an [unsettled](Evidence::unsettled) dispute, or of one that is not on record.
     pub fn is_unsettled(&self, copy: Position) -> bool {
-        copy.shown.accepted < self.history.evidence.unsettled && !self.was_left_at_rest(copy)
+        let evidence = &self.history.evidence;
+        let is_unjudged = evidence.resumption_without(copy).is_some_and(|resumed| !evidence.has_judged(resumed));
+        (is_unjudged || copy.shown.accepted < evidence.unsettled) && !self.was_left_at_rest(copy)
     }
 
     /// Whether a claim has gone on without a copy that had no write beyond those of the others.
     fn was_left_at_rest(&self, copy: Position) -> bool {
-        let left = self.history.evidence.resumptions.iter().find(|resumed| copy.shown.accepted < resumed.view);
-        let Some(resumed) = left else { return false };
-        // Such a copy has left long before that claim.
-        let is_unrelated = copy.checkpoint.is_far_behind(resumed.checkpoint);
-        !copy.has_intents && copy.checkpoint <= resumed.checkpoint && !is_unrelated
+        let resumed = self.history.evidence.resumption_without(copy);
+        !copy.has_intents && resumed.is_some_and(|resumed| copy.checkpoint <= resumed.checkpoint)
     }
 
     /// Whether the copies in sync have all that a copy has, so that sealblk may delete or reuse a former member's copy.
@@ -170,6 +191,21 @@ mod tests {
         assert!(view.disputes(&node, Position { has_intents: true, ..position(6, 20) }));
         assert!(!view.disputes(&node, position(6, 20)));
         assert!(view.disputes(&node, position(3, 10)), "a later claim says nothing about the copy");
+    }
+
+    #[test]
+    fn resumption_whose_disputes_were_dropped_leaves_its_copy_unsettled() {
+        let mut view = View { number: ViewNumber(900), ..View::example([Member::example("a", MemberState::Behind)]) };
+        view.history.evidence.resume(Resumption { view: ViewNumber(8), checkpoint: Checkpoint(20) });
+        assert!(!view.is_unsettled(position(6, 21)));
+        view.history.evidence.judged_from = None;
+        view.history.evidence.resume(Resumption { view: ViewNumber(12), checkpoint: Checkpoint(30) });
+        assert!(view.is_unsettled(position(6, 21)));
+        assert!(!view.is_unsettled(position(6, 20)), "the copy was at rest");
+        assert!(!view.is_unsettled(position(3, 10)), "the copy had left before");
+        assert!(!view.is_unsettled(position(10, 31)), "the later resumption is on record");
+        view.history.evidence.settle();
+        assert!(!view.is_unsettled(position(6, 21)));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! The command first finds all that stands in the way, and changes nothing if a person has to act. A release that brings a
 //! setting, a value or a feature of the disk format adds it to the tables in `settings` and `volumes`. Tests check that.
 
+mod disputes;
 mod keys;
 mod settings;
 mod site;
@@ -62,6 +63,7 @@ pub fn run(args: &GoBackArgs) -> Result<(), CliError> {
     obstacles.extend(volumes::copies_on_drives(release));
     obstacles.extend(settings::obstacles(release)?);
     obstacles.extend(site::obstacles(release)?);
+    obstacles.extend(disputes::obstacles(release));
     obstacles.extend(keys::obstacle(release));
     obstacles.extend(keys::unfinished_switches(release)?);
     let needs_person = obstacles.iter().any(|obstacle| matches!(obstacle.remedy, Remedy::ByHand(_)));

@@ -268,7 +268,7 @@ fn judge_copies(state: &SiteState, view: &View, health: &Health, report: &mut Re
         report.add(Kind::Damage, &subject, description, format!("sealblk disk status {disk}"));
     }
     for node in state.reading.site.disputed_leftovers(view) {
-        let description = format!("{node} keeps a former copy, which has the last writes before a crash");
+        let description = format!("{node} keeps a former copy, which may have the last writes before a crash");
         let remedy = format!("sealblk replica clean --given-up    # on {node}, unless the guest misses data");
         report.add(Kind::Space, &subject, description, remedy);
     }

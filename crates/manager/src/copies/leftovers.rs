@@ -115,8 +115,7 @@ fn is_given_up(accepted: ViewNumber, stored: &View, names: &[NodeName]) -> bool 
 /// Whether only a dispute keeps the copy of a former member.
 fn is_disputed(copy: Position, stored: &View, names: &[NodeName]) -> bool {
     let mut settled = stored.clone();
-    settled.history.evidence.disputed.clear();
-    settled.history.evidence.unsettled = ViewNumber::NONE;
+    settled.history.evidence.settle();
     judge(copy, &settled, names).is_some()
 }
 

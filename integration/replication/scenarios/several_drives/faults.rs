@@ -60,33 +60,6 @@ fn absent_drive_is_replaced_at_its_place_and_loses_its_copies_when_it_returns() 
 }
 
 #[test]
-fn copy_with_the_last_writes_before_a_crash_is_kept_on_another_node() {
-    let [a, b] = [Drive::new(), Drive::new()];
-    let mut site = start("");
-    let first = a.plug(&site, A);
-    let disk = site.create("vm", 16 * MIB);
-    let service = site.serve(0, &disk);
-    let mut guest = Guest::connect(&service.socket);
-    guest.write(0, &content());
-    service.process.kill();
-    drop(guest);
-    (0..3).for_each(|host| site.kill(host));
-    drop(first);
-    (0..3).for_each(|host| site.boot(host));
-    let _service = site.serve(0, &disk);
-    set_state(&site, A, DriveState::Removed);
-    let _second = b.plug(&site, B);
-    await_on(&site, &[&disk], B);
-
-    let _elsewhere = a.mount_on(&site, 1, A);
-    wait_until("the former copy", || !a.has(&disk));
-    let cleaned = site.run("replica clean node-b --yes");
-    assert!(cleaned.contains("--given-up") && a.former_copies().len() == 1, "{cleaned}");
-    site.run("replica clean node-b --given-up --yes");
-    assert_eq!(a.former_copies(), []);
-}
-
-#[test]
 fn frozen_drive_holds_up_neither_its_neighbour_nor_a_restart() {
     let [a, b] = [Drive::new(), Drive::new()];
     let mut site = start("--replace-after 2s");

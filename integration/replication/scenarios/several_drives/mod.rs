@@ -1,5 +1,6 @@
 //! Three nodes with three copies, of which node-c has several drives. No node is spare.
 
+mod disputes;
 mod faults;
 mod mounts;
 mod renewals;

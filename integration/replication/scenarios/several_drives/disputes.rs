@@ -1,0 +1,83 @@
+//! All nodes crash while a guest writes, and one drive stays away. Its copy may be the only one with the last writes.
+
+use support::guest::Guest;
+use support::loopback::run;
+use support::releases;
+
+use super::*;
+
+#[test]
+fn copy_with_the_last_writes_before_a_crash_is_kept_on_another_node() {
+    assert_kept_after(|_, _| ());
+}
+
+#[test]
+fn copy_with_the_last_writes_before_a_crash_outlasts_a_writer_of_the_last_release() {
+    assert_kept_after(|site, disk| {
+        let words = format!("volume snapshot {} old --key file:key-vm --root node-a", disk.id);
+        run(&mut site.command_of(&releases::program(), 0, &words));
+    });
+}
+
+#[test]
+fn copy_with_the_last_writes_before_a_crash_keeps_hosts_from_going_back() {
+    let drive = Drive::new();
+    let mut site = start("");
+    let disk = crash_and_lose(&mut site, &drive);
+    let service = site.serve(0, &disk);
+    Guest::connect(&service.socket).read(0, 4096);
+    assert!(go_back(&site).contains("does not protect the copy on node-c"));
+
+    site.kill(NODE);
+    site.run(&format!("volume remove-member {} node-c", service.socket.display()));
+    assert!(go_back(&site).contains("FIRST bring node-c and its drive back"));
+    let _returned = drive.mount_at(&site, A);
+    site.boot(NODE);
+    wait_until("the advice to clean", || {
+        go_back(&site).contains("FIRST run `sealblk replica clean --given-up` on node-c")
+    });
+    site.run("replica clean node-c --given-up --yes");
+    wait_until("a host that can go back", || go_back(&site).contains("this host can go back"));
+}
+
+/// What node-b says to a question whether it can go back.
+fn go_back(site: &Site) -> String {
+    let output = site.command_as_installed(1, "go-back 0.8.0 --dry-run").output().unwrap();
+    println!("{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Has the copy made anew, calls `meanwhile`, and mounts the drive on another node.
+fn assert_kept_after(meanwhile: impl Fn(&Site, &Disk)) {
+    let [a, b] = [Drive::new(), Drive::new()];
+    let mut site = start("");
+    let disk = crash_and_lose(&mut site, &a);
+    let service = site.serve(0, &disk);
+    set_state(&site, A, DriveState::Removed);
+    let _second = b.plug(&site, B);
+    await_on(&site, &[&disk], B);
+    service.process.terminate();
+    meanwhile(&site, &disk);
+
+    let _elsewhere = a.mount_on(&site, 1, A);
+    wait_until("the former copy", || !a.has(&disk));
+    let cleaned = site.run("replica clean node-b --yes");
+    assert!(cleaned.contains("--given-up") && a.former_copies().len() == 1, "{cleaned}");
+    site.run("replica clean node-b --given-up --yes");
+    assert_eq!(a.former_copies(), []);
+}
+
+/// Creates a disk with a copy on `drive`, and crashes all nodes. They come back without that drive.
+fn crash_and_lose(site: &mut Site, drive: &Drive) -> Disk {
+    let mounted = drive.plug(site, A);
+    let disk = site.create("vm", 16 * MIB);
+    let service = site.serve(0, &disk);
+    let mut guest = Guest::connect(&service.socket);
+    guest.write(0, &content());
+    service.process.kill();
+    drop(guest);
+    (0..3).for_each(|host| site.kill(host));
+    drop(mounted);
+    (0..3).for_each(|host| site.boot(host));
+    disk
+}

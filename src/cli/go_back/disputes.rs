@@ -1,0 +1,67 @@
+//! The copies that may have the last writes before a crash. Releases up to 0.8.0 overwrite or delete such a copy, from any host
+//! of the site.
+
+use super::{Obstacle, Release, Remedy};
+use crate::cli::{CliError, disk_args, site_args};
+use manager::upkeep::hosts::label;
+use manager::upkeep::{Site, Standing};
+use model::{NodeName, View};
+
+pub(super) fn obstacles(release: Release) -> Vec<Obstacle> {
+    if release >= Release::minor(9) {
+        return Vec::new();
+    }
+    // A host may have to go back because its site does not work.
+    let site = survey().unwrap_or_else(|error| {
+        log::warn!("cannot check whether a copy has the last writes before a crash: {error}");
+        Site::default()
+    });
+    let mut obstacles = Vec::new();
+    for view in site.volumes.iter().map(|volume| &volume.view).filter(|view| !view.is_deleted()) {
+        for node in site.nodes.keys() {
+            let Some(advice) = advice(&site, view, node) else { continue };
+            obstacles.push(Obstacle {
+                subject: format!("disk {}", label(view)),
+                what: format!(
+                    "{release} does not protect the copy on {node}, which may have the last writes before a crash"
+                ),
+                remedy: Remedy::ByHand(advice),
+            });
+        }
+    }
+    obstacles
+}
+
+/// What a person has to do about a node's copy of a volume. `None` if that copy is in no danger.
+fn advice(site: &Site, view: &View, name: &NodeName) -> Option<String> {
+    let node = &site.nodes[name];
+    let is_named = view.history.evidence.disputed.contains(name) && node.standing != Standing::Gone;
+    let listed = site.listed(name, view.volume);
+    let is_away = node.inventory().is_none() || listed.is_some_and(|copy| copy.position.is_none());
+    if is_named && is_away {
+        return Some(format!(
+            "bring {name} and its drive back, or give the copy up with `sealblk node remove` or `sealblk drive remove`"
+        ));
+    }
+    if view.member_on(name).is_some() {
+        return is_named.then(|| "let that copy finish its resync".to_owned());
+    }
+    let copy = listed?.position?;
+    let would_be_deleted = view.disputes(name, copy) && view.supersedes(copy);
+    would_be_deleted.then(|| format!("run `sealblk replica clean --given-up` on {name}, unless a guest misses data"))
+}
+
+/// Reads this host's site, and asks the nodes. Returns an empty site on a host that has none.
+fn survey() -> Result<Site, CliError> {
+    let options = disk_args::options().with_defaults()?;
+    if !site_args::has_site(&options) {
+        return Ok(Site::default());
+    }
+    let mut access = site_args::open_to_list(options)?;
+    let mut reading = access.read()?;
+    for error in &reading.unreadable {
+        log::warn!("{error}");
+    }
+    reading.survey(&access.tls.current(), &[]);
+    Ok(reading.site)
+}
