@@ -9,6 +9,7 @@ use support::wait_until;
 
 use super::fixture::{COMPONENT, COPIES, Fixture};
 use super::host::run_isolated;
+use super::node::PROGRAM;
 use super::steps::Steps;
 use crate::csi::guests::verify_during;
 use crate::csi::sidecars::{Volume, text};
@@ -128,7 +129,7 @@ impl ReplicaPod<'_> {
         let id = text(&status["view"]["volume"]);
         let mut recall = node.host.command(&format!(
             "cd {DRIVES}/default/a && cp -aT {id} .former-{id}-7 && cd /etc/sealblk/tls && \
-             PATH=$PATH:/opt/sealblk/bin sealblk drive recall {id} --view kubernetes:{SYSTEM}/{} --kubeconfig /root/admin.conf \
+             {PROGRAM} drive recall {id} --view kubernetes:{SYSTEM}/{} --kubeconfig /root/admin.conf \
              --tls-cert tls.crt --tls-key tls.key --tls-ca ca.crt --yes",
             volume.name
         ));
