@@ -56,7 +56,7 @@ impl Comparer {
         let mut disputed = Disputed::default();
         let mut recorded = Instant::now();
         let plan = ScrubPlan { from, repair: Repair::Majority, rate: self.rate, accepts_loss: false };
-        let end = scrub::run(shared, Owner::Client, plan, |event| {
+        let end = scrub::run(shared, Owner::Comparison, plan, |event| {
             match event {
                 Event::Found(found) => disputed.note(&found, &old),
                 Event::Position(position) if recorded.elapsed() >= RECORD_EVERY => {

@@ -1,6 +1,6 @@
 //! Compares the copies, for `sealblk volume scrub` or on schedule: one scrub at a time.
 //!
-//! A client that asks takes precedence over the schedule, which continues afterwards where it was.
+//! A client that asks takes precedence over the writer's own scrubs, which continue afterwards.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,17 +22,19 @@ pub(crate) struct Rounds {
     /// Findings that were dropped because there were too many.
     untold: u64,
     ended: Option<Box<ScrubPass>>,
-    /// Clients that wait for the scheduled scrub to pause.
+    /// How many scrubs wait for the running one to make way.
     waiting: usize,
 }
 
-/// Who started a scrub.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Who started a scrub. Each makes way for the later ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Owner {
-    /// A client of the admin socket.
-    Client,
     /// The schedule.
     Scrub,
+    /// The comparison before a copy leaves. Only a client's scrub can settle the differences that it finds.
+    Comparison,
+    /// A client of the admin socket.
+    Client,
 }
 
 /// Progress of a scrub.
@@ -116,7 +118,7 @@ pub(crate) fn run(
         let stopped = shared.wait(LOOK, is_news).is_err();
         let (found, ended, position, makes_way) = shared.with_writer(None, |state, _| {
             let position = state.writer.scrub_progress().map_or(plan.from, |round| round.position);
-            let makes_way = owner == Owner::Scrub && state.rounds.waiting > 0;
+            let makes_way = owner != Owner::Client && state.rounds.waiting > 0;
             let is_last = state.rounds.ended.is_some() || makes_way || shared.is_closing() || stopped;
             let found = state.rounds.take_before(if is_last { u64::MAX } else { position });
             let found: Vec<FoundRange> = found.iter().map(|finding| named(state, finding)).collect();
@@ -172,7 +174,7 @@ impl Log {
 
 fn begin(shared: &Arc<Shared>, owner: Owner, plan: ScrubPlan) -> Result<u64, ScrubRefusal> {
     let begin = |state: &mut SharedState, now| {
-        if state.rounds.owner.is_some() || (owner == Owner::Scrub && state.rounds.waiting > 0) {
+        if state.rounds.owner.is_some() || (owner != Owner::Client && state.rounds.waiting > 0) {
             return Err(ScrubRefusal::Busy);
         }
         let number = state.writer.begin_scrub(now, plan)?;
@@ -180,14 +182,13 @@ fn begin(shared: &Arc<Shared>, owner: Owner, plan: ScrubPlan) -> Result<u64, Scr
         state.rounds.number = Some(number);
         Ok(number)
     };
-    if owner == Owner::Client {
+    if owner != Owner::Scrub {
         // A process that has just taken the volume over answers clients before its claim is complete.
         let _ = shared.wait(WAY_TIME_MAX, |state| state.is_served());
     }
     let first = shared.with_writer(None, |state, now| {
         let begun = begin(state, now);
-        let waits =
-            begun == Err(ScrubRefusal::Busy) && owner == Owner::Client && state.rounds.owner == Some(Owner::Scrub);
+        let waits = begun == Err(ScrubRefusal::Busy) && state.rounds.owner.is_some_and(|running| running < owner);
         state.rounds.waiting += usize::from(waits);
         if waits { None } else { Some(begun) }
     });
@@ -242,7 +243,7 @@ fn continues(last: &Finding, finding: &Finding) -> bool {
 
 /// How often progress is reported.
 const LOOK: Duration = Duration::from_millis(250);
-/// How long a client waits for the scheduled scrub to pause.
+/// How long a scrub waits for another one to make way.
 const WAY_TIME_MAX: Duration = Duration::from_secs(5);
 /// The most findings of one scrub that are logged.
 const LOGGED_MAX: usize = 100;

@@ -464,6 +464,29 @@ fn session_is_renewed_before_member_certificate_expires() {
 }
 
 #[test]
+fn scrub_makes_way_only_for_one_that_takes_precedence() {
+    use scrub::Owner::{Client, Comparison, Scrub};
+    let cluster = Cluster::new(3, FailureMode::Hard);
+    let volume = cluster.attach();
+    let mut queue = Queue::new(&volume);
+    (0..40).for_each(|mebibytes| queue.write(mebibytes << 20, 64 << 10, 7));
+    queue.flush();
+    let shared = &volume.shared;
+    let plan = |rate| ScrubPlan { from: 0, repair: Repair::None, rate, accepts_loss: false };
+    for (first, second, makes_way) in
+        [(Comparison, Client, true), (Scrub, Comparison, true), (Client, Comparison, false)]
+    {
+        std::thread::scope(|scope| {
+            let (reports, progress) = std::sync::mpsc::channel();
+            scope.spawn(move || scrub::run(shared, first, plan(16 << 10), |_| reports.send(()).is_ok()));
+            progress.recv().unwrap();
+            let end = scrub::run(shared, second, plan(u64::MAX), |_| true);
+            assert_eq!(end.is_ok(), makes_way, "{second:?} beside {first:?}");
+        });
+    }
+}
+
+#[test]
 fn scrub_finds_and_repairs_changed_sectors() {
     fn wrong_node(range: &admin::messages::FoundRange) -> &str {
         range.differing.iter().chain(&range.unreadable).next().expect("a wrong copy")
