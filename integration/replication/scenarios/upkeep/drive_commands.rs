@@ -240,7 +240,10 @@ fn salvage_goes_on_from_a_copy_that_has_missed_a_growth() {
     (0..2).for_each(|host| site.kill(host));
     site.start_replica(NODE);
     run(&site, &format!("disk salvage --id {} --yes", disk.id));
-    site.assert_has(NODE, &disk, "", &[pattern(1, MIB), vec![0; MIB]].concat());
+    // A writer on the copy's own node would enlarge the copy for the other host.
+    for host in [COMPUTE, NODE] {
+        site.assert_has(host, &disk, "", &[pattern(1, MIB), vec![0; MIB]].concat());
+    }
 }
 
 /// Duplicates a host's copy as a former one. The host is left without upkeep, which would delete that.
