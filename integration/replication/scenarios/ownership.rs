@@ -2,8 +2,9 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use model::{ClaimKind, WriterId};
 use rustix::process::Signal;
 use support::guest::{Guest, Options};
 use support::model::BLOCK;
@@ -12,7 +13,9 @@ use support::nodes::fail;
 use support::snapshots::succeed_at_once;
 use support::wait_until;
 use support::workload::{Load, Manner};
+use uuid::Uuid;
 use vhost::vhost_user::VhostUserFrontend;
+use view_store::{FileViews, Swap, ViewStore};
 
 use crate::fixture::{REPLACED, new_model};
 
@@ -266,6 +269,37 @@ fn guest_goes_on_after_orders_while_its_process_was_away() {
     guest.reconnect(&second.socket);
     assert_eq!(guest.read(0, BLOCK), [1; BLOCK]);
     guest.write(0, &[2; BLOCK]);
+}
+
+#[test]
+fn guest_goes_on_after_a_repair_that_has_not_handed_the_volume_back() {
+    let (mut nodes, first, mut guest) = with_guest();
+    first.process.kill();
+    let view = nodes.view();
+    let repair = WriterId { node: view.members[1].node.clone(), attachment: ClaimKind::Repair.attachment(Uuid::nil()) };
+    let mut views = FileViews::new(&nodes.path("views"), view.volume, Duration::from_secs(5));
+    assert_eq!(views.swap(view.number, &view.claimed_by(repair)).unwrap(), Swap::Stored);
+    let second = nodes.serve(0, &[]);
+    guest.reconnect(&second.socket);
+    assert_eq!(guest.read(0, BLOCK), [1; BLOCK]);
+    guest.write(0, &[2; BLOCK]);
+}
+
+#[test]
+fn guest_goes_on_after_its_new_process_has_lent_the_volume_unless_another_has_written() {
+    for has_other_written in [false, true] {
+        let (mut nodes, first, mut guest) = with_guest();
+        first.process.kill();
+        let mut second = nodes.serve(0, &[]);
+        if has_other_written {
+            Guest::connect(&second.socket).write(0, &[2; BLOCK]);
+        }
+        nodes.await_in_sync(0);
+        succeed(&mut nodes.image(1, "snapshot", "a"));
+        second.process.await_line("standby");
+        let went_on = catch_unwind(AssertUnwindSafe(|| guest.reconnect(&second.socket)));
+        assert_eq!(went_on.is_err(), has_other_written, "{}", second.process.said());
+    }
 }
 
 #[test]

@@ -14,7 +14,7 @@ use super::own_copy::Uptake;
 use super::{Begun, Copies, CopyPlace, Inner, Sharing};
 use crate::contract::{ClaimError, Guest};
 use admin::messages::Successor;
-use model::{ClaimKind, MemberIndex, Shown, Since, View};
+use model::{ClaimKind, MemberIndex, REIGNS_MAX, Shown, Since, View};
 use process::locks::lock;
 use replication::presence::Availability;
 use replication::writer::StopReason;
@@ -329,7 +329,8 @@ impl Inner {
         let last = guest.last_served();
         let queues = guest.queues;
         let admin = lock(&self.state).admin.clone();
-        let options = AttachOptions { views, view, shown, copy, kind, last, queues, admin };
+        let unused = lock(&self.state).unused_claims.clone();
+        let options = AttachOptions { views, view, shown, copy, kind, last, unused, queues, admin };
         let replicated = ReplicatedVolume::attach(&self.plan.setup, options)?;
         let claim = replicated.claim();
         self.plan.volume.set_size(size_bytes);
@@ -339,6 +340,10 @@ impl Inner {
         state.is_watched = false;
         if kind != ClaimKind::Loan {
             state.last_claim = Some(claim);
+            if state.unused_claims.len() == REIGNS_MAX {
+                state.unused_claims.remove(0);
+            }
+            state.unused_claims.push(claim);
         }
         Ok(attachment)
     }
@@ -413,6 +418,7 @@ impl Inner {
         let is_ours = self.is_claim(&state, attachment);
         if is_ours {
             state.in_use = true;
+            state.unused_claims.retain(|&claim| claim != attachment.claim());
         }
         is_ours
     }

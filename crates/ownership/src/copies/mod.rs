@@ -151,6 +151,8 @@ struct State {
     claimed: Option<Arc<Attachment>>,
     /// The last claim that this process has made for a guest or a program. It may have ended.
     last_claim: Option<Uuid>,
+    /// The latest claims of this process that no guest and no program has used, oldest first and without loans.
+    unused_claims: Vec<Uuid>,
     /// The loan that still has to be handed back.
     loan: Option<Loan>,
     /// True if a thread watches for the end of the present claim.

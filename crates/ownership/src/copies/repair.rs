@@ -68,6 +68,7 @@ impl RepairPlan<'_> {
             copy: None,
             kind: ClaimKind::Repair,
             last: None,
+            unused: Vec::new(),
             queues: 0,
             admin: None,
         };

@@ -11,7 +11,8 @@
 //!
 //! A claim by others that wrote nothing does no harm, if the guest's own writer had cleared its intents: see
 //! [`Writer::guest_stopped`]. A region with an intent gets the stamp of each view that its copy accepts, so it counts
-//! as written in the last one. A claim that no copy has heard of does no harm either.
+//! as written in the last one. A claim that no copy has heard of does no harm either, nor does one that this writer's own
+//! process has made and never used.
 //!
 //! The source of a migrated guest may go on as well, if its node believes that the migration has failed. It does so
 //! under the claim that it had, so the view does not show it. But it was at rest, without any intent. If it has written
@@ -33,6 +34,8 @@ use model::{Checkpoint, MemberIndex, Since, View, ViewNumber, WriterId};
 #[derive(Debug)]
 pub struct Continuation {
     from: Origin,
+    /// The claims that are known to have served no guest and no program.
+    unused: Vec<Uuid>,
     /// The first view of another writer since the guest was last served.
     others_since: Option<ViewNumber>,
     /// The writer that the claim replaces.
@@ -52,9 +55,9 @@ impl Writer {
     /// Declares that the guest continues where it was, and that the writer with the attachment `last` served it last.
     ///
     /// If another writer has written to the volume since, this one stops with [`StopReason::Changed`] before it serves.
-    /// Must be called right after [`attach`](Self::attach).
-    pub fn continue_guest(&mut self, last: Uuid) {
-        self.continuation = Some(Continuation { from: Origin::Here(last), others_since: None, replaced: None });
+    /// `unused` are claims that have served no guest and no program. Must be called right after [`attach`](Self::attach).
+    pub fn continue_guest(&mut self, last: Uuid, unused: Vec<Uuid>) {
+        self.continuation = Some(Continuation { from: Origin::Here(last), unused, others_since: None, replaced: None });
     }
 
     /// Declares that the guest was migrated here, and that no writer has served it here yet.
@@ -63,8 +66,8 @@ impl Writer {
     /// `checkpoint`. If any guest has written since, this writer stops with [`StopReason::Changed`] before it serves.
     /// Must be called right after [`attach`](Self::attach).
     pub fn continue_migrated(&mut self, checkpoint: Checkpoint) {
-        self.continuation =
-            Some(Continuation { from: Origin::Elsewhere(checkpoint), others_since: None, replaced: None });
+        let from = Origin::Elsewhere(checkpoint);
+        self.continuation = Some(Continuation { from, unused: Vec::new(), others_since: None, replaced: None });
     }
 
     /// Whether the guest may continue, as far as the stored view shows. Called just before the claim.
@@ -72,11 +75,16 @@ impl Writer {
         let Some(continuation) = &mut self.continuation else { return true };
         continuation.replaced = self.view.writer.clone();
         let Origin::Here(last) = continuation.from else { return true };
-        let is_present = self.view.writer.as_ref().is_some_and(|writer| writer.attachment == last);
-        continuation.others_since = match self.view.history.since(last) {
-            _ if is_present => None,
+        if self.view.writer.as_ref().is_some_and(|writer| writer.attachment == last) {
+            return true;
+        }
+        let history = &self.view.history;
+        // An unused claim, too, may have gone on from copies that lack what the guest has read.
+        if matches!(history.since(last), Since::Others(first) if first <= history.evidence.unread) {
+            return false;
+        }
+        continuation.others_since = match history.since_apart_from(last, &continuation.unused) {
             Since::Nobody => None,
-            Since::Others(first) if first <= self.view.history.evidence.unread => return false,
             Since::Others(first) => Some(first),
             Since::Unknown => return false,
         };

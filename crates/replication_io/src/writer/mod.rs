@@ -155,6 +155,8 @@ pub struct AttachOptions {
     /// The claim under which the guest last used the volume, if that guest resumes. If another guest may have changed
     /// the volume since, the writer stops with [`StopReason::Changed`].
     pub last: Option<Uuid>,
+    /// The earlier claims of this process that no guest and no program has used.
+    pub unused: Vec<Uuid>,
     /// How many queues start as soon as the guest is served.
     pub queues: usize,
     /// Answers `sealblk volume` commands; none for tests.
@@ -167,7 +169,7 @@ impl ReplicatedVolume {
     /// The guest may be served once [`wait_until_served`](Self::wait_until_served) returns true.
     pub fn attach(setup: &Setup, claim: AttachOptions) -> Result<ReplicatedVolume, AttachError> {
         let Setup { node, engine, superblock, tls, right, queues, poll_limit, opening_time, scrub, settings } = setup;
-        let AttachOptions { mut views, view, mut shown, copy, kind, last, queues: expected, admin } = claim;
+        let AttachOptions { mut views, view, mut shown, copy, kind, last, unused, queues: expected, admin } = claim;
         let volume = superblock.id;
         if view.volume != volume {
             return Err(AttachError::OtherVolume { expected: volume, found: view.volume });
@@ -192,7 +194,7 @@ impl ReplicatedVolume {
         let mut writer = Writer::attach(id.clone(), local, regions, settings.clone(), view, writer::Time(0))
             .map_err(AttachError::Stopped)?;
         if let Some(last) = last {
-            writer.continue_guest(last);
+            writer.continue_guest(last, unused);
         }
 
         shown.retain(|(member, _)| Some(*member) != local);

@@ -184,7 +184,17 @@ impl Cluster {
         let view = views.load().unwrap();
         let kind = model::ClaimKind::Service;
         let views = Box::new(views);
-        let claim = AttachOptions { views, view, shown: Vec::new(), copy, kind, last: None, queues, admin: None };
+        let claim = AttachOptions {
+            views,
+            view,
+            shown: Vec::new(),
+            copy,
+            kind,
+            last: None,
+            unused: Vec::new(),
+            queues,
+            admin: None,
+        };
         ReplicatedVolume::attach(&setup, claim).unwrap()
     }
 

@@ -22,7 +22,7 @@ fn claimed_by_the_target() -> View {
 fn going_on(last: Uuid, view: View, written: u64, intent: bool) -> Bench {
     let mut bench = Bench::attach(view, None, &[1, 1], false);
     bench.rows[2] = Row { written: ViewNumber(written).into(), intent };
-    bench.writer.continue_guest(last);
+    bench.writer.continue_guest(last, Vec::new());
     bench.run();
     bench
 }
@@ -35,7 +35,7 @@ fn is_refused(bench: &Bench) -> bool {
     bench.find(|action| *action == Action::Stop(StopReason::Changed)).is_some()
 }
 
-fn last_stored(bench: &Bench) -> View {
+pub(super) fn last_stored(bench: &Bench) -> View {
     let stored = bench.seen.iter().rev().find_map(|action| match action {
         Action::Swap { next, .. } => Some(next),
         _ => None,
@@ -66,12 +66,26 @@ fn guest_goes_on_after_a_claim_that_no_copy_has_heard_of() {
         let mut bench = Bench::attach(claimed_by_the_target(), None, &[1, 1], true);
         let shown = Shown { accepted: ViewNumber(accepted), attachment: Some(by) };
         bench.shown.extend([(0, shown), (1, shown)]);
-        bench.writer.continue_guest(SOURCE);
+        bench.writer.continue_guest(SOURCE, Vec::new());
         bench.run();
         assert_ne!(is_served(&bench), is_refused(&bench));
         is_served(&bench)
     };
     assert_eq!((served(6, SOURCE), served(7, TARGET)), (true, false));
+}
+
+#[test]
+fn unused_claim_does_not_count_and_hides_no_later_writer() {
+    let is_served_after = |view: View| {
+        let mut bench = Bench::attach(view.clone(), None, &[1, 1], false);
+        bench.rows[2].written = view.number.into();
+        bench.writer.continue_guest(SOURCE, vec![TARGET]);
+        bench.run();
+        assert_ne!(is_served(&bench), is_refused(&bench));
+        is_served(&bench)
+    };
+    assert!(is_served_after(claimed_by_the_target()));
+    assert!(!is_served_after(claimed_by_the_target().claimed_by(writer(Uuid::from_u128(0xc)))));
 }
 
 #[test]
@@ -89,7 +103,7 @@ fn refused_guest_gives_the_volume_back() {
 fn volume_is_given_back_when_the_store_can_be_reached() {
     let mut bench = Bench::attach(claimed_by_the_target(), None, &[1, 1], false);
     bench.rows[2].written = ViewNumber(7).into();
-    bench.writer.continue_guest(SOURCE);
+    bench.writer.continue_guest(SOURCE, Vec::new());
     bench.held = |request| matches!(request, Request::Rows { .. });
     bench.run();
     bench.stores = false;

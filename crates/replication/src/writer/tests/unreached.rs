@@ -53,7 +53,7 @@ fn unreached_copies_serve_a_new_guest_when_the_other_is_dead() {
 #[test]
 fn guest_that_has_read_the_dead_copy_does_not_go_on() {
     let mut bench = successor(&alone());
-    bench.writer.continue_guest(Uuid::nil());
+    bench.writer.continue_guest(Uuid::nil(), Vec::new());
     let bench = bench.serving_without(&[0]);
     assert!(bench.find(|action| *action == Action::Stop(StopReason::Changed)).is_some());
 }
@@ -67,7 +67,7 @@ fn guest_that_has_read_the_dead_copy_does_not_go_on_after_an_idle_writer() {
     let idle = Bench::attach(view, Some(MemberIndex(1)), &[1, 1, 1], false).serving_without(&[0]);
     let mut bench = Bench::attach(idle.writer.view().clone(), Some(MemberIndex(1)), &[1, 1, 1], false);
     bench.shown.clone_from(&idle.shown);
-    bench.writer.continue_guest(reader);
+    bench.writer.continue_guest(reader, vec![idle.writer.me.attachment]);
     let bench = bench.serving_without(&[0]);
     assert!(bench.find(|action| *action == Action::Stop(StopReason::Changed)).is_some());
 }

@@ -109,7 +109,7 @@ impl World {
         let (guest, machine) = match served {
             Some(Served { guest, machine, last, migrated }) => {
                 migrated.into_iter().for_each(|checkpoint| writer.continue_migrated(checkpoint));
-                last.into_iter().for_each(|last| writer.continue_guest(last));
+                last.into_iter().for_each(|last| writer.continue_guest(last, Vec::new()));
                 (guest, Some(machine))
             }
             None => (Guest::new(self.random.next(), self.scenario.thin), None),
