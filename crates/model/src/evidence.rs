@@ -43,6 +43,9 @@ pub struct Evidence {
     /// The first resumption whose disputes are on record. Release 0.8.0 drops this with the disputes, and keeps the resumptions.
     #[serde(rename = "judged", skip_serializing_if = "Option::is_none")]
     pub judged_from: Option<ViewNumber>,
+    /// True from a crash of all copies until a writer has compared them. Any of them may lack a flushed write meanwhile.
+    #[serde(rename = "uncompared", skip_serializing_if = "is_default")]
+    pub is_uncompared: bool,
     /// The last view that has gone on from [unreached](crate::Incarnation::UNREACHED) copies alone. A guest from before it may
     /// have read an unfinished write that these copies lack.
     #[serde(skip_serializing_if = "is_default")]
@@ -55,13 +58,16 @@ pub struct Evidence {
     pub is_correcting: bool,
 }
 
-/// A claim that went on without a copy in sync, and so could not compare that copy with the others.
+/// A view that went on without a copy, although its writer could not compare that copy with the others after a claim or a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resumption {
     /// The first view without that copy.
     pub view: ViewNumber,
     /// The newest checkpoint of the copies that stayed.
     pub checkpoint: Checkpoint,
+    /// True if the copies may have noted checkpoints before they were compared, so that equal checkpoints do not prove equal data.
+    #[serde(rename = "uncompared", default, skip_serializing_if = "is_default")]
+    pub is_uncompared: bool,
 }
 
 /// How far a copy has come, by its own records.
@@ -97,7 +103,7 @@ impl Evidence {
         self.judged_from.is_some_and(|first| first <= resumed.view)
     }
 
-    /// The claim that has gone on without a copy. `None` if the copy has left long before the next such claim.
+    /// The resumption that has gone on without a copy. `None` if the copy has left long before the next one.
     fn resumption_without(&self, copy: Position) -> Option<&Resumption> {
         let next = self.resumptions.iter().find(|resumed| copy.shown.accepted < resumed.view);
         next.filter(|resumed| !copy.checkpoint.is_far_behind(resumed.checkpoint))
@@ -149,9 +155,9 @@ impl View {
         (is_unjudged || copy.shown.accepted < evidence.unsettled) && !self.was_left_at_rest(copy)
     }
 
-    /// Whether a claim has gone on without a copy that had no write beyond those of the others.
+    /// Whether a resumption has gone on without a copy that had no write beyond those of the others.
     fn was_left_at_rest(&self, copy: Position) -> bool {
-        let resumed = self.history.evidence.resumption_without(copy);
+        let resumed = self.history.evidence.resumption_without(copy).filter(|resumed| !resumed.is_uncompared);
         !copy.has_intents && resumed.is_some_and(|resumed| copy.checkpoint <= resumed.checkpoint)
     }
 
@@ -184,7 +190,11 @@ mod tests {
     fn disputed_copy_is_cleared_only_if_it_was_at_rest_and_no_further_than_the_others() {
         let node: NodeName = "b".parse().unwrap();
         let mut view = View { number: ViewNumber(900), ..View::example([Member::example("a", MemberState::Behind)]) };
-        view.history.evidence.resume(Resumption { view: ViewNumber(8), checkpoint: Checkpoint(20) });
+        view.history.evidence.resume(Resumption {
+            view: ViewNumber(8),
+            checkpoint: Checkpoint(20),
+            is_uncompared: false,
+        });
         assert!(!view.disputes(&node, position(6, 21)));
         view.history.evidence.disputed.push(node.clone());
         assert!(view.disputes(&node, position(6, 21)));
@@ -196,10 +206,18 @@ mod tests {
     #[test]
     fn resumption_whose_disputes_were_dropped_leaves_its_copy_unsettled() {
         let mut view = View { number: ViewNumber(900), ..View::example([Member::example("a", MemberState::Behind)]) };
-        view.history.evidence.resume(Resumption { view: ViewNumber(8), checkpoint: Checkpoint(20) });
+        view.history.evidence.resume(Resumption {
+            view: ViewNumber(8),
+            checkpoint: Checkpoint(20),
+            is_uncompared: false,
+        });
         assert!(!view.is_unsettled(position(6, 21)));
         view.history.evidence.judged_from = None;
-        view.history.evidence.resume(Resumption { view: ViewNumber(12), checkpoint: Checkpoint(30) });
+        view.history.evidence.resume(Resumption {
+            view: ViewNumber(12),
+            checkpoint: Checkpoint(30),
+            is_uncompared: false,
+        });
         assert!(view.is_unsettled(position(6, 21)));
         assert!(!view.is_unsettled(position(6, 20)), "the copy was at rest");
         assert!(!view.is_unsettled(position(3, 10)), "the copy had left before");
@@ -212,13 +230,21 @@ mod tests {
     fn copy_that_a_resumption_has_bypassed_is_never_superseded() {
         let mut view = View { number: ViewNumber(900), ..View::example([Member::example("a", MemberState::Behind)]) };
         view.history.checkpoint = Checkpoint(5000);
-        view.history.evidence.resume(Resumption { view: ViewNumber(8), checkpoint: Checkpoint(20) });
+        view.history.evidence.resume(Resumption {
+            view: ViewNumber(8),
+            checkpoint: Checkpoint(20),
+            is_uncompared: false,
+        });
         assert!(!view.supersedes(position(6, 22)));
         assert!(view.supersedes(position(6, 21)), "a writer may end before all copies have its last checkpoint");
         assert!(view.supersedes(position(9, 22)), "the copy has taken part since");
         assert!(!view.supersedes(position(901, 22)), "the view is older than the copy");
         for number in 100..200 {
-            view.history.evidence.resume(Resumption { view: ViewNumber(number), checkpoint: Checkpoint(4000) });
+            view.history.evidence.resume(Resumption {
+                view: ViewNumber(number),
+                checkpoint: Checkpoint(4000),
+                is_uncompared: false,
+            });
         }
         assert!(!view.supersedes(position(6, 22)), "the view has forgotten the resumption");
     }

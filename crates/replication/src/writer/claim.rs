@@ -276,7 +276,7 @@ impl Writer {
         }
         if self.in_sync().without(self.unreached.members).len() > 1 {
             self.reconcile.begin(self.regions, self.intents.open_regions());
-            self.reconcile.saves_differences = !here.iter().any(|member| self.is_recorded(member));
+            self.reconcile.saves_differences = !here.iter().any(|member| self.is_whole(member));
         }
         for member in here.without(outlived).iter() {
             self.member_mut(member).dispute = None;

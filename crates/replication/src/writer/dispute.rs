@@ -14,7 +14,7 @@ use super::extents::Extents;
 use super::{GuestOperation, Loss, MemberSet, Phase, Writer};
 use crate::message::Welcome;
 use crate::region::{RegionIndex, Row};
-use model::{Checkpoint, FlushNumber, MemberIndex, Position, View};
+use model::{Checkpoint, Evidence, FlushNumber, MemberIndex, Position, View};
 
 /// What the writer knows about a copy that may be disputed.
 #[derive(Debug)]
@@ -25,9 +25,38 @@ pub struct Dispute {
     rewritten: Extents,
     /// True if the member may have come back with another copy, whose resync settles nothing.
     has_other_copy: bool,
+    /// True if the copies that stayed have returned without a flush that this one has answered.
+    is_beyond: bool,
 }
 
 impl Writer {
+    /// Whether a copy is sure to have every acknowledged write.
+    pub(super) fn is_whole(&self, member: MemberIndex) -> bool {
+        self.is_recorded(member) && !self.view.history.evidence.is_uncompared
+    }
+
+    /// Whether this writer has found no whole copy, and has yet to finish the comparison.
+    fn is_uncompared(&self) -> bool {
+        self.reconcile.saves_differences && self.unreconciled_regions() > 0
+    }
+
+    /// Records in a view whether the copies are uncompared. The next writer cannot tell that by their incarnations.
+    pub(super) fn note_uncompared(&self, next: &mut View) {
+        if self.unreached.members.is_empty() {
+            next.history.evidence.is_uncompared = self.is_uncompared();
+        }
+    }
+
+    /// Whether `next` is needed only to record that the copies have been compared.
+    pub(super) fn only_ends_comparison(&self, next: &View) -> bool {
+        if !self.view.history.evidence.is_uncompared || self.intents.needs_view() {
+            return false;
+        }
+        let mut compared = View { number: next.number, history: next.history.clone(), ..self.view.clone() };
+        compared.history.evidence = Evidence { is_uncompared: false, ..self.view.history.evidence.clone() };
+        compared == *next
+    }
+
     /// Disputes a member that is about to leave the in-sync set, if it has not been compared with the others since a crash.
     pub(super) fn dispute_if_uncompared(&mut self, member: MemberIndex, loss: Loss) {
         if loss == Loss::WentBack || !self.in_sync().contains(member) {
@@ -35,14 +64,13 @@ impl Writer {
         }
         if matches!(self.phase, Phase::Gathering(_) | Phase::Recording) {
             let staying = self.remaining().without(MemberSet::only(member));
-            let whole = staying.iter().filter(|&other| self.is_recorded(other));
-            match whole.map(|other| self.member(other).last_flush).max() {
-                // A replica of an earlier release does not number its flushes.
-                Some(None) => {}
-                Some(stayed_at) => self.dispute(member, stayed_at),
-                None => self.dispute(member, None),
+            let whole = staying.iter().filter(|&other| self.is_whole(other));
+            let stayed_at = whole.map(|other| self.member(other).last_flush).max();
+            // A replica of an earlier release does not number its flushes.
+            if stayed_at != Some(None) {
+                self.dispute(member, stayed_at.flatten());
             }
-        } else if self.reconcile.saves_differences && self.unreconciled_regions() > 0 {
+        } else if self.is_uncompared() {
             self.dispute(member, None);
         }
     }
@@ -52,7 +80,8 @@ impl Writer {
         let present: MemberSet = self.present().collect();
         for member in present.without(self.remaining()).iter() {
             if self.member(member).last_flush > shown {
-                self.dispute(member, None);
+                let dispute = self.dispute(member, None);
+                dispute.is_beyond = true;
             }
         }
     }
@@ -86,10 +115,11 @@ impl Writer {
         }
     }
 
-    fn dispute(&mut self, member: MemberIndex, stayed_at: Option<FlushNumber>) {
-        let new = || Dispute { stayed_at, rewritten: Extents::default(), has_other_copy: false };
+    fn dispute(&mut self, member: MemberIndex, stayed_at: Option<FlushNumber>) -> &mut Dispute {
+        let new = || Dispute { stayed_at, rewritten: Extents::default(), has_other_copy: false, is_beyond: false };
         let dispute = self.member_mut(member).dispute.get_or_insert_with(new);
         dispute.stayed_at = dispute.stayed_at.min(stayed_at);
+        dispute
     }
 
     fn is_disputed(&self, member: MemberIndex) -> bool {
@@ -98,13 +128,21 @@ impl Writer {
         dispute.stayed_at.is_none_or(|stayed_at| entry.last_flush > Some(stayed_at))
     }
 
+    /// Whether a member becomes disputed by `next`. The writer gives a silent or removed copy up only after that view is stored.
+    fn is_disputed_by(&self, next: &View, member: MemberIndex) -> bool {
+        let staying: MemberSet = next.in_sync().collect();
+        let leaves_uncompared = self.is_uncompared() && self.remaining().contains(member);
+        !staying.contains(member) && (leaves_uncompared || self.all_lag_behind(staying, member))
+    }
+
     /// Records in a view which copies are disputed. A removed member stays so, because its copy may still be on its node.
     pub(super) fn note_disputed(&self, next: &mut View) {
         let compared = next.in_sync().collect::<MemberSet>().without(self.unreached.members);
-        let members = self.present().filter(|&member| self.is_disputed(member) && !compared.contains(member));
+        let is_disputed = |member| self.is_disputed(member) || self.is_disputed_by(next, member);
+        let members: MemberSet = self.present().filter(|&member| is_disputed(member)).collect();
         let mut disputed = std::mem::take(&mut next.history.evidence.disputed);
         disputed.retain(|node| self.view.member_on(node).is_none());
-        for member in members {
+        for member in members.without(compared).iter() {
             disputed.push(self.view.members[usize::from(member.0)].node.clone());
             let has_other_copy = self.member(member).dispute.as_ref().is_some_and(|dispute| dispute.has_other_copy);
             if has_other_copy || next.is_retired(member) {
@@ -113,6 +151,17 @@ impl Writer {
         }
         disputed.drain(..disputed.len().saturating_sub(DISPUTED_MAX));
         next.history.evidence.disputed = disputed;
+    }
+
+    /// Whether `next` is the first view that goes on without the last writes of some disputed copy.
+    pub(super) fn begins_dispute(&self, next: &View) -> bool {
+        self.present().any(|member| {
+            let node = &self.view.members[usize::from(member.0)].node;
+            let is_named_in = |view: &View| view.history.evidence.disputed.contains(node);
+            let is_beyond = self.member(member).dispute.as_ref().is_some_and(|dispute| dispute.is_beyond);
+            let is_left = self.in_sync().contains(member) || is_beyond || self.is_disputed_by(next, member);
+            is_left && is_named_in(next) && !is_named_in(&self.view)
+        })
     }
 
     /// Notes a write that a member out of sync does not get from the guest.

@@ -344,7 +344,9 @@ impl Writer {
 
     /// Begins to clear intents, unless that is under way or impossible now.
     pub(super) fn flush_intents(&mut self) {
-        if self.intents.flush.is_some() || self.change.is_under_way() || self.is_held() {
+        // The guest must not wait for the store of views because of a view that changes nothing for the copies.
+        let awaits_view = self.change.next().is_some_and(|next| !self.only_ends_comparison(next));
+        if self.intents.flush.is_some() || awaits_view || self.is_held() {
             return;
         }
         let in_sync = self.in_sync();

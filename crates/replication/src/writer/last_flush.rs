@@ -72,6 +72,13 @@ impl Writer {
         self.ping();
     }
 
+    /// Whether all of `copies` have returned without a flush that `member` has answered.
+    pub(super) fn all_lag_behind(&self, copies: MemberSet, member: MemberIndex) -> bool {
+        let answered = self.member(member).last_flush;
+        let mut lags = copies.iter().map(|copy| self.members.get(usize::from(copy.0))?.lag);
+        lags.all(|lag| lag.is_some_and(|lag| Some(lag.shown) < answered))
+    }
+
     /// Whether the decision about a lagging copy waits for an answer of a member.
     pub(super) fn is_called_for_lag(&self, member: MemberIndex) -> bool {
         let mut lags = self.members.iter().filter_map(|entry| entry.lag);

@@ -208,24 +208,29 @@ impl Writer {
         self.note_disputed(next);
         // Members that join with this view have noted the checkpoint, too.
         let noted = next.in_sync().filter_map(|member| self.members.get(usize::from(member.0)));
-        let checkpoints = noted.map(|member| member.checkpoint);
+        let checkpoints: Vec<_> = noted.map(|member| member.checkpoint).collect();
+        let newest = checkpoints.iter().copied().max().unwrap_or_default();
+        let is_uncompared = self.view.history.evidence.is_uncompared;
+        let resumption = Resumption { view: next.number, checkpoint: newest, is_uncompared };
         if matches!(self.phase, Phase::Gathering(_)) {
-            // The copies that stay are yet to be checked against the checkpoint of the view.
-            let checkpoint = checkpoints.max().unwrap_or_default();
             if next.in_sync().all(|member| self.once_unreached().contains(member)) {
                 next.history.evidence.unread = next.number;
             }
-            return next.history.evidence.resume(Resumption { view: next.number, checkpoint });
+            // The copies that stay are yet to be checked against the checkpoint of the view.
+            return next.history.evidence.resume(resumption);
         }
         let unreached = self.unreached.members;
         if next.in_sync().any(|member| unreached.contains(member)) {
             // Nothing is known of their checkpoints.
             return;
         }
-        next.history.checkpoint = checkpoints.min().unwrap_or_default();
+        next.history.checkpoint = checkpoints.into_iter().min().unwrap_or_default();
         if !unreached.is_empty() {
-            let resumption = Resumption { view: next.number, checkpoint: next.history.checkpoint };
+            let resumption = Resumption { checkpoint: next.history.checkpoint, ..resumption };
             next.history.evidence.resume(resumption);
+        } else if self.begins_dispute(next) {
+            // Release 0.8.0 drops the dispute from the view, but keeps a resumption.
+            next.history.evidence.resume(Resumption { is_uncompared: true, ..resumption });
         }
         if next.in_sync().any(|member| !self.in_sync().contains(member)) {
             next.history.evidence.resynced = self.view.number;

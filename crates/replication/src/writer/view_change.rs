@@ -194,6 +194,9 @@ impl Writer {
             }
             needs_number |= is_serving && member.stage() == Some(Stage::Prepared);
         }
+        if is_gathered {
+            self.note_uncompared(&mut next);
+        }
         if is_serving {
             self.apply_edit(&mut next);
             self.apply_fill(&mut next);

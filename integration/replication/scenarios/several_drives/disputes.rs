@@ -1,5 +1,6 @@
 //! All nodes crash while a guest writes, and one drive stays away. Its copy may be the only one with the last writes.
 
+use rustix::process::Signal;
 use support::guest::Guest;
 use support::loopback::run;
 use support::releases;
@@ -37,6 +38,20 @@ fn copy_with_the_last_writes_before_a_crash_keeps_hosts_from_going_back() {
         go_back(&site).contains("FIRST run `sealblk replica clean --given-up` on node-c")
     });
     site.run("replica clean node-c --given-up --yes");
+    wait_until("a host that can go back", || go_back(&site).contains("this host can go back"));
+}
+
+#[test]
+fn host_can_go_back_when_the_copy_has_finished_its_resync() {
+    let drive = Drive::new();
+    let mut site = start("");
+    let disk = crash_and_lose(&mut site, &drive);
+    let service = site.serve(0, &disk);
+    Guest::connect(&service.socket).read(0, 4096);
+    service.process.signal(Signal::STOP);
+    let _returned = drive.mount_at(&site, A);
+    wait_until("the advice to wait", || go_back(&site).contains("FIRST let that copy finish its resync"));
+    service.process.signal(Signal::CONT);
     wait_until("a host that can go back", || go_back(&site).contains("this host can go back"));
 }
 

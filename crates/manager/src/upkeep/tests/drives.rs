@@ -127,7 +127,11 @@ fn former_member_with_writes_of_its_own_is_neither_deleted_nor_rebuilt() {
     bench.give_copy("d", 0);
     bench.place("d", 5, 50);
     assert_eq!(bench.plan(0).leftovers.len(), 1);
-    bench.view(0).history.evidence.resume(Resumption { view: ViewNumber(7), checkpoint: Checkpoint(10) });
+    bench.view(0).history.evidence.resume(Resumption {
+        view: ViewNumber(7),
+        checkpoint: Checkpoint(10),
+        is_uncompared: false,
+    });
     assert_eq!(bench.outlook(1, 0), Some(Outlook::Diverged(name("d"))));
     assert_eq!(bench.plan(2).leftovers, []);
     assert_eq!(bench.steps(2), REPLACE, "a writer has to meet the copy");
@@ -146,7 +150,11 @@ fn former_member_in_dispute_keeps_its_copy() {
     bench.view(0).number = ViewNumber(20);
     bench.give_copy("d", 0);
     bench.place("d", 5, 11);
-    bench.view(0).history.evidence.resume(Resumption { view: ViewNumber(7), checkpoint: Checkpoint(10) });
+    bench.view(0).history.evidence.resume(Resumption {
+        view: ViewNumber(7),
+        checkpoint: Checkpoint(10),
+        is_uncompared: false,
+    });
     assert_eq!(bench.plan(0).leftovers.len(), 1);
     bench.view(0).history.evidence.disputed.push(name("d"));
     assert_eq!(bench.plan(1).leftovers, []);

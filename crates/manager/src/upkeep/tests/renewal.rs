@@ -310,7 +310,11 @@ fn former_copy_with_newer_data_stays_and_is_reported() {
     let mut bench = Bench::with_drives("a b c", 1);
     bench.renew(0);
     bench.view(0).number = ViewNumber(5);
-    bench.view(0).history.evidence.resume(Resumption { view: ViewNumber(3), checkpoint: Checkpoint(2) });
+    bench.view(0).history.evidence.resume(Resumption {
+        view: ViewNumber(3),
+        checkpoint: Checkpoint(2),
+        is_uncompared: false,
+    });
     assert_eq!(bench.outlook(0, 0), Some(Outlook::FormerAhead(name("c"))));
     assert_eq!(bench.plan(1).leftovers, []);
 }

@@ -1,6 +1,8 @@
 //! Copies that were away while the volume went on from a copy that may have been rolled back.
 
+use super::continuation::last_stored;
 use super::*;
+use model::Position;
 
 /// The block in which only the second copy has the last flushed write.
 const FLUSHED: (u8, u64, Wrong) = (1, REGION_BYTES + 1536, Wrong::Differs(7));
@@ -9,17 +11,42 @@ impl Bench {
     /// A writer that has claimed a volume whose copies are in these incarnations, and show these counts of flushes.
     fn after_crash(incarnations: [u128; 2], counts: [u64; 2], late: &[u8]) -> Bench {
         let mut bench = Bench::claim(&incarnations, true);
+        bench.checkpoints.extend([(0, Checkpoint(5)), (1, Checkpoint(5))]);
+        bench.recover_from_crash(counts, late)
+    }
+
+    /// Runs until the writer serves without the `late` copies. The copies show these counts of flushes.
+    fn recover_from_crash(mut self, counts: [u64; 2], late: &[u8]) -> Bench {
         for (member, count) in (0..).zip(counts) {
-            bench.writer.set_knows_sums(MemberIndex(member), true);
-            bench.checkpoints.insert(member, Checkpoint(5));
-            bench.last_flushes.insert(member, FlushNumber { view: ViewNumber(1), count });
+            self.writer.set_knows_sums(MemberIndex(member), true);
+            self.last_flushes.insert(member, FlushNumber { view: ViewNumber(1), count });
         }
-        bench.deaf = late.to_vec();
-        bench.wrong = vec![FLUSHED];
-        while bench.find(|action| *action == Action::Serve).is_none() {
-            bench.pass(100_000);
+        self.deaf = late.to_vec();
+        self.wrong = vec![FLUSHED];
+        while self.find(|action| *action == Action::Serve).is_none() {
+            self.pass(100_000);
         }
-        bench
+        self
+    }
+
+    /// Reconnects a copy of a [`comparing`] writer, so that the copy gets the held requests again and answers them.
+    fn compare_on(&mut self, member: u8) {
+        self.held = |_| false;
+        self.restart(member, 2);
+    }
+
+    /// How far the second copy has come, if it is being written.
+    fn position_of_second(&self) -> Position {
+        Position { shown: self.shown[&1], checkpoint: self.checkpoints[&1], has_intents: true }
+    }
+
+    /// Whether the second copy still counts as disputed after a writer of release 0.8.0 has stored the view.
+    fn is_disputed_after_last_release(&self, copy: Position) -> bool {
+        let mut view = last_stored(self);
+        let resumptions = view.history.evidence.resumptions;
+        view.history.evidence = model::Evidence { resumptions, ..model::Evidence::default() };
+        assert!(!view.has_bypassed(copy));
+        view.disputes(&view.members[1].node, copy)
     }
 
     /// Lets all copies come into sync, and returns the offsets of the blocks that the second one has saved.
@@ -79,13 +106,97 @@ fn silent_copy_saves_what_differs_if_the_other_has_returned_without_a_flush() {
     let mut bench = Bench::after_crash([1, 1], [0, 0], &[]);
     bench.pass(10 * SETTLE_US);
     bench.submit(1, GuestOperation::Write { offset: FLUSHED.1, len: 512, durable: true });
+    let copy = bench.position_of_second();
     bench.deaf = vec![1];
     bench.restart(0, 2);
     bench.write(2, 0);
     bench.pass(10 * TIMEOUT_US);
     assert_eq!(bench.ended(2), Some(Ok(())));
+    assert!(bench.is_disputed_after_last_release(copy));
     bench.wrong = vec![FLUSHED];
     assert_eq!(bench.saved_in_resync(), [FLUSHED.1]);
+}
+
+#[test]
+fn copy_that_has_left_is_disputed_when_the_other_returns_without_a_flush() {
+    let mut bench = Bench::after_crash([1, 1], [0, 0], &[]);
+    bench.pass(10 * SETTLE_US);
+    bench.submit(1, GuestOperation::Write { offset: FLUSHED.1, len: 512, durable: true });
+    let copy = bench.position_of_second();
+    bench.writer.lose(MemberIndex(1), Loss::Restarted);
+    bench.deaf = vec![1];
+    bench.pass(1000);
+    assert!(bench.writer.view().is_out_of_sync(MemberIndex(1)) && !bench.is_disputed_after_last_release(copy));
+    bench.restart(0, 2);
+    bench.pass(10 * TIMEOUT_US);
+    assert!(bench.is_disputed_after_last_release(copy));
+}
+
+/// A writer that serves after a crash of both copies, and gets no further with their comparison.
+fn comparing() -> Bench {
+    let mut bench = Bench::claim(&[2, 2], true);
+    bench.checkpoints.extend([(0, Checkpoint(5)), (1, Checkpoint(6))]);
+    bench.held = |request| matches!(request, Request::Read { .. } | Request::Digest { .. });
+    bench.pass(1000);
+    bench.pass(1000);
+    assert!(bench.find(|action| *action == Action::Serve).is_some());
+    assert_eq!(bench.checkpoints[&0], Checkpoint(6), "a checkpoint does not wait for the comparison");
+    bench
+}
+
+#[test]
+fn copy_that_leaves_during_the_comparison_is_disputed_even_without_intents() {
+    for is_silent in [false, true] {
+        let mut bench = comparing();
+        let copy = bench.position_of_second();
+        bench.deaf = vec![1];
+        if !is_silent {
+            bench.writer.lose(MemberIndex(1), Loss::Restarted);
+        }
+        bench.compare_on(0);
+        for _ in 0..100 {
+            if !last_stored(&bench).is_out_of_sync(MemberIndex(1)) {
+                bench.pass(100_000);
+            }
+        }
+        let view = last_stored(&bench);
+        assert!(view.disputes(&view.members[1].node, Position { has_intents: false, ..copy }));
+        assert!(bench.is_disputed_after_last_release(copy));
+    }
+}
+
+#[test]
+fn intents_are_cleared_although_the_end_of_the_comparison_cannot_be_stored() {
+    let mut bench = comparing();
+    bench.stores = false;
+    bench.compare_on(0);
+    bench.compare_on(1);
+    bench.pass(10 * SETTLE_US);
+    assert!(bench.writer.view().history.evidence.is_uncompared && !last_stored(&bench).history.evidence.is_uncompared);
+    bench.write(1, 0);
+    bench.pass(10 * SETTLE_US);
+    assert!(bench.writer.intents.is_clear());
+}
+
+#[test]
+fn next_writer_knows_that_the_comparison_is_unfinished() {
+    let first = comparing();
+    let successor = |late: &[u8]| {
+        let mut bench = Bench::attach(first.writer.view().clone(), None, &[2, 2], true);
+        bench.checkpoints.clone_from(&first.checkpoints);
+        bench.shown.clone_from(&first.shown);
+        bench.recover_from_crash([9, 3], late)
+    };
+    let alone = successor(&[1]);
+    let view = alone.writer.view();
+    assert!(view.disputes(&view.members[1].node, Position { has_intents: false, ..first.position_of_second() }));
+
+    let mut with_both = successor(&[]);
+    with_both.pass(10 * SETTLE_US);
+    let is_save =
+        |action: &Action| matches!(action, Action::Send { member: MemberIndex(1), request: Request::Save { .. }, .. });
+    assert!(with_both.find(is_save).is_some());
+    assert!(!with_both.writer.view().history.evidence.is_uncompared);
 }
 
 #[test]
