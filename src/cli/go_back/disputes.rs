@@ -5,7 +5,7 @@ use super::{Obstacle, Release, Remedy};
 use crate::cli::{CliError, disk_args, site_args};
 use manager::upkeep::hosts::label;
 use manager::upkeep::{Site, Standing};
-use model::{NodeName, View};
+use model::{Checkpoint, NodeName, Position, Shown, View};
 
 pub(super) fn obstacles(release: Release) -> Vec<Obstacle> {
     if release >= Release::minor(9) {
@@ -13,11 +13,18 @@ pub(super) fn obstacles(release: Release) -> Vec<Obstacle> {
     }
     // A host may have to go back because its site does not work.
     let site = survey().unwrap_or_else(|error| {
-        log::warn!("cannot check whether a copy has the last writes before a crash: {error}");
+        log::warn!("going on without the check whether a copy has the last writes before a crash: {error}");
         Site::default()
     });
     let mut obstacles = Vec::new();
     for view in site.volumes.iter().map(|volume| &volume.view).filter(|view| !view.is_deleted()) {
+        if view.history.evidence.is_uncompared && !view.is_kept {
+            obstacles.push(Obstacle {
+                subject: format!("disk {}", label(view)),
+                what: format!("{release} does not know that its copies have yet to be compared after a crash"),
+                remedy: Remedy::ByHand("serve the disk until they are compared".to_owned()),
+            });
+        }
         for node in site.nodes.keys() {
             let Some(advice) = advice(&site, view, node) else { continue };
             obstacles.push(Obstacle {
@@ -35,20 +42,30 @@ pub(super) fn obstacles(release: Release) -> Vec<Obstacle> {
 /// What a person has to do about a node's copy of a volume. `None` if that copy is in no danger.
 fn advice(site: &Site, view: &View, name: &NodeName) -> Option<String> {
     let node = &site.nodes[name];
-    let is_named = view.history.evidence.disputed.contains(name) && node.standing != Standing::Gone;
     let listed = site.listed(name, view.volume);
+    let position = listed.and_then(|copy| copy.position);
+    let is_behind = view.member_on(name).is_some_and(|member| view.is_out_of_sync(member));
+    let is_unsettled = is_behind && view.is_unsettled(position.unwrap_or_else(|| presumed_position(view)));
+    let is_disputed =
+        (is_unsettled || view.history.evidence.disputed.contains(name)) && node.standing != Standing::Gone;
     let is_away = node.inventory().is_none() || listed.is_some_and(|copy| copy.position.is_none());
-    if is_named && is_away {
+    if is_disputed && is_away {
         return Some(format!(
             "bring {name} and its drive back, or give the copy up with `sealblk node remove` or `sealblk drive remove`"
         ));
     }
     if view.member_on(name).is_some() {
-        return is_named.then(|| "let that copy finish its resync".to_owned());
+        return is_disputed.then(|| "let that copy finish its resync".to_owned());
     }
-    let copy = listed?.position?;
+    let copy = position?;
     let would_be_deleted = view.disputes(name, copy) && view.supersedes(copy);
     would_be_deleted.then(|| format!("run `sealblk replica clean --given-up` on {name}, unless a guest misses data"))
+}
+
+/// The position of a copy that cannot be asked: it was in sync at the last resync, and was being written when it left.
+fn presumed_position(view: &View) -> Position {
+    let shown = Shown { accepted: view.history.evidence.resynced, attachment: None };
+    Position { shown, checkpoint: Checkpoint(u64::MAX), has_intents: true }
 }
 
 /// Reads this host's site, and asks the nodes. Returns an empty site on a host that has none.

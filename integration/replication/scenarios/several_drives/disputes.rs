@@ -1,9 +1,13 @@
 //! All nodes crash while a guest writes, and one drive stays away. Its copy may be the only one with the last writes.
 
+use std::time::Duration;
+
+use model::View;
 use rustix::process::Signal;
 use support::guest::Guest;
 use support::loopback::run;
 use support::releases;
+use view_store::{FileViews, Swap, ViewStore};
 
 use super::*;
 
@@ -14,10 +18,7 @@ fn copy_with_the_last_writes_before_a_crash_is_kept_on_another_node() {
 
 #[test]
 fn copy_with_the_last_writes_before_a_crash_outlasts_a_writer_of_the_last_release() {
-    assert_kept_after(|site, disk| {
-        let words = format!("volume snapshot {} old --key file:key-vm --root node-a", disk.id);
-        run(&mut site.command_of(&releases::program(), 0, &words));
-    });
+    assert_kept_after(take_snapshot_with_last_release);
 }
 
 #[test]
@@ -53,6 +54,35 @@ fn host_can_go_back_when_the_copy_has_finished_its_resync() {
     wait_until("the advice to wait", || go_back(&site).contains("FIRST let that copy finish its resync"));
     service.process.signal(Signal::CONT);
     wait_until("a host that can go back", || go_back(&site).contains("this host can go back"));
+}
+
+#[test]
+fn dispute_that_the_last_release_has_dropped_keeps_hosts_from_going_back() {
+    let drive = Drive::new();
+    let mut site = start("");
+    let disk = crash_and_lose(&mut site, &drive);
+    site.serve(0, &disk).process.terminate();
+    take_snapshot_with_last_release(&site, &disk);
+    assert!(go_back(&site).contains("FIRST bring node-c and its drive back"));
+}
+
+#[test]
+fn unfinished_comparison_keeps_hosts_from_going_back() {
+    let site = start("");
+    let disk = site.create("vm", 16 * MIB);
+    let mut views = FileViews::new(&site.path("views"), disk.id.parse().unwrap(), Duration::from_secs(5));
+    let view = views.load().unwrap();
+    let mut uncompared = View { number: view.number.next(), ..view.clone() };
+    uncompared.history.evidence.is_uncompared = true;
+    assert_eq!(views.swap(view.number, &uncompared).unwrap(), Swap::Stored);
+    assert!(go_back(&site).contains("FIRST serve the disk"));
+    let _service = site.serve(0, &disk);
+    assert!(go_back(&site).contains("this host can go back"));
+}
+
+fn take_snapshot_with_last_release(site: &Site, disk: &Disk) {
+    let words = format!("volume snapshot {} old --key file:key-vm --root node-a", disk.id);
+    run(&mut site.command_of(&releases::program(), 0, &words));
 }
 
 /// What node-b says to a question whether it can go back.
