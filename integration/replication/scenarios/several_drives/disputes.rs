@@ -61,7 +61,9 @@ fn dispute_that_the_last_release_has_dropped_keeps_hosts_from_going_back() {
     let drive = Drive::new();
     let mut site = start("");
     let disk = crash_and_lose(&mut site, &drive);
-    site.serve(0, &disk).process.terminate();
+    let service = site.serve(0, &disk);
+    Guest::connect(&service.socket).read(0, 4096);
+    service.process.terminate();
     take_snapshot_with_last_release(&site, &disk);
     assert!(go_back(&site).contains("FIRST bring node-c and its drive back"));
 }
@@ -77,7 +79,7 @@ fn unfinished_comparison_keeps_hosts_from_going_back() {
     assert_eq!(views.swap(view.number, &uncompared).unwrap(), Swap::Stored);
     assert!(go_back(&site).contains("FIRST serve the disk"));
     let _service = site.serve(0, &disk);
-    assert!(go_back(&site).contains("this host can go back"));
+    wait_until("a host that can go back", || go_back(&site).contains("this host can go back"));
 }
 
 fn take_snapshot_with_last_release(site: &Site, disk: &Disk) {
