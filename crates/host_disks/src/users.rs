@@ -1,6 +1,8 @@
 //! Finds the virtual machine or the block device that uses a disk.
 
 use std::path::Path;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use crate::{DiskError, Root};
 use admin::client::volume_status;
@@ -37,7 +39,20 @@ pub(crate) fn user_of(root: &Root, disk: &DiskFile) -> Result<Option<InUse>, Dis
 }
 
 /// Finds the virtual machine that is connected to a disk, also through another socket than the settings say.
+///
+/// It waits briefly for a `sealblk map` to leave, because that process disconnects only after its device has gone.
 pub fn machine_of(disk: &DiskFile) -> Result<Option<InUse>, DiskError> {
+    let deadline = Instant::now() + BRIDGE_PATIENCE;
+    loop {
+        let user = connected_to(disk)?;
+        if !matches!(user, Some(InUse::Bridge { .. })) || Instant::now() >= deadline {
+            return Ok(user);
+        }
+        thread::sleep(PAUSE);
+    }
+}
+
+fn connected_to(disk: &DiskFile) -> Result<Option<InUse>, DiskError> {
     for place in [disk.socket.clone(), disk.folder()].into_iter().flatten() {
         if let Some(machine) = status_at(&place)?.and_then(|status| status.device.machine) {
             return Ok(Some(machine.into()));
@@ -56,3 +71,7 @@ pub fn is_mapped(root: &Root, name: &str) -> bool {
     let mapping = Mapping::new(root.device_link(name));
     mapping.state() != MappingState::Absent || root.map_at_boot(name).is_symlink()
 }
+
+/// How long a `sealblk map` that is ending may take to flush and disconnect.
+const BRIDGE_PATIENCE: Duration = Duration::from_secs(3);
+const PAUSE: Duration = Duration::from_millis(50);

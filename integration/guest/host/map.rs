@@ -159,6 +159,16 @@ fn disk_that_comes_late_is_mounted_and_its_mount_point_takes_no_files() {
 }
 
 #[test]
+fn map_waits_only_for_an_earlier_mapping_that_is_ending() {
+    let host = Host::with_package();
+    host.run("sealblk disk add data --size 64M");
+    host.run("systemd-run --unit earlier --service-type notify sealblk map data --link /run/earlier.device");
+    assert!(host.fail("sealblk disk map data").contains("end that first"));
+    host.run("(sleep 1; systemctl stop earlier) & sealblk disk map data");
+    host.run("sealblk disk unmap data");
+}
+
+#[test]
 fn disk_at_the_directory_for_temporary_files_returns_after_a_kill() {
     let host = Host::with_package();
     host.run("sealblk disk add data --size 64M && sealblk disk map data && mkfs.ext4 -q /run/sealblk/data.device");
