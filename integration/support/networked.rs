@@ -28,6 +28,7 @@ use x509_parser::pem::parse_x509_pem;
 
 use super::confined::confined;
 use super::features::features;
+use super::loopback::SmallMemory;
 use super::mounted::Mounted;
 use super::network::{Network, know_names};
 use super::nodes::{self, LocalNodes, PKI};
@@ -222,6 +223,19 @@ impl Nodes {
     /// Kills a node's replica as `kill -9` does.
     pub fn kill_replica(&mut self, node: usize) {
         self.nodes.kill_replica(node);
+    }
+
+    /// Moves the copies of a node to a tmpfs of this size, and restarts its replica.
+    pub fn move_to_memory(&mut self, node: usize, bytes: u64) -> SmallMemory {
+        self.kill_replica(node);
+        let place = self.path(&name(node));
+        let aside = self.path(&format!("aside-{node}"));
+        fs::rename(&place, &aside).expect("moving the node's directory");
+        fs::create_dir(&place).expect("a place to mount at");
+        let memory = SmallMemory::mount(place.clone(), bytes);
+        succeed(Command::new("cp").args(["--archive", "--sparse=always"]).arg(aside.join(".")).arg(&place));
+        self.start_replica(node);
+        memory
     }
 
     /// Ends a node's replica in order.

@@ -1,10 +1,8 @@
 //! Equal nodes run full at the same write. The write waits for room, and nothing is lost.
 
-use std::process::Command;
-
 use support::guest::Guest;
-use support::loopback::{SmallMemory, run};
-use support::networked::{Nodes, Plan, Writer, name, succeed};
+use support::loopback::SmallMemory;
+use support::networked::{Nodes, Plan, Writer, succeed};
 use support::pattern::pattern;
 use support::request::{Layout, Pending, Request};
 use virtio_bindings::virtio_blk::{VIRTIO_BLK_S_OK, VIRTIO_BLK_T_DISCARD};
@@ -33,7 +31,7 @@ struct Fixture {
 impl Fixture {
     fn serving_on(node: usize) -> Fixture {
         let mut nodes = Nodes::start(&PLAN);
-        let disks = (0..PLAN.nodes).map(|keeper| move_to_small_disk(&mut nodes, keeper)).collect();
+        let disks = (0..PLAN.nodes).map(|keeper| nodes.move_to_memory(keeper, 48 << 20)).collect();
         let writer = nodes.serve(node, &[]);
         nodes.await_in_sync(node);
         let mut guest = Guest::connect(&writer.socket);
@@ -72,18 +70,6 @@ impl Fixture {
         self.writer.process.terminate();
         self.nodes.assert_equal();
     }
-}
-
-fn move_to_small_disk(nodes: &mut Nodes, node: usize) -> SmallMemory {
-    nodes.kill_replica(node);
-    let place = nodes.path(&name(node));
-    let aside = nodes.path(&format!("aside-{node}"));
-    std::fs::rename(&place, &aside).expect("moving the node's directory");
-    std::fs::create_dir(&place).expect("a place to mount at");
-    let disk = SmallMemory::mount(place.clone(), 48 << 20);
-    run(Command::new("cp").args(["--archive", "--sparse=always"]).arg(aside.join(".")).arg(&place));
-    nodes.start_replica(node);
-    disk
 }
 
 #[test]

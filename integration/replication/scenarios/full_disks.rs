@@ -1,12 +1,11 @@
 //! A copy on a full disk leaves the in-sync set without an effect on the guest. When there is space again, it is
 //! resynced.
 
-use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
 use support::guest::Guest;
-use support::loopback::{SmallMemory, run};
+use support::loopback::SmallMemory;
 use support::model::{BLOCK, Model};
 use support::networked::{Nodes, Plan, Writer, name};
 use support::pattern::pattern;
@@ -25,13 +24,7 @@ struct Fixture {
 impl Fixture {
     fn new(full: usize, seed: u64) -> Fixture {
         let mut nodes = Nodes::start(&Plan::USUAL);
-        nodes.kill_replica(full);
-        let (place, aside) = (nodes.path(&name(full)), nodes.path("aside"));
-        std::fs::rename(&place, &aside).expect("moving the node's directory");
-        std::fs::create_dir(&place).expect("a place to mount at");
-        let disk = SmallMemory::mount(place.clone(), 24 << 20);
-        run(Command::new("cp").args(["--archive", "--sparse=always"]).arg(aside.join(".")).arg(&place));
-        nodes.start_replica(full);
+        let disk = nodes.move_to_memory(full, 24 << 20);
         let writer = nodes.serve(0, &[]);
         nodes.await_in_sync(0);
         let model = Model::new(Plan::USUAL.size_bytes as usize / BLOCK);

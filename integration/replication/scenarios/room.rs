@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use rustix::process::Signal;
-use support::loopback::{SmallMemory, run};
+use support::loopback::SmallMemory;
 use support::networked::{Nodes, Plan, name, succeed};
 use support::nodes::fail;
 use support::pattern::pattern;
@@ -32,13 +32,7 @@ impl Scene {
     fn new() -> Scene {
         let plan = Plan { nodes: 2, diskless: 1, size_bytes: SIZE as u64, failure_mode: "hard", ..Plan::USUAL };
         let mut nodes = Nodes::start(&plan);
-        nodes.kill_replica(SMALL);
-        let place = nodes.path(&name(SMALL));
-        fs::rename(&place, nodes.path("aside")).unwrap();
-        fs::create_dir(&place).unwrap();
-        let disk = SmallMemory::mount(place.clone(), 20 * MARGIN);
-        run(Command::new("cp").args(["--archive", "--sparse=always"]).arg(nodes.path("aside/.")).arg(&place));
-        nodes.start_replica(SMALL);
+        let disk = nodes.move_to_memory(SMALL, 20 * MARGIN);
         let scene = Scene { disk, nodes };
         succeed(&mut scene.import(&content(1)));
         succeed(&mut scene.nodes.with_view(DISKLESS, &format!("snapshot {} monday --key file:key", scene.nodes.id())));

@@ -102,6 +102,8 @@ fn import_and_export_without_a_copy_pass_over_holes_and_leave_no_old_data() {
 #[test]
 fn new_copy_and_scrub_pass_over_what_was_discarded_above_snapshots() {
     let mut nodes = Nodes::start(&PLAN);
+    // A snapshot of so large a disk needs a tenth of its file system free.
+    let _room = [0, 1, 2].map(|node| nodes.move_to_memory(node, 4 * GIB));
     let (writer, mut guest) = serve_with_data(&mut nodes, 0);
     discard(&mut guest, 100..199);
     nodes.volume(0, "snapshot", &["monday"]).unwrap();

@@ -1,6 +1,6 @@
 //! The way out for a copy that is full or damaged: it accepts views, merges, and gets in sync again.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::process::Command;
 
@@ -19,15 +19,7 @@ const MIB: usize = 1 << 20;
 
 /// Moves the copies of a node to a small file system of their own.
 fn small_disk(nodes: &mut Nodes, node: usize) -> SmallMemory {
-    nodes.kill_replica(node);
-    let place = nodes.path(&name(node));
-    let aside = nodes.path(&format!("aside-{node}"));
-    fs::rename(&place, &aside).unwrap();
-    fs::create_dir(&place).unwrap();
-    let disk = SmallMemory::mount(place.clone(), 32 << 20);
-    run(Command::new("cp").args(["--archive", "--sparse=always"]).arg(aside.join(".")).arg(&place));
-    nodes.start_replica(node);
-    disk
+    nodes.move_to_memory(node, 32 << 20)
 }
 
 /// Takes whatever has become free.

@@ -16,12 +16,14 @@ use std::process::Command;
 use serde_json::Value;
 use support::configuration::Configuration;
 use support::guest::Guest;
+use support::loopback::SmallMemory;
 use support::nodes::{fail, succeed};
 use support::paths::sealblk_program;
 use support::pattern::pattern;
 use support::request::{OK, WRITE_ZEROES};
 use support::served::Served;
 use support::volume::Volume;
+use tempfile::TempDir;
 
 use super::file::{MIB, SIZE};
 
@@ -37,7 +39,10 @@ struct Disk {
 
 impl Disk {
     fn new(configuration: Configuration) -> Disk {
-        let volume = Volume::create(configuration, SIZE);
+        Disk::of(Volume::create(configuration, SIZE))
+    }
+
+    fn of(volume: Volume) -> Disk {
         fs::create_dir(volume.folder().join("target")).unwrap();
         Disk { volume, content: vec![0; SIZE as usize], target: "target".to_owned(), variables: Vec::new() }
     }
@@ -191,7 +196,10 @@ fn disk_that_is_off_is_backed_up_after_growth_and_a_revert() {
 /// Changes are searched in pages of 16 GiB.
 #[test]
 fn changes_are_found_in_every_page_of_a_large_disk() {
-    let disk = Disk::new(Configuration::USUAL);
+    // A snapshot of so large a disk needs a tenth of its file system free.
+    let folder = TempDir::new().unwrap();
+    let room = SmallMemory::mount(folder.path().to_owned(), 4 << 30);
+    let disk = Disk::of(Volume::create_in(&room.path, Configuration::USUAL, SIZE));
     disk.run("volume resize volume 40G --key file:key");
     let served = Served::start(&disk.volume);
     let mut guest = served.guest();
