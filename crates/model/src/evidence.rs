@@ -4,10 +4,12 @@
 //! only copy that answers, only the view can show that the copy is old. If the view cannot, the volume goes on from
 //! the old data. The view then has to protect the copies that were away, however many writers follow.
 
+mod stored;
+
 use serde::{Deserialize, Serialize};
 
 use crate::history::is_default;
-use crate::{Checkpoint, Kinship, MemberIndex, NodeName, Shown, View, ViewNumber};
+use crate::{Checkpoint, Kinship, MemberIndex, MemberState, NodeName, Shown, View, ViewNumber};
 
 /// The feature flag of a view whose copies have diverged. It keeps writers of earlier releases away, too.
 pub const DIVERGED_FEATURE: &str = "diverged";
@@ -17,7 +19,7 @@ pub const RESUMPTIONS_MAX: usize = 32;
 
 /// The part of a history that only the store of views needs. It is not sent to replicas, and a recovery clears it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct Evidence {
     /// The view in which a copy last finished its resync. Every copy in sync has accepted that view, and no forerunner
     /// of a copy has.
@@ -40,12 +42,15 @@ pub struct Evidence {
     /// drive with that copy may turn up on any node, so all copies from before this view count as disputed.
     #[serde(skip_serializing_if = "is_default")]
     pub unsettled: ViewNumber,
-    /// The first resumption whose disputes are on record. Release 0.8.0 drops this with the disputes, and keeps the resumptions.
+    /// The first resumption whose disputes are on record. Release 0.8.0 records resumptions, but no disputes.
     #[serde(rename = "judged", skip_serializing_if = "Option::is_none")]
     pub judged_from: Option<ViewNumber>,
     /// True from a crash of all copies until a writer has compared them. Any of them may lack a flushed write meanwhile.
     #[serde(rename = "uncompared", skip_serializing_if = "is_default")]
     pub is_uncompared: bool,
+    /// True if release 0.8.0 has dropped [doubts](Self::has_doubts), and no later release has claimed the volume since.
+    #[serde(rename = "dropped", skip_serializing_if = "is_default")]
+    pub has_dropped_doubts: bool,
     /// The last view that has gone on from [unreached](crate::Incarnation::UNREACHED) copies alone. A guest from before it may
     /// have read an unfinished write that these copies lack.
     #[serde(skip_serializing_if = "is_default")]
@@ -58,14 +63,14 @@ pub struct Evidence {
     pub is_correcting: bool,
 }
 
-/// A view that went on without a copy, although its writer could not compare that copy with the others after a claim or a crash.
+/// A claim that went on without a copy in sync, and so could not compare that copy with the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resumption {
     /// The first view without that copy.
     pub view: ViewNumber,
     /// The newest checkpoint of the copies that stayed.
     pub checkpoint: Checkpoint,
-    /// True if the copies may have noted checkpoints before they were compared, so that equal checkpoints do not prove equal data.
+    /// True if the view had [doubts](Evidence::has_doubts) already, so that equal checkpoints do not prove equal data.
     #[serde(rename = "uncompared", default, skip_serializing_if = "is_default")]
     pub is_uncompared: bool,
 }
@@ -91,9 +96,15 @@ impl Evidence {
         self.resumptions.drain(..surplus);
     }
 
+    /// Whether some copy is disputed, or would be if it left now.
+    pub fn has_doubts(&self) -> bool {
+        !self.disputed.is_empty() || self.unsettled != ViewNumber::NONE || self.is_uncompared || self.has_dropped_doubts
+    }
+
     /// Ends all disputes.
     pub fn settle(&mut self) {
         self.disputed.clear();
+        self.has_dropped_doubts = false;
         self.unsettled = ViewNumber::NONE;
         self.judged_from = Some(ViewNumber::NONE);
     }
@@ -111,11 +122,33 @@ impl Evidence {
 
     /// Whether no resumption after this view can have been dropped.
     fn reaches_back_to(&self, view: ViewNumber) -> bool {
-        self.resumptions.len() < RESUMPTIONS_MAX || self.resumptions[0].view <= view
+        // The mark of the stored form may have taken one place.
+        self.resumptions.len() < RESUMPTIONS_MAX - 1 || self.resumptions[0].view <= view
     }
 }
 
 impl View {
+    /// Assumes the worst about doubts that were dropped: the copies in sync are uncompared, and all others are disputed.
+    pub fn restore_doubts(&mut self) {
+        if !self.history.evidence.has_dropped_doubts {
+            return;
+        }
+        self.dispute_members_behind();
+        let evidence = &mut self.history.evidence;
+        evidence.has_dropped_doubts = false;
+        evidence.is_uncompared = true;
+        evidence.unsettled = self.number;
+        for resumed in &mut evidence.resumptions {
+            resumed.is_uncompared = true;
+        }
+    }
+
+    /// Replaces a lost list of disputes with all members that have left the in-sync set.
+    pub fn dispute_members_behind(&mut self) {
+        let behind = self.members.iter().filter(|member| member.state == MemberState::Behind);
+        self.history.evidence.disputed = behind.map(|member| member.node.clone()).collect();
+    }
+
     /// Whether a member has a copy that is yet to be resynced.
     pub fn is_out_of_sync(&self, member: MemberIndex) -> bool {
         !self.is_retired(member) && self.in_sync().all(|other| other != member)
@@ -151,8 +184,10 @@ impl View {
     /// Whether a copy may be the one of an [unsettled](Evidence::unsettled) dispute, or of one that is not on record.
     pub fn is_unsettled(&self, copy: Position) -> bool {
         let evidence = &self.history.evidence;
+
         let is_unjudged = evidence.resumption_without(copy).is_some_and(|resumed| !evidence.has_judged(resumed));
-        (is_unjudged || copy.shown.accepted < evidence.unsettled) && !self.was_left_at_rest(copy)
+        let is_from_before = is_unjudged || copy.shown.accepted < evidence.unsettled;
+        evidence.has_dropped_doubts || (is_from_before && !self.was_left_at_rest(copy))
     }
 
     /// Whether a resumption has gone on without a copy that had no write beyond those of the others.
@@ -176,7 +211,11 @@ impl View {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Member, MemberState};
+    use crate::Member;
+
+    pub(super) fn resumption(view: u64, checkpoint: u64) -> Resumption {
+        Resumption { view: ViewNumber(view), checkpoint: Checkpoint(checkpoint), is_uncompared: false }
+    }
 
     fn position(accepted: u64, checkpoint: u64) -> Position {
         Position {
@@ -190,11 +229,7 @@ mod tests {
     fn disputed_copy_is_cleared_only_if_it_was_at_rest_and_no_further_than_the_others() {
         let node: NodeName = "b".parse().unwrap();
         let mut view = View { number: ViewNumber(900), ..View::example([Member::example("a", MemberState::Behind)]) };
-        view.history.evidence.resume(Resumption {
-            view: ViewNumber(8),
-            checkpoint: Checkpoint(20),
-            is_uncompared: false,
-        });
+        view.history.evidence.resume(resumption(8, 20));
         assert!(!view.disputes(&node, position(6, 21)));
         view.history.evidence.disputed.push(node.clone());
         assert!(view.disputes(&node, position(6, 21)));
@@ -206,18 +241,10 @@ mod tests {
     #[test]
     fn resumption_whose_disputes_were_dropped_leaves_its_copy_unsettled() {
         let mut view = View { number: ViewNumber(900), ..View::example([Member::example("a", MemberState::Behind)]) };
-        view.history.evidence.resume(Resumption {
-            view: ViewNumber(8),
-            checkpoint: Checkpoint(20),
-            is_uncompared: false,
-        });
+        view.history.evidence.resume(resumption(8, 20));
         assert!(!view.is_unsettled(position(6, 21)));
         view.history.evidence.judged_from = None;
-        view.history.evidence.resume(Resumption {
-            view: ViewNumber(12),
-            checkpoint: Checkpoint(30),
-            is_uncompared: false,
-        });
+        view.history.evidence.resume(resumption(12, 30));
         assert!(view.is_unsettled(position(6, 21)));
         assert!(!view.is_unsettled(position(6, 20)), "the copy was at rest");
         assert!(!view.is_unsettled(position(3, 10)), "the copy had left before");
@@ -230,21 +257,13 @@ mod tests {
     fn copy_that_a_resumption_has_bypassed_is_never_superseded() {
         let mut view = View { number: ViewNumber(900), ..View::example([Member::example("a", MemberState::Behind)]) };
         view.history.checkpoint = Checkpoint(5000);
-        view.history.evidence.resume(Resumption {
-            view: ViewNumber(8),
-            checkpoint: Checkpoint(20),
-            is_uncompared: false,
-        });
+        view.history.evidence.resume(resumption(8, 20));
         assert!(!view.supersedes(position(6, 22)));
         assert!(view.supersedes(position(6, 21)), "a writer may end before all copies have its last checkpoint");
         assert!(view.supersedes(position(9, 22)), "the copy has taken part since");
         assert!(!view.supersedes(position(901, 22)), "the view is older than the copy");
         for number in 100..200 {
-            view.history.evidence.resume(Resumption {
-                view: ViewNumber(number),
-                checkpoint: Checkpoint(4000),
-                is_uncompared: false,
-            });
+            view.history.evidence.resume(resumption(number, 4000));
         }
         assert!(!view.supersedes(position(6, 22)), "the view has forgotten the resumption");
     }

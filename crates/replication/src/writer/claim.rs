@@ -115,6 +115,7 @@ impl Writer {
         let mut claim = self.view.claimed_by(self.me.clone());
         // The copies may differ in a snapshot that the old writer has not committed.
         claim.snapshots.retain(|snapshot| snapshot.committed.is_some());
+        claim.restore_doubts();
         claim
     }
 

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::extents::Extents;
-use super::{GuestOperation, Loss, MemberSet, Phase, Writer};
+use super::{GuestOperation, JoinState, Loss, MemberSet, Phase, Writer};
 use crate::message::Welcome;
 use crate::region::{RegionIndex, Row};
 use model::{Checkpoint, Evidence, FlushNumber, MemberIndex, Position, View};
@@ -25,8 +25,6 @@ pub struct Dispute {
     rewritten: Extents,
     /// True if the member may have come back with another copy, whose resync settles nothing.
     has_other_copy: bool,
-    /// True if the copies that stayed have returned without a flush that this one has answered.
-    is_beyond: bool,
 }
 
 impl Writer {
@@ -80,8 +78,7 @@ impl Writer {
         let present: MemberSet = self.present().collect();
         for member in present.without(self.remaining()).iter() {
             if self.member(member).last_flush > shown {
-                let dispute = self.dispute(member, None);
-                dispute.is_beyond = true;
+                self.dispute(member, None);
             }
         }
     }
@@ -115,11 +112,10 @@ impl Writer {
         }
     }
 
-    fn dispute(&mut self, member: MemberIndex, stayed_at: Option<FlushNumber>) -> &mut Dispute {
-        let new = || Dispute { stayed_at, rewritten: Extents::default(), has_other_copy: false, is_beyond: false };
+    fn dispute(&mut self, member: MemberIndex, stayed_at: Option<FlushNumber>) {
+        let new = || Dispute { stayed_at, rewritten: Extents::default(), has_other_copy: false };
         let dispute = self.member_mut(member).dispute.get_or_insert_with(new);
         dispute.stayed_at = dispute.stayed_at.min(stayed_at);
-        dispute
     }
 
     fn is_disputed(&self, member: MemberIndex) -> bool {
@@ -153,15 +149,14 @@ impl Writer {
         next.history.evidence.disputed = disputed;
     }
 
-    /// Whether `next` is the first view that goes on without the last writes of some disputed copy.
-    pub(super) fn begins_dispute(&self, next: &View) -> bool {
-        self.present().any(|member| {
-            let node = &self.view.members[usize::from(member.0)].node;
-            let is_named_in = |view: &View| view.history.evidence.disputed.contains(node);
-            let is_beyond = self.member(member).dispute.as_ref().is_some_and(|dispute| dispute.is_beyond);
-            let is_left = self.in_sync().contains(member) || is_beyond || self.is_disputed_by(next, member);
-            is_left && is_named_in(next) && !is_named_in(&self.view)
-        })
+    /// Whether a member has connected with a disputed copy that the view does not name. The copy must accept no view yet,
+    /// because the next writer could tell the dispute only by the copy's age.
+    pub(super) fn awaits_record_of_dispute(&self, member: MemberIndex) -> bool {
+        let node = &self.view.members[usize::from(member.0)].node;
+        matches!(self.member(member).state(), JoinState::Greeted)
+            && self.view.is_out_of_sync(member)
+            && self.is_disputed(member)
+            && !self.view.history.evidence.disputed.contains(node)
     }
 
     /// Notes a write that a member out of sync does not get from the guest.

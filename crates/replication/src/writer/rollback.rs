@@ -210,7 +210,7 @@ impl Writer {
         let noted = next.in_sync().filter_map(|member| self.members.get(usize::from(member.0)));
         let checkpoints: Vec<_> = noted.map(|member| member.checkpoint).collect();
         let newest = checkpoints.iter().copied().max().unwrap_or_default();
-        let is_uncompared = self.view.history.evidence.is_uncompared;
+        let is_uncompared = self.view.history.evidence.has_doubts();
         let resumption = Resumption { view: next.number, checkpoint: newest, is_uncompared };
         if matches!(self.phase, Phase::Gathering(_)) {
             if next.in_sync().all(|member| self.once_unreached().contains(member)) {
@@ -228,9 +228,6 @@ impl Writer {
         if !unreached.is_empty() {
             let resumption = Resumption { checkpoint: next.history.checkpoint, ..resumption };
             next.history.evidence.resume(resumption);
-        } else if self.begins_dispute(next) {
-            // Release 0.8.0 drops the dispute from the view, but keeps a resumption.
-            next.history.evidence.resume(Resumption { is_uncompared: true, ..resumption });
         }
         if next.in_sync().any(|member| !self.in_sync().contains(member)) {
             next.history.evidence.resynced = self.view.number;

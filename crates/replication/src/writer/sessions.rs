@@ -358,7 +358,7 @@ impl Writer {
             let entry = self.member(member);
             // A copy that is too old would pass for one in sync once it has accepted the claim.
             let is_wanted = may_resync || (self.in_sync().contains(member) && !entry.is_too_old);
-            if !entry.is_up() || !is_wanted {
+            if !entry.is_up() || !is_wanted || self.awaits_record_of_dispute(member) {
                 continue;
             }
             match entry.state() {

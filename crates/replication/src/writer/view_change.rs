@@ -193,6 +193,7 @@ impl Writer {
                 _ => {}
             }
             needs_number |= is_serving && member.stage() == Some(Stage::Prepared);
+            needs_number |= is_serving && self.awaits_record_of_dispute(index);
         }
         if is_gathered {
             self.note_uncompared(&mut next);

@@ -3,11 +3,46 @@
 use super::continuation::last_stored;
 use super::*;
 use model::Position;
+use serde_json::Value;
 
 /// The block in which only the second copy has the last flushed write.
 const FLUSHED: (u8, u64, Wrong) = (1, REGION_BYTES + 1536, Wrong::Differs(7));
 
+/// A view after release 0.8.0 has read it and stored it again, with only the evidence that this release knows.
+fn stored_by_last_release(view: &View) -> View {
+    let mut stored = serde_json::to_value(view).unwrap();
+    if let Some(evidence) = stored["history"].get_mut("evidence").and_then(Value::as_object_mut) {
+        let known = ["resynced", "resumptions", "diverged", "reverted", "edition", "correcting"];
+        evidence.retain(|name, _| known.contains(&name.as_str()));
+        for resumption in evidence.get_mut("resumptions").and_then(Value::as_array_mut).into_iter().flatten() {
+            resumption.as_object_mut().unwrap().remove("uncompared");
+        }
+    }
+    serde_json::from_value(stored).unwrap()
+}
+
 impl Bench {
+    /// The next writer of the same copies, which finds this view in the store.
+    fn successor_with(&self, view: View) -> Bench {
+        let mut bench = Bench::attach(view, None, &[2, 2], true);
+        bench.writer.set_knows_sums(MemberIndex(1), true);
+        bench.checkpoints.clone_from(&self.checkpoints);
+        bench.shown.clone_from(&self.shown);
+        bench.wrong.clone_from(&self.wrong);
+        bench
+    }
+
+    /// Lets the second copy return and begin its resync, which gets no further.
+    fn begin_resync_of_second(&mut self) {
+        self.held = |request| matches!(request, Request::Read { .. } | Request::Digest { .. });
+        self.deaf.clear();
+        let has_begun = (0..1000).any(|_| {
+            self.pass(100_000);
+            self.shown[&1].accepted == self.writer.view().number
+        });
+        assert!(has_begun && self.wrong == [FLUSHED]);
+    }
+
     /// A writer that has claimed a volume whose copies are in these incarnations, and show these counts of flushes.
     fn after_crash(incarnations: [u128; 2], counts: [u64; 2], late: &[u8]) -> Bench {
         let mut bench = Bench::claim(&incarnations, true);
@@ -42,9 +77,7 @@ impl Bench {
 
     /// Whether the second copy still counts as disputed after a writer of release 0.8.0 has stored the view.
     fn is_disputed_after_last_release(&self, copy: Position) -> bool {
-        let mut view = last_stored(self);
-        let resumptions = view.history.evidence.resumptions;
-        view.history.evidence = model::Evidence { resumptions, ..model::Evidence::default() };
+        let view = stored_by_last_release(&last_stored(self));
         assert!(!view.has_bypassed(copy));
         view.disputes(&view.members[1].node, copy)
     }
@@ -85,11 +118,7 @@ fn copy_that_boots_late_saves_what_differs_unless_the_guest_has_written_it_since
 #[test]
 fn next_writer_knows_that_a_copy_is_disputed() {
     let first = Bench::after_crash([2, 2], [9, 10], &[1]);
-    let mut bench = Bench::attach(first.writer.view().clone(), None, &[2, 2], true);
-    bench.writer.set_knows_sums(MemberIndex(1), true);
-    bench.checkpoints = first.checkpoints;
-    bench.shown = first.shown;
-    bench.wrong = first.wrong;
+    let mut bench = first.successor_with(first.writer.view().clone());
     assert_eq!(bench.saved_in_resync(), [FLUSHED.1]);
 }
 
@@ -161,7 +190,7 @@ fn copy_that_leaves_during_the_comparison_is_disputed_even_without_intents() {
         }
         let view = last_stored(&bench);
         assert!(view.disputes(&view.members[1].node, Position { has_intents: false, ..copy }));
-        assert!(bench.is_disputed_after_last_release(copy));
+        assert!(bench.is_disputed_after_last_release(Position { has_intents: false, ..copy }));
     }
 }
 
@@ -180,13 +209,17 @@ fn intents_are_cleared_although_the_end_of_the_comparison_cannot_be_stored() {
 
 #[test]
 fn next_writer_knows_that_the_comparison_is_unfinished() {
+    assert_comparison_goes_on_after(View::clone);
+}
+
+#[test]
+fn unfinished_comparison_outlasts_the_last_release() {
+    assert_comparison_goes_on_after(stored_by_last_release);
+}
+
+fn assert_comparison_goes_on_after(store: fn(&View) -> View) {
     let first = comparing();
-    let successor = |late: &[u8]| {
-        let mut bench = Bench::attach(first.writer.view().clone(), None, &[2, 2], true);
-        bench.checkpoints.clone_from(&first.checkpoints);
-        bench.shown.clone_from(&first.shown);
-        bench.recover_from_crash([9, 3], late)
-    };
+    let successor = |late: &[u8]| first.successor_with(store(first.writer.view())).recover_from_crash([9, 3], late);
     let alone = successor(&[1]);
     let view = alone.writer.view();
     assert!(view.disputes(&view.members[1].node, Position { has_intents: false, ..first.position_of_second() }));
@@ -252,11 +285,7 @@ fn copy_of_an_unsettled_dispute_saves_what_differs_on_any_node() {
     let first = Bench::after_crash([2, 2], [9, 10], &[1]);
     let mut view = first.writer.view().clone();
     view.history.evidence = model::Evidence { unsettled: view.number, ..model::Evidence::default() };
-    let mut bench = Bench::attach(view, None, &[2, 2], true);
-    bench.writer.set_knows_sums(MemberIndex(1), true);
-    bench.checkpoints = first.checkpoints;
-    bench.shown = first.shown;
-    bench.wrong = first.wrong;
+    let mut bench = first.successor_with(view);
     assert_eq!(bench.saved_in_resync(), [FLUSHED.1]);
 }
 
@@ -283,4 +312,63 @@ fn piece_is_not_compared_again_after_each_layer_that_is_saved() {
     let comparing = (0..4).map(|layer| ("compare", layer));
     let copying = (0..4).flat_map(|layer| [("save", layer), ("write", layer)]);
     assert_eq!(Vec::from_iter(steps), Vec::from_iter(comparing.chain(copying)));
+}
+
+#[test]
+fn dispute_of_a_copy_in_its_resync_outlasts_the_last_release() {
+    let mut first = Bench::after_crash([2, 2], [9, 3], &[1]);
+    first.begin_resync_of_second();
+    assert!(first.is_disputed_after_last_release(first.position_of_second()));
+    let mut bench = first.successor_with(stored_by_last_release(&last_stored(&first)));
+    bench.deaf = vec![1];
+    bench.pass(TIMEOUT_US);
+    assert_eq!(last_stored(&bench).history.evidence.disputed, last_stored(&first).history.evidence.disputed);
+    assert_eq!(bench.saved_in_resync(), [FLUSHED.1]);
+}
+
+#[test]
+fn unsettled_dispute_outlasts_a_writer_that_cannot_store_a_view() {
+    let first = Bench::after_crash([2, 2], [9, 3], &[1]);
+    let mut view = first.writer.view().clone();
+    view.history.evidence = model::Evidence { unsettled: view.number, ..model::Evidence::default() };
+    let mut second = first.successor_with(view).recover_from_crash([9, 3], &[1]);
+    second.pass(10 * SETTLE_US);
+    second.stores = false;
+    second.deaf.clear();
+    second.pass(10 * TIMEOUT_US);
+    assert_eq!(second.successor_with(second.writer.view().clone()).saved_in_resync(), [FLUSHED.1]);
+}
+
+#[test]
+fn settled_dispute_does_not_return_after_the_last_release() {
+    let mut bench = Bench::after_crash([2, 2], [9, 3], &[1]);
+    bench.await_all_in_sync();
+    assert!(!bench.is_disputed_after_last_release(bench.position_of_second()));
+}
+
+#[test]
+fn member_that_is_removed_during_the_comparison_is_disputed_on_any_node() {
+    let mut bench = comparing();
+    let node = bench.writer.view().members[1].node.clone();
+    bench.change(1, MemberEdit::Remove { node });
+    bench.compare_on(0);
+    bench.pass(10 * TIMEOUT_US);
+    let view = last_stored(&bench);
+    let copy = Position { has_intents: false, ..bench.position_of_second() };
+    assert!(view.is_retired(MemberIndex(1)) && view.is_unsettled(copy));
+    assert!(stored_by_last_release(&view).is_unsettled(copy));
+}
+
+#[test]
+fn later_resumption_does_not_clear_a_disputed_copy_without_intents() {
+    let mut view = Bench::claim(&[1, 1, 1], true).writer.view().clone();
+    let node = view.members[1].node.clone();
+    view.members[1].state = MemberState::Behind;
+    view.history.evidence.disputed = vec![node.clone()];
+    let shown = Shown { accepted: view.number, attachment: None };
+    let mut bench = Bench::attach(view, None, &[1, 1, 1], true);
+    bench.checkpoints.insert(0, Checkpoint(5));
+    let view = last_stored(&bench.recover_from_crash([9, 9], &[1, 2]));
+    assert_eq!(view.history.evidence.resumptions.len(), 1);
+    assert!(view.disputes(&node, Position { shown, checkpoint: Checkpoint(5), has_intents: false }));
 }
