@@ -74,6 +74,8 @@ pub fn restore(
         let mut next = restored(&chosen.view, known(stored, answers))?;
         if stored.is_some_and(|stored| stored.history.evidence.diverged.is_some()) && next.is_in_sync(node) {
             keep_side_of(chosen, answers, &mut next);
+        } else {
+            assume_doubts(&mut next, answers);
         }
         return Ok(Some(next));
     }
@@ -98,7 +100,16 @@ pub fn restore(
         }
         return Ok(None);
     }
-    restored(&newest.view, known(stored, answers)).map(Some)
+    let mut next = restored(&newest.view, known(stored, answers))?;
+    assume_doubts(&mut next, answers);
+    Ok(Some(next))
+}
+
+/// Gives a recovered view the doubts that the lost one may have had. The copies do not record them.
+fn assume_doubts(view: &mut View, answers: &[NodeAnswer]) {
+    view.dispute_members_behind();
+    let is_at_rest = |answer: &NodeAnswer| answer.result.as_ref().is_ok_and(|copy| copy.open_regions == 0);
+    view.history.evidence.is_uncompared = !answers.iter().all(is_at_rest);
 }
 
 /// Leaves only those copies in sync that show the view of the `chosen` one. Another node may have recalled a former copy.
@@ -289,7 +300,11 @@ pub fn rebuild(
         *view = renumbered(view);
         view.history.recovered = view.number;
     } else {
+        let had_doubts = view.history.evidence.has_doubts();
         *view = view.recovered(renumbered(view).number);
+        if had_doubts {
+            assume_doubts(view, answers);
+        }
     }
     for member in view.members.iter_mut().filter(|member| is_lost(&member.node)) {
         member.state = MemberState::Retired;
@@ -414,6 +429,25 @@ mod tests {
 
     fn silent(node: &str) -> NodeAnswer {
         NodeAnswer { node: name(node), result: Err(OpenError::Timeout { node: name(node), address: "x:1".into() }) }
+    }
+
+    #[test]
+    fn doubts_outlast_the_loss_of_the_store() {
+        let known_to_copies = view(8, 1, [IN_SYNC, MemberState::Behind, IN_SYNC]);
+        let answers = [answer("a", &known_to_copies, 10), answer("b", &view(5, 1, [IN_SYNC; 3]), 10)];
+        let without_c = |stored| rebuild(stored, Freshness::Lagging, &answers, |node| *node == name("c")).unwrap().view;
+        let mut saved = known_to_copies.clone();
+        saved.history.evidence.disputed = vec![name("b")];
+        for recovered in [
+            restore(None, &answers, None).unwrap().unwrap(),
+            restore(None, &answers, Some(&name("a"))).unwrap().unwrap(),
+            without_c(None),
+            without_c(Some(&saved)),
+        ] {
+            assert_eq!(recovered.history.evidence.disputed, [name("b")]);
+            assert!(recovered.history.evidence.is_uncompared);
+        }
+        assert!(!without_c(Some(&known_to_copies)).history.evidence.has_doubts());
     }
 
     #[test]
