@@ -272,6 +272,11 @@ fn judge_copies(state: &SiteState, view: &View, health: &Health, report: &mut Re
         let remedy = format!("sealblk replica clean --given-up    # on {node}, unless the guest misses data");
         report.add(Kind::Space, &subject, description, remedy);
     }
+    for node in view.history.evidence.disputed.iter().filter(|node| view.member_on(node).is_some()) {
+        let description = format!("the copy on {node} may have the last writes before a crash");
+        let remedy = format!("keep the drive of {node} until that copy is in sync again");
+        report.remarks.push(Remark { subject: subject.clone(), description, remedy });
+    }
     let remarks = Health { wrong_bytes: 0, ..health.clone() }.remarks();
     if remarks.is_empty() || is_only_moving(state, view, health) {
         return;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use model::View;
+use model::{View, ViewNumber};
 use rustix::process::Signal;
 use support::guest::Guest;
 use support::loopback::run;
@@ -29,6 +29,8 @@ fn copy_with_the_last_writes_before_a_crash_keeps_hosts_from_going_back() {
     let service = site.serve(0, &disk);
     Guest::connect(&service.socket).read(0, 4096);
     assert!(go_back(&site).contains("does not protect the copy on node-c"));
+    let status = site.command_as_installed(1, "status").output().unwrap();
+    assert!(String::from_utf8_lossy(&status.stdout).contains("keep the drive of node-c"), "{status:?}");
 
     site.kill(NODE);
     site.run(&format!("volume remove-member {} node-c", service.socket.display()));
@@ -72,14 +74,37 @@ fn dispute_that_the_last_release_has_dropped_keeps_hosts_from_going_back() {
 fn unfinished_comparison_keeps_hosts_from_going_back() {
     let site = start("");
     let disk = site.create("vm", 16 * MIB);
-    let mut views = FileViews::new(&site.path("views"), disk.id.parse().unwrap(), Duration::from_secs(5));
+    store_as_uncompared(&site, &disk);
+    assert!(go_back(&site).contains("FIRST serve the disk"));
+    let _service = site.serve(0, &disk);
+    wait_until("a host that can go back", || go_back(&site).contains("this host can go back"));
+}
+
+#[test]
+fn doubts_that_the_last_release_has_dropped_are_restored_by_the_next_claim() {
+    let site = start("");
+    let disk = site.create("vm", 16 * MIB);
+    let evidence = || views_of(&site, &disk).load().unwrap().history.evidence;
+    store_as_uncompared(&site, &disk);
+    take_snapshot_with_last_release(&site, &disk);
+    assert!(evidence().has_doubts());
+    let service = site.serve(0, &disk);
+    Guest::connect(&service.socket).read(0, 4096);
+    assert_ne!(evidence().unsettled, ViewNumber::NONE);
+    wait_until("a host that can go back", || go_back(&site).contains("this host can go back"));
+}
+
+fn views_of(site: &Site, disk: &Disk) -> FileViews {
+    FileViews::new(&site.path("views"), disk.id.parse().unwrap(), Duration::from_secs(5))
+}
+
+/// Leaves the view as a writer does that ends during the comparison after a crash.
+fn store_as_uncompared(site: &Site, disk: &Disk) {
+    let mut views = views_of(site, disk);
     let view = views.load().unwrap();
     let mut uncompared = View { number: view.number.next(), ..view.clone() };
     uncompared.history.evidence.is_uncompared = true;
     assert_eq!(views.swap(view.number, &uncompared).unwrap(), Swap::Stored);
-    assert!(go_back(&site).contains("FIRST serve the disk"));
-    let _service = site.serve(0, &disk);
-    wait_until("a host that can go back", || go_back(&site).contains("this host can go back"));
 }
 
 fn take_snapshot_with_last_release(site: &Site, disk: &Disk) {
