@@ -30,7 +30,7 @@ pub(super) fn obstacles(release: Release) -> Vec<Obstacle> {
             obstacles.push(Obstacle {
                 subject: format!("disk {}", label(view)),
                 what: format!(
-                    "{release} does not protect the copy on {node}, which may have the last writes before a crash"
+                    "{release} does not protect the copy on {node}, which may have writes that the others lack"
                 ),
                 remedy: Remedy::ByHand(advice),
             });
@@ -55,6 +55,9 @@ fn advice(site: &Site, view: &View, name: &NodeName) -> Option<String> {
         ));
     }
     if view.member_on(name).is_some() {
+        if is_disputed && view.history.evidence.diverged.is_some() {
+            return Some("choose between the diverged copies with `sealblk disk restore-view`".to_owned());
+        }
         return is_disputed.then(|| "let that copy finish its resync".to_owned());
     }
     let copy = position?;

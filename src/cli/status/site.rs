@@ -273,7 +273,7 @@ fn judge_copies(state: &SiteState, view: &View, health: &Health, report: &mut Re
         report.add(Kind::Space, &subject, description, remedy);
     }
     for node in view.history.evidence.disputed.iter().filter(|node| view.member_on(node).is_some()) {
-        let description = format!("the copy on {node} may have the last writes before a crash");
+        let description = format!("the copy on {node} may have writes that the others lack");
         let remedy = format!("keep the drive of {node} until that copy is in sync again");
         report.remarks.push(Remark { subject: subject.clone(), description, remedy });
     }

@@ -180,7 +180,7 @@ pub(super) fn fate_of_copy(
     node: &NodeName,
     resolve: impl Fn(&str) -> Option<Vec<SocketAddr>>,
 ) -> String {
-    let deletable = format!("upkeep or `sealblk replica clean` deletes the copy on {node}");
+    let deletable = format!("upkeep or `sealblk replica clean` deletes the copy on {node} once that is safe");
     let Some(removed) = before.members.iter().find(|member| member.node == node.as_str()) else {
         return deletable;
     };

@@ -94,17 +94,33 @@ fn doubts_that_the_last_release_has_dropped_are_restored_by_the_next_claim() {
     wait_until("a host that can go back", || go_back(&site).contains("this host can go back"));
 }
 
+#[test]
+fn diverged_copy_needs_a_choice_before_hosts_go_back() {
+    let site = start("");
+    let disk = site.create("vm", 16 * MIB);
+    edit_view(&site, &disk, |view| {
+        let node = view.members[2].node.clone();
+        view.history.evidence.disputed = vec![node.clone()];
+        view.history.evidence.diverged = Some(node);
+    });
+    wait_until("the advice to choose", || go_back(&site).contains("FIRST choose between the diverged copies"));
+}
+
 fn views_of(site: &Site, disk: &Disk) -> FileViews {
     FileViews::new(&site.path("views"), disk.id.parse().unwrap(), Duration::from_secs(5))
 }
 
 /// Leaves the view as a writer does that ends during the comparison after a crash.
 fn store_as_uncompared(site: &Site, disk: &Disk) {
+    edit_view(site, disk, |view| view.history.evidence.is_uncompared = true);
+}
+
+fn edit_view(site: &Site, disk: &Disk, edit: impl FnOnce(&mut View)) {
     let mut views = views_of(site, disk);
     let view = views.load().unwrap();
-    let mut uncompared = View { number: view.number.next(), ..view.clone() };
-    uncompared.history.evidence.is_uncompared = true;
-    assert_eq!(views.swap(view.number, &uncompared).unwrap(), Swap::Stored);
+    let mut next = View { number: view.number.next(), ..view.clone() };
+    edit(&mut next);
+    assert_eq!(views.swap(view.number, &next).unwrap(), Swap::Stored);
 }
 
 fn take_snapshot_with_last_release(site: &Site, disk: &Disk) {
