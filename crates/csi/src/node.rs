@@ -51,7 +51,7 @@ use disks::{Disks, NodeDisk};
 use keys::Cluster;
 use manager::in_cluster;
 use manager::orders::{Addressee, Device, Order, Refusal, Terms, execute};
-use model::{NodeName, View};
+use model::{ClaimKind, NodeName, View, ViewNumber};
 use mounts::{is_same, is_within};
 use tls::Reloading;
 use view_store::kubernetes::{Spec, VolumeName};
@@ -243,7 +243,11 @@ impl NodeService {
     /// Whether another node is the volume's writer.
     fn is_written_elsewhere(&self, disk: &NodeDisk<'_>, name: &VolumeName) -> Result<bool, Status> {
         let writer = match client::volume_status(&disk.admin_socket()).map_err(unavailable)? {
-            Some(status) => status.copies.and_then(|copies| copies.writer),
+            Some(status) => match status.copies {
+                Some(copies) if self.is_claimed_elsewhere_after(name, ViewNumber(copies.view)) => return Ok(true),
+                Some(copies) => copies.writer,
+                None => None,
+            },
             // No process serves the disk, so only the stored view can tell.
             None => {
                 let (_, view) = self.read(name)?;
@@ -251,6 +255,14 @@ impl NodeService {
             }
         };
         Ok(writer.is_some_and(|writer| writer != self.name.as_str()))
+    }
+
+    /// Whether the store shows another node's claim after the view `known`. A writer may not have heard of its successor yet.
+    /// False if the store cannot be read, so that pods start while the API server is away.
+    fn is_claimed_elsewhere_after(&self, name: &VolumeName, known: ViewNumber) -> bool {
+        let Ok((_, Some(view))) = self.read(name) else { return false };
+        let owner = view.holder().filter(|holder| !ClaimKind::of(holder.attachment).is_borrowed());
+        view.number > known && owner.is_some_and(|owner| owner.node.as_str() != self.name.as_str())
     }
 
     pub fn node_unpublish_volume(

@@ -10,11 +10,16 @@ use admin::client::volume_status;
 use csi::messages::volume_capability::AccessMode;
 use csi::messages::volume_capability::access_mode::Mode;
 use csi::messages::*;
+use kubernetes::Access;
+use model::WriterId;
 use rustix::process::{Signal, kill_process};
 use serde_json::json;
 use support::guest::Guest;
-use support::wait_until;
+use support::{PATIENCE, wait_until};
 use tonic::{Code, Status};
+use uuid::Uuid;
+use view_store::kubernetes::ClusterVolume;
+use view_store::{KubernetesViews, Swap, ViewStore};
 
 use super::client::Client;
 use super::fixture::{Fixture, SIZE, server};
@@ -67,6 +72,18 @@ fn read_write_once_stays_on_one_node_and_fences_one_that_was_away() {
     second.succeed::<()>("Node/NodeUnstageVolume", &fixture.unstage_request(&id));
     let next = publish(&first, "next").unwrap();
     assert!(write(&old, 5).is_err());
+    assert_eq!(read(&next), 3);
+
+    // The same, although the process on the first node has not heard of the other node's claim.
+    let status = volume_status(&disk.join("blk.writer")).unwrap().unwrap();
+    let mut views = views_of(&fixture, &id, status.copies.unwrap().volume.parse().unwrap());
+    wait_until("the claim of the other node", || {
+        let view = views.load().unwrap();
+        let claim = view.claimed_by(WriterId { node: name(0).parse().unwrap(), attachment: Uuid::new_v4() });
+        views.swap(view.number, &claim).unwrap() == Swap::Stored
+    });
+    let next = publish(&first, "later").unwrap();
+    assert_eq!(views.load().unwrap().holder().unwrap().node.as_str(), "node-d");
     assert_eq!(read(&next), 3);
 
     // Fenced for good: also when the other node has left, and in a new process.
@@ -171,4 +188,9 @@ fn read(image: &Path) -> u8 {
     let mut byte = [0];
     File::open(image).unwrap().read_exact_at(&mut byte, 0).unwrap();
     byte[0]
+}
+
+fn views_of(fixture: &Fixture, id: &str, volume: Uuid) -> KubernetesViews {
+    let access = Access { kubeconfig: Some(fixture.cluster.cluster.admin_kubeconfig()), context: None };
+    KubernetesViews::new(ClusterVolume { name: id.parse().unwrap(), access, timeout: PATIENCE }, volume)
 }
