@@ -17,7 +17,7 @@ pub const DIVERGED_FEATURE: &str = "diverged";
 /// The most resumptions that a view remembers.
 pub const RESUMPTIONS_MAX: usize = 32;
 
-/// The part of a history that only the store of views needs. It is not sent to replicas, and a recovery clears it.
+/// The part of a history that only the store of views needs. It is not sent to replicas, and a recovery clears most of it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, remote = "Self")]
 pub struct Evidence {
@@ -184,7 +184,6 @@ impl View {
     /// Whether a copy may be the one of an [unsettled](Evidence::unsettled) dispute, or of one that is not on record.
     pub fn is_unsettled(&self, copy: Position) -> bool {
         let evidence = &self.history.evidence;
-
         let is_unjudged = evidence.resumption_without(copy).is_some_and(|resumed| !evidence.has_judged(resumed));
         let is_from_before = is_unjudged || copy.shown.accepted < evidence.unsettled;
         evidence.has_dropped_doubts || (is_from_before && !self.was_left_at_rest(copy))
@@ -223,6 +222,13 @@ mod tests {
             checkpoint: Checkpoint(checkpoint),
             has_intents: false,
         }
+    }
+
+    #[test]
+    fn copy_stays_reverted_after_a_recovery() {
+        let mut view = View::example([Member::example("b", MemberState::Behind)]);
+        view.history.evidence.reverted = vec![view.members[0].node.clone()];
+        assert_eq!(view.recovered(ViewNumber(9)).history.evidence.reverted, view.history.evidence.reverted);
     }
 
     #[test]

@@ -139,7 +139,9 @@ impl View {
         next.history.begin(self.number.next(), None);
         next.history.recovered = number;
         next.origin.take_if(|origin| origin.is_dropped);
-        next.history.evidence = Evidence::default();
+        // The region table of a reverted copy proves nothing after a recovery either.
+        let reverted = self.history.evidence.reverted.clone();
+        next.history.evidence = Evidence { reverted, ..Evidence::default() };
         next.upkeep.lender = None;
         next.upkeep.last_server = self.last_serving_node().cloned();
         next

@@ -107,9 +107,21 @@ pub fn restore(
 
 /// Gives a recovered view the doubts that the lost one may have had. The copies do not record them.
 fn assume_doubts(view: &mut View, answers: &[NodeAnswer]) {
-    view.dispute_members_behind();
+    dispute_old_copies(view, answers);
     let is_at_rest = |answer: &NodeAnswer| answer.result.as_ref().is_ok_and(|copy| copy.open_regions == 0);
     view.history.evidence.is_uncompared = !answers.iter().all(is_at_rest);
+}
+
+/// Disputes the members that are behind, and the added ones that may have brought their former copy.
+fn dispute_old_copies(view: &mut View, answers: &[NodeAnswer]) {
+    view.dispute_members_behind();
+    let said = said(answers);
+    let is_new = |copy: &Examination| copy.checkpoint == Checkpoint::default() && copy.open_regions == 0;
+    for member in view.members.iter().filter(|member| member.state == MemberState::Added) {
+        if !said.iter().any(|(node, copy)| **node == member.node && is_new(copy)) {
+            view.history.evidence.disputed.push(member.node.clone());
+        }
+    }
 }
 
 /// Leaves only those copies in sync that show the view of the `chosen` one. Another node may have recalled a former copy.
@@ -218,8 +230,10 @@ pub fn best<'a>(
 
 /// Builds the view by which a volume continues from the `copy` on `node`, which was not in sync.
 ///
-/// It removes the members that were in sync: their copies contain the lost writes, and must not be overwritten until an
-/// administrator adds their nodes again. It drops the snapshots that the copy may lack. A volume that was kept for its
+/// It removes the members that were in sync, and all that have not answered. Their copies may contain the
+/// lost writes, and must not be overwritten until an administrator adds their nodes again.
+///
+/// It drops the snapshots that the copy may lack. A volume that was kept for its
 /// clones can be claimed again, because the copy serves them only after a writer has told it that it is in sync.
 pub fn salvage(stored: Option<&View>, answers: &[NodeAnswer], node: &NodeName, copy: &Examination) -> View {
     let view = newest_view(stored, answers).unwrap_or(&copy.view);
@@ -233,13 +247,18 @@ pub fn salvage(stored: Option<&View>, answers: &[NodeAnswer], node: &NodeName, c
             snapshot.unhide();
         }
     }
+    let was_served = view.in_sync().next().is_some();
     for member in &mut next.members {
         member.state = match member.state {
             // The copy gets its new incarnation when it is opened.
             _ if member.node == *node => MemberState::InSync(Incarnation(Uuid::nil())),
             MemberState::InSync(_) => MemberState::Retired,
+            _ if was_served && !has_answered(answers, &member.node) => MemberState::Retired,
             state => state,
         };
+    }
+    if was_served {
+        dispute_old_copies(&mut next, answers);
     }
     next
 }
@@ -284,9 +303,8 @@ pub fn rebuild(
     };
     let view = &mut rebuilt.view;
     if rebuilt.salvaged.is_none() && !view.present().any(|member| is_lost(&member.node)) {
-        let has_answered = |member: &Member| said(answers).iter().any(|(node, _)| **node == member.node);
         // Together, all copies know the last view that was in force.
-        if view.present().all(has_answered)
+        if view.present().all(|member| has_answered(answers, &member.node))
             && let Some(newest) = newest_view(stored, answers).filter(|newest| newest.number < view.number)
         {
             view.writer.clone_from(&newest.writer);
@@ -321,6 +339,10 @@ pub fn renumbered(view: &View) -> View {
 /// The answers of the nodes whose copies could be examined.
 fn said(answers: &[NodeAnswer]) -> Vec<(&NodeName, &Examination)> {
     answers.iter().filter_map(|answer| Some((&answer.node, answer.result.as_ref().ok()?))).collect()
+}
+
+fn has_answered(answers: &[NodeAnswer], node: &NodeName) -> bool {
+    answers.iter().any(|answer| answer.node == *node && answer.result.is_ok())
 }
 
 /// The view with the highest number, among the stored one and those of the copies.
@@ -451,6 +473,16 @@ mod tests {
     }
 
     #[test]
+    fn salvage_of_a_volume_that_was_never_served_keeps_its_silent_members() {
+        let new = view(3, 1, [MemberState::Behind; 3]);
+        let answers = [answer("a", &new, 0), silent("b"), answer("c", &new, 0)];
+        let (node, copy) = best(None, &answers, None).unwrap();
+        let next = salvage(None, &answers, node, copy);
+        assert_eq!(next.present().count(), 3);
+        assert!(!next.history.evidence.has_doubts());
+    }
+
+    #[test]
     fn the_restored_view_is_the_newest_with_a_higher_number() {
         let (old, new) = (view(4, 1, [IN_SYNC; 3]), view(9, 1, [IN_SYNC, IN_SYNC, MemberState::Behind]));
         let answers = [answer("a", &new, 12), answer("b", &new, 12), answer("c", &old, 5)];
@@ -469,6 +501,28 @@ mod tests {
         let chosen = restore(Some(&old), &other, Some(&name("c"))).unwrap().unwrap();
         let given_up = other[0].result.as_ref().unwrap().shown();
         assert_eq!((chosen.number, chosen.history.kinship(given_up)), (ViewNumber(10), Kinship::GivenUp));
+    }
+
+    #[test]
+    fn added_member_is_disputed_unless_its_copy_is_new() {
+        let last = view(9, 1, [IN_SYNC, MemberState::Added, MemberState::Added]);
+        let mut new = answer("c", &last, 0);
+        new.result.as_mut().unwrap().open_regions = 0;
+        let answers = [answer("a", &last, 10), answer("b", &last, 8), new];
+        assert_eq!(restore(None, &answers, None).unwrap().unwrap().history.evidence.disputed, [name("b")]);
+    }
+
+    #[test]
+    fn salvage_removes_a_silent_member_and_disputes_one_that_answers() {
+        for state in [MemberState::Behind, MemberState::Added] {
+            let last = view(9, 1, [IN_SYNC, state, MemberState::Behind]);
+            let salvaged = |other| {
+                let answers = [other, answer("c", &last, 8)];
+                rebuild(Some(&last), Freshness::Current, &answers, |node| *node == name("a")).unwrap().view
+            };
+            assert_eq!(salvaged(silent("b")).member_on(&name("b")), None);
+            assert_eq!(salvaged(answer("b", &last, 7)).history.evidence.disputed, [name("b")]);
+        }
     }
 
     #[test]

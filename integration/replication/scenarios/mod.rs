@@ -34,6 +34,7 @@ mod resize;
 mod resync;
 mod room;
 mod rot;
+mod salvage;
 mod sandbox;
 mod saved_guests;
 mod scrub;

@@ -95,8 +95,8 @@ pub fn restore(args: &RecoverArgs) -> Result<(), CliError> {
 pub fn salvage(args: &RecoverArgs) -> Result<(), CliError> {
     let known = Known::gather(args)?;
     let (node, copy) = recovery::best(known.stored.as_ref(), &known.answers, args.node.as_ref())?;
+    let view = recovery::newest_view(known.stored.as_ref(), &known.answers).unwrap_or(&copy.view);
     if args.node.is_none() {
-        let view = recovery::newest_view(known.stored.as_ref(), &known.answers).unwrap_or(&copy.view);
         check_no_newer_former(&survey(view, &known.tls.current()), view, copy)?;
     }
     let next = recovery::salvage(known.stored.as_ref(), &known.answers, node, copy);
@@ -104,7 +104,8 @@ pub fn salvage(args: &RecoverArgs) -> Result<(), CliError> {
     text += &known.describe_lost_writes(node, copy);
     text += &known.describe_lost_snapshots(&next)?;
     text += &known.describe_family(&next)?;
-    text += &describe_removed_nodes(copy, &next);
+    text += &known.describe_newer_copies(copy, &next);
+    text += &describe_removed_nodes(view, &next);
     output::show(&text)?;
     confirm(args.yes, "Continue without the lost writes?")?;
     store(&known.views, known.stored.as_ref(), &next)?;
@@ -238,6 +239,20 @@ impl Known {
         text + ".\n"
     }
 
+    /// Warns of the members of `next` that are newer than the `chosen` copy.
+    fn describe_newer_copies(&self, chosen: &Examination, next: &View) -> String {
+        let mut text = String::new();
+        for NodeAnswer { node, result } in &self.answers {
+            let is_newer = result.as_ref().is_ok_and(|copy| copy.checkpoint > chosen.checkpoint);
+            if is_newer && next.member_on(node).is_some() {
+                text += &format!(
+                    "The newer copy on node {node} will be OVERWRITTEN. To keep it, first stop its replica.\n"
+                );
+            }
+        }
+        text
+    }
+
     /// Asks a node for the size of the volume's regions. `None` if it does not answer.
     fn region_bytes(&self, node: &NodeName, copy: &Examination) -> Option<u64> {
         let member = copy.view.member_on(node)?;
@@ -292,22 +307,27 @@ fn describe_copy(copy: &Examination) -> String {
     text + &format!(", complete up to {}", complete_until(copy))
 }
 
-/// Names the nodes that a salvage from `copy` removes from the volume.
-fn describe_removed_nodes(copy: &Examination, next: &View) -> String {
-    let mut removed = Vec::new();
-    for member in &next.members {
-        if member.state == MemberState::Retired && copy.view.member_on(&member.node).is_some() {
-            removed.push(member.node.as_str());
-        }
+/// Names the nodes that a salvage removes from the view `before`.
+fn describe_removed_nodes(before: &View, next: &View) -> String {
+    let removed = before.present().map(|member| &member.node).filter(|node| next.member_on(node).is_none());
+    let (in_sync, silent): (Vec<_>, Vec<_>) = removed.partition(|node| before.is_in_sync(node));
+    let list = |nodes: &[&NodeName]| nodes.iter().map(|node| node.as_str()).collect::<Vec<_>>().join(", ");
+    let mut text = String::new();
+    if !in_sync.is_empty() {
+        text += &format!(
+            "Removed from the volume, as their copies were in sync: {}. If one of them comes back, it has the lost writes: \
+             its copy is kept until the node is added again, or `sealblk replica clean --given-up` runs there.\n",
+            list(&in_sync)
+        );
     }
-    if removed.is_empty() {
-        return String::new();
+    if !silent.is_empty() {
+        text += &format!(
+            "Removed and kept in the same way, as their copies cannot be examined and may be newer: {}. If you can, bring \
+             these copies back first.\n",
+            list(&silent)
+        );
     }
-    format!(
-        "Removed from the volume, as their copies were in sync: {}. If one of them comes back, it has the lost writes: \
-         its copy is kept until the node is added again, or `sealblk replica clean --given-up` runs there.\n",
-        removed.join(", ")
-    )
+    text
 }
 
 fn nodes_in_sync(view: &View) -> String {

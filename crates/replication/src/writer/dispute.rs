@@ -107,7 +107,7 @@ impl Writer {
         if let Some(dispute) = &mut self.member_mut(member).dispute {
             dispute.has_other_copy |= is_new || may_be_forerunner;
         }
-        if !is_new && self.view.is_unsettled(copy) {
+        if self.view.is_unsettled(copy) {
             self.dispute(member, None);
         }
     }

@@ -111,12 +111,13 @@ impl Writer {
     /// The part of `range` that a member has to save before its resync overwrites it.
     pub(super) fn unsaved(&mut self, member: MemberIndex, layer: Layer, range: Range<u64>) -> Option<Range<u64>> {
         let entry = self.member(member);
-        // A new copy has noted no checkpoint, and has nothing of its own.
-        if !entry.knows_sums || entry.checkpoint == Checkpoint::default() {
+        let is_in_dispute = self.is_in_dispute(member, &range);
+        // A new copy has nothing of its own. A disputed one may have crashed before the volume's first checkpoint.
+        let is_new = entry.checkpoint == Checkpoint::default() && !is_in_dispute;
+        if !entry.knows_sums || is_new {
             return None;
         }
         let accepted = self.accepted_without(member, range.clone());
-        let is_in_dispute = self.is_in_dispute(member, &range);
         let (_, backlog) = self.member_mut(member).syncing()?;
         let is_in_dispute = is_in_dispute && backlog.overwrites.differing.overlaps(range.start, range.end);
         let part = if is_in_dispute || backlog.overwrites.is_given_up(layer, &range) { range } else { accepted? };

@@ -194,12 +194,16 @@ impl Writer {
         self.member(member).has_gone_back || self.view.history.evidence.reverted.contains(node)
     }
 
-    /// Records in a view which of its copies are [reverted](Self::is_reverted).
+    /// Records in a view which copies are [reverted](Self::is_reverted). A removed member stays so, because it may be added
+    /// again with the same copy.
     fn note_reverted(&self, next: &mut View) {
-        let reverted = self.present().filter(|&member| self.is_reverted(member));
-        let behind = reverted.filter(|&member| next.is_out_of_sync(member));
-        let nodes = behind.map(|member| self.view.members[usize::from(member.0)].node.clone());
-        next.history.evidence.reverted = nodes.collect();
+        let mut reverted = std::mem::take(&mut next.history.evidence.reverted);
+        reverted.retain(|node| self.view.member_on(node).is_none());
+        let members = self.present().filter(|&member| self.is_reverted(member));
+        let nodes = members.map(|member| self.view.members[usize::from(member.0)].node.clone());
+        reverted.extend(nodes.filter(|node| !next.is_in_sync(node)));
+        reverted.drain(..reverted.len().saturating_sub(REVERTED_MAX));
+        next.history.evidence.reverted = reverted;
     }
 
     /// Fills in the history of a view that is about to be stored.
@@ -238,3 +242,6 @@ impl Writer {
         }
     }
 }
+
+/// How many reverted nodes a view remembers, with the removed ones.
+const REVERTED_MAX: usize = 32;

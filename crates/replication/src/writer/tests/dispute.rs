@@ -290,6 +290,16 @@ fn copy_of_an_unsettled_dispute_saves_what_differs_on_any_node() {
 }
 
 #[test]
+fn copy_that_has_crashed_before_the_first_checkpoint_saves_what_differs() {
+    let mut first = Bench::claim(&[2, 2], true).recover_from_crash([9, 10], &[1]);
+    let mut view = first.writer.view().clone();
+    view.history.evidence = model::Evidence { unsettled: view.number, ..model::Evidence::default() };
+    let mut on_another_node = first.successor_with(view);
+    assert_eq!(first.saved_in_resync(), [FLUSHED.1]);
+    assert_eq!(on_another_node.saved_in_resync(), [FLUSHED.1]);
+}
+
+#[test]
 fn piece_is_not_compared_again_after_each_layer_that_is_saved() {
     let mut bench = Bench::with_snapshots(3, true, |view| {
         view.members[1].state = MemberState::Behind;

@@ -155,6 +155,19 @@ fn copy_that_went_back_is_compared_where_its_table_is_up_to_date() {
 }
 
 #[test]
+fn copy_that_went_back_is_compared_after_it_was_removed_and_added_again() {
+    let mut bench = with_torn_backup(false);
+    let member = bench.writer.view().members[1].as_new();
+    bench.change(1, MemberEdit::Remove { node: member.node.clone() });
+    bench.change(2, MemberEdit::Add(member));
+    bench.deaf.clear();
+    bench.pass(TIMEOUT_US * 3);
+    assert_eq!(bench.writer.view().in_sync().count(), 2);
+    assert_eq!(bench.wrong, [], "the copy is in sync with old data");
+    assert_eq!(bench.writer.view().history.evidence.reverted, []);
+}
+
+#[test]
 fn next_writer_knows_which_copy_went_back() {
     let first = with_torn_backup(false);
     assert_eq!(first.writer.view().in_sync().count(), 1);
