@@ -174,6 +174,9 @@ impl RegionTableFile {
         let generation = self.header.generation.checked_add(1).ok_or(io::ErrorKind::InvalidData)?;
         let noted_s = if checkpoint == self.header.checkpoint {
             self.header.noted_s
+        } else if checkpoint.saturating_add(1) < self.header.checkpoint {
+            // The copy is about to be overwritten with older data, so it is complete up to no time.
+            0
         } else {
             SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
         };

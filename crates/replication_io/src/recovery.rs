@@ -240,6 +240,10 @@ pub fn salvage(stored: Option<&View>, answers: &[NodeAnswer], node: &NodeName, c
     let mut next = view.recovered(known(stored, answers));
     next.history.checkpoint = copy.checkpoint;
     next.is_kept = false;
+    // An earlier recovery may have used the numbers of the copy's checkpoints again.
+    if copy.view.number < view.history.recovered {
+        next.snapshots.retain(|snapshot| copy.view.snapshots.iter().any(|own| own.is(snapshot)));
+    }
     next.keep_origin_of(&copy.view);
     next.keep_snapshots_of(copy.checkpoint);
     if stored.is_none_or(|stored| stored.number < view.number) {
@@ -576,6 +580,22 @@ mod tests {
             salvage(stored, &answers, node, copy).snapshots[0].is_hidden()
         };
         assert_eq!([Some(&last), Some(&old), None].map(is_hidden), [true, false, false]);
+    }
+
+    #[test]
+    fn second_salvage_drops_a_snapshot_that_the_copy_has_never_seen() {
+        let before = view(9, 1, [IN_SYNC, MemberState::Behind, MemberState::Behind]);
+        let mut stored = before.recovered(before.number);
+        stored.snapshots = vec![Snapshot {
+            layer: Layer(11),
+            name: "later".parse().unwrap(),
+            taken_s: 1,
+            size_bytes: 512,
+            committed: Some(Checkpoint(12)),
+        }];
+        let answers = [answer("b", &before, 50)];
+        let (node, copy) = best(Some(&stored), &answers, None).unwrap();
+        assert_eq!(salvage(Some(&stored), &answers, node, copy).snapshots, []);
     }
 
     #[test]

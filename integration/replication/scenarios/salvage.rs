@@ -29,6 +29,21 @@ fn newer_copy_that_does_not_answer_is_kept() {
 }
 
 #[test]
+fn volume_can_go_back_to_the_copy_that_was_kept() {
+    let mut nodes = Nodes::start(&PLAN);
+    lose_c_then_b_then_a(&mut nodes);
+    nodes.start_replica(C);
+    nodes.recover(C, "salvage").unwrap();
+    serve_salvaged(&mut nodes).process.terminate();
+
+    nodes.start_replica(B);
+    let output = succeed(nodes.recovery(B, "restore-view", &nodes.id().to_string()).args(["--node", "node-b"]));
+    assert!(String::from_utf8_lossy(&output.stdout).contains("on node node-c are given up"), "{output:?}");
+    let writer = nodes.serve(B, &[]);
+    assert!(Guest::connect(&writer.socket).read(AT, BLOCK) == pattern(2, BLOCK));
+}
+
+#[test]
 fn choice_of_the_older_copy_warns_that_the_newer_is_overwritten() {
     let mut nodes = Nodes::start(&PLAN);
     lose_c_then_b_then_a(&mut nodes);

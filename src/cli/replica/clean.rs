@@ -157,10 +157,8 @@ pub fn for_people(copies: &[Judged]) -> String {
             Verdict::Needed => continue,
             Verdict::Leftover(Leftover::Deleted) => "not needed: its volume was deleted",
             Verdict::Leftover(Leftover::Removed) => "not needed: this node was removed from its volume",
-            Verdict::GivenUp => "kept, as it may have writes that were given up: `replica clean --given-up` deletes it",
-            Verdict::Foreign => {
-                "kept, as it is another node's, and may be the last: `replica clean --given-up` deletes it"
-            }
+            Verdict::GivenUp => "it may have writes that were given up: only `replica clean --given-up` deletes it",
+            Verdict::Foreign => "it is another node's, and may be the last: only `replica clean --given-up` deletes it",
             Verdict::Empty => "never used, and its list of copies is not there: `replica clean --empty` deletes it",
             Verdict::Unknown(reason) => &format!("kept: {reason}"),
         };

@@ -44,7 +44,7 @@ pub fn for_people(copies: &[JudgedFormer]) -> String {
             Verdict::Needed | Verdict::Empty => "kept until all copies of its volume are in sync",
             Verdict::Leftover(_) => "not needed",
             Verdict::GivenUp | Verdict::Foreign => {
-                "kept, as it may have data that the copies lack: `replica clean --given-up` deletes it"
+                "it may have data that the copies lack: only `replica clean --given-up` deletes it"
             }
             Verdict::Unknown(reason) => &format!("kept: {reason}"),
         };

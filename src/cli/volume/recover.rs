@@ -21,7 +21,7 @@ use manager::recovery::{
     ParentState, check_no_newer_former, orphans, parent_state, rejoin_parent, store, survey, view_to_recover,
 };
 use manager::{DiskRef, Handle, ViewPlace, Views, VolumeOptions};
-use model::{MemberState, NodeName, Parent, View, ViewNumber};
+use model::{Kinship, MemberState, NodeName, Parent, View, ViewNumber};
 use replication::message::Examination;
 use replication::region::Regions;
 use replication_io::recovery::{self, NodeAnswer};
@@ -209,6 +209,13 @@ impl Known {
             text += "The copies have diverged. Writes that only the other copies have are LOST. To keep these writes, first save \
           the directory of such a copy.\n";
             text += &self.describe_lost_snapshots(next)?;
+        }
+        for NodeAnswer { node, result } in &self.answers {
+            if result.as_ref().is_ok_and(|copy| next.history.kinship(copy.shown()) == Kinship::GivenUp) {
+                text += &format!(
+                    "The later writes on node {node} are given up. That copy is kept, and is not used until you replace it.\n"
+                );
+            }
         }
         if self.answers.iter().any(|answer| answer.result.is_err()) {
             text += "A node that does not answer may know a later view. If you can, start its replica first.\n";

@@ -255,6 +255,15 @@ fn one_damaged_header_does_not_lower_the_accepted_view() {
 }
 
 #[test]
+fn checkpoint_that_is_taken_back_has_no_time() {
+    let mut table = Disk::created().load().1.unwrap();
+    for (checkpoint, has_time) in [(9, true), (8, true), (3, false), (4, true)] {
+        table.set_checkpoint(checkpoint, &[]).unwrap();
+        assert_eq!(table.header.noted_s > 0, has_time, "checkpoint {checkpoint}");
+    }
+}
+
+#[test]
 fn a_checkpoint_survives_every_later_crash() {
     let (disk, table) = Disk::created().load();
     let mut table = table.unwrap();

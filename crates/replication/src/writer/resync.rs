@@ -245,6 +245,7 @@ impl Writer {
             self.resync.rate.skip_slow_start();
         }
         self.member_mut(member).enter(JoinState::Syncing(Stage::Prepared, backlog));
+        self.take_back_checkpoint(member);
         self.consider_change();
     }
 

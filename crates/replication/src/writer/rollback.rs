@@ -17,8 +17,8 @@
 //! The table of a copy that is known to have gone back is not believed. A backup of a directory in use reads one file
 //! after the other, so the table may be newer than the data. The resync compares all that was ever written.
 
-use super::{Action, Loss, MemberSet, Phase, StopReason, Time, Writer};
-use crate::message::Welcome;
+use super::{Action, ChannelId, Loss, MemberSet, Payload, Phase, Purpose, StopReason, Time, Writer};
+use crate::message::{Request, Welcome};
 use model::{Kinship, MemberIndex, Resumption, Shown, View};
 
 /// The answers of the copies, before the claim.
@@ -154,6 +154,24 @@ impl Writer {
         // A recovery may have continued from a copy that others were ahead of.
         let is_comparable = welcome.accepted >= self.view.history.recovered;
         is_served && was_away && is_comparable && self.intents.attached_at().is_far_behind(welcome.checkpoint)
+    }
+
+    /// Lowers the checkpoint of a copy that is ahead, and that a person has chosen to overwrite. After an interrupted resync,
+    /// that copy would else pass for the newest one.
+    ///
+    /// The member accepts the view of its resync only when it has answered, so no write comes first.
+    pub(super) fn take_back_checkpoint(&mut self, member: MemberIndex) {
+        let attached_at = self.intents.attached_at();
+        if self.member(member).checkpoint <= self.intents.checkpoint().max(attached_at.next()) {
+            return;
+        }
+        // A salvage from this copy can still keep the earlier snapshots and fills.
+        let commits = self.view.snapshots.iter().filter_map(|snapshot| snapshot.committed);
+        let earlier = commits.chain([self.view.filled_at()]).filter(|&commit| commit <= attached_at);
+        let checkpoint = earlier.max().unwrap_or_default();
+        self.member_mut(member).checkpoint = checkpoint;
+        let request = Request::Settle { checkpoint, regions: Vec::new() };
+        self.issue(member, ChannelId::CONTROL, Purpose::ResyncClearIntents, request, Payload::None);
     }
 
     /// Reports that a copy has refused the writer, because it knows the view of this number as another writer's.

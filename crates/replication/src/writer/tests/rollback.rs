@@ -93,6 +93,30 @@ fn copy_given_up_by_a_recovery_is_left_alone() {
 }
 
 #[test]
+fn copy_that_a_recovery_has_decided_against_is_not_ahead_after_half_of_its_resync() {
+    let mut first = Bench::with_snapshots(1, true, |view| {
+        view.snapshots[0].committed = Some(Checkpoint(3));
+        view.members[1].state = MemberState::Behind;
+        *view = view.recovered(view.number);
+    });
+    first.checkpoints.extend([(0, Checkpoint(5)), (1, Checkpoint(500))]);
+    first.wrong = vec![(1, super::REGION_BYTES, super::Wrong::Differs(1))];
+    first.held = |request| matches!(request, Request::Write { .. });
+    let has_begun = (0..1000).any(|_| {
+        first.pass(100_000);
+        !first.written_layers(1).is_empty()
+    });
+    assert!(has_begun);
+    assert_eq!(first.checkpoints[&1], Checkpoint(3), "the copy still has the snapshot");
+
+    let mut next = Bench::attach(first.writer.view().clone(), None, &[1, 1], true);
+    next.checkpoints = first.checkpoints;
+    next.shown = first.shown;
+    next.await_all_in_sync();
+    assert_eq!(is_stopped(&next), None);
+}
+
+#[test]
 fn attach_removes_a_copy_that_lacks_checkpoints() {
     let mut bench = Bench::claim(&[1, 1, 1], false);
     bench.checkpoints.extend([(0, Checkpoint(4)), (1, Checkpoint(9)), (2, Checkpoint(8))]);
