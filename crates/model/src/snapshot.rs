@@ -12,7 +12,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Checkpoint, Member, MemberState, NodeName, SnapshotName, View};
+use super::{Checkpoint, Member, MemberState, NodeName, SnapshotName, View, ViewNumber};
 
 /// The most snapshots that a volume may have.
 pub const SNAPSHOTS_MAX: usize = 64;
@@ -41,6 +41,11 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
+    /// Whether the snapshot was taken after a view. Its layer has the number of the view that began it.
+    pub fn is_after(&self, view: ViewNumber) -> bool {
+        self.layer.0 > view.0
+    }
+
     /// Returns true if both records describe the same snapshot, even if its name or checkpoint has changed.
     pub fn is(&self, other: &Snapshot) -> bool {
         self.layer == other.layer && self.taken_s == other.taken_s && self.size_bytes == other.size_bytes

@@ -242,7 +242,7 @@ pub fn salvage(stored: Option<&View>, answers: &[NodeAnswer], node: &NodeName, c
     next.is_kept = false;
     // An earlier recovery may have used the numbers of the copy's checkpoints again.
     if copy.view.number < view.history.recovered {
-        next.snapshots.retain(|snapshot| copy.view.snapshots.iter().any(|own| own.is(snapshot)));
+        next.snapshots.retain(|snapshot| !snapshot.is_after(view.history.recovered));
     }
     next.keep_origin_of(&copy.view);
     next.keep_snapshots_of(copy.checkpoint);

@@ -127,6 +127,8 @@ pub struct MemberEntry {
     pub has_gone_back: bool,
     /// The last view that the copy had accepted before those of this writer.
     pub found: ViewNumber,
+    /// The view that the copy had accepted when it last came back.
+    pub greeted_in: ViewNumber,
     /// The last view that the member has accepted in this session.
     pub accepted: ViewNumber,
     /// When the writer sent the newest message that the member has answered: its lease counts from then.
@@ -336,6 +338,7 @@ impl MemberEntry {
             dispute: None,
             is_too_old: false,
             has_gone_back: false,
+            greeted_in: ViewNumber::NONE,
             found: ViewNumber::NONE,
             accepted: ViewNumber::NONE,
             heard: now,

@@ -19,7 +19,7 @@
 
 use super::{Action, ChannelId, Loss, MemberSet, Payload, Phase, Purpose, StopReason, Time, Writer};
 use crate::message::{Request, Welcome};
-use model::{Kinship, MemberIndex, Resumption, Shown, View};
+use model::{Checkpoint, Kinship, MemberIndex, Resumption, Shown, View};
 
 /// The answers of the copies, before the claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -161,17 +161,27 @@ impl Writer {
     ///
     /// The member accepts the view of its resync only when it has answered, so no write comes first.
     pub(super) fn take_back_checkpoint(&mut self, member: MemberIndex) {
-        let attached_at = self.intents.attached_at();
-        if self.member(member).checkpoint <= self.intents.checkpoint().max(attached_at.next()) {
+        if !self.has_abandoned_checkpoint(member) {
             return;
         }
-        // A salvage from this copy can still keep the earlier snapshots and fills.
-        let commits = self.view.snapshots.iter().filter_map(|snapshot| snapshot.committed);
-        let earlier = commits.chain([self.view.filled_at()]).filter(|&commit| commit <= attached_at);
-        let checkpoint = earlier.max().unwrap_or_default();
+        // A salvage from this copy can still keep the earlier snapshots and fills. Checkpoint 0 would mark a new copy.
+        let snapshots = self.view.snapshots.iter().filter(|snapshot| !snapshot.is_after(self.view.history.recovered));
+        let commits = snapshots.filter_map(|snapshot| snapshot.committed).chain([self.view.filled_at()]);
+        let limit = self.intents.attached_at().min(self.member(member).checkpoint);
+        let checkpoint = commits.filter(|&commit| commit <= limit).fold(Checkpoint(1), Checkpoint::max);
         self.member_mut(member).checkpoint = checkpoint;
         let request = Request::Settle { checkpoint, regions: Vec::new() };
         self.issue(member, ChannelId::CONTROL, Purpose::ResyncClearIntents, request, Payload::None);
+    }
+
+    /// Whether the checkpoint of a copy out of sync is of a history that a recovery has abandoned.
+    fn has_abandoned_checkpoint(&self, member: MemberIndex) -> bool {
+        let entry = self.member(member);
+        let recovered = self.view.history.recovered;
+        let is_ahead = entry.checkpoint > self.intents.checkpoint().max(self.intents.attached_at().next());
+        let later = self.view.snapshots.iter().filter(|snapshot| snapshot.is_after(recovered));
+        let claims_snapshot = later.filter_map(|snapshot| snapshot.committed).any(|commit| commit <= entry.checkpoint);
+        is_ahead || (claims_snapshot && entry.greeted_in < recovered)
     }
 
     /// Reports that a copy has refused the writer, because it knows the view of this number as another writer's.

@@ -66,6 +66,7 @@ impl Writer {
             entry.incarnation = Some(welcome.incarnation);
             entry.has_gone_back |= welcome.checkpoint < entry.checkpoint;
             entry.checkpoint = welcome.checkpoint;
+            entry.greeted_in = welcome.accepted;
             entry.last_flush = welcome.last_flush;
             entry.is_too_old = is_too_old;
             entry.enter(JoinState::Greeted);

@@ -100,13 +100,7 @@ fn copy_that_a_recovery_has_decided_against_is_not_ahead_after_half_of_its_resyn
         *view = view.recovered(view.number);
     });
     first.checkpoints.extend([(0, Checkpoint(5)), (1, Checkpoint(500))]);
-    first.wrong = vec![(1, super::REGION_BYTES, super::Wrong::Differs(1))];
-    first.held = |request| matches!(request, Request::Write { .. });
-    let has_begun = (0..1000).any(|_| {
-        first.pass(100_000);
-        !first.written_layers(1).is_empty()
-    });
-    assert!(has_begun);
+    run_until_second_copy_is_written(&mut first);
     assert_eq!(first.checkpoints[&1], Checkpoint(3), "the copy still has the snapshot");
 
     let mut next = Bench::attach(first.writer.view().clone(), None, &[1, 1], true);
@@ -114,6 +108,32 @@ fn copy_that_a_recovery_has_decided_against_is_not_ahead_after_half_of_its_resyn
     next.shown = first.shown;
     next.await_all_in_sync();
     assert_eq!(is_stopped(&next), None);
+}
+
+#[test]
+fn copy_from_before_a_recovery_does_not_claim_a_later_snapshot() {
+    for (accepted, expected) in [(40, Checkpoint(1)), (70, Checkpoint(8))] {
+        let mut bench = Bench::with_snapshots(1, true, |view| {
+            view.history.recovered = ViewNumber(50);
+            view.snapshots[0].layer = model::Layer(60);
+            view.snapshots[0].committed = Some(Checkpoint(7));
+            view.members[1].state = MemberState::Behind;
+        });
+        bench.shown.insert(1, shown(accepted, 7));
+        bench.checkpoints.extend([(0, Checkpoint(20)), (1, Checkpoint(8))]);
+        run_until_second_copy_is_written(&mut bench);
+        assert_eq!(bench.checkpoints[&1], expected);
+    }
+}
+
+fn run_until_second_copy_is_written(bench: &mut Bench) {
+    bench.wrong = vec![(1, super::REGION_BYTES, super::Wrong::Differs(1))];
+    bench.held = |request| matches!(request, Request::Write { .. });
+    let has_begun = (0..1000).any(|_| {
+        bench.pass(100_000);
+        !bench.written_layers(1).is_empty()
+    });
+    assert!(has_begun);
 }
 
 #[test]
