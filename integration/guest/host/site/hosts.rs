@@ -38,7 +38,8 @@ impl Site {
             host
         };
         let site = Site { hosts: (A..=D).map(boot).collect(), _layer: layer };
-        site.hosts[D].run("ip link add lan up type bridge && ip address add 10.0.0.4/24 dev lan");
+        site.hosts[D].run(&format!("ip link add lan up address {} type bridge", mac_address(D)));
+        site.hosts[D].run("ip address add 10.0.0.4/24 dev lan");
         for host in A..D {
             site.connect(host);
         }
@@ -102,9 +103,13 @@ impl Site {
     }
 
     pub fn connect(&self, host: usize) {
+        // Open connections keep the network of a dead host alive, and that would still answer for its addresses.
+        let port = format!("port{host}");
+        self.hosts[D].run(&format!("ip link delete {port} || true"));
         let mut cable = Command::new("nsenter");
-        cable.args(["--net", "--target", self.hosts[D].systemd(), "ip", "link", "add", "up", "master", "lan"]);
-        cable.args(["type", "veth", "peer", "name", "lan", "netns", self.hosts[host].systemd()]);
+        cable.args(["--net", "--target", self.hosts[D].systemd(), "ip", "link", "add", &port, "up", "master", "lan"]);
+        cable.args(["type", "veth", "peer", "name", "lan", "address", &mac_address(host)]);
+        cable.args(["netns", self.hosts[host].systemd()]);
         check(&cable.output().unwrap());
         // Connections come from the first address, which is not the node's.
         for number in [host + 101, host + 1] {
@@ -170,6 +175,11 @@ impl Site {
             }
         }
     }
+}
+
+/// The hardware address of a host. It outlasts a reboot, as the other hosts remember it.
+fn mac_address(host: usize) -> String {
+    format!("02:00:00:00:00:{:02x}", host + 1)
 }
 
 pub fn patiently(what: &str, mut is_done: impl FnMut() -> bool) {
