@@ -253,7 +253,8 @@ impl Known {
             let is_newer = result.as_ref().is_ok_and(|copy| copy.checkpoint > chosen.checkpoint);
             if is_newer && next.member_on(node).is_some() {
                 text += &format!(
-                    "The newer copy on node {node} will be OVERWRITTEN. To keep it, first stop its replica.\n"
+                    "The newer copy on node {node} will be OVERWRITTEN. To keep it, answer no, stop its replica, \
+                     and run this command again.\n"
                 );
             }
         }
@@ -329,8 +330,8 @@ fn describe_removed_nodes(before: &View, next: &View) -> String {
     }
     if !silent.is_empty() {
         text += &format!(
-            "Removed and kept in the same way, as their copies cannot be examined and may be newer: {}. If you can, bring \
-             these copies back first.\n",
+            "Removed from the volume, as their copies cannot be examined and may be newer: {}. These copies are kept. \
+             If you can bring one back, answer no, and then run this command again.\n",
             list(&silent)
         );
     }
