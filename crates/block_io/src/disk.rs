@@ -23,6 +23,7 @@ pub struct DiskState {
     file: Option<Arc<BlockFile>>,
     read_only: bool,
     zeroing: KnownZeroing,
+    is_written: AtomicBool,
     has_lost_writes: AtomicBool,
     failures: AtomicU64,
     on_full: OnFull,
@@ -42,6 +43,7 @@ impl DiskState {
             file,
             read_only,
             zeroing: KnownZeroing::default(),
+            is_written: AtomicBool::new(false),
             has_lost_writes: AtomicBool::new(false),
             failures: AtomicU64::new(0),
             on_full: OnFull::default(),
@@ -74,6 +76,18 @@ impl DiskState {
     /// Whether every write is refused.
     pub fn read_only(&self) -> bool {
         self.read_only
+    }
+
+    /// Whether a write, a zeroing or a discard has begun. Operations on a single layer, such as a fill, do not count.
+    pub fn is_written(&self) -> bool {
+        self.is_written.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn note_written(&self) {
+        // A store for each request would move the cache line between the queues.
+        if !self.is_written() {
+            self.is_written.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Whether a sync has failed, so that no write can be called durable any more.

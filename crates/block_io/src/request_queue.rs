@@ -312,6 +312,9 @@ impl<D: Target, T> RequestQueue<D, T> {
     fn begin(&mut self, key: usize) {
         let disk = self.target.disk();
         let request = &mut self.requests[key];
+        if matches!(request.kind, Kind::Write | Kind::SparseWrite | Kind::Zero | Kind::Discard) {
+            disk.note_written();
+        }
         let is_refused =
             request.kind != Kind::Read && (disk.has_lost_writes() || disk.read_only() && request.kind != Kind::Flush);
         if is_refused {

@@ -1,10 +1,10 @@
-//! Remembers which claims of a volume in a folder another user has followed.
+//! Remembers the valid [`Tickets`] of a volume in a folder.
 //!
-//! A guest that resumes must find its disk as it left it. Its `sealblk serve` checks that, but a new process knows
-//! nothing of the time before its start. So each user of the volume notes in the file `claims` whom it follows.
+//! Each user of the volume notes in the file `claims` whom it follows, and at its end whether it has written. If the user
+//! is killed, the modification times of the data tell that.
 //!
 //! If the file is missing, or an earlier release has not kept it, guests resume. Only a guest whose
-//! [departure](Claims::note_departure) was noted needs the record, because a folder without that note is an older copy.
+//! [departure](ClaimEnd::has_departed) was noted needs the record, because a folder without that note is an older copy.
 
 use std::collections::VecDeque;
 use std::time::SystemTime;
@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::{StateFile, StateKind, Store, StoreError};
+use model::{SnapshotMarks, Ticket, Tickets};
 
 /// The content of the file `claims`. Only the process with the volume's exclusive lock changes it.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -24,6 +25,29 @@ pub struct Claims {
     has_departed: bool,
     /// The newest comes last.
     followed: VecDeque<Followed>,
+    #[serde(default)]
+    carried: Carried,
+    #[serde(default)]
+    snapshots: SnapshotMarks,
+}
+
+/// The tickets that were valid when the last user began.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Carried {
+    tickets: Tickets,
+    /// When the data was last written before that user. `None` on a block device.
+    last_write: Option<SystemTime>,
+    /// True if that user has ended without a write. Merges and fills may change the times of the data from then on.
+    is_confirmed: bool,
+}
+
+/// The end of a claim, with all its writes on the drive.
+#[derive(Clone, Copy, Debug)]
+pub struct ClaimEnd {
+    pub claim: Uuid,
+    pub has_written: bool,
+    /// True if a guest has stopped, and may be saved.
+    pub has_departed: bool,
 }
 
 /// A claim after which another user has had the volume.
@@ -46,37 +70,46 @@ impl Claims {
         self.last
     }
 
-    /// Whether the volume has had this claim, or has inherited it.
-    pub fn knows(&self, claim: Uuid) -> bool {
-        self.last == Some(claim) || self.followed.iter().any(|followed| followed.claim == claim)
+    /// The tickets that name the present content.
+    pub fn tickets(&self, store: &Store) -> Tickets {
+        let mut tickets = self.carried(store);
+        let last_write = store.last_write();
+        for followed in &self.followed {
+            if last_write.is_some() && followed.last_write == last_write {
+                tickets.extend(tickets_of(followed.claim, followed.has_departed));
+            }
+        }
+        if let Some(last) = self.last {
+            tickets.extend(tickets_of(last, self.has_departed));
+        }
+        tickets
     }
 
-    /// Lets the guest of a claim on another volume go on with this one, which is new and has the same content.
-    pub fn inherit(store: &Store, claim: Uuid) -> Result<(), StoreError> {
-        let claims = Claims { last: Some(claim), ..Claims::default() };
-        file_of(store).write(&claims).map_err(StoreError::io(&store.dir().join(CLAIMS_FILE), "write"))
+    /// The tickets from before the last user, if that user has not written.
+    pub fn carried(&self, store: &Store) -> Tickets {
+        let Carried { tickets, last_write, is_confirmed } = &self.carried;
+        let is_unwritten = *is_confirmed || (last_write.is_some() && *last_write == store.last_write());
+        if is_unwritten { tickets.clone() } else { Tickets::default() }
     }
 
-    /// Whether another user may have written to the volume since this claim.
+    pub fn snapshot_marks(&self) -> &SnapshotMarks {
+        &self.snapshots
+    }
+
+    /// Whether another user may have written to the volume since this claim. False for a claim that is not on record.
     pub fn is_changed_since(&self, claim: Uuid, store: &Store) -> bool {
-        let Some(followed) = self.followed.iter().find(|followed| followed.claim == claim) else { return false };
-        followed.last_write.is_none() || followed.last_write != store.last_write()
+        let is_followed = self.followed.iter().any(|followed| followed.claim == claim);
+        is_followed && !self.tickets(store).contains(Ticket::of_claim(claim))
     }
 
-    /// Whether the folder has all that the guest of this claim wrote before it departed.
-    pub fn has_departure(&self, claim: Uuid) -> bool {
-        let is_last = self.last == Some(claim) && self.has_departed;
-        is_last || self.followed.iter().any(|followed| followed.claim == claim && followed.has_departed)
-    }
-
-    /// Notes that the guest of this claim has stopped, and may be saved. Returns whether the note is stored.
-    pub fn note_departure(mut self, store: &Store, claim: Uuid) -> bool {
-        self.has_departed = true;
-        self.last == Some(claim) && self.write(store)
+    /// Lets the guests with these tickets of another volume go on with this one, which is new and has the same content.
+    pub fn inherit(store: &Store, tickets: Tickets) -> Result<(), StoreError> {
+        Claims::default().confirm(store, tickets)
     }
 
     /// Notes the claim of a guest or a program. `resumed` is the same guest's claim before.
     pub fn note_claim(mut self, store: &Store, claim: Uuid, resumed: Option<Uuid>) {
+        self.carry(store, self.tickets(store));
         if self.last != resumed {
             self.follow_last(store);
         }
@@ -85,12 +118,62 @@ impl Claims {
         self.write(store);
     }
 
+    /// Notes the end of the last claim. Returns whether the note is stored.
+    pub fn note_end(mut self, store: &Store, end: ClaimEnd) -> bool {
+        if self.last != Some(end.claim) {
+            return false;
+        }
+        if end.has_written {
+            self.carried = Carried::default();
+        }
+        self.carried.is_confirmed = true;
+        self.has_departed = end.has_departed;
+        if end.has_departed {
+            self.snapshots.add_beside(&self.carried.tickets, Ticket::of_ended_claim(end.claim));
+        }
+        self.write(store)
+    }
+
     /// Notes that a command is about to change the volume's content.
     pub fn note_command(mut self, store: &Store) {
         if self.last.is_some() {
+            self.carry(store, self.tickets(store));
             self.follow_last(store);
             self.write(store);
         }
+    }
+
+    /// Notes that a snapshot has just been taken of the content which `tickets` name.
+    pub fn note_snapshot(mut self, store: &Store, tickets: &Tickets) {
+        let Ok(layers) = store.layers() else { return };
+        let snapshots = layers.snapshots();
+        let Some(newest) = snapshots.last() else { return };
+        if tickets.is_empty() && self.snapshots.of(newest).is_empty() {
+            return;
+        }
+        self.snapshots.retain(&snapshots);
+        self.snapshots.set(newest, tickets);
+        if !self.carried.is_confirmed {
+            // The new layer has a later time.
+            self.carry(store, tickets.clone());
+        }
+        self.write(store);
+    }
+
+    /// Stores that `tickets` name the content which a command has durably given to the volume.
+    pub fn confirm(mut self, store: &Store, tickets: Tickets) -> Result<(), StoreError> {
+        if tickets.is_empty() {
+            return Ok(());
+        }
+        // A command changes the file only if there is a claim to follow.
+        self.last.get_or_insert_with(Uuid::new_v4);
+        self.has_departed = false;
+        self.carried = Carried { tickets, last_write: None, is_confirmed: true };
+        file_of(store).write(&self).map_err(StoreError::io(&store.dir().join(CLAIMS_FILE), "write"))
+    }
+
+    fn carry(&mut self, store: &Store, tickets: Tickets) {
+        self.carried = Carried { tickets, last_write: store.last_write(), is_confirmed: false };
     }
 
     fn follow_last(&mut self, store: &Store) {
@@ -107,6 +190,12 @@ impl Claims {
         let written = file_of(store).write(self);
         written.inspect_err(|error| log::debug!("the claim is not noted: {error}")).is_ok()
     }
+}
+
+/// The tickets that the guest of a claim may have.
+fn tickets_of(claim: Uuid, has_departed: bool) -> impl Iterator<Item = Ticket> {
+    let mark = has_departed.then(|| Ticket::of_ended_claim(claim));
+    [Ticket::of_claim(claim)].into_iter().chain(mark)
 }
 
 fn file_of(store: &Store) -> StateFile<Claims> {

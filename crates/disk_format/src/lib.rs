@@ -12,7 +12,7 @@
 //! | `holds` | which clones need its snapshots: see [`holds`] |
 //! | `device` | the identity of that block device |
 //! | `holder` | the [`LockHolder`]: which process has the locks |
-//! | `claims` | the [`Claims`]: which guests another user has followed |
+//! | `claims` | the [`Claims`]: which guests may go on |
 //! | `wrapped-key.json` | the key of a volume without copies, under the wrapping key of its host; here it is just a name |
 //! | `volume.json.deleted` | the superblock of a volume whose deletion was interrupted |
 //! | `*.new` | a file that is about to replace the other one; only a crash leaves it behind |
@@ -76,7 +76,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::{FlockOperation, Mode, OFlags, SeekFrom};
 use rustix::io::Errno;
 
-pub use claims::Claims;
+pub use claims::{ClaimEnd, Claims};
 use create::Content;
 pub use damage_notes::{DamageNote, DamageNotes, FileNote};
 pub use delete::{FolderRecord, finish_deletion, is_interrupted, keep_for_clones, kept_folder, mark_deleted, user_of};

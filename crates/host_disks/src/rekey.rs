@@ -26,7 +26,7 @@ use crate::host::has_key_file;
 use crate::journal::{CommandLine, NameLock, Unfinished};
 use crate::rekey_keys::KeyFiles;
 use crate::systemd::{ServiceError, State};
-use crate::users::{InUse, user_of};
+use crate::users::{InUse, await_reconnection, user_of};
 use crate::{Caller, DiskError, Host, crash};
 use admin::snapshots::CloneStatus;
 use device::Serial;
@@ -145,6 +145,7 @@ pub(crate) fn prepare_with<'a>(host: &'a Host, name: &DiskName, find: FindGuest)
         log::info!("beginning anew: the earlier attempt has no clone, or the disk was used since");
         earlier.discard(&old)?;
     }
+    await_reconnection(&host.service(name), &old.disk);
     let guest = old.guest()?;
     let others = host.other_disks(&old.disk)?;
     let mut rekey = Rekey::plan(&old, &others)?;
@@ -322,7 +323,7 @@ impl Rekey {
         settings_edit::check(&disk.file, &settings).map_err(not_changed(&disk.file))?;
         Ok(Rekey {
             name: name.clone(),
-            service: host.service(name).state()?,
+            service: host.service(name).wanted_state()?,
             keys,
             old_key: disk.key.clone().unwrap_or_default(),
             settings,

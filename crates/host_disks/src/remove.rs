@@ -11,7 +11,7 @@ use crate::files::{is_taken, key_in, opens_folder, remove_dead_sockets, remove_f
 use crate::host::{has_key_file, may_have_volume_of, may_need_key_file};
 use crate::journal::NameLock;
 use crate::systemd::State;
-use crate::users::{InUse, user_of};
+use crate::users::{InUse, await_reconnection, user_of};
 use crate::{Caller, DiskError, Host, crash};
 use admin::discovery::walk;
 use admin::snapshots::CloneStatus;
@@ -121,6 +121,7 @@ pub fn plan<'a>(host: &'a Host, request: &RemoveRequest) -> Result<Removal<'a>, 
             removal.key = fate_of_key(host, name, &removal.disk, &others);
         }
     }
+    await_reconnection(&host.service(name), &removal.disk);
     removal.check_unused()?;
     Ok(removal)
 }

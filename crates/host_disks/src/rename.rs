@@ -16,7 +16,7 @@ use crate::files::{
 use crate::host::{has_key_file, may_need_key_file};
 use crate::journal::{CommandLine, NameLock, Unfinished};
 use crate::systemd::State;
-use crate::users::{InUse, user_of};
+use crate::users::{InUse, await_reconnection, user_of};
 use crate::{DiskError, Host, Service, crash};
 use manager::ManagerError;
 use manager::durable::{is_mount_point, sync_folder_of};
@@ -98,6 +98,7 @@ impl Rename {
     fn begin(host: &Host, old: &DiskName, new: &DiskName) -> Result<Rename, DiskError> {
         host.journal().check_no_change(new)?;
         let disk = host.read_disk(old)?;
+        await_reconnection(&host.service(old), &disk);
         if let Some(user) = user_of(&host.root, &disk)? {
             return Err(refusal(old, RenameRefusal::InUse(user)));
         }
@@ -146,7 +147,7 @@ impl Rename {
         Ok(Rename {
             old: old.clone(),
             new: new.clone(),
-            service: host.service(old).state()?,
+            service: host.service(old).wanted_state()?,
             folder,
             moves_key,
             old_socket: disk.socket.clone(),

@@ -4,9 +4,11 @@ use std::io;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
+use std::time::Duration;
 
 use process::sandbox::helper;
 
+use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
 /// The service manager of a host.
@@ -148,6 +150,31 @@ impl Service {
             is_enabled: self.property("UnitFileState")? == "enabled",
             is_active: self.property("ActiveState")? == "active",
         })
+    }
+
+    /// The state to which a command has to bring the service back. A service that systemd is starting counts as active.
+    pub fn wanted_state(&self) -> Result<State, ServiceError> {
+        let is_starting = matches!(self.property("ActiveState")?.as_str(), "activating" | "reloading");
+        let state = self.state()?;
+        Ok(State { is_active: state.is_active || is_starting, ..state })
+    }
+
+    /// How long the service has been active since a restart, or zero during one. `None` if it is stopped, or has not been
+    /// active before this start.
+    pub fn time_since_restart(&self) -> Result<Option<Duration>, ServiceError> {
+        let active_state = self.property("ActiveState")?;
+        if self.property("ActiveExitTimestampMonotonic")? == "0" {
+            return Ok(None);
+        }
+        match active_state.as_str() {
+            "activating" | "deactivating" => Ok(Some(Duration::ZERO)),
+            "active" => {
+                let entered_us = self.property("ActiveEnterTimestampMonotonic")?.parse().ok();
+                let now = Duration::try_from(clock_gettime(ClockId::Monotonic)).unwrap_or_default();
+                Ok(entered_us.map(|us| now.saturating_sub(Duration::from_micros(us))))
+            }
+            _ => Ok(None),
+        }
     }
 
     /// Brings a service that is disabled and stopped into a state.

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::{DiskError, Root};
+use crate::{DiskError, Root, Service};
 use admin::client::volume_status;
 use admin::volume_status::VolumeStatus;
 use block_device::bridge::PROCESS_NAME;
@@ -28,6 +28,24 @@ impl From<Machine> for InUse {
     fn from(Machine { name, process, .. }: Machine) -> InUse {
         if name == PROCESS_NAME { InUse::Bridge { process } } else { InUse::Machine { name, process } }
     }
+}
+
+/// Waits while the disk's service restarts, and until its virtual machine has had time to connect again. The disk looks
+/// unused meanwhile.
+pub(crate) fn await_reconnection(service: &Service, disk: &DiskFile) {
+    let deadline = Instant::now() + RESTART_PATIENCE;
+    while Instant::now() < deadline {
+        let Ok(Some(since_restart)) = service.time_since_restart() else { return };
+        if since_restart >= RECONNECTION_TIME || (!since_restart.is_zero() && has_running_guest(disk)) {
+            return;
+        }
+        thread::sleep(RESTART_LOOK);
+    }
+}
+
+fn has_running_guest(disk: &DiskFile) -> bool {
+    let status = disk.socket.as_deref().map(status_at);
+    matches!(status, Some(Ok(Some(status))) if status.device.activity.queues > 0)
 }
 
 /// Finds the block device or the virtual machine that uses a disk.
@@ -75,3 +93,8 @@ pub fn is_mapped(root: &Root, name: &str) -> bool {
 /// How long a `sealblk map` that is ending may take to flush and disconnect.
 const BRIDGE_PATIENCE: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(50);
+/// How long a command waits for a restart. A start takes some seconds longer for each copy that does not answer.
+const RESTART_PATIENCE: Duration = Duration::from_secs(20);
+/// How long a virtual machine takes to connect again. QEMU usually tries once a second.
+const RECONNECTION_TIME: Duration = Duration::from_secs(3);
+const RESTART_LOOK: Duration = Duration::from_millis(200);

@@ -9,7 +9,7 @@ mod stored;
 use serde::{Deserialize, Serialize};
 
 use crate::history::is_default;
-use crate::{Checkpoint, Kinship, MemberIndex, MemberState, NodeName, Shown, View, ViewNumber};
+use crate::{Checkpoint, Kinship, MemberIndex, MemberState, NodeName, Shown, TicketRecord, View, ViewNumber};
 
 /// The feature flag of a view whose copies have diverged. It keeps writers of earlier releases away, too.
 pub const DIVERGED_FEATURE: &str = "diverged";
@@ -61,6 +61,9 @@ pub struct Evidence {
     /// True while a writer may be correcting the bytes of a snapshot. A new edition follows.
     #[serde(rename = "correcting", skip_serializing_if = "is_default")]
     pub is_correcting: bool,
+    /// The record of which guests may go on: see [`View::ticket_record`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tickets: Option<Box<TicketRecord>>,
 }
 
 /// A claim that went on without a copy in sync, and so could not compare that copy with the others.

@@ -112,11 +112,6 @@ impl History {
 
     /// Tells whether other writers have claimed the volume after the last view of the writer with this attachment id.
     pub fn since(&self, attachment: Uuid) -> Since {
-        self.since_apart_from(attachment, &[])
-    }
-
-    /// Like [`since`](Self::since), but the claims in `unused` do not count either.
-    pub fn since_apart_from(&self, attachment: Uuid, unused: &[Uuid]) -> Since {
         let Some(last) = self.reigns.iter().rposition(|reign| reign.attachment == Some(attachment)) else {
             return Since::Unknown;
         };
@@ -125,8 +120,7 @@ impl History {
         if later.iter().any(|reign| reign.attachment.is_none()) {
             return Since::Unknown;
         }
-        let is_unused = |reign: &Reign| reign.attachment.is_some_and(|claim| unused.contains(&claim));
-        match later.iter().find(|reign| !reign.is_loan() && !is_unused(reign)) {
+        match later.iter().find(|reign| !reign.is_loan()) {
             Some(next) => Since::Others(next.from),
             None => Since::Nobody,
         }

@@ -11,6 +11,7 @@ use crate::changes::ChangeRequests;
 use admin::snapshots::{SnapshotEdit, SnapshotFailure};
 use block_io::size;
 use disk_format::{GeometryError, StoreError};
+use model::{Stamp, Ticket};
 use replication_io::writer::AttachError;
 use volume::attachment::Attachment;
 
@@ -28,9 +29,9 @@ pub trait Ownership: Send + Sync {
     /// After an error, writes since the guest's last flush may be lost.
     fn rest(&self, attachment: Arc<Attachment>) -> io::Result<()>;
 
-    /// Whether the volume remembers a claim. A claim on another volume is known only to the clone that has replaced
+    /// Whether the volume remembers a ticket. A ticket of another volume is known only to the clone that has replaced
     /// that volume. False, too, if the record cannot be read now.
-    fn knows_claim(&self, _claim: Uuid) -> bool {
+    fn knows(&self, _: Ticket) -> bool {
         false
     }
 
@@ -138,20 +139,26 @@ pub struct Departure {
 /// A value by which a volume can tell whether it was written since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ContentVersion {
-    /// For a volume in one folder: the claim of the guest.
+    /// The claim of the guest, if neither of the others can be had.
     Claim(Uuid),
-    /// The same, where the folder has recorded the end of the claim. An older copy of the folder lacks that record.
+    /// For a volume in one folder: a claim whose end the folder has recorded. An older copy of the folder lacks that record.
     NotedClaim(Uuid),
     /// For a volume with copies: the latest stamp in its region table.
     LastWrite(u64),
 }
 
-impl Guest {
-    /// The content that a guest expects which was migrated or restored here.
-    pub fn expected_version(&self) -> Option<ContentVersion> {
-        self.departure?.version
+impl Departure {
+    /// The ticket of the guest. `None` if the content is not known.
+    pub fn ticket(self) -> Option<Ticket> {
+        Some(match self.version? {
+            ContentVersion::Claim(claim) => Ticket::of_claim(claim),
+            ContentVersion::NotedClaim(claim) => Ticket::of_ended_claim(claim),
+            ContentVersion::LastWrite(stamp) => Ticket::of_stamp(self.volume, Stamp(stamp)),
+        })
     }
+}
 
+impl Guest {
     /// The claim from which the guest resumes, or `None` if it does not resume.
     pub fn last_served(&self) -> Option<Uuid> {
         if self.goes_on { self.last_claim } else { None }

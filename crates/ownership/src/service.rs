@@ -14,6 +14,7 @@ use uuid::Uuid;
 
 use super::changes::{Change, ChangeRequests};
 use super::contract::{ChangeError, ClaimError, Departure, Description, Guest, Ownership};
+use model::Ticket;
 use process::locks::{lock, unpoisoned};
 use process::log_limit::LogLimit;
 use volume::Volume;
@@ -108,9 +109,9 @@ impl Service {
         &self.volume
     }
 
-    /// Whether a guest of another volume may go on with this one: see [`Ownership::knows_claim`].
+    /// Whether a guest of another volume may go on with this one: see [`Ownership::knows`].
     pub fn has_inherited(&self, guest: Guest) -> bool {
-        guest.last_claim.is_some_and(|claim| self.ownership.knows_claim(claim))
+        guest.last_claim.is_some_and(|claim| self.ownership.knows(Ticket::of_claim(claim)))
     }
 
     /// Whether writes are refused.
@@ -122,7 +123,9 @@ impl Service {
     /// left](Ownership::claim).
     pub fn claim(&self, mut guest: Guest, is_there: &dyn Fn() -> bool) -> Result<Arc<Attachment>, ClaimError> {
         guest.departure.take_if(|_| self.trusts_arrivals);
-        if let Some(departure) = guest.departure.filter(|departure| departure.volume != self.volume.id()) {
+        if let Some(departure) = guest.departure.filter(|departure| departure.volume != self.volume.id())
+            && !departure.ticket().is_some_and(|ticket| self.ownership.knows(ticket))
+        {
             return Err(ClaimError::OtherVolume { used: departure.volume });
         }
         let mut state = self.without_programs()?;

@@ -21,17 +21,17 @@ use uuid::Uuid;
 /// Asks the copies in sync whether the volume with the stored `view` may be claimed.
 ///
 /// `dir` is the folder of the copy on this node, `own`, if there is one. A local process that has it open is asked
-/// without the network. The result also has the last accepted view of each copy that a replica answered for.
+/// without the network. The result also has the answers.
 pub fn ask(
     view: &View,
     own: &NodeName,
     dir: &Path,
     configs: &Arc<Configs>,
     time: Duration,
-) -> (Availability, Vec<(MemberIndex, Shown)>) {
+) -> (Availability, Vec<Heard>) {
     let mut heard = hear_all(view, own, dir, configs, time.min(ANSWER_TIME_MAX));
     heard.retain(|heard| heard.presence != Presence::HUNG);
-    (judge(view, &heard), shown(&heard))
+    (judge(view, &heard), heard)
 }
 
 /// Collects the answers of the copies in sync for up to `time`. Ends early once a copy says that a guest is running.
@@ -42,6 +42,11 @@ pub fn hear_all(view: &View, own: &NodeName, dir: &Path, configs: &Arc<Configs>,
 /// Extracts the last accepted view of each copy whose answer has one.
 pub fn shown(heard: &[Heard]) -> Vec<(MemberIndex, Shown)> {
     heard.iter().filter_map(|heard| Some((heard.member, heard.shown?))).collect()
+}
+
+/// Whether some copy has shown an intent, or no replica has answered.
+pub fn may_have_intents(heard: &[Heard]) -> bool {
+    heard.iter().any(|heard| heard.has_intents) || heard.iter().all(|heard| heard.shown.is_none())
 }
 
 fn judge(view: &View, heard: &[Heard]) -> Availability {

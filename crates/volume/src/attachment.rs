@@ -108,6 +108,11 @@ impl Attachment {
         self.state().file().map(|file| file.caching())
     }
 
+    /// Whether a guest or a program has begun to write. Call it when no queue is left.
+    pub fn is_written(&self) -> bool {
+        self.state().is_written()
+    }
+
     /// Whether a flush has failed, so that nothing can be called durable any more.
     pub fn has_lost_writes(&self) -> bool {
         self.state().has_lost_writes()

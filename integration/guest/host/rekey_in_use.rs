@@ -56,6 +56,33 @@ fn guest_goes_on(host: &Host) {
 }
 
 #[test]
+fn guest_of_copies_or_a_folder_keeps_its_disk_through_commands_during_a_restart() {
+    for storage in [Storage::Folder, Storage::Copies] {
+        let host = Host::with_disk(storage);
+        let socket = host.path(SOCKET);
+        let load = GentleLoad::start(&socket);
+        let kill = "systemctl kill --signal KILL sealblk@s; while systemctl --quiet is-active sealblk@s; do :; done";
+        for command in ["sealblk disk remove s --yes", "sealblk disk rename s t"] {
+            load.await_progress();
+            assert!(host.fail(&format!("{kill}; {command}")).contains("uses it"), "{command}");
+        }
+        load.finish();
+
+        // This hypervisor connects again only after the command has taken the disk for unused.
+        let mut guest = Guest::connect(&socket);
+        guest.write(0, &pattern(1, DATA_BYTES));
+        host.run(&format!("{kill}; {REKEY}"));
+        guest.reconnect(&socket);
+        assert!(guest.read(0, DATA_BYTES) == pattern(1, DATA_BYTES));
+
+        guest.stop_queue(0);
+        host.run(&format!("systemctl stop sealblk@s && {REKEY} && systemctl start sealblk@s"));
+        guest.migrate(&socket);
+        assert!(guest.read(0, DATA_BYTES) == pattern(1, DATA_BYTES));
+    }
+}
+
+#[test]
 fn fio_on_a_folder_verifies_while_each_step_is_killed() {
     fio_verifies(&Host::with_disk(Storage::Folder));
 }

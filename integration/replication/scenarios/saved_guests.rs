@@ -1,20 +1,19 @@
-//! A guest that is saved with its memory, and restored by another process.
+//! A guest that goes on where it was under another process: it is refused exactly if the disk has another content.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use support::guest::{Guest, Options};
-use support::networked::{Nodes, Plan};
+use support::networked::{Nodes, Plan, Writer};
 use support::nodes::succeed;
+use support::paths::sealblk_program;
 use support::pattern::pattern;
+use support::{releases, rot, wait_until};
 
 #[test]
-fn saved_guest_goes_on_after_snapshots_and_restarts_but_not_after_a_revert() {
+fn saved_guest_goes_on_after_snapshots_and_restarts_and_a_revert_only_to_its_own_snapshot() {
     let mut nodes = Nodes::start(&Plan::USUAL);
     succeed(&mut nodes.at_snapshot(0, "snapshot", "empty", &KEY));
-    let mut writer = nodes.serve(0, &[]);
-    nodes.await_in_sync(0);
-    let mut guest = Guest::connect_as(&writer.socket, Options::CLOUD_HYPERVISOR);
-    guest.write(0, &pattern(1, BYTES));
+    let (mut writer, mut guest) = serve_guest(&mut nodes);
     guest.stop_queue(0);
     for node in [1, 2, 0] {
         writer.process.terminate();
@@ -22,15 +21,130 @@ fn saved_guest_goes_on_after_snapshots_and_restarts_but_not_after_a_revert() {
         writer = nodes.serve(node, &[]);
     }
     guest.migrate(&writer.socket);
-    assert!(guest.read(0, BYTES) == pattern(1, BYTES));
-    guest.write(0, &pattern(2, BYTES));
+    assert_goes_on(&mut guest);
     guest.stop_queue(0);
+    nodes.volume(0, "snapshot", &["saved"]).unwrap();
     writer.process.terminate();
 
-    succeed(&mut nodes.at_snapshot(0, "revert", "empty", &KEY));
-    let mut writer = nodes.serve(1, &[]);
+    for earlier in ["empty", "night-0"] {
+        succeed(&mut nodes.at_snapshot(0, "revert", earlier, &KEY));
+        assert_cannot_arrive(&mut guest, nodes.serve(1, &[]));
+    }
+    succeed(&mut nodes.at_snapshot(0, "revert", "saved", &KEY));
+    let writer = nodes.serve(2, &[]);
+    guest.migrate(&writer.socket);
+    assert_goes_on(&mut guest);
+}
+
+#[test]
+fn saved_guest_goes_on_after_a_repair_and_a_new_copy_but_not_after_another_guest() {
+    let mut nodes = Nodes::start(&Plan { spares: 1, ..Plan::USUAL });
+    let (writer, mut guest) = serve_guest(&mut nodes);
+    guest.stop_queue(0);
+    let [rotten, intact] = [1, 2].map(|node| nodes.copy(node).join("data"));
+    rot::flip(&rotten, 100);
+    nodes.volume(0, "scrub", &["--repair"]).unwrap();
+    assert!(rot::stored_block(&rotten, 0) == rot::stored_block(&intact, 0));
+    drop(writer);
+
+    let writer = nodes.serve(1, &[]);
+    nodes.volume(1, "add-member", &[&nodes.member(3)]).unwrap();
+    nodes.await_in_sync(1);
+    drop(writer);
+
+    let writer = nodes.serve(2, &[]);
+    guest.migrate(&writer.socket);
+    assert_goes_on(&mut guest);
+    guest.stop_queue(0);
+    drop(writer);
+
+    let writer = nodes.serve(2, &[]);
+    Guest::connect(&writer.socket).write(0, &pattern(3, BYTES));
+    drop(writer);
+    assert_cannot_arrive(&mut guest, nodes.serve(0, &[]));
+}
+
+#[test]
+fn running_guest_goes_on_after_many_ends_of_serve() {
+    let mut nodes = Nodes::start(&Plan::USUAL);
+    let (writer, mut guest) = serve_guest(&mut nodes);
+    drop(writer);
+    for _ in 0..3 {
+        let before = nodes.view().writer;
+        let starting = nodes.begin_to_serve(0, &[]);
+        wait_until("the claim", || nodes.view().writer != before);
+        drop(starting);
+        drop(nodes.serve(0, &[]));
+        nodes.serve(0, &[]).process.terminate();
+    }
+    let writer = nodes.serve(0, &[]);
+    guest.reconnect(&writer.socket);
+    assert_goes_on(&mut guest);
+}
+
+#[test]
+fn running_guest_is_refused_after_another_guest_of_the_next_process() {
+    let mut nodes = Nodes::start(&Plan::USUAL);
+    let (writer, mut guest) = serve_guest(&mut nodes);
+    drop(writer);
+    let mut writer = nodes.serve(0, &[]);
+    Guest::connect(&writer.socket).write(0, &pattern(3, BYTES));
+    assert!(catch_unwind(AssertUnwindSafe(|| guest.reconnect(&writer.socket))).is_err(), "the guest goes on");
+    writer.process.await_line("another virtual machine has changed the disk");
+}
+
+#[test]
+fn guest_goes_to_the_last_release_and_back_and_notices_its_writes() {
+    let released = releases::program();
+    let mut nodes = Nodes::start(&Plan::USUAL);
+    let (mut writer, mut guest) = serve_guest(&mut nodes);
+    for is_saved in [false, true] {
+        for program in [released.as_path(), sealblk_program().as_ref()] {
+            if is_saved {
+                guest.stop_queue(0);
+            }
+            drop(writer);
+            nodes.install(0, program);
+            writer = nodes.serve(0, &[]);
+            if is_saved {
+                guest.migrate(&writer.socket)
+            } else {
+                guest.reconnect(&writer.socket)
+            }
+            assert_goes_on(&mut guest);
+        }
+    }
+    guest.stop_queue(0);
+    // After a repair, the view itself lists the guest's ticket.
+    nodes.await_in_sync(0);
+    rot::flip(&nodes.copy(1).join("data"), 100);
+    nodes.volume(0, "scrub", &["--repair"]).unwrap();
+    drop(writer);
+    nodes.install(0, &released);
+    let writer = nodes.serve(0, &[]);
+    Guest::connect(&writer.socket).write(0, &pattern(3, BYTES));
+    drop(writer);
+    assert_cannot_arrive(&mut guest, nodes.serve(1, &[]));
+}
+
+/// Serves the volume on node 0 to a guest that has just written.
+fn serve_guest(nodes: &mut Nodes) -> (Writer, Guest) {
+    let writer = nodes.serve(0, &[]);
+    nodes.await_in_sync(0);
+    let mut guest = Guest::connect_as(&writer.socket, Options::CLOUD_HYPERVISOR);
+    guest.write(0, &pattern(1, BYTES));
+    (writer, guest)
+}
+
+fn assert_goes_on(guest: &mut Guest) {
+    assert!(guest.read(0, BYTES) == pattern(1, BYTES));
+    guest.write(BYTES as u64, &pattern(2, BYTES));
+}
+
+fn assert_cannot_arrive(guest: &mut Guest, mut writer: Writer) {
     assert!(catch_unwind(AssertUnwindSafe(|| guest.migrate(&writer.socket))).is_err(), "the guest goes on");
     writer.process.await_line("has changed since this virtual machine was saved");
+    writer.process.terminate();
 }
 
 const KEY: [&str; 2] = ["--key", "file:key"];

@@ -337,10 +337,7 @@ fn migrated_guest_is_refused_another_volume_and_goes_on_with_a_copy_of_its_own()
 fn saved_guest_cannot_go_on_after_an_import_a_revert_a_rollback_or_another_guest() {
     for change in ["import", "revert", "rollback", "guest"] {
         let volume = Volume::create(Configuration::USUAL, SIZE);
-        let command = |words: &str| {
-            let mut command = Command::new(sealblk_program());
-            run(command.current_dir(volume.folder()).arg("volume").args(words.split(' ')).args(volume.key_arguments()));
-        };
+        let command = |words| run_on(&volume, words);
         command("snapshot volume@empty");
         let served = Served::start(&volume);
         let mut guest = served.guest_as(Options::CLOUD_HYPERVISOR);
@@ -370,4 +367,37 @@ fn saved_guest_cannot_go_on_after_an_import_a_revert_a_rollback_or_another_guest
         guest.migrate(trusting.socket());
         guest.write(0, &pattern(3, BYTES));
     }
+}
+
+#[test]
+fn saved_guest_goes_on_after_a_reader_a_merge_and_a_revert_to_its_own_snapshot() {
+    let volume = Volume::create(Configuration::USUAL, SIZE);
+    run_on(&volume, "snapshot volume@empty");
+    let served = Served::start(&volume);
+    let mut guest = served.guest_as(Options::CLOUD_HYPERVISOR);
+    guest.write(0, &pattern(1, BYTES));
+    save(&mut guest);
+    served.terminate().assert_clean();
+
+    let served = Served::start(&volume);
+    served.guest().read(0, BYTES);
+    served.terminate().assert_clean();
+    run_on(&volume, "delete-snapshot volume@empty");
+    run_on(&volume, "snapshot volume@saved");
+    overwrite(&Served::start(&volume), &pattern(2, BYTES));
+    run_on(&volume, "snapshot volume@other");
+    run_on(&volume, "revert volume@saved --discard");
+    run_on(&volume, "revert volume@other --discard");
+    assert_cannot_arrive(&mut guest, &mut Served::start(&volume), "has changed since this virtual machine was saved");
+
+    run_on(&volume, "revert volume@saved");
+    let served = Served::start(&volume);
+    guest.migrate(served.socket());
+    assert!(guest.read(0, BYTES) == pattern(1, BYTES));
+}
+
+/// Runs `sealblk volume` with these words and the key, beside the volume.
+fn run_on(volume: &Volume, words: &str) {
+    let mut command = Command::new(sealblk_program());
+    run(command.current_dir(volume.folder()).arg("volume").args(words.split(' ')).args(volume.key_arguments()));
 }

@@ -115,7 +115,7 @@ pub(super) struct DiskArgs {
     #[arg(long, value_name = "TIME", value_parser = upkeep_args::schedule)]
     scrub_every: Option<Schedule>,
     /// Let a VM that was saved or migrated go on, even if it has run on another volume or the disk has changed since.
-    /// Only for a disk that has exactly the content which the VM left, as after `disk rekey`
+    /// Only for a disk that has exactly the content which the VM left, as after a restore
     #[arg(long)]
     pub(super) trust_saved_vm: bool,
     /// Refuse all writes

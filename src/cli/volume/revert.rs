@@ -96,6 +96,10 @@ impl Revert<'_> {
             revert::compare(volume.content(), &mut snapshots.sources(), &mut CommandJob::on(id, &mut progress))
                 .map_err(|error| self.refused(error))?;
         progress.end_phase();
+        let mut tickets = volume.tickets_at(snapshots.wanted.snapshot());
+        if comparison.differing_bytes == 0 {
+            tickets.extend(volume.tickets().iter());
+        }
 
         // An interrupted revert has kept the state from before already, and has added only sectors of the wanted
         // snapshot since.
@@ -121,6 +125,11 @@ impl Revert<'_> {
             .map_err(|error| self.refused(error))?;
         revert::apply(volume.content(), &mut snapshots.sources(), &comparison, &mut job)
             .map_err(|error| self.unfinished(error, kept.clone()))?;
+        if !tickets.is_empty()
+            && let Err(error) = volume.restore_tickets(tickets)
+        {
+            log::warn!("a VM that was saved at {} cannot go on until you revert again: {error}", self.snapshot());
+        }
         Ok(Reverted { differing_bytes: comparison.differing_bytes, lost_bytes: comparison.lost_bytes, kept })
     }
 

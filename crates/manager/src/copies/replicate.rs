@@ -2,7 +2,7 @@
 //!
 //! 1. The other members make empty copies.
 //! 2. The first view is stored. In that view the folder's copy is in sync, and the other copies are added: the first
-//!    writer syncs them.
+//!    writer syncs them. A second view has the folder's tickets, so that its guest goes on.
 //! 3. The folder gets a region table, in which each region with data counts as written, and then its record of the
 //!    view. From then on no process serves the folder alone.
 //! 4. The folder moves to where the replica of its node keeps copies. A folder on one of the node's drives stays on that
@@ -25,14 +25,14 @@ use crate::local_drives;
 use crypto::xts::XtsKey;
 use disk_format::holds::HoldFolder;
 use disk_format::node_root::{KnownDrive, copy_dir, drive_dir};
-use disk_format::{RegionTableFile, Store, StoreError};
+use disk_format::{Claims, RegionTableFile, Store, StoreError};
 use model::{
     Checkpoint, DiskName, DriveName, Incarnation, Member, MemberState, NewMember, NodeName, Upkeep, View, ViewNumber,
 };
 use replication::region::{Regions, Row, Stamp};
 use replication_io::copy::{CopyError, record_view, recorded_view};
 use view_store::kubernetes::Spec;
-use view_store::{ClusterVolume, ViewStore, ViewStoreError};
+use view_store::{ClusterVolume, Swap, ViewStore, ViewStoreError};
 use volume::Volume;
 
 /// A request to give the volume in the folder `dir` copies on other nodes.
@@ -100,7 +100,7 @@ impl Replication<'_> {
         let home = drive_dir(self.root, &drive);
         self.check_move(&store, &home)?;
         match views.read() {
-            Ok(stored) if stored == first => {}
+            Ok(stored) if is_unclaimed(&stored, &first) => {}
             Ok(_) => return Err(self.unfit(Unfit::OtherView)),
             Err(ViewStoreError::NotFound { .. }) => {
                 let new = NewVolume::around(superblock.clone(), self.key, &first, self.maker)?;
@@ -113,6 +113,7 @@ impl Replication<'_> {
             Err(error) => return Err(error.into()),
         }
         if recorded.is_none() {
+            self.pass_on_tickets(&store, &first, views)?;
             mark_as_copy(&store, &first)?;
         }
         move_durably(&dir, &copy_dir(&home, superblock.id)).map_err(failed("move", &dir))?;
@@ -124,6 +125,29 @@ impl Replication<'_> {
         }
         copy.metadata().map_err(failed("find the replica's link", &copy))?;
         Ok(copy)
+    }
+
+    /// Stores a view by which the guests of the folder go on. It replaces that of an earlier try, as the folder may have
+    /// been used since.
+    fn pass_on_tickets(&self, store: &Store, first: &View, views: &mut dyn ViewStore) -> Result<(), ManagerError> {
+        let claims = Claims::read(store);
+        let stored = views.read()?;
+        if !is_unclaimed(&stored, first) {
+            return Err(self.unfit(Unfit::OtherView));
+        }
+        let mut next = View { number: stored.number.next(), ..first.clone() };
+        let record = next.ticket_record_mut();
+        record.begin_with(claims.tickets(store));
+        record.snapshots = claims.snapshot_marks().clone();
+        record.has_tickets_of_folder = true;
+        if let Some(last) = claims.last() {
+            // A repair by release 0.9.0 drops the tickets, and keeps the list of writers.
+            next.history.begin(next.number, Some(last));
+        }
+        match views.swap(stored.number, &next)? {
+            Swap::Conflict(actual) if actual != next => Err(self.unfit(Unfit::OtherView)),
+            Swap::Stored | Swap::Conflict(_) => Ok(()),
+        }
     }
 
     /// Makes the `Volume` object, unless an earlier try has made it.
@@ -199,6 +223,11 @@ impl Replication<'_> {
     fn unfit(&self, why: Unfit) -> ManagerError {
         ManagerError::Unfit { dir: self.dir.to_owned(), why }
     }
+}
+
+/// Whether the `stored` view is the `first` one, apart from its tickets.
+fn is_unclaimed(stored: &View, first: &View) -> bool {
+    View { number: first.number, history: first.history.clone(), ..stored.clone() } == *first
 }
 
 /// The drive on which the folder `dir` becomes a copy of the replica in `root`.

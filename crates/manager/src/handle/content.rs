@@ -12,8 +12,8 @@ use crate::copies::claim::ClaimedVolume;
 use crate::folder_snapshots::Locked;
 use admin::snapshots::{Edited, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots};
 use crypto::xts::XtsKey;
-use disk_format::{Claims, LockMode, StoreError};
-use model::SnapshotName;
+use disk_format::{Claims, LockMode, Store, StoreError};
+use model::{Snapshot, SnapshotName, Tickets};
 use volume::image::Target;
 use volume::image::content::{DataFile, VolumeContent};
 use volume::{Volume, VolumeError};
@@ -28,6 +28,15 @@ pub trait Exclusive {
 
     /// Takes a snapshot. Later writes go above it.
     fn take_snapshot(&mut self, name: &SnapshotName) -> Result<Edited, SnapshotFailure>;
+
+    /// The tickets of the guests that may go on with the present content.
+    fn tickets(&self) -> Tickets;
+
+    /// The tickets of the guests that were saved at a snapshot.
+    fn tickets_at(&self, snapshot: &Snapshot) -> Tickets;
+
+    /// Lets the guests with these tickets go on, because the volume durably has their content again.
+    fn restore_tickets(&mut self, tickets: Tickets) -> io::Result<()>;
 }
 
 /// The result of some work on a volume that was claimed for it.
@@ -103,7 +112,11 @@ struct LockedFolder<'a> {
 
 impl LockedFolder<'_> {
     fn snapshots(&self) -> Locked<'_> {
-        Locked(self.volume.store().expect("the volume was opened in a directory"))
+        Locked(self.store())
+    }
+
+    fn store(&self) -> &Store {
+        self.volume.store().expect("the volume was opened in a directory")
     }
 }
 
@@ -123,6 +136,18 @@ impl Exclusive for LockedFolder<'_> {
         self.content = DataFile::writable(self.volume).map_err(SnapshotFailure::other)?;
         edited
     }
+
+    fn tickets(&self) -> Tickets {
+        Claims::read(self.store()).tickets(self.store())
+    }
+
+    fn tickets_at(&self, snapshot: &Snapshot) -> Tickets {
+        Claims::read(self.store()).snapshot_marks().of(snapshot)
+    }
+
+    fn restore_tickets(&mut self, tickets: Tickets) -> io::Result<()> {
+        Claims::read(self.store()).confirm(self.store(), tickets).map_err(io::Error::other)
+    }
 }
 
 impl Exclusive for ClaimedVolume {
@@ -136,6 +161,18 @@ impl Exclusive for ClaimedVolume {
 
     fn take_snapshot(&mut self, name: &SnapshotName) -> Result<Edited, SnapshotFailure> {
         self.snapshots().edit(&SnapshotEdit::Take(name.clone()))
+    }
+
+    fn tickets(&self) -> Tickets {
+        self.snapshots().tickets()
+    }
+
+    fn tickets_at(&self, snapshot: &Snapshot) -> Tickets {
+        self.snapshots().view().ticket_record().snapshots.of(snapshot)
+    }
+
+    fn restore_tickets(&mut self, tickets: Tickets) -> io::Result<()> {
+        self.snapshots().replace_tickets(tickets)
     }
 }
 

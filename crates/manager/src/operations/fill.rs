@@ -23,7 +23,7 @@ use block_io::statistics::DeviceStatus;
 use crypto::xts::XtsKey;
 use disk_format::layers::read_list;
 use disk_format::{LockMode, StoreError};
-use model::{Origin, View};
+use model::{Origin, Tickets, View};
 use replication::presence::Availability;
 use replication::writer::ResyncRate;
 use volume::Volume;
@@ -249,6 +249,9 @@ impl Fill<'_> {
         let location = opened.volume.location().clone();
         // A guest must not go on after a part of its disk was given up. After a loan it would.
         let claimed = if self.remedy == Remedy::GiveUpOrigin { opened.claim()? } else { opened.borrow()? };
+        if self.remedy == Remedy::GiveUpOrigin {
+            claimed.snapshots().replace_tickets(Tickets::default()).map_err(|error| not_filled(&location, error))?;
+        }
         let filled = self.copy_origin(claimed.attachment());
         let released = claimed.release();
         filled?;

@@ -14,12 +14,12 @@ use super::own_copy::Uptake;
 use super::{Begun, Copies, CopyPlace, Inner, Sharing};
 use crate::contract::{ClaimError, Guest};
 use admin::messages::Successor;
-use model::{ClaimKind, MemberIndex, REIGNS_MAX, Shown, Since, View};
+use model::{ClaimKind, Since, Ticket, View};
 use process::locks::lock;
 use replication::presence::Availability;
 use replication::writer::StopReason;
 use replication_io::copy::{CopyError, OpenCopy};
-use replication_io::presence;
+use replication_io::presence::{self, Heard};
 use replication_io::writer::{AttachError, AttachOptions, ReplicatedVolume, Setup, take_copy};
 use view_store::{ViewStore, ViewStoreError};
 use volume::attachment::Attachment;
@@ -28,8 +28,8 @@ use volume::attachment::Attachment;
 pub(super) struct Stored {
     pub(super) views: Box<dyn ViewStore>,
     pub(super) view: View,
-    /// The last accepted views of the copies that were asked after this view was read.
-    pub(super) shown: Vec<(MemberIndex, Shown)>,
+    /// The answers of the copies that were asked after this view was read.
+    pub(super) heard: Vec<Heard>,
 }
 
 impl Copies {
@@ -94,9 +94,10 @@ impl Copies {
             if self.0.plan.sharing == Sharing::Kept && self.0.check_fence(&view).is_err() {
                 return Ok(Some(Begun::Standby(previous)));
             }
-            let availability = if take_over { Availability::Free } else { self.0.settled(&view) };
+            let (availability, heard) =
+                if take_over { (Availability::Free, Vec::new()) } else { self.0.settled(&view) };
             match availability {
-                Availability::Free => break (Stored { views, view, shown: Vec::new() }, previous),
+                Availability::Free => break (Stored { views, view, heard }, previous),
                 Availability::AtRest | Availability::Running => return Ok(Some(Begun::Standby(previous))),
                 Availability::Unknown if wait(in_sync(&view)) => thread::sleep(LOOK),
                 Availability::Unknown => return Ok(Some(Begun::Stopped)),
@@ -165,16 +166,15 @@ impl Inner {
 
     /// Returns true if a guest that resumes from the claim `last` may use the present claim.
     ///
-    /// If others may have changed the volume in between, this gives the present claim up, because only a new one can
-    /// tell.
+    /// Otherwise this gives the present claim up. It may have been replaced unnoticed, so only a new claim can tell.
     fn may_go_on(&self, attachment: &Attachment, last: Option<Uuid>) -> bool {
         let Some(last) = last else { return true };
         let Some(copies) = attachment.copies() else { return true };
-        let is_next = copies.is_next_after(last);
-        if !is_next {
+        let is_valid = copies.tickets().contains(Ticket::of_claim(last));
+        if !is_valid {
             self.let_go(&lock(&self.changing_hands), copies.claim());
         }
-        is_next
+        is_valid
     }
 
     /// Claims the volume unless another guest uses it.
@@ -236,13 +236,13 @@ impl Inner {
         loop {
             let (views, view) = self.load_between_loans().map_err(|error| failed(error.into()))?;
             self.check_fence(&view).map_err(failed)?;
-            let (availability, shown) = self.ask(&view);
+            let (availability, heard) = self.ask(&view);
             if !is_there() {
                 return Err(ClaimError::Left);
             }
             let now = Instant::now();
             match availability {
-                Availability::Free | Availability::AtRest => return Ok(Stored { views, view, shown }),
+                Availability::Free | Availability::AtRest => return Ok(Stored { views, view, heard }),
                 Availability::Running if now >= rest => return Err(ClaimError::InUse { owner: owner(&view) }),
                 Availability::Unknown if now >= deadline => {
                     return Err(failed(AttachError::Waiting { nodes: in_sync(&view).join(", ") }));
@@ -273,12 +273,12 @@ impl Inner {
 
     /// Asks the copies whether the volume may be claimed, and repeats that briefly, because they need a moment to
     /// notice a killed writer.
-    fn settled(&self, view: &View) -> Availability {
+    fn settled(&self, view: &View) -> (Availability, Vec<Heard>) {
         let deadline = Instant::now() + END_PATIENCE;
         loop {
-            let (availability, _) = self.ask(view);
+            let (availability, heard) = self.ask(view);
             if availability == Availability::Free || Instant::now() >= deadline {
-                return availability;
+                return (availability, heard);
             }
             thread::sleep(RETRY);
         }
@@ -291,7 +291,7 @@ impl Inner {
         Ok((views, view))
     }
 
-    fn ask(&self, view: &View) -> (Availability, Vec<(MemberIndex, Shown)>) {
+    fn ask(&self, view: &View) -> (Availability, Vec<Heard>) {
         let Setup { node, tls, opening_time, .. } = &self.plan.setup;
         presence::ask(view, node, self.plan.copy.dir(), &tls.current(), *opening_time)
     }
@@ -304,7 +304,7 @@ impl Inner {
         kind: ClaimKind,
         take_over: bool,
     ) -> Result<Arc<Attachment>, AttachError> {
-        let Stored { views, view, shown } = stored;
+        let Stored { views, view, heard } = stored;
         // Until this is done, no other process can be told whether it may have the copy.
         let _claiming = lock(&self.changing_hands);
         let Setup { node, tls, .. } = &self.plan.setup;
@@ -326,11 +326,17 @@ impl Inner {
             }
         };
         let size_bytes = view.size_bytes;
-        let last = guest.last_served();
-        let queues = guest.queues;
-        let admin = lock(&self.state).admin.clone();
-        let unused = lock(&self.state).unused_claims.clone();
-        let options = AttachOptions { views, view, shown, copy, kind, last, unused, queues, admin };
+        let options = AttachOptions {
+            views,
+            view,
+            shown: presence::shown(&heard),
+            copy,
+            kind,
+            ticket: guest.last_served().map(Ticket::of_claim),
+            expects_intents: presence::may_have_intents(&heard),
+            queues: guest.queues,
+            admin: lock(&self.state).admin.clone(),
+        };
         let replicated = ReplicatedVolume::attach(&self.plan.setup, options)?;
         let claim = replicated.claim();
         self.plan.volume.set_size(size_bytes);
@@ -340,10 +346,6 @@ impl Inner {
         state.is_watched = false;
         if kind != ClaimKind::Loan {
             state.last_claim = Some(claim);
-            if state.unused_claims.len() == REIGNS_MAX {
-                state.unused_claims.remove(0);
-            }
-            state.unused_claims.push(claim);
         }
         Ok(attachment)
     }
@@ -418,7 +420,6 @@ impl Inner {
         let is_ours = self.is_claim(&state, attachment);
         if is_ours {
             state.in_use = true;
-            state.unused_claims.retain(|&claim| claim != attachment.claim());
         }
         is_ours
     }

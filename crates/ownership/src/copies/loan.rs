@@ -166,7 +166,7 @@ impl Inner {
                 Lender::AtRest if unchanged_for < REST_TIME => None,
                 Lender::Absent(time) if unchanged_for < time => None,
                 Lender::AtRest | Lender::Absent(_) => {
-                    return Ok((Stored { views, view, shown: presence::shown(&heard) }, lender));
+                    return Ok((Stored { views, view, heard }, lender));
                 }
                 Lender::Busy => None,
                 Lender::Unknown if unchanged_for < CLAIM_TIME_MAX => None,

@@ -52,18 +52,17 @@ use vmm_sys_util::eventfd::EventFd;
 
 use super::changes::ChangeRequests;
 use super::clones::Clones;
-use super::contract::{ChangeError, ClaimError, ContentVersion, Description, Guest, Ownership};
+use super::contract::{ChangeError, ClaimError, ContentVersion, Departure, Description, Guest, Ownership};
 use admin::snapshots::SnapshotEdit;
 use admin::writer::WriterAdmin;
 use answers::Answers;
 use loan::Loan;
-use model::{ClaimKind, NodeName, Since};
+use model::{ClaimKind, NodeName, Ticket};
 use own_copy::Uptake;
 use process::locks::lock;
-use replication::region::Stamp;
 use replication::writer::StopReason;
 use replication_io::presence;
-use replication_io::writer::{AttachError, Setup};
+use replication_io::writer::{AttachError, ReplicatedVolume, Setup};
 use view_store::ViewStore;
 use volume::Volume;
 use volume::attachment::Attachment;
@@ -151,8 +150,6 @@ struct State {
     claimed: Option<Arc<Attachment>>,
     /// The last claim that this process has made for a guest or a program. It may have ended.
     last_claim: Option<Uuid>,
-    /// The latest claims of this process that no guest and no program has used, oldest first and without loans.
-    unused_claims: Vec<Uuid>,
     /// The loan that still has to be handed back.
     loan: Option<Loan>,
     /// True if a thread watches for the end of the present claim.
@@ -225,23 +222,23 @@ impl Ownership for Copies {
         self.0.end_claim_without_own_copy();
         let attachment = self.0.claim(guest, ClaimKind::Service, is_there)?;
         lock(&self.0.state).is_for_program = guest.is_program;
-        if let Some(ContentVersion::LastWrite(expected)) = guest.expected_version()
-            && attachment.copies().is_some_and(|copies| copies.last_write(Duration::ZERO) != Some(Stamp(expected)))
-        {
+        let Some(copies) = attachment.copies() else { return Ok(attachment) };
+        if guest.departure.is_some_and(|departure| has_changed_since(copies, departure)) {
             let _ = self.0.rest(&attachment);
             return Err(ClaimError::ChangedSinceSaved);
         }
+        copies.guest_started();
         Ok(attachment)
     }
 
-    fn knows_claim(&self, claim: Uuid) -> bool {
-        self.0.load().is_ok_and(|(_, view)| view.history.since(claim) != Since::Unknown)
+    fn knows(&self, ticket: Ticket) -> bool {
+        self.0.load().is_ok_and(|(_, view)| view.ticket_record().lists(ticket))
     }
 
     fn version_at_rest(&self, claim: Uuid) -> Option<ContentVersion> {
-        let attachment = lock(&self.0.state).claimed.clone().filter(|attachment| attachment.claim() == claim)?;
-        let stamp = attachment.copies()?.last_write(CHECKPOINT_PATIENCE)?;
-        Some(ContentVersion::LastWrite(stamp.0))
+        let attachment = lock(&self.0.state).claimed.clone().filter(|attachment| attachment.claim() == claim);
+        let stamp = attachment.and_then(|attachment| attachment.copies()?.issue_mark(CHECKPOINT_PATIENCE));
+        Some(stamp.map_or(ContentVersion::Claim(claim), |stamp| ContentVersion::LastWrite(stamp.0)))
     }
 
     fn rest(&self, attachment: Arc<Attachment>) -> io::Result<()> {
@@ -299,6 +296,18 @@ impl Ownership for Copies {
         drop(admin);
         ended
     }
+}
+
+/// Whether the volume is known to have another content than a guest has left.
+fn has_changed_since(copies: &ReplicatedVolume, departure: Departure) -> bool {
+    let Some(ticket) = departure.ticket() else { return false };
+    let view = copies.view();
+    let has_left_folder =
+        departure.volume == view.volume && matches!(departure.version, Some(ContentVersion::NotedClaim(_)));
+    if has_left_folder && !view.ticket_record().has_tickets_of_folder {
+        return false;
+    }
+    !copies.tickets().contains(ticket)
 }
 
 impl CopyPlace {

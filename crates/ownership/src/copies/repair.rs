@@ -67,8 +67,8 @@ impl RepairPlan<'_> {
             shown: presence::shown(&heard),
             copy: None,
             kind: ClaimKind::Repair,
-            last: None,
-            unused: Vec::new(),
+            ticket: None,
+            expects_intents: presence::may_have_intents(&heard),
             queues: 0,
             admin: None,
         };

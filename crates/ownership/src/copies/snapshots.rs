@@ -97,8 +97,7 @@ impl Inner {
         attachment: &Arc<Attachment>,
         edit: &SnapshotEdit,
     ) -> Result<Duration, SnapshotFailure> {
-        // Come to rest first. Otherwise the writer makes checkpoints, which the process of a paused guest would take
-        // for writes.
+        // At rest, the snapshot needs no checkpoint of its own.
         self.rest(attachment).map_err(SnapshotFailure::other)?;
         if let Some(copies) = attachment.copies() {
             self.edit(copies, edit)?;

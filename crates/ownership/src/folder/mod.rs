@@ -19,7 +19,7 @@ use uuid::Uuid;
 
 use super::changes::{Change, ChangeRequests};
 use super::clones::Clones;
-use super::contract::{ChangeError, ClaimError, ContentVersion, Description, Guest, Ownership};
+use super::contract::{ChangeError, ClaimError, ContentVersion, Departure, Description, Guest, Ownership};
 use admin::integrity::Integrity;
 use admin::messages::{Failure, ScrubLine, ScrubOutcome, ScrubRequest, Successor, WriterPresence};
 use admin::snapshots::{CloneStatus, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots};
@@ -30,9 +30,11 @@ use block_io::full_disk::OnFull;
 use block_io::pass::JobStatus;
 use block_io::statistics::{DeviceStatus, PvcRef};
 use block_io::throttle::IoLimits;
-use disk_format::{Claims, LockHolder, LockMode, ScrubFile, Store, StoreError, layers, read_superblock, user_of};
+use disk_format::{
+    ClaimEnd, Claims, LockHolder, LockMode, ScrubFile, Store, StoreError, layers, read_superblock, user_of,
+};
 use idle_merge::IdleMerge;
-use model::{Incarnation, SnapshotName};
+use model::{Incarnation, SnapshotName, Ticket};
 use process::locks::lock;
 use replication_io::writer::ScrubSchedule;
 use scrubber::Scrubber;
@@ -207,18 +209,19 @@ impl Folder {
         let mut state = lock(&self.state);
         let claims = Claims::read(store);
         let is_changed = |claim| match state.left.get(&claim) {
+            _ if claims.carried(store).contains(Ticket::of_claim(claim)) => false,
             Some(left) => Changed::of(store).may_differ(*left),
             None => claims.is_changed_since(claim, store),
         };
         if guest.last_served().is_some_and(is_changed) {
             return Err(ClaimError::Changed);
         }
-        let is_other_content = |version| match version {
-            ContentVersion::Claim(claim) => claims.is_changed_since(claim, store),
-            ContentVersion::NotedClaim(claim) => !claims.has_departure(claim) || claims.is_changed_since(claim, store),
-            ContentVersion::LastWrite(_) => false,
+        let is_other_content = |departure: Departure| match departure.version {
+            Some(ContentVersion::Claim(claim)) => claims.is_changed_since(claim, store),
+            Some(ContentVersion::NotedClaim(claim)) => !claims.tickets(store).contains(Ticket::of_ended_claim(claim)),
+            Some(ContentVersion::LastWrite(_)) | None => false,
         };
-        if guest.expected_version().is_some_and(is_other_content) {
+        if guest.departure.is_some_and(is_other_content) {
             return Err(ClaimError::ChangedSinceSaved);
         }
         if !self.read_only
@@ -283,14 +286,16 @@ impl Ownership for Folder {
         state.has_lost_writes |= attachment.has_lost_writes();
         state.holder = None;
         let claim = attachment.claim();
+        let has_written = attachment.is_written();
         drop(attachment);
         if let Ok(store) = self.store() {
+            // Hosts that share a device may each have a folder of their own.
+            let is_in_folder = store.last_write().is_some();
+            let end = ClaimEnd { claim, has_written, has_departed: is_in_folder && !state.is_program };
+            if !self.read_only && Claims::read(store).note_end(store, end) && end.has_departed {
+                state.noted_departure = Some(claim);
+            }
             if !state.is_program {
-                // Hosts that share a device may each have a folder of their own.
-                let is_in_folder = store.last_write().is_some();
-                if is_in_folder && !self.read_only && Claims::read(store).note_departure(store, claim) {
-                    state.noted_departure = Some(claim);
-                }
                 state.left.insert(claim, Changed::of(store));
             }
             store.unlock();
@@ -300,8 +305,8 @@ impl Ownership for Folder {
         flushed
     }
 
-    fn knows_claim(&self, claim: Uuid) -> bool {
-        self.store().is_ok_and(|store| Claims::read(store).knows(claim))
+    fn knows(&self, ticket: Ticket) -> bool {
+        self.store().is_ok_and(|store| Claims::read(store).tickets(store).contains(ticket))
     }
 
     fn version_at_rest(&self, claim: Uuid) -> Option<ContentVersion> {

@@ -7,7 +7,7 @@ use std::thread;
 use crate::clones::Clones;
 use admin::snapshots::{PREPARATION_TIME, SnapshotEdit, SnapshotFailure, SnapshotList, now_s};
 use disk_format::layers::{self, SnapshotError, Stack};
-use disk_format::{LockMode, Store, read_superblock};
+use disk_format::{Claims, LockMode, Store, read_superblock};
 use model::SNAPSHOTS_MAX;
 
 /// Lists the snapshots of the volume in `dir`, without their clones.
@@ -52,7 +52,13 @@ fn prepare_snapshot(dir: &Path) -> Result<(), SnapshotError> {
 pub fn apply(store: &Store, edit: &SnapshotEdit, clones: &dyn Clones) -> Result<(), SnapshotFailure> {
     let stack = Stack::open(store, false)?;
     match edit {
-        SnapshotEdit::Take(name) => stack.take(name, now_s(), read_superblock(store.dir())?.size_bytes)?,
+        SnapshotEdit::Take(name) if stack.list().find(name).is_some() => {}
+        SnapshotEdit::Take(name) => {
+            let claims = Claims::read(store);
+            let tickets = claims.tickets(store);
+            stack.take(name, now_s(), read_superblock(store.dir())?.size_bytes)?;
+            claims.note_snapshot(store, &tickets);
+        }
         SnapshotEdit::Delete(name) | SnapshotEdit::DeleteHeld(name) => {
             stack.hide(name)?;
             for name in clones.unneeded(&layers::read_list(store.dir())?.snapshots())? {

@@ -116,6 +116,7 @@ impl Writer {
         // The copies may differ in a snapshot that the old writer has not committed.
         claim.snapshots.retain(|snapshot| snapshot.committed.is_some());
         claim.restore_doubts();
+        self.list_claim(&mut claim);
         claim
     }
 
@@ -260,8 +261,8 @@ impl Writer {
         }
         let here = self.in_sync().without(self.lost());
         tables.retain(|&member, _| !self.member(member).is_lost());
-        // What the guest has read from another copy may differ on these.
-        if self.has_changed(&tables) || self.continuation.is_some() && here.without(self.once_unreached()).is_empty() {
+        self.learn_tickets(self.last_write_in(&tables));
+        if self.must_refuse_guest(here) {
             return self.give_back();
         }
         // The next checkpoint follows one that all copies have noted.

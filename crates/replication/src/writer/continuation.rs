@@ -1,110 +1,56 @@
-//! A guest that goes on where it was, because it has lost only its connection, its migration has failed, or it was
-//! migrated here.
+//! A claim for a guest that goes on where it was, because it has lost only its connection or its migration has failed.
 //!
-//! Such a guest has parts of its file systems in memory. If another guest has written to the volume meanwhile, it would
-//! damage them. So the writer must not serve it if another writer has written since the one that served it last:
-//!
-//! 1. **The view** names the writers that have claimed the volume since. If there are none, nothing can have changed.
-//!    If the view does not know any more, the writer stops before it claims the volume.
-//! 2. **The region tables** of the copies show the view of each region's last write. They are complete only after the
-//!    claim.
-//!
-//! A claim by others that wrote nothing does no harm, if the guest's own writer had cleared its intents: see
-//! [`Writer::guest_stopped`]. A region with an intent gets the stamp of each view that its copy accepts, so it counts
-//! as written in the last one. A claim that no copy has heard of does no harm either, nor does one that this writer's own
-//! process has made and never used.
-//!
-//! The source of a migrated guest may go on as well, if its node believes that the migration has failed. It does so
-//! under the claim that it had, so the view does not show it. But it was at rest, without any intent. If it has written
-//! since, there are intents, or the copies have noted another checkpoint.
-//!
-//! A writer that finds a change **gives the volume back**: it stores a view that names the writer that it has replaced.
-//! Otherwise the guest of that writer could not go on either, as its regions with an intent now have the stamp of this
-//! claim.
+//! The writer serves such a guest only if its [`Ticket`] is valid. If the stored view shows that the ticket is void, the
+//! writer stops before it claims the volume. If only the region tables show that, the writer **gives the volume back**: it
+//! stores a view that names the writer that it has replaced.
 
 use std::collections::BTreeMap;
 
-use uuid::Uuid;
-
 use super::claim::Phase;
-use super::{Action, StopReason, Swapped, Time, Writer};
+use super::{Action, MemberSet, StopReason, Swapped, Time, Writer};
 use crate::region::Row;
-use model::{Checkpoint, MemberIndex, Since, View, ViewNumber, WriterId};
+use model::{LastWrite, MemberIndex, Ticket, View, WriterId};
 
+/// The guest that a claim is made for.
 #[derive(Debug)]
 pub struct Continuation {
-    from: Origin,
-    /// The claims that are known to have served no guest and no program.
-    unused: Vec<Uuid>,
-    /// The first view of another writer since the guest was last served.
-    others_since: Option<ViewNumber>,
+    ticket: Ticket,
     /// The writer that the claim replaces.
     replaced: Option<WriterId>,
 }
 
-/// Where the guest was served last.
-#[derive(Clone, Copy, Debug)]
-enum Origin {
-    /// The guest was served last by the writer with this attachment.
-    Here(Uuid),
-    /// The guest was migrated here when the copies had noted this checkpoint.
-    Elsewhere(Checkpoint),
-}
-
 impl Writer {
-    /// Declares that the guest continues where it was, and that the writer with the attachment `last` served it last.
-    ///
-    /// If another writer has written to the volume since, this one stops with [`StopReason::Changed`] before it serves.
-    /// `unused` are claims that have served no guest and no program. Must be called right after [`attach`](Self::attach).
-    pub fn continue_guest(&mut self, last: Uuid, unused: Vec<Uuid>) {
-        self.continuation = Some(Continuation { from: Origin::Here(last), unused, others_since: None, replaced: None });
-    }
-
-    /// Declares that the guest was migrated here, and that no writer has served it here yet.
-    ///
-    /// When the guest's first queue started, the writer at the source was at rest, and the copies in sync had noted
-    /// `checkpoint`. If any guest has written since, this writer stops with [`StopReason::Changed`] before it serves.
-    /// Must be called right after [`attach`](Self::attach).
-    pub fn continue_migrated(&mut self, checkpoint: Checkpoint) {
-        let from = Origin::Elsewhere(checkpoint);
-        self.continuation = Some(Continuation { from, unused: Vec::new(), others_since: None, replaced: None });
+    /// Declares that the guest continues where it was. Unless its ticket is valid, the writer stops with
+    /// [`StopReason::Changed`] before it serves. Must be called right after [`attach`](Self::attach).
+    pub fn continue_guest(&mut self, ticket: Ticket) {
+        self.continuation = Some(Continuation { ticket, replaced: None });
     }
 
     /// Whether the guest may continue, as far as the stored view shows. Called just before the claim.
     pub(super) fn may_continue(&mut self) -> bool {
         let Some(continuation) = &mut self.continuation else { return true };
         continuation.replaced = self.view.writer.clone();
-        let Origin::Here(last) = continuation.from else { return true };
-        if self.view.writer.as_ref().is_some_and(|writer| writer.attachment == last) {
-            return true;
-        }
-        let history = &self.view.history;
-        // An unused claim, too, may have gone on from copies that lack what the guest has read.
-        if matches!(history.since(last), Since::Others(first) if first <= history.evidence.unread) {
-            return false;
-        }
-        continuation.others_since = match history.since_apart_from(last, &continuation.unused) {
-            Since::Nobody => None,
-            Since::Others(first) => Some(first),
-            Since::Unknown => return false,
-        };
-        true
+        // The latest mark is only in the region tables.
+        continuation.ticket.is_mark() || self.view.ticket_record().lists(continuation.ticket)
     }
 
-    /// Whether another guest has written since, by the region tables of copies in sync.
-    pub(super) fn has_changed(&self, tables: &BTreeMap<MemberIndex, Vec<Row>>) -> bool {
-        match self.continuation {
-            Some(Continuation { from: Origin::Elsewhere(checkpoint), .. }) => {
-                let is_later = |&member: &MemberIndex| self.member(member).checkpoint > checkpoint;
-                tables.values().flatten().any(|row| row.intent) || tables.keys().any(is_later)
-            }
-            Some(Continuation { others_since: Some(first), .. }) => tables.iter().any(|(&member, rows)| {
-                // The claim has given its own stamp to regions with an intent.
-                let found = self.member(member).found;
-                rows.iter().any(|row| if row.intent { found >= first } else { row.written.view() >= first })
-            }),
-            _ => false,
+    /// The latest write that the region tables of copies in sync show.
+    pub(super) fn last_write_in(&self, tables: &BTreeMap<MemberIndex, Vec<Row>>) -> LastWrite {
+        let settled_rows = tables.values().flatten().filter(|row| !row.intent);
+        let settled = settled_rows.map(|row| row.written).max().unwrap_or_default();
+        let with_intents = tables.iter().filter(|(_, rows)| rows.iter().any(|row| row.intent));
+        // This claim has given its own stamp to the regions with an intent.
+        match with_intents.map(|(&member, _)| self.member(member).found).max() {
+            Some(found) => LastWrite::Open(found.max(settled.view())),
+            None => LastWrite::Settled(settled),
         }
+    }
+
+    /// Whether the guest of this claim must not go on with the copies that are `here`.
+    pub(super) fn must_refuse_guest(&self, here: MemberSet) -> bool {
+        let Some(continuation) = &self.continuation else { return false };
+        // What the guest has read from another copy may differ on unreached ones.
+        !self.tickets().contains(continuation.ticket) || here.without(self.once_unreached()).is_empty()
     }
 
     /// Stores a view that names the writer before this one, and stops.
@@ -117,6 +63,7 @@ impl Writer {
         let replaced = self.continuation.as_ref().and_then(|continuation| continuation.replaced.clone());
         let number = self.view.number.next();
         let mut next = View { number, writer: replaced, ..self.view.clone() };
+        next.ticket_record_mut().remove_claim(self.me.attachment);
         next.history.begin(number, next.writer.as_ref().map(|writer| writer.attachment));
         self.actions.push(Action::Swap { current: self.view.number, next: Box::new(next) });
     }

@@ -58,7 +58,7 @@ impl Writer {
     }
 
     /// Whether the copies have to note a checkpoint so that the fill's progress can be recorded. Never while the guest
-    /// is at rest: the target of a migration would take that checkpoint for a write by its source.
+    /// is at rest, as its fill has ended then.
     pub(super) fn fill_needs_checkpoint(&self) -> bool {
         if self.intents.is_at_rest() {
             return false;

@@ -23,7 +23,7 @@ use super::{ChannelId, MemberSet, Payload, Phase, Purpose, Stage, Time, Writer};
 use crate::message::{Reply, Request, SETTLED_MAX};
 use crate::open_limit::Slack;
 use crate::region::{RegionIndex, Regions, Row, Stamp};
-use model::{Checkpoint, MemberIndex, ViewNumber};
+use model::{Checkpoint, MemberIndex, View, ViewNumber};
 
 /// The region table that the copies in sync have in common, and the clearing of its intents.
 #[derive(Debug)]
@@ -35,6 +35,8 @@ pub struct Intents {
     writes: u64,
     /// The stamp of the regions that were cleared last.
     stamp: Stamp,
+    /// The latest stamp that a region without an intent has had.
+    settled: Stamp,
     checkpoint: Checkpoint,
     /// The checkpoint that the copies had noted when this writer attached.
     attached_at: Checkpoint,
@@ -81,6 +83,7 @@ impl Intents {
             open: FxHashMap::default(),
             writes: 0,
             stamp: Stamp::NONE,
+            settled: Stamp::NONE,
             checkpoint: Checkpoint::default(),
             attached_at: Checkpoint::default(),
             is_confirmed: true,
@@ -119,6 +122,8 @@ impl Intents {
             if row.intent {
                 row.written = view.into();
                 self.open.insert(RegionIndex(index), Open::default());
+            } else {
+                self.settled = self.settled.max(row.written);
             }
         }
     }
@@ -164,6 +169,11 @@ impl Intents {
 
     pub fn is_clear(&self) -> bool {
         self.open.is_empty()
+    }
+
+    /// The stamp of the volume's last write. `None` while some copy in sync has an intent.
+    pub fn last_write(&self) -> Option<Stamp> {
+        (self.is_clear() && self.clearing.is_empty()).then_some(self.settled)
     }
 
     /// Whether a further checkpoint has followed the last one that cleared an intent.
@@ -256,6 +266,7 @@ impl Intents {
             let is_quiet = open.is_some_and(|open| open.writes_in_flight == 0 && open.last_write <= flush.writes);
             if is_quiet && !differs(region) {
                 self.rows[region.0 as usize] = Row { written: self.stamp, intent: false };
+                self.settled = self.stamp;
                 self.open.remove(&region);
                 cleared.push((region, self.stamp));
             }
@@ -276,6 +287,7 @@ impl Writer {
     pub fn guest_stopped(&mut self, now: Time) {
         if self.enter(now) {
             self.intents.is_at_rest = true;
+            self.note_user_left();
             self.intents.flush_soon(now);
             self.advance();
         }
@@ -292,10 +304,7 @@ impl Writer {
 
     /// The stamp of the volume's last write. `None` while some copy in sync has an intent.
     pub fn last_write(&self) -> Option<Stamp> {
-        if self.phase != Phase::Serving || !self.intents.is_clear() || self.intents.clearing_unanswered > 0 {
-            return None;
-        }
-        self.intents.rows.iter().map(|row| row.written).max()
+        self.intents.last_write().filter(|_| self.phase == Phase::Serving)
     }
 
     /// Whether the copies say that no region of the volume has ever been written.
@@ -345,7 +354,8 @@ impl Writer {
     /// Begins to clear intents, unless that is under way or impossible now.
     pub(super) fn flush_intents(&mut self) {
         // The guest must not wait for the store of views because of a view that changes nothing for the copies.
-        let awaits_view = self.change.next().is_some_and(|next| !self.only_ends_comparison(next));
+        let is_minor = |next: &View| self.only_ends_comparison(next) || self.only_changes_tickets(next);
+        let awaits_view = self.change.next().is_some_and(|next| !is_minor(next));
         if self.intents.flush.is_some() || awaits_view || self.is_held() {
             return;
         }

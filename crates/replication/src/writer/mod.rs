@@ -20,6 +20,7 @@
 //! | `action` | what the writer asks of its caller |
 //! | `claim` | becoming the writer: claim the view, gather the copies, wait until the old lease is over |
 //! | `continuation` | serving a guest that goes on where it was |
+//! | `tickets` | recording which guests may go on |
 //! | `member` | the states of a member |
 //! | `sessions` | connecting to members, and giving them up |
 //! | `silence` | copies in sync that do not answer, and when they leave the view |
@@ -67,6 +68,7 @@ mod last_flush;
 mod layers;
 mod member;
 mod membership;
+mod operation;
 mod overwrites;
 mod ranges;
 mod rate_limit;
@@ -83,6 +85,7 @@ mod silence;
 mod snapshots;
 mod stop;
 mod survey;
+mod tickets;
 mod unflushed;
 mod unreached;
 mod view_change;
@@ -100,7 +103,6 @@ pub use damage::{Comparison, Healed, UpkeepRecords};
 use edition::Correction;
 use fill::Fill;
 use guest_io::GuestIo;
-pub use guest_io::GuestOperation;
 pub use health::Obstacle;
 use intents::Intents;
 use layers::{Comparisons, LayersToCopy, TopLayer};
@@ -109,6 +111,7 @@ pub use member::{Loss, MemberSet, SyncState};
 use membership::Membership;
 pub use membership::{EditRefusal, MemberEdit, ViewSettings};
 use model::{MemberIndex, View, WriterId};
+pub use operation::GuestOperation;
 use ranges::Ranges;
 use rate_limit::RateLimit;
 pub use rate_limit::ResyncRate;
@@ -124,6 +127,7 @@ pub use scrub::{Finding, Outcome, Repair, ScrubPass, ScrubPlan, ScrubRefusal};
 use silence::{RollCall, StoreWatch};
 pub use stop::StopReason;
 use survey::{Stretch, Surveyor, Surveys};
+use tickets::TicketState;
 use unflushed::UnflushedLog;
 use unreached::Unreached;
 use view_change::ViewChange;
@@ -204,6 +208,7 @@ pub struct Writer {
     phase: Phase,
     /// The guest to serve, if it goes on where it was.
     continuation: Option<Continuation>,
+    tickets: TicketState,
     /// The view in force. While the guest is served, every copy in sync has accepted it.
     view: View,
     /// The copies that `view` calls in sync. Each request of the guest asks for them several times.
@@ -267,6 +272,7 @@ impl Writer {
             now,
             phase: Phase::Claiming { retry_at: None },
             continuation: None,
+            tickets: TicketState::default(),
             members: stored.members.iter().map(|_| MemberEntry::new(now)).collect(),
             in_sync: stored.in_sync().collect(),
             view: stored,

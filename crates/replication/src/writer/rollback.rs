@@ -247,6 +247,7 @@ impl Writer {
         if matches!(self.phase, Phase::Gathering(_)) {
             if next.in_sync().all(|member| self.once_unreached().contains(member)) {
                 next.history.evidence.unread = next.number;
+                next.ticket_record_mut().void_claims_before(self.me.attachment);
             }
             // The copies that stay are yet to be checked against the checkpoint of the view.
             return next.history.evidence.resume(resumption);

@@ -165,8 +165,7 @@ impl Writer {
     /// The checkpoint that commits the snapshot.
     fn commit(&self) -> Option<Checkpoint> {
         let Step::Committing(checkpoint) = self.membership.taking?.step else { return None };
-        // The target of a migration takes a new checkpoint for a write of its source (see `continuation`). So a guest
-        // at rest gets none. The last one will do, as nothing was written since.
+        // The last checkpoint will do for a guest at rest, as nothing was written since.
         let is_unchanged = self.intents.is_at_rest() && self.is_clean();
         Some(if is_unchanged { self.intents.checkpoint() } else { checkpoint })
     }

@@ -17,6 +17,7 @@ mod scrub;
 mod silence;
 mod snapshots;
 mod survey;
+mod tickets;
 mod unproven;
 mod unreached;
 
@@ -29,7 +30,7 @@ use crate::message::{Reply, Request, UNPROVEN, Welcome};
 use crate::region::Row;
 use model::{
     Checkpoint, FailureMode, FlushNumber, Incarnation, Layer, MEMBERS_MAX, Member, MemberState, NewMember, Shown,
-    ViewNumber,
+    Ticket, ViewNumber,
 };
 
 const REGION_BYTES: u64 = 4096;
@@ -82,6 +83,8 @@ struct Bench {
     wrong: Vec<(u8, u64, Wrong)>,
     /// The only layer in which those blocks are wrong. `None` for all layers.
     wrong_layer: Option<Layer>,
+    /// Whether a guest starts as soon as it can be served.
+    has_guest: bool,
     seen: Vec<Action>,
 }
 
@@ -142,6 +145,7 @@ impl Bench {
             full: |_| false,
             wrong: Vec::new(),
             wrong_layer: None,
+            has_guest: true,
             seen: Vec::new(),
         }
     }
@@ -170,6 +174,7 @@ impl Bench {
     fn act(&mut self, action: Action) {
         let now = Time(self.now);
         match action {
+            Action::Serve if self.has_guest => self.writer.guest_started(now),
             Action::Examine { member } => {
                 let shown = self.shown.get(&member.0).copied().filter(|_| !self.deaf.contains(&member.0));
                 self.writer.examined(now, member, shown);

@@ -204,6 +204,9 @@ impl Writer {
             self.apply_records(&mut next);
             self.apply_edition(&mut next);
         }
+        if is_gathered {
+            self.apply_tickets(&mut next);
+        }
         // The last copy in sync cannot leave: the guest waits until one is back.
         if next.in_sync().next().is_none() || next == self.view && !needs_number {
             return None;
@@ -454,6 +457,9 @@ impl Writer {
             for member in &mut self.members {
                 member.retry_if_full(now);
             }
+        }
+        if self.is_read_only_service() {
+            self.intents.flush_soon(now);
         }
         self.change.wanted_since = None;
         self.actions.push(Action::Adopted(Box::new(self.view.clone())));

@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 
-use model::{Checkpoint, FailureMode};
+use model::{FailureMode, Ticket};
 use replication::presence::Availability;
 use replication::writer::{BelowMin, StopReason, WriterSettings};
 use uuid::Uuid;
@@ -80,8 +80,6 @@ struct Counts {
     busy: u64,
     changed: u64,
     taken_over: u64,
-    /// Machines that were refused although their source had stopped.
-    sent_back: u64,
 }
 
 impl Counts {
@@ -91,7 +89,6 @@ impl Counts {
         self.busy += other.busy;
         self.changed += other.changed;
         self.taken_over += other.taken_over;
-        self.sent_back += other.sent_back;
     }
 
     fn is_eventful(&self) -> bool {
@@ -109,24 +106,27 @@ struct Machine {
     guest: Option<Guest>,
     /// The attachment by which it used the volume last.
     last: Option<Uuid>,
-    was_migrated: bool,
-    /// The checkpoint of the copies when it could first have had the volume.
-    migrated: Option<Checkpoint>,
-    /// Since when it has waited for that, as a copy had an intent.
-    asked_since: Option<u64>,
+    /// The ticket that it has brought from its source.
+    brought: Option<Ticket>,
     takes_over: bool,
     try_at: u64,
     claim_at: Option<u64>,
     left: Left,
 }
 
+impl Machine {
+    /// `None` for a machine that boots.
+    fn ticket(&self) -> Option<Ticket> {
+        self.last.map(Ticket::of_claim).or(self.brought)
+    }
+}
+
 /// How a machine has last left the volume.
 #[derive(Clone, Copy, Debug, Default)]
 struct Left {
     next_value: Value,
-    copied: u64,
-    /// No region had an intent.
-    is_clean: bool,
+    /// The ticket in its memory, once it has stopped.
+    ticket: Option<Ticket>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -191,6 +191,17 @@ impl Fleet {
     fn restart_serve(&mut self, machine: usize) -> Result<(), String> {
         self.kill_serve(machine);
         self.pass(1)?;
+        // The next processes die at some moment of their claims.
+        for _ in 0..self.random.below(3) {
+            let end = self.world.now + PATIENCE_US;
+            while self.machines[&machine].process.is_none() && self.world.now < end {
+                self.pass(500)?;
+            }
+            let soon = self.random.delay(20_000);
+            self.pass(soon)?;
+            self.kill_serve(machine);
+            self.pass(1)?;
+        }
         self.wait_for(machine, State::Running)
     }
 
@@ -257,14 +268,7 @@ impl Fleet {
                 }
             }
             _ => {
-                let is_moved = self.wait_for(target, State::Running);
-                if is_moved.is_err() && self.machines[&target].state == State::Refused {
-                    // A copy has just joined, and has intents of its own.
-                    self.counts.sent_back += 1;
-                    self.start(source);
-                    return self.keep_one(Some(source));
-                }
-                is_moved?;
+                self.wait_for(target, State::Running)?;
                 if self.random.chance(80) {
                     self.end(source, true);
                 }
@@ -327,13 +331,11 @@ impl Fleet {
             process: None,
             guest: Some(Guest::new(self.random.next(), false)),
             last: None,
-            was_migrated: source.is_some(),
-            migrated: None,
-            asked_since: None,
+            brought: source.and_then(|source| self.machines[&source].left.ticket),
             takes_over: false,
             try_at: 0,
             claim_at: None,
-            left: Left::default(),
+            left: Left { next_value: next, ticket: None },
         };
         self.machines.insert(number, machine);
         number
@@ -348,11 +350,22 @@ impl Fleet {
         }
     }
 
-    /// Stops a machine, and waits until its requests have ended.
+    /// Stops a machine, and waits until its requests have ended and it has its mark.
     fn stop(&mut self, number: usize) -> Result<(), String> {
         self.world.note(|| format!("machine {number} stops"));
         self.machine(number).state = State::Stopping;
-        self.wait_for(number, State::Off)
+        self.wait_for(number, State::Off)?;
+        let process = self.machines[&number].process.ok_or("a machine has stopped without a process")?;
+        let end = self.world.now + PATIENCE_US;
+        while self.world.now < end {
+            let writer = &mut self.world.processes.get_mut(&process).ok_or("a process has ended at rest")?.writer;
+            if let Some(stamp) = writer.issue_mark() {
+                self.machine(number).left.ticket = Some(Ticket::of_stamp(writer.view().volume, stamp));
+                return Ok(());
+            }
+            self.pass(500)?;
+        }
+        Err(format!("machine {number} gets no mark"))
     }
 
     fn end(&mut self, number: usize, with_serve: bool) {
@@ -425,7 +438,8 @@ impl Fleet {
     }
 
     fn tend(&mut self, number: usize) -> Result<(), String> {
-        let (now, next_value, copied) = (self.world.now, self.world.next_value, self.world.counts.copied);
+        let now = self.world.now;
+        let next_value = self.world.next_value;
         let Some(machine) = self.machines.get_mut(&number) else { return Ok(()) };
         let Some(process) = machine.process else {
             if machine.state == State::Starting && machine.try_at <= now {
@@ -438,15 +452,17 @@ impl Fleet {
                 return Ok(());
             }
             machine.last = Some(process.id.attachment);
-            let is_clean = process.stopped.is_some() && process.writer.is_clean();
-            let next_value = if machine.state == State::Off { machine.left.next_value } else { next_value };
-            machine.left = Left { next_value, copied, is_clean };
+            if machine.state != State::Off && process.writer.view().number == self.world.store.view.number {
+                machine.left.next_value = next_value;
+            }
             process.guest.quiet = matches!(machine.state, State::Off | State::Stopping);
             match machine.state {
                 State::Starting => {
                     machine.state = State::Running;
                     process.stopped = None;
-                    self.world.connect_queues(machine.process.unwrap_or_default(), true);
+                    let process = machine.process.unwrap_or_default();
+                    self.world.connect_queues(process, true);
+                    self.world.with_writer(process, |writer, now| writer.guest_started(now));
                 }
                 State::Stopping if process.guest.in_flight() == 0 => machine.state = State::Off,
                 _ => {}
@@ -473,7 +489,7 @@ impl Fleet {
         let left = self.machines[&number].left;
         let have_others_written =
             self.world.lineage.as_ref().is_some_and(|lineage| lineage.have_others_written(number, left.next_value));
-        if have_others_written || !left.is_clean || left.copied != self.world.counts.copied {
+        if have_others_written {
             return Ok(());
         }
         Err(format!("machine {number} is refused, and nothing has changed: {}", self.describe()))
@@ -493,7 +509,8 @@ impl Fleet {
             }
             // A machine that has not used this process yet needs to know whether that still owns the volume.
             let is_owner = machine.last == Some(attachment) || machine.last.is_none() && writer == Some(attachment);
-            if !is_owner || !entry.served {
+            let is_admitted = machine.ticket().is_none_or(|ticket| entry.writer.tickets().contains(ticket));
+            if !is_owner || !is_admitted || !entry.served {
                 return self.world.kill_process(process);
             }
             return self.adopt(number, process);
@@ -509,14 +526,6 @@ impl Fleet {
                 self.counts.busy += 1;
                 return;
             }
-            if machine.was_migrated && machine.migrated.is_none() {
-                machine.migrated = self.world.noted();
-                let since = *machine.asked_since.get_or_insert(now);
-                if machine.migrated.is_none() && now - since < CLEAN_US_MAX {
-                    machine.try_at = now + 1_000;
-                    return;
-                }
-            }
             // Things may change until the claim.
             machine.claim_at = Some(now + self.random.delay(300));
             machine.try_at = now;
@@ -529,7 +538,7 @@ impl Fleet {
         machine.claim_at = None;
         let Some(mut guest) = machine.guest.take() else { return };
         guest.quiet = false;
-        let served = Served { guest, machine: number, last: machine.last, migrated: machine.migrated };
+        let served = Served { guest, machine: number, ticket: machine.ticket() };
         machine.process = Some(self.world.begin_process(machine.node, Some(served)));
     }
 
@@ -571,7 +580,5 @@ const ROUNDS: usize = 12;
 const STEADY_US: u64 = 1_500_000;
 /// How long anything may take.
 const PATIENCE_US: u64 = 40_000_000;
-/// How long a machine waits until no copy has an intent.
-const CLEAN_US_MAX: u64 = 2_000_000;
 /// How long a copy that does not answer may delay a machine's move.
 const REST_US_MAX: u64 = 500_000;

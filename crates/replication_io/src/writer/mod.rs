@@ -24,6 +24,7 @@
 //! | `repairs` | carries out the orders of upkeep |
 //! | `renewal` | has a member make its copy anew on another drive |
 //! | `snapshots` | takes and deletes snapshots |
+//! | `tickets` | tells which guests may go on |
 //! | `answers` | what the writer answers on the admin socket |
 //! | `scrub`, `scrub_schedule` | compares the copies, on request and from time to time |
 //! | `event_log`, `slow_copies` | log lines for operators |
@@ -62,6 +63,7 @@ mod status;
 mod take_copy;
 #[cfg(test)]
 mod tests;
+mod tickets;
 mod view_updates;
 
 use std::io;
@@ -91,9 +93,11 @@ use engine::ReplicatedEngine;
 pub use error::AttachError;
 use local_replica::LocalReplica;
 use members::Members;
-use model::{ClaimKind, Incarnation, LostRange, MemberIndex, NodeName, Origin, Shown, View, ViewNumber, WriterId};
+use model::{
+    ClaimKind, Incarnation, LostRange, MemberIndex, NodeName, Origin, Shown, Ticket, View, ViewNumber, WriterId,
+};
 use process::locks::lock;
-use replication::region::{Regions, Stamp};
+use replication::region::Regions;
 use replication::writer::{self, BelowMin, ChannelId, StopReason, Writer};
 pub use scrub_schedule::ScrubSchedule;
 use shared::Shared;
@@ -152,11 +156,10 @@ pub struct AttachOptions {
     pub copy: Option<Arc<OpenCopy>>,
     /// What the claim is for.
     pub kind: ClaimKind,
-    /// The claim under which the guest last used the volume, if that guest resumes. If another guest may have changed
-    /// the volume since, the writer stops with [`StopReason::Changed`].
-    pub last: Option<Uuid>,
-    /// The earlier claims of this process that no guest and no program has used.
-    pub unused: Vec<Uuid>,
+    /// The ticket of a guest that resumes. Unless it is valid, the writer stops with [`StopReason::Changed`].
+    pub ticket: Option<Ticket>,
+    /// False if the copies were asked, and have shown no intent.
+    pub expects_intents: bool,
     /// How many queues start as soon as the guest is served.
     pub queues: usize,
     /// Answers `sealblk volume` commands; none for tests.
@@ -169,7 +172,8 @@ impl ReplicatedVolume {
     /// The guest may be served once [`wait_until_served`](Self::wait_until_served) returns true.
     pub fn attach(setup: &Setup, claim: AttachOptions) -> Result<ReplicatedVolume, AttachError> {
         let Setup { node, engine, superblock, tls, right, queues, poll_limit, opening_time, scrub, settings } = setup;
-        let AttachOptions { mut views, view, mut shown, copy, kind, last, unused, queues: expected, admin } = claim;
+        let AttachOptions { mut views, view, mut shown, copy, kind, ticket, expects_intents, queues: expected, admin } =
+            claim;
         let volume = superblock.id;
         if view.volume != volume {
             return Err(AttachError::OtherVolume { expected: volume, found: view.volume });
@@ -193,8 +197,11 @@ impl ReplicatedVolume {
         let regions = Regions::of(view.size_bytes);
         let mut writer = Writer::attach(id.clone(), local, regions, settings.clone(), view, writer::Time(0))
             .map_err(AttachError::Stopped)?;
-        if let Some(last) = last {
-            writer.continue_guest(last, unused);
+        if let Some(ticket) = ticket {
+            writer.continue_guest(ticket);
+        }
+        if expects_intents {
+            writer.expect_intents();
         }
 
         shown.retain(|(member, _)| Some(*member) != local);
@@ -367,19 +374,6 @@ impl ReplicatedVolume {
         })
     }
 
-    /// Returns true if no other process has claimed the volume between the claim `last` and this one, so that a guest
-    /// which used `last` may resume.
-    pub fn is_next_after(&self, last: Uuid) -> bool {
-        if last == self.claim {
-            return true;
-        }
-        self.shared.look(|state| {
-            let reigns = &state.writer.view().history.reigns;
-            let Some(at) = reigns.iter().rposition(|reign| reign.attachment == Some(last)) else { return false };
-            reigns.get(at + 1).is_some_and(|next| next.attachment == Some(self.claim))
-        })
-    }
-
     /// Tells the writer that the guest has stopped, and waits briefly until all copies have recorded that they are
     /// equal.
     ///
@@ -406,18 +400,6 @@ impl ReplicatedVolume {
     /// Whether nothing has ever been written to the volume.
     pub fn is_unwritten(&self) -> bool {
         self.shared.look(|state| state.writer.is_unwritten())
-    }
-
-    /// The stamp of the volume's last write. `None` if some region still has an intent when the patience ends.
-    pub fn last_write(&self, patience: Duration) -> Option<Stamp> {
-        let deadline = Instant::now() + patience;
-        loop {
-            let stamp = self.shared.look(|state| state.writer.last_write());
-            if stamp.is_some() || Instant::now() >= deadline {
-                return stamp;
-            }
-            self.shared.wait(CLEAN_LOOK, |state| state.writer.last_write().is_some()).ok()?;
-        }
     }
 
     /// The view in force.

@@ -190,8 +190,8 @@ impl Cluster {
             shown: Vec::new(),
             copy,
             kind,
-            last: None,
-            unused: Vec::new(),
+            ticket: None,
+            expects_intents: false,
             queues,
             admin: None,
         };

@@ -39,10 +39,11 @@ use crate::collect::{collect_or_warn, release};
 use crate::copies::count::good_copies;
 use crate::copies::create::{Maker, NewVolume};
 use crate::durable::is_mount_point;
+use crate::folder_snapshots::Unserved;
 use crate::{Handle, Kind, ManagerError, Replicated, wrapped_keys};
 use admin::snapshots::{SnapshotEdit, SnapshotFailure, Snapshots};
-use disk_format::{Cipher, LockMode, Store};
-use model::{DiskName, Member, MemberState, OriginSource, SnapshotName};
+use disk_format::{Cipher, Claims, LockMode, Store};
+use model::{DiskName, Member, MemberState, OriginSource, SnapshotName, Tickets, View};
 use view_store::ViewStoreError;
 use view_store::kubernetes::Spec;
 use volume::Volume;
@@ -155,14 +156,11 @@ impl Rekeying {
 
     /// Takes the snapshot, and makes the clone. Fails if any process serves the old volume, on any host.
     pub fn make_clone(&mut self, old: &Handle, progress: &mut dyn Watcher) -> Result<(), ManagerError> {
-        match old.kind()? {
-            _ if self.is_under_guest => self.take_snapshot_for_guest(old)?,
-            Kind::Copies(replicated) => self.claim = Some(self.take_snapshot_under_claim(old, replicated)?),
-            Kind::Folder(dir) | Kind::OneCopy(dir) => {
-                drop(Store::open_unused(dir)?);
-                snapshots::take(old, &self.snapshot())?;
-            }
-        }
+        let tickets = match old.kind()? {
+            Kind::Copies(replicated) if self.is_under_guest => self.take_snapshot_under_loan(old, replicated)?,
+            Kind::Copies(replicated) => self.take_snapshot_under_claim(old, replicated)?,
+            Kind::Folder(dir) | Kind::OneCopy(dir) => self.take_snapshot_of_folder(old, dir)?,
+        };
         let new = NewClone {
             folder: &self.clone_folder().unwrap_or_default(),
             name: &self.draft_name(),
@@ -174,7 +172,22 @@ impl Rekeying {
             class: None,
         };
         self.new_id = Some(clone(old, &self.snapshot(), &new, progress)?.id);
-        Ok(())
+        self.pass_on_tickets(old, tickets)
+    }
+
+    /// Lets each guest that could go on with the old volume go on with the clone.
+    fn pass_on_tickets(&self, old: &Handle, tickets: Tickets) -> Result<(), ManagerError> {
+        match self.new_handle(old)?.kind()? {
+            Kind::Copies(new) => {
+                let first = new.view()?;
+                let mut next = View { number: first.number.next(), ..first.clone() };
+                next.ticket_record_mut().begin_with(tickets);
+                switch::swap(old, new, &first, &next)
+            }
+            Kind::Folder(dir) | Kind::OneCopy(dir) => {
+                Ok(Claims::inherit(&Store::open(dir, LockMode::Exclusive)?, tickets)?)
+            }
+        }
     }
 
     /// Stores the new key with the clone, if this host has a wrapping key. `serial` is the
@@ -236,16 +249,30 @@ impl Rekeying {
         Ok(())
     }
 
-    /// Takes the snapshot of a replicated volume, and returns the id of the claim under which that was done.
-    fn take_snapshot_under_claim(&self, old: &Handle, replicated: &Replicated) -> Result<Uuid, ManagerError> {
+    /// Takes the snapshot of a volume in one folder, and returns the tickets of its content.
+    fn take_snapshot_of_folder(&self, old: &Handle, dir: &Path) -> Result<Tickets, ManagerError> {
+        if self.is_under_guest {
+            let taken = Unserved(dir.to_owned()).edit(&SnapshotEdit::Take(self.snapshot()));
+            taken.map_err(|source| ManagerError::Snapshots { place: old.to_string(), source })?;
+        } else {
+            drop(Store::open_unused(dir)?);
+            snapshots::take(old, &self.snapshot())?;
+        }
+        let store = Store::open(dir, LockMode::Inspect)?;
+        Ok(Claims::read(&store).tickets(&store))
+    }
+
+    /// Takes the snapshot of a replicated volume under a claim of its own, and returns the tickets of its content.
+    fn take_snapshot_under_claim(&mut self, old: &Handle, replicated: &Replicated) -> Result<Tickets, ManagerError> {
         // A claim would take the volume from a paused machine on another host. The checks for a deletion refuse that.
         delete::prepare(old, KeyUse::Load)?;
         let claimed = replicated.open(old.key()?)?.claim()?;
-        let claim = claimed.attachment().claim();
+        self.claim = Some(claimed.attachment().claim());
+        let tickets = claimed.snapshots().tickets();
         let taken = claimed.snapshots().edit(&SnapshotEdit::Take(self.snapshot()));
         let released = claimed.release().map_err(SnapshotFailure::other);
         taken.and(released).map_err(|source| ManagerError::Snapshots { place: old.to_string(), source })?;
-        Ok(claim)
+        Ok(tickets)
     }
 
     /// Whether the old volume still has the content of the snapshot, and no later snapshot.

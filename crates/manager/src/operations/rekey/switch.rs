@@ -2,22 +2,20 @@
 //!
 //! No process serves the old volume meanwhile. After [`Rekeying::make_clone`] the steps are:
 //!
-//! 1. [`Rekeying::bequeath`] gives the clone the guest's claim, without which the guest would be refused as that of
-//!    another volume. A replicated clone also gets the name, which [counts](model::View::is_unused_successor) from the
-//!    next step on.
+//! 1. [`Rekeying::bequeath`] gives a replicated clone the settings, the last writer, and the name, which
+//!    [counts](model::View::is_unused_successor) from the next step on.
 //! 2. [`Rekeying::commit`] deletes the old volume, whose data stays until the clone is filled.
 //! 3. [`Rekeying::take_place`] moves a clone in a folder to the path of the old volume.
 //!
 //! Until the commit the guest can go on with the old volume, because the snapshot counts as no change.
 
 use super::{Rekeying, Stage, check_copies, folder, is_live, refusal};
-use crate::folder_snapshots::Unserved;
 use crate::operations::delete::{self, KeyUse};
 use crate::operations::rename::FolderMove;
 use crate::{Handle, Kind, ManagerError, Replicated, shared_settings};
 use admin::snapshots::{SnapshotEdit, SnapshotFailure, Snapshots};
-use disk_format::{Claims, LockMode, Store, kept_folder};
-use model::{ClaimKind, Since, View};
+use disk_format::{LockMode, kept_folder};
+use model::{ClaimKind, Since, Tickets, View};
 use view_store::Swap;
 use volume::{Volume, VolumeError};
 
@@ -27,28 +25,19 @@ impl Rekeying {
         Rekeying { is_under_guest: true, ..self }
     }
 
-    /// Gives the clone what the guest and other hosts need to take it for the old volume.
+    /// Gives the clone what other hosts need to take it for the old volume.
     pub fn bequeath(&self, old: &Handle) -> Result<(), ManagerError> {
         let new = self.new_handle(old)?;
-        match (old.kind()?, new.kind()?) {
-            (Kind::Copies(old_copies), Kind::Copies(new_copies)) => {
-                shared_settings::pass_on(old, &new)?;
-                let old_view = old_copies.view()?;
-                let Some(writer) = old_view.holder().filter(|writer| Some(writer.attachment) == self.claim) else {
-                    return Err(refusal(old, USED_MEANWHILE));
-                };
-                let first = new_copies.view()?;
-                let mut next = first.claimed_by(writer.clone());
-                next.name = Some(self.name.clone());
-                swap(old, new_copies, &first, &next)
-            }
-            (Kind::Folder(old_dir), Kind::Folder(new_dir)) => {
-                let claims = Claims::read(&Store::open(old_dir, LockMode::Inspect)?);
-                let Some(claim) = claims.last() else { return Ok(()) };
-                Ok(Claims::inherit(&Store::open(new_dir, LockMode::Exclusive)?, claim)?)
-            }
-            _ => unreachable!("a clone is stored as its parent is"),
-        }
+        let (Kind::Copies(old_copies), Kind::Copies(new_copies)) = (old.kind()?, new.kind()?) else { return Ok(()) };
+        shared_settings::pass_on(old, &new)?;
+        let old_view = old_copies.view()?;
+        let Some(writer) = old_view.holder().filter(|writer| Some(writer.attachment) == self.claim) else {
+            return Err(refusal(old, USED_MEANWHILE));
+        };
+        let first = new_copies.view()?;
+        let mut next = first.claimed_by(writer.clone());
+        next.name = Some(self.name.clone());
+        swap(old, new_copies, &first, &next)
     }
 
     /// Deletes the old volume unless it has changed. After an error, [`is_committed`](Self::is_committed) tells the outcome.
@@ -94,20 +83,19 @@ impl Rekeying {
         folder_move.finish()
     }
 
-    /// Takes the snapshot in a way that leaves the guest's claim the last one.
-    pub(super) fn take_snapshot_for_guest(&mut self, old: &Handle) -> Result<(), ManagerError> {
+    /// Takes the snapshot so that the guest's claim stays the last one, and returns the tickets of its content.
+    pub(super) fn take_snapshot_under_loan(
+        &mut self,
+        old: &Handle,
+        replicated: &Replicated,
+    ) -> Result<Tickets, ManagerError> {
         let edit = SnapshotEdit::Take(self.snapshot());
         let failed = |source| ManagerError::Snapshots { place: old.to_string(), source };
-        let replicated = match old.kind()? {
-            Kind::Copies(replicated) => replicated,
-            Kind::Folder(dir) | Kind::OneCopy(dir) => {
-                return Unserved(dir.clone()).edit(&edit).map(drop).map_err(failed);
-            }
-        };
         // A loan would take the volume from a paused machine on another host. The checks for a deletion refuse that.
         delete::prepare(old, KeyUse::Load)?;
         let borrowed = replicated.open(old.key()?)?.borrow()?;
         let during_loan = borrowed.snapshots().view();
+        let tickets = borrowed.snapshots().tickets();
         let taken = borrowed.snapshots().edit(&edit);
         let released = borrowed.release().map_err(SnapshotFailure::other);
         taken.and(released).map_err(failed)?;
@@ -115,7 +103,7 @@ impl Rekeying {
         // Another host may have claimed the volume since the end of the loan.
         self.claim = replicated.view()?.holder().map(|writer| writer.attachment);
         match self.claim {
-            Some(claim) if during_loan.history.since(claim) == Since::Nobody => Ok(()),
+            Some(claim) if during_loan.history.since(claim) == Since::Nobody => Ok(tickets),
             _ => Err(refusal(old, USED_MEANWHILE)),
         }
     }
@@ -187,7 +175,7 @@ impl Rekeying {
 }
 
 /// Replaces the view of `volume`, which is the old volume or its clone.
-fn swap(old: &Handle, volume: &Replicated, present: &View, next: &View) -> Result<(), ManagerError> {
+pub(super) fn swap(old: &Handle, volume: &Replicated, present: &View, next: &View) -> Result<(), ManagerError> {
     match volume.store().swap(present.number, next)? {
         Swap::Stored => Ok(()),
         Swap::Conflict(actual) if actual == *next => Ok(()),

@@ -211,6 +211,10 @@ impl Writer {
         let finding = Finding { layer: self.layer_of(&todo), ..finding };
         let is_unreadable = matches!(todo.reason, CheckReason::Unreadable(_)) || repair == Some(Repair::Unreadable);
         let may_repair = !matches!(repair, None | Some(Repair::None));
+        if may_repair && !self.ask_to_maintain() {
+            self.repeat_check(number, 0);
+            return self.consider_change();
+        }
         let may_recall = may_repair && !todo.is_recalled && todo.tries < TRIES_MAX;
         if verdict.readable.is_empty() && may_recall && !self.witnesses().is_empty() {
             return self.begin_recall(number, finding);

@@ -22,7 +22,7 @@ fn claimed_by_the_target() -> View {
 fn going_on(last: Uuid, view: View, written: u64, intent: bool) -> Bench {
     let mut bench = Bench::attach(view, None, &[1, 1], false);
     bench.rows[2] = Row { written: ViewNumber(written).into(), intent };
-    bench.writer.continue_guest(last, Vec::new());
+    bench.writer.continue_guest(Ticket::of_claim(last));
     bench.run();
     bench
 }
@@ -66,26 +66,12 @@ fn guest_goes_on_after_a_claim_that_no_copy_has_heard_of() {
         let mut bench = Bench::attach(claimed_by_the_target(), None, &[1, 1], true);
         let shown = Shown { accepted: ViewNumber(accepted), attachment: Some(by) };
         bench.shown.extend([(0, shown), (1, shown)]);
-        bench.writer.continue_guest(SOURCE, Vec::new());
+        bench.writer.continue_guest(Ticket::of_claim(SOURCE));
         bench.run();
         assert_ne!(is_served(&bench), is_refused(&bench));
         is_served(&bench)
     };
     assert_eq!((served(6, SOURCE), served(7, TARGET)), (true, false));
-}
-
-#[test]
-fn unused_claim_does_not_count_and_hides_no_later_writer() {
-    let is_served_after = |view: View| {
-        let mut bench = Bench::attach(view.clone(), None, &[1, 1], false);
-        bench.rows[2].written = view.number.into();
-        bench.writer.continue_guest(SOURCE, vec![TARGET]);
-        bench.run();
-        assert_ne!(is_served(&bench), is_refused(&bench));
-        is_served(&bench)
-    };
-    assert!(is_served_after(claimed_by_the_target()));
-    assert!(!is_served_after(claimed_by_the_target().claimed_by(writer(Uuid::from_u128(0xc)))));
 }
 
 #[test]
@@ -103,7 +89,7 @@ fn refused_guest_gives_the_volume_back() {
 fn volume_is_given_back_when_the_store_can_be_reached() {
     let mut bench = Bench::attach(claimed_by_the_target(), None, &[1, 1], false);
     bench.rows[2].written = ViewNumber(7).into();
-    bench.writer.continue_guest(SOURCE, Vec::new());
+    bench.writer.continue_guest(Ticket::of_claim(SOURCE));
     bench.held = |request| matches!(request, Request::Rows { .. });
     bench.run();
     bench.stores = false;
@@ -120,21 +106,6 @@ fn volume_is_given_back_when_the_store_can_be_reached() {
     bench.pass(100_000);
     assert_eq!(bench.swaps().len(), 3);
     assert!(is_refused(&bench));
-}
-
-#[test]
-fn migrated_guest_must_not_go_on_after_its_source_did() {
-    let served = |noted: u64, intent: bool| {
-        let mut bench = Bench::attach(claimed_by_the_target(), None, &[1, 1], false);
-        bench.checkpoints.extend([(0, Checkpoint(noted)), (1, Checkpoint(noted))]);
-        bench.rows[2].intent = intent;
-        bench.writer.continue_migrated(Checkpoint(5));
-        bench.run();
-        assert_ne!(is_served(&bench), is_refused(&bench));
-        assert!(is_served(&bench) || last_stored(&bench).writer == Some(writer(TARGET)));
-        is_served(&bench)
-    };
-    assert_eq!((served(5, false), served(5, true), served(6, false)), (true, false, false));
 }
 
 #[test]

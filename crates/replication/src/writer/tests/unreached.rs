@@ -53,7 +53,7 @@ fn unreached_copies_serve_a_new_guest_when_the_other_is_dead() {
 #[test]
 fn guest_that_has_read_the_dead_copy_does_not_go_on() {
     let mut bench = successor(&alone());
-    bench.writer.continue_guest(Uuid::nil(), Vec::new());
+    bench.writer.continue_guest(Ticket::of_claim(Uuid::nil()));
     let bench = bench.serving_without(&[0]);
     assert!(bench.find(|action| *action == Action::Stop(StopReason::Changed)).is_some());
 }
@@ -64,10 +64,11 @@ fn guest_that_has_read_the_dead_copy_does_not_go_on_after_an_idle_writer() {
     let mut view = first.writer.view().clone();
     let reader = Uuid::from_u128(7);
     view.history.reigns.last_mut().unwrap().attachment = Some(reader);
+    view.history.evidence.tickets = None;
     let idle = Bench::attach(view, Some(MemberIndex(1)), &[1, 1, 1], false).serving_without(&[0]);
     let mut bench = Bench::attach(idle.writer.view().clone(), Some(MemberIndex(1)), &[1, 1, 1], false);
     bench.shown.clone_from(&idle.shown);
-    bench.writer.continue_guest(reader, vec![idle.writer.me.attachment]);
+    bench.writer.continue_guest(Ticket::of_claim(reader));
     let bench = bench.serving_without(&[0]);
     assert!(bench.find(|action| *action == Action::Stop(StopReason::Changed)).is_some());
 }

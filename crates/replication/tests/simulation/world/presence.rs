@@ -1,6 +1,6 @@
 //! What the copies say of a volume's writer, for a process that would like to claim it.
 
-use model::{Checkpoint, MemberIndex, View};
+use model::{MemberIndex, View};
 use replication::presence::{Availability, Presence};
 use replication::replica::ConnectionId;
 
@@ -14,12 +14,11 @@ impl World {
         Availability::judge(view, members.filter_map(|member| Some((member, self.presence(here, view, member)?))))
     }
 
-    /// The last checkpoint that the copies in sync have noted, if none of them has an intent.
-    pub fn noted(&self) -> Option<Checkpoint> {
+    /// Whether some copy in sync has an intent.
+    pub fn has_intents(&self) -> bool {
         let view = &self.store.view;
-        let disks = view.in_sync().filter_map(|member| self.disk_of(view, member));
-        let mut disks = disks.map(|disk| (disk.checkpoint, disk.rows.iter().any(|row| row.intent)));
-        disks.try_fold(Checkpoint::default(), |last, (noted, is_open)| (!is_open).then_some(last.max(noted)))
+        let mut disks = view.in_sync().filter_map(|member| self.disk_of(view, member));
+        disks.any(|disk| disk.rows.iter().any(|row| row.intent))
     }
 
     /// What a copy says; `None` if it does not answer.

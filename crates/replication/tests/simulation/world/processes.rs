@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use model::{Checkpoint, MemberIndex, NodeName, Shown, View, ViewNumber, WriterId};
+use model::{MemberIndex, NodeName, Shown, Ticket, View, ViewNumber, WriterId};
 use replication::message::Request;
 use replication::replica::ConnectionId;
 use replication::writer::{self, ChannelId, Payload, ScrubPass, StopReason, Swapped, Time, Writer};
@@ -50,10 +50,8 @@ pub struct Process {
 pub struct Served {
     pub guest: Guest,
     pub machine: usize,
-    /// The attachment by which it used the volume last, if it goes on where it was.
-    pub last: Option<Uuid>,
-    /// The checkpoint of the copies when it was migrated, if that has just happened.
-    pub migrated: Option<Checkpoint>,
+    /// The ticket of a guest that goes on where it was.
+    pub ticket: Option<Ticket>,
 }
 
 impl World {
@@ -106,10 +104,14 @@ impl World {
             self.fail("a stored view cannot be attached".to_owned());
             return number;
         };
+        if self.has_intents() {
+            writer.expect_intents();
+        }
         let (guest, machine) = match served {
-            Some(Served { guest, machine, last, migrated }) => {
-                migrated.into_iter().for_each(|checkpoint| writer.continue_migrated(checkpoint));
-                last.into_iter().for_each(|last| writer.continue_guest(last, Vec::new()));
+            Some(Served { guest, machine, ticket }) => {
+                if let Some(ticket) = ticket {
+                    writer.continue_guest(ticket);
+                }
                 (guest, Some(machine))
             }
             None => (Guest::new(self.random.next(), self.scenario.thin), None),

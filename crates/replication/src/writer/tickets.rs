@@ -1,0 +1,263 @@
+//! Keeps the [record of the tickets](TicketRecord) true, so that the next writer knows which guests may go on.
+//!
+//! A writer knows exactly which tickets are valid. The next one has only the view and the stamps of the regions, and takes
+//! each new stamp for a write of the last claim that may write. So this writer stores a view
+//!
+//! - **that makes its claim read-only**, before it repairs, fills or takes in a copy while it has no guest;
+//! - **that lets its claim write**, when a write waits. A service does so as soon as no region has an intent, so that its
+//!   next guest does not depend on the store;
+//! - **that lists the valid tickets anew**, if stamps have hidden some while a guest was only reading.
+//!
+//! A guest that writes, pauses or migrates causes none of these views.
+
+use super::{GuestOperation, Time, Writer};
+use model::{ClaimKind, LastWrite, Stamp, Ticket, TicketRecord, Tickets, View, ViewNumber};
+
+/// What a writer knows about tickets beyond its view.
+#[derive(Debug, Default)]
+pub struct TicketState {
+    valid: Tickets,
+    /// True if the claim begins as a read-only one.
+    begins_read_only: bool,
+    user: User,
+    /// The view in which the content was last changed under this claim.
+    changed_in: ViewNumber,
+    maintenance: Option<Maintenance>,
+}
+
+/// The guest, program or command that uses the claim.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum User {
+    #[default]
+    None,
+    Reading,
+    /// The user has asked for a write, and none has begun.
+    AboutToWrite,
+    /// The user has written, and its own ticket is the only valid one.
+    Writing,
+    /// A command has written all that it wanted to, and has named the tickets of the result.
+    Finished,
+}
+
+/// A series of writes that leave the content as it is.
+#[derive(Clone, Copy, Debug)]
+struct Maintenance {
+    first: Time,
+    last: Time,
+}
+
+impl Writer {
+    /// Declares that the copies may have intents. The claim gives those regions its own stamp, so it begins read-only.
+    /// Must be called right after [`attach`](Self::attach).
+    pub fn expect_intents(&mut self) {
+        self.tickets.begins_read_only = true;
+    }
+
+    /// The tickets of the guests that may go on. Empty until the writer has the region tables.
+    pub fn tickets(&self) -> &Tickets {
+        &self.tickets.valid
+    }
+
+    /// Reports that a guest or a program uses the claim until [`guest_stopped`](Self::guest_stopped).
+    pub fn guest_started(&mut self, now: Time) {
+        if self.enter(now) && self.tickets.user == User::None {
+            self.tickets.user = User::Reading;
+            self.consider_change();
+        }
+    }
+
+    /// Returns the stamp that a guest takes along which has stopped, and makes its ticket valid. `None` while some copy in
+    /// sync has an intent.
+    pub fn issue_mark(&mut self) -> Option<Stamp> {
+        let stamp = self.last_write()?;
+        if self.tickets.user == User::Writing {
+            self.tickets.user = User::Reading;
+        }
+        self.tickets.valid.add(Ticket::of_stamp(self.view.volume, stamp));
+        Some(stamp)
+    }
+
+    /// Declares which tickets name the content, after a command has changed it and has flushed.
+    pub fn replace_tickets(&mut self, now: Time, tickets: Tickets) {
+        if self.enter(now) {
+            self.tickets.valid = tickets;
+            self.tickets.user = User::Finished;
+            self.consider_change();
+        }
+    }
+
+    /// Whether the view in force says all that this writer has to say about tickets.
+    pub fn are_tickets_stored(&self) -> bool {
+        let mut wanted = self.view.clone();
+        self.apply_tickets(&mut wanted);
+        wanted == self.view && self.change.next().is_none_or(|next| record_of(next) == record_of(&self.view))
+    }
+
+    /// Lists this writer in the view by which it claims the volume.
+    pub(super) fn list_claim(&self, claim: &mut View) {
+        let mut record = self.view.ticket_record();
+        if !self.claim_kind().is_borrowed() {
+            let writes_from = if self.tickets.begins_read_only { None } else { Some(claim.number.into()) };
+            record.add_claim(self.me.attachment, writes_from);
+        }
+        *claim.ticket_record_mut() = record;
+    }
+
+    /// Finds the valid tickets, once the region tables are known.
+    pub(super) fn learn_tickets(&mut self, last_write: LastWrite) {
+        self.tickets.valid = self.view.ticket_record().tickets(self.view.volume, last_write);
+    }
+
+    /// Notes that the claim has no user any more.
+    pub(super) fn note_user_left(&mut self) {
+        if self.tickets.user != User::Finished {
+            self.tickets.user = User::None;
+        }
+    }
+
+    /// Whether an operation may begin, as far as tickets are concerned. If not, a view is wanted that allows it.
+    pub(super) fn ask_to_begin(&mut self, operation: GuestOperation) -> bool {
+        if self.tickets.user == User::Writing {
+            return true;
+        }
+        if matches!(operation, GuestOperation::Fill { .. }) {
+            return self.ask_to_maintain();
+        }
+        if !operation.changes_content() {
+            return true;
+        }
+        self.tickets.user = User::AboutToWrite;
+        self.is_recorded_for_now(|record| record.lets_write(self.me.attachment))
+    }
+
+    /// Whether a write may begin that leaves the content as it is. If not, a view is wanted that allows it.
+    ///
+    /// A guest may be waiting for the write, and a repair must not depend on the store. Such a write begins all the same.
+    pub(super) fn ask_to_maintain(&mut self) -> bool {
+        if self.has_user() {
+            return true;
+        }
+        let is_safe = self.is_recorded_for_now(TicketRecord::ignores_stamps);
+        if !is_safe && !self.intents.is_clear() {
+            // The intents hide all that this write would.
+            return true;
+        }
+        let first = self.maintenance().map_or(self.now, |maintenance| maintenance.first);
+        self.tickets.maintenance = Some(Maintenance { first, last: self.now });
+        is_safe || self.now.since_us(first) > self.settings.peer_timeout_us
+    }
+
+    /// Voids the tickets of all other guests, because a write of the user begins.
+    pub(super) fn note_change_of_content(&mut self) {
+        self.tickets.changed_in = self.view.number;
+        if self.tickets.user == User::Writing {
+            return;
+        }
+        self.tickets.user = User::Writing;
+        self.tickets.valid = Tickets::default();
+        if self.claim_kind() == ClaimKind::Service {
+            self.tickets.valid.add(Ticket::of_claim(self.me.attachment));
+        }
+    }
+
+    /// Whether the claim of a service is read-only until its intents are cleared.
+    pub(super) fn is_read_only_service(&self) -> bool {
+        self.claim_kind() == ClaimKind::Service && !self.view_lets_write()
+    }
+
+    /// Whether `next` is needed only for its tickets.
+    pub(super) fn only_changes_tickets(&self, next: &View) -> bool {
+        let mut same = View { number: next.number, history: next.history.clone(), ..self.view.clone() };
+        same.history.evidence = self.view.history.evidence.clone();
+        same.history.evidence.tickets.clone_from(&next.history.evidence.tickets);
+        same == *next && record_of(next) != record_of(&self.view) && !self.intents.needs_view()
+    }
+
+    /// Records the tickets in the next view, whose members and snapshots are final.
+    pub(super) fn apply_tickets(&self, next: &mut View) {
+        self.apply_snapshot_marks(next);
+        // A copy that joins brings the intents of its resync.
+        let takes_in_copy = next.in_sync().any(|member| !self.in_sync().contains(member));
+        let must_ignore_stamps = match self.tickets.user {
+            User::None => takes_in_copy || self.maintenance().is_some(),
+            User::Finished => true,
+            User::Reading | User::AboutToWrite | User::Writing => false,
+        };
+        let settled = self.intents.last_write();
+        let is_ready_service = self.claim_kind() == ClaimKind::Service && settled.is_some();
+        let wants_to_write = self.view_lets_write() || is_ready_service || self.tickets.user == User::AboutToWrite;
+        let may_write = wants_to_write && !must_ignore_stamps;
+        if must_ignore_stamps || may_write != self.view_lets_write() || self.is_record_outdated() {
+            let record = next.ticket_record_mut();
+            record.begin_with(self.tickets.valid.clone());
+            if may_write {
+                // With intents, the claim was read-only until now, and so no write begins before the next view.
+                let writes_from = settled.map_or(self.view.number.next().into(), Stamp::next);
+                record.add_claim(self.me.attachment, Some(writes_from));
+            }
+        }
+    }
+
+    /// Whether the record lacks a valid ticket or is long, and can be replaced now.
+    fn is_record_outdated(&self) -> bool {
+        let Some(record) = record_of(&self.view).filter(|_| !self.has_user()) else { return false };
+        let last_write = match self.intents.last_write() {
+            Some(stamp) => LastWrite::Settled(stamp),
+            None if self.view_lets_write() => return false,
+            None => LastWrite::Open(self.view.number),
+        };
+        let recorded = record.tickets(self.view.volume, last_write);
+        record.is_long() || self.tickets.valid.iter().any(|ticket| !recorded.contains(ticket))
+    }
+
+    /// Gives a snapshot that `next` commits the present marks, unless the content has changed since its instant.
+    fn apply_snapshot_marks(&self, next: &mut View) {
+        if next.snapshots == self.view.snapshots {
+            return;
+        }
+        let snapshots = next.snapshots.clone();
+        let marks = &mut next.ticket_record_mut().snapshots;
+        marks.retain(&snapshots);
+        let Some(newest) = snapshots.last().filter(|newest| newest.committed.is_some()) else { return };
+        let is_new = !self.view.committed_snapshots().any(|snapshot| snapshot.is(newest));
+        if is_new && newest.is_after(self.tickets.changed_in) {
+            let mut tickets = self.tickets.valid.clone();
+            // A guest that is saved before its next write gets this mark.
+            tickets.extend(self.intents.last_write().map(|stamp| Ticket::of_stamp(self.view.volume, stamp)));
+            marks.set(newest, &tickets);
+        }
+    }
+
+    /// The maintenance that is under way, or likely to go on.
+    fn maintenance(&self) -> Option<Maintenance> {
+        let maintenance = self.tickets.maintenance?;
+        let is_recent = self.now.since_us(maintenance.last) < MAINTENANCE_PAUSE_US;
+        (is_recent || self.scrub.is_repairing_a_block()).then_some(maintenance)
+    }
+
+    fn has_user(&self) -> bool {
+        !matches!(self.tickets.user, User::None | User::Finished)
+    }
+
+    fn view_lets_write(&self) -> bool {
+        record_of(&self.view).is_some_and(|record| record.lets_write(self.me.attachment))
+    }
+
+    /// Whether something holds for the record in force, and for the one that may be stored by now.
+    fn is_recorded_for_now(&self, holds: impl Fn(&TicketRecord) -> bool) -> bool {
+        let holds_in = |view: &View| record_of(view).is_some_and(&holds);
+        holds_in(&self.view) && self.change.next().is_none_or(holds_in)
+    }
+
+    fn claim_kind(&self) -> ClaimKind {
+        ClaimKind::of(self.me.attachment)
+    }
+}
+
+/// The record in a view of this writer. Each view from its claim on has one.
+fn record_of(view: &View) -> Option<&TicketRecord> {
+    view.history.evidence.tickets.as_deref()
+}
+
+/// How long a claim stays read-only after a repair or a fill, so that the next one needs no view.
+const MAINTENANCE_PAUSE_US: u64 = 2_000_000;
