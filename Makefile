@@ -25,7 +25,7 @@ PACKAGE ?= $(CARGO_TARGET_DIR)/sealblk.deb
 PLATFORMS ?= amd64 arm64
 
 # The commit of the release from which tests upgrade.
-export LAST_RELEASE := de26e3ea
+export LAST_RELEASE := 64ee339e
 # What `make container` runs.
 TARGET ?= test
 

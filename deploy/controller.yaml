@@ -49,7 +49,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: controller
-          image: sealblk:0.9.0
+          image: sealblk:0.10.0
           command: [sealblk]
           args:
             - controller

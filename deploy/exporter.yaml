@@ -40,7 +40,7 @@ spec:
         - {operator: Exists}
       containers:
         - name: exporter
-          image: sealblk:0.9.0
+          image: sealblk:0.10.0
           command: [sealblk]
           args: [metrics, --listen=0.0.0.0:9475, --from-socket=/relay/metrics]
           ports:
@@ -61,7 +61,7 @@ spec:
           volumeMounts:
             - {name: relay, mountPath: /relay, readOnly: true}
         - name: collector
-          image: sealblk:0.9.0
+          image: sealblk:0.10.0
           command: [sealblk]
           args: [metrics, --to-socket=/relay/metrics]
           resources:
@@ -122,7 +122,7 @@ spec:
         - {operator: Exists}
       containers:
         - name: exporter
-          image: sealblk:0.9.0
+          image: sealblk:0.10.0
           command: [sealblk]
           args: [metrics, --listen=0.0.0.0:9475, --from-socket=/relay/metrics]
           ports:
@@ -143,7 +143,7 @@ spec:
           volumeMounts:
             - {name: relay, mountPath: /relay, readOnly: true}
         - name: collector
-          image: sealblk:0.9.0
+          image: sealblk:0.10.0
           command: [sealblk]
           args: [metrics, --to-socket=/relay/metrics]
           resources:

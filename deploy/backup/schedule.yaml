@@ -37,7 +37,7 @@ spec:
               type: RuntimeDefault
           initContainers:
             - name: certificate
-              image: sealblk:0.9.0
+              image: sealblk:0.10.0
               command: [sealblk]
               args: [tls, request, /tls, --name=sealblk-csi, --once]
               securityContext: &confined
@@ -49,7 +49,7 @@ spec:
                 - {name: tls, mountPath: /tls}
           containers:
             - name: sealblk
-              image: sealblk:0.9.0
+              image: sealblk:0.10.0
               command: [sealblk]
               args:
                 - backup

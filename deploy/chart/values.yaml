@@ -1,6 +1,6 @@
 # sealblk's image. None is published yet: `make image IMAGE=REGISTRY/sealblk` builds and pushes one, and a chart that
 # `make chart` makes after that has its name here.
-image: sealblk:0.9.0
+image: sealblk:0.10.0
 # Secrets with the password of that image's registry, such as [{name: registry}], in both namespaces of sealblk.
 imagePullSecrets: []
 # Where the CSI sidecars of Kubernetes come from: a mirror, if nodes cannot reach this registry.

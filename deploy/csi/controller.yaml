@@ -50,7 +50,7 @@ spec:
           type: RuntimeDefault
       initContainers:
         - name: first-certificate
-          image: sealblk:0.9.0
+          image: sealblk:0.10.0
           command: [sealblk]
           args: [tls, request, /tls, --name=sealblk-csi, --once]
           securityContext: &confined
@@ -63,7 +63,7 @@ spec:
       containers:
         # Renews it, and follows a change of the authority.
         - name: certificate
-          image: sealblk:0.9.0
+          image: sealblk:0.10.0
           command: [sealblk]
           args: [tls, request, /tls, --name=sealblk-csi]
           resources:
@@ -72,7 +72,7 @@ spec:
           securityContext: *confined
           volumeMounts: *certificate
         - name: csi
-          image: sealblk:0.9.0
+          image: sealblk:0.10.0
           command: [sealblk]
           args:
             - csi

@@ -30,7 +30,7 @@ template:
         type: RuntimeDefault
     containers:
       - name: guard
-        image: sealblk:0.9.0
+        image: sealblk:0.10.0
         command: [sealblk]
         args: [csi, guard]
         resources:

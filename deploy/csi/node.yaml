@@ -31,7 +31,7 @@ spec:
       initContainers:
         # Makes the node's directory for certificates, or says why this node cannot run sealblk.
         - name: prepare
-          image: sealblk:0.9.0
+          image: sealblk:0.10.0
           command: [sealblk]
           args: [csi, prepare, /node]
           terminationMessagePolicy: FallbackToLogsOnError
@@ -46,7 +46,7 @@ spec:
         - name: certificate
           # Goes on beside the others, and also where the driver cannot be installed.
           restartPolicy: Always
-          image: sealblk:0.9.0
+          image: sealblk:0.10.0
           command: [sealblk]
           args: [tls, request, /tls, --name=$(NODE_NAME)]
           env:
@@ -68,7 +68,7 @@ spec:
         # Copies this image's program to the node, has systemd run it, and upgrades it with the image. On a node with the
         # package sealblk, that one's service is used.
         - name: install
-          image: sealblk:0.9.0
+          image: sealblk:0.10.0
           command: [sealblk]
           args: [csi, install, /node, --program-dir=/opt/sealblk/bin, --kubelet-dir=/var/lib/kubelet]
           terminationMessagePolicy: FallbackToLogsOnError

@@ -38,7 +38,7 @@ spec:
           type: RuntimeDefault
       initContainers:
         - name: first-certificate
-          image: sealblk:0.9.0
+          image: sealblk:0.10.0
           command: [sealblk]
           args: [tls, request, /tls, --name=sealblk-csi, --once]
           securityContext: &confined
@@ -50,7 +50,7 @@ spec:
             - {name: tls, mountPath: /tls}
       containers:
         - name: sealblk
-          image: sealblk:0.9.0
+          image: sealblk:0.10.0
           command: [sealblk]
           args: [tls, request, /tls, --name=sealblk-csi]
           # The credentials for the target of backups.

@@ -8,24 +8,43 @@ use crate::archive;
 use crate::loopback::run;
 use crate::paths::{repository, target_folder};
 
-/// The program of the last release. Call this in the test's own thread.
-///
-/// The tiers of tests go by name: a test that runs this program has `last_release` in its path, and no other test has.
-pub fn program() -> PathBuf {
-    let thread = thread::current();
-    let test = thread.name().unwrap_or_default();
-    assert!(test.contains("last_release"), "the test {test:?} runs the last release: put `last_release` into its name");
-    let program = target_folder().join(format!("releases/sealblk-{COMMIT}"));
-    assert!(program.exists(), "{} does not exist: run `make test-upgrade`", program.display());
-    program
+/// A release whose program tests run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Release {
+    pub version: &'static str,
+    commit: &'static str,
+    /// The tiers of tests go by name: a test that runs this release has this text in its path, and no other test has.
+    name_in_tests: &'static str,
 }
 
-/// A file of the repository, as the last release has it.
-pub fn file(path: &str) -> String {
-    let mut git = Command::new("git");
-    // The clone may belong to another user than the test.
-    git.args(["-c", "safe.directory=*", "show"]).arg(format!("{COMMIT}:{path}"));
-    run(git.current_dir(repository()))
+impl Release {
+    pub const LAST: Release = Release { version: "0.9.0", commit: COMMIT, name_in_tests: "last_release" };
+    /// The last release without drives and disputes. Only long tests run it.
+    pub const V0_8: Release = Release { version: "0.8.0", commit: "de26e3ea", name_in_tests: "release_0_8" };
+
+    /// The program. Call this in the test's own thread.
+    pub fn program(self) -> PathBuf {
+        let Release { version, commit, name_in_tests } = self;
+        let thread = thread::current();
+        let test = thread.name().unwrap_or_default();
+        assert!(test.contains(name_in_tests), "the test {test:?} runs {version}: put `{name_in_tests}` into its name");
+        let program = target_folder().join(format!("releases/sealblk-{commit}"));
+        assert!(program.exists(), "{} does not exist: run `.ci/build-release {commit}`", program.display());
+        program
+    }
+
+    /// A file of the repository, as this release has it.
+    pub fn file(self, path: &str) -> String {
+        let mut git = Command::new("git");
+        // The clone may belong to another user than the test.
+        git.args(["-c", "safe.directory=*", "show"]).arg(format!("{}:{path}", self.commit));
+        run(git.current_dir(repository()))
+    }
+}
+
+/// The [program](Release::program) of the last release.
+pub fn program() -> PathBuf {
+    Release::LAST.program()
 }
 
 /// The archive of this name of each release that has stored one. Fails if no release has.
@@ -39,4 +58,4 @@ pub fn archives(name: &str) -> Vec<PathBuf> {
 }
 
 /// The commit of the last release.
-pub const COMMIT: &str = "de26e3ea";
+pub const COMMIT: &str = "64ee339e";

@@ -52,7 +52,7 @@ spec:
       terminationGracePeriodSeconds: 60
       containers:
         - name: replica
-          image: sealblk:0.9.0
+          image: sealblk:0.10.0
           command: [sealblk]
           args:
             - replica

@@ -109,10 +109,10 @@ fn copy_follows_a_shared_disk_by_its_class_unless_the_pvc_forbids_it() {
 }
 
 #[test]
-fn drivers_of_the_last_release_repair_beside_offers_that_they_do_not_know() {
+fn drivers_of_release_0_8_repair_beside_offers_that_they_do_not_know() {
     let mut fixture = Fixture::start();
     let [changed, damaged] = ["pvc-changed", "pvc-damaged"].map(|name| fixture.create(name));
-    fixture.program = Some(releases::program());
+    fixture.program = Some(releases::Release::V0_8.program());
     for node in 0..NODES {
         fixture.start_node(node);
     }

@@ -119,7 +119,7 @@ fn lost_drive_is_rebuilt_beside_it_and_emptied_when_it_returns() {
 }
 
 #[test]
-fn class_is_refused_beside_a_replica_of_the_last_release() {
+fn class_is_refused_beside_a_replica_of_release_0_8() {
     let mut fixture = Fixture::start();
     let _drives = mount_on_all(&fixture, "hdd/a", 1 << 30);
     let old = fixture.add_storage_node();

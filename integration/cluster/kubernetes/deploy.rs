@@ -153,7 +153,7 @@ fn helm_chart_installs_the_manifests_and_its_removal_keeps_volumes() {
 
 #[test]
 fn documented_helm_upgrades_bring_the_new_image_to_every_chart_up_to_the_last_release() {
-    for commit in ["8732e75", releases::COMMIT] {
+    for commit in ["8732e75", "de26e3ea", releases::COMMIT] {
         let cluster = Cluster::start(&[]);
         let helm = Helm::new(&cluster);
         let released = helm.released(commit, "registry.example/sealblk");

@@ -107,9 +107,9 @@ impl Fixture {
         self.nodes.start_replica(node, self.command("replica"), &self.address(node));
     }
 
-    /// The same with the program of the last release.
+    /// The same with the program of release 0.8.0.
     pub fn start_released_replica(&mut self, node: usize) {
-        let command = self.nodes.command_of(&support::releases::program(), "replica");
+        let command = self.nodes.command_of(&support::releases::Release::V0_8.program(), "replica");
         self.nodes.start_replica(node, command, &self.address(node));
     }
 

@@ -8,7 +8,8 @@ use support::host::{PACKAGES, check};
 use support::model::{BLOCK, Model};
 use support::paths::repository;
 use support::workload::{Load, Manner};
-use support::{releases, wait_until};
+use support::releases::Release;
+use support::wait_until;
 
 use super::Host;
 use super::lookalikes::MEMBERS;
@@ -16,8 +17,17 @@ use super::rekey::REKEY;
 
 #[test]
 fn disks_of_every_kind_are_upgraded_and_go_back_under_their_guests() {
+    upgrade_and_go_back(Release::LAST);
+}
+
+#[test]
+fn disks_of_release_0_8_are_upgraded_and_go_back() {
+    upgrade_and_go_back(Release::V0_8);
+}
+
+fn upgrade_and_go_back(release: Release) {
     let host = Host::boot("debian-host", PACKAGES);
-    package_last_release(&host);
+    package_release(&host, release);
     host.copy_package();
     host.run("echo g kvm - | systemd-sysusers - && dpkg --install /released.deb");
     host.run(DISKS_IN_FOLDERS);
@@ -43,8 +53,10 @@ fn disks_of_every_kind_are_upgraded_and_go_back_under_their_guests() {
     host.run(NEW_SETTINGS);
     install("/released.deb");
     assert!(!host.run("sealblk --version").contains(env!("CARGO_PKG_VERSION")));
+if release == Release::V0_8 {
     // dpkg keeps the hook for libvirt, which must not call the earlier program.
     host.run("echo \"<disk type='vhostuser'>\" | /etc/libvirt/hooks/qemu.d/sealblk vm start begin -");
+}
     host.run("sealblk disk delete-snapshot plain@upgraded --wait");
     install("/sealblk.deb");
     host.run("grep ^trust-saved-vm /etc/sealblk/disks/plain.yaml");
@@ -63,10 +75,10 @@ fn disks_of_every_kind_are_upgraded_and_go_back_under_their_guests() {
 }
 
 #[test]
-fn disk_gets_new_keys_beside_the_last_release() {
+fn disk_gets_new_keys_beside_release_0_8() {
     let host = Host::with_replicas();
     host.run("mkdir /srv/released && systemctl stop node-b");
-    fs::copy(releases::program(), host.path("srv/released/sealblk")).unwrap();
+    fs::copy(Release::V0_8.program(), host.path("srv/released/sealblk")).unwrap();
     let tls = "--tls-cert /srv/tls/node-b/cert.pem --tls-key /srv/tls/node-b/key.pem --tls-ca /srv/tls/ca.pem";
     host.run(&format!("systemd-run -p Type=notify {RELEASED} replica --root /srv/b --listen 127.0.0.1:7421 {tls}"));
     host.add_with_content("s", MEMBERS, "first");
@@ -94,27 +106,30 @@ fn upkeep_finds_defaults_that_come_after_its_start() {
     wait_until("a round of upkeep", || host.path("run/sealblk/.upkeep-summary").exists());
 }
 
-/// Puts the program, the units and the maintainer scripts of the last release into a package at `/released.deb`.
-pub fn package_last_release(host: &Host) {
+/// Puts the program, the units and the maintainer scripts of a release into a package at `/released.deb`.
+pub fn package_release(host: &Host, release: Release) {
     let folder = tempfile::tempdir().unwrap();
     let package = folder.path().join("released.deb");
     let mut make = Command::new("make");
-    make.arg("package").arg(format!("PROGRAM={}", releases::program().display()));
-    make.arg(format!("PACKAGE={}", package.display())).arg("PACKAGE_OPTIONS=--fast --deb-version 0.8.0-1");
+    make.arg("package").arg(format!("PROGRAM={}", release.program().display()));
+    make.arg(format!("PACKAGE={}", package.display()));
+make.arg(format!("PACKAGE_OPTIONS=--fast --deb-version {}-1", release.version));
     check(&make.env_remove("MAKEFLAGS").current_dir(repository()).output().unwrap());
     fs::copy(package, host.path("released.deb")).unwrap();
     host.run("dpkg-deb --raw-extract /released.deb /srv/released");
     for script in ["postinst", "prerm"] {
         host.write(
             &format!("srv/released/DEBIAN/{script}"),
-            &releases::file(&format!("deploy/package/scripts/{script}")),
+            &release.file(&format!("deploy/package/scripts/{script}")),
         );
     }
+if release == Release::V0_8 {
     host.run(&format!("rm /{UNITS}/sealblk-status.* /{UNITS}/sealblk-keys.service /{UNITS}/*unlock*"));
     host.run(&format!("rm -r /{UNITS}/sealblk-sockets.service /srv/released/etc/libvirt"));
     host.run("sed -i /libvirt/d /srv/released/DEBIAN/conffiles");
+}
     for unit in host.run(&format!("ls /{UNITS} | grep '[.]service$'")).lines() {
-        host.write(&format!("{UNITS}/{unit}"), &releases::file(&format!("deploy/package/{unit}")));
+        host.write(&format!("{UNITS}/{unit}"), &release.file(&format!("deploy/package/{unit}")));
     }
     host.run("chmod 755 /srv/released/DEBIAN/p* && dpkg-deb -Znone --build /srv/released /released.deb");
 }

@@ -1,4 +1,4 @@
-//! `volume move` is the work of the volume's writer: it outlasts its command, and works beside the last release.
+//! `volume move` is the work of the volume's writer: it outlasts its command, and works beside release 0.8.0.
 
 use std::fs;
 
@@ -42,8 +42,8 @@ fn move_says_that_a_writer_without_encryption_needs_its_copy() {
 }
 
 #[test]
-fn move_that_the_last_release_has_left_half_done_is_ended() {
-    let mut nodes = Nodes::start_with(&SPARE, &releases::program());
+fn move_that_release_0_8_has_left_half_done_is_ended() {
+    let mut nodes = Nodes::start_with(&SPARE, &releases::Release::V0_8.program());
     let writer = kill_move_midway(&mut nodes);
     nodes.install(0, sealblk_program().as_ref());
     // The new copy must not come into sync before the command runs.
@@ -60,8 +60,8 @@ fn move_that_the_last_release_has_left_half_done_is_ended() {
 }
 
 #[test]
-fn move_under_a_writer_of_the_last_release_compares_the_copies() {
-    let mut nodes = Nodes::start_with(&SPARE, &releases::program());
+fn move_under_a_writer_of_release_0_8_compares_the_copies() {
+    let mut nodes = Nodes::start_with(&SPARE, &releases::Release::V0_8.program());
     import(&nodes);
     let _writer = nodes.serve(0, &PATIENT);
     nodes.await_in_sync(0);

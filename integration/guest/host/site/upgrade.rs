@@ -1,13 +1,24 @@
-//! A site that the last release has set up gets this release, goes back, and lives through its worst day.
+//! A site that an earlier release has set up gets this release, goes back, and lives through its worst day.
 
-use super::super::last_release::package_last_release;
+use support::releases::Release;
+
+use super::super::last_release::package_release;
 use super::certificates::sign_again;
 use super::hosts::{A, B, C, D, Site, patiently};
 
 #[test]
 fn site_of_the_last_release_renews_goes_back_and_recovers() {
+    renew_go_back_and_recover(Release::LAST);
+}
+
+#[test]
+fn site_of_release_0_8_renews_goes_back_and_recovers() {
+    renew_go_back_and_recover(Release::V0_8);
+}
+
+fn renew_go_back_and_recover(release: Release) {
     let mut site = Site::boot();
-    package_last_release(&site.hosts[A]);
+    package_release(&site.hosts[A], release);
     site.run(A, "for host in 2 3; do scp -q /released.deb 10.0.0.$host:/; done");
     for host in [A, B, C] {
         site.hosts[host].run("dpkg --install /released.deb");

@@ -17,8 +17,8 @@ fn copy_with_the_last_writes_before_a_crash_is_kept_on_another_node() {
 }
 
 #[test]
-fn copy_with_the_last_writes_before_a_crash_outlasts_a_writer_of_the_last_release() {
-    assert_kept_after(take_snapshot_with_last_release);
+fn copy_with_the_last_writes_before_a_crash_outlasts_a_writer_of_release_0_8() {
+    assert_kept_after(take_snapshot_with_release_0_8);
 }
 
 #[test]
@@ -59,14 +59,14 @@ fn host_can_go_back_when_the_copy_has_finished_its_resync() {
 }
 
 #[test]
-fn dispute_that_the_last_release_has_dropped_keeps_hosts_from_going_back() {
+fn dispute_that_release_0_8_has_dropped_keeps_hosts_from_going_back() {
     let drive = Drive::new();
     let mut site = start("");
     let disk = crash_and_lose(&mut site, &drive);
     let service = site.serve(0, &disk);
     Guest::connect(&service.socket).read(0, 4096);
     service.process.terminate();
-    take_snapshot_with_last_release(&site, &disk);
+    take_snapshot_with_release_0_8(&site, &disk);
     assert!(go_back(&site).contains("FIRST bring node-c and its drive back"));
 }
 
@@ -81,12 +81,12 @@ fn unfinished_comparison_keeps_hosts_from_going_back() {
 }
 
 #[test]
-fn doubts_that_the_last_release_has_dropped_are_restored_by_the_next_claim() {
+fn doubts_that_release_0_8_has_dropped_are_restored_by_the_next_claim() {
     let site = start("");
     let disk = site.create("vm", 16 * MIB);
     let evidence = || views_of(&site, &disk).load().unwrap().history.evidence;
     store_as_uncompared(&site, &disk);
-    take_snapshot_with_last_release(&site, &disk);
+    take_snapshot_with_release_0_8(&site, &disk);
     assert!(evidence().has_doubts());
     let service = site.serve(0, &disk);
     Guest::connect(&service.socket).read(0, 4096);
@@ -123,9 +123,9 @@ fn edit_view(site: &Site, disk: &Disk, edit: impl FnOnce(&mut View)) {
     assert_eq!(views.swap(view.number, &next).unwrap(), Swap::Stored);
 }
 
-fn take_snapshot_with_last_release(site: &Site, disk: &Disk) {
+fn take_snapshot_with_release_0_8(site: &Site, disk: &Disk) {
     let words = format!("volume snapshot {} old --key file:key-vm --root node-a", disk.id);
-    run(&mut site.command_of(&releases::program(), 0, &words));
+    run(&mut site.command_of(&releases::Release::V0_8.program(), 0, &words));
 }
 
 /// What node-b says to a question whether it can go back.

@@ -112,11 +112,11 @@ fn clone_of_a_drive_is_not_used() {
 }
 
 #[test]
-fn copy_is_renewed_beside_a_node_of_the_last_release_which_also_opens_it() {
+fn copy_is_renewed_beside_a_node_of_release_0_8_which_also_opens_it() {
     let [a, b] = [Drive::new(), Drive::new()];
     let mut site = start("");
     site.kill(1);
-    site.start_replica_of(1, &releases::program());
+    site.start_replica_of(1, &releases::Release::V0_8.program());
     let _first = a.plug(&site, A);
     let running = Running::on(&site, 0, "vm");
     let _second = b.plug(&site, B);
@@ -124,6 +124,6 @@ fn copy_is_renewed_beside_a_node_of_the_last_release_which_also_opens_it() {
     await_on(&site, &[&running.disk], B);
 
     site.kill(NODE);
-    site.start_replica_of(NODE, &releases::program());
+    site.start_replica_of(NODE, &releases::Release::V0_8.program());
     running.finish(&site);
 }

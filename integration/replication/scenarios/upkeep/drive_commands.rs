@@ -77,7 +77,7 @@ fn dead_drive_is_named_and_removed_beside_its_successor() {
 }
 
 #[test]
-fn class_is_refused_beside_last_release_and_then_kept_by_clones_and_restores() {
+fn class_is_refused_beside_release_0_8_and_then_kept_by_clones_and_restores() {
     let mut site = start();
     let disk = site.create_with("vm", &pattern(1, MIB));
     site.volume("snapshot", &disk, "@v1");
@@ -90,7 +90,7 @@ fn class_is_refused_beside_last_release_and_then_kept_by_clones_and_restores() {
     assert!(refusal(&site, &create).contains("node node-c has no drive of the class nvme"));
     let _third = plug(&site, NODE, "nvme/a");
 
-    site.start_replica_of(3, &releases::program());
+    site.start_replica_of(3, &releases::Release::V0_8.program());
     site.enter(3);
     for words in [&set, &create] {
         assert!(refusal(&site, words).contains("node node-d knows no classes"));
@@ -123,7 +123,7 @@ fn class_is_refused_beside_last_release_and_then_kept_by_clones_and_restores() {
         assert!(is_on_nvme(volume["volume"].as_str().unwrap()), "{volume}");
     }
 
-    let mut earlier = std::process::Command::new(releases::program());
+    let mut earlier = std::process::Command::new(releases::Release::V0_8.program());
     succeed(earlier.current_dir(site.path("")).args([
         "backup",
         "restore",

@@ -6,13 +6,22 @@ use std::process::Command;
 use support::clones::{MIB, change, golden};
 use support::nodes::succeed;
 use support::paths::sealblk_program;
-use support::releases;
+use support::releases::{self, Release};
 
 use super::Host;
 
 #[test]
 fn snapshots_and_a_clone_of_a_deleted_parent_are_read_filled_and_merged() {
-    let released = releases::program();
+    read_fill_and_merge(Release::LAST);
+}
+
+#[test]
+fn release_0_8_reads_fills_and_merges_too() {
+    read_fill_and_merge(Release::V0_8);
+}
+
+fn read_fill_and_merge(release: Release) {
+    let released = release.program();
     let host = Host::with_golden(512);
     host.serve("golden", &[]).1.write(0, &[7; MIB]);
     host.clone("golden", "vm");
@@ -32,7 +41,7 @@ fn snapshots_and_a_clone_of_a_deleted_parent_are_read_filled_and_merged() {
     assert!(run(&released, &host, "vm", "export vm@monday -") == monday);
     assert!(run(&released, &host, "vm", "export vm -") == content);
     // That release deletes only the files that it knows, and then keeps the folder.
-    go_back(&host);
+    go_back(&host, release);
     run(&released, &host, "vm", "fill vm");
     assert!(!parent.exists(), "the deleted parent has outlasted its last clone");
     host.assert_has("vm@monday", &monday);
@@ -53,10 +62,10 @@ fn clone_of_an_image_is_read() {
 }
 
 /// Runs `sealblk go-back` on a host whose only disk is `vm`.
-fn go_back(host: &Host) {
+fn go_back(host: &Host, release: Release) {
     let script = r#"mount -t tmpfs none /etc && mount -t tmpfs none /var/lib && mkdir -p /etc/sealblk/disks
-                    echo "dir: $1" >/etc/sealblk/disks/vm.yaml && "$0" go-back 0.8.0"#;
-    succeed(Command::new("unshare").args(["--mount", "sh", "-ec", script, sealblk_program()]).arg(host.path("vm")));
+                    echo "dir: $1" >/etc/sealblk/disks/vm.yaml && "$0" go-back "$2""#;
+    succeed(Command::new("unshare").args(["--mount", "sh", "-ec", script, sealblk_program()]).arg(host.path("vm")).arg(release.version));
 }
 
 /// Runs `PROGRAM volume WORDS` with the key of a volume, and returns its output.
