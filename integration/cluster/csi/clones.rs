@@ -76,6 +76,8 @@ fn volume_in_use_is_cloned_and_the_controller_frees_what_nodes_have_filled() {
     assert_reads(&mut guest, &content);
     succeed(fixture.cluster.command("volume").arg("fill").arg(&socket));
     wait_until("the end of the snapshot", || object("pvc-1")["status"]["view"]["snapshots"].is_null());
+    change(&mut guest, &mut content, 3);
+    parents.write(4096, &[8; 4096]);
     assert_reads(&mut guest, &content);
     assert_eq!(parents.read(0, 4096), [7; 4096]);
 }

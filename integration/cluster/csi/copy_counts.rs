@@ -3,8 +3,7 @@
 use std::fs;
 
 use serde_json::{Value, json};
-use support::clones::{assert_reads, golden};
-use support::guest::Guest;
+use support::clones::{assert_reads, change, golden};
 use support::{releases, wait_until};
 use tonic::Code;
 
@@ -83,7 +82,7 @@ fn copy_follows_a_shared_disk_by_its_class_unless_the_pvc_forbids_it() {
     let has_copy = || text(&fixture.object(&id)["status"]["nodes"]).contains(&name(node));
     let mut guest = fixture.boot(node, &id);
     // Each warning takes a round of upkeep.
-    let content = verify_during(&mut guest, golden(), || {
+    let mut content = verify_during(&mut guest, golden(), || {
         for round in 0..6 {
             label(&fixture, &format!("storageos.com/replicas=round-{round}"));
             fixture.await_event(SYSTEM, "LabelRefused", &format!("round-{round}"));
@@ -103,8 +102,9 @@ fn copy_follows_a_shared_disk_by_its_class_unless_the_pvc_forbids_it() {
             .filter_map(|file| file.path().read_link().ok())
             .any(|file| file.starts_with(&copies) && file.ends_with("data"))
     });
+    change(&mut guest, &mut content, 1000);
+    assert_reads(&mut guest, &content);
     drop(guest);
-    assert_reads(&mut Guest::connect(&disk.join("blk")), &content);
     fixture.await_whole(&id, 3);
 }
 

@@ -136,6 +136,7 @@ fn read_only_pod_can_change_nothing_and_disk_follows_its_spec_and_its_nodes() {
 
     // Only a notice makes the disk grow before the kubelet asks for it.
     let mut guest = Guest::connect(&writer.join("blk"));
+    guest.write(4096, &[8; 4096]);
     let socket = fixture.disks(3).remove(0).join("blk");
     let status = || volume_status(&socket).unwrap().unwrap();
     let capacity_range = Some(CapacityRange { required_bytes: 2 * SIZE, limit_bytes: 0 });
@@ -164,6 +165,7 @@ fn read_only_pod_can_change_nothing_and_disk_follows_its_spec_and_its_nodes() {
         let has = |node: usize| copies.present().any(|copy| copy.node == name(node) && copy.address == addresses[node]);
         copies.in_sync == NODES && (0..NODES).all(has)
     });
+    assert!(guest.read(0, 8192) == [[9; 4096], [8; 4096]].concat());
     drop(guest);
     node.succeed::<()>("Node/NodeUnstageVolume", &fixture.unstage_request(&id));
 

@@ -108,6 +108,8 @@ fn claim_to_guest_and_back() {
     let limited = (Some(5000), Some(100 << 20));
     assert_eq!(limits(&fixture, 3), limited);
     wait_until("the new limits under the guest", || limits(&fixture, 0) == limited);
+    guest.write(4096, &[9; 4096]);
+    assert_eq!(guest.read(SIZE as u64, 4096), [8; 4096]);
 
     let delete = DeleteVolumeRequest { volume_id: id.clone(), secrets: fixture.secrets.clone() };
     assert_eq!(controller.code::<()>("Controller/DeleteVolume", &delete), Code::FailedPrecondition);
@@ -161,6 +163,7 @@ fn killed_disk_is_served_again() {
     // The guest's front end connects again by the same name.
     guest.reconnect(&target.join("blk"));
     assert_eq!(guest.read(0, 4096), [7; 4096]);
+    guest.write(4096, &[8; 4096]);
 }
 
 /// CDI's importer runs as user 107, deletes the file and makes it anew.
@@ -226,6 +229,7 @@ fn restarted_driver_upgrades_disks_under_their_guests() {
     wait_until("the new version", || !disk.join("lock.next").exists() && server(&disk).is_some_and(|new| new != old));
     // On the same connection.
     assert_eq!(guest.read(0, 4096), [7; 4096]);
+    guest.write(4096, &[8; 4096]);
     drop(guest);
     assert_eq!(fs::read(target.join("disk.img")).unwrap()[..4096], [7; 4096]);
     assert_eq!(Guest::connect(&target.join("blk")).read(0, 4096), [7; 4096]);

@@ -6,8 +6,10 @@ use std::process::Command;
 
 use support::cluster::Cluster;
 use support::cluster::kms::KmsPlugin;
+use support::guest::Guest;
 use support::paths::sealblk_program;
 use support::search::Traces;
+use support::serving::Serving;
 use tempfile::TempDir;
 
 use super::admission::secret_name;
@@ -75,7 +77,16 @@ fn assert_secrets_are_encrypted(version: KmsVersion) {
     assert_success(&volume(&["volume", "create", "--size", "1M"], "5s", &[]));
     assert!(plugin.decryptions() > opened || !is_always_asked, "the plugin was not asked to open the Secret");
 
+    let source = format!("--key=pvc:{namespace}/disk");
+    let kubeconfig = format!("--kubeconfig={}", cluster.kubeconfig(SYSTEM, NODE_ACCOUNT).display());
+    let serving = Serving::start(&folder.path().join("volume"), &[&source, &kubeconfig]);
+    let mut guest = Guest::connect(serving.socket());
+    guest.write(0, &[1; 4096]);
     plugin.stop();
+    guest.write(4096, &[2; 4096]);
+    assert!(guest.read(0, 8192) == [[1; 4096], [2; 4096]].concat());
+    drop(guest);
+    serving.terminate();
     if !is_always_asked {
         assert_success(&volume(&["volume", "export"], "5s", &["/dev/null"]));
         controller.claim(&namespace, "late");

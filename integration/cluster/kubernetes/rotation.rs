@@ -12,7 +12,9 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use support::PATIENCE;
 use support::cluster::{Cluster, succeeded};
+use support::guest::Guest;
 use support::paths::sealblk_program;
+use support::serving::Serving;
 use tempfile::TempDir;
 
 use super::proxy::{Gate, Proxy};
@@ -61,6 +63,16 @@ fn rotation_interrupted_at_any_request_resumes() {
 fn concurrent_rotations_converge_under_attaches() {
     let cluster = Cluster::shared();
     let tenant = Volumes::new(cluster, "rotations");
+    // The guest has a volume of its own, because a volume in use cannot be exported.
+    let (secret, directory) = &tenant.volumes[1];
+    let served = directory.with_file_name("served");
+    let key = format!("--key=kubernetes:{}/{secret}", tenant.namespace);
+    assert_success(&sealblk(cluster, &["volume", "create", served.to_str().unwrap(), "--size=1M", &key]));
+    let kubeconfig = format!("--kubeconfig={}", cluster.admin_kubeconfig().display());
+    let serving = Serving::start(&served, &[&key, &kubeconfig]);
+    let mut guest = Guest::connect(serving.socket());
+    guest.stay();
+    guest.write(0, &[1; 4096]);
     for _ in 0..5 {
         let before = tenant.secrets();
         let start = Barrier::new(3);
@@ -78,6 +90,8 @@ fn concurrent_rotations_converge_under_attaches() {
         assert_replaced(&before, &tenant.secrets());
         assert_success(&sealblk(cluster, &["key", "verify", &tenant.namespace]));
     }
+    guest.write(4096, &[2; 4096]);
+    assert!(guest.read(0, 8192) == [[1; 4096], [2; 4096]].concat());
 }
 
 #[test]

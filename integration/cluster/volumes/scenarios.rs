@@ -15,6 +15,7 @@ use support::guest::Guest;
 use support::model::{BLOCK, Model};
 use support::nodes::status;
 use support::process::Process;
+use support::serving::Serving;
 use support::workload::{Load, Manner};
 use support::{PATIENCE, wait_until};
 
@@ -283,6 +284,11 @@ fn folder_becomes_a_volume_of_the_cluster_whose_failure_mode_changes() {
         fixture.cluster.kubectl(&["patch", "crd", "volumes.sealblk.io", "--type=json", &patch]);
     }
     succeed(fixture.command("volume").args(["create", "disk", "--size=64M", &key, "--kubeconfig"]).arg(&admin));
+    let folder = fixture.copies(0).with_file_name("disk");
+    let serving = Serving::start(&folder, &[&key, "--kubeconfig", admin.to_str().unwrap()]);
+    let mut guest = Guest::connect(serving.socket());
+    guest.write(0, &[1; BLOCK]);
+    serving.terminate();
     let mut replicate = fixture.command("volume");
     replicate
         .args(["replicate", "disk", &key, "--root", &name(0), "--view", &fixture.volume(), "--kubeconfig"])
@@ -291,6 +297,7 @@ fn folder_becomes_a_volume_of_the_cluster_whose_failure_mode_changes() {
     fixture.identify(0, &mut replicate);
     succeed(&mut replicate);
     let writer = fixture.serve(0);
+    guest.reconnect(&writer.socket);
     fixture.await_column("IN-SYNC", "3/3");
 
     let volume = |arguments: &[&str]| {
@@ -304,6 +311,9 @@ fn folder_becomes_a_volume_of_the_cluster_whose_failure_mode_changes() {
     succeed(volume(&["set", "--failure-mode", "hard", "--volume", &fixture.volume(), "--kubeconfig"]).arg(&admin));
     let object = fixture.object();
     assert_eq!([&object["spec"]["failureMode"], &object["status"]["view"]["failureMode"]], ["hard"; 2]);
+    guest.write(BLOCK as u64, &[2; BLOCK]);
+    assert!(guest.read(0, 2 * BLOCK) == [[1; BLOCK], [2; BLOCK]].concat());
+    drop(guest);
     writer.process.terminate();
 }
 

@@ -40,6 +40,7 @@ fn disk_is_attached_with_its_key_and_leaves_a_running_machine_alone() {
     assert!(said.contains("is on standby on /run/sealblk/s: node node-b"), "{said}");
     assert_eq!(host.run("cat /etc/sealblk/disks/s.yaml"), settings);
     assert!(host.fail("sealblk disk attach s --name t").contains("disk s has that volume"));
+    assert!(other_guest.read(1 << 20, 4096) == pattern(1, 4096));
     other_guest.write(1 << 20, &pattern(2, 4096));
 
     host.run("systemctl kill --signal KILL sealblk@second; systemctl stop sealblk@second");

@@ -16,6 +16,8 @@ fn service_backs_a_disk_up_and_one_command_restores_it() {
     let mut guest = Guest::connect(&host.path("run/sealblk/vm-1"));
     guest.write(5 << 20, &data);
     host.run("systemctl start sealblk-backup || { journalctl -u sealblk-backup >&2; false; }");
+    guest.write(0, &data);
+    assert!(guest.read(5 << 20, data.len()) == data);
     drop(guest);
 
     // sealblk reads `backup.env`, because systemd would log a wrong line with its secret.

@@ -53,12 +53,19 @@ fn documented_nodes_serve_disks_with_copies_by_their_names() {
     host.run("mv /vm-7.yaml /etc/sealblk/disks && systemctl start sealblk@vm-7");
 
     host.run("sealblk disk add vm-1 --size 64M");
-    Guest::connect(&host.path("run/sealblk/vm-1")).write(1 << 20, &pattern(1, 65536));
+    let socket = host.path("run/sealblk/vm-1");
+    let mut guest = Guest::connect(&socket);
+    guest.write(1 << 20, &pattern(1, 65536));
     let [replicate] = blocks(REPLICATE, "Replicate the disk");
     host.run(&format!("set -e; {replicate} sealblk check-config"));
+    guest.reconnect(&socket);
+    guest.stay();
+    guest.write(0, &pattern(2, 4096));
     wait_until("three copies", || host.run("sealblk volume status vm-1").contains("3 of 3"));
     host.run("sealblk volume scrub vm-1");
-    assert!(Guest::connect(&host.path("run/sealblk/vm-1")).read(1 << 20, 65536) == pattern(1, 65536));
+    assert!(guest.read(1 << 20, 65536) == pattern(1, 65536));
+    assert!(guest.read(0, 4096) == pattern(2, 4096));
+    drop(guest);
     wait_until("no machine", || host.run("sealblk volume status vm-1").contains("none is connected"));
 
     host.run("sealblk volume snapshot vm-1 v1 && sealblk disk add vm-2 --from vm-1@v1");

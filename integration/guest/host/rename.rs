@@ -15,6 +15,7 @@ fn disk_is_renamed_with_its_files_and_service_while_its_clone_runs() {
     host.run("mkdir /etc/systemd/system/sealblk@golden.service.d");
     host.write("etc/systemd/system/sealblk@golden.service.d/override.conf", "[Service]\nNice=3\n");
     let mut guest = Guest::connect(&host.path("run/sealblk/vm-7"));
+    guest.write(4096, &[1; 4096]);
     assert_eq!(guest.read(0, 512)[..7], *b"image\n\0");
 
     assert!(host.fail("sealblk disk rename vm-7 mail").contains("uses it: shut that down first"));
@@ -34,6 +35,8 @@ fn disk_is_renamed_with_its_files_and_service_while_its_clone_runs() {
     host.run("sealblk volume delete-snapshot debian@v1 && sealblk volume fill vm-7");
     wait_until("the end of the snapshot", || host.run("sealblk volume snapshots debian") == "no snapshots\n");
     assert_eq!(guest.read(0, 512)[..7], *b"image\n\0");
+    guest.write(8192, &[2; 4096]);
+    assert!(guest.read(4096, 8192) == [[1; 4096], [2; 4096]].concat());
     drop(guest);
     wait_until("no machine", || host.run("sealblk volume status vm-7").contains("none is connected"));
     host.run("sealblk disk remove vm-7 --yes && sealblk disk remove debian --yes");

@@ -571,12 +571,18 @@ fn clone_does_not_look_for_the_origin_of_a_parent_that_was_filled_since_its_star
 
 #[test]
 fn gc_frees_a_deleted_parent_whose_clone_is_lost() {
-    let (nodes, parent) = start();
+    let (mut nodes, parent) = start();
     let clone = parent.clone_on(&nodes, "vm", &[2]);
     parent.run(&nodes, "delete", " --yes");
+    let (writer, mut guest) = clone.serve(&mut nodes, 2, &[]);
+    let mut content = golden();
+    change(&mut guest, &mut content, 1);
     assert!(parent.run(&nodes, "gc", "").contains("stays for clone vm, which is not filled yet"));
     let drop_hold = format!(" --drop-hold {} --yes", clone.id);
     assert!(fail(&mut parent.command(&nodes, "gc", &drop_hold)).contains("still reads the snapshot"));
+    change(&mut guest, &mut content, 2);
+    assert_reads(&mut guest, &content);
+    stop(writer, guest);
 
     fs::remove_file(nodes.path(&format!("views/{}.json", clone.id))).unwrap();
     assert!(parent.run(&nodes, "gc", "").contains("which is not found"));

@@ -58,6 +58,7 @@ fn folder_gets_copies_that_outlive_its_node() {
     let writer = site.folder_with_data();
     let error = fail(&mut site.with_members(&["replicate", "vm-1", "--root=node-a"]));
     assert!(error.contains("is in use by process"), "{error}");
+    let mut guest = guest_that_has_written(&writer);
     writer.process.terminate();
     site.nodes.kill_replica(2);
     assert!(fail(&mut site.with_members(&["replicate", "vm-1", "--root=node-a"])).contains("node-c"));
@@ -66,7 +67,9 @@ fn folder_gets_copies_that_outlive_its_node() {
 
     succeed(&mut site.with_members(&["replicate", "vm-1", "--root=node-a"]));
     assert!(!site.nodes.path("vm-1").exists());
-    site.check_copies(&[]);
+    let writer = site.serve(0);
+    guest.reconnect(&writer.socket);
+    site.check_guest_and_copies(guest, writer, &[]);
     let allocated = site.copies_on(2)[0].join("data").metadata().unwrap().blocks() * 512;
     assert!(allocated < 4 << 20, "the new copy is not thin: {allocated} bytes");
 }
@@ -74,7 +77,11 @@ fn folder_gets_copies_that_outlive_its_node() {
 #[test]
 fn folder_takes_its_snapshots_to_all_copies_once_no_clone_needs_it() {
     let mut site = Site::start();
-    site.folder_with_data().process.terminate();
+    let writer = site.folder_with_data();
+    let mut guest = guest_that_has_written(&writer);
+    // The VM is saved.
+    guest.stop_queue(0);
+    writer.process.terminate();
     fs::write(site.nodes.path("other"), pattern(9, 64)).unwrap();
     let run = |site: &Site, words: &str| succeed(site.nodes.command("volume").args(words.split(' ')));
     ["snapshot vm-1 a", "snapshot vm-1 b"].iter().for_each(|words| _ = run(&site, words));
@@ -82,7 +89,9 @@ fn folder_takes_its_snapshots_to_all_copies_once_no_clone_needs_it() {
     assert!(fail(&mut site.with_members(&["replicate", "vm-1", "--root=node-a"])).contains("clones read it"));
     run(&site, "delete vm-2 --yes");
     succeed(&mut site.with_members(&["replicate", "vm-1", "--root=node-a"]));
-    site.check_copies(&[]);
+    let writer = site.serve(0);
+    guest.migrate(&writer.socket);
+    site.check_guest_and_copies(guest, writer, &[]);
     for name in ["a", "b"] {
         assert!(content(&site.copies_on(2)[0], name, &key())[..PIECE] == pattern(0, PIECE));
     }
@@ -93,29 +102,40 @@ fn interrupted_replication_goes_on_with_what_was_written_since() {
     // What a crash leaves after the last three steps.
     for missing in [&[][..], &["view.json"], &["view.json", "regions"]] {
         let mut site = Site::start();
-        site.folder_with_data().process.terminate();
+        let writer = site.folder_with_data();
+        let mut guest = guest_that_has_written(&writer);
+        writer.process.terminate();
         succeed(&mut site.with_members(&["replicate", "vm-1", "--root=node-a"]));
         fs::rename(&site.copies_on(0)[0], site.nodes.path("vm-1")).unwrap();
         missing.iter().for_each(|file| fs::remove_file(site.nodes.path("vm-1").join(file)).unwrap());
         let later: &[u64] = if missing.is_empty() { &[] } else { &[20 << 20] };
         for &offset in later {
             let writer = site.serve_folder();
-            Guest::connect(&writer.socket).write(offset, &pattern(offset, PIECE));
+            guest.reconnect(&writer.socket);
+            guest.write(offset, &pattern(offset, PIECE));
             writer.process.terminate();
         }
         succeed(&mut site.with_members(&["replicate", "vm-1", "--root=node-a"]));
-        site.check_copies(later);
+        let writer = site.serve(0);
+        guest.reconnect(&writer.socket);
+        site.check_guest_and_copies(guest, writer, later);
     }
 }
 
 #[test]
 fn replication_that_has_moved_its_folder_can_be_given_again() {
     let mut site = Site::start();
-    site.folder_with_data().process.terminate();
+    let writer = site.folder_with_data();
+    let mut guest = guest_that_has_written(&writer);
+    // The VM is saved.
+    guest.stop_queue(0);
+    writer.process.terminate();
     let replicate = || succeed(&mut site.with_members(&["replicate", "vm-1", "--root=node-a"])).stdout;
     assert_eq!(replicate(), replicate());
     assert!(fail(&mut site.with_members(&["replicate", "vm-2", "--root=node-a"])).contains("is not a volume"));
-    site.check_copies(&[]);
+    let writer = site.serve(0);
+    guest.migrate(&writer.socket);
+    site.check_guest_and_copies(guest, writer, &[]);
 }
 
 /// Both have the same id.
@@ -185,6 +205,13 @@ fn recovery_takes_a_disk_like_other_commands() {
     }
 }
 
+/// A new guest, which has written the disk's first piece.
+fn guest_that_has_written(writer: &Writer) -> Guest {
+    let mut guest = Guest::connect(&writer.socket);
+    guest.write(0, &pattern(0, PIECE));
+    guest
+}
+
 /// Three nodes with replicas. Each has a file of defaults.
 struct Site {
     nodes: LocalNodes,
@@ -245,9 +272,11 @@ impl Site {
         self.nodes.begin_to_serve(node, command).serving()
     }
 
-    /// Lets the new copies sync, and reads the disk without the first node.
-    fn check_copies(&mut self, later: &[u64]) {
-        let writer = self.serve(0);
+    /// Has the folder's guest read and write, lets the new copies sync, and reads the disk without the first node.
+    fn check_guest_and_copies(&mut self, mut guest: Guest, writer: Writer, later: &[u64]) {
+        assert!(guest.read(0, PIECE) == pattern(0, PIECE));
+        guest.write(WRITTEN_WITH_COPIES, &pattern(WRITTEN_WITH_COPIES, PIECE));
+        drop(guest);
         let state = || status(self.command(0, "volume").arg("status").arg(&writer.socket));
         wait_until("three copies", || state().members.iter().all(|member| member.state == CopyState::InSync));
         assert_eq!(state().name.unwrap().as_str(), "vm-1");
@@ -257,7 +286,7 @@ impl Site {
         self.nodes.kill_replica(0);
         let writer = self.serve(2);
         let mut guest = Guest::connect(&writer.socket);
-        for &offset in WRITTEN.iter().chain(later) {
+        for &offset in WRITTEN.iter().chain(later).chain(&[WRITTEN_WITH_COPIES]) {
             assert!(guest.read(offset, PIECE) == pattern(offset, PIECE), "at {offset}");
         }
         drop(guest);
@@ -279,3 +308,5 @@ const SIZE: u64 = (64 << 20) + PIECE as u64;
 const PIECE: usize = 8192;
 /// At the start, across two regions, and at the end.
 const WRITTEN: [u64; 3] = [0, (12 << 20) - 4096, 64 << 20];
+/// Where the guest writes after the folder has got its copies.
+const WRITTEN_WITH_COPIES: u64 = PIECE as u64;

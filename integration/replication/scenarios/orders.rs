@@ -82,6 +82,9 @@ fn give_all_orders(state: State) {
                 guest.write(0, &[round as u8; BLOCK]);
             }
             order(&cell);
+            if let Some(guest) = &mut guest {
+                assert_eq!(guest.read(0, BLOCK), [round as u8; BLOCK]);
+            }
         }
     }
     if let Some(writer) = writer {

@@ -156,6 +156,7 @@ fn clone_is_ready_at_once_and_fills_under_its_guest_until_it_needs_nobody() {
         drop(parents);
         parent.terminate();
         host.delete("golden");
+        change(&mut guest, &mut content, 0);
         assert_reads(&mut guest, &content);
         host.assert_has("vm@monday", &monday);
         host.run("vm", "delete-snapshot vm monday --wait");

@@ -1,5 +1,7 @@
 //! Hosts that return, are drained and leave, and copies that move between them.
 
+use support::guest::Guest;
+
 use super::hosts::{A, B, C, D, Site, patiently};
 
 #[test]
@@ -31,11 +33,16 @@ fn certificates_are_renewed(site: &Site) {
         site.hosts[host].run("cmp /etc/sealblk/tls/cert.pem /etc/etcd/cert.pem && cat /etc/etcd/cert.pem")
     };
     let before = [B, D].map(certificates);
+    let mut guest = Guest::connect(&site.socket(B, "early"));
+    guest.stay();
+    guest.write(0, &[1; 4096]);
     site.run(B, "sealblk site renew");
     assert!(site.fail(B, "sealblk site invite node-d 10.0.0.4").contains("was invited for storage only"));
     site.run(B, "sealblk site invite node-d 10.0.0.4 --storage-only | ssh 10.0.0.4 sealblk site join");
     assert!(certificates(B) != before[0] && certificates(D) != before[1]);
     site.await_well(&[B, C, D]);
+    guest.write(4096, &[2; 4096]);
+    assert!(guest.read(0, 8192) == [[1; 4096], [2; 4096]].concat());
 }
 
 fn returning_host_takes_the_seat_of_a_drained_one(site: &mut Site) {
@@ -64,8 +71,14 @@ fn new_host_gets_its_share(site: &Site) {
 
 fn copies_go_and_come_by_their_number(site: &Site) {
     assert!(site.fail(B, "sealblk disk set vm-7 --copies 4").contains("only 3 of the site's nodes"));
+    let mut guest = Guest::connect(&site.socket(B, "early"));
+    guest.stay();
+    guest.write(0, &[3; 4096]);
     let said = site.run(B, "sealblk disk set early --copies 2");
     assert!(said.contains("gives its copy up") && !said.contains("node-b"), "{said}");
+    guest.write(4096, &[4; 4096]);
+    assert!(guest.read(0, 8192) == [[3; 4096], [4; 4096]].concat());
+    drop(guest);
     site.run(B, "sealblk disk add plain --size 64M --no-copies && systemctl stop sealblk@plain");
     assert_eq!(site.remedies(B), ["systemctl start sealblk@plain"]);
     assert_eq!(site.remedies(D), ["systemctl start sealblk@plain    # on node-b"]);

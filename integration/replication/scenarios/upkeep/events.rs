@@ -79,6 +79,7 @@ fn copy_that_is_deleted_under_a_running_machine_is_made_anew() {
     let disk = site.create_with("vm", &content);
     let service = site.serve(0, &disk);
     let mut guest = Guest::connect(&service.socket);
+    guest.write(0, &content[..4096]);
     assert_reads(&mut guest, &content);
 
     // First the copy of a replica, and then the one in the writer's own process.
@@ -91,6 +92,7 @@ fn copy_that_is_deleted_under_a_running_machine_is_made_anew() {
         assert_equal(&site.copy(2, &disk), [site.copy(host, &disk)]);
         assert_reads(&mut guest, &content);
     }
+    guest.write(0, &content[..4096]);
 }
 
 #[test]
@@ -227,6 +229,7 @@ fn volumes_follow_their_nodes_to_new_addresses() {
     let served = site.create_with("served", &content);
     let service = site.serve(COMPUTE, &served);
     let mut guest = Guest::connect(&service.socket);
+    guest.write(0, &content[..4096]);
     assert_reads(&mut guest, &content);
     site.kill(1);
     fs::remove_dir_all(site.copy(1, &served)).unwrap();
@@ -237,6 +240,7 @@ fn volumes_follow_their_nodes_to_new_addresses() {
     await_addresses(&site, &served);
     assert_equal(&site.copy(0, &served), [site.copy(1, &served)]);
     assert_reads(&mut guest, &content);
+    guest.write(0, &content[..4096]);
 }
 
 #[test]

@@ -153,7 +153,8 @@ fn running_guest_is_frozen_once_around_the_snapshots_of_its_disks() {
     assert!(!disk.path("counts").exists(), "the VM is off");
 
     let served = Served::start(&disk.volume);
-    let _guest = served.guest();
+    let mut guest = served.guest();
+    guest.write(0, &[1; 4096]);
     disk.run(RUN);
     assert_eq!(fs::read_to_string(disk.path("counts")).unwrap(), "2\n4\n");
 
@@ -161,6 +162,8 @@ fn running_guest_is_frozen_once_around_the_snapshots_of_its_disks() {
     assert!(fail(&mut disk.command(RUN)).contains("the guest is not frozen"));
     assert!(disk.path("thawed").exists());
     assert_eq!(disk.backup_count(), 6);
+    guest.write(4096, &[2; 4096]);
+    assert!(guest.read(0, 8192) == [[1; 4096], [2; 4096]].concat());
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use serde_json::json;
-use support::clones::golden;
+use support::clones::{assert_reads, change, golden};
 use support::nodes::{fail, succeed};
 
 use super::Host;
@@ -29,12 +29,18 @@ fn hold_of_a_lost_clone_is_dropped_only_on_request() {
     host.delete("golden");
     let kept = host.volumes().remove(0);
 
+    let (served, mut guest) = host.serve("vm", &[]);
+    let mut content = golden();
+    change(&mut guest, &mut content, 1);
     let said = gc(&host, &kept);
     assert!(said.contains("/vm, which is not filled yet") && said.contains("/lost, which is not found"), "{said}");
     assert!(said.contains(&format!("sealblk disk gc {kept} --drop-hold {lost}")), "{said}");
     assert!(fail(&mut host.volume(&format!("gc {kept} --drop-hold {vm} --yes"))).contains("still reads the snapshot"));
     assert!(fail(&mut host.volume(&format!("gc {kept} --drop-hold {lost}"))).contains("--yes"));
-    host.assert_has("vm", &golden());
+    change(&mut guest, &mut content, 2);
+    assert_reads(&mut guest, &content);
+    drop(guest);
+    served.terminate();
 
     host.run("vm", "fill vm");
     let report = host.json(&format!("gc {kept}"));
@@ -43,7 +49,7 @@ fn hold_of_a_lost_clone_is_dropped_only_on_request() {
     assert_eq!(report[0]["kept_snapshots"], json!([snapshot]));
     assert!(gc(&host, &format!("{kept} --drop-hold {lost} --yes")).contains("destroyed the volume"));
     assert_eq!(host.volumes(), ["vm"]);
-    host.assert_has("vm", &golden());
+    host.assert_has("vm", &content);
 }
 
 #[test]
