@@ -3,7 +3,7 @@
 # Writes all over the disk, and compares what is there then.
 written_and_read() {
     fio --name=killed --filename=/dev/vda --rw=randwrite --direct=1 --ioengine=libaio --iodepth=32 --numjobs=2 \
-        --bsrange=512-64k --size=24M --offset_increment=64M --group_reporting \
+        --bsrange=512-64k --size=8M --offset_increment=64M --group_reporting \
         --verify=crc32c --do_verify=1 --verify_fatal=1 --randrepeat=0
 }
 

@@ -68,13 +68,16 @@ pub const PATIENCE: Duration = Duration::from_secs(180);
 
 /// Waits until `condition` holds, and fails after [`PATIENCE`]. Leaves most of the processor to what it waits for.
 pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let began = Instant::now();
     loop {
         let start = Instant::now();
         if condition() {
             return;
         }
-        assert!(Instant::now() < deadline, "{what} did not come");
-        std::thread::sleep(start.elapsed().max(Duration::from_millis(20)));
+        assert!(began.elapsed() < PATIENCE, "{what} did not come");
+        // A look that starts a program takes processor time from what the test waits for.
+        let look = start.elapsed();
+        let pause = (began.elapsed() / 5).min(Duration::from_secs(1)).clamp(look, look * 4);
+        std::thread::sleep(pause.max(Duration::from_millis(20)));
     }
 }

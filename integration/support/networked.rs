@@ -627,7 +627,7 @@ const PEER_TIMEOUT: &str = "2s";
 /// The arguments of a writer that must not give up a copy only because the machine is busy.
 pub const PATIENT: [&str; 2] = ["--peer-timeout", "40s"];
 const HOUR: Duration = Duration::from_secs(3600);
-const LOOK: Duration = Duration::from_millis(25);
+const LOOK: Duration = Duration::from_millis(60);
 const PORT: u16 = 7420;
 const END_OF_CERTIFICATE: &str = "-----END CERTIFICATE-----";
 /// As `/proc/net/tcp` has it.

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
-use std::io::Read;
 use std::net::TcpStream;
 use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -243,23 +243,30 @@ pub fn assert_equal(first: &Path, others: impl IntoIterator<Item = PathBuf>) {
 
 fn first_difference(one: &Path, other: &Path) -> Option<u64> {
     let open = |path: &Path| File::open(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-    let (mut one, mut other) = (open(one), open(other));
-    assert_eq!(one.metadata().unwrap().len(), other.metadata().unwrap().len(), "the copies have different lengths");
-    let (mut mine, mut theirs) = (vec![0; 1 << 20], vec![0; 1 << 20]);
+    let files = [one, other].map(open);
+    let [length, other_length] = files.each_ref().map(|file| file.metadata().expect("a copy").len());
+    assert_eq!(length, other_length, "the copies have different lengths");
     let mut offset = 0;
     loop {
-        let length = one.read(&mut mine).expect("reading a copy");
-        if length == 0 {
-            return None;
-        }
-        other.read_exact(&mut theirs[..length]).expect("reading a copy");
-        let is_different = mine[..length] != theirs[..length];
-        if is_different
-            && let Some(at) = mine[..length].iter().zip(&theirs[..length]).position(|(mine, theirs)| mine != theirs)
-        {
+        // Most of a copy is holes, which the kernel would have to fill with zeros.
+        offset = files.iter().filter_map(|file| next_data(file, offset)).min()?;
+        let [mine, theirs] = files.each_ref().map(|file| {
+            let mut piece = vec![0; (length - offset).min(64 << 10) as usize];
+            file.read_exact_at(&mut piece, offset).expect("reading a copy");
+            piece
+        });
+        if mine != theirs {
+            let at = mine.iter().zip(&theirs).position(|(mine, theirs)| mine != theirs)?;
             return Some(offset + at as u64);
         }
-        offset += length as u64;
+        offset += mine.len() as u64;
+    }
+}
+
+fn next_data(file: &File, offset: u64) -> Option<u64> {
+    match rustix::fs::seek(file, rustix::fs::SeekFrom::Data(offset)) {
+        Err(rustix::io::Errno::NXIO) => None,
+        found => Some(found.expect("searching a copy")),
     }
 }
 

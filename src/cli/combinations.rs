@@ -4,8 +4,10 @@
 //! once made a disk without copies. It does not ignore a required group. So `requires` names a group wherever the
 //! required option has conflicts, and these tests try every option in every way to use a command.
 
+use std::cell::RefCell;
+
 use clap::error::ErrorKind;
-use clap::{Arg, ArgAction, CommandFactory, Parser};
+use clap::{Arg, ArgAction, CommandFactory, FromArgMatches};
 
 use super::{Cli, Command, serve, usage};
 use manager::VolumeOptions;
@@ -311,7 +313,8 @@ fn with_some_value(line: &str, option: &Arg) -> Result<(), clap::Error> {
 
 fn parse(line: &str, more: &[&str]) -> Result<(), clap::Error> {
     let words = ["sealblk"].into_iter().chain(line.split_whitespace()).chain(more.iter().copied());
-    match Cli::try_parse_from(words)?.command {
+    let matches = PARSER.with_borrow_mut(|parser| parser.try_get_matches_from_mut(words))?;
+    match Cli::from_arg_matches(&matches)?.command {
         // These rules depend on what the argument names, on a host without defaults.
         Command::Serve(args) => match serve::Request::of(*args, VolumeOptions::default()) {
             Ok(_) => Ok(()),
@@ -319,6 +322,11 @@ fn parse(line: &str, more: &[&str]) -> Result<(), clap::Error> {
         },
         _ => Ok(()),
     }
+}
+
+thread_local! {
+    /// The parser, which takes far longer to build than to use.
+    static PARSER: RefCell<clap::Command> = RefCell::new(Cli::command());
 }
 
 /// At least one value for every option.

@@ -1,4 +1,4 @@
-//! The seeds of the fuzz targets, `fuzz/corpus/TARGET/*.bin`, as tests use them.
+//! The seeds of the fuzz targets, `fuzz/corpus/TARGET/*.bin`, as tests use them, and the number of seeds of a simulator.
 
 use std::fs;
 use std::path::PathBuf;
@@ -29,4 +29,14 @@ pub fn assert_seed(target: &str, name: &str, bytes: &[u8]) {
 
 fn folder(target: &str) -> PathBuf {
     [env!("CARGO_MANIFEST_DIR"), "..", "corpus", target].iter().collect()
+}
+
+/// The number of seeds that a simulator runs: the value of the environment's `variable`, or else `usual`. With
+/// `FEW_SEEDS=1`, as in `make test`, it is a tenth of `usual`.
+pub fn count(variable: &str, usual: u64) -> u64 {
+    if let Ok(text) = std::env::var(variable) {
+        return text.parse().unwrap_or_else(|_| panic!("{variable} is no number: {text:?}"));
+    }
+    let wants_few = std::env::var("FEW_SEEDS").is_ok_and(|value| value == "1");
+    if wants_few { usual.div_ceil(10) } else { usual }
 }

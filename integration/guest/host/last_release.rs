@@ -7,9 +7,9 @@ use support::gentle_load::GentleLoad;
 use support::host::{PACKAGES, check};
 use support::model::{BLOCK, Model};
 use support::paths::repository;
-use support::workload::{Load, Manner};
 use support::releases::Release;
 use support::wait_until;
+use support::workload::{Load, Manner};
 
 use super::Host;
 use super::lookalikes::MEMBERS;
@@ -53,10 +53,10 @@ fn upgrade_and_go_back(release: Release) {
     host.run(NEW_SETTINGS);
     install("/released.deb");
     assert!(!host.run("sealblk --version").contains(env!("CARGO_PKG_VERSION")));
-if release == Release::V0_8 {
-    // dpkg keeps the hook for libvirt, which must not call the earlier program.
-    host.run("echo \"<disk type='vhostuser'>\" | /etc/libvirt/hooks/qemu.d/sealblk vm start begin -");
-}
+    if release == Release::V0_8 {
+        // dpkg keeps the hook for libvirt, which must not call the earlier program.
+        host.run("echo \"<disk type='vhostuser'>\" | /etc/libvirt/hooks/qemu.d/sealblk vm start begin -");
+    }
     host.run("sealblk disk delete-snapshot plain@upgraded --wait");
     install("/sealblk.deb");
     host.run("grep ^trust-saved-vm /etc/sealblk/disks/plain.yaml");
@@ -113,7 +113,7 @@ pub fn package_release(host: &Host, release: Release) {
     let mut make = Command::new("make");
     make.arg("package").arg(format!("PROGRAM={}", release.program().display()));
     make.arg(format!("PACKAGE={}", package.display()));
-make.arg(format!("PACKAGE_OPTIONS=--fast --deb-version {}-1", release.version));
+    make.arg(format!("PACKAGE_OPTIONS=--fast --deb-version {}-1", release.version));
     check(&make.env_remove("MAKEFLAGS").current_dir(repository()).output().unwrap());
     fs::copy(package, host.path("released.deb")).unwrap();
     host.run("dpkg-deb --raw-extract /released.deb /srv/released");
@@ -123,11 +123,11 @@ make.arg(format!("PACKAGE_OPTIONS=--fast --deb-version {}-1", release.version));
             &release.file(&format!("deploy/package/scripts/{script}")),
         );
     }
-if release == Release::V0_8 {
-    host.run(&format!("rm /{UNITS}/sealblk-status.* /{UNITS}/sealblk-keys.service /{UNITS}/*unlock*"));
-    host.run(&format!("rm -r /{UNITS}/sealblk-sockets.service /srv/released/etc/libvirt"));
-    host.run("sed -i /libvirt/d /srv/released/DEBIAN/conffiles");
-}
+    if release == Release::V0_8 {
+        host.run(&format!("rm /{UNITS}/sealblk-status.* /{UNITS}/sealblk-keys.service /{UNITS}/*unlock*"));
+        host.run(&format!("rm -r /{UNITS}/sealblk-sockets.service /srv/released/etc/libvirt"));
+        host.run("sed -i /libvirt/d /srv/released/DEBIAN/conffiles");
+    }
     for unit in host.run(&format!("ls /{UNITS} | grep '[.]service$'")).lines() {
         host.write(&format!("{UNITS}/{unit}"), &release.file(&format!("deploy/package/{unit}")));
     }

@@ -82,7 +82,8 @@ fn device_with_one_written_byte_is_not_formatted() {
     fixture.write(SIZE - 5000, &[1]);
     assert!(matches!(fixture.format(FileSystemType::Ext4), Err(DeviceError::Unformatted { .. })));
     let content = fs::read(fixture.mapped.device.path()).unwrap();
-    assert_eq!(content.iter().filter(|byte| **byte != 0).count(), 1);
+    let written = content.chunks(4096).filter(|block| **block != [0; 4096]);
+    assert_eq!(written.flatten().filter(|byte| **byte != 0).count(), 1);
 }
 
 #[test]

@@ -193,7 +193,15 @@ mod tests {
     #[test]
     fn every_setting_that_a_release_lacks_is_in_the_table() {
         let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/cli/released");
-        let commits = [(3, "a3b39f5"), (4, "ed44270"), (5, "8ee7167"), (6, "55935a5"), (7, "8732e75"), (8, "de26e3ea"), (9, "64ee339e")];
+        let commits = [
+            (3, "a3b39f5"),
+            (4, "ed44270"),
+            (5, "8ee7167"),
+            (6, "55935a5"),
+            (7, "8732e75"),
+            (8, "de26e3ea"),
+            (9, "64ee339e"),
+        ];
         let mut root = Cli::command();
         root.build();
         for (minor, commit) in commits {

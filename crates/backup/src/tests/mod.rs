@@ -266,5 +266,5 @@ fn day(number: u64) -> u64 {
 fn seeds(default_count: u64) -> std::ops::Range<u64> {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
     let first = number("FIRST_SEED").unwrap_or(0);
-    first..first + number("SEEDS").unwrap_or(default_count)
+    first..first + seeds::count("SEEDS", default_count)
 }

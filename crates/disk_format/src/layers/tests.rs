@@ -177,7 +177,7 @@ fn numbers_by(sectors: Range<u64>, read: impl FnOnce(u64, &mut [u8])) -> Vec<u64
 
 /// How many seeds a random test takes, unless `SEEDS` asks for more.
 fn seeds(default: u64) -> Range<u64> {
-    0..std::env::var("SEEDS").map_or(default, |count| count.parse().unwrap())
+    0..seeds::count("SEEDS", default)
 }
 
 const SECTOR: u64 = 512;

@@ -38,7 +38,7 @@ fn any_family_with_copies_holds() {
 
 fn any_family_holds(new_world: NewWorld, usual_seeds: u64) {
     let first = setting("FIRST_SEED", 1);
-    let seeds = setting("SEEDS", usual_seeds);
+    let seeds = seeds::count("SEEDS", usual_seeds);
     let mut events = BTreeSet::new();
     for seed in first..first + seeds {
         events.append(&mut live(&*new_world(), seed, ROUNDS));

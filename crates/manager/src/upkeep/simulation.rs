@@ -421,7 +421,7 @@ fn set_state(view: &mut View, node: &NodeName, state: MemberState) {
 
 #[test]
 fn any_replacement_of_all_nodes_keeps_every_write_and_ends_with_whole_volumes() {
-    let seeds = std::env::var("UPKEEP_SEEDS").map_or(140, |seeds| seeds.parse().unwrap());
+    let seeds = seeds::count("UPKEEP_SEEDS", 140);
     for seed in 0..seeds {
         println!("seed {seed}");
         let mut world = World::new(seed);

@@ -8,7 +8,7 @@ use crate::world::World;
 fn writer_goes_on_when_all_disks_fill_at_once() {
     let first = crate::setting("FIRST_SEED", 1);
     let mut refused = 0;
-    let seeds = first..first + crate::setting("FULL_SEEDS", SEEDS);
+    let seeds = first..first + seeds::count("FULL_SEEDS", SEEDS);
     for seed in seeds.chain(REGRESSIONS.iter().copied()) {
         let mut world = World::new(seed, run::scenario_without_faults(seed));
         world.trace = (crate::setting("TRACE", 0) > 0).then(Vec::new);

@@ -32,7 +32,7 @@ use world::{Checksums, Counts, Crash, Scenario};
 
 #[test]
 fn any_seed_holds() {
-    let (first, seeds) = (setting("FIRST_SEED", 1), setting("SEEDS", SEEDS_DEFAULT));
+    let (first, seeds) = (setting("FIRST_SEED", 1), seeds::count("SEEDS", SEEDS_DEFAULT));
     let trace = setting("TRACE", 0) > 0;
     let begun = Instant::now();
     let next = AtomicU64::new(first);
@@ -86,7 +86,7 @@ fn checksums_that_a_crash_computes_anew_are_seen_to_spread_rot() {
 
 #[test]
 fn simulation_is_deterministic() {
-    for seed in 1..20 {
+    for seed in 1..=seeds::count("REPEATED_SEEDS", 19) {
         let (once, again) = (run(seed, true), run(seed, true));
         assert!(once.trace == again.trace, "seed {seed} has two traces");
     }
@@ -123,7 +123,7 @@ fn setting(name: &str, default: u64) -> u64 {
     }
 }
 
-/// How many seeds `make check` runs. `make simulate` runs more.
+/// How many seeds `make test-seeds` runs. `make simulate` runs more.
 const SEEDS_DEFAULT: u64 = 500;
 
 /// Among this many seeds every kind of event happens.

@@ -148,7 +148,7 @@ pub fn each_seed(
     test: fn(&mut World, u64) -> Result<(), String>,
 ) {
     let first = crate::setting("FIRST_SEED", 1);
-    for seed in first..first + crate::setting(setting, count) {
+    for seed in first..first + seeds::count(setting, count) {
         let mut world = World::new(seed, scenario(seed));
         world.trace = (crate::setting("TRACE", 0) > 0).then(Vec::new);
         let lived = test(&mut world, seed);

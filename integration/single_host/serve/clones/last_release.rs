@@ -65,7 +65,12 @@ fn clone_of_an_image_is_read() {
 fn go_back(host: &Host, release: Release) {
     let script = r#"mount -t tmpfs none /etc && mount -t tmpfs none /var/lib && mkdir -p /etc/sealblk/disks
                     echo "dir: $1" >/etc/sealblk/disks/vm.yaml && "$0" go-back "$2""#;
-    succeed(Command::new("unshare").args(["--mount", "sh", "-ec", script, sealblk_program()]).arg(host.path("vm")).arg(release.version));
+    succeed(
+        Command::new("unshare")
+            .args(["--mount", "sh", "-ec", script, sealblk_program()])
+            .arg(host.path("vm"))
+            .arg(release.version),
+    );
 }
 
 /// Runs `PROGRAM volume WORDS` with the key of a volume, and returns its output.

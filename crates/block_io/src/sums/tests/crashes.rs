@@ -203,7 +203,7 @@ fn sums_become_durable_soon_after_a_flush() {
 
 #[test]
 fn no_crash_causes_a_false_alarm_or_hides_rot() {
-    let seeds = std::env::var("SEEDS").map_or(150, |seeds| seeds.parse().unwrap());
+    let seeds = seeds::count("SEEDS", 150);
     let _alone = lock(&ONE_TEST);
     for seed in 1..=seeds {
         run(seed);

@@ -9,7 +9,7 @@ use model::{DriveReport, DriveState};
 
 #[test]
 fn following_rebalancing_drains_and_repairs_come_to_rest_together() {
-    let seeds: u64 = std::env::var("UPKEEP_SEEDS").map_or(20, |seeds| seeds.parse().unwrap());
+    let seeds = seeds::count("UPKEEP_SEEDS", 20);
     let first: u64 = std::env::var("FIRST_SEED").map_or(0, |seed| seed.parse().unwrap());
     let mut moves = 0;
     for seed in (first..first + seeds).chain(REGRESSIONS) {

@@ -39,7 +39,7 @@ fn nothing_automatic_destroys_a_flushed_write_on_several_drives() {
 fn simulate(layout: Layout, regressions: &[u64], expected: &[Event]) {
     let setting = |name, default| std::env::var(name).map_or(default, |text: String| text.parse().unwrap());
     let first: u64 = setting("FIRST_SEED", 0);
-    let count = setting("SITE_SEEDS", SEEDS);
+    let count = seeds::count("SITE_SEEDS", SEEDS);
     let mut events = std::collections::BTreeMap::new();
     let mut failed = Vec::new();
     for seed in (first..first + count).chain(regressions.iter().copied()) {
