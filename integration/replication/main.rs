@@ -4,13 +4,11 @@
 //! | module | what it has |
 //! | --- | --- |
 //! | `fixture` | nodes, their writer, and a guest at work |
-//! | `faults` | random faults |
 //! | `scenarios` | the tests, one file for each kind of event |
 //! | `replica`, `tls` | one replica alone, and certificates |
 //!
 //! Needs root, for the networks.
 
-mod faults;
 mod fixture;
 mod replica;
 mod scenarios;

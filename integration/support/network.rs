@@ -21,6 +21,7 @@ use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space,
 /// The nodes' namespaces, from node 0 on, and the switch.
 pub struct Network {
     nodes: Vec<Namespace>,
+    addresses: Vec<Ipv4Addr>,
     switch: Namespace,
 }
 
@@ -31,7 +32,9 @@ impl Network {
     /// Connects this many nodes.
     pub fn new(count: usize) -> Network {
         assert!(rustix::process::geteuid().is_root(), "networks of their own for nodes can only be made by root");
-        let network = Network { nodes: (0..count).map(|_| Namespace::new()).collect(), switch: Namespace::new() };
+        let nodes = (0..count).map(|_| Namespace::new()).collect();
+        let addresses = (0..count).map(|node| Ipv4Addr::new(10, 77, 0, node as u8 + 1)).collect();
+        let network = Network { nodes, addresses, switch: Namespace::new() };
         network.switch.ip("link add switch type bridge");
         network.switch.ip("link set switch up");
         for (index, node) in network.nodes.iter().enumerate() {
@@ -47,7 +50,23 @@ impl Network {
 
     /// The address of a node.
     pub fn address(&self, node: usize) -> Ipv4Addr {
-        Ipv4Addr::new(10, 77, 0, node as u8 + 1)
+        self.addresses[node]
+    }
+
+    /// Gives a node the other one of its two addresses.
+    pub fn change_address(&mut self, node: usize) {
+        self.nodes[node].ip(&format!("address flush dev {INTERFACE}"));
+        self.addresses[node] = Ipv4Addr::from_bits(self.addresses[node].to_bits() ^ 0x80);
+        self.nodes[node].ip(&format!("address add {}/24 dev {INTERFACE}", self.address(node)));
+    }
+
+    /// Takes a node off the switch, until [`Network::plug`].
+    pub fn unplug(&self, node: usize) {
+        self.switch.ip(&format!("link set port{node} nomaster"));
+    }
+
+    pub fn plug(&self, node: usize) {
+        self.switch.ip(&format!("link set port{node} master switch"));
     }
 
     /// Makes a command start in a node's network.

@@ -136,6 +136,6 @@ pub fn blocks<const COUNT: usize>(page: &'static str, heading: &str) -> [&'stati
     blocks.collect::<Vec<_>>().try_into().expect("the section has other blocks now")
 }
 
-pub const ETCD_PACKAGES: &str = "systemd,dbus,iproute2,mawk,strace,etcd-server,openssh-server,openssl";
+pub const ETCD_PACKAGES: &str = support::host::ETCD_PACKAGES;
 pub const THREE_HOSTS: &str = include_str!("../../../docs/hosts/three-hosts.md");
 const REPLICATE: &str = include_str!("../../../docs/hosts/copies.md");

@@ -5,7 +5,6 @@ mod backups;
 mod bad_links;
 mod below_minimum;
 mod certificates;
-mod chaos;
 mod ciphertext;
 mod clones;
 mod creation;

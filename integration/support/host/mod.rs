@@ -13,6 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use super::wait_until;
+use crate::network::Network;
 use crate::paths::{repository, scratch_folder, sealblk_program, target_folder};
 
 /// A clean Debian, whose first process is systemd.
@@ -31,8 +32,19 @@ impl Host {
 
     /// The same with the files of the folder `layer`.
     pub fn boot_with(name: &str, packages: &str, layer: &str) -> Host {
+        Host::boot_by(script(name, packages), layer)
+    }
+
+    /// Boots a Debian with etcd as a node of a network. Before each boot, a shell command runs in the host's root folder.
+    pub fn boot_as_node(network: &Network, node: usize, layer: &str, before_boot: &str) -> Host {
+        let mut boot = script("debian-etcd", ETCD_PACKAGES);
+        network.enter(node, &mut boot);
+        boot.env("KEEP_NETWORK", "yes").env("BEFORE_BOOT", before_boot);
+        Host::boot_by(boot, layer)
+    }
+
+    fn boot_by(mut boot: Command, layer: &str) -> Host {
         let folder = tempfile::tempdir_in(scratch_folder()).unwrap();
-        let mut boot = script(name, packages);
         boot.arg(folder.path()).arg(layer);
         let mut host = Host { process: boot.spawn().unwrap(), boot, folder, systemd: String::new() };
         host.await_systemd();
@@ -200,3 +212,5 @@ fn text(output: &Output) -> String {
 
 /// Of the Debian `debian-host`.
 pub const PACKAGES: &str = "apt,systemd,dbus,man-db,bash-completion,zsh,fish,strace,procps,e2fsprogs,xfsprogs,udev";
+/// Of the Debian `debian-etcd`.
+pub const ETCD_PACKAGES: &str = "systemd,dbus,iproute2,mawk,strace,etcd-server,openssh-server,openssl";

@@ -1,0 +1,95 @@
+//! The faults of sealblk that are known and not mended yet. Random stories go round them, and written stories do not.
+//!
+//! To mend one, delete its entry, and see the test fail first.
+
+use crate::model::{Model, Vm};
+use crate::step::{CopyPart, DiskAction, DriveFault, Fault, Files, HostAction, Service, Step, VmEvent};
+
+struct KnownFault {
+    name: &'static str,
+    /// Whether a step may run into the fault.
+    is_met: fn(&Model, &Step) -> bool,
+}
+
+const KNOWN_FAULTS: &[KnownFault] = &[
+    KnownFault {
+        name: "a copy that does not open is never rebuilt without a spare node",
+        is_met: |model, step| match flipped_copy(step) {
+            Some((disk, CopyPart::View | CopyPart::Superblock)) => model.disks[disk].copies == model.setup.hosts,
+            _ => false,
+        },
+    },
+    KnownFault {
+        name: "a drive that writes but cannot read keeps its copies",
+        is_met: |_, step| matches!(step, Step::Fault(Fault::Drive { is: DriveFault::Unreadable, .. })),
+    },
+    KnownFault {
+        name: "a former copy does not heal a block that was rotten when the copy was rebuilt",
+        is_met: |model, step| {
+            let is_rot = |fault: &Fault| matches!(fault, Fault::FlipBit { among: Files::Copy { .. }, .. });
+            let is_drive_fault = matches!(step, Step::Fault(Fault::Drive { .. }));
+            is_drive_fault && model.recent_faults.iter().any(is_rot)
+        },
+    },
+    KnownFault {
+        name: "`replica clean` can delete the last copy",
+        is_met: |model, step| matches!(step, Step::Host { does: HostAction::Clean, .. }) && model.has_damage(),
+    },
+    KnownFault {
+        name: "a member of etcd with damaged data stays, or replaces a sound one",
+        is_met: |_, step| matches!(step, Step::Fault(Fault::FlipBit { among: Files::Store, .. })),
+    },
+    KnownFault {
+        name: "a saved VM hangs after `disk rekey`",
+        is_met: |model, step| match step {
+            Step::Disk { disk, does: DiskAction::Rekey } => model.disks[disk].vm == Vm::Saved,
+            _ => false,
+        },
+    },
+    KnownFault {
+        name: "the last release refuses a guest although no other guest has written",
+        is_met: |model, step| model.setup.has_two_releases() && changes_writer_under_guest(model, step),
+    },
+    KnownFault {
+        name: "the last release stops a guest beside a dead or hung drive, or a damaged copy",
+        is_met: |model, step| {
+            let is_drive_fault =
+                matches!(step, Step::Fault(Fault::Drive { is: DriveFault::Dead | DriveFault::Hung, .. }));
+            let is_record = matches!(flipped_copy(step), Some((_, CopyPart::View | CopyPart::Superblock)));
+            !model.old_hosts.is_empty() && (is_drive_fault || is_record)
+        },
+    },
+];
+
+/// The name of a known fault that this step may run into.
+pub fn met_by(model: &Model, step: &Step) -> Option<&'static str> {
+    if let Step::During { step, fault, .. } = step {
+        let mut struck = model.clone();
+        struck.apply_fault(fault);
+        let by_part = met_by(model, &Step::Fault(fault.clone())).or_else(|| met_by(&struck, step));
+        if by_part.is_some() {
+            return by_part;
+        }
+    }
+    KNOWN_FAULTS.iter().find(|known| (known.is_met)(model, step)).map(|known| known.name)
+}
+
+fn flipped_copy(step: &Step) -> Option<(&str, CopyPart)> {
+    match step {
+        Step::Fault(Fault::FlipBit { among: Files::Copy { disk, part }, .. }) => Some((disk, *part)),
+        _ => None,
+    }
+}
+
+/// Whether a step may let several writers follow each other while a guest is away.
+fn changes_writer_under_guest(model: &Model, step: &Step) -> bool {
+    let ends_serve = |fault: &Fault| matches!(fault, Fault::Service { service: Service::Serve(_), .. });
+    let has_ended_serve = model.recent_faults.iter().any(ends_serve);
+    match step {
+        Step::Vm { does: VmEvent::Save | VmEvent::Pause, .. } => true,
+        Step::Disk { disk, does: DiskAction::Replicate { .. } } => model.disks[disk].vm != Vm::Off,
+        Step::Disk { .. } => has_ended_serve,
+        Step::Fault(fault) => has_ended_serve && ends_serve(fault),
+        _ => false,
+    }
+}

@@ -1,0 +1,375 @@
+//! The steps of a story: what administrators, guests and faults do to a site, whichever way the site is driven.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// One line of a story.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Step {
+    /// A fault strikes while another step is under way, or right after a step that is quicker.
+    During {
+        step: Box<Step>,
+        after_ms: u64,
+        fault: Fault,
+    },
+    /// The faults last.
+    Wait {
+        ms: u64,
+    },
+    /// Each guest that the manual promises its disk in spite of the present faults has to write and read.
+    Probe,
+    /// The faults end. A drive that has died stays dead.
+    Mend,
+    /// The faults end and dead drives are replaced. The site has to get well, and all guests have to go on.
+    Settle,
+    /// Each disk, snapshot and backup is compared with the model.
+    Audit,
+    Vm {
+        disk: Name,
+        does: VmEvent,
+    },
+    Disk {
+        disk: Name,
+        does: DiskAction,
+    },
+    Backup {
+        backup: Name,
+        does: BackupAction,
+    },
+    Host {
+        host: HostId,
+        does: HostAction,
+    },
+    Fault(Fault),
+}
+
+/// What the VM of a disk does.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum VmEvent {
+    Boot(HostId),
+    ShutDown,
+    /// The hypervisor is killed, perhaps with requests in flight.
+    Crash,
+    /// The guest makes no requests of its own from now on.
+    Rest,
+    Work,
+    Pause,
+    Resume,
+    Save,
+    Restore(HostId),
+    Migrate(HostId),
+}
+
+/// What an administrator does to a disk.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum DiskAction {
+    /// A disk with copies on these hosts. Without any, the disk is one directory.
+    Add {
+        host: HostId,
+        members: Vec<HostId>,
+        sector_bytes: u64,
+    },
+    Clone {
+        snapshot: Name,
+        name: Name,
+        class: Class,
+    },
+    Remove,
+    Attach(HostId),
+    Detach(HostId),
+    /// Another host takes the disk from its running VM, which is then ended.
+    TakeOver(HostId),
+    Reload,
+    Rename(Name),
+    Rekey,
+    Replicate {
+        copies: usize,
+    },
+    SetCopies(usize),
+    AddCopy,
+    RemoveCopy,
+    MoveCopy,
+    SetMode(Mode),
+    SetClass(Class),
+    SetIops(u32),
+    RenewChecksums,
+    RestoreView,
+    Scrub {
+        repairs: bool,
+    },
+    Grow,
+    Fill,
+    Import,
+    /// The host writes an image through a block device.
+    WriteMapped,
+    Export {
+        snapshot: Option<Name>,
+    },
+    Snapshot(Name),
+    DeleteSnapshot(Name),
+    /// A VM that was saved at the snapshot can be restored afterwards.
+    Revert {
+        snapshot: Name,
+        discards: bool,
+    },
+    BackUp {
+        name: Name,
+        is_nightly: bool,
+    },
+}
+
+/// What an administrator does to a backup.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum BackupAction {
+    Restore { name: Name, host: HostId, copies: usize },
+    Protect,
+    Unprotect,
+    Delete,
+}
+
+/// What an administrator does to a host, or on a host to the whole site.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum HostAction {
+    Install(Release),
+    /// The node is drained, and then takes copies again.
+    Drain,
+    /// The node is drained and removed, leaves the site, and is invited again.
+    Rejoin,
+    /// A drive is drained and removed, and then takes copies again.
+    DrainDrive,
+    Rebalance,
+    ChangeAddress,
+    Clean,
+    CollectGarbage,
+    /// Only protected backups and the newest backup of each volume stay.
+    PruneBackups,
+    VerifyBackups,
+    RenewCertificate,
+    ReplaceAuthority,
+    RotateKey,
+    LoadKey,
+    Lock,
+    Unlock,
+}
+
+/// Something that goes wrong. It lasts until the next [`Step::Mend`] or [`Step::Settle`] at most.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Fault {
+    Service {
+        host: HostId,
+        service: Service,
+        is: ServiceFault,
+    },
+    /// The administrator's command is killed.
+    KillCommand,
+    /// These hosts and their drives lose power at one instant.
+    PowerCut(Vec<HostId>),
+    /// The host shuts down in order, after its VMs were ended.
+    ShutDown(HostId),
+    CutCable(HostId),
+    CutBetween {
+        host: HostId,
+        other: HostId,
+    },
+    /// The host receives nothing from the other one.
+    Deafen {
+        host: HostId,
+        other: HostId,
+    },
+    /// A fault of the host's drive with the copy of this disk, or else of its first drive.
+    Drive {
+        host: HostId,
+        disk: Name,
+        is: DriveFault,
+    },
+    /// A bit flips. `choice` selects the file and the place in it.
+    FlipBit {
+        host: HostId,
+        among: Files,
+        choice: u32,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Service {
+    Serve(Name),
+    Replica,
+    Upkeep,
+    /// The store of views.
+    Store,
+    /// The service that looks after the store.
+    Site,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ServiceFault {
+    Killed,
+    Restarted,
+    Stopped,
+    Frozen,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum DriveFault {
+    Dead,
+    /// The drive fails and loses its cache, and returns later.
+    Away,
+    Hung,
+    Full,
+    Unreadable,
+}
+
+/// A kind of stored files.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Files {
+    Copy {
+        disk: Name,
+        part: CopyPart,
+    },
+    /// The records that a node keeps beside its copies.
+    Node,
+    Store,
+    /// Settings, keys and certificates. The administrator restores the file when the fault ends.
+    Settings,
+    /// The administrator restores the file when the fault ends.
+    Backups,
+}
+
+/// A kind of files in a copy. Each file is of one kind.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum CopyPart {
+    Sectors,
+    View,
+    Superblock,
+    Other,
+}
+
+/// A disk's failure mode.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Mode {
+    Hard,
+    Soft,
+    Two,
+    AlwaysOn,
+}
+
+/// A class of drives. Each host has both.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Class {
+    Default,
+    Fast,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Release {
+    Last,
+    Present,
+}
+
+/// The name of a disk, snapshot or backup.
+pub type Name = String;
+
+/// A host, by its letter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct HostId(char);
+
+impl Step {
+    pub fn vm(disk: &str, does: VmEvent) -> Step {
+        Step::Vm { disk: disk.to_owned(), does }
+    }
+
+    pub fn disk(disk: &str, does: DiskAction) -> Step {
+        Step::Disk { disk: disk.to_owned(), does }
+    }
+
+    pub fn backup(backup: &str, does: BackupAction) -> Step {
+        Step::Backup { backup: backup.to_owned(), does }
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&serde_json::to_string(self).expect("a step as JSON"))
+    }
+}
+
+impl Fault {
+    /// The hosts that the fault concerns.
+    pub fn hosts(&self) -> Vec<HostId> {
+        match self {
+            Fault::KillCommand => Vec::new(),
+            Fault::PowerCut(hosts) => hosts.clone(),
+            Fault::CutBetween { host, other } | Fault::Deafen { host, other } => vec![*host, *other],
+            Fault::Service { host, .. }
+            | Fault::ShutDown(host)
+            | Fault::CutCable(host)
+            | Fault::Drive { host, .. }
+            | Fault::FlipBit { host, .. } => vec![*host],
+        }
+    }
+
+    pub fn switches_off(&self, host: HostId) -> bool {
+        matches!(self, Fault::PowerCut(_) | Fault::ShutDown(_)) && self.hosts().contains(&host)
+    }
+
+    /// Whether the fault destroys what was stored durably.
+    pub fn destroys(&self) -> bool {
+        matches!(self, Fault::FlipBit { .. } | Fault::Drive { is: DriveFault::Dead, .. })
+    }
+
+    /// Whether a copy may fail requests after this fault, or lack writes that were not flushed.
+    pub fn harms_copies(&self) -> bool {
+        match self {
+            Fault::Drive { is, .. } => *is != DriveFault::Hung,
+            Fault::PowerCut(_) | Fault::FlipBit { among: Files::Copy { .. }, .. } => true,
+            _ => false,
+        }
+    }
+
+    /// The words under which the fault is counted.
+    pub fn kind(&self) -> String {
+        match self {
+            Fault::Service { is, .. } => format!("service {is:?}").to_lowercase(),
+            Fault::Drive { is, .. } => format!("drive {is:?}").to_lowercase(),
+            Fault::KillCommand => "command killed".to_owned(),
+            Fault::PowerCut(_) => "power cut".to_owned(),
+            Fault::ShutDown(_) => "shutdown".to_owned(),
+            Fault::CutCable(_) | Fault::CutBetween { .. } | Fault::Deafen { .. } => "network cut".to_owned(),
+            Fault::FlipBit { .. } => "bit flipped".to_owned(),
+        }
+    }
+}
+
+impl HostId {
+    pub const FIRST: HostId = HostId('a');
+
+    pub fn at(index: usize) -> HostId {
+        HostId(char::from(b'a' + index as u8))
+    }
+
+    pub fn index(self) -> usize {
+        self.0 as usize - 'a' as usize
+    }
+}
+
+/// The name of the host's node.
+impl fmt::Display for HostId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "node-{}", self.0)
+    }
+}

@@ -1,0 +1,58 @@
+//! Written stories. Each has shown a fault, and has to end without a person.
+
+use std::time::Duration;
+
+use crate::outcome::Counts;
+use crate::story::Story;
+use crate::trial::assert_holds;
+
+#[test]
+fn guest_keeps_disk_that_gets_copies() {
+    play(include_str!("guest_keeps_disk_that_gets_copies.story"));
+}
+
+#[test]
+fn guest_outlasts_two_ends_of_serve() {
+    play(include_str!("guest_outlasts_two_ends_of_serve.story"));
+}
+
+#[test]
+fn guest_outlasts_rekey_during_restart() {
+    play(include_str!("guest_outlasts_rekey_during_restart.story"));
+}
+
+#[test]
+fn saved_guest_goes_on_after_healing() {
+    play(include_str!("saved_guest_goes_on_after_healing.story"));
+}
+
+#[test]
+fn saved_guest_goes_on_after_revert() {
+    play(include_str!("saved_guest_goes_on_after_revert.story"));
+}
+
+#[test]
+fn clone_goes_on_beside_hung_drive_of_parent() {
+    play(include_str!("clone_goes_on_beside_hung_drive_of_parent.story"));
+}
+
+#[test]
+fn serve_starts_beside_damaged_own_view() {
+    play(include_str!("serve_starts_beside_damaged_own_view.story"));
+}
+
+#[test]
+fn good_copy_stays_beside_dead_own_copy() {
+    play(include_str!("good_copy_stays_beside_dead_own_copy.story"));
+}
+
+#[test]
+fn good_copy_stays_beside_dead_remote_copy() {
+    play(include_str!("good_copy_stays_beside_dead_remote_copy.story"));
+}
+
+fn play(text: &str) {
+    let mut counts = Counts::default();
+    assert_holds(&Story::parse(text), Duration::MAX, &mut counts);
+    assert!(counts.pasted_remedies.is_empty(), "a person was needed:\n{counts}");
+}
