@@ -57,6 +57,9 @@ impl Author {
                 self.add(Step::Wait { ms });
             }
         }
+        if !matches!(self.steps.last(), Some(Step::Wait { .. })) {
+            self.add(Step::Wait { ms: 1000 });
+        }
         self.add(Step::Probe);
         match self.random.usize(..4) {
             0 => self.add_any(Author::activity),
@@ -197,7 +200,7 @@ impl Author {
             37 => SetClass(class),
             38 => self.pick([SetIops(0), SetIops(500), RenewChecksums]),
             39 => RestoreView,
-            40 => Scrub { repairs: true },
+            40 => self.pick([Scrub { repairs: true }, Export { snapshot: Some(snapshot) }]),
             41 => Grow,
             42 => Import,
             _ => WriteMapped,

@@ -35,19 +35,19 @@ use trial::{assert_holds, number};
 
 #[test]
 fn fixed_seed_holds() {
-    assert_holds_briefly(author::setup(1));
+    assert_holds_briefly(author::setup(2));
 }
 
 #[test]
 fn fixed_seed_holds_beside_the_last_release() {
-    let setup = author::setup(3);
+    let setup = author::setup(12);
     assert!(setup.has_two_releases());
     assert_holds_briefly(setup);
 }
 
 #[test]
 fn random_faults_cause_no_error_in_linux_guest() {
-    assert_holds_briefly(Setup { has_linux_guest: true, ..author::setup(2) });
+    assert_holds_briefly(Setup { has_linux_guest: true, ..author::setup(14) });
 }
 
 /// `make soak`: one site after the other for `SOAK_SECONDS`, from `SEED` on. With `STORY`, that file is played instead.

@@ -103,10 +103,10 @@ impl Hosts {
             Service::Site => "sealblk-site",
         };
         let verb = match fault {
-            ServiceFault::Killed => "kill --signal KILL",
+            ServiceFault::Killed => "kill --kill-who main --signal KILL",
             ServiceFault::Restarted => "restart --no-block",
             ServiceFault::Stopped => "stop --no-block",
-            ServiceFault::Frozen => "kill --signal STOP",
+            ServiceFault::Frozen => "kill --kill-who main --signal STOP",
         };
         // A host may have no member of etcd, and a command may have stopped a disk on purpose.
         let is_running = format!("[ $(systemctl show --property MainPID --value {unit}) != 0 ]");
@@ -115,7 +115,7 @@ impl Hosts {
         }
         let line = match (fault, service) {
             (ServiceFault::Killed | ServiceFault::Restarted, _) => return true,
-            (ServiceFault::Frozen, _) => format!("systemctl kill --signal CONT {unit}"),
+            (ServiceFault::Frozen, _) => format!("systemctl kill --kill-who main --signal CONT {unit}"),
             // The disk may be gone by then.
             (ServiceFault::Stopped, Service::Serve(_)) => {
                 format!("systemctl is-enabled {unit} && systemctl start --no-block {unit}")

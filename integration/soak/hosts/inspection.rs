@@ -153,5 +153,5 @@ const SHOWING_COMMANDS: [&str; 9] = [
     "sealblk node list",
     "sealblk replica status",
 ];
-/// The space that a drive without copies may need for sealblk's records, and for the growth of its file system's own.
-const RECORDS_BYTES_MAX: u64 = 256 << 10;
+/// The space that a drive without copies may need for the reserve of 1 MiB, for sealblk's records, and for those of its file system.
+const RECORDS_BYTES_MAX: u64 = 1280 << 10;

@@ -157,7 +157,11 @@ impl Model {
     }
 
     fn struck_hosts(&self) -> usize {
-        let hosts: BTreeSet<HostId> = self.recent_faults.iter().flat_map(Fault::hosts).collect();
+        // No guest depends on upkeep.
+        let matters = |fault: &&Fault| {
+            !matches!(fault, Fault::Service { service: Service::Upkeep, is: ServiceFault::Stopped, .. })
+        };
+        let hosts: BTreeSet<HostId> = self.recent_faults.iter().filter(matters).flat_map(Fault::hosts).collect();
         hosts.len()
     }
 }
