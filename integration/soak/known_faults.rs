@@ -3,7 +3,9 @@
 //! To mend one, delete its entry, and see the test fail first.
 
 use crate::model::{Model, Vm};
-use crate::step::{CopyPart, DiskAction, DriveFault, Fault, Files, HostAction, Service, Step, VmEvent};
+use crate::step::{
+    BackupAction, Class, CopyPart, DiskAction, DriveFault, Fault, Files, HostAction, Mode, Service, Step, VmEvent,
+};
 
 struct KnownFault {
     name: &'static str,
@@ -13,9 +15,12 @@ struct KnownFault {
 
 const KNOWN_FAULTS: &[KnownFault] = &[
     KnownFault {
-        name: "a copy that does not open is never rebuilt without a spare node",
+        name: "a copy that does not open is never rebuilt without a spare node or drive",
         is_met: |model, step| match flipped_copy(step) {
-            Some((disk, CopyPart::View | CopyPart::Superblock)) => model.disks[disk].copies == model.setup.hosts,
+            Some((disk, CopyPart::View | CopyPart::Superblock)) => {
+                let disk = &model.disks[disk];
+                disk.copies == model.setup.hosts && (disk.class == Class::Fast || disk.mode == Mode::Hard)
+            }
             _ => false,
         },
     },
@@ -34,6 +39,14 @@ const KNOWN_FAULTS: &[KnownFault] = &[
     KnownFault {
         name: "`replica clean` can delete the last copy",
         is_met: |model, step| matches!(step, Step::Host { does: HostAction::Clean, .. }) && model.has_damage(),
+    },
+    KnownFault {
+        name: "the status fails for a single copy that the user has chosen, after a restore or in a clone",
+        is_met: |model, step| match step {
+            Step::Backup { does: BackupAction::Restore { copies, .. }, .. } => *copies == 1,
+            Step::Disk { disk, does: DiskAction::Clone { .. } } => model.disks[disk].copies == 1,
+            _ => false,
+        },
     },
     KnownFault {
         name: "a member of etcd with damaged data stays, or replaces a sound one",

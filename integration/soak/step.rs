@@ -266,7 +266,7 @@ pub enum Mode {
     AlwaysOn,
 }
 
-/// A class of drives. Each host has both.
+/// A class of drives. Each host has two drives of the default class, and one that is fast.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Class {

@@ -125,7 +125,10 @@ impl Hosts {
         for bay in &node.bays {
             let bytes = bay.used_bytes(&node.host).saturating_sub(bay.overhead_bytes);
             if bytes > RECORDS_BYTES_MAX {
-                leftovers.push(format!("{}: {bytes} bytes on the drive {}", node.id, bay.slot.name));
+                let drive = bay.mount_point();
+                let list =
+                    format!("du --all {drive}; ls -l /proc/[0-9]*/fd/* | grep {drive}; grep {drive} /proc/*/maps");
+                leftovers.push(format!("{}: {bytes} bytes in {drive}\n{}", node.id, self.run(node.id, &list).stdout));
             }
         }
         leftovers

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Backup, DISK_BYTES, Disk, GROWTH_BYTES, Model, Origin, Shape, Snapshot, Vm, VolumeNumber};
-use crate::step::{BackupAction, DiskAction, DriveFault, Fault, HostAction, HostId, Mode, Release, Step, VmEvent};
+use crate::step::{
+    BackupAction, Class, DiskAction, DriveFault, Fault, HostAction, HostId, Mode, Release, Step, VmEvent,
+};
 
 impl Model {
     /// Takes a step that the model [allows](Model::allows).
@@ -63,9 +65,10 @@ impl Model {
                 let shape = Shape { size_bytes: DISK_BYTES, sector_bytes: *sector_bytes };
                 self.add_disk(name, *host, members.len(), shape);
             }
-            DiskAction::Clone { snapshot, name: clone, .. } => {
+            DiskAction::Clone { snapshot, name: clone, class } => {
                 let parent = self.disks[name].clone();
                 self.add_disk(clone, parent.host, parent.copies, parent.snapshots[snapshot].shape);
+                self.disk_mut(clone).class = *class;
                 self.disk_mut(clone).origin = Some(Origin { copies_min: parent.copies_min() });
             }
             DiskAction::Remove => _ = self.disks.remove(name),
@@ -90,6 +93,7 @@ impl Model {
             DiskAction::AddCopy => self.set_copies(name, self.disks[name].copies + 1),
             DiskAction::RemoveCopy => self.set_copies(name, self.disks[name].copies - 1),
             DiskAction::SetMode(mode) => self.disk_mut(name).mode = *mode,
+            DiskAction::SetClass(class) => self.disk_mut(name).class = *class,
             DiskAction::Grow => self.disk_mut(name).shape.size_bytes += GROWTH_BYTES,
             DiskAction::Fill => self.disk_mut(name).origin = None,
             DiskAction::Snapshot(snapshot) => {
@@ -104,12 +108,11 @@ impl Model {
                 disk.vm = if snapshot.has_saved_vm && snapshot.shape == disk.shape { Vm::Saved } else { Vm::Off };
             }
             DiskAction::BackUp { name: backup, .. } => {
-                let Disk { shape, volume, .. } = self.disks[name];
-                self.backups.push(Backup { name: backup.clone(), is_protected: false, shape, volume });
+                let Disk { shape, class, volume, .. } = self.disks[name];
+                self.backups.push(Backup { name: backup.clone(), is_protected: false, shape, class, volume });
             }
             DiskAction::Reload
             | DiskAction::MoveCopy
-            | DiskAction::SetClass(_)
             | DiskAction::SetIops(_)
             | DiskAction::RenewChecksums
             | DiskAction::RestoreView
@@ -125,6 +128,7 @@ impl Model {
         match action {
             BackupAction::Restore { name, host, copies } => {
                 self.add_disk(name, *host, *copies, self.backups[index].shape);
+                self.disk_mut(name).class = self.backups[index].class;
             }
             BackupAction::Protect => self.backups[index].is_protected = true,
             BackupAction::Unprotect => self.backups[index].is_protected = false,
@@ -155,6 +159,7 @@ impl Model {
             standby: BTreeSet::new(),
             copies,
             mode: Mode::Soft,
+            class: Class::Default,
             shape,
             vm: Vm::Off,
             snapshots: BTreeMap::new(),

@@ -9,7 +9,7 @@ mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::step::{DriveFault, Fault, Files, HostId, Mode, Name, Service, ServiceFault};
+use crate::step::{Class, DriveFault, Fault, Files, HostId, Mode, Name, Service, ServiceFault};
 use crate::story::Setup;
 
 #[derive(Clone)]
@@ -39,6 +39,7 @@ pub struct Disk {
     /// The number of copies, which is 0 for a disk in one directory.
     pub copies: usize,
     pub mode: Mode,
+    pub class: Class,
     pub shape: Shape,
     pub vm: Vm,
     pub snapshots: BTreeMap<Name, Snapshot>,
@@ -78,6 +79,7 @@ pub struct Backup {
     pub name: Name,
     pub is_protected: bool,
     shape: Shape,
+    class: Class,
     volume: VolumeNumber,
 }
 

@@ -1,7 +1,9 @@
 //! Which steps can be taken: those that the manual allows, and faults that leave each flushed write on some drive.
 
 use super::{Disk, Model, Vm};
-use crate::step::{BackupAction, DiskAction, Fault, Files, HostAction, HostId, Mode, Release, Service, Step, VmEvent};
+use crate::step::{
+    BackupAction, Class, DiskAction, Fault, Files, HostAction, HostId, Mode, Release, Service, Step, VmEvent,
+};
 
 impl Model {
     pub fn allows(&self, step: &Step) -> bool {
@@ -149,6 +151,10 @@ impl Model {
                 self.disks.get(disk).is_some_and(|disk| disk.is_attached_on(*host))
             }
             Fault::CutBetween { host, other } | Fault::Deafen { host, other } => host != other,
+            // A restore keeps the class of its backup, and so puts a disk without copies on a drive that can fail.
+            Fault::Drive { .. } if self.disks.values().any(|disk| disk.copies == 0 && disk.class == Class::Fast) => {
+                false
+            }
             Fault::Drive { .. } if fault.destroys() => self.disks.values().all(|disk| disk.copies_min() != 1),
             Fault::FlipBit { among: Files::Copy { disk, .. }, .. } => {
                 self.disks.get(disk).is_some_and(|disk| disk.copies > 1)

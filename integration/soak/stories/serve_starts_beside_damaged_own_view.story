@@ -3,7 +3,7 @@
 {"disk":{"disk":"vm","does":{"add":{"host":"a","members":["a","b","c"],"sector_bytes":512}}}}
 {"vm":{"disk":"vm","does":{"boot":"a"}}}
 {"fault":{"flip-bit":{"host":"a","among":{"copy":{"disk":"vm","part":"view"}},"choice":1}}}
-{"fault":{"service":{"host":"a","service":"upkeep","is":"stopped"}}}
+{"fault":{"service":{"host":"a","service":"upkeep","is":"frozen"}}}
 {"fault":{"service":{"host":"b","service":"upkeep","is":"stopped"}}}
 {"fault":{"service":{"host":"c","service":"upkeep","is":"stopped"}}}
 {"fault":{"service":{"host":"a","service":{"serve":"vm"},"is":"killed"}}}
