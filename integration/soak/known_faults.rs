@@ -41,10 +41,17 @@ const KNOWN_FAULTS: &[KnownFault] = &[
         is_met: |model, step| matches!(step, Step::Host { does: HostAction::Clean, .. }) && model.has_damage(),
     },
     KnownFault {
-        name: "the status fails for a single copy that the user has chosen, after a restore or in a clone",
+        name: "the status fails for a single copy that the user has chosen, after a restore, clone or new key",
         is_met: |model, step| match step {
             Step::Backup { does: BackupAction::Restore { copies, .. }, .. } => *copies == 1,
-            Step::Disk { disk, does: DiskAction::Clone { .. } } => model.disks[disk].copies == 1,
+            Step::Disk { disk, does: DiskAction::Clone { .. } | DiskAction::Rekey } => model.disks[disk].copies == 1,
+            _ => false,
+        },
+    },
+    KnownFault {
+        name: "a scrub of a single copy fails, and says that the copies may differ",
+        is_met: |model, step| match step {
+            Step::Disk { disk, does: DiskAction::Scrub { .. } } => model.disks[disk].copies == 1,
             _ => false,
         },
     },

@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::thread;
 use std::time::Duration;
 
+use rustix::io::{FdFlags, fcntl_setfd};
 use support::guest::{CONFIG_SIZE, OFFERED, Options, bit};
 use support::memory::{BASE, Memory};
 use support::request::{OK, Request, UNTOUCHED};
@@ -237,6 +238,8 @@ impl Hypervisor {
         frontend.set_features(OFFERED & !bit(VIRTIO_RING_F_EVENT_IDX))?;
         if self.inflight.is_none() {
             let (layout, file) = frontend.get_inflight_fd(&VhostUserInflight::new(0, 0, 1, QUEUE_SIZE))?;
+            // A host that boots must not inherit this file. It keeps the sandbox of `serve` alive, and so a deleted copy's space.
+            fcntl_setfd(&file, FdFlags::CLOEXEC).expect("setting a descriptor's flags");
             self.inflight = Some(Inflight { layout, file });
         }
         let inflight = self.inflight.as_ref().expect("a record of requests");

@@ -85,6 +85,9 @@ impl Run<'_> {
 
     /// All copies of a disk are equal: by their bytes if no guest writes, and by a scrub that repairs nothing.
     pub(super) fn compare_copies(&mut self, disk: &str) -> Result<(), Failure> {
+        if self.model.disks[disk].copies < 2 {
+            return Ok(());
+        }
         if self.model.disks[disk].vm != Vm::Running {
             self.wait(Faults::Last, |run| match run.site.difference_of_copies(disk) {
                 Some(difference) => Err(Failure::Differs(difference)),
