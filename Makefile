@@ -34,8 +34,9 @@ BACKUP_SEEDS ?= 2000
 FIRST_SEED ?= 1
 # The simulators of the tiers run a tenth of their seeds. `make test-seeds` runs all.
 FEW_SEEDS ?= 1
-# Of the chaos.
-SECONDS ?= 600
+# Of `make soak`.
+SECONDS ?= 14400
+SHRINK_SECONDS ?= 1800
 SEED ?= $(shell date +%s)
 
 # Runs the tiers of tests that follow, and prints their times.
@@ -44,7 +45,7 @@ PACKAGE_OF_CRATE = $(if $(filter sealblk%,$(CRATE)),,sealblk-)$(subst _,-,$(notd
 
 .PHONY: build dist package cargo-deb image chart demo container packages packages-to-compile-tests root-on-debian
 .PHONY: unit check test test-host test-upgrade test-cluster test-system test-stories stories-and-lint gate
-.PHONY: test-long test-cipher test-seeds test-variants test-shipped test-only test-all test-aarch64 simulate simulate-backups mutations chaos fuzz
+.PHONY: test-long test-cipher test-seeds test-variants test-shipped test-only test-all test-aarch64 simulate simulate-backups mutations soak fuzz
 .PHONY: fmt lint lint-demo doc site reference audit bench bench-replication bench-jobs bench-sums bench-recovery bench-volumes bench-rebuild bench-rekey bench-backup
 .NOTPARALLEL:
 
@@ -156,11 +157,14 @@ simulate-backups: packages
 	SEEDS=$(BACKUP_SEEDS) FIRST_SEED=$(FIRST_SEED) cargo test --profile simulation -p sealblk-backup --lib -- tests::hostile tests::hosts
 	TIB=10 cargo test --profile simulation -p sealblk-backup --lib -- --nocapture tests::scale
 
-# Replication with real processes: CHAOS_SECONDS of everything that can happen, from SEED on. Needs root.
-chaos: root-on-debian packages-host
-	cargo build --workspace --bins --test replication
-	CHAOS_SECONDS=$(SECONDS) SEED=$(SEED) SEALBLK_PROGRAM=$(CARGO_TARGET_DIR)/debug/sealblk \
-		cargo test --workspace --test replication -- --nocapture --test-threads 1 chaos::
+# The whole product under random faults, for SECONDS from SEED on. STORY=FILE replays the steps of a failure.
+soak: root-on-debian require-history
+	.ci/prepare system
+	cargo build --workspace --bins --test soak
+	.ci/build-release $(LAST_RELEASE)
+	SOAK_SECONDS=$(SECONDS) SOAK_SHRINK_SECONDS=$(SHRINK_SECONDS) SEED=$(SEED) STORY=$(abspath $(STORY)) \
+		SEALBLK_PROGRAM=$(or $(SEALBLK_PROGRAM),$(CARGO_TARGET_DIR)/debug/sealblk) \
+		cargo test --workspace --test soak -- --nocapture any_seed_holds
 
 # Whether the simulator finds what it is for: each mutation breaks a promise on purpose, and must be caught.
 mutations: packages-mutations

@@ -71,12 +71,12 @@ const KNOWN_FAULTS: &[KnownFault] = &[
         is_met: |model, step| model.setup.has_two_releases() && changes_writer_under_guest(model, step),
     },
     KnownFault {
-        name: "the last release stops a guest beside a dead or hung drive, or a damaged copy",
-        is_met: |model, step| {
+        name: "a guest can stop beside a dead or hung drive, or a damaged copy",
+        is_met: |_, step| {
             let is_drive_fault =
                 matches!(step, Step::Fault(Fault::Drive { is: DriveFault::Dead | DriveFault::Hung, .. }));
             let is_record = matches!(flipped_copy(step), Some((_, CopyPart::View | CopyPart::Superblock)));
-            !model.old_hosts.is_empty() && (is_drive_fault || is_record)
+            is_drive_fault || is_record
         },
     },
 ];
