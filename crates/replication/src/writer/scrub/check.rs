@@ -216,6 +216,9 @@ impl Writer {
             return self.consider_change();
         }
         let may_recall = may_repair && !todo.is_recalled && todo.tries < TRIES_MAX;
+        if verdict.readable.is_empty() && may_recall && self.awaits_witness() {
+            return self.repeat_check(number, 0);
+        }
         if verdict.readable.is_empty() && may_recall && !self.witnesses().is_empty() {
             return self.begin_recall(number, finding);
         }

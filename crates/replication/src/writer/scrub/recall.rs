@@ -19,6 +19,12 @@ impl Writer {
         self.everyone().filter(can_answer).collect::<MemberSet>().without(self.in_sync())
     }
 
+    /// Whether a copy in its resync becomes a witness again as soon as it has accepted the view in force.
+    pub(super) fn awaits_witness(&self) -> bool {
+        let mut entries = self.everyone().map(|member| self.member(member));
+        entries.any(|entry| entry.is_up() && entry.stage().is_some() && entry.accepted < self.view.number)
+    }
+
     /// Asks the witnesses, and the copies that cannot read a block, what the block is meant to contain.
     pub(super) fn begin_recall(&mut self, number: u64, finding: Finding) {
         // A piece of a resync may be about to give a witness older bytes.
