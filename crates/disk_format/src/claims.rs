@@ -7,6 +7,8 @@
 //! [departure](ClaimEnd::has_departed) was noted needs the record, because a folder without that note is an older copy.
 
 use std::collections::VecDeque;
+use std::fs::File;
+use std::io;
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
@@ -62,7 +64,10 @@ struct Followed {
 
 impl Claims {
     pub fn read(store: &Store) -> Claims {
-        file_of(store).read().unwrap_or_default()
+        let mut claims = file_of(store).read().unwrap_or_default();
+        let modified = store.dir().join(CLAIMS_FILE).metadata().and_then(|metadata| metadata.modified());
+        claims.carried.is_confirmed &= modified.is_ok_and(|time| time != OUTDATED);
+        claims
     }
 
     /// The claim of the last user. `None` after a command.
@@ -168,7 +173,7 @@ impl Claims {
         // A command changes the file only if there is a claim to follow.
         self.last.get_or_insert_with(Uuid::new_v4);
         self.has_departed = false;
-        self.carried = Carried { tickets, last_write: None, is_confirmed: true };
+        self.carried = Carried { tickets, last_write: store.last_write(), is_confirmed: true };
         file_of(store).write(&self).map_err(StoreError::io(&store.dir().join(CLAIMS_FILE), "write"))
     }
 
@@ -187,9 +192,20 @@ impl Claims {
     /// Replaces the file durably, as a saved guest outlasts a power loss, and returns whether that has worked. The volume is
     /// used in any case, as it has to be on a full disk.
     fn write(&self, store: &Store) -> bool {
-        let written = file_of(store).write(self);
-        written.inspect_err(|error| log::debug!("the claim is not noted: {error}")).is_ok()
+        let Err(error) = file_of(store).write(self) else { return true };
+        log::debug!("the claim is not noted: {error}");
+        if let Err(error) = mark_as_outdated(store) {
+            log::debug!("the earlier claims are not marked as outdated: {error}");
+        }
+        false
     }
+}
+
+/// Marks the file as one that lacks a user, so that only the times of the data count. This needs no free space.
+fn mark_as_outdated(store: &Store) -> io::Result<()> {
+    let file = File::open(store.dir().join(CLAIMS_FILE))?;
+    file.set_modified(OUTDATED)?;
+    file.sync_all()
 }
 
 /// The tickets that the guest of a claim may have.
@@ -205,3 +221,31 @@ fn file_of(store: &Store) -> StateFile<Claims> {
 pub(crate) const CLAIMS_FILE: &str = "claims";
 /// A guest that so many other users have followed is forgotten.
 const FOLLOWED_MAX: usize = 32;
+/// The modification time of a file that lacks a user.
+const OUTDATED: SystemTime = SystemTime::UNIX_EPOCH;
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::{SectorSize, Superblock};
+
+    #[test]
+    fn write_of_a_user_that_cannot_be_noted_voids_confirmed_tickets() {
+        let parent = tempfile::tempdir().unwrap();
+        let superblock = Superblock::encrypted(Uuid::new_v4(), 1 << 20, SectorSize::Bytes512, [1; 32], [2; 32]);
+        let store = Store::create(&parent.path().join("disk"), &superblock.unwrap(), None).unwrap();
+        let saved = Ticket::of_ended_claim(Uuid::new_v4());
+        Claims::inherit(&store, [saved].into_iter().collect()).unwrap();
+        let is_valid = || Claims::read(&store).tickets(&store).contains(saved);
+
+        fs::create_dir(store.dir().join("claims.new")).unwrap();
+        Claims::read(&store).note_claim(&store, Uuid::new_v4(), None);
+        assert!(is_valid());
+        let later = SystemTime::now() + Duration::from_secs(1);
+        File::open(store.dir().join("data")).unwrap().set_modified(later).unwrap();
+        assert!(!is_valid());
+    }
+}
