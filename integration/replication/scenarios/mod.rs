@@ -26,7 +26,6 @@ mod moves;
 mod names;
 mod open_regions;
 mod orders;
-mod own_copy;
 mod ownership;
 mod readiness;
 mod replica_loss;

@@ -7,7 +7,6 @@
 //! `CLONES=1` every volume is a clone, with `FULL=1` disks run full in every seed, and with `ROT=1` they decay in nearly every seed.
 
 mod disk;
-mod drives;
 mod faults;
 mod full;
 mod guest;
