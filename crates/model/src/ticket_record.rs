@@ -157,7 +157,9 @@ impl View {
             }
         }
         // The first releases have listed no writers.
-        if let Some(writer) = self.writer.as_ref().filter(|_| self.history.reigns.is_empty()) {
+        if self.history.reigns.is_empty()
+            && let Some(writer) = &self.writer
+        {
             record.add_claim(writer.attachment, Some(Stamp::NONE));
         }
         record

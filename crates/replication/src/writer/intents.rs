@@ -304,7 +304,10 @@ impl Writer {
 
     /// The stamp of the volume's last write. `None` while some copy in sync has an intent.
     pub fn last_write(&self) -> Option<Stamp> {
-        self.intents.last_write().filter(|_| self.phase == Phase::Serving)
+        if self.phase != Phase::Serving {
+            return None;
+        }
+        self.intents.last_write()
     }
 
     /// Whether the copies say that no region of the volume has ever been written.

@@ -200,7 +200,10 @@ impl Writer {
 
     /// Whether the record lacks a valid ticket or is long, and can be replaced now.
     fn is_record_outdated(&self) -> bool {
-        let Some(record) = record_of(&self.view).filter(|_| !self.has_user()) else { return false };
+        if self.has_user() {
+            return false;
+        }
+        let Some(record) = record_of(&self.view) else { return false };
         let last_write = match self.intents.last_write() {
             Some(stamp) => LastWrite::Settled(stamp),
             None if self.view_lets_write() => return false,

@@ -32,7 +32,8 @@ use world::{Checksums, Counts, Crash, Scenario};
 
 #[test]
 fn any_seed_holds() {
-    let (first, seeds) = (setting("FIRST_SEED", 1), seeds::count("SEEDS", SEEDS_DEFAULT));
+    let first = setting("FIRST_SEED", 1);
+    let seeds = seeds::count("SEEDS", SEEDS_DEFAULT);
     let trace = setting("TRACE", 0) > 0;
     let begun = Instant::now();
     let next = AtomicU64::new(first);

@@ -25,7 +25,8 @@ use crate::world::{Checksums, Scenario, Served, World};
 
 #[test]
 fn one_of_two_machines_has_the_disk() {
-    let (first, seeds) = (crate::setting("FIRST_SEED", 1), seeds::count("MIGRATION_SEEDS", SEEDS));
+    let first = crate::setting("FIRST_SEED", 1);
+    let seeds = seeds::count("MIGRATION_SEEDS", SEEDS);
     let mut counts = Counts::default();
     for seed in first..first + seeds {
         let mut fleet = Fleet::new(seed);
