@@ -4,6 +4,7 @@
 //! for them and never interrupts it. The thread sleeps inside the ring. Poll requests in the same ring watch the other
 //! descriptors that may wake it, such as the queue's kick, so that going to sleep is one system call.
 
+use std::fs::File;
 use std::io;
 use std::mem;
 use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
@@ -13,6 +14,7 @@ use io_uring::{IoUring, opcode, squeue, types};
 use slab::Slab;
 
 use super::blocking::skip;
+use super::buffer::{BUFFER_ALIGN, Scratch};
 use super::file::BlockFile;
 use super::segments::{Segment, total};
 use super::{Completion, Engine, Errno, FileEngine, Operation, WATCHED_MAX};
@@ -28,6 +30,18 @@ pub fn probe() -> io::Result<()> {
     } else {
         Err(io::Error::new(io::ErrorKind::Unsupported, "the kernel's io_uring lacks an operation"))
     }
+}
+
+/// Reads the first block of a file, and drops the result. The wait does not keep the thread from taking signals. Fails only if
+/// the ring does.
+pub fn await_first_block(file: &File) -> io::Result<()> {
+    let mut scratch = Scratch::default();
+    let block = Segment::new(scratch.bytes(BUFFER_ALIGN).as_mut_ptr(), BUFFER_ALIGN);
+    let mut engine = UringEngine::without_file(1)?;
+    engine.begin(Some(file.as_raw_fd()), Operation::Read { offset: 0 }, &[block], 0);
+    // This waits for the read, which uses the block and the file.
+    drop(engine);
+    Ok(())
 }
 
 /// An engine on an `io_uring`. It ignores sums: see [`BlockFile::confirms_read`].

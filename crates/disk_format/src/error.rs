@@ -121,6 +121,15 @@ pub enum StoreError {
 }
 
 impl StoreError {
+    /// Whether a copy has failed to open because of its files or its drive, and not because of a lock or a lack of rights.
+    pub fn is_fault_of_copy(&self) -> bool {
+        match self {
+            Self::InUse { .. } => false,
+            Self::Io { source, .. } => source.kind() != io::ErrorKind::PermissionDenied,
+            _ => true,
+        }
+    }
+
     /// Whether the disk is full.
     pub fn is_no_room(&self) -> bool {
         let StoreError::Io { source, .. } = self else { return false };

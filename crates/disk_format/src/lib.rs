@@ -89,7 +89,7 @@ use layers::LayerList;
 use model::Origin;
 pub use record_bytes::RecordBytes;
 use record_file::RecordFile;
-pub use regions::{RegionTableError, RegionTableFile};
+pub use regions::{REGIONS_FILE, RegionTableError, RegionTableFile};
 pub use reserve::{keep_node_reserve, with_node_reserve, with_reserve};
 pub use scrub_file::ScrubFile;
 pub use sector_file::{SectorFile, has_sectors_on, is_sector_file};

@@ -450,7 +450,8 @@ fn table_bytes(count: u32) -> u64 {
 
 /// The bytes at the start of the file that hold both headers.
 pub(crate) const HEADERS_BYTES: usize = HEADER_PLACES.len() * BLOCK_BYTES;
-pub(crate) const REGIONS_FILE: &str = "regions";
+/// The name of the file with a copy's region table.
+pub const REGIONS_FILE: &str = "regions";
 const HEADER_PLACES: [u64; 2] = [0, 1];
 const REGIONS_MAX: u32 = 1 << 20;
 /// The lowest bit of the view in a row.

@@ -175,7 +175,7 @@ pub fn volumes_of_host(checks: SettingsChecks) -> Result<HostVolumes, ManagerErr
             if FolderCatalog::is_kept(&dir) || disk_format::is_interrupted(&dir) {
                 volumes.push(DiskRef::from(dir));
             } else if installed::is_live_copy(&dir) {
-                let id = disk_format::read_superblock(&dir)?.id;
+                let id = installed::volume_of_copy(&dir)?;
                 if ids.insert(id) {
                     volumes.push(DiskRef::from(id));
                 }

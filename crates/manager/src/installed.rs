@@ -9,7 +9,8 @@ use uuid::Uuid;
 use crate::settings::{self, Settings};
 use crate::{ManagerError, SnapshotRef, defaults};
 use admin::client::replica_status;
-use disk_format::node_root::in_root;
+use disk_format::StoreError;
+use disk_format::node_root::{in_root, volume_of};
 use model::DiskName;
 
 /// The folder with the settings of each disk, as `NAME.yaml`, which the service `sealblk@NAME` reads.
@@ -117,8 +118,7 @@ impl DiskFile {
         if !self.has_view && !is_live_copy(dir) {
             return None;
         }
-        let superblock = disk_format::read_superblock(dir).ok()?;
-        Some(superblock.id)
+        volume_of_copy(dir).ok()
     }
 
     /// Whether the settings name a replicated volume by the folder in which this node's replica keeps its copy. That
@@ -218,11 +218,24 @@ pub fn replica_root_by(file: &Path) -> PathBuf {
 
 /// Whether a folder is the copy that a replica of this node keeps. Only its path tells it from a backup.
 pub fn is_live_copy(dir: &Path) -> bool {
-    if !is_copy(dir) {
+    let has_table = dir.join(disk_format::REGIONS_FILE).exists();
+    if !is_copy(dir) && !has_table {
         return false;
     }
     let Some(id) = id_in_root(dir) else { return false };
-    matches!(disk_format::read_superblock(dir), Ok(superblock) if superblock.id == id)
+    volume_of_copy(dir).is_ok_and(|volume| volume == id)
+}
+
+/// The id of the volume whose copy is in `dir`. If the copy's superblock is damaged or missing, the folder's name tells it.
+pub fn volume_of_copy(dir: &Path) -> Result<Uuid, StoreError> {
+    match disk_format::read_superblock(dir) {
+        Ok(superblock) => Ok(superblock.id),
+        Err(error) if error.is_fault_of_copy() && dir.symlink_metadata().is_ok() => {
+            let name = dir.file_name().and_then(|name| name.to_str());
+            name.and_then(volume_of).ok_or(error)
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// Whether a folder is a copy of a replicated volume, or the backup of a copy.

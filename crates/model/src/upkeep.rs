@@ -166,6 +166,11 @@ impl View {
         self.members.iter().any(|member| member.node == *node && matches!(member.state, MemberState::InSync(_)))
     }
 
+    /// Whether a copy on another node than `node` is in sync.
+    pub fn is_in_sync_beside(&self, node: &NodeName) -> bool {
+        self.members.iter().any(|member| member.node != *node && matches!(member.state, MemberState::InSync(_)))
+    }
+
     /// The member that ends a replacement by leaving now, because the other member is in sync.
     pub fn due_to_leave<'a>(&self, replacement: &'a Replacement) -> Option<&'a NodeName> {
         if self.awaits_comparison(replacement) {

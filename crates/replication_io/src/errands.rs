@@ -25,12 +25,14 @@ impl Errands {
         if overdue.as_ref().is_some_and(|thread| !thread.is_finished()) {
             return None;
         }
-        let (sender, receiver) = sync_channel(1);
-        let started = thread::Builder::new().name("errand".to_owned()).spawn(move || _ = sender.send(work()));
-        let thread = started.inspect_err(|error| log::warn!("cannot start a thread: {error}")).ok()?;
-        let result = receiver.recv_timeout(self.time_max).ok();
-        *overdue = result.is_none().then_some(thread);
-        result
+        match run_within(self.time_max, work) {
+            Outcome::Done(result) => Some(result),
+            Outcome::NotBegun => None,
+            Outcome::Overdue(thread) => {
+                *overdue = Some(thread);
+                None
+            }
+        }
     }
 }
 
@@ -40,7 +42,29 @@ impl Default for Errands {
     }
 }
 
-const TIME_MAX: Duration = Duration::from_secs(5);
+/// How an errand has gone.
+pub(crate) enum Outcome<T> {
+    Done(T),
+    /// No thread could be started.
+    NotBegun,
+    /// The work goes on in this thread.
+    Overdue(JoinHandle<()>),
+}
+
+/// Runs `work` in a new thread, and waits for its result at most for `time`.
+pub(crate) fn run_within<T: Send + 'static>(time: Duration, work: impl FnOnce() -> T + Send + 'static) -> Outcome<T> {
+    // Without room in the channel, a late result is dropped by its own thread. That may touch the drive, too.
+    let (sender, receiver) = sync_channel(0);
+    match thread::Builder::new().name("errand".to_owned()).spawn(move || _ = sender.send(work())) {
+        Ok(thread) => receiver.recv_timeout(time).map_or(Outcome::Overdue(thread), Outcome::Done),
+        Err(error) => {
+            log::warn!("cannot start a thread: {error}");
+            Outcome::NotBegun
+        }
+    }
+}
+
+pub(crate) const TIME_MAX: Duration = Duration::from_secs(5);
 
 #[cfg(test)]
 mod tests {

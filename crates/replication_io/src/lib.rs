@@ -12,6 +12,7 @@
 //! | [`measure`] | asks the copies how much room they have, and when they were written |
 //! | [`recovery`] | goes on when the stored view, or the last copy in sync, is lost |
 //! | [`proof`] | a writer's signature, which shows that it holds the volume's key |
+//! | [`own_drive`] | a time limit for work on the copy of this node |
 //! | [`permit`] | the right of a node without that key to repair the volume |
 //!
 //! Everything here sees only ciphertext.
@@ -22,6 +23,7 @@ pub mod drive_choice;
 mod earlier_protocol;
 pub mod errands;
 pub mod measure;
+pub mod own_drive;
 pub mod permit;
 pub mod presence;
 pub mod proof;

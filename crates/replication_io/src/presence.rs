@@ -10,7 +10,7 @@ use std::sync::mpsc::channel;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::transport;
+use super::transport::{self, OpenError};
 use admin::client::writer_presence;
 use disk_format::{LockMode, Store};
 use model::{Member, MemberIndex, MemberState, NodeName, Shown, View};
@@ -144,16 +144,21 @@ fn hear_one(
     Some(Heard { member, presence: Presence::NONE, has_intents: false, is_intact: false, shown: None })
 }
 
-/// Whether the writer on `node` has to do without its own copy: the node's replica says that its drive is missing or
-/// fails, and another copy is in sync.
-pub fn must_bypass_own_copy(view: &View, node: &NodeName, configs: &Configs) -> bool {
-    let Some(own) = view.member_on(node) else { return false };
-    if view.in_sync().all(|member| member == own) {
-        return false;
+/// The refusal of a member's replica, if that says that the copy is damaged, or that its drive is missing, fails or hangs.
+pub fn drive_fault(member: &Member, volume: Uuid, configs: &Configs) -> Option<OpenError> {
+    let deadline = Instant::now() + ANSWER_TIME_MAX;
+    let measured = transport::measure(&member.address, &member.node, configs, Some(volume), deadline);
+    measured.err().filter(|error| error.drive_fault().is_some())
+}
+
+/// Whether the replica on `node` answers, and says that its copy is gone or has a [fault](drive_fault).
+pub fn reports_loss(view: &View, node: &NodeName, configs: &Configs) -> bool {
+    let Some(member) = view.present().find(|member| member.node == *node) else { return false };
+    if drive_fault(member, view.volume, configs).is_some() {
+        return true;
     }
-    let address = &view.members[usize::from(own.0)].address;
-    let measured = transport::measure(address, node, configs, Some(view.volume), Instant::now() + ANSWER_TIME_MAX);
-    measured.is_err_and(|error| error.drive_fault().is_some())
+    let examined = transport::examine(&member.address, node, configs, view.volume, Instant::now() + ANSWER_TIME_MAX);
+    examined.is_err_and(|error| error.is_absent() || error.drive_fault().is_some())
 }
 
 /// The longest wait for the copies' answers, and so the delay of a claim when a node is down.

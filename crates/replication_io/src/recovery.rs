@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 use super::each;
+use super::presence::drive_fault;
 use super::transport::{OpenError, examine};
 use model::{Checkpoint, Incarnation, Kinship, Member, MemberState, NodeName, View, ViewNumber};
 use replication::message::Examination;
@@ -47,6 +48,17 @@ pub fn examine_copies(
         }
     }
     answers
+}
+
+/// Replaces the answers of the copies in sync whose drives fail by that fault. A dead drive still gives its records from the
+/// kernel's caches, and would keep the volume from being salvaged.
+pub fn discount_failing_drives(stored: &View, answers: &mut [NodeAnswer], configs: &Configs) {
+    for answer in answers.iter_mut().filter(|answer| answer.result.is_ok() && stored.is_in_sync(&answer.node)) {
+        let Some(member) = stored.present().find(|member| member.node == answer.node) else { continue };
+        if let Some(fault) = drive_fault(member, stored.volume, configs) {
+            answer.result = Err(fault);
+        }
+    }
 }
 
 /// Builds the view that replaces a stored one which is lost, or older than those of the copies. Returns `None` if the

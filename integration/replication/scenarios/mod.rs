@@ -26,6 +26,7 @@ mod moves;
 mod names;
 mod open_regions;
 mod orders;
+mod own_copy;
 mod ownership;
 mod readiness;
 mod replica_loss;

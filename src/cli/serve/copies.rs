@@ -17,6 +17,7 @@ use disk_format::{LockMode, Store};
 use keys::KeySource;
 use manager::copies::open::{Opened, Opening, Options, open};
 use manager::handle::CopiesOf;
+use manager::installed::volume_of_copy;
 use manager::{ManagerError, ViewPlace, VolumeOptions, in_cluster};
 use model::View;
 use ownership::contract::Ownership;
@@ -100,7 +101,9 @@ pub(super) fn check(options: &VolumeOptions, named: &CopiesOf) -> Result<(), Cli
         let key = options.load_key(None)?;
         if let CopiesOf::Id(id) = named {
             let own_copy = copy_dir(options.root(), *id);
-            if disk_format::is_volume(&own_copy) {
+            // The service starts without a copy that is damaged.
+            let is_unusable = Store::open(&own_copy, LockMode::Inspect).is_err_and(|error| error.is_fault_of_copy());
+            if disk_format::is_volume(&own_copy) && !is_unusable {
                 origin::paths(&Volume::of_copy(&own_copy, key.as_ref())?)?;
             }
         }
@@ -119,7 +122,7 @@ struct Found {
 fn find(options: &VolumeOptions, place: &ViewPlace, named: &CopiesOf, stop: BorrowedFd<'_>) -> Result<Found, CliError> {
     let id = match named {
         CopiesOf::Object(name) => return find_object(options, name, stop),
-        CopiesOf::Copy(dir) => Store::open(dir, LockMode::Inspect)?.superblock().id,
+        CopiesOf::Copy(dir) => volume_of_copy(dir)?,
         CopiesOf::Id(id) => *id,
     };
     let key = options.load_key(Some(stop))?;

@@ -93,7 +93,10 @@ pub fn restore(args: &RecoverArgs) -> Result<(), CliError> {
 
 /// Runs `volume salvage`, which makes the volume continue from an outdated copy.
 pub fn salvage(args: &RecoverArgs) -> Result<(), CliError> {
-    let known = Known::gather(args)?;
+    let mut known = Known::gather(args)?;
+    if let Some(stored) = &known.stored {
+        recovery::discount_failing_drives(stored, &mut known.answers, &known.tls.current());
+    }
     let (node, copy) = recovery::best(known.stored.as_ref(), &known.answers, args.node.as_ref())?;
     let view = recovery::newest_view(known.stored.as_ref(), &known.answers).unwrap_or(&copy.view);
     if args.node.is_none() {

@@ -24,8 +24,9 @@ use ownership::copies::{Copies, CopyPlace, Plan, Sharing};
 use replication::message::PAYLOAD_BYTES_MAX;
 use replication::open_limit::OpenLimit;
 use replication::writer::{self, BelowMin, ResyncRate, StopReason};
+use replication_io::own_drive::OwnDrive;
 use replication_io::permit::WriteRight;
-use replication_io::presence::must_bypass_own_copy;
+use replication_io::presence::reports_loss;
 use replication_io::writer::{AttachError, ScrubSchedule, Setup};
 use tls::Reloading;
 use volume::{Location, Volume, VolumeError};
@@ -136,8 +137,8 @@ impl Opening<'_> {
     fn unlock(&self, copy: &CopyPlace) -> Result<Volume, ManagerError> {
         let is_member = self.view.member_on(&self.node).is_some();
         let volume = match copy {
+            CopyPlace::Always(dir) | CopyPlace::IfMember(dir) if is_member => self.unlock_own_copy(dir)?,
             CopyPlace::Always(dir) => Volume::of_copy(dir, self.key)?,
-            CopyPlace::IfMember(dir) if is_member => self.unlock_own_copy(dir)?,
             CopyPlace::IfMember(_) => self.unlock_without_copy()?,
         };
         if self.view.volume != volume.id() {
@@ -151,14 +152,27 @@ impl Opening<'_> {
         Ok(volume)
     }
 
+    /// Gets the superblock from the copy on this node, or from the other copies if this one hangs or is damaged.
     fn unlock_own_copy(&self, dir: &Path) -> Result<Volume, ManagerError> {
+        let has_others = self.view.is_in_sync_beside(&self.node);
+        if has_others && OwnDrive::of(dir).check().is_err() {
+            return self.unlock_without_copy();
+        }
         match Volume::of_copy(dir, self.key) {
-            Err(_) if must_bypass_own_copy(self.view, &self.node, &self.tls.current()) => self.unlock_without_copy(),
+            Err(VolumeError::Store(error)) if has_others && self.is_own_copy_lost(dir, &error) => {
+                self.unlock_without_copy()
+            }
             Err(VolumeError::Store(StoreError::NotAVolume { .. })) => {
                 Err(ManagerError::NoCopy { volume: self.view.volume, node: self.node.clone(), dir: dir.to_owned() })
             }
             opened => Ok(opened?),
         }
+    }
+
+    /// Whether `error` shows that the copy in `dir` is of no use. A missing folder may also be a mistake in the settings.
+    fn is_own_copy_lost(&self, dir: &Path, error: &StoreError) -> bool {
+        let is_missing = dir.symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
+        if is_missing { reports_loss(self.view, &self.node, &self.tls.current()) } else { error.is_fault_of_copy() }
     }
 
     fn unlock_without_copy(&self) -> Result<Volume, ManagerError> {

@@ -11,6 +11,7 @@ use super::open::{root_of, writer_key};
 use super::{ManagerError, Views, lookup, origin};
 use crypto::xts::XtsKey;
 use model::{NodeName, Snapshot, SnapshotName, View};
+use replication_io::own_drive::OwnDrive;
 use replication_io::snapshot::{Reach, SnapshotCopies, SnapshotReader, StoredView};
 use replication_io::writer::AttachError;
 use tls::Reloading;
@@ -99,7 +100,9 @@ impl Reading<'_> {
 
     /// Gets the superblock, and checks the key against it.
     fn unlock(&self) -> Result<Volume, ManagerError> {
-        if let Some(dir) = &self.dir {
+        if let Some(dir) = &self.dir
+            && (!self.view.is_in_sync_beside(&self.node) || OwnDrive::of(dir).check().is_ok())
+        {
             match Volume::of_copy(dir, self.key) {
                 // The copy on this node is missing or damaged, and the other copies can still serve the snapshot.
                 Err(VolumeError::Store(_)) => {}

@@ -8,10 +8,9 @@ use std::path::{Path, PathBuf};
 use uuid::Uuid;
 
 use super::{Handle, Kind, Replicated, Target, process, resolve};
-use crate::installed::{DiskFile, is_copy, is_live_copy};
+use crate::installed::{DiskFile, is_copy, is_live_copy, volume_of_copy};
 use crate::{ManagerError, ViewPlace, VolumeOptions, in_cluster};
 use disk_format::node_root::copy_dir;
-use disk_format::{LockMode, Store};
 use model::DiskName;
 use view_store::kubernetes::VolumeName;
 use view_store::{ClusterVolume, ViewStoreError};
@@ -73,7 +72,7 @@ impl Handle {
             let options = self.options_for_copies()?;
             if let Some(place) = options.view.clone() {
                 options.warn_of_unused(false)?;
-                let id = Store::open(dir, LockMode::Inspect)?.superblock().id;
+                let id = volume_of_copy(dir)?;
                 return Ok(Kind::Copies(Box::new(Replicated::new(id, place, Some(dir.to_owned()), options))));
             }
         }

@@ -18,9 +18,8 @@ use model::{ClaimKind, Since, Ticket, View};
 use process::locks::lock;
 use replication::presence::Availability;
 use replication::writer::StopReason;
-use replication_io::copy::{CopyError, OpenCopy};
 use replication_io::presence::{self, Heard};
-use replication_io::writer::{AttachError, AttachOptions, ReplicatedVolume, Setup, take_copy};
+use replication_io::writer::{AttachError, AttachOptions, OwnCopy, ReplicatedVolume, Setup, take_copy};
 use view_store::{ViewStore, ViewStoreError};
 use volume::attachment::Attachment;
 
@@ -307,10 +306,9 @@ impl Inner {
         let Stored { views, view, heard } = stored;
         // Until this is done, no other process can be told whether it may have the copy.
         let _claiming = lock(&self.changing_hands);
-        let Setup { node, tls, .. } = &self.plan.setup;
         let copy = match self.take_copy(&view, take_over) {
-            Err(error) if !error.is_in_use() && presence::must_bypass_own_copy(&view, node, &tls.current()) => {
-                log::warn!("serving from the other copies, as the drive of this node is missing or fails: {error}");
+            Err(error) if error.is_fault_of_copy() && view.is_in_sync_beside(&self.plan.setup.node) => {
+                log::warn!("serving from the other copies, as the copy on this node does not open: {error}");
                 None
             }
             Err(error) if lock(&self.state).uptake == Uptake::Tried => {
@@ -351,8 +349,8 @@ impl Inner {
     }
 
     /// Opens the copy on this node, if the node is a member, and extends it to the view's size.
-    fn take_copy(&self, view: &View, take_over: bool) -> Result<Option<Arc<OpenCopy>>, AttachError> {
-        let Setup { node, engine, superblock, .. } = &self.plan.setup;
+    fn take_copy(&self, view: &View, take_over: bool) -> Result<Option<OwnCopy>, AttachError> {
+        let Setup { node, engine, .. } = &self.plan.setup;
         // Upkeep may have replaced the copy on this node, while a guest waited for this process.
         let has_served = lock(&self.state).last_claim.is_some();
         let dir = match &self.plan.copy {
@@ -364,17 +362,7 @@ impl Inner {
             CopyPlace::Always(dir) | CopyPlace::IfMember(dir) => dir,
         };
         let successor = if take_over { Some(Successor { node: node.clone(), view: view.number.next() }) } else { None };
-        let mut copy = take_copy(dir, *engine, successor)?;
-        if copy.extent_bytes() < view.size_bytes {
-            copy.lengthen(view.size_bytes).map_err(CopyError::Store)?;
-            drop(copy);
-            copy = take_copy(dir, *engine, None)?;
-        }
-        let found = copy.superblock().id;
-        if found != superblock.id {
-            return Err(AttachError::OtherVolume { expected: superblock.id, found });
-        }
-        Ok(Some(copy))
+        take_copy(dir, *engine, successor, view, node).map(Some)
     }
 
     /// Waits until the guest can be served. Returns false if `deadline` comes first, or if the guest leaves.

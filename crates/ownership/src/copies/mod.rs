@@ -196,7 +196,12 @@ impl Copies {
     /// Checks that this process reaches all copies in sync, before it takes over from a process that does.
     pub fn check(&self) -> Result<(), AttachError> {
         let Plan { setup: Setup { node, tls, opening_time, .. }, copy, views, .. } = &self.0.plan;
-        let missing = presence::missing(&views().load()?, node, copy.dir(), &tls.current(), *opening_time);
+        let view = views().load()?;
+        let mut missing = presence::missing(&view, node, copy.dir(), &tls.current(), *opening_time);
+        if missing.len() < view.in_sync().count() {
+            // Under a quiet guest, a copy stays in sync although it is of no use to either process.
+            missing.retain(|other| other != node && !presence::reports_loss(&view, other, &tls.current()));
+        }
         if missing.is_empty() {
             return Ok(());
         }

@@ -86,6 +86,8 @@ pub enum Action {
     Silent(MemberIndex, Loss),
     /// A silent copy answers again, and has stayed in sync.
     Returned(MemberIndex),
+    /// The drive of a copy in sync cannot write or cannot read. No other copy leaves the view in favour of this one.
+    ProbeFailed { member: MemberIndex, errno: i32 },
     /// The writer has given a member up, whose copy has to leave the view.
     Lost(MemberIndex, Loss),
     /// A member's copy belongs to a history that was given up when the volume was recovered. The writer neither reads

@@ -223,11 +223,16 @@ impl Writer {
             return self.stop(StopReason::CopiesWentBack { noted: self.view.history.checkpoint });
         }
         if missing.is_empty() {
-            self.gathered();
+            if self.probe_prevailing() {
+                self.gathered();
+            }
         } else if !here.is_empty() && self.now.since_us(since) > self.settings.peer_timeout_us {
             let lease_us = u64::from(self.view.lease_ms) * 1000;
             // The clocks of two machines do not run at quite the same speed.
             if self.now < accepted.after_us(lease_us + lease_us / 8) {
+                return;
+            }
+            if !self.probe(here) {
                 return;
             }
             if let Phase::Gathering(gathering) = &mut self.phase {
@@ -240,6 +245,13 @@ impl Writer {
             }
             self.consider_change();
         }
+    }
+
+    /// Whether the gathering may end. If some copies are [outlived](Self::outlived), this probes the others.
+    fn probe_prevailing(&mut self) -> bool {
+        let Phase::Gathering(Gathering { tables, .. }) = &self.phase else { return false };
+        let outlived = self.outlived(tables);
+        outlived.is_empty() || self.probe(self.remaining().without(outlived))
     }
 
     /// Whether the old writer may still read from a copy that the view calls in sync.

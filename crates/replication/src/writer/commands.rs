@@ -53,6 +53,8 @@ pub enum Purpose {
     /// A read of the guest that has since been sent to another member. The answer is ignored.
     Late,
     Ping,
+    /// A step of a probe.
+    Probe,
     Accept(ViewNumber),
     Rows,
     /// Rows of a copy that has stayed in sync while it was away.
@@ -235,6 +237,7 @@ impl Writer {
             Purpose::ResyncFlush => self.resync_flushed(member, reply),
             Purpose::ResyncClearIntents => self.expect_done(member, reply),
             Purpose::Accept(number) => self.accepted(member, number, reply),
+            Purpose::Probe => self.probed(member, &command.request, reply),
             Purpose::Rows => self.rows_came(member, reply),
             Purpose::IdleIntents => self.idle_intents_came(member, &command.request, reply),
             Purpose::IntentFlush(number) => self.intents_flushed(number, member, reply),
@@ -293,6 +296,9 @@ impl Writer {
         }
         let late = self.late_commands().filter(|command| command.channel == channel);
         let late: MemberSet = late.map(|command| command.member).collect();
+        for member in late.iter() {
+            self.note_late_probe(member);
+        }
         let local: MemberSet = self.local.into_iter().collect();
         for member in late.without(local).iter() {
             self.time_out(member, Loss::Slow);
@@ -402,7 +408,7 @@ impl Writer {
                 Purpose::ClearIntents => self.intents.clearing_ended(),
                 Purpose::Rows | Purpose::IntentFlush(_) | Purpose::Finish | Purpose::Replay => {}
                 Purpose::ResyncWrite(_) | Purpose::ResyncFlush | Purpose::ResyncClearIntents => {}
-                Purpose::ResyncSave(_) | Purpose::ResyncLose(_) | Purpose::Survey(_) => {}
+                Purpose::ResyncSave(_) | Purpose::ResyncLose(_) | Purpose::Survey(_) | Purpose::Probe => {}
                 Purpose::SnapshotFlush => self.snapshot_flush_lost(member),
                 Purpose::IdleIntents | Purpose::LayerDigest(_) | Purpose::Late | Purpose::Ping => {}
             }

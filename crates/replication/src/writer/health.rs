@@ -40,7 +40,7 @@ impl Writer {
             let missing = self.in_sync().iter().filter(|&member| !self.member(member).is_in_sync());
             return Some(Obstacle::Attaching(missing.collect()));
         }
-        let lost = self.in_sync().and(self.lost()).or(self.silent());
+        let lost = self.in_sync().and(self.lost()).or(self.silent()).or(self.faulty());
         let remaining = self.in_sync().without(lost);
         let min = self.view.in_sync_min();
         if remaining.is_empty() && !self.silent().is_empty() {

@@ -455,6 +455,11 @@ impl Writer {
         self.expect_done(member, reply);
     }
 
+    /// The checkpoint that a copy in sync will have noted when it has answered its requests.
+    pub(super) fn last_checkpoint_sent(&self, member: MemberIndex) -> Checkpoint {
+        if self.clears_intents(member) { self.intents.checkpoint } else { self.member(member).checkpoint }
+    }
+
     fn clears_intents(&self, member: MemberIndex) -> bool {
         self.commands.to(member).any(|command| command.purpose == Purpose::ClearIntents)
     }

@@ -6,7 +6,7 @@
 //!
 //! - **When a writer attaches**, that copy is the source of the reconciliation (see `reconcile`).
 //! - **While it serves**, a copy that returns with a lower number than it had answered for **lags**. It is resynced if
-//!   another copy in sync has come further. It stays if none has, or if the others are silent.
+//!   another copy in sync has come further. It stays if none has, or if the others are silent or fail their probes.
 //! - **A copy that is away** meanwhile keeps what differs (see `dispute`).
 
 use super::{Loss, MemberSet, Time, Writer};
@@ -41,7 +41,9 @@ impl Writer {
         }
         self.check_lags();
         let Some(lag) = self.member(member).lag else { return self.member(member).is_lost() };
-        let must_wait = !self.unheard_since(lag.since).without(self.silent()).is_empty();
+        let restarted = self.remaining_with(|probe| probe.has_restarted);
+        let excused = self.silent().or(self.faulty()).or(restarted);
+        let must_wait = !self.unheard_since(lag.since).without(excused).is_empty();
         if must_wait {
             self.interrupt(member);
         }
@@ -59,6 +61,8 @@ impl Writer {
             let mut known = self.remaining().without(unheard).iter();
             if known.any(|other| self.member(other).lag.is_none_or(|theirs| theirs.shown > lag.shown)) {
                 self.lose(member, Loss::Restarted);
+            } else {
+                self.probe(unheard);
             }
         }
         if self.remaining().iter().all(|member| self.member(member).lag.is_some()) {
@@ -82,14 +86,17 @@ impl Writer {
     /// Whether the decision about a lagging copy waits for an answer of a member.
     pub(super) fn is_called_for_lag(&self, member: MemberIndex) -> bool {
         let mut lags = self.members.iter().filter_map(|entry| entry.lag);
-        lags.any(|lag| self.unheard_since(lag.since).contains(member))
+        lags.any(|lag| self.member(member).heard < lag.since && self.unheard_since(lag.since).contains(member))
     }
 
-    /// The remaining copies that are not known to lag, and have not answered since `time`.
+    /// The remaining copies that are not known to lag, and have not answered since `time` or have yet to pass a probe.
     fn unheard_since(&self, time: Time) -> MemberSet {
+        // No probe can begin while a view is announced, and that view waits for the lagging copy.
+        let passed = if self.change.is_announcing() { self.remaining() } else { self.passed() };
         let is_unheard = |&member: &MemberIndex| {
             let entry = self.member(member);
-            entry.lag.is_none() && Some(member) != self.local && entry.heard < time
+            let has_answered = Some(member) == self.local || entry.heard >= time;
+            entry.lag.is_none() && !(has_answered && passed.contains(member))
         };
         self.remaining().iter().filter(is_unheard).collect()
     }

@@ -6,6 +6,7 @@ use super::dispute::Dispute;
 use super::health::AnswerTime;
 use super::idle_intents::Settled;
 use super::last_flush::Lag;
+use super::probe::Probe;
 use super::read_routing::ReadTime;
 use super::resync::Backlog;
 use super::scrub::Absence;
@@ -90,6 +91,7 @@ pub struct MemberEntry {
     pub interrupted: Option<Time>,
     /// Set while the copy is in sync and overdue.
     pub silence: Option<Silence>,
+    pub probe: Probe,
     /// True if the replica has ended the last session on purpose, and no new one is up.
     pub has_said_goodbye: bool,
     /// True while the node makes its copy anew.
@@ -321,6 +323,7 @@ impl MemberEntry {
             state: JoinState::Absent,
             interrupted: None,
             silence: None,
+            probe: Probe::default(),
             has_said_goodbye: false,
             is_set_aside: false,
             session: 0,
@@ -366,6 +369,7 @@ impl MemberEntry {
         debug_assert!(self.state.leads_to(&next), "no member goes from {:?} to {next:?}", self.state);
         self.state = next;
         self.silence = None;
+        self.probe = Probe::default();
         self.lag = None;
     }
 

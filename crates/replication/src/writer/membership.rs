@@ -294,7 +294,7 @@ impl Writer {
             return Ok(true);
         }
         // A copy that is away may turn out to be lost. Then this one would have been the last.
-        let others = self.answering().without(MemberSet::only(member));
+        let others = self.answering().without(self.faulty()).without(MemberSet::only(member));
         if others.is_empty() {
             return Err(EditRefusal::LastInSync(node.clone()));
         }

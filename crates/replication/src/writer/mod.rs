@@ -24,6 +24,7 @@
 //! | `member` | the states of a member |
 //! | `sessions` | connecting to members, and giving them up |
 //! | `silence` | copies in sync that do not answer, and when they leave the view |
+//! | `probe` | the proof that the drives of the copies that stay work |
 //! | `unreached` | copies in sync that have not answered the claim, and stay in the view |
 //! | `commands` | requests to members, until they are answered |
 //! | `guest_io` | reads, writes and flushes of the guest |
@@ -70,6 +71,7 @@ mod member;
 mod membership;
 mod operation;
 mod overwrites;
+mod probe;
 mod ranges;
 mod rate_limit;
 mod read_routing;
@@ -319,6 +321,7 @@ impl Writer {
         self.note_waiting_reads();
         self.hedge_reads();
         self.check_links();
+        self.check_probes();
         self.check_snapshot_time();
         self.check_change();
         self.check_intents();

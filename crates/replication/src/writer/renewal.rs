@@ -18,14 +18,15 @@ pub enum Renewal {
 }
 
 impl Writer {
-    /// Takes a member out of sync, and keeps it unconnected until [`take_back`](Self::take_back).
+    /// Takes a member out of sync, and keeps it unconnected until [`take_back`](Self::take_back). The caller
+    /// [probes the copies](Self::probe_copies) first.
     pub fn set_aside(&mut self, now: Time, member: MemberIndex, renewal: Renewal) -> Result<(), EditRefusal> {
         let is_serving = self.enter(now) && self.phase == Phase::Serving;
         if !is_serving || self.membership.is_changing() || self.member(member).is_set_aside {
             return Err(EditRefusal::Busy);
         }
         let node = self.view.members[usize::from(member.0)].node.clone();
-        let others = self.answering().without(MemberSet::only(member));
+        let others = self.answering().without(self.faulty()).without(MemberSet::only(member));
         let in_sync = others.iter().filter(|&other| self.member(other).is_up()).count();
         if in_sync == 0 {
             return Err(EditRefusal::LastInSync(node));

@@ -87,7 +87,7 @@ impl Writer {
         if !self.enter(now) || self.phase != Phase::Serving {
             return false;
         }
-        if !self.remaining().iter().any(|other| other != member && self.member(other).is_up()) {
+        if !self.remaining().without(self.faulty()).iter().any(|other| other != member && self.member(other).is_up()) {
             return false;
         }
         self.overrule_silence();

@@ -37,6 +37,10 @@ impl Writer {
             return self.stop(StopReason::Diverged { node });
         }
         if self.member(member).is_lost() {
+            if self.have_all_drives_failed() && self.could_serve_alone(member, &welcome) {
+                let node = self.view.members[usize::from(member.0)].node.clone();
+                return self.stop(StopReason::DrivesFailed { node });
+            }
             return self.lost_member_answered(member);
         }
         if self.member(member).is_in_sync()
@@ -101,14 +105,31 @@ impl Writer {
     /// Handles a copy that is back in a new incarnation: replays the unflushed writes to it, or gives it up. The writer
     /// stops if it can do neither.
     pub(super) fn restarted(&mut self, member: MemberIndex, incarnation: Incarnation) {
-        let is_last = self.is_last(member);
-        if self.unflushed.is_complete() && (is_last || self.keeps_unflushed()) {
+        let others = self.remaining().without(MemberSet::only(member));
+        let is_remaining = self.phase == Phase::Serving && self.remaining().contains(member);
+        let intact = others.without(self.remaining_with(|probe| probe.has_failed() || probe.has_restarted));
+        let is_last = self.is_last(member) || is_remaining && intact.is_empty();
+        let is_needed = is_remaining && intact.without(self.faulty()).without(self.silent()).is_empty();
+        if self.unflushed.is_complete() && (is_last || is_needed || self.keeps_unflushed()) {
+            self.member_mut(member).probe.has_restarted = false;
             self.begin_replay(member, incarnation);
         } else if is_last {
             self.stop(StopReason::Lost);
+        } else if is_remaining {
+            self.turn_restarted_copy_away(member);
         } else {
             self.lose(member, Loss::Restarted);
         }
+    }
+
+    /// Keeps a restarted copy in sync and without a session, until the probes of the others show whether it is needed.
+    fn turn_restarted_copy_away(&mut self, member: MemberIndex) {
+        self.interrupt(member);
+        let again = self.now.after_us(self.settings.ping_interval_us);
+        let entry = self.member_mut(member);
+        entry.retry_at(again);
+        entry.probe.has_restarted = true;
+        self.check_probes();
     }
 
     /// Reports that a session could not be made, or has ended. `superseded` is the higher view that the copy has
@@ -156,7 +177,7 @@ impl Writer {
         for member in self.everyone() {
             let now = self.now;
             let entry = self.member(member);
-            let is_wanted = !entry.is_lost() || self.are_too_many_silent();
+            let is_wanted = !entry.is_lost() || self.are_too_many_silent() || self.have_all_drives_failed();
             match entry.link {
                 Link::Down { .. } if entry.is_set_aside => {}
                 Link::Down { retry_at } if retry_at <= now && is_wanted && !self.is_retired(member) => {
@@ -246,6 +267,7 @@ impl Writer {
         let may_be_in_sync = self.owed().contains(member);
         self.void_checks(member);
         self.end_surveys_of(member);
+        self.end_probe_of(member);
         let entry = self.member_mut(member);
         if entry.is_down() {
             return;
@@ -274,6 +296,7 @@ impl Writer {
         let now = self.now;
         self.void_checks(member);
         self.end_surveys_of(member);
+        self.end_probe_of(member);
         let entry = self.member_mut(member);
         if !entry.is_down() {
             entry.link_down(now);

@@ -8,6 +8,8 @@
 //! - Enough other members have answered a request that was sent after the last copy fell silent.
 //! - So has the store of views.
 //!
+//! The copies that stay then have to pass a [probe](super::probe), as a ping does not touch their drives.
+//!
 //! If either was missing for a while, this writer may have been cut off. The roll call then begins a peer timeout after
 //! their return, so that the silent copies can return, too.
 //!
@@ -154,7 +156,7 @@ impl Writer {
         let entry = self.member(member);
         let Some(Silence { resent: Some(resent), .. }) = entry.silence else { return false };
         let is_resumed = entry.is_up() && entry.interrupted.is_none();
-        is_resumed && self.commands.to(member).all(|command| command.issued > resent)
+        is_resumed && !entry.probe.is_overdue() && self.commands.to(member).all(|command| command.issued > resent)
     }
 
     /// Gives the silent copies another peer timeout when the store or enough members are back, and connects to them.

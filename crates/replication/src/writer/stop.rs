@@ -19,6 +19,14 @@ pub enum StopReason {
         "every copy in sync failed or restarted before a flush, and unflushed writes may be lost: serve the volume again"
     )]
     Lost,
+    /// The copies that were to stay in sync fail their probes, and one that the writer has given up is back.
+    #[error(
+        "the drives of the other copies in sync fail: serve the volume again, to go on from the copy on node {node}"
+    )]
+    DrivesFailed {
+        /// The node of the copy that is back.
+        node: NodeName,
+    },
     /// The copy in this process was added or removed while the volume was being attached.
     #[error("the copy on this node was added or removed at the same time: serve the volume again")]
     MembersChanged,

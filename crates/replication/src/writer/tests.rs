@@ -8,6 +8,7 @@ mod edition;
 mod fill;
 mod health;
 mod intents;
+mod probe;
 mod read_routing;
 mod renewal;
 mod replacement;
@@ -85,6 +86,7 @@ struct Bench {
     wrong_layer: Option<Layer>,
     /// Whether a guest starts as soon as it can be served.
     has_guest: bool,
+    drive_fault: Option<probe::DriveFault>,
     seen: Vec<Action>,
 }
 
@@ -146,6 +148,7 @@ impl Bench {
             wrong: Vec::new(),
             wrong_layer: None,
             has_guest: true,
+            drive_fault: None,
             seen: Vec::new(),
         }
     }
@@ -202,6 +205,11 @@ impl Bench {
                 }
             }
             Action::Send { member, id, request, .. } if !self.deaf.contains(&member.0) => {
+                match self.drive_fault.filter(|fault| member.0 == 0 && fault.meets(&request)) {
+                    Some(fault) if fault.hangs() => return,
+                    Some(_) => return self.reply(member, id, Reply::Failed(5)),
+                    None => {}
+                }
                 if let Request::Accept(view) = &request {
                     let attachment = view.writer.as_ref().map(|writer| writer.attachment);
                     self.shown.insert(member.0, Shown { accepted: view.number, attachment });

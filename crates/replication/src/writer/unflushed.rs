@@ -139,11 +139,13 @@ impl UnflushedLog {
 }
 
 impl Writer {
-    /// Whether acknowledged writes have to be kept: no copy in this process has them, or it is about to leave.
+    /// Whether acknowledged writes have to be kept: no copy in this process has them, it is about to leave, or a
+    /// replay is under way.
     pub(super) fn keeps_unflushed(&self) -> bool {
         let stays =
             |local: MemberIndex| self.in_sync().without(self.lost()).contains(local) && !self.is_to_leave(local);
-        !self.local.is_some_and(stays) || self.room.is_local_leaving()
+        let is_replaying = self.members.iter().any(|entry| matches!(entry.link, Link::Replaying(_)));
+        !self.local.is_some_and(stays) || self.room.is_local_leaving() || is_replaying
     }
 
     pub(super) fn is_full(&self) -> bool {

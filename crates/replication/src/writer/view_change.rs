@@ -1,4 +1,4 @@
-//! Changes of the view.
+//! Changes of the view. One that takes a copy out of sync begins only after a [probe](super::probe) of those that stay.
 //!
 //! 1. **Storing.** The next view is put into the store by compare-and-swap. The guest's requests go on meanwhile, but a
 //!    write that a lost copy lacks is not acknowledged. If it is unknown whether a swap was stored, the very same swap
@@ -150,6 +150,9 @@ impl Writer {
         let is_wanted = next.is_some() || awaits_roll_call;
         self.change.wanted_since = is_wanted.then(|| self.change.wanted_since.unwrap_or(self.now));
         let Some(next) = next else { return };
+        if !self.probe_for(&next) {
+            return;
+        }
         let leaving = self.silent();
         // An operator's order stands, whoever returns.
         let may_withdraw = !leaving.is_empty() && !self.membership.waits_for_silent_copies();
@@ -436,6 +439,7 @@ impl Writer {
         let in_sync = self.in_sync();
         let now = self.now;
         for member in self.everyone() {
+            self.member_mut(member).probe.forget_pass();
             if self.awaits_edition(member) {
                 continue;
             }

@@ -96,9 +96,18 @@ pub struct Disk {
     /// A flush has failed since the copy was opened.
     pub doomed: bool,
     pub fail_write: bool,
+    pub fault: Option<DriveFault>,
     /// Until then all layers together hold at most `capacity` sectors.
     pub full_until: u64,
     pub capacity: usize,
+}
+
+/// A lasting fault of a whole disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DriveFault {
+    Dead,
+    Hanging,
+    Unreadable,
 }
 
 /// The values that a flush makes durable which has begun now.
@@ -120,6 +129,7 @@ impl Disk {
             fail_flush: false,
             doomed: false,
             fail_write: false,
+            fault: None,
             full_until: 0,
             capacity: 0,
         }
@@ -209,7 +219,7 @@ impl Disk {
 
     /// Whether these sectors have been readable in all layers since before `began`.
     pub fn was_readable(&self, start: usize, count: usize, began: u64) -> bool {
-        self.layers.values().all(|layer| layer.was_readable(start, count, began))
+        self.fault.is_none() && self.layers.values().all(|layer| layer.was_readable(start, count, began))
     }
 
     pub fn contents(&self) -> Vec<(Layer, Vec<Value>)> {

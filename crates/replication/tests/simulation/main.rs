@@ -7,6 +7,7 @@
 //! `CLONES=1` every volume is a clone, with `FULL=1` disks run full in every seed, and with `ROT=1` they decay in nearly every seed.
 
 mod disk;
+mod drives;
 mod faults;
 mod full;
 mod guest;
@@ -124,7 +125,7 @@ fn setting(name: &str, default: u64) -> u64 {
     }
 }
 
-/// How many seeds `make test-seeds` runs. `make simulate` runs more.
+/// How many seeds `make test-unsampled` runs. `make simulate` runs more.
 const SEEDS_DEFAULT: u64 = 500;
 
 /// Among this many seeds every kind of event happens.

@@ -1,7 +1,7 @@
 //! The trial of a drive, which shows whether the drive works.
 //!
 //! A replica on a dead drive still answers pings, and lists its copies from the kernel's caches. So a thread writes a
-//! small file every few seconds, and syncs it. While that fails or hangs, the drive takes no new copies, and its copies do not
+//! small file every few seconds, syncs it and reads it. While that fails or hangs, the drive takes no new copies, and its copies do not
 //! count. Copies that are in use are left to their writers, as one of them may be the last.
 
 use std::fmt;
@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::{Mode, OFlags};
 use uuid::Uuid;
 
+use block_io::buffer::{BUFFER_ALIGN, Scratch};
 use model::DriveName;
 use process::locks::lock;
 use process::wait::Wait;
@@ -152,12 +153,23 @@ pub fn read_mark(folder: &File) -> io::Result<Option<Uuid>> {
     Ok(Uuid::try_parse_ascii(&mark).ok().filter(|id| !id.is_nil()))
 }
 
-/// Writes the drive's id over itself, which needs no room, and waits until the drive has it.
+/// Writes the drive's id over itself, which needs no room, waits until the drive has it, and reads it back.
 pub fn write_mark(folder: &File, id: Uuid) -> io::Result<()> {
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let file = File::from(rustix::fs::openat(folder, MARK_FILE, flags, Mode::RUSR | Mode::WUSR)?);
     file.write_all_at(format!("{id}\n").as_bytes(), 0)?;
-    file.sync_data()
+    file.sync_data()?;
+    read_back(folder)
+}
+
+/// Reads the drive's id past the kernel's cache, if the file system can do that.
+fn read_back(folder: &File) -> io::Result<()> {
+    let flags = OFlags::DIRECT | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let opened = rustix::fs::openat(folder, MARK_FILE, flags, Mode::empty());
+    match opened.and_then(|file| rustix::io::pread(file, Scratch::default().bytes(BUFFER_ALIGN), 0)) {
+        Ok(_) | Err(rustix::io::Errno::INVAL) => Ok(()),
+        Err(errno) => Err(errno.into()),
+    }
 }
 
 /// The file in the folder of the copies that has the drive's id.

@@ -5,15 +5,17 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use super::local::LocalSnapshot;
+use super::own::OwnSnapshot;
 use super::remote::{self, ChangesQuestion, CopyFailure, RemoteSnapshot, is_as_whole};
-use super::{LostBlock, ReadError};
+use super::{DirectSnapshot, LostBlock, ReadError};
+use crate::own_drive::OwnDrive;
 use crate::wire::{Sought, Withheld};
 use block_io::buffer::BUFFER_ALIGN;
 use block_io::sums::UNPROVEN;
@@ -77,7 +79,7 @@ enum OnDamage {
 }
 
 enum CopyReader {
-    Local(Arc<LocalSnapshot>),
+    Local(OwnSnapshot),
     Remote(Box<RemoteSnapshot>),
 }
 
@@ -133,7 +135,7 @@ impl SnapshotCopies {
 
     fn read_verified(&self, offset: u64, bytes: &mut [u8], on_damage: OnDamage) -> Result<(), ReadError> {
         self.on_any_copy_with(self.reach.patience, on_damage, |reader| match reader {
-            CopyReader::Local(local) => Ok(local.read(offset, bytes)?),
+            CopyReader::Local(local) => local.read_by(LocalSnapshot::read, offset, bytes),
             CopyReader::Remote(remote) => remote.read(offset, bytes),
         })
     }
@@ -148,7 +150,7 @@ impl SnapshotCopies {
                 continue;
             }
             let read = self.connect(member, &view).and_then(|reader| match reader {
-                CopyReader::Local(local) => Ok(local.read_unproven(offset, bytes)?),
+                CopyReader::Local(mut local) => local.read_by(LocalSnapshot::read_unproven, offset, bytes),
                 CopyReader::Remote(mut remote) => remote.read_unproven(offset, bytes),
             });
             match read {
@@ -164,14 +166,14 @@ impl SnapshotCopies {
 
     pub(super) fn seek(&self, offset: u64, sought: Sought) -> Result<u64, ReadError> {
         self.on_any_copy(self.reach.patience, |reader| match reader {
-            CopyReader::Local(local) => Ok(local.seek(offset, sought)?),
+            CopyReader::Local(local) => local.ask(move |local| local.seek(offset, sought)),
             CopyReader::Remote(remote) => remote.seek(offset, sought),
         })
     }
 
     pub(super) fn skip_marked(&self, range: Range<u64>) -> Result<u64, ReadError> {
         self.on_any_copy(self.reach.patience, |reader| match reader {
-            CopyReader::Local(local) => Ok(local.skip_marked(range.clone())?),
+            CopyReader::Local(local) => local.ask(move |local| local.skip_marked(range.start..range.end)),
             CopyReader::Remote(_) => Ok(range.start),
         })
     }
@@ -203,15 +205,19 @@ impl SnapshotCopies {
         question: &ChangesQuestion<'_>,
     ) -> Result<Option<Vec<bool>>, CopyFailure> {
         match self.open_local(member, view, question.snapshot)? {
-            Some(local) => Ok(local.changes_since(question.base, question.page)?),
+            Some(mut local) => {
+                let base = question.base.clone();
+                let page = question.page;
+                local.ask(move |local| local.changes_since(&base, page))
+            }
             None => remote::changes_since(member, view, &self.reach, question),
         }
     }
 
-    /// The reader of this node's copy, if a free lane uses that copy.
-    pub(super) fn local(&self) -> Option<Arc<LocalSnapshot>> {
+    /// The files of this node's copy, if a free lane uses that copy.
+    pub(super) fn direct(&self) -> Option<DirectSnapshot> {
         self.lanes.iter().filter_map(try_lock).find_map(|lane| match &lane.as_ref()?.reader {
-            CopyReader::Local(local) => Some(local.clone()),
+            CopyReader::Local(local) => Some(local.direct()),
             CopyReader::Remote(_) => None,
         })
     }
@@ -365,7 +371,7 @@ impl SnapshotCopies {
     }
 
     fn note_silence(&self, node: &NodeName, failure: &CopyFailure) {
-        if matches!(failure, CopyFailure::Timeout | CopyFailure::Open(_)) {
+        if matches!(failure, CopyFailure::Timeout | CopyFailure::DriveHangs(_) | CopyFailure::Open(_)) {
             lock(&self.silent).insert(node.clone());
         }
     }
@@ -374,7 +380,7 @@ impl SnapshotCopies {
     fn connect(&self, member: &Member, view: &View) -> Result<CopyReader, CopyFailure> {
         let snapshot = view.snapshots.iter().find(|stored| stored.is(&self.snapshot)).unwrap_or(&self.snapshot);
         if let Some(local) = self.open_local(member, view, snapshot)? {
-            return Ok(CopyReader::Local(Arc::new(local)));
+            return Ok(CopyReader::Local(local));
         }
         let remote = RemoteSnapshot::open(member, view, snapshot, &self.reach)?;
         Ok(CopyReader::Remote(Box::new(remote)))
@@ -386,16 +392,30 @@ impl SnapshotCopies {
         member: &Member,
         view: &View,
         snapshot: &Snapshot,
-    ) -> Result<Option<LocalSnapshot>, CopyFailure> {
+    ) -> Result<Option<OwnSnapshot>, CopyFailure> {
         let Some(dir) = &self.reach.dir else { return Ok(None) };
-        if member.node != self.reach.node || !disk_format::is_volume(dir) {
+        if member.node != self.reach.node {
             return Ok(None);
         }
-        let local = LocalSnapshot::open(dir, view.volume, &member.node, snapshot.layer)?;
+        let volume = view.volume;
+        let node = member.node.clone();
+        let layer = snapshot.layer;
+        let open =
+            move |dir: &Path| disk_format::is_volume(dir).then(|| LocalSnapshot::open(dir, volume, &node, layer));
+        let has_other_copies = self.reach.signer.is_some() && view.present().count() > 1;
+        let drive = has_other_copies.then(|| OwnDrive::of(dir));
+        let opened = match &drive {
+            Some(drive) => {
+                drive.check()?;
+                drive.run(open)?
+            }
+            None => open(dir),
+        };
+        let Some(local) = opened.transpose()? else { return Ok(None) };
         if !is_as_whole(local.snapshot(), snapshot) {
             return Err(CopyFailure::OtherSnapshot);
         }
-        Ok(Some(local))
+        Ok(Some(OwnSnapshot::new(local, drive)))
     }
 
     /// Fails if `failure` proves that the snapshot was deleted: the copy has a newer view than this reader, without the

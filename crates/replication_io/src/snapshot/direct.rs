@@ -1,8 +1,11 @@
 //! A snapshot whose files are on this node, for readers that do their own I/O and must not block.
 
+use std::io;
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 use super::local::LocalSnapshot;
+use crate::own_drive::OwnDrive;
 use disk_format::RecordBytes;
 use disk_format::layers::{SnapshotFiles, SnapshotLayout};
 use process::locks::lock;
@@ -11,6 +14,8 @@ use process::locks::lock;
 pub struct DirectSnapshot {
     source: Source,
     layout: Arc<SnapshotLayout>,
+    /// The drive of the files, if other copies can stand in for it.
+    drive: Option<OwnDrive>,
     /// The records that have passed the last check.
     checked: Mutex<Option<RecordBytes>>,
 }
@@ -25,16 +30,23 @@ impl DirectSnapshot {
         DirectSnapshot::of(Source::Folder(files))
     }
 
-    pub(super) fn of_copy(copy: Arc<LocalSnapshot>) -> DirectSnapshot {
-        DirectSnapshot::of(Source::Copy(copy))
+    pub(super) fn of_copy(copy: Arc<LocalSnapshot>, drive: Option<OwnDrive>) -> DirectSnapshot {
+        DirectSnapshot { drive, ..DirectSnapshot::of(Source::Copy(copy)) }
     }
 
     fn of(source: Source) -> DirectSnapshot {
-        DirectSnapshot { layout: source.files().layout(), source, checked: Mutex::default() }
+        DirectSnapshot { layout: source.files().layout(), source, drive: None, checked: Mutex::default() }
     }
 
     pub fn layout(&self) -> &SnapshotLayout {
         &self.layout
+    }
+
+    /// Builds the layout's maps for `range`: see [`SnapshotLayout::make_maps`].
+    pub fn make_maps(&self, range: Range<u64>) -> io::Result<()> {
+        let Some(drive) = &self.drive else { return self.layout.make_maps(range) };
+        let layout = self.layout.clone();
+        drive.run(move |_| layout.make_maps(range)).map_err(io::Error::other)?
     }
 
     /// Whether all that was read through the layout before this call is the snapshot's content.

@@ -7,6 +7,7 @@
 //! | file | what it does |
 //! | --- | --- |
 //! | `local` | reads a copy on this node: for this process, or for the clients of the replica |
+//! | `own` | gives this process's reads of that copy a time limit |
 //! | `remote` | reads through the replica of another node |
 //! | `copies` | chooses among the copies, and goes on with another one after a failure |
 //! | `direct` | lends the files on this node to a reader that does its own I/O |
@@ -14,6 +15,7 @@
 mod copies;
 mod direct;
 pub(crate) mod local;
+mod own;
 mod remote;
 
 use std::io;
@@ -72,7 +74,7 @@ impl SnapshotReader {
     pub fn direct(&self) -> Option<DirectSnapshot> {
         match self {
             Self::Folder(files) => Some(DirectSnapshot::of_folder(files.clone())),
-            Self::Copies(copies) => copies.local().map(DirectSnapshot::of_copy),
+            Self::Copies(copies) => copies.direct(),
         }
     }
 

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use rustix::event::PollFlags;
 
 use super::Reach;
+use crate::own_drive::DriveHangs;
 use crate::transport::{self, Connection, OpenError, OrderScope, TransportError};
 use crate::wire::{Finding, Order, Query, READER_IDLE_TIME, Report, Role, Sought, WireError, Withheld};
 use disk_format::layers::{CHANGE_PAGE_BYTES, CHANGE_UNIT_BYTES};
@@ -34,6 +35,8 @@ pub(super) enum CopyFailure {
     Protocol(#[from] WireError),
     #[error("the replica took too long to answer")]
     Timeout,
+    #[error(transparent)]
+    DriveHangs(#[from] DriveHangs),
 }
 
 /// Returns true if a copy's record describes the stored snapshot, and is committed at the same checkpoint or a later

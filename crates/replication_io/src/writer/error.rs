@@ -41,6 +41,9 @@ pub enum AttachError {
     /// The copy on this node cannot be used.
     #[error(transparent)]
     Copy(#[from] CopyError),
+    /// The copy on this node cannot grow with the volume.
+    #[error(transparent)]
+    Lengthen(StoreError),
     /// Another process of this node has the copy open, and keeps it.
     #[error("cannot use the copy in {}, which another process of this node has open: {source}", .dir.display())]
     Release {
@@ -96,6 +99,15 @@ pub enum AttachError {
 }
 
 impl AttachError {
+    /// Returns true if the copy on this node or its drive is at fault, so that the other copies can serve the volume.
+    pub fn is_fault_of_copy(&self) -> bool {
+        match self {
+            Self::Copy(CopyError::Store(error)) => error.is_fault_of_copy(),
+            Self::Copy(_) => true,
+            _ => false,
+        }
+    }
+
     /// Returns true if another process of this node has the copy open. That process may be about to end.
     pub fn is_in_use(&self) -> bool {
         matches!(self, Self::Copy(CopyError::Store(StoreError::InUse { .. })) | Self::Release { .. })

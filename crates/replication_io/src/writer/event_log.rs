@@ -23,6 +23,11 @@ pub(super) fn log(writer: &Writer, action: &Action) {
         }
         Action::Silent(member, loss) => log::warn!("writes wait for the copy on node {}: {loss}", node(*member)),
         Action::Returned(member) => log::info!("the copy on node {} is back, and still in sync", node(*member)),
+        Action::ProbeFailed { member, errno } => log::error!(
+            "the drive of the copy on node {} fails, so the other copies stay in sync: {}",
+            node(*member),
+            std::io::Error::from_raw_os_error(*errno)
+        ),
         // An operator has asked for it, and the next view says so.
         Action::Lost(_, Loss::Removed) => {}
         Action::Lost(member, loss) => log::warn!("the copy on node {} is no longer in sync: {loss}", node(*member)),

@@ -16,7 +16,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use super::disk_thread::{DiskReport, LocalConnection};
-use super::take_copy::reopen;
+use super::take_copy::{OwnCopy, reopen};
 use crate::copy::shared_replica::{SessionEvent, SharedReplica};
 use crate::copy::{CopyError, OpenCopy};
 use block_io::EngineKind;
@@ -33,6 +33,8 @@ use replication::writer::ChannelId;
 pub(super) struct LocalReplica {
     /// The path that leads to the node's present copy.
     dir: PathBuf,
+    /// The size of the volume.
+    size_bytes: u64,
     on_reopening: OnceLock<OnReopening>,
     kind: Option<EngineKind>,
     /// The longest time that the disk thread of a queue polls before it sleeps.
@@ -74,19 +76,26 @@ struct DiskThread {
 }
 
 impl LocalReplica {
-    /// Wraps a copy that has just been opened, for a writer with `channels` channels.
+    /// Wraps the copy that a claim has found, for a writer with `channels` channels.
     pub(super) fn new(
-        copy: Arc<OpenCopy>,
+        copy: OwnCopy,
+        size_bytes: u64,
         kind: Option<EngineKind>,
         poll_limit: Duration,
         channels: u16,
     ) -> LocalReplica {
+        let dir = in_root(copy.dir());
+        let slot = match copy {
+            OwnCopy::Open(copy) => Slot::Open(Arc::new(SharedReplica::new(copy))),
+            OwnCopy::Hanging(_) => Slot::Closed,
+        };
         LocalReplica {
-            dir: in_root(copy.dir()),
+            dir,
+            size_bytes,
             on_reopening: OnceLock::new(),
             kind,
             poll_limit,
-            slot: Mutex::new(Slot::Open(Arc::new(SharedReplica::new(copy)))),
+            slot: Mutex::new(slot),
             session: Mutex::default(),
             is_deleted: AtomicBool::new(false),
             next_connection: AtomicU64::new(1),
@@ -189,11 +198,12 @@ impl LocalReplica {
         self.is_deleted.store(false, Ordering::Release);
         let dir = self.dir.clone();
         let kind = self.kind;
+        let size_bytes = self.size_bytes;
         let on_reopening = self.on_reopening.get().cloned();
         let open = move || {
             // Its lock has to go before the folder can be opened again.
             drop(old);
-            let copy = reopen(&dir, kind)?;
+            let copy = reopen(&dir, kind, size_bytes)?;
             if let Some(then) = on_reopening {
                 then(copy.dir());
             }

@@ -76,7 +76,6 @@ use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 use uuid::Uuid;
 
-use super::copy::OpenCopy;
 use super::errands::Errands;
 use super::measure::Measurement;
 use super::permit::WriteRight;
@@ -89,6 +88,7 @@ use connector::Connector;
 use control::Control;
 use damage_watch::DamageWatch;
 use disk_format::Superblock;
+use disk_format::node_root::in_root;
 use engine::ReplicatedEngine;
 pub use error::AttachError;
 use local_replica::LocalReplica;
@@ -101,7 +101,7 @@ use replication::region::Regions;
 use replication::writer::{self, BelowMin, ChannelId, StopReason, Writer};
 pub use scrub_schedule::ScrubSchedule;
 use shared::Shared;
-pub use take_copy::take_copy;
+pub use take_copy::{OwnCopy, take_copy};
 use tls::Reloading;
 use view_store::ViewStore;
 
@@ -153,7 +153,7 @@ pub struct AttachOptions {
     /// itself.
     pub shown: Vec<(MemberIndex, Shown)>,
     /// The copy on this node, if it has one.
-    pub copy: Option<Arc<OpenCopy>>,
+    pub copy: Option<OwnCopy>,
     /// What the claim is for.
     pub kind: ClaimKind,
     /// The ticket of a guest that resumes. Unless it is valid, the writer stops with [`StopReason::Changed`].
@@ -205,15 +205,17 @@ impl ReplicatedVolume {
         }
 
         shown.retain(|(member, _)| Some(*member) != local);
+        let opened = copy.as_ref().and_then(OwnCopy::opened);
         if let Some(local) = local
-            && let Some(copy) = &copy
+            && let Some(copy) = opened
         {
             shown.push((local, copy.replica().welcome().shown()));
         }
-        let opened_dir = copy.as_ref().map(|copy| copy.dir().to_owned());
-        let copy = copy.map(|copy| Arc::new(LocalReplica::new(copy, *engine, *poll_limit, channels)));
+        let opened_dir = opened.map(|copy| copy.dir().to_owned());
+        let copy =
+            copy.map(|copy| Arc::new(LocalReplica::new(copy, regions.size_bytes(), *engine, *poll_limit, channels)));
         let connector = Arc::new(Connector::new(volume, id.clone(), tls.clone(), right.clone(), *opening_time));
-        let dir = copy.as_ref().map(|copy| copy.dir().to_owned());
+        let dir = opened_dir.as_deref().map(in_root);
         let watch = Arc::new(DamageWatch::new(connector.clone(), dir.clone()));
         let members = Arc::new(Members {
             watch: watch.clone(),
@@ -513,9 +515,9 @@ impl ReplicatedVolume {
             }
             copy?.close()
         };
-        // A copy that is not in sync is not worth a long wait, and may have left because its drive hangs.
-        let is_in_sync = self.shared.look(|state| state.is_local_in_sync());
-        if self.copy.is_some() && !is_in_sync { Errands::new().run(close)? } else { close() }
+        // The drive may hang, and only the last copy in sync is worth a long wait.
+        let has_others = self.view().is_in_sync_beside(&self.connector.writer.node);
+        if self.copy.is_some() && has_others { Errands::new().run(close)? } else { close() }
     }
 
     /// Makes the admin socket in the copy's folder follow a copy that is made anew.

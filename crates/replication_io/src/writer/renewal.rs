@@ -42,6 +42,7 @@ impl Members {
         let view = shared.look(|state| state.writer.view().clone());
         let index = view.member_on(node).ok_or_else(|| EditRefusal::NotAMember(node.clone()))?;
         let renewal = self.kind_of_renewal(&view, &view.members[usize::from(index.0)], from, others_min)?;
+        shared.probe_copies();
         shared.with_writer(None, |state, now| {
             let view = state.writer.view();
             if view.member_on(node) != Some(index) {

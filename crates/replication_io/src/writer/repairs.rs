@@ -91,6 +91,7 @@ impl Members {
         if !has_moved && !found.is_err_and(|error| error.is_absent()) {
             return Ok(());
         }
+        shared.probe_copies();
         let is_given_up = shared.with_writer(None, |state, now| {
             let is_given_up = state.writer.give_up_deleted(now, index);
             if is_given_up

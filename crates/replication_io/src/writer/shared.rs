@@ -487,6 +487,16 @@ impl Shared {
         }
     }
 
+    /// Probes the copies in sync, and waits for a limited time until those that fail have left the view.
+    pub(crate) fn probe_copies(self: &Arc<Self>) {
+        let deadline = Instant::now() + PROBE_TIME_MAX;
+        let is_done =
+            |state: &mut SharedState, now| state.writer.probe_copies(now) && state.writer.view_to_come().is_none();
+        while !self.with_writer(None, is_done) && Instant::now() < deadline {
+            std::thread::sleep(PROBE_LOOK);
+        }
+    }
+
     /// Wakes all threads that wait for a change of the state.
     pub(crate) fn notify(&self) {
         self.changed.notify_all();
@@ -649,3 +659,7 @@ impl SharedState {
 const OBSTACLE_TIME_MAX: Duration = Duration::from_secs(5);
 /// How often a waiting flush checks whether it waits for one of these.
 const OBSTACLE_LOOK: Duration = Duration::from_millis(500);
+
+/// How long an order waits for probes: longer than the usual peer timeout.
+const PROBE_TIME_MAX: Duration = Duration::from_secs(5);
+const PROBE_LOOK: Duration = Duration::from_millis(5);

@@ -29,14 +29,12 @@ impl Snapshots for ReplicatedVolume {
     /// Takes or hides a snapshot. After hiding one, the caller [drops](ReplicatedVolume::drop_snapshot) it if no clone
     /// needs it.
     fn apply(&self, edit: &SnapshotEdit) -> Result<Duration, SnapshotFailure> {
-        let edit = match edit.clone() {
-            SnapshotEdit::Take(name) => {
-                self.prepare_snapshot()?;
-                MemberEdit::TakeSnapshot { name, taken_s: now_s() }
+        match edit.clone() {
+            SnapshotEdit::Take(name) => self.take_snapshot(&name),
+            SnapshotEdit::Delete(name) | SnapshotEdit::DeleteHeld(name) => {
+                self.change_snapshots(MemberEdit::HideSnapshot { name })
             }
-            SnapshotEdit::Delete(name) | SnapshotEdit::DeleteHeld(name) => MemberEdit::HideSnapshot { name },
-        };
-        self.change_snapshots(edit)
+        }
     }
 }
 
@@ -47,6 +45,22 @@ impl ReplicatedVolume {
         let pause = self.change_snapshots(MemberEdit::DeleteSnapshot { name: name.clone() })?;
         recheck_lost(&self.shared);
         Ok(pause)
+    }
+
+    /// Takes a snapshot. Under a quiet guest, that may be the first thing to meet a dead drive. So a failed attempt is repeated
+    /// if a probe takes some copy out of sync.
+    fn take_snapshot(&self, name: &SnapshotName) -> Result<Duration, SnapshotFailure> {
+        let attempt = || {
+            self.prepare_snapshot()?;
+            self.change_snapshots(MemberEdit::TakeSnapshot { name: name.clone(), taken_s: now_s() })
+        };
+        let in_sync = self.view().in_sync().count();
+        let taken = attempt();
+        if !matches!(taken, Err(SnapshotFailure { cause: Cause::Other, .. })) {
+            return taken;
+        }
+        self.shared.probe_copies();
+        if self.view().in_sync().count() < in_sync { attempt() } else { taken }
     }
 
     fn change_snapshots(&self, edit: MemberEdit) -> Result<Duration, SnapshotFailure> {

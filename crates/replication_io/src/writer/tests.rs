@@ -14,6 +14,7 @@ use std::time::Instant;
 use tempfile::TempDir;
 
 use super::*;
+use crate::copy::OpenCopy;
 use crate::replica::{self, ReplicaError, ReplicaServer};
 use crate::transport;
 use admin::volume_status::CopyState;
@@ -179,7 +180,7 @@ impl Cluster {
             scrub: None,
             settings: self.settings(),
         };
-        let copy = Some(once_free(|| OpenCopy::open(&self.dir(0), None)));
+        let copy = Some(OwnCopy::Open(once_free(|| OpenCopy::open(&self.dir(0), None))));
         let mut views = self.views();
         let view = views.load().unwrap();
         let kind = model::ClaimKind::Service;

@@ -1,4 +1,4 @@
-//! Reads a parent on this node in the thread of a queue, through an `io_uring` of its own.
+//! Reads a parent on this node for one queue, through an `io_uring` of its own.
 //!
 //! This is only a shortcut. A read that meets anything unusual is handed back, and the caller repeats it with the
 //! blocking reader, which knows what each failure means.
@@ -19,6 +19,18 @@ use block_io::segments::Segment;
 use block_io::uring::UringEngine;
 use block_io::{Completion, Engine, FileEngine, Operation};
 use disk_format::layers::{FileRange, is_ciphertext};
+
+/// A queue's way to the files of its parent, past the blocking reader.
+pub(super) trait Shortcut {
+    /// Begins to read whole sectors of the parent. Returns false if the read needs the blocking reader.
+    fn begin(&mut self, token: u64, files: Arc<ParentFiles>, range: Range<u64>) -> bool;
+
+    /// Makes progress without waiting, and calls `end` with the token and the result of each read that has ended.
+    fn drive(&mut self, end: &mut dyn FnMut(u64, DirectResult<'_>)) -> io::Result<()>;
+
+    /// Passes the reads on, and adds descriptors of which one is readable while [`drive`](Self::drive) has work.
+    fn prepare_sleep<'a>(&'a mut self, watched: &mut Vec<BorrowedFd<'a>>) -> io::Result<()>;
+}
 
 /// The reads of one queue from the files of its parent.
 pub(super) struct DirectReads {
@@ -66,8 +78,24 @@ impl DirectReads {
         })
     }
 
-    /// Begins to read whole sectors of the parent. Returns false if the read needs the blocking reader.
-    pub(super) fn begin(&mut self, token: u64, files: Arc<ParentFiles>, range: Range<u64>) -> bool {
+    /// Moves the reads whose last operation has completed to `ended`.
+    fn collect_ended(&mut self) -> io::Result<()> {
+        self.ring.drive(&mut self.completions)?;
+        for completion in self.completions.drain(..) {
+            let key = completion.token as usize;
+            let read = &mut self.reads[key];
+            read.has_failed |= completion.result.is_err();
+            read.pieces -= 1;
+            if read.pieces == 0 {
+                self.ended.push(self.reads.remove(key));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Shortcut for DirectReads {
+    fn begin(&mut self, token: u64, files: Arc<ParentFiles>, range: Range<u64>) -> bool {
         let Some(parts) = files.locate(range.clone()) else { return false };
         let Some(buffer) = self.buffers.take((range.end - range.start) as usize) else { return false };
         let key = self.reads.vacant_key() as u64;
@@ -94,8 +122,7 @@ impl DirectReads {
         true
     }
 
-    /// Makes progress without waiting, and calls `end` with the token and the result of each read that has ended.
-    pub(super) fn drive(&mut self, mut end: impl FnMut(u64, DirectResult<'_>)) -> io::Result<()> {
+    fn drive(&mut self, end: &mut dyn FnMut(u64, DirectResult<'_>)) -> io::Result<()> {
         self.collect_ended()?;
         let mut confirmed: Option<Arc<ParentFiles>> = None;
         for mut read in self.ended.drain(..) {
@@ -111,24 +138,9 @@ impl DirectReads {
         Ok(())
     }
 
-    /// Passes the reads to the kernel. Returns a descriptor that is readable while [`drive`](Self::drive) has work.
-    pub(super) fn prepare_sleep(&mut self) -> io::Result<BorrowedFd<'_>> {
+    fn prepare_sleep<'a>(&'a mut self, watched: &mut Vec<BorrowedFd<'a>>) -> io::Result<()> {
         self.ring.hand_over()?;
-        Ok(self.ring.waker())
-    }
-
-    /// Moves the reads whose last operation has completed to `ended`.
-    fn collect_ended(&mut self) -> io::Result<()> {
-        self.ring.drive(&mut self.completions)?;
-        for completion in self.completions.drain(..) {
-            let key = completion.token as usize;
-            let read = &mut self.reads[key];
-            read.has_failed |= completion.result.is_err();
-            read.pieces -= 1;
-            if read.pieces == 0 {
-                self.ended.push(self.reads.remove(key));
-            }
-        }
+        watched.push(self.ring.waker());
         Ok(())
     }
 }

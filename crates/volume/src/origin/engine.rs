@@ -15,9 +15,10 @@ use std::time::{Duration, Instant};
 
 use slab::Slab;
 
-use super::direct_reads::{DirectReads, DirectResult};
+use super::direct_reads::{DirectReads, DirectResult, Shortcut};
 use super::merged::OwnRead;
-use super::{OriginError, OriginReader, RETRY};
+use super::read_thread::ReadThread;
+use super::{OriginError, OriginReader, RETRY, Way};
 use block_io::blocking::Blocking;
 use block_io::buffer::Scratch;
 use block_io::segments::Segment;
@@ -54,11 +55,15 @@ impl CloneEngines {
         }))
     }
 
-    fn direct_reads(&self) -> Option<DirectReads> {
+    fn direct_reads(&self) -> Option<Box<dyn Shortcut>> {
         if !self.allows_uring || !matches!(self.origin.source, OriginSource::Parent(_)) {
             return None;
         }
-        DirectReads::new().inspect_err(|error| log::debug!("threads read the parent, as io_uring fails: {error}")).ok()
+        let shortcut = match self.origin.way {
+            Way::Copies(_) => ReadThread::new().map(|reads| Box::new(reads) as Box<dyn Shortcut>),
+            Way::Path(_) | Way::Closed(_) => DirectReads::new().map(|reads| Box::new(reads) as Box<dyn Shortcut>),
+        };
+        shortcut.inspect_err(|error| log::debug!("threads read the parent, as io_uring fails: {error}")).ok()
     }
 }
 
@@ -66,7 +71,7 @@ struct CloneEngine {
     /// The engine of the clone's own storage.
     own: Box<dyn Engine>,
     /// The reads from a parent on this node.
-    direct: Option<DirectReads>,
+    direct: Option<Box<dyn Shortcut>>,
     /// The engine that completes all other reads from the origin, on the pool's threads.
     pooled: ThreadEngine,
     _pool: Arc<ThreadPool>,
@@ -178,7 +183,7 @@ impl CloneEngine {
 
     fn drive_direct(&mut self, completions: &mut Vec<Completion>) -> io::Result<()> {
         let Some(direct) = &mut self.direct else { return Ok(()) };
-        direct.drive(|key, result| {
+        direct.drive(&mut |key, result| {
             let flight = self.flights.get(key);
             match (result, flight.own_read(&self.origin)) {
                 (DirectResult::Read { start, plain }, Some(read)) => {
@@ -229,7 +234,7 @@ impl Engine for CloneEngine {
     fn wait(&mut self, wakers: &[BorrowedFd<'_>]) -> io::Result<()> {
         let mut watched = vec![self.pooled.waker()?];
         if let Some(direct) = &mut self.direct {
-            watched.push(direct.prepare_sleep()?);
+            direct.prepare_sleep(&mut watched)?;
         }
         watched.extend_from_slice(wakers);
         self.own.wait(&watched)

@@ -9,7 +9,8 @@
 //! | `new` | the origin of a new clone, and how its secret is wrapped |
 //! | `engine` | completes the reads of one queue |
 //! | `parent` | an open parent, and its files if they are on this node |
-//! | `direct_reads` | reads those files in the thread of a queue |
+//! | `direct_reads` | reads those files without blocking |
+//! | `read_thread` | keeps those reads out of the thread of a queue, if the parent has copies |
 //! | `merged` | puts the plaintext of a read together from the clone's sectors and the origin's |
 //! | `fill` | copies the origin into the clone |
 //! | `filler` | runs the fill in the background while a machine uses the clone |
@@ -23,6 +24,7 @@ mod filler;
 mod merged;
 mod new;
 mod parent;
+mod read_thread;
 #[cfg(test)]
 mod tests;
 

@@ -22,7 +22,7 @@ pub(super) struct ParentFiles {
     snapshot: DirectSnapshot,
     /// The parent's storage, whose key decrypts the files.
     pub(super) storage: Arc<Storage>,
-    /// True once a read of the files could not be confirmed.
+    /// True once a read of the files could not be confirmed, or was overdue.
     is_outdated: AtomicBool,
 }
 
@@ -41,7 +41,7 @@ impl OpenedParent {
     /// Call it after a blocking read of that range has succeeded. It blocks, too.
     pub(super) fn prepare_direct_reads(&self, range: Range<u64>) {
         let Some(files) = self.files().or_else(|| self.renew_files()) else { return };
-        if let Err(error) = files.snapshot.layout().make_maps(range) {
+        if let Err(error) = files.snapshot.make_maps(range) {
             log::debug!("reads of the parent stay slow, as its files cannot be searched: {error}");
         }
     }
@@ -67,8 +67,13 @@ impl ParentFiles {
     pub(super) fn confirms_reads(&self) -> bool {
         let is_confirmed = self.snapshot.confirms_reads();
         if !is_confirmed {
-            self.is_outdated.store(true, Ordering::Relaxed);
+            self.give_up();
         }
         is_confirmed
+    }
+
+    /// Makes queues leave these files alone.
+    pub(super) fn give_up(&self) {
+        self.is_outdated.store(true, Ordering::Relaxed);
     }
 }

@@ -11,7 +11,7 @@ use uuid::Uuid;
 use super::checksums::Crash;
 use super::connections::Message;
 use super::{Event, SECTOR_BYTES, World};
-use crate::disk::{LOST, Unflushed, Value, digest, is_zeros};
+use crate::disk::{DriveFault, LOST, Unflushed, Value, digest, is_zeros};
 
 /// A process that has a copy open.
 pub(super) struct Holder {
@@ -282,6 +282,11 @@ impl World {
     }
 
     pub(super) fn disk_done(&mut self, node: usize, number: u64, id: FlightId) {
+        let fault = self.drive_fault(node);
+        if fault == Some(DriveFault::Hanging) {
+            return;
+        }
+        let is_dead = fault == Some(DriveFault::Dead);
         let now = self.now;
         let has_checksums = self.has_checksums();
         let Some(holder) = self.nodes[node].holder.as_mut().filter(|holder| holder.number == number) else { return };
@@ -290,12 +295,13 @@ impl World {
         let sector = |bytes: u64| (bytes / SECTOR_BYTES) as usize;
         let mut result = Ok(Applied::Done);
         match flight.request {
+            Request::Read { .. } | Request::Digest { .. } if fault.is_some() => result = Err(5),
             Request::Write { offset, durable, layer, .. } | Request::Zero { offset, durable, layer, .. } => {
                 let write = flight.write.expect("a write has begun");
                 let (start, layer) = (sector(offset), layer.unwrap_or(disk.top()));
                 let is_full = disk.is_full_for(layer, start, flight.values.len(), now);
                 self.counts.writes_without_room += u64::from(is_full);
-                if std::mem::replace(&mut disk.fail_write, false) || is_full {
+                if std::mem::replace(&mut disk.fail_write, false) || is_full || is_dead {
                     disk.tear_write(write, &flight.values, &mut self.random);
                     if flight.answered {
                         self.lost_cache = Some(now);
@@ -310,7 +316,7 @@ impl World {
                 }
             }
             Request::Flush => {
-                if std::mem::replace(&mut disk.fail_flush, false) {
+                if std::mem::replace(&mut disk.fail_flush, false) || is_dead {
                     disk.doom();
                     self.lost_cache = Some(now);
                     result = Err(5);
@@ -389,8 +395,15 @@ impl World {
         checkpoint: Option<Checkpoint>,
         view: Option<&View>,
     ) {
-        if self.holder(node, number).is_none() {
-            return;
+        let fault = self.drive_fault(node);
+        let Some(holder) = self.holder(node, number) else { return };
+        match fault {
+            Some(DriveFault::Hanging) => return,
+            Some(DriveFault::Dead) => {
+                holder.replica.not_persisted(PersistFailure::Final(5));
+                return self.drive_holder(node);
+            }
+            Some(DriveFault::Unreadable) | None => {}
         }
         if let Some(view) = view {
             self.check_dropped_origin(node, view);
@@ -415,6 +428,10 @@ impl World {
             }
         }
         self.drive_holder(node);
+    }
+
+    fn drive_fault(&self, node: usize) -> Option<DriveFault> {
+        self.nodes[node].disk.as_ref()?.fault
     }
 
     pub(super) fn disk_delay(&mut self, node: usize) -> u64 {

@@ -302,7 +302,7 @@ impl World {
                 }
                 self.repeat_requests(number);
             }
-            writer::Action::Unreadable { .. } => {}
+            writer::Action::Unreadable { .. } | writer::Action::ProbeFailed { .. } => {}
             writer::Action::Found(finding) => self.found(number, &finding),
             writer::Action::ScrubEnded(pass) => self.scrub_ended(number, *pass),
             writer::Action::Adopted(view) => {

@@ -94,7 +94,9 @@ impl Shared {
                 }
                 self.changed.notify_all();
             }
-            Action::Silent(..) | Action::Returned(_) | Action::Lost(..) => self.changed.notify_all(),
+            Action::Silent(..) | Action::Returned(_) | Action::ProbeFailed { .. } | Action::Lost(..) => {
+                self.changed.notify_all()
+            }
             Action::Unreadable { .. } => {}
             Action::Found(finding) => {
                 state.rounds.found(&finding);

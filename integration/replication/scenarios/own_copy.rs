@@ -1,0 +1,307 @@
+//! The copy on the guest's own host is damaged, or its drive dies or hangs. One guest stays connected, and goes on with the
+//! other copies.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use model::{MemberState, View};
+use rustix::process::Signal;
+use support::clones::{MIB, assert_reads};
+use support::configuration::Configuration;
+use support::guest::Guest;
+use support::loopback::{BindMount, run};
+use support::mapped::Mapped;
+use support::nodes::{Writer, name};
+use support::pattern::pattern;
+use support::served::Served;
+use support::site::{Disk, Site};
+use support::volume::Volume;
+use support::wait_until;
+use view_store::{FileViews, Swap, ViewStore};
+
+#[test]
+fn good_copy_does_not_leave_for_one_on_a_dead_drive() {
+    let drive = Drive::new();
+    let (mut site, _mounted) = site_on(&drive);
+    let disk = site.create_with("vm", &content());
+    let mut service = serve(&site, &disk, "");
+    site.run(&format!("volume remove-member {} node-c", service.socket.display()));
+    let mut guest = connect(&service);
+    drive.die();
+    site.kill(1);
+    service.process.await_that("decides", |process| {
+        process.said().contains("node-a fails") || in_sync(&site, &disk) == ["node-a"]
+    });
+    assert_eq!(in_sync(&site, &disk), ["node-a", "node-b"]);
+    site.start_replica(1);
+    assert_works(&mut guest);
+}
+
+#[test]
+fn salvage_goes_on_without_a_copy_in_sync_on_a_dead_drive() {
+    let drive = Drive::new();
+    let (site, _mounted) = site_on(&drive);
+    let disk = site.create_with("vm", &content());
+    let mut store = views(&site, &disk);
+    let stored = store.load().unwrap();
+    let mut next = View { number: stored.number.next(), ..stored.clone() };
+    for member in &mut next.members[1..] {
+        member.state = MemberState::Behind;
+    }
+    assert!(matches!(store.swap(stored.number, &next), Ok(Swap::Stored)));
+    drive.die();
+    site.await_listed("its drive fails");
+    site.run(&format!("volume salvage {} --yes", disk.id));
+    assert_works(&mut connect(&serve(&site, &disk, "")));
+}
+
+#[test]
+fn snapshot_does_without_a_dead_drive_under_a_quiet_guest() {
+    let drive = Drive::new();
+    let (site, _mounted) = site_on(&drive);
+    let disk = site.create_with("vm", &content());
+    let service = serve(&site, &disk, "");
+    let mut guest = connect(&service);
+    drive.die();
+    site.run(&format!("volume snapshot {} v1", service.socket.display()));
+    site.assert_has(HOST, &disk, "@v1", &content());
+    assert_works(&mut guest);
+}
+
+#[test]
+fn clone_its_fill_and_an_export_read_past_a_hung_drive() {
+    let drive = Drive::new();
+    let (site, _mounted) = site_on(&drive);
+    let parent = parent(&site);
+    let clone = site.clone_of(&parent, "clone");
+    let service = serve(&site, &clone, "--fill-after 1h");
+    let mut guest = connect(&service);
+    let _hang = drive.hang();
+    assert_reads(&mut guest, &content());
+    site.assert_has(HOST, &parent, "@v1", &content());
+    site.run(&format!("volume fill {}", service.socket.display()));
+    wait_until("the end of the fill", || {
+        views(&site, &clone).load().unwrap().origin.is_none_or(|origin| origin.is_filled())
+    });
+    assert_works(&mut guest);
+}
+
+#[test]
+fn service_starts_and_ends_beside_a_hung_drive() {
+    let drive = Drive::new();
+    let (site, _mounted) = site_on(&drive);
+    let disk = site.create_with("vm", &content());
+    let mut service = serve(&site, &disk, "");
+    let mut guest = connect(&service);
+    stop(&mut service);
+    let _hang = drive.hang();
+    service = begin(&site, &disk, "");
+    service.process.await_line("ready: ");
+    guest.reconnect(&service.socket);
+    assert_works(&mut guest);
+    stop(&mut service);
+}
+
+#[test]
+fn service_is_reloaded_beside_a_hung_drive_and_takes_its_copy_back() {
+    let drive = Drive::new();
+    let (site, _mounted) = site_on(&drive);
+    let disk = site.create_with("vm", &content());
+    let mut services = vec![serve(&site, &disk, "")];
+    let mut guest = connect(&services[0]);
+    let hang = drive.hang();
+    services.push(begin(&site, &disk, "--replace"));
+    services[1].process.await_line("taken over");
+    assert_works(&mut guest);
+    drop(hang);
+    wait_until("the resync", || in_sync(&site, &disk).len() == 3);
+    assert_works(&mut guest);
+}
+
+#[test]
+fn service_starts_beside_any_damaged_record() {
+    let site = start(Site::new(""));
+    std::thread::scope(|scope| {
+        for (number, damage) in DAMAGES.into_iter().enumerate() {
+            let disk = site.create_with(&format!("vm-{number}"), &content());
+            let site = &site;
+            scope.spawn(move || {
+                let mut service = serve(site, &disk, "");
+                let mut guest = connect(&service);
+                site.run(&format!("volume snapshot {} v1", service.socket.display()));
+                stop(&mut service);
+                let file = damage.apply(&site.copy(HOST, &disk));
+                let damaged = fs::read(&file).ok();
+                let service = serve(site, &disk, "");
+                guest.reconnect(&service.socket);
+                assert_works(&mut guest);
+                site.assert_has(HOST, &disk, "@v1", &content());
+                assert_eq!(in_sync(site, &disk), ["node-b", "node-c"], "{damage:?}");
+                assert!(fs::read(&file).ok() == damaged, "{damage:?} was overwritten");
+            });
+        }
+    });
+}
+
+#[test]
+fn clone_reads_its_parent_beside_any_damaged_record() {
+    let site = start(Site::new(""));
+    let parent = parent(&site);
+    let clone = site.clone_of(&parent, "clone");
+    let mut service = serve(&site, &clone, "--fill-after 1h");
+    let mut guest = connect(&service);
+    let copy = site.copy(HOST, &parent);
+    for damage in DAMAGES {
+        let sound = fs::read(damage.file(&copy)).unwrap();
+        let file = damage.apply(&copy);
+        assert_reads(&mut guest, &content());
+        stop(&mut service);
+        service = serve(&site, &clone, "--fill-after 1h");
+        guest.reconnect(&service.socket);
+        assert_reads(&mut guest, &content());
+        fs::write(file, sound).unwrap();
+    }
+}
+
+/// What happens to one file of a copy.
+#[derive(Clone, Copy, Debug)]
+enum Damage {
+    Garbled(&'static str),
+    Missing(&'static str),
+    MissingLayer,
+}
+
+impl Damage {
+    fn file(self, copy: &Path) -> PathBuf {
+        match self {
+            Damage::Garbled(name) | Damage::Missing(name) => copy.join(name),
+            Damage::MissingLayer => {
+                let top = disk_format::layers::read_list(copy).unwrap().snapshots()[0].layer;
+                copy.join("layers").join(top.0.to_string())
+            }
+        }
+    }
+
+    /// Does the damage, and returns the path of the file.
+    fn apply(self, copy: &Path) -> PathBuf {
+        let file = self.file(copy);
+        match self {
+            Damage::Garbled(_) => fs::write(&file, pattern(7, fs::read(&file).unwrap().len())).unwrap(),
+            Damage::Missing(_) | Damage::MissingLayer => fs::remove_file(&file).unwrap(),
+        }
+        file
+    }
+}
+
+/// An ext4 whose reads can hang, too: it is on a mapped disk, whose service a test can stop.
+struct Drive {
+    mapped: Mapped,
+    service: Served,
+    _volume: Volume,
+}
+
+/// The time in which a drive answers nothing. It has to end before the processes that use the drive do.
+struct Hang<'a>(&'a Drive);
+
+impl Drive {
+    fn new() -> Drive {
+        let volume = Volume::create(Configuration::USUAL, 256 << 20);
+        let service = Served::start(&volume);
+        let mapped = Mapped::start(service.socket());
+        mapped.mount_new_ext4();
+        Drive { mapped, service, _volume: volume }
+    }
+
+    /// Does what ext4 does after an error of its drive.
+    fn die(&self) {
+        run(Command::new("mount").args(["-o", "remount,abort"]).arg(self.mapped.dir()));
+    }
+
+    fn hang(&self) -> Hang<'_> {
+        self.service.signal(libc::SIGSTOP);
+        Hang(self)
+    }
+}
+
+impl Drop for Hang<'_> {
+    fn drop(&mut self) {
+        self.0.service.signal(libc::SIGCONT);
+    }
+}
+
+/// A site in which the guest's host has its root on `drive`. No replica bars such a drive.
+fn site_on(drive: &Drive) -> (Site, BindMount) {
+    let site = Site::new("");
+    fs::create_dir_all(site.root(HOST)).unwrap();
+    let mounted = BindMount::mount(&drive.mapped.dir(), &site.root(HOST));
+    (start(site), mounted)
+}
+
+fn start(mut site: Site) -> Site {
+    for host in 0..3 {
+        site.start_replica(host);
+        site.enter(host);
+    }
+    site
+}
+
+fn parent(site: &Site) -> Disk {
+    let parent = site.create_with("golden", &content());
+    site.volume("snapshot", &parent, " v1");
+    parent
+}
+
+fn begin(site: &Site, disk: &Disk, options: &str) -> Writer {
+    let words = format!("serve --config {} --queues 4 {options}", site.install(HOST, disk).display());
+    Writer { process: site.begin(HOST, &words), socket: site.run_dir(HOST).join(&disk.name) }
+}
+
+fn serve(site: &Site, disk: &Disk, options: &str) -> Writer {
+    begin(site, disk, options).serving()
+}
+
+fn stop(service: &mut Writer) {
+    service.process.signal(Signal::TERM);
+    assert!(service.process.await_end().success());
+}
+
+/// Connects a guest, which reads the whole disk.
+fn connect(service: &Writer) -> Guest {
+    let mut guest = Guest::connect(&service.socket);
+    guest.stay();
+    assert_reads(&mut guest, &content());
+    guest
+}
+
+fn assert_works(guest: &mut Guest) {
+    guest.write(0, &content()[..4096]);
+    guest.flush();
+    assert_reads(guest, &content());
+}
+
+fn views(site: &Site, disk: &Disk) -> FileViews {
+    FileViews::new(&site.path("views"), disk.id.parse().unwrap(), support::PATIENCE)
+}
+
+fn in_sync(site: &Site, disk: &Disk) -> Vec<String> {
+    let view = views(site, disk).load().unwrap();
+    (0..3).map(name).filter(|node| view.is_in_sync(&node.parse().unwrap())).collect()
+}
+
+fn content() -> Vec<u8> {
+    pattern(1, MIB)
+}
+
+/// The host of the guest.
+const HOST: usize = 0;
+const DAMAGES: [Damage; 8] = [
+    Damage::Garbled("view.json"),
+    Damage::Missing("view.json"),
+    Damage::Garbled("volume.json"),
+    Damage::Missing("volume.json"),
+    Damage::Garbled("regions"),
+    Damage::Missing("regions"),
+    Damage::Missing("data"),
+    Damage::MissingLayer,
+];
