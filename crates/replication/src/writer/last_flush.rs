@@ -92,7 +92,8 @@ impl Writer {
     /// The remaining copies that are not known to lag, and have not answered since `time` or have yet to pass a probe.
     fn unheard_since(&self, time: Time) -> MemberSet {
         // No probe can begin while a view is announced, and that view waits for the lagging copy.
-        let passed = if self.change.is_announcing() { self.remaining() } else { self.passed() };
+        let unsuspected = self.answering().without(self.faulty());
+        let passed = if self.change.is_announcing() { unsuspected } else { self.passed() };
         let is_unheard = |&member: &MemberIndex| {
             let entry = self.member(member);
             let has_answered = Some(member) == self.local || entry.heard >= time;

@@ -15,6 +15,7 @@
 use std::ops::Range;
 
 use super::extents::Extents;
+use super::room::is_no_room;
 use super::{Action, ChannelId, Loss, MemberSet, Payload, Phase, Purpose, Time, Writer};
 use crate::message::{Reply, Request, Welcome};
 use model::{ExtentKind, ExtentList, MemberIndex, View};
@@ -39,7 +40,9 @@ enum Verdict {
     Passed {
         at: Time,
     },
-    Overdue,
+    Overdue {
+        since: Time,
+    },
     Failed {
         errno: i32,
         /// When the first of the probes that have failed in a row has ended.
@@ -50,7 +53,7 @@ enum Verdict {
 
 impl Probe {
     pub fn is_overdue(&self) -> bool {
-        self.verdict == Verdict::Overdue
+        matches!(self.verdict, Verdict::Overdue { .. })
     }
 
     pub fn has_failed(&self) -> bool {
@@ -130,11 +133,11 @@ impl Writer {
         self.probe(self.faulty());
     }
 
-    /// Whether every remaining copy has failed its probes for so long that a lost copy is the better hope.
+    /// Whether every remaining copy has failed its probes, or hung in one, for so long that a lost copy is the better hope.
     pub(super) fn have_all_drives_failed(&self) -> bool {
         let patience_us = self.settings.peer_timeout_us * FAILED_TIMEOUTS;
         let failed = self.remaining_with(|probe| match probe.verdict {
-            Verdict::Failed { since, .. } => self.now.since_us(since) > patience_us,
+            Verdict::Failed { since, .. } | Verdict::Overdue { since } => self.now.since_us(since) > patience_us,
             _ => false,
         });
         !failed.is_empty() && failed == self.remaining()
@@ -149,8 +152,8 @@ impl Writer {
 
     /// Notes that a member has left a request unanswered for too long.
     pub(super) fn note_late_probe(&mut self, member: MemberIndex) {
-        if self.is_probed(member) {
-            self.member_mut(member).probe.verdict = Verdict::Overdue;
+        if self.is_probed(member) && !self.member(member).probe.is_overdue() {
+            self.member_mut(member).probe.verdict = Verdict::Overdue { since: self.now };
         }
     }
 
@@ -169,7 +172,7 @@ impl Writer {
         let is_due = match entry.probe.verdict {
             Verdict::Failed { retry_at, .. } => retry_at <= self.now,
             Verdict::Passed { .. } => !self.is_silent(member),
-            Verdict::Unknown | Verdict::Overdue => true,
+            Verdict::Unknown | Verdict::Overdue { .. } => true,
         };
         let is_resumed = entry.is_up() && entry.interrupted.is_none();
         is_due && is_resumed && entry.is_in_sync() && !self.is_probed(member)
@@ -193,6 +196,8 @@ impl Writer {
     /// Handles the answer to one step of a probe.
     pub(super) fn probed(&mut self, member: MemberIndex, request: &Request, reply: Reply) {
         match (request, reply) {
+            // A full drive works.
+            (_, Reply::Failed(errno)) if is_no_room(errno) => self.pass_probe(member),
             (Request::Settle { .. }, Reply::Done) => self.search_data(member, 0),
             (Request::Settle { .. }, Reply::Failed(errno)) => {
                 // The copy has to be opened again.

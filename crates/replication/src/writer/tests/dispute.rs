@@ -360,6 +360,8 @@ fn settled_dispute_does_not_return_after_the_last_release() {
 fn member_that_is_removed_during_the_comparison_is_disputed_on_any_node() {
     let mut bench = comparing();
     let node = bench.writer.view().members[1].node.clone();
+    // The probe is answered, and the requests of the comparison stay held back.
+    bench.held = |_| false;
     bench.change(1, MemberEdit::Remove { node });
     bench.compare_on(0);
     bench.pass(10 * TIMEOUT_US);

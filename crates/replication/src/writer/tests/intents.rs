@@ -128,7 +128,7 @@ fn intents_of_a_restarted_copy_do_not_hold_the_guest_up() {
     bench.wrong = vec![(2, REGION_BYTES, Wrong::Differs(1))];
     bench.pass(TIMEOUT_US * 2);
     assert!(bench.swaps().contains(&vec![1, 1, BEHIND]));
-    assert_eq!(bench.pieces(1, compared), [0_u64; 0]);
+    assert_eq!(bench.pieces(1, compared), [0], "only the probe reads");
     assert_eq!(bench.pieces(2, sent), [REGION_BYTES]);
     assert_eq!(bench.writer.sync_state(MemberIndex(2)), SyncState::InSync);
 }

@@ -14,7 +14,7 @@ pub(super) enum DriveFault {
 impl DriveFault {
     pub(super) fn meets(self, request: &Request) -> bool {
         match self {
-            Self::Dead | Self::Hanging => *request != Request::Ping,
+            Self::Dead | Self::Hanging => !matches!(request, Request::Ping | Request::Rows { .. }),
             Self::ReadsFail | Self::ReadsHang => matches!(request, Request::Read { .. } | Request::Digest { .. }),
         }
     }
@@ -91,6 +91,17 @@ fn copy_that_forgot_its_last_flush_does_not_leave_for_a_faulty_drive() {
 }
 
 #[test]
+fn copy_that_lost_power_for_long_does_not_leave_for_a_faulty_drive() {
+    with_each_fault(|bench, fault| {
+        bench.last_flushes.insert(1, FlushNumber::default());
+        bench.submit(1, GuestOperation::Flush);
+        bench.break_drive(fault);
+        bench.lose(1);
+        bench.incarnations[1] = 2;
+    });
+}
+
+#[test]
 fn claim_does_not_drop_an_absent_copy_for_a_faulty_drive() {
     with_each_fault(|bench, fault| {
         bench.deaf = vec![1];
@@ -154,10 +165,13 @@ fn silent_copy_leaves_when_the_faulty_drive_works_again() {
 
 #[test]
 fn writer_stops_for_a_lost_copy_if_the_others_fail_their_probes() {
-    let mut bench = Bench::serving(&[1, 1], false);
-    bench.break_drive(DriveFault::ReadsFail);
-    bench.writer.lose(MemberIndex(1), Loss::Torn);
-    bench.pass(TIMEOUT_US * 5);
-    assert_eq!(bench.swaps(), [[1, 1]]);
-    assert!(bench.find(|action| matches!(action, Action::Stop(StopReason::DrivesFailed { .. }))).is_some());
+    for fault in [DriveFault::ReadsFail, DriveFault::Hanging] {
+        let mut bench = Bench::serving(&[1, 1], false);
+        bench.break_drive(fault);
+        bench.writer.lose(MemberIndex(1), Loss::Torn);
+        bench.pass(TIMEOUT_US * 7);
+        assert_eq!(bench.swaps(), [[1, 1]]);
+        let is_stop = |action: &Action| matches!(action, Action::Stop(StopReason::DrivesFailed { .. }));
+        assert!(bench.find(is_stop).is_some(), "{fault:?}");
+    }
 }

@@ -86,7 +86,7 @@ impl World {
             let sectors = disk.layers.get(&finding.layer.unwrap_or(Layer::LOWEST));
             self.peace && finding.is_lost() && sectors.is_some_and(|sectors| !sectors.was_readable(start, count, asked))
         };
-        if !has_failed && !disks.into_iter().any(|disk| is_wrong(disk) || was_lost(disk)) {
+        if !has_failed && !disks.into_iter().any(|disk| disk.fault.is_some() || is_wrong(disk) || was_lost(disk)) {
             self.fail(format!("process {number} says that equal copies differ: {finding:?}"));
         }
     }
