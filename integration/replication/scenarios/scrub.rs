@@ -243,6 +243,21 @@ fn verify_of_two_copies_needs_trust() {
 }
 
 #[test]
+fn scrub_of_a_single_copy_fails_only_for_rot() {
+    let mut nodes = Nodes::start(&Plan { nodes: 1, ..Plan::USUAL });
+    let writer = nodes.serve(0, &[]);
+    let mut guest = Guest::connect(&writer.socket);
+    guest.write(0, &pattern(1, 64 << 10));
+    guest.stop_queue(0);
+    let said = verify(&nodes, &[]);
+    assert_eq!(said.status, Some(0), "{}", said.error);
+    support::rot::flip(&nodes.copy(0).join("data"), 100);
+    let said = verify(&nodes, &[]);
+    assert_eq!(said.status, Some(1), "{}", said.error);
+    assert_eq!(said.found[0].offset, 0);
+}
+
+#[test]
 fn scrub_finds_and_repairs_differences() {
     let (mut nodes, mut writer) = serve(&Plan::USUAL, &["--scrub-every", "1s", "--scrub-rate", "1G", "--scrub-repair"]);
     writer.process.await_line("the copies are equal, and 0 bytes were repaired");

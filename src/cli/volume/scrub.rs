@@ -206,6 +206,7 @@ fn for_people(outcome: &ScrubOutcome) -> String {
     }
     match outcome.unchecked_bytes {
         _ if !outcome.is_equal() || outcome.unverified_bytes > 0 => {}
+        None if outcome.members.len() == 1 => text += "every block of the only copy can be read\n",
         None => text += "the copies are equal\n",
         Some(0) => text += "every block matches its checksum\n",
         Some(bytes) => {

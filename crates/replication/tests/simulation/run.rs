@@ -288,9 +288,7 @@ fn compare_everything(world: &mut World, repair: Repair) -> Result<ScrubPass, St
                 _ => {}
             }
         };
-        // A range that only one copy can read is not compared.
-        let present = world.store.view.present().count();
-        let members = if present > 1 { present } else { 0 };
+        let members = world.store.view.present().count();
         let everywhere = pass.compared.len() == members && pass.compared.values().all(|&bytes| bytes == size);
         let is_undisturbed = world.store.view.number == view;
         if everywhere || repair != Repair::None && pass.left_bytes > 0 && is_undisturbed {

@@ -77,7 +77,7 @@ impl Comparer {
                 await_records(shared);
                 shared.with_writer(None, |state, _| state.disputed_until = Some(Instant::now() + DISPUTE_RETRY));
             }
-            Ok(End::Done(outcome)) if has_gap(&outcome, from, &pairs) => {}
+            Ok(End::Done(outcome)) if outcome.members.len() == 1 || has_gap(&outcome, from, &pairs) => {}
             Ok(End::Done(outcome)) if renewal.is_some() && has_gap_among(&outcome, from, |_| true) => {}
             Ok(End::Done(_)) if shared.look(|state| state.writer.view().in_sync().eq(view.in_sync())) => {
                 record(shared, &view, None, None);

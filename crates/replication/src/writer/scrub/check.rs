@@ -340,10 +340,11 @@ impl Writer {
     }
 
     pub(super) fn note_compared(&mut self, todo: &Todo, readable: MemberSet) {
+        let is_single = self.view.present().count() == 1;
         if let Some(pass) = &mut self.scrub.pass
             && todo.reason == CheckReason::Pass(pass.so_far.number)
             && todo.counts
-            && readable.len() > 1
+            && (readable.len() > 1 || is_single)
         {
             for member in readable.iter() {
                 *pass.so_far.compared.entry(member).or_default() += todo.len;
