@@ -6,6 +6,7 @@ use std::process::{Command, Output, Stdio};
 
 use rustix::process::Signal;
 use support::configuration::Configuration;
+use support::guest::Options;
 use support::loopback::{LoopDevice, Mount, fill};
 use support::nodes::{fail, succeed};
 use support::paths::sealblk_program;
@@ -17,6 +18,7 @@ use support::reverts::{
 use support::served::Served;
 use support::timing::repeat_if_late;
 use support::volume::{Volume, is_zero};
+use support::wait_until;
 use tempfile::TempDir;
 
 const MIB: usize = 1 << 20;
@@ -83,6 +85,18 @@ impl Disk {
 
 fn content(seed: u64) -> Vec<u8> {
     pattern(seed, MIB).repeat(SIZE / MIB)
+}
+
+#[test]
+fn deleted_sectors_free_their_space_while_the_guest_still_runs() {
+    let disk = Disk::new();
+    let served = Served::start(&disk.volume);
+    let mut guest = served.guest_as(Options::CLOUD_HYPERVISOR);
+    guest.read(0, 4096);
+    served.terminate();
+    let free_before = free_bytes(&disk.mount.path);
+    fs::remove_file(disk.volume.directory().join("data")).unwrap();
+    wait_until("the space of the file", || free_bytes(&disk.mount.path) >= free_before + SIZE as u64 / 2);
 }
 
 #[test]

@@ -32,7 +32,18 @@ pub(super) fn confine(args: &ServeArgs, service: &Service, reach: &Reach) -> Res
     let mut needs = needs(service, reach);
     needs.sockets = folder_of(&args.disk.socket);
     needs.reads.extend(origin::paths(service.volume())?);
+    drop_covered_files(&mut needs.reads);
+    drop_covered_files(&mut needs.writes);
     Ok(sandbox::enter(&needs)?)
+}
+
+/// Drops the files whose folder is listed, too. A rule keeps a deleted file's space for as long as the sandbox exists, and the
+/// virtual machine keeps the sandbox, by the memory that this process has made for it.
+fn drop_covered_files(paths: &mut Vec<PathBuf>) {
+    let listed = paths.clone();
+    let is_file = |path: &Path| path.symlink_metadata().is_ok_and(|metadata| metadata.is_file());
+    let is_covered = |path: &Path| listed.iter().any(|folder| path.parent() == Some(folder));
+    paths.retain(|path| !(is_file(path) && is_covered(path)));
 }
 
 fn needs(service: &Service, reach: &Reach) -> Needs {
