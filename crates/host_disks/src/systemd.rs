@@ -1,5 +1,6 @@
 //! Controls the services of the package.
 
+use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -247,6 +248,9 @@ impl Systemd for Systemctl {
             Order::Kill => systemctl(&[order.verb(), "--signal=KILL"], unit)?,
             _ => systemctl(&[order.verb()], unit)?,
         };
+        if matches!(order, Order::Enable | Order::Disable | Order::Revert) {
+            sync_unit_folders().map_err(ServiceFailure::NotDurable)?;
+        }
         Ok(())
     }
 
@@ -259,6 +263,17 @@ impl Systemd for Systemctl {
         }
         Ok(value.trim().to_owned())
     }
+}
+
+/// Makes the links durable by which units start at boot. `systemctl` does not.
+fn sync_unit_folders() -> io::Result<()> {
+    for folder in ["multi-user.target.wants", "timers.target.wants", "."] {
+        match File::open(Path::new("/etc/systemd/system").join(folder)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            opened => opened?.sync_all()?,
+        }
+    }
+    Ok(())
 }
 
 /// The command that prints a property of a unit.
@@ -311,6 +326,8 @@ pub struct ServiceError {
 pub enum ServiceFailure {
     #[error("cannot run systemctl: {0}")]
     NotRun(#[source] io::Error),
+    #[error("cannot sync /etc/systemd/system: {0}")]
+    NotDurable(#[source] io::Error),
     /// `said` is the first line of systemd's answer.
     #[error("{said}")]
     Refused { said: String },

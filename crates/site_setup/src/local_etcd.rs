@@ -164,7 +164,7 @@ impl<'a> LocalEtcd<'a> {
         }
         if matches!(self.service.property("ActiveState")?.as_str(), "active" | "activating") {
             log::info!("restarting etcd for its new settings");
-            self.service.stop()?;
+            self.end_at_once()?;
             self.service.start_in_background()?;
         }
         remove_durably(&self.files.restart_due()).map_err(of_file(&self.files.restart_due()))

@@ -51,6 +51,11 @@ fn good_copy_stays_beside_dead_remote_copy() {
     play(include_str!("good_copy_stays_beside_dead_remote_copy.story"));
 }
 
+#[test]
+fn new_services_outlast_a_power_cut() {
+    play(include_str!("new_services_outlast_a_power_cut.story"));
+}
+
 fn play(text: &str) {
     let mut counts = Counts::default();
     assert_holds(&Story::parse(text), Duration::MAX, &mut counts);
