@@ -192,6 +192,12 @@ impl Guest {
         }
     }
 
+    /// Loses the connection, and keeps everything else.
+    pub fn disconnect(&mut self) {
+        self.watchdog = None;
+        self.frontend = Frontend::from_stream(UnixStream::pair().expect("sockets").0, 1);
+    }
+
     /// Goes on at another back end as a virtual machine that was migrated, after its rings have stopped: the memory for
     /// requests in flight is new.
     pub fn migrate(&mut self, socket: &Path) {

@@ -22,10 +22,12 @@ pub mod ring;
 pub mod vhost;
 pub mod worker;
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use vm_memory::GuestMemoryMmap;
 
+use crate::vhost::absent_guests::AbsentGuests;
 use cache_mode::{CacheMode, SharedCacheMode};
 use connection_log::ConnectionLog;
 use ownership::service::Service;
@@ -46,6 +48,7 @@ pub struct Disk {
     has_requests: AtomicBool,
     log_limits: LogLimits,
     connection_log: ConnectionLog,
+    absent_guests: Mutex<AbsentGuests>,
 }
 
 impl Disk {
@@ -61,6 +64,7 @@ impl Disk {
             has_requests: AtomicBool::new(false),
             log_limits: LogLimits::default(),
             connection_log: ConnectionLog::default(),
+            absent_guests: Mutex::default(),
         }
     }
 

@@ -139,6 +139,15 @@ impl Claims {
         self.write(store)
     }
 
+    /// Notes that a merge or a fill is about to change the times of the data, while the volume has no user.
+    pub fn note_maintenance(mut self, store: &Store) {
+        let was_killed = self.last.is_some() && !self.carried.is_confirmed;
+        if was_killed && !self.carried(store).is_empty() {
+            self.carried.is_confirmed = true;
+            self.write(store);
+        }
+    }
+
     /// Notes that a command is about to change the volume's content.
     pub fn note_command(mut self, store: &Store) {
         if self.last.is_some() {
@@ -174,7 +183,18 @@ impl Claims {
         self.last.get_or_insert_with(Uuid::new_v4);
         self.has_departed = false;
         self.carried = Carried { tickets, last_write: store.last_write(), is_confirmed: true };
-        file_of(store).write(&self).map_err(StoreError::io(&store.dir().join(CLAIMS_FILE), "write"))
+        self.store(store)
+    }
+
+    /// Stores that no guest may go on, not even after a revert.
+    pub fn void_tickets(mut self, store: &Store) -> Result<(), StoreError> {
+        self.follow_last(store);
+        self.followed.iter_mut().for_each(|followed| followed.last_write = None);
+        Claims { followed: self.followed, ..Claims::default() }.store(store)
+    }
+
+    fn store(&self, store: &Store) -> Result<(), StoreError> {
+        file_of(store).write(self).map_err(StoreError::io(&store.dir().join(CLAIMS_FILE), "write"))
     }
 
     fn carry(&mut self, store: &Store, tickets: Tickets) {
@@ -227,25 +247,52 @@ const OUTDATED: SystemTime = SystemTime::UNIX_EPOCH;
 #[cfg(test)]
 mod tests {
     use std::fs;
+    use std::path::Path;
     use std::time::Duration;
 
     use super::*;
     use crate::{SectorSize, Superblock};
 
+    /// A volume in which the ticket `saved` is valid.
+    fn store_with(parent: &Path, saved: Ticket) -> Store {
+        let superblock = Superblock::encrypted(Uuid::new_v4(), 1 << 20, SectorSize::Bytes512, [1; 32], [2; 32]);
+        let store = Store::create(&parent.join("disk"), &superblock.unwrap(), None).unwrap();
+        Claims::inherit(&store, [saved].into_iter().collect()).unwrap();
+        store
+    }
+
+    fn touch_data(store: &Store) {
+        let later = store.last_write().unwrap() + Duration::from_secs(1);
+        File::open(store.dir().join("data")).unwrap().set_modified(later).unwrap();
+    }
+
+    #[test]
+    fn tickets_outlast_a_merge_after_a_killed_user_unless_that_has_written() {
+        for has_written in [false, true] {
+            let parent = tempfile::tempdir().unwrap();
+            let saved = Ticket::of_ended_claim(Uuid::new_v4());
+            let store = store_with(parent.path(), saved);
+            Claims::read(&store).note_claim(&store, Uuid::new_v4(), None);
+            if has_written {
+                touch_data(&store);
+            }
+            Claims::read(&store).note_maintenance(&store);
+            touch_data(&store);
+            assert_eq!(Claims::read(&store).tickets(&store).contains(saved), !has_written);
+        }
+    }
+
     #[test]
     fn write_of_a_user_that_cannot_be_noted_voids_confirmed_tickets() {
         let parent = tempfile::tempdir().unwrap();
-        let superblock = Superblock::encrypted(Uuid::new_v4(), 1 << 20, SectorSize::Bytes512, [1; 32], [2; 32]);
-        let store = Store::create(&parent.path().join("disk"), &superblock.unwrap(), None).unwrap();
         let saved = Ticket::of_ended_claim(Uuid::new_v4());
-        Claims::inherit(&store, [saved].into_iter().collect()).unwrap();
+        let store = store_with(parent.path(), saved);
         let is_valid = || Claims::read(&store).tickets(&store).contains(saved);
 
         fs::create_dir(store.dir().join("claims.new")).unwrap();
         Claims::read(&store).note_claim(&store, Uuid::new_v4(), None);
         assert!(is_valid());
-        let later = SystemTime::now() + Duration::from_secs(1);
-        File::open(store.dir().join("data")).unwrap().set_modified(later).unwrap();
+        touch_data(&store);
         assert!(!is_valid());
     }
 }

@@ -3,10 +3,12 @@
 use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::process::Command;
 
 use admin::volume_status::CopyState;
+use model::View;
 use support::guest::Guest;
 use support::nodes::key;
 use support::nodes::{self, LocalNodes, PKI, Writer, fail, free_ports, name, status, succeed};
@@ -14,6 +16,7 @@ use support::paths::sealblk_program;
 use support::pattern::pattern;
 use support::snapshots::content;
 use support::wait_until;
+use view_store::{FileViews, ViewStore};
 
 #[test]
 fn failed_creation_leaves_no_copy() {
@@ -72,6 +75,27 @@ fn folder_gets_copies_that_outlive_its_node() {
     site.check_guest_and_copies(guest, writer, &[]);
     let allocated = site.copies_on(2)[0].join("data").metadata().unwrap().blocks() * 512;
     assert!(allocated < 4 << 20, "the new copy is not thin: {allocated} bytes");
+}
+
+#[test]
+fn guest_that_was_saved_without_copies_is_judged_without_the_record_of_tickets() {
+    for is_overwritten in [false, true] {
+        let mut site = Site::start();
+        let writer = site.folder_with_data();
+        let mut guest = guest_that_has_written(&writer);
+        guest.stop_queue(0);
+        writer.process.terminate();
+        succeed(&mut site.with_members(&["replicate", "vm-1", "--root=node-a"]));
+        let writer = site.serve(0);
+        if is_overwritten {
+            Guest::connect(&writer.socket).write(0, &pattern(9, PIECE));
+        }
+        writer.process.terminate();
+        site.drop_tickets();
+        let writer = site.serve(0);
+        let arrival = catch_unwind(AssertUnwindSafe(|| guest.migrate(&writer.socket)));
+        assert_eq!(arrival.is_err(), is_overwritten);
+    }
 }
 
 #[test]
@@ -219,6 +243,16 @@ struct Site {
 }
 
 impl Site {
+    /// Does to the stored view what release 0.9.0 does.
+    fn drop_tickets(&self) {
+        let id = disk_format::read_superblock(&self.copies_on(0)[0]).unwrap().id;
+        let mut views = FileViews::new(&self.nodes.path("views"), id, support::PATIENCE);
+        let stored = views.load().unwrap();
+        let mut next = View { number: stored.number.next(), ..stored.clone() };
+        next.history.evidence.tickets = None;
+        views.swap(stored.number, &next).unwrap();
+    }
+
     fn start() -> Site {
         let mut site = Site { nodes: LocalNodes::new(3), ports: free_ports(3) };
         site.nodes.certify(PKI, (0..3).map(name));

@@ -65,6 +65,19 @@ fn saved_guest_goes_on_after_a_repair_and_a_new_copy_but_not_after_another_guest
 }
 
 #[test]
+fn guest_that_was_saved_while_cut_off_is_refused_after_another_guest() {
+    let mut nodes = Nodes::start(&Plan { failure_mode: "hard", ..Plan::USUAL });
+    let (writer, mut guest) = serve_guest(&mut nodes);
+    nodes.network.isolate(0);
+    guest.stop_queue(0);
+    guest.disconnect();
+    nodes.network.heal();
+    nodes.await_in_sync(0);
+    Guest::connect(&writer.socket).write(0, &pattern(3, BYTES));
+    assert_cannot_arrive(&mut guest, writer);
+}
+
+#[test]
 fn running_guest_goes_on_after_many_ends_of_serve() {
     let mut nodes = Nodes::start(&Plan::USUAL);
     let (writer, mut guest) = serve_guest(&mut nodes);
@@ -89,6 +102,26 @@ fn running_guest_is_refused_after_another_guest_of_the_next_process() {
     drop(writer);
     let mut writer = nodes.serve(0, &[]);
     Guest::connect(&writer.socket).write(0, &pattern(3, BYTES));
+    assert!(catch_unwind(AssertUnwindSafe(|| guest.reconnect(&writer.socket))).is_err(), "the guest goes on");
+    writer.process.await_line("another virtual machine has changed the disk");
+}
+
+#[test]
+fn disconnected_guest_goes_on_after_readers_of_its_process_but_not_after_a_writer() {
+    let mut nodes = Nodes::start(&Plan::USUAL);
+    let (writer, mut guest) = serve_guest(&mut nodes);
+    guest.disconnect();
+    for _ in 0..8 {
+        Guest::connect_as(&writer.socket, Options::CLOUD_HYPERVISOR).read(0, BYTES);
+    }
+    guest.reconnect(&writer.socket);
+    assert_goes_on(&mut guest);
+
+    guest.disconnect();
+    let mut other = Guest::connect(&writer.socket);
+    other.write(0, &pattern(3, BYTES));
+    drop(writer);
+    let mut writer = nodes.serve(0, &[]);
     assert!(catch_unwind(AssertUnwindSafe(|| guest.reconnect(&writer.socket))).is_err(), "the guest goes on");
     writer.process.await_line("another virtual machine has changed the disk");
 }

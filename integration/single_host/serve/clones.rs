@@ -7,6 +7,7 @@ mod rename;
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::process::Command;
 use std::thread;
@@ -350,7 +351,10 @@ fn clone_has_no_key_in_the_clear_and_older_programs_or_a_changed_record_do_not_o
 fn clone_whose_parent_is_lost_says_so_and_can_do_without() {
     let (host, mut content) = (Host::with_golden(512), vec![0; SIZE]);
     host.clone("golden", "vm");
-    change(&mut host.serve("vm", &[]).1, &mut content, 1);
+    let (serving, mut saved) = host.serve("vm", &[]);
+    change(&mut saved, &mut content, 1);
+    saved.stop_queue(0);
+    drop(serving);
     fs::rename(host.path("golden"), host.path("keys/moved")).unwrap();
     for words in ["export vm -", "fill vm"] {
         assert!(fail(&mut host.command("vm", words)).contains("correct the clone's link `origin`"));
@@ -358,6 +362,8 @@ fn clone_whose_parent_is_lost_says_so_and_can_do_without() {
     assert!(fail(&mut host.command("vm", "fill vm --without-origin")).contains("--yes"));
     assert!(host.run("vm", "fill vm --without-origin --yes").contains("from 0 bytes to 16 MiB"));
     host.assert_has("vm", &content);
+    let serving = Serving::start(&host.path("vm"), &[host.key("vm").as_str()]);
+    assert!(catch_unwind(AssertUnwindSafe(|| saved.migrate(serving.socket()))).is_err(), "the saved guest goes on");
 }
 
 #[test]

@@ -9,6 +9,7 @@
 
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
@@ -24,6 +25,7 @@ use crate::inflight::Inflight;
 use process::selinux;
 
 /// The records of all rings of a device.
+#[derive(Clone)]
 pub struct InflightMemory {
     mapping: Arc<MmapRegion<()>>,
     queues: u16,
@@ -143,16 +145,33 @@ impl InflightMemory {
         (state.load(Ordering::Acquire) == SET).then(|| Uuid::from_u64_pair(value[0], value[1]))
     }
 
-    /// Whether the guest was migrated here and [came too late](Self::note_late).
+    /// Whether the guest [comes too late](Self::note_late).
     pub fn is_late(&self) -> bool {
         self.id_field(CLAIM).is_some_and(|(state, _)| state.load(Ordering::Acquire) == LATE)
     }
 
-    /// Records that the guest was migrated here and found another guest using its disk.
+    /// Records that another guest has got the disk while this one was migrated or disconnected.
     pub fn note_late(&self) {
         if let Some((state, _)) = self.id_field(CLAIM) {
             state.store(LATE, Ordering::SeqCst);
         }
+    }
+
+    /// Takes [`note_late`](Self::note_late) back, for a guest that had a claim.
+    pub(super) fn forget_lateness(&self) {
+        if let Some((state, _)) = self.id_field(CLAIM) {
+            let _ = state.compare_exchange(LATE, SET, Ordering::SeqCst, Ordering::SeqCst);
+        }
+    }
+
+    /// Whether both map one file.
+    pub(super) fn is_same(&self, other: &InflightMemory) -> bool {
+        self.inode() == other.inode()
+    }
+
+    fn inode(&self) -> Option<u64> {
+        let file = self.mapping.file_offset()?.file();
+        Some(file.metadata().ok()?.ino())
     }
 
     /// Whether a process has [refused the guest for good](Self::note_refused_for_good).

@@ -11,10 +11,12 @@
 //! | [`rings`] | starts and stops a worker for each of its queues |
 //! | [`handover`] | hands all of this over to a new process |
 //! | [`inflight`] | memory that tells the next process which requests were in flight |
+//! | `absent_guests` | keeps a disconnected guest from going on after the next one has written |
 //!
 //! The process outlives its front ends. When one disconnects, its requests in flight are finished, the volume stays
 //! open, and the next front end is served.
 
+pub(crate) mod absent_guests;
 #[cfg(any(test, feature = "testing"))]
 #[path = "../../../../fuzz/harness/vhost.rs"]
 pub mod fuzz;

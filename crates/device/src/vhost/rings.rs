@@ -35,6 +35,7 @@ use block_io::Detached;
 use block_io::adaptive_poll::AdaptivePoll;
 use cache::GuestHistory;
 use ownership::contract::{ClaimError, Guest};
+use process::locks::lock;
 use volume::attachment::Attachment;
 
 /// The most descriptors that a queue may have.
@@ -399,6 +400,10 @@ impl Rings {
             return Err(ClaimError::Left.into());
         }
         self.last_claim = Some(attachment.claim());
+        if attachment.copies().is_some() {
+            let activity = attachment.volume().statistics().activity();
+            lock(&self.disk.absent_guests).arrive(attachment.claim(), self.inflight.as_ref(), &activity);
+        }
         if let Some(inflight) = &self.inflight {
             inflight.note_claim(attachment.volume().id(), attachment.claim());
         }

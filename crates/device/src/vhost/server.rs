@@ -19,6 +19,7 @@ use super::waiting::{WaitingFrontends, has_left};
 use crate::Disk;
 use block_io::adaptive_poll::AdaptivePoll;
 use ownership::changes::{Change, ChangeRequests};
+use process::locks::lock;
 
 /// How this process is told to end.
 #[derive(Clone, Copy)]
@@ -103,6 +104,7 @@ fn serve_all(
         statistics.set_machine(Some(machine::behind(&connection)));
         let end = serve(connection, sockets, &mut waiting, disk, stop)?;
         statistics.set_machine(None);
+        lock(&disk.absent_guests).leave(&statistics.activity());
         if let End::Replaced(process) = end {
             return Ok(Some(process));
         }

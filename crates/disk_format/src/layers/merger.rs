@@ -127,6 +127,7 @@ impl Shared {
 /// The caller must hold the volume's lock. The merge ends early when `should_stop` returns true, or when another
 /// process asks for the lock. It fails if a full disk or damage prevents all progress.
 pub fn merge_at_rest(store: &Store, should_stop: &dyn Fn() -> bool) -> Result<bool, StoreError> {
+    crate::Claims::read(store).note_maintenance(store);
     let stack = Stack::open(store, false)?;
     let should_stop = || should_stop() || folder::is_lock_wanted(store.dir());
     let mut passes_in_vain = 0;

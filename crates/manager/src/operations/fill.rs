@@ -22,8 +22,8 @@ use block_io::size;
 use block_io::statistics::DeviceStatus;
 use crypto::xts::XtsKey;
 use disk_format::layers::read_list;
-use disk_format::{LockMode, StoreError};
-use model::{Origin, Tickets, View};
+use disk_format::{Claims, LockMode, StoreError};
+use model::{Origin, View};
 use replication::presence::Availability;
 use replication::writer::ResyncRate;
 use volume::Volume;
@@ -228,6 +228,11 @@ struct Fill<'a> {
 impl Fill<'_> {
     fn folder(&mut self, dir: &Path, key: Option<&XtsKey>) -> Result<(), ManagerError> {
         let volume = Arc::new(Volume::open(dir, key, LockMode::Exclusive)?);
+        match volume.store() {
+            Some(store) if self.remedy == Remedy::GiveUpOrigin => Claims::read(store).void_tickets(store)?,
+            Some(store) => Claims::read(store).note_maintenance(store),
+            None => {}
+        }
         let parent = ParentLink::of(dir);
         if let Some(origin) = volume.origin()
             && let Some(parent) = parent.clone()
@@ -250,7 +255,7 @@ impl Fill<'_> {
         // A guest must not go on after a part of its disk was given up. After a loan it would.
         let claimed = if self.remedy == Remedy::GiveUpOrigin { opened.claim()? } else { opened.borrow()? };
         if self.remedy == Remedy::GiveUpOrigin {
-            claimed.snapshots().replace_tickets(Tickets::default()).map_err(|error| not_filled(&location, error))?;
+            claimed.snapshots().void_tickets().map_err(|error| not_filled(&location, error))?;
         }
         let filled = self.copy_origin(claimed.attachment());
         let released = claimed.release();

@@ -45,7 +45,6 @@ use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, RwLock};
-use std::time::Duration;
 
 use uuid::Uuid;
 use vmm_sys_util::eventfd::EventFd;
@@ -57,7 +56,7 @@ use admin::snapshots::SnapshotEdit;
 use admin::writer::WriterAdmin;
 use answers::Answers;
 use loan::Loan;
-use model::{ClaimKind, NodeName, Ticket};
+use model::{ClaimKind, NodeName, Stamp, Ticket};
 use own_copy::Uptake;
 use process::locks::lock;
 use replication::writer::StopReason;
@@ -166,6 +165,8 @@ struct State {
     /// A claim whose guest was refused because others have changed the volume since. That guest retries again and
     /// again, and must not claim the volume each time only to be refused.
     overtaken: Option<Uuid>,
+    /// A claim whose guest has stopped without a mark, and may have been saved with the claim as its ticket.
+    unmarked: Option<Uuid>,
     /// Answers on the admin sockets, until the process ends.
     admin: Option<Arc<WriterAdmin>>,
 }
@@ -225,6 +226,7 @@ impl Copies {
 impl Ownership for Copies {
     fn claim(&self, guest: Guest, is_there: &dyn Fn() -> bool) -> Result<Arc<Attachment>, ClaimError> {
         self.0.end_claim_without_own_copy();
+        self.0.end_unmarked_claim(guest).map_err(|error| ClaimError::Failed(error.into()))?;
         let attachment = self.0.claim(guest, ClaimKind::Service, is_there)?;
         lock(&self.0.state).is_for_program = guest.is_program;
         let Some(copies) = attachment.copies() else { return Ok(attachment) };
@@ -242,7 +244,8 @@ impl Ownership for Copies {
 
     fn version_at_rest(&self, claim: Uuid) -> Option<ContentVersion> {
         let attachment = lock(&self.0.state).claimed.clone().filter(|attachment| attachment.claim() == claim);
-        let stamp = attachment.and_then(|attachment| attachment.copies()?.issue_mark(CHECKPOINT_PATIENCE));
+        let stamp = attachment.and_then(|attachment| attachment.copies()?.issue_mark());
+        lock(&self.0.state).unmarked = stamp.is_none().then_some(claim);
         Some(stamp.map_or(ContentVersion::Claim(claim), |stamp| ContentVersion::LastWrite(stamp.0)))
     }
 
@@ -307,12 +310,16 @@ impl Ownership for Copies {
 fn has_changed_since(copies: &ReplicatedVolume, departure: Departure) -> bool {
     let Some(ticket) = departure.ticket() else { return false };
     let view = copies.view();
-    let has_left_folder =
-        departure.volume == view.volume && matches!(departure.version, Some(ContentVersion::NotedClaim(_)));
-    if has_left_folder && !view.ticket_record().has_tickets_of_folder {
-        return false;
+    let tickets = copies.tickets();
+    if let Some(ContentVersion::NotedClaim(claim)) = departure.version
+        && departure.volume == view.volume
+        && !view.ticket_record().has_tickets_of_folder
+    {
+        // The guest has left the volume before it got copies, whose regions began with one of these stamps.
+        let unwritten = [Stamp::NONE, Stamp::FIRST].map(|stamp| Ticket::of_stamp(view.volume, stamp));
+        return !unwritten.into_iter().chain([Ticket::of_claim(claim)]).any(|ticket| tickets.contains(ticket));
     }
-    !copies.tickets().contains(ticket)
+    !tickets.contains(ticket)
 }
 
 impl CopyPlace {
@@ -322,6 +329,3 @@ impl CopyPlace {
         }
     }
 }
-
-/// How long a guest that stops waits until the copies have noted its last writes.
-const CHECKPOINT_PATIENCE: Duration = Duration::from_secs(1);

@@ -9,6 +9,7 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::{ChangingHands, Inner, State};
+use crate::contract::Guest;
 use model::Incarnation;
 use process::locks::lock;
 use replication::writer::StopReason;
@@ -43,6 +44,15 @@ impl Inner {
         let flushed = self.leave_copies();
         self.hand_back();
         flushed
+    }
+
+    /// Ends the claim if it is the ticket of another guest than this one, whose writes have to void that ticket.
+    pub(super) fn end_unmarked_claim(&self, guest: Guest) -> io::Result<()> {
+        let state = lock(&self.state);
+        let present = state.claimed.as_ref().map(|attachment| attachment.claim());
+        let is_of_other = present.is_some() && present == state.unmarked && present != guest.last_claim;
+        drop(state);
+        if is_of_other { self.end_claim() } else { Ok(()) }
     }
 
     /// Flushes, and closes the connections with all copies. Does nothing without a claim.

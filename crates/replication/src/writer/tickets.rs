@@ -23,6 +23,8 @@ pub struct TicketState {
     /// The view in which the content was last changed under this claim.
     changed_in: ViewNumber,
     maintenance: Option<Maintenance>,
+    /// True if the content of the snapshots changes under this claim.
+    voids_snapshot_marks: bool,
 }
 
 /// The guest, program or command that uses the claim.
@@ -84,6 +86,11 @@ impl Writer {
             self.tickets.user = User::Finished;
             self.consider_change();
         }
+    }
+
+    /// Declares that the next [replacement](Self::replace_tickets) also voids the marks of all snapshots.
+    pub fn void_snapshot_marks(&mut self) {
+        self.tickets.voids_snapshot_marks = true;
     }
 
     /// Whether the view in force says all that this writer has to say about tickets.
@@ -215,6 +222,9 @@ impl Writer {
 
     /// Gives a snapshot that `next` commits the present marks, unless the content has changed since its instant.
     fn apply_snapshot_marks(&self, next: &mut View) {
+        if self.tickets.voids_snapshot_marks {
+            return next.ticket_record_mut().snapshots.retain(&[]);
+        }
         if next.snapshots == self.view.snapshots {
             return;
         }

@@ -18,9 +18,10 @@ impl ReplicatedVolume {
         self.shared.with_writer(None, |state, now| state.writer.guest_started(now));
     }
 
-    /// Returns the stamp that a guest takes along which has stopped. `None` if some region still has an intent when the
-    /// patience ends.
-    pub fn issue_mark(&self, patience: Duration) -> Option<Stamp> {
+    /// Returns the stamp that a guest takes along which has stopped. `None` if some region keeps its intent for too long.
+    pub fn issue_mark(&self) -> Option<Stamp> {
+        let is_comparing = self.shared.look(|state| state.writer.unreconciled_regions() > 0);
+        let patience = if is_comparing { COMPARISON_PATIENCE } else { CHECKPOINT_PATIENCE };
         self.await_writer(patience, |writer| writer.last_write().is_some()).ok()?;
         self.shared.with_writer(None, |state, _| state.writer.issue_mark())
     }
@@ -30,6 +31,12 @@ impl ReplicatedVolume {
         self.flush()?;
         self.shared.with_writer(None, |state, now| state.writer.replace_tickets(now, tickets));
         self.await_writer(STORE_TIME_MAX, Writer::are_tickets_stored)
+    }
+
+    /// Stores that no guest may go on, not even after a revert.
+    pub fn void_tickets(&self) -> io::Result<()> {
+        self.shared.with_writer(None, |state, _| state.writer.void_snapshot_marks());
+        self.replace_tickets(Tickets::default())
     }
 
     fn await_writer(&self, patience: Duration, is_so: impl Fn(&Writer) -> bool) -> io::Result<()> {
@@ -44,3 +51,7 @@ impl ReplicatedVolume {
 }
 
 const STORE_TIME_MAX: Duration = Duration::from_secs(30);
+/// How long a guest that stops waits until the copies have noted its last writes.
+const CHECKPOINT_PATIENCE: Duration = Duration::from_secs(5);
+/// The same during the comparison after a crash, which may take minutes.
+const COMPARISON_PATIENCE: Duration = Duration::from_secs(1);
