@@ -49,34 +49,20 @@ const KNOWN_FAULTS: &[KnownFault] = &[
         },
     },
     KnownFault {
-        name: "a scrub of a single copy fails, and says that the copies may differ",
-        is_met: |model, step| match step {
-            Step::Disk { disk, does: DiskAction::Scrub { .. } } => model.disks[disk].copies == 1,
-            _ => false,
-        },
-    },
-    KnownFault {
         name: "a member of etcd with damaged data stays, or replaces a sound one",
         is_met: |_, step| matches!(step, Step::Fault(Fault::FlipBit { among: Files::Store, .. })),
-    },
-    KnownFault {
-        name: "a saved VM hangs after `disk rekey`",
-        is_met: |model, step| match step {
-            Step::Disk { disk, does: DiskAction::Rekey } => model.disks[disk].vm == Vm::Saved,
-            _ => false,
-        },
     },
     KnownFault {
         name: "the last release refuses a guest although no other guest has written",
         is_met: |model, step| model.setup.has_two_releases() && changes_writer_under_guest(model, step),
     },
     KnownFault {
-        name: "a guest can stop beside a dead or hung drive, or a damaged copy",
-        is_met: |_, step| {
+        name: "the last release stops a guest beside a dead or hung drive, or a damaged copy",
+        is_met: |model, step| {
             let is_drive_fault =
                 matches!(step, Step::Fault(Fault::Drive { is: DriveFault::Dead | DriveFault::Hung, .. }));
             let is_record = matches!(flipped_copy(step), Some((_, CopyPart::View | CopyPart::Superblock)));
-            is_drive_fault || is_record
+            !model.old_hosts.is_empty() && (is_drive_fault || is_record)
         },
     },
 ];

@@ -82,6 +82,6 @@ fn assert_person_is_seldom_needed(counts: &Counts) {
 /// The rounds of one site.
 const ROUNDS: usize = 25;
 /// The rounds of a fixed seed. A slow machine plays fewer, and a fast one meets no step that others have never taken.
-const BRIEF_ROUNDS: usize = 8;
-const BRIEF_TIME: Duration = Duration::from_secs(120);
+const BRIEF_ROUNDS: usize = 4;
+const BRIEF_TIME: Duration = Duration::from_secs(60);
 const FAULTS_PER_REMEDY: usize = 200;

@@ -26,10 +26,14 @@ pub fn assert_holds(story: &Story, rounds_for: Duration, counts: &mut Counts) {
     let folder = scratch_folder().join(format!("soak-{seed}-{}", process::id()));
     println!("SEED={seed}, with logs in {}: {:?}", folder.display(), story.setup);
     let patience = number("SOAK_PATIENCE_SECONDS").map_or(support::PATIENCE, Duration::from_secs);
+    let remedies_before = counts.pasted_remedies.len();
     let outcome = play(story, Limits { patience, rounds_for, deadline: None }, &folder, counts);
     println!("{counts}");
     let Some(failed) = outcome else {
-        return fs::remove_dir_all(folder).expect("deleting the logs");
+        if counts.pasted_remedies.len() == remedies_before {
+            fs::remove_dir_all(folder).expect("deleting the logs");
+        }
+        return;
     };
     println!("SEED={seed} fails: {}", failed.failure);
     fs::write(folder.join("whole.story"), failed.story.to_string()).expect("saving the story");
