@@ -32,20 +32,20 @@ TARGET ?= test
 SEEDS ?= 10000
 BACKUP_SEEDS ?= 2000
 FIRST_SEED ?= 1
-# The simulators of the tiers run a tenth of their seeds. `make test-seeds` runs all.
-FEW_SEEDS ?= 1
+# The tiers take a tenth of the simulators' seeds, and the stored disks of two releases. `make test-unsampled` takes all.
+SAMPLE ?= 1
 # Of `make soak`.
 SECONDS ?= 14400
 SHRINK_SECONDS ?= 1800
 SEED ?= $(shell date +%s)
 
 # Runs the tiers of tests that follow, and prints their times.
-TIERS = @FILTER='$(FILTER)' FEW_SEEDS=$(FEW_SEEDS) .ci/step "make $@" .ci/tier
+TIERS = @FILTER='$(FILTER)' SAMPLE=$(SAMPLE) .ci/step "make $@" .ci/tier
 PACKAGE_OF_CRATE = $(if $(filter sealblk%,$(CRATE)),,sealblk-)$(subst _,-,$(notdir $(CRATE:/=)))
 
 .PHONY: build dist package cargo-deb image chart demo container packages packages-to-compile-tests root-on-debian
 .PHONY: unit check test test-host test-upgrade test-cluster test-system test-stories stories-and-lint gate
-.PHONY: test-long test-cipher test-seeds test-variants test-shipped test-only test-all test-aarch64 simulate simulate-backups mutations soak fuzz
+.PHONY: test-long test-cipher test-unsampled test-variants test-shipped test-only test-all test-aarch64 simulate simulate-backups mutations soak fuzz
 .PHONY: fmt lint lint-demo doc site reference audit bench bench-replication bench-jobs bench-sums bench-recovery bench-volumes bench-rebuild bench-rekey bench-backup
 .NOTPARALLEL:
 
@@ -86,7 +86,7 @@ demo: require-debian require-rust packages-compiler
 # all crates the features that they have in the other targets, so that none is compiled again.
 unit: packages-to-compile-tests
 	$(if $(CRATE),,$(error Name a folder in crates/ or `sealblk`, as in `make unit CRATE=manager`))
-	@FEW_SEEDS=$(FEW_SEEDS) $$(.ci/nextest) nextest run --package $(PACKAGE_OF_CRATE) --package sealblk-integration \
+	@SAMPLE=$(SAMPLE) $$(.ci/nextest) nextest run --package $(PACKAGE_OF_CRATE) --package sealblk-integration \
 		--filterset 'group(check)' --test-threads $$((3 * $$(nproc))) $(FILTER)
 
 # The tiers of tests. With FILTER=TEXT, a target runs only the tests that have TEXT in their names.
@@ -115,16 +115,16 @@ stories-and-lint: require-linters test-stories
 
 test-long: root-on-debian require-kubernetes
 	$(if $(FILTER),$(error Run some of the long tests with `make test-only FILTER=$(FILTER)`))
-	@.ci/step "make $@" $(MAKE) --no-print-directory --keep-going lint-demo doc test-cipher test-seeds test-variants test-shipped
+	@.ci/step "make $@" $(MAKE) --no-print-directory --keep-going lint-demo doc test-cipher test-unsampled test-variants test-shipped
 
 # Whether a key stays on the stack depends on the optimizer, so the cipher is also tested as users build it.
 test-cipher: packages-to-compile-tests
 	@.ci/step "make $@" sh -ec 'for profile in release dist; do cargo test --quiet --profile $$profile --package sealblk-crypto --lib; done'
 
-test-seeds test-variants: FEW_SEEDS = 0
+test-unsampled test-variants: SAMPLE = 0
 
-test-seeds: packages-to-compile-tests
-	$(TIERS) check
+test-unsampled: root-on-debian require-history require-kubernetes
+	$(TIERS) check host upgrade cluster
 
 test-variants: root-on-debian require-kubernetes
 	$(TIERS) long

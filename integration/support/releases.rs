@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 use std::process::Command;
-use std::{fs, thread};
+use std::{env, fs, thread};
 
 use crate::archive;
 use crate::loopback::run;
@@ -53,9 +53,19 @@ pub fn archives(name: &str) -> Vec<PathBuf> {
     let mut archives: Vec<_> = releases.map(|release| archive::of(&release.expect("a release").path(), name)).collect();
     archives.retain(|archive| archive.exists());
     archives.sort();
+    let is_of = |archive: &PathBuf, commit| archive.parent().is_some_and(|folder| folder.ends_with(commit));
+    if is_sample() && archives.iter().any(|archive| is_of(archive, COMMIT)) {
+        archives.retain(|archive| is_of(archive, FIRST_COMMIT) || is_of(archive, COMMIT));
+    }
     assert!(!archives.is_empty(), "no release has stored {name}");
     archives
 }
 
+/// Whether tests leave out the releases between the first and the last, as in the gate.
+pub fn is_sample() -> bool {
+    env::var("SAMPLE").is_ok_and(|value| value == "1")
+}
+
 /// The commit of the last release.
 pub const COMMIT: &str = "64ee339e";
+const FIRST_COMMIT: &str = "71dd0b3";

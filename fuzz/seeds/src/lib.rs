@@ -32,11 +32,11 @@ fn folder(target: &str) -> PathBuf {
 }
 
 /// The number of seeds that a simulator runs: the value of the environment's `variable`, or else `usual`. With
-/// `FEW_SEEDS=1`, as in `make test`, it is a tenth of `usual`.
+/// `SAMPLE=1`, as in `make test`, it is a tenth of `usual`.
 pub fn count(variable: &str, usual: u64) -> u64 {
     if let Ok(text) = std::env::var(variable) {
         return text.parse().unwrap_or_else(|_| panic!("{variable} is no number: {text:?}"));
     }
-    let wants_few = std::env::var("FEW_SEEDS").is_ok_and(|value| value == "1");
+    let wants_few = std::env::var("SAMPLE").is_ok_and(|value| value == "1");
     if wants_few { usual.div_ceil(10) } else { usual }
 }

@@ -5,7 +5,7 @@
 
 use serde_json::{Value, json};
 use support::cluster::Cluster;
-use support::wait_until;
+use support::{releases, wait_until};
 
 use super::controller::DEPLOY;
 
@@ -51,7 +51,8 @@ fn released_manifests_are_upgraded_and_volumes_go_on() {
     cluster.kubectl(&["apply", "-k", &format!("{DEPLOY}/cert-manager/node-a")]);
 
     // Back, and again.
-    for commit in ["aad5bfd", "8ee7167", "55935a5", "8732e75", "de26e3ea", "64ee339e"] {
+    let between = ["aad5bfd", "8ee7167", "55935a5", "8732e75", "de26e3ea"];
+    for commit in between.into_iter().filter(|_| !releases::is_sample()).chain([releases::COMMIT]) {
         cluster.kubectl(&["apply", "-f", &released(commit)]);
         cluster.kubectl(&["apply", "--server-side", "--force-conflicts", "-k", DEPLOY]);
     }

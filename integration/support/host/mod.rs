@@ -191,7 +191,8 @@ pub fn copy_package_to(destination: &Path) {
     if fs::read_to_string(&made_in).unwrap_or_default() != run {
         let mut make = Command::new("make");
         make.arg("package").arg(format!("PROGRAM={}", sealblk_program()));
-        make.arg(format!("PACKAGE={package}")).arg("PACKAGE_OPTIONS=--fast").env_remove("MAKEFLAGS");
+        make.arg(format!("PACKAGE={package}")).env_remove("MAKEFLAGS");
+        make.arg("PACKAGE_OPTIONS=--fast --compress-type=gz --compress-system");
         make.current_dir(repository());
         check(&make.output().unwrap());
         fs::write(&made_in, run).unwrap();
