@@ -13,6 +13,9 @@ struct KnownFault {
     is_met: fn(&Model, &Step) -> bool,
 }
 
+/// A copy with a damaged record stays on its drive after it was replaced, and the status does not name it. So the test deletes it.
+pub const DAMAGED_COPIES_STAY: bool = true;
+
 const KNOWN_FAULTS: &[KnownFault] = &[
     KnownFault {
         name: "a copy that does not open is never rebuilt without a spare node or drive",

@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 use faults::Repair;
 use node::Node;
+use rot::DamagedRecord;
 use script::{Facts, Line};
 use serde::Deserialize;
 use shell::{Exit, Shell};
@@ -41,6 +42,7 @@ pub struct Hosts {
     seen_backups: BTreeSet<String>,
     /// What ends the present faults, beside power and sound drives.
     repairs: Vec<Repair>,
+    damaged_records: Vec<DamagedRecord>,
     random: Rng,
     transcript: File,
     folder: TempDir,
@@ -86,6 +88,7 @@ impl Hosts {
             facts: Facts { addresses, ..Facts::default() },
             seen_backups: BTreeSet::new(),
             repairs: Vec::new(),
+            damaged_records: Vec::new(),
             random,
             transcript: File::create(logs.join("commands.log")).expect("a transcript"),
             folder,
@@ -185,6 +188,12 @@ impl Site for Hosts {
     fn replace_dead_drives(&mut self) {
         for index in 0..self.nodes.len() {
             self.replace_dead_drives_of(HostId::at(index));
+        }
+    }
+
+    fn delete_damaged_copies(&mut self) {
+        for record in &self.damaged_records {
+            self.delete_if_former(record);
         }
     }
 

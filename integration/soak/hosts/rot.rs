@@ -19,6 +19,14 @@ pub struct Original {
     damaged: Vec<u8>,
 }
 
+/// A file without which a copy does not open.
+pub struct DamagedRecord {
+    host: HostId,
+    volume: String,
+    file: String,
+    content: Vec<u8>,
+}
+
 impl Hosts {
     pub(super) fn flip_bit(&mut self, host: HostId, among: &Files, choice: u32) -> bool {
         let mut random = Rng::with_seed(choice.into());
@@ -27,7 +35,12 @@ impl Hosts {
         let Some(offset) = stored_byte(&path, &mut random) else { return false };
         flip(&path, offset);
         shell::note(&self.transcript, &format!("{host}: a bit of byte {offset} of {file} is flipped"));
-        if matches!(among, Files::Settings | Files::Backups) {
+        if let Files::Copy { disk, part: CopyPart::View | CopyPart::Superblock } = among
+            && let Some(volume) = self.volume_of(disk)
+        {
+            let content = fs::read(path).unwrap_or_default();
+            self.damaged_records.push(DamagedRecord { host, volume, file, content });
+        } else if matches!(among, Files::Settings | Files::Backups) {
             let damaged = fs::read(path).unwrap_or_default();
             self.repairs.push(Repair::Restore(Original { host, file, offset, damaged }));
         }
@@ -42,6 +55,15 @@ impl Hosts {
         }
         let failed = "systemctl list-units --failed --plain --no-legend 'sealblk*' | cut -d ' ' -f 1";
         self.run(original.host, &format!("{failed} | xargs --no-run-if-empty systemctl start --no-block"));
+    }
+
+    /// Deletes the copy that still has a damaged record, unless it is a member of its volume.
+    pub(super) fn delete_if_former(&self, record: &DamagedRecord) {
+        let is_damaged = fs::read(self.path(record.host, &record.file)).is_ok_and(|content| content == record.content);
+        if is_damaged && !self.may_be_member(record.host, &record.volume) {
+            let link = format!("/var/lib/sealblk/{}", record.volume);
+            self.run(record.host, &format!("rm --recursive --force $(realpath {link}) {link}"));
+        }
     }
 
     fn files(&self, host: HostId, among: &Files) -> Vec<String> {

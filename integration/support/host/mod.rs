@@ -37,6 +37,7 @@ impl Host {
 
     /// Boots a Debian with etcd as a node of a network. Before each boot, a shell command runs in the host's root folder.
     pub fn boot_as_node(network: &Network, node: usize, layer: &str, before_boot: &str) -> Host {
+        make_debian("debian-etcd", ETCD_PACKAGES);
         let mut boot = script("debian-etcd", ETCD_PACKAGES);
         network.enter(node, &mut boot);
         boot.env("KEEP_NETWORK", "yes").env("BEFORE_BOOT", before_boot);
