@@ -471,7 +471,8 @@ pub const SUPERBLOCK_FILE: &str = "volume.json";
 pub const WRAPPED_KEY_FILE: &str = "wrapped-key.json";
 /// The superblock's [`Draft`](block_io::replace::Draft).
 const NEW_SUPERBLOCK_FILE: &str = "volume.json.new";
-const DATA_FILE: &str = "data";
+/// The name of the file with the oldest sectors.
+pub const DATA_FILE: &str = "data";
 const ORIGIN_LINK: &str = "origin";
 
 /// How long the disk may take to finish the writes of the last holder.

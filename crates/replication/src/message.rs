@@ -213,6 +213,8 @@ pub type Digest = [u8; 32];
 
 /// The error number of a read that meets an [unproven](Reply::Unproven) block: `EOWNERDEAD`.
 pub const UNPROVEN: i32 = 130;
+/// The error number of a digest of one block that is damaged, on a drive that can read: `EBADMSG`.
+pub const ROTTEN: i32 = 74;
 /// The largest size of one write, read or digest.
 pub const PAYLOAD_BYTES_MAX: u32 = 1 << 18;
 /// The largest range of one [`Request::Hide`].

@@ -7,12 +7,13 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use crate::errands::{self, Outcome};
 use block_io::buffer::{BUFFER_ALIGN, Scratch};
 use block_io::uring;
-use disk_format::SUPERBLOCK_FILE;
 use disk_format::node_root::drive_of;
+use disk_format::{DATA_FILE, SUPERBLOCK_FILE};
 use model::DriveId;
 use process::locks::lock;
 
@@ -62,7 +63,15 @@ impl OwnDrive {
         self.run(await_read)
     }
 
-    fn has_overdue_work(&self) -> bool {
+    /// Waits for the work that was left behind, which may have the copy's lock.
+    pub(crate) fn await_overdue_work(&self) {
+        while self.has_overdue_work() {
+            std::thread::sleep(OVERDUE_LOOK);
+        }
+    }
+
+    /// Whether some work of this process still waits for the drive.
+    pub(crate) fn has_overdue_work(&self) -> bool {
         let mut overdue = lock(&OVERDUE);
         overdue.retain(|work| !work.thread.is_finished());
         overdue.iter().any(|work| work.place == *self)
@@ -81,6 +90,19 @@ pub(crate) fn await_read(dir: &Path) {
     }
 }
 
+/// Whether the drive of the copy in `dir` delivers the superblock, and the oldest sectors at `offset`, whatever their content.
+pub(crate) fn can_read(dir: &Path, offset: u64) -> bool {
+    let can_read_block = |name: &str, offset: u64| {
+        let opened = File::options().read(true).custom_flags(libc::O_DIRECT).open(dir.join(name));
+        match opened.and_then(|file| file.read_at(Scratch::default().bytes(BUFFER_ALIGN), offset)) {
+            Ok(_) => true,
+            // The file system has no direct I/O.
+            Err(error) => error.raw_os_error() == Some(libc::EINVAL),
+        }
+    };
+    can_read_block(SUPERBLOCK_FILE, 0) && can_read_block(DATA_FILE, offset - offset % BUFFER_ALIGN as u64)
+}
+
 /// Waits while the file system of the copy in `dir` is frozen. It writes no byte.
 pub(crate) fn await_thaw(dir: &Path) {
     if let Ok(file) = File::options().write(true).open(dir.join(SUPERBLOCK_FILE)) {
@@ -89,3 +111,4 @@ pub(crate) fn await_thaw(dir: &Path) {
 }
 
 static OVERDUE: Mutex<Vec<Overdue>> = Mutex::new(Vec::new());
+const OVERDUE_LOOK: Duration = Duration::from_millis(100);

@@ -10,6 +10,7 @@ use std::sync::mpsc::channel;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::own_drive::OwnDrive;
 use super::transport::{self, OpenError};
 use admin::client::writer_presence;
 use disk_format::{LockMode, Store};
@@ -129,6 +130,8 @@ fn hear_one(
     configs: &Configs,
     deadline: Instant,
 ) -> Option<Heard> {
+    // Even a connection to the folder's socket waits for the drive, to note the time of the access.
+    let dir = dir.filter(|dir| !OwnDrive::of(dir).has_overdue_work());
     if let Some(dir) = dir
         && let Ok(Some(presence)) = writer_presence(dir)
     {

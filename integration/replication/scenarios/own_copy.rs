@@ -39,6 +39,22 @@ fn good_copy_does_not_leave_for_one_on_a_dead_drive() {
 }
 
 #[test]
+fn absent_copy_leaves_although_the_others_are_rotten() {
+    let mut site = start(Site::new(""));
+    let disk = site.create_with("vm", &content());
+    let service = serve(&site, &disk, "");
+    let mut guest = connect(&service);
+    for offset in (0..MIB as u64).step_by(4096) {
+        support::rot::flip(&site.copy(0, &disk).join("data"), offset);
+        support::rot::flip(&site.copy(1, &disk).join("data"), offset);
+    }
+    site.kill(2);
+    guest.write(0, &content());
+    assert_works(&mut guest);
+    assert_eq!(in_sync(&site, &disk), ["node-a", "node-b"]);
+}
+
+#[test]
 fn salvage_goes_on_without_a_copy_in_sync_on_a_dead_drive() {
     let drive = Drive::new();
     let (site, _mounted) = site_on(&drive);

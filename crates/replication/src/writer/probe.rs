@@ -17,7 +17,7 @@ use std::ops::Range;
 use super::extents::Extents;
 use super::room::is_no_room;
 use super::{Action, ChannelId, Loss, MemberSet, Payload, Phase, Purpose, Time, Writer};
-use crate::message::{Reply, Request, Welcome};
+use crate::message::{ROTTEN, Reply, Request, Welcome};
 use model::{ExtentKind, ExtentList, MemberIndex, View};
 
 /// What the probes of one copy in sync have shown.
@@ -205,13 +205,20 @@ impl Writer {
                 self.fail_probe(member, errno);
             }
             (&Request::Extents { offset, len }, Reply::Extents(list)) => {
-                match first_data(&list, offset..offset + len) {
+                let first = first_data(&list, offset..offset + len);
+                // One bad sector may take a drive longer than the timeout.
+                let suspect = first.filter(|_| self.member(member).probe.is_overdue());
+                let after = suspect.map(|start| start + u64::from(self.settings.scrub_block_bytes));
+                let second = after.and_then(|after| first_data(&list, after..offset + len));
+                match second.or(first) {
                     Some(start) => self.read_block(member, start),
                     None => self.search_data(member, list.end.clamp(offset + 1, offset + len)),
                 }
             }
             (&Request::Extents { offset, .. }, Reply::Failed(_)) => self.read_block(member, offset),
-            (Request::Digest { .. }, Reply::DigestOf(_) | Reply::Unproven { .. }) => self.pass_probe(member),
+            (Request::Digest { .. }, Reply::DigestOf(_) | Reply::Unproven { .. } | Reply::Failed(ROTTEN)) => {
+                self.pass_probe(member)
+            }
             (&Request::Digest { offset, len, .. }, Reply::Failed(_)) => {
                 let probe = &mut self.member_mut(member).probe;
                 let distance = u64::from(len) << probe.unreadable;
@@ -276,6 +283,9 @@ impl Writer {
 
 /// The start of the first data in `range` that no layer has cleared. A read of a cleared range would not reach the drive.
 fn first_data(list: &ExtentList, range: Range<u64>) -> Option<u64> {
+    if range.is_empty() {
+        return None;
+    }
     let mut visible = Extents::default();
     let extents = list.extents.iter().filter(|extent| !extent.range.is_empty());
     for data in extents.clone().filter(|extent| extent.kind == ExtentKind::Data) {

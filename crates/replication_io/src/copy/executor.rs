@@ -12,6 +12,7 @@ use std::sync::{Arc, LazyLock};
 use sha2::{Digest, Sha256};
 
 use super::OpenCopy;
+use crate::own_drive::can_read;
 use crate::wire::ClearedMap;
 use block_io::buffer::{BUFFER_BYTES_MAX, Buffer, BufferPool};
 use block_io::extent::Extent;
@@ -351,6 +352,11 @@ impl<T> Executor<T> {
             Request::Digest { .. } if is_unproven => {
                 read()?;
                 Ok(Applied::Unproven { digest: digest_of(bytes), is_recent: copy.may_be_recent(layer, range) })
+            }
+            &Request::Digest { len, layer: None, .. }
+                if moved == Err(libc::EIO) && u64::from(len) <= BLOCK_BYTES && can_read(copy.dir(), offset) =>
+            {
+                Err(message::ROTTEN)
             }
             Request::Digest { .. } => moved.map(|()| Applied::Digest(digest_of(bytes))),
             Request::Save { .. } => {

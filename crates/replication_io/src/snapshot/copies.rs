@@ -402,7 +402,7 @@ impl SnapshotCopies {
         let layer = snapshot.layer;
         let open =
             move |dir: &Path| disk_format::is_volume(dir).then(|| LocalSnapshot::open(dir, volume, &node, layer));
-        let has_other_copies = self.reach.signer.is_some() && view.present().count() > 1;
+        let has_other_copies = self.reach.signer.is_some() && view.is_in_sync_beside(&member.node);
         let drive = has_other_copies.then(|| OwnDrive::of(dir));
         let opened = match &drive {
             Some(drive) => {

@@ -109,6 +109,7 @@ fn take(dir: &Path, kind: Option<EngineKind>, successor: Option<Successor>) -> R
 
 /// Opens the copy in `dir` for a writer that is serving. The volume may have grown to `size_bytes` while the drive hung.
 pub(super) fn reopen(dir: &Path, kind: Option<EngineKind>, size_bytes: u64) -> Result<Arc<OpenCopy>, CopyError> {
+    OwnDrive::of(dir).await_overdue_work();
     await_read(dir);
     let copy = take_if_idle(dir, kind)?;
     if copy.extent_bytes() >= size_bytes {

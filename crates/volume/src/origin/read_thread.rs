@@ -26,9 +26,9 @@ pub(super) struct ReadThread {
     /// The jobs of the present thread. `None` until a read needs a thread.
     jobs: Option<Arc<EventQueue<Job>>>,
     answers: Arc<EventQueue<Answer>>,
-    /// The reads in flight by their tickets, and so oldest first.
+    /// The reads in flight by their numbers, and so oldest first.
     reads: BTreeMap<u64, PendingRead>,
-    next_ticket: u64,
+    next_number: u64,
     /// Wakes the queue when its oldest read may be overdue.
     timer: OwnedFd,
     /// When the timer expires, if it is set.
@@ -43,12 +43,12 @@ struct PendingRead {
 }
 
 enum Job {
-    Read { ticket: u64, files: Arc<ParentFiles>, range: Range<u64> },
+    Read { number: u64, files: Arc<ParentFiles>, range: Range<u64> },
     End,
 }
 
 struct Answer {
-    ticket: u64,
+    number: u64,
     /// `None` if the read is handed back.
     plain: Option<Vec<u8>>,
 }
@@ -60,7 +60,7 @@ impl ReadThread {
         let answers = Arc::new(EventQueue::default());
         answers.waker()?;
         let timer = rustix::time::timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?;
-        Ok(ReadThread { jobs: None, answers, reads: BTreeMap::new(), next_ticket: 0, timer, alarm: None })
+        Ok(ReadThread { jobs: None, answers, reads: BTreeMap::new(), next_number: 0, timer, alarm: None })
     }
 
     fn start_thread(&self) -> io::Result<Arc<EventQueue<Job>>> {
@@ -114,19 +114,19 @@ impl Shortcut for ReadThread {
             self.jobs = self.start_thread().ok();
         }
         let Some(jobs) = &self.jobs else { return false };
-        let ticket = self.next_ticket;
-        self.next_ticket += 1;
+        let number = self.next_number;
+        self.next_number += 1;
         let deadline = Instant::now() + READ_TIME_MAX;
-        self.reads.insert(ticket, PendingRead { token, files: files.clone(), start: range.start, deadline });
-        jobs.push(Job::Read { ticket, files, range });
+        self.reads.insert(number, PendingRead { token, files: files.clone(), start: range.start, deadline });
+        jobs.push(Job::Read { number, files, range });
         true
     }
 
     fn drive(&mut self, end: &mut dyn FnMut(u64, DirectResult<'_>)) -> io::Result<()> {
         let mut answers = Vec::new();
         self.answers.take(&mut answers);
-        for Answer { ticket, plain } in answers {
-            let Some(read) = self.reads.remove(&ticket) else { continue };
+        for Answer { number, plain } in answers {
+            let Some(read) = self.reads.remove(&number) else { continue };
             match &plain {
                 Some(plain) => end(read.token, DirectResult::Read { start: read.start, plain }),
                 None => end(read.token, DirectResult::HandedBack),
@@ -162,16 +162,16 @@ fn run(jobs: &EventQueue<Job>, answers: &EventQueue<Answer>) -> io::Result<()> {
     loop {
         jobs.take(&mut taken);
         for job in taken.drain(..) {
-            let Job::Read { ticket, files, range } = job else { return Ok(()) };
-            if !direct.as_mut().is_some_and(|direct| direct.begin(ticket, files, range)) {
-                answers.push(Answer { ticket, plain: None });
+            let Job::Read { number, files, range } = job else { return Ok(()) };
+            if !direct.as_mut().is_some_and(|direct| direct.begin(number, files, range)) {
+                answers.push(Answer { number, plain: None });
             }
         }
         let mut watched = vec![jobs.waker()?];
         if let Some(direct) = &mut direct {
-            direct.drive(&mut |ticket, result| match result {
-                DirectResult::Read { plain, .. } => answers.push(Answer { ticket, plain: Some(plain.to_vec()) }),
-                DirectResult::HandedBack => answers.push(Answer { ticket, plain: None }),
+            direct.drive(&mut |number, result| match result {
+                DirectResult::Read { plain, .. } => answers.push(Answer { number, plain: Some(plain.to_vec()) }),
+                DirectResult::HandedBack => answers.push(Answer { number, plain: None }),
             })?;
             direct.prepare_sleep(&mut watched)?;
         }
