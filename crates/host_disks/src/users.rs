@@ -33,6 +33,10 @@ impl From<Machine> for InUse {
 /// Waits while the disk's service restarts, and until its virtual machine has had time to connect again. The disk looks
 /// unused meanwhile.
 pub(crate) fn await_reconnection(service: &Service, disk: &DiskFile) {
+    // systemd limits the time of a stop.
+    while service.property("ActiveState").is_ok_and(|state| state == "deactivating") {
+        thread::sleep(RESTART_LOOK);
+    }
     let deadline = Instant::now() + RESTART_PATIENCE;
     while Instant::now() < deadline {
         let Ok(Some(since_restart)) = service.time_since_restart() else { return };

@@ -4,6 +4,7 @@ mod last_release;
 mod rename;
 
 use std::fs;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::process::Command;
 use std::thread;
@@ -213,10 +214,13 @@ fn own_parts_work_and_others_wait_while_the_parent_is_away() {
     let ((writer, mut guest), mut content) = (orphan.serve(&mut nodes, 3, &["--fill-after", "0s"]), vec![0; SIZE]);
     change(&mut guest, &mut content, 1);
     assert!(guest.read(6 * MIB as u64 + 8192, 4096) == content[6 * MIB + 8192..][..4096]);
-    stop(writer, guest);
+    guest.stop_queue(0);
+    writer.process.terminate();
     assert!(fail(&mut orphan.command(&nodes, "fill", "")).contains("node-b"));
     orphan.run(&nodes, "fill", " --without-origin --yes");
     orphan.assert_has(&nodes, "", &content);
+    let (writer, _) = orphan.serve(&mut nodes, 3, &[]);
+    assert!(catch_unwind(AssertUnwindSafe(|| guest.migrate(&writer.socket))).is_err(), "the saved guest goes on");
 }
 
 #[test]

@@ -125,7 +125,7 @@ impl Findings {
         let views: Vec<&View> = self.disks.iter().filter_map(|volume| site.view_of(volume)).collect();
         for view in views.into_iter().filter(|view| view.is_kept || view.is_deleted()) {
             let Some(name) = &view.name else { continue };
-            let description = "its settings name a deleted volume, as after a restore on another host";
+            let description = "its settings name a deleted volume, as after `disk rekey` on another host";
             let subject = format!("disk {name}");
             // The other problems of that disk follow from this one.
             self.problems.retain(|problem| problem.subject != subject);

@@ -245,7 +245,9 @@ impl Ownership for Copies {
     fn version_at_rest(&self, claim: Uuid) -> Option<ContentVersion> {
         let attachment = lock(&self.0.state).claimed.clone().filter(|attachment| attachment.claim() == claim);
         let stamp = attachment.and_then(|attachment| attachment.copies()?.issue_mark());
-        lock(&self.0.state).unmarked = stamp.is_none().then_some(claim);
+        if stamp.is_none() {
+            lock(&self.0.state).unmarked = Some(claim);
+        }
         Some(stamp.map_or(ContentVersion::Claim(claim), |stamp| ContentVersion::LastWrite(stamp.0)))
     }
 
@@ -315,7 +317,7 @@ fn has_changed_since(copies: &ReplicatedVolume, departure: Departure) -> bool {
         && departure.volume == view.volume
         && !view.ticket_record().has_tickets_of_folder
     {
-        // The guest has left the volume before it got copies, whose regions began with one of these stamps.
+        // The guest has left the volume before it got copies, whose regions began with these stamps in release 0.9.0.
         let unwritten = [Stamp::NONE, Stamp::FIRST].map(|stamp| Ticket::of_stamp(view.volume, stamp));
         return !unwritten.into_iter().chain([Ticket::of_claim(claim)]).any(|ticket| tickets.contains(ticket));
     }

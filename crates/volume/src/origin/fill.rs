@@ -98,7 +98,12 @@ fn fill_with(
 
 /// Drops the origin of a clone without copying the rest of it. The missing sectors read as zeros from then on.
 pub fn give_up(attachment: &Attachment, watcher: &mut dyn Watcher) -> Result<(), FillError> {
-    Fill::run(attachment, ResyncRate::UNBOUNDED, watcher, |fill| fill.note(fill.reader.size_bytes))
+    Fill::run(attachment, ResyncRate::UNBOUNDED, watcher, |fill| {
+        if attachment.copies().is_some() {
+            fill.write_hole()?;
+        }
+        fill.note(fill.reader.size_bytes)
+    })
 }
 
 /// A fill in progress.
@@ -221,6 +226,16 @@ impl Fill<'_> {
             self.note_lost(offset);
         }
         Ok(bytes)
+    }
+
+    /// Writes a hole where the lowest layer has one. The copies then have a new stamp, which no saved guest has as its mark.
+    fn write_hole(&mut self) -> io::Result<()> {
+        let offset = self.pass.position();
+        let mut scratch = Scratch::default();
+        let hole = scratch.bytes(BLOCK_BYTES.min(self.reader.size_bytes - offset) as usize);
+        hole.fill(0);
+        self.queue = Some(self.attachment.queue(REQUESTS_MAX)?);
+        self.use_layer(Layer::LOWEST, LayerAccess::Write, vec![(offset, hole)])
     }
 
     fn advance_to(&mut self, position: u64, written_bytes: u64) -> Result<(), FillError> {
