@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use admin::volume_status::CopyState;
-use model::View;
+use model::{History, View};
 use support::guest::Guest;
 use support::nodes::key;
 use support::nodes::{self, LocalNodes, PKI, Writer, fail, free_ports, name, status, succeed};
@@ -78,24 +78,26 @@ fn folder_gets_copies_that_outlive_its_node() {
 }
 
 #[test]
-fn guest_that_was_saved_without_copies_is_judged_without_the_record_of_tickets() {
-    for is_overwritten in [false, true] {
-        let mut site = Site::start();
-        let writer = site.folder_with_data();
-        let mut guest = guest_that_has_written(&writer);
-        guest.stop_queue(0);
-        writer.process.terminate();
-        succeed(&mut site.with_members(&["replicate", "vm-1", "--root=node-a"]));
-        let writer = site.serve(0);
-        if is_overwritten {
-            Guest::connect(&writer.socket).write(0, &pattern(9, PIECE));
-        }
-        writer.process.terminate();
-        site.drop_tickets();
-        let writer = site.serve(0);
-        let arrival = catch_unwind(AssertUnwindSafe(|| guest.migrate(&writer.socket)));
-        assert_eq!(arrival.is_err(), is_overwritten);
-    }
+fn guest_that_was_saved_without_copies_notices_a_write_without_the_record_of_tickets() {
+    let mut site = Site::start();
+    let mut guest = site.replicate_under_saved_guest();
+    let writer = site.serve(0);
+    Guest::connect(&writer.socket).write(0, &pattern(9, PIECE));
+    writer.process.terminate();
+    site.change_history(|history| history.evidence.tickets = None);
+    let writer = site.serve(0);
+    assert!(catch_unwind(AssertUnwindSafe(|| guest.migrate(&writer.socket))).is_err(), "the guest goes on");
+}
+
+/// That is how release 0.9.0 leaves the view.
+#[test]
+fn guest_that_was_saved_without_copies_goes_on_if_the_first_view_has_no_history() {
+    let mut site = Site::start();
+    let mut guest = site.replicate_under_saved_guest();
+    site.change_history(|history| *history = History::default());
+    let writer = site.serve(0);
+    guest.migrate(&writer.socket);
+    site.check_guest_and_copies(guest, writer, &[]);
 }
 
 #[test]
@@ -243,13 +245,22 @@ struct Site {
 }
 
 impl Site {
-    /// Does to the stored view what release 0.9.0 does.
-    fn drop_tickets(&self) {
+    fn replicate_under_saved_guest(&mut self) -> Guest {
+        let writer = self.folder_with_data();
+        let mut guest = guest_that_has_written(&writer);
+        guest.stop_queue(0);
+        writer.process.terminate();
+        succeed(&mut self.with_members(&["replicate", "vm-1", "--root=node-a"]));
+        guest
+    }
+
+    /// Stores a view with another history.
+    fn change_history(&self, change: fn(&mut History)) {
         let id = disk_format::read_superblock(&self.copies_on(0)[0]).unwrap().id;
         let mut views = FileViews::new(&self.nodes.path("views"), id, support::PATIENCE);
         let stored = views.load().unwrap();
         let mut next = View { number: stored.number.next(), ..stored.clone() };
-        next.history.evidence.tickets = None;
+        change(&mut next.history);
         views.swap(stored.number, &next).unwrap();
     }
 

@@ -49,9 +49,9 @@ fn absent_copy_leaves_although_the_others_are_rotten() {
         support::rot::flip(&site.copy(1, &disk).join("data"), offset);
     }
     site.kill(2);
+    wait_until("a view without node-c", || in_sync(&site, &disk) == ["node-a", "node-b"]);
     guest.write(0, &content());
     assert_works(&mut guest);
-    assert_eq!(in_sync(&site, &disk), ["node-a", "node-b"]);
 }
 
 #[test]

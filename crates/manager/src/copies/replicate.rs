@@ -243,8 +243,7 @@ fn mark_as_copy(store: &Store, first: &View) -> Result<(), CopyError> {
     let regions = Regions::of(first.size_bytes);
     // A process that was killed may have left writes in the page cache, and the rows will call them durable.
     store.sync_sectors()?;
-    // The first stamp stands for a volume that release 0.9.0 has given copies, and whose saved guests have no tickets.
-    let written = Row { written: Stamp::from(first.number).next(), intent: false }.to_bits();
+    let written = Row { written: Stamp::from(first.number), intent: false }.to_bits();
     let with_data = store.parts_with_data(regions.region_bytes(), first.size_bytes)?;
     let rows: Vec<(u32, u64)> = with_data.into_iter().map(|region| (region as u32, written)).collect();
     // The volume may have been written since an earlier try made a table.

@@ -56,7 +56,7 @@ use admin::snapshots::SnapshotEdit;
 use admin::writer::WriterAdmin;
 use answers::Answers;
 use loan::Loan;
-use model::{ClaimKind, NodeName, Stamp, Ticket};
+use model::{ClaimKind, NodeName, Since, Ticket, ViewNumber};
 use own_copy::Uptake;
 use process::locks::lock;
 use replication::writer::StopReason;
@@ -317,9 +317,9 @@ fn has_changed_since(copies: &ReplicatedVolume, departure: Departure) -> bool {
         && departure.volume == view.volume
         && !view.ticket_record().has_tickets_of_folder
     {
-        // The guest has left the volume before it got copies, whose regions began with these stamps in release 0.9.0.
-        let unwritten = [Stamp::NONE, Stamp::FIRST].map(|stamp| Ticket::of_stamp(view.volume, stamp));
-        return !unwritten.into_iter().chain([Ticket::of_claim(claim)]).any(|ticket| tickets.contains(ticket));
+        // The guest has left the volume before it got copies. If release 0.9.0 has made those, nothing is known of the guest.
+        let is_unknown = view.history.since(claim) == Since::Unknown && view.history.recovered == ViewNumber::NONE;
+        return !is_unknown && !tickets.contains(Ticket::of_claim(claim));
     }
     !tickets.contains(ticket)
 }
