@@ -145,7 +145,7 @@ pub(crate) fn prepare_with<'a>(host: &'a Host, name: &DiskName, find: FindGuest)
         log::info!("beginning anew: the earlier attempt has no clone, or the disk was used since");
         earlier.discard(&old)?;
     }
-    await_reconnection(&host.service(name), &old.disk);
+    await_reconnection(&host.service(name), &old.disk).map_err(|user| old.refusal(RekeyRefusal::InUse(user)))?;
     let guest = old.guest()?;
     let others = host.other_disks(&old.disk)?;
     let mut rekey = Rekey::plan(&old, &others)?;

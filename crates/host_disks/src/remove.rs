@@ -121,7 +121,8 @@ pub fn plan<'a>(host: &'a Host, request: &RemoveRequest) -> Result<Removal<'a>, 
             removal.key = fate_of_key(host, name, &removal.disk, &others);
         }
     }
-    await_reconnection(&host.service(name), &removal.disk);
+    await_reconnection(&host.service(name), &removal.disk)
+        .map_err(|user| removal.refusal(RemoveRefusal::InUse(user)))?;
     removal.check_unused()?;
     Ok(removal)
 }

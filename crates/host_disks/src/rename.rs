@@ -98,7 +98,7 @@ impl Rename {
     fn begin(host: &Host, old: &DiskName, new: &DiskName) -> Result<Rename, DiskError> {
         host.journal().check_no_change(new)?;
         let disk = host.read_disk(old)?;
-        await_reconnection(&host.service(old), &disk);
+        await_reconnection(&host.service(old), &disk).map_err(|user| refusal(old, RenameRefusal::InUse(user)))?;
         if let Some(user) = user_of(&host.root, &disk)? {
             return Err(refusal(old, RenameRefusal::InUse(user)));
         }

@@ -1,5 +1,6 @@
 //! Finds the virtual machine or the block device that uses a disk.
 
+use std::fs;
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -22,6 +23,8 @@ pub enum InUse {
     Bridge { process: i32 },
     #[error("virtual machine {name} (process {process}) uses it: shut that down first")]
     Machine { name: String, process: i32 },
+    #[error("a virtual machine waits for its service to start: wait, or stop both")]
+    Waiting,
 }
 
 impl From<Machine> for InUse {
@@ -31,20 +34,28 @@ impl From<Machine> for InUse {
 }
 
 /// Waits while the disk's service restarts, and until its virtual machine has had time to connect again. The disk looks
-/// unused meanwhile.
-pub(crate) fn await_reconnection(service: &Service, disk: &DiskFile) {
+/// unused meanwhile. Fails if the start takes too long, and a machine waits for it.
+pub(crate) fn await_reconnection(service: &Service, disk: &DiskFile) -> Result<(), InUse> {
     // systemd limits the time of a stop.
     while service.property("ActiveState").is_ok_and(|state| state == "deactivating") {
         thread::sleep(RESTART_LOOK);
     }
     let deadline = Instant::now() + RESTART_PATIENCE;
     while Instant::now() < deadline {
-        let Ok(Some(since_restart)) = service.time_since_restart() else { return };
+        let Ok(Some(since_restart)) = service.time_since_restart() else { return Ok(()) };
         if since_restart >= RECONNECTION_TIME || (!since_restart.is_zero() && has_running_guest(disk)) {
-            return;
+            return Ok(());
         }
         thread::sleep(RESTART_LOOK);
     }
+    if disk.socket.as_deref().is_some_and(has_client) { Err(InUse::Waiting) } else { Ok(()) }
+}
+
+/// Whether a socket has a connection, accepted or not. Linux lists the listener and each connection with the socket's path.
+fn has_client(socket: &Path) -> bool {
+    let sockets = fs::read("/proc/net/unix").unwrap_or_default();
+    let ending = format!(" {}", socket.display());
+    String::from_utf8_lossy(&sockets).lines().filter(|line| line.ends_with(&ending)).count() > 1
 }
 
 fn has_running_guest(disk: &DiskFile) -> bool {
@@ -102,3 +113,18 @@ const RESTART_PATIENCE: Duration = Duration::from_secs(20);
 /// How long a virtual machine takes to connect again. QEMU usually tries once a second.
 const RECONNECTION_TIME: Duration = Duration::from_secs(3);
 const RESTART_LOOK: Duration = Duration::from_millis(200);
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::{UnixListener, UnixStream};
+
+    #[test]
+    fn client_is_seen_before_it_is_accepted() {
+        let folder = tempfile::tempdir().unwrap();
+        let socket = folder.path().join("socket");
+        let _listener = UnixListener::bind(&socket).unwrap();
+        assert!(!super::has_client(&socket));
+        let _client = UnixStream::connect(&socket).unwrap();
+        assert!(super::has_client(&socket));
+    }
+}
