@@ -115,7 +115,9 @@ fn repair_of_a_snapshot_begins_an_edition_and_ordinary_life_does_not() {
     assert_eq!(said.outcome.map(|outcome| outcome.repaired_bytes), Some(8 * 4096), "{}", said.error);
     // What was healed is recorded at once, every two seconds, and at the end.
     let records_of_damage = 2 + began.elapsed().as_secs() / 2;
-    assert!(nodes.view().number.0 <= before.0 + 2 + records_of_damage, "a view for each block");
+    // Without a guest, the claim is read-only during the repair.
+    let records_of_tickets = 2;
+    assert!(nodes.view().number.0 <= before.0 + 2 + records_of_damage + records_of_tickets, "a view for each block");
     let second = edition(&nodes.view());
     assert_ne!(second, first);
 
