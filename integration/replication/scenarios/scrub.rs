@@ -105,14 +105,14 @@ fn repair_of_a_snapshot_begins_an_edition_and_ordinary_life_does_not() {
     assert_eq!(verify(&nodes, &["--repair"]).status, Some(0));
     assert_eq!(edition(&nodes.view()), first);
 
-    for block in 0..8 {
+    for block in 0..16 {
         flip(&nodes, 1, FILLED + block * MIB, 1);
     }
     let before = nodes.view().number;
     let began = Instant::now();
     let said = verify(&nodes, &["--repair"]);
     writer.process.kill();
-    assert_eq!(said.outcome.map(|outcome| outcome.repaired_bytes), Some(8 * 4096), "{}", said.error);
+    assert_eq!(said.outcome.map(|outcome| outcome.repaired_bytes), Some(16 * 4096), "{}", said.error);
     // What was healed is recorded at once, every two seconds, and at the end.
     let records_of_damage = 2 + began.elapsed().as_secs() / 2;
     // Without a guest, the claim is read-only during the repair.
