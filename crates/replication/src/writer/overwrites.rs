@@ -4,7 +4,8 @@
 //!   block before it gets the accepted one.
 //! - A block that is in dispute (see `dispute`) may be a flushed write that only the member has. The member saves it, too.
 //! - A block that no copy in sync can read, and that the member could not supply either, is **given up**. The member saves its
-//!   block, and then gets the loss in place of bytes. So the resync ends, and the block stays lost.
+//!   block, and then gets the loss in place of bytes. So the resync ends, and the block stays lost. A loss comes only from a
+//!   copy that has just passed a [probe](super::probe).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

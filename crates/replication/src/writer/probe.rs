@@ -205,12 +205,7 @@ impl Writer {
                 self.fail_probe(member, errno);
             }
             (&Request::Extents { offset, len }, Reply::Extents(list)) => {
-                let first = first_data(&list, offset..offset + len);
-                // One bad sector may take a drive longer than the timeout.
-                let suspect = first.filter(|_| self.member(member).probe.is_overdue());
-                let after = suspect.map(|start| start + u64::from(self.settings.scrub_block_bytes));
-                let second = after.and_then(|after| first_data(&list, after..offset + len));
-                match second.or(first) {
+                match self.data_to_probe(member, &list, offset..offset + len) {
                     Some(start) => self.read_block(member, start),
                     None => self.search_data(member, list.end.clamp(offset + 1, offset + len)),
                 }
@@ -227,6 +222,18 @@ impl Writer {
             }
             _ => self.protocol_error(member),
         }
+    }
+
+    /// The start of the data in `range` that a probe reads. After an overdue probe that is the second block, as one bad
+    /// sector may take a drive longer than the timeout.
+    fn data_to_probe(&self, member: MemberIndex, list: &ExtentList, range: Range<u64>) -> Option<u64> {
+        let first = first_data(list, range.clone())?;
+        if !self.member(member).probe.is_overdue() {
+            return Some(first);
+        }
+        let next_block = first + u64::from(self.settings.scrub_block_bytes);
+        let second = first_data(list, next_block..range.end);
+        Some(second.unwrap_or(first))
     }
 
     /// Asks a copy for its next data from `from` on, or ends a probe that has found no readable block.

@@ -485,6 +485,13 @@ impl Writer {
                 Request::Zero { offset, len, durable: false, layer }
             }
             Reply::Failed(errno) if errno != UNPROVEN && self.is_given_up_piece(number) => {
+                // If the whole drive fails, the member's older blocks are all that is left.
+                if self.faulty().contains(source) {
+                    return self.postpone_piece(number);
+                }
+                if !self.probe(MemberSet::only(source)) {
+                    return self.resync_unread(number);
+                }
                 Request::Lose { offset, len: len as u32, layer }
             }
             Reply::Failed(errno) => {

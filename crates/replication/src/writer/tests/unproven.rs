@@ -123,3 +123,18 @@ fn resync_carries_a_lost_block_after_the_member_has_saved_its_own() {
     assert_eq!((bench.savers(), losers), (vec![1], vec![1]));
     assert_eq!(bench.writer.lost_ranges().bytes(), 512);
 }
+
+#[test]
+fn resync_carries_no_loss_from_a_drive_that_reads_nothing() {
+    let mut bench = Bench::after_power_cut(2, &[1], &[]);
+    bench.pass(TIMEOUT_US * 4);
+    bench.drive_fault = Some(probe::DriveFault::ReadsFail);
+    bench.failing = |request| matches!(request, Request::Recall { .. });
+    bench.deaf.clear();
+    bench.pass(TIMEOUT_US * 30);
+    assert_eq!(bench.receivers(|request| matches!(request, Request::Lose { .. })), [0u8; 0]);
+
+    bench.drive_fault = None;
+    bench.pass(TIMEOUT_US * 60);
+    bench.await_all_in_sync();
+}
