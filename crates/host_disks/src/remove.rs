@@ -7,7 +7,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::creation::has_data;
-use crate::files::{is_taken, key_in, opens_folder, remove_dead_sockets, remove_file, shred_file};
+use crate::files::{
+    fingerprint, is_key_in_file, is_taken, key_in, opens_folder, remove_dead_sockets, remove_file, shred_file,
+};
 use crate::host::{has_key_file, may_have_volume_of, may_need_key_file};
 use crate::journal::NameLock;
 use crate::systemd::State;
@@ -15,8 +17,10 @@ use crate::users::{InUse, await_reconnection, user_of};
 use crate::{Caller, DiskError, Host, crash};
 use admin::discovery::walk;
 use admin::snapshots::CloneStatus;
+use crypto::xts::XtsKey;
 use manager::installed::{self, DiskFile};
 use manager::operations::delete::KeyUse;
+use manager::wrapped_keys::WrappedKeys;
 use manager::{Handle, ManagerError};
 use model::DiskName;
 use view_store::ViewStoreError;
@@ -314,21 +318,42 @@ pub(crate) fn fate_of_key(host: &Host, name: &DiskName, disk: &DiskFile, others:
     if let Some(other) = others.iter().find(|other| may_need_key_file(other, &usual)) {
         return KeyFate::Stays(KeyKept::Shared { disk: other.name.clone() });
     }
-    if let Some(dir) = other_volume_with_key(host, &usual, disk) {
+    if let Some(dir) = other_volume_with_key(host, &usual, disk, others) {
         return KeyFate::Stays(KeyKept::OpensOther { dir });
     }
     KeyFate::Deleted(usual)
 }
 
-/// Finds another volume of this host that a key opens, such as a backup of the disk's folder.
-fn other_volume_with_key(host: &Host, key_file: &Path, disk: &DiskFile) -> Option<PathBuf> {
+/// Finds another volume of this host that needs a key file, such as a backup of the disk's folder.
+fn other_volume_with_key(host: &Host, key_file: &Path, disk: &DiskFile, others: &[DiskFile]) -> Option<PathBuf> {
     let key = key_in(key_file)?;
     let own_folder = disk.folder();
     for dir in walk(&[host.root.volumes(), host.root.replica_root()]).volumes {
         let is_own = matches!(&own_folder, Some(own) if installed::is_same(own, &dir));
-        if !is_own && opens_folder(&key, &dir) {
+        if is_own || !opens_folder(&key, &dir) {
+            continue;
+        }
+        // A restored disk has the key of its original. A file that stayed for the original would keep the name taken.
+        let has_own_file = others.iter().any(|other| opens_with_own_file(other, &dir, &key));
+        if !has_own_file && !is_wrapped_for_other_volume(host, disk, &dir, &key) {
             return Some(dir);
         }
     }
     None
+}
+
+/// Whether `dir` is the folder of a disk whose key file has `key`.
+fn opens_with_own_file(disk: &DiskFile, dir: &Path, key: &XtsKey) -> bool {
+    let has_folder = disk.folder().is_some_and(|folder| installed::is_same(&folder, dir));
+    has_folder && disk.key_file().is_some_and(|file| is_key_in_file(key, &file))
+}
+
+/// Whether `dir` has another volume than `disk`, and the store of views gives `key` for that volume.
+fn is_wrapped_for_other_volume(host: &Host, disk: &DiskFile, dir: &Path, key: &XtsKey) -> bool {
+    let Ok(superblock) = disk_format::read_superblock(dir) else { return false };
+    if !installed::is_copy(dir) || disk.replicated_id() == Some(superblock.id) {
+        return false;
+    }
+    let Ok(Some(mut keys)) = WrappedKeys::open(&host.options) else { return false };
+    matches!(keys.get(superblock.id), Ok(Some(wrapped)) if fingerprint(&wrapped.key) == fingerprint(key))
 }

@@ -131,8 +131,7 @@ impl Hosts {
         let mut new: Vec<String> = listed.iter().map(|listed| format!("{}@{}", listed.volume, listed.backup)).collect();
         new.retain(|backup| self.seen_backups.insert(backup.clone()));
         new.sort();
-        // Without a new backup, the restore fails.
-        self.facts.backups.insert(name, new.pop().unwrap_or_else(|| "missing@missing".to_owned()));
+        self.facts.backups.insert(name, new.pop().expect("the command has made a backup"));
         self.job.lines.extend(new.iter().map(|backup| script::delete_backup(HostId::FIRST, backup)));
     }
 }

@@ -158,12 +158,15 @@ fn on_disk(name: &str, action: &DiskAction, model: &Model, facts: &Facts) -> Vec
             vec![at_home(format!("sealblk disk revert {name}@{snapshot} {option}"))]
         }
         DiskAction::BackUp { name: backup, is_nightly } => {
+            let by_hand = format!("sealblk backup create {name} {TARGET}");
             let create = if *is_nightly {
                 let schedule = format!("{{ cat {settings}; echo 'backup: {TARGET}'; }} >$night/{name}.yaml");
-                let run = "sealblk backup run --disks $night --state $night";
-                at_home(format!("night=$(mktemp --directory) && {schedule} && {run}"))
+                let run = "sealblk backup run --disks $night --state $night >$night/said";
+                // A night passes over a disk that has a backup of that night.
+                let or_else = format!("if grep 'has a recent backup' $night/said; then {by_hand}; fi");
+                at_home(format!("night=$(mktemp --directory) && {schedule} && {run} && {or_else}"))
             } else {
-                anywhere(format!("sealblk backup create {name} {TARGET}"))
+                anywhere(by_hand)
             };
             let list = at_home(format!("sealblk backup list {TARGET} --json"));
             vec![create, Line { lists_backup: Some(backup.clone()), ..list }]
@@ -274,7 +277,7 @@ pub const TARGET: &str = "/mnt/shared/backups";
 const IMAGE: &str = "/mnt/shared/image";
 const SAVED_KEY: &str = "/mnt/shared/saved.key";
 
-const EXISTS: &[&str] = &[".yaml exists"];
+const EXISTS: &[&str] = &["was not added, as /etc/sealblk/disks/"];
 const NO_DISK: &[&str] = &["this host has no disk"];
 const NO_MEMBER: &[&str] = &["has no copy"];
 const REPLACED: &str = "another process has taken over the volume";

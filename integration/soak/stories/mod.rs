@@ -56,6 +56,11 @@ fn new_services_outlast_a_power_cut() {
     play(include_str!("new_services_outlast_a_power_cut.story"));
 }
 
+#[test]
+fn name_of_a_removed_restore_is_free() {
+    play(include_str!("name_of_a_removed_restore_is_free.story"));
+}
+
 fn play(text: &str) {
     let mut counts = Counts::default();
     assert_holds(&Story::parse(text), Duration::MAX, &mut counts);

@@ -19,15 +19,27 @@ pub struct FakeSystemd {
     states: Mutex<BTreeMap<String, State>>,
     /// True while every start fails.
     is_broken: AtomicBool,
+    /// The `ActiveState` of all services while they stop or start.
+    transition: Mutex<Option<&'static str>>,
 }
 
 impl FakeSystemd {
     pub fn new(root: Root, options: VolumeOptions) -> FakeSystemd {
-        FakeSystemd { root, options, states: Mutex::default(), is_broken: AtomicBool::new(false) }
+        FakeSystemd {
+            root,
+            options,
+            states: Mutex::default(),
+            is_broken: AtomicBool::new(false),
+            transition: Mutex::default(),
+        }
     }
 
     pub fn refuse_starts(&self, is_broken: bool) {
         self.is_broken.store(is_broken, Ordering::Relaxed);
+    }
+
+    pub fn set_transition(&self, active_state: Option<&'static str>) {
+        *self.transition.lock().unwrap() = active_state;
     }
 
     /// The names of the disks whose services are enabled or active.
@@ -97,6 +109,11 @@ impl Systemd for FakeSystemd {
     }
 
     fn property(&self, unit: &str, name: &str) -> Result<String, ServiceFailure> {
+        if name == "ActiveState"
+            && let Some(transition) = *self.transition.lock().unwrap()
+        {
+            return Ok(transition.to_owned());
+        }
         let state = self.states.lock().unwrap().get(unit).copied().unwrap_or_default();
         let value = match name {
             "UnitFileState" if state.is_enabled => "enabled",

@@ -1,9 +1,11 @@
 //! `disk remove`, killed, and with keys that have to stay.
 
-use std::fs;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::time::Duration;
+use std::{fs, thread};
 
 use super::kill;
-use super::world::{DATA, World};
+use super::world::{DATA, World, name};
 use crate::DiskError;
 use crate::add::AddRequest;
 use crate::files::source_of;
@@ -78,4 +80,36 @@ fn remove_keeps_what_another_disk_names_by_a_misspelt_setting() {
     fs::write(&other, format!("dir: /srv/other\nkye: {}\n", source_of(&world.key_file("a")))).unwrap();
     remove(&world).unwrap();
     assert!(world.key_file("a").exists());
+}
+
+#[test]
+fn key_file_goes_if_another_disk_has_the_key_in_its_own_file() {
+    for world in [World::alone(), World::in_site()] {
+        let world = world.with_disk();
+        fs::copy(world.key_file("a"), world.key_file("b")).unwrap();
+        let key = Some(source_of(&world.key_file("b")));
+        world.add_request(&AddRequest { key, ..world.request("b") }).unwrap();
+        world.remove("b").unwrap();
+        world.assert_has_only(&["a"]);
+        world.assert_serves("a", DATA);
+    }
+}
+
+#[test]
+fn disk_stays_while_its_machine_waits_for_a_slow_restart() {
+    let world = World::alone().with_disk();
+    let socket = world.host.root.socket(&name("a"));
+    fs::create_dir_all(socket.parent().unwrap()).unwrap();
+    let _listener = UnixListener::bind(&socket).unwrap();
+    let _machine = UnixStream::connect(&socket).unwrap();
+    world.systemd.set_transition(Some("deactivating"));
+    let systemd = world.systemd.clone();
+    thread::spawn(move || {
+        thread::sleep(Duration::from_secs(1));
+        systemd.set_transition(Some("activating"));
+    });
+    let error = remove(&world).unwrap_err().to_string();
+    assert!(error.contains("a virtual machine waits for its service"), "{error}");
+    world.systemd.set_transition(None);
+    world.assert_serves("a", DATA);
 }
