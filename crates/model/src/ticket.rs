@@ -34,7 +34,7 @@ impl Ticket {
         Ticket { kind: TicketKind::Claim, id: fold(claim) }
     }
 
-    /// The ticket of a guest that has stopped, and so has ended its claim on a volume without copies.
+    /// The ticket of a guest that has stopped after the last write of a claim, on a volume that had no stamp to give.
     pub fn of_ended_claim(claim: Uuid) -> Ticket {
         Ticket { kind: TicketKind::Mark, id: fold(claim) }
     }
@@ -42,6 +42,11 @@ impl Ticket {
     /// The ticket of a guest that has stopped when the last write to a replicated volume had this stamp.
     pub fn of_stamp(volume: Uuid, stamp: Stamp) -> Ticket {
         Ticket { kind: TicketKind::Mark, id: fold(volume) ^ stamp.0 }
+    }
+
+    /// The mark with the same content. For the ticket of a claim, that claim must have ended.
+    pub fn to_mark(self) -> Ticket {
+        Ticket { kind: TicketKind::Mark, ..self }
     }
 
     /// Whether the ticket names the content at one moment, so that a snapshot can keep it.

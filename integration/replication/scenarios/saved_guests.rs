@@ -65,16 +65,29 @@ fn saved_guest_goes_on_after_a_repair_and_a_new_copy_but_not_after_another_guest
 }
 
 #[test]
-fn guest_that_was_saved_while_cut_off_is_refused_after_another_guest() {
-    let mut nodes = Nodes::start(&Plan { failure_mode: "hard", ..Plan::USUAL });
-    let (writer, mut guest) = serve_guest(&mut nodes);
-    nodes.network.isolate(0);
-    guest.stop_queue(0);
-    guest.disconnect();
-    nodes.network.heal();
-    nodes.await_in_sync(0);
-    Guest::connect(&writer.socket).write(0, &pattern(3, BYTES));
-    assert_cannot_arrive(&mut guest, writer);
+fn guest_that_was_saved_while_cut_off_is_refused_after_another_guest_until_a_revert() {
+    for is_killed in [false, true] {
+        let mut nodes = Nodes::start(&Plan { failure_mode: "hard", ..Plan::USUAL });
+        let (mut writer, mut guest) = serve_guest(&mut nodes);
+        nodes.network.isolate(0);
+        guest.stop_queue(0);
+        guest.disconnect();
+        if is_killed {
+            drop(writer);
+            nodes.network.heal();
+            writer = nodes.serve(0, &[]);
+        }
+        nodes.network.heal();
+        nodes.await_in_sync(0);
+        nodes.volume(0, "snapshot", &["saved"]).unwrap();
+        Guest::connect(&writer.socket).write(0, &pattern(3, BYTES));
+        assert_cannot_arrive(&mut guest, writer);
+
+        succeed(&mut nodes.at_snapshot(0, "revert", "saved", &KEY));
+        let writer = nodes.serve(1, &[]);
+        guest.migrate(&writer.socket);
+        assert_goes_on(&mut guest);
+    }
 }
 
 #[test]

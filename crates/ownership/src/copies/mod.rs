@@ -165,7 +165,7 @@ struct State {
     /// A claim whose guest was refused because others have changed the volume since. That guest retries again and
     /// again, and must not claim the volume each time only to be refused.
     overtaken: Option<Uuid>,
-    /// A claim whose guest has stopped without a mark, and may have been saved with the claim as its ticket.
+    /// A claim whose guest has stopped without a stamp, and may have been saved with the claim as its ticket.
     unmarked: Option<Uuid>,
     /// Answers on the admin sockets, until the process ends.
     admin: Option<Arc<WriterAdmin>>,
@@ -321,7 +321,10 @@ fn has_changed_since(copies: &ReplicatedVolume, departure: Departure) -> bool {
         let is_unknown = view.history.since(claim) == Since::Unknown && view.history.recovered == ViewNumber::NONE;
         return !is_unknown && !tickets.contains(Ticket::of_claim(claim));
     }
-    !tickets.contains(ticket)
+    // Under the present claim, only the mark shows whether the guest has gone on and written since it was saved.
+    let is_of_present_claim = ticket == Ticket::of_claim(copies.claim());
+    let is_valid = tickets.contains(ticket.to_mark()) || (tickets.contains(ticket) && !is_of_present_claim);
+    !is_valid
 }
 
 impl CopyPlace {

@@ -9,8 +9,8 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::{ChangingHands, Inner, State};
-use crate::contract::Guest;
-use model::Incarnation;
+use crate::contract::{Departure, Guest};
+use model::{Incarnation, Ticket};
 use process::locks::lock;
 use replication::writer::StopReason;
 use replication_io::writer::ReplicatedVolume;
@@ -50,9 +50,12 @@ impl Inner {
     pub(super) fn end_unmarked_claim(&self, guest: Guest) -> io::Result<()> {
         let state = lock(&self.state);
         let present = state.claimed.as_ref().map(|attachment| attachment.claim());
-        let is_of_other = present.is_some() && present == state.unmarked && present != guest.last_claim;
+        let unmarked = state.unmarked;
         drop(state);
-        if is_of_other { self.end_claim() } else { Ok(()) }
+        let Some(claim) = present.filter(|&claim| unmarked == Some(claim)) else { return Ok(()) };
+        let brought = guest.departure.and_then(Departure::ticket);
+        let is_same_guest = guest.last_claim == Some(claim) || brought == Some(Ticket::of_claim(claim));
+        if is_same_guest { Ok(()) } else { self.end_claim() }
     }
 
     /// Flushes, and closes the connections with all copies. Does nothing without a claim.

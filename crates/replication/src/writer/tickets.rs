@@ -8,7 +8,7 @@
 //!   next guest does not depend on the store;
 //! - **that lists the valid tickets anew**, if stamps have hidden some while a guest was only reading.
 //!
-//! A guest that writes, pauses or migrates causes none of these views.
+//! A guest that writes, pauses or migrates waits for none of these views.
 
 use super::{GuestOperation, Time, Writer};
 use model::{ClaimKind, LastWrite, Stamp, Ticket, TicketRecord, Tickets, View, ViewNumber};
@@ -68,15 +68,19 @@ impl Writer {
         }
     }
 
-    /// Returns the stamp that a guest takes along which has stopped, and makes its ticket valid. `None` while some copy in
-    /// sync has an intent.
+    /// Makes the mark of a guest valid that has stopped, and returns its stamp. While some copy in sync has an intent, there
+    /// is no stamp, and the mark is that [of the claim](Ticket::of_ended_claim).
     pub fn issue_mark(&mut self) -> Option<Stamp> {
-        let stamp = self.last_write()?;
         if self.tickets.user == User::Writing {
             self.tickets.user = User::Reading;
         }
-        self.tickets.valid.add(Ticket::of_stamp(self.view.volume, stamp));
-        Some(stamp)
+        let stamp = self.last_write();
+        let mark = match stamp {
+            Some(stamp) => Ticket::of_stamp(self.view.volume, stamp),
+            None => Ticket::of_ended_claim(self.me.attachment),
+        };
+        self.tickets.valid.add(mark);
+        stamp
     }
 
     /// Declares which tickets name the content, after a command has changed it and has flushed.
@@ -235,6 +239,13 @@ impl Writer {
         let is_new = !self.view.committed_snapshots().any(|snapshot| snapshot.is(newest));
         if is_new && newest.is_after(self.tickets.changed_in) {
             let mut tickets = self.tickets.valid.clone();
+            // The guest that wrote last may have got no stamp, from a writer that could not store its mark.
+            let last_writer = tickets.iter().find(|ticket| !ticket.is_mark());
+            if let Some(claim) = last_writer
+                && claim != Ticket::of_claim(self.me.attachment)
+            {
+                tickets.add(claim.to_mark());
+            }
             // A guest that is saved before its next write gets this mark.
             tickets.extend(self.intents.last_write().map(|stamp| Ticket::of_stamp(self.view.volume, stamp)));
             marks.set(newest, &tickets);

@@ -109,3 +109,21 @@ fn mark_outlasts_a_repair_under_a_guest_that_only_reads() {
     assert_eq!(bench.repairing().len(), 1);
     assert!(after_rest(&mut bench).contains(mark));
 }
+
+#[test]
+fn mark_without_a_stamp_is_stored_and_lasts_until_the_next_write() {
+    let mut bench = idle(false);
+    bench.run();
+    bench.write(1, 0);
+    bench.held = |request| *request == Request::Flush;
+    bench.writer.guest_stopped(Time(bench.now));
+    bench.run();
+    assert_eq!(bench.writer.issue_mark(), None);
+    let mark = Ticket::of_ended_claim(bench.writer.me.attachment);
+    bench.answer();
+    assert!(after_rest(&mut bench).contains(mark));
+
+    bench.write(2, 0);
+    assert!(!bench.writer.tickets().contains(mark));
+    assert!(!after_rest(&mut bench).contains(mark));
+}
