@@ -228,8 +228,11 @@ impl Mount {
         let mark = match marked {
             Some(id) if id == drives.root_mark => return Err(Fault::MountedTwice { of: DriveName::Root }),
             Some(id) if is_known => id,
-            Some(id) => self.earlier_id(drives, &folder).filter(|earlier| is_garbled(id, *earlier)).unwrap_or(id),
-            None => self.earlier_id(drives, &folder).unwrap_or(self.spare_id),
+            Some(id) => Self::id_before_rot(drives, &folder).unwrap_or(id),
+            None => {
+                let earlier = Self::id_before_rot(drives, &folder).or_else(|| self.earlier_id(drives, &folder));
+                earlier.unwrap_or(self.spare_id)
+            }
         };
         if marked != Some(mark) {
             trial::write_mark(&folder.0, mark)?;
@@ -247,6 +250,12 @@ impl Mount {
         drop(naming);
         disk_format::keep_node_reserve(&folder.path());
         trial::excused(self.try_again(drives, &drive))
+    }
+
+    /// The id of the node's drive that this one's garbled id resembles.
+    fn id_before_rot(drives: &Drives, folder: &DriveFolder) -> Option<Uuid> {
+        let mut ids = KnownDrive::all(drives.root_dir()).into_iter().map(|known| known.id.0);
+        ids.find(|id| trial::mark_resembles(&folder.0, *id))
     }
 
     /// The id of a drive that is away, if this one has copies of that drive. The drive has then only lost its file `.drive`.
@@ -287,11 +296,6 @@ impl Mount {
         self.drive.get_or_init(|| drive.clone());
         Ok(())
     }
-}
-
-/// Whether two ids differ in so few bits that one is the other with rot.
-fn is_garbled(found: Uuid, known: Uuid) -> bool {
-    (found.as_u128() ^ known.as_u128()).count_ones() <= 16
 }
 
 /// The most drives of a node. All have to fit into one report.

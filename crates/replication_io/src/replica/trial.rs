@@ -144,13 +144,26 @@ pub fn excused(tried: Result<(), Fault>) -> Result<(), Fault> {
 
 /// Reads the id of a drive. `None` if the drive has none, or a garbled one.
 pub fn read_mark(folder: &File) -> io::Result<Option<Uuid>> {
+    let text = read_text_of_mark(folder)?;
+    Ok(Uuid::try_parse_ascii(&text).ok().filter(|id| !id.is_nil()))
+}
+
+/// Whether the drive has this id, apart from rot.
+pub fn mark_resembles(folder: &File, id: Uuid) -> bool {
+    let found = read_text_of_mark(folder).unwrap_or_default();
+    let known = id.to_string();
+    let equal = known.bytes().zip(found).filter(|(known, found)| known == found).count();
+    known.len() - equal <= GARBLED_CHARACTERS_MAX
+}
+
+fn read_text_of_mark(folder: &File) -> io::Result<Vec<u8>> {
     let file = match rustix::fs::openat(folder, MARK_FILE, OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()) {
-        Err(rustix::io::Errno::NOENT) => return Ok(None),
+        Err(rustix::io::Errno::NOENT) => return Ok(Vec::new()),
         opened => File::from(opened?),
     };
-    let mut mark = Vec::new();
-    file.take(uuid::fmt::Hyphenated::LENGTH as u64).read_to_end(&mut mark)?;
-    Ok(Uuid::try_parse_ascii(&mark).ok().filter(|id| !id.is_nil()))
+    let mut text = Vec::new();
+    file.take(uuid::fmt::Hyphenated::LENGTH as u64).read_to_end(&mut text)?;
+    Ok(text)
 }
 
 /// Writes the drive's id over itself, which needs no room, waits until the drive has it, and reads it back.
@@ -174,6 +187,8 @@ fn read_back(folder: &File) -> io::Result<()> {
 
 /// The file in the folder of the copies that has the drive's id.
 const MARK_FILE: &str = ".drive";
+/// Two random ids differ in 29 characters on average, and in so few less than once in a billion times.
+const GARBLED_CHARACTERS_MAX: usize = 16;
 const OTHER_CAUSES: [i32; 8] =
     [libc::ENOSPC, libc::EDQUOT, libc::EFBIG, libc::EMFILE, libc::ENFILE, libc::ENOMEM, libc::EACCES, libc::EPERM];
 /// The pause between two trials.

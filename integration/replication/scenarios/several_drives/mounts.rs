@@ -1,5 +1,6 @@
 //! Drives come, go and change their places.
 
+use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::thread;
 
@@ -65,6 +66,24 @@ fn copies_are_found_after_a_swap_a_new_root_and_a_lost_mark() {
     await_on(&site, &[&disk], B);
     assert_eq!(site.copy(NODE, &disk).metadata().unwrap().ino(), inode);
     assert!(a.former_copies().is_empty() && !b.has(&disk) && drives(&site).len() == 3);
+}
+
+#[test]
+fn drive_without_copies_gets_its_rotten_mark_back() {
+    let a = Drive::new();
+    let site = start("");
+    let _mount = a.plug(&site, A);
+    let file = a.mount.path.join(".drive");
+    let sound = fs::read(&file).unwrap();
+    let other_digit = if sound[0] == b'0' { b'1' } else { b'0' };
+    for character in [other_digit, b'?'] {
+        let mut rotten = sound.clone();
+        rotten[0] = character;
+        fs::OpenOptions::new().write(true).open(&file).unwrap().write_all(&rotten).unwrap();
+        wait_until("the repair of the mark", || fs::read(&file).unwrap() == sound);
+        await_drive(&site, A, |drive| drive.fault.is_none());
+    }
+    assert_eq!(drives(&site).len(), 2);
 }
 
 #[test]
