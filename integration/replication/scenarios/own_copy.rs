@@ -4,6 +4,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use model::{MemberState, View};
 use rustix::process::Signal;
@@ -101,6 +102,25 @@ fn clone_its_fill_and_an_export_read_past_a_hung_drive() {
         views(&site, &clone).load().unwrap().origin.is_none_or(|origin| origin.is_filled())
     });
     assert_works(&mut guest);
+}
+
+#[test]
+fn exports_wait_for_a_hung_drive_if_the_other_copy_is_away() {
+    let drive = Drive::new();
+    let (mut site, _mounted) = site_on(&drive);
+    let disk = parent(&site);
+    let mut service = serve(&site, &disk, "");
+    site.run(&format!("volume remove-member {} node-c", service.socket.display()));
+    stop(&mut service);
+    site.kill(1);
+    site.kill(2);
+    for snapshot in ["@v1", ""] {
+        std::thread::scope(|scope| {
+            let _hang = drive.hang();
+            scope.spawn(|| site.assert_has(HOST, &disk, snapshot, &content()));
+            std::thread::sleep(Duration::from_secs(20));
+        });
+    }
 }
 
 #[test]

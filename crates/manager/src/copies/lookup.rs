@@ -4,15 +4,19 @@
 //! writer checks its key against the answer. But a member could lie about the size of the volume or of its sectors,
 //! and only another member's answer would show that.
 
+use std::path::Path;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
+use super::snapshot::SUPERBLOCK_TIMEOUT;
 use disk_format::{Superblock, SuperblockError};
 use model::{Member, NodeName, View};
 use replication_io::each;
+use replication_io::own_drive::OwnDrive;
 use replication_io::transport::{self, OpenError};
-use tls::Configs;
+use tls::{Configs, Reloading};
 
 /// Asks the copies in sync for the volume's superblock. Fails if no member answers, or if two answers differ.
 pub fn superblock(view: &View, configs: &Configs, time: Duration) -> Result<Superblock, LookupError> {
@@ -41,6 +45,30 @@ pub fn superblock(view: &View, configs: &Configs, time: Duration) -> Result<Supe
         log::warn!("volume {volume}: {failure}");
     }
     Ok(first.clone())
+}
+
+/// Whether the drive of the copy of `node` in `dir` hangs, and another copy in sync answers. Waits while neither answers.
+pub(super) fn must_bypass_own_drive(view: &View, node: &NodeName, dir: &Path, tls: &Reloading) -> bool {
+    let in_sync = view.in_sync().map(|index| &view.members[usize::from(index.0)]);
+    let others: Vec<&Member> = in_sync.filter(|member| member.node != *node).collect();
+    if others.is_empty() {
+        return false;
+    }
+    let mut is_logged = false;
+    while let Err(hangs) = OwnDrive::of(dir).check() {
+        let configs = tls.current();
+        let deadline = Instant::now() + SUPERBLOCK_TIMEOUT;
+        let answers = each(others.clone(), |member| ask_one(member, view.volume, &configs, deadline));
+        if answers.iter().any(Result::is_ok) {
+            return true;
+        }
+        if !is_logged {
+            log::warn!("volume {}: waiting, as {hangs}, and nor does another copy in sync", view.volume);
+            is_logged = true;
+        }
+        thread::sleep(RETRY);
+    }
+    false
 }
 
 /// Asks one member for the volume's superblock.
@@ -89,10 +117,11 @@ pub enum LookupError {
     Disagreement { volume: Uuid, nodes: [NodeName; 2] },
 }
 
+const RETRY: Duration = Duration::from_secs(1);
+
 #[cfg(test)]
 mod tests {
     use std::net::{Ipv4Addr, TcpListener};
-    use std::thread;
 
     use super::*;
     use disk_format::SectorSize;

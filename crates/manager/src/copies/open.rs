@@ -24,7 +24,6 @@ use ownership::copies::{Copies, CopyPlace, Plan, Sharing};
 use replication::message::PAYLOAD_BYTES_MAX;
 use replication::open_limit::OpenLimit;
 use replication::writer::{self, BelowMin, ResyncRate, StopReason};
-use replication_io::own_drive::OwnDrive;
 use replication_io::permit::WriteRight;
 use replication_io::presence::reports_loss;
 use replication_io::writer::{AttachError, ScrubSchedule, Setup};
@@ -155,7 +154,7 @@ impl Opening<'_> {
     /// Gets the superblock from the copy on this node, or from the other copies if this one hangs or is damaged.
     fn unlock_own_copy(&self, dir: &Path) -> Result<Volume, ManagerError> {
         let has_others = self.view.is_in_sync_beside(&self.node);
-        if has_others && OwnDrive::of(dir).check().is_err() {
+        if lookup::must_bypass_own_drive(self.view, &self.node, dir, &self.tls) {
             return self.unlock_without_copy();
         }
         match Volume::of_copy(dir, self.key) {

@@ -11,7 +11,6 @@ use super::open::{root_of, writer_key};
 use super::{ManagerError, Views, lookup, origin};
 use crypto::xts::XtsKey;
 use model::{NodeName, Snapshot, SnapshotName, View};
-use replication_io::own_drive::OwnDrive;
 use replication_io::snapshot::{Reach, SnapshotCopies, SnapshotReader, StoredView};
 use replication_io::writer::AttachError;
 use tls::Reloading;
@@ -91,6 +90,7 @@ impl Reading<'_> {
             signer: writer_key(self.key, view.volume)?,
             timeout: ANSWER_TIMEOUT,
             patience: if reader == Reader::Clone { Duration::ZERO } else { PATIENCE },
+            awaits_own_drive: reader == Reader::Command,
             spreads: reader == Reader::Clone,
             stored_view: self.views.map(stored_view),
         };
@@ -101,7 +101,7 @@ impl Reading<'_> {
     /// Gets the superblock, and checks the key against it.
     fn unlock(&self) -> Result<Volume, ManagerError> {
         if let Some(dir) = &self.dir
-            && (!self.view.is_in_sync_beside(&self.node) || OwnDrive::of(dir).check().is_ok())
+            && !lookup::must_bypass_own_drive(self.view, &self.node, dir, &self.tls)
         {
             match Volume::of_copy(dir, self.key) {
                 // The copy on this node is missing or damaged, and the other copies can still serve the snapshot.

@@ -37,6 +37,8 @@ pub struct Reach {
     pub timeout: Duration,
     /// How long a read keeps trying while all copies fail.
     pub patience: Duration,
+    /// True if a read outlasts its patience while the drive of this node's copy hangs.
+    pub awaits_own_drive: bool,
     /// True if different processes should prefer different remote copies, to spread their load.
     pub spreads: bool,
     /// Lets the reader find copies that were added after it began.
@@ -278,6 +280,7 @@ impl SnapshotCopies {
             let mut reasons = Vec::new();
             let mut damaged = 0;
             let mut has_unproven = false;
+            let mut own_drive_hangs = false;
             let mut lost = 0;
             let mut undecided = None;
             for member in self.candidates(&view, failed.as_ref().map(|(node, _)| node)) {
@@ -294,6 +297,7 @@ impl SnapshotCopies {
                     Err(failure) => {
                         self.rule_out_deletion(&failure)?;
                         self.note_silence(&member.node, &failure);
+                        own_drive_hangs |= matches!(failure, CopyFailure::DriveHangs(_));
                         has_unproven |= matches!(failure, CopyFailure::Withheld(Withheld::Unproven));
                         damaged +=
                             usize::from(matches!(failure, CopyFailure::Withheld(Withheld::Failed | Withheld::Lost)));
@@ -320,7 +324,8 @@ impl SnapshotCopies {
                 }
                 continue;
             }
-            let is_last = Instant::now() >= deadline;
+            let awaits_drive = own_drive_hangs && self.reach.awaits_own_drive;
+            let is_last = Instant::now() >= deadline && !awaits_drive;
             let gives_up = match on_damage {
                 OnDamage::Repeat => false,
                 OnDamage::FailIfEverywhere { .. } => is_last && damaged == reasons.len(),
