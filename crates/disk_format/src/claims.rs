@@ -157,6 +157,17 @@ impl Claims {
         }
     }
 
+    /// Notes the end of a command. If it has written nothing, a later merge or fill must not pass for its write.
+    pub fn note_end_of_command(self, store: &Store) {
+        if self.last.is_some() {
+            return;
+        }
+        let tickets = self.carried(store);
+        if let Err(error) = self.confirm(store, tickets) {
+            log::debug!("the end of the command is not noted: {error}");
+        }
+    }
+
     /// Notes that a snapshot has just been taken of the content which `tickets` name.
     pub fn note_snapshot(mut self, store: &Store, tickets: &Tickets) {
         let Ok(layers) = store.layers() else { return };
@@ -277,6 +288,22 @@ mod tests {
                 touch_data(&store);
             }
             Claims::read(&store).note_maintenance(&store);
+            touch_data(&store);
+            assert_eq!(Claims::read(&store).tickets(&store).contains(saved), !has_written);
+        }
+    }
+
+    #[test]
+    fn tickets_outlast_a_merge_after_a_command_unless_that_has_written() {
+        for has_written in [false, true] {
+            let parent = tempfile::tempdir().unwrap();
+            let saved = Ticket::of_ended_claim(Uuid::new_v4());
+            let store = store_with(parent.path(), saved);
+            Claims::read(&store).note_command(&store);
+            if has_written {
+                touch_data(&store);
+            }
+            Claims::read(&store).note_end_of_command(&store);
             touch_data(&store);
             assert_eq!(Claims::read(&store).tickets(&store).contains(saved), !has_written);
         }

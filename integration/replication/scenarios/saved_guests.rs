@@ -65,6 +65,22 @@ fn saved_guest_goes_on_after_a_repair_and_a_new_copy_but_not_after_another_guest
 }
 
 #[test]
+fn saved_guest_goes_on_after_a_repair_under_a_reader_whose_process_ends() {
+    let mut nodes = Nodes::start(&Plan::USUAL);
+    let (writer, mut guest) = serve_guest(&mut nodes);
+    guest.stop_queue(0);
+    guest.disconnect();
+    let mut reader = Guest::connect(&writer.socket);
+    reader.read(0, BYTES);
+    rot::flip(&nodes.copy(1).join("data"), 100);
+    nodes.volume(0, "scrub", &["--repair"]).unwrap();
+    writer.process.terminate();
+    let writer = nodes.serve(1, &[]);
+    guest.migrate(&writer.socket);
+    assert_goes_on(&mut guest);
+}
+
+#[test]
 fn guest_that_was_saved_while_cut_off_is_refused_after_another_guest_until_a_revert() {
     for is_killed in [false, true] {
         let mut nodes = Nodes::start(&Plan { failure_mode: "hard", ..Plan::USUAL });

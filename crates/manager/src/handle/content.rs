@@ -62,6 +62,9 @@ impl Handle {
                 }
                 let content = DataFile::writable(&volume).map_err(ManagerError::Content)?;
                 let outcome = work(&mut LockedFolder { volume: &volume, content });
+                if let Some(store) = volume.store() {
+                    Claims::read(store).note_end_of_command(store);
+                }
                 Ok(Finished { outcome, released: Ok(()) })
             }
             Kind::Copies(replicated) => {

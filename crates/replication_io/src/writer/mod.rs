@@ -487,7 +487,8 @@ impl ReplicatedVolume {
         damage_watch::record_damage(&self.shared);
         self.shared.with_writer(None, |state, now| state.writer.guest_stopped(now));
         let deadline = Instant::now() + SETTLE_TIME_MAX;
-        while matches!(self.shared.wait(CLEAN_LOOK, |state| state.writer.is_quiet()), Ok(false))
+        let is_settled = |writer: &Writer| writer.is_quiet() && writer.are_tickets_stored();
+        while matches!(self.shared.wait(CLEAN_LOOK, |state| is_settled(&state.writer)), Ok(false))
             && Instant::now() < deadline
         {}
     }
