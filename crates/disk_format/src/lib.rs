@@ -194,9 +194,17 @@ impl Store {
         taken
     }
 
-    fn take_locks(&self, access: LockMode) -> Result<u64, StoreError> {
-        lock_folder(&self.folder, access, &self.dir)?;
-        lock(&self.data, access, &self.data_path)?;
+    /// Fails unless the paths of an open copy with these layers still lead to its files. Descriptors go on working when a
+    /// file is deleted, or when its drive is unmounted.
+    pub fn check_paths_of_copy(&self, list: &layers::LayerList) -> Result<(), StoreError> {
+        self.check_identity()?;
+        let table = self.dir.join(regions::REGIONS_FILE);
+        table.metadata().map_err(StoreError::io(&table, "examine"))?;
+        layers::folder::check_presence(&self.dir, list)
+    }
+
+    /// Fails unless the paths of the folder and the data lead to the ones that are open.
+    fn check_identity(&self) -> Result<(), StoreError> {
         for (file, path) in [(&self.folder, &self.dir), (&self.data, &self.data_path)] {
             let identity = |metadata: Metadata| (metadata.dev(), metadata.ino());
             let now = path.metadata().map(identity).map_err(StoreError::io(path, "examine"))?;
@@ -204,6 +212,13 @@ impl Store {
                 return Err(StoreError::Replaced { path: path.clone() });
             }
         }
+        Ok(())
+    }
+
+    fn take_locks(&self, access: LockMode) -> Result<u64, StoreError> {
+        lock_folder(&self.folder, access, &self.dir)?;
+        lock(&self.data, access, &self.data_path)?;
+        self.check_identity()?;
         let now = read_superblock(&self.dir)?;
         let size_bytes = now.size_bytes;
         if size_bytes < self.superblock.size_bytes || now != (Superblock { size_bytes, ..self.superblock.clone() }) {

@@ -24,12 +24,24 @@ use view_store::{FileViews, Swap, ViewStore};
 #[test]
 fn good_copy_does_not_leave_for_one_on_a_dead_drive() {
     let drive = Drive::new();
-    let (mut site, _mounted) = site_on(&drive);
-    let disk = site.create_with("vm", &content());
+    let (site, _mounted) = site_on(&drive);
+    assert_good_copy_stays(site, |_| drive.die());
+}
+
+#[test]
+fn good_copy_does_not_leave_for_one_whose_files_are_deleted() {
+    for damage in [Damage::Missing("data"), Damage::Missing("regions"), Damage::MissingLayer] {
+        assert_good_copy_stays(start(Site::new("")), |copy| _ = damage.apply(copy));
+    }
+}
+
+/// Harms the host's own copy under a quiet guest, and then takes the only other copy away for a while.
+fn assert_good_copy_stays(mut site: Site, harm: impl FnOnce(&Path)) {
+    let disk = parent(&site);
     let mut service = serve(&site, &disk, "");
     site.run(&format!("volume remove-member {} node-c", service.socket.display()));
     let mut guest = connect(&service);
-    drive.die();
+    harm(&site.copy(HOST, &disk));
     site.kill(1);
     service.process.await_that("decides", |process| {
         process.said().contains("node-a fails") || in_sync(&site, &disk) == ["node-a"]

@@ -360,6 +360,17 @@ pub(crate) fn check(dir: &Path, list: &LayerList, length_bytes: u64) -> Result<(
     Ok(())
 }
 
+/// Fails if a listed file is missing. Files that a merge may be removing do not count.
+pub(crate) fn check_presence(dir: &Path, list: &LayerList) -> Result<(), StoreError> {
+    for entry in &list.0 {
+        let path = sectors_path(dir, entry.layer);
+        if !list.takes_part_in_merge(entry.layer) && !path.exists() {
+            return Err(StoreError::NoLayer { path });
+        }
+    }
+    Ok(())
+}
+
 fn check_file(dir: &Path, layer: Layer, size_bytes: u64) -> Result<(), StoreError> {
     let has_whole_twin = |wanted_bytes| {
         twin::is_current(dir, layer) && length_of(&twin::twin_path(dir, layer)).is_ok_and(|bytes| bytes >= wanted_bytes)

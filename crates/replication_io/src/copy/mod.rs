@@ -41,7 +41,7 @@ use block_io::disk::DiskState;
 use block_io::replace::ReplaceError;
 use block_io::request_queue::Target;
 use block_io::{Engine, EngineKind, Engines};
-use disk_format::layers::{ServedStack, Stack};
+use disk_format::layers::{LayerList, ServedStack, Stack};
 use disk_format::{
     LastFlushFile, LockHolder, LockMode, RegionTableError, RegionTableFile, Store, StoreError, Superblock,
     keep_room_for_views, read_superblock, read_view_record, replace_view_record,
@@ -248,6 +248,10 @@ impl OpenCopy {
         Ok(Executor::new(self.clone(), self.engines.engine(depth)?, depth))
     }
 
+    fn layer_list(&self) -> LayerList {
+        self.stack.get().map(|served| served.stack().list()).unwrap_or_default()
+    }
+
     fn has_stack(&self) -> bool {
         self.stack.get().is_some()
     }
@@ -271,6 +275,10 @@ impl OpenCopy {
         let rows: Vec<(u32, u64)> = rows.iter().map(|(region, row)| (region.0, row.to_bits())).collect();
         let mut table = lock(&self.table);
         if let Some(checkpoint) = checkpoint {
+            // The same checkpoint again is a writer's probe, and the volume is about to depend on this copy.
+            if checkpoint.0 == table.checkpoint() {
+                self.store.check_paths_of_copy(&self.layer_list()).map_err(CopyError::from)?;
+            }
             let failed = |source| CopyError::Rows { dir: self.dir().to_owned(), source };
             table.set_checkpoint(checkpoint.0, if view.is_none() { &rows } else { &[] }).map_err(failed)?;
         }
@@ -302,7 +310,7 @@ impl OpenCopy {
     /// Stores a view in `view.json`, and gives the copy the view's snapshots and origin.
     fn record(&self, view: &View) -> Result<(), PersistError> {
         // Check first that the copy can follow the view. With such a view on record, it would never open again.
-        let list = self.stack.get().map(|served| served.stack().list()).unwrap_or_default();
+        let list = self.layer_list();
         let next = list.changed(self.dir(), &view.snapshots, view.origin.as_deref()).map_err(CopyError::from)?;
         if next.top() > list.top() {
             self.store.prepare_layer().map_err(|error| PersistError::Refused(error.into()))?;
