@@ -17,6 +17,7 @@
 pub mod adaptive_poll;
 pub mod blocking;
 pub mod buffer;
+pub mod cache_seal;
 pub mod disk;
 pub mod event_queue;
 pub mod extent;

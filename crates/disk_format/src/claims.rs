@@ -1,7 +1,8 @@
 //! Remembers the valid [`Tickets`] of a volume in a folder.
 //!
 //! Each user of the volume notes in the file `claims` whom it follows, and at its end whether it has written. If the user
-//! is killed, the modification times of the data tell that.
+//! is killed, the modification times of the data tell that. A power cut may undo those times and keep the writes, so a user
+//! that a power cut has ended counts as a writer.
 //!
 //! If the file is missing, or an earlier release has not kept it, guests resume. Only a guest whose
 //! [departure](ClaimEnd::has_departed) was noted needs the record, because a folder without that note is an older copy.
@@ -15,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::{StateFile, StateKind, Store, StoreError};
+use block_io::cache_seal;
 use model::{SnapshotMarks, Ticket, Tickets};
 
 /// The content of the file `claims`. Only the process with the volume's exclusive lock changes it.
@@ -25,6 +27,9 @@ pub struct Claims {
     /// True once the guest of `last` has stopped, with all its writes on the drive.
     #[serde(default)]
     has_departed: bool,
+    /// True if the last user has begun by giving the folder a [seal](cache_seal).
+    #[serde(default)]
+    is_sealed: bool,
     /// The newest comes last.
     followed: VecDeque<Followed>,
     #[serde(default)]
@@ -65,6 +70,10 @@ struct Followed {
 impl Claims {
     pub fn read(store: &Store) -> Claims {
         let mut claims = file_of(store).read().unwrap_or_default();
+        let has_lost_seal = claims.is_sealed && !cache_seal::is_set(&store.folder);
+        if has_lost_seal && !claims.carried.is_confirmed {
+            claims.void_earlier_tickets();
+        }
         let modified = store.dir().join(CLAIMS_FILE).metadata().and_then(|metadata| metadata.modified());
         claims.carried.is_confirmed &= modified.is_ok_and(|time| time != OUTDATED);
         claims
@@ -120,7 +129,7 @@ impl Claims {
         }
         self.last = Some(claim);
         self.has_departed = false;
-        self.write(store);
+        self.write_sealed(store);
     }
 
     /// Notes the end of the last claim. Returns whether the note is stored.
@@ -129,7 +138,7 @@ impl Claims {
             return false;
         }
         if end.has_written {
-            self.carried = Carried::default();
+            self.void_earlier_tickets();
         }
         self.carried.is_confirmed = true;
         self.has_departed = end.has_departed;
@@ -153,7 +162,7 @@ impl Claims {
         if self.last.is_some() {
             self.carry(store, self.tickets(store));
             self.follow_last(store);
-            self.write(store);
+            self.write_sealed(store);
         }
     }
 
@@ -200,8 +209,22 @@ impl Claims {
     /// Stores that no guest may go on, not even after a revert.
     pub fn void_tickets(mut self, store: &Store) -> Result<(), StoreError> {
         self.follow_last(store);
-        self.followed.iter_mut().for_each(|followed| followed.last_write = None);
+        self.void_earlier_tickets();
         Claims { followed: self.followed, ..Claims::default() }.store(store)
+    }
+
+    /// Voids the tickets from before the last user, whatever times the data has.
+    fn void_earlier_tickets(&mut self) {
+        self.carried = Carried::default();
+        for followed in &mut self.followed {
+            followed.last_write = None;
+        }
+    }
+
+    /// Notes a new user, so that the next one can tell a kill from a power cut.
+    fn write_sealed(mut self, store: &Store) {
+        self.is_sealed = cache_seal::set(&store.folder).is_ok();
+        self.write(store);
     }
 
     fn store(&self, store: &Store) -> Result<(), StoreError> {
@@ -262,7 +285,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::{SectorSize, Superblock};
+    use crate::{LockMode, SectorSize, Superblock};
 
     /// A volume in which the ticket `saved` is valid.
     fn store_with(parent: &Path, saved: Ticket) -> Store {
@@ -306,6 +329,28 @@ mod tests {
             Claims::read(&store).note_end_of_command(&store);
             touch_data(&store);
             assert_eq!(Claims::read(&store).tickets(&store).contains(saved), !has_written);
+        }
+    }
+
+    #[test]
+    fn user_that_a_power_cut_has_ended_counts_as_a_writer() {
+        for has_ended_before in [false, true] {
+            let parent = tempfile::tempdir().unwrap();
+            let saved = Ticket::of_ended_claim(Uuid::new_v4());
+            let store = store_with(parent.path(), saved);
+            let claim = Uuid::new_v4();
+            Claims::read(&store).note_claim(&store, claim, None);
+            if has_ended_before {
+                Claims::read(&store).note_end(&store, ClaimEnd { claim, has_written: false, has_departed: false });
+            }
+            // Another folder with the same files has their times, and no seal.
+            let rebooted = parent.path().join("rebooted");
+            fs::create_dir(&rebooted).unwrap();
+            for file in fs::read_dir(store.dir()).unwrap().flatten() {
+                fs::rename(file.path(), rebooted.join(file.file_name())).unwrap();
+            }
+            let store = Store::open(&rebooted, LockMode::Inspect).unwrap();
+            assert_eq!(Claims::read(&store).tickets(&store).contains(saved), has_ended_before);
         }
     }
 

@@ -3,9 +3,7 @@
 //! A holder that is killed leaves all its checksums in the page cache, except those of the writes in flight. The log names
 //! these writes, so that the next holder has to doubt no other block.
 //!
-//! The log is never synced, and means nothing once the page cache was lost. So its inode carries a **seal** that the kernel
-//! keeps in memory alone: a write hint (see `F_SET_RW_HINT` in fcntl(2)). A reboot, a new mount and a copy of the file all
-//! drop the seal.
+//! The log is never synced, and means nothing once the page cache was lost. So its inode carries a [seal](cache_seal).
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -21,7 +19,7 @@ use rustix::fs::FallocateFlags;
 use super::sum::Sum;
 use super::{ZONE_BLOCKS, ZONE_BYTES};
 use crate::replace::OWNER_ONLY;
-use crate::sigbus;
+use crate::{cache_seal, sigbus};
 
 /// The log of this process, mapped into memory: two words for each slot, and then one for each zone.
 pub(super) struct FlightLog {
@@ -60,8 +58,7 @@ impl FlightLog {
         let word_count = SLOT_WORDS + length_bytes.div_ceil(ZONE_BYTES) as usize;
         let words = map(&file, word_count * WORD_BYTES).inspect_err(|_| _ = FlightLog::remove(path))?;
         let log = FlightLog { path: path.to_owned(), words, word_count, is_withdrawn: AtomicBool::new(false) };
-        let mut hint = SEAL;
-        control_hint(&file, F_SET_RW_HINT, &mut hint).inspect_err(|_| log.withdraw())?;
+        cache_seal::set(&file).inspect_err(|_| log.withdraw())?;
         Ok(log)
     }
 
@@ -126,9 +123,7 @@ impl LastFlights {
     /// Reads the log of a file of `length_bytes`. `None` unless the log has its seal and makes sense.
     pub(super) fn read(path: &Path, length_bytes: u64) -> Option<LastFlights> {
         let file = File::options().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path).ok()?;
-        let mut hint = 0;
-        control_hint(&file, F_GET_RW_HINT, &mut hint).ok()?;
-        if hint != SEAL {
+        if !cache_seal::is_set(&file) {
             return None;
         }
         let word_count = SLOT_WORDS as u64 + length_bytes.div_ceil(ZONE_BYTES);
@@ -189,19 +184,9 @@ fn map(file: &File, bytes: usize) -> io::Result<NonNull<AtomicU64>> {
     }
 }
 
-fn control_hint(file: &File, command: i32, hint: &mut u64) -> io::Result<()> {
-    // SAFETY: the descriptor and the hint are live during the call.
-    let result = unsafe { libc::fcntl(file.as_raw_fd(), command, ptr::from_mut(hint)) };
-    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
-}
-
 /// How many writes the log can name.
 pub(super) const SLOTS: usize = if cfg!(test) { 64 } else { 4096 };
 const SLOT_WORDS: usize = 2 * SLOTS;
 const WORD_BYTES: usize = 8;
 /// The first word of a slot has the number of the first block in this many bits, and above them the count of blocks.
 const BLOCK_BITS: u32 = 40;
-const F_GET_RW_HINT: i32 = 1035;
-const F_SET_RW_HINT: i32 = 1036;
-/// `RWH_WRITE_LIFE_SHORT`.
-const SEAL: u64 = 2;
