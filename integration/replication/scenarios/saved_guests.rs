@@ -71,9 +71,12 @@ fn saved_guest_goes_on_after_a_repair_under_a_reader_whose_process_ends() {
     guest.stop_queue(0);
     guest.disconnect();
     let mut reader = Guest::connect(&writer.socket);
-    reader.read(0, BYTES);
-    rot::flip(&nodes.copy(1).join("data"), 100);
-    nodes.volume(0, "scrub", &["--repair"]).unwrap();
+    let [rotten, intact] = [0, 1].map(|node| nodes.copy(node).join("data"));
+    rot::flip(&rotten, 100);
+    wait_until("the repair", || {
+        reader.read(0, BYTES);
+        rot::stored_block(&rotten, 0) == rot::stored_block(&intact, 0)
+    });
     writer.process.terminate();
     let writer = nodes.serve(1, &[]);
     guest.migrate(&writer.socket);
@@ -107,6 +110,21 @@ fn guest_that_was_saved_while_cut_off_is_refused_after_another_guest_until_a_rev
 }
 
 #[test]
+fn guest_that_is_saved_while_its_service_is_stopped_goes_on_but_not_after_another_guest() {
+    let mut nodes = Nodes::start(&Plan::USUAL);
+    let (writer, mut guest) = serve_guest(&mut nodes);
+    writer.process.terminate();
+    let writer = nodes.serve(1, &[]);
+    guest.migrate(&writer.socket);
+    assert_goes_on(&mut guest);
+
+    writer.process.terminate();
+    let writer = nodes.serve(0, &[]);
+    Guest::connect(&writer.socket).write(0, &pattern(3, BYTES));
+    assert_cannot_arrive(&mut guest, writer);
+}
+
+#[test]
 fn running_guest_goes_on_after_many_ends_of_serve() {
     let mut nodes = Nodes::start(&Plan::USUAL);
     let (writer, mut guest) = serve_guest(&mut nodes);
@@ -133,6 +151,8 @@ fn running_guest_is_refused_after_another_guest_of_the_next_process() {
     Guest::connect(&writer.socket).write(0, &pattern(3, BYTES));
     assert!(catch_unwind(AssertUnwindSafe(|| guest.reconnect(&writer.socket))).is_err(), "the guest goes on");
     writer.process.await_line("another virtual machine has changed the disk");
+    writer.process.terminate();
+    assert_cannot_arrive(&mut guest, nodes.serve(0, &[]));
 }
 
 #[test]

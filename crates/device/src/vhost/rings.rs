@@ -356,6 +356,9 @@ impl Rings {
 
     fn start_if_ready(&mut self, index: u16) -> Result<(), SessionError> {
         let started = self.start(index);
+        if matches!(started, Err(SessionError::Claim(ClaimError::Changed))) {
+            self.mark_refusal(index, self.guest());
+        }
         if started.is_err() {
             // The ring may have claimed the volume before it failed.
             self.rest_if_stopped();

@@ -230,7 +230,9 @@ fn converse(
                 let handled = connection.handle();
                 if !matches!(handled, Ok(Some(_))) {
                     statistics.update_machine(|machine| machine.has_left = true);
-                    return handled.map(|_| None);
+                    handled?;
+                    connection.session().rings.mark_disconnection();
+                    return Ok(None);
                 }
                 is_announced = false;
             }

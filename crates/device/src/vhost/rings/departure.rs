@@ -1,11 +1,13 @@
 //! Leaves a [mark](crate::ring::volume_mark) with a guest whose rings stop, and finds the mark when such a guest arrives.
 
+use uuid::Uuid;
 use virtio_queue::QueueT;
 
 use super::{RingState, Rings};
 use crate::ring::used_ring_bytes;
 use crate::ring::volume_mark::{StoppedRing, VolumeMark};
-use ownership::contract::Departure;
+use crate::vhost::waiting::has_left;
+use ownership::contract::{ContentVersion, Departure, Guest};
 
 impl Rings {
     /// Marks a ring that the front end has just stopped, if that was the last one. The memory of rings that have stopped
@@ -18,9 +20,46 @@ impl Rings {
         for ring in &mut self.rings {
             ring.has_run_since_rest = false;
         }
-        let (Some(claim), Some(ring)) = (self.last_claim, self.stopped_ring(index)) else { return };
+        let Some(claim) = self.last_claim else { return };
         let departure = self.disk.service().departure(claim);
-        if let Err(error) = ring.write_mark(VolumeMark { departure, completed }) {
+        self.leave_mark(index, VolumeMark { departure, completed });
+    }
+
+    /// Stops all rings because this process is about to end the connection, and marks one. The guest may be saved before it
+    /// connects again.
+    pub fn mark_disconnection(&mut self) {
+        let running = (0..).zip(&self.rings).find(|(_, ring)| ring.worker.is_some());
+        let Some((index, _)) = running else { return };
+        self.halt_all();
+        if let Some(claim) = self.last_claim
+            && self.check().is_ok()
+        {
+            self.mark_with_claim(index, claim);
+        }
+    }
+
+    /// Marks the ring of a guest that is refused for good, so that a save and a restore do not get the guest the disk.
+    pub(super) fn mark_refusal(&self, index: u16, guest: Guest) {
+        if let Some(claim) = guest.last_served()
+            && self.find_departure().is_none()
+        {
+            self.mark_with_claim(index, claim);
+        }
+    }
+
+    fn mark_with_claim(&self, index: u16, claim: Uuid) {
+        let volume = self.disk.service().volume().id();
+        let departure = Departure { volume, version: Some(ContentVersion::Claim(claim)) };
+        let completed = self.completed(|ring| ring.kick.is_some());
+        // Without the connection, the guest can reset its device, and give the ring's memory another use.
+        if !has_left(&self.front_end) {
+            self.leave_mark(index, VolumeMark { departure, completed });
+        }
+    }
+
+    fn leave_mark(&self, index: u16, mark: VolumeMark) {
+        let Some(ring) = self.stopped_ring(index) else { return };
+        if let Err(error) = ring.write_mark(mark) {
             log::debug!("queue {index} gets no mark: {error}");
         }
         let addresses = self.rings[usize::from(index)].addresses;
