@@ -194,13 +194,17 @@ impl Store {
         taken
     }
 
-    /// Fails unless the paths of an open copy with these layers still lead to its files. Descriptors go on working when a
-    /// file is deleted, or when its drive is unmounted.
-    pub fn check_paths_of_copy(&self, list: &layers::LayerList) -> Result<(), StoreError> {
+    /// Fails unless the paths of an open copy with these layers and this size still lead to its whole files. Descriptors go on
+    /// working when a file is deleted, or when its drive is unmounted.
+    pub fn check_paths_of_copy(&self, list: &LayerList, size_bytes: u64) -> Result<(), StoreError> {
         self.check_identity()?;
+        let length_bytes = self.length_bytes()?;
+        if length_bytes < size_bytes {
+            return Err(StoreError::DataTooShort { path: self.data_path.clone(), length_bytes, size_bytes });
+        }
         let table = self.dir.join(regions::REGIONS_FILE);
         table.metadata().map_err(StoreError::io(&table, "examine"))?;
-        layers::folder::check_presence(&self.dir, list)
+        layers::folder::check_presence(&self.dir, list, size_bytes)
     }
 
     /// Fails unless the paths of the folder and the data lead to the ones that are open.

@@ -29,8 +29,8 @@ fn good_copy_does_not_leave_for_one_on_a_dead_drive() {
 }
 
 #[test]
-fn good_copy_does_not_leave_for_one_whose_files_are_deleted() {
-    for damage in [Damage::Missing("data"), Damage::Missing("regions"), Damage::MissingLayer] {
+fn good_copy_does_not_leave_for_one_whose_files_are_deleted_or_cut() {
+    for damage in [Damage::Missing("data"), Damage::Cut("data"), Damage::Missing("regions"), Damage::MissingLayer] {
         assert_good_copy_stays(start(Site::new("")), |copy| _ = damage.apply(copy));
     }
 }
@@ -217,13 +217,14 @@ fn clone_reads_its_parent_beside_any_damaged_record() {
 enum Damage {
     Garbled(&'static str),
     Missing(&'static str),
+    Cut(&'static str),
     MissingLayer,
 }
 
 impl Damage {
     fn file(self, copy: &Path) -> PathBuf {
         match self {
-            Damage::Garbled(name) | Damage::Missing(name) => copy.join(name),
+            Damage::Garbled(name) | Damage::Missing(name) | Damage::Cut(name) => copy.join(name),
             Damage::MissingLayer => {
                 let top = disk_format::layers::read_list(copy).unwrap().snapshots()[0].layer;
                 copy.join("layers").join(top.0.to_string())
@@ -236,6 +237,7 @@ impl Damage {
         let file = self.file(copy);
         match self {
             Damage::Garbled(_) => fs::write(&file, pattern(7, fs::read(&file).unwrap().len())).unwrap(),
+            Damage::Cut(_) => fs::File::options().write(true).open(&file).unwrap().set_len(MIB as u64 / 2).unwrap(),
             Damage::Missing(_) | Damage::MissingLayer => fs::remove_file(&file).unwrap(),
         }
         file

@@ -360,13 +360,10 @@ pub(crate) fn check(dir: &Path, list: &LayerList, length_bytes: u64) -> Result<(
     Ok(())
 }
 
-/// Fails if a listed file is missing. Files that a merge may be removing do not count.
-pub(crate) fn check_presence(dir: &Path, list: &LayerList) -> Result<(), StoreError> {
-    for entry in &list.0 {
-        let path = sectors_path(dir, entry.layer);
-        if !list.takes_part_in_merge(entry.layer) && !path.exists() {
-            return Err(StoreError::NoLayer { path });
-        }
+/// Fails if a listed file is missing or too short. Files that a merge may be removing do not count.
+pub(crate) fn check_presence(dir: &Path, list: &LayerList, size_bytes: u64) -> Result<(), StoreError> {
+    for entry in list.0.iter().filter(|entry| !list.takes_part_in_merge(entry.layer)) {
+        check_file(dir, entry.layer, size_bytes)?;
     }
     Ok(())
 }

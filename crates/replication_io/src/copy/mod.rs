@@ -277,7 +277,7 @@ impl OpenCopy {
         if let Some(checkpoint) = checkpoint {
             // The same checkpoint again is a writer's probe, and the volume is about to depend on this copy.
             if checkpoint.0 == table.checkpoint() {
-                self.store.check_paths_of_copy(&self.layer_list()).map_err(CopyError::from)?;
+                self.store.check_paths_of_copy(&self.layer_list(), self.extent_bytes()).map_err(CopyError::from)?;
             }
             let failed = |source| CopyError::Rows { dir: self.dir().to_owned(), source };
             table.set_checkpoint(checkpoint.0, if view.is_none() { &rows } else { &[] }).map_err(failed)?;
