@@ -148,10 +148,14 @@ impl Claims {
         self.write(store)
     }
 
-    /// Notes that a merge or a fill is about to change the times of the data, while the volume has no user.
+    /// Whether the last user has not noted its end, and only the times of the data show that it has not written.
+    pub fn depends_on_times(&self, store: &Store) -> bool {
+        self.last.is_some() && !self.carried.is_confirmed && !self.carried(store).is_empty()
+    }
+
+    /// Notes what the times of the data say of a killed user, before a merge, a fill or a reboot makes them useless.
     pub fn note_maintenance(mut self, store: &Store) {
-        let was_killed = self.last.is_some() && !self.carried.is_confirmed;
-        if was_killed && !self.carried(store).is_empty() {
+        if self.depends_on_times(store) {
             self.carried.is_confirmed = true;
             self.write(store);
         }

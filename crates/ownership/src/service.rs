@@ -123,8 +123,9 @@ impl Service {
     /// left](Ownership::claim).
     pub fn claim(&self, mut guest: Guest, is_there: &dyn Fn() -> bool) -> Result<Arc<Attachment>, ClaimError> {
         guest.departure.take_if(|_| self.trusts_arrivals);
+        let is_known = |ticket: Ticket| self.ownership.knows(ticket) || self.ownership.knows(ticket.to_mark());
         if let Some(departure) = guest.departure.filter(|departure| departure.volume != self.volume.id())
-            && !departure.ticket().is_some_and(|ticket| self.ownership.knows(ticket))
+            && !departure.ticket().is_some_and(is_known)
         {
             return Err(ClaimError::OtherVolume { used: departure.volume });
         }

@@ -110,17 +110,39 @@ fn guest_that_was_saved_while_cut_off_is_refused_after_another_guest_until_a_rev
 }
 
 #[test]
-fn guest_that_is_saved_while_its_service_is_stopped_goes_on_but_not_after_another_guest() {
+fn guest_that_is_saved_while_its_service_is_stopped_is_refused_after_another_guest_until_a_revert() {
     let mut nodes = Nodes::start(&Plan::USUAL);
     let (writer, mut guest) = serve_guest(&mut nodes);
     writer.process.terminate();
     let writer = nodes.serve(1, &[]);
     guest.migrate(&writer.socket);
-    assert_goes_on(&mut guest);
+    assert!(guest.read(0, BYTES) == pattern(1, BYTES));
 
     writer.process.terminate();
     let writer = nodes.serve(0, &[]);
+    nodes.volume(0, "snapshot", &["saved"]).unwrap();
     Guest::connect(&writer.socket).write(0, &pattern(3, BYTES));
+    assert_cannot_arrive(&mut guest, writer);
+
+    succeed(&mut nodes.at_snapshot(0, "revert", "saved", &KEY));
+    let writer = nodes.serve(1, &[]);
+    guest.migrate(&writer.socket);
+    assert_goes_on(&mut guest);
+}
+
+#[test]
+fn guest_that_is_saved_while_another_has_its_disk_is_refused() {
+    let mut nodes = Nodes::start(&Plan::USUAL);
+    let (writer, mut guest) = serve_guest(&mut nodes);
+    drop(writer);
+    let elsewhere = nodes.serve(1, &[]);
+    let mut other = Guest::connect(&elsewhere.socket);
+    other.write(0, &pattern(3, BYTES));
+    let mut writer = nodes.begin_to_serve(0, &[]);
+    writer.process.await_line("standby");
+    assert!(catch_unwind(AssertUnwindSafe(|| guest.reconnect(&writer.socket))).is_err(), "the guest goes on");
+    guest.disconnect();
+    elsewhere.process.terminate();
     assert_cannot_arrive(&mut guest, writer);
 }
 
@@ -173,6 +195,8 @@ fn disconnected_guest_goes_on_after_readers_of_its_process_but_not_after_a_write
     let mut writer = nodes.serve(0, &[]);
     assert!(catch_unwind(AssertUnwindSafe(|| guest.reconnect(&writer.socket))).is_err(), "the guest goes on");
     writer.process.await_line("another virtual machine has changed the disk");
+    writer.process.terminate();
+    assert_cannot_arrive(&mut guest, nodes.serve(0, &[]));
 }
 
 #[test]

@@ -370,6 +370,30 @@ fn saved_guest_cannot_go_on_after_an_import_a_revert_a_rollback_or_another_guest
 }
 
 #[test]
+fn saved_guest_goes_on_after_a_killed_reader_and_a_later_reboot() {
+    let volume = Volume::create(Configuration::USUAL, SIZE);
+    let served = Served::start(&volume);
+    let mut guest = served.guest_as(Options::CLOUD_HYPERVISOR);
+    guest.write(0, &pattern(1, BYTES));
+    served.terminate().assert_clean();
+
+    let served = Served::start(&volume);
+    let mut reader = served.guest();
+    reader.read(0, BYTES);
+    served.signal(libc::SIGKILL);
+    drop(served);
+    Served::start(&volume).terminate().assert_clean();
+    // As a reboot does, a copy drops what the kernel knows of the files.
+    let before = volume.folder().join("before");
+    fs::rename(volume.directory(), &before).unwrap();
+    run(Command::new("cp").arg("--archive").arg(&before).arg(volume.directory()));
+
+    let served = Served::start(&volume);
+    guest.migrate(served.socket());
+    assert!(guest.read(0, BYTES) == pattern(1, BYTES));
+}
+
+#[test]
 fn saved_guest_goes_on_after_a_reader_a_merge_and_a_revert_to_its_own_snapshot() {
     let volume = Volume::create(Configuration::USUAL, SIZE);
     run_on(&volume, "snapshot volume@empty");

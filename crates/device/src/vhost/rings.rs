@@ -356,8 +356,8 @@ impl Rings {
 
     fn start_if_ready(&mut self, index: u16) -> Result<(), SessionError> {
         let started = self.start(index);
-        if matches!(started, Err(SessionError::Claim(ClaimError::Changed))) {
-            self.mark_refusal(index, self.guest());
+        if matches!(started, Err(SessionError::Claim(_))) {
+            self.mark_refusal(index);
         }
         if started.is_err() {
             // The ring may have claimed the volume before it failed.

@@ -135,6 +135,7 @@ impl Folder {
             admin,
             changes,
         };
+        folder.note_killed_reader();
         // Do not merge while another process has the volume open: it may have a paused guest.
         if let Ok(store) = folder.store()
             && layers::needs_merge(store.dir())
@@ -156,6 +157,18 @@ impl Folder {
             let _ = self.wake_scrubber.set(scrubber.waker());
         }
         self
+    }
+
+    /// Notes that the guest of a killed process has not written, if that is so.
+    fn note_killed_reader(&self) {
+        let Ok(store) = self.store() else { return };
+        if self.read_only || !Claims::read(store).depends_on_times(store) || user_of(store.dir()).is_some() {
+            return;
+        }
+        if store.lock(LockMode::Exclusive).is_ok() {
+            Claims::read(store).note_maintenance(store);
+            store.unlock();
+        }
     }
 
     fn merge_when_idle(&self) {

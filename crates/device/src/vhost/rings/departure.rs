@@ -6,11 +6,12 @@ use virtio_queue::QueueT;
 use super::{RingState, Rings};
 use crate::ring::used_ring_bytes;
 use crate::ring::volume_mark::{StoppedRing, VolumeMark};
+use crate::vhost::inflight::InflightMemory;
 use crate::vhost::waiting::has_left;
-use ownership::contract::{ContentVersion, Departure, Guest};
+use ownership::contract::{ContentVersion, Departure};
 
 impl Rings {
-    /// Marks a ring that the front end has just stopped, if that was the last one. The memory of rings that have stopped
+    /// Marks a ring that has just stopped, if that was the last one. The memory of rings that have stopped
     /// earlier may have another use by now.
     pub(super) fn mark_departure(&mut self, index: u16) {
         if self.rings.iter().any(|ring| ring.worker.is_some()) || self.check().is_err() {
@@ -30,34 +31,38 @@ impl Rings {
     pub fn mark_disconnection(&mut self) {
         let running = (0..).zip(&self.rings).find(|(_, ring)| ring.worker.is_some());
         let Some((index, _)) = running else { return };
+        if has_left(&self.front_end) {
+            return;
+        }
         self.halt_all();
-        if let Some(claim) = self.last_claim
-            && self.check().is_ok()
-        {
-            self.mark_with_claim(index, claim);
-        }
+        self.rest_if_stopped();
+        self.mark_departure(index);
     }
 
-    /// Marks the ring of a guest that is refused for good, so that a save and a restore do not get the guest the disk.
-    pub(super) fn mark_refusal(&self, index: u16, guest: Guest) {
-        if let Some(claim) = guest.last_served()
-            && self.find_departure().is_none()
-        {
-            self.mark_with_claim(index, claim);
+    /// Marks the ring of a resuming guest that is refused, so that a save and a restore do not get the guest the disk.
+    pub(super) fn mark_refusal(&self, index: u16) {
+        let guest = self.guest();
+        if !guest.goes_on || self.find_departure().is_some() {
+            return;
         }
-    }
-
-    fn mark_with_claim(&self, index: u16, claim: Uuid) {
-        let volume = self.disk.service().volume().id();
+        let inflight = self.inflight.as_ref();
+        let claim = match guest.last_claim {
+            // Another guest may have written under the same claim, whose ticket is then still valid.
+            _ if inflight.is_some_and(InflightMemory::is_late) => Uuid::nil(),
+            Some(claim) => claim,
+            None => return,
+        };
+        let volume = inflight.and_then(InflightMemory::last_volume).unwrap_or(self.disk.service().volume().id());
         let departure = Departure { volume, version: Some(ContentVersion::Claim(claim)) };
         let completed = self.completed(|ring| ring.kick.is_some());
-        // Without the connection, the guest can reset its device, and give the ring's memory another use.
-        if !has_left(&self.front_end) {
-            self.leave_mark(index, VolumeMark { departure, completed });
-        }
+        self.leave_mark(index, VolumeMark { departure, completed });
     }
 
     fn leave_mark(&self, index: u16, mark: VolumeMark) {
+        // Without the connection, the guest can reset its device, and give the ring's memory another use.
+        if has_left(&self.front_end) {
+            return;
+        }
         let Some(ring) = self.stopped_ring(index) else { return };
         if let Err(error) = ring.write_mark(mark) {
             log::debug!("queue {index} gets no mark: {error}");
