@@ -28,6 +28,10 @@ const KNOWN_FAULTS: &[KnownFault] = &[
         },
     },
     KnownFault {
+        name: "a damaged `volume.json` is not restored from its spare, and an open copy then takes no snapshot",
+        is_met: |_, step| matches!(flipped_copy(step), Some((_, CopyPart::Superblock))),
+    },
+    KnownFault {
         name: "a drive that writes but cannot read keeps its copies",
         is_met: |_, step| matches!(step, Step::Fault(Fault::Drive { is: DriveFault::Unreadable, .. })),
     },
@@ -58,6 +62,12 @@ const KNOWN_FAULTS: &[KnownFault] = &[
     KnownFault {
         name: "the last release refuses a guest although no other guest has written",
         is_met: |model, step| model.setup.has_two_releases() && changes_writer_under_guest(model, step),
+    },
+    KnownFault {
+        name: "the last release may wait for minutes when it stops etcd for a new CA",
+        is_met: |model, step| {
+            !model.old_hosts.is_empty() && matches!(step, Step::Host { does: HostAction::ReplaceAuthority, .. })
+        },
     },
     KnownFault {
         name: "the last release stops a guest beside a dead or hung drive, or a damaged copy",
