@@ -32,6 +32,9 @@ pub struct Claims {
     is_sealed: bool,
     /// The newest comes last.
     followed: VecDeque<Followed>,
+    /// The claims whose guests have gone on under a later one. The newest comes last.
+    #[serde(default)]
+    resumed: VecDeque<Uuid>,
     #[serde(default)]
     carried: Carried,
     #[serde(default)]
@@ -116,6 +119,14 @@ impl Claims {
         is_followed && !self.tickets(store).contains(Ticket::of_claim(claim))
     }
 
+    /// Whether any user may have written since a guest was saved under this claim, even that guest. False for a claim that
+    /// is not on record.
+    pub fn is_changed_since_saving(&self, claim: Uuid, store: &Store) -> bool {
+        let tickets = self.tickets(store);
+        let is_valid = tickets_of(claim, true).any(|ticket| tickets.contains(ticket));
+        !is_valid && (self.resumed.contains(&claim) || self.is_changed_since(claim, store))
+    }
+
     /// Lets the guests with these tickets of another volume go on with this one, which is new and has the same content.
     pub fn inherit(store: &Store, tickets: Tickets) -> Result<(), StoreError> {
         Claims::default().confirm(store, tickets)
@@ -126,6 +137,11 @@ impl Claims {
         self.carry(store, self.tickets(store));
         if self.last != resumed {
             self.follow_last(store);
+        } else if let Some(resumed) = resumed {
+            if self.resumed.len() >= FOLLOWED_MAX {
+                self.resumed.pop_front();
+            }
+            self.resumed.push_back(resumed);
         }
         self.last = Some(claim);
         self.has_departed = false;
@@ -214,7 +230,7 @@ impl Claims {
     pub fn void_tickets(mut self, store: &Store) -> Result<(), StoreError> {
         self.follow_last(store);
         self.void_earlier_tickets();
-        Claims { followed: self.followed, ..Claims::default() }.store(store)
+        Claims { followed: self.followed, resumed: self.resumed, ..Claims::default() }.store(store)
     }
 
     /// Voids the tickets from before the last user, whatever times the data has.
@@ -355,6 +371,20 @@ mod tests {
             }
             let store = Store::open(&rebooted, LockMode::Inspect).unwrap();
             assert_eq!(Claims::read(&store).tickets(&store).contains(saved), has_ended_before);
+        }
+    }
+
+    #[test]
+    fn saved_state_is_outdated_once_its_guest_has_gone_on_and_written() {
+        for has_written in [false, true] {
+            let parent = tempfile::tempdir().unwrap();
+            let store = store_with(parent.path(), Ticket::of_ended_claim(Uuid::new_v4()));
+            let saved = Uuid::new_v4();
+            let claim = Uuid::new_v4();
+            Claims::read(&store).note_claim(&store, saved, None);
+            Claims::read(&store).note_claim(&store, claim, Some(saved));
+            Claims::read(&store).note_end(&store, ClaimEnd { claim, has_written, has_departed: false });
+            assert_eq!(Claims::read(&store).is_changed_since_saving(saved, &store), has_written);
         }
     }
 

@@ -229,10 +229,9 @@ impl Folder {
         if guest.last_served().is_some_and(is_changed) {
             return Err(ClaimError::Changed);
         }
-        let has_mark = |claim| claims.tickets(store).contains(Ticket::of_ended_claim(claim));
         let is_other_content = |departure: Departure| match departure.version {
-            Some(ContentVersion::Claim(claim)) => claims.is_changed_since(claim, store) && !has_mark(claim),
-            Some(ContentVersion::NotedClaim(claim)) => !has_mark(claim),
+            Some(ContentVersion::Claim(claim)) => claims.is_changed_since_saving(claim, store),
+            Some(ContentVersion::NotedClaim(claim)) => !claims.tickets(store).contains(Ticket::of_ended_claim(claim)),
             Some(ContentVersion::LastWrite(_)) | None => false,
         };
         if guest.departure.is_some_and(is_other_content) {
