@@ -98,7 +98,9 @@ pub use superblock::{
     Cipher, Damage, FORMAT, GeometryError, SectorSize, Superblock, SuperblockError, TooManyWriters, check_geometry,
 };
 use view_record::writers_in_view;
-pub use view_record::{VIEW_RECORD_BYTES_MAX, keep_room_for_views, read_view_record, replace_view_record};
+pub use view_record::{
+    VIEW_RECORD_BYTES_MAX, VIEW_RECORD_FILE, keep_room_for_views, read_view_record, replace_view_record,
+};
 use writing::await_writes;
 
 /// Returns true if `dir` is the folder of a volume or of a copy.
@@ -202,7 +204,7 @@ impl Store {
         if length_bytes < size_bytes {
             return Err(StoreError::DataTooShort { path: self.data_path.clone(), length_bytes, size_bytes });
         }
-        let table = self.dir.join(regions::REGIONS_FILE);
+        let table = self.dir.join(REGIONS_FILE);
         table.metadata().map_err(StoreError::io(&table, "examine"))?;
         layers::folder::check_presence(&self.dir, list, size_bytes)
     }

@@ -91,7 +91,8 @@ struct RecordedView {
     writers: Vec<String>,
 }
 
-pub(crate) const VIEW_RECORD_FILE: &str = "view.json";
+/// The file with the last view that a copy has accepted.
+pub const VIEW_RECORD_FILE: &str = "view.json";
 
 #[cfg(test)]
 mod tests {

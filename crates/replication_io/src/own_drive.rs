@@ -3,6 +3,7 @@
 //! The replica bars a hung drive only after some time, never bars its root, and cannot close the files of other processes.
 
 use std::fs::File;
+use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -13,7 +14,7 @@ use crate::errands::{self, Outcome};
 use block_io::buffer::{BUFFER_ALIGN, Scratch};
 use block_io::uring;
 use disk_format::node_root::drive_of;
-use disk_format::{DATA_FILE, SUPERBLOCK_FILE};
+use disk_format::{DATA_FILE, SUPERBLOCK_FILE, VIEW_RECORD_FILE};
 use model::DriveId;
 use process::locks::lock;
 
@@ -92,15 +93,23 @@ pub(crate) fn await_read(dir: &Path) {
 
 /// Whether the drive of the copy in `dir` delivers the superblock, and the oldest sectors at `offset`, whatever their content.
 pub(crate) fn can_read(dir: &Path, offset: u64) -> bool {
-    let can_read_block = |name: &str, offset: u64| {
-        let opened = File::options().read(true).custom_flags(libc::O_DIRECT).open(dir.join(name));
-        match opened.and_then(|file| file.read_at(Scratch::default().bytes(BUFFER_ALIGN), offset)) {
-            Ok(_) => true,
-            // The file system has no direct I/O.
-            Err(error) => error.raw_os_error() == Some(libc::EINVAL),
-        }
-    };
-    can_read_block(SUPERBLOCK_FILE, 0) && can_read_block(DATA_FILE, offset - offset % BUFFER_ALIGN as u64)
+    let block = offset - offset % BUFFER_ALIGN as u64;
+    read_block(&dir.join(SUPERBLOCK_FILE), 0).is_ok() && read_block(&dir.join(DATA_FILE), block).is_ok()
+}
+
+/// Whether the drive of the copy in `dir` delivers neither of two records. One may lie on a bad sector.
+pub(crate) fn reads_nothing(dir: &Path) -> bool {
+    let fails = |name| read_block(&dir.join(name), 0).is_err_and(|error| error.raw_os_error() == Some(libc::EIO));
+    fails(SUPERBLOCK_FILE) && fails(VIEW_RECORD_FILE)
+}
+
+/// Reads one block past the kernel's cache, if the file system can do that.
+fn read_block(path: &Path, offset: u64) -> io::Result<()> {
+    let opened = File::options().read(true).custom_flags(libc::O_DIRECT).open(path);
+    match opened.and_then(|file| file.read_at(Scratch::default().bytes(BUFFER_ALIGN), offset)) {
+        Err(error) if error.raw_os_error() != Some(libc::EINVAL) => Err(error),
+        _ => Ok(()),
+    }
 }
 
 /// Waits while the file system of the copy in `dir` is frozen. It writes no byte.

@@ -20,28 +20,40 @@ use support::site::{Disk, Site};
 use support::volume::Volume;
 use support::wait_until;
 use view_store::{FileViews, Swap, ViewStore};
+use virtio_bindings::virtio_blk::VIRTIO_BLK_T_DISCARD;
 
 #[test]
 fn good_copy_does_not_leave_for_one_on_a_dead_drive() {
     let drive = Drive::new();
     let (site, _mounted) = site_on(&drive);
-    assert_good_copy_stays(site, |_| drive.die());
+    assert_good_copy_stays(site, |_, _| drive.die());
+}
+
+#[test]
+fn good_copy_does_not_leave_for_a_trimmed_one_on_a_drive_that_reads_nothing() {
+    let drive = Drive::new();
+    let (site, _mounted) = site_on(&drive);
+    assert_good_copy_stays(site, |_, guest| {
+        assert_eq!(guest.ranges(VIRTIO_BLK_T_DISCARD, &[(0, 8, 0)]), 0);
+        guest.flush();
+        drive.fail_reads();
+    });
 }
 
 #[test]
 fn good_copy_does_not_leave_for_one_whose_files_are_deleted_or_cut() {
     for damage in [Damage::Missing("data"), Damage::Cut("data"), Damage::Missing("regions"), Damage::MissingLayer] {
-        assert_good_copy_stays(start(Site::new("")), |copy| _ = damage.apply(copy));
+        assert_good_copy_stays(start(Site::new("")), |copy, _| _ = damage.apply(copy));
     }
 }
 
 /// Harms the host's own copy under a quiet guest, and then takes the only other copy away for a while.
-fn assert_good_copy_stays(mut site: Site, harm: impl FnOnce(&Path)) {
+fn assert_good_copy_stays(mut site: Site, harm: impl FnOnce(&Path, &mut Guest)) {
     let disk = parent(&site);
     let mut service = serve(&site, &disk, "");
     site.run(&format!("volume remove-member {} node-c", service.socket.display()));
     let mut guest = connect(&service);
-    harm(&site.copy(HOST, &disk));
+    harm(&site.copy(HOST, &disk), &mut guest);
     site.kill(1);
     service.process.await_that("decides", |process| {
         process.said().contains("node-a fails") || in_sync(&site, &disk) == ["node-a"]
@@ -248,7 +260,7 @@ impl Damage {
 struct Drive {
     mapped: Mapped,
     service: Served,
-    _volume: Volume,
+    volume: Volume,
 }
 
 /// The time in which a drive answers nothing. It has to end before the processes that use the drive do.
@@ -260,12 +272,22 @@ impl Drive {
         let service = Served::start(&volume);
         let mapped = Mapped::start(service.socket());
         mapped.mount_new_ext4();
-        Drive { mapped, service, _volume: volume }
+        Drive { mapped, service, volume }
     }
 
     /// Does what ext4 does after an error of its drive.
     fn die(&self) {
         run(Command::new("mount").args(["-o", "remount,abort"]).arg(self.mapped.dir()));
+    }
+
+    /// Makes each block with data unreadable until it is written again.
+    fn fail_reads(&self) {
+        run(Command::new("sync").arg("--file-system").arg(self.mapped.dir()));
+        for (number, block) in (0..).zip(self.volume.data().chunks(4096)) {
+            if block != [0; 4096] {
+                support::rot::flip(&self.volume.data_path(), number * 4096);
+            }
+        }
     }
 
     fn hang(&self) -> Hang<'_> {

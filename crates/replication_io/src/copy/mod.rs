@@ -37,6 +37,7 @@ use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 use uuid::Uuid;
 
+use crate::own_drive::reads_nothing;
 use block_io::disk::DiskState;
 use block_io::replace::ReplaceError;
 use block_io::request_queue::Target;
@@ -277,7 +278,7 @@ impl OpenCopy {
         if let Some(checkpoint) = checkpoint {
             // The same checkpoint again is a writer's probe, and the volume is about to depend on this copy.
             if checkpoint.0 == table.checkpoint() {
-                self.store.check_paths_of_copy(&self.layer_list(), self.extent_bytes()).map_err(CopyError::from)?;
+                self.check_drive()?;
             }
             let failed = |source| CopyError::Rows { dir: self.dir().to_owned(), source };
             table.set_checkpoint(checkpoint.0, if view.is_none() { &rows } else { &[] }).map_err(failed)?;
@@ -296,6 +297,15 @@ impl OpenCopy {
                 Ok(table.set_rows(&rows).map_err(|source| CopyError::Rows { dir, source })?)
             }
         }
+    }
+
+    /// Fails if the copy's files are gone, or if its drive cannot read. A read of sectors may meet a hole, and show neither.
+    fn check_drive(&self) -> Result<(), CopyError> {
+        self.store.check_paths_of_copy(&self.layer_list(), self.extent_bytes())?;
+        if reads_nothing(self.dir()) {
+            return Err(CopyError::Data { path: self.dir().to_owned(), source: Errno::IO.into() });
+        }
+        Ok(())
     }
 
     /// Notes the last flush, for the replica's action `NoteFlush`. After a failure the copy merely looks older than it is.
