@@ -24,6 +24,9 @@ use model::{SnapshotMarks, Ticket, Tickets};
 pub struct Claims {
     /// The claim of the last user. `None` after a command.
     last: Option<Uuid>,
+    /// The claim that the guest of `last` has brought. The guest keeps it if the process ends before a ring starts.
+    #[serde(default)]
+    brought: Option<Uuid>,
     /// True once the guest of `last` has stopped, with all its writes on the drive.
     #[serde(default)]
     has_departed: bool,
@@ -135,14 +138,14 @@ impl Claims {
     /// Notes the claim of a guest or a program. `resumed` is the same guest's claim before.
     pub fn note_claim(mut self, store: &Store, claim: Uuid, resumed: Option<Uuid>) {
         self.carry(store, self.tickets(store));
-        if self.last != resumed {
+        let is_same_guest = resumed.is_some() && [self.last, self.brought].contains(&resumed);
+        if is_same_guest {
+            self.resumed.extend(self.last);
+            keep_newest(&mut self.resumed);
+        } else {
             self.follow_last(store);
-        } else if let Some(resumed) = resumed {
-            if self.resumed.len() >= FOLLOWED_MAX {
-                self.resumed.pop_front();
-            }
-            self.resumed.push_back(resumed);
         }
+        self.brought = resumed;
         self.last = Some(claim);
         self.has_departed = false;
         self.write_sealed(store);
@@ -154,6 +157,7 @@ impl Claims {
             return false;
         }
         if end.has_written {
+            self.brought = None;
             self.void_earlier_tickets();
         }
         self.carried.is_confirmed = true;
@@ -257,22 +261,30 @@ impl Claims {
 
     fn follow_last(&mut self, store: &Store) {
         let Some(claim) = self.last.take() else { return };
-        if self.followed.len() >= FOLLOWED_MAX {
-            self.followed.pop_front();
+        if let Some(claim) = self.brought.take() {
+            self.followed.push_back(Followed { claim, last_write: None, has_departed: false });
         }
         self.followed.push_back(Followed { claim, last_write: store.last_write(), has_departed: self.has_departed });
+        keep_newest(&mut self.followed);
     }
 
     /// Replaces the file durably, as a saved guest outlasts a power loss, and returns whether that has worked. The volume is
     /// used in any case, as it has to be on a full disk.
     fn write(&self, store: &Store) -> bool {
-        let Err(error) = file_of(store).write(self) else { return true };
+        let file = file_of(store);
+        let written = file.write(self).or_else(|_| file.write_without_room(self));
+        let Err(error) = written else { return true };
         log::debug!("the claim is not noted: {error}");
         if let Err(error) = mark_as_outdated(store) {
             log::debug!("the earlier claims are not marked as outdated: {error}");
         }
         false
     }
+}
+
+fn keep_newest<T>(claims: &mut VecDeque<T>) {
+    let surplus = claims.len().saturating_sub(FOLLOWED_MAX);
+    claims.drain(..surplus);
 }
 
 /// Marks the file as one that lacks a user, so that only the times of the data count. This needs no free space.
@@ -389,14 +401,39 @@ mod tests {
     }
 
     #[test]
+    fn guest_that_never_learned_its_claim_is_followed_only_by_another_guest() {
+        let parent = tempfile::tempdir().unwrap();
+        let store = store_with(parent.path(), Ticket::of_ended_claim(Uuid::new_v4()));
+        let brought = Uuid::new_v4();
+        Claims::read(&store).note_claim(&store, brought, None);
+        for _ in 0..3 {
+            Claims::read(&store).note_claim(&store, Uuid::new_v4(), Some(brought));
+            assert!(!Claims::read(&store).is_changed_since(brought, &store));
+        }
+        Claims::read(&store).note_claim(&store, Uuid::new_v4(), None);
+        assert!(!Claims::read(&store).is_changed_since(brought, &store));
+        touch_data(&store);
+        assert!(Claims::read(&store).is_changed_since(brought, &store));
+    }
+
+    #[test]
+    fn user_is_noted_although_no_new_file_can_be_made() {
+        let parent = tempfile::tempdir().unwrap();
+        let store = store_with(parent.path(), Ticket::of_ended_claim(Uuid::new_v4()));
+        fs::create_dir(store.dir().join("claims.new")).unwrap();
+        let claim = Uuid::new_v4();
+        Claims::read(&store).note_claim(&store, claim, None);
+        assert_eq!(Claims::read(&store).last(), Some(claim));
+    }
+
+    #[test]
     fn write_of_a_user_that_cannot_be_noted_voids_confirmed_tickets() {
         let parent = tempfile::tempdir().unwrap();
         let saved = Ticket::of_ended_claim(Uuid::new_v4());
         let store = store_with(parent.path(), saved);
         let is_valid = || Claims::read(&store).tickets(&store).contains(saved);
 
-        fs::create_dir(store.dir().join("claims.new")).unwrap();
-        Claims::read(&store).note_claim(&store, Uuid::new_v4(), None);
+        mark_as_outdated(&store).unwrap();
         assert!(is_valid());
         touch_data(&store);
         assert!(!is_valid());

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::layers::folder::allocated_bytes;
 use crate::{checksum, give_to_owner};
 use block_io::replace::{Draft, OWNER_ONLY, ReplaceError};
 
@@ -62,6 +63,17 @@ impl<T: Serialize + DeserializeOwned> StateFile<T> {
             StateKind::Record => self.replace(&checksum::render_line(value), OWNER_ONLY),
             StateKind::RecordInPlace => self.overwrite(checksum::render_line(value)),
         }
+    }
+
+    /// Durably overwrites a record that exists, for a drive that has no room for a new file. A power cut may damage the record.
+    pub(crate) fn write_without_room(&self, value: &T) -> io::Result<()> {
+        let file = File::options().write(true).custom_flags(libc::O_NOFOLLOW).open(&self.path)?;
+        let content = checksum::render_line(value);
+        if content.len() as u64 > allocated_bytes(&file.metadata()?) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        self.overwrite(content)?;
+        file.sync_all()
     }
 
     /// Removes the file if it exists, and the draft that a crash may have left.
