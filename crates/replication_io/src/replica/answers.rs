@@ -1,5 +1,6 @@
 //! The replica's answers to requests on its admin socket.
 
+use std::io;
 use std::time::{Instant, SystemTime};
 
 use uuid::Uuid;
@@ -10,7 +11,7 @@ use crate::copy::recorded_view;
 use admin::messages::{DriveChange, Failure};
 use admin::replica::Replica;
 use admin::replica_status::ReplicaStatus;
-use disk_format::node_root::former_name;
+use disk_format::node_root::{copy_dir, former_name};
 use model::{DriveId, DriveState, Incarnation};
 use process::locks::lock;
 
@@ -61,11 +62,16 @@ impl ServerState {
         if let Ok(Some(view)) = recorded_view(&dir, volume) {
             drive.rot.learn_from(&dir, &view, &self.tls.current().names);
         }
-        if drive.id.is_root() {
-            return drive.copies.delete(volume, deadline);
-        }
         let _naming = lock(&drive.naming);
+        // Upkeep and a command may delete the copy at the same time.
+        let entry = copy_dir(self.drives.root_dir(), volume).symlink_metadata();
+        if entry.is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+            return Ok(());
+        }
         drive.copies.delete(volume, deadline)?;
+        if drive.id.is_root() {
+            return Ok(());
+        }
         Ok(self.drives.links.edit()?.unlink_copy(volume, drive.id)?)
     }
 
