@@ -305,8 +305,8 @@ fn file_of(store: &Store) -> StateFile<Claims> {
 }
 
 pub(crate) const CLAIMS_FILE: &str = "claims";
-/// A guest that so many other users have followed is forgotten.
-const FOLLOWED_MAX: usize = 32;
+/// How many claims are remembered. One user may leave two.
+const FOLLOWED_MAX: usize = 64;
 /// The modification time of a file that lacks a user.
 const OUTDATED: SystemTime = SystemTime::UNIX_EPOCH;
 
