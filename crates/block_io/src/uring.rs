@@ -32,13 +32,13 @@ pub fn probe() -> io::Result<()> {
     }
 }
 
-/// Reads the first block of a file, and drops the result. The wait does not keep the thread from taking signals. Fails only if
+/// Reads one block of a file, and drops the result. The wait does not keep the thread from taking signals. Fails only if
 /// the ring does.
-pub fn await_first_block(file: &File) -> io::Result<()> {
+pub fn await_block(file: &File, offset: u64) -> io::Result<()> {
     let mut scratch = Scratch::default();
     let block = Segment::new(scratch.bytes(BUFFER_ALIGN).as_mut_ptr(), BUFFER_ALIGN);
     let mut engine = UringEngine::without_file(1)?;
-    engine.begin(Some(file.as_raw_fd()), Operation::Read { offset: 0 }, &[block], 0);
+    engine.begin(Some(file.as_raw_fd()), Operation::Read { offset }, &[block], 0);
     // This waits for the read, which uses the block and the file.
     drop(engine);
     Ok(())

@@ -226,6 +226,11 @@ fn summed_bytes(dir: &Path, path: &Path) -> io::Result<u64> {
     Ok(if metadata.is_file() { metadata.len() / sector_bytes * sector_bytes } else { size_bytes })
 }
 
+/// The files with the sectors of the copy in `dir`, each followed by the place of its checksums.
+pub fn files_of_sectors_and_sums(dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
+    Ok(sector_files(dir)?.into_iter().flat_map(|path| [path.clone(), beside(&path, MAP)]).collect())
+}
+
 fn sector_files(dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
     let layers = folder::numbered(dir)?.into_iter().map(|(_, path)| path).filter(|path| !folder::is_marks(path));
     Ok([dir.join(DATA_FILE)].into_iter().chain(layers).collect())

@@ -122,7 +122,7 @@ pub fn is_lacking(sector: &[u8]) -> bool {
 
 /// Whether a read has failed because some block is damaged or unproven. File systems with checksums have errors of their
 /// own.
-pub fn is_unreadable(error: &std::io::Error) -> bool {
+pub(crate) fn is_unreadable(error: &std::io::Error) -> bool {
     let errno = error.raw_os_error();
     matches!(errno, Some(libc::EIO | libc::EBADMSG | libc::EILSEQ | libc::ENODATA | libc::EUCLEAN))
         || errno == Some(block_io::sums::UNPROVEN.0)

@@ -12,7 +12,7 @@ use std::sync::{Arc, LazyLock};
 use sha2::{Digest, Sha256};
 
 use super::OpenCopy;
-use crate::own_drive::can_read;
+use crate::drive_reads::can_read;
 use crate::wire::ClearedMap;
 use block_io::buffer::{BUFFER_BYTES_MAX, Buffer, BufferPool};
 use block_io::extent::Extent;

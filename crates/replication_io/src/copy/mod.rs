@@ -37,7 +37,7 @@ use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 use uuid::Uuid;
 
-use crate::own_drive::reads_nothing;
+use crate::drive_reads::reads_nothing;
 use block_io::disk::DiskState;
 use block_io::replace::ReplaceError;
 use block_io::request_queue::Target;

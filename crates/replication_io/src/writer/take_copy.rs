@@ -10,7 +10,8 @@ use uuid::Uuid;
 
 use super::AttachError;
 use crate::copy::{CopyError, OpenCopy};
-use crate::own_drive::{OwnDrive, await_read, await_thaw};
+use crate::drive_reads::await_read;
+use crate::own_drive::{OwnDrive, await_thaw};
 use admin::client::{release, release_writer, replica_status};
 use admin::messages::{ChangeResult, Released, Successor};
 use block_io::EngineKind;
