@@ -1,5 +1,8 @@
 //! `sealblk serve --replace` of a volume with copies: a new process of the node takes over from the running one.
 
+use std::time::Duration;
+
+use rustix::process::Signal;
 use support::guest::Guest;
 use support::model::BLOCK;
 use support::networked::{Nodes, Plan, Writer};
@@ -16,6 +19,21 @@ fn writer_is_replaced_under_load() {
 #[test]
 fn writer_without_copy_is_replaced_under_load() {
     replace_under_load(&Plan { diskless: 1, ..Plan::USUAL }, 3);
+}
+
+#[test]
+fn writer_is_replaced_although_a_replica_answers_late() {
+    let mut nodes = Nodes::start(&Plan::USUAL);
+    let writer = nodes.serve(0, &["--peer-timeout", "30s"]);
+    nodes.await_in_sync(0);
+    let replica = rustix::process::Pid::from_raw(nodes.replica(1).pid() as i32).unwrap();
+    nodes.signal_replica(1, Signal::STOP);
+    std::thread::spawn(move || {
+        std::thread::sleep(Duration::from_secs(3));
+        rustix::process::kill_process(replica, Signal::CONT).unwrap();
+    });
+    let successor = nodes.replace(0, writer);
+    Guest::connect(&successor.socket).write(0, &[1; BLOCK]);
 }
 
 /// Four queues with eight requests each. The guest compares everything that it reads with what it has written.

@@ -198,10 +198,17 @@ impl Copies {
     pub fn check(&self) -> Result<(), AttachError> {
         let Plan { setup: Setup { node, tls, opening_time, .. }, copy, views, .. } = &self.0.plan;
         let view = views().load()?;
-        let mut missing = presence::missing(&view, node, copy.dir(), &tls.current(), *opening_time);
+        let ask = || presence::missing(&view, node, copy.dir(), &tls.current(), *opening_time);
+        let mut missing = ask();
         if missing.len() < view.in_sync().count() {
             // Under a quiet guest, a copy stays in sync although it is of no use to either process.
             missing.retain(|other| other != node && !presence::reports_loss(&view, other, &tls.current()));
+        }
+        for _ in 0..CHECK_RETRIES {
+            if !missing.is_empty() {
+                let still_missing = ask();
+                missing.retain(|other| still_missing.contains(other));
+            }
         }
         if missing.is_empty() {
             return Ok(());
@@ -334,3 +341,6 @@ impl CopyPlace {
         }
     }
 }
+
+/// How often a copy is asked again before a take-over fails. A busy node may miss the second that an answer may take.
+const CHECK_RETRIES: u32 = 3;
