@@ -147,6 +147,11 @@ pub enum ContentVersion {
     LastWrite(u64),
 }
 
+impl ContentVersion {
+    /// A version that no volume has.
+    pub const VOID: ContentVersion = ContentVersion::Claim(Uuid::nil());
+}
+
 impl Departure {
     /// The ticket of the guest. `None` if the content is not known.
     pub fn ticket(self) -> Option<Ticket> {

@@ -370,6 +370,22 @@ fn saved_guest_cannot_go_on_after_an_import_a_revert_a_rollback_or_another_guest
 }
 
 #[test]
+fn guest_without_a_mark_that_has_met_another_guest_stays_refused_after_a_save() {
+    let volume = Volume::create(Configuration::USUAL, SIZE);
+    let mut source = Served::start(&volume);
+    let mut guest = source.guest();
+    guest.write(0, &pattern(1, BYTES));
+    source.kill();
+
+    let [busy, mut target] = two(&volume);
+    let mut other = busy.guest();
+    other.write(0, &pattern(2, BYTES));
+    assert_cannot_arrive(&mut guest, &mut target, "process");
+    busy.terminate().assert_clean();
+    assert_cannot_arrive(&mut guest, &mut Served::start(&volume), "has changed since this virtual machine was saved");
+}
+
+#[test]
 fn saved_guest_goes_on_after_a_killed_reader_and_a_later_reboot() {
     let volume = Volume::create(Configuration::USUAL, SIZE);
     let served = Served::start(&volume);

@@ -230,6 +230,7 @@ impl Folder {
             return Err(ClaimError::Changed);
         }
         let is_other_content = |departure: Departure| match departure.version {
+            Some(ContentVersion::VOID) => true,
             Some(ContentVersion::Claim(claim)) => claims.is_changed_since_saving(claim, store),
             Some(ContentVersion::NotedClaim(claim)) => !claims.tickets(store).contains(Ticket::of_ended_claim(claim)),
             Some(ContentVersion::LastWrite(_)) | None => false,

@@ -1,6 +1,5 @@
 //! Leaves a [mark](crate::ring::volume_mark) with a guest whose rings stop, and finds the mark when such a guest arrives.
 
-use uuid::Uuid;
 use virtio_queue::QueueT;
 
 use super::{RingState, Rings};
@@ -46,14 +45,14 @@ impl Rings {
             return;
         }
         let inflight = self.inflight.as_ref();
-        let claim = match guest.last_claim {
+        let version = match guest.last_claim {
             // Another guest may have written under the same claim, whose ticket is then still valid.
-            _ if inflight.is_some_and(InflightMemory::is_late) => Uuid::nil(),
-            Some(claim) => claim,
+            _ if inflight.is_some_and(InflightMemory::is_late) => ContentVersion::VOID,
+            Some(claim) => ContentVersion::Claim(claim),
             None => return,
         };
         let volume = inflight.and_then(InflightMemory::last_volume).unwrap_or(self.disk.service().volume().id());
-        let departure = Departure { volume, version: Some(ContentVersion::Claim(claim)) };
+        let departure = Departure { volume, version: Some(version) };
         let completed = self.completed(|ring| ring.kick.is_some());
         self.leave_mark(index, VolumeMark { departure, completed });
     }
