@@ -130,6 +130,15 @@ impl StoreError {
         }
     }
 
+    /// Whether a path leads to no file.
+    pub fn is_missing_file(&self) -> bool {
+        match self {
+            Self::NoLayer { .. } => true,
+            Self::Io { source, .. } => source.kind() == io::ErrorKind::NotFound,
+            _ => false,
+        }
+    }
+
     /// Whether the disk is full.
     pub fn is_no_room(&self) -> bool {
         let StoreError::Io { source, .. } = self else { return false };

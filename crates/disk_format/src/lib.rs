@@ -198,15 +198,19 @@ impl Store {
 
     /// Fails unless the paths of an open copy with these layers and this size still lead to its whole files. Descriptors go on
     /// working when a file is deleted, or when its drive is unmounted.
+    ///
+    /// A missing file is reported before one that was replaced.
     pub fn check_paths_of_copy(&self, list: &LayerList, size_bytes: u64) -> Result<(), StoreError> {
+        for path in [&self.data_path, &self.dir.join(REGIONS_FILE)] {
+            path.metadata().map_err(StoreError::io(path, "examine"))?;
+        }
+        layers::folder::check_presence(&self.dir, list, size_bytes)?;
         self.check_identity()?;
         let length_bytes = self.length_bytes()?;
         if length_bytes < size_bytes {
             return Err(StoreError::DataTooShort { path: self.data_path.clone(), length_bytes, size_bytes });
         }
-        let table = self.dir.join(REGIONS_FILE);
-        table.metadata().map_err(StoreError::io(&table, "examine"))?;
-        layers::folder::check_presence(&self.dir, list, size_bytes)
+        Ok(())
     }
 
     /// Fails unless the paths of the folder and the data lead to the ones that are open.

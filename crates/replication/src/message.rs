@@ -215,6 +215,8 @@ pub type Digest = [u8; 32];
 pub const UNPROVEN: i32 = 130;
 /// The error number of a digest of one block that is damaged, on a drive that can read: `EBADMSG`.
 pub const ROTTEN: i32 = 74;
+/// The error number of a probe of a copy that goes on with files which no path leads to: `ENOENT`.
+pub const UNLINKED: i32 = 2;
 /// The largest size of one write, read or digest.
 pub const PAYLOAD_BYTES_MAX: u32 = 1 << 18;
 /// The largest range of one [`Request::Hide`].

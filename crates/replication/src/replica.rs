@@ -326,6 +326,11 @@ impl Replica {
 
     /// Reports that the batch of the last [`ReplicaAction::Persist`] is durable.
     pub fn persisted(&mut self) {
+        self.end_batch(&Reply::Done);
+    }
+
+    /// Goes on after a batch that is written, and gives `reply` to the requests that have asked for the batch.
+    fn end_batch(&mut self, reply: &Reply) {
         let Some(batch) = self.table.persisted() else { return };
         if let Some(view) = batch.view {
             self.accepted = view.number;
@@ -337,7 +342,7 @@ impl Replica {
             match waiter {
                 Waiter::Apply { connection, id, request } => self.apply_if_live(connection, id, request),
                 Waiter::Reply { connection, id } if self.is_live(connection) => {
-                    self.actions.push(ReplicaAction::Reply { connection, id, reply: Reply::Done });
+                    self.actions.push(ReplicaAction::Reply { connection, id, reply: reply.clone() });
                 }
                 Waiter::Reply { .. } => {}
             }

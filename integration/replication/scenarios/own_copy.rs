@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use disk_format::LockHolder;
 use model::{MemberState, View};
 use rustix::process::Signal;
 use support::clones::{MIB, assert_reads};
@@ -61,6 +62,43 @@ fn assert_good_copy_stays(mut site: Site, harm: impl FnOnce(&Path, &mut Guest)) 
     assert_eq!(in_sync(&site, &disk), ["node-a", "node-b"]);
     site.start_replica(1);
     assert_works(&mut guest);
+}
+
+#[test]
+fn deleted_files_of_the_last_copy_stay_open_until_they_are_put_back() {
+    for (last, gone) in [(HOST, 1), (1, 2)] {
+        let mut site = start(Site::new(""));
+        let disk = parent(&site);
+        let mut service = serve(&site, &disk, "");
+        let third = (0..3).find(|host| ![last, gone].contains(host)).unwrap();
+        site.run(&format!("volume remove-member {} {}", service.socket.display(), name(third)));
+        let mut guest = connect(&service);
+        assert_works(&mut guest);
+        let copy = site.copy(last, &disk);
+        let holder = LockHolder::read(&copy).unwrap().unwrap();
+        let files = [Damage::Missing("data"), Damage::MissingLayer].map(|damage| damage.apply(&copy));
+        site.kill(gone);
+        service.process.await_line(&format!("{} fails", name(last)));
+        for file in files {
+            std::thread::sleep(BETWEEN_PROBES);
+            put_back(&holder, &file);
+        }
+        guest.write(0, &pattern(2, MIB / 2));
+        guest.flush();
+        stop(&mut service);
+        site.assert_has(HOST, &disk, "", &[&pattern(2, MIB / 2), &content()[MIB / 2..]].concat());
+    }
+}
+
+/// Copies a deleted file from the process that has it open, as the manual says.
+fn put_back(holder: &LockHolder, file: &Path) {
+    let deleted = PathBuf::from(format!("{} (deleted)", file.display()));
+    let mut descriptors =
+        fs::read_dir(format!("/proc/{}/fd", holder.pid())).unwrap().map(|entry| entry.unwrap().path());
+    let open = descriptors.find(|link| fs::read_link(link).is_ok_and(|target| target == deleted));
+    let draft = file.with_file_name("rescued");
+    run(Command::new("cp").arg("-p").arg(open.expect("the file is closed")).arg(&draft));
+    fs::rename(draft, file).unwrap();
 }
 
 #[test]
@@ -367,6 +405,8 @@ fn content() -> Vec<u8> {
 
 /// The host of the guest.
 const HOST: usize = 0;
+/// A time in which a writer repeats a failed probe.
+const BETWEEN_PROBES: Duration = Duration::from_secs(4);
 const DAMAGES: [Damage; 8] = [
     Damage::Garbled("view.json"),
     Damage::Missing("view.json"),

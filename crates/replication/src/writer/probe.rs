@@ -17,7 +17,7 @@ use std::ops::Range;
 use super::extents::Extents;
 use super::room::is_no_room;
 use super::{Action, ChannelId, Loss, MemberSet, Payload, Phase, Purpose, Time, Writer};
-use crate::message::{ROTTEN, Reply, Request, Welcome};
+use crate::message::{ROTTEN, Reply, Request, UNLINKED, Welcome};
 use model::{ExtentKind, ExtentList, MemberIndex, View};
 
 /// What the probes of one copy in sync have shown.
@@ -199,6 +199,8 @@ impl Writer {
             // A full drive works.
             (_, Reply::Failed(errno)) if is_no_room(errno) => self.pass_probe(member),
             (Request::Settle { .. }, Reply::Done) => self.search_data(member, 0),
+            // The session keeps the deleted files open, and they may have the last data.
+            (Request::Settle { .. }, Reply::Failed(UNLINKED)) => self.fail_probe(member, UNLINKED),
             (Request::Settle { .. }, Reply::Failed(errno)) => {
                 // The copy has to be opened again.
                 self.interrupt(member);

@@ -95,6 +95,9 @@ pub enum PersistError {
     /// The state of the copy is unknown, and it has to be opened again.
     #[error(transparent)]
     Final(CopyError),
+    /// Everything is written, but a file of the copy exists only while the copy stays open.
+    #[error(transparent)]
+    Unlinked(StoreError),
 }
 
 impl From<CopyError> for PersistError {

@@ -30,7 +30,7 @@ pub mod turned_away;
 
 use std::io;
 use std::path::Path;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use rustix::fs::SeekFrom;
@@ -74,6 +74,8 @@ pub struct OpenCopy {
     has_sums: Mutex<Option<bool>>,
     /// True once the log has named the file `overwritten`.
     has_saved: AtomicBool,
+    /// True once a file was missing. A file that has its name later is not the one that is open.
+    has_missed_file: AtomicBool,
     /// Declared before the store, so that the file `holder` is removed before the lock is released.
     _holder: LockHolder,
     store: Store,
@@ -140,6 +142,7 @@ impl OpenCopy {
             disk,
             has_sums: Mutex::default(),
             has_saved: AtomicBool::new(false),
+            has_missed_file: AtomicBool::new(false),
             _holder: holder,
             store,
         };
@@ -275,11 +278,9 @@ impl OpenCopy {
     ) -> Result<(), PersistError> {
         let rows: Vec<(u32, u64)> = rows.iter().map(|(region, row)| (region.0, row.to_bits())).collect();
         let mut table = lock(&self.table);
+        // The same checkpoint again comes from a probe or a resync, so the volume is about to depend on this copy.
+        let is_repeated = checkpoint == Some(Checkpoint(table.checkpoint()));
         if let Some(checkpoint) = checkpoint {
-            // The same checkpoint again is a writer's probe, and the volume is about to depend on this copy.
-            if checkpoint.0 == table.checkpoint() {
-                self.check_drive()?;
-            }
             let failed = |source| CopyError::Rows { dir: self.dir().to_owned(), source };
             table.set_checkpoint(checkpoint.0, if view.is_none() { &rows } else { &[] }).map_err(failed)?;
         }
@@ -289,19 +290,42 @@ impl OpenCopy {
                 if view.number.0 >= table.accepted() {
                     self.record(view)?;
                 }
-                Ok(table.set_accepted(view.number.0, &rows).map_err(CopyError::from)?)
+                table.set_accepted(view.number.0, &rows).map_err(CopyError::from)?;
             }
-            None if checkpoint.is_some() => Ok(()),
+            None if checkpoint.is_some() => {}
             None => {
                 let dir = self.dir().to_owned();
-                Ok(table.set_rows(&rows).map_err(|source| CopyError::Rows { dir, source })?)
+                table.set_rows(&rows).map_err(|source| CopyError::Rows { dir, source })?;
             }
         }
+        if is_repeated {
+            self.check_paths()?;
+            self.check_reads()?;
+        }
+        Ok(())
     }
 
-    /// Fails if the copy's files are gone, or if its drive cannot read. A read of sectors may meet a hole, and show neither.
-    fn check_drive(&self) -> Result<(), CopyError> {
-        self.store.check_paths_of_copy(&self.layer_list(), self.extent_bytes())?;
+    /// Fails if the copy's files are gone.
+    fn check_paths(&self) -> Result<(), PersistError> {
+        let error = match self.store.check_paths_of_copy(&self.layer_list(), self.extent_bytes()) {
+            Ok(()) if self.has_missed_file.load(Ordering::Relaxed) => StoreError::Replaced { path: self.dir().into() },
+            Ok(()) => return Ok(()),
+            Err(error) => error,
+        };
+        if !error.is_missing_file() {
+            return Err(CopyError::from(error).into());
+        }
+        if !self.has_missed_file.swap(true, Ordering::Relaxed) {
+            log::error!(
+                "{error}. If no other copy is left, stop nothing, and copy the deleted files back from /proc/{}/fd",
+                std::process::id()
+            );
+        }
+        Err(PersistError::Unlinked(error))
+    }
+
+    /// Fails if the copy's drive cannot read. A read of sectors may meet a hole, and not show that.
+    fn check_reads(&self) -> Result<(), CopyError> {
         if reads_nothing(self.dir()) {
             return Err(CopyError::Data { path: self.dir().to_owned(), source: Errno::IO.into() });
         }

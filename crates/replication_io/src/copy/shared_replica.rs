@@ -210,6 +210,9 @@ impl SharedReplica {
                     replica.not_persisted(PersistFailure::Refused(error.errno()));
                 })
             }
+            PersistError::Unlinked(_) => {
+                self.with_replica(NO_CONNECTION, |replica| replica.not_persisted(PersistFailure::Unlinked))
+            }
         }
     }
 

@@ -187,7 +187,7 @@ fn read_back(folder: &File) -> io::Result<()> {
 
 /// The file in the folder of the copies that has the drive's id.
 const MARK_FILE: &str = ".drive";
-/// Two random ids differ in 29 characters on average, and in so few less than once in a billion times.
+/// Two random ids differ in 29 characters on average, and in so few about twice in a billion times.
 const GARBLED_CHARACTERS_MAX: usize = 16;
 const OTHER_CAUSES: [i32; 8] =
     [libc::ENOSPC, libc::EDQUOT, libc::EFBIG, libc::EMFILE, libc::ENFILE, libc::ENOMEM, libc::EACCES, libc::EPERM];

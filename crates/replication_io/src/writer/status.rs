@@ -99,7 +99,7 @@ fn names(writer: &Writer, members: MemberSet) -> String {
 }
 
 /// Errors of a disk that stay until an operator acts.
-const LASTING: [i32; 5] = [libc::EIO, libc::EFBIG, libc::ENOSPC, libc::EROFS, libc::EDQUOT];
+const LASTING: [i32; 6] = [libc::EIO, libc::ENOENT, libc::EFBIG, libc::ENOSPC, libc::EROFS, libc::EDQUOT];
 const SECOND_US: u64 = 1_000_000;
 /// A connection error explains why a member is unreachable for this long.
 const EXPLAINS_US: u64 = 60 * SECOND_US;
