@@ -62,7 +62,7 @@ pub struct AddArgs {
     /// /etc/sealblk/defaults.yaml
     #[arg(long = "member", id = "members", value_name = MEMBER, group = "nodes")]
     members: Vec<MemberArg>,
-    /// Keep the disk in one directory of this host, also on a site
+    /// Keep the disk in one directory of this host, also on a site. A clone of a disk with copies always gets copies
     #[arg(long, conflicts_with = "nodes")]
     no_copies: bool,
     /// Keep the disk on drives of this class, such as nvme: see `sealblk drive list`. A clone gets its parent's class
