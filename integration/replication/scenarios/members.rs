@@ -134,7 +134,7 @@ fn last_reachable_copy_cannot_be_removed() {
     nodes.kill_replica(1);
     nodes.await_out_of_sync(0, 1);
     let error = nodes.volume(0, "remove-member", &[&name(0)]).unwrap_err();
-    assert!(error.contains("the only copy in sync that can be reached"), "{error}");
+    assert!(error.contains("no other copy in sync answers"), "{error}");
     guest.write(BLOCK as u64, &[2; BLOCK]);
     nodes.start_replica(1);
     nodes.await_in_sync(0);

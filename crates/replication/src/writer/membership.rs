@@ -103,7 +103,7 @@ pub enum EditRefusal {
     Address(String),
     #[error("the volume has {MEMBERS_MAX} copies, which is the maximum: remove one first")]
     TooMany,
-    #[error("node {0} has the only copy in sync that can be reached: it cannot be removed")]
+    #[error("node {0} cannot be removed: no other copy in sync answers and works")]
     LastInSync(NodeName),
     /// The removal would leave too few copies in sync, so that writes would have to wait.
     #[error(

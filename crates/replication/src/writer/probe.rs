@@ -77,6 +77,11 @@ impl Writer {
         self.probe(self.answering().without(self.faulty()))
     }
 
+    /// Whether a copy has failed its last probe, and stays in the view only because no other copy has passed one.
+    pub fn has_failed_probe(&self, member: MemberIndex) -> bool {
+        self.remaining_with(Probe::has_failed).contains(member)
+    }
+
     /// Whether `next` may be stored. If it takes a copy out of sync, this probes the copies that stay.
     pub(super) fn probe_for(&mut self, next: &View) -> bool {
         let staying: MemberSet = next.in_sync().collect();

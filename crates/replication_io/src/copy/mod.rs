@@ -44,8 +44,8 @@ use block_io::request_queue::Target;
 use block_io::{Engine, EngineKind, Engines};
 use disk_format::layers::{LayerList, ServedStack, Stack};
 use disk_format::{
-    LastFlushFile, LockHolder, LockMode, RegionTableError, RegionTableFile, Store, StoreError, Superblock,
-    keep_room_for_views, read_superblock, read_view_record, replace_view_record,
+    LastFlushFile, LockHolder, LockMode, RegionTableError, RegionTableFile, SUPERBLOCK_FILE, Store, StoreError,
+    Superblock, VIEW_RECORD_FILE, keep_room_for_views, read_superblock, read_view_record, replace_view_record,
 };
 use model::{Checkpoint, FlushNumber, Incarnation, View, ViewNumber};
 use process::locks::lock;
@@ -308,7 +308,7 @@ impl OpenCopy {
     /// Fails if the copy's files are gone.
     fn check_paths(&self) -> Result<(), PersistError> {
         let error = match self.store.check_paths_of_copy(&self.layer_list(), self.extent_bytes()) {
-            Ok(()) if self.has_missed_file.load(Ordering::Relaxed) => StoreError::Replaced { path: self.dir().into() },
+            Ok(()) if self.has_missed_file.load(Ordering::Relaxed) => self.error_after_return(),
             Ok(()) => return Ok(()),
             Err(error) => error,
         };
@@ -317,11 +317,21 @@ impl OpenCopy {
         }
         if !self.has_missed_file.swap(true, Ordering::Relaxed) {
             log::error!(
-                "{error}. If no other copy is left, stop nothing, and copy the deleted files back from /proc/{}/fd",
+                "{error}. If no other copy is left, stop nothing: the deleted data is still open in /proc/{}/fd",
                 std::process::id()
             );
         }
         Err(PersistError::Unlinked(error))
+    }
+
+    /// The error of a copy whose missing files have come back: a record that it still lacks, or else that it is replaced.
+    fn error_after_return(&self) -> StoreError {
+        for path in [SUPERBLOCK_FILE, VIEW_RECORD_FILE].map(|name| self.dir().join(name)) {
+            if let Err(source) = path.metadata() {
+                return StoreError::Io { action: "examine", path, source };
+            }
+        }
+        StoreError::Replaced { path: self.dir().to_owned() }
     }
 
     /// Fails if the copy's drive cannot read. A read of sectors may meet a hole, and not show that.

@@ -13,10 +13,9 @@ pub(super) fn of(state: &SharedState, now: Time) -> ReplicationStatus {
     status.unreconciled_regions = writer.unreconciled_regions();
     for (index, member) in (0u8..).zip(&mut status.members) {
         let index = MemberIndex(index);
+        let is_unusable = writer.is_given_up(index) || writer.is_silent(index) || writer.has_failed_probe(index);
         match member.state {
-            CopyState::InSync if writer.is_given_up(index) || writer.is_silent(index) => {
-                member.state = CopyState::Behind
-            }
+            CopyState::InSync if is_unusable => member.state = CopyState::Behind,
             CopyState::Behind | CopyState::Added if writer.sync_state(index) > SyncState::Fetching => {
                 member.state = CopyState::Resyncing;
             }
