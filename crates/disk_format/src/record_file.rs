@@ -22,6 +22,15 @@ use super::reserve::{Reserve, RoomError, Share, allocate};
 use super::{checksum, give_to_owner};
 use block_io::replace::{Draft, OWNER_ONLY, ReplaceError};
 
+/// Opens a record for reading. A new access time would make even a read from the cache wait for a hung drive.
+pub fn open_record(path: &Path) -> io::Result<File> {
+    match File::options().read(true).custom_flags(libc::O_NOATIME).open(path) {
+        // Only root and the file's owner may use that flag.
+        Err(error) if error.raw_os_error() == Some(libc::EPERM) => File::open(path),
+        opened => opened,
+    }
+}
+
 /// A file with a [checksum] in the folder of a copy.
 pub(crate) struct RecordFile<'a> {
     pub(crate) dir: &'a Path,
@@ -37,7 +46,7 @@ impl RecordFile<'_> {
         let path = self.path();
         let mut content = Vec::new();
         for _ in 0..READS_MAX {
-            let file = File::open(&path)?;
+            let file = open_record(&path)?;
             content.clear();
             (&file).take(self.bytes_max as u64 + 1).read_to_end(&mut content)?;
             // The file may have become the spare meanwhile, and have been written again.

@@ -1,6 +1,6 @@
 //! Reads that show whether the drive under a copy works, whatever they deliver.
 //!
-//! Each read bypasses the kernel's cache. Even so, a hole needs no drive, and btrfs takes a small file from memory.
+//! A read that judges a drive bypasses the kernel's cache. Even so, a hole needs no drive, and btrfs takes a small file from memory.
 
 use std::fs::File;
 use std::io;
@@ -12,7 +12,7 @@ use rustix::fs::SeekFrom;
 use block_io::buffer::{BUFFER_ALIGN, Scratch};
 use block_io::uring;
 use disk_format::sums::files_of_sectors_and_sums;
-use disk_format::{DATA_FILE, SUPERBLOCK_FILE, VIEW_RECORD_FILE};
+use disk_format::{DATA_FILE, SUPERBLOCK_FILE, VIEW_RECORD_FILE, open_record};
 
 /// Waits until the drive of the copy in `dir` has answered a read, with whatever result.
 ///
@@ -23,6 +23,15 @@ pub(crate) fn await_read(dir: &Path) {
     superblock.await_read();
     if let Some(block) = stored_blocks(dir).next() {
         block.await_read();
+    }
+}
+
+/// Waits as [`await_read`] does, until the records of the copy in `dir` are in the kernel's cache or have failed to get there.
+pub(crate) fn await_records(dir: &Path) {
+    for name in [SUPERBLOCK_FILE, VIEW_RECORD_FILE] {
+        if let Ok(file) = open_record(&dir.join(name)) {
+            Block { file, offset: 0 }.await_read();
+        }
     }
 }
 
@@ -65,7 +74,7 @@ fn stored_blocks(dir: &Path) -> impl Iterator<Item = Block> {
     files_of_sectors_and_sums(dir).unwrap_or_default().into_iter().flat_map(|path| Block::first_stored(&path))
 }
 
-/// One block of a file that is open for direct I/O.
+/// One block of an open file.
 struct Block {
     file: File,
     offset: u64,

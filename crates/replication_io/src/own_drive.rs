@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crate::drive_reads::await_read;
+use crate::drive_reads::{await_read, await_records};
 use crate::errands::{self, Outcome};
 use disk_format::SUPERBLOCK_FILE;
 use disk_format::node_root::drive_of;
@@ -75,6 +75,11 @@ impl OwnDrive {
         overdue.retain(|work| !work.thread.is_finished());
         overdue.iter().any(|work| work.place == *self)
     }
+}
+
+/// Whether a read of the records of the copy in `dir` would hang. Records that the kernel has cached need no drive.
+pub fn do_records_hang(dir: &Path) -> bool {
+    OwnDrive::of(dir).run(await_records).is_err()
 }
 
 /// Waits while the file system of the copy in `dir` is frozen. It writes no byte.

@@ -79,6 +79,8 @@ fn deleted_files_of_the_last_copy_stay_open_until_they_are_put_back() {
         let files = [Damage::Missing("data"), Damage::MissingLayer].map(|damage| damage.apply(&copy));
         site.kill(gone);
         service.process.await_line(&format!("{} fails", name(last)));
+        let status = site.command(HOST, &format!("volume status {}", service.socket.display())).output().unwrap();
+        assert!(String::from_utf8_lossy(&status.stdout).contains("0 of 2"), "{status:?}");
         for file in files {
             std::thread::sleep(BETWEEN_PROBES);
             put_back(&holder, &file);
@@ -164,6 +166,26 @@ fn clone_its_fill_and_an_export_read_past_a_hung_drive() {
         views(&site, &clone).load().unwrap().origin.is_none_or(|origin| origin.is_filled())
     });
     assert_works(&mut guest);
+}
+
+#[test]
+fn backup_and_snapshot_do_without_a_hung_drive_of_which_nothing_is_cached() {
+    let drive = Drive::new();
+    let (site, _mounted) = site_on(&drive);
+    let disk = parent(&site);
+    let service = serve(&site, &disk, "");
+    let mut guest = connect(&service);
+    let records = ["volume.json", "view.json"].map(|name| fs::File::open(site.copy(HOST, &disk).join(name)).unwrap());
+    let _hang = drive.hang();
+    for record in records {
+        rustix::fs::fadvise(record, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+    }
+    assert_works(&mut guest);
+    site.run(&format!("volume snapshot {} v2", service.socket.display()));
+    let backup = format!("backup create {}@v2 backups --key file:key-golden --key-is-saved --root node-a", disk.id);
+    fs::create_dir(site.path("backups")).unwrap();
+    let mut backup = site.begin(HOST, &backup);
+    assert!(backup.await_end().success(), "{}", backup.said());
 }
 
 #[test]

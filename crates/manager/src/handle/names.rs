@@ -14,8 +14,10 @@ use crate::installed::{self, DiskFile, VOLUMES, is_same};
 use crate::options::ClusterOptions;
 use crate::{ManagerError, VolumeOptions};
 use admin::discovery::{SERVED, search};
+use disk_format::node_root::drive_of;
 use model::{DiskName, View};
 use replication_io::copy::recorded_view;
+use replication_io::own_drive::do_records_hang;
 use replication_io::replica::leftover::copies_in;
 use view_store::ViewStoreError;
 
@@ -122,14 +124,25 @@ fn volumes_named(name: &DiskName, options: &VolumeOptions) -> Vec<NamedVolume> {
     found.into_values().collect()
 }
 
-/// The copies on this node whose records contain this name.
+/// The copies on this node whose records contain this name. Passes over a drive that hangs, if the stored views have the
+/// names, too.
 fn copies_named(name: &DiskName, options: &VolumeOptions) -> Vec<NamedVolume> {
     let mut copies = copies_in(Path::new(VOLUMES)).unwrap_or_default();
     if let Some(root) = &options.root {
         copies.extend(copies_in(root).unwrap_or_default());
     }
     let mut named = Vec::new();
+    let mut hung_drives = Vec::new();
     for (id, dir) in copies {
+        let drive = drive_of(&dir);
+        if hung_drives.contains(&drive) {
+            continue;
+        }
+        if do_records_hang(&dir) && has_store_of_views(options) {
+            log::warn!("the drive of {} does not answer", dir.display());
+            hung_drives.push(drive);
+            continue;
+        }
         if let Ok(Some(view)) = recorded_view(&dir, id)
             && view.name.as_ref() == Some(name)
         {
@@ -137,6 +150,10 @@ fn copies_named(name: &DiskName, options: &VolumeOptions) -> Vec<NamedVolume> {
         }
     }
     named
+}
+
+fn has_store_of_views(options: &VolumeOptions) -> bool {
+    options.clone().with_default_view().is_ok_and(|options| options.view.is_some())
 }
 
 fn is_alive(volume: &NamedVolume, deleted: &mut DeletedVolumes) -> bool {

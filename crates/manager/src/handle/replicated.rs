@@ -7,18 +7,20 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
+use crate::copies::lookup;
 use crate::copies::open::{Opened, Opening, Options, open};
 use crate::copies::origin::Host;
 use crate::copies::snapshot::{Reading, read};
 use crate::orders::Refusal;
 use crate::{ManagerError, ViewPlace, Views, VolumeOptions, in_cluster, wrapped_keys};
 use crypto::xts::XtsKey;
-use disk_format::Cipher;
 use disk_format::node_root::copy_dir;
+use disk_format::{Cipher, Superblock};
 use keys::Cluster;
 use model::{SnapshotName, View};
 use ownership::copies::Sharing;
 use replication::presence::Availability;
+use replication_io::own_drive::do_records_hang;
 use replication_io::presence;
 use view_store::{ClusterVolume, ViewStore, ViewStoreError};
 use volume::snapshot::SnapshotContent;
@@ -103,6 +105,22 @@ impl Replicated {
         }
     }
 
+    /// Reads the superblock from this node's copy, or else asks the other nodes for this time. If none of them answers, this
+    /// waits for a drive that hangs.
+    pub(crate) fn superblock(&self, time: Duration) -> Result<Superblock, ManagerError> {
+        if !do_records_hang(&self.copy_dir())
+            && let Some(own) = self.own_superblock()
+        {
+            return Ok(own);
+        }
+        let asked = lookup::superblock(&self.view_even_if_kept()?, &self.host()?.tls.current(), time);
+        Ok(asked.or_else(|error| self.own_superblock().ok_or(error))?)
+    }
+
+    fn own_superblock(&self) -> Option<Superblock> {
+        disk_format::read_superblock(&self.copy_dir()).ok().filter(|superblock| superblock.id == self.id)
+    }
+
     /// This node, with its certificate.
     pub fn host(&self) -> Result<Host, ManagerError> {
         if let Some(host) = self.host.get() {
@@ -163,11 +181,8 @@ impl Replicated {
 
     /// Loads the key from the site's wrapped keys. Returns `None` if this node's copy is trusted, and shows that there is no key.
     pub(super) fn load_key_of_site(&self, trusts_copy: bool) -> Result<Option<XtsKey>, ManagerError> {
-        if trusts_copy
-            && let Ok(superblock) = disk_format::read_superblock(&self.copy_dir())
-            && superblock.id == self.id
-            && superblock.cipher == Cipher::None
-        {
+        let is_unencrypted = || self.own_superblock().is_some_and(|superblock| superblock.cipher == Cipher::None);
+        if trusts_copy && !do_records_hang(&self.copy_dir()) && is_unencrypted() {
             return Ok(None);
         }
         if let Some(key) = wrapped_keys::load(&self.options, self.id)? {
@@ -175,6 +190,10 @@ impl Replicated {
         }
         if !trusts_copy {
             return self.options.load_key(None);
+        }
+        // Only this node's copy can tell, so this waits for its drive.
+        if is_unencrypted() {
+            return Ok(None);
         }
         Err(ManagerError::Usage(format!("give --key SOURCE or --no-encryption: {}", Refusal::NoKey)))
     }

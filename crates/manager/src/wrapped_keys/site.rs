@@ -10,12 +10,9 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::{Unwrapped, ring_of};
-use crate::copies::lookup;
 use crate::{Handle, Kind, ManagerError, Replicated, VolumeOptions};
 use crypto::xts::XtsKey;
-use disk_format::Superblock;
 use keys::ring::KeyRing;
-use model::View;
 use view_store::site::{RecordKind, SiteRecord, SiteStore};
 use volume::Volume;
 
@@ -47,7 +44,7 @@ pub(super) fn store_if_missing(
     }
     let Some(key) = volume.key()? else { return Ok(()) };
     // Checks the key.
-    Volume::elsewhere(superblock_of(replicated, &view)?, Some(key))?;
+    Volume::elsewhere(replicated.superblock(ANSWER_TIME)?, Some(key))?;
     keys.put(replicated, key, serial)
 }
 
@@ -176,16 +173,6 @@ pub fn site_of(options: &VolumeOptions) -> Result<Option<Box<dyn SiteStore>>, Ma
     let options = options.clone().with_default_view()?;
     let Some(place) = &options.view else { return Ok(None) };
     Ok(place.site(&options.etcd))
-}
-
-/// Reads the superblock of a volume from this node's copy, or else asks the other nodes.
-fn superblock_of(volume: &Replicated, view: &View) -> Result<Superblock, ManagerError> {
-    if let Ok(superblock) = disk_format::read_superblock(&volume.copy_dir())
-        && superblock.id == volume.id
-    {
-        return Ok(superblock);
-    }
-    Ok(lookup::superblock(view, &volume.host()?.tls.current(), ANSWER_TIME)?)
 }
 
 /// How long a node may take to answer.

@@ -13,6 +13,7 @@ use super::ReplicatedVolume;
 use super::connector::Connector;
 use super::damage_watch::recheck_lost;
 use super::members::{EDIT_TIME, MembersError};
+use crate::own_drive::do_records_hang;
 use crate::transport::{OrderScope, order};
 use crate::wire::{Order, Report};
 use admin::snapshots::{Cause, PREPARATION_TIME, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots, now_s};
@@ -23,7 +24,8 @@ use replication::writer::{EditRefusal, MemberEdit};
 
 impl Snapshots for ReplicatedVolume {
     fn list(&self) -> Result<SnapshotList, SnapshotFailure> {
-        Ok(SnapshotList::of(self.view().committed_snapshots(), self.copy.as_ref().map(|copy| copy.dir())))
+        let copy = self.copy.as_ref().map(|copy| copy.dir()).filter(|dir| !do_records_hang(dir));
+        Ok(SnapshotList::of(self.view().committed_snapshots(), copy))
     }
 
     /// Takes or hides a snapshot. After hiding one, the caller [drops](ReplicatedVolume::drop_snapshot) it if no clone
@@ -72,13 +74,14 @@ impl ReplicatedVolume {
     }
 
     /// Asks every connected copy to create the files for a new snapshot, and waits for all. Other copies do so when
-    /// they return.
+    /// they return, and so does a copy that is out of sync on a drive that hangs or fails.
     fn prepare_snapshot(&self) -> Result<(), SnapshotFailure> {
         if self.connector.right.is_certificate() {
             return Err(SnapshotError::NotEncrypted.into());
         }
         let (view, mut waiting) = self.shared.look(|state| (state.writer.view().number, state.linked_members()));
-        let deadline = Instant::now() + PREPARATION_TIME;
+        let start = Instant::now();
+        let deadline = start + PREPARATION_TIME;
         let (answer, answers) = channel();
         for member in waiting.clone() {
             let connector = self.connector.clone();
@@ -97,11 +100,18 @@ impl ReplicatedVolume {
             };
             thread::Builder::new().name("prepare".to_owned()).spawn(prepare).map_err(SnapshotFailure::other)?;
         }
-        while let Some(Member { node: first, .. }) = waiting.first() {
-            let Ok((node, prepared)) = answers.recv_timeout(deadline.saturating_duration_since(Instant::now())) else {
-                return Err(SnapshotFailure::other(EditRefusal::SlowCopy(first.clone())));
+        while !waiting.is_empty() {
+            let needed = waiting.iter().find(|member| self.view().is_in_sync(&member.node));
+            let patience = if needed.is_some() { PREPARATION_TIME } else { OUT_OF_SYNC_TIME };
+            let Ok((node, prepared)) = answers.recv_timeout(patience.saturating_sub(start.elapsed())) else {
+                let Some(slow) = needed else { break };
+                return Err(SnapshotFailure::other(EditRefusal::SlowCopy(slow.node.clone())));
             };
-            prepared.map_err(|failure| SnapshotFailure::new(failure.cause, format!("on node {node}: {failure}")))?;
+            if let Err(failure) = prepared
+                && (failure.cause != Cause::Other || self.view().is_in_sync(&node))
+            {
+                return Err(SnapshotFailure::new(failure.cause, format!("on node {node}: {failure}")));
+            }
             waiting.retain(|member| member.node != node);
         }
         Ok(())
@@ -132,3 +142,6 @@ fn prepare_member(
         Err(error) => Err(SnapshotFailure::other(error)),
     }
 }
+
+/// How long a snapshot waits for the preparation of a copy that is out of sync.
+const OUT_OF_SYNC_TIME: Duration = Duration::from_secs(2);

@@ -3,7 +3,6 @@
 use std::io;
 use std::sync::Arc;
 
-use crate::copies::lookup;
 use crate::copies::snapshot::{Reading, SUPERBLOCK_TIMEOUT, read_ciphertext};
 use crate::{Handle, Kind, ManagerError};
 use admin::snapshots::now_s;
@@ -103,15 +102,7 @@ pub(super) fn superblock(volume: &Handle) -> Result<Superblock, ManagerError> {
     match volume.kind()? {
         Kind::Folder(dir) => Ok(disk_format::read_superblock(dir)?),
         Kind::OneCopy(dir) => Err(ManagerError::OneCopy { dir: dir.clone() }),
-        Kind::Copies(replicated) => {
-            if let Ok(own) = disk_format::read_superblock(&replicated.copy_dir())
-                && own.id == replicated.id
-            {
-                return Ok(own);
-            }
-            let tls = replicated.host()?.tls.current();
-            Ok(lookup::superblock(&replicated.view()?, &tls, SUPERBLOCK_TIMEOUT)?)
-        }
+        Kind::Copies(replicated) => replicated.superblock(SUPERBLOCK_TIMEOUT),
     }
 }
 

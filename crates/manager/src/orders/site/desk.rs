@@ -18,6 +18,7 @@ use crate::orders::{Addressee, Order, Outcome, Refusal, Terms, execute};
 use crate::{Handle, Kind, ManagerError, VolumeOptions};
 use admin::messages::ScrubLine;
 use crypto::derive::{verify_writer, writer_public_key};
+use replication_io::own_drive::do_records_hang;
 use tls::{Established, PeerNames, Reloading, TlsError};
 
 /// All that a host needs to take orders. It has no key.
@@ -163,6 +164,7 @@ impl Desk {
 /// asked, because one of them could name a key of its own.
 fn public_key_of(volume: &Handle, id: Uuid) -> Result<Option<[u8; 32]>, ManagerError> {
     if let Some(copy) = volume.local_folder()
+        && !do_records_hang(&copy)
         && let Ok(superblock) = disk_format::read_superblock(&copy)
         && superblock.id == id
     {
