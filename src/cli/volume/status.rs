@@ -449,12 +449,14 @@ fn is_well(member: &MemberStatus) -> bool {
 }
 
 pub(super) fn state_name(member: &MemberStatus, source: StatusSource) -> &'static str {
+    let has_failed = member.trouble.as_ref().is_some_and(|trouble| trouble.is_lasting);
     match (member.state, source) {
         (CopyState::Retired, _) => "removed",
         (CopyState::InSync, StatusSource::Writer) if !member.connected => "offline, missing nothing yet",
         (CopyState::InSync, _) => "in sync",
         (_, StatusSource::Store | StatusSource::Copy | StatusSource::Standby) => "not in sync",
         (CopyState::Resyncing, StatusSource::Writer) => "syncing",
+        (CopyState::Behind, StatusSource::Writer) if member.connected && has_failed => "not in sync",
         (CopyState::Behind | CopyState::Added, StatusSource::Writer) if member.connected => "syncing",
         (CopyState::Behind | CopyState::Added, StatusSource::Writer) => "offline",
     }

@@ -308,7 +308,9 @@ impl OpenCopy {
     /// Fails if the copy's files are gone.
     fn check_paths(&self) -> Result<(), PersistError> {
         let error = match self.store.check_paths_of_copy(&self.layer_list(), self.extent_bytes()) {
-            Ok(()) if self.has_missed_file.load(Ordering::Relaxed) => self.error_after_return(),
+            Ok(()) | Err(StoreError::Replaced { .. }) if self.has_missed_file.load(Ordering::Relaxed) => {
+                self.error_after_return()
+            }
             Ok(()) => return Ok(()),
             Err(error) => error,
         };
