@@ -157,6 +157,11 @@ impl SnapshotList {
         list
     }
 
+    /// Whether it is unknown if a merge is under way, because the drive has not answered.
+    pub fn is_unmeasured(&self) -> bool {
+        self.merging_bytes.is_none() && self.merge_obstacle.is_some()
+    }
+
     /// Sets the clones of each snapshot, from the result of [`Snapshots::clones`].
     pub fn with_clones(mut self, clones: Option<Vec<(SnapshotName, CloneStatus)>>) -> SnapshotList {
         for snapshot in &mut self.snapshots {

@@ -89,7 +89,7 @@ use layers::LayerList;
 use model::Origin;
 pub use record_bytes::RecordBytes;
 use record_file::RecordFile;
-pub use record_file::open_record;
+pub use record_file::open_without_access_time;
 pub use regions::{REGIONS_FILE, RegionTableError, RegionTableFile};
 pub use reserve::{keep_node_reserve, with_node_reserve, with_reserve};
 pub use scrub_file::ScrubFile;

@@ -22,11 +22,13 @@ use super::reserve::{Reserve, RoomError, Share, allocate};
 use super::{checksum, give_to_owner};
 use block_io::replace::{Draft, OWNER_ONLY, ReplaceError};
 
-/// Opens a record for reading. A new access time would make even a read from the cache wait for a hung drive.
-pub fn open_record(path: &Path) -> io::Result<File> {
-    match File::options().read(true).custom_flags(libc::O_NOATIME).open(path) {
+/// Opens a file for reading, with these further flags. A new access time would wait for a hung drive, even in a read from the
+/// cache or by an `io_uring`.
+pub fn open_without_access_time(path: &Path, flags: i32) -> io::Result<File> {
+    let open = |flags| File::options().read(true).custom_flags(flags).open(path);
+    match open(flags | libc::O_NOATIME) {
         // Only root and the file's owner may use that flag.
-        Err(error) if error.raw_os_error() == Some(libc::EPERM) => File::open(path),
+        Err(error) if error.raw_os_error() == Some(libc::EPERM) => open(flags),
         opened => opened,
     }
 }
@@ -46,7 +48,7 @@ impl RecordFile<'_> {
         let path = self.path();
         let mut content = Vec::new();
         for _ in 0..READS_MAX {
-            let file = open_record(&path)?;
+            let file = open_without_access_time(&path, 0)?;
             content.clear();
             (&file).take(self.bytes_max as u64 + 1).read_to_end(&mut content)?;
             // The file may have become the spare meanwhile, and have been written again.

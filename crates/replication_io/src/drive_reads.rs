@@ -12,7 +12,7 @@ use rustix::fs::SeekFrom;
 use block_io::buffer::{BUFFER_ALIGN, Scratch};
 use block_io::uring;
 use disk_format::sums::files_of_sectors_and_sums;
-use disk_format::{DATA_FILE, SUPERBLOCK_FILE, VIEW_RECORD_FILE, open_record};
+use disk_format::{DATA_FILE, SUPERBLOCK_FILE, VIEW_RECORD_FILE, open_without_access_time};
 
 /// Waits until the drive of the copy in `dir` has answered a read, with whatever result.
 ///
@@ -29,7 +29,7 @@ pub(crate) fn await_read(dir: &Path) {
 /// Waits as [`await_read`] does, until the records of the copy in `dir` are in the kernel's cache or have failed to get there.
 pub(crate) fn await_records(dir: &Path) {
     for name in [SUPERBLOCK_FILE, VIEW_RECORD_FILE] {
-        if let Ok(file) = open_record(&dir.join(name)) {
+        if let Ok(file) = open_without_access_time(&dir.join(name), 0) {
             Block { file, offset: 0 }.await_read();
         }
     }
@@ -82,7 +82,7 @@ struct Block {
 
 impl Block {
     fn at(path: &Path, offset: u64) -> io::Result<Block> {
-        let file = File::options().read(true).custom_flags(libc::O_DIRECT).open(path)?;
+        let file = open_without_access_time(path, libc::O_DIRECT)?;
         Ok(Block { file, offset: offset - offset % BUFFER_ALIGN as u64 })
     }
 
@@ -124,6 +124,17 @@ fn is_fault_of_drive(error: &io::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn waiting_for_a_drive_changes_no_access_time() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = File::create(dir.path().join(SUPERBLOCK_FILE)).unwrap();
+        file.write_all_at(b"{}", 0).unwrap();
+        file.set_times(std::fs::FileTimes::new().set_accessed(std::time::UNIX_EPOCH)).unwrap();
+        await_read(dir.path());
+        await_records(dir.path());
+        assert_eq!(file.metadata().unwrap().accessed().unwrap(), std::time::UNIX_EPOCH);
+    }
 
     #[test]
     fn any_error_counts_but_one_bad_block_is_no_fault_of_the_drive() {

@@ -16,7 +16,11 @@ pub struct Errands {
 
 impl Errands {
     pub const fn new() -> Errands {
-        Errands { time_max: TIME_MAX, overdue: Mutex::new(None) }
+        Errands::within(TIME_MAX)
+    }
+
+    pub const fn within(time_max: Duration) -> Errands {
+        Errands { time_max, overdue: Mutex::new(None) }
     }
 
     /// Returns the result of `work`. Returns `None` if the work takes too long and goes on, or if it could not begin.
@@ -72,7 +76,7 @@ mod tests {
 
     #[test]
     fn work_that_hangs_holds_up_no_caller_and_no_further_work_begins() {
-        let mut errands = Errands { time_max: Duration::from_millis(1), ..Errands::new() };
+        let mut errands = Errands::within(Duration::from_millis(1));
         let (resume, resumed) = sync_channel::<()>(0);
         assert_eq!(errands.run(move || resumed.recv()), None);
         errands.time_max = Duration::from_secs(600);

@@ -11,8 +11,10 @@ use uuid::Uuid;
 use super::errands::Errands;
 use super::wire::FreeSpace;
 use super::{each, transport};
+use crate::own_drive::OwnDrive;
+use admin::snapshots::SnapshotList;
 use disk_format::{DamageNotes, LockMode, Store, StoreError, sums};
-use model::{Member, NodeName};
+use model::{Member, NodeName, View};
 use tls::Configs;
 
 /// Measures the copies of one volume.
@@ -74,6 +76,18 @@ fn own_folder(dir: &Path) -> Result<FreeSpace, String> {
         Some(measured) => measured.map_err(|error| error.to_string()),
         None => Err("its drive does not answer".to_owned()),
     }
+}
+
+/// Lists the snapshots of `view`, with their space in this node's copy in `dir`.
+///
+/// If the copy's drive hangs, the list has no sizes, and names the drive as the obstacle of any merge.
+pub fn snapshots(view: &View, dir: Option<&Path>) -> SnapshotList {
+    let unmeasured = SnapshotList::of(view.committed_snapshots(), None);
+    let Some(drive) = dir.map(OwnDrive::of) else { return unmeasured };
+    let view = view.clone();
+    let measure = move |dir: &Path| SnapshotList::of(view.committed_snapshots(), Some(dir));
+    let measured = drive.check().and_then(|()| drive.run(measure));
+    measured.unwrap_or_else(|hangs| SnapshotList { merge_obstacle: Some(hangs.to_string()), ..unmeasured })
 }
 
 /// Measures the volume or the copy in the folder `dir`.

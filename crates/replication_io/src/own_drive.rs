@@ -77,6 +77,11 @@ impl OwnDrive {
     }
 }
 
+/// Whether the drive of the copy in `dir` leaves a read unanswered for too long.
+pub fn does_drive_hang(dir: &Path) -> bool {
+    OwnDrive::of(dir).check().is_err()
+}
+
 /// Whether a read of the records of the copy in `dir` would hang. Records that the kernel has cached need no drive.
 pub fn do_records_hang(dir: &Path) -> bool {
     OwnDrive::of(dir).run(await_records).is_err()

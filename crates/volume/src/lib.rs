@@ -26,7 +26,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use subtle::ConstantTimeEq;
 use uuid::Uuid;
@@ -46,6 +46,7 @@ use process::locks::lock;
 pub use error::VolumeError;
 pub use location::Location;
 use origin::{NewOrigin, OriginError, OriginReader, Way};
+use replication_io::errands::Errands;
 use storage::Storage;
 
 /// An open volume, whose key has been checked and whose cipher has been tested.
@@ -364,6 +365,14 @@ impl Volume {
         Some(allocated.unwrap_or_else(|| self.size_bytes()))
     }
 
+    /// As [`allocated_bytes`](Self::allocated_bytes), but `None` if the drive would keep a status from arriving in time.
+    fn allocated_bytes_in_time(&self) -> Option<u64> {
+        static ERRANDS: Errands = Errands::within(Duration::from_secs(3));
+        let file = self.storage.file.clone();
+        let allocated = ERRANDS.run(move || file.allocated_bytes())?.ok()?;
+        Some(allocated.unwrap_or_else(|| self.size_bytes()))
+    }
+
     /// The superblock, as it was when the volume was opened. For a replicated volume its size is the one at creation.
     pub fn superblock(&self) -> &Superblock {
         &self.superblock
@@ -409,7 +418,7 @@ impl Volume {
             name,
             pvc,
             size_bytes: self.size_bytes(),
-            allocated_bytes: self.allocated_bytes(),
+            allocated_bytes: self.allocated_bytes_in_time(),
             origin: self.origin.as_ref().and_then(|origin| origin.status()),
             encrypted: self.encryption().is_some(),
             process: std::process::id(),

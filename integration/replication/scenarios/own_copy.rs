@@ -181,9 +181,25 @@ fn backup_and_snapshot_do_without_a_hung_drive_of_which_nothing_is_cached() {
         rustix::fs::fadvise(record, 0, None, rustix::fs::Advice::DontNeed).unwrap();
     }
     assert_works(&mut guest);
-    site.run(&format!("volume snapshot {} v2", service.socket.display()));
-    let backup = format!("backup create {}@v2 backups --key file:key-golden --key-is-saved --root node-a", disk.id);
+    for name in ["v2", "v3"] {
+        site.run(&format!("volume snapshot {} {name}", service.socket.display()));
+    }
     fs::create_dir(site.path("backups")).unwrap();
+    let backup = format!("backup create {}@v3 backups --key file:key-golden --key-is-saved --root node-a", disk.id);
+    let mut backup = site.begin(HOST, &backup);
+    assert!(backup.await_end().success(), "{}", backup.said());
+}
+
+#[test]
+fn disk_without_a_service_is_backed_up_beside_a_hung_drive() {
+    let drive = Drive::new();
+    let (site, _mounted) = site_on(&drive);
+    let disk = parent(&site);
+    let superblock = fs::File::open(site.copy(HOST, &disk).join("volume.json")).unwrap();
+    let _hang = drive.hang();
+    rustix::fs::fadvise(superblock, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+    fs::create_dir(site.path("backups")).unwrap();
+    let backup = format!("backup create {} backups --key file:key-golden --key-is-saved --root node-a", disk.id);
     let mut backup = site.begin(HOST, &backup);
     assert!(backup.await_end().success(), "{}", backup.said());
 }

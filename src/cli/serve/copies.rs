@@ -24,6 +24,7 @@ use ownership::contract::Ownership;
 use ownership::copies::{Begun, Copies, Sharing};
 use ownership::service::Service;
 use replication::writer::{BelowMin, StopReason};
+use replication_io::own_drive::does_drive_hang;
 use replication_io::transport::follow_moves;
 use replication_io::writer::AttachError;
 use view_store::kubernetes::{BelowMinimum, Spec, VolumeName};
@@ -101,9 +102,10 @@ pub(super) fn check(options: &VolumeOptions, named: &CopiesOf) -> Result<(), Cli
         let key = options.load_key(None)?;
         if let CopiesOf::Id(id) = named {
             let own_copy = copy_dir(options.root(), *id);
-            // The service starts without a copy that is damaged.
-            let is_unusable = Store::open(&own_copy, LockMode::Inspect).is_err_and(|error| error.is_fault_of_copy());
-            if disk_format::is_volume(&own_copy) && !is_unusable {
+            // The service starts without a copy that hangs or is damaged.
+            let is_unusable = does_drive_hang(&own_copy)
+                || Store::open(&own_copy, LockMode::Inspect).is_err_and(|error| error.is_fault_of_copy());
+            if !is_unusable && disk_format::is_volume(&own_copy) {
                 origin::paths(&Volume::of_copy(&own_copy, key.as_ref())?)?;
             }
         }

@@ -163,7 +163,8 @@ fn table(list: &SnapshotList) -> String {
         }
     }
     if let Some(obstacle) = &list.merge_obstacle {
-        text += &format!("the merge waits, because {obstacle}\n");
+        let effect = if list.is_unmeasured() { "the space is unknown" } else { "the merge waits" };
+        text += &format!("{effect}, because {obstacle}\n");
     }
     text
 }

@@ -16,6 +16,7 @@ use admin::client::volume_status;
 use admin::discovery::{SERVED, search};
 use admin::volume_status::{StatusSource, VolumeStatus};
 use model::DiskName;
+use replication_io::own_drive::does_drive_hang;
 
 impl Handle {
     /// Finds the process of this host that serves the volume, with or without a virtual machine. Returns the place
@@ -116,7 +117,7 @@ fn writer(id: Uuid, copy: Option<PathBuf>) -> Option<PathBuf> {
     if let Some(socket) = find_served(is_writer) {
         return Some(socket);
     }
-    let copy = copy?;
+    let copy = copy.filter(|dir| !does_drive_hang(dir))?;
     match volume_status(&copy) {
         Ok(Some(status)) if is_writer(&status) => Some(copy),
         _ => None,

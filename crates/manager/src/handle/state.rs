@@ -15,6 +15,7 @@ use disk_format::{LockMode, Store};
 use keys::Cluster;
 use model::View;
 use replication_io::copy::recorded_view;
+use replication_io::own_drive::does_drive_hang;
 use view_store::kubernetes::VolumeName;
 use view_store::{ClusterVolume, ViewStoreError};
 
@@ -79,6 +80,7 @@ impl Handle {
         let is_bare_id = matches!(self.target, Target::Id(_)) && !self.is_disk_named;
         if !is_bare_id
             && let Some(dir) = self.local_folder()
+            && !self.must_bypass(&dir)
             && dir.is_dir()
         {
             return self.state_of_folder(&dir);
@@ -118,6 +120,12 @@ impl Handle {
             Kind::Folder(dir) | Kind::OneCopy(dir) => Ok(dir.clone()),
             Kind::Copies(replicated) => Ok(replicated.copy_dir()),
         }
+    }
+
+    /// Whether the drive of this node's copy hangs, and the stored view can be found without that copy.
+    fn must_bypass(&self, dir: &Path) -> bool {
+        let has_id = matches!(self.target, Target::Id(_) | Target::Name(..));
+        has_id && self.options_for_view().is_ok_and(|options| options.view.is_some()) && does_drive_hang(dir)
     }
 
     fn state_of_folder(&self, dir: &Path) -> Result<VolumeState, ManagerError> {

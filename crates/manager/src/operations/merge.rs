@@ -99,6 +99,10 @@ fn await_merge(volume: &Handle, access: &Access<'_>, progress: &mut dyn Watcher)
         let turn = Turn::wait_for(id);
         let list = access.list()?;
         drop(turn);
+        if list.is_unmeasured() {
+            thread::sleep(POLL_INTERVAL);
+            continue;
+        }
         let Some(left_bytes) = list.merging_bytes else { return Ok(()) };
         let has_advanced = left_bytes < least_bytes;
         match list.merge_obstacle {

@@ -12,7 +12,7 @@ use admin::client;
 use admin::snapshots::{CloneStatus, Edited, SnapshotEdit, SnapshotFailure, SnapshotList, SnapshotStatus, Snapshots};
 use disk_format::layers::SnapshotError;
 use model::SnapshotName;
-use replication_io::own_drive::do_records_hang;
+use replication_io::measure;
 
 /// The result of [`take`].
 pub struct Taken {
@@ -101,8 +101,7 @@ impl Access<'_> {
             }
             Kind::Copies(replicated) => {
                 let view = replicated.view_even_if_kept()?;
-                let copy = Some(replicated.copy_dir()).filter(|dir| !do_records_hang(dir));
-                Ok(SnapshotList::of(view.committed_snapshots(), copy.as_deref()))
+                Ok(measure::snapshots(&view, Some(&replicated.copy_dir())))
             }
         }
     }

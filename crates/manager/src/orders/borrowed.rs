@@ -230,7 +230,8 @@ impl Borrower<'_> {
 
     fn not_served(&self) -> ManagerError {
         // A folder without a volume gets the better error.
-        if let Some(dir) = self.volume.local_folder()
+        if !matches!(self.volume.kind(), Ok(Kind::Copies(_)))
+            && let Some(dir) = self.volume.local_folder()
             && dir.is_dir()
             && let Err(error) = Store::open(&dir, LockMode::Inspect)
         {

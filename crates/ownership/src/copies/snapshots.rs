@@ -11,6 +11,7 @@ use disk_format::Cipher;
 use disk_format::layers::SnapshotError;
 use model::{ClaimKind, View};
 use process::locks::{lock, unpoisoned};
+use replication_io::measure;
 use replication_io::writer::ReplicatedVolume;
 use view_store::ViewStoreError;
 use volume::attachment::Attachment;
@@ -33,7 +34,7 @@ impl Inner {
             Some(copies) => copies.list(),
             None => {
                 let (_, view) = self.load().map_err(SnapshotFailure::other)?;
-                Ok(SnapshotList::of(view.committed_snapshots(), Some(self.plan.copy.dir())))
+                Ok(measure::snapshots(&view, Some(self.plan.copy.dir())))
             }
         }
     }

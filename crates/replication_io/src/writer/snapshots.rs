@@ -13,7 +13,7 @@ use super::ReplicatedVolume;
 use super::connector::Connector;
 use super::damage_watch::recheck_lost;
 use super::members::{EDIT_TIME, MembersError};
-use crate::own_drive::do_records_hang;
+use crate::measure;
 use crate::transport::{OrderScope, order};
 use crate::wire::{Order, Report};
 use admin::snapshots::{Cause, PREPARATION_TIME, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots, now_s};
@@ -24,8 +24,7 @@ use replication::writer::{EditRefusal, MemberEdit};
 
 impl Snapshots for ReplicatedVolume {
     fn list(&self) -> Result<SnapshotList, SnapshotFailure> {
-        let copy = self.copy.as_ref().map(|copy| copy.dir()).filter(|dir| !do_records_hang(dir));
-        Ok(SnapshotList::of(self.view().committed_snapshots(), copy))
+        Ok(measure::snapshots(&self.view(), self.copy.as_ref().map(|copy| copy.dir())))
     }
 
     /// Takes or hides a snapshot. After hiding one, the caller [drops](ReplicatedVolume::drop_snapshot) it if no clone
