@@ -125,7 +125,12 @@ impl Handle {
     /// Whether the drive of this node's copy hangs, and the stored view can be found without that copy.
     fn must_bypass(&self, dir: &Path) -> bool {
         let has_id = matches!(self.target, Target::Id(_) | Target::Name(..));
-        has_id && self.options_for_view().is_ok_and(|options| options.view.is_some()) && does_drive_hang(dir)
+        let has_view = has_id && self.options_for_view().is_ok_and(|options| options.view.is_some());
+        if !has_view || !does_drive_hang(dir) {
+            return false;
+        }
+        log::warn!("the drive of {} does not answer", dir.display());
+        true
     }
 
     fn state_of_folder(&self, dir: &Path) -> Result<VolumeState, ManagerError> {

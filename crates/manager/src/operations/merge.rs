@@ -100,6 +100,10 @@ fn await_merge(volume: &Handle, access: &Access<'_>, progress: &mut dyn Watcher)
         let list = access.list()?;
         drop(turn);
         if list.is_unmeasured() {
+            if last_advance.elapsed() >= STALL_TIME {
+                progress.trouble("the drive of the copy on this node does not answer");
+                last_advance = Instant::now();
+            }
             thread::sleep(POLL_INTERVAL);
             continue;
         }

@@ -106,7 +106,9 @@ pub enum OpenError {
     #[error("no answer from the replica: {0}")]
     Lost(#[source] TransportError),
     /// The deadline is over.
-    #[error("node {node} at {address} took too long to answer: check the network and the load of both hosts")]
+    #[error(
+        "node {node} at {address} took too long to answer: check its drives, the network, and the load of both hosts"
+    )]
     Timeout {
         /// The node.
         node: NodeName,
