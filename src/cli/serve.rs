@@ -225,7 +225,11 @@ fn serve(
 
     log_start(path, disk.service().volume(), &means);
     let stop = Stop { signal: stop, has_successor: &|| keeper.has_successor() };
-    let successor = match server::run(&sockets, taken, &disk, &poll, stop) {
+    let served = server::run(&sockets, taken, &disk, &poll, stop);
+    if let Some(copies) = &copies {
+        copies.leave_admin_socket();
+    }
+    let successor = match served {
         Ok(successor) => successor,
         Err(source) if copies.is_some() => return Err(CliError::ServeCopies { volume, source }),
         Err(source) => return Err(CliError::Serve { volume, source }),

@@ -15,6 +15,7 @@ use std::time::Duration;
 use rustix::fs::{RenameFlags, renameat_with};
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, socket_with};
+use rustix::process::Pid;
 use uuid::Uuid;
 
 /// The folder and the file name of an admin socket.
@@ -55,8 +56,8 @@ impl SocketPlace {
 
     /// Creates the socket, as a non-blocking listener. Fails with `AddrInUse` if another process listens on it.
     ///
-    /// A socket that a dead process has left is replaced. With `replaces` any socket is: the caller then knows, by
-    /// holding a lock, that no process listens on it.
+    /// A socket that a dead process has left is replaced. With `replaces` any socket is: the caller then knows that no
+    /// process answers on it.
     pub fn listen(&self, replaces: bool) -> io::Result<UnixListener> {
         let folder = open(&self.dir)?;
         // Bind under a random name, because another process may be doing the same at this moment.
@@ -95,6 +96,12 @@ impl SocketPlace {
             }
             sent => sent.map(|_| true),
         }
+    }
+
+    /// The process that listens on the socket, if this process can see it.
+    pub(crate) fn listener(&self) -> Option<Pid> {
+        let stream = self.connect().ok()??;
+        Some(rustix::net::sockopt::socket_peercred(stream).ok()?.pid)
     }
 
     /// Connects to the socket. Returns `None` if no process listens.

@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::{self, JoinHandle};
 
 use rustix::event::{PollFd, PollFlags, Timespec};
+use rustix::process::Pid;
 use uuid::Uuid;
 use vmm_sys_util::eventfd::EventFd;
 
@@ -130,6 +131,8 @@ struct State {
     /// The listener beside that socket. It is unset while the process that this one takes over from still listens
     /// there, or if the socket cannot be created. Clients can then reach this process only in the folder.
     beside: OnceLock<AdminListener>,
+    /// The process that has listened there when this one began.
+    predecessor: Option<Pid>,
     claimed: Mutex<Option<Claimed>>,
     /// The listener in the folder of a volume without copies, while a guest uses the volume.
     in_folder: Mutex<Option<Arc<AdminListener>>>,
@@ -160,6 +163,7 @@ impl WriterAdmin {
             process,
             socket: socket.to_owned(),
             beside: OnceLock::new(),
+            predecessor: SocketPlace::beside(socket).ok().and_then(|place| place.listener()),
             claimed: Mutex::default(),
             in_folder: Mutex::default(),
             changed: EventFd::new(libc::EFD_NONBLOCK | libc::EFD_CLOEXEC)?,
@@ -218,6 +222,13 @@ impl WriterAdmin {
         Ok(())
     }
 
+    /// Leaves the place beside the virtual machine's socket to the next process.
+    pub fn leave_socket(&self) {
+        if let Some(listener) = self.state.beside.get() {
+            listener.close();
+        }
+    }
+
     /// Records that a claim ends. Call it before the process releases the lock of its copy.
     pub fn released(&self, claim: Uuid) {
         let ended = lock(&self.state.claimed).take_if(|claimed| claimed.claim == claim);
@@ -238,9 +249,7 @@ impl Drop for WriterAdmin {
             log::error!("the thread of the admin socket has panicked");
         }
         // Close the socket now, because the thread of a client may keep the state alive for a moment longer.
-        if let Some(listener) = self.state.beside.get() {
-            listener.close();
-        }
+        self.leave_socket();
     }
 }
 
@@ -296,10 +305,11 @@ impl State {
     fn listen_beside(&self) -> io::Result<()> {
         if self.beside.get().is_none() {
             let place = SocketPlace::beside(&self.socket)?;
-            if place.is_in_use()? {
+            let is_abandoned = self.predecessor.is_some_and(waits_to_exit) && place.listener() == self.predecessor;
+            if !is_abandoned && place.is_in_use()? {
                 return Err(io::ErrorKind::AddrInUse.into());
             }
-            let _ = self.beside.set(AdminListener::listen(place, false)?);
+            let _ = self.beside.set(AdminListener::listen(place, is_abandoned)?);
         }
         Ok(())
     }
@@ -319,6 +329,12 @@ impl State {
         // This fails only when the counter is full, and then the descriptor is readable.
         let _ = self.changed.write(1);
     }
+}
+
+/// Whether a process has exited, and is still there. Its sockets stay open while one of its threads waits for a hung drive.
+fn waits_to_exit(process: Pid) -> bool {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", process.as_raw_nonzero()));
+    status.is_ok_and(|status| status.contains("\nState:\tZ"))
 }
 
 /// Drops the listener in a copy's folder in a thread of its own, because closing it waits for a drive that may hang.

@@ -247,9 +247,12 @@ fn service_is_reloaded_beside_a_hung_drive_and_takes_its_copy_back() {
     let mut services = vec![serve(&site, &disk, "")];
     let mut guest = connect(&services[0]);
     let hang = drive.hang();
+    assert_works(&mut guest);
     services.push(begin(&site, &disk, "--replace"));
     services[1].process.await_line("taken over");
     assert_works(&mut guest);
+    let snapshot = format!("volume snapshot {} v1", services[1].socket.display());
+    wait_until("an answer of the new process", || site.command(HOST, &snapshot).status().unwrap().success());
     drop(hang);
     wait_until("the resync", || in_sync(&site, &disk).len() == 3);
     assert_works(&mut guest);

@@ -217,6 +217,13 @@ impl Copies {
         Err(AttachError::Unreachable { nodes })
     }
 
+    /// Leaves the admin socket to the next process. A thread that waits for a hung drive would keep it open after the exit.
+    pub fn leave_admin_socket(&self) {
+        if let Some(admin) = &lock(&self.0.state).admin {
+            admin.leave_socket();
+        }
+    }
+
     /// Claims the volume for a command that reads or writes it with one queue, and that no virtual machine depends on.
     pub fn claim_for_command(&self) -> Result<Arc<Attachment>, ClaimError> {
         let program = Guest { queues: 1, is_program: true, ..Guest::default() };
