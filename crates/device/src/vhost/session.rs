@@ -186,6 +186,11 @@ impl Header {
                 Some(SessionError::Claim(_) | SessionError::Detached(_)) => return ours.to_string(),
                 _ => ours.to_string(),
             },
+            VhostError::InactiveOperation(feature) if *feature == VhostUserProtocolFeatures::INFLIGHT_SHMFD => {
+                "it has skipped the handshake, as QEMU 7.2 does after a restart of the service during a pause: save the \
+                 virtual machine, and restore it"
+                    .to_owned()
+            }
             _ => error.to_string(),
         };
         match FrontendReq::try_from(self.code) {
