@@ -227,7 +227,7 @@ fn serve(
     let stop = Stop { signal: stop, has_successor: &|| keeper.has_successor() };
     let served = server::run(&sockets, taken, &disk, &poll, stop);
     if let Some(copies) = &copies {
-        copies.leave_admin_socket();
+        copies.prepare_exit();
     }
     let successor = match served {
         Ok(successor) => successor,

@@ -259,6 +259,22 @@ fn service_is_reloaded_beside_a_hung_drive_and_takes_its_copy_back() {
 }
 
 #[test]
+fn service_without_a_guest_takes_snapshots_after_a_reload_beside_a_hung_drive() {
+    let drive = Drive::new();
+    let (site, _mounted) = site_on(&drive);
+    let disk = site.create_with("vm", &content());
+    let mut services = vec![serve(&site, &disk, "")];
+    let mut guest = connect(&services[0]);
+    let _hang = drive.hang();
+    assert_works(&mut guest);
+    drop(guest);
+    services.push(begin(&site, &disk, "--replace"));
+    services[1].process.await_line("ready: ");
+    let snapshot = format!("volume snapshot {} v1", services[1].socket.display());
+    wait_until("a snapshot", || site.command(HOST, &snapshot).status().unwrap().success());
+}
+
+#[test]
 fn service_starts_beside_any_damaged_record() {
     let site = start(Site::new(""));
     std::thread::scope(|scope| {

@@ -217,10 +217,20 @@ impl Copies {
         Err(AttachError::Unreachable { nodes })
     }
 
-    /// Leaves the admin socket to the next process. A thread that waits for a hung drive would keep it open after the exit.
-    pub fn leave_admin_socket(&self) {
-        if let Some(admin) = &lock(&self.0.state).admin {
+    /// Gives up the admin socket and the sessions of a process that is about to exit. A thread that waits for a hung drive
+    /// would keep them open, and the process would seem to serve the volume.
+    pub fn prepare_exit(&self) {
+        let state = lock(&self.0.state);
+        if let Some(admin) = &state.admin {
             admin.leave_socket();
+        }
+        let claimed = state.claimed.clone();
+        drop(state);
+        // A successor may just be asking for a copy in sync, which has to be released in order.
+        if let Some(copies) = claimed.as_ref().and_then(|claimed| claimed.copies())
+            && !copies.view().is_in_sync(&self.0.plan.setup.node)
+        {
+            copies.disconnect();
         }
     }
 

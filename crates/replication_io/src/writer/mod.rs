@@ -499,10 +499,8 @@ impl ReplicatedVolume {
     /// The guest's requests in flight are never answered. Returns the copy's incarnation if all its data is durable.
     /// Does nothing if the volume was already released.
     pub fn release(&self) -> Option<Incarnation> {
-        let control = lock(&self.control).take()?;
-        self.shared.close();
-        if control.join().is_err() {
-            log::error!("the control thread of the writer has panicked");
+        if !self.disconnect() {
+            return None;
         }
         let admin = self.admin.clone();
         let copy = self.copy.clone();
@@ -519,6 +517,16 @@ impl ReplicatedVolume {
         // The drive may hang, and only the last copy in sync is worth a long wait.
         let has_others = self.view().is_in_sync_beside(&self.connector.writer.node);
         if self.copy.is_some() && has_others { Errands::new().run(close)? } else { close() }
+    }
+
+    /// Stops the writer, and ends its sessions with the copies. Returns false if that was done before.
+    pub fn disconnect(&self) -> bool {
+        let Some(control) = lock(&self.control).take() else { return false };
+        self.shared.close();
+        if control.join().is_err() {
+            log::error!("the control thread of the writer has panicked");
+        }
+        true
     }
 
     /// Makes the admin socket in the copy's folder follow a copy that is made anew.
