@@ -169,7 +169,7 @@ fn clone_its_fill_and_an_export_read_past_a_hung_drive() {
 }
 
 #[test]
-fn backup_and_snapshot_do_without_a_hung_drive_of_which_nothing_is_cached() {
+fn backup_and_snapshot_do_without_a_hung_drive_whose_records_are_not_cached() {
     let drive = Drive::new();
     let (site, _mounted) = site_on(&drive);
     let disk = parent(&site);
@@ -184,10 +184,7 @@ fn backup_and_snapshot_do_without_a_hung_drive_of_which_nothing_is_cached() {
     for name in ["v2", "v3"] {
         site.run(&format!("volume snapshot {} {name}", service.socket.display()));
     }
-    fs::create_dir(site.path("backups")).unwrap();
-    let backup = format!("backup create {}@v3 backups --key file:key-golden --key-is-saved --root node-a", disk.id);
-    let mut backup = site.begin(HOST, &backup);
-    assert!(backup.await_end().success(), "{}", backup.said());
+    back_up(&site, &format!("{}@v3", disk.id));
 }
 
 #[test]
@@ -198,10 +195,7 @@ fn disk_without_a_service_is_backed_up_beside_a_hung_drive() {
     let superblock = fs::File::open(site.copy(HOST, &disk).join("volume.json")).unwrap();
     let _hang = drive.hang();
     rustix::fs::fadvise(superblock, 0, None, rustix::fs::Advice::DontNeed).unwrap();
-    fs::create_dir(site.path("backups")).unwrap();
-    let backup = format!("backup create {} backups --key file:key-golden --key-is-saved --root node-a", disk.id);
-    let mut backup = site.begin(HOST, &backup);
-    assert!(backup.await_end().success(), "{}", backup.said());
+    back_up(&site, &disk.id);
 }
 
 #[test]
@@ -241,13 +235,22 @@ fn service_starts_and_ends_beside_a_hung_drive() {
 
 #[test]
 fn service_is_reloaded_beside_a_hung_drive_and_takes_its_copy_back() {
+    assert_reload_passes_hung_drive(|_| {});
+}
+
+#[test]
+fn service_is_reloaded_after_a_write_to_a_hung_drive() {
+    assert_reload_passes_hung_drive(assert_works);
+}
+
+fn assert_reload_passes_hung_drive(before_reload: impl FnOnce(&mut Guest)) {
     let drive = Drive::new();
     let (site, _mounted) = site_on(&drive);
     let disk = site.create_with("vm", &content());
     let mut services = vec![serve(&site, &disk, "")];
     let mut guest = connect(&services[0]);
     let hang = drive.hang();
-    assert_works(&mut guest);
+    before_reload(&mut guest);
     services.push(begin(&site, &disk, "--replace"));
     services[1].process.await_line("taken over");
     assert_works(&mut guest);
@@ -417,6 +420,14 @@ fn parent(site: &Site) -> Disk {
     let parent = site.create_with("golden", &content());
     site.volume("snapshot", &parent, " v1");
     parent
+}
+
+/// Backs up the disk of [`parent`] or one of its snapshots, on the guest's host.
+fn back_up(site: &Site, source: &str) {
+    fs::create_dir(site.path("backups")).unwrap();
+    let backup = format!("backup create {source} backups --key file:key-golden --key-is-saved --root node-a");
+    let mut backup = site.begin(HOST, &backup);
+    assert!(backup.await_end().success(), "{}", backup.said());
 }
 
 fn begin(site: &Site, disk: &Disk, options: &str) -> Writer {
