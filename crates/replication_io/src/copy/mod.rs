@@ -305,16 +305,20 @@ impl OpenCopy {
         Ok(())
     }
 
+    /// Whether a probe has found a file deleted. Closing the copy frees the data of that file.
+    pub fn has_missed_file(&self) -> bool {
+        self.has_missed_file.load(Ordering::Relaxed)
+    }
+
     /// Fails if the copy's files are gone.
     fn check_paths(&self) -> Result<(), PersistError> {
         let error = match self.store.check_paths_of_copy(&self.layer_list(), self.extent_bytes()) {
-            Ok(()) | Err(StoreError::Replaced { .. }) if self.has_missed_file.load(Ordering::Relaxed) => {
-                self.error_after_return()
-            }
+            Ok(()) | Err(StoreError::Replaced { .. }) if self.has_missed_file() => self.error_after_return(),
             Ok(()) => return Ok(()),
             Err(error) => error,
         };
-        if !error.is_missing_file() {
+        let is_incomplete = self.has_missed_file() && !matches!(error, StoreError::Replaced { .. });
+        if !error.is_missing_file() && !is_incomplete {
             return Err(CopyError::from(error).into());
         }
         if !self.has_missed_file.swap(true, Ordering::Relaxed) {
@@ -326,12 +330,20 @@ impl OpenCopy {
         Err(PersistError::Unlinked(error))
     }
 
-    /// The error of a copy whose missing files have come back: a record that it still lacks, or else that it is replaced.
+    /// The error of a copy whose missing files have come back: what it still lacks, or else that it is replaced.
     fn error_after_return(&self) -> StoreError {
         for path in [SUPERBLOCK_FILE, VIEW_RECORD_FILE].map(|name| self.dir().join(name)) {
             if let Err(source) = path.metadata() {
                 return StoreError::Io { action: "examine", path, source };
             }
+        }
+        let path = self.store.sector_file().path().to_owned();
+        let size_bytes = self.extent_bytes();
+        if let Ok(data) = path.metadata()
+            && data.is_file()
+            && data.len() < size_bytes
+        {
+            return StoreError::DataTooShort { path, length_bytes: data.len(), size_bytes };
         }
         StoreError::Replaced { path: self.dir().to_owned() }
     }

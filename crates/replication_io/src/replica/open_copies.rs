@@ -388,7 +388,8 @@ impl OpenCopies {
                 now.saturating_duration_since(*idle_since) >= CLOSING_TIMEOUT
             }
             CopySlot::Open { connections: 0, idle_since, replica, .. } => {
-                now.saturating_duration_since(*idle_since) >= IDLE && !replica.copy().has_background_work()
+                let limit = if replica.copy().has_missed_file() { IDLE_WITH_DELETED_FILES } else { IDLE };
+                now.saturating_duration_since(*idle_since) >= limit && !replica.copy().has_background_work()
             }
             _ => false,
         };
@@ -597,6 +598,8 @@ const CONNECTIONS_MAX: usize = 4096;
 const CONNECTIONS_PER_VOLUME_MAX: usize = 2 * (256 + 1);
 /// How long an idle copy stays open.
 const IDLE: Duration = Duration::from_secs(30);
+/// The same for a copy with deleted files, which may have the last data of a volume.
+const IDLE_WITH_DELETED_FILES: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The most idle copies that stay open.
 const IDLE_MAX: usize = 1024;
 /// How long a released copy is reserved for the process that asked for it.
@@ -606,6 +609,24 @@ const RELEASED: Duration = Duration::from_secs(5);
 mod tests {
     use super::*;
     use disk_format::{SectorSize, Superblock};
+
+    #[test]
+    fn copy_with_deleted_data_stays_open_without_its_writer() {
+        let root = tempfile::tempdir().unwrap();
+        let copies = Arc::new(OpenCopies::new(root.path().to_owned(), Some(EngineKind::Inline), 0));
+        let volume = Uuid::new_v4();
+        let superblock = Superblock::plain(volume, 1 << 20, SectorSize::Bytes512).unwrap();
+        drop(Store::create(&copies.dir(volume), &superblock, None).unwrap());
+        let claim = WriterRequest { volume, node: &"node-a".parse().unwrap(), view: ViewNumber(1), has_key: false };
+        let lease = copies.enter(claim, Instant::now() + Duration::from_secs(10)).unwrap();
+        std::fs::remove_file(copies.dir(volume).join("data")).unwrap();
+        assert!(lease.replica().copy().persist(&[], Some(model::Checkpoint(0)), None).is_err());
+        drop(lease);
+        copies.close_idle(Instant::now() + IDLE);
+        assert_eq!(copies.open_now().len(), 1);
+        copies.close_idle(Instant::now() + IDLE_WITH_DELETED_FILES);
+        assert!(copies.open_now().is_empty());
+    }
 
     #[test]
     fn longest_idle_copies_are_closed_beyond_a_limit() {
