@@ -7,12 +7,12 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use super::{DATA_FILE, StoreError};
-use block_io::replace::replace;
+use block_io::replace::{Draft, OWNER_ONLY};
 
 /// The identifiers of a block device, by their kind. There may be none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -163,7 +163,14 @@ pub fn record(dir: &Path, data: &File) -> Result<(), StoreError> {
             );
             Ok(())
         }
-        Some(identity) => Ok(replace(dir, DEVICE_FILE, identity.render().as_bytes())?),
+        Some(identity) => {
+            let mut draft = Draft::write(dir, DEVICE_FILE, OWNER_ONLY, |file| {
+                crate::give_to_owner(dir, file);
+                file.write_all(identity.render().as_bytes())
+            })?;
+            draft.sync()?;
+            Ok(draft.install()?)
+        }
         None => Ok(()),
     }
 }

@@ -77,6 +77,7 @@ impl RegionTableFile {
         }
         let make = || {
             let mut draft = Draft::write(dir, REGIONS_FILE, OWNER_ONLY, |file| {
+                crate::give_to_owner(dir, file);
                 file.set_len(table_bytes(count))?;
                 for place in HEADER_PLACES {
                     file.write_all_at(&header.to_block(place), offset_of(place))?;

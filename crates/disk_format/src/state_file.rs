@@ -30,7 +30,7 @@ pub enum StateKind {
     Report,
     /// A report that outlasts a power cut.
     DurableReport,
-    /// A struct with a checksum, which only the file's owner may read. A new file durably replaces the old one.
+    /// A struct with a checksum in a volume's folder, which only the volume's owner may read. A new file durably replaces the old one.
     Record,
     /// A record in a volume's folder that is overwritten, and not synced. That leaves the folder unchanged, and
     /// usually works on a full drive.
@@ -113,6 +113,8 @@ impl<T: Serialize + DeserializeOwned> StateFile<T> {
             if mode == READABLE_BY_ALL {
                 // The umask of a service would keep other services from reading.
                 file.set_permissions(Permissions::from_mode(mode))?;
+            } else {
+                give_to_owner(self.dir(), file);
             }
             file.write_all(content)
         };

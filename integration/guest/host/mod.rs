@@ -117,6 +117,10 @@ fn disk_of_package_can_have_user_of_its_own() {
     drop(guest);
     host.run("systemctl stop sealblk@vm-1");
     assert_eq!(host.run("systemctl show --property Result --value sealblk@vm-1"), "success\n");
+    for command in ["snapshot vm-1@a", "revert vm-1@a", "resize vm-1 128M", "scrub vm-1"] {
+        host.run(&format!("sealblk disk {command}"));
+        assert_eq!(host.run("find /var/lib/sealblk/vm-1 ! -user vm-1"), "", "{command}");
+    }
 }
 
 #[test]
