@@ -26,7 +26,7 @@ use super::replica::RELEASE_TIME;
 use super::replica_status::ReplicaStatus;
 use super::server::CROWDED;
 use super::snapshots::{Cause, Edited, SnapshotEdit, SnapshotFailure, SnapshotList};
-use super::socket::{BESIDE, SocketPlace};
+use super::socket::{BESIDE, SocketPlace, process_behind, waits_to_exit};
 use super::volume_status::VolumeStatus;
 use model::Incarnation;
 use process::backoff::{Backoff, ask_again_if_disconnected};
@@ -232,7 +232,8 @@ fn pause_until(backoff: &mut Backoff, deadline: Instant) -> bool {
 /// Connects and sends a request. `time` is the timeout for each line of the answer.
 fn send(place: &SocketPlace, request: &AdminRequest, time: Duration) -> io::Result<Option<UnixStream>> {
     let Some(stream) = place.connect()? else { return Ok(None) };
-    stream.set_read_timeout(Some(time))?;
+    let has_exited = process_behind(&stream).is_some_and(waits_to_exit);
+    stream.set_read_timeout(Some(if has_exited { EXIT_TIME } else { time }))?;
     match lines::write(&stream, request) {
         // A process with too many clients closes the connection at once. Its refusal can still be read from the stream.
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error),
@@ -240,6 +241,8 @@ fn send(place: &SocketPlace, request: &AdminRequest, time: Duration) -> io::Resu
     }
 }
 
+/// The timeout for a process that has exited, and will at best close the connection.
+const EXIT_TIME: Duration = Duration::from_millis(250);
 const ANSWER_TIME: Duration = Duration::from_secs(5);
 /// The timeout for a writer that is asked to give up its volume. It must finish a flush and close its copy.
 const GIVE_UP_TIME: Duration = Duration::from_secs(1);

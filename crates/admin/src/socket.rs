@@ -12,6 +12,8 @@ use std::os::unix::net::{UnixDatagram, UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use nix::sys::socket::getsockopt;
+use nix::sys::socket::sockopt::PeerCredentials;
 use rustix::fs::{RenameFlags, renameat_with};
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, socket_with};
@@ -100,8 +102,7 @@ impl SocketPlace {
 
     /// The process that listens on the socket, if this process can see it.
     pub(crate) fn listener(&self) -> Option<Pid> {
-        let stream = self.connect().ok()??;
-        Some(rustix::net::sockopt::socket_peercred(stream).ok()?.pid)
+        process_behind(&self.connect().ok()??)
     }
 
     /// Connects to the socket. Returns `None` if no process listens.
@@ -116,6 +117,17 @@ impl SocketPlace {
             Err(error) => Err(error),
         }
     }
+}
+
+/// The process at the other end of a connection, if this process can see it.
+pub(crate) fn process_behind(stream: &UnixStream) -> Option<Pid> {
+    Pid::from_raw(getsockopt(stream, PeerCredentials).ok()?.pid())
+}
+
+/// Whether a process has exited, and is still there. Its sockets stay open while one of its threads waits for a hung drive.
+pub(crate) fn waits_to_exit(process: Pid) -> bool {
+    let status = fs::read_to_string(format!("/proc/{}/status", process.as_raw_nonzero()));
+    status.is_ok_and(|status| status.contains("\nState:\tZ"))
 }
 
 /// The suffix that turns the name of a virtual machine's socket into that of the admin socket beside it.

@@ -23,7 +23,7 @@ use super::messages::{
 };
 use super::server::{AdminListener, Client};
 use super::snapshots::{Cause, Edited, SnapshotEdit, SnapshotFailure, Snapshots};
-use super::socket::SocketPlace;
+use super::socket::{SocketPlace, waits_to_exit};
 use super::volume_status::{ReplicationStatus, VolumeStatus};
 use block_io::pass::JobStatus;
 use block_io::statistics::{DeviceStatus, PvcRef};
@@ -329,12 +329,6 @@ impl State {
         // This fails only when the counter is full, and then the descriptor is readable.
         let _ = self.changed.write(1);
     }
-}
-
-/// Whether a process has exited, and is still there. Its sockets stay open while one of its threads waits for a hung drive.
-fn waits_to_exit(process: Pid) -> bool {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", process.as_raw_nonzero()));
-    status.is_ok_and(|status| status.contains("\nState:\tZ"))
 }
 
 /// Drops the listener in a copy's folder in a thread of its own, because closing it waits for a drive that may hang.

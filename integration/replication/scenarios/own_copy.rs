@@ -81,9 +81,13 @@ fn deleted_files_of_the_last_copy_stay_open_until_they_are_put_back() {
         service.process.await_line(&format!("{} fails", name(last)));
         let status = site.command(HOST, &format!("volume status {}", service.socket.display())).output().unwrap();
         assert!(String::from_utf8_lossy(&status.stdout).contains("0 of 2"), "{status:?}");
-        for file in files {
+        // As after a first attempt that was interrupted.
+        for file in &files {
+            fs::write(file, [0; 512]).unwrap();
+        }
+        for file in files.iter().rev() {
             std::thread::sleep(BETWEEN_PROBES);
-            put_back(&holder, &file);
+            put_back(&holder, file);
         }
         guest.write(0, &pattern(2, MIB / 2));
         guest.flush();
@@ -275,6 +279,23 @@ fn service_without_a_guest_takes_snapshots_after_a_reload_beside_a_hung_drive() 
     services[1].process.await_line("ready: ");
     let snapshot = format!("volume snapshot {} v1", services[1].socket.display());
     wait_until("a snapshot", || site.command(HOST, &snapshot).status().unwrap().success());
+}
+
+#[test]
+fn service_that_stops_beside_a_hung_drive_leaves_no_socket_to_wait_for() {
+    let drive = Drive::new();
+    let (site, _mounted) = site_on(&drive);
+    let disk = site.create_with("vm", &content());
+    let mut service = serve(&site, &disk, "");
+    let mut guest = connect(&service);
+    let admin_socket = service.socket.with_added_extension("writer");
+    assert!(admin_socket.exists());
+    let _hang = drive.hang();
+    assert_works(&mut guest);
+    drop(guest);
+    service.process.signal(Signal::TERM);
+    service.process.await_line("stopped");
+    assert!(!admin_socket.exists());
 }
 
 #[test]

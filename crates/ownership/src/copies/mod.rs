@@ -326,6 +326,10 @@ impl Ownership for Copies {
     fn close(&self) -> io::Result<()> {
         let ended = self.0.end_claim();
         let admin = lock(&self.0.state).admin.take();
+        // A thread that waits for a hung drive may keep another reference.
+        if let Some(admin) = &admin {
+            admin.leave_socket();
+        }
         // Waits for the thread that accepts clients.
         drop(admin);
         ended
