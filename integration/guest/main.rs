@@ -81,22 +81,39 @@ fn a_disk_keeps_what_its_guests_write(sector_size: u32, [first, second]: [(u16, 
     backend.stop();
 }
 
-/// Its kernel sees the new size without a reboot.
+/// Its kernel sees the new size without a reboot, also after a pause in which the back end has restarted.
 #[test]
 fn disk_grows_while_guest_runs() {
     let disk = Disk::create(64, 512);
-    let backend = Backend::start(&disk, Engine::IoUring, &[""; 0]);
+    let mut backend = Backend::start(&disk, Engine::IoUring, &[""; 0]);
     let socket = backend.socket();
     let machine = Machine { disk: &socket, queues: 2, start: Start::Kernel, job: include_str!("resize.sh") };
     let mut guest = machine.boot();
     guest.booted();
-    for mib in [64, 96, 1 << 20] {
-        if mib != 64 {
-            succeed(Command::new(sealblk_program()).args(["volume", "resize"]).arg(&socket).arg(format!("{mib}M")));
-        }
+    let resize = |mib: u64| {
+        succeed(Command::new(sealblk_program()).args(["volume", "resize"]).arg(&socket).arg(format!("{mib}M")))
+    };
+    let assert_uses = |guest: &mut RunningMachine, mib: u64| {
         guest.answer_to("sectors", &(mib * MIB / 512).to_string());
         guest.ok("grown");
+    };
+    assert_uses(&mut guest, 64);
+    resize(96);
+    assert_uses(&mut guest, 96);
+
+    guest.monitor().execute("stop", serde_json::json!({})).unwrap();
+    for _ in 0..2 {
+        backend.restart();
+        support::wait_until("the paused machine in the status", || {
+            let status = Command::new(sealblk_program()).args(["volume", "status"]).arg(&socket).output().unwrap();
+            String::from_utf8_lossy(&status.stdout).contains("qemu-system")
+        });
     }
+    resize(128);
+    guest.monitor().execute("cont", serde_json::json!({})).unwrap();
+    assert_uses(&mut guest, 128);
+    resize(1 << 20);
+    assert_uses(&mut guest, 1 << 20);
     guest.answer_to("sectors", "end");
     guest.done();
     backend.stop();

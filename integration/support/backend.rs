@@ -133,6 +133,13 @@ impl Backend {
         self.child = self.command.spawn().expect("sealblk serve starts");
     }
 
+    /// Ends the process in order, and starts another one.
+    pub fn restart(&mut self) {
+        kill_process(Pid::from_child(&self.child), Signal::TERM).expect("sealblk serve can be asked to end");
+        self.start_again();
+        self.wait_until_it_listens();
+    }
+
     /// Waits for a log line that contains `part`.
     pub fn await_line(&self, part: &str) {
         wait_until(&format!("{part:?} in its log"), || self.log().contains(part));

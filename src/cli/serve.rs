@@ -194,7 +194,9 @@ fn serve(
     if args.disk.must_replace && running.is_none() {
         return Err(CliError::NoneToReplace { socket: path.clone() });
     }
+    let parking = keeper.parking(&args.disk);
     let mut taken = None;
+    let mut stand_in = None;
     let sockets = match running {
         Some((mut sockets, predecessor)) => {
             if let Some(copies) = &copies {
@@ -208,6 +210,7 @@ fn serve(
         }
         None => {
             let sockets = make_sockets(&args.disk, &disk, inherited)?;
+            stand_in = parking.stand_in();
             confine(args, disk.service(), &reach)?;
             sockets
         }
@@ -224,8 +227,8 @@ fn serve(
     }
 
     log_start(path, disk.service().volume(), &means);
-    let stop = Stop { signal: stop, has_successor: &|| keeper.has_successor() };
-    let served = server::run(&sockets, taken, &disk, &poll, stop);
+    let stop = Stop { signal: stop, has_successor: &|| keeper.has_successor(), parking: &parking };
+    let served = server::run(&sockets, taken, stand_in, &disk, &poll, stop);
     if let Some(copies) = &copies {
         copies.prepare_exit();
     }

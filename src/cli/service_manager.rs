@@ -1,12 +1,12 @@
 //! Talks to systemd, if systemd has started this process: reports its state (sd_notify(3)), and has systemd keep the
-//! listener of a disk from one process to the next (sd_listen_fds(3)).
+//! listener of a disk, and the connection of a paused machine, from one process to the next (sd_listen_fds(3)).
 
 use std::env;
 use std::io::{self, IoSlice};
 use std::mem::MaybeUninit;
-use std::os::fd::{AsFd, BorrowedFd, RawFd};
+use std::os::fd::{AsFd, BorrowedFd, FromRawFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::net::{UnixDatagram, UnixListener};
+use std::os::unix::net::{UnixDatagram, UnixListener, UnixStream};
 use std::sync::LazyLock;
 use std::thread;
 use std::time::Duration;
@@ -15,6 +15,7 @@ use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, Shutdown, SocketAddrUnix};
 
 use device::vhost::listener;
+use device::vhost::parking::ConnectionStore;
 use device::vhost::socket::{FileIdentity, Socket};
 
 /// Whether a service manager waits for this process to be ready.
@@ -69,12 +70,7 @@ pub struct StoredListener {
 
 impl StoredListener {
     fn take() -> Option<StoredListener> {
-        // Children inherit the variables without the descriptors.
-        if env::var("LISTEN_PID").ok()? != std::process::id().to_string() {
-            return None;
-        }
-        let names = env::var("LISTEN_FDNAMES").ok()?;
-        for (number, name) in (FIRST_DESCRIPTOR..).zip(names.split(':')) {
+        for (number, name) in (FIRST_DESCRIPTOR..).zip(passed_names()?.split(':')) {
             if let Some(identity) = identity_in(name) {
                 // SAFETY: systemd has passed this descriptor to this very process, and this function runs once.
                 let listener = unsafe { listener::take_inherited(number) }?;
@@ -97,6 +93,43 @@ impl StoredListener {
         while self.listener.accept().is_ok() {}
         tell(&format!("FDSTOREREMOVE=1\nFDNAME={}", name_of(self.identity)));
     }
+}
+
+/// systemd's store of descriptors for this service.
+pub struct DescriptorStore;
+
+impl DescriptorStore {
+    /// Takes the connection of a killed process out of the store.
+    ///
+    /// # Safety
+    ///
+    /// To be called once.
+    pub unsafe fn take_connection(&self) -> Option<UnixStream> {
+        let names = passed_names()?;
+        let (number, _) = (FIRST_DESCRIPTOR..).zip(names.split(':')).find(|(_, name)| *name == CONNECTION_NAME)?;
+        self.clear();
+        // SAFETY: systemd has passed this descriptor to this very process, and this function runs once.
+        Some(unsafe { UnixStream::from_raw_fd(number) })
+    }
+}
+
+impl ConnectionStore for DescriptorStore {
+    fn store(&self, connection: BorrowedFd<'_>) {
+        tell_with(&format!("FDSTORE=1\nFDNAME={CONNECTION_NAME}"), &[connection]);
+    }
+
+    fn clear(&self) {
+        tell(&format!("FDSTOREREMOVE=1\nFDNAME={CONNECTION_NAME}"));
+    }
+}
+
+/// The names of the descriptors that systemd has passed to this process, with colons between them.
+fn passed_names() -> Option<String> {
+    // Children inherit the variables without the descriptors.
+    if env::var("LISTEN_PID").ok()? != std::process::id().to_string() {
+        return None;
+    }
+    env::var("LISTEN_FDNAMES").ok()
 }
 
 /// The name of a stored listener, by which the next process recognizes the socket's file.
@@ -133,6 +166,7 @@ fn send(place: &[u8], state: &str, descriptors: &[BorrowedFd<'_>]) -> io::Result
 
 /// SD_LISTEN_FDS_START.
 const FIRST_DESCRIPTOR: RawFd = 3;
+const CONNECTION_NAME: &str = "paused-connection";
 const NAME_PREFIX: &str = "listener-";
 /// For how long a process that stops asks for more time.
 const STOP_SECONDS_MAX: u32 = 90;

@@ -30,6 +30,7 @@ fn libvirt_machine_keeps_disk_through_reboot_destroy_and_restart_of_service() {
 
     host.run("systemctl restart sealblk@vm-1");
     guest.works();
+    paused_machine_keeps_disk(&host, &mut guest);
     host.run("virsh reboot vm-1");
     guest.boots += 1;
     guest.works();
@@ -40,6 +41,27 @@ fn libvirt_machine_keeps_disk_through_reboot_destroy_and_restart_of_service() {
     guest.wait("shut off", || host.run("virsh domstate vm-1").starts_with("shut off"));
     let status = host.run("sealblk volume status /run/sealblk/vm-1");
     assert!(status.contains("none is connected"), "{status}");
+}
+
+fn paused_machine_keeps_disk(host: &Host, guest: &mut Guest<'_>) {
+    const KILL: &str = "systemctl kill --signal KILL sealblk@vm-1";
+    let property = |name: &str| host.run(&format!("systemctl show --value --property {name} sealblk@vm-1"));
+    for end in [KILL, "systemctl stop sealblk@vm-1 && systemctl start sealblk@vm-1"] {
+        host.run("virsh suspend vm-1 && systemctl reload sealblk@vm-1");
+        support::wait_until("the stored connection", || property("NFileDescriptorStore") == "2\n");
+        let process = property("MainPID");
+        host.run(end);
+        support::wait_until("the next process", || {
+            property("MainPID") != process && property("SubState") == "running\n"
+        });
+        let status = host.run("sealblk volume status /run/sealblk/vm-1");
+        assert!(!status.contains("none is connected"), "{status}");
+        host.run("virsh resume vm-1");
+        guest.works();
+    }
+    // The connection of a running machine has to end with its process.
+    host.run(&format!("virsh suspend vm-1 && sleep 1 && virsh resume vm-1 && sleep 1 && {KILL}"));
+    guest.works();
 }
 
 /// Gives the host what [`domain`] boots.

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::DiskArgs;
-use crate::cli::service_manager;
+use crate::cli::service_manager::{self, DescriptorStore};
 use device::vhost::handover::of_front_ends;
 use device::vhost::listener;
+use device::vhost::parking::Parking;
 use device::vhost::socket::Socket;
 
 /// The listener of an earlier process.
@@ -29,7 +30,7 @@ pub enum Keeper {
 }
 
 impl Inherited {
-    /// The listener that this process was started with, if it fits the arguments.
+    /// The listener that this process was started with, if it fits the arguments. Parks a connection that came with it.
     ///
     /// # Safety
     ///
@@ -38,6 +39,10 @@ impl Inherited {
         if args.mounted {
             // SAFETY: the caller promises that this process has opened no socket.
             return unsafe { listener::take_passed() }.map(Inherited::FromDriver);
+        }
+        // SAFETY: the caller promises to call this function once.
+        if let Some(connection) = unsafe { DescriptorStore.take_connection() } {
+            Parking::of(&args.socket, None).park(&connection);
         }
         let stored = service_manager::stored_listener()?;
         let socket = stored.listener.try_clone().and_then(|listener| {
@@ -84,6 +89,14 @@ impl Keeper {
         if matches!(self, Keeper::Systemd { .. }) {
             socket.own_file(false);
             service_manager::store_listener(socket);
+        }
+    }
+
+    /// The place for the connection of a paused machine.
+    pub fn parking(&self, args: &DiskArgs) -> Parking {
+        match self {
+            Keeper::Systemd { .. } => Parking::of(&args.socket, Some(&DescriptorStore)),
+            Keeper::Nobody | Keeper::Driver => Parking::of(&args.socket, None),
         }
     }
 

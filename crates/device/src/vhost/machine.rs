@@ -6,6 +6,7 @@ use std::os::fd::AsFd;
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerCredentials;
 
+use super::parking::process_of_stand_in;
 use block_io::statistics::Machine;
 
 /// The virtual machine behind a connection.
@@ -18,7 +19,16 @@ pub fn behind(connection: &impl AsFd) -> Machine {
 
 /// The id of the peer's process; 0 if that process is not visible from here.
 pub fn process_behind(connection: &impl AsFd) -> i32 {
-    getsockopt(connection, PeerCredentials).map_or(0, |peer| peer.pid())
+    process_of_stand_in(connection)
+        .unwrap_or_else(|| getsockopt(connection, PeerCredentials).map_or(0, |peer| peer.pid()))
+}
+
+/// Whether a process runs QEMU, which some distributions call `kvm`.
+pub fn is_qemu(process: i32) -> bool {
+    let arguments = fs::read(format!("/proc/{process}/cmdline")).unwrap_or_default();
+    let path = arguments.split(|&byte| byte == 0).next().unwrap_or_default();
+    let program = path.rsplit(|&byte| byte == b'/').next().unwrap_or_default();
+    program.starts_with(b"qemu-system-") || matches!(program, b"qemu-kvm" | b"kvm")
 }
 
 /// The name that QEMU was given: `-name vm-1,...` or `-name guest=vm-1,...`.

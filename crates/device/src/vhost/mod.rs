@@ -5,6 +5,7 @@
 //! | [`socket`] | the Unix socket, with its permissions |
 //! | [`listener`] | keeps that socket listening from one process to the next |
 //! | [`server`], `waiting` | serves one front end after another; the others wait |
+//! | [`parking`] | keeps the connection of a paused QEMU open from one process to the next |
 //! | `machine` | the name of the virtual machine that has connected |
 //! | [`session`] | the messages of one front end |
 //! | [`memory`] | maps the guest memory that it shares |
@@ -25,6 +26,7 @@ pub mod inflight;
 pub mod listener;
 mod machine;
 mod memory;
+pub mod parking;
 pub mod rings;
 pub mod server;
 mod session;

@@ -14,6 +14,7 @@ use rustix::process::Pid;
 use super::handover::Sockets;
 use super::handover::give::{Given, give};
 use super::machine;
+use super::parking::{Parking, process_of_stand_in};
 use super::session::FrontendConnection;
 use super::waiting::{WaitingFrontends, has_left};
 use crate::Disk;
@@ -28,6 +29,8 @@ pub struct Stop<'a> {
     pub signal: BorrowedFd<'a>,
     /// Whether the listener is kept for another process. Front ends then wait in its queue; otherwise they are refused.
     pub has_successor: &'a dyn Fn() -> bool,
+    /// Where the connection of a paused machine stays.
+    pub parking: &'a Parking,
 }
 
 impl Stop<'_> {
@@ -41,7 +44,7 @@ impl Stop<'_> {
 }
 
 /// Serves front ends, one at a time, until the process is told to stop. Begins with the connection `taken` from a
-/// hand-over, if there is one. Returns the id of the process that has taken over from this one, if any. On return no
+/// hand-over, or with the `stand_in` for a parked one. Returns the id of the process that has taken over from this one, if any. On return no
 /// request is in flight and the volume is flushed.
 ///
 /// A front end that connects while another is served waits a few seconds for that one to leave, and is then
@@ -53,11 +56,16 @@ impl Stop<'_> {
 pub fn run(
     sockets: &Sockets,
     taken: Option<FrontendConnection>,
+    stand_in: Option<UnixStream>,
     disk: &Arc<Disk>,
     poll: &AdaptivePoll,
     stop: Stop<'_>,
 ) -> io::Result<Option<Pid>> {
-    serve_all(sockets, taken, disk, poll, stop, WaitingFrontends::new(WAITING_TIME))
+    let mut waiting = WaitingFrontends::new(WAITING_TIME);
+    if let Some(stand_in) = stand_in {
+        waiting.admit(Ok(stand_in));
+    }
+    serve_all(sockets, taken, disk, poll, stop, waiting)
 }
 
 fn serve_all(
@@ -69,6 +77,8 @@ fn serve_all(
     mut waiting: WaitingFrontends,
 ) -> io::Result<Option<Pid>> {
     let signal = stop.signal;
+    // The size that a parked front end knows, and does not read again when it connects.
+    let mut size_of_parked = None;
     loop {
         let connection = match taken.take() {
             Some(connection) => connection,
@@ -100,6 +110,10 @@ fn serve_all(
                 FrontendConnection::new(stream, disk.clone(), poll.clone())?
             }
         };
+        if let Some(size_bytes) = size_of_parked {
+            connection.session().size_read = Some(size_bytes);
+        }
+        size_of_parked = process_of_stand_in(&connection).map(|_| disk.service().volume().size_bytes());
         let statistics = disk.service().volume().statistics();
         statistics.set_machine(Some(machine::behind(&connection)));
         let end = serve(connection, sockets, &mut waiting, disk, stop)?;
@@ -145,10 +159,16 @@ fn serve(
     // In the same way `set_up` becomes readable when the front end has set the device up.
     let (set_up, setting_up) = UnixStream::pair()?;
     let set_up_deadline = Instant::now() + SET_UP_TIME;
+    let parking = stop.parking;
     thread::scope(|scope| {
         let session = thread::Builder::new().name("session".into()).spawn_scoped(scope, move || {
             let _running = running;
-            converse(connection, sockets, disk, setting_up)
+            let mut connection = connection;
+            let successor = converse(&mut connection, sockets, disk, parking, setting_up)?;
+            if successor.is_none() && connection.needs_parking() {
+                parking.park(&connection.stream()?);
+            }
+            io::Result::Ok(successor)
         })?;
         let stopped = loop {
             let watched = [stop.signal, ended.as_fd(), sockets.front_ends.as_fd()];
@@ -191,9 +211,10 @@ fn serve(
 /// Handles the messages of a front end until it disconnects or is handed over. After a hand-over, returns the id of the
 /// new process. Closes `setting_up` when the front end has set the device up.
 fn converse(
-    mut connection: FrontendConnection,
+    connection: &mut FrontendConnection,
     sockets: &Sockets,
     disk: &Disk,
+    parking: &Parking,
     setting_up: UnixStream,
 ) -> io::Result<Option<Pid>> {
     let mut setting_up = Some(setting_up);
@@ -201,6 +222,9 @@ fn converse(
     // the device up.
     let mut is_announced = false;
     let mut is_reclaiming = false;
+    // The connection leaves the store before its device can start, here or in a successor. The front end of a running
+    // device has to see the end of this process.
+    let mut stored = None;
     let statistics = disk.service().volume().statistics();
     loop {
         if is_reclaiming && connection.session().rings.reclaim().map_err(io::Error::other)? {
@@ -223,10 +247,12 @@ fn converse(
             machine.keeps_requests = keeps_requests;
         });
         let has_news = !is_announced && connection.session().has_new_config();
-        let limit = (is_migrating || has_news).then_some(QUIET_INTERVAL);
+        let should_store = stored.is_none() && connection.needs_parking();
+        let limit = (is_migrating || has_news || should_store).then_some(QUIET_INTERVAL);
         let limit = if is_reclaiming { Some(RECLAIM_PAUSE) } else { limit };
         match first_ready(&watched, limit)? {
             Some(0) => {
+                stored = None;
                 let handled = connection.handle();
                 if !matches!(handled, Ok(Some(_))) {
                     statistics.update_machine(|machine| machine.has_left = true);
@@ -256,12 +282,18 @@ fn converse(
                     return Ok(None);
                 }
             }
-            Some(_) => match give(sockets, disk, Some(&connection)) {
-                Given::Away(process) => return Ok(Some(process)),
-                Given::Kept => {}
-                Given::Lost => return Ok(None),
-            },
+            Some(_) => {
+                stored = None;
+                match give(sockets, disk, Some(connection)) {
+                    Given::Away(process) => return Ok(Some(process)),
+                    Given::Kept => {}
+                    Given::Lost => return Ok(None),
+                }
+            }
             None => {
+                if should_store {
+                    stored = Some(parking.store(connection.as_fd()));
+                }
                 if is_migrating {
                     // If this fails, so will the last flush, and that is reported.
                     let _ = disk.service().flush();
@@ -297,8 +329,8 @@ pub fn first_ready(fds: &[BorrowedFd<'_>], limit: Option<Duration>) -> io::Resul
     }
 }
 
-/// How long the front end has to be silent until the volume is flushed during live migration, or a new configuration is
-/// announced.
+/// How long the front end has to be silent until the volume is flushed during live migration, a new configuration is
+/// announced, or the connection is stored.
 const QUIET_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause between two attempts to take a borrowed volume back.
 const RECLAIM_PAUSE: Duration = Duration::from_secs(1);
@@ -336,8 +368,9 @@ mod tests {
         let (stop, signal) = UnixStream::pair().unwrap();
         thread::scope(|scope| {
             let poll = AdaptivePoll::new(Duration::ZERO);
+            let parking = Parking::of(&path, None);
             let serve = move || {
-                let stop = Stop { signal: stop.as_fd(), has_successor: &|| false };
+                let stop = Stop { signal: stop.as_fd(), has_successor: &|| false, parking: &parking };
                 serve_all(&sockets, None, &disk, &poll, stop, WaitingFrontends::new(time))
             };
             let server = scope.spawn(serve);

@@ -26,10 +26,11 @@ use vhost::vhost_user::{
     BackendReqHandler, Error as VhostError, GpuBackend, Result as VhostResult, VhostUserBackendReqHandlerMut,
 };
 
-use super::SessionError;
 use super::inflight::InflightMemory;
 use super::memory::{self, MEMORY_SLOTS_MAX, MemoryTable, RegionInfo};
+use super::parking::process_of_stand_in;
 use super::rings::{RingAddresses, Rings};
+use super::{SessionError, machine};
 use crate::cache_mode::CacheMode;
 use crate::config::WRITEBACK_OFFSET;
 use crate::dirty_log::DirtyLog;
@@ -45,6 +46,8 @@ pub struct FrontendConnection {
     session: Arc<Mutex<FrontendSession>>,
     /// A second handle of the handler's stream. Closed last, after the rings have stopped.
     stream: UnixStream,
+    /// True for a QEMU, until it shows that its version is 8.2 or later.
+    may_be_old_qemu: bool,
 }
 
 impl FrontendConnection {
@@ -58,7 +61,7 @@ impl FrontendConnection {
             requests: None,
         }));
         let handler = BackendReqHandler::from_stream(stream.try_clone()?, session.clone());
-        Ok(FrontendConnection { handler, session, stream })
+        Ok(FrontendConnection { handler, session, may_be_old_qemu: leads_to_qemu(&stream), stream })
     }
 
     /// Waits for the next message and handles it. Returns its code; None when the front end has disconnected.
@@ -72,6 +75,10 @@ impl FrontendConnection {
         if header.code == FrontendReq::SET_BACKEND_REQ_FD as u32 {
             // `vhost` keeps the socket to itself, and cannot announce a new configuration.
             self.session().requests = peek_descriptor(&self.stream)?.map(UnixStream::from);
+        }
+        // QEMU asks for this answer since version 8.2.
+        if header.code == FrontendReq::SET_VRING_ENABLE as u32 && header.is_answered() {
+            self.may_be_old_qemu = false;
         }
         match self.handler.handle_request() {
             // To the front end a volume that is lost looks like a crash.
@@ -98,8 +105,14 @@ impl FrontendConnection {
         let mut descriptor = ManuallyDrop::new(unsafe { OwnedFd::from_raw_fd(self.handler.as_raw_fd()) });
         rustix::io::dup3(&stream, &mut descriptor, DupFlags::CLOEXEC)?;
         self.session().rings.front_end = stream.try_clone()?;
+        self.may_be_old_qemu = leads_to_qemu(&stream);
         self.stream = stream;
         Ok(())
+    }
+
+    /// Whether the front end would not survive an end of the connection now, unless that is [parked](super::parking).
+    pub fn needs_parking(&self) -> bool {
+        self.may_be_old_qemu && self.session().rings.rings.iter().all(|ring| ring.kick.is_none())
     }
 
     /// Applies a change to the volume. The rings are stopped meanwhile, and restarted even if the change fails.
@@ -141,6 +154,10 @@ impl AsRawFd for FrontendConnection {
     fn as_raw_fd(&self) -> RawFd {
         self.stream.as_raw_fd()
     }
+}
+
+fn leads_to_qemu(stream: &UnixStream) -> bool {
+    process_of_stand_in(stream).is_none() && machine::is_qemu(machine::process_behind(stream))
 }
 
 /// The first two fields of a message (vhost-user, "Header").
@@ -187,8 +204,8 @@ impl Header {
                 _ => ours.to_string(),
             },
             VhostError::InactiveOperation(feature) if *feature == VhostUserProtocolFeatures::INFLIGHT_SHMFD => {
-                "it has skipped the handshake, as QEMU 7.2 does after a restart of the service during a pause: save the \
-                 virtual machine, and restore it"
+                "it has skipped the handshake, as QEMU does if its connection has ended during a pause. If the guest \
+                 hangs, save the virtual machine, and restore it"
                     .to_owned()
             }
             _ => error.to_string(),
@@ -223,7 +240,7 @@ pub struct FrontendSession {
     pub(super) disk: Arc<Disk>,
     pub(super) rings: Rings,
     /// The volume's size as the front end has read it last.
-    size_read: Option<u64>,
+    pub(super) size_read: Option<u64>,
     /// The `writeback` field as the front end has read or set it last.
     writeback_read: Option<bool>,
     /// For requests of the back end to the front end.
