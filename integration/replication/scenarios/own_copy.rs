@@ -324,6 +324,25 @@ fn service_starts_beside_any_damaged_record() {
 }
 
 #[test]
+fn damaged_own_copy_stands_in_the_way_back() {
+    let site = start(Site::new(""));
+    let disk = site.create_with("vm", &content());
+    let copy = site.copy(HOST, &disk);
+    let disks = site.settings(HOST).join("disks");
+    fs::create_dir_all(&disks).unwrap();
+    fs::write(disks.join("vm.yaml"), format!("volume: {}\nroot: {}\n", disk.id, copy.parent().unwrap().display()))
+        .unwrap();
+    let go_back = || site.command_as_installed(HOST, "go-back 0.9.0 --dry-run").output().unwrap();
+    assert!(go_back().status.success());
+    fs::write(copy.join("view.json"), "{").unwrap();
+    let refused = go_back();
+    assert!(
+        !refused.status.success() && String::from_utf8_lossy(&refused.stdout).contains("does not open"),
+        "{refused:?}"
+    );
+}
+
+#[test]
 fn clone_reads_its_parent_beside_any_damaged_record() {
     let site = start(Site::new(""));
     let parent = parent(&site);

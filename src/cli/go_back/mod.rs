@@ -61,6 +61,7 @@ pub fn run(args: &GoBackArgs) -> Result<(), CliError> {
     // Disks come first, because their processes and commands still read the settings.
     let mut obstacles = volumes::obstacles(release)?;
     obstacles.extend(volumes::copies_on_drives(release));
+    obstacles.extend(volumes::unusable_own_copies(release)?);
     obstacles.extend(settings::obstacles(release)?);
     obstacles.extend(site::obstacles(release)?);
     obstacles.extend(disputes::obstacles(release));

@@ -13,6 +13,8 @@ use disk_format::{LockMode, Store, features, kept_folder, layers, origin_link, s
 use manager::installed::{DISKS, DiskFile, VOLUMES, disk_files, replica_root};
 use manager::orders::{Order, Terms, give};
 use manager::{Handle, ManagerError};
+use replication_io::copy::recorded_view;
+use replication_io::own_drive::does_drive_hang;
 
 /// A feature flag of `volume.json` or of a view.
 struct Feature {
@@ -86,6 +88,33 @@ pub(super) fn copies_on_drives(release: Release) -> Option<Obstacle> {
         what: format!("{release} knows only one drive"),
         remedy: Remedy::ByHand("move them away with `sealblk node drain` or `sealblk drive drain`".to_owned()),
     })
+}
+
+/// The disks whose copy on this host does not open. Releases up to 0.9.0 do not start beside such a copy.
+pub(super) fn unusable_own_copies(release: Release) -> Result<Vec<Obstacle>, CliError> {
+    let mut obstacles = Vec::new();
+    if release >= Release::minor(10) {
+        return Ok(obstacles);
+    }
+    for file in disk_files(Path::new(DISKS))? {
+        let Ok(disk) = DiskFile::read(&file) else { continue };
+        let Some(dir) = disk.folder().filter(|_| disk.id.is_some() || disk.has_view) else { continue };
+        if does_drive_hang(&dir) || is_damaged_copy(&dir) {
+            obstacles.push(Obstacle {
+                subject: format!("disk {}", disk.name),
+                what: format!("{release} does not start beside the copy in {}, which does not open", dir.display()),
+                remedy: Remedy::ByHand("have that copy rebuilt, as `sealblk status` says".to_owned()),
+            });
+        }
+    }
+    Ok(obstacles)
+}
+
+fn is_damaged_copy(dir: &Path) -> bool {
+    match Store::open(dir, LockMode::Inspect) {
+        Ok(store) => recorded_view(dir, store.superblock().id).is_err(),
+        Err(error) => disk_format::is_volume(dir) && error.is_fault_of_copy(),
+    }
 }
 
 /// Removes the files that a release would leave behind when it deletes a volume. They do no other harm, so a volume that is
