@@ -160,11 +160,12 @@ impl Service {
         Ok(State { is_active: state.is_active || is_starting, ..state })
     }
 
-    /// How long the service has been active since a restart, or zero during one. `None` if it is stopped, or has not been
+    /// How long the service has been active since a restart, or zero during one. `None` if it is stopped, or has surely not been
     /// active before this start.
     pub fn time_since_restart(&self) -> Result<Option<Duration>, ServiceError> {
         let active_state = self.property("ActiveState")?;
-        if self.property("ActiveExitTimestampMonotonic")? == "0" {
+        // systemd forgets the times of a stopped service that is not enabled.
+        if self.property("ActiveExitTimestampMonotonic")? == "0" && self.state()?.is_enabled {
             return Ok(None);
         }
         match active_state.as_str() {

@@ -68,6 +68,15 @@ fn guest_of_copies_or_a_folder_keeps_its_disk_through_commands_during_a_restart(
         }
         load.finish();
 
+        host.run("systemctl disable --now sealblk@s && systemctl daemon-reload && systemctl start sealblk@s");
+        std::thread::scope(|scope| {
+            let removal = scope.spawn(|| host.fail("sealblk disk remove s --yes"));
+            std::thread::sleep(Duration::from_secs(1));
+            let _guest = Guest::connect(&socket);
+            assert!(removal.join().unwrap().contains("uses it"));
+        });
+        host.run("systemctl enable sealblk@s");
+
         // This hypervisor connects again only after the command has taken the disk for unused.
         let mut guest = Guest::connect(&socket);
         guest.write(0, &pattern(1, DATA_BYTES));
