@@ -61,6 +61,7 @@ pub fn run_request(request: Request) -> Result<(), CliError> {
     let is_stopped = Arc::default();
     // From here on a signal ends the process in order, even while the volume is being opened.
     let stop = signals::stop_or_restart_daemon(&is_stopped).map_err(CliError::Signals)?;
+    service_manager::extend_stop(stop.as_fd()).map_err(CliError::Signals)?;
     let keeper = Keeper::of(&args.disk, is_stopped);
     check_options(&request)?;
     if args.disk.mounted {

@@ -21,7 +21,9 @@ mod rename;
 mod site;
 mod test_packages;
 
+use std::io::{Read, Write};
 use std::ops::{Deref, DerefMut};
+use std::os::unix::net::UnixStream;
 
 use support::guest::Guest;
 use support::host::{PACKAGES, copy_package_to};
@@ -115,6 +117,11 @@ fn disk_of_package_can_have_user_of_its_own() {
     host.run("systemctl reload sealblk@vm-1");
     assert!(guest.read(0, data.len()) == data);
     drop(guest);
+    // A front end that reads no answers makes the stop last longer than the unit's timeout.
+    let mut front_end = UnixStream::connect(host.path("run/sealblk/vm-1/blk")).unwrap();
+    let get_features = [1u32, 1, 0].map(u32::to_ne_bytes).concat();
+    front_end.write_all(&get_features.repeat(2000)).unwrap();
+    front_end.read_exact(&mut [0]).unwrap();
     host.run("systemctl stop sealblk@vm-1");
     assert_eq!(host.run("systemctl show --property Result --value sealblk@vm-1"), "success\n");
     for command in ["snapshot vm-1@a", "revert vm-1@a", "resize vm-1 128M", "scrub vm-1"] {
