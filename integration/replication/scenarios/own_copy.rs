@@ -330,8 +330,7 @@ fn damaged_own_copy_stands_in_the_way_back() {
     let copy = site.copy(HOST, &disk);
     let disks = site.settings(HOST).join("disks");
     fs::create_dir_all(&disks).unwrap();
-    fs::write(disks.join("vm.yaml"), format!("volume: {}\nroot: {}\n", disk.id, copy.parent().unwrap().display()))
-        .unwrap();
+    fs::write(disks.join("vm.yaml"), format!("id: {}\nroot: {}\n", disk.id, copy.parent().unwrap().display())).unwrap();
     let go_back = || site.command_as_installed(HOST, "go-back 0.9.0 --dry-run").output().unwrap();
     assert!(go_back().status.success());
     fs::write(copy.join("view.json"), "{").unwrap();

@@ -98,7 +98,7 @@ pub(super) fn unusable_own_copies(release: Release) -> Result<Vec<Obstacle>, Cli
     }
     for file in disk_files(Path::new(DISKS))? {
         let Ok(disk) = DiskFile::read(&file) else { continue };
-        let Some(dir) = disk.folder().filter(|_| disk.id.is_some() || disk.has_view) else { continue };
+        let Some(dir) = disk.folder().filter(|_| disk.is_replicated()) else { continue };
         if does_drive_hang(&dir) || is_damaged_copy(&dir) {
             obstacles.push(Obstacle {
                 subject: format!("disk {}", disk.name),
