@@ -26,6 +26,7 @@ use support::loopback::{Frozen, LoopDevice, Mount};
 use support::machine::{Machine, RunningMachine, Start};
 use support::nodes::succeed;
 use support::paths::sealblk_program;
+use support::wait_until;
 
 const MIB: u64 = 1 << 20;
 const SERIAL: &str = "guest-disk-0001";
@@ -102,15 +103,17 @@ fn disk_grows_while_guest_runs() {
     assert_uses(&mut guest, 96);
 
     guest.monitor().execute("stop", serde_json::json!({})).unwrap();
-    for _ in 0..2 {
-        backend.restart();
-        support::wait_until("the paused machine in the status", || {
-            let status = Command::new(sealblk_program()).args(["volume", "status"]).arg(&socket).output().unwrap();
-            String::from_utf8_lossy(&status.stdout).contains("qemu-system")
-        });
-    }
+    let shows_machine = || {
+        let status = Command::new(sealblk_program()).args(["volume", "status"]).arg(&socket).output().unwrap();
+        String::from_utf8_lossy(&status.stdout).contains("qemu-system")
+    };
+    backend.restart();
+    wait_until("the paused machine in the status", shows_machine);
     resize(128);
+    backend.restart();
+    wait_until("the paused machine in the status", shows_machine);
     guest.monitor().execute("cont", serde_json::json!({})).unwrap();
+    assert!(shows_machine(), "the disk looks unused until QEMU has connected again");
     assert_uses(&mut guest, 128);
     resize(1 << 20);
     assert_uses(&mut guest, 1 << 20);

@@ -210,8 +210,7 @@ pub fn run(commit: &str) -> ! {
             output::complain(&error);
             // After any status but 1, systemd closes the listener. That resets the connection of a waiting machine, and
             // Cloud Hypervisor does not connect again.
-            let is_awaited = matches!(service_manager::stored_listener(), Some(listener) if listener.has_connection());
-            if is_awaited { 1 } else { error.exit_status() }
+            if service_manager::is_awaited() { 1 } else { error.exit_status() }
         }
     };
     let _ = io::stdout().flush();

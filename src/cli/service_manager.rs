@@ -81,7 +81,7 @@ impl StoredListener {
     }
 
     /// Whether a virtual machine has connected, and waits to be accepted.
-    pub fn has_connection(&self) -> bool {
+    fn has_connection(&self) -> bool {
         let mut polled = [PollFd::new(&self.listener, PollFlags::IN)];
         // A listener that was shut down is readable, too, and has hung up.
         rustix::event::poll(&mut polled, Some(&Timespec::default())).is_ok() && polled[0].revents() == PollFlags::IN
@@ -105,8 +105,7 @@ impl DescriptorStore {
     ///
     /// To be called once.
     pub unsafe fn take_connection(&self) -> Option<UnixStream> {
-        let names = passed_names()?;
-        let (number, _) = (FIRST_DESCRIPTOR..).zip(names.split(':')).find(|(_, name)| *name == CONNECTION_NAME)?;
+        let number = passed_connection()?;
         self.clear();
         // SAFETY: systemd has passed this descriptor to this very process, and this function runs once.
         Some(unsafe { UnixStream::from_raw_fd(number) })
@@ -121,6 +120,17 @@ impl ConnectionStore for DescriptorStore {
     fn clear(&self) {
         tell(&format!("FDSTOREREMOVE=1\nFDNAME={CONNECTION_NAME}"));
     }
+}
+
+/// Whether a virtual machine depends on a descriptor that systemd has passed to this process.
+pub fn is_awaited() -> bool {
+    passed_connection().is_some() || stored_listener().is_some_and(StoredListener::has_connection)
+}
+
+fn passed_connection() -> Option<RawFd> {
+    let names = passed_names()?;
+    let (number, _) = (FIRST_DESCRIPTOR..).zip(names.split(':')).find(|(_, name)| *name == CONNECTION_NAME)?;
+    Some(number)
 }
 
 /// The names of the descriptors that systemd has passed to this process, with colons between them.

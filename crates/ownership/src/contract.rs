@@ -189,8 +189,8 @@ pub enum ClaimError {
     Open { program: String },
     /// The guest resumes, and another guest may have changed the disk meanwhile.
     #[error(
-        "another virtual machine has changed the disk since this one used it last, and this one would damage its file \
-         systems: restart it"
+        "another virtual machine has changed the disk since this one used it last, or was using the disk when this one \
+         arrived. This one could damage its file systems: restart it"
     )]
     Changed,
     /// The guest was saved or migrated, and the disk was written since.

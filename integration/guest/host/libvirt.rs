@@ -46,7 +46,9 @@ fn libvirt_machine_keeps_disk_through_reboot_destroy_and_restart_of_service() {
 fn paused_machine_keeps_disk(host: &Host, guest: &mut Guest<'_>) {
     const KILL: &str = "systemctl kill --signal KILL sealblk@vm-1";
     let property = |name: &str| host.run(&format!("systemctl show --value --property {name} sealblk@vm-1"));
-    for end in [KILL, "systemctl stop sealblk@vm-1 && systemctl start sealblk@vm-1"] {
+    let file = "/etc/sealblk/disks/vm-1.yaml";
+    let kill_beside_mistake = format!("echo 'mistake: 1' >>{file} && {KILL} && sleep 3 && sed -i /mistake/d {file}");
+    for end in [&kill_beside_mistake, "systemctl stop sealblk@vm-1 && systemctl start sealblk@vm-1"] {
         host.run("virsh suspend vm-1 && systemctl reload sealblk@vm-1");
         support::wait_until("the stored connection", || property("NFileDescriptorStore") == "2\n");
         let process = property("MainPID");

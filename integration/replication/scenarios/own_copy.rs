@@ -333,12 +333,21 @@ fn damaged_own_copy_stands_in_the_way_back() {
     fs::write(disks.join("vm.yaml"), format!("id: {}\nroot: {}\n", disk.id, copy.parent().unwrap().display())).unwrap();
     let go_back = || site.command_as_installed(HOST, "go-back 0.9.0 --dry-run").output().unwrap();
     assert!(go_back().status.success());
-    fs::write(copy.join("view.json"), "{").unwrap();
-    let refused = go_back();
-    assert!(
-        !refused.status.success() && String::from_utf8_lossy(&refused.stdout).contains("does not open"),
-        "{refused:?}"
-    );
+    let assert_refused = || {
+        let refused = go_back();
+        assert!(
+            !refused.status.success() && String::from_utf8_lossy(&refused.stdout).contains("does not open"),
+            "{refused:?}"
+        );
+    };
+    for file in ["view.json", "regions"].map(|name| copy.join(name)) {
+        let aside = file.with_file_name("aside");
+        fs::rename(&file, &aside).unwrap();
+        assert_refused();
+        fs::write(&file, "{").unwrap();
+        assert_refused();
+        fs::rename(aside, file).unwrap();
+    }
 }
 
 #[test]

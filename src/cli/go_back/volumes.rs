@@ -9,7 +9,7 @@ use crate::cli::volume::integrity;
 use crate::cli::{CliError, disk_args, drive};
 use admin::discovery::drive_dirs;
 use disk_format::node_root::{drives_of_copies, is_former};
-use disk_format::{LockMode, Store, features, kept_folder, layers, origin_link, sums};
+use disk_format::{LockMode, REGIONS_FILE, RegionTableFile, Store, features, kept_folder, layers, origin_link, sums};
 use manager::installed::{DISKS, DiskFile, VOLUMES, disk_files, replica_root};
 use manager::orders::{Order, Terms, give};
 use manager::{Handle, ManagerError};
@@ -90,7 +90,7 @@ pub(super) fn copies_on_drives(release: Release) -> Option<Obstacle> {
     })
 }
 
-/// The disks whose copy on this host does not open. Releases up to 0.9.0 do not start beside such a copy.
+/// The disks whose copy on this host does not open. Releases up to 0.9.0 may not start beside such a copy.
 pub(super) fn unusable_own_copies(release: Release) -> Result<Vec<Obstacle>, CliError> {
     let mut obstacles = Vec::new();
     if release >= Release::minor(10) {
@@ -102,7 +102,7 @@ pub(super) fn unusable_own_copies(release: Release) -> Result<Vec<Obstacle>, Cli
         if does_drive_hang(&dir) || is_damaged_copy(&dir) {
             obstacles.push(Obstacle {
                 subject: format!("disk {}", disk.name),
-                what: format!("{release} does not start beside the copy in {}, which does not open", dir.display()),
+                what: format!("{release} may not start beside the copy in {}, which does not open", dir.display()),
                 remedy: Remedy::ByHand("have that copy rebuilt, as `sealblk status` says".to_owned()),
             });
         }
@@ -111,9 +111,15 @@ pub(super) fn unusable_own_copies(release: Release) -> Result<Vec<Obstacle>, Cli
 }
 
 fn is_damaged_copy(dir: &Path) -> bool {
-    match Store::open(dir, LockMode::Inspect) {
-        Ok(store) => recorded_view(dir, store.superblock().id).is_err(),
-        Err(error) => disk_format::is_volume(dir) && error.is_fault_of_copy(),
+    let volume = match Store::open(dir, LockMode::Inspect) {
+        Ok(store) => store.superblock().id,
+        Err(error) => return disk_format::is_volume(dir) && error.is_fault_of_copy(),
+    };
+    let Ok(accepted) = RegionTableFile::peek_accepted(dir, volume) else { return true };
+    match recorded_view(dir, volume) {
+        Ok(Some(_)) => !dir.join(REGIONS_FILE).exists(),
+        Ok(None) => accepted > 0,
+        Err(_) => true,
     }
 }
 

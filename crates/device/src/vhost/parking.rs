@@ -15,6 +15,7 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use crc_fast::CrcAlgorithm;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
@@ -38,6 +39,22 @@ pub struct Parking {
 
 /// A connection that is in the store until this value is dropped.
 pub(super) struct Stored(Option<&'static dyn ConnectionStore>);
+
+/// A machine whose parked connection has ended. It still uses the disk, as QEMU takes a moment to connect again.
+pub(super) struct Returning {
+    process: i32,
+    since: Instant,
+}
+
+impl Returning {
+    pub fn new(process: i32) -> Returning {
+        Returning { process, since: Instant::now() }
+    }
+
+    pub fn is_expected(&self) -> bool {
+        self.since.elapsed() < RETURN_TIME && machine::is_qemu(self.process)
+    }
+}
 
 impl Parking {
     /// The place for the front ends of `socket`.
@@ -122,3 +139,5 @@ pub(super) fn process_of_stand_in(connection: &impl AsFd) -> Option<i32> {
 }
 
 const ADDRESS_START: &str = "sealblk-parked/";
+/// How long a machine may take to connect again. A process that is about to take over waits longer.
+const RETURN_TIME: Duration = Duration::from_secs(6);

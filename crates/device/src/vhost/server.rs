@@ -14,7 +14,7 @@ use rustix::process::Pid;
 use super::handover::Sockets;
 use super::handover::give::{Given, give};
 use super::machine;
-use super::parking::{Parking, process_of_stand_in};
+use super::parking::{Parking, Returning, process_of_stand_in};
 use super::session::FrontendConnection;
 use super::waiting::{WaitingFrontends, has_left};
 use crate::Disk;
@@ -77,19 +77,25 @@ fn serve_all(
     mut waiting: WaitingFrontends,
 ) -> io::Result<Option<Pid>> {
     let signal = stop.signal;
-    // The size that a parked front end knows, and does not read again when it connects.
-    let mut size_of_parked = None;
+    let statistics = disk.service().volume().statistics();
+    let mut follows_stand_in = false;
+    let mut returning: Option<Returning> = None;
     loop {
         let connection = match taken.take() {
             Some(connection) => connection,
             None => {
                 let Some(stream) = waiting.next() else {
-                    // `signal` stands in for absent descriptors. It is also first in the list, so a stand-in is never
-                    // reported.
+                    if returning.take_if(|machine| !machine.is_expected()).is_some() {
+                        statistics.set_machine(None);
+                    }
+                    // `signal` takes the place of absent descriptors, and is always reported as the first in the list.
                     let changes = disk.service().changes();
                     let change = changes.map_or(signal, |changes| changes.as_fd());
-                    let watched = [signal, sockets.successors_or(signal), change, sockets.front_ends.as_fd()];
-                    match first_ready(&watched, None)? {
+                    // A successor would not know of a returning machine, and has to wait for that.
+                    let successors = if returning.is_some() { signal } else { sockets.successors_or(signal) };
+                    let watched = [signal, successors, change, sockets.front_ends.as_fd()];
+                    match first_ready(&watched, returning.is_some().then_some(RETURN_LOOK))? {
+                        None => {}
                         Some(0) => break,
                         Some(2) => {
                             if let Some(request) = changes.and_then(ChangeRequests::take) {
@@ -110,14 +116,17 @@ fn serve_all(
                 FrontendConnection::new(stream, disk.clone(), poll.clone())?
             }
         };
-        if let Some(size_bytes) = size_of_parked {
-            connection.session().size_read = Some(size_bytes);
+        if follows_stand_in {
+            connection.session().doubt_size();
         }
-        size_of_parked = process_of_stand_in(&connection).map(|_| disk.service().volume().size_bytes());
-        let statistics = disk.service().volume().statistics();
+        let parked_process = process_of_stand_in(&connection);
+        follows_stand_in = parked_process.is_some();
         statistics.set_machine(Some(machine::behind(&connection)));
         let end = serve(connection, sockets, &mut waiting, disk, stop)?;
-        statistics.set_machine(None);
+        returning = parked_process.map(Returning::new);
+        if returning.is_none() {
+            statistics.set_machine(None);
+        }
         lock(&disk.absent_guests).leave(&statistics.activity());
         if let End::Replaced(process) = end {
             return Ok(Some(process));
@@ -255,7 +264,8 @@ fn converse(
                 stored = None;
                 let handled = connection.handle();
                 if !matches!(handled, Ok(Some(_))) {
-                    statistics.update_machine(|machine| machine.has_left = true);
+                    let is_stand_in = process_of_stand_in(connection).is_some();
+                    statistics.update_machine(|machine| machine.has_left = !is_stand_in);
                     handled?;
                     connection.session().rings.mark_disconnection();
                     return Ok(None);
@@ -332,6 +342,8 @@ pub fn first_ready(fds: &[BorrowedFd<'_>], limit: Option<Duration>) -> io::Resul
 /// How long the front end has to be silent until the volume is flushed during live migration, a new configuration is
 /// announced, or the connection is stored.
 const QUIET_INTERVAL: Duration = Duration::from_millis(100);
+/// How often to look whether a returning machine has ended.
+const RETURN_LOOK: Duration = Duration::from_millis(10);
 /// The pause between two attempts to take a borrowed volume back.
 const RECLAIM_PAUSE: Duration = Duration::from_secs(1);
 /// How long after its connection a front end may delay a stop, to finish setting the device up.

@@ -57,6 +57,7 @@ impl FrontendConnection {
             rings,
             disk,
             size_read: None,
+            is_size_doubted: false,
             writeback_read: None,
             requests: None,
         }));
@@ -240,7 +241,9 @@ pub struct FrontendSession {
     pub(super) disk: Arc<Disk>,
     pub(super) rings: Rings,
     /// The volume's size as the front end has read it last.
-    pub(super) size_read: Option<u64>,
+    size_read: Option<u64>,
+    /// True if the volume may have grown while the front end was away.
+    is_size_doubted: bool,
     /// The `writeback` field as the front end has read or set it last.
     writeback_read: Option<bool>,
     /// For requests of the back end to the front end.
@@ -355,6 +358,7 @@ impl VhostUserBackendReqHandlerMut for FrontendSession {
         let mut space = vec![0; CONFIG_SPACE_BYTES_MAX];
         let config = self.disk.config();
         self.size_read = Some(self.disk.service().volume().size_bytes());
+        self.is_size_doubted = false;
         let writeback = config[WRITEBACK_OFFSET] == 1;
         self.writeback_read = Some(writeback);
         self.rings.note_config_read(writeback)?;
@@ -444,9 +448,14 @@ impl FrontendSession {
     /// has changed, or if it shows write back to a guest that has arrived with write through.
     pub fn has_new_config(&self) -> bool {
         let size_bytes = self.disk.service().volume().size_bytes();
-        let has_new_size = self.size_read.is_some_and(|read| read != size_bytes);
+        let has_new_size = self.is_size_doubted || self.size_read.is_some_and(|read| read != size_bytes);
         let has_new_mode = self.writeback_read == Some(true) && self.disk.cache_mode().get() == CacheMode::WriteThrough;
         self.requests.is_some() && (has_new_size || has_new_mode)
+    }
+
+    /// Takes the size that the front end knows for outdated, until it reads the configuration.
+    pub fn doubt_size(&mut self) {
+        self.is_size_doubted = true;
     }
 
     /// Has the front end read the configuration space again. QEMU then tells the guest's driver of the change.
