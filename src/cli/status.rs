@@ -36,6 +36,7 @@ use super::metrics::HostArgs;
 use super::metrics::survey::Survey;
 use super::site_args::{self, SiteArgs};
 use super::{CliError, limits, output, usage};
+use host_disks::remote_users::usage_of;
 use manager::VolumeOptions;
 use manager::orders::site::{Inquiry, Reporter};
 pub use record::OnStatusError;
@@ -118,7 +119,7 @@ pub fn reporter(survey: Survey, options: VolumeOptions) -> Reporter {
         match inquiry {
             Inquiry::News => return news::answer(&SiteFiles::new(&this_host().root)),
             Inquiry::WrappingKey => return rotate::answer(&SiteFiles::new(&this_host().root), asking),
-            Inquiry::Machine(volume) => return host_disks::libvirt::machine_with(&survey.disk_files(), volume).into(),
+            Inquiry::Machine(volume) => return serde_json::json!(usage_of(&survey.disk_files(), volume)),
             Inquiry::Report => {}
         }
         let options = options.clone().with_late_defaults();

@@ -17,6 +17,7 @@
 //! | [`journal`], `creation` | the records of unfinished commands, and the lock of a disk's name |
 //! | [`host`], [`root`], [`systemd`] | the disks, the paths and the services of a host |
 //! | [`users`] | the virtual machine or block device that uses a disk |
+//! | [`remote_users`] | the virtual machines on other hosts that use a disk |
 //! | [`libvirt`], [`sockets`] | libvirt's VMs and its hook, and who may connect to a disk |
 //! | [`mounts`] | the mounts of mapped disks: before they come, and when the host shuts down |
 //! | [`hidden`] | the paths that a service cannot use |
@@ -31,6 +32,7 @@ pub mod attach;
 mod attach_folder;
 mod attach_key;
 mod attach_successor;
+mod backlog;
 pub mod choose_nodes;
 mod crash;
 mod creation;
@@ -46,6 +48,7 @@ pub mod mounts;
 pub mod new_settings;
 pub mod rekey;
 mod rekey_keys;
+pub mod remote_users;
 pub mod remove;
 pub mod rename;
 pub mod restore;

@@ -25,6 +25,7 @@ use crate::files::{change_settings, source_of};
 use crate::host::has_key_file;
 use crate::journal::{CommandLine, NameLock, Unfinished};
 use crate::rekey_keys::KeyFiles;
+use crate::remote_users::host_with_machine;
 use crate::systemd::{ServiceError, State};
 use crate::users::{InUse, await_reconnection, user_of};
 use crate::{Caller, DiskError, Host, crash};
@@ -185,6 +186,9 @@ impl Rotation<'_> {
             rekey.await_fill(old.host, caller).map_err(|error| rekey.interrupted(error))?;
         } else if !rekey.awaits_remains {
             if is_new {
+                if let Some(node) = host_with_machine(old.host, &old.disk) {
+                    return Err(old.refusal(RekeyRefusal::InUse(InUse::Elsewhere { node })));
+                }
                 rekey.begin(&old, caller)?;
             }
             let replaced = rekey.replace_volume(&old, caller).and_then(|()| rekey.switch_files(&old.disk));

@@ -12,6 +12,7 @@ use crate::files::{
 };
 use crate::host::{has_key_file, may_have_volume_of, may_need_key_file};
 use crate::journal::NameLock;
+use crate::remote_users::host_with_machine;
 use crate::systemd::State;
 use crate::users::{InUse, await_reconnection, user_of};
 use crate::{Caller, DiskError, Host, crash};
@@ -100,6 +101,8 @@ pub enum RemoveRefusal {
     NoView { place: String },
     #[error("{0}. To remove the disk from this host alone, give --keep-volume")]
     ServedElsewhere(#[source] Box<ManagerError>),
+    #[error("{0}. To remove the disk from this host alone, give --keep-volume")]
+    UsedElsewhere(InUse),
 }
 
 /// Checks that a disk can be removed, and decides what goes with it.
@@ -156,6 +159,11 @@ impl<'a> Removal<'a> {
 
     /// Stops the service, and deletes what the plan says.
     pub fn carry_out(self, caller: &dyn Caller) -> Result<(), DiskError> {
+        if self.volume == VolumeFate::Deleted
+            && let Some(node) = host_with_machine(self.host, &self.disk)
+        {
+            return Err(self.refusal(RemoveRefusal::UsedElsewhere(InUse::Elsewhere { node })));
+        }
         // A machine may have started while the user read the plan.
         self.check_unused()?;
         let service = self.host.service(&self.name);

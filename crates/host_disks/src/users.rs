@@ -1,10 +1,10 @@
 //! Finds the virtual machine or the block device that uses a disk.
 
-use std::fs;
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::backlog::waiting_at;
 use crate::{DiskError, Root, Service};
 use admin::client::volume_status;
 use admin::volume_status::VolumeStatus;
@@ -13,6 +13,7 @@ use block_device::mapping::{Mapping, MappingState};
 use block_io::statistics::Machine;
 use manager::ManagerError;
 use manager::installed::DiskFile;
+use model::NodeName;
 
 /// The user of a disk, as the reason why a command cannot go on.
 #[derive(Debug, thiserror::Error)]
@@ -25,6 +26,8 @@ pub enum InUse {
     Machine { name: String, process: i32 },
     #[error("a virtual machine waits for its service to start: wait, or stop both")]
     Waiting,
+    #[error("a virtual machine on {node} uses it, or waits for it: shut that down, and stop the disk's service there")]
+    Elsewhere { node: NodeName },
 }
 
 impl From<Machine> for InUse {
@@ -48,14 +51,10 @@ pub(crate) fn await_reconnection(service: &Service, disk: &DiskFile) -> Result<(
         }
         thread::sleep(RESTART_LOOK);
     }
-    if disk.socket.as_deref().is_some_and(has_client) { Err(InUse::Waiting) } else { Ok(()) }
-}
-
-/// Whether a socket has a connection, accepted or not. Linux lists the listener and each connection with the socket's path.
-fn has_client(socket: &Path) -> bool {
-    let sockets = fs::read("/proc/net/unix").unwrap_or_default();
-    let ending = format!(" {}", socket.display());
-    String::from_utf8_lossy(&sockets).lines().filter(|line| line.ends_with(&ending)).count() > 1
+    match disk.socket.as_deref().and_then(waiting_at) {
+        Some(1..) => Err(InUse::Waiting),
+        Some(0) | None => Ok(()),
+    }
 }
 
 fn has_running_guest(disk: &DiskFile) -> bool {
@@ -111,7 +110,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// How long a command waits for a restart. A start takes some seconds longer for each copy that does not answer.
 const RESTART_PATIENCE: Duration = Duration::from_secs(20);
 /// How long a virtual machine takes to connect again. QEMU usually tries once a second.
-const RECONNECTION_TIME: Duration = Duration::from_secs(3);
+pub(crate) const RECONNECTION_TIME: Duration = Duration::from_secs(3);
 const RESTART_LOOK: Duration = Duration::from_millis(200);
 
 #[cfg(test)]

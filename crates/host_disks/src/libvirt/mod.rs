@@ -20,7 +20,7 @@ use crate::users::InUse;
 use model::NodeName;
 
 pub use domain::{Domain, DomainDisk, DomainError};
-pub use rivals::{find_rival, machine_with};
+pub use rivals::find_rival;
 
 /// Why a VM cannot get a disk.
 #[derive(Debug, thiserror::Error)]

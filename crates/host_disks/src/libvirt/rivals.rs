@@ -5,13 +5,10 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use uuid::Uuid;
-
 use super::VmRefusal;
-use crate::users::status_at;
+use crate::remote_users::{self, RemoteUsage, Usage};
 use crate::{DiskError, Host};
 use manager::installed::DiskFile;
-use manager::orders::site::{AskedHost, HostAnswer, Inquiry};
 use manager::wrapped_keys::site_of;
 use manager::{Handle, Kind, VolumeOptions};
 use model::ClaimKind;
@@ -25,13 +22,6 @@ pub fn find_rival(host: &Host, disk: &DiskFile) -> Result<Option<VmRefusal>, Dis
         return Ok(None);
     }
     find_elsewhere(&host.volume_of(disk)?)
-}
-
-/// The name of the VM that is connected to a volume on this host, for the [`Inquiry`] of another host.
-pub fn machine_with(disks: &[DiskFile], volume: Uuid) -> Option<String> {
-    let disk = disks.iter().find(|disk| !disk.is_read_only && disk.replicated_id() == Some(volume))?;
-    let machine = status_at(disk.socket.as_ref()?).ok()??.device.machine?;
-    (!machine.has_left).then_some(machine.name)
 }
 
 /// Whether VMs on other hosts of the site could claim a disk's volume.
@@ -79,15 +69,8 @@ pub(super) fn find_elsewhere(volume: &Handle) -> Result<Option<VmRefusal>, DiskE
 
 /// Asks all other hosts for a VM with the volume. The view does not name the host at which a paused VM has arrived.
 pub(super) fn ask_hosts(volume: &Handle) -> Result<Option<VmRefusal>, DiskError> {
-    let Kind::Copies(replicated) = volume.kind()? else { return Ok(None) };
-    let Some(mut store) = site_of(replicated.options())? else { return Ok(None) };
-    let tls = replicated.host()?.tls.current();
-    let names = store.list(RecordKind::Host)?.into_iter().map(|record| record.name);
-    let others = names.filter(|name| !tls.names.has(name)).filter_map(|name| name.parse().ok()).collect();
-    let hosts = AskedHost::look_up(&mut *store, others)?;
-    let answers = AskedHost::ask_all(hosts, Inquiry::Machine(replicated.id), &tls, Instant::now() + ANSWER_TIME);
-    for HostAnswer { node, report } in answers {
-        if let Ok(serde_json::Value::String(name)) = report {
+    for RemoteUsage { node, usage } in remote_users::ask(volume)? {
+        if let Usage::Machine(name) = usage {
             return Ok(Some(VmRefusal::MachineElsewhere { name, node }));
         }
     }
@@ -95,5 +78,4 @@ pub(super) fn ask_hosts(volume: &Handle) -> Result<Option<VmRefusal>, DiskError>
 }
 
 const ELECTION_TIME: Duration = Duration::from_secs(10);
-const ANSWER_TIME: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(200);

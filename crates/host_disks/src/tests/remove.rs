@@ -1,6 +1,6 @@
 //! `disk remove`, killed, and with keys that have to stay.
 
-use std::os::unix::net::{UnixListener, UnixStream};
+use std::os::unix::net::UnixStream;
 use std::time::Duration;
 use std::{fs, thread};
 
@@ -9,6 +9,7 @@ use super::world::{DATA, World, name};
 use crate::DiskError;
 use crate::add::AddRequest;
 use crate::files::source_of;
+use device::vhost::socket::{Socket, SocketPermissions};
 
 fn remove(world: &World) -> Result<(), DiskError> {
     world.remove("a")
@@ -100,7 +101,7 @@ fn disk_stays_while_its_machine_waits_for_a_slow_restart() {
     let world = World::alone().with_disk();
     let socket = world.host.root.socket(&name("a"));
     fs::create_dir_all(socket.parent().unwrap()).unwrap();
-    let _listener = UnixListener::bind(&socket).unwrap();
+    let _listener = Socket::bind(&socket, SocketPermissions::default()).unwrap();
     let _machine = UnixStream::connect(&socket).unwrap();
     world.systemd.set_transition(Some("deactivating"));
     let systemd = world.systemd.clone();

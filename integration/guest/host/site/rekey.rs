@@ -1,5 +1,6 @@
 //! A new key for a running disk of a site, while its guest moves or its host dies.
 
+use std::os::unix::net::UnixStream;
 use std::process::{Child, Stdio};
 
 use support::host::check;
@@ -16,6 +17,7 @@ fn guest_moves_to_another_host_during_the_fill() {
     // The fill has to outlast the migration, also on a busy machine.
     site.slow_fill_down(&SLOW_FILL.replace("1M", "128K"));
     let old_id = site.hosts[A].id_of("vm");
+    machine_without_a_claim_keeps_its_disk(&site);
     let guest = Guest::boot(&site.socket(A, "vm"));
 
     let mut migration = guest.begin_to_move_slowly(&site.socket(B, "vm"));
@@ -33,6 +35,23 @@ fn guest_moves_to_another_host_during_the_fill() {
     println!("{}", check(&command.wait_with_output().unwrap()));
     assert!([A, B, C].iter().all(|host| !site.has_copy(*host, &old_id)));
     guest.end();
+}
+
+/// As a machine that has arrived paused, and one whose service has crashed.
+fn machine_without_a_claim_keeps_its_disk(site: &Site) {
+    let assert_kept = || {
+        let _machine = UnixStream::connect(site.socket(B, "vm")).unwrap();
+        for command in ["sealblk disk remove vm --yes", REKEY] {
+            assert!(site.fail(A, command).contains("a virtual machine on node-b"), "{command}");
+        }
+    };
+    assert_kept();
+    site.run(B, "mkdir /run/systemd/system/sealblk@vm.service.d");
+    site.run(B, "printf '[Service]\\nRestartSec=1h' >/run/systemd/system/sealblk@vm.service.d/late.conf");
+    site.run(B, "systemctl daemon-reload && systemctl kill --signal KILL sealblk@vm");
+    site.run(B, "while systemctl --quiet is-active sealblk@vm; do :; done");
+    assert_kept();
+    site.run(B, "systemctl restart sealblk@vm");
 }
 
 #[test]

@@ -31,7 +31,7 @@ pub enum Inquiry {
     News,
     /// The host's new wrapping key, wrapped under the earlier ones.
     WrappingKey,
-    /// The name of the VM that is connected to this volume on the host, or `null`.
+    /// The name of the VM that is connected to this volume on the host, an object while its service starts, or `null`.
     Machine(Uuid),
 }
 

@@ -1,0 +1,91 @@
+//! Asks the other hosts of a site whether a virtual machine uses a volume, and answers that question.
+//!
+//! The copies know only a writer. A machine has none while its service restarts, and a paused machine may have none.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::backlog::waiting_at;
+use crate::users::{RECONNECTION_TIME, status_at};
+use crate::{DiskError, Host};
+use manager::installed::DiskFile;
+use manager::orders::site::{AskedHost, HostAnswer, Inquiry};
+use manager::wrapped_keys::site_of;
+use manager::{Handle, Kind};
+use model::NodeName;
+use view_store::site::RecordKind;
+
+/// A host's answer to [`Inquiry::Machine`]. Release 0.9.0 takes all but a name for "unused".
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum Usage {
+    /// The name of the machine that is connected.
+    Machine(String),
+    /// The disk's service does not run yet, or its machine may still be about to connect.
+    Starting { has_client: bool },
+}
+
+/// The use of a volume on another host.
+pub(crate) struct RemoteUsage {
+    pub node: NodeName,
+    pub usage: Usage,
+}
+
+/// The use of a volume on this host. `None` if no machine has it.
+pub fn usage_of(disks: &[DiskFile], volume: Uuid) -> Option<Usage> {
+    let disk = disks.iter().find(|disk| !disk.is_read_only && disk.replicated_id() == Some(volume))?;
+    let path = disk.socket.as_ref()?;
+    let Ok(Some(status)) = status_at(path) else {
+        // systemd keeps the listener during a restart.
+        return waiting_at(path).map(|waiting| Usage::Starting { has_client: waiting > 0 });
+    };
+    let may_connect = match status.device.machine {
+        Some(machine) if !machine.has_left => return Some(Usage::Machine(machine.name)),
+        Some(_) => true,
+        None => Duration::from_micros(status.device.activity.elapsed_us) < RECONNECTION_TIME,
+    };
+    let has_client = waiting_at(path).is_some_and(|waiting| waiting > 0);
+    (may_connect || has_client).then_some(Usage::Starting { has_client })
+}
+
+/// Asks all other hosts. Those that do not answer are left out.
+pub(crate) fn ask(volume: &Handle) -> Result<Vec<RemoteUsage>, DiskError> {
+    let Kind::Copies(replicated) = volume.kind()? else { return Ok(Vec::new()) };
+    let Some(mut store) = site_of(replicated.options())? else { return Ok(Vec::new()) };
+    let tls = replicated.host()?.tls.current();
+    let names = store.list(RecordKind::Host)?.into_iter().map(|record| record.name);
+    let others = names.filter(|name| !tls.names.has(name)).filter_map(|name| name.parse().ok()).collect();
+    let hosts = AskedHost::look_up(&mut *store, others)?;
+    let answers = AskedHost::ask_all(hosts, Inquiry::Machine(replicated.id), &tls, Instant::now() + ANSWER_TIME);
+    let read =
+        |HostAnswer { node, report }| Some(RemoteUsage { node, usage: serde_json::from_value(report.ok()?).ok()? });
+    Ok(answers.into_iter().filter_map(read).collect())
+}
+
+/// Finds another host on which a machine would lose its disk if the volume were deleted. Waits for services that start.
+///
+/// A volume that cannot be looked up has no such host. Its deletion meets the same error.
+pub(crate) fn host_with_machine(host: &Host, disk: &DiskFile) -> Option<NodeName> {
+    disk.replicated_id()?;
+    let volume = host.volume_of(disk).ok()?;
+    let deadline = Instant::now() + START_PATIENCE;
+    loop {
+        let usages = ask(&volume).ok()?;
+        if usages.is_empty() || volume.is_deleted().ok()? {
+            return None;
+        }
+        let used = usages.into_iter().find(|remote| !matches!(remote.usage, Usage::Starting { has_client: false }));
+        if used.is_some() || Instant::now() >= deadline {
+            return used.map(|remote| remote.node);
+        }
+        thread::sleep(LOOK);
+    }
+}
+
+const ANSWER_TIME: Duration = Duration::from_secs(5);
+/// How long a machine may take to connect to a service that starts.
+const START_PATIENCE: Duration = Duration::from_secs(6);
+const LOOK: Duration = Duration::from_millis(200);
