@@ -34,6 +34,8 @@ pub trait Site {
     fn disks(&mut self) -> Option<Vec<ListedDisk>>;
     /// The snapshots of a disk that the administrator has taken, or `None` if the site does not answer.
     fn snapshots(&mut self, host: HostId, disk: &str) -> Option<Vec<Name>>;
+    /// Whether the log of a disk's present process says that its guest has to restart, as unflushed writes may be lost.
+    fn reports_lost_writes(&mut self, host: HostId, disk: &str) -> bool;
     /// How the stored bytes of an idle disk's copies differ.
     fn difference_of_copies(&mut self, disk: &str) -> Option<String>;
     /// The directories, processes and space that a site without disks and backups should not have.

@@ -14,6 +14,7 @@ pub mod config;
 mod connection_log;
 pub mod dirty_log;
 pub mod features;
+mod flush_record;
 pub mod fuse;
 pub mod inflight;
 pub mod refusal;

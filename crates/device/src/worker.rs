@@ -26,9 +26,11 @@ use slab::Slab;
 use virtio_queue::QueueT;
 use vmm_sys_util::eventfd::EventFd;
 
+use super::flush_record::{Effect, FlushRecord};
 use super::refusal::{ChainError, SHARE_MEMORY};
 use super::request::{BlockCommand, BlockRequest, DiskProperties, Parser, RequestStatus};
 use super::ring::{Ring, RingError};
+use super::vhost::inflight::InflightMemory;
 use super::{Disk, Serial};
 use block_io::adaptive_poll::AdaptivePoll;
 use block_io::segments::{Cursor, Segment, total};
@@ -52,6 +54,8 @@ pub struct Start {
     pub error: Arc<Notifier>,
     /// How long to poll an empty ring before sleeping.
     pub poll: AdaptivePoll,
+    /// The memory with the record of unflushed writes, if the guest can outlive those.
+    pub inflight: Option<InflightMemory>,
 }
 
 /// An eventfd of the front end, or none. The front end may replace it while the queue runs.
@@ -164,6 +168,7 @@ struct QueueWorker<'a> {
     /// The request in flight whose times are measured.
     sample: Option<u64>,
     poll: AdaptivePoll,
+    inflight: Option<InflightMemory>,
     faults: u64,
     /// How many of the next requests may predate this worker. A flush among them may be older than the guest's choice
     /// of write through, so it is no evidence of write back.
@@ -182,6 +187,7 @@ struct Flight {
     /// Bytes that a successful request writes to guest memory, without the status.
     data_len: u32,
     begun: RequestTimer,
+    effect: Option<Effect>,
 }
 
 impl<'a> QueueWorker<'a> {
@@ -209,6 +215,7 @@ impl<'a> QueueWorker<'a> {
             recorder: volume.statistics().recorder(start.index),
             sample: None,
             poll: start.poll,
+            inflight: start.inflight,
             faults: sigbus::fault_count(),
             old_requests,
             kicks_in_vain: Some(0),
@@ -425,7 +432,13 @@ impl<'a> QueueWorker<'a> {
         let data_len = if kind == RequestKind::Read { bytes as u32 } else { 0 };
         let begun = self.recorder.begin(kind, bytes as u64, now);
         let is_sample = self.recorder.is_sample(&begun) && self.sample.is_none();
-        let token = self.flights.insert(Flight { head, status, data_len, begun }) as u64;
+        let durable = self.disk.writes_through();
+        let effect = match kind {
+            RequestKind::Read => None,
+            RequestKind::Write | RequestKind::Discard => (!durable).then_some(Effect::Write),
+            RequestKind::Flush => self.flush_record().and_then(FlushRecord::begin_flush),
+        };
+        let token = self.flights.insert(Flight { head, status, data_len, begun, effect }) as u64;
         if is_sample {
             self.sample = Some(token);
             self.queue.measure_next();
@@ -434,7 +447,6 @@ impl<'a> QueueWorker<'a> {
             let written = if kind == RequestKind::Read { data } else { &[] };
             log.begin(token, written, status);
         }
-        let durable = self.disk.writes_through();
         match command {
             // SAFETY: the parser found the data in guest memory that stays mapped while this
             // worker runs, and the range on the volume.
@@ -459,6 +471,12 @@ impl<'a> QueueWorker<'a> {
             let Some(flight) = self.flights.try_remove(completion.token as usize) else { continue };
             if let Some(now) = now {
                 self.record(completion, &flight.begun, now);
+            }
+            if let Some(effect) = flight.effect
+                && completion.result.is_ok()
+                && let Some(record) = self.flush_record()
+            {
+                record.apply(effect);
             }
             let (status, len) = match completion.result {
                 Ok(()) => (RequestStatus::Ok, flight.data_len),
@@ -548,6 +566,10 @@ impl<'a> QueueWorker<'a> {
                  memory is not shared with sealblk: {SHARE_MEMORY}{held_back}"
             );
         }
+    }
+
+    fn flush_record(&self) -> Option<FlushRecord<'_>> {
+        self.inflight.as_ref()?.flush_record()
     }
 
     fn stopping(&self) -> bool {

@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 
 mod accepted;
+mod cache_loss;
 mod check;
 mod checkpoint;
 mod claim_kind;
@@ -32,6 +33,7 @@ mod view;
 mod zone;
 
 pub use accepted::{AcceptedBlocks, Place};
+pub use cache_loss::{CacheLoss, GuestWrites};
 pub use check::{LEASE_MS_MAX, ViewError, ViewFault, is_address};
 pub use checkpoint::{Checkpoint, FlushNumber};
 pub use claim_kind::ClaimKind;

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::history::is_default;
-use crate::{ClaimKind, SnapshotMarks, Stamp, Ticket, Tickets, View, ViewNumber};
+use crate::{CacheLoss, ClaimKind, SnapshotMarks, Stamp, Ticket, Tickets, View, ViewNumber};
 
 /// The tickets of a replicated volume at one moment, and the claims since.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +28,8 @@ pub struct TicketRecord {
     /// True if the record began with the tickets of a volume without copies. Release 0.9.0 passes none on.
     #[serde(rename = "replicated", skip_serializing_if = "is_default")]
     pub has_tickets_of_folder: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cache_loss: Option<CacheLoss>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,6 +95,7 @@ impl TicketRecord {
 
     /// Begins the record anew, with the tickets that are valid now and without any claim.
     pub fn begin_with(&mut self, valid: Tickets) {
+        self.cache_loss.take_if(|loss| !loss.concerns_any(&valid));
         self.valid = valid;
         self.claims.clear();
     }

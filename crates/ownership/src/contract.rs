@@ -7,6 +7,8 @@ use std::time::SystemTime;
 
 use uuid::Uuid;
 
+pub use model::GuestWrites;
+
 use crate::changes::ChangeRequests;
 use admin::snapshots::{SnapshotEdit, SnapshotFailure};
 use block_io::size;
@@ -122,6 +124,8 @@ pub struct Guest {
     pub last_claim: Option<Uuid>,
     /// How the guest has left its volume, if it was migrated or restored here and has brought a record of that.
     pub departure: Option<Departure>,
+    /// Whether the guest's writes under `last_claim` are durable.
+    pub writes: GuestWrites,
     /// How many of the guest's queues are ready to start.
     pub queues: usize,
     /// True for a program on this host instead of a guest. A program never resumes under another claim.
@@ -199,6 +203,12 @@ pub enum ClaimError {
          its file systems: discard the saved state, and start the machine anew"
     )]
     ChangedSinceSaved,
+    /// The guest resumes after a [loss of all caches](model::CacheLoss).
+    #[error(
+        "the writer and all copies have restarted, so the last unflushed writes of this virtual machine may be lost, as in a power \
+         cut: restart it"
+    )]
+    LostWrites,
     /// The guest resumes, and has used another volume until now.
     #[error(
         "the virtual machine has been running on volume {used}, and would damage this one: serve that volume on this socket, or restart the machine"
@@ -222,10 +232,10 @@ pub enum ClaimError {
 }
 
 impl ClaimError {
-    /// Whether every later claim for the same guest fails, too, because the volume has had another user.
+    /// Whether every later claim for the same guest fails, too, because the volume may have another content.
     pub fn is_final(&self) -> bool {
         match self {
-            ClaimError::Changed | ClaimError::ChangedSinceSaved => true,
+            ClaimError::Changed | ClaimError::ChangedSinceSaved | ClaimError::LostWrites => true,
             ClaimError::Failed(error) => matches!(error.downcast_ref(), Some(AttachError::Fenced { .. })),
             _ => false,
         }

@@ -1,7 +1,9 @@
 //! A guest that goes on where it was under another process: it is refused exactly if the disk has another content.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
 
+use rustix::process::Signal;
 use support::guest::{Guest, Options};
 use support::networked::{Nodes, Plan, Writer};
 use support::nodes::succeed;
@@ -178,6 +180,58 @@ fn running_guest_is_refused_after_another_guest_of_the_next_process() {
 }
 
 #[test]
+fn guest_that_outlives_all_processes_goes_on_unless_it_may_have_lost_writes() {
+    for (node, has_flushed) in [(0, false), (WITHOUT_COPY, true), (WITHOUT_COPY, false)] {
+        let mut nodes = Nodes::start(&Plan { diskless: 1, ..Plan::USUAL });
+        let writer = nodes.serve(node, &[]);
+        let mut guest = Guest::connect_as(&writer.socket, Options::CLOUD_HYPERVISOR);
+        guest.flush();
+        guest.write(0, &pattern(1, BYTES));
+        if has_flushed {
+            guest.flush();
+        }
+        drop(writer);
+        crash_replicas(&mut nodes);
+        // Only the first writer afterwards sees that the copies have restarted.
+        nodes.serve(1, &[]).process.terminate();
+        let mut writer = nodes.serve(node, &[]);
+        if has_flushed || node != WITHOUT_COPY {
+            guest.reconnect(&writer.socket);
+            assert_goes_on(&mut guest);
+            continue;
+        }
+        assert!(catch_unwind(AssertUnwindSafe(|| guest.reconnect(&writer.socket))).is_err(), "the guest goes on");
+        writer.process.await_line("unflushed writes of this virtual machine may be lost");
+        writer.process.terminate();
+        assert_cannot_arrive(&mut guest, nodes.serve(node, &[]));
+    }
+}
+
+#[test]
+fn service_that_starts_leaves_restarted_copies_to_the_writer_with_their_unflushed_writes() {
+    let mut nodes = Nodes::start(&Plan { diskless: 1, real_waits: true, ..Plan::USUAL });
+    let writer = nodes.serve(WITHOUT_COPY, &[]);
+    let mut guest = Guest::connect_as(&writer.socket, Options::CLOUD_HYPERVISOR);
+    guest.flush();
+    guest.write(0, &pattern(1, BYTES));
+    writer.process.signal(Signal::STOP);
+    crash_replicas(&mut nodes);
+    let rival = nodes.begin_to_serve(1, &[]);
+    std::thread::sleep(Duration::from_millis(1500));
+    writer.process.signal(Signal::CONT);
+    let rival = rival.serving();
+    assert!(rival.process.said().contains("standby"), "{}", rival.process.said());
+    assert_goes_on(&mut guest);
+}
+
+fn crash_replicas(nodes: &mut Nodes) {
+    for node in 0..WITHOUT_COPY {
+        nodes.kill_replica(node);
+        nodes.start_replica(node);
+    }
+}
+
+#[test]
 fn disconnected_guest_goes_on_after_readers_of_its_process_but_not_after_a_writer() {
     let mut nodes = Nodes::start(&Plan::USUAL);
     let (writer, mut guest) = serve_guest(&mut nodes);
@@ -253,5 +307,6 @@ fn assert_cannot_arrive(guest: &mut Guest, mut writer: Writer) {
     writer.process.terminate();
 }
 
+const WITHOUT_COPY: usize = 3;
 const KEY: [&str; 2] = ["--key", "file:key"];
 const BYTES: usize = 64 << 10;

@@ -116,6 +116,11 @@ impl Guest {
         Some(refusal.as_ref().map_or_else(|| "the back end does not answer".to_owned(), ToString::to_string))
     }
 
+    /// Whether the last attempt to connect has failed.
+    pub fn is_refused(&self) -> bool {
+        self.panel.refusal.lock().unwrap().is_some()
+    }
+
     /// Stops the guest at once. The back end does not notice, and so does not flush.
     pub fn freeze(&self) {
         self.panel.switch_off();

@@ -212,6 +212,11 @@ impl Site for Hosts {
         self.listed_snapshots(host, disk)
     }
 
+    fn reports_lost_writes(&mut self, host: HostId, disk: &str) -> bool {
+        let log = format!("journalctl --boot _PID=$(systemctl show --value --property MainPID sealblk@{disk})");
+        self.run(host, &log).stdout.contains("unflushed writes of this virtual machine may be lost")
+    }
+
     fn difference_of_copies(&mut self, disk: &str) -> Option<String> {
         self.compare_data_files(disk)
     }

@@ -31,6 +31,12 @@ struct SnapshotData {
 }
 
 impl DiskData {
+    pub fn end_failed_guest(&mut self) {
+        self.guest = None;
+        self.has_failed = true;
+        self.ledger().doubt_unflushed();
+    }
+
     fn new(content: Content) -> DiskData {
         DiskData { ledger: Arc::new(Mutex::new(Ledger::new(content))), ..DiskData::default() }
     }

@@ -48,9 +48,23 @@ impl Run<'_> {
     /// Waits until the guest of a disk has carried out its orders.
     pub(super) fn await_guest(&mut self, disk: &str, faults: Faults) -> Result<(), Failure> {
         self.wait(faults, |run| match run.disks[disk].guest.as_ref().and_then(Guest::obstacle) {
+            Some(_) if run.ends_guest_for_lost_writes(disk) => Ok(()),
             Some(obstacle) => Err(Failure::Stranded(format!("{disk}: {obstacle}"))),
             None => Ok(()),
         })
+    }
+
+    /// Ends a guest that is refused for its unflushed writes, if those may indeed be lost. Returns whether it has.
+    fn ends_guest_for_lost_writes(&mut self, disk: &str) -> bool {
+        let host = self.model.disks[disk].host;
+        let is_refused = self.disks[disk].guest.as_ref().is_some_and(Guest::is_refused);
+        if !is_refused || !self.model.may_lose_unflushed(disk) || !self.site.reports_lost_writes(host, disk) {
+            return false;
+        }
+        println!("        the guest of {disk} ends, as the manual allows: it may have lost unflushed writes");
+        self.counts.allowed_errors += 1;
+        self.data(disk).end_failed_guest();
+        true
     }
 
     /// Fails if a guest has read wrong data, or has got an error that the manual does not allow.
@@ -63,9 +77,7 @@ impl Run<'_> {
                 Halt::IoError { .. } if self.model.may_fail_requests(disk) => {
                     println!("        the guest of {disk} ends, as the manual allows: {halt}");
                     self.counts.allowed_errors += 1;
-                    data.guest = None;
-                    data.has_failed = true;
-                    data.ledger().doubt_unflushed();
+                    data.end_failed_guest();
                 }
                 halt => return Err(Failure::GuestFailed { disk: disk.clone(), halt }),
             }

@@ -2,7 +2,8 @@
 //!
 //! The back end creates the memory. The front end keeps it, and sends it back when it connects to the next process. The
 //! records of the rings are followed by a record of the device. That record holds the driver's write cache setting,
-//! because front ends send the setting only once, the guest's volume, and the claim under which the guest has used it.
+//! because front ends send the setting only once, the guest's volume, the claim under which the guest has used it,
+//! and whether the guest has unflushed writes.
 //!
 //! Each ring's record has room for the largest ring, however few descriptors the front end asks for: QEMU 10 asks for
 //! 128, and then starts rings of 256 for SeaBIOS.
@@ -21,6 +22,7 @@ use vm_memory::{FileOffset, MmapRegion};
 use super::SessionError;
 use super::rings::QUEUE_SIZE_MAX;
 use crate::cache_mode::CacheMode;
+use crate::flush_record::FlushRecord;
 use crate::inflight::Inflight;
 use process::selinux;
 
@@ -203,6 +205,11 @@ impl InflightMemory {
         state.store(SET, Ordering::SeqCst);
     }
 
+    pub(crate) fn flush_record(&self) -> Option<FlushRecord<'_>> {
+        // SAFETY: as in `id_field`.
+        self.device_field(FLUSH_RECORD).map(|field| FlushRecord(unsafe { AtomicU64::from_ptr(field.cast()) }))
+    }
+
     fn write_cache(&self) -> Option<&AtomicU8> {
         self.byte(WRITE_CACHE)
     }
@@ -258,6 +265,7 @@ const WRITE_CACHE: usize = 0;
 const REFUSAL: usize = 2;
 const CLAIM: IdField = IdField { state: 1, value: 8 };
 const VOLUME: IdField = IdField { state: 3, value: 24 };
+const FLUSH_RECORD: usize = 40;
 // Values of the write cache setting. New memory is zero.
 const UNSET: u8 = 0;
 const WRITE_BACK: u8 = 1;

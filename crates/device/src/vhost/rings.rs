@@ -28,6 +28,7 @@ use crate::Disk;
 use crate::cache_mode::CacheMode;
 use crate::dirty_log::{DirtyLog, RingLog};
 use crate::features::{self, EVENT_IDX};
+use crate::flush_record::FlushRecord;
 use crate::refusal::SHARE_MEMORY;
 use crate::ring as split;
 use crate::worker::{Notifier, Start, Worker};
@@ -356,8 +357,8 @@ impl Rings {
 
     fn start_if_ready(&mut self, index: u16) -> Result<(), SessionError> {
         let started = self.start(index);
-        if matches!(started, Err(SessionError::Claim(_))) {
-            self.mark_refusal(index);
+        if let Err(SessionError::Claim(error)) = &started {
+            self.mark_refusal(index, error);
         }
         if started.is_err() {
             // The ring may have claimed the volume before it failed.
@@ -429,6 +430,7 @@ impl Rings {
             call: ring.call.clone(),
             error: ring.error.clone(),
             poll: self.poll.clone(),
+            inflight: self.inflight.clone().filter(|_| attachment.copies().is_some()),
         };
         ring.worker = Some(Worker::start(self.disk.clone(), attachment, start).map_err(host)?);
         if self.inflight.is_some() {
@@ -447,7 +449,12 @@ impl Rings {
         let queues = self.rings.iter().filter(|ring| ring.kick.is_some() && ring.addresses.is_some()).count();
         let last_claim = self.last_claim.or_else(remembered);
         let departure = if goes_on && last_claim.is_none() { self.find_departure() } else { None };
-        Guest { goes_on, last_claim, departure, queues, is_program: false }
+        let writes = self.flush_record().map(FlushRecord::writes).unwrap_or_default();
+        Guest { goes_on, last_claim, departure, writes, queues, is_program: false }
+    }
+
+    fn flush_record(&self) -> Option<FlushRecord<'_>> {
+        self.inflight.as_ref()?.flush_record()
     }
 }
 

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
+use super::lender::{Lender, RECONNECTION_TIME};
 use super::loan::is_lent;
 use super::own_copy::Uptake;
 use super::{Begun, Copies, CopyPlace, Inner, Sharing};
@@ -87,6 +88,7 @@ impl Copies {
         take_over: bool,
         mut wait: impl FnMut(Vec<String>) -> bool,
     ) -> Result<Option<Begun>, AttachError> {
+        let mut free_since = None;
         let (stored, previous) = loop {
             let (views, view) = self.0.load_between_loans()?;
             let previous = view.holder().map(|writer| writer.node.clone());
@@ -95,7 +97,13 @@ impl Copies {
             }
             let (availability, heard) =
                 if take_over { (Availability::Free, Vec::new()) } else { self.0.settled(&view) };
+            // Copies that have just restarted know no writer, and that writer may have the only record of its last writes.
+            let may_return = Lender::judge(&view, &heard) == Lender::Unsettled
+                && !heard.iter().any(|heard| heard.is_intact)
+                && previous.as_ref() != Some(&self.0.plan.setup.node)
+                && free_since.get_or_insert_with(Instant::now).elapsed() < RECONNECTION_TIME.duration();
             match availability {
+                Availability::Free if may_return => thread::sleep(LOOK),
                 Availability::Free => break (Stored { views, view, heard }, previous),
                 Availability::AtRest | Availability::Running => return Ok(Some(Begun::Standby(previous))),
                 Availability::Unknown if wait(in_sync(&view)) => thread::sleep(LOOK),

@@ -89,7 +89,7 @@ const CONNECTION_TIME: Duration = Duration::from_millis(500);
 /// as killed.
 const LOAN_TIME: Wait = Wait { real: Duration::from_secs(6), short: Duration::from_secs(3) };
 /// How long a live writer may take to reconnect. It tries to reach a copy in sync at least every five seconds.
-const RECONNECTION_TIME: Wait = Wait { real: Duration::from_secs(6), short: Duration::from_secs(2) };
+pub(super) const RECONNECTION_TIME: Wait = Wait { real: Duration::from_secs(6), short: Duration::from_secs(2) };
 
 #[cfg(test)]
 mod tests {

@@ -258,6 +258,13 @@ impl Ownership for Copies {
             let _ = self.0.rest(&attachment);
             return Err(ClaimError::ChangedSinceSaved);
         }
+        if let Some(claim) = guest.last_served()
+            && let Some(loss) = copies.view().ticket_record().cache_loss
+            && loss.harms(Ticket::of_claim(claim), &self.0.plan.setup.node, guest.writes)
+        {
+            let _ = self.0.rest(&attachment);
+            return Err(ClaimError::LostWrites);
+        }
         copies.guest_started();
         Ok(attachment)
     }

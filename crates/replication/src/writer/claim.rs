@@ -139,6 +139,7 @@ impl Writer {
         if !self.may_continue() {
             return self.stop(StopReason::Changed);
         }
+        self.copy_of_predecessor = self.view.holder().and_then(|holder| self.view.member_on(&holder.node));
         self.phase = Phase::Claiming { retry_at: None };
         let next = Box::new(self.claimed());
         self.actions.push(Action::Swap { current: self.view.number, next });
@@ -298,7 +299,14 @@ impl Writer {
         for member in outlived.iter() {
             self.mark_lost(member, Loss::Restarted);
         }
+        let has_lost_caches = !self.intents.is_clear() && !here.iter().any(|member| self.is_recorded(member));
+        if !has_lost_caches {
+            self.copy_of_predecessor = None;
+        }
         self.choose_reconcile_source();
+        if has_lost_caches {
+            self.note_cache_loss();
+        }
         self.consider_change();
         self.check_attach();
     }

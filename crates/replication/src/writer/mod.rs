@@ -232,6 +232,8 @@ pub struct Writer {
     fill: Fill,
     intents: Intents,
     unflushed: UnflushedLog,
+    /// The copy on the node of the last writer, if all copies have restarted. It has all writes of a guest that has survived.
+    copy_of_predecessor: Option<MemberIndex>,
     reconcile: Reconcile,
     resync: Resync,
     comparisons: Comparisons,
@@ -292,6 +294,7 @@ impl Writer {
             fill: Fill::default(),
             intents: Intents::new(regions, now.after_us(settings.intent_flush_interval_us)),
             unflushed: UnflushedLog::default(),
+            copy_of_predecessor: None,
             reconcile: Reconcile::default(),
             resync: Resync::new(settings.resync_rate, now),
             comparisons: Comparisons::default(),

@@ -10,8 +10,8 @@
 //!
 //! A guest that writes, pauses or migrates waits for none of these views.
 
-use super::{GuestOperation, Time, Writer};
-use model::{ClaimKind, LastWrite, Stamp, Ticket, TicketRecord, Tickets, View, ViewNumber};
+use super::{GuestOperation, Phase, Time, Writer};
+use model::{CacheLoss, ClaimKind, LastWrite, MemberIndex, Stamp, Ticket, TicketRecord, Tickets, View, ViewNumber};
 
 /// What a writer knows about tickets beyond its view.
 #[derive(Debug, Default)]
@@ -25,6 +25,8 @@ pub struct TicketState {
     maintenance: Option<Maintenance>,
     /// True if the content of the snapshots changes under this claim.
     voids_snapshot_marks: bool,
+    /// What this writer has found at its claim. The view that records the new incarnations has to say so.
+    cache_loss: Option<CacheLoss>,
 }
 
 /// The guest, program or command that uses the claim.
@@ -119,6 +121,26 @@ impl Writer {
         self.tickets.valid = self.view.ticket_record().tickets(self.view.volume, last_write);
     }
 
+    /// Notes that all copies have restarted with unfinished writes, once the source of the reconciliation is chosen.
+    pub(super) fn note_cache_loss(&mut self) {
+        let Some(source) = self.reconcile.source() else { return };
+        let own = Ticket::of_claim(self.me.attachment);
+        let node_of = |member: MemberIndex| self.view.members[usize::from(member.0)].node.clone();
+        let is_behind = |&member: &MemberIndex| {
+            let last_flush = self.member(member).last_flush;
+            last_flush.is_some() && last_flush < self.member(source).last_flush
+        };
+        let mut loss = CacheLoss {
+            tickets: self.tickets.valid.iter().filter(|ticket| !ticket.is_mark() && *ticket != own).collect(),
+            source: Some(node_of(source)),
+            behind: self.in_sync().without(self.lost()).iter().filter(is_behind).map(node_of).collect(),
+        };
+        if let Some(earlier) = record_of(&self.view).and_then(|record| record.cache_loss.as_ref()) {
+            loss.include(earlier);
+        }
+        self.tickets.cache_loss = Some(loss).filter(|loss| !loss.tickets.is_empty());
+    }
+
     /// Notes that the claim has no user any more.
     pub(super) fn note_user_left(&mut self) {
         if self.tickets.user != User::Finished {
@@ -187,6 +209,9 @@ impl Writer {
     /// Records the tickets in the next view, whose members and snapshots are final.
     pub(super) fn apply_tickets(&self, next: &mut View) {
         self.apply_snapshot_marks(next);
+        if self.phase == Phase::Recording && self.tickets.cache_loss.is_some() {
+            next.ticket_record_mut().cache_loss.clone_from(&self.tickets.cache_loss);
+        }
         // A copy that joins brings the intents of its resync.
         let takes_in_copy = next.in_sync().any(|member| !self.in_sync().contains(member));
         let must_ignore_stamps = match self.tickets.user {

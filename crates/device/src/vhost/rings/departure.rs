@@ -7,7 +7,7 @@ use crate::ring::used_ring_bytes;
 use crate::ring::volume_mark::{StoppedRing, VolumeMark};
 use crate::vhost::inflight::InflightMemory;
 use crate::vhost::waiting::has_left;
-use ownership::contract::{ContentVersion, Departure};
+use ownership::contract::{ClaimError, ContentVersion, Departure};
 
 impl Rings {
     /// Marks a ring that has just stopped, if that was the last one. The memory of rings that have stopped
@@ -22,6 +22,11 @@ impl Rings {
         }
         let Some(claim) = self.last_claim else { return };
         let departure = self.disk.service().departure(claim);
+        if matches!(departure.version, Some(ContentVersion::LastWrite(_)))
+            && let Some(record) = self.flush_record()
+        {
+            record.clear();
+        }
         self.leave_mark(index, VolumeMark { departure, completed });
     }
 
@@ -39,7 +44,7 @@ impl Rings {
     }
 
     /// Marks the ring of a resuming guest that is refused, so that a save and a restore do not get the guest the disk.
-    pub(super) fn mark_refusal(&self, index: u16) {
+    pub(super) fn mark_refusal(&self, index: u16, error: &ClaimError) {
         let guest = self.guest();
         if !guest.goes_on || self.find_departure().is_some() {
             return;
@@ -48,6 +53,7 @@ impl Rings {
         let version = match guest.last_claim {
             // Another guest may have written under the same claim, whose ticket is then still valid.
             _ if inflight.is_some_and(InflightMemory::is_late) => ContentVersion::VOID,
+            _ if matches!(error, ClaimError::LostWrites) => ContentVersion::VOID,
             Some(claim) => ContentVersion::Claim(claim),
             None => return,
         };

@@ -1,0 +1,83 @@
+//! Whether a guest that has outlived its writer and all copies may have lost acknowledged writes.
+//!
+//! An unflushed write is in the caches of the copies, and in the writer's memory if the writer has no copy. A guest that went
+//! on after the loss of all these would take its next flush for a proof of writes that are gone.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{NodeName, Ticket, Tickets};
+
+/// The state of the writes that a guest has seen acknowledged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum GuestWrites {
+    #[default]
+    Flushed,
+    /// A flush has begun after the last write, and has not ended.
+    Flushing,
+    Unflushed,
+}
+
+/// The finding of a new writer that all copies have restarted while writes were unfinished.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CacheLoss {
+    /// The claims before that writer.
+    pub tickets: Tickets,
+    /// The node whose copy the others were made equal to. `None` after several losses that differ in this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<NodeName>,
+    /// The nodes whose copies lacked a flush that the source had carried out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub behind: Vec<NodeName>,
+}
+
+impl CacheLoss {
+    /// Whether a guest on `node` may have lost writes. The guest has survived, and so has the cache of that node's copy.
+    pub fn harms(&self, ticket: Ticket, node: &NodeName, writes: GuestWrites) -> bool {
+        if !self.tickets.contains(ticket) || self.source.as_ref() == Some(node) {
+            return false;
+        }
+        match writes {
+            GuestWrites::Flushed => false,
+            GuestWrites::Flushing => !self.behind.contains(node),
+            GuestWrites::Unflushed => true,
+        }
+    }
+
+    /// Spares no guest that an `earlier` loss has harmed.
+    pub fn include(&mut self, earlier: &CacheLoss) {
+        if earlier.concerns_any(&self.tickets) {
+            self.source.take_if(|source| earlier.source.as_ref() != Some(source));
+            self.behind.retain(|node| earlier.behind.contains(node) || earlier.source.as_ref() == Some(node));
+        }
+    }
+
+    pub fn concerns_any(&self, tickets: &Tickets) -> bool {
+        self.tickets.iter().any(|ticket| tickets.contains(ticket))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::GuestWrites::{Flushed, Flushing, Unflushed};
+    use super::*;
+
+    #[test]
+    fn cache_loss_harms_only_guests_whose_writes_the_source_may_lack() {
+        let [a, b, c] = ["a", "b", "c"].map(|name| name.parse::<NodeName>().unwrap());
+        let ticket = Ticket::of_claim(Uuid::from_u128(1));
+        let loss =
+            CacheLoss { tickets: [ticket].into_iter().collect(), source: Some(a.clone()), behind: vec![b.clone()] };
+        let harmed =
+            |loss: &CacheLoss, node| [Flushed, Flushing, Unflushed].map(|writes| loss.harms(ticket, node, writes));
+        assert_eq!(harmed(&loss, &a), [false, false, false]);
+        assert_eq!(harmed(&loss, &b), [false, false, true]);
+        assert_eq!(harmed(&loss, &c), [false, true, true]);
+        assert!(!loss.harms(Ticket::of_claim(Uuid::from_u128(2)), &c, Unflushed));
+
+        let mut second = CacheLoss { source: Some(c.clone()), ..loss.clone() };
+        second.include(&loss);
+        assert_eq!(harmed(&second, &c), [false, true, true]);
+    }
+}
