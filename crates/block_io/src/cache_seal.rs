@@ -13,6 +13,11 @@ pub fn set(file: &File) -> io::Result<()> {
     control_hint(file, F_SET_RW_HINT, &mut hint)
 }
 
+/// Takes the seal away.
+pub fn clear(file: &File) -> io::Result<()> {
+    control_hint(file, F_SET_RW_HINT, &mut 0)
+}
+
 /// Whether a file or a folder still has its seal.
 pub fn is_set(file: &File) -> bool {
     let mut hint = 0;

@@ -101,3 +101,20 @@ const UDIAG_SHOW_VFS: u32 = 0x2;
 const UDIAG_SHOW_RQLEN: u32 = 0x10;
 const UNIX_DIAG_VFS: u16 = 1;
 const UNIX_DIAG_RQLEN: u16 = 4;
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::{UnixListener, UnixStream};
+
+    #[test]
+    fn client_is_seen_before_it_is_accepted() {
+        let folder = tempfile::tempdir_in("/dev/shm").unwrap();
+        let socket = folder.path().join("socket");
+        let listener = UnixListener::bind(&socket).unwrap();
+        assert_eq!(super::waiting_at(&socket), Some(0));
+        let _client = UnixStream::connect(&socket).unwrap();
+        assert_eq!(super::waiting_at(&socket), Some(1));
+        drop(listener);
+        assert_eq!(super::waiting_at(&socket), None);
+    }
+}

@@ -77,15 +77,17 @@ pub(crate) fn host_with_machine(host: &Host, disk: &DiskFile) -> Option<NodeName
         if usages.is_empty() || volume.is_deleted().ok()? {
             return None;
         }
-        let used = usages.into_iter().find(|remote| !matches!(remote.usage, Usage::Starting { has_client: false }));
-        if used.is_some() || Instant::now() >= deadline {
-            return used.map(|remote| remote.node);
+        // A paused machine does not connect to a service that starts.
+        let is_late = Instant::now() >= deadline;
+        let counts = |remote: &RemoteUsage| is_late || !matches!(remote.usage, Usage::Starting { has_client: false });
+        if let Some(remote) = usages.into_iter().find(counts) {
+            return Some(remote.node);
         }
         thread::sleep(LOOK);
     }
 }
 
 const ANSWER_TIME: Duration = Duration::from_secs(5);
-/// How long a machine may take to connect to a service that starts.
-const START_PATIENCE: Duration = Duration::from_secs(6);
+/// How long a service may take to start, and to show that it has no machine.
+const START_PATIENCE: Duration = Duration::from_secs(20);
 const LOOK: Duration = Duration::from_millis(200);

@@ -26,7 +26,9 @@ pub enum InUse {
     Machine { name: String, process: i32 },
     #[error("a virtual machine waits for its service to start: wait, or stop both")]
     Waiting,
-    #[error("a virtual machine on {node} uses it, or waits for it: shut that down, and stop the disk's service there")]
+    #[error(
+        "a virtual machine on {node} uses it, or may wait for it: shut that down, and stop the disk's service there"
+    )]
     Elsewhere { node: NodeName },
 }
 
@@ -112,18 +114,3 @@ const RESTART_PATIENCE: Duration = Duration::from_secs(20);
 /// How long a virtual machine takes to connect again. QEMU usually tries once a second.
 pub(crate) const RECONNECTION_TIME: Duration = Duration::from_secs(3);
 const RESTART_LOOK: Duration = Duration::from_millis(200);
-
-#[cfg(test)]
-mod tests {
-    use std::os::unix::net::{UnixListener, UnixStream};
-
-    #[test]
-    fn client_is_seen_before_it_is_accepted() {
-        let folder = tempfile::tempdir().unwrap();
-        let socket = folder.path().join("socket");
-        let _listener = UnixListener::bind(&socket).unwrap();
-        assert!(!super::has_client(&socket));
-        let _client = UnixStream::connect(&socket).unwrap();
-        assert!(super::has_client(&socket));
-    }
-}

@@ -22,12 +22,12 @@ pub enum GuestWrites {
 pub struct CacheLoss {
     /// The claims before that writer.
     pub tickets: Tickets,
-    /// The node whose copy the others were made equal to. `None` after several losses that differ in this.
+    /// The node whose copy has stayed in sync alone, unless that copy is known to have lost its cache.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<NodeName>,
-    /// The nodes whose copies lacked a flush that the source had carried out.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub behind: Vec<NodeName>,
+    /// The writer's node, if its copy had kept its cache, and lacked a flush that another copy had carried out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub behind: Option<NodeName>,
 }
 
 impl CacheLoss {
@@ -38,7 +38,7 @@ impl CacheLoss {
         }
         match writes {
             GuestWrites::Flushed => false,
-            GuestWrites::Flushing => !self.behind.contains(node),
+            GuestWrites::Flushing => self.behind.as_ref() != Some(node),
             GuestWrites::Unflushed => true,
         }
     }
@@ -47,7 +47,7 @@ impl CacheLoss {
     pub fn include(&mut self, earlier: &CacheLoss) {
         if earlier.concerns_any(&self.tickets) {
             self.source.take_if(|source| earlier.source.as_ref() != Some(source));
-            self.behind.retain(|node| earlier.behind.contains(node) || earlier.source.as_ref() == Some(node));
+            self.behind.take_if(|node| ![earlier.behind.as_ref(), earlier.source.as_ref()].contains(&Some(node)));
         }
     }
 
@@ -68,7 +68,7 @@ mod tests {
         let [a, b, c] = ["a", "b", "c"].map(|name| name.parse::<NodeName>().unwrap());
         let ticket = Ticket::of_claim(Uuid::from_u128(1));
         let loss =
-            CacheLoss { tickets: [ticket].into_iter().collect(), source: Some(a.clone()), behind: vec![b.clone()] };
+            CacheLoss { tickets: [ticket].into_iter().collect(), source: Some(a.clone()), behind: Some(b.clone()) };
         let harmed =
             |loss: &CacheLoss, node| [Flushed, Flushing, Unflushed].map(|writes| loss.harms(ticket, node, writes));
         assert_eq!(harmed(&loss, &a), [false, false, false]);

@@ -193,7 +193,11 @@ fn guest_that_outlives_all_processes_goes_on_unless_it_may_have_lost_writes() {
         drop(writer);
         crash_replicas(&mut nodes);
         // Only the first writer afterwards sees that the copies have restarted.
-        nodes.serve(1, &[]).process.terminate();
+        let mut first = nodes.serve(node, &[]);
+        if node != WITHOUT_COPY {
+            first.process.await_line("node-a in sync, node-b not in sync, node-c not in sync");
+        }
+        drop(first);
         let mut writer = nodes.serve(node, &[]);
         if has_flushed || node != WITHOUT_COPY {
             guest.reconnect(&writer.socket);

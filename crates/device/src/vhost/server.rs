@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::process::Pid;
+use vhost::vhost_user::message::FrontendReq;
 
 use super::handover::Sockets;
 use super::handover::give::{Given, give};
@@ -269,6 +270,10 @@ fn converse(
                     handled?;
                     connection.session().rings.mark_disconnection();
                     return Ok(None);
+                }
+                let has_stopped_ring = matches!(handled, Ok(Some(code)) if code == FrontendReq::GET_VRING_BASE as u32);
+                if has_stopped_ring && connection.needs_parking() {
+                    stored = Some(parking.store(connection.as_fd()));
                 }
                 is_announced = false;
             }

@@ -56,7 +56,7 @@ use admin::snapshots::SnapshotEdit;
 use admin::writer::WriterAdmin;
 use answers::Answers;
 use loan::Loan;
-use model::{ClaimKind, NodeName, Since, Ticket, ViewNumber};
+use model::{ClaimKind, GuestWrites, NodeName, Since, Ticket, ViewNumber};
 use own_copy::Uptake;
 use process::locks::lock;
 use replication::writer::StopReason;
@@ -258,10 +258,7 @@ impl Ownership for Copies {
             let _ = self.0.rest(&attachment);
             return Err(ClaimError::ChangedSinceSaved);
         }
-        if let Some(claim) = guest.last_served()
-            && let Some(loss) = copies.view().ticket_record().cache_loss
-            && loss.harms(Ticket::of_claim(claim), &self.0.plan.setup.node, guest.writes)
-        {
+        if may_have_lost_writes(copies, guest, &self.0.plan.setup.node) {
             let _ = self.0.rest(&attachment);
             return Err(ClaimError::LostWrites);
         }
@@ -340,6 +337,16 @@ impl Ownership for Copies {
         // Waits for the thread that accepts clients.
         drop(admin);
         ended
+    }
+}
+
+/// Whether a guest on `node` may have lost unflushed writes with the caches of all copies.
+fn may_have_lost_writes(copies: &ReplicatedVolume, guest: Guest, node: &NodeName) -> bool {
+    let Some(loss) = copies.view().ticket_record().cache_loss else { return false };
+    match guest.departure.and_then(|departure| departure.version) {
+        // The guest was saved while its copies could not confirm its last writes.
+        Some(ContentVersion::Claim(claim)) => loss.harms(Ticket::of_claim(claim), node, GuestWrites::Unflushed),
+        _ => guest.last_served().is_some_and(|claim| loss.harms(Ticket::of_claim(claim), node, guest.writes)),
     }
 }
 

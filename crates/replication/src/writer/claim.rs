@@ -10,7 +10,8 @@
 //!    `unreached`).
 //! 4. **Recording.** A copy in the incarnation that the view names has every acknowledged write. If some copies are in
 //!    theirs and others have restarted, those others may lack writes and leave the view for a resync. If all have
-//!    restarted, each has at least what was flushed, and all stay that a guest could have read. The view records the
+//!    restarted, a local copy that has kept its cache prevails in the same way, as its guest may still run. Otherwise
+//!    each has at least what was flushed, and all stay that a guest could have read. The view records the
 //!    incarnations before the guest is served, so that the next writer can tell as well.
 //! 5. **Serving.** A guest that goes on must find the volume as it left it (see `continuation`). Regions with an intent
 //!    may still differ between the copies. They are made equal before the guest sees them (see `reconcile`).
@@ -139,7 +140,6 @@ impl Writer {
         if !self.may_continue() {
             return self.stop(StopReason::Changed);
         }
-        self.copy_of_predecessor = self.view.holder().and_then(|holder| self.view.member_on(&holder.node));
         self.phase = Phase::Claiming { retry_at: None };
         let next = Box::new(self.claimed());
         self.actions.push(Action::Swap { current: self.view.number, next });
@@ -300,9 +300,6 @@ impl Writer {
             self.mark_lost(member, Loss::Restarted);
         }
         let has_lost_caches = !self.intents.is_clear() && !here.iter().any(|member| self.is_recorded(member));
-        if !has_lost_caches {
-            self.copy_of_predecessor = None;
-        }
         self.choose_reconcile_source();
         if has_lost_caches {
             self.note_cache_loss();
@@ -315,12 +312,35 @@ impl Writer {
     fn outlived(&self, tables: &BTreeMap<MemberIndex, Vec<Row>>) -> MemberSet {
         let here = self.in_sync().without(self.lost());
         let whole: MemberSet = here.iter().filter(|&member| self.is_recorded(member)).collect();
+        let whole = if whole.is_empty() { self.intact_local_copy(here) } else { whole };
         // Without any intent everything is durable, and no copy can have lost anything.
         let first = tables.values().next();
         let is_at_rest =
             tables.values().all(|rows| Some(rows) == first) && !first.into_iter().flatten().any(|row| row.intent);
         let prevailing = if whole.is_empty() { here.without(self.once_unreached()) } else { whole };
         if prevailing.is_empty() || is_at_rest { MemberSet::EMPTY } else { here.without(prevailing) }
+    }
+
+    /// Declares that the local copy has kept its cache over the end of the last writer. Must be called right after
+    /// [`attach`](Self::attach).
+    pub fn trust_local_cache(&mut self) {
+        self.has_kept_local_cache = true;
+    }
+
+    /// The local copy, if it has every acknowledged write. No other copy may have come further, as files that are
+    /// overwritten from a backup keep their cache, too.
+    fn intact_local_copy(&self, here: MemberSet) -> MemberSet {
+        let is_foremost = |&local: &MemberIndex| {
+            let own = self.member(local);
+            let mut others = here.iter().map(|member| self.member(member));
+            others.all(|other| {
+                other.checkpoint <= own.checkpoint && other.last_flush.is_some() && other.last_flush <= own.last_flush
+            })
+        };
+        let local = self
+            .local
+            .filter(|&local| self.has_kept_local_cache && here.without(self.once_unreached()).contains(local));
+        local.filter(is_foremost).into_iter().collect()
     }
 
     /// Whether a copy is in the incarnation that the view names.

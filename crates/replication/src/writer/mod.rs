@@ -232,8 +232,8 @@ pub struct Writer {
     fill: Fill,
     intents: Intents,
     unflushed: UnflushedLog,
-    /// The copy on the node of the last writer, if all copies have restarted. It has all writes of a guest that has survived.
-    copy_of_predecessor: Option<MemberIndex>,
+    /// True if the local copy has lost no write since the incarnation that the view names.
+    has_kept_local_cache: bool,
     reconcile: Reconcile,
     resync: Resync,
     comparisons: Comparisons,
@@ -294,7 +294,7 @@ impl Writer {
             fill: Fill::default(),
             intents: Intents::new(regions, now.after_us(settings.intent_flush_interval_us)),
             unflushed: UnflushedLog::default(),
-            copy_of_predecessor: None,
+            has_kept_local_cache: false,
             reconcile: Reconcile::default(),
             resync: Resync::new(settings.resync_rate, now),
             comparisons: Comparisons::default(),

@@ -125,8 +125,7 @@ impl Writer {
         let do_all_note_flushes = candidates.iter().all(|member| self.member(member).last_flush.is_some());
         self.reconcile.source = candidates.iter().max_by_key(|&member| {
             let last_flush = if do_all_note_flushes { self.member(member).last_flush } else { None };
-            let preferred = [self.copy_of_predecessor, self.local].map(|copy| copy == Some(member));
-            (self.member(member).checkpoint, last_flush, preferred, std::cmp::Reverse(member))
+            (self.member(member).checkpoint, last_flush, Some(member) == self.local, std::cmp::Reverse(member))
         });
         let newest = self.reconcile.source.map(|source| self.member(source).checkpoint);
         let peers = candidates.iter().filter(|&member| Some(self.member(member).checkpoint) == newest);

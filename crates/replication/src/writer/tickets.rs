@@ -126,14 +126,16 @@ impl Writer {
         let Some(source) = self.reconcile.source() else { return };
         let own = Ticket::of_claim(self.me.attachment);
         let node_of = |member: MemberIndex| self.view.members[usize::from(member.0)].node.clone();
+        let staying = self.in_sync().without(self.lost());
+        let may_have_cache = |&member: &MemberIndex| Some(member) != self.local || self.has_kept_local_cache;
         let is_behind = |&member: &MemberIndex| {
             let last_flush = self.member(member).last_flush;
-            last_flush.is_some() && last_flush < self.member(source).last_flush
+            staying.contains(member) && last_flush.is_some() && last_flush < self.member(source).last_flush
         };
         let mut loss = CacheLoss {
             tickets: self.tickets.valid.iter().filter(|ticket| !ticket.is_mark() && *ticket != own).collect(),
-            source: Some(node_of(source)),
-            behind: self.in_sync().without(self.lost()).iter().filter(is_behind).map(node_of).collect(),
+            source: Some(source).filter(|_| staying.len() == 1).filter(may_have_cache).map(node_of),
+            behind: self.local.filter(may_have_cache).filter(is_behind).map(node_of),
         };
         if let Some(earlier) = record_of(&self.view).and_then(|record| record.cache_loss.as_ref()) {
             loss.include(earlier);

@@ -28,6 +28,7 @@ pub mod shared_replica;
 mod tests;
 pub mod turned_away;
 
+use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -38,16 +39,18 @@ use rustix::io::Errno;
 use uuid::Uuid;
 
 use crate::drive_reads::reads_nothing;
+use block_io::cache_seal;
 use block_io::disk::DiskState;
 use block_io::replace::ReplaceError;
 use block_io::request_queue::Target;
 use block_io::{Engine, EngineKind, Engines};
 use disk_format::layers::{LayerList, ServedStack, Stack};
 use disk_format::{
-    LastFlushFile, LockHolder, LockMode, RegionTableError, RegionTableFile, SUPERBLOCK_FILE, Store, StoreError,
-    Superblock, VIEW_RECORD_FILE, keep_room_for_views, read_superblock, read_view_record, replace_view_record,
+    LastFlushFile, LockHolder, LockMode, REGIONS_FILE, RegionTableError, RegionTableFile, SUPERBLOCK_FILE, Store,
+    StoreError, Superblock, VIEW_RECORD_FILE, keep_room_for_views, read_superblock, read_view_record,
+    replace_view_record,
 };
-use model::{Checkpoint, FlushNumber, Incarnation, View, ViewNumber};
+use model::{Checkpoint, FlushNumber, Incarnation, MemberState, View, ViewNumber};
 use process::locks::lock;
 use replication::message::{ROWS_MAX, Request};
 use replication::region::{RegionIndex, Regions, Row};
@@ -76,6 +79,10 @@ pub struct OpenCopy {
     has_saved: AtomicBool,
     /// True once a file was missing. A file that has its name later is not the one that is open.
     has_missed_file: AtomicBool,
+    /// The file `regions`, which has a [seal](cache_seal) while a kill of this process would lose no acknowledged write.
+    sealed: File,
+    /// True if writes may be answered before the kernel has them.
+    writes_behind: AtomicBool,
     /// Declared before the store, so that the file `holder` is removed before the lock is released.
     _holder: LockHolder,
     store: Store,
@@ -143,6 +150,9 @@ impl OpenCopy {
             has_sums: Mutex::default(),
             has_saved: AtomicBool::new(false),
             has_missed_file: AtomicBool::new(false),
+            sealed: File::open(dir.join(REGIONS_FILE))
+                .map_err(|source| CopyError::Rows { dir: dir.to_owned(), source })?,
+            writes_behind: AtomicBool::new(false),
             _holder: holder,
             store,
         };
@@ -291,6 +301,9 @@ impl OpenCopy {
                     self.record(view)?;
                 }
                 table.set_accepted(view.number.0, &rows).map_err(CopyError::from)?;
+                if view.members.iter().any(|member| member.state == MemberState::InSync(self.incarnation)) {
+                    self.renew_seal(&self.replica());
+                }
             }
             None if checkpoint.is_some() => {}
             None => {
@@ -303,6 +316,26 @@ impl OpenCopy {
             self.check_reads()?;
         }
         Ok(())
+    }
+
+    /// Lets the copy answer so many bytes of writes before its drive has them.
+    pub fn write_behind(&self, bytes_max: u64) {
+        self.writes_behind.store(true, Ordering::Relaxed);
+        self.replica().write_behind(bytes_max);
+    }
+
+    /// Whether the copy was last in sync within a writer's process, and has lost no write since.
+    pub fn has_kept_cache(&self) -> bool {
+        cache_seal::is_set(&self.sealed)
+    }
+
+    /// Sets or clears the seal, when a view names this incarnation and when the copy fails.
+    fn renew_seal(&self, replica: &Replica) {
+        let may_lose_writes = replica.has_failed() || self.writes_behind.load(Ordering::Relaxed);
+        let renewed = if may_lose_writes { cache_seal::clear(&self.sealed) } else { cache_seal::set(&self.sealed) };
+        if let Err(error) = renewed {
+            log::debug!("{}: the seal stays as it is: {error}", self.dir().display());
+        }
     }
 
     /// Whether a probe has found a file deleted. Closing the copy frees the data of that file.

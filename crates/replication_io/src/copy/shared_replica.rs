@@ -141,6 +141,7 @@ impl SharedReplica {
             }
         }
         if !had_failed && let Some(errno) = replica.failure() {
+            self.copy.renew_seal(&replica);
             if is_no_room(Errno(errno)) {
                 self.turn_away(&replica);
             }

@@ -371,7 +371,7 @@ impl OpenCopies {
             list.volumes.remove(&volume);
             if let Ok(copy) = opened {
                 log::info!("{}: opened to merge deleted snapshots", dir.display());
-                copy.replica().write_behind(self.write_behind_bytes);
+                copy.write_behind(self.write_behind_bytes);
                 let replica = Arc::new(SharedReplica::new(copy));
                 let slot = CopySlot::Open { replica, connections: 0, closing: false, idle_since: Instant::now() };
                 list.volumes.insert(volume, slot);
@@ -550,7 +550,7 @@ impl OpenCopies {
         self.check_present(claim.volume)?;
         let dir = self.dir(claim.volume);
         let copy = takeover::open(&dir, self.engine, claim)?;
-        copy.replica().write_behind(self.write_behind_bytes);
+        copy.write_behind(self.write_behind_bytes);
         let engine = match copy.engine() {
             Some(engine) => format!(", {engine} engine"),
             None => String::new(),

@@ -181,6 +181,9 @@ impl Rekeying {
             Kind::Copies(new) => {
                 let first = new.view()?;
                 let mut next = View { number: first.number.next(), ..first.clone() };
+                if let Kind::Copies(replicated) = old.kind()? {
+                    next.ticket_record_mut().cache_loss = replicated.view()?.ticket_record().cache_loss;
+                }
                 next.ticket_record_mut().begin_with(tickets);
                 switch::swap(old, new, &first, &next)
             }

@@ -140,6 +140,14 @@ impl World {
     /// Closes a copy. Operations in flight end, or are cut short if the process was killed.
     pub fn release_copy(&mut self, node: usize, killed: bool) {
         let Some(holder) = self.nodes[node].holder.take() else { return };
+        let entry = &mut self.nodes[node];
+        if let Some(disk) = &entry.disk {
+            let named = model::MemberState::InSync(holder.replica.incarnation());
+            if disk.accepted.iter().flat_map(|view| &view.members).any(|member| member.state == named) {
+                entry.has_kept_cache = holder.process.is_some();
+            }
+            entry.has_kept_cache &= !disk.doomed && !holder.replica.has_failed();
+        }
         if killed && holder.flights.values().any(|flight| flight.answered) {
             self.lost_cache = Some(self.now);
         }
@@ -456,6 +464,7 @@ impl World {
             self.kill_process(process);
         }
         self.release_copy(node, true);
+        self.nodes[node].has_kept_cache = false;
         if let Some(disk) = &mut self.nodes[node].disk {
             disk.lose_cache(&mut self.random);
             disk.last_flush = disk.durable_last_flush;

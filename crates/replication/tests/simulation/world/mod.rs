@@ -261,6 +261,8 @@ pub struct Node {
     /// The process that has the copy open.
     holder: Option<Holder>,
     holders: u64,
+    /// True if the copy was last in sync within a writer's process, and has lost no write since.
+    has_kept_cache: bool,
 }
 
 enum Event {
@@ -365,6 +367,7 @@ impl World {
         let fills = scenario.fills.clone().map(|random| Fills::begin(random, &mut view));
         let regions = scenario.sectors.div_ceil(scenario.region_sectors as usize);
         let nodes = (0..scenario.members + scenario.others).map(|index| Node {
+            has_kept_cache: false,
             disk: (index < scenario.members).then(|| Disk::new(scenario.sectors, regions)),
             powered: true,
             daemon: true,

@@ -107,6 +107,9 @@ impl World {
         if self.has_intents() {
             writer.expect_intents();
         }
+        if self.nodes[node].has_kept_cache {
+            writer.trust_local_cache();
+        }
         let (guest, machine) = match served {
             Some(Served { guest, machine, ticket }) => {
                 if let Some(ticket) = ticket {
