@@ -31,7 +31,7 @@ pub struct CacheLoss {
 }
 
 impl CacheLoss {
-    /// Whether a guest on `node` may have lost writes. The guest has survived, and so has the cache of that node's copy.
+    /// Whether a guest that has stayed on `node` may have lost writes. The guest has survived, and so has the cache of that node's copy.
     pub fn harms(&self, ticket: Ticket, node: &NodeName, writes: GuestWrites) -> bool {
         if !self.tickets.contains(ticket) || self.source.as_ref() == Some(node) {
             return false;
@@ -49,6 +49,7 @@ impl CacheLoss {
             self.source.take_if(|source| earlier.source.as_ref() != Some(source));
             self.behind.take_if(|node| ![earlier.behind.as_ref(), earlier.source.as_ref()].contains(&Some(node)));
         }
+        self.tickets = earlier.tickets.iter().chain(self.tickets.iter()).collect();
     }
 
     pub fn concerns_any(&self, tickets: &Tickets) -> bool {

@@ -95,7 +95,8 @@ impl TicketRecord {
 
     /// Begins the record anew, with the tickets that are valid now and without any claim.
     pub fn begin_with(&mut self, valid: Tickets) {
-        self.cache_loss.take_if(|loss| !loss.concerns_any(&valid));
+        // A revert to a snapshot may make a ticket valid again.
+        self.cache_loss.take_if(|loss| !loss.concerns_any(&valid) && is_default(&self.snapshots));
         self.valid = valid;
         self.claims.clear();
     }

@@ -124,7 +124,7 @@ pub struct Guest {
     pub last_claim: Option<Uuid>,
     /// How the guest has left its volume, if it was migrated or restored here and has brought a record of that.
     pub departure: Option<Departure>,
-    /// Whether the guest's writes under `last_claim` are durable.
+    /// Whether the guest's writes so far are durable.
     pub writes: GuestWrites,
     /// How many of the guest's queues are ready to start.
     pub queues: usize,

@@ -212,6 +212,46 @@ fn guest_that_outlives_all_processes_goes_on_unless_it_may_have_lost_writes() {
 }
 
 #[test]
+fn guest_that_was_saved_without_its_copies_goes_on_only_if_it_had_flushed() {
+    for has_flushed in [true, false] {
+        let mut nodes = Nodes::start(&Plan { diskless: 1, ..Plan::USUAL });
+        let writer = nodes.serve(WITHOUT_COPY, &[]);
+        let mut guest = Guest::connect_as(&writer.socket, Options::CLOUD_HYPERVISOR);
+        guest.flush();
+        guest.write(0, &pattern(1, BYTES));
+        if has_flushed {
+            guest.flush();
+        }
+        (0..WITHOUT_COPY).for_each(|node| nodes.kill_replica(node));
+        guest.stop_queue(0);
+        drop(writer);
+        (0..WITHOUT_COPY).for_each(|node| nodes.start_replica(node));
+        let mut writer = nodes.serve(0, &[]);
+        assert_eq!(catch_unwind(AssertUnwindSafe(|| guest.migrate(&writer.socket))).is_ok(), has_flushed);
+        if has_flushed {
+            assert_goes_on(&mut guest);
+        } else {
+            writer.process.await_line("unflushed writes of this virtual machine may be lost");
+        }
+    }
+}
+
+#[test]
+fn own_copy_without_checksums_does_not_spread_its_rot_after_all_processes_have_ended() {
+    let mut nodes = Nodes::start(&Plan::USUAL);
+    let (writer, mut guest) = serve_guest(&mut nodes);
+    nodes.drop_sums(0);
+    guest.write(BYTES as u64, &pattern(2, BYTES));
+    guest.flush();
+    drop(writer);
+    crash_replicas(&mut nodes);
+    rot::flip(&nodes.copy(0).join("data"), 0);
+    let writer = nodes.serve(0, &[]);
+    guest.reconnect(&writer.socket);
+    assert_goes_on(&mut guest);
+}
+
+#[test]
 fn service_that_starts_leaves_restarted_copies_to_the_writer_with_their_unflushed_writes() {
     let mut nodes = Nodes::start(&Plan { diskless: 1, real_waits: true, ..Plan::USUAL });
     let writer = nodes.serve(WITHOUT_COPY, &[]);

@@ -20,6 +20,8 @@ pub struct VolumeMark {
     pub departure: Departure,
     /// The sum of the used indices of all rings. Another sum shows that a process without marks has served the guest since.
     pub completed: u16,
+    /// Stored only with a [`ContentVersion::Claim`], as the other versions show that all writes are durable.
+    pub has_unflushed_writes: bool,
 }
 
 /// The used ring of a queue that no worker serves.
@@ -90,6 +92,7 @@ impl VolumeMark {
     fn encode(self) -> [u32; WORDS] {
         let (kind, version) = match self.departure.version {
             None => (NO_VERSION, 0),
+            Some(ContentVersion::Claim(claim)) if self.has_unflushed_writes => (UNFLUSHED_CLAIM, claim.as_u128()),
             Some(ContentVersion::Claim(claim)) => (CLAIM, claim.as_u128()),
             Some(ContentVersion::NotedClaim(claim)) => (NOTED_CLAIM, claim.as_u128()),
             Some(ContentVersion::LastWrite(stamp)) => (LAST_WRITE, stamp.into()),
@@ -109,14 +112,19 @@ impl VolumeMark {
             return None;
         }
         let join = |words: &[u32]| words.iter().rev().fold(0, |value, &word| value << 32 | u128::from(word));
-        let version = match words[1] >> 16 {
-            CLAIM => Some(ContentVersion::Claim(Uuid::from_u128(join(&words[6..])))),
+        let kind = words[1] >> 16;
+        let version = match kind {
+            CLAIM | UNFLUSHED_CLAIM => Some(ContentVersion::Claim(Uuid::from_u128(join(&words[6..])))),
             NOTED_CLAIM => Some(ContentVersion::NotedClaim(Uuid::from_u128(join(&words[6..])))),
             LAST_WRITE => Some(ContentVersion::LastWrite(join(&words[6..]) as u64)),
             _ => None,
         };
         let volume = Uuid::from_u128(join(&words[2..6]));
-        Some(VolumeMark { departure: Departure { volume, version }, completed: words[1] as u16 })
+        Some(VolumeMark {
+            departure: Departure { volume, version },
+            completed: words[1] as u16,
+            has_unflushed_writes: kind == UNFLUSHED_CLAIM,
+        })
     }
 }
 
@@ -129,6 +137,7 @@ const NO_VERSION: u32 = 0;
 const CLAIM: u32 = 1;
 const LAST_WRITE: u32 = 2;
 const NOTED_CLAIM: u32 = 3;
+const UNFLUSHED_CLAIM: u32 = 4;
 
 #[cfg(test)]
 mod tests {
@@ -151,6 +160,7 @@ mod tests {
     const MARK: VolumeMark = VolumeMark {
         departure: Departure { volume: Uuid::from_u128(1 << 96 | 2), version: Some(ContentVersion::LastWrite(3)) },
         completed: 4,
+        has_unflushed_writes: false,
     };
 
     /// Guests that were saved with a mark are restored by later releases.

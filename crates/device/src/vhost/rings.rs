@@ -35,7 +35,7 @@ use crate::worker::{Notifier, Start, Worker};
 use block_io::Detached;
 use block_io::adaptive_poll::AdaptivePoll;
 use cache::GuestHistory;
-use ownership::contract::{ClaimError, Guest};
+use ownership::contract::{ClaimError, Guest, GuestWrites};
 use process::locks::lock;
 use volume::attachment::Attachment;
 
@@ -448,8 +448,12 @@ impl Rings {
         let remembered = || self.inflight.as_ref().and_then(InflightMemory::last_claim);
         let queues = self.rings.iter().filter(|ring| ring.kick.is_some() && ring.addresses.is_some()).count();
         let last_claim = self.last_claim.or_else(remembered);
-        let departure = if goes_on && last_claim.is_none() { self.find_departure() } else { None };
-        let writes = self.flush_record().map(FlushRecord::writes).unwrap_or_default();
+        let mark = if goes_on && last_claim.is_none() { self.find_departure() } else { None };
+        let departure = mark.map(|mark| mark.departure);
+        let writes = match mark {
+            Some(mark) if mark.has_unflushed_writes => GuestWrites::Unflushed,
+            _ => self.flush_record().map(FlushRecord::writes).unwrap_or_default(),
+        };
         Guest { goes_on, last_claim, departure, writes, queues, is_program: false }
     }
 

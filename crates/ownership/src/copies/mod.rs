@@ -344,8 +344,10 @@ impl Ownership for Copies {
 fn may_have_lost_writes(copies: &ReplicatedVolume, guest: Guest, node: &NodeName) -> bool {
     let Some(loss) = copies.view().ticket_record().cache_loss else { return false };
     match guest.departure.and_then(|departure| departure.version) {
-        // The guest was saved while its copies could not confirm its last writes.
-        Some(ContentVersion::Claim(claim)) => loss.harms(Ticket::of_claim(claim), node, GuestWrites::Unflushed),
+        // The guest was saved, perhaps on another node, while its copies could not confirm its last writes.
+        Some(ContentVersion::Claim(claim)) => {
+            guest.writes != GuestWrites::Flushed && loss.tickets.contains(Ticket::of_claim(claim))
+        }
         _ => guest.last_served().is_some_and(|claim| loss.harms(Ticket::of_claim(claim), node, guest.writes)),
     }
 }

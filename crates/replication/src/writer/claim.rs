@@ -56,6 +56,15 @@ pub struct Gathering {
     tables: BTreeMap<MemberIndex, Vec<Row>>,
 }
 
+/// Whether the local copy has lost a write since the incarnation that the view names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LocalCache {
+    MaybeLost,
+    /// The copy has every write, but only a comparison would show its rot.
+    Kept,
+    KeptWithChecksums,
+}
+
 /// The outcome of an [`Action::Swap`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Swapped {
@@ -321,10 +330,10 @@ impl Writer {
         if prevailing.is_empty() || is_at_rest { MemberSet::EMPTY } else { here.without(prevailing) }
     }
 
-    /// Declares that the local copy has kept its cache over the end of the last writer. Must be called right after
+    /// Declares whether the local copy has kept its cache over the end of the last writer. Must be called right after
     /// [`attach`](Self::attach).
-    pub fn trust_local_cache(&mut self) {
-        self.has_kept_local_cache = true;
+    pub fn set_local_cache(&mut self, cache: LocalCache) {
+        self.local_cache = cache;
     }
 
     /// The local copy, if it has every acknowledged write. No other copy may have come further, as files that are
@@ -337,9 +346,9 @@ impl Writer {
                 other.checkpoint <= own.checkpoint && other.last_flush.is_some() && other.last_flush <= own.last_flush
             })
         };
-        let local = self
-            .local
-            .filter(|&local| self.has_kept_local_cache && here.without(self.once_unreached()).contains(local));
+        let local = self.local.filter(|&local| {
+            self.local_cache == LocalCache::KeptWithChecksums && here.without(self.once_unreached()).contains(local)
+        });
         local.filter(is_foremost).into_iter().collect()
     }
 

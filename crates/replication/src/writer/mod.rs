@@ -96,6 +96,7 @@ use crate::open_limit::OpenLimit;
 use crate::region::Regions;
 use crate::region::Stamp;
 pub use action::{Action, Payload};
+pub use claim::LocalCache;
 use claim::Phase;
 pub use claim::Swapped;
 use commands::{Command, Commands, Purpose};
@@ -232,8 +233,7 @@ pub struct Writer {
     fill: Fill,
     intents: Intents,
     unflushed: UnflushedLog,
-    /// True if the local copy has lost no write since the incarnation that the view names.
-    has_kept_local_cache: bool,
+    local_cache: LocalCache,
     reconcile: Reconcile,
     resync: Resync,
     comparisons: Comparisons,
@@ -294,7 +294,7 @@ impl Writer {
             fill: Fill::default(),
             intents: Intents::new(regions, now.after_us(settings.intent_flush_interval_us)),
             unflushed: UnflushedLog::default(),
-            has_kept_local_cache: false,
+            local_cache: LocalCache::MaybeLost,
             reconcile: Reconcile::default(),
             resync: Resync::new(settings.resync_rate, now),
             comparisons: Comparisons::default(),

@@ -10,7 +10,7 @@
 //!
 //! A guest that writes, pauses or migrates waits for none of these views.
 
-use super::{GuestOperation, Phase, Time, Writer};
+use super::{GuestOperation, LocalCache, Phase, Time, Writer};
 use model::{CacheLoss, ClaimKind, LastWrite, MemberIndex, Stamp, Ticket, TicketRecord, Tickets, View, ViewNumber};
 
 /// What a writer knows about tickets beyond its view.
@@ -127,7 +127,11 @@ impl Writer {
         let own = Ticket::of_claim(self.me.attachment);
         let node_of = |member: MemberIndex| self.view.members[usize::from(member.0)].node.clone();
         let staying = self.in_sync().without(self.lost());
-        let may_have_cache = |&member: &MemberIndex| Some(member) != self.local || self.has_kept_local_cache;
+        let may_have_cache =
+            |&member: &MemberIndex| Some(member) != self.local || self.local_cache != LocalCache::MaybeLost;
+        if staying.len() == 1 && Some(source) == self.local && may_have_cache(&source) {
+            return;
+        }
         let is_behind = |&member: &MemberIndex| {
             let last_flush = self.member(member).last_flush;
             staying.contains(member) && last_flush.is_some() && last_flush < self.member(source).last_flush

@@ -55,6 +55,7 @@ use process::locks::lock;
 use replication::message::{ROWS_MAX, Request};
 use replication::region::{RegionIndex, Regions, Row};
 use replication::replica::Replica;
+use replication::writer::LocalCache;
 use view_store::record;
 
 pub use error::{CopyError, PersistError};
@@ -325,8 +326,15 @@ impl OpenCopy {
     }
 
     /// Whether the copy was last in sync within a writer's process, and has lost no write since.
-    pub fn has_kept_cache(&self) -> bool {
-        cache_seal::is_set(&self.sealed)
+    pub fn cache(&self) -> LocalCache {
+        if !cache_seal::is_set(&self.sealed) {
+            return LocalCache::MaybeLost;
+        }
+        let has_checksums = match self.stack.get() {
+            Some(served) => served.stack().top_has_checksums(),
+            None => self.engines.file().sums_writes(),
+        };
+        if has_checksums { LocalCache::KeptWithChecksums } else { LocalCache::Kept }
     }
 
     /// Sets or clears the seal, when a view names this incarnation and when the copy fails.

@@ -209,9 +209,7 @@ impl ReplicatedVolume {
         if let Some(local) = local
             && let Some(copy) = opened
         {
-            if copy.has_kept_cache() {
-                writer.trust_local_cache();
-            }
+            writer.set_local_cache(copy.cache());
             shown.push((local, copy.replica().welcome().shown()));
         }
         let opened_dir = opened.map(|copy| copy.dir().to_owned());

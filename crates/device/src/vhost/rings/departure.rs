@@ -7,7 +7,7 @@ use crate::ring::used_ring_bytes;
 use crate::ring::volume_mark::{StoppedRing, VolumeMark};
 use crate::vhost::inflight::InflightMemory;
 use crate::vhost::waiting::has_left;
-use ownership::contract::{ClaimError, ContentVersion, Departure};
+use ownership::contract::{ClaimError, ContentVersion, Departure, GuestWrites};
 
 impl Rings {
     /// Marks a ring that has just stopped, if that was the last one. The memory of rings that have stopped
@@ -27,7 +27,7 @@ impl Rings {
         {
             record.clear();
         }
-        self.leave_mark(index, VolumeMark { departure, completed });
+        self.leave_mark(index, departure, completed);
     }
 
     /// Stops all rings because this process is about to end the connection, and marks one. The guest may be saved before it
@@ -60,16 +60,19 @@ impl Rings {
         let volume = inflight.and_then(InflightMemory::last_volume).unwrap_or(self.disk.service().volume().id());
         let departure = Departure { volume, version: Some(version) };
         let completed = self.completed(|ring| ring.kick.is_some());
-        self.leave_mark(index, VolumeMark { departure, completed });
+        self.leave_mark(index, departure, completed);
     }
 
-    fn leave_mark(&self, index: u16, mark: VolumeMark) {
+    fn leave_mark(&self, index: u16, departure: Departure, completed: u16) {
         // Without the connection, the guest can reset its device, and give the ring's memory another use.
         if has_left(&self.front_end) {
             return;
         }
         let Some(ring) = self.stopped_ring(index) else { return };
-        if let Err(error) = ring.write_mark(mark) {
+        let is_flushed = self.flush_record().is_none_or(|record| record.writes() == GuestWrites::Flushed);
+        // Release 0.9.0 has to understand a void mark.
+        let has_unflushed_writes = !is_flushed && departure.version != Some(ContentVersion::VOID);
+        if let Err(error) = ring.write_mark(VolumeMark { departure, completed, has_unflushed_writes }) {
             log::debug!("queue {index} gets no mark: {error}");
         }
         let addresses = self.rings[usize::from(index)].addresses;
@@ -81,12 +84,13 @@ impl Rings {
     }
 
     /// What the marks in the rings that are about to start say of the guest's departure from another process.
-    pub(super) fn find_departure(&self) -> Option<Departure> {
+    pub(super) fn find_departure(&self) -> Option<VolumeMark> {
         let is_starting = |ring: &RingState| ring.kick.is_some();
         let mut marks = self.stopped_rings(is_starting).filter_map(|ring| ring.read_mark().ok()?);
-        let mark = marks.next()?;
+        let mut mark = marks.next()?;
         let is_current = mark.completed == self.completed(is_starting);
-        Some(Departure { version: mark.departure.version.filter(|_| is_current), ..mark.departure })
+        mark.departure.version.take_if(|_| !is_current);
+        Some(mark)
     }
 
     /// Removes the mark of a ring that starts.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use model::{MemberIndex, NodeName, Shown, Ticket, View, ViewNumber, WriterId};
 use replication::message::Request;
 use replication::replica::ConnectionId;
-use replication::writer::{self, ChannelId, Payload, ScrubPass, StopReason, Swapped, Time, Writer};
+use replication::writer::{self, ChannelId, LocalCache, Payload, ScrubPass, StopReason, Swapped, Time, Writer};
 use uuid::Uuid;
 
 use super::connections::Session;
@@ -108,7 +108,7 @@ impl World {
             writer.expect_intents();
         }
         if self.nodes[node].has_kept_cache {
-            writer.trust_local_cache();
+            writer.set_local_cache(if self.has_checksums() { LocalCache::KeptWithChecksums } else { LocalCache::Kept });
         }
         let (guest, machine) = match served {
             Some(Served { guest, machine, ticket }) => {
