@@ -31,9 +31,11 @@ mod medium;
 mod read;
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use uuid::Uuid;
@@ -117,6 +119,11 @@ impl RegionTableFile {
             damage_notes::note_file(dir, &table.path);
         }
         Ok(table)
+    }
+
+    /// The table's open file, for a use that must not wait for a write of the table.
+    pub fn file(&self) -> Arc<File> {
+        self.medium.file().expect("only tests have another medium")
     }
 
     /// Reads the highest view that the copy in `dir` has accepted, or 0 if there is none.

@@ -16,7 +16,7 @@ fn copies_are_equal_and_hold_only_ciphertext() {
     let load = Load::start(&writer.socket, model, Manner::usual(1));
     load.await_progress(3000);
     let files = fs::read_dir(format!("/proc/{}/fd", writer.process.pid())).unwrap().count();
-    assert!(files < 111, "{files} descriptors: those of queues that were never started, too");
+    assert!(files < 110, "{files} descriptors: those of queues that were never started, too");
     let model = load.finish();
     assert!(model.written() > 1000, "{} blocks were written", model.written());
     writer.process.terminate();

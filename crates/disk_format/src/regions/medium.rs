@@ -9,6 +9,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::Arc;
 
 use rustix::io::{Errno, ReadWriteFlags};
 
@@ -24,6 +25,11 @@ pub(super) trait Medium: fmt::Debug + Send {
     fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
     fn sync(&self) -> io::Result<()>;
 
+    /// The open file, if the medium is one.
+    fn file(&self) -> Option<Arc<File>> {
+        None
+    }
+
     /// Writes bytes and makes them durable. Earlier writes may not be.
     fn write_durably(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.write(bytes, offset)?;
@@ -34,7 +40,7 @@ pub(super) trait Medium: fmt::Debug + Send {
 /// The file of a table.
 #[derive(Debug)]
 pub(super) struct TableFile {
-    file: File,
+    file: Arc<File>,
     reserve: Reserve,
 }
 
@@ -45,12 +51,12 @@ impl TableFile {
             Ok(direct) if direct.offset_align() <= BLOCK_BYTES => direct.into_file(),
             _ => OpenOptions::new().read(true).write(true).open(path)?,
         };
-        Ok(TableFile { file, reserve: Reserve::of(dir) })
+        Ok(TableFile { file: Arc::new(file), reserve: Reserve::of(dir) })
     }
 
     /// Opens the file for a look, while another process may own it.
     pub(super) fn open_to_read(dir: &Path, path: &Path) -> io::Result<TableFile> {
-        Ok(TableFile { file: File::open(path)?, reserve: Reserve::of(dir) })
+        Ok(TableFile { file: Arc::new(File::open(path)?), reserve: Reserve::of(dir) })
     }
 
     fn write_with(&self, bytes: &[u8], offset: u64, flags: ReadWriteFlags) -> io::Result<()> {
@@ -76,6 +82,10 @@ impl TableFile {
 }
 
 impl Medium for TableFile {
+    fn file(&self) -> Option<Arc<File>> {
+        Some(self.file.clone())
+    }
+
     fn length_bytes(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
     }

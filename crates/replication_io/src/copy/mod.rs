@@ -46,9 +46,8 @@ use block_io::request_queue::Target;
 use block_io::{Engine, EngineKind, Engines};
 use disk_format::layers::{LayerList, ServedStack, Stack};
 use disk_format::{
-    LastFlushFile, LockHolder, LockMode, REGIONS_FILE, RegionTableError, RegionTableFile, SUPERBLOCK_FILE, Store,
-    StoreError, Superblock, VIEW_RECORD_FILE, keep_room_for_views, read_superblock, read_view_record,
-    replace_view_record,
+    LastFlushFile, LockHolder, LockMode, RegionTableError, RegionTableFile, SUPERBLOCK_FILE, Store, StoreError,
+    Superblock, VIEW_RECORD_FILE, keep_room_for_views, read_superblock, read_view_record, replace_view_record,
 };
 use model::{Checkpoint, FlushNumber, Incarnation, MemberState, View, ViewNumber};
 use process::locks::lock;
@@ -81,7 +80,7 @@ pub struct OpenCopy {
     /// True once a file was missing. A file that has its name later is not the one that is open.
     has_missed_file: AtomicBool,
     /// The file `regions`, which has a [seal](cache_seal) while a kill of this process would lose no acknowledged write.
-    sealed: File,
+    sealed: Arc<File>,
     /// True if writes may be answered before the kernel has them.
     writes_behind: AtomicBool,
     /// Declared before the store, so that the file `holder` is removed before the lock is released.
@@ -145,14 +144,13 @@ impl OpenCopy {
             engines,
             stack: OnceLock::new(),
             replica: Mutex::new(replica),
+            sealed: table.file(),
             table: Mutex::new(table),
             last_flush: last_flush.ok().map(Mutex::new),
             disk,
             has_sums: Mutex::default(),
             has_saved: AtomicBool::new(false),
             has_missed_file: AtomicBool::new(false),
-            sealed: File::open(dir.join(REGIONS_FILE))
-                .map_err(|source| CopyError::Rows { dir: dir.to_owned(), source })?,
             writes_behind: AtomicBool::new(false),
             _holder: holder,
             store,
