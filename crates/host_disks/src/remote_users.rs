@@ -74,7 +74,7 @@ pub(crate) fn host_with_machine(host: &Host, disk: &DiskFile) -> Option<NodeName
     let deadline = Instant::now() + START_PATIENCE;
     loop {
         let usages = ask(&volume).ok()?;
-        if usages.is_empty() || volume.is_deleted().ok()? {
+        if usages.is_empty() || matches!(volume.is_deleted(), Ok(true)) {
             return None;
         }
         // A paused machine does not connect to a service that starts.
