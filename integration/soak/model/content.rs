@@ -138,6 +138,10 @@ impl Ledger {
         }
     }
 
+    pub fn has_unflushed(&self) -> bool {
+        !self.unflushed.is_empty()
+    }
+
     /// Allows the loss of each write that was not flushed.
     pub fn doubt_unflushed(&mut self) {
         self.present = self.durable.clone();

@@ -58,7 +58,9 @@ impl Run<'_> {
     fn ends_guest_for_lost_writes(&mut self, disk: &str) -> bool {
         let host = self.model.disks[disk].host;
         let is_refused = self.disks[disk].guest.as_ref().is_some_and(Guest::is_refused);
-        if !is_refused || !self.model.may_lose_unflushed(disk) || !self.site.reports_lost_writes(host, disk) {
+        let has_unflushed = self.disks[disk].ledger().has_unflushed();
+        let may_lose = has_unflushed && self.model.may_lose_unflushed(disk);
+        if !is_refused || !may_lose || !self.site.reports_lost_writes(host, disk) {
             return false;
         }
         println!("        the guest of {disk} ends, as the manual allows: it may have lost unflushed writes");
