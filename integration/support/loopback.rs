@@ -105,10 +105,18 @@ impl Mount {
         run(Command::new("mount").arg(&device.path).arg(&path));
         Self { path, device }
     }
-}
 
-impl Drop for Mount {
-    fn drop(&mut self) {
+    /// Ends the file system as the loss of its drive does. What it has not synced is gone.
+    pub fn fail(&self) {
+        run(Command::new("xfs_io").args(["-x", "-c", "shutdown"]).arg(&self.path));
+    }
+
+    pub fn mount_anew(&self) {
+        self.unmount();
+        run(Command::new("mount").arg(&self.device.path).arg(&self.path));
+    }
+
+    fn unmount(&self) {
         // The kernel closes the files of an io_uring process a moment after the process has ended.
         let deadline = Instant::now() + PATIENCE;
         while !Command::new("umount").arg(&self.path).output().is_ok_and(|output| output.status.success()) {
@@ -118,6 +126,12 @@ impl Drop for Mount {
             }
             thread::sleep(Duration::from_millis(10));
         }
+    }
+}
+
+impl Drop for Mount {
+    fn drop(&mut self) {
+        self.unmount();
     }
 }
 

@@ -116,7 +116,7 @@ impl Worker {
                 // The engine belongs to the thread that makes it.
                 match attachment.queue(start.ring.size().into()) {
                     Ok(queue) => {
-                        let worker = QueueWorker::new(&disk, start, queue, &control);
+                        let worker = QueueWorker::new(&disk, &attachment, start, queue, &control);
                         let _ = ready.send(Ok(()));
                         worker.run()
                     }
@@ -152,6 +152,7 @@ struct QueueWorker<'a> {
     queue: QueueIo,
     ring: Ring,
     disk: &'a Disk,
+    attachment: &'a Attachment,
     control: &'a StopSignal,
     kick: EventFd,
     call: Arc<Notifier>,
@@ -191,7 +192,7 @@ struct Flight {
 }
 
 impl<'a> QueueWorker<'a> {
-    fn new(disk: &'a Disk, start: Start, queue: QueueIo, control: &'a StopSignal) -> Self {
+    fn new(disk: &'a Disk, attachment: &'a Attachment, start: Start, queue: QueueIo, control: &'a StopSignal) -> Self {
         let ring = start.ring;
         let volume = disk.service().volume();
         // Ignore an unreadable ring here: the worker stops when it tries to take its first request.
@@ -204,6 +205,7 @@ impl<'a> QueueWorker<'a> {
             limits: disk.limits(),
             ring,
             disk,
+            attachment,
             control,
             kick: start.kick,
             call: start.call,
@@ -473,7 +475,7 @@ impl<'a> QueueWorker<'a> {
                 self.record(completion, &flight.begun, now);
             }
             if let Some(effect) = flight.effect
-                && completion.result.is_ok()
+                && (completion.result.is_ok() || self.reports_loss(effect))
                 && let Some(record) = self.flush_record()
             {
                 record.apply(effect);
@@ -566,6 +568,11 @@ impl<'a> QueueWorker<'a> {
                  memory is not shared with sealblk: {SHARE_MEMORY}{held_back}"
             );
         }
+    }
+
+    /// Whether a request that has failed tells the guest that its unflushed writes are lost.
+    fn reports_loss(&self, effect: Effect) -> bool {
+        matches!(effect, Effect::Flush(_)) && self.attachment.has_lost_writes()
     }
 
     fn flush_record(&self) -> Option<FlushRecord<'_>> {

@@ -9,15 +9,16 @@
 
 use std::collections::VecDeque;
 use std::fs::File;
-use std::io;
 use std::time::SystemTime;
+use std::{io, mem};
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use crate::mount_id::MountId;
 use crate::{StateFile, StateKind, Store, StoreError};
 use block_io::cache_seal;
-use model::{SnapshotMarks, Ticket, Tickets};
+use model::{CacheLoss, SnapshotMarks, Ticket, Tickets};
 
 /// The content of the file `claims`. Only the process with the volume's exclusive lock changes it.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -33,6 +34,14 @@ pub struct Claims {
     /// True if the last user has begun by giving the folder a [seal](cache_seal).
     #[serde(default)]
     is_sealed: bool,
+    /// The mount that the last user has begun with.
+    #[serde(default)]
+    mount: Option<MountId>,
+    /// The claims since the last one that has ended with all writes on the drive.
+    #[serde(default)]
+    unflushed: Tickets,
+    #[serde(default)]
+    cache_loss: Option<CacheLoss>,
     /// The newest comes last.
     followed: VecDeque<Followed>,
     /// The claims whose guests have gone on under a later one. The newest comes last.
@@ -54,13 +63,24 @@ struct Carried {
     is_confirmed: bool,
 }
 
-/// The end of a claim, with all its writes on the drive.
+/// The end of a claim.
 #[derive(Clone, Copy, Debug)]
 pub struct ClaimEnd {
     pub claim: Uuid,
     pub has_written: bool,
     /// True if a guest has stopped, and may be saved.
     pub has_departed: bool,
+    pub flush: FinalFlush,
+}
+
+/// The outcome of the flush at the end of a claim.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FinalFlush {
+    Done,
+    /// A later flush may succeed, as on a drive that has room again.
+    Postponed,
+    /// The writes since the last good flush may be lost.
+    Failed,
 }
 
 /// A claim after which another user has had the volume.
@@ -79,6 +99,10 @@ impl Claims {
         let has_lost_seal = claims.is_sealed && !cache_seal::is_set(&store.folder);
         if has_lost_seal && !claims.carried.is_confirmed {
             claims.void_earlier_tickets();
+        }
+        // Linux may also drop the seal to free memory.
+        if has_lost_seal && (claims.mount.is_none() || claims.mount != MountId::of(&store.folder)) {
+            claims.lose_cache();
         }
         let modified = store.dir().join(CLAIMS_FILE).metadata().and_then(|metadata| metadata.modified());
         claims.carried.is_confirmed &= modified.is_ok_and(|time| time != OUTDATED);
@@ -112,6 +136,11 @@ impl Claims {
         if is_unwritten { tickets.clone() } else { Tickets::default() }
     }
 
+    /// The claims whose unflushed writes may be lost.
+    pub fn cache_loss(&self) -> Option<&CacheLoss> {
+        self.cache_loss.as_ref()
+    }
+
     pub fn snapshot_marks(&self) -> &SnapshotMarks {
         &self.snapshots
     }
@@ -131,8 +160,8 @@ impl Claims {
     }
 
     /// Lets the guests with these tickets of another volume go on with this one, which is new and has the same content.
-    pub fn inherit(store: &Store, tickets: Tickets) -> Result<(), StoreError> {
-        Claims::default().confirm(store, tickets)
+    pub fn inherit(store: &Store, tickets: Tickets, cache_loss: Option<CacheLoss>) -> Result<(), StoreError> {
+        Claims { cache_loss, ..Claims::default() }.confirm(store, tickets)
     }
 
     /// Notes the claim of a guest or a program. `resumed` is the same guest's claim before.
@@ -147,6 +176,7 @@ impl Claims {
         }
         self.brought = resumed;
         self.last = Some(claim);
+        self.unflushed.add(Ticket::of_claim(claim));
         self.has_departed = false;
         self.write_sealed(store);
     }
@@ -158,7 +188,17 @@ impl Claims {
         }
         if end.has_written {
             self.brought = None;
+            self.cache_loss = None;
             self.void_earlier_tickets();
+        }
+        match end.flush {
+            FinalFlush::Done => self.unflushed = Tickets::default(),
+            FinalFlush::Postponed => {}
+            FinalFlush::Failed => {
+                self.lose_cache();
+                // The drive may not take this note.
+                let _ = cache_seal::clear(&store.folder);
+            }
         }
         self.carried.is_confirmed = true;
         self.has_departed = end.has_departed;
@@ -245,9 +285,17 @@ impl Claims {
         }
     }
 
+    fn lose_cache(&mut self) {
+        let unflushed = mem::take(&mut self.unflushed);
+        if !unflushed.is_empty() {
+            self.cache_loss.get_or_insert_default().tickets.extend(unflushed.iter());
+        }
+    }
+
     /// Notes a new user, so that the next one can tell a kill from a power cut.
     fn write_sealed(mut self, store: &Store) {
         self.is_sealed = cache_seal::set(&store.folder).is_ok();
+        self.mount = MountId::of(&store.folder);
         self.write(store);
     }
 
@@ -323,7 +371,7 @@ mod tests {
     fn store_with(parent: &Path, saved: Ticket) -> Store {
         let superblock = Superblock::encrypted(Uuid::new_v4(), 1 << 20, SectorSize::Bytes512, [1; 32], [2; 32]);
         let store = Store::create(&parent.join("disk"), &superblock.unwrap(), None).unwrap();
-        Claims::inherit(&store, [saved].into_iter().collect()).unwrap();
+        Claims::inherit(&store, [saved].into_iter().collect(), None).unwrap();
         store
     }
 
@@ -373,7 +421,10 @@ mod tests {
             let claim = Uuid::new_v4();
             Claims::read(&store).note_claim(&store, claim, None);
             if has_ended_before {
-                Claims::read(&store).note_end(&store, ClaimEnd { claim, has_written: false, has_departed: false });
+                Claims::read(&store).note_end(
+                    &store,
+                    ClaimEnd { claim, has_written: false, has_departed: false, flush: FinalFlush::Done },
+                );
             }
             // Another folder with the same files has their times, and no seal.
             let rebooted = parent.path().join("rebooted");
@@ -395,7 +446,8 @@ mod tests {
             let claim = Uuid::new_v4();
             Claims::read(&store).note_claim(&store, saved, None);
             Claims::read(&store).note_claim(&store, claim, Some(saved));
-            Claims::read(&store).note_end(&store, ClaimEnd { claim, has_written, has_departed: false });
+            Claims::read(&store)
+                .note_end(&store, ClaimEnd { claim, has_written, has_departed: false, flush: FinalFlush::Done });
             assert_eq!(Claims::read(&store).is_changed_since_saving(saved, &store), has_written);
         }
     }

@@ -53,6 +53,7 @@ mod holder;
 pub mod holds;
 mod last_flush;
 pub mod layers;
+mod mount_id;
 pub mod node_root;
 mod record_bytes;
 mod record_file;
@@ -76,7 +77,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::{FlockOperation, Mode, OFlags, SeekFrom};
 use rustix::io::Errno;
 
-pub use claims::{ClaimEnd, Claims};
+pub use claims::{ClaimEnd, Claims, FinalFlush};
 use create::Content;
 pub use damage_notes::{DamageNote, DamageNotes, FileNote};
 pub use delete::{FolderRecord, finish_deletion, is_interrupted, keep_for_clones, kept_folder, mark_deleted, user_of};

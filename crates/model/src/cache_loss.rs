@@ -17,23 +17,20 @@ pub enum GuestWrites {
     Unflushed,
 }
 
-/// The finding of a new writer that all copies have restarted while writes were unfinished.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The finding that all copies have restarted, or that a volume's only drive has failed, while writes were unfinished.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CacheLoss {
-    /// The claims before that writer.
+    /// The claims whose guests may have made such writes.
     pub tickets: Tickets,
-    /// The node whose copy has stayed in sync alone, unless that copy is known to have lost its cache.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub source: Option<NodeName>,
     /// The writer's node, if its copy had kept its cache, and lacked a flush that another copy had carried out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub behind: Option<NodeName>,
 }
 
 impl CacheLoss {
-    /// Whether a guest that has stayed on `node` may have lost writes. The guest has survived, and so has the cache of that node's copy.
+    /// Whether a guest that has stayed on `node` may have lost writes.
     pub fn harms(&self, ticket: Ticket, node: &NodeName, writes: GuestWrites) -> bool {
-        if !self.tickets.contains(ticket) || self.source.as_ref() == Some(node) {
+        if !self.tickets.contains(ticket) {
             return false;
         }
         match writes {
@@ -46,8 +43,7 @@ impl CacheLoss {
     /// Spares no guest that an `earlier` loss has harmed.
     pub fn include(&mut self, earlier: &CacheLoss) {
         if earlier.concerns_any(&self.tickets) {
-            self.source.take_if(|source| earlier.source.as_ref() != Some(source));
-            self.behind.take_if(|node| ![earlier.behind.as_ref(), earlier.source.as_ref()].contains(&Some(node)));
+            self.behind.take_if(|node| earlier.behind.as_ref() != Some(node));
         }
         self.tickets = earlier.tickets.iter().chain(self.tickets.iter()).collect();
     }
@@ -66,18 +62,16 @@ mod tests {
 
     #[test]
     fn cache_loss_harms_only_guests_whose_writes_the_source_may_lack() {
-        let [a, b, c] = ["a", "b", "c"].map(|name| name.parse::<NodeName>().unwrap());
+        let [b, c] = ["b", "c"].map(|name| name.parse::<NodeName>().unwrap());
         let ticket = Ticket::of_claim(Uuid::from_u128(1));
-        let loss =
-            CacheLoss { tickets: [ticket].into_iter().collect(), source: Some(a.clone()), behind: Some(b.clone()) };
+        let loss = CacheLoss { tickets: [ticket].into_iter().collect(), behind: Some(b.clone()) };
         let harmed =
             |loss: &CacheLoss, node| [Flushed, Flushing, Unflushed].map(|writes| loss.harms(ticket, node, writes));
-        assert_eq!(harmed(&loss, &a), [false, false, false]);
         assert_eq!(harmed(&loss, &b), [false, false, true]);
         assert_eq!(harmed(&loss, &c), [false, true, true]);
         assert!(!loss.harms(Ticket::of_claim(Uuid::from_u128(2)), &c, Unflushed));
 
-        let mut second = CacheLoss { source: Some(c.clone()), ..loss.clone() };
+        let mut second = CacheLoss { behind: Some(c.clone()), ..loss.clone() };
         second.include(&loss);
         assert_eq!(harmed(&second, &c), [false, true, true]);
     }

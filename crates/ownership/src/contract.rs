@@ -42,6 +42,11 @@ pub trait Ownership: Send + Sync {
         None
     }
 
+    /// Whether all writes are durable, now that the volume rests with this [version](Self::version_at_rest).
+    fn is_durable(&self, version: ContentVersion) -> bool {
+        matches!(version, ContentVersion::LastWrite(_))
+    }
+
     /// Ends the claim that this process may keep while at rest, so that the next claim can tell a resuming guest
     /// whether others have written.
     ///
@@ -205,8 +210,8 @@ pub enum ClaimError {
     ChangedSinceSaved,
     /// The guest resumes after a [loss of all caches](model::CacheLoss).
     #[error(
-        "the writer and all copies have restarted, so the last unflushed writes of this virtual machine may be lost, as in a power \
-         cut: restart it"
+        "the last unflushed writes of this virtual machine may be lost, as in a power cut, because the disk's only drive has \
+         failed, or its writer and all copies have restarted: restart the machine"
     )]
     LostWrites,
     /// The guest resumes, and has used another volume until now.

@@ -105,6 +105,11 @@ impl Service {
         Departure { volume: self.volume.id(), version: self.ownership.version_at_rest(claim) }
     }
 
+    /// Whether all writes of a guest that has just departed are durable.
+    pub fn is_durable(&self, departure: Departure) -> bool {
+        departure.version.is_some_and(|version| self.ownership.is_durable(version))
+    }
+
     pub fn volume(&self) -> &Volume {
         &self.volume
     }

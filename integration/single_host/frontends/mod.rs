@@ -7,6 +7,7 @@ mod device;
 mod dirty_log;
 mod discard;
 mod durability;
+mod failed_drive;
 mod inflight;
 mod layouts;
 mod lifecycle;

@@ -28,7 +28,7 @@ use crate::Disk;
 use crate::cache_mode::CacheMode;
 use crate::dirty_log::{DirtyLog, RingLog};
 use crate::features::{self, EVENT_IDX};
-use crate::flush_record::FlushRecord;
+use crate::flush_record::{Effect, FlushRecord};
 use crate::refusal::SHARE_MEMORY;
 use crate::ring as split;
 use crate::worker::{Notifier, Start, Worker};
@@ -408,6 +408,13 @@ impl Rings {
             let activity = attachment.volume().statistics().activity();
             lock(&self.disk.absent_guests).arrive(attachment.claim(), self.inflight.as_ref(), &activity);
         }
+        // A restored guest has new in-flight memory.
+        if guest.departure.is_some()
+            && guest.writes == GuestWrites::Unflushed
+            && let Some(record) = self.inflight.as_ref().and_then(InflightMemory::flush_record)
+        {
+            record.apply(Effect::Write);
+        }
         if let Some(inflight) = &self.inflight {
             inflight.note_claim(attachment.volume().id(), attachment.claim());
         }
@@ -430,7 +437,7 @@ impl Rings {
             call: ring.call.clone(),
             error: ring.error.clone(),
             poll: self.poll.clone(),
-            inflight: self.inflight.clone().filter(|_| attachment.copies().is_some()),
+            inflight: self.inflight.clone(),
         };
         ring.worker = Some(Worker::start(self.disk.clone(), attachment, start).map_err(host)?);
         if self.inflight.is_some() {

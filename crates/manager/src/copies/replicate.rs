@@ -139,6 +139,7 @@ impl Replication<'_> {
         let record = next.ticket_record_mut();
         record.begin_with(claims.tickets(store));
         record.snapshots = claims.snapshot_marks().clone();
+        record.cache_loss = claims.cache_loss().cloned();
         record.has_tickets_of_folder = true;
         if let Some(last) = claims.last() {
             // A repair by release 0.9.0 drops the tickets, and keeps the list of writers.

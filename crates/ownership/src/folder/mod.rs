@@ -31,10 +31,10 @@ use block_io::pass::JobStatus;
 use block_io::statistics::{DeviceStatus, PvcRef};
 use block_io::throttle::IoLimits;
 use disk_format::{
-    ClaimEnd, Claims, LockHolder, LockMode, ScrubFile, Store, StoreError, layers, read_superblock, user_of,
+    ClaimEnd, Claims, FinalFlush, LockHolder, LockMode, ScrubFile, Store, StoreError, layers, read_superblock, user_of,
 };
 use idle_merge::IdleMerge;
-use model::{Incarnation, SnapshotName, Ticket};
+use model::{GuestWrites, Incarnation, SnapshotName, Ticket};
 use process::locks::lock;
 use replication_io::writer::ScrubSchedule;
 use scrubber::Scrubber;
@@ -238,6 +238,10 @@ impl Folder {
         if guest.departure.is_some_and(is_other_content) {
             return Err(ClaimError::ChangedSinceSaved);
         }
+        // The process that has met the failure tells its guest by failing each flush.
+        if !state.has_lost_writes && may_have_lost_writes(&claims, guest) {
+            return Err(ClaimError::LostWrites);
+        }
         if !self.read_only
             && let Err(error) = snapshots::drop_unneeded(store, &*self.clones)
         {
@@ -305,7 +309,13 @@ impl Ownership for Folder {
         if let Ok(store) = self.store() {
             // Hosts that share a device may each have a folder of their own.
             let is_in_folder = store.last_write().is_some();
-            let end = ClaimEnd { claim, has_written, has_departed: is_in_folder && !state.is_program };
+            let flush = match flushed {
+                Ok(()) => FinalFlush::Done,
+                Err(_) if state.has_lost_writes => FinalFlush::Failed,
+                Err(_) => FinalFlush::Postponed,
+            };
+            let has_departed = is_in_folder && !state.is_program && flush == FinalFlush::Done;
+            let end = ClaimEnd { claim, has_written, has_departed, flush };
             if !self.read_only && Claims::read(store).note_end(store, end) && end.has_departed {
                 state.noted_departure = Some(claim);
             }
@@ -326,6 +336,10 @@ impl Ownership for Folder {
     fn version_at_rest(&self, claim: Uuid) -> Option<ContentVersion> {
         let is_noted = lock(&self.state).noted_departure == Some(claim);
         Some(if is_noted { ContentVersion::NotedClaim(claim) } else { ContentVersion::Claim(claim) })
+    }
+
+    fn is_durable(&self, _: ContentVersion) -> bool {
+        !lock(&self.state).unflushed
     }
 
     fn resize(&self, size_bytes: u64) -> Result<(), ChangeError> {
@@ -502,6 +516,16 @@ impl Changed {
     fn may_differ(self, left: Changed) -> bool {
         self.data != left.data || (self.data.is_none() && self.folder != left.folder)
     }
+}
+
+/// Whether a guest may have lost unflushed writes with the cache of the drive.
+fn may_have_lost_writes(claims: &Claims, guest: Guest) -> bool {
+    let Some(loss) = claims.cache_loss() else { return false };
+    let ticket = match guest.departure {
+        Some(departure) => departure.ticket(),
+        None => guest.last_served().map(Ticket::of_claim),
+    };
+    guest.writes != GuestWrites::Flushed && ticket.is_some_and(|ticket| loss.tickets.contains(ticket))
 }
 
 /// How long a claim waits for the process that has the volume. If a virtual machine migrates here, its rings there have

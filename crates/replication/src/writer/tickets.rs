@@ -127,9 +127,8 @@ impl Writer {
         let own = Ticket::of_claim(self.me.attachment);
         let node_of = |member: MemberIndex| self.view.members[usize::from(member.0)].node.clone();
         let staying = self.in_sync().without(self.lost());
-        let may_have_cache =
-            |&member: &MemberIndex| Some(member) != self.local || self.local_cache != LocalCache::MaybeLost;
-        if staying.len() == 1 && Some(source) == self.local && may_have_cache(&source) {
+        let cached = self.local.filter(|_| self.local_cache != LocalCache::MaybeLost);
+        if staying.len() == 1 && cached == Some(source) {
             return;
         }
         let is_behind = |&member: &MemberIndex| {
@@ -138,8 +137,7 @@ impl Writer {
         };
         let mut loss = CacheLoss {
             tickets: self.tickets.valid.iter().filter(|ticket| !ticket.is_mark() && *ticket != own).collect(),
-            source: Some(source).filter(|_| staying.len() == 1).filter(may_have_cache).map(node_of),
-            behind: self.local.filter(may_have_cache).filter(is_behind).map(node_of),
+            behind: cached.filter(is_behind).map(node_of),
         };
         if let Some(earlier) = record_of(&self.view).and_then(|record| record.cache_loss.as_ref()) {
             loss.include(earlier);

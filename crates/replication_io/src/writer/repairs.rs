@@ -156,6 +156,12 @@ impl ReplicatedVolume {
         Ok(self.members.repair(&self.shared, repair)?)
     }
 
+    /// Asks the copies whether a scrub is due early, as for the blocks that a power cut has left unproven.
+    pub fn is_early_scrub_due(&self) -> bool {
+        self.members.watch.follow_up(&self.shared);
+        self.shared.look(|state| state.writer.view_with_records().is_early_scrub_due(now_s()))
+    }
+
     /// Continues the scrub that the view records, or begins one, and repairs by majority. Stops early when `goes_on`
     /// returns false. The view then records how far the scrub has come.
     ///

@@ -22,7 +22,7 @@ impl Rings {
         }
         let Some(claim) = self.last_claim else { return };
         let departure = self.disk.service().departure(claim);
-        if matches!(departure.version, Some(ContentVersion::LastWrite(_)))
+        if self.disk.service().is_durable(departure)
             && let Some(record) = self.flush_record()
         {
             record.clear();

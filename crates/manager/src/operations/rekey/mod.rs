@@ -158,7 +158,7 @@ impl Rekeying {
     pub fn make_clone(&mut self, old: &Handle, progress: &mut dyn Watcher) -> Result<(), ManagerError> {
         let tickets = match old.kind()? {
             Kind::Copies(replicated) if self.is_under_guest => self.take_snapshot_under_loan(old, replicated)?,
-            Kind::Copies(replicated) => self.take_snapshot_under_claim(old, replicated)?,
+            Kind::Copies(replicated) => self.take_snapshot_under_claim(old, replicated, progress)?,
             Kind::Folder(dir) | Kind::OneCopy(dir) => self.take_snapshot_of_folder(old, dir)?,
         };
         let new = NewClone {
@@ -177,18 +177,23 @@ impl Rekeying {
 
     /// Lets each guest that could go on with the old volume go on with the clone.
     fn pass_on_tickets(&self, old: &Handle, tickets: Tickets) -> Result<(), ManagerError> {
+        let cache_loss = match old.kind()? {
+            Kind::Copies(replicated) => replicated.view()?.ticket_record().cache_loss,
+            Kind::Folder(dir) | Kind::OneCopy(dir) => {
+                let store = Store::open(dir, LockMode::Inspect)?;
+                Claims::read(&store).cache_loss().cloned()
+            }
+        };
         match self.new_handle(old)?.kind()? {
             Kind::Copies(new) => {
                 let first = new.view()?;
                 let mut next = View { number: first.number.next(), ..first.clone() };
-                if let Kind::Copies(replicated) = old.kind()? {
-                    next.ticket_record_mut().cache_loss = replicated.view()?.ticket_record().cache_loss;
-                }
+                next.ticket_record_mut().cache_loss = cache_loss;
                 next.ticket_record_mut().begin_with(tickets);
                 switch::swap(old, new, &first, &next)
             }
             Kind::Folder(dir) | Kind::OneCopy(dir) => {
-                Ok(Claims::inherit(&Store::open(dir, LockMode::Exclusive)?, tickets)?)
+                Ok(Claims::inherit(&Store::open(dir, LockMode::Exclusive)?, tickets, cache_loss)?)
             }
         }
     }
@@ -266,12 +271,24 @@ impl Rekeying {
     }
 
     /// Takes the snapshot of a replicated volume under a claim of its own, and returns the tickets of its content.
-    fn take_snapshot_under_claim(&mut self, old: &Handle, replicated: &Replicated) -> Result<Tickets, ManagerError> {
+    fn take_snapshot_under_claim(
+        &mut self,
+        old: &Handle,
+        replicated: &Replicated,
+        progress: &mut dyn Watcher,
+    ) -> Result<Tickets, ManagerError> {
         // A claim would take the volume from a paused machine on another host. The checks for a deletion refuse that.
         delete::prepare(old, KeyUse::Load)?;
         let claimed = replicated.open(old.key()?)?.claim()?;
         self.claim = Some(claimed.attachment().claim());
         let tickets = claimed.snapshots().tickets();
+        // The fill could not read the blocks that a power cut has left unproven.
+        if let Some(copies) = claimed.attachment().copies().filter(|copies| copies.is_early_scrub_due()) {
+            log::warn!("{old}: a scrub is due, and comes first");
+            if let Err(error) = copies.scrub(SCRUB_RATE, || progress.goes_on()) {
+                log::warn!("{old}: the scrub has not ended: {error}");
+            }
+        }
         let taken = claimed.snapshots().edit(&SnapshotEdit::Take(self.snapshot()));
         let released = claimed.release().map_err(SnapshotFailure::other);
         taken.and(released).map_err(|source| ManagerError::Snapshots { place: old.to_string(), source })?;
@@ -433,6 +450,8 @@ fn refusal(volume: &Handle, reason: impl ToString) -> ManagerError {
     ManagerError::NotRekeyed { place: volume.to_string(), reason: reason.to_string() }
 }
 
+/// In bytes a second. No guest uses the volume meanwhile.
+const SCRUB_RATE: u64 = 1 << 30;
 const NOT_ENCRYPTED: &str = "it is not encrypted: use `sealblk disk export` and `import`";
 const ON_DEVICE: &str = "it is on a block device, and can have no clone: use `sealblk disk export` and `import`";
 const MOUNT_POINT: &str =
