@@ -237,18 +237,23 @@ fn guest_that_was_saved_without_its_copies_goes_on_only_if_it_had_flushed() {
 }
 
 #[test]
-fn own_copy_without_checksums_does_not_spread_its_rot_after_all_processes_have_ended() {
-    let mut nodes = Nodes::start(&Plan::USUAL);
-    let (writer, mut guest) = serve_guest(&mut nodes);
-    nodes.drop_sums(0);
-    guest.write(BYTES as u64, &pattern(2, BYTES));
-    guest.flush();
-    drop(writer);
-    crash_replicas(&mut nodes);
-    rot::flip(&nodes.copy(0).join("data"), 0);
-    let writer = nodes.serve(0, &[]);
-    guest.reconnect(&writer.socket);
-    assert_goes_on(&mut guest);
+fn own_copy_without_proven_checksums_does_not_spread_its_rot_after_all_processes_have_ended() {
+    for has_new_checksums in [false, true] {
+        let mut nodes = Nodes::start(&Plan::USUAL);
+        let (writer, mut guest) = serve_guest(&mut nodes);
+        nodes.drop_sums(0);
+        rot::flip(&nodes.copy(0).join("data"), 0);
+        if has_new_checksums {
+            nodes.volume(0, "set", &["--sums", "on"]).unwrap();
+        }
+        guest.write(BYTES as u64, &pattern(2, BYTES));
+        guest.flush();
+        drop(writer);
+        crash_replicas(&mut nodes);
+        let writer = nodes.serve(0, &[]);
+        guest.reconnect(&writer.socket);
+        assert_goes_on(&mut guest);
+    }
 }
 
 #[test]

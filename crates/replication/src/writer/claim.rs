@@ -346,9 +346,10 @@ impl Writer {
                 other.checkpoint <= own.checkpoint && other.last_flush.is_some() && other.last_flush <= own.last_flush
             })
         };
-        let local = self.local.filter(|&local| {
-            self.local_cache == LocalCache::KeptWithChecksums && here.without(self.once_unreached()).contains(local)
-        });
+        // Checksums that were computed anew may cover rot, until a scrub has compared the copies.
+        let would_show_rot = self.local_cache == LocalCache::KeptWithChecksums && !self.view.awaits_early_scrub();
+        let reached = here.without(self.once_unreached());
+        let local = self.local.filter(|&local| would_show_rot && reached.contains(local));
         local.filter(is_foremost).into_iter().collect()
     }
 
