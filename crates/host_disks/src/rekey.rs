@@ -186,7 +186,7 @@ impl Rotation<'_> {
             rekey.await_fill(old.host, caller).map_err(|error| rekey.interrupted(error))?;
         } else if !rekey.awaits_remains {
             if is_new {
-                if let Some(node) = host_with_machine(old.host, &old.disk) {
+                if let Some(node) = host_with_machine(old.host, &old.disk)? {
                     return Err(old.refusal(RekeyRefusal::InUse(InUse::Elsewhere { node })));
                 }
                 rekey.begin(&old, caller)?;

@@ -14,8 +14,9 @@ use crate::{DiskError, Host};
 use manager::installed::DiskFile;
 use manager::orders::site::{AskedHost, HostAnswer, Inquiry};
 use manager::wrapped_keys::site_of;
-use manager::{Handle, Kind};
+use manager::{Handle, Kind, ManagerError};
 use model::NodeName;
+use view_store::ViewStoreError;
 use view_store::site::RecordKind;
 
 /// A host's answer to [`Inquiry::Machine`]. Release 0.9.0 takes all but a name for "unused".
@@ -67,21 +68,31 @@ pub(crate) fn ask(volume: &Handle) -> Result<Vec<RemoteUsage>, DiskError> {
 
 /// Finds another host on which a machine would lose its disk if the volume were deleted. Waits for services that start.
 ///
-/// A volume that cannot be looked up has no such host. Its deletion meets the same error.
-pub(crate) fn host_with_machine(host: &Host, disk: &DiskFile) -> Option<NodeName> {
-    disk.replicated_id()?;
-    let volume = host.volume_of(disk).ok()?;
+/// A volume that cannot be looked up has no such host, because its deletion meets the same error. But a store that is away
+/// may be back by then.
+pub(crate) fn host_with_machine(host: &Host, disk: &DiskFile) -> Result<Option<NodeName>, DiskError> {
+    if disk.replicated_id().is_none() {
+        return Ok(None);
+    }
+    match host.volume_of(disk).and_then(|volume| await_answers(&volume)) {
+        Err(error @ DiskError::Manager(ManagerError::Views(ViewStoreError::Unavailable { .. }))) => Err(error),
+        found => Ok(found.unwrap_or_default()),
+    }
+}
+
+/// Asks until some host has a machine, or no service starts any more.
+fn await_answers(volume: &Handle) -> Result<Option<NodeName>, DiskError> {
     let deadline = Instant::now() + START_PATIENCE;
     loop {
-        let usages = ask(&volume).ok()?;
+        let usages = ask(volume)?;
         if usages.is_empty() || matches!(volume.is_deleted(), Ok(true)) {
-            return None;
+            return Ok(None);
         }
         // A paused machine does not connect to a service that starts.
         let is_late = Instant::now() >= deadline;
         let counts = |remote: &RemoteUsage| is_late || !matches!(remote.usage, Usage::Starting { has_client: false });
         if let Some(remote) = usages.into_iter().find(counts) {
-            return Some(remote.node);
+            return Ok(Some(remote.node));
         }
         thread::sleep(LOOK);
     }

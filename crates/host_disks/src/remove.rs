@@ -160,7 +160,7 @@ impl<'a> Removal<'a> {
     /// Stops the service, and deletes what the plan says.
     pub fn carry_out(self, caller: &dyn Caller) -> Result<(), DiskError> {
         if self.volume == VolumeFate::Deleted
-            && let Some(node) = host_with_machine(self.host, &self.disk)
+            && let Some(node) = host_with_machine(self.host, &self.disk)?
         {
             return Err(self.refusal(RemoveRefusal::UsedElsewhere(InUse::Elsewhere { node })));
         }
