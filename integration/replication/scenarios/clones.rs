@@ -360,6 +360,29 @@ fn disk_from_an_image_runs_on_its_node_alone_until_it_is_filled() {
 }
 
 #[test]
+fn fill_goes_on_after_a_pause_while_its_progress_waits_for_the_store() {
+    let (mut nodes, _) = start();
+    let disk = Disk::make(&nodes, "create --from image", "vm", &[2, 3]);
+    let slowly = ["--fill-after", "1s", "--resync-rate-min", "512K", "--resync-rate-max", "512K"];
+    let (writer, mut guest) = disk.serve(&mut nodes, DISKLESS, &slowly);
+    let mut content = golden();
+    change(&mut guest, &mut content, 1);
+    let store = fs::File::open(nodes.path(&format!("views/{}.lock", disk.id))).unwrap();
+    store.lock().unwrap();
+    let filled_bytes = || origin(&nodes, &writer)["filled_bytes"].as_u64().unwrap();
+    wait_until("a report of the progress", || filled_bytes() >= 4 * MIB as u64);
+    guest.enable(0, false);
+    guest.enable(0, true);
+    wait_until("the rest of the fill", || {
+        assert_eq!(origin(&nodes, &writer)["trouble"], Value::Null);
+        filled_bytes() == SIZE as u64
+    });
+    drop(store);
+    wait_until("the end of the fill", || origin(&nodes, &writer).is_null());
+    assert_reads(&mut guest, &content);
+}
+
+#[test]
 fn replica_of_protocol_6_serves_a_parents_copy_and_is_refused_for_all_else() {
     let (mut nodes, parent) = start();
     for node in [0, 1, 3] {

@@ -43,18 +43,22 @@ impl Writer {
         }
     }
 
+    /// How far the clone is filled, with the progress that still waits for its view.
+    pub fn filled_bytes(&self) -> u64 {
+        match self.pending_fill() {
+            Some((filled_bytes, _)) => filled_bytes,
+            None => self.view.origin.as_ref().map_or(0, |origin| origin.filled_bytes),
+        }
+    }
+
     /// Whether a range of the lowest layer may still be filled. A range that is filled already must not be written
     /// again, because the guest's data may have been merged into it.
     pub(super) fn is_unfilled(&self, offset: u64, len: u64) -> bool {
-        let start = match self.pending_fill() {
-            Some((filled_bytes, _)) => filled_bytes,
-            None => 0,
-        };
         let unfilled = match &self.view.origin {
             Some(origin) => origin.unfilled(),
             None => 0..0,
         };
-        start.max(unfilled.start) <= offset && offset + len <= unfilled.end
+        self.filled_bytes().max(unfilled.start) <= offset && offset + len <= unfilled.end
     }
 
     /// Whether the copies have to note a checkpoint so that the fill's progress can be recorded. Never while the guest

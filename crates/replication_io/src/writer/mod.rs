@@ -415,6 +415,11 @@ impl ReplicatedVolume {
         self.shared.look(|state| state.writer.view().origin.as_deref().cloned())
     }
 
+    /// Where a fill goes on: see [`Writer::filled_bytes`].
+    pub fn filled_bytes(&self) -> u64 {
+        self.shared.look(|state| state.writer.filled_bytes())
+    }
+
     /// Reports the progress of a fill: see [`Writer::note_filled`].
     pub fn note_filled(&self, filled_bytes: u64) {
         self.shared.with_writer(None, |state, now| state.writer.note_filled(now, filled_bytes));

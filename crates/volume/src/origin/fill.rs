@@ -158,9 +158,10 @@ impl Fill<'_> {
         let mut watcher = WhileServed { attachment, watcher, loss: None };
         let requests = || attachment.volume().requests();
         let pace = Pace::beside_guest(rate.min..=rate.max, &requests);
+        let reported_bytes = attachment.copies().map_or(0, |copies| copies.filled_bytes());
         let pass = Pass::new(JobKind::Fill, Some(origin.size_bytes), &mut watcher)
             .over_holes(None)
-            .from(origin.filled_bytes)
+            .from(origin.filled_bytes.max(reported_bytes))
             .at_pace(pace);
         let mut fill = Fill { attachment, reader, pass, queue: None };
         let completed = if origin.is_filled() { Ok(()) } else { complete(&mut fill) };
