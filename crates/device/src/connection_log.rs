@@ -96,8 +96,12 @@ impl ConnectionLog {
 
     /// Logs that the virtual machine has disconnected and its writes are flushed.
     pub fn disconnected(&self) {
-        let level = if lock(&self.0).is_unlogged { Level::Debug } else { Level::Info };
-        log::log!(level, "the virtual machine has disconnected; all writes are on disk");
+        let state = lock(&self.0);
+        let level = if state.is_unlogged { Level::Debug } else { Level::Info };
+        // A machine may have been refused for writes that are lost.
+        let was_refused = state.refusals.iter().any(|refusal| refusal.process == state.process);
+        let writes = if was_refused { "" } else { "; all writes are on disk" };
+        log::log!(level, "the virtual machine has disconnected{writes}");
     }
 }
 

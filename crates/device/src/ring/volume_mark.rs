@@ -20,7 +20,7 @@ pub struct VolumeMark {
     pub departure: Departure,
     /// The sum of the used indices of all rings. Another sum shows that a process without marks has served the guest since.
     pub completed: u16,
-    /// Stored only with a [`ContentVersion::Claim`], as the other versions show that all writes are durable.
+    /// Stored in one more element, which release 0.9.0 does not read.
     pub has_unflushed_writes: bool,
 }
 
@@ -33,11 +33,15 @@ pub struct StoppedRing<'a> {
 impl StoppedRing<'_> {
     /// Stores a mark. Does nothing unless the driver has certainly consumed the elements that the mark takes.
     pub fn write_mark(&self, mark: VolumeMark) -> Result<(), RingError> {
-        if self.consumed()? < WORDS {
+        let consumed = self.consumed()?;
+        if consumed < WORDS {
             return Ok(());
         }
         for (age, word) in (0..).zip(mark.encode()) {
             self.store_len(age, word)?;
+        }
+        if consumed > WORDS {
+            self.store_len(FLAG_AGE, if mark.has_unflushed_writes { UNFLUSHED } else { 0 })?;
         }
         Ok(())
     }
@@ -50,14 +54,14 @@ impl StoppedRing<'_> {
         for (age, word) in (0..).zip(&mut words) {
             *word = self.load(age, LEN_OFFSET)?;
         }
-        Ok(VolumeMark::decode(words))
+        let has_unflushed_writes = self.load(FLAG_AGE, LEN_OFFSET)? == UNFLUSHED;
+        Ok(VolumeMark::decode(words).map(|mark| VolumeMark { has_unflushed_writes, ..mark }))
     }
 
     pub fn erase_mark(&self) -> Result<(), RingError> {
-        if self.read_mark()?.is_some() {
-            (0..WORDS as u16).try_for_each(|age| self.store_len(age, 0))?;
-        }
-        Ok(())
+        let Some(mark) = self.read_mark()? else { return Ok(()) };
+        let words = WORDS as u16 + u16::from(mark.has_unflushed_writes);
+        (0..words).try_for_each(|age| self.store_len(age, 0))
     }
 
     /// How many of the oldest elements the driver has certainly consumed. It consumes them in order, and uses the head
@@ -92,7 +96,6 @@ impl VolumeMark {
     fn encode(self) -> [u32; WORDS] {
         let (kind, version) = match self.departure.version {
             None => (NO_VERSION, 0),
-            Some(ContentVersion::Claim(claim)) if self.has_unflushed_writes => (UNFLUSHED_CLAIM, claim.as_u128()),
             Some(ContentVersion::Claim(claim)) => (CLAIM, claim.as_u128()),
             Some(ContentVersion::NotedClaim(claim)) => (NOTED_CLAIM, claim.as_u128()),
             Some(ContentVersion::LastWrite(stamp)) => (LAST_WRITE, stamp.into()),
@@ -112,9 +115,8 @@ impl VolumeMark {
             return None;
         }
         let join = |words: &[u32]| words.iter().rev().fold(0, |value, &word| value << 32 | u128::from(word));
-        let kind = words[1] >> 16;
-        let version = match kind {
-            CLAIM | UNFLUSHED_CLAIM => Some(ContentVersion::Claim(Uuid::from_u128(join(&words[6..])))),
+        let version = match words[1] >> 16 {
+            CLAIM => Some(ContentVersion::Claim(Uuid::from_u128(join(&words[6..])))),
             NOTED_CLAIM => Some(ContentVersion::NotedClaim(Uuid::from_u128(join(&words[6..])))),
             LAST_WRITE => Some(ContentVersion::LastWrite(join(&words[6..]) as u64)),
             _ => None,
@@ -123,7 +125,7 @@ impl VolumeMark {
         Some(VolumeMark {
             departure: Departure { volume, version },
             completed: words[1] as u16,
-            has_unflushed_writes: kind == UNFLUSHED_CLAIM,
+            has_unflushed_writes: false,
         })
     }
 }
@@ -132,12 +134,14 @@ const WORDS: usize = 10;
 const LEN_OFFSET: u64 = 4;
 /// No request is that long.
 const MAGIC: u32 = 0xf5ea_1b1c;
+/// The element after the mark, and its value for a guest with unflushed writes.
+const FLAG_AGE: u16 = WORDS as u16;
+const UNFLUSHED: u32 = MAGIC + 1;
 // The kinds of versions.
 const NO_VERSION: u32 = 0;
 const CLAIM: u32 = 1;
 const LAST_WRITE: u32 = 2;
 const NOTED_CLAIM: u32 = 3;
-const UNFLUSHED_CLAIM: u32 = 4;
 
 #[cfg(test)]
 mod tests {
@@ -169,6 +173,19 @@ mod tests {
         let words = [0xf5ea_1b1c, 0x2_0004, 2, 0, 0, 1, 3, 0, 0, 0];
         assert_eq!(MARK.encode(), words);
         assert_eq!(VolumeMark::decode(words), Some(MARK));
+    }
+
+    #[test]
+    fn unflushed_writes_leave_the_form_of_the_mark_as_it_is() {
+        let memory = memory();
+        let ring = ring(&memory, &[5]);
+        let unflushed = VolumeMark { has_unflushed_writes: true, ..MARK };
+        assert_eq!(unflushed.encode(), MARK.encode());
+        ring.write_mark(unflushed).unwrap();
+        assert_eq!(ring.load(10, LEN_OFFSET).unwrap(), 0xf5ea_1b1d);
+        assert_eq!(ring.read_mark().unwrap(), Some(unflushed));
+        ring.write_mark(MARK).unwrap();
+        assert_eq!(ring.read_mark().unwrap(), Some(MARK));
     }
 
     #[test]

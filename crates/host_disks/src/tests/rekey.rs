@@ -100,6 +100,23 @@ fn lost_block_stays_lost_under_the_new_key() {
     }
 }
 
+#[test]
+fn block_that_a_power_cut_has_left_unproven_gets_the_new_key() {
+    const LATER_DATA: u8 = DATA + 1;
+    let world = with_saved_key(World::in_site());
+    let id = world.host.read_disk(&name("a")).unwrap().replicated_id().unwrap();
+    let copy = world.host.root.volumes().join(id.to_string());
+    let earlier_sums = fs::read(copy.join("data.sums")).unwrap();
+    let written = world.volume("a").write_content(|claimed| {
+        claimed.content().write(0, &mut [LATER_DATA; 512]).unwrap();
+        fs::read(copy.join("data.zones"))
+    });
+    let open_zones = written.unwrap().outcome.unwrap();
+    fs::write(copy.join("data.sums"), earlier_sums).unwrap();
+    fs::write(copy.join("data.zones"), open_zones).unwrap();
+    finish(&world, LATER_DATA);
+}
+
 /// Overwrites the first bytes of each file `data` below a folder.
 fn damage_first_blocks(folder: &Path) {
     for entry in fs::read_dir(folder).unwrap().map(Result::unwrap) {

@@ -141,8 +141,7 @@ impl DamageWatch {
             };
             // A scrub settles unproven blocks, and finds the rot that new checksums cover up.
             if measurements.iter().any(is_learning) {
-                let scrub_due_s = early_scrub(&view);
-                state.writer.record(now, UpkeepRecords { scrub_due_s, ..UpkeepRecords::default() });
+                schedule_early_scrub(state, now);
             }
         });
     }
@@ -251,6 +250,12 @@ pub(super) fn record_damage(shared: &Arc<Shared>) {
             UpkeepRecords { lost: Some(lost), accepted, damage: Some(damage), scrub_due_s, ..UpkeepRecords::default() };
         state.writer.record(now, records);
     });
+}
+
+/// Brings the next scrub forward.
+pub(super) fn schedule_early_scrub(state: &mut SharedState, now: Time) {
+    let scrub_due_s = early_scrub(&state.writer.view_with_records());
+    state.writer.record(now, UpkeepRecords { scrub_due_s, ..UpkeepRecords::default() });
 }
 
 /// Checks the lost blocks again and records the result, because a merge may have put newer data in their place.

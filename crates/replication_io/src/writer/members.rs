@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::connector::Connector;
-use super::damage_watch::{DamageWatch, await_records};
+use super::damage_watch::{DamageWatch, await_records, schedule_early_scrub};
 use super::local_replica::LocalReplica;
 use super::shared::Shared;
 use crate::each;
@@ -146,6 +146,10 @@ impl Members {
         }
         if let Some(has_sums) = settings.sums {
             log::info!("the volume has {} now", if has_sums { "checksums" } else { "no checksums" });
+            // Small copies may have all their checksums before they are asked.
+            if has_sums && view.upkeep.sums == Some(false) {
+                shared.with_writer(None, schedule_early_scrub);
+            }
             self.watch.follow_up(shared);
             await_records(shared);
         }

@@ -69,9 +69,7 @@ impl Rings {
             return;
         }
         let Some(ring) = self.stopped_ring(index) else { return };
-        let is_flushed = self.flush_record().is_none_or(|record| record.writes() == GuestWrites::Flushed);
-        // Release 0.9.0 has to understand a void mark.
-        let has_unflushed_writes = !is_flushed && departure.version != Some(ContentVersion::VOID);
+        let has_unflushed_writes = self.flush_record().is_some_and(|record| record.writes() != GuestWrites::Flushed);
         if let Err(error) = ring.write_mark(VolumeMark { departure, completed, has_unflushed_writes }) {
             log::debug!("queue {index} gets no mark: {error}");
         }
