@@ -265,11 +265,10 @@ fn service_that_starts_leaves_restarted_copies_to_the_writer_with_their_unflushe
     guest.write(0, &pattern(1, BYTES));
     writer.process.signal(Signal::STOP);
     crash_replicas(&mut nodes);
-    let rival = nodes.begin_to_serve(1, &[]);
+    let mut rival = nodes.begin_to_serve(1, &[]);
     std::thread::sleep(Duration::from_millis(1500));
     writer.process.signal(Signal::CONT);
-    let rival = rival.serving();
-    assert!(rival.process.said().contains("standby"), "{}", rival.process.said());
+    rival.process.await_line("on standby");
     assert_goes_on(&mut guest);
 }
 

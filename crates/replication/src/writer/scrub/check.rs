@@ -26,7 +26,7 @@ pub(super) enum State {
     /// These members have yet to prove their unproven blocks, or to save them: see `unproven`.
     Settling(MemberSet),
     /// The members in `pending` have yet to tell what the block is meant to contain: see `recall`.
-    Recalling { pending: MemberSet, finding: Finding },
+    Recalling { asked: MemberSet, pending: MemberSet, finding: Finding },
     /// The members in `pending` have yet to save the bytes that they are to lose.
     Saving { pending: MemberSet, wrong: MemberSet, finding: Finding },
     /// The right bytes are being read for the wrong copies.
@@ -115,11 +115,12 @@ impl Writer {
                     self.repeat_check(number, 0);
                 }
             }
-            State::Recalling { pending, finding } => {
+            State::Recalling { asked, pending, finding } => {
                 pending.remove(member);
                 if pending.is_empty() {
                     let finding = *finding;
-                    self.end_recall(number, finding);
+                    let asked = *asked;
+                    self.end_recall(number, asked, finding);
                 }
             }
             State::Saving { pending, wrong, finding } => {
@@ -215,7 +216,7 @@ impl Writer {
             self.repeat_check(number, 0);
             return self.consider_change();
         }
-        let may_recall = may_repair && !todo.is_recalled && todo.tries < TRIES_MAX;
+        let may_recall = may_repair && todo.asked_in_vain.is_empty() && todo.tries < TRIES_MAX;
         if verdict.readable.is_empty() && may_recall && self.awaits_witness() {
             return self.repeat_check(number, 0);
         }
@@ -224,7 +225,7 @@ impl Writer {
         }
         // After a try, some copy has had the block.
         if verdict.readable.is_empty() && evidence.unproven.is_empty() && todo.tries == 0 {
-            self.give_up_for(todo.witnesses, todo.layer, todo.offset..todo.offset + todo.len);
+            self.give_up_for(todo.asked_in_vain, todo.layer, todo.offset..todo.offset + todo.len);
         }
         if verdict.readable.is_empty() && todo.tries == 0 && self.is_given_up_in(&todo) {
             return self.write_zeros(number, Finding { outcome: Outcome::Zeroed, ..finding });
@@ -448,20 +449,19 @@ impl Writer {
 
     pub(in crate::writer) fn heal_read(&mut self, number: u64, member: MemberIndex, reply: Reply) {
         // A change of the view does not wait for a witness.
-        let is_overtaken = !self.in_sync().contains(member) && (self.is_held() || !self.witnesses().contains(member));
+        let is_behind = !self.in_sync().contains(member);
+        let is_overtaken = is_behind && (self.is_held() || !self.witnesses().contains(member));
         let Some(check) = self.scrub.checks.get_mut(&number) else { return };
         let State::Reading { wrong, finding, .. } = check.state else { return };
         let Finding { offset, len, .. } = finding;
         if is_overtaken {
             check.todo.is_recalled = false;
-            check.todo.witnesses = MemberSet::EMPTY;
             self.actions.push(Action::CopyEnded { copy: number });
             return self.repeat_check(number, 0);
         }
-        if reply == Reply::Failed(UNPROVEN) && check.todo.is_recalled && check.todo.witnesses.contains(member) {
+        if reply == Reply::Failed(UNPROVEN) && is_behind {
             // The block matches the checksum that the copies in sync have kept, which proves it.
             check.todo.is_recalled = false;
-            check.todo.witnesses = MemberSet::EMPTY;
             check.todo.tries += 1;
             self.actions.push(Action::CopyEnded { copy: number });
             return self.prove(number, MemberSet::only(member));

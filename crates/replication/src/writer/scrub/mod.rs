@@ -122,8 +122,8 @@ struct Todo {
     is_alone: bool,
     /// Whether the copies that are behind were asked for the block.
     is_recalled: bool,
-    /// The copies that were asked then.
-    witnesses: MemberSet,
+    /// Those copies, once all have answered and none has the block.
+    asked_in_vain: MemberSet,
     settling: Settling,
 }
 
@@ -154,7 +154,7 @@ impl Todo {
             repairing: None,
             is_alone: false,
             is_recalled: false,
-            witnesses: MemberSet::EMPTY,
+            asked_in_vain: MemberSet::EMPTY,
             settling: Settling::default(),
         }
     }

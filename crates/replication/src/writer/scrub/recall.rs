@@ -37,8 +37,7 @@ impl Writer {
         let Some(check) = self.scrub.checks.get_mut(&number) else { return };
         check.answers.clear();
         check.todo.is_recalled = true;
-        check.todo.witnesses = pending.without(damaged);
-        check.state = State::Recalling { pending, finding };
+        check.state = State::Recalling { asked: pending, pending, finding };
         let request = Request::Recall { offset: finding.offset, len: finding.len as u32, layer: finding.layer };
         for member in pending.iter() {
             self.issue(member, ChannelId::CONTROL, Purpose::HealRecall(number), request.clone(), Payload::None);
@@ -46,33 +45,38 @@ impl Writer {
     }
 
     pub(in crate::writer) fn recalled(&mut self, number: u64, member: MemberIndex, reply: Reply) {
-        if let (Some(check), Reply::DigestOf(sum)) = (self.scrub.checks.get_mut(&number), reply) {
-            check.answers.push((member, Some(sum)));
+        let sum = if let Reply::DigestOf(sum) = reply { Some(sum) } else { None };
+        if let Some(check) = self.scrub.checks.get_mut(&number) {
+            check.answers.push((member, sum));
         }
         self.check_lost(number, member);
     }
 
     /// Repairs the block from a witness whose sum all answering copies in sync confirm, or else checks it once more.
-    pub(super) fn end_recall(&mut self, number: u64, finding: Finding) {
+    pub(super) fn end_recall(&mut self, number: u64, asked: MemberSet, finding: Finding) {
         let witnesses = self.witnesses();
         let in_sync = self.remaining();
         let is_held = self.is_held();
         let Some(check) = self.scrub.checks.get_mut(&number) else { return };
         let answers = std::mem::take(&mut check.answers);
-        let kept: Vec<_> = answers.iter().filter(|(member, _)| in_sync.contains(*member)).map(|(_, sum)| sum).collect();
+        let answered: MemberSet = answers.iter().map(|(member, _)| *member).collect();
+        // A copy that has left, or has yet to accept a new view, may still have the block.
+        if is_held || answered.and(in_sync.or(witnesses)) != asked {
+            check.todo.is_recalled = false;
+            return self.repeat_check(number, 0);
+        }
+        let sums: Vec<_> = answers.into_iter().filter_map(|(member, sum)| Some((member, sum?))).collect();
+        let kept: Vec<_> = sums.iter().filter(|(member, _)| in_sync.contains(*member)).map(|(_, sum)| sum).collect();
         let is_confirmed = |sum| !kept.is_empty() && kept.iter().all(|kept| *kept == sum);
-        let source = answers.iter().find(|(member, sum)| witnesses.contains(*member) && is_confirmed(sum));
-        match source {
-            Some(&(source, _)) if !is_held => {
+        match sums.iter().find(|(member, sum)| witnesses.contains(*member) && is_confirmed(sum)) {
+            Some(&(source, _)) => {
                 let finding = Finding { right: MemberSet::only(source), ..finding };
                 self.read_right_bytes(number, source, finding.unreadable, finding);
             }
-            Some(_) => {
-                check.todo.is_recalled = false;
-                check.todo.witnesses = MemberSet::EMPTY;
+            None => {
+                check.todo.asked_in_vain = asked.and(witnesses);
                 self.repeat_check(number, 0);
             }
-            None => self.repeat_check(number, 0),
         }
     }
 }

@@ -5,6 +5,25 @@ use super::*;
 use model::{LostRange, NodeName};
 
 impl Bench {
+    /// A writer whose only copy in sync cannot read a block. Both copies have yet to answer the recall.
+    fn recalling() -> Bench {
+        let mut bench = Bench::serving(&[1, 1], false);
+        (0..2).for_each(|member| bench.writer.set_knows_sums(MemberIndex(member), true));
+        bench.wrong = vec![(0, 512, Wrong::Unreadable)];
+        bench.held = |request| matches!(request, Request::Recall { .. });
+        bench.other_rows.insert(1, vec![Row::default(); 4]);
+        bench.deaf = vec![1];
+        bench.restart(1, 2);
+        bench.pass(2 * TIMEOUT_US);
+        bench.deaf.clear();
+        while bench.held_back.is_empty() {
+            assert!(bench.now < 60_000_000, "no copy is asked");
+            bench.pass(10_000);
+        }
+        assert_eq!(bench.writer.view().in_sync().count(), 1);
+        bench
+    }
+
     fn has_lost_a_copy(&self) -> bool {
         self.find(|action| matches!(action, Action::Lost(..))).is_some()
     }
@@ -122,21 +141,7 @@ fn only_a_loss_that_was_known_is_accepted() {
 #[test]
 fn copy_that_is_behind_gives_a_block_only_if_the_block_matches_the_kept_sum() {
     for (sum_behind, result) in [(1, Ok(())), (2, Err(5))] {
-        let mut bench = Bench::serving(&[1, 1], false);
-        (0..2).for_each(|member| bench.writer.set_knows_sums(MemberIndex(member), true));
-        bench.wrong = vec![(0, 512, Wrong::Unreadable)];
-        bench.held = |request| matches!(request, Request::Recall { .. });
-        bench.other_rows.insert(1, vec![Row::default(); 4]);
-        bench.deaf = vec![1];
-        bench.restart(1, 2);
-        bench.pass(2 * TIMEOUT_US);
-        bench.deaf.clear();
-        while bench.held_back.is_empty() {
-            assert!(bench.now < 60_000_000, "no copy is asked");
-            bench.pass(10_000);
-        }
-        assert_eq!(bench.writer.view().in_sync().count(), 1);
-
+        let mut bench = Bench::recalling();
         bench.submit(1, GuestOperation::Read { offset: 512, len: 512 });
         while let Some((member, id)) = bench.held_back.pop() {
             bench.reply(member, id, Reply::DigestOf([if member.0 == 0 { 1 } else { sum_behind }; 32]));
@@ -144,6 +149,24 @@ fn copy_that_is_behind_gives_a_block_only_if_the_block_matches_the_kept_sum() {
         }
         assert_eq!(bench.ended(1), Some(result));
     }
+}
+
+#[test]
+fn block_is_not_given_up_because_the_view_changes_during_its_recall() {
+    let mut bench = Bench::recalling();
+    bench.submit(1, GuestOperation::Read { offset: 512, len: 512 });
+    let (in_sync, id) = bench.held_back.remove(0);
+    bench.reply(in_sync, id, Reply::DigestOf([1; 32]));
+    let before = bench.writer.view().number;
+    bench.writer.record(Time(bench.now), UpkeepRecords { scrub_due_s: Some(7), ..UpkeepRecords::default() });
+    bench.pass(10_000);
+    assert!(bench.writer.view().number > before);
+    while let Some((member, id)) = bench.held_back.pop() {
+        bench.reply(member, id, Reply::DigestOf([1; 32]));
+        bench.pass(10_000);
+    }
+    assert_eq!(bench.ended(1), Some(Ok(())));
+    assert_eq!(bench.lost_blocks(), []);
 }
 
 #[test]
