@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{NodeName, Ticket, Tickets};
+use crate::{NodeName, SnapshotMarks, Ticket, Tickets};
 
 /// The state of the writes that a guest has seen acknowledged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub enum GuestWrites {
 /// The finding that all copies have restarted, or that a volume's only drive has failed, while writes were unfinished.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CacheLoss {
-    /// The claims whose guests may have made such writes.
+    /// The claims whose guests may have made such writes, and their marks if a snapshot of the content after the loss has them.
     pub tickets: Tickets,
     /// The writer's node, if its copy had kept its cache, and lacked a flush that another copy had carried out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -38,6 +38,20 @@ impl CacheLoss {
             GuestWrites::Flushing => self.behind.as_ref() != Some(node),
             GuestWrites::Unflushed => true,
         }
+    }
+
+    /// Whether a guest that was saved with unflushed writes may have lost them. A snapshot from before the loss has them all,
+    /// and a revert makes only marks `valid`.
+    pub fn harms_saved(&self, claim: Ticket, valid: &Tickets) -> bool {
+        self.tickets.contains(if valid.contains(claim) { claim } else { claim.to_mark() })
+    }
+
+    /// Notes a new snapshot of the content that the `valid` tickets name, and returns the tickets for it. A mark that one of the
+    /// `earlier` snapshots has from before the loss stays with that snapshot alone.
+    pub fn note_snapshot(&mut self, valid: &Tickets, earlier: &SnapshotMarks) -> Tickets {
+        let harmed: Tickets = valid.iter().filter(|&claim| self.tickets.contains(claim)).map(Ticket::to_mark).collect();
+        self.tickets.extend(harmed.iter().filter(|&mark| !earlier.lists(mark)));
+        valid.iter().filter(|&ticket| !harmed.contains(ticket) || self.tickets.contains(ticket)).collect()
     }
 
     /// Spares no guest that an `earlier` loss has harmed.
@@ -59,6 +73,22 @@ mod tests {
 
     use super::GuestWrites::{Flushed, Flushing, Unflushed};
     use super::*;
+
+    #[test]
+    fn revert_spares_a_saved_guest_only_if_the_snapshot_is_from_before_the_loss() {
+        let claim = Ticket::of_claim(Uuid::from_u128(1));
+        let present = Tickets::from_iter([claim, claim.to_mark()]);
+        let mut loss = CacheLoss { tickets: Tickets::from_iter([claim]), behind: None };
+        assert!(loss.harms_saved(claim, &present));
+        assert!(!loss.harms_saved(claim, &present.marks()));
+
+        let from_before = serde_json::from_str(r#"{"5-9":"m:1"}"#).unwrap();
+        assert!(loss.note_snapshot(&present, &from_before).marks().is_empty());
+        assert!(!loss.harms_saved(claim, &present.marks()));
+
+        assert_eq!(loss.note_snapshot(&present, &SnapshotMarks::default()), present);
+        assert!(loss.harms_saved(claim, &present.marks()));
+    }
 
     #[test]
     fn cache_loss_harms_only_guests_whose_writes_the_source_may_lack() {

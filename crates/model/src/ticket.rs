@@ -169,6 +169,11 @@ impl SnapshotMarks {
         self.0.get(&key_of(snapshot)).cloned().unwrap_or_default()
     }
 
+    /// Whether any snapshot has a mark.
+    pub fn lists(&self, mark: Ticket) -> bool {
+        self.0.values().any(|marks| marks.contains(mark))
+    }
+
     /// Records that a new snapshot has the content which `tickets` name.
     pub fn set(&mut self, snapshot: &Snapshot, tickets: &Tickets) {
         let mut marks = tickets.marks();

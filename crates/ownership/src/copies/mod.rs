@@ -346,7 +346,7 @@ fn may_have_lost_writes(copies: &ReplicatedVolume, guest: Guest, node: &NodeName
     match guest.departure.and_then(|departure| departure.version) {
         // The guest was saved, perhaps on another node, while its copies could not confirm its last writes.
         Some(ContentVersion::Claim(claim)) => {
-            guest.writes != GuestWrites::Flushed && loss.tickets.contains(Ticket::of_claim(claim))
+            guest.writes != GuestWrites::Flushed && loss.harms_saved(Ticket::of_claim(claim), &copies.tickets())
         }
         _ => guest.last_served().is_some_and(|claim| loss.harms(Ticket::of_claim(claim), node, guest.writes)),
     }

@@ -212,10 +212,10 @@ impl Writer {
 
     /// Records the tickets in the next view, whose members and snapshots are final.
     pub(super) fn apply_tickets(&self, next: &mut View) {
-        self.apply_snapshot_marks(next);
         if self.phase == Phase::Recording && self.tickets.cache_loss.is_some() {
             next.ticket_record_mut().cache_loss.clone_from(&self.tickets.cache_loss);
         }
+        self.apply_snapshot_marks(next);
         // A copy that joins brings the intents of its resync.
         let takes_in_copy = next.in_sync().any(|member| !self.in_sync().contains(member));
         let must_ignore_stamps = match self.tickets.user {
@@ -262,8 +262,8 @@ impl Writer {
             return;
         }
         let snapshots = next.snapshots.clone();
-        let marks = &mut next.ticket_record_mut().snapshots;
-        marks.retain(&snapshots);
+        let record = next.ticket_record_mut();
+        record.snapshots.retain(&snapshots);
         let Some(newest) = snapshots.last().filter(|newest| newest.committed.is_some()) else { return };
         let is_new = !self.view.committed_snapshots().any(|snapshot| snapshot.is(newest));
         if is_new && newest.is_after(self.tickets.changed_in) {
@@ -277,7 +277,10 @@ impl Writer {
             }
             // A guest that is saved before its next write gets this mark.
             tickets.extend(self.intents.last_write().map(|stamp| Ticket::of_stamp(self.view.volume, stamp)));
-            marks.set(newest, &tickets);
+            if let Some(loss) = &mut record.cache_loss {
+                tickets = loss.note_snapshot(&tickets, &record.snapshots);
+            }
+            record.snapshots.set(newest, &tickets);
         }
     }
 
