@@ -257,6 +257,23 @@ fn own_copy_without_proven_checksums_does_not_spread_its_rot_after_all_processes
 }
 
 #[test]
+fn own_copy_that_prevails_gets_its_damaged_blocks_from_the_others() {
+    const LARGE: usize = 1 << 20;
+    let mut nodes = Nodes::start(&Plan::USUAL);
+    let (writer, mut guest) = serve_guest(&mut nodes);
+    guest.write(0, &pattern(2, LARGE));
+    guest.flush();
+    drop(writer);
+    crash_replicas(&mut nodes);
+    for offset in (0..LARGE as u64).step_by(16 << 10) {
+        rot::flip(&nodes.copy(0).join("data"), offset);
+    }
+    let writer = nodes.serve(0, &[]);
+    guest.reconnect(&writer.socket);
+    assert!(guest.read(0, LARGE) == pattern(2, LARGE));
+}
+
+#[test]
 fn service_that_starts_leaves_restarted_copies_to_the_writer_with_their_unflushed_writes() {
     let mut nodes = Nodes::start(&Plan { diskless: 1, real_waits: true, ..Plan::USUAL });
     let writer = nodes.serve(WITHOUT_COPY, &[]);

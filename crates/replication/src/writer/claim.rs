@@ -369,6 +369,7 @@ impl Writer {
             self.end_survey(Surveyor::Reconcile);
         }
         self.phase = Phase::Serving;
+        self.serving_since = Some(self.now);
         self.actions.push(Action::Serve);
         self.silence_unreached();
         self.consider_change();

@@ -412,8 +412,9 @@ impl Writer {
     /// Handles a read that a member has failed. Returns true if the read will be tried again, and false if it fails.
     fn retry_read(&mut self, key: usize, member: MemberIndex, errno: i32, others: MemberSet) -> bool {
         let (offset, len) = self.guest.requests[key].range();
+        let may_recall = !self.witnesses().is_empty() || self.expects_witness();
         // A copy that may be leaving the view is not read, but can heal the block once that is decided.
-        let is_alone = others.is_empty() && self.witnesses().is_empty() && self.change.leaving().is_empty();
+        let is_alone = others.is_empty() && !may_recall && self.change.leaving().is_empty();
         let request = &mut self.guest.requests[key];
         request.tried.insert(member);
         request.has_met_unproven |= errno == UNPROVEN;

@@ -234,6 +234,8 @@ pub struct Writer {
     intents: Intents,
     unflushed: UnflushedLog,
     local_cache: LocalCache,
+    /// When the writer has begun to serve.
+    serving_since: Option<Time>,
     reconcile: Reconcile,
     resync: Resync,
     comparisons: Comparisons,
@@ -295,6 +297,7 @@ impl Writer {
             intents: Intents::new(regions, now.after_us(settings.intent_flush_interval_us)),
             unflushed: UnflushedLog::default(),
             local_cache: LocalCache::MaybeLost,
+            serving_since: None,
             reconcile: Reconcile::default(),
             resync: Resync::new(settings.resync_rate, now),
             comparisons: Comparisons::default(),

@@ -220,6 +220,10 @@ impl Writer {
         if verdict.readable.is_empty() && may_recall && self.awaits_witness() {
             return self.repeat_check(number, 0);
         }
+        let has_reader = matches!(todo.reason, CheckReason::Unreadable(_));
+        if verdict.readable.is_empty() && may_recall && has_reader && self.expects_witness() {
+            return self.await_witness(number, todo);
+        }
         if verdict.readable.is_empty() && may_recall && !self.witnesses().is_empty() {
             return self.begin_recall(number, finding);
         }

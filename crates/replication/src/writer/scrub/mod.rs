@@ -56,6 +56,8 @@ pub struct Scrub {
     hopeless: VecDeque<Hopeless>,
     /// Checks of unproven blocks that wait for an absent copy.
     waiting: Vec<Todo>,
+    /// Checks of unreadable blocks that wait for a copy which is behind to connect.
+    awaiting_witness: Vec<Todo>,
     /// Ranges with unproven blocks that a pass has left for when the absent copies are back.
     deferred: Extents,
 }
@@ -391,6 +393,7 @@ impl Writer {
     /// Begins checks until as many are under way as the settings allow, or the next one has to wait.
     pub(super) fn pump_checks(&mut self) {
         self.resume_settling();
+        self.resume_recalls();
         if self.scrub.pass.is_none() && self.scrub.todo.is_empty() {
             return;
         }

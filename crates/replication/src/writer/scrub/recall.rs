@@ -3,8 +3,8 @@
 //! Such a copy may lack any write, so its block counts only if it matches the sum that a copy in sync has kept. After
 //! the crash of a writer with two copies, that is the usual case: the writer's own copy is behind, and has nearly all.
 
-use super::Finding;
 use super::check::State;
+use super::{Finding, Todo};
 use crate::message::{Reply, Request};
 use crate::writer::{ChannelId, MemberSet, Payload, Purpose, Writer};
 use model::MemberIndex;
@@ -19,10 +19,32 @@ impl Writer {
         self.everyone().filter(can_answer).collect::<MemberSet>().without(self.in_sync())
     }
 
+    /// Whether a copy is likely to become a witness in a moment. A new writer serves before it has reached the copies that
+    /// are behind.
+    pub(in crate::writer) fn expects_witness(&self) -> bool {
+        let is_new = self.serving_since.is_some_and(|since| self.now.since_us(since) < self.settings.peer_timeout_us);
+        let has_copy_behind = self.present().any(|member| !self.in_sync().contains(member));
+        self.awaits_witness() || (is_new && has_copy_behind && self.witnesses().is_empty())
+    }
+
     /// Whether a copy in its resync becomes a witness again as soon as it has accepted the view in force.
     pub(super) fn awaits_witness(&self) -> bool {
         let mut entries = self.everyone().map(|member| self.member(member));
         entries.any(|entry| entry.is_up() && entry.stage().is_some() && entry.accepted < self.view.number)
+    }
+
+    /// Puts a check off while a witness is [expected](Self::expects_witness).
+    pub(super) fn await_witness(&mut self, number: u64, todo: Todo) {
+        self.scrub.checks.remove(&number);
+        self.ranges.release(todo.offset);
+        self.scrub.awaiting_witness.push(todo);
+    }
+
+    /// Queues the checks that were put off, once the witness is there or has had its time.
+    pub(super) fn resume_recalls(&mut self) {
+        if !self.scrub.awaiting_witness.is_empty() && !self.expects_witness() {
+            self.scrub.todo.append(&mut self.scrub.awaiting_witness);
+        }
     }
 
     /// Asks the witnesses, and the copies that cannot read a block, what the block is meant to contain.
