@@ -40,10 +40,11 @@ impl CacheLoss {
         }
     }
 
-    /// Whether a guest that was saved with unflushed writes may have lost them. A snapshot from before the loss has them all,
-    /// and a revert makes only marks `valid`.
-    pub fn harms_saved(&self, claim: Ticket, valid: &Tickets) -> bool {
-        self.tickets.contains(if valid.contains(claim) { claim } else { claim.to_mark() })
+    /// Whether a guest that was saved with unflushed writes may have lost them. A snapshot from before the loss has them all.
+    pub fn harms_saved(&self, claim: Ticket, valid: &Tickets, snapshots: &SnapshotMarks) -> bool {
+        let mark = claim.to_mark();
+        let has_content_of_snapshot = valid.contains(mark) && snapshots.lists(mark);
+        self.tickets.contains(if has_content_of_snapshot { mark } else { claim })
     }
 
     /// Notes a new snapshot of the content that the `valid` tickets name, and returns the tickets for it. A mark that one of the
@@ -79,15 +80,16 @@ mod tests {
         let claim = Ticket::of_claim(Uuid::from_u128(1));
         let present = Tickets::from_iter([claim, claim.to_mark()]);
         let mut loss = CacheLoss { tickets: Tickets::from_iter([claim]), behind: None };
-        assert!(loss.harms_saved(claim, &present));
-        assert!(!loss.harms_saved(claim, &present.marks()));
+        let no_snapshot = SnapshotMarks::default();
+        let snapshot = serde_json::from_str(r#"{"5-9":"m:1"}"#).unwrap();
+        assert!(loss.harms_saved(claim, &present, &no_snapshot));
+        assert!(loss.harms_saved(claim, &Tickets::from_iter([claim]), &snapshot));
 
-        let from_before = serde_json::from_str(r#"{"5-9":"m:1"}"#).unwrap();
-        assert!(loss.note_snapshot(&present, &from_before).marks().is_empty());
-        assert!(!loss.harms_saved(claim, &present.marks()));
+        assert!(loss.note_snapshot(&present, &snapshot).marks().is_empty());
+        assert!(!loss.harms_saved(claim, &present, &snapshot));
 
-        assert_eq!(loss.note_snapshot(&present, &SnapshotMarks::default()), present);
-        assert!(loss.harms_saved(claim, &present.marks()));
+        assert_eq!(loss.note_snapshot(&present, &no_snapshot), present);
+        assert!(loss.harms_saved(claim, &present, &snapshot));
     }
 
     #[test]

@@ -342,11 +342,13 @@ impl Ownership for Copies {
 
 /// Whether a guest on `node` may have lost unflushed writes with the caches of all copies.
 fn may_have_lost_writes(copies: &ReplicatedVolume, guest: Guest, node: &NodeName) -> bool {
-    let Some(loss) = copies.view().ticket_record().cache_loss else { return false };
+    let record = copies.view().ticket_record();
+    let Some(loss) = &record.cache_loss else { return false };
     match guest.departure.and_then(|departure| departure.version) {
         // The guest was saved, perhaps on another node, while its copies could not confirm its last writes.
         Some(ContentVersion::Claim(claim)) => {
-            guest.writes != GuestWrites::Flushed && loss.harms_saved(Ticket::of_claim(claim), &copies.tickets())
+            guest.writes != GuestWrites::Flushed
+                && loss.harms_saved(Ticket::of_claim(claim), &copies.tickets(), &record.snapshots)
         }
         _ => guest.last_served().is_some_and(|claim| loss.harms(Ticket::of_claim(claim), node, guest.writes)),
     }
