@@ -180,10 +180,7 @@ impl<'a> Addition<'a> {
                 self.creation.new_key = earlier.new_key;
             }
         }
-        if let Some(id) = earlier.id {
-            log::warn!("nodes may have empty copies of volume {id}: run `sealblk replica clean --empty` there");
-        }
-        earlier.remove_half_made_folder(host)?;
+        earlier.remove_half_made_volume(host)?;
         remove_file(&host.root.disk_file(name))
     }
 

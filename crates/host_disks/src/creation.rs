@@ -17,6 +17,7 @@ use crate::systemd::State;
 use crate::{DiskError, Host, crash};
 use disk_format::node_root::{copy_dir, drive_dir};
 use manager::installed::DiskFile;
+use manager::operations::create::discard_empty_copies;
 use manager::wrapped_keys::{self, WrappedKeys};
 use manager::{Handle, Kind, ManagerError};
 use model::{DiskName, DriveName, NewMember};
@@ -119,10 +120,19 @@ impl Creation {
             && matches!(self.find_volume(host), Ok(Found::Nothing))
     }
 
-    /// Removes the folder of a volume whose creation was interrupted. Any other folder stays.
-    pub fn remove_half_made_folder(&self, host: &Host) -> Result<(), DiskError> {
+    /// Removes the folder or the empty copies of a volume whose creation was interrupted. Any other folder stays.
+    pub fn remove_half_made_volume(&self, host: &Host) -> Result<(), DiskError> {
+        if self.id.is_some() {
+            // The settings and the key are written before any copy is made.
+            if let Ok(disk) = host.read_disk(&self.name)
+                && let Ok(volume) = host.volume_of(&disk)
+            {
+                discard_empty_copies(&volume, &self.members);
+            }
+            return Ok(());
+        }
         let dir = self.folder(host);
-        if self.id.is_some() || !is_half_made(&dir) {
+        if !is_half_made(&dir) {
             return Ok(());
         }
         crash::point();

@@ -255,7 +255,7 @@ impl<'a> Removal<'a> {
         if !creation.has_made_no_volume(self.host, state) {
             return false;
         }
-        if let Err(error) = creation.remove_half_made_folder(self.host) {
+        if let Err(error) = creation.remove_half_made_volume(self.host) {
             log::warn!("{error}");
         }
         creation.has_made_key_file(self.host)

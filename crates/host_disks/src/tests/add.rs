@@ -75,6 +75,18 @@ fn killed_add_of_a_clone_is_finished_by_the_same_command() {
 }
 
 #[test]
+fn empty_copies_of_a_killed_add_are_deleted() {
+    for go_on in [add_again, remove_all] {
+        let has_copy = |world: &World| world.files().iter().any(|file| file.starts_with("volumes/"));
+        let world = kill::as_soon_as(World::in_site, add, has_copy);
+        // The view is stored last.
+        let id = world.host.journal().creation_of(&name("a")).unwrap().id.unwrap();
+        fs::remove_file(world.path(&format!("srv/views/{id}.json"))).unwrap();
+        go_on(&world);
+    }
+}
+
+#[test]
 fn half_made_folder_of_a_killed_add_is_cleared() {
     for go_on in [add_again, remove_all] {
         let world = with_key_and_no_volume();

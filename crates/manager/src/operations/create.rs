@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use crate::copies::create::{Maker, NewVolume};
 use crate::options::{own_name, warn_of_no_effect};
-use crate::{ManagerError, ViewPlace, VolumeOptions, drive_class, folder_clone, in_cluster};
+use crate::{Handle, Kind, ManagerError, ViewPlace, VolumeOptions, drive_class, folder_clone, in_cluster};
 use crypto::xts::XtsKey;
 use disk_format::SectorSize;
 use model::{DiskName, DriveClass, FailureMode, NewMember, NodeName};
@@ -90,6 +90,31 @@ pub fn create(new: &NewDisk<'_>, options: VolumeOptions) -> Result<Created, Mana
         NewPlace::Folder { dir, device } => create_folder(new, dir, *device, &options),
         NewPlace::Copies(copies) => create_copies(new, copies, &options.with_defaults()?),
     }
+}
+
+/// Deletes the copies that an interrupted creation has left on these nodes. The caller has seen that the volume has no view.
+/// A copy that was ever served stays.
+pub fn discard_empty_copies(volume: &Handle, members: &[NewMember]) {
+    let Ok(Kind::Copies(replicated)) = volume.kind() else { return };
+    let discard = || {
+        let tls = replicated.host()?.tls;
+        let outsider = outsider_name(&tls, members)?;
+        let maker = Maker { name: outsider.as_ref(), configs: &tls.current(), time_each: TIME_EACH };
+        // An order to delete a copy contains neither the size nor the sector size.
+        let spec = Spec::new(1 << 20, 512, members.to_vec());
+        NewVolume::plan(replicated.id, &spec, volume.key()?, maker)?.discard()
+    };
+    let reason = if members.is_empty() {
+        "its nodes are not on record".to_owned()
+    } else {
+        match discard() {
+            Ok(()) => return,
+            Err(ManagerError::CopiesLeft { left, .. }) => crate::reasons(&left),
+            Err(error) => error.to_string(),
+        }
+    };
+    let id = replicated.id;
+    log::warn!("nodes may have empty copies of volume {id}: {reason}. Run `sealblk replica clean --empty` there");
 }
 
 fn create_folder(

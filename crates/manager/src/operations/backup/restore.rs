@@ -12,7 +12,7 @@ use uuid::Uuid;
 use super::{Bookmark, Filling};
 use crate::durable::move_durably;
 use crate::operations::Watcher;
-use crate::operations::create::{NewCopies, NewDisk, NewPlace, create};
+use crate::operations::create::{NewCopies, NewDisk, NewPlace, create, discard_empty_copies};
 use crate::operations::rename::rename;
 use crate::{Handle, Kind, ManagerError, VolumeOptions};
 use backup::{Backup, BackupError, BackupId, LostRanges, OnDamage};
@@ -174,7 +174,7 @@ fn create_unnamed(
     options: &VolumeOptions,
 ) -> Result<Journal, ManagerError> {
     let id = Uuid::new_v4();
-    let journal = Journal::begin(path, id, backup)?;
+    let journal = Journal::begin(path, id, backup, copies.members)?;
     let RestoredCopies { members, failure_mode, .. } = *copies;
     let new = NewDisk {
         size_bytes: Some(backup.manifest.snapshot.size_bytes),
@@ -200,7 +200,7 @@ struct Journal {
     record: Record,
 }
 
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 struct Record {
     /// The new volume. It has nothing but pieces of the backup.
     volume: Uuid,
@@ -208,11 +208,14 @@ struct Record {
     /// The volume durably has all pieces before this offset.
     #[serde(default)]
     done_offset: u64,
+    /// The nodes that were asked for copies.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    members: Vec<NewMember>,
 }
 
 impl Journal {
-    fn begin(path: &Path, volume: Uuid, backup: &Backup<'_>) -> Result<Journal, ManagerError> {
-        let record = Record { volume, backup: backup.manifest.id, done_offset: 0 };
+    fn begin(path: &Path, volume: Uuid, backup: &Backup<'_>, members: &[NewMember]) -> Result<Journal, ManagerError> {
+        let record = Record { volume, backup: backup.manifest.id, done_offset: 0, members: members.to_vec() };
         let journal = Journal { path: path.to_owned(), record };
         journal.write().map_err(|source| ManagerError::Open { path: path.to_owned(), source })?;
         Ok(journal)
@@ -239,7 +242,7 @@ impl Journal {
         remove_draft(draft)?;
         let size_bytes = backup.manifest.snapshot.size_bytes;
         Volume::create(draft, Creation { size_bytes, sector_size: sector_size(backup)?, device: None }, Some(key))?;
-        Journal::begin(&path, disk_format::read_superblock(draft)?.id, backup)
+        Journal::begin(&path, disk_format::read_superblock(draft)?.id, backup, &[])
     }
 
     /// The journal of an interrupted restore of this backup into copies.
@@ -249,11 +252,15 @@ impl Journal {
         options: &VolumeOptions,
     ) -> Result<Option<Journal>, ManagerError> {
         let Some(journal) = Journal::load(path) else { return Ok(None) };
-        let record = journal.record;
+        let record = &journal.record;
         let volume = Handle::of_id(record.volume, options.clone());
         let Kind::Copies(replicated) = volume.kind()? else { return Ok(None) };
         match replicated.view() {
-            Err(ManagerError::Views(ViewStoreError::NotFound { .. } | ViewStoreError::Deleted { .. })) => Ok(None),
+            Err(ManagerError::Views(ViewStoreError::NotFound { .. })) => {
+                discard_empty_copies(&volume, &record.members);
+                Ok(None)
+            }
+            Err(ManagerError::Views(ViewStoreError::Deleted { .. })) => Ok(None),
             Err(error) => Err(error),
             // That restore has ended, and a machine may have used the volume since.
             Ok(view) if view.name.is_some() => Ok(None),

@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::clone::{NewClone, clone};
-use super::create::{TIME_EACH, outsider_name};
+use super::create::discard_empty_copies;
 use super::delete::{self, KeyUse};
 use super::fill::{FULL_RATE, Remedy, fill_here};
 use super::merge::{Patience, merge};
@@ -37,7 +37,6 @@ use super::{Unwatched, Watcher, rename};
 use crate::catalog::{Catalog, FolderCatalog, Life};
 use crate::collect::{collect_or_warn, release};
 use crate::copies::count::good_copies;
-use crate::copies::create::{Maker, NewVolume};
 use crate::durable::is_mount_point;
 use crate::folder_snapshots::Unserved;
 use crate::{Handle, Kind, ManagerError, Replicated, wrapped_keys};
@@ -45,7 +44,6 @@ use admin::snapshots::{SnapshotEdit, SnapshotFailure, Snapshots};
 use disk_format::{Cipher, Claims, LockMode, Store};
 use model::{DiskName, Member, MemberState, OriginSource, SnapshotName, Tickets, View};
 use view_store::ViewStoreError;
-use view_store::kubernetes::Spec;
 use volume::Volume;
 
 pub use guest_fill::{Absence, RETURN_TIME, await_fill};
@@ -344,18 +342,7 @@ impl Rekeying {
         if let Kind::Copies(replicated) = old.kind()? {
             let view = replicated.view_even_if_kept()?;
             let members: Vec<_> = view.present().map(Member::as_new).collect();
-            let tls = replicated.host()?.tls;
-            let outsider = outsider_name(&tls, &members)?;
-            let maker = Maker { name: outsider.as_ref(), configs: &tls.current(), time_each: TIME_EACH };
-            // An order to delete a copy contains neither the size nor the sector size.
-            let spec = Spec::new(view.size_bytes, 512, members);
-            match NewVolume::plan(self.attempt, &spec, self.new_handle(old)?.key()?, maker)?.discard() {
-                Err(ManagerError::CopiesLeft { left, .. }) => log::warn!(
-                    "empty copies may be left: {}. Run `sealblk replica clean --empty` there",
-                    crate::reasons(&left)
-                ),
-                discarded => discarded?,
-            }
+            discard_empty_copies(&self.new_handle(old)?, &members);
         }
         release(old_catalog, self.attempt)
     }
