@@ -181,6 +181,12 @@ impl Claims {
         self.write_sealed(store);
     }
 
+    /// Notes that the guest of the last claim may lack writes from before, as a flush has failed.
+    pub fn note_lost_writes(mut self, store: &Store) {
+        self.lose_cache();
+        self.write(store);
+    }
+
     /// Notes the end of the last claim. Returns whether the note is stored.
     pub fn note_end(mut self, store: &Store, end: ClaimEnd) -> bool {
         if self.last != Some(end.claim) {
@@ -188,7 +194,8 @@ impl Claims {
         }
         if end.has_written {
             self.brought = None;
-            self.cache_loss = None;
+            let is_in_snapshot = |loss: &CacheLoss| loss.tickets.iter().any(|mark| self.snapshots.lists(mark));
+            self.cache_loss.take_if(|loss| end.flush == FinalFlush::Done && !is_in_snapshot(loss));
             self.void_earlier_tickets();
         }
         match end.flush {
@@ -250,7 +257,13 @@ impl Claims {
             return;
         }
         self.snapshots.retain(&snapshots);
-        self.snapshots.set(newest, tickets);
+        let mut marks = tickets.clone();
+        if let Some(loss) = &mut self.cache_loss {
+            // A failed drive has noted no departure.
+            marks.extend(tickets.iter().filter(|&claim| loss.tickets.contains(claim)).map(Ticket::to_mark));
+            marks = loss.note_snapshot(&marks, &self.snapshots);
+        }
+        self.snapshots.set(newest, &marks);
         if !self.carried.is_confirmed {
             // The new layer has a later time.
             self.carry(store, tickets.clone());

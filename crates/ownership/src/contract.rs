@@ -42,9 +42,10 @@ pub trait Ownership: Send + Sync {
         None
     }
 
-    /// Whether all writes are durable, now that the volume rests with this [version](Self::version_at_rest).
-    fn is_durable(&self, version: ContentVersion) -> bool {
-        matches!(version, ContentVersion::LastWrite(_))
+    /// Whether the last [rest](Self::rest) has certainly made all writes durable. Copies show that only by a
+    /// [`ContentVersion::LastWrite`].
+    fn is_known_durable(&self) -> bool {
+        false
     }
 
     /// Ends the claim that this process may keep while at rest, so that the next claim can tell a resuming guest

@@ -105,9 +105,9 @@ impl Service {
         Departure { volume: self.volume.id(), version: self.ownership.version_at_rest(claim) }
     }
 
-    /// Whether all writes of a guest that has just departed are durable.
-    pub fn is_durable(&self, departure: Departure) -> bool {
-        departure.version.is_some_and(|version| self.ownership.is_durable(version))
+    /// See [`Ownership::is_known_durable`].
+    pub fn is_known_durable(&self) -> bool {
+        self.ownership.is_known_durable()
     }
 
     pub fn volume(&self) -> &Volume {

@@ -88,6 +88,17 @@ fn guest_that_has_flushed_goes_on() {
 }
 
 #[test]
+fn guest_whose_writes_a_new_process_has_flushed_goes_on() {
+    let mut disk = Disk::new();
+    disk.served = disk.served.replace(&disk.volume, &[]);
+    disk.guest.read(0, BYTES);
+    disk.mount.fail();
+    disk.bring_drive_back();
+    disk.assert_goes_on();
+    assert!(disk.guest.read(BYTES as u64, BYTES) == pattern(2, BYTES));
+}
+
+#[test]
 fn guest_that_has_seen_its_flush_fail_goes_on() {
     let mut disk = Disk::new();
     disk.mount.fail();

@@ -284,6 +284,25 @@ fn failed_flush_stays_failed_after_pause() {
 }
 
 #[test]
+fn flush_that_has_failed_in_a_pause_is_not_forgotten_in_a_kill() {
+    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let memory = SmallMemory::mount(folder.path().to_owned(), 1 << 20);
+    let device = LoopDevice::attach(&memory.path, SIZE, 4096);
+    let volume = Volume::create_on(&device.path, Configuration::USUAL, SIZE);
+    let mut served = Served::start(&volume);
+    let mut guest = served.guest_as(Options::CLOUD_HYPERVISOR);
+    guest.flush();
+    memory.fill();
+    guest.write(0, &pattern(1, BYTES));
+    pause(&mut guest);
+    resume(&mut guest);
+    served.kill();
+    let mut served = Served::start(&volume);
+    assert!(catch_unwind(AssertUnwindSafe(|| guest.reconnect(served.socket()))).is_err(), "the guest goes on");
+    served.wait_for("the reason", |served| served.stderr().contains("unflushed writes of this virtual machine"));
+}
+
+#[test]
 fn running_guest_is_refused_another_volume_and_goes_on_with_its_own() {
     let [own, other] = [(); 2].map(|()| Volume::create(Configuration::USUAL, SIZE));
     let mut served = Served::start(&own);

@@ -320,9 +320,14 @@ impl Rings {
     ///
     /// Fails if the flush fails. Writes since the guest's last flush may then be lost.
     pub fn stop_all(&mut self) -> io::Result<()> {
+        let was_running = self.rings.iter().any(|ring| ring.worker.is_some());
         self.halt_all();
         self.record_cache_mode();
-        self.disk.service().rest().inspect_err(|error| log::error!("flushing the volume failed: {error}"))
+        self.disk.service().rest().inspect_err(|error| log::error!("flushing the volume failed: {error}"))?;
+        if was_running && self.disk.service().is_known_durable() && !has_left(&self.front_end) {
+            self.clear_flush_record();
+        }
+        Ok(())
     }
 
     /// Starts the rings that [`stop_all`](Self::stop_all) has stopped.

@@ -268,6 +268,9 @@ impl Folder {
         }
         if !self.read_only {
             claims.note_claim(store, attachment.claim(), guest.last_served());
+            if state.has_lost_writes {
+                Claims::read(store).note_lost_writes(store);
+            }
             let noted = LockHolder::record(store.dir());
             state.holder = noted.inspect_err(|error| log::warn!("{error}")).ok();
             self.listen_in(Some(store.dir()));
@@ -338,7 +341,7 @@ impl Ownership for Folder {
         Some(if is_noted { ContentVersion::NotedClaim(claim) } else { ContentVersion::Claim(claim) })
     }
 
-    fn is_durable(&self, _: ContentVersion) -> bool {
+    fn is_known_durable(&self) -> bool {
         !lock(&self.state).unflushed
     }
 

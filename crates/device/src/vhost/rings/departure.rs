@@ -22,12 +22,16 @@ impl Rings {
         }
         let Some(claim) = self.last_claim else { return };
         let departure = self.disk.service().departure(claim);
-        if self.disk.service().is_durable(departure)
-            && let Some(record) = self.flush_record()
-        {
-            record.clear();
+        if matches!(departure.version, Some(ContentVersion::LastWrite(_))) || self.disk.service().is_known_durable() {
+            self.clear_flush_record();
         }
         self.leave_mark(index, departure, completed);
+    }
+
+    pub(super) fn clear_flush_record(&self) {
+        if let Some(record) = self.flush_record() {
+            record.clear();
+        }
     }
 
     /// Stops all rings because this process is about to end the connection, and marks one. The guest may be saved before it
