@@ -153,6 +153,11 @@ impl RegionTableFile {
         Ok(Some(Peek { checkpoint: header.checkpoint, noted_s: header.noted_s, open_regions }))
     }
 
+    /// Whether the table in `dir` has a [seal](block_io::cache_seal).
+    pub fn is_sealed(dir: &Path) -> bool {
+        File::open(dir.join(REGIONS_FILE)).is_ok_and(|file| block_io::cache_seal::is_set(&file))
+    }
+
     /// Allocates the whole file, as far as there is space, so that rows can change on a full disk.
     pub fn keep_room(&self) {
         allocate_whole(&self.path);

@@ -45,6 +45,11 @@ pub fn shown(heard: &[Heard]) -> Vec<(MemberIndex, Shown)> {
     heard.iter().filter_map(|heard| Some((heard.member, heard.shown?))).collect()
 }
 
+/// The copies that are known to have lost no write.
+pub fn intact(heard: &[Heard]) -> Vec<MemberIndex> {
+    heard.iter().filter(|heard| heard.is_intact).map(|heard| heard.member).collect()
+}
+
 /// Whether some copy has shown an intent, or no replica has answered.
 pub fn may_have_intents(heard: &[Heard]) -> bool {
     heard.iter().any(|heard| heard.has_intents) || heard.iter().all(|heard| heard.shown.is_none())

@@ -274,6 +274,38 @@ fn own_copy_that_prevails_gets_its_damaged_blocks_from_the_others() {
 }
 
 #[test]
+fn guest_with_unflushed_writes_on_its_only_copy_goes_on_after_a_kill_and_a_claim_from_elsewhere() {
+    let mut nodes = Nodes::start(&Plan { nodes: 1, diskless: 1, ..Plan::USUAL });
+    let (writer, mut guest) = serve_guest(&mut nodes);
+    guest.write(BYTES as u64, &pattern(2, BYTES));
+    drop(writer);
+    nodes.serve(1, &[]).process.terminate();
+    let writer = nodes.serve(0, &[]);
+    guest.reconnect(&writer.socket);
+    assert!(guest.read(BYTES as u64, BYTES) == pattern(2, BYTES));
+}
+
+#[test]
+fn snapshot_of_a_guest_that_was_paused_without_its_copies_does_not_pass_for_its_later_writes() {
+    let mut nodes = Nodes::start(&Plan::USUAL);
+    let (writer, mut guest) = serve_guest(&mut nodes);
+    (1..3).for_each(|node| nodes.kill_replica(node));
+    guest.enable(0, false);
+    (1..3).for_each(|node| nodes.start_replica(node));
+    nodes.await_in_sync(0);
+    nodes.volume(0, "snapshot", &["paused"]).unwrap();
+    guest.enable(0, true);
+    guest.write(0, &pattern(2, BYTES));
+    guest.flush();
+    drop(writer);
+    succeed(&mut nodes.at_snapshot(0, "revert", "paused", &KEY));
+    let writer = nodes.serve(0, &[]);
+    assert!(catch_unwind(AssertUnwindSafe(|| guest.reconnect(&writer.socket))).is_err(), "the guest goes on");
+    writer.process.terminate();
+    assert_cannot_arrive(&mut guest, nodes.serve(0, &[]));
+}
+
+#[test]
 fn service_that_starts_leaves_restarted_copies_to_the_writer_with_their_unflushed_writes() {
     let mut nodes = Nodes::start(&Plan { diskless: 1, real_waits: true, ..Plan::USUAL });
     let writer = nodes.serve(WITHOUT_COPY, &[]);

@@ -340,6 +340,7 @@ impl Inner {
             kind,
             ticket: guest.last_served().map(Ticket::of_claim),
             expects_intents: presence::may_have_intents(&heard),
+            intact: presence::intact(&heard),
             queues: guest.queues,
             admin: lock(&self.state).admin.clone(),
         };

@@ -46,16 +46,20 @@ impl Inner {
         flushed
     }
 
-    /// Ends the claim if it is the ticket of another guest than this one, whose writes have to void that ticket.
+    /// Ends the claim if it is the ticket of another guest than this one, or the mark of a snapshot. That ticket must not
+    /// name this guest's writes.
     pub(super) fn end_unmarked_claim(&self, guest: Guest) -> io::Result<()> {
         let state = lock(&self.state);
-        let present = state.claimed.as_ref().map(|attachment| attachment.claim());
-        let unmarked = state.unmarked;
+        let unmarked = state.claimed.clone().filter(|attachment| state.unmarked == Some(attachment.claim()));
         drop(state);
-        let Some(claim) = present.filter(|&claim| unmarked == Some(claim)) else { return Ok(()) };
+        let Some(attachment) = unmarked else { return Ok(()) };
+        let claim = attachment.claim();
+        let record = attachment.copies().map(|copies| copies.view().ticket_record());
+        drop(attachment);
+        let names_snapshot = record.is_some_and(|record| record.snapshots.lists(Ticket::of_ended_claim(claim)));
         let brought = guest.departure.and_then(Departure::ticket);
         let is_same_guest = guest.last_claim == Some(claim) || brought == Some(Ticket::of_claim(claim));
-        if is_same_guest { Ok(()) } else { self.end_claim() }
+        if is_same_guest && !names_snapshot { Ok(()) } else { self.end_claim() }
     }
 
     /// Flushes, and closes the connections with all copies. Does nothing without a claim.

@@ -69,6 +69,7 @@ impl RepairPlan<'_> {
             kind: ClaimKind::Repair,
             ticket: None,
             expects_intents: presence::may_have_intents(&heard),
+            intact: presence::intact(&heard),
             queues: 0,
             admin: None,
         };

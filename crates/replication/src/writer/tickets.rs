@@ -10,7 +10,7 @@
 //!
 //! A guest that writes, pauses or migrates waits for none of these views.
 
-use super::{GuestOperation, LocalCache, Phase, Time, Writer};
+use super::{GuestOperation, LocalCache, MemberSet, Phase, Time, Writer};
 use model::{CacheLoss, ClaimKind, LastWrite, MemberIndex, Stamp, Ticket, TicketRecord, Tickets, View, ViewNumber};
 
 /// What a writer knows about tickets beyond its view.
@@ -27,6 +27,8 @@ pub struct TicketState {
     voids_snapshot_marks: bool,
     /// What this writer has found at its claim. The view that records the new incarnations has to say so.
     cache_loss: Option<CacheLoss>,
+    /// The copies whose replicas have seen that no write was lost.
+    intact: MemberSet,
 }
 
 /// The guest, program or command that uses the claim.
@@ -55,6 +57,12 @@ impl Writer {
     /// Must be called right after [`attach`](Self::attach).
     pub fn expect_intents(&mut self) {
         self.tickets.begins_read_only = true;
+    }
+
+    /// Declares which copies have lost no write since the view named their incarnations. Must be called right after
+    /// [`attach`](Self::attach).
+    pub fn set_intact(&mut self, members: &[MemberIndex]) {
+        self.tickets.intact = members.iter().copied().collect();
     }
 
     /// The tickets of the guests that may go on. Empty until the writer has the region tables.
@@ -128,7 +136,7 @@ impl Writer {
         let node_of = |member: MemberIndex| self.view.members[usize::from(member.0)].node.clone();
         let staying = self.in_sync().without(self.lost());
         let cached = self.local.filter(|_| self.local_cache != LocalCache::MaybeLost);
-        if staying.len() == 1 && cached == Some(source) {
+        if staying.len() == 1 && (cached == Some(source) || self.tickets.intact.contains(source)) {
             return;
         }
         let is_behind = |&member: &MemberIndex| {
@@ -267,7 +275,9 @@ impl Writer {
         let Some(newest) = snapshots.last().filter(|newest| newest.committed.is_some()) else { return };
         let is_new = !self.view.committed_snapshots().any(|snapshot| snapshot.is(newest));
         if is_new && newest.is_after(self.tickets.changed_in) {
-            let mut tickets = self.tickets.valid.clone();
+            // A guest that goes on under this claim could get the claim's mark again, for another content.
+            let reusable = self.has_user().then(|| Ticket::of_ended_claim(self.me.attachment));
+            let mut tickets: Tickets = self.tickets.valid.iter().filter(|&ticket| Some(ticket) != reusable).collect();
             // The guest that wrote last may have got no stamp, from a writer that could not store its mark.
             let last_writer = tickets.iter().find(|ticket| !ticket.is_mark());
             if let Some(claim) = last_writer

@@ -15,7 +15,7 @@ use super::refusal_log::Denied;
 use crate::copy::{CopyError, recorded_view};
 use crate::wire::Report;
 use disk_format::RegionTableFile;
-use model::{Checkpoint, ViewNumber};
+use model::{Checkpoint, Incarnation, MemberState, View, ViewNumber};
 use replication::message::Examination;
 use replication::presence::Presence;
 
@@ -27,10 +27,20 @@ pub fn examine(state: &ServerState, drive: &Drive, volume: Uuid) -> Result<Repor
     if !dir.is_dir() {
         return Err(Denied::NoSuchVolume { volume });
     }
-    let examination = Examination { intact: drive.copies.intact_incarnation(volume), ..records(dir, volume)? };
+    let mut examination = records(dir, volume)?;
+    let sealed = sealed_incarnation(state, dir, &examination.view);
+    examination.intact = sealed.or(drive.copies.intact_incarnation(volume));
     let is_foreign = state.refusals.has_foreign_writer(volume, Instant::now());
     let presence = if is_foreign { Presence::FOREIGN } else { drive.copies.presence(volume) };
     Ok(Report::Examined { examination, presence })
+}
+
+/// The incarnation in which a writer on this node has had the copy, if the copy has kept its cache since.
+fn sealed_incarnation(state: &ServerState, dir: &Path, view: &View) -> Option<Incarnation> {
+    let configs = state.tls.current();
+    let own = view.present().find(|member| configs.names.has(member.node.as_str()))?;
+    let MemberState::InSync(incarnation) = own.state else { return None };
+    RegionTableFile::is_sealed(dir).then_some(incarnation)
 }
 
 /// Reads the records of the copy in `dir`.

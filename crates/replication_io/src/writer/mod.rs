@@ -160,6 +160,8 @@ pub struct AttachOptions {
     pub ticket: Option<Ticket>,
     /// False if the copies were asked, and have shown no intent.
     pub expects_intents: bool,
+    /// See [`Writer::set_intact`].
+    pub intact: Vec<MemberIndex>,
     /// How many queues start as soon as the guest is served.
     pub queues: usize,
     /// Answers `sealblk volume` commands; none for tests.
@@ -172,8 +174,18 @@ impl ReplicatedVolume {
     /// The guest may be served once [`wait_until_served`](Self::wait_until_served) returns true.
     pub fn attach(setup: &Setup, claim: AttachOptions) -> Result<ReplicatedVolume, AttachError> {
         let Setup { node, engine, superblock, tls, right, queues, poll_limit, opening_time, scrub, settings } = setup;
-        let AttachOptions { mut views, view, mut shown, copy, kind, ticket, expects_intents, queues: expected, admin } =
-            claim;
+        let AttachOptions {
+            mut views,
+            view,
+            mut shown,
+            copy,
+            kind,
+            ticket,
+            expects_intents,
+            intact,
+            queues: expected,
+            admin,
+        } = claim;
         let volume = superblock.id;
         if view.volume != volume {
             return Err(AttachError::OtherVolume { expected: volume, found: view.volume });
@@ -203,6 +215,7 @@ impl ReplicatedVolume {
         if expects_intents {
             writer.expect_intents();
         }
+        writer.set_intact(&intact);
 
         shown.retain(|(member, _)| Some(*member) != local);
         let opened = copy.as_ref().and_then(OwnCopy::opened);

@@ -193,6 +193,7 @@ impl Cluster {
             kind,
             ticket: None,
             expects_intents: false,
+            intact: Vec::new(),
             queues,
             admin: None,
         };
