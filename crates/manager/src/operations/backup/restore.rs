@@ -175,6 +175,7 @@ fn create_unnamed(
 ) -> Result<Journal, ManagerError> {
     let id = Uuid::new_v4();
     let journal = Journal::begin(path, id, backup, copies.members)?;
+    let _creating = journal.lock();
     let RestoredCopies { members, failure_mode, .. } = *copies;
     let new = NewDisk {
         size_bytes: Some(backup.manifest.snapshot.size_bytes),
@@ -257,7 +258,9 @@ impl Journal {
         let Kind::Copies(replicated) = volume.kind()? else { return Ok(None) };
         match replicated.view() {
             Err(ManagerError::Views(ViewStoreError::NotFound { .. })) => {
-                discard_empty_copies(&volume, &record.members);
+                if journal.lock().is_some() {
+                    discard_empty_copies(&volume, &record.members);
+                }
                 Ok(None)
             }
             Err(ManagerError::Views(ViewStoreError::Deleted { .. })) => Ok(None),
@@ -272,6 +275,13 @@ impl Journal {
                 record.backup, record.volume
             ))),
         }
+    }
+
+    /// Takes the lock that a restore holds while it creates its volume. `None` if another restore has that lock.
+    fn lock(&self) -> Option<fs::File> {
+        let file = fs::File::open(&self.path).ok()?;
+        file.try_lock().ok()?;
+        Some(file)
     }
 
     fn file(path: &Path) -> StateFile<Record> {
