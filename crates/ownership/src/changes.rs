@@ -24,7 +24,7 @@ pub enum Change {
     Snapshots(SnapshotEdit),
     /// Give a volume in one folder sums, or take them away.
     Sums(bool),
-    /// Claim a replicated volume again, after a command has had it.
+    /// Claim a replicated volume again, after a command has had it or has used up its claim.
     ClaimBack,
     /// Only stop and start the virtqueues. Their start takes up a copy that has come to this node.
     RestartRings,

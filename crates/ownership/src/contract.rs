@@ -66,7 +66,8 @@ pub trait Ownership: Send + Sync {
         Err(ClaimError::Failed("this process uses the volume".into()).into())
     }
 
-    /// Claims a replicated volume as at the start of the process, if a command has taken it from this node and has ended.
+    /// Claims a replicated volume as at the start of the process, if a command has taken it from this node and has ended,
+    /// or if a snapshot has the present claim as its mark.
     fn claim_back(&self) -> Result<(), ClaimError> {
         Ok(())
     }

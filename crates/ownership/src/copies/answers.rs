@@ -34,6 +34,12 @@ impl Snapshots for Answers {
     fn apply(&self, edit: &SnapshotEdit) -> Result<Duration, SnapshotFailure> {
         let inner = self.0.upgrade().ok_or_else(|| SnapshotFailure::other("this process is stopping"))?;
         if let Some(edited) = inner.edit_if_claimed(edit) {
+            // The guest needs a new claim to go on, and the store may be away by then.
+            if inner.is_mark_of_snapshot()
+                && let Err(error) = inner.changes.ask(Change::ClaimBack)
+            {
+                log::warn!("the volume is claimed anew only when its virtual machine goes on: {error}");
+            }
             return edited;
         }
         // Only the thread that serves the VMM may claim the volume.

@@ -67,7 +67,9 @@ impl Copies {
     /// See [`Ownership::claim_back`](crate::contract::Ownership::claim_back).
     pub(super) fn claim_after_command(&self) -> Result<(), ClaimError> {
         let (_, view) = self.0.load().map_err(|error| failed(error.into()))?;
-        if !self.0.is_displaced_by_command(&view) {
+        if self.0.is_mark_of_snapshot() {
+            self.0.end_claim().map_err(|error| ClaimError::Failed(error.into()))?;
+        } else if !self.0.is_displaced_by_command(&view) {
             return Ok(());
         }
         self.0.check_fence(&view).map_err(failed)?;

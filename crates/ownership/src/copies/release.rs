@@ -50,16 +50,20 @@ impl Inner {
     /// name this guest's writes.
     pub(super) fn end_unmarked_claim(&self, guest: Guest) -> io::Result<()> {
         let state = lock(&self.state);
-        let unmarked = state.claimed.clone().filter(|attachment| state.unmarked == Some(attachment.claim()));
+        let present = state.claimed.as_ref().map(|attachment| attachment.claim());
+        let unmarked = state.unmarked;
         drop(state);
-        let Some(attachment) = unmarked else { return Ok(()) };
-        let claim = attachment.claim();
-        let record = attachment.copies().map(|copies| copies.view().ticket_record());
-        drop(attachment);
-        let names_snapshot = record.is_some_and(|record| record.snapshots.lists(Ticket::of_ended_claim(claim)));
+        let Some(claim) = present.filter(|&claim| unmarked == Some(claim)) else { return Ok(()) };
         let brought = guest.departure.and_then(Departure::ticket);
         let is_same_guest = guest.last_claim == Some(claim) || brought == Some(Ticket::of_claim(claim));
-        if is_same_guest && !names_snapshot { Ok(()) } else { self.end_claim() }
+        if is_same_guest && !self.is_mark_of_snapshot() { Ok(()) } else { self.end_claim() }
+    }
+
+    /// Whether a snapshot has the present claim as a mark, so that no guest may write under that claim any more.
+    pub(super) fn is_mark_of_snapshot(&self) -> bool {
+        let claimed = lock(&self.state).claimed.clone();
+        let Some(copies) = claimed.as_ref().and_then(|attachment| attachment.copies()) else { return false };
+        copies.view().ticket_record().snapshots.lists(Ticket::of_ended_claim(copies.claim()))
     }
 
     /// Flushes, and closes the connections with all copies. Does nothing without a claim.
