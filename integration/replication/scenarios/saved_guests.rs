@@ -286,6 +286,27 @@ fn guest_with_unflushed_writes_on_its_only_copy_goes_on_after_a_kill_and_a_claim
 }
 
 #[test]
+fn seal_that_a_replica_of_the_last_release_has_left_vouches_for_no_write() {
+    for first_node in [0, 1] {
+        let mut nodes = Nodes::start(&Plan { nodes: 1, diskless: 1, ..Plan::USUAL });
+        nodes.serve(0, &[]).process.terminate();
+        nodes.restart_with_program(0, &releases::program());
+        let writer = nodes.serve(1, &[]);
+        let mut guest = Guest::connect_as(&writer.socket, Options::CLOUD_HYPERVISOR);
+        guest.flush();
+        guest.write(0, &pattern(1, BYTES));
+        drop(writer);
+        nodes.kill_replica(0);
+        nodes.install(0, sealblk_program().as_ref());
+        nodes.start_replica(0);
+        nodes.serve(first_node, &[]).process.terminate();
+        let mut writer = nodes.serve(1, &[]);
+        assert!(catch_unwind(AssertUnwindSafe(|| guest.reconnect(&writer.socket))).is_err(), "the guest goes on");
+        writer.process.await_line("unflushed writes of this virtual machine may be lost");
+    }
+}
+
+#[test]
 fn snapshot_of_a_guest_that_was_paused_without_its_copies_does_not_pass_for_its_later_writes() {
     let mut nodes = Nodes::start(&Plan::USUAL);
     let (writer, mut guest) = serve_guest(&mut nodes);
@@ -294,9 +315,12 @@ fn snapshot_of_a_guest_that_was_paused_without_its_copies_does_not_pass_for_its_
     (1..3).for_each(|node| nodes.start_replica(node));
     nodes.await_in_sync(0);
     nodes.volume(0, "snapshot", &["paused"]).unwrap();
+    nodes.await_settled(0);
+    let store = nodes.lock_view();
     guest.enable(0, true);
     guest.write(0, &pattern(2, BYTES));
     guest.flush();
+    drop(store);
     drop(writer);
     succeed(&mut nodes.at_snapshot(0, "revert", "paused", &KEY));
     let writer = nodes.serve(0, &[]);

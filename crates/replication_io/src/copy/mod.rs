@@ -49,7 +49,7 @@ use disk_format::{
     LastFlushFile, LockHolder, LockMode, RegionTableError, RegionTableFile, SUPERBLOCK_FILE, Store, StoreError,
     Superblock, VIEW_RECORD_FILE, keep_room_for_views, read_superblock, read_view_record, replace_view_record,
 };
-use model::{Checkpoint, FlushNumber, Incarnation, MemberState, View, ViewNumber};
+use model::{Checkpoint, FlushNumber, Incarnation, MemberState, NodeName, View, ViewNumber};
 use process::locks::lock;
 use replication::message::{ROWS_MAX, Request};
 use replication::region::{RegionIndex, Regions, Row};
@@ -81,6 +81,8 @@ pub struct OpenCopy {
     has_missed_file: AtomicBool,
     /// The file `regions`, which has a [seal](cache_seal) while a kill of this process would lose no acknowledged write.
     sealed: Arc<File>,
+    /// The node of the last writer before this opening.
+    earlier_writer: Option<NodeName>,
     /// True if writes may be answered before the kernel has them.
     writes_behind: AtomicBool,
     /// Declared before the store, so that the file `holder` is removed before the lock is released.
@@ -145,6 +147,7 @@ impl OpenCopy {
             stack: OnceLock::new(),
             replica: Mutex::new(replica),
             sealed: table.file(),
+            earlier_writer: view.as_ref().and_then(|view| Some(view.writer.as_ref()?.node.clone())),
             table: Mutex::new(table),
             last_flush: last_flush.ok().map(Mutex::new),
             disk,
@@ -323,9 +326,10 @@ impl OpenCopy {
         self.replica().write_behind(bytes_max);
     }
 
-    /// Whether the copy was last in sync within a writer's process, and has lost no write since.
-    pub fn cache(&self) -> LocalCache {
-        if !cache_seal::is_set(&self.sealed) {
+    /// Whether the copy was last in sync within a writer's process on this `node`, and has lost no write since.
+    pub fn cache(&self, node: &NodeName) -> LocalCache {
+        // A replica of 0.9.0 leaves the seal in place when a writer on another node follows.
+        if self.earlier_writer.as_ref() != Some(node) || !cache_seal::is_set(&self.sealed) {
             return LocalCache::MaybeLost;
         }
         let has_checksums = match self.stack.get() {

@@ -38,7 +38,9 @@ pub fn examine(state: &ServerState, drive: &Drive, volume: Uuid) -> Result<Repor
 /// The incarnation in which a writer on this node has had the copy, if the copy has kept its cache since.
 fn sealed_incarnation(state: &ServerState, dir: &Path, view: &View) -> Option<Incarnation> {
     let configs = state.tls.current();
-    let own = view.present().find(|member| configs.names.has(member.node.as_str()))?;
+    // A replica of 0.9.0 leaves the seal in place when a writer on another node follows.
+    let writer = view.writer.as_ref().filter(|writer| configs.names.has(writer.node.as_str()))?;
+    let own = view.present().find(|member| member.node == writer.node)?;
     let MemberState::InSync(incarnation) = own.state else { return None };
     RegionTableFile::is_sealed(dir).then_some(incarnation)
 }

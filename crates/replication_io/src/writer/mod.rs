@@ -222,7 +222,7 @@ impl ReplicatedVolume {
         if let Some(local) = local
             && let Some(copy) = opened
         {
-            writer.set_local_cache(copy.cache());
+            writer.set_local_cache(copy.cache(&id.node));
             shown.push((local, copy.replica().welcome().shown()));
         }
         let opened_dir = opened.map(|copy| copy.dir().to_owned());
