@@ -76,7 +76,7 @@ impl Copies {
         let deadline = Instant::now() + CLAIM_TIME_MAX;
         match self.begin(false, |_| Instant::now() < deadline).map_err(failed)? {
             Begun::Serving(_) => {
-                log::info!("this process serves the volume again, after a command has had it");
+                log::info!("this process has claimed the volume anew, after a command");
                 Ok(())
             }
             Begun::Standby(_) => Err(ClaimError::Failed("another command has the volume: wait for its end".into())),

@@ -444,7 +444,8 @@ impl MemberEntry {
 
     /// Marks the session as down; the writer connects again after a delay that doubles with each try.
     pub fn link_down(&mut self, now: Time) {
-        self.link = Link::Down { retry_at: now.after_us(self.backoff.delay_us) };
+        let delay_us_max = if self.silence.is_some() { AWAITED_BACKOFF_US_MAX } else { BACKOFF_US_MAX };
+        self.link = Link::Down { retry_at: now.after_us(self.backoff.delay_us.min(delay_us_max)) };
         self.backoff.delay_us = (self.backoff.delay_us * 2).min(BACKOFF_US_MAX);
     }
 
@@ -510,6 +511,8 @@ struct ReconnectDelay {
 
 const BACKOFF_US_MIN: u64 = 50_000;
 const BACKOFF_US_MAX: u64 = 5_000_000;
+/// For a silent copy that is still in sync. Writes wait for that copy, and a snapshot would drop it.
+const AWAITED_BACKOFF_US_MAX: u64 = 1_000_000;
 /// The time in sync after which the earlier failures of a copy no longer count.
 const STEADY_US: u64 = 60_000_000;
 const FAILED_PAUSE_US_MIN: u64 = 1_000_000;

@@ -31,6 +31,17 @@ fn silent_copies_stay_in_the_view_while_writes_wait_anyway() {
 }
 
 #[test]
+fn silent_copy_is_tried_again_within_a_second_however_often_it_has_refused() {
+    let mut bench = cut_off();
+    for _ in 0..12 {
+        bench.seen.clear();
+        bench.restart(1, 1);
+        bench.pass(1_000_000);
+        assert!(bench.find(|action| matches!(action, Action::Connect { member: MemberIndex(1), .. })).is_some());
+    }
+}
+
+#[test]
 fn silent_copy_leaves_when_enough_others_are_back() {
     let mut bench = cut_off();
     bench.deaf = vec![2];
