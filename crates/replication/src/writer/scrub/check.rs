@@ -463,7 +463,7 @@ impl Writer {
             self.actions.push(Action::CopyEnded { copy: number });
             return self.repeat_check(number, 0);
         }
-        if reply == Reply::Failed(UNPROVEN) && is_behind {
+        if reply == Reply::Failed(UNPROVEN) && check.todo.is_recalled && is_behind {
             // The block matches the checksum that the copies in sync have kept, which proves it.
             check.todo.is_recalled = false;
             check.todo.tries += 1;
