@@ -126,8 +126,9 @@ impl Creation {
             // The settings and the key are written before any copy is made.
             if let Ok(disk) = host.read_disk(&self.name)
                 && let Ok(volume) = host.volume_of(&disk)
+                && let Err(error) = discard_empty_copies(&volume, &self.members)
             {
-                discard_empty_copies(&volume, &self.members);
+                log::warn!("volume {volume} may have left empty copies: {error}");
             }
             return Ok(());
         }

@@ -93,28 +93,27 @@ pub fn create(new: &NewDisk<'_>, options: VolumeOptions) -> Result<Created, Mana
 }
 
 /// Deletes the copies that an interrupted creation has left on these nodes. The caller has seen that the volume has no view.
-/// A copy that was ever served stays.
-pub fn discard_empty_copies(volume: &Handle, members: &[NewMember]) {
-    let Ok(Kind::Copies(replicated)) = volume.kind() else { return };
-    let discard = || {
-        let tls = replicated.host()?.tls;
-        let outsider = outsider_name(&tls, members)?;
-        let maker = Maker { name: outsider.as_ref(), configs: &tls.current(), time_each: TIME_EACH };
-        // An order to delete a copy contains neither the size nor the sector size.
-        let spec = Spec::new(1 << 20, 512, members.to_vec());
-        NewVolume::plan(replicated.id, &spec, volume.key()?, maker)?.discard()
-    };
-    let reason = if members.is_empty() {
-        "its nodes are not on record".to_owned()
-    } else {
-        match discard() {
-            Ok(()) => return,
-            Err(ManagerError::CopiesLeft { left, .. }) => crate::reasons(&left),
-            Err(error) => error.to_string(),
-        }
-    };
+/// A copy that was ever served stays. Copies that may be left cause only a warning.
+pub fn discard_empty_copies(volume: &Handle, members: &[NewMember]) -> Result<(), ManagerError> {
+    let Kind::Copies(replicated) = volume.kind()? else { return Ok(()) };
     let id = replicated.id;
-    log::warn!("nodes may have empty copies of volume {id}: {reason}. Run `sealblk replica clean --empty` there");
+    let warn = |reason: &str| {
+        log::warn!("nodes may have empty copies of volume {id}: {reason}. Run `sealblk replica clean --empty` there");
+    };
+    if members.is_empty() {
+        warn("its nodes are not on record");
+        return Ok(());
+    }
+    let tls = replicated.host()?.tls;
+    let outsider = outsider_name(&tls, members)?;
+    let maker = Maker { name: outsider.as_ref(), configs: &tls.current(), time_each: TIME_EACH };
+    // An order to delete a copy contains neither the size nor the sector size.
+    let spec = Spec::new(1 << 20, 512, members.to_vec());
+    match NewVolume::plan(id, &spec, volume.key()?, maker)?.discard() {
+        Err(ManagerError::CopiesLeft { left, .. }) => warn(&crate::reasons(&left)),
+        discarded => discarded?,
+    }
+    Ok(())
 }
 
 fn create_folder(

@@ -258,8 +258,10 @@ impl Journal {
         let Kind::Copies(replicated) = volume.kind()? else { return Ok(None) };
         match replicated.view() {
             Err(ManagerError::Views(ViewStoreError::NotFound { .. })) => {
-                if journal.lock().is_some() {
-                    discard_empty_copies(&volume, &record.members);
+                if journal.lock().is_some()
+                    && let Err(error) = discard_empty_copies(&volume, &record.members)
+                {
+                    log::warn!("volume {volume} may have left empty copies: {error}");
                 }
                 Ok(None)
             }

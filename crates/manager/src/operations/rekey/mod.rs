@@ -342,7 +342,7 @@ impl Rekeying {
         if let Kind::Copies(replicated) = old.kind()? {
             let view = replicated.view_even_if_kept()?;
             let members: Vec<_> = view.present().map(Member::as_new).collect();
-            discard_empty_copies(&self.new_handle(old)?, &members);
+            discard_empty_copies(&self.new_handle(old)?, &members)?;
         }
         release(old_catalog, self.attempt)
     }
