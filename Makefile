@@ -85,7 +85,7 @@ demo: require-debian require-rust packages-compiler
 # The tests of one crate, without lints: `make unit CRATE=manager`. Nothing of sealblk-integration is built. Naming that package gives
 # all crates the features that they have in the other targets, so that none is compiled again.
 unit: packages-to-compile-tests
-	$(if $(CRATE),,$(error Name a folder in crates/ or `sealblk`, as in `make unit CRATE=manager`))
+	$(if $(CRATE),,$(error Name a crate's folder or `sealblk`, as in `make unit CRATE=manager`))
 	@SAMPLE=$(SAMPLE) $$(.ci/nextest) nextest run --package $(PACKAGE_OF_CRATE) --package sealblk-integration \
 		--filterset 'group(check)' --test-threads $$((3 * $$(nproc))) $(FILTER)
 
@@ -168,7 +168,7 @@ soak: root-on-debian require-history
 
 # Whether the simulator finds what it is for: each mutation breaks a promise on purpose, and must be caught.
 mutations: packages-mutations
-	crates/replication/mutations/run
+	mutations/run
 
 # The cipher on the other architecture, under emulation: a Debian of its own is made once, in the
 # target folder (1.8 GB).

@@ -1,6 +1,6 @@
 //! The version: the program, its manifests and its documentation have the same one. `.ci/set-version` sets it.
 
-#[path = "../../crates/build_info/src/find.rs"]
+#[path = "../../crates/base/build_info/src/find.rs"]
 mod find;
 
 use std::fs;
@@ -49,14 +49,14 @@ fn version_option_names_the_commit() {
 fn commit_is_known_from_repository_or_archive() {
     let folder = tempfile::tempdir().unwrap();
     let root = &folder.path().join("source");
-    fs::create_dir_all(root.join("crates/build_info")).unwrap();
+    fs::create_dir_all(root.join("crates/base/build_info")).unwrap();
     // In a container, the repository may belong to another user.
     chown(root, Some(1234), None).expect("this test needs root");
     let write = |name: &str, text: &str| fs::write(root.join(name), text).unwrap();
-    write("crates/build_info/archived", "$Format:%H$\n");
+    write("crates/base/build_info/archived", "$Format:%H$\n");
     assert_eq!((of_repository(root), of_archive(root), head_file(root)), (None, None, None));
 
-    write(".gitattributes", "/crates/build_info/archived export-subst\n");
+    write(".gitattributes", "/crates/base/build_info/archived export-subst\n");
     let run = |arguments: &str| {
         let settings = ["-c", "user.name=a", "-c", "user.email=a@example.com", "-c", "commit.gpgsign=false"];
         let arguments: Vec<&str> = settings.into_iter().chain(arguments.split(' ')).collect();

@@ -1,4 +1,4 @@
-//! Attempts to do what a process must not be able to do, made in the process itself: see `crates/process/src/sandbox/escape.rs`.
+//! Attempts to do what a process must not be able to do, made in the process itself: see `crates/base/process/src/sandbox/escape.rs`.
 
 use std::fs;
 use std::path::Path;

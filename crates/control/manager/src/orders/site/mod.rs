@@ -1,0 +1,33 @@
+//! Carries orders between the hosts of a site.
+//!
+//! The service `sealblk upkeep` of each host listens for orders, and stores its address beside the views. A command
+//! finds the writer's node in the view, and sends its order there over mutual TLS.
+//!
+//! Invariant: a certificate alone orders nothing for an encrypted volume. The sender signs the connection with a key
+//! that only the volume's key gives, as a writer does for a replica.
+//!
+//! | module | contents |
+//! | --- | --- |
+//! | `courier` | sends an order |
+//! | `inquiry` | asks for a host's report |
+//! | `wire` | the messages |
+//! | `address` | where a host listens, and the record of that |
+//! | `listener` | accepts connections |
+//! | `desk` | checks the sender's right, and has the order carried out |
+
+mod address;
+mod courier;
+mod desk;
+#[cfg(feature = "testing")]
+#[path = "../../../../../../fuzz/harness/orders.rs"]
+pub mod fuzz;
+mod inquiry;
+mod listener;
+mod wire;
+
+pub use courier::SiteCourier;
+pub(crate) use desk::Desk;
+pub use desk::Reporter;
+pub use inquiry::{AskedHost, HostAnswer, InquiryError};
+pub(crate) use listener::Listener;
+pub use wire::Inquiry;

@@ -1,0 +1,59 @@
+//! Sets the hosts of a site up, and looks after their etcd.
+//!
+//! The commands write the files that an administrator would write by hand. Each command checks before it changes
+//! anything, and the same command finishes the work after a kill. No command prints or asks.
+//!
+//! | module | contents |
+//! | --- | --- |
+//! | [`init`], [`invite`], [`join`], [`leave`], [`recover`], [`relocate`], [`renew`], [`replace_ca`], [`rotate`] | the commands |
+//! | [`invitation`] | the secret text that brings a host its certificate and its keys |
+//! | [`node`], [`record`] | a node's name and addresses, and the file that says that this host is that node |
+//! | [`tend`] | the rounds of the service on each host |
+//! | [`seating`], [`members`] | decide which hosts are members of etcd, and carry that out |
+//! | [`dump_file`], `roster`, `host_state` | the content of etcd beside the copies, and the records of the hosts in it |
+//! | [`news`] | what hosts tell each other without etcd |
+//! | `stand_in` | a new host with the drive of a node, before its recovery |
+//! | `trust`, `revocation` | the certificates that this host accepts |
+//! | `local_etcd`, `room`, `disks` | Debian's etcd on this host, its space, and the services of its disks |
+//! | `checks`, `install`, `secrets`, `secret_text`, `files` | the steps that the commands share |
+
+#![forbid(unsafe_code)]
+
+mod checks;
+mod disks;
+pub mod dump_file;
+pub mod error;
+mod files;
+#[cfg(feature = "testing")]
+#[path = "../../../../fuzz/harness/site.rs"]
+pub mod fuzz;
+mod host_state;
+pub mod init;
+mod install;
+pub mod invitation;
+pub mod invite;
+pub mod join;
+pub mod leave;
+mod local_etcd;
+pub mod members;
+pub mod news;
+pub mod node;
+pub mod record;
+pub mod recover;
+pub mod relocate;
+pub mod renew;
+pub mod replace_ca;
+mod revocation;
+mod room;
+mod roster;
+pub mod rotate;
+pub mod seating;
+mod secret_text;
+mod secrets;
+mod stand_in;
+pub mod tend;
+mod trust;
+
+pub use error::SiteError;
+pub use files::SiteFiles;
+pub use node::SiteNode;
