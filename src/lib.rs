@@ -14,6 +14,7 @@
 //! | [`node_certificates`] | how the nodes of a Kubernetes cluster get their certificates |
 //! | [`site_setup`] | makes hosts the nodes of a site, and looks after their etcd |
 //! | [`host_disks`] | the life of a host's disk as a whole: its key file, volume, settings and service |
+//! | [`upkeep`] | keeps the copies of all volumes complete: finds lost copies, and has them replaced |
 //! | [`manager`] | finds, creates, clones and deletes volumes, and frees what no clone needs |
 //! | [`backup`] | snapshots as ciphertext in a directory or in S3: stores, checks and prunes them |
 //! | [`block_device`] | a served disk as a block device of the host, and the file system on that device |

@@ -20,7 +20,7 @@ use admin::messages::DriveChange;
 use disk_format::node_root::{drive_dir, drives_of_copies, former_copies_in};
 use manager::installed::{self, DISKS, DiskFile};
 use manager::local_drives;
-use manager::upkeep::Site;
+use manager::site::Site;
 use model::{DriveName, DriveReport, DriveState, NodeName};
 
 #[derive(Subcommand)]

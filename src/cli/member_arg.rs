@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use super::{CliError, site_args};
 use manager::VolumeOptions;
-use manager::upkeep::{Site, Standing};
+use manager::site::{Site, Standing};
 use model::{NewMember, NodeName, Zone};
 use site_setup::node::REPLICA_PORT;
 
@@ -102,7 +102,7 @@ pub fn with_usual_port(address: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use manager::upkeep::Node;
+    use manager::site::Node;
 
     fn member(text: &str) -> Result<String, CliError> {
         let mut site = Site::default();

@@ -12,8 +12,8 @@ pub(super) mod remove;
 use clap::Subcommand;
 
 use super::CliError;
-use manager::upkeep::Node;
-use manager::upkeep::hosts::Reading;
+use manager::site::Node;
+use manager::site::hosts::Reading;
 use model::NodeName;
 use view_store::site::{NodeRecord, NodeState};
 

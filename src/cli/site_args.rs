@@ -10,11 +10,12 @@ use super::etcd_args::EtcdArgs;
 use super::{CliError, TlsArgs, disk_args, site};
 use manager::operations::backup::NightlyJob;
 use manager::orders::site::AskedHost;
-use manager::upkeep::hosts::{HostSite, Reading, label};
-use manager::upkeep::{Site, VolumeLabel, Waiting};
+use manager::site::Site;
+use manager::site::hosts::{HostSite, Reading, label};
 use manager::{ManagerError, ViewPlace, VolumeOptions, defaults};
 use model::{NodeName, View};
 use tls::Reloading;
+use upkeep::{VolumeLabel, Waiting};
 use view_store::site::RecordKind;
 
 /// The store of views, and this node's certificate.

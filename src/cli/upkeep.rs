@@ -23,10 +23,11 @@ pub use confinement::start_helper;
 use host_disks::sockets;
 use manager::VolumeOptions;
 use manager::installed::VOLUMES;
-use manager::upkeep::hosts::{HostSite, Round, Service, ServiceSettings};
-use manager::upkeep::{Summary, VolumeLabel};
+use manager::site::hosts::HostSite;
 use model::View;
 use process::sandbox::helper;
+use upkeep::hosts::{Round, Service, ServiceSettings};
+use upkeep::{Summary, VolumeLabel};
 
 #[derive(Args)]
 #[command(arg = config::option(CONFIG), after_help = usage::examples(EXAMPLES))]

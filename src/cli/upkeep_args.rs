@@ -6,7 +6,7 @@ use clap::{Args, value_parser};
 
 use super::duration;
 use manager::times;
-use manager::upkeep::Policy;
+use upkeep::Policy;
 
 /// When copies are replaced and scrubbed.
 #[derive(Args)]

@@ -8,8 +8,9 @@ use super::CliError;
 use cluster_names::name::Namespace;
 use cluster_names::{Access, WithoutCluster};
 use manager::operations::backup::NightlyJob;
-use manager::upkeep::{Site, VolumeLabel, Waiting};
+use manager::site::Site;
 use model::View;
+use upkeep::{VolumeLabel, Waiting};
 
 pub use refuse as back_up_pvcs;
 pub use refuse as restore_pvcs;

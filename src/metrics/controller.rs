@@ -10,7 +10,7 @@ use prometheus_client::registry::Registry;
 
 use super::family::{Families, Labels, Value};
 use super::upkeep;
-use manager::upkeep::Summary;
+use ::upkeep::Summary;
 
 /// Formats the metrics of a controller. `summary` is that of its last round.
 pub fn text(is_leading: bool, summary: Arc<Summary>) -> Result<String, fmt::Error> {

@@ -26,6 +26,7 @@ use prometheus_client::encoding::{DescriptorEncoder, text};
 use prometheus_client::registry::{Registry, Unit};
 use uuid::Uuid;
 
+use ::upkeep::Summary;
 use admin::failed_devices::FailedDevice;
 use admin::replica_status::ReplicaStatus;
 use admin::volume_status::VolumeStatus;
@@ -36,7 +37,6 @@ pub use family::path_label;
 use family::{Families, Labels, Value};
 pub use findings::Finding;
 use manager::operations::backup::ScheduledDisk;
-use manager::upkeep::Summary;
 pub use snapshots::StoredSnapshots;
 
 /// The type of [`text`]'s output.

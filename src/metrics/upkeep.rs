@@ -8,8 +8,8 @@ use prometheus_client::registry::Unit;
 use super::DiskName;
 use super::family::{Families, Labels, Value};
 use admin::integrity::Integrity;
-use manager::upkeep::{Condition, NodeSummary, Summary, VolumeSummary};
 use model::{DriveReport, DriveState};
+use upkeep::{Condition, NodeSummary, Summary, VolumeSummary};
 
 /// Writes the families of upkeep.
 pub(super) fn encode(summary: &Summary, families: &mut Families<'_>) -> fmt::Result {

@@ -20,6 +20,7 @@ use crate::cli::key_args::ClusterArgs;
 use crate::cli::upkeep_args::PolicyArgs;
 use crate::cli::{CliError, TlsArgs, limits, metrics_server, signals, usage};
 use crate::metrics;
+use ::upkeep::Policy;
 use cluster_names::Access;
 use csi::controller::{Candidate, ControllerService, FencedPods};
 use csi::node::disks::Disks;
@@ -30,7 +31,6 @@ use csi::server::{self, CsiService};
 use keys::Namespace;
 use keys::names::SYSTEM_NAMESPACE;
 use manager::options::own_name;
-use manager::upkeep::Policy;
 
 /// Either run the driver, or install it on a node.
 #[derive(Args)]

@@ -7,8 +7,9 @@ use crate::cli::CliError;
 use csi::controller::ClusterSite;
 use keys::Cluster;
 use manager::operations::backup::NightlyJob;
-use manager::upkeep::{Site, VolumeLabel, Waiting};
+use manager::site::Site;
 use model::View;
+use upkeep::{VolumeLabel, Waiting};
 
 /// The cluster of this pod, or of the variable `KUBECONFIG`.
 pub struct ListedCluster(ClusterSite);

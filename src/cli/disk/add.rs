@@ -16,7 +16,7 @@ use host_disks::add::{AddRequest, Added, Origin, add};
 use host_disks::error::UsageError;
 use host_disks::{Host, Root};
 use manager::SnapshotRef;
-use manager::upkeep::hosts::HostSite;
+use manager::site::hosts::HostSite;
 use model::{DiskName, DriveClass, DriveName, FailureMode, MEMBERS_MAX};
 use site_setup::SiteFiles;
 use site_setup::record::HostRecord;

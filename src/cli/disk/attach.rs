@@ -14,7 +14,7 @@ use admin::volume_status::StatusSource;
 use backup::snapshot_name::is_of_backup;
 use host_disks::attach::{AttachRequest, Wanted, attach, served_by};
 use manager::installed::DiskFile;
-use manager::upkeep::hosts::label;
+use manager::site::hosts::label;
 use manager::{Handle, Kind, ManagerError, defaults};
 use model::{DiskName, NodeName};
 use replication_io::each;

@@ -9,7 +9,7 @@ use super::{DriveArg, DriveRefusal, Namesake, OwnDrive, copies, open_site};
 use crate::cli::node::progress::{Progress, STALL_TIME, Transfer};
 use crate::cli::site_args::{ListAccess, SiteArgs};
 use crate::cli::{CliError, output, usage};
-use manager::upkeep::hosts::Reading;
+use manager::site::hosts::Reading;
 use model::DriveState;
 
 #[derive(Args)]

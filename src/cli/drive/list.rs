@@ -10,7 +10,7 @@ use crate::cli::site_args::{ListAccess, SiteArgs};
 use crate::cli::{CliError, output, size, table, usage};
 use admin::client::replica_status;
 use manager::local_drives;
-use manager::upkeep::is_nearly_full;
+use manager::site::is_nearly_full;
 use model::{DriveReport, DriveState};
 
 #[derive(Args)]

@@ -3,8 +3,8 @@
 
 use super::{Obstacle, Release, Remedy};
 use crate::cli::{CliError, disk_args, site_args};
-use manager::upkeep::hosts::label;
-use manager::upkeep::{Site, Standing};
+use manager::site::hosts::label;
+use manager::site::{Site, Standing};
 use model::{Checkpoint, NodeName, Position, Shown, View};
 
 pub(super) fn obstacles(release: Release) -> Vec<Obstacle> {

@@ -4,7 +4,7 @@ use super::volumes::DROP_CLASS;
 use super::{Obstacle, Release, Remedy};
 use crate::cli::CliError;
 use crate::cli::disk::host::this_host;
-use manager::upkeep::hosts::label;
+use manager::site::hosts::label;
 use site_setup::SiteFiles;
 use site_setup::dump_file::DumpFile;
 use site_setup::node::HostAddress;

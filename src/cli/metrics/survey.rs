@@ -17,6 +17,7 @@ use super::storage::Storage;
 use super::{devices, duties, etcd, findings, upkeep};
 use crate::cli::stored_volume::StoredVolume;
 use crate::metrics::{Answer, Duties, EtcdState, Finding, Host, Obstacle, Replica, StoredSnapshots};
+use ::upkeep::Summary;
 use admin::client::replica_status;
 use admin::discovery::ask;
 use admin::failed_devices::FailedDevice;
@@ -25,7 +26,6 @@ use admin::snapshots::SnapshotList;
 use admin::volume_status::VolumeStatus;
 use manager::installed::DiskFile;
 use manager::operations::backup::ScheduledDisk;
-use manager::upkeep::Summary;
 use process::locks::lock;
 
 /// Gathers the state of the host. It lives from one scrape to the next, as a look may still hang then.

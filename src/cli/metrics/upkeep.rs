@@ -7,7 +7,7 @@ use std::path::Path;
 
 use admin::snapshots::now_s;
 use disk_format::{StateFile, StateKind};
-use manager::upkeep::Summary;
+use upkeep::Summary;
 
 /// Reads the summary in a folder. Of a summary that upkeep has stopped renewing, only the time is left.
 pub fn read(dir: &Path) -> Option<Summary> {

@@ -11,8 +11,8 @@ use super::{known, record, refused};
 use crate::cli::site_args::{SiteAccess, SiteArgs, check_complete};
 use crate::cli::volume::activity::counted;
 use crate::cli::{CliError, output, usage};
-use manager::upkeep::Standing;
-use manager::upkeep::hosts::{Reading, label};
+use manager::site::Standing;
+use manager::site::hosts::{Reading, label};
 use model::NodeName;
 use view_store::site::NodeState;
 

@@ -5,8 +5,8 @@ use serde::Serialize;
 
 use crate::cli::site_args::{SiteArgs, check_complete};
 use crate::cli::{CliError, output, size, table, usage};
-use manager::upkeep::hosts::Reading;
-use manager::upkeep::{Answer, Node, Standing};
+use manager::site::hosts::Reading;
+use manager::site::{Answer, Node, Standing};
 use model::{DriveReport, NodeName, Zone};
 
 #[derive(Args)]

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use crate::cli::{output, size};
-use manager::upkeep::hosts::{Reading, label};
+use manager::site::hosts::{Reading, label};
 use model::{ClaimKind, NodeName, View};
+use upkeep::hosts::Judge;
 
 /// A copy that has still to move.
 pub struct Transfer<'a> {

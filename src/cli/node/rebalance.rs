@@ -10,9 +10,11 @@ use super::progress::{Progress, Transfer, largest_copy_bytes};
 use crate::cli::site_args::{SiteAccess, SiteArgs, check_complete};
 use crate::cli::volume::activity::counted;
 use crate::cli::{CliError, output, size, table, usage};
-use manager::upkeep::hosts::Reading;
-use manager::upkeep::{Move, Standing, choose_moves};
+use manager::site::hosts::Reading;
+use manager::site::{Move, Standing};
 use model::NodeName;
+use upkeep::choose_moves;
+use upkeep::hosts::Judge;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]

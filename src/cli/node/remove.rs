@@ -8,10 +8,11 @@ use crate::cli::disk::host::this_host;
 use crate::cli::site_args::SiteArgs;
 use crate::cli::volume::activity::counted;
 use crate::cli::{CliError, output, usage};
-use manager::upkeep::Condition;
-use manager::upkeep::hosts::{Reading, label};
+use manager::site::hosts::{Reading, label};
 use model::{NodeName, View};
 use site_setup::SiteFiles;
+use upkeep::Condition;
+use upkeep::hosts::Judge;
 use view_store::site::NodeState;
 
 #[derive(Args)]

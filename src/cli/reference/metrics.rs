@@ -13,7 +13,7 @@ use admin::snapshots::{SnapshotList, SnapshotStatus};
 use admin::volume_status::{ReplicationStatus, VolumeStatus};
 use block_io::statistics::DeviceStatus;
 use manager::operations::backup::ScheduledDisk;
-use manager::upkeep::{Condition, CopyCount, CopyHealth, NodeSummary, Summary, VolumeLabel, VolumeSummary};
+use upkeep::{Condition, CopyCount, CopyHealth, NodeSummary, Summary, VolumeLabel, VolumeSummary};
 
 /// Writes `metrics.md`.
 pub fn page() -> Page {

@@ -6,7 +6,7 @@ use super::findings::{Findings, on_host};
 use super::report::{Kind, Report};
 use super::site::SiteState;
 use manager::orders::site::HostAnswer;
-use manager::upkeep::{Site, Standing};
+use manager::site::{Site, Standing};
 use model::NodeName;
 use tls::PeerNames;
 

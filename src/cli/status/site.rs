@@ -16,8 +16,8 @@ use crate::cli::volume::list_all;
 use crate::cli::{CliError, duration, site_args, size};
 use manager::operations::backup::NightlyJob;
 use manager::orders::site::{AskedHost, HostAnswer, Inquiry};
-use manager::upkeep::hosts::Reading;
-use manager::upkeep::{CopyCount, Health, Node, Outlook, Plan, SiteVolume, Standing, Waiting};
+use manager::site::hosts::Reading;
+use manager::site::{Node, SiteVolume, Standing};
 use manager::{ManagerError, VolumeOptions};
 use model::{NodeName, View, Zone};
 use site_setup::record::{HostRecord, Stage};
@@ -25,6 +25,8 @@ use site_setup::seating::VOTERS;
 use site_setup::{SiteFiles, SiteNode};
 use tls::PeerNames;
 use tls::certificate::Certificate;
+use upkeep::hosts::Judge;
+use upkeep::{CopyCount, Health, Outlook, Plan, Waiting, disputed_leftovers};
 use view_store::membership::EtcdSurvey;
 use view_store::site::RecordKind;
 
@@ -267,7 +269,7 @@ fn judge_copies(state: &SiteState, view: &View, health: &Health, report: &mut Re
         let description = format!("{} cannot be read, or differ between the copies", size::rounded(health.wrong_bytes));
         report.add(Kind::Damage, &subject, description, format!("sealblk disk status {disk}"));
     }
-    for node in state.reading.site.disputed_leftovers(view) {
+    for node in disputed_leftovers(&state.reading.site, view) {
         let description = format!("{node} keeps a former copy, which may have the last writes before a crash");
         let remedy = format!("sealblk replica clean --given-up    # on {node}, unless the guest misses data");
         report.add(Kind::Space, &subject, description, remedy);

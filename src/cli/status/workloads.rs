@@ -2,7 +2,7 @@
 
 use super::report::{Kind, Report};
 use crate::cli::CliError;
-use manager::upkeep::Waiting;
+use upkeep::Waiting;
 
 /// Adds a problem for each workload that waits, and for each lost node whose workloads are not known.
 pub fn judge(waiting: Result<&Waiting, &CliError>, report: &mut Report) {

@@ -6,9 +6,10 @@ use super::members::{self, SpecArgs};
 use super::{comparison, copy_watch};
 use crate::cli::{CliError, output, site, site_args};
 use admin::volume_status::MemberStatus;
-use manager::upkeep::{Condition, choose_more, choose_surplus};
 use manager::{Handle, Kind, VolumeOptions};
 use model::{DriveClass, NewMember, NodeName};
+use upkeep::hosts::Judge;
+use upkeep::{Condition, choose_more, choose_surplus};
 
 /// Adds or removes members until the volume has `count`.
 pub fn set(volume: &Handle, count: usize, spec: &SpecArgs) -> Result<(), CliError> {

@@ -11,8 +11,10 @@ use crate::cli::metrics::upkeep as summary_file;
 use crate::cli::site_args::{SiteArgs, check_complete, pvc_name};
 use crate::cli::{CliError, output, size, table};
 use admin::discovery::SERVED;
-use manager::upkeep::{Condition, CopyCount, CopyHealth, Health, Site, VolumeLabel};
+use manager::site::Site;
 use model::{DiskName, NodeName, View};
+use upkeep::hosts::Judge;
+use upkeep::{Condition, CopyCount, CopyHealth, Health, VolumeLabel};
 
 /// One line of the list.
 #[derive(Serialize)]

@@ -6,7 +6,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
 use admin::messages::MemberRepair;
-use manager::upkeep::{Leftover, LeftoverKind, Step, Task};
+use upkeep::{Leftover, LeftoverKind, Step, Task};
 
 /// All work that should begin now.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

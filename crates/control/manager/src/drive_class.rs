@@ -1,7 +1,7 @@
 //! Tells the class of drives that a volume keeps to, and whether a site can give a volume some class.
 
-use crate::upkeep::hosts::{HostSite, Reading};
-use crate::upkeep::{Answer, Node, Site, Standing};
+use crate::site::hosts::{HostSite, Reading};
+use crate::site::{Answer, Node, Site, Standing};
 use crate::{Handle, Kind, ManagerError, VolumeOptions, local_drives};
 use model::{DriveClass, NewMember, NodeName, View};
 use tls::Configs;

@@ -15,7 +15,8 @@
 //! | [`delete`], [`gc`] | delete a volume or a snapshot in a catalog, and report what stays |
 //! | [`holds`] | the holds of clones, for a new clone, a writer and a list |
 //! | [`recovery`] | stores a recovered view, and looks after the volume's relatives |
-//! | [`upkeep`] | keeps the copies of all volumes complete: finds lost copies, and has them replaced |
+//! | [`site`] | the nodes and volumes of a site, which copies the nodes have, and where new copies go |
+//! | [`repair`] | claims a volume that has no writer, and waits for its resync |
 //! | [`local_drives`], [`drive_class`] | the drives of this host, and whether a site can keep a volume on a class of drives |
 //! | [`driver`] | the life cycle of `Volume` objects, for the CSI driver |
 //! | [`folder_clone`], [`folder_snapshots`] | the steps that only a volume in one folder has |
@@ -44,13 +45,14 @@ pub mod options;
 pub mod orders;
 pub mod plan;
 pub mod recovery;
+pub mod repair;
 pub mod settings;
 pub mod settings_edit;
 pub mod shared_settings;
 #[cfg(any(test, feature = "testing"))]
 pub mod simulation;
+pub mod site;
 pub mod times;
-pub mod upkeep;
 pub mod wrapped_keys;
 
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 use crate::catalog::{Catalog, Need, ViewCatalog};
 use crate::copies::origin::views_of;
 use crate::holds::{is_garbage, status_of};
-use crate::upkeep::{Node, Site, Standing};
+use crate::site::{Node, Site, Standing};
 use crate::{ManagerError, Views};
 use disk_format::holds::Hold;
 use model::{Kinship, NodeName, Parent, View};

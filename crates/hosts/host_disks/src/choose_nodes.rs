@@ -3,9 +3,9 @@
 use uuid::Uuid;
 
 use crate::{DiskError, Host};
-use manager::upkeep::Standing;
-use manager::upkeep::hosts::HostSite;
-use manager::upkeep::placement::{Openings, UnfitNode, spread};
+use manager::site::Standing;
+use manager::site::hosts::HostSite;
+use manager::site::placement::{Openings, UnfitNode, spread};
 use model::{DiskName, DriveClass, NewMember};
 
 /// Why no nodes were chosen.

@@ -8,7 +8,7 @@ use crate::record::{HostRecord, Stage};
 use crate::secrets::{self, NodeCertificate};
 use crate::{SiteError, SiteFiles, SiteNode, install};
 use host_disks::Host;
-use manager::upkeep::hosts::HostSite;
+use manager::site::hosts::HostSite;
 use model::Zone;
 
 /// Sets this host up as the first node of a new site, or finishes an interrupted attempt. On a host that is that node

@@ -13,7 +13,7 @@ use crate::secrets::{NodeCertificate, certificate_paths};
 use crate::{SiteError, SiteFiles, SiteNode};
 use host_disks::{Host, Service};
 use manager::settings_edit::{self, Change};
-use manager::upkeep::hosts::HostSite;
+use manager::site::hosts::HostSite;
 use manager::{VolumeOptions, defaults, settings};
 use model::Zone;
 use replication_io::transport;

@@ -11,7 +11,7 @@ use crate::record::HostRecord;
 use crate::secrets::{self, NodeCertificate, SiteKeys};
 use crate::{SiteError, SiteFiles, SiteNode, install, replace_ca};
 use host_disks::Host;
-use manager::upkeep::hosts::HostSite;
+use manager::site::hosts::HostSite;
 use manager::{ManagerError, defaults, settings};
 use model::{NodeName, Zone};
 use replication_io::transport;

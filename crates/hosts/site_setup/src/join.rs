@@ -19,7 +19,7 @@ use host_disks::{Host, wrapping};
 use keys::KeyError;
 use keys::ring::KeyId;
 use manager::options::EtcdOptions;
-use manager::upkeep::hosts::HostSite;
+use manager::site::hosts::HostSite;
 use manager::wrapped_keys::load_ring;
 use manager::{ManagerError, VolumeOptions};
 use tls::certificate::Certificate;

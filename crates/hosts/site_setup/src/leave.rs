@@ -18,8 +18,8 @@ use manager::VolumeOptions;
 use manager::durable::{move_durably, remove_durably};
 use manager::installed::{self, DiskFile};
 use manager::settings_edit::Change;
-use manager::upkeep::Standing;
-use manager::upkeep::hosts::HostSite;
+use manager::site::Standing;
+use manager::site::hosts::HostSite;
 
 /// A host that has left its site.
 pub struct Left {

@@ -22,8 +22,8 @@ use crate::{SiteError, SiteFiles, SiteNode, install, relocate, renew, secrets, s
 use host_disks::Host;
 use manager::durable::remove_durably;
 use manager::recovery::check_no_newer_former;
-use manager::upkeep::hosts::{HostSite, label};
-use manager::upkeep::{Node, Site, Standing};
+use manager::site::hosts::{HostSite, label};
+use manager::site::{Node, Site, Standing};
 use model::{NodeName, View};
 use replication_io::recovery::{self, Freshness, NodeAnswer, RecoveryError};
 use replication_io::replica::leftover::copies_in;

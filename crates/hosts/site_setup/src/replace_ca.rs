@@ -20,7 +20,7 @@ use crate::{SiteError, SiteFiles, SiteNode, install, renew, trust};
 use crypto::wrap::Wrapping;
 use crypto::xts::XtsKey;
 use host_disks::Host;
-use manager::upkeep::hosts::HostSite;
+use manager::site::hosts::HostSite;
 use manager::wrapped_keys::load_ring;
 use model::NodeName;
 use tls::authority::{Authority, Life};

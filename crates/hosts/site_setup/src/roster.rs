@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::SiteError;
 use crate::host_state::HostState;
-use manager::upkeep::hosts::HostSite;
+use manager::site::hosts::HostSite;
 use model::NodeName;
 use tls::certificate::Certificate;
 use view_store::dump::Dump;

@@ -30,7 +30,7 @@ use keys::ring::{KeyId, KeyRing};
 use keys::wrapped::WrappedKey;
 use manager::durable::remove_durably;
 use manager::orders::site::{AskedHost, Inquiry};
-use manager::upkeep::hosts::HostSite;
+use manager::site::hosts::HostSite;
 use model::NodeName;
 use tls::PeerNames;
 use view_store::dump::Dump;

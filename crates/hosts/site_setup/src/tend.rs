@@ -17,7 +17,7 @@ use crate::seating::Seating;
 use crate::{SiteError, SiteFiles, SiteNode, disks, install, renew, replace_ca, revocation};
 use host_disks::Host;
 use manager::VolumeOptions;
-use manager::upkeep::hosts::HostSite;
+use manager::site::hosts::HostSite;
 use model::NodeName;
 use view_store::membership::Membership;
 use view_store::site::{RecordKind, SiteStore};

@@ -4,7 +4,6 @@ use std::fs;
 
 use admin::messages::MemberRepair;
 use manager::settings_edit::{self, Change};
-use manager::upkeep::{Step, order_writer};
 use model::NewMember;
 use support::clones::{MIB, assert_reads};
 use support::guest::Guest;
@@ -15,6 +14,7 @@ use support::pattern::pattern;
 use support::site::{Disk, Site};
 use support::wait_until;
 use support::workload::{Load, Manner};
+use upkeep::{Step, order_writer};
 
 const UPTAKE: &str = "claiming the volume anew";
 

@@ -6,7 +6,7 @@
 //! their free space: they may get copies of the default class, too.
 //!
 //! The first copy goes to the node of the first pod that uses the volume, if that node is known. The others are
-//! [spread](manager::upkeep::placement) over zones and free space. Drives that keep rotting come last.
+//! [spread](manager::site::placement) over zones and free space. Drives that keep rotting come last.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ use uuid::Uuid;
 use super::redundancy::TRUE;
 use crate::request::unavailable;
 use kubernetes::{self, Access};
-use manager::upkeep::placement::{Candidate, spread};
+use manager::site::placement::{Candidate, spread};
 use model::{DriveClass, NewMember};
 use replication_io::transport::{self, OpenError};
 use replication_io::wire::FreeSpace;

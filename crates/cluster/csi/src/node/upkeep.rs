@@ -9,11 +9,12 @@ use uuid::Uuid;
 use super::NodeService;
 use crate::notices::Notice;
 use crate::offers::{LeftoverOffer, OfferedPermit, TaskOffer, UpkeepOffers};
-use manager::upkeep::{Jobs, Repair, Runner, order_writer};
+use manager::repair::Repair;
 use manager::{ManagerError, Views, in_cluster};
 use process::locks::lock;
 use replication_io::permit::{Permit, WriteRight};
 use replication_io::transport::{Moves, follow_moves};
+use upkeep::{Jobs, Runner, order_writer, run_repair};
 
 /// Follows the offers in the notices, until their sender is dropped.
 pub fn follow(node: &Arc<NodeService>, notices: &Receiver<Notice>) {
@@ -66,7 +67,7 @@ fn carry_out(node: &NodeService, offer: TaskOffer) -> Result<(), ManagerError> {
         right: WriteRight::Permit(permit),
         is_writer_lost,
     };
-    repair.run(&task.step)
+    run_repair(repair, &task.step)
 }
 
 fn delete(node: &NodeService, offer: &LeftoverOffer) -> Result<(), ManagerError> {

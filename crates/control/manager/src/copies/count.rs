@@ -7,7 +7,7 @@ use replication_io::{each, transport};
 use tls::Configs;
 
 /// Counts the copies that `view` calls in sync, that answer now, and whose records agree with the view.
-pub(crate) fn good_copies(view: &View, configs: &Configs) -> usize {
+pub fn good_copies(view: &View, configs: &Configs) -> usize {
     let deadline = Instant::now() + ANSWER_TIME;
     let is_good = |Member { node, address, .. }: &Member| {
         let Ok((copy, _)) = transport::examine(address, node, configs, view.volume, deadline) else { return false };

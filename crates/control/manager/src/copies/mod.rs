@@ -14,7 +14,7 @@
 //! | `lookup` | asks the copies what a volume is, for a node that has none |
 
 pub mod claim;
-pub(crate) mod count;
+pub mod count;
 pub mod create;
 pub(crate) mod delete;
 pub mod leftovers;

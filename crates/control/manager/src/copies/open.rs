@@ -218,7 +218,7 @@ pub(super) fn writer_key(key: Option<&XtsKey>, volume: Uuid) -> Result<Option<Wr
     Ok(Some(WriterKey::derive(key, volume)?))
 }
 
-pub(crate) fn writer_settings(options: &Options) -> writer::WriterSettings {
+pub fn writer_settings(options: &Options) -> writer::WriterSettings {
     let peer_timeout_us = options.peer_timeout.as_micros() as u64;
     writer::WriterSettings {
         peer_timeout_us,

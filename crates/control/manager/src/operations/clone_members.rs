@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 use crate::VolumeOptions;
-use crate::upkeep::Standing;
-use crate::upkeep::hosts::HostSite;
-use crate::upkeep::placement::{Candidate, complete};
+use crate::site::Standing;
+use crate::site::hosts::HostSite;
+use crate::site::placement::{Candidate, complete};
 use model::{DriveClass, Member, NewMember, NodeName, View};
 use replication_io::{drive_choice, each, transport};
 use tls::Configs;

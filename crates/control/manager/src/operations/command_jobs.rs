@@ -50,13 +50,13 @@ impl Watcher for CommandJob<'_> {
 }
 
 /// Answers [`jobs_of_commands`] until it is dropped.
-pub(crate) struct JobSocket {
+pub struct JobSocket {
     /// `None` if the jobs cannot be shown. They run all the same.
     listener: Option<Arc<UnixListener>>,
 }
 
 impl JobSocket {
-    pub(crate) fn open(volume: Uuid, jobs: impl Fn() -> Vec<JobStatus> + Send + 'static) -> JobSocket {
+    pub fn open(volume: Uuid, jobs: impl Fn() -> Vec<JobStatus> + Send + 'static) -> JobSocket {
         JobSocket {
             listener: listen(volume, jobs).inspect_err(|error| log::debug!("the job is not listed: {error}")).ok(),
         }

@@ -24,5 +24,5 @@ pub mod rename;
 pub mod snapshots;
 
 pub use block_io::pass::{Progress, Unwatched, Watcher};
-pub(crate) use command_jobs::JobSocket;
+pub use command_jobs::JobSocket;
 pub use command_jobs::{CommandJob, jobs_of_commands};

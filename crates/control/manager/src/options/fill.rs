@@ -49,7 +49,7 @@ impl VolumeOptions {
     }
 
     /// Fills the key, and the cluster that the key may come from, from a disk's settings.
-    pub(crate) fn fill_key(&mut self, settings: &Settings) {
+    pub fn fill_key(&mut self, settings: &Settings) {
         let text = |name| settings::value(settings, name).map(str::to_owned);
         if self.key.is_missing() {
             self.key.source = text("key");

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::{Order, Outcome, Refusal, Terms, Unsettled};
 use crate::folder_snapshots::Unserved;
 use crate::operations::{CommandJob, JobSocket, Unwatched, Watcher};
-use crate::upkeep::repair::{Repair, Resync, Unclaimed, await_resync};
+use crate::repair::{Repair, Resync, Unclaimed, await_resync};
 use crate::{Handle, Kind, ManagerError, Replicated};
 use admin::messages::ScrubLine;
 use admin::messages::{Failure, ScrubRequest};

@@ -19,7 +19,7 @@ use crate::controller::ControllerService;
 use crate::notices::get_or_create;
 use admin::snapshots::now_s;
 use kubernetes::name::Namespace;
-use manager::upkeep::Site;
+use manager::site::Site;
 use model::{MemberState, NodeName, View};
 use process::locks::lock;
 

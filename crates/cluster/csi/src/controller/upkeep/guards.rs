@@ -23,7 +23,7 @@ use super::watched::{GuardObjects, GuardPod};
 use super::{Failure, Round, request};
 use crate::events;
 use crate::notices::tag;
-use manager::upkeep::DrainVerdict;
+use upkeep::DrainVerdict;
 
 /// The label of the guards' pods and budgets. Its value is the name of the guard.
 pub const GUARD_LABEL: &str = "sealblk.io/guard";

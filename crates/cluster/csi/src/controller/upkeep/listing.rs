@@ -19,7 +19,8 @@ use keys::names::SYSTEM_NAMESPACE;
 use kubernetes::ConnectError;
 use manager::in_cluster;
 use manager::operations::backup::NightlyJob;
-use manager::upkeep::{Site, VolumeLabel, Waiting};
+use manager::site::Site;
+use upkeep::{VolumeLabel, Waiting};
 use view_store::ViewStoreError;
 use view_store::kubernetes::WatchedVolume;
 

@@ -1,4 +1,4 @@
-//! The upkeep of a cluster's volumes. The [manager](manager::upkeep) plans each round, and this module gives the plan to
+//! The upkeep of a cluster's volumes. The crate [`upkeep`] plans each round, and this module gives the plan to
 //! Kubernetes.
 //!
 //! While all volumes are whole, a round sends no request to the API server.
@@ -42,7 +42,7 @@ use labels::Labels;
 pub(super) use labels::replicas_label;
 pub use listing::{ClusterSite, SiteError};
 use manager::in_cluster;
-use manager::upkeep::{Now, Plan, Planner, Policy, Site, Summary, VolumeLabel};
+use manager::site::Site;
 use model::{NodeName, View};
 use offers::Offers;
 use process::alloc::Wiping;
@@ -51,6 +51,7 @@ use process::log_limit::LogLimit;
 use process::wait::Wait;
 use reports::Reports;
 use spread::Spread;
+use upkeep::{Now, Plan, Planner, Policy, Summary, VolumeLabel};
 use view_store::kubernetes::WatchedVolume;
 use watched::{Objects, Watched};
 

@@ -11,8 +11,9 @@ use crate::notices::Notices;
 use crate::offers::{LeftoverOffer, OfferedPermit, TaskOffer, UpkeepOffers};
 use admin::snapshots::now_s;
 use crypto::derive::WriterKey;
-use manager::upkeep::{Repair, Runner, Task};
+use manager::repair::Repair;
 use replication_io::permit::Permit;
+use upkeep::{Runner, Task};
 
 /// What the controller has offered to the nodes.
 #[derive(Default)]

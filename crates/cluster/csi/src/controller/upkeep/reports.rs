@@ -17,9 +17,9 @@ use super::offers::Offers;
 use super::{Failure, Round, request};
 use crate::events;
 use manager::in_cluster;
-use manager::upkeep::{Condition, Health, Outlook};
 use model::{NodeName, View, ViewNumber};
 use replication_io::each;
+use upkeep::{Condition, Health, Outlook};
 use view_store::kubernetes::{Observed, WatchedVolume};
 
 /// What this process has reported last of each volume that is not whole.

@@ -22,7 +22,7 @@ use crate::controller::placement::{is_cordoned, is_evacuated, is_labelled, is_us
 use crate::notices::PAUSE;
 use kubernetes::Access;
 use kubernetes::name::Namespace;
-use manager::upkeep::{self, Drain, Site, SiteVolume, Standing};
+use manager::site::{self, Drain, Site, SiteVolume, Standing};
 use model::{NewMember, NodeName};
 use process::locks::{lock, unpoisoned};
 use process::log_limit::LogLimit;
@@ -349,7 +349,7 @@ impl Objects {
             if (node.is_labelled || node.has_copies_label)
                 && let Some(NewMember { node: name, address, zone }) = node.member.clone()
             {
-                site.nodes.insert(name, upkeep::Node::new(address, zone, node.standing));
+                site.nodes.insert(name, site::Node::new(address, zone, node.standing));
             }
         }
         let mut ids = HashSet::new();

@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket}
 
 use serde::{Deserialize, Serialize};
 
-use crate::upkeep::{Site, Standing};
+use crate::site::{Site, Standing};
 use model::NodeName;
 use view_store::ViewStoreError;
 use view_store::site::{RecordKind, SiteStore};

@@ -11,7 +11,7 @@ use rustix::net::Shutdown;
 use super::Desk;
 use super::address::{self, OwnAddress};
 use crate::ManagerError;
-use crate::upkeep::Site;
+use crate::site::Site;
 use model::NodeName;
 use process::locks::lock;
 use process::log_limit::LogLimit;

@@ -26,8 +26,7 @@ mod listener;
 mod wire;
 
 pub use courier::SiteCourier;
-pub(crate) use desk::Desk;
-pub use desk::Reporter;
+pub use desk::{Desk, Reporter};
 pub use inquiry::{AskedHost, HostAnswer, InquiryError};
-pub(crate) use listener::Listener;
+pub use listener::Listener;
 pub use wire::Inquiry;

@@ -28,10 +28,10 @@ use kube::{Resource, ResourceExt};
 use super::{Failure, Round, request};
 use crate::{events, pods};
 use machine::Machine;
-use manager::upkeep::WaitingWorkload;
 use obstacle::Obstacle;
 use process::wait::Wait;
 use record::{NodeRecord, Publisher};
+use upkeep::WaitingWorkload;
 use verdict::{Look, Verdict};
 use workload::Workload;
 

@@ -17,7 +17,7 @@ use crate::controller::upkeep::{Failure, Round, request};
 use crate::notices::get_or_create;
 use admin::snapshots::now_s;
 use keys::names::SYSTEM_NAMESPACE;
-use manager::upkeep::{Waiting, WaitingWorkload};
+use upkeep::{Waiting, WaitingWorkload};
 
 /// The content of the ConfigMap.
 #[derive(Default, Serialize, Deserialize)]

@@ -13,10 +13,10 @@ use super::{FencedPods, LABEL};
 use crate::controller::upkeep::{Failure, Round, request};
 use crate::pods;
 use keys::names::CSI_DRIVER;
-use manager::upkeep::{Condition, Health, Outlook};
 use model::{MemberState, View};
 use replication::presence::Availability;
 use replication_io::presence;
+use upkeep::{Condition, Health, Outlook};
 use view_store::kubernetes::WatchedVolume;
 
 /// One look at the pods of a lost node.

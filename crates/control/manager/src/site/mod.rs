@@ -1,0 +1,359 @@
+//! The nodes and the volumes of a site, for upkeep and for commands.
+//!
+//! | module | contents |
+//! | --- | --- |
+//! | `survey` | asks the nodes which copies they have |
+//! | [`placement`] | which nodes get new copies |
+//! | [`hosts`] | the records of nodes, and the [`Site`] that a store describes |
+
+pub mod hosts;
+pub mod placement;
+mod survey;
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use model::{DriveClass, DriveReport, NewMember, NodeName, View, ViewNumber, Zone};
+pub use replication_io::drive_choice::is_full;
+use replication_io::drive_choice::{self, FULL_BYTES};
+use replication_io::measure::margin_bytes;
+use replication_io::wire::{InventoryPage, ListedCopy};
+
+/// The nodes and the volumes of a cluster, or of the hosts that share a store of views.
+///
+/// The views must have been read before the nodes were asked. Otherwise a copy that was made in between would look lost.
+#[derive(Clone, Debug, Default)]
+pub struct Site {
+    pub nodes: BTreeMap<NodeName, Node>,
+    pub volumes: Vec<SiteVolume>,
+    /// Volumes that were destroyed with their views, and of which a node may still have a copy.
+    pub destroyed: HashSet<Uuid>,
+    /// Volumes whose stored view is older than that of a copy: see [`Site::find_stale_views`].
+    pub stale: HashSet<Uuid>,
+    /// The moves of a rebalance.
+    pub moves: Vec<Move>,
+}
+
+/// A volume with copies, or the view that a deleted volume has left.
+#[derive(Clone, Debug)]
+pub struct SiteVolume {
+    pub view: Arc<View>,
+    /// False if upkeep only reports on the volume, and changes nothing.
+    pub is_managed: bool,
+    /// True if the node of the last writer no longer exists.
+    pub is_writer_gone: bool,
+    /// The number of copies that the volume is to get. With `None` the number stays as it is.
+    pub wanted_copies: Option<usize>,
+    /// How long a node has to serve the volume before a copy moves there. With `None` no copy follows.
+    pub follow_after: Option<Duration>,
+}
+
+impl SiteVolume {
+    /// A volume that upkeep repairs, and otherwise leaves as it is.
+    pub fn new(view: Arc<View>) -> SiteVolume {
+        SiteVolume { view, is_managed: true, is_writer_gone: false, wanted_copies: None, follow_after: None }
+    }
+}
+
+/// The wish that one copy of a volume goes to another node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Move {
+    pub volume: Uuid,
+    pub from: NodeName,
+    pub to: NodeName,
+}
+
+impl Move {
+    /// Whether a view has the copy on the new node, and no longer on the old one.
+    pub fn is_done(&self, view: &View) -> bool {
+        view.member_on(&self.from).is_none() && view.member_on(&self.to).is_some()
+    }
+}
+
+/// A node that keeps copies, or may get some.
+#[derive(Clone, Debug)]
+pub struct Node {
+    /// The address on which the node's replica listens, as HOST:PORT.
+    pub address: String,
+    /// The addresses that the node has left, and that views may still have.
+    pub left_addresses: Vec<String>,
+    pub zone: Option<Zone>,
+    pub standing: Standing,
+    pub drain: Drain,
+    pub answer: Answer,
+}
+
+/// What the site's administrators have decided for a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// The node keeps its copies, and takes new ones.
+    Open,
+    /// The node keeps its copies, and takes no new ones: it is cordoned, or not ready.
+    Closed,
+    /// All copies are to move off the node.
+    Leaving,
+    /// The node was deleted. Its replica may still answer.
+    Gone,
+    /// A view names the node, and nobody has entered it.
+    Unlisted,
+}
+
+/// How far `kubectl drain` has come with a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Drain {
+    #[default]
+    None,
+    /// The node is cordoned, and a drain has to wait.
+    Held,
+    /// A drain may pass at any moment.
+    Allowed,
+    /// A drain has passed. The node may go down at any moment.
+    Passed,
+}
+
+/// What a node has answered in this round.
+#[derive(Clone, Debug, Default)]
+pub enum Answer {
+    /// The node has not answered, or was not asked yet.
+    #[default]
+    Silent,
+    /// The node's replica runs, and is too old to list its copies.
+    Outdated,
+    /// The node's replica runs, and says in these words that its drive is missing, fails or hangs.
+    DriveFault(String),
+    Inventory(Inventory),
+}
+
+/// The drives and the copies that a node has.
+#[derive(Clone, Debug, Default)]
+pub struct Inventory {
+    /// The root, and the drives below it.
+    pub drives: Vec<DriveReport>,
+    pub copies: HashMap<Uuid, ListedCopy>,
+    /// The [former copies](model::FormerCopy) on the sound drives.
+    pub former: Vec<ListedCopy>,
+    /// False for a replica up to 0.8.0, which knows neither drives nor classes.
+    pub knows_drives: bool,
+}
+
+impl Inventory {
+    pub fn of(listed: InventoryPage) -> Inventory {
+        let InventoryPage { free_bytes, total_bytes, copies, is_rotting, mut drives, .. } = listed;
+        let knows_drives = !drives.is_empty();
+        if !knows_drives {
+            // A replica of 0.7 does not tell the size of its file system.
+            let known_bytes = copies.iter().fold(free_bytes, |sum, copy| sum.saturating_add(copy.bytes));
+            let total_bytes = total_bytes.unwrap_or(known_bytes);
+            drives.push(DriveReport {
+                free_bytes,
+                total_bytes,
+                is_rotting,
+                copies: copies.len(),
+                ..DriveReport::default()
+            });
+        }
+        let (former, present): (Vec<_>, Vec<_>) = copies.into_iter().partition(|copy| copy.former.is_some());
+        Inventory {
+            drives,
+            copies: present.into_iter().map(|copy| (copy.volume, copy)).collect(),
+            former,
+            knows_drives,
+        }
+    }
+
+    #[cfg(any(test, feature = "testing"))]
+    pub fn of_root(root: DriveReport) -> Inventory {
+        Inventory { drives: vec![root], knows_drives: true, ..Inventory::default() }
+    }
+
+    /// The free space of all sound drives that are meant for copies. One copy has to fit on one of them.
+    pub fn free_bytes(&self) -> u64 {
+        let open = self.drives.iter().filter(|drive| drive.takes(drive.name.class()));
+        open.fold(0, |sum, drive| sum.saturating_add(drive.free_bytes))
+    }
+
+    pub fn drive_of(&self, copy: &ListedCopy) -> Option<&DriveReport> {
+        self.drives.iter().find(|drive| drive.id == copy.drive)
+    }
+
+    /// The present copies, and then the former ones.
+    pub fn all_copies(&self) -> impl Iterator<Item = &ListedCopy> {
+        self.copies.values().chain(&self.former)
+    }
+}
+
+impl Site {
+    /// Adds the nodes that views name and the site lacks, each with the standing that `standing_of` returns.
+    pub fn add_other_members(&mut self, standing_of: impl Fn(&NodeName) -> Standing) {
+        for volume in &self.volumes {
+            for member in volume.view.present() {
+                if !self.nodes.contains_key(&member.node) {
+                    let node = Node::new(member.address.clone(), member.zone.clone(), standing_of(&member.node));
+                    self.nodes.insert(member.node.clone(), node);
+                }
+            }
+        }
+    }
+
+    /// Finds the volumes whose view has gone back in time, as after a restore of the store from a backup.
+    ///
+    /// A copy also knows a later view if a writer has stored one during the survey. So `read_again` is asked for the
+    /// number that is stored now.
+    pub fn find_stale_views<E>(
+        &mut self,
+        mut read_again: impl FnMut(Uuid) -> Result<Option<ViewNumber>, E>,
+    ) -> Result<(), E> {
+        for SiteVolume { view, .. } in &self.volumes {
+            let positions = view.present().filter_map(|member| self.listed(&member.node, view.volume)?.position);
+            let accepted = positions.map(|position| position.shown.accepted).max().unwrap_or_default();
+            if accepted > view.number && read_again(view.volume)?.is_some_and(|stored| stored < accepted) {
+                self.stale.insert(view.volume);
+            }
+        }
+        Ok(())
+    }
+
+    /// Marks the drives on which a view says that a copy keeps rotting. A replica tells that itself only when the copy has
+    /// accepted the view, and a replica of 0.8.0 never does.
+    pub fn mark_rotting_drives(&mut self, now_s: u64) {
+        let mut rotting = Vec::new();
+        for SiteVolume { view, .. } in &self.volumes {
+            rotting.extend(self.rotting_copies(view, now_s).into_iter().map(|name| (name, view.volume)));
+        }
+        for (name, volume) in rotting {
+            if let Some(Node { answer: Answer::Inventory(Inventory { drives, copies, .. }), .. }) =
+                self.nodes.get_mut(&name)
+                && let Some(drive) = drives.iter_mut().find(|drive| drive.id == copies[&volume].drive)
+            {
+                drive.is_rotting = true;
+            }
+        }
+    }
+
+    /// The nodes that have listed a copy of a volume which keeps rotting.
+    pub fn rotting_copies(&self, view: &View, now_s: u64) -> Vec<NodeName> {
+        let mut nodes = Vec::new();
+        for damage in view.upkeep.damage.iter().filter(|damage| damage.keeps_rotting(now_s)) {
+            if self.listed(&damage.node, view.volume).is_some_and(|copy| !damage.is_of_earlier_copy(copy.made_s)) {
+                nodes.push(damage.node.clone());
+            }
+        }
+        nodes
+    }
+
+    /// The volumes that have no view although a writer has used their copies, each with the nodes of these copies.
+    pub fn without_view(&self) -> BTreeMap<Uuid, Vec<&NodeName>> {
+        let known: HashSet<Uuid> = self.volumes.iter().map(|volume| volume.view.volume).collect();
+        let mut unknown: BTreeMap<Uuid, Vec<&NodeName>> = BTreeMap::new();
+        for (name, node) in &self.nodes {
+            for copy in node.inventory().iter().flat_map(|inventory| inventory.copies.values()) {
+                let was_used = copy.position.is_some_and(|position| position.shown.accepted > ViewNumber(1));
+                if was_used && !known.contains(&copy.volume) {
+                    unknown.entry(copy.volume).or_default().push(name);
+                }
+            }
+        }
+        unknown
+    }
+
+    /// The drive on which a node has its copy of a volume.
+    pub fn drive_of(&self, node: &NodeName, volume: Uuid) -> Option<&DriveReport> {
+        self.nodes.get(node)?.inventory()?.drive_of(self.listed(node, volume)?)
+    }
+
+    /// The copy of a volume that a node has listed.
+    pub fn listed(&self, node: &NodeName, volume: Uuid) -> Option<&ListedCopy> {
+        self.nodes.get(node)?.inventory()?.copies.get(&volume)
+    }
+}
+
+impl Node {
+    /// A node that was not asked yet.
+    pub fn new(address: String, zone: Option<Zone>, standing: Standing) -> Node {
+        Node { address, left_addresses: Vec::new(), zone, standing, drain: Drain::None, answer: Answer::Silent }
+    }
+
+    pub fn inventory(&self) -> Option<&Inventory> {
+        match &self.answer {
+            Answer::Inventory(inventory) => Some(inventory),
+            Answer::Silent | Answer::Outdated | Answer::DriveFault(_) => None,
+        }
+    }
+
+    pub fn is_silent(&self) -> bool {
+        matches!(self.answer, Answer::Silent)
+    }
+
+    /// What is wrong with the node's root, if its replica has said so.
+    pub fn drive_fault(&self) -> Option<&str> {
+        if let Answer::DriveFault(fault) = &self.answer { Some(fault) } else { None }
+    }
+
+    /// The drives that the node has listed.
+    pub fn drives(&self) -> &[DriveReport] {
+        self.inventory().map_or(&[], |inventory| &inventory.drives)
+    }
+
+    /// The drive that has most room for a new copy of this class.
+    pub fn best_drive(&self, class: &DriveClass) -> Option<&DriveReport> {
+        drive_choice::best(self.drives(), class)
+    }
+
+    /// Whether a new copy would be on a drive that keeps rotting. The node then gets it only if no other node can take it.
+    pub fn is_rotting(&self, class: &DriveClass) -> bool {
+        self.best_drive(class).is_some_and(|drive| drive.is_rotting)
+    }
+
+    /// Whether all copies have to move off the node.
+    pub fn is_leaving(&self) -> bool {
+        matches!(self.standing, Standing::Leaving | Standing::Gone)
+    }
+
+    /// Whether the node should answer. A node that is drained or removed may be switched off. `copies` is the number of
+    /// volumes that have the node as a member.
+    pub fn is_expected(&self, copies: usize) -> bool {
+        match self.standing {
+            Standing::Open | Standing::Closed => true,
+            Standing::Leaving | Standing::Unlisted => copies > 0,
+            Standing::Gone => false,
+        }
+    }
+
+    /// The free space of the node's best drive. The error says why the node can take no copy of a new volume.
+    pub fn room_for_new_volume(&self, class: &DriveClass) -> Result<u64, String> {
+        match &self.answer {
+            Answer::Silent => Err("does not answer".to_owned()),
+            Answer::Outdated => Err("has a replica of an older sealblk".to_owned()),
+            Answer::DriveFault(fault) => Err(format!("says that {fault}")),
+            Answer::Inventory(_) => match self.best_drive(class) {
+                None => Err(format!("has no drive of the class {class} that takes copies")),
+                Some(drive) if drive.free_bytes < NEW_VOLUME_BYTES_MIN => {
+                    Err(format!("has only {} free", block_io::size::rounded(drive.free_bytes)))
+                }
+                Some(drive) => Ok(drive.free_bytes),
+            },
+        }
+    }
+
+    /// The node as a new member of a volume.
+    pub fn as_member(&self, name: &NodeName) -> NewMember {
+        NewMember { node: name.clone(), address: self.address.clone(), zone: self.zone.clone() }
+    }
+}
+
+/// Whether a drive has [too little room](is_short_of_room) for a rebuild to go on.
+pub fn is_nearly_full(drive: &DriveReport) -> bool {
+    drive.fault.is_none() && is_short_of_room(drive.free_bytes, drive.total_bytes)
+}
+
+/// Whether half of the margin of a file system is used up. A rebuild begins only if it leaves the whole margin.
+pub(crate) fn is_short_of_room(free_bytes: u64, total_bytes: u64) -> bool {
+    free_bytes < FULL_BYTES.max(margin_bytes(total_bytes) / 2)
+}
+
+/// A new copy takes almost no space. But a node with less than this would stop the guest's first writes.
+const NEW_VOLUME_BYTES_MIN: u64 = 256 << 20;

@@ -1,0 +1,356 @@
+//! Decides which copies have to leave their drives, and where they go.
+//!
+//! A spare node that keeps the spread takes such a copy by a replacement, during which the volume lacks nothing. Without one,
+//! and on the node at which the volume is at home, the node **renews** its copy on another drive. The volume has one copy fewer
+//! meanwhile. So a sound copy is renewed only after a comparison, beside enough others, and as the only one of its drive.
+
+use std::collections::{HashMap, HashSet};
+use std::fmt;
+use std::time::Duration;
+
+use uuid::Uuid;
+
+use crate::leftovers::is_in_doubt;
+use crate::load::Load;
+use crate::needs::{Case, Need};
+use crate::rebalance::{is_at_rest, keeps_spread, members_of};
+use crate::stalls::waits_for_room_on;
+use crate::{Condition, CopyHealth, Outlook};
+use manager::site::placement::{Candidate, spread};
+use manager::site::{Drain, Node, Site, is_nearly_full};
+use model::{DriveClass, DriveId, DriveReport, DriveState, NewMember, NodeName};
+use replication_io::drive_choice::{best, is_full, room_beside};
+use replication_io::wire::ListedCopy;
+
+/// One drive of a site.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct DriveKey {
+    pub node: NodeName,
+    drive: DriveId,
+}
+
+/// Why a sound copy cannot leave its drive. No other node can take it either.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DriveWait {
+    NoRoom(DriveClass),
+    /// The guest could not write while the copy is made anew.
+    FailureMode,
+    /// Only one other copy would be in sync.
+    OneOtherCopy,
+    NoOtherCopy,
+    Damage,
+    TooManyFormerCopies,
+}
+
+/// What the planner remembers of drives.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DriveWatch {
+    faulty_since: HashMap<DriveKey, Duration>,
+    nearly_full_since: HashMap<DriveKey, Duration>,
+}
+
+/// The volume whose turn it is on each drive, in one round.
+#[derive(Default)]
+pub(crate) struct DriveWork {
+    /// The volumes whose copies are being compared or renewed.
+    renewing: HashMap<DriveKey, Uuid>,
+    /// The volumes whose copies are to make room.
+    surplus: HashMap<DriveKey, Uuid>,
+}
+
+impl DriveKey {
+    pub fn of(node: &NodeName, drive: DriveId) -> DriveKey {
+        DriveKey { node: node.clone(), drive }
+    }
+}
+
+impl DriveWatch {
+    /// Notes which drives are faulty, and returns those that are removed or have been faulty for the `delay`.
+    pub fn lost(&mut self, site: &Site, now: Duration, delay: Duration) -> HashSet<DriveKey> {
+        let earlier = take_times(&mut self.faulty_since, site);
+        let mut lost = HashSet::new();
+        for (key, drive) in all_drives(site).filter(|(_, drive)| drive.fault.is_some()) {
+            let since = earlier.get(&key).copied().unwrap_or(now);
+            if drive.state == DriveState::Removed || now.saturating_sub(since) >= delay {
+                lost.insert(key.clone());
+            }
+            self.faulty_since.insert(key, since);
+        }
+        lost
+    }
+
+    /// Finds the renewals under way, and a copy for each drive that has been nearly full for the `delay`.
+    pub fn work(&mut self, site: &Site, cases: &[Case<'_>], now: Duration, delay: Duration) -> DriveWork {
+        let mut work = DriveWork::default();
+        for case in cases {
+            work.renewing.extend(case.drives_being_left().into_iter().map(|key| (key, case.view().volume)));
+        }
+        let earlier = take_times(&mut self.nearly_full_since, site);
+        for (key, drive) in all_drives(site).filter(|(_, drive)| is_nearly_full(drive)) {
+            let freed_bytes = cases.iter().map(|case| case.bytes_to_be_freed(&key)).fold(0, u64::saturating_add);
+            let afterwards = DriveReport { free_bytes: drive.free_bytes.saturating_add(freed_bytes), ..drive.clone() };
+            let on_drive = || cases.iter().filter(|case| case.is_on(&key));
+            // One copy moves at a time, as that may make room for all others.
+            if !is_nearly_full(&afterwards) || on_drive().any(|case| case.view().replacement_of(&key.node).is_some()) {
+                continue;
+            }
+            let since = earlier.get(&key).copied().unwrap_or(now);
+            self.nearly_full_since.insert(key.clone(), since);
+            // The largest copy makes the most room. Another one may outgrow it during its comparison.
+            let rank = |case: &&Case<'_>| (case.is_checked_for(&key.node), case.copy_bytes(), case.view().volume);
+            if now.saturating_sub(since) >= delay
+                && let Some(case) = on_drive().filter(|case| case.can_make_room_on(&key.node)).max_by_key(rank)
+            {
+                work.surplus.insert(key.clone(), case.view().volume);
+            }
+        }
+        work
+    }
+}
+
+impl DriveWork {
+    /// The need of a whole volume that has a sound copy on the wrong drive, or the reason why that copy waits.
+    pub fn need_of(&mut self, case: &Case<'_>, now_s: u64) -> Option<Result<Need, Outlook>> {
+        let view = case.view();
+        if !is_at_rest(view, &case.health) {
+            return None;
+        }
+        let mut nodes: Vec<&NodeName> = view.present().map(|member| &member.node).collect();
+        nodes.sort_by_key(|node| !case.is_checked_for(node));
+        let mut waiting = None;
+        for node in nodes {
+            let Some(drive) = case.drive_on(node) else { continue };
+            let key = DriveKey::of(node, drive.id);
+            let is_ordered = drive.state.is_leaving() || drive.name.class() != view.class();
+            let is_advised = self.surplus.get(&key) == Some(&view.volume)
+                || (case.health.rotting.contains(node)
+                    && case.other_drive(node).is_some_and(|other| !other.is_rotting));
+            if !is_ordered && !is_advised {
+                continue;
+            }
+            let renewal = case.planned_renewal(node, drive);
+            if case.has_spare_node(node) && (renewal.is_err() || view.home_node() != Some(node)) {
+                return Some(Ok(Need::Vacate(node.clone())));
+            }
+            match renewal {
+                Ok(_) if self.is_taken(&key, view.volume) => waiting = Some(Outlook::Queued),
+                Ok(need) if view.has_passed_renewal_check(node, now_s) => return Some(Ok(need)),
+                // No comparison gets past a write that waits for room. The copy leaves as any full one does.
+                Ok(need) if is_full(drive) && waits_for_room_on(case, node) => return Some(Ok(need)),
+                Ok(_) => return Some(Ok(Need::Compare(node.clone()))),
+                Err(wait) if is_ordered => waiting = waiting.or(Some(Outlook::DriveWaits(node.clone(), wait))),
+                Err(_) => {}
+            }
+        }
+        waiting.map(Err)
+    }
+
+    /// Gives a volume the turn on its drive if its need has become a task. A volume whose task fails holds up no other.
+    pub fn note_offer(&mut self, case: &Case<'_>, need: &Need, outlook: &Outlook) {
+        if let Need::Compare(node) | Need::Renew { node, .. } = need
+            && *outlook == Outlook::Repairing
+            && let Some(drive) = case.drive_on(node)
+        {
+            self.renewing.insert(DriveKey::of(node, drive.id), case.view().volume);
+        }
+    }
+
+    /// Whether another volume has the turn on a drive.
+    fn is_taken(&self, key: &DriveKey, volume: Uuid) -> bool {
+        self.renewing.get(key).is_some_and(|other| *other != volume)
+    }
+}
+
+impl Case<'_> {
+    /// The need to renew a copy that is damaged, or whose drive is lost or too full for it.
+    pub fn need_of_renewal(&self, may_replace: bool) -> Option<Need> {
+        for CopyHealth { node, condition } in &self.health.copies {
+            let Some(drive) = self.drive_on(node) else { continue };
+            let is_lost = condition.is_lost() || (self.stalled.contains(node) && is_nearly_full(drive));
+            if !is_lost || self.view().replacement_of(node).is_some() || self.has_too_many_former_copies(node) {
+                continue;
+            }
+            let has_better_node = may_replace && self.view().home_node() != Some(node) && self.has_spare_node(node);
+            if !has_better_node && self.other_drive(node).is_some() {
+                return Some(Need::Renew { node: node.clone(), from: drive.id, others_min: OTHERS_MIN });
+            }
+        }
+        None
+    }
+
+    /// The best drive of a member on which its copy could be made anew, if the copy fits there.
+    pub fn other_drive(&self, name: &NodeName) -> Option<DriveReport> {
+        let node = self.site.nodes.get(name).filter(|node| !node.is_leaving())?;
+        let own = self.drive_on(name)?;
+        let others: Vec<DriveReport> = node.drives().iter().filter(|drive| drive.id != own.id).cloned().collect();
+        best(&others, self.view().class()).filter(|drive| room_beside(drive, self.copy_bytes()).is_some()).cloned()
+    }
+
+    /// Chooses the spare node that takes the copy on `old`. `None` while all are busy, or have promised their room.
+    pub fn choose_spare_node(&self, old: &NodeName, load: &Load, failures: u32) -> Option<NewMember> {
+        let mut candidates = Vec::new();
+        for (name, node) in self.spare_nodes(old) {
+            if load.allows_rebuild(self, name)
+                && let Some(room) = self.room_beside_copy(node)
+                && let Some(room) = room.checked_sub(load.awaited_bytes(name))
+            {
+                candidates.push(Candidate::of(name, node, self.view().class(), room as f64 + 1.0));
+            }
+        }
+        // After a failure, another node gets its chance.
+        let seed = Uuid::from_u128(self.view().volume.as_u128() ^ u128::from(failures));
+        spread(candidates, seed, 1).pop()
+    }
+
+    /// Whether the volume has a copy on this drive.
+    pub fn is_on(&self, key: &DriveKey) -> bool {
+        self.drive_on(&key.node).is_some_and(|drive| drive.id == key.drive)
+    }
+
+    /// Whether a node has a copy of the volume on a drive that is nearly full.
+    pub fn is_on_full_drive(&self, node: &NodeName) -> bool {
+        self.drive_on(node).is_some_and(is_nearly_full)
+    }
+
+    /// Whether the sound copy on a node can be renewed once all other copies are in sync.
+    pub fn is_renewable(&self, node: &NodeName) -> bool {
+        // The failure mode may count both members of a replacement.
+        let others = self.health.copies.len().saturating_sub(1);
+        self.drive_on(node).is_some_and(|drive| self.renewal_beside(others, node, drive).is_ok())
+    }
+
+    /// The need to renew the sound copy on a drive, or what speaks against that.
+    fn planned_renewal(&self, node: &NodeName, drive: &DriveReport) -> Result<Need, DriveWait> {
+        let stays_up = |other: &NodeName| matches!(self.site.nodes[other].drain, Drain::None | Drain::Held);
+        let others =
+            self.health.nodes_with(Condition::InSync).filter(|other| *other != node && stays_up(other)).count();
+        self.renewal_beside(others, node, drive)
+    }
+
+    fn renewal_beside(&self, others: usize, node: &NodeName, drive: &DriveReport) -> Result<Need, DriveWait> {
+        let others_min = if drive.state == DriveState::ForceDraining { 1 } else { OTHERS_MIN };
+        if self.other_drive(node).is_none() {
+            return Err(DriveWait::NoRoom(self.view().class().clone()));
+        }
+        if others == 0 {
+            return Err(DriveWait::NoOtherCopy);
+        }
+        // Beside a full copy, such writes wait already.
+        if others < self.view().in_sync_min() && !is_full(drive) {
+            return Err(DriveWait::FailureMode);
+        }
+        if others < others_min {
+            return Err(DriveWait::OneOtherCopy);
+        }
+        if self.health.wrong_bytes > 0 {
+            return Err(DriveWait::Damage);
+        }
+        if self.has_too_many_former_copies(node) {
+            return Err(DriveWait::TooManyFormerCopies);
+        }
+        Ok(Need::Renew { node: node.clone(), from: drive.id, others_min })
+    }
+
+    /// Whether the copy on a node can leave its drive now, and the node has a drive with room.
+    fn can_make_room_on(&self, node: &NodeName) -> bool {
+        let Some(drive) = self.drive_on(node) else { return false };
+        let is_ready = self.volume.is_managed && self.view().is_in_sync(node) && is_at_rest(self.view(), &self.health);
+        is_ready
+            && self.other_drive(node).is_some()
+            && (self.has_spare_node(node) || self.planned_renewal(node, drive).is_ok())
+    }
+
+    fn has_spare_node(&self, old: &NodeName) -> bool {
+        self.spare_nodes(old).next().is_some()
+    }
+
+    /// The nodes that can take the copy on `old`, and keep the spread over hosts and zones.
+    fn spare_nodes(&self, old: &NodeName) -> impl Iterator<Item = (&NodeName, &Node)> {
+        let members = members_of(self.site, self.view());
+        self.sound_openings().filter(move |(name, node)| keeps_spread(&members, old, &node.as_member(name)))
+    }
+
+    /// Whether a former member still has its copy on an unfit drive. A rebuild would reuse that copy, and move it again.
+    pub fn has_misplaced_leftover(&self, node: &NodeName) -> bool {
+        self.drive_on(node).is_some_and(|drive| !drive.takes(self.view().class()) || drive.is_rotting)
+    }
+
+    /// The bytes of the former copies on a drive that upkeep deletes once the volume is whole.
+    fn bytes_to_be_freed(&self, key: &DriveKey) -> u64 {
+        let will_go = |copy: &&ListedCopy| {
+            !is_in_doubt(self.view(), copy) && copy.position.is_some_and(|position| self.view().supersedes(position))
+        };
+        let on_drive = self.former_copies(&key.node).filter(|copy| copy.drive == key.drive);
+        on_drive.filter(will_go).map(|copy| copy.bytes).fold(0, u64::saturating_add)
+    }
+
+    /// Whether the view's last check is for the copy on this node.
+    fn is_checked_for(&self, node: &NodeName) -> bool {
+        self.view().upkeep.renewal.as_ref().is_some_and(|check| check.node == *node)
+    }
+
+    /// Renewals that do not end must not fill a node.
+    fn has_too_many_former_copies(&self, node: &NodeName) -> bool {
+        self.former_copies(node).count() >= FORMER_COPIES_MAX
+    }
+
+    fn former_copies(&self, node: &NodeName) -> impl Iterator<Item = &ListedCopy> {
+        let former = self.site.nodes[node].inventory().into_iter().flat_map(|inventory| &inventory.former);
+        former.filter(|copy| copy.volume == self.view().volume)
+    }
+
+    /// The drives for which this volume is being compared, or whose copy is being made anew.
+    fn drives_being_left(&self) -> Vec<DriveKey> {
+        let mut keys = Vec::new();
+        if let Some(check) = self.view().awaited_renewal_check()
+            && self.health.is_whole()
+            && self.is_in_use_anywhere()
+        {
+            keys.extend(self.drive_on(&check.node).map(|drive| DriveKey::of(&check.node, drive.id)));
+        }
+        for node in self.health.nodes_with(Condition::Behind).filter(|node| !self.stalled.contains(node)) {
+            keys.extend(self.former_copies(node).map(|copy| DriveKey::of(node, copy.drive)));
+        }
+        keys
+    }
+
+    fn is_in_use_anywhere(&self) -> bool {
+        self.health.copies.iter().any(|copy| self.is_in_use(&copy.node))
+    }
+}
+
+/// Takes the times of the last round, and leaves those of silent nodes. A node that flaps would otherwise never reach a delay.
+fn take_times(times: &mut HashMap<DriveKey, Duration>, site: &Site) -> HashMap<DriveKey, Duration> {
+    times.extract_if(|key, _| !site.nodes.get(&key.node).is_some_and(Node::is_silent)).collect()
+}
+
+/// The drives of all nodes that have answered.
+pub(crate) fn all_drives(site: &Site) -> impl Iterator<Item = (DriveKey, &DriveReport)> {
+    site.nodes.iter().flat_map(|(name, node)| node.drives().iter().map(|drive| (DriveKey::of(name, drive.id), drive)))
+}
+
+impl fmt::Display for DriveWait {
+    /// Completes a sentence after "as".
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            DriveWait::NoRoom(class) => {
+                write!(f, "no drive of the class {class} has room for it: add a drive or a node")
+            }
+            DriveWait::FailureMode => {
+                f.write_str("writes would wait meanwhile: add a node, or see `sealblk disk set --failure-mode`")
+            }
+            DriveWait::OneOtherCopy => f.write_str(
+                "only one copy would be in sync meanwhile: add a node, or see `sealblk drive drain --force`",
+            ),
+            DriveWait::NoOtherCopy => f.write_str("there is no other copy to make it anew from: add a node"),
+            DriveWait::Damage => f.write_str("it may have blocks that the other copies lack: see `sealblk disk scrub`"),
+            DriveWait::TooManyFormerCopies => {
+                f.write_str("the node keeps too many former copies: see `sealblk replica clean`")
+            }
+        }
+    }
+}
+
+/// How many other copies stay in sync while a sound one is renewed, unless the drain is forced.
+const OTHERS_MIN: usize = 2;
+const FORMER_COPIES_MAX: usize = 3;
