@@ -19,6 +19,7 @@
 //! | [`backup`] | snapshots as ciphertext in a directory or in S3: stores, checks and prunes them |
 //! | [`block_device`] | a served disk as a block device of the host, and the file system on that device |
 //! | [`device`] | virtio-blk: requests, rings and their threads; the vhost-user session with the VMM; the volume as a file |
+//! | `device_layout` | what a device shares with its driver and its front end: configuration, features, requests in flight |
 //! | [`ownership`] | which process uses a volume: claims, standby, hand-over, growth |
 //! | [`volume`] | a volume with its cipher: plaintext above, ciphertext below; image import and export |
 //! | [`replication_io`] | volumes with copies: runs the state machines of [`replication`] on real sockets, disks and clocks |

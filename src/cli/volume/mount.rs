@@ -26,8 +26,8 @@ use crate::cli::{CliError, output, size, usage};
 use block_device::loop_device::LoopDevice;
 use block_device::partitions::{self, FILE_SYSTEMS, Partition};
 use block_device::udev;
-use device::vhost::server::first_ready;
 use manager::{DiskRef, SnapshotRef};
+use process::poll::first_ready;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]

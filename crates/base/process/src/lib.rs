@@ -10,6 +10,7 @@
 //! | [`locks`] | locks that a panic does not poison |
 //! | [`log_limit`] | limits how often a log line is repeated |
 //! | [`mount_table`] | reads which file systems are mounted |
+//! | [`poll`] | waits for one of several file descriptors |
 //! | [`small_file`] | reads settings and certificates whole, up to a limit |
 //! | [`wait`] | waits that tests can shorten |
 //! | [`writeback`] | keeps a process that serves a block device from waiting for its own work |
@@ -20,6 +21,7 @@ pub mod backoff;
 pub mod locks;
 pub mod log_limit;
 pub mod mount_table;
+pub mod poll;
 #[cfg(feature = "testing")]
 pub mod probe;
 pub mod sandbox;

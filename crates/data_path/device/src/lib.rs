@@ -9,14 +9,9 @@
 //! The guest is not trusted. Every length, offset and address in its memory is read once and checked, because the guest
 //! may change it at any time.
 
-pub mod cache_mode;
-pub mod config;
 mod connection_log;
 pub mod dirty_log;
-pub mod features;
-mod flush_record;
 pub mod fuse;
-pub mod inflight;
 pub mod refusal;
 pub mod request;
 pub mod ring;
@@ -34,6 +29,8 @@ use connection_log::ConnectionLog;
 use ownership::service::Service;
 use refusal::LogLimits;
 use request::DiskProperties;
+
+pub use device_layout::{Serial, SerialError, cache_mode, config, features, inflight};
 
 /// The guest's memory as the front end maps it.
 pub type GuestMemory = GuestMemoryMmap<()>;
@@ -210,38 +207,6 @@ impl Disk {
     }
 }
 
-/// The 20 bytes that GET_ID returns: ASCII, padded with zeros (§5.2.6).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Serial([u8; Serial::BYTES]);
-
-/// A text that cannot be a serial.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a serial number: use 1 to 20 printable ASCII characters")]
-pub struct SerialError(String);
-
-impl Serial {
-    /// The length of the field.
-    pub const BYTES: usize = 20;
-
-    pub fn bytes(&self) -> &[u8; Self::BYTES] {
-        &self.0
-    }
-}
-
-impl std::str::FromStr for Serial {
-    type Err = SerialError;
-
-    fn from_str(text: &str) -> Result<Self, SerialError> {
-        let printable = text.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ');
-        if text.is_empty() || text.len() > Self::BYTES || !printable {
-            return Err(SerialError(text.to_owned()));
-        }
-        let mut bytes = [0; Self::BYTES];
-        bytes[..text.len()].copy_from_slice(text.as_bytes());
-        Ok(Self(bytes))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -282,15 +247,5 @@ mod tests {
         // QEMU reads the configuration again when the disk grows, and would show that to the driver after SeaBIOS.
         disk.negotiate(all & !(1 << features::FLUSH | 1 << features::CONFIG_WCE));
         assert_eq!((shown(), disk.writes_through()), (1, true));
-    }
-
-    #[test]
-    fn serials_are_padded_and_checked() {
-        let serial: Serial = "disk 7".parse().unwrap();
-        assert_eq!(serial.bytes(), b"disk 7\0\0\0\0\0\0\0\0\0\0\0\0\0\0");
-        assert!("x".repeat(20).parse::<Serial>().is_ok());
-        for bad in ["", &"x".repeat(21), "ü", "a\n"] {
-            assert!(bad.parse::<Serial>().is_err(), "{bad:?}");
-        }
     }
 }

@@ -30,7 +30,7 @@ use crate::systemd::{ServiceError, State};
 use crate::users::{InUse, await_reconnection, user_of};
 use crate::{Caller, DiskError, Host, crash};
 use admin::snapshots::CloneStatus;
-use device::Serial;
+use device_layout::Serial;
 use manager::installed::DiskFile;
 use manager::operations::rekey::{Rekeying, Remains, Stage};
 use manager::operations::snapshots;

@@ -21,10 +21,10 @@ use virtio_bindings::virtio_config::VIRTIO_F_VERSION_1;
 
 use super::queue::{RING_SIZE, SharedQueue};
 use crate::DeviceError;
-use device::config::{CONFIG_BYTES, SECTOR_BYTES};
-use device::features::has;
-use device::vhost::inflight::InflightMemory;
-use device::vhost::server::first_ready;
+use device_layout::config::{CONFIG_BYTES, SECTOR_BYTES};
+use device_layout::features::has;
+use device_layout::inflight_memory::InflightMemory;
+use process::poll::first_ready;
 
 /// The way to the disk, and what has to outlive each of its processes.
 pub struct Backend {

@@ -24,7 +24,7 @@ use vmm_sys_util::eventfd::{EFD_CLOEXEC, EFD_NONBLOCK, EventFd};
 
 use super::fuse::HEAD_BYTES;
 use crate::DeviceError;
-use device::config::{RANGE_SECTORS_MAX, RANGES_MAX, SECTOR_BYTES};
+use device_layout::config::{RANGE_SECTORS_MAX, RANGES_MAX, SECTOR_BYTES};
 
 /// The most requests in flight.
 pub const SLOTS: usize = 32;

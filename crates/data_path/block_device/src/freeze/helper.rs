@@ -14,7 +14,7 @@ use super::search::{self, FileSystem};
 use super::{Freezer, MAPPED_DISKS, MARKER_EXTENSION, is_abandoned};
 use crate::lock_file;
 use crate::mapping::Mapping;
-use device::vhost::server::first_ready;
+use process::poll::first_ready;
 
 /// Reads the caller's request, and carries it out.
 pub fn serve() {

@@ -8,8 +8,8 @@ use std::collections::VecDeque;
 
 use uuid::Uuid;
 
-use super::inflight::InflightMemory;
 use block_io::statistics::Activity;
+use device_layout::inflight_memory::InflightMemory;
 
 /// The guests of the present claim that no other guest's write has followed.
 #[derive(Default)]

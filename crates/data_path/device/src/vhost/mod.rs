@@ -11,7 +11,6 @@
 //! | [`memory`] | maps the guest memory that it shares |
 //! | [`rings`] | starts and stops a worker for each of its queues |
 //! | [`handover`] | hands all of this over to a new process |
-//! | [`inflight`] | memory that tells the next process which requests were in flight |
 //! | `absent_guests` | keeps a disconnected guest from going on after the next one has written |
 //!
 //! The process outlives its front ends. When one disconnects, its requests in flight are finished, the volume stays
@@ -22,7 +21,6 @@ pub(crate) mod absent_guests;
 #[path = "../../../../../fuzz/harness/vhost.rs"]
 pub mod fuzz;
 pub mod handover;
-pub mod inflight;
 pub mod listener;
 mod machine;
 mod memory;
@@ -37,6 +35,7 @@ use vhost::vhost_user::Error as VhostError;
 
 use crate::refusal::SHARE_MEMORY;
 use block_io::Detached;
+use device_layout::inflight_memory::InflightError;
 use ownership::contract::ClaimError;
 
 /// Why a message of the front end is refused. The front end gets an error, and the connection may continue.
@@ -103,5 +102,11 @@ pub enum SessionError {
 impl From<SessionError> for VhostError {
     fn from(error: SessionError) -> Self {
         Self::ReqHandlerError(std::io::Error::other(error))
+    }
+}
+
+impl From<InflightError> for SessionError {
+    fn from(error: InflightError) -> SessionError {
+        SessionError::Inflight(error.to_string())
     }
 }

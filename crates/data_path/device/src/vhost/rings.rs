@@ -21,26 +21,25 @@ use vm_memory::{GuestAddress, GuestMemoryBackend as _, GuestMemoryRegion as _};
 use vmm_sys_util::eventfd::EventFd;
 
 use super::SessionError;
-use super::inflight::InflightMemory;
 use super::memory::MemoryTable;
 use super::waiting::has_left;
 use crate::Disk;
 use crate::cache_mode::CacheMode;
 use crate::dirty_log::{DirtyLog, RingLog};
 use crate::features::{self, EVENT_IDX};
-use crate::flush_record::{Effect, FlushRecord};
 use crate::refusal::SHARE_MEMORY;
 use crate::ring as split;
 use crate::worker::{Notifier, Start, Worker};
 use block_io::Detached;
 use block_io::adaptive_poll::AdaptivePoll;
 use cache::GuestHistory;
+pub use device_layout::QUEUE_SIZE_MAX;
+use device_layout::flush_record::{Effect, FlushRecord};
+use device_layout::inflight_memory::InflightMemory;
 use ownership::contract::{ClaimError, Guest, GuestWrites};
 use process::locks::lock;
 use volume::attachment::Attachment;
 
-/// The most descriptors that a queue may have.
-pub const QUEUE_SIZE_MAX: u16 = 1024;
 /// The most queues: messages that carry an eventfd have 8 bits for the queue's number. By default QEMU starts a queue
 /// for each processor of its guest, and refuses a disk with fewer.
 pub const QUEUES_MAX: u16 = 256;

@@ -2,13 +2,12 @@
 
 use std::io;
 use std::net::Shutdown;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::process::Pid;
 use vhost::vhost_user::message::FrontendReq;
 
@@ -22,6 +21,7 @@ use crate::Disk;
 use block_io::adaptive_poll::AdaptivePoll;
 use ownership::changes::{Change, ChangeRequests};
 use process::locks::lock;
+use process::poll::first_ready;
 
 /// How this process is told to end.
 #[derive(Clone, Copy)]
@@ -318,28 +318,6 @@ fn converse(
                     is_announced = true;
                 }
             }
-        }
-    }
-}
-
-/// Waits until one of `fds` is readable or closed, and returns the index of the first one. None after the time limit.
-///
-/// A descriptor may be listed again in place of one that does not exist. It is always reported by its first index.
-pub fn first_ready(fds: &[BorrowedFd<'_>], limit: Option<Duration>) -> io::Result<Option<usize>> {
-    let until = limit.map(|limit| Instant::now() + limit);
-    let mut polled: Vec<PollFd<'_>> = fds.iter().map(|fd| PollFd::new(fd, PollFlags::IN)).collect();
-    loop {
-        let left = until.map(|until| until.saturating_duration_since(Instant::now()));
-        let left = left.and_then(|left| Timespec::try_from(left).ok());
-        match rustix::event::poll(&mut polled, left.as_ref()) {
-            Ok(1..) => {
-                // The descriptor may have become ready between the kernel's looks at its two entries.
-                let ready = polled.iter().find(|fd| !fd.revents().is_empty()).map(|fd| fd.as_fd().as_raw_fd());
-                return Ok(fds.iter().position(|fd| Some(fd.as_raw_fd()) == ready));
-            }
-            Ok(_) if until.is_some_and(|until| Instant::now() >= until) => return Ok(None),
-            Ok(_) | Err(rustix::io::Errno::INTR) => {}
-            Err(error) => return Err(error.into()),
         }
     }
 }

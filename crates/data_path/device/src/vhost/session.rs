@@ -26,7 +26,6 @@ use vhost::vhost_user::{
     BackendReqHandler, Error as VhostError, GpuBackend, Result as VhostResult, VhostUserBackendReqHandlerMut,
 };
 
-use super::inflight::InflightMemory;
 use super::memory::{self, MEMORY_SLOTS_MAX, MemoryTable, RegionInfo};
 use super::parking::process_of_stand_in;
 use super::rings::{RingAddresses, Rings};
@@ -36,6 +35,7 @@ use crate::config::WRITEBACK_OFFSET;
 use crate::dirty_log::DirtyLog;
 use crate::{Disk, features};
 use block_io::adaptive_poll::AdaptivePoll;
+use device_layout::inflight_memory::InflightMemory;
 use ownership::changes::Change;
 use ownership::contract::ChangeError;
 use process::locks::lock;
@@ -391,11 +391,12 @@ impl VhostUserBackendReqHandlerMut for FrontendSession {
     }
 
     fn get_inflight_fd(&mut self, inflight: &VhostUserInflight) -> VhostResult<(VhostUserInflight, File)> {
-        Ok(InflightMemory::create(inflight, self.disk.queues_max())?)
+        Ok(InflightMemory::create(inflight, self.disk.queues_max()).map_err(SessionError::from)?)
     }
 
     fn set_inflight_fd(&mut self, inflight: &VhostUserInflight, file: File) -> VhostResult<()> {
-        Ok(self.rings.set_inflight(InflightMemory::map(inflight, file, self.disk.queues_max())?)?)
+        let memory = InflightMemory::map(inflight, file, self.disk.queues_max()).map_err(SessionError::from)?;
+        Ok(self.rings.set_inflight(memory)?)
     }
 
     fn get_max_mem_slots(&mut self) -> VhostResult<u64> {

@@ -14,11 +14,11 @@ use vhost::vhost_user::message::FrontendReq;
 use super::{HandoverAnswer, HandoverRequest, Sockets, VERSION, beside, of_front_ends, receive, send};
 use crate::Disk;
 use crate::fuse::connection;
-use crate::vhost::server::first_ready;
 use crate::vhost::session::FrontendConnection;
 use crate::vhost::socket::Socket;
 use block_io::adaptive_poll::AdaptivePoll;
 use process::backoff::ask_again_if_disconnected;
+use process::poll::first_ready;
 
 /// A running process that is handing its device over.
 pub struct Predecessor {

@@ -13,11 +13,11 @@ use vmm_sys_util::eventfd::EventFd;
 use super::give::{Given, give};
 use super::*;
 use crate::Disk;
-use crate::vhost::server::first_ready;
 use crate::vhost::session::{FrontendConnection, PROTOCOL_FEATURES};
 use block_io::EngineKind;
 use block_io::adaptive_poll::AdaptivePoll;
 use disk_format::{LockMode, SectorSize};
+use process::poll::first_ready;
 use volume::attachment::Attachment;
 use volume::{Creation, Volume};
 

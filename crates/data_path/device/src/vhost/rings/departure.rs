@@ -5,8 +5,8 @@ use virtio_queue::QueueT;
 use super::{RingState, Rings};
 use crate::ring::used_ring_bytes;
 use crate::ring::volume_mark::{StoppedRing, VolumeMark};
-use crate::vhost::inflight::InflightMemory;
 use crate::vhost::waiting::has_left;
+use device_layout::inflight_memory::InflightMemory;
 use ownership::contract::{ClaimError, ContentVersion, Departure, GuestWrites};
 
 impl Rings {

@@ -19,8 +19,7 @@ use uuid::Uuid;
 use vhost::vhost_user::message::VhostUserInflight;
 use vm_memory::{FileOffset, MmapRegion};
 
-use super::SessionError;
-use super::rings::QUEUE_SIZE_MAX;
+use crate::QUEUE_SIZE_MAX;
 use crate::cache_mode::CacheMode;
 use crate::flush_record::FlushRecord;
 use crate::inflight::Inflight;
@@ -36,6 +35,11 @@ pub struct InflightMemory {
     device: Option<usize>,
 }
 
+/// Why the memory cannot be created or mapped.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct InflightError(String);
+
 /// The offsets of an id in the device's record: of the byte that says whether it is set, and of its 16 bytes.
 #[derive(Clone, Copy)]
 struct IdField {
@@ -48,8 +52,8 @@ impl InflightMemory {
     ///
     /// # Errors
     ///
-    /// [`SessionError::Inflight`] if the numbers exceed the device's limits, or the memory cannot be created.
-    pub fn create(wanted: &VhostUserInflight, queues_max: u16) -> Result<(VhostUserInflight, File), SessionError> {
+    /// [`InflightError`] if the numbers exceed the device's limits, or the memory cannot be created.
+    pub fn create(wanted: &VhostUserInflight, queues_max: u16) -> Result<(VhostUserInflight, File), InflightError> {
         check(wanted, queues_max)?;
         let bytes = bytes_of_rings(wanted.num_queues, QUEUE_SIZE_MAX) + DEVICE_BYTES;
         let make = || -> io::Result<File> {
@@ -62,7 +66,7 @@ impl InflightMemory {
             rustix::fs::fcntl_add_seals(&file, SealFlags::SHRINK | SealFlags::GROW | SealFlags::SEAL)?;
             Ok(file)
         };
-        let file = make().map_err(|error| SessionError::Inflight(error.to_string()))?;
+        let file = make().map_err(|error| InflightError(error.to_string()))?;
         Ok((VhostUserInflight::new(bytes, 0, wanted.num_queues, wanted.queue_size), file))
     }
 
@@ -70,10 +74,10 @@ impl InflightMemory {
     ///
     /// # Errors
     ///
-    /// [`SessionError::Inflight`] if it is smaller than announced, or could be truncated while it is in use.
-    pub fn map(brought: &VhostUserInflight, file: File, queues_max: u16) -> Result<InflightMemory, SessionError> {
+    /// [`InflightError`] if it is smaller than announced, or could be truncated while it is in use.
+    pub fn map(brought: &VhostUserInflight, file: File, queues_max: u16) -> Result<InflightMemory, InflightError> {
         check(brought, queues_max)?;
-        let refused = |error: &dyn std::fmt::Display| SessionError::Inflight(error.to_string());
+        let refused = |error: &dyn std::fmt::Display| InflightError(error.to_string());
         // Other back ends make room for as many descriptors as they are asked for.
         let is_large = brought.mmap_size == bytes_of_rings(brought.num_queues, QUEUE_SIZE_MAX) + DEVICE_BYTES;
         let entries = if is_large { QUEUE_SIZE_MAX } else { brought.queue_size };
@@ -160,14 +164,14 @@ impl InflightMemory {
     }
 
     /// Takes [`note_late`](Self::note_late) back, for a guest that had a claim.
-    pub(super) fn forget_lateness(&self) {
+    pub fn forget_lateness(&self) {
         if let Some((state, _)) = self.id_field(CLAIM) {
             let _ = state.compare_exchange(LATE, SET, Ordering::SeqCst, Ordering::SeqCst);
         }
     }
 
     /// Whether both map one file.
-    pub(super) fn is_same(&self, other: &InflightMemory) -> bool {
+    pub fn is_same(&self, other: &InflightMemory) -> bool {
         self.inode() == other.inode()
     }
 
@@ -205,7 +209,7 @@ impl InflightMemory {
         state.store(SET, Ordering::SeqCst);
     }
 
-    pub(crate) fn flush_record(&self) -> Option<FlushRecord<'_>> {
+    pub fn flush_record(&self) -> Option<FlushRecord<'_>> {
         // SAFETY: as in `id_field`.
         self.device_field(FLUSH_RECORD).map(|field| FlushRecord(unsafe { AtomicU64::from_ptr(field.cast()) }))
     }
@@ -243,11 +247,11 @@ impl InflightMemory {
     }
 }
 
-fn check(inflight: &VhostUserInflight, queues_max: u16) -> Result<(), SessionError> {
+fn check(inflight: &VhostUserInflight, queues_max: u16) -> Result<(), InflightError> {
     let queues = inflight.num_queues;
     let entries = inflight.queue_size;
     if queues == 0 || queues > queues_max || entries == 0 || entries > QUEUE_SIZE_MAX {
-        return Err(SessionError::Inflight(format!(
+        return Err(InflightError(format!(
             "{queues} queues of {entries} are asked for, and there are {queues_max} of {QUEUE_SIZE_MAX} at most"
         )));
     }

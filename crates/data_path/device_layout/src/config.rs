@@ -10,7 +10,7 @@ pub const CONFIG_BYTES: usize = 60;
 /// Offset of the `writeback` byte, the only one that a driver may write.
 pub const WRITEBACK_OFFSET: usize = 32;
 /// The most data segments that a driver should send in a request: with header and status they fill a queue of 128.
-/// The device accepts more, up to [`DESCRIPTORS_MAX`](super::request::DESCRIPTORS_MAX).
+/// The device accepts more, up to `device::request::DESCRIPTORS_MAX`.
 pub const SEGMENTS_MAX: u32 = 126;
 /// The largest data segment, in bytes. FreeBSD refuses a disk with less than its `kern.maxphys`; SeaBIOS hangs if it is
 /// a power of two.

@@ -9,7 +9,7 @@
 //! | evidence | mode |
 //! | --- | --- |
 //! | the front end sends the guest's setting | that setting |
-//! | a ring has the [write-through mark](crate::ring::Ring::is_marked_write_through) | write through |
+//! | a ring has the write-through mark (`Ring::is_marked_write_through`) | write through |
 //! | the in-flight memory records write through | write through |
 //! | the front end has read the configuration space, and starts rings that were never used: the guest boots | write back |
 //! | the mode is unknown, and the driver sends a new flush | write back |

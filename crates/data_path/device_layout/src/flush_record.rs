@@ -5,7 +5,7 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
-use ownership::contract::GuestWrites;
+use model::GuestWrites;
 
 /// The shared word: [`FLUSHED`], [`UNFLUSHED`], or the number of the flush that covers all writes.
 #[derive(Clone, Copy)]
