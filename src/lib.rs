@@ -8,7 +8,7 @@
 //! | crate | contents |
 //! | --- | --- |
 //! | `cli`, in this crate | the command line: one file a subcommand |
-//! | `metrics`, in this crate | the disks, replicas and free space of a host, for Prometheus |
+//! | [`health`] | measures and judges a host and its site, for `sealblk status` and for Prometheus |
 //! | [`csi`] | the driver by which Kubernetes makes volumes and gives them to pods |
 //! | [`operator`] | gives PVCs in a Kubernetes cluster their keys, and protects these; signs the nodes' certificates |
 //! | [`node_certificates`] | how the nodes of a Kubernetes cluster get their certificates |
@@ -41,6 +41,5 @@ mod cli;
 #[cfg(any(test, feature = "testing"))]
 #[path = "../fuzz/harness/mod.rs"]
 pub mod fuzz;
-mod metrics;
 
 pub use cli::run;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+pub use manager::times::rounded;
 use manager::times::{self, DAY};
 
 /// Parses a time of at most a day: a whole number with `ms`, `s`, `m`, `h` or `d`, or what [`rounded`] writes.
@@ -21,16 +22,6 @@ pub fn parse_interval(text: &str) -> Result<Duration, String> {
     let duration = read(text)?;
     let fits = (INTERVAL_MIN..=INTERVAL_MAX).contains(&duration);
     if fits { Ok(duration) } else { Err("give 1s to 366d".to_owned()) }
-}
-
-/// Formats a time with one unit: `45 s`, `12 minutes`, `3 hours` or `5 days`.
-pub fn rounded(seconds: u64) -> String {
-    match seconds {
-        0..120 => format!("{seconds} s"),
-        120..7_200 => format!("{} minutes", seconds / 60),
-        7_200..172_800 => format!("{} hours", seconds / 3_600),
-        _ => format!("{} days", seconds / 86_400),
-    }
 }
 
 /// Parses a time of any length.

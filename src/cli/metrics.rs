@@ -1,16 +1,6 @@
 //! `sealblk metrics`: answers Prometheus for all disks of this host.
 
-mod devices;
-mod disks;
-pub(super) mod duties;
-pub(super) mod etcd;
-pub(super) mod findings;
-mod looks;
 mod relay;
-mod settings;
-mod storage;
-pub(super) mod survey;
-pub(super) mod upkeep;
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -20,12 +10,12 @@ use std::sync::Arc;
 use clap::Args;
 
 use super::metrics_server::MetricsText;
-use super::{CliError, limits, metrics_server, service_manager, signals, usage};
-use crate::metrics;
+use super::{CliError, config_check, limits, metrics_server, service_manager, signals, usage};
 use admin::discovery::SERVED;
 use device::vhost::socket::{Socket, SocketError};
+use health::metrics;
+use health::survey::{Survey, settings};
 use manager::installed::VOLUMES;
-use survey::Survey;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -75,7 +65,7 @@ impl HostArgs {
             None if dirs.contains(&SERVED.into()) => Some(settings::installed()),
             given => given,
         };
-        Survey::new(dirs, settings)
+        Survey::new(dirs, settings, config_check::CHECKS)
     }
 }
 

@@ -16,7 +16,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
-use crate::metrics;
+use health::metrics;
 use process::accept;
 
 /// Formats the present metrics. It may block.

@@ -51,7 +51,6 @@ mod site;
 mod site_args;
 mod size;
 mod status;
-mod stored_volume;
 mod table;
 mod tls;
 mod tls_args;
@@ -73,6 +72,7 @@ use clap::{Parser, Subcommand};
 use config::CommandLine;
 pub use error::CliError;
 use key_args::KeyArgs;
+use manager::words::{one_line, shell_word};
 use tls_args::TlsArgs;
 
 /// Encrypted, replicated disks for virtual machines, served over vhost-user.
@@ -301,21 +301,6 @@ fn without_command(line: &CommandLine, error: &clap::Error) -> Result<u8, CliErr
 
 /// The status that a shell reports for a process that SIGPIPE has ended.
 const CLOSED_PIPE: u8 = 128 + libc::SIGPIPE as u8;
-
-/// Joins a text into one line, and removes its control characters.
-fn one_line(text: &str) -> String {
-    let words = text.split(|c: char| c.is_whitespace() || c.is_control());
-    words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ")
-}
-
-/// Writes a text as one word of a shell's command line.
-fn shell_word(text: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/:._-@+=,".contains(c);
-    if !text.is_empty() && text.chars().all(is_plain) {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
-}
 
 #[cfg(test)]
 mod combinations;

@@ -13,13 +13,13 @@ use std::time::SystemTime;
 use clap::{Args, Subcommand};
 use uuid::Uuid;
 
-use super::disk::add::USUAL_COPIES;
 use super::disk::host::this_host;
 use super::{CliError, duration, output, usage};
 use host_disks::Host;
 use manager::ManagerError;
 use manager::site::Standing;
 use manager::site::hosts::HostSite;
+use manager::site::placement::USUAL_COPIES;
 use model::{NodeName, Zone};
 use site_setup::invite::{InviteRequest, Role};
 use site_setup::node::HostAddress;

@@ -2,47 +2,36 @@
 //!
 //! | module | contents |
 //! | --- | --- |
-//! | this one | asks everything at once, within one time limit |
-//! | `host`, `backups`, `site`, `drives`, `keys`, `lock`, `etcd`, `other_hosts` | the figures and the problems in each answer |
-//! | `findings` | what one host has found, as it travels to another |
-//! | `workloads` | the pods and VMs that wait on a cluster's lost nodes |
-//! | `report` | the result, for people and as JSON |
+//! | this one | asks everything at once, within one time limit, and has [`health::status`] judge the answers |
+//! | `report` | the result for people |
 //! | `record` | the result for the exporter, and for the command `on-status` |
 
-mod backups;
-mod drives;
-mod etcd;
-mod findings;
-mod host;
-mod keys;
-mod lock;
-mod other_hosts;
 mod record;
 pub(super) mod report;
-mod site;
-mod vms;
-mod workloads;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, sync_channel};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
 
 use super::disk::host::this_host;
 use super::metrics::HostArgs;
-use super::metrics::survey::Survey;
 use super::site_args::{self, SiteArgs};
+use super::volume::list_all;
 use super::{CliError, limits, output, usage};
+use health::status::report::{Kind, Report};
+use health::status::site::{Hosts, SiteState};
+use health::status::{answer_by, etcd, host, in_thread, other_hosts, site};
+use health::survey::Survey;
 use host_disks::remote_users::usage_of;
 use manager::VolumeOptions;
-use manager::orders::site::{Inquiry, Reporter};
+use manager::orders::site::{AskedHost, Inquiry, Reporter};
+use manager::site::SiteVolume;
 pub use record::OnStatusError;
-use report::{Kind, Report};
-use site::{Hosts, SiteState};
 use site_setup::{SiteFiles, news, rotate};
+use upkeep::hosts::Judge;
+use view_store::site::RecordKind;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -76,7 +65,7 @@ pub fn run(args: &StatusArgs) -> Result<(), CliError> {
     limits::raise_open_files();
     let survey = args.host.survey().with_answer_time(ANSWER_TIME);
     let options = args.site.options();
-    let own = in_thread(move || host::findings(&survey, &options));
+    let own = in_thread(move || host::findings(&survey, &options, &this_host(), site_args::has_site));
     let mut report = Report::default();
     let is_outside = site::judge_exclusion(&mut report);
     let site_state = if is_outside { None } else { ask_site(&args.site, deadline, &mut report) };
@@ -107,7 +96,7 @@ pub fn run(args: &StatusArgs) -> Result<(), CliError> {
     if args.json {
         output::print(&output::json(&report))?;
     } else {
-        output::show(&report.for_people())?;
+        output::show(&report::for_people(&report))?;
     }
     if problems == 0 { Ok(()) } else { Err(CliError::NotWell { problems }) }
 }
@@ -123,7 +112,7 @@ pub fn reporter(survey: Survey, options: VolumeOptions) -> Reporter {
             Inquiry::Report => {}
         }
         let options = options.clone().with_late_defaults();
-        let mut findings = host::findings(&survey, &options);
+        let mut findings = host::findings(&survey, &options, &this_host(), site_args::has_site);
         site::judge_certificate_files(&options, &mut findings);
         findings.shorten();
         serde_json::to_value(findings).expect("a record of strings and numbers")
@@ -152,7 +141,7 @@ fn ask_site(args: &SiteArgs, deadline: Instant, report: &mut Report) -> Option<S
     }
     let membership = options.view.as_ref().and_then(|place| place.membership(&options.etcd));
     let members = membership.map(|mut etcd| in_thread(move || etcd.survey()));
-    let site = in_thread(move || SiteState::read(options, deadline - LAST_STEPS_TIME));
+    let site = in_thread(move || read_site(options, deadline - LAST_STEPS_TIME));
     let answer = answer_by(&site, deadline);
     let state = answer.as_ref().and_then(|answer| answer.as_ref().ok());
     let has_store = match members.map(|members| answer_by(&members, deadline)) {
@@ -176,16 +165,41 @@ fn ask_site(args: &SiteArgs, deadline: Instant, report: &mut Report) -> Option<S
     None
 }
 
-/// Starts work whose end the command need not wait for.
-fn in_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Receiver<T> {
-    let (sender, receiver) = sync_channel(1);
-    // Without a thread there is no answer, which is a problem like any other silence.
-    let _ = thread::Builder::new().name("status".to_owned()).spawn(move || sender.send(work()));
-    receiver
-}
-
-fn answer_by<T>(answer: &Receiver<T>, deadline: Instant) -> Option<T> {
-    answer.recv_timeout(deadline.saturating_duration_since(Instant::now())).ok()
+/// Reads the store, and asks all nodes. The other hosts may answer until the `deadline`.
+fn read_site(options: VolumeOptions, deadline: Instant) -> Result<SiteState, CliError> {
+    let mut access = site_args::open_to_list(options)?;
+    let configs = access.tls.current();
+    let mut reading = access.read()?;
+    let hosts = access.hosts_of(other_hosts::to_ask(&reading.site, &configs.names))?;
+    let for_hosts = configs.clone();
+    let host_answers = in_thread(move || AskedHost::ask_all(hosts, Inquiry::Report, &for_hosts, deadline));
+    let nightly_job = access.nightly_job().map_err(Into::into);
+    let waiting = access.waiting().map_err(Into::into);
+    let singles = access.marked(RecordKind::SingleCopy)?;
+    let orphans = access.marked(RecordKind::Orphan)?;
+    let is_replacing_authority = access.is_replacing_authority()?;
+    reading.survey(&configs, &[]);
+    access.find_stale_views(&mut reading.site)?;
+    let mut labels = HashMap::new();
+    for SiteVolume { view, .. } in &reading.site.volumes {
+        let label = access.label(view);
+        let pvc = site_args::pvc_name(&label, view);
+        labels.insert(view.volume, pvc.unwrap_or(label.name));
+    }
+    reading.site.volumes.sort_by(|one, other| labels[&one.view.volume].cmp(&labels[&other.view.volume]));
+    Ok(SiteState {
+        plan: reading.judge_repairs(&list_all::overdue()),
+        reading,
+        labels,
+        is_cluster: access.is_cluster(),
+        own_names: configs.names.clone(),
+        nightly_job,
+        waiting,
+        singles,
+        orphans,
+        is_replacing_authority,
+        host_answers,
+    })
 }
 
 const TIME_LIMIT: Duration = Duration::from_millis(4700);

@@ -12,14 +12,13 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::metrics::survey::Survey;
-use super::metrics::{duties, etcd, upkeep as summary_file};
 use super::site_args::SiteArgs;
 use super::upkeep_args::PolicyArgs;
 use super::{CliError, config, config_check, duration, limits, log_lines, service_manager, signals, status, usage};
 use admin::discovery::SERVED;
 use confinement::Reach;
 pub use confinement::start_helper;
+use health::survey::{Survey, duties, etcd, upkeep as summary_file};
 use host_disks::sockets;
 use manager::VolumeOptions;
 use manager::installed::VOLUMES;
@@ -79,7 +78,7 @@ pub fn run(args: UpkeepArgs) -> Result<(), CliError> {
     let port = if args.port == 0 { None } else { Some(args.port) };
     let mut dirs = vec![args.metrics_dir.clone(), VOLUMES.into()];
     dirs.extend(options.root.clone());
-    let survey = || Survey::new(dirs.clone(), Some(args.settings.clone()));
+    let survey = || Survey::new(dirs.clone(), Some(args.settings.clone()), config_check::CHECKS);
     let reporter = status::reporter(survey(), options.clone());
     let reach =
         Reach { options: options.clone(), settings_dir: args.settings.clone(), metrics_dir: args.metrics_dir.clone() };

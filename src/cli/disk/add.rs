@@ -17,6 +17,7 @@ use host_disks::error::UsageError;
 use host_disks::{Host, Root};
 use manager::SnapshotRef;
 use manager::site::hosts::HostSite;
+use manager::site::placement::USUAL_COPIES;
 use model::{DiskName, DriveClass, DriveName, FailureMode, MEMBERS_MAX};
 use site_setup::SiteFiles;
 use site_setup::record::HostRecord;
@@ -150,8 +151,6 @@ pub(in crate::cli) fn usual_copies(host: &Host, name: &DiskName) -> Result<Optio
     }
     Ok(Some(count))
 }
-
-pub(in crate::cli) const USUAL_COPIES: usize = 3;
 
 fn report(request: &AddRequest, added: &Added, root: &Root) -> String {
     let AddRequest { name, size_bytes, copies, .. } = request;

@@ -5,8 +5,9 @@ use serde::Serialize;
 
 use crate::cli::site_args::{SiteArgs, check_complete};
 use crate::cli::{CliError, output, size, table, usage};
+use health::status::site::state_of;
 use manager::site::hosts::Reading;
-use manager::site::{Answer, Node, Standing};
+use manager::site::{Answer, Node};
 use model::{DriveReport, NodeName, Zone};
 
 #[derive(Args)]
@@ -86,16 +87,6 @@ fn copies_to_move(reading: &Reading, name: &NodeName, node: &Node) -> usize {
     reading.site.moves.iter().filter(|wish| wish.from == *name && is_there(wish.volume)).count()
 }
 
-/// The word for a node's standing in the list.
-pub fn state_of(standing: Standing) -> &'static str {
-    match standing {
-        Standing::Open | Standing::Closed => "active",
-        Standing::Leaving => "draining",
-        Standing::Gone => "removed",
-        Standing::Unlisted => "unlisted",
-    }
-}
-
 /// `remedy` says how a site gets nodes.
 fn for_people(nodes: &[Listed<'_>], remedy: &str) -> String {
     let headings = ["NODE", "ADDRESS", "ZONE", "STATE", "ANSWERS", "COPIES", "FREE", "TO MOVE"];
@@ -141,6 +132,7 @@ const LABEL_NODES: &str = "Label the nodes with node-restriction.kubernetes.io/s
 #[cfg(test)]
 pub mod tests {
     use super::*;
+    use manager::site::Standing;
 
     /// All that `node list --json` can print, with a node in each state.
     pub fn json() -> serde_json::Value {

@@ -6,12 +6,12 @@ use uuid::Uuid;
 
 use super::markdown::{Page, code_list};
 use crate::cli::volume::{activity, status};
-use crate::metrics::{self, Answer, Disk, DiskName, FileSystem, Host, Obstacle, Replica, StoredSnapshots};
 use admin::failed_devices::FailedDevice;
 use admin::replica_status::{CopyStatus, LocalCopyState, ReplicaStatus};
 use admin::snapshots::{SnapshotList, SnapshotStatus};
 use admin::volume_status::{ReplicationStatus, VolumeStatus};
 use block_io::statistics::DeviceStatus;
+use health::metrics::{self, Answer, Disk, DiskName, FileSystem, Host, Obstacle, Replica, StoredSnapshots};
 use manager::operations::backup::ScheduledDisk;
 use upkeep::{Condition, CopyCount, CopyHealth, NodeSummary, Summary, VolumeLabel, VolumeSummary};
 

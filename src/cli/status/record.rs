@@ -8,10 +8,11 @@ use std::{env, io};
 
 use serde::{Deserialize, Serialize};
 
-use super::report::Report;
+use super::report::for_people;
 use crate::cli::CliError;
-use crate::cli::metrics::findings;
 use disk_format::{StateFile, StateKind};
+use health::status::report::Report;
+use health::survey::findings;
 use manager::{defaults, settings};
 
 /// The kinds of the problems in a status. All is well without any.
@@ -86,7 +87,7 @@ fn tell(command: &str, report: &Report, is_well: bool) -> Result<(), OnStatusErr
     let mut child = shell.stdin(Stdio::piped()).spawn()?;
     let mut input = child.stdin.take().expect("the input is a pipe");
     // The command need not read its input.
-    let _ = input.write_all(report.for_people().as_bytes());
+    let _ = input.write_all(for_people(report).as_bytes());
     drop(input);
     let status = child.wait()?;
     if status.success() { Ok(()) } else { Err(OnStatusError::Failed(status)) }

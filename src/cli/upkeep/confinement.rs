@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use crate::cli::metrics::duties;
 use crate::cli::{CliError, cluster};
 use block_device::freeze;
+use health::survey::duties;
 use manager::installed::{self, DiskFile, disk_files};
 use manager::{ViewPlace, VolumeOptions};
 use process::sandbox::helper::{self, Grants};

@@ -7,10 +7,10 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use super::activity::counted;
-use crate::cli::metrics::upkeep as summary_file;
 use crate::cli::site_args::{SiteArgs, check_complete, pvc_name};
 use crate::cli::{CliError, output, size, table};
 use admin::discovery::SERVED;
+use health::survey::upkeep as summary_file;
 use manager::site::Site;
 use model::{DiskName, NodeName, View};
 use upkeep::hosts::Judge;

@@ -22,6 +22,7 @@
 //! | [`folder_clone`], [`folder_snapshots`] | the steps that only a volume in one folder has |
 //! | [`copies`] | the steps that only a replicated volume has |
 //! | [`wrapped_keys`] | the keys that are kept with the data, under the wrapping key of a host or a site |
+//! | [`times`], [`words`] | times, numbers and commands in texts for people |
 //! | [`durable`] | renames and removals that survive a power cut |
 
 pub mod catalog;
@@ -53,6 +54,7 @@ pub mod shared_settings;
 pub mod simulation;
 pub mod site;
 pub mod times;
+pub mod words;
 pub mod wrapped_keys;
 
 use std::sync::Arc;

@@ -30,3 +30,13 @@ pub const DAY: Duration = Duration::from_millis(DAY_MS);
 /// The delay that stands for `never`.
 pub const NEVER: Duration = Duration::from_millis(100 * 365 * DAY_MS);
 const DAY_MS: u64 = 86_400_000;
+
+/// Formats a time with one unit: `45 s`, `12 minutes`, `3 hours` or `5 days`.
+pub fn rounded(seconds: u64) -> String {
+    match seconds {
+        0..120 => format!("{seconds} s"),
+        120..7_200 => format!("{} minutes", seconds / 60),
+        7_200..172_800 => format!("{} hours", seconds / 3_600),
+        _ => format!("{} days", seconds / 86_400),
+    }
+}

@@ -125,6 +125,9 @@ fn lot(candidate: &Candidate, seed: Uuid) -> u64 {
     (-uniform.ln() / candidate.weight).to_bits()
 }
 
+/// How many copies a disk gets if its site has enough nodes.
+pub const USUAL_COPIES: usize = 3;
+
 #[cfg(test)]
 mod tests {
     use std::collections::{HashMap, HashSet};

@@ -4,9 +4,8 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::cli::config_check::{check_disk_file, check_replica_file};
 use crate::metrics::Obstacle;
-use manager::installed::{DISKS, DiskFile, REPLICA, VOLUMES, disk_files, of_service};
+use manager::installed::{DISKS, DiskFile, REPLICA, SettingsChecks, VOLUMES, disk_files, of_service};
 use manager::settings::{read, value};
 
 /// The content of a folder such as [`installed`]. All paths in it are absolute.
@@ -27,28 +26,28 @@ pub fn installed() -> PathBuf {
 
 impl Settings {
     /// Reads all settings files in a folder.
-    pub fn read(dir: &Path) -> Settings {
+    pub fn read(dir: &Path, checks: SettingsChecks) -> Settings {
         let within = |path: &str| dir.join(Path::new(path).file_name().expect("the path is a constant"));
         let mut settings = Settings::default();
         let disks = within(DISKS);
         match disk_files(&disks) {
-            Ok(files) => files.into_iter().for_each(|file| settings.add_disk(file)),
+            Ok(files) => files.into_iter().for_each(|file| settings.add_disk(file, checks)),
             Err(_) => settings.add_unread(disks),
         }
         let replica = within(REPLICA);
         if let Ok(file) = read(&replica) {
             settings.replica = Some(of_service(value(&file, "root").unwrap_or(VOLUMES)));
         }
-        if check_replica_file(&replica).is_err() {
+        if (checks.replica)(&replica).is_err() {
             settings.add_unread(replica);
         }
         settings
     }
 
     /// Adds a disk. One with a mistake in its file is reported, and still expected to run.
-    fn add_disk(&mut self, file: PathBuf) {
+    fn add_disk(&mut self, file: PathBuf, checks: SettingsChecks) {
         let disk = DiskFile::read(&file).ok().filter(|disk| disk.socket.is_some());
-        if disk.is_none() || check_disk_file(&file).is_err() {
+        if disk.is_none() || (checks.disk)(&file).is_err() {
             self.add_unread(file);
         }
         self.disks.extend(disk);

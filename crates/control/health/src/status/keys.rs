@@ -10,8 +10,6 @@ use super::findings::Findings;
 use super::report::Kind;
 use super::site::invitation;
 use super::{answer_by, in_thread};
-use crate::cli::disk::host::this_host;
-use crate::cli::shell_word;
 use disk_format::node_root::copy_dir;
 use host_disks::Root;
 use host_disks::wrapping::ledger::Ledger;
@@ -19,6 +17,7 @@ use keys::ring::KeyRing;
 use manager::installed::DiskFile;
 use manager::operations::backup::Schedule;
 use manager::settings::Settings;
+use manager::words::shell_word;
 use manager::wrapped_keys::{self, folder, load_ring};
 use manager::{VolumeOptions, defaults};
 use site_setup::dump_file::DumpFile;
@@ -34,7 +33,7 @@ pub fn judge(options: &VolumeOptions, disks: &[DiskFile], findings: &mut Finding
     if !rustix::process::geteuid().is_root() {
         return;
     }
-    let root = this_host().root;
+    let root = Root::new("/");
     let files = SiteFiles::new(&root);
     let node = HostRecord::member(&files).ok().map(|record| record.node);
     let dump = if node.is_some() { dump_on_drive(&root) } else { Dump::default() };

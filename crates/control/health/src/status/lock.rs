@@ -5,10 +5,9 @@ use std::path::PathBuf;
 use super::findings::Findings;
 use super::report::Kind;
 use super::site::asking;
-use crate::cli::disk::host::this_host;
-use crate::cli::shell_word;
 use host_disks::Root;
 use host_disks::lock::{self, LockState, is_exposed};
+use manager::words::shell_word;
 
 /// Judges the lock of a host that has these key files. Returns whether the keys can be read.
 pub fn judge(root: &Root, files: impl Iterator<Item = PathBuf>, findings: &mut Findings) -> bool {
@@ -41,7 +40,7 @@ pub fn judge(root: &Root, files: impl Iterator<Item = PathBuf>, findings: &mut F
 
 /// Whether this host waits for its seal to open.
 pub fn are_keys_shut() -> bool {
-    let root = this_host().root;
+    let root = Root::new("/");
     lock::is_locked(&root) && matches!(lock::state(&root), LockState::Shut { .. })
 }
 

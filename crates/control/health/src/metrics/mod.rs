@@ -5,7 +5,6 @@
 //! Prometheus expects.
 
 mod backups;
-#[cfg(feature = "cluster")]
 pub mod controller;
 mod devices;
 mod duties;

@@ -2,17 +2,17 @@
 
 use std::path::Path;
 
+use super::ReadError;
 use super::findings::Findings;
 use super::report::{Kind, Report};
-use crate::cli::metrics::duties::BACKUP_AGE_MAX_S;
-use crate::cli::volume::activity::counted;
-use crate::cli::{CliError, duration, shell_word};
 use crate::metrics::UnreachedDisk;
+use crate::survey::duties::BACKUP_AGE_MAX_S;
 use admin::snapshots::now_s;
-use manager::defaults;
 use manager::installed::DiskFile;
 use manager::operations::backup::{NightlyJob, ScheduledDisk, unfinished_restores};
 use manager::shared_settings::{self, UNCONFIRMED};
+use manager::words::{counted, shell_word};
+use manager::{defaults, times};
 
 /// Remarks on the restores in a directory that have not ended, as they take space and are no disks yet.
 pub fn remark_on_restores(dir: &Path, findings: &mut Findings) {
@@ -68,11 +68,11 @@ fn trouble_of(disk: &ScheduledDisk) -> Option<String> {
     } else if disk.newest_s > now_s() && age_s > BACKUP_AGE_MAX_S {
         "its newest backup is from the future, so a clock was wrong".to_owned()
     } else if age_s > BACKUP_AGE_MAX_S {
-        format!("its newest backup is {} old", duration::rounded(age_s))
+        format!("its newest backup is {} old", times::rounded(age_s))
     } else if disk.checked_s == 0 {
         "its backups were never checked".to_owned()
     } else if unchecked_s > UNCHECKED_MAX_S {
-        format!("its backups were not checked for {}", duration::rounded(unchecked_s))
+        format!("its backups were not checked for {}", times::rounded(unchecked_s))
     } else {
         return None;
     })
@@ -85,7 +85,7 @@ pub fn judge_job(job: &NightlyJob, report: &mut Report) {
     let description = if job.scheduled_s > job.succeeded_s && !job.is_running {
         "the last job has failed, or has found damaged backups".to_owned()
     } else if age_s > BACKUP_AGE_MAX_S {
-        format!("no job has succeeded for {}", duration::rounded(age_s))
+        format!("no job has succeeded for {}", times::rounded(age_s))
     } else {
         return;
     };
@@ -94,7 +94,7 @@ pub fn judge_job(job: &NightlyJob, report: &mut Report) {
 }
 
 /// Reports that it is not known whether a cluster has that CronJob.
-pub fn judge_unread_job(error: &CliError, report: &mut Report) {
+pub fn judge_unread_job(error: &ReadError, report: &mut Report) {
     report.backups.is_job_unseen = true;
     report.add(Kind::Unseen, OF_PVCS, error, "kubectl -n sealblk-system auth can-i get cronjob/sealblk-backup");
 }

@@ -2,50 +2,46 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::mpsc::Receiver;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use uuid::Uuid;
 
 use super::findings::Findings;
 use super::report::{Kind, NodeRow, Remark, Report};
-use super::{backups, drives, in_thread, keys, other_hosts, workloads};
-use crate::cli::disk::add::USUAL_COPIES;
-use crate::cli::disk::host::this_host;
-use crate::cli::node::list::state_of;
-use crate::cli::volume::list_all;
-use crate::cli::{CliError, duration, site_args, size};
+use super::{ReadError, backups, drives, keys, workloads};
+use block_io::size;
+use host_disks::Root;
 use manager::operations::backup::NightlyJob;
-use manager::orders::site::{AskedHost, HostAnswer, Inquiry};
+use manager::orders::site::HostAnswer;
 use manager::site::hosts::Reading;
-use manager::site::{Node, SiteVolume, Standing};
-use manager::{ManagerError, VolumeOptions};
+use manager::site::placement::USUAL_COPIES;
+use manager::site::{Node, Standing};
+use manager::{ManagerError, VolumeOptions, times};
 use model::{NodeName, View, Zone};
 use site_setup::record::{HostRecord, Stage};
 use site_setup::seating::VOTERS;
 use site_setup::{SiteFiles, SiteNode};
 use tls::PeerNames;
 use tls::certificate::Certificate;
-use upkeep::hosts::Judge;
 use upkeep::{CopyCount, Health, Outlook, Plan, Waiting, disputed_leftovers};
 use view_store::membership::EtcdSurvey;
-use view_store::site::RecordKind;
 
 /// What the store and the nodes have answered.
 pub struct SiteState {
-    reading: Reading,
-    plan: Plan,
+    pub reading: Reading,
+    pub plan: Plan,
     /// What people call each volume.
-    labels: HashMap<Uuid, String>,
-    is_cluster: bool,
+    pub labels: HashMap<Uuid, String>,
+    pub is_cluster: bool,
     /// The names in the certificate of this host.
-    own_names: PeerNames,
-    nightly_job: Result<Option<NightlyJob>, CliError>,
-    waiting: Result<Waiting, CliError>,
+    pub own_names: PeerNames,
+    pub nightly_job: Result<Option<NightlyJob>, ReadError>,
+    pub waiting: Result<Waiting, ReadError>,
     /// The volumes that are meant to have one copy.
-    singles: HashSet<Uuid>,
+    pub singles: HashSet<Uuid>,
     /// The volumes whose host was installed anew.
-    orphans: HashSet<Uuid>,
-    is_replacing_authority: bool,
+    pub orphans: HashSet<Uuid>,
+    pub is_replacing_authority: bool,
     /// The answers of the other hosts, which may still be on their way.
     pub host_answers: Receiver<Vec<HostAnswer>>,
 }
@@ -68,43 +64,6 @@ impl Hosts<'_> {
 }
 
 impl SiteState {
-    /// Reads the store, and asks all nodes. The other hosts may answer until the `deadline`.
-    pub fn read(options: VolumeOptions, deadline: Instant) -> Result<SiteState, CliError> {
-        let mut access = site_args::open_to_list(options)?;
-        let configs = access.tls.current();
-        let mut reading = access.read()?;
-        let hosts = access.hosts_of(other_hosts::to_ask(&reading.site, &configs.names))?;
-        let for_hosts = configs.clone();
-        let host_answers = in_thread(move || AskedHost::ask_all(hosts, Inquiry::Report, &for_hosts, deadline));
-        let nightly_job = access.nightly_job();
-        let waiting = access.waiting();
-        let singles = access.marked(RecordKind::SingleCopy)?;
-        let orphans = access.marked(RecordKind::Orphan)?;
-        let is_replacing_authority = access.is_replacing_authority()?;
-        reading.survey(&configs, &[]);
-        access.find_stale_views(&mut reading.site)?;
-        let mut labels = HashMap::new();
-        for SiteVolume { view, .. } in &reading.site.volumes {
-            let label = access.label(view);
-            let pvc = site_args::pvc_name(&label, view);
-            labels.insert(view.volume, pvc.unwrap_or(label.name));
-        }
-        reading.site.volumes.sort_by(|one, other| labels[&one.view.volume].cmp(&labels[&other.view.volume]));
-        Ok(SiteState {
-            plan: reading.judge_repairs(&list_all::overdue()),
-            reading,
-            labels,
-            is_cluster: access.is_cluster(),
-            own_names: configs.names.clone(),
-            nightly_job,
-            waiting,
-            singles,
-            orphans,
-            is_replacing_authority,
-            host_answers,
-        })
-    }
-
     pub fn is_cluster(&self) -> bool {
         self.is_cluster
     }
@@ -248,6 +207,16 @@ fn judge_node(state: &SiteState, hosts: &Hosts<'_>, name: &NodeName, node: &Node
     }
 }
 
+/// The word for a node's standing in the list.
+pub fn state_of(standing: Standing) -> &'static str {
+    match standing {
+        Standing::Open | Standing::Closed => "active",
+        Standing::Leaving => "draining",
+        Standing::Gone => "removed",
+        Standing::Unlisted => "unlisted",
+    }
+}
+
 /// Names a disk that has one copy by accident, as after a recovery. That is a problem once the site has nodes for more.
 fn note_single_copy(label: &str, possible: usize, report: &mut Report) {
     let subject = format!("disk {label}");
@@ -347,12 +316,7 @@ pub fn judge_certificate(options: &VolumeOptions, findings: &mut Findings) {
     let life = certificate.current().not_after.duration_since(SystemTime::now()).unwrap_or_default();
     findings.certificate_seconds = Some(life.as_secs());
     if life < warning_time(&options) {
-        findings.add(
-            Kind::Certificate,
-            CERTIFICATE,
-            format!("ends in {}", duration::rounded(life.as_secs())),
-            renewal(),
-        );
+        findings.add(Kind::Certificate, CERTIFICATE, format!("ends in {}", times::rounded(life.as_secs())), renewal());
     }
 }
 
@@ -389,7 +353,7 @@ pub fn judge_missing_store(report: &mut Report) {
 
 /// Reports a host that cannot ask its site, because it is removed or has lost its address. Returns whether it is such a host.
 pub fn judge_exclusion(report: &mut Report) -> bool {
-    let Ok(HostRecord { node, is_removed, .. }) = HostRecord::member(&SiteFiles::new(&this_host().root)) else {
+    let Ok(HostRecord { node, is_removed, .. }) = HostRecord::member(&SiteFiles::new(&Root::new("/"))) else {
         return false;
     };
     if is_removed {
@@ -414,7 +378,7 @@ pub fn judge_exclusion(report: &mut Report) -> bool {
 
 /// The node that `sealblk site` has made of this host.
 pub fn own_node() -> Option<SiteNode> {
-    HostRecord::member(&SiteFiles::new(&this_host().root)).ok().map(|record| record.node)
+    HostRecord::member(&SiteFiles::new(&Root::new("/"))).ok().map(|record| record.node)
 }
 
 /// The remedy that invites a node again. `role` is an option with a space before it, or empty.
@@ -431,7 +395,7 @@ fn own_role() -> &'static str {
 
 /// Reports a command for this host's place in its site that has not ended, and a host that the site has given up.
 pub fn judge_membership(state: Option<&SiteState>, report: &mut Report) {
-    let record = match HostRecord::read(&SiteFiles::new(&this_host().root)) {
+    let record = match HostRecord::read(&SiteFiles::new(&Root::new("/"))) {
         Ok(Some(record)) => record,
         Ok(None) => return,
         Err(error) => return report.add(Kind::Unseen, "this host", error, "sudo sealblk status"),
@@ -471,7 +435,7 @@ pub fn asking(question: &str, variables: &str, command: &str) -> String {
 }
 
 fn has_authority() -> bool {
-    SiteFiles::new(&this_host().root).authority().exists()
+    SiteFiles::new(&Root::new("/")).authority().exists()
 }
 
 const NEW_NODE: &str = "Name and address of a further host";

@@ -2,8 +2,8 @@
 
 use super::findings::on_host;
 use super::report::{Kind, Remark, Report, is_space_low};
-use crate::cli::drive::copies;
-use crate::cli::size;
+use block_io::size;
+use manager::words::copies;
 use model::{DriveReport, DriveState, NodeName};
 
 /// Adds the problems of a node's drives to a report. `drain_node` is the command that moves all copies off the node.

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use crate::cli::stored_volume::StoredVolume;
 use crate::metrics::{Answer, Disk, DiskName, path_label};
+use crate::stored_volume::StoredVolume;
 use admin::volume_status::{StatusSource, VolumeStatus};
 use manager::installed::DiskFile;
 

@@ -5,8 +5,8 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use crate::cli::stored_volume::StoredVolume;
 use crate::metrics::FileSystem;
+use crate::stored_volume::StoredVolume;
 use admin::discovery::{Files, Unseen, walk};
 
 /// The result of searching one folder.

@@ -6,15 +6,15 @@
 use std::io;
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use super::survey::Survey;
-use crate::cli::disk::host::this_host;
+use super::Survey;
 use crate::metrics::{Duties, Duty, UnitState, UnreachedDisk};
 use admin::snapshots::now_s;
 use disk_format::{StateFile, StateKind};
-use host_disks::Service;
 use host_disks::systemd::property_command;
+use host_disks::{Root, Service, Systemctl, Systemd};
 use manager::defaults;
 use manager::installed::DiskFile;
 use manager::operations::backup::{Schedule, ScheduledDisk};
@@ -82,12 +82,12 @@ fn age_of_schedule_s(disk: &DiskFile) -> u64 {
 
 /// The units that this host needs. A masked unit is off on purpose, and is left out.
 fn needed_units(has_backups: bool) -> Vec<UnitState> {
-    let host = this_host();
-    if host.systemd.check_running().is_err() {
+    let systemd = Arc::new(Systemctl);
+    if systemd.check_running().is_err() {
         return Vec::new();
     }
     let mut duties = Vec::new();
-    if SiteFiles::new(&host.root).record().exists() {
+    if SiteFiles::new(&Root::new("/")).record().exists() {
         duties.push(Duty::EtcdMembers);
     }
     if has_backups {
@@ -95,7 +95,7 @@ fn needed_units(has_backups: bool) -> Vec<UnitState> {
     }
     let mut units = Vec::new();
     for duty in duties {
-        let service = Service::of_unit(host.systemd.clone(), duty.unit().to_owned());
+        let service = Service::of_unit(systemd.clone(), duty.unit().to_owned());
         let is_running = service.property(ACTIVE_STATE).ok().map(|state| state != "inactive" && state != "failed");
         if is_running == Some(false) && service.property(LOAD_STATE).is_ok_and(|state| state != "loaded") {
             continue;

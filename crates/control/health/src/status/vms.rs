@@ -2,10 +2,10 @@
 
 use super::findings::Findings;
 use super::report::Kind;
-use crate::cli::shell_word;
 use host_disks::libvirt::Domain;
 use host_disks::{Root, sockets};
 use manager::installed::DiskFile;
+use manager::words::shell_word;
 
 /// Looks at the sockets of the disks, and at the VMs that name them. `idle` names the disks whose processes have no VM.
 pub fn judge(disks: &[DiskFile], idle: &[&str], findings: &mut Findings) {

@@ -13,11 +13,13 @@ use process::locks::{lock, unpoisoned};
 
 /// Runs one function, such as reading a folder, for many paths at once. Each run is called a look.
 pub struct Looks<T> {
-    look: fn(&Path) -> T,
+    look: Look<T>,
     /// How long a look may take.
     time: Duration,
     places: Mutex<BTreeMap<PathBuf, Arc<Place<T>>>>,
 }
+
+type Look<T> = Arc<dyn Fn(&Path) -> T + Send + Sync>;
 
 /// The result of a look.
 pub struct Seen<T> {
@@ -46,8 +48,8 @@ struct State<T> {
 }
 
 impl<T: Send + Sync + 'static> Looks<T> {
-    pub fn new(look: fn(&Path) -> T, time: Duration) -> Looks<T> {
-        Looks { look, time, places: Mutex::default() }
+    pub fn new(look: impl Fn(&Path) -> T + Send + Sync + 'static, time: Duration) -> Looks<T> {
+        Looks { look: Arc::new(look), time, places: Mutex::default() }
     }
 
     /// Begins to look at all paths, and forgets other paths. The iterator waits for the results.
@@ -57,7 +59,7 @@ impl<T: Send + Sync + 'static> Looks<T> {
         let mut running = Vec::new();
         for path in paths {
             let place = places.entry(path.clone()).or_insert_with(Place::new).clone();
-            let begun = place.begin(path.clone(), self.look);
+            let begun = place.begin(path.clone(), self.look.clone());
             running.push(Running { path, place, begun });
         }
         let time = self.time;
@@ -72,7 +74,7 @@ impl<T: Send + Sync + 'static> Place<T> {
 
     /// Starts a look unless one is running, and returns when the running look began. `None` if no thread can be
     /// started.
-    fn begin(self: &Arc<Self>, path: PathBuf, look: fn(&Path) -> T) -> Option<Instant> {
+    fn begin(self: &Arc<Self>, path: PathBuf, look: Look<T>) -> Option<Instant> {
         let mut state = lock(&self.state);
         if state.begun.is_none() {
             let place = self.clone();

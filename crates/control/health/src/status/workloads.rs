@@ -1,11 +1,11 @@
 //! The pods and VMs that wait on a cluster's lost nodes.
 
+use super::ReadError;
 use super::report::{Kind, Report};
-use crate::cli::CliError;
 use upkeep::Waiting;
 
 /// Adds a problem for each workload that waits, and for each lost node whose workloads are not known.
-pub fn judge(waiting: Result<&Waiting, &CliError>, report: &mut Report) {
+pub fn judge(waiting: Result<&Waiting, &ReadError>, report: &mut Report) {
     let waiting = match waiting {
         Ok(waiting) => waiting,
         Err(error) => {

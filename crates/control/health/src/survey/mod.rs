@@ -4,19 +4,24 @@
 //! Each step has a time limit, and together they stay below the ten seconds that Prometheus waits by default. So a disk
 //! or a process that hangs is reported as such, and hides no other.
 
+mod devices;
+mod disks;
+pub mod duties;
+pub mod etcd;
+pub mod findings;
+mod looks;
+pub mod settings;
+mod storage;
+pub mod upkeep;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::disks::{self, Remembered};
-use super::looks::{Looks, Seen};
-use super::settings::Settings;
-use super::storage::Storage;
-use super::{devices, duties, etcd, findings, upkeep};
-use crate::cli::stored_volume::StoredVolume;
 use crate::metrics::{Answer, Duties, EtcdState, Finding, Host, Obstacle, Replica, StoredSnapshots};
+use crate::stored_volume::StoredVolume;
 use ::upkeep::Summary;
 use admin::client::replica_status;
 use admin::discovery::ask;
@@ -24,9 +29,13 @@ use admin::failed_devices::FailedDevice;
 use admin::replica_status::ReplicaStatus;
 use admin::snapshots::SnapshotList;
 use admin::volume_status::VolumeStatus;
-use manager::installed::DiskFile;
+use disks::Remembered;
+use looks::{Looks, Seen};
+use manager::installed::{DiskFile, SettingsChecks};
 use manager::operations::backup::ScheduledDisk;
 use process::locks::lock;
+use settings::Settings;
+use storage::Storage;
 
 /// Gathers the state of the host. It lives from one scrape to the next, as a look may still hang then.
 pub struct Survey {
@@ -46,11 +55,11 @@ pub struct Survey {
 }
 
 impl Survey {
-    pub fn new(dirs: Vec<PathBuf>, settings_dir: Option<PathBuf>) -> Survey {
+    pub fn new(dirs: Vec<PathBuf>, settings_dir: Option<PathBuf>, checks: SettingsChecks) -> Survey {
         Survey {
             dirs,
             settings_dir,
-            settings: Looks::new(Settings::read, SETTINGS_TIME),
+            settings: Looks::new(move |dir| Settings::read(dir, checks), SETTINGS_TIME),
             folders: Looks::new(Storage::read, FOLDER_TIME),
             disks: Looks::new(ask, ANSWER_TIME),
             replicas: Looks::new(replica_status, ANSWER_TIME),
@@ -76,7 +85,7 @@ impl Survey {
 
     /// Whether the survey is of the services that the package has installed.
     pub fn is_of_package(&self) -> bool {
-        self.settings_dir == Some(super::settings::installed())
+        self.settings_dir == Some(settings::installed())
     }
 
     /// Reads the settings of the disks that should be served.

@@ -6,22 +6,27 @@ use super::findings::{Excuse, Findings};
 use super::lock::{UNLOCK, are_keys_shut};
 use super::report::{DriveRow, Kind, is_space_low};
 use super::{backups, keys, site, vms};
-use crate::cli::disk::host::this_host;
-use crate::cli::metrics::duties;
-use crate::cli::metrics::survey::Survey;
-use crate::cli::{one_line, shell_word, site_args, size};
 use crate::metrics::{Answer, Disk, Duty, Host, Obstacle, Replica, UnitState};
+use crate::survey::{Survey, duties};
 use admin::discovery::drive_dirs;
 use admin::snapshots::now_s;
 use admin::volume_status::{StatusSource, VolumeStatus};
+use block_io::size;
 use host_disks::mounts::guard::{self, Exposed};
 use host_disks::{Root, rekey};
 use manager::VolumeOptions;
 use manager::installed::DiskFile;
+use manager::words::{one_line, shell_word};
 use model::DriveState;
 
-/// Looks at this host's disks, drives, backups and certificate. `options` are those of the command line.
-pub fn findings(survey: &Survey, options: &VolumeOptions) -> Findings {
+/// Looks at this host's disks, drives, backups and certificate. `options` are those of the command line. `has_site`
+/// says whether options with the host's defaults lead to a site or a cluster.
+pub fn findings(
+    survey: &Survey,
+    options: &VolumeOptions,
+    this_host: &host_disks::Host,
+    has_site: fn(&VolumeOptions) -> bool,
+) -> Findings {
     let mut findings = Findings::default();
     let host = survey.host();
     let files = survey.disk_files();
@@ -36,14 +41,14 @@ pub fn findings(survey: &Survey, options: &VolumeOptions) -> Findings {
             drive_dirs(dir).iter().for_each(|drive| backups::remark_on_restores(drive, &mut findings));
         }
     }
-    if !options.clone().with_defaults().is_ok_and(|options| site_args::has_site(&options)) {
+    if !options.clone().with_defaults().is_ok_and(|options| has_site(&options)) {
         host.replicas.iter().for_each(|replica| judge_drives(replica, &mut findings));
     }
     site::judge_certificate(options, &mut findings);
     keys::judge(options, &files, &mut findings);
     vms::judge(&files, &idle_disks(&host, &files), &mut findings);
     judge_mount_points(&mut findings);
-    note_changes_of_key(&files, &mut findings);
+    note_changes_of_key(this_host, &files, &mut findings);
     for unit in &duties.units {
         judge_unit(unit, &mut findings);
     }
@@ -118,10 +123,9 @@ fn judge_mount_points(findings: &mut Findings) {
     }
 }
 
-fn note_changes_of_key(files: &[DiskFile], findings: &mut Findings) {
-    let host = this_host();
+fn note_changes_of_key(host: &host_disks::Host, files: &[DiskFile], findings: &mut Findings) {
     for name in files.iter().filter_map(|file| file.name.parse().ok()) {
-        if rekey::is_unfinished(&host, &name) {
+        if rekey::is_unfinished(host, &name) {
             let description = "its change of key has not ended, so the old key may still open its data";
             findings.remark(format!("disk {name}"), description, format!("sealblk disk rekey {name}"));
         }
@@ -263,8 +267,8 @@ const ROUND_AGE_MAX_S: u64 = 120;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::status::report::Report;
     use crate::metrics::{DiskName, FileSystem};
+    use crate::status::report::Report;
     use admin::integrity::Integrity;
     use admin::testing::device;
 
