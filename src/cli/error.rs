@@ -26,6 +26,7 @@ use replication_io::recovery::RecoveryError;
 use replication_io::replica::ReplicaError;
 use replication_io::writer::AttachError;
 use site_setup::SiteError;
+use site_setup::go_back::GoBackError;
 use tls::FilesError;
 use tls::bootstrap::BootstrapError;
 use view_store::ViewStoreError;
@@ -325,6 +326,16 @@ impl From<DiskError> for CliError {
                 Err(other) => CliError::Disk(DiskError::Caller(other)),
             },
             error => CliError::Disk(error),
+        }
+    }
+}
+
+impl From<GoBackError> for CliError {
+    fn from(error: GoBackError) -> CliError {
+        match error {
+            GoBackError::Manager(error) => error.into(),
+            GoBackError::Site(error) => error.into(),
+            GoBackError::Open { path, source } => CliError::Open { path, source },
         }
     }
 }

@@ -20,6 +20,7 @@
 //! | [`remote_users`] | the virtual machines on other hosts that use a disk |
 //! | [`libvirt`], [`sockets`] | libvirt's VMs and its hook, and who may connect to a disk |
 //! | [`mounts`] | the mounts of mapped disks: before they come, and when the host shuts down |
+//! | [`nightly`], [`backup_environment`] | the disks of the nightly backups, and the file with their variables |
 //! | [`hidden`] | the paths that a service cannot use |
 //! | [`new_settings`], [`choose_nodes`] | the settings file of a new disk, and the nodes for its copies |
 //! | `attach_key`, `rekey_keys` | the key files of a disk that is attached, or gets a new key |
@@ -33,6 +34,7 @@ mod attach_folder;
 mod attach_key;
 mod attach_successor;
 mod backlog;
+pub mod backup_environment;
 pub mod choose_nodes;
 mod crash;
 mod creation;
@@ -46,6 +48,7 @@ pub mod libvirt;
 pub mod lock;
 pub mod mounts;
 pub mod new_settings;
+pub mod nightly;
 pub mod rekey;
 mod rekey_keys;
 pub mod remote_users;

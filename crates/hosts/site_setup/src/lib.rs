@@ -12,6 +12,7 @@
 //! | [`seating`], [`members`] | decide which hosts are members of etcd, and carry that out |
 //! | [`dump_file`], `roster`, `host_state` | the content of etcd beside the copies, and the records of the hosts in it |
 //! | [`news`] | what hosts tell each other without etcd |
+//! | [`go_back`] | what keeps a host, with or without a site, from going back to an earlier release |
 //! | `stand_in` | a new host with the drive of a node, before its recovery |
 //! | `trust`, `revocation` | the certificates that this host accepts |
 //! | `local_etcd`, `room`, `disks` | Debian's etcd on this host, its space, and the services of its disks |
@@ -27,6 +28,7 @@ mod files;
 #[cfg(feature = "testing")]
 #[path = "../../../../fuzz/harness/site.rs"]
 pub mod fuzz;
+pub mod go_back;
 mod host_state;
 pub mod init;
 mod install;

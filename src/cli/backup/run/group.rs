@@ -2,34 +2,24 @@
 
 use std::time::Duration;
 
-use super::disk::NightlyDisk;
 use crate::cli::backup::freeze::Frozen;
 use crate::cli::backup::{create, upkeep};
 use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, output};
-use admin::client::volume_status;
 use admin::snapshots::now_s;
+use backup::Target;
 use backup::create::Created;
-use backup::review::CheckRecord;
-use backup::{Archive, BackupId, Manifest, Target};
+use host_disks::nightly::NightlyDisk;
+use host_disks::nightly::need::{Need, may_be_in_use, open};
+use manager::ManagerError;
 use manager::operations::backup::{BackupJob, BackupRequest, FreezeCommands, Right};
 use manager::orders::{NoCourier, Refusal};
-use manager::{Handle, ManagerError};
 
 /// A disk whose target is open.
 struct Member<'a> {
     disk: &'a mut NightlyDisk,
     target: Target,
     need: Need,
-}
-
-/// What a disk needs tonight. Several hosts may have settings for a disk with copies, and once a night is enough.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Need {
-    Backup,
-    /// The disk has a recent backup that no schedule has seen, as after one by hand.
-    CheckAndPrune,
-    Check,
 }
 
 /// The outcomes of the backups of a group.
@@ -59,7 +49,7 @@ pub fn look_after(group: Vec<&mut NightlyDisk>, schedule: &str, progress: &mut O
     let made = back_up(&members, schedule, progress);
     for (member, backup) in members.iter_mut().zip(made.backups) {
         if let Some(failure) = &made.freeze_failure {
-            member.disk.fail(CliError::Backups(failure.clone()));
+            member.disk.fail_because(failure);
         }
         let outcome = finish(member, backup, progress);
         member.note(outcome);
@@ -68,50 +58,12 @@ pub fn look_after(group: Vec<&mut NightlyDisk>, schedule: &str, progress: &mut O
 
 impl Member<'_> {
     fn note(&mut self, outcome: Result<(), CliError>) {
-        if let Err(error) = outcome {
-            self.disk.fail(error);
+        match outcome {
+            Ok(()) => {}
+            Err(CliError::Manager(error)) => self.disk.fail(error),
+            Err(error) => self.disk.fail_because(error),
         }
     }
-}
-
-/// Opens a disk's target, and notes what the target says of the disk's backups.
-fn open(disk: &mut NightlyDisk) -> Result<(Target, Need), CliError> {
-    let target = Target::open(&disk.schedule.target)?;
-    let archive = Archive::new(&target, disk.volume.id()?);
-    let backups = archive.backups()?;
-    let newest = backups.finished.last().and_then(|&id| archive.manifest(id).ok());
-    if disk.state.newest_s > 0 && backups.finished.is_empty() {
-        log::warn!(
-            "{} had backups, and {} has none: unless the drive is new, they are lost",
-            disk.volume,
-            target.place()
-        );
-    }
-    disk.state.newest_s = newest.as_ref().map_or(0, |manifest| manifest.snapshot.taken_s);
-    let record = CheckRecord::read(archive)?;
-    disk.state.checked_s = record.as_ref().map_or(0, |record| record.checked_s);
-    let checked = |id: BackupId| record.as_ref()?.backups.get(&id);
-    let is_damaged = |id| checked(id).is_some_and(|checked| checked.problem.is_some());
-    disk.state.damaged = backups.finished.iter().filter(|&&id| is_damaged(id)).count() as u64;
-
-    let is_complete = |manifest: &Manifest| !is_damaged(manifest.id) && manifest.contents.lost.is_empty();
-    let need = match &newest {
-        Some(newest) if disk.volume.is_replicated()? && is_recent(disk.state.newest_s) && is_complete(newest) => {
-            if checked(newest.id).is_some() {
-                Need::Check
-            } else {
-                Need::CheckAndPrune
-            }
-        }
-        _ => Need::Backup,
-    };
-    Ok((target, need))
-}
-
-/// A time that is far in the future comes from a wrong clock.
-fn is_recent(time_s: u64) -> bool {
-    let now_s = now_s();
-    (now_s.saturating_sub(RECENT_S)..now_s + SKEW_S).contains(&time_s)
 }
 
 fn skip(member: &mut Member<'_>, progress: &mut OperationProgress) -> Result<(), CliError> {
@@ -188,14 +140,6 @@ fn freeze_commands<'a>(members: &'a [Member<'_>]) -> Vec<&'a FreezeCommands> {
     all
 }
 
-fn may_be_in_use(volume: &Handle) -> bool {
-    match volume.process() {
-        Ok(Some(place)) => !matches!(volume_status(&place), Ok(Some(status)) if status.device.activity.queues == 0),
-        Ok(None) => false,
-        Err(_) => true,
-    }
-}
-
 /// Reports a backup, and then checks and prunes the disk's backups.
 fn finish(
     member: &mut Member<'_>,
@@ -213,7 +157,7 @@ fn finish(
             output::show(&format!("{} is left to another host: {}\n", member.disk.volume, refused.refusal))
         }
         Err(error) => {
-            member.disk.fail(error.into());
+            member.disk.fail(error);
             // The target may be full.
             review(member, None, progress)
         }
@@ -231,20 +175,5 @@ fn review(member: &mut Member<'_>, created: Option<Created>, progress: &mut Oper
     outcome.result
 }
 
-const RECENT_S: u64 = 12 * 3600;
-/// How far the clock of another host may be ahead.
-const SKEW_S: u64 = 3600;
 /// How long a command may take to freeze or to thaw. The other disks of the host wait for it.
 const FREEZE_LIMIT: Duration = Duration::from_secs(5 * 60);
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn backup_from_the_future_is_not_recent() {
-        let now_s = now_s();
-        assert!(is_recent(now_s - 3600) && is_recent(now_s + 60));
-        assert!(!is_recent(now_s - 13 * 3600) && !is_recent(now_s + 24 * 3600) && !is_recent(0));
-    }
-}

@@ -1,11 +1,7 @@
 //! `sealblk backup run`: the nightly backups of this host's disks.
 //!
-//! | file | what it does |
-//! | --- | --- |
-//! | `disk` | one disk with a schedule, and what becomes of it |
-//! | `group` | backs up, checks and prunes the disks of one VM |
+//! [`host_disks::nightly`] finds the disks and what each needs. `group` does the work for one VM, and prints the results.
 
-mod disk;
 mod group;
 
 use std::path::{Path, PathBuf};
@@ -13,18 +9,16 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 
 use super::{Failures, expire};
+use crate::cli::config_check::missing_partner;
 use crate::cli::key::wrapping::wrap_or_warn;
 use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, disk_args, usage};
 use backup::{BackupError, Manifest, Target, TargetPlace};
-use disk::{Disks, NightlyDisk};
+use host_disks::nightly::{DiskReader, Disks, fail_at_unmounted_targets, failed_state};
+use manager::defaults;
 use manager::installed::{DISKS, VOLUMES, disk_files};
 use manager::operations::Watcher;
-use manager::operations::backup::{
-    Schedule, ScheduledDisk, ScheduledExpiry, check_mounted, is_deleted, schedule_of_host,
-};
-use manager::settings::Settings;
-use manager::{ManagerError, defaults};
+use manager::operations::backup::{ScheduledDisk, ScheduledExpiry, is_deleted, schedule_of_host};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -50,7 +44,7 @@ pub fn run(args: &RunArgs) -> Result<(), CliError> {
     let defaults = match defaults::of_host() {
         Ok(defaults) => defaults,
         Err(error) => {
-            let states: Vec<ScheduledDisk> = files.iter().map(|file| disk::failed_state(&earlier, file)).collect();
+            let states: Vec<ScheduledDisk> = files.iter().map(|file| failed_state(&earlier, file)).collect();
             if let Err(second) = store_states(&args.state, &states) {
                 log::warn!("{second}");
             }
@@ -59,7 +53,8 @@ pub fn run(args: &RunArgs) -> Result<(), CliError> {
     };
 
     let schedule = schedule_of_host(&args.disks);
-    let mut disks = Disks::read(&files, &defaults, &earlier);
+    let reader = DiskReader { options: disk_args::options(), missing_partner };
+    let mut disks = Disks::read(&files, &defaults, &earlier, &reader);
     fail_at_unmounted_targets(&mut disks.scheduled);
     let mut progress = OperationProgress::default();
     for group in disks.groups() {
@@ -87,35 +82,8 @@ pub fn run(args: &RunArgs) -> Result<(), CliError> {
     expired
 }
 
-/// Fails if the defaults have rules by which nothing is pruned.
-fn check_default_rules(defaults: &Settings) -> Result<(), ManagerError> {
-    match defaults::file() {
-        Some(file) => Schedule::check_rules(&file, defaults),
-        None => Ok(()),
-    }
-}
-
 fn store_states(dir: &Path, states: &[ScheduledDisk]) -> Result<(), CliError> {
     ScheduledDisk::write_all(dir, states).map_err(|source| CliError::Open { path: dir.to_owned(), source })
-}
-
-/// Gives up all disks of a target that one of them finds unmounted. A new disk would not notice that by itself.
-fn fail_at_unmounted_targets(disks: &mut [NightlyDisk]) {
-    let mut unmounted = Vec::new();
-    for disk in disks.iter() {
-        if let TargetPlace::Directory(_) = disk.schedule.target
-            && let Ok(target) = Target::open(&disk.schedule.target)
-            && let Err(ManagerError::Unmounted { mount_point, evidence }) = check_mounted(&disk.volume, &target)
-        {
-            unmounted.push((disk.schedule.target.clone(), mount_point, evidence));
-        }
-    }
-    for disk in disks {
-        if let Some((_, mount_point, evidence)) = unmounted.iter().find(|(place, ..)| *place == disk.schedule.target) {
-            disk.fail(ManagerError::Unmounted { mount_point: mount_point.clone(), evidence: evidence.clone() }.into());
-            disk.is_given_up = true;
-        }
-    }
 }
 
 /// Lets the backups of this host's deleted volumes expire, in all targets that the settings name.

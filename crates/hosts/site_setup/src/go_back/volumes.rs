@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::{Obstacle, Release, Remedy};
-use crate::cli::volume::integrity;
-use crate::cli::{CliError, disk_args, drive};
+use super::{GoBackError, Obstacle, Release, Remedy};
 use admin::discovery::drive_dirs;
+use admin::integrity::Integrity;
 use disk_format::node_root::{drives_of_copies, is_former};
 use disk_format::{LockMode, REGIONS_FILE, RegionTableFile, Store, features, kept_folder, layers, origin_link, sums};
+use host_disks::Host;
 use manager::installed::{DISKS, DiskFile, VOLUMES, disk_files, replica_root};
 use manager::orders::{Order, Terms, give};
-use manager::{Handle, ManagerError};
+use manager::{Handle, ManagerError, words};
 use replication_io::copy::recorded_view;
 use replication_io::own_drive::does_drive_hang;
 
@@ -43,7 +43,10 @@ const DELETE_SNAPSHOTS: &str = "delete its snapshots with `sealblk disk delete-s
 /// The folders of volumes, each with the disk that names it, if one does.
 type Folders = BTreeMap<PathBuf, Option<DiskFile>>;
 
-pub(super) fn obstacles(release: Release) -> Result<Vec<Obstacle>, CliError> {
+/// Asks what a disk has lost.
+pub type IntegrityOf = fn(&Handle) -> Option<Integrity>;
+
+pub fn obstacles(host: &Host, release: Release, integrity_of: IntegrityOf) -> Result<Vec<Obstacle>, GoBackError> {
     let mut obstacles = Vec::new();
     if FEATURES.iter().all(|feature| feature.since <= release) {
         return Ok(obstacles);
@@ -64,7 +67,7 @@ pub(super) fn obstacles(release: Release) -> Result<Vec<Obstacle>, CliError> {
         for feature in lacking {
             let remedy = match feature.advice {
                 Some(advice) => Remedy::ByHand(advice.to_owned()),
-                None => remedy_for_checksums(&dir, disk.clone()),
+                None => remedy_for_checksums(host, &dir, disk.clone(), integrity_of),
             };
             obstacles.push(Obstacle {
                 subject: subject.clone(),
@@ -77,21 +80,21 @@ pub(super) fn obstacles(release: Release) -> Result<Vec<Obstacle>, CliError> {
 }
 
 /// The copies on drives below the root. Releases up to 0.8.0 open them, but can neither delete them nor serve them on this node.
-pub(super) fn copies_on_drives(release: Release) -> Option<Obstacle> {
+pub fn copies_on_drives(release: Release) -> Option<Obstacle> {
     let copies = drives_of_copies(&replica_root()).ok()?;
     let count = copies.values().filter(|drive| !drive.is_root()).count();
     if release >= Release::minor(9) || count == 0 {
         return None;
     }
     Some(Obstacle {
-        subject: format!("{} below _drives", drive::copies(count)),
+        subject: format!("{} below _drives", words::copies(count)),
         what: format!("{release} knows only one drive"),
         remedy: Remedy::ByHand("move them away with `sealblk node drain` or `sealblk drive drain`".to_owned()),
     })
 }
 
 /// The disks whose copy on this host does not open. Releases up to 0.9.0 may not start beside such a copy.
-pub(super) fn unusable_own_copies(release: Release) -> Result<Vec<Obstacle>, CliError> {
+pub fn unusable_own_copies(release: Release) -> Result<Vec<Obstacle>, GoBackError> {
     let mut obstacles = Vec::new();
     if release >= Release::minor(10) {
         return Ok(obstacles);
@@ -125,7 +128,7 @@ fn is_damaged_copy(dir: &Path) -> bool {
 
 /// Removes the files that a release would leave behind when it deletes a volume. They do no other harm, so a volume that is
 /// in use keeps them.
-pub(super) fn remove_unknown_files(release: Release) -> Result<(), CliError> {
+pub fn remove_unknown_files(release: Release) -> Result<(), GoBackError> {
     if release >= Release::minor(9) {
         return Ok(());
     }
@@ -138,7 +141,7 @@ pub(super) fn remove_unknown_files(release: Release) -> Result<(), CliError> {
 }
 
 /// The folders of this host's disks and copies, of the volumes beside them, and of all their ancestors.
-fn folders() -> Result<Folders, CliError> {
+fn folders() -> Result<Folders, GoBackError> {
     let mut folders = Folders::new();
     for file in disk_files(Path::new(DISKS))? {
         if let Ok(disk) = DiskFile::read(&file)
@@ -180,12 +183,12 @@ fn add(folders: &mut Folders, dir: &Path, disk: Option<DiskFile>) {
     }
 }
 
-fn remedy_for_checksums(dir: &Path, disk: Option<DiskFile>) -> Remedy {
+fn remedy_for_checksums(host: &Host, dir: &Path, disk: Option<DiskFile>, integrity_of: IntegrityOf) -> Remedy {
     let handle = match disk {
-        Some(disk) => Handle::of_disk(disk, disk_args::options()),
-        None => Ok(Handle::of_folder(dir.to_owned(), disk_args::options())),
+        Some(disk) => Handle::of_disk(disk, host.options.clone()),
+        None => Ok(Handle::of_folder(dir.to_owned(), host.options.clone())),
     };
-    let known = handle.as_ref().ok().and_then(integrity::of_disk);
+    let known = handle.as_ref().ok().and_then(integrity_of);
     let known = known.or_else(|| ownership::folder::scrub::integrity(dir).ok());
     if known.is_some_and(|integrity| integrity.lost_blocks > 0) {
         let advice = "overwrite or restore its lost blocks: without checksums, the guest would get wrong data for them";
@@ -199,7 +202,7 @@ fn remedy_for_checksums(dir: &Path, disk: Option<DiskFile>) -> Remedy {
 
 /// Gives the order to the volume's writer. No order reaches a deleted parent, a copy that is out of sync, or a volume whose key
 /// this host lacks, so such a folder is changed directly.
-fn remove_checksums(dir: &Path, handle: Result<Handle, ManagerError>) -> Result<(), CliError> {
+fn remove_checksums(dir: &Path, handle: Result<Handle, ManagerError>) -> Result<(), GoBackError> {
     let ordered = handle.and_then(|handle| give::<()>(&handle, &Order::SetSums(false), Terms::default()));
     if !sums::has_sums(dir).map_err(ManagerError::from)? {
         return Ok(());

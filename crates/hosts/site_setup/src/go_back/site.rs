@@ -1,18 +1,17 @@
 //! What an earlier release does not know of a site that `sealblk site` has set up.
 
 use super::volumes::DROP_CLASS;
-use super::{Obstacle, Release, Remedy};
-use crate::cli::CliError;
-use crate::cli::disk::host::this_host;
+use super::{GoBackError, Obstacle, Release, Remedy};
+use crate::SiteFiles;
+use crate::dump_file::DumpFile;
+use crate::node::HostAddress;
+use crate::record::{HostRecord, Stage};
+use host_disks::Host;
 use manager::site::hosts::label;
-use site_setup::SiteFiles;
-use site_setup::dump_file::DumpFile;
-use site_setup::node::HostAddress;
-use site_setup::record::{HostRecord, Stage};
 
-pub(super) fn obstacles(release: Release) -> Result<Vec<Obstacle>, CliError> {
-    let root = this_host().root;
-    let record = HostRecord::read(&SiteFiles::new(&root))?;
+pub fn obstacles(host: &Host, release: Release) -> Result<Vec<Obstacle>, GoBackError> {
+    let root = &host.root;
+    let record = HostRecord::read(&SiteFiles::new(root))?;
     let Some(record) = record.filter(|_| release < Release::minor(9)) else { return Ok(Vec::new()) };
     let mut obstacles = Vec::new();
     let mut add = |what: &str, advice: &str| {
@@ -23,7 +22,7 @@ pub(super) fn obstacles(release: Release) -> Result<Vec<Obstacle>, CliError> {
         add("finish a recovery", "run `sealblk site recover`");
     }
     let dump = DumpFile::read(&DumpFile::path(&root.replica_root()))?.map(|file| file.dump).unwrap_or_default();
-    if matches!(record.node.address, HostAddress::Name(_)) || site_setup::node::has_host_names(&dump) {
+    if matches!(record.node.address, HostAddress::Name(_)) || crate::node::has_host_names(&dump) {
         add("look after hosts that have a name as their address", "give each an IP address with `sealblk site move`");
     }
     for view in dump.volumes().filter_map(|volume| dump.view(volume)) {
@@ -31,7 +30,7 @@ pub(super) fn obstacles(release: Release) -> Result<Vec<Obstacle>, CliError> {
             add(&format!("read the list of copies of {}, which names a class of drives", label(&view)), DROP_CLASS);
         }
     }
-    if !site_setup::replace_ca::awaited(dump).is_empty() {
+    if !crate::replace_ca::awaited(dump).is_empty() {
         add("finish the replacement of the authority", "run `sealblk site replace-ca`");
     }
     Ok(obstacles)

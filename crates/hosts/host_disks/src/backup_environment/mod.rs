@@ -11,9 +11,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{env, fmt};
 
-use crate::cli::CliError;
 use backup::variables::{self, Severity, Variable};
-use syntax::Assignment;
+pub use syntax::Assignment;
 
 /// The path of the file in the Debian package.
 pub const INSTALLED: &str = "/etc/sealblk/backup.env";
@@ -25,52 +24,6 @@ pub enum DefaultFile {
     None,
 }
 
-/// Adds the variables of the file to the environment of this process, if the command has such a file.
-///
-/// # Safety
-///
-/// The process must have only one thread.
-pub unsafe fn load(default: DefaultFile) -> Option<VariablesFile> {
-    let file = file_of(default)?;
-    for assignment in &file.assignments {
-        // SAFETY: no other thread can read the environment.
-        unsafe { env::set_var(&assignment.name, &assignment.value) };
-    }
-    Some(file)
-}
-
-/// Logs the problems of a loaded file, and runs a command. A mistake makes the command fail afterwards.
-pub fn report_around(
-    file: Option<VariablesFile>,
-    command: impl FnOnce() -> Result<(), CliError>,
-) -> Result<(), CliError> {
-    let Some(mut file) = file else { return command() };
-    file.check_values(&variables::of_process());
-    let path = file.path.display();
-    for problem in &file.problems {
-        match problem.severity {
-            Severity::Mistake => log::error!("{path}: {problem}"),
-            Severity::Doubt => log::warn!("{path}: {problem}"),
-        }
-    }
-    command()?;
-    if file.problems.iter().any(|problem| problem.severity == Severity::Mistake) {
-        return Err(CliError::Config { file: file.path, line: None, what: "mend the mistakes above".to_owned() });
-    }
-    Ok(())
-}
-
-/// Fails with all problems of a file, also with those of which a backup only warns.
-pub fn check(path: &Path) -> Result<(), CliError> {
-    let mut file = VariablesFile::read(path).map_err(|source| CliError::Open { path: path.to_owned(), source })?;
-    file.check_values(&file.variables());
-    if file.problems.is_empty() {
-        return Ok(());
-    }
-    let problems: Vec<String> = file.problems.iter().map(Problem::to_string).collect();
-    Err(CliError::Config { file: path.to_owned(), line: None, what: problems.join("; ") })
-}
-
 /// The numbers of the lines that cannot be read in the installed file.
 pub fn skipped_lines() -> Vec<String> {
     let bytes = process::small_file::read(Path::new(INSTALLED), 1);
@@ -79,7 +32,7 @@ pub fn skipped_lines() -> Vec<String> {
 
 /// The file that the environment names. Without one, a command may take the installed file, so that it works by hand
 /// as in the service, unless the user has set variables for S3 or may not read that file.
-fn file_of(default: DefaultFile) -> Option<VariablesFile> {
+pub fn file_of(default: DefaultFile) -> Option<VariablesFile> {
     let named = env::var_os(VARIABLE);
     let path = match &named {
         Some(path) if path.is_empty() => return None,
@@ -104,14 +57,14 @@ fn has_own_variables() -> bool {
 
 /// A file of environment variables, and what is wrong with it.
 pub struct VariablesFile {
-    path: PathBuf,
+    pub path: PathBuf,
     /// The last assignment to each name.
-    assignments: Vec<Assignment>,
-    problems: Vec<Problem>,
+    pub assignments: Vec<Assignment>,
+    pub problems: Vec<Problem>,
 }
 
 impl VariablesFile {
-    fn read(path: &Path) -> io::Result<VariablesFile> {
+    pub fn read(path: &Path) -> io::Result<VariablesFile> {
         let opened = File::open(path)?;
         let mut bytes = Vec::new();
         (&opened).take(BYTES_MAX + 1).read_to_end(&mut bytes)?;
@@ -136,12 +89,12 @@ impl VariablesFile {
         Ok(file)
     }
 
-    fn variables(&self) -> Vec<Variable> {
+    pub fn variables(&self) -> Vec<Variable> {
         self.assignments.iter().map(|assignment| (assignment.name.clone(), assignment.value.clone())).collect()
     }
 
     /// Adds the problems that S3 would have with an environment, which includes the variables of this file.
-    fn check_values(&mut self, environment: &[Variable]) {
+    pub fn check_values(&mut self, environment: &[Variable]) {
         for finding in variables::check(environment) {
             let assignment = self.assignments.iter().find(|assignment| assignment.name == finding.variable);
             let is_inherited = assignment.is_none() && environment.iter().any(|(name, _)| *name == finding.variable);
@@ -160,10 +113,10 @@ fn is_secret(assignment: &Assignment) -> bool {
 }
 
 /// Something that is wrong with the file, or with one of its lines.
-struct Problem {
+pub struct Problem {
     line: Option<u64>,
     what: String,
-    severity: Severity,
+    pub severity: Severity,
 }
 
 impl fmt::Display for Problem {

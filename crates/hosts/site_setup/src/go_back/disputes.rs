@@ -1,13 +1,15 @@
 //! The copies that may have the last writes before a crash. Releases up to 0.8.0 overwrite or delete such a copy, from any host
 //! of the site.
 
+use std::fmt::Display;
+
 use super::{Obstacle, Release, Remedy};
-use crate::cli::{CliError, disk_args, site_args};
 use manager::site::hosts::label;
 use manager::site::{Site, Standing};
 use model::{Checkpoint, NodeName, Position, Shown, View};
 
-pub(super) fn obstacles(release: Release) -> Vec<Obstacle> {
+/// `survey` reads this host's site, and asks the nodes.
+pub fn obstacles<E: Display>(release: Release, survey: impl FnOnce() -> Result<Site, E>) -> Vec<Obstacle> {
     if release >= Release::minor(9) {
         return Vec::new();
     }
@@ -69,19 +71,4 @@ fn advice(site: &Site, view: &View, name: &NodeName) -> Option<String> {
 fn presumed_position(view: &View) -> Position {
     let shown = Shown { accepted: view.history.evidence.resynced, attachment: None };
     Position { shown, checkpoint: Checkpoint(u64::MAX), has_intents: true }
-}
-
-/// Reads this host's site, and asks the nodes. Returns an empty site on a host that has none.
-fn survey() -> Result<Site, CliError> {
-    let options = disk_args::options().with_defaults()?;
-    if !site_args::has_site(&options) {
-        return Ok(Site::default());
-    }
-    let mut access = site_args::open_to_list(options)?;
-    let mut reading = access.read()?;
-    for error in &reading.unreadable {
-        log::warn!("{error}");
-    }
-    reading.survey(&access.tls.current(), &[]);
-    Ok(reading.site)
 }

@@ -1,16 +1,19 @@
 //! The disks of a nightly run, and what becomes of each.
 
+pub mod need;
+
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 
-use crate::cli::config_check::{check_disk_file, missing_partner};
-use crate::cli::{CliError, disk_args, one_line};
+use backup::{Target, TargetPlace};
 use manager::installed::DiskFile;
-use manager::operations::backup::{Schedule, ScheduledDisk};
+use manager::operations::backup::{Schedule, ScheduledDisk, check_mounted};
 use manager::settings::{self, Settings};
-use manager::{Handle, ManagerError};
+use manager::words::one_line;
+use manager::{Handle, ManagerError, VolumeOptions, defaults};
 
 /// The disks of this host.
 pub struct Disks {
@@ -32,13 +35,20 @@ pub struct NightlyDisk {
     pub is_given_up: bool,
 }
 
+/// What the program knows about the settings of disks.
+pub struct DiskReader {
+    pub options: VolumeOptions,
+    /// Fails if `sealblk serve` would refuse a file. Returns the error for an option that its command line may add.
+    pub missing_partner: fn(&Path) -> Result<Option<ManagerError>, ManagerError>,
+}
+
 impl Disks {
     /// Reads the settings of all disks, and logs their mistakes. `earlier` is the outcome of the last run.
-    pub fn read(files: &[PathBuf], defaults: &Settings, earlier: &[ScheduledDisk]) -> Disks {
+    pub fn read(files: &[PathBuf], defaults: &Settings, earlier: &[ScheduledDisk], reader: &DiskReader) -> Disks {
         let mut disks = Disks { scheduled: Vec::new(), unusable: Vec::new(), all_volumes: Some(BTreeSet::new()) };
         for file in files {
             let mut state = ScheduledDisk { has_failed: false, ..failed_state(earlier, file) };
-            if let Err(error) = disks.add(file, defaults, &mut state) {
+            if let Err(error) = disks.add(file, defaults, &mut state, reader) {
                 log_failure(&state.name, &error);
                 disks.unusable.push(ScheduledDisk { has_failed: true, ..state });
                 disks.all_volumes = None;
@@ -48,19 +58,25 @@ impl Disks {
     }
 
     /// Adds one disk. `state` gets what is learned, also if a later step fails.
-    fn add(&mut self, file: &Path, defaults: &Settings, state: &mut ScheduledDisk) -> Result<(), CliError> {
+    fn add(
+        &mut self,
+        file: &Path,
+        defaults: &Settings,
+        state: &mut ScheduledDisk,
+        reader: &DiskReader,
+    ) -> Result<(), ManagerError> {
         let disk = DiskFile::read(file)?;
         let Some(mut schedule) = Schedule::of(&disk, defaults)? else {
             // A misspelt name may be that of the setting `backup`.
             if settings::value(&disk.settings, "backup").is_none() {
-                check_disk_file(file)?;
+                (reader.missing_partner)(file)?;
             }
             if defaults.contains_key("backup-expire") {
-                self.note_volume(handle_of(file).and_then(|volume| volume.id()).ok());
+                self.note_volume(handle_of(file, reader).and_then(|volume| volume.id()).ok());
             }
             return Ok(());
         };
-        let volume = handle_of(file)?;
+        let volume = handle_of(file, reader)?;
         let id = volume.id()?;
         self.note_volume(Some(id));
         if state.volume.replace(id) != Some(id) {
@@ -68,8 +84,8 @@ impl Disks {
             state.checked_s = 0;
             state.damaged = 0;
         }
-        if let Err(error) = check_settings(&disk, defaults) {
-            log_failure(&state.name, &CliError::Backups(format!("nothing is pruned: {error}")));
+        if let Err(error) = check_settings(&disk, defaults, reader) {
+            log_reason(&state.name, format!("nothing is pruned: {error}"));
             state.has_failed = true;
             schedule.retention = None;
         }
@@ -108,9 +124,34 @@ impl Disks {
 
 impl NightlyDisk {
     /// Logs a failure, and notes it for the metrics.
-    pub fn fail(&mut self, error: CliError) {
+    pub fn fail(&mut self, error: ManagerError) {
         log_failure(&self.state.name, &error);
         self.state.has_failed = true;
+    }
+
+    /// As [`fail`](Self::fail), for a failure that is not the manager's.
+    pub fn fail_because(&mut self, reason: impl Display) {
+        log_reason(&self.state.name, reason);
+        self.state.has_failed = true;
+    }
+}
+
+/// Gives up all disks of a target that one of them finds unmounted. A new disk would not notice that by itself.
+pub fn fail_at_unmounted_targets(disks: &mut [NightlyDisk]) {
+    let mut unmounted = Vec::new();
+    for disk in disks.iter() {
+        if let TargetPlace::Directory(_) = disk.schedule.target
+            && let Ok(target) = Target::open(&disk.schedule.target)
+            && let Err(ManagerError::Unmounted { mount_point, evidence }) = check_mounted(&disk.volume, &target)
+        {
+            unmounted.push((disk.schedule.target.clone(), mount_point, evidence));
+        }
+    }
+    for disk in disks {
+        if let Some((_, mount_point, evidence)) = unmounted.iter().find(|(place, ..)| *place == disk.schedule.target) {
+            disk.fail(ManagerError::Unmounted { mount_point: mount_point.clone(), evidence: evidence.clone() });
+            disk.is_given_up = true;
+        }
     }
 }
 
@@ -123,25 +164,36 @@ pub fn failed_state(earlier: &[ScheduledDisk], file: &Path) -> ScheduledDisk {
     }
 }
 
-fn handle_of(file: &Path) -> Result<Handle, ManagerError> {
-    Handle::of_disk(DiskFile::read_absolute(file)?, disk_args::options())
+fn handle_of(file: &Path, reader: &DiskReader) -> Result<Handle, ManagerError> {
+    Handle::of_disk(DiskFile::read_absolute(file)?, reader.options.clone())
 }
 
 /// Fails for any mistake because of which the disk's rules may not be those that the user has meant.
-fn check_settings(disk: &DiskFile, defaults: &Settings) -> Result<(), CliError> {
-    if let Some(doubt) = missing_partner(&disk.file)? {
+fn check_settings(disk: &DiskFile, defaults: &Settings, reader: &DiskReader) -> Result<(), ManagerError> {
+    if let Some(doubt) = (reader.missing_partner)(&disk.file)? {
         log::warn!("{doubt}, unless the command line of its service has that");
     }
     if disk.settings.contains_key("backup-keep") {
-        return Ok(Schedule::check_rules(&disk.file, &disk.settings)?);
+        return Schedule::check_rules(&disk.file, &disk.settings);
     }
-    Ok(super::check_default_rules(defaults)?)
+    check_default_rules(defaults)
 }
 
-fn log_failure(disk: &str, error: &CliError) {
-    let text = match error {
-        CliError::Manager(ManagerError::NotBackedUp { .. }) => error.to_string(),
-        _ => format!("{disk}: {error}"),
-    };
-    log::error!("{}", one_line(&text));
+/// Fails if the defaults have rules by which nothing is pruned.
+fn check_default_rules(defaults: &Settings) -> Result<(), ManagerError> {
+    match defaults::file() {
+        Some(file) => Schedule::check_rules(&file, defaults),
+        None => Ok(()),
+    }
+}
+
+fn log_failure(disk: &str, error: &ManagerError) {
+    match error {
+        ManagerError::NotBackedUp { .. } => log::error!("{}", one_line(&error.to_string())),
+        _ => log_reason(disk, error),
+    }
+}
+
+fn log_reason(disk: &str, reason: impl Display) {
+    log::error!("{}", one_line(&format!("{disk}: {reason}")));
 }

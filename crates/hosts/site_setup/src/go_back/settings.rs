@@ -5,10 +5,9 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{Obstacle, Release, Remedy};
-use crate::cli::backup::environment;
-use crate::cli::{CliError, upkeep};
+use super::{GoBackError, Obstacle, Release, Remedy};
 use backup::retention::ALL_AS_COUNT;
+use host_disks::backup_environment;
 use manager::installed::{DISKS, DiskFile, REPLICA, disk_files};
 use manager::settings::{self, Settings};
 use manager::settings_edit::{self, Change};
@@ -16,7 +15,7 @@ use manager::{defaults, times};
 
 /// The readers of settings files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Reader {
+pub enum Reader {
     /// `sealblk serve`, and the host's defaults, whose names have the same meaning.
     Disk,
     Replica,
@@ -66,18 +65,19 @@ enum Edit {
     Rewrite(String),
 }
 
-pub(super) fn obstacles(release: Release) -> Result<Vec<Obstacle>, CliError> {
+/// `upkeep_file` has the settings of `sealblk upkeep`.
+pub fn obstacles(release: Release, upkeep_file: &str) -> Result<Vec<Obstacle>, GoBackError> {
     let mut obstacles = Vec::new();
-    for (path, reader) in installed()? {
+    for (path, reader) in installed(upkeep_file)? {
         // No release starts with a file that this one cannot read.
         let Ok(settings) = settings::read(&path) else { continue };
         let is_of_one_folder = path.starts_with(DISKS) && DiskFile::read(&path).is_ok_and(|disk| !disk.is_replicated());
         obstacles.extend(File { reader, settings, is_of_one_folder }.obstacle(&path, release));
     }
-    let skipped = environment::skipped_lines();
+    let skipped = backup_environment::skipped_lines();
     if release == Release::minor(8) && !skipped.is_empty() {
         obstacles.push(Obstacle {
-            subject: environment::INSTALLED.to_owned(),
+            subject: backup_environment::INSTALLED.to_owned(),
             what: format!("{release} fails each night for a line that is no NAME=VALUE"),
             remedy: Remedy::ByHand(format!("put a # before line {}", skipped.join(", "))),
         });
@@ -85,11 +85,11 @@ pub(super) fn obstacles(release: Release) -> Result<Vec<Obstacle>, CliError> {
     Ok(obstacles)
 }
 
-fn installed() -> Result<Vec<(PathBuf, Reader)>, CliError> {
+fn installed(upkeep_file: &str) -> Result<Vec<(PathBuf, Reader)>, GoBackError> {
     let of_disks = disk_files(Path::new(DISKS))?.into_iter().chain(defaults::file());
     let mut files: Vec<_> = of_disks.map(|file| (file, Reader::Disk)).collect();
     files.push((REPLICA.into(), Reader::Replica));
-    files.push((upkeep::SETTINGS.into(), Reader::Upkeep));
+    files.push((upkeep_file.into(), Reader::Upkeep));
     Ok(files)
 }
 
@@ -126,7 +126,7 @@ impl File {
                 let path = path.to_owned();
                 let rewrite = move || {
                     settings_edit::rewrite(&path, &changes)
-                        .map_err(|source| CliError::Open { path: path.clone(), source })
+                        .map_err(|source| GoBackError::Open { path: path.clone(), source })
                 };
                 Remedy::Undo { description, work: Box::new(rewrite) }
             }
@@ -164,7 +164,7 @@ impl File {
 }
 
 /// The release that has brought a setting. `None` for one that all releases have.
-fn release_of(reader: Reader, name: &str) -> Option<Release> {
+pub fn release_of(reader: Reader, name: &str) -> Option<Release> {
     let mut rows = NEW_NAMES.iter();
     rows.find(|(of, _, names)| *of == reader && names.contains(&name)).map(|(_, since, _)| *since)
 }
@@ -185,39 +185,7 @@ fn time_before_0_9(name: &str, value: &str) -> Option<String> {
 mod tests {
     use std::fs;
 
-    use clap::CommandFactory;
-
     use super::*;
-    use crate::cli::Cli;
-
-    #[test]
-    fn every_setting_that_a_release_lacks_is_in_the_table() {
-        let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/cli/released");
-        let commits = [
-            (3, "a3b39f5"),
-            (4, "ed44270"),
-            (5, "8ee7167"),
-            (6, "55935a5"),
-            (7, "8732e75"),
-            (8, "de26e3ea"),
-            (9, "64ee339e"),
-        ];
-        let mut root = Cli::command();
-        root.build();
-        for (minor, commit) in commits {
-            let offers = fs::read_to_string(released.join(commit).with_extension("txt")).unwrap();
-            let has = |offer: String| offers.lines().any(|line| line.starts_with(&offer));
-            for (reader, command) in [(Reader::Disk, "serve"), (Reader::Replica, "replica"), (Reader::Upkeep, "upkeep")]
-            {
-                let arguments = root.find_subcommand(command).unwrap().get_arguments();
-                let names = arguments.filter(|argument| !argument.is_global_set()).filter_map(clap::Arg::get_long);
-                for name in names.filter(|name| *name != "help" && has(format!("{command}: "))) {
-                    let is_listed = release_of(reader, name) > Some(Release::minor(minor));
-                    assert_eq!(is_listed, !has(format!("{command} --{name}: ")), "{command} --{name} in 0.{minor}");
-                }
-            }
-        }
-    }
 
     /// The text of a file after going back.
     fn gone_back(text: &str, reader: Reader, minor: u32) -> String {
