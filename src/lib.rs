@@ -12,7 +12,7 @@
 //! | [`csi`] | the driver by which Kubernetes makes volumes and gives them to pods |
 //! | [`operator`] | gives PVCs in a Kubernetes cluster their keys, and protects these; signs the nodes' certificates |
 //! | [`node_certificates`] | how the nodes of a Kubernetes cluster get their certificates |
-//! | [`site_setup`] | makes hosts the nodes of a site, and looks after their etcd |
+//! | [`site_setup`] | makes hosts the nodes of a site, and looks after their etcd; prepares a host for an earlier release |
 //! | [`host_disks`] | the life of a host's disk as a whole: its key file, volume, settings and service |
 //! | [`upkeep`] | keeps the copies of all volumes complete: finds lost copies, and has them replaced |
 //! | [`manager`] | finds, creates, clones and deletes volumes, and frees what no clone needs |
@@ -28,11 +28,13 @@
 //! | [`view_store`] | keeps a volume's view and changes it by compare-and-swap: in a folder, etcd or Kubernetes |
 //! | [`disk_format`] | one copy on one disk: superblock, data file, region table, lock |
 //! | [`replication`] | what a writer and a replica decide, without I/O |
+//! | [`tls`] | the certificates of nodes, and the connections between them |
 //! | [`model`] | the types that describe a volume: names, snapshots, origins and views |
 //! | [`block_io`] | disk engines and request queues, with a disk's statistics and limits |
-//! | [`crypto`], [`tls`], [`kubernetes`] | ciphers, and clients that know nothing of volumes |
+//! | [`crypto`], [`kubernetes`] | ciphers, and a client that knows nothing of volumes |
 //! | [`cluster_names`] | how a Kubernetes cluster and its objects are named |
 //! | [`process`] | what long-running processes share: allocator, sandbox, retries, log limits |
+//! | [`build_info`] | the commit that the program is built from |
 //!
 //! The feature `cluster` is on by default. Without it the program has neither `csi`, `operator`, `node_certificates` nor
 //! `kubernetes`, and files named `without_cluster` take the place of the modules that use them or etcd.

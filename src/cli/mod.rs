@@ -1,4 +1,4 @@
-//! The command line: one file a subcommand, no logic of its own.
+//! The command line: one file a subcommand, with its arguments, its questions and its output.
 //!
 //! A command line is parsed once. [`disk_args`] hands its options to the manager, which finds the volume and fills in
 //! the host's defaults.

@@ -42,7 +42,7 @@ pub enum Runner {
     /// A [`Repair`](manager::repair::Repair), because the volume has no writer. It is best run on `node`.
     Repair {
         node: NodeName,
-        /// See [`RepairPlan::is_writer_lost`](ownership::copies::repair::RepairPlan::is_writer_lost).
+        /// See [`Repair::is_writer_lost`](manager::repair::Repair::is_writer_lost).
         is_writer_lost: bool,
     },
 }
