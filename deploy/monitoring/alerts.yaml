@@ -106,7 +106,7 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: "A copy of {{ $labels.name }} has writes that its list of copies does not know"
-      description: "No copy is changed until you run `sealblk disk restore-view`."
+      description: "No copy is changed until you run `sealblk disk recover`."
   - alert: SealblkUpkeepHalted
     expr: sealblk_upkeep_halted == 1
     for: 2m

@@ -438,7 +438,11 @@ fn bad_volumes_are_refused_with_reason() {
     for position in (0..superblock.len()).step_by(37) {
         let mut damaged = superblock.clone();
         damaged[position] ^= 0x04;
-        bench.write("disk/volume.json", damaged);
+        bench.write("disk/volume.json", damaged.clone());
+        bench.write("disk/volume.json.spare", superblock.clone());
+        assert_eq!(bench.info("disk")["size_bytes"], 1 << 20);
+        bench.write("disk/volume.json", damaged.clone());
+        bench.write("disk/volume.json.spare", damaged);
         bench.fails(1, "volume info disk", &["disk/volume.json", "damaged", "restore it"]);
     }
     bench.write("disk/volume.json", superblock);

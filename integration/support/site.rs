@@ -331,7 +331,7 @@ impl Site {
 }
 
 impl Disk {
-    fn key_option(&self) -> String {
+    pub fn key_option(&self) -> String {
         match &self.key {
             Some(file) => format!("--key file:{}", file.display()),
             None => "--no-encryption".to_owned(),

@@ -9,7 +9,7 @@ pub(super) mod partial;
 mod permit;
 mod protect;
 pub(super) mod prune;
-mod restore;
+pub(super) mod restore;
 mod run;
 pub(super) mod upkeep;
 mod verify;
@@ -74,7 +74,7 @@ pub fn run(command: BackupCommand) -> Result<(), CliError> {
         BackupCommand::Delete(args) => prune::delete(&args),
         BackupCommand::Protect(args) => protect::protect(&args),
         BackupCommand::Unprotect(args) => protect::unprotect(&args),
-        BackupCommand::Restore(args) => restore::run(&args),
+        BackupCommand::Restore(args) => restore::run(&args, host_disks::lost::Loss::Proven),
         BackupCommand::Permit(args) => permit::run(&args),
         BackupCommand::Run(args) => run::run(&args),
         BackupCommand::Pvcs(args) => cluster::back_up_pvcs(*args),

@@ -18,6 +18,7 @@ pub(super) mod install;
 pub(super) mod map;
 mod print;
 pub(super) mod rekey;
+pub(super) mod relocate;
 mod remove;
 pub(super) mod rename;
 pub(super) mod restored;

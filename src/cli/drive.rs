@@ -5,7 +5,7 @@
 mod add;
 mod drain;
 pub(super) mod list;
-mod recall;
+pub(super) mod recall;
 mod remove;
 
 use std::collections::BTreeSet;
@@ -21,6 +21,7 @@ use disk_format::node_root::{drive_dir, drives_of_copies, former_copies_in};
 use manager::installed::{self, DISKS, DiskFile};
 use manager::local_drives;
 use manager::site::Site;
+use manager::words::copies;
 use model::{DriveName, DriveReport, DriveState, NodeName};
 
 #[derive(Subcommand)]
@@ -59,7 +60,7 @@ pub enum DriveRefusal {
     Faulty(String),
     #[error("it works, and still has copies or former copies: run `sealblk drive drain` first")]
     HasCopies,
-    #[error("it has disks without copies, which do not move by themselves: {}. Replicate, move or remove them", .0.join(", "))]
+    #[error("it has disks without copies: {}. `sealblk drive drain` moves those of this host. Attach or delete any other", .0.join(", "))]
     HasDisks(Vec<String>),
     #[error("it has the links to all drives, and can only be drained")]
     IsRoot,
@@ -188,9 +189,4 @@ impl OwnDrive {
 /// Opens the site of this host. `None` where there is none, as in the pod of a replica.
 fn open_site(args: &SiteArgs) -> Result<Option<ListAccess>, CliError> {
     if site_args::has_site(&args.options().with_defaults()?) { args.open_to_list().map(Some) } else { Ok(None) }
-}
-
-/// A number of copies in words.
-pub fn copies(count: usize) -> String {
-    if count == 1 { "1 copy".to_owned() } else { format!("{count} copies") }
 }

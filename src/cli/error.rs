@@ -7,7 +7,6 @@ use std::path::PathBuf;
 use uuid::Uuid;
 
 use super::drive::DriveRefusal;
-use crate::cli::volume::activity::counted;
 use crate::cli::{cluster, service_manager};
 use block_device::DeviceError;
 use crypto::LockedError;
@@ -18,6 +17,7 @@ use host_disks::DiskError;
 use host_disks::systemd::ServiceError;
 use keys::{KeyError, SourceError};
 use manager::ManagerError;
+use manager::words::counted;
 use model::{DiskName, DriveName, NodeName};
 use process::sandbox::SandboxError;
 use replication::writer::StopReason;
@@ -78,6 +78,8 @@ pub enum CliError {
     /// `site recover` has named them.
     #[error("{disks} of the site's disks are not back yet: see `sealblk status`")]
     NotAllRecovered { disks: usize },
+    #[error(transparent)]
+    Unrecovered(#[from] super::volume::recover::guided::Unrecovered),
     /// `disk attach --from` has logged why.
     #[error("{failed} of {disks} disks were not attached")]
     NotAllAttached { failed: usize, disks: usize },
@@ -193,7 +195,7 @@ pub enum CliError {
     #[error("the last writes to {volume} may be lost: {source}: import the image again")]
     Unflushed { volume: String, source: io::Error },
     #[error("the copy of volume {volume} was not deleted: {reason}")]
-    CopyKept { volume: Uuid, reason: String },
+    CopyKept { volume: Uuid, reason: Box<manager::copies::deletable::NotDeleted> },
     #[error(transparent)]
     Recovery(#[from] RecoveryError),
     #[error("no virtual machine uses the volume {}: to ask a `sealblk serve` that waits for one, name its socket", .dir.display())]

@@ -34,6 +34,7 @@ pub fn run(args: &GoBackArgs) -> Result<(), CliError> {
     let mut obstacles = volumes::obstacles(&host, release, integrity::of_disk)?;
     obstacles.extend(volumes::copies_on_drives(release));
     obstacles.extend(volumes::unusable_own_copies(release)?);
+    obstacles.extend(volumes::unfinished_moves(&host, release)?);
     obstacles.extend(settings::obstacles(release, upkeep::SETTINGS)?);
     obstacles.extend(site::obstacles(&host, release)?);
     obstacles.extend(disputes::obstacles(release, survey));

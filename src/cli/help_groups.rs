@@ -71,7 +71,7 @@ const OF_DISKS: &[Group] = &[
         heading: "Several hosts",
         commands: &["attach", "detach", "replicate", "move", "add-member", "remove-member"],
     },
-    Group { heading: "Repairs", commands: &["scrub", "restore-view", "salvage"] },
+    Group { heading: "Repairs", commands: &["scrub", "recover", "restore-view", "salvage"] },
 ];
 
 #[cfg(test)]

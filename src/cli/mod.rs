@@ -240,6 +240,8 @@ fn protected() -> Result<u8, CliError> {
     let default_file = match &command {
         Command::Backup(BackupCommand::Run(_)) => Some(DefaultFile::Installed),
         Command::Key(command) if command.reaches_targets() => Some(DefaultFile::Installed),
+        Command::Volume(command) if command.reaches_targets() => Some(DefaultFile::Installed),
+        Command::Disk(disk::DiskCommand::Volume(alias)) if alias.0.reaches_targets() => Some(DefaultFile::Installed),
         Command::Backup(_) => Some(DefaultFile::None),
         _ => None,
     };

@@ -17,9 +17,9 @@ use admin::snapshots::{CloneStatus, SnapshotList, SnapshotStatus};
 use block_io::throttle::IoLimits;
 use keys::cluster::verification::{KeyFinding, KeyReport};
 use keys::names::{KEY_FORM_CLEAR, KEY_FORM_WRAPPED};
+use manager::copies::deletable::{Blocks, Members, OldCopy};
 use manager::copies::leftovers::{Judged, Verdict};
 use model::FailureMode;
-use replication_io::replica::leftover::Leftover;
 
 /// What is no longer offered on purpose.
 const CHANGED: &[(&str, &str)] = &[
@@ -209,6 +209,7 @@ pub fn printed() -> Vec<(&'static str, Vec<Value>)> {
     let copy = |state| CopyStatus { volume: uuid::Uuid::nil(), name: "a".parse().ok(), view: 1, state, connections: 1 };
     let copies = states.into_iter().map(copy).collect();
     let replica = ReplicaStatus {
+        certificate_files: None,
         drives: drive::list::tests::example_drives(),
         unused_mounts: vec!["a".to_owned()],
         drive_fault: Some("a".to_owned()),
@@ -218,14 +219,21 @@ pub fn printed() -> Vec<(&'static str, Vec<Value>)> {
         refused_version: Some("a".to_owned()),
         copies,
     };
+    let mut old = OldCopy::without_view(uuid::Uuid::nil(), None);
+    old.state = model::CopyState::Superseded;
     let verdicts = [
-        Verdict::Leftover(Leftover::Deleted),
-        Verdict::Leftover(Leftover::Removed),
+        Verdict::Old { copy: old, members: Members::Gone },
+        Verdict::Old { copy: old, members: Members::Complete(Blocks::Intact) },
         Verdict::Empty,
         Verdict::Unknown("a".to_owned()),
     ];
-    let judged =
-        |verdict| Judged { volume: uuid::Uuid::nil(), name: "a".parse().ok(), allocated_bytes: Some(1), verdict };
+    let judged = |verdict| Judged {
+        volume: uuid::Uuid::nil(),
+        former: None,
+        name: "a".parse().ok(),
+        allocated_bytes: Some(1),
+        verdict,
+    };
     let replica = replica::status::as_json(&replica, Some(&verdicts.map(judged)));
     let finding = |form| KeyFinding { secret: "a".to_owned(), form, problem: Some("lost".to_owned()) };
     let volume_keys = vec![finding(KEY_FORM_CLEAR), finding(KEY_FORM_WRAPPED)];

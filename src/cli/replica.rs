@@ -1,7 +1,7 @@
 //! `sealblk replica`: keeps a node's copies of replicated volumes, for writers on other nodes.
 
 pub mod clean;
-mod former;
+mod leftovers;
 pub(super) mod status;
 
 use std::net::{SocketAddr, TcpListener};

@@ -12,11 +12,12 @@ use clap::Args;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 
-use super::volume::activity::{bandwidth, counted, latency, time_spent};
+use super::volume::activity::{bandwidth, latency, time_spent};
 use super::{CliError, output, signals, unseen, usage};
 use admin::discovery::{SERVED, search};
 use admin::volume_status::VolumeStatus;
 use block_io::statistics::{Activity, Requests};
+use manager::words::counted;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]

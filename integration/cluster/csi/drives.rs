@@ -95,6 +95,9 @@ fn lost_drive_is_rebuilt_beside_it_and_emptied_when_it_returns() {
     fixture.import(&kept, &golden());
     let id = report(&fixture, 0, "default/a").unwrap().id;
     let set = |state| change_drive(&fixture.cluster.copies(0), DriveChange::Set { drive: id, state }).unwrap();
+    // Otherwise the root would take the copies.
+    let drain_root = DriveChange::Set { drive: model::DriveId::ROOT, state: DriveState::Draining };
+    change_drive(&fixture.cluster.copies(0), drain_root).unwrap();
     set(DriveState::Draining);
     fixture.await_event(SYSTEM, "DriveWaits", "no drive of the class default has room");
     set(DriveState::Active);

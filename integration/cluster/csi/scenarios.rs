@@ -358,7 +358,7 @@ fn repeated_creation_keeps_a_used_volume_whose_view_is_lost() {
 
     let request = fixture.create_request("pvc-1");
     let refused = fixture.controller().call::<CreateVolumeResponse>("Controller/CreateVolume", &request).unwrap_err();
-    assert!(refused.message().contains("restore-view"), "{refused}");
+    assert!(refused.message().contains("sealblk disk recover"), "{refused}");
     assert_eq!(cluster.get(SYSTEM, object)["metadata"]["uid"], uid);
     assert_eq!(fixture.copies(), copies);
 

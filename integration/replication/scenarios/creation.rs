@@ -84,7 +84,7 @@ fn guest_that_was_saved_without_copies_notices_a_write_without_the_record_of_tic
     let writer = site.serve(0);
     Guest::connect(&writer.socket).write(0, &pattern(9, PIECE));
     writer.process.terminate();
-    site.change_history(|history| history.evidence.tickets = None);
+    site.change_history(|history| history.evidence.set_tickets(None));
     let writer = site.serve(0);
     assert!(catch_unwind(AssertUnwindSafe(|| guest.migrate(&writer.socket))).is_err(), "the guest goes on");
 }

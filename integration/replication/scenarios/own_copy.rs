@@ -393,6 +393,10 @@ impl Damage {
     /// Does the damage, and returns the path of the file.
     fn apply(self, copy: &Path) -> PathBuf {
         let file = self.file(copy);
+        let spare = file.with_added_extension("spare");
+        if matches!(self, Damage::Garbled(_)) && spare.exists() {
+            fs::write(spare, "garbled").unwrap();
+        }
         match self {
             Damage::Garbled(_) => fs::write(&file, pattern(7, fs::read(&file).unwrap().len())).unwrap(),
             Damage::Cut(_) => fs::File::options().write(true).open(&file).unwrap().set_len(MIB as u64 / 2).unwrap(),

@@ -133,6 +133,7 @@ fn damaged_volume_is_refused_unchanged() {
     let (_folder, socket) = fresh_socket();
     let superblock = volume.directory().join("volume.json");
     let whole = fs::read(&superblock).expect("the superblock");
+    fs::remove_file(volume.directory().join("volume.json.spare")).expect("removing the spare");
 
     for position in (0..whole.len()).step_by(5) {
         let mut damaged = whole.clone();

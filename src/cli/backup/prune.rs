@@ -5,13 +5,13 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use super::{Failures, TargetArg};
-use crate::cli::volume::activity::counted;
 use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, one_line, output, shell_word, usage};
 use admin::snapshots::now_s;
 use backup::review::{Check, GivenUp, Review, Reviewed, Swept, review, sweep};
 use backup::{Archive, BackupError, BackupId, Retention, Target};
 use manager::operations::backup::{BackupRef, Surplus, archives_of, find_even_unfinished};
+use manager::words::counted;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(PRUNE_EXAMPLES), group = ArgGroup::new("what").args(WHAT).required(true).multiple(true))]

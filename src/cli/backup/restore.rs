@@ -17,6 +17,7 @@ use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, output, usage};
 use backup::{Archive, Backup, LostRanges, Manifest, OnDamage, Target};
 use crypto::xts::XtsKey;
+use host_disks::lost::{self, Loss};
 use host_disks::restore::RestoreRequest;
 use keys::ring::KeyRing;
 use manager::operations::backup::{BackupRef, RestoredCopies, RestoredVolume, find, restore_copies, restore_folder};
@@ -49,6 +50,9 @@ pub struct RestoreArgs {
     /// Keep the disk on drives of this class [default: the class in the backup]
     #[arg(long, conflicts_with = "dir")]
     class: Option<DriveClass>,
+    /// Set by `disk recover`, which has seen what drives are left.
+    #[arg(skip)]
+    pub ignores_class_of_backup: bool,
     /// How many copies must be in sync for writes: all (hard), all but one (soft), one (alwayson), or a number
     /// [default: soft]
     #[arg(long, value_name = "MODE", requires = "nodes", conflicts_with = "dir")]
@@ -73,7 +77,8 @@ const EXAMPLES: &str = "  \
   sealblk backup restore vm-1@20261224T020000Z-5f0c93a1 /mnt/backups \\
       --wrapping-key sealblk.key --name vm-1-old";
 
-pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
+/// Runs `backup restore`. `loss` says when a disk gives its name up for the restore.
+pub fn run(args: &RestoreArgs, loss: Loss) -> Result<(), CliError> {
     let target = args.target.open()?;
     let found = find(&target, &args.backup)?;
     let backup = found.archive.open(found.id).map_err(|error| match error {
@@ -98,6 +103,7 @@ pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
         return partial::into_result(&backup.manifest, &lost);
     }
     let name = new_name(args, &backup.manifest)?;
+    lost::make_way(&this_host(), &name, loss, &key)?;
     let class = class_of(args, &backup.manifest);
     let has_choice = args.copies.is_some() || !args.members.is_empty() || args.no_copies;
     let copies = if has_choice { args.copies } else { usual_copies(&this_host(), &name)? };
@@ -185,7 +191,7 @@ fn new_name(args: &RestoreArgs, manifest: &Manifest) -> Result<DiskName, CliErro
 }
 
 fn class_of<'a>(args: &'a RestoreArgs, manifest: &'a Manifest) -> Option<&'a DriveClass> {
-    args.class.as_ref().or(manifest.disk.class.as_ref())
+    args.class.as_ref().or(manifest.disk.class.as_ref().filter(|_| !args.ignores_class_of_backup))
 }
 
 fn make_copies(

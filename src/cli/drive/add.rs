@@ -1,4 +1,4 @@
-//! `sealblk drive add`: makes a drive active again. A new drive is active as soon as it is mounted.
+//! `sealblk drive add`: makes a drive active again, or opens a closed root. A new drive is active as soon as it is mounted.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -26,7 +26,9 @@ pub fn run(args: &AddArgs) -> Result<(), CliError> {
     let drive = args.drive.find(Namesake::Sound)?.report;
     let name = drive.name;
     if drive.state == DriveState::Closed {
-        return output::print(&format!("drive {name} keeps its copies. New ones go to the mounted drives\n"));
+        return output::print(&format!(
+            "drive {name} keeps its copies. New ones go to the mounted drives, unless you give this command again\n"
+        ));
     }
     output::print(&format!("drive {name} takes copies, and has {} free\n", size::rounded(drive.free_bytes)))
 }

@@ -6,9 +6,12 @@ use std::time::{Duration, Instant};
 use clap::Args;
 
 use super::{DriveArg, DriveRefusal, Namesake, OwnDrive, copies, open_site};
+use crate::cli::disk::host::this_host;
+use crate::cli::disk::relocate;
 use crate::cli::node::progress::{Progress, STALL_TIME, Transfer};
 use crate::cli::site_args::{ListAccess, SiteArgs};
 use crate::cli::{CliError, output, usage};
+use host_disks::relocate::disks_on;
 use manager::site::hosts::Reading;
 use model::DriveState;
 
@@ -41,11 +44,16 @@ pub fn run(args: &DrainArgs) -> Result<(), CliError> {
     if drive.report.state != DriveState::Removed || args.force {
         drive.set_state(if args.force { DriveState::ForceDraining } else { DriveState::Draining })?;
     }
-    for disk in drive.disks_without_copies()? {
-        log::warn!("{} has no copies, so it stays on the drive", output::printable(&disk));
-    }
     if args.no_wait {
+        for disk in drive.disks_without_copies()? {
+            log::warn!("{} has no copies, so it moves only without --no-wait", output::printable(&disk));
+        }
         return output::print(&format!("drive {name} is draining, with {} to move\n", copies(drive.report.copies)));
+    }
+    for disk in disks_on(&this_host(), &drive.dir())? {
+        if let Err(error) = relocate::run(&disk, name.class()) {
+            log::error!("{error}");
+        }
     }
     await_empty(&args.drive, site)?;
     drive.check_no_disks()?;

@@ -3,19 +3,22 @@
 //! A writer would overwrite one side with the other. So the view first records that the copies have diverged.
 
 use std::num::NonZeroU32;
+use std::path::Path;
 
 use clap::Args;
 
 use super::{DriveRefusal, RootArg};
 use crate::cli::confirm::confirm;
 use crate::cli::replica::clean::ViewsArgs;
+use crate::cli::volume::recover::plan_text;
 use crate::cli::{CliError, TlsArgs, output, replica, table, usage};
 use admin::client::change_drive;
 use admin::messages::DriveChange;
 use manager::VolumeOptions;
 use manager::local_drives::{LocalFormer, former_copies};
-use manager::recovery::{check_unused, store_divergence, view_to_recover};
-use model::{NodeName, View};
+use manager::recovery::{Findings, Plan, Scope};
+use model::{DriveName, FormerCopy, NodeName, View};
+use replication_io::recovery::RecoveryError;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -54,42 +57,37 @@ pub fn run(args: &RecallArgs) -> Result<(), CliError> {
     }
     output::show(&for_people(&found))?;
     let [former] = &found[..] else { return Err(CliError::usage("name one of these former copies with --tag")) };
-    confirm(args.yes, "Set this node's present copy aside, and stop the disk until you have chosen a copy?")?;
-    let node = args.halt_volume(former, &status.nodes)?;
-    output::show(&format!("{disk} does not start until you choose a copy with `sealblk disk restore-view`\n"))?;
+    let options = VolumeOptions { tls: args.tls.paths(), ..args.views.with_defaults()? }.with_defaults()?;
+    let Some(place) = &options.view else { return Err(CliError::usage("give --view")) };
+    let node = former.view.as_ref().and_then(|view| name_in(view, &status.nodes));
+    let Some(node) = node else { return Err(CliError::usage("that copy is unreadable, or another node's")) };
     let id = former.copy.volume;
-    let refused = |error| CliError::Drive { drive: former.drive.clone(), reason: DriveRefusal::Replica(error) };
-    change_drive(&root, DriveChange::Recall(former.copy)).map_err(refused)?;
+    let views = options.views(place, id);
+    let scope = Scope { chosen: Some(node.clone()), ..Scope::default() };
+    let findings = Findings::gather(id, &views, scope, &options.certificate()?.current())?;
+    let plan = Plan::recall(&findings, &node, former.copy).map_err(|error| match error {
+        RecoveryError::NoView | RecoveryError::OtherDiverged { .. } => CliError::Usage(error.to_string()),
+        error => error.into(),
+    })?;
+    output::show(&plan_text::describe(&plan, &views)?)?;
+    confirm(args.yes, "Set this node's present copy aside, and stop the disk until you have chosen a copy?")?;
+    plan.store(&views)?;
+    output::show(&format!("{disk} does not start until you choose a copy with `sealblk disk recover`\n"))?;
+    order(&root, former.copy, &former.drive)?;
     output::show(&format!(
         "this node's copy of {disk} is the one on drive {} again\n\
-         To go on from it, run `sealblk disk restore-view {id} --node {node}`, or `sealblk disk salvage {id}` if the copies in sync are lost\n",
+         To go on from it, run `sealblk disk recover {id} --node {node}`\n",
         former.drive
     ))
 }
 
-impl RecallArgs {
-    /// Keeps all writers away from the volume of a former copy. Returns which of this node's `names` the volume knows.
-    fn halt_volume(&self, former: &LocalFormer, names: &[String]) -> Result<NodeName, CliError> {
-        let options = VolumeOptions { tls: self.tls.paths(), ..self.views.with_defaults()? }.with_defaults()?;
-        let Some(place) = &options.view else { return Err(CliError::usage("give --view")) };
-        let views = options.views(place, former.copy.volume);
-        let Some(stored) = view_to_recover(&views)? else {
-            return Err(CliError::usage("the list of copies is lost: run `sealblk disk restore-view` first"));
-        };
-        let node = former.view.as_ref().and_then(|view| name_in(view, names));
-        let Some(node) = node else { return Err(CliError::usage("that copy is unreadable, or another node's")) };
-        if let Some(other) = &stored.history.evidence.diverged
-            && *other != node
-        {
-            return Err(CliError::Usage(format!(
-                "the copy on node {other} has diverged: run `sealblk disk restore-view` first"
-            )));
-        }
-        check_unused(&stored, &options.certificate()?.current())?;
-        store_divergence(&views, &stored, &node)?;
-        Ok(node)
-    }
+/// Has the replica in `root` recall a former copy. The caller has stored the plan.
+pub fn order(root: &Path, former: FormerCopy, drive: &DriveName) -> Result<(), CliError> {
+    let refused = |error| CliError::Drive { drive: drive.clone(), reason: DriveRefusal::Replica(error) };
+    change_drive(root, DriveChange::Recall(former)).map_err(refused)
+}
 
+impl RecallArgs {
     fn means(&self, former: &LocalFormer) -> bool {
         let name = former.view.as_ref().and_then(|view| view.name.as_ref());
         let is_of_disk =

@@ -7,11 +7,11 @@ use clap::Args;
 
 use super::refused;
 use crate::cli::site_args::SiteArgs;
-use crate::cli::volume::activity::counted;
 use crate::cli::{CliError, member_arg, output, size, usage};
 use manager::ManagerError;
 use manager::site::hosts::Reading;
 use manager::site::{Site, Standing};
+use manager::words::counted;
 use model::{Member, NodeName, Zone};
 use replication_io::transport;
 use tls::Configs;

@@ -9,10 +9,10 @@ use uuid::Uuid;
 use super::progress::{Progress, Transfer, server_of};
 use super::{known, record, refused};
 use crate::cli::site_args::{SiteAccess, SiteArgs, check_complete};
-use crate::cli::volume::activity::counted;
 use crate::cli::{CliError, output, usage};
 use manager::site::Standing;
 use manager::site::hosts::{Reading, label};
+use manager::words::counted;
 use model::NodeName;
 use view_store::site::NodeState;
 

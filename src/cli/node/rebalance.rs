@@ -8,10 +8,10 @@ use clap::Args;
 
 use super::progress::{Progress, Transfer, largest_copy_bytes};
 use crate::cli::site_args::{SiteAccess, SiteArgs, check_complete};
-use crate::cli::volume::activity::counted;
 use crate::cli::{CliError, output, size, table, usage};
 use manager::site::hosts::Reading;
 use manager::site::{Move, Standing};
+use manager::words::counted;
 use model::NodeName;
 use upkeep::choose_moves;
 use upkeep::hosts::Judge;

@@ -114,6 +114,7 @@ fn example_disks() -> Vec<Disk> {
 fn example_replicas() -> Vec<Replica> {
     let copy = CopyStatus { volume: Uuid::nil(), name: None, view: 1, state: LocalCopyState::InSync, connections: 1 };
     let status = ReplicaStatus {
+        certificate_files: None,
         drives: Vec::new(),
         unused_mounts: Vec::new(),
         drive_fault: None,

@@ -7,14 +7,15 @@ use clap::Args;
 use serde::Serialize;
 use uuid::Uuid;
 
-use super::clean::{self, ViewsArgs};
-use super::former;
+use super::clean::ViewsArgs;
+use super::leftovers::{self, OwnCopies};
 use crate::cli::{CliError, drive, duration, output, size, usage};
 use admin::replica_status::{CopyStatus, LocalCopyState, ReplicaStatus};
+use manager::copies::deletable::{Consent, may_delete};
 use manager::copies::leftovers::{Judged, Verdict};
 use model::DiskName;
 use replication_io::copy::recorded_view;
-use replication_io::replica::leftover::{Leftover, copies_in};
+use replication_io::replica::leftover::copies_in;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -54,8 +55,8 @@ pub fn run(args: &ReplicaStatusArgs) -> Result<(), CliError> {
     };
     output::print(&text)?;
     if !args.json && !args.ready && status.drives.iter().any(|drive| drive.former_copies > 0) {
-        let former = former::judge(&args.root, &status.drives, &args.views.with_defaults()?)?;
-        output::print(&former::for_people(&former))?;
+        let own = OwnCopies::new(&args.root, &status, args.views.with_defaults()?);
+        output::print(&own.former_for_people(&own.judge_former()?))?;
     }
     if args.ready
         && let Some(what) = status.obstacle()
@@ -75,7 +76,7 @@ fn judge_copies(args: &ReplicaStatusArgs, status: &ReplicaStatus) -> Result<Opti
     if options.view.is_none() {
         return Ok(None);
     }
-    clean::judge_copies(&args.root, &status.nodes, &options).map(Some)
+    OwnCopies::new(&args.root, status, options).judge_present().map(Some)
 }
 
 /// What `replica status --json` prints.
@@ -102,9 +103,7 @@ struct IdleCopy {
 fn needed_idle(status: &ReplicaStatus, judged: &[Judged]) -> Vec<IdleCopy> {
     let mut idle = Vec::new();
     for copy in judged {
-        if matches!(copy.verdict, Verdict::Needed | Verdict::GivenUp | Verdict::Foreign)
-            && !is_in_use(status, copy.volume)
-        {
+        if LeftoverCopy::of(copy).is_none() && !is_in_use(status, copy.volume) {
             idle.push(IdleCopy { volume: copy.volume, name: copy.name.clone() });
         }
     }
@@ -156,14 +155,17 @@ struct LeftoverCopy<'a> {
 impl LeftoverCopy<'_> {
     /// Describes a judged copy. `None` for a copy that is needed.
     fn of(copy: &Judged) -> Option<LeftoverCopy<'_>> {
-        let state = match copy.verdict {
-            Verdict::Needed | Verdict::GivenUp | Verdict::Foreign => return None,
-            Verdict::Leftover(Leftover::Deleted) => "deleted",
-            Verdict::Leftover(Leftover::Removed) => "removed",
-            Verdict::Empty => "empty",
-            Verdict::Unknown(_) => "unknown",
+        let (state, reason) = match &copy.verdict {
+            Verdict::Needed => return None,
+            Verdict::Old { copy, members } => match may_delete(*copy, *members, Consent::Nothing) {
+                Ok(proof) if proof.is_of_deleted_volume() => ("deleted", None),
+                Ok(_) => ("removed", None),
+                Err(_) if copy.state == model::CopyState::Unreadable => ("unknown", Some("its records are damaged")),
+                Err(_) => return None,
+            },
+            Verdict::Empty => ("empty", None),
+            Verdict::Unknown(reason) => ("unknown", Some(reason.as_str())),
         };
-        let reason = if let Verdict::Unknown(reason) = &copy.verdict { Some(reason.as_str()) } else { None };
         let name = copy.name.as_ref();
         Some(LeftoverCopy { volume: copy.volume, name, allocated_bytes: copy.allocated_bytes, state, reason })
     }
@@ -173,6 +175,7 @@ impl LeftoverCopy<'_> {
 pub fn as_json(status: &ReplicaStatus, judged: Option<&[Judged]>) -> String {
     let leftovers = judged.map(|copies| copies.iter().filter_map(LeftoverCopy::of).collect());
     let idle = judged.map(|copies| needed_idle(status, copies));
+    let status = &ReplicaStatus { certificate_files: None, ..status.clone() };
     output::json(&Report { status, leftovers, idle })
 }
 
@@ -187,7 +190,7 @@ fn for_people(status: &ReplicaStatus) -> String {
     }
     if status.drives.len() > 1 {
         for report in &status.drives {
-            let mut facts = vec![drive::list::state_of(report).to_owned(), drive::copies(report.copies)];
+            let mut facts = vec![drive::list::state_of(report).to_owned(), manager::words::copies(report.copies)];
             facts.extend(drive::list::remarks(report));
             let _ = writeln!(text, "drive         {}: {}", report.name, facts.join(", "));
         }
@@ -202,14 +205,14 @@ fn for_people(status: &ReplicaStatus) -> String {
     for copy in &status.copies {
         let state = state_name(copy);
         let connections = copy.connections;
-        let name = clean::name_before(copy.name.as_ref());
+        let name = leftovers::name_before(copy.name.as_ref());
         let _ = writeln!(text, "  {}   {name}{state}, view {}, {connections} connections", copy.volume, copy.view);
     }
     text
 }
 
 fn leftovers(copies: &[Judged]) -> String {
-    let text = clean::for_people(copies);
+    let text = leftovers::for_people(copies);
     format!("leftover      {}\n{text}", if text.is_empty() { "none" } else { "see `sealblk replica clean`" })
 }
 
@@ -242,6 +245,7 @@ mod tests {
         let state = LocalCopyState::Behind;
         let copies = vec![CopyStatus { volume, name: "vm-7".parse().ok(), view: 7, state, connections: 5 }];
         let status = ReplicaStatus {
+            certificate_files: None,
             drives: Vec::new(),
             unused_mounts: Vec::new(),
             drive_fault: None,

@@ -235,7 +235,7 @@ impl Waiting {
         } else {
             log::warn!(
                 "waiting to serve the volume: the copies in sync, on {}, cannot be reached. Start their replicas; if they \
-                 are lost for good, `sealblk disk salvage` continues from a copy that lacks writes",
+                 are lost for good, `sealblk disk recover` continues from a copy that lacks writes",
                 missing.join(", ")
             );
         }

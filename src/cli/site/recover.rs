@@ -8,9 +8,10 @@ use super::{node_address, report_etcd};
 use crate::cli::confirm::confirm;
 use crate::cli::disk::attach::attach_volumes;
 use crate::cli::disk::host::this_host;
-use crate::cli::volume::recover::time;
+use crate::cli::volume::recover::plan_text;
 use crate::cli::{CliError, output, table, usage};
 use host_disks::Host;
+use manager::recovery::{Action, Plan};
 use model::NodeName;
 use replication_io::recovery::RecoveryError;
 use site_setup::dump_file::DumpFile;
@@ -75,7 +76,7 @@ pub fn recover(args: &RecoverArgs) -> Result<(), CliError> {
         recovery.decline(&host)?;
         return Err(refusal);
     }
-    let goes_on = |disk: &&RecoveredDisk| !matches!(disk.fate, Fate::NoCopy | Fate::Undecided(_));
+    let goes_on = |disk: &&RecoveredDisk| matches!(disk.fate, Fate::GoesOn(_));
     let taken_over = recovery.disks.iter().filter(goes_on).filter(|disk| disk.has_lost_host);
     let taken_over: Vec<_> = taken_over.map(|disk| (disk.volume, disk.label.clone())).collect();
     let left_out = recovery.disks.len() - recovery.disks.iter().filter(goes_on).count();
@@ -135,10 +136,16 @@ fn describe(recovery: &Recovery) -> String {
         text += &format!("These nodes do not answer, and are GIVEN UP: {}.\n", list(&recovery.lost));
     }
     let rows: Vec<_> = recovery.disks.iter().map(|disk| [format!("  {}", disk.label), describe_fate(disk)]).collect();
-    text += &table::format(&rows);
+    for (line, disk) in table::format(&rows).lines().zip(&recovery.disks) {
+        text += &format!("{line}\n");
+        if let Fate::GoesOn(plan) = &disk.fate {
+            text.extend(plan_text::copies(plan).lines().map(|line| format!("  {line}\n")));
+        }
+    }
     if !recovery.lost.is_empty() {
         text += "Writes that only those nodes have are LOST. Make sure that they are off:\n\
-                 if they are only cut off, their VMs run on, and what they write is lost, too.\n";
+                 if they are only cut off, their VMs run on, and what they write is lost, too.\n\
+                 A copy cannot know of writes after its own last one. If a backup is newer, restore that afterwards.\n";
     }
     text
 }
@@ -146,17 +153,25 @@ fn describe(recovery: &Recovery) -> String {
 fn describe_fate(disk: &RecoveredDisk) -> String {
     let host = if disk.has_lost_host { ", and moves to this host" } else { "" };
     match &disk.fate {
-        Fate::Whole => format!("keeps all its copies{host}"),
-        Fate::Reduced(nodes) => {
-            format!("keeps {} of {} copies, on {}{host}", nodes.len(), disk.wanted_copies, list(nodes))
+        Fate::GoesOn(plan) if disk.fate.has_losses() => describe_losses(plan) + host,
+        Fate::GoesOn(_) => format!("keeps all its copies{host}"),
+        Fate::NoCopy => {
+            "has NO COPY that answers: it needs one of its nodes, or a backup: see `sealblk disk recover`".to_owned()
         }
-        Fate::Salvaged { node, complete_s } => {
-            format!("LOSES the writes after {}: only the outdated copy on {node} is left{host}", time(*complete_s))
-        }
-        Fate::NoCopy => "has NO COPY that answers: it needs one of its nodes, or a backup".to_owned(),
         Fate::Undecided(reason @ RecoveryError::FormerIsNewer { .. }) => format!("stays STOPPED, because {reason}"),
-        Fate::Undecided(reason) => format!("stays STOPPED until `sealblk disk restore-view`: {reason}"),
+        Fate::Undecided(reason) => format!("stays STOPPED until `sealblk disk recover`: {reason}"),
     }
+}
+
+fn describe_losses(plan: &Plan) -> String {
+    if let Action::Salvage(node) = &plan.action {
+        return format!(
+            "LOSES the writes after {}: only the outdated copy on {node} is left",
+            plan_text::kept_until(plan)
+        );
+    }
+    let nodes: Vec<NodeName> = plan.next.present().map(|member| member.node.clone()).collect();
+    format!("keeps {} of {} copies, on {}", nodes.len(), plan.before.wanted_copies(), list(&nodes))
 }
 
 fn list(nodes: &[NodeName]) -> String {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::cli::{duration, size};
 use block_io::statistics::{Activity, DeviceStatus, OriginStatus, Requests};
 use block_io::throttle::IoLimits;
+use manager::words::counted;
 use model::Origin;
 
 /// Describes a disk, its virtual machine, and the activity in `lately`. `storage` is the word for where the sectors go:
@@ -92,11 +93,6 @@ pub fn limits(limits: &IoLimits) -> Option<String> {
         });
     }
     if parts.is_empty() { None } else { Some(parts.join(", ")) }
-}
-
-/// Formats a number with its noun, such as `1 queue` or `4 queues`.
-pub fn counted(number: usize, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 /// Lists where the time of requests went, the largest share first.

@@ -12,6 +12,7 @@ use block_io::pass::{JobKind, Watcher};
 use manager::orders::{Order, Refusal, Terms, give};
 use manager::{Handle, ManagerError};
 use model::NodeName;
+use replication::writer::Outcome;
 
 /// Why no copy may be removed.
 #[derive(Debug, thiserror::Error)]
@@ -24,11 +25,11 @@ pub(super) enum Doubt {
     Failed(#[from] ManagerError),
 }
 
-/// Reads all copies. Fails unless no readable block differs, and those that are `staying` are whole and still in sync.
+/// Reads all copies, and repairs them as a scrub does. Fails unless no readable block differs, and those that are `staying` are whole and still in sync.
 pub(super) fn check_staying(handle: &Handle, staying: &[NodeName]) -> Result<(), Doubt> {
     let has_damage = Cell::new(false);
     let outcome = compare(handle, &|found| {
-        if !spares(found, staying) {
+        if found.outcome != Outcome::Repaired && !spares(found, staying) {
             has_damage.set(true);
         }
     })?;
@@ -60,7 +61,7 @@ fn compared_bytes(outcome: &ScrubOutcome, node: &str) -> u64 {
     outcome.members.iter().find(|copy| copy.node == node).map_or(0, |copy| copy.bytes)
 }
 
-/// Runs a scrub that does not repair, and shows its progress. Waits for a scrub that another command has begun.
+/// Runs a scrub that repairs, and shows its progress. Waits for a scrub that another command has begun.
 fn compare(handle: &Handle, on_found: &dyn Fn(&FoundRange)) -> Result<ScrubOutcome, ManagerError> {
     let meter = RefCell::new(progress::Meter::default());
     let watcher = |line| {
@@ -73,7 +74,7 @@ fn compare(handle: &Handle, on_found: &dyn Fn(&FoundRange)) -> Result<ScrubOutco
         }
         true
     };
-    let order = Order::Scrub(ScrubRequest { repair: false, trust: None, rate: None });
+    let order = Order::Scrub(ScrubRequest { repair: true, trust: None, rate: None });
     let mut has_told = false;
     loop {
         match give(handle, &order, Terms { watcher: &watcher, ..Terms::default() }) {

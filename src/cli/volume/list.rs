@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use serde::Serialize;
 
-use super::activity::counted;
 use super::list_all;
 use crate::cli::site_args::SiteArgs;
 use crate::cli::{CliError, disk_args, output, size, unseen, usage};
@@ -20,6 +19,7 @@ use manager::catalog::FolderCatalog;
 use manager::handle::{DeletedVolumes, is_name_of_other_volume};
 use manager::installed::VOLUMES;
 use manager::options::EtcdOptions;
+use manager::words::counted;
 use model::NodeName;
 
 #[derive(Args)]

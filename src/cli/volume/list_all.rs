@@ -6,12 +6,12 @@ use std::path::Path;
 use serde::Serialize;
 use uuid::Uuid;
 
-use super::activity::counted;
 use crate::cli::site_args::{SiteArgs, check_complete, pvc_name};
 use crate::cli::{CliError, output, size, table};
 use admin::discovery::SERVED;
 use health::survey::upkeep as summary_file;
 use manager::site::Site;
+use manager::words::counted;
 use model::{DiskName, NodeName, View};
 use upkeep::hosts::Judge;
 use upkeep::{Condition, CopyCount, CopyHealth, Health, VolumeLabel};
@@ -75,7 +75,7 @@ fn warn_of_lost_views(site: &Site) {
     for (volume, nodes) in site.without_view() {
         let names: Vec<&str> = nodes.iter().map(|node| node.as_str()).collect();
         log::warn!(
-            "volume {volume} has copies on {}, and no list of copies here: see `sealblk disk restore-view`",
+            "volume {volume} has copies on {}, and no list of copies here: see `sealblk disk recover`",
             names.join(", ")
         );
     }

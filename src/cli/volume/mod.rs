@@ -74,6 +74,8 @@ pub enum VolumeCommand {
     /// Find damage: the earlier name of `scrub`
     #[command(hide = true)]
     Verify(ScrubArgs),
+    /// Look at all copies and backups of a volume that cannot start, and propose the best way to bring it back
+    Recover(Box<recover::guided::GuidedArgs>),
     /// Restore a lost or outdated list of copies from the copies themselves
     #[command(after_help = usage::examples(recover::RESTORE_EXAMPLES))]
     RestoreView(Box<RecoverArgs>),
@@ -109,6 +111,13 @@ pub enum VolumeCommand {
 }
 
 /// Runs a subcommand of `sealblk volume`.
+impl VolumeCommand {
+    /// Whether the command reads targets of backups that the user has not named.
+    pub fn reaches_targets(&self) -> bool {
+        matches!(self, VolumeCommand::Recover(_))
+    }
+}
+
 pub fn run(command: VolumeCommand) -> Result<(), CliError> {
     match command {
         VolumeCommand::Create(args) => create::run(&args),
@@ -122,6 +131,7 @@ pub fn run(command: VolumeCommand) -> Result<(), CliError> {
         VolumeCommand::Move(args) => relocate::run(&args),
         VolumeCommand::Scrub(args) => scrub::run(&args),
         VolumeCommand::Verify(args) => scrub::verify(&args),
+        VolumeCommand::Recover(args) => recover::guided::run(&args),
         VolumeCommand::RestoreView(args) => recover::restore(&args),
         VolumeCommand::Salvage(args) => recover::salvage(&args),
         VolumeCommand::Import(args) => image::import(&args),

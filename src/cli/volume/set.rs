@@ -11,6 +11,8 @@ use super::copy_watch;
 use super::device_change;
 use super::integrity;
 use super::members::{SpecArgs, refused};
+use crate::cli::disk::host::this_host;
+use crate::cli::disk::relocate;
 use crate::cli::disk_args::DiskArg;
 use crate::cli::io_limits::LimitArgs;
 use crate::cli::{CliError, output, usage};
@@ -71,7 +73,7 @@ const EXAMPLES: &str = "  \
 
 pub fn run(args: &SetArgs) -> Result<(), CliError> {
     let limits = args.limits.change();
-    let settings = ViewSettings {
+    let mut settings = ViewSettings {
         name: args.name.clone(),
         failure_mode: args.failure_mode,
         sums: None,
@@ -85,14 +87,20 @@ pub fn run(args: &SetArgs) -> Result<(), CliError> {
                 .to_owned(),
         ));
     }
+    let own_folder = own_disk_without_copies(&args.disk.disk);
+    if let Some(name) = &own_folder
+        && let Some(class) = settings.class.take()
+    {
+        relocate::run(name, &class)?;
+    }
     let volume = &args.spec.resolve(&args.disk.disk)?;
-    if let Some(class) = &args.class {
+    if let Some(class) = &settings.class {
         check_class(volume, class, &args.spec)?;
     }
     if let Some(device) = &args.device {
         device_change::set(volume, device, args.yes)?;
     }
-    if has_settings {
+    if settings != ViewSettings::default() {
         set_view(volume, settings, &args.spec)?;
     }
     if let Some(count) = args.copies {
@@ -121,10 +129,20 @@ pub fn run(args: &SetArgs) -> Result<(), CliError> {
     Ok(())
 }
 
+/// The name of the disk of this host that an argument means, if that disk has no copies.
+fn own_disk_without_copies(disk: &manager::DiskRef) -> Option<DiskName> {
+    let name = disk.to_string().parse().ok()?;
+    let settings = this_host().read_disk(&name).ok()?;
+    (!settings.is_replicated()).then_some(name)
+}
+
 /// Fails unless the site has drives of a class for all copies of a volume.
 fn check_class(volume: &Handle, class: &DriveClass, spec: &SpecArgs) -> Result<(), CliError> {
     if matches!(volume.kind(), Ok(Kind::Folder(dir)) if disk_format::is_volume(dir)) {
-        return Err(refused(volume, "it has none, and only copies move to other drives: see `sealblk disk replicate`"));
+        return Err(refused(
+            volume,
+            "it has none, and a directory moves only by the name of its disk: see `sealblk disk attach`",
+        ));
     }
     let mut access = site_args::open_to_list(spec.options())?;
     let mut reading = access.read()?;

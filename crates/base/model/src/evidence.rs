@@ -1,4 +1,4 @@
-//! What a stored view remembers in order to expose a copy that has gone back in time, and the verdict on a copy.
+//! What a stored view remembers in order to expose a copy that has gone back in time. [`View::classify`] reads it.
 //!
 //! A copy that was rolled back, or the forerunner of a copy that was made anew, is consistent in itself. If it is the
 //! only copy that answers, only the view can show that the copy is old. If the view cannot, the volume goes on from
@@ -9,13 +9,16 @@ mod stored;
 use serde::{Deserialize, Serialize};
 
 use crate::history::is_default;
-use crate::{Checkpoint, Kinship, MemberIndex, MemberState, NodeName, Shown, TicketRecord, View, ViewNumber};
+use crate::{Checkpoint, MemberIndex, MemberState, NodeName, Shown, TicketRecord, View, ViewNumber};
 
 /// The feature flag of a view whose copies have diverged. It keeps writers of earlier releases away, too.
 pub const DIVERGED_FEATURE: &str = "diverged";
 
 /// The most resumptions that a view remembers.
 pub const RESUMPTIONS_MAX: usize = 32;
+
+/// How many disputed nodes a view remembers, and how many reverted ones. Removed members count, too.
+const NODES_MAX: usize = 32;
 
 /// The part of a history that only the store of views needs. It is not sent to replicas, and a recovery clears most of it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,46 +27,49 @@ pub struct Evidence {
     /// The view in which a copy last finished its resync. Every copy in sync has accepted that view, and no forerunner
     /// of a copy has.
     #[serde(skip_serializing_if = "is_default")]
-    pub resynced: ViewNumber,
+    pub(crate) resynced: ViewNumber,
     /// The latest resumptions, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub resumptions: Vec<Resumption>,
+    pub(crate) resumptions: Vec<Resumption>,
     /// The node whose copy has writes that the copies in sync lack. No process may claim the volume while this is set.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub diverged: Option<NodeName>,
+    pub(crate) diverged: Option<NodeName>,
     /// The nodes whose copies have gone back in time, and are not in sync again. Their region tables prove nothing.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub reverted: Vec<NodeName>,
+    pub(crate) reverted: Vec<NodeName>,
     /// The nodes whose copies may have flushed writes that the others lack, and are not in sync again. They save what
     /// differs, and sealblk does not delete them by itself.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub disputed: Vec<NodeName>,
+    pub(crate) disputed: Vec<NodeName>,
     /// The last view that has gone on without a disputed copy for good, as its member was removed or has another copy. The
     /// drive with that copy may turn up on any node, so all copies from before this view count as disputed.
     #[serde(skip_serializing_if = "is_default")]
-    pub unsettled: ViewNumber,
+    pub(crate) unsettled: ViewNumber,
     /// The first resumption whose disputes are on record. Release 0.8.0 records resumptions, but no disputes.
     #[serde(rename = "judged", skip_serializing_if = "Option::is_none")]
-    pub judged_from: Option<ViewNumber>,
+    pub(crate) judged_from: Option<ViewNumber>,
     /// True from a crash of all copies until a writer has compared them. Any of them may lack a flushed write meanwhile.
     #[serde(rename = "uncompared", skip_serializing_if = "is_default")]
-    pub is_uncompared: bool,
+    pub(crate) is_uncompared: bool,
     /// True if release 0.8.0 has dropped [doubts](Self::has_doubts), and no later release has claimed the volume since.
     #[serde(rename = "dropped", skip_serializing_if = "is_default")]
-    pub has_dropped_doubts: bool,
+    pub(crate) has_dropped_doubts: bool,
     /// The last view that has gone on from [unreached](crate::Incarnation::UNREACHED) copies alone. A guest from before it may
     /// have read an unfinished write that these copies lack.
     #[serde(skip_serializing_if = "is_default")]
-    pub unread: ViewNumber,
+    pub(crate) unread: ViewNumber,
+    /// The last view in which a person has had lost blocks replaced with zeros. An older copy may still have these blocks.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) zeroed: ViewNumber,
     /// The view with which the present [edition](crate::Edition) has begun. 0 if no writer has recorded one.
     #[serde(skip_serializing_if = "is_default")]
-    pub edition: ViewNumber,
+    pub(crate) edition: ViewNumber,
     /// True while a writer may be correcting the bytes of a snapshot. A new edition follows.
     #[serde(rename = "correcting", skip_serializing_if = "is_default")]
-    pub is_correcting: bool,
+    pub(crate) is_correcting: bool,
     /// The record of which guests may go on: see [`View::ticket_record`].
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub tickets: Option<Box<TicketRecord>>,
+    pub(crate) tickets: Option<Box<TicketRecord>>,
 }
 
 /// A claim that went on without a copy in sync, and so could not compare that copy with the others.
@@ -104,12 +110,100 @@ impl Evidence {
         !self.disputed.is_empty() || self.unsettled != ViewNumber::NONE || self.is_uncompared || self.has_dropped_doubts
     }
 
-    /// Ends all disputes.
-    pub fn settle(&mut self) {
-        self.disputed.clear();
-        self.has_dropped_doubts = false;
-        self.unsettled = ViewNumber::NONE;
-        self.judged_from = Some(ViewNumber::NONE);
+    pub fn resumptions(&self) -> &[Resumption] {
+        &self.resumptions
+    }
+
+    /// The node whose copy has diverged, until a person has chosen a side.
+    pub fn diverged(&self) -> Option<&NodeName> {
+        self.diverged.as_ref()
+    }
+
+    /// Records that the copy on `node` has diverged, unless another one is on record.
+    pub fn note_diverged(&mut self, node: NodeName) {
+        self.diverged.get_or_insert(node);
+    }
+
+    pub fn disputed(&self) -> &[NodeName] {
+        &self.disputed
+    }
+
+    /// Replaces the list of disputed nodes. Of too many, the last ones stay.
+    pub fn set_disputed(&mut self, nodes: Vec<NodeName>) {
+        self.disputed = latest(nodes);
+    }
+
+    pub fn dispute(&mut self, node: NodeName) {
+        self.disputed.push(node);
+    }
+
+    pub fn unsettled(&self) -> ViewNumber {
+        self.unsettled
+    }
+
+    /// Records that `view` goes on without a disputed copy for good.
+    pub fn leave_unsettled(&mut self, view: ViewNumber) {
+        self.unsettled = view;
+    }
+
+    pub fn reverted(&self) -> &[NodeName] {
+        &self.reverted
+    }
+
+    /// Replaces the list of reverted nodes. Of too many, the last ones stay.
+    pub fn set_reverted(&mut self, nodes: Vec<NodeName>) {
+        self.reverted = latest(nodes);
+    }
+
+    pub fn is_uncompared(&self) -> bool {
+        self.is_uncompared
+    }
+
+    pub fn set_uncompared(&mut self, is_uncompared: bool) {
+        self.is_uncompared = is_uncompared;
+    }
+
+    pub fn resynced(&self) -> ViewNumber {
+        self.resynced
+    }
+
+    /// Records that a copy has finished its resync in `view`.
+    pub fn note_resynced(&mut self, view: ViewNumber) {
+        self.resynced = view;
+    }
+
+    /// Records that `view` goes on from unreached copies alone.
+    pub fn note_unread(&mut self, view: ViewNumber) {
+        self.unread = view;
+    }
+
+    /// Records that zeros replace lost blocks from `view` on.
+    pub fn note_zeroed(&mut self, view: ViewNumber) {
+        self.zeroed = view;
+    }
+
+    pub fn edition(&self) -> ViewNumber {
+        self.edition
+    }
+
+    pub fn begin_edition(&mut self, view: ViewNumber) {
+        self.edition = view;
+    }
+
+    pub fn is_correcting(&self) -> bool {
+        self.is_correcting
+    }
+
+    pub fn set_correcting(&mut self, is_correcting: bool) {
+        self.is_correcting = is_correcting;
+    }
+
+    pub fn tickets(&self) -> Option<&TicketRecord> {
+        self.tickets.as_deref()
+    }
+
+    pub fn set_tickets(&mut self, record: Option<TicketRecord>) {
+        self.tickets = record.map(Box::new);
     }
 
     /// Whether the disputes of a resumption are on record.
@@ -124,7 +218,7 @@ impl Evidence {
     }
 
     /// Whether no resumption after this view can have been dropped.
-    fn reaches_back_to(&self, view: ViewNumber) -> bool {
+    pub(crate) fn reaches_back_to(&self, view: ViewNumber) -> bool {
         // The mark of the stored form may have taken one place.
         self.resumptions.len() < RESUMPTIONS_MAX - 1 || self.resumptions[0].view <= view
     }
@@ -159,7 +253,7 @@ impl View {
 
     /// Whether a copy is too old to be one of the copies that this view calls in sync. A copy in sync may lack the last
     /// checkpoint, but not one that commits a snapshot or a fill.
-    pub fn is_too_old(&self, copy: Position) -> bool {
+    pub(crate) fn is_too_old(&self, copy: Position) -> bool {
         let committed = self.snapshots.iter().filter_map(|snapshot| snapshot.committed).max().unwrap_or_default();
         let resumed = self.history.evidence.resumptions.last().map(|resumed| resumed.checkpoint).unwrap_or_default();
         copy.shown.accepted < self.history.evidence.resynced
@@ -168,7 +262,7 @@ impl View {
     }
 
     /// Whether the volume has gone on from an older state than that of a copy, so that only the copy has some writes.
-    pub fn has_bypassed(&self, copy: Position) -> bool {
+    pub(crate) fn has_bypassed(&self, copy: Position) -> bool {
         // A person has chosen the copy from which a recovery continues.
         if copy.shown.accepted < self.history.recovered {
             return false;
@@ -179,13 +273,13 @@ impl View {
     }
 
     /// Whether the copy on a node may be the only one with some flushed write, which nothing can prove or rule out.
-    pub fn disputes(&self, node: &NodeName, copy: Position) -> bool {
+    pub(crate) fn disputes(&self, node: &NodeName, copy: Position) -> bool {
         let is_named = self.history.evidence.disputed.contains(node);
         self.is_unsettled(copy) || (is_named && !self.was_left_at_rest(copy))
     }
 
     /// Whether a copy may be the one of an [unsettled](Evidence::unsettled) dispute, or of one that is not on record.
-    pub fn is_unsettled(&self, copy: Position) -> bool {
+    pub(crate) fn is_unsettled(&self, copy: Position) -> bool {
         let evidence = &self.history.evidence;
         let is_unjudged = evidence.resumption_without(copy).is_some_and(|resumed| !evidence.has_judged(resumed));
         let is_from_before = is_unjudged || copy.shown.accepted < evidence.unsettled;
@@ -197,17 +291,11 @@ impl View {
         let resumed = self.history.evidence.resumption_without(copy).filter(|resumed| !resumed.is_uncompared);
         !copy.has_intents && resumed.is_some_and(|resumed| copy.checkpoint <= resumed.checkpoint)
     }
+}
 
-    /// Whether the copies in sync have all that a copy has, so that sealblk may delete or reuse a former member's copy.
-    pub fn supersedes(&self, copy: Position) -> bool {
-        // A store that was restored from a backup may not know the member yet. And a recovery removes members that have
-        // writes which the others lack.
-        (self.history.recovered..=self.number).contains(&copy.shown.accepted)
-            && self.history.kinship(copy.shown) == Kinship::Same
-            && self.history.evidence.diverged.is_none()
-            && self.history.evidence.reaches_back_to(copy.shown.accepted)
-            && !self.has_bypassed(copy)
-    }
+fn latest(mut nodes: Vec<NodeName>) -> Vec<NodeName> {
+    nodes.drain(..nodes.len().saturating_sub(NODES_MAX));
+    nodes
 }
 
 #[cfg(test)]
@@ -258,7 +346,7 @@ mod tests {
         assert!(!view.is_unsettled(position(6, 20)), "the copy was at rest");
         assert!(!view.is_unsettled(position(3, 10)), "the copy had left before");
         assert!(!view.is_unsettled(position(10, 31)), "the later resumption is on record");
-        view.history.evidence.settle();
+        view.history.evidence.judged_from = Some(ViewNumber::NONE);
         assert!(!view.is_unsettled(position(6, 21)));
     }
 

@@ -67,7 +67,7 @@ pub enum Since {
 
 /// Whether a copy belongs to a history, judging by the last view that it has accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kinship {
+pub(crate) enum Kinship {
     /// The copy belongs to this history, or its view is older than the history reaches back.
     Same,
     /// The copy belongs to a history that a recovery abandoned.
@@ -127,7 +127,7 @@ impl History {
     }
 
     /// Tells whether a copy belongs to this history, given the last view that the copy has accepted.
-    pub fn kinship(&self, shown: Shown) -> Kinship {
+    pub(crate) fn kinship(&self, shown: Shown) -> Kinship {
         let Some(reign) = self.reigns.iter().rev().find(|reign| reign.from <= shown.accepted) else {
             return Kinship::Same;
         };
@@ -145,7 +145,7 @@ pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// The number and the writer of the last view that a copy has accepted: the input of [`History::kinship`].
+/// The number and the writer of the last view that a copy has accepted, which show the history that the copy belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shown {
     /// The number of the view.

@@ -151,6 +151,16 @@ impl View {
         self.upkeep.scrub_due_s.is_some_and(|due_s| self.upkeep.scrub.unwrap_or_default().ended_s < due_s)
     }
 
+    /// How many bytes a scrub has found wrong and has not repaired, or no copy can read.
+    pub fn wrong_bytes(&self) -> u64 {
+        self.upkeep.scrub.unwrap_or_default().wrong_bytes.max(self.upkeep.lost.bytes())
+    }
+
+    /// Whether a scrub has found wrong bytes that no scrub has tried to repair yet, or of which some were healed since.
+    pub fn may_repair_wrong_bytes(&self) -> bool {
+        self.upkeep.scrub.unwrap_or_default().wrong_bytes > 0 && self.awaits_early_scrub()
+    }
+
     /// Whether it is time for such a scrub.
     pub fn is_early_scrub_due(&self, now_s: u64) -> bool {
         self.awaits_early_scrub() && self.upkeep.scrub_due_s.is_some_and(|due_s| due_s <= now_s)

@@ -69,7 +69,8 @@ pub fn check_change(reading: &Reading, view: &View, class: &DriveClass) -> Resul
     let is_fit = |name: &NodeName, node: &Node| {
         let is_staying = view.member_on(name).is_some() && !node.is_leaving();
         let is_there = reading.site.drive_of(name, view.volume).is_some_and(|drive| drive.name.class() == class);
-        (is_staying || node.standing == Standing::Open) && (is_there || node.best_drive(class).is_some())
+        let has_root = is_staying && node.closed_root(class).is_some();
+        (is_staying || node.standing == Standing::Open) && (is_there || has_root || node.best_drive(class).is_some())
     };
     let fit = reading.site.nodes.iter().filter(|(name, node)| is_fit(name, node)).count();
     let wanted = view.wanted_copies();

@@ -218,9 +218,7 @@ pub enum ManagerError {
         "volume {volume} was not deleted, as no copy in sync answers: start their replicas, see `sealblk disk status`"
     )]
     NoCopyAnswers { volume: Uuid },
-    #[error(
-        "the list of copies of volume {volume} is outdated, so nothing was deleted: see `sealblk disk restore-view`"
-    )]
+    #[error("the list of copies of volume {volume} is outdated, so nothing was deleted: see `sealblk disk recover`")]
     StaleView { volume: Uuid },
     /// Another process has changed the view, perhaps to serve the volume.
     #[error("volume {volume} was not deleted, as another process uses it: see `sealblk disk status`")]

@@ -13,8 +13,11 @@ use crate::installed::is_copy;
 use admin::client::replica_status;
 use admin::discovery::drive_dirs;
 use disk_format::node_root::{DRIVES, drive_dir, former_copies_in, former_dir};
+use disk_format::{LockMode, Store, StoreError};
 use model::{DriveClass, DriveName, DriveReport, DriveState, FormerCopy, View};
 use replication_io::copy::recorded_view;
+use replication_io::drive_reads::{can_read, reads_nothing};
+use replication_io::own_drive::does_drive_hang;
 use replication_io::{drive_choice, measure};
 
 /// A former copy on a drive of this host.
@@ -23,6 +26,28 @@ pub struct LocalFormer {
     pub drive: DriveName,
     /// The last view that the copy has accepted, if that can be read.
     pub view: Option<View>,
+}
+
+/// Why a volume without copies is of no use now.
+#[derive(Debug, thiserror::Error)]
+pub enum FolderFault {
+    #[error("the drive of {} fails or hangs", .0.display())]
+    Drive(PathBuf),
+    #[error(transparent)]
+    Files(#[from] StoreError),
+}
+
+/// Opens a volume without copies to look at it. Its drive is tried, too, as the kernel's cache outlasts a drive.
+pub fn inspect(dir: &Path) -> Result<Store, FolderFault> {
+    if does_drive_hang(dir) {
+        return Err(FolderFault::Drive(dir.to_owned()));
+    }
+    let store = Store::open(dir, LockMode::Inspect)?;
+    store.check_layers()?;
+    if !can_read(dir, 0) && reads_nothing(dir) {
+        return Err(FolderFault::Drive(dir.to_owned()));
+    }
+    Ok(store)
 }
 
 /// The drives below `root` as its replica reports them. `None` if no replica runs that knows drives.
@@ -58,11 +83,44 @@ pub fn measured(root: &Path) -> Result<Vec<DriveReport>, ManagerError> {
 
 /// Chooses the drive for a volume without copies: the one that has least provisioned for its free space.
 pub fn choose(root: &Path, class: &DriveClass) -> Result<DriveName, ManagerError> {
-    let mut drives = match of_replica(root)? {
-        Some(drives) => drives,
-        None => measured(root)?,
-    };
-    drives.retain(|drive| drive.takes(class) && drive_choice::room_beside(drive, 0).is_some());
+    choose_among(reports(root)?, root, class, 0)
+}
+
+/// Chooses the drive to which the volume of this size in `dir` moves. `None` if its drive has the class, and is not drained.
+pub fn choose_other(
+    root: &Path,
+    dir: &Path,
+    class: &DriveClass,
+    bytes: u64,
+) -> Result<Option<DriveName>, ManagerError> {
+    let own = drive_under(dir).unwrap_or_default();
+    let drives = reports(root)?;
+    let is_drained = drives.iter().any(|drive| drive.name == own && drive.fault.is_none() && drive.state.is_leaving());
+    if own.class() == class && !is_drained {
+        return Ok(None);
+    }
+    let has_root =
+        drive_choice::closed_root(&drives, class).and_then(|root| drive_choice::room_beside(root, bytes)).is_some();
+    match choose_among(drives, root, class, bytes) {
+        Err(_) if has_root => Ok(Some(DriveName::Root)),
+        chosen => chosen.map(Some),
+    }
+}
+
+fn reports(root: &Path) -> Result<Vec<DriveReport>, ManagerError> {
+    match of_replica(root)? {
+        Some(drives) => Ok(drives),
+        None => measured(root),
+    }
+}
+
+fn choose_among(
+    mut drives: Vec<DriveReport>,
+    root: &Path,
+    class: &DriveClass,
+    bytes: u64,
+) -> Result<DriveName, ManagerError> {
+    drives.retain(|drive| drive.takes(class) && drive_choice::room_beside(drive, bytes).is_some());
     // The replica's report may be a second old.
     drives.retain(|drive| is_mounted(root, &drive.name));
     let load = |drive: &DriveReport| {
@@ -81,7 +139,11 @@ fn is_mounted(root: &Path, drive: &DriveName) -> bool {
 
 /// The drive below whose mount point a folder is. `None` for a folder in the root, or anywhere else.
 pub fn drive_under(dir: &Path) -> Option<DriveName> {
-    let dir = dir.canonicalize().ok()?;
+    drive_in_path(&dir.canonicalize().ok()?)
+}
+
+/// As [`drive_under`], by the path alone.
+pub fn drive_in_path(dir: &Path) -> Option<DriveName> {
     let drives = dir.ancestors().find(|above| above.ends_with(DRIVES))?;
     let place: PathBuf = dir.strip_prefix(drives).ok()?.iter().take(2).collect();
     place.to_str()?.parse().ok()

@@ -63,6 +63,9 @@ impl Case<'_> {
     pub fn need_of_fewer_copies(&self, now_s: u64) -> Option<Need> {
         let view = self.view();
         let copies = self.other_count().filter(|count| *count < self.health.wanted)?;
+        if self.health.is_whole() && self.can_scrub_sooner(now_s) {
+            return view.present().next().map(|member| Need::Compare(member.node.clone()));
+        }
         if self.count_obstacle().is_some() || view.replacements().next().is_some() {
             return None;
         }

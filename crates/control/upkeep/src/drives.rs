@@ -3,6 +3,7 @@
 //! A spare node that keeps the spread takes such a copy by a replacement, during which the volume lacks nothing. Without one,
 //! and on the node at which the volume is at home, the node **renews** its copy on another drive. The volume has one copy fewer
 //! meanwhile. So a sound copy is renewed only after a comparison, beside enough others, and as the only one of its drive.
+//! Where the volume cannot spare the copy, the node **mirrors** it to the other drive, and the copy stays in sync.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -10,7 +11,6 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-use crate::leftovers::is_in_doubt;
 use crate::load::Load;
 use crate::needs::{Case, Need};
 use crate::rebalance::{is_at_rest, keeps_spread, members_of};
@@ -18,9 +18,9 @@ use crate::stalls::waits_for_room_on;
 use crate::{Condition, CopyHealth, Outlook};
 use manager::site::placement::{Candidate, spread};
 use manager::site::{Drain, Node, Site, is_nearly_full};
-use model::{DriveClass, DriveId, DriveReport, DriveState, NewMember, NodeName};
+use model::{CopyState, DriveClass, DriveId, DriveReport, DriveState, NewMember, NodeName};
 use replication_io::drive_choice::{best, is_full, room_beside};
-use replication_io::wire::ListedCopy;
+use replication_io::wire::{ListedCopy, MirrorStage};
 
 /// One drive of a site.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -33,11 +33,9 @@ pub(crate) struct DriveKey {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DriveWait {
     NoRoom(DriveClass),
-    /// The guest could not write while the copy is made anew.
-    FailureMode,
-    /// Only one other copy would be in sync.
-    OneOtherCopy,
-    NoOtherCopy,
+    /// The volume cannot spare the copy, and the guest writes faster than the mirror follows.
+    Outpaced,
+    MirrorFailed,
     Damage,
     TooManyFormerCopies,
 }
@@ -121,7 +119,7 @@ impl DriveWork {
         for node in nodes {
             let Some(drive) = case.drive_on(node) else { continue };
             let key = DriveKey::of(node, drive.id);
-            let is_ordered = drive.state.is_leaving() || drive.name.class() != view.class();
+            let is_ordered = case.is_ordered_off(drive) || case.can_leave_last_resort(node, drive);
             let is_advised = self.surplus.get(&key) == Some(&view.volume)
                 || (case.health.rotting.contains(node)
                     && case.other_drive(node).is_some_and(|other| !other.is_rotting));
@@ -129,17 +127,21 @@ impl DriveWork {
                 continue;
             }
             let renewal = case.planned_renewal(node, drive);
-            if case.has_spare_node(node) && (renewal.is_err() || view.home_node() != Some(node)) {
+            if case.has_spare_node(node) && (renewal.is_none() || view.home_node() != Some(node)) {
                 return Some(Ok(Need::Vacate(node.clone())));
             }
             match renewal {
-                Ok(_) if self.is_taken(&key, view.volume) => waiting = Some(Outlook::Queued),
-                Ok(need) if view.has_passed_renewal_check(node, now_s) => return Some(Ok(need)),
+                Some(_) if self.is_taken(&key, view.volume) => waiting = Some(Outlook::Queued),
+                Some(need) if view.has_passed_renewal_check(node, now_s) => return Some(Ok(need)),
                 // No comparison gets past a write that waits for room. The copy leaves as any full one does.
-                Ok(need) if is_full(drive) && waits_for_room_on(case, node) => return Some(Ok(need)),
-                Ok(_) => return Some(Ok(Need::Compare(node.clone()))),
-                Err(wait) if is_ordered => waiting = waiting.or(Some(Outlook::DriveWaits(node.clone(), wait))),
-                Err(_) => {}
+                Some(need) if is_full(drive) && waits_for_room_on(case, node) => return Some(Ok(need)),
+                Some(_) => return Some(Ok(Need::Compare(node.clone()))),
+                None if !is_ordered => {}
+                None => match case.need_of_mirror(node, drive, now_s) {
+                    Ok(Need::Mirror { .. }) if self.is_taken(&key, view.volume) => waiting = Some(Outlook::Queued),
+                    Ok(need) => return Some(Ok(need)),
+                    Err(outlook) => waiting = waiting.or(Some(outlook)),
+                },
             }
         }
         waiting.map(Err)
@@ -147,7 +149,7 @@ impl DriveWork {
 
     /// Gives a volume the turn on its drive if its need has become a task. A volume whose task fails holds up no other.
     pub fn note_offer(&mut self, case: &Case<'_>, need: &Need, outlook: &Outlook) {
-        if let Need::Compare(node) | Need::Renew { node, .. } = need
+        if let Need::Compare(node) | Need::Renew { node, .. } | Need::Mirror { node, .. } = need
             && *outlook == Outlook::Repairing
             && let Some(drive) = case.drive_on(node)
         {
@@ -170,12 +172,68 @@ impl Case<'_> {
             if !is_lost || self.view().replacement_of(node).is_some() || self.has_too_many_former_copies(node) {
                 continue;
             }
-            let has_better_node = may_replace && self.view().home_node() != Some(node) && self.has_spare_node(node);
+            let has_spare_node = may_replace && self.has_spare_node(node);
+            let has_better_node = has_spare_node && self.view().home_node() != Some(node);
+            let renewal = |to| Need::Renew { node: node.clone(), from: drive.id, to, others_min: OTHERS_MIN };
             if !has_better_node && self.other_drive(node).is_some() {
-                return Some(Need::Renew { node: node.clone(), from: drive.id, others_min: OTHERS_MIN });
+                return Some(renewal(None));
+            }
+            if !has_spare_node && let Some(to) = self.last_resort(node, drive, *condition) {
+                return Some(renewal(Some(to)));
             }
         }
         None
+    }
+
+    /// The drive for a copy on the drive `own` that neither an open drive nor a node can take. That is the closed root if a
+    /// person has ordered the copy off its drive, and else the same drive if only the copy is damaged.
+    fn last_resort(&self, name: &NodeName, own: &DriveReport, condition: Condition) -> Option<DriveId> {
+        let node = self.site.nodes.get(name).filter(|node| !node.is_leaving())?;
+        let root = node.closed_root(self.view().class()).filter(|_| self.is_ordered_off(own));
+        let same = Some(own).filter(|_| condition == Condition::Damaged);
+        root.into_iter().chain(same).find(|drive| room_beside(drive, self.copy_bytes()).is_some()).map(|drive| drive.id)
+    }
+
+    /// Whether a copy has gone to the closed root for want of a drive, and the node has one now.
+    fn can_leave_last_resort(&self, node: &NodeName, drive: &DriveReport) -> bool {
+        let is_displaced = self.site.listed(node, self.view().volume).is_some_and(|copy| copy.is_displaced);
+        is_displaced && drive.state == DriveState::Closed && self.other_drive(node).is_some()
+    }
+
+    fn is_ordered_off(&self, drive: &DriveReport) -> bool {
+        drive.state.is_leaving() || drive.name.class() != self.view().class()
+    }
+
+    /// The next step for a sound copy that has to leave its drive and cannot be renewed, or why there is none.
+    fn need_of_mirror(&self, node: &NodeName, drive: &DriveReport, now_s: u64) -> Result<Need, Outlook> {
+        let view = self.view();
+        let wait = match self.mirror_on(node) {
+            Some(MirrorStage::Ready) => return Ok(Need::SwitchToMirror(node.clone())),
+            Some(MirrorStage::Copying) => return Err(Outlook::Repairing),
+            Some(MirrorStage::Outpaced) => DriveWait::Outpaced,
+            Some(MirrorStage::Failed) => DriveWait::MirrorFailed,
+            None if self.can_scrub_sooner(now_s) => return Ok(Need::Compare(node.clone())),
+            None if self.health.wrong_bytes > 0 => DriveWait::Damage,
+            None if self.has_too_many_former_copies(node) => DriveWait::TooManyFormerCopies,
+            None => match self
+                .other_drive(node)
+                .map(|other| other.id)
+                .or_else(|| self.last_resort(node, drive, Condition::InSync))
+            {
+                Some(to) => return Ok(Need::Mirror { node: node.clone(), from: drive.id, to }),
+                None => DriveWait::NoRoom(view.class().clone()),
+            },
+        };
+        Err(Outlook::DriveWaits(node.clone(), wait))
+    }
+
+    /// Whether the scrub that may repair the wrong bytes is yet to become due. The order to compare makes it due.
+    pub fn can_scrub_sooner(&self, now_s: u64) -> bool {
+        self.view().may_repair_wrong_bytes() && !self.view().is_early_scrub_due(now_s)
+    }
+
+    fn mirror_on(&self, node: &NodeName) -> Option<MirrorStage> {
+        self.site.listed(node, self.view().volume)?.mirror
     }
 
     /// The best drive of a member on which its copy could be made anew, if the copy fits there.
@@ -216,39 +274,25 @@ impl Case<'_> {
     pub fn is_renewable(&self, node: &NodeName) -> bool {
         // The failure mode may count both members of a replacement.
         let others = self.health.copies.len().saturating_sub(1);
-        self.drive_on(node).is_some_and(|drive| self.renewal_beside(others, node, drive).is_ok())
+        self.drive_on(node).is_some_and(|drive| self.renewal_beside(others, node, drive).is_some())
     }
 
-    /// The need to renew the sound copy on a drive, or what speaks against that.
-    fn planned_renewal(&self, node: &NodeName, drive: &DriveReport) -> Result<Need, DriveWait> {
+    /// The need to renew the sound copy on a drive, if the volume can spare that copy meanwhile.
+    fn planned_renewal(&self, node: &NodeName, drive: &DriveReport) -> Option<Need> {
         let stays_up = |other: &NodeName| matches!(self.site.nodes[other].drain, Drain::None | Drain::Held);
         let others =
             self.health.nodes_with(Condition::InSync).filter(|other| *other != node && stays_up(other)).count();
         self.renewal_beside(others, node, drive)
     }
 
-    fn renewal_beside(&self, others: usize, node: &NodeName, drive: &DriveReport) -> Result<Need, DriveWait> {
+    fn renewal_beside(&self, others: usize, node: &NodeName, drive: &DriveReport) -> Option<Need> {
         let others_min = if drive.state == DriveState::ForceDraining { 1 } else { OTHERS_MIN };
-        if self.other_drive(node).is_none() {
-            return Err(DriveWait::NoRoom(self.view().class().clone()));
-        }
-        if others == 0 {
-            return Err(DriveWait::NoOtherCopy);
-        }
         // Beside a full copy, such writes wait already.
-        if others < self.view().in_sync_min() && !is_full(drive) {
-            return Err(DriveWait::FailureMode);
-        }
-        if others < others_min {
-            return Err(DriveWait::OneOtherCopy);
-        }
-        if self.health.wrong_bytes > 0 {
-            return Err(DriveWait::Damage);
-        }
-        if self.has_too_many_former_copies(node) {
-            return Err(DriveWait::TooManyFormerCopies);
-        }
-        Ok(Need::Renew { node: node.clone(), from: drive.id, others_min })
+        let stops_writes = others < self.view().in_sync_min() && !is_full(drive);
+        let may_have_last_block = self.health.wrong_bytes > 0;
+        let is_needed = stops_writes || others < others_min || may_have_last_block;
+        let has_room = self.other_drive(node).is_some() && !self.has_too_many_former_copies(node);
+        (has_room && !is_needed).then(|| Need::Renew { node: node.clone(), from: drive.id, to: None, others_min })
     }
 
     /// Whether the copy on a node can leave its drive now, and the node has a drive with room.
@@ -257,7 +301,7 @@ impl Case<'_> {
         let is_ready = self.volume.is_managed && self.view().is_in_sync(node) && is_at_rest(self.view(), &self.health);
         is_ready
             && self.other_drive(node).is_some()
-            && (self.has_spare_node(node) || self.planned_renewal(node, drive).is_ok())
+            && (self.has_spare_node(node) || self.planned_renewal(node, drive).is_some())
     }
 
     fn has_spare_node(&self, old: &NodeName) -> bool {
@@ -277,9 +321,7 @@ impl Case<'_> {
 
     /// The bytes of the former copies on a drive that upkeep deletes once the volume is whole.
     fn bytes_to_be_freed(&self, key: &DriveKey) -> u64 {
-        let will_go = |copy: &&ListedCopy| {
-            !is_in_doubt(self.view(), copy) && copy.position.is_some_and(|position| self.view().supersedes(position))
-        };
+        let will_go = |copy: &&ListedCopy| self.view().classify_former(copy.position) == CopyState::Superseded;
         let on_drive = self.former_copies(&key.node).filter(|copy| copy.drive == key.drive);
         on_drive.filter(will_go).map(|copy| copy.bytes).fold(0, u64::saturating_add)
     }
@@ -311,6 +353,11 @@ impl Case<'_> {
         for node in self.health.nodes_with(Condition::Behind).filter(|node| !self.stalled.contains(node)) {
             keys.extend(self.former_copies(node).map(|copy| DriveKey::of(node, copy.drive)));
         }
+        for node in self.health.nodes_with(Condition::InSync) {
+            if matches!(self.mirror_on(node), Some(MirrorStage::Copying | MirrorStage::Ready)) {
+                keys.extend(self.drive_on(node).map(|drive| DriveKey::of(node, drive.id)));
+            }
+        }
         keys
     }
 
@@ -336,13 +383,10 @@ impl fmt::Display for DriveWait {
             DriveWait::NoRoom(class) => {
                 write!(f, "no drive of the class {class} has room for it: add a drive or a node")
             }
-            DriveWait::FailureMode => {
-                f.write_str("writes would wait meanwhile: add a node, or see `sealblk disk set --failure-mode`")
-            }
-            DriveWait::OneOtherCopy => f.write_str(
-                "only one copy would be in sync meanwhile: add a node, or see `sealblk drive drain --force`",
+            DriveWait::Outpaced => f.write_str(
+                "the guest writes too much: wait for a quieter time, or slow it with `sealblk disk set --iops`",
             ),
-            DriveWait::NoOtherCopy => f.write_str("there is no other copy to make it anew from: add a node"),
+            DriveWait::MirrorFailed => f.write_str("copying it has failed, and is tried again: see the replica's log"),
             DriveWait::Damage => f.write_str("it may have blocks that the other copies lack: see `sealblk disk scrub`"),
             DriveWait::TooManyFormerCopies => {
                 f.write_str("the node keeps too many former copies: see `sealblk replica clean`")

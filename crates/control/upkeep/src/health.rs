@@ -10,7 +10,7 @@ use crate::count::CountObstacle;
 use crate::drives::{DriveKey, DriveWait};
 use crate::needs::Case;
 use manager::site::{Answer, Site, is_nearly_full};
-use model::{DriveReport, Kinship, Member, MemberState, NodeName, Position, View};
+use model::{CopyState, DriveReport, Member, MemberState, NodeName, Position, View};
 
 /// The copies that a volume really has.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -143,7 +143,7 @@ impl Health {
             copies,
             causes,
             origin: None,
-            wrong_bytes: view.upkeep.scrub.unwrap_or_default().wrong_bytes.max(view.upkeep.lost.bytes()),
+            wrong_bytes: view.wrong_bytes(),
             rotting: site.rotting_copies(view, now_s),
             outlook: None,
         }
@@ -243,15 +243,15 @@ fn cause(member: &Member, view: &View, site: &Site) -> Option<Cause> {
         return Some(Cause::Drive(format!("its drive {name} {fault}")));
     }
     let is_in_sync = matches!(member.state, MemberState::InSync(_));
-    if let Some(position) = copy.position
-        && position.shown.accepted <= view.number
-    {
-        if view.history.kinship(position.shown) == Kinship::GivenUp {
-            return Some(Cause::GivenUp);
-        }
-        if is_in_sync && (view.is_too_old(position) || lags_at_rest(position, view, site)) {
+    match view.classify(&member.node, copy.position) {
+        _ if copy.is_damaged => return None,
+        CopyState::Abandoned => return Some(Cause::GivenUp),
+        CopyState::RolledBack => return Some(Cause::WentBack),
+        CopyState::Diverged | CopyState::Foreign if is_in_sync => return Some(Cause::WentBack),
+        CopyState::InSync if copy.position.is_some_and(|position| lags_at_rest(position, view, site)) => {
             return Some(Cause::WentBack);
         }
+        _ => {}
     }
     if !is_in_sync && drive.is_some_and(is_nearly_full) {
         return Some(Cause::Full);
@@ -269,14 +269,14 @@ fn lags_at_rest(position: Position, view: &View, site: &Site) -> bool {
         if copy.is_in_use || other.shown.accepted > view.number {
             return false;
         }
-        let is_kin = view.history.kinship(other.shown) == Kinship::Same;
+        let is_kin = view.classify(&member.node, Some(other)).is_of_history();
         lags |= is_kin && position.checkpoint.is_far_behind(other.checkpoint);
     }
     lags
 }
 
 fn condition(member: &Member, view: &View, site: &Site, lost: &Lost<'_>) -> Condition {
-    let is_view_doubted = view.history.evidence.diverged.is_some() || site.stale.contains(&view.volume);
+    let is_view_doubted = view.diverged().is_some() || site.stale.contains(&view.volume);
     let as_in_view = match member.state {
         MemberState::InSync(_) if is_view_doubted => Condition::Behind,
         MemberState::InSync(_) => Condition::InSync,
@@ -361,9 +361,9 @@ impl fmt::Display for Cause {
             Cause::Stalled => "its copy makes no progress",
             Cause::WentBack => "its copy has returned to an earlier state",
             Cause::InTheWay => {
-                "it keeps an old copy that may have other writes, and takes a new one once you move that away"
+                "it keeps an old copy that may have other writes, and takes a new one once upkeep has set that aside"
             }
-            Cause::GivenUp => "its copy was given up by a recovery, and is rebuilt there once you move it away",
+            Cause::GivenUp => "its copy was given up by a recovery, and stays as a former copy beside a new one",
         })
     }
 }
@@ -384,15 +384,15 @@ impl fmt::Display for Outlook {
             Outlook::Queued => f.write_str("the repair waits for its turn"),
             Outlook::AwaitsReturn => f.write_str("a copy is replaced if its node or drive stays away"),
             Outlook::Stuck => f.write_str("the repair is stuck, and the copy is replaced if that lasts"),
-            Outlook::FormerAhead(node) => write!(f, "a former copy on {node} has writes that all copies lack: see `sealblk drive recall`"),
-            Outlook::Diverged(node) => write!(f, "the copies have DIVERGED, and {node} has writes that others lack: see `sealblk disk restore-view`"),
-            Outlook::StaleView => f.write_str("the list of copies is outdated, and the disk cannot start: see `sealblk disk restore-view`"),
+            Outlook::FormerAhead(node) => write!(f, "a former copy on {node} has writes that all copies lack: see `sealblk disk recover`"),
+            Outlook::Diverged(node) => write!(f, "the copies have DIVERGED, and {node} has writes that others lack: see `sealblk disk recover`"),
+            Outlook::StaleView => f.write_str("the list of copies is outdated, and the disk cannot start: see `sealblk disk recover`"),
             Outlook::Halted => f.write_str("no copy is replaced while half of the nodes do not answer"),
             Outlook::NoNode => f.write_str("no node can take a new copy: add a node or a drive, or make room"),
             Outlook::DriveWaits(node, wait) => write!(f, "the copy on {node} cannot leave its drive, as {wait}"),
             Outlook::CountUnmet(obstacle) => write!(f, "the number of copies cannot be changed, as {obstacle}"),
             Outlook::NoSource => {
-                f.write_str("no copy in sync answers: bring a node or a drive back, or see `sealblk disk salvage`")
+                f.write_str("no copy in sync answers: bring a node or a drive back, or see `sealblk disk recover`")
             }
             Outlook::Outdated(node) => write!(f, "the repair waits until sealblk is upgraded on {node}"),
             Outlook::Failing(node) => {

@@ -6,18 +6,16 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::Outlook;
 use crate::health::Health;
-use admin::client::{change_drive, delete_copy};
-use admin::messages::{ChangeResult, DriveChange};
-use disk_format::node_root::{copy_dir, former_dir};
-use manager::copies::count::good_copies;
-use manager::copies::leftovers::{Verdict, judge_copies, judge_former};
+use crate::{Cause, Condition, CountObstacle, Outlook};
+use admin::client::change_drive;
+use admin::messages::DriveChange;
+use disk_format::node_root::copy_dir;
+use manager::copies::deletable::{Consent, KeepReason, Members, OldCopy, may_delete};
+use manager::copies::leftovers::{Judge, Verdict};
 use manager::site::{Site, Standing, is_nearly_full};
 use manager::{ManagerError, Views};
-use model::{Checkpoint, DriveReport, DriveState, FormerCopy, NodeName, View};
-use replication_io::copy::recorded_view;
-use replication_io::replica::leftover::position_of;
+use model::{CopyState, DriveReport, DriveState, FormerCopy, NodeName, View};
 use replication_io::wire::ListedCopy;
 use tls::Configs;
 
@@ -39,6 +37,8 @@ pub enum LeftoverKind {
     Former(FormerCopy),
     /// The link to a copy on a faulty drive. It would keep the node from getting a new copy.
     Link,
+    /// A copy that has to stay, on a node that is needed for a new one. It becomes a former copy.
+    InTheWay,
 }
 
 /// Lists the copies of deleted volumes, and the former copies and those of former members of whole volumes.
@@ -67,14 +67,18 @@ pub(crate) fn find(site: &Site, health: &HashMap<Uuid, Health>) -> Vec<Leftover>
                 None => site.destroyed.contains(id) && !may_return,
                 Some(volume) if !volume.is_managed => false,
                 Some(volume) if volume.view.is_deleted() => !may_return,
-                Some(volume) if copy.former.is_some() && is_in_doubt(&volume.view, copy) => false,
-                Some(volume) if copy.former.is_none() && volume.view.member_on(name).is_some() => false,
-                Some(_) if kind == LeftoverKind::Link => !site.stale.contains(id),
-                Some(volume) if is_disputed(&volume.view, name, copy) => false,
-                Some(volume) => health.get(id).is_some_and(|health| can_spare(&volume.view, health, drive, copy)),
+                Some(volume) if kind == LeftoverKind::Link => {
+                    volume.view.member_on(name).is_none() && !site.stale.contains(id)
+                }
+                Some(volume) => health.get(id).is_some_and(|health| {
+                    is_worth_deleting(health, drive, copy)
+                        && judge(site, &volume.view, health, name, copy) == Some(Ok(()))
+                }),
             };
             if is_leftover {
                 leftovers.push(Leftover { node: name.clone(), volume: *id, kind });
+            } else if kind == LeftoverKind::Copy && health.get(id).is_some_and(|health| is_in_the_way(health, name)) {
+                leftovers.push(Leftover { node: name.clone(), volume: *id, kind: LeftoverKind::InTheWay });
             }
         }
     }
@@ -84,94 +88,113 @@ pub(crate) fn find(site: &Site, health: &HashMap<Uuid, Health>) -> Vec<Leftover>
     leftovers
 }
 
-/// Whether a former copy is unreadable, or may have a flushed write that no other copy has.
-pub(crate) fn is_in_doubt(view: &View, copy: &ListedCopy) -> bool {
-    copy.position.is_none_or(|position| view.is_unsettled(position))
+/// Asks [`may_delete`] about a listed copy. `None` for a member's copy.
+fn judge(
+    site: &Site,
+    view: &View,
+    health: &Health,
+    node: &NodeName,
+    listed: &ListedCopy,
+) -> Option<Result<(), KeepReason>> {
+    let mut copy = OldCopy::of(view, node, listed.as_former(), listed.position)?;
+    copy.is_unfinished = listed.is_unfinished;
+    // A replica of 0.7 lists no positions. The node reads the position itself before it deletes.
+    if listed.position.is_none() && listed.former.is_none() && !listed.is_damaged {
+        copy.state = CopyState::Superseded;
+    }
+    let members = match health.outlook {
+        Some(Outlook::Diverged(_) | Outlook::FormerAhead(_)) => Members::Undecided,
+        _ => Members::of(view, site, health.nodes_with(Condition::InSync).count()),
+    };
+    Some(may_delete(copy, members, Consent::Nothing).map(drop))
 }
 
-fn is_disputed(view: &View, node: &NodeName, copy: &ListedCopy) -> bool {
-    copy.position.is_some_and(|position| view.disputes(node, position))
+/// Whether a deletion gains something now. A rebuild can reuse half of a copy, which is not worth a full node, though.
+fn is_worth_deleting(health: &Health, drive: &DriveReport, copy: &ListedCopy) -> bool {
+    health.is_whole() || (copy.is_unfinished && is_nearly_full(drive))
+}
+
+fn is_in_the_way(health: &Health, node: &NodeName) -> bool {
+    needs_node(health) && health.causes.get(node) == Some(&Cause::InTheWay)
+}
+
+/// Whether a volume waits for a node that can take a copy.
+pub(crate) fn needs_node(health: &Health) -> bool {
+    matches!(health.outlook, Some(Outlook::NoNode | Outlook::CountUnmet(CountObstacle::NoNode(_))))
 }
 
 /// The nodes that are no members of a volume, and whose copies stay until a person deletes them, because they are in dispute.
 pub fn disputed_leftovers<'a>(site: &'a Site, view: &'a View) -> impl Iterator<Item = &'a NodeName> {
+    let is_disputed = |node, copy: &ListedCopy| view.classify(node, copy.position) == CopyState::Disputed;
     let former = site.nodes.keys().filter(|node| view.member_on(node).is_none());
-    former.filter(|node| site.listed(node, view.volume).is_some_and(|copy| is_disputed(view, node, copy)))
+    former.filter(move |node| site.listed(node, view.volume).is_some_and(|copy| is_disputed(node, copy)))
 }
 
-/// Whether a volume can do without the copy of a former member.
-fn can_spare(view: &View, health: &Health, drive: &DriveReport, copy: &ListedCopy) -> bool {
-    let is_doubted =
-        matches!(health.outlook, Some(Outlook::Diverged(_) | Outlook::FormerAhead(_) | Outlook::StaleView));
-    if is_doubted || copy.position.is_some_and(|position| !view.supersedes(position)) {
-        return false;
-    }
-    // An old copy may still save a volume that lacks others. Half of a copy is not worth a full node.
-    let is_taken_back = copy.is_unfinished && is_nearly_full(drive) && health.count().in_sync > 0;
-    (health.is_whole() && health.wrong_bytes == 0) || is_taken_back
+/// The nodes with an old copy of a whole volume that only a person can delete.
+pub fn unproven_leftovers<'a>(site: &'a Site, view: &View, health: &Health) -> Vec<&'a NodeName> {
+    let needs_person = |node, copy| {
+        matches!(
+            judge(site, view, health, node, copy),
+            Some(Err(KeepReason::MayHaveOtherData | KeepReason::Unreadable))
+        )
+    };
+    let mut nodes: Vec<&NodeName> = site.nodes.keys().filter(|_| health.is_whole()).collect();
+    nodes.retain(|&node| old_copies_on(site, view, node).any(|copy| needs_person(node, copy)));
+    nodes
 }
 
-/// How many good copies a volume needs before the copy in `dir` is deleted.
-fn copies_to_stay(stored: &View, dir: &Path) -> usize {
-    let members = stored.present().count();
-    match recorded_view(dir, stored.volume) {
-        // The copy has never been complete.
-        Ok(Some(recorded)) if position_of(dir, &recorded).checkpoint == Checkpoint::default() => members.min(1),
-        _ => members,
-    }
+/// The former copies of a volume on a node, and the present one if the node is no member, as far as their drives work.
+pub(crate) fn old_copies_on<'a>(
+    site: &'a Site,
+    view: &View,
+    node: &NodeName,
+) -> impl Iterator<Item = &'a ListedCopy> + use<'a> {
+    let volume = view.volume;
+    let is_member = view.member_on(node).is_some();
+    site.nodes[node].inventory().into_iter().flat_map(move |inventory| {
+        let present = inventory.copies.get(&volume).filter(|_| !is_member);
+        let former = inventory.former.iter().filter(move |copy| copy.volume == volume);
+        former.chain(present).filter(|copy| inventory.drive_of(copy).is_some_and(|drive| drive.fault.is_none()))
+    })
 }
 
 impl Leftover {
     /// Has the replica of this node delete the copy, if the stored view and the members agree. `views` is `None` for a
     /// volume that was destroyed with its view. `root` is the replica's folder.
     pub fn delete(&self, root: &Path, views: Option<Views>, configs: &Configs) -> Result<(), ManagerError> {
-        let change = match self.kind {
-            LeftoverKind::Copy => return self.delete_copy(root, views, configs),
-            LeftoverKind::Link => DriveChange::Forget { volume: self.volume },
-            LeftoverKind::Former(former) => {
-                if let Some(views) = views {
-                    let stored = views().read()?;
-                    if !matches!(judge_former(root, former, &stored), Verdict::Leftover(_)) {
-                        return Err(self.kept("it may have data that the members lack: see `sealblk replica clean`"));
-                    }
-                    self.check_members(&stored, &former_dir(root, former), configs)?;
-                }
-                DriveChange::DeleteFormer(former)
-            }
+        let volume = self.volume;
+        let former = match self.kind {
+            LeftoverKind::Link => return self.change(root, DriveChange::Forget { volume }),
+            LeftoverKind::Former(former) => Some(former),
+            _ if !copy_dir(root, volume).exists() => return Ok(()),
+            LeftoverKind::InTheWay => return views.map_or(Ok(()), |views| self.set_aside(root, &views)),
+            LeftoverKind::Copy => None,
         };
-        change_drive(root, change).map_err(|error| self.kept(error))
-    }
-
-    /// Asks the members themselves, as the plan may be some seconds old.
-    fn check_members(&self, stored: &View, dir: &Path, configs: &Configs) -> Result<(), ManagerError> {
-        if good_copies(stored, configs) < copies_to_stay(stored, dir) {
-            return Err(self.kept("not all members answer with a copy in sync"));
+        // The plan may be some seconds old.
+        let mut judge = Judge::new(root, std::slice::from_ref(&self.node), Some(configs));
+        let verdict = match views {
+            Some(views) => judge.copy(volume, former, |_| views.clone())?.map_or(Verdict::Needed, |copy| copy.verdict),
+            None => Verdict::Old { copy: OldCopy::without_view(volume, former), members: Members::Gone },
+        };
+        let answer = verdict.may_delete(Consent::Nothing).ok_or_else(|| self.kept("see `sealblk replica status`"))?;
+        let proof = answer.map_err(|reason| self.kept(reason))?;
+        proof.delete(root).map_err(|error| self.kept(error))?;
+        if former.is_none() {
+            log::info!("deleted the copy of volume {volume}, which was left over");
         }
         Ok(())
     }
 
-    fn delete_copy(&self, root: &Path, views: Option<Views>, configs: &Configs) -> Result<(), ManagerError> {
-        let dir = copy_dir(root, self.volume);
-        if !dir.exists() {
+    fn set_aside(&self, root: &Path, views: &Views) -> Result<(), ManagerError> {
+        let stored = views().read()?;
+        if stored.member_on(&self.node).is_some() {
             return Ok(());
         }
-        if let Some(views) = views {
-            let names = std::slice::from_ref(&self.node);
-            let judged = judge_copies(vec![(self.volume, dir.clone())], names, |_| views.clone())?;
-            if !judged.iter().any(|copy| matches!(copy.verdict, Verdict::Leftover(_) | Verdict::Foreign)) {
-                return Err(self.kept("it may have data that the members lack: see `sealblk replica clean`"));
-            }
-            self.check_members(&views().read()?, &dir, configs)?;
-        }
-        match delete_copy(root, self.volume) {
-            Ok(Some(ChangeResult::Done)) => {
-                log::info!("deleted the copy of volume {}, which was left over", self.volume);
-                Ok(())
-            }
-            Ok(Some(ChangeResult::Failed { reason })) => Err(self.kept(reason)),
-            Ok(None) => Err(self.kept(format!("no replica runs in {}", root.display()))),
-            Err(error) => Err(self.kept(error)),
-        }
+        self.change(root, DriveChange::SetAside { volume: self.volume, newest: stored.number })
+    }
+
+    fn change(&self, root: &Path, change: DriveChange) -> Result<(), ManagerError> {
+        change_drive(root, change).map_err(|error| self.kept(error))
     }
 
     fn kept(&self, reason: impl std::fmt::Display) -> ManagerError {

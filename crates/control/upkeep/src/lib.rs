@@ -57,7 +57,7 @@ pub use drains::DrainVerdict;
 pub use drives::DriveWait;
 pub use health::{Cause, Condition, CopyCount, CopyHealth, Health, Outlook};
 pub use jobs::Jobs;
-pub use leftovers::{Leftover, LeftoverKind, disputed_leftovers};
+pub use leftovers::{Leftover, LeftoverKind, disputed_leftovers, unproven_leftovers};
 pub use planner::{Now, Plan, Planner, Policy};
 pub use rebalance::choose_moves;
 pub use repair::{order_writer, run_repair};

@@ -2,9 +2,12 @@
 
 use crate::Cause;
 use crate::health::{Condition, CopyHealth, Health};
+use crate::leftovers::old_copies_on;
 use manager::site::placement::is_same_host;
 use manager::site::{Node, Site, SiteVolume, Standing};
-use model::{ClaimKind, DriveId, DriveReport, MEMBERS_MAX, NodeName, ScrubClock, ScrubRecord, View, ViewNumber};
+use model::{
+    ClaimKind, CopyState, DriveId, DriveReport, MEMBERS_MAX, NodeName, ScrubClock, ScrubRecord, View, ViewNumber,
+};
 use replication_io::drive_choice::room_beside;
 use replication_io::wire::ListedCopy;
 
@@ -32,11 +35,26 @@ pub(crate) enum Need {
     Compare(NodeName),
     /// The sound copy on this node has to leave its drive, and a spare node can take it.
     Vacate(NodeName),
-    /// A member is to make its copy anew on another of its drives.
+    /// A member is to make its copy anew.
     Renew {
         node: NodeName,
         from: DriveId,
+        /// `None` if the node has another open drive, and chooses it.
+        to: Option<DriveId>,
         others_min: usize,
+    },
+    /// The volume cannot do without a copy that has to leave its drive.
+    Mirror {
+        node: NodeName,
+        from: DriveId,
+        to: DriveId,
+    },
+    SwitchToMirror(NodeName),
+    /// Old copies may have blocks that are lost. Each further old copy or loss makes this a new need.
+    Heal {
+        /// The node of each old copy.
+        nodes: Vec<NodeName>,
+        lost_bytes: u64,
     },
     Replace {
         old: NodeName,
@@ -146,7 +164,9 @@ impl Case<'_> {
             Some(copy) if copy.is_damaged => false,
             // A rebuild would reuse this copy, whatever room the other drives have.
             Some(_) if self.is_on_full_drive(node) => false,
-            Some(ListedCopy { position: Some(position), .. }) => self.view().supersedes(*position),
+            Some(&ListedCopy { position: position @ Some(_), .. }) => {
+                self.view().classify(node, position).is_reusable()
+            }
             // The writer checks all else.
             Some(_) => history.recovered == ViewNumber::NONE,
         }
@@ -203,8 +223,9 @@ impl Case<'_> {
             let is_planned = self.site.nodes[node].is_leaving() || pressed.contains(node);
             if self.is_given_up(node, *condition) {
                 // A writer whose guest is quiet has not noticed the dead drive, and would say that the copy is not lost.
-                let is_unnoticed =
-                    self.view().is_in_sync(node) && matches!(self.health.causes.get(node), Some(Cause::Drive(_)));
+                let has_fault = matches!(self.health.causes.get(node), Some(Cause::Drive(_)));
+                let is_open_and_damaged = *condition == Condition::Damaged && self.is_in_use(node);
+                let is_unnoticed = self.view().is_in_sync(node) && (has_fault || is_open_and_damaged);
                 let is_planned = is_planned || is_unnoticed;
                 return Some(Need::Replace { old: node.clone(), is_planned });
             }
@@ -221,9 +242,10 @@ impl Case<'_> {
         if let Some(condition) = self.health.condition_of(ahead) {
             return (condition == Condition::Behind).then(|| Need::CatchUp(ahead.clone()));
         }
-        let position = self.site.listed(ahead, view.volume)?.position?;
+        let position = self.site.listed(ahead, view.volume)?.position;
         let old = view.present().filter(|member| view.replacement_of(&member.node).is_none()).last()?;
-        view.has_bypassed(position).then(|| Need::Recall { former: ahead.clone(), old: old.node.clone() })
+        (view.classify(ahead, position) == CopyState::Diverged)
+            .then(|| Need::Recall { former: ahead.clone(), old: old.node.clone() })
     }
 
     /// The need to move a copy off a host that has two, if a host without a copy can take it.
@@ -332,16 +354,21 @@ impl Case<'_> {
         let is_due = clock.is_due(last) || view.is_early_scrub_due(now_s);
         // A lost block is noted again at each read, and no scrub heals it.
         let may_help = view.upkeep.lost.is_empty() || ended_s + LOST_SCRUB_PAUSE_S <= now_s;
-        let is_needed = is_due || (may_help && self.has_new_damage_notes());
+        let is_needed = is_due || (may_help && self.site.has_new_damage_notes(view));
         is_needed.then_some(Need::Scrub { position: record.position })
     }
 
-    /// Whether a copy has noted damage that no writer has followed up.
-    fn has_new_damage_notes(&self) -> bool {
-        self.health.copies.iter().any(|CopyHealth { node, .. }| {
-            let followed = self.view().damage_of(node).map_or(0, |damage| damage.notes);
-            self.site.listed(node, self.view().volume).is_some_and(|copy| copy.damage_notes > followed)
-        })
+    /// The need to look for lost blocks in old copies.
+    pub fn need_of_healing(&self) -> Option<Need> {
+        let lost_bytes = self.view().upkeep.lost.bytes();
+        if lost_bytes == 0 || self.health.count().in_sync == 0 || self.ahead.is_some() || !self.volume.is_managed {
+            return None;
+        }
+        let mut nodes = Vec::new();
+        for node in self.site.nodes.keys() {
+            nodes.extend(old_copies_on(self.site, self.view(), node).map(|_| node.clone()));
+        }
+        (!nodes.is_empty()).then_some(Need::Heal { nodes, lost_bytes })
     }
 }
 

@@ -36,7 +36,8 @@ impl Offer {
         if has_failed {
             let pause = PAUSE_MIN.saturating_mul(1 << self.task.failures.min(16));
             self.task.failures += 1;
-            self.stage = Stage::Failed(now + pause.min(PAUSE_MAX));
+            let pause_max = if matches!(self.need, Need::Heal { .. }) { HEAL_PAUSE_MAX } else { PAUSE_MAX };
+            self.stage = Stage::Failed(now + pause.min(pause_max));
         }
     }
 }
@@ -45,3 +46,5 @@ impl Offer {
 const BEGIN_TIME: Duration = Duration::from_secs(45);
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(300);
+/// An old copy that lacks a lost block will lack it for good.
+const HEAL_PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);

@@ -23,7 +23,7 @@ use crate::task::{Runner, Step, Task};
 use admin::messages::MemberRepair;
 use manager::site::placement::{Candidate, Neighbours, spread};
 use manager::site::{Answer, Move, Site, Standing};
-use model::{Kinship, MEMBERS_MAX, NewMember, NodeName, View};
+use model::{DriveId, MEMBERS_MAX, NewMember, NodeName, View};
 use replication::writer::ReplaceMember;
 use replication_io::drive_choice::room_beside;
 use replication_io::wire::ListedCopy;
@@ -167,9 +167,6 @@ impl Planner {
             let pressed = pressed.get(&case.view().volume).map(Vec::as_slice).unwrap_or_default();
             case.health.outlook = round.doubt(case).or_else(|| round.repair(case, pressed));
             self.stalls.note_turn(case);
-            if case.health.outlook == Some(Outlook::NoNode) {
-                case.note_copies_in_the_way();
-            }
         }
         for case in &mut cases {
             round.add_copy(case);
@@ -182,8 +179,12 @@ impl Planner {
         }
         for case in &mut cases {
             round.scrub(case);
+            round.heal(case);
             if case.health.outlook.is_none() {
                 case.health.outlook = case.count_obstacle().map(Outlook::CountUnmet);
+            }
+            if leftovers::needs_node(&case.health) {
+                case.note_copies_in_the_way();
             }
         }
 
@@ -266,7 +267,7 @@ impl Round {
 
     /// The outlook of a volume about which a person has to decide. Upkeep changes no copy of such a volume.
     fn doubt(&mut self, case: &Case<'_>) -> Option<Outlook> {
-        if let Some(node) = &case.view().history.evidence.diverged {
+        if let Some(node) = case.view().diverged() {
             return Some(Outlook::Diverged(node.clone()));
         }
         if case.site.stale.contains(&case.view().volume) {
@@ -394,6 +395,15 @@ impl Round {
         }
     }
 
+    /// Offers the search for lost blocks, unless the volume has other work.
+    fn heal(&mut self, case: &Case<'_>) {
+        if !self.offers.contains_key(&case.view().volume)
+            && let Some(need) = case.need_of_healing()
+        {
+            self.offer(case, need);
+        }
+    }
+
     /// Offers the scrub of an idle volume, if one is due.
     fn scrub(&mut self, case: &Case<'_>) {
         let Some(every) = self.policy.scrub_every else { return };
@@ -505,12 +515,19 @@ impl Round {
                 Step::Members(MemberRepair::Replace(ReplaceMember { old, new, is_planned: true }))
             }
             Need::Compare(node) => Step::Members(MemberRepair::Compare { node }),
-            Need::Renew { node, from, others_min } => {
-                let room = case.other_drive(&node).and_then(|drive| room_beside(&drive, case.copy_bytes()));
-                if room < Some(self.load.awaited_bytes(&node)) {
-                    return Err(Outlook::Queued);
-                }
-                Step::Members(MemberRepair::Renew { node, from, others_min })
+            Need::Renew { node, to, .. } if self.is_drive_promised(case, &node, to) => return Err(Outlook::Queued),
+            Need::Renew { node, from, to, others_min } => {
+                Step::Members(MemberRepair::Renew { node, from, to, others_min })
+            }
+            Need::Mirror { node, to, .. } if self.is_drive_promised(case, &node, Some(to)) => {
+                return Err(Outlook::Queued);
+            }
+            Need::Mirror { node, from, to } => Step::Members(MemberRepair::Mirror { node, from, to }),
+            Need::SwitchToMirror(node) => Step::Members(MemberRepair::SwitchToMirror { node }),
+            Need::Heal { mut nodes, .. } => {
+                nodes.dedup();
+                let nodes = nodes.iter().map(|node| case.site.nodes[node].as_member(node)).collect();
+                Step::Members(MemberRepair::Heal { nodes })
             }
             Need::CatchUp(node) => Step::CatchUp(node),
             Need::Remove { node, copies } => Step::Members(MemberRepair::Remove { node, copies }),
@@ -554,6 +571,13 @@ impl Round {
     /// Whether a copy fits on a node only if the rebuilds under way there are left out.
     fn is_room_promised(&self, case: &Case<'_>, node: &NodeName) -> bool {
         case.room_beside_copy(&case.site.nodes[node]).is_some_and(|room| room < self.load.awaited_bytes(node))
+    }
+
+    /// The same for the drive `to` of a member, or else for its best other drive.
+    fn is_drive_promised(&self, case: &Case<'_>, node: &NodeName, to: Option<DriveId>) -> bool {
+        let named = case.site.nodes[node].drives().iter().find(|drive| Some(drive.id) == to).cloned();
+        let drive = named.or_else(|| case.other_drive(node));
+        drive.and_then(|drive| room_beside(&drive, case.copy_bytes())) < Some(self.load.awaited_bytes(node))
     }
 
     /// Chooses the node for a new copy, which may replace `old`. A busy node in the right zone is worth the wait.
@@ -607,9 +631,8 @@ fn copies_ahead(site: &Site) -> HashMap<Uuid, NodeName> {
 }
 
 fn is_ahead(view: &View, copy: &ListedCopy) -> bool {
-    let Some(position) = copy.position else { return false };
-    let is_foreign = position.shown.accepted <= view.number && view.history.kinship(position.shown) == Kinship::Other;
-    is_foreign || view.has_bypassed(position)
+    // These states are the same on any node.
+    view.classify_former(copy.position).needs_choice()
 }
 
 /// Whether at least two nodes, and half of all, are silent. The fault is then more likely the network's.

@@ -321,7 +321,8 @@ impl World {
                 view.upkeep.renewal = Some(RenewalCheck { node: node.clone(), uncompared: Some(0), time_s: 0 });
                 return;
             }
-            MemberRepair::Renew { node, from, others_min } => return self.renew(index, node, *from, *others_min),
+            MemberRepair::Renew { node, from, others_min, .. } => return self.renew(index, node, *from, *others_min),
+            MemberRepair::Mirror { node, from, to } => return self.mirror(index, node, *from, *to),
             _ => return,
         };
         let view = view.clone();

@@ -53,12 +53,15 @@ impl Step {
         match self {
             Step::Members(MemberRepair::Replace(order)) => Some(&order.new.node),
             Step::Members(MemberRepair::Add { new, .. }) => Some(&new.node),
-            Step::Members(MemberRepair::Recreate { node } | MemberRepair::Renew { node, .. }) | Step::CatchUp(node) => {
-                Some(node)
-            }
+            Step::Members(
+                MemberRepair::Recreate { node } | MemberRepair::Renew { node, .. } | MemberRepair::Mirror { node, .. },
+            )
+            | Step::CatchUp(node) => Some(node),
             Step::Members(
                 MemberRepair::Abandon { .. }
                 | MemberRepair::Compare { .. }
+                | MemberRepair::SwitchToMirror { .. }
+                | MemberRepair::Heal { .. }
                 | MemberRepair::Readdress { .. }
                 | MemberRepair::Remove { .. },
             )
@@ -85,7 +88,12 @@ impl Step {
             Step::Members(MemberRepair::Readdress { node, address }) => {
                 view.present().all(|member| member.node != *node || member.address == *address)
             }
-            Step::Members(MemberRepair::Compare { node }) => !view.is_in_sync(node),
+            Step::Members(
+                MemberRepair::Compare { node }
+                | MemberRepair::Mirror { node, .. }
+                | MemberRepair::SwitchToMirror { node },
+            ) => !view.is_in_sync(node),
+            Step::Members(MemberRepair::Heal { .. }) => view.upkeep.lost.is_empty(),
             Step::Members(MemberRepair::Add { new, copies }) => {
                 view.member_on(&new.node).is_some() || view.wanted_copies() >= *copies
             }
@@ -122,6 +130,14 @@ impl fmt::Display for Step {
             Step::Members(MemberRepair::Readdress { node, address }) => write!(f, "follow {node} to {address}"),
             Step::Members(MemberRepair::Compare { node }) => {
                 write!(f, "compare the copies before that on {node} leaves its drive")
+            }
+            Step::Members(MemberRepair::Mirror { node, .. }) => write!(f, "mirror the copy on {node} to another drive"),
+            Step::Members(MemberRepair::SwitchToMirror { node }) => {
+                write!(f, "switch the copy on {node} to its mirror")
+            }
+            Step::Members(MemberRepair::Heal { .. }) => f.write_str("look for lost blocks in old copies"),
+            Step::Members(MemberRepair::Renew { node, from, to, .. }) if *to == Some(*from) => {
+                write!(f, "rebuild the copy on {node} in place")
             }
             Step::Members(MemberRepair::Renew { node, .. }) => {
                 write!(f, "make the copy on {node} anew on another drive")

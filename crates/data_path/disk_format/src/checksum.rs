@@ -57,8 +57,13 @@ fn line_tail(covered: &str) -> String {
     format!("{}\"}}", &hex(&Sha256::digest(covered).into())[..LINE_DIGITS])
 }
 
+/// Whether `damaged` was once equal to `intact`, as it still has either the same checksum or all that the checksum covers.
+pub(crate) fn is_damaged_form(damaged: &[u8], intact: &[u8]) -> bool {
+    let (body, checksum) = intact.split_at(covered(intact).len());
+    damaged.ends_with(checksum) || (damaged.len() == intact.len() && damaged.starts_with(body))
+}
+
 /// The part of an intact content that its checksum covers.
-#[cfg(any(test, feature = "testing"))]
 pub fn covered(content: &[u8]) -> &[u8] {
     &content[..content.len() - CHECKSUM_HEAD.len() - 64 - CHECKSUM_TAIL.len()]
 }

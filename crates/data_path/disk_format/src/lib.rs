@@ -53,6 +53,7 @@ mod holder;
 pub mod holds;
 mod last_flush;
 pub mod layers;
+pub mod mirror;
 mod mount_id;
 pub mod node_root;
 mod record_bytes;
@@ -65,6 +66,7 @@ mod sector_file;
 mod state_file;
 pub mod sums;
 mod superblock;
+mod superblock_record;
 mod view_record;
 mod writing;
 
@@ -89,7 +91,6 @@ pub use last_flush::LastFlushFile;
 use layers::LayerList;
 use model::Origin;
 pub use record_bytes::RecordBytes;
-use record_file::RecordFile;
 pub use record_file::open_without_access_time;
 pub use regions::{REGIONS_FILE, RegionTableError, RegionTableFile};
 pub use reserve::{keep_node_reserve, with_node_reserve, with_reserve};
@@ -99,7 +100,8 @@ pub use state_file::{StateFile, StateKind};
 pub use superblock::{
     Cipher, Damage, FORMAT, GeometryError, SectorSize, Superblock, SuperblockError, TooManyWriters, check_geometry,
 };
-use view_record::writers_in_view;
+use superblock_record::{read_record, store_record, superblock_file};
+pub use superblock_record::{read_superblock, relies_on_spare, restore_records};
 pub use view_record::{
     VIEW_RECORD_BYTES_MAX, VIEW_RECORD_FILE, keep_room_for_views, read_view_record, replace_view_record,
 };
@@ -143,9 +145,10 @@ pub struct Store {
 
 impl Store {
     /// Opens the volume in `dir`: takes the locks, reads the superblock, and checks that the data is as long as the
-    /// volume. Writes nothing.
+    /// volume.
     ///
-    /// With [`LockMode::Exclusive`], it waits a few seconds for writes of the last holder that are still in flight.
+    /// With [`LockMode::Exclusive`], it waits a few seconds for writes of the last holder that are still in flight, and
+    /// [restores damaged records](restore_records). It writes nothing else.
     pub fn open(dir: &Path, access: LockMode) -> Result<Store, StoreError> {
         let folder = open_folder(dir)?;
         lock_folder(&folder, access, dir)?;
@@ -173,6 +176,14 @@ impl Store {
         if access == LockMode::Inspect {
             return Ok(());
         }
+        if access == LockMode::Exclusive {
+            restore_records(&self.dir);
+        }
+        self.check_layers()
+    }
+
+    /// Fails if a listed layer is missing or short, or an unlisted one has data. Without a lock, a merge can make it fail, too.
+    pub fn check_layers(&self) -> Result<(), StoreError> {
         layers::folder::check(&self.dir, &self.layers()?, self.length_bytes()?)
     }
 
@@ -411,38 +422,6 @@ fn lock(file: &File, access: LockMode, path: &Path) -> Result<(), StoreError> {
     }
 }
 
-/// Reads the superblock of the volume in `dir`. Needs no lock.
-///
-/// For an unencrypted volume of the first release, it takes the list of allowed writers from `view.json`.
-pub fn read_superblock(dir: &Path) -> Result<Superblock, StoreError> {
-    let (superblock, _) = read_record(dir)?;
-    if superblock.cipher != Cipher::None || !superblock.writers.is_empty() {
-        return Ok(superblock);
-    }
-    let too_many =
-        |_| StoreError::Superblock { path: dir.join(SUPERBLOCK_FILE), reason: Damage::NotASuperblock.into() };
-    superblock.with_writers(writers_in_view(dir)?).map_err(too_many)
-}
-
-/// Reads `volume.json`.
-fn read_record(dir: &Path) -> Result<(Superblock, LayerList), StoreError> {
-    let file = superblock_file(dir);
-    let content = file.read().map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => StoreError::not_a_volume(dir),
-        _ => StoreError::io(&file.path(), "read")(error),
-    })?;
-    Superblock::parse_with_layers(&content).map_err(|reason| StoreError::Superblock { path: file.path(), reason })
-}
-
-/// Replaces `volume.json`, durably.
-fn store_record(dir: &Path, superblock: &Superblock, layers: &LayerList) -> Result<(), StoreError> {
-    Ok(superblock_file(dir).replace(&superblock.render_with(layers, sums::has_sums(dir)?))?)
-}
-
-fn superblock_file(dir: &Path) -> RecordFile<'_> {
-    RecordFile { dir, name: SUPERBLOCK_FILE, bytes_max: superblock::SUPERBLOCK_BYTES_MAX }
-}
-
 /// Gives a new file the owner of `data`. Otherwise a service that runs as that user could not open files that root has
 /// created.
 fn give_to_owner(dir: &Path, file: &File) {
@@ -603,10 +582,11 @@ mod tests {
     }
 
     #[test]
-    fn a_superblock_with_any_changed_byte_is_refused_with_its_path() {
+    fn a_superblock_with_any_changed_byte_and_no_spare_is_refused_with_its_path() {
         let (_parent, dir) = created(1024);
         let path = dir.join(SUPERBLOCK_FILE);
         let good = std::fs::read(&path).unwrap();
+        std::fs::remove_file(superblock_file(&dir).spare_path()).unwrap();
         for position in 0..good.len() {
             for pattern in [0x01, 0x20, 0x80, 0xff] {
                 let mut bad = good.clone();

@@ -6,6 +6,7 @@
 //! | `_drives/CLASS/NAME` | the mount point of a drive, with a folder `VOLUME` for each of its copies |
 //! | `_drives/.ids/DRIVE` | a link to the drive's mount point |
 //! | `_drives/.states` | the drives that are drained or removed |
+//! | `_drives/.displaced` | the copies that have come to the root from a drive |
 //! | `.former-VOLUME-TAG` | a [`FormerCopy`], in the root or on a drive |
 //!
 //! While a drive hangs or is away, its link is **barred**: it leads through `.barred`, a link to itself. Every process

@@ -4,8 +4,8 @@
 //! **spare**, a preallocated file beside it, and the two files exchange their names. The old record becomes the next
 //! spare. So this never needs a new block, and frees none that another program could take.
 //!
-//! Between two replacements the spare has the same content as the record, so that an operator can restore a damaged
-//! record. sealblk does not do that by itself, because releases up to 0.8.0 change the record alone.
+//! Between two replacements the spare has the same content as the record, and stands in for a damaged record. A crash or
+//! a release up to 0.8.0 can leave an outdated spare, so each kind of record has its own test of the spare.
 //!
 //! Invariant: the spare is written only when its name is durable, so a crash leaves either the old record or the new
 //! one, intact.
@@ -18,8 +18,9 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{CWD, RenameFlags};
 use rustix::io::Errno;
 
+use super::layers::is_unreadable;
 use super::reserve::{Reserve, RoomError, Share, allocate};
-use super::{checksum, give_to_owner};
+use super::{checksum, damage_notes, give_to_owner};
 use block_io::replace::{Draft, OWNER_ONLY, ReplaceError};
 
 /// Opens a file for reading, with these further flags. A new access time would wait for a hung drive, even in a read from the
@@ -39,12 +40,53 @@ pub(crate) struct RecordFile<'a> {
     pub(crate) name: &'static str,
     /// The length of the longest content.
     pub(crate) bytes_max: usize,
+    /// Whether the other files of the folder show that a spare with this content is up to date.
+    pub(crate) is_current: fn(&Path, &[u8]) -> bool,
 }
 
 impl RecordFile<'_> {
-    /// Reads the record, up to one byte more than `bytes_max`. Needs no lock, and retries if it races with a
-    /// replacement.
+    /// Reads the record, up to one byte more than `bytes_max`, or the spare that stands in for it. Needs no lock.
     pub(crate) fn read(&self) -> io::Result<Vec<u8>> {
+        let read = self.read_record();
+        self.stand_in(&read).map_or(read, Ok)
+    }
+
+    pub(crate) fn relies_on_spare(&self) -> bool {
+        self.stand_in(&self.read_record()).is_some()
+    }
+
+    /// Gives a damaged record the content of its spare, and notes the damage. Needs no lock: the damaged file is written in
+    /// place, so a replacement that comes between stays in force.
+    pub(crate) fn restore(&self) -> io::Result<()> {
+        if !self.relies_on_spare() {
+            return Ok(());
+        }
+        let path = self.path();
+        let file = File::options().write(true).custom_flags(libc::O_NOFOLLOW).open(&path)?;
+        File::open(self.spare_path())?.sync_all()?;
+        let Some(content) = self.stand_in(&self.read_record()) else { return Ok(()) };
+        file.write_all_at(&content, 0)?;
+        file.set_len(content.len() as u64)?;
+        file.sync_all()?;
+        log::warn!("{} was damaged, and is restored from its spare", path.display());
+        damage_notes::note_file(self.dir, &path);
+        Ok(())
+    }
+
+    /// The content of the spare, if the record that was `read` is damaged and the spare is up to date. A missing record may
+    /// have been deleted on purpose.
+    fn stand_in(&self, read: &io::Result<Vec<u8>>) -> Option<Vec<u8>> {
+        let damaged = match read {
+            Ok(content) if checksum::verify(content).is_err() => content.as_slice(),
+            Err(error) if is_unreadable(error) => &[],
+            _ => return None,
+        };
+        let spare = self.read_spare()?;
+        (checksum::is_damaged_form(damaged, &spare) || (self.is_current)(self.dir, &spare)).then_some(spare)
+    }
+
+    /// Reads the record itself, and retries if that races with a replacement.
+    fn read_record(&self) -> io::Result<Vec<u8>> {
         let path = self.path();
         let mut content = Vec::new();
         for _ in 0..READS_MAX {
@@ -185,7 +227,7 @@ mod tests {
     use super::*;
 
     fn record(dir: &Path) -> RecordFile<'_> {
-        RecordFile { dir, name: "record", bytes_max: 8192 }
+        RecordFile { dir, name: "record", bytes_max: 8192, is_current: |_, _| false }
     }
 
     fn content(number: usize) -> Vec<u8> {

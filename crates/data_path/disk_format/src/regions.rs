@@ -153,6 +153,14 @@ impl RegionTableFile {
         Ok(Some(Peek { checkpoint: header.checkpoint, noted_s: header.noted_s, open_regions }))
     }
 
+    /// Reads the rows of the table in `dir`, as [`peek`](Self::peek) reads its checkpoint.
+    pub(crate) fn peek_rows(dir: &Path, volume: Uuid) -> Result<Option<PeekedRows>, RegionTableError> {
+        let path = dir.join(REGIONS_FILE);
+        let Some((file, header)) = peek_header(dir, volume)? else { return Ok(None) };
+        let rows = read_rows(&file, &header, &path).map_err(RegionTableError::io(&path, "read"))?.rows;
+        Ok(Some(PeekedRows { region_bytes: header.region_bytes, rows }))
+    }
+
     /// Whether the table in `dir` has a [seal](block_io::cache_seal).
     pub fn is_sealed(dir: &Path) -> bool {
         File::open(dir.join(REGIONS_FILE)).is_ok_and(|file| block_io::cache_seal::is_set(&file))
@@ -365,6 +373,21 @@ fn peek_header(dir: &Path, volume: Uuid) -> Result<Option<(TableFile, TableHeade
         return Err(RegionTableError::OtherVolume { path: path.to_owned(), found: header.volume, expected: volume });
     }
     Ok(Some((file, header)))
+}
+
+/// The rows of a table at one moment.
+pub(crate) struct PeekedRows {
+    region_bytes: u64,
+    rows: Vec<u64>,
+}
+
+impl PeekedRows {
+    /// Whether the byte at `offset` may have been written since the `earlier` rows were read.
+    pub(crate) fn may_be_written_since(&self, earlier: &PeekedRows, offset: u64) -> bool {
+        let row_of = |table: &PeekedRows| table.rows.get(offset.checked_div(table.region_bytes)? as usize).copied();
+        let has_intent = row_of(self).is_none_or(|row| row & 1 == 1);
+        has_intent || self.region_bytes != earlier.region_bytes || row_of(self) != row_of(earlier)
+    }
 }
 
 /// Neighbouring blocks, which go to the disk in one write.

@@ -232,8 +232,7 @@ pub fn files_of_sectors_and_sums(dir: &Path) -> Result<Vec<PathBuf>, StoreError>
 }
 
 fn sector_files(dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
-    let layers = folder::numbered(dir)?.into_iter().map(|(_, path)| path).filter(|path| !folder::is_marks(path));
-    Ok([dir.join(DATA_FILE)].into_iter().chain(layers).collect())
+    Ok(crate::layers::remains::sector_files(dir)?.into_values().collect())
 }
 
 pub(crate) fn open_for_reading(path: &Path) -> io::Result<SumFiles> {
@@ -249,6 +248,11 @@ fn open_for_writing(dir: &Path, path: &Path) -> io::Result<SumFiles> {
         options.open(beside(path, suffix)).inspect(|file| give_to_owner(dir, file))
     };
     Ok(SumFiles { map: open(MAP)?, table: open(TABLE)?, flight_log: beside(path, FLIGHT_LOG) })
+}
+
+/// The file with the checksums of the sectors at `path`.
+pub(crate) fn map_path(path: &Path) -> PathBuf {
+    beside(path, MAP)
 }
 
 fn beside(path: &Path, suffix: &str) -> PathBuf {

@@ -12,7 +12,7 @@ use serde::Deserialize;
 
 use super::record_file::RecordFile;
 use super::reserve::Reserve;
-use super::{StoreError, checksum};
+use super::{RegionTableFile, StoreError, checksum};
 use block_io::replace::ReplaceError;
 use model::View;
 
@@ -72,8 +72,14 @@ pub fn keep_room_for_views(dir: &Path) {
     Reserve::of(dir).renew();
 }
 
-fn view_file(dir: &Path) -> RecordFile<'_> {
-    RecordFile { dir, name: VIEW_RECORD_FILE, bytes_max: VIEW_RECORD_BYTES_MAX }
+pub(crate) fn view_file(dir: &Path) -> RecordFile<'_> {
+    RecordFile { dir, name: VIEW_RECORD_FILE, bytes_max: VIEW_RECORD_BYTES_MAX, is_current: has_accepted_view }
+}
+
+/// Whether a record has the view that the region table has accepted.
+fn has_accepted_view(dir: &Path, content: &[u8]) -> bool {
+    let Ok(Record { view }) = serde_json::from_slice::<Record<View>>(content) else { return false };
+    RegionTableFile::peek_accepted(dir, view.volume).is_ok_and(|accepted| accepted == view.number.0)
 }
 
 fn too_long(kind: io::ErrorKind) -> io::Error {

@@ -13,6 +13,7 @@ use crate::journal::CommandLine;
 use crate::libvirt::VmRefusal;
 use crate::lock::LockError;
 use crate::rekey::RekeyRefusal;
+use crate::relocate::RelocateRefusal;
 use crate::remove::RemoveRefusal;
 use crate::rename::RenameRefusal;
 use crate::systemd::{NoServices, ServiceError};
@@ -67,6 +68,8 @@ pub enum DiskError {
     NotRemoved { name: DiskName, reason: RemoveRefusal },
     #[error("disk {name} was not renamed: {reason}")]
     NotRenamed { name: DiskName, reason: RenameRefusal },
+    #[error("{name} stays on its drive: {reason}")]
+    NotRelocated { name: DiskName, reason: RelocateRefusal },
     #[error("{name} keeps its key: {reason}")]
     NotRekeyed { name: DiskName, reason: RekeyRefusal },
     #[error("the VM cannot get the disk {}: {reason}", .socket.display())]

@@ -26,12 +26,14 @@ use crate::error::{not_changed, not_opened};
 use crate::files::{is_taken, remove_file};
 use crate::lock::KeysInUse;
 use crate::rekey::Rekey;
+use crate::relocate::Relocation;
 use crate::rename::Rename;
 use crate::{DiskError, Root, crash};
 use block_io::replace::replace;
 use manager::durable::sync_folder_of;
 use manager::installed::all_files;
-use model::DiskName;
+use manager::operations::rename::FolderMove;
+use model::{DiskName, DriveClass};
 
 /// The journal of a host. Only the holder of a name's lock may change the records for that name.
 pub(crate) struct Journal<'a> {
@@ -44,6 +46,7 @@ pub(crate) struct Journal<'a> {
 pub(crate) enum Unfinished {
     Rename(Rename),
     Rekey(Rekey),
+    Relocation(Relocation),
 }
 
 impl Journal<'_> {
@@ -72,12 +75,18 @@ impl Journal<'_> {
         self.changes()?.first().map_or(Ok(()), |change| Err(change.in_the_way()))
     }
 
+    /// Fails while the parent or a clone of a folder moves to another drive. Only one of its two folders would learn a new path.
+    pub fn check_no_moving_relative(&self, folder: &FolderMove) -> Result<(), DiskError> {
+        let is_of_relative = |change: &&Unfinished| matches!(change, Unfinished::Relocation(other) if other.folder.is_related_to(folder));
+        self.changes()?.iter().find(is_of_relative).map_or(Ok(()), |change| Err(change.in_the_way()))
+    }
+
     /// Finds the change of a disk's key. Reads no record of another disk.
     pub fn rekey_of(&self, name: &DiskName) -> Result<Option<Rekey>, DiskError> {
         let file = self.file(name, CHANGE);
         match read(&file).map_err(not_opened(&file))? {
             Some(Unfinished::Rekey(rekey)) => Ok(Some(rekey)),
-            Some(Unfinished::Rename(_)) | None => Ok(None),
+            Some(_) | None => Ok(None),
         }
     }
 
@@ -198,6 +207,7 @@ impl Unfinished {
         let command = match self {
             Unfinished::Rename(rename) => rename.command(),
             Unfinished::Rekey(rekey) => rekey.command(),
+            Unfinished::Relocation(relocation) => relocation.command(),
         };
         DiskError::Unfinished { command }
     }
@@ -207,6 +217,7 @@ impl Unfinished {
         match self {
             Unfinished::Rename(rename) => vec![&rename.old, &rename.new],
             Unfinished::Rekey(rekey) => vec![&rekey.name],
+            Unfinished::Relocation(relocation) => vec![&relocation.name],
         }
     }
 }
@@ -216,6 +227,7 @@ impl Unfinished {
 pub enum CommandLine {
     Rename { old: DiskName, new: DiskName },
     Rekey { name: DiskName },
+    Relocate { name: DiskName, class: DriveClass },
 }
 
 impl fmt::Display for CommandLine {
@@ -223,6 +235,7 @@ impl fmt::Display for CommandLine {
         match self {
             CommandLine::Rename { old, new } => write!(f, "sealblk disk rename {old} {new}"),
             CommandLine::Rekey { name } => write!(f, "sealblk disk rekey {name}"),
+            CommandLine::Relocate { name, class } => write!(f, "sealblk disk set {name} --class {class}"),
         }
     }
 }

@@ -13,7 +13,8 @@
 //! | [`attach`], `attach_folder`, `attach_successor`, [`detach`] | brings an existing volume to this host, and takes a replicated one off |
 //! | [`wrapping`] | the wrapping key: how it is saved, loaded and rotated |
 //! | [`lock`] | the host key, under which all key files are locked |
-//! | [`remove`], [`rename`], [`rekey`] | the other commands |
+//! | [`lost`] | the backups and the name of a disk that has lost all its copies |
+//! | [`remove`], [`rename`], [`rekey`], [`relocate`] | the other commands |
 //! | [`journal`], `creation` | the records of unfinished commands, and the lock of a disk's name |
 //! | [`host`], [`root`], [`systemd`] | the disks, the paths and the services of a host |
 //! | [`users`] | the virtual machine or block device that uses a disk |
@@ -46,11 +47,13 @@ pub mod host;
 pub mod journal;
 pub mod libvirt;
 pub mod lock;
+pub mod lost;
 pub mod mounts;
 pub mod new_settings;
 pub mod nightly;
 pub mod rekey;
 mod rekey_keys;
+pub mod relocate;
 pub mod remote_users;
 pub mod remove;
 pub mod rename;

@@ -130,7 +130,9 @@ impl Rename {
             && is_named_after(dir, old)
         {
             let new_dir = dir.with_file_name(new.as_str());
-            folder = Some(FolderMove::plan(dir, &new_dir)?);
+            let planned = FolderMove::plan(dir, &new_dir)?;
+            host.journal().check_no_moving_relative(&planned)?;
+            folder = Some(planned);
             settings.push(Change::set("dir", new_dir.display()));
         }
 
@@ -282,7 +284,7 @@ fn is_named_after(dir: &Path, name: &DiskName) -> bool {
 
 /// The services that have a clone of the folder open. Fails if another process has one open, as this command cannot
 /// make that process read the new path.
-fn services_of_clones(host: &Host, folder: &FolderMove) -> Result<Vec<Service>, DiskError> {
+pub(crate) fn services_of_clones(host: &Host, folder: &FolderMove) -> Result<Vec<Service>, DiskError> {
     let disks = host.disks()?;
     let mut services = Vec::new();
     for clone in folder.open_clones()? {

@@ -20,7 +20,7 @@ use crate::files::{
 };
 use crate::journal::NameLock;
 use crate::new_settings::{NewSettings, absolute_source};
-use crate::{DiskError, Host};
+use crate::{DiskError, Host, lost};
 use admin::discovery::drive_dirs;
 use crypto::xts::XtsKey;
 use keys::KeySource;
@@ -118,8 +118,11 @@ impl Restoration {
         }
         if !(was_interrupted && is_taken(&file)) {
             let key = Some(self.key_source.as_str());
-            NewSettings { name, place: self.creation.place(host), socket_group, key, serial: None }.write(host)?;
+            let inherited = lost::parked_settings(host, name, socket_group.is_some());
+            NewSettings { name, place: self.creation.place(host), socket_group, key, serial: None }
+                .write_with(host, &inherited)?;
         }
+        lost::remove_parked_settings(host, name)?;
         self.creation.serve(host)?;
         host.journal().end_creation(name)
     }

@@ -6,6 +6,7 @@
 //! Invariant: no other host sees the new etcd before it is complete, and no copy is changed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use uuid::Uuid;
@@ -21,7 +22,7 @@ use crate::roster::Roster;
 use crate::{SiteError, SiteFiles, SiteNode, install, relocate, renew, secrets, stand_in};
 use host_disks::Host;
 use manager::durable::remove_durably;
-use manager::recovery::check_no_newer_former;
+use manager::recovery::{Action, Findings, Plan};
 use manager::site::hosts::{HostSite, label};
 use manager::site::{Node, Site, Standing};
 use model::{NodeName, View};
@@ -51,24 +52,26 @@ pub struct RecoveredDisk {
     pub volume: Uuid,
     pub label: String,
     pub fate: Fate,
-    /// The number of copies before the recovery.
-    pub wanted_copies: usize,
     /// True if the node that has served the disk is given up.
     pub has_lost_host: bool,
 }
 
 /// What becomes of a volume.
 pub enum Fate {
-    /// The volume keeps all its copies.
-    Whole,
-    /// The volume goes on with the copies on these nodes. One of them was in sync, as far as the survivors know.
-    Reduced(Vec<NodeName>),
-    /// The volume goes on from the outdated copy on this node, which has all writes up to this time, in seconds since 1970.
-    Salvaged { node: NodeName, complete_s: u64 },
+    /// The volume goes on by this plan.
+    GoesOn(Box<Plan>),
     /// No copy answers. The view stays as it was.
     NoCopy,
     /// The copies disagree. The view stays as it was, and a person has to choose.
     Undecided(RecoveryError),
+}
+
+impl Fate {
+    /// Whether the volume goes on without some of its copies, or from an outdated one.
+    pub fn has_losses(&self) -> bool {
+        let Fate::GoesOn(plan) = self else { return false };
+        matches!(plan.action, Action::Salvage(_)) || plan.next.present().count() != plan.before.present().count()
+    }
 }
 
 /// Asks the nodes and their copies, and plans the recovery. `moved` are the nodes that have a new address.
@@ -112,6 +115,7 @@ pub(crate) fn plan(host: &Host, record: HostRecord, moved: &[SiteNode], lock: Si
     check_no_later_generation(host, &record, &dump)?;
     let configs = install::options_of_services(host)?.certificate()?.current();
     let Inquest { site, mut answers } = Inquest::hold(&mut dump, &configs)?;
+    let site = Arc::new(site);
     let silent: BTreeSet<&NodeName> =
         site.nodes.iter().filter(|(_, node)| node.is_silent()).map(|(name, _)| name).collect();
 
@@ -269,7 +273,7 @@ fn recover_volume(
     freshness: Freshness,
     volume: Uuid,
     mut answers: Vec<NodeAnswer>,
-    site: &Site,
+    site: &Arc<Site>,
     lost: &BTreeSet<&NodeName>,
 ) -> Option<RecoveredDisk> {
     let stored = dump.view(volume);
@@ -278,29 +282,18 @@ fn recover_volume(
         return None;
     }
     answers.retain(|answer| newest.member_on(&answer.node).is_some());
-    let mut rebuilt = recovery::rebuild(stored.as_ref(), freshness, &answers, |node| lost.contains(node));
-    if let Ok((_, salvaged)) = recovery::best(stored.as_ref(), &answers, None) {
-        rebuilt = check_no_newer_former(site, &newest, salvaged).and(rebuilt);
-    }
-    let fate = match rebuilt {
-        Ok(rebuilt) => {
-            let view = with_new_addresses(rebuilt.view, site);
-            dump.set_view(&view);
-            match rebuilt.salvaged {
-                Some(node) => {
-                    let copy =
-                        answers.iter().filter(|answer| answer.node == node).flat_map(|answer| &answer.result).next();
-                    Fate::Salvaged { complete_s: copy.map_or(0, |copy| copy.noted_s), node }
-                }
-                None if view.present().count() == newest.present().count() => Fate::Whole,
-                None => Fate::Reduced(view.present().map(|member| member.node.clone()).collect()),
-            }
+    let findings = Findings { volume, stored, answers, site: site.clone() };
+    let fate = match Plan::rebuild(&findings, freshness, |node| lost.contains(node)) {
+        Ok(mut plan) => {
+            plan.next = with_new_addresses(plan.next, site);
+            dump.set_view(&plan.next);
+            Fate::GoesOn(Box::new(plan))
         }
         Err(RecoveryError::Nobody { .. }) => Fate::NoCopy,
         Err(disagreement) => Fate::Undecided(disagreement),
     };
     let has_lost_host = !newest.is_kept && newest.home_node().is_some_and(|node| lost.contains(node));
-    Some(RecoveredDisk { volume, label: label(&newest), fate, wanted_copies: newest.wanted_copies(), has_lost_host })
+    Some(RecoveredDisk { volume, label: label(&newest), fate, has_lost_host })
 }
 
 /// The next view, with the present addresses of members that have moved. The same view if none has.

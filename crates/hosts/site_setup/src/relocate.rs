@@ -11,7 +11,7 @@ use crate::dump_file::DumpFile;
 use crate::local_etcd::LocalEtcd;
 use crate::node::{CLIENT_PORT, HostAddress, client_urls_in, view_of};
 use crate::record::{HostRecord, Stage};
-use crate::recover::{self, Fate};
+use crate::recover;
 use crate::roster::Roster;
 use crate::{SiteError, SiteFiles, SiteNode, install, renew};
 use host_disks::Host;
@@ -43,7 +43,7 @@ pub fn relocate(host: &Host, moved: &[SiteNode]) -> Result<Moved, SiteError> {
     if !recovery.lost.is_empty() {
         return Ok(Moved::Awaits(recovery.lost));
     }
-    if recovery.disks.iter().any(|disk| matches!(disk.fate, Fate::Reduced(_) | Fate::Salvaged { .. })) {
+    if recovery.disks.iter().any(|disk| disk.fate.has_losses()) {
         return Err(SiteError::MoveLoses);
     }
     recovery.carry_out(host)?;

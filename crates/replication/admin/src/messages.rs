@@ -82,6 +82,11 @@ pub enum DriveChange {
     /// Makes a former copy the node's copy again. The present copy, which no writer may be using, becomes a former one.
     Recall(FormerCopy),
     DeleteFormer(FormerCopy),
+    /// Makes the node's copy a former one, unless it has accepted a later view than `newest`.
+    SetAside {
+        volume: Uuid,
+        newest: ViewNumber,
+    },
     /// Drops the link to a copy on a faulty drive. The node finds that copy again if the drive returns.
     Forget {
         volume: Uuid,
@@ -102,14 +107,23 @@ pub enum MemberRepair {
     Readdress { node: NodeName, address: String },
     /// Begins the comparison that has to pass before the sound copy of a member is renewed or removed.
     Compare { node: NodeName },
-    /// Has a member make its copy anew on another of its drives.
+    /// Has a member make its copy anew, and keep the old one as a former copy.
     Renew {
         node: NodeName,
         /// The drive that has the copy. A late or repeated order fails by this.
         from: DriveId,
         /// How many other copies have to be in sync, if the copy is sound.
         others_min: usize,
+        /// The drive for the new copy, which may be `from` or a closed root. With `None` the replica chooses another one.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        to: Option<DriveId>,
     },
+    /// Has a member begin to mirror its copy to another of its drives. The copy stays in sync meanwhile.
+    Mirror { node: NodeName, from: DriveId, to: DriveId },
+    /// Has a member put the mirror, which has caught up, in the place of its copy.
+    SwitchToMirror { node: NodeName },
+    /// Heals lost blocks from the old copies on these nodes.
+    Heal { nodes: Vec<model::NewMember> },
     /// Adds a member, unless the volume has `copies` already.
     Add { new: model::NewMember, copies: usize },
     /// Removes a member, if `copies` others are in sync. A sound copy has to pass [`Compare`](Self::Compare) first.
@@ -246,6 +260,7 @@ impl fmt::Display for FoundRange {
         }
         let what = match outcome {
             writer::Outcome::Zeroed => "lost, and replaced by zeros",
+            writer::Outcome::Repaired if right.is_empty() && differing.is_empty() => "repaired from an old copy",
             _ if right.is_empty() && differing.is_empty() => "lost",
             writer::Outcome::Unsaved => "not repaired, as the copy cannot save the block first",
             writer::Outcome::Reported => "not repaired",

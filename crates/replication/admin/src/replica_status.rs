@@ -12,6 +12,9 @@ pub struct ReplicaStatus {
     pub nodes: Vec<String>,
     /// Seconds until the certificate expires; 0 if it has expired.
     pub certificate_seconds: u64,
+    /// The replica's certificate, by which a command on this node can ask other nodes. `None` up to 0.9.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificate_files: Option<CertificateFiles>,
     /// The free space of the drive that has most, if it is known.
     #[serde(default)]
     pub free_bytes: Option<u64>,
@@ -29,6 +32,15 @@ pub struct ReplicaStatus {
     pub unused_mounts: Vec<String>,
     /// The open copies on sound drives: those that a writer uses, or has used less than a minute ago.
     pub copies: Vec<CopyStatus>,
+}
+
+/// The absolute paths of a replica's `--tls-*` arguments.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CertificateFiles {
+    pub cert: String,
+    pub key: String,
+    pub ca: String,
+    pub crl: Option<String>,
 }
 
 /// The state of one copy.
@@ -100,6 +112,7 @@ mod tests {
         let copies = states.iter().map(copy).collect();
         let nodes = vec!["node-a".to_owned()];
         ReplicaStatus {
+            certificate_files: None,
             drives: Vec::new(),
             unused_mounts: Vec::new(),
             nodes,

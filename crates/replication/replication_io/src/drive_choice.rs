@@ -1,7 +1,7 @@
 //! Which drive of a node gets a new copy. The replica decides, and upkeep has to foresee whether the copy will fit.
 
 use crate::measure::margin_bytes;
-use model::{DriveClass, DriveReport, View, ViewNumber};
+use model::{DriveClass, DriveReport, DriveState, View, ViewNumber};
 
 /// The drive with most room among those that would get a copy of this class.
 pub fn best<'a>(drives: &'a [DriveReport], class: &DriveClass) -> Option<&'a DriveReport> {
@@ -21,6 +21,11 @@ pub fn choose<'a>(drives: &'a [DriveReport], view: &View) -> Option<&'a DriveRep
         |drive: &DriveReport| (drive.provisioned_bytes as f64 + view.size_bytes as f64) / drive.total_bytes as f64;
     let fitting = candidates(drives, view.class()).into_iter().filter(|drive| room_bytes(drive) > wanted_bytes);
     fitting.min_by(|one, other| share(one).total_cmp(&share(other))).or(Some(best))
+}
+
+/// The closed root, if it is of this class. It takes what a person has ordered off another drive, if nothing else can.
+pub fn closed_root<'a>(drives: &'a [DriveReport], class: &DriveClass) -> Option<&'a DriveReport> {
+    drives.iter().find(|drive| drive.id.is_root() && drive.state == DriveState::Closed && drive.name.class() == class)
 }
 
 /// The free space that a drive would have beyond its margin, beside a copy of this size. `None` if the copy does not fit.

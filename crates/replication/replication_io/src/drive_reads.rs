@@ -36,7 +36,7 @@ pub(crate) fn await_records(dir: &Path) {
 }
 
 /// Whether the drive of the copy in `dir` delivers the superblock, and the oldest sectors at `offset`.
-pub(crate) fn can_read(dir: &Path, offset: u64) -> bool {
+pub fn can_read(dir: &Path, offset: u64) -> bool {
     let can_read_block = |name, offset| match Block::at(&dir.join(name), offset) {
         Ok(block) => !block.is_unreadable(),
         // The file system has no direct I/O.
@@ -46,7 +46,7 @@ pub(crate) fn can_read(dir: &Path, offset: u64) -> bool {
 }
 
 /// Whether the drive of the copy in `dir` fails reads in general, and not only at a bad sector.
-pub(crate) fn reads_nothing(dir: &Path) -> bool {
+pub fn reads_nothing(dir: &Path) -> bool {
     let records = [SUPERBLOCK_FILE, VIEW_RECORD_FILE].into_iter().flat_map(|name| Block::at(&dir.join(name), 0));
     if are_several_and_unreadable(records) {
         return true;

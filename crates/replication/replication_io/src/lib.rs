@@ -12,7 +12,7 @@
 //! | [`measure`] | asks the copies how much room they have, and when they were written |
 //! | [`recovery`] | goes on when the stored view, or the last copy in sync, is lost |
 //! | [`proof`] | a writer's signature, which shows that it holds the volume's key |
-//! | `drive_reads` | reads that show whether a drive works |
+//! | [`drive_reads`] | reads that show whether a drive works |
 //! | [`own_drive`] | a time limit for work on the copy of this node |
 //! | [`permit`] | the right of a node without that key to repair the volume |
 //!
@@ -20,7 +20,7 @@
 
 pub mod copy;
 pub mod drive_choice;
-mod drive_reads;
+pub mod drive_reads;
 #[cfg(feature = "testing")]
 mod earlier_protocol;
 pub mod errands;

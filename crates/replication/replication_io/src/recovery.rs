@@ -10,9 +10,8 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 use super::each;
-use super::presence::drive_fault;
 use super::transport::{OpenError, examine};
-use model::{Checkpoint, Incarnation, Kinship, Member, MemberState, NodeName, View, ViewNumber};
+use model::{Checkpoint, CopyState, Incarnation, MEMBERS_MAX, Member, MemberState, NodeName, View, ViewNumber};
 use replication::message::Examination;
 use tls::Configs;
 
@@ -50,17 +49,6 @@ pub fn examine_copies(
     answers
 }
 
-/// Replaces the answers of the copies in sync whose drives fail by that fault. A dead drive still gives its records from the
-/// kernel's caches, and would keep the volume from being salvaged.
-pub fn discount_failing_drives(stored: &View, answers: &mut [NodeAnswer], configs: &Configs) {
-    for answer in answers.iter_mut().filter(|answer| answer.result.is_ok() && stored.is_in_sync(&answer.node)) {
-        let Some(member) = stored.present().find(|member| member.node == answer.node) else { continue };
-        if let Some(fault) = drive_fault(member, stored.volume, configs) {
-            answer.result = Err(fault);
-        }
-    }
-}
-
 /// Builds the view that replaces a stored one which is lost, or older than those of the copies. Returns `None` if the
 /// stored view is new enough.
 ///
@@ -84,7 +72,7 @@ pub fn restore(
             return Ok(Some(reunited(stored, known(Some(stored), answers), node, chosen)));
         }
         let mut next = restored(&chosen.view, known(stored, answers))?;
-        if stored.is_some_and(|stored| stored.history.evidence.diverged.is_some()) && next.is_in_sync(node) {
+        if stored.is_some_and(|stored| stored.diverged().is_some()) && next.is_in_sync(node) {
             keep_side_of(chosen, answers, &mut next);
         } else {
             assume_doubts(&mut next, answers);
@@ -92,22 +80,23 @@ pub fn restore(
         return Ok(Some(next));
     }
     if let Some(stored) = stored {
-        let bypassed = said.iter().find(|(_, copy)| stored.has_bypassed(copy.position())).map(|(node, _)| *node);
-        if let Some(node) = stored.history.evidence.diverged.as_ref().or(bypassed) {
+        let bypassed =
+            said.iter().find(|(node, copy)| state_of(stored, node, copy) == CopyState::Diverged).map(|(node, _)| *node);
+        if let Some(node) = stored.diverged().or(bypassed) {
             return Err(RecoveryError::Diverged { node: node.clone() });
         }
     }
     let Some((node, newest)) = said.iter().max_by_key(|(_, said)| said.view.number) else {
         return Err(RecoveryError::nobody(answers));
     };
-    let other = said.iter().find(|(_, said)| newest.view.history.kinship(said.shown()) == Kinship::Other);
+    let other = said.iter().find(|(node, copy)| state_of(&newest.view, node, copy) == CopyState::Foreign);
     if let Some((other, _)) = other {
         return Err(RecoveryError::Histories { nodes: [(*node).clone(), (*other).clone()] });
     }
     if let Some(stored) = stored
         && stored.number >= newest.view.number
     {
-        if stored.history.kinship(newest.shown()) != Kinship::Same {
+        if !state_of(stored, node, newest).is_of_history() {
             return Err(RecoveryError::OtherHistory { node: (*node).clone() });
         }
         return Ok(None);
@@ -121,7 +110,7 @@ pub fn restore(
 fn assume_doubts(view: &mut View, answers: &[NodeAnswer]) {
     dispute_old_copies(view, answers);
     let is_at_rest = |answer: &NodeAnswer| answer.result.as_ref().is_ok_and(|copy| copy.open_regions == 0);
-    view.history.evidence.is_uncompared = !answers.iter().all(is_at_rest);
+    view.history.evidence.set_uncompared(!answers.iter().all(is_at_rest));
 }
 
 /// Disputes the members that are behind, and the added ones that may have brought their former copy.
@@ -131,7 +120,7 @@ fn dispute_old_copies(view: &mut View, answers: &[NodeAnswer]) {
     let is_new = |copy: &Examination| copy.checkpoint == Checkpoint::default() && copy.open_regions == 0;
     for member in view.members.iter().filter(|member| member.state == MemberState::Added) {
         if !said.iter().any(|(node, copy)| **node == member.node && is_new(copy)) {
-            view.history.evidence.disputed.push(member.node.clone());
+            view.history.evidence.dispute(member.node.clone());
         }
     }
 }
@@ -149,10 +138,10 @@ fn keep_side_of(chosen: &Examination, answers: &[NodeAnswer], next: &mut View) {
 
 /// Whether the volume has gone on without the writes of a copy, while its store of views was sound.
 fn is_bypassed(stored: &View, node: &NodeName, copy: &Examination) -> bool {
-    let is_kin = copy.view.number <= stored.number && stored.history.kinship(copy.shown()) == Kinship::Same;
-    let is_bypassed = stored.has_bypassed(copy.position()) || stored.history.evidence.diverged.as_ref() == Some(node);
+    let state = state_of(stored, node, copy);
+    let is_bypassed = state == CopyState::Diverged || stored.diverged() == Some(node);
     let has_place = stored.member_on(node).is_some() || copy.view.member_on(node).is_some();
-    is_kin && is_bypassed && has_place
+    state.is_of_history() && is_bypassed && has_place
 }
 
 /// Builds the view that goes back to the bypassed `copy` on `node`. All other members are resynced from that copy.
@@ -204,11 +193,8 @@ pub fn best<'a>(
     let said = said(answers);
     let Some(view) = newest_view(stored, answers) else { return Err(RecoveryError::nobody(answers)) };
     for &(node, copy) in &said {
-        let Some(member) = view.member_on(node) else { continue };
-        let is_in_sync = matches!(view.members[usize::from(member.0)].state, MemberState::InSync(_));
-        let is_given_up = view.history.kinship(copy.shown()) == Kinship::GivenUp;
-        if is_in_sync && !is_given_up && !view.is_too_old(copy.position()) {
-            return Err(match view.history.evidence.diverged.clone() {
+        if state_of(view, node, copy) == CopyState::InSync {
+            return Err(match view.diverged().cloned() {
                 Some(node) => RecoveryError::Diverged { node },
                 None => RecoveryError::NotNeeded { node: node.clone() },
             });
@@ -221,7 +207,7 @@ pub fn best<'a>(
         if is_excluded || view.member_on(candidate).is_none() {
             continue;
         }
-        if view.history.kinship(copy.shown()) == Kinship::Same {
+        if state_of(view, candidate, copy).is_of_history() {
             wanted.push((candidate, copy));
         } else if of_other_history.is_none() {
             of_other_history = Some(candidate);
@@ -264,6 +250,9 @@ pub fn salvage(stored: Option<&View>, answers: &[NodeAnswer], node: &NodeName, c
         }
     }
     let was_served = view.in_sync().next().is_some();
+    if view.member_on(node).is_none() {
+        readmit(node, &copy.view, &mut next);
+    }
     for member in &mut next.members {
         member.state = match member.state {
             // The copy gets its new incarnation when it is opened.
@@ -277,6 +266,22 @@ pub fn salvage(stored: Option<&View>, answers: &[NodeAnswer], node: &NodeName, c
         dispute_old_copies(&mut next, answers);
     }
     next
+}
+
+/// Gives a former member its entry in `next` back. `own` is the last view that its copy has accepted.
+fn readmit(node: &NodeName, own: &View, next: &mut View) {
+    next.upkeep.replacements.clear();
+    let Some(entry) = own.members.iter().find(|member| member.node == *node) else { return };
+    if next.place_of(node).is_some() {
+        return;
+    }
+    // The members in sync are about to be removed.
+    let is_free = |member: &&mut Member| matches!(member.state, MemberState::Retired | MemberState::InSync(_));
+    if next.members.len() < MEMBERS_MAX {
+        next.members.push(entry.clone());
+    } else if let Some(free) = next.members.iter_mut().find(is_free) {
+        free.clone_from(entry);
+    }
 }
 
 /// The view of a volume in a store that is built anew.
@@ -352,6 +357,10 @@ pub fn renumbered(view: &View) -> View {
     View { number: ViewNumber(view.number.0 + SKIPPED), ..view.clone() }
 }
 
+fn state_of(view: &View, node: &NodeName, copy: &Examination) -> CopyState {
+    view.classify(node, Some(copy.position()))
+}
+
 /// The answers of the nodes whose copies could be examined.
 fn said(answers: &[NodeAnswer]) -> Vec<(&NodeName, &Examination)> {
     answers.iter().filter_map(|answer| Some((&answer.node, answer.result.as_ref().ok()?))).collect()
@@ -405,14 +414,20 @@ pub enum RecoveryError {
     #[error("no copy that answers was ever served, so none knows which are in sync: use `sealblk disk salvage`")]
     NeverServed,
     /// A node was making its copy anew, and the copy that it has set aside is newer than all present ones.
-    #[error(
-        "node {node} keeps a former copy that is newer: run `sealblk drive recall` there, then `sealblk disk salvage`"
-    )]
+    #[error("node {node} keeps a former copy that is newer: run `sealblk disk recover` there")]
     FormerIsNewer { node: NodeName },
     #[error("the copy on node {node} is in use: stop the disk's service or pod, or let its repair end")]
     InUse { node: NodeName },
-    #[error("the copy on node {node} was never complete: name another node, or see `sealblk drive recall`")]
+    #[error("the copy on node {node} was never complete: name another node, or see `sealblk disk recover`")]
     Unfinished { node: NodeName },
+    #[error("the list of copies is lost: run `sealblk disk restore-view` first")]
+    NoView,
+    #[error("the copy on node {node} has diverged: run `sealblk disk recover` first")]
+    OtherDiverged { node: NodeName },
+    #[error(
+        "the copy on node {node} was made on another node: give a host that node's name, and mount the drive there"
+    )]
+    OfOtherNode { node: NodeName },
     /// A copy in sync has answered.
     #[error(
         "node {node} has a copy that is in sync: serve the volume as usual, after `sealblk disk restore-view` if its list of copies is lost"
@@ -475,15 +490,15 @@ mod tests {
         let answers = [answer("a", &known_to_copies, 10), answer("b", &view(5, 1, [IN_SYNC; 3]), 10)];
         let without_c = |stored| rebuild(stored, Freshness::Lagging, &answers, |node| *node == name("c")).unwrap().view;
         let mut saved = known_to_copies.clone();
-        saved.history.evidence.disputed = vec![name("b")];
+        saved.history.evidence.set_disputed(vec![name("b")]);
         for recovered in [
             restore(None, &answers, None).unwrap().unwrap(),
             restore(None, &answers, Some(&name("a"))).unwrap().unwrap(),
             without_c(None),
             without_c(Some(&saved)),
         ] {
-            assert_eq!(recovered.history.evidence.disputed, [name("b")]);
-            assert!(recovered.history.evidence.is_uncompared);
+            assert_eq!(recovered.history.evidence.disputed(), [name("b")]);
+            assert!(recovered.history.evidence.is_uncompared());
         }
         assert!(!without_c(Some(&known_to_copies)).history.evidence.has_doubts());
     }
@@ -505,7 +520,7 @@ mod tests {
         let next = restore(Some(&old), &answers, None).unwrap().unwrap();
         assert_eq!((next.number, next.in_sync().count(), next.writer.clone()), (ViewNumber(10), 2, None));
         assert_eq!(next.check(), Ok(()));
-        assert_eq!(next.history.kinship(answers[0].result.as_ref().unwrap().shown()), Kinship::Same);
+        assert!(state_of(&next, &answers[0].node, answers[0].result.as_ref().unwrap()).is_of_history());
         assert_eq!(restore(None, &answers, None).unwrap(), Some(next), "no view is stored");
         assert_eq!(restore(Some(&new), &answers, None).unwrap(), None, "the stored view is new enough");
 
@@ -515,8 +530,8 @@ mod tests {
         let other = [answer("a", &new, 12), answer("c", &view(6, 2, [IN_SYNC; 3]), 5)];
         assert!(matches!(restore(Some(&old), &other, None), Err(RecoveryError::Histories { .. })));
         let chosen = restore(Some(&old), &other, Some(&name("c"))).unwrap().unwrap();
-        let given_up = other[0].result.as_ref().unwrap().shown();
-        assert_eq!((chosen.number, chosen.history.kinship(given_up)), (ViewNumber(10), Kinship::GivenUp));
+        let given_up = other[0].result.as_ref().unwrap().position();
+        assert_eq!((chosen.number, chosen.classify_former(Some(given_up))), (ViewNumber(10), CopyState::Abandoned));
     }
 
     #[test]
@@ -525,7 +540,7 @@ mod tests {
         let mut new = answer("c", &last, 0);
         new.result.as_mut().unwrap().open_regions = 0;
         let answers = [answer("a", &last, 10), answer("b", &last, 8), new];
-        assert_eq!(restore(None, &answers, None).unwrap().unwrap().history.evidence.disputed, [name("b")]);
+        assert_eq!(restore(None, &answers, None).unwrap().unwrap().history.evidence.disputed(), [name("b")]);
     }
 
     #[test]
@@ -537,14 +552,14 @@ mod tests {
                 rebuild(Some(&last), Freshness::Current, &answers, |node| *node == name("a")).unwrap().view
             };
             assert_eq!(salvaged(silent("b")).member_on(&name("b")), None);
-            assert_eq!(salvaged(answer("b", &last, 7)).history.evidence.disputed, [name("b")]);
+            assert_eq!(salvaged(answer("b", &last, 7)).history.evidence.disputed(), [name("b")]);
         }
     }
 
     #[test]
     fn copy_that_was_never_complete_is_no_side_of_a_divergence() {
         let mut stored = view(9, 1, [IN_SYNC, IN_SYNC, MemberState::Behind]);
-        stored.history.evidence.diverged = Some(name("c"));
+        stored.history.evidence.note_diverged(name("c"));
         let answers = [answer("a", &stored, 12), answer("c", &stored, 0)];
         assert!(matches!(restore(Some(&stored), &answers, Some(&name("c"))), Err(RecoveryError::Unfinished { .. })));
         assert!(matches!(best(Some(&stored), &answers, None), Err(RecoveryError::Diverged { .. })));

@@ -95,6 +95,10 @@ impl Reloading {
             }
         }
     }
+
+    pub fn paths(&self) -> &TlsPaths {
+        &self.paths
+    }
 }
 
 /// The metadata by which a change to each file is detected: device, inode, length, and mtime and ctime in nanoseconds.

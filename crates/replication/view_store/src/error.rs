@@ -27,7 +27,7 @@ pub enum ViewStoreError {
     Kept { volume: Uuid },
     /// The stored view is damaged, or older than one that was read before.
     #[error(
-        "{place} cannot be used: {reason}: {}restore it from the copies' records with `sealblk disk restore-view`",
+        "{place} cannot be used: {reason}: {}restore it from the copies' records with `sealblk disk recover`",
         if .reason.is_readable() { "" } else { "move it away, then " }
     )]
     Damaged { place: String, reason: RecordDamage },
@@ -36,7 +36,7 @@ pub enum ViewStoreError {
     Newer { place: String, reason: RecordDamage },
     /// The store would drop the snapshots of a view, or hides those that it has. Nothing has changed.
     #[error(
-        "{place} cannot be used with snapshots or an origin, as the API server drops their list: apply deploy/volumes.yaml of this version of sealblk. If that is done, the list is lost: move the view away, then restore it from the copies' records with `sealblk disk restore-view`"
+        "{place} cannot be used with snapshots or an origin, as the API server drops their list: apply deploy/volumes.yaml of this version of sealblk. If that is done, the list is lost: move the view away, then restore it from the copies' records with `sealblk disk recover`"
     )]
     DropsSnapshots { place: String },
     /// The store is unreachable or has refused the request. Nothing has changed.

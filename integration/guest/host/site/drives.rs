@@ -73,7 +73,10 @@ fn survivor_that_was_making_its_copy_anew_recovers_the_site_with_its_former_copy
     site.hosts[B].cut_power();
 
     let recovered = site.output(C, "sealblk site recover --yes");
-    assert!(!recovered.status.success() && String::from_utf8_lossy(&recovered.stdout).contains("sealblk drive recall"));
+    assert!(
+        !recovered.status.success()
+            && String::from_utf8_lossy(&recovered.stdout).contains("newer: run `sealblk disk recover` there")
+    );
     site.run(C, "sealblk drive recall vm --yes && sealblk disk salvage vm --yes && sealblk disk attach vm");
     let mut guest = Guest::connect(&site.socket(C, "vm"));
     for offset in offsets {

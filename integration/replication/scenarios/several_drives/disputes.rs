@@ -90,7 +90,7 @@ fn doubts_that_release_0_8_has_dropped_are_restored_by_the_next_claim() {
     assert!(evidence().has_doubts());
     let service = site.serve(0, &disk);
     Guest::connect(&service.socket).read(0, 4096);
-    assert_ne!(evidence().unsettled, ViewNumber::NONE);
+    assert_ne!(evidence().unsettled(), ViewNumber::NONE);
     wait_until("a host that can go back", || go_back(&site).contains("this host can go back"));
 }
 
@@ -100,8 +100,8 @@ fn diverged_copy_needs_a_choice_before_hosts_go_back() {
     let disk = site.create("vm", 16 * MIB);
     edit_view(&site, &disk, |view| {
         let node = view.members[2].node.clone();
-        view.history.evidence.disputed = vec![node.clone()];
-        view.history.evidence.diverged = Some(node);
+        view.history.evidence.set_disputed(vec![node.clone()]);
+        view.history.evidence.note_diverged(node);
     });
     wait_until("the advice to choose", || go_back(&site).contains("FIRST choose between the diverged copies"));
 }
@@ -112,7 +112,7 @@ fn views_of(site: &Site, disk: &Disk) -> FileViews {
 
 /// Leaves the view as a writer does that ends during the comparison after a crash.
 fn store_as_uncompared(site: &Site, disk: &Disk) {
-    edit_view(site, disk, |view| view.history.evidence.is_uncompared = true);
+    edit_view(site, disk, |view| view.history.evidence.set_uncompared(true));
 }
 
 fn edit_view(site: &Site, disk: &Disk, edit: impl FnOnce(&mut View)) {

@@ -2,7 +2,10 @@
 
 mod disputes;
 mod faults;
+mod mirrors;
 mod mounts;
+mod old_copies;
+mod recoveries;
 mod renewals;
 
 use std::fs;

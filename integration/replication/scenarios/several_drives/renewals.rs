@@ -46,7 +46,8 @@ fn order_that_is_early_or_late_takes_no_copy_out_of_sync() {
     let running = Running::on(&site, 0, "vm");
     let _second = b.plug(&site, B);
     let from = await_drive(&site, A, |_| true).id;
-    let order = AdminRequest::Repair(MemberRepair::Renew { node: "node-c".parse().unwrap(), from, others_min: 2 });
+    let order =
+        AdminRequest::Repair(MemberRepair::Renew { node: "node-c".parse().unwrap(), from, others_min: 2, to: None });
     let refusal = || change(&running.service.socket, &order).unwrap_err().to_string();
     assert!(refusal().contains("it is not lost"));
     set_state(&site, A, DriveState::Draining);

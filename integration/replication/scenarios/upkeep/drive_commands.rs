@@ -28,6 +28,8 @@ fn drain_says_why_it_waits_and_empties_a_drive_under_a_guest() {
     assert!(refusal(&site, "drive remove root --root node-c").contains("can only be drained"));
     assert!(refusal(&site, "drive drain default/x --root node-c").contains("no such drive"));
 
+    // Otherwise the root would take the copy.
+    run(&site, "drive drain root --root node-c");
     let mut drain = site.begin(NODE, "drive drain default/a --root node-c");
     drain.await_line("no drive of the class default has room");
     run(&site, "drive add default/a --root node-c");
@@ -39,7 +41,9 @@ fn drain_says_why_it_waits_and_empties_a_drive_under_a_guest() {
     run(&site, "volume create node-c/_drives/default/a/local --size 1M --no-encryption");
     assert!(run(&site, "disk list node-c").contains("default/a/local"));
     for verb in ["drain", "remove"] {
-        assert!(refusal(&site, &format!("drive {verb} default/a --root node-c")).contains("by themselves: local"));
+        assert!(
+            refusal(&site, &format!("drive {verb} default/a --root node-c")).contains("disks without copies: local")
+        );
     }
     run(&site, "volume delete node-c/_drives/default/a/local --no-encryption --yes");
     assert!(run(&site, "drive drain default/a --root node-c").contains("is drained"));
@@ -155,7 +159,7 @@ fn recall_saves_a_disk_whose_other_copies_die_during_a_renewal() {
 
     assert!(run(&site, "replica clean node-c --given-up --yes").contains("no copy can be deleted"));
     let salvage = format!("disk salvage --id {} --yes", disk.id);
-    assert!(refusal(&site, &salvage).contains("sealblk drive recall"));
+    assert!(refusal(&site, &salvage).contains("newer: run `sealblk disk recover` there"));
     run(&site, "drive recall vm --root node-c --yes");
     run(&site, &salvage);
     site.assert_has(NODE, &disk, "", &content);

@@ -90,7 +90,10 @@ fn rules(network: Network) -> Result<Rules, BackendError> {
     }
     let more: &[c_long] = match network {
         Network::Local => &[],
-        Network::Listening => &[libc::SYS_connect, libc::SYS_pidfd_open, libc::SYS_pidfd_send_signal],
+        // A replica keeps the times of the files that it moves to another drive.
+        Network::Listening => {
+            &[libc::SYS_connect, libc::SYS_utimensat, libc::SYS_pidfd_open, libc::SYS_pidfd_send_signal]
+        }
         Network::Connecting => &[libc::SYS_connect],
     };
     rules.extend(more.iter().map(|call| (*call, Vec::new())));

@@ -194,7 +194,7 @@ pub fn committed<'a>(view: &'a View, name: &SnapshotName) -> Option<&'a Snapshot
 
 /// The error for a volume that has had copies, and whose object was restored without its status.
 pub fn view_is_lost(volume: &VolumeName) -> Status {
-    Status::failed_precondition(format!("volume {volume} has lost its list of copies: see `sealblk disk restore-view`"))
+    Status::failed_precondition(format!("volume {volume} has lost its list of copies: see `sealblk disk recover`"))
 }
 
 pub fn no_snapshot(id: &str) -> Status {

@@ -48,7 +48,7 @@ pub fn findings(
     keys::judge(options, &files, &mut findings);
     vms::judge(&files, &idle_disks(&host, &files), &mut findings);
     judge_mount_points(&mut findings);
-    note_changes_of_key(this_host, &files, &mut findings);
+    note_unfinished_changes(this_host, &files, &mut findings);
     for unit in &duties.units {
         judge_unit(unit, &mut findings);
     }
@@ -123,11 +123,14 @@ fn judge_mount_points(findings: &mut Findings) {
     }
 }
 
-fn note_changes_of_key(host: &host_disks::Host, files: &[DiskFile], findings: &mut Findings) {
+fn note_unfinished_changes(host: &host_disks::Host, files: &[DiskFile], findings: &mut Findings) {
     for name in files.iter().filter_map(|file| file.name.parse().ok()) {
         if rekey::is_unfinished(host, &name) {
             let description = "its change of key has not ended, so the old key may still open its data";
             findings.remark(format!("disk {name}"), description, format!("sealblk disk rekey {name}"));
+        }
+        if let Some(command) = host_disks::relocate::unfinished_command(host, &name) {
+            findings.remark(format!("disk {name}"), "its move to another drive has not ended", command.to_string());
         }
     }
 }

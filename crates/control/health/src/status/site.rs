@@ -23,7 +23,7 @@ use site_setup::seating::VOTERS;
 use site_setup::{SiteFiles, SiteNode};
 use tls::PeerNames;
 use tls::certificate::Certificate;
-use upkeep::{CopyCount, Health, Outlook, Plan, Waiting, disputed_leftovers};
+use upkeep::{CopyCount, Health, Outlook, Plan, Waiting, disputed_leftovers, unproven_leftovers};
 use view_store::membership::EtcdSurvey;
 
 /// What the store and the nodes have answered.
@@ -121,11 +121,23 @@ pub fn judge(state: &SiteState, hosts: &Hosts<'_>, report: &mut Report) {
     }
     for volume in &state.reading.site.volumes {
         let Some(health) = state.plan.health.get(&volume.view.volume) else { continue };
+        let has_no_copy = health.outlook == Some(Outlook::NoSource);
+        if has_no_copy && manager::recovery::has_given_name_up(&volume.view) {
+            report.remarks.push(Remark {
+                subject: format!("disk {}", state.labels[&volume.view.volume]),
+                description: "has lost its copies, and a restore has taken its name".to_owned(),
+                remedy: format!(
+                    "sealblk volume delete {}    # unless a node may return with later writes",
+                    volume.view.volume
+                ),
+            });
+            continue;
+        }
         report.disks.in_site += 1;
         report.disks.complete += usize::from(health.count().is_complete());
         judge_copies(state, &volume.view, health, report);
         let id = volume.view.volume.to_string();
-        if !served.contains(&id) {
+        if !served.contains(&id) && !has_no_copy {
             judge_home(state, hosts, &volume.view, report);
         }
         let is_idle = !state.is_cluster && !volume.view.is_kept && !state.is_in_use(&volume.view);
@@ -145,7 +157,7 @@ pub fn judge(state: &SiteState, hosts: &Hosts<'_>, report: &mut Report) {
             });
         }
         let possible = state.active_nodes().min(USUAL_COPIES);
-        let is_single = volume.view.wanted_copies() == 1 && !volume.view.is_kept;
+        let is_single = volume.view.wanted_copies() == 1 && !volume.view.is_kept && !has_no_copy;
         if is_single && is_tended && !state.singles.contains(&volume.view.volume) {
             note_single_copy(label, possible, report);
         }
@@ -155,7 +167,7 @@ pub fn judge(state: &SiteState, hosts: &Hosts<'_>, report: &mut Report) {
     }
     if state.reading.unreadable.is_empty() {
         for (volume, nodes) in state.reading.site.without_view() {
-            let remedy = format!("sealblk disk restore-view --id {volume} --member {}", nodes[0]);
+            let remedy = format!("sealblk disk recover --id {volume} --member {}", nodes[0]);
             report.add(Kind::Copies, format!("volume {volume}"), "has copies, and no list of copies", remedy);
         }
     }
@@ -243,7 +255,15 @@ fn judge_copies(state: &SiteState, view: &View, health: &Health, report: &mut Re
         let remedy = format!("sealblk replica clean --given-up    # on {node}, unless the guest misses data");
         report.add(Kind::Space, &subject, description, remedy);
     }
-    for node in view.history.evidence.disputed.iter().filter(|node| view.member_on(node).is_some()) {
+    for node in unproven_leftovers(&state.reading.site, view, health) {
+        if disputed_leftovers(&state.reading.site, view).all(|disputed| disputed != node) {
+            let description =
+                format!("{node} keeps an old copy that is damaged, or may have data that the others lack");
+            let remedy = format!("sealblk replica clean --given-up    # on {node}, unless the guest misses data");
+            report.remarks.push(Remark { subject: subject.clone(), description, remedy });
+        }
+    }
+    for node in view.history.evidence.disputed().iter().filter(|node| view.member_on(node).is_some()) {
         let description = format!("the copy on {node} may have writes that the others lack");
         let remedy = format!("keep the drive of {node} until that copy is in sync again");
         report.remarks.push(Remark { subject: subject.clone(), description, remedy });
@@ -253,12 +273,12 @@ fn judge_copies(state: &SiteState, view: &View, health: &Health, report: &mut Re
         return;
     }
     let remedy = match &health.outlook {
-        Some(Outlook::Diverged(_) | Outlook::StaleView) => format!("sealblk disk restore-view {disk}"),
+        Some(Outlook::Diverged(_) | Outlook::StaleView) => format!("sealblk disk recover {disk}"),
         Some(Outlook::FormerAhead(node)) => {
-            format!("sealblk drive recall {}    # on {node}; stop the disk first", view.volume)
+            format!("sealblk disk recover {}    # on {node}; stop the disk first", view.volume)
         }
         Some(Outlook::DriveWaits(..)) => "sealblk drive list".to_owned(),
-        Some(Outlook::NoSource) => format!("sealblk disk salvage {disk}    # only if no copy in sync returns"),
+        Some(Outlook::NoSource) => format!("sealblk disk recover {disk}    # shows what is left, and asks"),
         Some(Outlook::NoNode) if state.is_cluster => asking(
             "Name of a further node",
             "name",

@@ -177,8 +177,8 @@ fn has_writer(stored: &View, asked: &[Asked], gone: &[NodeName]) -> Result<bool,
     // Only a copy in sync can tell that the volume has no writer.
     let is_known = asked.iter().any(|asked| asked.answer.result.is_ok() && is_in_sync(&asked.answer.node));
     // The copies in sync may have been lost with their nodes, or a backup of the views has brought a deleted volume back.
-    let is_lost =
-        |answer: &NodeAnswer| gone.contains(&answer.node) || answer.result.as_ref().is_err_and(OpenError::is_absent);
+    let shows_loss = |error: &OpenError| error.is_absent() || error.drive_fault().is_some();
+    let is_lost = |answer: &NodeAnswer| gone.contains(&answer.node) || answer.result.as_ref().is_err_and(shows_loss);
     let are_all_lost = asked.iter().all(|asked| is_lost(&asked.answer) || !is_in_sync(&asked.answer.node));
     if !is_known && !are_all_lost {
         return Err(ManagerError::NoCopyAnswers { volume: stored.volume });

@@ -1,22 +1,37 @@
-//! Tells which copies of a node no volume needs any more.
+//! Gathers on this node what [`may_delete`] needs: the records of a copy, the stored view, and the answers of the members.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use uuid::Uuid;
 
+use super::count::good_copies;
+use super::deletable::{Consent, Deletable, KeepReason, Members, OldCopy, may_delete};
 use super::{ManagerError, Views};
 use crate::catalog::ViewCatalog;
 use crate::holds::is_garbage;
+use crate::site::{Answer, Site};
 use disk_format::node_root;
 use disk_format::{LockMode, Store};
-use model::{Checkpoint, DiskName, FormerCopy, NodeName, Parent, Position, View, ViewNumber};
-use replication_io::copy::{CopyError, recorded_view};
-use replication_io::replica::leftover::{Leftover, judge, position_of};
+use model::{Checkpoint, CopyState, DiskName, FormerCopy, NodeName, Parent, View, ViewNumber};
+use replication::message::Examination;
+use replication_io::replica::leftover::records_of;
+use tls::Configs;
 use view_store::{RecordDamage, ViewStoreError};
+
+/// Judges copies of this node. It asks each member once, so a deletion needs a new one.
+pub struct Judge<'a> {
+    root: &'a Path,
+    /// The names of this node.
+    names: &'a [NodeName],
+    /// `None` without a certificate.
+    configs: Option<&'a Configs>,
+    asked: Site,
+}
 
 /// A copy of this node, and whether its volume needs it.
 pub struct Judged {
     pub volume: Uuid,
+    pub former: Option<FormerCopy>,
     /// The volume's name in the last view that the copy has accepted.
     pub name: Option<DiskName>,
     pub allocated_bytes: Option<u64>,
@@ -25,13 +40,12 @@ pub struct Judged {
 
 /// Whether a volume needs one of its copies.
 pub enum Verdict {
+    /// The copy is a member's.
     Needed,
-    Leftover(Leftover),
-    /// The node is no member, and its copy may have writes that a person has given up in a recovery, or
-    /// that a crash of the other copies has left in dispute.
-    GivenUp,
-    /// The copy has come with a drive of another node. It may be the very copy that the view calls in sync.
-    Foreign,
+    Old {
+        copy: OldCopy,
+        members: Members,
+    },
     /// No writer has used the copy, and the store has no view of it. A failed creation leaves such a copy, but the view
     /// may also be in another store.
     Empty,
@@ -39,115 +53,104 @@ pub enum Verdict {
     Unknown(String),
 }
 
-/// Compares the copies in these folders with their stored views. `names` are the names of this node.
-pub fn judge_copies(
-    copies: Vec<(Uuid, PathBuf)>,
-    names: &[NodeName],
-    views: impl Fn(Uuid) -> Views,
-) -> Result<Vec<Judged>, ManagerError> {
-    let mut judged = Vec::new();
-    for (volume, dir) in copies {
+impl Verdict {
+    /// The answer of [`may_delete`] for an old copy.
+    pub fn may_delete(&self, consent: Consent) -> Option<Result<Deletable, KeepReason>> {
+        let Verdict::Old { copy, members } = *self else { return None };
+        Some(may_delete(copy, members, consent))
+    }
+}
+
+impl<'a> Judge<'a> {
+    pub fn new(root: &'a Path, names: &'a [NodeName], configs: Option<&'a Configs>) -> Judge<'a> {
+        Judge { root, names, configs, asked: Site::default() }
+    }
+
+    /// Judges the present copy of a volume, or a `former` one. `None` if the store is the object of another volume.
+    pub fn copy(
+        &mut self,
+        volume: Uuid,
+        former: Option<FormerCopy>,
+        views: impl Fn(Uuid) -> Views,
+    ) -> Result<Option<Judged>, ManagerError> {
+        let dir = match former {
+            Some(former) => node_root::former_dir(self.root, former),
+            None => node_root::copy_dir(self.root, volume),
+        };
         let on_drive = node_root::on_drive(&dir);
-        let copy = LocalCopy::read(&dir, volume);
+        let copy =
+            LocalCopy { former, records: records_of(&dir, volume), store: Store::open(&dir, LockMode::Inspect).ok() };
         let verdict = match views(volume)().read() {
             Ok(_) if on_drive.is_err() => Verdict::Unknown("its drive is not mounted, or hangs".to_owned()),
-            // The store has gone back in time.
-            Ok(stored) if copy.view().is_some_and(|recorded| recorded.number > stored.number) => Verdict::Needed,
             // The volume's last clone has not got to destroy it.
             Ok(stored) if stored.is_kept && is_garbage(&mut ViewCatalog::for_reading(views(volume)))? => {
-                Verdict::Leftover(Leftover::Deleted)
+                self.by_view(&copy, &View { number: stored.number, ..stored.deleted(stored.number) })
             }
-            Ok(stored) => copy.judge_by(&dir, &stored, names),
-            // An object of a cluster has the view of only one volume.
-            Err(ViewStoreError::Damaged { reason: RecordDamage::OtherVolume { .. }, .. }) => continue,
+            Ok(stored) => self.by_view(&copy, &stored),
+            Err(ViewStoreError::Damaged { reason: RecordDamage::OtherVolume { .. }, .. }) => return Ok(None),
             Err(ViewStoreError::NotFound { .. }) => copy.judge_without_view(&views),
+            Err(error) if former.is_some() => Verdict::Unknown(error.to_string()),
             Err(error) => return Err(error.into()),
         };
         let name = copy.view().and_then(|view| view.name.clone());
         let allocated_bytes = copy.store.and_then(|store| store.allocated_bytes().ok());
-        judged.push(Judged { volume, name, allocated_bytes, verdict });
+        Ok(Some(Judged { volume, former, name, allocated_bytes, verdict }))
     }
-    Ok(judged)
-}
 
-/// Compares a former copy of this node with the stored view. It is needed until all members are in sync without a loss.
-pub fn judge_former(root: &Path, former: FormerCopy, stored: &View) -> Verdict {
-    let dir = node_root::former_dir(root, former);
-    let position = match recorded_view(&dir, former.volume) {
-        Ok(Some(recorded)) if recorded.number > stored.number => return Verdict::Needed,
-        _ if stored.is_deleted() => return Verdict::Leftover(Leftover::Deleted),
-        // A person has yet to choose a side.
-        _ if stored.history.evidence.diverged.is_some() => return Verdict::Needed,
-        Ok(Some(recorded)) => Some(position_of(&dir, &recorded)),
-        Ok(None) | Err(_) => None,
-    };
-    let was_never_complete = position.is_some_and(|position| {
-        position.checkpoint == Checkpoint::default() && stored.history.checkpoint > position.checkpoint
-    });
-    // The view of an idle volume does not know of a dead drive.
-    let present = node_root::copy_dir(root, former.volume);
-    let is_present_copy_lost = present.is_symlink() && !matches!(recorded_view(&present, former.volume), Ok(Some(_)));
-    if (stored.copy_out_of_sync().is_some() || is_present_copy_lost) && !was_never_complete {
-        return Verdict::Needed;
+    fn by_view(&mut self, local: &LocalCopy, stored: &View) -> Verdict {
+        let position = local.records.as_ref().map(Examination::position);
+        let by_name: Option<Vec<OldCopy>> =
+            self.names.iter().map(|name| OldCopy::of(stored, name, local.former, position)).collect();
+        // The view may dispute the copy under any name of this node.
+        let most_valuable = by_name.into_iter().flatten().min_by_key(|copy| copy.state == CopyState::Superseded);
+        let Some(mut copy) = most_valuable else { return Verdict::Needed };
+        copy.is_unfinished = local.records.as_ref().is_some_and(|records| {
+            records.checkpoint == Checkpoint::default() && !self.names.iter().any(|name| records.view.is_in_sync(name))
+        });
+        let members = match self.configs {
+            Some(configs) => self.ask_members(stored, configs),
+            None if stored.is_deleted() => Members::Gone,
+            None => {
+                return Verdict::Unknown(
+                    "the other copies cannot be asked without the replica's certificate".to_owned(),
+                );
+            }
+        };
+        Verdict::Old { copy, members }
     }
-    let is_superseded = |position: Position| stored.supersedes(position) && !stored.is_unsettled(position);
-    if position.is_some_and(is_superseded) && stored.upkeep.lost.is_empty() {
-        Verdict::Leftover(Leftover::Removed)
-    } else {
-        Verdict::GivenUp
+
+    fn ask_members(&mut self, view: &View, configs: &Configs) -> Members {
+        self.asked.survey_more(view.present().map(|member| member.as_new()), configs);
+        let site = &self.asked;
+        let has_old_replica = view.present().any(|member| match &site.nodes[&member.node].answer {
+            Answer::Inventory(inventory) => !inventory.knows_drives,
+            answer => matches!(answer, Answer::Outdated),
+        });
+        let is_good = |node: &NodeName| {
+            let copy = site.listed(node, view.volume).filter(|copy| !copy.is_damaged);
+            copy.is_some_and(|copy| view.classify(node, copy.position) == CopyState::InSync)
+        };
+        // An old replica may list no positions.
+        let good = if has_old_replica {
+            good_copies(view, configs)
+        } else {
+            view.present().filter(|member| is_good(&member.node)).count()
+        };
+        Members::of(view, site, good)
     }
-}
-
-/// Whether a copy's own records show that it was made on another node. A removed member may know of its removal.
-fn is_foreign(dir: &Path, recorded: &View, names: &[NodeName]) -> bool {
-    let is_in_root = node_root::drive_of(dir).is_root();
-    !names.iter().any(|name| recorded.member_on(name).is_some() || (is_in_root && recorded.place_of(name).is_some()))
-}
-
-/// Whether a recovery has made the volume go on without this node, and no decision is due. A copy that has `accepted` the
-/// view of the recovery, or a later one, may have writes that nobody has decided on.
-fn is_given_up(accepted: ViewNumber, stored: &View, names: &[NodeName]) -> bool {
-    let is_member = names.is_empty() || names.iter().any(|name| stored.member_on(name).is_some());
-    let is_decided = accepted < stored.history.recovered && stored.history.evidence.diverged.is_none();
-    !is_member && is_decided && stored.in_sync().next().is_some()
-}
-
-/// Whether only a dispute keeps the copy of a former member.
-fn is_disputed(copy: Position, stored: &View, names: &[NodeName]) -> bool {
-    let mut settled = stored.clone();
-    settled.history.evidence.settle();
-    judge(copy, &settled, names).is_some()
 }
 
 /// What can be read of a copy on this node.
 struct LocalCopy {
-    /// The last view that the copy has accepted.
-    recorded: Result<Option<View>, CopyError>,
+    former: Option<FormerCopy>,
+    records: Option<Examination>,
     store: Option<Store>,
 }
 
 impl LocalCopy {
-    fn read(dir: &Path, volume: Uuid) -> LocalCopy {
-        LocalCopy { recorded: recorded_view(dir, volume), store: Store::open(dir, LockMode::Inspect).ok() }
-    }
-
+    /// The last view that the copy has accepted.
     fn view(&self) -> Option<&View> {
-        self.recorded.as_ref().ok()?.as_ref()
-    }
-
-    fn judge_by(&self, dir: &Path, stored: &View, names: &[NodeName]) -> Verdict {
-        match &self.recorded {
-            Ok(Some(recorded)) => match judge(position_of(dir, recorded), stored, names) {
-                Some(Leftover::Removed) if is_foreign(dir, recorded, names) => Verdict::Foreign,
-                Some(leftover) => Verdict::Leftover(leftover),
-                None if is_given_up(recorded.number, stored, names) => Verdict::GivenUp,
-                None if is_disputed(position_of(dir, recorded), stored, names) => Verdict::GivenUp,
-                None => Verdict::Needed,
-            },
-            _ if stored.is_deleted() => Verdict::Leftover(Leftover::Deleted),
-            Ok(None) => Verdict::Unknown("it has no record of its view".to_owned()),
-            Err(error) => Verdict::Unknown(error.to_string()),
-        }
+        Some(&self.records.as_ref()?.view)
     }
 
     fn judge_without_view(&self, views: impl Fn(Uuid) -> Views) -> Verdict {
@@ -180,21 +183,4 @@ fn may_be_last_way_to(parent: &Parent, views: &Views) -> bool {
     // A recovery brings deleted snapshots back, but not the key of a deleted volume.
     let is_recovered = view.history.recovered != ViewNumber::NONE;
     view.snapshots.iter().any(|snapshot| parent.is(snapshot) && (snapshot.is_hidden() || is_recovered))
-}
-
-#[cfg(test)]
-mod tests {
-    use model::{Incarnation, Member, MemberState};
-
-    use super::*;
-
-    #[test]
-    fn only_a_copy_from_before_the_recovery_is_given_up() {
-        let first = View::example([Member::example("a", MemberState::InSync(Incarnation(Uuid::nil())))]);
-        let recovered = first.recovered(ViewNumber(9));
-        let names = ["b".parse().unwrap()];
-        assert!(is_given_up(ViewNumber(9), &recovered, &names));
-        assert!(!is_given_up(recovered.number, &recovered, &names));
-        assert!(!is_given_up(first.number, &first, &names));
-    }
 }

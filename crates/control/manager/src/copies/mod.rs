@@ -10,12 +10,14 @@
 //! | [`origin`] | how a clone reads its parent |
 //! | `count` | counts the copies that are good now |
 //! | `delete` | deletes the copies, once no process uses them |
+//! | [`deletable`] | proves that a volume can do without an old copy |
 //! | [`leftovers`] | finds the copies of one node that no volume needs |
 //! | `lookup` | asks the copies what a volume is, for a node that has none |
 
 pub mod claim;
-pub mod count;
+pub(crate) mod count;
 pub mod create;
+pub mod deletable;
 pub(crate) mod delete;
 pub mod leftovers;
 pub(crate) mod lookup;

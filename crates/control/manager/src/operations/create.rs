@@ -232,7 +232,7 @@ impl Description {
         }
         if let Some(source) = &spec.source {
             return Err(ManagerError::Usage(format!(
-                "volume {} is a clone of {}, and would be empty. If it was in use, see `sealblk disk restore-view`. \
+                "volume {} is a clone of {}, and would be empty. If it was in use, see `sealblk disk recover`. \
                  Otherwise remove its object, and clone again",
                 object.name, source.snapshot
             )));

@@ -260,6 +260,14 @@ impl Site {
         unknown
     }
 
+    /// Whether a member's copy has noted damage that no writer has followed up.
+    pub fn has_new_damage_notes(&self, view: &View) -> bool {
+        view.present().any(|member| {
+            let followed = view.damage_of(&member.node).map_or(0, |damage| damage.notes);
+            self.listed(&member.node, view.volume).is_some_and(|copy| copy.damage_notes > followed)
+        })
+    }
+
     /// The drive on which a node has its copy of a volume.
     pub fn drive_of(&self, node: &NodeName, volume: Uuid) -> Option<&DriveReport> {
         self.nodes.get(node)?.inventory()?.drive_of(self.listed(node, volume)?)
@@ -301,6 +309,11 @@ impl Node {
     /// The drive that has most room for a new copy of this class.
     pub fn best_drive(&self, class: &DriveClass) -> Option<&DriveReport> {
         drive_choice::best(self.drives(), class)
+    }
+
+    /// The closed root, if a copy of this class may go there for want of another drive.
+    pub fn closed_root(&self, class: &DriveClass) -> Option<&DriveReport> {
+        drive_choice::closed_root(self.drives(), class)
     }
 
     /// Whether a new copy would be on a drive that keeps rotting. The node then gets it only if no other node can take it.

@@ -3,13 +3,23 @@
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use super::{Answer, Inventory, Node, Site};
-use model::NodeName;
+use super::{Answer, Inventory, Node, Site, Standing};
+use model::{NewMember, NodeName};
 use process::locks::lock;
 use replication_io::{each, transport};
 use tls::Configs;
 
 impl Site {
+    /// Adds those of these nodes that the site lacks, and asks them for their copies.
+    pub fn survey_more(&mut self, nodes: impl IntoIterator<Item = NewMember>, configs: &Configs) {
+        let mut more = Site::default();
+        for NewMember { node, address, zone } in nodes.into_iter().filter(|new| !self.nodes.contains_key(&new.node)) {
+            more.nodes.insert(node, Node::new(address, zone, Standing::Unlisted));
+        }
+        more.survey(configs);
+        self.nodes.append(&mut more.nodes);
+    }
+
     /// Asks all nodes for their copies, and stores the answers. A node that does not answer takes some seconds.
     pub fn survey(&mut self, configs: &Configs) {
         let threads = self.nodes.len().min(ASKED_AT_ONCE);

@@ -70,6 +70,7 @@ impl SimulatedNode {
     pub fn delete(&mut self, leftover: &Leftover) {
         match leftover.kind {
             LeftoverKind::Copy | LeftoverKind::Link => _ = self.copies.remove(&leftover.volume),
+            LeftoverKind::InTheWay => unreachable!("each old copy can be reused"),
             LeftoverKind::Former(former) => self.drives.former.retain(|copy| copy.as_former() != Some(former)),
         }
     }
@@ -87,6 +88,16 @@ impl SimulatedNode {
 }
 
 impl World {
+    /// Carries out [`MemberRepair::Mirror`], and the switch that follows.
+    pub fn mirror(&mut self, index: usize, name: &NodeName, from: DriveId, to: DriveId) {
+        let SimulatedVolume { view, moves, .. } = &mut self.volumes[index];
+        let node = self.nodes.get_mut(name).unwrap();
+        if node.list(view.volume).drive == from {
+            node.drives.places.insert(view.volume, to);
+            moves.push(format!("{}: {name} mirrors to {}", self.second, node.drives.of(view.volume).name));
+        }
+    }
+
     /// Carries out [`MemberRepair::Renew`], if the writer would.
     pub fn renew(&mut self, index: usize, name: &NodeName, from: DriveId, others_min: usize) {
         let SimulatedVolume { view, moves, .. } = &mut self.volumes[index];

@@ -164,8 +164,7 @@ impl Story {
 
     /// Whether all volumes are whole. Only one with two copies may have to wait for a person.
     fn is_settled(&self, plan: &Plan) -> bool {
-        let is_done =
-            |health: &Health| matches!(health.outlook, None | Some(Outlook::DriveWaits(_, DriveWait::OneOtherCopy)));
+        let is_done = |health: &Health| health.outlook.is_none();
         plan.health.values().all(is_done) && self.world.is_whole()
     }
 

@@ -88,11 +88,13 @@ impl World {
         self.processes.clear();
         let mut halted = self.view.clone();
         halted.number = halted.number.next();
-        halted.history.evidence.diverged = Some(node.clone());
+        halted.history.evidence.note_diverged(node.clone());
         self.store(halted);
         let host = self.host_of(node);
         for (index, drive) in self.hosts[host].drives.iter().enumerate().filter(|(_, drive)| drive.is_sound()) {
-            let ahead = drive.former.iter().find(|(_, copy)| self.view.has_bypassed(copy.examination().position()));
+            let ahead = drive.former.iter().find(|(_, copy)| {
+                self.view.classify_former(Some(copy.examination().position())) == model::CopyState::Diverged
+            });
             if let Some((&tag, _)) = ahead {
                 return self.hosts[host].recall(index, tag);
             }

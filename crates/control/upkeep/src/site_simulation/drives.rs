@@ -12,6 +12,7 @@ use replication_io::drive_choice;
 pub struct RenewalOrder {
     pub view: View,
     pub from: usize,
+    pub to: Option<usize>,
     /// The tick at which the replica carries the order out.
     pub due: u64,
 }
@@ -47,8 +48,23 @@ impl Host {
         if order.view.is_in_sync(&self.name) || self.place() != Some(order.from) || (is_seen && is_late) {
             return false;
         }
-        let Some(target) = self.choose(&order.view) else { return false };
+        let Some(target) = order.to.or_else(|| self.choose(&order.view)) else { return false };
+        if !self.drives[target].is_sound() {
+            return false;
+        }
+        if target == order.from {
+            self.drives[target].set_aside();
+        }
         self.install(StoredCopy::empty(order.view), target, crash);
+        true
+    }
+
+    /// Puts an equal copy on the drive `to` in the place of that on `from`. Returns false if the replica refuses that.
+    pub fn switch_to_mirror(&mut self, from: usize, to: usize, crash: Option<Crash>) -> bool {
+        let is_free = self.drives[to].is_sound() && !self.drives[to].is_full && self.drives[to].copy.is_none();
+        let can_switch = is_free && self.is_usable() && self.place() == Some(from);
+        let Some(copy) = self.copy().filter(|_| can_switch).cloned() else { return false };
+        self.install(copy, to, crash);
         true
     }
 
@@ -136,7 +152,7 @@ impl Drive {
         }
     }
 
-    fn set_aside(&mut self) {
+    pub fn set_aside(&mut self) {
         if let Some(copy) = self.copy.take() {
             let tag = self.former.last_key_value().map_or(NonZeroU32::MIN, |(last, _)| last.saturating_add(1));
             self.former.insert(tag, copy);

@@ -143,7 +143,7 @@ impl World {
                 None if self.processes.iter().all(|process| process.writer.is_settled()) => return self.check_end(),
                 Some(Outlook::Diverged(_)) if self.hosts.iter().all(|host| host.copy().is_none()) => return,
                 // The person comes when a writer has stored the verdict.
-                Some(Outlook::Diverged(_)) if self.view.history.evidence.diverged.is_none() && health.is_whole() => {}
+                Some(Outlook::Diverged(_)) if self.view.diverged().is_none() && health.is_whole() => {}
                 Some(Outlook::Diverged(node)) => self.choose_copy(&node),
                 Some(Outlook::FormerAhead(node)) => self.recall_former_copy(&node),
                 Some(Outlook::DriveWaits(..)) => self.clear_drives(),

@@ -13,6 +13,7 @@ mod drive_faults;
 mod drives;
 mod faults;
 mod host;
+mod mirror;
 mod process;
 mod renewal;
 mod rounds;
@@ -30,8 +31,16 @@ fn nothing_automatic_destroys_a_flushed_write() {
 #[test]
 fn nothing_automatic_destroys_a_flushed_write_on_several_drives() {
     use Event::*;
-    let expected =
-        [SoundCopySetAside, LostCopySetAside, Renewed, RenewalCrashed, ReturnedLate, FormerDeleted, LinkDeleted];
+    let expected = [
+        SoundCopySetAside,
+        LostCopySetAside,
+        Renewed,
+        RenewalCrashed,
+        Mirrored,
+        ReturnedLate,
+        FormerDeleted,
+        LinkDeleted,
+    ];
     simulate(Layout::SeveralDrives, DRIVE_REGRESSIONS, &expected);
 }
 
@@ -83,6 +92,7 @@ enum Event {
     LostCopySetAside,
     Renewed,
     RenewalCrashed,
+    Mirrored,
     /// A drive has returned after its copy was made anew.
     ReturnedLate,
     FormerDeleted,

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use uuid::Uuid;
 
 use super::host::{BLOCK_BYTES, BLOCKS, Outage, Value, block_at, regions};
+use super::mirror::Switching;
 use super::renewal::Renewing;
 use super::world::World;
 use crate::Step;
@@ -24,6 +25,7 @@ pub struct Process {
     /// The order of upkeep that the process has yet to carry out.
     pub step: Option<Step>,
     pub renewing: Option<Renewing>,
+    pub switching: Option<Switching>,
     pub sessions: BTreeMap<MemberIndex, Session>,
     /// What the writer has asked for. A process that is killed leaves this undone.
     actions: VecDeque<Action>,
@@ -74,6 +76,7 @@ impl Process {
             is_served: false,
             step: None,
             renewing: None,
+            switching: None,
             sessions: BTreeMap::new(),
             actions: VecDeque::new(),
             guest: None,

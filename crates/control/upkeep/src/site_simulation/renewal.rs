@@ -12,6 +12,7 @@ pub struct Renewing {
     member: MemberIndex,
     host: usize,
     from: usize,
+    to: Option<usize>,
     is_ordered: bool,
     /// The tick at which the process stops waiting.
     deadline: u64,
@@ -42,7 +43,14 @@ impl Process {
         true
     }
 
-    pub fn begin_renewal(&mut self, world: &mut World, node: &NodeName, from: usize, others_min: usize) {
+    pub fn begin_renewal(
+        &mut self,
+        world: &mut World,
+        node: &NodeName,
+        from: usize,
+        to: Option<usize>,
+        others_min: usize,
+    ) {
         let view = self.writer.view();
         let host = world.host_of(node);
         let Some(member) = view.member_on(node) else { return };
@@ -61,7 +69,7 @@ impl Process {
         if self.writer.set_aside(world.now(), member, renewal).is_ok() {
             world.events.push(if is_planned { Event::SoundCopySetAside } else { Event::LostCopySetAside });
             self.renewing =
-                Some(Renewing { member, host, from, is_ordered: false, deadline: world.tick + PATIENCE_TICKS });
+                Some(Renewing { member, host, from, to, is_ordered: false, deadline: world.tick + PATIENCE_TICKS });
         }
     }
 
@@ -74,8 +82,12 @@ impl Process {
         }
         if !renewing.is_ordered && self.writer.has_left(renewing.member) {
             let delay = if world.random.u8(..5) == 0 { world.random.u64(..3 * PATIENCE_TICKS) } else { 0 };
-            host.order =
-                Some(RenewalOrder { view: self.writer.view().clone(), from: renewing.from, due: world.tick + delay });
+            host.order = Some(RenewalOrder {
+                view: self.writer.view().clone(),
+                from: renewing.from,
+                to: renewing.to,
+                due: world.tick + delay,
+            });
             renewing.is_ordered = true;
         }
         self.renewing = Some(renewing);

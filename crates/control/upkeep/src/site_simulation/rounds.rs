@@ -13,7 +13,6 @@ use admin::messages::MemberRepair;
 use manager::site::{Node, Site, SiteVolume, Standing};
 use model::ClaimKind;
 use replication::writer::MemberEdit;
-use replication_io::replica::leftover::judge;
 
 pub const POLICY: Policy = Policy { replace_after: Duration::from_secs(8), rebuilds_max: 2, scrub_every: None };
 
@@ -51,8 +50,7 @@ impl World {
         let kept: Vec<usize> = (0..BLOCKS).filter(|block| self.has_flushed(*block)).collect();
         match kind {
             LeftoverKind::Copy => {
-                let position = self.hosts[host].copy().unwrap().examination().position();
-                if self.is_in_use(host) || judge(position, &self.view, std::slice::from_ref(node)).is_none() {
+                if self.is_in_use(host) {
                     return;
                 }
                 self.hosts[host].drive_mut().copy = None;
@@ -62,6 +60,11 @@ impl World {
             LeftoverKind::Former(former) => {
                 self.hosts[host].drives[drive_index(former.drive)].former.remove(&former.tag);
                 self.events.push(Event::FormerDeleted);
+            }
+            LeftoverKind::InTheWay if self.is_in_use(host) => return,
+            LeftoverKind::InTheWay => {
+                self.hosts[host].drive_mut().set_aside();
+                self.hosts[host].unlink();
             }
             LeftoverKind::Link => {
                 self.hosts[host].unlink();
@@ -95,6 +98,10 @@ impl World {
             process.continue_renewal(self, renewing);
             return !self.crashes(8);
         }
+        if let Some(switching) = process.switching.take() {
+            process.continue_switch(self, switching);
+            return !self.crashes(32);
+        }
         let is_comparing = process.compare(self);
         if process.is_served
             && let Some(Step::Members(repair)) = process.step.take()
@@ -117,9 +124,14 @@ impl World {
                 self.events.push(Event::Replaced);
             }
             MemberRepair::Compare { node } => process.begin_renewal_check(self, node),
-            MemberRepair::Renew { node, from, others_min } => {
-                process.begin_renewal(self, &node, drive_index(from), others_min)
+            MemberRepair::Renew { node, from, to, others_min } => {
+                process.begin_renewal(self, &node, drive_index(from), to.map(drive_index), others_min)
             }
+            MemberRepair::Mirror { node, from, to } => {
+                process.begin_switch(self, node, drive_index(from), drive_index(to))
+            }
+            MemberRepair::SwitchToMirror { .. } => unreachable!("no mirror is listed"),
+            MemberRepair::Heal { .. } => unreachable!("no block rots"),
             MemberRepair::Abandon { node } => {
                 process.writer.change_members(self.now(), 0, MemberEdit::EndReplacement { leaving: node });
                 self.events.push(Event::TakenBack);

@@ -157,7 +157,7 @@ fn former_member_in_dispute_keeps_its_copy() {
         is_uncompared: false,
     });
     assert_eq!(bench.plan(0).leftovers.len(), 1);
-    bench.view(0).history.evidence.disputed.push(name("d"));
+    bench.view(0).history.evidence.dispute(name("d"));
     assert_eq!(bench.plan(1).leftovers, []);
     let view = bench.view(0).clone();
     assert_eq!(disputed_leftovers(&bench.site, &view).collect::<Vec<_>>(), [&name("d")]);

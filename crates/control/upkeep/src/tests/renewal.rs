@@ -4,6 +4,7 @@ use std::num::NonZeroU32;
 
 use super::*;
 use model::{Checkpoint, DriveId, DriveState, FailureMode, Position, RenewalCheck, Resumption, Shown, ViewNumber};
+use replication_io::wire::MirrorStage;
 
 impl Bench {
     /// Each node has the drives `FIRST`, `SECOND` and `HDD`. The volumes are on the first drives of the nodes a, b and c.
@@ -163,10 +164,10 @@ fn drain_that_waits_says_why() {
         assert_eq!(bench.steps(1), NO_STEP);
     };
     assert_waits(DriveWait::NoRoom(DriveClass::default()), |bench| bench.drive("c", SECOND).free_bytes = GIB);
-    assert_waits(DriveWait::FailureMode, |bench| bench.view(0).failure_mode = FailureMode::Hard);
-    assert_waits(DriveWait::FailureMode, |bench| bench.node("b").drain = Drain::Passed);
-    assert_waits(DriveWait::OneOtherCopy, |bench| _ = bench.view(0).members.remove(0));
-    assert_waits(DriveWait::NoOtherCopy, |bench| _ = bench.view(0).members.drain(..2));
+    assert_waits(DriveWait::Outpaced, |bench| {
+        bench.view(0).failure_mode = FailureMode::Hard;
+        bench.listed("c", 0).mirror = Some(MirrorStage::Outpaced);
+    });
     assert_waits(DriveWait::Damage, |bench| {
         bench.view(0).upkeep.scrub = Some(ScrubRecord { wrong_bytes: 4096, ..ScrubRecord::default() });
     });
@@ -180,7 +181,7 @@ fn forced_drain_accepts_one_other_copy_and_keeps_the_failure_mode() {
     bench.drive("c", FIRST).state = DriveState::ForceDraining;
     assert_eq!(bench.steps(0), COMPARE);
     bench.view(0).failure_mode = FailureMode::Hard;
-    assert_eq!(bench.steps(1), NO_STEP);
+    assert_eq!(bench.steps(1), ["mirror the copy on c to another drive"]);
 }
 
 #[test]
@@ -236,7 +237,7 @@ fn full_drive_gives_up_its_largest_copy_and_counts_on_that_room_unless_it_stays_
     assert_eq!(bench.volumes_with_tasks(DELAY_S), [id(1)]);
     bench.renew(1);
     assert_eq!(bench.steps(2 * DELAY_S), NO_STEP);
-    bench.view(1).history.evidence.unsettled = ViewNumber(2);
+    bench.view(1).history.evidence.leave_unsettled(ViewNumber(2));
     bench.plan(3 * DELAY_S);
     assert_eq!(bench.steps(4 * DELAY_S), COMPARE);
 }
@@ -301,7 +302,7 @@ fn former_copy_is_deleted_only_if_the_volume_is_whole_and_has_all_its_data() {
     assert!(matches!(leftovers_after(|_| ())[..], [Leftover { kind: LeftoverKind::Former(_), .. }]));
     assert_eq!(leftovers_after(|bench| bench.view(0).members[2].state = MemberState::Behind), []);
     assert_eq!(leftovers_after(|bench| bench.silence("a")), []);
-    assert_eq!(leftovers_after(|bench| bench.view(0).history.evidence.unsettled = ViewNumber(2)), []);
+    assert_eq!(leftovers_after(|bench| bench.view(0).history.evidence.leave_unsettled(ViewNumber(2))), []);
     assert_eq!(leftovers_after(|bench| bench.inventory("c").former[0].position = None), []);
 }
 
@@ -334,3 +335,58 @@ const HDD: usize = 2;
 const COMPARE: [&str; 1] = ["compare the copies before that on c leaves its drive"];
 const RENEW: [&str; 1] = ["make the copy on c anew on another drive"];
 const REPLACE: [&str; 1] = ["replace the copy on c by one on d"];
+
+#[test]
+fn copy_that_the_volume_cannot_spare_is_mirrored() {
+    let changes: [fn(&mut Bench); 4] = [
+        |bench| bench.view(0).failure_mode = FailureMode::Hard,
+        |bench| bench.node("b").drain = Drain::Passed,
+        |bench| _ = bench.view(0).members.remove(0),
+        |bench| _ = bench.view(0).members.drain(..2),
+    ];
+    for change in changes {
+        let mut bench = Bench::draining("a b c", 1);
+        for node in ["a", "b"] {
+            bench.node(node).standing = Standing::Closed;
+        }
+        change(&mut bench);
+        assert_eq!(bench.steps(0), ["mirror the copy on c to another drive"]);
+        bench.listed("c", 0).mirror = Some(MirrorStage::Copying);
+        assert_eq!(bench.steps(1), NO_STEP);
+        bench.listed("c", 0).mirror = Some(MirrorStage::Ready);
+        assert_eq!(bench.steps(2), ["switch the copy on c to its mirror"]);
+    }
+}
+
+#[test]
+fn closed_root_takes_a_copy_only_after_the_order_of_a_person() {
+    let mut bench = Bench::with_drives("a b c", 1);
+    bench.drive("c", FIRST).state = DriveState::Closed;
+    bench.listed("c", 0).drive = DriveId(id(SECOND));
+    bench.drive("c", SECOND).fault = Some("is not mounted".to_owned());
+    bench.plan(0);
+    assert_eq!(bench.outlook(3600, 0), Some(Outlook::NoNode));
+    bench.drive("c", SECOND).state = DriveState::Removed;
+    let step = bench.plan(3601).tasks.remove(0).step;
+    assert!(matches!(step, Step::Members(admin::messages::MemberRepair::Renew { to: Some(DriveId::ROOT), .. })));
+}
+
+#[test]
+fn damaged_copy_is_rebuilt_in_place_if_nothing_else_has_room() {
+    let mut bench = Bench::with_drives("a b c", 1);
+    bench.drive("c", SECOND).free_bytes = 0;
+    bench.listed("c", 0).is_damaged = true;
+    assert_eq!(bench.steps(0), ["rebuild the copy on c in place"]);
+    bench.drive("c", FIRST).free_bytes = GIB;
+    assert_eq!(bench.outlook(1, 0), Some(Outlook::NoNode));
+}
+
+#[test]
+fn former_copy_stays_and_is_searched_while_a_block_is_lost() {
+    let mut bench = Bench::with_drives("a b c", 1);
+    bench.view(0).upkeep.lost.add(model::LostRange { layer: model::Layer::LOWEST, offset: 0, len: 4096 });
+    assert_eq!(bench.steps(0), NO_STEP);
+    bench.renew(0);
+    assert_eq!(bench.steps(1), ["look for lost blocks in old copies"]);
+    assert_eq!(bench.plan(2).leftovers, []);
+}

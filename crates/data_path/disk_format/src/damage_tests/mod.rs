@@ -15,7 +15,7 @@ use crate::holds::{Hold, HoldFolder};
 use crate::layers::{Inspection, SnapshotFiles, Stack};
 use crate::*;
 use block_io::buffer::Scratch;
-use model::{Layer, SnapshotName};
+use model::{Layer, Member, MemberState, SnapshotName, View, ViewNumber};
 
 /// What has to follow from damage in a file. In no case may a read return wrong data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +61,8 @@ fn expected(name: &str, way: Way) -> Option<(u64, Outcome)> {
         ("layers/1.marks" | "layers/2.marks" | "layers/1.marks.twin" | "layers/2.marks.twin", _) => (0, Mended),
         ("regions", PageOfZeros | Hole | Missing) => (0, Refused),
         ("regions", _) => (1024, Mended),
-        ("volume.json" | "view.json", _) => (0, Refused),
+        ("volume.json" | "view.json", Missing) => (0, Refused),
+        ("volume.json" | "view.json", _) => (0, Mended),
         (HOLD, Missing) => (0, Harmless),
         (HOLD, _) => (0, KeepsSnapshots),
         ("volume.json.spare" | "view.json.spare" | "claims" | "holder" | "overwritten", _) => (0, Harmless),
@@ -81,7 +82,13 @@ fn damage_in_any_file_is_noticed_and_yields_no_wrong_data() {
         for way in [FlippedBit, SectorOfZeros, PageOfZeros, Hole, MisplacedSector, Unreadable, Truncated, Missing] {
             let Some((offset, outcome)) = expected(&name, way) else { continue };
             let copy = Copy::new();
-            damage(&copy.dir.join(&name), offset, way);
+            let path = copy.dir.join(&name);
+            let modified = path.metadata().unwrap().modified().unwrap();
+            damage(&path, offset, way);
+            // Rot leaves the time as it is.
+            if name == "volume.json" && way != Missing {
+                fs::File::open(&path).unwrap().set_modified(modified).unwrap();
+            }
             println!("{name}, {way:?}");
             assert_eq!(copy.use_and_judge(&name, offset), outcome, "{name}, {way:?}");
             assert!(!bad_sector::take(), "{name} still cannot be read");
@@ -90,16 +97,17 @@ fn damage_in_any_file_is_noticed_and_yields_no_wrong_data() {
 }
 
 #[test]
-fn damaged_record_is_restored_from_its_spare() {
-    for name in ["volume.json", "view.json"] {
-        let copy = Copy::new();
-        damage(&copy.dir.join(name), 0, Way::SectorOfZeros);
-        if let Err(error) = read_superblock(&copy.dir) {
-            assert!(error.to_string().contains("restore it from volume.json.spare"), "{error}");
-        }
-        fs::copy(copy.dir.join(format!("{name}.spare")), copy.dir.join(name)).unwrap();
-        assert_eq!(copy.use_and_judge(name, 0), Outcome::Harmless);
-    }
+fn outdated_spare_does_not_stand_in_for_a_damaged_record() {
+    let copy = Copy::new();
+    let record = crate::superblock_file(&copy.dir);
+    let (superblock, list) = crate::read_record(&copy.dir).unwrap();
+    // Release 0.8.0 deletes the snapshots, and leaves the spare as it is.
+    let later = list.changed(&copy.dir, &[], None).unwrap();
+    fs::write(record.path(), superblock.render_with(&later, true)).unwrap();
+    fs::File::open(record.spare_path()).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    damage(&record.path(), 0, Way::FlippedBit);
+    let error = read_superblock(&copy.dir).unwrap_err();
+    assert!(error.to_string().contains("restore it from volume.json.spare"), "{error}");
 }
 
 #[test]
@@ -190,7 +198,10 @@ impl Copy {
         stack.sync().unwrap();
         stack.close_zones();
         store.prepare_layer().unwrap();
-        replace_view_record(&dir, &checksum::append(b"{\n  \"format\": 1,\n".to_vec())).unwrap();
+        let member = Member::example("a", MemberState::Behind);
+        let view = View { volume: VOLUME, number: ViewNumber(1), ..View::example([member]) };
+        let record = format!("{{\n  \"format\": 1,\n  \"view\": {},\n", serde_json::to_string(&view).unwrap());
+        replace_view_record(&dir, &checksum::append(record.into_bytes())).unwrap();
         let mut table = RegionTableFile::create(&dir, VOLUME, 4 << 20, REGIONS).unwrap();
         table.set_accepted(1, &[(0, WRITTEN), (70, WRITTEN)]).unwrap();
         HoldFolder::of(&dir).add(&hold()).unwrap();

@@ -72,6 +72,11 @@ impl LayerList {
         self.0.iter().any(Entry::is_to_merge)
     }
 
+    /// Whether nothing but new snapshots sets this list apart from an `earlier` one, so that no merge or fill was at work.
+    pub(crate) fn only_adds_to(&self, earlier: &LayerList) -> bool {
+        self.0.starts_with(&earlier.0) && !self.needs_merge() && self.origin().is_none()
+    }
+
     /// Whether the list has the file with this number.
     pub(super) fn has(&self, layer: Layer) -> bool {
         self.0.iter().any(|entry| entry.layer == layer)

@@ -33,6 +33,7 @@
 //! | `patterns` | finds and writes patterns in the memory of a request |
 //! | `reader`, `layout` | reads a snapshot without a lock, and says which of its files has a range |
 //! | `inspection` | reads all layers without a lock, to find lost blocks |
+//! | `remains` | reads the stored bytes of a copy that may not open |
 //! | `extents` | lists where any layer stores something, for the writer |
 //! | `search` | finds the data of a snapshot, without what the guest has discarded |
 //!
@@ -66,6 +67,7 @@ mod merger;
 mod patterns;
 mod piece;
 mod reader;
+pub mod remains;
 mod search;
 mod stack;
 #[cfg(test)]

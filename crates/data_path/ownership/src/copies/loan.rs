@@ -307,7 +307,7 @@ impl Watch {
 
 /// Fails if the copies have diverged. A borrower checks that before it reserves the volume.
 pub(super) fn check_not_diverged(view: &View) -> Result<(), ClaimError> {
-    match view.history.evidence.diverged.clone() {
+    match view.diverged().cloned() {
         Some(node) => Err(failed(AttachError::Stopped(StopReason::Diverged { node }))),
         None => Ok(()),
     }

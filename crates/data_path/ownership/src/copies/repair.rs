@@ -13,7 +13,7 @@ use super::claim::{CLAIM_TIME_MAX, failed, in_sync, owner};
 use super::lender::Lender;
 use super::loan::{ANSWER_TIME, Loan, Watch, check_not_diverged, writer_node};
 use crate::contract::ClaimError;
-use model::{ClaimKind, Kinship, View, WriterId};
+use model::{ClaimKind, View, WriterId};
 use process::wait::Wait;
 use replication::writer::StopReason;
 use replication_io::presence::{self, Heard};
@@ -135,7 +135,7 @@ impl Drop for HandBack {
 /// would raise the stored view's number, and so make the way back harder.
 fn check_history(view: &View, heard: &[Heard]) -> Result<(), ClaimError> {
     for (member, shown) in presence::shown(heard) {
-        if shown.accepted > view.number || view.history.kinship(shown) == Kinship::Other {
+        if view.is_contradicted_by(shown) {
             let node = view.members[usize::from(member.0)].node.clone();
             let reason = StopReason::WentBack { node, accepted: shown.accepted, stored: view.number };
             return Err(failed(AttachError::Stopped(reason)));

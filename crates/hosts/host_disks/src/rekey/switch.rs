@@ -50,6 +50,7 @@ enum Phase {
 /// Fails only if the old volume may be deleted while the settings still name it. The service must then try again.
 pub fn before_start(host: &Host, name: &DiskName) -> Result<(), DiskError> {
     let _lock = SwitchLock::take(&host.root, name)?;
+    crate::relocate::before_start(host, name);
     let mut rekey = match host.journal().rekey_of(name) {
         Ok(Some(rekey)) => rekey,
         Ok(None) => return Ok(()),

@@ -10,6 +10,7 @@ mod lock;
 mod rekey;
 mod rekey_in_use;
 mod released;
+mod relocate;
 mod remove;
 mod rename;
 mod restore;

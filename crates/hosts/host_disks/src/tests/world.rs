@@ -161,6 +161,10 @@ impl World {
         detach::plan(&self.host, &request)?.removal.carry_out(&Silent)
     }
 
+    pub fn relocate(&self, disk: &str) -> Result<(), DiskError> {
+        crate::relocate::relocate(&self.host, &name(disk), model::DriveClass::DEFAULT, &Silent).map(drop)
+    }
+
     pub fn rename(&self, old: &str, new: &str) -> Result<(), DiskError> {
         rename::rename(&self.host, &name(old), &name(new)).map(drop)
     }

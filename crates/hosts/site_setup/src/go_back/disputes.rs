@@ -6,7 +6,7 @@ use std::fmt::Display;
 use super::{Obstacle, Release, Remedy};
 use manager::site::hosts::label;
 use manager::site::{Site, Standing};
-use model::{Checkpoint, NodeName, Position, Shown, View};
+use model::{CopyState, NodeName, View};
 
 /// `survey` reads this host's site, and asks the nodes.
 pub fn obstacles<E: Display>(release: Release, survey: impl FnOnce() -> Result<Site, E>) -> Vec<Obstacle> {
@@ -20,7 +20,7 @@ pub fn obstacles<E: Display>(release: Release, survey: impl FnOnce() -> Result<S
     });
     let mut obstacles = Vec::new();
     for view in site.volumes.iter().map(|volume| &volume.view).filter(|view| !view.is_deleted()) {
-        if view.history.evidence.is_uncompared && !view.is_kept {
+        if view.history.evidence.is_uncompared() && !view.is_kept {
             obstacles.push(Obstacle {
                 subject: format!("disk {}", label(view)),
                 what: format!("{release} does not know that its copies have yet to be compared after a crash"),
@@ -47,9 +47,14 @@ fn advice(site: &Site, view: &View, name: &NodeName) -> Option<String> {
     let listed = site.listed(name, view.volume);
     let position = listed.and_then(|copy| copy.position);
     let is_behind = view.member_on(name).is_some_and(|member| view.is_out_of_sync(member));
-    let is_unsettled = is_behind && view.is_unsettled(position.unwrap_or_else(|| presumed_position(view)));
+    let state = view.classify(name, position);
+    let is_unsettled = match state {
+        CopyState::Disputed | CopyState::Diverged => is_behind,
+        CopyState::Unreadable => is_behind && view.may_dispute_absent_copy(),
+        _ => false,
+    };
     let is_disputed =
-        (is_unsettled || view.history.evidence.disputed.contains(name)) && node.standing != Standing::Gone;
+        (is_unsettled || view.history.evidence.disputed().contains(name)) && node.standing != Standing::Gone;
     let is_away = node.inventory().is_none() || listed.is_some_and(|copy| copy.position.is_none());
     if is_disputed && is_away {
         return Some(format!(
@@ -57,18 +62,11 @@ fn advice(site: &Site, view: &View, name: &NodeName) -> Option<String> {
         ));
     }
     if view.member_on(name).is_some() {
-        if is_disputed && view.history.evidence.diverged.is_some() {
-            return Some("choose between the diverged copies with `sealblk disk restore-view`".to_owned());
+        if is_disputed && view.diverged().is_some() {
+            return Some("choose between the diverged copies with `sealblk disk recover`".to_owned());
         }
         return is_disputed.then(|| "let that copy finish its resync".to_owned());
     }
-    let copy = position?;
-    let would_be_deleted = view.disputes(name, copy) && view.supersedes(copy);
+    let would_be_deleted = state == CopyState::Disputed;
     would_be_deleted.then(|| format!("run `sealblk replica clean --given-up` on {name}, unless a guest misses data"))
-}
-
-/// The position of a copy that cannot be asked: it was in sync at the last resync, and was being written when it left.
-fn presumed_position(view: &View) -> Position {
-    let shown = Shown { accepted: view.history.evidence.resynced, attachment: None };
-    Position { shown, checkpoint: Checkpoint(u64::MAX), has_intents: true }
 }

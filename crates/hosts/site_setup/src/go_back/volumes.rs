@@ -35,7 +35,7 @@ const FEATURES: &[Feature] = &[
     Feature { name: "snapshots", since: Release::minor(5), noun: "snapshots", advice: Some(DELETE_SNAPSHOTS) },
     Feature { name: "layers", since: Release::minor(5), noun: "snapshots", advice: Some(DELETE_SNAPSHOTS) },
 ];
-const CHOOSE_SIDE: &str = "choose one side with `sealblk disk restore-view`";
+const CHOOSE_SIDE: &str = "choose one side with `sealblk disk recover`";
 pub(super) const DROP_CLASS: &str = "run `sealblk disk set --class default` for it";
 const FILL: &str = "fill all clones with `sealblk disk fill`";
 const DELETE_SNAPSHOTS: &str = "delete its snapshots with `sealblk disk delete-snapshot --wait`";
@@ -101,12 +101,42 @@ pub fn unusable_own_copies(release: Release) -> Result<Vec<Obstacle>, GoBackErro
     }
     for file in disk_files(Path::new(DISKS))? {
         let Ok(disk) = DiskFile::read(&file) else { continue };
-        let Some(dir) = disk.folder().filter(|_| disk.is_replicated()) else { continue };
-        if does_drive_hang(&dir) || is_damaged_copy(&dir) {
+        let Some(dir) = disk.folder() else { continue };
+        let is_hanging = does_drive_hang(&dir);
+        if !is_hanging && disk_format::relies_on_spare(&dir) {
+            obstacles.push(Obstacle {
+                subject: format!("disk {}", disk.name),
+                what: format!(
+                    "{release} does not open {}, where a spare stands in for a damaged record",
+                    dir.display()
+                ),
+                remedy: Remedy::ByHand("restart the disk's service, which restores the record".to_owned()),
+            });
+        } else if disk.is_replicated() && (is_hanging || is_damaged_copy(&dir)) {
             obstacles.push(Obstacle {
                 subject: format!("disk {}", disk.name),
                 what: format!("{release} may not start beside the copy in {}, which does not open", dir.display()),
                 remedy: Remedy::ByHand("have that copy rebuilt, as `sealblk status` says".to_owned()),
+            });
+        }
+    }
+    Ok(obstacles)
+}
+
+/// The disks without copies that are on their way to another drive. Releases up to 0.9.0 cannot read that part of the journal.
+pub fn unfinished_moves(host: &Host, release: Release) -> Result<Vec<Obstacle>, GoBackError> {
+    let mut obstacles = Vec::new();
+    if release >= Release::minor(10) {
+        return Ok(obstacles);
+    }
+    for file in disk_files(Path::new(DISKS))? {
+        if let Some(Ok(name)) = file.file_stem().map(|stem| stem.to_string_lossy().parse())
+            && let Some(command) = host_disks::relocate::unfinished_command(host, &name)
+        {
+            obstacles.push(Obstacle {
+                subject: format!("disk {name}"),
+                what: format!("{release} cannot finish its move to another drive"),
+                remedy: Remedy::ByHand(format!("run `{command}`")),
             });
         }
     }

@@ -76,6 +76,8 @@ pub enum Action {
         /// If set, the bytes are for a layer in which zeros would let lower layers show, and have to hide those.
         hides: bool,
     },
+    /// Make these bytes those of [`Payload::Copy`] with this number.
+    MakeBlock { copy: u64, bytes: Vec<u8> },
     /// Drop the bytes of [`Payload::Copy`] with this number.
     CopyEnded { copy: u64 },
     /// Begin to serve the guest.

@@ -143,7 +143,7 @@ impl Writer {
     }
 
     pub(super) fn claim(&mut self) {
-        if let Some(node) = self.view.history.evidence.diverged.clone() {
+        if let Some(node) = self.view.diverged().cloned() {
             return self.stop(StopReason::Diverged { node });
         }
         if !self.may_continue() {

@@ -9,6 +9,7 @@ use std::ops::Range;
 use super::{Finding, Outcome, Phase, Time, Writer};
 use model::{
     AcceptedBlocks, CopyDamage, Layer, LostRange, LostRanges, MemberIndex, NodeName, RenewalCheck, ScrubRecord, View,
+    ViewNumber,
 };
 
 /// The writer's knowledge of damage.
@@ -47,6 +48,8 @@ pub struct UpkeepRecords {
     pub scrub_due_s: Option<u64>,
     pub comparison: Option<Comparison>,
     pub renewal: Option<RenewalCheck>,
+    /// The view from which on zeros replace the lost blocks.
+    pub zeroed: Option<ViewNumber>,
 }
 
 /// The progress of the comparison that ends replacements: see [`model::Replacement::uncompared`].
@@ -78,6 +81,9 @@ impl UpkeepRecords {
         view.upkeep.scrub_due_s = self.scrub_due_s.or(view.upkeep.scrub_due_s);
         if let Some(check) = &self.renewal {
             view.upkeep.renewal = Some(check.clone());
+        }
+        if let Some(number) = self.zeroed {
+            view.history.evidence.note_zeroed(number);
         }
         if let Some(comparison) = &self.comparison {
             for pair in view.upkeep.replacements.iter_mut().filter(|pair| comparison.new.contains(&pair.new)) {
@@ -171,6 +177,7 @@ impl Writer {
             scrub_due_s: records.scrub_due_s.or(earlier.scrub_due_s),
             comparison: records.comparison.or(earlier.comparison),
             renewal: records.renewal.or(earlier.renewal),
+            zeroed: records.zeroed.or(earlier.zeroed),
         };
         self.forget_stored_records();
         self.consider_change();

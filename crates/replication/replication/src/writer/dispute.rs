@@ -14,7 +14,7 @@ use super::extents::Extents;
 use super::{GuestOperation, JoinState, Loss, MemberSet, Phase, Writer};
 use crate::message::Welcome;
 use crate::region::{RegionIndex, Row};
-use model::{Checkpoint, Evidence, FlushNumber, MemberIndex, Position, View};
+use model::{Checkpoint, CopyState, FlushNumber, MemberIndex, Position, View};
 
 /// What the writer knows about a copy that may be disputed.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ pub struct Dispute {
 impl Writer {
     /// Whether a copy is sure to have every acknowledged write.
     pub(super) fn is_whole(&self, member: MemberIndex) -> bool {
-        self.is_recorded(member) && !self.view.history.evidence.is_uncompared
+        self.is_recorded(member) && !self.view.history.evidence.is_uncompared()
     }
 
     /// Whether this writer has found no whole copy, and has yet to finish the comparison.
@@ -41,17 +41,18 @@ impl Writer {
     /// Records in a view whether the copies are uncompared. The next writer cannot tell that by their incarnations.
     pub(super) fn note_uncompared(&self, next: &mut View) {
         if self.unreached.members.is_empty() {
-            next.history.evidence.is_uncompared = self.is_uncompared();
+            next.history.evidence.set_uncompared(self.is_uncompared());
         }
     }
 
     /// Whether `next` is needed only to record that the copies have been compared.
     pub(super) fn only_ends_comparison(&self, next: &View) -> bool {
-        if !self.view.history.evidence.is_uncompared || self.intents.needs_view() {
+        if !self.view.history.evidence.is_uncompared() || self.intents.needs_view() {
             return false;
         }
         let mut compared = View { number: next.number, history: next.history.clone(), ..self.view.clone() };
-        compared.history.evidence = Evidence { is_uncompared: false, ..self.view.history.evidence.clone() };
+        compared.history.evidence = self.view.history.evidence.clone();
+        compared.history.evidence.set_uncompared(false);
         compared == *next
     }
 
@@ -93,7 +94,7 @@ impl Writer {
     /// Takes over the dispute that the view records for a member's node, if there is one.
     pub(super) fn resume_dispute(&mut self, member: MemberIndex) {
         let node = &self.view.members[usize::from(member.0)].node;
-        if self.view.history.evidence.disputed.contains(node) {
+        if self.view.history.evidence.disputed().contains(node) {
             self.dispute(member, None);
         }
     }
@@ -103,11 +104,11 @@ impl Writer {
         // Its intents are not known yet.
         let copy = Position { has_intents: true, ..welcome.position() };
         let is_new = copy.checkpoint == Checkpoint::default();
-        let may_be_forerunner = copy.shown.accepted < self.view.history.evidence.resynced;
+        let may_be_forerunner = copy.shown.accepted < self.view.history.evidence.resynced();
         if let Some(dispute) = &mut self.member_mut(member).dispute {
             dispute.has_other_copy |= is_new || may_be_forerunner;
         }
-        if self.view.is_unsettled(copy) {
+        if self.classify(member, copy) == CopyState::Disputed {
             self.dispute(member, None);
         }
     }
@@ -136,17 +137,16 @@ impl Writer {
         let compared = next.in_sync().collect::<MemberSet>().without(self.unreached.members);
         let is_disputed = |member| self.is_disputed(member) || self.is_disputed_by(next, member);
         let members: MemberSet = self.present().filter(|&member| is_disputed(member)).collect();
-        let mut disputed = std::mem::take(&mut next.history.evidence.disputed);
+        let mut disputed = next.history.evidence.disputed().to_vec();
         disputed.retain(|node| self.view.member_on(node).is_none());
         for member in members.without(compared).iter() {
             disputed.push(self.view.members[usize::from(member.0)].node.clone());
             let has_other_copy = self.member(member).dispute.as_ref().is_some_and(|dispute| dispute.has_other_copy);
             if has_other_copy || next.is_retired(member) {
-                next.history.evidence.unsettled = next.number;
+                next.history.evidence.leave_unsettled(next.number);
             }
         }
-        disputed.drain(..disputed.len().saturating_sub(DISPUTED_MAX));
-        next.history.evidence.disputed = disputed;
+        next.history.evidence.set_disputed(disputed);
     }
 
     /// Whether a member has connected with a disputed copy that the view does not name. The copy must accept no view yet,
@@ -156,7 +156,7 @@ impl Writer {
         matches!(self.member(member).state(), JoinState::Greeted)
             && self.view.is_out_of_sync(member)
             && self.is_disputed(member)
-            && !self.view.history.evidence.disputed.contains(node)
+            && !self.view.history.evidence.disputed().contains(node)
     }
 
     /// Notes a write that a member out of sync does not get from the guest.
@@ -201,5 +201,3 @@ impl Writer {
 
 /// How many rewritten ranges are noted. Further ones are saved like blocks in dispute.
 const REWRITTEN_MAX: usize = 1 << 16;
-/// How many disputed nodes a view remembers, with the removed ones.
-const DISPUTED_MAX: usize = 32;

@@ -32,14 +32,14 @@ impl Writer {
 
     /// Whether the stored view says `correcting`, and will do so until a repair that begins now has ended.
     pub(super) fn may_correct(&self) -> bool {
-        let is_correcting = |view: &View| view.history.evidence.is_correcting;
+        let is_correcting = |view: &View| view.history.evidence.is_correcting();
         is_correcting(&self.view) && self.change.next().is_none_or(is_correcting)
     }
 
     /// Whether a correction was noted that no view has recorded yet.
     pub(super) fn awaits_correcting_view(&self) -> bool {
         let Some(correction) = self.correction else { return false };
-        !self.may_correct() && self.view.history.evidence.edition <= correction.after
+        !self.may_correct() && self.view.history.evidence.edition() <= correction.after
     }
 
     /// Whether some snapshot contains the bytes of `layer`.
@@ -59,18 +59,18 @@ impl Writer {
 
     /// Whether the resync of a member has to wait, because the view in force has not begun an edition for it.
     pub(super) fn awaits_edition(&self, member: MemberIndex) -> bool {
-        self.is_made_anew(member) && self.view.history.evidence.edition != self.view.number
+        self.is_made_anew(member) && self.view.history.evidence.edition() != self.view.number
     }
 
     /// Records corrections in the next view, whose members are final.
     pub(super) fn apply_edition(&self, next: &mut View) {
-        let has_corrected = self.view.history.evidence.is_correcting || self.awaits_correcting_view();
+        let has_corrected = self.view.history.evidence.is_correcting() || self.awaits_correcting_view();
         let is_correcting = has_corrected && self.may_correct_more();
         let has_ended = has_corrected && !is_correcting;
         let loses_copy = self.everyone().any(|member| self.is_made_anew(member) || self.loses_copy_in(member, next));
-        next.history.evidence.is_correcting = is_correcting;
+        next.history.evidence.set_correcting(is_correcting);
         if has_ended || loses_copy {
-            next.history.evidence.edition = self.view.number.next();
+            next.history.evidence.begin_edition(self.view.number.next());
         }
     }
 

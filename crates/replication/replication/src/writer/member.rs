@@ -123,7 +123,7 @@ pub struct MemberEntry {
     pub absence: Option<Absence>,
     /// Set from when the copy has left with writes that the others may lack, until it is in sync again.
     pub dispute: Option<Dispute>,
-    /// True if the copy was [too old](model::View::is_too_old) to be in sync when it last connected.
+    /// True if the copy was [too old](model::CopyState::RolledBack) to be in sync when it last connected.
     pub is_too_old: bool,
     /// True from when the copy was seen to have gone back in time, until it is in sync again.
     pub has_gone_back: bool,

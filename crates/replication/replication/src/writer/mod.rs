@@ -126,7 +126,7 @@ use resync::Resync;
 use room::{Room, is_no_room};
 
 use scrub::Scrub;
-pub use scrub::{Finding, Outcome, Repair, ScrubPass, ScrubPlan, ScrubRefusal};
+pub use scrub::{Finding, OfferedBlock, Outcome, Repair, ScrubPass, ScrubPlan, ScrubRefusal};
 use silence::{RollCall, StoreWatch};
 pub use stop::StopReason;
 use survey::{Stretch, Surveyor, Surveys};
@@ -267,7 +267,7 @@ impl Writer {
         if stored.in_sync().next().is_none() || stored.number.0 >= Stamp::VIEW_MAX.0 >> 1 {
             return Err(StopReason::View("no copy is in sync in it, or its number is too high"));
         }
-        if let Some(node) = stored.history.evidence.diverged {
+        if let Some(node) = stored.diverged().cloned() {
             return Err(StopReason::Diverged { node });
         }
         let mut writer = Self {

@@ -48,6 +48,23 @@ impl Writer {
         Ok(())
     }
 
+    /// Has the writer keep all unflushed writes in memory, as a [suspension](Self::suspend) needs it, or ends that.
+    /// Returns the earlier value.
+    pub fn expect_restart(&mut self, is_expected: bool) -> bool {
+        std::mem::replace(&mut self.unflushed.is_restart_expected, is_expected)
+    }
+
+    /// Ends the session with a member until [`take_back`](Self::take_back), while its node moves the copy to another drive.
+    /// To the volume that is like a restart of the member's replica. Returns false if this has to wait.
+    pub fn suspend(&mut self, now: Time, member: MemberIndex) -> bool {
+        let is_settled = self.view.copy_out_of_sync().is_none() && self.unreconciled_regions() == 0;
+        let is_free = !self.membership.is_changing() && !self.member(member).is_set_aside;
+        let can_replay = self.keeps_unflushed() && self.unflushed.is_complete();
+        let is_suspended = is_settled && is_free && can_replay && self.renew_session(now, member);
+        self.member_mut(member).is_set_aside |= is_suspended;
+        is_suspended
+    }
+
     /// Whether no view that is stored, or may be stored, calls a member in sync that was set aside.
     pub fn has_left(&self, member: MemberIndex) -> bool {
         !self.owed().contains(member) && !self.in_sync().contains(member) && self.member(member).is_set_aside

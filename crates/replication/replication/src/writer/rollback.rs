@@ -8,7 +8,7 @@
 //!   see [`History`](model::History).
 //! - **A copy in sync.** Every copy in sync notes a checkpoint before the next one begins. A copy that lacks more than
 //!   the last checkpoint was reverted: it leaves the in-sync set and is resynced. For a smaller step, see `last_flush`.
-//! - **The only copy in sync that answers.** If the view shows that the copy is [too old](View::is_too_old), the writer
+//! - **The only copy in sync that answers.** If the view shows that the copy is [too old](CopyState::RolledBack), the writer
 //!   waits for the others. Otherwise it goes on, and stores a [`Resumption`]. Every later writer compares a returning
 //!   copy with that record, and stops before it overwrites newer data.
 //! - **A copy out of sync.** If its region table was reverted with its data, the usual comparison of the tables finds
@@ -19,7 +19,7 @@
 
 use super::{Action, ChannelId, Loss, MemberSet, Payload, Phase, Purpose, StopReason, Time, Writer};
 use crate::message::{Request, Welcome};
-use model::{Checkpoint, Kinship, MemberIndex, Resumption, Shown, View};
+use model::{Checkpoint, CopyState, MemberIndex, Position, Resumption, Shown, View};
 
 /// The answers of the copies, before the claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -112,7 +112,14 @@ impl Writer {
     }
 
     fn is_of_another_history(&self, shown: Shown) -> bool {
-        shown.accepted > self.view.number || self.view.history.kinship(shown) == Kinship::Other
+        self.view.is_contradicted_by(shown)
+    }
+
+    /// The state of a copy that has connected.
+    pub(super) fn classify(&self, member: MemberIndex, mut copy: Position) -> CopyState {
+        // The copy may have accepted a view of this writer that is not in force yet.
+        copy.shown.accepted = copy.shown.accepted.min(self.view.number);
+        self.view.classify(&self.view.members[usize::from(member.0)].node, Some(copy))
     }
 
     fn stop_for_history(&mut self, member: MemberIndex, shown: Shown) {
@@ -124,17 +131,17 @@ impl Writer {
     /// a recovery of the volume gave it up.
     pub(super) fn is_kin(&mut self, member: MemberIndex, welcome: &Welcome) -> bool {
         let shown = welcome.shown();
-        match self.view.history.kinship(shown) {
-            Kinship::Same => true,
-            Kinship::Other => {
+        match self.classify(member, welcome.position()) {
+            CopyState::Foreign => {
                 self.stop_for_history(member, shown);
                 false
             }
-            Kinship::GivenUp => {
+            CopyState::Abandoned => {
                 self.actions.push(Action::LeftAlone { member, accepted: shown.accepted });
                 self.lose(member, Loss::GivenUp);
                 false
             }
+            _ => true,
         }
     }
 
@@ -143,7 +150,7 @@ impl Writer {
     /// It does if it has noted a checkpoint that they lacked when this writer or an earlier one attached, although they
     /// had to note it too before a later one began.
     pub(super) fn is_ahead(&self, member: MemberIndex, welcome: &Welcome) -> bool {
-        if self.view.has_bypassed(welcome.position()) {
+        if self.classify(member, welcome.position()) == CopyState::Diverged {
             return true;
         }
         // Writers of earlier releases store no resumptions.
@@ -219,19 +226,18 @@ impl Writer {
     /// Whether this writer or an earlier one has seen a copy go back in time, and the copy has not been in sync since.
     pub(super) fn is_reverted(&self, member: MemberIndex) -> bool {
         let node = &self.view.members[usize::from(member.0)].node;
-        self.member(member).has_gone_back || self.view.history.evidence.reverted.contains(node)
+        self.member(member).has_gone_back || self.view.history.evidence.reverted().contains(node)
     }
 
     /// Records in a view which copies are [reverted](Self::is_reverted). A removed member stays so, because it may be added
     /// again with the same copy.
     fn note_reverted(&self, next: &mut View) {
-        let mut reverted = std::mem::take(&mut next.history.evidence.reverted);
+        let mut reverted = next.history.evidence.reverted().to_vec();
         reverted.retain(|node| self.view.member_on(node).is_none());
         let members = self.present().filter(|&member| self.is_reverted(member));
         let nodes = members.map(|member| self.view.members[usize::from(member.0)].node.clone());
         reverted.extend(nodes.filter(|node| !next.is_in_sync(node)));
-        reverted.drain(..reverted.len().saturating_sub(REVERTED_MAX));
-        next.history.evidence.reverted = reverted;
+        next.history.evidence.set_reverted(reverted);
     }
 
     /// Fills in the history of a view that is about to be stored.
@@ -246,7 +252,7 @@ impl Writer {
         let resumption = Resumption { view: next.number, checkpoint: newest, is_uncompared };
         if matches!(self.phase, Phase::Gathering(_)) {
             if next.in_sync().all(|member| self.once_unreached().contains(member)) {
-                next.history.evidence.unread = next.number;
+                next.history.evidence.note_unread(next.number);
                 next.ticket_record_mut().void_claims_before(self.me.attachment);
             }
             // The copies that stay are yet to be checked against the checkpoint of the view.
@@ -263,7 +269,11 @@ impl Writer {
             next.history.evidence.resume(resumption);
         }
         if next.in_sync().any(|member| !self.in_sync().contains(member)) {
-            next.history.evidence.resynced = self.view.number;
+            next.history.evidence.note_resynced(self.view.number);
+            // An old copy may have what the resync has found lost, and is deleted once a view shows the volume whole.
+            for range in self.lost_ranges().iter() {
+                next.upkeep.lost.add(range);
+            }
         }
         let mut members = (0..next.members.len() as u8).map(MemberIndex);
         if self.phase == Phase::Serving && !members.any(|member| next.is_out_of_sync(member)) {
@@ -271,6 +281,3 @@ impl Writer {
         }
     }
 }
-
-/// How many reverted nodes a view remembers, with the removed ones.
-const REVERTED_MAX: usize = 32;

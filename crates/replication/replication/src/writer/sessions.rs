@@ -17,7 +17,7 @@ use super::{
     is_no_room,
 };
 use crate::message::{Request, Welcome};
-use model::{Incarnation, MemberIndex, ViewNumber};
+use model::{CopyState, Incarnation, MemberIndex, ViewNumber};
 
 impl Writer {
     /// Reports that the session that [`Action::Connect`] asked for is up.
@@ -52,7 +52,7 @@ impl Writer {
         let is_announcing = self.change.is_announcing();
         let is_in_sync = self.in_sync().contains(member);
         let number = self.view.number;
-        let is_too_old = self.view.is_too_old(welcome.position());
+        let is_too_old = self.classify(member, welcome.position()) == CopyState::RolledBack;
         let entry = self.member_mut(member);
         if welcome.accepted < number {
             entry.found = welcome.accepted;

@@ -32,7 +32,7 @@ pub enum StopReason {
     MembersChanged,
     /// A copy has accepted a view that the store of views does not know any more.
     #[error(
-        "the list of copies is outdated, as after restoring it from a backup: view {stored} is stored, and node {node} knows view {accepted} of another history. `sealblk disk restore-view` stores the newest view that the copies know"
+        "the list of copies is outdated, as after restoring it from a backup: view {stored} is stored, and node {node} knows view {accepted} of another history. `sealblk disk recover` stores the newest view that the copies know"
     )]
     WentBack {
         /// The node of that copy.
@@ -44,7 +44,7 @@ pub enum StopReason {
     },
     /// Every copy in sync lacks a checkpoint that all copies had noted.
     #[error(
-        "every copy in sync has returned to an earlier state, as after restoring its node from a backup, and lacks acknowledged writes. `sealblk disk salvage` continues without them"
+        "every copy in sync has returned to an earlier state, as after restoring its node from a backup, and lacks acknowledged writes. `sealblk disk recover` continues without them"
     )]
     CopiesWentBack {
         /// A checkpoint that all copies in sync had noted.
@@ -52,7 +52,7 @@ pub enum StopReason {
     },
     /// A copy that was away has writes that the copies in sync lack.
     #[error(
-        "the copies have diverged, as after a node or the list of copies has returned to an earlier state: node {node} has writes that the copies in sync lack, and its copy was not changed. `sealblk disk restore-view DISK --node {node}` continues from it"
+        "the copies have diverged, as after a node or the list of copies has returned to an earlier state: node {node} has writes that the copies in sync lack, and its copy was not changed. `sealblk disk recover DISK --node {node}` continues from it"
     )]
     Diverged {
         /// The node of the copy that was away.
@@ -77,7 +77,7 @@ impl StopReason {
         }
         let mut history = stored.history.clone();
         if let Some(node) = self.diverged_node() {
-            history.evidence.diverged.get_or_insert(node.clone());
+            history.evidence.note_diverged(node.clone());
         }
         if let StopReason::CopiesWentBack { noted } = self
             && stored.writer == own.writer

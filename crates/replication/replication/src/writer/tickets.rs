@@ -214,7 +214,7 @@ impl Writer {
     pub(super) fn only_changes_tickets(&self, next: &View) -> bool {
         let mut same = View { number: next.number, history: next.history.clone(), ..self.view.clone() };
         same.history.evidence = self.view.history.evidence.clone();
-        same.history.evidence.tickets.clone_from(&next.history.evidence.tickets);
+        same.history.evidence.set_tickets(record_of(next).cloned());
         same == *next && record_of(next) != record_of(&self.view) && !self.intents.needs_view()
     }
 
@@ -322,7 +322,7 @@ impl Writer {
 
 /// The record in a view of this writer. Each view from its claim on has one.
 fn record_of(view: &View) -> Option<&TicketRecord> {
-    view.history.evidence.tickets.as_deref()
+    view.history.evidence.tickets()
 }
 
 /// How long a claim stays read-only after a repair or a fill, so that the next one needs no view.

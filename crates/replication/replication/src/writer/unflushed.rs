@@ -31,6 +31,8 @@ pub struct UnflushedLog {
     exposed: Option<u64>,
     /// The number of the next entry at the time when a write failed last. Entries below it may be of failed writes.
     failed_before: u64,
+    /// True while a copy is about to restart on purpose, which may be the one in this process.
+    pub(super) is_restart_expected: bool,
 }
 
 #[derive(Debug)]
@@ -145,6 +147,9 @@ impl Writer {
         let stays =
             |local: MemberIndex| self.in_sync().without(self.lost()).contains(local) && !self.is_to_leave(local);
         let is_replaying = self.members.iter().any(|entry| matches!(entry.link, Link::Replaying(_)));
+        if self.unflushed.is_restart_expected {
+            return true;
+        }
         !self.local.is_some_and(stays) || self.room.is_local_leaving() || is_replaying
     }
 

@@ -368,13 +368,18 @@ impl<T> Executor<T> {
                     Ok(()) => sum_of(bytes),
                     Err(errno) => copy.kept_sum(layer, offset).ok_or(errno)?,
                 };
-                Ok(Applied::Digest(digest_of(&sum.to_le_bytes())))
+                Ok(Applied::Digest(digest_of_sum(sum)))
             }
             Request::Prove { .. } if is_unproven => copy.prove(layer, range).map(|()| Applied::Done),
             Request::Lose { .. } => moved.and_then(|()| copy.mark_lost(layer, offset, bytes)).map(|()| Applied::Done),
             _ => moved.map(|()| Applied::Done),
         }
     }
+}
+
+/// The answer to [`Request::Recall`] for a block with this checksum.
+pub(crate) fn digest_of_sum(sum: u32) -> message::Digest {
+    digest_of(&sum.to_le_bytes())
 }
 
 /// The digest of stored bytes. Most pieces of a thin disk are holes, whose digest is computed only once.

@@ -352,11 +352,12 @@ fn copy_of_first_release_gets_present_form() {
 }
 
 #[test]
-fn damaged_view_record_is_refused() {
+fn damaged_view_record_without_a_spare_is_refused() {
     let fixture = Fixture::new(None);
     fixture.open(EngineKind::Inline).persist(&[], None, Some(&fixture.view(4))).unwrap();
     let path = fixture.dir.join("view.json");
     let good = std::fs::read(&path).unwrap();
+    std::fs::remove_file(fixture.dir.join("view.json.spare")).unwrap();
     // Such as a digit of its number, which would have every writer of a lower view refused.
     for position in 0..good.len() {
         let mut damaged = good.clone();

@@ -43,6 +43,7 @@ impl Replica for ServerState {
                 drive.measure(&drive.open()?);
                 log::info!("deleted a former copy of volume {} on drive {}", former.volume, drive.name());
             }
+            DriveChange::SetAside { volume, newest } => renew::make_former(&self.drives, volume, newest)?,
             DriveChange::Forget { volume } => {
                 let drive = self.drives.links.drive_of(volume);
                 if self.drives.sound(drive).is_err() {
@@ -83,6 +84,12 @@ impl ServerState {
         }
         if state == DriveState::Removed && drive.fault.is_none() && drive.copies + drive.former_copies > 0 {
             return Err("the drive works, and still has copies: drain it first".into());
+        }
+        if state == DriveState::Active && drive.state == DriveState::Closed {
+            return Ok(self.drives.open_root()?);
+        }
+        if state == drive.state {
+            return Ok(());
         }
         Ok(self.drives.set_state(id, state)?)
     }

@@ -6,7 +6,7 @@
 
 use std::fs::File;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use uuid::Uuid;
@@ -108,14 +108,18 @@ pub fn clear(root: &Path) -> io::Result<()> {
 ///
 /// After an error the copy is either intact, or the next start removes the rest.
 pub fn remove(root: &Path, dir: &Path) -> Result<(), Denied> {
-    // Another copy of the volume may be in the making.
-    let draft = root.join(format!("{DRAFT_PREFIX}{}", Uuid::new_v4()));
+    let draft = unique_draft(root);
     disk_format::with_node_reserve(root, || std::fs::rename(dir, &draft)).map_err(failed("rename", dir))?;
     File::open(root).and_then(|root| root.sync_all()).map_err(failed("sync", root))?;
     remove_draft(&draft)
 }
 
-fn remove_draft(draft: &Path) -> Result<(), Denied> {
+/// A path for a draft in `root`, apart from that of any copy in the making.
+pub fn unique_draft(root: &Path) -> PathBuf {
+    root.join(format!("{DRAFT_PREFIX}{}", Uuid::new_v4()))
+}
+
+pub fn remove_draft(draft: &Path) -> Result<(), Denied> {
     match std::fs::remove_dir_all(draft) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", draft)(error)),
         _ => Ok(()),

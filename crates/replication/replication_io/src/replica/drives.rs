@@ -10,9 +10,11 @@ use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
+use super::displaced::Displaced;
 use super::drive::{Drive, DriveFolder};
 use super::drive_note::NotePlace;
 use super::links::Links;
+use super::mirrors::Mirrors;
 use super::mounts::{MountTable, Mounts};
 use super::refusal_log::Denied;
 use super::trial::{self, DriveFault, Fault, Trials};
@@ -30,10 +32,12 @@ pub struct Drives {
     pub root_mark: Uuid,
     pub mounts: Mounts,
     pub links: Links,
+    pub mirrors: Mirrors,
+    pub displaced: Displaced,
     pub settings: ReplicaSettings,
     /// True if the root is the top of a file system, and so not a folder of the system's drive.
     is_root_a_drive: bool,
-    /// The drives that are not active.
+    /// The drives that are not active, and the root if a person has opened it beside other drives.
     states: Mutex<BTreeMap<DriveId, DriveState>>,
     /// Held while a drive is chosen, so that each choice sees those before it.
     choosing: Mutex<()>,
@@ -51,6 +55,8 @@ impl Drives {
             root_mark: mark,
             mounts: Mounts::default(),
             links: Links::new(root),
+            mirrors: Mirrors::default(),
+            displaced: Displaced::read(root),
             settings,
             is_root_a_drive: place.is_top_of_file_system(),
             states: Mutex::new(states_file(root).read().unwrap_or_default()),
@@ -158,7 +164,8 @@ impl Drives {
                 reports.push(faulty(DriveId(mount.spare_id), found));
             }
         }
-        let is_root_closed = !self.is_root_a_drive && (reports.len() > 1 || self.has_mount_point());
+        let is_root_open = self.is_root_a_drive || lock(&self.states).get(&DriveId::ROOT) == Some(&DriveState::Active);
+        let is_root_closed = !is_root_open && (reports.len() > 1 || self.has_mount_point());
         for report in &mut reports {
             report.copies = copies.values().filter(|drive| **drive == report.id).count();
             report.state = match self.state_of(report.id) {
@@ -198,10 +205,21 @@ impl Drives {
 
     /// Stores durably what a drive is meant for.
     pub fn set_state(&self, id: DriveId, state: DriveState) -> io::Result<()> {
+        self.store_state(id, (state != DriveState::Active).then_some(state))
+    }
+
+    /// Stores durably that the root takes copies although the node has other drives.
+    pub fn open_root(&self) -> io::Result<()> {
+        self.store_state(DriveId::ROOT, Some(DriveState::Active))
+    }
+
+    fn store_state(&self, id: DriveId, state: Option<DriveState>) -> io::Result<()> {
         let mut states = lock(&self.states);
         let mut next = states.clone();
-        next.insert(id, state);
-        next.retain(|_, state| *state != DriveState::Active);
+        match state {
+            Some(state) => next.insert(id, state),
+            None => next.remove(&id),
+        };
         disk_format::with_node_reserve(self.root_dir(), || {
             fs::create_dir_all(self.root_dir().join(DRIVES))?;
             states_file(self.root_dir()).write(&next)

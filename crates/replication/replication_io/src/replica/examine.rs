@@ -47,13 +47,16 @@ fn sealed_incarnation(state: &ServerState, dir: &Path, view: &View) -> Option<In
 
 /// Reads the records of the copy in `dir`.
 pub fn records(dir: &Path, volume: Uuid) -> Result<Examination, Denied> {
+    let accepted = ViewNumber(RegionTableFile::peek_accepted(dir, volume).map_err(CopyError::from)?);
     let peeked = RegionTableFile::peek(dir, volume).map_err(CopyError::from)?;
     // Read the view after the table, because a view is recorded before the table accepts it.
     let (Some(table), Some(view)) = (peeked, recorded_view(dir, volume)?) else {
-        let accepted = ViewNumber::NONE;
         let recorded = ViewNumber::NONE;
         return Err(CopyError::ViewLost { dir: dir.to_owned(), accepted, recorded }.into());
     };
+    if view.number < accepted {
+        return Err(CopyError::ViewLost { dir: dir.to_owned(), accepted, recorded: view.number }.into());
+    }
     Ok(Examination {
         view: Box::new(view),
         checkpoint: Checkpoint(table.checkpoint),

@@ -12,10 +12,12 @@ use super::examine::records;
 use super::refusal_log::Denied;
 use super::room::of_node;
 use super::trial::{DriveFault, Fault};
+use crate::copy::CopyError;
 use crate::measure;
 use crate::wire::{FreeSpace, InventoryPage, ListedCopy, PAGE_COPIES_MAX, RefusalCode, Report};
+use disk_format::layers::may_be_loss;
 use disk_format::node_root::{former_copies_in, former_name};
-use disk_format::{DamageNotes, LockMode, Store};
+use disk_format::{DamageNotes, LockMode, Store, StoreError, restore_records};
 use model::{Checkpoint, DriveId, Member, MemberState};
 use tls::PeerNames;
 
@@ -27,7 +29,13 @@ use tls::PeerNames;
 pub fn inventory(state: &ServerState, after: Option<Uuid>) -> Result<Report, Denied> {
     state.drives.root.trials.check()?;
     let linked = state.drives.of_copies()?;
-    let copies = linked.iter().map(|(&volume, &drive)| ListedCopy { volume, drive, ..ListedCopy::default() });
+    let copies = linked.iter().map(|(&volume, &drive)| ListedCopy {
+        volume,
+        drive,
+        mirror: state.drives.mirrors.stage_of(volume),
+        is_displaced: drive.is_root() && state.drives.displaced.has(volume),
+        ..ListedCopy::default()
+    });
     page_of(state, &linked, copies.collect(), after)
 }
 
@@ -97,9 +105,15 @@ impl Listing {
                 None => drive.copies.dir(copy.volume),
             };
             copy.is_in_use = copy.former.is_none() && drive.copies.has_user(copy.volume);
-            if let Err(denied) = inspect(&dir, &self.names, &drive.rot, copy) {
-                // Other errors may pass, such as a lack of file descriptors. A writer changes a copy's files at any time.
-                copy.is_damaged = denied.code() == RefusalCode::Damaged && !copy.is_in_use;
+            if copy.former.is_none() {
+                restore_records(&dir);
+            }
+            // The holder of a copy may have been in the middle of a change.
+            let mut inspect = || inspect(&dir, &self.names, &drive.rot, copy);
+            if let Err(denied) = inspect().or_else(|_| inspect()) {
+                copy.is_damaged = is_damage(&denied, copy);
+                // A copy with a position and without damage counts as good.
+                copy.position.take_if(|_| !copy.is_damaged);
             }
         }
         // This comes last: without its drive, each copy has looked damaged.
@@ -111,15 +125,35 @@ impl Listing {
 /// Checks the records of the copy in `dir`, and fills in its size, its age and its position. `rot` learns what
 /// the records say of the drive.
 fn inspect(dir: &Path, names: &PeerNames, rot: &DriveRot, copy: &mut ListedCopy) -> Result<(), Denied> {
+    // The position of a copy that does not open still tells what that copy is worth.
+    let recorded = inspect_records(dir, names, rot, copy);
     let store = Store::open(dir, LockMode::Inspect)?;
-    copy.bytes = store.allocated_bytes()?;
     copy.made_s = measure::made_s(dir).unwrap_or(0);
     copy.damage_notes = DamageNotes::read(dir).count;
     copy.written_ns = store.last_write().and_then(measure::nanoseconds);
+    copy.bytes = store.allocated_bytes()?;
+    store.check_layers()?;
+    recorded
+}
+
+fn inspect_records(dir: &Path, names: &PeerNames, rot: &DriveRot, copy: &mut ListedCopy) -> Result<(), Denied> {
     let records = records(dir, copy.volume)?;
     rot.learn_from(dir, &records.view, names);
     copy.position = Some(records.position());
+    copy.noted_s = records.noted_s;
     let is_added = |member: &Member| names.has(member.node.as_str()) && member.state == MemberState::Added;
     copy.is_unfinished = records.checkpoint == Checkpoint::default() && records.view.members.iter().any(is_added);
     Ok(())
+}
+
+/// Whether an error shows that a copy will not open again. Other errors may pass, such as a lack of file descriptors.
+fn is_damage(denied: &Denied, copy: &ListedCopy) -> bool {
+    match denied {
+        Denied::Copy(CopyError::Store(StoreError::Io { source, .. })) => may_be_loss(source) && !copy.is_in_use,
+        _ if denied.code() != RefusalCode::Damaged => false,
+        // No holder writes this record anew, or notices its damage.
+        Denied::Copy(CopyError::Store(StoreError::Superblock { .. })) => true,
+        // A writer changes a copy's files at any time, and its probes find those that are missing.
+        _ => !copy.is_in_use,
+    }
 }

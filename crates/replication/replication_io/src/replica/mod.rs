@@ -14,7 +14,8 @@
 //! | `mounts` | finds the drives, and notices when they go |
 //! | `trial`, `drive_note` | tries a drive, and notices a root that is not mounted |
 //! | `links`, `tidy` | the links that say on which drive each copy is |
-//! | `renew` | makes a copy anew on another drive |
+//! | `renew`, `mirrors` | makes a copy anew, or moves it to another drive |
+//! | `displaced` | remembers the copies that wait in the root for a drive |
 //! | `drive_rot` | remembers that the drive keeps rotting |
 //! | `create` | makes a copy of a volume that is new on this node |
 //! | `orders` | checks who gives an order, and carries it out |
@@ -24,7 +25,7 @@
 //! | `room` | how much room there is for copies |
 //! | `open_copies` | opens copies, counts their connections, and closes copies that are idle |
 //! | `fence` | ends a process of this node that still holds a copy after its writer was replaced |
-//! | [`leftover`] | tells copies that no volume needs |
+//! | [`leftover`] | finds the copies, for other processes |
 //! | `budget` | limits the memory of all connections |
 //! | `descriptors` | keeps file descriptors for copies that are in use |
 //! | `writer_connection` | one connection, from its hello to its end |
@@ -44,6 +45,7 @@ mod budget;
 mod connections;
 mod create;
 mod descriptors;
+mod displaced;
 mod drive;
 mod drive_note;
 mod drive_rot;
@@ -55,6 +57,7 @@ mod handshake_limit;
 mod inventory;
 pub mod leftover;
 mod links;
+mod mirrors;
 mod mounts;
 mod open_copies;
 mod orders;

@@ -151,6 +151,11 @@ impl OpenCopies {
         &self.root
     }
 
+    /// The root of the node.
+    pub fn node_root(&self) -> &Path {
+        &self.node_root
+    }
+
     /// The folder of a volume's copy.
     pub fn dir(&self, volume: Uuid) -> PathBuf {
         copy_dir(&self.root, volume)

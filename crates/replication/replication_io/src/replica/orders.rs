@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
-use super::ServerState;
 use super::admission::{ProofScope, check_permit, check_proof, superblock_of};
 use super::create::{check_order, create};
 use super::drive::{Drive, Visit};
@@ -21,14 +20,18 @@ use super::readers::Reader;
 use super::refusal_log::Denied;
 use super::renew::renew;
 use super::room::measure;
+use super::takeover::peek_accepted;
+use super::{ServerState, mirrors};
 use crate::copy::recorded_view;
 use crate::permit::Permit;
 use crate::transport::Connection;
-use crate::wire::{Order, OrderFrame, RefusalCode, Report, WireError};
+use crate::wire::{Order, OrderFrame, REMAINS_BYTES_MAX, RefusalCode, RemainsRequest, Report, WireError};
 use crate::writer::snapshots::prepare_copy;
 use disk_format::Superblock;
 use disk_format::layers::SnapshotError;
-use model::{NodeName, View, ViewNumber};
+use disk_format::layers::remains::read_remains;
+use disk_format::node_root::{copy_dir, former_name};
+use model::{Layer, NodeName, View, ViewNumber};
 use replication::replica::Refusal;
 
 /// The result of an order.
@@ -53,11 +56,14 @@ pub fn obey<'a>(
     let volume = frame.volume;
     let mut slot = Some(slot);
     let drive = match (state.drives.of(volume), &frame.order) {
+        (_, Order::ReadRemains(RemainsRequest { former: Some(former), .. })) => state.drives.get(former.drive)?,
         (Err(_), Order::Renew { .. }) => state.drives.root.clone(),
         (found, _) => found?,
     };
     let Visit(drive) = &drive.visit(&mut slot)?;
     match permit {
+        // The sender is checked against the copy that it reads.
+        _ if matches!(frame.order, Order::ReadRemains(_)) => {}
         Some(permit) => authenticate_repair(drive, connection, frame, permit)?,
         None => authenticate(drive, connection, frame)?,
     }
@@ -65,12 +71,15 @@ pub fn obey<'a>(
         Order::Create { superblock, view } => {
             create(state, connection, &Superblock::parse(superblock)?, view, &mut slot)
         }
-        Order::Renew { superblock, view, from } => {
+        Order::Renew { superblock, view, from, to } => {
             let superblock = Superblock::parse(superblock)?;
             check_order(state, connection, &superblock, view)?;
             check_same_volume(state, connection, frame, &superblock)?;
-            renew(state, &superblock, view, *from, &mut slot)
+            renew(state, &superblock, view, *from, *to, &mut slot)
         }
+        Order::Mirror { from, to } => mirrors::begin(&state.drives, volume, *from, *to),
+        Order::SwitchToMirror => mirrors::switch(&state.drives, volume),
+        Order::ReadRemains(request) => remains(drive, connection, frame, permit, request),
         Order::Describe => describe(drive, volume),
         Order::Examine => examine(state, drive, volume),
         Order::Delete => delete(state, drive, volume, frame.view, address),
@@ -114,7 +123,7 @@ fn authenticate(drive: &Drive, connection: &Connection, frame: &OrderFrame) -> R
             drive.trials.check_presence()?;
             let dir = drive.copies.dir(frame.volume);
             let superblock = superblock_of(&dir, frame.volume)?;
-            check_writer(connection, frame, &superblock, recorded_view(&dir, frame.volume)?.as_ref())
+            check_writer(connection, frame, &superblock, recorded_view(&dir, frame.volume).unwrap_or_default().as_ref())
         }
     }
 }
@@ -151,7 +160,9 @@ fn authenticate_repair(
 ) -> Result<(), Denied> {
     let superblock = match &frame.order {
         Order::Create { superblock, .. } | Order::Renew { superblock, .. } => Superblock::parse(superblock)?,
-        Order::Lengthen { .. } => superblock_of(&drive.copies.dir(frame.volume), frame.volume)?,
+        Order::Lengthen { .. } | Order::Mirror { .. } | Order::SwitchToMirror => {
+            superblock_of(&drive.copies.dir(frame.volume), frame.volume)?
+        }
         _ => return Err(Denied::WrongPermit),
     };
     check_permit(connection, &superblock, permit)
@@ -188,6 +199,36 @@ fn describe(drive: &Drive, volume: Uuid) -> Result<Report, Denied> {
     Ok(Report::Described { superblock })
 }
 
+/// Reads a range of an old copy, for a sender that may write its volume.
+fn remains(
+    drive: &Drive,
+    connection: &Connection,
+    frame: &OrderFrame,
+    permit: Option<&Permit>,
+    request: &RemainsRequest,
+) -> Result<Report, Denied> {
+    let volume = frame.volume;
+    if request.len > REMAINS_BYTES_MAX || request.former.is_some_and(|former| former.volume != volume) {
+        return Err(Denied::Mismatch("the range is too long, or of another volume"));
+    }
+    let dir = match request.former {
+        Some(former) => drive.copies.root().join(former_name(former)),
+        None => drive.copies.dir(volume),
+    };
+    // A copy may have been set aside because of its damaged records.
+    let present = copy_dir(drive.copies.node_root(), volume);
+    let superblock = superblock_of(&dir, volume).or_else(|_| superblock_of(&present, volume))?;
+    let view = [&dir, &present].into_iter().find_map(|dir| recorded_view(dir, volume).ok()?);
+    match permit {
+        Some(permit) => check_permit(connection, &superblock, permit)?,
+        None => check_writer(connection, frame, &superblock, view.as_ref())?,
+    }
+    let layers = request.layer..request.above.unwrap_or(Layer(u64::MAX));
+    Ok(Report::Remains {
+        bytes: read_remains(&dir, superblock.sector_size, layers, request.offset, request.len as usize),
+    })
+}
+
 /// Deletes a copy. `deleted`, the view that deleted the volume, must be higher than the one that the copy has accepted.
 fn delete(
     state: &ServerState,
@@ -196,11 +237,14 @@ fn delete(
     deleted: ViewNumber,
     address: SocketAddr,
 ) -> Result<Report, Denied> {
-    let accepted = recorded_view(&drive.copies.dir(volume), volume)?;
-    if let Some(accepted) = accepted
-        && accepted.number >= deleted
-    {
-        return Err(Refusal::Superseded(accepted.number).into());
+    let dir = drive.copies.dir(volume);
+    let accepted = match recorded_view(&dir, volume) {
+        Ok(recorded) => recorded.map(|view| view.number),
+        Err(error) if error.is_of_newer_version() => return Err(error.into()),
+        Err(_) => Some(peek_accepted(&dir, volume)?),
+    };
+    if let Some(accepted) = accepted.filter(|accepted| *accepted >= deleted) {
+        return Err(Refusal::Superseded(accepted).into());
     }
     state.delete_copy(volume, Instant::now() + PATIENCE)?;
     log::info!("deleted the copy of volume {volume}, which was deleted from {address}");

@@ -1,6 +1,6 @@
 //! Puts another folder in the place of this node's copy, and keeps the copy as a former one.
 //!
-//! The other folder is a new, empty copy on another drive, or a former copy that a person has recalled. The change of the link
+//! The other folder is a new, empty copy, a [mirror](super::mirrors), or a former copy that a person has recalled. The change of the link
 //! decides. After a crash before or after it, [`tidy`](super::tidy) sets the folder aside to which no link leads.
 //!
 //! Invariant: a former copy is never opened, and only a request that names it deletes it.
@@ -34,6 +34,7 @@ pub fn renew(
     superblock: &Superblock,
     view: &View,
     from: DriveId,
+    to: Option<DriveId>,
     slot: &mut Option<HandshakeSlot>,
 ) -> Result<Report, Denied> {
     let drives = &*state.drives;
@@ -45,7 +46,11 @@ pub fn renew(
     if drives.links.find(volume) != Some(from) {
         return Err(Denied::Mismatch("the present copy is not on that drive"));
     }
-    let target = drives.choose(view, Some(from))?.visit(slot)?;
+    let target = match to {
+        Some(to) => drives.sound(to)?,
+        None => drives.choose(view, Some(from))?,
+    };
+    let target = target.visit(slot)?;
     without_present_copy(drives, volume, view.number, || create::make(state, &target.0, superblock, view, Some(from)))?;
     log::info!("made the copy of volume {volume} anew on drive {}, in view {}", target.0.name(), view.number);
     Ok(Report::Done)
@@ -73,6 +78,16 @@ pub fn recall(drives: &Drives, former: FormerCopy) -> Result<(), Denied> {
     Ok(())
 }
 
+/// Makes the copy of a node that is no member a former copy, so that the node can take a new one.
+pub fn make_former(drives: &Drives, volume: Uuid, newest: ViewNumber) -> Result<(), Denied> {
+    let drive = drives.sound(drives.links.drive_of(volume))?;
+    while_locked(drives, &drive, volume, newest, || {
+        let _naming = lock(&drive.naming);
+        set_aside(&drive, &drive.open()?, volume)?;
+        Ok(drives.links.edit()?.unlink_copy(volume, drive.id)?)
+    })
+}
+
 /// Runs `replace` while nothing can open the present copy, and then sets that copy aside. Fails if the copy has accepted a
 /// later view than `newest`, as after a late order. A faulty drive is not touched.
 fn without_present_copy(
@@ -81,18 +96,25 @@ fn without_present_copy(
     newest: ViewNumber,
     replace: impl FnOnce() -> Result<(), Denied>,
 ) -> Result<(), Denied> {
-    let check = |accepted: Option<ViewNumber>| match accepted {
-        Some(accepted) if accepted > newest => Err(Denied::from(Refusal::Superseded(accepted))),
-        _ => Ok(()),
-    };
     let from = drives.links.find(volume);
     let Some(old) = drives.present().into_iter().find(|drive| Some(drive.id) == from) else { return replace() };
-    check(old.copies.open_now().iter().find(|open| open.volume == volume).map(|open| open.accepted))?;
+    check_accepted(newest, old.copies.open_now().iter().find(|open| open.volume == volume).map(|open| open.accepted))?;
     if old.trials.fault().is_some() {
         replace()?;
         old.copies.end_sessions(volume);
         return Ok(());
     }
+    while_locked(drives, &old, volume, newest, replace)
+}
+
+/// Does what [`without_present_copy`] does, for a copy on the sound drive `old`. The copy is closed and locked meanwhile.
+pub fn while_locked(
+    drives: &Drives,
+    old: &Drive,
+    volume: Uuid,
+    newest: ViewNumber,
+    replace: impl FnOnce() -> Result<(), Denied>,
+) -> Result<(), Denied> {
     let deadline = Instant::now() + CLOSING_TIME;
     old.copies.while_closed(volume, deadline, || {
         let dir = old.copies.dir(volume);
@@ -102,17 +124,24 @@ fn without_present_copy(
                 locked => break locked?,
             }
         };
-        check(recorded_view(&dir, volume).ok().flatten().map(|view| view.number))?;
+        check_accepted(newest, recorded_view(&dir, volume).ok().flatten().map(|view| view.number))?;
         replace()?;
         let _naming = lock(&old.naming);
         if !old.id.is_root()
-            && drives.links.drive_of(volume) != old.id
-            && let Err(error) = old.open().map_err(Denied::from).and_then(|folder| set_aside(&old, &folder, volume))
+            && drives.links.find(volume).is_some_and(|drive| drive != old.id)
+            && let Err(error) = old.open().map_err(Denied::from).and_then(|folder| set_aside(old, &folder, volume))
         {
             log::warn!("the old copy of volume {volume} is set aside later: {error}");
         }
         Ok(())
     })
+}
+
+fn check_accepted(newest: ViewNumber, accepted: Option<ViewNumber>) -> Result<(), Denied> {
+    match accepted {
+        Some(accepted) if accepted > newest => Err(Refusal::Superseded(accepted).into()),
+        _ => Ok(()),
+    }
 }
 
 /// Makes the folder `source` of the drive `target` the node's copy, if the present copy is still on the drive `from`. The
@@ -135,6 +164,9 @@ pub fn install(
             set_aside(target, folder, volume)?;
         }
         rename()?;
+    }
+    if target.id.is_root() && from.is_some_and(|from| !from.is_root()) {
+        drives.displaced.add(volume, &drives.links);
     }
     let editor = drives.links.edit()?;
     if drives.links.find(volume) != from {

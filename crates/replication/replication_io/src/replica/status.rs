@@ -6,6 +6,7 @@
 //!
 //! Invariant: a status holds no reference to a copy, so it never keeps one open.
 
+use std::path::PathBuf;
 use std::time::{Instant, SystemTime};
 
 use super::ServerState;
@@ -13,8 +14,9 @@ use super::drive::{Drive, ask_each};
 use super::open_copies::OpenNow;
 use super::room::free_bytes;
 use crate::copy::recorded_view;
-use admin::replica_status::{CopyStatus, LocalCopyState, ReplicaStatus};
+use admin::replica_status::{CertificateFiles, CopyStatus, LocalCopyState, ReplicaStatus};
 use model::{Incarnation, MemberState, NodeName, View};
+use tls::TlsPaths;
 
 pub(super) fn of(server: &ServerState, now: SystemTime) -> ReplicaStatus {
     let configs = server.tls.current();
@@ -32,6 +34,7 @@ pub(super) fn of(server: &ServerState, now: SystemTime) -> ReplicaStatus {
     };
     ReplicaStatus {
         nodes,
+        certificate_files: Some(certificate_files(server.tls.paths())),
         certificate_seconds: configs.not_after.duration_since(now).unwrap_or_default().as_secs(),
         free_bytes,
         refused_version: server.refusals.of_version(Instant::now()),
@@ -40,6 +43,12 @@ pub(super) fn of(server: &ServerState, now: SystemTime) -> ReplicaStatus {
         unused_mounts: server.drives.mounts.unused(),
         copies,
     }
+}
+
+fn certificate_files(paths: &TlsPaths) -> CertificateFiles {
+    let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_default().to_string_lossy().into_owned();
+    let TlsPaths { cert, key, ca, crl } = paths;
+    CertificateFiles { cert: absolute(cert), key: absolute(key), ca: absolute(ca), crl: crl.as_ref().map(absolute) }
 }
 
 fn of_copy(drive: &Drive, open: &OpenNow, names: &[NodeName]) -> CopyStatus {

@@ -56,7 +56,7 @@ pub struct ListedCopy {
     /// How far the copy has come. `None` if its records cannot be read, and from a replica of 0.7.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub position: Option<Position>,
-    /// When the copy was last written, in nanoseconds since 1970. Only a change of this value has a meaning.
+    /// When the copy was last written, in nanoseconds since 1970. A resync and a merge count, too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub written_ns: Option<u64>,
     /// True if the copy was made for a new member, and has never been complete.
@@ -70,6 +70,29 @@ pub struct ListedCopy {
     /// The tag of a former copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former: Option<NonZeroU32>,
+    /// The time up to which the copy has every write, in seconds since 1970. 0 from a replica up to 0.9.0.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub noted_s: u64,
+    /// Set while the node mirrors the copy to another drive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mirror: Option<MirrorStage>,
+    /// True if the copy has come to the root from another drive.
+    #[serde(rename = "displaced", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_displaced: bool,
+}
+
+/// How far the mirror of a copy has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum MirrorStage {
+    /// What the mirror lacks can be copied while the guest waits.
+    Ready,
+    /// After many passes, the guest still changes too much during each.
+    Outpaced,
+    /// The mirror was given up a short while ago.
+    Failed,
+    #[serde(other)]
+    Copying,
 }
 
 impl ListedCopy {
@@ -82,5 +105,5 @@ fn is_zero(count: &u64) -> bool {
     *count == 0
 }
 
-/// The most copies in a page. An entry has at most 480 bytes, and the drives need room, too.
-pub const PAGE_COPIES_MAX: usize = 350;
+/// The most copies in a page. An entry has at most 530 bytes, and the drives need room, too.
+pub const PAGE_COPIES_MAX: usize = 315;

@@ -14,7 +14,7 @@ use super::opening::{append_proof, decode_has_proof};
 use super::{InventoryPage, ProtocolVersion, WireError, Withheld};
 use admin::snapshots::SnapshotFailure;
 use disk_format::DamageNotes;
-use model::{DriveId, DriveReport, Layer, NodeName, Snapshot, View, ViewNumber};
+use model::{DriveId, DriveReport, FormerCopy, Layer, NodeName, Snapshot, View, ViewNumber};
 use replication::message::{Examination, Welcome};
 use replication::presence::Presence;
 
@@ -34,7 +34,7 @@ pub enum Order {
         /// The view of the new copy, which is also that of the frame.
         view: Box<View>,
     },
-    /// Make the copy of a volume anew on another drive, and keep the old one as a former copy. Answered by [`Report::Done`].
+    /// Make the copy of a volume anew, and keep the old one as a former copy. Answered by [`Report::Done`].
     Renew {
         #[serde(with = "text")]
         superblock: Vec<u8>,
@@ -42,7 +42,16 @@ pub enum Order {
         view: Box<View>,
         /// The drive that has the old copy.
         from: DriveId,
+        /// The drive for the new copy. With `None` the replica chooses another one than `from`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        to: Option<DriveId>,
     },
+    /// Begin to mirror the copy to another drive. Answered by [`Report::Done`]. The inventory shows the progress.
+    Mirror { from: DriveId, to: DriveId },
+    /// Put the mirror in the place of the copy, and keep that as a former copy. Answered by [`Report::Done`].
+    SwitchToMirror,
+    /// Read from a copy without opening it. Answered by [`Report::Remains`].
+    ReadRemains(RemainsRequest),
     /// Describe the volume. There is no proof, since a node that does not know the volume yet cannot make one. Answered
     /// by [`Report::Described`].
     Describe,
@@ -93,6 +102,23 @@ pub enum Order {
     #[serde(other)]
     Unknown,
 }
+
+/// A range of an old copy, in which a writer looks for lost blocks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemainsRequest {
+    /// The former copy to read. `None` for the node's present copy.
+    pub former: Option<FormerCopy>,
+    /// The first of the files that the volume has merged into one layer.
+    pub layer: Layer,
+    /// The next layer of the volume, if it has one.
+    pub above: Option<Layer>,
+    pub offset: u64,
+    /// At most [`REMAINS_BYTES_MAX`].
+    pub len: u32,
+}
+
+/// The longest range of a [`RemainsRequest`].
+pub const REMAINS_BYTES_MAX: u32 = 64 << 10;
 
 impl Order {
     /// The oldest protocol version that supports this order, if an older replica would silently ignore a part of it.
@@ -145,6 +171,11 @@ pub enum Report {
         snapshot: Snapshot,
         /// The changed units, counted from the start of the page. `None` if the copy lacks the earlier snapshot.
         units: Option<Vec<u32>>,
+    },
+    /// Stored bytes that nothing has checked.
+    Remains {
+        #[serde(with = "hex")]
+        bytes: Vec<u8>,
     },
     /// Why the copy does not serve a snapshot.
     Withheld(Withheld),

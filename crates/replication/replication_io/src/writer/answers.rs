@@ -62,6 +62,14 @@ impl admin::writer::Writer for Answers {
     ) -> Result<ScrubOutcome, Failure> {
         let repair = self.way_to_repair(request)?;
         let accepts_loss = matches!(repair, Repair::Trust(_));
+        if repair != Repair::None {
+            let nodes: Vec<_> =
+                self.shared.look(|state| state.writer.view().members.iter().map(model::Member::as_new).collect());
+            self.members.heal_from_old_copies(&self.shared, &nodes);
+        }
+        if accepts_loss {
+            self.members.protect_old_copies(&self.shared)?;
+        }
         let plan = ScrubPlan { from: 0, repair, rate: request.rate.unwrap_or(RATE_DEFAULT), accepts_loss };
         let view = self.shared.look(|state| state.writer.view().clone());
         let size = self.shared.look(|state| state.writer.regions().size_bytes());

@@ -253,6 +253,7 @@ impl Channel {
                 }
             }
             ChannelEvent::CopyEnded { copy } => self.memory.end_piece(copy),
+            ChannelEvent::MakeBlock { copy, bytes } => self.memory.make_block(copy, &bytes),
             ChannelEvent::MakeZeros { copy, len, hides } => self.memory.make_zeros(copy, len as usize, hides),
         }
     }

@@ -31,6 +31,8 @@ pub(crate) enum ChannelEvent {
     CopyEnded { copy: u64 },
     /// See [`Action::MakeZeros`](replication::writer::Action::MakeZeros).
     MakeZeros { copy: u64, len: u32, hides: bool },
+    /// See [`Action::MakeBlock`](replication::writer::Action::MakeBlock).
+    MakeBlock { copy: u64, bytes: Vec<u8> },
 }
 
 impl ChannelEvent {
@@ -44,6 +46,7 @@ impl ChannelEvent {
             | Self::CopyRetired
             | Self::Look
             | Self::CopyEnded { .. }
+            | Self::MakeBlock { .. }
             | Self::MakeZeros { .. } => None,
         }
     }

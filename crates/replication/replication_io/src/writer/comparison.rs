@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::damage_watch::await_records;
+use super::damage_watch::{await_records, schedule_early_scrub};
 use super::scrub::{self, End, Event, Owner};
 use super::scrub_schedule::beginning;
 use super::shared::{Shared, SharedState};
@@ -150,6 +150,8 @@ pub(super) fn note_scrub(shared: &Arc<Shared>, view: &View, outcome: &ScrubOutco
             let last = state.writer.view_with_records().upkeep.scrub.unwrap_or_default();
             let scrub = Some(ScrubRecord { wrong_bytes: outcome.left_bytes, ..last });
             state.writer.record(now, UpkeepRecords { scrub, ..UpkeepRecords::default() });
+            // That scrub repairs what this one has only reported, and sees what the guest has overwritten meanwhile.
+            schedule_early_scrub(state, now);
         });
     }
 }

@@ -20,7 +20,7 @@ use crate::measure::{Measurement, Measuring};
 use admin::integrity::{DamagedFile, Integrity};
 use admin::snapshots::now_s;
 use disk_format::DamageNotes;
-use model::{AcceptedBlocks, CopyDamage, NodeName, View};
+use model::{AcceptedBlocks, CopyDamage, NewMember, NodeName, ScrubRecord, View};
 use process::backoff::Backoff;
 use process::locks::lock;
 use replication::writer::{Time, UpkeepRecords};
@@ -34,6 +34,8 @@ pub(crate) struct DamageWatch {
     measured: Mutex<BTreeMap<NodeName, Measurement>>,
     /// Set when a client has seen those answers, and may ask again.
     is_asked: AtomicBool,
+    /// The nodes on which this writer has looked for lost blocks.
+    pub(super) nodes_with_old_copies: Mutex<BTreeMap<NodeName, NewMember>>,
 }
 
 /// When the thread does what next.
@@ -58,7 +60,13 @@ struct Shape {
 
 impl DamageWatch {
     pub(super) fn new(connector: Arc<Connector>, dir: Option<PathBuf>) -> DamageWatch {
-        DamageWatch { connector, dir, measured: Mutex::default(), is_asked: AtomicBool::new(false) }
+        DamageWatch {
+            connector,
+            dir,
+            measured: Mutex::default(),
+            is_asked: AtomicBool::new(false),
+            nodes_with_old_copies: Mutex::default(),
+        }
     }
 
     /// The body of the thread. `rate` is that of a comparison, in bytes a second.
@@ -244,10 +252,29 @@ pub(super) fn record_damage(shared: &Arc<Shared>) {
         let lost = state.writer.lost_ranges().clone();
         let accepted = Some(counted_accepted(state));
         state.writer.take_accepted();
-        let is_worse = !state.writer.take_healed().is_empty() || lost.bytes() > view.upkeep.lost.bytes();
-        let scrub_due_s = if is_worse && !state.rounds.is_running() { early_scrub(&view) } else { None };
-        let records =
-            UpkeepRecords { lost: Some(lost), accepted, damage: Some(damage), scrub_due_s, ..UpkeepRecords::default() };
+        let has_healed = !state.writer.take_healed().is_empty();
+        let is_worse = has_healed || lost.bytes() > view.upkeep.lost.bytes();
+        let is_better = has_healed || lost.bytes() < view.upkeep.lost.bytes();
+        // Only a scrub can tell whether all that the last one has left wrong is right now, or what a full list has left out.
+        let has_open_findings = view.upkeep.scrub.unwrap_or_default().wrong_bytes > 0 || view.upkeep.lost.is_full();
+        let scrub_due_s = match () {
+            () if state.rounds.is_running() => None,
+            () if is_better && has_open_findings => Some(earliest_scrub(&view)),
+            () if is_worse => early_scrub(&view),
+            () => None,
+        };
+        // The volume must not look whole before that scrub.
+        let last = view.upkeep.scrub.unwrap_or_default();
+        let is_unsure = view.upkeep.lost.is_full() && last.wrong_bytes == 0 && scrub_due_s.is_some();
+        let scrub = is_unsure.then(|| ScrubRecord { wrong_bytes: view.upkeep.lost.bytes(), ..last });
+        let records = UpkeepRecords {
+            lost: Some(lost),
+            accepted,
+            damage: Some(damage),
+            scrub,
+            scrub_due_s,
+            ..UpkeepRecords::default()
+        };
         state.writer.record(now, records);
     });
 }
@@ -258,17 +285,33 @@ pub(super) fn schedule_early_scrub(state: &mut SharedState, now: Time) {
     state.writer.record(now, UpkeepRecords { scrub_due_s, ..UpkeepRecords::default() });
 }
 
+/// Makes the next scrub due at once.
+pub(super) fn scrub_now(state: &mut SharedState, now: Time) {
+    let scrub_due_s = Some(earliest_scrub(&state.writer.view_with_records()));
+    state.writer.record(now, UpkeepRecords { scrub_due_s, ..UpkeepRecords::default() });
+}
+
+/// The earliest time for a scrub out of turn that does not count as done.
+fn earliest_scrub(view: &View) -> u64 {
+    now_s().max(view.upkeep.scrub.unwrap_or_default().ended_s.min(now_s()) + 1)
+}
+
 /// Checks the lost blocks again and records the result, because a merge may have put newer data in their place.
 pub(super) fn recheck_lost(shared: &Arc<Shared>) {
     if shared.look(|state| state.writer.lost_ranges().is_empty()) {
         return;
     }
     shared.with_writer(None, |state, now| state.writer.check_lost_ranges(now));
+    await_checks(shared);
+    record_damage(shared);
+}
+
+/// Waits briefly until the writer has checked all ranges that some copy could not read.
+pub(super) fn await_checks(shared: &Shared) {
     let deadline = Instant::now() + CHECK_TIME;
     while shared.look(|state| state.writer.has_unchecked_ranges()) && Instant::now() < deadline {
         std::thread::sleep(CHECK_LOOK);
     }
-    record_damage(shared);
 }
 
 /// Waits briefly until the view in force has all records. Returns false if it has not.

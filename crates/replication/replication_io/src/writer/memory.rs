@@ -91,12 +91,20 @@ impl Memory {
         }
     }
 
-    /// Makes a piece of zeros, or of the pattern that hides lower layers. Without a free buffer, its writes fail.
+    /// Makes a piece of zeros, or of the pattern that hides lower layers.
     pub(super) fn make_zeros(&mut self, copy: u64, len: usize, hides: bool) {
-        let Some(piece) = self.piece(copy, len) else { return };
+        let mut bytes = vec![0; len];
+        if hides {
+            disk_format::layers::fill_cleared(&mut bytes);
+        }
+        self.make_block(copy, &bytes);
+    }
+
+    /// Makes a piece of these bytes. Without a free buffer, its writes fail.
+    pub(super) fn make_block(&mut self, copy: u64, bytes: &[u8]) {
+        let Some(piece) = self.piece(copy, bytes.len()) else { return };
         // SAFETY: the buffer was just taken for that many bytes.
-        let bytes = unsafe { std::slice::from_raw_parts_mut(piece.as_mut_ptr(), len) };
-        if hides { disk_format::layers::fill_cleared(bytes) } else { bytes.fill(0) }
+        unsafe { piece.as_mut_ptr().copy_from_nonoverlapping(bytes.as_ptr(), bytes.len()) };
     }
 
     /// Returns the `len` bytes of a write, or `None` if they are gone.

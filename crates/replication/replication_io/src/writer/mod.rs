@@ -22,7 +22,8 @@
 //! | `view_updates` | changes the stored view |
 //! | `members` | adds and removes members |
 //! | `repairs` | carries out the orders of upkeep |
-//! | `renewal` | has a member make its copy anew on another drive |
+//! | `renewal`, `mirror` | has a member make its copy anew, or move it to another drive |
+//! | `old_copies` | heals lost blocks from old copies |
 //! | `snapshots` | takes and deletes snapshots |
 //! | `tickets` | tells which guests may go on |
 //! | `answers` | what the writer answers on the admin socket |
@@ -51,6 +52,8 @@ mod local_channel;
 mod local_replica;
 mod members;
 mod memory;
+mod mirror;
+mod old_copies;
 mod peer;
 mod renewal;
 mod repairs;

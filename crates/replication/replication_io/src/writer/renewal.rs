@@ -1,4 +1,4 @@
-//! Has a member make its copy anew on another of its drives.
+//! Has a member make its copy anew, as a rule on another of its drives.
 //!
 //! A view has one member on a node, so the old copy leaves before the new one is filled. A sound copy therefore has to pass a
 //! [comparison](super::comparison) first. After a crash at any point the node has one of the two copies, which is resynced.
@@ -6,14 +6,14 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::damage_watch::await_records;
+use super::damage_watch::{await_records, scrub_now};
 use super::members::{COPY_TIME, EDIT_TIME, FIND_TIME, Members, MembersError};
 use super::shared::Shared;
 use crate::drive_choice::is_full;
 use crate::transport::{self, OrderScope};
 use crate::wire::Order;
 use admin::snapshots::now_s;
-use model::{DriveId, Member, MemberIndex, NodeName, RenewalCheck, View};
+use model::{CopyState, DriveId, Member, MemberIndex, NodeName, RenewalCheck, View};
 use replication::writer::{EditRefusal, Renewal, UpkeepRecords};
 
 impl Members {
@@ -22,6 +22,9 @@ impl Members {
         self.check_replicas_take_new_fields(shared)?;
         shared.with_writer(None, |state, now| {
             let view = state.writer.view_with_records();
+            if view.may_repair_wrong_bytes() {
+                return scrub_now(state, now);
+            }
             if view.awaited_renewal_check().is_none() && !view.has_passed_renewal_check(node, now_s()) {
                 let renewal = Some(RenewalCheck { node: node.clone(), uncompared: Some(0), time_s: now_s() });
                 state.disputed_until = None;
@@ -37,11 +40,16 @@ impl Members {
         shared: &Arc<Shared>,
         node: &NodeName,
         from: DriveId,
+        to: Option<DriveId>,
         others_min: usize,
     ) -> Result<(), MembersError> {
         let view = shared.look(|state| state.writer.view().clone());
         let index = view.member_on(node).ok_or_else(|| EditRefusal::NotAMember(node.clone()))?;
         let renewal = self.kind_of_renewal(&view, &view.members[usize::from(index.0)], from, others_min)?;
+        // A repeated order finds the new copy in the place of the damaged one.
+        if to == Some(from) && renewal != Renewal::OfLostCopy {
+            return Err(EditRefusal::NotLost(node.clone()).into());
+        }
         shared.probe_copies();
         shared.with_writer(None, |state, now| {
             let view = state.writer.view();
@@ -56,12 +64,12 @@ impl Members {
             }
             state.writer.set_aside(now, index, renewal)
         })?;
-        let renewed = self.order_renewal(shared, index, from);
+        let renewed = self.order_renewal(shared, index, from, to);
         shared.forget_errors(node);
         self.connector.forget_failure(node);
         shared.with_writer(None, |state, now| state.writer.take_back(now, index));
         renewed?;
-        log::info!("node {node} has made its copy anew on another drive");
+        log::info!("node {node} has made its copy anew");
         Ok(())
     }
 
@@ -80,7 +88,7 @@ impl Members {
         let Some(copy) = present.filter(|copy| copy.drive == from) else {
             return Err(MembersError::OtherDrive { node: node.clone() });
         };
-        if copy.is_damaged {
+        if copy.is_damaged || view.classify(node, copy.position) == CopyState::Abandoned {
             return Ok(Renewal::OfLostCopy);
         }
         let is_full = listed.drives.iter().any(|drive| drive.id == from && is_full(drive));
@@ -88,7 +96,13 @@ impl Members {
     }
 
     /// Orders the new copy of a member that is set aside.
-    fn order_renewal(&self, shared: &Arc<Shared>, index: MemberIndex, from: DriveId) -> Result<(), MembersError> {
+    fn order_renewal(
+        &self,
+        shared: &Arc<Shared>,
+        index: MemberIndex,
+        from: DriveId,
+        to: Option<DriveId>,
+    ) -> Result<(), MembersError> {
         if !shared.wait(EDIT_TIME, |state| state.writer.has_left(index))? {
             return Err(MembersError::Slow);
         }
@@ -99,7 +113,7 @@ impl Members {
         if let Some(copy) = local {
             copy.let_go(CLOSING_TIME);
         }
-        let order = Order::Renew { superblock: self.superblock.render(), view: Box::new(view.clone()), from };
+        let order = Order::Renew { superblock: self.superblock.render(), view: Box::new(view.clone()), from, to };
         let configs = self.connector.tls.current();
         let deadline = Instant::now() + COPY_TIME;
         let done =

@@ -9,6 +9,7 @@ use super::damage_watch::{await_records, record_damage};
 use super::members::{COPY_TIME, EDIT_TIME, FIND_TIME, Members, MembersError, member_on};
 use super::scrub::{self, End, Event, Owner};
 use super::shared::Shared;
+use crate::wire::Order;
 use admin::integrity::ReplacementStatus;
 use admin::messages::{Failure, MemberRepair};
 use admin::snapshots::now_s;
@@ -36,7 +37,15 @@ impl Members {
             }
             MemberRepair::Readdress { node, address } => self.readdress(shared, node, address),
             MemberRepair::Compare { node } => self.begin_renewal_check(shared, node),
-            MemberRepair::Renew { node, from, others_min } => self.renew(shared, node, *from, *others_min),
+            MemberRepair::Renew { node, from, to, others_min } => self.renew(shared, node, *from, *to, *others_min),
+            MemberRepair::Mirror { node, from, to } => {
+                self.order_mirror(shared, node, Order::Mirror { from: *from, to: *to })
+            }
+            MemberRepair::SwitchToMirror { node } => self.switch_to_mirror(shared, node),
+            MemberRepair::Heal { nodes } => {
+                self.heal_from_old_copies(shared, nodes);
+                if await_records(shared) { Ok(()) } else { Err(MembersError::Slow) }
+            }
             MemberRepair::Add { new, copies } => {
                 let has_enough = shared.look(|state| state.writer.view().wanted_copies() >= *copies);
                 if has_enough { Ok(()) } else { self.add(shared, new) }

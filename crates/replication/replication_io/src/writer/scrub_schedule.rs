@@ -84,7 +84,8 @@ pub(super) fn run(shared: &Arc<Shared>, watch: &DamageWatch, dir: Option<PathBuf
         if (clock.is_due(last) && may_begin) || view.is_early_scrub_due(clock.now_s) {
             scheduler.scrub_once(stored);
         } else {
-            let time = (schedule.every / SPREAD_DIVISOR).clamp(PAUSE, LOOK_MAX);
+            let is_imminent = view.is_early_scrub_due(clock.now_s + 1);
+            let time = if is_imminent { PAUSE } else { (schedule.every / SPREAD_DIVISOR).clamp(PAUSE, LOOK_MAX) };
             let has_news = |state: &SharedState| {
                 state.writer.has_stored_records() && state.writer.view().upkeep.scrub_due_s != view.upkeep.scrub_due_s
             };

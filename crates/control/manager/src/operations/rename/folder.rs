@@ -28,7 +28,7 @@ use disk_format::layers::read_list;
 use disk_format::{Store, kept_folder, origin_link, read_superblock};
 use volume::origin::parent_folder;
 
-/// The move of a volume's folder within one file system. Both paths are absolute, and contain no links.
+/// The move of a volume's folder. Both paths are absolute, and contain no links.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct FolderMove {
     id: Uuid,
@@ -56,6 +56,16 @@ impl OpenClone {
 impl FolderMove {
     /// Checks that the volume in `from` can move to `to`, and changes nothing.
     pub fn plan(from: &Path, to: &Path) -> Result<FolderMove, ManagerError> {
+        let planned = FolderMove::plan_by_copy(from, to)?;
+        if file_system_above(&planned.from) != file_system_above(&planned.to) {
+            return Err(planned
+                .refusal(format!("{} is on another file system: clone and fill it instead", planned.to.display())));
+        }
+        Ok(planned)
+    }
+
+    /// As [`plan`](Self::plan), for a caller that copies the folder itself.
+    pub fn plan_by_copy(from: &Path, to: &Path) -> Result<FolderMove, ManagerError> {
         let id = read_superblock(from)?.id;
         let planned = FolderMove { id, from: resolve_above(from)?, to: resolve_above(to)? };
         planned.check_paths()?;
@@ -93,6 +103,25 @@ impl FolderMove {
         self.point_family_to(&self.to)
     }
 
+    /// Takes step 3 for a folder that was copied to its new path. The old folder serves the relatives meanwhile.
+    pub fn point_family_to_copy(&self) -> Result<(), ManagerError> {
+        self.point_family_to(&self.to)
+    }
+
+    /// The move back.
+    pub fn reversed(&self) -> FolderMove {
+        FolderMove { id: self.id, from: self.to.clone(), to: self.from.clone() }
+    }
+
+    /// Whether one of the two volumes is a clone of the other.
+    pub fn is_related_to(&self, other: &FolderMove) -> bool {
+        self.parent() == Some(other.id) || other.parent() == Some(self.id)
+    }
+
+    pub fn volume(&self) -> Uuid {
+        self.id
+    }
+
     /// Takes step 4. The caller has first stopped or restarted the processes of all [open clones](Self::open_clones).
     pub fn finish(&self) -> Result<(), ManagerError> {
         let link = self.forwarding_link();
@@ -127,6 +156,11 @@ impl FolderMove {
         ManagerError::NotRenamed { place, reason }
     }
 
+    fn parent(&self) -> Option<Uuid> {
+        let layers = read_list(if self.has_moved() { &self.to } else { &self.from }).ok()?;
+        Some(layers.origin()?.parent()?.volume)
+    }
+
     fn forwarding_link(&self) -> PathBuf {
         kept_folder(&self.from, self.id)
     }
@@ -151,9 +185,6 @@ impl FolderMove {
         }
         if to.starts_with(from) {
             return Err(self.refusal("the new path is inside the directory"));
-        }
-        if file_system_above(from) != file_system_above(to) {
-            return Err(self.refusal(format!("{} is on another file system: clone and fill it instead", to.display())));
         }
         if link.exists() && !link.is_symlink() {
             return Err(self.refusal(format!("{} has another copy of this volume", link.display())));
@@ -207,7 +238,9 @@ impl FolderMove {
         for clone in self.clones(dir, self.id)? {
             let link = origin_link(&clone);
             let Ok(target) = link.read_link() else { continue };
-            if target != dir && self.leads_to(&clone.join(target), dir) {
+            let is_own =
+                target == self.from || [dir, &self.from].iter().any(|own| self.leads_to(&clone.join(&target), own));
+            if target != dir && is_own {
                 replace_link(&link, dir).map_err(|error| self.refusal(format!("{}: {error}", link.display())))?;
             }
         }
@@ -224,7 +257,8 @@ impl FolderMove {
         let new_place = dir.display().to_string();
         // A hold stores a path that is not UTF-8 as it is displayed. A hold that leads to another folder belongs to
         // the clone of which this folder is a backup.
-        let is_own = *place == self.from.display().to_string() || self.leads_to(Path::new(place), dir);
+        let is_own = *place == self.from.display().to_string()
+            || [dir, &self.from].iter().any(|own| self.leads_to(Path::new(place), own));
         if is_own && *place != new_place {
             hold.place = Some(new_place);
             catalog.add_hold(&hold).map_err(|error| self.refusal(error))?;

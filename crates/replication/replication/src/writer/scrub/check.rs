@@ -227,6 +227,9 @@ impl Writer {
         if verdict.readable.is_empty() && may_recall && !self.witnesses().is_empty() {
             return self.begin_recall(number, finding);
         }
+        if verdict.readable.is_empty() && may_recall && !todo.is_recall_over && self.offer_for(&finding).is_some() {
+            return self.begin_recall(number, finding);
+        }
         // After a try, some copy has had the block.
         if verdict.readable.is_empty() && evidence.unproven.is_empty() && todo.tries == 0 {
             self.give_up_for(todo.asked_in_vain, todo.layer, todo.offset..todo.offset + todo.len);
@@ -411,7 +414,14 @@ impl Writer {
 
     /// Writes zeros to a block that no copy in sync can read.
     fn write_zeros(&mut self, number: u64, finding: Finding) {
-        let Finding { offset, len, layer, .. } = finding;
+        let hides = finding.layer.is_some_and(|layer| layer != Layer::LOWEST);
+        let make = Action::MakeZeros { copy: number, len: finding.len as u32, hides };
+        self.replace_lost_block(number, finding, make);
+    }
+
+    /// Writes the bytes that the action `make` provides to a block that no copy in sync can read.
+    pub(super) fn replace_lost_block(&mut self, number: u64, finding: Finding, make: Action) {
+        let Finding { offset, len, .. } = finding;
         if self.is_held() || self.intents.is_clearing(self.regions, offset, len) {
             return self.repeat_check(number, 0);
         }
@@ -422,8 +432,7 @@ impl Writer {
                 targets.insert(member);
             }
         }
-        let hides = layer.is_some_and(|layer| layer != Layer::LOWEST);
-        self.actions.push(Action::MakeZeros { copy: number, len: len as u32, hides });
+        self.actions.push(make);
         self.write_block(number, targets, finding);
     }
 

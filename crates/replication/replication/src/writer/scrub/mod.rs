@@ -36,6 +36,7 @@ use crate::message::UNPROVEN;
 use check::Check;
 pub(super) use majority::weigh;
 use model::{Layer, LostRange, LostRanges, MemberIndex};
+pub use recall::OfferedBlock;
 pub use report::{Finding, Outcome, Repair, ScrubPass, ScrubPlan, ScrubRefusal};
 pub(super) use unproven::Absence;
 use unproven::Settling;
@@ -60,6 +61,8 @@ pub struct Scrub {
     awaiting_witness: Vec<Todo>,
     /// Ranges with unproven blocks that a pass has left for when the absent copies are back.
     deferred: Extents,
+    /// What an old copy has where blocks are lost.
+    offered: Vec<OfferedBlock>,
 }
 
 /// The pass under way.
@@ -126,6 +129,8 @@ struct Todo {
     is_recalled: bool,
     /// Those copies, once all have answered and none has the block.
     asked_in_vain: MemberSet,
+    /// Whether a recall has ended without the block.
+    is_recall_over: bool,
     settling: Settling,
 }
 
@@ -157,6 +162,7 @@ impl Todo {
             is_alone: false,
             is_recalled: false,
             asked_in_vain: MemberSet::EMPTY,
+            is_recall_over: false,
             settling: Settling::default(),
         }
     }
@@ -494,7 +500,7 @@ impl Writer {
         if self.scrub.pass.is_none() || self.has_ranges_to_scrub() {
             return;
         }
-        if self.view.history.evidence.is_correcting {
+        if self.view.history.evidence.is_correcting() {
             return self.consider_change();
         }
         if let Some(pass) = self.scrub.pass.take() {

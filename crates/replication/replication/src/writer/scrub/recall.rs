@@ -1,15 +1,44 @@
-//! Gets a block that no copy in sync can read from a copy that is behind.
+//! Gets a block that no copy in sync can read from a copy that is behind, or from an old copy.
 //!
 //! Such a copy may lack any write, so its block counts only if it matches the sum that a copy in sync has kept. After
 //! the crash of a writer with two copies, that is the usual case: the writer's own copy is behind, and has nearly all.
+//! The writer has no session with an old copy, so its caller reads the blocks there, and offers them.
 
 use super::check::State;
 use super::{Finding, Todo};
-use crate::message::{Reply, Request};
-use crate::writer::{ChannelId, MemberSet, Payload, Purpose, Writer};
-use model::MemberIndex;
+use crate::message::{Digest, Reply, Request};
+use crate::writer::{Action, ChannelId, MemberSet, Payload, Purpose, Time, Writer};
+use model::{Layer, MemberIndex};
+
+/// What an old copy has in the place of a lost block.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OfferedBlock {
+    pub layer: Layer,
+    pub offset: u64,
+    pub bytes: Vec<u8>,
+    /// What a copy with these bytes would answer to [`Request::Recall`].
+    pub sum: Digest,
+}
 
 impl Writer {
+    /// Checks neighbouring lost blocks again, and heals those whose offered bytes are right. The offer replaces the last one.
+    /// Returns false if the check cannot begin now.
+    pub fn offer_blocks(&mut self, now: Time, blocks: Vec<OfferedBlock>) -> bool {
+        let Some(offset) = blocks.first().map(|block| block.offset) else { return true };
+        let len = blocks.iter().map(|block| block.bytes.len() as u64).sum();
+        self.scrub.offered = blocks;
+        let Some(member) = self.remaining().iter().next() else { return false };
+        self.check_range(now, member, offset, len)
+    }
+
+    pub(super) fn offer_for(&self, finding: &Finding) -> Option<&OfferedBlock> {
+        let layer = finding.layer.unwrap_or(Layer::LOWEST);
+        let mut blocks = self.scrub.offered.iter();
+        blocks.find(|block| {
+            block.layer == layer && block.offset == finding.offset && block.bytes.len() as u64 == finding.len
+        })
+    }
+
     /// The copies that are not in sync, and can be asked for a block.
     pub(in crate::writer) fn witnesses(&self) -> MemberSet {
         let can_answer = |member: &MemberIndex| {
@@ -64,6 +93,9 @@ impl Writer {
         for member in pending.iter() {
             self.issue(member, ChannelId::CONTROL, Purpose::HealRecall(number), request.clone(), Payload::None);
         }
+        if pending.is_empty() {
+            self.end_recall(number, pending, finding);
+        }
     }
 
     pub(in crate::writer) fn recalled(&mut self, number: u64, member: MemberIndex, reply: Reply) {
@@ -74,11 +106,12 @@ impl Writer {
         self.check_lost(number, member);
     }
 
-    /// Repairs the block from a witness whose sum all answering copies in sync confirm, or else checks it once more.
+    /// Repairs the block from a witness or an offer whose sum all answering copies in sync confirm, or else checks it once more.
     pub(super) fn end_recall(&mut self, number: u64, asked: MemberSet, finding: Finding) {
         let witnesses = self.witnesses();
         let in_sync = self.remaining();
         let is_held = self.is_held();
+        let offer = self.offer_for(&finding).cloned();
         let Some(check) = self.scrub.checks.get_mut(&number) else { return };
         let answers = std::mem::take(&mut check.answers);
         let answered: MemberSet = answers.iter().map(|(member, _)| *member).collect();
@@ -95,7 +128,16 @@ impl Writer {
                 let finding = Finding { right: MemberSet::only(source), ..finding };
                 self.read_right_bytes(number, source, finding.unreadable, finding);
             }
+            None if let Some(block) = offer.as_ref().filter(|block| is_confirmed(&block.sum)) => {
+                self.scrub.forget_hopeless();
+                self.replace_lost_block(
+                    number,
+                    finding,
+                    Action::MakeBlock { copy: number, bytes: block.bytes.clone() },
+                );
+            }
             None => {
+                check.todo.is_recall_over = true;
                 check.todo.asked_in_vain = asked.and(witnesses);
                 self.repeat_check(number, 0);
             }

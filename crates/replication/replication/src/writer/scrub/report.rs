@@ -95,7 +95,7 @@ pub enum Outcome {
 impl Finding {
     /// Whether no copy can read the block.
     pub fn is_lost(&self) -> bool {
-        self.right.or(self.differing).is_empty() && self.outcome != Outcome::Zeroed
+        self.right.or(self.differing).is_empty() && !matches!(self.outcome, Outcome::Zeroed | Outcome::Repaired)
     }
 
     pub fn wrong(&self) -> MemberSet {

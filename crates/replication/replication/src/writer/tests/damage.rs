@@ -122,6 +122,27 @@ fn scrub_for_unreadable_blocks_leaves_differences() {
 }
 
 #[test]
+fn offered_block_heals_only_with_the_sum_that_the_copies_have_kept() {
+    const KEPT: [u8; 32] = [5; 32];
+    let mut bench = Bench::serving(&[1, 1], false);
+    (0..2).for_each(|member| bench.writer.set_knows_sums(MemberIndex(member), true));
+    bench.wrong = vec![(0, 512, Wrong::Unreadable), (1, 512, Wrong::Unreadable)];
+    bench.verify(PLAN).unwrap();
+    bench.held = |request| matches!(request, Request::Recall { .. });
+    for sum in [[6; 32], KEPT] {
+        let offered = OfferedBlock { layer: Layer::LOWEST, offset: 512, bytes: vec![1; 512], sum };
+        assert!(bench.writer.offer_blocks(Time(bench.now), vec![offered]));
+        bench.pass(10_000);
+        assert_eq!(bench.held_back.len(), 2);
+        for (member, id) in std::mem::take(&mut bench.held_back) {
+            bench.reply(member, id, Reply::DigestOf(KEPT));
+        }
+        bench.pass(SETTLE_US);
+        assert_eq!(bench.wrong.is_empty(), sum == KEPT);
+    }
+}
+
+#[test]
 fn only_a_loss_that_was_known_is_accepted() {
     let mut bench = Bench::serving(&[1, 1], false);
     bench.wrong = vec![(0, 512, Wrong::Unreadable), (1, 512, Wrong::Unreadable)];

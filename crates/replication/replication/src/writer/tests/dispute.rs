@@ -2,7 +2,7 @@
 
 use super::continuation::last_stored;
 use super::*;
-use model::Position;
+use model::{CopyState, Position};
 use serde_json::Value;
 
 /// The block in which only the second copy has the last flushed write.
@@ -78,15 +78,15 @@ impl Bench {
     /// Whether the second copy still counts as disputed after a writer of release 0.8.0 has stored the view.
     fn is_disputed_after_last_release(&self, copy: Position) -> bool {
         let view = stored_by_last_release(&last_stored(self));
-        assert!(!view.has_bypassed(copy));
-        view.disputes(&view.members[1].node, copy)
+        assert_ne!(view.classify_former(Some(copy)), CopyState::Diverged);
+        is_disputed(&view, &view.members[1].node, copy)
     }
 
     /// Lets all copies come into sync, and returns the offsets of the blocks that the second one has saved.
     fn saved_in_resync(&mut self) -> Vec<u64> {
         self.await_all_in_sync();
         assert_eq!(self.wrong, []);
-        assert_eq!(self.writer.view().history.evidence.disputed, []);
+        assert_eq!(self.writer.view().history.evidence.disputed(), []);
         let offsets = self.seen.iter().filter_map(|action| match *action {
             Action::Send { member, request: Request::Save { offset, len, .. }, .. } => {
                 assert_eq!((member, len), (MemberIndex(1), 512));
@@ -189,7 +189,7 @@ fn copy_that_leaves_during_the_comparison_is_disputed_even_without_intents() {
             }
         }
         let view = last_stored(&bench);
-        assert!(view.disputes(&view.members[1].node, Position { has_intents: false, ..copy }));
+        assert!(is_disputed(&view, &view.members[1].node, Position { has_intents: false, ..copy }));
         assert!(bench.is_disputed_after_last_release(Position { has_intents: false, ..copy }));
     }
 }
@@ -201,7 +201,9 @@ fn intents_are_cleared_although_the_end_of_the_comparison_cannot_be_stored() {
     bench.compare_on(0);
     bench.compare_on(1);
     bench.pass(10 * SETTLE_US);
-    assert!(bench.writer.view().history.evidence.is_uncompared && !last_stored(&bench).history.evidence.is_uncompared);
+    assert!(
+        bench.writer.view().history.evidence.is_uncompared() && !last_stored(&bench).history.evidence.is_uncompared()
+    );
     bench.write(1, 0);
     bench.pass(10 * SETTLE_US);
     assert!(bench.writer.intents.is_clear());
@@ -222,14 +224,14 @@ fn assert_comparison_goes_on_after(store: fn(&View) -> View) {
     let successor = |late: &[u8]| first.successor_with(store(first.writer.view())).recover_from_crash([9, 3], late);
     let alone = successor(&[1]);
     let view = alone.writer.view();
-    assert!(view.disputes(&view.members[1].node, Position { has_intents: false, ..first.position_of_second() }));
+    assert!(is_disputed(view, &view.members[1].node, Position { has_intents: false, ..first.position_of_second() }));
 
     let mut with_both = successor(&[]);
     with_both.pass(10 * SETTLE_US);
     let is_save =
         |action: &Action| matches!(action, Action::Send { member: MemberIndex(1), request: Request::Save { .. }, .. });
     assert!(with_both.find(is_save).is_some());
-    assert!(!with_both.writer.view().history.evidence.is_uncompared);
+    assert!(!with_both.writer.view().history.evidence.is_uncompared());
 }
 
 #[test]
@@ -263,8 +265,8 @@ fn removed_copy_stays_disputed_and_saves_when_it_is_added_again() {
     bench.change(1, MemberEdit::Remove { node: member.node.clone() });
     bench.change(2, MemberEdit::Set(ViewSettings { sums: Some(true), ..ViewSettings::default() }));
     bench.pass(TIMEOUT_US);
-    assert_eq!(bench.writer.view().history.evidence.disputed, std::slice::from_ref(&member.node));
-    assert_ne!(bench.writer.view().history.evidence.unsettled, ViewNumber::NONE);
+    assert_eq!(bench.writer.view().history.evidence.disputed(), std::slice::from_ref(&member.node));
+    assert_ne!(bench.writer.view().history.evidence.unsettled(), ViewNumber::NONE);
     bench.change(3, MemberEdit::Add(member));
     bench.writer.set_knows_sums(MemberIndex(1), true);
     assert_eq!(bench.saved_in_resync(), [FLUSHED.1]);
@@ -276,7 +278,7 @@ fn only_the_disputed_copy_itself_settles_its_dispute() {
         let mut bench = Bench::after_crash([2, 2], [9, 3], &[1]);
         bench.checkpoints.insert(1, checkpoint);
         bench.await_all_in_sync();
-        assert_eq!(bench.writer.view().history.evidence.unsettled == ViewNumber::NONE, is_settled);
+        assert_eq!(bench.writer.view().history.evidence.unsettled() == ViewNumber::NONE, is_settled);
     }
 }
 
@@ -284,7 +286,8 @@ fn only_the_disputed_copy_itself_settles_its_dispute() {
 fn copy_of_an_unsettled_dispute_saves_what_differs_on_any_node() {
     let first = Bench::after_crash([2, 2], [9, 10], &[1]);
     let mut view = first.writer.view().clone();
-    view.history.evidence = model::Evidence { unsettled: view.number, ..model::Evidence::default() };
+    view.history.evidence = model::Evidence::default();
+    view.history.evidence.leave_unsettled(view.number);
     let mut bench = first.successor_with(view);
     assert_eq!(bench.saved_in_resync(), [FLUSHED.1]);
 }
@@ -293,7 +296,8 @@ fn copy_of_an_unsettled_dispute_saves_what_differs_on_any_node() {
 fn copy_that_has_crashed_before_the_first_checkpoint_saves_what_differs() {
     let mut first = Bench::claim(&[2, 2], true).recover_from_crash([9, 10], &[1]);
     let mut view = first.writer.view().clone();
-    view.history.evidence = model::Evidence { unsettled: view.number, ..model::Evidence::default() };
+    view.history.evidence = model::Evidence::default();
+    view.history.evidence.leave_unsettled(view.number);
     let mut on_another_node = first.successor_with(view);
     assert_eq!(first.saved_in_resync(), [FLUSHED.1]);
     assert_eq!(on_another_node.saved_in_resync(), [FLUSHED.1]);
@@ -303,7 +307,7 @@ fn copy_that_has_crashed_before_the_first_checkpoint_saves_what_differs() {
 fn piece_is_not_compared_again_after_each_layer_that_is_saved() {
     let mut bench = Bench::with_snapshots(3, true, |view| {
         view.members[1].state = MemberState::Behind;
-        view.history.evidence.disputed = vec![view.members[1].node.clone()];
+        view.history.evidence.set_disputed(vec![view.members[1].node.clone()]);
     });
     bench.writer.set_knows_sums(MemberIndex(1), true);
     bench.checkpoints.insert(1, Checkpoint(5));
@@ -332,7 +336,7 @@ fn dispute_of_a_copy_in_its_resync_outlasts_the_last_release() {
     let mut bench = first.successor_with(stored_by_last_release(&last_stored(&first)));
     bench.deaf = vec![1];
     bench.pass(TIMEOUT_US);
-    assert_eq!(last_stored(&bench).history.evidence.disputed, last_stored(&first).history.evidence.disputed);
+    assert_eq!(last_stored(&bench).history.evidence.disputed(), last_stored(&first).history.evidence.disputed());
     assert_eq!(bench.saved_in_resync(), [FLUSHED.1]);
 }
 
@@ -340,7 +344,8 @@ fn dispute_of_a_copy_in_its_resync_outlasts_the_last_release() {
 fn unsettled_dispute_outlasts_a_writer_that_cannot_store_a_view() {
     let first = Bench::after_crash([2, 2], [9, 3], &[1]);
     let mut view = first.writer.view().clone();
-    view.history.evidence = model::Evidence { unsettled: view.number, ..model::Evidence::default() };
+    view.history.evidence = model::Evidence::default();
+    view.history.evidence.leave_unsettled(view.number);
     let mut second = first.successor_with(view).recover_from_crash([9, 3], &[1]);
     second.pass(10 * SETTLE_US);
     second.stores = false;
@@ -367,8 +372,8 @@ fn member_that_is_removed_during_the_comparison_is_disputed_on_any_node() {
     bench.pass(10 * TIMEOUT_US);
     let view = last_stored(&bench);
     let copy = Position { has_intents: false, ..bench.position_of_second() };
-    assert!(view.is_retired(MemberIndex(1)) && view.is_unsettled(copy));
-    assert!(stored_by_last_release(&view).is_unsettled(copy));
+    assert!(view.is_retired(MemberIndex(1)) && view.classify_former(Some(copy)) == CopyState::Disputed);
+    assert!(stored_by_last_release(&view).classify_former(Some(copy)) == CopyState::Disputed);
 }
 
 #[test]
@@ -376,11 +381,15 @@ fn later_resumption_does_not_clear_a_disputed_copy_without_intents() {
     let mut view = Bench::claim(&[1, 1, 1], true).writer.view().clone();
     let node = view.members[1].node.clone();
     view.members[1].state = MemberState::Behind;
-    view.history.evidence.disputed = vec![node.clone()];
+    view.history.evidence.set_disputed(vec![node.clone()]);
     let shown = Shown { accepted: view.number, attachment: None };
     let mut bench = Bench::attach(view, None, &[1, 1, 1], true);
     bench.checkpoints.insert(0, Checkpoint(5));
     let view = last_stored(&bench.recover_from_crash([9, 9], &[1, 2]));
-    assert_eq!(view.history.evidence.resumptions.len(), 1);
-    assert!(view.disputes(&node, Position { shown, checkpoint: Checkpoint(5), has_intents: false }));
+    assert_eq!(view.history.evidence.resumptions().len(), 1);
+    assert!(is_disputed(&view, &node, Position { shown, checkpoint: Checkpoint(5), has_intents: false }));
+}
+
+fn is_disputed(view: &View, node: &model::NodeName, copy: Position) -> bool {
+    view.classify(node, Some(copy)) == CopyState::Disputed
 }

@@ -88,7 +88,7 @@ fn scrub_that_corrects_no_snapshot_needs_no_view() {
 
 #[test]
 fn next_writer_begins_the_edition_after_it_has_reconciled_the_copies() {
-    let mut bench = Bench::with_snapshots(1, true, |view| view.history.evidence.is_correcting = true);
+    let mut bench = Bench::with_snapshots(1, true, |view| view.history.evidence.set_correcting(true));
     bench.held = |request| matches!(request, Request::Write { .. });
     bench.run();
     assert_eq!(bench.writer.view().edition(), None);

@@ -195,7 +195,7 @@ fn copy_that_went_back_is_compared_where_its_table_is_up_to_date() {
     bench.pass(TIMEOUT_US * 3);
     assert_eq!(bench.writer.view().in_sync().count(), 2);
     assert_eq!(bench.wrong, [], "the copy is in sync with old data");
-    assert_eq!(bench.writer.view().history.evidence.reverted, []);
+    assert_eq!(bench.writer.view().history.evidence.reverted(), []);
 }
 
 #[test]
@@ -208,7 +208,7 @@ fn copy_that_went_back_is_compared_after_it_was_removed_and_added_again() {
     bench.pass(TIMEOUT_US * 3);
     assert_eq!(bench.writer.view().in_sync().count(), 2);
     assert_eq!(bench.wrong, [], "the copy is in sync with old data");
-    assert_eq!(bench.writer.view().history.evidence.reverted, []);
+    assert_eq!(bench.writer.view().history.evidence.reverted(), []);
 }
 
 #[test]

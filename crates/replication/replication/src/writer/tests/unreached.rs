@@ -39,7 +39,7 @@ fn writer_that_starts_alone_serves_reads_and_keeps_the_other_copies_in_the_view(
     bench.pass(TIMEOUT_US * 8);
     assert_eq!(bench.swaps().last().unwrap(), &[1, 1, BEHIND]);
     assert_eq!(bench.ended(1), Some(Ok(())));
-    assert_eq!(bench.writer.view().history.evidence.resumptions.len(), 1);
+    assert_eq!(bench.writer.view().history.evidence.resumptions().len(), 1);
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn guest_that_has_read_the_dead_copy_does_not_go_on_after_an_idle_writer() {
     let mut view = first.writer.view().clone();
     let reader = Uuid::from_u128(7);
     view.history.reigns.last_mut().unwrap().attachment = Some(reader);
-    view.history.evidence.tickets = None;
+    view.history.evidence.set_tickets(None);
     let idle = Bench::attach(view, Some(MemberIndex(1)), &[1, 1, 1], false).serving_without(&[0]);
     let mut bench = Bench::attach(idle.writer.view().clone(), Some(MemberIndex(1)), &[1, 1, 1], false);
     bench.shown.clone_from(&idle.shown);

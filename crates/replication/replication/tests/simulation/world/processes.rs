@@ -285,6 +285,7 @@ impl World {
                 let delay = if stands_still { self.threads.below(3_000_000) } else { 0 };
                 self.at(self.now + delay, Event::Drained { process: number, channel });
             }
+            writer::Action::MakeBlock { .. } => panic!("a block is written that no old copy has offered"),
             writer::Action::MakeZeros { .. } => {
                 panic!("zeros replace a block although no operator has accepted its loss")
             }

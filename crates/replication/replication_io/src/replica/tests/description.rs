@@ -126,6 +126,7 @@ fn missing_or_damaged_copy_is_refused_and_logged_once() {
     let path = scene.dir().join("volume.json");
     let mut content = fs::read(&path).unwrap();
     content[10] ^= 1;
+    fs::write(scene.dir().join("volume.json.spare"), &content).unwrap();
     fs::write(&path, content).unwrap();
     let error = scene.describe_as("node-z", &replica, scene.volume).unwrap_err();
     assert_eq!(code(&error), Some(RefusalCode::Damaged), "{error}");

@@ -106,6 +106,7 @@ fn renewal_needs_the_key_of_the_present_copy_and_a_view_without_it() {
     let refusal = |scene: &Scene, view: View| {
         let scope = crate::transport::OrderScope::of(&view);
         let order = crate::wire::Order::Renew {
+            to: None,
             superblock: scene.superblock().render(),
             view: Box::new(view),
             from: model::DriveId::ROOT,

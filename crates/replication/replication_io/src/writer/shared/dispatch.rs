@@ -79,6 +79,7 @@ impl Shared {
             Action::Drain { channel } if !state.is_driven(channel) => state.writer.drained(self.now(), channel),
             Action::Drain { channel } => deliver(channel, ChannelEvent::Look),
             Action::CopyEnded { copy } => deliver(ChannelId::CONTROL, ChannelEvent::CopyEnded { copy }),
+            Action::MakeBlock { copy, bytes } => deliver(ChannelId::CONTROL, ChannelEvent::MakeBlock { copy, bytes }),
             Action::MakeZeros { copy, len, hides } => {
                 deliver(ChannelId::CONTROL, ChannelEvent::MakeZeros { copy, len, hides })
             }

@@ -3,13 +3,9 @@
 use crate::catalog::{Catalog, Need, ViewCatalog};
 use crate::copies::origin::views_of;
 use crate::holds::{is_garbage, status_of};
-use crate::site::{Node, Site, Standing};
 use crate::{ManagerError, Views};
 use disk_format::holds::Hold;
-use model::{Kinship, NodeName, Parent, View};
-use replication::message::Examination;
-use replication_io::recovery::RecoveryError;
-use tls::Configs;
+use model::{DiskName, Parent, View};
 use view_store::{Swap, ViewStoreError};
 use volume::snapshot::unfilled;
 
@@ -44,7 +40,7 @@ pub fn parent_state<'a>(views: &Views, view: &'a View) -> Result<ParentState<'a>
 }
 
 /// Replaces the `stored` view, which is `None` if it is lost, by the recovered one.
-pub fn store(views: &Views, stored: Option<&View>, next: &View) -> Result<(), ManagerError> {
+pub(super) fn store(views: &Views, stored: Option<&View>, next: &View) -> Result<(), ManagerError> {
     rejoin_parent(views, next)?;
     let mut store = views();
     let Some(stored) = stored else { return Ok(store.create(next)?) };
@@ -96,44 +92,29 @@ pub fn view_to_recover(views: &Views) -> Result<Option<View>, ManagerError> {
     }
 }
 
-/// Asks the members of a view for all their copies.
-pub fn survey(view: &View, configs: &Configs) -> Site {
-    let mut site = Site::default();
-    for member in view.present() {
-        site.nodes.insert(member.node.clone(), Node::new(member.address.clone(), None, Standing::Unlisted));
-    }
-    site.survey(configs);
-    site
+/// Gives a volume that has lost its copies another name, so that a restore can have its name. Returns the new name.
+///
+/// The view stays otherwise, as a node may yet return with a copy.
+pub fn give_name_up(views: &Views, stored: &View, name: &DiskName) -> Result<DiskName, ManagerError> {
+    let lost = lost_name(stored, name);
+    let next = View { number: stored.number.next(), name: Some(lost.clone()), ..stored.clone() };
+    store(views, Some(stored), &next)?;
+    Ok(lost)
 }
 
-/// Fails if a member of `view` says that a writer uses its copy.
-pub fn check_unused(view: &View, configs: &Configs) -> Result<(), RecoveryError> {
-    let site = survey(view, configs);
-    match site.nodes.keys().find(|node| site.listed(node, view.volume).is_some_and(|copy| copy.is_in_use)) {
-        Some(node) => Err(RecoveryError::InUse { node: node.clone() }),
-        None => Ok(()),
-    }
+/// Whether a volume has [given its name up](give_name_up).
+pub fn has_given_name_up(view: &View) -> bool {
+    view.name.as_ref().is_some_and(|name| name.as_str().ends_with(&lost_suffix(view)))
 }
 
-/// Stores that the copy on `node` has diverged. No writer and no repair then touches a copy until a person has chosen one.
-pub fn store_divergence(views: &Views, stored: &View, node: &NodeName) -> Result<(), ManagerError> {
-    let mut next = View { number: stored.number.next(), ..stored.clone() };
-    next.history.evidence.diverged = Some(node.clone());
-    store(views, Some(stored), &next)
+/// The name that a volume gets when it gives `name` up.
+pub fn lost_name(view: &View, name: &DiskName) -> DiskName {
+    let stem: String = name.as_str().chars().take(LOST_STEM_CHARACTERS_MAX).collect();
+    (stem + &lost_suffix(view)).parse().expect("a short name with more letters and digits")
 }
 
-/// Fails if a member of `view` keeps a former copy that is newer than the `chosen` one, from which a salvage would continue.
-/// The chosen copy may be the almost empty one that a node was making anew. `site` is surveyed.
-pub fn check_no_newer_former(site: &Site, view: &View, chosen: &Examination) -> Result<(), RecoveryError> {
-    for member in view.present() {
-        let Some(inventory) = site.nodes.get(&member.node).and_then(|node| node.inventory()) else { continue };
-        let former = inventory.former.iter().filter(|copy| copy.volume == view.volume);
-        let mut positions = former.filter_map(|copy| copy.position);
-        if positions
-            .any(|former| former.checkpoint > chosen.checkpoint && view.history.kinship(former.shown) == Kinship::Same)
-        {
-            return Err(RecoveryError::FormerIsNewer { node: member.node.clone() });
-        }
-    }
-    Ok(())
+fn lost_suffix(view: &View) -> String {
+    format!("-lost-{:08x}", view.volume.as_fields().0)
 }
+
+const LOST_STEM_CHARACTERS_MAX: usize = 48;

@@ -1,0 +1,140 @@
+//! `sealblk disk recover` finds what is left of a disk.
+
+use super::*;
+
+#[test]
+fn copy_of_a_removed_member_outlasts_a_clean_and_brings_the_disk_back() {
+    let mut site = start("");
+    let disk = site.create_with("vm", &content());
+    assert!(site.run("disk recover vm").contains("Nothing to recover"));
+    let service = site.serve(0, &disk);
+    site.kill(NODE);
+    site.run(&format!("volume remove-member {} node-c", service.socket.display()));
+    drop(service);
+    site.kill(0);
+    site.kill(1);
+    site.boot(NODE);
+    assert!(site.run("replica clean node-c --given-up --yes").contains("this may be the last one"));
+
+    assert!(refusal(&site, "disk recover vm --yes").contains("waiting is better, as node-a, node-b may come back"));
+    assert!(refusal(&site, "disk recover vm --give-up").contains("confirm with --yes"));
+    let plan = site.run("disk recover vm --give-up --yes");
+    let chosen = plan.lines().find(|line| line.ends_with("GOES ON")).unwrap();
+    assert!(chosen.contains("node-c") && chosen.contains("last write 2"), "{plan}");
+    site.assert_has(NODE, &disk, "", &content());
+
+    site.boot(0);
+    let plan = site.run("disk recover vm --node node-a --yes");
+    assert!(plan.lines().any(|line| line.starts_with("  node-a") && line.ends_with("GOES ON")), "{plan}");
+}
+
+#[test]
+fn former_copy_is_recalled_when_all_other_copies_are_gone() {
+    with_only_a_former_copy(|site, disk| {
+        assert!(refusal(site, "disk recover vm --yes").contains("give this command on node-c"));
+        assert!(site.run("disk recover vm --yes --root node-c").contains("is RECALLED"));
+        site.assert_has(NODE, disk, "", &content());
+        let service = site.serve(NODE, disk);
+        site.run(&format!("volume set {} --copies 3", service.socket.display()));
+        site.await_all_on([0, 1, 2]);
+    });
+}
+
+#[test]
+fn former_copy_is_recalled_when_the_view_is_gone_too() {
+    with_only_a_former_copy(|site, disk| {
+        fs::remove_file(site.path(&format!("views/{}.json", disk.id))).unwrap();
+        site.run("disk recover vm --yes --root node-c");
+        site.assert_has(NODE, disk, "", &content());
+    });
+}
+
+#[test]
+fn former_copy_prevails_over_an_older_copy_that_knows_no_later_view() {
+    let mut site = start("");
+    let disk = site.create_with("vm", &pattern(9, MIB));
+    site.kill(0);
+    site.import(&disk, &content());
+    site.kill(1);
+    site.kill(NODE);
+    fs::remove_dir_all(site.copy(1, &disk)).unwrap();
+    fs::rename(site.copy(NODE, &disk), site.root(NODE).join(format!(".former-{}-1", disk.id))).unwrap();
+    fs::remove_file(site.path(&format!("views/{}.json", disk.id))).unwrap();
+    (0..3).for_each(|host| site.boot(host));
+    site.run("disk recover vm --yes --root node-c");
+    site.assert_has(NODE, &disk, "", &content());
+}
+
+fn with_only_a_former_copy(check: impl Fn(&Site, &Disk)) {
+    let [a, b] = [Drive::new(), Drive::new()];
+    let mut site = start("--replace-after 1s");
+    let first = a.plug(&site, A);
+    let disk = idle_disk(&site, "vm");
+    let _second = b.plug(&site, B);
+    drop(first);
+    await_on(&site, &[&disk], B);
+    for host in 0..3 {
+        site.kill(host);
+        fs::remove_file(site.copy(host, &disk).join("data")).unwrap();
+    }
+    (0..3).for_each(|host| site.boot(host));
+    let _returned = a.plug(&site, A);
+    await_drive(&site, A, |drive| drive.former_copies == 1);
+    check(&site, &disk);
+}
+
+#[test]
+fn lost_view_is_found_by_the_name_in_the_copies_once_all_answer() {
+    let mut site = start("");
+    let disk = site.create_with("vm", &content());
+    site.kill(0);
+    fs::remove_file(site.path(&format!("views/{}.json", disk.id))).unwrap();
+    assert!(refusal(&site, "disk recover vm --yes").contains("waiting is better, as node-a may come back"));
+    site.boot(0);
+    assert!(site.run("disk recover vm --yes").contains("in sync: node-a, node-b, node-c"));
+    site.assert_has(0, &disk, "", &content());
+}
+
+#[test]
+fn backup_of_another_disk_with_the_same_name_is_not_proposed() {
+    let mut site = start("");
+    let other = site.create_with("vm", &content());
+    fs::create_dir(site.path("backups")).unwrap();
+    site.run(&format!("backup create {} backups {}", other.id, other.key_option()));
+    site.volume("delete", &other, " --yes");
+    fs::remove_file(site.path("key-vm")).unwrap();
+    site.create_with("vm", &content());
+    (0..3).for_each(|host| site.kill(host));
+    assert!(refusal(&site, "disk recover vm --target backups --give-up --yes").contains("with --backup-of"));
+    let chosen = format!("disk recover vm --target backups --backup-of {}", other.id);
+    assert!(refusal(&site, &chosen).contains("The best that is left is the backup"));
+}
+
+#[test]
+fn disk_gives_its_name_to_its_restore_only_when_no_copy_can_return() {
+    let mut site = start("");
+    let disk = site.create_with("vm", &content());
+    fs::create_dir(site.path("backups")).unwrap();
+    site.run(&format!("backup create {} backups {}", disk.id, disk.key_option()));
+    (0..3).for_each(|host| site.kill(host));
+    for host in [0, 1] {
+        fs::remove_dir_all(site.copy(host, &disk)).unwrap();
+        site.boot(host);
+    }
+    let restore = format!("backup restore vm backups --copies 2 --no-service --root node-a {}", disk.key_option());
+    assert!(refusal(&site, &restore).contains("has that name"));
+    assert!(refusal(&site, "disk recover vm --target backups").contains("The best that is left is the backup"));
+
+    site.run("node remove node-c --yes");
+    site.run(&restore);
+    site.await_listed("vm-lost-");
+    site.boot(NODE);
+    site.assert_has(NODE, &disk, "", &content());
+}
+
+/// All that a command says which has to fail.
+fn refusal(site: &Site, words: &str) -> String {
+    let output = site.command(COMPUTE, words).output().unwrap();
+    assert!(!output.status.success(), "{output:?}");
+    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+}

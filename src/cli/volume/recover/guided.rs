@@ -1,0 +1,353 @@
+//! `sealblk disk recover`: looks at all that is left of a disk, and proposes the best way on.
+
+mod folder;
+
+use std::path::PathBuf;
+
+use clap::Args;
+use uuid::Uuid;
+
+use super::backups::{Backups, Shape};
+use super::{NO_NODE, RecoverArgs, carry_out, plan_text, rejoin};
+use crate::cli::confirm::confirm;
+use crate::cli::disk::host::this_host;
+use crate::cli::drive::recall;
+use crate::cli::{CliError, output, replica, site_args, size, usage};
+use backup::TargetPlace;
+use disk_format::node_root::former_dir;
+use host_disks::lost::parked_folder;
+use manager::local_drives::{former_copies, inspect};
+use manager::recovery::{Advice, Findings, FoundCopy, Plan, find_without_view, has_given_name_up, lost_name};
+use manager::site::Site;
+use manager::{Handle, Kind, Replicated, VolumeOptions, installed};
+use model::{CopyState, DiskName, NodeName};
+use replication_io::recovery::RecoveryError;
+
+#[derive(Args)]
+#[command(after_help = usage::examples(EXAMPLES))]
+pub struct GuidedArgs {
+    /// Do not wait for nodes and drives that are away, and give up the writes that only they have
+    #[arg(long)]
+    give_up: bool,
+    /// Look for backups here, too: a directory, or s3://BUCKET/PREFIX; repeatable [default: the targets that this host knows]
+    #[arg(long = "target", id = "targets", value_name = "TARGET")]
+    targets: Vec<TargetPlace>,
+    /// Use the backups of this volume, if the command cannot tell which ones are of this disk
+    #[arg(long, value_name = "UUID")]
+    backup_of: Option<Uuid>,
+    /// Directory of this node's copies: the --root of the replica [default: that of the service sealblk-replica]
+    #[arg(long, value_name = "DIR")]
+    root: Option<PathBuf>,
+    #[command(flatten)]
+    common: RecoverArgs,
+}
+
+const EXAMPLES: &str = "  \
+  sealblk volume recover vm-7
+  sealblk volume recover vm-7 --give-up --target /mnt/backups
+  sealblk volume recover vm-7 --node node-b";
+
+/// Why the command has changed nothing.
+#[derive(Debug, thiserror::Error)]
+pub enum Unrecovered {
+    #[error("waiting is better, as {0} may come back with later writes. If that cannot happen, add --give-up")]
+    Wait(String),
+    #[error("the copies have diverged, and only you can tell whose writes matter: add --node with one of {0}")]
+    Choose(String),
+    #[error("the best copy is a former one, which only its own node can recall: give this command on {0}")]
+    OtherNode(NodeName),
+    #[error("no usable copy and no backup was found: bring a node or a drive back, or name the backups with --target")]
+    NothingLeft,
+    #[error("only the name shows that these backups are of this disk: choose their volume with --backup-of")]
+    WhichBackup,
+    #[error("the lost folder opens again, so no backup is needed: run `sealblk disk attach {}`", .0.display())]
+    Returned(PathBuf),
+    #[error(
+        "a restore on another host has taken the name of this disk: run `sealblk disk detach {0}`, and attach it again"
+    )]
+    RestoredElsewhere(DiskName),
+    #[error(
+        "no copy is left, and a restore has taken the disk's name. If no node will return, run `sealblk volume delete {0}`"
+    )]
+    Replaced(Uuid),
+}
+
+/// Runs `disk recover`.
+pub fn run(args: &GuidedArgs) -> Result<(), CliError> {
+    let name: Option<DiskName> = args.common.disk.as_ref().and_then(|disk| disk.to_string().parse().ok());
+    let disk = name.as_ref().and_then(|name| this_host().read_disk(name).ok());
+    let own_id = disk.as_ref().and_then(|disk| disk.replicated_id());
+    if let Some(dir) = disk.filter(|disk| !disk.is_replicated()).and_then(|disk| disk.dir) {
+        return args.recover_folder(&dir, name);
+    }
+    let handle = args.common.resolve();
+    if let Ok(Ok(Kind::Folder(dir))) = handle.as_ref().map(Handle::kind)
+        && disk_format::is_volume(dir)
+    {
+        return args.recover_folder(dir, None);
+    }
+    match (handle.and_then(|handle| Ok(handle.locate_for_recovery()?)), name) {
+        (Ok(volume), Some(name)) if own_id.is_some_and(|id| id != volume.id) => {
+            Err(Unrecovered::RestoredElsewhere(name).into())
+        }
+        (Ok(volume), name) => args.recover_copies(&volume, name),
+        (Err(error), Some(name)) => args.recover_unknown(name, error),
+        (Err(error), None) => Err(error),
+    }
+}
+
+impl GuidedArgs {
+    fn recover_copies(&self, volume: &Replicated, name: Option<DiskName>) -> Result<(), CliError> {
+        let findings = self.gather(volume)?;
+        let advice = findings.advise(None);
+        let has_copy_in_sync = matches!(advice, Advice::NothingToDo | Advice::RestoreView(_));
+        if has_copy_in_sync && let Some(copy) = self.chosen_copy(&findings)?.filter(|copy| is_given_up(copy.state)) {
+            return self.use_copy(volume, &findings, &copy);
+        }
+        match advice {
+            Advice::NothingToDo => {
+                if self.common.node.is_some() {
+                    log::warn!("--node changes nothing, as no recovery has given that node's present copy up");
+                }
+                rejoin(&findings, &volume.views())?;
+                output::show(&(list(&findings) + &describe_sound(&findings)))
+            }
+            Advice::RestoreView(plan) => {
+                self.check_nobody_is_awaited(&findings)?;
+                carry_out(&plan, &volume.views(), self.common.yes)
+            }
+            Advice::Choose(sides) => match self.chosen_copy(&findings)? {
+                Some(copy) => self.use_copy(volume, &findings, &copy),
+                None if let [only] = &sides[..]
+                    && findings.awaited_nodes().is_empty() =>
+                {
+                    self.use_copy(volume, &findings, only)
+                }
+                None => {
+                    output::show(&list(&findings))?;
+                    Err(Unrecovered::Choose(joined(sides.iter().map(|copy| &copy.node))).into())
+                }
+            },
+            Advice::UseCopy(_) | Advice::UseBackup | Advice::NothingLeft => {
+                self.recover_with_loss(volume, &findings, name)
+            }
+        }
+    }
+
+    /// Recovers a volume of which no copy in sync answers.
+    fn recover_with_loss(
+        &self,
+        volume: &Replicated,
+        findings: &Findings,
+        name: Option<DiskName>,
+    ) -> Result<(), CliError> {
+        let view = findings.newest_view();
+        let is_replaced = view.is_some_and(has_given_name_up);
+        let name = name.or_else(|| view?.name.clone());
+        let backups = if is_replaced { Backups::default() } else { self.backups(Some(volume.id), name) };
+        let advice = match self.chosen_copy(findings)? {
+            Some(copy) => Advice::UseCopy(Box::new(copy)),
+            None => findings.advise(backups.newest_s()),
+        };
+        let awaited = findings.awaited_nodes();
+        let must_wait = !awaited.is_empty() && !self.give_up;
+        if must_wait || !matches!(advice, Advice::UseCopy(_)) {
+            output::show(&list(findings))?;
+        }
+        output::show(&backups.describe())?;
+        match advice {
+            Advice::UseCopy(copy) if must_wait => {
+                let until = plan_text::complete_until(&copy);
+                output::show(&format!(
+                    "The best that is left is the copy on {}, without the writes after {until}.\n",
+                    copy.node
+                ))?;
+                Err(Unrecovered::Wait(joined(awaited)).into())
+            }
+            Advice::UseCopy(copy) => self.use_copy(volume, findings, &copy),
+            Advice::UseBackup if must_wait => {
+                output::show("The best that is left is the backup.\n")?;
+                Err(Unrecovered::Wait(joined(awaited)).into())
+            }
+            Advice::UseBackup => backups.restore(Shape::of(view, &findings.site), self.common.yes),
+            _ if is_replaced => Err(Unrecovered::Replaced(volume.id).into()),
+            _ if !backups.is_empty() => Err(Unrecovered::WhichBackup.into()),
+            _ if findings.site.nodes.is_empty() => Err(CliError::usage(NO_NODE)),
+            _ => Err(Unrecovered::NothingLeft.into()),
+        }
+    }
+
+    /// Makes the volume go on from a copy. A former copy is recalled first.
+    fn use_copy(&self, volume: &Replicated, findings: &Findings, copy: &FoundCopy) -> Result<(), CliError> {
+        let views = volume.views();
+        let yes = self.common.yes;
+        let Some(former) = &copy.former else {
+            return carry_out(&Plan::from_copy_on(findings, &copy.node)?, &views, yes);
+        };
+        let root = self.root();
+        if !former_dir(&root, former.copy).is_dir() {
+            output::show(&list(findings))?;
+            return Err(Unrecovered::OtherNode(copy.node.clone()).into());
+        }
+        // Without a stored view no writer can start, so there is nothing to halt.
+        if findings.stored.is_none() {
+            output::show(&list(findings))?;
+            confirm(yes, RECALL_QUESTION)?;
+        } else {
+            let plan = Plan::recall(findings, &copy.node, former.copy)?;
+            output::show(&plan_text::describe(&plan, &views)?)?;
+            confirm(yes, RECALL_QUESTION)?;
+            plan.store(&views)?;
+        }
+        recall::order(&root, former.copy, &former.drive)?;
+        carry_out(&Plan::from_copy_on(&self.gather(volume)?, &copy.node)?, &views, yes)
+    }
+
+    /// Recovers a disk that this host does not know, as the `error` says.
+    fn recover_unknown(&self, name: DiskName, error: CliError) -> Result<(), CliError> {
+        let options = self.common.options().with_defaults()?;
+        let site = survey(&options)?;
+        let live = || site.volumes.iter().map(|known| &*known.view).filter(|view| !view.is_deleted() && !view.is_kept);
+        let named: Vec<Uuid> =
+            live().filter(|view| view.name.as_ref() == Some(&name)).map(|view| view.volume).collect();
+        let id = match named[..] {
+            [] if site.nodes.is_empty() => None,
+            [] => find_without_view(&site, &name, &options.certificate()?.current())?
+                .or_else(|| self.former_without_view(&site, &name)),
+            [id] => Some(id),
+            _ => return Err(error),
+        };
+        if let Some(id) = id {
+            return self.recover_copies(&Handle::of_id(id, options).locate_for_recovery()?, Some(name));
+        }
+        let parked = parked_folder(&this_host(), &name);
+        if let Some(dir) = parked.as_ref().filter(|dir| inspect(dir).is_ok()) {
+            return Err(Unrecovered::Returned(dir.clone()).into());
+        }
+        let backups = self.backups(None, Some(name.clone()));
+        if backups.is_empty() {
+            return Err(error);
+        }
+        output::show(&format!(
+            "Neither this host nor its site has a disk {name}. If another host serves one without copies, answer no.\n"
+        ))?;
+        output::show(&backups.describe())?;
+        // An earlier attempt may have freed the name.
+        let shape = match live().find(|view| view.name == Some(lost_name(view, &name))) {
+            None if let Some(dir) = parked => Shape::of_folder(&dir, &self.root()),
+            lost => Shape::of(lost, &site),
+        };
+        backups.restore(shape, self.common.yes)
+    }
+
+    /// The volume of this name whose view is lost, and of which this node has a former copy.
+    fn former_without_view(&self, site: &Site, name: &DiskName) -> Option<Uuid> {
+        let drives = replica::ask(&self.root()).ok()?.drives;
+        let views = former_copies(&self.root(), &drives).ok()?.into_iter().filter_map(|former| former.view);
+        let mut named = views.filter(|view| view.name.as_ref() == Some(name)).map(|view| view.volume);
+        named.find(|id| site.volumes.iter().all(|known| known.view.volume != *id))
+    }
+
+    /// Fails while a member may come back with a later view, unless the user gives it up.
+    fn check_nobody_is_awaited(&self, findings: &Findings) -> Result<(), CliError> {
+        let awaited = findings.awaited_nodes();
+        if awaited.is_empty() || self.give_up {
+            return Ok(());
+        }
+        output::show(&(list(findings) + "The stored list of copies is lost or outdated.\n"))?;
+        Err(Unrecovered::Wait(joined(awaited)).into())
+    }
+
+    fn backups(&self, volume: Option<Uuid>, name: Option<DiskName>) -> Backups {
+        Backups::find(self.backup_of.or(volume), name, &self.targets)
+    }
+
+    fn root(&self) -> PathBuf {
+        self.root.clone().unwrap_or_else(installed::replica_root)
+    }
+
+    fn gather(&self, volume: &Replicated) -> Result<Findings, CliError> {
+        let mut findings = self.common.gather(volume, Some(survey(volume.options())?))?;
+        findings.discount_damaged_copies();
+        Ok(findings)
+    }
+
+    /// The copy that `--node` means.
+    fn chosen_copy(&self, findings: &Findings) -> Result<Option<FoundCopy>, RecoveryError> {
+        let Some(node) = &self.common.node else { return Ok(None) };
+        findings.best_on(node).map(Some).ok_or_else(|| RecoveryError::NotThere { node: node.clone() })
+    }
+}
+
+/// Asks all nodes of the site, also the removed ones. The site is empty if the options lead to none.
+fn survey(options: &VolumeOptions) -> Result<Site, CliError> {
+    let is_object = options.view.as_ref().is_some_and(|place| place.object().is_some());
+    let options =
+        if is_object { VolumeOptions { view: None, defaults: None, ..options.clone() } } else { options.clone() };
+    if !site_args::has_site(&options) {
+        return Ok(Site::default());
+    }
+    let mut access = site_args::open_to_list(options)?;
+    let mut site = match access.read() {
+        Err(error) if is_object => {
+            log::warn!("asking only the nodes that the volume names: {error}");
+            Site::default()
+        }
+        read => read?.site,
+    };
+    site.survey(&access.tls.current());
+    Ok(site)
+}
+
+/// Whether an earlier recovery may have gone on without the writes of such a copy.
+fn is_given_up(state: CopyState) -> bool {
+    matches!(state, CopyState::Abandoned | CopyState::Unaccounted)
+}
+
+fn list(findings: &Findings) -> String {
+    let mut text = format!("volume {}\n", findings.volume);
+    for copy in findings.copies() {
+        let state = match copy.state {
+            CopyState::InSync => ": in sync",
+            CopyState::Diverged | CopyState::Foreign => ": DIVERGED",
+            CopyState::Abandoned => ": given up",
+            CopyState::Behind | CopyState::RolledBack | CopyState::Superseded => ": outdated",
+            CopyState::Disputed | CopyState::Unaccounted => ": not in use, and may have other writes",
+            CopyState::Newer | CopyState::Unreadable => "",
+        };
+        text += &format!("{}{state}\n", plan_text::describe_copy(&copy));
+    }
+    text
+}
+
+/// Says what is left to do for a volume that has a copy in sync.
+fn describe_sound(findings: &Findings) -> String {
+    let mut text = "Nothing to recover: a copy in sync answers.\n".to_owned();
+    let Some(view) = &findings.stored else { return text };
+    let good = findings.copies().iter().filter(|copy| copy.state == CopyState::InSync).count();
+    if good < view.wanted_copies() {
+        text += "Waiting is better: upkeep rebuilds the other copies, and `sealblk status` says what that needs.\n";
+    }
+    for FoundCopy { node, former, state, .. } in findings.copies() {
+        if former.is_some() && (is_given_up(state) || state == CopyState::Disputed) {
+            text += &format!(
+                "To go back to the former copy on {node}, run `sealblk drive recall {}` there.\n",
+                view.volume
+            );
+        }
+    }
+    if view.wrong_bytes() > 0 {
+        let wrong = size::rounded(view.wrong_bytes());
+        text += &format!(
+            "But {wrong} are lost or differ: bring old drives back, and run `sealblk disk scrub {} --repair`.\n",
+            view.volume
+        );
+    }
+    text
+}
+
+fn joined<'a>(nodes: impl IntoIterator<Item = &'a NodeName>) -> String {
+    nodes.into_iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")
+}
+
+const RECALL_QUESTION: &str = "Recall the former copy? That deletes nothing, and a second question follows.";
