@@ -134,7 +134,10 @@ impl Author {
             Step::Disk { disk, does: Snapshot(_) } if self.one_in(3) => {
                 self.add(Step::vm(disk, VmEvent::Save));
             }
-            Step::Disk { disk, does: Remove | Rename(_) | Import | WriteMapped | RestoreView | Revert { .. } } => {
+            Step::Disk {
+                disk,
+                does: Remove | Rename(_) | Import | WriteMapped | RestoreView | Recover(_) | Revert { .. },
+            } => {
                 self.add(Step::vm(disk, VmEvent::ShutDown));
             }
             _ => {}
@@ -199,7 +202,11 @@ impl Author {
             35..=36 => SetMode(self.pick([Mode::Hard, Mode::Soft, Mode::Two, Mode::AlwaysOn])),
             37 => SetClass(class),
             38 => self.pick([SetIops(0), SetIops(500), RenewChecksums]),
-            39 => RestoreView,
+            39 if self.one_in(5) => RestoreView,
+            39 => {
+                use crate::step::Disaster::*;
+                Recover(self.pick([RemovedCopy, FormerCopy, FormerCopyInScript, FormerBlock]))
+            }
             40 => self.pick([Scrub { repairs: true }, Export { snapshot: Some(snapshot) }]),
             41 => Grow,
             42 => Import,
@@ -266,7 +273,7 @@ impl Author {
         if self.one_in(3) {
             return self.pick([Files::Node, Files::Store, Files::Settings, Files::Backups]);
         }
-        Files::Copy { disk, part: self.pick([Sectors, Sectors, View, Superblock, Other, Other]) }
+        Files::Copy { disk, part: self.pick([Sectors, Sectors, View, Superblock, BothSuperblocks, Other, Other]) }
     }
 
     fn disk(&mut self) -> Option<Name> {

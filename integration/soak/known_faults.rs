@@ -3,9 +3,7 @@
 //! To mend one, delete its entry, and see the test fail first.
 
 use crate::model::{Model, Vm};
-use crate::step::{
-    BackupAction, Class, CopyPart, DiskAction, DriveFault, Fault, Files, HostAction, Mode, Service, Step, VmEvent,
-};
+use crate::step::{BackupAction, CopyPart, DiskAction, DriveFault, Fault, Files, HostAction, Service, Step, VmEvent};
 
 struct KnownFault {
     name: &'static str,
@@ -13,39 +11,20 @@ struct KnownFault {
     is_met: fn(&Model, &Step) -> bool,
 }
 
-/// A copy with a damaged record stays on its drive after it was replaced, and the status does not name it. So the test deletes it.
-pub const DAMAGED_COPIES_STAY: bool = true;
-
 const KNOWN_FAULTS: &[KnownFault] = &[
     KnownFault {
-        name: "a copy that does not open is never rebuilt without a spare node or drive",
-        is_met: |model, step| match flipped_copy(step) {
-            Some((disk, CopyPart::View | CopyPart::Superblock)) => {
-                let disk = &model.disks[disk];
-                disk.copies == model.setup.hosts && (disk.class == Class::Fast || disk.mode == Mode::Hard)
-            }
-            _ => false,
-        },
-    },
-    KnownFault {
-        name: "a damaged `volume.json` is not restored from its spare, and an open copy then takes no snapshot",
-        is_met: |_, step| matches!(flipped_copy(step), Some((_, CopyPart::Superblock))),
-    },
-    KnownFault {
-        name: "a drive that writes but cannot read keeps its copies",
-        is_met: |_, step| matches!(step, Step::Fault(Fault::Drive { is: DriveFault::Unreadable, .. })),
-    },
-    KnownFault {
-        name: "a former copy does not heal a block that was rotten when the copy was rebuilt",
+        name: "the last release destroys or ignores old copies, and repairs neither records nor unreadable drives",
         is_met: |model, step| {
             let is_rot = |fault: &Fault| matches!(fault, Fault::FlipBit { among: Files::Copy { .. }, .. });
-            let is_drive_fault = matches!(step, Step::Fault(Fault::Drive { .. }));
-            is_drive_fault && model.recent_faults.iter().any(is_rot)
+            let is_hit = match step {
+                Step::Fault(Fault::Drive { is, .. }) => {
+                    *is == DriveFault::Unreadable || model.recent_faults.iter().any(is_rot)
+                }
+                Step::Host { does: HostAction::Clean, .. } => model.has_damage(),
+                _ => matches!(flipped_copy(step), Some((_, CopyPart::BothSuperblocks))),
+            };
+            !model.old_hosts.is_empty() && is_hit
         },
-    },
-    KnownFault {
-        name: "`replica clean` can delete the last copy",
-        is_met: |model, step| matches!(step, Step::Host { does: HostAction::Clean, .. }) && model.has_damage(),
     },
     KnownFault {
         name: "the status fails for a single copy that the user has chosen, after a restore, clone or new key",

@@ -23,8 +23,6 @@ pub trait Site {
     fn mend(&mut self);
     /// Gives the hosts new drives for the dead ones, as the manual says.
     fn replace_dead_drives(&mut self);
-    /// Deletes the former copies with a damaged record: see [`DAMAGED_COPIES_STAY`](crate::known_faults::DAMAGED_COPIES_STAY).
-    fn delete_damaged_copies(&mut self);
 
     /// What the status finds wrong.
     fn problems(&mut self) -> Vec<Problem>;

@@ -98,6 +98,8 @@ pub enum DiskAction {
     SetIops(u32),
     RenewChecksums,
     RestoreView,
+    /// Only an old copy keeps the disk's data, while upkeep and `replica clean` run. Nothing may be lost in the end.
+    Recover(Disaster),
     Scrub {
         repairs: bool,
     },
@@ -120,6 +122,20 @@ pub enum DiskAction {
         name: Name,
         is_nightly: bool,
     },
+}
+
+/// How a disk comes to depend on an old copy. Each variant is named after what is left.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Disaster {
+    /// A member is removed, and then all other copies are lost.
+    RemovedCopy,
+    /// A copy is set aside, and then all others are lost.
+    FormerCopy,
+    /// The same, for a script that does not know `disk recover`.
+    FormerCopyInScript,
+    /// A copy is set aside, and one block rots in all others.
+    FormerBlock,
 }
 
 /// What an administrator does to a backup.
@@ -253,6 +269,8 @@ pub enum CopyPart {
     Sectors,
     View,
     Superblock,
+    /// `volume.json` together with its spare, so that the copy does not open.
+    BothSuperblocks,
     Other,
 }
 

@@ -49,10 +49,7 @@ const EXEMPTIONS: &[Exemption] = &[
         reason: "is the part of `disk add` or `disk remove` for a volume without a service",
         commands: &["volume create", "volume clone", "volume delete"],
     },
-    Exemption {
-        reason: "gives flushed writes up, which the model never does",
-        commands: &["disk salvage", "drive recall", "site recover"],
-    },
+    Exemption { reason: "gives flushed writes up, which the model never does", commands: &["site recover"] },
     Exemption {
         reason: "needs Kubernetes",
         commands: &["controller", "csi install", "key rotate-namespace", "backup pvcs", "backup restore-pvcs"],

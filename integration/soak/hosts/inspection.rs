@@ -19,8 +19,6 @@ struct Status {
 /// A line of `disk list --all`.
 #[derive(Deserialize)]
 struct Volume {
-    #[serde(rename = "volume")]
-    id: String,
     name: Option<Name>,
     #[serde(default)]
     deleted: bool,
@@ -58,7 +56,7 @@ impl Hosts {
     pub(super) fn paste_remedy(&self, remedy: &str) -> bool {
         let only_shows = SHOWING_COMMANDS.iter().any(|command| remedy.starts_with(command));
         // No host is gone for good, and no dead drive is left.
-        if remedy.is_empty() || only_shows || remedy.contains("only if") {
+        if remedy.is_empty() || only_shows || remedy.contains("only if") || remedy.starts_with("sealblk disk recover") {
             return false;
         }
         let named = self.nodes.iter().find(|node| remedy.contains(&format!("# on {}", node.id)));
@@ -96,13 +94,6 @@ impl Hosts {
         let copies = found.expect("the volume").copies;
         let has_copy = |host: &HostId| copies.iter().any(|member| member.node == host.to_string());
         self.nodes.iter().map(|node| node.id).filter(has_copy).collect()
-    }
-
-    /// Whether a host has a copy of the volume with this id, or the site does not answer.
-    pub(super) fn may_be_member(&self, host: HostId, id: &str) -> bool {
-        let Some(volumes) = self.volumes() else { return true };
-        let mut copies = volumes.iter().filter(|volume| volume.id == id).flat_map(|volume| &volume.copies);
-        copies.any(|member| member.node == host.to_string())
     }
 
     /// The id in the settings of a replicated disk. This needs neither etcd nor the drives with copies.

@@ -1,6 +1,7 @@
 //! A site of booted hosts, with systemd, the package's units, and the etcd that `site init` sets up.
 
 mod coverage;
+mod disasters;
 mod drive;
 mod faults;
 mod inspection;
@@ -19,7 +20,6 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 use faults::Repair;
 use node::Node;
-use rot::DamagedRecord;
 use script::{Facts, Line};
 use serde::Deserialize;
 use shell::{Exit, Shell};
@@ -42,7 +42,6 @@ pub struct Hosts {
     seen_backups: BTreeSet<String>,
     /// What ends the present faults, beside power and sound drives.
     repairs: Vec<Repair>,
-    damaged_records: Vec<DamagedRecord>,
     random: Rng,
     transcript: File,
     folder: TempDir,
@@ -88,7 +87,6 @@ impl Hosts {
             facts: Facts { addresses, ..Facts::default() },
             seen_backups: BTreeSet::new(),
             repairs: Vec::new(),
-            damaged_records: Vec::new(),
             random,
             transcript: File::create(logs.join("commands.log")).expect("a transcript"),
             folder,
@@ -143,7 +141,11 @@ impl Site for Hosts {
                 self.network.change_address(host.index());
                 self.facts.addresses[host.index()] = self.network.address(host.index());
             }
-            Step::Disk { disk, does: DiskAction::AddCopy | DiskAction::RemoveCopy | DiskAction::MoveCopy } => {
+            Step::Disk {
+                disk,
+                does: DiskAction::AddCopy | DiskAction::RemoveCopy | DiskAction::MoveCopy | DiskAction::Recover(_),
+            } => {
+                self.facts.volume = self.volume_of(disk).unwrap_or_default();
                 self.facts.members = self.members(disk);
             }
             _ => {}
@@ -187,12 +189,6 @@ impl Site for Hosts {
     fn replace_dead_drives(&mut self) {
         for index in 0..self.nodes.len() {
             self.replace_dead_drives_of(HostId::at(index));
-        }
-    }
-
-    fn delete_damaged_copies(&mut self) {
-        for record in &self.damaged_records {
-            self.delete_if_former(record);
         }
     }
 

@@ -19,28 +19,18 @@ pub struct Original {
     damaged: Vec<u8>,
 }
 
-/// A file without which a copy does not open.
-pub struct DamagedRecord {
-    host: HostId,
-    volume: String,
-    file: String,
-    content: Vec<u8>,
-}
-
 impl Hosts {
     pub(super) fn flip_bit(&mut self, host: HostId, among: &Files, choice: u32) -> bool {
         let mut random = Rng::with_seed(choice.into());
         let Some(file) = random.choice(self.files(host, among)) else { return false };
         let path = self.path(host, &file);
         let Some(offset) = stored_byte(&path, &mut random) else { return false };
+        if let Files::Copy { part: CopyPart::BothSuperblocks, .. } = among {
+            let _ = fs::remove_file(path.with_added_extension("spare"));
+        }
         flip(&path, offset);
         shell::note(&self.transcript, &format!("{host}: a bit of byte {offset} of {file} is flipped"));
-        if let Files::Copy { disk, part: CopyPart::View | CopyPart::Superblock } = among
-            && let Some(volume) = self.volume_of(disk)
-        {
-            let content = fs::read(path).unwrap_or_default();
-            self.damaged_records.push(DamagedRecord { host, volume, file, content });
-        } else if matches!(among, Files::Settings | Files::Backups) {
+        if matches!(among, Files::Settings | Files::Backups) {
             let damaged = fs::read(path).unwrap_or_default();
             self.repairs.push(Repair::Restore(Original { host, file, offset, damaged }));
         }
@@ -55,15 +45,6 @@ impl Hosts {
         }
         let failed = "systemctl list-units --failed --plain --no-legend 'sealblk*' | cut -d ' ' -f 1";
         self.run(original.host, &format!("{failed} | xargs --no-run-if-empty systemctl start --no-block"));
-    }
-
-    /// Deletes the copy that still has a damaged record, unless it is a member of its volume.
-    pub(super) fn delete_if_former(&self, record: &DamagedRecord) {
-        let is_damaged = fs::read(self.path(record.host, &record.file)).is_ok_and(|content| content == record.content);
-        if is_damaged && !self.may_be_member(record.host, &record.volume) {
-            let link = format!("/var/lib/sealblk/{}", record.volume);
-            self.run(record.host, &format!("rm --recursive --force $(realpath {link}) {link}"));
-        }
     }
 
     fn files(&self, host: HostId, among: &Files) -> Vec<String> {
@@ -82,7 +63,8 @@ impl Hosts {
         let found = self.run(host, &format!("find {place} -type f ! -empty ! -name '*.new' | sort"));
         let mut files: Vec<String> = found.stdout.lines().map(str::to_owned).collect();
         if let Files::Copy { part, .. } = among {
-            files.retain(|file| part_of(file) == *part);
+            let part = if *part == CopyPart::BothSuperblocks { CopyPart::Superblock } else { *part };
+            files.retain(|file| part_of(file) == part);
         }
         files
     }

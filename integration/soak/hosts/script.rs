@@ -23,6 +23,8 @@ pub struct Facts {
     pub addresses: Vec<Ipv4Addr>,
     /// The hosts with a copy of the step's disk, if the step chooses among them.
     pub members: Vec<HostId>,
+    /// The id of the volume of that disk.
+    pub volume: String,
     /// Each backup as `VOLUME@ID`.
     pub backups: BTreeMap<Name, String>,
 }
@@ -129,6 +131,7 @@ fn on_disk(name: &str, action: &DiskAction, model: &Model, facts: &Facts) -> Vec
             let restore = format!("systemctl stop sealblk@{name}; sealblk disk restore-view {name} --yes");
             vec![at_home(restore), service("start")]
         }
+        DiskAction::Recover(disaster) => super::disasters::lines(name, *disaster, model, facts),
         DiskAction::Scrub { repairs } => {
             let option = if *repairs && disk.copies > 0 { "--repair" } else { "" };
             vec![anywhere(format!("sealblk disk scrub {name} {option}"))]
@@ -261,7 +264,7 @@ fn mode_name(mode: Mode) -> &'static str {
     }
 }
 
-fn line(host: HostId, text: String) -> Line {
+pub fn line(host: HostId, text: String) -> Line {
     Line { host, text, repeated: &[], lists_backup: None }
 }
 

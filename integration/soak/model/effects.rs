@@ -116,6 +116,7 @@ impl Model {
             | DiskAction::SetIops(_)
             | DiskAction::RenewChecksums
             | DiskAction::RestoreView
+            | DiskAction::Recover(_)
             | DiskAction::Scrub { .. }
             | DiskAction::Import
             | DiskAction::WriteMapped

@@ -29,6 +29,8 @@ impl Model {
             Step::Host { does: HostAction::Install(_), .. } | Step::Disk { does: DiskAction::WriteMapped, .. } => false,
             // The step reads the log of the one process that it replaces.
             Step::Disk { does: DiskAction::TakeOver(_), .. } => false,
+            // A further fault could destroy the one copy that is left.
+            Step::Disk { does: DiskAction::Recover(_), .. } => false,
             Step::Disk { .. } | Step::Backup { .. } | Step::Host { .. } => true,
             _ => false,
         };
@@ -72,12 +74,18 @@ impl Model {
             DiskAction::Import => is_off,
             DiskAction::WriteMapped => is_off && self.is_settled(),
             DiskAction::RestoreView => is_off && can_change_copies && disk.standby.is_empty(),
+            DiskAction::Recover(_) => {
+                let is_alone = disk.standby.is_empty() && !self.may_be_in_family(disk);
+                is_off && is_alone && can_change_copies && disk.copies > 2 && !self.setup.has_two_releases()
+            }
             DiskAction::Rekey => disk.vm != Vm::Paused && !self.may_be_in_family(disk),
             DiskAction::Replicate { .. } => !has_copies && !self.may_be_in_family(disk),
             DiskAction::SetCopies(copies) => can_change_copies && *copies >= copies_needed,
             DiskAction::AddCopy | DiskAction::MoveCopy => can_change_copies && disk.copies < self.setup.hosts,
             DiskAction::RemoveCopy => can_change_copies && disk.copies > 2,
             DiskAction::SetMode(_) => disk.copies > 1,
+            // The model knows that a disk without copies is on a drive only by its class.
+            DiskAction::SetClass(Class::Default) if !has_copies => false,
             DiskAction::SetClass(_) => self.can_change_drives(disk),
             DiskAction::RenewChecksums => !self.has_damage(),
             DiskAction::Scrub { repairs } => *repairs || self.is_settled(),
@@ -166,9 +174,10 @@ impl Model {
         }
     }
 
-    /// Whether upkeep moves the copies of a disk to other drives without a person's consent.
+    /// Whether a disk can move to other drives. The last release moves only a copy that the disk can spare.
     fn can_change_drives(&self, disk: &Disk) -> bool {
-        disk.copies > 2 && disk.mode != Mode::Hard && self.is_settled()
+        let can_spare_copy = disk.copies > 2 && disk.mode != Mode::Hard;
+        (can_spare_copy || !self.setup.has_two_releases()) && self.is_settled()
     }
 
     /// Whether a disk may be an unfilled clone, or the parent of one.

@@ -3,7 +3,6 @@
 use super::vms::LINUX_DISK;
 use super::{Faults, Run};
 use crate::guest::Order;
-use crate::known_faults;
 use crate::model::Vm;
 use crate::outcome::Failure;
 use crate::site::ListedDisk;
@@ -29,7 +28,6 @@ impl Run<'_> {
         self.restart_failed_disks();
         self.scrub_rotten_disks()?;
         self.await_well()?;
-        self.delete_damaged_copies();
         self.model.apply(&Step::Settle);
         self.reboot_failed_guests()
     }
@@ -79,7 +77,6 @@ impl Run<'_> {
             self.take(&Step::backup(&backup.name, BackupAction::Delete))?;
         }
         self.await_well()?;
-        self.delete_damaged_copies();
         self.wait(Faults::Last, |run| {
             let leftovers = run.site.leftovers();
             if leftovers.is_empty() { Ok(()) } else { Err(Failure::LeftOver(leftovers.join("\n"))) }
@@ -98,12 +95,6 @@ impl Run<'_> {
             })?;
         }
         self.take(&Step::disk(disk, DiskAction::Scrub { repairs: false }))
-    }
-
-    fn delete_damaged_copies(&mut self) {
-        if known_faults::DAMAGED_COPIES_STAY {
-            self.site.delete_damaged_copies();
-        }
     }
 
     /// Stands in for the monthly scrub, so that the next fault does not destroy the last good block.

@@ -61,6 +61,21 @@ fn name_of_a_removed_restore_is_free() {
     play(include_str!("name_of_a_removed_restore_is_free.story"));
 }
 
+#[test]
+fn old_copies_bring_a_disk_back() {
+    play(include_str!("old_copies_bring_a_disk_back.story"));
+}
+
+#[test]
+fn disks_of_each_kind_change_their_drives() {
+    play(include_str!("disks_of_each_kind_change_their_drives.story"));
+}
+
+#[test]
+fn copies_leave_a_drive_that_cannot_read() {
+    play(include_str!("copies_leave_a_drive_that_cannot_read.story"));
+}
+
 fn play(text: &str) {
     let mut counts = Counts::default();
     assert_holds(&Story::parse(text), Duration::MAX, &mut counts);

@@ -1,0 +1,23 @@
+# Disks with three copies that all have to be in sync, with one copy, and with none change their class under their guests.
+{"seed":1,"hosts":3,"replace_after_s":5}
+{"disk":{"disk":"hard","does":{"add":{"host":"a","members":["a","b","c"],"sector_bytes":512}}}}
+{"disk":{"disk":"hard","does":{"set-mode":"hard"}}}
+{"disk":{"disk":"plain","does":{"add":{"host":"a","members":[],"sector_bytes":512}}}}
+{"disk":{"disk":"one","does":{"add":{"host":"a","members":["a","b"],"sector_bytes":512}}}}
+{"disk":{"disk":"one","does":{"set-copies":1}}}
+{"vm":{"disk":"hard","does":{"boot":"a"}}}
+"settle"
+{"disk":{"disk":"hard","does":{"set-class":"fast"}}}
+{"vm":{"disk":"plain","does":{"boot":"a"}}}
+{"disk":{"disk":"plain","does":{"snapshot":"s0"}}}
+{"disk":{"disk":"plain","does":{"clone":{"snapshot":"s0","name":"child","class":"default"}}}}
+{"vm":{"disk":"child","does":{"boot":"a"}}}
+"settle"
+{"disk":{"disk":"plain","does":{"set-class":"fast"}}}
+{"vm":{"disk":"one","does":{"boot":"a"}}}
+"settle"
+{"disk":{"disk":"one","does":{"set-class":"fast"}}}
+"settle"
+{"host":{"host":"a","does":"drain-drive"}}
+{"wait":{"ms":20000}}
+"probe"

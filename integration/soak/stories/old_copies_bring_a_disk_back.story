@@ -1,0 +1,21 @@
+# Only an old copy has the data of a disk, in each of four ways.
+{"seed":1,"hosts":3,"replace_after_s":5}
+{"disk":{"disk":"vm","does":{"add":{"host":"a","members":["a","b","c"],"sector_bytes":512}}}}
+{"vm":{"disk":"vm","does":{"boot":"a"}}}
+{"disk":{"disk":"vm","does":{"snapshot":"s"}}}
+"probe"
+{"vm":{"disk":"vm","does":"shut-down"}}
+{"disk":{"disk":"vm","does":{"recover":"former-block"}}}
+{"vm":{"disk":"vm","does":{"boot":"a"}}}
+"probe"
+{"vm":{"disk":"vm","does":"shut-down"}}
+{"disk":{"disk":"vm","does":{"recover":"removed-copy"}}}
+{"vm":{"disk":"vm","does":{"boot":"a"}}}
+"probe"
+{"vm":{"disk":"vm","does":"shut-down"}}
+{"disk":{"disk":"vm","does":{"recover":"former-copy"}}}
+{"vm":{"disk":"vm","does":{"boot":"a"}}}
+"probe"
+{"vm":{"disk":"vm","does":"shut-down"}}
+{"disk":{"disk":"vm","does":{"recover":"former-copy-in-script"}}}
+{"vm":{"disk":"vm","does":{"boot":"a"}}}
