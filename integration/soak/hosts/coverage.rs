@@ -21,7 +21,6 @@ const EXEMPTIONS: &[Exemption] = &[
     Exemption {
         reason: "changes nothing",
         commands: &[
-            "status",
             "top",
             "benchmark",
             "check-config",

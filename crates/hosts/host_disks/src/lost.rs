@@ -11,13 +11,17 @@ use uuid::Uuid;
 use crate::error::not_changed;
 use crate::files::{is_key_in_file, is_taken, key_in, move_file, remove_dead_sockets, remove_file};
 use crate::remove::RemoveRefusal;
+use crate::rename::services_of_clones;
 use crate::users::user_of;
 use crate::wrapping::ledger::Ledger;
 use crate::{DiskError, Host, relocate};
 use backup::{BackupId, Manifest, Target, TargetPlace};
 use crypto::xts::XtsKey;
+use disk_format::holds::HoldFolder;
+use disk_format::{LockMode, Store};
 use manager::installed::DiskFile;
 use manager::operations::backup::archives_of;
+use manager::operations::rename::FolderMove;
 use manager::recovery::{Advice, Findings, Scope, give_name_up};
 use manager::settings_edit::Change;
 use manager::site::hosts::HostSite;
@@ -149,6 +153,7 @@ fn lost_volume(host: &Host, name: &DiskName, loss: Loss) -> Result<Option<LostVo
     let is_lost = match findings.advise(None) {
         Advice::NothingLeft => loss == Loss::Declared || findings.awaited_nodes().is_empty(),
         Advice::UseCopy(_) => loss == Loss::Declared,
+        Advice::NothingToDo if loss == Loss::Declared && findings.lost_origin(&views, &configs)?.is_some() => true,
         // A copy in sync has returned while the person read the plan.
         _ if loss == Loss::Declared => return Err(ManagerError::Changed { volume }),
         _ => false,
@@ -169,13 +174,30 @@ fn park(host: &Host, name: &DiskName, disk: &DiskFile, key: &XtsKey) -> Result<(
     }
     let lost_name = format!("{name}-lost-{:08x}", Uuid::new_v4().as_fields().0);
     if let Some(dir) = disk.dir.as_ref().filter(|dir| **dir == host.root.find_folder(name) && is_taken(dir)) {
-        move_aside(dir, &dir.with_file_name(&lost_name))?;
+        move_folder_aside(host, dir, &dir.with_file_name(&lost_name))?;
     }
     let key_file = host.root.key_file(name);
     if is_taken(&key_file) && !is_key_in_file(key, &key_file) {
         move_aside(&key_file, &key_file.with_file_name(lost_name + ".yaml"))?;
     }
     move_file(&disk.file, &parked_file(host, name)).map_err(not_changed(&disk.file))
+}
+
+/// Renames a damaged folder. Its clones follow, as the files that they read may be sound.
+fn move_folder_aside(host: &Host, from: &Path, to: &Path) -> Result<(), DiskError> {
+    let has_clones = HoldFolder::of(from).list().is_ok_and(|holds| !holds.is_empty());
+    let planned = FolderMove::plan(from, to);
+    if Store::open(from, LockMode::Inspect).is_err() || (planned.is_err() && !has_clones) {
+        return move_aside(from, to);
+    }
+    let folder = planned?;
+    let services = services_of_clones(host, &folder)?;
+    folder.carry_out()?;
+    log::warn!("{} is {} from now on", from.display(), to.display());
+    for service in services {
+        service.reload()?;
+    }
+    Ok(folder.finish()?)
 }
 
 fn move_aside(from: &Path, to: &Path) -> Result<(), DiskError> {

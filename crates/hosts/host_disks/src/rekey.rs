@@ -40,8 +40,8 @@ use manager::{Handle, settings};
 use model::{DiskName, SnapshotName};
 use switch::Switch;
 
-pub(crate) use guest::Guest;
 pub use guest::GuestRefusal;
+pub(crate) use guest::{Guest, refusal_of_restart};
 pub use switch::{before_start, has_unfinished_switch};
 
 /// A change of key that can begin, or go on.

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::not_changed;
 use crate::files::{change_settings, is_taken, move_file};
 use crate::journal::{CommandLine, SwitchLock, Unfinished};
+use crate::rekey::{GuestRefusal, refusal_of_restart};
 use crate::rename::services_of_clones;
 use crate::systemd::State;
 use crate::users::{InUse, await_reconnection, user_of};
@@ -42,6 +43,10 @@ pub enum RelocateRefusal {
     TooBusy(InUse),
     #[error("the switch has failed: see the log of its service")]
     NotSwitched,
+    #[error(transparent)]
+    Guest(GuestRefusal),
+    #[error("{} is in the way, and may be a folder that a recovery has given up: rename or delete it", .0.display())]
+    InTheWay(PathBuf),
     #[error("{0}. Bring its drive back, or see `sealblk disk recover`")]
     Faulty(Box<FolderFault>),
     #[error(transparent)]
@@ -80,7 +85,11 @@ pub fn relocate(
         Store::open(dir, LockMode::Inspect).and_then(|store| store.allocated_bytes()).map_err(ManagerError::from)?;
     let root = host.root.replica_root();
     let Some(drive) = local_drives::choose_other(&root, dir, class, stored_bytes)? else { return Ok(None) };
-    let folder = FolderMove::plan_by_copy(dir, &drive_dir(&root, &drive).join(name.as_str()))?;
+    let new_dir = drive_dir(&root, &drive).join(name.as_str());
+    if is_taken(&new_dir) {
+        return Err(refusal(name, RelocateRefusal::InTheWay(new_dir)));
+    }
+    let folder = FolderMove::plan_by_copy(dir, &new_dir)?;
     let mut relocation = Relocation { name: name.clone(), class: class.clone(), folder, stopped: None, switch: None };
     relocation.check(host, &disk)?;
     relocation.store(host)?;
@@ -158,9 +167,14 @@ impl Relocation {
         if let Some(other) = host.other_disks(disk)?.iter().find(|other| other.reads_volume_of(disk)) {
             return Err(self.refusal(RelocateRefusal::SameVolume { other: other.name.clone() }));
         }
+        self.check_guest(disk)?;
         host.journal().check_no_moving_relative(&self.folder)?;
         services_of_clones(host, &self.folder)?;
         settings_edit::check(&disk.file, &[self.new_setting()]).map_err(not_changed(&disk.file))
+    }
+
+    fn check_guest(&self, disk: &DiskFile) -> Result<(), DiskError> {
+        refusal_of_restart(disk)?.map_or(Ok(()), |reason| Err(self.refusal(RelocateRefusal::Guest(reason))))
     }
 
     fn carry_out(
@@ -180,6 +194,7 @@ impl Relocation {
         let service = host.service(&self.name);
         let is_active = || service.wanted_state().map(|state| state.is_active);
         if is_active()? && self.catch_up(host, disk, &mut mirror, stored_bytes, &mut goes_on)? && is_active()? {
+            self.check_guest(disk)?;
             self.switch = mirror.copied_layers().cloned();
             self.store(host)?;
             service.restart_keeping_sockets()?;

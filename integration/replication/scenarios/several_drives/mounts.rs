@@ -104,7 +104,7 @@ fn last_copy_is_kept_on_another_node_and_used_by_a_new_host_with_its_name() {
     let second = a.mount_on(&site, 1, A);
     wait_until("the link", || site.copy(1, &disk).exists());
     let cleaned = site.run("replica clean node-b --yes");
-    assert!(cleaned.contains("it is another node's") && a.has(&disk), "{cleaned}");
+    assert!(cleaned.contains("this may be the last one") && a.has(&disk), "{cleaned}");
     drop(second);
 
     fs::remove_dir_all(site.root(NODE)).unwrap();

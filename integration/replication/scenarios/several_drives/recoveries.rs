@@ -32,7 +32,8 @@ fn copy_of_a_removed_member_outlasts_a_clean_and_brings_the_disk_back() {
 fn former_copy_is_recalled_when_all_other_copies_are_gone() {
     with_only_a_former_copy(|site, disk| {
         assert!(refusal(site, "disk recover vm --yes").contains("give this command on node-c"));
-        assert!(site.run("disk recover vm --yes --root node-c").contains("is RECALLED"));
+        let plan = site.run("disk recover vm --yes --root node-c");
+        assert!(plan.contains("is RECALLED") && plan.contains("With the former copy, writes after 2"), "{plan}");
         site.assert_has(NODE, disk, "", &content());
         let service = site.serve(NODE, disk);
         site.run(&format!("volume set {} --copies 3", service.socket.display()));
@@ -129,7 +130,23 @@ fn disk_gives_its_name_to_its_restore_only_when_no_copy_can_return() {
     site.run(&restore);
     site.await_listed("vm-lost-");
     site.boot(NODE);
+    site.run(&format!("volume snapshot vm@new --root node-c {}", disk.key_option()));
+    let lost_view = fs::read_to_string(site.path(&format!("views/{}.json", disk.id))).unwrap();
+    assert!(!lost_view.contains("\"new\""), "the name has led to the lost volume");
     site.assert_has(NODE, &disk, "", &content());
+}
+
+#[test]
+fn clone_without_copies_is_not_called_sound_without_its_parent() {
+    let site = Site::new("");
+    site.run("key generate --output key");
+    site.run("volume create ./parent --size 1M --key file:key");
+    site.run("volume snapshot ./parent@v1 --key file:key");
+    site.run("key generate --output other");
+    site.run("volume clone ./parent@v1 ./child --key file:other --source-key file:key");
+    assert!(site.run("volume recover ./child").contains("Nothing to recover"));
+    fs::remove_dir_all(site.path("parent")).unwrap();
+    assert!(refusal(&site, "volume recover ./child").contains("cannot read its origin"));
 }
 
 /// All that a command says which has to fail.

@@ -62,14 +62,25 @@ fn copy_that_keeps_rotting_is_replaced() {
 fn fewer_copies_are_refused_until_those_that_stay_are_seen_to_be_good() {
     let (site, disk) = start("");
     let set = || site.command_as_installed(COMPUTE, "disk set vm --copies 1");
-    // Whichever copy would stay has a bad block.
-    (0..3).for_each(|host| flip(&site.copy(host, &disk).join("data"), host as u64 * 4096));
+    succeed(&mut site.command_as_installed(COMPUTE, "disk set vm --sums off"));
+    // No two copies agree.
+    (0..2).for_each(|host| flip(&site.copy(host, &disk).join("data"), host as u64));
     let refusal = fail(&mut set());
     assert!(refusal.contains("all of them stay"), "{refusal}");
     site.await_all_on([0, 1, 2]);
 
-    succeed(&mut site.command_as_installed(COMPUTE, "disk scrub vm --repair"));
+    succeed(&mut site.command_as_installed(COMPUTE, "disk scrub vm --repair --trust node-c"));
     succeed(&mut set());
+    assert!(site.run("disk list --all").contains(" 1/1 "));
+    site.assert_has(COMPUTE, &disk, "", &content());
+}
+
+#[test]
+fn fewer_copies_come_after_the_repair_of_those_that_stay() {
+    let (site, disk) = start("");
+    // Whichever copy would stay has a bad block.
+    (0..3).for_each(|host| flip(&site.copy(host, &disk).join("data"), host as u64 * 4096));
+    succeed(&mut site.command_as_installed(COMPUTE, "disk set vm --copies 1"));
     assert!(site.run("disk list --all").contains(" 1/1 "));
     site.assert_has(COMPUTE, &disk, "", &content());
 }

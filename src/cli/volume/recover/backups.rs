@@ -119,7 +119,7 @@ impl Backups {
         words.extend(shape.options());
         output::show(&format!(
             "{name} will be restored from backup {id}, on this host. Its snapshots, and the writes after {}, are LOST.\n\
-             Nothing is deleted: what is left of the old volume stays under another name.\n\
+             Nothing is deleted: what is left of the old volume stays under another name, and any clones go on reading that.\n\
              The restore is `sealblk backup {}`.\n",
             time(*taken_s),
             words.join(" ")

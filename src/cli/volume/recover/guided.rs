@@ -16,11 +16,12 @@ use crate::cli::{CliError, output, replica, site_args, size, usage};
 use backup::TargetPlace;
 use disk_format::node_root::former_dir;
 use host_disks::lost::parked_folder;
+use manager::handle::is_name_of_other_volume;
 use manager::local_drives::{former_copies, inspect};
 use manager::recovery::{Advice, Findings, FoundCopy, Plan, find_without_view, has_given_name_up, lost_name};
 use manager::site::Site;
 use manager::{Handle, Kind, Replicated, VolumeOptions, installed};
-use model::{CopyState, DiskName, NodeName};
+use model::{CopyState, DiskName, NodeName, Parent};
 use replication_io::recovery::RecoveryError;
 
 #[derive(Args)]
@@ -60,6 +61,11 @@ pub enum Unrecovered {
     NothingLeft,
     #[error("only the name shows that these backups are of this disk: choose their volume with --backup-of")]
     WhichBackup,
+    #[error(
+        "the disk cannot read its origin {name}: recover volume {volume} first, but not from a backup. If that cannot be, \
+         add --give-up to restore a backup of this disk, or see `sealblk disk fill --without-origin`"
+    )]
+    OriginLost { name: String, volume: Uuid },
     #[error("the lost folder opens again, so no backup is needed: run `sealblk disk attach {}`", .0.display())]
     Returned(PathBuf),
     #[error(
@@ -76,7 +82,6 @@ pub enum Unrecovered {
 pub fn run(args: &GuidedArgs) -> Result<(), CliError> {
     let name: Option<DiskName> = args.common.disk.as_ref().and_then(|disk| disk.to_string().parse().ok());
     let disk = name.as_ref().and_then(|name| this_host().read_disk(name).ok());
-    let own_id = disk.as_ref().and_then(|disk| disk.replicated_id());
     if let Some(dir) = disk.filter(|disk| !disk.is_replicated()).and_then(|disk| disk.dir) {
         return args.recover_folder(&dir, name);
     }
@@ -87,9 +92,6 @@ pub fn run(args: &GuidedArgs) -> Result<(), CliError> {
         return args.recover_folder(dir, None);
     }
     match (handle.and_then(|handle| Ok(handle.locate_for_recovery()?)), name) {
-        (Ok(volume), Some(name)) if own_id.is_some_and(|id| id != volume.id) => {
-            Err(Unrecovered::RestoredElsewhere(name).into())
-        }
         (Ok(volume), name) => args.recover_copies(&volume, name),
         (Err(error), Some(name)) => args.recover_unknown(name, error),
         (Err(error), None) => Err(error),
@@ -110,6 +112,13 @@ impl GuidedArgs {
                     log::warn!("--node changes nothing, as no recovery has given that node's present copy up");
                 }
                 rejoin(&findings, &volume.views())?;
+                if let Some(origin) =
+                    findings.lost_origin(&volume.views(), &volume.options().certificate()?.current())?
+                {
+                    let view = findings.newest_view();
+                    let backups = self.backups(Some(volume.id), name.or_else(|| view?.name.clone()));
+                    return self.recover_orphan(origin, &backups, Shape::of(view, &findings.site));
+                }
                 output::show(&(list(&findings) + &describe_sound(&findings)))
             }
             Advice::RestoreView(plan) => {
@@ -177,6 +186,15 @@ impl GuidedArgs {
         }
     }
 
+    /// Recovers a sound clone that cannot read its `origin`.
+    fn recover_orphan(&self, origin: Parent, backups: &Backups, shape: Shape) -> Result<(), CliError> {
+        output::show(&backups.describe())?;
+        if !self.give_up || backups.is_empty() {
+            return Err(Unrecovered::OriginLost { name: origin.name, volume: origin.volume }.into());
+        }
+        backups.restore(shape, self.common.yes)
+    }
+
     /// Makes the volume go on from a copy. A former copy is recalled first.
     fn use_copy(&self, volume: &Replicated, findings: &Findings, copy: &FoundCopy) -> Result<(), CliError> {
         let views = volume.views();
@@ -190,13 +208,17 @@ impl GuidedArgs {
             return Err(Unrecovered::OtherNode(copy.node.clone()).into());
         }
         // Without a stored view no writer can start, so there is nothing to halt.
-        if findings.stored.is_none() {
-            output::show(&list(findings))?;
-            confirm(yes, RECALL_QUESTION)?;
-        } else {
-            let plan = Plan::recall(findings, &copy.node, former.copy)?;
-            output::show(&plan_text::describe(&plan, &views)?)?;
-            confirm(yes, RECALL_QUESTION)?;
+        let plan = findings.stored.as_ref().map(|_| Plan::recall(findings, &copy.node, former.copy)).transpose()?;
+        output::show(&match &plan {
+            Some(plan) => plan_text::describe(plan, &views)?,
+            None => list(findings),
+        })?;
+        let until = plan_text::complete_until(copy);
+        output::show(&format!(
+            "With the former copy, writes after {until} are LOST: have the guest check its file systems.\n"
+        ))?;
+        confirm(yes, "Recall the former copy? That deletes nothing, and a second question follows.")?;
+        if let Some(plan) = plan {
             plan.store(&views)?;
         }
         recall::order(&root, former.copy, &former.drive)?;
@@ -214,6 +236,9 @@ impl GuidedArgs {
             [] if site.nodes.is_empty() => None,
             [] => find_without_view(&site, &name, &options.certificate()?.current())?
                 .or_else(|| self.former_without_view(&site, &name)),
+            [id] if is_name_of_other_volume(name.as_str(), id) => {
+                return Err(Unrecovered::RestoredElsewhere(name).into());
+            }
             [id] => Some(id),
             _ => return Err(error),
         };
@@ -349,5 +374,3 @@ fn describe_sound(findings: &Findings) -> String {
 fn joined<'a>(nodes: impl IntoIterator<Item = &'a NodeName>) -> String {
     nodes.into_iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")
 }
-
-const RECALL_QUESTION: &str = "Recall the former copy? That deletes nothing, and a second question follows.";

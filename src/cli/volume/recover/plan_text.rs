@@ -81,6 +81,8 @@ fn describe_restore(plan: &Plan, views: &Views) -> Result<String, CliError> {
         if others.any(|copy| !matches!(copy.found.records, Err(Unusable::Missing))) {
             text += "The copies have diverged. Writes that only the other copies have are LOST. To keep these writes, first \
                      save the directory of such a copy.\n";
+        } else {
+            text += &format!("Writes after {} are LOST.\n", kept_until(plan));
         }
         text += &describe_lost_snapshots(plan, views)?;
     }

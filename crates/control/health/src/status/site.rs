@@ -133,6 +133,14 @@ pub fn judge(state: &SiteState, hosts: &Hosts<'_>, report: &mut Report) {
             });
             continue;
         }
+        if manager::recovery::has_given_name_up(&volume.view) {
+            report.remarks.push(Remark {
+                subject: format!("disk {}", state.labels[&volume.view.volume]),
+                description: "has a copy in sync, which may be newer than the restore that has taken its name"
+                    .to_owned(),
+                remedy: format!("sealblk disk attach {}    # to look at it", volume.view.volume),
+            });
+        }
         report.disks.in_site += 1;
         report.disks.complete += usize::from(health.count().is_complete());
         judge_copies(state, &volume.view, health, report);

@@ -12,6 +12,7 @@ use uuid::Uuid;
 
 use crate::installed::{self, DiskFile, VOLUMES, is_same};
 use crate::options::ClusterOptions;
+use crate::recovery::lost_name;
 use crate::{ManagerError, VolumeOptions};
 use admin::discovery::{SERVED, search};
 use disk_format::node_root::drive_of;
@@ -56,6 +57,7 @@ pub(super) fn disk(name: &DiskName, options: &VolumeOptions) -> Result<Option<Di
     let mut deleted = DeletedVolumes::new(options);
     let mut others = volumes_named(name, options);
     others.retain(|volume| !volume.belongs_to(&disk) && is_alive(volume, &mut deleted));
+    others.retain(|volume| !is_replaced(volume, name, &mut deleted));
     if others.is_empty() {
         return Ok(Some(disk));
     }
@@ -67,10 +69,11 @@ pub(super) fn disk(name: &DiskName, options: &VolumeOptions) -> Result<Option<Di
 /// The replicated volume with this name. Fails if several volumes of this host have the name.
 pub(super) fn replicated(name: &DiskName, options: &VolumeOptions) -> Result<Option<NamedVolume>, ManagerError> {
     let mut found = volumes_named(name, options);
+    let mut deleted = DeletedVolumes::new(options);
+    found.retain(|volume| !is_replaced(volume, name, &mut deleted));
     if found.len() <= 1 {
         return Ok(found.pop());
     }
-    let mut deleted = DeletedVolumes::new(options);
     let all_ids: Vec<String> = found.iter().map(|volume| volume.id.to_string()).collect();
     found.retain(|volume| is_alive(volume, &mut deleted));
     let ids = match found.len() {
@@ -160,6 +163,11 @@ fn is_alive(volume: &NamedVolume, deleted: &mut DeletedVolumes) -> bool {
     volume.socket.is_some() || !deleted.contains(volume.id)
 }
 
+/// Whether a restore has taken the name of a volume, which its copies cannot know.
+fn is_replaced(volume: &NamedVolume, name: &DiskName, store: &mut DeletedVolumes) -> bool {
+    volume.socket.is_none() && store.view_of(volume.id).is_some_and(|view| view.name == Some(lost_name(&view, name)))
+}
+
 fn ambiguous(name: &DiskName, volumes: &[String], deleted: &DeletedVolumes) -> ManagerError {
     let advice = match &deleted.failure {
         Some(failure) => format!("name the socket or directory. It is not known which are deleted: {failure}"),
@@ -189,18 +197,16 @@ impl DeletedVolumes {
 
     /// Whether the store says that a volume is deleted. False if the store cannot tell.
     pub fn contains(&mut self, id: Uuid) -> bool {
-        if self.failure.is_some() {
-            return false;
+        self.view_of(id).is_some_and(|view| view.is_kept || view.is_deleted())
+    }
+
+    fn view_of(&mut self, id: Uuid) -> Option<View> {
+        let place = self.options.view.as_ref().filter(|_| self.failure.is_none())?;
+        let read = place.store(id, &self.options.cluster(), &self.options.etcd).read();
+        if let Err(error @ ViewStoreError::Unavailable { .. }) = &read {
+            self.failure = Some(error.to_string());
         }
-        let Some(place) = &self.options.view else { return false };
-        match place.store(id, &self.options.cluster(), &self.options.etcd).read() {
-            Ok(view) => view.is_kept || view.is_deleted(),
-            Err(error @ ViewStoreError::Unavailable { .. }) => {
-                self.failure = Some(error.to_string());
-                false
-            }
-            Err(_) => false,
-        }
+        read.ok()
     }
 }
 

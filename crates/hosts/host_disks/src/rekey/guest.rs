@@ -83,6 +83,17 @@ fn refusal_of_machine(device: &DeviceStatus, machine: &Machine, socket: &Path) -
     if machine.has_left || device.activity.queues == 0 {
         return Some(GuestRefusal::Stopped);
     }
+    refusal_to_reconnect(machine, socket)
+}
+
+/// Why the guest of a disk would lose the disk in a restart of its service.
+pub(crate) fn refusal_of_restart(disk: &DiskFile) -> Result<Option<GuestRefusal>, ManagerError> {
+    let Some(socket) = &disk.socket else { return Ok(None) };
+    let status = volume_status(socket).map_err(|source| ManagerError::Silent { place: socket.clone(), source })?;
+    Ok(status.and_then(|status| refusal_to_reconnect(&status.device.machine?, socket)))
+}
+
+fn refusal_to_reconnect(machine: &Machine, socket: &Path) -> Option<GuestRefusal> {
     if machine.is_migrating {
         return Some(GuestRefusal::Migrating);
     }

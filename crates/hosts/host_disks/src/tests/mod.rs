@@ -7,6 +7,7 @@ mod attach;
 mod fake_systemd;
 pub mod kill;
 mod lock;
+mod lost;
 mod rekey;
 mod rekey_in_use;
 mod released;

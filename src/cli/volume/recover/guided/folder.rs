@@ -11,6 +11,7 @@ use crate::cli::volume::recover::plan_text::time;
 use crate::cli::{CliError, output};
 use host_disks::relocate;
 use manager::local_drives::{self, FolderFault};
+use manager::recovery::lost_origin_of_folder;
 use model::DiskName;
 
 /// The folder that an unfinished move of a disk has left on another drive.
@@ -24,6 +25,10 @@ struct OtherFolder {
 impl GuidedArgs {
     pub(super) fn recover_folder(&self, dir: &Path, name: Option<DiskName>) -> Result<(), CliError> {
         let Err(fault) = local_drives::inspect(dir) else {
+            if let Some(origin) = lost_origin_of_folder(dir) {
+                let backups = self.backups(Some(disk_format::read_superblock(dir)?.id), name);
+                return self.recover_orphan(origin, &backups, Shape::of_folder(dir, &self.root()));
+            }
             return output::show(&format!(
                 "Nothing to recover: {} opens. `sealblk disk scrub` checks its blocks.\n",
                 dir.display()
