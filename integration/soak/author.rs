@@ -131,13 +131,16 @@ impl Author {
             Step::Disk { disk, does: Clone { snapshot, .. } } => {
                 self.add(Step::disk(disk, Snapshot(snapshot.clone())));
             }
+            Step::Disk { disk, does: Recover(_) } => {
+                self.add(Step::vm(disk, VmEvent::ShutDown));
+                for host in self.model.disks[disk].standby.clone() {
+                    self.add(Step::disk(disk, Detach(host)));
+                }
+            }
             Step::Disk { disk, does: Snapshot(_) } if self.one_in(3) => {
                 self.add(Step::vm(disk, VmEvent::Save));
             }
-            Step::Disk {
-                disk,
-                does: Remove | Rename(_) | Import | WriteMapped | RestoreView | Recover(_) | Revert { .. },
-            } => {
+            Step::Disk { disk, does: Remove | Rename(_) | Import | WriteMapped | RestoreView | Revert { .. } } => {
                 self.add(Step::vm(disk, VmEvent::ShutDown));
             }
             _ => {}
@@ -181,7 +184,7 @@ impl Author {
         use DiskAction::*;
         let snapshot = format!("s{}", self.random.usize(..2));
         let class = self.pick([Class::Default, Class::Fast]);
-        let action = match self.random.usize(..44) {
+        let action = match self.random.usize(..48) {
             0..=2 => Snapshot(snapshot),
             3..=5 => DeleteSnapshot(snapshot),
             6..=10 => Revert { snapshot, discards: self.one_in(2) },
@@ -202,8 +205,8 @@ impl Author {
             35..=36 => SetMode(self.pick([Mode::Hard, Mode::Soft, Mode::Two, Mode::AlwaysOn])),
             37 => SetClass(class),
             38 => self.pick([SetIops(0), SetIops(500), RenewChecksums]),
-            39 if self.one_in(5) => RestoreView,
-            39 => {
+            39 => RestoreView,
+            44.. => {
                 use crate::step::Disaster::*;
                 Recover(self.pick([RemovedCopy, FormerCopy, FormerCopyInScript, FormerBlock]))
             }

@@ -17,7 +17,9 @@ use super::site_args::{self, ListAccess, SiteArgs};
 use super::{CliError, replica};
 use admin::client::{AskError, change_drive};
 use admin::messages::DriveChange;
+use disk_format::holds::HoldFolder;
 use disk_format::node_root::{drive_dir, drives_of_copies, former_copies_in};
+use manager::catalog::FolderCatalog;
 use manager::installed::{self, DISKS, DiskFile};
 use manager::local_drives;
 use manager::site::Site;
@@ -62,6 +64,8 @@ pub enum DriveRefusal {
     HasCopies,
     #[error("it has disks without copies: {}. `sealblk drive drain` moves those of this host. Attach or delete any other", .0.join(", "))]
     HasDisks(Vec<String>),
+    #[error("it keeps a deleted disk for its clones. Run `sealblk disk fill` for each, and try again: {}", .0.join(", "))]
+    HasOrigin(Vec<String>),
     #[error("it has the links to all drives, and can only be drained")]
     IsRoot,
     #[error("another command has ended its drain")]
@@ -171,7 +175,22 @@ impl OwnDrive {
         Ok(names.into_iter().collect())
     }
 
+    /// The folders of the clones for which the drive keeps a deleted volume.
+    fn clones_of_deleted(&self) -> Vec<String> {
+        if self.report.fault.is_some() {
+            return Vec::new();
+        }
+        let mut dirs = local_drives::volumes_without_copies(&self.root, &self.report.name);
+        dirs.retain(|dir| FolderCatalog::is_kept(dir));
+        let holds = dirs.iter().flat_map(|dir| HoldFolder::of(dir).list()).flatten();
+        holds.filter_map(|hold| hold.place).collect()
+    }
+
     fn check_no_disks(&self) -> Result<(), CliError> {
+        let clones = self.clones_of_deleted();
+        if !clones.is_empty() {
+            return Err(self.refused(DriveRefusal::HasOrigin(clones)));
+        }
         let disks = self.disks_without_copies()?;
         if disks.is_empty() { Ok(()) } else { Err(self.refused(DriveRefusal::HasDisks(disks))) }
     }

@@ -110,4 +110,4 @@ fn lines_of_random_stories() -> BTreeSet<String> {
     lines.into_iter().map(|line| line.text).collect()
 }
 
-const SEEDS: u64 = 80;
+const SEEDS: u64 = 160;

@@ -17,6 +17,7 @@
 {"vm":{"disk":"one","does":{"boot":"a"}}}
 "settle"
 {"disk":{"disk":"one","does":{"set-class":"fast"}}}
+{"disk":{"disk":"child","does":"fill"}}
 "settle"
 {"host":{"host":"a","does":"drain-drive"}}
 {"wait":{"ms":20000}}

@@ -192,7 +192,7 @@ fn move_folder_aside(host: &Host, from: &Path, to: &Path) -> Result<(), DiskErro
     }
     let folder = planned?;
     let services = services_of_clones(host, &folder)?;
-    folder.carry_out()?;
+    folder.carry_out_unlocked()?;
     log::warn!("{} is {} from now on", from.display(), to.display());
     for service in services {
         service.reload()?;

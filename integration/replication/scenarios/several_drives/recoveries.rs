@@ -139,7 +139,6 @@ fn disk_gives_its_name_to_its_restore_only_when_no_copy_can_return() {
 #[test]
 fn clone_without_copies_is_not_called_sound_without_its_parent() {
     let site = Site::new("");
-    site.run("key generate --output key");
     site.run("volume create ./parent --size 1M --key file:key");
     site.run("volume snapshot ./parent@v1 --key file:key");
     site.run("key generate --output other");

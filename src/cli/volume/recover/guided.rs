@@ -73,7 +73,7 @@ pub enum Unrecovered {
     )]
     RestoredElsewhere(DiskName),
     #[error(
-        "no copy is left, and a restore has taken the disk's name. If no node will return, run `sealblk volume delete {0}`"
+        "the volume cannot be read, and a restore has taken the disk's name. If no node will return, run `sealblk volume delete {0}`"
     )]
     Replaced(Uuid),
 }
@@ -116,6 +116,9 @@ impl GuidedArgs {
                     findings.lost_origin(&volume.views(), &volume.options().certificate()?.current())?
                 {
                     let view = findings.newest_view();
+                    if view.is_some_and(has_given_name_up) {
+                        return Err(Unrecovered::Replaced(volume.id).into());
+                    }
                     let backups = self.backups(Some(volume.id), name.or_else(|| view?.name.clone()));
                     return self.recover_orphan(origin, &backups, Shape::of(view, &findings.site));
                 }
@@ -358,6 +361,15 @@ fn describe_sound(findings: &Findings) -> String {
             text += &format!(
                 "To go back to the former copy on {node}, run `sealblk drive recall {}` there.\n",
                 view.volume
+            );
+        }
+    }
+    for lost in findings.site.volumes.iter().map(|known| &known.view).filter(|other| !other.is_deleted()) {
+        if let Some(name) =
+            view.name.as_ref().map(|name| lost_name(lost, name)).filter(|name| lost.name.as_ref() == Some(name))
+        {
+            text += &format!(
+                "This disk was restored in the place of {name}. `sealblk disk recover {name}` shows what is left of that.\n"
             );
         }
     }

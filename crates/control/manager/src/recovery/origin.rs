@@ -7,8 +7,8 @@ use super::stored::{ParentState, parent_state};
 use crate::copies::origin::views_of;
 use crate::local_drives::{FolderFault, inspect};
 use crate::{ManagerError, Views};
-use disk_format::layers::read_list;
-use disk_format::{LockMode, Store, origin_link};
+use disk_format::layers::{SnapshotFiles, read_list};
+use disk_format::origin_link;
 use model::{CopyState, Parent};
 use tls::Configs;
 use volume::origin::parent_folder;
@@ -33,14 +33,16 @@ impl Findings {
     }
 }
 
-/// The nearest snapshot that the volume in `dir` needs, and whose folder or drive is gone.
+/// The nearest snapshot that the volume in `dir` needs, and that does not open.
 pub fn lost_origin_of_folder(dir: &Path) -> Option<Parent> {
     let layers = read_list(dir).ok()?;
     let parent = unfilled(layers.origin())?.parent()?;
     let linked = origin_link(dir).read_link().ok().and_then(|target| parent_folder(&dir.join(target), parent.volume));
     // A clone does not read the layers above its snapshot.
-    let opens =
-        |dir: &Path| !matches!(inspect(dir), Err(FolderFault::Drive(_))) && Store::open(dir, LockMode::Inspect).is_ok();
+    let opens = |dir: &Path| {
+        !matches!(inspect(dir), Err(FolderFault::Drive(_)))
+            && matches!(SnapshotFiles::of_layer(dir, parent.layer), Ok(Some(_)))
+    };
     match linked {
         Some(above) if opens(&above) => lost_origin_of_folder(&above),
         _ => Some(parent.clone()),

@@ -40,6 +40,8 @@ pub enum GuestRefusal {
     KeepsNoRequests,
     #[error("QEMU has no `reconnect` for the disk's socket, and would lose the disk: shut the VM down first")]
     NoReconnect,
+    #[error("QEMU's command line lacks the disk, so QEMU may have no `reconnect` for it: shut the VM down first")]
+    PluggedIn,
     #[error("process {process} serves it, and not its service: shut the VM down first")]
     OtherProcess { process: u32 },
     #[error("its service does not start as the package's does: shut the VM down first")]
@@ -86,11 +88,13 @@ fn refusal_of_machine(device: &DeviceStatus, machine: &Machine, socket: &Path) -
     refusal_to_reconnect(machine, socket)
 }
 
-/// Why the guest of a disk would lose the disk in a restart of its service.
+/// Why the guest of a disk may lose the disk in a restart of its service, about which no person is asked.
 pub(crate) fn refusal_of_restart(disk: &DiskFile) -> Result<Option<GuestRefusal>, ManagerError> {
     let Some(socket) = &disk.socket else { return Ok(None) };
     let status = volume_status(socket).map_err(|source| ManagerError::Silent { place: socket.clone(), source })?;
-    Ok(status.and_then(|status| refusal_to_reconnect(&status.device.machine?, socket)))
+    let Some(machine) = status.and_then(|status| status.device.machine) else { return Ok(None) };
+    let is_unseen = ask_command_line(&machine, socket, |line, is_socket| is_plugged_into_qemu(line, is_socket));
+    Ok(refusal_to_reconnect(&machine, socket).or(is_unseen.then_some(GuestRefusal::PluggedIn)))
 }
 
 fn refusal_to_reconnect(machine: &Machine, socket: &Path) -> Option<GuestRefusal> {
@@ -100,10 +104,24 @@ fn refusal_to_reconnect(machine: &Machine, socket: &Path) -> Option<GuestRefusal
     if !machine.keeps_requests {
         return Some(GuestRefusal::KeepsNoRequests);
     }
+    ask_command_line(machine, socket, |line, is_socket| lacks_reconnect(line, is_socket))
+        .then_some(GuestRefusal::NoReconnect)
+}
+
+/// Calls `question` with the command line of a hypervisor, and with a test of whether a path there is the `socket`.
+fn ask_command_line(machine: &Machine, socket: &Path, question: impl Fn(&str, &dyn Fn(&str) -> bool) -> bool) -> bool {
     let command_line = fs::read(proc_file(machine.process, "cmdline")).unwrap_or_default();
     let working_dir = proc_file(machine.process, "cwd");
     let is_socket = |path: &str| is_same(&working_dir.join(path), socket);
-    lacks_reconnect(&String::from_utf8_lossy(&command_line), is_socket).then_some(GuestRefusal::NoReconnect)
+    question(&String::from_utf8_lossy(&command_line), &is_socket)
+}
+
+/// Whether a command line is QEMU's, and lacks the disk's socket.
+fn is_plugged_into_qemu(command_line: &str, is_socket: impl Fn(&str) -> bool) -> bool {
+    let mut words = command_line.split(['\0', ',']);
+    let program = words.next().and_then(|path| path.rsplit('/').next()).unwrap_or_default();
+    let is_qemu = program.starts_with("qemu") || program == "kvm";
+    is_qemu && !words.filter_map(|word| word.strip_prefix("path=")).any(is_socket)
 }
 
 /// Whether a command line of QEMU has the disk's socket without `reconnect`. A disk that was plugged in later does not
@@ -158,6 +176,14 @@ mod tests {
         assert!(!lacks("qemu -chardev socket,id=a,path=/run/a,reconnect=1 -chardev socket,id=b,path=/run/b"));
         assert!(!lacks("qemu -chardev socket,id=a,reconnect-ms=100,path=/run/a"));
         assert!(!lacks("cloud-hypervisor --disk vhost_user=on,socket=/run/a"));
+    }
+
+    #[test]
+    fn disk_that_was_plugged_into_qemu_is_recognized() {
+        let is_plugged = |line: &str| is_plugged_into_qemu(&line.replace(' ', "\0"), |path| path == "/run/a");
+        assert!(is_plugged("/usr/bin/qemu-system-x86_64 -chardev socket,id=b,path=/run/b,reconnect=1"));
+        assert!(!is_plugged("/usr/bin/qemu-system-x86_64 -chardev socket,id=a,path=/run/a,reconnect=1"));
+        assert!(!is_plugged("cloud-hypervisor --disk vhost_user=on,socket=/run/a"));
     }
 
     #[test]

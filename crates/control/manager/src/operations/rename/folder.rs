@@ -88,8 +88,13 @@ impl FolderMove {
 
     /// Takes steps 1 to 3. No process may have the volume open, unless the folder has moved already.
     pub fn carry_out(&self) -> Result<(), ManagerError> {
+        let _locked = if self.has_moved() { None } else { Some(Store::open_unused(&self.from)?) };
+        self.carry_out_unlocked()
+    }
+
+    /// As [`carry_out`](Self::carry_out), for a volume that may be too damaged to be locked.
+    pub fn carry_out_unlocked(&self) -> Result<(), ManagerError> {
         if !self.has_moved() {
-            let _locked = Store::open_unused(&self.from)?;
             // An earlier move may be unfinished, and this one may replace its forwarding link.
             self.point_family_to(&self.from)?;
             replace_link(&self.forwarding_link(), &self.to).map_err(|error| self.refusal(error))?;
