@@ -175,7 +175,7 @@ impl OwnDrive {
         Ok(names.into_iter().collect())
     }
 
-    /// The folders of the clones for which the drive keeps a deleted volume.
+    /// The names or folders of the clones for which the drive keeps a deleted volume.
     fn clones_of_deleted(&self) -> Vec<String> {
         if self.report.fault.is_some() {
             return Vec::new();
@@ -183,7 +183,8 @@ impl OwnDrive {
         let mut dirs = local_drives::volumes_without_copies(&self.root, &self.report.name);
         dirs.retain(|dir| FolderCatalog::is_kept(dir));
         let holds = dirs.iter().flat_map(|dir| HoldFolder::of(dir).list()).flatten();
-        holds.filter_map(|hold| hold.place).collect()
+        let folders = holds.filter_map(|hold| hold.place).filter(|place| disk_format::is_volume(Path::new(place)));
+        folders.map(|place| disk_in(Path::new(&place)).unwrap_or(place)).collect()
     }
 
     fn check_no_disks(&self) -> Result<(), CliError> {
@@ -208,4 +209,10 @@ impl OwnDrive {
 /// Opens the site of this host. `None` where there is none, as in the pod of a replica.
 fn open_site(args: &SiteArgs) -> Result<Option<ListAccess>, CliError> {
     if site_args::has_site(&args.options().with_defaults()?) { args.open_to_list().map(Some) } else { Ok(None) }
+}
+
+/// The name of this host's disk that has this folder.
+fn disk_in(dir: &Path) -> Option<String> {
+    let mut disks = installed::disk_files(Path::new(DISKS)).ok()?.into_iter().flat_map(|file| DiskFile::read(&file));
+    disks.find(|disk| disk.reads_folder(dir)).map(|disk| disk.name)
 }

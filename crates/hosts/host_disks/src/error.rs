@@ -68,6 +68,8 @@ pub enum DiskError {
     NotRemoved { name: DiskName, reason: RemoveRefusal },
     #[error("disk {name} was not renamed: {reason}")]
     NotRenamed { name: DiskName, reason: RenameRefusal },
+    #[error("the process of the clone in {} could not open its origin again: run `sealblk disk fill` for that disk, or stop it", .0.display())]
+    OriginOnlyOpen(PathBuf),
     #[error("{name} stays on its drive: {reason}")]
     NotRelocated { name: DiskName, reason: RelocateRefusal },
     #[error("{name} keeps its key: {reason}")]

@@ -18,11 +18,11 @@ use crate::{DiskError, Host, relocate};
 use backup::{BackupId, Manifest, Target, TargetPlace};
 use crypto::xts::XtsKey;
 use disk_format::holds::HoldFolder;
-use disk_format::{LockMode, Store};
+use disk_format::read_superblock;
 use manager::installed::DiskFile;
 use manager::operations::backup::archives_of;
 use manager::operations::rename::FolderMove;
-use manager::recovery::{Advice, Findings, Scope, give_name_up};
+use manager::recovery::{Advice, Findings, Scope, give_name_up, lost_origin_of_folder};
 use manager::settings_edit::Change;
 use manager::site::hosts::HostSite;
 use manager::{ManagerError, Views, defaults, settings};
@@ -44,7 +44,7 @@ pub struct LastBackup {
     pub id: BackupId,
     /// In seconds since 1970.
     pub taken_s: u64,
-    /// False if the backup may be of another disk with the same name.
+    /// False if the backup may be of another disk with the same name or key.
     pub is_of_disk: bool,
 }
 
@@ -72,7 +72,7 @@ pub fn last_backups(
     };
     let mut found = Vec::new();
     for disk in [volume.map(|id| id.to_string()), name.map(DiskName::to_string)].into_iter().flatten() {
-        places.retain(|_, place| match last_backups_in(place, &disk, &fits) {
+        places.retain(|_, place| match last_backups_in(place, Some(&disk), &fits) {
             Ok(backups) => {
                 found.extend(backups);
                 true
@@ -85,6 +85,11 @@ pub fn last_backups(
         if !found.is_empty() {
             break;
         }
+    }
+    // The disk may have had another name. The key alone is no proof, as disks can share one.
+    if key.is_some() && !found.iter().any(|backup| backup.is_of_disk) {
+        let all = places.values().flat_map(|place| last_backups_in(place, None, &fits)).flatten();
+        found.extend(all.filter(|backup| backup.is_of_disk).map(|backup| LastBackup { is_of_disk: false, ..backup }));
     }
     found.sort_by_key(|backup| Reverse(backup.taken_s));
     let fitting: BTreeSet<Uuid> = found.iter().filter(|backup| backup.is_of_disk).map(|backup| backup.volume).collect();
@@ -137,6 +142,11 @@ pub(crate) fn remove_parked_settings(host: &Host, name: &DiskName) -> Result<(),
     if is_taken(&file) { remove_file(&file) } else { Ok(()) }
 }
 
+/// Fails if a clone that is in use has lost its origin, so that only its process can still read that.
+pub(crate) fn check_origin(dir: &Path) -> Result<(), DiskError> {
+    lost_origin_of_folder(dir).map_or(Ok(()), |_| Err(DiskError::OriginOnlyOpen(dir.to_owned())))
+}
+
 fn lost_volume(host: &Host, name: &DiskName, loss: Loss) -> Result<Option<LostVolume>, ManagerError> {
     let options = host.options.clone().with_defaults()?;
     let Some(place) = &options.view else { return Ok(None) };
@@ -187,10 +197,13 @@ fn park(host: &Host, name: &DiskName, disk: &DiskFile, key: &XtsKey) -> Result<(
 fn move_folder_aside(host: &Host, from: &Path, to: &Path) -> Result<(), DiskError> {
     let has_clones = HoldFolder::of(from).list().is_ok_and(|holds| !holds.is_empty());
     let planned = FolderMove::plan(from, to);
-    if Store::open(from, LockMode::Inspect).is_err() || (planned.is_err() && !has_clones) {
+    if read_superblock(from).is_err() || (planned.is_err() && !has_clones) {
         return move_aside(from, to);
     }
     let folder = planned?;
+    for clone in folder.open_clones()? {
+        check_origin(&clone.dir)?;
+    }
     let services = services_of_clones(host, &folder)?;
     folder.carry_out_unlocked()?;
     log::warn!("{} is {} from now on", from.display(), to.display());
@@ -223,14 +236,14 @@ fn known_targets(host: &Host, name: Option<&DiskName>) -> Vec<TargetPlace> {
     places.iter().filter_map(|place| place.parse().ok()).collect()
 }
 
-/// The last backup of each volume that has had this id or name.
+/// The last backup of each volume that has had this id or name, or of all volumes.
 fn last_backups_in(
     place: &TargetPlace,
-    disk: &str,
+    disk: Option<&str>,
     fits: &dyn Fn(&Manifest) -> bool,
 ) -> Result<Vec<LastBackup>, ManagerError> {
     let target = Target::open(place)?;
-    let archives = match archives_of(&target, Some(disk)) {
+    let archives = match archives_of(&target, disk) {
         Err(ManagerError::NoBackup { .. }) => Vec::new(),
         archives => archives?,
     };

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::not_changed;
 use crate::files::{change_settings, is_taken, move_file};
 use crate::journal::{CommandLine, SwitchLock, Unfinished};
+use crate::lost::check_origin;
 use crate::rekey::{GuestRefusal, refusal_of_restart};
 use crate::rename::services_of_clones;
 use crate::systemd::State;
@@ -173,6 +174,12 @@ impl Relocation {
         settings_edit::check(&disk.file, &[self.new_setting()]).map_err(not_changed(&disk.file))
     }
 
+    /// Fails if the service could not start again. Its process may be the last one to have a deleted file open.
+    fn check_restart(&self) -> Result<(), DiskError> {
+        self.check_whole(&self.folder.from)?;
+        check_origin(&self.folder.from)
+    }
+
     fn check_guest(&self, disk: &DiskFile) -> Result<(), DiskError> {
         refusal_of_restart(disk)?.map_or(Ok(()), |reason| Err(self.refusal(RelocateRefusal::Guest(reason))))
     }
@@ -195,6 +202,7 @@ impl Relocation {
         let is_active = || service.wanted_state().map(|state| state.is_active);
         if is_active()? && self.catch_up(host, disk, &mut mirror, stored_bytes, &mut goes_on)? && is_active()? {
             self.check_guest(disk)?;
+            self.check_restart()?;
             self.switch = mirror.copied_layers().cloned();
             self.store(host)?;
             service.restart_keeping_sockets()?;
@@ -205,6 +213,7 @@ impl Relocation {
             if let Some(user) = user_of(&host.root, disk)? {
                 return Err(self.refusal(RelocateRefusal::TooBusy(user)));
             }
+            self.check_restart()?;
             self.stopped = Some(service.wanted_state()?);
             self.store(host)?;
             service.stop()?;

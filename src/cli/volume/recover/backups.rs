@@ -100,7 +100,7 @@ impl Backups {
     pub fn describe(&self) -> String {
         let line = |backup: &LastBackup| {
             let LastBackup { target, volume, id, taken_s, is_of_disk } = backup;
-            let doubt = if *is_of_disk { "" } else { ": may be of ANOTHER disk with this name" };
+            let doubt = if *is_of_disk { "" } else { ": may be of ANOTHER disk with this name or key" };
             format!("backup {id} of volume {volume} in {target}, taken {}{doubt}\n", time(*taken_s))
         };
         self.found.iter().map(line).collect()

@@ -59,7 +59,7 @@ pub enum Unrecovered {
     OtherNode(NodeName),
     #[error("no usable copy and no backup was found: bring a node or a drive back, or name the backups with --target")]
     NothingLeft,
-    #[error("only the name shows that these backups are of this disk: choose their volume with --backup-of")]
+    #[error("nothing proves which of these backups are of this disk: choose their volume with --backup-of")]
     WhichBackup,
     #[error(
         "the disk cannot read its origin {name}: recover volume {volume} first, but not from a backup. If that cannot be, \

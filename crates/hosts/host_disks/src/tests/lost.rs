@@ -26,3 +26,12 @@ fn clone_has_lost_its_origin_with_a_layer_that_it_needs() {
     fs::remove_file(world.path("var/lib/sealblk/a/layers/1")).unwrap();
     assert!(lost_origin_of_folder(&world.path("var/lib/sealblk/c")).is_some());
 }
+
+#[test]
+fn parent_stays_while_a_running_clone_could_not_open_it_again() {
+    let world = World::alone().with_disk().with_clone();
+    fs::remove_file(world.path("var/lib/sealblk/a/layers/1")).unwrap();
+    let made = make_way(&world.host, &name("a"), Loss::Declared, &key_in(&world.key_file("a")).unwrap());
+    assert!(matches!(made, Err(crate::DiskError::OriginOnlyOpen(_))), "{made:?}");
+    assert!(world.has("var/lib/sealblk/a"));
+}
