@@ -201,8 +201,14 @@ fn move_folder_aside(host: &Host, from: &Path, to: &Path) -> Result<(), DiskErro
         return move_aside(from, to);
     }
     let folder = planned?;
-    for clone in folder.open_clones()? {
-        check_origin(&clone.dir)?;
+    for disk in host.disks()?.into_iter().filter(|disk| !disk.is_replicated()) {
+        if let Some(dir) = disk.dir
+            && lost_origin_of_folder(&dir).is_some_and(|origin| origin.volume == folder.volume())
+            && let Ok(name) = disk.name.parse()
+            && host.service(&name).state()?.is_active
+        {
+            return Err(DiskError::OriginOnlyOpen(dir));
+        }
     }
     let services = services_of_clones(host, &folder)?;
     folder.carry_out_unlocked()?;
