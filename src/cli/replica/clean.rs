@@ -9,7 +9,7 @@ use crate::cli::confirm::confirm;
 use crate::cli::etcd_args::EtcdArgs;
 use crate::cli::key_args::ClusterArgs;
 use crate::cli::{CliError, disk_args, output, usage};
-use manager::copies::deletable::{Consent, Deletable, Members, OldCopy, may_delete};
+use manager::copies::deletable::{Consent, Deletable, KeepReason, Members, OldCopy, may_delete};
 use manager::copies::leftovers::{Judged, Verdict};
 use manager::{ViewPlace, VolumeOptions};
 
@@ -77,22 +77,23 @@ pub fn run(args: &CleanArgs) -> Result<(), CliError> {
     let former = own.judge_former()?;
     output::print(&(leftovers::for_people(&found) + &own.former_for_people(&former)))?;
     found.extend(former);
-    found.retain(|copy| args.proof_for(copy).is_some());
+    found.retain(|copy| args.is_to_delete(copy));
     if found.is_empty() {
         return output::print("no copy can be deleted\n");
     }
-    let given_up =
-        found.iter().filter(|copy| matches!(copy.verdict.may_delete(Consent::Nothing), Some(Err(_)))).count();
+    let given_up = found.iter().filter(|copy| needed_consent(copy) == Consent::GivenUp).count();
     if given_up > 0 {
         output::print(&format!("--given-up deletes {given_up} of those that are otherwise kept\n"))?;
     }
     confirm(args.yes, &format!("Delete the copies that are not needed ({})?", found.len()))?;
     for copy in &found {
         let volume = copy.volume;
-        // The volume may have changed while the user read the list.
-        let Some(proof) = own.judge_again(copy)?.and_then(|copy| args.proof_for(&copy)) else {
-            log::warn!("a copy of {volume} stays, as its volume has changed meanwhile");
-            continue;
+        let proof = match prove(&own, copy)? {
+            Ok(proof) => proof,
+            Err(reason) => {
+                log::warn!("a copy of {volume} stays, as {reason}");
+                continue;
+            }
         };
         proof.delete(&args.root).map_err(|reason| CliError::CopyKept { volume, reason: Box::new(reason) })?;
         let what = if copy.former.is_some() { "a former copy of " } else { "" };
@@ -102,14 +103,31 @@ pub fn run(args: &CleanArgs) -> Result<(), CliError> {
 }
 
 impl CleanArgs {
-    /// The proof by which this command deletes a copy.
-    fn proof_for(&self, copy: &Judged) -> Option<Deletable> {
+    fn is_to_delete(&self, copy: &Judged) -> bool {
         let consent = if self.given_up { Consent::GivenUp } else { Consent::Nothing };
         match copy.verdict {
-            Verdict::Empty if self.empty => {
-                may_delete(OldCopy::without_view(copy.volume, copy.former), Members::Gone, consent).ok()
-            }
-            _ => copy.verdict.may_delete(consent)?.ok(),
+            Verdict::Empty => self.empty,
+            _ => matches!(copy.verdict.may_delete(consent), Some(Ok(_))),
         }
     }
+}
+
+/// What the user agrees to for a listed copy. That is no loss if the list calls the copy "not needed".
+fn needed_consent(copy: &Judged) -> Consent {
+    match copy.verdict.may_delete(Consent::Nothing) {
+        Some(Err(_)) => Consent::GivenUp,
+        _ => Consent::Nothing,
+    }
+}
+
+/// Makes the proof for a listed copy, whose volume may have changed while the user read the list.
+fn prove(own: &OwnCopies, listed: &Judged) -> Result<Result<Deletable, KeepReason>, CliError> {
+    if !matches!(listed.verdict, Verdict::Empty) {
+        return own.prove(listed, needed_consent(listed));
+    }
+    let is_still_empty = own.judge_again(listed)?.is_some_and(|copy| matches!(copy.verdict, Verdict::Empty));
+    if !is_still_empty {
+        return Ok(Err(KeepReason::Changed));
+    }
+    Ok(may_delete(OldCopy::without_view(listed.volume, listed.former), Members::Gone, Consent::Nothing))
 }

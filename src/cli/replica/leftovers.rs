@@ -8,7 +8,7 @@ use uuid::Uuid;
 use crate::cli::{CliError, size};
 use admin::replica_status::{CertificateFiles, ReplicaStatus};
 use manager::VolumeOptions;
-use manager::copies::deletable::{Consent, KeepReason, may_delete};
+use manager::copies::deletable::{Consent, Deletable, KeepReason, may_delete};
 use manager::copies::leftovers::{Judge, Judged, Verdict};
 use manager::local_drives::former_copies;
 use model::{DiskName, FormerCopy, NodeName};
@@ -62,6 +62,12 @@ impl<'a> OwnCopies<'a> {
     /// Judges a copy by what the store and the members say now.
     pub fn judge_again(&self, copy: &Judged) -> Result<Option<Judged>, CliError> {
         self.judge(&mut self.new_judge(), copy.volume, copy.former)
+    }
+
+    /// Makes the proof for the deletion of an old copy: see [`Judge::prove`].
+    pub fn prove(&self, copy: &Judged, consent: Consent) -> Result<Result<Deletable, KeepReason>, CliError> {
+        let place = self.options.view.as_ref().ok_or_else(|| CliError::usage("give --view"))?;
+        Ok(self.new_judge().prove(copy.volume, copy.former, |volume| self.options.views(place, volume), consent)?)
     }
 
     /// Lists former copies under a heading. Empty if there are none.

@@ -12,7 +12,7 @@ use admin::client::change_drive;
 use admin::messages::DriveChange;
 use disk_format::node_root::copy_dir;
 use manager::copies::deletable::{Consent, KeepReason, Members, OldCopy, may_delete};
-use manager::copies::leftovers::{Judge, Verdict};
+use manager::copies::leftovers::Judge;
 use manager::site::{Site, Standing, is_nearly_full};
 use manager::{ManagerError, Views};
 use model::{CopyState, DriveReport, DriveState, FormerCopy, NodeName, View};
@@ -172,11 +172,10 @@ impl Leftover {
         };
         // The plan may be some seconds old.
         let mut judge = Judge::new(root, std::slice::from_ref(&self.node), Some(configs));
-        let verdict = match views {
-            Some(views) => judge.copy(volume, former, |_| views.clone())?.map_or(Verdict::Needed, |copy| copy.verdict),
-            None => Verdict::Old { copy: OldCopy::without_view(volume, former), members: Members::Gone },
+        let answer = match views {
+            Some(views) => judge.prove(volume, former, |_| views.clone(), Consent::Nothing)?,
+            None => may_delete(OldCopy::without_view(volume, former), Members::Gone, Consent::Nothing),
         };
-        let answer = verdict.may_delete(Consent::Nothing).ok_or_else(|| self.kept("see `sealblk replica status`"))?;
         let proof = answer.map_err(|reason| self.kept(reason))?;
         proof.delete(root).map_err(|error| self.kept(error))?;
         if former.is_none() {

@@ -16,6 +16,25 @@ fn returned_drive_heals_a_block_that_was_lost_in_the_rebuild() {
 }
 
 #[test]
+fn returned_drive_heals_a_block_that_has_rotted_unnoticed_since_the_rebuild() {
+    let [a, b] = [Drive::new(), Drive::new()];
+    let site = start("--replace-after 1s");
+    let first = a.plug(&site, A);
+    let disk = idle_disk(&site, "vm");
+    site.volume("snapshot", &disk, " v1");
+    drop(first);
+    let _second = b.plug(&site, B);
+    await_on(&site, &[&disk], B);
+    site.await_all_on([0, 1, 2]);
+    for host in 0..3 {
+        flip(&site.copy(host, &disk).join("data"), ROTTEN);
+    }
+    let _returned = a.plug(&site, A);
+    wait_until("the end of the former copy", || !a.has(&disk) && a.former_copies().is_empty());
+    site.assert_has(0, &disk, "", &content());
+}
+
+#[test]
 fn outdated_block_heals_nothing_and_its_copy_outlasts_the_zeros() {
     let [a, b] = [Drive::new(), Drive::new()];
     let site = start("--replace-after 1s");

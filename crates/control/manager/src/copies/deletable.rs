@@ -1,6 +1,7 @@
 //! The one proof that a volume can do without an old copy.
 //!
 //! Upkeep asks twice: for its plan, and on the node just before the deletion. `replica clean` asks before and after its question.
+//! The second time is [`Judge::prove`](super::leftovers::Judge::prove), which also has the blocks read.
 //!
 //! Invariant: no old copy of a volume that has a view is deleted without a [`Deletable`], and only [`may_delete`] makes one.
 
@@ -65,6 +66,8 @@ pub struct Deletable {
 /// Why an old copy stays. The text completes a sentence after "as".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeepReason {
+    #[error("its volume has changed meanwhile: see `sealblk replica status`")]
+    Changed,
     #[error("it knows a later list of copies than the stored one: see `sealblk disk recover`")]
     NewerView,
     #[error("a person has to choose between the copies: see `sealblk disk recover`")]

@@ -6,7 +6,7 @@ use uuid::Uuid;
 
 use super::count::good_copies;
 use super::deletable::{Consent, Deletable, KeepReason, Members, OldCopy, may_delete};
-use super::{ManagerError, Views};
+use super::{ManagerError, Views, blocks};
 use crate::catalog::ViewCatalog;
 use crate::holds::is_garbage;
 use crate::site::{Answer, Site};
@@ -18,7 +18,7 @@ use replication_io::replica::leftover::records_of;
 use tls::Configs;
 use view_store::{RecordDamage, ViewStoreError};
 
-/// Judges copies of this node. It asks each member once, so a deletion needs a new one.
+/// Judges copies of this node. It asks each member once, except for a deletion.
 pub struct Judge<'a> {
     root: &'a Path,
     /// The names of this node.
@@ -95,6 +95,35 @@ impl<'a> Judge<'a> {
         let name = copy.view().and_then(|view| view.name.clone());
         let allocated_bytes = copy.store.and_then(|store| store.allocated_bytes().ok());
         Ok(Some(Judged { volume, former, name, allocated_bytes, verdict }))
+    }
+
+    /// Makes the proof for a deletion from new answers. Without consent to a loss, the members first read all blocks.
+    pub fn prove(
+        &mut self,
+        volume: Uuid,
+        former: Option<FormerCopy>,
+        views: impl Fn(Uuid) -> Views,
+        consent: Consent,
+    ) -> Result<Result<Deletable, KeepReason>, ManagerError> {
+        let configs = self.configs;
+        let mut judge_anew = || {
+            self.asked = Site::default();
+            let judged = self.copy(volume, former, &views)?;
+            let answer = judged.and_then(|copy| copy.verdict.may_delete(consent));
+            Ok(answer.unwrap_or(Err(KeepReason::Changed)))
+        };
+        let answer = judge_anew()?;
+        let relies_on_members = answer.as_ref().is_ok_and(|proof| !proof.is_of_deleted_volume());
+        if !relies_on_members || consent == Consent::GivenUp {
+            return Ok(answer);
+        }
+        let Some(configs) = configs else { return Ok(Err(KeepReason::Incomplete)) };
+        let view = views(volume)().read()?;
+        if let Err(reason) = blocks::verify(&view, configs) {
+            return Ok(Err(reason));
+        }
+        // The reading may have taken hours.
+        judge_anew()
     }
 
     fn by_view(&mut self, local: &LocalCopy, stored: &View) -> Verdict {

@@ -8,12 +8,14 @@
 //! | [`claim`] | uses a volume while no virtual machine does |
 //! | [`snapshot`] | reads a snapshot, while a virtual machine may use the volume |
 //! | [`origin`] | how a clone reads its parent |
+//! | `blocks` | has the copies read their blocks, before an old copy is deleted |
 //! | `count` | counts the copies that are good now |
 //! | `delete` | deletes the copies, once no process uses them |
 //! | [`deletable`] | proves that a volume can do without an old copy |
 //! | [`leftovers`] | finds the copies of one node that no volume needs |
 //! | `lookup` | asks the copies what a volume is, for a node that has none |
 
+mod blocks;
 pub mod claim;
 pub(crate) mod count;
 pub mod create;

@@ -4,12 +4,16 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
+
+use serde::{Deserialize, Serialize};
 
 use super::files::Files;
+use super::loss::split_into_blocks;
 use super::{BLOCK_BYTES, folder};
 use crate::holds::HoldFolder;
 use crate::{StoreError, damage_notes, read_record};
-use block_io::pass::PieceBuffers;
+use block_io::pass::{PieceBuffers, Pieces};
 use model::{Layer, LostRange, Snapshot};
 
 /// The files of a copy, open for a scrub. Snapshots that are taken later are not covered.
@@ -20,6 +24,21 @@ pub struct Inspection {
     buffers: PieceBuffers,
     /// How much was read of files that have no usable checksums at all.
     unsummed_bytes: AtomicU64,
+}
+
+/// How far the blocks of all layers are good.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "until", rename_all = "kebab-case")]
+pub enum Verified {
+    End,
+    /// The time was over at this byte.
+    Pause {
+        offset: u64,
+    },
+    /// The block at this byte cannot be read.
+    Damage {
+        offset: u64,
+    },
 }
 
 impl Inspection {
@@ -100,23 +119,71 @@ impl Inspection {
         Ok(())
     }
 
+    /// Reads a copy of a replicated volume from the byte `from` on, until the `deadline`. Damage is noted for the volume's writer.
+    pub fn verify(dir: &Path, from: u64, deadline: Instant) -> Result<Verified, StoreError> {
+        let mut inspection = Inspection::open(dir)?;
+        // The superblock of such a copy does not follow the volume's growth.
+        inspection.size_bytes = inspection.files.length_bytes;
+        inspection.verify_from(from - from % BLOCK_BYTES, deadline).map_err(StoreError::io(dir, "read"))
+    }
+
+    fn verify_from(&self, from: u64, deadline: Instant) -> io::Result<Verified> {
+        let mut pieces = Pieces::of(from.min(self.size_bytes)..self.size_bytes);
+        while let Some(piece) = pieces.next(1, |at| self.next_stored(at))? {
+            if let Some(offset) = self.first_unreadable(piece.clone())? {
+                damage_notes::note(&self.dir, offset..piece.end);
+                return Ok(Verified::Damage { offset });
+            }
+            if Instant::now() >= deadline && piece.end < self.size_bytes {
+                return Ok(Verified::Pause { offset: piece.end });
+            }
+        }
+        Ok(Verified::End)
+    }
+
+    fn first_unreadable(&self, range: Range<u64>) -> io::Result<Option<u64>> {
+        if self.can_read_all(&range)? {
+            return Ok(None);
+        }
+        for block in split_into_blocks(range) {
+            if !self.can_read_all(&block)? {
+                return Ok(Some(block.start));
+            }
+        }
+        Ok(None)
+    }
+
+    fn can_read_all(&self, range: &Range<u64>) -> io::Result<bool> {
+        for layer in self.layers() {
+            if !self.can_read(layer, range)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn can_read(&self, layer: Layer, range: &Range<u64>) -> io::Result<bool> {
+        let Some(own) = self.files.of_layer(layer) else { return Ok(true) };
+        match self.files.read(own, range.start, self.buffers.take(range.clone()).bytes(), |_| ()) {
+            Err(error) if super::is_unreadable(&error) => Ok(false),
+            read => read.map(|()| true),
+        }
+    }
+
     /// Reads a range of one layer, and halves it until each failure is that of one block.
     fn search(&self, layer: Layer, range: Range<u64>, lost: &mut Vec<LostRange>) -> io::Result<()> {
-        let Some(own) = self.files.of_layer(layer) else { return Ok(()) };
+        if self.can_read(layer, &range)? {
+            return Ok(());
+        }
         let len = range.end - range.start;
-        let read = self.files.read(own, range.start, self.buffers.take(range.clone()).bytes(), |_| ());
-        match read {
-            Ok(()) => {}
-            Err(error) if !super::is_unreadable(&error) => return Err(error),
-            Err(_) if len > BLOCK_BYTES => {
-                let middle = range.start + (len / 2).next_multiple_of(BLOCK_BYTES);
-                self.search(layer, range.start..middle, lost)?;
-                self.search(layer, middle..range.end, lost)?;
-            }
-            Err(_) => match lost.last_mut() {
-                Some(last) if last.layer == layer && last.end() == range.start => last.len += len,
-                _ => lost.push(LostRange { layer, offset: range.start, len }),
-            },
+        if len > BLOCK_BYTES {
+            let middle = range.start + (len / 2).next_multiple_of(BLOCK_BYTES);
+            self.search(layer, range.start..middle, lost)?;
+            return self.search(layer, middle..range.end, lost);
+        }
+        match lost.last_mut() {
+            Some(last) if last.layer == layer && last.end() == range.start => last.len += len,
+            _ => lost.push(LostRange { layer, offset: range.start, len }),
         }
         Ok(())
     }

@@ -81,7 +81,7 @@ pub use engine::ServedStack;
 pub use error::SnapshotError;
 pub use extents::extents_of_file;
 pub use folder::{LayerUsage, SnapshotUsage, needs_merge, read_list, usage};
-pub use inspection::Inspection;
+pub use inspection::{Inspection, Verified};
 pub use layout::{FileRange, SnapshotLayout};
 pub use list::LayerList;
 pub use loss::may_be_loss;

@@ -28,8 +28,8 @@ use crate::transport::Connection;
 use crate::wire::{Order, OrderFrame, REMAINS_BYTES_MAX, RefusalCode, RemainsRequest, Report, WireError};
 use crate::writer::snapshots::prepare_copy;
 use disk_format::Superblock;
-use disk_format::layers::SnapshotError;
 use disk_format::layers::remains::read_remains;
+use disk_format::layers::{Inspection, SnapshotError};
 use disk_format::node_root::{copy_dir, former_name};
 use model::{Layer, NodeName, View, ViewNumber};
 use replication::replica::Refusal;
@@ -80,6 +80,7 @@ pub fn obey<'a>(
         Order::Mirror { from, to } => mirrors::begin(&state.drives, volume, *from, *to),
         Order::SwitchToMirror => mirrors::switch(&state.drives, volume),
         Order::ReadRemains(request) => remains(drive, connection, frame, permit, request),
+        Order::Verify { offset } => verify(drive, volume, *offset),
         Order::Describe => describe(drive, volume),
         Order::Examine => examine(state, drive, volume),
         Order::Delete => delete(state, drive, volume, frame.view, address),
@@ -114,7 +115,7 @@ pub fn obey<'a>(
 fn authenticate(drive: &Drive, connection: &Connection, frame: &OrderFrame) -> Result<(), Denied> {
     match &frame.order {
         Order::Describe | Order::Examine | Order::Measure | Order::Inventory { .. } => Ok(()),
-        Order::FormerCopies { .. } | Order::Permit { .. } | Order::Unknown => Ok(()),
+        Order::Verify { .. } | Order::FormerCopies { .. } | Order::Permit { .. } | Order::Unknown => Ok(()),
         // There is no copy yet, so the sender is checked against the superblock and the view that it brings.
         Order::Create { superblock, view } | Order::Renew { superblock, view, .. } => {
             check_writer(connection, frame, &Superblock::parse(superblock)?, Some(view))
@@ -199,6 +200,14 @@ fn describe(drive: &Drive, volume: Uuid) -> Result<Report, Denied> {
     Ok(Report::Described { superblock })
 }
 
+/// Reads the next blocks of a copy against their checksums.
+fn verify(drive: &Drive, volume: Uuid, offset: u64) -> Result<Report, Denied> {
+    drive.trials.check_presence()?;
+    let dir = drive.copies.dir(volume);
+    superblock_of(&dir, volume)?;
+    Ok(Report::Verified(Inspection::verify(&dir, offset, Instant::now() + VERIFY_TIME)?))
+}
+
 /// Reads a range of an old copy, for a sender that may write its volume.
 fn remains(
     drive: &Drive,
@@ -267,3 +276,5 @@ fn prepare_snapshot(drive: &Drive, volume: Uuid) -> Result<Report, Denied> {
 }
 
 const PATIENCE: Duration = Duration::from_secs(15);
+/// How long one order reads a copy.
+const VERIFY_TIME: Duration = Duration::from_millis(250);

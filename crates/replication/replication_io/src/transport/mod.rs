@@ -27,7 +27,9 @@ pub use connection::Connection;
 pub use error::TransportError;
 pub use moves::{Moves, follow_moves};
 pub(crate) use orders::order_and_stay;
-pub use orders::{OrderScope, create, delete, describe, examine, inventory, lengthen, measure, newest_version, order};
+pub use orders::{
+    OrderScope, create, delete, describe, examine, inventory, lengthen, measure, newest_version, order, verify,
+};
 pub use session::{OpenError, open};
 
 #[cfg(test)]

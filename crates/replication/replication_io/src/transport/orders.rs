@@ -11,6 +11,7 @@ use super::{Connection, OpenError};
 use crate::permit::Authority;
 use crate::proof;
 use crate::wire::{FreeSpace, InventoryPage, Opening, Order, OrderFrame, ProtocolVersion, Report, WireError};
+use disk_format::layers::Verified;
 use model::{NodeName, View, ViewNumber};
 use replication::message::{Examination, Welcome};
 use replication::presence::Presence;
@@ -149,6 +150,23 @@ pub fn examine(
 ) -> Result<(Examination, Presence), OpenError> {
     match order(address, node, configs, OrderScope::without_view(volume), Order::Examine, None, deadline)? {
         Report::Examined { examination, presence } if examination.view.volume == volume => Ok((examination, presence)),
+        _ => Err(wrong_answer(node)),
+    }
+}
+
+/// Has the replica on `node` read its copy of `volume` for a moment, from the byte `offset` on.
+///
+/// If the replica is of 0.9.0 or older, the error [`is_not_understood`](OpenError::is_not_understood).
+pub fn verify(
+    address: &str,
+    node: &NodeName,
+    configs: &Configs,
+    volume: Uuid,
+    offset: u64,
+    deadline: Instant,
+) -> Result<Verified, OpenError> {
+    match order(address, node, configs, OrderScope::without_view(volume), Order::Verify { offset }, None, deadline)? {
+        Report::Verified(verified) => Ok(verified),
         _ => Err(wrong_answer(node)),
     }
 }

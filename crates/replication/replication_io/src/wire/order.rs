@@ -14,6 +14,7 @@ use super::opening::{append_proof, decode_has_proof};
 use super::{InventoryPage, ProtocolVersion, WireError, Withheld};
 use admin::snapshots::SnapshotFailure;
 use disk_format::DamageNotes;
+use disk_format::layers::Verified;
 use model::{DriveId, DriveReport, FormerCopy, Layer, NodeName, Snapshot, View, ViewNumber};
 use replication::message::{Examination, Welcome};
 use replication::presence::Presence;
@@ -52,6 +53,9 @@ pub enum Order {
     SwitchToMirror,
     /// Read from a copy without opening it. Answered by [`Report::Remains`].
     ReadRemains(RemainsRequest),
+    /// Read the copy against its checksums for a moment, from this byte on. There is no proof, as a node that deletes an old copy
+    /// may have no key. Answered by [`Report::Verified`].
+    Verify { offset: u64 },
     /// Describe the volume. There is no proof, since a node that does not know the volume yet cannot make one. Answered
     /// by [`Report::Described`].
     Describe,
@@ -177,6 +181,8 @@ pub enum Report {
         #[serde(with = "hex")]
         bytes: Vec<u8>,
     },
+    /// How far the blocks of the copy are good.
+    Verified(Verified),
     /// Why the copy does not serve a snapshot.
     Withheld(Withheld),
 }

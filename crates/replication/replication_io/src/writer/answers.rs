@@ -63,14 +63,34 @@ impl admin::writer::Writer for Answers {
         let repair = self.way_to_repair(request)?;
         let accepts_loss = matches!(repair, Repair::Trust(_));
         if repair != Repair::None {
-            let nodes: Vec<_> =
-                self.shared.look(|state| state.writer.view().members.iter().map(model::Member::as_new).collect());
-            self.members.heal_from_old_copies(&self.shared, &nodes);
+            self.heal_from_old_copies();
         }
         if accepts_loss {
             self.members.protect_old_copies(&self.shared)?;
         }
         let plan = ScrubPlan { from: 0, repair, rate: request.rate.unwrap_or(RATE_DEFAULT), accepts_loss };
+        let first = self.run_scrub(plan, report)?;
+        if repair == Repair::None || !self.heal_from_old_copies() {
+            return Ok(first);
+        }
+        let second = self.run_scrub(ScrubPlan { accepts_loss: false, ..plan }, report)?;
+        let healed_bytes = first.left_bytes.saturating_sub(second.left_bytes);
+        Ok(ScrubOutcome { repaired_bytes: first.repaired_bytes + healed_bytes.max(second.repaired_bytes), ..second })
+    }
+}
+
+impl Answers {
+    /// Looks for the lost blocks in old copies. Returns true if that has healed some.
+    fn heal_from_old_copies(&self) -> bool {
+        let lost_bytes = || self.shared.look(|state| state.writer.lost_ranges().bytes());
+        let before = lost_bytes();
+        let nodes: Vec<_> =
+            self.shared.look(|state| state.writer.view().members.iter().map(model::Member::as_new).collect());
+        self.members.heal_from_old_copies(&self.shared, &nodes);
+        lost_bytes() < before
+    }
+
+    fn run_scrub(&self, plan: ScrubPlan, report: &mut dyn FnMut(ScrubLine) -> bool) -> Result<ScrubOutcome, Failure> {
         let view = self.shared.look(|state| state.writer.view().clone());
         let size = self.shared.look(|state| state.writer.regions().size_bytes());
         let allocated_bytes = super::jobs::allocated_bytes(&self.shared);
@@ -96,9 +116,7 @@ impl admin::writer::Writer for Answers {
             }
         }
     }
-}
 
-impl Answers {
     /// Converts a client's scrub request to the way in which differing copies are repaired.
     fn way_to_repair(&self, request: &ScrubRequest) -> Result<Repair, Failure> {
         let member = |name: &str| {
