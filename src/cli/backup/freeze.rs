@@ -1,13 +1,9 @@
-//! Runs the user's commands that freeze and thaw a guest's file systems.
-
-use std::io;
-use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+//! The options that freeze a guest for its backup.
 
 use clap::Args;
 
 use crate::cli::CliError;
+use host_disks::freeze::{FreezeError, Frozen};
 use manager::operations::backup::FreezeCommands;
 
 /// The commands around the snapshots of a backup.
@@ -19,22 +15,6 @@ pub struct FreezeArgs {
     /// Shell command that thaws the file systems. It also runs if the freeze fails, or if sealblk is killed
     #[arg(long, value_name = "COMMAND", requires = "freeze")]
     thaw: Option<String>,
-}
-
-/// A guest that is frozen, until the standard input of the shell ends. So the guest thaws however this process ends.
-pub struct Frozen {
-    shell: Child,
-}
-
-/// Why a guest was not frozen, or not thawed.
-#[derive(Debug, thiserror::Error)]
-pub enum FreezeError {
-    #[error("the command that freezes it has failed")]
-    Freeze,
-    #[error("the command that thaws the guest has failed: the guest may still be frozen")]
-    Thaw,
-    #[error("cannot run the commands that freeze and thaw the guest: {0}")]
-    Shell(#[from] io::Error),
 }
 
 impl FreezeArgs {
@@ -58,37 +38,3 @@ fn no_backup(error: FreezeError) -> CliError {
     };
     CliError::Backups(format!("no backup was made, because {reason}"))
 }
-
-impl Frozen {
-    /// Freezes the guest. After an error the guest is thawed. A command that takes longer than `limit` is ended.
-    pub fn freeze(commands: &FreezeCommands, limit: Option<Duration>) -> Result<Frozen, FreezeError> {
-        let runner = limit.map(|limit| format!("timeout -k 10 {}", limit.as_secs())).unwrap_or_default();
-        let mut command = Command::new("sh");
-        command.args(["-c", SCRIPT, "sh", &commands.freeze, &commands.thaw, &runner]);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        // Ctrl-C must not reach the shell.
-        let mut shell = command.process_group(0).spawn()?;
-        let said = io::read_to_string(shell.stdout.take().expect("a pipe"))?;
-        let frozen = Frozen { shell };
-        if said.trim() != "frozen" {
-            let _ = frozen.thaw();
-            return Err(FreezeError::Freeze);
-        }
-        Ok(frozen)
-    }
-
-    /// Runs the command that thaws the guest, and waits for its end.
-    pub fn thaw(mut self) -> Result<(), FreezeError> {
-        // Waiting closes the shell's standard input.
-        if self.shell.wait()?.success() { Ok(()) } else { Err(FreezeError::Thaw) }
-    }
-}
-
-/// Freezes, says so, waits for the end of its input, and thaws. The commands write to standard error.
-const SCRIPT: &str = r#"
-trap '' PIPE HUP INT TERM
-$3 sh -c "$1" </dev/null >&2 && echo frozen
-exec >&2
-read -r _
-$3 sh -c "$2" </dev/null
-"#;

@@ -22,6 +22,7 @@
 //! | [`libvirt`], [`sockets`] | libvirt's VMs and its hook, and who may connect to a disk |
 //! | [`mounts`] | the mounts of mapped disks: before they come, and when the host shuts down |
 //! | [`nightly`], [`backup_environment`] | the disks of the nightly backups, and the file with their variables |
+//! | [`freeze`] | the commands that freeze a guest for a backup |
 //! | [`hidden`] | the paths that a service cannot use |
 //! | [`new_settings`], [`choose_nodes`] | the settings file of a new disk, and the nodes for its copies |
 //! | `attach_key`, `rekey_keys` | the key files of a disk that is attached, or gets a new key |
@@ -42,6 +43,7 @@ mod creation;
 pub mod detach;
 pub mod error;
 mod files;
+pub mod freeze;
 pub mod hidden;
 pub mod host;
 pub mod journal;

@@ -1,5 +1,6 @@
 //! The disks of a nightly run, and what becomes of each.
 
+pub mod group;
 pub mod need;
 
 use std::collections::BTreeSet;

@@ -1,0 +1,93 @@
+//! Takes the snapshots for the nightly backups of one VM.
+
+use std::time::Duration;
+
+use super::NightlyDisk;
+use super::need::{Need, may_be_in_use};
+use crate::freeze::Frozen;
+use backup::Target;
+use manager::ManagerError;
+use manager::operations::backup::{BackupJob, BackupRequest, FreezeCommands, Right};
+use manager::orders::NoCourier;
+
+/// A disk whose target is open.
+pub struct Member<'a> {
+    pub disk: &'a mut NightlyDisk,
+    pub target: Target,
+    pub need: Need,
+}
+
+/// The backups of a group, ready to run.
+pub struct Snapshots<'a> {
+    /// One for each member.
+    pub jobs: Vec<Result<BackupJob<'a>, ManagerError>>,
+    /// Why the guest was not frozen or not thawed.
+    pub freeze_failure: Option<String>,
+}
+
+/// Takes the snapshots of all members while the guest is frozen. `note_target` gets each target that is to store a key.
+pub fn take_snapshots<'a>(members: &'a [Member<'_>], schedule: &'a str, note_target: fn(&Target)) -> Snapshots<'a> {
+    let mut jobs: Vec<_> = members.iter().map(|member| prepare(member, schedule, note_target)).collect();
+    let mut freeze_failure = None;
+    let mut frozen = Vec::new();
+    for commands in freeze_commands(members) {
+        match Frozen::freeze(commands, Some(FREEZE_LIMIT)) {
+            Ok(guest) => frozen.push(guest),
+            // A backup as after a power cut is better than none.
+            Err(error) => freeze_failure = Some(format!("the guest is not frozen for its backup: {error}")),
+        }
+    }
+    for job in &mut jobs {
+        if let Ok(prepared) = job
+            && let Err(error) = prepared.take_snapshot()
+        {
+            *job = Err(error);
+        }
+    }
+    for guest in frozen {
+        if let Err(error) = guest.thaw() {
+            freeze_failure = Some(error.to_string());
+        }
+    }
+    Snapshots { jobs, freeze_failure }
+}
+
+fn prepare<'a>(
+    member: &'a Member<'_>,
+    schedule: &'a str,
+    note_target: fn(&Target),
+) -> Result<BackupJob<'a>, ManagerError> {
+    let job = BackupJob::prepare(BackupRequest {
+        volume: &member.disk.volume,
+        target: &member.target,
+        snapshot: None,
+        right: Right::Key,
+        is_full: false,
+        key_is_saved: false,
+        // The serving host makes the backup in its own run.
+        courier: &NoCourier,
+        pvc: None,
+        schedule: Some(schedule),
+    })?;
+    if job.stores_key() {
+        note_target(&member.target);
+    }
+    Ok(job)
+}
+
+/// The different commands of a group. There are none while its VM does not run on this host.
+fn freeze_commands<'a>(members: &'a [Member<'_>]) -> Vec<&'a FreezeCommands> {
+    let mut all = Vec::new();
+    for commands in members.iter().filter_map(|member| member.disk.schedule.freeze.as_ref()) {
+        if !all.contains(&commands) {
+            all.push(commands);
+        }
+    }
+    if !all.is_empty() && !members.iter().any(|member| may_be_in_use(&member.disk.volume)) {
+        all.clear();
+    }
+    all
+}
+
+/// How long a command may take to freeze or to thaw. The other disks of the host wait for it.
+const FREEZE_LIMIT: Duration = Duration::from_secs(5 * 60);
