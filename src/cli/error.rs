@@ -68,7 +68,7 @@ pub enum CliError {
     #[error("found {}", counted(*.problems, "problem"))]
     NotWell { problems: usize },
     #[error(transparent)]
-    OnStatus(#[from] super::status::OnStatusError),
+    OnStatus(#[from] health::status::record::RecordError),
     #[error(transparent)]
     Site(#[from] SiteError),
     #[error("{places} of the places with keys could not be brought up to date")]

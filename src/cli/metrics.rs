@@ -1,7 +1,5 @@
 //! `sealblk metrics`: answers Prometheus for all disks of this host.
 
-mod relay;
-
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf, absolute};
@@ -9,10 +7,10 @@ use std::sync::Arc;
 
 use clap::Args;
 
-use super::metrics_server::MetricsText;
-use super::{CliError, config_check, limits, metrics_server, service_manager, signals, usage};
+use super::{CliError, config_check, limits, service_manager, signals, usage};
 use admin::discovery::SERVED;
-use device::vhost::socket::{Socket, SocketError};
+use device::vhost::socket::{Socket, SocketError, SocketPermissions};
+use health::exporter::{self, MetricsText, relay};
 use health::metrics;
 use health::survey::{Survey, settings};
 use manager::installed::VOLUMES;
@@ -87,7 +85,7 @@ pub fn run(args: MetricsArgs) -> Result<(), CliError> {
     };
 
     if let Some(path) = args.to_socket {
-        let socket = Socket::bind(&path, relay::PERMISSIONS)?;
+        let socket = Socket::bind(&path, COLLECTOR_PERMISSIONS)?;
         log::info!("ready: {}", path.display());
         service_manager::tell("READY=1");
         let offered = runtime.block_on(relay::offer(&socket, text, stop));
@@ -98,5 +96,8 @@ pub fn run(args: MetricsArgs) -> Result<(), CliError> {
     let listener = TcpListener::bind(listen).map_err(failed)?;
     log::info!("ready: http://{}/metrics", listener.local_addr().map_err(failed)?);
     service_manager::tell("READY=1");
-    runtime.block_on(metrics_server::serve(listener, text, Some(stop))).map_err(failed)
+    runtime.block_on(exporter::serve(listener, text, Some(stop))).map_err(failed)
 }
+
+/// The collector and the exporter have different users. The socket's directory keeps all others out.
+const COLLECTOR_PERMISSIONS: SocketPermissions = SocketPermissions { group: None, mode: Some(0o666) };

@@ -37,7 +37,6 @@ mod log_lines;
 mod map;
 mod member_arg;
 mod metrics;
-mod metrics_server;
 mod mounts;
 mod node;
 mod output;

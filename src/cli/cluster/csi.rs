@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 use super::CommandError;
 use crate::cli::key_args::ClusterArgs;
 use crate::cli::upkeep_args::PolicyArgs;
-use crate::cli::{CliError, TlsArgs, limits, metrics_server, signals, usage};
+use crate::cli::{CliError, TlsArgs, limits, signals, usage};
 use ::upkeep::Policy;
 use cluster_names::Access;
 use csi::controller::{Candidate, ControllerService, FencedPods};
@@ -222,7 +222,7 @@ fn serve_metrics(controller: Arc<ControllerService>, address: SocketAddr) -> Res
         metrics::controller::text(controller.lead.is_gained(), controller.upkeep_summary()).map_err(io::Error::other)
     });
     in_background("metrics", async move || {
-        if let Err(error) = metrics_server::serve(listener, text, None).await {
+        if let Err(error) = health::exporter::serve(listener, text, None).await {
             log::error!("cannot answer Prometheus on {address}: {error}");
         }
     })

@@ -2,19 +2,23 @@
 //!
 //! | module | contents |
 //! | --- | --- |
+//! | [`gather`] | asks everything at once |
 //! | [`host`], `backups`, [`site`], `drives`, `keys`, `lock`, `vms`, [`etcd`], [`other_hosts`] | the figures and the problems in each answer |
 //! | [`findings`] | what one host has found, as it travels to another |
 //! | `workloads` | the pods and VMs that wait on a cluster's lost nodes |
 //! | [`report`] | the result |
+//! | [`record`] | the result for the exporter, and for the command `on-status` |
 
 mod backups;
 mod drives;
 pub mod etcd;
 pub mod findings;
+pub mod gather;
 pub mod host;
 mod keys;
 mod lock;
 pub mod other_hosts;
+pub mod record;
 pub mod report;
 pub mod site;
 mod vms;
@@ -24,7 +28,7 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread;
 use std::time::Instant;
 
-/// Why the caller could not read something from a cluster.
+/// Why the caller could not read something from a site or a cluster.
 pub type ReadError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Starts work whose end the command need not wait for.

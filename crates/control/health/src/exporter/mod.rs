@@ -1,5 +1,7 @@
 //! Answers Prometheus over HTTP.
 
+pub mod relay;
+
 use std::convert::Infallible;
 use std::io;
 use std::os::unix::net::UnixStream;
@@ -16,7 +18,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
-use health::metrics;
+use crate::metrics;
 use process::accept;
 
 /// Formats the present metrics. It may block.
@@ -64,6 +66,6 @@ async fn answer(request: Request<Incoming>, text: MetricsText) -> Result<Respons
     Ok(response.body(Full::new(text.into())).expect("the headers are constant"))
 }
 
-pub const CLIENTS_MAX: usize = 16;
+const CLIENTS_MAX: usize = 16;
 /// Longer than the usual interval of Prometheus, which keeps its connection.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(150);

@@ -8,11 +8,9 @@ use std::{env, io};
 
 use serde::{Deserialize, Serialize};
 
-use super::report::for_people;
-use crate::cli::CliError;
+use super::report::Report;
+use crate::survey::findings;
 use disk_format::{StateFile, StateKind};
-use health::status::report::Report;
-use health::survey::findings;
 use manager::{defaults, settings};
 
 /// The kinds of the problems in a status. All is well without any.
@@ -29,17 +27,19 @@ struct Memory {
     command: Option<String>,
 }
 
-/// Why the command has not heard of a change.
+/// Why a status was not recorded, or the command has not heard of a change.
 #[derive(Debug, thiserror::Error)]
-pub enum OnStatusError {
+pub enum RecordError {
     #[error("cannot run the command `on-status`: {0}")]
     NotRun(#[from] io::Error),
     #[error("the command `on-status` has failed ({0}), and runs again the next time")]
     Failed(ExitStatus),
+    #[error("cannot open {}: {source}: check its path and permissions", path.display())]
+    NotWritten { path: PathBuf, source: io::Error },
 }
 
-/// Records a finished report in the folder `dir`.
-pub fn record(report: &Report, dir: &Path) -> Result<(), CliError> {
+/// Records a finished report in the folder `dir`. The command gets the report's `text` for people.
+pub fn record(report: &Report, text: &str, dir: &Path) -> Result<(), RecordError> {
     let found = report.findings();
     let present: Kinds = found.iter().map(|finding| finding.kind.clone()).collect();
     let noted = findings::write(dir, found);
@@ -56,7 +56,7 @@ pub fn record(report: &Report, dir: &Path) -> Result<(), CliError> {
     if let Some(command) = &memory.command
         && let Some(news) = earlier.news(&present)
     {
-        told = tell(command, report, present.is_empty());
+        told = tell(command, text, present.is_empty());
         if told.is_ok() {
             memory.told = news;
         }
@@ -66,8 +66,10 @@ pub fn record(report: &Report, dir: &Path) -> Result<(), CliError> {
     {
         log::warn!("cannot write to {}: {error}", lasting_dir.display());
     }
-    noted.and(memory_in(dir).write(&memory)).map_err(|source| CliError::Open { path: dir.to_owned(), source })?;
-    Ok(told?)
+    noted
+        .and(memory_in(dir).write(&memory))
+        .map_err(|source| RecordError::NotWritten { path: dir.to_owned(), source })?;
+    told
 }
 
 impl Memory {
@@ -81,16 +83,16 @@ impl Memory {
     }
 }
 
-fn tell(command: &str, report: &Report, is_well: bool) -> Result<(), OnStatusError> {
+fn tell(command: &str, text: &str, is_well: bool) -> Result<(), RecordError> {
     let mut shell = Command::new("sh");
     shell.args(["-c", command]).env("SEALBLK_STATUS", if is_well { "well" } else { "bad" });
     let mut child = shell.stdin(Stdio::piped()).spawn()?;
     let mut input = child.stdin.take().expect("the input is a pipe");
     // The command need not read its input.
-    let _ = input.write_all(for_people(report).as_bytes());
+    let _ = input.write_all(text.as_bytes());
     drop(input);
     let status = child.wait()?;
-    if status.success() { Ok(()) } else { Err(OnStatusError::Failed(status)) }
+    if status.success() { Ok(()) } else { Err(RecordError::Failed(status)) }
 }
 
 fn memory_in(dir: &Path) -> StateFile<Memory> {

@@ -14,8 +14,7 @@ use std::time::Duration;
 use tokio::net::UnixListener;
 use tokio::sync::Semaphore;
 
-use crate::cli::metrics_server::{CLIENTS_MAX, MetricsText};
-use device::vhost::socket::{Socket, SocketPermissions};
+use super::{CLIENTS_MAX, MetricsText};
 use process::accept;
 
 /// Why the exporter has no metrics.
@@ -27,7 +26,7 @@ struct FetchError {
 }
 
 /// Writes the metrics to each client, until `stop` is readable.
-pub async fn offer(socket: &Socket, text: MetricsText, stop: UnixStream) -> io::Result<()> {
+pub async fn offer(socket: &impl AsFd, text: MetricsText, stop: UnixStream) -> io::Result<()> {
     let listener = std::os::unix::net::UnixListener::from(socket.as_fd().try_clone_to_owned()?);
     listener.set_nonblocking(true)?;
     let listener = UnixListener::from_std(listener)?;
@@ -71,8 +70,6 @@ fn receive(socket: &Path) -> io::Result<String> {
     Ok(text)
 }
 
-/// The two processes have different users. The socket's directory keeps all others out.
-pub const PERMISSIONS: SocketPermissions = SocketPermissions { group: None, mode: Some(0o666) };
 /// The end of a text in the format OpenMetrics.
 const LAST_LINE: &str = "# EOF\n";
 /// More than all time limits of a survey together.
