@@ -47,6 +47,11 @@ impl CopyState {
         matches!(self, Self::Diverged | Self::Foreign)
     }
 
+    /// Whether a recovery may have gone on without the writes of the copy.
+    pub fn may_be_given_up(self) -> bool {
+        matches!(self, Self::Abandoned | Self::Unaccounted)
+    }
+
     /// Whether upkeep may make an old copy a member's copy again, and resync it.
     pub fn is_reusable(self) -> bool {
         matches!(self, Self::Superseded | Self::Disputed)

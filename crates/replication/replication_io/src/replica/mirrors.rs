@@ -74,7 +74,8 @@ pub fn begin(drives: &Arc<Drives>, volume: Uuid, from: DriveId, to: DriveId) -> 
     let drives = drives.clone();
     let work = move || {
         if let Err(error) = Job::new(&drives, volume, from, to).and_then(|job| job.run(orders)) {
-            log::error!("the copy of volume {volume} stays on its drive: {error}");
+            let target = drives.get(to).map_or("its new drive".to_owned(), |drive| format!("drive {}", drive.name()));
+            log::error!("the copy of volume {volume} cannot move to {target}: {error}");
             drives.mirrors.set_stage(volume, MirrorStage::Failed);
             thread::sleep(RETRY_PAUSE);
         }

@@ -18,7 +18,7 @@ use super::handshake_limit::HandshakeSlot;
 use super::inventory::{former_copies, inventory};
 use super::readers::Reader;
 use super::refusal_log::Denied;
-use super::renew::renew;
+use super::renew::{make_former, renew};
 use super::room::measure;
 use super::takeover::peek_accepted;
 use super::{ServerState, mirrors};
@@ -79,6 +79,7 @@ pub fn obey<'a>(
         }
         Order::Mirror { from, to } => mirrors::begin(&state.drives, volume, *from, *to),
         Order::SwitchToMirror => mirrors::switch(&state.drives, volume),
+        Order::SetAside => make_former(&state.drives, volume, frame.view).map(|()| Report::Done),
         Order::ReadRemains(request) => remains(drive, connection, frame, permit, request),
         Order::Verify { offset } => verify(drive, volume, *offset),
         Order::Describe => describe(drive, volume),
@@ -161,7 +162,7 @@ fn authenticate_repair(
 ) -> Result<(), Denied> {
     let superblock = match &frame.order {
         Order::Create { superblock, .. } | Order::Renew { superblock, .. } => Superblock::parse(superblock)?,
-        Order::Lengthen { .. } | Order::Mirror { .. } | Order::SwitchToMirror => {
+        Order::Lengthen { .. } | Order::Mirror { .. } | Order::SwitchToMirror | Order::SetAside => {
             superblock_of(&drive.copies.dir(frame.volume), frame.volume)?
         }
         _ => return Err(Denied::WrongPermit),

@@ -51,6 +51,8 @@ pub enum Order {
     Mirror { from: DriveId, to: DriveId },
     /// Put the mirror in the place of the copy, and keep that as a former copy. Answered by [`Report::Done`].
     SwitchToMirror,
+    /// Make the copy a former one, unless it has accepted a later view than the frame's. Answered by [`Report::Done`].
+    SetAside,
     /// Read from a copy without opening it. Answered by [`Report::Remains`].
     ReadRemains(RemainsRequest),
     /// Read the copy against its checksums for a moment, from this byte on. There is no proof, as a node that deletes an old copy

@@ -50,6 +50,7 @@ impl Members {
             found.map_err(|source| MembersError::Address { node: node.clone(), source: Box::new(source) })?;
         }
         self.check_new_member(node)?;
+        self.keep_old_copy(shared, new)?;
         self.connector.while_adding(node, || self.add_with_copy(shared, new, before))
     }
 
@@ -221,6 +222,11 @@ pub(crate) enum MembersError {
         "node {node} could not create its copy, and has to be removed again with `sealblk disk remove-member`: {source}"
     )]
     CopyAndMember { node: NodeName, source: Box<OpenError> },
+    #[error(
+        "node {node} keeps an old copy that may have data which the others lack, and has no room beside it: see `sealblk replica \
+         clean --given-up` there"
+    )]
+    OldCopyInTheWay { node: NodeName },
     #[error("node {node} could not create its copy: {source}")]
     NewCopy { node: NodeName, source: Box<OpenError> },
     #[error("node {node} runs sealblk 0.2 or older: upgrade it, so that copies can be replaced")]

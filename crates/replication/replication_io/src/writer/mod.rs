@@ -23,7 +23,7 @@
 //! | `members` | adds and removes members |
 //! | `repairs` | carries out the orders of upkeep |
 //! | `renewal`, `mirror` | has a member make its copy anew, or move it to another drive |
-//! | `old_copies` | heals lost blocks from old copies |
+//! | `old_copies` | saves what only old copies have |
 //! | `snapshots` | takes and deletes snapshots |
 //! | `tickets` | tells which guests may go on |
 //! | `answers` | what the writer answers on the admin socket |

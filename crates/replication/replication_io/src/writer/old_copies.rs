@@ -1,4 +1,4 @@
-//! Heals lost blocks from old copies: former ones, and those of former members.
+//! Saves what only old copies have: former ones, and those of former members.
 //!
 //! An old copy is only read. Its block counts if it has the checksum that the copies in sync have kept, which the writer checks.
 
@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::damage_watch::{await_checks, await_records, record_damage};
-use super::members::{FIND_TIME, Members, MembersError};
+use super::members::{COPY_TIME, FIND_TIME, Members, MembersError};
 use super::shared::Shared;
 use crate::copy::executor::digest_of_sum;
+use crate::drive_choice::best;
 use crate::transport::{self, OpenError, OrderScope};
 use crate::wire::{Order, REMAINS_BYTES_MAX, RemainsRequest, Report};
 use block_io::sums::sum_of;
-use model::{DAMAGE_BLOCK_BYTES, FormerCopy, NewMember};
+use model::{DAMAGE_BLOCK_BYTES, FormerCopy, NewMember, ViewNumber};
 use process::locks::lock;
 use replication::writer::{OfferedBlock, UpkeepRecords};
 
@@ -41,6 +42,41 @@ impl Members {
             state.writer.record(now, UpkeepRecords { zeroed, ..UpkeepRecords::default() });
         });
         if await_records(shared) { Ok(()) } else { Err(MembersError::Slow) }
+    }
+
+    /// Saves what only the old copy on a node has, before the node becomes a member and a resync overwrites that copy.
+    pub(super) fn keep_old_copy(&self, shared: &Arc<Shared>, new: &NewMember) -> Result<(), MembersError> {
+        let NewMember { node, address, .. } = new;
+        let view = shared.look(|state| state.writer.view().clone());
+        if view.member_on(node).is_some() {
+            return Ok(());
+        }
+        let configs = self.connector.tls.current();
+        let failed = |source| MembersError::Copy { node: node.clone(), source: Box::new(source) };
+        let listed = match transport::inventory(address, node, &configs, Instant::now() + FIND_TIME) {
+            // Only a recovery gives writes up.
+            Err(error) if error.is_not_understood() || view.history.recovered == ViewNumber::NONE => return Ok(()),
+            listed => listed.map_err(failed)?,
+        };
+        let present = listed.copies.iter().find(|copy| copy.volume == view.volume && copy.former.is_none());
+        let Some(copy) = present else { return Ok(()) };
+        self.heal_from_old_copies(shared, std::slice::from_ref(new));
+        if !view.classify(node, copy.position).may_be_given_up() {
+            return Ok(());
+        }
+        if best(&listed.drives, view.class()).is_some_and(|drive| drive.free_bytes < copy.bytes) {
+            return Err(MembersError::OldCopyInTheWay { node: node.clone() });
+        }
+        let scope = OrderScope::of(&view);
+        let deadline = Instant::now() + COPY_TIME;
+        match transport::order(address, node, &configs, scope, Order::SetAside, &self.connector.right, deadline) {
+            Ok(_) => log::info!("node {node} keeps its old copy as a former one"),
+            Err(error) if error.is_not_understood() => {
+                log::warn!("node {node} runs 0.9.0 or older, and overwrites its old copy")
+            }
+            Err(error) => return Err(failed(error)),
+        }
+        Ok(())
     }
 
     fn heal_from_node(&self, shared: &Arc<Shared>, node: &NewMember) {

@@ -122,6 +122,7 @@ impl Members {
         let node = &order.new.node;
         self.check_new_member(node)?;
         self.check_replicas_take_new_fields(shared)?;
+        self.keep_old_copy(shared, &order.new)?;
         let has_unchecked_bytes = order.is_planned && self.watch.has_unchecked_bytes(shared);
         shared.with_writer(None, |state, _| {
             state.writer.set_has_unchecked_bytes(has_unchecked_bytes);
