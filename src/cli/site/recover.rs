@@ -12,7 +12,7 @@ use crate::cli::volume::recover::plan_text;
 use crate::cli::{CliError, output, table, usage};
 use host_disks::Host;
 use manager::recovery::{Action, Plan};
-use model::NodeName;
+use model::{NodeName, Parent};
 use replication_io::recovery::RecoveryError;
 use site_setup::dump_file::DumpFile;
 use site_setup::node::HostAddress;
@@ -138,16 +138,29 @@ fn describe(recovery: &Recovery) -> String {
     let rows: Vec<_> = recovery.disks.iter().map(|disk| [format!("  {}", disk.label), describe_fate(disk)]).collect();
     for (line, disk) in table::format(&rows).lines().zip(&recovery.disks) {
         text += &format!("{line}\n");
-        if let Fate::GoesOn(plan) = &disk.fate {
-            text.extend(plan_text::copies(plan).lines().map(|line| format!("  {line}\n")));
-        }
+        text.extend(describe_details(disk, recovery).lines().map(|line| format!("    {}\n", line.trim_start())));
     }
     if !recovery.lost.is_empty() {
         text += "Writes that only those nodes have are LOST. Make sure that they are off:\n\
                  if they are only cut off, their VMs run on, and what they write is lost, too.\n\
-                 A copy cannot know of writes after its own last one. If a backup is newer, restore that afterwards.\n";
+                 A copy cannot know of writes after its own last one. Afterwards, `sealblk disk recover NAME` shows the last backup.\n";
     }
     text
+}
+
+/// Lists the copies of a disk, and what is lost beside writes.
+fn describe_details(disk: &RecoveredDisk, recovery: &Recovery) -> String {
+    let others: String = disk.other_copies.iter().map(|copy| plan_text::describe_copy(copy) + "\n").collect();
+    let Fate::GoesOn(plan) = &disk.fate else { return others };
+    let mut text = plan_text::copies(plan) + &others;
+    if matches!(plan.action, Action::Salvage(_)) {
+        text += "The copy can mix old and new data: have the guest check its file systems.\n";
+    }
+    let is_lost =
+        |parent: &Parent| parent.volume == disk.volume && !plan.next.snapshots.iter().any(|kept| parent.is(kept));
+    let orphans = recovery.disks.iter().filter(|clone| clone.parent.as_ref().is_some_and(is_lost));
+    let orphans: Vec<String> = orphans.map(|clone| clone.label.clone()).collect();
+    text + &plan_text::lost_snapshots(plan, &orphans)
 }
 
 fn describe_fate(disk: &RecoveredDisk) -> String {
@@ -155,6 +168,9 @@ fn describe_fate(disk: &RecoveredDisk) -> String {
     match &disk.fate {
         Fate::GoesOn(plan) if disk.fate.has_losses() => describe_losses(plan) + host,
         Fate::GoesOn(_) => format!("keeps all its copies{host}"),
+        Fate::NoCopy if !disk.other_copies.is_empty() => {
+            "has only OLD COPIES, and stays stopped: see `sealblk disk recover`".to_owned()
+        }
         Fate::NoCopy => {
             "has NO COPY that answers: it needs one of its nodes, or a backup: see `sealblk disk recover`".to_owned()
         }

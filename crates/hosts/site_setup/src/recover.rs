@@ -22,10 +22,10 @@ use crate::roster::Roster;
 use crate::{SiteError, SiteFiles, SiteNode, install, relocate, renew, secrets, stand_in};
 use host_disks::Host;
 use manager::durable::remove_durably;
-use manager::recovery::{Action, Findings, Plan};
+use manager::recovery::{Action, Findings, FoundCopy, Plan};
 use manager::site::hosts::{HostSite, label};
 use manager::site::{Node, Site, Standing};
-use model::{NodeName, View};
+use model::{NodeName, Parent, View};
 use replication_io::recovery::{self, Freshness, NodeAnswer, RecoveryError};
 use replication_io::replica::leftover::copies_in;
 use replication_io::{each, transport};
@@ -54,6 +54,10 @@ pub struct RecoveredDisk {
     pub fate: Fate,
     /// True if the node that has served the disk is given up.
     pub has_lost_host: bool,
+    /// The copies that answer, and that no plan names.
+    pub other_copies: Vec<FoundCopy>,
+    /// The snapshot that the volume reads as a clone.
+    pub parent: Option<Parent>,
 }
 
 /// What becomes of a volume.
@@ -272,7 +276,7 @@ fn recover_volume(
     dump: &mut Dump,
     freshness: Freshness,
     volume: Uuid,
-    mut answers: Vec<NodeAnswer>,
+    answers: Vec<NodeAnswer>,
     site: &Arc<Site>,
     lost: &BTreeSet<&NodeName>,
 ) -> Option<RecoveredDisk> {
@@ -281,19 +285,24 @@ fn recover_volume(
     if stored.as_ref().is_some_and(View::is_deleted) {
         return None;
     }
-    answers.retain(|answer| newest.member_on(&answer.node).is_some());
-    let findings = Findings { volume, stored, answers, site: site.clone() };
+    let mut findings = Findings { volume, stored, answers, site: site.clone() };
+    let mut other_copies = findings.copies();
+    findings.answers.retain(|answer| newest.member_on(&answer.node).is_some());
     let fate = match Plan::rebuild(&findings, freshness, |node| lost.contains(node)) {
         Ok(mut plan) => {
             plan.next = with_new_addresses(plan.next, site);
             dump.set_view(&plan.next);
+            other_copies.retain(|copy| copy.former.is_none() && newest.member_on(&copy.node).is_none());
             Fate::GoesOn(Box::new(plan))
         }
         Err(RecoveryError::Nobody { .. }) => Fate::NoCopy,
         Err(disagreement) => Fate::Undecided(disagreement),
     };
     let has_lost_host = !newest.is_kept && newest.home_node().is_some_and(|node| lost.contains(node));
-    Some(RecoveredDisk { volume, label: label(&newest), fate, has_lost_host })
+    let next = if let Fate::GoesOn(plan) = &fate { &plan.next } else { &newest };
+    let origin = next.origin.as_ref().filter(|origin| !origin.is_filled());
+    let parent = origin.and_then(|origin| origin.parent()).cloned();
+    Some(RecoveredDisk { volume, label: label(&newest), fate, has_lost_host, other_copies, parent })
 }
 
 /// The next view, with the present addresses of members that have moved. The same view if none has.

@@ -84,6 +84,19 @@ fn survivor_that_was_making_its_copy_anew_recovers_the_site_with_its_former_copy
     }
 }
 
+#[test]
+fn plan_of_an_outdated_survivor_names_the_lost_snapshot_and_its_clone() {
+    let mut site = Site::of_three();
+    site.add_disk(A, "vm");
+    site.run(C, "systemctl stop sealblk-replica");
+    site.run(A, "sealblk disk snapshot vm@late && sealblk disk add child --from vm@late --copies 2");
+    patiently("the clone in the survivor's etcd", || site.run(C, "sealblk disk list --all").contains("child"));
+    site.hosts[A].cut_power();
+    site.hosts[B].cut_power();
+    let plan = String::from_utf8(site.output(C, "sealblk site recover").stdout).unwrap();
+    assert!(plan.contains("LOST, too: late.") && plan.contains("written or filled: child."), "{plan}");
+}
+
 /// The drive has the copy that the disk's own process holds.
 fn pulled_drive_is_replaced(site: &mut Site) {
     let drive = site.drive_of(A, "vm");

@@ -29,6 +29,33 @@ fn copy_of_a_removed_member_outlasts_a_clean_and_brings_the_disk_back() {
 }
 
 #[test]
+fn writes_that_a_recovery_has_given_up_outlast_new_copies_on_their_nodes() {
+    let mut site = start("");
+    let disk = idle_disk(&site, "vm");
+    site.kill(NODE);
+    let later = pattern(2, MIB);
+    site.import(&disk, &later);
+    fs::create_dir(site.path("backups")).unwrap();
+    site.run(&format!("backup create {} backups {}", disk.id, disk.key_option()));
+    (0..2).for_each(|host| site.kill(host));
+    site.boot(NODE);
+    site.run("disk recover vm --give-up --yes");
+    (0..2).for_each(|host| site.boot(host));
+    let said = site.run("disk recover vm --target backups");
+    assert!(said.contains("add --node node-a") && said.contains("sealblk backup restore"), "{said}");
+
+    let service = site.serve(0, &disk);
+    site.run(&format!("volume set {} --copies 3", service.socket.display()));
+    site.await_all_on([0, 1, 2]);
+    service.process.terminate();
+    site.assert_has(0, &disk, "", &content());
+    assert!(site.run("disk recover vm").contains("To go back to the former copy on node-b"));
+    site.run(&format!("drive recall {} --root node-a --yes", disk.id));
+    site.run("disk recover vm --node node-a --yes");
+    site.assert_has(0, &disk, "", &later);
+}
+
+#[test]
 fn former_copy_is_recalled_when_all_other_copies_are_gone() {
     with_only_a_former_copy(|site, disk| {
         assert!(refusal(site, "disk recover vm --yes").contains("give this command on node-c"));

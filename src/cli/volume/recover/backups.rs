@@ -106,6 +106,21 @@ impl Backups {
         self.found.iter().map(line).collect()
     }
 
+    /// Describes the backups of a disk that works, and how the newest one becomes a second disk.
+    pub fn describe_beside_disk(&self, was_recovered: bool) -> String {
+        let Ok(LastBackup { target, volume, id, .. }) = self.newest() else { return String::new() };
+        let mut text = self.describe();
+        if was_recovered {
+            text += "A backup from before the disk's recovery may have writes that the recovery has given up.\n";
+        }
+        let name = self.name.as_ref().map_or("disk", DiskName::as_str);
+        let target = target.to_string();
+        let target = manager::words::shell_word(&target);
+        text + &format!(
+            "To get the backup as a second disk: sealblk backup restore {volume}@{id} {target} --name {name}-backup\n"
+        )
+    }
+
     /// Asks, and restores the newest backup in the place of the disk.
     pub fn restore(&self, shape: Shape, yes: bool) -> Result<(), CliError> {
         let LastBackup { target, volume, id, taken_s, .. } = self.newest()?;

@@ -21,7 +21,7 @@ use manager::local_drives::{former_copies, inspect};
 use manager::recovery::{Advice, Findings, FoundCopy, Plan, find_without_view, has_given_name_up, lost_name};
 use manager::site::Site;
 use manager::{Handle, Kind, Replicated, VolumeOptions, installed};
-use model::{CopyState, DiskName, NodeName, Parent};
+use model::{CopyState, DiskName, NodeName, Parent, ViewNumber};
 use replication_io::recovery::RecoveryError;
 
 #[derive(Args)]
@@ -103,7 +103,8 @@ impl GuidedArgs {
         let findings = self.gather(volume)?;
         let advice = findings.advise(None);
         let has_copy_in_sync = matches!(advice, Advice::NothingToDo | Advice::RestoreView(_));
-        if has_copy_in_sync && let Some(copy) = self.chosen_copy(&findings)?.filter(|copy| is_given_up(copy.state)) {
+        if has_copy_in_sync && let Some(copy) = self.chosen_copy(&findings)?.filter(|copy| copy.state.may_be_given_up())
+        {
             return self.use_copy(volume, &findings, &copy);
         }
         match advice {
@@ -122,7 +123,13 @@ impl GuidedArgs {
                     let backups = self.backups(Some(volume.id), name.or_else(|| view?.name.clone()));
                     return self.recover_orphan(origin, &backups, Shape::of(view, &findings.site));
                 }
-                output::show(&(list(&findings) + &describe_sound(&findings)))
+                output::show(&(list(&findings) + &describe_sound(&findings)))?;
+                let was_recovered =
+                    findings.newest_view().is_some_and(|view| view.history.recovered != ViewNumber::NONE);
+                if was_recovered || !self.targets.is_empty() {
+                    output::show(&self.backups(Some(volume.id), name).describe_beside_disk(was_recovered))?;
+                }
+                Ok(())
             }
             Advice::RestoreView(plan) => {
                 self.check_nobody_is_awaited(&findings)?;
@@ -327,11 +334,6 @@ fn survey(options: &VolumeOptions) -> Result<Site, CliError> {
     Ok(site)
 }
 
-/// Whether an earlier recovery may have gone on without the writes of such a copy.
-fn is_given_up(state: CopyState) -> bool {
-    matches!(state, CopyState::Abandoned | CopyState::Unaccounted)
-}
-
 fn list(findings: &Findings) -> String {
     let mut text = format!("volume {}\n", findings.volume);
     for copy in findings.copies() {
@@ -357,11 +359,14 @@ fn describe_sound(findings: &Findings) -> String {
         text += "Waiting is better: upkeep rebuilds the other copies, and `sealblk status` says what that needs.\n";
     }
     for FoundCopy { node, former, state, .. } in findings.copies() {
-        if former.is_some() && (is_given_up(state) || state == CopyState::Disputed) {
+        if former.is_some() && (state.may_be_given_up() || state == CopyState::Disputed) {
             text += &format!(
                 "To go back to the former copy on {node}, run `sealblk drive recall {}` there.\n",
                 view.volume
             );
+        } else if state.may_be_given_up() {
+            text +=
+                &format!("To go back to the copy on {node}, and give up the writes since then, add --node {node}.\n");
         }
     }
     for lost in findings.site.volumes.iter().map(|known| &known.view).filter(|other| !other.is_deleted()) {

@@ -135,14 +135,22 @@ fn describe_lost_snapshots(plan: &Plan, views: &Views) -> Result<String, CliErro
     if plan.lost_snapshots.is_empty() {
         return Ok(String::new());
     }
-    let lost: Vec<&str> = plan.lost_snapshots.iter().map(|name| name.as_str()).collect();
-    let mut text = format!("These snapshots are LOST, too: {}.\n", lost.join(", "));
     // The clones are known only beside a stored view.
     let orphans = if plan.stored.is_some() { orphans(views, &plan.next)? } else { Vec::new() };
+    Ok(lost_snapshots(plan, &orphans))
+}
+
+/// Names the snapshots that a plan loses, and the `orphans` that are clones of them. Empty if there are none.
+pub fn lost_snapshots(plan: &Plan, orphans: &[String]) -> String {
+    let mut text = String::new();
+    if !plan.lost_snapshots.is_empty() {
+        let lost: Vec<&str> = plan.lost_snapshots.iter().map(|name| name.as_str()).collect();
+        text += &format!("These snapshots are LOST, too: {}.\n", lost.join(", "));
+    }
     if !orphans.is_empty() {
         text += &format!("These clones LOSE all that they have not written or filled: {}.\n", orphans.join(", "));
     }
-    Ok(text)
+    text
 }
 
 /// Says what a salvage means for a volume that is a clone, or a deleted parent.
@@ -168,7 +176,7 @@ fn describe_removed_nodes(before: &View, next: &View) -> String {
     if !in_sync.is_empty() {
         text += &format!(
             "Removed from the volume, as their copies were in sync: {}. If one of them comes back, it has the lost writes: \
-             its copy is kept until the node is added again, or `sealblk replica clean --given-up` runs there.\n",
+             its copy is kept until `sealblk replica clean --given-up` runs there.\n",
             list(&in_sync)
         );
     }
