@@ -191,7 +191,8 @@ fn new_name(args: &RestoreArgs, manifest: &Manifest) -> Result<DiskName, CliErro
 }
 
 fn class_of<'a>(args: &'a RestoreArgs, manifest: &'a Manifest) -> Option<&'a DriveClass> {
-    args.class.as_ref().or(manifest.disk.class.as_ref().filter(|_| !args.ignores_class_of_backup))
+    let of_backup = if args.ignores_class_of_backup { None } else { manifest.disk.class.as_ref() };
+    args.class.as_ref().or(of_backup)
 }
 
 fn make_copies(

@@ -49,7 +49,12 @@ impl Progress {
             }
             self.left = left;
         }
-        let obstacles = obstacles(reading, transfers, self.changed.elapsed() >= STALL_TIME);
+        let mut obstacles = find_obstacles(reading, transfers, self.changed.elapsed() >= STALL_TIME);
+        // The end of an obstacle is progress.
+        if !self.obstacles.is_subset(&obstacles) {
+            self.changed = Instant::now();
+            obstacles = find_obstacles(reading, transfers, false);
+        }
         for obstacle in obstacles.difference(&self.obstacles) {
             log::warn!("{}", output::printable(obstacle));
         }
@@ -77,7 +82,7 @@ fn bytes_on(reading: &Reading, view: &View, node: &NodeName) -> u64 {
 }
 
 /// A sentence for each volume that cannot move. `is_stalled` is true if nothing has moved for a while.
-fn obstacles(reading: &Reading, transfers: &[Transfer<'_>], is_stalled: bool) -> BTreeSet<String> {
+fn find_obstacles(reading: &Reading, transfers: &[Transfer<'_>], is_stalled: bool) -> BTreeSet<String> {
     let plan = reading.judge();
     let mut obstacles = BTreeSet::new();
     for &Transfer { view, from, to } in transfers {
@@ -95,8 +100,11 @@ fn obstacles(reading: &Reading, transfers: &[Transfer<'_>], is_stalled: bool) ->
             (None, _) if to.is_some() && health.is_some_and(|health| !health.count().is_complete()) => {
                 "its move waits until all its copies are in sync: see `sealblk status`".to_owned()
             }
+            (None, _) if reading.site.listed(from, view.volume).is_some_and(|copy| copy.mirror.is_some()) => {
+                "it is being copied to another drive".to_owned()
+            }
             (None, _) if view.awaited_renewal_check().is_some() => "its copies are being compared first".to_owned(),
-(None, _) if is_copied && view.awaited_comparisons().next().is_some() => {
+            (None, _) if is_copied && view.awaited_comparisons().next().is_some() => {
                 "the old copy stays until the copies are compared. If they differ, see `sealblk disk scrub`".to_owned()
             }
             (None, _) if !is_copied && !view.upkeep.lost.is_empty() => {
@@ -107,7 +115,7 @@ fn obstacles(reading: &Reading, transfers: &[Transfer<'_>], is_stalled: bool) ->
             (None, Some(server)) if server == from && is_copied => {
                 "a volume without encryption keeps its copy on the node that serves it: serve it on another".to_owned()
             }
-            (None, Some(server)) => format!("nothing moves: see `journalctl -u sealblk-upkeep` on {server}, whose upkeep has to be of this release"),
+            (None, Some(server)) => format!("nothing moves: see `journalctl -u sealblk-upkeep` on {server}, whose upkeep has to be of this release, like the service of the disk"),
             (None, None) => "nothing moves: sealblk-upkeep has to run on a host with the volume's key".to_owned(),
         };
         obstacles.insert(format!("{}: {obstacle}", label(view)));

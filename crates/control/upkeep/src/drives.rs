@@ -189,9 +189,14 @@ impl Case<'_> {
     /// person has ordered the copy off its drive, and else the same drive if only the copy is damaged.
     fn last_resort(&self, name: &NodeName, own: &DriveReport, condition: Condition) -> Option<DriveId> {
         let node = self.site.nodes.get(name).filter(|node| !node.is_leaving())?;
-        let root = node.closed_root(self.view().class()).filter(|_| self.is_ordered_off(own));
-        let same = Some(own).filter(|_| condition == Condition::Damaged);
-        root.into_iter().chain(same).find(|drive| room_beside(drive, self.copy_bytes()).is_some()).map(|drive| drive.id)
+        let mut drives = Vec::new();
+        if self.is_ordered_off(own) {
+            drives.extend(node.closed_root(self.view().class()));
+        }
+        if condition == Condition::Damaged {
+            drives.push(own);
+        }
+        drives.into_iter().find(|drive| room_beside(drive, self.copy_bytes()).is_some()).map(|drive| drive.id)
     }
 
     /// Whether a copy has gone to the closed root for want of a drive, and the node has one now.

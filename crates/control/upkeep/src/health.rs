@@ -385,7 +385,7 @@ impl fmt::Display for Outlook {
             Outlook::AwaitsReturn => f.write_str("a copy is replaced if its node or drive stays away"),
             Outlook::Stuck => f.write_str("the repair is stuck, and the copy is replaced if that lasts"),
             Outlook::FormerAhead(node) => write!(f, "a former copy on {node} has writes that all copies lack: see `sealblk disk recover`"),
-            Outlook::Diverged(node) => write!(f, "the copies have DIVERGED, and {node} has writes that others lack: see `sealblk disk recover`"),
+            Outlook::Diverged(node) => write!(f, "the copies have DIVERGED, and {node} has other data than the rest: see `sealblk disk recover`"),
             Outlook::StaleView => f.write_str("the list of copies is outdated, and the disk cannot start: see `sealblk disk recover`"),
             Outlook::Halted => f.write_str("no copy is replaced while half of the nodes do not answer"),
             Outlook::NoNode => f.write_str("no node can take a new copy: add a node or a drive, or make room"),

@@ -132,13 +132,16 @@ pub fn disputed_leftovers<'a>(site: &'a Site, view: &'a View) -> impl Iterator<I
 
 /// The nodes with an old copy of a whole volume that only a person can delete.
 pub fn unproven_leftovers<'a>(site: &'a Site, view: &View, health: &Health) -> Vec<&'a NodeName> {
+    if !health.is_whole() {
+        return Vec::new();
+    }
     let needs_person = |node, copy| {
         matches!(
             judge(site, view, health, node, copy),
             Some(Err(KeepReason::MayHaveOtherData | KeepReason::Unreadable))
         )
     };
-    let mut nodes: Vec<&NodeName> = site.nodes.keys().filter(|_| health.is_whole()).collect();
+    let mut nodes: Vec<&NodeName> = site.nodes.keys().collect();
     nodes.retain(|&node| old_copies_on(site, view, node).any(|copy| needs_person(node, copy)));
     nodes
 }
@@ -152,7 +155,7 @@ pub(crate) fn old_copies_on<'a>(
     let volume = view.volume;
     let is_member = view.member_on(node).is_some();
     site.nodes[node].inventory().into_iter().flat_map(move |inventory| {
-        let present = inventory.copies.get(&volume).filter(|_| !is_member);
+        let present = if is_member { None } else { inventory.copies.get(&volume) };
         let former = inventory.former.iter().filter(move |copy| copy.volume == volume);
         former.chain(present).filter(|copy| inventory.drive_of(copy).is_some_and(|drive| drive.fault.is_none()))
     })

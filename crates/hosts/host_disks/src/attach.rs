@@ -376,6 +376,10 @@ pub enum AttachRefusal {
     NoCopies,
     #[error("it is one copy of a replicated volume: give its name or its id, or see `sealblk site recover`")]
     OneCopy,
+    #[error("it is deleted, and stays only for its clones")]
+    OnlyForClones,
+    #[error("{0}. If you do not need its data, run `sealblk volume delete` for it")]
+    Faulty(Box<manager::local_drives::FolderFault>),
     #[error("disk {disk} has that volume")]
     OtherName { disk: DiskName },
     #[error("this host has another disk of that name: choose a name with --name")]

@@ -7,8 +7,9 @@ use crate::attach_key::DiskKey;
 use crate::files::{check_socket_name, is_empty_file, is_taken, remove_file, source_of};
 use crate::new_settings::{NewSettings, Place, absolute_source, default_group};
 use crate::{DiskError, Host};
+use manager::catalog::FolderCatalog;
 use manager::wrapped_keys::{self, folder};
-use manager::{ManagerError, installed};
+use manager::{ManagerError, installed, local_drives};
 use model::DiskName;
 use volume::Volume;
 
@@ -47,6 +48,10 @@ pub(crate) fn attach(host: &Host, request: &AttachRequest, dir: &Path) -> Result
 /// Checks the key, and writes its file and the settings.
 fn install(host: &Host, request: &AttachRequest, name: &DiskName, dir: &Path) -> Result<(), DiskError> {
     let refusal = |reason| DiskError::NotAttached { name: name.clone(), reason };
+    if FolderCatalog::is_kept(dir) {
+        return Err(refusal(AttachRefusal::OnlyForClones));
+    }
+    local_drives::inspect(dir).map_err(|fault| refusal(AttachRefusal::Faulty(Box::new(fault))))?;
     check_socket_name(name)?;
     let socket = host.root.socket(name);
     if is_taken(&socket) {

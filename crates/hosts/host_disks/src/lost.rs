@@ -133,7 +133,10 @@ pub(crate) fn parked_settings(host: &Host, name: &DiskName, has_socket_group: bo
 /// The folder of a lost disk without copies that has left its settings to a restore which is unfinished.
 pub fn parked_folder(host: &Host, name: &DiskName) -> Option<PathBuf> {
     let parked = settings::read(&parked_file(host, name)).ok()?;
-    settings::value(&parked, "dir").filter(|_| !parked.contains_key("view")).map(PathBuf::from)
+    if parked.contains_key("view") {
+        return None;
+    }
+    settings::value(&parked, "dir").map(PathBuf::from)
 }
 
 /// Removes the settings of a lost disk, once the restored disk has them.
@@ -168,7 +171,10 @@ fn lost_volume(host: &Host, name: &DiskName, loss: Loss) -> Result<Option<LostVo
         _ if loss == Loss::Declared => return Err(ManagerError::Changed { volume }),
         _ => false,
     };
-    Ok(findings.stored.filter(|_| is_lost).map(|view| LostVolume { views, view }))
+    if !is_lost {
+        return Ok(None);
+    }
+    Ok(findings.stored.map(|view| LostVolume { views, view }))
 }
 
 /// Stops a lost disk, and moves its files out of the way of a disk with this `key`.
@@ -197,7 +203,11 @@ fn park(host: &Host, name: &DiskName, disk: &DiskFile, key: &XtsKey) -> Result<(
 fn move_folder_aside(host: &Host, from: &Path, to: &Path) -> Result<(), DiskError> {
     let has_clones = HoldFolder::of(from).list().is_ok_and(|holds| !holds.is_empty());
     let planned = FolderMove::plan(from, to);
-    if read_superblock(from).is_err() || (planned.is_err() && !has_clones) {
+    if read_superblock(from).is_err() {
+        return move_aside(from, to);
+    }
+    if planned.is_err() && !has_clones {
+        FolderMove::forward(from, to)?;
         return move_aside(from, to);
     }
     let folder = planned?;

@@ -80,8 +80,10 @@ pub fn relocate(
         None => {}
     }
     let disk = host.read_disk(name)?;
-    let dir =
-        disk.dir.as_ref().filter(|_| !disk.is_replicated()).ok_or_else(|| refusal(name, RelocateRefusal::NoFolder))?;
+    let dir = match &disk.dir {
+        Some(dir) if !disk.is_replicated() => dir,
+        _ => return Err(refusal(name, RelocateRefusal::NoFolder)),
+    };
     let stored_bytes =
         Store::open(dir, LockMode::Inspect).and_then(|store| store.allocated_bytes()).map_err(ManagerError::from)?;
     let root = host.root.replica_root();
@@ -135,7 +137,12 @@ pub fn use_other_folder(host: &Host, name: &DiskName) -> Result<(), DiskError> {
     folder.point_family_to_copy()?;
     // With the record, the end of the move would take the lost folder for a draft.
     host.journal().end_change(name)?;
-    change_settings(&host.root.disk_file(name), &[Change::set("dir", folder.to.display())])
+    change_settings(&host.root.disk_file(name), &[Change::set("dir", folder.to.display())])?;
+    host.service(name).start()?;
+    for service in services_of_clones(host, &folder)? {
+        service.reload()?;
+    }
+    Ok(())
 }
 
 /// Forgets the unfinished move of a disk that is lost, and deletes no folder.

@@ -201,7 +201,10 @@ impl DeletedVolumes {
     }
 
     fn view_of(&mut self, id: Uuid) -> Option<View> {
-        let place = self.options.view.as_ref().filter(|_| self.failure.is_none())?;
+        if self.failure.is_some() {
+            return None;
+        }
+        let place = self.options.view.as_ref()?;
         let read = place.store(id, &self.options.cluster(), &self.options.etcd).read();
         if let Err(error @ ViewStoreError::Unavailable { .. }) = &read {
             self.failure = Some(error.to_string());

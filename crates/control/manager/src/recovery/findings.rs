@@ -136,7 +136,7 @@ impl Findings {
             let Some(inventory) = node.inventory() else { continue };
             for listed in inventory.former.iter().filter(|listed| listed.volume == self.volume) {
                 let drive = inventory.drive_of(listed).map(|drive| drive.name.clone()).unwrap_or_default();
-                let position = listed.position.filter(|_| !listed.is_damaged);
+                let position = if listed.is_damaged { None } else { listed.position };
                 copies.push(FoundCopy {
                     node: name.clone(),
                     former: listed.as_former().map(|copy| FoundFormer { copy, drive }),

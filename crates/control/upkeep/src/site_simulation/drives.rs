@@ -63,7 +63,10 @@ impl Host {
     pub fn switch_to_mirror(&mut self, from: usize, to: usize, crash: Option<Crash>) -> bool {
         let is_free = self.drives[to].is_sound() && !self.drives[to].is_full && self.drives[to].copy.is_none();
         let can_switch = is_free && self.is_usable() && self.place() == Some(from);
-        let Some(copy) = self.copy().filter(|_| can_switch).cloned() else { return false };
+        if !can_switch {
+            return false;
+        }
+        let Some(copy) = self.copy().cloned() else { return false };
         self.install(copy, to, crash);
         true
     }

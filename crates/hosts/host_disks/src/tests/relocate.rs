@@ -61,7 +61,7 @@ fn disk_goes_on_from_its_other_folder_if_a_drive_dies_after_a_killed_move() {
             fs::remove_dir_all(world.host.read_disk(&name("a")).unwrap().dir.unwrap()).unwrap();
             assert!(world.relocate("a").unwrap_err().to_string().contains("sealblk disk recover"));
             relocate::use_other_folder(&world.host, &name("a")).unwrap();
-            assert_eq!(world.read("a"), DATA);
+            world.assert_serves("a", DATA);
             assert_eq!(world.read("c"), DATA);
             rescues.fetch_add(1, Ordering::Relaxed);
         },

@@ -51,7 +51,10 @@ impl GuidedArgs {
             return other.go_on(self.common.yes);
         }
         // The record of a move would keep `disk remove` from working.
-        if let Some(name) = name.filter(|_| self.give_up && backups.is_empty()) {
+        if let Some(name) = name
+            && self.give_up
+            && backups.is_empty()
+        {
             relocate::forget(&this_host(), &name)?;
         }
         backups.restore(Shape::of_folder(dir, &self.root()), self.common.yes)
@@ -78,6 +81,6 @@ impl OtherFolder {
         ))?;
         confirm(yes, "Stop the disk, and continue without the lost writes?")?;
         relocate::use_other_folder(&this_host(), disk)?;
-        output::show(&format!("Run `systemctl start sealblk@{disk}`, and restart the services of its clones\n"))
+        output::show(&format!("{disk} is served from {} now\n", dir.display()))
     }
 }

@@ -81,6 +81,12 @@ impl FolderMove {
         if found.forwarding_link().read_link().ok()? == found.to { Some(found) } else { None }
     }
 
+    /// Takes step 1 alone, for a clone whose parent is away. By that link, the parent finds the clone when it returns.
+    pub fn forward(from: &Path, to: &Path) -> Result<(), ManagerError> {
+        let moving = FolderMove { id: read_superblock(from)?.id, from: resolve_above(from)?, to: resolve_above(to)? };
+        replace_link(&moving.forwarding_link(), &moving.to).map_err(|error| moving.refusal(error))
+    }
+
     /// Whether the folder has its new path.
     pub fn has_moved(&self) -> bool {
         matches!(read_superblock(&self.to), Ok(superblock) if superblock.id == self.id)
