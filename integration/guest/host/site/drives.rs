@@ -89,6 +89,7 @@ fn plan_of_an_outdated_survivor_names_the_lost_snapshot_and_its_clone() {
     let mut site = Site::of_three();
     site.add_disk(A, "vm");
     site.run(C, "systemctl stop sealblk-replica");
+    Guest::connect(&site.socket(A, "vm")).write(0, &pattern(2, 4096));
     site.run(A, "sealblk disk snapshot vm@late && sealblk disk add child --from vm@late --copies 2");
     patiently("the clone in the survivor's etcd", || site.run(C, "sealblk disk list --all").contains("child"));
     site.hosts[A].cut_power();

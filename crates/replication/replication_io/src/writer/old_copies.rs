@@ -61,7 +61,8 @@ impl Members {
         let present = listed.copies.iter().find(|copy| copy.volume == view.volume && copy.former.is_none());
         let Some(copy) = present else { return Ok(()) };
         self.heal_from_old_copies(shared, std::slice::from_ref(new));
-        if !view.classify(node, copy.position).may_be_given_up() {
+        // No resync opens a damaged copy, and its renewal keeps it.
+        if copy.is_damaged || !view.classify(node, copy.position).may_be_given_up() {
             return Ok(());
         }
         if best(&listed.drives, view.class()).is_some_and(|drive| drive.free_bytes < copy.bytes) {
