@@ -275,10 +275,10 @@ impl Site {
 
     /// Writes the settings file of a disk on a host. Returns that file.
     pub fn install(&self, host: usize, disk: &Disk) -> PathBuf {
-        let key = disk.key.as_ref().expect("an encrypted disk").display();
+        let key =
+            disk.key.as_ref().map_or("no-encryption: true".to_owned(), |file| format!("key: file:{}", file.display()));
         let (socket, root) = (self.run_dir(host).join(&disk.name), self.root(host));
-        let text =
-            format!("id: {}\nsocket: {}\nroot: {}\nkey: file:{key}\n", disk.id, socket.display(), root.display());
+        let text = format!("id: {}\nsocket: {}\nroot: {}\n{key}\n", disk.id, socket.display(), root.display());
         let file = self.settings(host).join(format!("disks/{}.yaml", disk.name));
         fs::write(&file, text).expect("the disk's settings");
         fs::set_permissions(&file, Permissions::from_mode(0o600)).expect("their mode");

@@ -310,7 +310,18 @@ impl Case<'_> {
     }
 
     fn has_spare_node(&self, old: &NodeName) -> bool {
-        self.spare_nodes(old).next().is_some()
+        !self.stays_at_home(old) && self.spare_nodes(old).next().is_some()
+    }
+
+    /// Whether a node needs its copy to serve the volume, as there is no encryption, and has a drive for it.
+    fn stays_at_home(&self, node: &NodeName) -> bool {
+        let view = self.view();
+        let mut copies = view.present().filter_map(|member| self.site.listed(&member.node, view.volume));
+        if view.home_node() != Some(node) || !copies.any(|copy| copy.is_unencrypted) {
+            return false;
+        }
+        let Some((drive, condition)) = self.drive_on(node).zip(self.health.condition_of(node)) else { return false };
+        self.other_drive(node).is_some() || self.last_resort(node, drive, condition).is_some()
     }
 
     /// The nodes that can take the copy on `old`, and keep the spread over hosts and zones.

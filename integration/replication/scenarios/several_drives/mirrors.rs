@@ -48,6 +48,20 @@ fn only_copy_changes_its_class_and_keeps_the_writes_that_no_flush_has_covered() 
     site.run(&format!("volume scrub {socket}"));
 }
 
+#[test]
+fn copy_without_encryption_stays_on_its_serving_node_although_others_have_room() {
+    let a = Drive::new();
+    let site = start("");
+    let _mounted = a.plug(&site, A);
+    let disk = site.create_unencrypted("vm", &content());
+    let service = site.serve(NODE, &disk);
+    site.run(&format!("volume set {} --copies 1", service.socket.display()));
+    assert!(a.has(&disk));
+    set_state(&site, A, DriveState::Draining);
+    await_drive(&site, A, |drive| drive.copies + drive.former_copies == 0);
+    support::clones::assert_reads(&mut Guest::connect(&service.socket), &content());
+}
+
 /// Writes each block of a disk of 32 MiB at most once, without a flush, and then checks them all.
 fn write_until(service: &Writer, is_over: &AtomicBool) {
     let mut guest = Guest::connect(&service.socket);

@@ -17,7 +17,7 @@ use crate::measure;
 use crate::wire::{FreeSpace, InventoryPage, ListedCopy, PAGE_COPIES_MAX, RefusalCode, Report};
 use disk_format::layers::may_be_loss;
 use disk_format::node_root::{former_copies_in, former_name};
-use disk_format::{DamageNotes, LockMode, Store, StoreError, restore_records};
+use disk_format::{Cipher, DamageNotes, LockMode, Store, StoreError, restore_records};
 use model::{Checkpoint, DriveId, Member, MemberState};
 use tls::PeerNames;
 
@@ -128,6 +128,7 @@ fn inspect(dir: &Path, names: &PeerNames, rot: &DriveRot, copy: &mut ListedCopy)
     // The position of a copy that does not open still tells what that copy is worth.
     let recorded = inspect_records(dir, names, rot, copy);
     let store = Store::open(dir, LockMode::Inspect)?;
+    copy.is_unencrypted = store.superblock().cipher == Cipher::None;
     copy.made_s = measure::made_s(dir).unwrap_or(0);
     copy.damage_notes = DamageNotes::read(dir).count;
     copy.written_ns = store.last_write().and_then(measure::nanoseconds);
