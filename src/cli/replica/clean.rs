@@ -85,6 +85,10 @@ pub fn run(args: &CleanArgs) -> Result<(), CliError> {
     if given_up > 0 {
         output::print(&format!("--given-up deletes {given_up} of those that are otherwise kept\n"))?;
     }
+    let relies_on_members = |copy: &Judged| matches!(copy.verdict.may_delete(Consent::Nothing), Some(Ok(proof)) if !proof.is_of_deleted_volume());
+    if found.iter().any(relies_on_members) {
+        log::info!("the members first read all their blocks, which takes time. A copy stays if they cannot");
+    }
     confirm(args.yes, &format!("Delete the copies that are not needed ({})?", found.len()))?;
     for copy in &found {
         let volume = copy.volume;

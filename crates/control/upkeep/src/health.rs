@@ -246,6 +246,8 @@ fn cause(member: &Member, view: &View, site: &Site) -> Option<Cause> {
     match view.classify(&member.node, copy.position) {
         _ if copy.is_damaged => return None,
         CopyState::Abandoned => return Some(Cause::GivenUp),
+        // Which side is the older one is for a person to say.
+        _ if view.diverged().is_some() => return None,
         CopyState::RolledBack => return Some(Cause::WentBack),
         CopyState::Diverged | CopyState::Foreign if is_in_sync => return Some(Cause::WentBack),
         CopyState::InSync if copy.position.is_some_and(|position| lags_at_rest(position, view, site)) => {

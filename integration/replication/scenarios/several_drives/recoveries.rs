@@ -35,6 +35,7 @@ fn writes_that_a_recovery_has_given_up_outlast_new_copies_on_their_nodes() {
     site.kill(NODE);
     let later = pattern(2, MIB);
     site.import(&disk, &later);
+    site.volume("snapshot", &disk, " late");
     fs::create_dir(site.path("backups")).unwrap();
     site.run(&format!("backup create {} backups {}", disk.id, disk.key_option()));
     (0..2).for_each(|host| site.kill(host));
@@ -51,7 +52,8 @@ fn writes_that_a_recovery_has_given_up_outlast_new_copies_on_their_nodes() {
     site.assert_has(0, &disk, "", &content());
     assert!(site.run("disk recover vm").contains("To go back to the former copy on node-b"));
     site.run(&format!("drive recall {} --root node-a --yes", disk.id));
-    site.run("disk recover vm --node node-a --yes");
+    let plan = site.run("disk recover vm --node node-a --yes");
+    assert!(plan.contains("These snapshots are LOST, too: late"), "{plan}");
     site.assert_has(0, &disk, "", &later);
 }
 

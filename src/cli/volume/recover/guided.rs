@@ -336,8 +336,10 @@ fn survey(options: &VolumeOptions) -> Result<Site, CliError> {
 
 fn list(findings: &Findings) -> String {
     let mut text = format!("volume {}\n", findings.volume);
+    let diverged = findings.stored.as_ref().and_then(|view| view.diverged());
     for copy in findings.copies() {
         let state = match copy.state {
+            CopyState::Behind | CopyState::RolledBack if diverged == Some(&copy.node) => ": DIVERGED",
             CopyState::InSync => ": in sync",
             CopyState::Diverged | CopyState::Foreign => ": DIVERGED",
             CopyState::Abandoned => ": given up",

@@ -140,8 +140,7 @@ impl Plan {
     fn new(action: Action, findings: &Findings, next: View) -> Plan {
         let before = findings.newest_view().unwrap_or(&next).clone();
         assert!(next.number >= before.number || next.diverged().is_some(), "a copy would refuse the recovered view");
-        let lost = before.committed_snapshots().filter(|snapshot| !next.snapshots.iter().any(|kept| kept.is(snapshot)));
-        let lost_snapshots = lost.map(|snapshot| snapshot.name.clone()).collect();
+        let lost_snapshots = lost_snapshots(findings, &before, &next, &action);
         let mut plan =
             Plan { action, stored: findings.stored.clone(), before, next, copies: Vec::new(), lost_snapshots };
         for found in findings.copies() {
@@ -177,6 +176,23 @@ impl FoundCopy {
     fn is_present_on(&self, node: &NodeName) -> bool {
         self.node == *node && self.former.is_none()
     }
+}
+
+/// The snapshots of `before` that `next` lacks, and those that only a copy from before an earlier recovery still has.
+fn lost_snapshots(findings: &Findings, before: &View, next: &View, action: &Action) -> Vec<SnapshotName> {
+    let mut views = vec![before];
+    if !matches!(action, Action::Recall { .. }) {
+        let going_on = next.present().filter(|member| next.is_in_sync(&member.node));
+        let own_views = going_on.filter_map(|member| Some(&*findings.copy_on(&member.node)?.view));
+        views.extend(own_views.filter(|own| own.number < before.history.recovered));
+    }
+    let mut lost = Vec::new();
+    for snapshot in views.into_iter().flat_map(View::committed_snapshots) {
+        if !next.snapshots.iter().any(|kept| kept.is(snapshot)) && !lost.contains(&snapshot.name) {
+            lost.push(snapshot.name.clone());
+        }
+    }
+    lost
 }
 
 /// Fails if a member keeps a former copy that is newer than the `chosen` one, from which a salvage would continue. The chosen

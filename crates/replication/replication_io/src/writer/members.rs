@@ -227,6 +227,11 @@ pub(crate) enum MembersError {
          clean --given-up` there"
     )]
     OldCopyInTheWay { node: NodeName },
+    #[error(
+        "node {node} runs sealblk 0.9 or older, and would overwrite an old copy that may have data which the others lack: \
+         upgrade it, or run `sealblk replica clean --given-up` there"
+    )]
+    TooOldToKeep { node: NodeName },
     #[error("node {node} could not create its copy: {source}")]
     NewCopy { node: NodeName, source: Box<OpenError> },
     #[error("node {node} runs sealblk 0.2 or older: upgrade it, so that copies can be replaced")]

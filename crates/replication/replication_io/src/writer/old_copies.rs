@@ -53,9 +53,10 @@ impl Members {
         }
         let configs = self.connector.tls.current();
         let failed = |source| MembersError::Copy { node: node.clone(), source: Box::new(source) };
+        // Only a recovery gives writes up.
+        let was_recovered = view.history.recovered != ViewNumber::NONE;
         let listed = match transport::inventory(address, node, &configs, Instant::now() + FIND_TIME) {
-            // Only a recovery gives writes up.
-            Err(error) if error.is_not_understood() || view.history.recovered == ViewNumber::NONE => return Ok(()),
+            Err(error) if error.is_not_understood() || !was_recovered => return Ok(()),
             listed => listed.map_err(failed)?,
         };
         let present = listed.copies.iter().find(|copy| copy.volume == view.volume && copy.former.is_none());
@@ -72,9 +73,8 @@ impl Members {
         let deadline = Instant::now() + COPY_TIME;
         match transport::order(address, node, &configs, scope, Order::SetAside, &self.connector.right, deadline) {
             Ok(_) => log::info!("node {node} keeps its old copy as a former one"),
-            Err(error) if error.is_not_understood() => {
-                log::warn!("node {node} runs 0.9.0 or older, and overwrites its old copy")
-            }
+            Err(error) if error.is_not_understood() && !was_recovered => {}
+            Err(error) if error.is_not_understood() => return Err(MembersError::TooOldToKeep { node: node.clone() }),
             Err(error) => return Err(failed(error)),
         }
         Ok(())
