@@ -87,12 +87,18 @@ pub fn run(args: &CleanArgs) -> Result<(), CliError> {
     }
     let relies_on_members = |copy: &Judged| matches!(copy.verdict.may_delete(Consent::Nothing), Some(Ok(proof)) if !proof.is_of_deleted_volume());
     if found.iter().any(relies_on_members) {
-        log::info!("the members first read all their blocks, which takes time. A copy stays if they cannot");
+        log::info!(
+            "members of 0.10 or later first read all their blocks, which takes time. A copy stays if they miss one"
+        );
     }
     confirm(args.yes, &format!("Delete the copies that are not needed ({})?", found.len()))?;
     for copy in &found {
         let volume = copy.volume;
-        let proof = match prove(&own, copy)? {
+        let answer = match prove(&own, copy)? {
+            Err(KeepReason::OnlyMemberTooOld) if args.given_up => own.prove(copy, Consent::GivenUp)?,
+            answer => answer,
+        };
+        let proof = match answer {
             Ok(proof) => proof,
             Err(reason) => {
                 log::warn!("a copy of {volume} stays, as {reason}");

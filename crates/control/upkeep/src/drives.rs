@@ -33,6 +33,8 @@ pub(crate) struct DriveKey {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DriveWait {
     NoRoom(DriveClass),
+    /// The node needs its copy to serve a volume without encryption.
+    NoRoomAtHome(DriveClass),
     /// The volume cannot spare the copy, and the guest writes faster than the mirror follows.
     Outpaced,
     MirrorFailed,
@@ -226,6 +228,7 @@ impl Case<'_> {
                 .or_else(|| self.last_resort(node, drive, Condition::InSync))
             {
                 Some(to) => return Ok(Need::Mirror { node: node.clone(), from: drive.id, to }),
+                None if self.is_needed_at_home(node) => DriveWait::NoRoomAtHome(view.class().clone()),
                 None => DriveWait::NoRoom(view.class().clone()),
             },
         };
@@ -310,18 +313,14 @@ impl Case<'_> {
     }
 
     fn has_spare_node(&self, old: &NodeName) -> bool {
-        !self.stays_at_home(old) && self.spare_nodes(old).next().is_some()
+        !self.is_needed_at_home(old) && self.spare_nodes(old).next().is_some()
     }
 
-    /// Whether a node needs its copy to serve the volume, as there is no encryption, and has a drive for it.
-    fn stays_at_home(&self, node: &NodeName) -> bool {
+    /// Whether the volume is at home on a node that may not serve it without a copy.
+    pub fn is_needed_at_home(&self, node: &NodeName) -> bool {
         let view = self.view();
         let mut copies = view.present().filter_map(|member| self.site.listed(&member.node, view.volume));
-        if view.home_node() != Some(node) || !copies.any(|copy| copy.is_unencrypted) {
-            return false;
-        }
-        let Some((drive, condition)) = self.drive_on(node).zip(self.health.condition_of(node)) else { return false };
-        self.other_drive(node).is_some() || self.last_resort(node, drive, condition).is_some()
+        view.home_node() == Some(node) && copies.any(|copy| copy.only_members_write)
     }
 
     /// The nodes that can take the copy on `old`, and keep the spread over hosts and zones.
@@ -399,6 +398,11 @@ impl fmt::Display for DriveWait {
             DriveWait::NoRoom(class) => {
                 write!(f, "no drive of the class {class} has room for it: add a drive or a node")
             }
+            DriveWait::NoRoomAtHome(class) => write!(
+                f,
+                "that node needs a copy to serve a disk without encryption: give it a drive of the class {class} with room, \
+                 choose another class, or serve the disk on another member"
+            ),
             DriveWait::Outpaced => f.write_str(
                 "the guest writes too much: wait for a quieter time, or slow it with `sealblk disk set --iops`",
             ),

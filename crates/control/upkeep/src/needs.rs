@@ -261,7 +261,8 @@ impl Case<'_> {
         let crowded = view.present().find(|member| {
             let node = &self.site.nodes[&member.node];
             let is_writer = view.writer.as_ref().is_some_and(|writer| writer.node == member.node);
-            node.standing == Standing::Open && !is_writer && copies_beside(node) > 1
+            let may_move = !is_writer && !self.is_needed_at_home(&member.node);
+            node.standing == Standing::Open && may_move && copies_beside(node) > 1
         })?;
         let has_free_host = self.sound_openings().any(|(_, node)| copies_beside(node) == 0);
         has_free_host.then(|| Need::Improve(crowded.node.clone()))
@@ -273,7 +274,7 @@ impl Case<'_> {
         if !self.health.is_whole() || !self.volume.is_managed || view.replacements().next().is_some() {
             return None;
         }
-        let rotting = self.health.rotting.first()?;
+        let rotting = self.health.rotting.iter().find(|node| !self.is_needed_at_home(node))?;
         self.sound_openings().next().map(|_| Need::Improve(rotting.clone()))
     }
 

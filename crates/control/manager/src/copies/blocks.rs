@@ -20,7 +20,8 @@ enum Answer {
     Failed,
 }
 
-/// Fails unless each stored block is good in some copy in sync. Replicas that are all too old to tell are believed.
+/// Fails unless each stored block is good in some copy in sync. Several replicas that are all too old to tell are
+/// believed, as they would all have to lose the same block.
 pub(super) fn verify(view: &View, configs: &Configs) -> Result<(), KeepReason> {
     let mut members: Vec<&Member> = view.present().filter(|member| view.is_in_sync(&member.node)).collect();
     // The guest reads the copy beside the writer.
@@ -56,7 +57,10 @@ fn verify_in_turn<M>(members: &[M], ask: impl Fn(&M, u64) -> Answer) -> Result<(
     if stuck.iter().any(|answer| matches!(answer, Answer::Read(_))) {
         return Err(KeepReason::MayHaveLostBlocks);
     }
-    if stuck.is_empty() || stuck.contains(&Answer::Failed) { Err(KeepReason::Incomplete) } else { Ok(()) }
+    if stuck.is_empty() || stuck.contains(&Answer::Failed) {
+        return Err(KeepReason::Incomplete);
+    }
+    if stuck.len() == 1 { Err(KeepReason::OnlyMemberTooOld) } else { Ok(()) }
 }
 
 /// Gives one order, and then leaves the drive to the guests for as long as the order has taken.
@@ -100,6 +104,7 @@ mod tests {
 
     #[test]
     fn old_replicas_are_believed_only_among_themselves() {
+        assert_eq!(verdict(&["oo"]), Err(KeepReason::OnlyMemberTooOld));
         assert_eq!(verdict(&["oo", "oo"]), Ok(()));
         assert_eq!(verdict(&["oo", ".x"]), Err(KeepReason::MayHaveLostBlocks));
         assert_eq!(verdict(&["oo", "??"]), Err(KeepReason::Incomplete));

@@ -78,6 +78,10 @@ pub enum KeepReason {
     Incomplete,
     #[error("it may have blocks that the copies in sync have lost: see `sealblk disk scrub`")]
     MayHaveLostBlocks,
+    #[error(
+        "the only member runs sealblk 0.9 or older, and cannot check its blocks: upgrade it, or see `replica clean --given-up`"
+    )]
+    OnlyMemberTooOld,
     #[error("it may have data that the copies lack: only `replica clean --given-up` deletes it")]
     MayHaveOtherData,
     #[error("its records are damaged, so its worth is unknown: only `replica clean --given-up` deletes it")]

@@ -70,6 +70,20 @@ impl Bench {
 }
 
 #[test]
+fn copy_that_its_host_needs_to_serve_waits_beside_a_spare_node() {
+    let mut bench = Bench::draining("a b c d", 1);
+    bench.claim(0, "c", ClaimKind::Service);
+    bench.drive("c", SECOND).free_bytes = GIB;
+    bench.listed("c", 0).only_members_write = true;
+    let plan = bench.plan(0);
+    assert!(plan.tasks.is_empty());
+    let wait = DriveWait::NoRoomAtHome(DriveClass::default());
+    assert_eq!(plan.health[&id(0)].outlook, Some(Outlook::DriveWaits(name("c"), wait)));
+    bench.listed("c", 0).only_members_write = false;
+    assert_eq!(bench.plan(1).tasks.len(), 1);
+}
+
+#[test]
 fn failed_drive_costs_only_its_own_copies_and_only_after_the_delay() {
     let mut bench = Bench::with_drives("a b c", 2);
     bench.listed("c", 1).drive = DriveId(id(SECOND));
