@@ -25,10 +25,18 @@ pub(super) enum Doubt {
     Failed(#[from] ManagerError),
 }
 
-/// Reads all copies, and repairs them as a scrub does. Fails unless no readable block differs, and those that are `staying` are whole and still in sync.
-pub(super) fn check_staying(handle: &Handle, staying: &[NodeName]) -> Result<(), Doubt> {
+/// What a comparison does with the blocks that are wrong.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnDamage {
+    Report,
+    /// It repairs them as a scrub does.
+    Repair,
+}
+
+/// Reads all copies. Fails unless no readable block differs afterwards, and those that are `staying` are whole and still in sync.
+pub(super) fn check_staying(handle: &Handle, staying: &[NodeName], on_damage: OnDamage) -> Result<(), Doubt> {
     let has_damage = Cell::new(false);
-    let outcome = compare(handle, &|found| {
+    let outcome = compare(handle, on_damage, &|found| {
         if found.outcome != Outcome::Repaired && !spares(found, staying) {
             has_damage.set(true);
         }
@@ -61,8 +69,8 @@ fn compared_bytes(outcome: &ScrubOutcome, node: &str) -> u64 {
     outcome.members.iter().find(|copy| copy.node == node).map_or(0, |copy| copy.bytes)
 }
 
-/// Runs a scrub that repairs, and shows its progress. Waits for a scrub that another command has begun.
-fn compare(handle: &Handle, on_found: &dyn Fn(&FoundRange)) -> Result<ScrubOutcome, ManagerError> {
+/// Runs a scrub, and shows its progress. Waits for a scrub that another command has begun.
+fn compare(handle: &Handle, on_damage: OnDamage, on_found: &dyn Fn(&FoundRange)) -> Result<ScrubOutcome, ManagerError> {
     let meter = RefCell::new(progress::Meter::default());
     let watcher = |line| {
         match line {
@@ -74,7 +82,7 @@ fn compare(handle: &Handle, on_found: &dyn Fn(&FoundRange)) -> Result<ScrubOutco
         }
         true
     };
-    let order = Order::Scrub(ScrubRequest { repair: true, trust: None, rate: None });
+    let order = Order::Scrub(ScrubRequest { repair: on_damage == OnDamage::Repair, trust: None, rate: None });
     let mut has_told = false;
     loop {
         match give(handle, &order, Terms { watcher: &watcher, ..Terms::default() }) {

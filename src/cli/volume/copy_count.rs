@@ -50,7 +50,7 @@ pub fn set(volume: &Handle, count: usize, spec: &SpecArgs) -> Result<(), CliErro
         };
         staying.retain(|node| !surplus.contains(node));
         if surplus.iter().any(|node| health.condition_of(node) == Some(Condition::InSync)) {
-            let checked = comparison::check_staying(volume, &staying);
+            let checked = comparison::check_staying(volume, &staying, comparison::OnDamage::Repair);
             checked.map_err(|doubt| {
                 members::refused(volume, format!("all of them stay, as {doubt}: see `sealblk disk scrub`"))
             })?;

@@ -7,7 +7,7 @@
 
 use clap::Args;
 
-use super::comparison::{self, Doubt};
+use super::comparison::{self, Doubt, OnDamage};
 use super::copy_watch::{CopiesReport, CopyWatch};
 use super::integrity;
 use super::members::{self, SpecArgs, copy_on, refused};
@@ -123,8 +123,9 @@ impl Relocation<'_> {
     /// Ends a move that the view does not record. The new copy is in sync.
     fn remove_old_copy(&self) -> Result<(), CliError> {
         let Relocation { handle, from, to, .. } = *self;
+        // In a repair, the new copy and a rotten source could outvote the old copy.
         if self.may_have_copied_damage()
-            && let Err(doubt) = comparison::check_staying(handle, std::slice::from_ref(&to.node))
+            && let Err(doubt) = comparison::check_staying(handle, std::slice::from_ref(&to.node), OnDamage::Report)
         {
             if matches!(doubt, Doubt::Damage) || CopiesReport::of(handle)?.is_in_sync(from) {
                 let disk = handle.to_string();
