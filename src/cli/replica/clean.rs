@@ -94,11 +94,7 @@ pub fn run(args: &CleanArgs) -> Result<(), CliError> {
     confirm(args.yes, &format!("Delete the copies that are not needed ({})?", found.len()))?;
     for copy in &found {
         let volume = copy.volume;
-        let answer = match prove(&own, copy)? {
-            Err(KeepReason::OnlyMemberTooOld) if args.given_up => own.prove(copy, Consent::GivenUp)?,
-            answer => answer,
-        };
-        let proof = match answer {
+        let proof = match prove(&own, copy)? {
             Ok(proof) => proof,
             Err(reason) => {
                 log::warn!("a copy of {volume} stays, as {reason}");

@@ -12,7 +12,7 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use crate::load::Load;
-use crate::needs::{Case, Need};
+use crate::needs::{Activity, Case, Need};
 use crate::rebalance::{is_at_rest, keeps_spread, members_of};
 use crate::stalls::waits_for_room_on;
 use crate::{Condition, CopyHealth, Outlook};
@@ -171,7 +171,8 @@ impl Case<'_> {
         for CopyHealth { node, condition } in &self.health.copies {
             let Some(drive) = self.drive_on(node) else { continue };
             let is_lost = condition.is_lost() || (self.stalled.contains(node) && is_nearly_full(drive));
-            if !is_lost || self.view().replacement_of(node).is_some() || self.has_too_many_former_copies(node) {
+            let is_replaced = self.view().replacement_of(node).is_some() && !self.outlasts_replacement(node);
+            if !is_lost || is_replaced || self.has_too_many_former_copies(node) {
                 continue;
             }
             let has_spare_node = may_replace && self.has_spare_node(node);
@@ -188,11 +189,12 @@ impl Case<'_> {
     }
 
     /// The drive for a copy on the drive `own` that neither an open drive nor a node can take. That is the closed root if a
-    /// person has ordered the copy off its drive, and else the same drive if only the copy is damaged.
+    /// person has ordered the copy off its drive, or if the node has lost a copy that it needs. Else it is the same drive, if only
+    /// the copy is damaged.
     fn last_resort(&self, name: &NodeName, own: &DriveReport, condition: Condition) -> Option<DriveId> {
         let node = self.site.nodes.get(name).filter(|node| !node.is_leaving())?;
         let mut drives = Vec::new();
-        if self.is_ordered_off(own) {
+        if self.is_ordered_off(own) || (own.fault.is_some() && self.is_needed_at_home(name)) {
             drives.extend(node.closed_root(self.view().class()));
         }
         if condition == Condition::Damaged {
@@ -320,7 +322,21 @@ impl Case<'_> {
     pub fn is_needed_at_home(&self, node: &NodeName) -> bool {
         let view = self.view();
         let mut copies = view.present().filter_map(|member| self.site.listed(&member.node, view.volume));
-        view.home_node() == Some(node) && copies.any(|copy| copy.only_members_write)
+        let is_named = self.site.listed(node, view.volume).is_some_and(|copy| copy.is_named_writer);
+        view.home_node() == Some(node) && !is_named && copies.any(|copy| copy.is_unencrypted)
+    }
+
+    /// Whether the lost copy on a node has a replacement that cannot end, because the node needs a copy to go on serving.
+    pub fn outlasts_replacement(&self, node: &NodeName) -> bool {
+        let Some(pair) = self.view().replacement_of(node).filter(|pair| pair.old == *node) else { return false };
+        let is_serving = self.activity() == Activity::Served(node.clone());
+        if !is_serving || !self.is_needed_at_home(node) || self.site.nodes[node].is_leaving() {
+            return false;
+        }
+        // A loss that the writer has not noticed is planned, like a person's move.
+        let made_s = |node| self.site.listed(node, self.view().volume).map(|copy| copy.made_s);
+        let is_renewed = made_s(&pair.new).is_some_and(|new_s| made_s(node) > Some(new_s));
+        !pair.is_planned || is_renewed || self.health.condition_of(node).is_some_and(Condition::is_lost)
     }
 
     /// The nodes that can take the copy on `old`, and keep the spread over hosts and zones.

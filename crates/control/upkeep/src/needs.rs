@@ -27,7 +27,7 @@ pub(crate) struct Case<'a> {
 pub(crate) enum Need {
     /// The view has an address that this member's node has left.
     Readdress(NodeName),
-    /// The new member of a replacement will not come into sync.
+    /// The new member of a replacement will not come into sync, or is not needed any more.
     Abandon(NodeName),
     /// A member has lost its copy, and can take a new one.
     Recreate(NodeName),
@@ -197,7 +197,10 @@ impl Case<'_> {
         for CopyHealth { node: name, condition } in &self.health.copies {
             let node = &self.site.nodes[name];
             let replacement = self.view().replacement_of(name);
-            if replacement.is_some_and(|pair| pair.old == *name) {
+            if let Some(pair) = replacement.filter(|pair| pair.old == *name) {
+                if *condition == Condition::InSync && self.outlasts_replacement(name) {
+                    return Some(Need::Abandon(pair.new.clone()));
+                }
                 continue;
             }
             let has_better_node = node.is_rotting(self.view().class()) && self.sound_openings().next().is_some();

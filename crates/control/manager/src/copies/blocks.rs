@@ -36,6 +36,13 @@ pub(super) fn verify(view: &View, configs: &Configs) -> Result<(), KeepReason> {
     })
 }
 
+/// Whether a volume has a single member, whose replica cannot read its blocks on request. Nothing is read.
+pub(super) fn is_only_member_too_old(view: &View, configs: &Configs) -> bool {
+    let members: Vec<&Member> = view.present().collect();
+    let [only] = members[..] else { return false };
+    order_gently(only, view, u64::MAX, configs).is_err_and(|error| error.is_not_understood())
+}
+
 /// Reads each member from where the one before has got stuck.
 fn verify_in_turn<M>(members: &[M], ask: impl Fn(&M, u64) -> Answer) -> Result<(), KeepReason> {
     let mut position = 0;

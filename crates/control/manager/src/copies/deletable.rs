@@ -44,6 +44,8 @@ pub enum Members {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Blocks {
     Intact,
+    /// No damage is known, and the only member is too old to read its blocks on request.
+    Unverifiable,
     /// Some blocks are lost or differ, or a copy has noted damage that no writer has followed up.
     Damaged,
 }
@@ -143,6 +145,7 @@ impl OldCopy {
     fn doubt(self, blocks: Blocks) -> Option<KeepReason> {
         match self.state {
             _ if blocks == Blocks::Damaged => Some(KeepReason::MayHaveLostBlocks),
+            CopyState::Superseded if blocks == Blocks::Unverifiable => Some(KeepReason::OnlyMemberTooOld),
             CopyState::Superseded => None,
             CopyState::Unreadable => Some(KeepReason::Unreadable),
             _ => Some(KeepReason::MayHaveOtherData),

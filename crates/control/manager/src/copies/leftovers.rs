@@ -5,7 +5,7 @@ use std::path::Path;
 use uuid::Uuid;
 
 use super::count::good_copies;
-use super::deletable::{Consent, Deletable, KeepReason, Members, OldCopy, may_delete};
+use super::deletable::{Blocks, Consent, Deletable, KeepReason, Members, OldCopy, may_delete};
 use super::{ManagerError, Views, blocks};
 use crate::catalog::ViewCatalog;
 use crate::holds::is_garbage;
@@ -165,7 +165,12 @@ impl<'a> Judge<'a> {
         } else {
             view.present().filter(|member| is_good(&member.node)).count()
         };
-        Members::of(view, site, good)
+        match Members::of(view, site, good) {
+            Members::Complete(Blocks::Intact) if blocks::is_only_member_too_old(view, configs) => {
+                Members::Complete(Blocks::Unverifiable)
+            }
+            members => members,
+        }
     }
 }
 

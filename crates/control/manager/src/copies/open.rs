@@ -183,7 +183,7 @@ impl Opening<'_> {
         if is_encrypted || view.may_write(node, &volume.superblock().writers) {
             return Ok(volume);
         }
-        let members: Vec<&str> = view.members.iter().map(|member| member.node.as_str()).collect();
+        let members: Vec<&str> = view.present().map(|member| member.node.as_str()).collect();
         Err(ManagerError::OnlyMembers { volume: volume.id(), node: node.clone(), members: members.join(", ") })
     }
 

@@ -74,13 +74,29 @@ fn copy_that_its_host_needs_to_serve_waits_beside_a_spare_node() {
     let mut bench = Bench::draining("a b c d", 1);
     bench.claim(0, "c", ClaimKind::Service);
     bench.drive("c", SECOND).free_bytes = GIB;
-    bench.listed("c", 0).only_members_write = true;
+    bench.listed("c", 0).is_unencrypted = true;
     let plan = bench.plan(0);
     assert!(plan.tasks.is_empty());
     let wait = DriveWait::NoRoomAtHome(DriveClass::default());
     assert_eq!(plan.health[&id(0)].outlook, Some(Outlook::DriveWaits(name("c"), wait)));
-    bench.listed("c", 0).only_members_write = false;
+    bench.listed("c", 0).is_named_writer = true;
     assert_eq!(bench.plan(1).tasks.len(), 1);
+}
+
+#[test]
+fn replaced_copy_that_its_host_needs_to_serve_is_renewed_and_stays() {
+    let mut bench = Bench::with_drives("a b c", 1);
+    bench.claim(0, "c", ClaimKind::Service);
+    bench.listed("a", 0).is_unencrypted = true;
+    let pair = Replacement { old: name("c"), new: name("b"), is_planned: true, uncompared: None };
+    bench.view(0).upkeep.replacements.push(pair);
+    assert!(bench.plan(0).tasks.is_empty(), "a move waits until another node serves the volume");
+    bench.listed("c", 0).made_s += 1;
+    let order = |bench: &mut Bench, second| bench.plan(second).tasks[0].step.clone();
+    assert_eq!(order(&mut bench, 0), Step::Members(MemberRepair::Abandon { node: name("b") }));
+    bench.fail_first_drive("c");
+    bench.drive("c", FIRST).state = DriveState::Removed;
+    assert!(matches!(order(&mut bench, DELAY_S), Step::Members(MemberRepair::Renew { .. })));
 }
 
 #[test]

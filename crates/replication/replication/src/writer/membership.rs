@@ -256,7 +256,10 @@ impl Writer {
                 self.check_addition(&order.new)
             }
             MemberEdit::EndReplacement { leaving } => {
-                check_end_of_replacement(&self.view_without_silent(), leaving)?;
+                let view = self.view_without_silent();
+                if !self.has_own_copy_back(&view, leaving) {
+                    check_end_of_replacement(&view, leaving)?;
+                }
                 self.check_removal(leaving)
             }
             MemberEdit::Set(settings) => self.check_mode(&settings.applied_to(&self.view)),

@@ -109,6 +109,13 @@ impl Writer {
         self.reason_to_keep(self.view.due_to_leave(pair)?)
     }
 
+    /// Whether `new` was to replace the copy of this writer's node, which has to stay and is in sync.
+    pub(super) fn has_own_copy_back(&self, view: &View, new: &NodeName) -> bool {
+        let Some(pair) = view.replacement_of(new) else { return false };
+        let replaces_own = pair.new == *new && pair.old == self.me.node;
+        self.membership.must_stay && replaces_own && view.is_in_sync(&pair.old)
+    }
+
     fn reason_to_keep(&self, leaving: &NodeName) -> Option<Hindrance> {
         if self.membership.must_stay && *leaving == self.me.node {
             return Some(Hindrance::WriterMustStay(leaving.clone()));

@@ -128,7 +128,8 @@ fn inspect(dir: &Path, names: &PeerNames, rot: &DriveRot, copy: &mut ListedCopy)
     // The position of a copy that does not open still tells what that copy is worth.
     let recorded = inspect_records(dir, names, rot, copy);
     let store = Store::open(dir, LockMode::Inspect)?;
-    copy.only_members_write = store.superblock().cipher == Cipher::None && store.superblock().writers.is_empty();
+    copy.is_unencrypted = store.superblock().cipher == Cipher::None;
+    copy.is_named_writer = store.superblock().writers.iter().any(|writer| names.has(writer));
     copy.made_s = measure::made_s(dir).unwrap_or(0);
     copy.damage_notes = DamageNotes::read(dir).count;
     copy.written_ns = store.last_write().and_then(measure::nanoseconds);

@@ -79,9 +79,12 @@ pub struct ListedCopy {
     /// True if the copy has come to the root from another drive.
     #[serde(rename = "displaced", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_displaced: bool,
-    /// True if the volume has no encryption, and names no writers. Replicas up to 0.9.0 never say so.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub only_members_write: bool,
+    /// True if the volume has no encryption. Replicas up to 0.9.0 never say so.
+    #[serde(rename = "unencrypted", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unencrypted: bool,
+    /// True if such a volume names this node as a writer, which needs no copy.
+    #[serde(rename = "named_writer", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_named_writer: bool,
 }
 
 /// How far the mirror of a copy has come.
