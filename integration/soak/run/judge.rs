@@ -56,7 +56,8 @@ impl Run<'_> {
             }
         }
         for backup in self.model.backups.clone() {
-            let name = format!("restored-{}", backup.name);
+            // A removal keeps a key file that opens another volume, and a later backup of this name may have another key.
+            let name = format!("restored-{}-{}", backup.name, self.steps_begun);
             let restore = BackupAction::Restore { name: name.clone(), host: HostId::FIRST, copies: 0 };
             self.take(&Step::backup(&backup.name, restore))?;
             self.take(&Step::disk(&name, DiskAction::Export { snapshot: None }))?;
