@@ -144,7 +144,7 @@ pub enum ManagerError {
     Description(#[from] LookupError),
     /// Without a key only nodes that are named can write a volume.
     #[error(
-        "node {node} may not serve volume {volume}: a volume without encryption can be served by its members ({members}) and by the nodes that were given as --writer when it was created. To change that, run `sealblk disk add-member {volume} {node}` on a member"
+        "node {node} may not serve volume {volume}: a volume without encryption can be served by its members ({members}) and by the nodes that were given as --writer when it was created. To give this node a further copy, run `sealblk disk add-member {volume} {node}` on a member"
     )]
     OnlyMembers { volume: Uuid, node: NodeName, members: String },
     /// This node cannot use the volume.

@@ -328,15 +328,9 @@ impl Case<'_> {
 
     /// Whether the lost copy on a node has a replacement that cannot end, because the node needs a copy to go on serving.
     pub fn outlasts_replacement(&self, node: &NodeName) -> bool {
-        let Some(pair) = self.view().replacement_of(node).filter(|pair| pair.old == *node) else { return false };
+        let is_replaced = self.view().replacement_of(node).is_some_and(|pair| pair.old == *node && !pair.is_planned);
         let is_serving = self.activity() == Activity::Served(node.clone());
-        if !is_serving || !self.is_needed_at_home(node) || self.site.nodes[node].is_leaving() {
-            return false;
-        }
-        // A loss that the writer has not noticed is planned, like a person's move.
-        let made_s = |node| self.site.listed(node, self.view().volume).map(|copy| copy.made_s);
-        let is_renewed = made_s(&pair.new).is_some_and(|new_s| made_s(node) > Some(new_s));
-        !pair.is_planned || is_renewed || self.health.condition_of(node).is_some_and(Condition::is_lost)
+        is_replaced && is_serving && self.is_needed_at_home(node) && !self.site.nodes[node].is_leaving()
     }
 
     /// The nodes that can take the copy on `old`, and keep the spread over hosts and zones.

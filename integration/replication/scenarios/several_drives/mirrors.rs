@@ -62,6 +62,23 @@ fn copy_without_encryption_stays_on_its_serving_node_although_others_have_room()
     support::clones::assert_reads(&mut Guest::connect(&service.socket), &content());
 }
 
+#[test]
+fn copy_without_encryption_stays_when_the_drive_of_its_serving_node_returns_late() {
+    let a = Drive::new();
+    let site = start("--replace-after 1s");
+    let mounted = a.plug(&site, A);
+    set_state(&site, "root", DriveState::Draining);
+    let disk = site.create_unencrypted("vm", &content());
+    let service = site.serve(NODE, &disk);
+    site.run(&format!("volume remove-member {} node-b", service.socket.display()));
+    wait_until("the end of the old copy", || !site.copy(1, &disk).exists());
+    drop(mounted);
+    site.await_listed("node-a,node-b ");
+    let _returned = a.plug(&site, A);
+    site.await_listed("node-a,node-c ");
+    support::clones::assert_reads(&mut Guest::connect(&service.socket), &content());
+}
+
 /// Writes each block of a disk of 32 MiB at most once, without a flush, and then checks them all.
 fn write_until(service: &Writer, is_over: &AtomicBool) {
     let mut guest = Guest::connect(&service.socket);

@@ -91,7 +91,7 @@ fn replaced_copy_that_its_host_needs_to_serve_is_renewed_and_stays() {
     let pair = Replacement { old: name("c"), new: name("b"), is_planned: true, uncompared: None };
     bench.view(0).upkeep.replacements.push(pair);
     assert!(bench.plan(0).tasks.is_empty(), "a move waits until another node serves the volume");
-    bench.listed("c", 0).made_s += 1;
+    bench.view(0).upkeep.replacements[0].is_planned = false;
     let order = |bench: &mut Bench, second| bench.plan(second).tasks[0].step.clone();
     assert_eq!(order(&mut bench, 0), Step::Members(MemberRepair::Abandon { node: name("b") }));
     bench.fail_first_drive("c");

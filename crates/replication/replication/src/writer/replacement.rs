@@ -112,7 +112,7 @@ impl Writer {
     /// Whether `new` was to replace the copy of this writer's node, which has to stay and is in sync.
     pub(super) fn has_own_copy_back(&self, view: &View, new: &NodeName) -> bool {
         let Some(pair) = view.replacement_of(new) else { return false };
-        let replaces_own = pair.new == *new && pair.old == self.me.node;
+        let replaces_own = pair.new == *new && pair.old == self.me.node && !pair.is_planned;
         self.membership.must_stay && replaces_own && view.is_in_sync(&pair.old)
     }
 

@@ -20,6 +20,11 @@ impl Members {
     /// Carries out an order of upkeep. The resync that follows it takes its own time.
     pub(super) fn repair(&self, shared: &Arc<Shared>, repair: &MemberRepair) -> Result<(), MembersError> {
         match repair {
+            // Upkeep plans the replacement of a copy whose loss this writer has not noticed. But this one has to stay if it returns.
+            MemberRepair::Replace(order) if order.is_planned && self.has_lost_needed_copy(shared, &order.old) => {
+                self.give_up_open_copy(shared, &order.old)?;
+                self.replace(shared, &ReplaceMember { is_planned: false, ..order.clone() })
+            }
             MemberRepair::Replace(order) => {
                 if !order.is_planned {
                     self.drop_if_deleted(shared, &order.old)?;
@@ -98,6 +103,25 @@ impl Members {
         let found = self.connector.find_copy(&member, Instant::now() + FIND_TIME);
         let has_moved = *node == self.connector.writer.node && self.local.as_ref().is_some_and(|copy| copy.has_moved());
         if !has_moved && !found.is_err_and(|error| error.is_absent()) {
+            return Ok(());
+        }
+        self.give_up_open_copy(shared, node)
+    }
+
+    /// Whether `node` is this writer's own, needs its copy to serve, and has no usable one by the word of its replica.
+    fn has_lost_needed_copy(&self, shared: &Arc<Shared>, node: &NodeName) -> bool {
+        if *node != self.connector.writer.node || !self.must_stay_a_member() {
+            return false;
+        }
+        let Some(member) = shared.look(|state| member_on(state.writer.view(), node)) else { return false };
+        self.connector.find_copy(&member.as_new(), Instant::now() + FIND_TIME).is_err_and(|error| error.is_lasting())
+    }
+
+    /// Takes a copy out of sync of which only open files are left, unless it is the last one.
+    fn give_up_open_copy(&self, shared: &Arc<Shared>, node: &NodeName) -> Result<(), MembersError> {
+        let view = shared.look(|state| state.writer.view().clone());
+        let Some(index) = view.member_on(node) else { return Ok(()) };
+        if !view.is_in_sync(node) {
             return Ok(());
         }
         shared.probe_copies();
