@@ -87,6 +87,7 @@ fn copy_that_its_host_needs_to_serve_waits_beside_a_spare_node() {
 fn replaced_copy_that_its_host_needs_to_serve_is_renewed_and_stays() {
     let mut bench = Bench::with_drives("a b c", 1);
     bench.claim(0, "c", ClaimKind::Service);
+    bench.listed("a", 0).is_in_use = true;
     bench.listed("a", 0).is_unencrypted = true;
     let pair = Replacement { old: name("c"), new: name("b"), is_planned: true, uncompared: None };
     bench.view(0).upkeep.replacements.push(pair);
@@ -96,7 +97,8 @@ fn replaced_copy_that_its_host_needs_to_serve_is_renewed_and_stays() {
     assert_eq!(order(&mut bench, 0), Step::Members(MemberRepair::Abandon { node: name("b") }));
     bench.fail_first_drive("c");
     bench.drive("c", FIRST).state = DriveState::Removed;
-    assert!(matches!(order(&mut bench, DELAY_S), Step::Members(MemberRepair::Renew { .. })));
+    let step = order(&mut bench, DELAY_S);
+    assert!(matches!(step, Step::Members(MemberRepair::Renew { .. })), "{step:?}");
 }
 
 #[test]
