@@ -9,7 +9,8 @@ use super::damage_watch::{await_records, record_damage};
 use super::members::{COPY_TIME, EDIT_TIME, FIND_TIME, Members, MembersError, member_on};
 use super::scrub::{self, End, Event, Owner};
 use super::shared::Shared;
-use crate::wire::Order;
+use crate::transport;
+use crate::wire::{ListedCopy, Order};
 use admin::integrity::ReplacementStatus;
 use admin::messages::{Failure, MemberRepair};
 use admin::snapshots::now_s;
@@ -114,7 +115,15 @@ impl Members {
             return false;
         }
         let Some(member) = shared.look(|state| member_on(state.writer.view(), node)) else { return false };
-        self.connector.find_copy(&member.as_new(), Instant::now() + FIND_TIME).is_err_and(|error| error.is_lasting())
+        let listed =
+            transport::inventory(&member.address, node, &self.connector.tls.current(), Instant::now() + FIND_TIME);
+        // A copy on a faulty drive is listed as damaged, and a faulty root refuses the list.
+        let is_lost =
+            |copy: &ListedCopy| copy.volume == self.connector.volume && copy.former.is_none() && copy.is_damaged;
+        match listed {
+            Ok(listed) => listed.copies.iter().any(is_lost),
+            Err(error) => error.is_lasting() && !error.is_too_old(),
+        }
     }
 
     /// Takes a copy out of sync of which only open files are left, unless it is the last one.
