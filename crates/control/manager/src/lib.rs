@@ -6,6 +6,7 @@
 //! | [`options`] | the key, the view and the certificate by which a command reaches a volume |
 //! | [`settings`], [`installed`], [`defaults`] | the settings files of a host: their format, its disks, its defaults |
 //! | [`settings_edit`] | changes single settings in a file |
+//! | `settings_command` | reads the settings that are shell commands |
 //! | [`shared_settings`] | the settings that follow a replicated disk to another host |
 //! | [`operations`] | what a user can do to a volume, whichever kind it is |
 //! | [`orders`] | the one road by which a change reaches the writer of a volume, on any host |
@@ -48,6 +49,7 @@ pub mod plan;
 pub mod recovery;
 pub mod repair;
 pub mod settings;
+mod settings_command;
 pub mod settings_edit;
 pub mod shared_settings;
 #[cfg(any(test, feature = "testing"))]

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde_saphyr::Spanned;
 
-use crate::ManagerError;
+use crate::{ManagerError, settings_command};
 use process::small_file;
 
 /// The settings of one file by their names. Each value knows its line.
@@ -22,13 +22,14 @@ pub fn read(file: &Path) -> Result<Settings, ManagerError> {
     };
     // A comment may be in any encoding.
     let text = String::from_utf8_lossy(&content);
-    let settings: Settings = serde_saphyr::from_str_with_options(&text, options).map_err(|error| {
+    let mut settings: Settings = serde_saphyr::from_str_with_options(&text, options).map_err(|error| {
         let line = error.location().map(|location| location.line());
         let flaw = line.and_then(|line| small_file::flaw_of_yaml(&text, line));
         let written = line.and_then(|line| text.lines().nth(line.checked_sub(1)? as usize)).unwrap_or_default();
         let flaw = flaw.or((written.matches(": ").count() > 1).then_some("put a value that contains `: ` in quotes"));
         failed(line, flaw.unwrap_or("write `name: value`, and each name once").to_owned())
     })?;
+    settings_command::complete_all(&mut settings, &text);
     if str::from_utf8(&content).is_err()
         && let Some(setting) = settings.values().find(|setting| setting.value.contains(char::REPLACEMENT_CHARACTER))
     {

@@ -16,7 +16,7 @@ use crate::installed::DiskFile;
 use crate::operations::backup::ScheduledTarget;
 use crate::settings::Settings;
 use crate::settings_edit::Change;
-use crate::{Handle, ManagerError, VolumeOptions, defaults};
+use crate::{Handle, ManagerError, VolumeOptions, defaults, settings_command};
 use crypto::wrap::Wrapping;
 use crypto::xts::XtsKey;
 use view_store::site::{RecordKind, SiteStore};
@@ -68,6 +68,7 @@ impl Sharer {
         if let Some((stored_ms, stored)) = &stored {
             if !is_edited && changed_ms <= *stored_ms {
                 settings.own.clone_from(&stored.own);
+                settings.complete_commands(&seen);
             }
             if !is_home {
                 settings.inherited.clone_from(&stored.inherited);
@@ -151,6 +152,17 @@ fn write(
 }
 
 impl SharedSettings {
+    /// Replaces the commands that an earlier release has cut at a `#` by those of the file.
+    fn complete_commands(&mut self, of_file: &SharedSettings) {
+        for (name, value) in &mut self.own {
+            if let Some(whole) = of_file.own.get(name)
+                && settings_command::is_cut(name, value, whole)
+            {
+                value.clone_from(whole);
+            }
+        }
+    }
+
     fn seal(&self, volume: Uuid, key: Option<&XtsKey>) -> Vec<u8> {
         let mut json = serde_json::to_vec(self).expect("a record of strings");
         let Some(key) = key else { return json };
