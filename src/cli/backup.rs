@@ -19,6 +19,7 @@ use clap::{Args, Subcommand};
 use super::disk::host::this_host;
 use super::{CliError, cluster, usage};
 use backup::{Archive, BackupError, Target, TargetPlace};
+use host_disks::wrapping::{self, ArchiveEvent};
 
 #[derive(Subcommand)]
 pub enum BackupCommand {
@@ -86,6 +87,15 @@ pub fn run(command: BackupCommand) -> Result<(), CliError> {
 fn note_target(target: &Target) {
     if let Err(error) = host_disks::wrapping::ledger::note_target(&this_host(), target) {
         log::warn!("`sealblk key rotate` will need --target {}: {error}", target.place());
+    }
+}
+
+/// Tells `sealblk status` what a command has found out about an archive. Only root keeps the records of a host.
+fn note_archive(target: &Target, archive: Archive<'_>, event: ArchiveEvent) {
+    if rustix::process::geteuid().is_root()
+        && let Err(error) = wrapping::note_archive(&this_host(), target, archive.volume, event)
+    {
+        log::warn!("`sealblk status` learns of this only in the next night: {error}");
     }
 }
 

@@ -4,12 +4,13 @@ use clap::{ArgGroup, Args};
 use serde::Serialize;
 use uuid::Uuid;
 
-use super::{Failures, TargetArg};
+use super::{Failures, TargetArg, note_archive};
 use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, one_line, output, shell_word, usage};
 use admin::snapshots::now_s;
 use backup::review::{Check, GivenUp, Review, Reviewed, Swept, review, sweep};
 use backup::{Archive, BackupError, BackupId, Retention, Target};
+use host_disks::wrapping::ArchiveEvent;
 use manager::operations::backup::{BackupRef, Surplus, archives_of, find_even_unfinished};
 use manager::words::counted;
 
@@ -270,6 +271,7 @@ pub fn delete(args: &DeleteArgs) -> Result<(), CliError> {
     let target = args.target.open()?;
     let found = find_even_unfinished(&target, &args.backup)?;
     backup::delete::delete(found.archive, found.id)?;
+    note_archive(&target, found.archive, ArchiveEvent::Deleted);
     output::show(&format!("deleted {}\n", args.backup))?;
     match sweep(found.archive, &[found.id]) {
         Ok(Swept::WaitsFor(id)) => output::print(&waiting_line(found.archive.volume, id)),

@@ -6,17 +6,19 @@ use clap::Args;
 use serde::Serialize;
 use uuid::Uuid;
 
-use super::{Failures, TargetArg};
+use super::{Failures, TargetArg, note_archive};
 use crate::cli::volume::operation_progress::OperationProgress;
-use crate::cli::{CliError, KeyArgs, output, size, usage};
+use crate::cli::{CliError, KeyArgs, disk_args, output, size, usage};
 use admin::snapshots::now_s;
 use backup::review::{Check, GivenUp, Review, review};
-use backup::{Archive, BackupError, BackupId, Manifest};
+use backup::{Archive, BackupError, BackupId, Manifest, Target};
 use crypto::xts::XtsKey;
+use host_disks::wrapping::ArchiveEvent;
 use keys::NamespaceKeys;
 use keys::ring::KeyRing;
 use manager::operations::backup::{archives_of, unwrap_key};
-use manager::{VolumeOptions, wrapped_keys};
+use manager::wrapped_keys::archive::{StoredKey, examine};
+use manager::{ManagerError, VolumeOptions, wrapped_keys};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -56,9 +58,19 @@ struct Verdict {
     problem: Option<String>,
     /// The size of the blocks that the disk had lost, and that the backup lacks.
     lost_bytes: u64,
-    /// True if the only known problem is that the given key is not the backup's.
+    /// The kind of the problem.
     #[serde(skip)]
-    needs_other_key: bool,
+    cause: Option<Cause>,
+}
+
+/// The kinds of problems, each of which has its own remedy.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    /// The given key is not the backup's.
+    OtherKey,
+    DamagedData,
+    /// The data is whole, and the wrapped key is not.
+    DamagedKey,
 }
 
 pub fn run(args: &VerifyArgs) -> Result<(), CliError> {
@@ -67,16 +79,24 @@ pub fn run(args: &VerifyArgs) -> Result<(), CliError> {
     let key = if options.key.source.is_some() { options.load_key(None)? } else { None };
     let namespace_keys = if key.is_none() { options.load_namespace_keys()? } else { None };
     let ring = args.wrapping_key.as_deref().map(KeyRing::load).transpose()?;
-    let mut keys = Keys { key, namespace_keys, is_key_required: ring.is_some() };
+    let is_key_required = ring.is_some();
+    let mut keys = Keys { key, namespace_keys, ring: ring.or_else(ring_of_host), is_key_required };
     let target = args.target.open()?;
     let mut verdicts = Vec::new();
     let mut progress = OperationProgress::default();
     let mut failures = Failures::default();
     for archive in archives_of(&target, args.disk.as_deref())? {
-        if let Some(ring) = &ring {
-            keys.key = wrapped_keys::archive::get(ring, archive)?;
+        if is_key_required && let Some(ring) = &keys.ring {
+            keys.key = match wrapped_keys::archive::get(ring, archive) {
+                Ok(key) => key,
+                Err(error @ ManagerError::WrappedKey { .. }) => {
+                    failures.note(error);
+                    None
+                }
+                Err(error) => return Err(error.into()),
+            };
         }
-        let judged = judge(archive, &keys, &mut progress);
+        let judged = judge(&target, archive, &keys, &mut progress);
         progress.end_phase();
         match judged {
             Ok(judged) => {
@@ -93,13 +113,18 @@ pub fn run(args: &VerifyArgs) -> Result<(), CliError> {
     }
     failures.into_result("disks could not be checked")?;
     let bad = verdicts.iter().filter(|verdict| verdict.problem.is_some()).count();
-    let with_other_key = verdicts.iter().filter(|verdict| verdict.needs_other_key).count();
+    let count = |cause| verdicts.iter().filter(|verdict| verdict.cause == Some(cause)).count();
     let with_loss = verdicts.iter().filter(|verdict| verdict.lost_bytes > 0).count();
     match verdicts.len() {
         0 => Err(CliError::Backups(format!("{} has no backups", target.place()))),
-        all if bad > 0 && bad == with_other_key => Err(CliError::Backups(format!(
+        all if bad > 0 && bad == count(Cause::OtherKey) => Err(CliError::Backups(format!(
             "{bad} of {all} backups were not checked, because they were made with another key: that of another disk, or of \
              the time before a key rotation"
+        ))),
+        all if bad > 0 && count(Cause::DamagedData) == 0 => Err(CliError::Backups(format!(
+            "{} of {all} backups have a damaged wrapped key, so only the disk's own key restores them. Run `sealblk key \
+             wrap` on a host that has the disk, or its key file in /etc/sealblk/keys",
+            count(Cause::DamagedKey)
         ))),
         all if bad > 0 => Err(CliError::Backups(format!(
             "{bad} of {all} backups cannot be restored. The next backup mends what the disk still has, and `sealblk backup \
@@ -112,11 +137,21 @@ pub fn run(args: &VerifyArgs) -> Result<(), CliError> {
     }
 }
 
-/// The keys that the user has given.
+/// The wrapping keys of this host, if it has any that this user may read.
+fn ring_of_host() -> Option<KeyRing> {
+    wrapped_keys::ring_of(&disk_args::options()).unwrap_or_else(|error| {
+        log::info!("only the form of the wrapped keys is checked: {error}");
+        None
+    })
+}
+
+/// The keys with which backups are checked.
 struct Keys {
     key: Option<XtsKey>,
     namespace_keys: Option<NamespaceKeys>,
-    /// True if `key` is what a wrapping key has opened in the present archive.
+    /// The wrapping key that the user has given, or else those of this host.
+    ring: Option<KeyRing>,
+    /// True if `key` is what a given wrapping key has opened in the present archive.
     is_key_required: bool,
 }
 
@@ -137,8 +172,15 @@ impl Keys {
 }
 
 /// Checks the backups of one archive. An error says nothing about them.
-fn judge(archive: Archive<'_>, keys: &Keys, progress: &mut OperationProgress) -> Result<Vec<Verdict>, BackupError> {
-    let check = if has_only_other_keys(archive, keys)? { Check::Unrecorded } else { Check::Everything };
+fn judge(
+    target: &Target,
+    archive: Archive<'_>,
+    keys: &Keys,
+    progress: &mut OperationProgress,
+) -> Result<Vec<Verdict>, BackupError> {
+    let key_damage = damage_of_wrapped_key(archive, keys)?;
+    let is_read = key_damage.is_some() || !has_only_other_keys(archive, keys)?;
+    let check = if is_read { Check::Everything } else { Check::Unrecorded };
     let request = Review {
         check,
         retention: None,
@@ -151,19 +193,43 @@ fn judge(archive: Archive<'_>, keys: &Keys, progress: &mut OperationProgress) ->
     if let Some(error) = reviewed.unrecorded {
         log::warn!("the list and the next backup do not learn of this check: {error}");
     }
+    if is_read {
+        let damaged = reviewed.kept.iter().filter(|found| found.problem.is_some()).count() as u64;
+        note_archive(target, archive, ArchiveEvent::Verified { damaged });
+    }
     let mut verdicts = Vec::new();
     for found in reviewed.kept {
-        let wrong_key = found.manifest.as_ref().and_then(|manifest| keys.check(manifest).err());
-        verdicts.push(Verdict {
+        let mut wrong_key = found.manifest.as_ref().and_then(|manifest| keys.check(manifest).err());
+        if keys.is_key_required && keys.key.is_none() && key_damage.is_some() {
+            wrong_key = None;
+        }
+        let mut verdict = Verdict {
             volume: archive.volume,
             backup: found.id,
             lost_bytes: found.manifest.as_ref().map_or(0, |manifest| manifest.contents.lost.bytes()),
             disk: found.manifest.map(|manifest| manifest.disk.name),
-            needs_other_key: wrong_key.is_some(),
-            problem: wrong_key.or(found.problem).map(|error| error.to_string()),
-        });
+            problem: None,
+            cause: None,
+        };
+        if let Some(error) = &wrong_key {
+            verdict.fail(Cause::OtherKey, error);
+        } else if let Some(error) = &found.problem {
+            verdict.fail(Cause::DamagedData, error);
+        } else if let Some(error) = &key_damage {
+            verdict.fail(Cause::DamagedKey, error);
+        }
+        verdicts.push(verdict);
     }
     Ok(verdicts)
+}
+
+/// What is wrong with the wrapped key of an archive. `None` also if it has none, or one of another site.
+fn damage_of_wrapped_key(archive: Archive<'_>, keys: &Keys) -> Result<Option<BackupError>, BackupError> {
+    let Some(newest) = archive.newest_usable_manifest()? else { return Ok(None) };
+    Ok(match examine(keys.ring.as_ref(), archive, &newest)? {
+        StoredKey::Damaged(error) | StoredKey::Malformed(error) => Some(error),
+        StoredKey::Opens(_) | StoredKey::Missing | StoredKey::Foreign => None,
+    })
 }
 
 /// Whether the given keys open no backup of an archive, so that its pieces need not be read.
@@ -179,6 +245,11 @@ fn has_only_other_keys(archive: Archive<'_>, keys: &Keys) -> Result<bool, Backup
 }
 
 impl Verdict {
+    fn fail(&mut self, cause: Cause, error: &BackupError) {
+        self.cause = Some(cause);
+        self.problem = Some(error.to_string());
+    }
+
     fn line(&self) -> String {
         let disk = self.disk.clone().unwrap_or_else(|| self.volume.to_string());
         let finding = match &self.problem {
@@ -198,6 +269,6 @@ pub(super) fn example() -> impl Serialize {
         disk: Some("a".to_owned()),
         problem: Some("a".to_owned()),
         lost_bytes: 1,
-        needs_other_key: false,
+        cause: None,
     }
 }

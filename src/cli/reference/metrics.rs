@@ -88,10 +88,7 @@ fn example_host() -> Host {
             volume: Some(Uuid::nil()),
             newest_s: 1,
             checked_s: 1,
-            damaged: 0,
-            mended_pieces: 0,
-            surplus: Vec::new(),
-            has_failed: false,
+            ..ScheduledDisk::default()
         }],
         failed_devices: vec![FailedDevice::now("a", None)],
     }

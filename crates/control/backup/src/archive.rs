@@ -104,6 +104,11 @@ impl<'a> Archive<'a> {
         })
     }
 
+    /// Reads the newest manifest that can be used. `None` if the archive has none.
+    pub fn newest_usable_manifest(self) -> Result<Option<Manifest>, BackupError> {
+        self.usable_manifests(&self.backups()?).next().transpose()
+    }
+
     /// Fails if a backup has stored its list and has no manifest. Most likely the target has lost that manifest.
     pub fn check_no_manifest_is_lost(&self, backups: &Backups) -> Result<(), BackupError> {
         for &id in &backups.unfinished {

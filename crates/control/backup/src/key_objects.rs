@@ -69,7 +69,8 @@ impl Archive<'_> {
         Ok(inventory.lists.is_empty() && inventory.pieces().next().is_none())
     }
 
-    fn key_name(&self, wrapping_key: &str) -> String {
+    /// The name of the object that a wrapping key opens.
+    pub fn key_name(&self, wrapping_key: &str) -> String {
         format!("{}{wrapping_key}", self.directory(KEYS))
     }
 }

@@ -68,6 +68,11 @@ impl WrappedKey {
         serde_json::from_slice(content).map_err(|_| UnwrapError::Damaged)
     }
 
+    /// Whether the record has the form of a wrapped key. Only its wrapping key can tell more.
+    pub fn is_well_formed(&self) -> bool {
+        STANDARD.decode(&self.wrapped).is_ok_and(|wrapped| wrapped.len() == WRAPPED_BYTES)
+    }
+
     /// The record as it is stored.
     pub fn render(&self) -> Vec<u8> {
         let mut content = serde_json::to_vec(self).expect("a record of strings and numbers");
@@ -92,6 +97,8 @@ impl WrappedKey {
 }
 
 const FORMAT: u32 = 1;
+/// The length of a key, and of the check that the wrapping adds.
+const WRAPPED_BYTES: usize = 64 + 8;
 /// The contexts of a clone's origin begin with a digit, so none of them equals this one.
 const CONTEXT: &[u8] = b"volume key";
 const SUCCESSOR_CONTEXT: &[u8] = b"next wrapping key";

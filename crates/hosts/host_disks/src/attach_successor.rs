@@ -5,6 +5,7 @@
 
 use crate::attach::{AttachRefusal, id_in_site};
 use crate::files::{change_settings, is_key_in_file, source_of};
+use crate::nightly::record::follow_settings;
 use crate::rekey_keys::KeyFiles;
 use crate::users::user_of;
 use crate::{DiskError, Host};
@@ -50,5 +51,7 @@ pub(crate) fn follow(host: &Host, name: &DiskName, disk: &DiskFile) -> Result<()
         changes.push(Change::remove("dir"));
         changes.push(Change::set("root", host.root.replica_root().display()));
     }
-    change_settings(&disk.file, &changes)
+    change_settings(&disk.file, &changes)?;
+    follow_settings(&host.root, name);
+    Ok(())
 }

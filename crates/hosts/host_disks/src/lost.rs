@@ -10,6 +10,7 @@ use uuid::Uuid;
 
 use crate::error::not_changed;
 use crate::files::{is_key_in_file, is_taken, key_in, move_file, remove_dead_sockets, remove_file};
+use crate::nightly::record::follow_settings;
 use crate::remove::RemoveRefusal;
 use crate::rename::services_of_clones;
 use crate::users::user_of;
@@ -142,7 +143,11 @@ pub fn parked_folder(host: &Host, name: &DiskName) -> Option<PathBuf> {
 /// Removes the settings of a lost disk, once the restored disk has them.
 pub(crate) fn remove_parked_settings(host: &Host, name: &DiskName) -> Result<(), DiskError> {
     let file = parked_file(host, name);
-    if is_taken(&file) { remove_file(&file) } else { Ok(()) }
+    if is_taken(&file) {
+        remove_file(&file)?;
+    }
+    follow_settings(&host.root, name);
+    Ok(())
 }
 
 /// Fails if a clone that is in use has lost its origin, so that only its process can still read that.

@@ -24,6 +24,7 @@ use crate::error::not_changed;
 use crate::files::{change_settings, source_of};
 use crate::host::has_key_file;
 use crate::journal::{CommandLine, NameLock, Unfinished};
+use crate::nightly::record::follow_settings;
 use crate::rekey_keys::KeyFiles;
 use crate::remote_users::host_with_machine;
 use crate::systemd::{ServiceError, State};
@@ -183,6 +184,7 @@ impl Rotation<'_> {
             if is_new {
                 rekey = rekey.have_switched(&old, caller)?;
             }
+            follow_settings(&old.host.root, &rekey.name);
             rekey.await_fill(old.host, caller).map_err(|error| rekey.interrupted(error))?;
         } else if !rekey.awaits_remains {
             if is_new {
@@ -193,6 +195,7 @@ impl Rotation<'_> {
             }
             let replaced = rekey.replace_volume(&old, caller).and_then(|()| rekey.switch_files(&old.disk));
             replaced.map_err(|error| rekey.interrupted(error))?;
+            follow_settings(&old.host.root, &rekey.name);
             // A service that does not start needs other help than this command.
             started = old.host.service(&rekey.name).enter(rekey.service);
         }

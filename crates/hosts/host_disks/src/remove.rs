@@ -12,6 +12,7 @@ use crate::files::{
 };
 use crate::host::{has_key_file, may_have_volume_of, may_need_key_file};
 use crate::journal::NameLock;
+use crate::nightly::record::follow_settings;
 use crate::remote_users::host_with_machine;
 use crate::systemd::State;
 use crate::users::{InUse, await_reconnection, user_of};
@@ -193,7 +194,9 @@ impl<'a> Removal<'a> {
         }
         self.host.journal().end_creation(&self.name)?;
         self.host.journal().end_remains(&self.name)?;
-        remove_file(&self.disk.file)
+        remove_file(&self.disk.file)?;
+        follow_settings(&self.host.root, &self.name);
+        Ok(())
     }
 
     /// Fails while a virtual machine or a block device uses the disk.

@@ -15,6 +15,7 @@ use crate::files::{
 };
 use crate::host::{has_key_file, may_need_key_file};
 use crate::journal::{CommandLine, NameLock, Unfinished};
+use crate::nightly::record::follow_settings;
 use crate::systemd::State;
 use crate::users::{InUse, await_reconnection, user_of};
 use crate::{DiskError, Host, Service, crash};
@@ -233,6 +234,7 @@ impl Rename {
             change_settings(&old_file, &self.settings)?;
             move_file(&old_file, &new_file).map_err(not_changed(&old_file))?;
         }
+        follow_settings(&host.root, &self.old);
         if self.moves_key && are_links_of_one_file(&old_key, &new_key) {
             remove_file(&old_key)?;
         }

@@ -47,6 +47,12 @@ impl Disk {
         run
     }
 
+    /// The first entry in the record of the last night.
+    fn recorded(&self) -> serde_json::Value {
+        let record: serde_json::Value = serde_json::from_slice(&fs::read(self.path(".backups")).unwrap()).unwrap();
+        record[0].clone()
+    }
+
     fn backup_count(&self) -> usize {
         self.json("backup list TARGET").as_array().unwrap().len()
     }
@@ -222,4 +228,46 @@ fn night_names_the_backups_of_earlier_copies_of_the_directory_with_the_command_t
     assert_eq!(disk.backup_count(), 2);
     disk.run(remedy.strip_prefix("sealblk ").unwrap());
     assert_eq!(disk.backup_count(), 1);
+}
+
+#[test]
+fn verify_finds_a_damaged_wrapped_key_and_the_night_mends_it() {
+    let disk = Disk::scheduled("wrapping-key: saved");
+    fs::write(disk.path("saved"), Vec::from_iter(1..=64)).unwrap();
+    disk.run(RUN);
+    let object = disk.objects().into_iter().find(|file| file.parent().unwrap().ends_with("keys")).unwrap();
+    assert_eq!(disk.recorded()["key"]["opens"].as_str(), object.file_name().unwrap().to_str());
+    let passes_elsewhere =
+        || disk.command("backup verify TARGET").env("SEALBLK_DEFAULTS", "").output().unwrap().status.success();
+    assert!(passes_elsewhere());
+
+    let whole = fs::read(&object).unwrap();
+    let mut altered = whole.clone();
+    altered[40] = if whole[40] == b'B' { b'C' } else { b'B' };
+    let shortened = [&whole[..40], &whole[44..]].concat();
+    for content in [&[], &whole[..60], &shortened, &altered] {
+        fs::write(&object, content).unwrap();
+        for words in ["backup verify TARGET", "backup verify TARGET --wrapping-key saved"] {
+            assert!(fail(&mut disk.command(words)).contains("have a damaged wrapped key"));
+        }
+        assert_eq!(passes_elsewhere(), content == altered);
+    }
+    disk.run(RUN);
+    disk.run("backup verify TARGET --wrapping-key saved");
+    fs::rename(&object, object.with_file_name("0123456789abcdef")).unwrap();
+    disk.run("backup verify TARGET");
+}
+
+#[test]
+fn figures_of_one_target_do_not_hold_for_another() {
+    let disk = Disk::scheduled("");
+    disk.run(RUN);
+    assert_eq!(disk.recorded()["key"], "absent");
+    let other = disk.path("unmounted").display().to_string();
+    disk.set("volume", &format!("backup: {other}"));
+    fail(&mut disk.command(RUN));
+    let recorded = disk.recorded();
+    assert_eq!(recorded["target"], other);
+    assert_eq!(recorded["newest_s"], 0);
+    assert_eq!(recorded["key"], "untried");
 }

@@ -5,9 +5,9 @@ use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, output};
 use admin::snapshots::now_s;
 use backup::create::Created;
-use host_disks::nightly::NightlyDisk;
 use host_disks::nightly::group::{Member, Snapshots, take_snapshots};
 use host_disks::nightly::need::{Need, open};
+use host_disks::nightly::{NightlyDisk, key};
 use manager::ManagerError;
 use manager::orders::Refusal;
 
@@ -23,7 +23,7 @@ pub fn look_after(group: Vec<&mut NightlyDisk>, schedule: &str, progress: &mut O
     if members.iter().all(|member| member.need != Need::Backup) {
         for member in &mut members {
             let outcome = skip(member, progress);
-            note(member, outcome);
+            conclude(member, outcome);
         }
         return;
     }
@@ -38,16 +38,18 @@ pub fn look_after(group: Vec<&mut NightlyDisk>, schedule: &str, progress: &mut O
             member.disk.fail_because(failure);
         }
         let outcome = finish(member, backup, progress);
-        note(member, outcome);
+        conclude(member, outcome);
     }
 }
 
-fn note(member: &mut Member<'_>, outcome: Result<(), CliError>) {
+/// Notes the outcome of a disk's night, and tries the wrapped key of its backups.
+fn conclude(member: &mut Member<'_>, outcome: Result<(), CliError>) {
     match outcome {
         Ok(()) => {}
         Err(CliError::Manager(error)) => member.disk.fail(error),
         Err(error) => member.disk.fail_because(error),
     }
+    key::prove(member.disk, &member.target, note_target);
 }
 
 fn skip(member: &mut Member<'_>, progress: &mut OperationProgress) -> Result<(), CliError> {

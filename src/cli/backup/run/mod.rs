@@ -4,7 +4,7 @@
 
 mod group;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
 
@@ -14,7 +14,7 @@ use crate::cli::key::wrapping::wrap_or_warn;
 use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, disk_args, usage};
 use backup::{BackupError, Manifest, Target, TargetPlace};
-use host_disks::nightly::{DiskReader, Disks, fail_at_unmounted_targets, failed_state};
+use host_disks::nightly::{DiskReader, Disks, fail_at_unmounted_targets, failed_state, record};
 use manager::defaults;
 use manager::installed::{DISKS, VOLUMES, disk_files};
 use manager::operations::Watcher;
@@ -45,7 +45,7 @@ pub fn run(args: &RunArgs) -> Result<(), CliError> {
         Ok(defaults) => defaults,
         Err(error) => {
             let states: Vec<ScheduledDisk> = files.iter().map(|file| failed_state(&earlier, file)).collect();
-            if let Err(second) = store_states(&args.state, &states) {
+            if let Err(second) = store_states(args, &earlier, &states) {
                 log::warn!("{second}");
             }
             return Err(error.into());
@@ -65,16 +65,17 @@ pub fn run(args: &RunArgs) -> Result<(), CliError> {
         }
     }
     let states = disks.states();
-    store_states(&args.state, &states)?;
+    store_states(args, &earlier, &states)?;
 
-    if progress.goes_on() {
-        wrap_or_warn();
-    }
     let mut expired = Ok(());
     if let Some(expiry) = ScheduledExpiry::of(&defaults)
         && progress.goes_on()
     {
         expired = let_expire(&disks, &expiry, &schedule);
+    }
+    // This comes last, so that no expired backup is recorded as lacking its key.
+    if progress.goes_on() {
+        wrap_or_warn();
     }
     Failures(states.iter().filter(|state| state.has_failed).count())
         .into_result("disks could not be backed up and pruned, or have lost blocks")?;
@@ -82,8 +83,9 @@ pub fn run(args: &RunArgs) -> Result<(), CliError> {
     expired
 }
 
-fn store_states(dir: &Path, states: &[ScheduledDisk]) -> Result<(), CliError> {
-    ScheduledDisk::write_all(dir, states).map_err(|source| CliError::Open { path: dir.to_owned(), source })
+fn store_states(args: &RunArgs, earlier: &[ScheduledDisk], states: &[ScheduledDisk]) -> Result<(), CliError> {
+    record::store(&args.state, &args.disks, earlier, states)
+        .map_err(|source| CliError::Open { path: args.state.clone(), source })
 }
 
 /// Lets the backups of this host's deleted volumes expire, in all targets that the settings name.

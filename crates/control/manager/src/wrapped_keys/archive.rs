@@ -1,11 +1,37 @@
 //! The wrapped key beside the backups of a volume. It is deleted with the last of them.
 
 use super::{is_in_cluster, ring_of};
+use crate::operations::backup::BackupKey;
 use crate::{ManagerError, VolumeOptions, defaults};
-use backup::Archive;
+use backup::{Archive, BackupError, Manifest};
 use crypto::xts::XtsKey;
 use keys::ring::{KeyId, KeyRing};
-use keys::wrapped::UnwrapError;
+use keys::wrapped::{UnwrapError, WrappedKey};
+
+/// The outcome of [`examine`].
+#[derive(Debug)]
+pub enum StoredKey {
+    /// This wrapping key opens it, and it fits the manifest.
+    Opens(KeyId),
+    Missing,
+    /// It is named after another wrapping key, and looks whole.
+    Foreign,
+    /// It is named after a key of the ring, and yields no key for the backups.
+    Damaged(BackupError),
+    /// It is named after another wrapping key, and no key could open it.
+    Malformed(BackupError),
+}
+
+impl StoredKey {
+    /// The form for the record of nightly backups. `is_expected` is true if this host is meant to have stored a key.
+    pub fn as_recorded(&self, is_expected: bool) -> BackupKey {
+        match self {
+            StoredKey::Opens(id) => BackupKey::Opens(*id),
+            StoredKey::Missing | StoredKey::Foreign if !is_expected => BackupKey::Absent,
+            _ => BackupKey::Broken,
+        }
+    }
+}
 
 /// Loads the wrapping keys, if the backups of a volume with these options are to have its key.
 pub fn ring_for(options: &VolumeOptions) -> Result<Option<KeyRing>, ManagerError> {
@@ -38,13 +64,68 @@ pub fn get(ring: &KeyRing, archive: Archive<'_>) -> Result<Option<XtsKey>, Manag
     Ok(None)
 }
 
+/// Reads the wrapped key of an archive back, and tries it on a manifest. Without a ring, only its form is checked.
+pub fn examine(ring: Option<&KeyRing>, archive: Archive<'_>, newest: &Manifest) -> Result<StoredKey, BackupError> {
+    let stored: Vec<KeyId> = archive.wrapping_keys()?.iter().filter_map(|name| name.parse().ok()).collect();
+    let mut damage = None;
+    for wrapping_key in ring.into_iter().flat_map(KeyRing::keys).filter(|key| stored.contains(&KeyId::of(key))) {
+        match try_out(wrapping_key, archive, newest) {
+            Ok(()) => return Ok(StoredKey::Opens(KeyId::of(wrapping_key))),
+            Err(error) if error.is_of_one_object() => damage = Some(error),
+            Err(error) => return Err(error),
+        }
+    }
+    if let Some(damage) = damage {
+        return Ok(StoredKey::Damaged(damage));
+    }
+    for &id in &stored {
+        match read_record(archive, id) {
+            // The keys of others may be withheld on purpose.
+            Ok(_) | Err(BackupError::Unreadable { .. }) => {}
+            Err(error) if error.is_of_one_object() => return Ok(StoredKey::Malformed(error)),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(if stored.is_empty() { StoredKey::Missing } else { StoredKey::Foreign })
+}
+
+/// Fails unless the object that is named after a wrapping key yields the key of a manifest.
+fn try_out(wrapping_key: &XtsKey, archive: Archive<'_>, manifest: &Manifest) -> Result<(), BackupError> {
+    let id = KeyId::of(wrapping_key);
+    match read_record(archive, id)?.open(wrapping_key, archive.volume) {
+        Ok(key) => manifest.check_key(&key).map_err(|_| damaged(archive, id, "it is not the key of the newest backup")),
+        Err(UnwrapError::Memory(error)) => Err(std::io::Error::other(error).into()),
+        Err(_) => Err(damaged(archive, id, "its wrapping key does not open it")),
+    }
+}
+
+fn read_record(archive: Archive<'_>, id: KeyId) -> Result<WrappedKey, BackupError> {
+    let name = id.to_string();
+    let content = archive.wrapped_key(&name)?.unwrap_or_default();
+    match WrappedKey::parse(&content) {
+        Ok(record) if record.is_well_formed() => Ok(record),
+        Err(UnwrapError::Newer(format)) => {
+            Err(BackupError::Newer { object: archive.key_name(&name), format: format.into() })
+        }
+        Ok(_) | Err(_) => Err(damaged(archive, id, "it is not a wrapped key")),
+    }
+}
+
+fn damaged(archive: Archive<'_>, id: KeyId, reason: &str) -> BackupError {
+    BackupError::Damaged { object: archive.key_name(&id.to_string()), reason: reason.to_owned() }
+}
+
 /// Stores the key under the present wrapping key, unless the archive has that. Then deletes what earlier ones open.
 ///
 /// The caller has checked that `key` is the volume's.
 pub fn put(ring: &KeyRing, archive: Archive<'_>, key: &XtsKey) -> Result<(), ManagerError> {
     let name = ring.id().to_string();
     let content = ring.wrap(archive.volume, key, None);
-    if archive.wrapped_key(&name)?.as_ref() != Some(&content) {
+    let stored = match archive.wrapped_key(&name) {
+        Err(BackupError::Unreadable { .. }) => None,
+        stored => stored?,
+    };
+    if stored.as_ref() != Some(&content) {
         archive.store_wrapped_key(&name, &content)?;
     }
     for id in ring.earlier_ids() {

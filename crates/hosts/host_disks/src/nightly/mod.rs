@@ -1,7 +1,9 @@
 //! The disks of a nightly run, and what becomes of each.
 
 pub mod group;
+pub mod key;
 pub mod need;
+pub mod record;
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -11,7 +13,7 @@ use uuid::Uuid;
 
 use backup::{Target, TargetPlace};
 use manager::installed::DiskFile;
-use manager::operations::backup::{Schedule, ScheduledDisk, check_mounted};
+use manager::operations::backup::{BackupKey, Schedule, ScheduledDisk, check_mounted};
 use manager::settings::{self, Settings};
 use manager::words::one_line;
 use manager::{Handle, ManagerError, VolumeOptions, defaults};
@@ -77,13 +79,17 @@ impl Disks {
             }
             return Ok(());
         };
+        let target = schedule.target.to_string();
+        match state.target.replace(target.clone()) {
+            Some(earlier) if earlier == target => {}
+            Some(_) => forget_figures(state),
+            None => state.key = BackupKey::Untried,
+        }
         let volume = handle_of(file, reader)?;
         let id = volume.id()?;
         self.note_volume(Some(id));
         if state.volume.replace(id) != Some(id) {
-            state.newest_s = 0;
-            state.checked_s = 0;
-            state.damaged = 0;
+            forget_figures(state);
         }
         if let Err(error) = check_settings(&disk, defaults, reader) {
             log_reason(&state.name, format!("nothing is pruned: {error}"));
@@ -159,10 +165,17 @@ pub fn fail_at_unmounted_targets(disks: &mut [NightlyDisk]) {
 /// The state of a disk for which this run has done nothing.
 pub fn failed_state(earlier: &[ScheduledDisk], file: &Path) -> ScheduledDisk {
     let name = file.file_stem().unwrap_or_default().display().to_string();
-    match earlier.iter().find(|disk| disk.name == name) {
+    let disks = file.parent().unwrap_or(file);
+    match earlier.iter().find(|disk| disk.name == name && !record::is_outdated(disk, disks)) {
         Some(known) => ScheduledDisk { has_failed: true, mended_pieces: 0, ..known.clone() },
         None => ScheduledDisk { name, has_failed: true, ..ScheduledDisk::default() },
     }
+}
+
+/// Forgets what was learned of another volume, or in another target.
+fn forget_figures(state: &mut ScheduledDisk) {
+    let ScheduledDisk { name, volume, target, .. } = std::mem::take(state);
+    *state = ScheduledDisk { name, volume, target, ..ScheduledDisk::default() };
 }
 
 fn handle_of(file: &Path, reader: &DiskReader) -> Result<Handle, ManagerError> {

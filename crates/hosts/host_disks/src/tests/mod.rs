@@ -4,6 +4,7 @@
 
 mod add;
 mod attach;
+mod backup_records;
 mod fake_systemd;
 pub mod kill;
 mod lock;

@@ -27,18 +27,18 @@ fn saved(key: XtsKey) -> KeyRing {
 }
 
 impl World {
-    fn with_wrapping_key(mut self) -> World {
+    pub(super) fn with_wrapping_key(mut self) -> World {
         wrapping::create(&self.host).unwrap();
         self.host.options.defaults = Some(self.host.root.defaults());
         self
     }
 
-    fn target(&self) -> Target {
+    pub(super) fn target(&self) -> Target {
         fs::create_dir_all(self.path("backups")).unwrap();
         Target::open(&TargetPlace::Directory(self.path("backups"))).unwrap()
     }
 
-    fn with_backup(self) -> World {
+    pub(super) fn with_backup(self) -> World {
         self.back_up(|| ());
         self
     }
@@ -65,13 +65,13 @@ impl World {
         job.run(&mut Unwatched).unwrap();
     }
 
-    fn rotate(&self) -> Result<(), DiskError> {
+    pub(super) fn rotate(&self) -> Result<(), DiskError> {
         wrapping::replace(&self.host, &new_key())?;
         wrapping::wrap_all(&self.host)?;
         wrapping::retire(&self.host)
     }
 
-    fn ring(&self) -> KeyRing {
+    pub(super) fn ring(&self) -> KeyRing {
         wrapping::required_ring(&self.host).unwrap()
     }
 

@@ -9,7 +9,9 @@
 //! | [`ledger`] | the targets in which this host has stored keys, and how far a rotation has come |
 //! | `wrap` | brings the wrapped keys in all places up to date |
 
+mod evidence;
 pub mod ledger;
+mod unopened;
 mod wrap;
 
 use std::fs;
@@ -29,6 +31,8 @@ use manager::defaults;
 use manager::settings_edit::Change;
 use manager::wrapped_keys::{self, WrappedKeys};
 
+pub use evidence::{ArchiveEvent, note_archive};
+pub use unopened::{UnopenedBackup, unopened_backups};
 pub use wrap::{Failure, Wrapped, wrap_all};
 
 /// Why a command for the wrapping key has failed.

@@ -5,12 +5,12 @@ use std::fs;
 use std::path::PathBuf;
 
 use super::ledger::{KnownTarget, Ledger};
-use super::{WrappingError, required_ring, with_own_defaults};
+use super::{WrappingError, evidence, required_ring, with_own_defaults};
 use crate::error::not_opened;
 use crate::files::key_in;
 use crate::{DiskError, Host, crash};
 use admin::discovery::drive_dirs;
-use backup::{Archive, Manifest, Target, TargetPlace, key_objects};
+use backup::{Archive, BackupError, Manifest, Target, TargetPlace, key_objects};
 use crypto::xts::XtsKey;
 use keys::ring::{KeyRing, without_links};
 use manager::durable::sync_folder_of;
@@ -83,6 +83,8 @@ struct Pass<'a> {
 struct Lacking<'a> {
     archive: Archive<'a>,
     newest: Manifest,
+    /// Why a wrapped key that may be whole was not read. A rotation has to wait for such a key.
+    obstacle: Option<ManagerError>,
 }
 
 impl Pass<'_> {
@@ -172,7 +174,11 @@ impl Pass<'_> {
         if !known.is(&known.place, &key_objects::labels(&target).map_err(ManagerError::from)?) {
             return Err(WrappingError::OtherTarget.into());
         }
-        Ok(self.wrap_archives(&target)?)
+        let wrapped = self.wrap_archives(&target);
+        if let Err(error) = evidence::note_keys(self.host, &target, known) {
+            log::warn!("`sealblk status` does not learn of the keys in {place}: {error}");
+        }
+        Ok(wrapped?)
     }
 
     fn wrap_archives(&mut self, target: &Target) -> Result<(), ManagerError> {
@@ -180,12 +186,23 @@ impl Pass<'_> {
         for archive in Archive::all(target)? {
             archive.delete_keys_if_empty()?;
             crash::point();
-            if let Some(key) = archive::get(&self.ring, archive)? {
-                archive::put(&self.ring, archive, &key)?;
-            } else if let Some(newest) = archive.usable_manifests(&archive.backups()?).next().transpose()?
+            let obstacle = match archive::get(&self.ring, archive) {
+                Ok(Some(key)) => {
+                    archive::put(&self.ring, archive, &key)?;
+                    continue;
+                }
+                Ok(None) => None,
+                Err(
+                    error @ (ManagerError::WrappedKey { .. } | ManagerError::Backup(BackupError::Unreadable { .. })),
+                ) => Some(error),
+                Err(error) => return Err(error),
+            };
+            if let Some(newest) = archive.newest_usable_manifest()?
                 && newest.disk.pvc.is_none()
             {
-                lacking.push(Lacking { archive, newest });
+                lacking.push(Lacking { archive, newest, obstacle });
+            } else if let Some(error) = obstacle {
+                return Err(error);
             }
         }
         if !lacking.is_empty() && archive::are_keys_allowed(&self.host.options)? {
@@ -195,7 +212,7 @@ impl Pass<'_> {
         if lacking.is_empty() {
             self.outcome.targets.insert(target.place().to_string());
         }
-        Ok(())
+        lacking.into_iter().find_map(|one| one.obstacle).map_or(Ok(()), Err)
     }
 
     /// Stores the keys that this host has, and removes their archives from the list.
@@ -206,6 +223,7 @@ impl Pass<'_> {
         for key in files.iter().filter(|file| file.is_file()).filter_map(|file| key_in(file)) {
             self.supply(&key, lacking)?;
         }
+        self.supply_from_folders(lacking)?;
         let is_of_cluster =
             |one: &&Lacking<'_>| one.newest.disk.key.as_ref().is_some_and(|key| !key.starts_with("file:"));
         let volumes: Vec<_> = lacking.iter().filter(|one| !is_of_cluster(one)).map(|one| one.archive.volume).collect();
@@ -215,6 +233,16 @@ impl Pass<'_> {
                 Ok(Some(found)) => self.supply(&found.key, lacking)?,
                 Ok(None) | Err(ManagerError::WrappedKey { .. }) => {}
                 Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores the keys that disks have in wrapped form in their folders.
+    fn supply_from_folders(&self, lacking: &mut Vec<Lacking<'_>>) -> Result<(), ManagerError> {
+        for dir in self.disks.iter().filter_map(|disk| disk.dir.as_ref()) {
+            if let Ok(Some(found)) = folder::get(&self.ring, dir) {
+                self.supply(&found.key, lacking)?;
             }
         }
         Ok(())

@@ -19,7 +19,7 @@ use crate::orders::{Courier, Terms};
 use crate::{Handle, Kind, ManagerError, drive_class, wrapped_keys};
 use admin::snapshots::{SnapshotEdit, now_s};
 use backup::create::{Created, NewBackup, Source, create};
-use backup::{Archive, BackupError, BackupPermit, Disk, Manifest, Provenance, Pvc, Target, TargetPlace, snapshot_name};
+use backup::{Archive, BackupError, BackupPermit, Disk, Provenance, Pvc, Target, TargetPlace, snapshot_name};
 use crypto::derive::WriterKey;
 use crypto::xts::XtsKey;
 use keys::ring::KeyRing;
@@ -103,7 +103,7 @@ impl<'a> BackupJob<'a> {
         if !permit.is_for(superblock.id, &writer_public_key) {
             return Err(BackupError::WrongPermit { volume: superblock.id }.into());
         }
-        let newest = newest_manifest(Archive::new(request.target, superblock.id))?;
+        let newest = Archive::new(request.target, superblock.id).newest_usable_manifest()?;
         let earlier_disk = newest.as_ref().map(|manifest| &manifest.disk);
         let (name, key_source, pvc) = match request.pvc {
             Some(pvc) => (pvc.name, Some(pvc.key_source), Some(pvc.record)),
@@ -282,17 +282,6 @@ fn check_apart(target: &Target) -> Result<(), ManagerError> {
         ))),
         None => Ok(()),
     }
-}
-
-/// The manifest of the newest backup that is not damaged.
-fn newest_manifest(archive: Archive<'_>) -> Result<Option<Manifest>, BackupError> {
-    for &id in archive.backups()?.finished.iter().rev() {
-        match archive.manifest(id) {
-            Err(error) if error.is_of_one_object() => {}
-            manifest => return manifest.map(Some),
-        }
-    }
-    Ok(None)
 }
 
 /// The name by which users know a volume, on any host.

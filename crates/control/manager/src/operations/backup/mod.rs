@@ -37,6 +37,6 @@ pub use restore::{
     RestoredCopies, RestoredVolume, UnfinishedRestore, restore_copies, restore_folder, unfinished_restores,
 };
 pub use schedule::{
-    Days, FreezeCommands, NightlyJob, Schedule, ScheduledDisk, ScheduledExpiry, ScheduledTarget, Surplus,
+    BackupKey, Days, FreezeCommands, NightlyJob, Schedule, ScheduledDisk, ScheduledExpiry, ScheduledTarget, Surplus,
 };
 pub use wrapped_key::{unwrap_key, wrap_key};

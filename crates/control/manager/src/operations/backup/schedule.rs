@@ -1,6 +1,8 @@
 //! The settings of a disk's nightly backups, and the record of their outcome that `sealblk metrics` reads.
 
+use std::fs::File;
 use std::io;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::str::FromStr;
 
@@ -12,7 +14,9 @@ use crate::settings::{self, Settings};
 use crate::{ManagerError, times};
 use backup::review::Check;
 use backup::{Retention, TargetPlace};
+use block_io::replace::OWNER_ONLY;
 use disk_format::{StateFile, StateKind};
+use keys::ring::KeyId;
 
 /// The value of the setting `backup`. `None` stands for `off`.
 #[derive(Clone, Debug)]
@@ -147,7 +151,7 @@ where
 }
 
 /// The state of a disk's nightly backups, as of this host's last attempt.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScheduledDisk {
     pub name: String,
     /// `None` if the disk's volume was not found.
@@ -166,10 +170,32 @@ pub struct ScheduledDisk {
     pub mended_pieces: u64,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub surplus: Vec<Surplus>,
+    #[serde(default)]
+    pub key: BackupKey,
+    /// The target for which all this holds, as the schedule names it. `None` in a record of release 0.9.0.
+    #[serde(default)]
+    pub target: Option<String>,
+}
+
+/// What is known of the wrapped key beside a disk's backups.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BackupKey {
+    /// The record is of release 0.9.0, the target has no backup, or the attempt has failed.
+    #[default]
+    Untried,
+    /// The disk is not encrypted.
+    Unneeded,
+    /// The key was read back from the target, opened with this wrapping key, and fits the newest manifest.
+    Opens(KeyId),
+    /// The target has no key of this host, which stores none: it has no wrapping key, or `backup-keys` is off.
+    Absent,
+    /// The key is damaged, foreign or gone, and was not replaced.
+    Broken,
 }
 
 /// Something that a target keeps beyond a disk's rules, until a person gives it up.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Surplus {
     pub description: String,
     /// The command that deletes it.
@@ -193,12 +219,20 @@ impl ScheduledDisk {
         file_in(dir).read().unwrap_or_default()
     }
 
-    /// Replaces the record in a directory, so that a reader never sees a part of it.
-    pub fn write_all(dir: &Path, disks: &[ScheduledDisk]) -> io::Result<()> {
-        if disks.is_empty() {
-            return file_in(dir).remove();
+    /// Changes the record in a directory, under a lock. A reader never sees a part of the change.
+    pub fn change_all(dir: &Path, edit: impl FnOnce(&mut Vec<ScheduledDisk>)) -> io::Result<()> {
+        // A replica has the lock of the directory itself.
+        let mut options = File::options();
+        options.write(true).create(true).truncate(false).mode(OWNER_ONLY);
+        let lock = options.open(dir.join(LOCK))?;
+        lock.lock()?;
+        let before = ScheduledDisk::read_all(dir);
+        let mut disks = before.clone();
+        edit(&mut disks);
+        if disks == before {
+            return Ok(());
         }
-        file_in(dir).write(&disks.to_vec())
+        if disks.is_empty() { file_in(dir).remove() } else { file_in(dir).write(&disks) }
     }
 }
 
@@ -209,3 +243,4 @@ fn file_in(dir: &Path) -> StateFile<Vec<ScheduledDisk>> {
 const DAYS_MAX: u64 = 3660;
 /// No disk's directory has such a name.
 const FILE: &str = ".backups";
+const LOCK: &str = ".backups.lock";

@@ -1,0 +1,191 @@
+//! Tries the wrapped keys in a target, and leaves the results for `sealblk status`, which opens no target.
+
+use std::collections::BTreeMap;
+
+use uuid::Uuid;
+
+use super::ledger::{KnownTarget, Ledger};
+use super::unopened::{self, OwnArchive};
+use super::{ring, with_own_defaults};
+use crate::nightly::record::EntriesOfTarget;
+use crate::{DiskError, Host};
+use backup::review::CheckRecord;
+use backup::{Archive, BackupError, Target, key_objects};
+use keys::ring::KeyRing;
+use manager::ManagerError;
+use manager::operations::backup::BackupKey;
+use manager::wrapped_keys::archive::{self, StoredKey};
+
+/// What a command has done with the backups of a volume.
+#[derive(Clone, Copy)]
+pub enum ArchiveEvent {
+    /// It has read them back, and so many are not whole.
+    Verified { damaged: u64 },
+    /// It has deleted one.
+    Deleted,
+}
+
+/// Brings this host's records of one archive up to date. Does nothing for a target that the host does not use.
+pub fn note_archive(host: &Host, target: &Target, volume: Uuid, event: ArchiveEvent) -> Result<(), DiskError> {
+    let scheduled = EntriesOfTarget::find(&host.root, target);
+    if scheduled.has(volume) {
+        let figures = Figures::after(event, Archive::new(target, volume)).map_err(ManagerError::from)?;
+        scheduled.change(|id, state| {
+            if id == volume {
+                state.damaged = figures.damaged;
+                state.newest_s = state.newest_s.min(figures.newest_s_max);
+            }
+        })?;
+    }
+    let known = find_in_ledger(host, target)?;
+    if known.is_none() && !scheduled.has(volume) {
+        return Ok(());
+    }
+    Look::take(host, target, Some(volume))?.store(host, &scheduled, known.as_ref())
+}
+
+/// Brings this host's records of all wrapped keys in a target up to date.
+pub(super) fn note_keys(host: &Host, target: &Target, known: &KnownTarget) -> Result<(), DiskError> {
+    // An entry that a run adds later may be of a backup that this look has missed.
+    let scheduled = EntriesOfTarget::find(&host.root, target);
+    Look::take(host, target, None)?.store(host, &scheduled, Some(known))
+}
+
+fn find_in_ledger(host: &Host, target: &Target) -> Result<Option<KnownTarget>, DiskError> {
+    let place = target.place().to_string();
+    for entry in Ledger::of(&host.root).read()?.targets.into_iter().filter(|entry| entry.target.place == place) {
+        if entry.target.is(&place, &key_objects::labels(target).map_err(ManagerError::from)?) {
+            return Ok(Some(entry.target));
+        }
+    }
+    Ok(None)
+}
+
+/// What an event means for the record of the nightly run.
+struct Figures {
+    damaged: u64,
+    /// The time of the newest backup that can be left.
+    newest_s_max: u64,
+}
+
+impl Figures {
+    fn after(event: ArchiveEvent, archive: Archive<'_>) -> Result<Figures, BackupError> {
+        if let ArchiveEvent::Verified { damaged } = event {
+            return Ok(Figures { damaged, newest_s_max: u64::MAX });
+        }
+        let left = archive.backups()?.finished;
+        let checks = CheckRecord::read(archive)?.map(|record| record.backups).unwrap_or_default();
+        let damaged = checks.iter().filter(|(id, checked)| left.contains(id) && checked.problem.is_some());
+        let newest = archive.newest_usable_manifest()?;
+        Ok(Figures {
+            damaged: damaged.count() as u64,
+            newest_s_max: newest.map_or(0, |newest| newest.snapshot.taken_s),
+        })
+    }
+}
+
+/// The wrapped keys of a target, as they were read back.
+struct Look {
+    /// The one volume that was looked at. `None` for all.
+    only: Option<Uuid>,
+    /// The archives that have backups.
+    found: BTreeMap<Uuid, Found>,
+    /// The archives that could not be read.
+    unseen: Vec<Uuid>,
+    /// True if this host stores keys with its backups.
+    stores_keys: bool,
+}
+
+/// The wrapped key of one archive.
+struct Found {
+    disk: String,
+    key: StoredKey,
+}
+
+impl Look {
+    /// Looks at a target, and does so again if a rotation has begun meanwhile.
+    fn take(host: &Host, target: &Target, only: Option<Uuid>) -> Result<Look, DiskError> {
+        let first_ring = ring(host)?;
+        let look = Look::with_ring(host, first_ring.as_ref(), target, only)?;
+        let last_ring = ring(host)?;
+        if last_ring.as_ref().map(KeyRing::id) == first_ring.as_ref().map(KeyRing::id) {
+            return Ok(look);
+        }
+        Ok(Look::with_ring(host, last_ring.as_ref(), target, only)?)
+    }
+
+    fn with_ring(
+        host: &Host,
+        ring: Option<&KeyRing>,
+        target: &Target,
+        only: Option<Uuid>,
+    ) -> Result<Look, ManagerError> {
+        let stores_keys = ring.is_some() && archive::are_keys_allowed(&with_own_defaults(host).options)?;
+        let mut look = Look { only, found: BTreeMap::new(), unseen: Vec::new(), stores_keys };
+        let archives = match only {
+            Some(volume) => vec![Archive::new(target, volume)],
+            None => Archive::all(target)?,
+        };
+        for archive in archives {
+            match look.add(ring, archive) {
+                Ok(()) => {}
+                // A bucket would take minutes for each further failure.
+                Err(error) if !target.is_directory() => return Err(error.into()),
+                Err(error) => {
+                    log::warn!("the wrapped key in the backups of volume {} was not tried: {error}", archive.volume);
+                    look.unseen.push(archive.volume);
+                }
+            }
+        }
+        Ok(look)
+    }
+
+    fn add(&mut self, ring: Option<&KeyRing>, archive: Archive<'_>) -> Result<(), BackupError> {
+        if let Some(newest) = archive.newest_usable_manifest()? {
+            let key = archive::examine(ring, archive, &newest)?;
+            self.found.insert(archive.volume, Found { disk: newest.disk.name, key });
+        }
+        Ok(())
+    }
+
+    fn covers(&self, volume: Uuid) -> bool {
+        self.only.is_none_or(|only| only == volume) && !self.unseen.contains(&volume)
+    }
+
+    fn store(
+        &self,
+        host: &Host,
+        scheduled: &EntriesOfTarget<'_>,
+        known: Option<&KnownTarget>,
+    ) -> Result<(), DiskError> {
+        if let Some(known) = known {
+            unopened::change(&host.root, |archives| self.update_archives(archives, known))?;
+        }
+        scheduled.change(|volume, state| state.key = self.key_after(volume, state.key))
+    }
+
+    fn key_after(&self, volume: Uuid, earlier: BackupKey) -> BackupKey {
+        if !self.covers(volume) || earlier == BackupKey::Unneeded {
+            return earlier;
+        }
+        let Some(found) = self.found.get(&volume) else { return BackupKey::Untried };
+        let has_had_key =
+            matches!(earlier, BackupKey::Opens(_) | BackupKey::Broken) || matches!(found.key, StoredKey::Foreign);
+        found.key.as_recorded(self.stores_keys && has_had_key)
+    }
+
+    fn update_archives(&self, archives: &mut Vec<OwnArchive>, known: &KnownTarget) {
+        // A drive that is away cannot be told from a target that was emptied. Its archives count again when it returns.
+        for away in archives.iter_mut().filter(|one| one.target.place == known.place && one.target != *known) {
+            away.is_unopened = false;
+        }
+        let earlier: Vec<_> = archives.extract_if(.., |one| one.target == *known && self.covers(one.volume)).collect();
+        for (&volume, found) in &self.found {
+            let is_own = matches!(found.key, StoredKey::Opens(_) | StoredKey::Damaged(_));
+            if is_own || earlier.iter().any(|one| one.volume == volume) {
+                let is_unopened = found.key.as_recorded(self.stores_keys) == BackupKey::Broken;
+                archives.push(OwnArchive { target: known.clone(), volume, disk: found.disk.clone(), is_unopened });
+            }
+        }
+    }
+}
