@@ -5,6 +5,7 @@
 
 mod families;
 mod fixture;
+mod members;
 mod scenarios;
 mod upkeep;
 mod views;

@@ -105,6 +105,8 @@ pub enum SiteError {
     NoView,
     #[error("etcd has no majority")]
     NoMajority,
+    #[error("the members of etcd have different data, so none is added or replaced: see `sealblk status`")]
+    MembersDiffer,
     #[error("etcd does not have the members that it should have yet: see `journalctl -u sealblk-site` on each host")]
     Unsettled,
     #[error("the defaults name an etcd from before the site's last recovery: invite this host again")]

@@ -10,6 +10,7 @@
 //! | [`node`], [`record`] | a node's name and addresses, and the file that says that this host is that node |
 //! | [`tend`] | the rounds of the service on each host |
 //! | [`seating`], [`members`] | decide which hosts are members of etcd, and carry that out |
+//! | `audit`, `raft_log` | find members with other data, and voters without a vote |
 //! | [`dump_file`], `roster`, `host_state` | the content of etcd beside the copies, and the records of the hosts in it |
 //! | [`news`] | what hosts tell each other without etcd |
 //! | [`go_back`] | what keeps a host, with or without a site, from going back to an earlier release |
@@ -20,6 +21,7 @@
 
 #![forbid(unsafe_code)]
 
+mod audit;
 mod checks;
 mod disks;
 pub mod dump_file;
@@ -40,6 +42,7 @@ mod local_etcd;
 pub mod members;
 pub mod news;
 pub mod node;
+mod raft_log;
 pub mod record;
 pub mod recover;
 pub mod relocate;

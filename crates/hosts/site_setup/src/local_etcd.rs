@@ -12,6 +12,7 @@ use crate::error::{ForeignEtcd, of_file};
 use crate::files::{self, PUBLIC};
 use crate::news::Generation;
 use crate::node::{CLIENT_PORT, PEER_PORT};
+use crate::raft_log::RaftRoles;
 use crate::seating::Seating;
 use crate::secrets::certificate_paths;
 use crate::{SiteError, SiteFiles, SiteNode, revocation, room};
@@ -20,7 +21,7 @@ use host_disks::{Host, Service};
 use manager::ViewPlace;
 use manager::durable::{move_durably, remove_durably};
 use manager::options::EtcdOptions;
-use view_store::membership::EtcdMember;
+use view_store::membership::{EtcdMember, EtcdSurvey};
 
 /// The etcd of this host.
 pub(crate) struct LocalEtcd<'a> {
@@ -142,6 +143,7 @@ impl<'a> LocalEtcd<'a> {
     /// Adds the settings that an earlier release has not written. Those that a person has changed stay.
     pub fn add_missing_settings(&self) -> Result<(), SiteError> {
         revocation::create_missing_list(&self.files)?;
+        self.turn_start_check_off()?;
         let earlier = files::read(&self.settings_file())?.unwrap_or_default();
         let mut missing = self.own_settings(&FirstStart::Fail);
         missing.retain(|(name, _)| !earlier.contains(&format!("ETCD_{name}=")));
@@ -151,6 +153,16 @@ impl<'a> LocalEtcd<'a> {
         let added: String = missing.iter().map(|(name, value)| format!("ETCD_{name}={value}\n")).collect();
         files::write(&self.files.restart_due(), "", PUBLIC, None)?;
         files::write(&self.settings_file(), &format!("{}\n{added}", earlier.trim_end()), PUBLIC, None)
+    }
+
+    /// Turns off the check that release 0.9.0 has turned on. That needs no restart.
+    fn turn_start_check_off(&self) -> Result<(), SiteError> {
+        let earlier = files::read(&self.settings_file())?.unwrap_or_default();
+        let settings = earlier.replace(&format!("{START_CHECK}=true"), &format!("{START_CHECK}=false"));
+        if settings == *earlier || !earlier.starts_with(HEADING) {
+            return Ok(());
+        }
+        files::write(&self.settings_file(), &settings, PUBLIC, None)
     }
 
     /// Whether etcd runs with other settings or authorities than its files have.
@@ -215,6 +227,25 @@ impl<'a> LocalEtcd<'a> {
     /// Whether etcd has the log of a member.
     pub fn has_data(&self) -> Result<bool, SiteError> {
         files::exists(&self.data().join("member/wal"))
+    }
+
+    /// The roles in the log of this host's member. `None` unless that log has all changes that a survey has seen.
+    pub fn raft_roles(&self, survey: &EtcdSurvey, options: &EtcdOptions) -> Result<Option<RaftRoles>, SiteError> {
+        if !survey
+            .members
+            .iter()
+            .any(|member| member.peer_url == self.node.peer_url() && member.votes && member.answers)
+        {
+            return Ok(None);
+        }
+        // The member confirms a majority only after it has caught up.
+        let place: ViewPlace =
+            format!("etcd:{}", self.node.client_url()).parse().map_err(manager::ManagerError::usage)?;
+        if !place.membership(options).expect("the place is an etcd").survey()?.has_majority {
+            return Ok(None);
+        }
+        let dir = self.data().join("member");
+        RaftRoles::read(&dir).map(Some).map_err(of_file(&dir))
     }
 
     /// Whether anything is left of a seat.
@@ -315,8 +346,8 @@ impl<'a> LocalEtcd<'a> {
             // etcd 3.5.16 leaves promoted members in its database as learners (etcd-io/etcd#19557). 3.6 mends that, but
             // checks this limit first. Earlier releases ignore the setting.
             ("MAX_LEARNERS", "9".to_owned()),
-            // A member whose data differs from that of the others fails, and is then replaced.
-            ("EXPERIMENTAL_INITIAL_CORRUPT_CHECK", "true".to_owned()),
+            // The check stops the member that starts, also if another one is damaged. The service compares them instead.
+            (START_CHECK, "false".to_owned()),
         ]
     }
 
@@ -349,6 +380,8 @@ const HEADING: &str = "# Written by `sealblk site`, which keeps the settings tha
 const FIRST_START: &str = "# This member has not started yet.";
 /// The setting from which a new etcd derives its id.
 const TOKEN: &str = "ETCD_INITIAL_CLUSTER_TOKEN=sealblk-";
+/// The setting by which a member compares itself with the others when it starts.
+const START_CHECK: &str = "EXPERIMENTAL_INITIAL_CORRUPT_CHECK";
 const UNSEEN_PORT: u16 = 2378;
 /// The first release of etcd that has learners.
 const VERSION_MIN: [u32; 2] = [3, 4];

@@ -4,6 +4,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::audit::Audit;
 use crate::disks::{self, Refresh};
 use crate::local_etcd::LocalEtcd;
 use crate::node::client_urls_in;
@@ -12,7 +13,8 @@ use crate::seating::{Seat, SeatChange, Seating};
 use crate::{SiteError, SiteFiles, SiteNode, install};
 use host_disks::Host;
 use manager::settings_edit::Change;
-use view_store::membership::{MemberId, Membership};
+use view_store::membership::{EtcdMember, MemberId, Membership};
+use view_store::site::NodeState;
 
 /// What a host remembers of etcd's members from round to round.
 #[derive(Default)]
@@ -53,14 +55,14 @@ impl Members {
         host: &Host,
         node: &SiteNode,
         seating: &Seating,
+        audit: &Audit,
         etcd: &mut dyn Membership,
     ) -> Result<(), SiteError> {
         let local = LocalEtcd::new(host, node);
         let late_leaver = self.late_leaver.take();
         self.silent_learner = silence_of_learner(seating, self.silent_learner);
         let own = seating.seat_of(node);
-        if own.is_none()
-            && let Some(seat) = seating.seat_named(&node.name)
+        if let Some(seat) = seating.seat_left_by(node)
             && local.has_data()?
         {
             return move_member(seat, node, seating, etcd);
@@ -71,6 +73,17 @@ impl Members {
         }
         if seating.is_full() {
             return self.reclaim_space(own, seating, etcd);
+        }
+        if audit.is_disputed() {
+            // A new member may get the damaged data, and would then help to outvote the sound one.
+            return match seating.next_change() {
+                Some(change @ SeatChange::Remove(id))
+                    if seating.state_of(id) == Some(NodeState::Removed) && !seating.is_handed_over(id) =>
+                {
+                    make_change(change, seating, etcd)
+                }
+                _ => Ok(()),
+            };
         }
         match (seating.next_change(), own) {
             (Some(SeatChange::Remove(id)), _)
@@ -155,8 +168,12 @@ impl Members {
     }
 }
 
-/// Tells etcd the new address of this host's member.
+/// Tells etcd the new address of this host's member. A learner gives its seat up instead, and its host applies anew:
+/// with a new address, etcd would list it as a voter and never give it a vote.
 fn move_member(seat: &Seat, node: &SiteNode, seating: &Seating, etcd: &mut dyn Membership) -> Result<(), SiteError> {
+    if !seat.member.votes {
+        return make_change(SeatChange::Remove(seat.member.id), seating, etcd);
+    }
     match etcd.set_peer_url(seat.member.id, &node.peer_url()) {
         Ok(()) => log::info!("this host's member of etcd has the address {} now", node.address),
         // Another member may still have that address.
@@ -186,7 +203,7 @@ fn note_members(host: &Host, seating: &Seating) -> Result<(), SiteError> {
 fn make_change(change: SeatChange, seating: &Seating, etcd: &mut dyn Membership) -> Result<(), SiteError> {
     let name_of = |id: MemberId| {
         let member = seating.seats.iter().map(|seat| &seat.member).find(|member| member.id == id);
-        member.map(|member| member.name.clone().unwrap_or_else(|| member.peer_url.clone())).unwrap_or_default()
+        member.map(EtcdMember::label).unwrap_or_default()
     };
     match change {
         SeatChange::Promote(id) => {
@@ -216,13 +233,14 @@ impl Silence {
 /// Waits until the hosts have given etcd the members that it should have. Returns `None` at once on a host whose etcd
 /// sealblk does not look after.
 pub fn await_settled(host: &Host) -> Result<Option<Seating>, SiteError> {
-    if HostRecord::read(&SiteFiles::new(&host.root))?.is_none() {
-        return Ok(None);
-    }
+    let Some(record) = HostRecord::read(&SiteFiles::new(&host.root))? else { return Ok(None) };
     let begun = Instant::now();
     let mut has_told = false;
     loop {
         let error = match Seating::read(host) {
+            Ok(seating) if seating.seat_left_by(&record.node).is_some_and(|seat| !seat.member.votes) => {
+                SiteError::Unsettled
+            }
             Ok(seating) if seating.is_settled() => return Ok(Some(seating)),
             // The learner is the only one that is missing, and no host waits for its seat.
             Ok(seating) if is_only_learner_away(&seating) => return Ok(Some(seating)),

@@ -7,6 +7,7 @@
 //!   been the learner, and has answered.
 //! - A node that is draining or removed hands its seat on. A voter goes only if a majority of the others answers.
 //! - So does a voter that shares its zone with another, if a zone without a voter has a node.
+//! - A member that is listed as a voter and lacks its vote cannot be promoted. It goes first, and its host applies anew.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -145,6 +146,16 @@ impl Seating {
         self.seats.iter().find(|seat| seat.member.name.as_deref() == Some(node.as_str()))
     }
 
+    /// The seat that a node still has at an earlier address.
+    pub(crate) fn seat_left_by(&self, node: &SiteNode) -> Option<&Seat> {
+        if self.seat_of(node).is_some() { None } else { self.seat_named(&node.name) }
+    }
+
+    /// The state of the node that has a member. `None` for a member on a host that is no node.
+    pub(crate) fn state_of(&self, member: MemberId) -> Option<NodeState> {
+        self.seats.iter().find(|seat| seat.member.id == member)?.state
+    }
+
     /// The setting `view` that names all members.
     pub(crate) fn view(&self) -> String {
         let addresses = self.seats.iter().filter_map(|seat| HostAddress::of_endpoint(&seat.member.peer_url));
@@ -164,6 +175,9 @@ impl Seating {
 
     /// The next change that any host may make.
     pub fn next_change(&self) -> Option<SeatChange> {
+        if let Some(seat) = self.seats.iter().find(|seat| seat.member.lacks_vote && seat.state.is_some()) {
+            return self.can_do_without(seat.member.id).then_some(SeatChange::Remove(seat.member.id));
+        }
         // From 3.6 on, etcd accepts two hosts that apply at the same time.
         let learners = self.seats.iter().filter(|seat| !seat.member.votes && seat.state.is_some());
         if learners.clone().count() > 1 {
@@ -218,7 +232,7 @@ impl Seating {
     }
 
     pub fn voters(&self) -> impl Iterator<Item = &Seat> {
-        self.seats.iter().filter(|seat| seat.member.votes)
+        self.seats.iter().filter(|seat| seat.member.has_vote())
     }
 
     fn staying_voters(&self) -> usize {
@@ -314,6 +328,7 @@ mod tests {
                 name,
                 peer_url,
                 votes,
+                lacks_vote: false,
                 answers,
                 is_cut_off: false,
                 alarms: Vec::new(),
@@ -453,6 +468,20 @@ mod tests {
         assert_eq!(state(2, true), Some(NodeState::Active));
         assert_eq!(state(2, false), Some(NodeState::Removed));
         assert_eq!(state(3, false), None);
+    }
+
+    #[test]
+    fn member_without_its_vote_goes_first_and_counts_for_no_majority() {
+        let second_lacks_vote = |members| {
+            let mut seating = seating(members, 0);
+            seating.seats[1].member.lacks_vote = true;
+            seating
+        };
+        for members in ["V V", "V V-", "Vd V", "V V L", "Vr V V"] {
+            assert_eq!(second_lacks_vote(members).next_change(), Some(SeatChange::Remove(MemberId(1))), "{members}");
+        }
+        assert!(!second_lacks_vote("V V").can_do_without(MemberId(0)));
+        assert_eq!(second_lacks_vote("V V V-").next_change(), None);
     }
 
     #[test]

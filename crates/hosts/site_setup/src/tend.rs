@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use crate::audit::Audit;
 use crate::dump_file::DumpKeeper;
 use crate::host_state::HostState;
 use crate::local_etcd::LocalEtcd;
@@ -19,7 +20,7 @@ use host_disks::Host;
 use manager::VolumeOptions;
 use manager::site::hosts::HostSite;
 use model::NodeName;
-use view_store::membership::Membership;
+use view_store::membership::{EtcdSurvey, Membership};
 use view_store::site::{RecordKind, SiteStore};
 
 /// The part of one host in looking after its site.
@@ -27,6 +28,7 @@ pub struct Tender {
     host: Host,
     files: SiteFiles,
     members: Members,
+    audit: Audit,
     dump_keeper: DumpKeeper,
     rotator: Rotator,
     /// What etcd had when it was read last.
@@ -60,6 +62,7 @@ impl Tender {
             files: SiteFiles::new(&host.root),
             host,
             members: Members::default(),
+            audit: Audit::default(),
             dump_keeper: DumpKeeper::default(),
             rotator: Rotator::default(),
             roster: None,
@@ -94,7 +97,17 @@ impl Tender {
 
         let options = install::options_of_services(&self.host)?;
         let mut etcd = install::membership(&options)?;
-        let seating = self.read_etcd(&options, &mut *etcd, record.generation);
+        let seating = match survey_with_majority(&mut *etcd) {
+            Ok(mut survey) => {
+                self.troubles.extend(self.audit.mark_lacking_votes(&mut survey, &local, &options.etcd).err());
+                let seating = self.read_etcd(survey.clone(), &options, &*etcd, record.generation);
+                if self.replace_outvoted(node, &survey, seating.as_ref().ok(), &mut *etcd)? {
+                    return Ok(Pace::Busy);
+                }
+                seating
+            }
+            Err(error) => Err(error),
+        };
         let dump = self.roster.as_ref().filter(|_| seating.is_ok()).map(|roster| &roster.dump);
         self.troubles.extend(self.dump_keeper.keep(self.host.root.replica_root(), node, dump).err());
         let is_all_well = seating.as_ref().is_ok_and(|seating| seating.voters().all(|seat| seat.member.answers));
@@ -112,17 +125,43 @@ impl Tender {
         pace
     }
 
-    /// Reads the content and the members of etcd.
+    /// Compares the members from time to time, and before any change. Returns whether one was removed for its data.
+    /// Damaged data may be the reason why there is no `seating`.
+    fn replace_outvoted(
+        &mut self,
+        node: &SiteNode,
+        survey: &EtcdSurvey,
+        seating: Option<&Seating>,
+        etcd: &mut dyn Membership,
+    ) -> Result<bool, SiteError> {
+        self.troubles.extend(self.audit.note_replacement(survey, etcd).err());
+        if let Some(seating) = seating
+            && seating.is_settled()
+            && !self.audit.is_disputed()
+            && (seating.seat_of(node).is_none() || self.audit.is_fresh(survey))
+        {
+            return Ok(false);
+        }
+        match self.audit.compare(survey, etcd) {
+            Ok(Some(outvoted)) if seating.is_none_or(|seating| seating.state_of(outvoted.id).is_some()) => {
+                self.audit.replace(outvoted, etcd)?;
+                return Ok(true);
+            }
+            Ok(_) if self.audit.is_disputed() => self.troubles.push(SiteError::MembersDiffer),
+            Ok(_) => {}
+            Err(error) => self.troubles.push(error),
+        }
+        Ok(false)
+    }
+
+    /// Reads the content of etcd, and finds the nodes of its members.
     fn read_etcd(
         &mut self,
+        survey: EtcdSurvey,
         options: &VolumeOptions,
-        etcd: &mut dyn Membership,
+        etcd: &dyn Membership,
         generation: Generation,
     ) -> Result<Seating, SiteError> {
-        let survey = etcd.survey()?;
-        if !survey.has_majority {
-            return Err(SiteError::NoMajority);
-        }
         if let Some(dump) = etcd.database().dump(self.roster.as_ref().map(|roster| &roster.dump))? {
             if Generation::of(&dump) < generation {
                 return Err(SiteError::EarlierEtcd);
@@ -184,7 +223,7 @@ impl Tender {
         ];
         self.troubles.extend(duties.into_iter().filter_map(Result::err));
         let local = LocalEtcd::new(&self.host, node);
-        let changed = self.members.advance(&self.host, node, seating, etcd);
+        let changed = self.members.advance(&self.host, node, seating, &self.audit, etcd);
         let is_restarting = local.is_restart_due()?;
         if is_restarting && is_turn_to_restart(node, roster, seating) {
             local.restart_if_due()?;
@@ -250,10 +289,18 @@ impl Tender {
     }
 }
 
+fn survey_with_majority(etcd: &mut dyn Membership) -> Result<EtcdSurvey, SiteError> {
+    let survey = etcd.survey()?;
+    if survey.has_majority { Ok(survey) } else { Err(SiteError::NoMajority) }
+}
+
 /// Whether this host's etcd can restart without a loss of the majority that a wait would avoid.
 fn is_turn_to_restart(node: &SiteNode, roster: &Roster, seating: &Seating) -> bool {
     if !seating.seat_of(node).is_some_and(|seat| seat.member.votes && seat.member.answers) {
         return true;
+    }
+    if seating.seats.iter().any(|seat| seat.member.lacks_vote && seat.state.is_some()) {
+        return false;
     }
     let is_voter = |name: &NodeName| seating.seat_named(name).is_some_and(|seat| seat.member.votes);
     let mut due = roster

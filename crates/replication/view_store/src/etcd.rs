@@ -12,9 +12,11 @@
 //!
 //! There is no open connection between two changes.
 
+mod compare;
 mod database;
 mod members;
 mod site;
+mod votes;
 
 use std::error::Error;
 use std::path::PathBuf;

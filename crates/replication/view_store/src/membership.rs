@@ -8,13 +8,16 @@ pub trait Membership: Send {
     /// Lists the members, and asks each for its condition. Ends within three seconds, also without a majority.
     fn survey(&mut self) -> Result<EtcdSurvey, ViewStoreError>;
 
+    /// Compares the data of the members that have answered a survey, at one revision. Ends within a second.
+    fn compare(&mut self, survey: &EtcdSurvey) -> Agreement;
+
     /// Adds a member that does not vote. A learner that never starts costs no majority.
     fn add_learner(&mut self, peer_url: &str) -> Result<(), ViewStoreError>;
 
     /// Lets a learner vote. etcd refuses until the learner has caught up.
     fn promote(&mut self, member: MemberId) -> Result<(), ViewStoreError>;
 
-    /// Gives a member another address.
+    /// Gives a voter another address. A learner would [lack its vote](EtcdMember::lacks_vote) for good.
     fn set_peer_url(&mut self, member: MemberId, peer_url: &str) -> Result<(), ViewStoreError>;
 
     /// Removes a member for good.
@@ -35,6 +38,19 @@ pub struct EtcdSurvey {
     pub has_majority: bool,
 }
 
+/// Whether the members of an etcd have the same data.
+#[derive(Debug)]
+pub enum Agreement {
+    /// No two members that answer differ. A learner that has not caught up is left out.
+    Equal,
+    /// The [labels](EtcdMember::label) of the members that a majority of the voters, and at least two, contradict.
+    Outvoted(Vec<String>),
+    /// Members differ, and no such majority agrees.
+    Split,
+    /// A voter that has answered the survey could not be read, and the others do not differ.
+    Unknown(ViewStoreError),
+}
+
 /// The number by which etcd knows a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberId(pub u64);
@@ -47,8 +63,10 @@ pub struct EtcdMember {
     pub name: Option<String>,
     /// The URL at which the other members reach it.
     pub peer_url: String,
-    /// False for a learner.
+    /// False for a member that etcd lists as a learner.
     pub votes: bool,
+    /// True for a member that etcd lists as a voter, while Raft gives it no vote.
+    pub lacks_vote: bool,
     /// False also for a member that is cut off.
     pub answers: bool,
     /// True for a member that runs, and has no leader although the others have one.
@@ -60,6 +78,18 @@ pub struct EtcdMember {
 impl EtcdSurvey {
     /// The members that vote.
     pub fn voters(&self) -> impl Iterator<Item = &EtcdMember> {
-        self.members.iter().filter(|member| member.votes)
+        self.members.iter().filter(|member| member.has_vote())
+    }
+}
+
+impl EtcdMember {
+    /// Whether the member counts for a majority.
+    pub fn has_vote(&self) -> bool {
+        self.votes && !self.lacks_vote
+    }
+
+    /// The member's name, or its URL until it has started.
+    pub fn label(&self) -> String {
+        self.name.clone().unwrap_or_else(|| self.peer_url.clone())
     }
 }

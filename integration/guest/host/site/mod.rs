@@ -5,6 +5,7 @@ mod certificates;
 mod classes;
 mod drives;
 mod etcd;
+mod etcd_audit;
 mod hosts;
 mod key_servers;
 mod keys;

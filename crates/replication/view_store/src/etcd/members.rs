@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use etcd_client::{Client, GetOptions, Member, MemberAddOptions};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 use uuid::Uuid;
 
 use super::database::EtcdDatabase;
-use super::{Endpoints, EtcdError, EtcdTls, EtcdViews, is_refusal};
+use super::{Endpoints, EtcdError, EtcdTls, EtcdViews, compare, is_refusal, votes};
 use crate::ViewStoreError;
 use crate::dump::Database;
-use crate::membership::{EtcdMember, EtcdSurvey, MemberId, Membership};
+use crate::membership::{Agreement, EtcdMember, EtcdSurvey, MemberId, Membership};
 
 /// The members of the etcd that has a site's views.
 pub struct EtcdMembers {
@@ -63,6 +63,10 @@ impl Membership for EtcdMembers {
         })
     }
 
+    fn compare(&mut self, survey: &EtcdSurvey) -> Agreement {
+        self.etcd.run(async |etcd| Ok(compare::compare(etcd, survey).await)).unwrap_or_else(Agreement::Unknown)
+    }
+
     fn add_learner(&mut self, peer_url: &str) -> Result<(), ViewStoreError> {
         self.change(async |client| client.member_add([peer_url], Some(MemberAddOptions::new().with_is_learner())).await)
     }
@@ -101,7 +105,7 @@ async fn confirmed_list(etcd: &mut EtcdViews) -> Result<Vec<Member>, ViewStoreEr
 }
 
 /// Lists the members as the endpoint that answers first knows them.
-async fn list_of_any_member(etcd: EtcdViews) -> Option<Vec<Member>> {
+pub(super) async fn list_of_any_member(etcd: EtcdViews) -> Option<Vec<Member>> {
     let mut attempts = JoinSet::new();
     for url in etcd.endpoints.0.clone() {
         let etcd = etcd.clone();
@@ -125,12 +129,15 @@ async fn ask_each(etcd: &EtcdViews, listed: Vec<Member>, has_majority: bool) -> 
     let advertised = listed.iter().flat_map(Member::client_urls);
     let urls: BTreeSet<&String> = advertised.chain(&etcd.endpoints.0).collect();
     let mut questions = JoinSet::new();
+    let voters: Vec<u64> = listed.iter().filter(|member| !member.is_learner()).map(Member::id).collect();
+    // The only voter has a vote. Without a majority, no member can confirm that it has none.
+    let doubted = if has_majority && voters.len() > 1 { voters } else { Vec::new() };
     for url in urls {
-        questions.spawn(timeout(STATUS_TIME, condition_at(etcd.clone(), url.clone())));
+        questions.spawn(condition_at(etcd.clone(), url.clone(), doubted.clone()));
     }
     let mut conditions: Vec<Condition> = Vec::new();
     while let Some(answer) = questions.join_next().await {
-        conditions.extend(answer.ok().and_then(Result::ok).flatten());
+        conditions.extend(answer.ok().flatten());
         if listed.iter().all(|member| conditions.iter().any(|condition| condition.member == member.id())) {
             break;
         }
@@ -145,6 +152,7 @@ async fn ask_each(etcd: &EtcdViews, listed: Vec<Member>, has_majority: bool) -> 
             name: Some(member.name().to_owned()).filter(|name| !name.is_empty()),
             peer_url: member.peer_urls().first().cloned().unwrap_or_default(),
             votes: !member.is_learner(),
+            lacks_vote: status.is_some_and(|condition| condition.lacks_vote),
             answers: status.is_some() && !is_cut_off,
             is_cut_off,
             alarms: errors.filter(|error| error.contains("alarm")).cloned().collect(),
@@ -158,22 +166,38 @@ async fn ask_each(etcd: &EtcdViews, listed: Vec<Member>, has_majority: bool) -> 
 struct Condition {
     member: u64,
     lacks_leader: bool,
+    lacks_vote: bool,
     errors: Vec<String>,
 }
 
-/// The condition of the member that answers at a URL.
-async fn condition_at(etcd: EtcdViews, url: String) -> Option<Condition> {
-    let mut client = etcd.connect_to(&url, false).await.ok()?;
+/// The condition of the member that answers at a URL. A member among `doubted` is also asked whether it has a vote.
+async fn condition_at(etcd: EtcdViews, url: String, doubted: Vec<u64>) -> Option<Condition> {
+    let deadline = Instant::now() + STATUS_TIME;
+    let mut client = timeout_at(deadline, etcd.connect_to(&url, false)).await.ok()?.ok()?;
+    let mut condition = timeout_at(deadline, status_of(&etcd, &mut client)).await.ok()??;
+    if doubted.contains(&condition.member) {
+        condition.lacks_vote = timeout_at(deadline, votes::lacks_vote(&etcd, &url, client)).await.unwrap_or(false);
+    }
+    Some(condition)
+}
+
+async fn status_of(etcd: &EtcdViews, client: &mut Client) -> Option<Condition> {
     match client.status().await {
         Ok(status) => Some(Condition {
             member: status.header()?.member_id(),
             lacks_leader: status.leader() == NO_LEADER,
+            lacks_vote: false,
             errors: status.errors().to_vec(),
         }),
         // Some releases of etcd tell their status only to administrators.
         Err(error) if is_refusal(&error) || error.to_string().contains("permission denied") => {
             let answer = client.get(etcd.key.as_str(), Some(GetOptions::new().with_serializable())).await.ok()?;
-            Some(Condition { member: answer.header()?.member_id(), lacks_leader: false, errors: Vec::new() })
+            Some(Condition {
+                member: answer.header()?.member_id(),
+                lacks_leader: false,
+                lacks_vote: false,
+                errors: Vec::new(),
+            })
         }
         Err(_) => None,
     }
