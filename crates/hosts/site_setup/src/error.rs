@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use crate::SiteNode;
 use crate::invitation::InvitationError;
 use crate::node::HostAddress;
+use crate::reach::Obstacle;
 use host_disks::DiskError;
 use host_disks::systemd::{NoServices, ServiceError};
 use keys::KeyError;
@@ -43,6 +44,13 @@ pub enum SiteError {
     OtherAddress { address: HostAddress },
     #[error("this host is {node}: to change its address, run `sealblk site move {address}`")]
     HasMoved { node: SiteNode, address: HostAddress },
+    #[error("{address} does not lead {other} to this host, as {other} {obstacle}")]
+    NotReached { address: HostAddress, other: NodeName, obstacle: Obstacle },
+    #[error(
+        "{address} is a loopback address on this host, and no other host confirms that it leads here: give the name this \
+         host's real address in /etc/hosts, or use an IP address"
+    )]
+    LoopbackName { address: HostAddress },
     #[error("cannot listen on {address}: {source}: stop the program that has this port")]
     PortTaken { address: SocketAddr, source: io::Error },
     #[error("etcd is not installed: run `apt install etcd-server`")]

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::checks::check_host;
 use crate::local_etcd::LocalEtcd;
+use crate::reach::Reach;
 use crate::record::{HostRecord, Stage};
 use crate::secrets::{self, NodeCertificate};
 use crate::{SiteError, SiteFiles, SiteNode, install};
@@ -19,6 +20,7 @@ pub fn init(host: &Host, node: &SiteNode, zone: Option<&Zone>) -> Result<(), Sit
     let lock = files.lock()?;
     if check_host(host, node, "init")?.is_none_or(|record| record.stage != Stage::Member) {
         found(host, node)?;
+        Reach::default().warn(&node.address);
     } else if install::view_in_defaults(&files)?.is_none() && LocalEtcd::new(host, node).has_data()? {
         // This host's own member leads to the others.
         install::write_defaults(&files, &format!("etcd:{}", node.client_url()))?;

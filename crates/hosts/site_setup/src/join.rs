@@ -13,7 +13,7 @@ use crate::node::{client_urls_in, view_of};
 use crate::record::{HostRecord, Stage};
 use crate::roster::Roster;
 use crate::secrets::certificate_paths;
-use crate::{SiteError, SiteFiles, SiteNode, files, install, relocate, rotate, stand_in, trust};
+use crate::{SiteError, SiteFiles, SiteNode, files, install, reach, relocate, rotate, stand_in, trust};
 use crypto::xts::XtsKey;
 use host_disks::{Host, wrapping};
 use keys::KeyError;
@@ -41,6 +41,12 @@ pub fn join(host: &Host, invitation: &Invitation) -> Result<(), SiteError> {
     let asks_site = member.is_none() || new_key.is_some();
     if let Some(roster) = try_certificate(&files, invitation, asks_site)? {
         check_fits_site(&files, invitation, &roster, member.as_ref())?;
+    }
+    if let Some(record) = &member
+        && record.node != *node
+        && !asks_site
+    {
+        relocate::check_new_address(host, &record.node, node, &[])?;
     }
     if member.is_none() {
         HostRecord::new(node, Stage::Joining).write(&files)?;
@@ -155,7 +161,8 @@ fn check_fits_site(
     Ok(())
 }
 
-/// Fails unless the invitation's certificate is valid by this host's clock. With `asks_site`, reads the site's etcd with it.
+/// Fails unless the invitation's certificate is valid by this host's clock. With `asks_site`, reads the site's etcd with it,
+/// and fails if another host does not reach the invited address.
 fn try_certificate(files: &SiteFiles, invitation: &Invitation, asks_site: bool) -> Result<Option<Roster>, SiteError> {
     let dir = files.trial_certificate();
     files::remove_folder(&dir)?;
@@ -175,11 +182,13 @@ fn try_certificate_in(dir: &Path, invitation: &Invitation, asks_site: bool) -> R
     };
     let view = invitation.view.parse().map_err(ManagerError::usage)?;
     let options = VolumeOptions { view: Some(view), tls: Some(tls), etcd, ..VolumeOptions::default() };
-    options.certificate()?;
+    let configs = options.certificate()?.current();
     if !asks_site {
         return Ok(None);
     }
     let dump = install::membership(&options)?.database().dump(None);
     let dump = dump.map_err(|error| SiteError::Unreachable(Box::new(error.into())))?;
-    Roster::of(dump.unwrap_or_default()).map(Some)
+    let roster = Roster::of(dump.unwrap_or_default())?;
+    reach::check(&invitation.node, &roster, &[], &configs)?.warn(&invitation.node.address);
+    Ok(Some(roster))
 }

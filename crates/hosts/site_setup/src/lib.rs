@@ -11,6 +11,7 @@
 //! | [`tend`] | the rounds of the service on each host |
 //! | [`seating`], [`members`] | decide which hosts are members of etcd, and carry that out |
 //! | `audit`, `raft_log` | find members with other data, and voters without a vote |
+//! | [`reach`] | asks the other hosts whether an address leads to this host |
 //! | [`dump_file`], `roster`, `host_state` | the content of etcd beside the copies, and the records of the hosts in it |
 //! | [`news`] | what hosts tell each other without etcd |
 //! | [`go_back`] | what keeps a host, with or without a site, from going back to an earlier release |
@@ -43,6 +44,7 @@ pub mod members;
 pub mod news;
 pub mod node;
 mod raft_log;
+pub mod reach;
 pub mod record;
 pub mod recover;
 pub mod relocate;

@@ -3,6 +3,7 @@
 //! Members of etcd find each other by addresses that only a majority can change. If the hosts that have moved leave no
 //! majority, the last of them [builds etcd anew](crate::recover), and gives nothing up.
 
+use std::net::IpAddr;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -10,6 +11,7 @@ use crate::disks::{self, Refresh};
 use crate::dump_file::DumpFile;
 use crate::local_etcd::LocalEtcd;
 use crate::node::{CLIENT_PORT, HostAddress, client_urls_in, view_of};
+use crate::reach::{self, Reach};
 use crate::record::{HostRecord, Stage};
 use crate::recover;
 use crate::roster::Roster;
@@ -33,6 +35,9 @@ pub fn relocate(host: &Host, moved: &[SiteNode]) -> Result<Moved, SiteError> {
     let lock = files.lock()?;
     let record = HostRecord::read(&files)?.ok_or(SiteError::NoSite)?;
     record.stage.check_allows(Some("recover"))?;
+    if let Some(own) = moved.iter().find(|node| node.name == record.node.name) {
+        check_new_address(host, &record.node, own, moved)?;
+    }
     let record = move_own_services(host, record, moved)?;
     if record.stage == Stage::Member && enter_with_majority(host, &record.node)? {
         drop(lock);
@@ -48,6 +53,43 @@ pub fn relocate(host: &Host, moved: &[SiteNode]) -> Result<Moved, SiteError> {
     }
     recovery.carry_out(host)?;
     Ok(Moved::Done)
+}
+
+/// Fails if the other hosts would not find this host as `new`, and warns of those that cannot say.
+pub(crate) fn check_new_address(
+    host: &Host,
+    earlier: &SiteNode,
+    new: &SiteNode,
+    moved: &[SiteNode],
+) -> Result<(), SiteError> {
+    let address = new.address.clone();
+    if !address.is_local() {
+        return Err(SiteError::OtherAddress { address });
+    }
+    let roster = match recover::has_majority(host).then(|| install::read_roster(host)) {
+        Some(Ok(roster)) => roster,
+        _ => roster_of_drive(host)?,
+    };
+    let reach = match install::options_of_services(host).map(|options| options.certificate()) {
+        Ok(Ok(tls)) => reach::check(new, &roster, moved, &tls.current())?,
+        // The command may be about to renew an expired certificate.
+        _ => Reach {
+            confirmed: Vec::new(),
+            unchecked: roster.present().filter(|name| **name != new.name).cloned().collect(),
+        },
+    };
+    let stays = |name: &NodeName| moved.iter().all(|node| node.name != *name);
+    let is_doubted = reach.confirmed.is_empty() && reach.unchecked.iter().any(stays);
+    if new != earlier && is_doubted && address.resolve().iter().all(IpAddr::is_loopback) {
+        return Err(SiteError::LoopbackName { address });
+    }
+    reach.warn(&address);
+    Ok(())
+}
+
+fn roster_of_drive(host: &Host) -> Result<Roster, SiteError> {
+    let dump = DumpFile::read(&DumpFile::path(&host.root.replica_root()))?.map(|file| file.dump);
+    Roster::of(dump.unwrap_or_default())
 }
 
 /// Stores the node's record in etcd. Returns false if etcd finds no majority.
@@ -95,8 +137,7 @@ pub(crate) fn move_own_services(host: &Host, earlier: HostRecord, moved: &[SiteN
 /// Replaces the addresses of moved nodes in the setting `view`.
 fn follow_in_defaults(host: &Host, own: &SiteNode, moved: &[SiteNode]) -> Result<(), SiteError> {
     let Some(view) = install::view_in_defaults(&SiteFiles::new(&host.root))? else { return Ok(()) };
-    let dump = DumpFile::read(&DumpFile::path(&host.root.replica_root()))?.map(|file| file.dump);
-    let roster = Roster::of(dump.unwrap_or_default())?;
+    let roster = roster_of_drive(host)?;
     let mut urls = client_urls_in(&view);
     for node in moved {
         let known = roster.nodes.get(&node.name);

@@ -1,6 +1,6 @@
 //! Hosts that get new addresses, and hosts that are known by their names.
 
-use super::hosts::{A, B, C, Site};
+use super::hosts::{A, B, C, Site, patiently};
 
 #[test]
 fn one_host_and_then_all_hosts_move_under_a_guest() {
@@ -47,4 +47,31 @@ fn only_voter_moves_to_a_host_name_and_others_join_by_theirs() {
     site.await_well(&[A, B, C]);
     site.assert_has_data(A, "vm");
     assert!(!site.output(A, "sealblk go-back 0.8.0 --dry-run").status.success());
+}
+
+#[test]
+fn address_that_other_hosts_do_not_reach_is_refused() {
+    let site = Site::boot();
+    site.run(A, "sealblk site init node-a 10.0.0.1");
+    site.run(B, "echo 127.0.1.1 b.example >>/etc/hosts && ip address add 10.7.0.2/32 dev lan");
+    let join = |address| format!("sealblk site invite node-b {address} | ssh 10.0.0.2 sealblk site join");
+    assert!(site.fail(A, &join("b.example")).contains("node-a cannot resolve that name"));
+    site.run(A, &join("10.0.0.2"));
+
+    let settings = || site.hosts[B].run("cat /etc/sealblk/replica.yaml /etc/sealblk/tls/cert.pem");
+    let before = settings();
+    assert!(site.fail(A, "sealblk site move b.example").contains("does not have the address"));
+    assert!(site.fail(B, "sealblk site move b.example").contains("node-a cannot resolve that name"));
+    assert!(site.fail(B, "sealblk site move 10.7.0.2").contains("node-a cannot connect"));
+    site.run(A, "systemctl stop sealblk-upkeep && echo 10.0.0.1 b.example >>/etc/hosts");
+    assert!(site.fail(B, "sealblk site move b.example").contains("is a loopback address"));
+    site.run(A, "systemctl start sealblk-upkeep");
+    patiently("answer of the first host", || {
+        site.fail(B, "sealblk site move b.example").contains("resolves that name to 10.0.0.1")
+    });
+    assert_eq!(settings(), before);
+
+    site.run(A, "sed -i 's/10.0.0.1 b/10.0.0.102 b/' /etc/hosts");
+    site.run(B, "sealblk site move b.example");
+    site.await_well(&[A, B]);
 }

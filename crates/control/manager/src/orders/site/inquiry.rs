@@ -50,10 +50,13 @@ impl AskedHost {
 
     /// Asks all hosts at once.
     pub fn ask_all(hosts: Vec<AskedHost>, inquiry: Inquiry, configs: &Configs, deadline: Instant) -> Vec<HostAnswer> {
-        each(hosts, |host: AskedHost| HostAnswer { report: host.ask(inquiry, configs, deadline), node: host.node })
+        each(hosts, move |host: AskedHost| HostAnswer {
+            report: host.ask(&inquiry, configs, deadline),
+            node: host.node,
+        })
     }
 
-    fn ask(&self, inquiry: Inquiry, configs: &Configs, deadline: Instant) -> Result<serde_json::Value, InquiryError> {
+    fn ask(&self, inquiry: &Inquiry, configs: &Configs, deadline: Instant) -> Result<serde_json::Value, InquiryError> {
         let address = self.address.as_ref().ok_or(InquiryError::NoAddress)?;
         let unreachable = |source| InquiryError::Unreachable { address: address.clone(), source };
         let stream = open(address).map_err(unreachable)?;
@@ -65,10 +68,10 @@ impl AskedHost {
     }
 }
 
-fn converse(line: &mut Line, inquiry: Inquiry, deadline: Instant) -> io::Result<Reply> {
+fn converse(line: &mut Line, inquiry: &Inquiry, deadline: Instant) -> io::Result<Reply> {
     let time_left = || deadline.checked_duration_since(Instant::now()).ok_or(io::ErrorKind::TimedOut);
     await_ready(line, time_left()?)?;
-    line.send(&inquiry)?;
+    line.send(inquiry)?;
     line.tls().stream.set_read_timeout(Some(time_left()?))?;
     line.receive()
 }

@@ -11,6 +11,7 @@ use uuid::Uuid;
 
 use crate::orders::{Order, Outcome, Refusal};
 use admin::messages::ScrubLine;
+use model::NodeName;
 use tls::Established;
 
 /// The message of a command.
@@ -22,7 +23,7 @@ pub(super) enum Request {
 }
 
 /// A question about the host itself.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Inquiry {
     /// What the host has found about itself.
@@ -33,6 +34,8 @@ pub enum Inquiry {
     WrappingKey,
     /// The name of the VM that is connected to this volume on the host, an object while its service starts, or `null`.
     Machine(Uuid),
+    /// Whether a host name or an IP address leads the host to a node. Release 0.9.0 refuses the question.
+    Reach { node: NodeName, address: String },
 }
 
 /// An order for one volume.
