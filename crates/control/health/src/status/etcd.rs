@@ -71,6 +71,7 @@ mod tests {
             name: Some(name.to_owned()),
             peer_url: String::new(),
             votes: true,
+            lacks_vote: false,
             answers,
             is_cut_off: false,
             alarms: alarms.iter().map(|alarm| (*alarm).to_owned()).collect(),

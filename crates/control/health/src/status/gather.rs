@@ -61,6 +61,9 @@ pub fn reporter(survey: Survey, options: VolumeOptions, access: Access) -> Repor
             Inquiry::News => return news::answer(&SiteFiles::new(&(access.this_host)().root)),
             Inquiry::WrappingKey => return rotate::answer(&SiteFiles::new(&(access.this_host)().root), asking),
             Inquiry::Machine(volume) => return serde_json::json!(usage_of(&survey.disk_files(), volume)),
+            Inquiry::Reach { node, address } => {
+                return site_setup::reach::answer(&(access.this_host)(), node, &address);
+            }
             Inquiry::Report => {}
         }
         let options = options.clone().with_late_defaults();
