@@ -413,6 +413,7 @@ impl Volume {
             (None, Some(name), _) => name.clone(),
             (None, None, location) => location.absolute().to_string(),
         };
+        let activity = self.statistics.activity();
         DeviceStatus {
             volume: self.id().to_string(),
             name,
@@ -425,7 +426,8 @@ impl Volume {
             machine: self.statistics.machine(),
             connections: self.statistics.connections(),
             limits: self.throttle.limits(),
-            activity: self.statistics.activity(),
+            hindrance: self.statistics.hindrance(&activity),
+            activity,
         }
     }
 }

@@ -20,5 +20,6 @@ pub fn device() -> DeviceStatus {
         connections: 1,
         limits: IoLimits::default(),
         activity: Activity::default(),
+        hindrance: None,
     }
 }

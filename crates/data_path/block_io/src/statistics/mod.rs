@@ -7,6 +7,7 @@
 //! The latency of every request is counted. The breakdown of that time needs more clock reads, so it is measured for
 //! one request in [`SAMPLE`] and extrapolated to the others.
 
+mod hindrance;
 mod latencies;
 mod status;
 
@@ -14,10 +15,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use hindrance::GuestWatch;
 use latencies::Histogram;
 pub use latencies::Latencies;
 use process::locks::lock;
-pub use status::{Activity, DeviceStatus, Machine, OriginStatus, PvcRef, Requests, TimeSpent};
+pub use status::{Activity, DeviceStatus, Hindrance, Machine, OriginStatus, PvcRef, Requests, TimeSpent};
 
 /// The counters of one disk.
 pub struct Statistics {
@@ -25,6 +27,7 @@ pub struct Statistics {
     queues: Mutex<Vec<Arc<Counters>>>,
     connected: Mutex<Option<(Machine, Instant)>>,
     connections: AtomicU64,
+    guest: Mutex<GuestWatch>,
 }
 
 /// What a request does.
@@ -100,6 +103,7 @@ impl Default for Statistics {
             queues: Mutex::default(),
             connected: Mutex::default(),
             connections: AtomicU64::new(0),
+            guest: Mutex::default(),
         }
     }
 }
@@ -113,6 +117,7 @@ impl Statistics {
         queues.resize_with(len, Arc::default);
         let counters = queues[usize::from(index)].clone();
         counters.is_running.store(true, Relaxed);
+        lock(&self.guest).note_served();
         Recorder { counters, began: Instant::now(), unmeasured: 0, next_sample_ns: 0 }
     }
 
@@ -121,7 +126,24 @@ impl Statistics {
         if machine.is_some() {
             self.connections.fetch_add(1, Relaxed);
         }
+        lock(&self.guest).note_disconnection(Instant::now());
         *lock(&self.connected) = machine.map(|machine| (machine, Instant::now()));
+    }
+
+    /// Records whether a queue is being started, which may wait for the volume.
+    pub fn set_starting(&self, is_starting: bool) {
+        lock(&self.guest).note_starting(is_starting.then(Instant::now));
+    }
+
+    /// Records why a queue of the connected machine was not started.
+    pub fn note_refusal(&self, reason: String) {
+        let process = self.machine().map_or(0, |machine| machine.process);
+        lock(&self.guest).note_refusal(reason, process);
+    }
+
+    /// What keeps the guest from its disk. `activity` is the present one.
+    pub fn hindrance(&self, activity: &Activity) -> Option<Hindrance> {
+        lock(&self.guest).hindrance(activity, Instant::now())
     }
 
     /// Changes what is known of the virtual machine, if one is connected.

@@ -36,6 +36,18 @@ pub struct DeviceStatus {
     pub limits: IoLimits,
     /// What its queues have done since the process started.
     pub activity: Activity,
+    /// What keeps a guest from the disk. A process of 0.9.0 does not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hindrance: Option<Hindrance>,
+}
+
+/// A guest that is refused, or whose requests make no progress.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hindrance {
+    /// Completes a sentence about the guest.
+    pub reason: String,
+    /// The id of the process that was refused; 0 if not known.
+    pub process: i32,
 }
 
 /// The source of the sectors that a clone lacks.

@@ -360,7 +360,9 @@ impl Rings {
     }
 
     fn start_if_ready(&mut self, index: u16) -> Result<(), SessionError> {
+        self.disk.service().volume().statistics().set_starting(true);
         let started = self.start(index);
+        self.note_start(&started);
         if let Err(SessionError::Claim(error)) = &started {
             self.mark_refusal(index, error);
         }
@@ -369,6 +371,17 @@ impl Rings {
             self.rest_if_stopped();
         }
         started
+    }
+
+    /// Records for the disk's status how the start of a ring has ended.
+    fn note_start(&self, started: &Result<(), SessionError>) {
+        let service = self.disk.service();
+        let statistics = service.volume().statistics();
+        statistics.set_starting(false);
+        match started {
+            Ok(()) | Err(SessionError::Claim(ClaimError::Left)) => {}
+            Err(error) => statistics.note_refusal(error.to_string()),
+        }
     }
 
     fn start(&mut self, index: u16) -> Result<(), SessionError> {

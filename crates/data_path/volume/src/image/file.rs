@@ -225,6 +225,18 @@ fn open_file(path: &Path) -> Result<(Image, Metadata), ImageError> {
     }
 }
 
+/// Fails if the image of an existing clone is missing, or has another modification time. This needs no key.
+pub fn check_in_place(path: &Path, record: &ImageFile) -> Result<(), ImageError> {
+    let (_, found) = open_file(path)?;
+    let present = nanoseconds_of(&found);
+    match record.nanoseconds {
+        Some(recorded) if present != recorded && !is_rounded_from(present, recorded) => {
+            Err(ImageError::Changed { path: path.to_owned() })
+        }
+        _ => Ok(()),
+    }
+}
+
 fn nanoseconds_of(file: &Metadata) -> u32 {
     file.mtime_nsec() as u32
 }

@@ -49,6 +49,7 @@ pub use error::{ExportError, ImageError, ImportError, Remains};
 #[cfg(test)]
 pub(crate) use export::export;
 pub use export_file::ExportFile;
+pub use file::check_in_place;
 pub use import::{ImportOptions, Imported, import};
 pub use target::Target;
 
