@@ -214,7 +214,10 @@ impl<'a> Attachment<'a> {
             return self.resume_with_successor(&disk);
         }
         let volume = self.replicated(&handle)?;
-        let wrapped_keys = WrappedKeys::open(volume.options())?;
+        let mut wrapped_keys = WrappedKeys::open(volume.options())?;
+        if let Some(Ok(Some(found))) = wrapped_keys.as_mut().map(|keys| keys.get(self.id)) {
+            DiskKey::restore_file(&self.host.root, &disk, found.key)?;
+        }
         check_key(volume, handle.key()?)?;
         self.store_key_and_start(volume, handle.key()?, wrapped_keys, settings::value(&disk.settings, "serial"))
     }

@@ -39,6 +39,9 @@ pub(crate) fn attach(host: &Host, request: &AttachRequest, dir: &Path) -> Result
         None => install(host, request, name, dir)?,
     }
     let disk = host.read_disk(name)?;
+    if let Ok(Some(key)) = folder::load(&host.options, dir) {
+        DiskKey::restore_file(&host.root, &disk, key)?;
+    }
     wrapped_keys::store_if_missing(&host.volume_of(&disk)?)?;
     host.service(name).enable_and_start()?;
     let is_key_wrapped = wrapped_keys::ring_of(&host.options)?.is_some() && disk.key_file().is_some();

@@ -13,6 +13,7 @@ use crypto::xts::XtsKey;
 use keys::KeySource;
 use keys::generate::{KeyRequest, manifest_of};
 use manager::ManagerError;
+use manager::installed::DiskFile;
 use manager::operations::rekey::short;
 use manager::wrapped_keys::WrappedKeys;
 use model::DiskName;
@@ -71,6 +72,14 @@ impl DiskKey {
         }
         let reason = AttachRefusal::KeyFilesTaken { usual, second };
         Err(DiskError::NotAttached { name: name.clone(), reason })
+    }
+
+    /// Writes the key file of a disk anew from its unwrapped key, if that file is one of sealblk's own, and is missing.
+    pub fn restore_file(root: &Root, disk: &DiskFile, key: XtsKey) -> Result<(), DiskError> {
+        let Some(file) = disk.key_file().filter(|file| file.parent() == Some(&root.keys()) && !is_taken(file)) else {
+            return Ok(());
+        };
+        DiskKey { key, source: source_of(&file), new_file: Some(file) }.write_file(root)
     }
 
     /// Writes the key file, if the key has none yet. The file appears whole or not at all.
