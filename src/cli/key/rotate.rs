@@ -10,6 +10,7 @@ use super::wrapping::{hand_out, into_result, is_in_site, is_stream};
 use crate::cli::confirm::{check_can_ask, confirm};
 use crate::cli::disk::host::this_host;
 use crate::cli::{CliError, output, shell_word, usage};
+use admin::snapshots::now_s;
 use backup::{Target, TargetPlace};
 use host_disks::Host;
 use host_disks::wrapping::ledger::Ledger;
@@ -99,6 +100,7 @@ fn begin(host: &Host, file: &Path, is_in_site: bool, is_confirmed: bool) -> Resu
     hand_out(host, file, &key)?;
     let question = "The earlier file will stop opening disks and backups. Is the new one stored away from this host?";
     confirm(is_confirmed, question)?;
+    ledger.note_saved(id, now_s());
     Ok(rotate::begin(host, &key)?)
 }
 

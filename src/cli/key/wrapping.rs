@@ -6,6 +6,7 @@ use clap::Args;
 
 use crate::cli::disk::host::this_host;
 use crate::cli::{CliError, one_line, output, usage};
+use admin::snapshots::now_s;
 use backup::{Target, TargetPlace};
 use crypto::xts::XtsKey;
 use host_disks::wrapping::ledger::Ledger;
@@ -61,6 +62,7 @@ pub fn save(args: &SaveArgs) -> Result<(), CliError> {
         }
     };
     hand_out(&host, &args.file, &ring.present)?;
+    Ledger::of(&host.root).note_saved(ring.id(), now_s());
     into_result(wrapping::wrap_all(&host)?)?;
     if !ring.earlier.is_empty() {
         log::warn!("a rotation has not ended, so keep the earlier file, too: see `sealblk key rotate`");
@@ -97,6 +99,7 @@ pub fn load(args: &LoadArgs) -> Result<(), CliError> {
     } else {
         wrapping::install(&host, &key)?;
     }
+    Ledger::of(&host.root).note_saved(KeyId::of(&key), now_s());
     output::show(&format!("this host has the wrapping key {}\n", KeyId::of(&key)))?;
     if !wrapping::required_ring(&host)?.earlier.is_empty() {
         return output::show("To retire the earlier key, run `sealblk key rotate`.\n");

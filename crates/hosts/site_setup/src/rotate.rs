@@ -9,6 +9,7 @@
 //! Invariant: the new key reaches no drive in a form that an earlier key opens. It travels over TLS, wrapped under the
 //! earlier keys, and only to the nodes of the site.
 
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -21,6 +22,7 @@ use crate::host_state::HostState;
 use crate::record::HostRecord;
 use crate::roster::Roster;
 use crate::{SiteError, SiteFiles, files, install, replace_ca};
+use admin::snapshots::now_s;
 use block_io::replace::OWNER_ONLY;
 use crypto::xts::XtsKey;
 use host_disks::Host;
@@ -163,6 +165,8 @@ impl Rotator {
     ) -> Result<(), SiteError> {
         let Some(ring) = wrapping::ring(host)? else { return Ok(()) };
         if let Some(key) = fetch_successor(host, roster, &ring)? {
+            // A rotation begins only with a key that a user has in a file.
+            Ledger::of(&host.root).note_saved(KeyId::of(&key), now_s());
             wrapping::replace(host, &key)?;
             self.started = None;
             log::info!("this host has the new wrapping key {}", KeyId::of(&key));
@@ -170,7 +174,7 @@ impl Rotator {
         }
         update_offer(&SiteFiles::new(&host.root), roster, &ring)?;
         if ring.earlier.is_empty() {
-            return Ok(());
+            return share_saving(host, ring.id(), &roster.dump, store);
         }
         let awaited = awaited_in(roster, ring.id());
         if awaited.iter().any(|one| matches!(one, Awaited::Key(_))) {
@@ -204,6 +208,20 @@ impl Rotator {
         }
         Ok(())
     }
+}
+
+/// Gives this host and the site the later of their notes that a key is saved, so that the note outlasts any host.
+fn share_saving(host: &Host, key: KeyId, dump: &Dump, store: &mut dyn SiteStore) -> Result<(), SiteError> {
+    let ledger = Ledger::of(&host.root);
+    let name = format!("saved-{key}");
+    let own_s = ledger.read()?.saved.get(&key).copied().unwrap_or(0);
+    let stored_s = dump.record(RecordKind::Site, &name).and_then(|text| text.parse().ok()).unwrap_or(0);
+    match own_s.cmp(&stored_s) {
+        Ordering::Less => ledger.change(|entries| _ = entries.saved.insert(key, stored_s))?,
+        Ordering::Equal => {}
+        Ordering::Greater => store.put(RecordKind::Site, &name, own_s.to_string().as_bytes())?,
+    }
+    Ok(())
 }
 
 /// Whether the hosts other than that of `node` have wrapping keys, and this one is the present key of none.

@@ -2,7 +2,7 @@
 //!
 //! A rotation has to reach them all, also a drive that is plugged in only now and then.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -33,6 +33,9 @@ pub struct Entries {
     pub targets: Vec<TargetEntry>,
     /// The key to which a command of this host rotates, until that command has reported its end.
     pub rotation: Option<KeyId>,
+    /// When each key was last written to a user's file, or read from one, in seconds since 1970.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub saved: BTreeMap<KeyId, u64>,
 }
 
 /// A target of backups.
@@ -127,6 +130,13 @@ impl Ledger {
         let is_known = self.read()?.targets.iter().any(is_meant);
         self.change(|entries| entries.targets.retain(|entry| !is_meant(entry)))?;
         Ok(is_known)
+    }
+
+    /// Notes that a user has had a file with this key. The status warns if the note is missing, so a failure is only logged.
+    pub fn note_saved(&self, key: KeyId, time_s: u64) {
+        if let Err(error) = self.change(|entries| _ = entries.saved.insert(key, time_s)) {
+            log::warn!("cannot note that the wrapping key is saved: {error}");
+        }
     }
 
     /// Notes that no place is up to date. A key may become the present one a second time.

@@ -8,6 +8,7 @@
 //! | this one | the files of the wrapping key |
 //! | [`ledger`] | the targets in which this host has stored keys, and how far a rotation has come |
 //! | `wrap` | brings the wrapped keys in all places up to date |
+//! | `evidence`, `unopened` | tries the wrapped keys in targets, and keeps the results for the status |
 
 mod evidence;
 pub mod ledger;
