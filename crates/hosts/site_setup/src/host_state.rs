@@ -1,12 +1,13 @@
 //! What each host says of itself in the site's etcd, so that the hosts can wait for each other.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use crate::rotate::KeyState;
 use crate::{SiteError, SiteFiles, SiteNode, files, secrets, trust};
-use host_disks::Host;
+use host_disks::lock::{self, LockState};
+use host_disks::{Host, Root};
 use model::NodeName;
 use tls::certificate::Certificate;
 use view_store::dump::Dump;
@@ -26,12 +27,36 @@ pub(crate) struct HostState {
     pub trusts: BTreeSet<String>,
     /// True if the host has the authority's key.
     pub can_sign: bool,
+    /// True if that key is damaged, or not that of an authority which the host trusts.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_authority_unusable: bool,
     /// True if the host's etcd has worked as a member, the last time that it was one.
     pub is_proven: bool,
     pub is_restart_due: bool,
     /// `None` for a host without a wrapping key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keys: Option<KeyState>,
+}
+
+/// Whether a host can make certificates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Signing {
+    Possible,
+    NoKey,
+    Unusable,
+}
+
+/// Reads what each host has last said of the authority's key.
+pub fn signing_of_hosts(store: &mut dyn SiteStore) -> Result<BTreeMap<NodeName, Signing>, SiteError> {
+    let mut hosts = BTreeMap::new();
+    for record in store.list(RecordKind::HostState)? {
+        if let Ok(node) = record.name.parse()
+            && let Ok(state) = serde_json::from_slice::<HostState>(&record.content)
+        {
+            hosts.insert(node, state.signing());
+        }
+    }
+    Ok(hosts)
 }
 
 impl HostState {
@@ -55,7 +80,9 @@ impl HostState {
         self.address = node.address.to_string();
         self.serials.insert(certificate.serial);
         self.certificate = certificate.pem;
-        self.can_sign = secrets::has_authority(files)?;
+        let signing = Signing::of_host(&host.root)?;
+        self.can_sign = signing != Signing::NoKey;
+        self.is_authority_unusable = signing == Signing::Unusable;
         self.is_restart_due = files::exists(&files.restart_due())?;
         if !self.is_restart_due {
             self.trusts = trust::trusted(files)?.into_iter().map(|authority| authority.key_id).collect();
@@ -68,7 +95,33 @@ impl HostState {
         Ok(store.put(RecordKind::HostState, node.as_str(), &content)?)
     }
 
+    pub fn signing(&self) -> Signing {
+        match self.can_sign {
+            false => Signing::NoKey,
+            true if self.is_authority_unusable => Signing::Unusable,
+            true => Signing::Possible,
+        }
+    }
+
     pub fn certificate(&self) -> Option<Certificate> {
         Certificate::parse(&self.certificate)
+    }
+}
+
+impl Signing {
+    /// Tries the key of this host. A locked key counts as usable, as the lock is a problem of its own.
+    pub fn of_host(root: &Root) -> Result<Signing, SiteError> {
+        let files = &SiteFiles::new(root);
+        if !secrets::has_authority(files)? {
+            return Ok(Signing::NoKey);
+        }
+        let is_usable = match secrets::read_authority(files) {
+            Ok(authority) => {
+                let key_id = secrets::certificate_of(&authority).key_id;
+                trust::trusted(files)?.iter().any(|trusted| trusted.key_id == key_id)
+            }
+            Err(_) => matches!(lock::state(root), LockState::Shut { .. } | LockState::SealLost),
+        };
+        Ok(if is_usable { Signing::Possible } else { Signing::Unusable })
     }
 }

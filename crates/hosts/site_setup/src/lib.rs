@@ -63,4 +63,5 @@ mod trust;
 
 pub use error::SiteError;
 pub use files::SiteFiles;
+pub use host_state::{Signing, signing_of_hosts};
 pub use node::SiteNode;

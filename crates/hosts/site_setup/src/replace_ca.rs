@@ -50,8 +50,11 @@ enum Step {
 pub fn replace_ca(host: &Host) -> Result<(), SiteError> {
     let files = SiteFiles::new(&host.root);
     HostRecord::member(&files)?;
-    secrets::read_authority(&files)?;
     let roster = install::read_roster(host)?;
+    if !secrets::has_authority(&files)? && has_signer(&roster) {
+        return Err(SiteError::NoAuthority { file: host.root.authority_key() });
+    }
+    host_disks::wrapping::required_ring(host)?;
     if successor(&roster).is_none() {
         if let Some((node, _)) = roster.states().find(|(_, state)| state.is_none()) {
             return Err(SiteError::Untended { node: node.clone() });
@@ -100,7 +103,14 @@ pub(crate) fn advance(
 ) -> Result<(), SiteError> {
     let (Some(record), Some(next)) = (Successor::of(&roster.dump), successor(roster)) else { return Ok(()) };
     // Only a host with the wrapping key can have made a record that opens.
-    let authority = if secrets::has_authority(files)? { Some(record.open(files, &next)?) } else { None };
+    let authority = if secrets::has_authority(files)? {
+        Some(record.open(files, &next)?)
+    } else if has_signer(roster) {
+        None
+    } else {
+        // The site has lost its authority, and a host with the wrapping key takes the next one.
+        record.open(files, &next).ok()
+    };
     let step = step_of_site(roster, &next);
     trust::add(files, &next)?;
     if step >= Step::Certify
@@ -119,6 +129,10 @@ pub(crate) fn advance(
         log::info!("all hosts trust only the new authority");
     }
     Ok(())
+}
+
+fn has_signer(roster: &Roster) -> bool {
+    roster.states().any(|(_, state)| state.is_some_and(|state| state.can_sign))
 }
 
 fn step_of_site(roster: &Roster, next: &Certificate) -> Step {
