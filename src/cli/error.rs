@@ -70,6 +70,8 @@ pub enum CliError {
     #[error(transparent)]
     OnStatus(#[from] health::status::record::RecordError),
     #[error(transparent)]
+    Acceptance(#[from] health::status::acceptance::AcceptanceError),
+    #[error(transparent)]
     Site(#[from] SiteError),
     #[error("{places} of the places with keys could not be brought up to date")]
     NotWrapped { places: usize },

@@ -15,6 +15,7 @@ mod cluster;
 mod config;
 mod config_check;
 mod confirm;
+mod copy_wishes;
 mod disk;
 mod disk_args;
 mod drive;

@@ -281,8 +281,18 @@ fn folder() -> PathBuf {
 const BESIDE: &str = "beside ";
 
 /// Members of JSON documents whose values are one of a few words.
-pub const ENUMERATIONS: &[&str] =
-    &[".cipher", ".condition", ".failure_mode", ".form", ".kind", ".operation", ".outcome", ".source", ".state"];
+pub const ENUMERATIONS: &[&str] = &[
+    ".cipher",
+    ".condition",
+    ".failure_mode",
+    ".form",
+    ".guarantee",
+    ".kind",
+    ".operation",
+    ".outcome",
+    ".source",
+    ".state",
+];
 
 const HIDDEN: &str = "hidden";
 const ANY_TEXT: &str = "any text";

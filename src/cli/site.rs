@@ -11,22 +11,18 @@ use std::path::PathBuf;
 use std::time::SystemTime;
 
 use clap::{Args, Subcommand};
-use uuid::Uuid;
 
 use super::disk::host::this_host;
 use super::{CliError, duration, output, usage};
 use host_disks::Host;
-use manager::ManagerError;
 use manager::site::Standing;
 use manager::site::hosts::HostSite;
 use manager::site::placement::USUAL_COPIES;
 use model::{NodeName, Zone};
 use site_setup::invite::{InviteRequest, Role};
 use site_setup::node::HostAddress;
-use site_setup::record::HostRecord;
 use site_setup::seating::{Seating, VOTERS};
 use site_setup::{SiteFiles, SiteNode};
-use view_store::site::RecordKind;
 
 #[derive(Subcommand)]
 pub enum SiteCommand {
@@ -233,26 +229,6 @@ fn leave() -> Result<(), CliError> {
         text += &format!("  {}\n", path.display());
     }
     output::print(&text)
-}
-
-/// Notes whether a volume is meant to have one copy, which the status otherwise takes for a problem. Does nothing on a site
-/// that was set up by hand.
-pub fn note_single_copy(volume: Uuid, is_meant: bool) {
-    let host = this_host();
-    if HostRecord::member(&SiteFiles::new(&host.root)).is_err() {
-        return;
-    }
-    let note = || -> Result<(), ManagerError> {
-        let mut site = HostSite::open(&host.options.clone().with_defaults()?)?;
-        let name = volume.to_string();
-        match is_meant {
-            true => Ok(site.store().put(RecordKind::SingleCopy, &name, b"{}")?),
-            false => Ok(site.store().remove(RecordKind::SingleCopy, &name)?),
-        }
-    };
-    if let Err(error) = note() {
-        log::warn!("the site has not noted how many copies the disk is meant to have: {error}");
-    }
 }
 
 /// Waits until etcd has the members that it should have, and names them. Does nothing on a site that was set up by hand.

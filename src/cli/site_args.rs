@@ -1,22 +1,20 @@
 //! The options by which a command reaches all nodes and volumes of a site.
 
-use std::collections::HashSet;
-
 use clap::Args;
-use uuid::Uuid;
 
 use super::cluster::ListedCluster;
 use super::etcd_args::EtcdArgs;
 use super::{CliError, TlsArgs, disk_args, site};
-use manager::operations::backup::NightlyJob;
+use health::status;
+use health::status::site::SiteRecords;
+use health::status::site::cluster::ClusterFacts;
 use manager::orders::site::AskedHost;
 use manager::site::Site;
 use manager::site::hosts::{HostSite, Reading, label};
-use manager::{ManagerError, ViewPlace, VolumeOptions, defaults};
+use manager::{ViewPlace, VolumeOptions, defaults};
 use model::{NodeName, View};
 use tls::Reloading;
-use upkeep::{VolumeLabel, Waiting};
-use view_store::site::RecordKind;
+use upkeep::VolumeLabel;
 
 /// The store of views, and this node's certificate.
 #[derive(Args)]
@@ -128,33 +126,15 @@ impl ListAccess {
         }
     }
 
-    /// Reads which volumes have a record of a kind. A cluster has no such records.
-    pub fn marked(&mut self, kind: RecordKind) -> Result<HashSet<Uuid>, CliError> {
-        let Source::Hosts(site) = &mut self.source else { return Ok(HashSet::new()) };
-        let records = site.store().list(kind).map_err(ManagerError::from)?;
-        Ok(records.iter().filter_map(|record| record.name.parse().ok()).collect())
-    }
-
-    /// Reads whether the hosts are replacing their authority.
-    pub fn is_replacing_authority(&mut self) -> Result<bool, CliError> {
-        let Source::Hosts(site) = &mut self.source else { return Ok(false) };
-        Ok(site_setup::replace_ca::is_under_way(site.store())?)
-    }
-
-    /// Reads the state of a cluster's nightly backups. `None` without such backups, and for hosts.
-    pub fn nightly_job(&self) -> Result<Option<NightlyJob>, CliError> {
-        match &self.source {
-            Source::Hosts(_) => Ok(None),
-            Source::Cluster(cluster) => cluster.nightly_job(),
-        }
-    }
-
-    /// Reads which pods and VMs wait on the lost nodes of a cluster that was read.
-    pub fn waiting(&self) -> Result<Waiting, CliError> {
-        match &self.source {
-            Source::Hosts(_) => Ok(Waiting::default()),
-            Source::Cluster(cluster) => cluster.waiting(),
-        }
+    /// Reads what the status needs beside nodes and views.
+    pub fn records(&mut self) -> Result<status::site::Source, status::ReadError> {
+        Ok(match &mut self.source {
+            Source::Hosts(site) => status::site::Source::Hosts(Box::new(SiteRecords::read(site)?)),
+            Source::Cluster(cluster) => status::site::Source::Cluster(Box::new(ClusterFacts {
+                nightly_job: cluster.nightly_job().map_err(Into::into),
+                waiting: cluster.waiting().map_err(Into::into),
+            })),
+        })
     }
 
     /// What people call a volume that was read.

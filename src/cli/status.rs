@@ -1,5 +1,6 @@
 //! `sealblk status`: says whether all is well, on this host and in its site or cluster.
 
+pub(super) mod of_disk;
 pub(super) mod report;
 
 use std::collections::HashMap;
@@ -12,16 +13,18 @@ use super::metrics::HostArgs;
 use super::site_args::{self, SiteArgs};
 use super::volume::list_all;
 use super::{CliError, limits, output, usage};
+use health::problem::remedies::own_node;
+use health::status::acceptance::{Decision, Selection, decide};
 use health::status::gather::{Access, gather};
 use health::status::record::record;
-use health::status::site::SiteState;
-use health::status::{ReadError, in_thread, other_hosts};
+use health::status::report::Report;
+use health::status::site::{SiteState, other_hosts};
+use health::status::{ReadError, in_thread};
 use health::survey::Survey;
 use manager::VolumeOptions;
-use manager::orders::site::{AskedHost, Inquiry, Reporter};
+use manager::orders::site::Reporter;
 use manager::site::SiteVolume;
 use upkeep::hosts::Judge;
-use view_store::site::RecordKind;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -33,6 +36,12 @@ pub struct StatusArgs {
     /// defaults after a change
     #[arg(long, conflicts_with = "json")]
     record: bool,
+    /// Accept a warning for good, for all that has it now, or with WARNING=NAME for one disk or node; repeat it for more
+    #[arg(long, value_name = "WARNING", conflicts_with_all = ["json", "record"])]
+    accept: Vec<Selection>,
+    /// Show an accepted warning again
+    #[arg(long, value_name = "WARNING", conflicts_with_all = ["json", "record", "accept"])]
+    revoke: Vec<Selection>,
     #[command(flatten)]
     host: HostArgs,
     #[command(flatten)]
@@ -41,9 +50,10 @@ pub struct StatusArgs {
 
 const EXAMPLES: &str = "  \
   sealblk status
-  sealblk status --json";
+  sealblk status --json
+  sealblk status --accept one-copy=scratch";
 
-/// Runs `status`. Fails unless all has answered, and no answer shows a problem.
+/// Runs `status`. Fails unless each guarantee is proven, or has only warnings.
 pub fn run(args: &StatusArgs) -> Result<(), CliError> {
     let deadline = Instant::now() + TIME_LIMIT;
     if let Some(dir) = args.host.missing_dir() {
@@ -53,8 +63,13 @@ pub fn run(args: &StatusArgs) -> Result<(), CliError> {
         )));
     }
     limits::raise_open_files();
-    let mut report = gather(args.host.survey(), args.site.options(), ACCESS, deadline);
-    let problems = report.finish();
+    let report = gather(args.host.survey(), args.site.options(), ACCESS, deadline);
+    if !args.accept.is_empty() {
+        return store_decision(Decision::Accept, &args.accept, &report, args);
+    }
+    if !args.revoke.is_empty() {
+        return store_decision(Decision::Revoke, &args.revoke, &report, args);
+    }
     if args.record {
         return Ok(record(&report, &report::for_people(&report), args.host.state_dir())?);
     }
@@ -63,7 +78,20 @@ pub fn run(args: &StatusArgs) -> Result<(), CliError> {
     } else {
         output::show(&report::for_people(&report))?;
     }
-    if problems == 0 { Ok(()) } else { Err(CliError::NotWell { problems }) }
+    if report.ok { Ok(()) } else { Err(CliError::NotWell { problems: report.problems.len() }) }
+}
+
+fn store_decision(
+    decision: Decision,
+    selections: &[Selection],
+    report: &Report,
+    args: &StatusArgs,
+) -> Result<(), CliError> {
+    let verb = if decision == Decision::Accept { "accepted" } else { "no longer accepted" };
+    for warning in decide(decision, selections, report, args.site.options())? {
+        output::show(&format!("{verb}: {}: {}\n", warning.subject, warning.description))?;
+    }
+    Ok(())
 }
 
 /// Makes the function by which `sealblk upkeep` answers a `sealblk status` or a `sealblk-site` on another host.
@@ -77,13 +105,10 @@ fn read_site(options: VolumeOptions, deadline: Instant) -> Result<SiteState, Rea
     let configs = access.tls.current();
     let mut reading = access.read()?;
     let hosts = access.hosts_of(other_hosts::to_ask(&reading.site, &configs.names))?;
+    let own = access.hosts_of(Vec::from_iter(own_node().map(|node| node.name)))?;
     let for_hosts = configs.clone();
-    let host_answers = in_thread(move || AskedHost::ask_all(hosts, Inquiry::Report, &for_hosts, deadline));
-    let nightly_job = access.nightly_job().map_err(Into::into);
-    let waiting = access.waiting().map_err(Into::into);
-    let singles = access.marked(RecordKind::SingleCopy)?;
-    let orphans = access.marked(RecordKind::Orphan)?;
-    let is_replacing_authority = access.is_replacing_authority()?;
+    let host_answers = in_thread(move || other_hosts::ask(hosts, own, for_hosts, deadline));
+    let source = access.records()?;
     reading.survey(&configs, &[]);
     access.find_stale_views(&mut reading.site)?;
     let mut labels = HashMap::new();
@@ -97,13 +122,9 @@ fn read_site(options: VolumeOptions, deadline: Instant) -> Result<SiteState, Rea
         plan: reading.judge_repairs(&list_all::overdue()),
         reading,
         labels,
-        is_cluster: access.is_cluster(),
-        own_names: configs.names.clone(),
-        nightly_job,
-        waiting,
-        singles,
-        orphans,
-        is_replacing_authority,
+        own_names: configs.names.iter().filter_map(|name| name.parse().ok()).collect(),
+        is_tended: own_node().is_some(),
+        source,
         host_answers,
     })
 }

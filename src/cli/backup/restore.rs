@@ -14,7 +14,7 @@ use crate::cli::disk::restored::RestoredDisk;
 use crate::cli::disk_args::VolumeArgs;
 use crate::cli::member_arg::{self, MEMBER, MemberArg};
 use crate::cli::volume::operation_progress::OperationProgress;
-use crate::cli::{CliError, output, usage};
+use crate::cli::{CliError, copy_wishes, output, usage};
 use backup::{Archive, Backup, LostRanges, Manifest, OnDamage, Target};
 use crypto::xts::XtsKey;
 use host_disks::lost::{self, Loss};
@@ -114,6 +114,7 @@ pub fn run(args: &RestoreArgs, loss: Loss) -> Result<(), CliError> {
             None => named,
         };
         let RestoredVolume { id, lost } = make_copies(args, &members, &backup, &name, &options)?;
+        copy_wishes::note_new(id, members.len(), has_choice);
         output::show(&format!("restored {what} as volume {name}, with the id {id}\n"))?;
         list_lost(&lost)?;
         return partial::into_result(&backup.manifest, &lost);
@@ -141,6 +142,7 @@ pub fn run(args: &RestoreArgs, loss: Loss) -> Result<(), CliError> {
     } else if is_replicated {
         let members = if copies.is_some() { disk.nodes() } else { &named };
         let restored = make_copies(args, members, &backup, &name, &options)?;
+        copy_wishes::note_new(restored.id, members.len(), has_choice);
         id = Some(restored.id);
         lost = restored.lost;
     } else {

@@ -6,8 +6,8 @@ use clap::Args;
 
 use super::host::{Terminal, this_host};
 use super::install::SocketGroupArg;
+use crate::cli::copy_wishes;
 use crate::cli::member_arg::{self, MEMBER, MemberArg};
-use crate::cli::site;
 use crate::cli::volume::create::sector_size_parser;
 use crate::cli::volume::set::Switch;
 use crate::cli::{CliError, output, size, usage};
@@ -118,10 +118,10 @@ pub fn run(args: &AddArgs) -> Result<(), CliError> {
         class: args.class.clone(),
     };
     let added = add(&host, &request, &Terminal)?;
-    if (args.copies == Some(1) || args.members.len() == 1)
+    if (request.copies.is_some() || !args.members.is_empty())
         && let Some(volume) = host.read_disk(&args.name)?.replicated_id()
     {
-        site::note_single_copy(volume, true);
+        copy_wishes::note_new(volume, added.members.len(), args.copies.is_some() || !args.members.is_empty());
     }
     output::show(&report(&request, &added, &host.root))
 }
@@ -147,7 +147,7 @@ pub(in crate::cli) fn usual_copies(host: &Host, name: &DiskName) -> Result<Optio
     let active = nodes.values().filter(|node| node.state == NodeState::Active).count();
     let count = active.clamp(1, USUAL_COPIES);
     if count < USUAL_COPIES {
-        log::warn!("the site has too few nodes for 3 copies. Later, run `sealblk disk set {name} --copies 3`");
+        log::warn!("the site has too few nodes for 3 copies, so {name} gets the others as hosts join");
     }
     Ok(Some(count))
 }

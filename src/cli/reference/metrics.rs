@@ -82,7 +82,11 @@ fn example_host() -> Host {
             units: vec![metrics::UnitState { duty: metrics::Duty::EtcdMembers, is_running: Some(true) }],
             unreached: vec![metrics::UnreachedDisk { name: "a".to_owned(), volume: None, is_overdue: false }],
         }),
-        findings: vec![metrics::Finding { kind: "node".to_owned(), subject: "a".to_owned() }],
+        status: metrics::StatusSummary {
+            findings: vec![metrics::Finding { kind: "node".to_owned(), subject: "a".to_owned() }],
+            warnings: vec!["one-copy".to_owned()],
+            proofs: [(health::proof::Guarantee::Key, [(health::proof::State::Proven, 1)].into())].into(),
+        },
         backups: vec![ScheduledDisk {
             name: "a".to_owned(),
             volume: Some(Uuid::nil()),
@@ -105,7 +109,7 @@ fn example_disks() -> Vec<Disk> {
         integrity: Some(crate::cli::volume::integrity::tests::example()),
     };
     let answers = [Answer::Status(status), Answer::Unknown(Obstacle::Timeout)];
-    answers.map(|answer| Disk { name: name.clone(), is_expected: true, answer }).into()
+    answers.map(|answer| Disk { name: name.clone(), is_expected: true, socket: None, answer }).into()
 }
 
 fn example_replicas() -> Vec<Replica> {
@@ -154,7 +158,7 @@ fn example_upkeep() -> Summary {
         integrity: crate::cli::volume::integrity::tests::example(),
         outlook: Some("a".to_owned()),
     };
-    Summary { time_s: 1, is_halted: false, nodes: vec![node], volumes: vec![volume] }
+    Summary { time_s: 1, is_halted: false, scrub_every_s: None, nodes: vec![node], volumes: vec![volume] }
 }
 
 const INTRODUCTION: &str = "\

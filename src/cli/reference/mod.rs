@@ -8,6 +8,7 @@ mod exit_statuses;
 mod json;
 mod markdown;
 mod metrics;
+mod problems;
 mod settings;
 
 use std::path::Path;
@@ -27,6 +28,7 @@ fn reference_pages_are_current() {
         ("json.md", json::page(&program)),
         ("exit-statuses.md", exit_statuses::page()),
         ("metrics.md", metrics::page()),
+        ("problems.md", problems::page()),
     ];
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference");
     let mut outdated = Vec::new();

@@ -86,9 +86,7 @@ pub fn recover(args: &RecoverArgs) -> Result<(), CliError> {
     let attached = attach_volumes(&taken_over, None);
     report_etcd()?;
     if has_lost_nodes {
-        output::print(
-            "Invite new hosts, or the old ones. `sealblk status` then says how the disks get their copies back.\n",
-        )?;
+        output::print("Invite new hosts, or the old ones. The disks then get their copies back.\n")?;
     }
     attached?;
     if left_out > 0 { Err(CliError::NotAllRecovered { disks: left_out }) } else { Ok(()) }

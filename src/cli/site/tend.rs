@@ -1,11 +1,13 @@
 //! `sealblk site tend`: the rounds of the service that looks after etcd and this host's certificate.
 
+use std::fs::File;
 use std::os::fd::AsFd;
 use std::thread;
 use std::time::Duration;
 
 use crate::cli::disk::host::this_host;
 use crate::cli::{CliError, signals};
+use site_setup::SiteFiles;
 use site_setup::tend::{Pace, Tender};
 
 /// Runs until a signal stops it. The next process goes on from any step.
@@ -19,7 +21,11 @@ pub fn run() -> Result<(), CliError> {
 fn make_rounds() {
     let mut tender = Tender::new(this_host());
     let mut logged = Vec::new();
+    let mark = SiteFiles::new(&this_host().root).round_mark();
     loop {
+        if let Err(error) = File::create(&mark) {
+            log::debug!("cannot write {}: {error}", mark.display());
+        }
         let round = tender.round();
         let troubles: Vec<String> = round.troubles.iter().map(ToString::to_string).collect();
         for trouble in troubles.iter().filter(|trouble| !logged.contains(*trouble)) {

@@ -4,8 +4,9 @@ use uuid::Uuid;
 
 use super::members::{self, SpecArgs};
 use super::{comparison, copy_watch};
-use crate::cli::{CliError, output, site, site_args};
+use crate::cli::{CliError, copy_wishes, output, site_args};
 use admin::volume_status::MemberStatus;
+use manager::site::wishes::CopyWish;
 use manager::{Handle, Kind, VolumeOptions};
 use model::{DriveClass, NewMember, NodeName};
 use upkeep::hosts::Judge;
@@ -38,7 +39,13 @@ pub fn set(volume: &Handle, count: usize, spec: &SpecArgs) -> Result<(), CliErro
     if count >= present.len() {
         let known = present.len();
         let chosen = choose_more(&reading.site, present, id, view.class(), count);
-        for new in &enough(chosen, count)?[known..] {
+        let chosen = enough(chosen, count)?;
+        copy_wishes::withdraw(id);
+        for new in &chosen[known..] {
+            // Upkeep may have added a copy that the volume was owed.
+            if copy_watch::status(volume)?.present().count() >= count {
+                break;
+            }
             members::add_member(volume, object.as_ref(), new)?;
             output::print(&format!("node {} gets a copy, which syncs in the background\n", new.node))?;
         }
@@ -60,7 +67,7 @@ pub fn set(volume: &Handle, count: usize, spec: &SpecArgs) -> Result<(), CliErro
             output::print(&format!("node {node} gives its copy up\n"))?;
         }
     }
-    site::note_single_copy(id, count == 1);
+    copy_wishes::note(id, CopyWish::Chosen(count));
     if count == 1 {
         log::warn!("with one copy, the disk is lost with its node");
     }

@@ -221,6 +221,9 @@ pub(super) fn add_member(handle: &Handle, volume: Option<&ClusterVolume>, new: &
 
 /// Removes a member from the view and, if there is a `Volume` object, from its spec.
 pub(super) fn remove_member(handle: &Handle, volume: Option<&ClusterVolume>, node: &NodeName) -> Result<(), CliError> {
+    if let Ok(id) = handle.id() {
+        crate::cli::copy_wishes::withdraw(id);
+    }
     change(handle, &Order::RemoveMember(node.clone()))?;
     update_spec(volume)
 }

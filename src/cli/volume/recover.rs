@@ -99,7 +99,11 @@ fn carry_out(plan: &Plan, views: &Views, yes: bool) -> Result<(), CliError> {
     output::print(&format!("volume {id}: view {} is stored. Serve the volume{advice}\n", plan.next.number))?;
     let wanted = plan.before.wanted_copies();
     let left = plan.next.wanted_copies();
-    if is_salvage && left < wanted {
+    if plan.owed_copies().is_some_and(|wish| crate::cli::copy_wishes::note(id, wish)) {
+        output::print(&format!(
+            "It keeps {left} of its {wanted} copies, and upkeep adds the others on the nodes that answer\n"
+        ))?;
+    } else if is_salvage && left < wanted {
         let remedy = format!("sealblk disk set {id} --copies {wanted}");
         output::print(&format!(
             "It keeps only {left} of its {wanted} copies. To get the others back, run `{remedy}`\n"

@@ -15,6 +15,7 @@ use crate::cli::disk_args::{self, DISK_HELP, disk_parser};
 use crate::cli::etcd_args::EtcdArgs;
 use crate::cli::key_args::ClusterArgs;
 use crate::cli::replica::status::time_left;
+use crate::cli::status::of_disk::PendingProofs;
 use crate::cli::{CliError, duration, output, progress, signals, size, usage};
 use admin::client::replica_status;
 use admin::integrity::Integrity;
@@ -106,6 +107,7 @@ pub fn run(args: &StatusArgs) -> Result<(), CliError> {
     handle.warn_of_unused_options()?;
     let stop = if args.watch { Some(signals::stop().map_err(CliError::Signals)?) } else { None };
     let mut screen = Screen::new(args);
+    let mut proofs = if args.watch || args.json { None } else { PendingProofs::begin(&handle) };
     loop {
         let state = if args.disk.is_some() { handle.state()? } else { handle.stored_state()? };
         let mut seen = Seen::of(state)?;
@@ -119,6 +121,9 @@ pub fn run(args: &StatusArgs) -> Result<(), CliError> {
             seen.jobs.extend(jobs_of_idle_process(&handle));
         }
         let is_shown = screen.show(&seen)?;
+        if let Some(proofs) = proofs.take_if(|_| is_shown) {
+            output::show(&proofs.for_people())?;
+        }
         let watches_jobs = args.watch && !seen.jobs.is_empty();
         if !watches_jobs && let Some(Unused { dir, .. }) = seen.unused {
             return Err(CliError::NotInUse { dir });
@@ -529,8 +534,13 @@ pub mod tests {
             copies
         };
         let pvc = Some(PvcRef { namespace: "a".to_owned(), name: "a".to_owned() });
-        let mut device =
-            DeviceStatus { pvc, allocated_bytes: Some(1), origin: Some(activity::tests::example_origin()), ..device() };
+        let mut device = DeviceStatus {
+            hindrance: Some(block_io::statistics::Hindrance { reason: "a".to_owned(), process: 1 }),
+            pvc,
+            allocated_bytes: Some(1),
+            origin: Some(activity::tests::example_origin()),
+            ..device()
+        };
         let machine = device.machine.as_mut().unwrap();
         machine.has_left = true;
         machine.keeps_requests = true;

@@ -14,6 +14,7 @@ use model::NodeName;
 use replication_io::copy::recorded_view;
 
 /// A volume in one folder, or this node's copy of a replicated one. Its data may be missing.
+#[derive(Clone)]
 pub struct StoredVolume {
     pub id: Uuid,
     pub dir: PathBuf,
@@ -23,6 +24,9 @@ pub struct StoredVolume {
     pub name: String,
     pub size_bytes: u64,
     pub is_encrypted: bool,
+    pub key_check: Option<[u8; 32]>,
+    /// When a file was last added to the folder, in seconds since 1970.
+    pub changed_s: u64,
     pub snapshots: SnapshotList,
     pub is_copy: bool,
     /// The node that serves the volume, by the last view that the copy has accepted.
@@ -44,7 +48,7 @@ impl StoredVolume {
         volumes
     }
 
-    fn read(dir: &Path) -> io::Result<StoredVolume> {
+    pub fn read(dir: &Path) -> io::Result<StoredVolume> {
         let superblock = disk_format::read_superblock(dir).map_err(|error| match error {
             StoreError::NotAVolume { .. } => io::ErrorKind::NotFound.into(),
             StoreError::Io { source, .. } => source,
@@ -72,6 +76,8 @@ impl StoredVolume {
             is_copy,
             last_writer,
             is_encrypted: superblock.cipher != Cipher::None,
+            key_check: superblock.key_check,
+            changed_s: folder.mtime().try_into().unwrap_or(0),
             snapshots: Unserved(dir.to_owned()).list().unwrap_or_default(),
         })
     }

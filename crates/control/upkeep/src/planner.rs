@@ -79,6 +79,8 @@ pub struct Plan {
     pub drains: BTreeMap<NodeName, DrainVerdict>,
     /// True if so many nodes are silent that no copy is replaced.
     pub is_halted: bool,
+    /// The policy's time between two scrubs.
+    pub scrub_every: Option<Duration>,
     /// True if tasks are offered, running or queued, so that the next round should come soon.
     pub is_busy: bool,
 }
@@ -193,7 +195,16 @@ impl Planner {
         let is_busy = cases.iter().any(is_moving) || drains.values().any(|verdict| *verdict == DrainVerdict::Yields);
         let health = with_origins(cases);
         let leftovers = leftovers::find(site, &health);
-        Plan { leftovers, health, tasks: round.tasks, ended_moves, drains, is_halted, is_busy }
+        Plan {
+            leftovers,
+            health,
+            tasks: round.tasks,
+            ended_moves,
+            drains,
+            is_halted,
+            scrub_every: self.policy.scrub_every,
+            is_busy,
+        }
     }
 
     /// Notes which nodes are silent or without a working drive, and returns those that are not expected back.

@@ -19,6 +19,9 @@ pub struct Summary {
     /// When the round ended, in seconds since 1970.
     pub time_s: u64,
     pub is_halted: bool,
+    /// The time between two scrubs of an idle volume. `None` without such scrubs, and from release 0.9.0.
+    #[serde(default)]
+    pub scrub_every_s: Option<u64>,
     pub nodes: Vec<NodeSummary>,
     pub volumes: Vec<VolumeSummary>,
 }
@@ -109,6 +112,12 @@ impl Summary {
                 drain_waits_for,
             });
         }
-        Summary { time_s: admin::snapshots::now_s(), is_halted: plan.is_halted, nodes, volumes }
+        Summary {
+            time_s: admin::snapshots::now_s(),
+            is_halted: plan.is_halted,
+            scrub_every_s: plan.scrub_every.map(|time| time.as_secs()),
+            nodes,
+            volumes,
+        }
     }
 }

@@ -75,6 +75,11 @@ impl SiteFiles {
         self.root.locks().join(".news")
     }
 
+    /// An empty file, whose time says when the service has last begun a round.
+    pub fn round_mark(&self) -> PathBuf {
+        self.root.locks().join(".round")
+    }
+
     /// The file with a new wrapping key for the hosts that have yet to [take it](crate::rotate).
     pub(crate) fn key_offer(&self) -> PathBuf {
         self.root.locks().join(".key-offer")

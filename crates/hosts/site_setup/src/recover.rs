@@ -135,6 +135,9 @@ pub(crate) fn plan(host: &Host, record: HostRecord, moved: &[SiteNode], lock: Si
             &silent,
         ));
     }
+    for disk in &disks {
+        note_losses(&mut dump, disk, &record, host)?;
+    }
     disks.sort_by(|one, other| one.label.cmp(&other.label));
     let mut survivors = Vec::new();
     let mut lost = Vec::new();
@@ -151,6 +154,20 @@ pub(crate) fn plan(host: &Host, record: HostRecord, moved: &[SiteNode], lock: Si
     }
     let found = DumpFile { node: record.node.clone(), dump: found, is_from_member: freshness == Freshness::Current };
     Ok(Recovery { record, dump, found, survivors, lost, disks, _lock: lock })
+}
+
+/// Records that a disk is owed its copies, and that it has no host until it is attached again.
+fn note_losses(dump: &mut Dump, disk: &RecoveredDisk, record: &HostRecord, host: &Host) -> Result<(), SiteError> {
+    let Fate::GoesOn(plan) = &disk.fate else { return Ok(()) };
+    if let Some(wish) = plan.owed_copies() {
+        wish.store(dump, disk.volume)?;
+    }
+    // A new host with this node's drive has none of the node's settings.
+    let was_own = plan.before.home_node() == Some(&record.node.name) && !plan.next.is_kept;
+    if was_own && record.stage == Stage::Recovering && disks::replicated(host)?.is_empty() {
+        dump.set_record(RecordKind::Orphan, &disk.volume.to_string(), "{}".to_owned());
+    }
+    Ok(())
 }
 
 impl Recovery {

@@ -54,12 +54,14 @@ pub enum RecordKind {
     SingleCopy,
     /// The mark of a volume whose host was installed anew, under the volume's id.
     Orphan,
+    /// The number of copies that a volume is meant to have, under the volume's id.
+    Copies,
 }
 
 impl RecordKind {
     /// The kinds whose records belong to a volume, and go when it is destroyed.
-    pub const OF_VOLUMES: [RecordKind; 4] =
-        [RecordKind::Key, RecordKind::Settings, RecordKind::SingleCopy, RecordKind::Orphan];
+    pub const OF_VOLUMES: [RecordKind; 5] =
+        [RecordKind::Key, RecordKind::Settings, RecordKind::SingleCopy, RecordKind::Orphan, RecordKind::Copies];
 
     /// The subfolder, or the part of an etcd key, that has the records of this kind.
     pub(crate) fn folder(self) -> &'static str {
@@ -76,6 +78,7 @@ impl RecordKind {
             RecordKind::Site => "site",
             RecordKind::SingleCopy => "single-copy",
             RecordKind::Orphan => "orphans",
+            RecordKind::Copies => "copies",
         }
     }
 }

@@ -43,7 +43,7 @@ fn only_voter_moves_to_a_host_name_and_others_join_by_theirs() {
     site.run(A, "sealblk site invite node-b b.example | ssh b.example sealblk site join");
     site.run(A, "sealblk site invite node-c c.example | ssh c.example sealblk site join");
     assert_eq!(site.voters(C), "node-a node-b node-c");
-    site.run(A, &site.remedy(A, "sealblk disk set vm --copies 3"));
+    site.await_three_copies(A, "vm");
     site.await_well(&[A, B, C]);
     site.assert_has_data(A, "vm");
     assert!(!site.output(A, "sealblk go-back 0.8.0 --dry-run").status.success());

@@ -158,6 +158,13 @@ impl Site {
         problems.map(|problem| problem["remedy"].as_str().unwrap().to_owned()).collect()
     }
 
+    /// Waits until a disk has three copies in sync.
+    pub fn await_three_copies(&self, host: usize, disk: &str) {
+        patiently("third copy", || {
+            self.hosts[host].run(&format!("sealblk disk status {disk} || true")).contains("3 of 3 are in sync")
+        });
+    }
+
     pub fn voters(&self, host: usize) -> String {
         let status = self.status(host);
         let voters = status["etcd_members"].as_array().unwrap().iter().filter(|member| member["votes"] == true);

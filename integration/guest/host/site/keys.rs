@@ -131,6 +131,8 @@ fn single_host_saves_one_file_and_then_joins_a_site_with_its_disks() {
 
     site.run(A, "sealblk site init node-a 10.0.0.1");
     site.run(A, "sealblk site invite node-b 10.0.0.2 | ssh 10.0.0.2 sealblk site join");
+    // The saved file has the key that this host had alone.
+    site.run(B, &site.remedy(B, "sealblk key save"));
     site.await_well(&[A, B]);
     site.run(B, "ssh 10.0.0.1 sealblk key save - | sealblk backup restore own /backups --wrapping-key /dev/stdin --dir /srv/second");
     site.run(B, "sealblk disk remove own --yes && test ! -e /var/lib/sealblk/own");

@@ -12,6 +12,7 @@ mod keys;
 mod libvirt;
 mod lock;
 mod nodes;
+mod proofs;
 mod recovery;
 mod rekey;
 mod setup;

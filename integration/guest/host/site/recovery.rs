@@ -50,8 +50,8 @@ fn survivor_recovers_the_site_and_the_lost_hosts_rejoin() {
         site.run(A, &site.remedy(host, "sealblk site invite"));
     }
     assert_eq!(site.voters(A), "node-a node-b node-c");
-    site.run(A, &site.remedy(A, "sealblk disk set own"));
-    site.run(A, &site.remedy(A, "sealblk disk set other"));
+    site.await_three_copies(A, "own");
+    site.await_three_copies(A, "other");
     site.run(B, "sealblk disk detach other");
     site.await_well(&[A, B, C]);
     assert!(Guest::connect(&site.socket(A, "other")).read(0, 4096) == pattern(9, 4096));

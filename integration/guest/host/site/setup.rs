@@ -20,7 +20,9 @@ fn mistakes_in_the_setup_change_nothing_or_are_undone() {
     site.run(A, &site.remedy(B, "sealblk site invite node-b"));
     site.run(A, commands[2]);
     assert_eq!(site.voters(A), "node-a node-b node-c");
-    site.run(A, &site.remedy(A, "sealblk disk set early --copies 3"));
+    // Upkeep adds the copies at the same time.
+    site.run(A, "sealblk disk set early --copies 3");
+    site.await_three_copies(A, "early");
     assert!(site.run(A, "sealblk disk add vm-7 --size 10G").contains("3 copies"));
     assert!(!site.run(A, "sealblk disk add local --size 64M --no-copies").contains("copies"));
     restored_disk_gets_copies(&site);

@@ -50,6 +50,10 @@ fn status_reports_the_disks_and_backups_of_other_hosts_and_hosts_that_it_cannot_
 
     let record = json!([{"name": "vm", "volume": disk.id, "newest_s": 1, "has_failed": false}]);
     fs::write(site.run_dir(0).join(".backups"), record.to_string()).unwrap();
+    // The disk has no schedule yet, so the record is that of an earlier one.
+    await_problems(&site, &[]);
+    let file = site.install(0, &disk);
+    fs::write(&file, fs::read_to_string(&file).unwrap() + "\nbackup: /srv\n").unwrap();
     await_problems(&site, &["disk vm on node-a: systemctl start sealblk-backup"]);
 }
 

@@ -34,7 +34,7 @@ pub use duties::{Duties, Duty, UnitState, UnreachedDisk};
 pub use etcd::{EtcdMemberState, EtcdState};
 pub use family::path_label;
 use family::{Families, Labels, Value};
-pub use findings::Finding;
+pub use findings::{Finding, StatusSummary};
 use manager::operations::backup::ScheduledDisk;
 pub use snapshots::StoredSnapshots;
 
@@ -66,8 +66,8 @@ pub struct Host {
     pub etcd: Option<EtcdState>,
     /// The duties of this host, as its upkeep has seen them. `None` if the host has none.
     pub duties: Option<Duties>,
-    /// The problems that `sealblk status --record` has last found on this host.
-    pub findings: Vec<Finding>,
+    /// What `sealblk status --record` has last found on this host.
+    pub status: StatusSummary,
     /// The disks with nightly backups.
     pub backups: Vec<ScheduledDisk>,
     pub failed_devices: Vec<FailedDevice>,
@@ -79,6 +79,8 @@ pub struct Disk {
     pub name: DiskName,
     /// Whether a process on this host should serve it.
     pub is_expected: bool,
+    /// The socket for its virtual machine.
+    pub socket: Option<PathBuf>,
     pub answer: Answer<VolumeStatus>,
 }
 
@@ -134,7 +136,7 @@ impl Collector for Host {
         snapshots::encode(&self.snapshots, &mut families)?;
         backups::encode(&self.backups, &mut families)?;
         devices::encode(&self.failed_devices, &mut families)?;
-        findings::encode(&self.findings, &mut families)?;
+        findings::encode(&self.status, &mut families)?;
         if let Some(summary) = &self.upkeep {
             upkeep::encode(summary, &mut families)?;
         }
@@ -179,7 +181,7 @@ impl DiskName {
 }
 
 impl<T> Answer<T> {
-    fn status(&self) -> Option<&T> {
+    pub fn status(&self) -> Option<&T> {
         if let Answer::Status(status) = self { Some(status) } else { None }
     }
 

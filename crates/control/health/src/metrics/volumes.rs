@@ -197,6 +197,7 @@ mod tests {
         let disks = devices.map(|device| Disk {
             name: DiskName::of(&device),
             is_expected: true,
+            socket: None,
             answer: Answer::Status(VolumeStatus { device, jobs: Vec::new(), copies: None, integrity: None }),
         });
         let text = text(Host { disks: disks.into(), ..Host::default() }).unwrap();

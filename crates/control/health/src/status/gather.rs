@@ -1,12 +1,18 @@
 //! Asks this host, its site and the other hosts at once, within one time limit, and has the answers judged.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::report::{Kind, Report};
-use super::site::{Hosts, SiteState};
-use super::{ReadError, answer_by, etcd, host, in_thread, other_hosts, site};
+use super::acceptance::Accepted;
+use super::host::{Asker, certificate};
+use super::hosts::SeenHost;
+use super::report::Report;
+use super::site::etcd::{self, EtcdAnswer};
+use super::site::{SiteState, Source, membership, other_hosts};
+use super::{ReadError, answer_by, disks, host, in_thread, site};
+use crate::problem::remedies::{CHECK_CONFIG, own_invitation, own_node};
+use crate::problem::{Finding, Problem};
+use crate::proof::{Guarantee, Proof};
 use crate::survey::Survey;
 use host_disks::Host;
 use host_disks::remote_users::usage_of;
@@ -27,29 +33,43 @@ pub struct Access {
 pub fn gather(survey: Survey, options: VolumeOptions, access: Access, deadline: Instant) -> Report {
     let survey = survey.with_answer_time(ANSWER_TIME);
     let for_host = options.clone();
-    let own = in_thread(move || host::findings(&survey, &for_host, &(access.this_host)(), access.has_site));
+    let own = in_thread(move || host::report(&survey, &for_host, access, Asker::Command, Instant::now() + ANSWER_TIME));
     let mut report = Report::default();
-    let is_outside = site::judge_exclusion(&mut report);
-    let site_state = if is_outside { None } else { ask_site(options, access, deadline, &mut report) };
-    site::judge_membership(site_state.as_ref(), &mut report);
-    let own = answer_by(&own, deadline);
-    if let Some(state) = &site_state {
-        let others = match answer_by(&state.host_answers, deadline) {
-            Some(answers) => other_hosts::findings(answers, state, &mut report),
-            None => {
-                report.add(Kind::Unseen, "the other hosts", "do not answer in time", "sealblk node list");
-                BTreeMap::new()
-            }
-        };
-        site::judge(state, &Hosts { own: own.as_ref(), others: &others }, &mut report);
-        for (node, findings) in others {
-            findings.add_to(&mut report, Some(state), Some(&node));
+    let state = ask_site(options, access, deadline, &mut report).unwrap_or_else(|failure| {
+        report.add_site_proof(Guarantee::Hosts, failure);
+        None
+    });
+    if let Some(problem) = membership::judge(state.as_ref()) {
+        report.add(problem.of(THIS_HOST));
+    }
+    let mut hosts = Vec::new();
+    match answer_by(&own, deadline) {
+        Some(own) => hosts.push(SeenHost::own(own, state.as_ref())),
+        None => report.add(Problem::unseen("its drives or its disks do not answer in time", "dmesg").of(THIS_HOST)),
+    }
+    let unseen = state.as_ref().map(|state| match answer_by(&state.host_answers, deadline) {
+        Some(answers) => other_hosts::read(answers, state, &mut hosts),
+        None => vec![Problem::unseen("do not answer in time", "sealblk node list").of("the other hosts")],
+    });
+    judge(state.as_ref(), &hosts, unseen.unwrap_or_default(), report)
+}
+
+/// Finishes a report from all answers. `unseen` are the hosts that have sent none.
+pub(super) fn judge(state: Option<&SiteState>, hosts: &[SeenHost], unseen: Vec<Finding>, mut report: Report) -> Report {
+    let mut accepted = Accepted::default();
+    if let Some(state) = state {
+        report.node = state.own_node();
+        site::prove(state, hosts, unseen, &mut report);
+        if let Source::Hosts(records) = &state.source {
+            accepted = records.accepted.clone();
         }
     }
-    match own {
-        Some(findings) => findings.add_to(&mut report, site_state.as_ref(), None),
-        None => report.add(Kind::Unseen, "this host", "its drives or its disks do not answer in time", "dmesg"),
+    for host in hosts {
+        host.add_to(&mut report, state);
+        accepted.merge(&host.proofs.accepted, host.node.as_ref());
     }
+    disks::prove_all(state, hosts, &mut report);
+    report.finish(&accepted);
     report
 }
 
@@ -67,59 +87,54 @@ pub fn reporter(survey: Survey, options: VolumeOptions, access: Access) -> Repor
             Inquiry::Report => {}
         }
         let options = options.clone().with_late_defaults();
-        let mut findings = host::findings(&survey, &options, &(access.this_host)(), access.has_site);
-        site::judge_certificate_files(&options, &mut findings);
-        findings.shorten();
-        serde_json::to_value(findings).expect("a record of strings and numbers")
+        host::report(&survey, &options, access, Asker::OtherHost, Instant::now() + ANSWER_TIME_FOR_OTHERS)
+            .into_message()
     })
 }
 
-/// Asks the site's store, its etcd and its nodes. `None` for a host without a site, and after a problem that the report
-/// then has.
-fn ask_site(options: VolumeOptions, access: Access, deadline: Instant, report: &mut Report) -> Option<SiteState> {
-    let options = match options.with_defaults() {
-        Ok(options) if (access.has_site)(&options) => options,
-        Ok(_) => {
-            site::judge_missing_store(report);
-            return None;
-        }
-        Err(error) => {
-            report.add(Kind::Unseen, "the defaults", error, "sealblk check-config");
-            return None;
-        }
-    };
-    if options.tls.is_some()
-        && let Err(error) = options.certificate()
-    {
-        site::judge_unusable_certificate(&error, report);
-        return None;
+/// Asks the site's store, its etcd and its nodes. `None` for a host without a site. The error says why the site is not seen.
+fn ask_site(
+    options: VolumeOptions,
+    access: Access,
+    deadline: Instant,
+    report: &mut Report,
+) -> Result<Option<SiteState>, Proof> {
+    if let Some(problem) = membership::exclusion() {
+        return Err(problem.of(THIS_HOST).into());
+    }
+    let options = options.with_defaults().map_err(|error| Problem::unseen(error, CHECK_CONFIG).of("the defaults"))?;
+    let node = own_node();
+    if !(access.has_site)(&options) {
+        let Some(node) = node else { return Ok(None) };
+        return Err(Problem::unseen("this host's defaults have no `view`", own_invitation(&node)).of(SITE).into());
+    }
+    if options.tls.is_some() {
+        options.certificate().map_err(|error| certificate::unusable(&error))?;
     }
     let membership = options.view.as_ref().and_then(|place| place.membership(&options.etcd));
-    let members = membership.map(|mut etcd| in_thread(move || etcd.survey()));
+    let members = membership.map(|mut etcd| in_thread(move || EtcdAnswer::ask(&mut *etcd)));
     let site = in_thread(move || (access.read_site)(options, deadline - LAST_STEPS_TIME));
-    let answer = answer_by(&site, deadline);
-    let state = answer.as_ref().and_then(|answer| answer.as_ref().ok());
-    let has_store = match members.map(|members| answer_by(&members, deadline)) {
-        Some(Some(Ok(survey))) => {
-            etcd::judge(&survey, state, site::own_node().is_some(), report);
-            survey.has_majority
-        }
-        Some(_) => {
-            etcd::judge_silence(site::own_node().is_some(), report);
-            false
-        }
-        None => true,
-    };
-    match answer {
-        Some(Ok(state)) => return Some(state),
-        // The problem of etcd explains this one.
-        _ if !has_store => {}
-        Some(Err(error)) => report.add(Kind::Unseen, "the site", error, "sealblk check-config"),
-        None => report.add(Kind::Unseen, "the site", "its store does not answer in time", "sealblk node list"),
+    let mut answer = answer_by(&site, deadline);
+    if let Some(Ok(state)) = &mut answer {
+        state.add_own_signing();
     }
-    None
+    let mut has_store = true;
+    if let Some(members) = members {
+        let members = answer_by(&members, deadline).and_then(Result::ok);
+        let state = answer.as_ref().and_then(|answer| answer.as_ref().ok());
+        etcd::prove(members.as_ref(), state, node.is_some(), report);
+        has_store = members.is_some_and(|members| members.survey.has_majority);
+    }
+    match answer {
+        Some(Ok(state)) => Ok(Some(state)),
+        _ if !has_store => Err(Proof::unknown("without etcd, the other hosts and their disks are not seen")),
+        Some(Err(error)) => Err(Problem::unseen(error, CHECK_CONFIG).of(SITE).into()),
+        None => Err(Problem::unseen("its store does not answer in time", "sealblk node list").of(SITE).into()),
+    }
 }
 
+const THIS_HOST: &str = "this host";
+const SITE: &str = "the site";
 /// How long the processes of this host may take to answer.
 const ANSWER_TIME: Duration = Duration::from_secs(3);
 /// The same if another host asks, which has used a part of its time already.

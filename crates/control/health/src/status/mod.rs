@@ -1,28 +1,27 @@
-//! Finds the problems in what a host, its site or its cluster have answered.
+//! Proves the guarantees of each disk and of the site, from what a host, its site or its cluster have answered.
 //!
 //! | module | contents |
 //! | --- | --- |
 //! | [`gather`] | asks everything at once |
-//! | [`host`], `backups`, [`site`], `drives`, `keys`, `lock`, `vms`, [`etcd`], [`other_hosts`] | the figures and the problems in each answer |
-//! | [`findings`] | what one host has found, as it travels to another |
-//! | `workloads` | the pods and VMs that wait on a cluster's lost nodes |
+//! | `host` | what one host can prove by itself |
+//! | [`host_report`], [`hosts`] | that part, as it travels to another host and arrives there |
+//! | [`disks`] | the five proofs of each disk |
+//! | [`site`] | the proofs of the site |
 //! | [`report`] | the result |
+//! | [`acceptance`] | the warnings that a user has accepted |
 //! | [`record`] | the result for the exporter, and for the command `on-status` |
 
-mod backups;
-mod drives;
-pub mod etcd;
-pub mod findings;
+pub mod acceptance;
+pub mod disks;
 pub mod gather;
-pub mod host;
-mod keys;
-mod lock;
-pub mod other_hosts;
+mod host;
+pub mod host_report;
+pub mod hosts;
 pub mod record;
 pub mod report;
 pub mod site;
-mod vms;
-mod workloads;
+#[cfg(test)]
+mod tests;
 
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread;

@@ -9,6 +9,7 @@ use std::{env, io};
 use serde::{Deserialize, Serialize};
 
 use super::report::Report;
+use crate::metrics::StatusSummary;
 use crate::survey::findings;
 use disk_format::{StateFile, StateKind};
 use manager::{defaults, settings};
@@ -40,8 +41,8 @@ pub enum RecordError {
 
 /// Records a finished report in the folder `dir`. The command gets the report's `text` for people.
 pub fn record(report: &Report, text: &str, dir: &Path) -> Result<(), RecordError> {
-    let found = report.findings();
-    let present: Kinds = found.iter().map(|finding| finding.kind.clone()).collect();
+    let found = StatusSummary::of(report);
+    let present: Kinds = found.findings.iter().map(|finding| finding.kind.clone()).collect();
     let noted = findings::write(dir, found);
 
     // The second folder outlasts a reboot, and the first one has room when the drive is full.

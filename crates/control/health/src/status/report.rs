@@ -1,10 +1,16 @@
-//! The result of `sealblk status`: a few figures, and each problem with its remedy.
+//! The result of `sealblk status`: a few figures, the proofs, and each problem with its remedy.
+//!
+//! Invariant: a finished report is `ok` only if each of its proofs is well.
 
-use std::fmt::Display;
+use std::collections::HashSet;
 
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
-use crate::metrics::Finding;
+use super::acceptance::Accepted;
+use crate::problem::{Finding, Kind, Problem};
+use crate::proof::{DiskProofs, Guarantee, Proof};
+use model::NodeName;
 
 /// All that the command has seen.
 #[derive(Default, Serialize)]
@@ -21,8 +27,28 @@ pub struct Report {
     pub other_hosts: usize,
     /// How long the certificate that ends first is still valid.
     pub certificate_seconds: Option<u64>,
-    pub problems: Vec<Problem>,
-    pub remarks: Vec<Remark>,
+    pub problems: Vec<Finding>,
+    /// The warnings.
+    pub remarks: Vec<Finding>,
+    /// The warnings that a user has accepted.
+    pub accepted: Vec<Finding>,
+    pub proofs: Vec<ProofRow>,
+    /// The node that this host is in its site.
+    #[serde(skip)]
+    pub node: Option<NodeName>,
+    #[serde(skip)]
+    pub is_cluster: bool,
+}
+
+/// The proof of one guarantee, for a disk or for the site.
+#[derive(Serialize)]
+pub struct ProofRow {
+    pub subject: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volume: Option<Uuid>,
+    pub guarantee: Guarantee,
+    #[serde(flatten)]
+    pub proof: Proof,
 }
 
 /// A node of the site.
@@ -47,7 +73,7 @@ pub struct MemberRow {
 }
 
 /// A file system of this host.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct DriveRow {
     pub mount_point: String,
     pub total_bytes: u64,
@@ -98,66 +124,52 @@ impl BackupCounts {
     }
 }
 
-/// Something that is wrong, or that could not be seen.
-#[derive(Serialize)]
-pub struct Problem {
-    pub kind: Kind,
-    /// What has the problem, such as `disk vm-7`.
-    pub subject: String,
-    pub description: String,
-    /// The command that mends the problem, or that leads to its cause.
-    pub remedy: String,
-}
-
-/// A risk that the user may have chosen.
-#[derive(Serialize, Deserialize)]
-pub struct Remark {
-    pub subject: String,
-    pub description: String,
-    /// The command or the step that ends the risk.
-    pub remedy: String,
-}
-
-/// The kinds of problems, in the order in which a person should look at them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Kind {
-    Etcd,
-    Unseen,
-    Node,
-    Service,
-    NotServed,
-    Damage,
-    Copies,
-    Space,
-    Certificate,
-    Backup,
-}
-
-impl Kind {
-    /// The kind as the JSON has it.
-    fn name(self) -> String {
-        serde_json::to_value(self).and_then(serde_json::from_value).expect("a kind is a string")
-    }
-}
-
 impl Report {
-    /// Adds a problem.
-    pub fn add(&mut self, kind: Kind, subject: impl Display, description: impl Display, remedy: impl Display) {
-        let problem = Problem {
-            kind,
-            subject: subject.to_string(),
-            description: description.to_string(),
-            remedy: remedy.to_string(),
-        };
-        self.problems.push(problem);
+    /// Adds a problem or a warning.
+    pub fn add(&mut self, finding: Finding) {
+        if finding.is_warning() {
+            self.remarks.push(finding);
+        } else {
+            self.problems.push(finding);
+        }
     }
 
-    /// Sorts the problems, and returns their number.
-    pub fn finish(&mut self) -> usize {
+    pub fn add_disk(&mut self, subject: String, volume: Option<Uuid>, mut proofs: DiskProofs) {
+        proofs.name(&subject, volume.map(|volume| volume.to_string()));
+        for (guarantee, proof) in proofs.into_list() {
+            self.add_row(ProofRow { subject: subject.clone(), volume, guarantee, proof });
+        }
+    }
+
+    pub fn add_site_proof(&mut self, guarantee: Guarantee, proof: Proof) {
+        self.add_row(ProofRow { subject: "the site".to_owned(), volume: None, guarantee, proof });
+    }
+
+    fn add_row(&mut self, row: ProofRow) {
+        row.proof.findings().iter().for_each(|finding| self.add(finding.clone()));
+        self.proofs.push(row);
+    }
+
+    /// Sets the accepted warnings aside, sorts the problems, and decides whether all is well.
+    pub fn finish(&mut self, accepted: &Accepted) {
+        // A lack of space explains no missing proof.
+        if self.problems.iter().all(|problem| problem.kind == Some(Kind::Space)) {
+            for ProofRow { subject, guarantee, proof, .. } in &self.proofs {
+                if !proof.state().is_well() && proof.findings().iter().all(Finding::is_warning) {
+                    let reason = proof.evidence().to_owned();
+                    self.problems.push(Problem::Unproven { guarantee: *guarantee, reason }.of(subject));
+                }
+            }
+        }
+        // Several proofs may rest on one finding.
+        let mut seen = HashSet::new();
+        self.problems.retain(|problem| seen.insert(problem.clone()));
+        self.remarks.retain(|warning| seen.insert(warning.clone()));
+        self.accepted = self.remarks.extract_if(.., |warning| accepted.has(warning)).collect();
+        self.proofs.iter_mut().for_each(|row| row.proof.accept(|warning| accepted.has(warning)));
         self.problems.sort_by_key(|problem| problem.kind);
         self.ok = self.problems.is_empty();
-        self.problems.len()
+        assert!(!self.ok || self.proofs.iter().all(|row| row.proof.state().is_well()), "a failure has no problem");
     }
 
     /// Each problem as its subject and its remedy.
@@ -165,23 +177,4 @@ impl Report {
     pub fn remedies(&self) -> Vec<String> {
         self.problems.iter().map(|problem| format!("{}: {}", problem.subject, problem.remedy)).collect()
     }
-
-    /// The problems as the exporter reports them.
-    pub fn findings(&self) -> Vec<Finding> {
-        let finding = |problem: &Problem| Finding { kind: problem.kind.name(), subject: problem.subject.clone() };
-        self.problems.iter().map(finding).collect()
-    }
 }
-
-impl Problem {
-    pub fn is_like(&self, other: &Problem) -> bool {
-        self.description == other.description && self.remedy == other.remedy
-    }
-}
-
-/// Whether a file system is so full that the alert `SealblkSpaceLow` fires.
-pub fn is_space_low(free_bytes: u64, total_bytes: u64) -> bool {
-    u128::from(free_bytes) * 100 < u128::from(total_bytes) * FREE_PERCENT_MIN
-}
-
-const FREE_PERCENT_MIN: u128 = 15;

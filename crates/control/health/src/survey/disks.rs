@@ -34,11 +34,16 @@ pub fn of(
             (None, Some(file)) => name_by_file(file, stored),
             (None, None) => DiskName { volume: String::new(), name: path_label(&socket), pvc: None },
         };
-        disks.push(Disk { name, is_expected: true, answer });
+        disks.push(Disk { name, is_expected: true, socket: Some(socket), answer });
     }
     let mut listed: BTreeSet<_> = disks.iter().flat_map(|disk| folders_of(&disk.name, stored)).collect();
     let kept = stored.iter().filter(|volume| listed.insert(volume.inode));
-    disks.extend(kept.map(|volume| Disk { name: name_of(volume), is_expected: false, answer: Answer::NoProcess }));
+    disks.extend(kept.map(|volume| Disk {
+        name: name_of(volume),
+        is_expected: false,
+        socket: None,
+        answer: Answer::NoProcess,
+    }));
     disks.sort_by(|one, other| one.name.cmp(&other.name).then(rank(other).cmp(&rank(one))));
     disks.dedup_by(|one, other| one.name == other.name);
     disks
@@ -112,6 +117,8 @@ mod tests {
                 name,
                 size_bytes: 512,
                 is_encrypted: true,
+                key_check: None,
+                changed_s: 0,
                 snapshots: Default::default(),
                 is_copy: false,
                 last_writer: None,

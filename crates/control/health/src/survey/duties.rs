@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use super::Survey;
+use crate::limits::BACKUP_AGE_MAX_S;
 use crate::metrics::{Duties, Duty, UnitState, UnreachedDisk};
 use admin::snapshots::now_s;
 use disk_format::{StateFile, StateKind};
@@ -48,7 +49,8 @@ pub fn renew(survey: &Survey, dir: &Path) -> io::Result<()> {
 /// Compares the disks' settings with the record of the last nightly run, and asks systemd for the units.
 pub fn observe(survey: &Survey, recorded: &[ScheduledDisk], files: &[DiskFile]) -> Duties {
     let unreached = unreached_disks(recorded, files);
-    let has_backups = !recorded.is_empty() || !unreached.is_empty();
+    let has_backups =
+        recorded.iter().any(|disk| files.iter().any(|file| file.name == disk.name)) || !unreached.is_empty();
     let units = if survey.is_of_package() { needed_units(has_backups) } else { Vec::new() };
     Duties { time_s: now_s(), units, unreached }
 }
@@ -71,7 +73,7 @@ fn unreached_disks(recorded: &[ScheduledDisk], files: &[DiskFile]) -> Vec<Unreac
 }
 
 /// The time since the last change of the file that gives a disk its backups.
-fn age_of_schedule_s(disk: &DiskFile) -> u64 {
+pub fn age_of_schedule_s(disk: &DiskFile) -> u64 {
     let mut files = vec![disk.file.clone()];
     if !disk.settings.contains_key("backup") {
         files.extend(defaults::file());
@@ -104,9 +106,6 @@ fn needed_units(has_backups: bool) -> Vec<UnitState> {
     }
     units
 }
-
-/// The limit of the alerts `SealblkBackupOld` and `SealblkPvcBackupsOld`.
-pub const BACKUP_AGE_MAX_S: u64 = 30 * 3600;
 
 fn file_in(dir: &Path) -> StateFile<Duties> {
     StateFile::new(dir.join(FILE), StateKind::Report)

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::metrics::Finding;
+use crate::metrics::{Finding, StatusSummary};
 use admin::snapshots::now_s;
 use disk_format::{StateFile, StateKind};
 
@@ -13,21 +13,23 @@ use disk_format::{StateFile, StateKind};
 struct Record {
     /// When the status was taken, in seconds since 1970.
     time_s: u64,
-    findings: Vec<Finding>,
+    #[serde(flatten)]
+    status: StatusSummary,
 }
 
 /// Reads the findings in a folder. A file that is no longer renewed is itself the only finding.
-pub fn read(dir: &Path) -> Vec<Finding> {
-    match file_in(dir).read() {
-        Some(record) if now_s().abs_diff(record.time_s) <= AGE_MAX_S => record.findings,
-        Some(_) => vec![Finding { kind: "unseen".to_owned(), subject: "sealblk-status.timer".to_owned() }],
-        None => Vec::new(),
+pub fn read(dir: &Path) -> Option<StatusSummary> {
+    let record = file_in(dir).read()?;
+    if now_s().abs_diff(record.time_s) <= AGE_MAX_S {
+        return Some(record.status);
     }
+    let finding = Finding { kind: "unseen".to_owned(), subject: "sealblk-status.timer".to_owned() };
+    Some(StatusSummary { findings: vec![finding], ..StatusSummary::default() })
 }
 
 /// Replaces the findings in a folder.
-pub fn write(dir: &Path, findings: Vec<Finding>) -> io::Result<()> {
-    file_in(dir).write(&Record { time_s: now_s(), findings })
+pub fn write(dir: &Path, status: StatusSummary) -> io::Result<()> {
+    file_in(dir).write(&Record { time_s: now_s(), status })
 }
 
 fn file_in(dir: &Path) -> StateFile<Record> {
@@ -44,9 +46,11 @@ mod tests {
     #[test]
     fn findings_that_are_not_renewed_do_not_pass_for_health() {
         let folder = tempfile::tempdir().unwrap();
-        write(folder.path(), Vec::new()).unwrap();
-        assert!(read(folder.path()).is_empty());
-        file_in(folder.path()).write(&Record { time_s: now_s() - 2 * AGE_MAX_S, findings: Vec::new() }).unwrap();
-        assert_eq!(read(folder.path())[0].kind, "unseen");
+        write(folder.path(), StatusSummary::default()).unwrap();
+        assert!(read(folder.path()).unwrap().findings.is_empty());
+        file_in(folder.path())
+            .write(&Record { time_s: now_s() - 2 * AGE_MAX_S, status: StatusSummary::default() })
+            .unwrap();
+        assert_eq!(read(folder.path()).unwrap().findings[0].kind, "unseen");
     }
 }

@@ -20,10 +20,10 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::metrics::{Answer, Duties, EtcdState, Finding, Host, Obstacle, Replica, StoredSnapshots};
+use crate::metrics::{Answer, Duties, EtcdState, Host, Obstacle, Replica, StatusSummary, StoredSnapshots};
 use crate::stored_volume::StoredVolume;
 use ::upkeep::Summary;
-use admin::client::replica_status;
+use admin::client::{replica_status, volume_status};
 use admin::discovery::ask;
 use admin::failed_devices::FailedDevice;
 use admin::replica_status::ReplicaStatus;
@@ -41,6 +41,8 @@ use storage::Storage;
 pub struct Survey {
     dirs: Vec<PathBuf>,
     settings_dir: Option<PathBuf>,
+    /// The place of a process that need not be in those directories.
+    process: Option<PathBuf>,
     settings: Looks<Settings>,
     folders: Looks<Storage>,
     disks: Looks<io::Result<Option<VolumeStatus>>>,
@@ -48,10 +50,26 @@ pub struct Survey {
     upkeep: Looks<Option<Summary>>,
     etcd: Looks<Option<EtcdState>>,
     duties: Looks<Option<Duties>>,
-    findings: Looks<Vec<Finding>>,
+    findings: Looks<Option<StatusSummary>>,
     backups: Looks<Vec<ScheduledDisk>>,
     devices: Looks<Vec<FailedDevice>>,
     remembered: Mutex<Remembered>,
+}
+
+/// The state of the host, with its sources.
+#[derive(Default)]
+pub struct Look {
+    pub host: Host,
+    pub files: Vec<DiskFile>,
+    pub volumes: Vec<StoredVolume>,
+    pub settings_dir: Option<PathBuf>,
+}
+
+impl Look {
+    /// Whether some directory has not answered, so that a further read may hang.
+    pub fn is_late(&self) -> bool {
+        self.host.unread.values().any(|obstacle| matches!(obstacle, Obstacle::Timeout))
+    }
 }
 
 impl Survey {
@@ -59,6 +77,7 @@ impl Survey {
         Survey {
             dirs,
             settings_dir,
+            process: None,
             settings: Looks::new(move |dir| Settings::read(dir, checks), SETTINGS_TIME),
             folders: Looks::new(Storage::read, FOLDER_TIME),
             disks: Looks::new(ask, ANSWER_TIME),
@@ -76,6 +95,11 @@ impl Survey {
     /// Gives the processes of disks and replicas another time to answer.
     pub fn with_answer_time(self, time: Duration) -> Survey {
         Survey { disks: Looks::new(ask, time), replicas: Looks::new(replica_status, time), ..self }
+    }
+
+    /// Also asks the process with this socket or folder.
+    pub fn with_process(self, process: Option<PathBuf>) -> Survey {
+        Survey { process, ..self }
     }
 
     /// The directories with the volumes and the sockets.
@@ -100,6 +124,11 @@ impl Survey {
 
     /// Gathers the state for one scrape.
     pub fn host(&self) -> Host {
+        self.look().host
+    }
+
+    /// Gathers the state, and keeps what it was made from.
+    pub fn look(&self) -> Look {
         let summaries = self.upkeep.begin(self.dirs.iter().cloned().collect());
         let etcd = self.etcd.begin(self.dirs.iter().cloned().collect());
         let duties = self.duties.begin(self.dirs.iter().cloned().collect());
@@ -117,7 +146,13 @@ impl Survey {
         let disks = self.disks.begin(sockets.cloned().collect());
         let replicas = self.replicas.begin(roots.cloned().collect());
 
-        let answers: BTreeMap<_, _> = disks.map(|(socket, seen)| (socket, answer(seen))).collect();
+        let mut answers: BTreeMap<_, _> = disks.map(|(socket, seen)| (socket, answer(seen))).collect();
+        if let Some(place) = &self.process
+            && let Ok(Some(status)) = volume_status(place)
+            && !answers.values().filter_map(Answer::status).any(|known| known.device.process == status.device.process)
+        {
+            answers.insert(place.clone(), Answer::Status(status));
+        }
         host.disks = disks::of(answers, &settings.disks, &stored, &mut lock(&self.remembered));
         // A folder may have been found by several paths.
         let distinct: BTreeMap<_, _> = stored.iter().map(|volume| (volume.inode, volume)).collect();
@@ -140,9 +175,10 @@ impl Survey {
         host.etcd = first_in_time(etcd);
         host.duties = first_in_time(duties);
         host.backups = joined(backups);
-        host.findings = joined(findings);
+        host.status = findings.into_iter().find_map(|(_, seen)| Option::clone(&*seen.last?)).unwrap_or_default();
         host.failed_devices = joined(devices);
-        host
+        let volumes = stored.into_iter().cloned().collect();
+        Look { host, files: settings.disks.clone(), volumes, settings_dir: self.settings_dir.clone() }
     }
 
     fn read_settings(&self, host: &mut Host) -> Arc<Settings> {

@@ -2,6 +2,7 @@
 
 use super::findings::{Findings, FoundCopy, Unusable};
 use super::stored::store;
+use crate::site::wishes::CopyWish;
 use crate::{ManagerError, Views};
 use model::{CopyState, FormerCopy, NodeName, SnapshotName, View};
 use replication::message::Examination;
@@ -59,6 +60,12 @@ pub enum CopyFate {
 }
 
 impl Plan {
+    /// The wish by which the volume gets back the copies that this plan gives up.
+    pub fn owed_copies(&self) -> Option<CopyWish> {
+        let before = self.before.wanted_copies();
+        (self.next.wanted_copies() < before).then_some(CopyWish::Owed(before))
+    }
+
     /// Plans to store the newest view that the copies know, or that of the copy on `node`. `None` if it is stored already.
     pub fn restore_view(findings: &Findings, node: Option<&NodeName>) -> Result<Option<Plan>, RecoveryError> {
         let stored = findings.stored.as_ref();

@@ -5,10 +5,12 @@
 //! | `survey` | asks the nodes which copies they have |
 //! | [`placement`] | which nodes get new copies |
 //! | [`hosts`] | the records of nodes, and the [`Site`] that a store describes |
+//! | [`wishes`] | how many copies each volume of such a site is meant to have |
 
 pub mod hosts;
 pub mod placement;
 mod survey;
+pub mod wishes;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -199,6 +201,22 @@ impl Site {
         }
     }
 
+    /// How many nodes take new copies.
+    pub fn open_nodes(&self) -> usize {
+        self.nodes.values().filter(|node| node.standing == Standing::Open).count()
+    }
+
+    /// Asks upkeep for the copies that volumes are owed, as far as the site has nodes for them.
+    pub fn want_owed_copies(&mut self, wishes: &HashMap<Uuid, wishes::CopyWish>) {
+        let nodes = self.open_nodes();
+        for volume in &mut self.volumes {
+            if let Some(wishes::CopyWish::Owed(count)) = wishes.get(&volume.view.volume) {
+                let possible = nodes.min(*count);
+                volume.wanted_copies = (possible > volume.view.wanted_copies()).then_some(possible);
+            }
+        }
+    }
+
     /// Finds the volumes whose view has gone back in time, as after a restore of the store from a backup.
     ///
     /// A copy also knows a later view if a writer has stored one during the survey. So `read_again` is asked for the
@@ -266,6 +284,11 @@ impl Site {
             let followed = view.damage_of(&member.node).map_or(0, |damage| damage.notes);
             self.listed(&member.node, view.volume).is_some_and(|copy| copy.damage_notes > followed)
         })
+    }
+
+    /// Whether a writer is connected to a copy of a volume.
+    pub fn is_in_use(&self, view: &View) -> bool {
+        view.present().filter_map(|member| self.listed(&member.node, view.volume)).any(|copy| copy.is_in_use)
     }
 
     /// The drive on which a node has its copy of a volume.

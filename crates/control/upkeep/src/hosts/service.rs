@@ -22,6 +22,7 @@ use manager::orders::site::{Desk, Listener, Reporter};
 use manager::shared_settings::Sharer;
 use manager::site::Site;
 use manager::site::hosts::{HostSite, Reading, label};
+use manager::site::wishes::CopyWish;
 use manager::{ManagerError, VolumeOptions};
 use model::NodeName;
 use process::locks::lock;
@@ -140,6 +141,8 @@ impl Service {
         let configs = host.tls.current();
         let names: Vec<NodeName> = configs.names.iter().filter_map(|name| name.parse().ok()).collect();
 
+        // A recovery stores its view before its wish, and a person's choice is stored before the members change.
+        let earlier_wishes = CopyWish::read_all(connection.site.store())?;
         let mut reading = connection.site.read()?;
         if let Some(listener) = &mut self.listener {
             let disks = self.settings.settings_dir.join("disks");
@@ -153,6 +156,9 @@ impl Service {
         reading.survey(&configs, &names);
         connection.site.find_stale_views(&mut reading.site)?;
         let Reading { mut site, unreadable } = reading;
+        if let Err(error) = connection.follow_wishes(&mut site, earlier_wishes) {
+            troubles.push(format!("no disk gets the copies that it is owed: {error}"));
+        }
         let follow_after = self.settings.follow_after.or_else(|| connection.follow_after(troubles));
         // Only the serving host can order the move, and other hosts may have other settings.
         for volume in &mut site.volumes {
@@ -248,6 +254,26 @@ impl Connection {
             troubles.push(format!("no copy follows its VM unless you set `follow-after`: {error}"));
             None
         })
+    }
+
+    /// Asks for the copies that are owed, and ends the wishes that are met. Only a wish counts that was there both before and
+    /// after the views were read.
+    fn follow_wishes(&mut self, site: &mut Site, mut wishes: HashMap<Uuid, CopyWish>) -> Result<(), ManagerError> {
+        wishes.retain(|_, wish| matches!(wish, CopyWish::Owed(_)));
+        if wishes.is_empty() {
+            return Ok(());
+        }
+        let present = CopyWish::read_all(self.site.store())?;
+        wishes.retain(|volume, wish| present.get(volume) == Some(wish));
+        site.want_owed_copies(&wishes);
+        for view in site.volumes.iter().map(|volume| &volume.view) {
+            if let Some(&CopyWish::Owed(count)) = wishes.get(&view.volume)
+                && view.wanted_copies() >= count
+            {
+                CopyWish::remove(self.site.store(), view.volume)?;
+            }
+        }
+        Ok(())
     }
 
     fn is_for(&self, options: &VolumeOptions) -> bool {

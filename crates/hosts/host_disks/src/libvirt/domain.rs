@@ -32,8 +32,18 @@ pub struct DomainDisk {
     pub target: String,
     /// `None` unless this is a vhost-user disk.
     pub socket: Option<PathBuf>,
-    /// True if the VM has this disk now, and is not paused.
-    pub is_running: bool,
+    pub usage: DiskUsage,
+}
+
+/// What a VM does with one of its disks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiskUsage {
+    /// The VM gets the disk at its next start.
+    Defined,
+    /// The VM is paused, as the source or the target of a migration.
+    Migrating,
+    Paused,
+    Running,
 }
 
 /// Why a text is not the definition of a VM.
@@ -95,9 +105,14 @@ impl FromStr for Domain {
         let domain = if is_active { child(top, "domain").ok_or(DomainError::Missing("domain"))? } else { top };
         let name = text_of(domain, "name").ok_or(DomainError::Missing("name"))?;
         let id = text_of(domain, "uuid").and_then(|id| id.parse().ok()).ok_or(DomainError::Missing("uuid"))?;
-        let is_running = top.attribute("state") == Some("running");
+        let usage = match top.attribute("state") {
+            _ if !is_active => DiskUsage::Defined,
+            Some("running") => DiskUsage::Running,
+            _ if top.attribute("reason").is_some_and(|reason| reason.starts_with("migrat")) => DiskUsage::Migrating,
+            _ => DiskUsage::Paused,
+        };
         let disks = children(domain, "devices").flat_map(|devices| children(devices, "disk"));
-        let disks = disks.map(|disk| disk_of(disk, is_running)).collect();
+        let disks = disks.map(|disk| disk_of(disk, usage)).collect();
         let label = children(domain, "seclabel").find(|label| label.attribute("model") == Some("dac"));
         let account = label.and_then(|label| text_of(label, "label")).and_then(Account::of_label);
         Ok(Domain { name: name.to_owned(), id, disks, account, is_active })
@@ -110,13 +125,13 @@ fn read_folder(dir: &Path) -> Vec<Domain> {
     files.iter().filter_map(|file| fs::read_to_string(file).ok()?.parse().ok()).collect()
 }
 
-fn disk_of(disk: Node<'_, '_>, is_running: bool) -> DomainDisk {
+fn disk_of(disk: Node<'_, '_>, usage: DiskUsage) -> DomainDisk {
     let target = child(disk, "target").and_then(|target| target.attribute("dev")).unwrap_or_default();
     let path = match disk.attribute("type") {
         Some("vhostuser") => child(disk, "source").and_then(|source| source.attribute("path")),
         _ => None,
     };
-    DomainDisk { target: target.to_owned(), socket: path.map(|path| without_var(Path::new(path))), is_running }
+    DomainDisk { target: target.to_owned(), socket: path.map(|path| without_var(Path::new(path))), usage }
 }
 
 /// Resolves the link `/var/run`, also for a socket that does not exist yet.

@@ -19,7 +19,7 @@ use crate::sockets::Account;
 use crate::users::InUse;
 use model::NodeName;
 
-pub use domain::{Domain, DomainDisk, DomainError};
+pub use domain::{DiskUsage, Domain, DomainDisk, DomainError};
 pub use rivals::find_rival;
 
 /// Why a VM cannot get a disk.

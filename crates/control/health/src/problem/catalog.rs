@@ -1,0 +1,396 @@
+//! The table of all problems. Scripts and accepted warnings depend on a problem's name, so a name never changes.
+
+use std::fmt::Display;
+
+use uuid::Uuid;
+
+use super::remedies::{BACK_UP, UNLOCK, WRAP};
+use super::{Bytes, Entry, Finding, Kind, Seconds, kebab_case};
+use crate::proof::Guarantee;
+use host_disks::sockets::MENDING_UNIT;
+use keys::ring::KeyId;
+use manager::shared_settings::UNCONFIRMED;
+use manager::words::one_line;
+use model::NodeName;
+
+/// Defines [`Problem`] and [`CATALOG`]. An entry is a variant, its [`Kind`] or `Warning`, its description and its remedy.
+macro_rules! problems {
+    (@kind Warning) => { None };
+    (@kind $kind:ident) => { Some(Kind::$kind) };
+    ($(
+        #[doc = $meaning:literal]
+        $name:ident $({ $($field:ident: $type:ty),* })? => $kind:ident, $description:literal, $remedy:literal;
+    )*) => {
+        /// Something that is wrong, that was not seen, or that is a risk. The fields for a remedy are quoted for a shell.
+        #[derive(Debug)]
+        pub enum Problem {
+            $(#[doc = $meaning] $name $({ $($field: $type),* })?,)*
+        }
+
+        impl Problem {
+            /// Puts the problem of a subject into words.
+            pub fn of(self, subject: impl Display) -> Finding {
+                Finding { subject: subject.to_string(), ..self.without_subject() }
+            }
+
+            pub(crate) fn without_subject(self) -> Finding {
+                match self {
+                    $(Problem::$name $({ $($field),* })? => Finding {
+                        code: kebab_case(stringify!($name)),
+                        kind: problems!(@kind $kind),
+                        subject: String::new(),
+                        description: one_line(&format!($description)),
+                        remedy: format!($remedy),
+                        owner: None,
+                    },)*
+                }
+            }
+        }
+
+        /// All problems, for the manual.
+        pub const CATALOG: &[Entry] =
+            &[$(Entry { variant: stringify!($name), kind: problems!(@kind $kind), meaning: $meaning.trim_ascii() },)*];
+    };
+}
+
+problems! {
+    // What was not seen
+
+    /// A file, a process or a store does not answer, or cannot be read.
+    Unseen { reason: String, remedy: String } => Unseen, "{reason}", "{remedy}";
+    /// A guarantee is not proven, and no other problem says why.
+    Unproven { guarantee: Guarantee, reason: String } => Unseen,
+        "`{guarantee}` is not proven: {reason}",
+        "sealblk status    # once more; if this stays, see `journalctl -u sealblk-upkeep`";
+    /// The service `sealblk-upkeep` of a host does not answer.
+    HostUnseen { node: NodeName, reason: String } => Unseen,
+        "{reason}, so other hosts see neither its disks, nor its backups or certificate",
+        "systemctl restart sealblk-upkeep    # on {node}; it needs this release, and its port";
+    /// A host has release 0.9.0, which reports its problems and proves nothing.
+    EarlierRelease => Warning,
+        "has an earlier release, which does not prove that its disks are well",
+        "upgrade that host";
+    /// The host keeps copies, and its defaults do not say where their lists are.
+    NoStore => Warning,
+        "has copies that this host cannot ask",
+        "write `view` into /etc/sealblk/defaults.yaml, or run `sealblk status` on a host that has it";
+
+    // Served
+
+    /// The disk has settings or a socket, and no host serves it.
+    NoProcess { remedy: String } => NotServed, "no process serves it", "{remedy}";
+    /// The guest is refused, or has been waiting for 30 seconds.
+    GuestHindered { disk: String, reason: String } => NotServed, "its guest {reason}", "sealblk disk status {disk}";
+    /// Too few copies are in sync for the failure mode.
+    WritesWait { disk: String } => NotServed, "its writes wait for copies", "sealblk disk status {disk}";
+    /// A clone cannot read its origin.
+    OriginFails { disk: String, reason: String } => NotServed,
+        "its origin fails: {reason}",
+        "sealblk disk status {disk}";
+    /// The block device of a mapped disk has failed.
+    DeviceFailed { disk: String } => NotServed,
+        "its block device has failed",
+        "sealblk disk map {disk}    # after you have unmounted it";
+    /// libvirt has taken the socket from its group.
+    SocketDisowned => NotServed,
+        "its socket belongs to root:root, so QEMU cannot connect",
+        "systemctl start {MENDING_UNIT}";
+    /// A VM of libvirt runs, and is not connected to its disk.
+    VmWithoutDisk { disk: String, vm: String } => NotServed,
+        "the VM {vm} runs, and is not connected to it",
+        "journalctl --lines 20 --unit sealblk@{disk}    # the VM may need a new start";
+    /// VMs on several hosts have the disk, and none migrates.
+    VmRunsTwice { nodes: String, vm: String, other: NodeName } => NotServed,
+        "VMs on {nodes} have it at once",
+        "virsh destroy {vm}    # on {other}; only if that VM is the spare one";
+    /// VMs without libvirt are connected on several hosts, as before a migration.
+    VmWaits { nodes: String } => Warning,
+        "VMs on {nodes} are connected to it",
+        "finish the migration, or end the spare VM";
+    /// Two VMs of one host name the disk.
+    VmsShareDisk { first: String, other: String, target: String } => NotServed,
+        "the VMs {first} and {other} both name it, as after virt-clone",
+        "virsh detach-disk --config --domain {other} {target}    # if the disk is not that VM's";
+    /// The host of the disk is down or removed.
+    HostLost { node: NodeName } => NotServed,
+        "was served by {node}, and no host serves it now",
+        "sealblk disk attach --from {node}    # on the host that takes over";
+    /// The disk's settings were lost with its host.
+    HostReinstalled { disk: String } => NotServed,
+        "its host was installed anew, so no host serves it or backs it up",
+        "sealblk disk attach {disk}    # on the host that takes over";
+    /// A directory has had nightly backups, and its settings are gone.
+    SettingsLost { dir: String } => NotServed,
+        "has lost its settings, so nothing serves it or backs it up",
+        "sealblk disk attach {dir}";
+    /// The settings name a volume that was deleted.
+    VolumeDeleted { disk: String } => NotServed,
+        "its settings name a deleted volume, as after `disk rekey` on another host",
+        "sealblk disk attach {disk} || sealblk disk detach {disk}";
+    /// A pod or a VM stays on a lost node of a cluster.
+    WorkloadWaits { reason: String, remedy: String } => NotServed, "{reason}", "{remedy}";
+    /// The volume is detached, parked, or was never a disk.
+    NoHost { disk: String } => Warning, "no host serves it or backs it up", "sealblk disk attach {disk}";
+    /// A restore, a move or a change of key runs, or was interrupted.
+    Unfinished { work: &'static str, remedy: String } => Warning, "its {work}", "{remedy}";
+
+    // Copies
+
+    /// The disk or its origin lacks a copy in sync, or a copy has to be replaced.
+    Degraded { state: String, remedy: String } => Copies, "{state}", "{remedy}";
+    /// Upkeep has yet to add copies, after a recovery or after hosts have joined.
+    CopiesOwed { disk: String, present: usize, wanted: usize } => Copies,
+        "has {present} of {wanted} copies, and upkeep adds the others",
+        "sealblk disk set {disk} --copies {wanted}    # if that does not begin; or choose fewer";
+    /// The directory of a disk without copies is missing.
+    DirectoryLost { dir: String } => Copies,
+        "its directory {dir} is missing",
+        "mount --all    # or see `sealblk disk recover`";
+    /// A drive has a copy of a volume that the store does not know.
+    ViewLost { volume: Uuid, node: NodeName } => Copies,
+        "has copies, and no list of copies",
+        "sealblk disk recover --id {volume} --member {node}";
+    /// A former copy may have the last writes before a crash.
+    DisputedCopy { node: NodeName } => Space,
+        "{node} keeps a former copy, which may have the last writes before a crash",
+        "sealblk replica clean --given-up    # on {node}, unless the guest misses data";
+    /// A disk of a site has one copy.
+    OneCopy { remedy: String } => Warning, "has a single copy, and is lost with its node", "{remedy}";
+    /// A disk has two copies, and the site has nodes for three.
+    TwoCopies { disk: String } => Warning,
+        "has two copies, although the site has nodes for three",
+        "sealblk disk set {disk} --copies 3";
+    /// Copies share a host or a zone, although the site has others.
+    CopiesTogether { place: String } => Warning,
+        "can lose several copies at once, as {place}",
+        "sealblk node rebalance";
+    /// Upkeep cannot prove that an old copy is needless.
+    OldCopy { node: NodeName } => Warning,
+        "{node} keeps an old copy that is damaged, or may have data that the others lack",
+        "sealblk replica clean --given-up    # on {node}, unless the guest misses data";
+    /// A copy that is away may have the last writes.
+    CopyAhead { node: NodeName } => Warning,
+        "the copy on {node} may have writes that the others lack",
+        "keep the drive of {node} until that copy is in sync again";
+    /// A restore has taken the name of a volume without copies.
+    ReplacedVolume { volume: Uuid } => Warning,
+        "has lost its copies, and a restore has taken its name",
+        "sealblk volume delete {volume}    # unless a node may return with later writes";
+    /// A copy of such a volume has returned.
+    ReturnedVolume { volume: Uuid } => Warning,
+        "has a copy in sync, which may be newer than the restore that has taken its name",
+        "sealblk disk attach {volume}    # to look at it";
+
+    // Data
+
+    /// Blocks are damaged, and were not healed.
+    BlocksLost { disk: String, size: Bytes } => Damage,
+        "{size} cannot be read, or differ between the copies",
+        "sealblk disk status {disk}";
+    /// The image or the snapshot behind an unfilled disk is missing or changed.
+    OriginLost { disk: String, reason: String } => Damage,
+        "is not filled, and has lost its origin: {reason}",
+        "sealblk disk fill {disk}    # before any restart, as its process may still have the origin; or else bring that back";
+    /// A scheduled scrub is late by a week, and by three more days for each TiB.
+    ScrubOverdue { age: Seconds, remedy: String } => Damage,
+        "its scrub is overdue: none has ended for {age}",
+        "{remedy}";
+    /// The disk was not scrubbed for that long, and no schedule is known.
+    NoScrub { age: Seconds, remedy: String } => Warning, "no scrub has read it for {age}", "{remedy}";
+    /// A single copy without checksums cannot show damage.
+    NoChecksums { disk: String } => Warning,
+        "has neither checksums nor a second copy, so damage goes unseen",
+        "sealblk disk set {disk} --checksums on";
+    /// The disk still reads an image, or a parent with fewer copies.
+    Unfilled { disk: String, origin: String } => Warning,
+        "is lost with {origin} until it is filled",
+        "sealblk disk fill {disk}";
+
+    // Keys
+
+    /// The disk's wrapped key is missing, damaged, or under another wrapping key.
+    KeyNotWrapped { remedy: String } => Certificate, "the saved wrapping key would not bring it back", "{remedy}";
+    /// A host for storage only has the only key of a disk with copies.
+    KeyNotShared { remedy: String } => Certificate,
+        "only this host has its key, as a host for storage only cannot share keys",
+        "{remedy}";
+    /// The disk's key file is missing or wrong.
+    KeyFileUnusable { file: String, remedy: String } => Certificate,
+        "its key file {file} does not open it, so it cannot start again",
+        "{remedy}";
+    /// The wrapping key has changed since it was saved, as by joining a site.
+    SavedKeyOutdated { saved: KeyId, present: KeyId } => Certificate,
+        "is {present}, and the file that was last saved has {saved}",
+        "sealblk key save /run/sealblk-{present}.key    # and move that file elsewhere";
+    /// The file of the wrapping key is missing.
+    WrappingKeyMissing { reason: String, remedy: String } => Certificate, "{reason}", "{remedy}";
+    /// That file is damaged, or opens no disk of the site.
+    WrappingKeyWrong { reason: String, file: String } => Certificate,
+        "{reason}",
+        "mv --backup=numbered {file} {file}.wrong    # then run `sealblk status` again";
+    /// Two hosts have different wrapping keys.
+    WrappingKeysDiffer { node: NodeName } => Certificate,
+        "differs from that of {node}",
+        "sealblk key load - --replace    # with the saved file, on the host whose key is wrong";
+    /// A rotation of the wrapping key has not ended.
+    RotationUnfinished => Certificate,
+        "its rotation has not ended, so some disks or backups may need the earlier file",
+        "sealblk key rotate";
+    /// No file is known to have the wrapping key. Release 0.9.0 has not noted its files.
+    UnsavedKey { present: KeyId } => Warning,
+        "is not known to be saved, and all disks and backups are lost without it",
+        "sealblk key save /run/sealblk-{present}.key    # and move that file elsewhere; or `sealblk key load` the file that you have";
+    /// No wrapping key opens the disk.
+    OwnKey { remedy: String } => Warning, "needs its own key file after the loss of its host", "{remedy}";
+    /// The seal of a locked host is missing or damaged.
+    SealLost => Service,
+        "they are locked, and their seal is missing or damaged",
+        "read -rp 'Recovery file, a new one, and what seals the key: ' old new sealer && sealblk key unlock --from \"$old\" && sealblk key lock \"$new\" --with \"$sealer\"";
+    /// The seal has not opened since the boot.
+    KeysShut { reason: String } => Service, "they are locked, so no disk can start: {reason}", "{UNLOCK}";
+    /// The seal would not open at the next boot.
+    SealFails { reason: String } => Service,
+        "they would stay locked at a boot: {reason}",
+        "sealblk key unlock    # tries again; `sealblk key lock` seals the key anew";
+    /// The service `sealblk-unlock` is not enabled.
+    UnlockDisabled => Service, "no service would unlock them at a boot", "systemctl enable --now sealblk-unlock";
+    /// A locked host has keys that are plain, or under an earlier recovery file.
+    LockUnfinished { reason: &'static str } => Certificate, "{reason}", "sealblk key lock";
+    /// The host's keys are not locked.
+    PlainKeys => Warning,
+        "the keys there are unencrypted, so a thief of their drive can read the disks",
+        "see `sealblk key lock --help`, or encrypt that drive with LUKS";
+    /// A locked host has a plain key that sealblk does not manage.
+    StrayKey { file: String, dir: String } => Warning,
+        "has an unencrypted key, although this host is locked",
+        "copy it elsewhere, or into {dir} if a disk needs it; then `shred -u {file}`";
+
+    // Backups
+
+    /// A backup has failed or is damaged, the newest is over 30 hours old, or the last check over 54.
+    BackupFails { reason: String } => Backup, "{reason}", "{BACK_UP}";
+    /// No nightly run has reached the disk within 30 hours.
+    BackupNeverRan => Backup,
+        "no nightly run has backed it up",
+        "systemctl enable --now sealblk-backup.timer; systemctl start sealblk-backup";
+    /// The wrapped key in the target is missing, damaged or outdated.
+    BackupKeyFails { target: String } => Backup, "the saved wrapping key does not open its backups in {target}", "{WRAP}";
+    /// The wrapped key of backups without a schedule, as of a removed disk, is missing or damaged.
+    BackupKeyLost { target: String, volume: Uuid } => Backup,
+        "the wrapped key of its backups in {target} is damaged, so only its own key file restores them",
+        "{WRAP}    # with that file in /etc/sealblk/keys; or delete what `sealblk backup list {target} --disk {volume}` shows";
+    /// The target keeps something beyond the disk's rules.
+    BackupSurplus { reason: String, remedy: String } => Backup, "{reason}", "{remedy}";
+    /// A disk without encryption has moved, and its target has to be confirmed.
+    BackupUnconfirmed { target: String, file: String } => Backup,
+        "has had nightly backups to {target} on another host, and gets none",
+        "sed -i 's/^# {UNCONFIRMED}//' {file}    # if that target is right; or add `backup: off`";
+    /// A cluster's nightly job has failed, or has not succeeded for 30 hours.
+    BackupJobFails { reason: String } => Backup,
+        "{reason}",
+        "kubectl -n sealblk-system logs -l app.kubernetes.io/component=backup --tail=-1";
+    /// The schedule is new, and its first night has not come.
+    FirstBackup => Warning, "waits for its first nightly backup on this host", "systemctl start sealblk-backup";
+    /// No run has tried the wrapping key on these backups.
+    BackupKeyUntried => Warning, "its earlier backups may lack their keys", "{WRAP}";
+    /// The setting `backup-keys` is off, or the host has no wrapping key.
+    BackupOwnKey { dir: String } => Warning, "its backups need its own key file", "save {dir}";
+
+    // Hosts and drives
+
+    /// Neither the replica nor the upkeep of a node answers.
+    NodeSilent { node: NodeName, removal: &'static str } => Node,
+        "does not answer",
+        "{removal} {node}    # only if it is gone for good; otherwise check it and the network";
+    /// A host runs, and its replica does not answer.
+    ReplicaSilent { node: NodeName } => Node,
+        "its host runs, and its replica does not answer",
+        "systemctl start sealblk-replica    # on {node}; if it runs, check the network";
+    /// One host cannot reach a node that answers this host.
+    NodeUnreached { from: NodeName, address: String, host: String } => Node,
+        "{from} does not reach it at {address}",
+        "getent hosts {host}    # on {from}; check the name, the route and the firewall";
+    /// The site has removed this host.
+    HostExcluded { invitation: String } => Node,
+        "is not among the nodes of its site",
+        "{invitation}; or run `sealblk site leave` here";
+    /// This host has another address than its node.
+    AddressLost { old: String, new: String } => Node,
+        "does not have its address {old} any more",
+        "sealblk site move {new}    # if that is its new address";
+    /// A `sealblk site` command has not ended.
+    SetupInterrupted { remedy: String } => Node, "its setup was interrupted", "{remedy}";
+    /// A service or a timer that the host needs does not run.
+    UnitStopped { unit: &'static str, effect: &'static str } => Service,
+        "does not run, so the host {effect}",
+        "systemctl start {unit}";
+    /// Upkeep has ended no round for two minutes.
+    UpkeepStalls => Service,
+        "has not looked at the nodes lately, so the host repairs no copy",
+        "systemctl restart sealblk-upkeep";
+    /// The service `sealblk-site` runs, and has begun no round for five minutes.
+    TendingStalls => Service, "hangs, so the host looks after neither etcd nor its certificate", "systemctl restart sealblk-site";
+    /// The replica lacks its drive, or has refused a writer's release.
+    ReplicaFails { reason: String, root: String } => Service, "{reason}", "sealblk replica status {root}";
+    /// A drive is missing, fails or hangs.
+    DriveFails { reason: String, remedy: String } => Node, "{reason}", "{remedy}";
+    /// A drive has repeated checksum errors.
+    DriveRots { drain: String } => Node, "keeps rotting", "{drain}    # then replace the drive";
+    /// A drive has less than 15 % free.
+    SpaceLow { free: Bytes } => Space,
+        "has only {free} free",
+        "fstrim --all    # in the guests; or delete snapshots, or add a drive or a node";
+    /// A mount below `_drives` has a name that no drive can have.
+    MountUnused { dir: String } => Space,
+        "is not used: a node has up to 128 drives, each at _drives/CLASS/NAME, with names of letters, digits, '-', '_' and '.'",
+        "umount {dir}    # then mount it at such a place";
+    /// Unencrypted data can get below the mount point of a disk.
+    MountPointExposed { entry: String, dir: String } => Space,
+        "{entry} is on the host's own drive, and takes unencrypted data while the disk is not mounted",
+        "umount {dir}; chattr -i {dir}    # then empty it, run chattr +i, and mount it again";
+    /// A node's root takes copies beside other drives.
+    RootIsDrive => Warning,
+        "has the links to all drives, so all copies of the node fail with it",
+        "mount it below `_drives` instead";
+    /// A drive keeps former copies.
+    FormerCopies => Warning, "keeps former copies", "wait for upkeep, or see `sealblk replica clean` on that node";
+    /// A drive is being drained, or is drained or removed.
+    DriveLeaves { state: String, remedy: &'static str } => Warning, "{state}", "{remedy}";
+
+    // etcd and certificates
+
+    /// etcd has no majority.
+    EtcdDown { reason: &'static str, remedy: &'static str } => Etcd, "{reason}", "{remedy}";
+    /// A member is silent or cut off, or has an alarm.
+    EtcdMemberFails { reason: String, remedy: String } => Etcd, "{reason}", "{remedy}";
+    /// Members of etcd have different data.
+    EtcdDiffers { reason: &'static str } => Etcd,
+        "{reason}",
+        "journalctl -u sealblk-site -u etcd    # a member that a majority contradicts is replaced";
+    /// etcd would not survive the loss of one host or zone, although the site has three.
+    EtcdFragile { reason: String } => Etcd, "{reason}", "journalctl -u sealblk-site    # on the nodes without a vote";
+    /// The site has fewer than three hosts, so its etcd survives no loss.
+    FewHosts => Warning,
+        "stops with the loss of one host, as the site has fewer than three",
+        "add hosts with `sealblk site invite`";
+    /// A certificate cannot be used, or ends within 30 days; a short-lived one within 7.
+    CertificateFails { reason: String, remedy: String } => Certificate, "{reason}", "{remedy}";
+    /// No host has the CA's key.
+    AuthorityLost => Certificate,
+        "no host has its key, so no certificate can be renewed, and no host invited",
+        "sealblk site replace-ca    # on a host with the wrapping key, which `sealblk key load` gives it";
+    /// A host's key of the CA is damaged, or of another CA.
+    AuthorityUnusable { node: NodeName } => Certificate,
+        "its key on {node} is damaged or foreign, so that host cannot renew its certificate",
+        "sealblk site replace-ca    # on {node}";
+    /// A replacement of the CA has not ended.
+    AuthorityChanges => Certificate,
+        "its replacement has not ended, so some hosts still trust the earlier one",
+        "sealblk site replace-ca    # on a host with the keys; names the hosts that it waits for";
+}
+
+impl Problem {
+    pub fn unseen(reason: impl Display, remedy: impl Display) -> Problem {
+        Problem::Unseen { reason: reason.to_string(), remedy: remedy.to_string() }
+    }
+}

@@ -1,0 +1,76 @@
+//! The remedies that several problems share, or that depend on this host's place in its site.
+
+use host_disks::Root;
+use model::NodeName;
+use site_setup::record::HostRecord;
+use site_setup::{SiteFiles, SiteNode};
+
+/// Adds to a remedy on which host it has to be given.
+pub fn on_host(remedy: &str, node: &NodeName) -> String {
+    match remedy.split_once("    # ") {
+        Some((_, remark)) if remark.starts_with("on ") => remedy.to_owned(),
+        Some((command, remark)) => format!("{command}    # on {node}; {remark}"),
+        None => format!("{remedy}    # on {node}"),
+    }
+}
+
+/// The remedy that invites a node again. `role` is an option with a space before it, or empty.
+pub fn invitation(node: &SiteNode, role: &str) -> String {
+    let SiteNode { name, address } = node;
+    format!(
+        "sealblk site invite {name} {address}{role} | ssh root@{address} sealblk site join    # on another host with the keys"
+    )
+}
+
+/// The remedy that invites this host again, in its present role.
+pub fn own_invitation(node: &SiteNode) -> String {
+    invitation(node, if has_authority() { "" } else { " --storage-only" })
+}
+
+/// The command that renews this node's certificate.
+pub fn renewal() -> String {
+    match own_node() {
+        _ if has_authority() => "sealblk site renew".to_owned(),
+        Some(node) => own_invitation(&node),
+        None => asking(
+            "Directory of the CA, and name of the node",
+            "dir name",
+            "sealblk tls bootstrap $dir --node $name --renew    # then install the files",
+        ),
+    }
+}
+
+/// The command that gives a site or a cluster one more node.
+pub fn further_node(is_cluster: bool) -> String {
+    let question = "Name and address of a further host";
+    if is_cluster {
+        let label = "kubectl label node $name node-restriction.kubernetes.io/sealblk-replica=true";
+        asking("Name of a further node", "name", label)
+    } else if has_authority() {
+        asking(question, "name address", "sealblk site invite $name $address | ssh root@$address sealblk site join")
+    } else if own_node().is_some() {
+        "sealblk status    # on a host with the keys, which can add a node".to_owned()
+    } else {
+        asking(question, "name address", "sealblk node add $name $address")
+    }
+}
+
+/// A remedy that asks for the `variables` of a command, which only a person knows.
+fn asking(question: &str, variables: &str, command: &str) -> String {
+    format!("read -rp '{question}: ' {variables} && {command}")
+}
+
+/// The node that `sealblk site` has made of this host.
+pub fn own_node() -> Option<SiteNode> {
+    HostRecord::member(&SiteFiles::new(&Root::new("/"))).ok().map(|record| record.node)
+}
+
+pub fn has_authority() -> bool {
+    SiteFiles::new(&Root::new("/")).authority().exists()
+}
+
+pub const UNLOCK: &str = "sealblk key unlock    # if that fails, add --from and the recovery file";
+pub const AS_ROOT: &str = "sudo sealblk status";
+pub const CHECK_CONFIG: &str = "sealblk check-config";
+pub const WRAP: &str = "sealblk key wrap";
+pub const BACK_UP: &str = "systemctl start sealblk-backup; journalctl -u sealblk-backup";

@@ -1,0 +1,117 @@
+//! Proves that as many copies of a volume as wanted are in sync, on sound drives, and apart from each other.
+
+use super::SiteDisk;
+use crate::problem::Problem;
+use crate::problem::remedies::further_node;
+use crate::proof::Proof;
+use manager::recovery::has_given_name_up;
+use manager::site::Standing;
+use manager::site::placement::{USUAL_COPIES, is_same_host};
+use manager::site::wishes::CopyWish;
+use model::{NodeName, Spread};
+use upkeep::{Condition, CopyCount, Health, Outlook, disputed_leftovers, unproven_leftovers};
+
+pub fn prove(disk: SiteDisk<'_>) -> Proof {
+    let SiteDisk { site, view, health, .. } = disk;
+    let count = health.count();
+    let remarks = Health { wrong_bytes: 0, ..health.clone() }.remarks();
+    let mut proof = if count.is_complete() && (remarks.is_empty() || is_only_moving(disk)) {
+        let nodes: Vec<&str> = health.nodes_with(Condition::InSync).map(NodeName::as_str).collect();
+        Proof::proven(format!("{} of {} are in sync, on {}", count.in_sync, count.wanted, nodes.join(", ")))
+    } else {
+        let degraded = if count.is_complete() { "" } else { "degraded, with " };
+        Problem::Degraded { state: format!("{degraded}{count} copies in sync: {remarks}"), remedy: remedy(disk) }.into()
+    };
+    for node in health.nodes_with(Condition::InSync) {
+        match site.drive_of(node, view.volume) {
+            Some(drive) if drive.is_rotting => proof.add(Proof::failed(format!("its drive on {node} keeps rotting"))),
+            Some(_) => {}
+            None => proof.add(Problem::EarlierRelease.of(format!("node {node}"))),
+        }
+    }
+    proof.and(shared_place(disk).map(|place| Problem::CopiesTogether { place })).and(old_copies(disk))
+}
+
+/// Judges a volume of a site of hosts that has fewer copies than usual.
+pub(super) fn judge_number(disk: SiteDisk<'_>, wish: Option<CopyWish>) -> Option<Problem> {
+    let present = disk.health.wanted;
+    let nodes = disk.site.open_nodes();
+    let possible = nodes.min(USUAL_COPIES);
+    let name = disk.argument();
+    match wish {
+        Some(CopyWish::Owed(owed)) if present < owed.min(nodes) => {
+            Some(Problem::CopiesOwed { disk: name, present, wanted: owed.min(nodes) })
+        }
+        Some(CopyWish::Chosen(chosen)) if present >= chosen => None,
+        _ if disk.view.is_kept => None,
+        _ if present == 1 && possible > 1 => {
+            Some(Problem::OneCopy { remedy: format!("sealblk disk set {name} --copies {possible}") })
+        }
+        _ if present == 1 => Some(Problem::OneCopy { remedy: "add hosts with `sealblk site invite`".to_owned() }),
+        _ if present < possible => Some(Problem::TwoCopies { disk: name }),
+        _ => None,
+    }
+}
+
+fn remedy(disk: SiteDisk<'_>) -> String {
+    let name = disk.argument();
+    match &disk.health.outlook {
+        Some(Outlook::Diverged(_) | Outlook::StaleView) => format!("sealblk disk recover {name}"),
+        Some(Outlook::FormerAhead(node)) => {
+            format!("sealblk disk recover {}    # on {node}; stop the disk first", disk.view.volume)
+        }
+        Some(Outlook::DriveWaits(..)) => "sealblk drive list".to_owned(),
+        Some(Outlook::NoSource) => format!("sealblk disk recover {name}    # shows what is left, and asks"),
+        Some(Outlook::NoNode) if !disk.is_cluster && disk.health.count().is_complete() => {
+            "sealblk node list    # a node that is to go needs a successor; or lower `disk set --copies`".to_owned()
+        }
+        Some(Outlook::NoNode) => further_node(disk.is_cluster),
+        _ => "sealblk disk list --all    # shows how far the repair is".to_owned(),
+    }
+}
+
+/// Whether a rebalance or a drain is moving a copy without any trouble.
+fn is_only_moving(disk: SiteDisk<'_>) -> bool {
+    let SiteDisk { site, view, health, .. } = disk;
+    let is_drained = view.present().any(|member| site.nodes[&member.node].standing == Standing::Leaving);
+    let mut drives = view.present().filter_map(|member| site.drive_of(&member.node, view.volume));
+    let leaves_drive = drives.any(|drive| drive.state.is_leaving() || drive.name.class() != view.class());
+    let is_moved = is_drained || leaves_drive || site.moves.iter().any(|wish| wish.volume == view.volume);
+    let is_under_way = matches!(health.outlook, None | Some(Outlook::Due | Outlook::Repairing | Outlook::Queued));
+    let has_trouble = !health.causes.is_empty() || !health.rotting.is_empty();
+    is_moved && is_under_way && !has_trouble && health.origin.is_none_or(CopyCount::is_complete)
+}
+
+/// Says which host or zone several copies share, if the site has another one.
+fn shared_place(disk: SiteDisk<'_>) -> Option<String> {
+    let SiteDisk { site, view, health, .. } = disk;
+    let mut open = site.nodes.values().filter(|node| node.standing == Standing::Open);
+    for (index, one) in view.present().enumerate() {
+        if let Some(other) = view.present().skip(index + 1).find(|other| is_same_host(&one.address, &other.address))
+            && open.clone().any(|node| !is_same_host(&node.address, &one.address))
+        {
+            return Some(format!("{} and {} are one host", one.node, other.node));
+        }
+    }
+    let Spread::OneZone(zone) = view.spread() else { return None };
+    let has_other_zone = open.any(|node| node.zone.as_ref().is_some_and(|other| *other != zone));
+    (health.wanted > 1 && health.is_whole() && has_other_zone).then(|| format!("all are in the zone {zone}"))
+}
+
+/// The copies that may have other data than those in sync.
+fn old_copies(disk: SiteDisk<'_>) -> Vec<Problem> {
+    let SiteDisk { site, view, health, .. } = disk;
+    let disputed: Vec<&NodeName> = disputed_leftovers(site, view).collect();
+    let mut problems: Vec<Problem> =
+        disputed.iter().map(|&node| Problem::DisputedCopy { node: node.clone() }).collect();
+    for node in unproven_leftovers(site, view, health).into_iter().filter(|node| !disputed.contains(node)) {
+        problems.push(Problem::OldCopy { node: node.clone() });
+    }
+    for node in view.history.evidence.disputed().iter().filter(|node| view.member_on(node).is_some()) {
+        problems.push(Problem::CopyAhead { node: node.clone() });
+    }
+    if has_given_name_up(view) {
+        problems.push(Problem::ReturnedVolume { volume: view.volume });
+    }
+    problems
+}

@@ -1,0 +1,228 @@
+//! Tries this host's wrapping key on its disks, and on the wrapped keys of its site.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use uuid::Uuid;
+
+use super::local_disk::LocalDisk;
+use super::store::Stored;
+use crate::problem::Problem;
+use crate::problem::remedies::{AS_ROOT, CHECK_CONFIG, WRAP, has_authority, invitation, own_node};
+use crate::proof::{Proof, State};
+use crate::status::disks::key::{WRAPPING_KEY, attach_with_key};
+use crate::status::host_report::{HostReport, KeyTrial, WrappingKey};
+use crate::survey::Look;
+use crypto::derive::key_check;
+use crypto::xts::XtsKey;
+use host_disks::Root;
+use host_disks::wrapping::ledger::Ledger;
+use keys::ring::{KeyRing, load_key};
+use manager::defaults;
+use manager::installed::DiskFile;
+use manager::settings::Settings;
+use manager::words::shell_word;
+use manager::wrapped_keys::{folder, load_ring};
+use site_setup::dump_file::DumpFile;
+use site_setup::{SiteNode, rotate};
+
+/// The wrapping key of this host, and the records of its site.
+pub struct Keys<'a> {
+    pub ring: Ring,
+    /// `None` if the store has not answered.
+    site: Option<&'a Stored>,
+    /// The volumes of the site whose records the ring opens.
+    opened: BTreeSet<Uuid>,
+    node: Option<SiteNode>,
+    is_root: bool,
+}
+
+/// The result of loading the wrapping key.
+pub enum Ring {
+    Absent,
+    /// The key is locked, damaged, or closed to the user.
+    Unreadable,
+    Open(KeyRing),
+}
+
+impl<'a> Keys<'a> {
+    /// Loads the wrapping key, and reports its problems.
+    pub fn load(defaults: &Settings, look: &Look, site: Option<&'a Stored>, report: &mut HostReport) -> Keys<'a> {
+        let root = Root::new("/");
+        let is_root = rustix::process::geteuid().is_root();
+        let mut keys = Keys { ring: Ring::Unreadable, site, opened: BTreeSet::new(), node: own_node(), is_root };
+        let should_have_key = keys.node.is_some() && has_authority();
+        let file = defaults::wrapping_key_file(defaults).or_else(|| should_have_key.then(|| root.wrapping_key()));
+        let of_disks = look.files.iter().filter(|disk| !disk.is_read_only).filter_map(DiskFile::key_file);
+        if is_root && !super::lock::judge(&root, file.clone().into_iter().chain(of_disks), report) {
+            return keys;
+        }
+        let Some(file) = file else { return Keys { ring: Ring::Absent, ..keys } };
+        match keys.open(&file) {
+            Ok(ring) => {
+                keys.judge_ring(&ring, &root, look, report);
+                keys.ring = Ring::Open(ring);
+            }
+            Err(problem) if is_root => report.add(problem.of(WRAPPING_KEY)),
+            Err(_) => {}
+        }
+        keys
+    }
+
+    /// Loads the ring, and tries it on all records of the site.
+    fn open(&mut self, file: &Path) -> Result<KeyRing, Problem> {
+        let wrong = |reason| Problem::WrappingKeyWrong { reason, file: shell_word(&file.display().to_string()) };
+        let ring = load_ring(file).map_err(|error| {
+            if file.exists() {
+                return wrong(error.to_string());
+            }
+            let remedy = self.node.as_ref().map_or(CHECK_CONFIG.to_owned(), |node| invitation(node, ""));
+            Problem::WrappingKeyMissing { reason: error.to_string(), remedy }
+        })?;
+        let records = self.site.iter().flat_map(|site| &site.wrapped_keys);
+        self.opened =
+            records.filter(|(volume, record)| ring.open(**volume, record).is_ok()).map(|(volume, _)| *volume).collect();
+        let has_records = self.site.is_some_and(|site| !site.wrapped_keys.is_empty());
+        // A key that was saved is the right one, and it is the records that are wrong.
+        let is_saved =
+            || Ledger::of(&Root::new("/")).read().is_ok_and(|entries| entries.saved.contains_key(&ring.id()));
+        if self.node.is_some() && has_records && self.opened.is_empty() && !is_saved() {
+            return Err(wrong("opens none of the site's disks".to_owned()));
+        }
+        Ok(ring)
+    }
+
+    fn judge_ring(&self, ring: &KeyRing, root: &Root, look: &Look, report: &mut HostReport) {
+        let on_drive = self.node.as_ref().and_then(|_| DumpFile::read(&DumpFile::path(&root.replica_root())).ok()?);
+        let others = on_drive.map(|file| rotate::nodes_with_other_keys(file.dump, ring)).unwrap_or_default();
+        if let Some(node) = others.into_iter().next() {
+            report.add(Problem::WrappingKeysDiffer { node }.of(WRAPPING_KEY));
+        } else if !ring.earlier.is_empty() {
+            report.add(Problem::RotationUnfinished.of(WRAPPING_KEY));
+        }
+        if self.site.is_some() {
+            let copies = look.volumes.iter().filter(|copy| copy.is_copy && copy.is_encrypted);
+            report.unopened = copies.map(|copy| copy.id).filter(|volume| !self.opened.contains(volume)).collect();
+        }
+    }
+
+    pub fn trial(&self) -> WrappingKey {
+        match &self.ring {
+            Ring::Absent => WrappingKey::Absent,
+            Ring::Unreadable => WrappingKey::Unreadable,
+            Ring::Open(ring) => WrappingKey::Tried(KeyTrial {
+                present: ring.id(),
+                is_rotating: !ring.earlier.is_empty(),
+                saved: Ledger::of(&Root::new("/")).read().unwrap_or_default().saved,
+                opened: self.site.map(|_| self.opened.clone()),
+            }),
+        }
+    }
+
+    /// Proves that the wrapping key opens a disk.
+    pub fn prove(&self, disk: &LocalDisk<'_>) -> Proof {
+        if disk.is_unencrypted() {
+            return Proof::unneeded("it has no encryption");
+        }
+        if disk.is_kept() {
+            return Proof::unneeded("its clones have its key");
+        }
+        if disk.has_key_in_cluster() {
+            return Proof::unneeded("its key is in a Secret, for which the cluster answers");
+        }
+        let proof = match &self.ring {
+            Ring::Unreadable if disk.file.is_none() && !self.is_root => return own_key(disk),
+            Ring::Unreadable => return self.unreadable(),
+            Ring::Absent => self.prove_without_ring(disk),
+            Ring::Open(_) if disk.is_replicated => self.prove_in_site(disk),
+            Ring::Open(ring) => prove_in_folder(disk, ring),
+        };
+        let fault = self.fault_of_key_file(disk, &proof);
+        proof.and(fault)
+    }
+
+    /// The proof of anything that needs a wrapping key which cannot be read.
+    pub fn unreadable(&self) -> Proof {
+        if self.is_root {
+            return Proof::unknown("its host cannot read the wrapping key");
+        }
+        Problem::unseen("its key is closed to this user", AS_ROOT).into()
+    }
+
+    fn prove_without_ring(&self, disk: &LocalDisk<'_>) -> Proof {
+        let remedy = self.node.as_ref().map_or(SAVE.to_owned(), |node| invitation(node, " --with-keys"));
+        match (self.site, disk.volume.filter(|_| disk.is_replicated)) {
+            (None, Some(_)) => Proof::unknown(NO_STORE),
+            (Some(site), Some(volume)) if site.wrapped_keys.contains_key(&volume) => {
+                Proof::unknown("its host has no wrapping key")
+            }
+            _ if disk.file.is_none() => own_key(disk),
+            (Some(site), Some(volume)) if site.views.contains_key(&volume) && self.node.is_some() => {
+                Problem::KeyNotShared { remedy }.into()
+            }
+            _ => Problem::OwnKey { remedy }.into(),
+        }
+    }
+
+    fn prove_in_site(&self, disk: &LocalDisk<'_>) -> Proof {
+        let (Some(site), Some(volume)) = (self.site, disk.volume) else { return Proof::unknown(NO_STORE) };
+        if self.opened.contains(&volume) {
+            return Proof::proven(OPENS);
+        }
+        let remedy = match disk.file.and_then(|file| file.key.as_ref()) {
+            Some(key) if site.wrapped_keys.contains_key(&volume) => {
+                format!("sealblk disk attach {} --key {}", disk.argument(), shell_word(key))
+            }
+            Some(_) if site.views.contains_key(&volume) => WRAP.to_owned(),
+            _ => return own_key(disk),
+        };
+        Problem::KeyNotWrapped { remedy }.into()
+    }
+
+    /// Tries the key file that sealblk keeps for a disk. A file elsewhere may be there only for the start.
+    fn fault_of_key_file(&self, disk: &LocalDisk<'_>, wrapped: &Proof) -> Option<Problem> {
+        let settings = disk.file.filter(|file| self.is_root && !file.settings.contains_key("namespace-key"))?;
+        let path = settings.key_file().filter(|path| path.starts_with(Root::new("/").keys()))?;
+        if path.symlink_metadata().is_ok_and(|found| !found.is_file())
+            || load_key(&path).is_ok_and(|key| fits(&key, disk))
+        {
+            return None;
+        }
+        let file = shell_word(&path.display().to_string());
+        let volume = match &settings.dir {
+            Some(dir) if !disk.is_replicated => format!("{} --name ", shell_word(&dir.display().to_string())),
+            _ => String::new(),
+        };
+        let attach = format!("sealblk disk attach {volume}{}", disk.argument());
+        let remedy = match wrapped.state() {
+            State::Proven if path.exists() => format!("mv --backup=numbered {file} {file}.wrong && {attach}"),
+            State::Proven => attach,
+            _ => format!("ls -l {file}    # put your copy there; until then, do not stop the disk"),
+        };
+        Some(Problem::KeyFileUnusable { file, remedy })
+    }
+}
+
+fn prove_in_folder(disk: &LocalDisk<'_>, ring: &KeyRing) -> Proof {
+    let record = disk.stored.as_ref().map(|stored| folder::get_unless_foreign(ring, &stored.dir));
+    match record {
+        Some(Ok(Some(found))) if fits(&found.key, disk) => Proof::proven(OPENS),
+        _ if disk.file.is_none() => own_key(disk),
+        Some(Ok(_)) => Problem::KeyNotWrapped { remedy: WRAP.to_owned() }.into(),
+        Some(Err(error)) => Problem::unseen(error, WRAP).into(),
+        None => Proof::unknown("its directory was not read"),
+    }
+}
+
+/// Whether a key is that of a disk, as far as a directory on this host can tell.
+fn fits(key: &XtsKey, disk: &LocalDisk<'_>) -> bool {
+    disk.stored.as_ref().is_none_or(|stored| stored.key_check == Some(key_check(key, stored.id)))
+}
+
+fn own_key(disk: &LocalDisk<'_>) -> Proof {
+    Problem::OwnKey { remedy: attach_with_key(&disk.argument()) }.into()
+}
+
+const OPENS: &str = "the wrapping key opens it";
+const NO_STORE: &str = "its host cannot read the site's store";
+const SAVE: &str = "sealblk key save /run/sealblk.key    # and move that file elsewhere";

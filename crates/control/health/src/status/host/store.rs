@@ -1,0 +1,85 @@
+//! What a host reads from its site, in order to try its own key, images and network on that.
+
+use std::collections::{BTreeMap, HashMap};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use uuid::Uuid;
+
+use super::Asker;
+use super::storage::judge_image;
+use crate::problem::remedies::on_host;
+use crate::proof::Proof;
+use crate::status::{answer_by, in_thread};
+use manager::{VolumeOptions, wrapped_keys};
+use model::{NodeName, OriginSource, View};
+use replication_io::transport;
+use upkeep::Summary;
+use view_store::site::{NodeRecord, RecordKind};
+
+/// The content of a site's store. It is empty for a host without a site.
+#[derive(Default)]
+pub struct Stored {
+    /// The volumes that are not deleted.
+    pub views: HashMap<Uuid, View>,
+    pub wrapped_keys: HashMap<Uuid, Vec<u8>>,
+    /// The addresses of the replicas, by the names of their nodes.
+    addresses: HashMap<String, String>,
+}
+
+impl Stored {
+    /// `None` if the store does not answer, which is a problem of its own.
+    pub fn read(options: &VolumeOptions) -> Option<Stored> {
+        let mut stored = Stored::default();
+        let Some(mut store) = wrapped_keys::site_of(options).ok()? else { return Some(stored) };
+        let views = store.views().ok()?.views.into_iter().filter(|view| !view.is_deleted());
+        stored.views = views.map(|view| (view.volume, view)).collect();
+        let keys = store.list(RecordKind::Key).ok()?.into_iter();
+        stored.wrapped_keys = keys.filter_map(|record| Some((record.name.parse().ok()?, record.content))).collect();
+        for record in store.list(RecordKind::Node).ok()? {
+            if let Ok(NodeRecord { address, .. }) = serde_json::from_slice(&record.content) {
+                stored.addresses.insert(record.name, address);
+            }
+        }
+        Some(stored)
+    }
+
+    /// Looks at the images on this host that unfilled volumes need.
+    pub fn prove_images(&self, options: &VolumeOptions, asker: Asker) -> BTreeMap<Uuid, Proof> {
+        let mut proofs = BTreeMap::new();
+        let Ok(tls) = options.clone().with_defaults().and_then(|options| options.certificate()) else { return proofs };
+        for view in self.views.values() {
+            if let Some(origin) = view.origin.as_ref().filter(|origin| !origin.is_filled())
+                && let OriginSource::Image(image) = &origin.source
+                && let Some(node) = image.node.as_ref().filter(|node| tls.current().names.has(node.as_str()))
+            {
+                let name = view.name.as_ref().map_or(view.volume.to_string(), ToString::to_string);
+                let mut finding = judge_image(&name, Path::new(&image.path), image, asker).without_subject();
+                finding.remedy = on_host(&finding.remedy, node);
+                proofs.insert(view.volume, finding.into());
+            }
+        }
+        proofs
+    }
+
+    /// The nodes that were silent in upkeep's last round, and do not answer now either.
+    pub fn unreached_nodes(&self, summary: &Summary, options: &VolumeOptions) -> Vec<NodeName> {
+        let Ok(tls) = options.clone().with_defaults().and_then(|options| options.certificate()) else {
+            return Vec::new();
+        };
+        let deadline = Instant::now() + REACH_TIME;
+        let mut answers = BTreeMap::new();
+        for node in summary.nodes.iter().filter(|node| node.is_expected && !node.answers) {
+            let Some(address) = self.addresses.get(node.name.as_str()).cloned() else { continue };
+            let name = node.name.clone();
+            let configs = tls.current();
+            // A name server may take longer than any deadline.
+            let answer = in_thread(move || transport::newest_version(&address, &name, &configs, deadline).is_ok());
+            answers.insert(node.name.clone(), answer);
+        }
+        answers.retain(|_, answer| answer_by(answer, deadline) != Some(true));
+        answers.into_keys().collect()
+    }
+}
+
+const REACH_TIME: Duration = Duration::from_millis(800);

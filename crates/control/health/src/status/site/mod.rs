@@ -1,0 +1,153 @@
+//! What the store and the nodes of a site or a cluster have answered, and the proofs of the site as a whole.
+//!
+//! | module | contents |
+//! | --- | --- |
+//! | [`etcd`], `nodes`, `authority` | the site's proofs |
+//! | `drives` | the problems of the nodes' drives |
+//! | [`membership`] | this host's place in its site |
+//! | [`other_hosts`] | asks the other hosts for their reports |
+//! | [`cluster`] | what only a cluster has |
+
+mod authority;
+pub mod cluster;
+mod drives;
+pub mod etcd;
+pub mod membership;
+mod nodes;
+pub mod other_hosts;
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::mpsc::Receiver;
+
+use uuid::Uuid;
+
+use super::ReadError;
+use super::acceptance::Accepted;
+use super::hosts::SeenHost;
+use super::report::Report;
+use crate::problem::Finding;
+use crate::proof::Guarantee;
+use cluster::ClusterFacts;
+use manager::orders::site::HostAnswer;
+use manager::site::Node;
+use manager::site::hosts::{HostSite, Reading};
+use manager::site::wishes::CopyWish;
+use model::{NodeName, View};
+use site_setup::{Signing, replace_ca, signing_of_hosts};
+use upkeep::Plan;
+use view_store::site::{NodeState, RecordKind, SiteStore};
+
+pub use nodes::state_of;
+
+/// What the store and the nodes have answered.
+pub struct SiteState {
+    pub reading: Reading,
+    pub plan: Plan,
+    /// What people call each volume.
+    pub labels: HashMap<Uuid, String>,
+    /// The names in the certificate of this host.
+    pub own_names: Vec<NodeName>,
+    /// True for a site that `sealblk site` has set up.
+    pub is_tended: bool,
+    pub source: Source,
+    /// The answers of the other hosts, which may still be on their way.
+    pub host_answers: Receiver<Vec<HostAnswer>>,
+}
+
+/// What a store has beside nodes and views.
+pub enum Source {
+    Hosts(Box<SiteRecords>),
+    Cluster(Box<ClusterFacts>),
+}
+
+/// The records of a site of hosts.
+#[derive(Default)]
+pub struct SiteRecords {
+    pub wishes: HashMap<Uuid, CopyWish>,
+    /// The volumes whose host was installed anew.
+    pub orphans: HashSet<Uuid>,
+    /// The volumes that have a wrapped key, whether that opens or not.
+    pub wrapped_keys: HashSet<Uuid>,
+    pub removed: HashSet<NodeName>,
+    pub signing: BTreeMap<NodeName, Signing>,
+    pub is_replacing_authority: bool,
+    pub accepted: Accepted,
+}
+
+/// Adds the site's nodes and its own proofs to a report, except that of etcd. `unseen` are the hosts that have sent no report.
+pub fn prove(state: &SiteState, hosts: &[SeenHost], unseen: Vec<Finding>, report: &mut Report) {
+    let of_nodes = nodes::prove(state, hosts, report).and(unseen);
+    report.add_site_proof(Guarantee::Hosts, of_nodes);
+    report.disks.copies_to_move = state.reading.site.moves.len().saturating_sub(state.plan.ended_moves.len());
+    match &state.source {
+        Source::Hosts(records) => {
+            report.add_site_proof(Guarantee::Certificates, authority::prove_certificates(state, records, hosts));
+            if state.is_tended {
+                report.add_site_proof(Guarantee::Invitations, authority::prove_invitations(state, records, hosts));
+            }
+        }
+        Source::Cluster(facts) => cluster::judge(facts, report),
+    }
+}
+
+impl SiteState {
+    pub fn is_cluster(&self) -> bool {
+        matches!(self.source, Source::Cluster(_))
+    }
+
+    /// The node that this host is in a site of hosts.
+    pub fn own_node(&self) -> Option<NodeName> {
+        let listed = self.own_names.iter().find(|name| self.reading.site.nodes.contains_key(name));
+        listed.or(self.own_names.first()).filter(|_| !self.is_cluster()).cloned()
+    }
+
+    /// Tries this host's key of the authority, as the host's record may be some seconds behind.
+    pub fn add_own_signing(&mut self) {
+        if let Some(node) = self.own_node().filter(|_| self.is_tended)
+            && let Source::Hosts(records) = &mut self.source
+            && let Ok(signing) = Signing::of_host(&host_disks::Root::new("/"))
+        {
+            records.signing.insert(node, signing);
+        }
+    }
+
+    /// Whether the host of a node runs, whatever its replica does.
+    pub fn is_up(&self, node: &NodeName, hosts: &[SeenHost]) -> bool {
+        self.has_reported(node, hosts) || (!self.is_cluster() && self.own_names.contains(node))
+    }
+
+    pub fn has_reported(&self, node: &NodeName, hosts: &[SeenHost]) -> bool {
+        hosts.iter().any(|host| host.is(node) || (host.is_own && !self.is_cluster() && self.own_names.contains(node)))
+    }
+
+    /// Whether a node is silent, and has not been given up.
+    fn is_missed(&self, name: &NodeName, node: &Node) -> bool {
+        node.is_silent() && node.is_expected(self.reading.volumes_on(name).count())
+    }
+
+    /// The view of a volume of this site, by the text of its id.
+    pub fn view_of(&self, volume: &str) -> Option<&View> {
+        self.reading.view_of(volume.parse().ok()?)
+    }
+}
+
+impl SiteRecords {
+    pub fn read(site: &mut HostSite) -> Result<SiteRecords, ReadError> {
+        let mut nodes = site.nodes()?;
+        nodes.retain(|_, node| node.state == NodeState::Removed);
+        let store = site.store();
+        Ok(SiteRecords {
+            wishes: CopyWish::read_all(store)?,
+            orphans: volumes_with(store, RecordKind::Orphan)?,
+            wrapped_keys: volumes_with(store, RecordKind::Key)?,
+            removed: nodes.into_keys().collect(),
+            signing: signing_of_hosts(store)?,
+            is_replacing_authority: replace_ca::is_under_way(store)?,
+            accepted: Accepted::of_site(store)?,
+        })
+    }
+}
+
+fn volumes_with(store: &mut dyn SiteStore, kind: RecordKind) -> Result<HashSet<Uuid>, ReadError> {
+    Ok(store.list(kind)?.iter().filter_map(|record| record.name.parse().ok()).collect())
+}

@@ -1,0 +1,61 @@
+//! The number of copies that each volume of a site of hosts is meant to have. A view knows only its present members.
+
+use std::collections::HashMap;
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use view_store::ViewStoreError;
+use view_store::site::{RecordKind, SiteStore};
+
+/// A number of copies, and where it comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum CopyWish {
+    /// A person has given the volume this number.
+    Chosen(usize),
+    /// A recovery, or a lack of hosts, has left the volume with fewer. Upkeep adds copies, and then removes the wish.
+    Owed(usize),
+}
+
+impl CopyWish {
+    /// Reads the wishes of all volumes. A damaged record is left out.
+    pub fn read_all(store: &mut dyn SiteStore) -> Result<HashMap<Uuid, CopyWish>, ViewStoreError> {
+        let mut wishes = HashMap::new();
+        for record in store.list(RecordKind::Copies)? {
+            if let Ok(volume) = record.name.parse()
+                && let Ok(wish) = serde_json::from_slice(&record.content)
+            {
+                wishes.insert(volume, wish);
+            }
+        }
+        // Release 0.9.0 sets only this mark.
+        for record in store.list(RecordKind::SingleCopy)? {
+            if let Ok(volume) = record.name.parse() {
+                wishes.insert(volume, CopyWish::Chosen(1));
+            }
+        }
+        Ok(wishes)
+    }
+
+    /// Replaces the wish of a volume. A second recovery does not lower what the volume is owed.
+    pub fn store(self, store: &mut dyn SiteStore, volume: Uuid) -> Result<(), ViewStoreError> {
+        let name = volume.to_string();
+        if self == CopyWish::Chosen(1) {
+            store.put(RecordKind::SingleCopy, &name, b"{}")?;
+            return CopyWish::remove(store, volume);
+        }
+        let earlier = store.get(RecordKind::Copies, &name)?.and_then(|content| serde_json::from_slice(&content).ok());
+        let wish = match (earlier, self) {
+            (Some(CopyWish::Owed(earlier)), CopyWish::Owed(count)) => CopyWish::Owed(count.max(earlier)),
+            _ => self,
+        };
+        store.put(RecordKind::Copies, &name, &serde_json::to_vec(&wish).expect("a record of numbers"))?;
+        store.remove(RecordKind::SingleCopy, &name)
+    }
+
+    /// Removes a wish for several copies.
+    pub fn remove(store: &mut dyn SiteStore, volume: Uuid) -> Result<(), ViewStoreError> {
+        store.remove(RecordKind::Copies, &volume.to_string())
+    }
+}

@@ -1,0 +1,102 @@
+//! The proofs and the warnings of `sealblk status`, on hosts with the package.
+
+use super::hosts::{A, B, C, Site, patiently};
+use super::status::SCRAPE;
+use support::guest::{Guest, Options};
+use vhost::vhost_user::VhostUserFrontend;
+
+#[test]
+fn each_guarantee_of_a_disk_is_proven_and_fails_with_its_fact() {
+    let site = Site::of_three();
+    site.add_disk(A, "vm");
+    warnings_end_or_are_accepted(&site);
+    lost_key_files_come_back(&site);
+    deleted_images_are_noticed_in_time(&site);
+    second_vm_is_noticed(&site);
+    damaged_key_of_a_backup_is_noticed(&site);
+    lost_authority_is_replaced(&site);
+}
+
+fn warnings_end_or_are_accepted(site: &Site) {
+    site.run(A, "mkdir /backups && echo 'backup: /backups' >>/etc/sealblk/disks/vm.yaml");
+    site.run(A, "sealblk disk add solo --size 4M --no-copies");
+    site.await_well(&[B]);
+    assert_eq!(codes(site, "remarks"), ["first-backup", "one-copy", "plain-keys", "unsaved-key"]);
+    assert!(site.fail(C, "sealblk status --accept degraded").contains("only a warning"));
+    site.run(C, "sealblk key save /root/saved.key && sealblk status --accept plain-keys --accept one-copy=solo");
+    site.run(A, "systemctl start sealblk-backup sealblk-status");
+    assert_eq!(codes(site, "remarks"), [""; 0]);
+    assert_eq!(site.run(B, "sealblk disk status vm").matches("  proven  ").count(), 5);
+    assert!(site.run(A, SCRAPE).contains(r#"sealblk_status_proofs{guarantee="key",state="proven"} 2"#));
+    site.run(A, "sealblk status --revoke one-copy");
+    assert_eq!(codes(site, "remarks"), ["one-copy"]);
+}
+
+fn lost_key_files_come_back(site: &Site) {
+    site.run(A, "cd /etc/sealblk/keys && mv vm.yaml solo.yaml");
+    await_problems(site, &["key-file-unusable"]);
+    site.remedies(B).iter().for_each(|remedy| _ = site.run(A, remedy));
+    site.run(A, "systemctl restart sealblk@vm sealblk@solo");
+    site.assert_has_data(A, "vm");
+    await_problems(site, &[]);
+}
+
+fn deleted_images_are_noticed_in_time(site: &Site) {
+    for place in ["--no-copies", "--copies 3"] {
+        site.run(A, &format!("yes | head -c 4M >/srv/old.img; sealblk disk add moved --from /srv/old.img {place}"));
+        assert!(codes(site, "remarks").contains(&"unfilled".to_owned()));
+        site.run(A, "rm /srv/old.img");
+        await_problems(site, &["origin-lost"]);
+        site.run(A, &site.remedy(B, "sealblk disk fill"));
+        await_problems(site, &[]);
+        site.run(A, "systemctl restart sealblk@moved");
+        assert!(Guest::connect(&site.socket(A, "moved")).read(3 << 20, 4096) == b"y\n".repeat(2048));
+        patiently("removal", || site.output(A, "sealblk disk remove moved --yes").status.success());
+    }
+}
+
+fn second_vm_is_noticed(site: &Site) {
+    let load = site.load(A, "vm");
+    site.run(C, "sealblk disk attach vm");
+    let mut second = Guest::negotiate(&site.socket(C, "vm"), Options::CLOUD_HYPERVISOR);
+    second.set_up();
+    assert!(second.frontend.set_vring_enable(0, true).is_err());
+    await_problems(site, &["guest-hindered"]);
+    drop(second);
+    patiently("detachment", || site.output(C, "sealblk disk detach vm --yes").status.success());
+    load.finish();
+}
+
+fn damaged_key_of_a_backup_is_noticed(site: &Site) {
+    site.run(A, "truncate --size 0 /backups/*/keys/* && ! sealblk backup verify /backups");
+    await_problems(site, &["backup-key-fails"]);
+    site.run(A, &site.remedy(B, "sealblk key wrap"));
+    await_problems(site, &[]);
+}
+
+fn lost_authority_is_replaced(site: &Site) {
+    site.run(C, "truncate --size 50 /etc/sealblk/authority/ca-key.pem");
+    await_problems(site, &["authority-unusable"]);
+    for host in [A, B, C] {
+        site.run(host, "rm -r /etc/sealblk/authority");
+    }
+    await_problems(site, &["authority-lost"]);
+    site.run(B, &site.remedy(B, "sealblk site replace-ca"));
+    await_problems(site, &[]);
+    site.assert_has_data(A, "vm");
+}
+
+fn await_problems(site: &Site, expected: &[&str]) {
+    patiently(&format!("problems {expected:?}"), || codes(site, "problems") == expected);
+}
+
+/// The names in a list of the second host's status, except for a lack of space on the machine that runs the test.
+fn codes(site: &Site, list: &str) -> Vec<String> {
+    let status = site.status(B);
+    let findings = status[list].as_array().unwrap().iter().filter(|finding| finding["code"] != "space-low");
+    let mut codes: Vec<String> = findings.map(|finding| finding["code"].as_str().unwrap().to_owned()).collect();
+    codes.sort();
+    codes.dedup();
+    println!("{list}: {codes:?}");
+    codes
+}

@@ -1,0 +1,42 @@
+//! Tells this host's site how many copies a volume is meant to have. A site that was set up by hand keeps no such records.
+
+use uuid::Uuid;
+
+use super::disk::host::this_host;
+use manager::ManagerError;
+use manager::site::hosts::HostSite;
+use manager::site::placement::USUAL_COPIES;
+use manager::site::wishes::CopyWish;
+use site_setup::SiteFiles;
+use site_setup::record::HostRecord;
+use view_store::ViewStoreError;
+use view_store::site::SiteStore;
+
+/// Stores a wish. Returns whether the site has it.
+pub fn note(volume: Uuid, wish: CopyWish) -> bool {
+    change(|store| wish.store(store, volume))
+}
+
+/// Stores why a new volume has fewer copies than usual: a person has chosen that, or the site lacks hosts.
+pub fn note_new(volume: Uuid, copies: usize, is_chosen: bool) {
+    if copies < USUAL_COPIES {
+        note(volume, if is_chosen { CopyWish::Chosen(copies) } else { CopyWish::Owed(USUAL_COPIES) });
+    }
+}
+
+/// Keeps upkeep from adding copies to a volume whose members a person changes.
+pub fn withdraw(volume: Uuid) {
+    change(|store| CopyWish::remove(store, volume));
+}
+
+fn change(edit: impl FnOnce(&mut dyn SiteStore) -> Result<(), ViewStoreError>) -> bool {
+    let host = this_host();
+    if HostRecord::member(&SiteFiles::new(&host.root)).is_err() {
+        return false;
+    }
+    let site = host.options.with_defaults().and_then(|options| HostSite::open(&options));
+    let changed = site.and_then(|mut site| edit(site.store()).map_err(ManagerError::from));
+    changed
+        .inspect_err(|error| log::warn!("the site has not noted how many copies the disk is meant to have: {error}"))
+        .is_ok()
+}
