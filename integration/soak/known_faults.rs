@@ -27,8 +27,9 @@ const KNOWN_FAULTS: &[KnownFault] = &[
         },
     },
     KnownFault {
-        name: "the status fails for a single copy that the user has chosen, after a restore, clone or new key",
+        name: "the last release's status fails for a single copy that the user has chosen, after a restore, clone or new key",
         is_met: |model, step| match step {
+            _ if !model.setup.has_two_releases() => false,
             Step::Backup { does: BackupAction::Restore { copies, .. }, .. } => *copies == 1,
             Step::Disk { disk, does: DiskAction::Clone { .. } | DiskAction::Rekey } => model.disks[disk].copies == 1,
             _ => false,

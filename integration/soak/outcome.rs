@@ -22,6 +22,8 @@ pub enum Failure {
     Stuck(String),
     #[error("the site stays UNWELL: {0}")]
     Unwell(String),
+    #[error("the status is FALSE: {0}")]
+    FalseStatus(String),
     #[error("the site DIFFERS from the model: {0}")]
     Differs(String),
     #[error("something is LEFT OVER: {0}")]
@@ -44,6 +46,8 @@ pub struct Counts {
     pub faults_beside_others: usize,
     /// The guests that got an I/O error where the manual allows one.
     pub allowed_errors: usize,
+    /// How often the status has had to see a lasting fault.
+    pub seen_faults: usize,
     pub pasted_remedies: Vec<String>,
 }
 
@@ -62,6 +66,7 @@ impl fmt::Display for Counts {
             writeln!(f, "{count:11} {kind}")?;
         }
         writeln!(f, "{:5} guests with an I/O error that the manual allows", self.allowed_errors)?;
+        writeln!(f, "{:5} lasting faults that the status has seen", self.seen_faults)?;
         writeln!(f, "{:5} pasted remedies", self.pasted_remedies.len())?;
         self.pasted_remedies.iter().try_for_each(|remedy| writeln!(f, "          {remedy}"))
     }

@@ -26,6 +26,8 @@ pub trait Site {
 
     /// What the status finds wrong.
     fn problems(&mut self) -> Vec<Problem>;
+    /// The disks that the status on a host has proven, in order. `None` unless that status is well.
+    fn proven_disks(&mut self, host: HostId) -> Option<Vec<Name>>;
     /// Pastes the remedy of a problem. Returns false for a remedy that only shows something, or that gives data up.
     fn paste(&mut self, problem: &Problem) -> bool;
     /// The replicated disks, or `None` if the site does not answer.

@@ -14,6 +14,15 @@ use crate::step::{HostId, Name};
 #[derive(Deserialize)]
 struct Status {
     problems: Vec<Problem>,
+    #[serde(default)]
+    proofs: Vec<Proof>,
+}
+
+#[derive(Deserialize)]
+struct Proof {
+    subject: String,
+    guarantee: String,
+    state: String,
 }
 
 /// A line of `disk list --all`.
@@ -50,6 +59,14 @@ impl Hosts {
             Ok(status) if status.problems.is_empty() == exit.is_success => status.problems,
             _ => vec![Problem { subject: "the status".to_owned(), description: exit.stderr, remedy: String::new() }],
         }
+    }
+
+    pub(super) fn disks_of_good_status(&self, host: HostId) -> Option<Vec<Name>> {
+        let status = self.json::<Status>(host, "sealblk status --json").filter(|status| status.problems.is_empty())?;
+        let served = status.proofs.iter().filter(|proof| proof.guarantee == "served" && proof.state == "proven");
+        let mut names: Vec<Name> = served.filter_map(|proof| proof.subject.split(' ').nth(1)).map(Name::from).collect();
+        names.sort();
+        Some(names)
     }
 
     /// Runs a remedy on the host that its comment names, or else where the status was printed.

@@ -196,6 +196,10 @@ impl Site for Hosts {
         self.status()
     }
 
+    fn proven_disks(&mut self, host: HostId) -> Option<Vec<Name>> {
+        self.disks_of_good_status(host)
+    }
+
     fn paste(&mut self, problem: &Problem) -> bool {
         self.paste_remedy(&problem.remedy)
     }

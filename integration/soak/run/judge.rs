@@ -29,7 +29,8 @@ impl Run<'_> {
         self.scrub_rotten_disks()?;
         self.await_well()?;
         self.model.apply(&Step::Settle);
-        self.reboot_failed_guests()
+        self.reboot_failed_guests()?;
+        self.check_disks_are_proven()
     }
 
     /// Each disk, snapshot, clone and backup has the model's data.
@@ -112,23 +113,15 @@ impl Run<'_> {
     /// Waits for the site to get well by itself, and else pastes the remedies of the status.
     fn await_well(&mut self) -> Result<(), Failure> {
         for _ in 0..REMEDY_ROUNDS_MAX {
-            match self.wait(Faults::Last, Run::check_well) {
+            match self.await_good_status() {
                 Err(Failure::Unwell(_)) if self.paste_remedies() => {}
                 verdict => return verdict,
             }
         }
-        self.wait(Faults::Last, Run::check_well)
+        self.await_good_status()
     }
 
-    fn check_well(&mut self) -> Result<(), Failure> {
-        let problems = self.site.problems();
-        if !problems.is_empty() {
-            return Err(Failure::Unwell(format!("{problems:#?}")));
-        }
-        self.check_copy_counts()
-    }
-
-    fn check_copy_counts(&mut self) -> Result<(), Failure> {
+    pub(super) fn check_copy_counts(&mut self) -> Result<(), Failure> {
         let replicated = self.model.disks.iter().filter(|(_, disk)| disk.copies > 0);
         let wanted: Vec<ListedDisk> =
             replicated.map(|(name, disk)| ListedDisk { name: name.clone(), copies_in_sync: disk.copies }).collect();

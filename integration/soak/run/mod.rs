@@ -5,6 +5,7 @@
 
 mod data;
 mod judge;
+mod status;
 mod vms;
 
 use std::collections::BTreeMap;
@@ -32,6 +33,8 @@ pub struct Run<'a> {
     armed: Option<ArmedFault>,
     /// Whether a fault has struck since the run has last ended all faults.
     has_faults: bool,
+    /// The faults that surely last, and beside which no status may be well.
+    evident_faults: Vec<Fault>,
     began: Instant,
     /// How many steps of the story have begun.
     pub steps_begun: usize,
@@ -71,6 +74,7 @@ impl<'a> Run<'a> {
             backups: BTreeMap::new(),
             armed: None,
             has_faults: false,
+            evident_faults: Vec::new(),
             began: Instant::now(),
             steps_begun: 0,
         }
@@ -106,8 +110,14 @@ impl<'a> Run<'a> {
             Step::During { step, after_ms, fault } => return self.take_with_fault(step, *after_ms, fault),
             Step::Fault(fault) => return self.strike(fault).map(drop),
             Step::Wait { ms } => thread::sleep(Duration::from_millis(*ms)),
-            Step::Probe => self.probe()?,
-            Step::Mend => self.site.mend(),
+            Step::Probe => {
+                self.probe()?;
+                self.check_faults_are_seen()?;
+            }
+            Step::Mend => {
+                self.site.mend();
+                self.evident_faults.clear();
+            }
             Step::Settle => self.settle()?,
             Step::Audit => self.audit()?,
             Step::Vm { disk, does } => self.drive_vm(disk, *does)?,
@@ -122,6 +132,7 @@ impl<'a> Run<'a> {
             }
             Step::Host { .. } => self.command(step)?,
         }
+        self.note_step(step);
         self.model.apply(step);
         self.check_guests()
     }
@@ -142,6 +153,7 @@ impl<'a> Run<'a> {
         let has_struck = self.site.inject(fault);
         drop(doomed);
         if has_struck {
+            self.note_fault(fault);
             *self.counts.faults.entry(fault.kind()).or_default() += 1;
             self.counts.faults_beside_others += usize::from(!self.model.recent_faults.is_empty());
         }
@@ -155,6 +167,7 @@ impl<'a> Run<'a> {
         self.site.mend();
         self.site.replace_dead_drives();
         self.has_faults = false;
+        self.evident_faults.clear();
     }
 
     /// Gives the commands of a step until they succeed.
