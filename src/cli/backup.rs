@@ -99,6 +99,15 @@ fn note_archive(target: &Target, archive: Archive<'_>, event: ArchiveEvent) {
     }
 }
 
+/// Tells `sealblk status` of which disks a target has lost all backups.
+fn note_missing_archives(target: &Target) {
+    if rustix::process::geteuid().is_root()
+        && let Err(error) = wrapping::note_missing_archives(&this_host(), target)
+    {
+        log::warn!("`sealblk status` learns of missing backups only in the next night: {error}");
+    }
+}
+
 /// Logs the failure of one disk or backup, so that a command can go on with the others.
 #[derive(Default)]
 pub(super) struct Failures(usize);

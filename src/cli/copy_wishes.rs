@@ -24,6 +24,16 @@ pub fn note_new(volume: Uuid, copies: usize, is_chosen: bool) {
     }
 }
 
+/// Reads the wish of a volume.
+pub fn of(volume: Uuid) -> Option<CopyWish> {
+    let mut wish = None;
+    change(|store| {
+        wish = CopyWish::read_all(store)?.remove(&volume);
+        Ok(())
+    });
+    wish
+}
+
 /// Keeps upkeep from adding copies to a volume whose members a person changes.
 pub fn withdraw(volume: Uuid) {
     change(|store| CopyWish::remove(store, volume));

@@ -14,6 +14,7 @@ use super::site_args::{self, SiteArgs};
 use super::volume::list_all;
 use super::{CliError, limits, output, usage};
 use health::problem::remedies::own_node;
+use health::proof::State;
 use health::status::acceptance::{Decision, Selection, decide};
 use health::status::gather::{Access, gather};
 use health::status::record::record;
@@ -87,6 +88,9 @@ fn store_decision(
     report: &Report,
     args: &StatusArgs,
 ) -> Result<(), CliError> {
+    if report.proofs.iter().any(|row| row.proof.state() == State::Unknown) {
+        log::warn!("something has not answered, and its warnings stay as they are");
+    }
     let verb = if decision == Decision::Accept { "accepted" } else { "no longer accepted" };
     for warning in decide(decision, selections, report, args.site.options())? {
         output::show(&format!("{verb}: {}: {}\n", warning.subject, warning.description))?;

@@ -82,6 +82,7 @@ pub fn run(args: &VerifyArgs) -> Result<(), CliError> {
     let is_key_required = ring.is_some();
     let mut keys = Keys { key, namespace_keys, ring: ring.or_else(ring_of_host), is_key_required };
     let target = args.target.open()?;
+    super::note_missing_archives(&target);
     let mut verdicts = Vec::new();
     let mut progress = OperationProgress::default();
     let mut failures = Failures::default();

@@ -1,16 +1,19 @@
 //! `sealblk disk rekey`: gives a disk a new key under its old name.
 
 use clap::Args;
+use uuid::Uuid;
 
 use super::add::{NOT_WRAPPED, wrapped_at};
 use super::host::{Terminal, host_of, this_host};
 use crate::cli::confirm::confirm;
 use crate::cli::volume::integrity;
 use crate::cli::volume::snapshots::named;
-use crate::cli::{CliError, output, usage};
-use host_disks::Root;
+use crate::cli::{CliError, copy_wishes, output, usage};
+use health::status::acceptance;
 use host_disks::rekey::{self, Cancelled, OtherHosts, Rekeyed, Summary};
+use host_disks::{Host, Root};
 use manager::Handle;
+use manager::site::wishes::CopyWish;
 use model::{DiskName, SnapshotName};
 
 #[derive(Args)]
@@ -55,7 +58,12 @@ pub fn run(args: &RekeyArgs) -> Result<(), CliError> {
         output::show(&describe(name, summary))?;
         confirm(args.yes, if summary.is_in_use { QUESTION_IN_USE } else { QUESTION_UNUSED })?;
     }
+    let old = volume_of(&host, name);
+    let wish = host.read_disk(name).ok().and_then(|disk| disk.replicated_id()).and_then(copy_wishes::of);
     let rekeyed = rotation.carry_out(&Terminal)?;
+    if let Some((old, new)) = old.zip(volume_of(&host, name)) {
+        pass_choices_on(&host, old, new, wish);
+    }
     output::show(&report(name, &rekeyed, &host.root))?;
     if is_resumed {
         output::show("An earlier command has made that key.\n")?;
@@ -69,6 +77,20 @@ pub fn run(args: &RekeyArgs) -> Result<(), CliError> {
     let Ok(disk) = host.read_disk(name) else { return Ok(()) };
     let Ok(volume) = Handle::of_disk_by_id(disk, host.options.clone()) else { return Ok(()) };
     integrity::fail_if_lost(&volume, integrity::lost_bytes(&volume))
+}
+
+fn volume_of(host: &Host, name: &DiskName) -> Option<Uuid> {
+    Handle::of_disk_by_id(host.read_disk(name).ok()?, host.options.clone()).and_then(|volume| volume.id()).ok()
+}
+
+/// Gives the new volume the number of copies and the accepted warnings of the old one. Without them, the status warns.
+fn pass_choices_on(host: &Host, old: Uuid, new: Uuid, wish: Option<CopyWish>) {
+    if let Some(wish) = wish {
+        copy_wishes::note(new, wish);
+    }
+    if let Err(error) = acceptance::pass_on(old, new, host.options.clone()) {
+        log::warn!("the disk's warnings have to be accepted again: {error}");
+    }
 }
 
 /// Runs `sealblk switch-volume`, for the unit of a disk's service.

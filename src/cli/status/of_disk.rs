@@ -73,7 +73,7 @@ fn lines_of(proof: &Proof, subject: &str) -> Vec<String> {
     for finding in proof.findings() {
         let owner = if finding.subject == subject { String::new() } else { format!("{}: ", finding.subject) };
         lines.push(format!("{owner}{}", finding.description));
-        if proof.state() != State::Accepted {
+        if proof.state() != State::Accepted && !finding.remedy.starts_with("sealblk disk status") {
             lines.push(format!("    {}", finding.remedy));
         }
     }

@@ -73,6 +73,7 @@ pub fn stored_origin(origin: &Origin) -> OriginStatus {
         filled_bytes: origin.filled_bytes,
         filling: false,
         trouble: None,
+        damaged_at: None,
     }
 }
 
@@ -126,7 +127,7 @@ pub mod tests {
 
     pub fn example_origin() -> OriginStatus {
         let (name, trouble) = ("golden@v1".to_owned(), Some("node-a does not answer".to_owned()));
-        OriginStatus { name, size_bytes: 1000, filled_bytes: 639, filling: true, trouble }
+        OriginStatus { name, size_bytes: 1000, filled_bytes: 639, filling: true, trouble, damaged_at: Some(639) }
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use super::hosts::{A, B, C, Site, patiently};
 use super::status::SCRAPE;
 use support::guest::{Guest, Options};
+use support::request::{IOERR, Request};
 use vhost::vhost_user::VhostUserFrontend;
 
 #[test]
@@ -11,7 +12,8 @@ fn each_guarantee_of_a_disk_is_proven_and_fails_with_its_fact() {
     site.add_disk(A, "vm");
     warnings_end_or_are_accepted(&site);
     lost_key_files_come_back(&site);
-    deleted_images_are_noticed_in_time(&site);
+    missing_images_are_noticed(&site);
+    damage_behind_a_running_process_is_noticed(&site);
     second_vm_is_noticed(&site);
     damaged_key_of_a_backup_is_noticed(&site);
     lost_authority_is_replaced(&site);
@@ -28,6 +30,8 @@ fn warnings_end_or_are_accepted(site: &Site) {
     assert_eq!(codes(site, "remarks"), [""; 0]);
     assert_eq!(site.run(B, "sealblk disk status vm").matches("  proven  ").count(), 5);
     assert!(site.run(A, SCRAPE).contains(r#"sealblk_status_proofs{guarantee="key",state="proven"} 2"#));
+    site.run(A, "sealblk disk rekey solo --yes");
+    assert_eq!(codes(site, "remarks"), [""; 0]);
     site.run(A, "sealblk status --revoke one-copy");
     assert_eq!(codes(site, "remarks"), ["one-copy"]);
 }
@@ -41,18 +45,37 @@ fn lost_key_files_come_back(site: &Site) {
     await_problems(site, &[]);
 }
 
-fn deleted_images_are_noticed_in_time(site: &Site) {
+fn missing_images_are_noticed(site: &Site) {
     for place in ["--no-copies", "--copies 3"] {
         site.run(A, &format!("yes | head -c 4M >/srv/old.img; sealblk disk add moved --from /srv/old.img {place}"));
         assert!(codes(site, "remarks").contains(&"unfilled".to_owned()));
-        site.run(A, "rm /srv/old.img");
+        site.run(A, "mv /srv/old.img /srv/away.img");
         await_problems(site, &["origin-lost"]);
-        site.run(A, &site.remedy(B, "sealblk disk fill"));
+        site.run(A, &format!("mv /srv/away.img /srv/old.img && {}", site.remedy(B, "sealblk disk fill")));
+        site.run(A, "rm /srv/old.img");
         await_problems(site, &[]);
         site.run(A, "systemctl restart sealblk@moved");
         assert!(Guest::connect(&site.socket(A, "moved")).read(3 << 20, 4096) == b"y\n".repeat(2048));
         patiently("removal", || site.output(A, "sealblk disk remove moved --yes").status.success());
     }
+}
+
+fn damage_behind_a_running_process_is_noticed(site: &Site) {
+    site.run(A, "rm /run/sealblk/solo");
+    await_problems(site, &["socket-lost"]);
+    site.run(A, &site.remedy(B, "systemctl stop"));
+    Guest::connect(&site.socket(A, "solo")).write(0, &[1; 4096]);
+    site.run(A, "mv /var/lib/sealblk/solo/data /var/lib/away");
+    site.remedy(B, "sealblk disk recover solo");
+    site.run(A, "mv /var/lib/away /var/lib/sealblk/solo/data");
+    await_problems(site, &[]);
+
+    site.run(A, "sealblk disk snapshot solo a && sealblk disk add clone --from solo@a && systemctl stop sealblk@solo");
+    site.run(A, "echo rot | dd of=/var/lib/sealblk/solo/data conv=notrunc,fsync && systemctl start sealblk@solo");
+    assert_eq!(Guest::connect(&site.socket(A, "clone")).call(0, &Request::read(0, 4096)).status, IOERR);
+    site.remedy(B, "sealblk disk fill clone");
+    patiently("removal", || site.output(A, "sealblk disk remove clone --yes").status.success());
+    site.run(A, "sealblk disk remove solo --yes");
 }
 
 fn second_vm_is_noticed(site: &Site) {
@@ -72,6 +95,9 @@ fn damaged_key_of_a_backup_is_noticed(site: &Site) {
     await_problems(site, &["backup-key-fails"]);
     site.run(A, &site.remedy(B, "sealblk key wrap"));
     await_problems(site, &[]);
+    site.run(A, "rm -r /backups/*-* && ! sealblk backup verify /backups");
+    await_problems(site, &["backup-fails"]);
+    site.run(A, &site.remedy(B, "systemctl start sealblk-backup"));
 }
 
 fn lost_authority_is_replaced(site: &Site) {

@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use uuid::Uuid;
 
-use super::remedies::{BACK_UP, UNLOCK, WRAP};
+use super::remedies::{ADD_HOSTS, BACK_UP, UNLOCK, WRAP};
 use super::{Bytes, Entry, Finding, Kind, Seconds, kebab_case};
 use crate::proof::Guarantee;
 use host_disks::sockets::MENDING_UNIT;
@@ -95,6 +95,10 @@ problems! {
     SocketDisowned => NotServed,
         "its socket belongs to root:root, so QEMU cannot connect",
         "systemctl start {MENDING_UNIT}";
+    /// The socket for the VM was deleted under its process.
+    SocketLost { disk: String } => NotServed,
+        "its socket is gone, so no VM can connect",
+        "systemctl stop sealblk@{disk}; systemctl start sealblk@{disk}";
     /// A VM of libvirt runs, and is not connected to its disk.
     VmWithoutDisk { disk: String, vm: String } => NotServed,
         "the VM {vm} runs, and is not connected to it",
@@ -131,6 +135,8 @@ problems! {
     WorkloadWaits { reason: String, remedy: String } => NotServed, "{reason}", "{remedy}";
     /// The volume is detached, parked, or was never a disk.
     NoHost { disk: String } => Warning, "no host serves it or backs it up", "sealblk disk attach {disk}";
+    /// The disk's service is not enabled.
+    NotAtBoot { disk: String } => Warning, "is not served after the next boot", "systemctl enable sealblk@{disk}";
     /// A restore, a move or a change of key runs, or was interrupted.
     Unfinished { work: &'static str, remedy: String } => Warning, "its {work}", "{remedy}";
 
@@ -146,6 +152,10 @@ problems! {
     DirectoryLost { dir: String } => Copies,
         "its directory {dir} is missing",
         "mount --all    # or see `sealblk disk recover`";
+    /// That directory lacks a file, or its drive fails.
+    DirectoryFails { disk: String, reason: String } => Copies,
+        "its directory cannot be used: {reason}",
+        "sealblk disk recover {disk}    # shows what is left; first save the data through a VM that still runs";
     /// A drive has a copy of a volume that the store does not know.
     ViewLost { volume: Uuid, node: NodeName } => Copies,
         "has copies, and no list of copies",
@@ -190,7 +200,11 @@ problems! {
     /// The image or the snapshot behind an unfilled disk is missing or changed.
     OriginLost { disk: String, reason: String } => Damage,
         "is not filled, and has lost its origin: {reason}",
-        "sealblk disk fill {disk}    # before any restart, as its process may still have the origin; or else bring that back";
+        "sealblk disk fill {disk}    # after you have put the origin back unchanged; --without-origin gives its data up";
+    /// A read of an unfilled clone has met a damaged block of its origin.
+    OriginDamaged { disk: String, offset: u64 } => Damage,
+        "a read at byte {offset} has met a damaged block of its origin",
+        "sealblk disk fill {disk}    # copies what can be read, and names the rest";
     /// A scheduled scrub is late by a week, and by three more days for each TiB.
     ScrubOverdue { age: Seconds, remedy: String } => Damage,
         "its scrub is overdue: none has ended for {age}",
@@ -240,6 +254,12 @@ problems! {
     UnsavedKey { present: KeyId } => Warning,
         "is not known to be saved, and all disks and backups are lost without it",
         "sealblk key save /run/sealblk-{present}.key    # and move that file elsewhere; or `sealblk key load` the file that you have";
+    /// The saved file still lies in `/run`.
+    UnmovedKey { file: String } => Warning,
+        "its saved file is still in this host's memory, which a boot erases",
+        "copy {file} away from this host, and then delete it";
+    /// A key file outside `/etc/sealblk/keys` is not there.
+    KeyFileAway { file: String } => Warning, "cannot start again without {file}", "put that file back";
     /// No wrapping key opens the disk.
     OwnKey { remedy: String } => Warning, "needs its own key file after the loss of its host", "{remedy}";
     /// The seal of a locked host is missing or damaged.
@@ -372,7 +392,7 @@ problems! {
     /// The site has fewer than three hosts, so its etcd survives no loss.
     FewHosts => Warning,
         "stops with the loss of one host, as the site has fewer than three",
-        "add hosts with `sealblk site invite`";
+        "{ADD_HOSTS}";
     /// A certificate cannot be used, or ends within 30 days; a short-lived one within 7.
     CertificateFails { reason: String, remedy: String } => Certificate, "{reason}", "{remedy}";
     /// No host has the CA's key.

@@ -74,3 +74,4 @@ pub const AS_ROOT: &str = "sudo sealblk status";
 pub const CHECK_CONFIG: &str = "sealblk check-config";
 pub const WRAP: &str = "sealblk key wrap";
 pub const BACK_UP: &str = "systemctl start sealblk-backup; journalctl -u sealblk-backup";
+pub const ADD_HOSTS: &str = "add hosts with `sealblk site invite`";

@@ -6,8 +6,10 @@ use std::str::FromStr;
 use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use super::report::Report;
+use crate::problem::remedies::own_node;
 use crate::problem::{CATALOG, Finding};
 use disk_format::{StateFile, StateKind};
 use manager::wrapped_keys::site_of;
@@ -67,23 +69,42 @@ pub fn decide<'a>(
     if let Some(unmet) = selections.iter().find(|selection| !selected.iter().any(|warning| selection.has(warning))) {
         return Err(AcceptanceError::NotFound(unmet.code.clone()));
     }
+    change(options, report.node.as_ref(), |accepted| accepted.apply(decision, &selected))?;
+    Ok(selected)
+}
+
+/// Gives what was accepted for a volume to the volume that replaces it.
+pub fn pass_on(old: Uuid, new: Uuid, options: VolumeOptions) -> Result<(), AcceptanceError> {
+    let node = own_node().map(|node| node.name);
+    change(options, node.as_ref(), |accepted| {
+        accepted.0 = accepted.0.iter().map(|identity| identity.replace(&old.to_string(), &new.to_string())).collect();
+    })
+}
+
+fn change(
+    options: VolumeOptions,
+    node: Option<&NodeName>,
+    edit: impl FnOnce(&mut Accepted),
+) -> Result<(), AcceptanceError> {
     let mut own = Accepted::of_host();
     let site = options.with_defaults().and_then(|options| site_of(&options)).map_err(Box::new)?;
     let Some(mut store) = site else {
-        own.apply(decision, &selected);
+        edit(&mut own);
+        if own.0.is_empty() {
+            return Ok(file().remove()?);
+        }
         fs::create_dir_all(DIR)?;
-        file().write(&own)?;
-        return Ok(selected);
+        return Ok(file().write(&own)?);
     };
     // The site takes over what this host has accepted before it joined.
     let mut shared = Accepted::of_site(&mut *store)?;
-    shared.merge(&own, report.node.as_ref());
-    shared.apply(decision, &selected);
+    shared.merge(&own, node);
+    edit(&mut shared);
     store.put(RecordKind::Site, RECORD, &serde_json::to_vec(&shared).expect("a list of strings"))?;
     if !own.0.is_empty() {
         file().remove()?;
     }
-    Ok(selected)
+    Ok(())
 }
 
 impl Accepted {

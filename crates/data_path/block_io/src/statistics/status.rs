@@ -62,6 +62,9 @@ pub struct OriginStatus {
     pub filling: bool,
     /// Why the last read of the origin or the last step of the fill has failed.
     pub trouble: Option<String>,
+    /// The offset of a read that has met a damaged block of the origin, until the fill has passed it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damaged_at: Option<u64>,
 }
 
 /// The PersistentVolumeClaim of a cluster that a volume is for.

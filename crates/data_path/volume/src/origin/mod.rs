@@ -118,6 +118,8 @@ struct State {
     filled_bytes: u64,
     /// The time and the cause of the last failed read, unless a read has succeeded since.
     failure: Option<(Instant, OriginError)>,
+    /// The start of the last read for the clone that has met a damaged block.
+    damaged_at: Option<u64>,
     /// Why the fill is stuck, if the cause is not the origin.
     obstacle: Option<String>,
     /// When a machine first used the clone in this process.
@@ -215,6 +217,7 @@ impl OriginReader {
             filled_bytes: state.filled_bytes,
             filling: state.is_filling,
             trouble: failure.or_else(|| state.obstacle.clone()),
+            damaged_at: state.damaged_at.filter(|at| *at >= state.filled_bytes),
         })
     }
 
@@ -263,7 +266,12 @@ impl OriginReader {
         // One read of the whole span costs less than one for each run of missing sectors.
         let mut scratch = block_io::buffer::Scratch::default();
         let theirs = scratch.bytes((last + 1 - first) * unit);
-        self.read_sealed(at + (first * unit) as u64, theirs)?;
+        let start = at + (first * unit) as u64;
+        let read = self.read_sealed(start, theirs);
+        if matches!(read, Err(OriginError::Damaged(_) | OriginError::LostBlock { .. })) {
+            lock(&self.state).damaged_at = Some(start);
+        }
+        read?;
         for sector in (first..=last).filter(|sector| lacking[*sector]) {
             sealed[sector * unit..][..unit].copy_from_slice(&theirs[(sector - first) * unit..][..unit]);
         }

@@ -64,6 +64,14 @@ fn follow(record: &mut Vec<ScheduledDisk>, disks: &Path, is_meant: impl Fn(&Sche
             if record.iter().all(|other| other.name != name) {
                 record.push(ScheduledDisk { name, ..state });
             }
+        } else if state.has_failed && is_taken(&disks.join(format!("{}.yaml", state.name))) {
+            // A new key mends no target.
+            record.push(ScheduledDisk {
+                name: state.name,
+                target: state.target,
+                has_failed: true,
+                ..ScheduledDisk::default()
+            });
         }
     }
     record.sort_by(|one, other| one.name.cmp(&other.name));
@@ -105,6 +113,10 @@ impl<'a> EntriesOfTarget<'a> {
         }
         entries.retain(|state| state.target.as_deref().is_some_and(|place| is_place_of(place, target)));
         EntriesOfTarget { root, entries }
+    }
+
+    pub fn volumes(&self) -> impl Iterator<Item = Uuid> {
+        self.entries.iter().filter_map(|state| state.volume)
     }
 
     pub fn has(&self, volume: Uuid) -> bool {

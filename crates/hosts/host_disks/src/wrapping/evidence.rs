@@ -44,6 +44,22 @@ pub fn note_archive(host: &Host, target: &Target, volume: Uuid, event: ArchiveEv
     Look::take(host, target, Some(volume))?.store(host, &scheduled, known.as_ref())
 }
 
+/// Notes the scheduled disks of which a target has no backup at all.
+pub fn note_missing_archives(host: &Host, target: &Target) -> Result<(), DiskError> {
+    let scheduled = EntriesOfTarget::find(&host.root, target);
+    let mut missing = Vec::new();
+    for volume in scheduled.volumes() {
+        if Archive::new(target, volume).backups().map_err(ManagerError::from)?.finished.is_empty() {
+            missing.push(volume);
+        }
+    }
+    scheduled.change(|volume, state| {
+        if missing.contains(&volume) {
+            state.newest_s = 0;
+        }
+    })
+}
+
 /// Brings this host's records of all wrapped keys in a target up to date.
 pub(super) fn note_keys(host: &Host, target: &Target, known: &KnownTarget) -> Result<(), DiskError> {
     // An entry that a run adds later may be of a backup that this look has missed.

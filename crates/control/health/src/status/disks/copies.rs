@@ -2,7 +2,7 @@
 
 use super::SiteDisk;
 use crate::problem::Problem;
-use crate::problem::remedies::further_node;
+use crate::problem::remedies::{ADD_HOSTS, further_node};
 use crate::proof::Proof;
 use manager::recovery::has_given_name_up;
 use manager::site::Standing;
@@ -47,7 +47,7 @@ pub(super) fn judge_number(disk: SiteDisk<'_>, wish: Option<CopyWish>) -> Option
         _ if present == 1 && possible > 1 => {
             Some(Problem::OneCopy { remedy: format!("sealblk disk set {name} --copies {possible}") })
         }
-        _ if present == 1 => Some(Problem::OneCopy { remedy: "add hosts with `sealblk site invite`".to_owned() }),
+        _ if present == 1 => Some(Problem::OneCopy { remedy: ADD_HOSTS.to_owned() }),
         _ if present < possible => Some(Problem::TwoCopies { disk: name }),
         _ => None,
     }

@@ -8,7 +8,7 @@ use uuid::Uuid;
 use super::local_disk::LocalDisk;
 use super::store::Stored;
 use crate::problem::Problem;
-use crate::problem::remedies::{AS_ROOT, CHECK_CONFIG, WRAP, has_authority, invitation, own_node};
+use crate::problem::remedies::{AS_ROOT, WRAP, has_authority, invitation, own_node};
 use crate::proof::{Proof, State};
 use crate::status::disks::key::{WRAPPING_KEY, attach_with_key};
 use crate::status::host_report::{HostReport, KeyTrial, WrappingKey};
@@ -76,7 +76,7 @@ impl<'a> Keys<'a> {
             if file.exists() {
                 return wrong(error.to_string());
             }
-            let remedy = self.node.as_ref().map_or(CHECK_CONFIG.to_owned(), |node| invitation(node, ""));
+            let remedy = self.node.as_ref().map_or(LOAD.to_owned(), |node| invitation(node, ""));
             Problem::WrappingKeyMissing { reason: error.to_string(), remedy }
         })?;
         let records = self.site.iter().flat_map(|site| &site.wrapped_keys);
@@ -99,6 +99,12 @@ impl<'a> Keys<'a> {
             report.add(Problem::WrappingKeysDiffer { node }.of(WRAPPING_KEY));
         } else if !ring.earlier.is_empty() {
             report.add(Problem::RotationUnfinished.of(WRAPPING_KEY));
+        }
+        // The remedies of the status name these files.
+        for file in ["/run/sealblk.key".to_owned(), format!("/run/sealblk-{}.key", ring.id())] {
+            if Path::new(&file).exists() {
+                report.add(Problem::UnmovedKey { file }.of(WRAPPING_KEY));
+            }
         }
         if self.site.is_some() {
             let copies = look.volumes.iter().filter(|copy| copy.is_copy && copy.is_encrypted);
@@ -182,7 +188,11 @@ impl<'a> Keys<'a> {
     /// Tries the key file that sealblk keeps for a disk. A file elsewhere may be there only for the start.
     fn fault_of_key_file(&self, disk: &LocalDisk<'_>, wrapped: &Proof) -> Option<Problem> {
         let settings = disk.file.filter(|file| self.is_root && !file.settings.contains_key("namespace-key"))?;
-        let path = settings.key_file().filter(|path| path.starts_with(Root::new("/").keys()))?;
+        let path = settings.key_file()?;
+        if !path.starts_with(Root::new("/").keys()) {
+            return matches!(path.try_exists(), Ok(false))
+                .then(|| Problem::KeyFileAway { file: path.display().to_string() });
+        }
         if path.symlink_metadata().is_ok_and(|found| !found.is_file())
             || load_key(&path).is_ok_and(|key| fits(&key, disk))
         {
@@ -226,3 +236,4 @@ fn own_key(disk: &LocalDisk<'_>) -> Proof {
 const OPENS: &str = "the wrapping key opens it";
 const NO_STORE: &str = "its host cannot read the site's store";
 const SAVE: &str = "sealblk key save /run/sealblk.key    # and move that file elsewhere";
+const LOAD: &str = r#"read -rp 'The saved file: ' file && sealblk key load "$file""#;

@@ -40,7 +40,12 @@ impl<'a> LocalDisk<'a> {
             // A process with another socket may stand in for the service.
             let file = file.or_else(|| files.values().copied().find(|file| seen.is_expected && is_of(file, seen)));
             let disk = LocalDisk::of(seen, file, look);
-            if seen.is_expected || disk.stored.as_ref().is_some_and(|stored| !stored.is_copy) {
+            if seen.is_expected
+                || disk
+                    .stored
+                    .as_ref()
+                    .is_some_and(|stored| !stored.is_copy && !disk_format::is_interrupted(&stored.dir))
+            {
                 disks.push(disk);
             }
         }

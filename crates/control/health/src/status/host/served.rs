@@ -1,6 +1,7 @@
 //! Proves that this host serves a disk, and that its guest gets it.
 
 use std::collections::HashMap;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use rustix::io::Errno;
@@ -19,7 +20,7 @@ use admin::discovery::SERVED;
 use admin::volume_status::VolumeStatus;
 use host_disks::libvirt::{DiskUsage, Domain, DomainDisk};
 use host_disks::{Root, sockets};
-use manager::installed::all_files;
+use manager::installed::{DiskFile, all_files};
 use manager::words::shell_word;
 
 /// The VMs and the block devices that use this host's disks.
@@ -63,6 +64,9 @@ impl<'a> Vms<'a> {
                 return unseen("its process ", *obstacle, &format!("sealblk disk status {}", disk.argument())).into();
             }
         };
+        if let Some(file) = disk.file.filter(|file| disk.status().is_some() && file.socket == disk.seen.socket) {
+            proof = proof.and(problems_of_service(file));
+        }
         let users = self.users_of(disk);
         if disk.file.is_some_and(sockets::is_disowned) {
             proof.add(Problem::SocketDisowned);
@@ -152,6 +156,20 @@ fn prove_process(disk: &LocalDisk<'_>, status: &VolumeStatus) -> Proof {
         proof.add(Problem::GuestHindered { disk: disk.argument(), reason: hindrance.reason.clone() });
     }
     proof
+}
+
+/// What keeps the next VM from a service that runs.
+fn problems_of_service(file: &DiskFile) -> Vec<Problem> {
+    let root = Root::new("/");
+    let is_missing = |path: &Path| path.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound);
+    let mut problems = Vec::new();
+    if file.socket.as_deref().is_some_and(is_missing) {
+        problems.push(Problem::SocketLost { disk: shell_word(&file.name) });
+    }
+    if file.file.starts_with(root.disks()) && is_missing(&root.at_boot(&format!("sealblk@{}", file.name))) {
+        problems.push(Problem::NotAtBoot { disk: shell_word(&file.name) });
+    }
+    problems
 }
 
 fn has_ended(process: i32) -> bool {

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use super::Asker;
 use super::local_disk::LocalDisk;
+use crate::problem::remedies::ADD_HOSTS;
 use crate::problem::{Bytes, Problem};
 use crate::proof::Proof;
 use crate::status::disks::data::LastScrub;
@@ -12,12 +13,15 @@ use crate::survey::Look;
 use admin::volume_status::{ReplicationStatus, StatusSource, VolumeStatus};
 use disk_format::node_root::drive_dir;
 use disk_format::{ScrubFile, StoreError, layers, origin_link, sums};
+use manager::local_drives::{self, FolderFault};
+use manager::site::placement::USUAL_COPIES;
 use manager::words::shell_word;
-use model::{DAMAGE_BLOCK_BYTES, ImageFile, Origin, OriginSource};
+use model::{DAMAGE_BLOCK_BYTES, DriveState, ImageFile, Origin, OriginSource};
 use volume::image::check_in_place;
 use volume::origin::parent_folder;
 
-pub fn prove_copies(disk: &LocalDisk<'_>, look: &Look, has_site: bool) -> Proof {
+/// Proves the copies of a disk. `active_nodes` is 0 without a site.
+pub fn prove_copies(disk: &LocalDisk<'_>, look: &Look, active_nodes: usize) -> Proof {
     if disk.is_replicated {
         return match disk.status() {
             Some(status @ VolumeStatus { copies: Some(copies), .. }) => prove_by_process(disk, status, copies),
@@ -36,11 +40,25 @@ pub fn prove_copies(disk: &LocalDisk<'_>, look: &Look, has_site: bool) -> Proof 
     if let Some(fault) = fault_of_drive(&stored.dir, look) {
         return Proof::failed(fault);
     }
-    if has_site && disk.file.is_some() {
-        let remedy = format!("stop it, and run `sealblk disk replicate {} --copies 3`", disk.argument());
-        return Problem::OneCopy { remedy }.into();
+    if look.is_late() {
+        return Proof::unknown(NO_DIRECTORY);
     }
-    Proof::proven("it is made without copies, and its directory is there")
+    if let Err(fault) = inspect(&stored.dir) {
+        return Problem::DirectoryFails { disk: disk.argument(), reason: fault.to_string() }.into();
+    }
+    let remedy = match active_nodes.min(USUAL_COPIES) {
+        _ if active_nodes == 0 || disk.file.is_none() => {
+            return Proof::proven("it is made without copies, and its directory opens");
+        }
+        1 => ADD_HOSTS.to_owned(),
+        count => format!("stop it, and run `sealblk disk replicate {} --copies {count}`", disk.argument()),
+    };
+    Problem::OneCopy { remedy }.into()
+}
+
+/// Opens the files of a directory. A first look may fall into a change, such as a snapshot.
+fn inspect(dir: &Path) -> Result<(), FolderFault> {
+    local_drives::inspect(dir).or_else(|_| local_drives::inspect(dir)).map(drop)
 }
 
 fn prove_by_process(disk: &LocalDisk<'_>, status: &VolumeStatus, copies: &ReplicationStatus) -> Proof {
@@ -61,7 +79,7 @@ fn fault_of_drive(dir: &Path, look: &Look) -> Option<String> {
     look.host.replicas.iter().find_map(|replica| {
         let mut drives = replica.answer.status()?.drives.iter().filter(|drive| !drive.id.is_root());
         let drive = drives.rfind(|drive| {
-            dir.starts_with(drive_dir(&replica.root, &drive.name)) && drive.state != model::DriveState::Removed
+            dir.starts_with(drive_dir(&replica.root, &drive.name)) && drive.state != DriveState::Removed
         })?;
         Some(format!("its drive {} {}", drive.name, drive.fault.as_ref()?))
     })
@@ -73,6 +91,9 @@ pub fn prove_data(disk: &LocalDisk<'_>, look: &Look, asker: Asker) -> Proof {
         integrity.map_or(0, |known| known.lost_blocks.saturating_mul(DAMAGE_BLOCK_BYTES).max(known.unrepaired_bytes));
     if wrong_bytes > 0 {
         return Problem::BlocksLost { disk: disk.argument(), size: Bytes(wrong_bytes) }.into();
+    }
+    if let Some(offset) = disk.status().and_then(|status| status.device.origin.as_ref()?.damaged_at) {
+        return Problem::OriginDamaged { disk: disk.argument(), offset }.into();
     }
     match (&disk.stored, disk.status()) {
         (Some(stored), _) if !disk.is_replicated && !look.is_late() => {
@@ -119,12 +140,23 @@ fn prove_origin(disk: &LocalDisk<'_>, dir: &Path, origin: &Origin, asker: Asker)
     if is_hidden(&place, asker) {
         return Problem::Unfilled { disk: disk.argument(), origin: parent.name.clone() }.into();
     }
-    let list = parent_folder(&place, parent.volume).and_then(|dir| layers::read_list(&dir).ok());
-    if list.is_some_and(|list| list.snapshots().iter().any(|snapshot| parent.is(snapshot))) {
-        return Proof::proven("its parent is there");
+    let lost = |reason| Problem::OriginLost { disk: disk.argument(), reason }.into();
+    let folder = parent_folder(&place, parent.volume);
+    let list = folder.as_ref().and_then(|folder| layers::read_list(folder).ok());
+    let list = list.filter(|list| list.snapshots().iter().any(|snapshot| parent.is(snapshot)));
+    let (Some(folder), Some(list)) = (folder, list) else {
+        return lost(format!("{} is not in {}", parent.name, place.display()));
+    };
+    if let Err(fault) = inspect(&folder) {
+        return lost(fault.to_string());
     }
-    Problem::OriginLost { disk: disk.argument(), reason: format!("{} is not in {}", parent.name, place.display()) }
-        .into()
+    if ScrubFile::read(&folder).is_some_and(|record| !record.lost.is_empty()) {
+        return Proof::unknown(format!("its origin {} has lost blocks", parent.name));
+    }
+    // Each ancestor has a smaller depth, so this ends.
+    let is_needed = |next: &&Origin| !next.is_filled() && next.parent().is_none_or(|next| next.depth < parent.depth);
+    Proof::proven("its parent is there")
+        .and(list.origin().filter(is_needed).map(|next| prove_origin(disk, &folder, next, asker)))
 }
 
 /// Looks at the image that an unfilled disk still needs.

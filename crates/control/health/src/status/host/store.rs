@@ -15,7 +15,7 @@ use manager::{VolumeOptions, wrapped_keys};
 use model::{NodeName, OriginSource, View};
 use replication_io::transport;
 use upkeep::Summary;
-use view_store::site::{NodeRecord, RecordKind};
+use view_store::site::{NodeRecord, NodeState, RecordKind};
 
 /// The content of a site's store. It is empty for a host without a site.
 #[derive(Default)]
@@ -23,6 +23,7 @@ pub struct Stored {
     /// The volumes that are not deleted.
     pub views: HashMap<Uuid, View>,
     pub wrapped_keys: HashMap<Uuid, Vec<u8>>,
+    pub active_nodes: usize,
     /// The addresses of the replicas, by the names of their nodes.
     addresses: HashMap<String, String>,
 }
@@ -37,7 +38,8 @@ impl Stored {
         let keys = store.list(RecordKind::Key).ok()?.into_iter();
         stored.wrapped_keys = keys.filter_map(|record| Some((record.name.parse().ok()?, record.content))).collect();
         for record in store.list(RecordKind::Node).ok()? {
-            if let Ok(NodeRecord { address, .. }) = serde_json::from_slice(&record.content) {
+            if let Ok(NodeRecord { address, state, .. }) = serde_json::from_slice(&record.content) {
+                stored.active_nodes += usize::from(state == NodeState::Active);
                 stored.addresses.insert(record.name, address);
             }
         }
