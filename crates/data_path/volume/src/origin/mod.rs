@@ -118,7 +118,7 @@ struct State {
     filled_bytes: u64,
     /// The time and the cause of the last failed read, unless a read has succeeded since.
     failure: Option<(Instant, OriginError)>,
-    /// The start of the last read for the clone that has met a damaged block.
+    /// The start of the last read that has met a damaged block.
     damaged_at: Option<u64>,
     /// Why the fill is stuck, if the cause is not the origin.
     obstacle: Option<String>,
@@ -266,12 +266,7 @@ impl OriginReader {
         // One read of the whole span costs less than one for each run of missing sectors.
         let mut scratch = block_io::buffer::Scratch::default();
         let theirs = scratch.bytes((last + 1 - first) * unit);
-        let start = at + (first * unit) as u64;
-        let read = self.read_sealed(start, theirs);
-        if matches!(read, Err(OriginError::Damaged(_) | OriginError::LostBlock { .. })) {
-            lock(&self.state).damaged_at = Some(start);
-        }
-        read?;
+        self.read_sealed(at + (first * unit) as u64, theirs)?;
         for sector in (first..=last).filter(|sector| lacking[*sector]) {
             sealed[sector * unit..][..unit].copy_from_slice(&theirs[(sector - first) * unit..][..unit]);
         }
@@ -292,7 +287,7 @@ impl OriginReader {
 
     /// Reads whole sectors of the origin as plaintext. `bytes` must be aligned for direct I/O.
     fn read_plain(&self, at: u64, bytes: &mut [u8]) -> Result<(), OriginError> {
-        self.with_opened(|opened| {
+        let read = self.with_opened(|opened| {
             if at + bytes.len() as u64 > self.size_bytes {
                 return Err(OriginError::Lost("it ends before".to_owned()));
             }
@@ -300,7 +295,11 @@ impl OriginReader {
                 Opened::Parent(parent) => parent.sectors.read_plain(at, bytes),
                 Opened::Image(image) => image.read(at, bytes).map_err(OriginError::lost),
             }
-        })
+        });
+        if matches!(read, Err(OriginError::Damaged(_) | OriginError::LostBlock { .. })) {
+            lock(&self.state).damaged_at = Some(at);
+        }
+        read
     }
 
     /// The open parent. Never waits: returns `None` while another thread opens the origin.
