@@ -469,7 +469,7 @@ spec:
                     message: {type: string, maxLength: 1024}
                 conditions:
                   type: array
-                  maxItems: 8
+                  maxItems: 16
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]
                   items:
@@ -480,7 +480,8 @@ spec:
                         description: >-
                           Ready, enough copies are in sync for writes; Degraded, some are not; Spread, those that are
                           in sync are in more zones than one; Snapshots, only while the volume has some; Origin,
-                          only while it is a clone that is not filled.
+                          only while it is a clone that is not filled. ServedProven, CopiesProven, DataProven,
+                          KeyProven and BackupProven are the proofs of `sealblk status`.
                         type: string
                         maxLength: 316
                       status: {type: string, enum: ["True", "False", Unknown]}

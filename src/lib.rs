@@ -8,8 +8,8 @@
 //! | crate | contents |
 //! | --- | --- |
 //! | `cli`, in this crate | the command line: one file a subcommand |
-//! | [`health`] | measures and judges a host and its site, for `sealblk status` and for Prometheus |
 //! | [`csi`] | the driver by which Kubernetes makes volumes and gives them to pods |
+//! | [`health`] | measures and judges a host and its site, for `sealblk status` and for Prometheus |
 //! | [`operator`] | gives PVCs in a Kubernetes cluster their keys, and protects these; signs the nodes' certificates |
 //! | [`node_certificates`] | how the nodes of a Kubernetes cluster get their certificates |
 //! | [`site_setup`] | makes hosts the nodes of a site, and looks after their etcd; prepares a host for an earlier release |

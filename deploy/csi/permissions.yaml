@@ -44,6 +44,10 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims/status]
     verbs: [patch]
+  # A label of its namespace says whether a PVC should have a backup.
+  - apiGroups: [""]
+    resources: [namespaces]
+    verbs: [list, watch]
   # For the sidecars alone, from here on.
   - apiGroups: [""]
     resources: [persistentvolumes]
@@ -138,11 +142,11 @@ rules:
   - apiGroups: [apps]
     resources: [replicasets]
     verbs: [get]
-  # `sealblk status` says whether the nightly backups succeed.
+  # `sealblk status` and the conditions of volumes say whether the nightly backups succeed.
   - apiGroups: [batch]
     resources: [cronjobs]
     resourceNames: [sealblk-backup]
-    verbs: [get]
+    verbs: [get, list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

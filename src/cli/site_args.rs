@@ -7,7 +7,6 @@ use super::etcd_args::EtcdArgs;
 use super::{CliError, TlsArgs, disk_args, site};
 use health::status;
 use health::status::site::SiteRecords;
-use health::status::site::cluster::ClusterFacts;
 use manager::orders::site::AskedHost;
 use manager::site::Site;
 use manager::site::hosts::{HostSite, Reading, label};
@@ -78,7 +77,7 @@ impl SiteArgs {
 pub fn open_to_list(options: VolumeOptions) -> Result<ListAccess, CliError> {
     let options = options.with_defaults()?;
     if options.view.is_none()
-        && let Some(cluster) = ListedCluster::of_environment()
+        && let Some(cluster) = ListedCluster::find(&options.cluster.access)
     {
         return Ok(ListAccess { source: Source::Cluster(cluster), tls: options.certificate()? });
     }
@@ -88,7 +87,7 @@ pub fn open_to_list(options: VolumeOptions) -> Result<ListAccess, CliError> {
 
 /// Whether options that have the host's defaults lead to a site of hosts, or to a cluster whose nodes they can ask.
 pub fn has_site(options: &VolumeOptions) -> bool {
-    options.view.is_some() || (options.tls.is_some() && ListedCluster::of_environment().is_some())
+    options.view.is_some() || (options.tls.is_some() && ListedCluster::find(&options.cluster.access).is_some())
 }
 
 fn open_hosts(options: &VolumeOptions) -> Result<SiteAccess, CliError> {
@@ -130,10 +129,7 @@ impl ListAccess {
     pub fn records(&mut self) -> Result<status::site::Source, status::ReadError> {
         Ok(match &mut self.source {
             Source::Hosts(site) => status::site::Source::Hosts(Box::new(SiteRecords::read(site)?)),
-            Source::Cluster(cluster) => status::site::Source::Cluster(Box::new(ClusterFacts {
-                nightly_job: cluster.nightly_job().map_err(Into::into),
-                waiting: cluster.waiting().map_err(Into::into),
-            })),
+            Source::Cluster(cluster) => status::site::Source::Cluster(Box::new(cluster.facts(self.tls.current()))),
         })
     }
 

@@ -1,16 +1,18 @@
 //! The module `cluster` of a program without that feature: its commands take any arguments, and refuse.
 
 use std::ffi::OsString;
+use std::sync::Arc;
 
 use clap::Args;
 
 use super::CliError;
 use cluster_names::name::Namespace;
 use cluster_names::{Access, WithoutCluster};
-use manager::operations::backup::NightlyJob;
+use health::status::site::cluster::ClusterFacts;
 use manager::site::Site;
 use model::View;
-use upkeep::{VolumeLabel, Waiting};
+use tls::Configs;
+use upkeep::VolumeLabel;
 
 pub use refuse as back_up_pvcs;
 pub use refuse as restore_pvcs;
@@ -59,7 +61,7 @@ pub fn runs_programs(_: &Access) -> bool {
 pub enum ListedCluster {}
 
 impl ListedCluster {
-    pub fn of_environment() -> Option<ListedCluster> {
+    pub fn find(_: &Access) -> Option<ListedCluster> {
         None
     }
 
@@ -71,11 +73,7 @@ impl ListedCluster {
         match *self {}
     }
 
-    pub fn nightly_job(&self) -> Result<Option<NightlyJob>, CliError> {
-        match *self {}
-    }
-
-    pub fn waiting(&self) -> Result<Waiting, CliError> {
+    pub fn facts(&self, _: Arc<Configs>) -> ClusterFacts {
         match *self {}
     }
 

@@ -13,8 +13,10 @@ use support::process::Process;
 use support::{archive, releases, wait_until};
 use tempfile::TempDir;
 
+use super::fencing::await_status;
 use super::fixture::Fixture;
 use super::platform::{Platform, SECRET_NAME};
+use super::proofs::await_proof;
 use super::sidecars::{Volume, text};
 use crate::kubernetes::commands::{documented, replaced, run_commands};
 use crate::kubernetes::controller::{DEPLOY, SYSTEM, await_key};
@@ -135,16 +137,22 @@ fn back_up_first_cluster() -> Saved {
     for volume in [&files, &block] {
         fixture.import(&volume.id, &original());
     }
-    provision("cache", json!({"labels": {"sealblk.io/backup": "false"}}), json!({}));
+    let cache = provision("cache", json!({"labels": {"sealblk.io/backup": "false"}}), json!({}));
     platform.claim((&vms, "pending"), &Value::Null, &Value::Null);
 
     assert!(fail(&mut site.backup("pvcs target")).contains("no namespace has the label"));
     platform.cluster.kubectl(&["label", "namespace", &vms, "sealblk.io/backup=true"]);
+    // The test runs the job, so Kubernetes must not.
+    let schedule = fs::read_to_string(format!("{DEPLOY}/backup/schedule.yaml")).unwrap();
+    platform.cluster.apply(&replaced(&schedule, "concurrencyPolicy: Forbid", "suspend: true"));
+    await_proof(platform.cluster, &disk.name, "BackupProven", "True FirstPvcBackup");
+    await_proof(platform.cluster, &cache.name, "BackupProven", "True Unneeded");
     let first = printed(&succeed(&mut site.backup("pvcs target")));
     assert_eq!(first.matches("read 3 MiB").count(), 4, "{first}");
     assert_eq!(first.matches("skipped ").count(), 2, "{first}");
     let first_of_disk = first.split([' ', ':']).find(|word| word.contains("/disk@")).unwrap().to_owned();
 
+    backup_is_proven_while_it_is_fresh_and_scheduled(platform, &vms, &disk);
     write_first_piece(&fixture, &disk);
     let second = printed(&succeed(&mut site.backup("pvcs target --keep-last 2")));
     assert_eq!((second.matches("read 1 MiB").count(), second.matches("read 0 ").count()), (1, 3), "{second}");
@@ -159,6 +167,23 @@ fn back_up_first_cluster() -> Saved {
     backups_of_deleted_volume_expire(&site, &vms);
     drop(site);
     Saved { folder, namespace: vms, first_of_disk }
+}
+
+fn backup_is_proven_while_it_is_fresh_and_scheduled(platform: &Platform<'_>, vms: &str, disk: &Volume) {
+    let cluster = platform.cluster;
+    await_proof(cluster, &disk.name, "BackupProven", "True Proven");
+    let long_ago = json!({"metadata": {"annotations": {"sealblk.io/backed-up-seconds": "1"}}});
+    cluster.patch(SYSTEM, &format!("volumes.sealblk.io/{}", disk.name), &long_ago);
+    await_proof(cluster, &disk.name, "BackupProven", "False PvcBackupOld");
+    await_status(platform.fixture, &format!("disk {vms}/disk: no job has backed it up"));
+
+    // A job of release 0.9.0 leaves only its snapshot, and its success.
+    let success = json!({"status": {"lastSuccessfulTime": "2100-01-01T00:00:00Z"}}).to_string();
+    cluster.kubectl(&["-n", SYSTEM, "patch", "cronjob/sealblk-backup", "--subresource=status", "-p", &success]);
+    await_proof(cluster, &disk.name, "BackupProven", "True Proven");
+    cluster.kubectl(&["label", "namespace", vms, "sealblk.io/backup-"]);
+    await_proof(cluster, &disk.name, "BackupProven", "True BackupsEnded");
+    cluster.kubectl(&["label", "namespace", vms, "sealblk.io/backup=true"]);
 }
 
 /// Works on a copy of the target, in which only the backups of the deleted PVC `block` expire.

@@ -11,6 +11,7 @@ use support::nodes::succeed;
 use support::wait_until;
 
 use super::fixture::{Fixture, server};
+use super::proofs::await_proof;
 use crate::kubernetes::controller::DEPLOY;
 use crate::volumes::fixture::{NODES, name};
 
@@ -100,6 +101,7 @@ fn pod_moves_only_when_its_node_is_lost_to_all_and_its_volume_can_follow() {
     // Only the kubelet has stopped.
     tenant.set_ready(LOST, "Unknown");
     tenant.await_event("labelled", "the copies of PVC ours still hear from the node");
+    await_proof(tenant.cluster, "pvc-1", "ServedProven", "False WriterNotReady");
     let status = await_status(&fixture, "/labelled: stays on node node-d, which is not ready: the copies of PVC ours");
     for (pod, reason) in [
         ("unlabelled", "the pod does not have the label"),
@@ -127,6 +129,8 @@ fn pod_moves_only_when_its_node_is_lost_to_all_and_its_volume_can_follow() {
     fixture.controller_options.push("--fence-all-pods".to_owned());
     fixture.start_controller();
     Tenant::of(&fixture).await_event("unlabelled", "PVC ours has too few copies in sync on other nodes");
+    await_proof(&fixture.cluster.cluster, "pvc-1", "CopiesProven", "False Degraded");
+    await_proof(&fixture.cluster.cluster, "pvc-1", "ServedProven", "False WritesWait");
     fixture.cluster.start_replica(1);
     let tenant = Tenant::of(&fixture);
     tenant.await_event("unlabelled", "deleted");

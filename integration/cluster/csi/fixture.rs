@@ -126,6 +126,12 @@ impl Fixture {
         self.start_driver("node", node, &kubeconfig)
     }
 
+    /// The same with the credentials of the node's kubelet, as an installed driver has them.
+    pub fn start_node_as_kubelet(&mut self, node: usize) -> Client {
+        let kubeconfig = self.cluster.cluster.kubelet_kubeconfig(&name(node));
+        self.start_driver("node", node, &kubeconfig)
+    }
+
     fn start_driver(&mut self, mode: &str, node: usize, kubeconfig: &Path) -> Client {
         let socket = self.path(&format!("{mode}-{node}.sock"));
         let mut command = self.cluster.command("csi");

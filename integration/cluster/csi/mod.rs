@@ -18,6 +18,7 @@ mod lead;
 mod nodes;
 mod other_claims;
 mod platform;
+mod proofs;
 mod restarts;
 mod retained;
 mod scenarios;

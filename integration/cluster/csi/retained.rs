@@ -7,6 +7,7 @@ use support::wait_until;
 use super::fixture::Fixture;
 use super::other_claims::retain_for;
 use super::platform::{Platform, SECRET_NAME};
+use super::proofs::await_proof;
 use super::sidecars::Volume;
 use crate::kubernetes::commands::{documented, replaced, run_commands};
 use crate::kubernetes::controller::{DEPLOY, SYSTEM, await_obstacle, condition};
@@ -77,6 +78,7 @@ fn tenant_shreds_retained_volume(platform: &Platform<'_>) {
     let backup = platform.backup(&vms, &secret);
     platform.delete(&vms, "pvc/disk");
     platform.delete(&vms, &format!("secret/{secret}"));
+    await_proof(platform.cluster, &volume.name, "KeyProven", "True Shredded");
     await_decision(platform, &volume);
     assert!(!platform.cluster.exists(SYSTEM, &format!("secret/{}", volume.name)));
 

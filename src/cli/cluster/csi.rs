@@ -24,7 +24,7 @@ use cluster_names::Access;
 use csi::controller::{Candidate, ControllerService, FencedPods};
 use csi::node::disks::Disks;
 use csi::node::snapshots::Orders;
-use csi::node::{NodeService, changes, failures, upkeep};
+use csi::node::{NodeService, changes, failures, heartbeat, upkeep};
 use csi::notices::{self, Notice};
 use csi::server::{self, CsiService};
 use health::metrics;
@@ -272,6 +272,8 @@ fn look_after_disks(node: &Arc<NodeService>, namespace: Namespace) -> Result<(),
     })?;
     let theirs = node.clone();
     in_background("failures", async move || failures::follow(theirs).await)?;
+    let theirs = node.clone();
+    in_background("heartbeat", async move || heartbeat::keep_sending(&theirs).await)?;
     let (heard, notices) = mpsc::channel();
     let theirs = node.clone();
     let access = node.cluster.access.clone();

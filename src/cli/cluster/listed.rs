@@ -1,27 +1,30 @@
 //! The cluster whose nodes and volumes a command lists.
 
 use std::env;
+use std::sync::Arc;
 
 use super::CommandError;
 use crate::cli::CliError;
+use cluster_names::Access;
 use csi::controller::ClusterSite;
+use health::status::site::cluster::ClusterFacts;
 use keys::Cluster;
-use manager::operations::backup::NightlyJob;
 use manager::site::Site;
 use model::View;
-use upkeep::{VolumeLabel, Waiting};
+use tls::Configs;
+use upkeep::VolumeLabel;
 
-/// The cluster of this pod, or of the variable `KUBECONFIG`.
+/// The cluster of this pod, or of a kubeconfig.
 pub struct ListedCluster(ClusterSite);
 
 impl ListedCluster {
-    /// `None` if the environment names no cluster.
-    pub fn of_environment() -> Option<ListedCluster> {
+    /// `None` if neither `access` nor the environment names a cluster.
+    pub fn find(access: &Access) -> Option<ListedCluster> {
         let is_set = |variable| env::var_os(variable).is_some_and(|value| !value.is_empty());
-        if !is_set("KUBERNETES_SERVICE_HOST") && !is_set("KUBECONFIG") {
+        if access.kubeconfig.is_none() && !is_set("KUBERNETES_SERVICE_HOST") && !is_set("KUBECONFIG") {
             return None;
         }
-        let cluster = Cluster { access: Default::default(), patience: Cluster::PATIENCE, stop: None };
+        let cluster = Cluster { access: access.clone(), patience: Cluster::PATIENCE, stop: None };
         Some(ListedCluster(ClusterSite::new(cluster)))
     }
 
@@ -33,12 +36,8 @@ impl ListedCluster {
         Ok(self.0.find_stale_views(site).map_err(CommandError::Site)?)
     }
 
-    pub fn nightly_job(&self) -> Result<Option<NightlyJob>, CliError> {
-        Ok(self.0.nightly_job().map_err(CommandError::Site)?)
-    }
-
-    pub fn waiting(&self) -> Result<Waiting, CliError> {
-        Ok(self.0.waiting().map_err(CommandError::Site)?)
+    pub fn facts(&self, configs: Arc<Configs>) -> ClusterFacts {
+        self.0.facts(configs)
     }
 
     pub fn label(&self, view: &View) -> VolumeLabel {

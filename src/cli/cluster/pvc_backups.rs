@@ -160,13 +160,14 @@ fn look_after(
         Outcome::Skipped(reason) => output::show(&format!("skipped {pvc}: {reason}\n")),
         Outcome::BackedUp(created) => {
             create::report(&created)?;
-            let volume = created.manifest.disk.volume;
-            let outcome = upkeep::run(request.target, volume, rules, Some(*created), progress)?;
+            let manifest = created.manifest.clone();
+            let outcome = upkeep::run(request.target, manifest.disk.volume, rules, Some(*created), progress)?;
             outcome.result?;
-            match outcome.damaged {
-                0 => Ok(()),
-                count => Err(CliError::Backups(format!("{count} of its backups are damaged"))),
+            if outcome.damaged > 0 {
+                return Err(CliError::Backups(format!("{} of its backups are damaged", outcome.damaged)));
             }
+            cluster.note_success(&manifest);
+            Ok(())
         }
         Outcome::Failed { volume, error } => {
             // The target may be full.

@@ -16,7 +16,7 @@ use health::status::in_thread;
 use health::status::report::{ProofRow, Report};
 use health::survey::{Survey, settings};
 use manager::installed::VOLUMES;
-use manager::{Handle, Kind};
+use manager::{Handle, Kind, ViewPlace, VolumeOptions};
 
 /// A status that is being gathered for one disk.
 pub struct PendingProofs {
@@ -41,6 +41,9 @@ impl PendingProofs {
             }
             _ => options = handle.options().cloned().unwrap_or(options),
         }
+        if matches!(options.view, Some(ViewPlace::Kubernetes(_))) {
+            options = for_whole_cluster(options);
+        }
         let survey = Survey::new(dirs, Some(settings::installed()), config_check::CHECKS);
         let survey = survey.with_process(handle.process().ok().flatten());
         limits::raise_open_files();
@@ -63,6 +66,15 @@ impl PendingProofs {
         }
         format!("\n{}", table::format(&rows))
     }
+}
+
+/// Turns the options of one `Volume` into those of its cluster. The host's defaults might lead to another site.
+fn for_whole_cluster(options: VolumeOptions) -> VolumeOptions {
+    let mut options = VolumeOptions { view: None, defaults: None, ..options };
+    if !(ACCESS.has_site)(&options) {
+        options.cluster.access.kubeconfig = std::env::home_dir().map(|home| home.join(".kube/config"));
+    }
+    options
 }
 
 fn lines_of(proof: &Proof, subject: &str) -> Vec<String> {

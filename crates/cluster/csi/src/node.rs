@@ -15,6 +15,7 @@ pub mod changes;
 mod devices;
 pub mod disks;
 pub mod failures;
+pub mod heartbeat;
 mod mounts;
 pub mod snapshots;
 pub mod upkeep;

@@ -12,11 +12,15 @@ use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::PostParams;
-use kube::{Api, ResourceExt};
+use kube::{Api, Client, ResourceExt};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 use tokio::time::timeout;
 
 use super::ControllerService;
 use crate::notices::tag;
+use health::status::site::cluster::{ControllerFacts, UpkeepFacts};
+use keys::names::SYSTEM_NAMESPACE;
 use kubernetes::ConnectError;
 use process::locks::{lock, unpoisoned};
 use process::log_limit::LogLimit;
@@ -41,6 +45,14 @@ pub struct Candidate<'a> {
 struct Seen {
     version: Option<String>,
     since: Instant,
+}
+
+/// What the leader tells `sealblk status` in an annotation of the Lease.
+#[derive(Serialize, Deserialize)]
+struct Note {
+    /// The renewal that the note belongs to. A leader of release 0.9.0 leaves the note of the leader before.
+    renewed_s: i64,
+    upkeep: Option<UpkeepFacts>,
 }
 
 /// Who has the Lease.
@@ -149,10 +161,13 @@ impl<'a> Candidate<'a> {
             return Ok(Holder::Other(other.clone()));
         }
         lease.metadata.name = Some(NAME.to_owned());
+        let now = Timestamp::now();
+        let note = Note { renewed_s: now.as_second(), upkeep: self.service.upkeep_facts() };
+        lease.annotations_mut().insert(NOTE.to_owned(), json!(note).to_string());
         lease.spec = Some(LeaseSpec {
             holder_identity: Some(self.identity.clone()),
             lease_duration_seconds: Some(DURATION.as_secs() as i32),
-            renew_time: Some(MicroTime(Timestamp::now())),
+            renew_time: Some(MicroTime(now)),
             ..LeaseSpec::default()
         });
         match lease.resource_version() {
@@ -181,6 +196,17 @@ impl<'a> Candidate<'a> {
     }
 }
 
+/// Reads what the Lease says of the controllers. `None` if there is no Lease.
+pub(super) async fn read_facts(client: Client) -> Result<Option<ControllerFacts>, kube::Error> {
+    let Some(lease) = Api::<Lease>::namespaced(client, SYSTEM_NAMESPACE).get_opt(NAME).await? else { return Ok(None) };
+    let note = lease.annotations().get(NOTE).and_then(|text| serde_json::from_str::<Note>(text).ok());
+    let renewed_s = lease.spec.and_then(|spec| spec.renew_time).map(|time| time.0.as_second());
+    Ok(Some(ControllerFacts {
+        renewed_s: renewed_s.and_then(|time_s| time_s.try_into().ok()),
+        upkeep: note.filter(|note| Some(note.renewed_s) == renewed_s).and_then(|note| note.upkeep),
+    }))
+}
+
 /// The name of this host, which in a pod is the name of the pod.
 pub(super) fn host_name() -> String {
     std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
@@ -190,7 +216,8 @@ fn holder_of(lease: &Lease) -> Option<&String> {
     lease.spec.as_ref()?.holder_identity.as_ref().filter(|holder| !holder.is_empty())
 }
 
-const NAME: &str = "sealblk-csi";
+pub(super) const NAME: &str = "sealblk-csi";
+const NOTE: &str = "sealblk.io/upkeep";
 /// For how long a Lease has to stay unchanged before another controller takes it. The sidecars then wait for their own
 /// Leases, and all of it has to fit into half a minute.
 const DURATION: Duration = Duration::from_secs(8);

@@ -407,6 +407,55 @@ problems! {
     AuthorityChanges => Certificate,
         "its replacement has not ended, so some hosts still trust the earlier one",
         "sealblk site replace-ca    # on a host with the keys; names the hosts that it waits for";
+
+    // Clusters
+
+    /// No pod `sealblk-csi` has its Lease, or has renewed it within 30 seconds.
+    NoController => Service,
+        "no controller leads, so no PVC is made or repaired, and no pod leaves a lost node",
+        "kubectl -n sealblk-system describe pods -l app.kubernetes.io/component=csi    # if they run, check the clocks";
+    /// The pod `sealblk-csi` that leads has ended no round of upkeep for two minutes.
+    ControllerStalls => Service,
+        "has not looked at the nodes lately, so no copy is repaired",
+        "kubectl -n sealblk-system logs -l app.kubernetes.io/component=csi -c csi";
+    /// The driver of a node that is ready has sent no heartbeat for a minute.
+    DriverStopped { node: String } => Service,
+        "its driver has stopped sending heartbeats, and without it no disk starts or is repaired there",
+        "systemctl restart sealblk-csi    # on {node}; if it runs, check its log and the clock";
+    /// A node serves a volume, and Kubernetes has lost that node.
+    WriterNotReady { node: NodeName } => NotServed, "its writer {node} is not ready", "kubectl describe node {node}";
+    /// The Secret with the key of a `Volume` is missing.
+    SecretLost { describe: String } => Certificate,
+        "the Secret with its key is gone, so it cannot start again",
+        "{describe}    # names the Secret: restore that, or copy the data out while its pod still runs";
+    /// That Secret has another key, or is damaged.
+    SecretWrong { describe: String } => Certificate,
+        "the key in its Secret is damaged or does not fit, so it cannot start again",
+        "{describe}    # names the Secret: restore that, or copy the data out while its pod still runs";
+    /// The nightly job covers a PVC, and has not backed it up for 30 hours.
+    PvcBackupOld => Backup,
+        "no job has backed it up in time",
+        "kubectl -n sealblk-system create job backup-$(date +%s) --from=cronjob/sealblk-backup";
+    /// A node's driver has release 0.9.0, lacks the kubelet's credentials, or has never run.
+    NoHeartbeat => Warning,
+        "its driver has never sent a heartbeat, so it is not known to run",
+        "finish the upgrade, or see `journalctl -u sealblk-csi` on that node";
+    /// A retained volume has lost its PVC and its Secrets.
+    Shredded => Warning,
+        "has neither a PVC nor a key, as after shredding",
+        "give its PersistentVolume the reclaim policy Delete, or restore its Secret";
+    /// The key of a `Volume` is in a file, or in a Secret that sealblk cannot find or may not read.
+    KeyOutOfReach { reason: &'static str } => Warning,
+        "its key cannot be tried, as {reason}",
+        "keep a copy of that key, or name a Secret that sealblk may read in `spec.key`";
+    /// The nightly job covers a PVC, and has not reached it yet.
+    FirstPvcBackup => Warning,
+        "waits for its first nightly backup",
+        "kubectl -n sealblk-system create job backup-$(date +%s) --from=cronjob/sealblk-backup";
+    /// A PVC has had backups, and its namespace lacks the label for them.
+    BackupsEnded { namespace: String } => Warning,
+        "has had backups, and the nightly job leaves its namespace out",
+        "kubectl label --overwrite namespace {namespace} sealblk.io/backup=true    # or label the PVC sealblk.io/backup=false";
 }
 
 impl Problem {

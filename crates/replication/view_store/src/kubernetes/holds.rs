@@ -74,7 +74,7 @@ impl ClusterVolume {
         Err(self.busy())
     }
 
-    fn change_metadata(&self, patch: &Value) -> Result<(), ViewStoreError> {
+    pub(super) fn change_metadata(&self, patch: &Value) -> Result<(), ViewStoreError> {
         self.changed(block_on(async {
             Conversation::open(&self.access, &self.name).await?.change_metadata(patch).await
         }))

@@ -10,6 +10,7 @@
 //! | `object` | the requests to the API server |
 //! | `status`, `origin` | the object's status: the view with a clone's origin, and a summary for people |
 //! | `observed` | what the nodes have answered, for that summary |
+//! | `verdict` | the conditions that say what is proven of the volume |
 //! | `name` | the name of a `Volume` |
 //!
 //! Nodes may change the status, and so the view, but not the spec. A member can read and write all of an unencrypted
@@ -26,6 +27,7 @@ mod observed;
 mod origin;
 mod snapshots;
 mod status;
+mod verdict;
 mod views;
 
 use std::io;
@@ -41,6 +43,7 @@ use object::{Conversation, FINALIZER, VolumeObject};
 pub use observed::{Observed, WatchedVolume};
 pub use status::SnapshotRefusal;
 use status::Status;
+pub use verdict::Verdict;
 pub use views::KubernetesViews;
 
 use crate::{RecordDamage, ViewStore, ViewStoreError, block_on, check_usable};

@@ -3,15 +3,17 @@
 //! The view of an idle volume does not change when a node is lost. So the controller stores what the nodes have answered
 //! in the status, and the summary for people counts only the copies that answer. A whole volume has no such record.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::status::Status;
-use super::{ClusterVolume, Spec, VolumeName};
+use super::{ClusterVolume, Spec, Verdict, VolumeName};
 use crate::{RecordDamage, ViewStoreError};
+use kubernetes::RequestError;
 use model::{NodeName, View, ViewNumber};
 
 /// The field `observed` of a `Volume`'s status.
@@ -59,6 +61,9 @@ pub struct WatchedVolume {
     pub spec: Spec,
     pub view: Arc<View>,
     pub observed: Option<Observed>,
+    pub verdicts: Vec<Verdict>,
+    /// See [`ClusterVolume::note_backup`].
+    pub backed_up_s: Option<u64>,
     /// See [`VolumeName::is_of_driver`].
     pub is_of_driver: bool,
 }
@@ -66,30 +71,68 @@ pub struct WatchedVolume {
 impl WatchedVolume {
     /// Parses the fields `spec` and `status` of the object with this name and UID. `None` if the object has no view yet,
     /// or cannot be read.
-    pub fn parse(name: VolumeName, uid: &str, fields: &Value) -> Option<WatchedVolume> {
+    pub fn parse(
+        name: VolumeName,
+        uid: &str,
+        annotations: &BTreeMap<String, String>,
+        fields: &Value,
+    ) -> Option<WatchedVolume> {
         let spec = Spec::deserialize(&fields["spec"]).ok()?;
         let status = Status::deserialize(&fields["status"]).ok()?;
         let view = status.checked_view().ok()??.sized(spec.size.0);
         let is_of_driver = name.is_of_driver(uid, view.volume);
-        Some(WatchedVolume { name, spec, view: Arc::new(view), observed: status.observed, is_of_driver })
+        let verdicts = status.conditions.iter().filter_map(Verdict::of).collect();
+        let backed_up_s = annotations.get(BACKED_UP).and_then(|text| text.parse().ok());
+        Some(WatchedVolume {
+            name,
+            spec,
+            view: Arc::new(view),
+            observed: status.observed,
+            verdicts,
+            backed_up_s,
+            is_of_driver,
+        })
     }
 }
 
 impl ClusterVolume {
-    /// Stores what was observed of the view with this number, and updates the summary. The view stays as it is.
+    /// Stores what was observed and proven of the view with this number, and updates the summary. The view stays as it is.
     ///
     /// Returns false, and stores nothing, if the object has changed since.
-    pub fn observe(&self, number: ViewNumber, observed: Option<Observed>) -> Result<bool, ViewStoreError> {
+    pub fn observe(
+        &self,
+        number: ViewNumber,
+        observed: Option<Observed>,
+        verdicts: &[Verdict],
+    ) -> Result<bool, ViewStoreError> {
         let object = self.get()?;
         let status = object.status().map_err(|what| self.damaged(RecordDamage::Field { what }))?;
         let Some(view) = self.view_of(&status)? else { return Ok(false) };
         if view.number != number {
             return Ok(false);
         }
-        let status = Status { observed, ..status }.next(&view, object.generation, Timestamp::now());
-        match self.send(async |conversation| conversation.replace_summary(&object, &status).await) {
+        let now = Timestamp::now();
+        let before = Status { observed, ..status };
+        let plain = before.next(&view, object.generation, now);
+        let mut judged = plain.clone();
+        judged.conditions.extend(verdicts.iter().map(|verdict| verdict.condition(&before, object.generation, now)));
+        let outcome = self.send(async |conversation| match conversation.replace_summary(&object, &judged).await {
+            // The definition of a `Volume` up to 0.9.0 has no room for the verdicts beside `Snapshots` or `Origin`.
+            Err(error) if matches!(error.request(), Some(RequestError::Refused { .. })) => {
+                conversation.replace_summary(&object, &plain).await
+            }
+            replaced => replaced,
+        });
+        match outcome {
             Ok(Err(error)) if error.is_conflict() => Ok(false),
             outcome => self.changed(outcome).map(|()| true),
         }
     }
+
+    /// Notes when a job has backed the volume up, in seconds since 1970.
+    pub fn note_backup(&self, time_s: u64) -> Result<(), ViewStoreError> {
+        self.change_metadata(&json!({"annotations": {BACKED_UP: time_s.to_string()}}))
+    }
 }
+
+const BACKED_UP: &str = "sealblk.io/backed-up-seconds";

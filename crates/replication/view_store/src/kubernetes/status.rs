@@ -125,7 +125,13 @@ impl Status {
         stored.view().map(Some)
     }
 
-    /// The next status, in which `view` is the current one.
+    /// The time since which a condition has this status. `None` if it has another.
+    pub fn since(&self, kind: &str, status: &str) -> Option<Time> {
+        let unchanged = self.conditions.iter().find(|before| before.type_ == kind && before.status == status)?;
+        Some(unchanged.last_transition_time.clone())
+    }
+
+    /// The next status, in which `view` is the current one. It has no [verdicts](super::Verdict).
     pub fn next(&self, view: &View, generation: Option<i64>, now: Timestamp) -> Status {
         let observed = match (&self.observed, self.checked_view()) {
             (Some(observed), Ok(Some(before))) => Some(observed.following(&before, view)),
@@ -134,11 +140,7 @@ impl Status {
         let copies = Copies::of(view, observed.clone().unwrap_or_default());
         let mut conditions = Vec::new();
         for Fact { kind, status, reason, message } in facts(&copies) {
-            let unchanged = self.conditions.iter().find(|before| before.type_ == kind && before.status == status);
-            let last_transition_time = match unchanged {
-                Some(before) => before.last_transition_time.clone(),
-                None => Time(now),
-            };
+            let last_transition_time = self.since(kind, status).unwrap_or(Time(now));
             conditions.push(Condition {
                 type_: kind.to_owned(),
                 status: status.to_owned(),

@@ -8,13 +8,14 @@ use super::objects::phase;
 use super::{BoundVolume, PvcBackupError, PvcBackups, PvcName};
 use crate::controller::in_cluster;
 use crate::controller::orders::ByNotices;
+use admin::snapshots::now_s;
 use backup::create::Created;
 use backup::{Manifest, Pvc, Target};
 use keys::Namespace;
 use manager::operations::Watcher;
 use manager::operations::backup::{BackupJob, BackupRequest, PvcOfVolume, Right};
 use manager::{ManagerError, ViewPlace};
-use view_store::kubernetes::Found;
+use view_store::kubernetes::{Found, VolumeName};
 
 /// The label that turns backups on for a namespace with `true`, and off for one PVC with `false`.
 pub const BACKUP_LABEL: &str = "sealblk.io/backup";
@@ -69,13 +70,22 @@ impl PvcBackups {
     /// Whether the volume of a backup that this cluster has made is deleted.
     pub fn is_deleted(&self, manifest: &Manifest) -> Result<bool, PvcBackupError> {
         let _runtime = self.runtime.enter();
-        let object = manifest.provenance.home.as_ref().and_then(|home| home.object.as_ref());
-        let Some(Ok(ViewPlace::Kubernetes(name))) = object.map(|object| object.parse()) else { return Ok(false) };
+        let Some(name) = object_of(manifest) else { return Ok(false) };
         match in_cluster(&name, &self.service.cluster).find().map_err(ManagerError::from)? {
             None => Ok(true),
             Some(Found { view: Some(view), .. }) => Ok(view.is_deleted() || view.volume != manifest.disk.volume),
             // The object has lost its view, and the backups may be all that is left.
             Some(Found { view: None, .. }) => Ok(false),
+        }
+    }
+
+    /// Tells the status that this backup is complete, and that no damaged one was found beside it.
+    pub fn note_success(&self, manifest: &Manifest) {
+        let _runtime = self.runtime.enter();
+        if let Some(name) = object_of(manifest)
+            && let Err(error) = in_cluster(&name, &self.service.cluster).note_backup(now_s())
+        {
+            log::warn!("`sealblk status` may not learn of the backup of {}: {error}", manifest.disk.name);
         }
     }
 
@@ -96,7 +106,7 @@ impl PvcBackups {
     ) -> Result<Outcome, PvcBackupError> {
         let _runtime = self.runtime.enter();
         let Some(pvc) = self.objects.pvc(name)? else { return Ok(Outcome::Skipped(Skipped::Deleted)) };
-        if pvc.labels().get(BACKUP_LABEL).is_some_and(|value| value == "false") {
+        if is_exempt(&pvc) {
             return Ok(Outcome::Skipped(Skipped::Exempt));
         }
         if phase(&pvc) == "Pending" {
@@ -142,5 +152,18 @@ impl PvcBackups {
         })?;
         job.take_snapshot()?;
         Ok(job.run(progress)?)
+    }
+}
+
+/// Whether the label of a PVC turns its backups off.
+pub fn is_exempt(pvc: &PersistentVolumeClaim) -> bool {
+    pvc.labels().get(BACKUP_LABEL).is_some_and(|value| value == "false")
+}
+
+/// The `Volume` of which a backup was made.
+fn object_of(manifest: &Manifest) -> Option<VolumeName> {
+    match manifest.provenance.home.as_ref()?.object.as_ref()?.parse() {
+        Ok(ViewPlace::Kubernetes(name)) => Some(name),
+        _ => None,
     }
 }

@@ -35,6 +35,7 @@ use objects::Objects;
 use tls::Reloading;
 use view_store::kubernetes::{Spec, VolumeName};
 
+pub(super) use create::is_exempt;
 pub use create::{BACKUP_LABEL, Outcome, PvcBackupRequest, Skipped};
 pub use error::PvcBackupError;
 pub use find::{FoundPvc, FoundPvcs, LeftOut, PvcName, WantedPvcs, find_pvcs};

@@ -10,7 +10,9 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 use uuid::Uuid;
 
+use super::proofs::seconds;
 use super::{Failure, Round};
+use crate::controller::backups::is_exempt;
 use crate::controller::redundancy::{
     DATA_LOCALITY, REPLICAS, TooFewCopies, check_copies, copies_of_storageos, parse_bool,
 };
@@ -27,15 +29,30 @@ pub struct BoundPvc {
     pub replicas: ReplicasLabel,
     /// The value of the label [`DATA_LOCALITY`].
     data_locality: Option<String>,
+    /// When the PVC was made, in seconds since 1970.
+    pub made_s: u64,
+    /// True if the PVC's label turns its backups off.
+    pub is_exempt: bool,
+    /// The reason of the operator's condition on the PVC's key.
+    pub key_ready: Option<String>,
 }
 
 impl BoundPvc {
     pub fn read(pvc: &PersistentVolumeClaim) -> Option<BoundPvc> {
+        let mut conditions = pvc.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        let key_ready = conditions.find(|condition| condition.type_ == "sealblk.io/KeyReady");
         Some(BoundPvc {
             volume: pvc.spec.as_ref()?.volume_name.clone()?,
             replicas: replicas_label(pvc)?,
             data_locality: pvc.labels().get(DATA_LOCALITY).cloned(),
+            made_s: pvc.metadata.creation_timestamp.as_ref().map_or(0, seconds),
+            is_exempt: is_exempt(pvc),
+            key_ready: key_ready.and_then(|condition| condition.reason.clone()),
         })
+    }
+
+    fn asks_the_same(&self, other: &BoundPvc) -> bool {
+        self.replicas == other.replicas && self.data_locality == other.data_locality
     }
 
     /// How long a node has to serve the PVC's volume until a copy follows. `None` if no copy is to follow.
@@ -70,7 +87,8 @@ impl Labels {
         let began = Instant::now();
         for (id, volume) in round.volumes.iter().filter(|(_, volume)| volume.is_of_driver) {
             let Some(pvc) = round.objects.pvc_of(volume) else { continue };
-            let is_done = self.0.get(id) == Some(pvc) && volume.spec.replicas_label.as_ref() == Some(&pvc.replicas);
+            let is_done = self.0.get(id).is_some_and(|last| last.asks_the_same(pvc))
+                && volume.spec.replicas_label.as_ref() == Some(&pvc.replicas);
             if !is_done && began.elapsed() < TIME_IN_A_ROUND {
                 apply(round, volume, pvc)?;
                 self.0.insert(*id, pvc.clone());

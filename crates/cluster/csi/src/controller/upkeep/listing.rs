@@ -1,26 +1,33 @@
 //! The nodes and the volumes of a cluster, read once for a command that lists them.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{HashMap, HashSet};
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use k8s_openapi::api::batch::v1::CronJob;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use k8s_openapi::jiff::Timestamp;
 use kube::{Api, Client};
 use uuid::Uuid;
 
 use super::fencing::record::{self, Record};
 use super::label_of;
+use super::proofs::key_trials::{KeyTester, Trial};
+use super::proofs::nightly::{BackupJob, JOB};
+use super::proofs::verdicts::stored_key;
+use super::proofs::{node_facts, volume_facts};
 use super::watched::Objects;
+use crate::controller::lead;
+use health::status::answer_by;
+use health::status::site::cluster::{ClusterFacts, ControllerFacts, DiskFacts, KeyState};
 use keys::Cluster;
 use keys::names::SYSTEM_NAMESPACE;
 use kubernetes::ConnectError;
+use kubernetes::name::system_namespace;
 use manager::in_cluster;
-use manager::operations::backup::NightlyJob;
 use manager::site::Site;
-use upkeep::{VolumeLabel, Waiting};
+use model::NodeName;
+use tls::Configs;
+use upkeep::VolumeLabel;
 use view_store::ViewStoreError;
 use view_store::kubernetes::WatchedVolume;
 
@@ -29,8 +36,8 @@ pub struct ClusterSite {
     cluster: Cluster<'static>,
     /// The volumes of the last [`read`](Self::read), by their ids.
     volumes: HashMap<Uuid, Arc<WatchedVolume>>,
-    /// The nodes that were not ready then, each with the time of its loss.
-    lost: BTreeMap<String, Timestamp>,
+    /// All that was read then.
+    objects: Objects,
 }
 
 /// Why the site of a cluster cannot be read.
@@ -44,54 +51,101 @@ pub enum SiteError {
     Request(#[from] Box<kube::Error>),
     #[error("cannot list the cluster's nodes and volumes: the API server does not answer")]
     Timeout,
-    #[error("cannot read the CronJob {BACKUP_JOB}: {0}")]
+    #[error("cannot read the CronJob {JOB}: {0}")]
     NightlyJob(#[source] Box<kube::Error>),
     #[error("cannot read the ConfigMap {name}: {0}", name = record::NAME)]
     Waiting(#[source] Box<kube::Error>),
+    #[error("cannot read the Lease {name}: {0}", name = lead::NAME)]
+    Lease(#[source] Box<kube::Error>),
     #[error(transparent)]
     View(#[from] ViewStoreError),
 }
 
 impl ClusterSite {
     pub fn new(cluster: Cluster<'static>) -> ClusterSite {
-        ClusterSite { cluster, volumes: HashMap::new(), lost: BTreeMap::new() }
+        ClusterSite { cluster, volumes: HashMap::new(), objects: Objects::default() }
     }
 
     /// Reads all nodes and all views. No node is asked yet.
     pub fn read(&mut self) -> Result<Site, SiteError> {
         let objects = self.request(Objects::read)?;
         self.volumes = objects.volumes.iter().map(|volume| (volume.view.volume, volume.clone())).collect();
-        self.lost = objects.lost_nodes();
-        Ok(objects.site())
+        self.objects = objects;
+        Ok(self.objects.site())
     }
 
-    /// Reads which pods and VMs wait on the nodes that were not ready at the last [`read`](Self::read).
-    pub fn waiting(&self) -> Result<Waiting, SiteError> {
-        if self.lost.is_empty() {
-            return Ok(Waiting::default());
+    /// Reads what the status needs beside the nodes and views of the last [`read`](Self::read).
+    ///
+    /// Keys are tried for a moment. For the others, the word of a working controller counts.
+    pub fn facts(&self, configs: Arc<Configs>) -> ClusterFacts {
+        let keys_deadline = Instant::now() + KEYS_END_TIME;
+        let tester =
+            KeyTester { cluster: self.cluster.clone(), namespace: system_namespace(), configs, answer_time: COPY_TIME };
+        let results = tester.begin(self.trials(), KEYS_BEGIN_TIME);
+        let controller = self.request_one(lead::read_facts, SiteError::Lease);
+        let job = self.backup_job();
+        let lost = self.objects.lost_nodes();
+        let record =
+            if lost.is_empty() { Ok(Record::default()) } else { self.request_one(Record::read, SiteError::Waiting) };
+        let mut tried = HashMap::new();
+        while let Some(result) = answer_by(&results, keys_deadline) {
+            tried.insert(result.volume, result.state);
         }
-        match self.request(Record::read) {
-            Err(SiteError::Request(error)) => Err(SiteError::Waiting(error)),
-            answer => Ok(answer?.waiting_on(&self.lost)),
+
+        let leader = controller.as_ref().ok().and_then(Option::as_ref);
+        let has_conditions = leader.is_some_and(ControllerFacts::keeps_conditions);
+        let key_of = |volume: &WatchedVolume| match tried.get(&volume.view.volume).cloned().unwrap_or(KeyState::Untried)
+        {
+            open @ (KeyState::Untried | KeyState::Unseen(_)) if has_conditions => stored_key(volume).unwrap_or(open),
+            state => state,
+        };
+        let mut objects = self.objects.clone();
+        if let Ok(Some(job)) = &job {
+            objects.jobs = Some([(JOB.to_owned(), job.clone())].into());
         }
+        if objects.jobs.is_some() || objects.volumes.iter().any(|volume| key_of(volume) == KeyState::Missing) {
+            // After a failure they stay unknown, which the proofs say.
+            let _ = self.request(async |client| {
+                objects.read_tenants(client).await;
+                Ok(())
+            });
+        }
+        let disks = DiskFacts {
+            nightly_job: job.map(|job| job.map(|job| job.state)).map_err(Into::into),
+            nodes: node_facts(&objects, &record.as_ref().map(Record::vacated).unwrap_or_default()),
+            volumes: volume_facts(&objects, key_of),
+            idle_scrubs: leader.and_then(|leader| leader.upkeep).map(|upkeep| upkeep.idle_scrubs).unwrap_or_default(),
+        };
+        let waiting = record.map(|record| record.waiting_on(&lost));
+        ClusterFacts { disks, waiting: waiting.map_err(Into::into), controller: controller.map_err(Into::into) }
+    }
+
+    /// The trials of all keys. Those that the controller has not found to fit come first.
+    fn trials(&self) -> Vec<Trial> {
+        let site = self.objects.site();
+        let mut volumes: Vec<_> = site.volumes.iter().map(|volume| &self.volumes[&volume.view.volume]).collect();
+        volumes.sort_by_key(|volume| stored_key(volume) == Some(KeyState::FitsForController));
+        let observed = volumes.iter().filter_map(|volume| volume.observed.as_ref());
+        let absent: HashSet<&NodeName> = observed.flat_map(|observed| &observed.absent).collect();
+        volumes.iter().filter_map(|volume| Trial::of(volume, &site, |name| absent.contains(name))).collect()
     }
 
     /// Reads the CronJob of the nightly backups. `None` if the cluster has none.
-    pub fn nightly_job(&self) -> Result<Option<NightlyJob>, SiteError> {
-        let read = async |client| Api::<CronJob>::namespaced(client, SYSTEM_NAMESPACE).get_opt(BACKUP_JOB).await;
-        let job = match self.request(read) {
-            Err(SiteError::Request(error)) => return Err(SiteError::NightlyJob(error)),
-            answer => answer?,
-        };
-        let Some(job) = job else { return Ok(None) };
-        let seconds = |time: Time| u64::try_from(time.0.as_second()).unwrap_or(0);
-        let status = job.status.unwrap_or_default();
-        Ok(Some(NightlyJob {
-            created_s: job.metadata.creation_timestamp.map_or(0, seconds),
-            scheduled_s: status.last_schedule_time.map(seconds),
-            succeeded_s: status.last_successful_time.map(seconds),
-            is_running: status.active.is_some_and(|jobs| !jobs.is_empty()),
-        }))
+    fn backup_job(&self) -> Result<Option<Arc<BackupJob>>, SiteError> {
+        let read = async |client| Api::<CronJob>::namespaced(client, SYSTEM_NAMESPACE).get_opt(JOB).await;
+        Ok(self.request_one(read, SiteError::NightlyJob)?.map(|job| Arc::new(BackupJob::read(&job))))
+    }
+
+    /// As [`request`](Self::request), for one object, which `failed` names.
+    fn request_one<T>(
+        &self,
+        read: impl AsyncFnOnce(Client) -> Result<T, kube::Error>,
+        failed: fn(Box<kube::Error>) -> SiteError,
+    ) -> Result<T, SiteError> {
+        match self.request(read) {
+            Err(SiteError::Request(error)) => Err(failed(error)),
+            answer => answer,
+        }
     }
 
     fn request<T>(&self, read: impl AsyncFnOnce(Client) -> Result<T, kube::Error>) -> Result<T, SiteError> {
@@ -120,6 +174,9 @@ impl ClusterSite {
     }
 }
 
-/// The name of the CronJob in deploy/backup.
-const BACKUP_JOB: &str = "sealblk-backup";
+/// For how long a status begins trials of keys.
+const KEYS_BEGIN_TIME: Duration = Duration::from_millis(400);
+/// How long it waits for them. A silent node takes most of its time afterwards.
+const KEYS_END_TIME: Duration = Duration::from_millis(900);
+const COPY_TIME: Duration = Duration::from_millis(400);
 const LIST_TIME: Duration = Duration::from_secs(60);

@@ -1,12 +1,13 @@
 //! The upkeep of a cluster's volumes. The crate [`upkeep`] plans each round, and this module gives the plan to
 //! Kubernetes.
 //!
-//! While all volumes are whole, a round sends no request to the API server.
+//! While all volumes are whole, a round sends no request to the API server, except to try each key every ten minutes.
 //!
 //! | file | contents |
 //! | --- | --- |
 //! | `watched` | the nodes, volumes, PVCs and guards, as watches keep them |
 //! | `reports` | the status of volumes, and the condition of their PVCs |
+//! | `proofs` | the evidence for the five proofs of each volume |
 //! | `labels` | what the labels of bound PVCs ask for |
 //! | `offers` | the tasks for the nodes, with their permits |
 //! | `guards` | what holds a drain up, and what keeps a replica on a node that is leaving |
@@ -21,6 +22,7 @@ mod guards;
 mod labels;
 mod listing;
 mod offers;
+mod proofs;
 mod reports;
 mod spread;
 mod watched;
@@ -35,9 +37,12 @@ use tokio::runtime::Handle;
 use uuid::Uuid;
 
 use super::ControllerService;
+use admin::snapshots::now_s;
 pub use fencing::FencedPods;
 use fencing::Fencing;
 use guards::Guards;
+use health::status::disks::data::Scrubs;
+use health::status::site::cluster::UpkeepFacts;
 use labels::Labels;
 pub(super) use labels::replicas_label;
 pub use listing::{ClusterSite, SiteError};
@@ -49,6 +54,7 @@ use process::alloc::Wiping;
 use process::locks::lock;
 use process::log_limit::LogLimit;
 use process::wait::Wait;
+use proofs::Prover;
 use reports::Reports;
 use spread::Spread;
 use upkeep::{Now, Plan, Planner, Policy, Summary, VolumeLabel};
@@ -61,6 +67,8 @@ pub struct Upkeep {
     watched: Watched,
     /// The result of the last round.
     summary: Mutex<Arc<Summary>>,
+    /// `None` until upkeep begins.
+    facts: Mutex<Option<UpkeepFacts>>,
     /// The nodes that had a faulty drive or a former copy in the last round.
     with_remains: Mutex<HashSet<NodeName>>,
 }
@@ -81,6 +89,7 @@ struct Rounds {
     start: Instant,
     planner: Planner,
     offers: Offers,
+    prover: Prover,
     reports: Reports,
     labels: Labels,
     guards: Guards,
@@ -106,6 +115,11 @@ impl ControllerService {
         lock(&self.upkeep.summary).clone()
     }
 
+    /// What `sealblk status` is told of upkeep. `None` until that begins.
+    pub(super) fn upkeep_facts(&self) -> Option<UpkeepFacts> {
+        *lock(&self.upkeep.facts)
+    }
+
     /// Runs one round after the other. The calling thread may block on the current runtime.
     fn run_rounds(&self, policy: Policy, fenced: FencedPods) {
         // This thread loads keys, to sign permits.
@@ -114,6 +128,7 @@ impl ControllerService {
             start: Instant::now(),
             planner: Planner::new(policy),
             offers: Offers::default(),
+            prover: Prover::new(Scrubs::of(policy.scrub_every.map(|every| every.as_secs()))),
             reports: Reports::default(),
             labels: Labels::default(),
             guards: Guards::default(),
@@ -123,6 +138,7 @@ impl ControllerService {
             was_halted: false,
             log_limit: LogLimit::new(10, Duration::from_secs(600)),
         };
+        rounds.note_progress(self);
         let mut pause = BUSY_PAUSE;
         loop {
             self.upkeep.watched.wait_for_nodes(pause);
@@ -172,13 +188,19 @@ impl Rounds {
         self.warn("guard the nodes against drains", guarded);
         let offered = self.offers.publish(&round);
         self.warn("offer repairs to the nodes", offered);
-        let reported = self.reports.update(&round, &self.offers);
+        let verdicts = self.prover.verdicts(&round, &self.fencing.vacated());
+        let reported = self.reports.update(&round, &self.offers, verdicts);
         self.warn("update the status of volumes", reported);
         let followed = self.labels.update(&round);
         self.warn("follow the labels of PVCs", followed);
         let spread = self.spread.update(&round);
         self.warn("spread the pods of the controllers", spread);
+        self.note_progress(service);
         round.plan.is_busy
+    }
+
+    fn note_progress(&self, service: &ControllerService) {
+        *lock(&service.upkeep.facts) = Some(UpkeepFacts { round_s: now_s(), idle_scrubs: self.prover.idle_scrubs });
     }
 
     fn warn(&self, action: &str, result: Result<(), Failure>) {

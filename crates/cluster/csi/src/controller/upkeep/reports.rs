@@ -3,6 +3,7 @@
 //! An object is written only when there is something else to say.
 
 use std::collections::{BTreeSet, HashMap};
+use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -20,11 +21,31 @@ use manager::in_cluster;
 use model::{NodeName, View, ViewNumber};
 use replication_io::each;
 use upkeep::{Condition, Health, Outlook};
-use view_store::kubernetes::{Observed, WatchedVolume};
+use view_store::kubernetes::{Observed, Verdict, WatchedVolume};
 
-/// What this process has reported last of each volume that is not whole.
+/// What this process has reported last.
 #[derive(Default)]
-pub struct Reports(HashMap<Uuid, Report>);
+pub struct Reports {
+    /// The report of each volume that is not whole.
+    last: HashMap<Uuid, Report>,
+    /// The verdicts that the watch has not shown. It may be late, or the definition of a `Volume` has no room for them.
+    unconfirmed: HashMap<Uuid, SentVerdicts>,
+}
+
+struct SentVerdicts {
+    view: ViewNumber,
+    verdicts: Vec<Verdict>,
+    at: Instant,
+}
+
+/// What is to be written of one volume.
+struct Update<'a> {
+    volume: &'a WatchedVolume,
+    report: Report,
+    verdicts: Vec<Verdict>,
+    /// False if only the verdicts have changed, which the PVC does not show.
+    is_for_pvc: bool,
+}
 
 #[derive(Clone, PartialEq)]
 struct Report {
@@ -34,33 +55,53 @@ struct Report {
 
 impl Reports {
     /// Updates the objects that say something else than the plan. The others have their turn in the next round.
-    pub fn update(&mut self, round: &Round<'_>, offers: &Offers) -> Result<(), Failure> {
-        self.0.retain(|id, report| {
+    pub fn update(
+        &mut self,
+        round: &Round<'_>,
+        offers: &Offers,
+        mut verdicts: HashMap<Uuid, Vec<Verdict>>,
+    ) -> Result<(), Failure> {
+        self.last.retain(|id, report| {
             round.volumes.get(id).is_some_and(|volume| report.observed.is_some() || volume.observed.is_some())
         });
+        self.unconfirmed.retain(|id, sent| {
+            let is_awaited =
+                |volume: &&WatchedVolume| volume.view.number == sent.view && volume.verdicts != sent.verdicts;
+            sent.at.elapsed() < REPEAT_AFTER && round.volumes.get(id).is_some_and(is_awaited)
+        });
         let mut due = Vec::new();
+        let mut judged = Vec::new();
         let mut result = Ok(());
         for (id, health) in &round.plan.health {
             let volume = round.volumes[id];
             let report =
                 Report { view: volume.view.number, observed: observed(&volume.view, health, offers.obstacle(*id)) };
+            let verdicts = verdicts.remove(id).unwrap_or_default();
             if self.is_due(volume, &report) {
-                due.push((volume, report));
-            } else if report.observed.is_none() && has_other_members(volume) {
+                due.push(Update { volume, report, verdicts, is_for_pvc: true });
+                continue;
+            }
+            if report.observed.is_none() && has_other_members(volume) {
                 result =
                     result.and(in_cluster(&volume.name, &round.service.cluster).adopt_members().map_err(Failure::from));
             }
+            if verdicts != *self.unconfirmed.get(id).map_or(&volume.verdicts, |sent| &sent.verdicts) {
+                judged.push(Update { volume, report, verdicts, is_for_pvc: false });
+            }
         }
+        // Bad news comes first.
+        judged.sort_by_key(|update| update.verdicts.iter().all(|verdict| verdict.holds != Some(false)));
+        due.extend(judged.into_iter().take(JUDGED_IN_A_ROUND));
         due.truncate(WRITTEN_IN_A_ROUND);
         let runtime = Handle::current();
         for batch in due.chunks(WRITTEN_AT_ONCE) {
-            let write_one = |(volume, report): &(&WatchedVolume, Report)| {
+            let write_one = |update| {
                 let _runtime = runtime.enter();
-                (volume.view.volume, report.clone(), write(round, volume, report))
+                (update, write(round, update))
             };
-            for (id, report, written) in each(batch.iter().collect(), write_one) {
+            for (update, written) in each(batch.iter().collect(), write_one) {
                 match written {
-                    Ok(true) => _ = self.0.insert(id, report),
+                    Ok(true) => self.note_written(update),
                     Ok(false) => {}
                     Err(error) => result = Err(error),
                 }
@@ -69,8 +110,15 @@ impl Reports {
         result
     }
 
+    fn note_written(&mut self, update: &Update<'_>) {
+        let id = update.volume.view.volume;
+        let sent = SentVerdicts { view: update.report.view, verdicts: update.verdicts.clone(), at: Instant::now() };
+        self.unconfirmed.insert(id, sent);
+        self.last.insert(id, update.report.clone());
+    }
+
     fn is_due(&self, volume: &WatchedVolume, report: &Report) -> bool {
-        match self.0.get(&volume.view.volume) {
+        match self.last.get(&volume.view.volume) {
             // The watch may be late, or the definition of a `Volume` is too old to keep the record.
             Some(last) if last == report => false,
             // A writer of an earlier release drops the record, and leaves the PVC's condition.
@@ -110,11 +158,13 @@ fn has_other_members(volume: &WatchedVolume) -> bool {
 }
 
 /// Writes a report. Returns false if the volume has changed since the round began.
-fn write(round: &Round<'_>, volume: &WatchedVolume, report: &Report) -> Result<bool, Failure> {
+fn write(round: &Round<'_>, update: &Update<'_>) -> Result<bool, Failure> {
+    let Update { volume, report, verdicts, is_for_pvc } = update;
     // The PVC comes first, because only the volume's status shows that a report is due. It must not hold that one up.
-    let told = tell_pvc(round, volume, report.observed.as_ref());
-    let is_written = in_cluster(&volume.name, &round.service.cluster).observe(report.view, report.observed.clone())?;
-    if is_written {
+    let told = if *is_for_pvc { tell_pvc(round, volume, report.observed.as_ref()) } else { Ok(()) };
+    let is_written =
+        in_cluster(&volume.name, &round.service.cluster).observe(report.view, report.observed.clone(), verdicts)?;
+    if is_written && *is_for_pvc {
         warn_of_new_outlook(round, volume);
     }
     told.map(|()| is_written)
@@ -200,6 +250,10 @@ fn tell_pvc(round: &Round<'_>, volume: &WatchedVolume, observed: Option<&Observe
 
 const PVC_CONDITION: &str = "sealblk.io/Degraded";
 const WRITTEN_IN_A_ROUND: usize = 1000;
+/// How many objects a round writes for their verdicts alone. After an upgrade all are due, and fencing must not wait.
+const JUDGED_IN_A_ROUND: usize = 200;
+/// The time after which verdicts are sent again if the object does not show them.
+const REPEAT_AFTER: Duration = Duration::from_secs(300);
 const WRITTEN_AT_ONCE: usize = 16;
 /// The longest message that the schema of a `Volume` allows.
 const MESSAGE_CHARACTERS_MAX: usize = 1024;

@@ -1,4 +1,4 @@
-//! Keeps the cluster's nodes, volumes, PVCs and guards in memory, by watches, and makes a [`Site`] of them.
+//! Keeps the cluster's nodes, volumes, PVCs, guards and backup job in memory, by watches, and makes a [`Site`] of them.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt::Debug;
@@ -7,7 +7,8 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
 use futures::StreamExt;
-use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::batch::v1::CronJob;
+use k8s_openapi::api::core::v1::{Namespace as NamespaceObject, Node, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams};
@@ -18,7 +19,11 @@ use serde::de::DeserializeOwned;
 use super::Failure;
 use super::guards::{self, COPIES_LABEL, GUARD_LABEL};
 use super::labels::BoundPvc;
+use super::proofs::nightly::{self, BackupJob};
+use super::proofs::seconds;
+use crate::controller::backups::BACKUP_LABEL;
 use crate::controller::placement::{is_cordoned, is_evacuated, is_labelled, is_usable, member};
+use crate::node::heartbeat;
 use crate::notices::PAUSE;
 use kubernetes::Access;
 use kubernetes::name::Namespace;
@@ -36,27 +41,35 @@ pub struct Watched {
     pvcs: Cache<BoundPvc>,
     guards: Cache<GuardPod>,
     budgets: Cache<Budget>,
+    jobs: Cache<BackupJob>,
+    backed_up_namespaces: Cache<BackedUp>,
 }
 
 /// The watched objects at one moment.
+#[derive(Clone, Default)]
 pub struct Objects {
     /// All nodes of the cluster, also those without a replica.
     pub nodes: BTreeMap<String, Arc<ClusterNode>>,
     pub volumes: Vec<Arc<WatchedVolume>>,
-    /// The PVCs by `NAMESPACE/NAME`. Empty while they are not watched.
-    pvcs: BTreeMap<String, Arc<BoundPvc>>,
+    /// The PVCs by `NAMESPACE/NAME`. `None` while they are not known.
+    pub pvcs: Option<BTreeMap<String, Arc<BoundPvc>>>,
+    /// The CronJob of the backups by its name, if there is one. `None` while that is not known.
+    pub jobs: Option<BTreeMap<String, Arc<BackupJob>>>,
+    /// `None` while the namespaces are not known.
+    pub backed_up_namespaces: Option<BTreeMap<String, Arc<BackedUp>>>,
     /// `None` while the guards cannot be watched. The volumes are repaired all the same.
     pub guards: Option<GuardObjects>,
 }
 
 /// The pods and the disruption budgets of the guards, by their names.
+#[derive(Clone)]
 pub struct GuardObjects {
     pub pods: BTreeMap<String, Arc<GuardPod>>,
     pub budgets: BTreeMap<String, Arc<Budget>>,
 }
 
 /// What upkeep needs to know of a Node.
-#[derive(PartialEq)]
+#[derive(Clone, PartialEq)]
 pub struct ClusterNode {
     pub uid: Option<String>,
     /// `None` while the node has no address.
@@ -67,6 +80,8 @@ pub struct ClusterNode {
     pub is_cordoned: bool,
     /// When Kubernetes has lost the node. `None` while the node is ready, and before it has reported for the first time.
     pub lost_at: Option<Timestamp>,
+    /// The last heartbeat of the node's driver, in seconds since 1970.
+    pub heartbeat_s: Option<u64>,
     standing: Standing,
 }
 
@@ -85,6 +100,9 @@ pub enum GuardPod {
 /// The disruption budget of a guard. Only its existence matters.
 pub struct Budget;
 
+/// A namespace whose label asks for backups. Only its existence matters.
+pub struct BackedUp;
+
 /// What a cache keeps of an object.
 trait Cached: Sized {
     type Object: Resource + Clone + DeserializeOwned + Debug + Send + 'static;
@@ -96,7 +114,7 @@ trait Cached: Sized {
         object.name_any()
     }
 
-    /// Whether a change of the object is of no interest.
+    /// Whether a change of the object can wait for the next round.
     fn is_same(&self, _before: &Self) -> bool {
         false
     }
@@ -127,12 +145,16 @@ impl Watched {
         let of_guards = all.clone().labels(GUARD_LABEL);
         let pods = |client| Api::<Pod>::namespaced(client, namespace.as_str());
         let budgets = |client| Api::<PodDisruptionBudget>::namespaced(client, namespace.as_str());
+        let jobs = |client| Api::<CronJob>::namespaced(client, namespace.as_str());
+        let of_backups = all.clone().fields(&format!("metadata.name={}", nightly::JOB));
         futures::join!(
             self.nodes.follow(access, Api::<Node>::all, &all),
             self.volumes.follow(access, all_volumes, &all),
             self.pvcs.follow(access, Api::<PersistentVolumeClaim>::all, &all),
             self.guards.follow(access, pods, &of_guards),
             self.budgets.follow(access, budgets, &of_guards),
+            self.jobs.follow(access, jobs, &of_backups),
+            self.backed_up_namespaces.follow(access, Api::<NamespaceObject>::all, &all),
         );
     }
 
@@ -151,8 +173,14 @@ impl Watched {
             (Some(pods), Some(budgets)) => Some(GuardObjects { pods, budgets }),
             _ => None,
         };
-        let pvcs = self.pvcs.objects().unwrap_or_default();
-        Some(Objects { nodes: self.nodes.objects()?, volumes, pvcs, guards })
+        Some(Objects {
+            nodes: self.nodes.objects()?,
+            volumes,
+            pvcs: self.pvcs.objects(),
+            jobs: self.jobs.objects(),
+            backed_up_namespaces: self.backed_up_namespaces.objects(),
+            guards,
+        })
     }
 
     /// Whether the node exists, has the label of the replicas, and is ready. False if that is not known.
@@ -207,13 +235,15 @@ impl<T: Cached> Cache<T> {
     fn store(&self, key: String, kept: Option<T>) {
         let mut state = lock(&self.state);
         let Some(objects) = &mut state.objects else { return };
+        let is_same = kept.as_ref().zip(objects.get(&key)).is_some_and(|(kept, before)| kept.is_same(before));
         match kept {
-            Some(kept) if objects.get(&key).is_some_and(|before| kept.is_same(before)) => return,
             Some(kept) => objects.insert(key, Arc::new(kept)),
             None => objects.remove(&key),
         };
         drop(state);
-        self.note_change();
+        if !is_same {
+            self.note_change();
+        }
     }
 
     fn note_change(&self) {
@@ -226,7 +256,7 @@ impl Cached for WatchedVolume {
     type Object = DynamicObject;
 
     fn of(object: &DynamicObject) -> Option<WatchedVolume> {
-        WatchedVolume::parse(Self::key(object).parse().ok()?, &object.uid()?, &object.data)
+        WatchedVolume::parse(Self::key(object).parse().ok()?, &object.uid()?, object.annotations(), &object.data)
     }
 
     fn key(object: &DynamicObject) -> String {
@@ -254,11 +284,27 @@ impl Cached for Budget {
     }
 }
 
+impl Cached for BackupJob {
+    type Object = CronJob;
+
+    fn of(job: &CronJob) -> Option<BackupJob> {
+        Some(BackupJob::read(job))
+    }
+}
+
+impl Cached for BackedUp {
+    type Object = NamespaceObject;
+
+    fn of(namespace: &NamespaceObject) -> Option<BackedUp> {
+        (namespace.labels().get(BACKUP_LABEL)? == "true").then_some(BackedUp)
+    }
+}
+
 impl Cached for ClusterNode {
     type Object = Node;
 
     fn is_same(&self, before: &ClusterNode) -> bool {
-        self == before
+        *self == ClusterNode { heartbeat_s: self.heartbeat_s, ..before.clone() }
     }
 
     fn of(node: &Node) -> Option<ClusterNode> {
@@ -277,6 +323,7 @@ impl Cached for ClusterNode {
             has_copies_label: node.labels().contains_key(COPIES_LABEL),
             is_cordoned: is_cordoned(node),
             lost_at: lost_at(node),
+            heartbeat_s: heartbeat::last_of(node).map(seconds),
             standing,
         })
     }
@@ -326,15 +373,29 @@ impl Objects {
     /// Reads the volumes and the nodes once.
     pub async fn read(client: Client) -> Result<Objects, kube::Error> {
         let volumes = list(all_volumes(client.clone())).await?.into_values().collect();
-        Ok(Objects { nodes: list(Api::<Node>::all(client)).await?, volumes, pvcs: BTreeMap::new(), guards: None })
+        Ok(Objects { nodes: list(Api::<Node>::all(client)).await?, volumes, ..Objects::default() })
+    }
+
+    /// Reads the PVCs and the namespaces once. What cannot be read stays unknown.
+    pub async fn read_tenants(&mut self, client: Client) {
+        let (pvcs, namespaces) =
+            futures::join!(list::<BoundPvc>(Api::all(client.clone())), list::<BackedUp>(Api::all(client)));
+        self.pvcs = pvcs.ok();
+        self.backed_up_namespaces = namespaces.ok();
     }
 
     /// The PVC that has a volume now.
     pub fn pvc_of(&self, volume: &WatchedVolume) -> Option<&BoundPvc> {
+        self.holder_of(volume).filter(|pvc| pvc.volume == volume.name.name())
+    }
+
+    /// As [`pvc_of`](Self::pvc_of), but also by a PersistentVolume that has another name than the volume.
+    pub fn holder_of(&self, volume: &WatchedVolume) -> Option<&BoundPvc> {
         let name = volume.spec.pvc_of(&volume.name)?;
-        let pvc = self.pvcs.get(&format!("{}/{}", name.namespace, name.name))?;
+        let pvc = self.pvcs.as_ref()?.get(&format!("{}/{}", name.namespace, name.name))?;
+        let noted_uid = volume.spec.pvc.as_ref().and_then(|holder| holder.uid.as_ref());
         // A later PVC may have the name.
-        if pvc.volume == volume.name.name() { Some(pvc) } else { None }
+        if pvc.volume == volume.name.name() || noted_uid == Some(&pvc.replicas.pvc_uid) { Some(pvc) } else { None }
     }
 
     /// The nodes that are not ready, each with the time of its loss.

@@ -18,7 +18,7 @@ pub mod record;
 mod verdict;
 mod workload;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
 use k8s_openapi::jiff::Timestamp;
@@ -70,6 +70,11 @@ struct LostNode {
 impl Fencing {
     pub fn new(scope: FencedPods, at_once: Duration) -> Fencing {
         Fencing { scope, at_once, lost: HashMap::new(), is_first_round: true, publisher: Publisher::new() }
+    }
+
+    /// The lost nodes on which no workload waits.
+    pub fn vacated(&self) -> BTreeSet<String> {
+        self.publisher.vacated()
     }
 
     /// Deletes the pods that can move, and records the others. Sends no request while all nodes are ready.

@@ -3,7 +3,7 @@
 //! So the command gives the controller's own reasons, and needs no right to list pods. The controller renews the record
 //! while a node is lost. A record that is old, or that is of an earlier loss, says nothing about a node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -59,6 +59,11 @@ impl Record {
         Record { time_s: now_s(), nodes }
     }
 
+    /// The nodes on which the controller has found no workload that waits.
+    pub fn vacated(&self) -> BTreeSet<String> {
+        vacated(&self.nodes)
+    }
+
     /// What waits on the nodes that were lost at these times.
     pub fn waiting_on(mut self, lost: &BTreeMap<String, Timestamp>) -> Waiting {
         let is_fresh = now_s().abs_diff(self.time_s) <= AGE_MAX.as_secs();
@@ -87,6 +92,11 @@ impl Publisher {
         Publisher { written: BTreeMap::new(), written_at: Instant::now() }
     }
 
+    /// See [`Record::vacated`].
+    pub fn vacated(&self) -> BTreeSet<String> {
+        vacated(&self.written)
+    }
+
     /// Writes the record if it has changed, or if it has to be renewed.
     pub fn publish(&mut self, round: &Round<'_>, nodes: BTreeMap<String, NodeRecord>) -> Result<(), Failure> {
         if nodes == self.written && (nodes.is_empty() || self.written_at.elapsed() < RENEWAL) {
@@ -100,6 +110,10 @@ impl Publisher {
         self.written_at = Instant::now();
         Ok(())
     }
+}
+
+fn vacated(nodes: &BTreeMap<String, NodeRecord>) -> BTreeSet<String> {
+    nodes.iter().filter(|(_, node)| node.waiting.is_empty()).map(|(name, _)| name.clone()).collect()
 }
 
 pub const NAME: &str = "sealblk-waiting";

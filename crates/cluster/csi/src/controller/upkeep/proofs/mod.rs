@@ -1,0 +1,111 @@
+//! Gathers the evidence for the five proofs of each volume, which the crate [`health`] judges.
+//!
+//! | file | contents |
+//! | --- | --- |
+//! | this one | the facts, for both a command and a round |
+//! | `key_trials` | tries the key in each volume's Secret |
+//! | `key_schedule` | when the controller does that |
+//! | `nightly` | the CronJob of the backups, and which PVCs it covers |
+//! | `verdicts` | the proofs as conditions of a `Volume` |
+
+mod key_schedule;
+pub mod key_trials;
+pub mod nightly;
+pub mod verdicts;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use uuid::Uuid;
+
+use super::Round;
+use super::watched::Objects;
+use backup::snapshot_name::is_of_backup;
+use health::status::disks::SiteDisk;
+use health::status::disks::data::Scrubs;
+use health::status::site::cluster::{DiskFacts, KeyState, NodeFacts, Readiness, VolumeFacts, prove_volume};
+use key_schedule::KeySchedule;
+use view_store::kubernetes::{Verdict, WatchedVolume};
+
+/// What the controller remembers for the proofs from one round to the next.
+pub struct Prover {
+    keys: KeySchedule,
+    pub idle_scrubs: Scrubs,
+}
+
+impl Prover {
+    pub fn new(idle_scrubs: Scrubs) -> Prover {
+        Prover { keys: KeySchedule::default(), idle_scrubs }
+    }
+
+    /// The conditions that each volume should have. `vacated` are the lost nodes on which no pod waits.
+    pub fn verdicts(&mut self, round: &Round<'_>, vacated: &BTreeSet<String>) -> HashMap<Uuid, Vec<Verdict>> {
+        self.keys.update(round);
+        let nightly_job = match &round.objects.jobs {
+            Some(jobs) => Ok(jobs.get(nightly::JOB).map(|job| job.state)),
+            None => Err("sealblk-csi cannot watch the CronJob: apply the manifests of this release".into()),
+        };
+        let facts = DiskFacts {
+            nightly_job,
+            nodes: node_facts(round.objects, vacated),
+            volumes: volume_facts(round.objects, |volume| self.keys.state_of(volume)),
+            idle_scrubs: self.idle_scrubs,
+        };
+        let mut all = HashMap::new();
+        for (id, health) in &round.plan.health {
+            let volume = round.volumes[id];
+            let label = format!("kubernetes:{}", volume.name);
+            let disk = SiteDisk { site: &round.site, view: &volume.view, health, label: &label, is_cluster: true };
+            let mut verdicts = verdicts::of(prove_volume(disk, &facts));
+            // A new leader would otherwise write each object twice.
+            if facts.volumes[id].key == KeyState::Untried {
+                verdicts::keep_stored_key(&mut verdicts, volume);
+            }
+            all.insert(*id, verdicts);
+        }
+        all
+    }
+}
+
+/// The facts of all nodes. `vacated` are the lost nodes on which no pod waits.
+pub fn node_facts(objects: &Objects, vacated: &BTreeSet<String>) -> BTreeMap<String, NodeFacts> {
+    let mut all = BTreeMap::new();
+    for (name, node) in &objects.nodes {
+        let readiness = match node.lost_at {
+            None => Readiness::Ready,
+            Some(_) if vacated.contains(name) => Readiness::Vacated,
+            Some(_) => Readiness::Lost,
+        };
+        let facts = NodeFacts { readiness, is_for_storage: node.is_labelled, heartbeat_s: node.heartbeat_s };
+        all.insert(name.clone(), facts);
+    }
+    all
+}
+
+/// The facts of all volumes.
+pub fn volume_facts(objects: &Objects, key_of: impl Fn(&WatchedVolume) -> KeyState) -> HashMap<Uuid, VolumeFacts> {
+    let mut all = HashMap::new();
+    for volume in &objects.volumes {
+        let is_secret_forgotten = volume.spec.pvc.as_ref().is_some_and(|holder| holder.namespace_uid.is_none());
+        let of_backups = volume.view.snapshots.iter().filter(|snapshot| is_of_backup(&snapshot.name));
+        let facts = VolumeFacts {
+            namespace: volume.name.namespace().to_owned(),
+            name: volume.name.name().to_owned(),
+            is_of_driver: volume.is_of_driver,
+            is_encrypted: volume.spec.encrypted,
+            is_retired: volume.spec.kept_for_snapshots,
+            is_given_up: is_secret_forgotten && objects.pvcs.is_some() && objects.holder_of(volume).is_none(),
+            key: key_of(volume),
+            coverage: nightly::coverage(objects, volume),
+            backed_up_s: volume.backed_up_s,
+            backup_begun_s: of_backups.map(|snapshot| snapshot.taken_s).max(),
+        };
+        all.insert(volume.view.volume, facts);
+    }
+    all
+}
+
+/// A time in seconds since 1970.
+pub fn seconds(time: &Time) -> u64 {
+    u64::try_from(time.0.as_second()).unwrap_or(0)
+}

@@ -1,0 +1,112 @@
+//! What the API server says of a cluster beside its nodes and views. Times are in seconds since 1970.
+
+use std::collections::{BTreeMap, HashMap};
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::status::ReadError;
+use crate::status::disks::data::Scrubs;
+use manager::operations::backup::NightlyJob;
+use upkeep::Waiting;
+
+/// All that a status needs of a cluster.
+pub struct ClusterFacts {
+    pub disks: DiskFacts,
+    pub waiting: Result<Waiting, ReadError>,
+    /// `None` if the driver's controller has never run.
+    pub controller: Result<Option<ControllerFacts>, ReadError>,
+}
+
+/// What the proofs of the volumes rest on, for both the status and the controller.
+pub struct DiskFacts {
+    pub nightly_job: Result<Option<NightlyJob>, ReadError>,
+    /// All Nodes by their names, also those without a replica.
+    pub nodes: BTreeMap<String, NodeFacts>,
+    pub volumes: HashMap<Uuid, VolumeFacts>,
+    /// How often the controller has idle volumes scrubbed.
+    pub idle_scrubs: Scrubs,
+}
+
+/// What the Lease of the driver's controllers says.
+pub struct ControllerFacts {
+    /// `None` while no controller has the Lease.
+    pub renewed_s: Option<u64>,
+    /// `None` from a controller of release 0.9.0.
+    pub upkeep: Option<UpkeepFacts>,
+}
+
+/// What the leading controller says of its upkeep.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct UpkeepFacts {
+    /// When the last round ended, or else when upkeep began.
+    pub round_s: u64,
+    pub idle_scrubs: Scrubs,
+}
+
+/// A Node of the cluster.
+pub struct NodeFacts {
+    pub readiness: Readiness,
+    pub is_for_storage: bool,
+    /// The last heartbeat of the node's driver. `None` if that has never sent one.
+    pub heartbeat_s: Option<u64>,
+}
+
+/// Whether Kubernetes has lost a node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Readiness {
+    Ready,
+    /// The node is lost, and pods with volumes may wait there.
+    Lost,
+    /// The node is lost, and the controller has found no such pod.
+    Vacated,
+}
+
+/// A `Volume`, with its Secret and its PVC.
+pub struct VolumeFacts {
+    pub namespace: String,
+    pub name: String,
+    pub is_of_driver: bool,
+    pub is_encrypted: bool,
+    /// True if the volume is deleted, and stays for its snapshots.
+    pub is_retired: bool,
+    /// True if the volume's PVC is gone, and no Secret of that PVC is noted.
+    pub is_given_up: bool,
+    pub key: KeyState,
+    pub coverage: Coverage,
+    /// When a job has last backed the volume up without finding damage. Jobs of release 0.9.0 do not note that.
+    pub backed_up_s: Option<u64>,
+    /// When the newest snapshot for a backup was taken. That backup need not have ended.
+    pub backup_begun_s: Option<u64>,
+}
+
+/// The result of trying the key in a volume's Secret.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum KeyState {
+    /// The key has the check value that a copy in sync has.
+    Fits,
+    /// The key was not tried just now, and the controller's condition says that it fits.
+    FitsForController,
+    Missing,
+    /// The Secret has another key, or a damaged one.
+    Wrong,
+    /// The key is where sealblk's accounts are not meant to find it, for this reason.
+    OutOfReach(&'static str),
+    /// The trial has had no result, for this reason.
+    Unseen(String),
+    Untried,
+}
+
+/// Whether the nightly job is meant to back a volume up.
+#[derive(Clone, Debug)]
+pub enum Coverage {
+    /// It is, and the PVC was made at this time.
+    Since(u64),
+    /// The job passes over this namespace, which is that of the PVC.
+    NamespaceLeftOut(String),
+    /// The PVC's label, or the job's arguments, leave it out.
+    Exempt,
+    NoPvc,
+    /// The PVCs or the namespaces cannot be read.
+    Unseen,
+}

@@ -1,0 +1,29 @@
+//! Proves that the Secret of a cluster's volume is there, and has the volume's key.
+
+use super::{KeyState, VolumeFacts, served};
+use crate::problem::Problem;
+use crate::proof::Proof;
+use crate::status::disks::SiteDisk;
+
+pub(super) fn prove(disk: SiteDisk<'_>, volume: &VolumeFacts) -> Proof {
+    if disk.view.is_kept {
+        return Proof::unneeded("its clones have its key");
+    }
+    if !volume.is_encrypted {
+        return Proof::unneeded("it has no encryption");
+    }
+    let describe = format!("kubectl -n {} describe volumes.sealblk.io {}", volume.namespace, volume.name);
+    match &volume.key {
+        KeyState::Fits => Proof::proven("the key in its Secret fits a copy in sync"),
+        KeyState::FitsForController => Proof::proven("the key in its Secret fitted when sealblk-csi last tried it"),
+        KeyState::Missing if volume.is_given_up && !volume.is_retired && served::server(disk).is_none() => {
+            Problem::Shredded.into()
+        }
+        KeyState::Missing => Problem::SecretLost { describe }.into(),
+        KeyState::Wrong => Problem::SecretWrong { describe }.into(),
+        KeyState::OutOfReach(reason) => Problem::KeyOutOfReach { reason }.into(),
+        KeyState::Unseen(_) if disk.has_no_copy() => Proof::unknown("no copy in sync answers"),
+        KeyState::Unseen(reason) => Problem::unseen(format!("its key was not tried: {reason}"), describe).into(),
+        KeyState::Untried => Problem::unseen("its key was not tried yet", describe).into(),
+    }
+}

@@ -1,0 +1,109 @@
+//! What only a cluster has: its controller and drivers, the pods that wait on its lost nodes, and the proofs of its volumes.
+
+mod backup;
+mod facts;
+mod key;
+mod served;
+
+use crate::limits::{ROUND_AGE_MAX_S, SCRUB_EVERY_S};
+use crate::problem::Problem;
+use crate::proof::{DiskProofs, Proof};
+use crate::status::ReadError;
+use crate::status::disks::data::Scrubs;
+use crate::status::disks::{SiteDisk, copies, data};
+use crate::status::report::Report;
+use admin::snapshots::now_s;
+use upkeep::{Waiting, WaitingWorkload};
+
+pub use facts::{
+    ClusterFacts, ControllerFacts, Coverage, DiskFacts, KeyState, NodeFacts, Readiness, UpkeepFacts, VolumeFacts,
+};
+
+pub(super) fn judge(facts: &ClusterFacts, report: &mut Report) {
+    report.is_cluster = true;
+    judge_workloads(facts.waiting.as_ref(), report);
+    backup::judge(&facts.disks, report);
+    // A cluster whose volumes were all made by hand needs no driver.
+    if matches!(facts.controller, Ok(Some(_))) || facts.disks.volumes.values().any(|volume| volume.is_of_driver) {
+        judge_drivers(facts, report);
+    }
+}
+
+/// Proves a volume of a cluster, for the status.
+pub fn prove_disk(disk: SiteDisk<'_>, facts: &ClusterFacts) -> DiskProofs {
+    prove_volume(disk, &facts.disks)
+}
+
+/// Proves a volume of a cluster, from the facts that the controller has, too.
+pub fn prove_volume(disk: SiteDisk<'_>, facts: &DiskFacts) -> DiskProofs {
+    let Some(volume) = facts.volumes.get(&disk.view.volume) else {
+        return DiskProofs::all(Proof::unknown("its object was not read"));
+    };
+    let scrubs = match served::server(disk) {
+        _ if !volume.is_of_driver => Scrubs::Unscheduled,
+        Some(_) => Scrubs::Every(SCRUB_EVERY_S).max(facts.idle_scrubs),
+        None => facts.idle_scrubs,
+    };
+    DiskProofs {
+        served: served::prove(disk, volume, facts),
+        copies: copies::prove(disk),
+        data: data::prove(disk, scrubs, |node| Proof::unknown(format!("{node} has its image"))),
+        key: key::prove(disk, volume),
+        backup: backup::prove(volume, facts),
+    }
+}
+
+/// Adds the problems of the driver's controller, and of its service on each node.
+fn judge_drivers(facts: &ClusterFacts, report: &mut Report) {
+    let problem = match &facts.controller {
+        Ok(Some(controller)) => controller.problem(),
+        Ok(None) => Some(Problem::NoController),
+        Err(error) => Some(Problem::unseen(error, "kubectl -n sealblk-system auth can-i get lease/sealblk-csi")),
+    };
+    if let Some(problem) = problem {
+        report.add(problem.of("sealblk-csi"));
+    }
+    for (name, node) in &facts.disks.nodes {
+        if (node.is_for_storage || node.heartbeat_s.is_some())
+            && let Some(finding) = served::judge_driver(name, node)
+        {
+            report.add(finding);
+        }
+    }
+}
+
+impl ControllerFacts {
+    /// Whether a controller keeps the conditions of the volumes current.
+    pub fn keeps_conditions(&self) -> bool {
+        self.upkeep.is_some() && self.problem().is_none()
+    }
+
+    fn problem(&self) -> Option<Problem> {
+        let Some(renewed_s) = self.renewed_s.filter(|time_s| now_s().abs_diff(*time_s) <= LEASE_AGE_MAX_S) else {
+            return Some(Problem::NoController);
+        };
+        (renewed_s.saturating_sub(self.upkeep?.round_s) > ROUND_AGE_MAX_S).then_some(Problem::ControllerStalls)
+    }
+}
+
+/// Adds a problem for each workload that waits, and for each lost node whose workloads are not known.
+fn judge_workloads(waiting: Result<&Waiting, &ReadError>, report: &mut Report) {
+    let waiting = match waiting {
+        Ok(waiting) => waiting,
+        Err(error) => {
+            let remedy = "kubectl -n sealblk-system auth can-i get configmap/sealblk-waiting";
+            return report.add(Problem::unseen(error, remedy).of("the pods of lost nodes"));
+        }
+    };
+    for WaitingWorkload { subject, description, remedy } in waiting.workloads.iter().cloned() {
+        report.add(Problem::WorkloadWaits { reason: description, remedy }.of(subject));
+    }
+    for node in &waiting.unseen_nodes {
+        let reason = "is not ready, and sealblk-csi has not reported which pods wait there";
+        let remedy = "kubectl -n sealblk-system logs -l app.kubernetes.io/component=csi -c csi";
+        report.add(Problem::unseen(reason, remedy).of(format!("node {node}")));
+    }
+}
+
+/// The time within which the second controller has taken over.
+const LEASE_AGE_MAX_S: u64 = 30;

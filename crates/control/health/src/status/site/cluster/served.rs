@@ -1,0 +1,61 @@
+//! Proves that the writer of a cluster's volume can write, on a node that is ready and has its driver.
+
+use super::{DiskFacts, NodeFacts, Readiness, VolumeFacts};
+use crate::problem::{Finding, Problem};
+use crate::proof::Proof;
+use crate::status::disks::SiteDisk;
+use admin::snapshots::now_s;
+use model::{ClaimKind, NodeName};
+use upkeep::{Condition, Outlook};
+
+pub(super) fn prove(disk: SiteDisk<'_>, volume: &VolumeFacts, facts: &DiskFacts) -> Proof {
+    if disk.view.is_kept || volume.is_retired {
+        return Proof::unneeded("it is deleted, and stays for its snapshots or clones");
+    }
+    // The writer of a volume that a person has made needs neither a kubelet nor a driver.
+    let node_of = |name: &NodeName| facts.nodes.get(name.as_str()).filter(|_| volume.is_of_driver);
+    let has_too_few = disk.health.nodes_with(Condition::InSync).count() < disk.view.in_sync_min();
+    let mut proof = match (server(disk), disk.view.last_serving_node()) {
+        (Some(_), _) if has_too_few => Problem::WritesWait { disk: disk.argument() }.into(),
+        (Some(name), _) => Proof::proven(format!("{name} is its writer, with enough copies in sync for writes")),
+        (None, _) if has_too_few => Proof::failed("too few copies are in sync for a writer"),
+        (None, Some(name)) if node_of(name).is_some_and(|node| node.readiness == Readiness::Lost) => {
+            Proof::unknown(format!("{name} has served it last and is not ready, so its pod may wait there"))
+        }
+        (None, _) => Proof::unneeded("no node serves it"),
+    };
+    if let Some(name) = server(disk)
+        && let Some(node) = node_of(name)
+    {
+        if node.readiness != Readiness::Ready {
+            proof.add(Problem::WriterNotReady { node: name.clone() });
+        }
+        proof = proof.and(judge_driver(name.as_str(), node));
+    }
+    if disk.health.outlook == Some(Outlook::StaleView) {
+        proof.add(Proof::failed("its list of copies is outdated"));
+    }
+    if disk.health.origin.is_some_and(|count| count.in_sync == 0) {
+        proof.add(Proof::failed("no copy of its origin answers"));
+    }
+    proof
+}
+
+/// The node that serves a volume now. A repair or a command uses the copies, too.
+pub(super) fn server(disk: SiteDisk<'_>) -> Option<&NodeName> {
+    let is_served = disk.view.claim_kind() == Some(ClaimKind::Service) && disk.site.is_in_use(disk.view);
+    disk.view.serving_node().filter(|_| is_served)
+}
+
+/// Judges the driver of a node that is ready.
+pub(super) fn judge_driver(name: &str, node: &NodeFacts) -> Option<Finding> {
+    let problem = match node.heartbeat_s {
+        _ if node.readiness != Readiness::Ready => return None,
+        Some(time_s) if now_s().abs_diff(time_s) <= HEARTBEAT_AGE_MAX_S => return None,
+        Some(_) => Problem::DriverStopped { node: name.to_owned() },
+        None => Problem::NoHeartbeat,
+    };
+    Some(problem.of(format!("node {name}")))
+}
+
+const HEARTBEAT_AGE_MAX_S: u64 = 60;

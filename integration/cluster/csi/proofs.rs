@@ -1,0 +1,157 @@
+//! The five proofs of a cluster's volumes, as conditions and in the status. The stories of backups, fencing and
+//! shredding check theirs, too.
+
+use std::fs;
+use std::process::Command;
+
+use serde_json::{Value, json};
+use support::cluster::Cluster;
+use support::nodes::PKI;
+use support::{releases, wait_until};
+
+use super::fencing::await_status;
+use super::fixture::Fixture;
+use crate::kubernetes::controller::{SYSTEM, condition};
+use crate::volumes::fixture::{NODES, VOLUME, name, succeed};
+
+/// Waits until a condition of a driver's volume has a status and a reason, such as `True Proven`.
+pub fn await_proof(cluster: &Cluster, volume: &str, kind: &str, expected: &str) {
+    wait_until(&format!("{kind} of {volume}: {expected}"), || {
+        let found = condition(&cluster.get(SYSTEM, &format!("volumes.sealblk.io/{volume}")), kind);
+        expected.split_once(' ') == found["status"].as_str().zip(found["reason"].as_str())
+    });
+}
+
+#[test]
+fn proofs_follow_keys_and_drivers_and_mix_with_the_last_release() {
+    let fixture = &mut Fixture::start();
+    let id = &fixture.create("pvc-1");
+    let cluster = fixture.cluster.cluster.clone();
+    cluster.create(&json!({
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim",
+        "metadata": {"namespace": fixture.cluster.namespace, "name": "disk"},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "64Mi"}}, "volumeName": "pvc-1"},
+    }));
+    for kind in ["CopiesProven", "DataProven", "KeyProven"] {
+        await_proof(&cluster, "pvc-1", kind, "True Proven");
+    }
+    for kind in ["ServedProven", "BackupProven"] {
+        await_proof(&cluster, "pvc-1", kind, "True Unneeded");
+    }
+    volume_made_by_hand_is_well(fixture);
+    lost_and_wrong_keys_fail(fixture);
+    driver_is_upgraded_and_stops(fixture, id);
+    cluster_goes_back(fixture, id);
+}
+
+/// With a snapshot, the volume has more conditions than the definition of 0.9.0 has room for.
+fn cluster_goes_back(fixture: &mut Fixture, id: &str) {
+    let cluster = &fixture.cluster.cluster.clone();
+    fixture.controller().snapshot(id, "monday");
+    await_proof(cluster, "pvc-1", "KeyProven", "True Proven");
+    let path = "/spec/versions/0/schema/openAPIV3Schema/properties/status/properties/conditions/maxItems";
+    let patch = json!([{"op": "replace", "path": path, "value": 8}]).to_string();
+    cluster.kubectl(&["patch", "crd/volumes.sealblk.io", "--type=json", "-p", &patch]);
+    fixture.cluster.kill_replica(2);
+    let status = || cluster.get(SYSTEM, "volumes.sealblk.io/pvc-1")["status"].clone();
+    wait_until("a true status", || status()["inSync"] == "2/3");
+    fixture.cluster.start_replica(2);
+    wait_until("a whole volume", || status()["inSync"] == "3/3");
+    assert!(!status().to_string().contains("Proven"), "an outdated proof has stayed");
+
+    fixture.drivers.remove(&format!("controller-{NODES}")).unwrap().terminate();
+    await_problems(fixture, &["no-controller"]);
+    fixture.program = Some(releases::program());
+    fixture.start_controller();
+    await_problems(fixture, &[]);
+    fixture.controller().snapshot(id, "tuesday");
+}
+
+fn volume_made_by_hand_is_well(fixture: &Fixture) {
+    let nodes = &fixture.cluster;
+    nodes.cluster.apply(&nodes.manifest().to_string());
+    succeed(&mut nodes.create(&[]));
+    let object = || nodes.cluster.get(&nodes.namespace, &format!("volumes.sealblk.io/{VOLUME}"));
+    wait_until("the proof of a person's key", || condition(&object(), "KeyProven")["reason"] == "Proven");
+    await_status(fixture, "with all copies in sync");
+    await_problems(fixture, &[]);
+    succeed(&mut nodes.delete());
+}
+
+fn lost_and_wrong_keys_fail(fixture: &Fixture) {
+    let cluster = &fixture.cluster.cluster;
+    let mut saved = cluster.get(SYSTEM, "secret/pvc-1");
+    saved["metadata"] = json!({"namespace": SYSTEM, "name": "pvc-1", "annotations": saved["metadata"]["annotations"],
+                               "labels": saved["metadata"]["labels"]});
+    cluster.patch(SYSTEM, "secret/pvc-1", &json!({"metadata": {"finalizers": null}}));
+    cluster.delete(SYSTEM, "secret/pvc-1");
+    await_problems(fixture, &["secret-lost"]);
+
+    let other = format!("--from-literal=key={}{}", "a".repeat(32), "b".repeat(32));
+    cluster.kubectl(&["-n", SYSTEM, "create", "secret", "generic", "pvc-1", &other]);
+    await_problems(fixture, &["secret-wrong"]);
+    // The controller tries a key at once when its place changes.
+    cluster.patch(SYSTEM, "volumes.sealblk.io/pvc-1", &json!({"spec": {"claim": {"secretName": "other"}}}));
+    await_proof(cluster, "pvc-1", "KeyProven", "False SecretWrong");
+    cluster.delete(SYSTEM, "secret/pvc-1");
+    cluster.create(&saved);
+    await_proof(cluster, "pvc-1", "KeyProven", "True Proven");
+}
+
+fn driver_is_upgraded_and_stops(fixture: &mut Fixture, id: &str) {
+    let cluster = fixture.cluster.cluster.clone();
+    let program = fixture.program.replace(releases::program());
+    fixture.start_node_as_kubelet(0);
+    let mut guest = fixture.boot(0, id);
+    guest.write(0, &[1; 4096]);
+    await_proof(&cluster, "pvc-1", "ServedProven", "True NoHeartbeat");
+    await_problems(fixture, &[]);
+
+    fixture.kill_driver("node-0");
+    fixture.program = program;
+    fixture.start_node_as_kubelet(0);
+    await_proof(&cluster, "pvc-1", "ServedProven", "True Proven");
+    let mut of_disk = in_tools(fixture, "disk", &["status", &format!("{}/disk", fixture.cluster.namespace)]);
+    wait_until("the five lines of the PVC", || {
+        let printed = String::from_utf8(of_disk.output().unwrap().stdout).unwrap();
+        let words = printed.split_whitespace().collect::<Vec<_>>().join(" ");
+        let lines = ["served proven", "copies proven", "data proven", "key proven", "has no nightly job"];
+        lines.iter().all(|line| words.contains(line))
+    });
+
+    fixture.kill_driver("node-0");
+    let old = json!({"type": "sealblk.io/DriverSeen", "lastHeartbeatTime": "2020-01-01T00:00:00Z"});
+    let patch = json!({"status": {"conditions": [old]}}).to_string();
+    cluster.kubectl(&["patch", "node", &name(0), "--subresource=status", "-p", &patch]);
+    await_proof(&cluster, "pvc-1", "ServedProven", "False DriverStopped");
+    await_problems(fixture, &["driver-stopped"]);
+    drop(guest);
+    let node = fixture.start_node_as_kubelet(0);
+    wait_until("the end of the disk", || {
+        node.call::<()>("Node/NodeUnstageVolume", &fixture.unstage_request(id)).is_ok()
+    });
+}
+
+/// Waits until the status has exactly these problems, apart from the free space of this machine.
+fn await_problems(fixture: &Fixture, codes: &[&str]) {
+    let mut status = in_tools(fixture, "status", &["--json"]);
+    wait_until(&format!("the problems {codes:?}"), || {
+        let report: Value = serde_json::from_slice(&status.output().unwrap().stdout).unwrap();
+        println!("{}", report["problems"]);
+        let found = report["problems"].as_array().unwrap().iter().map(|problem| problem["code"].as_str().unwrap());
+        found.filter(|code| *code != "space-low").eq(codes.iter().copied())
+    });
+}
+
+/// A command with the account and the defaults of the tools' pod.
+fn in_tools(fixture: &Fixture, subcommand: &str, words: &[&str]) -> Command {
+    let mut command = fixture.cluster.command(subcommand);
+    command.args(words).env("KUBECONFIG", fixture.cluster.cluster.kubeconfig(SYSTEM, "sealblk-tools"));
+    let folder = command.get_current_dir().expect("the folder of the nodes");
+    let [cert, key, ca] = ["cert", "key", "ca"].map(|file| folder.join(format!("{PKI}/{}/{file}.pem", name(NODES))));
+    let defaults = fixture.path("defaults.yaml");
+    let text = format!("tls-cert: {}\ntls-key: {}\ntls-ca: {}\n", cert.display(), key.display(), ca.display());
+    fs::write(&defaults, text).unwrap();
+    command.env("SEALBLK_DEFAULTS", defaults);
+    command
+}
