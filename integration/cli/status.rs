@@ -21,7 +21,12 @@ fn status_of_unused_volume_says_what_there_is_and_fails() {
         "volume        disk ({id})\ndisk          10 GiB, encrypted, 0 bytes used on disk\nVM            none\n\
          checksums     on, for all data\n"
     );
-    assert_eq!(shown("volume status disk"), expected);
+    let text = shown("volume status disk");
+    let (facts, proofs) = text.split_once("\n\n").unwrap();
+    assert_eq!(format!("{facts}\n"), expected);
+    let rows = proofs.lines().filter(|line| !line.starts_with(' '));
+    let answers: Vec<&str> = rows.flat_map(|row| row.split_whitespace().take(2)).collect();
+    assert_eq!(answers.join(" "), "served warning copies proven data proven key warning backup unneeded");
     for arguments in ["volume status disk --json", "volume status disk --json --watch"] {
         assert_eq!(serde_json::from_str::<Value>(&shown(arguments)).unwrap()["unused"], info);
     }

@@ -4,6 +4,7 @@ pub(super) mod of_disk;
 pub(super) mod report;
 
 use std::collections::HashMap;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -112,8 +113,11 @@ fn read_site(options: VolumeOptions, deadline: Instant) -> Result<SiteState, Rea
     let own = access.hosts_of(Vec::from_iter(own_node().map(|node| node.name)))?;
     let for_hosts = configs.clone();
     let host_answers = in_thread(move || other_hosts::ask(hosts, own, for_hosts, deadline));
-    let source = access.records()?;
-    reading.survey(&configs, &[]);
+    // A dead host delays both.
+    let source = thread::scope(|scope| {
+        scope.spawn(|| reading.survey(&configs, &[]));
+        access.records()
+    })?;
     access.find_stale_views(&mut reading.site)?;
     let mut labels = HashMap::new();
     for SiteVolume { view, .. } in &reading.site.volumes {

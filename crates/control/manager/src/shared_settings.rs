@@ -93,8 +93,7 @@ pub fn changes_for(options: &VolumeOptions, volume: Uuid, key: Option<&XtsKey>) 
         inherited.clear();
     }
     inherited.extend(own);
-    let unproven_target = inherited.get("backup").filter(|target| key.is_none() && is_target(target));
-    let proposal = unproven_target.map(|target| Change::propose("backup", target, UNCONFIRMED));
+    let proposal = inherited.get("backup").filter(|_| key.is_none()).and_then(|target| propose_target(target));
     inherited.retain(|name, _| NAMES.contains(&name.as_str()) && (key.is_some() || !name.starts_with("backup")));
     Ok(inherited.iter().map(|(name, value)| Change::set(name, value)).chain(proposal).collect())
 }
@@ -114,8 +113,10 @@ pub fn proposed_target(disk: &DiskFile) -> Option<String> {
     text.lines().find_map(|line| line.strip_prefix(&prefix)).map(str::to_owned)
 }
 
-fn is_target(text: &str) -> bool {
-    !text.contains(char::is_control) && matches!(text.parse(), Ok(ScheduledTarget(Some(_))))
+/// The change that proposes a target of backups which no key vouches for. `None` if the text names no target.
+pub fn propose_target(text: &str) -> Option<Change> {
+    let is_target = !text.contains(char::is_control) && matches!(text.parse(), Ok(ScheduledTarget(Some(_))));
+    is_target.then(|| Change::propose("backup", text, UNCONFIRMED))
 }
 
 /// Reads the record of a volume: its time and its settings. `None` also for a record that the key does not open.

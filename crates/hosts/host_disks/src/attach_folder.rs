@@ -2,14 +2,18 @@
 
 use std::path::Path;
 
+use uuid::Uuid;
+
 use crate::attach::{AttachRefusal, AttachRequest, Attached, NoWrappedKey};
 use crate::attach_key::DiskKey;
 use crate::files::{check_socket_name, is_empty_file, is_taken, remove_file, source_of};
 use crate::new_settings::{NewSettings, Place, absolute_source, default_group};
 use crate::{DiskError, Host};
 use manager::catalog::FolderCatalog;
+use manager::operations::backup::ScheduledDisk;
+use manager::settings_edit::Change;
 use manager::wrapped_keys::{self, folder};
-use manager::{ManagerError, installed, local_drives};
+use manager::{ManagerError, installed, local_drives, shared_settings};
 use model::DiskName;
 use volume::Volume;
 
@@ -75,6 +79,7 @@ fn install(host: &Host, request: &AttachRequest, name: &DiskName, dir: &Path) ->
         (None, Some(Err(error))) => return Err(error.into()),
         (None, None) => return Err(no_key(NoWrappedKey::NoWrappingKey)),
     };
+    let proposal = propose_former_target(host, dir, superblock.id);
     Volume::elsewhere(superblock, key.as_ref().map(|key| &key.key)).map_err(ManagerError::from)?;
     key.iter().try_for_each(|key| key.write_file(&host.root))?;
     let settings = NewSettings {
@@ -84,5 +89,13 @@ fn install(host: &Host, request: &AttachRequest, name: &DiskName, dir: &Path) ->
         key: key.as_ref().map(|key| key.source.as_str()),
         serial: serial.as_deref(),
     };
-    settings.write(host).inspect_err(|_| key.iter().for_each(DiskKey::remove_new_file))
+    settings.write_with(host, proposal.as_slice()).inspect_err(|_| key.iter().for_each(DiskKey::remove_new_file))
+}
+
+/// Proposes the target that a volume had before its settings were lost. The record of the nightly run lies on the drive.
+fn propose_former_target(host: &Host, dir: &Path, volume: Uuid) -> Option<Change> {
+    let own = host.root.volumes();
+    let mut records = dir.parent().into_iter().chain([own.as_path()]).flat_map(ScheduledDisk::read_all);
+    let record = records.find(|record| record.volume == Some(volume))?;
+    shared_settings::propose_target(&record.target?)
 }

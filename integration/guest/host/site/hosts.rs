@@ -161,8 +161,9 @@ impl Site {
     /// Waits until a disk has three copies in sync.
     pub fn await_three_copies(&self, host: usize, disk: &str) {
         patiently("third copy", || {
-            self.hosts[host].run(&format!("sealblk disk status {disk} || true")).contains("3 of 3 are in sync")
+            self.hosts[host].run(&format!("sealblk disk status {disk} || true")).contains("in sync       3 of 3")
         });
+        self.run(host, &format!("sealblk disk status {disk}"));
     }
 
     pub fn voters(&self, host: usize) -> String {

@@ -122,8 +122,9 @@ fn single_host_saves_one_file_and_then_joins_a_site_with_its_disks() {
     site.run(B, "mkdir /backups && sealblk backup create own /backups && sealblk status || true");
     assert!(remarks(B).contains(&"disk own".into()));
     site.run(B, "echo 'backup: /backups' >>/etc/sealblk/disks/own.yaml && sealblk key save /root/own.key");
-    assert!(!remarks(B).contains(&"disk own".into()));
     site.run(B, "sealblk backup restore own /backups --wrapping-key /root/own.key --dir /srv/first");
+    site.run(B, "systemctl start sealblk-backup");
+    assert!(!remarks(B).contains(&"disk own".into()));
     site.run(B, "sed -i /^backup:/d /etc/sealblk/disks/own.yaml && sealblk key rotate /root/second.key --yes");
 
     site.run(B, "sealblk go-back 0.8.0 && test ! -e /var/lib/sealblk/own/wrapped-key.json");

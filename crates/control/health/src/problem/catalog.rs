@@ -301,9 +301,9 @@ problems! {
         "{WRAP}    # with that file in /etc/sealblk/keys; or delete what `sealblk backup list {target} --disk {volume}` shows";
     /// The target keeps something beyond the disk's rules.
     BackupSurplus { reason: String, remedy: String } => Backup, "{reason}", "{remedy}";
-    /// A disk without encryption has moved, and its target has to be confirmed.
+    /// A disk without encryption or without copies was attached, and its former target has to be confirmed.
     BackupUnconfirmed { target: String, file: String } => Backup,
-        "has had nightly backups to {target} on another host, and gets none",
+        "has had nightly backups to {target} before it was attached, and gets none",
         "sed -i 's/^# {UNCONFIRMED}//' {file}    # if that target is right; or add `backup: off`";
     /// A cluster's nightly job has failed, or has not succeeded for 30 hours.
     BackupJobFails { reason: String } => Backup,

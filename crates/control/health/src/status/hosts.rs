@@ -2,12 +2,12 @@
 
 use super::acceptance::owner_on;
 use super::disks::data::Scrubs;
-use super::host_report::{DiskReport, Excuse, Guest, HostProofs, HostReport, KeyTrial, Role, WrappingKey};
+use super::host_report::{DiskReport, Excuse, Guest, HostProblem, HostProofs, HostReport, KeyTrial, Role, WrappingKey};
 use super::report::Report;
 use super::site::SiteState;
 use crate::problem::remedies::on_host;
 use crate::problem::{Finding, Problem};
-use crate::proof::DiskProofs;
+use crate::proof::{DiskProofs, Proof};
 use model::NodeName;
 
 /// A host that has reported on itself.
@@ -31,6 +31,8 @@ impl SeenHost {
         let mut host = SeenHost::new(report, Some(node), false);
         if let Some(warning) = warning {
             host.proofs.disks = unproven_disks(&host.report, &warning, site);
+            // These warnings have no names, and so could not be accepted.
+            host.report.remarks.iter_mut().for_each(|remark| remark.code.clone_from(&warning.code));
             host.earlier_release = Some(warning);
         }
         host
@@ -91,6 +93,12 @@ impl SeenHost {
 
 /// The disks of a host that sends only their ids.
 fn unproven_disks(report: &HostReport, warning: &Finding, site: &SiteState) -> Vec<DiskReport> {
+    let unproven = Proof::from(warning.clone());
+    let stop_of = |id: &String| {
+        let is_its_stop =
+            |problem: &HostProblem| matches!(&problem.unless, Some(Excuse::InUse(volume)) if volume == id);
+        report.problems.iter().any(is_its_stop).then(|| Proof::failed("no process serves it"))
+    };
     let disk = |id: &String| DiskReport {
         name: id.clone(),
         volume: id.parse().ok(),
@@ -98,7 +106,7 @@ fn unproven_disks(report: &HostReport, warning: &Finding, site: &SiteState) -> V
         role: if report.served.contains(id) { Role::Standby } else { Role::Stopped },
         guest: Guest::None,
         scrubs: Scrubs::Unscheduled,
-        proofs: DiskProofs::all(warning.clone().into()),
+        proofs: DiskProofs { served: unproven.clone().and(stop_of(id)), ..DiskProofs::all(unproven.clone()) },
     };
     report.disks.iter().map(disk).collect()
 }

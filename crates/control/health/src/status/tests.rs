@@ -237,6 +237,20 @@ fn host_of_the_last_release_is_a_warning_and_its_problems_count() {
 }
 
 #[test]
+fn host_of_the_last_release_owes_no_copies_and_its_stopped_disk_is_not_served() {
+    let owed = unproven(|facts| {
+        facts.message = Some(json!({"disks": [VOLUME], "served": [VOLUME]}));
+        facts.view.members.truncate(2);
+        facts.records.wishes.insert(VOLUME, CopyWish::Owed(3));
+    });
+    assert!(owed.contains("copies warning two-copies"), "{owed}");
+    let stop =
+        json!({"kind": "not-served", "subject": "a", "description": "b", "remedy": "c", "unless": {"in-use": VOLUME}});
+    let stopped = unproven(|facts| facts.message = Some(json!({"disks": [VOLUME], "problems": [stop]})));
+    assert!(stopped.contains("served failed"), "{stopped}");
+}
+
+#[test]
 fn message_has_the_problems_for_the_last_release_and_says_what_it_lacks() {
     let mut stopped = disk(Role::Stopped, Guest::None);
     stopped.proofs.served = Problem::NoProcess { remedy: "start".to_owned() }.into();

@@ -142,3 +142,14 @@ fn entry_ends_when_its_disk_is_detached() {
     world.detach("a").unwrap();
     assert!(world.record().is_empty());
 }
+
+#[test]
+fn folder_that_has_lost_its_settings_is_attached_with_its_target_proposed() {
+    let world = alone();
+    let target = world.record()[0].target.clone().unwrap();
+    fs::remove_file(world.path("etc/sealblk/disks/a.yaml")).unwrap();
+    world.attach("a").unwrap();
+    let disk = world.host.disks().unwrap().remove(0);
+    assert_eq!(manager::shared_settings::proposed_target(&disk), Some(target));
+    assert!(!disk.settings.contains_key("backup"));
+}

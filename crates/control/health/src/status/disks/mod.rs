@@ -22,6 +22,7 @@ use data::Scrubs;
 use key::SavedKeys;
 use manager::recovery::has_given_name_up;
 use manager::site::Site;
+use manager::site::wishes::CopyWish;
 use manager::words::shell_word;
 use model::{NodeName, View};
 use upkeep::{Health, Outlook};
@@ -169,7 +170,11 @@ impl Attachment<'_> {
 impl HostedDisk<'_> {
     fn prove(&self, saved: &SavedKeys) -> DiskProofs {
         let volume = self.disk.view.volume;
-        let wish = self.records.wishes.get(&volume).copied();
+        let mut wish = self.records.wishes.get(&volume).copied();
+        // The upkeep of release 0.9.0 adds no copies, so a person has to.
+        if matches!(wish, Some(CopyWish::Owed(_))) && self.hosts.iter().any(|host| host.earlier_release.is_some()) {
+            wish = None;
+        }
         let mut copies = copies::prove(self.disk);
         if self.state.is_tended && copies.state().is_well() {
             copies = copies.and(copies::judge_number(self.disk, wish));

@@ -82,7 +82,7 @@ pub fn report(survey: &Survey, options: &VolumeOptions, access: Access, asker: A
         let of_disk = if disk.is_read_only {
             DiskProofs { served, backup, ..DiskProofs::all(Proof::unneeded("it only shows the data of another disk")) }
         } else {
-            let copies = storage::prove_copies(disk, &look, stored.as_ref().map_or(0, |stored| stored.active_nodes));
+            let copies = storage::prove_copies(disk, &look, stored.as_ref());
             DiskProofs { served, copies, data: storage::prove_data(disk, &look, asker), key: keys.prove(disk), backup }
         };
         proofs.disks.push(report_of(disk, of_disk, &vms));

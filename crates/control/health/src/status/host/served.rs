@@ -4,9 +4,6 @@ use std::collections::HashMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use rustix::io::Errno;
-use rustix::process::{Pid, test_kill_process};
-
 use super::local_disk::LocalDisk;
 use super::lock::are_keys_shut;
 use super::unseen;
@@ -172,8 +169,10 @@ fn problems_of_service(file: &DiskFile) -> Vec<Problem> {
     problems
 }
 
+/// Whether a process is seen to be gone. Upkeep may send no signal, and `hidepid` hides the first process, too.
 fn has_ended(process: i32) -> bool {
-    Pid::from_raw(process.max(0)).is_some_and(|process| test_kill_process(process) == Err(Errno::SRCH))
+    let is_listed = |process: i32| Path::new(&format!("/proc/{process}")).try_exists().ok();
+    process > 0 && is_listed(1) == Some(true) && is_listed(process) == Some(false)
 }
 
 /// The command that gives a disk a process.

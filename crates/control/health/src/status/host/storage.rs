@@ -4,6 +4,7 @@ use std::path::Path;
 
 use super::Asker;
 use super::local_disk::LocalDisk;
+use super::store::Stored;
 use crate::problem::remedies::ADD_HOSTS;
 use crate::problem::{Bytes, Problem};
 use crate::proof::Proof;
@@ -20,11 +21,15 @@ use model::{DAMAGE_BLOCK_BYTES, DriveState, ImageFile, Origin, OriginSource};
 use volume::image::check_in_place;
 use volume::origin::parent_folder;
 
-/// Proves the copies of a disk. `active_nodes` is 0 without a site.
-pub fn prove_copies(disk: &LocalDisk<'_>, look: &Look, active_nodes: usize) -> Proof {
+/// Proves the copies of a disk. `site` is `None` if the store has not answered.
+pub fn prove_copies(disk: &LocalDisk<'_>, look: &Look, site: Option<&Stored>) -> Proof {
     if disk.is_replicated {
         return match disk.status() {
-            Some(status @ VolumeStatus { copies: Some(copies), .. }) => prove_by_process(disk, status, copies),
+            Some(status @ VolumeStatus { copies: Some(copies), .. })
+                if site.is_some() || copies.source == StatusSource::Writer =>
+            {
+                prove_by_process(disk, status, copies)
+            }
             _ => Proof::unknown(NO_SOURCE),
         };
     }
@@ -46,6 +51,7 @@ pub fn prove_copies(disk: &LocalDisk<'_>, look: &Look, active_nodes: usize) -> P
     if let Err(fault) = inspect(&stored.dir) {
         return Problem::DirectoryFails { disk: disk.argument(), reason: fault.to_string() }.into();
     }
+    let active_nodes = site.map_or(0, |site| site.active_nodes);
     let remedy = match active_nodes.min(USUAL_COPIES) {
         _ if active_nodes == 0 || disk.file.is_none() => {
             return Proof::proven("it is made without copies, and its directory opens");
