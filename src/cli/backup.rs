@@ -16,9 +16,11 @@ mod verify;
 
 use clap::{Args, Subcommand};
 
+use super::cluster::ListedCluster;
 use super::disk::host::this_host;
 use super::{CliError, cluster, usage};
 use backup::{Archive, BackupError, Target, TargetPlace};
+use cluster_names::Access;
 use host_disks::wrapping::{self, ArchiveEvent};
 
 #[derive(Subcommand)]
@@ -97,6 +99,13 @@ fn note_archive(target: &Target, archive: Archive<'_>, event: ArchiveEvent) {
     {
         log::warn!("`sealblk status` learns of this only in the next night: {error}");
     }
+}
+
+/// The cluster of this pod or of `KUBECONFIG`, unless an archive is known to be that of a host's disk.
+fn cluster_of(archive: Archive<'_>) -> Option<ListedCluster> {
+    let cluster = ListedCluster::find(&Access::default())?;
+    let is_of_host = matches!(archive.newest_usable_manifest(), Ok(Some(manifest)) if manifest.disk.pvc.is_none());
+    (!is_of_host).then_some(cluster)
 }
 
 /// Tells `sealblk status` of which disks a target has lost all backups.

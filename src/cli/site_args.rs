@@ -126,10 +126,12 @@ impl ListAccess {
     }
 
     /// Reads what the status needs beside nodes and views.
-    pub fn records(&mut self) -> Result<status::site::Source, status::ReadError> {
+    pub fn records(&mut self, question: status::gather::Question) -> Result<status::site::Source, status::ReadError> {
         Ok(match &mut self.source {
             Source::Hosts(site) => status::site::Source::Hosts(Box::new(SiteRecords::read(site)?)),
-            Source::Cluster(cluster) => status::site::Source::Cluster(Box::new(cluster.facts(self.tls.current()))),
+            Source::Cluster(cluster) => {
+                status::site::Source::Cluster(Box::new(cluster.facts(self.tls.current(), question)))
+            }
         })
     }
 

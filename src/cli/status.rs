@@ -8,16 +8,18 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use uuid::Uuid;
 
+use super::cluster::ListedCluster;
 use super::disk::host::this_host;
 use super::metrics::HostArgs;
-use super::site_args::{self, SiteArgs};
+use super::site_args::{self, ListAccess, SiteArgs};
 use super::volume::list_all;
 use super::{CliError, limits, output, usage};
 use health::problem::remedies::own_node;
 use health::proof::State;
-use health::status::acceptance::{Decision, Selection, decide};
-use health::status::gather::{Access, gather};
+use health::status::acceptance::{self, Accepted, Decision, Selection};
+use health::status::gather::{Access, Question, gather};
 use health::status::record::record;
 use health::status::report::Report;
 use health::status::site::{SiteState, other_hosts};
@@ -25,7 +27,7 @@ use health::status::{ReadError, in_thread};
 use health::survey::Survey;
 use manager::VolumeOptions;
 use manager::orders::site::Reporter;
-use manager::site::SiteVolume;
+use manager::site::{Site, SiteVolume};
 use upkeep::hosts::Judge;
 
 #[derive(Args)]
@@ -65,7 +67,7 @@ pub fn run(args: &StatusArgs) -> Result<(), CliError> {
         )));
     }
     limits::raise_open_files();
-    let report = gather(args.host.survey(), args.site.options(), ACCESS, deadline);
+    let report = gather(args.host.survey(), args.site.options(), ACCESS, Question { deadline, volume: None });
     if !args.accept.is_empty() {
         return store_decision(Decision::Accept, &args.accept, &report, args);
     }
@@ -93,7 +95,14 @@ fn store_decision(
         log::warn!("something has not answered, and its warnings stay as they are");
     }
     let verb = if decision == Decision::Accept { "accepted" } else { "no longer accepted" };
-    for warning in decide(decision, selections, report, args.site.options())? {
+    let selected = acceptance::select(selections, report)?;
+    let edit = |accepted: &mut Accepted| accepted.apply(decision, &selected);
+    let options = args.site.options();
+    match ListedCluster::find(&options.cluster.access).filter(|_| report.is_cluster) {
+        Some(cluster) => cluster.change_accepted(edit)?,
+        None => acceptance::change(options, report.node.as_ref(), edit)?,
+    }
+    for warning in selected {
         output::show(&format!("{verb}: {}: {}\n", warning.subject, warning.description))?;
     }
     Ok(())
@@ -104,27 +113,22 @@ pub fn reporter(survey: Survey, options: VolumeOptions) -> Reporter {
     health::status::gather::reporter(survey, options, ACCESS)
 }
 
-/// Reads the store, and asks all nodes. The other hosts may answer until the `deadline`.
-fn read_site(options: VolumeOptions, deadline: Instant) -> Result<SiteState, ReadError> {
+/// Reads the store, and asks all nodes.
+fn read_site(options: VolumeOptions, question: Question) -> Result<SiteState, ReadError> {
     let mut access = site_args::open_to_list(options)?;
     let configs = access.tls.current();
     let mut reading = access.read()?;
     let hosts = access.hosts_of(other_hosts::to_ask(&reading.site, &configs.names))?;
     let own = access.hosts_of(Vec::from_iter(own_node().map(|node| node.name)))?;
     let for_hosts = configs.clone();
-    let host_answers = in_thread(move || other_hosts::ask(hosts, own, for_hosts, deadline));
+    let host_answers = in_thread(move || other_hosts::ask(hosts, own, for_hosts, question.deadline));
     // A dead host delays both.
     let source = thread::scope(|scope| {
         scope.spawn(|| reading.survey(&configs, &[]));
-        access.records()
+        access.records(question)
     })?;
     access.find_stale_views(&mut reading.site)?;
-    let mut labels = HashMap::new();
-    for SiteVolume { view, .. } in &reading.site.volumes {
-        let label = access.label(view);
-        let pvc = site_args::pvc_name(&label, view);
-        labels.insert(view.volume, pvc.unwrap_or(label.name));
-    }
+    let labels = labels_of(&reading.site, &access);
     reading.site.volumes.sort_by(|one, other| labels[&one.view.volume].cmp(&labels[&other.view.volume]));
     Ok(SiteState {
         plan: reading.judge_repairs(&list_all::overdue()),
@@ -135,6 +139,25 @@ fn read_site(options: VolumeOptions, deadline: Instant) -> Result<SiteState, Rea
         source,
         host_answers,
     })
+}
+
+/// What people call each volume. A retained volume and its successor have one PVC, and so go by their own names.
+fn labels_of(site: &Site, access: &ListAccess) -> HashMap<Uuid, String> {
+    let mut labels = HashMap::new();
+    let mut of_pvcs: HashMap<String, Vec<Uuid>> = HashMap::new();
+    for SiteVolume { view, .. } in &site.volumes {
+        let label = access.label(view);
+        if let Some(pvc) = site_args::pvc_name(&label, view) {
+            of_pvcs.entry(pvc).or_default().push(view.volume);
+        }
+        labels.insert(view.volume, label.name);
+    }
+    for (pvc, volumes) in of_pvcs {
+        if let [only] = volumes[..] {
+            labels.insert(only, pvc);
+        }
+    }
+    labels
 }
 
 const TIME_LIMIT: Duration = Duration::from_millis(4700);

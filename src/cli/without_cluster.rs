@@ -4,10 +4,14 @@ use std::ffi::OsString;
 use std::sync::Arc;
 
 use clap::Args;
+use uuid::Uuid;
 
 use super::CliError;
+use backup::{BackupId, Target};
 use cluster_names::name::Namespace;
 use cluster_names::{Access, WithoutCluster};
+use health::status::acceptance::Accepted;
+use health::status::gather::Question;
 use health::status::site::cluster::ClusterFacts;
 use manager::site::Site;
 use model::View;
@@ -73,8 +77,16 @@ impl ListedCluster {
         match *self {}
     }
 
-    pub fn facts(&self, _: Arc<Configs>) -> ClusterFacts {
+    pub fn facts(&self, _: Arc<Configs>, _: Question) -> ClusterFacts {
         match *self {}
+    }
+
+    pub fn change_accepted(&self, _: impl FnOnce(&mut Accepted)) -> Result<(), CliError> {
+        match *self {}
+    }
+
+    pub fn note_lost_backup(self, _: &Target, _: Uuid, _: Option<BackupId>) {
+        match self {}
     }
 
     pub fn label(&self, _: &View) -> VolumeLabel {

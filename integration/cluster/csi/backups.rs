@@ -165,6 +165,7 @@ fn back_up_first_cluster() -> Saved {
     platform.sidecars().delete(&block);
     assert!(!platform.cluster.exists(SYSTEM, &object));
     backups_of_deleted_volume_expire(&site, &vms);
+    lost_backup_is_not_proven(&site, &vms, &files);
     drop(site);
     Saved { folder, namespace: vms, first_of_disk }
 }
@@ -172,7 +173,8 @@ fn back_up_first_cluster() -> Saved {
 fn backup_is_proven_while_it_is_fresh_and_scheduled(platform: &Platform<'_>, vms: &str, disk: &Volume) {
     let cluster = platform.cluster;
     await_proof(cluster, &disk.name, "BackupProven", "True Proven");
-    let long_ago = json!({"metadata": {"annotations": {"sealblk.io/backed-up-seconds": "1"}}});
+    let long_ago = json!({"target": "/a", "id": "b", "time_s": 1, "is_lost": false}).to_string();
+    let long_ago = json!({"metadata": {"annotations": {"sealblk.io/last-backup": long_ago}}});
     cluster.patch(SYSTEM, &format!("volumes.sealblk.io/{}", disk.name), &long_ago);
     await_proof(cluster, &disk.name, "BackupProven", "False PvcBackupOld");
     await_status(platform.fixture, &format!("disk {vms}/disk: no job has backed it up"));
@@ -184,6 +186,32 @@ fn backup_is_proven_while_it_is_fresh_and_scheduled(platform: &Platform<'_>, vms
     cluster.kubectl(&["label", "namespace", vms, "sealblk.io/backup-"]);
     await_proof(cluster, &disk.name, "BackupProven", "True BackupsEnded");
     cluster.kubectl(&["label", "namespace", vms, "sealblk.io/backup=true"]);
+    let never = json!({"status": {"lastSuccessfulTime": null}}).to_string();
+    cluster.kubectl(&["-n", SYSTEM, "patch", "cronjob/sealblk-backup", "--subresource=status", "-p", &never]);
+}
+
+/// Gives the job another target, which then loses the backup of the PVC `files`.
+fn lost_backup_is_not_proven(site: &Site<'_>, vms: &str, files: &Volume) {
+    let cluster = site.platform.cluster;
+    let [nightly, other] = [(); 2].map(|()| TempDir::new().unwrap());
+    let back_up = |dir: &TempDir| {
+        let mut job = site.backup(&format!("pvcs {} --namespace {vms} --pvc files", dir.path().display()));
+        let said = printed(&succeed(job.env("TARGET", nightly.path())));
+        said.split([' ', ':']).find(|word| word.contains("/files@")).unwrap().to_owned()
+    };
+    let in_tools = |words: &[&str]| {
+        let mut command = site.platform.fixture.cluster.command("backup");
+        command.args(words).arg(nightly.path()).env("KUBECONFIG", cluster.kubeconfig(SYSTEM, "sealblk-tools"));
+        command
+    };
+    succeed(&mut in_tools(&["delete", &back_up(&nightly)]));
+    await_proof(cluster, &files.name, "BackupProven", "False PvcBackupLost");
+    back_up(&nightly);
+    await_proof(cluster, &files.name, "BackupProven", "True Proven");
+    succeed(Command::new("find").arg(nightly.path()).args(["-size", "+1000k", "-delete"]));
+    fail(&mut in_tools(&["verify"]));
+    back_up(&other);
+    await_proof(cluster, &files.name, "BackupProven", "False PvcBackupLost");
 }
 
 /// Works on a copy of the target, in which only the backups of the deleted PVC `block` expire.

@@ -4,13 +4,14 @@
 use std::fs;
 use std::process::Command;
 
+use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
 use support::cluster::Cluster;
 use support::nodes::PKI;
 use support::{releases, wait_until};
 
 use super::fencing::await_status;
-use super::fixture::Fixture;
+use super::fixture::{Fixture, server};
 use crate::kubernetes::controller::{SYSTEM, condition};
 use crate::volumes::fixture::{NODES, VOLUME, name, succeed};
 
@@ -106,6 +107,11 @@ fn driver_is_upgraded_and_stops(fixture: &mut Fixture, id: &str) {
     guest.write(0, &[1; 4096]);
     await_proof(&cluster, "pvc-1", "ServedProven", "True NoHeartbeat");
     await_problems(fixture, &[]);
+    wait_until("an accepted warning", || {
+        in_tools(fixture, "status", &["--accept", "no-heartbeat"]).output().unwrap();
+        let printed = in_tools(fixture, "status", &["--json"]).output().unwrap().stdout;
+        serde_json::from_slice::<Value>(&printed).unwrap()["accepted"][0]["code"] == "no-heartbeat"
+    });
 
     fixture.kill_driver("node-0");
     fixture.program = program;
@@ -118,6 +124,18 @@ fn driver_is_upgraded_and_stops(fixture: &mut Fixture, id: &str) {
         let lines = ["served proven", "copies proven", "data proven", "key proven", "has no nightly job"];
         lines.iter().all(|line| words.contains(line))
     });
+
+    let mut process = None;
+    wait_until("the disk's process", || {
+        process = server(&fixture.disks(0)[0]);
+        process.is_some()
+    });
+    kill_process(process.unwrap(), Signal::STOP).unwrap();
+    await_proof(&cluster, "pvc-1", "ServedProven", "False DiskFails");
+    kill_process(process.unwrap(), Signal::CONT).unwrap();
+    fixture.kill_driver("node-0");
+    fixture.start_node_as_kubelet(0);
+    await_proof(&cluster, "pvc-1", "ServedProven", "True Proven");
 
     fixture.kill_driver("node-0");
     let old = json!({"type": "sealblk.io/DriverSeen", "lastHeartbeatTime": "2020-01-01T00:00:00Z"});

@@ -197,6 +197,11 @@ fn judge(
     if is_read {
         let damaged = reviewed.kept.iter().filter(|found| found.problem.is_some()).count() as u64;
         note_archive(target, archive, ArchiveEvent::Verified { damaged });
+        if damaged > 0
+            && let Some(cluster) = super::cluster_of(archive)
+        {
+            cluster.note_lost_backup(target, archive.volume, None);
+        }
     }
     let mut verdicts = Vec::new();
     for found in reviewed.kept {

@@ -3,10 +3,15 @@
 use std::env;
 use std::sync::Arc;
 
+use uuid::Uuid;
+
 use super::CommandError;
 use crate::cli::CliError;
+use backup::{BackupId, Target};
 use cluster_names::Access;
 use csi::controller::ClusterSite;
+use health::status::acceptance::Accepted;
+use health::status::gather::Question;
 use health::status::site::cluster::ClusterFacts;
 use keys::Cluster;
 use manager::site::Site;
@@ -36,8 +41,19 @@ impl ListedCluster {
         Ok(self.0.find_stale_views(site).map_err(CommandError::Site)?)
     }
 
-    pub fn facts(&self, configs: Arc<Configs>) -> ClusterFacts {
-        self.0.facts(configs)
+    pub fn facts(&self, configs: Arc<Configs>, question: Question) -> ClusterFacts {
+        self.0.facts(configs, question)
+    }
+
+    pub fn change_accepted(&self, edit: impl FnOnce(&mut Accepted)) -> Result<(), CliError> {
+        Ok(self.0.change_accepted(edit).map_err(CommandError::Site)?)
+    }
+
+    /// Tells the status that a backup was deleted, or without `deleted`, that some are damaged.
+    pub fn note_lost_backup(mut self, target: &Target, volume: Uuid, deleted: Option<BackupId>) {
+        if let Err(error) = self.0.note_lost_backup(target, volume, deleted) {
+            log::warn!("`sealblk status` learns of this only in the next night: {error}");
+        }
     }
 
     pub fn label(&self, view: &View) -> VolumeLabel {

@@ -10,7 +10,7 @@ use crate::cli::backup::{Failures, TargetArg, create, expire};
 use crate::cli::key_args::ClusterArgs;
 use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, TlsArgs, one_line, output, size, usage};
-use backup::{Archive, BackupError};
+use backup::{Archive, BackupError, Target};
 use csi::controller::backups::{
     BACKUP_LABEL, GivenKey, Outcome, PvcBackupError, PvcBackupRequest, PvcBackups, PvcName, PvcRestoreRequest,
     WantedPvcs, find_pvcs,
@@ -19,6 +19,7 @@ use keys::{Namespace, ObjectName};
 use manager::VolumeOptions;
 use manager::operations::Watcher;
 use manager::operations::backup::Days;
+use manager::operations::backup::is_place_of;
 use manager::options::{KeyOptions, own_name};
 
 #[derive(Args)]
@@ -106,13 +107,14 @@ pub fn back_up(args: PvcBackupArgs) -> Result<(), CliError> {
     let rules_checked = args.keep.retention().map_or(Ok(()), |retention| retention.check());
     let retention = if rules_checked.is_ok() { args.keep.retention() } else { None };
     let rules = Rules { retention, check: args.verify.check() };
+    let is_nightly = is_target_of_job(&target, &args);
     let mut failures = Failures::default();
     let mut progress = OperationProgress::default();
     for pvc in pvcs {
         if !progress.goes_on() {
             return Err(BackupError::Stopped.into());
         }
-        if let Err(error) = look_after(&cluster, &pvc, &request, rules, &mut progress) {
+        if let Err(error) = look_after(&cluster, &pvc, &request, rules, is_nightly, &mut progress) {
             failures.note(format!("{pvc}: {error}"));
         }
     }
@@ -123,6 +125,14 @@ pub fn back_up(args: PvcBackupArgs) -> Result<(), CliError> {
     failures.into_result("PVCs could not be backed up and pruned, or have lost blocks or damaged backups")?;
     rules_checked.map_err(BackupError::Rules)?;
     expired
+}
+
+/// Whether a target is that of the nightly job. The job and the pod for commands have that in the variable `TARGET`.
+fn is_target_of_job(target: &Target, args: &PvcBackupArgs) -> bool {
+    match std::env::var("TARGET") {
+        Ok(place) => is_place_of(&place, target),
+        Err(_) => args.namespaces.is_empty(),
+    }
 }
 
 fn choose_pvcs(cluster: &PvcBackups, args: &PvcBackupArgs) -> Result<Vec<PvcName>, CliError> {
@@ -152,6 +162,7 @@ fn look_after(
     pvc: &PvcName,
     request: &PvcBackupRequest<'_>,
     rules: Rules,
+    is_nightly: bool,
     progress: &mut OperationProgress,
 ) -> Result<(), CliError> {
     let outcome = cluster.back_up(pvc, request, progress);
@@ -163,10 +174,12 @@ fn look_after(
             let manifest = created.manifest.clone();
             let outcome = upkeep::run(request.target, manifest.disk.volume, rules, Some(*created), progress)?;
             outcome.result?;
+            if is_nightly {
+                cluster.note_backup(&manifest, request.target, outcome.damaged > 0);
+            }
             if outcome.damaged > 0 {
                 return Err(CliError::Backups(format!("{} of its backups are damaged", outcome.damaged)));
             }
-            cluster.note_success(&manifest);
             Ok(())
         }
         Outcome::Failed { volume, error } => {

@@ -11,7 +11,7 @@ use super::{ACCESS, TIME_LIMIT};
 use crate::cli::{config_check, disk_args, limits, table};
 use admin::discovery::SERVED;
 use health::proof::{Proof, State};
-use health::status::gather::gather;
+use health::status::gather::{Question, gather};
 use health::status::in_thread;
 use health::status::report::{ProofRow, Report};
 use health::survey::{Survey, settings};
@@ -47,7 +47,8 @@ impl PendingProofs {
         let survey = Survey::new(dirs, Some(settings::installed()), config_check::CHECKS);
         let survey = survey.with_process(handle.process().ok().flatten());
         limits::raise_open_files();
-        let report = in_thread(move || gather(survey, options, ACCESS, Instant::now() + TIME_LIMIT));
+        let question = Question { deadline: Instant::now() + TIME_LIMIT, volume: Some(volume) };
+        let report = in_thread(move || gather(survey, options, ACCESS, question));
         Some(PendingProofs { volume, subjects, report })
     }
 

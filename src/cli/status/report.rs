@@ -20,7 +20,6 @@ fn verdict(report: &Report) -> String {
     let warnings = counted(report.remarks.len(), "warning");
     match report.remarks.len() {
         0 => "All is well.\n".to_owned(),
-        _ if report.is_cluster => format!("All is well, with {warnings}.\n"),
         _ => format!("All is well, with {warnings}. `sealblk status --accept WARNING` accepts one for good.\n"),
     }
 }

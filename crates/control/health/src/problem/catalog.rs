@@ -421,13 +421,17 @@ problems! {
     /// The driver of a node that is ready has sent no heartbeat for a minute.
     DriverStopped { node: String } => Service,
         "its driver has stopped sending heartbeats, and without it no disk starts or is repaired there",
-        "systemctl restart sealblk-csi    # on {node}; if it runs, check its log and the clock";
+        "systemctl restart sealblk-csi    # on {node}; if it runs, check its log, its release and the clock";
+    /// A node has staged the volume, and its process is missing, hangs, or keeps its guest waiting.
+    DiskFails { node: String, reason: String } => NotServed,
+        "fails on {node}: {reason}",
+        "journalctl --lines 20 -u sealblk-csi    # on {node}; the pod may need a new start";
     /// A node serves a volume, and Kubernetes has lost that node.
     WriterNotReady { node: NodeName } => NotServed, "its writer {node} is not ready", "kubectl describe node {node}";
     /// The Secret with the key of a `Volume` is missing.
     SecretLost { describe: String } => Certificate,
         "the Secret with its key is gone, so it cannot start again",
-        "{describe}    # names the Secret: restore that, or copy the data out while its pod still runs";
+        "{describe}    # names the Secret: unless sealblk remakes that from the PVC's, restore it, or copy the data out while its pod still runs";
     /// That Secret has another key, or is damaged.
     SecretWrong { describe: String } => Certificate,
         "the key in its Secret is damaged or does not fit, so it cannot start again",
@@ -436,18 +440,22 @@ problems! {
     PvcBackupOld => Backup,
         "no job has backed it up in time",
         "kubectl -n sealblk-system create job backup-$(date +%s) --from=cronjob/sealblk-backup";
+    /// The last nightly backup of a PVC was deleted, or a check has found damage.
+    PvcBackupLost => Backup,
+        "its last backup was deleted, or some of its backups are damaged",
+        "kubectl -n sealblk-system create job backup-$(date +%s) --from=cronjob/sealblk-backup";
     /// A node's driver has release 0.9.0, lacks the kubelet's credentials, or has never run.
     NoHeartbeat => Warning,
         "its driver has never sent a heartbeat, so it is not known to run",
         "finish the upgrade, or see `journalctl -u sealblk-csi` on that node";
     /// A retained volume has lost its PVC and its Secrets.
-    Shredded => Warning,
-        "has neither a PVC nor a key, as after shredding",
-        "give its PersistentVolume the reclaim policy Delete, or restore its Secret";
-    /// The key of a `Volume` is in a file, or in a Secret that sealblk cannot find or may not read.
+    Shredded { handle: String } => Warning,
+        "the retained volume {handle} has neither a PVC nor a key, as after shredding",
+        "give the PersistentVolume with the volumeHandle {handle} the reclaim policy Delete, or restore its Secret";
+    /// A key is in a Secret that sealblk does not try, or the key of a `Volume` is in a file.
     KeyOutOfReach { reason: &'static str } => Warning,
         "its key cannot be tried, as {reason}",
-        "keep a copy of that key, or name a Secret that sealblk may read in `spec.key`";
+        "keep a copy of that key; sealblk-csi tries the Secrets that Volumes name in `spec.key`, if it may read them";
     /// The nightly job covers a PVC, and has not reached it yet.
     FirstPvcBackup => Warning,
         "waits for its first nightly backup",

@@ -1,4 +1,4 @@
-//! The warnings that a user has accepted. A site keeps them in its store, and a host without a site in a file.
+//! The warnings that a user has accepted. A site keeps them in its store, a cluster in a ConfigMap, and a host without a site in a file.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -44,8 +44,6 @@ pub enum AcceptanceError {
     NoWarning(String),
     #[error("nothing of that name has the warning {0} at present: see `sealblk status`")]
     NotFound(String),
-    #[error("a cluster keeps no accepted warnings")]
-    Cluster,
     #[error("cannot write to {DIR}: {0}")]
     File(#[from] io::Error),
     #[error(transparent)]
@@ -54,22 +52,13 @@ pub enum AcceptanceError {
     Options(#[from] Box<ManagerError>),
 }
 
-/// Stores a decision for the selected warnings of a finished report, and returns those warnings.
-pub fn decide<'a>(
-    decision: Decision,
-    selections: &[Selection],
-    report: &'a Report,
-    options: VolumeOptions,
-) -> Result<Vec<&'a Finding>, AcceptanceError> {
-    if report.is_cluster {
-        return Err(AcceptanceError::Cluster);
-    }
+/// Finds the warnings that a user means in a finished report.
+pub fn select<'a>(selections: &[Selection], report: &'a Report) -> Result<Vec<&'a Finding>, AcceptanceError> {
     let mut selected: Vec<&Finding> = report.remarks.iter().chain(&report.accepted).collect();
     selected.retain(|warning| selections.iter().any(|selection| selection.has(warning)));
     if let Some(unmet) = selections.iter().find(|selection| !selected.iter().any(|warning| selection.has(warning))) {
         return Err(AcceptanceError::NotFound(unmet.code.clone()));
     }
-    change(options, report.node.as_ref(), |accepted| accepted.apply(decision, &selected))?;
     Ok(selected)
 }
 
@@ -81,7 +70,8 @@ pub fn pass_on(old: Uuid, new: Uuid, options: VolumeOptions) -> Result<(), Accep
     })
 }
 
-fn change(
+/// Changes the list of a host, or of its site.
+pub fn change(
     options: VolumeOptions,
     node: Option<&NodeName>,
     edit: impl FnOnce(&mut Accepted),
@@ -132,7 +122,7 @@ impl Accepted {
         }
     }
 
-    pub(super) fn apply(&mut self, decision: Decision, warnings: &[&Finding]) {
+    pub fn apply(&mut self, decision: Decision, warnings: &[&Finding]) {
         for warning in warnings {
             match decision {
                 Decision::Accept => self.0.insert(warning.identity()),

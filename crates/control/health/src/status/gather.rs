@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use uuid::Uuid;
+
 use super::acceptance::Accepted;
 use super::host::{Asker, certificate};
 use super::hosts::SeenHost;
@@ -24,18 +26,28 @@ use site_setup::{SiteFiles, news, rotate};
 #[derive(Clone, Copy)]
 pub struct Access {
     pub has_site: fn(&VolumeOptions) -> bool,
-    /// Reads the store, and asks all nodes until a deadline.
-    pub read_site: fn(VolumeOptions, Instant) -> Result<SiteState, ReadError>,
+    /// Reads the store, and asks all nodes.
+    pub read_site: fn(VolumeOptions, Question) -> Result<SiteState, ReadError>,
     pub this_host: fn() -> Host,
 }
 
-/// Makes the report of `sealblk status`. What has not answered by the `deadline` is a problem.
-pub fn gather(survey: Survey, options: VolumeOptions, access: Access, deadline: Instant) -> Report {
+/// What a status is asked.
+#[derive(Clone, Copy)]
+pub struct Question {
+    /// What has not answered by this time is a problem.
+    pub deadline: Instant,
+    /// The only volume whose proofs are needed. `None` for all.
+    pub volume: Option<Uuid>,
+}
+
+/// Makes the report of `sealblk status`.
+pub fn gather(survey: Survey, options: VolumeOptions, access: Access, question: Question) -> Report {
+    let deadline = question.deadline;
     let survey = survey.with_answer_time(ANSWER_TIME);
     let for_host = options.clone();
     let own = in_thread(move || host::report(&survey, &for_host, access, Asker::Command, Instant::now() + ANSWER_TIME));
     let mut report = Report::default();
-    let state = ask_site(options, access, deadline, &mut report).unwrap_or_else(|failure| {
+    let state = ask_site(options, access, question, &mut report).unwrap_or_else(|failure| {
         report.add_site_proof(Guarantee::Hosts, failure);
         None
     });
@@ -60,9 +72,10 @@ pub(super) fn judge(state: Option<&SiteState>, hosts: &[SeenHost], unseen: Vec<F
     if let Some(state) = state {
         report.node = state.own_node();
         site::prove(state, hosts, unseen, &mut report);
-        if let Source::Hosts(records) = &state.source {
-            accepted = records.accepted.clone();
-        }
+        accepted = match &state.source {
+            Source::Hosts(records) => records.accepted.clone(),
+            Source::Cluster(facts) => facts.accepted.clone(),
+        };
     }
     for host in hosts {
         host.add_to(&mut report, state);
@@ -96,7 +109,7 @@ pub fn reporter(survey: Survey, options: VolumeOptions, access: Access) -> Repor
 fn ask_site(
     options: VolumeOptions,
     access: Access,
-    deadline: Instant,
+    question: Question,
     report: &mut Report,
 ) -> Result<Option<SiteState>, Proof> {
     if let Some(problem) = membership::exclusion() {
@@ -113,7 +126,9 @@ fn ask_site(
     }
     let membership = options.view.as_ref().and_then(|place| place.membership(&options.etcd));
     let members = membership.map(|mut etcd| in_thread(move || EtcdAnswer::ask(&mut *etcd)));
-    let site = in_thread(move || (access.read_site)(options, deadline - LAST_STEPS_TIME));
+    let deadline = question.deadline;
+    let for_site = Question { deadline: deadline - LAST_STEPS_TIME, ..question };
+    let site = in_thread(move || (access.read_site)(options, for_site));
     let mut answer = answer_by(&site, deadline);
     if let Some(Ok(state)) = &mut answer {
         state.add_own_signing();

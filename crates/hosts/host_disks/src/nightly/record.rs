@@ -10,10 +10,10 @@ use uuid::Uuid;
 use crate::error::not_changed;
 use crate::files::is_taken;
 use crate::{DiskError, Root};
-use backup::{Target, TargetPlace};
+use backup::Target;
 use manager::defaults;
 use manager::installed::{self, DiskFile};
-use manager::operations::backup::{Schedule, ScheduledDisk};
+use manager::operations::backup::{Schedule, ScheduledDisk, is_place_of};
 use model::DiskName;
 
 /// Stores the outcome of a run in `dir`. The run has begun with the record `earlier`, and the settings in `disks`.
@@ -150,11 +150,4 @@ fn scheduled_target(root: &Root, name: &str) -> Option<String> {
     let defaults = defaults::read(&root.defaults()).unwrap_or_default();
     let schedule = Schedule::of(&disk, &defaults).ok()??;
     Some(schedule.target.to_string())
-}
-
-fn is_place_of(place: &str, target: &Target) -> bool {
-    match (place.parse(), target.place()) {
-        (Ok(TargetPlace::Directory(named)), TargetPlace::Directory(dir)) => installed::is_same(&named, dir),
-        (named, place) => named.as_ref() == Ok(place),
-    }
 }

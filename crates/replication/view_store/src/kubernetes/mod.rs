@@ -10,12 +10,13 @@
 //! | `object` | the requests to the API server |
 //! | `status`, `origin` | the object's status: the view with a clone's origin, and a summary for people |
 //! | `observed` | what the nodes have answered, for that summary |
-//! | `verdict` | the conditions that say what is proven of the volume |
+//! | `verdict`, `backup_note` | the conditions that say what is proven of the volume, and its last backup |
 //! | `name` | the name of a `Volume` |
 //!
 //! Nodes may change the status, and so the view, but not the spec. A member can read and write all of an unencrypted
 //! volume. So the view of such a volume is accepted only if the spec names each of its members, too.
 
+mod backup_note;
 mod events;
 #[cfg(any(test, feature = "testing"))]
 #[path = "../../../../../fuzz/harness/volume_object.rs"]
@@ -37,6 +38,7 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 pub use crate::spec::{BelowMinimum, Holder, KeyPlace, Limits, ReplicasLabel, Size, Source, Spec, VolumeKind};
+pub use backup_note::BackupNote;
 pub use name::{VolumeName, VolumeNameError};
 pub use object::{AccessError, list, list_parents};
 use object::{Conversation, FINALIZER, VolumeObject};

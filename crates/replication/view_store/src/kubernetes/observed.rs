@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use k8s_openapi::jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::status::Status;
-use super::{ClusterVolume, Spec, Verdict, VolumeName};
+use super::{BackupNote, ClusterVolume, Spec, Verdict, VolumeName};
 use crate::{RecordDamage, ViewStoreError};
 use kubernetes::RequestError;
 use model::{NodeName, View, ViewNumber};
@@ -62,8 +62,7 @@ pub struct WatchedVolume {
     pub view: Arc<View>,
     pub observed: Option<Observed>,
     pub verdicts: Vec<Verdict>,
-    /// See [`ClusterVolume::note_backup`].
-    pub backed_up_s: Option<u64>,
+    pub backup: Option<BackupNote>,
     /// See [`VolumeName::is_of_driver`].
     pub is_of_driver: bool,
 }
@@ -82,14 +81,14 @@ impl WatchedVolume {
         let view = status.checked_view().ok()??.sized(spec.size.0);
         let is_of_driver = name.is_of_driver(uid, view.volume);
         let verdicts = status.conditions.iter().filter_map(Verdict::of).collect();
-        let backed_up_s = annotations.get(BACKED_UP).and_then(|text| text.parse().ok());
+        let backup = BackupNote::among(annotations);
         Some(WatchedVolume {
             name,
             spec,
             view: Arc::new(view),
             observed: status.observed,
             verdicts,
-            backed_up_s,
+            backup,
             is_of_driver,
         })
     }
@@ -128,11 +127,4 @@ impl ClusterVolume {
             outcome => self.changed(outcome).map(|()| true),
         }
     }
-
-    /// Notes when a job has backed the volume up, in seconds since 1970.
-    pub fn note_backup(&self, time_s: u64) -> Result<(), ViewStoreError> {
-        self.change_metadata(&json!({"annotations": {BACKED_UP: time_s.to_string()}}))
-    }
 }
-
-const BACKED_UP: &str = "sealblk.io/backed-up-seconds";

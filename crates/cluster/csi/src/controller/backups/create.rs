@@ -15,7 +15,7 @@ use keys::Namespace;
 use manager::operations::Watcher;
 use manager::operations::backup::{BackupJob, BackupRequest, PvcOfVolume, Right};
 use manager::{ManagerError, ViewPlace};
-use view_store::kubernetes::{Found, VolumeName};
+use view_store::kubernetes::{BackupNote, Found, VolumeName};
 
 /// The label that turns backups on for a namespace with `true`, and off for one PVC with `false`.
 pub const BACKUP_LABEL: &str = "sealblk.io/backup";
@@ -79,11 +79,13 @@ impl PvcBackups {
         }
     }
 
-    /// Tells the status that this backup is complete, and that no damaged one was found beside it.
-    pub fn note_success(&self, manifest: &Manifest) {
+    /// Tells the status of a backup by the nightly job, and whether damage was found beside it.
+    pub fn note_backup(&self, manifest: &Manifest, target: &Target, is_lost: bool) {
+        let note =
+            BackupNote { target: target.place().to_string(), id: manifest.id.to_string(), time_s: now_s(), is_lost };
         let _runtime = self.runtime.enter();
         if let Some(name) = object_of(manifest)
-            && let Err(error) = in_cluster(&name, &self.service.cluster).note_backup(now_s())
+            && let Err(error) = in_cluster(&name, &self.service.cluster).note_backup(&note)
         {
             log::warn!("`sealblk status` may not learn of the backup of {}: {error}", manifest.disk.name);
         }

@@ -1,6 +1,7 @@
 //! The nodes and the volumes of a cluster, read once for a command that lists them.
 
 use std::collections::{HashMap, HashSet};
+use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,22 +15,26 @@ use super::label_of;
 use super::proofs::key_trials::{KeyTester, Trial};
 use super::proofs::nightly::{BackupJob, JOB};
 use super::proofs::verdicts::stored_key;
-use super::proofs::{node_facts, volume_facts};
+use super::proofs::{accepted, node_facts, volume_facts};
 use super::watched::Objects;
 use crate::controller::lead;
+use backup::{BackupId, Target};
+use health::status::acceptance::Accepted;
 use health::status::answer_by;
+use health::status::gather::Question;
 use health::status::site::cluster::{ClusterFacts, ControllerFacts, DiskFacts, KeyState};
 use keys::Cluster;
 use keys::names::SYSTEM_NAMESPACE;
 use kubernetes::ConnectError;
 use kubernetes::name::system_namespace;
 use manager::in_cluster;
+use manager::operations::backup::is_place_of;
 use manager::site::Site;
 use model::NodeName;
 use tls::Configs;
 use upkeep::VolumeLabel;
 use view_store::ViewStoreError;
-use view_store::kubernetes::WatchedVolume;
+use view_store::kubernetes::{BackupNote, WatchedVolume};
 
 /// The site of a cluster.
 pub struct ClusterSite {
@@ -57,6 +62,8 @@ pub enum SiteError {
     Waiting(#[source] Box<kube::Error>),
     #[error("cannot read the Lease {name}: {0}", name = lead::NAME)]
     Lease(#[source] Box<kube::Error>),
+    #[error("cannot change the ConfigMap {name}: {0}", name = accepted::NAME)]
+    Accepted(#[source] Box<kube::Error>),
     #[error(transparent)]
     View(#[from] ViewStoreError),
 }
@@ -76,13 +83,18 @@ impl ClusterSite {
 
     /// Reads what the status needs beside the nodes and views of the last [`read`](Self::read).
     ///
-    /// Keys are tried for a moment. For the others, the word of a working controller counts.
-    pub fn facts(&self, configs: Arc<Configs>) -> ClusterFacts {
-        let keys_deadline = Instant::now() + KEYS_END_TIME;
+    /// Keys are tried as the time allows. For most that a working controller has found to fit, its word counts.
+    pub fn facts(&self, configs: Arc<Configs>, question: Question) -> ClusterFacts {
+        let controller = self.request_one(lead::read_facts, SiteError::Lease);
+        let leader = controller.as_ref().ok().and_then(Option::as_ref);
+        let has_conditions = leader.is_some_and(ControllerFacts::keeps_conditions);
+        let keys_deadline = question.deadline - TIME_AFTER_KEYS;
         let tester =
             KeyTester { cluster: self.cluster.clone(), namespace: system_namespace(), configs, answer_time: COPY_TIME };
-        let results = tester.begin(self.trials(), KEYS_BEGIN_TIME);
-        let controller = self.request_one(lead::read_facts, SiteError::Lease);
+        let trials = self.trials(question.volume, has_conditions);
+        let results = tester.begin(trials, keys_deadline.saturating_duration_since(Instant::now()));
+        // Without the right to read them, all warnings are shown.
+        let accepted = self.request(accepted::read).unwrap_or_default();
         let job = self.backup_job();
         let lost = self.objects.lost_nodes();
         let record =
@@ -92,11 +104,12 @@ impl ClusterSite {
             tried.insert(result.volume, result.state);
         }
 
-        let leader = controller.as_ref().ok().and_then(Option::as_ref);
-        let has_conditions = leader.is_some_and(ControllerFacts::keeps_conditions);
         let key_of = |volume: &WatchedVolume| match tried.get(&volume.view.volume).cloned().unwrap_or(KeyState::Untried)
         {
             open @ (KeyState::Untried | KeyState::Unseen(_)) if has_conditions => stored_key(volume).unwrap_or(open),
+            KeyState::Untried => {
+                KeyState::OutOfReach("the time was too short, and no sealblk-csi of this release works")
+            }
             state => state,
         };
         let mut objects = self.objects.clone();
@@ -117,17 +130,44 @@ impl ClusterSite {
             idle_scrubs: leader.and_then(|leader| leader.upkeep).map(|upkeep| upkeep.idle_scrubs).unwrap_or_default(),
         };
         let waiting = record.map(|record| record.waiting_on(&lost));
-        ClusterFacts { disks, waiting: waiting.map_err(Into::into), controller: controller.map_err(Into::into) }
+        ClusterFacts {
+            disks,
+            accepted,
+            waiting: waiting.map_err(Into::into),
+            controller: controller.map_err(Into::into),
+        }
     }
 
-    /// The trials of all keys. Those that the controller has not found to fit come first.
-    fn trials(&self) -> Vec<Trial> {
+    /// The trial of the `only` volume's key. Or else those of all keys that no condition vouches for, and of a sample.
+    fn trials(&self, only: Option<Uuid>, has_conditions: bool) -> Vec<Trial> {
         let site = self.objects.site();
         let mut volumes: Vec<_> = site.volumes.iter().map(|volume| &self.volumes[&volume.view.volume]).collect();
-        volumes.sort_by_key(|volume| stored_key(volume) == Some(KeyState::FitsForController));
-        let observed = volumes.iter().filter_map(|volume| volume.observed.as_ref());
+        let observed = self.volumes.values().filter_map(|volume| volume.observed.as_ref());
         let absent: HashSet<&NodeName> = observed.flat_map(|observed| &observed.absent).collect();
+        volumes.retain(|volume| only.is_none_or(|only| volume.view.volume == only));
+        let is_vouched =
+            |volume: &WatchedVolume| has_conditions && stored_key(volume) == Some(KeyState::FitsForController);
+        let chance = RandomState::new();
+        volumes.sort_by_cached_key(|volume| (is_vouched(volume), chance.hash_one(volume.view.volume)));
+        volumes.truncate(volumes.partition_point(|volume| !is_vouched(volume)) + SAMPLED_KEYS);
         volumes.iter().filter_map(|volume| Trial::of(volume, &site, |name| absent.contains(name))).collect()
+    }
+
+    pub fn change_accepted(&self, edit: impl FnOnce(&mut Accepted)) -> Result<(), SiteError> {
+        self.request_one(async |client| accepted::change(client, edit).await, SiteError::Accepted)
+    }
+
+    /// Corrects the note of a volume's last backup, if that is in this target. Without `deleted`, some backups are damaged.
+    pub fn note_lost_backup(&mut self, target: &Target, id: Uuid, deleted: Option<BackupId>) -> Result<(), SiteError> {
+        self.read()?;
+        if let Some(volume) = self.volumes.get(&id)
+            && let Some(note) = volume.backup.clone()
+            && is_place_of(&note.target, target)
+            && deleted.is_none_or(|deleted| deleted.to_string() == note.id)
+        {
+            in_cluster(&volume.name, &self.cluster).note_backup(&BackupNote { is_lost: true, ..note })?;
+        }
+        Ok(())
     }
 
     /// Reads the CronJob of the nightly backups. `None` if the cluster has none.
@@ -174,9 +214,8 @@ impl ClusterSite {
     }
 }
 
-/// For how long a status begins trials of keys.
-const KEYS_BEGIN_TIME: Duration = Duration::from_millis(400);
-/// How long it waits for them. A silent node takes most of its time afterwards.
-const KEYS_END_TIME: Duration = Duration::from_millis(900);
-const COPY_TIME: Duration = Duration::from_millis(400);
+const SAMPLED_KEYS: usize = 50;
+/// The time that a status needs after the trials of keys.
+const TIME_AFTER_KEYS: Duration = Duration::from_millis(1200);
+const COPY_TIME: Duration = Duration::from_secs(1);
 const LIST_TIME: Duration = Duration::from_secs(60);

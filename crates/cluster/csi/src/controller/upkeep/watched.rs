@@ -20,11 +20,11 @@ use super::Failure;
 use super::guards::{self, COPIES_LABEL, GUARD_LABEL};
 use super::labels::BoundPvc;
 use super::proofs::nightly::{self, BackupJob};
-use super::proofs::seconds;
 use crate::controller::backups::BACKUP_LABEL;
 use crate::controller::placement::{is_cordoned, is_evacuated, is_labelled, is_usable, member};
 use crate::node::heartbeat;
 use crate::notices::PAUSE;
+use health::status::site::cluster::Heartbeat;
 use kubernetes::Access;
 use kubernetes::name::Namespace;
 use manager::site::{self, Drain, Site, SiteVolume, Standing};
@@ -80,8 +80,8 @@ pub struct ClusterNode {
     pub is_cordoned: bool,
     /// When Kubernetes has lost the node. `None` while the node is ready, and before it has reported for the first time.
     pub lost_at: Option<Timestamp>,
-    /// The last heartbeat of the node's driver, in seconds since 1970.
-    pub heartbeat_s: Option<u64>,
+    /// The last heartbeat of the node's driver.
+    pub heartbeat: Option<Heartbeat>,
     standing: Standing,
 }
 
@@ -304,7 +304,7 @@ impl Cached for ClusterNode {
     type Object = Node;
 
     fn is_same(&self, before: &ClusterNode) -> bool {
-        *self == ClusterNode { heartbeat_s: self.heartbeat_s, ..before.clone() }
+        *self == ClusterNode { heartbeat: self.heartbeat.clone(), ..before.clone() }
     }
 
     fn of(node: &Node) -> Option<ClusterNode> {
@@ -323,7 +323,7 @@ impl Cached for ClusterNode {
             has_copies_label: node.labels().contains_key(COPIES_LABEL),
             is_cordoned: is_cordoned(node),
             lost_at: lost_at(node),
-            heartbeat_s: heartbeat::last_of(node).map(seconds),
+            heartbeat: heartbeat::last_of(node),
             standing,
         })
     }

@@ -117,7 +117,9 @@ fn prove_unopened(hosted: &HostedDisk<'_>) -> Proof {
 
 /// The remedy that wraps the key of a volume which is no disk.
 pub fn attach_with_key(disk: &str) -> String {
-    format!("sealblk disk attach {disk} --key file:PATH    # with the disk's own key file")
+    format!(
+        "sealblk disk attach {disk} --key file:PATH    # with the disk's own key file; or keep a copy of its Secret"
+    )
 }
 
 /// The subject of the findings about that key.

@@ -1,7 +1,7 @@
 //! Proves a disk's backups by the record of the last nightly run. The status opens no target.
 
 use super::keys::{Keys, Ring};
-use super::local_disk::LocalDisk;
+use super::local_disk::{LocalDisk, OF_CLUSTER};
 use crate::limits::{BACKUP_AGE_MAX_S, UNCHECKED_MAX_S};
 use crate::problem::remedies::CHECK_CONFIG;
 use crate::problem::{Problem, Seconds};
@@ -29,7 +29,9 @@ pub struct Backups<'a> {
 impl Backups<'_> {
     /// Proves the backups of a disk, and counts the disk if it has a schedule.
     pub fn prove(&self, disk: &LocalDisk<'_>, counts: &mut BackupCounts) -> Proof {
-        let Some(file) = disk.file else { return Proof::unneeded(UNSCHEDULED) };
+        let Some(file) = disk.file else {
+            return Proof::unneeded(if disk.has_object() { OF_CLUSTER } else { UNSCHEDULED });
+        };
         let target = match Schedule::of(file, self.defaults) {
             Ok(Some(schedule)) => schedule.target.to_string(),
             Ok(None) => return self.prove_unscheduled(file),

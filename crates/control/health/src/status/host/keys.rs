@@ -5,7 +5,7 @@ use std::path::Path;
 
 use uuid::Uuid;
 
-use super::local_disk::LocalDisk;
+use super::local_disk::{LocalDisk, OF_CLUSTER};
 use super::store::Stored;
 use crate::problem::Problem;
 use crate::problem::remedies::{AS_ROOT, WRAP, has_authority, invitation, own_node};
@@ -133,8 +133,11 @@ impl<'a> Keys<'a> {
         if disk.is_kept() {
             return Proof::unneeded("its clones have its key");
         }
+        if disk.has_object() {
+            return Proof::unneeded(OF_CLUSTER);
+        }
         if disk.has_key_in_cluster() {
-            return Proof::unneeded("its key is in a Secret, for which the cluster answers");
+            return Problem::KeyOutOfReach { reason: "it is in a Secret that no Volume names" }.into();
         }
         let proof = match &self.ring {
             Ring::Unreadable if disk.file.is_none() && !self.is_root => return own_key(disk),

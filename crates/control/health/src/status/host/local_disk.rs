@@ -113,6 +113,12 @@ impl<'a> LocalDisk<'a> {
         }
     }
 
+    /// Whether the disk is a `Volume` of a cluster, with its key in a Secret.
+    pub fn has_object(&self) -> bool {
+        let is_of_pvc = self.is_replicated && self.seen.name.pvc.is_some();
+        self.file.map_or(is_of_pvc, |file| file.object.is_some() && file.key_file().is_none())
+    }
+
     pub fn has_key_in_cluster(&self) -> bool {
         let names_cluster =
             |file: &DiskFile| file.key_file().is_none() && (file.key.is_some() || file.object.is_some());
@@ -133,3 +139,6 @@ fn is_of(file: &DiskFile, disk: &Disk) -> bool {
     file.folder().as_deref() == Some(Path::new(&disk.name.name))
         || file.replicated_id().is_some_and(|id| id.to_string() == disk.name.volume)
 }
+
+/// Why a host does not prove something of a `Volume`.
+pub const OF_CLUSTER: &str = "the status of its cluster answers for that";

@@ -12,7 +12,7 @@ pub mod certificate;
 mod keys;
 mod local_disk;
 mod lock;
-mod served;
+pub(super) mod served;
 mod services;
 mod storage;
 mod store;

@@ -14,7 +14,7 @@ use crate::proof::Proof;
 use crate::status::host_report::{Guest, HostReport, Role};
 use crate::survey::{Look, Survey};
 use admin::discovery::SERVED;
-use admin::volume_status::VolumeStatus;
+use admin::volume_status::{StatusSource, VolumeStatus};
 use host_disks::libvirt::{DiskUsage, Domain, DomainDisk};
 use host_disks::{Root, sockets};
 use manager::installed::{DiskFile, all_files};
@@ -138,21 +138,27 @@ impl<'a> Vms<'a> {
 }
 
 fn prove_process(disk: &LocalDisk<'_>, status: &VolumeStatus) -> Proof {
-    let device = &status.device;
-    let mut proof = Proof::proven(match &device.machine {
+    let proof = Proof::proven(match &status.device.machine {
         Some(machine) if machine.name.is_empty() => "its process answers, and a VM is connected".to_owned(),
         Some(machine) => format!("its process answers, and {} is connected", machine.name),
         None => "its process answers, and waits for a VM".to_owned(),
     });
-    if let Some(trouble) = device.origin.as_ref().and_then(|origin| origin.trouble.clone()) {
-        proof.add(Problem::OriginFails { disk: disk.argument(), reason: trouble });
+    proof.and(problems_of_process(&disk.argument(), status))
+}
+
+/// What keeps a guest from the process of a `disk`, which is the word for commands.
+pub fn problems_of_process(disk: &str, status: &VolumeStatus) -> Vec<Problem> {
+    let device = &status.device;
+    let mut problems = Vec::new();
+    if let Some(reason) = device.origin.as_ref().and_then(|origin| origin.trouble.clone()) {
+        problems.push(Problem::OriginFails { disk: disk.to_owned(), reason });
     }
-    if disk.role() == Role::Writer && status.copies.as_ref().is_some_and(|copies| !copies.writable) {
-        proof.add(Problem::WritesWait { disk: disk.argument() });
+    if status.copies.as_ref().is_some_and(|copies| copies.source == StatusSource::Writer && !copies.writable) {
+        problems.push(Problem::WritesWait { disk: disk.to_owned() });
     } else if let Some(hindrance) = device.hindrance.as_ref().filter(|hindrance| !has_ended(hindrance.process)) {
-        proof.add(Problem::GuestHindered { disk: disk.argument(), reason: hindrance.reason.clone() });
+        problems.push(Problem::GuestHindered { disk: disk.to_owned(), reason: hindrance.reason.clone() });
     }
-    proof
+    problems
 }
 
 /// What keeps the next VM from a service that runs.

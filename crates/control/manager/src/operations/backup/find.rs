@@ -3,8 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::ManagerError;
-use backup::{Archive, BackupError, BackupId, Lines, Manifest, Target};
+use crate::{ManagerError, installed};
+use backup::{Archive, BackupError, BackupId, Lines, Manifest, Target, TargetPlace};
 
 /// A backup as a user has written it: `DISK` for the disk's newest backup, or `DISK@BACKUP`.
 #[derive(Clone, Debug)]
@@ -134,6 +134,14 @@ pub fn find_even_unfinished<'a>(target: &'a Target, wanted: &BackupRef) -> Resul
         }
     }
     find(target, wanted)
+}
+
+/// Whether a text names a target, in any spelling.
+pub fn is_place_of(place: &str, target: &Target) -> bool {
+    match (place.parse(), target.place()) {
+        (Ok(TargetPlace::Directory(named)), TargetPlace::Directory(dir)) => installed::is_same(&named, dir),
+        (named, place) => named.as_ref() == Ok(place),
+    }
 }
 
 fn has_had_name(archive: Archive<'_>, name: &str) -> Result<bool, BackupError> {

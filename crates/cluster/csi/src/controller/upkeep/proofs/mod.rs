@@ -6,8 +6,10 @@
 //! | `key_trials` | tries the key in each volume's Secret |
 //! | `key_schedule` | when the controller does that |
 //! | `nightly` | the CronJob of the backups, and which PVCs it covers |
+//! | `accepted` | the warnings that a user has accepted |
 //! | `verdicts` | the proofs as conditions of a `Volume` |
 
+pub mod accepted;
 mod key_schedule;
 pub mod key_trials;
 pub mod nightly;
@@ -76,7 +78,7 @@ pub fn node_facts(objects: &Objects, vacated: &BTreeSet<String>) -> BTreeMap<Str
             Some(_) if vacated.contains(name) => Readiness::Vacated,
             Some(_) => Readiness::Lost,
         };
-        let facts = NodeFacts { readiness, is_for_storage: node.is_labelled, heartbeat_s: node.heartbeat_s };
+        let facts = NodeFacts { readiness, is_for_storage: node.is_labelled, heartbeat: node.heartbeat.clone() };
         all.insert(name.clone(), facts);
     }
     all
@@ -97,7 +99,8 @@ pub fn volume_facts(objects: &Objects, key_of: impl Fn(&WatchedVolume) -> KeySta
             is_given_up: is_secret_forgotten && objects.pvcs.is_some() && objects.holder_of(volume).is_none(),
             key: key_of(volume),
             coverage: nightly::coverage(objects, volume),
-            backed_up_s: volume.backed_up_s,
+            backed_up_s: volume.backup.as_ref().map(|note| note.time_s),
+            is_backup_lost: volume.backup.as_ref().is_some_and(|note| note.is_lost),
             backup_begun_s: of_backups.map(|snapshot| snapshot.taken_s).max(),
         };
         all.insert(volume.view.volume, facts);

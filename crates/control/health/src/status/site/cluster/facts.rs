@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::status::ReadError;
+use crate::status::acceptance::Accepted;
 use crate::status::disks::data::Scrubs;
 use manager::operations::backup::NightlyJob;
 use upkeep::Waiting;
@@ -13,6 +14,7 @@ use upkeep::Waiting;
 /// All that a status needs of a cluster.
 pub struct ClusterFacts {
     pub disks: DiskFacts,
+    pub accepted: Accepted,
     pub waiting: Result<Waiting, ReadError>,
     /// `None` if the driver's controller has never run.
     pub controller: Result<Option<ControllerFacts>, ReadError>,
@@ -49,7 +51,15 @@ pub struct NodeFacts {
     pub readiness: Readiness,
     pub is_for_storage: bool,
     /// The last heartbeat of the node's driver. `None` if that has never sent one.
-    pub heartbeat_s: Option<u64>,
+    pub heartbeat: Option<Heartbeat>,
+}
+
+/// What the driver of a node has said.
+#[derive(Clone, PartialEq)]
+pub struct Heartbeat {
+    pub time_s: u64,
+    /// What keeps each failing volume from its pod, by `NAMESPACE/NAME`.
+    pub troubles: BTreeMap<String, String>,
 }
 
 /// Whether Kubernetes has lost a node.
@@ -76,6 +86,8 @@ pub struct VolumeFacts {
     pub coverage: Coverage,
     /// When a job has last backed the volume up without finding damage. Jobs of release 0.9.0 do not note that.
     pub backed_up_s: Option<u64>,
+    /// True if that backup was deleted since, or its target was found to have damaged ones.
+    pub is_backup_lost: bool,
     /// When the newest snapshot for a backup was taken. That backup need not have ended.
     pub backup_begun_s: Option<u64>,
 }

@@ -15,9 +15,11 @@ pub(super) fn prove(disk: SiteDisk<'_>, volume: &VolumeFacts) -> Proof {
     let describe = format!("kubectl -n {} describe volumes.sealblk.io {}", volume.namespace, volume.name);
     match &volume.key {
         KeyState::Fits => Proof::proven("the key in its Secret fits a copy in sync"),
-        KeyState::FitsForController => Proof::proven("the key in its Secret fitted when sealblk-csi last tried it"),
+        KeyState::FitsForController => Proof::proven(
+            "the key in its Secret fitted when sealblk-csi last tried it, which it does every ten minutes",
+        ),
         KeyState::Missing if volume.is_given_up && !volume.is_retired && served::server(disk).is_none() => {
-            Problem::Shredded.into()
+            Problem::Shredded { handle: format!("{}/{}", volume.namespace, volume.name) }.into()
         }
         KeyState::Missing => Problem::SecretLost { describe }.into(),
         KeyState::Wrong => Problem::SecretWrong { describe }.into(),

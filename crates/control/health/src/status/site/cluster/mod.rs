@@ -16,8 +16,10 @@ use admin::snapshots::now_s;
 use upkeep::{Waiting, WaitingWorkload};
 
 pub use facts::{
-    ClusterFacts, ControllerFacts, Coverage, DiskFacts, KeyState, NodeFacts, Readiness, UpkeepFacts, VolumeFacts,
+    ClusterFacts, ControllerFacts, Coverage, DiskFacts, Heartbeat, KeyState, NodeFacts, Readiness, UpkeepFacts,
+    VolumeFacts,
 };
+pub use served::trouble_of_process;
 
 pub(super) fn judge(facts: &ClusterFacts, report: &mut Report) {
     report.is_cluster = true;
@@ -46,11 +48,21 @@ pub fn prove_volume(disk: SiteDisk<'_>, facts: &DiskFacts) -> DiskProofs {
     };
     DiskProofs {
         served: served::prove(disk, volume, facts),
-        copies: copies::prove(disk),
+        copies: copies::prove(disk).and(single_copy(disk, volume)),
         data: data::prove(disk, scrubs, |node| Proof::unknown(format!("{node} has its image"))),
         key: key::prove(disk, volume),
         backup: backup::prove(volume, facts),
     }
+}
+
+fn single_copy(disk: SiteDisk<'_>, volume: &VolumeFacts) -> Option<Problem> {
+    let remedy = if volume.is_of_driver {
+        "give its PVC the label storageos.com/replicas=2"
+    } else {
+        "see `sealblk disk add-member --help`"
+    };
+    let is_live = !disk.view.is_kept && !volume.is_retired;
+    (is_live && disk.health.wanted == 1).then(|| Problem::OneCopy { remedy: remedy.to_owned() })
 }
 
 /// Adds the problems of the driver's controller, and of its service on each node.
@@ -58,13 +70,13 @@ fn judge_drivers(facts: &ClusterFacts, report: &mut Report) {
     let problem = match &facts.controller {
         Ok(Some(controller)) => controller.problem(),
         Ok(None) => Some(Problem::NoController),
-        Err(error) => Some(Problem::unseen(error, "kubectl -n sealblk-system auth can-i get lease/sealblk-csi")),
+        Err(error) => Some(Problem::unseen(error, "apply deploy/tools of this release, whose account may read it")),
     };
     if let Some(problem) = problem {
         report.add(problem.of("sealblk-csi"));
     }
     for (name, node) in &facts.disks.nodes {
-        if (node.is_for_storage || node.heartbeat_s.is_some())
+        if (node.is_for_storage || node.heartbeat.is_some())
             && let Some(finding) = served::judge_driver(name, node)
         {
             report.add(finding);

@@ -4,7 +4,9 @@ use super::{DiskFacts, NodeFacts, Readiness, VolumeFacts};
 use crate::problem::{Finding, Problem};
 use crate::proof::Proof;
 use crate::status::disks::SiteDisk;
+use crate::status::host::served::problems_of_process;
 use admin::snapshots::now_s;
+use admin::volume_status::VolumeStatus;
 use model::{ClaimKind, NodeName};
 use upkeep::{Condition, Outlook};
 
@@ -38,7 +40,25 @@ pub(super) fn prove(disk: SiteDisk<'_>, volume: &VolumeFacts, facts: &DiskFacts)
     if disk.health.origin.is_some_and(|count| count.in_sync == 0) {
         proof.add(Proof::failed("no copy of its origin answers"));
     }
-    proof
+    proof.and(troubles_on_nodes(volume, facts))
+}
+
+/// What the drivers of the nodes that are ready have said against a volume.
+fn troubles_on_nodes(volume: &VolumeFacts, facts: &DiskFacts) -> Vec<Problem> {
+    let id = format!("{}/{}", volume.namespace, volume.name);
+    let mut problems = Vec::new();
+    for (name, node) in facts.nodes.iter().filter(|(_, node)| node.readiness == Readiness::Ready) {
+        if let Some(reason) = node.heartbeat.as_ref().and_then(|beat| beat.troubles.get(&id)) {
+            problems.push(Problem::DiskFails { node: name.clone(), reason: reason.clone() });
+        }
+    }
+    problems
+}
+
+/// What keeps a guest from a process that answers, for the heartbeat of its node.
+pub fn trouble_of_process(status: &VolumeStatus) -> Option<String> {
+    let problem = problems_of_process("", status).into_iter().next()?;
+    Some(problem.without_subject().description)
 }
 
 /// The node that serves a volume now. A repair or a command uses the copies, too.
@@ -49,7 +69,7 @@ pub(super) fn server(disk: SiteDisk<'_>) -> Option<&NodeName> {
 
 /// Judges the driver of a node that is ready.
 pub(super) fn judge_driver(name: &str, node: &NodeFacts) -> Option<Finding> {
-    let problem = match node.heartbeat_s {
+    let problem = match node.heartbeat.as_ref().map(|beat| beat.time_s) {
         _ if node.readiness != Readiness::Ready => return None,
         Some(time_s) if now_s().abs_diff(time_s) <= HEARTBEAT_AGE_MAX_S => return None,
         Some(_) => Problem::DriverStopped { node: name.to_owned() },
