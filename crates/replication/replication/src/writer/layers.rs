@@ -30,6 +30,8 @@ pub struct LayersToCopy {
     pub has_unproven: bool,
     /// True if the members have read different bytes in some layer.
     pub is_unequal: bool,
+    /// True if three or more members have voted on some layer, and no majority agrees.
+    pub lacks_majority: bool,
 }
 
 /// What is known about the top layer of a piece.
@@ -144,8 +146,10 @@ impl Writer {
             let mut differing = comparison.differing;
             differing.layers.sort_unstable_by(|one, other| other.cmp(one));
             differing.layers.dedup();
+            let abstaining = if self.reconcile.has_piece(number) { self.abstaining() } else { MemberSet::EMPTY };
             for answers in comparison.digests.values() {
-                let verdict = weigh(answers, None, MemberSet::EMPTY);
+                let verdict = weigh(answers, None, abstaining);
+                differing.lacks_majority |= verdict.right.is_empty() && verdict.readable.without(abstaining).len() >= 3;
                 let outvoted =
                     if verdict.right.is_empty() { MemberSet::EMPTY } else { verdict.readable.without(verdict.right) };
                 differing.doubted = differing.doubted.or(outvoted).or(verdict.unreadable);

@@ -5,7 +5,8 @@
 //! them to the others. Any copy will do as the source, because the guest has not seen those bytes since. A request of
 //! the guest waits only for the pieces that it touches, and moves them to the front.
 //!
-//! A copy without checksums may have rot, so a copy that a majority outvotes is the last choice. A block that the source
+//! A copy without checksums may have rot, so a copy that a majority outvotes is the last choice. A piece without a
+//! majority is halved, down to single blocks, as each copy may be wrong in another one. A block that the source
 //! cannot read comes from another copy, and is written to the source, too. That holds for unproven blocks as well. A piece
 //! that differs and has such blocks is first settled by a check (see `scrub::unproven`). So is any piece that differs after
 //! all copies have restarted: one of them may have gone back in time, and the check saves the blocks in dispute.
@@ -51,6 +52,10 @@ struct ReconcilePiece {
     offset: u64,
     len: u64,
     state: PieceState,
+    /// The range that is being compared and copied: the whole piece, unless that has had no majority.
+    section: Range<u64>,
+    /// The sections that follow, the next one last.
+    later_sections: Vec<Range<u64>>,
     /// The layer that is being copied, and those that follow; none without snapshots.
     layer: Option<Layer>,
     to_copy: LayersToCopy,
@@ -223,6 +228,8 @@ impl Writer {
             offset,
             len,
             state: PieceState::Reading,
+            section: offset..offset + len,
+            later_sections: Vec::new(),
             layer: None,
             to_copy,
             parts: Vec::new(),
@@ -243,8 +250,25 @@ impl Writer {
         if needs_check && !self.reconcile.checked.contains_key(&piece.offset) {
             return self.check_reconcile_piece(number);
         }
+        let block_bytes = u64::from(self.settings.scrub_block_bytes);
+        let Range { start, end } = piece.section;
+        if to_copy.lacks_majority && end - start > block_bytes && self.view.upkeep.sums != Some(true) {
+            piece.later_sections.extend(halves(start..end, block_bytes));
+            return self.compare_next_section(number);
+        }
         piece.to_copy = to_copy;
         self.reconcile_next_part(number);
+    }
+
+    fn compare_next_section(&mut self, number: u64) {
+        if !self.can_reconcile() {
+            return self.end_reconcile_piece(number, false);
+        }
+        let Some(piece) = self.reconcile.pieces.get_mut(&number) else { return };
+        let Some(Range { start, end }) = piece.later_sections.pop() else { return };
+        piece.section = start..end;
+        piece.state = PieceState::Reading;
+        self.compare_layers(number, self.in_sync(), TopLayer::MayDiffer, start, end - start);
     }
 
     /// Gives a piece to a check, after which it begins anew.
@@ -270,12 +294,17 @@ impl Writer {
             piece.parts.pop();
             piece.failed = MemberSet::EMPTY;
         }
-        let is_done = piece.parts.is_empty() && piece.to_copy.is_empty();
+        let is_section_done = piece.parts.is_empty() && piece.to_copy.is_empty();
+        let is_done = is_section_done && piece.later_sections.is_empty();
+        if is_section_done && !is_done && self.may_go_on(&piece.to_copy) {
+            self.reconcile.pieces.insert(number, piece);
+            return self.compare_next_section(number);
+        }
         if piece.parts.is_empty()
             && let Some(layer) = self.next_layer(&mut piece.to_copy)
         {
             piece.layer = self.name_of(layer);
-            piece.parts.push(piece.offset..piece.offset + piece.len);
+            piece.parts.push(piece.section.clone());
         }
         let source = self.source_of(&piece).filter(|_| self.can_reconcile() && self.may_go_on(&piece.to_copy));
         let (Some(part), Some(source)) = (piece.parts.last(), source) else {
@@ -329,10 +358,7 @@ impl Writer {
         let block_bytes = u64::from(self.settings.scrub_block_bytes);
         let Some(piece) = self.reconcile.pieces.get_mut(&number) else { return };
         match piece.parts.pop_if(|part| part.end - part.start > block_bytes) {
-            Some(part) => {
-                let middle = part.start + ((part.end - part.start) / 2).next_multiple_of(block_bytes);
-                piece.parts.extend([middle..part.end, part.start..middle]);
-            }
+            Some(part) => piece.parts.extend(halves(part, block_bytes)),
             None => {
                 piece.failed.insert(member);
                 piece.is_unproven |= errno == UNPROVEN;
@@ -398,6 +424,12 @@ impl Writer {
             self.end_survey(Surveyor::Reconcile);
         }
     }
+}
+
+/// The halves of a range of several blocks, the first one last.
+fn halves(range: Range<u64>, block_bytes: u64) -> [Range<u64>; 2] {
+    let middle = range.start + ((range.end - range.start) / 2).next_multiple_of(block_bytes);
+    [middle..range.end, range.start..middle]
 }
 
 /// How often a piece is checked before its unproven blocks count as unreadable.

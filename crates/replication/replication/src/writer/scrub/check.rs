@@ -296,7 +296,7 @@ impl Writer {
     }
 
     /// The new members whose copies have not been compared with the others yet.
-    fn abstaining(&self) -> MemberSet {
+    pub(in crate::writer) fn abstaining(&self) -> MemberSet {
         self.view.awaited_comparisons().filter_map(|pair| self.view.member_on(&pair.new)).collect()
     }
 

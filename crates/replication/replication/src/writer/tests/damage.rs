@@ -94,6 +94,16 @@ fn after_a_crash_an_outvoted_copy_is_not_the_source() {
 }
 
 #[test]
+fn after_a_crash_each_block_comes_from_its_own_majority() {
+    let mut bench = Bench::claim_with(Some(MemberIndex(0)), &[1, 1, 1], true, FailureMode::AlwaysOn);
+    bench.wrong = vec![(0, 0, Wrong::Differs(7)), (1, 512, Wrong::Differs(8)), (2, 1024, Wrong::Differs(9))];
+    bench.run();
+    bench.pass(SETTLE_US);
+    assert!(bench.wrong.is_empty(), "a difference has spread: {:?}", bench.repairing());
+    assert_eq!(bench.writer.unreconciled_regions(), 0);
+}
+
+#[test]
 fn outvoted_block_is_overwritten_only_after_it_was_saved() {
     let mut bench = Bench::serving(&[1, 1, 1], false);
     bench.writer.set_knows_sums(MemberIndex(1), true);
