@@ -20,7 +20,7 @@ use tls::Configs;
 use upkeep::VolumeLabel;
 
 /// The cluster of this pod, or of a kubeconfig.
-pub struct ListedCluster(ClusterSite);
+pub struct ListedCluster(Box<ClusterSite>);
 
 impl ListedCluster {
     /// `None` if neither `access` nor the environment names a cluster.
@@ -30,7 +30,7 @@ impl ListedCluster {
             return None;
         }
         let cluster = Cluster { access: access.clone(), patience: Cluster::PATIENCE, stop: None };
-        Some(ListedCluster(ClusterSite::new(cluster)))
+        Some(ListedCluster(Box::new(ClusterSite::new(cluster))))
     }
 
     pub fn read(&mut self) -> Result<Site, CliError> {
