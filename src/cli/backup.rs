@@ -14,7 +14,10 @@ mod run;
 pub(super) mod upkeep;
 mod verify;
 
+use std::collections::HashMap;
+
 use clap::{Args, Subcommand};
+use uuid::Uuid;
 
 use super::cluster::ListedCluster;
 use super::disk::host::this_host;
@@ -22,6 +25,7 @@ use super::{CliError, cluster, usage};
 use backup::{Archive, BackupError, Target, TargetPlace};
 use cluster_names::Access;
 use host_disks::wrapping::{self, ArchiveEvent};
+use manager::operations::backup::is_place_of;
 
 #[derive(Subcommand)]
 pub enum BackupCommand {
@@ -101,11 +105,19 @@ fn note_archive(target: &Target, archive: Archive<'_>, event: ArchiveEvent) {
     }
 }
 
-/// The cluster of this pod or of `KUBECONFIG`, unless an archive is known to be that of a host's disk.
-fn cluster_of(archive: Archive<'_>) -> Option<ListedCluster> {
-    let cluster = ListedCluster::find(&Access::default())?;
-    let is_of_host = matches!(archive.newest_usable_manifest(), Ok(Some(manifest)) if manifest.disk.pvc.is_none());
-    (!is_of_host).then_some(cluster)
+/// Whether a target is that of a cluster's nightly job. `None` without the variable that the job and the pod for commands have.
+pub(super) fn is_target_of_job(target: &Target) -> Option<bool> {
+    std::env::var("TARGET").ok().map(|place| is_place_of(&place, target))
+}
+
+/// Tells a cluster's status what the job's target has now. `damaged` counts the damaged backups of the volumes that were read.
+fn note_in_cluster(target: &Target, damaged: &HashMap<Uuid, usize>) {
+    if is_target_of_job(target) == Some(true)
+        && let Some(mut cluster) = ListedCluster::find(&Access::default())
+        && let Err(error) = cluster.note_backups(target, damaged)
+    {
+        log::warn!("`sealblk status` learns of this only in the next night: {error}");
+    }
 }
 
 /// Tells `sealblk status` of which disks a target has lost all backups.

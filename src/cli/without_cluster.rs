@@ -1,5 +1,6 @@
 //! The module `cluster` of a program without that feature: its commands take any arguments, and refuse.
 
+use std::collections::HashMap;
 use std::ffi::OsString;
 use std::sync::Arc;
 
@@ -7,7 +8,7 @@ use clap::Args;
 use uuid::Uuid;
 
 use super::CliError;
-use backup::{BackupId, Target};
+use backup::Target;
 use cluster_names::name::Namespace;
 use cluster_names::{Access, WithoutCluster};
 use health::status::acceptance::Accepted;
@@ -85,8 +86,8 @@ impl ListedCluster {
         match *self {}
     }
 
-    pub fn note_lost_backup(self, _: &Target, _: Uuid, _: Option<BackupId>) {
-        match self {}
+    pub fn note_backups(&mut self, _: &Target, _: &HashMap<Uuid, usize>) -> Result<(), CliError> {
+        match *self {}
     }
 
     pub fn label(&self, _: &View) -> VolumeLabel {

@@ -173,7 +173,7 @@ fn back_up_first_cluster() -> Saved {
 fn backup_is_proven_while_it_is_fresh_and_scheduled(platform: &Platform<'_>, vms: &str, disk: &Volume) {
     let cluster = platform.cluster;
     await_proof(cluster, &disk.name, "BackupProven", "True Proven");
-    let long_ago = json!({"target": "/a", "id": "b", "time_s": 1, "is_lost": false}).to_string();
+    let long_ago = json!({"seen_s": 1, "newest_s": 1, "has_damage": false}).to_string();
     let long_ago = json!({"metadata": {"annotations": {"sealblk.io/last-backup": long_ago}}});
     cluster.patch(SYSTEM, &format!("volumes.sealblk.io/{}", disk.name), &long_ago);
     await_proof(cluster, &disk.name, "BackupProven", "False PvcBackupOld");
@@ -202,9 +202,16 @@ fn lost_backup_is_not_proven(site: &Site<'_>, vms: &str, files: &Volume) {
     let in_tools = |words: &[&str]| {
         let mut command = site.platform.fixture.cluster.command("backup");
         command.args(words).arg(nightly.path()).env("KUBECONFIG", cluster.kubeconfig(SYSTEM, "sealblk-tools"));
+        command.env("TARGET", nightly.path());
         command
     };
-    succeed(&mut in_tools(&["delete", &back_up(&nightly)]));
+    // A job of release 0.9.0 leaves no note.
+    cluster.kubectl(&["-n", SYSTEM, "annotate", "volumes.sealblk.io", &files.name, "sealblk.io/last-backup-"]);
+    fail(&mut in_tools(&["verify"]));
+    await_proof(cluster, &files.name, "BackupProven", "False PvcBackupLost");
+    let only = back_up(&nightly);
+    await_proof(cluster, &files.name, "BackupProven", "True Proven");
+    succeed(&mut in_tools(&["delete", &only]));
     await_proof(cluster, &files.name, "BackupProven", "False PvcBackupLost");
     back_up(&nightly);
     await_proof(cluster, &files.name, "BackupProven", "True Proven");

@@ -4,6 +4,7 @@
 use std::fs;
 use std::process::Command;
 
+use csi::messages::NodeUnpublishVolumeRequest;
 use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
 use support::cluster::Cluster;
@@ -133,6 +134,17 @@ fn driver_is_upgraded_and_stops(fixture: &mut Fixture, id: &str) {
     kill_process(process.unwrap(), Signal::STOP).unwrap();
     await_proof(&cluster, "pvc-1", "ServedProven", "False DiskFails");
     kill_process(process.unwrap(), Signal::CONT).unwrap();
+
+    let pod = fixture.path("pod");
+    fixture.node(0).succeed::<()>("Node/NodePublishVolume", &fixture.publish_request(id, &pod));
+    fixture.kill_driver("node-0");
+    kill_process(process.unwrap(), Signal::KILL).unwrap();
+    wait_until("the end of the pod's folder", || fs::read_dir(&pod).is_err());
+    let node = fixture.start_node_as_kubelet(0);
+    await_status(fixture, "a pod has lost the disk's folder");
+    let request = NodeUnpublishVolumeRequest { volume_id: id.to_owned(), target_path: pod.display().to_string() };
+    wait_until("the end of the pod", || node.call::<()>("Node/NodeUnpublishVolume", &request).is_ok());
+    guest.reconnect(&fixture.disks(0)[0].join("blk"));
     fixture.kill_driver("node-0");
     fixture.start_node_as_kubelet(0);
     await_proof(&cluster, "pvc-1", "ServedProven", "True Proven");

@@ -1,5 +1,7 @@
 //! `sealblk backup prune` and `sealblk backup delete`: delete backups, and free their space.
 
+use std::collections::HashMap;
+
 use clap::{ArgGroup, Args};
 use serde::Serialize;
 use uuid::Uuid;
@@ -270,11 +272,8 @@ pub fn delete(args: &DeleteArgs) -> Result<(), CliError> {
     }
     let target = args.target.open()?;
     let found = find_even_unfinished(&target, &args.backup)?;
-    let cluster = super::cluster_of(found.archive);
     backup::delete::delete(found.archive, found.id)?;
-    if let Some(cluster) = cluster {
-        cluster.note_lost_backup(&target, found.archive.volume, Some(found.id));
-    }
+    super::note_in_cluster(&target, &HashMap::new());
     note_archive(&target, found.archive, ArchiveEvent::Deleted);
     output::show(&format!("deleted {}\n", args.backup))?;
     match sweep(found.archive, &[found.id]) {

@@ -1,5 +1,6 @@
 //! `sealblk backup verify`: reads backups back, and checks them.
 
+use std::collections::HashMap;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -83,6 +84,8 @@ pub fn run(args: &VerifyArgs) -> Result<(), CliError> {
     let mut keys = Keys { key, namespace_keys, ring: ring.or_else(ring_of_host), is_key_required };
     let target = args.target.open()?;
     super::note_missing_archives(&target);
+    let mut damage = HashMap::new();
+    super::note_in_cluster(&target, &damage);
     let mut verdicts = Vec::new();
     let mut progress = OperationProgress::default();
     let mut failures = Failures::default();
@@ -97,7 +100,7 @@ pub fn run(args: &VerifyArgs) -> Result<(), CliError> {
                 Err(error) => return Err(error.into()),
             };
         }
-        let judged = judge(&target, archive, &keys, &mut progress);
+        let judged = judge(&target, archive, &keys, &mut damage, &mut progress);
         progress.end_phase();
         match judged {
             Ok(judged) => {
@@ -109,6 +112,7 @@ pub fn run(args: &VerifyArgs) -> Result<(), CliError> {
             Err(error) => failures.note_of_archive(archive, &target, error.into())?,
         }
     }
+    super::note_in_cluster(&target, &damage);
     if args.json {
         output::print(&output::json(&verdicts))?;
     }
@@ -177,6 +181,7 @@ fn judge(
     target: &Target,
     archive: Archive<'_>,
     keys: &Keys,
+    damage: &mut HashMap<Uuid, usize>,
     progress: &mut OperationProgress,
 ) -> Result<Vec<Verdict>, BackupError> {
     let key_damage = damage_of_wrapped_key(archive, keys)?;
@@ -197,11 +202,7 @@ fn judge(
     if is_read {
         let damaged = reviewed.kept.iter().filter(|found| found.problem.is_some()).count() as u64;
         note_archive(target, archive, ArchiveEvent::Verified { damaged });
-        if damaged > 0
-            && let Some(cluster) = super::cluster_of(archive)
-        {
-            cluster.note_lost_backup(target, archive.volume, None);
-        }
+        damage.insert(archive.volume, damaged as usize);
     }
     let mut verdicts = Vec::new();
     for found in reviewed.kept {

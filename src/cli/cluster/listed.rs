@@ -1,5 +1,6 @@
 //! The cluster whose nodes and volumes a command lists.
 
+use std::collections::HashMap;
 use std::env;
 use std::sync::Arc;
 
@@ -7,7 +8,7 @@ use uuid::Uuid;
 
 use super::CommandError;
 use crate::cli::CliError;
-use backup::{BackupId, Target};
+use backup::Target;
 use cluster_names::Access;
 use csi::controller::ClusterSite;
 use health::status::acceptance::Accepted;
@@ -49,11 +50,8 @@ impl ListedCluster {
         Ok(self.0.change_accepted(edit).map_err(CommandError::Site)?)
     }
 
-    /// Tells the status that a backup was deleted, or without `deleted`, that some are damaged.
-    pub fn note_lost_backup(mut self, target: &Target, volume: Uuid, deleted: Option<BackupId>) {
-        if let Err(error) = self.0.note_lost_backup(target, volume, deleted) {
-            log::warn!("`sealblk status` learns of this only in the next night: {error}");
-        }
+    pub fn note_backups(&mut self, target: &Target, damaged: &HashMap<Uuid, usize>) -> Result<(), CliError> {
+        Ok(self.0.note_backups(target, damaged).map_err(CommandError::Site)?)
     }
 
     pub fn label(&self, view: &View) -> VolumeLabel {

@@ -3,6 +3,7 @@
 use clap::Args;
 
 use super::CommandError;
+use crate::cli::backup::is_target_of_job;
 use crate::cli::backup::partial::{PartialArg, list_lost};
 use crate::cli::backup::prune::KeepArgs;
 use crate::cli::backup::upkeep::{self, Rules};
@@ -10,7 +11,7 @@ use crate::cli::backup::{Failures, TargetArg, create, expire};
 use crate::cli::key_args::ClusterArgs;
 use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, TlsArgs, one_line, output, size, usage};
-use backup::{Archive, BackupError, Target};
+use backup::{Archive, BackupError};
 use csi::controller::backups::{
     BACKUP_LABEL, GivenKey, Outcome, PvcBackupError, PvcBackupRequest, PvcBackups, PvcName, PvcRestoreRequest,
     WantedPvcs, find_pvcs,
@@ -19,7 +20,6 @@ use keys::{Namespace, ObjectName};
 use manager::VolumeOptions;
 use manager::operations::Watcher;
 use manager::operations::backup::Days;
-use manager::operations::backup::is_place_of;
 use manager::options::{KeyOptions, own_name};
 
 #[derive(Args)]
@@ -107,7 +107,7 @@ pub fn back_up(args: PvcBackupArgs) -> Result<(), CliError> {
     let rules_checked = args.keep.retention().map_or(Ok(()), |retention| retention.check());
     let retention = if rules_checked.is_ok() { args.keep.retention() } else { None };
     let rules = Rules { retention, check: args.verify.check() };
-    let is_nightly = is_target_of_job(&target, &args);
+    let is_nightly = is_target_of_job(&target).unwrap_or(args.namespaces.is_empty());
     let mut failures = Failures::default();
     let mut progress = OperationProgress::default();
     for pvc in pvcs {
@@ -125,14 +125,6 @@ pub fn back_up(args: PvcBackupArgs) -> Result<(), CliError> {
     failures.into_result("PVCs could not be backed up and pruned, or have lost blocks or damaged backups")?;
     rules_checked.map_err(BackupError::Rules)?;
     expired
-}
-
-/// Whether a target is that of the nightly job. The job and the pod for commands have that in the variable `TARGET`.
-fn is_target_of_job(target: &Target, args: &PvcBackupArgs) -> bool {
-    match std::env::var("TARGET") {
-        Ok(place) => is_place_of(&place, target),
-        Err(_) => args.namespaces.is_empty(),
-    }
 }
 
 fn choose_pvcs(cluster: &PvcBackups, args: &PvcBackupArgs) -> Result<Vec<PvcName>, CliError> {
@@ -175,10 +167,13 @@ fn look_after(
             let outcome = upkeep::run(request.target, manifest.disk.volume, rules, Some(*created), progress)?;
             outcome.result?;
             if is_nightly {
-                cluster.note_backup(&manifest, request.target, outcome.damaged > 0);
+                cluster.note_backup(&manifest, outcome.damaged > 0);
             }
             if outcome.damaged > 0 {
-                return Err(CliError::Backups(format!("{} of its backups are damaged", outcome.damaged)));
+                return Err(CliError::Backups(format!(
+                    "{} of its backups are damaged: see `sealblk backup verify` and `sealblk backup delete`",
+                    outcome.damaged
+                )));
             }
             Ok(())
         }

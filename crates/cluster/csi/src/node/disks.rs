@@ -33,6 +33,7 @@
 //! process locks the file `lock.next` until the old one has ended.
 
 mod bridge;
+mod dead_mounts;
 mod disk_log;
 mod shutdown;
 mod unstage;
@@ -398,6 +399,9 @@ impl NodeDisk<'_> {
         let mut folders = lock(&self.disks.folders);
         if !folders.contains_key(&self.volume) {
             // No process keeps an earlier mount alive.
+            if let Err(error) = self.note_dead_mounts() {
+                log::warn!("{}", error.message());
+            }
             unmount_all(&self.published())?;
             let connection = connection::mount(&self.published(), AllowedUsers::Everyone)?;
             folders.insert(self.volume.clone(), KeptFolder { connection, listener: None });

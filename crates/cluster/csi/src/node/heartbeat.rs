@@ -61,6 +61,9 @@ fn troubles_of(node: &NodeService, volumes: Vec<String>) -> BTreeMap<String, Str
             Ok(_) if matches!(disk.mapping().state(), MappingState::Broken(_)) => {
                 "its block device has failed".to_owned()
             }
+            Ok(_) if disk.dead_mounts().is_ok_and(|dead| !dead.is_empty()) => {
+                "a pod has lost the disk's folder, and has to be made anew".to_owned()
+            }
             Ok(Some(status)) => trouble_of_process(&status)?,
         };
         Some((volume, trouble))

@@ -440,9 +440,9 @@ problems! {
     PvcBackupOld => Backup,
         "no job has backed it up in time",
         "kubectl -n sealblk-system create job backup-$(date +%s) --from=cronjob/sealblk-backup";
-    /// The last nightly backup of a PVC was deleted, or a check has found damage.
+    /// The job's target has lost all backups of a PVC, or a check has found damage.
     PvcBackupLost => Backup,
-        "its last backup was deleted, or some of its backups are damaged",
+        "its backups are gone, or some are damaged",
         "kubectl -n sealblk-system create job backup-$(date +%s) --from=cronjob/sealblk-backup";
     /// A node's driver has release 0.9.0, lacks the kubelet's credentials, or has never run.
     NoHeartbeat => Warning,

@@ -30,7 +30,7 @@ pub struct LayersToCopy {
     pub has_unproven: bool,
     /// True if the members have read different bytes in some layer.
     pub is_unequal: bool,
-    /// True if three or more members have voted on some layer, and no majority agrees.
+    /// True if some layer differs, and no majority agrees among three or more members.
     pub lacks_majority: bool,
 }
 
@@ -149,7 +149,9 @@ impl Writer {
             let abstaining = if self.reconcile.has_piece(number) { self.abstaining() } else { MemberSet::EMPTY };
             for answers in comparison.digests.values() {
                 let verdict = weigh(answers, None, abstaining);
-                differing.lacks_majority |= verdict.right.is_empty() && verdict.readable.without(abstaining).len() >= 3;
+                let voters = verdict.readable.or(verdict.unreadable).without(abstaining);
+                differing.lacks_majority |=
+                    verdict.right.is_empty() && verdict.readable.len() >= 2 && voters.len() >= 3;
                 let outvoted =
                     if verdict.right.is_empty() { MemberSet::EMPTY } else { verdict.readable.without(verdict.right) };
                 differing.doubted = differing.doubted.or(outvoted).or(verdict.unreadable);

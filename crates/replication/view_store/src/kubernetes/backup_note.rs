@@ -8,15 +8,13 @@ use serde_json::json;
 use super::ClusterVolume;
 use crate::ViewStoreError;
 
-/// A backup that was complete, and had no damaged one beside it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// What the job, or a later command, has seen of a volume in the job's target. Times are in seconds since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupNote {
-    pub target: String,
-    pub id: String,
-    /// When the backup ended, in seconds since 1970.
-    pub time_s: u64,
-    /// True if a later command has deleted the backup, or has found damage.
-    pub is_lost: bool,
+    pub seen_s: u64,
+    /// The time of the newest backup. `None` if none is left.
+    pub newest_s: Option<u64>,
+    pub has_damage: bool,
 }
 
 impl BackupNote {

@@ -80,9 +80,8 @@ impl PvcBackups {
     }
 
     /// Tells the status of a backup by the nightly job, and whether damage was found beside it.
-    pub fn note_backup(&self, manifest: &Manifest, target: &Target, is_lost: bool) {
-        let note =
-            BackupNote { target: target.place().to_string(), id: manifest.id.to_string(), time_s: now_s(), is_lost };
+    pub fn note_backup(&self, manifest: &Manifest, has_damage: bool) {
+        let note = BackupNote { seen_s: now_s(), newest_s: Some(manifest.id.begun_s()), has_damage };
         let _runtime = self.runtime.enter();
         if let Some(name) = object_of(manifest)
             && let Err(error) = in_cluster(&name, &self.service.cluster).note_backup(&note)

@@ -15,10 +15,11 @@ use super::label_of;
 use super::proofs::key_trials::{KeyTester, Trial};
 use super::proofs::nightly::{BackupJob, JOB};
 use super::proofs::verdicts::stored_key;
-use super::proofs::{accepted, node_facts, volume_facts};
+use super::proofs::{accepted, node_facts, unnoted_backup_s, volume_facts};
 use super::watched::Objects;
 use crate::controller::lead;
-use backup::{BackupId, Target};
+use admin::snapshots::now_s;
+use backup::{Archive, BackupError, Target};
 use health::status::acceptance::Accepted;
 use health::status::answer_by;
 use health::status::gather::Question;
@@ -28,7 +29,6 @@ use keys::names::SYSTEM_NAMESPACE;
 use kubernetes::ConnectError;
 use kubernetes::name::system_namespace;
 use manager::in_cluster;
-use manager::operations::backup::is_place_of;
 use manager::site::Site;
 use model::NodeName;
 use tls::Configs;
@@ -64,6 +64,8 @@ pub enum SiteError {
     Lease(#[source] Box<kube::Error>),
     #[error("cannot change the ConfigMap {name}: {0}", name = accepted::NAME)]
     Accepted(#[source] Box<kube::Error>),
+    #[error(transparent)]
+    Backup(#[from] BackupError),
     #[error(transparent)]
     View(#[from] ViewStoreError),
 }
@@ -157,15 +159,24 @@ impl ClusterSite {
         self.request_one(async |client| accepted::change(client, edit).await, SiteError::Accepted)
     }
 
-    /// Corrects the note of a volume's last backup, if that is in this target. Without `deleted`, some backups are damaged.
-    pub fn note_lost_backup(&mut self, target: &Target, id: Uuid, deleted: Option<BackupId>) -> Result<(), SiteError> {
+    /// Corrects the notes of backups by what the job's target has now. `damaged` counts for the volumes that were read back.
+    pub fn note_backups(&mut self, target: &Target, damaged: &HashMap<Uuid, usize>) -> Result<(), SiteError> {
         self.read()?;
-        if let Some(volume) = self.volumes.get(&id)
-            && let Some(note) = volume.backup.clone()
-            && is_place_of(&note.target, target)
-            && deleted.is_none_or(|deleted| deleted.to_string() == note.id)
-        {
-            in_cluster(&volume.name, &self.cluster).note_backup(&BackupNote { is_lost: true, ..note })?;
+        for (id, volume) in &self.volumes {
+            let has_damage = match damaged.get(id) {
+                Some(count) => *count > 0,
+                None => volume.backup.is_some_and(|note| note.has_damage),
+            };
+            let unnoted_s = unnoted_backup_s(volume);
+            if volume.backup.is_none() && unnoted_s.is_none() {
+                continue;
+            }
+            let newest_s = Archive::new(target, *id).backups()?.finished.last().map(|backup| backup.begun_s());
+            let is_noted = |note: BackupNote| note.newest_s == newest_s && note.has_damage == has_damage;
+            if unnoted_s.is_some() || !volume.backup.is_some_and(is_noted) {
+                let note = BackupNote { seen_s: now_s(), newest_s, has_damage };
+                in_cluster(&volume.name, &self.cluster).note_backup(&note)?;
+            }
         }
         Ok(())
     }

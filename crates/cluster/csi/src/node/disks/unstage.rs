@@ -79,7 +79,7 @@ impl NodeDisk<'_> {
 }
 
 /// The mounts that show a disk's folder, or a part of it, in another place.
-fn other_mounts(folder: &Mounted) -> Result<Vec<Mounted>, Status> {
+pub(super) fn other_mounts(folder: &Mounted) -> Result<Vec<Mounted>, Status> {
     let mut table = mounts::all().map_err(of_device)?;
     table.retain(|mounted| mounted.device == folder.device && mounted.dir != folder.dir);
     Ok(table)

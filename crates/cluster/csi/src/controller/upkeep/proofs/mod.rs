@@ -89,7 +89,6 @@ pub fn volume_facts(objects: &Objects, key_of: impl Fn(&WatchedVolume) -> KeySta
     let mut all = HashMap::new();
     for volume in &objects.volumes {
         let is_secret_forgotten = volume.spec.pvc.as_ref().is_some_and(|holder| holder.namespace_uid.is_none());
-        let of_backups = volume.view.snapshots.iter().filter(|snapshot| is_of_backup(&snapshot.name));
         let facts = VolumeFacts {
             namespace: volume.name.namespace().to_owned(),
             name: volume.name.name().to_owned(),
@@ -99,13 +98,20 @@ pub fn volume_facts(objects: &Objects, key_of: impl Fn(&WatchedVolume) -> KeySta
             is_given_up: is_secret_forgotten && objects.pvcs.is_some() && objects.holder_of(volume).is_none(),
             key: key_of(volume),
             coverage: nightly::coverage(objects, volume),
-            backed_up_s: volume.backup.as_ref().map(|note| note.time_s),
-            is_backup_lost: volume.backup.as_ref().is_some_and(|note| note.is_lost),
-            backup_begun_s: of_backups.map(|snapshot| snapshot.taken_s).max(),
+            backed_up_s: volume.backup.and_then(|note| note.newest_s),
+            is_backup_lost: volume.backup.is_some_and(|note| note.has_damage || note.newest_s.is_none()),
+            backup_begun_s: unnoted_backup_s(volume),
         };
         all.insert(volume.view.volume, facts);
     }
     all
+}
+
+/// When the newest snapshot for a backup was taken, unless the volume has a later note of its backups.
+pub fn unnoted_backup_s(volume: &WatchedVolume) -> Option<u64> {
+    let of_backups = volume.view.snapshots.iter().filter(|snapshot| is_of_backup(&snapshot.name));
+    let taken_s = of_backups.map(|snapshot| snapshot.taken_s).max()?;
+    volume.backup.is_none_or(|note| note.seen_s < taken_s).then_some(taken_s)
 }
 
 /// A time in seconds since 1970.

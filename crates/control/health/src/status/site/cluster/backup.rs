@@ -50,7 +50,7 @@ fn prove_fresh(volume: &VolumeFacts, made_s: u64, job: &NightlyJob) -> Proof {
         return Problem::BackupJobFails { reason: JOB_FAILED.to_owned() }.of(OF_PVCS).into();
     }
     match last_s {
-        _ if volume.is_backup_lost && last_s == volume.backed_up_s => Problem::PvcBackupLost.into(),
+        _ if volume.is_backup_lost && by_snapshot.is_none() => Problem::PvcBackupLost.into(),
         Some(time_s) if is_old(time_s) => Problem::PvcBackupOld.into(),
         Some(time_s) if last_s == volume.backed_up_s => Proof::proven("a job has backed it up").at(time_s),
         Some(time_s) => Proof::proven("the job has succeeded since its backup began").at(time_s),

@@ -84,11 +84,11 @@ pub struct VolumeFacts {
     pub is_given_up: bool,
     pub key: KeyState,
     pub coverage: Coverage,
-    /// When a job has last backed the volume up without finding damage. Jobs of release 0.9.0 do not note that.
+    /// When a job has last backed the volume up. Jobs of release 0.9.0 do not note that.
     pub backed_up_s: Option<u64>,
-    /// True if that backup was deleted since, or its target was found to have damaged ones.
+    /// True if the target was last seen with no backup of the volume, or with a damaged one.
     pub is_backup_lost: bool,
-    /// When the newest snapshot for a backup was taken. That backup need not have ended.
+    /// When the newest snapshot for a backup was taken, if that was later. That backup need not have ended.
     pub backup_begun_s: Option<u64>,
 }
 
