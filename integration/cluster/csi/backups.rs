@@ -186,8 +186,6 @@ fn backup_is_proven_while_it_is_fresh_and_scheduled(platform: &Platform<'_>, vms
     cluster.kubectl(&["label", "namespace", vms, "sealblk.io/backup-"]);
     await_proof(cluster, &disk.name, "BackupProven", "True BackupsEnded");
     cluster.kubectl(&["label", "namespace", vms, "sealblk.io/backup=true"]);
-    let never = json!({"status": {"lastSuccessfulTime": null}}).to_string();
-    cluster.kubectl(&["-n", SYSTEM, "patch", "cronjob/sealblk-backup", "--subresource=status", "-p", &never]);
 }
 
 /// Gives the job another target, which then loses the backup of the PVC `files`.
@@ -209,6 +207,8 @@ fn lost_backup_is_not_proven(site: &Site<'_>, vms: &str, files: &Volume) {
     cluster.kubectl(&["-n", SYSTEM, "annotate", "volumes.sealblk.io", &files.name, "sealblk.io/last-backup-"]);
     fail(&mut in_tools(&["verify"]));
     await_proof(cluster, &files.name, "BackupProven", "False PvcBackupLost");
+    let never = json!({"status": {"lastSuccessfulTime": null}}).to_string();
+    cluster.kubectl(&["-n", SYSTEM, "patch", "cronjob/sealblk-backup", "--subresource=status", "-p", &never]);
     let only = back_up(&nightly);
     await_proof(cluster, &files.name, "BackupProven", "True Proven");
     succeed(&mut in_tools(&["delete", &only]));
@@ -218,6 +218,20 @@ fn lost_backup_is_not_proven(site: &Site<'_>, vms: &str, files: &Volume) {
     succeed(Command::new("find").arg(nightly.path()).args(["-size", "+1000k", "-delete"]));
     fail(&mut in_tools(&["verify"]));
     back_up(&other);
+    await_proof(cluster, &files.name, "BackupProven", "False PvcBackupLost");
+
+    back_up(&nightly);
+    await_proof(cluster, &files.name, "BackupProven", "True Proven");
+    succeed(Command::new("find").arg(nightly.path()).args([
+        "-path",
+        "*/backups/*",
+        "-exec",
+        "truncate",
+        "-s9",
+        "{}",
+        "+",
+    ]));
+    fail(&mut in_tools(&["verify", "--disk", &format!("{vms}/files")]));
     await_proof(cluster, &files.name, "BackupProven", "False PvcBackupLost");
 }
 

@@ -141,6 +141,10 @@ fn driver_is_upgraded_and_stops(fixture: &mut Fixture, id: &str) {
     kill_process(process.unwrap(), Signal::KILL).unwrap();
     wait_until("the end of the pod's folder", || fs::read_dir(&pod).is_err());
     let node = fixture.start_node_as_kubelet(0);
+    wait_until("a repeated call", || {
+        let is_published = node.call::<()>("Node/NodePublishVolume", &fixture.publish_request(id, &pod)).is_ok();
+        is_published && fs::read_dir(&pod).is_ok()
+    });
     await_status(fixture, "a pod has lost the disk's folder");
     let request = NodeUnpublishVolumeRequest { volume_id: id.to_owned(), target_path: pod.display().to_string() };
     wait_until("the end of the pod", || node.call::<()>("Node/NodeUnpublishVolume", &request).is_ok());

@@ -273,7 +273,10 @@ pub fn delete(args: &DeleteArgs) -> Result<(), CliError> {
     let target = args.target.open()?;
     let found = find_even_unfinished(&target, &args.backup)?;
     backup::delete::delete(found.archive, found.id)?;
-    super::note_in_cluster(&target, &HashMap::new());
+    if super::is_target_of_job(&target) == Some(true) {
+        let damage = known_damage(found.archive).map(|count| (found.archive.volume, count));
+        super::note_in_cluster(&target, &HashMap::from_iter(damage));
+    }
     note_archive(&target, found.archive, ArchiveEvent::Deleted);
     output::show(&format!("deleted {}\n", args.backup))?;
     match sweep(found.archive, &[found.id]) {
@@ -282,6 +285,20 @@ pub fn delete(args: &DeleteArgs) -> Result<(), CliError> {
         Ok(Swept::Deleted { .. }) => Ok(()),
         Err(error) => Err(CliError::Backups(format!("the space returns only with a later prune: {error}"))),
     }
+}
+
+/// Counts the backups that are known to be damaged, without reading their data. `None` if the target fails.
+fn known_damage(archive: Archive<'_>) -> Option<usize> {
+    let request = Review {
+        check: Check::Unrecorded,
+        retention: None,
+        is_dry_run: true,
+        now_s: now_s(),
+        known_list: None,
+        given_up: GivenUp::default(),
+    };
+    let reviewed = review(archive, request, &mut OperationProgress::default()).ok()?;
+    Some(reviewed.kept.iter().filter(|verdict| verdict.problem.is_some()).count())
 }
 
 fn waiting_line(volume: Uuid, unfinished: BackupId) -> String {

@@ -165,10 +165,10 @@ fn look_after(
             create::report(&created)?;
             let manifest = created.manifest.clone();
             let outcome = upkeep::run(request.target, manifest.disk.volume, rules, Some(*created), progress)?;
-            outcome.result?;
             if is_nightly {
-                cluster.note_backup(&manifest, outcome.damaged > 0);
+                cluster.note_backup(&manifest, outcome.damaged > 0 || outcome.result.is_err());
             }
+            outcome.result?;
             if outcome.damaged > 0 {
                 return Err(CliError::Backups(format!(
                     "{} of its backups are damaged: see `sealblk backup verify` and `sealblk backup delete`",

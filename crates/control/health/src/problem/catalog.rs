@@ -443,7 +443,7 @@ problems! {
     /// The job's target has lost all backups of a PVC, or a check has found damage.
     PvcBackupLost => Backup,
         "its backups are gone, or some are damaged",
-        "kubectl -n sealblk-system create job backup-$(date +%s) --from=cronjob/sealblk-backup";
+        "kubectl -n sealblk-system create job backup-$(date +%s) --from=cronjob/sealblk-backup    # if damage stays, `sealblk backup verify` names what to `backup delete`";
     /// A node's driver has release 0.9.0, lacks the kubelet's credentials, or has never run.
     NoHeartbeat => Warning,
         "its driver has never sent a heartbeat, so it is not known to run",

@@ -162,16 +162,17 @@ impl ClusterSite {
     /// Corrects the notes of backups by what the job's target has now. `damaged` counts for the volumes that were read back.
     pub fn note_backups(&mut self, target: &Target, damaged: &HashMap<Uuid, usize>) -> Result<(), SiteError> {
         self.read()?;
+        let succeeded_s = self.backup_job()?.and_then(|job| job.state.succeeded_s);
         for (id, volume) in &self.volumes {
+            let unnoted_s = unnoted_backup_s(volume).filter(|begun_s| Some(*begun_s) <= succeeded_s);
+            if volume.backup.is_none() && unnoted_s.is_none() {
+                continue;
+            }
             let has_damage = match damaged.get(id) {
                 Some(count) => *count > 0,
                 None => volume.backup.is_some_and(|note| note.has_damage),
             };
-            let unnoted_s = unnoted_backup_s(volume);
-            if volume.backup.is_none() && unnoted_s.is_none() {
-                continue;
-            }
-            let newest_s = Archive::new(target, *id).backups()?.finished.last().map(|backup| backup.begun_s());
+            let newest_s = Archive::new(target, *id).newest_usable_manifest()?.map(|newest| newest.id.begun_s());
             let is_noted = |note: BackupNote| note.newest_s == newest_s && note.has_damage == has_damage;
             if unnoted_s.is_some() || !volume.backup.is_some_and(is_noted) {
                 let note = BackupNote { seen_s: now_s(), newest_s, has_damage };
