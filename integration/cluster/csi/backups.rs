@@ -216,6 +216,7 @@ fn lost_backup_is_not_proven(site: &Site<'_>, vms: &str, files: &Volume) {
     back_up(&nightly);
     await_proof(cluster, &files.name, "BackupProven", "True Proven");
     succeed(Command::new("find").arg(nightly.path()).args(["-size", "+1000k", "-delete"]));
+    cluster.kubectl(&["-n", SYSTEM, "annotate", "volumes.sealblk.io", &files.name, "sealblk.io/last-backup-"]);
     fail(&mut in_tools(&["verify"]));
     back_up(&other);
     await_proof(cluster, &files.name, "BackupProven", "False PvcBackupLost");

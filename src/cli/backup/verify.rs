@@ -109,7 +109,12 @@ pub fn run(args: &VerifyArgs) -> Result<(), CliError> {
                 }
                 verdicts.extend(judged);
             }
-            Err(error) => failures.note_of_archive(archive, &target, error.into())?,
+            Err(error) => {
+                let noted = failures.note_of_archive(archive, &target, error.into());
+                noted.inspect_err(|_| super::note_in_cluster(&target, &damage))?;
+                damage.insert(archive.volume, 1);
+                note_archive(&target, archive, ArchiveEvent::Verified { damaged: 1 });
+            }
         }
     }
     super::note_in_cluster(&target, &damage);

@@ -166,7 +166,7 @@ fn look_after(
             let manifest = created.manifest.clone();
             let outcome = upkeep::run(request.target, manifest.disk.volume, rules, Some(*created), progress)?;
             if is_nightly {
-                cluster.note_backup(&manifest, outcome.damaged > 0 || outcome.result.is_err());
+                cluster.note_backup(&manifest, outcome.damaged > 0);
             }
             outcome.result?;
             if outcome.damaged > 0 {

@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
-use std::{fmt, fs, io};
+use std::{fmt, fs};
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -58,7 +58,8 @@ impl KeyRing {
             match load_key(&path) {
                 Ok(key) if KeyId::of(&key) == KeyId::of(&present) => {}
                 Ok(key) => earlier.push(key),
-                Err(KeyError::Read { source, .. }) if source.kind() == io::ErrorKind::NotFound => {}
+                // A rotation that ends removes the file, and then overwrites it under its readers.
+                Err(_) if matches!(path.try_exists(), Ok(false)) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -182,6 +183,21 @@ mod tests {
 
     fn key_from(first: u8) -> XtsKey {
         XtsKey::from_bytes(&bytes_from(first)).unwrap()
+    }
+
+    #[test]
+    fn earlier_key_that_is_destroyed_while_it_is_read_is_passed_over() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("key.yaml");
+        fs::write(&file, bytes_from(0)).unwrap();
+        let earlier = earlier_file(&file, KeyId(1));
+        assert!(std::process::Command::new("mkfifo").arg(&earlier).status().unwrap().success());
+        let loading = std::thread::spawn(move || KeyRing::load(&file).map(|ring| ring.earlier.len()));
+        let mut pipe = fs::File::create(&earlier).unwrap();
+        fs::remove_file(&earlier).unwrap();
+        std::io::Write::write_all(&mut pipe, &[0; 660]).unwrap();
+        drop(pipe);
+        assert_eq!(loading.join().unwrap().unwrap(), 0);
     }
 
     #[test]

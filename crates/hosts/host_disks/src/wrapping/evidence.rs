@@ -19,7 +19,7 @@ use manager::wrapped_keys::archive::{self, StoredKey};
 /// What a command has done with the backups of a volume.
 #[derive(Clone, Copy)]
 pub enum ArchiveEvent {
-    /// It has read them back, and so many are not whole.
+    /// It has checked them, and so many are not whole.
     Verified { damaged: u64 },
     /// It has deleted one.
     Deleted,
@@ -44,13 +44,15 @@ pub fn note_archive(host: &Host, target: &Target, volume: Uuid, event: ArchiveEv
     Look::take(host, target, Some(volume))?.store(host, &scheduled, known.as_ref())
 }
 
-/// Notes the scheduled disks of which a target has no backup at all.
+/// Notes the scheduled disks of which a target has no backup that can be read.
 pub fn note_missing_archives(host: &Host, target: &Target) -> Result<(), DiskError> {
     let scheduled = EntriesOfTarget::find(&host.root, target);
     let mut missing = Vec::new();
     for volume in scheduled.volumes() {
-        if Archive::new(target, volume).backups().map_err(ManagerError::from)?.finished.is_empty() {
-            missing.push(volume);
+        match Archive::new(target, volume).newest_usable_manifest() {
+            Ok(Some(_)) => {}
+            Err(error) if !target.is_directory() => return Err(ManagerError::from(error).into()),
+            Ok(None) | Err(_) => missing.push(volume),
         }
     }
     scheduled.change(|volume, state| {

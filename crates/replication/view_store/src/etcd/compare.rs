@@ -201,9 +201,9 @@ impl Witness {
     }
 }
 
-const COMPARE_TIME: Duration = Duration::from_millis(950);
+const COMPARE_TIME: Duration = Duration::from_millis(1600);
 /// The part of that time after which the members that have answered are compared without the others.
-const CONNECT_TIME: Duration = Duration::from_millis(700);
+const CONNECT_TIME: Duration = Duration::from_millis(1200);
 const LEARNER_LAG: Duration = Duration::from_millis(20);
 /// The size up to which all keys are compared. A larger etcd may be shared with other programs.
 const SMALL_DATABASE_BYTES: i64 = 4 << 20;

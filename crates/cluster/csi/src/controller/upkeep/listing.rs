@@ -163,23 +163,30 @@ impl ClusterSite {
     pub fn note_backups(&mut self, target: &Target, damaged: &HashMap<Uuid, usize>) -> Result<(), SiteError> {
         self.read()?;
         let succeeded_s = self.backup_job()?.and_then(|job| job.state.succeeded_s);
+        let mut outcome = Ok(());
         for (id, volume) in &self.volumes {
             let unnoted_s = unnoted_backup_s(volume).filter(|begun_s| Some(*begun_s) <= succeeded_s);
-            if volume.backup.is_none() && unnoted_s.is_none() {
+            if volume.backup.is_none() && unnoted_s.is_none() && !damaged.contains_key(id) {
                 continue;
             }
             let has_damage = match damaged.get(id) {
                 Some(count) => *count > 0,
                 None => volume.backup.is_some_and(|note| note.has_damage),
             };
-            let newest_s = Archive::new(target, *id).newest_usable_manifest()?.map(|newest| newest.id.begun_s());
+            let newest_s = match Archive::new(target, *id).newest_usable_manifest() {
+                Ok(newest) => newest.map(|newest| newest.id.begun_s()),
+                Err(_) if target.is_directory() => None,
+                // A bucket that fails at one list fails at all, after minutes of attempts each.
+                Err(error) => return Err(error.into()),
+            };
             let is_noted = |note: BackupNote| note.newest_s == newest_s && note.has_damage == has_damage;
             if unnoted_s.is_some() || !volume.backup.is_some_and(is_noted) {
                 let note = BackupNote { seen_s: now_s(), newest_s, has_damage };
-                in_cluster(&volume.name, &self.cluster).note_backup(&note)?;
+                let noted = in_cluster(&volume.name, &self.cluster).note_backup(&note);
+                outcome = outcome.and(noted);
             }
         }
-        Ok(())
+        Ok(outcome?)
     }
 
     /// Reads the CronJob of the nightly backups. `None` if the cluster has none.

@@ -44,6 +44,8 @@ pub(super) fn prove(volume: &VolumeFacts, facts: &DiskFacts) -> Proof {
 /// Proves the backup of a PVC that the job covers, and that was made at `made_s`.
 fn prove_fresh(volume: &VolumeFacts, made_s: u64, job: &NightlyJob) -> Proof {
     let is_old = |time_s: u64| now_s().saturating_sub(time_s) > BACKUP_AGE_MAX_S;
+    // A backup has the time of its beginning, and the next one may take hours.
+    let is_next_due = job.is_running && job.succeeded_s.is_some_and(|time_s| !is_old(time_s));
     let by_snapshot = volume.backup_begun_s.filter(|begun_s| Some(*begun_s) <= job.succeeded_s);
     let last_s = volume.backed_up_s.max(by_snapshot);
     if has_failed(job) && Some(last_s.unwrap_or(made_s)) < job.scheduled_s {
@@ -51,7 +53,9 @@ fn prove_fresh(volume: &VolumeFacts, made_s: u64, job: &NightlyJob) -> Proof {
     }
     match last_s {
         _ if volume.is_backup_lost && by_snapshot.is_none() => Problem::PvcBackupLost.into(),
-        Some(time_s) if is_old(time_s) => Problem::PvcBackupOld.into(),
+        Some(time_s) if is_old(time_s.saturating_add(if is_next_due { DAY_S } else { 0 })) => {
+            Problem::PvcBackupOld.into()
+        }
         Some(time_s) if last_s == volume.backed_up_s => Proof::proven("a job has backed it up").at(time_s),
         Some(time_s) => Proof::proven("the job has succeeded since its backup began").at(time_s),
         // Nothing says since when a namespace has its label. But a job that succeeds has passed over no PVC.
@@ -81,6 +85,7 @@ fn unseen_job(error: &ReadError) -> Finding {
     Problem::unseen(error, "kubectl -n sealblk-system auth can-i get cronjob/sealblk-backup").of(OF_PVCS)
 }
 
+const DAY_S: u64 = 24 * 3600;
 const JOB_FAILED: &str = "the last job has failed, or has found damaged backups";
 const OF_PVCS: &str = "backups of PVCs";
 
