@@ -12,7 +12,7 @@ use crate::cli::{CliError, one_line, output, shell_word, usage};
 use admin::snapshots::now_s;
 use backup::review::{Check, GivenUp, Review, Reviewed, Swept, review, sweep};
 use backup::{Archive, BackupError, BackupId, Retention, Target};
-use host_disks::wrapping::ArchiveEvent;
+use host_disks::wrapping::{ArchiveEvent, known_damage};
 use manager::operations::backup::{BackupRef, Surplus, archives_of, find_even_unfinished};
 use manager::words::counted;
 
@@ -122,6 +122,10 @@ pub fn run(args: &PruneArgs) -> Result<(), CliError> {
     let target = args.target.open()?;
     let mut failures = Failures::default();
     let mut reports = Vec::new();
+    if !args.dry_run {
+        super::note_missing_archives(&target);
+        super::note_in_cluster(&target, &HashMap::new());
+    }
     for archive in archives_of(&target, args.disk.as_deref())? {
         let pruned =
             count_given_up(archive, args).and_then(|given_up| Ok((given_up, prune(archive, retention, args)?)));
@@ -279,7 +283,7 @@ pub fn delete(args: &DeleteArgs) -> Result<(), CliError> {
     let found = find_even_unfinished(&target, &args.backup)?;
     backup::delete::delete(found.archive, found.id)?;
     if super::is_target_of_job(&target) == Some(true) {
-        let damage = known_damage(found.archive).map(|count| (found.archive.volume, count));
+        let damage = known_damage(found.archive).map(|count| (found.archive.volume, count as usize));
         super::note_in_cluster(&target, &HashMap::from_iter(damage));
     }
     note_archive(&target, found.archive, ArchiveEvent::Deleted);
@@ -290,20 +294,6 @@ pub fn delete(args: &DeleteArgs) -> Result<(), CliError> {
         Ok(Swept::Deleted { .. }) => Ok(()),
         Err(error) => Err(CliError::Backups(format!("the space returns only with a later prune: {error}"))),
     }
-}
-
-/// Counts the backups that are known to be damaged, without reading their data. `None` if the target fails.
-fn known_damage(archive: Archive<'_>) -> Option<usize> {
-    let request = Review {
-        check: Check::Unrecorded,
-        retention: None,
-        is_dry_run: true,
-        now_s: now_s(),
-        known_list: None,
-        given_up: GivenUp::default(),
-    };
-    let reviewed = review(archive, request, &mut OperationProgress::default()).ok()?;
-    Some(reviewed.kept.iter().filter(|verdict| verdict.problem.is_some()).count())
 }
 
 fn waiting_line(volume: Uuid, unfinished: BackupId) -> String {

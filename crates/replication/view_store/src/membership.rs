@@ -8,7 +8,7 @@ pub trait Membership: Send {
     /// Lists the members, and asks each for its condition. Ends within three seconds, also without a majority.
     fn survey(&mut self) -> Result<EtcdSurvey, ViewStoreError>;
 
-    /// Compares the data of the members that have answered a survey, at one revision. Ends within a second.
+    /// Compares the data of the members that have answered a survey, at one revision. Ends within two seconds.
     fn compare(&mut self, survey: &EtcdSurvey) -> Agreement;
 
     /// Adds a member that does not vote. A learner that never starts costs no majority.

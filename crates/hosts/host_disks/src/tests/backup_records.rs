@@ -153,3 +153,23 @@ fn folder_that_has_lost_its_settings_is_attached_with_its_target_proposed() {
     assert_eq!(manager::shared_settings::proposed_target(&disk), Some(target));
     assert!(!disk.settings.contains_key("backup"));
 }
+
+#[test]
+fn record_follows_what_the_target_has_after_each_command() {
+    let world = alone();
+    let volume = world.volume("a").id().unwrap();
+    let after = |event| {
+        note_archive(&world.host, &world.target(), volume, event).unwrap();
+        world.record().remove(0)
+    };
+    let sound = ArchiveEvent::Verified { damaged: 0 };
+    let archive = world.path(&format!("backups/{volume}"));
+    let first = after(sound);
+    assert!(first.newest_s > 0);
+    fs::rename(archive.join("backups"), world.path("away")).unwrap();
+    assert_eq!(after(sound).newest_s, 0);
+    fs::rename(world.path("away"), archive.join("backups")).unwrap();
+    assert_eq!(after(sound), first);
+    fs::remove_dir_all(archive.join("pieces")).unwrap();
+    assert_eq!(after(ArchiveEvent::Deleted).damaged, 1);
+}

@@ -9,8 +9,10 @@ use super::unopened::{self, OwnArchive};
 use super::{ring, with_own_defaults};
 use crate::nightly::record::EntriesOfTarget;
 use crate::{DiskError, Host};
-use backup::review::CheckRecord;
+use admin::snapshots::now_s;
+use backup::review::{Check, GivenUp, Review, review};
 use backup::{Archive, BackupError, Target, key_objects};
+use block_io::pass::Unwatched;
 use keys::ring::KeyRing;
 use manager::ManagerError;
 use manager::operations::backup::BackupKey;
@@ -29,11 +31,15 @@ pub enum ArchiveEvent {
 pub fn note_archive(host: &Host, target: &Target, volume: Uuid, event: ArchiveEvent) -> Result<(), DiskError> {
     let scheduled = EntriesOfTarget::find(&host.root, target);
     if scheduled.has(volume) {
-        let figures = Figures::after(event, Archive::new(target, volume)).map_err(ManagerError::from)?;
+        let newest_s = newest_s(target, volume)?;
+        let damaged = match event {
+            ArchiveEvent::Verified { damaged } => damaged,
+            ArchiveEvent::Deleted => known_damage(Archive::new(target, volume)).map_err(ManagerError::from)?,
+        };
         scheduled.change(|id, state| {
             if id == volume {
-                state.damaged = figures.damaged;
-                state.newest_s = state.newest_s.min(figures.newest_s_max);
+                state.damaged = damaged;
+                state.newest_s = newest_s;
             }
         })?;
     }
@@ -44,21 +50,15 @@ pub fn note_archive(host: &Host, target: &Target, volume: Uuid, event: ArchiveEv
     Look::take(host, target, Some(volume))?.store(host, &scheduled, known.as_ref())
 }
 
-/// Notes the scheduled disks of which a target has no backup that can be read.
+/// Notes the scheduled disks whose newest backups a target has lost.
 pub fn note_missing_archives(host: &Host, target: &Target) -> Result<(), DiskError> {
     let scheduled = EntriesOfTarget::find(&host.root, target);
-    let mut missing = Vec::new();
+    let mut newest = BTreeMap::new();
     for volume in scheduled.volumes() {
-        match Archive::new(target, volume).newest_usable_manifest() {
-            Ok(Some(_)) => {}
-            Err(error) if !target.is_directory() => return Err(ManagerError::from(error).into()),
-            Ok(None) | Err(_) => missing.push(volume),
-        }
+        newest.insert(volume, newest_s(target, volume)?);
     }
     scheduled.change(|volume, state| {
-        if missing.contains(&volume) {
-            state.newest_s = 0;
-        }
+        state.newest_s = state.newest_s.min(newest[&volume]);
     })
 }
 
@@ -79,26 +79,26 @@ fn find_in_ledger(host: &Host, target: &Target) -> Result<Option<KnownTarget>, D
     Ok(None)
 }
 
-/// What an event means for the record of the nightly run.
-struct Figures {
-    damaged: u64,
-    /// The time of the newest backup that can be left.
-    newest_s_max: u64,
+/// Counts the backups that lack an object, or are recorded as damaged. Reads none of their data.
+pub fn known_damage(archive: Archive<'_>) -> Result<u64, BackupError> {
+    let request = Review {
+        check: Check::Unrecorded,
+        retention: None,
+        is_dry_run: true,
+        now_s: now_s(),
+        known_list: None,
+        given_up: GivenUp::default(),
+    };
+    let reviewed = review(archive, request, &mut Unwatched)?;
+    Ok(reviewed.kept.iter().filter(|verdict| verdict.problem.is_some()).count() as u64)
 }
 
-impl Figures {
-    fn after(event: ArchiveEvent, archive: Archive<'_>) -> Result<Figures, BackupError> {
-        if let ArchiveEvent::Verified { damaged } = event {
-            return Ok(Figures { damaged, newest_s_max: u64::MAX });
-        }
-        let left = archive.backups()?.finished;
-        let checks = CheckRecord::read(archive)?.map(|record| record.backups).unwrap_or_default();
-        let damaged = checks.iter().filter(|(id, checked)| left.contains(id) && checked.problem.is_some());
-        let newest = archive.newest_usable_manifest()?;
-        Ok(Figures {
-            damaged: damaged.count() as u64,
-            newest_s_max: newest.map_or(0, |newest| newest.snapshot.taken_s),
-        })
+/// The time of the newest backup whose manifest can be read. 0 if there is none.
+fn newest_s(target: &Target, volume: Uuid) -> Result<u64, ManagerError> {
+    match Archive::new(target, volume).newest_usable_manifest() {
+        Ok(newest) => Ok(newest.map_or(0, |newest| newest.snapshot.taken_s)),
+        Err(_) if target.is_directory() => Ok(0),
+        Err(error) => Err(error.into()),
     }
 }
 
