@@ -142,10 +142,12 @@ pub fn run(args: &PruneArgs) -> Result<(), CliError> {
             output::show(&pruned.given_up_line(given_up))?;
         }
         pruned.log_surplus(&reviewed, &target, retention);
+        if !args.dry_run {
+            note_archive(&target, archive, ArchiveEvent::Deleted);
+        }
         let damaged = pruned.log_damage(&reviewed);
         if damaged > 0 || reviewed.has_lost_newest {
             if !args.dry_run {
-                note_archive(&target, archive, ArchiveEvent::Verified { damaged });
                 super::note_in_cluster(&target, &[(archive.volume, damaged as usize)].into());
             }
             failures.0 += 1;

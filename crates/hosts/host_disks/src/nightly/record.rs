@@ -119,6 +119,11 @@ impl<'a> EntriesOfTarget<'a> {
         self.entries.iter().filter_map(|state| state.volume)
     }
 
+    /// The time of a volume's newest checked backup. 0 if none is known.
+    pub fn newest_s(&self, volume: Uuid) -> u64 {
+        self.entries.iter().find(|state| state.volume == Some(volume)).map_or(0, |state| state.newest_s)
+    }
+
     pub fn has(&self, volume: Uuid) -> bool {
         self.entries.iter().any(|state| state.volume == Some(volume))
     }

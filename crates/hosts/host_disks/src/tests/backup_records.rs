@@ -169,6 +169,7 @@ fn record_follows_what_the_target_has_after_each_command() {
     fs::rename(archive.join("backups"), world.path("away")).unwrap();
     assert_eq!(after(sound).newest_s, 0);
     fs::rename(world.path("away"), archive.join("backups")).unwrap();
+    assert_eq!(after(ArchiveEvent::Deleted).newest_s, 0);
     assert_eq!(after(sound), first);
     fs::remove_dir_all(archive.join("pieces")).unwrap();
     assert_eq!(after(ArchiveEvent::Deleted).damaged, 1);

@@ -21,9 +21,9 @@ use manager::wrapped_keys::archive::{self, StoredKey};
 /// What a command has done with the backups of a volume.
 #[derive(Clone, Copy)]
 pub enum ArchiveEvent {
-    /// It has checked them, and so many are not whole.
+    /// It has read them back, and so many are not whole.
     Verified { damaged: u64 },
-    /// It has deleted one.
+    /// It has deleted one, or has pruned them.
     Deleted,
 }
 
@@ -31,7 +31,9 @@ pub enum ArchiveEvent {
 pub fn note_archive(host: &Host, target: &Target, volume: Uuid, event: ArchiveEvent) -> Result<(), DiskError> {
     let scheduled = EntriesOfTarget::find(&host.root, target);
     if scheduled.has(volume) {
-        let newest_s = newest_s(target, volume)?;
+        // A later backup by hand counts only once it is checked.
+        let limit_s = if matches!(event, ArchiveEvent::Deleted) { scheduled.newest_s(volume) } else { u64::MAX };
+        let newest_s = newest_s(target, volume, limit_s)?;
         let damaged = match event {
             ArchiveEvent::Verified { damaged } => damaged,
             ArchiveEvent::Deleted => known_damage(Archive::new(target, volume)).map_err(ManagerError::from)?,
@@ -55,7 +57,7 @@ pub fn note_missing_archives(host: &Host, target: &Target) -> Result<(), DiskErr
     let scheduled = EntriesOfTarget::find(&host.root, target);
     let mut newest = BTreeMap::new();
     for volume in scheduled.volumes() {
-        newest.insert(volume, newest_s(target, volume)?);
+        newest.insert(volume, newest_s(target, volume, scheduled.newest_s(volume))?);
     }
     scheduled.change(|volume, state| {
         state.newest_s = state.newest_s.min(newest[&volume]);
@@ -93,12 +95,21 @@ pub fn known_damage(archive: Archive<'_>) -> Result<u64, BackupError> {
     Ok(reviewed.kept.iter().filter(|verdict| verdict.problem.is_some()).count() as u64)
 }
 
-/// The time of the newest backup whose manifest can be read. 0 if there is none.
-fn newest_s(target: &Target, volume: Uuid) -> Result<u64, ManagerError> {
-    match Archive::new(target, volume).newest_usable_manifest() {
-        Ok(newest) => Ok(newest.map_or(0, |newest| newest.snapshot.taken_s)),
+/// The time of the newest backup up to `limit_s` whose manifest can be read. 0 if there is none.
+fn newest_s(target: &Target, volume: Uuid, limit_s: u64) -> Result<u64, ManagerError> {
+    let archive = Archive::new(target, volume);
+    let find = || {
+        for manifest in archive.usable_manifests(&archive.backups()?) {
+            let taken_s = manifest?.snapshot.taken_s;
+            if taken_s <= limit_s {
+                return Ok(taken_s);
+            }
+        }
+        Ok::<_, BackupError>(0)
+    };
+    match find() {
         Err(_) if target.is_directory() => Ok(0),
-        Err(error) => Err(error.into()),
+        found => Ok(found?),
     }
 }
 

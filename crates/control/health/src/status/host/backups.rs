@@ -120,7 +120,7 @@ fn trouble_of(disk: &ScheduledDisk) -> Option<String> {
     } else if disk.has_failed {
         "its last nightly backup, or the check of its backups, has failed".to_owned()
     } else if disk.newest_s == 0 {
-        "has no backup in its target".to_owned()
+        "has no backup in its target that was checked".to_owned()
     } else if disk.newest_s > now_s() && age_s > BACKUP_AGE_MAX_S {
         "its newest backup is from the future, so a clock was wrong".to_owned()
     } else if age_s > BACKUP_AGE_MAX_S {
