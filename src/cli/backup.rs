@@ -120,7 +120,7 @@ fn note_in_cluster(target: &Target, damaged: &HashMap<Uuid, usize>) {
     }
 }
 
-/// Tells `sealblk status` of which disks a target has lost all backups.
+/// Tells `sealblk status` of which disks a target has lost the newest backups.
 fn note_missing_archives(target: &Target) {
     if rustix::process::geteuid().is_root()
         && let Err(error) = wrapping::note_missing_archives(&this_host(), target)

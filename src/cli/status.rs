@@ -98,7 +98,8 @@ fn store_decision(
     let selected = acceptance::select(selections, report)?;
     let edit = |accepted: &mut Accepted| accepted.apply(decision, &selected);
     let options = args.site.options();
-    match ListedCluster::find(&options.cluster.access).filter(|_| report.is_cluster) {
+    let cluster = if report.is_cluster { ListedCluster::find(&options.cluster.access) } else { None };
+    match cluster {
         Some(cluster) => cluster.change_accepted(edit)?,
         None => acceptance::change(options, report.node.as_ref(), edit)?,
     }

@@ -61,7 +61,7 @@ fn troubles_of(node: &NodeService, volumes: Vec<String>) -> BTreeMap<String, Str
             Ok(_) if matches!(disk.mapping().state(), MappingState::Broken(_)) => {
                 "its block device has failed".to_owned()
             }
-            Ok(Some(status)) if disk.has_dead_mounts(status.device.machine.is_some()).unwrap_or(false) => {
+            Ok(Some(status)) if disk.review_dead_mounts(status.device.machine.is_some()).unwrap_or(true) => {
                 "a pod has lost the disk's folder, and has to be made anew".to_owned()
             }
             Ok(Some(status)) => trouble_of_process(&status)?,

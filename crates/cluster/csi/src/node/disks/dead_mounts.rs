@@ -22,14 +22,16 @@ impl NodeDisk<'_> {
         self.note_mounts(&dead)
     }
 
-    /// Whether a pod is left with a dead folder. A guest shows that the pods which were published again have the new one.
-    pub fn has_dead_mounts(&self, has_guest: bool) -> Result<bool, Status> {
+    /// Forgets the pods that are gone or mended, and returns whether any is left.
+    ///
+    /// A guest shows that the pods which were published again have the new one.
+    pub fn review_dead_mounts(&self, has_guest: bool) -> Result<bool, Status> {
         let mut dead = self.noted_mounts();
         if dead.is_empty() {
             return Ok(false);
         }
-        let working =
-            mounts::at(&self.published()).map_err(of_device)?.filter(|_| has_guest).map(|folder| folder.device);
+        let folder = mounts::at(&self.published()).map_err(of_device)?;
+        let working = if has_guest { folder.map(|folder| folder.device) } else { None };
         let table = mounts::all().map_err(of_device)?;
         dead.retain(|dir| table.iter().any(|mounted| mounted.dir == *dir && Some(mounted.device) != working));
         self.note_mounts(&dead)?;
