@@ -4,7 +4,7 @@
 use std::fs;
 use std::process::Command;
 
-use csi::messages::NodeUnpublishVolumeRequest;
+use csi::messages::{CreateVolumeResponse, NodeUnpublishVolumeRequest};
 use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
 use support::cluster::Cluster;
@@ -41,6 +41,7 @@ fn proofs_follow_keys_and_drivers_and_mix_with_the_last_release() {
         await_proof(&cluster, "pvc-1", kind, "True Unneeded");
     }
     volume_made_by_hand_is_well(fixture);
+    second_volume_of_a_pvc_name_has_its_own_proofs(fixture);
     lost_and_wrong_keys_fail(fixture);
     driver_is_upgraded_and_stops(fixture, id);
     cluster_goes_back(fixture, id);
@@ -78,6 +79,25 @@ fn volume_made_by_hand_is_well(fixture: &Fixture) {
     await_status(fixture, "with all copies in sync");
     await_problems(fixture, &[]);
     succeed(&mut nodes.delete());
+}
+
+/// A retained volume keeps the name of its PVC, which a tenant may use again.
+fn second_volume_of_a_pvc_name_has_its_own_proofs(fixture: &Fixture) {
+    let cluster = &fixture.cluster.cluster;
+    let mut request = fixture.create_request("pvc-2");
+    request.parameters.insert("replicas".to_owned(), "1".to_owned());
+    let made: CreateVolumeResponse = fixture.controller().succeed("Controller/CreateVolume", &request);
+    await_proof(cluster, "pvc-2", "CopiesProven", "True OneCopy");
+    await_proof(cluster, "pvc-1", "CopiesProven", "True Proven");
+    wait_until("a proof of copies for each volume", || {
+        let printed = in_tools(fixture, "status", &["--json"]).output().unwrap().stdout;
+        let report: Value = serde_json::from_slice(&printed).unwrap();
+        let of_copies = report["proofs"].as_array().unwrap().iter().filter(|proof| proof["guarantee"] == "copies");
+        let mut states: Vec<&str> = of_copies.filter_map(|proof| proof["state"].as_str()).collect();
+        states.sort();
+        states == ["proven", "warning"]
+    });
+    fixture.delete_volume(&made.volume.unwrap().volume_id);
 }
 
 fn lost_and_wrong_keys_fail(fixture: &Fixture) {

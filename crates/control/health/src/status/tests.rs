@@ -36,12 +36,7 @@ struct Facts {
 
 impl Facts {
     fn sound() -> Facts {
-        let in_sync = MemberState::InSync(Incarnation(Uuid::nil()));
-        let mut view =
-            View::example(NODES.map(|node| Member { address: format!("{node}:1"), ..Member::example(node, in_sync) }));
-        view.upkeep.sums = Some(true);
-        view.upkeep.last_server = Some(name("b"));
-        view.upkeep.scrub = Some(ScrubRecord { ended_s: now_s(), ..ScrubRecord::default() });
+        let view = sound_view();
         let signing = NODES.map(|node| (name(node), Signing::Possible)).into();
         let records = SiteRecords { signing, wrapped_keys: [VOLUME].into(), ..SiteRecords::default() };
         let host = |_| {
@@ -64,27 +59,7 @@ impl Facts {
     }
 
     fn report(mut self) -> Report {
-        let mut site = Site::default();
-        for node in NODES {
-            let root = DriveReport { free_bytes: 1 << 40, total_bytes: 1 << 40, ..DriveReport::default() };
-            let mut inventory = Inventory::of_root(root);
-            if self.view.member_on(&name(node)).is_some() {
-                inventory.copies.insert(VOLUME, ListedCopy::default());
-            }
-            let answer = Answer::Inventory(inventory);
-            site.nodes.insert(name(node), Node { answer, ..Node::new(format!("{node}:1"), None, Standing::Open) });
-        }
-        site.volumes.push(SiteVolume::new(Arc::new(self.view)));
-        let reading = Reading { site, unreadable: Vec::new() };
-        let state = SiteState {
-            plan: reading.judge(),
-            reading,
-            labels: [(VOLUME, "vm".to_owned())].into(),
-            own_names: vec![name("a")],
-            is_tended: true,
-            source: Source::Hosts(Box::new(self.records)),
-            host_answers: sync_channel(0).1,
-        };
+        let state = state_with(self.view, self.records);
         let mut hosts = Vec::new();
         for (node, proofs) in NODES.into_iter().zip(self.hosts) {
             let report =
@@ -97,6 +72,42 @@ impl Facts {
             hosts.push(SeenHost::other(serde_json::from_value(message).unwrap(), name(node), &state));
         }
         judge(Some(&state), &hosts, Vec::new(), Report::default())
+    }
+}
+
+/// A view with three copies in sync, which were just scrubbed.
+pub(super) fn sound_view() -> View {
+    let in_sync = MemberState::InSync(Incarnation(Uuid::nil()));
+    let mut view =
+        View::example(NODES.map(|node| Member { address: format!("{node}:1"), ..Member::example(node, in_sync) }));
+    view.upkeep.sums = Some(true);
+    view.upkeep.last_server = Some(name("b"));
+    view.upkeep.scrub = Some(ScrubRecord { ended_s: now_s(), ..ScrubRecord::default() });
+    view
+}
+
+/// A site whose nodes all answer, and have the copies of this view.
+pub(super) fn state_with(view: View, records: SiteRecords) -> SiteState {
+    let mut site = Site::default();
+    for node in NODES {
+        let root = DriveReport { free_bytes: 1 << 40, total_bytes: 1 << 40, ..DriveReport::default() };
+        let mut inventory = Inventory::of_root(root);
+        if view.member_on(&name(node)).is_some() {
+            inventory.copies.insert(VOLUME, ListedCopy::default());
+        }
+        let answer = Answer::Inventory(inventory);
+        site.nodes.insert(name(node), Node { answer, ..Node::new(format!("{node}:1"), None, Standing::Open) });
+    }
+    site.volumes.push(SiteVolume::new(Arc::new(view)));
+    let reading = Reading { site, unreadable: Vec::new() };
+    SiteState {
+        plan: reading.judge(),
+        reading,
+        labels: [(VOLUME, "vm".to_owned())].into(),
+        own_names: vec![name("a")],
+        is_tended: true,
+        source: Source::Hosts(Box::new(records)),
+        host_answers: sync_channel(0).1,
     }
 }
 

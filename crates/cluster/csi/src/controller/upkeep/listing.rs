@@ -109,9 +109,6 @@ impl ClusterSite {
         let key_of = |volume: &WatchedVolume| match tried.get(&volume.view.volume).cloned().unwrap_or(KeyState::Untried)
         {
             open @ (KeyState::Untried | KeyState::Unseen(_)) if has_conditions => stored_key(volume).unwrap_or(open),
-            KeyState::Untried => {
-                KeyState::OutOfReach("the time was too short, and no sealblk-csi of this release works")
-            }
             state => state,
         };
         let mut objects = self.objects.clone();

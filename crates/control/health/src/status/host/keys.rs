@@ -240,3 +240,30 @@ const OPENS: &str = "the wrapping key opens it";
 const NO_STORE: &str = "its host cannot read the site's store";
 const SAVE: &str = "sealblk key save /run/sealblk.key    # and move that file elsewhere";
 const LOAD: &str = r#"read -rp 'The saved file: ' file && sealblk key load "$file""#;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metrics::{Answer, Disk, DiskName};
+
+    #[test]
+    fn key_in_a_secret_is_left_to_its_volume_and_is_a_warning_without_one() {
+        let pvc = Some(("vms".to_owned(), "disk".to_owned()));
+        let name = DiskName { volume: String::new(), name: "vms/disk".to_owned(), pvc };
+        let seen = Disk { name, is_expected: true, socket: None, answer: Answer::NoProcess };
+        let keys = Keys { ring: Ring::Absent, site: None, opened: BTreeSet::new(), node: None, is_root: true };
+        let prove = |is_replicated| {
+            keys.prove(&LocalDisk {
+                seen: &seen,
+                volume: None,
+                file: None,
+                stored: None,
+                is_replicated,
+                is_read_only: false,
+            })
+        };
+        assert_eq!(prove(true).state(), State::Unneeded);
+        assert_eq!(prove(false).state(), State::Warning);
+        assert_eq!(prove(false).findings()[0].code, "key-out-of-reach");
+    }
+}

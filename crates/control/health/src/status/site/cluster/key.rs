@@ -26,6 +26,9 @@ pub(super) fn prove(disk: SiteDisk<'_>, volume: &VolumeFacts) -> Proof {
         KeyState::OutOfReach(reason) => Problem::KeyOutOfReach { reason }.into(),
         KeyState::Unseen(_) if disk.has_no_copy() => Proof::unknown("no copy in sync answers"),
         KeyState::Unseen(reason) => Problem::unseen(format!("its key was not tried: {reason}"), describe).into(),
-        KeyState::Untried => Problem::unseen("its key was not tried yet", describe).into(),
+        KeyState::Untried => {
+            let remedy = format!("sealblk disk status {}    # tries that key", disk.argument());
+            Problem::unseen("its key was not tried yet", remedy).into()
+        }
     }
 }

@@ -4,6 +4,8 @@ mod backup;
 mod facts;
 mod key;
 mod served;
+#[cfg(test)]
+mod tests;
 
 use crate::limits::{ROUND_AGE_MAX_S, SCRUB_EVERY_S};
 use crate::problem::Problem;

@@ -1,0 +1,73 @@
+//! The proofs of a cluster's volume, when one fact at a time is wrong or missing.
+
+use uuid::Uuid;
+
+use super::*;
+use crate::proof::State;
+use crate::status::tests::{sound_view, state_with};
+use model::View;
+
+/// The guarantees that are not proven after a change, each with its state and the names of its findings.
+fn unproven(change: impl FnOnce(&mut View, &mut VolumeFacts)) -> String {
+    let mut view = sound_view();
+    let mut volume = sound_volume();
+    change(&mut view, &mut volume);
+    let facts = DiskFacts {
+        nightly_job: Ok(None),
+        nodes: Default::default(),
+        volumes: [(view.volume, volume)].into(),
+        idle_scrubs: Scrubs::Every(SCRUB_EVERY_S),
+    };
+    let state = state_with(view, Default::default());
+    let site = &state.reading.site;
+    let health = &state.plan.health[&Uuid::nil()];
+    let disk = SiteDisk { site, view: &site.volumes[0].view, health, label: "vms/disk", is_cluster: true };
+    let mut lines = Vec::new();
+    for (guarantee, proof) in prove_volume(disk, &facts).into_list() {
+        if proof.state() > State::Proven {
+            let codes: String = proof.findings().iter().map(|finding| format!(" {}", finding.code)).collect();
+            lines.push(format!("{guarantee} {}{codes}", proof.state()));
+        }
+    }
+    lines.join(", ")
+}
+
+fn sound_volume() -> VolumeFacts {
+    VolumeFacts {
+        namespace: "sealblk-system".to_owned(),
+        name: "pvc-1".to_owned(),
+        is_of_driver: true,
+        is_encrypted: true,
+        is_retired: false,
+        is_given_up: false,
+        key: KeyState::Fits,
+        coverage: Coverage::Exempt,
+        backed_up_s: None,
+        is_backup_lost: false,
+        backup_begun_s: None,
+    }
+}
+
+#[test]
+fn single_copy_is_a_warning_unless_the_volume_is_deleted() {
+    let with = |copies, is_retired| {
+        unproven(|view, volume| {
+            view.members.truncate(copies);
+            volume.is_retired = is_retired;
+        })
+    };
+    assert_eq!(with(2, false), "");
+    assert_eq!(with(1, false), "copies warning one-copy");
+    assert_eq!(with(1, true), "");
+}
+
+#[test]
+fn key_is_well_only_if_it_was_tried_or_a_user_keeps_it_elsewhere() {
+    let with = |key| unproven(|_, volume| volume.key = key);
+    assert_eq!(with(KeyState::FitsForController), "");
+    assert_eq!(with(KeyState::OutOfReach("it is in a file")), "key warning key-out-of-reach");
+    assert_eq!(with(KeyState::Untried), "key unknown unseen");
+    assert_eq!(with(KeyState::Unseen("no answer".to_owned())), "key unknown unseen");
+    assert_eq!(with(KeyState::Missing), "key failed secret-lost");
+    assert_eq!(with(KeyState::Wrong), "key failed secret-wrong");
+}
