@@ -8,13 +8,14 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use super::{Failures, TargetArg, note_archive};
+use crate::cli::disk::host::this_host;
 use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, KeyArgs, disk_args, output, size, usage};
 use admin::snapshots::now_s;
 use backup::review::{Check, GivenUp, Review, review};
 use backup::{Archive, BackupError, BackupId, Manifest, Target};
 use crypto::xts::XtsKey;
-use host_disks::wrapping::ArchiveEvent;
+use host_disks::wrapping::{ArchiveEvent, is_key_lost};
 use keys::NamespaceKeys;
 use keys::ring::KeyRing;
 use manager::operations::backup::{archives_of, unwrap_key};
@@ -132,8 +133,8 @@ pub fn run(args: &VerifyArgs) -> Result<(), CliError> {
              the time before a key rotation"
         ))),
         all if bad > 0 && count(Cause::DamagedData) == 0 => Err(CliError::Backups(format!(
-            "{} of {all} backups have a damaged wrapped key, so only the disk's own key restores them. Run `sealblk key \
-             wrap` on a host that has the disk, or its key file in /etc/sealblk/keys",
+            "{} of {all} backups have a damaged wrapped key, or have lost it, so only the disk's own key restores them. \
+             Run `sealblk key wrap` on a host that has the disk, or its key file in /etc/sealblk/keys",
             count(Cause::DamagedKey)
         ))),
         all if bad > 0 => Err(CliError::Backups(format!(
@@ -189,7 +190,9 @@ fn judge(
     damage: &mut HashMap<Uuid, usize>,
     progress: &mut OperationProgress,
 ) -> Result<Vec<Verdict>, BackupError> {
-    let key_damage = damage_of_wrapped_key(archive, keys)?;
+    let stored_key = examine_wrapped_key(archive, keys)?;
+    let is_key_missing = matches!(stored_key, Some(StoredKey::Missing));
+    let mut key_damage = stored_key.and_then(StoredKey::into_damage);
     let is_read = key_damage.is_some() || !has_only_other_keys(archive, keys)?;
     let check = if is_read { Check::Everything } else { Check::Unrecorded };
     let request = Review {
@@ -208,6 +211,11 @@ fn judge(
         let damaged = reviewed.kept.iter().filter(|found| found.problem.is_some()).count() as u64;
         note_archive(target, archive, ArchiveEvent::Verified { damaged });
         damage.insert(archive.volume, damaged as usize);
+    }
+    // Only the host that has stored a key can tell its loss from a target that was never to have one.
+    if is_key_missing && is_key_lost(&this_host(), target, archive.volume) {
+        key_damage =
+            keys.ring.as_ref().map(|ring| BackupError::Missing { object: archive.key_name(&ring.id().to_string()) });
     }
     let mut verdicts = Vec::new();
     for found in reviewed.kept {
@@ -235,13 +243,10 @@ fn judge(
     Ok(verdicts)
 }
 
-/// What is wrong with the wrapped key of an archive. `None` also if it has none, or one of another site.
-fn damage_of_wrapped_key(archive: Archive<'_>, keys: &Keys) -> Result<Option<BackupError>, BackupError> {
+/// Tries the wrapped key of an archive. `None` if there is no backup to try it on.
+fn examine_wrapped_key(archive: Archive<'_>, keys: &Keys) -> Result<Option<StoredKey>, BackupError> {
     let Some(newest) = archive.newest_usable_manifest()? else { return Ok(None) };
-    Ok(match examine(keys.ring.as_ref(), archive, &newest)? {
-        StoredKey::Damaged(error) | StoredKey::Malformed(error) => Some(error),
-        StoredKey::Opens(_) | StoredKey::Missing | StoredKey::Foreign => None,
-    })
+    Ok(Some(examine(keys.ring.as_ref(), archive, &newest)?))
 }
 
 /// Whether the given keys open no backup of an archive, so that its pieces need not be read.

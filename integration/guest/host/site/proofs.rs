@@ -91,9 +91,17 @@ fn second_vm_is_noticed(site: &Site) {
 }
 
 fn damaged_key_of_a_backup_is_noticed(site: &Site) {
-    site.run(A, "truncate --size 0 /backups/*/keys/* && ! sealblk backup verify /backups");
-    await_problems(site, &["backup-key-fails"]);
-    site.run(A, &site.remedy(B, "sealblk key wrap"));
+    for damage in ["truncate --size 0", "rm"] {
+        site.run(A, &format!("{damage} /backups/*/keys/*"));
+        assert!(site.fail(A, "sealblk backup verify /backups").contains("wrapped key"));
+        await_problems(site, &["backup-key-fails"]);
+        site.run(A, &site.remedy(B, "sealblk key wrap"));
+        await_problems(site, &[]);
+    }
+    site.run(A, "truncate --size 0 /backups/*/backups/*.manifest && ! sealblk backup verify /backups");
+    site.run(A, &site.remedy(B, "systemctl start sealblk-backup"));
+    await_problems(site, &["backup-damaged"]);
+    site.run(A, "sealblk backup delete $(sealblk backup verify /backups | grep -v ': ok$' | cut -d: -f1) /backups");
     await_problems(site, &[]);
     site.run(A, "rm -r /backups/*-* && ! sealblk backup verify /backups");
     await_problems(site, &["backup-fails"]);

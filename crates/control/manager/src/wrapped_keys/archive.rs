@@ -23,6 +23,14 @@ pub enum StoredKey {
 }
 
 impl StoredKey {
+    /// What is wrong with the key. `None` also if there is none, or only one of another site.
+    pub fn into_damage(self) -> Option<BackupError> {
+        match self {
+            StoredKey::Damaged(error) | StoredKey::Malformed(error) => Some(error),
+            StoredKey::Opens(_) | StoredKey::Missing | StoredKey::Foreign => None,
+        }
+    }
+
     /// The form for the record of nightly backups. `is_expected` is true if this host is meant to have stored a key.
     pub fn as_recorded(&self, is_expected: bool) -> BackupKey {
         match self {

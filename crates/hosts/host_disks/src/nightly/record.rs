@@ -13,7 +13,7 @@ use crate::{DiskError, Root};
 use backup::Target;
 use manager::defaults;
 use manager::installed::{self, DiskFile};
-use manager::operations::backup::{Schedule, ScheduledDisk, is_place_of};
+use manager::operations::backup::{BackupKey, Schedule, ScheduledDisk, is_place_of};
 use model::DiskName;
 
 /// Stores the outcome of a run in `dir`. The run has begun with the record `earlier`, and the settings in `disks`.
@@ -122,6 +122,11 @@ impl<'a> EntriesOfTarget<'a> {
     /// The time of a volume's newest checked backup. 0 if none is known.
     pub fn newest_s(&self, volume: Uuid) -> u64 {
         self.entries.iter().find(|state| state.volume == Some(volume)).map_or(0, |state| state.newest_s)
+    }
+
+    /// What is known of the wrapped key beside a volume's backups.
+    pub fn key(&self, volume: Uuid) -> Option<BackupKey> {
+        self.entries.iter().find(|state| state.volume == Some(volume)).map(|state| state.key)
     }
 
     pub fn has(&self, volume: Uuid) -> bool {

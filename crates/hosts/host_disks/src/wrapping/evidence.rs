@@ -52,6 +52,14 @@ pub fn note_archive(host: &Host, target: &Target, volume: Uuid, event: ArchiveEv
     Look::take(host, target, Some(volume))?.store(host, &scheduled, known.as_ref())
 }
 
+/// Whether this host's records say that an archive should have a wrapped key which opens, and has none.
+pub fn is_key_lost(host: &Host, target: &Target, volume: Uuid) -> bool {
+    let place = target.place().to_string();
+    let unopened = unopened::unopened_backups(&host.root);
+    let is_unopened = unopened.iter().any(|backup| backup.volume == volume && backup.target == place);
+    is_unopened || EntriesOfTarget::find(&host.root, target).key(volume) == Some(BackupKey::Broken)
+}
+
 /// Notes the scheduled disks whose newest backups a target has lost.
 pub fn note_missing_archives(host: &Host, target: &Target) -> Result<(), DiskError> {
     let scheduled = EntriesOfTarget::find(&host.root, target);

@@ -32,7 +32,7 @@ use manager::defaults;
 use manager::settings_edit::Change;
 use manager::wrapped_keys::{self, WrappedKeys};
 
-pub use evidence::{ArchiveEvent, known_damage, note_archive, note_missing_archives};
+pub use evidence::{ArchiveEvent, is_key_lost, known_damage, note_archive, note_missing_archives};
 pub use unopened::{UnopenedBackup, unopened_backups};
 pub use wrap::{Failure, Wrapped, wrap_all};
 

@@ -46,7 +46,7 @@ impl Backups<'_> {
         let record = self.look.host.backups.iter().find(is_its_record);
         counts.count(record.map_or(0, |record| record.checked_s));
         match record {
-            Some(record) if trouble_of(record).is_some() => prove_record(record),
+            Some(record) if failure_of(record).is_some() => prove_record(record),
             Some(record) => prove_record(record).and([self.prove_key(disk, record.key, target)]),
             None if duties::age_of_schedule_s(file) > BACKUP_AGE_MAX_S => Problem::BackupNeverRan.into(),
             None => Problem::FirstBackup.into(),
@@ -107,17 +107,19 @@ fn prove_record(record: &ScheduledDisk) -> Proof {
 }
 
 fn problems_of(record: &ScheduledDisk) -> impl Iterator<Item = Problem> {
-    let failure = trouble_of(record).map(|reason| Problem::BackupFails { reason });
+    let failure = failure_of(record);
     let surplus = record.surplus.iter().cloned();
     failure.into_iter().chain(surplus.map(|one| Problem::BackupSurplus { reason: one.description, remedy: one.remedy }))
 }
 
-fn trouble_of(disk: &ScheduledDisk) -> Option<String> {
+fn failure_of(disk: &ScheduledDisk) -> Option<Problem> {
+    if disk.damaged > 0 {
+        let target = disk.target.as_deref().map_or("TARGET".to_owned(), shell_word);
+        return Some(Problem::BackupDamaged { backups: counted(disk.damaged as usize, "backup"), target });
+    }
     let age_s = now_s().abs_diff(disk.newest_s);
     let unchecked_s = now_s().abs_diff(disk.checked_s);
-    Some(if disk.damaged > 0 {
-        format!("{} cannot be restored", counted(disk.damaged as usize, "backup"))
-    } else if disk.has_failed {
+    let reason = if disk.has_failed {
         "its last nightly backup, or the check of its backups, has failed".to_owned()
     } else if disk.newest_s == 0 {
         "has no backup in its target that was checked".to_owned()
@@ -131,7 +133,8 @@ fn trouble_of(disk: &ScheduledDisk) -> Option<String> {
         format!("its backups were not checked for {}", Seconds(unchecked_s))
     } else {
         return None;
-    })
+    };
+    Some(Problem::BackupFails { reason })
 }
 
 const UNSCHEDULED: &str = "none is scheduled";
