@@ -24,6 +24,19 @@ pub fn note_new(volume: Uuid, copies: usize, is_chosen: bool) {
     }
 }
 
+/// Gives a clone on the nodes of its parent the copies that the parent is owed.
+pub fn inherit_debt(clone: Uuid) {
+    change(|store| {
+        let views = store.views()?.views;
+        let parent = views.iter().find(|view| view.volume == clone).and_then(|view| view.parent());
+        let wishes = CopyWish::read_all(store)?;
+        match parent.and_then(|parent| wishes.get(&parent.volume)) {
+            Some(owed @ CopyWish::Owed(_)) => owed.store(store, clone),
+            Some(CopyWish::Chosen(_)) | None => Ok(()),
+        }
+    });
+}
+
 /// Reads the wish of a volume.
 pub fn of(volume: Uuid) -> Option<CopyWish> {
     let mut wish = None;

@@ -103,7 +103,9 @@ fn store_decision(
         Some(cluster) => cluster.change_accepted(edit)?,
         None => acceptance::change(options, report.node.as_ref(), edit)?,
     }
-    for warning in selected {
+    for warning in
+        selected.into_iter().filter(|warning| decision == Decision::Accept || report.accepted.contains(warning))
+    {
         output::show(&format!("{verb}: {}: {}\n", warning.subject, warning.description))?;
     }
     Ok(())

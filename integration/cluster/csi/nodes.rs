@@ -10,6 +10,7 @@ use admin::client::volume_status;
 use csi::messages::volume_capability::AccessMode;
 use csi::messages::volume_capability::access_mode::Mode;
 use csi::messages::*;
+use health::status::site::cluster::trouble_of_process;
 use kubernetes::Access;
 use model::WriterId;
 use rustix::process::{Signal, kill_process};
@@ -94,6 +95,8 @@ fn read_write_once_stays_on_one_node_and_fences_one_that_was_away() {
     restart();
     assert!(write(&next, 6).is_err());
     wait_until("the reason", || fs::read_to_string(disk.join("log")).unwrap().contains("has gone to node node-a"));
+    let status = volume_status(&disk.join("blk.writer")).unwrap().unwrap();
+    assert!(trouble_of_process(&status).unwrap().contains("has gone to node node-a"), "the heartbeat does not tell");
 
     // The kubelet names only the first of several modes.
     first.succeed::<()>("Node/NodeUnstageVolume", &fixture.unstage_request(&id));

@@ -13,7 +13,7 @@ use support::{releases, wait_until};
 
 use super::fencing::await_status;
 use super::fixture::{Fixture, server};
-use crate::kubernetes::controller::{SYSTEM, condition};
+use crate::kubernetes::controller::{DEPLOY, SYSTEM, condition};
 use crate::volumes::fixture::{NODES, VOLUME, name, succeed};
 
 /// Waits until a condition of a driver's volume has a status and a reason, such as `True Proven`.
@@ -45,6 +45,41 @@ fn proofs_follow_keys_and_drivers_and_mix_with_the_last_release() {
     lost_and_wrong_keys_fail(fixture);
     driver_is_upgraded_and_stops(fixture, id);
     cluster_goes_back(fixture, id);
+}
+
+#[test]
+fn volume_is_not_well_without_its_view_or_the_node_of_its_writer() {
+    let fixture = &mut Fixture::start();
+    let id = &fixture.create("pvc-1");
+    let cluster = &fixture.cluster.cluster.clone();
+    cluster.kubectl(&["apply", "-f", &format!("{DEPLOY}/tools/permissions.yaml")]);
+    let node = fixture.start_node_as_kubelet(0);
+    let mut guest = fixture.boot(0, id);
+    guest.write(0, &[1; 4096]);
+    await_proof(cluster, "pvc-1", "ServedProven", "True Proven");
+    cluster.kubectl(&["delete", "node", &name(0)]);
+    await_proof(cluster, "pvc-1", "ServedProven", "False WriterWithoutNode");
+    drop(guest);
+    wait_until("the end of the disk", || {
+        node.call::<()>("Node/NodeUnstageVolume", &fixture.unstage_request(id)).is_ok()
+    });
+    await_proof(cluster, "pvc-1", "KeyProven", "True Proven");
+
+    let patch = json!({"status": {"view": null}}).to_string();
+    cluster.kubectl(&[
+        "-n",
+        SYSTEM,
+        "patch",
+        "volumes.sealblk.io/pvc-1",
+        "--subresource=status",
+        "--type=merge",
+        "-p",
+        &patch,
+    ]);
+    await_status(fixture, "volume sealblk-system/pvc-1: has lost its list of copies");
+    wait_until("the end of the proofs", || {
+        !cluster.get(SYSTEM, "volumes.sealblk.io/pvc-1").to_string().contains("Proven")
+    });
 }
 
 /// With a snapshot, the volume has more conditions than the definition of 0.9.0 has room for.

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Args;
+use uuid::Uuid;
 
 use super::TargetArg;
 use super::partial::{self, PartialArg};
@@ -21,6 +22,7 @@ use host_disks::lost::{self, Loss};
 use host_disks::restore::RestoreRequest;
 use keys::ring::KeyRing;
 use manager::operations::backup::{BackupRef, RestoredCopies, RestoredVolume, find, restore_copies, restore_folder};
+use manager::site::wishes::CopyWish;
 use manager::{ManagerError, VolumeOptions, wrapped_keys};
 use model::{DiskName, DriveClass, FailureMode, NewMember};
 
@@ -53,6 +55,8 @@ pub struct RestoreArgs {
     /// Set by `disk recover`, which has seen what drives are left.
     #[arg(skip)]
     pub ignores_class_of_backup: bool,
+    #[arg(skip)]
+    pub wish: RestoredWish,
     /// How many copies must be in sync for writes: all (hard), all but one (soft), one (alwayson), or a number
     /// [default: soft]
     #[arg(long, value_name = "MODE", requires = "nodes", conflicts_with = "dir")]
@@ -78,6 +82,25 @@ const EXAMPLES: &str = "  \
       --wrapping-key sealblk.key --name vm-1-old";
 
 /// Runs `backup restore`. `loss` says when a disk gives its name up for the restore.
+/// Where a restored volume gets the number of copies from that it is meant to have.
+#[derive(Clone, Copy, Default)]
+pub enum RestoredWish {
+    #[default]
+    OfOptions,
+    /// `disk recover` has chosen the options by the nodes that are left, and no person has.
+    Inherited(Option<CopyWish>),
+}
+
+impl RestoredWish {
+    fn note(self, volume: Uuid, copies: usize, is_chosen: bool) {
+        match self {
+            RestoredWish::OfOptions => copy_wishes::note_new(volume, copies, is_chosen),
+            RestoredWish::Inherited(Some(wish)) => _ = copy_wishes::note(volume, wish),
+            RestoredWish::Inherited(None) => {}
+        }
+    }
+}
+
 pub fn run(args: &RestoreArgs, loss: Loss) -> Result<(), CliError> {
     let target = args.target.open()?;
     let found = find(&target, &args.backup)?;
@@ -114,7 +137,7 @@ pub fn run(args: &RestoreArgs, loss: Loss) -> Result<(), CliError> {
             None => named,
         };
         let RestoredVolume { id, lost } = make_copies(args, &members, &backup, &name, &options)?;
-        copy_wishes::note_new(id, members.len(), has_choice);
+        args.wish.note(id, members.len(), has_choice);
         output::show(&format!("restored {what} as volume {name}, with the id {id}\n"))?;
         list_lost(&lost)?;
         return partial::into_result(&backup.manifest, &lost);
@@ -142,7 +165,7 @@ pub fn run(args: &RestoreArgs, loss: Loss) -> Result<(), CliError> {
     } else if is_replicated {
         let members = if copies.is_some() { disk.nodes() } else { &named };
         let restored = make_copies(args, members, &backup, &name, &options)?;
-        copy_wishes::note_new(restored.id, members.len(), has_choice);
+        args.wish.note(restored.id, members.len(), has_choice);
         id = Some(restored.id);
         lost = restored.lost;
     } else {

@@ -122,6 +122,10 @@ pub fn run(args: &AddArgs) -> Result<(), CliError> {
         && let Some(volume) = host.read_disk(&args.name)?.replicated_id()
     {
         copy_wishes::note_new(volume, added.members.len(), args.copies.is_some() || !args.members.is_empty());
+    } else if let Some(Origin::Snapshot(_)) = &args.from
+        && let Some(volume) = host.read_disk(&args.name)?.replicated_id()
+    {
+        copy_wishes::inherit_debt(volume);
     }
     output::show(&report(&request, &added, &host.root))
 }

@@ -143,6 +143,7 @@ pub mod tests {
             }),
             unrepaired_bytes: 4096,
             scrubbed: Some(1),
+            has_unlinked_files: true,
             damaged_files: vec![DamagedFile {
                 node: Some("node-a".to_owned()),
                 name: "regions".to_owned(),

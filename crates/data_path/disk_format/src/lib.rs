@@ -227,7 +227,7 @@ impl Store {
     }
 
     /// Fails unless the paths of the folder and the data lead to the ones that are open.
-    fn check_identity(&self) -> Result<(), StoreError> {
+    pub fn check_identity(&self) -> Result<(), StoreError> {
         for (file, path) in [(&self.folder, &self.dir), (&self.data, &self.data_path)] {
             let identity = |metadata: Metadata| (metadata.dev(), metadata.ino());
             let now = path.metadata().map(identity).map_err(StoreError::io(path, "examine"))?;

@@ -4,6 +4,7 @@
 //! another process has had the disk.
 
 use std::io;
+use std::num::NonZeroU64;
 use std::path::Path;
 
 use std::time::SystemTime;
@@ -26,6 +27,9 @@ pub struct ScrubFile {
     pub was_scrubbed: bool,
     /// The scheduled scrub under way has read everything before this byte.
     pub position: u64,
+    /// How many bytes, at most, the last scrub has read without a checksum that confirms them.
+    #[serde(rename = "unverified", skip_serializing_if = "Option::is_none")]
+    pub unverified_bytes: Option<NonZeroU64>,
     #[serde(skip_serializing_if = "LostRanges::is_empty")]
     pub lost: LostRanges,
     #[serde(skip_serializing_if = "AcceptedBlocks::is_empty")]

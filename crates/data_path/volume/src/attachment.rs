@@ -36,7 +36,11 @@ impl Attachment {
         let file = Arc::new(volume.storage.file.open(read_only, volume.sector_size_bytes())?);
         let engines = Engines::new(kind, file)?;
         let place = match volume.stack(read_only, Some(engines.file()))? {
-            Some(stack) => Place::Stack(ServedStack::new(stack, read_only)?, engines),
+            Some(stack) => {
+                let served = ServedStack::new(stack, read_only)?;
+                *process::locks::lock(&volume.served_stack) = served.weak_stack();
+                Place::Stack(served, engines)
+            }
             None => Place::File(engines),
         };
         Self::over(volume, Uuid::new_v4(), place, read_only)

@@ -25,7 +25,7 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::{Duration, SystemTime};
 
 use subtle::ConstantTimeEq;
@@ -64,6 +64,8 @@ pub struct Volume {
     origin: Option<Arc<OriginReader>>,
     /// The volume's folder and its lock. `None` for a replicated volume.
     store: Option<Store>,
+    /// The layers of that folder, while an attachment has them open.
+    served_stack: Mutex<Weak<Stack>>,
     statistics: Statistics,
     throttle: Throttle,
 }
@@ -262,6 +264,7 @@ impl Volume {
             superblock,
             location,
             pvc: Mutex::default(),
+            served_stack: Mutex::default(),
             name: OnceLock::new(),
             origin: None,
             store: None,
@@ -403,6 +406,14 @@ impl Volume {
     /// The I/O limits for the guests' requests in this process.
     pub fn throttle(&self) -> &Throttle {
         &self.throttle
+    }
+
+    /// Whether the volume's folder has other files than those that this process has open, as after a restore of files.
+    pub fn has_unlinked_files(&self) -> bool {
+        let Some(store) = &self.store else { return false };
+        let stack = lock(&self.served_stack).upgrade();
+        matches!(store.check_identity(), Err(disk_format::StoreError::Replaced { .. }))
+            || stack.is_some_and(|stack| stack.has_unlinked_layer())
     }
 
     /// The status of the disk, for the admin socket.

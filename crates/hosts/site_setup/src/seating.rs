@@ -329,6 +329,7 @@ mod tests {
                 peer_url,
                 votes,
                 lacks_vote: false,
+                peers: None,
                 answers,
                 is_cut_off: false,
                 alarms: Vec::new(),

@@ -33,6 +33,9 @@ pub struct Integrity {
     /// The small files of the copies that were found damaged within 90 days.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub damaged_files: Vec<DamagedFile>,
+    /// True if the process has files open that were deleted or replaced, so that the next process will not find its writes.
+    #[serde(rename = "unlinked_files", skip_serializing_if = "std::ops::Not::not")]
+    pub has_unlinked_files: bool,
     /// One entry for each copy. Empty for a disk in one folder.
     pub copies: Vec<CopyIntegrity>,
     /// The copies that stay until their successors are known to be good. `None` for a disk in one folder, and if the

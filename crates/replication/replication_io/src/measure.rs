@@ -3,7 +3,7 @@
 //! Nothing is claimed or locked, so this works while another process serves the volume.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
 use uuid::Uuid;
@@ -11,6 +11,7 @@ use uuid::Uuid;
 use super::errands::Errands;
 use super::wire::FreeSpace;
 use super::{each, transport};
+use crate::copy::shared_replica::SharedReplica;
 use crate::own_drive::OwnDrive;
 use admin::snapshots::SnapshotList;
 use disk_format::{DamageNotes, LockMode, Store, StoreError, sums};
@@ -24,6 +25,8 @@ pub struct Measuring<'a> {
     pub node: &'a NodeName,
     /// The folder of the copy on this node, which is measured without its replica.
     pub dir: Option<&'a Path>,
+    /// That copy, if this process has it open.
+    pub open: Weak<SharedReplica>,
     pub configs: &'a Arc<Configs>,
     /// How long a replica may take to answer.
     pub timeout: Duration,
@@ -38,44 +41,66 @@ pub struct Measurement {
     pub modified: Option<SystemTime>,
 }
 
-impl Measuring<'_> {
-    /// Measures the copies of all `members` in parallel. Copies that do not answer are left out.
-    pub fn copies(&self, members: Vec<Member>) -> Vec<Measurement> {
-        each(members, |member| self.copy(member)).into_iter().flatten().collect()
-    }
+/// Why a copy was not measured.
+#[derive(Debug, thiserror::Error)]
+pub enum MeasureError {
+    #[error(transparent)]
+    Remote(#[from] transport::OpenError),
+    #[error(transparent)]
+    Own(#[from] StoreError),
+    #[error("its drive does not answer")]
+    Hanging,
+}
 
-    fn copy(&self, member: Member) -> Option<Measurement> {
-        let asked = SystemTime::now();
-        let space = match self.dir {
-            Some(dir) if member.node == *self.node => own_folder(dir),
-            _ => {
-                let deadline = Instant::now() + self.timeout;
-                let answer =
-                    transport::measure(&member.address, &member.node, self.configs, Some(self.volume), deadline);
-                answer.map_err(|error| error.to_string())
-            }
-        };
-        match space {
-            Ok(space) => {
-                let modified = modified_by_own_clock(&space, asked, SystemTime::now());
-                Some(Measurement { node: member.node, space, modified })
-            }
-            Err(reason) => {
-                log::debug!("cannot measure the copy on node {}: {reason}", member.node);
-                None
-            }
+impl MeasureError {
+    /// Whether the copy's node has answered, and has not got at the copy's files.
+    pub fn is_of_files(&self) -> bool {
+        match self {
+            MeasureError::Remote(error) => matches!(error, transport::OpenError::Refused { .. }) && !error.is_too_old(),
+            MeasureError::Own(_) => true,
+            MeasureError::Hanging => false,
         }
     }
 }
 
+impl Measuring<'_> {
+    /// Measures the copies of all `members` in parallel. Copies that do not answer are left out.
+    pub fn copies(&self, members: Vec<Member>) -> Vec<Measurement> {
+        self.try_copies(members).into_iter().flatten().collect()
+    }
+
+    /// As [`copies`](Self::copies), with a result for each member.
+    pub fn try_copies(&self, members: Vec<Member>) -> Vec<Result<Measurement, MeasureError>> {
+        each(members, |member| {
+            self.copy(&member)
+                .inspect_err(|error| log::debug!("cannot measure the copy on node {}: {error}", member.node))
+        })
+    }
+
+    fn copy(&self, member: &Member) -> Result<Measurement, MeasureError> {
+        let asked = SystemTime::now();
+        let space = match self.dir {
+            Some(dir) if member.node == *self.node => own_folder(dir, self.open.clone())?,
+            _ => {
+                let deadline = Instant::now() + self.timeout;
+                transport::measure(&member.address, &member.node, self.configs, Some(self.volume), deadline)?
+            }
+        };
+        let modified = modified_by_own_clock(&space, asked, SystemTime::now());
+        Ok(Measurement { node: member.node.clone(), space, modified })
+    }
+}
+
 /// Measures the copy on this node, unless its drive hangs.
-fn own_folder(dir: &Path) -> Result<FreeSpace, String> {
+fn own_folder(dir: &Path, open: Weak<SharedReplica>) -> Result<FreeSpace, MeasureError> {
     static ERRANDS: Errands = Errands::new();
     let dir = dir.to_owned();
-    match ERRANDS.run(move || folder(&dir)) {
-        Some(measured) => measured.map_err(|error| error.to_string()),
-        None => Err("its drive does not answer".to_owned()),
-    }
+    let measure = move || {
+        let space = folder(&dir)?;
+        let lacks_files = open.upgrade().is_some_and(|replica| replica.copy().has_unlinked_files());
+        Ok(FreeSpace { lacks_files, ..space })
+    };
+    ERRANDS.run(measure).unwrap_or(Err(MeasureError::Hanging))
 }
 
 /// Lists the snapshots of `view`, with their space in this node's copy in `dir`.

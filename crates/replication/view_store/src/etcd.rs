@@ -14,9 +14,9 @@
 
 mod compare;
 mod database;
+mod gauges;
 mod members;
 mod site;
-mod votes;
 
 use std::error::Error;
 use std::path::PathBuf;

@@ -67,6 +67,8 @@ pub struct EtcdMember {
     pub votes: bool,
     /// True for a member that etcd lists as a voter, while Raft gives it no vote.
     pub lacks_vote: bool,
+    /// The members to which a voter is connected. `None` if that is not known, as of an etcd without TLS.
+    pub peers: Option<Vec<MemberId>>,
     /// False also for a member that is cut off.
     pub answers: bool,
     /// True for a member that runs, and has no leader although the others have one.
@@ -86,6 +88,12 @@ impl EtcdMember {
     /// Whether the member counts for a majority.
     pub fn has_vote(&self) -> bool {
         self.votes && !self.lacks_vote
+    }
+
+    /// Whether two members answer, and each says that it has no connection to the other. Raft needs only one direction.
+    pub fn is_apart_from(&self, other: &EtcdMember) -> bool {
+        let misses = |one: &EtcdMember, id| one.answers && one.peers.as_ref().is_some_and(|peers| !peers.contains(id));
+        misses(self, &other.id) && misses(other, &self.id)
     }
 
     /// The member's name, or its URL until it has started.

@@ -19,6 +19,102 @@ fn each_guarantee_of_a_disk_is_proven_and_fails_with_its_fact() {
     lost_authority_is_replaced(&site);
 }
 
+#[test]
+fn damage_that_no_guest_meets_is_noticed() {
+    let site = Site::of_three();
+    copy_without_its_files_is_made_anew(&site);
+    replaced_files_are_noticed(&site);
+    scrub_without_checksums_is_a_warning(&site);
+    wrong_key_file_is_noticed_without_a_copy(&site);
+    voters_that_are_apart_are_noticed(&site);
+}
+
+#[test]
+fn disks_from_the_time_after_a_recovery_get_their_copies() {
+    let mut site = Site::of_three();
+    site.run(A, "sealblk disk add far --size 4M --member node-b --member node-c");
+    site.run(A, "mkdir /backups && echo 'backup: /backups' >>/etc/sealblk/disks/far.yaml");
+    site.add_disk(A, "vm");
+    site.run(A, "systemctl start sealblk-backup && sealblk disk snapshot vm a");
+    patiently("dump", || site.run(A, "cat /var/lib/sealblk/.site-dump.json").contains("snapshots"));
+    site.hosts[B].cut_power();
+    site.hosts[C].cut_power();
+    site.remedy(A, "sealblk site recover");
+    site.output(A, "sealblk site recover --yes");
+    site.run(A, "systemctl stop sealblk@far && sealblk disk recover far --yes && sealblk disk add clone --from vm@a");
+    site.run(A, "sealblk site invite node-d 10.0.0.4 | ssh root@10.0.0.4 sealblk site join");
+    for disk in ["far", "vm", "clone"] {
+        patiently(disk, || site.run(A, &format!("sealblk disk status {disk} || true")).contains("2 of 2 are in sync"));
+    }
+}
+
+fn copy_without_its_files_is_made_anew(site: &Site) {
+    site.add_disk(A, "vm");
+    site.run(A, "sealblk disk snapshot vm a");
+    let mut guest = Guest::connect(&site.socket(A, "vm"));
+    guest.write(0, &[7; 4096]);
+    guest.flush();
+    site.run(A, "sealblk disk scrub vm");
+    assert!(site.run(A, "sealblk disk status vm").contains("the last scrub ended"));
+    let layer = site.run(B, "ls /var/lib/sealblk/*-*/layers/* | grep -E '/[0-9]+$'");
+    let data = site.run(B, "ls /var/lib/sealblk/*-*/data");
+    for file in [layer, data] {
+        site.run(B, &format!("rm {file}"));
+        assert!(site.run(B, "sealblk disk status vm").contains("copies  FAILED"));
+        patiently("a new copy", || site.output(B, &format!("test -e {file}")).status.success());
+        await_problems(site, &[]);
+    }
+    assert!(guest.read(0, 4096) == [7; 4096]);
+}
+
+fn replaced_files_are_noticed(site: &Site) {
+    site.run(A, "sealblk disk add solo --size 4M --no-copies && sealblk disk snapshot solo a");
+    for file in ["data", "$(ls layers/* | grep -E '/[0-9]+$')"] {
+        let mut guest = Guest::connect(&site.socket(A, "solo"));
+        guest.write(0, &[1; 4096]);
+        guest.flush();
+        site.run(A, &format!("cd /var/lib/sealblk/solo && cp -a {file} new && mv new {file}"));
+        await_problems(site, &["files-unlinked"]);
+        assert!(site.run(A, &site.remedy(B, "ls -l /proc")).contains("/var/lib/sealblk/solo/"));
+        drop(guest);
+        site.run(A, "systemctl restart sealblk@solo");
+        await_problems(site, &[]);
+    }
+}
+
+fn scrub_without_checksums_is_a_warning(site: &Site) {
+    site.run(A, "sealblk disk add bare --size 4M --no-copies");
+    Guest::connect(&site.socket(A, "bare")).write(0, &[1; 4096]);
+    site.run(A, "systemctl stop sealblk@bare");
+    site.run(A, "yes | head -c 16K | dd of=/var/lib/sealblk/bare/data.sums conv=notrunc");
+    site.run(A, "systemctl start sealblk@bare && ! sealblk disk scrub bare");
+    assert!(codes(site, "remarks").contains(&"scrub-incomplete".to_owned()));
+}
+
+fn wrong_key_file_is_noticed_without_a_copy(site: &Site) {
+    site.run(A, "sealblk disk add far --size 4M --member node-b --member node-c");
+    site.run(A, "cp /etc/sealblk/keys/vm.yaml /etc/sealblk/keys/far.yaml");
+    await_problems(site, &["key-file-unusable"]);
+    site.run(A, &site.remedy(B, "mv "));
+    await_problems(site, &[]);
+}
+
+fn voters_that_are_apart_are_noticed(site: &Site) {
+    let rules = |verb| {
+        site.run(B, &format!("ip rule {verb} to 10.0.0.3 ipproto tcp dport 2380 prohibit"));
+        site.run(C, &format!("ip rule {verb} to 10.0.0.2 ipproto tcp dport 2380 prohibit"));
+    };
+    rules("add");
+    // Under another leader than the first host, a member is cut off, which is another problem.
+    patiently("the first host as the leader", || {
+        site.run(B, "systemctl restart etcd");
+        site.run(C, "systemctl restart etcd");
+        (0..3).any(|_| codes(site, "problems") == ["etcd-members-apart"])
+    });
+    rules("delete");
+    await_problems(site, &[]);
+}
+
 fn warnings_end_or_are_accepted(site: &Site) {
     site.run(A, "mkdir /backups && echo 'backup: /backups' >>/etc/sealblk/disks/vm.yaml");
     site.run(A, "sealblk disk add solo --size 4M --no-copies");
@@ -99,7 +195,7 @@ fn damaged_key_of_a_backup_is_noticed(site: &Site) {
         await_problems(site, &[]);
     }
     site.run(A, "truncate --size 0 /backups/*/backups/*.manifest && ! sealblk backup verify /backups");
-    site.run(A, &site.remedy(B, "systemctl start sealblk-backup"));
+    site.fail(A, &site.remedy(B, "systemctl start sealblk-backup"));
     await_problems(site, &["backup-damaged"]);
     site.run(A, "sealblk backup delete $(sealblk backup verify /backups | grep -v ': ok$' | cut -d: -f1) /backups");
     await_problems(site, &[]);

@@ -7,15 +7,16 @@ use uuid::Uuid;
 
 use super::guided::Unrecovered;
 use super::plan_text::time;
-use crate::cli::backup::restore::{self, RestoreArgs};
+use crate::cli::backup::restore::{self, RestoreArgs, RestoredWish};
 use crate::cli::confirm::confirm;
 use crate::cli::disk::host::this_host;
-use crate::cli::{CliError, output};
+use crate::cli::{CliError, copy_wishes, output};
 use backup::TargetPlace;
 use host_disks::lost::{LastBackup, Loss, last_backups};
 use manager::local_drives;
 use manager::site::Site;
 use manager::site::placement::Openings;
+use manager::site::wishes::CopyWish;
 use model::{DiskName, DriveClass, FailureMode, View};
 
 /// The last backup of a disk in each target, the newest one first.
@@ -35,6 +36,7 @@ pub enum Shape {
         class: DriveClass,
         count: usize,
         failure_mode: Option<FailureMode>,
+        wish: Option<CopyWish>,
     },
 }
 
@@ -49,6 +51,7 @@ impl Shape {
             class: class.clone(),
             count,
             failure_mode: (count == view.wanted_copies()).then_some(view.failure_mode),
+            wish: CopyWish::of_successor(copy_wishes::of(view.volume), view.wanted_copies(), count),
         }
     }
 
@@ -68,7 +71,7 @@ impl Shape {
                 options.push("--no-copies".to_owned());
                 options.extend(class.iter().map(|class| format!("--class={class}")));
             }
-            Shape::Copies { class, count, failure_mode } => {
+            Shape::Copies { class, count, failure_mode, .. } => {
                 options.extend([format!("--copies={count}"), format!("--class={class}")]);
                 options.extend(failure_mode.map(|mode| format!("--failure-mode={mode}")));
             }
@@ -144,6 +147,9 @@ impl Backups {
         let args = parsed.and_then(|matches| RestoreArgs::from_arg_matches(&matches));
         let mut args = args.map_err(|error| CliError::Usage(error.to_string()))?;
         args.ignores_class_of_backup = !matches!(shape, Shape::Usual);
+        if let Shape::Copies { wish, .. } = shape {
+            args.wish = RestoredWish::Inherited(wish);
+        }
         restore::run(&args, Loss::Declared).inspect_err(|_| {
             log::info!("to add an option or to name another backup, give the restore's command with that change")
         })

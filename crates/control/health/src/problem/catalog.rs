@@ -99,6 +99,10 @@ problems! {
     SocketLost { disk: String } => NotServed,
         "its socket is gone, so no VM can connect",
         "systemctl stop sealblk@{disk}; systemctl start sealblk@{disk}";
+    /// Files of a disk were deleted or replaced under its process, as by a restore of files.
+    FilesUnlinked { process: u32 } => NotServed,
+        "its process writes to files that were deleted or replaced, and that the next process will not find",
+        "ls -l /proc/{process}/fd | grep deleted    # copy those files back once the VM is off; a restart of the service gives them up";
     /// A VM of libvirt runs, and is not connected to its disk.
     VmWithoutDisk { disk: String, vm: String } => NotServed,
         "the VM {vm} runs, and is not connected to it",
@@ -156,6 +160,10 @@ problems! {
     DirectoryFails { disk: String, reason: String } => Copies,
         "its directory cannot be used: {reason}",
         "sealblk disk recover {disk}    # shows what is left; first save the data through a VM that still runs";
+    /// The files of a copy in use were deleted, cut or replaced. Beside a sound copy, the writer gives that copy up.
+    CopyLacksFiles { disk: String, node: NodeName } => Copies,
+        "its copy on {node} has lost files, and lasts only while that copy stays open",
+        "sealblk disk status {disk}    # a sound copy replaces that one; without any, stop nothing before the guest has saved its data";
     /// A drive has a copy of a volume that the store does not know.
     ViewLost { volume: Uuid, node: NodeName } => Copies,
         "has copies, and no list of copies",
@@ -215,6 +223,14 @@ problems! {
     NoChecksums { disk: String } => Warning,
         "has neither checksums nor a second copy, so damage goes unseen",
         "sealblk disk set {disk} --checksums on";
+    /// Blocks were accepted without proof within 30 days, after a power cut or the loss of their checksums.
+    BlocksUnproven { disk: String } => Warning,
+        "has blocks that were accepted without proof, so damage there would go unseen",
+        "check the guest's files at the places that `sealblk disk status {disk}` names";
+    /// The last scrub has met data whose checksums are damaged, missing or outdated.
+    ScrubIncomplete { disk: String, size: Bytes } => Warning,
+        "its last scrub could not check up to {size}, so damage there would go unseen",
+        "check the guest's files; when a VM has used the disk, run `sealblk disk scrub {disk}`";
     /// The disk still reads an image, or a parent with fewer copies.
     Unfilled { disk: String, origin: String } => Warning,
         "is lost with {origin} until it is filled",
@@ -313,6 +329,10 @@ problems! {
     BackupJobFails { reason: String } => Backup,
         "{reason}",
         "kubectl -n sealblk-system logs -l app.kubernetes.io/component=backup --tail=-1";
+    /// The settings of a disk with nightly backups are gone, and its process still runs.
+    ScheduleLost => Warning,
+        "has lost its settings, so it gets no more backups, and is not served after the next boot",
+        "put its file back into /etc/sealblk/disks";
     /// The schedule is new, and its first night has not come.
     FirstBackup => Warning, "waits for its first nightly backup on this host", "systemctl start sealblk-backup";
     /// No run has tried the wrapping key on these backups.
@@ -387,6 +407,10 @@ problems! {
     EtcdDown { reason: &'static str, remedy: &'static str } => Etcd, "{reason}", "{remedy}";
     /// A member is silent or cut off, or has an alarm.
     EtcdMemberFails { reason: String, remedy: String } => Etcd, "{reason}", "{remedy}";
+    /// Two voters answer, and have no connection to each other.
+    EtcdMembersApart { one: String, other: String } => Etcd,
+        "{one} and {other} do not reach each other, so the loss of another member can stop the site",
+        "journalctl --lines 20 -u etcd    # on {one}; check the route and the firewall for etcd's peers, and then restart etcd there";
     /// Members of etcd have different data.
     EtcdDiffers { reason: &'static str } => Etcd,
         "{reason}",
@@ -432,6 +456,18 @@ problems! {
         "journalctl --lines 20 -u sealblk-csi    # on {node}; the pod may need a new start";
     /// A node serves a volume, and Kubernetes has lost that node.
     WriterNotReady { node: NodeName } => NotServed, "its writer {node} is not ready", "kubectl describe node {node}";
+    /// A machine serves a volume, and its Node was deleted.
+    WriterWithoutNode { node: NodeName } => NotServed,
+        "its writer {node} is no Node of the cluster any more",
+        "systemctl restart kubelet    # on {node}, to register it again; or switch that machine off";
+    /// The PersistentVolume of a PVC was deleted by force.
+    PvcLost { handle: String } => NotServed,
+        "its PVC has lost its PersistentVolume, so no pod can mount it",
+        "kubectl get pvc -A | grep Lost    # restore that PersistentVolume, whose volumeHandle is {handle}";
+    /// A `Volume` that was in use has lost its status, or its list of copies cannot be read.
+    VolumeViewLost { reason: String, object: String } => Copies,
+        "{reason}",
+        "sealblk disk status kubernetes:{object}    # `disk recover --member NODE` needs a node with a copy; without any, restore the PVC";
     /// The Secret with the key of a `Volume` is missing.
     SecretLost { describe: String } => Certificate,
         "the Secret with its key is gone, so it cannot start again",
@@ -452,6 +488,12 @@ problems! {
     NoHeartbeat => Warning,
         "its driver has never sent a heartbeat, so it is not known to run",
         "finish the upgrade, or see `journalctl -u sealblk-csi` on that node";
+    /// A `Volume` without a bound PVC has no list of copies. It is being made, or was restored without its status.
+    NoCopiesYet { object: String } => Warning,
+        "has no list of copies",
+        "wait if it is being made; otherwise see `sealblk disk status kubernetes:{object}`";
+    /// A volume has had backups, and the CronJob is gone.
+    BackupJobGone => Warning, "has had backups, and no nightly job makes more", "apply deploy/backup";
     /// A retained volume has lost its PVC and its Secrets.
     Shredded { handle: String } => Warning,
         "the retained volume {handle} has neither a PVC nor a key, as after shredding",

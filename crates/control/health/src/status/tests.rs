@@ -11,16 +11,19 @@ use super::disks::data::Scrubs;
 use super::gather::judge;
 use super::host_report::{DiskReport, Guest, HostProofs, HostReport, KeyTrial, Role, WrappingKey};
 use super::hosts::SeenHost;
-use super::report::Report;
+use super::report::{ProofRow, Report};
 use super::site::{SiteRecords, SiteState, Source};
 use crate::limits::SCRUB_EVERY_S;
 use crate::problem::Problem;
-use crate::proof::{DiskProofs, Proof, State};
+use crate::proof::{DiskProofs, Guarantee, Proof, State};
 use admin::snapshots::now_s;
 use manager::site::hosts::Reading;
 use manager::site::wishes::CopyWish;
 use manager::site::{Answer, Inventory, Node, Site, SiteVolume, Standing};
-use model::{DriveReport, Incarnation, Member, MemberState, NodeName, Origin, ScrubRecord, View};
+use model::{
+    AcceptedBlocks, DriveReport, Incarnation, Member, MemberState, NodeName, Origin, OriginSource, ScrubRecord,
+    Snapshot, View,
+};
 use replication_io::wire::ListedCopy;
 use site_setup::Signing;
 use upkeep::hosts::Judge;
@@ -59,7 +62,7 @@ impl Facts {
     }
 
     fn report(mut self) -> Report {
-        let state = state_with(self.view, self.records);
+        let state = state_with(vec![self.view], self.records);
         let mut hosts = Vec::new();
         for (node, proofs) in NODES.into_iter().zip(self.hosts) {
             let report =
@@ -86,24 +89,25 @@ pub(super) fn sound_view() -> View {
     view
 }
 
-/// A site whose nodes all answer, and have the copies of this view.
-pub(super) fn state_with(view: View, records: SiteRecords) -> SiteState {
+/// A site whose nodes all answer, and have the copies of these views.
+pub(super) fn state_with(views: Vec<View>, records: SiteRecords) -> SiteState {
     let mut site = Site::default();
     for node in NODES {
         let root = DriveReport { free_bytes: 1 << 40, total_bytes: 1 << 40, ..DriveReport::default() };
         let mut inventory = Inventory::of_root(root);
-        if view.member_on(&name(node)).is_some() {
-            inventory.copies.insert(VOLUME, ListedCopy::default());
+        for view in views.iter().filter(|view| view.member_on(&name(node)).is_some()) {
+            inventory.copies.insert(view.volume, ListedCopy { made_s: 1, ..ListedCopy::default() });
         }
         let answer = Answer::Inventory(inventory);
         site.nodes.insert(name(node), Node { answer, ..Node::new(format!("{node}:1"), None, Standing::Open) });
     }
-    site.volumes.push(SiteVolume::new(Arc::new(view)));
+    let labels = views.iter().map(|view| (view.volume, "vm".to_owned())).collect();
+    site.volumes.extend(views.into_iter().map(|view| SiteVolume::new(Arc::new(view))));
     let reading = Reading { site, unreadable: Vec::new() };
     SiteState {
         plan: reading.judge(),
         reading,
-        labels: [(VOLUME, "vm".to_owned())].into(),
+        labels,
         own_names: vec![name("a")],
         is_tended: true,
         source: Source::Hosts(Box::new(records)),
@@ -202,6 +206,43 @@ fn data_needs_a_recent_scrub_and_its_origin() {
     assert_eq!(scrubbed(38, Scrubs::Every(SCRUB_EVERY_S)), "data failed scrub-overdue");
     assert_eq!(scrubbed(38, Scrubs::Unscheduled), "data warning no-scrub");
     assert_eq!(unproven(|facts| facts.view.origin = Some(Origin::example(4096).into())), "data failed origin-lost");
+}
+
+#[test]
+fn clone_needs_each_ancestor_that_it_still_reads() {
+    let data_of_clone = |change: fn(&mut View)| {
+        let mut line = [0, 1, 2].map(|id| View { volume: Uuid::from_u128(id), ..sound_view() });
+        for index in [0, 1] {
+            let mut origin = Origin::example(4096);
+            let OriginSource::Parent(parent) = &mut origin.source else { unreachable!() };
+            parent.volume = line[index + 1].volume;
+            parent.depth = if index == 0 { 2 } else { 1 };
+            let name = "a".parse().unwrap();
+            let snapshot =
+                Snapshot { layer: parent.layer, name, taken_s: parent.taken_s, size_bytes: 4096, committed: None };
+            line[index + 1].snapshots.push(snapshot);
+            line[index].origin = Some(origin.into());
+        }
+        change(&mut line[2]);
+        let report = judge(Some(&state_with(line.into(), SiteRecords::default())), &[], Vec::new(), Report::default());
+        let is_meant = |row: &&ProofRow| row.volume == Some(VOLUME) && row.guarantee == Guarantee::Data;
+        report.proofs.iter().find(is_meant).unwrap().proof.state()
+    };
+    assert_eq!(data_of_clone(|_| {}), State::Proven);
+    assert_eq!(data_of_clone(|oldest| oldest.upkeep.scrub.as_mut().unwrap().wrong_bytes = 4096), State::Unknown);
+    assert_eq!(data_of_clone(|oldest| oldest.snapshots.clear()), State::Failed);
+    assert_eq!(data_of_clone(|oldest| oldest.members.truncate(1)), State::Warning);
+}
+
+#[test]
+fn accepted_blocks_are_a_warning_while_their_record_lasts() {
+    let accepted = |accepted_s| {
+        unproven(|facts| {
+            facts.view.upkeep.accepted = AcceptedBlocks { blocks: 1, accepted_s, ..AcceptedBlocks::default() }
+        })
+    };
+    assert_eq!(accepted(now_s()), "data warning blocks-unproven");
+    assert_eq!(accepted(1), "");
 }
 
 #[test]

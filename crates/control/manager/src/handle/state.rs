@@ -83,7 +83,14 @@ impl Handle {
             && !self.must_bypass(&dir)
             && dir.is_dir()
         {
-            return self.state_of_folder(&dir);
+            let has_store = || {
+                matches!(self.target, Target::Id(_) | Target::Name(..))
+                    && self.options_for_view().is_ok_and(|options| options.view.is_some())
+            };
+            match self.state_of_folder(&dir) {
+                Err(error) if has_store() => log::debug!("the copy on this host tells nothing: {error}"),
+                state => return state,
+            }
         }
         let view = match &self.target {
             Target::Id(id) | Target::Name(_, id) => {

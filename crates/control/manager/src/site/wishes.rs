@@ -54,8 +54,31 @@ impl CopyWish {
         store.remove(RecordKind::SingleCopy, &name)
     }
 
+    /// The wish of a volume with `present` copies, which replaces one with this `wish` and so many `members`.
+    pub fn of_successor(wish: Option<CopyWish>, members: usize, present: usize) -> Option<CopyWish> {
+        match wish {
+            Some(CopyWish::Owed(count)) => Some(CopyWish::Owed(count.max(members))),
+            _ if present < members => Some(CopyWish::Owed(members)),
+            _ => wish,
+        }
+    }
+
     /// Removes a wish for several copies.
     pub fn remove(store: &mut dyn SiteStore, volume: Uuid) -> Result<(), ViewStoreError> {
         store.remove(RecordKind::Copies, &volume.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::CopyWish::{self, Chosen, Owed};
+
+    #[test]
+    fn successor_is_owed_the_copies_that_it_lacks_and_chooses_nothing() {
+        assert_eq!(CopyWish::of_successor(Some(Chosen(2)), 2, 1), Some(Owed(2)));
+        assert_eq!(CopyWish::of_successor(Some(Owed(3)), 1, 1), Some(Owed(3)));
+        assert_eq!(CopyWish::of_successor(Some(Chosen(1)), 1, 1), Some(Chosen(1)));
+        assert_eq!(CopyWish::of_successor(None, 3, 2), Some(Owed(3)));
+        assert_eq!(CopyWish::of_successor(None, 1, 1), None);
     }
 }

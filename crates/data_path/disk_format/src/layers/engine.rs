@@ -8,7 +8,7 @@
 use std::io;
 use std::ops::Range;
 use std::os::fd::BorrowedFd;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use slab::Slab;
 
@@ -48,6 +48,11 @@ impl ServedStack {
 
     pub fn stack(&self) -> &Stack {
         &self.stack
+    }
+
+    /// A handle that does not keep the files open.
+    pub fn weak_stack(&self) -> Weak<Stack> {
+        Arc::downgrade(&self.stack)
     }
 
     /// Adopts the snapshots and the origin of a view, as [`Stack::follow`] does, and starts to merge the deleted ones.

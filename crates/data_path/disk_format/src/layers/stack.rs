@@ -245,6 +245,14 @@ impl Stack {
         files.open[files.of_layer(layer).unwrap_or_default()].iter().map(|file| file.sectors.clone()).collect()
     }
 
+    /// Whether the file of a layer was deleted or replaced while it is open. A merge deletes its own files.
+    pub fn has_unlinked_layer(&self) -> bool {
+        let files = self.now().files;
+        let lasting = files.open.iter().filter(|file| !files.list.takes_part_in_merge(file.layer));
+        let mut states = lasting.filter_map(|file| rustix::fs::fstat(&*file.sectors).ok());
+        states.any(|state| state.st_nlink == 0) && Arc::ptr_eq(&files, &self.now().files)
+    }
+
     /// Changes what all files make of unproven blocks.
     pub fn set_on_unproven(&self, on_unproven: OnUnproven) {
         for file in &self.now().files.open {

@@ -65,7 +65,8 @@ impl Process for Answers {
     fn status(&self) -> Result<Option<ReplicationStatus>, Failure> {
         let inner = self.0.upgrade().ok_or("this process is stopping")?;
         let (_, view) = inner.load()?;
-        Ok(Some(ReplicationStatus { source: StatusSource::Standby, ..ReplicationStatus::of_store(&view) }))
+        let writes = inner.check_fence(&view).err().map(|fence| format!("fail, as {fence}"));
+        Ok(Some(ReplicationStatus { source: StatusSource::Standby, writes, ..ReplicationStatus::of_store(&view) }))
     }
 
     fn integrity(&self) -> Option<Integrity> {

@@ -47,6 +47,7 @@ impl Inner {
     /// restored from a backup unnoticed.
     fn ask_copies(&self, view: &View) -> Description {
         let measuring = Measuring {
+            open: std::sync::Weak::new(),
             volume: view.volume,
             node: &self.plan.setup.node,
             dir: Some(self.plan.copy.dir()),

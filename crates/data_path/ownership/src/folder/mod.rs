@@ -453,7 +453,7 @@ impl Process for Answers {
             // The scrubber takes the blocks that the guest has written anew off the list.
             wake();
         }
-        Some(integrity)
+        Some(Integrity { has_unlinked_files: self.volume.has_unlinked_files(), ..integrity })
     }
 
     fn set_sums(&self, has_sums: bool) -> Result<(), Failure> {

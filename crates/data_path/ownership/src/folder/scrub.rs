@@ -4,6 +4,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::io;
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -125,7 +126,7 @@ impl<'a> FolderScrub<'a> {
     /// Ends a scrub that has read the whole disk: reads the small files, too, and records the time.
     pub(super) fn end(&self) -> io::Result<()> {
         self.inspection.note_damaged_files()?;
-        note_end(self.dir);
+        note_end(self.dir, self.unverified_bytes());
         Ok(())
     }
 
@@ -242,8 +243,10 @@ pub fn integrity(dir: &Path) -> Result<Integrity, StoreError> {
 }
 
 /// Records that a scrub has read the whole disk.
-fn note_end(dir: &Path) {
+fn note_end(dir: &Path, unverified_bytes: u64) {
+    let has_sums = sums::has_sums(dir).unwrap_or(true);
     keep(dir, |file| {
+        file.unverified_bytes = NonZeroU64::new(unverified_bytes).filter(|_| has_sums);
         file.ended_s = now_s();
         file.was_scrubbed = true;
         file.position = 0;

@@ -353,6 +353,15 @@ impl OpenCopy {
         self.has_missed_file.load(Ordering::Relaxed)
     }
 
+    /// Whether a file of the copy is missing, cut or replaced. This changes nothing, and only a probe gives the copy up.
+    pub fn has_unlinked_files(&self) -> bool {
+        let list = self.layer_list();
+        let has_failed = self.store.check_paths_of_copy(&list, self.extent_bytes()).is_err();
+        // A snapshot or a merge may have changed the files meanwhile.
+        (has_failed && self.layer_list() == list)
+            || self.stack.get().is_some_and(|served| served.stack().has_unlinked_layer())
+    }
+
     /// Fails if the copy's files are gone.
     fn check_paths(&self) -> Result<(), PersistError> {
         let error = match self.store.check_paths_of_copy(&self.layer_list(), self.extent_bytes()) {

@@ -112,9 +112,11 @@ impl Listing {
             let mut inspect = || inspect(&dir, &self.names, &drive.rot, copy);
             if let Err(denied) = inspect().or_else(|_| inspect()) {
                 copy.is_damaged = is_damage(&denied, copy);
+                copy.lacks_files = !copy.is_damaged && is_damage(&denied, &ListedCopy { is_in_use: false, ..*copy });
                 // A copy with a position and without damage counts as good.
                 copy.position.take_if(|_| !copy.is_damaged);
             }
+            copy.lacks_files |= copy.is_in_use && drive.copies.has_unlinked_files(copy.volume);
         }
         // This comes last: without its drive, each copy has looked damaged.
         drive.measure(&drive.open()?);
@@ -155,7 +157,7 @@ fn is_damage(denied: &Denied, copy: &ListedCopy) -> bool {
         _ if denied.code() != RefusalCode::Damaged => false,
         // No holder writes this record anew, or notices its damage.
         Denied::Copy(CopyError::Store(StoreError::Superblock { .. })) => true,
-        // A writer changes a copy's files at any time, and its probes find those that are missing.
+        // A writer changes a copy's files at any time, and gives the copy up by a probe.
         _ => !copy.is_in_use,
     }
 }

@@ -455,6 +455,15 @@ impl OpenCopies {
         matches!(self.lock().volumes.get(&volume), Some(CopySlot::Open { connections: 1.., .. }))
     }
 
+    /// Whether a copy has connections, and [files](OpenCopy::has_unlinked_files) that its paths do not lead to.
+    pub fn has_unlinked_files(&self, volume: Uuid) -> bool {
+        let replica = match self.lock().volumes.get(&volume) {
+            Some(CopySlot::Open { replica, connections: 1.., .. }) => replica.clone(),
+            _ => return false,
+        };
+        replica.copy().has_unlinked_files()
+    }
+
     /// Whether a copy has connections, or another process of this node has it open.
     pub fn has_user(&self, volume: Uuid) -> bool {
         match self.lock().volumes.get(&volume) {

@@ -53,6 +53,9 @@ pub struct ListedCopy {
     /// True if the copy's files are missing, damaged or on a faulty drive, so that no writer can open it.
     #[serde(rename = "damaged")]
     pub is_damaged: bool,
+    /// True if the copy is in use, and its files were deleted, cut or replaced. Replicas up to 0.9.0 never say so.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_files: bool,
     /// How far the copy has come. `None` if its records cannot be read, and from a replica of 0.7.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub position: Option<Position>,

@@ -218,6 +218,9 @@ pub struct FreeSpace {
     /// True if the node's drive keeps rotting. Replicas up to 0.8.0 never say so.
     #[serde(rename = "rotting", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_rotting: bool,
+    /// True if the copy is open, and its files were deleted, cut or replaced. Replicas up to 0.9.0 never say so.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_files: bool,
     /// All drives of the node, if it has no copy of the volume. The other figures are then those of the best drive of the
     /// default class. Empty from a replica up to 0.8.0.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

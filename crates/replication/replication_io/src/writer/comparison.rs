@@ -13,7 +13,7 @@ use super::shared::{Shared, SharedState};
 use admin::integrity::ReplacementStatus;
 use admin::messages::{FoundRange, ScrubOutcome};
 use model::{NodeName, RenewalCheck, Replacement, ScrubRecord, View};
-use replication::writer::{Comparison, Hindrance, Outcome, Repair, ScrubPlan, UpkeepRecords};
+use replication::writer::{Comparison, Hindrance, Outcome, Repair, ScrubPlan, Time, UpkeepRecords};
 
 /// Runs the comparisons of one claim.
 pub(super) struct Comparer {
@@ -50,7 +50,10 @@ impl Comparer {
         if !self.was_refused {
             log::info!("comparing the copies from byte {from} on, before one of them is removed");
         }
-        shared.with_writer(None, |state, _| state.disputed_until = None);
+        shared.with_writer(None, |state, now| {
+            state.disputed_until = None;
+            record_end(state, now);
+        });
         let mut old: Vec<&str> = pairs.iter().map(|pair| pair.old.as_str()).collect();
         old.extend(renewal.map(|check| check.node.as_str()));
         let mut disputed = Disputed::default();
@@ -156,6 +159,17 @@ pub(super) fn note_scrub(shared: &Arc<Shared>, view: &View, outcome: &ScrubOutco
     }
 }
 
+/// Lets a scrub by hand count for the schedule and the status, once a day at most. A scrub out of turn stays due, as it also repairs.
+fn record_end(state: &mut SharedState, now: Time) {
+    let view = state.writer.view_with_records();
+    let last = view.upkeep.scrub.unwrap_or_default();
+    let ended_s = admin::snapshots::now_s();
+    if !view.awaits_early_scrub() && ended_s.abs_diff(last.ended_s) > DAY_S {
+        let scrub = Some(ScrubRecord { ended_s, ..last });
+        state.writer.record(now, UpkeepRecords { scrub, ..UpkeepRecords::default() });
+    }
+}
+
 /// Records the progress for the replacements that have waited in `view`, and the bytes that are left wrong.
 fn record(shared: &Arc<Shared>, view: &View, uncompared: Option<u64>, wrong_bytes: Option<u64>) {
     let new: Vec<NodeName> = view.awaited_comparisons().map(|pair| pair.new.clone()).collect();
@@ -174,6 +188,7 @@ fn are_all_here(state: &SharedState) -> bool {
     state.writer.view().in_sync().all(|member| state.writer.is_linked(member))
 }
 
+const DAY_S: u64 = 24 * 3600;
 const RECORD_EVERY: Duration = Duration::from_secs(120);
 const RETRY: Duration = Duration::from_secs(1);
 /// The pause after a comparison that has left differences. A scrub that finds none ends the wait, and so does a new

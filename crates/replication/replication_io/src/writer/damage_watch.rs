@@ -4,19 +4,21 @@
 //!
 //! - It asks each copy for its unchecked bytes, and for the damage that merges and readers of snapshots have noted.
 //! - It has the writer check those ranges, and now and then the lost ones.
+//! - It has the writer probe the copies if one has lost files, which a quiet guest would never show.
 //! - It stores in the view what was healed and what is lost, and brings the next scrub forward.
 //! - It runs the comparison that ends a replacement (`comparison`).
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use super::comparison::{self, Comparer};
 use super::connector::Connector;
+use super::local_replica::LocalReplica;
 use super::shared::{Shared, SharedState};
-use crate::measure::{Measurement, Measuring};
+use crate::measure::{MeasureError, Measurement, Measuring};
 use admin::integrity::{DamagedFile, Integrity};
 use admin::snapshots::now_s;
 use disk_format::DamageNotes;
@@ -30,6 +32,7 @@ pub(crate) struct DamageWatch {
     connector: Arc<Connector>,
     /// The folder of the copy in this process.
     dir: Option<PathBuf>,
+    local: Weak<LocalReplica>,
     /// The last answer of each copy.
     measured: Mutex<BTreeMap<NodeName, Measurement>>,
     /// Set when a client has seen those answers, and may ask again.
@@ -59,10 +62,15 @@ struct Shape {
 }
 
 impl DamageWatch {
-    pub(super) fn new(connector: Arc<Connector>, dir: Option<PathBuf>) -> DamageWatch {
+    pub(super) fn new(
+        connector: Arc<Connector>,
+        dir: Option<PathBuf>,
+        local: Option<&Arc<LocalReplica>>,
+    ) -> DamageWatch {
         DamageWatch {
             connector,
             dir,
+            local: local.map(Arc::downgrade).unwrap_or_default(),
             measured: Mutex::default(),
             is_asked: AtomicBool::new(false),
             nodes_with_old_copies: Mutex::default(),
@@ -117,25 +125,36 @@ impl DamageWatch {
 
     /// Measures the copies that are connected, which are those that writes go to.
     pub(super) fn measure(&self, shared: &Shared) -> Vec<Measurement> {
+        self.try_to_measure(shared).into_iter().flatten().collect()
+    }
+
+    fn try_to_measure(&self, shared: &Shared) -> Vec<Result<Measurement, MeasureError>> {
         let mut members = shared.look(|state| state.linked_members());
         for member in &mut members {
             member.address = self.connector.resolve(member);
         }
+        let replica = self.local.upgrade().and_then(|local| local.replica());
+        let open = replica.map(|replica| Arc::downgrade(&replica)).unwrap_or_default();
         let measuring = Measuring {
+            open,
             volume: self.connector.volume,
             node: &self.connector.writer.node,
             dir: self.dir.as_deref(),
             configs: &self.connector.tls.current(),
             timeout: self.connector.opening_time,
         };
-        let measurements = measuring.copies(members);
-        *lock(&self.measured) = measurements.iter().map(|copy| (copy.node.clone(), copy.clone())).collect();
-        measurements
+        let results = measuring.try_copies(members);
+        *lock(&self.measured) = results.iter().flatten().map(|copy| (copy.node.clone(), copy.clone())).collect();
+        results
     }
 
     /// Asks the copies, and acts on their answers.
     pub(super) fn follow_up(&self, shared: &Arc<Shared>) {
-        let measurements = self.measure(shared);
+        let results = self.try_to_measure(shared);
+        if shared.look(|state| needs_probe(&results, state.writer.view())) {
+            shared.probe_copies();
+        }
+        let measurements: Vec<Measurement> = results.into_iter().flatten().collect();
         shared.with_writer(None, |state, now| {
             for Measurement { node, space, .. } in &measurements {
                 follow_notes(state, now, node, &space.damage);
@@ -194,6 +213,8 @@ impl DamageWatch {
         if view.present().any(|member| measured.get(&member.node).is_some_and(|copy| !copy.space.has_sums)) {
             integrity.note_missing_sums();
         }
+        integrity.has_unlinked_files =
+            measured.get(&self.connector.writer.node).is_some_and(|own| own.space.lacks_files);
         drop(measured);
         integrity.unchecked_bytes = integrity.copies.iter().filter_map(|copy| copy.unchecked_bytes).max();
         self.is_asked.store(true, Ordering::Relaxed);
@@ -239,6 +260,16 @@ impl Timers {
         }
         next.saturating_duration_since(Instant::now())
     }
+}
+
+/// Whether a copy has lost files, and another one in sync has not. Otherwise the open files are the best that is left.
+fn needs_probe(results: &[Result<Measurement, MeasureError>], view: &View) -> bool {
+    let has_lost_files = |result: &Result<Measurement, MeasureError>| match result {
+        Ok(copy) => copy.space.lacks_files,
+        Err(error) => error.is_of_files(),
+    };
+    let is_sound = |copy: &Measurement| !copy.space.lacks_files && view.is_in_sync(&copy.node);
+    results.iter().any(has_lost_files) && results.iter().flatten().any(is_sound)
 }
 
 /// Has the writer store what it has healed and lost. New damage brings the next scrub forward, as more is likely.

@@ -233,7 +233,7 @@ impl ReplicatedVolume {
             copy.map(|copy| Arc::new(LocalReplica::new(copy, regions.size_bytes(), *engine, *poll_limit, channels)));
         let connector = Arc::new(Connector::new(volume, id.clone(), tls.clone(), right.clone(), *opening_time));
         let dir = opened_dir.as_deref().map(in_root);
-        let watch = Arc::new(DamageWatch::new(connector.clone(), dir.clone()));
+        let watch = Arc::new(DamageWatch::new(connector.clone(), dir.clone(), copy.as_ref()));
         let members = Arc::new(Members {
             watch: watch.clone(),
             connector: connector.clone(),

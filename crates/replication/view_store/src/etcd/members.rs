@@ -9,7 +9,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 use uuid::Uuid;
 
 use super::database::EtcdDatabase;
-use super::{Endpoints, EtcdError, EtcdTls, EtcdViews, compare, is_refusal, votes};
+use super::gauges::Gauges;
+use super::{Endpoints, EtcdError, EtcdTls, EtcdViews, compare, is_refusal};
 use crate::ViewStoreError;
 use crate::dump::Database;
 use crate::membership::{Agreement, EtcdMember, EtcdSurvey, MemberId, Membership};
@@ -152,7 +153,8 @@ async fn ask_each(etcd: &EtcdViews, listed: Vec<Member>, has_majority: bool) -> 
             name: Some(member.name().to_owned()).filter(|name| !name.is_empty()),
             peer_url: member.peer_urls().first().cloned().unwrap_or_default(),
             votes: !member.is_learner(),
-            lacks_vote: status.is_some_and(|condition| condition.lacks_vote),
+            lacks_vote: status.is_some_and(|condition| condition.gauges.is_learner),
+            peers: status.and_then(|condition| condition.gauges.peers.clone()),
             answers: status.is_some() && !is_cut_off,
             is_cut_off,
             alarms: errors.filter(|error| error.contains("alarm")).cloned().collect(),
@@ -166,17 +168,17 @@ async fn ask_each(etcd: &EtcdViews, listed: Vec<Member>, has_majority: bool) -> 
 struct Condition {
     member: u64,
     lacks_leader: bool,
-    lacks_vote: bool,
+    gauges: Gauges,
     errors: Vec<String>,
 }
 
-/// The condition of the member that answers at a URL. A member among `doubted` is also asked whether it has a vote.
+/// The condition of the member that answers at a URL. A member among `doubted` is also asked for its gauges.
 async fn condition_at(etcd: EtcdViews, url: String, doubted: Vec<u64>) -> Option<Condition> {
     let deadline = Instant::now() + STATUS_TIME;
     let mut client = timeout_at(deadline, etcd.connect_to(&url, false)).await.ok()?.ok()?;
     let mut condition = timeout_at(deadline, status_of(&etcd, &mut client)).await.ok()??;
     if doubted.contains(&condition.member) {
-        condition.lacks_vote = timeout_at(deadline, votes::lacks_vote(&etcd, &url, client)).await.unwrap_or(false);
+        condition.gauges = timeout_at(deadline, Gauges::of_voter(&etcd, &url, client)).await.unwrap_or_default();
     }
     Some(condition)
 }
@@ -186,7 +188,7 @@ async fn status_of(etcd: &EtcdViews, client: &mut Client) -> Option<Condition> {
         Ok(status) => Some(Condition {
             member: status.header()?.member_id(),
             lacks_leader: status.leader() == NO_LEADER,
-            lacks_vote: false,
+            gauges: Gauges::default(),
             errors: status.errors().to_vec(),
         }),
         // Some releases of etcd tell their status only to administrators.
@@ -195,7 +197,7 @@ async fn status_of(etcd: &EtcdViews, client: &mut Client) -> Option<Condition> {
             Some(Condition {
                 member: answer.header()?.member_id(),
                 lacks_leader: false,
-                lacks_vote: false,
+                gauges: Gauges::default(),
                 errors: Vec::new(),
             })
         }

@@ -42,7 +42,7 @@ pub use backup_note::BackupNote;
 pub use name::{VolumeName, VolumeNameError};
 pub use object::{AccessError, list, list_parents};
 use object::{Conversation, FINALIZER, VolumeObject};
-pub use observed::{Observed, WatchedVolume};
+pub use observed::{Observed, Viewless, WatchedVolume};
 pub use status::SnapshotRefusal;
 use status::Status;
 pub use verdict::Verdict;

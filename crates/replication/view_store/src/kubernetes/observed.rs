@@ -67,22 +67,37 @@ pub struct WatchedVolume {
     pub is_of_driver: bool,
 }
 
+/// A `Volume` without a readable view, as a watch of all volumes has shown it.
+#[derive(Clone, Debug)]
+pub struct Viewless {
+    pub name: VolumeName,
+    /// Why the object cannot be read. `None` if it only has no view.
+    pub damage: Option<String>,
+    /// True if the status still has the summary of a view.
+    pub has_had_view: bool,
+    pub has_verdicts: bool,
+}
+
 impl WatchedVolume {
-    /// Parses the fields `spec` and `status` of the object with this name and UID. `None` if the object has no view yet,
-    /// or cannot be read.
+    /// Parses the fields `spec` and `status` of the object with this name and UID.
     pub fn parse(
         name: VolumeName,
         uid: &str,
         annotations: &BTreeMap<String, String>,
         fields: &Value,
-    ) -> Option<WatchedVolume> {
-        let spec = Spec::deserialize(&fields["spec"]).ok()?;
-        let status = Status::deserialize(&fields["status"]).ok()?;
-        let view = status.checked_view().ok()??.sized(spec.size.0);
+    ) -> Result<WatchedVolume, Viewless> {
+        let unread = |error: serde_json::Error| Viewless::of(&name, &Status::default(), Some(error.to_string()));
+        let spec = Spec::deserialize(&fields["spec"]).map_err(unread)?;
+        let status = Option::<Status>::deserialize(&fields["status"]).map_err(unread)?.unwrap_or_default();
+        let view = match status.checked_view() {
+            Ok(Some(view)) => view.sized(spec.size.0),
+            Ok(None) => return Err(Viewless::of(&name, &status, None)),
+            Err(damage) => return Err(Viewless::of(&name, &status, Some(damage.to_string()))),
+        };
         let is_of_driver = name.is_of_driver(uid, view.volume);
         let verdicts = status.conditions.iter().filter_map(Verdict::of).collect();
         let backup = BackupNote::among(annotations);
-        Some(WatchedVolume {
+        Ok(WatchedVolume {
             name,
             spec,
             view: Arc::new(view),
@@ -91,6 +106,13 @@ impl WatchedVolume {
             backup,
             is_of_driver,
         })
+    }
+}
+
+impl Viewless {
+    fn of(name: &VolumeName, status: &Status, damage: Option<String>) -> Viewless {
+        let has_verdicts = status.conditions.iter().any(|condition| Verdict::of(condition).is_some());
+        Viewless { name: name.clone(), damage, has_had_view: status.in_sync.is_some(), has_verdicts }
     }
 }
 
@@ -125,6 +147,20 @@ impl ClusterVolume {
         match outcome {
             Ok(Err(error)) if error.is_conflict() => Ok(false),
             outcome => self.changed(outcome).map(|()| true),
+        }
+    }
+
+    /// Removes the verdicts of an object without a readable view. All else stays as it is.
+    pub fn withdraw_verdicts(&self) -> Result<(), ViewStoreError> {
+        let object = self.get()?;
+        let mut status = object.status().map_err(|what| self.damaged(RecordDamage::Field { what }))?;
+        if matches!(status.checked_view(), Ok(Some(_))) {
+            return Ok(());
+        }
+        status.conditions.retain(|condition| Verdict::of(condition).is_none());
+        match self.send(async |conversation| conversation.replace_summary(&object, &status).await) {
+            Ok(Err(error)) if error.is_conflict() => Ok(()),
+            outcome => self.changed(outcome),
         }
     }
 }

@@ -26,6 +26,7 @@ use view_store::kubernetes::{ReplicasLabel, Spec, WatchedVolume};
 pub struct BoundPvc {
     /// The name of the PersistentVolume.
     pub volume: String,
+    pub phase: PvcPhase,
     pub replicas: ReplicasLabel,
     /// The value of the label [`DATA_LOCALITY`].
     data_locality: Option<String>,
@@ -37,11 +38,25 @@ pub struct BoundPvc {
     pub key_ready: Option<String>,
 }
 
+/// Whether a PVC has the PersistentVolume that it names.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum PvcPhase {
+    Pending,
+    Bound,
+    Lost,
+}
+
 impl BoundPvc {
     pub fn read(pvc: &PersistentVolumeClaim) -> Option<BoundPvc> {
         let mut conditions = pvc.status.iter().flat_map(|status| status.conditions.iter().flatten());
         let key_ready = conditions.find(|condition| condition.type_ == "sealblk.io/KeyReady");
+        let phase = match pvc.status.as_ref().and_then(|status| status.phase.as_deref()) {
+            Some("Bound") => PvcPhase::Bound,
+            Some("Lost") => PvcPhase::Lost,
+            _ => PvcPhase::Pending,
+        };
         Some(BoundPvc {
+            phase,
             volume: pvc.spec.as_ref()?.volume_name.clone()?,
             replicas: replicas_label(pvc)?,
             data_locality: pvc.labels().get(DATA_LOCALITY).cloned(),

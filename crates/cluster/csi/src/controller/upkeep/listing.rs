@@ -15,7 +15,7 @@ use super::label_of;
 use super::proofs::key_trials::{KeyTester, Trial};
 use super::proofs::nightly::{BackupJob, JOB};
 use super::proofs::verdicts::stored_key;
-use super::proofs::{accepted, node_facts, unnoted_backup_s, volume_facts};
+use super::proofs::{accepted, node_facts, unnoted_backup_s, viewless, volume_facts};
 use super::watched::Objects;
 use crate::controller::lead;
 use admin::snapshots::now_s;
@@ -101,6 +101,15 @@ impl ClusterSite {
         let lost = self.objects.lost_nodes();
         let record =
             if lost.is_empty() { Ok(Record::default()) } else { self.request_one(Record::read, SiteError::Waiting) };
+        let mut objects = self.objects.clone();
+        if let Ok(Some(job)) = &job {
+            objects.jobs = Some([(JOB.to_owned(), job.clone())].into());
+        }
+        // After a failure they stay unknown, which the proofs say.
+        let _ = self.request(async |client| {
+            objects.read_tenants(client).await;
+            Ok(())
+        });
         let mut tried = HashMap::new();
         while let Some(result) = answer_by(&results, keys_deadline) {
             tried.insert(result.volume, result.state);
@@ -111,17 +120,6 @@ impl ClusterSite {
             open @ (KeyState::Untried | KeyState::Unseen(_)) if has_conditions => stored_key(volume).unwrap_or(open),
             state => state,
         };
-        let mut objects = self.objects.clone();
-        if let Ok(Some(job)) = &job {
-            objects.jobs = Some([(JOB.to_owned(), job.clone())].into());
-        }
-        if objects.jobs.is_some() || objects.volumes.iter().any(|volume| key_of(volume) == KeyState::Missing) {
-            // After a failure they stay unknown, which the proofs say.
-            let _ = self.request(async |client| {
-                objects.read_tenants(client).await;
-                Ok(())
-            });
-        }
         let disks = DiskFacts {
             nightly_job: job.map(|job| job.map(|job| job.state)).map_err(Into::into),
             nodes: node_facts(&objects, &record.as_ref().map(Record::vacated).unwrap_or_default()),
@@ -131,6 +129,7 @@ impl ClusterSite {
         let waiting = record.map(|record| record.waiting_on(&lost));
         ClusterFacts {
             disks,
+            viewless: viewless::facts(&objects),
             accepted,
             waiting: waiting.map_err(Into::into),
             controller: controller.map_err(Into::into),

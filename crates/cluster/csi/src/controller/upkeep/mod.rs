@@ -191,6 +191,7 @@ impl Rounds {
         let verdicts = self.prover.verdicts(&round, &self.fencing.vacated());
         let reported = self.reports.update(&round, &self.offers, verdicts);
         self.warn("update the status of volumes", reported);
+        self.warn("withdraw the proofs of a volume without a view", proofs::viewless::withdraw_verdicts(&round));
         let followed = self.labels.update(&round);
         self.warn("follow the labels of PVCs", followed);
         let spread = self.spread.update(&round);

@@ -31,13 +31,13 @@ use manager::site::{self, Drain, Site, SiteVolume, Standing};
 use model::{NewMember, NodeName};
 use process::locks::{lock, unpoisoned};
 use process::log_limit::LogLimit;
-use view_store::kubernetes::WatchedVolume;
+use view_store::kubernetes::{Viewless, WatchedVolume};
 
 /// The objects that upkeep watches.
 #[derive(Default)]
 pub struct Watched {
     nodes: Cache<ClusterNode>,
-    volumes: Cache<WatchedVolume>,
+    volumes: Cache<VolumeObject>,
     pvcs: Cache<BoundPvc>,
     guards: Cache<GuardPod>,
     budgets: Cache<Budget>,
@@ -51,6 +51,7 @@ pub struct Objects {
     /// All nodes of the cluster, also those without a replica.
     pub nodes: BTreeMap<String, Arc<ClusterNode>>,
     pub volumes: Vec<Arc<WatchedVolume>>,
+    pub viewless: Vec<Arc<Viewless>>,
     /// The PVCs by `NAMESPACE/NAME`. `None` while they are not known.
     pub pvcs: Option<BTreeMap<String, Arc<BoundPvc>>>,
     /// The CronJob of the backups by its name, if there is one. `None` while that is not known.
@@ -59,6 +60,12 @@ pub struct Objects {
     pub backed_up_namespaces: Option<BTreeMap<String, Arc<BackedUp>>>,
     /// `None` while the guards cannot be watched. The volumes are repaired all the same.
     pub guards: Option<GuardObjects>,
+}
+
+/// A `Volume`. One that is being deleted is left out once its view is gone.
+enum VolumeObject {
+    WithView(Arc<WatchedVolume>),
+    Viewless(Arc<Viewless>),
 }
 
 /// The pods and the disruption budgets of the guards, by their names.
@@ -168,18 +175,18 @@ impl Watched {
     /// The present objects. `None` while nodes or volumes are not known.
     pub fn objects(&self) -> Option<Objects> {
         // A volume that names a new node was stored after that node. So the nodes are read last.
-        let volumes = lock(&self.volumes.state).objects.as_ref()?.values().cloned().collect();
+        let of_volumes = Objects::of_volumes(lock(&self.volumes.state).objects.as_ref()?);
         let guards = match (self.guards.objects(), self.budgets.objects()) {
             (Some(pods), Some(budgets)) => Some(GuardObjects { pods, budgets }),
             _ => None,
         };
         Some(Objects {
             nodes: self.nodes.objects()?,
-            volumes,
             pvcs: self.pvcs.objects(),
             jobs: self.jobs.objects(),
             backed_up_namespaces: self.backed_up_namespaces.objects(),
             guards,
+            ..of_volumes
         })
     }
 
@@ -252,11 +259,16 @@ impl<T: Cached> Cache<T> {
     }
 }
 
-impl Cached for WatchedVolume {
+impl Cached for VolumeObject {
     type Object = DynamicObject;
 
-    fn of(object: &DynamicObject) -> Option<WatchedVolume> {
-        WatchedVolume::parse(Self::key(object).parse().ok()?, &object.uid()?, object.annotations(), &object.data)
+    fn of(object: &DynamicObject) -> Option<VolumeObject> {
+        let name = Self::key(object).parse().ok()?;
+        match WatchedVolume::parse(name, &object.uid()?, object.annotations(), &object.data) {
+            Ok(volume) => Some(VolumeObject::WithView(Arc::new(volume))),
+            Err(_) if object.metadata.deletion_timestamp.is_some() => None,
+            Err(viewless) => Some(VolumeObject::Viewless(Arc::new(viewless))),
+        }
     }
 
     fn key(object: &DynamicObject) -> String {
@@ -372,8 +384,19 @@ async fn list<T: Cached>(api: Api<T::Object>) -> Result<BTreeMap<String, Arc<T>>
 impl Objects {
     /// Reads the volumes and the nodes once.
     pub async fn read(client: Client) -> Result<Objects, kube::Error> {
-        let volumes = list(all_volumes(client.clone())).await?.into_values().collect();
-        Ok(Objects { nodes: list(Api::<Node>::all(client)).await?, volumes, ..Objects::default() })
+        let of_volumes = Objects::of_volumes(&list(all_volumes(client.clone())).await?);
+        Ok(Objects { nodes: list(Api::<Node>::all(client)).await?, ..of_volumes })
+    }
+
+    fn of_volumes(volumes: &BTreeMap<String, Arc<VolumeObject>>) -> Objects {
+        let mut objects = Objects::default();
+        for volume in volumes.values() {
+            match &**volume {
+                VolumeObject::WithView(volume) => objects.volumes.push(volume.clone()),
+                VolumeObject::Viewless(volume) => objects.viewless.push(volume.clone()),
+            }
+        }
+        objects
     }
 
     /// Reads the PVCs and the namespaces once. What cannot be read stays unknown.

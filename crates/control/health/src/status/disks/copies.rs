@@ -23,6 +23,9 @@ pub fn prove(disk: SiteDisk<'_>) -> Proof {
         Problem::Degraded { state: format!("{degraded}{count} copies in sync: {remarks}"), remedy: remedy(disk) }.into()
     };
     for node in health.nodes_with(Condition::InSync) {
+        if site.listed(node, view.volume).is_some_and(|copy| copy.lacks_files) {
+            proof.add(Problem::CopyLacksFiles { disk: disk.argument(), node: node.clone() });
+        }
         match site.drive_of(node, view.volume) {
             Some(drive) if drive.is_rotting => proof.add(Proof::failed(format!("its drive on {node} keeps rotting"))),
             Some(_) => {}

@@ -1,13 +1,14 @@
 //! Proves that no block of a volume is lost, that its scrub is not overdue, and that what a clone still needs is there.
 
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use super::SiteDisk;
 use crate::limits::{SCRUB_EVERY_S, scrub_time_max_s};
 use crate::problem::{Bytes, Problem, Seconds};
 use crate::proof::Proof;
 use admin::snapshots::now_s;
-use model::{ImageFile, NodeName, OriginSource, Parent, ScrubClock};
+use model::{AcceptedBlocks, ImageFile, NodeName, OriginSource, Parent, ScrubClock, View};
 use upkeep::Condition;
 
 /// How often a disk is scrubbed, from the most often to never.
@@ -29,15 +30,26 @@ pub enum LastScrub {
     NoneSince(u64),
 }
 
-/// Proves the data of a volume. `prove_image` gives the word of the node that has the image behind an unfilled volume.
-pub fn prove(disk: SiteDisk<'_>, scrubs: Scrubs, prove_image: impl FnOnce(&NodeName) -> Proof) -> Proof {
-    let origin = disk.view.origin.as_ref().filter(|origin| !origin.is_filled());
-    let of_origin = origin.map(|origin| match &origin.source {
-        OriginSource::Parent(parent) => prove_parent(disk, parent),
-        OriginSource::Image(ImageFile { node: Some(node), .. }) if !disk.is_cluster => prove_image(node),
-        OriginSource::Image(image) => Problem::Unfilled { disk: disk.argument(), origin: image.path.clone() }.into(),
-    });
+/// Gives the word of a node on the image that an unfilled volume needs.
+pub type ImageProver<'a> = dyn Fn(Uuid, &NodeName) -> Proof + 'a;
+
+/// Proves the data of a volume.
+pub fn prove(disk: SiteDisk<'_>, scrubs: Scrubs, prove_image: &ImageProver<'_>) -> Proof {
+    let of_origin = unfilled_source(disk.view).map(|source| prove_source(disk, disk.view, source, prove_image));
     prove_blocks(disk, scrubs).and(of_origin)
+}
+
+fn unfilled_source(view: &View) -> Option<&OriginSource> {
+    view.origin.as_ref().filter(|origin| !origin.is_filled()).map(|origin| &origin.source)
+}
+
+/// Proves the `source` of a `reader`, which is the disk itself or one of its ancestors.
+fn prove_source(disk: SiteDisk<'_>, reader: &View, source: &OriginSource, prove_image: &ImageProver<'_>) -> Proof {
+    match source {
+        OriginSource::Parent(parent) => prove_ancestors(disk, parent, prove_image),
+        OriginSource::Image(ImageFile { node: Some(node), .. }) if !disk.is_cluster => prove_image(reader.volume, node),
+        OriginSource::Image(image) => Problem::Unfilled { disk: disk.argument(), origin: image.path.clone() }.into(),
+    }
 }
 
 fn prove_blocks(disk: SiteDisk<'_>, scrubs: Scrubs) -> Proof {
@@ -52,37 +64,50 @@ fn prove_blocks(disk: SiteDisk<'_>, scrubs: Scrubs) -> Proof {
         return Problem::NoChecksums { disk: disk.argument() }.into();
     }
     let copies = health.nodes_with(Condition::InSync).filter_map(|node| site.listed(node, view.volume));
-    let Some(made_s) = copies.map(|copy| copy.made_s).min() else {
+    let births: Vec<u64> = copies.map(|copy| copy.made_s).collect();
+    if births.is_empty() {
         return Problem::EarlierRelease.of(format!("node {first}")).into();
+    }
+    let Some(made_s) = births.into_iter().filter(|made_s| *made_s > 0).min() else {
+        return Proof::unknown("no copy in sync can be opened");
     };
     let ended_s = view.upkeep.scrub.unwrap_or_default().ended_s;
     let last = if ended_s >= made_s { LastScrub::Ended(ended_s) } else { LastScrub::NoneSince(made_s) };
     let remedy =
         format!("sealblk disk status {}    # a scrub needs `scrub-every`, and all copies in sync", disk.argument());
-    last.prove(scrubs, view.size_bytes, remedy)
+    last.prove(scrubs, view.size_bytes, remedy).and(judge_accepted(&view.upkeep.accepted, disk.argument()))
 }
 
-fn prove_parent(disk: SiteDisk<'_>, parent: &Parent) -> Proof {
+/// Warns of blocks that were accepted without proof, for as long as their record lasts.
+pub fn judge_accepted(accepted: &AcceptedBlocks, disk: String) -> Option<Problem> {
+    let is_current = !accepted.is_empty() && !accepted.has_expired(now_s());
+    is_current.then_some(Problem::BlocksUnproven { disk })
+}
+
+/// Proves the parent of an unfilled clone, and each further ancestor that the parent still reads.
+fn prove_ancestors(disk: SiteDisk<'_>, parent: &Parent, prove_image: &ImageProver<'_>) -> Proof {
     let mut views = disk.site.volumes.iter().map(|volume| &volume.view);
     let view =
         views.find(|view| view.volume == parent.volume && view.snapshots.iter().any(|snapshot| parent.is(snapshot)));
     let (Some(view), Some(count)) = (view, disk.health.origin) else {
-        return Problem::OriginLost {
-            disk: disk.argument(),
-            reason: format!("the site has no snapshot {}", parent.name),
-        }
-        .into();
+        let reason = format!("the site has no snapshot {}", parent.name);
+        return Problem::OriginLost { disk: disk.argument(), reason }.into();
     };
-    if count.in_sync == 0 {
+    let proof = if count.in_sync == 0 {
         Proof::failed(format!("no copy of its origin {} answers", parent.name))
     } else if view.wrong_bytes() > 0 {
         Proof::unknown(format!("its origin {} has lost blocks", parent.name))
-    } else if count.wanted < disk.health.wanted {
-        let origin = format!("the {} of {}", manager::words::copies(count.wanted), parent.name);
+    } else if view.wanted_copies() < disk.health.wanted {
+        let origin = format!("the {} of {}", manager::words::copies(view.wanted_copies()), parent.name);
         Problem::Unfilled { disk: disk.argument(), origin }.into()
     } else {
         Proof::proven("its parent is there")
-    }
+    };
+    // Each ancestor has a smaller depth, so this ends.
+    let is_needed =
+        |source: &&OriginSource| !matches!(source, OriginSource::Parent(next) if next.depth >= parent.depth);
+    let next = unfilled_source(view).filter(is_needed);
+    proof.and(next.map(|source| prove_source(disk, view, source, prove_image)))
 }
 
 impl Scrubs {

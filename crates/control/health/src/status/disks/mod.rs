@@ -35,6 +35,8 @@ pub struct SiteDisk<'a> {
     pub health: &'a Health,
     /// What people call the volume.
     pub label: &'a str,
+    /// The word by which a command names the volume, if that is not its label.
+    pub other_name: Option<&'a str>,
     pub is_cluster: bool,
 }
 
@@ -76,7 +78,10 @@ pub fn prove_all(state: Option<&SiteState>, hosts: &[SeenHost], report: &mut Rep
     let site = &state.reading.site;
     for view in site.volumes.iter().map(|volume| &*volume.view) {
         let Some(health) = state.plan.health.get(&view.volume) else { continue };
-        let disk = SiteDisk { site, view, health, label: &state.labels[&view.volume], is_cluster: state.is_cluster() };
+        let label = &state.labels[&view.volume];
+        let other_name = other_name(view, label, &state.source);
+        let disk =
+            SiteDisk { site, view, health, label, other_name: other_name.as_deref(), is_cluster: state.is_cluster() };
         let subject = format!("disk {}", disk.label);
         if disk.has_no_copy() && has_given_name_up(view) {
             let proofs = DiskProofs::all(Problem::ReplacedVolume { volume: view.volume }.into());
@@ -102,6 +107,14 @@ pub fn prove_all(state: Option<&SiteState>, hosts: &[SeenHost], report: &mut Rep
         report.add_disk(subject, Some(view.volume), proofs);
     }
     prove_unlisted(state, report);
+}
+
+/// The word for a volume whose label no command takes. The name of a deleted volume may be that of another one.
+fn other_name(view: &View, label: &str, source: &Source) -> Option<String> {
+    let Source::Cluster(facts) = source else { return view.is_kept.then(|| view.volume.to_string()) };
+    let volume = facts.disks.volumes.get(&view.volume)?;
+    let object = format!("{}/{}", volume.namespace, volume.name);
+    (label == object).then(|| format!("kubernetes:{object}"))
 }
 
 /// Adds the volumes that only a drive knows, or whose view cannot be read.
@@ -132,9 +145,9 @@ fn prove_unlisted(state: &SiteState, report: &mut Report) {
 }
 
 impl SiteDisk<'_> {
-    /// The word by which a command names the volume. The name of a deleted volume may be that of another one.
+    /// The word by which a command names the volume.
     pub fn argument(&self) -> String {
-        if self.view.is_kept { self.view.volume.to_string() } else { shell_word(self.label) }
+        shell_word(self.other_name.unwrap_or(self.label))
     }
 
     pub fn has_no_copy(&self) -> bool {
@@ -179,8 +192,7 @@ impl HostedDisk<'_> {
         if self.state.is_tended && copies.state().is_well() {
             copies = copies.and(copies::judge_number(self.disk, wish));
         }
-        let image = self.hosts.iter().find_map(|host| host.proofs.images.get(&volume).cloned());
-        let data = data::prove(self.disk, self.scrubs(), |node| image.unwrap_or_else(|| self.unproven_on(node)));
+        let data = data::prove(self.disk, self.scrubs(), &|reader, node| self.prove_image(reader, node));
         DiskProofs {
             served: served::prove(self),
             copies: self.with_writer(copies, |proofs| &proofs.copies),
@@ -188,6 +200,12 @@ impl HostedDisk<'_> {
             key: key::prove(self, saved),
             backup: self.prove_backup(saved),
         }
+    }
+
+    /// What the host of a node has said of the image that a volume reads there.
+    fn prove_image(&self, reader: Uuid, node: &NodeName) -> Proof {
+        let proof = self.hosts.iter().find_map(|host| host.proofs.images.get(&reader));
+        proof.cloned().unwrap_or_else(|| self.unproven_on(node))
     }
 
     /// Adds a failure that the writer knows, and has not stored yet.

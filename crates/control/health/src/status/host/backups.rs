@@ -30,6 +30,9 @@ impl Backups<'_> {
     /// Proves the backups of a disk, and counts the disk if it has a schedule.
     pub fn prove(&self, disk: &LocalDisk<'_>, counts: &mut BackupCounts) -> Proof {
         let Some(file) = disk.file else {
+            if self.has_lost_schedule(disk) {
+                return Problem::ScheduleLost.into();
+            }
             return Proof::unneeded(if disk.has_object() { OF_CLUSTER } else { UNSCHEDULED });
         };
         let target = match Schedule::of(file, self.defaults) {
@@ -51,6 +54,15 @@ impl Backups<'_> {
             None if duties::age_of_schedule_s(file) > BACKUP_AGE_MAX_S => Problem::BackupNeverRan.into(),
             None => Problem::FirstBackup.into(),
         }
+    }
+
+    /// Whether a process without settings serves a disk that the last nightly run has backed up.
+    fn has_lost_schedule(&self, disk: &LocalDisk<'_>) -> bool {
+        let is_its_record = |record: &ScheduledDisk| {
+            record.volume == disk.volume && self.look.files.iter().all(|file| file.name != record.name)
+        };
+        let has_process = disk.status().is_some() && !disk.is_read_only;
+        has_process && self.look.settings_dir.is_some() && self.look.host.backups.iter().any(is_its_record)
     }
 
     fn prove_unscheduled(&self, disk: &DiskFile) -> Proof {

@@ -197,7 +197,7 @@ impl<'a> Keys<'a> {
                 .then(|| Problem::KeyFileAway { file: path.display().to_string() });
         }
         if path.symlink_metadata().is_ok_and(|found| !found.is_file())
-            || load_key(&path).is_ok_and(|key| fits(&key, disk))
+            || load_key(&path).is_ok_and(|key| fits(&key, disk) && self.fits_record(&key, disk))
         {
             return None;
         }
@@ -213,6 +213,16 @@ impl<'a> Keys<'a> {
             _ => format!("ls -l {file}    # put your copy there; until then, do not stop the disk"),
         };
         Some(Problem::KeyFileUnusable { file, remedy })
+    }
+
+    /// Whether a key is that of a disk without a directory on this host, as far as the site's wrapped key can tell.
+    fn fits_record(&self, key: &XtsKey, disk: &LocalDisk<'_>) -> bool {
+        let (Ring::Open(ring), Some(site), Some(volume), None) = (&self.ring, self.site, disk.volume, &disk.stored)
+        else {
+            return true;
+        };
+        let unwrapped = site.wrapped_keys.get(&volume).and_then(|record| ring.open(volume, record).ok());
+        unwrapped.is_none_or(|unwrapped| key_check(&unwrapped.key, volume) == key_check(key, volume))
     }
 }
 

@@ -153,7 +153,14 @@ pub fn problems_of_process(disk: &str, status: &VolumeStatus) -> Vec<Problem> {
     if let Some(reason) = device.origin.as_ref().and_then(|origin| origin.trouble.clone()) {
         problems.push(Problem::OriginFails { disk: disk.to_owned(), reason });
     }
-    if status.copies.as_ref().is_some_and(|copies| copies.source == StatusSource::Writer && !copies.writable) {
+    if status.integrity.as_ref().is_some_and(|integrity| integrity.has_unlinked_files) {
+        problems.push(Problem::FilesUnlinked { process: device.process });
+    }
+    let standby = status.copies.as_ref().filter(|copies| copies.source == StatusSource::Standby);
+    if let Some(writes) = standby.and_then(|copies| copies.writes.as_ref()) {
+        let reason = format!("has lost it, and all reads and writes {writes}");
+        problems.push(Problem::GuestHindered { disk: disk.to_owned(), reason });
+    } else if status.copies.as_ref().is_some_and(|copies| copies.source == StatusSource::Writer && !copies.writable) {
         problems.push(Problem::WritesWait { disk: disk.to_owned() });
     } else if let Some(hindrance) = device.hindrance.as_ref().filter(|hindrance| !has_ended(hindrance.process)) {
         problems.push(Problem::GuestHindered { disk: disk.to_owned(), reason: hindrance.reason.clone() });

@@ -1,14 +1,15 @@
 //! Proves the copies and the data of a disk by its directory, or by its process. The site has more to say of its own volumes.
 
+use std::num::NonZeroU64;
 use std::path::Path;
 
 use super::Asker;
-use super::local_disk::LocalDisk;
+use super::local_disk::{LocalDisk, OF_CLUSTER};
 use super::store::Stored;
 use crate::problem::remedies::ADD_HOSTS;
 use crate::problem::{Bytes, Problem};
 use crate::proof::Proof;
-use crate::status::disks::data::LastScrub;
+use crate::status::disks::data::{LastScrub, judge_accepted};
 use crate::stored_volume::StoredVolume;
 use crate::survey::Look;
 use admin::volume_status::{ReplicationStatus, StatusSource, VolumeStatus};
@@ -75,6 +76,9 @@ fn prove_by_process(disk: &LocalDisk<'_>, status: &VolumeStatus, copies: &Replic
         let state = format!("degraded, with {in_sync}/{wanted} copies in sync");
         return Problem::Degraded { state, remedy: format!("sealblk disk status {}", disk.argument()) }.into();
     }
+    if copies.source != StatusSource::Writer && disk.has_object() {
+        return Proof::unneeded(OF_CLUSTER);
+    }
     if copies.source != StatusSource::Writer {
         return Problem::NoStore.into();
     }
@@ -118,7 +122,7 @@ fn prove_folder(disk: &LocalDisk<'_>, stored: &StoredVolume, asker: Asker) -> Re
     let dir = &stored.dir;
     let record = ScrubFile::read(dir);
     let lost_bytes = record.as_ref().map_or(0, |record| record.lost.bytes());
-    let last = match record {
+    let last = match &record {
         Some(record) if record.was_scrubbed => LastScrub::Ended(record.ended_s),
         Some(record) => LastScrub::NoneSince(record.ended_s),
         None => LastScrub::NoneSince(stored.changed_s),
@@ -130,6 +134,12 @@ fn prove_folder(disk: &LocalDisk<'_>, stored: &StoredVolume, asker: Asker) -> Re
     } else {
         Problem::NoChecksums { disk: disk.argument() }.into()
     };
+    if let Some(record) = &record {
+        let incomplete =
+            |bytes: NonZeroU64| Problem::ScrubIncomplete { disk: disk.argument(), size: Bytes(bytes.get()) };
+        proof = proof.and(record.unverified_bytes.map(incomplete));
+        proof = proof.and(judge_accepted(&record.accepted, disk.argument()));
+    }
     if let Some(origin) = layers::read_list(dir)?.origin().filter(|origin| !origin.is_filled()) {
         proof.add(prove_origin(disk, dir, origin, asker));
     }

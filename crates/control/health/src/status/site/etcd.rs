@@ -70,6 +70,11 @@ pub fn prove(answer: Option<&EtcdAnswer>, site: Option<&SiteState>, is_tended: b
         }
         report.etcd_members.push(MemberRow { member: name, votes: member.has_vote(), responds: member.answers });
     }
+    for (index, one) in survey.voters().enumerate() {
+        for other in survey.voters().skip(index + 1).filter(|other| one.is_apart_from(other)) {
+            proof.add(Problem::EtcdMembersApart { one: one.label(), other: other.label() }.of(ETCD));
+        }
+    }
     let fragility = site.and_then(|site| fragility(survey, voters, site));
     report.add_site_proof(Guarantee::Etcd, proof.and(fragility.map(|problem| problem.of(ETCD))));
 }
@@ -145,6 +150,7 @@ mod tests {
             peer_url: String::new(),
             votes: true,
             lacks_vote: false,
+            peers: None,
             answers,
             is_cut_off: false,
             alarms: alarms.iter().map(|alarm| (*alarm).to_owned()).collect(),
@@ -168,5 +174,12 @@ mod tests {
         );
         assert_eq!(remedies(vec![member("a", true, &[])], false).len(), 1);
         assert_eq!(remedies(vec![EtcdMember { lacks_vote: true, ..member("a", true, &[]) }], true).len(), 1);
+        let linked = |id, peers: &[u64]| EtcdMember {
+            id: MemberId(id),
+            peers: Some(peers.iter().copied().map(MemberId).collect()),
+            ..member("a", true, &[])
+        };
+        assert_eq!(remedies(vec![linked(1, &[2, 3]), linked(2, &[1]), linked(3, &[1, 2])], true).len(), 0);
+        assert_eq!(remedies(vec![linked(1, &[2, 3]), linked(2, &[1]), linked(3, &[1])], true).len(), 1);
     }
 }

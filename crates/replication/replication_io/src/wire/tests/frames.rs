@@ -613,6 +613,7 @@ fn any_proof() -> impl Strategy<Value = Option<[u8; 64]>> {
 const VOLUME: Uuid = Uuid::from_bytes([0x11; 16]);
 const INCARNATION: Incarnation = Incarnation(Uuid::from_bytes([0x33; 16]));
 const ROOM: FreeSpace = FreeSpace {
+    lacks_files: false,
     drives: Vec::new(),
     free_bytes: 1 << 40,
     copy_bytes: 1 << 20,

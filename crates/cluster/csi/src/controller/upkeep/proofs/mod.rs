@@ -7,6 +7,7 @@
 //! | `key_schedule` | when the controller does that |
 //! | `nightly` | the CronJob of the backups, and which PVCs it covers |
 //! | `accepted` | the warnings that a user has accepted |
+//! | `viewless` | the `Volume`s without a readable view |
 //! | `verdicts` | the proofs as conditions of a `Volume` |
 
 pub mod accepted;
@@ -14,6 +15,7 @@ mod key_schedule;
 pub mod key_trials;
 pub mod nightly;
 pub mod verdicts;
+pub mod viewless;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -21,6 +23,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use uuid::Uuid;
 
 use super::Round;
+use super::labels::PvcPhase;
 use super::watched::Objects;
 use backup::snapshot_name::is_of_backup;
 use health::status::disks::SiteDisk;
@@ -57,7 +60,14 @@ impl Prover {
         for (id, health) in &round.plan.health {
             let volume = round.volumes[id];
             let label = format!("kubernetes:{}", volume.name);
-            let disk = SiteDisk { site: &round.site, view: &volume.view, health, label: &label, is_cluster: true };
+            let disk = SiteDisk {
+                site: &round.site,
+                view: &volume.view,
+                health,
+                label: &label,
+                other_name: None,
+                is_cluster: true,
+            };
             let mut verdicts = verdicts::of(prove_volume(disk, &facts));
             // A new leader would otherwise write each object twice.
             if facts.volumes[id].key == KeyState::Untried {
@@ -96,6 +106,7 @@ pub fn volume_facts(objects: &Objects, key_of: impl Fn(&WatchedVolume) -> KeySta
             is_encrypted: volume.spec.encrypted,
             is_retired: volume.spec.kept_for_snapshots,
             is_given_up: is_secret_forgotten && objects.pvcs.is_some() && objects.holder_of(volume).is_none(),
+            is_pvc_lost: objects.pvc_of(volume).is_some_and(|pvc| pvc.phase == PvcPhase::Lost),
             key: key_of(volume),
             coverage: nightly::coverage(objects, volume),
             backed_up_s: volume.backup.and_then(|note| note.newest_s),

@@ -23,6 +23,7 @@ pub(super) fn judge(facts: &DiskFacts, report: &mut Report) {
 pub(super) fn prove(volume: &VolumeFacts, facts: &DiskFacts) -> Proof {
     let job = match &facts.nightly_job {
         Ok(Some(job)) => job,
+        Ok(None) if volume.backed_up_s.is_some() && !volume.is_retired => return Problem::BackupJobGone.into(),
         Ok(None) => return Proof::unneeded("the cluster has no nightly job"),
         Err(error) => return unseen_job(error).into(),
     };

@@ -14,6 +14,7 @@ use upkeep::Waiting;
 /// All that a status needs of a cluster.
 pub struct ClusterFacts {
     pub disks: DiskFacts,
+    pub viewless: Vec<ViewlessVolume>,
     pub accepted: Accepted,
     pub waiting: Result<Waiting, ReadError>,
     /// `None` if the driver's controller has never run.
@@ -82,6 +83,8 @@ pub struct VolumeFacts {
     pub is_retired: bool,
     /// True if the volume's PVC is gone, and no Secret of that PVC is noted.
     pub is_given_up: bool,
+    /// True if the volume's PVC is in the phase `Lost`.
+    pub is_pvc_lost: bool,
     pub key: KeyState,
     pub coverage: Coverage,
     /// When a job has last backed the volume up. Jobs of release 0.9.0 do not note that.
@@ -90,6 +93,15 @@ pub struct VolumeFacts {
     pub is_backup_lost: bool,
     /// When the newest snapshot for a backup was taken, if that was later. That backup need not have ended.
     pub backup_begun_s: Option<u64>,
+}
+
+/// A `Volume` that has no readable view, and is not being deleted.
+#[derive(Clone)]
+pub struct ViewlessVolume {
+    /// The object, as `NAMESPACE/NAME`.
+    pub object: String,
+    /// What shows that the volume has had a view. `None` if it may be new.
+    pub loss: Option<String>,
 }
 
 /// The result of trying the key in a volume's Secret.

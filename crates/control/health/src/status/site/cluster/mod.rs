@@ -19,7 +19,7 @@ use upkeep::{Waiting, WaitingWorkload};
 
 pub use facts::{
     ClusterFacts, ControllerFacts, Coverage, DiskFacts, Heartbeat, KeyState, NodeFacts, Readiness, UpkeepFacts,
-    VolumeFacts,
+    ViewlessVolume, VolumeFacts,
 };
 pub use served::trouble_of_process;
 
@@ -27,10 +27,24 @@ pub(super) fn judge(facts: &ClusterFacts, report: &mut Report) {
     report.is_cluster = true;
     judge_workloads(facts.waiting.as_ref(), report);
     backup::judge(&facts.disks, report);
+    facts.viewless.iter().for_each(|volume| prove_viewless(volume, report));
     // A cluster whose volumes were all made by hand needs no driver.
     if matches!(facts.controller, Ok(Some(_))) || facts.disks.volumes.values().any(|volume| volume.is_of_driver) {
         judge_drivers(facts, report);
     }
+}
+
+fn prove_viewless(volume: &ViewlessVolume, report: &mut Report) {
+    let object = volume.object.clone();
+    let subject = format!("volume {object}");
+    let Some(reason) = volume.loss.clone() else { return report.add(Problem::NoCopiesYet { object }.of(subject)) };
+    let copies = Problem::VolumeViewLost { reason, object }.into();
+    report.disks.in_site += 1;
+    report.add_disk(
+        subject,
+        None,
+        DiskProofs { copies, ..DiskProofs::all(Proof::unknown("it has no list of copies")) },
+    );
 }
 
 /// Proves a volume of a cluster, for the status.
@@ -51,7 +65,7 @@ pub fn prove_volume(disk: SiteDisk<'_>, facts: &DiskFacts) -> DiskProofs {
     DiskProofs {
         served: served::prove(disk, volume, facts),
         copies: copies::prove(disk).and(single_copy(disk, volume)),
-        data: data::prove(disk, scrubs, |node| Proof::unknown(format!("{node} has its image"))),
+        data: data::prove(disk, scrubs, &|_, node| Proof::unknown(format!("{node} has its image"))),
         key: key::prove(disk, volume),
         backup: backup::prove(volume, facts),
     }

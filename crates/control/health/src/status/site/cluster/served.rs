@@ -34,6 +34,12 @@ pub(super) fn prove(disk: SiteDisk<'_>, volume: &VolumeFacts, facts: &DiskFacts)
         }
         proof = proof.and(judge_driver(name.as_str(), node));
     }
+    if let Some(name) = server(disk).filter(|name| volume.is_of_driver && node_of(name).is_none()) {
+        proof.add(Problem::WriterWithoutNode { node: name.clone() });
+    }
+    if volume.is_pvc_lost {
+        proof.add(Problem::PvcLost { handle: format!("{}/{}", volume.namespace, volume.name) });
+    }
     if disk.health.outlook == Some(Outlook::StaleView) {
         proof.add(Proof::failed("its list of copies is outdated"));
     }

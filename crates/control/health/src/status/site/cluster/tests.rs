@@ -18,10 +18,11 @@ fn unproven(change: impl FnOnce(&mut View, &mut VolumeFacts)) -> String {
         volumes: [(view.volume, volume)].into(),
         idle_scrubs: Scrubs::Every(SCRUB_EVERY_S),
     };
-    let state = state_with(view, Default::default());
+    let state = state_with(vec![view], Default::default());
     let site = &state.reading.site;
     let health = &state.plan.health[&Uuid::nil()];
-    let disk = SiteDisk { site, view: &site.volumes[0].view, health, label: "vms/disk", is_cluster: true };
+    let disk =
+        SiteDisk { site, view: &site.volumes[0].view, health, label: "vms/disk", other_name: None, is_cluster: true };
     let mut lines = Vec::new();
     for (guarantee, proof) in prove_volume(disk, &facts).into_list() {
         if proof.state() > State::Proven {
@@ -40,6 +41,7 @@ fn sound_volume() -> VolumeFacts {
         is_encrypted: true,
         is_retired: false,
         is_given_up: false,
+        is_pvc_lost: false,
         key: KeyState::Fits,
         coverage: Coverage::Exempt,
         backed_up_s: None,
@@ -70,4 +72,10 @@ fn key_is_well_only_if_it_was_tried_or_a_user_keeps_it_elsewhere() {
     assert_eq!(with(KeyState::Unseen("no answer".to_owned())), "key unknown unseen");
     assert_eq!(with(KeyState::Missing), "key failed secret-lost");
     assert_eq!(with(KeyState::Wrong), "key failed secret-wrong");
+}
+
+#[test]
+fn lost_pvc_fails_and_ended_backups_are_a_warning() {
+    assert_eq!(unproven(|_, volume| volume.is_pvc_lost = true), "served failed pvc-lost");
+    assert_eq!(unproven(|_, volume| volume.backed_up_s = Some(1)), "backup warning backup-job-gone");
 }
