@@ -80,6 +80,16 @@ fn volume_is_not_well_without_its_view_or_the_node_of_its_writer() {
     wait_until("the end of the proofs", || {
         !cluster.get(SYSTEM, "volumes.sealblk.io/pvc-1").to_string().contains("Proven")
     });
+
+    let namespace = &fixture.cluster.namespace;
+    cluster.create(&json!({
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim",
+        "metadata": {"namespace": namespace, "name": "gone", "annotations": {"volume.kubernetes.io/storage-provisioner": "csi.sealblk.io"}},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "64Mi"}}, "volumeName": "pvc-9"},
+    }));
+    let patch = json!({"status": {"phase": "Bound"}}).to_string();
+    cluster.kubectl(&["-n", namespace, "patch", "pvc/gone", "--subresource=status", "--type=merge", "-p", &patch]);
+    await_status(fixture, "gone: its PVC is bound, and its Volume is gone");
 }
 
 /// With a snapshot, the volume has more conditions than the definition of 0.9.0 has room for.

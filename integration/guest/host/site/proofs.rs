@@ -129,7 +129,9 @@ fn warnings_end_or_are_accepted(site: &Site) {
     site.run(A, "sealblk disk rekey solo --yes");
     assert_eq!(codes(site, "remarks"), [""; 0]);
     site.run(A, "sealblk status --revoke one-copy");
-    assert_eq!(codes(site, "remarks"), ["one-copy"]);
+    site.run(C, "systemctl disable sealblk-replica");
+    assert_eq!(codes(site, "remarks"), ["one-copy", "unit-not-at-boot"]);
+    site.run(C, "systemctl enable sealblk-replica");
 }
 
 fn lost_key_files_come_back(site: &Site) {

@@ -179,9 +179,9 @@ problems! {
         "has two copies, although the site has nodes for three",
         "sealblk disk set {disk} --copies 3";
     /// Copies share a host or a zone, although the site has others.
-    CopiesTogether { place: String } => Warning,
+    CopiesTogether { place: String, disk: String, from: NodeName, to: NodeName } => Warning,
         "can lose several copies at once, as {place}",
-        "sealblk node rebalance";
+        "sealblk disk move {disk} {from} {to}";
     /// Upkeep cannot prove that an old copy is needless.
     OldCopy { node: NodeName } => Warning,
         "{node} keeps an old copy that is damaged, or may have data that the others lack",
@@ -231,6 +231,10 @@ problems! {
     ScrubIncomplete { disk: String, size: Bytes } => Warning,
         "its last scrub could not check up to {size}, so damage there would go unseen",
         "check the guest's files; when a VM has used the disk, run `sealblk disk scrub {disk}`";
+    /// Checksums were deleted, have had no room, or are still being computed.
+    ChecksumsMissing { disk: String } => Warning,
+        "some of its data has no checksums at present, so damage there would go unseen",
+        "sealblk disk status {disk}    # if no checksums are being computed, restart its service";
     /// The disk still reads an image, or a parent with fewer copies.
     Unfilled { disk: String, origin: String } => Warning,
         "is lost with {origin} until it is filled",
@@ -265,7 +269,7 @@ problems! {
     /// A rotation of the wrapping key has not ended.
     RotationUnfinished => Certificate,
         "its rotation has not ended, so some disks or backups may need the earlier file",
-        "sealblk key rotate";
+        "sealblk key rotate    # unless that command still runs";
     /// No file is known to have the wrapping key. Release 0.9.0 has not noted its files.
     UnsavedKey { present: KeyId } => Warning,
         "is not known to be saved, and all disks and backups are lost without it",
@@ -368,6 +372,8 @@ problems! {
     UnitStopped { unit: &'static str, effect: &'static str } => Service,
         "does not run, so the host {effect}",
         "systemctl start {unit}";
+    /// A service that a host of a site needs is not enabled.
+    UnitNotAtBoot { unit: &'static str } => Warning, "does not start at the next boot", "systemctl enable {unit}";
     /// Upkeep has ended no round for two minutes.
     UpkeepStalls => Service,
         "has not looked at the nodes lately, so the host repairs no copy",
@@ -446,6 +452,14 @@ problems! {
     ControllerStalls => Service,
         "has not looked at the nodes lately, so no copy is repaired",
         "kubectl -n sealblk-system logs -l app.kubernetes.io/component=csi -c csi";
+    /// The pod `sealblk-csi` that leads has failed for 30 seconds to write the status of some `Volume`.
+    ConditionsStale => Service,
+        "cannot update the status of volumes, so their conditions may be outdated",
+        "kubectl -n sealblk-system logs -l app.kubernetes.io/component=csi -c csi    # if its rights are narrowed, apply the manifests again";
+    /// A bound PVC of the driver has lost its `Volume`.
+    VolumeGone => NotServed,
+        "its PVC is bound, and its Volume is gone, so no pod can mount it",
+        "sealblk backup restore-pvcs --help    # or delete the PVC, if its data is not needed";
     /// The driver of a node that is ready has sent no heartbeat for a minute.
     DriverStopped { node: String } => Service,
         "its driver has stopped sending heartbeats, and without it no disk starts or is repaired there",
@@ -476,7 +490,7 @@ problems! {
     SecretWrong { describe: String } => Certificate,
         "the key in its Secret is damaged or does not fit, so it cannot start again",
         "{describe}    # names the Secret: restore that, or copy the data out while its pod still runs";
-    /// The nightly job covers a PVC, and has not backed it up for 30 hours.
+    /// The nightly job covers a PVC, and has not backed it up for 30 hours, or for 54 while the next job runs.
     PvcBackupOld => Backup,
         "no job has backed it up in time",
         "kubectl -n sealblk-system create job backup-$(date +%s) --from=cronjob/sealblk-backup";

@@ -49,6 +49,7 @@ pub fn gather(survey: Survey, options: VolumeOptions, access: Access, question: 
     let mut report = Report::default();
     let state = ask_site(options, access, question, &mut report).unwrap_or_else(|failure| {
         report.add_site_proof(Guarantee::Hosts, failure);
+        report.is_site_unseen = true;
         None
     });
     if let Some(problem) = membership::judge(state.as_ref()) {

@@ -85,6 +85,8 @@ pub struct DiskReport {
     pub role: Role,
     pub guest: Guest,
     pub scrubs: Scrubs,
+    /// True if the disk's process misses the checksums of some data.
+    pub lacks_checksums: bool,
     pub proofs: DiskProofs,
 }
 

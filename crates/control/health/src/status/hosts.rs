@@ -106,6 +106,7 @@ fn unproven_disks(report: &HostReport, warning: &Finding, site: &SiteState) -> V
         role: if report.served.contains(id) { Role::Standby } else { Role::Stopped },
         guest: Guest::None,
         scrubs: Scrubs::Unscheduled,
+        lacks_checksums: false,
         proofs: DiskProofs { served: unproven.clone().and(stop_of(id)), ..DiskProofs::all(unproven.clone()) },
     };
     report.disks.iter().map(disk).collect()

@@ -38,6 +38,9 @@ pub struct Report {
     pub node: Option<NodeName>,
     #[serde(skip)]
     pub is_cluster: bool,
+    /// True if this host has a site, and could not read it.
+    #[serde(skip)]
+    pub is_site_unseen: bool,
 }
 
 /// The proof of one guarantee, for a disk or for the site.

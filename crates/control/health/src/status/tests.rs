@@ -21,8 +21,8 @@ use manager::site::hosts::Reading;
 use manager::site::wishes::CopyWish;
 use manager::site::{Answer, Inventory, Node, Site, SiteVolume, Standing};
 use model::{
-    AcceptedBlocks, DriveReport, Incarnation, Member, MemberState, NodeName, Origin, OriginSource, ScrubRecord,
-    Snapshot, View,
+    AcceptedBlocks, DriveReport, Incarnation, Member, MemberState, NodeName, Origin, OriginSource, Replacement,
+    ScrubRecord, Snapshot, View,
 };
 use replication_io::wire::ListedCopy;
 use site_setup::Signing;
@@ -118,7 +118,16 @@ pub(super) fn state_with(views: Vec<View>, records: SiteRecords) -> SiteState {
 fn disk(role: Role, guest: Guest) -> DiskReport {
     let proofs = DiskProofs::all(Proof::proven("seen"));
     let scrubs = Scrubs::Every(SCRUB_EVERY_S);
-    DiskReport { name: "vm".to_owned(), volume: Some(VOLUME), is_replicated: true, role, guest, scrubs, proofs }
+    DiskReport {
+        name: "vm".to_owned(),
+        volume: Some(VOLUME),
+        is_replicated: true,
+        role,
+        guest,
+        scrubs,
+        lacks_checksums: false,
+        proofs,
+    }
 }
 
 fn name(node: &str) -> NodeName {
@@ -190,7 +199,49 @@ fn few_copies_are_a_choice_a_warning_or_a_debt() {
     assert_eq!(with(2, Some(CopyWish::Chosen(2))), "");
     assert_eq!(with(2, Some(CopyWish::Owed(3))), "copies failed copies-owed");
     assert_eq!(unproven(|facts| facts.view.members[0].state = MemberState::Behind), "copies failed degraded");
-    assert_eq!(unproven(|facts| facts.view.members[0].address = "b:2".to_owned()), "copies warning copies-together");
+}
+
+#[test]
+fn copies_are_together_by_the_present_addresses_and_zones_of_their_nodes() {
+    let remedies = |change: fn(&str, &mut Node)| {
+        let mut view = sound_view();
+        view.members.truncate(2);
+        let mut state = state_with(vec![view], SiteRecords::default());
+        state.reading.site.nodes.iter_mut().for_each(|(name, node)| change(name.as_str(), node));
+        let warnings = judge(Some(&state), &[], Vec::new(), Report::default()).remarks.into_iter();
+        warnings.filter(|warning| warning.code == "copies-together").map(|warning| warning.remedy).collect::<Vec<_>>()
+    };
+    assert_eq!(remedies(|name, node| node.zone = name.parse().ok()), [""; 0]);
+    assert_eq!(remedies(|_, node| node.zone = "one".parse().ok()), [""; 0]);
+    assert_eq!(remedies(|name, node| node.zone = name.replace('a', "b").parse().ok()), ["sealblk disk move vm a c"]);
+    assert_eq!(remedies(|_, node| node.address = node.address.replace("a:1", "b:2")), ["sealblk disk move vm b c"]);
+}
+
+#[test]
+fn move_by_hand_fails_no_proof() {
+    let replacing = |is_planned| {
+        unproven(|facts| {
+            facts.view.members[2].state = MemberState::Added;
+            facts.view.upkeep.replacements.push(Replacement {
+                old: name("a"),
+                new: name("c"),
+                is_planned,
+                uncompared: None,
+            });
+            facts.records.wishes.insert(VOLUME, CopyWish::Chosen(2));
+        })
+    };
+    assert_eq!(replacing(true), "");
+    assert_eq!(replacing(false), "copies failed degraded");
+}
+
+#[test]
+fn host_alone_proves_no_disk_of_its_site() {
+    let proofs = HostProofs { disks: vec![disk(Role::Writer, Guest::None)], ..HostProofs::default() };
+    let host = SeenHost::own(HostReport { proofs: Some(proofs), ..HostReport::default() }, None);
+    let report = judge(None, &[host], Vec::new(), Report { is_site_unseen: true, ..Report::default() });
+    let states: Vec<State> = report.proofs.iter().map(|row| row.proof.state()).collect();
+    assert_eq!(states[..3], [State::Unknown; 3]);
 }
 
 #[test]
@@ -235,7 +286,7 @@ fn clone_needs_each_ancestor_that_it_still_reads() {
 }
 
 #[test]
-fn accepted_blocks_are_a_warning_while_their_record_lasts() {
+fn data_that_no_checksum_confirms_is_a_warning() {
     let accepted = |accepted_s| {
         unproven(|facts| {
             facts.view.upkeep.accepted = AcceptedBlocks { blocks: 1, accepted_s, ..AcceptedBlocks::default() }
@@ -243,6 +294,7 @@ fn accepted_blocks_are_a_warning_while_their_record_lasts() {
     };
     assert_eq!(accepted(now_s()), "data warning blocks-unproven");
     assert_eq!(accepted(1), "");
+    assert_eq!(unproven(|facts| facts.hosts[1].disks[0].lacks_checksums = true), "data warning checksums-missing");
 }
 
 #[test]

@@ -50,10 +50,7 @@ impl Comparer {
         if !self.was_refused {
             log::info!("comparing the copies from byte {from} on, before one of them is removed");
         }
-        shared.with_writer(None, |state, now| {
-            state.disputed_until = None;
-            record_end(state, now);
-        });
+        shared.with_writer(None, |state, _| state.disputed_until = None);
         let mut old: Vec<&str> = pairs.iter().map(|pair| pair.old.as_str()).collect();
         old.extend(renewal.map(|check| check.node.as_str()));
         let mut disputed = Disputed::default();
@@ -147,7 +144,10 @@ pub(super) fn note_scrub(shared: &Arc<Shared>, view: &View, outcome: &ScrubOutco
     if outcome.is_equal() {
         let has_differed = view.upkeep.scrub.is_some_and(|record| record.wrong_bytes > 0);
         record(shared, view, None, has_differed.then_some(0));
-        shared.with_writer(None, |state, _| state.disputed_until = None);
+        shared.with_writer(None, |state, now| {
+            state.disputed_until = None;
+            record_end(state, now);
+        });
     } else if outcome.left_bytes > 0 {
         shared.with_writer(None, |state, now| {
             let last = state.writer.view_with_records().upkeep.scrub.unwrap_or_default();

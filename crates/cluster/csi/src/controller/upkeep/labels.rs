@@ -16,6 +16,7 @@ use crate::controller::backups::is_exempt;
 use crate::controller::redundancy::{
     DATA_LOCALITY, REPLICAS, TooFewCopies, check_copies, copies_of_storageos, parse_bool,
 };
+use keys::names::CSI_DRIVER;
 use manager::in_cluster;
 use model::FailureMode;
 use process::wait::Wait;
@@ -27,6 +28,8 @@ pub struct BoundPvc {
     /// The name of the PersistentVolume.
     pub volume: String,
     pub phase: PvcPhase,
+    /// True if this driver has provisioned the PVC, and nobody has deleted it.
+    pub is_of_driver: bool,
     pub replicas: ReplicasLabel,
     /// The value of the label [`DATA_LOCALITY`].
     data_locality: Option<String>,
@@ -50,6 +53,7 @@ impl BoundPvc {
     pub fn read(pvc: &PersistentVolumeClaim) -> Option<BoundPvc> {
         let mut conditions = pvc.status.iter().flat_map(|status| status.conditions.iter().flatten());
         let key_ready = conditions.find(|condition| condition.type_ == "sealblk.io/KeyReady");
+        let provisioner = pvc.annotations().get("volume.kubernetes.io/storage-provisioner");
         let phase = match pvc.status.as_ref().and_then(|status| status.phase.as_deref()) {
             Some("Bound") => PvcPhase::Bound,
             Some("Lost") => PvcPhase::Lost,
@@ -57,6 +61,8 @@ impl BoundPvc {
         };
         Some(BoundPvc {
             phase,
+            is_of_driver: provisioner.is_some_and(|name| name == CSI_DRIVER)
+                && pvc.metadata.deletion_timestamp.is_none(),
             volume: pvc.spec.as_ref()?.volume_name.clone()?,
             replicas: replicas_label(pvc)?,
             data_locality: pvc.labels().get(DATA_LOCALITY).cloned(),

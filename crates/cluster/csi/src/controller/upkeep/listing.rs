@@ -115,9 +115,10 @@ impl ClusterSite {
             tried.insert(result.volume, result.state);
         }
 
+        let is_word_enough = has_conditions && question.volume.is_none();
         let key_of = |volume: &WatchedVolume| match tried.get(&volume.view.volume).cloned().unwrap_or(KeyState::Untried)
         {
-            open @ (KeyState::Untried | KeyState::Unseen(_)) if has_conditions => stored_key(volume).unwrap_or(open),
+            open @ (KeyState::Untried | KeyState::Unseen(_)) if is_word_enough => stored_key(volume).unwrap_or(open),
             state => state,
         };
         let disks = DiskFacts {
@@ -130,10 +131,20 @@ impl ClusterSite {
         ClusterFacts {
             disks,
             viewless: viewless::facts(&objects),
+            pvcs_without_volume: self.pvcs_without_volume(&objects),
             accepted,
             waiting: waiting.map_err(Into::into),
             controller: controller.map_err(Into::into),
         }
+    }
+
+    /// Finds the bound PVCs without a `Volume`. One may have been made since the volumes were read.
+    fn pvcs_without_volume(&self, objects: &Objects) -> Option<Vec<String>> {
+        if viewless::pvcs_without_volume(objects)?.is_empty() {
+            return Some(Vec::new());
+        }
+        let later = self.request(Objects::read).ok()?;
+        viewless::pvcs_without_volume(&Objects { pvcs: objects.pvcs.clone(), ..later })
     }
 
     /// The trial of the `only` volume's key. Or else those of all keys that no condition vouches for, and of a sample.

@@ -97,6 +97,8 @@ struct Rounds {
     spread: Spread,
     destroyed: destroyed::Known,
     was_halted: bool,
+    /// Since when the status of some volume could not be written, in seconds since 1970.
+    unwritten_s: Option<u64>,
     log_limit: LogLimit,
 }
 
@@ -136,6 +138,7 @@ impl ControllerService {
             spread: Spread::default(),
             destroyed: destroyed::Known::default(),
             was_halted: false,
+            unwritten_s: None,
             log_limit: LogLimit::new(10, Duration::from_secs(600)),
         };
         rounds.note_progress(self);
@@ -190,6 +193,7 @@ impl Rounds {
         self.warn("offer repairs to the nodes", offered);
         let verdicts = self.prover.verdicts(&round, &self.fencing.vacated());
         let reported = self.reports.update(&round, &self.offers, verdicts);
+        self.unwritten_s = if reported.is_ok() { None } else { self.unwritten_s.or(Some(now_s())) };
         self.warn("update the status of volumes", reported);
         self.warn("withdraw the proofs of a volume without a view", proofs::viewless::withdraw_verdicts(&round));
         let followed = self.labels.update(&round);
@@ -201,7 +205,8 @@ impl Rounds {
     }
 
     fn note_progress(&self, service: &ControllerService) {
-        *lock(&service.upkeep.facts) = Some(UpkeepFacts { round_s: now_s(), idle_scrubs: self.prover.idle_scrubs });
+        *lock(&service.upkeep.facts) =
+            Some(UpkeepFacts { round_s: now_s(), unwritten_s: self.unwritten_s, idle_scrubs: self.prover.idle_scrubs });
     }
 
     fn warn(&self, action: &str, result: Result<(), Failure>) {

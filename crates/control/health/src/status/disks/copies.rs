@@ -8,7 +8,7 @@ use manager::recovery::has_given_name_up;
 use manager::site::Standing;
 use manager::site::placement::{USUAL_COPIES, is_same_host};
 use manager::site::wishes::CopyWish;
-use model::{NodeName, Spread};
+use model::{NewMember, NodeName, Placement, Spread};
 use upkeep::{Condition, CopyCount, Health, Outlook, disputed_leftovers, unproven_leftovers};
 
 pub fn prove(disk: SiteDisk<'_>) -> Proof {
@@ -32,7 +32,7 @@ pub fn prove(disk: SiteDisk<'_>) -> Proof {
             None => proof.add(Problem::EarlierRelease.of(format!("node {node}"))),
         }
     }
-    proof.and(shared_place(disk).map(|place| Problem::CopiesTogether { place })).and(old_copies(disk))
+    proof.and(judge_spread(disk)).and(old_copies(disk))
 }
 
 /// Judges a volume of a site of hosts that has fewer copies than usual.
@@ -73,32 +73,46 @@ fn remedy(disk: SiteDisk<'_>) -> String {
     }
 }
 
-/// Whether a rebalance or a drain is moving a copy without any trouble.
+/// Whether a command, a rebalance or a drain is moving a copy without any trouble.
 fn is_only_moving(disk: SiteDisk<'_>) -> bool {
     let SiteDisk { site, view, health, .. } = disk;
     let is_drained = view.present().any(|member| site.nodes[&member.node].standing == Standing::Leaving);
     let mut drives = view.present().filter_map(|member| site.drive_of(&member.node, view.volume));
     let leaves_drive = drives.any(|drive| drive.state.is_leaving() || drive.name.class() != view.class());
-    let is_moved = is_drained || leaves_drive || site.moves.iter().any(|wish| wish.volume == view.volume);
+    let is_ordered =
+        site.moves.iter().any(|wish| wish.volume == view.volume) || view.replacements().any(|pair| pair.is_planned);
+    let is_moved = is_drained || leaves_drive || is_ordered;
     let is_under_way = matches!(health.outlook, None | Some(Outlook::Due | Outlook::Repairing | Outlook::Queued));
     let has_trouble = !health.causes.is_empty() || !health.rotting.is_empty();
     is_moved && is_under_way && !has_trouble && health.origin.is_none_or(CopyCount::is_complete)
 }
 
-/// Says which host or zone several copies share, if the site has another one.
-fn shared_place(disk: SiteDisk<'_>) -> Option<String> {
+/// Finds copies that share a host or a zone, if the site has a node elsewhere. The nodes may have other zones than the view says.
+fn judge_spread(disk: SiteDisk<'_>) -> Option<Problem> {
     let SiteDisk { site, view, health, .. } = disk;
-    let mut open = site.nodes.values().filter(|node| node.standing == Standing::Open);
-    for (index, one) in view.present().enumerate() {
-        if let Some(other) = view.present().skip(index + 1).find(|other| is_same_host(&one.address, &other.address))
-            && open.clone().any(|node| !is_same_host(&node.address, &one.address))
+    let copies: Vec<NewMember> =
+        view.present().map(|member| site.nodes[&member.node].as_member(&member.node)).collect();
+    let free =
+        site.nodes.iter().filter(|(name, node)| node.standing == Standing::Open && view.member_on(name).is_none());
+    let free: Vec<NewMember> = free.map(|(name, node)| node.as_member(name)).collect();
+    let together = |place, from: &NewMember, to: &NewMember| Problem::CopiesTogether {
+        place,
+        disk: disk.argument(),
+        from: from.node.clone(),
+        to: to.node.clone(),
+    };
+    for (index, one) in copies.iter().enumerate() {
+        if let Some(other) = copies[index + 1..].iter().find(|other| is_same_host(&one.address, &other.address))
+            && let Some(to) = free.iter().find(|node| !is_same_host(&node.address, &one.address))
         {
-            return Some(format!("{} and {} are one host", one.node, other.node));
+            return Some(together(format!("{} and {} are one host", one.node, other.node), other, to));
         }
     }
-    let Spread::OneZone(zone) = view.spread() else { return None };
-    let has_other_zone = open.any(|node| node.zone.as_ref().is_some_and(|other| *other != zone));
-    (health.wanted > 1 && health.is_whole() && has_other_zone).then(|| format!("all are in the zone {zone}"))
+    let places = copies.iter().map(|copy| Placement { node: copy.node.as_str(), zone: copy.zone.as_ref() });
+    let Spread::OneZone(zone) = Spread::of(places) else { return None };
+    let to = free.iter().find(|node| node.zone.as_ref().is_some_and(|other| *other != zone))?;
+    let from = copies.iter().rfind(|copy| Some(&copy.node) != view.home_node())?;
+    (health.wanted > 1 && health.is_whole()).then(|| together(format!("all are in the zone {zone}"), from, to))
 }
 
 /// The copies that may have other data than those in sync.

@@ -70,6 +70,9 @@ pub fn prove_all(state: Option<&SiteState>, hosts: &[SeenHost], report: &mut Rep
                     attachment.add_to(report, attachment.of_deleted(view))
                 }
                 Some(view) => attached.entry(view.volume).or_default().push(attachment),
+                None if disk.is_replicated && report.is_site_unseen => {
+                    attachment.add_to(report, without_site(saved.complete(attachment)))
+                }
                 None => attachment.add_to(report, saved.complete(attachment)),
             }
         }
@@ -107,6 +110,14 @@ pub fn prove_all(state: Option<&SiteState>, hosts: &[SeenHost], report: &mut Rep
         report.add_disk(subject, Some(view.volume), proofs);
     }
     prove_unlisted(state, report);
+}
+
+/// What is left of a host's proofs when nothing is known of the disk's other hosts, drives and ancestors.
+fn without_site(mut proofs: DiskProofs) -> DiskProofs {
+    for proof in [&mut proofs.served, &mut proofs.copies, &mut proofs.data] {
+        proof.add(Proof::unknown("its site was not seen"));
+    }
+    proofs
 }
 
 /// The word for a volume whose label no command takes. The name of a deleted volume may be that of another one.
@@ -193,6 +204,8 @@ impl HostedDisk<'_> {
             copies = copies.and(copies::judge_number(self.disk, wish));
         }
         let data = data::prove(self.disk, self.scrubs(), &|reader, node| self.prove_image(reader, node));
+        let lacks_checksums = self.attachments.iter().any(|one| one.disk.lacks_checksums);
+        let data = data.and(lacks_checksums.then(|| Problem::ChecksumsMissing { disk: self.disk.argument() }));
         DiskProofs {
             served: served::prove(self),
             copies: self.with_writer(copies, |proofs| &proofs.copies),

@@ -11,6 +11,7 @@ use crate::status::disks::data::Scrubs;
 use crate::status::host_report::Role;
 use crate::stored_volume::StoredVolume;
 use crate::survey::Look;
+use admin::integrity::NoChecksums;
 use admin::volume_status::{StatusSource, VolumeStatus};
 use manager::catalog::FolderCatalog;
 use manager::installed::DiskFile;
@@ -123,6 +124,13 @@ impl<'a> LocalDisk<'a> {
         let names_cluster =
             |file: &DiskFile| file.key_file().is_none() && (file.key.is_some() || file.object.is_some());
         self.seen.name.pvc.is_some() || self.file.is_some_and(names_cluster)
+    }
+
+    /// Whether the disk's process misses the checksums of some data.
+    pub fn lacks_checksums(&self) -> bool {
+        let integrity = self.status().and_then(|status| status.integrity.as_ref());
+        let Some(integrity) = integrity.filter(|integrity| integrity.sums) else { return false };
+        integrity.no_checksums == Some(NoChecksums::Missing) || integrity.unchecked_bytes.is_some_and(|bytes| bytes > 0)
     }
 
     /// The schedule of the disk's service.

@@ -105,6 +105,7 @@ fn report_of(disk: &LocalDisk<'_>, mut proofs: DiskProofs, vms: &Vms<'_>) -> Dis
         role: disk.role(),
         guest: vms.guest_of(disk),
         scrubs: disk.scrubs(),
+        lacks_checksums: disk.lacks_checksums(),
         proofs,
     }
 }

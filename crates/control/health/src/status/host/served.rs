@@ -14,7 +14,7 @@ use crate::proof::Proof;
 use crate::status::host_report::{Guest, HostReport, Role};
 use crate::survey::{Look, Survey};
 use admin::discovery::SERVED;
-use admin::volume_status::{StatusSource, VolumeStatus};
+use admin::volume_status::{ReplicationStatus, StatusSource, VolumeStatus};
 use host_disks::libvirt::{DiskUsage, Domain, DomainDisk};
 use host_disks::{Root, sockets};
 use manager::installed::{DiskFile, all_files};
@@ -160,12 +160,19 @@ pub fn problems_of_process(disk: &str, status: &VolumeStatus) -> Vec<Problem> {
     if let Some(writes) = standby.and_then(|copies| copies.writes.as_ref()) {
         let reason = format!("has lost it, and all reads and writes {writes}");
         problems.push(Problem::GuestHindered { disk: disk.to_owned(), reason });
-    } else if status.copies.as_ref().is_some_and(|copies| copies.source == StatusSource::Writer && !copies.writable) {
+    } else if status.copies.as_ref().is_some_and(do_writes_wait) {
         problems.push(Problem::WritesWait { disk: disk.to_owned() });
     } else if let Some(hindrance) = device.hindrance.as_ref().filter(|hindrance| !has_ended(hindrance.process)) {
         problems.push(Problem::GuestHindered { disk: disk.to_owned(), reason: hindrance.reason.clone() });
     }
     problems
+}
+
+/// Whether a writer cannot write. Each new guest makes it store a view, which takes a moment.
+fn do_writes_wait(copies: &ReplicationStatus) -> bool {
+    let has_new_view = copies.next_view.as_ref().is_some_and(|next| next.seconds < VIEW_TIME_S);
+    let is_brief = has_new_view && copies.oldest_write_seconds < VIEW_TIME_S;
+    copies.source == StatusSource::Writer && !copies.writable && !is_brief
 }
 
 /// What keeps the next VM from a service that runs.
@@ -200,3 +207,5 @@ fn start_of(disk: &LocalDisk<'_>) -> String {
 fn without_links(socket: &Path) -> PathBuf {
     socket.canonicalize().unwrap_or_else(|_| socket.to_owned())
 }
+
+const VIEW_TIME_S: u64 = 3;

@@ -1,9 +1,11 @@
 //! The problems of this host's services, files and drives.
 
+use std::io::ErrorKind;
+
 use super::unseen;
 use crate::limits::{ROUND_AGE_MAX_S, TENDING_AGE_MAX_S, is_space_low};
 use crate::metrics::{Answer, Duty, Host, Obstacle, Replica, UnitState};
-use crate::problem::remedies::CHECK_CONFIG;
+use crate::problem::remedies::{CHECK_CONFIG, own_node};
 use crate::problem::{Bytes, Problem};
 use crate::status::host_report::{Excuse, HostProblem, HostReport};
 use crate::status::report::DriveRow;
@@ -39,6 +41,19 @@ pub fn judge(survey: &Survey, look: &Look, has_site: bool, report: &mut HostRepo
     }
     for unit in duties::observe(survey, &host.backups, &look.files).units {
         judge_unit(&unit, report);
+    }
+    if survey.is_of_package() && own_node().is_some() {
+        judge_boot(report);
+    }
+}
+
+/// Warns of the services of a site's host that are not enabled.
+fn judge_boot(report: &mut HostReport) {
+    for unit in ["sealblk-replica", "sealblk-site"] {
+        let link = Root::new("/").at_boot(unit).symlink_metadata();
+        if link.is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+            report.add(Problem::UnitNotAtBoot { unit }.of(unit));
+        }
     }
 }
 

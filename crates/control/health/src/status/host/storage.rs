@@ -110,12 +110,24 @@ pub fn prove_data(disk: &LocalDisk<'_>, look: &Look, asker: Asker) -> Proof {
             prove_folder(disk, stored, asker).unwrap_or_else(|error| Problem::unseen(error, "dmesg").into())
         }
         _ if !disk.is_replicated && disk.file.is_some() => Proof::unknown(NO_DIRECTORY),
-        (_, Some(status)) => match integrity.and_then(|known| known.scrubbed) {
-            Some(ended_s) => LastScrub::Ended(ended_s).prove(disk.scrubs(), status.device.size_bytes, scrub_of(disk)),
-            None => Proof::proven("its process knows of no damage"),
-        },
+        (_, Some(status)) => prove_data_by_process(disk, status),
         (_, None) => Proof::unknown(NO_SOURCE),
     }
+}
+
+/// Proves the data of a disk whose store this host does not know.
+fn prove_data_by_process(disk: &LocalDisk<'_>, status: &VolumeStatus) -> Proof {
+    let integrity = status.integrity.as_ref();
+    let proof = match integrity.and_then(|known| known.scrubbed) {
+        Some(ended_s) => LastScrub::Ended(ended_s).prove(disk.scrubs(), status.device.size_bytes, scrub_of(disk)),
+        None => Proof::proven("its process knows of no damage"),
+    };
+    let origin = status.device.origin.as_ref().filter(|origin| origin.filled_bytes < origin.size_bytes);
+    let accepted = integrity.and_then(|known| known.accepted.as_ref());
+    proof
+        .and(origin.map(|origin| Problem::Unfilled { disk: disk.argument(), origin: origin.name.clone() }))
+        .and(accepted.and_then(|accepted| judge_accepted(accepted, disk.argument())))
+        .and(disk.lacks_checksums().then(|| Problem::ChecksumsMissing { disk: disk.argument() }))
 }
 
 fn prove_folder(disk: &LocalDisk<'_>, stored: &StoredVolume, asker: Asker) -> Result<Proof, StoreError> {
@@ -134,6 +146,9 @@ fn prove_folder(disk: &LocalDisk<'_>, stored: &StoredVolume, asker: Asker) -> Re
     } else {
         Problem::NoChecksums { disk: disk.argument() }.into()
     };
+    if disk.lacks_checksums() || (sums::has_sums(dir)? && sums::are_missing(dir)?) {
+        proof.add(Problem::ChecksumsMissing { disk: disk.argument() });
+    }
     if let Some(record) = &record {
         let incomplete =
             |bytes: NonZeroU64| Problem::ScrubIncomplete { disk: disk.argument(), size: Bytes(bytes.get()) };

@@ -75,6 +75,9 @@ pub fn prove(answer: Option<&EtcdAnswer>, site: Option<&SiteState>, is_tended: b
             proof.add(Problem::EtcdMembersApart { one: one.label(), other: other.label() }.of(ETCD));
         }
     }
+    if site.is_none() && voters < VOTERS {
+        proof.add(Proof::unknown(format!("only {voters} of its members can vote, and the site's hosts were not seen")));
+    }
     let fragility = site.and_then(|site| fragility(survey, voters, site));
     report.add_site_proof(Guarantee::Etcd, proof.and(fragility.map(|problem| problem.of(ETCD))));
 }
@@ -174,6 +177,10 @@ mod tests {
         );
         assert_eq!(remedies(vec![member("a", true, &[])], false).len(), 1);
         assert_eq!(remedies(vec![EtcdMember { lacks_vote: true, ..member("a", true, &[]) }], true).len(), 1);
+        let mut without_site = Report::default();
+        let survey = EtcdSurvey { members: vec![member("a", true, &[]); 2], has_majority: true };
+        prove(Some(&EtcdAnswer { survey, agreement: Some(Agreement::Equal) }), None, true, &mut without_site);
+        assert!(!without_site.proofs[0].proof.state().is_well());
         let linked = |id, peers: &[u64]| EtcdMember {
             id: MemberId(id),
             peers: Some(peers.iter().copied().map(MemberId).collect()),

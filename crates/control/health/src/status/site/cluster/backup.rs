@@ -54,6 +54,9 @@ fn prove_fresh(volume: &VolumeFacts, made_s: u64, job: &NightlyJob) -> Proof {
     }
     match last_s {
         _ if volume.is_backup_lost && by_snapshot.is_none() => Problem::PvcBackupLost.into(),
+        Some(time_s) if time_s > now_s() + BACKUP_AGE_MAX_S => {
+            Proof::unknown("its newest backup is from the future, so a clock was wrong")
+        }
         Some(time_s) if is_old(time_s.saturating_add(if is_next_due { DAY_S } else { 0 })) => {
             Problem::PvcBackupOld.into()
         }

@@ -15,6 +15,8 @@ use upkeep::Waiting;
 pub struct ClusterFacts {
     pub disks: DiskFacts,
     pub viewless: Vec<ViewlessVolume>,
+    /// The bound PVCs of the driver that have no `Volume`, as `NAMESPACE/NAME`. `None` if the PVCs cannot be read.
+    pub pvcs_without_volume: Option<Vec<String>>,
     pub accepted: Accepted,
     pub waiting: Result<Waiting, ReadError>,
     /// `None` if the driver's controller has never run.
@@ -44,6 +46,8 @@ pub struct ControllerFacts {
 pub struct UpkeepFacts {
     /// When the last round ended, or else when upkeep began.
     pub round_s: u64,
+    /// Since when each round has failed to write the conditions of some volume.
+    pub unwritten_s: Option<u64>,
     pub idle_scrubs: Scrubs,
 }
 

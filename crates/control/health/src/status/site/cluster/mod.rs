@@ -86,10 +86,14 @@ fn judge_drivers(facts: &ClusterFacts, report: &mut Report) {
     let problem = match &facts.controller {
         Ok(Some(controller)) => controller.problem(),
         Ok(None) => Some(Problem::NoController),
-        Err(error) => Some(Problem::unseen(error, "apply deploy/tools of this release, whose account may read it")),
+        Err(error) => Some(Problem::unseen(error, OTHER_RIGHTS)),
     };
     if let Some(problem) = problem {
         report.add(problem.of("sealblk-csi"));
+    }
+    match &facts.pvcs_without_volume {
+        Some(pvcs) => pvcs.iter().for_each(|pvc| report.add(Problem::VolumeGone.of(format!("disk {pvc}")))),
+        None => report.add(Problem::unseen("cannot be read", OTHER_RIGHTS).of("the PVCs")),
     }
     for (name, node) in &facts.disks.nodes {
         if (node.is_for_storage || node.heartbeat.is_some())
@@ -110,7 +114,11 @@ impl ControllerFacts {
         let Some(renewed_s) = self.renewed_s.filter(|time_s| now_s().abs_diff(*time_s) <= LEASE_AGE_MAX_S) else {
             return Some(Problem::NoController);
         };
-        (renewed_s.saturating_sub(self.upkeep?.round_s) > ROUND_AGE_MAX_S).then_some(Problem::ControllerStalls)
+        let upkeep = self.upkeep?;
+        if renewed_s.saturating_sub(upkeep.round_s) > ROUND_AGE_MAX_S {
+            return Some(Problem::ControllerStalls);
+        }
+        (upkeep.round_s.saturating_sub(upkeep.unwritten_s?) >= UNWRITTEN_MAX_S).then_some(Problem::ConditionsStale)
     }
 }
 
@@ -133,5 +141,8 @@ fn judge_workloads(waiting: Result<&Waiting, &ReadError>, report: &mut Report) {
     }
 }
 
+const OTHER_RIGHTS: &str = "apply deploy/tools of this release, whose account may read it";
+/// How long the writes of conditions may fail, as while the API server restarts.
+const UNWRITTEN_MAX_S: u64 = 30;
 /// The time within which the second controller has taken over.
 const LEASE_AGE_MAX_S: u64 = 30;

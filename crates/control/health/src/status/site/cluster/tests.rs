@@ -79,3 +79,13 @@ fn lost_pvc_fails_and_ended_backups_are_a_warning() {
     assert_eq!(unproven(|_, volume| volume.is_pvc_lost = true), "served failed pvc-lost");
     assert_eq!(unproven(|_, volume| volume.backed_up_s = Some(1)), "backup warning backup-job-gone");
 }
+
+#[test]
+fn controller_that_cannot_write_vouches_for_nothing() {
+    let with = |unwritten_s| {
+        let upkeep = Some(UpkeepFacts { round_s: now_s(), unwritten_s, idle_scrubs: Scrubs::Unscheduled });
+        ControllerFacts { renewed_s: Some(now_s()), upkeep }
+    };
+    assert!(with(None).keeps_conditions() && with(Some(now_s())).keeps_conditions());
+    assert!(!with(Some(now_s() - UNWRITTEN_MAX_S)).keeps_conditions());
+}
