@@ -84,8 +84,15 @@ fn volume_is_not_well_without_its_view_or_the_node_of_its_writer() {
     let namespace = &fixture.cluster.namespace;
     cluster.create(&json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim",
-        "metadata": {"namespace": namespace, "name": "gone", "annotations": {"volume.kubernetes.io/storage-provisioner": "csi.sealblk.io"}},
+        "metadata": {"namespace": namespace, "name": "gone"},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "64Mi"}}, "volumeName": "pvc-9"},
+    }));
+    cluster.create(&json!({
+        "apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "pvc-9"},
+        "spec": {
+            "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "64Mi"},
+            "csi": {"driver": "csi.sealblk.io", "volumeHandle": "sealblk-system/pvc-8"},
+        },
     }));
     let patch = json!({"status": {"phase": "Bound"}}).to_string();
     cluster.kubectl(&["-n", namespace, "patch", "pvc/gone", "--subresource=status", "--type=merge", "-p", &patch]);

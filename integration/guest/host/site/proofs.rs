@@ -69,13 +69,17 @@ fn copy_without_its_files_is_made_anew(site: &Site) {
 
 fn replaced_files_are_noticed(site: &Site) {
     site.run(A, "sealblk disk add solo --size 4M --no-copies && sealblk disk snapshot solo a");
-    for file in ["data", "$(ls layers/* | grep -E '/[0-9]+$')"] {
+    let replacements = [
+        "cp -a data new && mv new data",
+        "layer=$(ls layers/* | grep -E '/[0-9]+$') && mv $layer /root/layer && cp -a /root/layer $layer",
+        "cd .. && mv solo /root/solo && cp -a /root/solo solo",
+    ];
+    for replacement in replacements {
         let mut guest = Guest::connect(&site.socket(A, "solo"));
         guest.write(0, &[1; 4096]);
         guest.flush();
-        site.run(A, &format!("cd /var/lib/sealblk/solo && cp -a {file} new && mv new {file}"));
+        site.run(A, &format!("cd /var/lib/sealblk/solo && {replacement}"));
         await_problems(site, &["files-unlinked"]);
-        assert!(site.run(A, &site.remedy(B, "ls -l /proc")).contains("/var/lib/sealblk/solo/"));
         drop(guest);
         site.run(A, "systemctl restart sealblk@solo");
         await_problems(site, &[]);

@@ -100,9 +100,9 @@ problems! {
         "its socket is gone, so no VM can connect",
         "systemctl stop sealblk@{disk}; systemctl start sealblk@{disk}";
     /// Files of a disk were deleted or replaced under its process, as by a restore of files.
-    FilesUnlinked { process: u32 } => NotServed,
+    FilesUnlinked { disk: String } => NotServed,
         "its process writes to files that were deleted or replaced, and that the next process will not find",
-        "ls -l /proc/{process}/fd | grep deleted    # copy those files back once the VM is off; a restart of the service gives them up";
+        "sealblk disk status {disk}    # first save the data through a VM that still runs; a restart of the service then takes the files that are there now";
     /// A VM of libvirt runs, and is not connected to its disk.
     VmWithoutDisk { disk: String, vm: String } => NotServed,
         "the VM {vm} runs, and is not connected to it",
@@ -481,7 +481,7 @@ problems! {
     /// A `Volume` that was in use has lost its status, or its list of copies cannot be read.
     VolumeViewLost { reason: String, object: String } => Copies,
         "{reason}",
-        "sealblk disk status kubernetes:{object}    # `disk recover --member NODE` needs a node with a copy; without any, restore the PVC";
+        "read -rp 'Id of the volume, and NAME=ADDRESS of a node with a copy: ' id node && sealblk disk recover --view kubernetes:{object} --id $id --member $node    # without any copy, restore the PVC";
     /// The Secret with the key of a `Volume` is missing.
     SecretLost { describe: String } => Certificate,
         "the Secret with its key is gone, so it cannot start again",
@@ -503,9 +503,9 @@ problems! {
         "its driver has never sent a heartbeat, so it is not known to run",
         "finish the upgrade, or see `journalctl -u sealblk-csi` on that node";
     /// A `Volume` without a bound PVC has no list of copies. It is being made, or was restored without its status.
-    NoCopiesYet { object: String } => Warning,
+    NoCopiesYet => Warning,
         "has no list of copies",
-        "wait if it is being made; otherwise see `sealblk disk status kubernetes:{object}`";
+        "wait if it is being made; if it has had copies, see `sealblk disk recover --help`";
     /// A volume has had backups, and the CronJob is gone.
     BackupJobGone => Warning, "has had backups, and no nightly job makes more", "apply deploy/backup";
     /// A retained volume has lost its PVC and its Secrets.

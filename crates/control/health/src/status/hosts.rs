@@ -64,6 +64,11 @@ impl SeenHost {
         self.node.as_ref().filter(|_| !self.is_own)
     }
 
+    /// Whether the host has said that it cannot read its keys, as while its seal does not open.
+    pub fn are_keys_unreadable(&self) -> bool {
+        self.earlier_release.is_none() && matches!(self.proofs.wrapping_key, WrappingKey::Unreadable)
+    }
+
     pub fn key_trial(&self) -> Option<&KeyTrial> {
         if let WrappingKey::Tried(trial) = &self.proofs.wrapping_key { Some(trial) } else { None }
     }

@@ -310,6 +310,11 @@ fn key_and_backup_need_the_saved_file() {
 fn site_needs_its_authority_and_hosts_that_reach_each_other() {
     let without_authority = unproven(|facts| facts.records.signing.values_mut().for_each(|one| *one = Signing::NoKey));
     assert_eq!(without_authority, "certificates failed authority-lost, invitations failed authority-lost");
+    let with_locked_signer = unproven(|facts| {
+        facts.records.signing.extend([(name("a"), Signing::NoKey), (name("b"), Signing::NoKey)]);
+        facts.hosts[2].wrapping_key = WrappingKey::Unreadable;
+    });
+    assert_eq!(with_locked_signer, "certificates unknown, invitations unknown");
     assert_eq!(unproven(|facts| facts.hosts[1].unreached.push(name("a"))), "hosts failed node-unreached");
 }
 

@@ -10,6 +10,7 @@ use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 
 use super::chunks::Chunks;
+use super::file::LayerFile;
 use super::files::Files;
 use super::list::LayerList;
 use super::merge::Merge;
@@ -245,12 +246,18 @@ impl Stack {
         files.open[files.of_layer(layer).unwrap_or_default()].iter().map(|file| file.sectors.clone()).collect()
     }
 
-    /// Whether the file of a layer was deleted or replaced while it is open. A merge deletes its own files.
+    /// Whether the path of an open layer leads to another file, or to none. A merge deletes its own files.
     pub fn has_unlinked_layer(&self) -> bool {
         let files = self.now().files;
-        let lasting = files.open.iter().filter(|file| !files.list.takes_part_in_merge(file.layer));
-        let mut states = lasting.filter_map(|file| rustix::fs::fstat(&*file.sectors).ok());
-        states.any(|state| state.st_nlink == 0) && Arc::ptr_eq(&files, &self.now().files)
+        let is_unlinked = |file: &Arc<LayerFile>| {
+            let Ok(open) = rustix::fs::fstat(&*file.sectors) else { return false };
+            match rustix::fs::stat(folder::sectors_path(&self.dir, file.layer)) {
+                Ok(named) => named.st_dev != open.st_dev || named.st_ino != open.st_ino,
+                Err(error) => error == Errno::NOENT,
+            }
+        };
+        let mut lasting = files.open.iter().skip(1).filter(|file| !files.list.takes_part_in_merge(file.layer));
+        lasting.any(is_unlinked) && Arc::ptr_eq(&files, &self.now().files)
     }
 
     /// Changes what all files make of unproven blocks.

@@ -446,6 +446,11 @@ impl Process for Answers {
     }
 
     fn integrity(&self) -> Option<Integrity> {
+        if self.volume.has_unlinked_files() {
+            // The records are those of other files, and the sandbox hides a folder that was replaced.
+            let integrity = scrub::integrity(self.dir().ok()?).unwrap_or_default();
+            return Some(Integrity { has_unlinked_files: true, ..integrity });
+        }
         let integrity = scrub::integrity(self.dir().ok()?).ok()?;
         if integrity.lost_blocks > 0
             && let Some(wake) = self.wake_scrubber.get()
@@ -453,7 +458,7 @@ impl Process for Answers {
             // The scrubber takes the blocks that the guest has written anew off the list.
             wake();
         }
-        Some(Integrity { has_unlinked_files: self.volume.has_unlinked_files(), ..integrity })
+        Some(integrity)
     }
 
     fn set_sums(&self, has_sums: bool) -> Result<(), Failure> {

@@ -28,8 +28,8 @@ pub struct BoundPvc {
     /// The name of the PersistentVolume.
     pub volume: String,
     pub phase: PvcPhase,
-    /// True if this driver has provisioned the PVC, and nobody has deleted it.
-    pub is_of_driver: bool,
+    /// True unless another driver has provisioned the PVC, or somebody has deleted it.
+    pub may_be_of_driver: bool,
     pub replicas: ReplicasLabel,
     /// The value of the label [`DATA_LOCALITY`].
     data_locality: Option<String>,
@@ -61,7 +61,7 @@ impl BoundPvc {
         };
         Some(BoundPvc {
             phase,
-            is_of_driver: provisioner.is_some_and(|name| name == CSI_DRIVER)
+            may_be_of_driver: provisioner.is_none_or(|name| name == CSI_DRIVER)
                 && pvc.metadata.deletion_timestamp.is_none(),
             volume: pvc.spec.as_ref()?.volume_name.clone()?,
             replicas: replicas_label(pvc)?,

@@ -15,6 +15,7 @@ use super::label_of;
 use super::proofs::key_trials::{KeyTester, Trial};
 use super::proofs::nightly::{BackupJob, JOB};
 use super::proofs::verdicts::stored_key;
+use super::proofs::viewless::StrandedPvc;
 use super::proofs::{accepted, node_facts, unnoted_backup_s, viewless, volume_facts};
 use super::watched::Objects;
 use crate::controller::lead;
@@ -106,10 +107,11 @@ impl ClusterSite {
             objects.jobs = Some([(JOB.to_owned(), job.clone())].into());
         }
         // After a failure they stay unknown, which the proofs say.
-        let _ = self.request(async |client| {
-            objects.read_tenants(client).await;
-            Ok(())
+        let stranded = self.request(async |client| {
+            objects.read_tenants(client.clone()).await;
+            StrandedPvc::find(&objects, client).await
         });
+        let stranded = if objects.pvcs.is_some() { stranded.ok() } else { None };
         let mut tried = HashMap::new();
         while let Some(result) = answer_by(&results, keys_deadline) {
             tried.insert(result.volume, result.state);
@@ -130,21 +132,12 @@ impl ClusterSite {
         let waiting = record.map(|record| record.waiting_on(&lost));
         ClusterFacts {
             disks,
-            viewless: viewless::facts(&objects),
-            pvcs_without_volume: self.pvcs_without_volume(&objects),
+            viewless: viewless::facts(&objects, stranded.as_deref().unwrap_or_default()),
+            pvcs_without_volume: stranded.map(|stranded| viewless::pvcs_without_volume(&objects, &stranded)),
             accepted,
             waiting: waiting.map_err(Into::into),
             controller: controller.map_err(Into::into),
         }
-    }
-
-    /// Finds the bound PVCs without a `Volume`. One may have been made since the volumes were read.
-    fn pvcs_without_volume(&self, objects: &Objects) -> Option<Vec<String>> {
-        if viewless::pvcs_without_volume(objects)?.is_empty() {
-            return Some(Vec::new());
-        }
-        let later = self.request(Objects::read).ok()?;
-        viewless::pvcs_without_volume(&Objects { pvcs: objects.pvcs.clone(), ..later })
     }
 
     /// The trial of the `only` volume's key. Or else those of all keys that no condition vouches for, and of a sample.

@@ -154,7 +154,7 @@ pub fn problems_of_process(disk: &str, status: &VolumeStatus) -> Vec<Problem> {
         problems.push(Problem::OriginFails { disk: disk.to_owned(), reason });
     }
     if status.integrity.as_ref().is_some_and(|integrity| integrity.has_unlinked_files) {
-        problems.push(Problem::FilesUnlinked { process: device.process });
+        problems.push(Problem::FilesUnlinked { disk: disk.to_owned() });
     }
     let standby = status.copies.as_ref().filter(|copies| copies.source == StatusSource::Standby);
     if let Some(writes) = standby.and_then(|copies| copies.writes.as_ref()) {

@@ -13,7 +13,8 @@ pub fn prove_certificates(state: &SiteState, records: &SiteRecords, hosts: &[See
     let Some(life) = hosts.iter().filter_map(|host| host.report.certificate_seconds).min().map(Seconds) else {
         return Proof::unknown("no host has reported on its certificate");
     };
-    let mut proof = match signers(records, hosts).next().and_then(|host| host.node.as_ref()) {
+    let signer = signers(records, hosts).find(|host| !host.are_keys_unreadable());
+    let mut proof = match signer.and_then(|host| host.node.as_ref()) {
         _ if !state.is_tended => Proof::proven(format!("valid for {life}, and renewed by hand")),
         Some(node) => Proof::proven(format!("valid for {life}, and {node} can renew them")),
         None => without_signer(state, records),

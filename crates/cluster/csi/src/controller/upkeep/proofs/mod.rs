@@ -7,7 +7,7 @@
 //! | `key_schedule` | when the controller does that |
 //! | `nightly` | the CronJob of the backups, and which PVCs it covers |
 //! | `accepted` | the warnings that a user has accepted |
-//! | `viewless` | the `Volume`s without a readable view |
+//! | `viewless` | the `Volume`s without a readable view, and the PVCs without a `Volume` |
 //! | `verdicts` | the proofs as conditions of a `Volume` |
 
 pub mod accepted;
@@ -106,7 +106,7 @@ pub fn volume_facts(objects: &Objects, key_of: impl Fn(&WatchedVolume) -> KeySta
             is_encrypted: volume.spec.encrypted,
             is_retired: volume.spec.kept_for_snapshots,
             is_given_up: is_secret_forgotten && objects.pvcs.is_some() && objects.holder_of(volume).is_none(),
-            is_pvc_lost: objects.pvc_of(volume).is_some_and(|pvc| pvc.phase == PvcPhase::Lost),
+            is_pvc_lost: objects.holder_of(volume).is_some_and(|pvc| pvc.phase == PvcPhase::Lost),
             key: key_of(volume),
             coverage: nightly::coverage(objects, volume),
             backed_up_s: volume.backup.and_then(|note| note.newest_s),

@@ -1,29 +1,70 @@
-//! The `Volume`s without a readable view. Upkeep can do nothing for them, and nothing of them is proven.
+//! The `Volume`s without a readable view, and the PVCs without a `Volume`. Nothing of them is proven.
 
 use std::collections::HashSet;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use k8s_openapi::api::core::v1::PersistentVolume;
+use kube::{Api, Client};
 
 use super::super::labels::PvcPhase;
 use super::super::watched::Objects;
 use super::super::{Failure, Round};
 use health::status::site::cluster::ViewlessVolume;
+use keys::names::CSI_DRIVER;
 use manager::in_cluster;
 use view_store::kubernetes::Viewless;
 
+/// A bound PVC of the driver whose `Volume` was not seen with a view.
+pub struct StrandedPvc {
+    /// The PVC, as `NAMESPACE/NAME`.
+    pub pvc: String,
+    /// The `Volume` that its PersistentVolume names, in the same form.
+    volume: String,
+}
+
+impl StrandedPvc {
+    /// Finds all such PVCs. Only the PersistentVolume tells the driver of a PVC that no driver has provisioned.
+    pub async fn find(objects: &Objects, client: Client) -> Result<Vec<StrandedPvc>, kube::Error> {
+        let holders = objects.volumes.iter().filter_map(|volume| objects.holder_of(volume));
+        let held: HashSet<&str> = holders.map(|pvc| pvc.volume.as_str()).collect();
+        let bound = objects.pvcs.iter().flatten().filter(|(_, pvc)| pvc.phase == PvcPhase::Bound);
+        let doubted = bound.filter(|(_, pvc)| pvc.may_be_of_driver && !held.contains(pvc.volume.as_str()));
+        let api = &Api::<PersistentVolume>::all(client.clone());
+        let readings = doubted.map(|(name, pvc)| async move {
+            let source = api.get_opt(&pvc.volume).await?.and_then(|found| found.spec?.csi);
+            let ours = source.filter(|source| source.driver == CSI_DRIVER);
+            Ok::<_, kube::Error>(ours.map(|source| StrandedPvc { pvc: name.clone(), volume: source.volume_handle }))
+        });
+        let found: Vec<_> = stream::iter(readings).buffered(READ_AT_ONCE).try_collect().await?;
+        let mut stranded: Vec<StrandedPvc> = found.into_iter().flatten().collect();
+        stranded.retain(|pvc| !pvc.has_view_among(objects));
+        if !stranded.is_empty() {
+            // The volume may have been made since the volumes were read.
+            let later = Objects::read(client).await?;
+            stranded.retain(|pvc| !pvc.has_view_among(&later));
+        }
+        Ok(stranded)
+    }
+
+    fn has_view_among(&self, objects: &Objects) -> bool {
+        objects.volumes.iter().any(|volume| volume.name.to_string() == self.volume)
+    }
+
+    fn is_of(&self, volume: &Viewless) -> bool {
+        volume.name.to_string() == self.volume
+    }
+}
+
 /// The facts for the status.
-pub fn facts(objects: &Objects) -> Vec<ViewlessVolume> {
-    let of = |volume: &Viewless| ViewlessVolume { object: volume.name.to_string(), loss: loss(volume, objects) };
+pub fn facts(objects: &Objects, stranded: &[StrandedPvc]) -> Vec<ViewlessVolume> {
+    let of = |volume: &Viewless| ViewlessVolume { object: volume.name.to_string(), loss: loss(volume, stranded) };
     objects.viewless.iter().map(|volume| of(volume)).collect()
 }
 
-/// The bound PVCs of the driver for which there is no `Volume` at all. `None` if the PVCs are not known.
-pub fn pvcs_without_volume(objects: &Objects) -> Option<Vec<String>> {
-    let mut known: HashSet<&str> = objects.viewless.iter().map(|volume| volume.name.name()).collect();
-    for volume in &objects.volumes {
-        known.insert(volume.name.name());
-        known.extend(objects.holder_of(volume).map(|pvc| pvc.volume.as_str()));
-    }
-    let bound = objects.pvcs.as_ref()?.iter().filter(|(_, pvc)| pvc.is_of_driver && pvc.phase == PvcPhase::Bound);
-    Some(bound.filter(|(_, pvc)| !known.contains(pvc.volume.as_str())).map(|(name, _)| name.clone()).collect())
+/// The PVCs for which there is no `Volume` at all.
+pub fn pvcs_without_volume(objects: &Objects, stranded: &[StrandedPvc]) -> Vec<String> {
+    let lacks_object = |pvc: &&StrandedPvc| !objects.viewless.iter().any(|volume| pvc.is_of(volume));
+    stranded.iter().filter(lacks_object).map(|stranded| stranded.pvc.clone()).collect()
 }
 
 /// Removes the conditions that were proven with a view that is gone.
@@ -35,14 +76,16 @@ pub fn withdraw_verdicts(round: &Round<'_>) -> Result<(), Failure> {
     Ok(result?)
 }
 
-fn loss(volume: &Viewless, objects: &Objects) -> Option<String> {
+fn loss(volume: &Viewless, stranded: &[StrandedPvc]) -> Option<String> {
     if let Some(damage) = &volume.damage {
         return Some(format!("its list of copies cannot be read: {damage}"));
     }
-    let mut pvcs = objects.pvcs.iter().flatten();
-    let holder = pvcs.find(|(_, pvc)| pvc.volume == volume.name.name() && pvc.phase != PvcPhase::Pending);
-    match holder {
-        Some((pvc, _)) => Some(format!("has lost its list of copies, so the PVC {pvc} cannot be mounted")),
+    match stranded.iter().find(|pvc| pvc.is_of(volume)) {
+        Some(StrandedPvc { pvc, .. }) => {
+            Some(format!("has lost its list of copies, so the PVC {pvc} cannot be mounted"))
+        }
         None => volume.has_had_view.then(|| "has lost its list of copies".to_owned()),
     }
 }
+
+const READ_AT_ONCE: usize = 16;

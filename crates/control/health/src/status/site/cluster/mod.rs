@@ -37,7 +37,7 @@ pub(super) fn judge(facts: &ClusterFacts, report: &mut Report) {
 fn prove_viewless(volume: &ViewlessVolume, report: &mut Report) {
     let object = volume.object.clone();
     let subject = format!("volume {object}");
-    let Some(reason) = volume.loss.clone() else { return report.add(Problem::NoCopiesYet { object }.of(subject)) };
+    let Some(reason) = volume.loss.clone() else { return report.add(Problem::NoCopiesYet.of(subject)) };
     let copies = Problem::VolumeViewLost { reason, object }.into();
     report.disks.in_site += 1;
     report.add_disk(
@@ -93,7 +93,7 @@ fn judge_drivers(facts: &ClusterFacts, report: &mut Report) {
     }
     match &facts.pvcs_without_volume {
         Some(pvcs) => pvcs.iter().for_each(|pvc| report.add(Problem::VolumeGone.of(format!("disk {pvc}")))),
-        None => report.add(Problem::unseen("cannot be read", OTHER_RIGHTS).of("the PVCs")),
+        None => report.add(Problem::unseen("cannot be read", OTHER_RIGHTS).of("the PVCs or their PersistentVolumes")),
     }
     for (name, node) in &facts.disks.nodes {
         if (node.is_for_storage || node.heartbeat.is_some())
