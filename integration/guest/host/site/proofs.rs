@@ -105,8 +105,8 @@ fn wrong_key_file_is_noticed_without_a_copy(site: &Site) {
 
 fn voters_that_are_apart_are_noticed(site: &Site) {
     let rules = |verb| {
-        site.run(B, &format!("ip rule {verb} to 10.0.0.3 ipproto tcp dport 2380 prohibit"));
-        site.run(C, &format!("ip rule {verb} to 10.0.0.2 ipproto tcp dport 2380 prohibit"));
+        site.run(B, &format!("ip rule {verb} to 10.0.0.3 ipproto 6 dport 2380 prohibit"));
+        site.run(C, &format!("ip rule {verb} to 10.0.0.2 ipproto 6 dport 2380 prohibit"));
     };
     rules("add");
     // Under another leader than the first host, a member is cut off, which is another problem.
