@@ -245,8 +245,9 @@ pub fn integrity(dir: &Path) -> Result<Integrity, StoreError> {
 /// Records that a scrub has read the whole disk.
 fn note_end(dir: &Path, unverified_bytes: u64) {
     let has_sums = sums::has_sums(dir).unwrap_or(true);
+    let unverified_bytes = if has_sums { NonZeroU64::new(unverified_bytes) } else { None };
     keep(dir, |file| {
-        file.unverified_bytes = NonZeroU64::new(unverified_bytes).filter(|_| has_sums);
+        file.unverified_bytes = unverified_bytes;
         file.ended_s = now_s();
         file.was_scrubbed = true;
         file.position = 0;
