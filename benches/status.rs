@@ -6,7 +6,8 @@
 #[path = "harness/mod.rs"]
 mod harness;
 
-use std::time::Instant;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use support::clones::MIB;
@@ -20,6 +21,7 @@ use harness::statistics::Spread;
 fn main() -> Outcome<()> {
     let disks = number("DISKS", 400.0, 1.0, 3000.0)? as usize;
     let mut site = Site::new("");
+    site.real_waits = true;
     site.share_wrapping_key();
     for host in 0..HOSTS {
         site.start_replica(host);
@@ -36,6 +38,7 @@ fn main() -> Outcome<()> {
     let mut of_status = Vec::new();
     let mut of_list = Vec::new();
     for _ in 0..ROUNDS {
+        sleep(PAUSE);
         let began = Instant::now();
         let output = site.command(0, &status).output()?;
         of_status.push(began.elapsed().as_secs_f64());
@@ -66,3 +69,5 @@ fn is_proven(json: &[u8], disks: usize) -> bool {
 
 const HOSTS: usize = 3;
 const ROUNDS: usize = 15;
+/// The time between two rounds.
+const PAUSE: Duration = Duration::from_secs(3);

@@ -5,6 +5,14 @@ use serde_json::Value;
 use crate::Bench;
 
 #[test]
+fn status_warns_of_a_cluster_that_it_cannot_ask_without_a_certificate() {
+    let bench = Bench::new();
+    let output = bench.command("status --json .").env("KUBECONFIG", "/nonexistent").output().unwrap();
+    let status: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert!(status["remarks"].as_array().unwrap().iter().any(|remark| remark["code"] == "cluster-unasked"), "{status}");
+}
+
+#[test]
 fn status_of_unused_volume_says_what_there_is_and_fails() {
     let bench = Bench::new();
     bench.run("volume create disk --size 10G --key file:key");

@@ -16,6 +16,7 @@ use super::clones::write_image;
 use super::nodes::{LocalNodes, PKI, Writer, free_ports, name, succeed};
 use super::paths::sealblk_program;
 use super::process::Process;
+use ::process::wait::SHORT_WAITS;
 
 /// Fields are dropped in this order: processes first.
 pub struct Site {
@@ -26,6 +27,8 @@ pub struct Site {
     ports: Vec<u16>,
     /// The arguments of `sealblk upkeep`.
     policy: String,
+    /// True if new processes wait as long as those of users do.
+    pub real_waits: bool,
 }
 
 /// A replicated volume of the site.
@@ -53,6 +56,7 @@ impl Site {
             run: TempDir::new().expect("a directory for sockets, whose paths have to be short"),
             ports: free_ports(HOSTS),
             policy: policy.to_owned(),
+            real_waits: false,
         };
         site.nodes.certify(PKI, (0..HOSTS).map(name));
         for host in 0..HOSTS {
@@ -111,6 +115,9 @@ impl Site {
         let mut words = words.split_whitespace();
         let mut command = self.nodes.command_of(program, words.next().expect("a command"));
         command.args(words).env("SEALBLK_DEFAULTS", self.settings(host).join("defaults.yaml"));
+        if self.real_waits {
+            command.env_remove(SHORT_WAITS);
+        }
         command
     }
 

@@ -30,9 +30,9 @@ pub fn inherit_debt(clone: Uuid) {
         let views = store.views()?.views;
         let parent = views.iter().find(|view| view.volume == clone).and_then(|view| view.parent());
         let wishes = CopyWish::read_all(store)?;
-        match parent.and_then(|parent| wishes.get(&parent.volume)) {
-            Some(owed @ CopyWish::Owed(_)) => owed.store(store, clone),
-            Some(CopyWish::Chosen(_)) | None => Ok(()),
+        match parent.and_then(|parent| wishes.get(&parent.volume)?.owed()) {
+            Some(count) => CopyWish::Owed(count).store(store, clone),
+            None => Ok(()),
         }
     });
 }

@@ -87,7 +87,12 @@ pub fn open_to_list(options: VolumeOptions) -> Result<ListAccess, CliError> {
 
 /// Whether options that have the host's defaults lead to a site of hosts, or to a cluster whose nodes they can ask.
 pub fn has_site(options: &VolumeOptions) -> bool {
-    options.view.is_some() || (options.tls.is_some() && ListedCluster::find(&options.cluster.access).is_some())
+    options.view.is_some() || (options.tls.is_some() && has_cluster(options))
+}
+
+/// Whether options or the environment name a cluster.
+pub fn has_cluster(options: &VolumeOptions) -> bool {
+    ListedCluster::find(&options.cluster.access).is_some()
 }
 
 fn open_hosts(options: &VolumeOptions) -> Result<SiteAccess, CliError> {

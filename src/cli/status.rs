@@ -164,4 +164,5 @@ fn labels_of(site: &Site, access: &ListAccess) -> HashMap<Uuid, String> {
 }
 
 const TIME_LIMIT: Duration = Duration::from_millis(4700);
-const ACCESS: Access = Access { has_site: site_args::has_site, read_site, this_host };
+const ACCESS: Access =
+    Access { has_site: site_args::has_site, has_cluster: site_args::has_cluster, read_site, this_host };

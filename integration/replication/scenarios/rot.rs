@@ -90,6 +90,24 @@ fn guest_gets_the_right_data_and_the_copy_is_healed() {
 }
 
 #[test]
+fn copy_whose_drive_has_failed_on_checksums_is_opened_again_and_checked() {
+    let mut disk = Disk::serve(&Plan::USUAL);
+    let good = stored_block(&disk.data(0), AT);
+    // The pages beyond the end of a mapped file fail as those of a full or dying drive do.
+    let sums = fs::File::options().write(true).open(disk.nodes.copy(0).join("data.sums")).unwrap();
+    sums.set_len(0).unwrap();
+    assert!(disk.guest.read(0, FILLED) == content());
+    wait_until("a new opening", || {
+        disk.integrity();
+        sums.metadata().unwrap().len() > 0
+    });
+    disk.nodes.await_in_sync(0);
+    flip(&disk.data(0), AT);
+    assert!(disk.guest.read(0, FILLED) == content());
+    wait_until("the healed block", || stored_block(&disk.data(0), AT) == good);
+}
+
+#[test]
 fn one_good_copy_is_not_outvoted_by_two_that_have_rotted_alike() {
     let disk = Disk::serve(&Plan::USUAL);
     let good = stored_block(&disk.data(2), AT);

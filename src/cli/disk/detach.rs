@@ -39,7 +39,13 @@ pub fn run(args: &DetachArgs) -> Result<(), CliError> {
         output::show(&format!("lost      {}\n", lost.join(", ")))?;
         confirm(args.yes, "`sealblk disk attach` will not bring these settings back. Go on?")?;
     }
+    let volume = removal.disk.replicated_id();
     removal.carry_out(&Terminal)?;
+    if let Some(volume) = volume
+        && let Err(error) = site_setup::detached::note(&host, volume)
+    {
+        log::warn!("the site has not noted that the disk is detached: {error}");
+    }
     output::print(&format!("detached disk {}\n", args.name))
 }
 

@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use crate::health::{Condition, Health};
 use crate::needs::{Case, Need};
-use crate::rebalance::{is_at_rest, members_of};
+use crate::rebalance::is_at_rest;
 use manager::site::placement::{Neighbours, Openings, complete};
 use manager::site::{Drain, Site};
 use model::{DriveClass, FailureMode, MEMBERS_MAX, MemberState, NewMember, NodeName, View};
@@ -109,7 +109,7 @@ pub fn choose_more(
 /// The members to remove so that `count` stay, the most dispensable first. `None` unless all that stay are in sync and answer.
 pub fn choose_surplus(site: &Site, view: &View, health: &Health, count: usize) -> Option<Vec<NodeName>> {
     let is_good = |member: &NewMember| health.condition_of(&member.node) == Some(Condition::InSync);
-    let mut staying = members_of(site, view);
+    let mut staying = site.members_of(view);
     let mut surplus = Vec::new();
     while staying.len() > count {
         let rank = |index: &usize| {

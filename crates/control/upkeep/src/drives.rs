@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use crate::load::Load;
 use crate::needs::{Activity, Case, Need};
-use crate::rebalance::{is_at_rest, keeps_spread, members_of};
+use crate::rebalance::{is_at_rest, keeps_spread};
 use crate::stalls::waits_for_room_on;
 use crate::{Condition, CopyHealth, Outlook};
 use manager::site::placement::{Candidate, spread};
@@ -335,7 +335,7 @@ impl Case<'_> {
 
     /// The nodes that can take the copy on `old`, and keep the spread over hosts and zones.
     fn spare_nodes(&self, old: &NodeName) -> impl Iterator<Item = (&NodeName, &Node)> {
-        let members = members_of(self.site, self.view());
+        let members = self.site.members_of(self.view());
         self.sound_openings().filter(move |(name, node)| keeps_spread(&members, old, &node.as_member(name)))
     }
 

@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use crate::needs::{Activity, Case, Need};
 use crate::offers::Offer;
-use crate::rebalance::{is_at_rest, keeps_spread, members_of};
+use crate::rebalance::{is_at_rest, keeps_spread};
 use manager::site::Drain;
 use model::{DriveReport, NodeName};
 
@@ -90,7 +90,7 @@ impl Case<'_> {
 
     /// The member with the fullest drive, among those whose place `target` can take without harm to the spread.
     fn fullest_to_leave_for(&self, target: &NodeName) -> Option<NodeName> {
-        let members = members_of(self.site, self.view());
+        let members = self.site.members_of(self.view());
         let target = self.site.nodes[target].as_member(target);
         let nodes = members.iter().map(|member| &member.node);
         let movable = nodes.filter(|node| keeps_spread(&members, node, &target));

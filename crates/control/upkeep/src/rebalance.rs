@@ -44,7 +44,7 @@ impl MoveState {
         if fits
             && !target.is_rotting(view.class())
             && !case.has_misplaced_leftover(&wish.to)
-            && keeps_spread(&members_of(case.site, view), &wish.from, &target.as_member(&wish.to))
+            && keeps_spread(&case.site.members_of(view), &wish.from, &target.as_member(&wish.to))
         {
             MoveState::Ready
         } else {
@@ -197,7 +197,7 @@ impl Share {
 impl<'a> Movable<'a> {
     fn of(site: &'a Site, volume: &'a SiteVolume, health: &Health) -> Movable<'a> {
         let case = Case { site, volume, health: health.clone(), stalled: Vec::new(), ahead: None };
-        Movable { members: members_of(site, &volume.view), bytes: case.copy_bytes(), case }
+        Movable { members: site.members_of(&volume.view), bytes: case.copy_bytes(), case }
     }
 
     fn can_move(&self, source: &Share, target: &Share) -> bool {
@@ -221,11 +221,6 @@ impl<'a> Movable<'a> {
 /// Whether all copies of a volume are in sync, and none is being replaced.
 pub(crate) fn is_at_rest(view: &View, health: &Health) -> bool {
     health.is_whole() && view.replacements().next().is_none()
-}
-
-/// The members of a volume, with the addresses and zones that their nodes have now.
-pub(crate) fn members_of(site: &Site, view: &View) -> Vec<NewMember> {
-    view.present().map(|member| site.nodes[&member.node].as_member(&member.node)).collect()
 }
 
 /// Whether the copy on `from` would have no more neighbours on the target than it has now.

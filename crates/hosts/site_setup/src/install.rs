@@ -1,7 +1,7 @@
 //! The steps that make a host a node: its certificate, its settings, its services and its record in the site.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use crate::error::of_file;
 use crate::files::{self, PUBLIC};
@@ -17,6 +17,7 @@ use manager::site::hosts::HostSite;
 use manager::{VolumeOptions, defaults, settings};
 use model::Zone;
 use replication_io::transport;
+use tls::Configs;
 use view_store::membership::Membership;
 use view_store::site::{NodeRecord, NodeState};
 
@@ -25,6 +26,28 @@ pub(crate) fn install_certificate(files: &SiteFiles, certificate: &NodeCertifica
     // That of sealblk says whether a renewal is due, so it comes last.
     certificate.write(&files.etcd_certificate(), Some(&LocalEtcd::user()?))?;
     certificate.write(&files.certificate(), None)
+}
+
+/// Gives etcd the certificate of sealblk again, if etcd's files are lost, damaged or expired, and those of sealblk are good.
+pub(crate) fn restore_certificate_of_etcd(files: &SiteFiles) -> Result<(), SiteError> {
+    let own = certificate_paths(&files.certificate());
+    let of_etcd = certificate_paths(&files.etcd_certificate());
+    let is_usable = |paths| Configs::load(paths, SystemTime::now()).is_ok();
+    if is_usable(&of_etcd) || !is_usable(&own) {
+        return Ok(());
+    }
+    let certificate = NodeCertificate {
+        authority: files::read_present(&own.ca)?.to_string(),
+        certificate: files::read_present(&own.cert)?.to_string(),
+        key: files::read_present(&own.key)?,
+    };
+    let user = LocalEtcd::user()?;
+    certificate.write(&files.etcd_certificate(), Some(&user))?;
+    if !is_usable(&of_etcd) {
+        files::write(&of_etcd.ca, &certificate.authority, PUBLIC, Some(&user))?;
+    }
+    log::warn!("etcd's certificate was unusable, and is that of this node again");
+    Ok(())
 }
 
 /// Names the site's etcd and this host's keys in the defaults. Other defaults stay.

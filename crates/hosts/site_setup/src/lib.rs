@@ -24,6 +24,7 @@
 
 mod audit;
 mod checks;
+pub mod detached;
 mod disks;
 pub mod dump_file;
 pub mod error;

@@ -35,6 +35,9 @@ struct Successor {
     certificate: String,
     /// The private key under the site's wrapping key, in Base64.
     wrapped_key: String,
+    /// True if no host had the key of the present authority. Each host with the wrapping key then takes the next one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    follows_loss: bool,
 }
 
 /// The steps that each host takes.
@@ -59,7 +62,8 @@ pub fn replace_ca(host: &Host) -> Result<(), SiteError> {
         if let Some((node, _)) = roster.states().find(|(_, state)| state.is_none()) {
             return Err(SiteError::Untended { node: node.clone() });
         }
-        let record = serde_json::to_vec(&Successor::create(&files)?).expect("a record of strings");
+        let record = Successor { follows_loss: !has_signer(&roster), ..Successor::create(&files)? };
+        let record = serde_json::to_vec(&record).expect("a record of strings");
         HostSite::open(&install::options_of_services(host)?)?.store().put(RecordKind::Site, RECORD, &record)?;
     }
     let mut awaited = Vec::new();
@@ -105,11 +109,10 @@ pub(crate) fn advance(
     // Only a host with the wrapping key can have made a record that opens.
     let authority = if secrets::has_authority(files)? {
         Some(record.open(files, &next)?)
-    } else if has_signer(roster) {
-        None
-    } else {
-        // The site has lost its authority, and a host with the wrapping key takes the next one.
+    } else if record.follows_loss || !has_signer(roster) {
         record.open(files, &next).ok()
+    } else {
+        None
     };
     let step = step_of_site(roster, &next);
     trust::add(files, &next)?;
@@ -167,7 +170,7 @@ impl Successor {
         let mut padded = Zeroizing::new(vec![b'\n'; key.len().next_multiple_of(WRAPPED_BLOCK_BYTES)]);
         padded[..key.len()].copy_from_slice(key.as_bytes());
         let wrapped = wrapping(&load_ring(&files.wrapping_key())?.present, &certificate).wrap(&padded);
-        Ok(Successor { certificate: certificate.pem, wrapped_key: STANDARD.encode(wrapped) })
+        Ok(Successor { certificate: certificate.pem, wrapped_key: STANDARD.encode(wrapped), follows_loss: false })
     }
 
     fn open(&self, files: &SiteFiles, certificate: &Certificate) -> Result<Authority, SiteError> {

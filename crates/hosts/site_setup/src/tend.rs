@@ -92,6 +92,7 @@ impl Tender {
         if !record.is_removed {
             self.troubles.extend(renew::renew_own_if_due(&self.files, node).err());
         }
+        self.troubles.extend(install::restore_certificate_of_etcd(&self.files).err());
         self.troubles.extend(local.add_missing_settings().err());
         self.troubles.extend(self.members.keep_running(&local).err());
 
@@ -251,11 +252,13 @@ impl Tender {
         Ok(())
     }
 
-    /// Removes the marks of volumes that had lost their host, and are disks of this one.
+    /// Removes the marks of volumes that had lost or left their host, and are disks of this one.
     fn claim_orphans(&self, roster: &Roster, store: &mut dyn SiteStore) -> Result<(), SiteError> {
-        for (name, _) in roster.dump.records(RecordKind::Orphan) {
-            if disks::replicated(&self.host)?.iter().any(|disk| disk.replicated_id() == name.parse().ok()) {
-                store.remove(RecordKind::Orphan, name)?;
+        for kind in [RecordKind::Orphan, RecordKind::Detached] {
+            for (name, _) in roster.dump.records(kind) {
+                if disks::replicated(&self.host)?.iter().any(|disk| disk.replicated_id() == name.parse().ok()) {
+                    store.remove(kind, name)?;
+                }
             }
         }
         Ok(())

@@ -95,12 +95,14 @@ impl Measuring<'_> {
 fn own_folder(dir: &Path, open: Weak<SharedReplica>) -> Result<FreeSpace, MeasureError> {
     static ERRANDS: Errands = Errands::new();
     let dir = dir.to_owned();
-    let measure = move || {
-        let space = folder(&dir)?;
-        let lacks_files = open.upgrade().is_some_and(|replica| replica.copy().has_unlinked_files());
-        Ok(FreeSpace { lacks_files, ..space })
-    };
+    let measure = move || Ok(with_open_copy(folder(&dir)?, open.upgrade().as_deref()));
     ERRANDS.run(measure).unwrap_or(Err(MeasureError::Hanging))
+}
+
+/// Adds to the measurement of a folder what only the process knows that has the copy `open`.
+pub(crate) fn with_open_copy(space: FreeSpace, open: Option<&SharedReplica>) -> FreeSpace {
+    let Some(copy) = open.map(SharedReplica::copy) else { return space };
+    FreeSpace { lacks_files: copy.has_unlinked_files(), has_sums: space.has_sums && !copy.has_given_sums_up(), ..space }
 }
 
 /// Lists the snapshots of `view`, with their space in this node's copy in `dir`.

@@ -54,14 +54,22 @@ pub enum RecordKind {
     SingleCopy,
     /// The mark of a volume whose host was installed anew, under the volume's id.
     Orphan,
+    /// The mark of a volume that a person has taken off its host, under the volume's id.
+    Detached,
     /// The number of copies that a volume is meant to have, under the volume's id.
     Copies,
 }
 
 impl RecordKind {
     /// The kinds whose records belong to a volume, and go when it is destroyed.
-    pub const OF_VOLUMES: [RecordKind; 5] =
-        [RecordKind::Key, RecordKind::Settings, RecordKind::SingleCopy, RecordKind::Orphan, RecordKind::Copies];
+    pub const OF_VOLUMES: [RecordKind; 6] = [
+        RecordKind::Key,
+        RecordKind::Settings,
+        RecordKind::SingleCopy,
+        RecordKind::Orphan,
+        RecordKind::Detached,
+        RecordKind::Copies,
+    ];
 
     /// The subfolder, or the part of an etcd key, that has the records of this kind.
     pub(crate) fn folder(self) -> &'static str {
@@ -78,6 +86,7 @@ impl RecordKind {
             RecordKind::Site => "site",
             RecordKind::SingleCopy => "single-copy",
             RecordKind::Orphan => "orphans",
+            RecordKind::Detached => "detached",
             RecordKind::Copies => "copies",
         }
     }

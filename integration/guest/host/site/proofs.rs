@@ -30,6 +30,30 @@ fn damage_that_no_guest_meets_is_noticed() {
 }
 
 #[test]
+fn choices_of_a_person_outlast_etcd_and_a_host() {
+    let mut site = Site::of_three();
+    site.add_disk(C, "parked");
+    site.run(C, "sealblk disk detach parked --yes && sealblk status --accept plain-keys --accept no-host");
+    patiently("dump", || site.run(B, "cat /var/lib/sealblk/.site-dump.json").contains("plain-keys"));
+    for host in [A, B, C] {
+        site.run(host, "systemctl stop etcd");
+    }
+    assert!(!codes(&site, "remarks").contains(&"plain-keys".to_owned()));
+
+    site.run(A, "rm /etc/etcd/key.pem");
+    site.run(B, "truncate --size 50 /etc/etcd/cert.pem /etc/etcd/ca.pem");
+    for host in [A, B, C] {
+        patiently("etcd's files", || site.output(host, "diff -x '*.crl' /etc/etcd /etc/sealblk/tls").status.success());
+        site.run(host, "systemctl start --no-block etcd");
+    }
+    await_problems(&site, &[]);
+
+    site.hosts[C].cut_power();
+    patiently("the lost host", || codes(&site, "problems").contains(&"node-silent".to_owned()));
+    assert!(!codes(&site, "problems").contains(&"host-lost".to_owned()));
+}
+
+#[test]
 fn disks_from_the_time_after_a_recovery_get_their_copies() {
     let mut site = Site::of_three();
     site.run(A, "sealblk disk add far --size 4M --member node-b --member node-c");
@@ -219,6 +243,9 @@ fn lost_authority_is_replaced(site: &Site) {
     await_problems(site, &["authority-lost"]);
     site.run(B, &site.remedy(B, "sealblk site replace-ca"));
     await_problems(site, &[]);
+    for host in [A, B, C] {
+        site.run(host, "test -s /etc/sealblk/authority/ca-key.pem");
+    }
     site.assert_has_data(A, "vm");
 }
 

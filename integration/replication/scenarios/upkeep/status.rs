@@ -1,19 +1,26 @@
 //! `sealblk status` on one host sees the problems that only another host knows.
 
 use std::fs;
+use std::process::Command;
 
 use serde_json::{Value, json};
 use support::guest::Guest;
+use support::nodes::succeed;
 use support::site::{COMPUTE, Site};
 use support::wait_until;
 
-/// Each problem as its subject and its remedy, except for a lack of space on the machine that runs the test.
-fn problems(site: &Site) -> Vec<String> {
+fn status(site: &Site) -> Value {
     let [run, settings] = [site.run_dir(COMPUTE), site.settings(COMPUTE)];
     let words = format!("status --json {} --settings {}", run.display(), settings.display());
     let output = site.command(COMPUTE, &words).output().unwrap();
     let status: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(status["ok"], output.status.success());
+    status
+}
+
+/// Each problem as its subject and its remedy, except for a lack of space on the machine that runs the test.
+fn problems(site: &Site) -> Vec<String> {
+    let status = status(site);
     let problems = status["problems"].as_array().unwrap().iter().filter(|problem| problem["kind"] != "space");
     let text = |value: &Value| value.as_str().unwrap().to_owned();
     problems.map(|problem| format!("{}: {}", text(&problem["subject"]), text(&problem["remedy"]))).collect()
@@ -76,4 +83,37 @@ fn status_reports_the_disk_of_a_drained_host_that_has_died() {
     drop(service);
     site.kill(3);
     await_problems(&site, &["disk vm: sealblk disk attach --from node-d"]);
+}
+
+#[test]
+fn status_warns_if_all_copies_of_an_idle_volume_have_gone_back() {
+    let mut site = Site::new("--interval 300ms");
+    for host in 0..3 {
+        site.boot(host);
+        site.enter(host);
+    }
+    fs::remove_file(site.settings(COMPUTE).join("replica.yaml")).unwrap();
+    let disk = site.create_with("vm", &[1; 1 << 20]);
+    let with_stopped_hosts = |site: &mut Site, script: &str| {
+        for host in 0..3 {
+            site.kill(host);
+        }
+        for host in 0..3 {
+            let saved = site.path(&format!("saved-{host}"));
+            succeed(Command::new("sh").args(["-ec", script, "sh"]).arg(site.copy(host, &disk)).arg(saved));
+            site.boot(host);
+        }
+        fs::remove_file(site.settings(COMPUTE).join("replica.yaml")).ok();
+    };
+    with_stopped_hosts(&mut site, r#"cp -a "$1" "$2""#);
+    site.import(&disk, &[2; 1 << 20]);
+    let warns = |site: &Site| status(site)["remarks"].to_string().contains("writer-missed");
+    await_problems(&site, &[]);
+    assert!(!warns(&site));
+    with_stopped_hosts(&mut site, r#"rm -r "$1" && mv "$2" "$1""#);
+    wait_until("the warning", || warns(&site));
+    site.assert_has(COMPUTE, &disk, "", &[1; 1 << 20]);
+    site.import(&disk, &[3; 1 << 20]);
+    await_problems(&site, &[]);
+    assert!(!warns(&site));
 }

@@ -74,6 +74,10 @@ problems! {
     NoStore => Warning,
         "has copies that this host cannot ask",
         "write `view` into /etc/sealblk/defaults.yaml, or run `sealblk status` on a host that has it";
+    /// The status has a cluster's kubeconfig, and no certificate for its nodes.
+    ClusterUnasked => Warning,
+        "has no certificate, so the cluster's volumes are not proven",
+        "kubectl -n sealblk-system exec deploy/sealblk-tools -- sealblk status";
 
     // Served
 
@@ -165,9 +169,7 @@ problems! {
         "its copy on {node} has lost files, and lasts only while that copy stays open",
         "sealblk disk status {disk}    # a sound copy replaces that one; without any, stop nothing before the guest has saved its data";
     /// A drive has a copy of a volume that the store does not know.
-    ViewLost { volume: Uuid, node: NodeName } => Copies,
-        "has copies, and no list of copies",
-        "sealblk disk recover --id {volume} --member {node}";
+    ViewLost { remedy: String } => Copies, "has copies, and no list of copies", "{remedy}";
     /// A former copy may have the last writes before a crash.
     DisputedCopy { node: NodeName } => Space,
         "{node} keeps a former copy, which may have the last writes before a crash",
@@ -186,6 +188,10 @@ problems! {
     OldCopy { node: NodeName } => Warning,
         "{node} keeps an old copy that is damaged, or may have data that the others lack",
         "sealblk replica clean --given-up    # on {node}, unless the guest misses data";
+    /// All copies were put back to an earlier state, or the last writer has ended as it began.
+    WriterMissed => Warning,
+        "no copy knows its last writer, so all may have been put back to an earlier state",
+        "if its drives were restored, look for a later backup; the warning ends when the disk is next used";
     /// A copy that is away may have the last writes.
     CopyAhead { node: NodeName } => Warning,
         "the copy on {node} may have writes that the others lack",

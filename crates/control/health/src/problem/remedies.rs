@@ -1,7 +1,9 @@
 //! The remedies that several problems share, or that depend on this host's place in its site.
 
+use uuid::Uuid;
+
 use host_disks::Root;
-use model::NodeName;
+use model::{NewMember, NodeName};
 use site_setup::record::HostRecord;
 use site_setup::{SiteFiles, SiteNode};
 
@@ -53,6 +55,15 @@ pub fn further_node(is_cluster: bool) -> String {
     } else {
         asking(question, "name address", "sealblk node add $name $address")
     }
+}
+
+/// The command that gives the copies of a volume a `Volume` again, beginning with that of `member`.
+pub fn recovery_in_cluster(volume: Uuid, member: &NewMember) -> String {
+    let NewMember { node, address, .. } = member;
+    let command = format!(
+        "sealblk disk recover --view kubernetes:$object --id {volume} --member {node}={address}    # first apply that object again"
+    );
+    asking("NAMESPACE/NAME of its Volume", "object", &command)
 }
 
 /// A remedy that asks for the `variables` of a command, which only a person knows.

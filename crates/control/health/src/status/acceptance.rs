@@ -12,9 +12,11 @@ use super::report::Report;
 use crate::problem::remedies::own_node;
 use crate::problem::{CATALOG, Finding};
 use disk_format::{StateFile, StateKind};
+use host_disks::Root;
 use manager::wrapped_keys::site_of;
 use manager::{ManagerError, VolumeOptions};
 use model::NodeName;
+use site_setup::dump_file::DumpFile;
 use view_store::ViewStoreError;
 use view_store::site::{RecordKind, SiteStore};
 
@@ -106,6 +108,21 @@ impl Accepted {
     pub fn of_site(store: &mut dyn SiteStore) -> Result<Accepted, ViewStoreError> {
         let content = store.get(RecordKind::Site, RECORD)?.unwrap_or_default();
         Ok(serde_json::from_slice(&content).unwrap_or_default())
+    }
+
+    /// Reads the site's record from this host's dump of etcd, for a status that has not seen the site, nor learnt this host's node.
+    pub fn of_dump() -> Accepted {
+        let Ok(Some(file)) = DumpFile::read(&DumpFile::path(&Root::new("/").replica_root())) else {
+            return Accepted::default();
+        };
+        let record = file.dump.record(RecordKind::Site, RECORD).unwrap_or_default();
+        let Accepted(identities) = serde_json::from_str(record).unwrap_or_default();
+        let own = owner_on("", Some(&file.node.name));
+        let without_node = |identity: String| match identity.strip_suffix(&own) {
+            Some(subject) => owner_on(subject, None),
+            None => identity,
+        };
+        Accepted(identities.into_iter().map(without_node).collect())
     }
 
     pub fn has(&self, finding: &Finding) -> bool {

@@ -26,6 +26,8 @@ use site_setup::{SiteFiles, news, rotate};
 #[derive(Clone, Copy)]
 pub struct Access {
     pub has_site: fn(&VolumeOptions) -> bool,
+    /// Whether the options or the environment name a cluster.
+    pub has_cluster: fn(&VolumeOptions) -> bool,
     /// Reads the store, and asks all nodes.
     pub read_site: fn(VolumeOptions, Question) -> Result<SiteState, ReadError>,
     pub this_host: fn() -> Host,
@@ -119,6 +121,9 @@ fn ask_site(
     let options = options.with_defaults().map_err(|error| Problem::unseen(error, CHECK_CONFIG).of("the defaults"))?;
     let node = own_node();
     if !(access.has_site)(&options) {
+        if (access.has_cluster)(&options) {
+            report.add(Problem::ClusterUnasked.of(THIS_HOST));
+        }
         let Some(node) = node else { return Ok(None) };
         return Err(Problem::unseen("this host's defaults have no `view`", own_invitation(&node)).of(SITE).into());
     }
@@ -144,7 +149,10 @@ fn ask_site(
     match answer {
         Some(Ok(state)) => Ok(Some(state)),
         _ if !has_store => Err(Proof::unknown("without etcd, the other hosts and their disks are not seen")),
-        Some(Err(error)) => Err(Problem::unseen(error, CHECK_CONFIG).of(SITE).into()),
+        Some(Err(error)) => {
+            let remedy = format!("{CHECK_CONFIG}    # unless the message says what to do");
+            Err(Problem::unseen(error, remedy).of(SITE).into())
+        }
         None => Err(Problem::unseen("its store does not answer in time", "sealblk node list").of(SITE).into()),
     }
 }

@@ -206,12 +206,17 @@ impl Site {
         self.nodes.values().filter(|node| node.standing == Standing::Open).count()
     }
 
+    /// The members of a view, with the addresses and zones that their nodes have now.
+    pub fn members_of(&self, view: &View) -> Vec<NewMember> {
+        view.present().map(|member| self.nodes[&member.node].as_member(&member.node)).collect()
+    }
+
     /// Asks upkeep for the copies that volumes are owed, as far as the site has nodes for them.
     pub fn want_owed_copies(&mut self, wishes: &HashMap<Uuid, wishes::CopyWish>) {
         let nodes = self.open_nodes();
         for volume in &mut self.volumes {
-            if let Some(wishes::CopyWish::Owed(count)) = wishes.get(&volume.view.volume) {
-                let possible = nodes.min(*count);
+            if let Some(count) = wishes.get(&volume.view.volume).and_then(|wish| wish.owed()) {
+                let possible = nodes.min(count);
                 volume.wanted_copies = (possible > volume.view.wanted_copies()).then_some(possible);
             }
         }

@@ -259,7 +259,7 @@ impl Connection {
     /// Asks for the copies that are owed, and ends the wishes that are met. Only a wish counts that was there both before and
     /// after the views were read.
     fn follow_wishes(&mut self, site: &mut Site, mut wishes: HashMap<Uuid, CopyWish>) -> Result<(), ManagerError> {
-        wishes.retain(|_, wish| matches!(wish, CopyWish::Owed(_)));
+        wishes.retain(|_, wish| wish.owed().is_some());
         if wishes.is_empty() {
             return Ok(());
         }
@@ -267,10 +267,10 @@ impl Connection {
         wishes.retain(|volume, wish| present.get(volume) == Some(wish));
         site.want_owed_copies(&wishes);
         for view in site.volumes.iter().map(|volume| &volume.view) {
-            if let Some(&CopyWish::Owed(count)) = wishes.get(&view.volume)
-                && view.wanted_copies() >= count
+            if let Some(wish) = wishes.get(&view.volume)
+                && wish.owed() <= Some(view.wanted_copies())
             {
-                CopyWish::remove(self.site.store(), view.volume)?;
+                wish.settle(self.site.store(), view.volume)?;
             }
         }
         Ok(())

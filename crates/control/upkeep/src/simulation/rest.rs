@@ -3,7 +3,6 @@
 //! Each event allows one move for each copy that it concerns, and the flapping allows none. No volume may need more, and in the
 //! end nothing moves.
 
-use super::super::rebalance::members_of;
 use super::*;
 use model::{DriveReport, DriveState};
 
@@ -175,7 +174,7 @@ impl Story {
         for SimulatedVolume { view, moves, has_writer, wanted, .. } in &self.world.volumes {
             // One of two copies is not renewed. It flees to any zone if the guest cannot write for lack of room.
             let may_have_fled = *has_writer && *wanted == 2 && self.has_filled_drive;
-            let members = members_of(&site, view);
+            let members = site.members_of(view);
             for member in &members {
                 let drive = self.world.nodes[&member.node].drives.of(view.volume);
                 assert!(

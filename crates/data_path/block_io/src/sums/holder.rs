@@ -141,7 +141,9 @@ impl Holder {
     pub(super) fn is_sound(&self) -> bool {
         if self.map.is_broken() && !self.has_given_up.load(Ordering::Acquire) {
             let path = self.data.path().display();
-            log::error!("{path}: the drive cannot read or store checksums: reads are not checked until the next start");
+            log::error!(
+                "{path}: the drive cannot read or store checksums: reads are not checked until the file is opened again"
+            );
             self.give_up();
         }
         !self.has_given_up.load(Ordering::Acquire)

@@ -233,6 +233,11 @@ impl BlockFile {
         matches!(&*self.checks(), Checks::Held(held) if held.0.is_scanning())
     }
 
+    /// Whether the drive has failed to read or store sums, so that no read is checked until the file is opened again.
+    pub fn has_given_sums_up(&self) -> bool {
+        matches!(&*self.checks(), Checks::Held(held) if !held.0.is_sound())
+    }
+
     /// Changes what the holder makes of unproven blocks.
     pub fn set_on_unproven(&self, on_unproven: OnUnproven) {
         if let Checks::Held(held) = &*self.checks() {

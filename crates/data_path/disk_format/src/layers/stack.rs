@@ -315,6 +315,11 @@ impl Stack {
         self.now().files.open.iter().any(|file| file.sectors.is_learning())
     }
 
+    /// See [`BlockFile::has_given_sums_up`].
+    pub fn has_given_sums_up(&self) -> bool {
+        self.now().files.open.iter().any(|file| file.sectors.has_given_sums_up())
+    }
+
     /// Gives the copy sums, or takes them away: see [`Store::set_sums`].
     pub fn set_sums(&self, is_wanted: bool) -> Result<(), StoreError> {
         let _listing = lock(&self.listing);

@@ -75,6 +75,8 @@ pub struct OpenCopy {
     disk: DiskState,
     /// What the copy was last made to have because of a view.
     has_sums: Mutex<Option<bool>>,
+    /// True if the copy's view has several copies in sync.
+    is_one_of_several: AtomicBool,
     /// True once the log has named the file `overwritten`.
     has_saved: AtomicBool,
     /// True once a file was missing. A file that has its name later is not the one that is open.
@@ -152,6 +154,7 @@ impl OpenCopy {
             last_flush: last_flush.ok().map(Mutex::new),
             disk,
             has_sums: Mutex::default(),
+            is_one_of_several: AtomicBool::new(false),
             has_saved: AtomicBool::new(false),
             has_missed_file: AtomicBool::new(false),
             writes_behind: AtomicBool::new(false),
@@ -181,6 +184,7 @@ impl OpenCopy {
 
     /// Gives the copy sums, or takes them away, as a view asks. After a failure the next view brings another try.
     fn follow_sums(&self, view: &View) {
+        self.is_one_of_several.store(view.in_sync().count() > 1, Ordering::Relaxed);
         let Some(is_wanted) = view.upkeep.sums.filter(|is_wanted| *lock(&self.has_sums) != Some(*is_wanted)) else {
             return;
         };
@@ -362,6 +366,14 @@ impl OpenCopy {
             || self.stack.get().is_some_and(|served| served.stack().has_unlinked_layer())
     }
 
+    /// Whether the copy checks no reads until it is opened again, because its drive has failed on checksums.
+    pub fn has_given_sums_up(&self) -> bool {
+        match self.stack.get() {
+            Some(served) => served.stack().has_given_sums_up(),
+            None => self.engines.file().has_given_sums_up(),
+        }
+    }
+
     /// Fails if the copy's files are gone.
     fn check_paths(&self) -> Result<(), PersistError> {
         let error = match self.store.check_paths_of_copy(&self.layer_list(), self.extent_bytes()) {
@@ -401,8 +413,11 @@ impl OpenCopy {
     }
 
     /// Fails if the copy's drive cannot read. A read of sectors may meet a hole, and not show that.
+    ///
+    /// Beside other copies, it also fails if reads are not checked any more. The next opening checks them again.
     fn check_reads(&self) -> Result<(), CopyError> {
-        if reads_nothing(self.dir()) {
+        let is_unchecked = self.is_one_of_several.load(Ordering::Relaxed) && self.has_given_sums_up();
+        if is_unchecked || reads_nothing(self.dir()) {
             return Err(CopyError::Data { path: self.dir().to_owned(), source: Errno::IO.into() });
         }
         Ok(())

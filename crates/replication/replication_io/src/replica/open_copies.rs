@@ -455,13 +455,12 @@ impl OpenCopies {
         matches!(self.lock().volumes.get(&volume), Some(CopySlot::Open { connections: 1.., .. }))
     }
 
-    /// Whether a copy has connections, and [files](OpenCopy::has_unlinked_files) that its paths do not lead to.
-    pub fn has_unlinked_files(&self, volume: Uuid) -> bool {
-        let replica = match self.lock().volumes.get(&volume) {
-            Some(CopySlot::Open { replica, connections: 1.., .. }) => replica.clone(),
-            _ => return false,
-        };
-        replica.copy().has_unlinked_files()
+    /// The open copy of a volume, if that has connections.
+    pub fn connected(&self, volume: Uuid) -> Option<Arc<SharedReplica>> {
+        match self.lock().volumes.get(&volume) {
+            Some(CopySlot::Open { replica, connections: 1.., .. }) => Some(replica.clone()),
+            _ => None,
+        }
     }
 
     /// Whether a copy has connections, or another process of this node has it open.

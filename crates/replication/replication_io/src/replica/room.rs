@@ -21,7 +21,7 @@ pub fn measure(drives: &Drives, drive: &Drive, volume: Uuid) -> Result<Report, D
         Err(StoreError::NotAVolume { .. }) => of_node(drives.reports(&drives.of_copies()?)),
         space => FreeSpace { is_rotting: drive.rot.is_rotting(), ..space? },
     };
-    Ok(Report::Measured(FreeSpace { lacks_files: drive.copies.has_unlinked_files(volume), ..space }))
+    Ok(Report::Measured(measure::with_open_copy(space, drive.copies.connected(volume).as_deref())))
 }
 
 /// The room of a node with these drives. A copy has to fit on one drive, so the figures are never sums.

@@ -4,7 +4,7 @@
 //!
 //! - It asks each copy for its unchecked bytes, and for the damage that merges and readers of snapshots have noted.
 //! - It has the writer check those ranges, and now and then the lost ones.
-//! - It has the writer probe the copies if one has lost files, which a quiet guest would never show.
+//! - It has the writer probe the copies if one has lost files or checksums, which no request of a guest would show.
 //! - It stores in the view what was healed and what is lost, and brings the next scrub forward.
 //! - It runs the comparison that ends a replacement (`comparison`).
 
@@ -13,6 +13,8 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
+
+use uuid::Uuid;
 
 use super::comparison::{self, Comparer};
 use super::connector::Connector;
@@ -25,6 +27,7 @@ use disk_format::DamageNotes;
 use model::{AcceptedBlocks, CopyDamage, NewMember, NodeName, ScrubRecord, View};
 use process::backoff::Backoff;
 use process::locks::lock;
+use process::wait::Wait;
 use replication::writer::{Time, UpkeepRecords};
 
 /// The state that the thread shares with the clients of the admin socket.
@@ -52,6 +55,8 @@ struct Timers {
     record_at: Instant,
     recheck_at: Instant,
     rechecks: Backoff,
+    /// How long this writer waits after a client's question, before it asks the copies.
+    stagger: Duration,
 }
 
 /// The parts of a view whose change can bring notes of damage.
@@ -80,7 +85,7 @@ impl DamageWatch {
     /// The body of the thread. `rate` is that of a comparison, in bytes a second.
     pub(super) fn run(&self, shared: &Arc<Shared>, rate: u64) {
         while shared.wait(LONG, |state| state.is_served() || shared.is_closing()) == Ok(false) {}
-        let mut timers = Timers::new(shared.look(Shape::of));
+        let mut timers = Timers::new(shared.look(Shape::of), stagger_of(self.connector.volume));
         let mut comparer = Comparer::new(rate);
         loop {
             let has_news = |state: &SharedState| {
@@ -224,7 +229,7 @@ impl DamageWatch {
 }
 
 impl Timers {
-    fn new(shape: Shape) -> Timers {
+    fn new(shape: Shape, stagger: Duration) -> Timers {
         let now = Instant::now();
         Timers {
             measured: None,
@@ -235,6 +240,7 @@ impl Timers {
             record_at: now,
             recheck_at: now + RECHECK_PAUSE_MIN,
             rechecks: Backoff::new(2 * RECHECK_PAUSE_MIN, RECHECK_PAUSE_MAX),
+            stagger,
         }
     }
 
@@ -245,8 +251,11 @@ impl Timers {
         if merges {
             self.hurry_until = now + LONG;
         }
-        if merges || shape.in_sync > before.in_sync || is_asked {
-            self.measure_at = self.measure_at.min(self.measured.map_or(self.measure_at, |measured| measured + OFTEN));
+        let earliest = self.measured.map_or(self.measure_at, |measured| measured + OFTEN);
+        if merges || shape.in_sync > before.in_sync {
+            self.measure_at = self.measure_at.min(earliest);
+        } else if is_asked {
+            self.measure_at = self.measure_at.min(earliest.max(now) + self.stagger);
         }
     }
 
@@ -262,14 +271,20 @@ impl Timers {
     }
 }
 
-/// Whether a copy has lost files, and another one in sync has not. Otherwise the open files are the best that is left.
+/// A volume's place within [`STAGGER_MAX`]. A status asks all writers at once, and each needs a handshake with each copy.
+fn stagger_of(volume: Uuid) -> Duration {
+    STAGGER_MAX.duration() * u32::from(volume.as_bytes()[0]) / 256
+}
+
+/// Whether a copy has lost files or checksums, and some copy in sync has its files. Otherwise the open files are the best that is left.
 fn needs_probe(results: &[Result<Measurement, MeasureError>], view: &View) -> bool {
-    let has_lost_files = |result: &Result<Measurement, MeasureError>| match result {
-        Ok(copy) => copy.space.lacks_files,
+    let wants_sums = view.upkeep.sums == Some(true);
+    let has_loss = |result: &Result<Measurement, MeasureError>| match result {
+        Ok(copy) => copy.space.lacks_files || (wants_sums && !copy.space.has_sums),
         Err(error) => error.is_of_files(),
     };
     let is_sound = |copy: &Measurement| !copy.space.lacks_files && view.is_in_sync(&copy.node);
-    results.iter().any(has_lost_files) && results.iter().flatten().any(is_sound)
+    results.iter().any(has_loss) && results.iter().flatten().any(is_sound)
 }
 
 /// Has the writer store what it has healed and lost. New damage brings the next scrub forward, as more is likely.
@@ -430,6 +445,7 @@ const FIRST_PAUSE: Duration = Duration::from_secs(1);
 /// The usual time between two questions to the copies, and the shortest.
 const LONG: Duration = Duration::from_secs(60);
 const OFTEN: Duration = Duration::from_secs(3);
+const STAGGER_MAX: Wait = Wait { real: Duration::from_secs(20), short: Duration::ZERO };
 /// The shortest time between two views that only record damage.
 const RECORD_PAUSE: Duration = Duration::from_secs(2);
 /// A drive may take many seconds to fail a read, so lost blocks are tried less and less often.
@@ -441,3 +457,25 @@ const CHECK_LOOK: Duration = Duration::from_millis(10);
 const STORE_TIME: Duration = Duration::from_secs(10);
 const EARLY_SCRUB_S: u64 = 3600;
 const SCRUB_PAUSE_S_MIN: u64 = 24 * 3600;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writers_that_are_asked_at_once_ask_their_copies_one_after_the_other() {
+        let shape = Shape { layers: 0, in_sync: 3 };
+        let began = Instant::now();
+        let asked = began + LONG / 2;
+        let pause_of = |first_byte| {
+            let mut timers = Timers::new(shape, stagger_of(Uuid::from_bytes([first_byte; 16])));
+            timers.measured = Some(began);
+            timers.measure_at = began + LONG;
+            timers.follow(asked, shape, true);
+            // A client that polls does not put the time off.
+            timers.follow(asked + OFTEN, shape, true);
+            (timers.measure_at - asked).as_secs()
+        };
+        assert_eq!([0, 64, 128, 255].map(pause_of), [0, 5, 10, 19]);
+    }
+}

@@ -32,7 +32,7 @@ pub fn prove(disk: SiteDisk<'_>) -> Proof {
             None => proof.add(Problem::EarlierRelease.of(format!("node {node}"))),
         }
     }
-    proof.and(judge_spread(disk)).and(old_copies(disk))
+    proof.and(judge_spread(disk)).and(judge_last_writer(disk)).and(old_copies(disk))
 }
 
 /// Judges a volume of a site of hosts that has fewer copies than usual.
@@ -42,10 +42,10 @@ pub(super) fn judge_number(disk: SiteDisk<'_>, wish: Option<CopyWish>) -> Option
     let possible = nodes.min(USUAL_COPIES);
     let name = disk.argument();
     match wish {
-        Some(CopyWish::Owed(owed)) if present < owed.min(nodes) => {
+        Some(CopyWish::Owed(owed) | CopyWish::OwedAsChosen(owed)) if present < owed.min(nodes) => {
             Some(Problem::CopiesOwed { disk: name, present, wanted: owed.min(nodes) })
         }
-        Some(CopyWish::Chosen(chosen)) if present >= chosen => None,
+        Some(CopyWish::Chosen(chosen) | CopyWish::OwedAsChosen(chosen)) if present >= chosen => None,
         _ if disk.view.is_kept => None,
         _ if present == 1 && possible > 1 => {
             Some(Problem::OneCopy { remedy: format!("sealblk disk set {name} --copies {possible}") })
@@ -90,8 +90,7 @@ fn is_only_moving(disk: SiteDisk<'_>) -> bool {
 /// Finds copies that share a host or a zone, if the site has a node elsewhere. The nodes may have other zones than the view says.
 fn judge_spread(disk: SiteDisk<'_>) -> Option<Problem> {
     let SiteDisk { site, view, health, .. } = disk;
-    let copies: Vec<NewMember> =
-        view.present().map(|member| site.nodes[&member.node].as_member(&member.node)).collect();
+    let copies = site.members_of(view);
     let free =
         site.nodes.iter().filter(|(name, node)| node.standing == Standing::Open && view.member_on(name).is_none());
     let free: Vec<NewMember> = free.map(|(name, node)| node.as_member(name)).collect();
@@ -113,6 +112,19 @@ fn judge_spread(disk: SiteDisk<'_>) -> Option<Problem> {
     let to = free.iter().find(|node| node.zone.as_ref().is_some_and(|other| *other != zone))?;
     let from = copies.iter().rfind(|copy| Some(&copy.node) != view.home_node())?;
     (health.wanted > 1 && health.is_whole()).then(|| together(format!("all are in the zone {zone}"), from, to))
+}
+
+/// Finds copies in sync that have all missed the last writer. They agree with each other, so only the view shows that.
+fn judge_last_writer(disk: SiteDisk<'_>) -> Option<Problem> {
+    let SiteDisk { site, view, health, .. } = disk;
+    let unaware = view.history.recovered..view.history.last_claim()?;
+    let has_missed_claim = |node| {
+        let position = site.listed(node, view.volume).and_then(|copy| copy.position);
+        position.is_some_and(|position| unaware.contains(&position.shown.accepted))
+    };
+    let is_at_rest = health.count().is_complete() && !site.is_in_use(view) && !view.is_kept;
+    let have_all_missed = is_at_rest && health.nodes_with(Condition::InSync).all(has_missed_claim);
+    have_all_missed.then_some(Problem::WriterMissed)
 }
 
 /// The copies that may have other data than those in sync.

@@ -17,12 +17,12 @@ use super::hosts::SeenHost;
 use super::report::Report;
 use super::site::{SiteRecords, SiteState, Source, cluster};
 use crate::problem::Problem;
+use crate::problem::remedies::recovery_in_cluster;
 use crate::proof::{DiskProofs, Proof, State};
 use data::Scrubs;
 use key::SavedKeys;
 use manager::recovery::has_given_name_up;
 use manager::site::Site;
-use manager::site::wishes::CopyWish;
 use manager::words::shell_word;
 use model::{NodeName, View};
 use upkeep::{Health, Outlook};
@@ -140,7 +140,13 @@ fn prove_unlisted(state: &SiteState, report: &mut Report) {
     let site = &state.reading.site;
     let without_view = site.without_view();
     for (&volume, nodes) in &without_view {
-        let copies = Problem::ViewLost { volume, node: nodes[0].clone() }.into();
+        let node = &nodes[0];
+        let remedy = if state.is_cluster() {
+            recovery_in_cluster(volume, &site.nodes[node].as_member(node))
+        } else {
+            format!("sealblk disk recover --id {volume} --member {node}")
+        };
+        let copies = Problem::ViewLost { remedy }.into();
         let proofs = DiskProofs { copies, ..DiskProofs::all(Proof::unknown("it has no list of copies")) };
         report.add_disk(format!("volume {volume}"), Some(volume), proofs);
     }
@@ -196,8 +202,8 @@ impl HostedDisk<'_> {
         let volume = self.disk.view.volume;
         let mut wish = self.records.wishes.get(&volume).copied();
         // The upkeep of release 0.9.0 adds no copies, so a person has to.
-        if matches!(wish, Some(CopyWish::Owed(_))) && self.hosts.iter().any(|host| host.earlier_release.is_some()) {
-            wish = None;
+        if self.hosts.iter().any(|host| host.earlier_release.is_some()) {
+            wish.take_if(|wish| wish.owed().is_some());
         }
         let mut copies = copies::prove(self.disk);
         if self.state.is_tended && copies.state().is_well() {
@@ -251,8 +257,14 @@ impl HostedDisk<'_> {
 
     /// The node that has served the volume last, if its host has not reported.
     fn unseen_home(&self) -> Option<&NodeName> {
-        let node = self.disk.view.last_serving_node().filter(|_| !self.disk.view.is_kept)?;
+        let node = self.disk.view.last_serving_node().filter(|_| !self.disk.view.is_kept && !self.is_detached())?;
         (!self.state.has_reported(node, self.hosts)).then_some(node)
+    }
+
+    /// Whether a person has taken the volume off its last host.
+    fn is_detached(&self) -> bool {
+        let view = self.disk.view;
+        self.records.detached.get(&view.volume).is_some_and(|node| view.home_node() == Some(node))
     }
 
     /// The proof of something that only the host of a node can know, and has not said.

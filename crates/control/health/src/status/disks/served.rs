@@ -44,7 +44,7 @@ fn prove_unattached(hosted: &HostedDisk<'_>) -> Proof {
 }
 
 fn lost_home(hosted: &HostedDisk<'_>) -> Option<Problem> {
-    let home = hosted.disk.view.home_node()?;
+    let home = hosted.disk.view.home_node().filter(|_| !hosted.is_detached())?;
     let is_removed = hosted.records.removed.contains(home);
     // A host that is drained may still have served disks.
     let node = hosted.disk.site.nodes.get(home);

@@ -26,7 +26,7 @@ use super::host_report::{DiskReport, HostProofs, HostReport, Role};
 use super::{answer_by, in_thread};
 use crate::metrics::Obstacle;
 use crate::problem::Problem;
-use crate::problem::remedies::AS_ROOT;
+use crate::problem::remedies::{AS_ROOT, own_node};
 use crate::proof::{DiskProofs, Proof};
 use crate::survey::Survey;
 use backups::Backups;
@@ -75,6 +75,9 @@ pub fn report(survey: &Survey, options: &VolumeOptions, access: Access, asker: A
     };
     if let (Asker::OtherHost, Some(stored), Some(summary)) = (asker, &stored, &look.host.upkeep) {
         proofs.unreached = stored.unreached_nodes(summary, options);
+    }
+    if asker == Asker::Command && stored.is_none() && !look.is_late() && own_node().is_some() {
+        proofs.accepted.merge(&Accepted::of_dump(), None);
     }
     for disk in &disks {
         let served = vms.prove(disk);
