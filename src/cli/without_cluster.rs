@@ -82,6 +82,10 @@ impl ListedCluster {
         match *self {}
     }
 
+    pub fn check_has_no_other_object(&self, _: &manager::Replicated) -> Result<(), CliError> {
+        match *self {}
+    }
+
     pub fn change_accepted(&self, _: impl FnOnce(&mut Accepted)) -> Result<(), CliError> {
         match *self {}
     }

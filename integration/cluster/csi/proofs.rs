@@ -65,17 +65,8 @@ fn volume_is_not_well_without_its_view_or_the_node_of_its_writer() {
     });
     await_proof(cluster, "pvc-1", "KeyProven", "True Proven");
 
-    let patch = json!({"status": {"view": null}}).to_string();
-    cluster.kubectl(&[
-        "-n",
-        SYSTEM,
-        "patch",
-        "volumes.sealblk.io/pvc-1",
-        "--subresource=status",
-        "--type=merge",
-        "-p",
-        &patch,
-    ]);
+    second_object_of_a_volume_fails(fixture);
+    set_view(cluster, "pvc-1", &Value::Null);
     await_status(fixture, "volume sealblk-system/pvc-1: has lost its list of copies");
     wait_until("the end of the proofs", || {
         !cluster.get(SYSTEM, "volumes.sealblk.io/pvc-1").to_string().contains("Proven")
@@ -97,6 +88,32 @@ fn volume_is_not_well_without_its_view_or_the_node_of_its_writer() {
     let patch = json!({"status": {"phase": "Bound"}}).to_string();
     cluster.kubectl(&["-n", namespace, "patch", "pvc/gone", "--subresource=status", "--type=merge", "-p", &patch]);
     await_status(fixture, "gone: its PVC is bound, and its Volume is gone");
+}
+
+fn set_view(cluster: &Cluster, volume: &str, view: &Value) {
+    let object = format!("volumes.sealblk.io/{volume}");
+    let patch = json!({"status": {"view": view}}).to_string();
+    cluster.kubectl(&["-n", SYSTEM, "patch", &object, "--subresource=status", "--type=merge", "-p", &patch]);
+}
+
+fn second_object_of_a_volume_fails(fixture: &Fixture) {
+    let cluster = &fixture.cluster.cluster;
+    let first = cluster.get(SYSTEM, "volumes.sealblk.io/pvc-1");
+    cluster.create(&json!({
+        "apiVersion": first["apiVersion"], "kind": "Volume", "metadata": {"namespace": SYSTEM, "name": "twin"}, "spec": first["spec"],
+    }));
+    let id = first["metadata"]["uid"].as_str().unwrap();
+    let view = format!("kubernetes:{SYSTEM}/twin");
+    let recovery =
+        in_tools(fixture, "volume", &["restore-view", "--id", id, "--view", &view, "--yes"]).output().unwrap();
+    let said = String::from_utf8(recovery.stderr).unwrap();
+    assert!(said.contains("belongs to the Volume sealblk-system/pvc-1"), "{said}");
+
+    set_view(cluster, "twin", &first["status"]["view"]);
+    await_status(fixture, "both name its copies");
+    await_proof(cluster, "pvc-1", "CopiesProven", "False VolumeTwice");
+    set_view(cluster, "twin", &Value::Null);
+    await_proof(cluster, "pvc-1", "CopiesProven", "True Proven");
 }
 
 /// With a snapshot, the volume has more conditions than the definition of 0.9.0 has room for.

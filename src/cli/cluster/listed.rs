@@ -15,6 +15,7 @@ use health::status::acceptance::Accepted;
 use health::status::gather::Question;
 use health::status::site::cluster::ClusterFacts;
 use keys::Cluster;
+use manager::Replicated;
 use manager::site::Site;
 use model::View;
 use tls::Configs;
@@ -44,6 +45,22 @@ impl ListedCluster {
 
     pub fn facts(&self, configs: Arc<Configs>, question: Question) -> ClusterFacts {
         self.0.facts(configs, question)
+    }
+
+    /// Fails if a volume belongs to another `Volume` than the one that is to get its view.
+    pub fn check_has_no_other_object(&self, volume: &Replicated) -> Result<(), CliError> {
+        let Some(own) = volume.object() else { return Ok(()) };
+        match self.0.other_object_of(volume.id, &own.name) {
+            Ok(None) => Ok(()),
+            Ok(Some(other)) => Err(CliError::usage(format!(
+                "volume {} belongs to the Volume {other}, and not to {}",
+                volume.id, own.name
+            ))),
+            Err(error) => {
+                log::warn!("it is not known whether another Volume has this volume: {error}");
+                Ok(())
+            }
+        }
     }
 
     pub fn change_accepted(&self, edit: impl FnOnce(&mut Accepted)) -> Result<(), CliError> {

@@ -3,12 +3,18 @@
 //! The user is asked only if `disk attach` would not bring all settings back.
 
 use clap::Args;
+use uuid::Uuid;
 
 use super::host::{Terminal, host_of};
 use super::remove::summary;
 use crate::cli::confirm::confirm;
 use crate::cli::{CliError, output, usage};
+use health::problem::remedies::own_node;
+use host_disks::Host;
 use host_disks::detach::{self, DetachRequest, Detachment, Lost};
+use manager::ManagerError;
+use manager::site::detached::Detached;
+use manager::site::hosts::HostSite;
 use model::DiskName;
 
 #[derive(Args)]
@@ -42,11 +48,18 @@ pub fn run(args: &DetachArgs) -> Result<(), CliError> {
     let volume = removal.disk.replicated_id();
     removal.carry_out(&Terminal)?;
     if let Some(volume) = volume
-        && let Err(error) = site_setup::detached::note(&host, volume)
+        && let Err(error) = note_in_site(&host, volume)
     {
         log::warn!("the site has not noted that the disk is detached: {error}");
     }
     output::print(&format!("detached disk {}\n", args.name))
+}
+
+/// Marks the volume as detached, if `sealblk site` has set this host up.
+fn note_in_site(host: &Host, volume: Uuid) -> Result<(), ManagerError> {
+    let Some(node) = own_node() else { return Ok(()) };
+    let mut site = HostSite::open(&host.options.clone().with_defaults()?)?;
+    Ok(Detached::note(site.store(), volume, &node.name)?)
 }
 
 fn describe(lost: &Lost) -> String {

@@ -9,6 +9,7 @@ pub mod plan_text;
 use clap::Args;
 use uuid::Uuid;
 
+use crate::cli::cluster::ListedCluster;
 use crate::cli::confirm::confirm;
 use crate::cli::disk_args::{self, DISK_HELP, disk_parser};
 use crate::cli::etcd_args::EtcdArgs;
@@ -151,7 +152,13 @@ impl RecoverArgs {
         let configs = volume.options().certificate()?.current();
         let scope =
             Scope { named: member_arg::resolve(&self.members, volume.options())?, chosen: self.node.clone(), site };
-        Ok(Findings::gather(volume.id, &volume.views(), scope, &configs)?)
+        let findings = Findings::gather(volume.id, &volume.views(), scope, &configs)?;
+        if findings.stored.is_none()
+            && let Some(cluster) = ListedCluster::find(&volume.options().cluster.access)
+        {
+            cluster.check_has_no_other_object(volume)?;
+        }
+        Ok(findings)
     }
 }
 

@@ -110,13 +110,6 @@ impl History {
         loan.is_loan() && earlier.iter().any(|lender| lender.attachment == last.attachment)
     }
 
-    /// The view with which a service or a command has last claimed the volume, unless a recovery has come since.
-    pub fn last_claim(&self) -> Option<ViewNumber> {
-        let last = self.reigns.iter().rfind(|reign| !reign.is_loan())?.attachment?;
-        // The end of a loan begins a further reign, of which the copies need not hear.
-        self.reigns.iter().find(|reign| reign.attachment == Some(last)).map(|reign| reign.from)
-    }
-
     /// Tells whether other writers have claimed the volume after the last view of the writer with this attachment id.
     pub fn since(&self, attachment: Uuid) -> Since {
         let Some(last) = self.reigns.iter().rposition(|reign| reign.attachment == Some(attachment)) else {

@@ -23,6 +23,11 @@ impl View {
         parent.name.ends_with(&format!("@{snapshot}"))
     }
 
+    /// Whether this volume still has the name under which `disk rekey` makes the new volume of a disk.
+    pub fn is_draft(&self) -> bool {
+        self.name.as_ref().is_some_and(|name| is_draft_name(&name.to_string()))
+    }
+
     /// Whether this volume is a successor that has not replaced its parent. `site` are the views of all volumes.
     ///
     /// Such a volume already has its parent's name, and must not be taken for the disk of that name.
@@ -36,6 +41,12 @@ impl View {
         let is_last_snapshot = old.committed_snapshots().last().is_some_and(|last| parent.is(last));
         !old.is_kept || !is_last_snapshot
     }
+}
+
+/// Whether a name is `rekey-` with eight hexadecimal digits.
+fn is_draft_name(name: &str) -> bool {
+    let digits = name.strip_prefix("rekey-");
+    digits.is_some_and(|digits| digits.len() == 8 && digits.bytes().all(|digit| digit.is_ascii_hexdigit()))
 }
 
 #[cfg(test)]

@@ -83,6 +83,12 @@ impl Sharer {
     }
 }
 
+/// Whether the site has settings of a volume.
+pub fn has_record(options: &VolumeOptions, volume: Uuid) -> Result<bool, ManagerError> {
+    let Some(mut site) = options.view_place()?.site(&options.etcd) else { return Ok(false) };
+    Ok(site.get(RecordKind::Settings, &volume.to_string())?.is_some())
+}
+
 /// The changes that give a new settings file the shared settings of its volume. A host with a default for backups keeps it.
 pub fn changes_for(options: &VolumeOptions, volume: Uuid, key: Option<&XtsKey>) -> Result<Vec<Change>, ManagerError> {
     let Some(mut site) = options.view_place()?.site(&options.etcd) else { return Ok(Vec::new()) };

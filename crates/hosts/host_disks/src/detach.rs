@@ -11,7 +11,7 @@ use crate::remove::{KeyFate, KeyKept, Removal, RemoveRefusal, fate_of_key};
 use crate::{DiskError, Host};
 use manager::installed::{self, DiskFile};
 use manager::settings_edit::Change;
-use manager::shared_settings::changes_for;
+use manager::shared_settings::{self, Sharer, changes_for};
 use manager::wrapped_keys::{Unwrapped, WrappedKeys};
 use model::DiskName;
 
@@ -39,7 +39,7 @@ pub enum Lost {
     ServiceChanges(PathBuf),
 }
 
-/// Checks that a disk can be detached, and changes nothing.
+/// Checks that a disk can be detached, and changes nothing on this host.
 pub fn plan<'a>(host: &'a Host, request: &DetachRequest) -> Result<Detachment<'a>, DiskError> {
     let name = &request.name;
     let disk = host.read_disk(name)?;
@@ -52,6 +52,9 @@ pub fn plan<'a>(host: &'a Host, request: &DetachRequest) -> Result<Detachment<'a
         None
     });
     let key = plan_key(host, request, &disk, wrapped.as_ref())?;
+    if let Err(error) = share_settings(host, &disk) {
+        log::debug!("the settings of the disk are not shared: {error}");
+    }
     let lost = lost_settings(host, name, &disk, wrapped.as_ref());
     let removal = Removal::keeping_volume(host, name, disk, lock).with_key(key);
     removal.check_unused()?;
@@ -63,6 +66,15 @@ fn wrapped_key(host: &Host, disk: &DiskFile) -> Result<Option<Unwrapped>, DiskEr
     let volume = host.volume_of(disk)?;
     let Some(mut keys) = WrappedKeys::open(volume.options()?)? else { return Ok(None) };
     Ok(keys.get(volume.id()?)?)
+}
+
+/// Stores the settings of a disk that is so new that upkeep has not done that yet.
+fn share_settings(host: &Host, disk: &DiskFile) -> Result<(), DiskError> {
+    let volume = host.volume_of(disk)?;
+    if !shared_settings::has_record(volume.options()?, volume.id()?)? {
+        Sharer::default().share(&host.options.clone().with_defaults()?, disk, true)?;
+    }
+    Ok(())
 }
 
 /// Reads the disk's settings back from the store of views.

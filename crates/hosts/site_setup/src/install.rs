@@ -1,5 +1,6 @@
 //! The steps that make a host a node: its certificate, its settings, its services and its record in the site.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -33,7 +34,10 @@ pub(crate) fn restore_certificate_of_etcd(files: &SiteFiles) -> Result<(), SiteE
     let own = certificate_paths(&files.certificate());
     let of_etcd = certificate_paths(&files.etcd_certificate());
     let is_usable = |paths| Configs::load(paths, SystemTime::now()).is_ok();
-    if is_usable(&of_etcd) || !is_usable(&own) {
+    let user = LocalEtcd::user()?;
+    let is_closed_to_etcd =
+        of_etcd.key.metadata().is_ok_and(|key| key.uid() != user.uid.as_raw() && key.mode() & 0o044 == 0);
+    if (is_usable(&of_etcd) && !is_closed_to_etcd) || !is_usable(&own) {
         return Ok(());
     }
     let certificate = NodeCertificate {
@@ -41,7 +45,6 @@ pub(crate) fn restore_certificate_of_etcd(files: &SiteFiles) -> Result<(), SiteE
         certificate: files::read_present(&own.cert)?.to_string(),
         key: files::read_present(&own.key)?,
     };
-    let user = LocalEtcd::user()?;
     certificate.write(&files.etcd_certificate(), Some(&user))?;
     if !is_usable(&of_etcd) {
         files::write(&of_etcd.ca, &certificate.authority, PUBLIC, Some(&user))?;

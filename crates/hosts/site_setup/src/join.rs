@@ -19,6 +19,7 @@ use host_disks::{Host, wrapping};
 use keys::KeyError;
 use keys::ring::KeyId;
 use manager::options::EtcdOptions;
+use manager::site::detached::Detached;
 use manager::site::hosts::HostSite;
 use manager::wrapped_keys::load_ring;
 use manager::{ManagerError, VolumeOptions};
@@ -90,8 +91,9 @@ pub fn join(host: &Host, invitation: &Invitation) -> Result<(), SiteError> {
 /// Marks the volumes that an earlier host of this node has served, so that the status names them until a host has them.
 fn mark_orphans(host: &Host, node: &SiteNode) -> Result<(), SiteError> {
     let mut site = HostSite::open(&install::options_of_services(host)?)?;
+    let detached = Detached::read(site.store())?;
     for view in site.store().views()?.views {
-        if view.home_node() == Some(&node.name) && !view.is_deleted() && !view.is_kept {
+        if view.home_node() == Some(&node.name) && !view.is_deleted() && !view.is_kept && !detached.has(&view) {
             site.store().put(RecordKind::Orphan, &view.volume.to_string(), b"{}")?;
         }
     }

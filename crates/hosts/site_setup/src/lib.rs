@@ -24,7 +24,6 @@
 
 mod audit;
 mod checks;
-pub mod detached;
 mod disks;
 pub mod dump_file;
 pub mod error;

@@ -23,6 +23,7 @@ use crate::{SiteError, SiteFiles, SiteNode, install, relocate, renew, secrets, s
 use host_disks::Host;
 use manager::durable::remove_durably;
 use manager::recovery::{Action, Findings, FoundCopy, Plan};
+use manager::site::detached::Detached;
 use manager::site::hosts::{HostSite, label};
 use manager::site::{Node, Site, Standing};
 use model::{NodeName, Parent, View};
@@ -135,7 +136,10 @@ pub(crate) fn plan(host: &Host, record: HostRecord, moved: &[SiteNode], lock: Si
             &silent,
         ));
     }
-    for disk in &disks {
+    let detached = Detached::read(&mut dump)?;
+    for disk in &mut disks {
+        let is_detached = dump.view(disk.volume).is_some_and(|view| detached.has(&view));
+        disk.has_lost_host &= !is_detached;
         note_losses(&mut dump, disk, &record, host)?;
     }
     disks.sort_by(|one, other| one.label.cmp(&other.label));

@@ -51,6 +51,11 @@ fn choices_of_a_person_outlast_etcd_and_a_host() {
     site.hosts[C].cut_power();
     patiently("the lost host", || codes(&site, "problems").contains(&"node-silent".to_owned()));
     assert!(!codes(&site, "problems").contains(&"host-lost".to_owned()));
+
+    site.hosts[B].cut_power();
+    patiently("the recovery", || site.output(A, "sealblk site recover --yes").status.success());
+    site.run(A, "! test -e /etc/sealblk/disks/parked.yaml");
+    site.await_well(&[A]);
 }
 
 #[test]

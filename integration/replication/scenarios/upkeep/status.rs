@@ -86,7 +86,7 @@ fn status_reports_the_disk_of_a_drained_host_that_has_died() {
 }
 
 #[test]
-fn status_warns_if_all_copies_of_an_idle_volume_have_gone_back() {
+fn status_fails_if_all_copies_have_gone_back_behind_the_view() {
     let mut site = Site::new("--interval 300ms");
     for host in 0..3 {
         site.boot(host);
@@ -106,14 +106,38 @@ fn status_warns_if_all_copies_of_an_idle_volume_have_gone_back() {
         fs::remove_file(site.settings(COMPUTE).join("replica.yaml")).ok();
     };
     with_stopped_hosts(&mut site, r#"cp -a "$1" "$2""#);
-    site.import(&disk, &[2; 1 << 20]);
-    let warns = |site: &Site| status(site)["remarks"].to_string().contains("writer-missed");
+    for byte in [2, 3] {
+        site.import(&disk, &[byte; 1 << 20]);
+        // The view notes the copies' checkpoint when they are opened anew.
+        with_stopped_hosts(&mut site, "true");
+    }
     await_problems(&site, &[]);
-    assert!(!warns(&site));
     with_stopped_hosts(&mut site, r#"rm -r "$1" && mv "$2" "$1""#);
-    wait_until("the warning", || warns(&site));
-    site.assert_has(COMPUTE, &disk, "", &[1; 1 << 20]);
-    site.import(&disk, &[3; 1 << 20]);
+    await_problems(&site, &["disk vm: sealblk disk recover vm"]);
+}
+
+#[test]
+fn status_fails_while_a_writer_outlives_a_recovery() {
+    let mut site = Site::new("--interval 300ms");
+    for host in 0..3 {
+        site.boot(host);
+        site.enter(host);
+    }
+    fs::remove_file(site.settings(COMPUTE).join("replica.yaml")).unwrap();
+    let disk = site.create("vm", 1 << 20);
+    let service = site.serve(0, &disk);
+    let mut guest = Guest::connect(&service.socket);
+    guest.write(0, &[1; 4096]);
+    guest.flush();
+    for file in fs::read_dir(site.path("views")).unwrap().map(|entry| entry.unwrap().path()) {
+        if file.is_file() && file.to_string_lossy().contains(&disk.id) {
+            fs::remove_file(file).unwrap();
+        }
+    }
+    site.run(&format!("volume restore-view --id {} --member node-b --yes", disk.id));
+    await_problems(&site, &["disk vm: shut its VM down"]);
+    drop(guest);
+    drop(service);
+    let _service = site.serve(0, &disk);
     await_problems(&site, &[]);
-    assert!(!warns(&site));
 }

@@ -102,7 +102,8 @@ fn describe_restore(plan: &Plan, views: &Views) -> Result<String, CliError> {
                  snapshot or the volume. Snapshots that were deleted and stayed for clones are back, as restored-…\n";
     }
     text += &about_origin(views, next)?;
-    text += "If the volume is still served, that process will stop. Shut its virtual machine down first.\n";
+    text +=
+        "If the volume is still served, that process may lose it at any time. Shut its virtual machine down first.\n";
     Ok(text)
 }
 

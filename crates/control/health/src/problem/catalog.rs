@@ -170,6 +170,10 @@ problems! {
         "sealblk disk status {disk}    # a sound copy replaces that one; without any, stop nothing before the guest has saved its data";
     /// A drive has a copy of a volume that the store does not know.
     ViewLost { remedy: String } => Copies, "has copies, and no list of copies", "{remedy}";
+    /// A process that served the disk before a recovery still does.
+    WriterOutdated => NotServed,
+        "a process from before its recovery still writes to it, and the next backup or repair would take it from that guest",
+        "shut its VM down, and restart its service or its pod";
     /// A former copy may have the last writes before a crash.
     DisputedCopy { node: NodeName } => Space,
         "{node} keeps a former copy, which may have the last writes before a crash",
@@ -188,10 +192,6 @@ problems! {
     OldCopy { node: NodeName } => Warning,
         "{node} keeps an old copy that is damaged, or may have data that the others lack",
         "sealblk replica clean --given-up    # on {node}, unless the guest misses data";
-    /// All copies were put back to an earlier state, or the last writer has ended as it began.
-    WriterMissed => Warning,
-        "no copy knows its last writer, so all may have been put back to an earlier state",
-        "if its drives were restored, look for a later backup; the warning ends when the disk is next used";
     /// A copy that is away may have the last writes.
     CopyAhead { node: NodeName } => Warning,
         "the copy on {node} may have writes that the others lack",
@@ -487,7 +487,11 @@ problems! {
     /// A `Volume` that was in use has lost its status, or its list of copies cannot be read.
     VolumeViewLost { reason: String, object: String } => Copies,
         "{reason}",
-        "read -rp 'Id of the volume, and NAME=ADDRESS of a node with a copy: ' id node && sealblk disk recover --view kubernetes:{object} --id $id --member $node    # without any copy, restore the PVC";
+        "read -rp 'Id of the volume, and NAME=ADDRESS of a node with a copy: ' id node && sealblk disk recover --view kubernetes:{object} --id $id --member $node    # the id is usually the UID of the Volume; without any copy, restore the PVC";
+    /// Two `Volume`s have a list of the same copies, as after a restore under another name.
+    VolumeTwice { one: String, other: String } => Copies,
+        "the Volumes {one} and {other} both name its copies, so deleting either may delete its data",
+        "read -rp 'NAMESPACE and NAME of the Volume that is not this disk: ' namespace name && kubectl -n $namespace patch volumes.sealblk.io $name --subresource=status --type=merge -p '{{\"status\":{{\"view\":null}}}}'";
     /// The Secret with the key of a `Volume` is missing.
     SecretLost { describe: String } => Certificate,
         "the Secret with its key is gone, so it cannot start again",

@@ -7,6 +7,7 @@
 //! | [`hosts`] | the records of nodes, and the [`Site`] that a store describes |
 //! | [`wishes`] | how many copies each volume of such a site is meant to have |
 
+pub mod detached;
 pub mod hosts;
 pub mod placement;
 mod survey;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use k8s_openapi::jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use uuid::Uuid;
 
 use super::status::Status;
 use super::{BackupNote, ClusterVolume, Spec, Verdict, VolumeName};
@@ -71,6 +72,8 @@ pub struct WatchedVolume {
 #[derive(Clone, Debug)]
 pub struct Viewless {
     pub name: VolumeName,
+    /// The object's UID, which the driver takes for the volume's id.
+    pub uid: Option<Uuid>,
     /// Why the object cannot be read. `None` if it only has no view.
     pub damage: Option<String>,
     /// True if the status still has the summary of a view.
@@ -86,13 +89,13 @@ impl WatchedVolume {
         annotations: &BTreeMap<String, String>,
         fields: &Value,
     ) -> Result<WatchedVolume, Viewless> {
-        let unread = |error: serde_json::Error| Viewless::of(&name, &Status::default(), Some(error.to_string()));
+        let unread = |error: serde_json::Error| Viewless::of(&name, uid, &Status::default(), Some(error.to_string()));
         let spec = Spec::deserialize(&fields["spec"]).map_err(unread)?;
         let status = Option::<Status>::deserialize(&fields["status"]).map_err(unread)?.unwrap_or_default();
         let view = match status.checked_view() {
             Ok(Some(view)) => view.sized(spec.size.0),
-            Ok(None) => return Err(Viewless::of(&name, &status, None)),
-            Err(damage) => return Err(Viewless::of(&name, &status, Some(damage.to_string()))),
+            Ok(None) => return Err(Viewless::of(&name, uid, &status, None)),
+            Err(damage) => return Err(Viewless::of(&name, uid, &status, Some(damage.to_string()))),
         };
         let is_of_driver = name.is_of_driver(uid, view.volume);
         let verdicts = status.conditions.iter().filter_map(Verdict::of).collect();
@@ -110,9 +113,15 @@ impl WatchedVolume {
 }
 
 impl Viewless {
-    fn of(name: &VolumeName, status: &Status, damage: Option<String>) -> Viewless {
+    fn of(name: &VolumeName, uid: &str, status: &Status, damage: Option<String>) -> Viewless {
         let has_verdicts = status.conditions.iter().any(|condition| Verdict::of(condition).is_some());
-        Viewless { name: name.clone(), damage, has_had_view: status.in_sync.is_some(), has_verdicts }
+        Viewless {
+            name: name.clone(),
+            uid: uid.parse().ok(),
+            damage,
+            has_had_view: status.in_sync.is_some(),
+            has_verdicts,
+        }
     }
 }
 

@@ -35,7 +35,7 @@ use model::NodeName;
 use tls::Configs;
 use upkeep::VolumeLabel;
 use view_store::ViewStoreError;
-use view_store::kubernetes::{BackupNote, WatchedVolume};
+use view_store::kubernetes::{BackupNote, VolumeName, WatchedVolume};
 
 /// The site of a cluster.
 pub struct ClusterSite {
@@ -79,7 +79,7 @@ impl ClusterSite {
     /// Reads all nodes and all views. No node is asked yet.
     pub fn read(&mut self) -> Result<Site, SiteError> {
         let objects = self.request(Objects::read)?;
-        self.volumes = objects.volumes.iter().map(|volume| (volume.view.volume, volume.clone())).collect();
+        self.volumes = objects.volumes.iter().rev().map(|volume| (volume.view.volume, volume.clone())).collect();
         self.objects = objects;
         Ok(self.objects.site())
     }
@@ -153,6 +153,11 @@ impl ClusterSite {
         volumes.sort_by_cached_key(|volume| (is_vouched(volume), chance.hash_one(volume.view.volume)));
         volumes.truncate(volumes.partition_point(|volume| !is_vouched(volume)) + SAMPLED_KEYS);
         volumes.iter().filter_map(|volume| Trial::of(volume, &site, |name| absent.contains(name))).collect()
+    }
+
+    /// Finds another object than `own` to which a volume belongs.
+    pub fn other_object_of(&self, volume: Uuid, own: &VolumeName) -> Result<Option<VolumeName>, SiteError> {
+        Ok(self.request(Objects::read)?.names_of(volume).find(|name| *name != own).cloned())
     }
 
     pub fn change_accepted(&self, edit: impl FnOnce(&mut Accepted)) -> Result<(), SiteError> {

@@ -166,8 +166,9 @@ impl Rounds {
         let mut site = objects.site();
         site.survey(&service.tls.current());
         *lock(&service.upkeep.with_remains) = destroyed::nodes_with_remains(&site);
+        // Of two objects with one volume, the site has the first.
         let volumes: HashMap<Uuid, &WatchedVolume> =
-            objects.volumes.iter().map(|volume| (volume.view.volume, &**volume)).collect();
+            objects.volumes.iter().rev().map(|volume| (volume.view.volume, &**volume)).collect();
         let checked = site.find_stale_views(|id| {
             let found = in_cluster(&volumes[&id].name, &service.cluster).find()?;
             Ok(found.and_then(|found| Some(found.view?.number)))

@@ -15,6 +15,7 @@ use kube::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams};
 use kube::runtime::watcher::{self, Event};
 use kube::{Api, Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
+use uuid::Uuid;
 
 use super::Failure;
 use super::guards::{self, COPIES_LABEL, GUARD_LABEL};
@@ -31,7 +32,7 @@ use manager::site::{self, Drain, Site, SiteVolume, Standing};
 use model::{NewMember, NodeName};
 use process::locks::{lock, unpoisoned};
 use process::log_limit::LogLimit;
-use view_store::kubernetes::{Viewless, WatchedVolume};
+use view_store::kubernetes::{Viewless, VolumeName, WatchedVolume};
 
 /// The objects that upkeep watches.
 #[derive(Default)]
@@ -419,6 +420,13 @@ impl Objects {
         let noted_uid = volume.spec.pvc.as_ref().and_then(|holder| holder.uid.as_ref());
         // A later PVC may have the name.
         if pvc.volume == volume.name.name() || noted_uid == Some(&pvc.replicas.pvc_uid) { Some(pvc) } else { None }
+    }
+
+    /// The objects that have the view of a volume, or that have lost their view and have its id for their UID.
+    pub fn names_of(&self, id: Uuid) -> impl Iterator<Item = &VolumeName> {
+        let with_view = self.volumes.iter().filter(move |volume| volume.view.volume == id);
+        let viewless = self.viewless.iter().filter(move |volume| volume.uid == Some(id));
+        with_view.map(|volume| &volume.name).chain(viewless.map(|volume| &volume.name))
     }
 
     /// The nodes that are not ready, each with the time of its loss.

@@ -32,7 +32,7 @@ pub fn prove(disk: SiteDisk<'_>) -> Proof {
             None => proof.add(Problem::EarlierRelease.of(format!("node {node}"))),
         }
     }
-    proof.and(judge_spread(disk)).and(judge_last_writer(disk)).and(old_copies(disk))
+    proof.and(judge_spread(disk)).and(judge_writer(disk)).and(old_copies(disk))
 }
 
 /// Judges a volume of a site of hosts that has fewer copies than usual.
@@ -46,7 +46,7 @@ pub(super) fn judge_number(disk: SiteDisk<'_>, wish: Option<CopyWish>) -> Option
             Some(Problem::CopiesOwed { disk: name, present, wanted: owed.min(nodes) })
         }
         Some(CopyWish::Chosen(chosen) | CopyWish::OwedAsChosen(chosen)) if present >= chosen => None,
-        _ if disk.view.is_kept => None,
+        _ if disk.view.is_kept || disk.view.is_draft() => None,
         _ if present == 1 && possible > 1 => {
             Some(Problem::OneCopy { remedy: format!("sealblk disk set {name} --copies {possible}") })
         }
@@ -114,17 +114,15 @@ fn judge_spread(disk: SiteDisk<'_>) -> Option<Problem> {
     (health.wanted > 1 && health.is_whole()).then(|| together(format!("all are in the zone {zone}"), from, to))
 }
 
-/// Finds copies in sync that have all missed the last writer. They agree with each other, so only the view shows that.
-fn judge_last_writer(disk: SiteDisk<'_>) -> Option<Problem> {
+/// Finds a process that has outlived a recovery. The view does not name that writer, so any claim takes the volume from its guest.
+fn judge_writer(disk: SiteDisk<'_>) -> Option<Problem> {
     let SiteDisk { site, view, health, .. } = disk;
-    let unaware = view.history.recovered..view.history.last_claim()?;
-    let has_missed_claim = |node| {
-        let position = site.listed(node, view.volume).and_then(|copy| copy.position);
-        position.is_some_and(|position| unaware.contains(&position.shown.accepted))
+    let is_used_unaware = |node: &NodeName| {
+        let Some(copy) = site.listed(node, view.volume).filter(|copy| copy.is_in_use) else { return false };
+        copy.position.is_some_and(|position| position.shown.accepted < view.history.recovered)
     };
-    let is_at_rest = health.count().is_complete() && !site.is_in_use(view) && !view.is_kept;
-    let have_all_missed = is_at_rest && health.nodes_with(Condition::InSync).all(has_missed_claim);
-    have_all_missed.then_some(Problem::WriterMissed)
+    let has_outlived = view.writer.is_none() && health.nodes_with(Condition::InSync).any(is_used_unaware);
+    has_outlived.then_some(Problem::WriterOutdated)
 }
 
 /// The copies that may have other data than those in sync.

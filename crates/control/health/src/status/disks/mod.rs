@@ -125,7 +125,7 @@ fn other_name(view: &View, label: &str, source: &Source) -> Option<String> {
     let Source::Cluster(facts) = source else { return view.is_kept.then(|| view.volume.to_string()) };
     let volume = facts.disks.volumes.get(&view.volume)?;
     let object = format!("{}/{}", volume.namespace, volume.name);
-    (label == object).then(|| format!("kubernetes:{object}"))
+    (label == object || volume.is_retired).then(|| format!("kubernetes:{object}"))
 }
 
 /// Adds the volumes that only a drive knows, or whose view cannot be read.
@@ -263,8 +263,7 @@ impl HostedDisk<'_> {
 
     /// Whether a person has taken the volume off its last host.
     fn is_detached(&self) -> bool {
-        let view = self.disk.view;
-        self.records.detached.get(&view.volume).is_some_and(|node| view.home_node() == Some(node))
+        self.records.detached.has(self.disk.view)
     }
 
     /// The proof of something that only the host of a node can know, and has not said.

@@ -35,10 +35,16 @@ pub(super) fn prove(hosted: &HostedDisk<'_>) -> Proof {
 }
 
 fn prove_unattached(hosted: &HostedDisk<'_>) -> Proof {
+    if hosted.disk.view.is_draft() {
+        let remedy = "sealblk status    # names the disk, on whose host `sealblk disk rekey` goes on".to_owned();
+        return Problem::Unfinished { work: "making by `disk rekey` has not ended", remedy }.into();
+    }
     let disk = hosted.disk.argument();
     match hosted.unseen_home() {
         Some(node) => hosted.unproven_on(node),
-        None if hosted.records.orphans.contains(&hosted.disk.view.volume) => Problem::HostReinstalled { disk }.into(),
+        None if hosted.records.orphans.contains(&hosted.disk.view.volume) && !hosted.is_detached() => {
+            Problem::HostReinstalled { disk }.into()
+        }
         None => Problem::NoHost { disk }.into(),
     }
 }

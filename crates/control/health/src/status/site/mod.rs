@@ -30,10 +30,11 @@ use crate::proof::Guarantee;
 use cluster::ClusterFacts;
 use manager::orders::site::HostAnswer;
 use manager::site::Node;
+use manager::site::detached::Detached;
 use manager::site::hosts::{HostSite, Reading};
 use manager::site::wishes::CopyWish;
 use model::{NodeName, View};
-use site_setup::{Signing, detached, replace_ca, signing_of_hosts};
+use site_setup::{Signing, replace_ca, signing_of_hosts};
 use upkeep::Plan;
 use view_store::site::{NodeState, RecordKind, SiteStore};
 
@@ -66,8 +67,7 @@ pub struct SiteRecords {
     pub wishes: HashMap<Uuid, CopyWish>,
     /// The volumes whose host was installed anew.
     pub orphans: HashSet<Uuid>,
-    /// The volumes that a person has taken off a host, each with that host's node.
-    pub detached: HashMap<Uuid, NodeName>,
+    pub detached: Detached,
     /// The volumes that have a wrapped key, whether that opens or not.
     pub wrapped_keys: HashSet<Uuid>,
     pub removed: HashSet<NodeName>,
@@ -141,7 +141,7 @@ impl SiteRecords {
         Ok(SiteRecords {
             wishes: CopyWish::read_all(store)?,
             orphans: volumes_with(store, RecordKind::Orphan)?,
-            detached: detached::read_all(store)?,
+            detached: Detached::read(store)?,
             wrapped_keys: volumes_with(store, RecordKind::Key)?,
             removed: nodes.into_keys().collect(),
             signing: signing_of_hosts(store)?,

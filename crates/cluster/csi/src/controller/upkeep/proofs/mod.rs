@@ -94,14 +94,15 @@ pub fn node_facts(objects: &Objects, vacated: &BTreeSet<String>) -> BTreeMap<Str
     all
 }
 
-/// The facts of all volumes.
+/// The facts of all volumes. Of two objects with one volume, the first counts, as in the site.
 pub fn volume_facts(objects: &Objects, key_of: impl Fn(&WatchedVolume) -> KeyState) -> HashMap<Uuid, VolumeFacts> {
     let mut all = HashMap::new();
-    for volume in &objects.volumes {
+    for volume in objects.volumes.iter().rev() {
         let is_secret_forgotten = volume.spec.pvc.as_ref().is_some_and(|holder| holder.namespace_uid.is_none());
         let facts = VolumeFacts {
             namespace: volume.name.namespace().to_owned(),
             name: volume.name.name().to_owned(),
+            twin: all.get(&volume.view.volume).map(|twin: &VolumeFacts| format!("{}/{}", twin.namespace, twin.name)),
             is_of_driver: volume.is_of_driver,
             is_encrypted: volume.spec.encrypted,
             is_retired: volume.spec.kept_for_snapshots,

@@ -67,11 +67,14 @@ pub fn pvcs_without_volume(objects: &Objects, stranded: &[StrandedPvc]) -> Vec<S
     stranded.iter().filter(lacks_object).map(|stranded| stranded.pvc.clone()).collect()
 }
 
-/// Removes the conditions that were proven with a view that is gone.
+/// Removes the conditions that were proven with a view that is gone, or that upkeep takes from another object.
 pub fn withdraw_verdicts(round: &Round<'_>) -> Result<(), Failure> {
+    let viewless = round.objects.viewless.iter().filter(|volume| volume.has_verdicts);
+    let proven = round.objects.volumes.iter().filter(|volume| !volume.verdicts.is_empty());
+    let twins = proven.filter(|volume| round.volumes[&volume.view.volume].name != volume.name);
     let mut result = Ok(());
-    for volume in round.objects.viewless.iter().filter(|volume| volume.has_verdicts) {
-        result = result.and(in_cluster(&volume.name, &round.service.cluster).withdraw_verdicts());
+    for name in viewless.map(|volume| &volume.name).chain(twins.map(|volume| &volume.name)) {
+        result = result.and(in_cluster(name, &round.service.cluster).withdraw_verdicts());
     }
     Ok(result?)
 }

@@ -81,6 +81,8 @@ pub enum Readiness {
 pub struct VolumeFacts {
     pub namespace: String,
     pub name: String,
+    /// Another `Volume` with a view of the same volume, as `NAMESPACE/NAME`.
+    pub twin: Option<String>,
     pub is_of_driver: bool,
     pub is_encrypted: bool,
     /// True if the volume is deleted, and stays for its snapshots.

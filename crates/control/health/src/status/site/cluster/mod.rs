@@ -64,11 +64,16 @@ pub fn prove_volume(disk: SiteDisk<'_>, facts: &DiskFacts) -> DiskProofs {
     };
     DiskProofs {
         served: served::prove(disk, volume, facts),
-        copies: copies::prove(disk).and(single_copy(disk, volume)),
+        copies: copies::prove(disk).and(single_copy(disk, volume)).and(twin(volume)),
         data: data::prove(disk, scrubs, &|_, node| Proof::unknown(format!("{node} has its image"))),
         key: key::prove(disk, volume),
         backup: backup::prove(volume, facts),
     }
+}
+
+fn twin(volume: &VolumeFacts) -> Option<Problem> {
+    let one = volume.twin.clone()?;
+    Some(Problem::VolumeTwice { one, other: format!("{}/{}", volume.namespace, volume.name) })
 }
 
 fn single_copy(disk: SiteDisk<'_>, volume: &VolumeFacts) -> Option<Problem> {

@@ -37,6 +37,7 @@ fn sound_volume() -> VolumeFacts {
     VolumeFacts {
         namespace: "sealblk-system".to_owned(),
         name: "pvc-1".to_owned(),
+        twin: None,
         is_of_driver: true,
         is_encrypted: true,
         is_retired: false,
