@@ -111,9 +111,9 @@ fn second_object_of_a_volume_fails(fixture: &Fixture) {
 
     set_view(cluster, "twin", &first["status"]["view"]);
     await_status(fixture, "both name its copies");
-    await_proof(cluster, "pvc-1", "CopiesProven", "False VolumeTwice");
+    await_proof(cluster, "pvc-1", "ServedProven", "False VolumeTwice");
     set_view(cluster, "twin", &Value::Null);
-    await_proof(cluster, "pvc-1", "CopiesProven", "True Proven");
+    await_proof(cluster, "pvc-1", "ServedProven", "True Unneeded");
 }
 
 /// With a snapshot, the volume has more conditions than the definition of 0.9.0 has room for.

@@ -489,7 +489,7 @@ problems! {
         "{reason}",
         "read -rp 'Id of the volume, and NAME=ADDRESS of a node with a copy: ' id node && sealblk disk recover --view kubernetes:{object} --id $id --member $node    # the id is usually the UID of the Volume; without any copy, restore the PVC";
     /// Two `Volume`s have a list of the same copies, as after a restore under another name.
-    VolumeTwice { one: String, other: String } => Copies,
+    VolumeTwice { one: String, other: String } => NotServed,
         "the Volumes {one} and {other} both name its copies, so deleting either may delete its data",
         "read -rp 'NAMESPACE and NAME of the Volume that is not this disk: ' namespace name && kubectl -n $namespace patch volumes.sealblk.io $name --subresource=status --type=merge -p '{{\"status\":{{\"view\":null}}}}'";
     /// The Secret with the key of a `Volume` is missing.

@@ -63,8 +63,8 @@ pub fn prove_volume(disk: SiteDisk<'_>, facts: &DiskFacts) -> DiskProofs {
         None => facts.idle_scrubs,
     };
     DiskProofs {
-        served: served::prove(disk, volume, facts),
-        copies: copies::prove(disk).and(single_copy(disk, volume)).and(twin(volume)),
+        served: served::prove(disk, volume, facts).and(twin(volume)),
+        copies: copies::prove(disk).and(single_copy(disk, volume)),
         data: data::prove(disk, scrubs, &|_, node| Proof::unknown(format!("{node} has its image"))),
         key: key::prove(disk, volume),
         backup: backup::prove(volume, facts),
