@@ -66,6 +66,12 @@ fn volume_is_not_well_without_its_view_or_the_node_of_its_writer() {
     await_proof(cluster, "pvc-1", "KeyProven", "True Proven");
 
     second_object_of_a_volume_fails(fixture);
+    let patch = json!({"spec": {"keyCheck": "0".repeat(64)}}).to_string();
+    cluster.kubectl(&["-n", SYSTEM, "patch", "volumes.sealblk.io/pvc-1", "--type=merge", "-p", &patch]);
+    wait_until("conditions of the new spec", || {
+        let volume = cluster.get(SYSTEM, "volumes.sealblk.io/pvc-1");
+        condition(&volume, "KeyProven")["observedGeneration"] == volume["metadata"]["generation"]
+    });
     set_view(cluster, "pvc-1", &Value::Null);
     await_status(fixture, "volume sealblk-system/pvc-1: has lost its list of copies");
     wait_until("the end of the proofs", || {
@@ -100,19 +106,32 @@ fn second_object_of_a_volume_fails(fixture: &Fixture) {
     let cluster = &fixture.cluster.cluster;
     let first = cluster.get(SYSTEM, "volumes.sealblk.io/pvc-1");
     cluster.create(&json!({
-        "apiVersion": first["apiVersion"], "kind": "Volume", "metadata": {"namespace": SYSTEM, "name": "twin"}, "spec": first["spec"],
+        "apiVersion": first["apiVersion"], "kind": "Volume", "metadata": {"namespace": SYSTEM, "name": "copy"}, "spec": first["spec"],
     }));
     let id = first["metadata"]["uid"].as_str().unwrap();
-    let view = format!("kubernetes:{SYSTEM}/twin");
+    let view = format!("kubernetes:{SYSTEM}/copy");
     let recovery =
         in_tools(fixture, "volume", &["restore-view", "--id", id, "--view", &view, "--yes"]).output().unwrap();
     let said = String::from_utf8(recovery.stderr).unwrap();
     assert!(said.contains("belongs to the Volume sealblk-system/pvc-1"), "{said}");
 
-    set_view(cluster, "twin", &first["status"]["view"]);
+    let patch = json!({"status": first["status"]}).to_string();
+    cluster.kubectl(&[
+        "-n",
+        SYSTEM,
+        "patch",
+        "volumes.sealblk.io/copy",
+        "--subresource=status",
+        "--type=merge",
+        "-p",
+        &patch,
+    ]);
     await_status(fixture, "both name its copies");
     await_proof(cluster, "pvc-1", "ServedProven", "False VolumeTwice");
-    set_view(cluster, "twin", &Value::Null);
+    wait_until("no proofs of the copy", || {
+        !cluster.get(SYSTEM, "volumes.sealblk.io/copy").to_string().contains("Proven")
+    });
+    set_view(cluster, "copy", &Value::Null);
     await_proof(cluster, "pvc-1", "ServedProven", "True Unneeded");
 }
 

@@ -83,7 +83,7 @@ pub fn for_people(integrity: &Integrity) -> String {
 
 fn accepted(record: &AcceptedBlocks) -> String {
     let age = duration::rounded(now_s().saturating_sub(record.accepted_s));
-    let mut text = format!("accepted      {} without proof after a power cut, {age} ago\n", blocks(record.blocks));
+    let mut text = format!("accepted      {} without proof, {age} ago\n", blocks(record.blocks));
     for Place { offset, len } in record.places.iter().take(PLACES_MAX) {
         let _ = writeln!(text, "              within {len} bytes at {offset}");
     }

@@ -152,13 +152,10 @@ impl RecoverArgs {
         let configs = volume.options().certificate()?.current();
         let scope =
             Scope { named: member_arg::resolve(&self.members, volume.options())?, chosen: self.node.clone(), site };
-        let findings = Findings::gather(volume.id, &volume.views(), scope, &configs)?;
-        if findings.stored.is_none()
-            && let Some(cluster) = ListedCluster::find(&volume.options().cluster.access)
-        {
+        if let Some(cluster) = ListedCluster::find(&volume.options().cluster.access) {
             cluster.check_has_no_other_object(volume)?;
         }
-        Ok(findings)
+        Ok(Findings::gather(volume.id, &volume.views(), scope, &configs)?)
     }
 }
 

@@ -165,9 +165,7 @@ fn conclude(args: &ScrubArgs, volume: &Handle, outcome: &ScrubOutcome, findings:
         output::show(&(findings.sum() + &for_people(outcome)))?;
         if let Some(accepted) = integrity::of_disk(volume).and_then(|integrity| integrity.accepted) {
             let blocks = integrity::blocks(accepted.blocks);
-            log::warn!(
-                "the checksums of {blocks} were accepted without proof after a power cut: see `sealblk disk status`"
-            );
+            log::warn!("the checksums of {blocks} were accepted without proof: see `sealblk disk status`");
         }
     }
     if outcome.members.is_empty() && outcome.left_bytes > 0 {

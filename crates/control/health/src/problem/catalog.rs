@@ -491,7 +491,7 @@ problems! {
     /// Two `Volume`s have a list of the same copies, as after a restore under another name.
     VolumeTwice { one: String, other: String } => NotServed,
         "the Volumes {one} and {other} both name its copies, so deleting either may delete its data",
-        "read -rp 'NAMESPACE and NAME of the Volume that is not this disk: ' namespace name && kubectl -n $namespace patch volumes.sealblk.io $name --subresource=status --type=merge -p '{{\"status\":{{\"view\":null}}}}'";
+        "read -rp 'NAMESPACE and NAME of the Volume that is not this disk: ' namespace name && kubectl -n $namespace patch volumes.sealblk.io $name --subresource=status --type=merge -p '{{\"status\":{{\"view\":null}}}}'    # then `kubectl delete` that Volume";
     /// The Secret with the key of a `Volume` is missing.
     SecretLost { describe: String } => Certificate,
         "the Secret with its key is gone, so it cannot start again",

@@ -63,6 +63,8 @@ pub struct WatchedVolume {
     pub view: Arc<View>,
     pub observed: Option<Observed>,
     pub verdicts: Vec<Verdict>,
+    /// True if the spec has changed since the conditions were written, so that `kubectl wait` does not believe them.
+    pub has_old_conditions: bool,
     pub backup: Option<BackupNote>,
     /// See [`VolumeName::is_of_driver`].
     pub is_of_driver: bool,
@@ -82,10 +84,11 @@ pub struct Viewless {
 }
 
 impl WatchedVolume {
-    /// Parses the fields `spec` and `status` of the object with this name and UID.
+    /// Parses the fields `spec` and `status` of the object with this name, UID and generation.
     pub fn parse(
         name: VolumeName,
         uid: &str,
+        generation: Option<i64>,
         annotations: &BTreeMap<String, String>,
         fields: &Value,
     ) -> Result<WatchedVolume, Viewless> {
@@ -104,6 +107,7 @@ impl WatchedVolume {
             name,
             spec,
             view: Arc::new(view),
+            has_old_conditions: status.observed_generation < generation,
             observed: status.observed,
             verdicts,
             backup,
@@ -159,11 +163,11 @@ impl ClusterVolume {
         }
     }
 
-    /// Removes the verdicts of an object without a readable view. All else stays as it is.
-    pub fn withdraw_verdicts(&self) -> Result<(), ViewStoreError> {
+    /// Removes the verdicts, unless the object has another view than that with this `number` by now. All else stays as it is.
+    pub fn withdraw_verdicts(&self, number: Option<ViewNumber>) -> Result<(), ViewStoreError> {
         let object = self.get()?;
         let mut status = object.status().map_err(|what| self.damaged(RecordDamage::Field { what }))?;
-        if matches!(status.checked_view(), Ok(Some(_))) {
+        if status.checked_view().ok().flatten().map(|view| view.number) != number {
             return Ok(());
         }
         status.conditions.retain(|condition| Verdict::of(condition).is_none());

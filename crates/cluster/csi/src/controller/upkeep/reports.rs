@@ -85,7 +85,8 @@ impl Reports {
                 result =
                     result.and(in_cluster(&volume.name, &round.service.cluster).adopt_members().map_err(Failure::from));
             }
-            if verdicts != *self.unconfirmed.get(id).map_or(&volume.verdicts, |sent| &sent.verdicts) {
+            let stored = self.unconfirmed.get(id).map_or(&volume.verdicts, |sent| &sent.verdicts);
+            if verdicts != *stored || volume.has_old_conditions {
                 judged.push(Update { volume, report, verdicts, is_for_pvc: false });
             }
         }

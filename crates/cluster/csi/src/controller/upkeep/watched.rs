@@ -1,6 +1,6 @@
 //! Keeps the cluster's nodes, volumes, PVCs, guards and backup job in memory, by watches, and makes a [`Site`] of them.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt::Debug;
 use std::pin::pin;
 use std::sync::{Arc, Condvar, Mutex};
@@ -29,7 +29,7 @@ use health::status::site::cluster::Heartbeat;
 use kubernetes::Access;
 use kubernetes::name::Namespace;
 use manager::site::{self, Drain, Site, SiteVolume, Standing};
-use model::{NewMember, NodeName};
+use model::{NewMember, NodeName, ViewNumber};
 use process::locks::{lock, unpoisoned};
 use process::log_limit::LogLimit;
 use view_store::kubernetes::{Viewless, VolumeName, WatchedVolume};
@@ -265,7 +265,8 @@ impl Cached for VolumeObject {
 
     fn of(object: &DynamicObject) -> Option<VolumeObject> {
         let name = Self::key(object).parse().ok()?;
-        match WatchedVolume::parse(name, &object.uid()?, object.annotations(), &object.data) {
+        match WatchedVolume::parse(name, &object.uid()?, object.metadata.generation, object.annotations(), &object.data)
+        {
             Ok(volume) => Some(VolumeObject::WithView(Arc::new(volume))),
             Err(_) if object.metadata.deletion_timestamp.is_some() => None,
             Err(viewless) => Some(VolumeObject::Viewless(Arc::new(viewless))),
@@ -364,6 +365,13 @@ impl Cached for GuardPod {
     }
 }
 
+/// What speaks for one of several objects with one volume.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    view: ViewNumber,
+    is_of_driver: bool,
+}
+
 fn all_volumes(client: Client) -> Api<DynamicObject> {
     Api::all_with(client, &ApiResource::from_gvk(&GroupVersionKind::gvk("sealblk.io", "v1alpha1", "Volume")))
 }
@@ -397,7 +405,19 @@ impl Objects {
                 VolumeObject::Viewless(volume) => objects.viewless.push(volume.clone()),
             }
         }
+        objects.put_twins_last();
         objects
+    }
+
+    /// Of several objects with one volume, lets the one with the latest view come first. That one is in use.
+    fn put_twins_last(&mut self) {
+        let rank = |volume: &WatchedVolume| Rank { view: volume.view.number, is_of_driver: volume.is_of_driver };
+        let mut best: HashMap<Uuid, Rank> = HashMap::new();
+        for volume in &self.volumes {
+            let known = best.entry(volume.view.volume).or_insert(rank(volume));
+            *known = rank(volume).max(*known);
+        }
+        self.volumes.sort_by_key(|volume| rank(volume) < best[&volume.view.volume]);
     }
 
     /// Reads the PVCs and the namespaces once. What cannot be read stays unknown.

@@ -69,12 +69,14 @@ pub fn pvcs_without_volume(objects: &Objects, stranded: &[StrandedPvc]) -> Vec<S
 
 /// Removes the conditions that were proven with a view that is gone, or that upkeep takes from another object.
 pub fn withdraw_verdicts(round: &Round<'_>) -> Result<(), Failure> {
-    let viewless = round.objects.viewless.iter().filter(|volume| volume.has_verdicts);
-    let proven = round.objects.volumes.iter().filter(|volume| !volume.verdicts.is_empty());
-    let twins = proven.filter(|volume| round.volumes[&volume.view.volume].name != volume.name);
+    let withdraw = |name, view| in_cluster(name, &round.service.cluster).withdraw_verdicts(view);
     let mut result = Ok(());
-    for name in viewless.map(|volume| &volume.name).chain(twins.map(|volume| &volume.name)) {
-        result = result.and(in_cluster(name, &round.service.cluster).withdraw_verdicts());
+    for volume in round.objects.viewless.iter().filter(|volume| volume.has_verdicts) {
+        result = result.and(withdraw(&volume.name, None));
+    }
+    let proven = round.objects.volumes.iter().filter(|volume| !volume.verdicts.is_empty());
+    for twin in proven.filter(|volume| round.volumes[&volume.view.volume].name != volume.name) {
+        result = result.and(withdraw(&twin.name, Some(twin.view.number)));
     }
     Ok(result?)
 }
