@@ -72,6 +72,7 @@ fn volume_is_not_well_without_its_view_or_the_node_of_its_writer() {
         let volume = cluster.get(SYSTEM, "volumes.sealblk.io/pvc-1");
         condition(&volume, "KeyProven")["observedGeneration"] == volume["metadata"]["generation"]
     });
+    let view = cluster.get(SYSTEM, "volumes.sealblk.io/pvc-1")["status"]["view"].clone();
     set_view(cluster, "pvc-1", &Value::Null);
     await_status(fixture, "volume sealblk-system/pvc-1: has lost its list of copies");
     wait_until("the end of the proofs", || {
@@ -93,6 +94,14 @@ fn volume_is_not_well_without_its_view_or_the_node_of_its_writer() {
     }));
     let patch = json!({"status": {"phase": "Bound"}}).to_string();
     cluster.kubectl(&["-n", namespace, "patch", "pvc/gone", "--subresource=status", "--type=merge", "-p", &patch]);
+    await_status(fixture, "gone: its PVC is bound, and its Volume is gone");
+
+    // A Volume under another name is of no use to the PersistentVolume, although it names the PVC.
+    let uid = &cluster.get(namespace, "pvc/gone")["metadata"]["uid"];
+    let patch = json!({"spec": {"claim": {"namespace": namespace, "name": "gone", "uid": uid}}}).to_string();
+    cluster.kubectl(&["-n", SYSTEM, "patch", "volumes.sealblk.io/copy", "--type=merge", "-p", &patch]);
+    set_view(cluster, "copy", &view);
+    await_proof(cluster, "copy", "ServedProven", "True Unneeded");
     await_status(fixture, "gone: its PVC is bound, and its Volume is gone");
 }
 

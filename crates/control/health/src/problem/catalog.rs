@@ -465,7 +465,7 @@ problems! {
     /// A bound PVC of the driver has lost its `Volume`.
     VolumeGone => NotServed,
         "its PVC is bound, and its Volume is gone, so no pod can mount it",
-        "sealblk backup restore-pvcs --help    # or delete the PVC, if its data is not needed";
+        "sealblk backup restore-pvcs --help    # or apply the Volume again, under the volumeHandle of its PersistentVolume; or delete the PVC, if its data is not needed";
     /// The driver of a node that is ready has sent no heartbeat for a minute.
     DriverStopped { node: String } => Service,
         "its driver has stopped sending heartbeats, and without it no disk starts or is repaired there",
@@ -491,7 +491,7 @@ problems! {
     /// Two `Volume`s have a list of the same copies, as after a restore under another name.
     VolumeTwice { one: String, other: String } => NotServed,
         "the Volumes {one} and {other} both name its copies, so deleting either may delete its data",
-        "read -rp 'NAMESPACE and NAME of the Volume that is not this disk: ' namespace name && kubectl -n $namespace patch volumes.sealblk.io $name --subresource=status --type=merge -p '{{\"status\":{{\"view\":null}}}}'    # then `kubectl delete` that Volume";
+        "read -rp 'NAMESPACE and NAME of the Volume that no PersistentVolume has as its volumeHandle: ' namespace name && kubectl -n $namespace patch volumes.sealblk.io $name --subresource=status --type=merge -p '{{\"status\":{{\"view\":null}}}}'    # then remove its finalizers, and delete it";
     /// The Secret with the key of a `Volume` is missing.
     SecretLost { describe: String } => Certificate,
         "the Secret with its key is gone, so it cannot start again",

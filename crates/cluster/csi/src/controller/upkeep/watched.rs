@@ -268,7 +268,7 @@ impl Cached for VolumeObject {
         match WatchedVolume::parse(name, &object.uid()?, object.metadata.generation, object.annotations(), &object.data)
         {
             Ok(volume) => Some(VolumeObject::WithView(Arc::new(volume))),
-            Err(_) if object.metadata.deletion_timestamp.is_some() => None,
+            Err(viewless) if object.metadata.deletion_timestamp.is_some() && !viewless.has_verdicts => None,
             Err(viewless) => Some(VolumeObject::Viewless(Arc::new(viewless))),
         }
     }

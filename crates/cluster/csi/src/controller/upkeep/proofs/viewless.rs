@@ -11,6 +11,7 @@ use super::super::watched::Objects;
 use super::super::{Failure, Round};
 use health::status::site::cluster::ViewlessVolume;
 use keys::names::CSI_DRIVER;
+use kubernetes::name::system_namespace;
 use manager::in_cluster;
 use view_store::kubernetes::Viewless;
 
@@ -25,8 +26,11 @@ pub struct StrandedPvc {
 impl StrandedPvc {
     /// Finds all such PVCs. Only the PersistentVolume tells the driver of a PVC that no driver has provisioned.
     pub async fn find(objects: &Objects, client: Client) -> Result<Vec<StrandedPvc>, kube::Error> {
-        let holders = objects.volumes.iter().filter_map(|volume| objects.holder_of(volume));
-        let held: HashSet<&str> = holders.map(|pvc| pvc.volume.as_str()).collect();
+        // A copy of a `Volume` names the same PVC, so only the name that the driver has given spares a look at the PersistentVolume.
+        let namespace = system_namespace();
+        let of_driver = objects.volumes.iter().filter(|volume| volume.name.namespace() == namespace.as_str());
+        let held: HashSet<&str> =
+            of_driver.filter_map(|volume| Some(objects.pvc_of(volume)?.volume.as_str())).collect();
         let bound = objects.pvcs.iter().flatten().filter(|(_, pvc)| pvc.phase == PvcPhase::Bound);
         let doubted = bound.filter(|(_, pvc)| pvc.may_be_of_driver && !held.contains(pvc.volume.as_str()));
         let api = &Api::<PersistentVolume>::all(client.clone());
