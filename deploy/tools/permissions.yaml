@@ -170,13 +170,13 @@ rules:
   - apiGroups: [sealblk.io]
     resources: [volumes]
     verbs: [create, delete]
-  # A restore fills a temporary PVC in sealblk-system, and then gives the volume to a new PVC.
+  # A restore fills a temporary PVC in sealblk-system, and then gives the volume to a new PVC. The status lists the PersistentVolumes.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [create, patch]
   - apiGroups: [""]
     resources: [persistentvolumes]
-    verbs: [patch]
+    verbs: [list, patch]
   - apiGroups: [storage.k8s.io]
     resources: [storageclasses]
     verbs: [get]

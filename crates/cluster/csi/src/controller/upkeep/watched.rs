@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use k8s_openapi::api::batch::v1::CronJob;
-use k8s_openapi::api::core::v1::{Namespace as NamespaceObject, Node, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{Namespace as NamespaceObject, Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams};
@@ -26,6 +26,7 @@ use crate::controller::placement::{is_cordoned, is_evacuated, is_labelled, is_us
 use crate::node::heartbeat;
 use crate::notices::PAUSE;
 use health::status::site::cluster::Heartbeat;
+use keys::names::CSI_DRIVER;
 use kubernetes::Access;
 use kubernetes::name::Namespace;
 use manager::site::{self, Drain, Site, SiteVolume, Standing};
@@ -311,6 +312,25 @@ impl Cached for BackedUp {
 
     fn of(namespace: &NamespaceObject) -> Option<BackedUp> {
         (namespace.labels().get(BACKUP_LABEL)? == "true").then_some(BackedUp)
+    }
+}
+
+/// The `Volume` that a PersistentVolume of the driver names, as `NAMESPACE/NAME`.
+pub struct VolumeHandle(pub String);
+
+impl VolumeHandle {
+    /// Reads the handles of all PersistentVolumes, by the names of those.
+    pub async fn read_all(client: Client) -> Result<BTreeMap<String, Arc<VolumeHandle>>, kube::Error> {
+        list(Api::all(client)).await
+    }
+}
+
+impl Cached for VolumeHandle {
+    type Object = PersistentVolume;
+
+    fn of(volume: &PersistentVolume) -> Option<VolumeHandle> {
+        let source = volume.spec.as_ref()?.csi.as_ref().filter(|source| source.driver == CSI_DRIVER)?;
+        Some(VolumeHandle(source.volume_handle.clone()))
     }
 }
 

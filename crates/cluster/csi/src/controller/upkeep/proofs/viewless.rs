@@ -2,16 +2,12 @@
 
 use std::collections::HashSet;
 
-use futures::{StreamExt, TryStreamExt, stream};
-use k8s_openapi::api::core::v1::PersistentVolume;
-use kube::{Api, Client};
+use kube::Client;
 
 use super::super::labels::PvcPhase;
-use super::super::watched::Objects;
+use super::super::watched::{Objects, VolumeHandle};
 use super::super::{Failure, Round};
 use health::status::site::cluster::ViewlessVolume;
-use keys::names::CSI_DRIVER;
-use kubernetes::name::system_namespace;
 use manager::in_cluster;
 use view_store::kubernetes::Viewless;
 
@@ -24,34 +20,29 @@ pub struct StrandedPvc {
 }
 
 impl StrandedPvc {
-    /// Finds all such PVCs. Only the PersistentVolume tells the driver of a PVC that no driver has provisioned.
+    /// Finds all such PVCs. Only its PersistentVolume tells which `Volume` a pod would get.
     pub async fn find(objects: &Objects, client: Client) -> Result<Vec<StrandedPvc>, kube::Error> {
-        // A copy of a `Volume` names the same PVC, so only the name that the driver has given spares a look at the PersistentVolume.
-        let namespace = system_namespace();
-        let of_driver = objects.volumes.iter().filter(|volume| volume.name.namespace() == namespace.as_str());
-        let held: HashSet<&str> =
-            of_driver.filter_map(|volume| Some(objects.pvc_of(volume)?.volume.as_str())).collect();
-        let bound = objects.pvcs.iter().flatten().filter(|(_, pvc)| pvc.phase == PvcPhase::Bound);
-        let doubted = bound.filter(|(_, pvc)| pvc.may_be_of_driver && !held.contains(pvc.volume.as_str()));
-        let api = &Api::<PersistentVolume>::all(client.clone());
-        let readings = doubted.map(|(name, pvc)| async move {
-            let source = api.get_opt(&pvc.volume).await?.and_then(|found| found.spec?.csi);
-            let ours = source.filter(|source| source.driver == CSI_DRIVER);
-            Ok::<_, kube::Error>(ours.map(|source| StrandedPvc { pvc: name.clone(), volume: source.volume_handle }))
-        });
-        let found: Vec<_> = stream::iter(readings).buffered(READ_AT_ONCE).try_collect().await?;
-        let mut stranded: Vec<StrandedPvc> = found.into_iter().flatten().collect();
-        stranded.retain(|pvc| !pvc.has_view_among(objects));
+        let handles = VolumeHandle::read_all(client.clone()).await?;
+        let mut stranded = Vec::new();
+        for (name, pvc) in
+            objects.pvcs.iter().flatten().filter(|(_, pvc)| pvc.phase == PvcPhase::Bound && pvc.may_be_of_driver)
+        {
+            if let Some(handle) = handles.get(&pvc.volume) {
+                stranded.push(StrandedPvc { pvc: name.clone(), volume: handle.0.clone() });
+            }
+        }
+        StrandedPvc::drop_those_with_a_view(&mut stranded, objects);
         if !stranded.is_empty() {
             // The volume may have been made since the volumes were read.
             let later = Objects::read(client).await?;
-            stranded.retain(|pvc| !pvc.has_view_among(&later));
+            StrandedPvc::drop_those_with_a_view(&mut stranded, &later);
         }
         Ok(stranded)
     }
 
-    fn has_view_among(&self, objects: &Objects) -> bool {
-        objects.volumes.iter().any(|volume| volume.name.to_string() == self.volume)
+    fn drop_those_with_a_view(pvcs: &mut Vec<StrandedPvc>, objects: &Objects) {
+        let with_view: HashSet<String> = objects.volumes.iter().map(|volume| volume.name.to_string()).collect();
+        pvcs.retain(|pvc| !with_view.contains(&pvc.volume));
     }
 
     fn is_of(&self, volume: &Viewless) -> bool {
@@ -96,5 +87,3 @@ fn loss(volume: &Viewless, stranded: &[StrandedPvc]) -> Option<String> {
         None => volume.has_had_view.then(|| "has lost its list of copies".to_owned()),
     }
 }
-
-const READ_AT_ONCE: usize = 16;
