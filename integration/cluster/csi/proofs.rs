@@ -4,7 +4,7 @@
 use std::fs;
 use std::process::Command;
 
-use csi::messages::{CreateVolumeResponse, NodeUnpublishVolumeRequest};
+use csi::messages::{CreateVolumeResponse, DeleteSnapshotRequest, NodeUnpublishVolumeRequest};
 use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
 use support::cluster::Cluster;
@@ -103,6 +103,46 @@ fn volume_is_not_well_without_its_view_or_the_node_of_its_writer() {
     set_view(cluster, "copy", &view);
     await_proof(cluster, "copy", "ServedProven", "True Unneeded");
     await_status(fixture, "gone: its PVC is bound, and its Volume is gone");
+}
+
+#[test]
+fn pvc_that_is_applied_again_keeps_its_deleted_volume_and_needs_its_secret() {
+    let fixture = &mut Fixture::start();
+    let id = &fixture.create("pvc-1");
+    let cluster = &fixture.cluster.cluster.clone();
+    let namespace = &fixture.cluster.namespace.clone();
+    cluster.kubectl(&["apply", "-f", &format!("{DEPLOY}/tools/permissions.yaml")]);
+    fixture.controller().snapshot(id, "monday");
+    let patch = |object: &str, more: &[&str], patch: Value| {
+        cluster.kubectl(&[&["patch", object, "--type=merge", "-p", &patch.to_string()], more].concat());
+    };
+    patch("volumes.sealblk.io/pvc-1", &["-n", SYSTEM], json!({"spec": {"keptForSnapshots": true}}));
+    await_proof(cluster, "pvc-1", "ServedProven", "True Unneeded");
+
+    cluster.create(&json!({
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"namespace": namespace, "name": "disk"},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "64Mi"}}, "volumeName": "pvc-1"},
+    }));
+    cluster.create(&json!({
+        "apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "pvc-1"},
+        "spec": {
+            "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "64Mi"},
+            "csi": {"driver": "csi.sealblk.io", "volumeHandle": id},
+        },
+    }));
+    let bound = json!({"status": {"phase": "Bound"}});
+    patch("pvc/disk", &["-n", namespace, "--subresource=status"], bound.clone());
+    patch("pv/pvc-1", &["--subresource=status"], bound);
+    await_proof(cluster, "pvc-1", "ServedProven", "False PvcOnDeletedVolume");
+    await_status(fixture, "its PersistentVolume names no Secret");
+    let request = DeleteSnapshotRequest { snapshot_id: format!("{id}@monday"), ..Default::default() };
+    let refusal = fixture.controller().call::<()>("Controller/DeleteSnapshot", &request).unwrap_err();
+    assert!(format!("{refusal:?}").contains("a PVC is bound to it again"), "{refusal:?}");
+
+    patch("volumes.sealblk.io/pvc-1", &["-n", SYSTEM], json!({"spec": {"keptForSnapshots": false}}));
+    await_proof(cluster, "pvc-1", "ServedProven", "True Unneeded");
+    fixture.controller().succeed::<()>("Controller/DeleteSnapshot", &request);
+    await_proof(cluster, "pvc-1", "CopiesProven", "True Proven");
 }
 
 fn set_view(cluster: &Cluster, volume: &str, view: &Value) {

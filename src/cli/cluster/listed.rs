@@ -53,7 +53,7 @@ impl ListedCluster {
         match self.0.other_object_of(volume.id, &own.name) {
             Ok(None) => Ok(()),
             Ok(Some(other)) => Err(CliError::usage(format!(
-                "volume {} belongs to the Volume {other}, and not to {}: see `sealblk status`",
+                "volume {} belongs to the Volume {other}, and not to {}. If that one is a stray copy, remove its `status.view` first",
                 volume.id, own.name
             ))),
             Err(error) => {

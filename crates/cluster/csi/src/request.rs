@@ -118,12 +118,22 @@ pub fn read_pvc(access: &Access, pvc: &PvcRef) -> Result<Option<PersistentVolume
 
 /// Whether the volume has a PersistentVolume, which the provisioner makes once CreateVolume has succeeded.
 pub fn is_provisioned(access: &Access, volume: &VolumeName) -> Result<bool, Status> {
+    Ok(persistent_volume_of(access, volume)?.is_some())
+}
+
+/// Whether a PVC is bound to the volume's PersistentVolume.
+pub fn is_bound(access: &Access, volume: &VolumeName) -> Result<bool, Status> {
+    let phase = persistent_volume_of(access, volume)?.and_then(|found| found.status?.phase);
+    Ok(phase.as_deref() == Some("Bound"))
+}
+
+fn persistent_volume_of(access: &Access, volume: &VolumeName) -> Result<Option<PersistentVolume>, Status> {
     let found = Handle::current().block_on(async {
         let client = kubernetes::connect(access).await.map_err(unavailable)?;
         let found = Api::<PersistentVolume>::all(client).get_opt(volume.name()).await;
         found.map_err(|error| unavailable(format!("cannot read the PersistentVolume of {volume}: {error}")))
     })?;
-    Ok(found.is_some_and(|found| leads_to(&found, volume)))
+    Ok(found.filter(|found| leads_to(found, volume)))
 }
 
 /// Whether a PersistentVolume stands for this volume.

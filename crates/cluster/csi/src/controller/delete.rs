@@ -9,7 +9,7 @@ use tonic::Status;
 use super::snapshots::{SnapshotId, view_is_lost};
 use super::{ControllerService, status};
 use crate::messages::{DeleteVolumeRequest, DeleteVolumeResponse};
-use crate::request::{BusyVolume, has_key, is_provisioned, key, of_store, volume_name};
+use crate::request::{BusyVolume, has_key, is_bound, is_provisioned, key, of_store, volume_name};
 use admin::snapshots::SnapshotEdit;
 use crypto::xts::XtsKey;
 use keys::cluster::secret_of_volume;
@@ -77,6 +77,13 @@ impl ControllerService {
     pub(super) fn remove_snapshot(&self, id: &SnapshotId, began: Instant) -> Result<(), Status> {
         let Some(found) = in_cluster(&id.volume, &self.cluster).find().map_err(of_store)? else { return Ok(()) };
         let Some(view) = &found.view else { return Err(view_is_lost(&id.volume)) };
+        // A person may have applied the deleted PVC again, and the volume would go with its last snapshot.
+        if found.spec.kept_for_snapshots && is_bound(&self.cluster.access, &id.volume)? {
+            let volume = &id.volume;
+            return Err(Status::failed_precondition(format!(
+                "volume {volume} is deleted, and a PVC is bound to it again: see `sealblk status`"
+            )));
+        }
         let call = Call::new(self, began);
         let volume = call.volume(&id.volume, &found.spec, view);
         if let Err(error) = volume.delete_snapshot(&id.name) {

@@ -483,11 +483,23 @@ problems! {
     /// The PersistentVolume of a PVC was deleted by force.
     PvcLost { handle: String } => NotServed,
         "its PVC has lost its PersistentVolume, so no pod can mount it",
-        "kubectl get pvc -A | grep Lost    # restore that PersistentVolume, whose volumeHandle is {handle}";
+        "kubectl get pvc -A | grep Lost    # restore that PersistentVolume, whose volumeHandle and nodeStageSecretRef are {handle}";
     /// A `Volume` that was in use has lost its status, or its list of copies cannot be read.
     VolumeViewLost { reason: String, object: String } => Copies,
         "{reason}",
         "read -rp 'Id of the volume, and NAME=ADDRESS of a node with a copy: ' id node && sealblk disk recover --view kubernetes:{object} --id $id --member $node    # the id is usually the UID of the Volume; without any copy, restore the PVC";
+    /// A deleted PVC was applied again, while its volume stayed for snapshots or clones.
+    PvcOnDeletedVolume { remedy: String } => NotServed,
+        "its PVC is bound to a deleted volume, which stays only for snapshots or clones",
+        "{remedy}";
+    /// The PersistentVolume of an encrypted volume has no `nodeStageSecretRef`. The conditions do not show this.
+    PodSecretMissing { own: String } => NotServed,
+        "its PersistentVolume names no Secret, so no pod can mount it",
+        "set the PersistentVolume to Retain, and make it anew with the nodeStageSecretRef {own}";
+    /// The PersistentVolume names another Secret than that of its `Volume`. The conditions do not show this.
+    PodSecretUntried { secret: String, own: String } => Warning,
+        "its pods get the key in the Secret {secret}, which is not the one that was tried",
+        "if pods cannot mount it, set the PersistentVolume to Retain, and make it anew with the nodeStageSecretRef {own}";
     /// Two `Volume`s have a list of the same copies, as after a restore under another name.
     VolumeTwice { one: String, other: String } => NotServed,
         "the Volumes {one} and {other} both name its copies, so deleting either may delete its data",

@@ -28,8 +28,9 @@ pub struct BoundPvc {
     /// The name of the PersistentVolume.
     pub volume: String,
     pub phase: PvcPhase,
-    /// True unless another driver has provisioned the PVC, or somebody has deleted it.
-    pub may_be_of_driver: bool,
+    /// True if the driver has provisioned the PVC.
+    pub is_of_driver: bool,
+    pub is_terminating: bool,
     pub replicas: ReplicasLabel,
     /// The value of the label [`DATA_LOCALITY`].
     data_locality: Option<String>,
@@ -61,8 +62,8 @@ impl BoundPvc {
         };
         Some(BoundPvc {
             phase,
-            may_be_of_driver: provisioner.is_none_or(|name| name == CSI_DRIVER)
-                && pvc.metadata.deletion_timestamp.is_none(),
+            is_of_driver: provisioner.is_some_and(|name| name == CSI_DRIVER),
+            is_terminating: pvc.metadata.deletion_timestamp.is_some(),
             volume: pvc.spec.as_ref()?.volume_name.clone()?,
             replicas: replicas_label(pvc)?,
             data_locality: pvc.labels().get(DATA_LOCALITY).cloned(),

@@ -315,22 +315,31 @@ impl Cached for BackedUp {
     }
 }
 
-/// The `Volume` that a PersistentVolume of the driver names, as `NAMESPACE/NAME`.
-pub struct VolumeHandle(pub String);
+/// What a PersistentVolume of the driver gives a pod. The names are written as `NAMESPACE/NAME`.
+pub struct VolumeSource {
+    pub volume: String,
+    /// The Secret whose key the node gets.
+    pub secret: Option<String>,
+}
 
-impl VolumeHandle {
-    /// Reads the handles of all PersistentVolumes, by the names of those.
-    pub async fn read_all(client: Client) -> Result<BTreeMap<String, Arc<VolumeHandle>>, kube::Error> {
+impl VolumeSource {
+    /// Reads the sources of all PersistentVolumes, by the names of those.
+    pub async fn read_all(client: Client) -> Result<VolumeSources, kube::Error> {
         list(Api::all(client)).await
     }
 }
 
-impl Cached for VolumeHandle {
+pub type VolumeSources = BTreeMap<String, Arc<VolumeSource>>;
+
+impl Cached for VolumeSource {
     type Object = PersistentVolume;
 
-    fn of(volume: &PersistentVolume) -> Option<VolumeHandle> {
+    fn of(volume: &PersistentVolume) -> Option<VolumeSource> {
         let source = volume.spec.as_ref()?.csi.as_ref().filter(|source| source.driver == CSI_DRIVER)?;
-        Some(VolumeHandle(source.volume_handle.clone()))
+        let secret = source.node_stage_secret_ref.as_ref();
+        let secret =
+            secret.and_then(|secret| Some(format!("{}/{}", secret.namespace.as_ref()?, secret.name.as_ref()?)));
+        Some(VolumeSource { volume: source.volume_handle.clone(), secret })
     }
 }
 

@@ -24,12 +24,13 @@ use uuid::Uuid;
 
 use super::Round;
 use super::labels::PvcPhase;
-use super::watched::Objects;
+use super::watched::{Objects, VolumeSources};
 use backup::snapshot_name::is_of_backup;
 use health::status::disks::SiteDisk;
 use health::status::disks::data::Scrubs;
-use health::status::site::cluster::{DiskFacts, KeyState, NodeFacts, Readiness, VolumeFacts, prove_volume};
+use health::status::site::cluster::{DiskFacts, KeyState, NodeFacts, PodSecret, Readiness, VolumeFacts, prove_volume};
 use key_schedule::KeySchedule;
+use kubernetes::name::system_namespace;
 use view_store::kubernetes::{Verdict, WatchedVolume};
 
 /// What the controller remembers for the proofs from one round to the next.
@@ -108,6 +109,8 @@ pub fn volume_facts(objects: &Objects, key_of: impl Fn(&WatchedVolume) -> KeySta
             is_retired: volume.spec.kept_for_snapshots,
             is_given_up: is_secret_forgotten && objects.pvcs.is_some() && objects.holder_of(volume).is_none(),
             is_pvc_lost: objects.holder_of(volume).is_some_and(|pvc| pvc.phase == PvcPhase::Lost),
+            has_pvc: objects.holder_of(volume).is_some_and(|pvc| !pvc.is_terminating),
+            pod_secret: PodSecret::Own,
             key: key_of(volume),
             coverage: nightly::coverage(objects, volume),
             backed_up_s: volume.backup.and_then(|note| note.newest_s),
@@ -117,6 +120,23 @@ pub fn volume_facts(objects: &Objects, key_of: impl Fn(&WatchedVolume) -> KeySta
         all.insert(volume.view.volume, facts);
     }
     all
+}
+
+/// Adds to the facts which Secret the PersistentVolume of each bound PVC names.
+pub fn note_pod_secrets(facts: &mut HashMap<Uuid, VolumeFacts>, objects: &Objects, sources: &VolumeSources) {
+    for volume in objects.volumes.iter().filter(|volume| volume.spec.encrypted) {
+        let name = volume.name.to_string();
+        let source = objects.holder_of(volume).and_then(|pvc| sources.get(&pvc.volume));
+        let Some(source) = source.filter(|source| source.volume == name) else { continue };
+        let Some(facts) = facts.get_mut(&volume.view.volume) else { continue };
+        // A volume of release 0.3 or earlier has no Secret under its own name.
+        let has_own_secret = volume.spec.pvc.is_some() && volume.name.namespace() == system_namespace().as_str();
+        facts.pod_secret = match &source.secret {
+            None => PodSecret::Absent,
+            Some(secret) if has_own_secret && *secret != name => PodSecret::Other(secret.clone()),
+            Some(_) => PodSecret::Own,
+        };
+    }
 }
 
 /// When the newest snapshot for a backup was taken, unless the volume has a later note of its backups.

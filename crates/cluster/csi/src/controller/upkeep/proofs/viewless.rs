@@ -4,10 +4,11 @@ use std::collections::HashSet;
 
 use kube::Client;
 
-use super::super::labels::PvcPhase;
-use super::super::watched::{Objects, VolumeHandle};
+use super::super::labels::{BoundPvc, PvcPhase};
+use super::super::watched::{Objects, VolumeSources};
 use super::super::{Failure, Round};
 use health::status::site::cluster::ViewlessVolume;
+use kubernetes::name::system_namespace;
 use manager::in_cluster;
 use view_store::kubernetes::Viewless;
 
@@ -21,15 +22,21 @@ pub struct StrandedPvc {
 
 impl StrandedPvc {
     /// Finds all such PVCs. Only its PersistentVolume tells which `Volume` a pod would get.
-    pub async fn find(objects: &Objects, client: Client) -> Result<Vec<StrandedPvc>, kube::Error> {
-        let handles = VolumeHandle::read_all(client.clone()).await?;
+    pub async fn find(
+        objects: &Objects,
+        sources: &VolumeSources,
+        client: Client,
+    ) -> Result<Vec<StrandedPvc>, kube::Error> {
         let mut stranded = Vec::new();
-        for (name, pvc) in
-            objects.pvcs.iter().flatten().filter(|(_, pvc)| pvc.phase == PvcPhase::Bound && pvc.may_be_of_driver)
-        {
-            if let Some(handle) = handles.get(&pvc.volume) {
-                stranded.push(StrandedPvc { pvc: name.clone(), volume: handle.0.clone() });
-            }
+        for (name, pvc) in objects.pvcs.iter().flatten().filter(|(_, pvc)| !pvc.is_terminating) {
+            let volume = match (pvc.phase, sources.get(&pvc.volume)) {
+                (PvcPhase::Bound, Some(source)) => source.volume.clone(),
+                (PvcPhase::Lost, None) if pvc.is_of_driver && !has_volume(objects, pvc) => {
+                    format!("{}/{}", system_namespace(), pvc.volume)
+                }
+                _ => continue,
+            };
+            stranded.push(StrandedPvc { pvc: name.clone(), volume });
         }
         StrandedPvc::drop_those_with_a_view(&mut stranded, objects);
         if !stranded.is_empty() {
@@ -48,6 +55,10 @@ impl StrandedPvc {
     fn is_of(&self, volume: &Viewless) -> bool {
         volume.name.to_string() == self.volume
     }
+}
+
+fn has_volume(objects: &Objects, pvc: &BoundPvc) -> bool {
+    objects.volumes.iter().filter_map(|volume| objects.holder_of(volume)).any(|holder| holder.volume == pvc.volume)
 }
 
 /// The facts for the status.

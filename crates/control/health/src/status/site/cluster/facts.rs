@@ -91,6 +91,9 @@ pub struct VolumeFacts {
     pub is_given_up: bool,
     /// True if the volume's PVC is in the phase `Lost`.
     pub is_pvc_lost: bool,
+    /// True if a PVC that is not being deleted has the volume.
+    pub has_pvc: bool,
+    pub pod_secret: PodSecret,
     pub key: KeyState,
     pub coverage: Coverage,
     /// When a job has last backed the volume up. Jobs of release 0.9.0 do not note that.
@@ -108,6 +111,16 @@ pub struct ViewlessVolume {
     pub object: String,
     /// What shows that the volume has had a view. `None` if it may be new.
     pub loss: Option<String>,
+}
+
+/// The Secret from which a volume's PersistentVolume takes the key. Only the status reads that.
+#[derive(Clone)]
+pub enum PodSecret {
+    /// The volume's own, as far as is known.
+    Own,
+    Absent,
+    /// The Secret with this `NAMESPACE/NAME`.
+    Other(String),
 }
 
 /// The result of trying the key in a volume's Secret.

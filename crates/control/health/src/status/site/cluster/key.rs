@@ -1,6 +1,6 @@
 //! Proves that the Secret of a cluster's volume is there, and has the volume's key.
 
-use super::{KeyState, VolumeFacts, served};
+use super::{KeyState, PodSecret, VolumeFacts, served};
 use crate::problem::Problem;
 use crate::proof::Proof;
 use crate::status::disks::SiteDisk;
@@ -30,5 +30,15 @@ pub(super) fn prove(disk: SiteDisk<'_>, volume: &VolumeFacts) -> Proof {
             let remedy = format!("sealblk disk status {}    # tries that key", disk.argument());
             Problem::unseen("its key was not tried yet", remedy).into()
         }
+    }
+}
+
+/// Finds a PersistentVolume that does not give a pod the key which was tried.
+pub(super) fn judge_pod_secret(volume: &VolumeFacts) -> Option<Problem> {
+    let own = format!("{}/{}", volume.namespace, volume.name);
+    match &volume.pod_secret {
+        PodSecret::Own => None,
+        PodSecret::Absent => Some(Problem::PodSecretMissing { own }),
+        PodSecret::Other(secret) => Some(Problem::PodSecretUntried { secret: secret.clone(), own }),
     }
 }

@@ -18,8 +18,8 @@ use admin::snapshots::now_s;
 use upkeep::{Waiting, WaitingWorkload};
 
 pub use facts::{
-    ClusterFacts, ControllerFacts, Coverage, DiskFacts, Heartbeat, KeyState, NodeFacts, Readiness, UpkeepFacts,
-    ViewlessVolume, VolumeFacts,
+    ClusterFacts, ControllerFacts, Coverage, DiskFacts, Heartbeat, KeyState, NodeFacts, PodSecret, Readiness,
+    UpkeepFacts, ViewlessVolume, VolumeFacts,
 };
 pub use served::trouble_of_process;
 
@@ -66,7 +66,7 @@ pub fn prove_volume(disk: SiteDisk<'_>, facts: &DiskFacts) -> DiskProofs {
         served: served::prove(disk, volume, facts).and(twin(volume)),
         copies: copies::prove(disk).and(single_copy(disk, volume)),
         data: data::prove(disk, scrubs, &|_, node| Proof::unknown(format!("{node} has its image"))),
-        key: key::prove(disk, volume),
+        key: key::prove(disk, volume).and(key::judge_pod_secret(volume)),
         backup: backup::prove(volume, facts),
     }
 }

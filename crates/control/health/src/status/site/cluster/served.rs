@@ -11,6 +11,9 @@ use model::{ClaimKind, NodeName};
 use upkeep::{Condition, Outlook};
 
 pub(super) fn prove(disk: SiteDisk<'_>, volume: &VolumeFacts, facts: &DiskFacts) -> Proof {
+    if (disk.view.is_kept || volume.is_retired) && volume.has_pvc {
+        return Problem::PvcOnDeletedVolume { remedy: revival(disk, volume) }.into();
+    }
     if disk.view.is_kept || volume.is_retired {
         return Proof::unneeded("it is deleted, and stays for its snapshots or clones");
     }
@@ -47,6 +50,17 @@ pub(super) fn prove(disk: SiteDisk<'_>, volume: &VolumeFacts, facts: &DiskFacts)
         proof.add(Proof::failed("no copy of its origin answers"));
     }
     proof.and(troubles_on_nodes(volume, facts))
+}
+
+/// The way out for a PVC that is bound to a deleted volume.
+fn revival(disk: SiteDisk<'_>, volume: &VolumeFacts) -> String {
+    if disk.view.is_kept {
+        return "delete the PVC, and restore it from a backup, or clone one of its clones".to_owned();
+    }
+    let VolumeFacts { namespace, name, .. } = volume;
+    format!(
+        r#"kubectl -n {namespace} patch volumes.sealblk.io {name} --type=merge -p '{{"spec":{{"keptForSnapshots":false}}}}'"#
+    )
 }
 
 /// What the drivers of the nodes that are ready have said against a volume.

@@ -43,6 +43,8 @@ fn sound_volume() -> VolumeFacts {
         is_retired: false,
         is_given_up: false,
         is_pvc_lost: false,
+        has_pvc: false,
+        pod_secret: super::PodSecret::Own,
         key: KeyState::Fits,
         coverage: Coverage::Exempt,
         backed_up_s: None,
