@@ -121,18 +121,23 @@ fn pvc_that_is_applied_again_keeps_its_deleted_volume_and_needs_its_secret() {
 
     cluster.create(&json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"namespace": namespace, "name": "disk"},
-        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "64Mi"}}, "volumeName": "pvc-1"},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "64Mi"}}, "volumeName": "restored"},
     }));
     cluster.create(&json!({
-        "apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "pvc-1"},
+        "apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "restored"},
         "spec": {
             "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "64Mi"},
             "csi": {"driver": "csi.sealblk.io", "volumeHandle": id},
         },
     }));
+    let uid = &cluster.get(namespace, "pvc/disk")["metadata"]["uid"];
+    let holder = json!({"spec": {"claim": {"namespace": namespace, "name": "disk", "uid": uid}}});
+    patch("volumes.sealblk.io/pvc-1", &["-n", SYSTEM], holder);
     let bound = json!({"status": {"phase": "Bound"}});
+    patch("pvc/disk", &["-n", namespace, "--subresource=status"], json!({"status": {"phase": "Lost"}}));
+    await_proof(cluster, "pvc-1", "ServedProven", "False PvcLost");
     patch("pvc/disk", &["-n", namespace, "--subresource=status"], bound.clone());
-    patch("pv/pvc-1", &["--subresource=status"], bound);
+    patch("pv/restored", &["--subresource=status"], bound);
     await_proof(cluster, "pvc-1", "ServedProven", "False PvcOnDeletedVolume");
     await_status(fixture, "its PersistentVolume names no Secret");
     let request = DeleteSnapshotRequest { snapshot_id: format!("{id}@monday"), ..Default::default() };

@@ -109,7 +109,7 @@ pub fn volume_facts(objects: &Objects, key_of: impl Fn(&WatchedVolume) -> KeySta
             is_retired: volume.spec.kept_for_snapshots,
             is_given_up: is_secret_forgotten && objects.pvcs.is_some() && objects.holder_of(volume).is_none(),
             is_pvc_lost: objects.holder_of(volume).is_some_and(|pvc| pvc.phase == PvcPhase::Lost),
-            has_pvc: objects.holder_of(volume).is_some_and(|pvc| !pvc.is_terminating),
+            is_bound: objects.holder_of(volume).is_some_and(|pvc| pvc.phase == PvcPhase::Bound && !pvc.is_terminating),
             pod_secret: PodSecret::Own,
             key: key_of(volume),
             coverage: nightly::coverage(objects, volume),

@@ -91,8 +91,8 @@ pub struct VolumeFacts {
     pub is_given_up: bool,
     /// True if the volume's PVC is in the phase `Lost`.
     pub is_pvc_lost: bool,
-    /// True if a PVC that is not being deleted has the volume.
-    pub has_pvc: bool,
+    /// True if the volume's PVC is in the phase `Bound`, and is not being deleted.
+    pub is_bound: bool,
     pub pod_secret: PodSecret,
     pub key: KeyState,
     pub coverage: Coverage,

@@ -11,11 +11,12 @@ use model::{ClaimKind, NodeName};
 use upkeep::{Condition, Outlook};
 
 pub(super) fn prove(disk: SiteDisk<'_>, volume: &VolumeFacts, facts: &DiskFacts) -> Proof {
-    if (disk.view.is_kept || volume.is_retired) && volume.has_pvc {
-        return Problem::PvcOnDeletedVolume { remedy: revival(disk, volume) }.into();
-    }
+    let lost_pvc =
+        volume.is_pvc_lost.then(|| Problem::PvcLost { handle: format!("{}/{}", volume.namespace, volume.name) });
     if disk.view.is_kept || volume.is_retired {
-        return Proof::unneeded("it is deleted, and stays for its snapshots or clones");
+        // Without a bound PVC, the revival would have the volume's key shredded.
+        let bound_pvc = volume.is_bound.then(|| Problem::PvcOnDeletedVolume { remedy: revival(disk, volume) });
+        return Proof::unneeded("it is deleted, and stays for its snapshots or clones").and(bound_pvc).and(lost_pvc);
     }
     // The writer of a volume that a person has made needs neither a kubelet nor a driver.
     let node_of = |name: &NodeName| facts.nodes.get(name.as_str()).filter(|_| volume.is_of_driver);
@@ -40,9 +41,7 @@ pub(super) fn prove(disk: SiteDisk<'_>, volume: &VolumeFacts, facts: &DiskFacts)
     if let Some(name) = server(disk).filter(|name| volume.is_of_driver && node_of(name).is_none()) {
         proof.add(Problem::WriterWithoutNode { node: name.clone() });
     }
-    if volume.is_pvc_lost {
-        proof.add(Problem::PvcLost { handle: format!("{}/{}", volume.namespace, volume.name) });
-    }
+    proof = proof.and(lost_pvc);
     if disk.health.outlook == Some(Outlook::StaleView) {
         proof.add(Proof::failed("its list of copies is outdated"));
     }

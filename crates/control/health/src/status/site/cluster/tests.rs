@@ -43,7 +43,7 @@ fn sound_volume() -> VolumeFacts {
         is_retired: false,
         is_given_up: false,
         is_pvc_lost: false,
-        has_pvc: false,
+        is_bound: false,
         pod_secret: super::PodSecret::Own,
         key: KeyState::Fits,
         coverage: Coverage::Exempt,
