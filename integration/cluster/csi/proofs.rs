@@ -130,16 +130,21 @@ fn pvc_that_is_applied_again_keeps_its_deleted_volume_and_needs_its_secret() {
             "csi": {"driver": "csi.sealblk.io", "volumeHandle": id},
         },
     }));
+    let set_phase =
+        |phase| patch("pvc/disk", &["-n", namespace, "--subresource=status"], json!({"status": {"phase": phase}}));
+    set_phase("Bound");
+    patch("pv/restored", &["--subresource=status"], json!({"status": {"phase": "Bound"}}));
+    await_status(fixture, "its PersistentVolume names no Secret");
+    await_status(fixture, "its PVC is bound to a deleted volume");
+
+    // The controller knows only the PVC that the operator has noted.
     let uid = &cluster.get(namespace, "pvc/disk")["metadata"]["uid"];
     let holder = json!({"spec": {"claim": {"namespace": namespace, "name": "disk", "uid": uid}}});
     patch("volumes.sealblk.io/pvc-1", &["-n", SYSTEM], holder);
-    let bound = json!({"status": {"phase": "Bound"}});
-    patch("pvc/disk", &["-n", namespace, "--subresource=status"], json!({"status": {"phase": "Lost"}}));
+    set_phase("Lost");
     await_proof(cluster, "pvc-1", "ServedProven", "False PvcLost");
-    patch("pvc/disk", &["-n", namespace, "--subresource=status"], bound.clone());
-    patch("pv/restored", &["--subresource=status"], bound);
+    set_phase("Bound");
     await_proof(cluster, "pvc-1", "ServedProven", "False PvcOnDeletedVolume");
-    await_status(fixture, "its PersistentVolume names no Secret");
     let request = DeleteSnapshotRequest { snapshot_id: format!("{id}@monday"), ..Default::default() };
     let refusal = fixture.controller().call::<()>("Controller/DeleteSnapshot", &request).unwrap_err();
     assert!(format!("{refusal:?}").contains("a PVC is bound to it again"), "{refusal:?}");

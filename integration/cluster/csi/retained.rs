@@ -103,7 +103,7 @@ fn tenant_shreds_retained_volume(platform: &Platform<'_>) {
     assert_eq!(platform.assert_has((&vms, "restored"), &volume, 4), secret);
 }
 
-/// The first volume has a second PersistentVolume, which is promised to a PVC.
+/// The first volume has a second PersistentVolume without a Secret, which is promised to a PVC.
 fn only_the_key_of_an_unclaimed_volume_is_shredded(platform: &Platform<'_>) {
     let vms = platform.controller.namespace("vms");
     let volume = retained_disk(platform, &vms, 8);
@@ -111,6 +111,7 @@ fn only_the_key_of_an_unclaimed_volume_is_shredded(platform: &Platform<'_>) {
     platform.delete(&vms, "pvc/disk");
     let mut spec = platform.cluster.get("", &format!("pv/{}", volume.name))["spec"].clone();
     spec["claimRef"] = json!({"namespace": vms, "name": "later"});
+    spec["csi"] = json!({"driver": spec["csi"]["driver"], "volumeHandle": spec["csi"]["volumeHandle"]});
     platform.cluster.create(
         &json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "renamed"}, "spec": spec}),
     );

@@ -109,9 +109,12 @@ async fn is_needed(context: &Context, retained: &Retained) -> Result<bool, kube:
     if volumes.get_opt(retained.name.as_str()).await?.is_some_and(|volume| needs_key(volume, retained)) {
         return Ok(true);
     }
-    // An administrator may have given the volume a PersistentVolume of another name.
+    // An administrator may have given the volume a PersistentVolume of another name, and with another Secret.
     let mut others = volumes.list(&ListParams::default()).await?.items;
-    others.retain(|volume| context.volumes.name_of(volume).as_ref() == Some(&retained.name));
+    let handle = format!("{}/{}", context.volumes.namespace, retained.name);
+    others.retain(|volume| {
+        volume.spec.as_ref().and_then(|spec| spec.csi.as_ref()).is_some_and(|csi| csi.volume_handle == handle)
+    });
     Ok(others.into_iter().any(|volume| needs_key(volume, retained)))
 }
 

@@ -111,6 +111,7 @@ impl ClusterSite {
         let stranded = self.request(async |client| {
             objects.read_tenants(client.clone()).await;
             sources = VolumeSource::read_all(client.clone()).await?;
+            objects.note_bindings(&sources);
             StrandedPvc::find(&objects, &sources, client).await
         });
         let stranded = if objects.pvcs.is_some() { stranded.ok() } else { None };

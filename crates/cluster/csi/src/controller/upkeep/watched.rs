@@ -19,7 +19,7 @@ use uuid::Uuid;
 
 use super::Failure;
 use super::guards::{self, COPIES_LABEL, GUARD_LABEL};
-use super::labels::BoundPvc;
+use super::labels::{BoundPvc, PvcPhase};
 use super::proofs::nightly::{self, BackupJob};
 use crate::controller::backups::BACKUP_LABEL;
 use crate::controller::placement::{is_cordoned, is_evacuated, is_labelled, is_usable, member};
@@ -56,6 +56,8 @@ pub struct Objects {
     pub viewless: Vec<Arc<Viewless>>,
     /// The PVCs by `NAMESPACE/NAME`. `None` while they are not known.
     pub pvcs: Option<BTreeMap<String, Arc<BoundPvc>>>,
+    /// The bound PVC of each volume, as the PersistentVolumes say, both as `NAMESPACE/NAME`. Only the status reads those.
+    pub bindings: BTreeMap<String, String>,
     /// The CronJob of the backups by its name, if there is one. `None` while that is not known.
     pub jobs: Option<BTreeMap<String, Arc<BackupJob>>>,
     /// `None` while the namespaces are not known.
@@ -457,6 +459,13 @@ impl Objects {
         self.backed_up_namespaces = namespaces.ok();
     }
 
+    /// Notes to which volume each bound PVC leads. The `Volume` does not name a PVC whose PersistentVolume a person has made.
+    pub fn note_bindings(&mut self, sources: &VolumeSources) {
+        let bound = self.pvcs.iter().flatten().filter(|(_, pvc)| pvc.phase == PvcPhase::Bound);
+        self.bindings =
+            bound.filter_map(|(name, pvc)| Some((sources.get(&pvc.volume)?.volume.clone(), name.clone()))).collect();
+    }
+
     /// The PVC that has a volume now.
     pub fn pvc_of(&self, volume: &WatchedVolume) -> Option<&BoundPvc> {
         self.holder_of(volume).filter(|pvc| pvc.volume == volume.name.name())
@@ -464,6 +473,9 @@ impl Objects {
 
     /// As [`pvc_of`](Self::pvc_of), but also by a PersistentVolume that has another name than the volume.
     pub fn holder_of(&self, volume: &WatchedVolume) -> Option<&BoundPvc> {
+        if let Some(bound) = self.bindings.get(&volume.name.to_string()) {
+            return self.pvcs.as_ref()?.get(bound).map(Arc::as_ref);
+        }
         let name = volume.spec.pvc_of(&volume.name)?;
         let pvc = self.pvcs.as_ref()?.get(&format!("{}/{}", name.namespace, name.name))?;
         let noted_uid = volume.spec.pvc.as_ref().and_then(|holder| holder.uid.as_ref());
