@@ -6,6 +6,7 @@
 //! | [`placement`] | which nodes get new copies |
 //! | [`hosts`] | the records of nodes, and the [`Site`] that a store describes |
 //! | [`wishes`] | how many copies each volume of such a site is meant to have |
+//! | [`detached`] | which volumes of such a site a person has taken off their hosts |
 
 pub mod detached;
 pub mod hosts;

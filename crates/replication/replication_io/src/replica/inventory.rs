@@ -116,8 +116,11 @@ impl Listing {
                 // A copy with a position and without damage counts as good.
                 copy.position.take_if(|_| !copy.is_damaged);
             }
-            let open = drive.copies.connected(copy.volume).filter(|_| copy.is_in_use);
-            copy.lacks_files |= open.is_some_and(|replica| replica.copy().has_unlinked_files());
+            if copy.is_in_use
+                && let Some(replica) = drive.copies.connected(copy.volume)
+            {
+                copy.lacks_files |= replica.copy().has_unlinked_files();
+            }
         }
         // This comes last: without its drive, each copy has looked damaged.
         drive.measure(&drive.open()?);

@@ -257,7 +257,10 @@ impl HostedDisk<'_> {
 
     /// The node that has served the volume last, if its host has not reported.
     fn unseen_home(&self) -> Option<&NodeName> {
-        let node = self.disk.view.last_serving_node().filter(|_| !self.disk.view.is_kept && !self.is_detached())?;
+        if self.disk.view.is_kept || self.is_detached() {
+            return None;
+        }
+        let node = self.disk.view.last_serving_node()?;
         (!self.state.has_reported(node, self.hosts)).then_some(node)
     }
 

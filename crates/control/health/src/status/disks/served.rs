@@ -50,7 +50,10 @@ fn prove_unattached(hosted: &HostedDisk<'_>) -> Proof {
 }
 
 fn lost_home(hosted: &HostedDisk<'_>) -> Option<Problem> {
-    let home = hosted.disk.view.home_node().filter(|_| !hosted.is_detached())?;
+    if hosted.is_detached() {
+        return None;
+    }
+    let home = hosted.disk.view.home_node()?;
     let is_removed = hosted.records.removed.contains(home);
     // A host that is drained may still have served disks.
     let node = hosted.disk.site.nodes.get(home);
