@@ -48,10 +48,11 @@ rules:
   - apiGroups: [""]
     resources: [namespaces]
     verbs: [list, watch]
-  # For the sidecars alone, from here on.
+  # The driver only reads them, for the PVCs of each volume.
   - apiGroups: [""]
     resources: [persistentvolumes]
     verbs: [get, list, watch, create, patch, update, delete]
+  # For the sidecars alone, from here on.
   - apiGroups: [storage.k8s.io]
     resources: [storageclasses, csinodes, volumeattachments, volumeattributesclasses]
     verbs: [get, list, watch]

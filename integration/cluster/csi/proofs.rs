@@ -4,7 +4,7 @@
 use std::fs;
 use std::process::Command;
 
-use csi::messages::{CreateVolumeResponse, DeleteSnapshotRequest, NodeUnpublishVolumeRequest};
+use csi::messages::{CreateVolumeResponse, DeleteSnapshotRequest, DeleteVolumeRequest, NodeUnpublishVolumeRequest};
 use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
 use support::cluster::Cluster;
@@ -128,6 +128,7 @@ fn pvc_that_is_applied_again_keeps_its_deleted_volume_and_needs_its_secret() {
         "spec": {
             "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "64Mi"},
             "csi": {"driver": "csi.sealblk.io", "volumeHandle": id},
+            "claimRef": {"namespace": namespace, "name": "disk"},
         },
     }));
     let set_phase =
@@ -136,11 +137,10 @@ fn pvc_that_is_applied_again_keeps_its_deleted_volume_and_needs_its_secret() {
     patch("pv/restored", &["--subresource=status"], json!({"status": {"phase": "Bound"}}));
     await_status(fixture, "its PersistentVolume names no Secret");
     await_status(fixture, "its PVC is bound to a deleted volume");
+    await_proof(cluster, "pvc-1", "KeyProven", "False PodSecretMissing");
+    let by_pvc = in_tools(fixture, "disk", &["status", &format!("{namespace}/disk")]).output().unwrap();
+    assert!(String::from_utf8_lossy(&by_pvc.stdout).contains("bound to a deleted volume"), "{by_pvc:?}");
 
-    // The controller knows only the PVC that the operator has noted.
-    let uid = &cluster.get(namespace, "pvc/disk")["metadata"]["uid"];
-    let holder = json!({"spec": {"claim": {"namespace": namespace, "name": "disk", "uid": uid}}});
-    patch("volumes.sealblk.io/pvc-1", &["-n", SYSTEM], holder);
     set_phase("Lost");
     await_proof(cluster, "pvc-1", "ServedProven", "False PvcLost");
     set_phase("Bound");
@@ -152,6 +152,10 @@ fn pvc_that_is_applied_again_keeps_its_deleted_volume_and_needs_its_secret() {
     patch("volumes.sealblk.io/pvc-1", &["-n", SYSTEM], json!({"spec": {"keptForSnapshots": false}}));
     await_proof(cluster, "pvc-1", "ServedProven", "True Unneeded");
     fixture.controller().succeed::<()>("Controller/DeleteSnapshot", &request);
+    // As when the first PersistentVolume of the volume is reclaimed.
+    let request = DeleteVolumeRequest { volume_id: id.clone(), secrets: fixture.secrets.clone() };
+    let refusal = fixture.controller().call::<()>("Controller/DeleteVolume", &request).unwrap_err();
+    assert!(format!("{refusal:?}").contains("by the PersistentVolume restored"), "{refusal:?}");
     await_proof(cluster, "pvc-1", "CopiesProven", "True Proven");
 }
 

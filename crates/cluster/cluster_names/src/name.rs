@@ -89,6 +89,9 @@ pub const LABEL_LENGTH_MAX: usize = 63;
 /// The longest DNS subdomain, and the longest name of an object.
 pub const SUBDOMAIN_LENGTH_MAX: usize = 253;
 
+/// The name of the CSI driver, which storage classes have as their provisioner.
+pub const CSI_DRIVER: &str = "csi.sealblk.io";
+
 /// The namespace in which `deploy/` installs the controllers. The controllers keep the volumes of PVCs there.
 pub const SYSTEM_NAMESPACE: &str = "sealblk-system";
 

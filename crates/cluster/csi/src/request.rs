@@ -117,25 +117,14 @@ pub fn read_pvc(access: &Access, pvc: &PvcRef) -> Result<Option<PersistentVolume
     })
 }
 
-/// Whether the volume has a PersistentVolume, which the provisioner makes once CreateVolume has succeeded.
-pub fn is_provisioned(access: &Access, volume: &VolumeName) -> Result<bool, Status> {
-    let found = Handle::current().block_on(async {
-        let client = kubernetes::connect(access).await.map_err(unavailable)?;
-        let found = Api::<PersistentVolume>::all(client).get_opt(volume.name()).await;
-        found.map_err(|error| unavailable(format!("cannot read the PersistentVolume of {volume}: {error}")))
-    })?;
-    Ok(found.is_some_and(|found| leads_to(&found, volume)))
-}
-
-/// Whether a PVC is bound to a PersistentVolume of the volume. A person may have given that any name.
-pub fn is_bound(access: &Access, volume: &VolumeName) -> Result<bool, Status> {
+/// Reads the PersistentVolumes that stand for a volume. A person may have given those any name.
+pub fn persistent_volumes_of(access: &Access, volume: &VolumeName) -> Result<Vec<PersistentVolume>, Status> {
     let all = Handle::current().block_on(async {
         let client = kubernetes::connect(access).await.map_err(unavailable)?;
         let all = Api::<PersistentVolume>::all(client).list(&ListParams::default()).await;
         all.map_err(|error| unavailable(format!("cannot list the PersistentVolumes: {error}")))
     })?;
-    let of_volume = all.items.into_iter().filter(|found| leads_to(found, volume));
-    Ok(of_volume.filter_map(|found| found.status?.phase).any(|phase| phase == "Bound"))
+    Ok(all.items.into_iter().filter(|found| leads_to(found, volume)).collect())
 }
 
 /// Whether a PersistentVolume stands for this volume.

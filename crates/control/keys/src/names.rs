@@ -1,7 +1,7 @@
 //! Names of Secrets, fields, labels and annotations in a cluster: those of StorageOS, so that its volumes can be
 //! opened, and sealblk's own.
 
-pub use cluster_names::name::{LABEL_LENGTH_MAX, NameError, Namespace, ObjectName, SYSTEM_NAMESPACE};
+pub use cluster_names::name::{CSI_DRIVER, LABEL_LENGTH_MAX, NameError, Namespace, ObjectName, SYSTEM_NAMESPACE};
 
 /// The Secret that holds a namespace's key.
 pub const NAMESPACE_KEY_SECRET: &str = "storageos-namespace-key";
@@ -72,9 +72,6 @@ pub const TEXT_SUFFIX: &str = "-text";
 
 /// The type of such a copy.
 pub const TEXT_TYPE: &str = "sealblk.io/key-text";
-
-/// The name of the CSI driver, which storage classes have as their provisioner.
-pub const CSI_DRIVER: &str = "csi.sealblk.io";
 
 /// Label of a PVC, and parameter of a storage class: the form in which the Secret has the key.
 pub const KEY_FORM: &str = "sealblk.io/key-form";

@@ -4,12 +4,14 @@ use std::collections::HashMap;
 use std::error::Error;
 use std::time::Instant;
 
+use k8s_openapi::api::core::v1::PersistentVolume;
+use kube::ResourceExt;
 use tonic::Status;
 
 use super::snapshots::{SnapshotId, view_is_lost};
 use super::{ControllerService, status};
 use crate::messages::{DeleteVolumeRequest, DeleteVolumeResponse};
-use crate::request::{BusyVolume, has_key, is_bound, is_provisioned, key, of_store, volume_name};
+use crate::request::{BusyVolume, has_key, key, of_store, persistent_volumes_of, read_pvc, volume_name};
 use admin::snapshots::SnapshotEdit;
 use crypto::xts::XtsKey;
 use keys::cluster::secret_of_volume;
@@ -25,6 +27,11 @@ impl ControllerService {
     pub fn delete_volume(&self, request: DeleteVolumeRequest) -> Result<DeleteVolumeResponse, Status> {
         let Some(name) = volume_name(&request.volume_id)? else { return Ok(DeleteVolumeResponse {}) };
         let _turn = self.await_turn(&name)?;
+        if let Some(bound) = self.bound_persistent_volume(&name)? {
+            return Err(Status::failed_precondition(format!(
+                "volume {name} stays while a PVC is bound to it by the PersistentVolume {bound}"
+            )));
+        }
         self.fills.stop(&name)?;
         let Some(found) = in_cluster(&name, &self.cluster).find().map_err(of_store)? else {
             self.remove_key(&name)?;
@@ -50,7 +57,7 @@ impl ControllerService {
     fn delete_unfinished(&self, name: &VolumeName, found: &Found, key: Option<&XtsKey>) -> Result<(), Status> {
         let failed = |error| status(name, error, key.is_some());
         if has_had_view(name, &found.spec, found.uid, &self.cluster).map_err(failed)?
-            || is_provisioned(&self.cluster.access, name)?
+            || !persistent_volumes_of(&self.cluster.access, name)?.is_empty()
         {
             return Err(view_is_lost(name));
         }
@@ -78,7 +85,7 @@ impl ControllerService {
         let Some(found) = in_cluster(&id.volume, &self.cluster).find().map_err(of_store)? else { return Ok(()) };
         let Some(view) = &found.view else { return Err(view_is_lost(&id.volume)) };
         // A person may have applied the deleted PVC again, and the volume would go with its last snapshot.
-        if found.spec.kept_for_snapshots && is_bound(&self.cluster.access, &id.volume)? {
+        if found.spec.kept_for_snapshots && self.is_claimed_again(&id.volume, &found.spec)? {
             let volume = &id.volume;
             return Err(Status::failed_precondition(format!(
                 "volume {volume} is deleted, and a PVC is bound to it again: see `sealblk status`"
@@ -92,6 +99,27 @@ impl ControllerService {
         }
         log::info!("deleted snapshot {id}");
         Ok(())
+    }
+
+    /// The name of a bound PersistentVolume that stands for a volume. A restore may have added one beside the first.
+    fn bound_persistent_volume(&self, name: &VolumeName) -> Result<Option<String>, Status> {
+        let is_bound = |found: &PersistentVolume| {
+            found.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound")
+        };
+        let all = persistent_volumes_of(&self.cluster.access, name)?;
+        Ok(all.into_iter().find(is_bound).map(|bound| bound.name_any()))
+    }
+
+    /// Whether a deleted volume has a PVC again. That PVC may still lack its PersistentVolume.
+    fn is_claimed_again(&self, name: &VolumeName, spec: &Spec) -> Result<bool, Status> {
+        if let Some(noted) = spec.pvc_of(name)
+            && let Some(pvc) = read_pvc(&self.cluster.access, &noted)?
+            && pvc.status.and_then(|status| status.phase).as_deref() == Some("Lost")
+            && pvc.spec.and_then(|spec| spec.volume_name).as_deref() == Some(name.name())
+        {
+            return Ok(true);
+        }
+        Ok(self.bound_persistent_volume(name)?.is_some())
     }
 
     /// Deletes the Secret with the key of a volume that does not exist.

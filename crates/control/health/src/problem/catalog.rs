@@ -481,9 +481,9 @@ problems! {
         "its writer {node} is no Node of the cluster any more",
         "systemctl restart kubelet    # on {node}, to register it again; or switch that machine off";
     /// The PersistentVolume of a PVC was deleted by force.
-    PvcLost { handle: String } => NotServed,
+    PvcLost { handle: String, own: String } => NotServed,
         "its PVC has lost its PersistentVolume, so no pod can mount it",
-        "kubectl get pvc -A | grep Lost    # restore that PersistentVolume, whose volumeHandle and nodeStageSecretRef are {handle}";
+        "kubectl get pvc -A | grep Lost    # restore that PersistentVolume, with the volumeHandle {handle} and the nodeStageSecretRef {own}";
     /// A `Volume` that was in use has lost its status, or its list of copies cannot be read.
     VolumeViewLost { reason: String, object: String } => Copies,
         "{reason}",
@@ -492,11 +492,11 @@ problems! {
     PvcOnDeletedVolume { remedy: String } => NotServed,
         "its PVC is bound to a deleted volume, which stays only for snapshots or clones",
         "{remedy}";
-    /// The PersistentVolume of an encrypted volume has no `nodeStageSecretRef`. The conditions do not show this.
+    /// The PersistentVolume of an encrypted volume has no `nodeStageSecretRef`.
     PodSecretMissing { own: String } => NotServed,
         "its PersistentVolume names no Secret, so no pod can mount it",
         "set the PersistentVolume to Retain, and make it anew with the nodeStageSecretRef {own}";
-    /// The PersistentVolume names another Secret than that of its `Volume`. The conditions do not show this.
+    /// The PersistentVolume names another Secret than that of its `Volume`.
     PodSecretUntried { secret: String, own: String } => Warning,
         "its pods get the key in the Secret {secret}, which is not the one that was tried",
         "if pods cannot mount it, set the PersistentVolume to Retain, and make it anew with the nodeStageSecretRef {own}";

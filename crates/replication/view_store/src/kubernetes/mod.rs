@@ -109,6 +109,9 @@ impl ClusterVolume {
     /// Takes this name for the name of a PVC, and finds the driver's volume to which that PVC is bound.
     pub fn of_pvc(&self) -> Result<Option<ClusterVolume>, ViewStoreError> {
         let Some(name) = self.ask(async |conversation| conversation.volume_of_pvc().await)? else { return Ok(None) };
+        if let Some(handle) = self.ask(async |conversation| Ok(conversation.handle_for_pvc(&name).await))? {
+            return Ok(Some(ClusterVolume { name: handle, ..self.clone() }));
+        }
         let pvc = PvcRef { namespace: self.name.namespace().to_owned(), name: self.name.name().to_owned() };
         // Earlier versions have made their volumes in the PVC's namespace.
         let (namespace_of_pvc, _) = self.name.parts();

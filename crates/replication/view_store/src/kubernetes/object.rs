@@ -14,6 +14,7 @@ use super::holds::HELD_LABEL;
 use super::name::VolumeName;
 use super::status::{SnapshotRefusal, Status};
 use crate::spec::Spec;
+use cluster_names::name::CSI_DRIVER;
 use kubernetes::name::ObjectName;
 use kubernetes::{self, Access, ConnectError, RequestError, Retries, request};
 use model::{NodeName, View};
@@ -71,6 +72,21 @@ impl<'a> Conversation<'a> {
             Err(source) => return Err(self.failed(source)),
         };
         Ok(pvc["spec"]["volumeName"].as_str().and_then(|name| name.parse().ok()))
+    }
+
+    /// Reads the volume that a PersistentVolume of the driver gives to the PVC with the volume's namespace and name.
+    /// `None` also if this account may not read it.
+    pub async fn handle_for_pvc(&self, persistent_volume: &ObjectName) -> Option<VolumeName> {
+        let path = format!("/api/v1/persistentvolumes/{persistent_volume}");
+        let answer = request::get(&self.client, &path, ANSWER_TIME_MAX).await.ok()?;
+        let spec = &serde_json::from_slice::<Value>(&answer).ok()?["spec"];
+        let claim = &spec["claimRef"];
+        let is_for_pvc = claim["namespace"] == self.volume.namespace() && claim["name"] == self.volume.name();
+        if is_for_pvc && spec["csi"]["driver"] == CSI_DRIVER {
+            spec["csi"]["volumeHandle"].as_str()?.parse().ok()
+        } else {
+            None
+        }
     }
 
     /// Whether the cluster has a Node of this name.

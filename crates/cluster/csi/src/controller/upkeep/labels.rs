@@ -16,6 +16,7 @@ use crate::controller::backups::is_exempt;
 use crate::controller::redundancy::{
     DATA_LOCALITY, REPLICAS, TooFewCopies, check_copies, copies_of_storageos, parse_bool,
 };
+use block_io::statistics::PvcRef;
 use keys::names::CSI_DRIVER;
 use manager::in_cluster;
 use model::FailureMode;
@@ -25,6 +26,7 @@ use view_store::kubernetes::{ReplicasLabel, Spec, WatchedVolume};
 /// What upkeep needs to know of a PVC that has a volume.
 #[derive(Clone, PartialEq)]
 pub struct BoundPvc {
+    pub name: PvcRef,
     /// The name of the PersistentVolume.
     pub volume: String,
     pub phase: PvcPhase,
@@ -61,6 +63,7 @@ impl BoundPvc {
             _ => PvcPhase::Pending,
         };
         Some(BoundPvc {
+            name: PvcRef { namespace: pvc.namespace()?, name: pvc.name_any() },
             phase,
             is_of_driver: provisioner.is_some_and(|name| name == CSI_DRIVER),
             is_terminating: pvc.metadata.deletion_timestamp.is_some(),

@@ -16,8 +16,8 @@ use super::proofs::key_trials::{KeyTester, Trial};
 use super::proofs::nightly::{BackupJob, JOB};
 use super::proofs::verdicts::stored_key;
 use super::proofs::viewless::StrandedPvc;
-use super::proofs::{accepted, node_facts, note_pod_secrets, unnoted_backup_s, viewless, volume_facts};
-use super::watched::{Objects, VolumeSource, VolumeSources};
+use super::proofs::{accepted, node_facts, unnoted_backup_s, viewless, volume_facts};
+use super::watched::Objects;
 use crate::controller::lead;
 use admin::snapshots::now_s;
 use backup::{Archive, BackupError, Target};
@@ -107,14 +107,11 @@ impl ClusterSite {
             objects.jobs = Some([(JOB.to_owned(), job.clone())].into());
         }
         // After a failure they stay unknown, which the proofs say.
-        let mut sources = VolumeSources::new();
         let stranded = self.request(async |client| {
             objects.read_tenants(client.clone()).await;
-            sources = VolumeSource::read_all(client.clone()).await?;
-            objects.note_bindings(&sources);
-            StrandedPvc::find(&objects, &sources, client).await
+            StrandedPvc::find(&objects, client).await
         });
-        let stranded = if objects.pvcs.is_some() { stranded.ok() } else { None };
+        let stranded = if objects.bindings.is_some() { stranded.ok() } else { None };
         let mut tried = HashMap::new();
         while let Some(result) = answer_by(&results, keys_deadline) {
             tried.insert(result.volume, result.state);
@@ -126,12 +123,10 @@ impl ClusterSite {
             open @ (KeyState::Untried | KeyState::Unseen(_)) if is_word_enough => stored_key(volume).unwrap_or(open),
             state => state,
         };
-        let mut volumes = volume_facts(&objects, key_of);
-        note_pod_secrets(&mut volumes, &objects, &sources);
         let disks = DiskFacts {
             nightly_job: job.map(|job| job.map(|job| job.state)).map_err(Into::into),
             nodes: node_facts(&objects, &record.as_ref().map(Record::vacated).unwrap_or_default()),
-            volumes,
+            volumes: volume_facts(&objects, key_of),
             idle_scrubs: leader.and_then(|leader| leader.upkeep).map(|upkeep| upkeep.idle_scrubs).unwrap_or_default(),
         };
         let waiting = record.map(|record| record.waiting_on(&lost));

@@ -6,6 +6,7 @@
 //! | file | contents |
 //! | --- | --- |
 //! | `watched` | the nodes, volumes, PVCs and guards, as watches keep them |
+//! | `bindings` | the PVCs of each volume |
 //! | `reports` | the status of volumes, and the condition of their PVCs |
 //! | `proofs` | the evidence for the five proofs of each volume |
 //! | `labels` | what the labels of bound PVCs ask for |
@@ -16,6 +17,7 @@
 //! | `listing` | the site as a command reads it, once |
 //! | `destroyed` | the volumes of which a node that is away may still have a copy |
 
+mod bindings;
 mod destroyed;
 mod fencing;
 mod guards;

@@ -198,14 +198,12 @@ impl Round<'_> {
             uid: Some(volume.view.volume.to_string()),
             ..ObjectReference::default()
         }];
-        if let Some(name) = volume.spec.pvc_of(&volume.name)
-            && let Some(pvc) = self.objects.pvc_of(volume)
-        {
+        if let Some(pvc) = self.objects.pvc_of(volume) {
             objects.push(ObjectReference {
                 api_version: Some("v1".to_owned()),
                 kind: Some("PersistentVolumeClaim".to_owned()),
-                namespace: Some(name.namespace),
-                name: Some(name.name),
+                namespace: Some(pvc.name.namespace.clone()),
+                name: Some(pvc.name.name.clone()),
                 uid: Some(pvc.replicas.pvc_uid.clone()),
                 ..ObjectReference::default()
             });
@@ -220,11 +218,14 @@ impl Round<'_> {
 
 /// Gives the volume's PVC the condition [`PVC_CONDITION`], or takes it away.
 fn tell_pvc(round: &Round<'_>, volume: &WatchedVolume, observed: Option<&Observed>) -> Result<(), Failure> {
-    let Some(name) = volume.spec.pvc_of(&volume.name) else { return Ok(()) };
+    // The watch may not have shown the PVC yet.
+    let watched = round.objects.pvc_of(volume);
+    let Some(name) = watched.map(|pvc| pvc.name.clone()).or(volume.spec.pvc_of(&volume.name)) else { return Ok(()) };
+    let persistent_volume = watched.map_or(volume.name.name(), |pvc| &pvc.volume);
     let pvcs = Api::<PersistentVolumeClaim>::namespaced(round.client.clone(), &name.namespace);
     let Some(pvc) = request(pvcs.get_opt(&name.name))? else { return Ok(()) };
     // A later PVC may have the name.
-    if pvc.spec.unwrap_or_default().volume_name.as_deref() != Some(volume.name.name()) {
+    if pvc.spec.unwrap_or_default().volume_name.as_deref() != Some(persistent_volume) {
         return Ok(());
     }
     let conditions = pvc.status.unwrap_or_default().conditions.unwrap_or_default();

@@ -18,15 +18,15 @@ use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
 use super::Failure;
+use super::bindings::{Bindings, VolumeSource};
 use super::guards::{self, COPIES_LABEL, GUARD_LABEL};
-use super::labels::{BoundPvc, PvcPhase};
+use super::labels::BoundPvc;
 use super::proofs::nightly::{self, BackupJob};
 use crate::controller::backups::BACKUP_LABEL;
 use crate::controller::placement::{is_cordoned, is_evacuated, is_labelled, is_usable, member};
 use crate::node::heartbeat;
 use crate::notices::PAUSE;
 use health::status::site::cluster::Heartbeat;
-use keys::names::CSI_DRIVER;
 use kubernetes::Access;
 use kubernetes::name::Namespace;
 use manager::site::{self, Drain, Site, SiteVolume, Standing};
@@ -41,6 +41,7 @@ pub struct Watched {
     nodes: Cache<ClusterNode>,
     volumes: Cache<VolumeObject>,
     pvcs: Cache<BoundPvc>,
+    sources: Cache<VolumeSource>,
     guards: Cache<GuardPod>,
     budgets: Cache<Budget>,
     jobs: Cache<BackupJob>,
@@ -54,10 +55,8 @@ pub struct Objects {
     pub nodes: BTreeMap<String, Arc<ClusterNode>>,
     pub volumes: Vec<Arc<WatchedVolume>>,
     pub viewless: Vec<Arc<Viewless>>,
-    /// The PVCs by `NAMESPACE/NAME`. `None` while they are not known.
-    pub pvcs: Option<BTreeMap<String, Arc<BoundPvc>>>,
-    /// The bound PVC of each volume, as the PersistentVolumes say, both as `NAMESPACE/NAME`. Only the status reads those.
-    pub bindings: BTreeMap<String, String>,
+    /// `None` while the PVCs or the PersistentVolumes are not known.
+    pub bindings: Option<Bindings>,
     /// The CronJob of the backups by its name, if there is one. `None` while that is not known.
     pub jobs: Option<BTreeMap<String, Arc<BackupJob>>>,
     /// `None` while the namespaces are not known.
@@ -162,6 +161,7 @@ impl Watched {
             self.nodes.follow(access, Api::<Node>::all, &all),
             self.volumes.follow(access, all_volumes, &all),
             self.pvcs.follow(access, Api::<PersistentVolumeClaim>::all, &all),
+            self.sources.follow(access, Api::<PersistentVolume>::all, &all),
             self.guards.follow(access, pods, &of_guards),
             self.budgets.follow(access, budgets, &of_guards),
             self.jobs.follow(access, jobs, &of_backups),
@@ -186,7 +186,11 @@ impl Watched {
         };
         Some(Objects {
             nodes: self.nodes.objects()?,
-            pvcs: self.pvcs.objects(),
+            bindings: self
+                .pvcs
+                .objects()
+                .zip(self.sources.objects())
+                .map(|(pvcs, sources)| Bindings::new(pvcs, sources)),
             jobs: self.jobs.objects(),
             backed_up_namespaces: self.backed_up_namespaces.objects(),
             guards,
@@ -317,31 +321,11 @@ impl Cached for BackedUp {
     }
 }
 
-/// What a PersistentVolume of the driver gives a pod. The names are written as `NAMESPACE/NAME`.
-pub struct VolumeSource {
-    pub volume: String,
-    /// The Secret whose key the node gets.
-    pub secret: Option<String>,
-}
-
-impl VolumeSource {
-    /// Reads the sources of all PersistentVolumes, by the names of those.
-    pub async fn read_all(client: Client) -> Result<VolumeSources, kube::Error> {
-        list(Api::all(client)).await
-    }
-}
-
-pub type VolumeSources = BTreeMap<String, Arc<VolumeSource>>;
-
 impl Cached for VolumeSource {
     type Object = PersistentVolume;
 
     fn of(volume: &PersistentVolume) -> Option<VolumeSource> {
-        let source = volume.spec.as_ref()?.csi.as_ref().filter(|source| source.driver == CSI_DRIVER)?;
-        let secret = source.node_stage_secret_ref.as_ref();
-        let secret =
-            secret.and_then(|secret| Some(format!("{}/{}", secret.namespace.as_ref()?, secret.name.as_ref()?)));
-        Some(VolumeSource { volume: source.volume_handle.clone(), secret })
+        VolumeSource::read(volume)
     }
 }
 
@@ -451,36 +435,24 @@ impl Objects {
         self.volumes.sort_by_key(|volume| rank(volume) < best[&volume.view.volume]);
     }
 
-    /// Reads the PVCs and the namespaces once. What cannot be read stays unknown.
+    /// Reads the PVCs, their PersistentVolumes and the namespaces once. What cannot be read stays unknown.
     pub async fn read_tenants(&mut self, client: Client) {
         let (pvcs, namespaces) =
-            futures::join!(list::<BoundPvc>(Api::all(client.clone())), list::<BackedUp>(Api::all(client)));
-        self.pvcs = pvcs.ok();
+            futures::join!(list::<BoundPvc>(Api::all(client.clone())), list::<BackedUp>(Api::all(client.clone())));
+        // A PersistentVolume is made before a PVC is bound to it.
+        let sources = list::<VolumeSource>(Api::all(client)).await;
+        self.bindings = pvcs.ok().zip(sources.ok()).map(|(pvcs, sources)| Bindings::new(pvcs, sources));
         self.backed_up_namespaces = namespaces.ok();
-    }
-
-    /// Notes to which volume each bound PVC leads. The `Volume` does not name a PVC whose PersistentVolume a person has made.
-    pub fn note_bindings(&mut self, sources: &VolumeSources) {
-        let bound = self.pvcs.iter().flatten().filter(|(_, pvc)| pvc.phase == PvcPhase::Bound);
-        self.bindings =
-            bound.filter_map(|(name, pvc)| Some((sources.get(&pvc.volume)?.volume.clone(), name.clone()))).collect();
     }
 
     /// The PVC that has a volume now.
     pub fn pvc_of(&self, volume: &WatchedVolume) -> Option<&BoundPvc> {
-        self.holder_of(volume).filter(|pvc| pvc.volume == volume.name.name())
+        self.pvcs_of(volume).first().copied()
     }
 
-    /// As [`pvc_of`](Self::pvc_of), but also by a PersistentVolume that has another name than the volume.
-    pub fn holder_of(&self, volume: &WatchedVolume) -> Option<&BoundPvc> {
-        if let Some(bound) = self.bindings.get(&volume.name.to_string()) {
-            return self.pvcs.as_ref()?.get(bound).map(Arc::as_ref);
-        }
-        let name = volume.spec.pvc_of(&volume.name)?;
-        let pvc = self.pvcs.as_ref()?.get(&format!("{}/{}", name.namespace, name.name))?;
-        let noted_uid = volume.spec.pvc.as_ref().and_then(|holder| holder.uid.as_ref());
-        // A later PVC may have the name.
-        if pvc.volume == volume.name.name() || noted_uid == Some(&pvc.replicas.pvc_uid) { Some(pvc) } else { None }
+    /// All PVCs that lead to a volume, as far as they are known.
+    pub fn pvcs_of(&self, volume: &WatchedVolume) -> Vec<&BoundPvc> {
+        self.bindings.as_ref().map(|bindings| bindings.pvcs_of(volume)).unwrap_or_default()
     }
 
     /// The objects that have the view of a volume, or that have lost their view and have its id for their UID.

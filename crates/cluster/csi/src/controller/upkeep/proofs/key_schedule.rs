@@ -77,7 +77,7 @@ impl KeySchedule {
             let present = Signs {
                 place: volume.spec.key.clone(),
                 holder: volume.spec.pvc.clone(),
-                key_ready: round.objects.holder_of(volume).and_then(|pvc| pvc.key_ready.clone()),
+                key_ready: round.objects.pvc_of(volume).and_then(|pvc| pvc.key_ready.clone()),
             };
             if self.last.get(&volume.view.volume).is_none_or(|last| last.is_outdated(&present, retry_pause)) {
                 trials.extend(Trial::of(volume, &round.site, |name| round.site.nodes[name].is_silent()));

@@ -24,7 +24,7 @@ use uuid::Uuid;
 
 use super::Round;
 use super::labels::PvcPhase;
-use super::watched::{Objects, VolumeSources};
+use super::watched::Objects;
 use backup::snapshot_name::is_of_backup;
 use health::status::disks::SiteDisk;
 use health::status::disks::data::Scrubs;
@@ -100,6 +100,7 @@ pub fn volume_facts(objects: &Objects, key_of: impl Fn(&WatchedVolume) -> KeySta
     let mut all = HashMap::new();
     for volume in objects.volumes.iter().rev() {
         let is_secret_forgotten = volume.spec.pvc.as_ref().is_some_and(|holder| holder.namespace_uid.is_none());
+        let pvcs = objects.pvcs_of(volume);
         let facts = VolumeFacts {
             namespace: volume.name.namespace().to_owned(),
             name: volume.name.name().to_owned(),
@@ -107,10 +108,11 @@ pub fn volume_facts(objects: &Objects, key_of: impl Fn(&WatchedVolume) -> KeySta
             is_of_driver: volume.is_of_driver,
             is_encrypted: volume.spec.encrypted,
             is_retired: volume.spec.kept_for_snapshots,
-            is_given_up: is_secret_forgotten && objects.pvcs.is_some() && objects.holder_of(volume).is_none(),
-            is_pvc_lost: objects.holder_of(volume).is_some_and(|pvc| pvc.phase == PvcPhase::Lost),
-            is_bound: objects.holder_of(volume).is_some_and(|pvc| pvc.phase == PvcPhase::Bound && !pvc.is_terminating),
-            pod_secret: PodSecret::Own,
+            is_given_up: is_secret_forgotten && objects.bindings.is_some() && pvcs.is_empty(),
+            is_pvc_lost: pvcs.iter().any(|pvc| pvc.phase == PvcPhase::Lost),
+            is_bound: pvcs.iter().any(|pvc| pvc.phase == PvcPhase::Bound && !pvc.is_terminating),
+            own_secret: own_secret(volume),
+            pod_secret: pod_secret(objects, volume),
             key: key_of(volume),
             coverage: nightly::coverage(objects, volume),
             backed_up_s: volume.backup.and_then(|note| note.newest_s),
@@ -122,21 +124,23 @@ pub fn volume_facts(objects: &Objects, key_of: impl Fn(&WatchedVolume) -> KeySta
     all
 }
 
-/// Adds to the facts which Secret the PersistentVolume of each bound PVC names.
-pub fn note_pod_secrets(facts: &mut HashMap<Uuid, VolumeFacts>, objects: &Objects, sources: &VolumeSources) {
-    for volume in objects.volumes.iter().filter(|volume| volume.spec.encrypted) {
-        let name = volume.name.to_string();
-        let source = objects.holder_of(volume).and_then(|pvc| sources.get(&pvc.volume));
-        let Some(source) = source.filter(|source| source.volume == name) else { continue };
-        let Some(facts) = facts.get_mut(&volume.view.volume) else { continue };
-        // A volume of release 0.3 or earlier has no Secret under its own name.
-        let has_own_secret = volume.spec.pvc.is_some() && volume.name.namespace() == system_namespace().as_str();
-        facts.pod_secret = match &source.secret {
-            None => PodSecret::Absent,
-            Some(secret) if has_own_secret && *secret != name => PodSecret::Other(secret.clone()),
-            Some(_) => PodSecret::Own,
-        };
+/// The Secret that the PersistentVolume of a volume should name. A volume of release 0.3 or earlier has none under its own name.
+fn own_secret(volume: &WatchedVolume) -> Option<String> {
+    let has_one = volume.spec.pvc.is_some() && volume.name.namespace() == system_namespace().as_str();
+    has_one.then(|| volume.name.to_string())
+}
+
+/// The worst Secret among those that the PersistentVolumes of a volume's PVCs name.
+fn pod_secret(objects: &Objects, volume: &WatchedVolume) -> PodSecret {
+    let Some(bindings) = objects.bindings.as_ref().filter(|_| volume.spec.encrypted) else { return PodSecret::Own };
+    let mut worst = PodSecret::Own;
+    for source in bindings.pvcs_of(volume).into_iter().filter_map(|pvc| bindings.source_of(pvc)) {
+        let Some(secret) = &source.secret else { return PodSecret::Absent };
+        if own_secret(volume).is_some_and(|own| own != *secret) {
+            worst = PodSecret::Other(secret.clone());
+        }
     }
+    worst
 }
 
 /// When the newest snapshot for a backup was taken, unless the volume has a later note of its backups.

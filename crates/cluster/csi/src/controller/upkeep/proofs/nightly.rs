@@ -3,6 +3,7 @@
 use k8s_openapi::api::batch::v1::CronJob;
 
 use super::seconds;
+use crate::controller::upkeep::labels::BoundPvc;
 use crate::controller::upkeep::watched::Objects;
 use health::status::site::cluster::Coverage;
 use manager::operations::backup::NightlyJob;
@@ -36,20 +37,21 @@ impl BackupJob {
 /// Whether the job is meant to back a volume up.
 pub fn coverage(objects: &Objects, volume: &WatchedVolume) -> Coverage {
     let job = objects.jobs.as_ref().and_then(|jobs| jobs.get(JOB));
-    let (Some(job), Some(labelled), Some(_)) = (job, &objects.backed_up_namespaces, &objects.pvcs) else {
+    let (Some(job), Some(labelled), Some(_)) = (job, &objects.backed_up_namespaces, &objects.bindings) else {
         return Coverage::Unseen;
     };
-    let (Some(name), Some(pvc)) = (volume.spec.pvc_of(&volume.name), objects.holder_of(volume)) else {
-        return Coverage::NoPvc;
+    let of_pvc = |pvc: &BoundPvc| {
+        let leaves_out = |named: &[String], name| !named.is_empty() && !named.contains(name);
+        if pvc.is_exempt || leaves_out(&job.namespaces, &pvc.name.namespace) || leaves_out(&job.pvcs, &pvc.name.name) {
+            Coverage::Exempt
+        } else if job.namespaces.is_empty() && !labelled.contains_key(&pvc.name.namespace) {
+            Coverage::NamespaceLeftOut(pvc.name.namespace.clone())
+        } else {
+            Coverage::Since(pvc.made_s)
+        }
     };
-    let leaves_out = |named: &[String], name| !named.is_empty() && !named.contains(name);
-    if pvc.is_exempt || leaves_out(&job.namespaces, &name.namespace) || leaves_out(&job.pvcs, &name.name) {
-        Coverage::Exempt
-    } else if job.namespaces.is_empty() && !labelled.contains_key(&name.namespace) {
-        Coverage::NamespaceLeftOut(name.namespace)
-    } else {
-        Coverage::Since(pvc.made_s)
-    }
+    let all = objects.pvcs_of(volume).into_iter().map(of_pvc);
+    all.min_by_key(|coverage| !matches!(coverage, Coverage::Since(_))).unwrap_or(Coverage::NoPvc)
 }
 
 /// The values of an option among the arguments of the job's containers.

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use kube::Client;
 
 use super::super::labels::{BoundPvc, PvcPhase};
-use super::super::watched::{Objects, VolumeSources};
+use super::super::watched::Objects;
 use super::super::{Failure, Round};
 use health::status::site::cluster::ViewlessVolume;
 use kubernetes::name::system_namespace;
@@ -22,16 +22,13 @@ pub struct StrandedPvc {
 
 impl StrandedPvc {
     /// Finds all such PVCs. Only its PersistentVolume tells which `Volume` a pod would get.
-    pub async fn find(
-        objects: &Objects,
-        sources: &VolumeSources,
-        client: Client,
-    ) -> Result<Vec<StrandedPvc>, kube::Error> {
+    pub async fn find(objects: &Objects, client: Client) -> Result<Vec<StrandedPvc>, kube::Error> {
+        let Some(bindings) = &objects.bindings else { return Ok(Vec::new()) };
         let mut stranded = Vec::new();
-        for (name, pvc) in objects.pvcs.iter().flatten().filter(|(_, pvc)| !pvc.is_terminating) {
-            let volume = match (pvc.phase, sources.get(&pvc.volume)) {
-                (PvcPhase::Bound, Some(source)) => source.volume.clone(),
-                (PvcPhase::Lost, None) if pvc.is_of_driver && !has_volume(objects, pvc) => {
+        for (name, pvc) in bindings.pvcs.iter().filter(|(_, pvc)| !pvc.is_terminating) {
+            let volume = match (pvc.phase, bindings.source_of(pvc)) {
+                (PvcPhase::Bound | PvcPhase::Lost, Some(source)) => source.volume.clone(),
+                (PvcPhase::Bound | PvcPhase::Lost, None) if pvc.is_of_driver && !has_volume(objects, pvc) => {
                     format!("{}/{}", system_namespace(), pvc.volume)
                 }
                 _ => continue,
@@ -58,7 +55,7 @@ impl StrandedPvc {
 }
 
 fn has_volume(objects: &Objects, pvc: &BoundPvc) -> bool {
-    objects.volumes.iter().filter_map(|volume| objects.holder_of(volume)).any(|holder| holder.volume == pvc.volume)
+    objects.volumes.iter().flat_map(|volume| objects.pvcs_of(volume)).any(|holder| holder.name == pvc.name)
 }
 
 /// The facts for the status.

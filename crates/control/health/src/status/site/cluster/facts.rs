@@ -93,6 +93,8 @@ pub struct VolumeFacts {
     pub is_pvc_lost: bool,
     /// True if the volume's PVC is in the phase `Bound`, and is not being deleted.
     pub is_bound: bool,
+    /// The Secret that the volume's PersistentVolume should name, as `NAMESPACE/NAME`. `None` if the driver has made none.
+    pub own_secret: Option<String>,
     pub pod_secret: PodSecret,
     pub key: KeyState,
     pub coverage: Coverage,
@@ -104,6 +106,13 @@ pub struct VolumeFacts {
     pub backup_begun_s: Option<u64>,
 }
 
+impl VolumeFacts {
+    /// What a remedy calls the Secret that the volume's PersistentVolume should name.
+    pub(super) fn secret_for_pods(&self) -> String {
+        self.own_secret.clone().unwrap_or_else(|| format!("that it has had, in the namespace {}", self.namespace))
+    }
+}
+
 /// A `Volume` that has no readable view, and is not being deleted.
 #[derive(Clone)]
 pub struct ViewlessVolume {
@@ -113,7 +122,7 @@ pub struct ViewlessVolume {
     pub loss: Option<String>,
 }
 
-/// The Secret from which a volume's PersistentVolume takes the key. Only the status reads that.
+/// The Secret from which a volume's PersistentVolume takes the key.
 #[derive(Clone)]
 pub enum PodSecret {
     /// The volume's own, as far as is known.

@@ -35,7 +35,7 @@ pub(super) fn prove(disk: SiteDisk<'_>, volume: &VolumeFacts) -> Proof {
 
 /// Finds a PersistentVolume that does not give a pod the key which was tried.
 pub(super) fn judge_pod_secret(volume: &VolumeFacts) -> Option<Problem> {
-    let own = format!("{}/{}", volume.namespace, volume.name);
+    let own = volume.secret_for_pods();
     match &volume.pod_secret {
         PodSecret::Own => None,
         PodSecret::Absent => Some(Problem::PodSecretMissing { own }),

@@ -11,8 +11,8 @@ use model::{ClaimKind, NodeName};
 use upkeep::{Condition, Outlook};
 
 pub(super) fn prove(disk: SiteDisk<'_>, volume: &VolumeFacts, facts: &DiskFacts) -> Proof {
-    let lost_pvc =
-        volume.is_pvc_lost.then(|| Problem::PvcLost { handle: format!("{}/{}", volume.namespace, volume.name) });
+    let handle = format!("{}/{}", volume.namespace, volume.name);
+    let lost_pvc = volume.is_pvc_lost.then(|| Problem::PvcLost { handle, own: volume.secret_for_pods() });
     if disk.view.is_kept || volume.is_retired {
         // Without a bound PVC, the revival would have the volume's key shredded.
         let bound_pvc = volume.is_bound.then(|| Problem::PvcOnDeletedVolume { remedy: revival(disk, volume) });

@@ -44,6 +44,7 @@ fn sound_volume() -> VolumeFacts {
         is_given_up: false,
         is_pvc_lost: false,
         is_bound: false,
+        own_secret: Some("sealblk-system/pvc-1".to_owned()),
         pod_secret: super::PodSecret::Own,
         key: KeyState::Fits,
         coverage: Coverage::Exempt,
@@ -81,6 +82,13 @@ fn key_is_well_only_if_it_was_tried_or_a_user_keeps_it_elsewhere() {
 fn lost_pvc_fails_and_ended_backups_are_a_warning() {
     assert_eq!(unproven(|_, volume| volume.is_pvc_lost = true), "served failed pvc-lost");
     assert_eq!(unproven(|_, volume| volume.backed_up_s = Some(1)), "backup warning backup-job-gone");
+}
+
+#[test]
+fn persistent_volume_needs_a_secret_and_another_one_is_a_warning() {
+    let with = |secret| unproven(|_, volume| volume.pod_secret = secret);
+    assert_eq!(with(PodSecret::Absent), "key failed pod-secret-missing");
+    assert_eq!(with(PodSecret::Other("vms/key".to_owned())), "key warning pod-secret-untried");
 }
 
 #[test]

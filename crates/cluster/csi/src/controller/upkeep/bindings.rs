@@ -1,0 +1,82 @@
+//! Finds the PVCs of each volume.
+//!
+//! A person may have made a PersistentVolume with any name, for any `Volume`. So the handle in the PersistentVolume
+//! counts. The PVC that a `Volume` names counts only while no handle says otherwise.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::PersistentVolume;
+
+use super::labels::{BoundPvc, PvcPhase};
+use keys::names::CSI_DRIVER;
+use view_store::kubernetes::WatchedVolume;
+
+/// The PVCs of a cluster, and the PersistentVolumes that lead from them to volumes.
+#[derive(Clone)]
+pub struct Bindings {
+    /// The PVCs by `NAMESPACE/NAME`.
+    pub pvcs: BTreeMap<String, Arc<BoundPvc>>,
+    /// The PersistentVolumes by their names.
+    sources: BTreeMap<String, Arc<VolumeSource>>,
+    /// The PVCs that are not pending, by the handles of their PersistentVolumes.
+    by_handle: HashMap<String, Vec<Arc<BoundPvc>>>,
+}
+
+/// What a PersistentVolume of the driver gives a pod. The names are written as `NAMESPACE/NAME`.
+pub struct VolumeSource {
+    pub volume: String,
+    /// The Secret whose key the node gets.
+    pub secret: Option<String>,
+}
+
+impl VolumeSource {
+    /// `None` for a PersistentVolume of another driver.
+    pub fn read(volume: &PersistentVolume) -> Option<VolumeSource> {
+        let source = volume.spec.as_ref()?.csi.as_ref().filter(|source| source.driver == CSI_DRIVER)?;
+        let secret = source.node_stage_secret_ref.as_ref();
+        let secret =
+            secret.and_then(|secret| Some(format!("{}/{}", secret.namespace.as_ref()?, secret.name.as_ref()?)));
+        Some(VolumeSource { volume: source.volume_handle.clone(), secret })
+    }
+}
+
+impl Bindings {
+    pub fn new(pvcs: BTreeMap<String, Arc<BoundPvc>>, sources: BTreeMap<String, Arc<VolumeSource>>) -> Bindings {
+        let mut by_handle: HashMap<_, Vec<_>> = HashMap::new();
+        for pvc in pvcs.values().filter(|pvc| pvc.phase != PvcPhase::Pending) {
+            if let Some(source) = sources.get(&pvc.volume) {
+                by_handle.entry(source.volume.clone()).or_default().push(pvc.clone());
+            }
+        }
+        Bindings { pvcs, sources, by_handle }
+    }
+
+    /// The PersistentVolume of a PVC, if it exists and is the driver's.
+    pub fn source_of(&self, pvc: &BoundPvc) -> Option<&VolumeSource> {
+        self.sources.get(&pvc.volume).map(Arc::as_ref)
+    }
+
+    /// All PVCs of a volume. The bound ones come first, and among those the one that the `Volume` names.
+    pub fn pvcs_of(&self, volume: &WatchedVolume) -> Vec<&BoundPvc> {
+        let by_handle = self.by_handle.get(&volume.name.to_string());
+        let mut pvcs: Vec<&BoundPvc> = self.noted_pvc(volume).into_iter().collect();
+        let noted = pvcs.first().map(|pvc| &pvc.name);
+        pvcs.extend(by_handle.into_iter().flatten().map(Arc::as_ref).filter(|pvc| Some(&pvc.name) != noted));
+        pvcs.sort_by_key(|pvc| pvc.phase != PvcPhase::Bound);
+        pvcs
+    }
+
+    /// The PVC that a `Volume` names, unless that PVC is for another volume.
+    fn noted_pvc(&self, volume: &WatchedVolume) -> Option<&BoundPvc> {
+        let name = volume.spec.pvc_of(&volume.name)?;
+        let pvc = self.pvcs.get(&format!("{}/{}", name.namespace, name.name))?;
+        let noted_uid = volume.spec.pvc.as_ref().and_then(|holder| holder.uid.as_ref());
+        let is_for_volume = match self.source_of(pvc) {
+            Some(source) => source.volume == volume.name.to_string(),
+            // A later PVC may have the name.
+            None => pvc.volume == volume.name.name() || noted_uid == Some(&pvc.replicas.pvc_uid),
+        };
+        is_for_volume.then_some(pvc)
+    }
+}
