@@ -71,7 +71,7 @@ pub fn for_people(integrity: &Integrity) -> String {
         if integrity.lost.len() > PLACES_MAX {
             let _ = writeln!(text, "              --json shows {} more places", integrity.lost.len() - PLACES_MAX);
         }
-        if integrity.sums && integrity.copies.is_empty() && integrity.lost_blocks >= MANY_BLOCKS {
+        if integrity.sums && integrity.copies.len() < 2 && integrity.lost_blocks >= MANY_BLOCKS {
             text += "              If a rollback or another host has written the disk: sealblk disk set DISK --checksums off\n";
         }
     } else if integrity.unrepaired_bytes > 0 {

@@ -186,6 +186,17 @@ impl RegionTableFile {
         self.header.checkpoint
     }
 
+    /// Whether another program has written over the file since the last change of the header, as in a restore of files.
+    /// The next change of the header would hide that. A header that is damaged or unreadable shows nothing.
+    pub fn is_overwritten(&self) -> bool {
+        let place = HEADER_PLACES[(self.header.generation % 2) as usize];
+        let mut block = [0; BLOCK_BYTES];
+        if self.has_failed || self.medium.read(&mut block, offset_of(place)).is_err() {
+            return false;
+        }
+        matches!(TableHeader::from_block(&block, place), Ok(Some(found)) if found.generation != self.header.generation)
+    }
+
     /// Sets the checkpoint and some rows with a single sync. After a crash, either change may have arrived without the
     /// other.
     ///

@@ -2,9 +2,11 @@
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
+use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use disk_format::RegionTableFile;
 use manager::operations::backup::edition;
 use rustix::process::Signal;
 use serde_json::Value;
@@ -68,6 +70,57 @@ fn reboot_moves_nothing_and_an_emptied_node_gets_its_copy_again() {
     assert_equal(&site.copy(0, &disk), [site.copy(1, &disk)]);
     assert!(!site.copy(3, &disk).exists());
     site.assert_has(COMPUTE, &disk, "", &pattern(2, MIB));
+}
+
+#[test]
+fn open_copy_whose_old_files_are_put_back_gets_the_newer_data_again() {
+    let site = start("");
+    (0..4).for_each(|host| site.enter(host));
+    let disk = site.create_with("vm", &pattern(1, MIB));
+    let mut service = site.serve(0, &disk);
+    let mut guest = Guest::connect(&service.socket);
+    let shell = |line: &str, host| {
+        let mut command = Command::new("sh");
+        succeed(
+            command
+                .args(["-ec", line])
+                .env("COPY", site.copy(host, &disk))
+                .env("OLD", site.copy(host, &disk).with_file_name("../old")),
+        );
+    };
+    let data_of = |host| fs::read(site.copy(host, &disk).join("data")).unwrap_or_default();
+    let go_on = |guest: &mut Guest, host, seed| {
+        shell("rm -rf $OLD; cp -a $COPY $OLD", host);
+        let checkpoint =
+            || RegionTableFile::peek_checkpoint(&site.copy(host, &disk), disk.id.parse().unwrap()).unwrap().unwrap();
+        let before = checkpoint();
+        wait_until("later checkpoints", || {
+            guest.write(0, &pattern(seed, MIB));
+            guest.flush();
+            let written_at = checkpoint();
+            wait_until("the next checkpoint", || checkpoint() > written_at);
+            checkpoint() > before + 1
+        });
+    };
+    let await_repair = |host| {
+        wait_until("the newer data", || data_of(host) == data_of(2));
+        site.await_all_on([0, 1, 2]);
+    };
+
+    // In place: first the copy of a replica, and then the one in the writer's own process.
+    for (host, seed) in [(1, 2), (0, 3)] {
+        go_on(&mut guest, host, seed);
+        shell("cp -a $OLD/. $COPY", host);
+        await_repair(host);
+        assert_reads(&mut guest, &pattern(seed, MIB));
+    }
+    // A replica keeps its copy open for a while after the writer has ended, and each attempt of a repair prolongs that.
+    go_on(&mut guest, 1, 4);
+    drop(guest);
+    service.process.signal(Signal::TERM);
+    assert!(service.process.await_end().success());
+    shell("mv $COPY $OLD.away; mv $OLD $COPY", 1);
+    await_repair(1);
 }
 
 /// Open files outlast their folder, so the writer's sessions show no fault.

@@ -55,6 +55,12 @@ pub enum CopyError {
         /// The view of the record; 0 for none.
         recorded: ViewNumber,
     },
+    /// Another program has written over the files of the open copy.
+    #[error("another program has written over the files in {}: the copy is opened again", .dir.display())]
+    Overwritten {
+        /// The folder.
+        dir: PathBuf,
+    },
     /// The data file cannot be used.
     #[error("cannot use {}: {source}: check the disk, and the limits of this process", .path.display())]
     Data {

@@ -294,6 +294,9 @@ impl OpenCopy {
     ) -> Result<(), PersistError> {
         let rows: Vec<(u32, u64)> = rows.iter().map(|(region, row)| (region.0, row.to_bits())).collect();
         let mut table = lock(&self.table);
+        if checkpoint.is_some() || view.is_some() {
+            self.check_not_restored(&table, view.is_some())?;
+        }
         // The same checkpoint again comes from a probe or a resync, so the volume is about to depend on this copy.
         let is_repeated = checkpoint == Some(Checkpoint(table.checkpoint()));
         if let Some(checkpoint) = checkpoint {
@@ -320,6 +323,21 @@ impl OpenCopy {
         if is_repeated {
             self.check_paths()?;
             self.check_reads()?;
+        }
+        Ok(())
+    }
+
+    /// Fails if files of an earlier time have taken the place of the copy's. Its next opening then shows how old they are.
+    fn check_not_restored(&self, table: &RegionTableFile, records_view: bool) -> Result<(), PersistError> {
+        if table.is_overwritten() {
+            return Err(CopyError::Overwritten { dir: self.dir().to_owned() }.into());
+        }
+        // A view is recorded by its path, and would land among the other files.
+        if records_view
+            && matches!(self.store.check_identity(), Err(StoreError::Replaced { .. }))
+            && let Err(error @ PersistError::Final(_)) = self.check_paths()
+        {
+            return Err(error);
         }
         Ok(())
     }
@@ -357,12 +375,14 @@ impl OpenCopy {
         self.has_missed_file.load(Ordering::Relaxed)
     }
 
-    /// Whether a file of the copy is missing, cut or replaced. This changes nothing, and only a probe gives the copy up.
+    /// Whether a file of the copy is missing, cut, replaced or written over. This changes nothing, and only a probe gives the copy up.
     pub fn has_unlinked_files(&self) -> bool {
         let list = self.layer_list();
         let has_failed = self.store.check_paths_of_copy(&list, self.extent_bytes()).is_err();
         // A snapshot or a merge may have changed the files meanwhile.
         (has_failed && self.layer_list() == list)
+            // A change of the table may hang, and checks this itself.
+            || self.table.try_lock().is_ok_and(|table| table.is_overwritten())
             || self.stack.get().is_some_and(|served| served.stack().has_unlinked_layer())
     }
 

@@ -309,6 +309,27 @@ fn views_and_rows_survive_reopening() {
 }
 
 #[test]
+fn table_that_is_put_back_in_place_gets_no_newer_header() {
+    for changes in 1..4 {
+        let fixture = Fixture::new(None);
+        let copy = fixture.open(EngineKind::Inline);
+        copy.persist(&[], Some(Checkpoint(1)), Some(&fixture.view(4))).unwrap();
+        let file = fixture.dir.join(disk_format::REGIONS_FILE);
+        let old = std::fs::read(&file).unwrap();
+        for checkpoint in 2..2 + changes {
+            copy.persist(&[], Some(Checkpoint(checkpoint)), None).unwrap();
+            assert!(!copy.has_unlinked_files());
+        }
+        std::fs::write(&file, old).unwrap();
+        assert!(copy.has_unlinked_files());
+        assert!(matches!(copy.persist(&[], Some(Checkpoint(9)), None), Err(PersistError::Final(_))));
+        assert!(matches!(copy.persist(&[], None, Some(&fixture.view(5))), Err(PersistError::Final(_))));
+        drop(copy);
+        assert_eq!(fixture.open(EngineKind::Inline).replica().welcome().checkpoint, Checkpoint(1));
+    }
+}
+
+#[test]
 fn view_recorded_before_crash_is_accepted_on_open() {
     let fixture = Fixture::new(None);
     let rows = [

@@ -146,6 +146,7 @@ impl Denied {
             }
             Self::Copy(CopyError::Table(_) | CopyError::Snapshots(_)) => RefusalCode::Damaged,
             Self::Copy(CopyError::Holder(_) | CopyError::Rows { .. } | CopyError::Data { .. }) => RefusalCode::Internal,
+            Self::Copy(CopyError::Overwritten { .. }) => RefusalCode::Busy,
             Self::Replica(replica::Refusal::Superseded(_)) => RefusalCode::Superseded,
             Self::Replica(replica::Refusal::NotTheWriter(_)) => RefusalCode::OtherWriter,
             // The same writer, by a newer session of its own, goes on.
