@@ -78,7 +78,7 @@ impl ListedCluster {
         match *self {}
     }
 
-    pub fn facts(&self, _: Arc<Configs>, _: Question) -> ClusterFacts {
+    pub fn facts(&mut self, _: Arc<Configs>, _: Question) -> ClusterFacts {
         match *self {}
     }
 

@@ -95,6 +95,7 @@ fn volume_is_not_well_without_its_view_or_the_node_of_its_writer() {
     let patch = json!({"status": {"phase": "Bound"}}).to_string();
     cluster.kubectl(&["-n", namespace, "patch", "pvc/gone", "--subresource=status", "--type=merge", "-p", &patch]);
     await_status(fixture, "gone: its PVC is bound, and its Volume is gone");
+    pvc_of_other_storage_is_not_judged(fixture);
 
     // A Volume under another name is of no use to the PersistentVolume, although it names the PVC.
     let uid = &cluster.get(namespace, "pvc/gone")["metadata"]["uid"];
@@ -136,7 +137,7 @@ fn pvc_that_is_applied_again_keeps_its_deleted_volume_and_needs_its_secret() {
     set_phase("Bound");
     patch("pv/restored", &["--subresource=status"], json!({"status": {"phase": "Bound"}}));
     await_status(fixture, "its PersistentVolume names no Secret");
-    await_status(fixture, "its PVC is bound to a deleted volume");
+    await_status(fixture, &format!("{namespace}/disk: its PVC is bound to a deleted volume"));
     await_proof(cluster, "pvc-1", "KeyProven", "False PodSecretMissing");
     let by_pvc = in_tools(fixture, "disk", &["status", &format!("{namespace}/disk")]).output().unwrap();
     assert!(String::from_utf8_lossy(&by_pvc.stdout).contains("bound to a deleted volume"), "{by_pvc:?}");
@@ -147,16 +148,43 @@ fn pvc_that_is_applied_again_keeps_its_deleted_volume_and_needs_its_secret() {
     await_proof(cluster, "pvc-1", "ServedProven", "False PvcOnDeletedVolume");
     let request = DeleteSnapshotRequest { snapshot_id: format!("{id}@monday"), ..Default::default() };
     let refusal = fixture.controller().call::<()>("Controller/DeleteSnapshot", &request).unwrap_err();
-    assert!(format!("{refusal:?}").contains("a PVC is bound to it again"), "{refusal:?}");
+    assert!(format!("{refusal:?}").contains("names it again"), "{refusal:?}");
 
     patch("volumes.sealblk.io/pvc-1", &["-n", SYSTEM], json!({"spec": {"keptForSnapshots": false}}));
     await_proof(cluster, "pvc-1", "ServedProven", "True Unneeded");
     fixture.controller().succeed::<()>("Controller/DeleteSnapshot", &request);
-    // As when the first PersistentVolume of the volume is reclaimed.
     let request = DeleteVolumeRequest { volume_id: id.clone(), secrets: fixture.secrets.clone() };
     let refusal = fixture.controller().call::<()>("Controller/DeleteVolume", &request).unwrap_err();
-    assert!(format!("{refusal:?}").contains("by the PersistentVolume restored"), "{refusal:?}");
+    assert!(format!("{refusal:?}").contains("the PersistentVolume restored needs it"), "{refusal:?}");
+
+    // The first PersistentVolume of the volume is reclaimed, while the second one is retained.
+    cluster.create(&json!({
+        "apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "pvc-1"},
+        "spec": {
+            "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "64Mi"}, "persistentVolumeReclaimPolicy": "Delete",
+            "csi": {"driver": "csi.sealblk.io", "volumeHandle": id},
+        },
+    }));
+    for volume in ["pv/pvc-1", "pv/restored"] {
+        patch(volume, &["--subresource=status"], json!({"status": {"phase": "Released"}}));
+    }
+    fixture.controller().succeed::<()>("Controller/DeleteVolume", &request);
     await_proof(cluster, "pvc-1", "CopiesProven", "True Proven");
+}
+
+/// A PVC keeps the name of the driver in an annotation when it is moved to other storage.
+fn pvc_of_other_storage_is_not_judged(fixture: &Fixture) {
+    let (cluster, namespace) = (&fixture.cluster.cluster, &fixture.cluster.namespace);
+    let annotations = json!({"volume.kubernetes.io/storage-provisioner": "csi.sealblk.io"});
+    cluster.create(&json!({
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim",
+        "metadata": {"namespace": namespace, "name": "moved", "annotations": annotations},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "64Mi"}}, "volumeName": "nfs"},
+    }));
+    let patch = json!({"status": {"phase": "Bound"}}).to_string();
+    cluster.kubectl(&["-n", namespace, "patch", "pvc/moved", "--subresource=status", "--type=merge", "-p", &patch]);
+    let said = String::from_utf8(in_tools(fixture, "status", &[]).output().unwrap().stdout).unwrap();
+    assert!(said.contains("/gone: ") && !said.contains("/moved: "), "{said}");
 }
 
 fn set_view(cluster: &Cluster, volume: &str, view: &Value) {

@@ -43,7 +43,7 @@ impl ListedCluster {
         Ok(self.0.find_stale_views(site).map_err(CommandError::Site)?)
     }
 
-    pub fn facts(&self, configs: Arc<Configs>, question: Question) -> ClusterFacts {
+    pub fn facts(&mut self, configs: Arc<Configs>, question: Question) -> ClusterFacts {
         self.0.facts(configs, question)
     }
 

@@ -27,10 +27,8 @@ impl ControllerService {
     pub fn delete_volume(&self, request: DeleteVolumeRequest) -> Result<DeleteVolumeResponse, Status> {
         let Some(name) = volume_name(&request.volume_id)? else { return Ok(DeleteVolumeResponse {}) };
         let _turn = self.await_turn(&name)?;
-        if let Some(bound) = self.bound_persistent_volume(&name)? {
-            return Err(Status::failed_precondition(format!(
-                "volume {name} stays while a PVC is bound to it by the PersistentVolume {bound}"
-            )));
+        if self.passes_to_other_owner(&name)? {
+            return Ok(DeleteVolumeResponse {});
         }
         self.fills.stop(&name)?;
         let Some(found) = in_cluster(&name, &self.cluster).find().map_err(of_store)? else {
@@ -88,7 +86,7 @@ impl ControllerService {
         if found.spec.kept_for_snapshots && self.is_claimed_again(&id.volume, &found.spec)? {
             let volume = &id.volume;
             return Err(Status::failed_precondition(format!(
-                "volume {volume} is deleted, and a PVC is bound to it again: see `sealblk status`"
+                "volume {volume} is deleted, and a PVC or a PersistentVolume names it again: see `sealblk status`"
             )));
         }
         let call = Call::new(self, began);
@@ -101,13 +99,22 @@ impl ControllerService {
         Ok(())
     }
 
-    /// The name of a bound PersistentVolume that stands for a volume. A restore may have added one beside the first.
-    fn bound_persistent_volume(&self, name: &VolumeName) -> Result<Option<String>, Status> {
-        let is_bound = |found: &PersistentVolume| {
-            found.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound")
-        };
+    /// Whether a volume stays because a restore has given it a second PersistentVolume, which is not being reclaimed.
+    ///
+    /// The call for the first one then succeeds. After a refusal it would be repeated, and would get through as soon as a person
+    /// makes the second one anew.
+    fn passes_to_other_owner(&self, name: &VolumeName) -> Result<bool, Status> {
         let all = persistent_volumes_of(&self.cluster.access, name)?;
-        Ok(all.into_iter().find(is_bound).map(|bound| bound.name_any()))
+        let Some(owner) = all.iter().find(|found| !is_reclaimed(found)).map(ResourceExt::name_any) else {
+            return Ok(false);
+        };
+        if !all.iter().any(is_reclaimed) {
+            return Err(Status::failed_precondition(format!(
+                "volume {name} stays, as the PersistentVolume {owner} needs it"
+            )));
+        }
+        log::warn!("volume {name} is not deleted, as the PersistentVolume {owner} needs it, too");
+        Ok(true)
     }
 
     /// Whether a deleted volume has a PVC again. That PVC may still lack its PersistentVolume.
@@ -119,7 +126,7 @@ impl ControllerService {
         {
             return Ok(true);
         }
-        Ok(self.bound_persistent_volume(name)?.is_some())
+        Ok(persistent_volumes_of(&self.cluster.access, name)?.iter().any(|found| !is_reclaimed(found)))
     }
 
     /// Deletes the Secret with the key of a volume that does not exist.
@@ -142,6 +149,14 @@ impl ControllerService {
             Err(error) => Err(failure(name, error, true)),
         }
     }
+}
+
+/// Whether Kubernetes wants the volume of a PersistentVolume deleted.
+fn is_reclaimed(volume: &PersistentVolume) -> bool {
+    let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
+    let policy = volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
+    let is_given_up = matches!(phase, Some("Released" | "Failed")) || volume.metadata.deletion_timestamp.is_some();
+    is_given_up && phase != Some("Bound") && policy == Some("Delete")
 }
 
 /// One call of the controller, as the manager needs it.

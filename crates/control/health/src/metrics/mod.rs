@@ -38,7 +38,7 @@ pub use findings::{Finding, StatusSummary};
 use manager::operations::backup::ScheduledDisk;
 pub use snapshots::StoredSnapshots;
 
-/// The type of [`text`]'s output.
+/// The type of [`text()`]'s output.
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// Formats all metrics of a host.

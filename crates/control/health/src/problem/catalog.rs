@@ -500,6 +500,10 @@ problems! {
     PodSecretUntried { secret: String, own: String } => Warning,
         "its pods get the key in the Secret {secret}, which is not the one that was tried",
         "if pods cannot mount it, set the PersistentVolume to Retain, and make it anew with the nodeStageSecretRef {own}";
+    /// Two PersistentVolumes have the handle of one volume, and each has a bound PVC.
+    PvcTwice { pvc: String } => Warning,
+        "the PVC {pvc} has the same volume, so only one of them can be used at a time, and a backup may have either name",
+        "delete one of the PVCs; the volume stays for the other";
     /// Two `Volume`s have a list of the same copies, as after a restore under another name.
     VolumeTwice { one: String, other: String } => NotServed,
         "the Volumes {one} and {other} both name its copies, so deleting either may delete its data",

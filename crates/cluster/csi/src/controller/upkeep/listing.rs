@@ -11,7 +11,6 @@ use kube::{Api, Client};
 use uuid::Uuid;
 
 use super::fencing::record::{self, Record};
-use super::label_of;
 use super::proofs::key_trials::{KeyTester, Trial};
 use super::proofs::nightly::{BackupJob, JOB};
 use super::proofs::verdicts::stored_key;
@@ -87,7 +86,7 @@ impl ClusterSite {
     /// Reads what the status needs beside the nodes and views of the last [`read`](Self::read).
     ///
     /// Keys are tried as the time allows. For most that a working controller has found to fit, its word counts.
-    pub fn facts(&self, configs: Arc<Configs>, question: Question) -> ClusterFacts {
+    pub fn facts(&mut self, configs: Arc<Configs>, question: Question) -> ClusterFacts {
         let controller = self.request_one(lead::read_facts, SiteError::Lease);
         let leader = controller.as_ref().ok().and_then(Option::as_ref);
         let has_conditions = leader.is_some_and(ControllerFacts::keeps_conditions);
@@ -111,6 +110,7 @@ impl ClusterSite {
             objects.read_tenants(client.clone()).await;
             StrandedPvc::find(&objects, client).await
         });
+        self.objects.bindings.clone_from(&objects.bindings);
         let stranded = if objects.bindings.is_some() { stranded.ok() } else { None };
         let mut tried = HashMap::new();
         while let Some(result) = answer_by(&results, keys_deadline) {
@@ -234,7 +234,7 @@ impl ClusterSite {
 
     /// What people call a volume of the site.
     pub fn label(&self, volume: Uuid) -> VolumeLabel {
-        label_of(&self.volumes[&volume])
+        self.objects.label_of(&self.volumes[&volume])
     }
 }
 

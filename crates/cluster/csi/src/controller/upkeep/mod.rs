@@ -223,12 +223,8 @@ impl Rounds {
 
 impl Round<'_> {
     fn label(&self, view: &View) -> VolumeLabel {
-        label_of(self.volumes[&view.volume])
+        self.objects.label_of(self.volumes[&view.volume])
     }
-}
-
-fn label_of(volume: &WatchedVolume) -> VolumeLabel {
-    VolumeLabel { name: volume.name.to_string(), pvc: volume.spec.pvc_of(&volume.name) }
 }
 
 /// Runs a request to the API server, and gives it up after a while.

@@ -33,6 +33,7 @@ use manager::site::{self, Drain, Site, SiteVolume, Standing};
 use model::{NewMember, NodeName, ViewNumber};
 use process::locks::{lock, unpoisoned};
 use process::log_limit::LogLimit;
+use upkeep::VolumeLabel;
 use view_store::kubernetes::{Viewless, VolumeName, WatchedVolume};
 
 /// The objects that upkeep watches.
@@ -448,6 +449,12 @@ impl Objects {
     /// The PVC that has a volume now.
     pub fn pvc_of(&self, volume: &WatchedVolume) -> Option<&BoundPvc> {
         self.pvcs_of(volume).first().copied()
+    }
+
+    /// What people call a volume. Without a PVC, it keeps the name of its last one.
+    pub fn label_of(&self, volume: &WatchedVolume) -> VolumeLabel {
+        let present = self.pvc_of(volume).map(|pvc| pvc.name.clone());
+        VolumeLabel { name: volume.name.to_string(), pvc: present.or_else(|| volume.spec.pvc_of(&volume.name)) }
     }
 
     /// All PVCs that lead to a volume, as far as they are known.

@@ -23,7 +23,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use uuid::Uuid;
 
 use super::Round;
-use super::labels::PvcPhase;
+use super::labels::{BoundPvc, PvcPhase};
 use super::watched::Objects;
 use backup::snapshot_name::is_of_backup;
 use health::status::disks::SiteDisk;
@@ -101,6 +101,9 @@ pub fn volume_facts(objects: &Objects, key_of: impl Fn(&WatchedVolume) -> KeySta
     for volume in objects.volumes.iter().rev() {
         let is_secret_forgotten = volume.spec.pvc.as_ref().is_some_and(|holder| holder.namespace_uid.is_none());
         let pvcs = objects.pvcs_of(volume);
+        let bound: Vec<_> = pvcs.iter().filter(|pvc| pvc.phase == PvcPhase::Bound && !pvc.is_terminating).collect();
+        // A PersistentVolume that is given to another PVC leaves the first one lost.
+        let has_successor = |lost: &BoundPvc| bound.iter().any(|pvc| pvc.volume == lost.volume);
         let facts = VolumeFacts {
             namespace: volume.name.namespace().to_owned(),
             name: volume.name.name().to_owned(),
@@ -109,8 +112,12 @@ pub fn volume_facts(objects: &Objects, key_of: impl Fn(&WatchedVolume) -> KeySta
             is_encrypted: volume.spec.encrypted,
             is_retired: volume.spec.kept_for_snapshots,
             is_given_up: is_secret_forgotten && objects.bindings.is_some() && pvcs.is_empty(),
-            is_pvc_lost: pvcs.iter().any(|pvc| pvc.phase == PvcPhase::Lost),
-            is_bound: pvcs.iter().any(|pvc| pvc.phase == PvcPhase::Bound && !pvc.is_terminating),
+            is_pvc_lost: pvcs.iter().any(|pvc| pvc.phase == PvcPhase::Lost && !has_successor(pvc)),
+            is_bound: !bound.is_empty(),
+            second_pvc: bound
+                .iter()
+                .find(|pvc| pvc.volume != bound[0].volume)
+                .map(|pvc| format!("{}/{}", pvc.name.namespace, pvc.name.name)),
             own_secret: own_secret(volume),
             pod_secret: pod_secret(objects, volume),
             key: key_of(volume),

@@ -28,7 +28,7 @@ impl StrandedPvc {
         for (name, pvc) in bindings.pvcs.iter().filter(|(_, pvc)| !pvc.is_terminating) {
             let volume = match (pvc.phase, bindings.source_of(pvc)) {
                 (PvcPhase::Bound | PvcPhase::Lost, Some(source)) => source.volume.clone(),
-                (PvcPhase::Bound | PvcPhase::Lost, None) if pvc.is_of_driver && !has_volume(objects, pvc) => {
+                (PvcPhase::Lost, None) if pvc.is_of_driver && !has_volume(objects, pvc) => {
                     format!("{}/{}", system_namespace(), pvc.volume)
                 }
                 _ => continue,

@@ -93,6 +93,8 @@ pub struct VolumeFacts {
     pub is_pvc_lost: bool,
     /// True if the volume's PVC is in the phase `Bound`, and is not being deleted.
     pub is_bound: bool,
+    /// A further such PVC, with a PersistentVolume of its own, as `NAMESPACE/NAME`.
+    pub second_pvc: Option<String>,
     /// The Secret that the volume's PersistentVolume should name, as `NAMESPACE/NAME`. `None` if the driver has made none.
     pub own_secret: Option<String>,
     pub pod_secret: PodSecret,

@@ -41,7 +41,7 @@ pub(super) fn prove(disk: SiteDisk<'_>, volume: &VolumeFacts, facts: &DiskFacts)
     if let Some(name) = server(disk).filter(|name| volume.is_of_driver && node_of(name).is_none()) {
         proof.add(Problem::WriterWithoutNode { node: name.clone() });
     }
-    proof = proof.and(lost_pvc);
+    proof = proof.and(lost_pvc).and(volume.second_pvc.clone().map(|pvc| Problem::PvcTwice { pvc }));
     if disk.health.outlook == Some(Outlook::StaleView) {
         proof.add(Proof::failed("its list of copies is outdated"));
     }

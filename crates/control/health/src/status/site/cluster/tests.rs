@@ -44,6 +44,7 @@ fn sound_volume() -> VolumeFacts {
         is_given_up: false,
         is_pvc_lost: false,
         is_bound: false,
+        second_pvc: None,
         own_secret: Some("sealblk-system/pvc-1".to_owned()),
         pod_secret: super::PodSecret::Own,
         key: KeyState::Fits,
@@ -81,6 +82,7 @@ fn key_is_well_only_if_it_was_tried_or_a_user_keeps_it_elsewhere() {
 #[test]
 fn lost_pvc_fails_and_ended_backups_are_a_warning() {
     assert_eq!(unproven(|_, volume| volume.is_pvc_lost = true), "served failed pvc-lost");
+    assert_eq!(unproven(|_, volume| volume.second_pvc = Some("vms/other".to_owned())), "served warning pvc-twice");
     assert_eq!(unproven(|_, volume| volume.backed_up_s = Some(1)), "backup warning backup-job-gone");
 }
 
