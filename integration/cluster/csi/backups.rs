@@ -166,6 +166,7 @@ fn back_up_first_cluster() -> Saved {
     assert!(!platform.cluster.exists(SYSTEM, &object));
     backups_of_deleted_volume_expire(&site, &vms);
     lost_backup_is_not_proven(&site, &vms, &files);
+    each_of_two_pvcs_of_a_volume_keeps_its_new_backup(&site, &vms, &files);
     drop(site);
     Saved { folder, namespace: vms, first_of_disk }
 }
@@ -186,6 +187,23 @@ fn backup_is_proven_while_it_is_fresh_and_scheduled(platform: &Platform<'_>, vms
     cluster.kubectl(&["label", "namespace", vms, "sealblk.io/backup-"]);
     await_proof(cluster, &disk.name, "BackupProven", "True BackupsEnded");
     cluster.kubectl(&["label", "namespace", vms, "sealblk.io/backup=true"]);
+}
+
+fn each_of_two_pvcs_of_a_volume_keeps_its_new_backup(site: &Site<'_>, vms: &str, files: &Volume) {
+    let cluster = site.platform.cluster;
+    let mut spec = cluster.get("", &format!("pv/{}", files.name))["spec"].clone();
+    spec["claimRef"] = json!({"namespace": vms, "name": "twin"});
+    cluster
+        .create(&json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "twin"}, "spec": spec}));
+    let mut spec = cluster.get(vms, "pvc/files")["spec"].clone();
+    spec["volumeName"] = json!("twin");
+    site.platform.claim((vms, "twin"), &Value::Null, &spec);
+    await_proof(cluster, &files.name, "ServedProven", "True PvcTwice");
+
+    let target = TempDir::new().unwrap();
+    let job = format!("pvcs {} --namespace {vms} --pvc files --pvc twin --keep-daily 7", target.path().display());
+    let said = printed(&succeed(&mut site.backup(&job)));
+    assert!(said.contains("keeps 2 of 2 backups"), "{said}");
 }
 
 /// Gives the job another target, which then loses the backup of the PVC `files`.

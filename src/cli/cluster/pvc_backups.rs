@@ -1,6 +1,9 @@
 //! `sealblk backup pvcs` and `sealblk backup restore-pvcs`: the backups of a cluster's PVCs.
 
+use std::collections::HashMap;
+
 use clap::Args;
+use uuid::Uuid;
 
 use super::CommandError;
 use crate::cli::backup::is_target_of_job;
@@ -11,7 +14,7 @@ use crate::cli::backup::{Failures, TargetArg, create, expire};
 use crate::cli::key_args::ClusterArgs;
 use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, TlsArgs, one_line, output, size, usage};
-use backup::{Archive, BackupError};
+use backup::{Archive, BackupError, Retention};
 use csi::controller::backups::{
     BACKUP_LABEL, GivenKey, Outcome, PvcBackupError, PvcBackupRequest, PvcBackups, PvcName, PvcRestoreRequest,
     WantedPvcs, find_pvcs,
@@ -110,11 +113,12 @@ pub fn back_up(args: PvcBackupArgs) -> Result<(), CliError> {
     let is_nightly = is_target_of_job(&target).unwrap_or(args.namespaces.is_empty());
     let mut failures = Failures::default();
     let mut progress = OperationProgress::default();
+    let mut night = Night { is_of_job: is_nightly, backups: HashMap::new() };
     for pvc in pvcs {
         if !progress.goes_on() {
             return Err(BackupError::Stopped.into());
         }
-        if let Err(error) = look_after(&cluster, &pvc, &request, rules, is_nightly, &mut progress) {
+        if let Err(error) = look_after(&cluster, &pvc, &request, rules, &mut night, &mut progress) {
             failures.note(format!("{pvc}: {error}"));
         }
     }
@@ -148,13 +152,30 @@ fn choose_pvcs(cluster: &PvcBackups, args: &PvcBackupArgs) -> Result<Vec<PvcName
     Ok(pvcs)
 }
 
+/// One run over the PVCs.
+struct Night {
+    /// True if the target is that of the nightly job.
+    is_of_job: bool,
+    /// How many backups the run has made of each volume.
+    backups: HashMap<Uuid, usize>,
+}
+
+impl Night {
+    /// Widens the rules so that they keep this run's backups of a volume. With two PVCs, each backup has another name and key.
+    fn spare_new(&self, volume: Uuid, rules: Rules) -> Rules {
+        let new = self.backups.get(&volume).copied().unwrap_or(0);
+        let retention = rules.retention.map(|retention| Retention { last: retention.last.max(new), ..retention });
+        Rules { retention, ..rules }
+    }
+}
+
 /// Backs one PVC up, and then checks and prunes its backups.
 fn look_after(
     cluster: &PvcBackups,
     pvc: &PvcName,
     request: &PvcBackupRequest<'_>,
     rules: Rules,
-    is_nightly: bool,
+    night: &mut Night,
     progress: &mut OperationProgress,
 ) -> Result<(), CliError> {
     let outcome = cluster.back_up(pvc, request, progress);
@@ -164,8 +185,10 @@ fn look_after(
         Outcome::BackedUp(created) => {
             create::report(&created)?;
             let manifest = created.manifest.clone();
+            *night.backups.entry(manifest.disk.volume).or_default() += 1;
+            let rules = night.spare_new(manifest.disk.volume, rules);
             let outcome = upkeep::run(request.target, manifest.disk.volume, rules, Some(*created), progress)?;
-            if is_nightly {
+            if night.is_of_job {
                 cluster.note_backup(&manifest, outcome.damaged > 0);
             }
             outcome.result?;
@@ -179,7 +202,7 @@ fn look_after(
         }
         Outcome::Failed { volume, error } => {
             // The target may be full.
-            if let Err(error) = upkeep::run(request.target, volume, rules, None, progress) {
+            if let Err(error) = upkeep::run(request.target, volume, night.spare_new(volume, rules), None, progress) {
                 log::warn!("{pvc} was not pruned: {error}");
             }
             Err(failed(error))
