@@ -217,7 +217,13 @@ impl Store {
         for path in [&self.data_path, &self.dir.join(REGIONS_FILE)] {
             path.metadata().map_err(StoreError::io(path, "examine"))?;
         }
-        layers::folder::check_presence(&self.dir, list, size_bytes)?;
+        if let Err(missing) = layers::folder::check_presence(&self.dir, list, size_bytes) {
+            // A whole copy of an earlier time has other layers.
+            if Store::open(&self.dir, LockMode::Inspect).and_then(|found| found.check_layers()).is_ok() {
+                check_identity_of(&self.folder, &self.dir)?;
+            }
+            return Err(missing);
+        }
         self.check_identity()?;
         let length_bytes = self.length_bytes()?;
         if length_bytes < size_bytes {
@@ -228,14 +234,8 @@ impl Store {
 
     /// Fails unless the paths of the folder and the data lead to the ones that are open.
     pub fn check_identity(&self) -> Result<(), StoreError> {
-        for (file, path) in [(&self.folder, &self.dir), (&self.data, &self.data_path)] {
-            let identity = |metadata: Metadata| (metadata.dev(), metadata.ino());
-            let now = path.metadata().map(identity).map_err(StoreError::io(path, "examine"))?;
-            if file.metadata().map(identity).map_err(StoreError::io(path, "examine"))? != now {
-                return Err(StoreError::Replaced { path: path.clone() });
-            }
-        }
-        Ok(())
+        check_identity_of(&self.folder, &self.dir)?;
+        check_identity_of(&self.data, &self.data_path)
     }
 
     fn take_locks(&self, access: LockMode) -> Result<u64, StoreError> {
@@ -469,6 +469,14 @@ fn is_on_server(file: &File) -> bool {
 /// The length of a file or a block device. It seeks, because the metadata of a device has no length.
 fn length_bytes(data: &File) -> io::Result<u64> {
     Ok(rustix::fs::seek(data, SeekFrom::End(0))?)
+}
+
+/// Fails unless a path leads to an open file.
+fn check_identity_of(file: &File, path: &Path) -> Result<(), StoreError> {
+    let identity = |metadata: Metadata| (metadata.dev(), metadata.ino());
+    let now = path.metadata().map(identity).map_err(StoreError::io(path, "examine"))?;
+    let open = file.metadata().map(identity).map_err(StoreError::io(path, "examine"))?;
+    if open == now { Ok(()) } else { Err(StoreError::Replaced { path: path.to_owned() }) }
 }
 
 /// The name of the superblock's file in the folder of a volume.

@@ -40,7 +40,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use uuid::Uuid;
 
-use block::{BLOCK_BYTES, Block, ROWS_PER_BLOCK, TableHeader, VIEW_MAX, rows_to_block};
+use block::{BLOCK_BYTES, Block, ROWS_PER_BLOCK, TableHeader, VIEW_MAX, rows_from_block, rows_to_block};
 use medium::{Medium, TableFile};
 use read::{Loaded, NewestHeader, read_header, read_rows};
 
@@ -195,6 +195,20 @@ impl RegionTableFile {
             return false;
         }
         matches!(TableHeader::from_block(&block, place), Ok(Some(found)) if found.generation != self.header.generation)
+    }
+
+    /// Whether the block with the row of a `region` was written over. That also shows a restore since the last checkpoint.
+    pub fn is_row_overwritten(&self, region: u32) -> bool {
+        let number = region as usize / ROWS_PER_BLOCK;
+        let place = place_of(number);
+        let mut block = [0; BLOCK_BYTES];
+        if self.has_failed
+            || region as usize >= self.rows.len()
+            || self.medium.read(&mut block, offset_of(place)).is_err()
+        {
+            return false;
+        }
+        rows_from_block(&block, place).is_some_and(|found| found != block_rows(&self.rows, number))
     }
 
     /// Sets the checkpoint and some rows with a single sync. After a crash, either change may have arrived without the

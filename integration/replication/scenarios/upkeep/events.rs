@@ -121,6 +121,15 @@ fn open_copy_whose_old_files_are_put_back_gets_the_newer_data_again() {
     assert!(service.process.await_end().success());
     shell("mv $COPY $OLD.away; mv $OLD $COPY", 1);
     await_repair(1);
+
+    // The old directory lacks the layer of a later snapshot, and is whole all the same.
+    let service = site.serve(0, &disk);
+    let mut guest = Guest::connect(&service.socket);
+    go_on(&mut guest, 1, 5);
+    site.run(&format!("volume snapshot {} later", service.socket.display()));
+    shell("rm -r $OLD.away; mv $COPY $OLD.away; mv $OLD $COPY", 1);
+    await_repair(1);
+    assert_reads(&mut guest, &pattern(5, MIB));
 }
 
 /// Open files outlast their folder, so the writer's sessions show no fault.

@@ -166,7 +166,7 @@ problems! {
         "sealblk disk recover {disk}    # shows what is left; first save the data through a VM that still runs";
     /// The files of a copy in use were deleted, cut or replaced. Beside a sound copy, the writer gives that copy up.
     CopyLacksFiles { disk: String, node: NodeName } => Copies,
-        "its copy on {node} has lost files, and lasts only while that copy stays open",
+        "its copy on {node} has files that were deleted or replaced, and lasts only while that copy stays open",
         "sealblk disk status {disk}    # a sound copy replaces that one; without any, stop nothing before the guest has saved its data";
     /// A drive has a copy of a volume that the store does not know.
     ViewLost { remedy: String } => Copies, "has copies, and no list of copies", "{remedy}";
@@ -502,7 +502,7 @@ problems! {
         "if pods cannot mount it, set the PersistentVolume to Retain, and make it anew with the nodeStageSecretRef {own}";
     /// Two PersistentVolumes have the handle of one volume, and each has a bound PVC.
     PvcTwice { pvc: String } => Warning,
-        "the PVC {pvc} has the same volume, so only one of them can be used at a time, and a backup may have either name",
+        "the PVC {pvc} has the same volume, so only one of them can be used at a time, and the older backups have only one of the names",
         "delete one of the PVCs; the volume stays for the other";
     /// Two `Volume`s have a list of the same copies, as after a restore under another name.
     VolumeTwice { one: String, other: String } => NotServed,

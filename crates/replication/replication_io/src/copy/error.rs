@@ -56,7 +56,7 @@ pub enum CopyError {
         recorded: ViewNumber,
     },
     /// Another program has written over the files of the open copy.
-    #[error("another program has written over the files in {}: the copy is opened again", .dir.display())]
+    #[error("another program has written over the files in {}: the copy is used again once they have stopped changing", .dir.display())]
     Overwritten {
         /// The folder.
         dir: PathBuf,

@@ -12,6 +12,7 @@
 //! | `executor` | disk operations of one thread |
 //! | `blocks` | proves, saves and loses single blocks |
 //! | `persist` | makes rows and views durable, in a thread of its own |
+//! | `restore_mark` | keeps the copy closed while old files are copied over it |
 //! | `turned_away` | remembers a writer between its sessions, while the copy fails it |
 //!
 //! Invariant: the records of the folder are consistent before the first connection. A crash may leave a recorded view
@@ -22,6 +23,7 @@ mod blocks;
 mod error;
 pub mod executor;
 mod persist;
+mod restore_mark;
 pub mod session;
 pub mod shared_replica;
 #[cfg(test)]
@@ -110,6 +112,7 @@ impl OpenCopy {
         kind: Option<EngineKind>,
         incarnation: Option<Incarnation>,
     ) -> Result<Arc<OpenCopy>, CopyError> {
+        restore_mark::check_ended(dir)?;
         let store = Store::open(dir, LockMode::Exclusive)?;
         let holder = LockHolder::record(dir)?;
         // Do this before a new view replaces the record in which the first release stored the writers.
@@ -295,7 +298,7 @@ impl OpenCopy {
         let rows: Vec<(u32, u64)> = rows.iter().map(|(region, row)| (region.0, row.to_bits())).collect();
         let mut table = lock(&self.table);
         if checkpoint.is_some() || view.is_some() {
-            self.check_not_restored(&table, view.is_some())?;
+            self.check_not_restored(&table, &rows, view.is_some())?;
         }
         // The same checkpoint again comes from a probe or a resync, so the volume is about to depend on this copy.
         let is_repeated = checkpoint == Some(Checkpoint(table.checkpoint()));
@@ -328,8 +331,14 @@ impl OpenCopy {
     }
 
     /// Fails if files of an earlier time have taken the place of the copy's. Its next opening then shows how old they are.
-    fn check_not_restored(&self, table: &RegionTableFile, records_view: bool) -> Result<(), PersistError> {
-        if table.is_overwritten() {
+    fn check_not_restored(
+        &self,
+        table: &RegionTableFile,
+        rows: &[(u32, u64)],
+        records_view: bool,
+    ) -> Result<(), PersistError> {
+        if table.is_overwritten() || rows.first().is_some_and(|(region, _)| table.is_row_overwritten(*region)) {
+            restore_mark::set(self.dir());
             return Err(CopyError::Overwritten { dir: self.dir().to_owned() }.into());
         }
         // A view is recorded by its path, and would land among the other files.

@@ -325,8 +325,26 @@ fn table_that_is_put_back_in_place_gets_no_newer_header() {
         assert!(matches!(copy.persist(&[], Some(Checkpoint(9)), None), Err(PersistError::Final(_))));
         assert!(matches!(copy.persist(&[], None, Some(&fixture.view(5))), Err(PersistError::Final(_))));
         drop(copy);
+        assert!(
+            matches!(OpenCopy::open(&fixture.dir, None), Err(CopyError::Overwritten { .. })),
+            "the restore may go on"
+        );
+        std::fs::remove_file(fixture.dir.join("restoring")).unwrap();
         assert_eq!(fixture.open(EngineKind::Inline).replica().welcome().checkpoint, Checkpoint(1));
     }
+}
+
+#[test]
+fn table_that_is_put_back_between_a_write_and_its_checkpoint_is_noticed() {
+    let fixture = Fixture::new(None);
+    let copy = fixture.open(EngineKind::Inline);
+    copy.persist(&[], Some(Checkpoint(1)), Some(&fixture.view(4))).unwrap();
+    let file = fixture.dir.join(disk_format::REGIONS_FILE);
+    let old = std::fs::read(&file).unwrap();
+    let row = |intent| [(RegionIndex(2), Row { written: ViewNumber(4).into(), intent })];
+    copy.persist(&row(true), None, None).unwrap();
+    std::fs::write(&file, old).unwrap();
+    assert!(matches!(copy.persist(&row(false), Some(Checkpoint(2)), None), Err(PersistError::Final(_))));
 }
 
 #[test]
