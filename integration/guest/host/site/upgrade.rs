@@ -34,7 +34,10 @@ fn renew_go_back_and_recover(release: Release) {
     site.await_well(&[A, B, C]);
     site.hosts[A]
         .run("echo 'on-status: logger' >>/etc/sealblk/defaults.yaml && systemctl is-active sealblk-status.timer");
+    // Both leave records that the earlier release does not know.
+    site.run(A, "sealblk disk add resting --size 4M --copies 2 && sealblk disk detach resting");
     install(&site, "/released.deb");
+    site.run(A, "sealblk disk attach resting && sealblk disk export resting - >/dev/null");
     site.run(A, "sealblk disk snapshot own@back && test -z \"$(systemctl --failed --quiet)\"");
     install(&site, "/sealblk.deb");
     patiently("dump with all", || {
