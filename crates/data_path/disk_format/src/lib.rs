@@ -232,6 +232,20 @@ impl Store {
         Ok(())
     }
 
+    /// Whether another file has the name of the data, or of the open table of `regions`.
+    pub fn has_replaced_file(&self, regions: &File) -> bool {
+        let is_replaced = |file, path: &Path| matches!(check_identity_of(file, path), Err(StoreError::Replaced { .. }));
+        is_replaced(&self.data, &self.data_path) || is_replaced(regions, &self.dir.join(REGIONS_FILE))
+    }
+
+    /// Whether the folder is the one that is open, and has some file for each name of a copy with these layers.
+    pub fn has_files_in_own_folder(&self, list: &LayerList, size_bytes: u64) -> bool {
+        check_identity_of(&self.folder, &self.dir).is_ok()
+            && self.data_path.exists()
+            && self.dir.join(REGIONS_FILE).exists()
+            && layers::folder::check_presence(&self.dir, list, size_bytes).is_ok()
+    }
+
     /// Fails unless the paths of the folder and the data lead to the ones that are open.
     pub fn check_identity(&self) -> Result<(), StoreError> {
         check_identity_of(&self.folder, &self.dir)?;

@@ -86,7 +86,7 @@ fn open_copy_whose_old_files_are_put_back_gets_the_newer_data_again() {
                 .args(["-ec", line])
                 .env("COPY", site.copy(host, &disk))
                 .env("OLD", site.copy(host, &disk).with_file_name("../old")),
-        );
+        )
     };
     let data_of = |host| fs::read(site.copy(host, &disk).join("data")).unwrap_or_default();
     let go_on = |guest: &mut Guest, host, seed| {
@@ -130,6 +130,18 @@ fn open_copy_whose_old_files_are_put_back_gets_the_newer_data_again() {
     shell("rm -r $OLD.away; mv $COPY $OLD.away; mv $OLD $COPY", 1);
     await_repair(1);
     assert_reads(&mut guest, &pattern(5, MIB));
+
+    // As `rsync` does it, an old file takes the name of an open one. The table of regions stays as it is.
+    for (host, seed) in [(0, 6), (1, 7)] {
+        go_on(&mut guest, host, seed);
+        let listed = shell("cd $COPY; ls layers/* | grep '/[0-9]*$' | tail -n 1", host).stdout;
+        let layer = String::from_utf8(listed).unwrap().trim().to_owned();
+        shell(&format!("cp -a $OLD/{layer} $COPY/.new; mv $COPY/.new $COPY/{layer}"), host);
+        let layer_of = |host| fs::read(site.copy(host, &disk).join(&layer)).unwrap();
+        wait_until("the newer layer", || layer_of(host) == layer_of(2));
+        site.await_all_on([0, 1, 2]);
+        assert_reads(&mut guest, &pattern(seed, MIB));
+    }
 }
 
 /// Open files outlast their folder, so the writer's sessions show no fault.

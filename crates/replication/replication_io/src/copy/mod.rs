@@ -79,6 +79,8 @@ pub struct OpenCopy {
     has_sums: Mutex<Option<bool>>,
     /// True if the copy's view has several copies in sync.
     is_one_of_several: AtomicBool,
+    /// True if the recorded view has another copy in sync.
+    has_peer_in_sync: AtomicBool,
     /// True once the log has named the file `overwritten`.
     has_saved: AtomicBool,
     /// True once a file was missing. A file that has its name later is not the one that is open.
@@ -125,6 +127,7 @@ impl OpenCopy {
         keep_room_for_views(dir);
         renew_rows(dir, &mut table)?;
         settle_view(dir, &mut table, view.as_ref())?;
+        restore_mark::clear(dir, &mut table)?;
         store.note_outdated_sums();
 
         let sectors = store.sector_file();
@@ -158,6 +161,7 @@ impl OpenCopy {
             disk,
             has_sums: Mutex::default(),
             is_one_of_several: AtomicBool::new(false),
+            has_peer_in_sync: AtomicBool::new(false),
             has_saved: AtomicBool::new(false),
             has_missed_file: AtomicBool::new(false),
             writes_behind: AtomicBool::new(false),
@@ -181,6 +185,7 @@ impl OpenCopy {
         }
         if let Some(view) = &view {
             copy.follow_sums(view);
+            copy.has_peer_in_sync.store(view.in_sync().count() > 1, Ordering::Relaxed);
         }
         Ok(Arc::new(copy))
     }
@@ -337,7 +342,10 @@ impl OpenCopy {
         rows: &[(u32, u64)],
         records_view: bool,
     ) -> Result<(), PersistError> {
-        if table.is_overwritten() || rows.first().is_some_and(|(region, _)| table.is_row_overwritten(*region)) {
+        let is_row_overwritten = rows.first().is_some_and(|(region, _)| table.is_row_overwritten(*region));
+        // The open files of the last copy in sync may be all that is left of its newest writes.
+        let is_replaced = self.has_peer_in_sync.load(Ordering::Relaxed) && self.has_replaced_file();
+        if table.is_overwritten() || is_row_overwritten || is_replaced {
             restore_mark::set(self.dir());
             return Err(CopyError::Overwritten { dir: self.dir().to_owned() }.into());
         }
@@ -349,6 +357,14 @@ impl OpenCopy {
             return Err(error);
         }
         Ok(())
+    }
+
+    /// Whether another file has the name of an open one in the copy's folder, as after `rsync`.
+    fn has_replaced_file(&self) -> bool {
+        let has_replaced_layer = || self.stack.get().is_some_and(|served| served.stack().has_unlinked_layer());
+        let is_replaced = self.store.has_replaced_file(&self.sealed) || has_replaced_layer();
+        // A file that is missing is handled by a probe, which keeps the copy open.
+        is_replaced && self.store.has_files_in_own_folder(&self.layer_list(), self.extent_bytes())
     }
 
     /// Lets the copy answer so many bytes of writes before its drive has them.
@@ -392,6 +408,7 @@ impl OpenCopy {
         (has_failed && self.layer_list() == list)
             // A change of the table may hang, and checks this itself.
             || self.table.try_lock().is_ok_and(|table| table.is_overwritten())
+            || self.store.has_replaced_file(&self.sealed)
             || self.stack.get().is_some_and(|served| served.stack().has_unlinked_layer())
     }
 
@@ -477,6 +494,9 @@ impl OpenCopy {
             self.served_stack()?.follow(view).map_err(CopyError::from)?;
         }
         self.follow_sums(view);
+        let is_peer_in_sync = |state| matches!(state, MemberState::InSync(other) if other != self.incarnation);
+        let has_peer = view.members.iter().any(|member| is_peer_in_sync(member.state));
+        self.has_peer_in_sync.store(has_peer, Ordering::Relaxed);
         Ok(())
     }
 

@@ -7,25 +7,34 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::CopyError;
+use super::{CopyError, Row};
+use disk_format::RegionTableFile;
 use process::wait::Wait;
 
-/// Notes that another program has written over a file of the copy in `dir`.
+/// Notes that another program has written over or replaced a file of the copy in `dir`.
 pub(super) fn set(dir: &Path) {
     if let Err(error) = File::create(dir.join(FILE)) {
         log::warn!("{}: cannot make the file `{FILE}`: {error}", dir.display());
     }
 }
 
-/// Fails while a marked copy has files that have changed lately. Afterwards it removes the mark.
+/// Fails while a marked copy has files that have changed lately.
 pub(super) fn check_ended(dir: &Path) -> Result<(), CopyError> {
+    if dir.join(FILE).exists() && has_changed_lately(dir) {
+        return Err(CopyError::Overwritten { dir: dir.to_owned() });
+    }
+    Ok(())
+}
+
+/// Gives each region of a marked copy an intent, so that a resync compares all of them. Then it removes the mark.
+pub(super) fn clear(dir: &Path, table: &mut RegionTableFile) -> Result<(), CopyError> {
     let mark = dir.join(FILE);
     if !mark.exists() {
         return Ok(());
     }
-    if has_changed_lately(dir) {
-        return Err(CopyError::Overwritten { dir: dir.to_owned() });
-    }
+    let with_intent = |&bits: &u64| Row { intent: true, ..Row::from_bits(bits) }.to_bits();
+    let rows: Vec<(u32, u64)> = (0..).zip(table.rows().iter().map(with_intent)).collect();
+    table.set_rows(&rows).map_err(|source| CopyError::Rows { dir: dir.to_owned(), source })?;
     if let Err(error) = fs::remove_file(&mark) {
         log::warn!("cannot remove {}: {error}", mark.display());
     }
