@@ -79,8 +79,6 @@ pub struct OpenCopy {
     has_sums: Mutex<Option<bool>>,
     /// True if the copy's view has several copies in sync.
     is_one_of_several: AtomicBool,
-    /// True if the recorded view has another copy in sync.
-    has_peer_in_sync: AtomicBool,
     /// True once the log has named the file `overwritten`.
     has_saved: AtomicBool,
     /// True once a file was missing. A file that has its name later is not the one that is open.
@@ -127,7 +125,7 @@ impl OpenCopy {
         keep_room_for_views(dir);
         renew_rows(dir, &mut table)?;
         settle_view(dir, &mut table, view.as_ref())?;
-        restore_mark::clear(dir, &mut table)?;
+        restore_mark::clear(dir, &mut table, view.as_ref())?;
         store.note_outdated_sums();
 
         let sectors = store.sector_file();
@@ -161,7 +159,6 @@ impl OpenCopy {
             disk,
             has_sums: Mutex::default(),
             is_one_of_several: AtomicBool::new(false),
-            has_peer_in_sync: AtomicBool::new(false),
             has_saved: AtomicBool::new(false),
             has_missed_file: AtomicBool::new(false),
             writes_behind: AtomicBool::new(false),
@@ -185,7 +182,6 @@ impl OpenCopy {
         }
         if let Some(view) = &view {
             copy.follow_sums(view);
-            copy.has_peer_in_sync.store(view.in_sync().count() > 1, Ordering::Relaxed);
         }
         Ok(Arc::new(copy))
     }
@@ -303,7 +299,7 @@ impl OpenCopy {
         let rows: Vec<(u32, u64)> = rows.iter().map(|(region, row)| (region.0, row.to_bits())).collect();
         let mut table = lock(&self.table);
         if checkpoint.is_some() || view.is_some() {
-            self.check_not_restored(&table, &rows, view.is_some())?;
+            self.check_not_restored(&table, &rows, view)?;
         }
         // The same checkpoint again comes from a probe or a resync, so the volume is about to depend on this copy.
         let is_repeated = checkpoint == Some(Checkpoint(table.checkpoint()));
@@ -340,17 +336,25 @@ impl OpenCopy {
         &self,
         table: &RegionTableFile,
         rows: &[(u32, u64)],
-        records_view: bool,
+        view: Option<&View>,
     ) -> Result<(), PersistError> {
         let is_row_overwritten = rows.first().is_some_and(|(region, _)| table.is_row_overwritten(*region));
-        // The open files of the last copy in sync may be all that is left of its newest writes.
-        let is_replaced = self.has_peer_in_sync.load(Ordering::Relaxed) && self.has_replaced_file();
-        if table.is_overwritten() || is_row_overwritten || is_replaced {
+        if table.is_overwritten() || is_row_overwritten {
             restore_mark::set(self.dir());
             return Err(CopyError::Overwritten { dir: self.dir().to_owned() }.into());
         }
+        if self.has_replaced_file() {
+            // The open files of a copy in sync may be all that is left of the newest writes, so only the writer gives it up.
+            let own_state = MemberState::InSync(self.incarnation);
+            if view.is_none_or(|view| view.members.iter().any(|member| member.state == own_state)) {
+                restore_mark::set(self.dir());
+                return Ok(());
+            }
+            restore_mark::set_behind(self.dir());
+            return Err(CopyError::Overwritten { dir: self.dir().to_owned() }.into());
+        }
         // A view is recorded by its path, and would land among the other files.
-        if records_view
+        if view.is_some()
             && matches!(self.store.check_identity(), Err(StoreError::Replaced { .. }))
             && let Err(error @ PersistError::Final(_)) = self.check_paths()
         {
@@ -363,8 +367,10 @@ impl OpenCopy {
     fn has_replaced_file(&self) -> bool {
         let has_replaced_layer = || self.stack.get().is_some_and(|served| served.stack().has_unlinked_layer());
         let is_replaced = self.store.has_replaced_file(&self.sealed) || has_replaced_layer();
-        // A file that is missing is handled by a probe, which keeps the copy open.
-        is_replaced && self.store.has_files_in_own_folder(&self.layer_list(), self.extent_bytes())
+        // A file that was missing first has been put back on purpose.
+        is_replaced
+            && !self.has_missed_file()
+            && self.store.has_files_in_own_folder(&self.layer_list(), self.extent_bytes())
     }
 
     /// Lets the copy answer so many bytes of writes before its drive has them.
@@ -422,6 +428,9 @@ impl OpenCopy {
 
     /// Fails if the copy's files are gone.
     fn check_paths(&self) -> Result<(), PersistError> {
+        if self.has_replaced_file() {
+            return Err(PersistError::Unlinked(StoreError::Replaced { path: self.dir().to_owned() }));
+        }
         let error = match self.store.check_paths_of_copy(&self.layer_list(), self.extent_bytes()) {
             Ok(()) | Err(StoreError::Replaced { .. }) if self.has_missed_file() => self.error_after_return(),
             Ok(()) => return Ok(()),
@@ -494,9 +503,6 @@ impl OpenCopy {
             self.served_stack()?.follow(view).map_err(CopyError::from)?;
         }
         self.follow_sums(view);
-        let is_peer_in_sync = |state| matches!(state, MemberState::InSync(other) if other != self.incarnation);
-        let has_peer = view.members.iter().any(|member| is_peer_in_sync(member.state));
-        self.has_peer_in_sync.store(has_peer, Ordering::Relaxed);
         Ok(())
     }
 

@@ -9,12 +9,26 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::{CopyError, Row};
 use disk_format::RegionTableFile;
+use model::View;
 use process::wait::Wait;
 
 /// Notes that another program has written over or replaced a file of the copy in `dir`.
 pub(super) fn set(dir: &Path) {
-    if let Err(error) = File::create(dir.join(FILE)) {
-        log::warn!("{}: cannot make the file `{FILE}`: {error}", dir.display());
+    create(dir, FILE);
+}
+
+/// As [`set`], for a copy that knows itself to be out of sync.
+pub(super) fn set_behind(dir: &Path) {
+    create(dir, BEHIND_FILE);
+    create(dir, FILE);
+}
+
+fn create(dir: &Path, name: &str) {
+    let path = dir.join(name);
+    if !path.exists()
+        && let Err(error) = File::create(&path).and_then(|_| File::open(dir)?.sync_all())
+    {
+        log::warn!("cannot make {}: {error}", path.display());
     }
 }
 
@@ -26,17 +40,28 @@ pub(super) fn check_ended(dir: &Path) -> Result<(), CopyError> {
     Ok(())
 }
 
-/// Gives each region of a marked copy an intent, so that a resync compares all of them. Then it removes the mark.
-pub(super) fn clear(dir: &Path, table: &mut RegionTableFile) -> Result<(), CopyError> {
-    let mark = dir.join(FILE);
-    if !mark.exists() {
+/// Removes the mark of a copy whose files are of unknown age, after it has made the table say so.
+///
+/// With a lower checkpoint, a writer takes the copy for one that has gone back in time, and never for a source. A later writer
+/// cannot tell that of a copy out of sync, so such a copy gets an intent in each region.
+pub(super) fn clear(dir: &Path, table: &mut RegionTableFile, view: Option<&View>) -> Result<(), CopyError> {
+    if !dir.join(FILE).exists() {
         return Ok(());
     }
-    let with_intent = |&bits: &u64| Row { intent: true, ..Row::from_bits(bits) }.to_bits();
-    let rows: Vec<(u32, u64)> = (0..).zip(table.rows().iter().map(with_intent)).collect();
-    table.set_rows(&rows).map_err(|source| CopyError::Rows { dir: dir.to_owned(), source })?;
-    if let Err(error) = fs::remove_file(&mark) {
-        log::warn!("cannot remove {}: {error}", mark.display());
+    if view.is_some_and(|view| view.present().count() > 1) {
+        let mut rows = Vec::new();
+        if dir.join(BEHIND_FILE).exists() {
+            let with_intent = |&bits: &u64| Row { intent: true, ..Row::from_bits(bits) }.to_bits();
+            rows.extend((0..).zip(table.rows().iter().map(with_intent)));
+        }
+        // Checkpoint 0 would mark a new copy.
+        let checkpoint = table.checkpoint().saturating_sub(CHECKPOINTS_BACK).max(1).min(table.checkpoint());
+        table.set_checkpoint(checkpoint, &rows).map_err(|source| CopyError::Rows { dir: dir.to_owned(), source })?;
+    }
+    for path in [BEHIND_FILE, FILE].map(|name| dir.join(name)).iter().filter(|path| path.exists()) {
+        if let Err(error) = fs::remove_file(path).and_then(|()| File::open(dir)?.sync_all()) {
+            log::warn!("cannot remove {}: {error}", path.display());
+        }
     }
     Ok(())
 }
@@ -53,4 +78,7 @@ fn has_changed_lately(dir: &Path) -> bool {
 }
 
 const FILE: &str = "restoring";
+const BEHIND_FILE: &str = "restoring-behind";
+/// Another copy may lack the last checkpoint, and a copy counts as gone back if it lacks two.
+const CHECKPOINTS_BACK: u64 = 3;
 const QUIET_TIME: Wait = Wait { real: Duration::from_secs(30), short: Duration::from_secs(2) };

@@ -335,6 +335,41 @@ fn table_that_is_put_back_in_place_gets_no_newer_header() {
 }
 
 #[test]
+fn copy_with_a_replaced_file_stays_open_while_in_sync_and_then_looks_older() {
+    for (name, is_given_up) in [(disk_format::DATA_FILE, true), (disk_format::REGIONS_FILE, false)] {
+        let fixture = Fixture::new(None);
+        let copy = fixture.open(EngineKind::Inline);
+        let view = |number, state| {
+            let members = vec![Member::example("node-a", state), Member::example("node-b", MemberState::Behind)];
+            View { members, ..fixture.view(number) }
+        };
+        copy.persist(&[], Some(Checkpoint(9)), Some(&view(4, MemberState::InSync(copy.incarnation())))).unwrap();
+        std::fs::copy(fixture.dir.join(name), fixture.dir.join("new")).unwrap();
+        std::fs::rename(fixture.dir.join("new"), fixture.dir.join(name)).unwrap();
+        assert!(copy.has_unlinked_files());
+        assert!(matches!(copy.persist(&[], Some(Checkpoint(9)), None), Err(PersistError::Unlinked(_))));
+        if is_given_up {
+            assert!(matches!(
+                copy.persist(&[], None, Some(&view(5, MemberState::Behind))),
+                Err(PersistError::Final(_))
+            ));
+        }
+        drop(copy);
+        assert!(matches!(OpenCopy::open(&fixture.dir, None), Err(CopyError::Overwritten { .. })));
+
+        let mut table = once_free(|| {
+            let regions = Regions::of(SIZE_BYTES);
+            RegionTableFile::open(&fixture.dir, fixture.volume, regions.region_bytes(), regions.count())
+        });
+        restore_mark::clear(&fixture.dir, &mut table, Some(&view(4, MemberState::Behind))).unwrap();
+        drop(table);
+        let copy = fixture.open(EngineKind::Inline);
+        assert_eq!(copy.replica().welcome().checkpoint, Checkpoint(6));
+        assert!(copy.replica().rows().iter().all(|row| row.intent == is_given_up));
+    }
+}
+
+#[test]
 fn table_that_is_put_back_between_a_write_and_its_checkpoint_is_noticed() {
     let fixture = Fixture::new(None);
     let copy = fixture.open(EngineKind::Inline);
