@@ -238,9 +238,14 @@ impl Store {
         is_replaced(&self.data, &self.data_path) || is_replaced(regions, &self.dir.join(REGIONS_FILE))
     }
 
+    /// Whether the path of the folder leads to the one that is open.
+    pub fn is_in_own_folder(&self) -> bool {
+        check_identity_of(&self.folder, &self.dir).is_ok()
+    }
+
     /// Whether the folder is the one that is open, and has some file for each name of a copy with these layers.
     pub fn has_files_in_own_folder(&self, list: &LayerList, size_bytes: u64) -> bool {
-        check_identity_of(&self.folder, &self.dir).is_ok()
+        self.is_in_own_folder()
             && self.data_path.exists()
             && self.dir.join(REGIONS_FILE).exists()
             && layers::folder::check_presence(&self.dir, list, size_bytes).is_ok()

@@ -431,7 +431,11 @@ impl OpenCopy {
         if self.has_replaced_file() {
             return Err(PersistError::Unlinked(StoreError::Replaced { path: self.dir().to_owned() }));
         }
-        let error = match self.store.check_paths_of_copy(&self.layer_list(), self.extent_bytes()) {
+        let checked = self.store.check_paths_of_copy(&self.layer_list(), self.extent_bytes());
+        if checked.is_ok() && self.has_missed_file() && !self.has_unlinked_files() {
+            restore_mark::remove(self.dir());
+        }
+        let error = match checked {
             Ok(()) | Err(StoreError::Replaced { .. }) if self.has_missed_file() => self.error_after_return(),
             Ok(()) => return Ok(()),
             Err(error) => error,
@@ -441,6 +445,10 @@ impl OpenCopy {
             return Err(CopyError::from(error).into());
         }
         if !self.has_missed_file.swap(true, Ordering::Relaxed) {
+            // The file that takes the place of the missing one may be of any age.
+            if self.is_one_of_several.load(Ordering::Relaxed) && self.store.is_in_own_folder() {
+                restore_mark::set(self.dir());
+            }
             log::error!(
                 "{error}. If no other copy is left, stop nothing: the deleted data is still open in /proc/{}/fd",
                 std::process::id()

@@ -43,14 +43,15 @@ pub(super) fn check_ended(dir: &Path) -> Result<(), CopyError> {
 /// Removes the mark of a copy whose files are of unknown age, after it has made the table say so.
 ///
 /// With a lower checkpoint, a writer takes the copy for one that has gone back in time, and never for a source. A later writer
-/// cannot tell that of a copy out of sync, so such a copy gets an intent in each region.
+/// cannot tell that of a copy out of sync, so each region gets an intent, too. The last copy in sync gets none, as it would
+/// overwrite the others with them.
 pub(super) fn clear(dir: &Path, table: &mut RegionTableFile, view: Option<&View>) -> Result<(), CopyError> {
     if !dir.join(FILE).exists() {
         return Ok(());
     }
-    if view.is_some_and(|view| view.present().count() > 1) {
+    if let Some(view) = view.filter(|view| view.present().count() > 1) {
         let mut rows = Vec::new();
-        if dir.join(BEHIND_FILE).exists() {
+        if view.in_sync().count() > 1 || dir.join(BEHIND_FILE).exists() {
             let with_intent = |&bits: &u64| Row { intent: true, ..Row::from_bits(bits) }.to_bits();
             rows.extend((0..).zip(table.rows().iter().map(with_intent)));
         }
@@ -58,12 +59,17 @@ pub(super) fn clear(dir: &Path, table: &mut RegionTableFile, view: Option<&View>
         let checkpoint = table.checkpoint().saturating_sub(CHECKPOINTS_BACK).max(1).min(table.checkpoint());
         table.set_checkpoint(checkpoint, &rows).map_err(|source| CopyError::Rows { dir: dir.to_owned(), source })?;
     }
+    remove(dir);
+    Ok(())
+}
+
+/// Removes the mark without a trace, as the files of the copy are its own again.
+pub(super) fn remove(dir: &Path) {
     for path in [BEHIND_FILE, FILE].map(|name| dir.join(name)).iter().filter(|path| path.exists()) {
         if let Err(error) = fs::remove_file(path).and_then(|()| File::open(dir)?.sync_all()) {
             log::warn!("cannot remove {}: {error}", path.display());
         }
     }
-    Ok(())
 }
 
 /// Whether any file below `dir` has changed lately. A restore sets the time of the last write back, but not that of the last change.
