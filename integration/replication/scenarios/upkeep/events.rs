@@ -318,6 +318,33 @@ fn volumes_follow_their_nodes_to_new_addresses() {
 }
 
 #[test]
+fn claim_that_needs_a_copy_follows_it_to_its_new_address() {
+    let mut site = start("");
+    (0..3).for_each(|host| site.enter(host));
+    let disk = site.create_with("vm", &pattern(1, MIB));
+    let mut first = site.serve(0, &disk);
+    site.run(&format!("volume remove-member {} node-c", first.socket.display()));
+    site.run(&format!("volume set {} --failure-mode hard", first.socket.display()));
+    let standby = site.serve(COMPUTE, &disk);
+    first.process.signal(Signal::TERM);
+    assert!(first.process.await_end().success());
+
+    site.kill(1);
+    let socket = standby.socket.clone();
+    let booting = thread::spawn(move || {
+        let mut guest = Guest::connect(&socket);
+        guest.write(0, &pattern(2, MIB));
+        guest.flush();
+    });
+    thread::sleep(Duration::from_secs(1));
+    site.readdress(1);
+    site.boot(1);
+    site.enter(1);
+    wait_until("the guest's flush", || booting.is_finished());
+    booting.join().unwrap();
+}
+
+#[test]
 fn list_says_that_a_repair_is_due_until_a_host_has_the_key() {
     let mut site = start("");
     (0..4).for_each(|host| site.enter(host));

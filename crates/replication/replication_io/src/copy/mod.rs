@@ -343,6 +343,9 @@ impl OpenCopy {
             restore_mark::set(self.dir());
             return Err(CopyError::Overwritten { dir: self.dir().to_owned() }.into());
         }
+        if self.has_missed_file() && !self.has_unlinked_files() {
+            restore_mark::remove(self.dir());
+        }
         if self.has_replaced_file() {
             // The open files of a copy in sync may be all that is left of the newest writes, so only the writer gives it up.
             let own_state = MemberState::InSync(self.incarnation);
@@ -431,11 +434,7 @@ impl OpenCopy {
         if self.has_replaced_file() {
             return Err(PersistError::Unlinked(StoreError::Replaced { path: self.dir().to_owned() }));
         }
-        let checked = self.store.check_paths_of_copy(&self.layer_list(), self.extent_bytes());
-        if checked.is_ok() && self.has_missed_file() && !self.has_unlinked_files() {
-            restore_mark::remove(self.dir());
-        }
-        let error = match checked {
+        let error = match self.store.check_paths_of_copy(&self.layer_list(), self.extent_bytes()) {
             Ok(()) | Err(StoreError::Replaced { .. }) if self.has_missed_file() => self.error_after_return(),
             Ok(()) => return Ok(()),
             Err(error) => error,

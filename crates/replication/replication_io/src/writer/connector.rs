@@ -57,6 +57,14 @@ pub(crate) struct Connector {
     /// The address in the view and the socket address at which each member was last reached, so that no member is lost
     /// while a name server is down.
     reached: Mutex<HashMap<NodeName, (String, SocketAddr)>>,
+    /// The members that were found at another address than the view has.
+    moves: Mutex<HashMap<NodeName, Move>>,
+}
+
+/// The change of a member's address.
+struct Move {
+    from: String,
+    to: String,
 }
 
 impl Connector {
@@ -67,8 +75,17 @@ impl Connector {
         right: WriteRight,
         opening_time: Duration,
     ) -> Connector {
-        let (failures, adding, reached) = Default::default();
-        Connector { volume, writer, tls, right, opening_time, failures, adding, reached }
+        let (failures, adding, reached, moves) = Default::default();
+        Connector { volume, writer, tls, right, opening_time, failures, adding, reached, moves }
+    }
+
+    /// Runs `store`, which puts a member's new address into the view, and calls the member there meanwhile. The view may not
+    /// change before that member has answered, as during a claim in mode `hard`.
+    pub(super) fn while_moving<T>(&self, member: &Member, address: &str, store: impl FnOnce() -> T) -> T {
+        lock(&self.moves).insert(member.node.clone(), Move { from: member.address.clone(), to: address.to_owned() });
+        let stored = store();
+        lock(&self.moves).remove(&member.node);
+        stored
     }
 
     /// Runs `add`, which adds a node as a member and creates its copy.
@@ -96,9 +113,12 @@ impl Connector {
 
     /// Starts a thread for each call that arrives, until the volume is closed.
     pub(crate) fn run(self: &Arc<Self>, shared: &Arc<Shared>, calls: &Receiver<Call>) {
-        for call in calls {
+        for mut call in calls {
             if shared.is_closing() {
                 return;
+            }
+            if let Some(found) = lock(&self.moves).get(&call.peer.node).filter(|one| one.from == call.peer.address) {
+                call.peer.address.clone_from(&found.to);
             }
             let call = Arc::new(call);
             let spawn = || {

@@ -51,7 +51,11 @@ impl Members {
         }
         self.check_new_member(node)?;
         self.keep_old_copy(shared, new)?;
-        self.connector.while_adding(node, || self.add_with_copy(shared, new, before))
+        let add = || self.connector.while_adding(node, || self.add_with_copy(shared, new, before.clone()));
+        match &before {
+            Some(member) => self.connector.while_moving(member, &new.address, add),
+            None => add(),
+        }
     }
 
     /// Fails unless the store of views lets a node become a member.

@@ -85,7 +85,7 @@ impl Members {
         {
             return Err(MembersError::Address { node: node.clone(), source: Box::new(source) });
         }
-        shared.change_members(MemberEdit::Add(moved), EDIT_TIME)?;
+        self.connector.while_moving(&member, address, || shared.change_members(MemberEdit::Add(moved), EDIT_TIME))?;
         shared.forget_errors(node);
         self.connector.forget_failure(node);
         log::info!("node {node} has the address {address} now");
