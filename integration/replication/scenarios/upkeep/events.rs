@@ -318,25 +318,32 @@ fn volumes_follow_their_nodes_to_new_addresses() {
 }
 
 #[test]
-fn claim_that_needs_a_copy_follows_it_to_its_new_address() {
+fn claim_follows_a_copy_that_moves_after_its_greeting() {
     let mut site = start("");
     (0..3).for_each(|host| site.enter(host));
     let disk = site.create_with("vm", &pattern(1, MIB));
     let mut first = site.serve(0, &disk);
     site.run(&format!("volume remove-member {} node-c", first.socket.display()));
     site.run(&format!("volume set {} --failure-mode hard", first.socket.display()));
-    let standby = site.serve(COMPUTE, &disk);
+    let words = format!("serve --config {} --peer-timeout 10s", site.install(COMPUTE, &disk).display());
+    let socket = site.run_dir(COMPUTE).join(&disk.name);
+    let _standby = support::nodes::Writer { process: site.begin(COMPUTE, &words), socket: socket.clone() }.serving();
     first.process.signal(Signal::TERM);
     assert!(first.process.await_end().success());
 
-    site.kill(1);
-    let socket = standby.socket.clone();
+    // The claim waits for the first copy, while the second one accepts it and leaves.
+    site.kill(0);
+    let accepted = || RegionTableFile::peek_accepted(&site.copy(1, &disk), disk.id.parse().unwrap()).unwrap();
+    let before = accepted();
     let booting = thread::spawn(move || {
         let mut guest = Guest::connect(&socket);
         guest.write(0, &pattern(2, MIB));
         guest.flush();
     });
-    thread::sleep(Duration::from_secs(1));
+    wait_until("the claim", || accepted() > before);
+    thread::sleep(Duration::from_millis(500));
+    site.kill(1);
+    site.boot(0);
     site.readdress(1);
     site.boot(1);
     site.enter(1);
