@@ -282,8 +282,14 @@ impl Site {
 
     /// Writes the settings file of a disk on a host. Returns that file.
     pub fn install(&self, host: usize, disk: &Disk) -> PathBuf {
-        let key =
-            disk.key.as_ref().map_or("no-encryption: true".to_owned(), |file| format!("key: file:{}", file.display()));
+        let mut key_file = disk.key.clone();
+        // A host wraps only the keys among its settings by itself.
+        if let Some(file) = key_file.as_mut().filter(|_| self.path("wrapping.yaml").exists()) {
+            let own = self.settings(host).join(format!("{}.key", disk.name));
+            fs::copy(&file, &own).expect("the disk's key");
+            *file = own;
+        }
+        let key = key_file.map_or("no-encryption: true".to_owned(), |file| format!("key: file:{}", file.display()));
         let (socket, root) = (self.run_dir(host).join(&disk.name), self.root(host));
         let text = format!("id: {}\nsocket: {}\nroot: {}\n{key}\n", disk.id, socket.display(), root.display());
         let file = self.settings(host).join(format!("disks/{}.yaml", disk.name));

@@ -10,6 +10,7 @@ mod permit;
 mod protect;
 pub(super) mod prune;
 pub(super) mod restore;
+mod restore_all;
 mod run;
 pub(super) mod upkeep;
 mod verify;
@@ -26,6 +27,8 @@ use backup::{Archive, BackupError, Target, TargetPlace};
 use cluster_names::Access;
 use host_disks::wrapping::{self, ArchiveEvent};
 use manager::operations::backup::is_place_of;
+
+pub(super) use list::day_text;
 
 #[derive(Subcommand)]
 pub enum BackupCommand {
@@ -45,7 +48,7 @@ pub enum BackupCommand {
     /// End the protection of a backup
     #[command(after_help = usage::examples(protect::UNPROTECT_EXAMPLES))]
     Unprotect(protect::ProtectArgs),
-    /// Make a new disk from a backup
+    /// Make a new disk from a backup, or all disks of a target
     Restore(Box<restore::RestoreArgs>),
     /// Let a node back a disk up without the disk's key
     Permit(Box<permit::PermitArgs>),
@@ -81,6 +84,7 @@ pub fn run(command: BackupCommand) -> Result<(), CliError> {
         BackupCommand::Delete(args) => prune::delete(&args),
         BackupCommand::Protect(args) => protect::protect(&args),
         BackupCommand::Unprotect(args) => protect::unprotect(&args),
+        BackupCommand::Restore(args) if args.all => restore_all::run(&args),
         BackupCommand::Restore(args) => restore::run(&args, host_disks::lost::Loss::Proven),
         BackupCommand::Permit(args) => permit::run(&args),
         BackupCommand::Run(args) => run::run(&args),

@@ -75,6 +75,8 @@ pub enum CliError {
     Site(#[from] SiteError),
     #[error("{places} of the places with keys could not be brought up to date")]
     NotWrapped { places: usize },
+    #[error(transparent)]
+    Passphrase(#[from] super::key::saved_file::PassphraseError),
     #[error("the rotation has not ended, so keep both files: {0}")]
     RotationWaits(String),
     /// `site recover` has named them.

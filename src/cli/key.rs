@@ -1,7 +1,10 @@
 //! `sealblk key`: a host's wrapping key and its lock, new keys as Secret manifests, and the keys of a Kubernetes namespace.
 
+mod load;
 mod lock;
+mod reach;
 mod rotate;
+pub(super) mod saved_file;
 mod watch;
 pub(super) mod wrapping;
 
@@ -23,13 +26,16 @@ use manager::options::{is_in_cluster, namespace_source};
 pub enum KeyCommand {
     /// Write the one file that brings all disks back: the wrapping key. A host without such a key gets one
     Save(wrapping::SaveArgs),
-    /// Give a new host the saved wrapping key
-    Load(wrapping::LoadArgs),
+    /// Give a new host the saved wrapping key. On a host that has another one, the file only opens old disks and backups
+    Load(load::LoadArgs),
     /// Replace the wrapping key on all hosts and in all backup targets, and destroy the earlier one
     Rotate(rotate::RotateArgs),
     /// Wrap the keys that this host's disks and their backups lack. That also happens each night
     #[command(after_help = usage::examples(wrapping::WRAP_EXAMPLES))]
     Wrap(wrapping::WrapArgs),
+    /// Delete the wrapped key of a disk whose key file is outside /etc/sealblk, also in its backups
+    #[command(after_help = usage::examples(wrapping::UNWRAP_EXAMPLES))]
+    Unwrap(wrapping::UnwrapArgs),
     /// Keep this host's keys off its drive: encrypt them under a host key that a TPM, a Tang server or a program seals
     Lock(lock::LockArgs),
     /// Open the host key of a locked host, which also happens at each boot
@@ -83,7 +89,7 @@ impl KeyCommand {
 
     /// Whether the command works on the targets of this host's backups.
     pub fn reaches_targets(&self) -> bool {
-        matches!(self, KeyCommand::Save(_) | KeyCommand::Load(_) | KeyCommand::Rotate(_) | KeyCommand::Wrap(_))
+        matches!(self, Self::Save(_) | Self::Load(_) | Self::Rotate(_) | Self::Wrap(_) | Self::Unwrap(_))
     }
 }
 
@@ -91,9 +97,10 @@ impl KeyCommand {
 pub fn run(command: KeyCommand) -> Result<(), CliError> {
     match command {
         KeyCommand::Save(args) => wrapping::save(&args),
-        KeyCommand::Load(args) => wrapping::load(&args),
+        KeyCommand::Load(args) => load::run(&args),
         KeyCommand::Rotate(args) => rotate::run(&args),
         KeyCommand::Wrap(args) => wrapping::wrap(&args),
+        KeyCommand::Unwrap(args) => wrapping::unwrap(&args),
         KeyCommand::Lock(args) => lock::lock(&args),
         KeyCommand::Unlock(args) => lock::unlock(&args),
         KeyCommand::Watch => watch::run(),

@@ -242,6 +242,7 @@ fn protected() -> Result<u8, CliError> {
         Command::Key(command) if command.reaches_targets() => Some(DefaultFile::Installed),
         Command::Volume(command) if command.reaches_targets() => Some(DefaultFile::Installed),
         Command::Disk(disk::DiskCommand::Volume(alias)) if alias.0.reaches_targets() => Some(DefaultFile::Installed),
+        Command::Disk(disk::DiskCommand::Remove(args)) if args.erase => Some(DefaultFile::Installed),
         Command::Backup(_) => Some(DefaultFile::None),
         _ => None,
     };

@@ -118,7 +118,7 @@ fn other_wrapping_key_loses_no_key(host: &Host) {
     assert!(!host.run(ATTACH).contains("and wrapped beside the view"));
     assert!(host.run(DETACH).contains("stays, as it may be the only copy"));
     host.run(&format!("mv {KEY} /srv/saved"));
-    assert!(host.fail(ATTACH).contains("was wrapped under another wrapping key"));
+    assert!(host.fail(ATTACH).contains("needs the file with the wrapping key"));
     assert_eq!(host.run("cat /srv/views/keys/*"), record);
     host.run(&format!("mv /srv/saved {KEY} && {ATTACH} --key file:{KEY}"));
     assert_ne!(host.run("cat /srv/views/keys/*"), record);

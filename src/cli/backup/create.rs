@@ -76,7 +76,8 @@ pub fn run(args: &CreateArgs) -> Result<(), CliError> {
     for disk in &named {
         jobs.push(prepare(args, disk, &target)?);
     }
-    if jobs.iter().any(BackupJob::stores_key) {
+    let is_root = rustix::process::geteuid().is_root();
+    if jobs.iter().any(|job| job.stores_key() || is_root && job.is_of_disk()) {
         super::note_target(&target);
     }
     args.freeze.around(|| Ok(jobs.iter_mut().try_for_each(BackupJob::take_snapshot)?))?;
@@ -214,7 +215,7 @@ fn remind_of_key(created: &Created) {
     let key = disk.key.as_ref().map(|source| format!(" ({source})")).unwrap_or_default();
     log::warn!(
         "only the key of {}{key} opens this backup, and the key is not in the backup. Run `sealblk key save FILE` once, \
-         and after a backup with a permit `sealblk key wrap --target TARGET`. Or \
+         and after a backup with a permit `sealblk key wrap --target TARGET`. A key outside /etc/sealblk needs `sealblk key wrap DISK`. Or \
          save the key elsewhere, then confirm that once with `sealblk backup create --key-is-saved`",
         disk.name
     );

@@ -166,6 +166,11 @@ pub(super) fn time_text(time_s: u64) -> String {
     format_time(time_s, "%Y-%m-%d %H:%M:%S UTC")
 }
 
+/// Formats the day of a time for people.
+pub(in crate::cli) fn day_text(time_s: u64) -> String {
+    format_time(time_s, "%Y-%m-%d")
+}
+
 fn format_time(time_s: u64, format: &str) -> String {
     let time = Timestamp::from_second(time_s.try_into().unwrap_or(0)).unwrap_or_default();
     time.strftime(format).to_string()

@@ -1,6 +1,6 @@
 //! `sealblk backup restore`: makes a new disk from a backup.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
@@ -13,6 +13,7 @@ use crate::cli::disk::host::this_host;
 use crate::cli::disk::install::SocketGroupArg;
 use crate::cli::disk::restored::RestoredDisk;
 use crate::cli::disk_args::VolumeArgs;
+use crate::cli::key::saved_file;
 use crate::cli::member_arg::{self, MEMBER, MemberArg};
 use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, copy_wishes, output, usage};
@@ -20,20 +21,27 @@ use backup::{Archive, Backup, LostRanges, Manifest, OnDamage, Target};
 use crypto::xts::XtsKey;
 use host_disks::lost::{self, Loss};
 use host_disks::restore::RestoreRequest;
+use host_disks::wrapping::UnopenedArchive;
+use host_disks::wrapping::ledger::Ledger;
 use keys::ring::KeyRing;
-use manager::operations::backup::{BackupRef, RestoredCopies, RestoredVolume, find, restore_copies, restore_folder};
+use manager::operations::backup::{
+    BackupRef, Found, RestoredCopies, RestoredVolume, find, restore_copies, restore_folder,
+};
 use manager::site::wishes::CopyWish;
 use manager::{ManagerError, VolumeOptions, wrapped_keys};
 use model::{DiskName, DriveClass, FailureMode, NewMember};
 
 #[derive(Args)]
-#[command(after_help = usage::examples(EXAMPLES))]
+#[command(after_help = usage::examples(EXAMPLES), allow_missing_positional = true)]
 pub struct RestoreArgs {
     /// Name or volume id of the disk, for its newest backup; or DISK@BACKUP, as `sealblk backup list` shows it
-    #[arg(value_name = "DISK")]
-    backup: BackupRef,
+    #[arg(value_name = "DISK", required_unless_present = "all")]
+    backup: Option<BackupRef>,
     #[command(flatten)]
-    target: TargetArg,
+    pub(super) target: TargetArg,
+    /// Restore each disk of the target that this host does not have, from its newest backup
+    #[arg(long, conflicts_with_all = ["backup", "name", "dir", "key"])]
+    pub(super) all: bool,
     /// Name of the new disk [default: the name in the backup]
     #[arg(long, conflicts_with = "dir")]
     name: Option<DiskName>,
@@ -77,11 +85,11 @@ pub struct RestoreArgs {
 
 const EXAMPLES: &str = "  \
   sealblk backup restore vm-1 /mnt/backups
+  sealblk backup restore --all /mnt/backups
   sealblk backup restore vm-1 s3://backups --key file:vm-1.yaml --copies 3
   sealblk backup restore vm-1@20261224T020000Z-5f0c93a1 /mnt/backups \\
       --wrapping-key sealblk.key --name vm-1-old";
 
-/// Runs `backup restore`. `loss` says when a disk gives its name up for the restore.
 /// Where a restored volume gets the number of copies from that it is meant to have.
 #[derive(Clone, Copy, Default)]
 pub enum RestoredWish {
@@ -101,9 +109,29 @@ impl RestoredWish {
     }
 }
 
+impl RestoreArgs {
+    /// Reads the saved file, if the user has named one.
+    pub(super) fn given_ring(&self) -> Result<Option<KeyRing>, CliError> {
+        self.wrapping_key.as_deref().map(saved_file::read_ring).transpose()
+    }
+}
+
+/// Runs `backup restore`. `loss` says when a disk gives its name up for the restore.
 pub fn run(args: &RestoreArgs, loss: Loss) -> Result<(), CliError> {
+    let wanted = args.backup.as_ref().ok_or_else(|| CliError::usage("name the disk, or give --all"))?;
     let target = args.target.open()?;
-    let found = find(&target, &args.backup)?;
+    let found = find(&target, wanted)?;
+    restore(args, &target, &found, args.given_ring()?.as_ref(), loss)
+}
+
+/// Restores one backup. `given` has the keys of `--wrapping-key`.
+pub(super) fn restore(
+    args: &RestoreArgs,
+    target: &Target,
+    found: &Found<'_>,
+    given: Option<&KeyRing>,
+    loss: Loss,
+) -> Result<(), CliError> {
     let backup = found.archive.open(found.id).map_err(|error| match error {
         _ if error.is_of_one_object() => {
             CliError::Backups(format!("{error}. Name another backup as DISK@BACKUP: see `sealblk backup verify`"))
@@ -111,8 +139,12 @@ pub fn run(args: &RestoreArgs, loss: Loss) -> Result<(), CliError> {
         _ => error.into(),
     })?;
     let mut options = args.volume.options();
-    let key = if options.key.source.is_some() { options.load_key(None)? } else { wrapped_key(args, &target, &backup)? };
-    let key = key.ok_or_else(|| missing_key(&backup.manifest))?;
+    let key = if options.key.source.is_some() {
+        options.load_key(None)?
+    } else {
+        wrapped_key(&options, given, target, found.archive)?
+    };
+    let key = key.ok_or_else(|| missing_key(target, found.archive, &backup.manifest))?;
     backup.manifest.check_key(&key)?;
     options.key.loaded = Some(Arc::new(key.try_clone().map_err(ManagerError::from)?));
     let what = format!("{}@{}", backup.manifest.disk.name, found.id);
@@ -120,8 +152,12 @@ pub fn run(args: &RestoreArgs, loss: Loss) -> Result<(), CliError> {
     let list_lost =
         |skipped: &LostRanges| partial::list_lost(&what, &skipped.clone().joined_with(&backup.manifest.contents.lost));
     if let Some(dir) = &args.dir {
+        let own_key = key.try_clone().map_err(ManagerError::from)?;
         let lost = restore_folder(&backup, dir, key, on_damage, &mut OperationProgress::catching_signals())?;
         output::show(&format!("restored {what} in {}\n", dir.display()))?;
+        if options.key.source.is_none() {
+            store_key(&options, given, dir, &own_key)?;
+        }
         list_lost(&lost)?;
         return partial::into_result(&backup.manifest, &lost);
     }
@@ -184,26 +220,64 @@ pub fn run(args: &RestoreArgs, loss: Loss) -> Result<(), CliError> {
 }
 
 /// The key that the target has, or else the site. `None` if no wrapping key opens one.
-fn wrapped_key(args: &RestoreArgs, target: &Target, backup: &Backup<'_>) -> Result<Option<XtsKey>, CliError> {
-    let archive = Archive::new(target, backup.manifest.disk.volume);
-    if let Some(file) = &args.wrapping_key {
-        return Ok(wrapped_keys::archive::get(&KeyRing::load(file)?, archive)?);
+fn wrapped_key(
+    options: &VolumeOptions,
+    given: Option<&KeyRing>,
+    target: &Target,
+    archive: Archive<'_>,
+) -> Result<Option<XtsKey>, CliError> {
+    if let Some(ring) = given {
+        let key = wrapped_keys::archive::get(ring, archive)?;
+        // A rotation has to reach the target if the file is this host's.
+        if key.is_some() && wrapped_keys::ring_of(options).is_ok_and(|own| own.is_some_and(|own| own.has(ring.id()))) {
+            super::note_target(target);
+        }
+        return Ok(key);
     }
-    let options = args.volume.options();
-    let Some(ring) = wrapped_keys::ring_of(&options)? else { return Ok(None) };
-    let Some(key) = wrapped_keys::archive::get(&ring, archive)? else {
-        return Ok(wrapped_keys::load(&options, archive.volume)?);
-    };
-    super::note_target(target);
-    Ok(Some(key))
+    let Some(ring) = wrapped_keys::ring_of(options)? else { return Ok(None) };
+    if let Some(key) = wrapped_keys::archive::get(&ring, archive)? {
+        super::note_target(target);
+        return Ok(Some(key));
+    }
+    match wrapped_keys::archive::get(&ring.with_loaded()?, archive)? {
+        Some(key) => Ok(Some(key)),
+        None => Ok(wrapped_keys::load(options, archive.volume)?),
+    }
 }
 
-fn missing_key(manifest: &Manifest) -> CliError {
-    let earlier = manifest.disk.key.as_ref().map(|source| format!(". At the backup it was {source}"));
+/// Gives a restored folder its key in wrapped form, as it has no other.
+fn store_key(options: &VolumeOptions, given: Option<&KeyRing>, dir: &Path, key: &XtsKey) -> Result<(), CliError> {
+    if let Some(ring) = given {
+        wrapped_keys::folder::put(ring, dir, key, None)?;
+        return output::show(
+            "It opens only with that saved file, also after a rotation: load the file with `sealblk key load`, or give it to \
+             `serve` or `disk export` as --key file:FILE.\n",
+        );
+    }
+    if let Some(ring) = wrapped_keys::ring_of(options)? {
+        wrapped_keys::folder::put(&ring, dir, key, None)?;
+        let path = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
+        if let Err(error) = Ledger::of(&this_host().root).change(|entries| _ = entries.folders.insert(path)) {
+            log::warn!("no rotation reaches {}, which needs the wrapping key {}: {error}", dir.display(), ring.id());
+        }
+    }
+    Ok(())
+}
+
+fn missing_key(target: &Target, archive: Archive<'_>, manifest: &Manifest) -> CliError {
+    let earlier =
+        manifest.disk.key.as_ref().map(|source| format!(". At the backup it was {source}")).unwrap_or_default();
+    if archive.are_keys_withdrawn().unwrap_or(false) {
+        return CliError::Usage(format!(
+            "the disk was erased, or its wrapped key was taken out of the target: only its own key opens the backup, with --key{earlier}"
+        ));
+    }
+    let file = match UnopenedArchive::of(target, archive, &manifest.disk.name) {
+        Ok(unopened) if !unopened.needed.is_empty() => saved_file::describe_needed(&unopened),
+        _ => "the file that was saved for these backups".to_owned(),
+    };
     CliError::Usage(format!(
-        "load the file that was saved for these backups with `sealblk key load FILE`, or give it as --wrapping-key. Without \
-         one, give the disk's key with --key{}",
-        earlier.unwrap_or_default()
+        "this backup needs {file}: load that with `sealblk key load FILE`, or give it as --wrapping-key. Without one, give the disk's key with --key{earlier}"
     ))
 }
 

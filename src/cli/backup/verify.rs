@@ -9,13 +9,14 @@ use uuid::Uuid;
 
 use super::{Failures, TargetArg, note_archive};
 use crate::cli::disk::host::this_host;
+use crate::cli::key::saved_file;
 use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, KeyArgs, disk_args, output, size, usage};
 use admin::snapshots::now_s;
 use backup::review::{Check, GivenUp, Review, review};
 use backup::{Archive, BackupError, BackupId, Manifest, Target};
 use crypto::xts::XtsKey;
-use host_disks::wrapping::{ArchiveEvent, is_key_lost};
+use host_disks::wrapping::{ArchiveEvent, UnopenedArchive, is_key_lost};
 use keys::NamespaceKeys;
 use keys::ring::KeyRing;
 use manager::operations::backup::{archives_of, unwrap_key};
@@ -80,7 +81,7 @@ pub fn run(args: &VerifyArgs) -> Result<(), CliError> {
         VolumeOptions { key: args.key.options(), cluster: args.key.cluster_options(), ..VolumeOptions::default() };
     let key = if options.key.source.is_some() { options.load_key(None)? } else { None };
     let namespace_keys = if key.is_none() { options.load_namespace_keys()? } else { None };
-    let ring = args.wrapping_key.as_deref().map(KeyRing::load).transpose()?;
+    let ring = args.wrapping_key.as_deref().map(saved_file::read_ring).transpose()?;
     let is_key_required = ring.is_some();
     let mut keys = Keys { key, namespace_keys, ring: ring.or_else(ring_of_host), is_key_required };
     let target = args.target.open()?;
@@ -93,7 +94,11 @@ pub fn run(args: &VerifyArgs) -> Result<(), CliError> {
     for archive in archives_of(&target, args.disk.as_deref())? {
         if is_key_required && let Some(ring) = &keys.ring {
             keys.key = match wrapped_keys::archive::get(ring, archive) {
-                Ok(key) => key,
+                Ok(Some(key)) => Some(key),
+                Ok(None) => {
+                    name_needed_file(&target, archive, ring);
+                    None
+                }
                 Err(error @ ManagerError::WrappedKey { .. }) => {
                     failures.note(error);
                     None
@@ -145,6 +150,15 @@ pub fn run(args: &VerifyArgs) -> Result<(), CliError> {
             "{with_loss} of {all} backups lack blocks that their disks had lost. An earlier backup may have those blocks"
         ))),
         _ => Ok(()),
+    }
+}
+
+/// Says which file opens an archive that the given one does not.
+fn name_needed_file(target: &Target, archive: Archive<'_>, ring: &KeyRing) {
+    if let Ok(unopened) = UnopenedArchive::of(target, archive, "")
+        && unopened.needed.keys().any(|&id| !ring.has(id))
+    {
+        log::info!("the backups of volume {} need {}", archive.volume, saved_file::describe_needed(&unopened));
     }
 }
 

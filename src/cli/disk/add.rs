@@ -178,6 +178,11 @@ fn report(request: &AddRequest, added: &Added, root: &Root) -> String {
         let advice = if added.is_key_wrapped { wrapped_at(!members.is_empty()) } else { NOT_WRAPPED };
         text += &format!("key       {}{advice}\n", key.display());
     }
+    if added.is_key_kept_elsewhere {
+        text += &format!(
+            "key       stays in its file alone. For the saved file and other hosts, run `sealblk key wrap {name}`\n"
+        );
+    }
     text
 }
 

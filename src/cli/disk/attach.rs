@@ -1,5 +1,6 @@
 //! `sealblk disk attach`: serves an existing volume on this host.
 
+use std::path::PathBuf;
 use std::str::FromStr;
 
 use clap::Args;
@@ -96,6 +97,20 @@ pub(in crate::cli) fn attach_volumes(volumes: &[(Uuid, String)], socket_group: O
         return Err(CliError::NotAllAttached { failed: volumes.len() - attached, disks: volumes.len() });
     }
     Ok(())
+}
+
+/// Attaches volumes without copies. A disk that fails stops no other.
+pub(in crate::cli) fn attach_folders(folders: &[PathBuf]) -> Result<(), CliError> {
+    let mut failed = 0;
+    for dir in folders {
+        let volume = Wanted::Folder(dir.clone());
+        let request = AttachRequest { volume, name: None, key: None, no_encryption: false, socket_group: None };
+        if let Err(error) = attach_and_report(&request) {
+            log::warn!("{}: {error}", dir.display());
+            failed += 1;
+        }
+    }
+    if failed > 0 { Err(CliError::NotAllAttached { failed, disks: folders.len() }) } else { Ok(()) }
 }
 
 const ATTACHED_AT_ONCE: usize = 16;

@@ -40,6 +40,9 @@ pub fn run(args: &DetachArgs) -> Result<(), CliError> {
     let request = DetachRequest { name: args.name.clone(), keep_key: args.keep_key };
     let Detachment { removal, lost } = detach::plan(&host, &request)?;
     output::show(&summary(&removal))?;
+    for file in host_disks::erase::old_key_files(&host.root, args.name.as_str()) {
+        output::show(&format!("old key   {} stays: destroy it once no backup needs it\n", file.display()))?;
+    }
     if !lost.is_empty() {
         let lost: Vec<String> = lost.iter().map(describe).collect();
         output::show(&format!("lost      {}\n", lost.join(", ")))?;

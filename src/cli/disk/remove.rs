@@ -1,13 +1,19 @@
 //! `sealblk disk remove`: stops the service of a disk, and deletes its volume, key and settings.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 
 use super::host::{Terminal, host_of};
 use crate::cli::confirm::confirm;
 use crate::cli::volume::delete::with_snapshots;
 use crate::cli::volume::snapshots::named;
-use crate::cli::{CliError, output, size, usage};
+use crate::cli::{CliError, one_line, output, size, usage};
+use host_disks::Host;
+use host_disks::erase::{Erasure, FoundBackups, old_key_files};
 use host_disks::remove::{self, KeyFate, KeyKept, Removal, RemoveRequest, VolumeFate};
+use host_disks::wrapping::ledger::Ledger;
+use host_disks::wrapping::{self, site_targets};
 use manager::installed::DiskFile;
 use model::DiskName;
 
@@ -23,6 +29,9 @@ pub struct RemoveArgs {
     /// Keep the volume and its key, for example because another host continues to serve the disk
     #[arg(long)]
     keep_volume: bool,
+    /// Also make the disk's backups unreadable: delete its wrapped keys in all targets, and its keys from before a rekey
+    #[arg(long, conflicts_with_all = ["keep_key", "keep_volume"])]
+    pub erase: bool,
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
@@ -30,16 +39,109 @@ pub struct RemoveArgs {
 
 const EXAMPLES: &str = "  \
   sealblk disk remove vm-7
-  sealblk disk remove vm-7 --keep-key --yes";
+  sealblk disk remove vm-7 --keep-key --yes
+  sealblk disk remove vm-7 --erase";
 
 pub fn run(args: &RemoveArgs) -> Result<(), CliError> {
     let host = host_of(&args.name);
-    let request = RemoveRequest { name: args.name.clone(), keep_key: args.keep_key, keep_volume: args.keep_volume };
+    let request = RemoveRequest {
+        name: args.name.clone(),
+        keep_key: args.keep_key,
+        keep_volume: args.keep_volume,
+        erases: args.erase,
+    };
     let removal = remove::plan(&host, &request)?;
     output::show(&summary(&removal))?;
-    confirm(args.yes, &format!("{} Delete it?", consequence(&removal)))?;
+    let remains = Remains::of(&host, &removal);
+    output::show(&remains.lines)?;
+    confirm(args.yes, &format!("{} Delete it?", consequence(&removal, &remains)))?;
     removal.carry_out(&Terminal)?;
-    output::print(&format!("removed disk {}\n", args.name))
+    output::print(&format!("removed disk {}\n", args.name))?;
+    if args.erase && has_wrapping_key(&host) {
+        output::show(
+            "Free blocks, etcd's log and copies of a target may keep a wrapped key. `sealblk key rotate NEW-FILE` makes those useless.\n",
+        )?;
+    }
+    Ok(())
+}
+
+/// What becomes of the backups of a disk whose volume is deleted.
+#[derive(Default)]
+struct Remains {
+    lines: String,
+    /// True if some backups may stay readable.
+    is_readable: bool,
+}
+
+impl Remains {
+    fn of(host: &Host, removal: &Removal<'_>) -> Remains {
+        let mut remains = Remains::default();
+        match &removal.erasure {
+            Some(erasure) => remains.add_erasure(erasure),
+            None if removal.volume == VolumeFate::Deleted => remains.add_untouched(host, &removal.disk),
+            None => {}
+        }
+        remains
+    }
+
+    /// Opens no target, as one that hangs must not keep a disk from being removed.
+    fn add_untouched(&mut self, host: &Host, disk: &DiskFile) {
+        for file in old_key_files(&host.root, &disk.name) {
+            self.add_readable("old key", &format!("{} stays", file.display()));
+        }
+        if !has_wrapping_key(host) || disk.key.is_none() {
+            return;
+        }
+        let mut targets = Ledger::of(&host.root).targets().unwrap_or_default();
+        let of_others = site_targets::of_other_hosts(host, &targets).unwrap_or_default();
+        targets.extend(of_others.into_iter().map(|other| other.target));
+        let places: BTreeSet<String> = targets.into_iter().map(|target| target.place).collect();
+        let place = if places.is_empty() { "any target".to_owned() } else { Vec::from_iter(places).join(", ") };
+        self.add_readable("backups", &format!("in {place} stay, and open with the wrapping key. --erase ends that"));
+    }
+
+    fn add_erasure(&mut self, erasure: &Erasure) {
+        for file in &erasure.old_keys {
+            self.add("old key", &file.display().to_string());
+        }
+        for file in &erasure.other_old_keys {
+            self.add_readable("old key", &format!("{} STAYS, as it may be of another disk", file.display()));
+        }
+        if erasure.has_unknown_past {
+            self.add_readable(
+                "backups",
+                "from before a rekey STAY, if there are any: this host does not know their volumes",
+            );
+        }
+        for found in &erasure.erased {
+            self.add("backups", &format!("of volume {} in {} lose their wrapped key", found.volume, found.place));
+        }
+        for FoundBackups { volume, place, .. } in &erasure.related {
+            self.add_readable(
+                "backups",
+                &format!("of volume {volume} in {place} STAY, and have the disk's key or its name"),
+            );
+        }
+        for target in erasure.unreached() {
+            self.add_readable(
+                "backups",
+                &format!("in {} STAY, as only another host reaches that target", target.place),
+            );
+        }
+    }
+
+    fn add_readable(&mut self, subject: &str, text: &str) {
+        self.is_readable = true;
+        self.add(subject, text);
+    }
+
+    fn add(&mut self, subject: &str, text: &str) {
+        self.lines += &format!("{subject:<10}{}\n", one_line(text));
+    }
+}
+
+fn has_wrapping_key(host: &Host) -> bool {
+    !matches!(wrapping::ring(host), Ok(None))
 }
 
 /// Lists what a removal deletes, and what stays.
@@ -90,7 +192,7 @@ fn describe_key(key: &KeyFate) -> String {
     }
 }
 
-fn consequence(removal: &Removal<'_>) -> &'static str {
+fn consequence(removal: &Removal<'_>, remains: &Remains) -> &'static str {
     if removal.volume != VolumeFate::Deleted {
         return "Its data stays.";
     }
@@ -98,6 +200,8 @@ fn consequence(removal: &Removal<'_>) -> &'static str {
         return "Its data stays for its clones, which can read it and its backups until they are filled.";
     }
     match removal.key {
+        _ if remains.is_readable => "All its data will be lost, but for the backups that stay.",
+        KeyFate::Deleted(_) if removal.erasure.is_some() => "All its data will be lost, also in all known backups.",
         KeyFate::Deleted(_) => "All its data will be lost, also in backups.",
         KeyFate::OnlyWrapped(_) | KeyFate::Stays(_) => "All its data will be lost.",
     }

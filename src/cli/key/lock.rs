@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use super::wrapping::is_stream;
+use super::saved_file::is_stream;
 use crate::cli::disk::host::this_host;
 use crate::cli::{CliError, output, usage};
-use host_disks::lock::{self, LockError, LockRequest, LockState, Locking, Recovered, Recovery, Sealer};
+use host_disks::lock::{self, LockError, LockRequest, LockState, Locking, Pcrs, Recovered, Recovery, Sealer};
 use host_disks::{DiskError, Host};
 
 #[derive(Args)]
@@ -18,6 +18,10 @@ pub struct LockArgs {
     /// What seals the host key: tpm2, tpm2:DEVICE, tang:URL, tang:URL#THUMBPRINT or program:PATH [default: as before]
     #[arg(long = "with", value_name = "SEALER")]
     sealer: Option<Sealer>,
+    /// Bind the seal of a TPM to these registers, such as 7 for Secure Boot. An update that changes one locks the host out
+    /// [default: as before, or none]
+    #[arg(long, value_name = "N+N")]
+    pcrs: Option<Pcrs>,
 }
 
 const LOCK_EXAMPLES: &str = "  \
@@ -50,10 +54,13 @@ pub fn lock(args: &LockArgs) -> Result<(), CliError> {
         _ if is_stream(file) => Recovery::StandardOutput,
         _ => Recovery::File(file),
     });
-    let locking = match Locking::prepare(&host, LockRequest { recovery, sealer: args.sealer.clone() }) {
-        Err(DiskError::Lock(error @ LockError::Incomplete)) => return Err(CliError::usage(error.to_string())),
-        prepared => prepared?,
-    };
+    let locking =
+        match Locking::prepare(&host, LockRequest { recovery, sealer: args.sealer.clone(), pcrs: args.pcrs.clone() }) {
+            Err(DiskError::Lock(error @ (LockError::Incomplete | LockError::PcrsWithoutTpm))) => {
+                return Err(CliError::usage(error.to_string()));
+            }
+            prepared => prepared?,
+        };
     match recovery {
         Some(Recovery::File(file)) => locking.save_recovery(file)?,
         Some(Recovery::StandardOutput) => print_recovery(&locking)?,

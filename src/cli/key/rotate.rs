@@ -6,18 +6,22 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 
-use super::wrapping::{hand_out, into_result, is_in_site, is_stream};
+use super::reach;
+use super::saved_file::{self, PassphraseArg, is_stream};
+use super::wrapping::{enter_targets, into_result, is_in_site};
 use crate::cli::confirm::{check_can_ask, confirm};
 use crate::cli::disk::host::this_host;
 use crate::cli::{CliError, output, shell_word, usage};
 use admin::snapshots::now_s;
-use backup::{Target, TargetPlace};
+use backup::TargetPlace;
 use host_disks::Host;
 use host_disks::wrapping::ledger::Ledger;
-use host_disks::wrapping::{self, WrappingError};
-use keys::generate::new_volume_key;
-use keys::ring::{KeyId, load_key};
+use host_disks::wrapping::{self, Wrapped, WrappingError};
+use keys::ring::KeyId;
+use keys::saved::new_wrapping_key;
+use model::NodeName;
 use site_setup::rotate::{self, Awaited};
+use site_setup::{SiteError, places};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -30,6 +34,11 @@ pub struct RotateArgs {
     /// Do not wait for this target. Its backups will open only with the earlier file
     #[arg(long, value_name = "TARGET")]
     forget: Vec<TargetPlace>,
+    /// Give the drive of this removed node up. It will open only with an earlier file
+    #[arg(long, value_name = "NODE")]
+    forget_node: Vec<NodeName>,
+    #[command(flatten)]
+    passphrase: PassphraseArg,
     /// Do not ask whether the new file is stored safely
     #[arg(long)]
     yes: bool,
@@ -41,14 +50,15 @@ const EXAMPLES: &str = "  \
 
 pub fn run(args: &RotateArgs) -> Result<(), CliError> {
     let host = this_host();
-    wrapping::required_ring(&host)?;
-    let is_in_site = is_in_site(&host)?;
     let ledger = Ledger::of(&host.root);
-    for place in &args.targets {
-        ledger.add(&Target::open(place)?)?;
+    let was_rotating = !wrapping::required_ring(&host)?.earlier.is_empty() || ledger.read()?.rotation.is_some();
+    let is_in_site = is_in_site(&host)?;
+    enter_targets(&host, &args.targets)?;
+    for node in &args.forget_node {
+        places::give_up_drive(&host, node)?;
     }
     if let Some(file) = &args.file {
-        begin(&host, file, is_in_site, args.yes)?;
+        begin(&host, file, is_in_site, args)?;
     }
     let id = wrapping::required_ring(&host)?.id();
     for place in &args.forget {
@@ -57,24 +67,26 @@ pub fn run(args: &RotateArgs) -> Result<(), CliError> {
 
     if is_in_site {
         // Until all hosts have the new key, they need the records as they are.
-        wait(&host, id, |awaited| matches!(awaited, Awaited::Key(_)))?;
+        wait(|| {
+            let awaited = rotate::awaited(&host, id)?;
+            Ok(awaited.into_iter().filter(|one| matches!(one, Awaited::Key(_))).collect())
+        })?;
     }
     let wrapped = wrapping::wrap_all(&host)?;
-    for place in &wrapped.targets {
-        log::info!("the backups in {place} open with the new key");
-    }
-    into_result(wrapped).map_err(|error| CliError::RotationWaits(format!("{error}. {GIVE_UP}")))?;
+    into_result(&wrapped).map_err(|error| CliError::RotationWaits(format!("{error}. {GIVE_UP}")))?;
     if is_in_site {
-        wait(&host, id, |_| true)?;
+        wait(|| rotate::awaited(&host, id))?;
+        let revision = places::revision(&host)?;
+        wait(|| Ok(places::outdated_drives(&host, revision)?.into_iter().map(Awaited::Drive).collect()))?;
     } else {
         wrapping::retire(&host)?;
     }
-    report(&host, id, is_in_site, args.file.as_deref().is_some_and(is_stream))?;
+    report(&host, &wrapped, was_rotating, args.file.as_deref().is_some_and(is_stream))?;
     Ok(ledger.change(|entries| entries.rotation = None)?)
 }
 
 /// Hands a new key out, and then makes it this host's. Goes on with the key of an interrupted command.
-fn begin(host: &Host, file: &Path, is_in_site: bool, is_confirmed: bool) -> Result<(), CliError> {
+fn begin(host: &Host, file: &Path, is_in_site: bool, args: &RotateArgs) -> Result<(), CliError> {
     let ledger = Ledger::of(&host.root);
     let is_left_empty = file.metadata().is_ok_and(|status| status.is_file() && status.len() == 0);
     let interrupted = ledger.read()?.rotation;
@@ -82,11 +94,15 @@ fn begin(host: &Host, file: &Path, is_in_site: bool, is_confirmed: bool) -> Resu
         std::fs::remove_file(file).map_err(|source| CliError::Open { path: file.to_owned(), source })?;
     }
     let key = if !is_stream(file) && file.symlink_metadata().is_ok() {
-        let found = if file.is_file() { load_key(file).ok() } else { None };
+        let found = if file.is_file() && interrupted.is_some() {
+            saved_file::read(file).ok().map(|saved| saved.key)
+        } else {
+            None
+        };
         let own = found.filter(|key| Some(KeyId::of(key)) == interrupted);
         own.ok_or_else(|| host_disks::DiskError::from(WrappingError::FileExists(file.to_owned())))?
     } else {
-        new_volume_key()?
+        new_wrapping_key()?
     };
     let id = KeyId::of(&key);
     if id == wrapping::required_ring(host)?.id() {
@@ -95,11 +111,11 @@ fn begin(host: &Host, file: &Path, is_in_site: bool, is_confirmed: bool) -> Resu
     if is_in_site {
         rotate::check_can_begin(host)?;
     }
-    check_can_ask(is_confirmed)?;
+    check_can_ask(args.yes)?;
     ledger.change(|entries| entries.rotation = Some(id))?;
-    hand_out(host, file, &key)?;
+    saved_file::hand_out(host, file, &key, &args.passphrase)?;
     let question = "The earlier file will stop opening disks and backups. Is the new one stored away from this host?";
-    confirm(is_confirmed, question)?;
+    confirm(args.yes, question)?;
     ledger.note_saved(id, now_s());
     Ok(rotate::begin(host, &key)?)
 }
@@ -108,22 +124,21 @@ fn forget(host: &Host, place: &TargetPlace, id: KeyId, is_in_site: bool) -> Resu
     let place = place.to_string();
     let place = place.strip_suffix('/').unwrap_or(&place);
     let is_own = Ledger::of(&host.root).forget(place, id)?;
-    let is_of_removed = is_in_site && rotate::forget_target(host, place)?;
+    let is_of_removed = is_in_site && places::give_up_targets(host, place)?;
     if !is_own && !is_of_removed {
         log::warn!("this host does not wait for {place}");
     }
     Ok(())
 }
 
-/// Waits until nothing that `matters` is awaited, as long as the site makes progress.
-fn wait(host: &Host, id: KeyId, matters: impl Fn(&Awaited) -> bool) -> Result<(), CliError> {
+/// Waits until a `look` finds nothing that is awaited, as long as the site makes progress.
+fn wait(look: impl Fn() -> Result<Vec<Awaited>, SiteError>) -> Result<(), CliError> {
     let mut last = Vec::new();
     let mut reported = None;
     let mut last_progress = Instant::now();
     loop {
-        match rotate::awaited(host, id) {
-            Ok(mut awaited) => {
-                awaited.retain(&matters);
+        match look() {
+            Ok(awaited) => {
                 match awaited.first() {
                     None => return Ok(()),
                     Some(_) if awaited != last => last_progress = Instant::now(),
@@ -148,7 +163,8 @@ fn wait(host: &Host, id: KeyId, matters: impl Fn(&Awaited) -> bool) -> Result<()
 
 fn given_up(awaited: &Awaited) -> CliError {
     let advice = match awaited {
-        Awaited::Key(_) => "The hosts go on by themselves once that host is back or removed".to_owned(),
+        Awaited::Key(_) => "The hosts go on by themselves once that host is back, upgraded or removed".to_owned(),
+        Awaited::Drive(_) => "Start that host or remove it, and run `sealblk key rotate`".to_owned(),
         Awaited::Rewrap(_) => "Run `sealblk key rotate` there to see why".to_owned(),
         Awaited::Target { place, .. } => {
             let place = shell_word(place);
@@ -159,18 +175,23 @@ fn given_up(awaited: &Awaited) -> CliError {
     CliError::RotationWaits(format!("it waits for {awaited}. {advice}"))
 }
 
-fn report(host: &Host, id: KeyId, is_in_site: bool, is_output_taken: bool) -> Result<(), CliError> {
+fn report(host: &Host, wrapped: &Wrapped, was_rotating: bool, is_output_taken: bool) -> Result<(), CliError> {
+    let id = wrapping::required_ring(host)?.id();
+    let is_in_site = is_in_site(host)?;
+    let has_rotated = was_rotating || !Ledger::of(&host.root).read()?.replaced.is_empty();
     let has_unknown_hosts = !is_in_site && manager::wrapped_keys::site_of(&host.options)?.is_some();
-    let text = if has_unknown_hosts {
+    let text = if !has_rotated {
+        format!(
+            "no rotation is under way: keep the file with the wrapping key {id}. `sealblk key rotate NEW-FILE` begins one"
+        )
+    } else if has_unknown_hosts {
         format!(
             "this host has only the wrapping key {id}. Keep the earlier file until each other host with a wrapping key has run \
              `sealblk key load FILE --replace` and `sealblk key rotate`"
         )
     } else {
-        format!(
-            "the wrapping key {id} has replaced the earlier one\n\
-             Destroy the earlier file, unless you still need a copy of a target, or a target that you have given up."
-        )
+        let backups = reach::describe_backups(wrapped);
+        format!("the wrapping key {id} has replaced the earlier one\n{backups}{}", advise(host, wrapped, is_in_site)?)
     };
     if is_output_taken {
         log::info!("{text}");
@@ -179,6 +200,37 @@ fn report(host: &Host, id: KeyId, is_in_site: bool, is_output_taken: bool) -> Re
     output::show(&format!("{text}\n"))
 }
 
+/// Says whether the earlier file can go.
+fn advise(host: &Host, wrapped: &Wrapped, is_in_site: bool) -> Result<String, CliError> {
+    let mut reasons = Vec::new();
+    let volumes = reach::volumes_without_key(host);
+    if !volumes.is_empty() {
+        reasons.push(format!("The new key does not open the volumes {}: see `sealblk status`.", reach::list(&volumes)));
+    }
+    if !wrapped.unopened_folders.is_empty() {
+        reasons.push(format!("The new key does not open the volumes in {}.", reach::list(&wrapped.unopened_folders)));
+    }
+    if !wrapped.away.is_empty() {
+        reasons.push(format!("The backups in {} were not tried now.", reach::list(&wrapped.away)));
+    }
+    if wrapped.unopened.iter().any(|archive| !archive.needed.is_empty()) {
+        reasons.push("Some backups need another file, as named above.".to_owned());
+    }
+    let drives = if is_in_site { places::removed_drives(host)? } else { Vec::new() };
+    for node in drives {
+        reasons.push(format!(
+            "The new key does not open the drive of the removed node {node}. To give it up: sealblk key rotate --forget-node {node}"
+        ));
+    }
+    if reasons.is_empty() {
+        let id = wrapping::required_ring(host)?.id();
+        return Ok(format!("Keep the file that has {id} in its first line.\n{DESTROY}"));
+    }
+    Ok(format!("{}\nKeep the earlier files for as long as you may need that.", reasons.join("\n")))
+}
+
+const DESTROY: &str =
+    "Destroy the earlier file, unless you still need a copy of a target, or a target that you have given up.";
 const GIVE_UP: &str = "Mend that, or give a target up with --forget, and run `sealblk key rotate`";
 /// How long the command waits for the next step of any host.
 const PATIENCE: Duration = Duration::from_secs(120);

@@ -1,4 +1,4 @@
-//! `sealblk key watch`: the service that unlocks a host at boot, and sees each day that its seal still opens.
+//! `sealblk key watch`: the service that unlocks a host at boot, and sees each day that its seal still opens, and renews that seal.
 
 use std::os::fd::AsFd;
 use std::thread;
@@ -37,6 +37,11 @@ fn watch() {
         if logged.as_ref() != Some(&news) {
             log::log!(if opened.is_ok() { log::Level::Info } else { log::Level::Warn }, "{news}");
             logged = Some(news);
+        }
+        if opened.is_ok()
+            && let Err(error) = lock::renew_seal(&host)
+        {
+            log::warn!("the seal stays as it is: {error}");
         }
         thread::sleep(match opened {
             Ok(_) => CHECK_INTERVAL,

@@ -1,23 +1,27 @@
-//! `sealblk key save`, `load` and `wrap`: the wrapping key of this host, and the one file that a user saves.
+//! `sealblk key save`, `wrap` and `unwrap`: the one file that a user saves, and the keys that it opens.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
 
+use super::reach;
+use super::saved_file::{self, PassphraseArg, describe_needed, is_stream};
 use crate::cli::disk::host::this_host;
 use crate::cli::{CliError, one_line, output, usage};
 use admin::snapshots::now_s;
 use backup::{Target, TargetPlace};
-use crypto::xts::XtsKey;
 use host_disks::wrapping::ledger::Ledger;
-use host_disks::wrapping::{self, Wrapped};
-use host_disks::{DiskError, Host, lock};
-use keys::ring::{KeyId, load_key};
+use host_disks::wrapping::{self, Wrapped, requests};
+use host_disks::{Host, key_place};
+use model::DiskName;
 use site_setup::record::HostRecord;
-use site_setup::{SiteFiles, rotate};
+use site_setup::{SiteFiles, places};
 
 #[derive(Args)]
 pub struct WrapArgs {
+    /// A disk whose key is to be wrapped although its file is outside /etc/sealblk
+    #[arg(value_name = "DISK")]
+    disks: Vec<DiskName>,
     /// A further target whose backups get their keys from now on, such as one that is written with permits
     #[arg(long = "target", value_name = "TARGET")]
     targets: Vec<TargetPlace>,
@@ -28,6 +32,8 @@ pub struct WrapArgs {
 pub struct SaveArgs {
     /// New file for the key, or - for standard output
     file: PathBuf,
+    #[command(flatten)]
+    passphrase: PassphraseArg,
 }
 
 const SAVE_EXAMPLES: &str = "  \
@@ -35,18 +41,15 @@ const SAVE_EXAMPLES: &str = "  \
   ssh root@10.0.0.1 sealblk key save - >sealblk.key";
 
 #[derive(Args)]
-#[command(after_help = usage::examples(LOAD_EXAMPLES))]
-pub struct LoadArgs {
-    /// The saved file, or - for standard input
-    file: PathBuf,
-    /// Replace this host's wrapping key. That key stays until `sealblk key rotate` has wrapped all keys anew
-    #[arg(long)]
-    replace: bool,
+pub struct UnwrapArgs {
+    /// Name of the disk, as in /etc/sealblk/disks/NAME.yaml
+    #[arg(value_name = "DISK")]
+    disk: DiskName,
 }
 
-const LOAD_EXAMPLES: &str = "  \
-  sealblk key load /media/usb/sealblk.key
-  ssh root@10.0.0.1 sealblk key load - <sealblk.key";
+pub const UNWRAP_EXAMPLES: &str = "  \
+  sealblk key unwrap vm-1
+  ssh root@10.0.0.2 sealblk key unwrap vm-1";
 
 pub const WRAP_EXAMPLES: &str = "  \
   sealblk key wrap
@@ -54,6 +57,7 @@ pub const WRAP_EXAMPLES: &str = "  \
 
 pub fn save(args: &SaveArgs) -> Result<(), CliError> {
     let host = this_host();
+    saved_file::check_place(&host, &args.file)?;
     let ring = match wrapping::ring(&host)? {
         Some(ring) => ring,
         None => {
@@ -61,21 +65,34 @@ pub fn save(args: &SaveArgs) -> Result<(), CliError> {
             wrapping::create(&host)?
         }
     };
-    hand_out(&host, &args.file, &ring.present)?;
+    saved_file::hand_out(&host, &args.file, &ring.present, &args.passphrase)?;
     Ledger::of(&host.root).note_saved(ring.id(), now_s());
-    into_result(wrapping::wrap_all(&host)?)?;
+    adopt_targets(&host, &[]);
+    let wrapped = wrapping::wrap_all(&host)?;
+    into_result(&wrapped)?;
     if !ring.earlier.is_empty() {
         log::warn!("a rotation has not ended, so keep the earlier file, too: see `sealblk key rotate`");
     }
+    let reach = reach::describe(&this_host(), &wrapped)?;
     if is_stream(&args.file) {
+        reach.lines().for_each(|line| log::info!("{line}"));
         return Ok(());
     }
-    output::show(&format!(
-        "saved the wrapping key {} in {}\nKeep that file away from this host, where only you can read it. It opens all \
-         disks and backups, also later ones.\n",
-        ring.id(),
-        args.file.display()
-    ))
+    let advice = if key_place::is_on_own_drive(&host.root, &args.file) {
+        "That file is on a drive of this host: move it elsewhere, where only you can read it."
+    } else {
+        "Keep that file away from this host, where only you can read it."
+    };
+    output::show(&format!("saved the wrapping key {} in {}\n{advice}\n{reach}", ring.id(), args.file.display()))
+}
+
+/// Takes over the site's targets that no host has any more. A rotation waits for those that are left, so a failure is only logged.
+pub(in crate::cli) fn adopt_targets(host: &Host, given: &[Target]) {
+    if is_in_site(host).unwrap_or(false)
+        && let Err(error) = places::adopt_targets(host, given)
+    {
+        log::warn!("the backup targets of the site's earlier hosts were not tried: {error}");
+    }
 }
 
 /// Fails if another host of the site has a wrapping key, or this host is meant to have none.
@@ -91,45 +108,56 @@ fn check_may_create(host: &Host) -> Result<(), CliError> {
     Ok(())
 }
 
-pub fn load(args: &LoadArgs) -> Result<(), CliError> {
-    let host = this_host();
-    let key = load_key(if is_stream(&args.file) { Path::new("/dev/stdin") } else { &args.file })?;
-    if args.replace {
-        rotate::begin(&host, &key)?;
-    } else {
-        wrapping::install(&host, &key)?;
-    }
-    Ledger::of(&host.root).note_saved(KeyId::of(&key), now_s());
-    output::show(&format!("this host has the wrapping key {}\n", KeyId::of(&key)))?;
-    if !wrapping::required_ring(&host)?.earlier.is_empty() {
-        return output::show("To retire the earlier key, run `sealblk key rotate`.\n");
-    }
-    into_result(wrapping::wrap_all(&host)?)
-}
-
 pub fn wrap(args: &WrapArgs) -> Result<(), CliError> {
     let host = this_host();
     wrapping::required_ring(&host)?;
-    let mut places = Vec::new();
-    for place in &args.targets {
-        let target = Target::open(place)?;
-        Ledger::of(&host.root).add(&target)?;
-        places.push(target.place().to_string());
+    for disk in &args.disks {
+        requests::wrap(&host, disk)?;
     }
+    let targets = enter_targets(&host, &args.targets)?;
     let wrapped = wrapping::wrap_all(&host)?;
-    places.retain(|place| !wrapped.targets.contains(place));
-    into_result(wrapped)?;
-    if !places.is_empty() {
-        return Err(CliError::NotWrapped { places: places.len() });
+    into_result(&wrapped)?;
+    let unopened = targets.iter().filter(|target| !wrapped.targets.contains(&target.place().to_string())).count();
+    if unopened > 0 {
+        return Err(CliError::NotWrapped { places: unopened });
     }
-    output::show("the wrapping key opens all disks of this host\n")
+    if wrapped.with_own_key.is_empty() {
+        return output::show("the wrapping key opens all disks of this host\n");
+    }
+    let others = reach::list(&wrapped.with_own_key);
+    output::show(&format!(
+        "the wrapping key opens the disks of this host but for {others}, which need their own keys\n"
+    ))
+}
+
+/// Opens the targets that a user has named, and makes them this host's.
+pub(super) fn enter_targets(host: &Host, places: &[TargetPlace]) -> Result<Vec<Target>, CliError> {
+    let targets: Vec<Target> = places.iter().map(Target::open).collect::<Result<_, _>>()?;
+    for target in &targets {
+        Ledger::of(&host.root).add(target)?;
+    }
+    adopt_targets(host, &targets);
+    Ok(targets)
+}
+
+pub fn unwrap(args: &UnwrapArgs) -> Result<(), CliError> {
+    let unreached = requests::withdraw(&this_host(), &args.disk)?;
+    let mut text =
+        format!("disk {} and its backups have no wrapped key any more, so keep its key file safe\n", args.disk);
+    for target in unreached {
+        text +=
+            &one_line(&format!("Not reached: {}, a target of another host, which may still have one.", target.place));
+        text.push('\n');
+    }
+    text += "Free blocks, etcd's log and copies of a target may keep it. `sealblk key rotate NEW-FILE` makes those useless.\n";
+    output::show(&text)
 }
 
 /// Does what `key wrap` does, if this host has a wrapping key. For the nightly run, whose backups do not depend on that.
 pub fn wrap_or_warn() {
     let host = this_host();
     let wrap = || match wrapping::ring(&host)? {
-        Some(_) => into_result(wrapping::wrap_all(&host)?),
+        Some(_) => into_result(&wrapping::wrap_all(&host)?),
         None => Ok(()),
     };
     if host.options.defaults == Some(host.root.defaults())
@@ -139,31 +167,15 @@ pub fn wrap_or_warn() {
     }
 }
 
-/// Gives the user a key, in a file or on standard output.
-pub(super) fn hand_out(host: &Host, file: &Path, key: &XtsKey) -> Result<(), CliError> {
-    if lock::is_locked(&host.root) {
-        let destination = if is_stream(file) { Path::new("/dev/stdout") } else { file };
-        lock::check_is_elsewhere(&host.root, destination).map_err(DiskError::from)?;
-    }
-    if is_stream(file) {
-        return output::print(&wrapping::saved_form(key)?);
-    }
-    Ok(wrapping::save(file, key)?)
-}
-
-pub(super) fn is_stream(file: &Path) -> bool {
-    file == Path::new("-")
-}
-
 pub(super) fn is_in_site(host: &Host) -> Result<bool, CliError> {
     Ok(HostRecord::read(&SiteFiles::new(&host.root))?.is_some())
 }
 
 /// Logs what was not brought up to date, and fails if there is any such place.
-pub(super) fn into_result(wrapped: Wrapped) -> Result<(), CliError> {
-    if !wrapped.foreign_backups.is_empty() {
-        let names = one_line(&Vec::from_iter(wrapped.foreign_backups).join(", "));
-        log::info!("some backups of {names} do not have their key, and this host lacks that key");
+pub(super) fn into_result(wrapped: &Wrapped) -> Result<(), CliError> {
+    for archive in &wrapped.unopened {
+        let needed = describe_needed(archive);
+        log::info!("{}", one_line(&format!("some backups of {} in {} need {needed}", archive.disk, archive.place)));
     }
     for failure in &wrapped.failures {
         log::error!("{}", one_line(&format!("{}: {}", failure.subject, failure.error)));

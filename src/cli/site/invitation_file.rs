@@ -6,6 +6,8 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use crate::cli::disk::host::this_host;
+use crate::cli::key::saved_file;
 use crate::cli::{CliError, output};
 use block_io::replace::OWNER_ONLY;
 use process::small_file::Content;
@@ -16,6 +18,9 @@ use site_setup::invitation::{END, Invitation};
 pub fn write(invitation: &Invitation, file: Option<&Path>) -> Result<(), CliError> {
     let text = invitation.to_text();
     let secret = if invitation.is_storage_only() { "Keep it secret" } else { "Keep it secret: it opens every disk" };
+    if !invitation.is_storage_only() {
+        saved_file::check_place(&this_host(), file.unwrap_or(Path::new("-")))?;
+    }
     let Some(path) = file else {
         output::print(&text)?;
         if io::stdout().is_terminal() {

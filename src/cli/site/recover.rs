@@ -6,8 +6,10 @@ use clap::Args;
 
 use super::{node_address, report_etcd};
 use crate::cli::confirm::confirm;
-use crate::cli::disk::attach::attach_volumes;
+use crate::cli::disk::attach::{attach_folders, attach_volumes};
 use crate::cli::disk::host::this_host;
+use crate::cli::key::saved_file;
+use crate::cli::key::wrapping::adopt_targets;
 use crate::cli::volume::recover::plan_text;
 use crate::cli::{CliError, output, table, usage};
 use host_disks::Host;
@@ -19,7 +21,7 @@ use site_setup::node::HostAddress;
 use site_setup::record::HostRecord;
 use site_setup::recover::{Fate, RecoveredDisk, Recovery};
 use site_setup::relocate::Moved;
-use site_setup::{SiteError, SiteFiles, SiteNode};
+use site_setup::{SiteError, SiteFiles, SiteNode, replace_ca};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(RECOVER_EXAMPLES))]
@@ -81,15 +83,37 @@ pub fn recover(args: &RecoverArgs) -> Result<(), CliError> {
     let taken_over: Vec<_> = taken_over.map(|disk| (disk.volume, disk.label.clone())).collect();
     let left_out = recovery.disks.len() - recovery.disks.iter().filter(goes_on).count();
     let has_lost_nodes = !recovery.lost.is_empty();
+    let is_new_host = recovery.is_new_host;
+    let has_site_key = recovery.missing_keys.is_empty();
     recovery.carry_out(&host)?;
     output::print("the site has a new etcd\n")?;
     let attached = attach_volumes(&taken_over, None);
+    // The recovery has written the defaults.
+    let host = this_host();
+    let folders =
+        if is_new_host && has_site_key { attach_folders(&host_disks::unattached_folders(&host)?) } else { Ok(()) };
+    adopt_targets(&host, &[]);
+    if replace_ca::is_needed(&host)? {
+        make_authority(&host)?;
+    }
     report_etcd()?;
     if has_lost_nodes {
         output::print("Invite new hosts, or the old ones. The disks then get their copies back.\n")?;
     }
     attached?;
+    folders?;
     if left_out > 0 { Err(CliError::NotAllRecovered { disks: left_out }) } else { Ok(()) }
+}
+
+/// Gives a site whose authority was lost with its hosts a new one.
+fn make_authority(host: &Host) -> Result<(), CliError> {
+    if host_disks::wrapping::ring(host)?.is_none() {
+        return output::print(
+            "No host can make certificates. Run `sealblk key load FILE` with the saved file, and `sealblk site replace-ca`.\n",
+        );
+    }
+    replace_ca::replace_ca(host)?;
+    output::print("the site has a new CA, as no host had the key of the old one\n")
 }
 
 pub fn relocate(args: &MoveArgs) -> Result<(), CliError> {
@@ -137,6 +161,10 @@ fn describe(recovery: &Recovery) -> String {
     for (line, disk) in table::format(&rows).lines().zip(&recovery.disks) {
         text += &format!("{line}\n");
         text.extend(describe_details(disk, recovery).lines().map(|line| format!("    {}\n", line.trim_start())));
+    }
+    for key in &recovery.missing_keys {
+        let file = saved_file::describe(key.id, key.saved_s);
+        text += &format!("To serve the disks, this host needs {file}: give it to `sealblk key load` first.\n");
     }
     if !recovery.lost.is_empty() {
         text += "Writes that only those nodes have are LOST. Make sure that they are off:\n\

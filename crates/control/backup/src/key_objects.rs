@@ -42,6 +42,26 @@ impl Archive<'_> {
         self.objects.delete(&self.key_name(wrapping_key))
     }
 
+    /// Deletes all wrapped keys, and leaves a mark by which no host takes that for damage.
+    pub fn withdraw_keys(&self) -> Result<(), BackupError> {
+        let names = self.wrapping_keys()?;
+        if !names.contains(WITHDRAWN) {
+            self.store_wrapped_key(WITHDRAWN, MARK)?;
+        }
+        for name in names.iter().filter(|name| *name != WITHDRAWN) {
+            self.delete_wrapped_key(name)?;
+        }
+        match self.wrapping_keys()?.iter().find(|name| *name != WITHDRAWN) {
+            Some(left) => Err(BackupError::damaged(&self.key_name(left), "it is still there after its deletion")),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether a user has [withdrawn](Self::withdraw_keys) the wrapped keys, and none has been stored since.
+    pub fn are_keys_withdrawn(&self) -> Result<bool, BackupError> {
+        Ok(self.wrapping_keys()?.iter().eq([WITHDRAWN]))
+    }
+
     /// Deletes the wrapped keys if the archive has no trace of a backup.
     pub fn delete_keys_if_empty(&self) -> Result<(), BackupError> {
         let names = self.wrapping_keys()?;
@@ -82,7 +102,21 @@ pub fn labels(target: &dyn Objects) -> Result<BTreeSet<Uuid>, BackupError> {
 
 /// Gives a target a label. Hosts that do so at once leave several.
 pub fn add_label(target: &dyn Objects, label: Uuid) -> Result<(), BackupError> {
-    target.put(&format!("{LABELS}{label}"), &b"sealblk\n".to_vec().into())
+    target.put(&format!("{LABELS}{label}"), &MARK.to_vec().into())
+}
+
+/// When a file with this wrapping key was saved at the latest, in seconds since 1970. `None` if no host has noted that.
+pub fn saved_s(target: &dyn Objects, wrapping_key: &str) -> Result<Option<u64>, BackupError> {
+    let beginning = format!("{SAVED}{wrapping_key}-");
+    Ok(names_in(target, LABELS)?.iter().filter_map(|name| name.strip_prefix(&beginning)?.parse().ok()).min())
+}
+
+/// Notes when a wrapping key was saved, so that a person who has only the target learns which file to look for.
+pub fn note_saved(target: &dyn Objects, wrapping_key: &str, time_s: u64) -> Result<(), BackupError> {
+    if saved_s(target, wrapping_key)?.is_some() {
+        return Ok(());
+    }
+    target.put(&format!("{LABELS}{SAVED}{wrapping_key}-{time_s}"), &MARK.to_vec().into())
 }
 
 fn names_in(objects: &dyn Objects, directory: &str) -> Result<BTreeSet<String>, BackupError> {
@@ -96,4 +130,7 @@ fn names_in(objects: &dyn Objects, directory: &str) -> Result<BTreeSet<String>, 
 
 const KEYS: &str = "keys";
 const LABELS: &str = "labels/";
+const SAVED: &str = "saved-";
+const WITHDRAWN: &str = "withdrawn";
+const MARK: &[u8] = b"sealblk\n";
 const KEY_BYTES_MAX: u64 = 64 << 10;

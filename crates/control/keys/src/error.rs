@@ -41,6 +41,12 @@ pub enum KeyError {
     Locked { path: PathBuf, reason: Shut },
     #[error("{} is the recovery file of a locked host, which only `sealblk key unlock --from` takes", .path.display())]
     RecoveryFile { path: PathBuf },
+    #[error("the wrapping key in {} is mistyped or cut short: compare it with the original", .path.display())]
+    Mistyped { path: PathBuf },
+    #[error("{} has {found} wrapping keys: leave one in it", .path.display())]
+    SeveralKeys { path: PathBuf, found: usize },
+    #[error("{} has the key of a disk, and no wrapping key: give the file of `sealblk key save`", .path.display())]
+    OfDisk { path: PathBuf },
     #[error("key file {} is larger than a Secret can be: check its path", .path.display())]
     TooLarge { path: PathBuf },
     #[error(

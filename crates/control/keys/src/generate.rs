@@ -69,16 +69,11 @@ pub fn manifest_of(key: &XtsKey, request: &KeyRequest) -> Result<Zeroizing<Strin
     Ok(text)
 }
 
-/// The manifest of a wrapping key, as hosts keep it and users save it.
-pub fn wrapping_key_manifest(key: &XtsKey) -> Result<Zeroizing<String>, KeyError> {
+/// The manifest of the key of a host's disk. Its first line tells it from a wrapping key.
+pub fn disk_key_manifest(key: &XtsKey) -> Result<Zeroizing<String>, KeyError> {
     let _wiping = Wiping::start();
-    let request = KeyRequest { namespace_keys: Some(NamespaceKey::generate()?.into()), ..KeyRequest::default() };
-    let manifest = manifest_of(key, &request)?;
-    let id = crate::ring::KeyId::of(key);
-    Ok(Zeroizing::new(format!(
-        "# sealblk wrapping key {id}. `sealblk key load FILE` gives it to a new host.\n{}",
-        *manifest
-    )))
+    let manifest = manifest_of(key, &KeyRequest::default())?;
+    Ok(Zeroizing::new(format!("{}\n{}", crate::saved::DISK_HEADING, *manifest)))
 }
 
 /// A comment in the manifest, for the person who is about to apply it.

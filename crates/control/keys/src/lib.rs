@@ -20,6 +20,7 @@ pub mod manifest;
 pub mod names;
 pub mod protection;
 pub mod ring;
+pub mod saved;
 pub mod secret;
 pub mod wrapped;
 
@@ -194,7 +195,11 @@ pub fn read_plain(path: &Path) -> Result<Zeroizing<Vec<u8>>, KeyError> {
 }
 
 /// The volume key in the content of a file.
-fn volume_key(path: &Path, content: &[u8], namespace_keys: Option<&NamespaceKeys>) -> Result<XtsKey, KeyError> {
+pub(crate) fn volume_key(
+    path: &Path,
+    content: &[u8],
+    namespace_keys: Option<&NamespaceKeys>,
+) -> Result<XtsKey, KeyError> {
     if content.len() == secret::VOLUME_KEY_BYTES {
         return secret::xts_key(content, || KeyOrigin::raw(path));
     }

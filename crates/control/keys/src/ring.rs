@@ -1,6 +1,7 @@
 //! The wrapping key of a host, with the earlier ones that a rotation has yet to retire.
 //!
-//! An earlier key lies beside the file of the present one, as `FILE.ID`. It opens records, and wraps nothing.
+//! An earlier key lies beside the file of the present one, as `FILE.ID`. It opens records, and wraps nothing. A *loaded*
+//! key, `FILE.loaded-ID`, is one that a user has given the host to open old things. It takes no part in a rotation.
 
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -52,18 +53,31 @@ impl KeyRing {
     /// Loads the key in a file, and the earlier keys beside it.
     pub fn load(file: &Path) -> Result<KeyRing, KeyError> {
         // A rotation makes the file of the earlier key first. So this order misses no key.
-        let present = load_key(file)?;
-        let mut earlier = Vec::new();
-        for path in earlier_files(file) {
+        KeyRing::around(file, load_key(file)?)
+    }
+
+    /// As [`load`](Self::load), for a file whose key is read already.
+    pub fn around(file: &Path, present: XtsKey) -> Result<KeyRing, KeyError> {
+        KeyRing { file: file.to_owned(), present, earlier: Vec::new() }.with_keys_in(earlier_files(file))
+    }
+
+    /// Adds the loaded keys as earlier ones. Such a ring is only for opening, and proves nothing about the saved file.
+    pub fn with_loaded(self) -> Result<KeyRing, KeyError> {
+        let files = loaded_files(&self.file);
+        self.with_keys_in(files)
+    }
+
+    fn with_keys_in(mut self, files: Vec<PathBuf>) -> Result<KeyRing, KeyError> {
+        for path in files {
             match load_key(&path) {
-                Ok(key) if KeyId::of(&key) == KeyId::of(&present) => {}
-                Ok(key) => earlier.push(key),
+                Ok(key) if self.has(KeyId::of(&key)) => {}
+                Ok(key) => self.earlier.push(key),
                 // A rotation that ends removes the file, and then overwrites it under its readers.
                 Err(_) if matches!(path.try_exists(), Ok(false)) => {}
                 Err(error) => return Err(error),
             }
         }
-        Ok(KeyRing { file: file.to_owned(), present, earlier })
+        Ok(self)
     }
 
     /// The id of the present key.
@@ -81,12 +95,17 @@ impl KeyRing {
     }
 
     pub fn has(&self, id: KeyId) -> bool {
-        self.keys().any(|key| KeyId::of(key) == id)
+        self.get(id).is_some()
+    }
+
+    pub fn get(&self, id: KeyId) -> Option<&XtsKey> {
+        self.keys().find(|key| KeyId::of(key) == id)
     }
 
     /// Makes the record of a volume's key.
     pub fn wrap(&self, volume: Uuid, key: &XtsKey, serial: Option<&str>) -> Vec<u8> {
         let mut record = WrappedKey::new(&self.present, volume, key);
+        record.wrapping_key = Some(self.id());
         record.serial = serial.map(str::to_owned);
         record.render()
     }
@@ -97,18 +116,21 @@ impl KeyRing {
         for (position, wrapping_key) in self.keys().enumerate() {
             match record.open(wrapping_key, volume) {
                 Ok(key) => return Ok(Unwrapped { key, serial: record.serial, is_outdated: position > 0 }),
-                Err(UnwrapError::Mismatch) => {}
+                Err(UnwrapError::Mismatch { .. }) => {}
                 Err(error) => return Err(error),
             }
         }
-        Err(UnwrapError::Mismatch)
+        match record.wrapping_key {
+            Some(needed) if !self.has(needed) => Err(UnwrapError::Mismatch { needed: Some(needed) }),
+            _ => Err(UnwrapError::Mismatch { needed: None }),
+        }
     }
 
     /// Makes a record anew if only an earlier key opens it. Returns `None` for any other record, also a foreign one.
     pub fn rewrap(&self, volume: Uuid, content: &[u8]) -> Result<Option<Vec<u8>>, UnwrapError> {
         match self.open(volume, content) {
             Ok(found) if found.is_outdated => Ok(Some(self.wrap(volume, &found.key, found.serial.as_deref()))),
-            Ok(_) | Err(UnwrapError::Mismatch | UnwrapError::Damaged) => Ok(None),
+            Ok(_) | Err(UnwrapError::Mismatch { .. } | UnwrapError::Damaged) => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -121,20 +143,38 @@ pub fn load_key(file: &Path) -> Result<XtsKey, KeyError> {
 
 /// The path at which a key stays when another one takes its `file`.
 pub fn earlier_file(file: &Path, id: KeyId) -> PathBuf {
+    beside(file, "", id)
+}
+
+/// The path of a loaded key, beside the `file` of the present one.
+pub fn loaded_file(file: &Path, id: KeyId) -> PathBuf {
+    beside(file, LOADED, id)
+}
+
+fn beside(file: &Path, kind: &str, id: KeyId) -> PathBuf {
     let mut path = without_links(file).into_os_string();
-    path.push(format!(".{id}"));
+    path.push(format!(".{kind}{id}"));
     path.into()
 }
 
 /// The files of the earlier keys beside a file. Empty if this user may not list the directory.
 pub fn earlier_files(file: &Path) -> Vec<PathBuf> {
+    all_beside(file, "")
+}
+
+/// As [`earlier_files`], for the loaded keys.
+pub fn loaded_files(file: &Path) -> Vec<PathBuf> {
+    all_beside(file, LOADED)
+}
+
+fn all_beside(file: &Path, kind: &str) -> Vec<PathBuf> {
     let file = without_links(file);
-    let is_earlier = |path: &PathBuf| {
-        let id = path.extension().and_then(|end| end.to_str()?.parse::<KeyId>().ok());
+    let is_of_kind = |path: &PathBuf| {
+        let id = path.extension().and_then(|end| end.to_str()?.strip_prefix(kind)?.parse::<KeyId>().ok());
         id.is_some() && path.file_stem() == file.file_name()
     };
     let entries = file.parent().into_iter().flat_map(fs::read_dir).flatten().flatten();
-    entries.map(|entry| entry.path()).filter(is_earlier).collect()
+    entries.map(|entry| entry.path()).filter(is_of_kind).collect()
 }
 
 /// The path of the file itself, if the path is a link.
@@ -170,6 +210,8 @@ impl TryFrom<String> for KeyId {
         text.parse()
     }
 }
+
+const LOADED: &str = "loaded-";
 
 #[cfg(test)]
 mod tests {
@@ -219,7 +261,7 @@ mod tests {
         let found = ring.open(VOLUME, &rewrapped).unwrap();
         assert_eq!(found.key.bytes(), key_from(100).bytes());
         assert_eq!((found.serial.as_deref(), found.is_outdated), (Some("serial"), false));
-        assert!(matches!(old.open(VOLUME, &rewrapped), Err(UnwrapError::Mismatch)));
+        assert!(matches!(old.open(VOLUME, &rewrapped), Err(UnwrapError::Mismatch { .. })));
         assert!(old.rewrap(VOLUME, &rewrapped).unwrap().is_none());
     }
 }

@@ -329,7 +329,7 @@ fn optional(
 // `zeroize_stack` wipes it.
 
 #[inline(never)]
-fn mac(iv: &[u8], key: &[u8]) -> Hmac<Sha256> {
+pub(crate) fn mac(iv: &[u8], key: &[u8]) -> Hmac<Sha256> {
     let mut mac = Hmac::<Sha256>::new_from_slice(iv).expect("HMAC takes a key of any length");
     mac.update(key);
     mac
@@ -372,10 +372,10 @@ fn wrapping_key(namespace_key: &NamespaceKey, iv: &[u8]) -> Zeroizing<[u8; 32]> 
     key
 }
 
-const IV_BYTES: usize = 32;
+pub(crate) const IV_BYTES: usize = 32;
 const CBC_IV_BYTES: usize = 16;
 const VUK_BYTES: usize = CBC_IV_BYTES + VOLUME_KEY_BYTES;
-const HMAC_BYTES: usize = 32;
+pub(crate) const HMAC_BYTES: usize = 32;
 const STACK_BYTES: usize = 16 * 1024;
 
 #[cfg(test)]

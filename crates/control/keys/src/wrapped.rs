@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use crate::ring::KeyId;
 use crypto::LockedError;
 use crypto::wrap::Wrapping;
 use crypto::xts::{XtsKey, XtsKeyError};
@@ -21,6 +22,9 @@ pub struct WrappedKey {
     /// The serial number that the guest knows its disk by, unless that number comes from the volume's id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub serial: Option<String>,
+    /// The key that opens the record, for messages. Release 0.9.0 has not written it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wrapping_key: Option<KeyId>,
 }
 
 /// Why a record yields no key.
@@ -30,8 +34,8 @@ pub enum UnwrapError {
     Damaged,
     #[error("its record has format {0}, of a newer sealblk")]
     Newer(u32),
-    #[error("it was wrapped under another wrapping key, or its record was altered")]
-    Mismatch,
+    #[error("{}", describe_mismatch(*.needed))]
+    Mismatch { needed: Option<KeyId> },
     #[error(transparent)]
     Memory(LockedError),
 }
@@ -40,14 +44,28 @@ impl WrappedKey {
     /// Wraps the `key` of a volume.
     pub fn new(wrapping_key: &XtsKey, volume: Uuid, key: &XtsKey) -> WrappedKey {
         let wrapped = Wrapping { key: wrapping_key, volume, context: CONTEXT }.wrap(key.bytes());
-        WrappedKey { format: FORMAT, wrapped: STANDARD.encode(wrapped), serial: None }
+        WrappedKey::with_bytes(&wrapped)
     }
 
     /// Wraps the wrapping key that follows an `earlier` one, for its way to another host.
     pub fn of_successor(earlier: &XtsKey, successor: &XtsKey) -> WrappedKey {
         let wrapped =
             Wrapping { key: earlier, volume: Uuid::nil(), context: SUCCESSOR_CONTEXT }.wrap(successor.bytes());
-        WrappedKey { format: FORMAT, wrapped: STANDARD.encode(wrapped), serial: None }
+        WrappedKey::with_bytes(&wrapped)
+    }
+
+    /// The record without a key, which says that a user has withdrawn it. No host stores that key again by itself.
+    pub fn withdrawn() -> WrappedKey {
+        WrappedKey::with_bytes(&[])
+    }
+
+    /// Whether a stored record is a [withdrawn](Self::withdrawn) one.
+    pub fn is_withdrawn(content: &[u8]) -> bool {
+        WrappedKey::parse(content).is_ok_and(|record| record.wrapped.is_empty())
+    }
+
+    fn with_bytes(wrapped: &[u8]) -> WrappedKey {
+        WrappedKey { format: FORMAT, wrapped: STANDARD.encode(wrapped), serial: None, wrapping_key: None }
     }
 
     /// Unwraps what [`of_successor`](Self::of_successor) has made.
@@ -87,12 +105,19 @@ impl WrappedKey {
 
     fn unwrap(&self, wrapping: Wrapping<'_>) -> Result<XtsKey, UnwrapError> {
         let wrapped = STANDARD.decode(&self.wrapped).map_err(|_| UnwrapError::Damaged)?;
-        let bytes = wrapping.unwrap(&wrapped).ok_or(UnwrapError::Mismatch)?;
+        let bytes = wrapping.unwrap(&wrapped).ok_or(UnwrapError::Mismatch { needed: None })?;
         match XtsKey::from_bytes(&bytes) {
             Ok(key) => Ok(key),
             Err(XtsKeyError::Memory(error)) => Err(UnwrapError::Memory(error)),
             Err(_) => Err(UnwrapError::Damaged),
         }
+    }
+}
+
+fn describe_mismatch(needed: Option<KeyId>) -> String {
+    match needed {
+        Some(id) => format!("it needs the file with the wrapping key {id}, which `sealblk key load` takes"),
+        None => "it was wrapped under another wrapping key, or its record was altered".to_owned(),
     }
 }
 
@@ -129,8 +154,8 @@ mod tests {
     fn record_opens_only_with_its_wrapping_key_and_volume() {
         let record = WrappedKey::parse(RECORD.as_bytes()).unwrap();
         assert_eq!(record.open(&key_from(0), VOLUME).unwrap().bytes(), key_from(64).bytes());
-        assert!(matches!(record.open(&key_from(1), VOLUME), Err(UnwrapError::Mismatch)));
-        assert!(matches!(record.open(&key_from(0), Uuid::nil()), Err(UnwrapError::Mismatch)));
+        assert!(matches!(record.open(&key_from(1), VOLUME), Err(UnwrapError::Mismatch { .. })));
+        assert!(matches!(record.open(&key_from(0), Uuid::nil()), Err(UnwrapError::Mismatch { .. })));
     }
 
     #[test]

@@ -142,6 +142,12 @@ impl DiskFile {
         Some(of_service(path))
     }
 
+    /// Whether the disk's key is in a file outside the folder with the host's settings, as on a stick.
+    pub fn has_key_elsewhere(&self) -> bool {
+        let (Some(key), Some(settings)) = (self.key_file(), self.file.ancestors().nth(2)) else { return false };
+        !keys::ring::without_links(&key).starts_with(keys::ring::without_links(settings))
+    }
+
     /// The file with the key of the namespace, which unwraps the disk's key.
     pub fn namespace_key_file(&self) -> Option<PathBuf> {
         let source = settings::value(&self.settings, "namespace-key")?;

@@ -74,6 +74,8 @@ pub struct Added {
     pub new_key: Option<PathBuf>,
     /// True if the key is also kept wrapped beside the view.
     pub is_key_wrapped: bool,
+    /// True if the key is in a file outside `/etc/sealblk`, and this host's wrapping key was not used for it.
+    pub is_key_kept_elsewhere: bool,
 }
 
 /// Adds a disk, or finishes an interrupted command with the same request.
@@ -347,7 +349,9 @@ impl<'a> Addition<'a> {
         let name = &self.request.name;
         self.host.journal().end_creation(name)?;
         let new_key = if self.request.key.is_none() { Some(self.host.root.key_file(name)) } else { None };
+        let is_key_kept_elsewhere = self.wraps_key && self.host.read_disk(name)?.has_key_elsewhere();
         Ok(Added {
+            is_key_kept_elsewhere,
             members: self.creation.members,
             drive: self.creation.drive,
             new_key,

@@ -262,8 +262,9 @@ impl<'a> Attachment<'a> {
     ) -> Result<bool, DiskError> {
         match wrapped_keys.get(self.id) {
             Ok(Some(found)) if serial.is_none() || found.serial.as_deref() == serial => return Ok(true),
+            Ok(None) if self.host.read_disk(&self.name)?.has_key_elsewhere() => return Ok(false),
             Ok(_) => {}
-            Err(ManagerError::WrappedKey { source: UnwrapError::Damaged | UnwrapError::Mismatch, .. })
+            Err(ManagerError::WrappedKey { source: UnwrapError::Damaged | UnwrapError::Mismatch { .. }, .. })
                 if self.request.key.is_some() =>
             {
                 log::warn!("replacing the wrapped key of {}, which this host's wrapping key does not open", self.name);

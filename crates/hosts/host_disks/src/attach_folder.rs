@@ -1,6 +1,8 @@
 //! Attaches a disk without copies: makes the folder of a volume a disk of this host, as after its drive has moved here.
 
-use std::path::Path;
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 
@@ -9,6 +11,7 @@ use crate::attach_key::DiskKey;
 use crate::files::{check_socket_name, is_empty_file, is_taken, remove_file, source_of};
 use crate::new_settings::{NewSettings, Place, absolute_source, default_group};
 use crate::{DiskError, Host};
+use admin::discovery::drive_dirs;
 use manager::catalog::FolderCatalog;
 use manager::operations::backup::ScheduledDisk;
 use manager::settings_edit::Change;
@@ -46,10 +49,27 @@ pub(crate) fn attach(host: &Host, request: &AttachRequest, dir: &Path) -> Result
     if let Ok(Some(key)) = folder::load(&host.options, dir) {
         DiskKey::restore_file(&host.root, &disk, key)?;
     }
-    wrapped_keys::store_if_missing(&host.volume_of(&disk)?)?;
+    let volume = host.volume_of(&disk)?;
+    wrapped_keys::store_if_missing(&volume)?;
     host.service(name).enable_and_start()?;
-    let is_key_wrapped = wrapped_keys::ring_of(&host.options)?.is_some() && disk.key_file().is_some();
+    let has_ring = wrapped_keys::ring_of(&host.options)?.is_some();
+    let is_key_wrapped = has_ring && disk.key_file().is_some() && !wrapped_keys::is_kept_elsewhere(&volume)?;
     Ok(Attached { disk, is_key_wrapped })
+}
+
+/// The folders of volumes without copies on this host's drives that have a wrapped key, and are no disks.
+pub fn unattached_folders(host: &Host) -> Result<Vec<PathBuf>, DiskError> {
+    let disks = host.disks()?;
+    let mut roots = BTreeSet::from([host.root.volumes(), host.root.replica_root()]);
+    roots.extend(drive_dirs(&host.root.replica_root()));
+    let entries = roots.iter().flat_map(fs::read_dir).flatten().flatten();
+    let named = entries.filter(|entry| entry.file_name().to_str().is_some_and(|name| name.parse::<DiskName>().is_ok()));
+    let mut folders: Vec<PathBuf> = named.map(|entry| entry.path()).collect();
+    folders.retain(|dir| dir.join(disk_format::WRAPPED_KEY_FILE).exists() && !installed::is_copy(dir));
+    folders.retain(|dir| !disk_format::is_interrupted(dir) && !FolderCatalog::is_kept(dir));
+    folders.retain(|dir| !disks.iter().filter_map(|disk| disk.dir.as_ref()).any(|own| installed::is_same(own, dir)));
+    folders.sort();
+    Ok(folders)
 }
 
 /// Checks the key, and writes its file and the settings.
@@ -65,7 +85,7 @@ fn install(host: &Host, request: &AttachRequest, name: &DiskName, dir: &Path) ->
         return Err(refusal(AttachRefusal::SocketTaken { socket }));
     }
     let superblock = disk_format::read_superblock(dir).map_err(ManagerError::from)?;
-    let ring = wrapped_keys::ring_of(&host.options)?;
+    let ring = wrapped_keys::opening_ring_of(&host.options)?;
     let wrapped = ring.as_ref().map(|ring| folder::get(ring, dir));
     let serial = wrapped.iter().flatten().flatten().find_map(|found| found.serial.clone());
     let usual = host.root.key_file(name);

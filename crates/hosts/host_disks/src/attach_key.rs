@@ -11,7 +11,7 @@ use crate::{DiskError, Host, Root, crash, lock};
 use block_io::replace::replace;
 use crypto::xts::XtsKey;
 use keys::KeySource;
-use keys::generate::{KeyRequest, manifest_of};
+use keys::generate::disk_key_manifest;
 use manager::ManagerError;
 use manager::installed::DiskFile;
 use manager::operations::rekey::short;
@@ -42,7 +42,7 @@ impl DiskKey {
         wrapped_keys: Option<&mut WrappedKeys>,
     ) -> Result<DiskKey, DiskError> {
         let usual = host.root.key_file(name);
-        let missing = match wrapped_keys.map(|keys| keys.get(volume)) {
+        let missing = match wrapped_keys.map(|keys| keys.get_with_loaded(volume)) {
             Some(Ok(Some(found))) => return DiskKey::with_file(host, found.key, name, volume),
             Some(Ok(None)) => NoWrappedKey::NoRecord,
             Some(Err(error @ ManagerError::WrappedKey { .. })) if is_taken(&usual) => {
@@ -85,7 +85,7 @@ impl DiskKey {
     /// Writes the key file, if the key has none yet. The file appears whole or not at all.
     pub fn write_file(&self, root: &Root) -> Result<(), DiskError> {
         let Some(file) = &self.new_file else { return Ok(()) };
-        let manifest = manifest_of(&self.key, &KeyRequest::default())?;
+        let manifest = disk_key_manifest(&self.key)?;
         let stored = lock::stored_form(root, file, manifest.as_bytes())?;
         let dir = file.parent().unwrap_or(file);
         let name = file.file_name().unwrap_or_default().to_string_lossy();

@@ -40,6 +40,10 @@ pub enum DiskError {
     #[error(transparent)]
     Lock(#[from] LockError),
     #[error(transparent)]
+    KeyPlace(#[from] crate::key_place::BadPlace),
+    #[error("the disk was not erased, as {0}")]
+    NotErased(#[from] crate::erase::EraseRefusal),
+    #[error(transparent)]
     Service(#[from] ServiceError),
 
     #[error("this host has no disk {name}, as there is no {}: see `sealblk disk list`", .file.display())]

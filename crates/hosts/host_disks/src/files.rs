@@ -13,7 +13,7 @@ use crate::{DiskError, Root, crash, lock};
 use block_io::replace::OWNER_ONLY;
 use crypto::derive::key_check;
 use crypto::xts::XtsKey;
-use keys::generate::{KeyRequest, manifest_of};
+use keys::generate::disk_key_manifest;
 use keys::{Cluster, KeySource};
 use manager::durable::{move_durably, remove_durably, shred, sync_folder_of};
 use manager::settings_edit::{self, Change};
@@ -93,7 +93,7 @@ pub fn change_settings(file: &Path, changes: &[Change]) -> Result<(), DiskError>
 
 /// Writes a key to a new file that only its owner can read.
 pub fn write_key(root: &Root, file: &Path, key: &XtsKey) -> Result<(), DiskError> {
-    let manifest = manifest_of(key, &KeyRequest::default())?;
+    let manifest = disk_key_manifest(key)?;
     write_key_file(root, file, manifest.as_bytes())
 }
 

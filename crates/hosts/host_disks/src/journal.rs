@@ -45,7 +45,7 @@ pub(crate) struct Journal<'a> {
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Unfinished {
     Rename(Rename),
-    Rekey(Rekey),
+    Rekey(Box<Rekey>),
     Relocation(Relocation),
 }
 
@@ -85,7 +85,7 @@ impl Journal<'_> {
     pub fn rekey_of(&self, name: &DiskName) -> Result<Option<Rekey>, DiskError> {
         let file = self.file(name, CHANGE);
         match read(&file).map_err(not_opened(&file))? {
-            Some(Unfinished::Rekey(rekey)) => Ok(Some(rekey)),
+            Some(Unfinished::Rekey(rekey)) => Ok(Some(*rekey)),
             Some(_) | None => Ok(None),
         }
     }

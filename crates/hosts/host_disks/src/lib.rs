@@ -23,6 +23,8 @@
 //! | [`mounts`] | the mounts of mapped disks: before they come, and when the host shuts down |
 //! | [`nightly`], [`backup_environment`] | the disks of the nightly backups, and the file with their variables |
 //! | [`freeze`] | the commands that freeze a guest for a backup |
+//! | [`erase`] | the keys of a removed disk in its backups, and from before a change of key |
+//! | [`key_place`] | the places in which a user must not save a key |
 //! | [`hidden`] | the paths that a service cannot use |
 //! | [`new_settings`], [`choose_nodes`] | the settings file of a new disk, and the nodes for its copies |
 //! | `attach_key`, `rekey_keys` | the key files of a disk that is attached, or gets a new key |
@@ -41,12 +43,14 @@ pub mod choose_nodes;
 mod crash;
 mod creation;
 pub mod detach;
+pub mod erase;
 pub mod error;
 mod files;
 pub mod freeze;
 pub mod hidden;
 pub mod host;
 pub mod journal;
+pub mod key_place;
 pub mod libvirt;
 pub mod lock;
 pub mod lost;
@@ -74,6 +78,7 @@ use manager::Handle;
 use manager::operations::Watcher;
 use manager::operations::delete::KeyUse;
 
+pub use attach_folder::unattached_folders;
 pub use error::DiskError;
 pub use host::Host;
 pub use root::Root;

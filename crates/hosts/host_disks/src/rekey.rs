@@ -224,7 +224,7 @@ impl<'a> OldDisk<'a> {
         let lock = host.lock(name)?;
         switch::settle(host, name)?;
         let mut interrupted = match host.journal().change_of(name)? {
-            Some(Unfinished::Rekey(rekey)) => Some(rekey),
+            Some(Unfinished::Rekey(rekey)) => Some(*rekey),
             Some(other) => return Err(other.in_the_way()),
             None => None,
         };
@@ -469,7 +469,7 @@ impl Rekey {
     }
 
     fn store(&self, host: &Host) -> Result<(), DiskError> {
-        host.journal().store_change(&Unfinished::Rekey(self.clone()))
+        host.journal().store_change(&Unfinished::Rekey(Box::new(self.clone())))
     }
 
     fn interrupted(&self, error: DiskError) -> DiskError {

@@ -12,11 +12,13 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::error::not_changed;
-use crate::files::{is_empty_file, is_key_in_file, is_taken, link, move_file, remove_file, write_key};
+use crate::files::{is_empty_file, is_key_in_file, is_taken, key_in, link, move_file, remove_file, write_key};
 use crate::host::{has_key_file, may_need_key_file};
+use crate::wrapping::ledger::{Ledger, Predecessor};
 use crate::{DiskError, Root, crash};
 use crypto::xts::XtsKey;
 use keys::generate::new_volume_key;
+use keys::ring::KeyId;
 use manager::installed::DiskFile;
 use manager::operations::rekey::short;
 use model::DiskName;
@@ -30,6 +32,9 @@ pub struct KeyFiles {
     pub new: PathBuf,
     /// Where the old key goes, if it has the usual name and has to give way.
     pub retired: Option<PathBuf>,
+    /// The volume that has the old key. `None` in a record of release 0.9.0.
+    #[serde(default)]
+    old_volume: Option<Uuid>,
 }
 
 impl KeyFiles {
@@ -46,13 +51,13 @@ impl KeyFiles {
         let draft = usual.with_file_name(format!("{name}.key-{}.yaml", short(attempt)));
         let is_shared = others.iter().any(|other| may_need_key_file(other, &usual));
         if !is_shared && !is_taken(&usual) {
-            return KeyFiles { draft, new: usual, retired: None };
+            return KeyFiles { draft, new: usual, retired: None, old_volume: Some(old_volume) };
         }
         if is_shared || !has_key_file(disk, &usual) {
-            return KeyFiles { new: draft.clone(), draft, retired: None };
+            return KeyFiles { new: draft.clone(), draft, retired: None, old_volume: Some(old_volume) };
         }
         let retired = usual.with_file_name(format!("{name}.old-{}.yaml", short(old_volume)));
-        KeyFiles { draft, new: usual, retired: Some(retired) }
+        KeyFiles { draft, new: usual, retired: Some(retired), old_volume: Some(old_volume) }
     }
 
     /// Makes the new key, and [writes](Self::write) it.
@@ -66,6 +71,11 @@ impl KeyFiles {
         // An earlier attempt may have been killed here.
         if is_empty_file(&self.draft) || is_key_in_file(key, &self.draft) {
             remove_file(&self.draft)?;
+        }
+        if let Some(volume) = self.old_volume {
+            let old_key = disk.key_file().filter(|file| file.is_file()).and_then(|file| key_in(&file));
+            let predecessor = Predecessor { volume, key: old_key.as_ref().map(KeyId::of) };
+            Ledger::of(root).change(|entries| _ = entries.predecessors.insert(KeyId::of(key), predecessor))?;
         }
         write_key(root, &self.draft, key)?;
         let Some(old_key) = disk.key_file().filter(|file| is_taken(file)) else { return Ok(()) };

@@ -7,6 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::creation::has_data;
+use crate::erase::{EraseRefusal, Erasure};
 use crate::files::{
     fingerprint, is_key_in_file, is_taken, key_in, opens_folder, remove_dead_sockets, remove_file, shred_file,
 };
@@ -33,6 +34,8 @@ pub struct RemoveRequest {
     pub keep_key: bool,
     /// True if the volume and its key stay.
     pub keep_volume: bool,
+    /// True if the disk's backups lose their wrapped keys, too.
+    pub erases: bool,
 }
 
 /// A disk that is to be removed. No other command can change it meanwhile.
@@ -44,6 +47,7 @@ pub struct Removal<'a> {
     pub key: KeyFate,
     /// The clones that need the volume.
     pub clones: Vec<CloneStatus>,
+    pub erasure: Option<Erasure>,
     _lock: NameLock,
 }
 
@@ -129,6 +133,10 @@ pub fn plan<'a>(host: &'a Host, request: &RemoveRequest) -> Result<Removal<'a>, 
             removal.key = fate_of_key(host, name, &removal.disk, &others);
         }
     }
+    if request.erases {
+        removal.check_can_erase()?;
+        removal.erasure = Some(Erasure::plan(host, &removal.disk, &others)?);
+    }
     await_reconnection(&host.service(name), &removal.disk)
         .map_err(|user| removal.refusal(RemoveRefusal::InUse(user)))?;
     removal.check_unused()?;
@@ -145,12 +153,24 @@ impl<'a> Removal<'a> {
             volume: VolumeFate::Stays,
             key: KeyFate::Stays(KeyKept::Untouched),
             clones: Vec::new(),
+            erasure: None,
             _lock: lock,
         }
     }
 
     pub(crate) fn with_key(self, key: KeyFate) -> Removal<'a> {
         Removal { key, ..self }
+    }
+
+    fn check_can_erase(&self) -> Result<(), EraseRefusal> {
+        match &self.key {
+            _ if self.volume != VolumeFate::Deleted => Err(EraseRefusal::OneCopy),
+            _ if !self.clones.is_empty() => Err(EraseRefusal::Clones),
+            KeyFate::Stays(KeyKept::OpensOther { dir }) => {
+                Err(EraseRefusal::SharedKey(format!("the volume in {}", dir.display())))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// The folder with the changes to the disk's service, which is deleted. `None` if there is no such folder.
@@ -171,8 +191,16 @@ impl<'a> Removal<'a> {
         let state = service.state()?;
         service.disable_and_stop()?;
         let mut is_key_free = false;
+        // Only the folder has the id of its volume, without which the same command would not find the backups again.
+        if let Some(erasure) = self.erasure.as_ref().filter(|_| self.disk.replicated_id().is_none()) {
+            erasure.carry_out(self.host).inspect_err(|_| service.restore(state))?;
+        }
         if self.volume == VolumeFate::Deleted {
             is_key_free = self.delete_volume(state, caller)? || self.take_back_creation(state);
+        }
+        if let Some(erasure) = &self.erasure {
+            erasure.carry_out(self.host)?;
+            is_key_free = true;
         }
         match &self.key {
             KeyFate::Deleted(key) if !is_key_free => {

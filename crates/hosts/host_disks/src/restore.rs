@@ -177,6 +177,11 @@ impl RestoreRequest<'_> {
     }
 }
 
+/// Whether a disk has this name, and no restore of it has yet to end.
+pub fn is_whole_disk(host: &Host, name: &DiskName) -> bool {
+    is_taken(&host.root.disk_file(name)) && host.journal().creation_of(name).is_none()
+}
+
 fn check_names(host: &Host, name: &DiskName) -> Result<(), DiskError> {
     check_socket_name(name)?;
     for path in [host.root.disk_file(name), host.root.find_folder(name), host.root.socket(name)] {

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::of_file;
 use crate::news::Generation;
+use crate::roster::Roster;
 use crate::{SiteError, SiteNode, files};
 use admin::client::replica_status;
 use admin::discovery::drive_dirs;
@@ -16,7 +17,7 @@ use block_io::replace::OWNER_ONLY;
 use disk_format::checksum;
 use disk_format::node_root::{KnownDrive, drive_link};
 use manager::durable::is_mount_point;
-use model::DriveId;
+use model::{DriveId, NodeName};
 use replication_io::replica::leftover::copies_in;
 use view_store::dump::Dump;
 
@@ -50,6 +51,11 @@ impl DumpFile {
     /// The path of the file in the folder of a replica's copies.
     pub fn path(root: &Path) -> PathBuf {
         root.join(".site-dump.json")
+    }
+
+    /// The nodes of the site that are not removed.
+    pub fn nodes(&self) -> Vec<NodeName> {
+        Roster::of(self.dump.clone()).map(|roster| roster.present().cloned().collect()).unwrap_or_default()
     }
 
     /// The files that the drives below a root have.

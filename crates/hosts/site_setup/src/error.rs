@@ -67,7 +67,7 @@ pub enum SiteError {
     ForeignSetting { file: PathBuf, name: &'static str },
     #[error("this host is already {node}: `sealblk site leave` undoes that")]
     OtherNode { node: SiteNode },
-    #[error("this host belongs to another site, whose authority is in {}: see `sealblk site leave`", .file.display())]
+    #[error("this host belongs to another site, whose authority is in {}: see `sealblk site leave`. If the site was just recovered, try again in a minute", .file.display())]
     OtherSite { file: PathBuf },
     #[error(
         "the site still runs on {}, so nothing was changed. Run `sealblk site invite {} {} | ssh root@{} sealblk site join` there. If \
@@ -140,6 +140,8 @@ pub enum SiteError {
          `sealblk node remove {node}`"
     )]
     Untended { node: NodeName },
+    #[error("{node} is no removed node of this site: see `sealblk node list`")]
+    NotRemoved { node: NodeName },
     #[error(
         "the new authority waits for {}. The hosts go on by themselves once these are back or removed",
         .nodes.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")

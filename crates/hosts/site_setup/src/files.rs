@@ -75,6 +75,21 @@ impl SiteFiles {
         self.root.locks().join(".news")
     }
 
+    /// The folder in memory with the certificate of a [messenger](crate::messenger), while that is loaded.
+    pub(crate) fn messenger(&self) -> PathBuf {
+        self.root.locks().join(".messenger")
+    }
+
+    /// The file with what a messenger has said to this host. The sandbox of upkeep can write to its folder.
+    pub(crate) fn message(&self) -> PathBuf {
+        self.root.below(admin::discovery::SERVED).join(".recovered")
+    }
+
+    /// The file with the authority that a messenger has named.
+    pub(crate) fn told_authority(&self) -> PathBuf {
+        self.certificate().join("recovered-ca.pem")
+    }
+
     /// An empty file, whose time says when the service has last begun a round.
     pub fn round_mark(&self) -> PathBuf {
         self.root.locks().join(".round")

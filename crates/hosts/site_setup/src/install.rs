@@ -11,7 +11,7 @@ use crate::local_etcd::LocalEtcd;
 use crate::node::REPLICA_PORT;
 use crate::roster::Roster;
 use crate::secrets::{NodeCertificate, certificate_paths};
-use crate::{SiteError, SiteFiles, SiteNode};
+use crate::{SiteError, SiteFiles, SiteNode, places};
 use host_disks::{Host, Service};
 use manager::settings_edit::{self, Change};
 use manager::site::hosts::HostSite;
@@ -130,6 +130,8 @@ pub(crate) fn enter_node(host: &Host, node: &SiteNode, zone: Option<&Zone>) -> R
     start_replica(host, node)?;
     let mut site = HostSite::open(&options_of_services(host)?)?;
     let record = node_record(node, zone, site.nodes()?.remove(&node.name));
+    // The state of an earlier host of this node may name targets that the site has not listed yet.
+    places::update(host, &read_roster(host)?, site.store())?;
     let mut state = HostState::read(site.store(), &node.name)?.unwrap_or_default();
     state.refresh(host, node)?;
     state.is_proven &= LocalEtcd::new(host, node).has_data()?;

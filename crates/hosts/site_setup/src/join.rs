@@ -7,17 +7,20 @@ use std::slice;
 
 use crate::checks::{check_host, check_no_other_node};
 use crate::disks::{self, Refresh};
+use crate::error::of_file;
 use crate::invitation::Invitation;
+use crate::leave::move_aside;
 use crate::local_etcd::LocalEtcd;
 use crate::node::{client_urls_in, view_of};
 use crate::record::{HostRecord, Stage};
 use crate::roster::Roster;
 use crate::secrets::certificate_paths;
-use crate::{SiteError, SiteFiles, SiteNode, files, install, reach, relocate, rotate, stand_in, trust};
+use crate::{SiteError, SiteFiles, SiteNode, files, install, messenger, reach, relocate, rotate, stand_in, trust};
 use crypto::xts::XtsKey;
 use host_disks::{Host, wrapping};
 use keys::KeyError;
 use keys::ring::KeyId;
+use manager::durable::remove_durably;
 use manager::options::EtcdOptions;
 use manager::site::detached::Detached;
 use manager::site::hosts::HostSite;
@@ -35,7 +38,7 @@ pub fn join(host: &Host, invitation: &Invitation) -> Result<(), SiteError> {
     let lock = files.lock()?;
     stand_in::withdraw(host)?;
     let earlier = check_host(host, node, "join")?;
-    check_same_site(&files, invitation)?;
+    let new_authority = new_authority(&files, invitation, earlier.as_ref())?;
     let member = earlier.filter(|record| record.stage == Stage::Member);
     let new_key = new_wrapping_key(&files, invitation, member.is_some())?;
     // A member does not ask etcd without need, as its majority may depend on the new certificate.
@@ -53,7 +56,17 @@ pub fn join(host: &Host, invitation: &Invitation) -> Result<(), SiteError> {
         HostRecord::new(node, Stage::Joining).write(&files)?;
     }
 
+    if let Some(authority) = &new_authority {
+        // An authority that is left would keep the invitation's from being written.
+        move_aside(&files.authority())?;
+        trust::set(&files, slice::from_ref(authority))?;
+    }
     install::install_certificate(&files, &invitation.certificate)?;
+    if new_authority.is_some() {
+        // The replica would read its new certificate only after the join has tried it.
+        install::service(host, "sealblk-replica").restart()?;
+    }
+    remove_durably(&files.told_authority()).map_err(of_file(&files.told_authority()))?;
     if let Some(keys) = &invitation.keys {
         keys.write(&files, &invitation.certificate.authority)?;
     }
@@ -109,15 +122,31 @@ fn with_known_members(files: &SiteFiles, invited: &str) -> Result<String, SiteEr
     Ok(view_of(urls))
 }
 
-/// Fails if this host has the authority of another site.
-fn check_same_site(files: &SiteFiles, invitation: &Invitation) -> Result<(), SiteError> {
-    let file = certificate_paths(&files.certificate()).ca;
+/// The invitation's authority, if a recovery has put it in the place of this host's. Fails for the authority of another site.
+fn new_authority(
+    files: &SiteFiles,
+    invitation: &Invitation,
+    record: Option<&HostRecord>,
+) -> Result<Option<Certificate>, SiteError> {
+    let other_site = || SiteError::OtherSite { file: certificate_paths(&files.certificate()).ca };
     let trusted = trust::trusted(files)?;
-    let invited = Certificate::parse(&invitation.certificate.authority).map(|authority| authority.key_id);
-    if !trusted.is_empty() && !trusted.iter().any(|authority| Some(&authority.key_id) == invited.as_ref()) {
-        return Err(SiteError::OtherSite { file });
+    if trusted.is_empty() {
+        return Ok(None);
     }
-    Ok(())
+    let invited = Certificate::parse(&invitation.certificate.authority).ok_or_else(other_site)?;
+    if trusted.iter().any(|authority| authority.key_id == invited.key_id) {
+        return Ok(None);
+    }
+    let is_later = record.is_some_and(|record| record.generation < invitation.generation);
+    if messenger::has_named(files, &invited)? || is_later && has_wrapping_key_of(files, invitation)? {
+        return Ok(Some(invited));
+    }
+    Err(other_site())
+}
+
+fn has_wrapping_key_of(files: &SiteFiles, invitation: &Invitation) -> Result<bool, SiteError> {
+    let (Some(keys), Ok(ring)) = (&invitation.keys, load_ring(&files.wrapping_key())) else { return Ok(false) };
+    Ok(ring.id() == KeyId::of(&keys.parse_wrapping_key()?))
 }
 
 /// The invitation's wrapping key, if it has to replace this host's. That is so for a host that has run disks alone, and for a

@@ -60,6 +60,7 @@ pub fn leave(host: &Host) -> Result<Left, SiteError> {
     }
     let mut kept = Vec::new();
     let mut paths = keys::ring::earlier_files(&files.wrapping_key());
+    paths.extend(keys::ring::loaded_files(&files.wrapping_key()));
     paths.extend([files.wrapping_key(), files.authority(), files.certificate(), dump_file, host.root.replica_file()]);
     paths.extend(DumpFile::paths_on_drives(&host.root.replica_root()));
     for path in paths {

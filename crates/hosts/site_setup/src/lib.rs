@@ -14,11 +14,13 @@
 //! | [`reach`] | asks the other hosts whether an address leads to this host |
 //! | [`dump_file`], `roster`, `host_state` | the content of etcd beside the copies, and the records of the hosts in it |
 //! | [`news`] | what hosts tell each other without etcd |
+//! | [`messenger`] | tells returning hosts of a recovery that has made a new authority |
+//! | [`places`], [`site_key`] | the places with wrapped keys, and which wrapping key the site has |
 //! | [`go_back`] | what keeps a host, with or without a site, from going back to an earlier release |
 //! | `stand_in` | a new host with the drive of a node, before its recovery |
 //! | `trust`, `revocation` | the certificates that this host accepts |
 //! | `local_etcd`, `room`, `disks` | Debian's etcd on this host, its space, and the services of its disks |
-//! | `checks`, `install`, `secrets`, `secret_text`, `files` | the steps that the commands share |
+//! | `checks`, `install`, `secrets`, `secret_text`, `wrapped_pem`, `files` | the steps that the commands share |
 
 #![forbid(unsafe_code)]
 
@@ -41,8 +43,10 @@ pub mod join;
 pub mod leave;
 mod local_etcd;
 pub mod members;
+pub mod messenger;
 pub mod news;
 pub mod node;
+pub mod places;
 mod raft_log;
 pub mod reach;
 pub mod record;
@@ -57,9 +61,11 @@ pub mod rotate;
 pub mod seating;
 mod secret_text;
 mod secrets;
+pub mod site_key;
 mod stand_in;
 pub mod tend;
 mod trust;
+mod wrapped_pem;
 
 pub use error::SiteError;
 pub use files::SiteFiles;

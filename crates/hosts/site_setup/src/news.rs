@@ -3,7 +3,8 @@
 //! A host whose etcd is outdated cannot learn that from its etcd, and a removed host is shut out of it. So the service
 //! leaves its news in a file, with which `sealblk upkeep` answers the other hosts.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
@@ -17,7 +18,7 @@ use crate::roster::Roster;
 use crate::seating::Seating;
 use crate::{SiteError, SiteFiles, install};
 use host_disks::Host;
-use manager::orders::site::{AskedHost, Inquiry};
+use manager::orders::site::{AskedHost, HostAnswer, Inquiry, InquiryError};
 use manager::settings_edit::Change;
 use model::NodeName;
 use view_store::dump::Dump;
@@ -37,12 +38,33 @@ pub(crate) struct News {
     pub generation: Generation,
     /// The revision of etcd in which this was so.
     revision: i64,
+    /// The revision of the dump on the host's drive. Release 0.9.0 does not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub on_drive: Option<i64>,
     /// The site's etcd, as the setting `view`.
     view: String,
     /// The removed nodes that have no seat in etcd any more.
     pub removed: BTreeSet<NodeName>,
     /// The removed nodes that are still members of a volume.
     pub unreplaced: BTreeSet<NodeName>,
+}
+
+/// What some hosts have said to a question for their news.
+#[derive(Default)]
+pub(crate) struct Answers {
+    news: BTreeMap<NodeName, News>,
+    /// The nodes whose hosts have taken the connection, and have refused the question, as release 0.8.0 does.
+    misunderstood: BTreeSet<NodeName>,
+}
+
+impl Answers {
+    pub fn get(&self, node: &NodeName) -> Option<&News> {
+        self.news.get(node)
+    }
+
+    pub fn is_misunderstood_by(&self, node: &NodeName) -> bool {
+        self.misunderstood.contains(node)
+    }
 }
 
 impl Generation {
@@ -76,7 +98,13 @@ impl News {
                     .extend(view.present().map(|member| member.node.clone()).filter(|node| removed.contains(node)));
             }
         }
-        News { generation: Generation::of(&roster.dump), revision: roster.dump.revision, view, removed, unreplaced }
+        let generation = Generation::of(&roster.dump);
+        News { generation, revision: roster.dump.revision, on_drive: None, view, removed, unreplaced }
+    }
+
+    /// Whether the host's drive has a revision of etcd, or a later one.
+    pub fn has_on_drive(&self, revision: i64) -> bool {
+        self.on_drive.unwrap_or(self.revision) >= revision
     }
 
     /// Leaves the news for the other hosts.
@@ -86,12 +114,29 @@ impl News {
 
     /// Asks the hosts of some nodes, and returns the latest news that is not older than the roster.
     pub fn ask(host: &Host, roster: &Roster, nodes: Vec<NodeName>) -> Result<Option<News>, SiteError> {
-        let configs = install::options_of_services(host)?.certificate()?.current();
-        let hosts = AskedHost::look_up(&mut roster.dump.clone(), nodes)?;
-        let answers = AskedHost::ask_all(hosts, Inquiry::News, &configs, Instant::now() + ANSWER_TIME);
-        let all = answers.into_iter().filter_map(|answer| serde_json::from_value::<News>(answer.report.ok()?).ok());
+        let all = News::ask_each(host, roster, nodes)?.news.into_values();
         let age = |news: &News| (news.generation, news.revision);
         Ok(all.max_by_key(age).filter(|news| age(news) >= (Generation::of(&roster.dump), roster.dump.revision)))
+    }
+
+    /// Asks the hosts of some nodes, all at once.
+    pub fn ask_each(host: &Host, roster: &Roster, nodes: Vec<NodeName>) -> Result<Answers, SiteError> {
+        let configs = install::options_of_services(host)?.certificate()?.current();
+        let hosts = AskedHost::look_up(&mut roster.dump.clone(), nodes)?;
+        let mut answers = Answers::default();
+        for HostAnswer { node, report } in
+            AskedHost::ask_all(hosts, Inquiry::News, &configs, Instant::now() + ANSWER_TIME)
+        {
+            match report {
+                Ok(report) => answers.news.extend(serde_json::from_value(report).ok().map(|news| (node, news))),
+                Err(InquiryError::NotUnderstood) => _ = answers.misunderstood.insert(node),
+                Err(InquiryError::Unreachable { source, .. }) if source.kind() == ErrorKind::UnexpectedEof => {
+                    answers.misunderstood.insert(node);
+                }
+                Err(_) => {}
+            }
+        }
+        Ok(answers)
     }
 
     /// Makes this host part of the etcd that the news is of, or notes that the host is removed. Returns whether that has

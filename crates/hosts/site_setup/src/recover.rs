@@ -19,6 +19,7 @@ use crate::local_etcd::LocalEtcd;
 use crate::news::{Generation, News};
 use crate::record::{HostRecord, Stage};
 use crate::roster::Roster;
+use crate::site_key::{self, MissingKey};
 use crate::{SiteError, SiteFiles, SiteNode, install, relocate, renew, secrets, stand_in};
 use host_disks::Host;
 use manager::durable::remove_durably;
@@ -45,6 +46,10 @@ pub struct Recovery {
     /// The nodes that do not answer, and are given up.
     pub lost: Vec<NodeName>,
     pub disks: Vec<RecoveredDisk>,
+    /// The wrapping keys of the site that this host lacks.
+    pub missing_keys: Vec<MissingKey>,
+    /// True if this host has the drive of its node, and none of the node's settings.
+    pub is_new_host: bool,
     _lock: SiteLock,
 }
 
@@ -72,6 +77,11 @@ pub enum Fate {
 }
 
 impl Fate {
+    /// Whether the volume goes on, and this node has served it last.
+    fn was_served_by(&self, node: &NodeName) -> bool {
+        matches!(self, Fate::GoesOn(plan) if plan.before.home_node() == Some(node) && !plan.next.is_kept)
+    }
+
     /// Whether the volume goes on without some of its copies, or from an outdated one.
     pub fn has_losses(&self) -> bool {
         let Fate::GoesOn(plan) = self else { return false };
@@ -137,10 +147,12 @@ pub(crate) fn plan(host: &Host, record: HostRecord, moved: &[SiteNode], lock: Si
         ));
     }
     let detached = Detached::read(&mut dump)?;
+    let is_new_host = record.stage == Stage::Recovering && disks::replicated(host)?.is_empty();
     for disk in &mut disks {
         let is_detached = dump.view(disk.volume).is_some_and(|view| detached.has(&view));
-        disk.has_lost_host &= !is_detached;
-        note_losses(&mut dump, disk, &record, host)?;
+        let has_lost_settings = is_new_host && disk.fate.was_served_by(&record.node.name);
+        disk.has_lost_host = (disk.has_lost_host || has_lost_settings) && !is_detached;
+        note_losses(&mut dump, disk, has_lost_settings)?;
     }
     disks.sort_by(|one, other| one.label.cmp(&other.label));
     let mut survivors = Vec::new();
@@ -156,19 +168,18 @@ pub(crate) fn plan(host: &Host, record: HostRecord, moved: &[SiteNode], lock: Si
     if !survivors.contains(&record.node.name) {
         return Err(SiteError::OwnReplicaSilent);
     }
+    let missing_keys = site_key::missing(host, &found).unwrap_or_default();
     let found = DumpFile { node: record.node.clone(), dump: found, is_from_member: freshness == Freshness::Current };
-    Ok(Recovery { record, dump, found, survivors, lost, disks, _lock: lock })
+    Ok(Recovery { record, dump, found, survivors, lost, disks, missing_keys, is_new_host, _lock: lock })
 }
 
 /// Records that a disk is owed its copies, and that it has no host until it is attached again.
-fn note_losses(dump: &mut Dump, disk: &RecoveredDisk, record: &HostRecord, host: &Host) -> Result<(), SiteError> {
+fn note_losses(dump: &mut Dump, disk: &RecoveredDisk, has_lost_settings: bool) -> Result<(), SiteError> {
     let Fate::GoesOn(plan) = &disk.fate else { return Ok(()) };
     if let Some(wish) = plan.owed_copies() {
         wish.store(dump, disk.volume)?;
     }
-    // A new host with this node's drive has none of the node's settings.
-    let was_own = plan.before.home_node() == Some(&record.node.name) && !plan.next.is_kept;
-    if was_own && record.stage == Stage::Recovering && disks::replicated(host)?.is_empty() {
+    if has_lost_settings {
         dump.set_record(RecordKind::Orphan, &disk.volume.to_string(), "{}".to_owned());
     }
     Ok(())
@@ -189,6 +200,10 @@ impl Recovery {
         let generation = record.generation.max(Generation::of(&found.dump)).next();
         generation.store_in(&mut dump);
         found.write(&files.recovery_dump())?;
+        // A host whose keys are shut, or damaged, still recovers the site.
+        if let Err(error) = site_key::take_from_loaded(host, &found.dump) {
+            log::warn!("{error}");
+        }
         if record.stage == Stage::Member {
             etcd.vacate()?;
             record.stage = Stage::Recovering;

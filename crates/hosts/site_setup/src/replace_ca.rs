@@ -6,19 +6,14 @@
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
-use uuid::Uuid;
-use zeroize::Zeroizing;
 
 use crate::host_state::HostState;
 use crate::record::HostRecord;
 use crate::roster::Roster;
 use crate::secrets::{self, AUTHORITY_LIFE};
+use crate::wrapped_pem::WrappedPem;
 use crate::{SiteError, SiteFiles, SiteNode, install, renew, trust};
-use crypto::wrap::Wrapping;
-use crypto::xts::XtsKey;
 use host_disks::Host;
 use manager::site::hosts::HostSite;
 use manager::wrapped_keys::load_ring;
@@ -31,10 +26,8 @@ use view_store::site::{RecordKind, SiteStore};
 /// The record of the authority that is to follow.
 #[derive(Serialize, Deserialize)]
 struct Successor {
-    /// The certificate, in PEM.
-    certificate: String,
-    /// The private key under the site's wrapping key, in Base64.
-    wrapped_key: String,
+    #[serde(flatten)]
+    authority: WrappedPem,
     /// True if no host had the key of the present authority. Each host with the wrapping key then takes the next one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     follows_loss: bool,
@@ -82,6 +75,11 @@ pub fn replace_ca(host: &Host) -> Result<(), SiteError> {
     Err(SiteError::AuthorityWaits { nodes: awaited })
 }
 
+/// Whether no host of the site has the authority's key, as after a recovery on a host for storage only.
+pub fn is_needed(host: &Host) -> Result<bool, SiteError> {
+    Ok(!secrets::has_authority(&SiteFiles::new(&host.root))? && !has_signer(&install::read_roster(host)?))
+}
+
 /// Whether a replacement has begun and not ended.
 pub fn is_under_way(store: &mut dyn SiteStore) -> Result<bool, SiteError> {
     Ok(store.get(RecordKind::Site, RECORD)?.is_some())
@@ -89,7 +87,7 @@ pub fn is_under_way(store: &mut dyn SiteStore) -> Result<bool, SiteError> {
 
 /// The authority that is replacing the present one.
 pub(crate) fn successor(roster: &Roster) -> Option<Certificate> {
-    Certificate::parse(&Successor::of(&roster.dump)?.certificate)
+    Successor::of(&roster.dump)?.authority.certificate()
 }
 
 /// The nodes for which a replacement of the authority waits. Empty if none is under way.
@@ -108,9 +106,9 @@ pub(crate) fn advance(
     let (Some(record), Some(next)) = (Successor::of(&roster.dump), successor(roster)) else { return Ok(()) };
     // Only a host with the wrapping key can have made a record that opens.
     let authority = if secrets::has_authority(files)? {
-        Some(record.open(files, &next)?)
+        Some(record.open(files)?)
     } else if record.follows_loss || !has_signer(roster) {
-        record.open(files, &next).ok()
+        record.open(files).ok()
     } else {
         None
     };
@@ -165,29 +163,19 @@ impl Successor {
 
     fn create(files: &SiteFiles) -> Result<Successor, SiteError> {
         let authority = Authority::create(Life::from_now(SystemTime::now(), AUTHORITY_LIFE))?;
-        let certificate = secrets::certificate_of(&authority);
-        let key = authority.key();
-        let mut padded = Zeroizing::new(vec![b'\n'; key.len().next_multiple_of(WRAPPED_BLOCK_BYTES)]);
-        padded[..key.len()].copy_from_slice(key.as_bytes());
-        let wrapped = wrapping(&load_ring(&files.wrapping_key())?.present, &certificate).wrap(&padded);
-        Ok(Successor { certificate: certificate.pem, wrapped_key: STANDARD.encode(wrapped), follows_loss: false })
-    }
-
-    fn open(&self, files: &SiteFiles, certificate: &Certificate) -> Result<Authority, SiteError> {
         let ring = load_ring(&files.wrapping_key())?;
-        let wrapped = STANDARD.decode(&self.wrapped_key).unwrap_or_default();
-        let key = ring.keys().find_map(|key| wrapping(key, certificate).unwrap(&wrapped));
-        let key = key.ok_or_else(|| SiteError::SuccessorUnopened { file: files.wrapping_key() })?;
-        Ok(Authority::from_pem(&self.certificate, str::from_utf8(&key).unwrap_or_default())?)
+        let authority = WrappedPem::new(&ring.present, secrets::certificate_of(&authority).pem, &authority.key());
+        Ok(Successor { authority, follows_loss: false })
     }
-}
 
-fn wrapping<'a>(key: &'a XtsKey, authority: &'a Certificate) -> Wrapping<'a> {
-    Wrapping { key, volume: Uuid::nil(), context: authority.key_id.as_bytes() }
+    fn open(&self, files: &SiteFiles) -> Result<Authority, SiteError> {
+        let key = self.authority.open(&load_ring(&files.wrapping_key())?);
+        let key = key.ok_or_else(|| SiteError::SuccessorUnopened { file: files.wrapping_key() })?;
+        Ok(Authority::from_pem(&self.authority.certificate, &key)?)
+    }
 }
 
 pub(crate) const RECORD: &str = "next-authority";
-const WRAPPED_BLOCK_BYTES: usize = 8;
 /// How long the command waits for the next step of any host.
 const PATIENCE: Duration = Duration::from_secs(120);
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);

@@ -18,10 +18,10 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::error::of_file;
-use crate::host_state::HostState;
+use crate::news::News;
 use crate::record::HostRecord;
 use crate::roster::Roster;
-use crate::{SiteError, SiteFiles, files, install, replace_ca};
+use crate::{SiteError, SiteFiles, files, install, messenger, places, replace_ca, site_key};
 use admin::snapshots::now_s;
 use block_io::replace::OWNER_ONLY;
 use crypto::xts::XtsKey;
@@ -32,8 +32,8 @@ use keys::ring::{KeyId, KeyRing};
 use keys::wrapped::WrappedKey;
 use manager::durable::remove_durably;
 use manager::orders::site::{AskedHost, Inquiry};
-use manager::site::hosts::HostSite;
 use model::NodeName;
+use replication_io::transport;
 use tls::PeerNames;
 use view_store::dump::Dump;
 use view_store::site::{RecordKind, SiteStore};
@@ -41,12 +41,12 @@ use view_store::site::{RecordKind, SiteStore};
 /// What a host says of its wrapping keys. No field is secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KeyState {
-    present: KeyId,
-    earlier: Vec<KeyId>,
+    pub present: KeyId,
+    pub earlier: Vec<KeyId>,
     /// True if nothing that the host knows of needs an earlier key.
     is_rewrapped: bool,
     /// The targets in which the host has stored keys.
-    targets: Vec<KnownTarget>,
+    pub targets: Vec<KnownTarget>,
 }
 
 /// Something for which a rotation waits.
@@ -56,10 +56,12 @@ pub enum Awaited {
     Key(NodeName),
     /// The host has the new key, and has not wrapped all keys anew.
     Rewrap(NodeName),
-    /// Only a removed node has known this target.
+    /// No host has this target any more. That of `node` has had it.
     Target { place: String, node: NodeName },
     /// The host still has the earlier key, which nothing else needs.
     Retirement(NodeName),
+    /// The host only stores copies, and its drive may have the keys as the earlier key has wrapped them.
+    Drive(NodeName),
 }
 
 /// The new key, as a host leaves it for others in memory.
@@ -89,6 +91,15 @@ pub fn check_can_begin(host: &Host) -> Result<(), SiteError> {
             return Err(SiteError::KeysDiffer { node: node.clone() });
         }
     }
+    // The state of a host stays in etcd when that host goes back to an earlier release.
+    let answers = News::ask_each(host, &roster, roster.present().cloned().collect())?;
+    let configs = install::options_of_services(host)?.certificate()?.current();
+    for node in roster.present().filter(|node| answers.is_misunderstood_by(node)) {
+        let address = &roster.nodes[node].address;
+        if transport::newest_version(address, node, &configs, Instant::now() + ANSWER_TIME).is_ok() {
+            return Err(SiteError::Untended { node: node.clone() });
+        }
+    }
     Ok(())
 }
 
@@ -108,23 +119,6 @@ pub fn nodes_with_other_keys(dump: Dump, ring: &KeyRing) -> Vec<NodeName> {
     let Ok(roster) = Roster::of(dump) else { return Vec::new() };
     let others = key_states(&roster).filter(|(_, keys)| !ring.has(keys.present) && !keys.earlier.contains(&ring.id()));
     others.map(|(node, _)| node.clone()).collect()
-}
-
-/// Stops waiting for a target that only removed nodes have known. Returns whether there was such a target.
-pub fn forget_target(host: &Host, place: &str) -> Result<bool, SiteError> {
-    let roster = install::read_roster(host)?;
-    let mut site = HostSite::open(&install::options_of_services(host)?)?;
-    let mut is_known = false;
-    for node in roster.removed() {
-        let Some(mut state) = HostState::of(&roster.dump, node) else { continue };
-        if let Some(keys) = &mut state.keys
-            && keys.targets.extract_if(.., |target| target.place == place).count() > 0
-        {
-            state.store(site.store(), node)?;
-            is_known = true;
-        }
-    }
-    Ok(is_known)
 }
 
 /// The answer of this host to a node that asks for its new key.
@@ -193,7 +187,8 @@ impl Rotator {
             }
         }
         let is_needed_elsewhere = awaited.iter().any(|one| !matches!(one, Awaited::Retirement(_)));
-        if !is_needed_elsewhere && outdated_on_drive.is_empty() && replace_ca::successor(roster).is_none() {
+        let is_needed_here = !outdated_on_drive.is_empty() || messenger::has_outdated(roster, &ring);
+        if !is_needed_elsewhere && !is_needed_here && replace_ca::successor(roster).is_none() {
             wrapping::retire(host)?;
             log::info!("this host has destroyed its earlier wrapping key");
         }
@@ -213,9 +208,9 @@ impl Rotator {
 /// Gives this host and the site the later of their notes that a key is saved, so that the note outlasts any host.
 fn share_saving(host: &Host, key: KeyId, dump: &Dump, store: &mut dyn SiteStore) -> Result<(), SiteError> {
     let ledger = Ledger::of(&host.root);
-    let name = format!("saved-{key}");
+    let name = site_key::saved_record(key);
     let own_s = ledger.read()?.saved.get(&key).copied().unwrap_or(0);
-    let stored_s = dump.record(RecordKind::Site, &name).and_then(|text| text.parse().ok()).unwrap_or(0);
+    let stored_s = site_key::saved_s(dump, key).unwrap_or(0);
     match own_s.cmp(&stored_s) {
         Ordering::Less => ledger.change(|entries| _ = entries.saved.insert(key, stored_s))?,
         Ordering::Equal => {}
@@ -230,6 +225,11 @@ pub(crate) fn is_retired(roster: &Roster, node: &NodeName, key: KeyId) -> bool {
     of_others.peek().is_some() && !of_others.any(|(_, keys)| keys.present == key)
 }
 
+/// Whether all hosts with keys have this one as their present key.
+pub(crate) fn is_on_all_hosts(roster: &Roster, key: KeyId) -> bool {
+    !awaited_in(roster, key).iter().any(|one| matches!(one, Awaited::Key(_)))
+}
+
 /// Whether some host has an earlier key.
 pub(crate) fn is_under_way(roster: &Roster) -> bool {
     key_states(roster).any(|(_, keys)| keys.is_rotating())
@@ -241,7 +241,6 @@ fn key_states(roster: &Roster) -> impl Iterator<Item = (&NodeName, KeyState)> {
 
 fn awaited_in(roster: &Roster, key: KeyId) -> Vec<Awaited> {
     let mut awaited = Vec::new();
-    let mut labels = BTreeSet::new();
     for (node, state) in roster.states() {
         let node = node.clone();
         let Some(state) = state else {
@@ -256,15 +255,10 @@ fn awaited_in(roster: &Roster, key: KeyId) -> Vec<Awaited> {
             Some(keys) if keys.is_rotating() => awaited.push(Awaited::Retirement(node)),
             _ => {}
         }
-        labels.extend(state.keys.iter().flat_map(|keys| &keys.targets).map(|target| target.label));
     }
-    for node in roster.removed() {
-        let Some(keys) = HostState::of(&roster.dump, node).and_then(|state| state.keys) else { continue };
-        if keys.present != key || !keys.is_rewrapped {
-            let unknown = keys.targets.into_iter().filter(|target| !labels.contains(&target.label));
-            awaited.extend(unknown.map(|target| Awaited::Target { place: target.place, node: node.clone() }));
-        }
-    }
+    awaited.extend(
+        places::orphans(roster).into_iter().map(|one| Awaited::Target { place: one.target.place, node: one.node }),
+    );
     awaited.sort();
     awaited
 }
@@ -321,7 +315,8 @@ impl fmt::Display for Awaited {
         match self {
             Awaited::Key(node) => write!(f, "{node} to take the new key"),
             Awaited::Rewrap(node) => write!(f, "{node} to wrap its keys anew"),
-            Awaited::Target { place, node } => write!(f, "the backup target {place} of the removed node {node}"),
+            Awaited::Target { place, node } => write!(f, "the backup target {place} of an earlier host of {node}"),
+            Awaited::Drive(node) => write!(f, "{node} to store the keys anew on its drive"),
             Awaited::Retirement(node) => write!(f, "{node} to destroy the earlier key"),
         }
     }
@@ -335,6 +330,7 @@ mod tests {
     use view_store::site::{NodeRecord, NodeState};
 
     use super::*;
+    use crate::host_state::HostState;
 
     const OLD: &str = "0000000000000001";
     const NEW: &str = "0000000000000002";
@@ -383,6 +379,6 @@ mod tests {
     fn earlier_key_stays_for_a_target_that_only_a_removed_host_has_known() {
         let awaited = |labels: &[u128]| awaited_with(NodeState::Removed, with_keys(keys(OLD, true, labels)));
         assert_eq!(awaited(&[1]), [""; 0]);
-        assert_eq!(awaited(&[1, 2]), ["the backup target /backups of the removed node node-b"]);
+        assert_eq!(awaited(&[1, 2]), ["the backup target /backups of an earlier host of node-b"]);
     }
 }

@@ -12,7 +12,7 @@ use crate::{SiteError, SiteFiles, SiteNode};
 use block_io::replace::OWNER_ONLY;
 use crypto::xts::XtsKey;
 use host_disks::lock;
-use keys::generate::{new_volume_key, wrapping_key_manifest};
+use keys::saved::{self, new_wrapping_key};
 use process::small_file;
 use tls::TlsPaths;
 use tls::authority::{Authority, Life};
@@ -66,7 +66,7 @@ impl SiteKeys {
     /// Reads the keys of this host.
     pub fn read(files: &SiteFiles, authority: &Authority) -> Result<SiteKeys, SiteError> {
         let ring = manager::wrapped_keys::load_ring(&files.wrapping_key())?;
-        Ok(SiteKeys { authority_key: authority.key(), wrapping_key: wrapping_key_manifest(&ring.present)? })
+        Ok(SiteKeys { authority_key: authority.key(), wrapping_key: saved::for_host(&ring.present)? })
     }
 
     /// The wrapping key itself.
@@ -90,7 +90,7 @@ impl SiteKeys {
 pub(crate) fn create_missing_keys(files: &SiteFiles) -> Result<(), SiteError> {
     create_missing_authority(files)?;
     if !files::exists(&files.wrapping_key())? {
-        let manifest = wrapping_key_manifest(&new_volume_key()?)?;
+        let manifest = saved::for_host(&new_wrapping_key()?)?;
         write_key(files, &files.wrapping_key(), &manifest)?;
     }
     Ok(())

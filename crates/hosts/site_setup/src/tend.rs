@@ -15,7 +15,7 @@ use crate::record::HostRecord;
 use crate::roster::Roster;
 use crate::rotate::{self, Rotator};
 use crate::seating::Seating;
-use crate::{SiteError, SiteFiles, SiteNode, disks, install, renew, replace_ca, revocation};
+use crate::{SiteError, SiteFiles, SiteNode, disks, files, install, messenger, places, renew, replace_ca, revocation};
 use host_disks::Host;
 use manager::VolumeOptions;
 use manager::site::hosts::HostSite;
@@ -31,6 +31,7 @@ pub struct Tender {
     audit: Audit,
     dump_keeper: DumpKeeper,
     rotator: Rotator,
+    sender: messenger::Sender,
     /// What etcd had when it was read last.
     roster: Option<Roster>,
     published: Option<News>,
@@ -65,6 +66,7 @@ impl Tender {
             audit: Audit::default(),
             dump_keeper: DumpKeeper::default(),
             rotator: Rotator::default(),
+            sender: messenger::Sender::default(),
             roster: None,
             published: None,
             revoked: None,
@@ -174,7 +176,8 @@ impl Tender {
 
     /// Asks other hosts whether etcd was rebuilt, or this host was removed. Returns whether that has changed anything.
     fn ask_for_news(&mut self, record: &HostRecord, is_all_well: bool) -> Result<bool, SiteError> {
-        if self.asked.is_some_and(|asked| asked.elapsed() < NEWS_INTERVAL) {
+        let has_message = files::exists(&self.files.message())?;
+        if !has_message && self.asked.is_some_and(|asked| asked.elapsed() < NEWS_INTERVAL) {
             return Ok(false);
         }
         let of_drive = match (&self.roster, self.dump_keeper.kept()) {
@@ -182,6 +185,9 @@ impl Tender {
             _ => None,
         };
         let Some(roster) = self.roster.as_ref().or(of_drive.as_ref()) else { return Ok(false) };
+        if messenger::follow(&self.host, record, roster)? {
+            return Ok(true);
+        }
         let mut nodes: Vec<NodeName> = roster.present().filter(|name| **name != record.node.name).cloned().collect();
         if is_all_well && self.asked.is_some() && !nodes.is_empty() {
             self.next_asked = (self.next_asked + 1) % nodes.len();
@@ -202,10 +208,13 @@ impl Tender {
         etcd: &mut dyn Membership,
     ) -> Result<Pace, SiteError> {
         let node = &record.node;
-        let news = News::of(roster, seating);
+        let mut news = News::of(roster, seating);
+        let kept = self.dump_keeper.kept().filter(|kept| kept.cluster == roster.dump.cluster);
+        news.on_drive = Some(kept.map_or(0, |kept| kept.revision));
         if news.follow(&self.host, record)? {
             return Ok(Pace::Busy);
         }
+        self.troubles.extend(self.sender.send(&self.host, roster, &news).err());
         if self.published.as_ref() != Some(&news) {
             news.publish(&self.files)?;
             self.published = Some(news);
@@ -218,6 +227,7 @@ impl Tender {
             revocation::revoke_removed(roster, seating, store),
             self.update_revocation_list(roster, options),
             replace_ca::advance(&self.files, node, roster, store),
+            messenger::keep(&self.host, roster, store),
             self.rotator.advance(&self.host, roster, self.dump_keeper.kept(), store),
             renew::offer_to_others(&self.files, roster, store),
             renew::accept_offer(&self.files, node, roster, store),
@@ -280,6 +290,7 @@ impl Tender {
         seating: &Seating,
         store: &mut dyn SiteStore,
     ) -> Result<(), SiteError> {
+        places::update(&self.host, roster, store)?;
         let stored = HostState::of(&roster.dump, &node.name);
         let mut state = stored.clone().unwrap_or_default();
         state.refresh(&self.host, node)?;

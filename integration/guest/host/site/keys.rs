@@ -97,10 +97,11 @@ fn rotation_waits_for_hosts_and_targets_and_erases_a_removed_disk() {
     site.run(B, "sealblk backup restore detached /backups --wrapping-key /root/new.key --dir /srv/new");
     assert!(site.fail(A, "sealblk key rotate /root/new.key --yes").contains("name a new file"));
 
-    site.run(B, "scp -qr /backups 10.0.0.1:/");
+    site.run(B, "scp -qr /backups 10.0.0.1:/unplugged");
     site.hosts[B].cut_power();
     site.run(A, "sealblk node remove node-b --yes");
     assert!(site.fail(A, "sealblk key rotate /root/third.key --yes").contains("--target /backups"));
+    site.run(A, "mv /unplugged /backups");
     site.run(
         A,
         "sealblk key rotate --target /backups && sealblk backup verify /backups --wrapping-key /root/third.key",
@@ -108,7 +109,8 @@ fn rotation_waits_for_hosts_and_targets_and_erases_a_removed_disk() {
 
     site.run(A, "mv /backups /given-up");
     assert!(site.fail(A, "sealblk key rotate /root/fourth.key --yes").contains("--forget"));
-    assert!(site.run(A, "sealblk key rotate --forget /backups").contains("a target that you have given up"));
+    assert!(site.run(A, "sealblk key rotate --forget /backups").contains("--forget-node node-b"));
+    assert!(site.run(A, "sealblk key rotate --forget-node node-b").contains("a target that you have given up"));
     site.run(A, "sealblk backup verify /given-up --wrapping-key /root/third.key");
 }
 

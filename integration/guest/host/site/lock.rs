@@ -43,6 +43,7 @@ fn drives_of_locked_hosts_have_no_key_and_the_hosts_unlock_at_boot() {
     load.finish();
     site.await_well(&[A, B, C]);
 
+    seals_follow_the_new_keys_of_their_servers(&site);
     for host in [A, B, C] {
         seen.note_locked_files(&site, host);
     }
@@ -56,6 +57,7 @@ fn drives_of_locked_hosts_have_no_key_and_the_hosts_unlock_at_boot() {
 
     site.run(D, "systemctl stop tangd.socket");
     site.flush_tpm();
+    site.update_firmware();
     for host in [A, B, C] {
         site.reboot(host);
     }
@@ -65,6 +67,23 @@ fn drives_of_locked_hosts_have_no_key_and_the_hosts_unlock_at_boot() {
     }
     shut_host_stores_its_copies_until_its_server_is_back(&site);
     seal_that_would_not_open_at_the_next_boot_is_noticed(&site);
+}
+
+fn seals_follow_the_new_keys_of_their_servers(site: &Site) {
+    let vault = "HOME=/root VAULT_ADDR=http://10.0.0.4:8200 VAULT_TOKEN=root vault write";
+    site.run(D, &format!("{vault} -force transit/keys/sealblk/rotate"));
+    site.run(D, "/usr/libexec/tangd-rotate-keys -d /var/lib/tang && chown -R _tang: /var/lib/tang");
+    for host in [B, C] {
+        let read_seal = || site.hosts[host].run("cat /etc/sealblk/sealed-host-key.json");
+        let old = read_seal();
+        // The service does the same each day.
+        site.run(host, "systemctl restart sealblk-unlock");
+        patiently("new seal", || read_seal() != old);
+    }
+    site.run(D, &format!("{vault} transit/keys/sealblk/config min_decryption_version=2 && rm /var/lib/tang/.*.jwk"));
+    for host in [B, C] {
+        site.run(host, "sealblk key unlock");
+    }
 }
 
 fn shut_host_stores_its_copies_until_its_server_is_back(site: &Site) {
@@ -107,7 +126,7 @@ fn recovery_file_opens_a_host_after_a_firmware_update_and_the_lock_can_go() {
     let tpm = site.start_tpm();
     site.fail(A, &format!("sealblk key lock /root/host.key --with {tpm}"));
     site.run(A, "test ! -e /run/host.key && test ! -e /root/host.key && grep -q Secret /etc/sealblk/keys/vm.yaml");
-    let said = site.run(D, &format!("ssh 10.0.0.1 sealblk key lock - --with {tpm} 2>&1 >/root/host.key"));
+    let said = site.run(D, &format!("ssh 10.0.0.1 sealblk key lock - --with {tpm} --pcrs 7 2>&1 >/root/host.key"));
     assert!(said.contains("/root/site.key has a plain key"));
     disk_with_a_user_of_its_own_gets_only_its_key(&site);
 

@@ -16,6 +16,15 @@ fn site_of_release_0_8_renews_goes_back_and_recovers() {
     renew_go_back_and_recover(Release::V0_8);
 }
 
+#[test]
+fn rotation_does_not_begin_beside_a_host_that_has_gone_back_to_release_0_8() {
+    let site = Site::of_three();
+    package_release(&site.hosts[C], Release::V0_8);
+    site.run(C, "dpkg --install /released.deb && systemctl restart sealblk-replica sealblk-upkeep");
+    assert!(site.fail(A, "sealblk key rotate /root/new.key --yes").contains("node-c cannot take part"));
+    site.run(A, "test ! -e /root/new.key");
+}
+
 fn renew_go_back_and_recover(release: Release) {
     let mut site = Site::boot();
     package_release(&site.hosts[A], release);
@@ -36,7 +45,14 @@ fn renew_go_back_and_recover(release: Release) {
         .run("echo 'on-status: logger' >>/etc/sealblk/defaults.yaml && systemctl is-active sealblk-status.timer");
     // Both leave records that the earlier release does not know.
     site.run(A, "sealblk disk add resting --size 4M --copies 2 && sealblk disk detach resting");
+    site.run(A, "mkdir /backups && sealblk backup create own /backups && sealblk key rotate /root/saved.key --yes");
     install(&site, "/released.deb");
+    if release == Release::LAST {
+        site.run(
+            A,
+            "sealblk key load /root/saved.key && sealblk backup verify /backups --wrapping-key /root/saved.key",
+        );
+    }
     site.run(A, "sealblk disk attach resting && sealblk disk export resting - >/dev/null");
     site.run(A, "sealblk disk snapshot own@back && test -z \"$(systemctl --failed --quiet)\"");
     install(&site, "/sealblk.deb");

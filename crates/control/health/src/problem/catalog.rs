@@ -286,6 +286,14 @@ problems! {
         "copy {file} away from this host, and then delete it";
     /// A key file outside `/etc/sealblk/keys` is not there.
     KeyFileAway { file: String } => Warning, "cannot start again without {file}", "put that file back";
+    /// A key from outside `/etc/sealblk` was wrapped without a request, as release 0.9.0 did.
+    KeyWrappedUnasked { file: String, disk: String } => Warning,
+        "has its key in {file}, and the wrapping key on this host opens it without that file",
+        "sealblk key unwrap {disk}    # or `sealblk key wrap {disk}` to leave it so";
+    /// `disk rekey` has left an earlier key on a host that no longer has the disk.
+    OldKeyLeft { file: String } => Warning,
+        "is an earlier key of a disk that this host no longer has",
+        "shred -u {file}    # once `sealblk backup verify TARGET --wrapping-key FILE` passes for each target, or you have a copy";
     /// No wrapping key opens the disk.
     OwnKey { remedy: String } => Warning, "needs its own key file after the loss of its host", "{remedy}";
     /// The seal of a locked host is missing or damaged.

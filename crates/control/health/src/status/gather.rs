@@ -100,6 +100,9 @@ pub fn reporter(survey: Survey, options: VolumeOptions, access: Access) -> Repor
             Inquiry::Reach { node, address } => {
                 return site_setup::reach::answer(&(access.this_host)(), node, &address);
             }
+            Inquiry::Recovered(message) => {
+                return site_setup::messenger::receive(&SiteFiles::new(&(access.this_host)().root), asking, message);
+            }
             Inquiry::Report => {}
         }
         let options = options.clone().with_late_defaults();

@@ -248,7 +248,9 @@ impl Handle {
                     None => self.options.load_key(stop)?,
                 }
             }
-            Kind::Folder(_) | Kind::OneCopy(_) => self.options.load_key(stop)?,
+            Kind::Folder(dir) | Kind::OneCopy(dir) => {
+                self.options.load_key(stop)?.map(|given| wrapped_keys::folder::open_with(given, dir))
+            }
         };
         Ok(self.key.get_or_init(|| key).as_ref())
     }

@@ -1,8 +1,8 @@
 //! The wrapped key beside the backups of a volume. It is deleted with the last of them.
 
-use super::{is_in_cluster, ring_of};
+use super::{is_in_cluster, is_kept_elsewhere, ring_of};
 use crate::operations::backup::BackupKey;
-use crate::{ManagerError, VolumeOptions, defaults};
+use crate::{Handle, ManagerError, VolumeOptions, defaults};
 use backup::{Archive, BackupError, Manifest};
 use crypto::xts::XtsKey;
 use keys::ring::{KeyId, KeyRing};
@@ -14,6 +14,8 @@ pub enum StoredKey {
     /// This wrapping key opens it, and it fits the manifest.
     Opens(KeyId),
     Missing,
+    /// A user has erased the disk, or has taken its key out of the target.
+    Withdrawn,
     /// It is named after another wrapping key, and looks whole.
     Foreign,
     /// It is named after a key of the ring, and yields no key for the backups.
@@ -27,7 +29,7 @@ impl StoredKey {
     pub fn into_damage(self) -> Option<BackupError> {
         match self {
             StoredKey::Damaged(error) | StoredKey::Malformed(error) => Some(error),
-            StoredKey::Opens(_) | StoredKey::Missing | StoredKey::Foreign => None,
+            StoredKey::Opens(_) | StoredKey::Missing | StoredKey::Withdrawn | StoredKey::Foreign => None,
         }
     }
 
@@ -35,15 +37,17 @@ impl StoredKey {
     pub fn as_recorded(&self, is_expected: bool) -> BackupKey {
         match self {
             StoredKey::Opens(id) => BackupKey::Opens(*id),
+            StoredKey::Withdrawn => BackupKey::Absent,
             StoredKey::Missing | StoredKey::Foreign if !is_expected => BackupKey::Absent,
             _ => BackupKey::Broken,
         }
     }
 }
 
-/// Loads the wrapping keys, if the backups of a volume with these options are to have its key.
-pub fn ring_for(options: &VolumeOptions) -> Result<Option<KeyRing>, ManagerError> {
-    if is_in_cluster(options) || !are_keys_allowed(options)? {
+/// Loads the wrapping keys, if the backups of a volume are to have its key.
+pub fn ring_for(volume: &Handle) -> Result<Option<KeyRing>, ManagerError> {
+    let options = volume.options()?;
+    if is_in_cluster(options) || !are_keys_allowed(options)? || is_kept_elsewhere(volume)? {
         return Ok(None);
     }
     ring_of(options)
@@ -61,7 +65,7 @@ pub fn get(ring: &KeyRing, archive: Archive<'_>) -> Result<Option<XtsKey>, Manag
         let Some(content) = archive.wrapped_key(&id.to_string())? else { continue };
         match ring.open(archive.volume, &content) {
             Ok(found) => return Ok(Some(found.key)),
-            Err(UnwrapError::Damaged | UnwrapError::Mismatch) => {
+            Err(UnwrapError::Damaged | UnwrapError::Mismatch { .. }) => {
                 log::warn!("the wrapped key in the backups of volume {} is damaged", archive.volume);
             }
             Err(source) => {
@@ -74,7 +78,7 @@ pub fn get(ring: &KeyRing, archive: Archive<'_>) -> Result<Option<XtsKey>, Manag
 
 /// Reads the wrapped key of an archive back, and tries it on a manifest. Without a ring, only its form is checked.
 pub fn examine(ring: Option<&KeyRing>, archive: Archive<'_>, newest: &Manifest) -> Result<StoredKey, BackupError> {
-    let stored: Vec<KeyId> = archive.wrapping_keys()?.iter().filter_map(|name| name.parse().ok()).collect();
+    let stored = wrapping_keys(archive)?;
     let mut damage = None;
     for wrapping_key in ring.into_iter().flat_map(KeyRing::keys).filter(|key| stored.contains(&KeyId::of(key))) {
         match try_out(wrapping_key, archive, newest) {
@@ -94,7 +98,15 @@ pub fn examine(ring: Option<&KeyRing>, archive: Archive<'_>, newest: &Manifest) 
             Err(error) => return Err(error),
         }
     }
-    Ok(if stored.is_empty() { StoredKey::Missing } else { StoredKey::Foreign })
+    if !stored.is_empty() {
+        return Ok(StoredKey::Foreign);
+    }
+    Ok(if archive.are_keys_withdrawn()? { StoredKey::Withdrawn } else { StoredKey::Missing })
+}
+
+/// The wrapping keys under which an archive has its key.
+pub fn wrapping_keys(archive: Archive<'_>) -> Result<Vec<KeyId>, BackupError> {
+    Ok(archive.wrapping_keys()?.iter().filter_map(|name| name.parse().ok()).collect())
 }
 
 /// Fails unless the object that is named after a wrapping key yields the key of a manifest.
@@ -128,7 +140,8 @@ fn damaged(archive: Archive<'_>, id: KeyId, reason: &str) -> BackupError {
 /// The caller has checked that `key` is the volume's.
 pub fn put(ring: &KeyRing, archive: Archive<'_>, key: &XtsKey) -> Result<(), ManagerError> {
     let name = ring.id().to_string();
-    let content = ring.wrap(archive.volume, key, None);
+    // The name of the object says which key opens it.
+    let content = WrappedKey::new(&ring.present, archive.volume, key).render();
     let stored = match archive.wrapped_key(&name) {
         Err(BackupError::Unreadable { .. }) => None,
         stored => stored?,

@@ -3,10 +3,10 @@
 use std::fs::{OpenOptions, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use super::{Unwrapped, is_in_cluster, ring_of};
-use crate::durable::{move_durably, remove_durably, sync_folder_of};
+use super::{Unwrapped, is_in_cluster, opening_ring_of, ring_of};
+use crate::durable::{move_durably, remove_durably, shred, sync_folder_of};
 use crate::{Handle, ManagerError, VolumeOptions};
 use crypto::xts::XtsKey;
 use disk_format::{Cipher, WRAPPED_KEY_FILE};
@@ -20,8 +20,25 @@ pub fn load(options: &VolumeOptions, dir: &Path) -> Result<Option<XtsKey>, Manag
     if !dir.join(WRAPPED_KEY_FILE).exists() {
         return Ok(None);
     }
-    let Some(ring) = ring_of(options)? else { return Ok(None) };
+    let Some(ring) = opening_ring_of(options)? else { return Ok(None) };
     Ok(get(&ring, dir)?.map(|found| found.key))
+}
+
+/// The key of a folder, if a user has given the wrapping key that opens its record. Otherwise the given key.
+pub fn open_with(given: XtsKey, dir: &Path) -> XtsKey {
+    let ring = KeyRing { file: PathBuf::new(), present: given, earlier: Vec::new() };
+    match get(&ring, dir) {
+        Ok(Some(found)) => found.key,
+        Ok(None) | Err(_) => ring.present,
+    }
+}
+
+/// Deletes the record in a folder.
+pub(super) fn withdraw(volume: &Handle, dir: &Path) -> Result<(), ManagerError> {
+    // The disk's key file may have the wrapping key, so the folder must open without its record.
+    Volume::elsewhere(disk_format::read_superblock(dir)?, volume.options()?.load_key(None)?.as_ref())?;
+    let path = dir.join(WRAPPED_KEY_FILE);
+    shred(&path).map_err(|source| ManagerError::Open { path, source })
 }
 
 /// Reads and opens the record in a folder. `None` if there is none.
@@ -73,12 +90,13 @@ pub(super) fn store_if_missing(volume: &Handle, dir: &Path, serial: Option<&str>
 /// As [`get`], but a record that is damaged, or wrapped under a key of another host, counts as none.
 pub fn get_unless_foreign(ring: &KeyRing, dir: &Path) -> Result<Option<Unwrapped>, ManagerError> {
     match get(ring, dir) {
-        Err(ManagerError::WrappedKey { source: UnwrapError::Mismatch | UnwrapError::Damaged, .. }) => Ok(None),
+        Err(ManagerError::WrappedKey { source: UnwrapError::Mismatch { .. } | UnwrapError::Damaged, .. }) => Ok(None),
         found => found,
     }
 }
 
-fn put(ring: &KeyRing, dir: &Path, key: &XtsKey, serial: Option<&str>) -> Result<(), ManagerError> {
+/// Creates or replaces the record in a folder. The caller has checked that `key` opens the volume.
+pub fn put(ring: &KeyRing, dir: &Path, key: &XtsKey, serial: Option<&str>) -> Result<(), ManagerError> {
     let content = ring.wrap(disk_format::read_superblock(dir)?.id, key, serial);
     let path = dir.join(WRAPPED_KEY_FILE);
     let draft = dir.join(format!("{WRAPPED_KEY_FILE}.new"));

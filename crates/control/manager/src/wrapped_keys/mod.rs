@@ -1,6 +1,7 @@
 //! Keeps the key of each volume wherever its data is, wrapped under the wrapping key that the host's [defaults] name.
 //!
-//! So the wrapping key and any one place with the data bring a disk back.
+//! So the wrapping key and any one place with the data bring a disk back. A key that a user [keeps
+//! elsewhere](is_kept_elsewhere) is wrapped only on request.
 //!
 //! | module | where the wrapped key is |
 //! | --- | --- |
@@ -14,6 +15,7 @@ mod site;
 
 use std::path::Path;
 
+use crate::installed::DiskFile;
 use crate::{Handle, Kind, ManagerError, VolumeOptions, defaults, settings};
 use keys::ring::KeyRing;
 
@@ -27,6 +29,11 @@ pub fn ring_of(options: &VolumeOptions) -> Result<Option<KeyRing>, ManagerError>
     file.as_deref().map(load_ring).transpose()
 }
 
+/// As [`ring_of`], with the [loaded keys](KeyRing::with_loaded).
+pub fn opening_ring_of(options: &VolumeOptions) -> Result<Option<KeyRing>, ManagerError> {
+    ring_of(options)?.map(KeyRing::with_loaded).transpose().map_err(ManagerError::WrappingKey)
+}
+
 /// Loads a wrapping key from its file, with the earlier ones beside it.
 pub fn load_ring(file: &Path) -> Result<KeyRing, ManagerError> {
     KeyRing::load(file).map_err(ManagerError::WrappingKey)
@@ -34,8 +41,10 @@ pub fn load_ring(file: &Path) -> Result<KeyRing, ManagerError> {
 
 /// Stores the key of a disk with its volume, if this host has a wrapping key and the volume has no record yet.
 pub fn store_if_missing(volume: &Handle) -> Result<(), ManagerError> {
-    let serial = volume.disk().and_then(|disk| settings::value(&disk.settings, "serial"));
-    store_with_serial_if_missing(volume, serial)
+    if is_kept_elsewhere(volume)? {
+        return Ok(());
+    }
+    store_with_serial_if_missing(volume, serial_of(volume))
 }
 
 /// As [`store_if_missing`], for a volume that no disk's settings name yet.
@@ -45,6 +54,37 @@ pub(crate) fn store_with_serial_if_missing(volume: &Handle, serial: Option<&str>
         Kind::Folder(dir) => folder::store_if_missing(volume, dir, serial),
         Kind::OneCopy(_) => Ok(()),
     }
+}
+
+/// As [`store_if_missing`], also for a key that is kept elsewhere, or was withdrawn.
+pub fn store_on_request(volume: &Handle) -> Result<(), ManagerError> {
+    match volume.kind()? {
+        Kind::Copies(replicated) => site::store(volume, replicated, serial_of(volume)),
+        Kind::Folder(_) | Kind::OneCopy(_) => store_with_serial_if_missing(volume, serial_of(volume)),
+    }
+}
+
+/// Deletes the wrapped key of a volume, after it has seen that the volume's own key opens it.
+pub fn withdraw(volume: &Handle) -> Result<(), ManagerError> {
+    match volume.kind()? {
+        Kind::Copies(replicated) => site::withdraw(volume, replicated),
+        Kind::Folder(dir) | Kind::OneCopy(dir) => folder::withdraw(volume, dir),
+    }
+}
+
+/// Whether a disk has its key [elsewhere](DiskFile::has_key_elsewhere), and its volume has no wrapped key.
+pub fn is_kept_elsewhere(volume: &Handle) -> Result<bool, ManagerError> {
+    if !volume.disk().is_some_and(DiskFile::has_key_elsewhere) {
+        return Ok(false);
+    }
+    match volume.kind()? {
+        Kind::Copies(replicated) => Ok(!site::has_record(replicated)?),
+        Kind::Folder(dir) | Kind::OneCopy(dir) => Ok(!dir.join(disk_format::WRAPPED_KEY_FILE).exists()),
+    }
+}
+
+fn serial_of(volume: &Handle) -> Option<&str> {
+    volume.disk().and_then(|disk| settings::value(&disk.settings, "serial"))
 }
 
 /// Whether a key is kept in a cluster. Such a key is not stored in folders and targets, so that it ends with its Secret.

@@ -13,13 +13,14 @@ use super::{Unwrapped, ring_of};
 use crate::{Handle, Kind, ManagerError, Replicated, VolumeOptions};
 use crypto::xts::XtsKey;
 use keys::ring::KeyRing;
+use keys::wrapped::WrappedKey;
 use view_store::site::{RecordKind, SiteRecord, SiteStore};
 use volume::Volume;
 
 /// Loads a volume's key from its record. `None` if this host has no wrapping key, or the volume has no record.
 pub fn load(options: &VolumeOptions, volume: Uuid) -> Result<Option<XtsKey>, ManagerError> {
     let Some(mut keys) = WrappedKeys::open(options)? else { return Ok(None) };
-    Ok(keys.get(volume)?.map(|found| found.key))
+    Ok(keys.get_with_loaded(volume)?.map(|found| found.key))
 }
 
 /// Whether the site has any wrapped key.
@@ -35,6 +36,15 @@ pub(super) fn store_if_missing(
     serial: Option<&str>,
 ) -> Result<(), ManagerError> {
     let Some(mut keys) = WrappedKeys::open(replicated.options())? else { return Ok(()) };
+    if keys.site.get(RecordKind::Key, &replicated.id.to_string())?.is_some() {
+        return Ok(());
+    }
+    store(volume, replicated, serial)
+}
+
+/// Stores the record of a volume, unless it has one with a key.
+pub(super) fn store(volume: &Handle, replicated: &Replicated, serial: Option<&str>) -> Result<(), ManagerError> {
+    let Some(mut keys) = WrappedKeys::open(replicated.options())? else { return Ok(()) };
     if keys.read(replicated.id)?.is_some() {
         return Ok(());
     }
@@ -46,6 +56,20 @@ pub(super) fn store_if_missing(
     // Checks the key.
     Volume::elsewhere(replicated.superblock(ANSWER_TIME)?, Some(key))?;
     keys.put(replicated, key, serial)
+}
+
+/// Whether a volume has a record with a key.
+pub(super) fn has_record(replicated: &Replicated) -> Result<bool, ManagerError> {
+    let Some(mut site) = site_of(replicated.options())? else { return Ok(false) };
+    let record = site.get(RecordKind::Key, &replicated.id.to_string())?;
+    Ok(record.is_some_and(|content| !WrappedKey::is_withdrawn(&content)))
+}
+
+/// Replaces the record of a volume by one without a key. The hosts would restore a record that is missing.
+pub(super) fn withdraw(volume: &Handle, replicated: &Replicated) -> Result<(), ManagerError> {
+    Volume::elsewhere(replicated.superblock(ANSWER_TIME)?, volume.key()?)?;
+    let Some(mut site) = site_of(replicated.options())? else { return Ok(()) };
+    Ok(site.put(RecordKind::Key, &replicated.id.to_string(), &WrappedKey::withdrawn().render())?)
 }
 
 /// Removes the keys and the other records of all destroyed volumes of the site. This needs no wrapping key.
@@ -97,11 +121,36 @@ impl WrappedKeys {
 
     /// Reads and opens the record of a volume. `None` if the volume has no record.
     pub fn get(&mut self, volume: Uuid) -> Result<Option<Unwrapped>, ManagerError> {
+        self.read(volume)?.map(|content| open(&self.ring, volume, &content)).transpose()
+    }
+
+    /// As [`get`](Self::get), also with the [loaded keys](KeyRing::with_loaded).
+    pub fn get_with_loaded(&mut self, volume: Uuid) -> Result<Option<Unwrapped>, ManagerError> {
         let Some(content) = self.read(volume)? else { return Ok(None) };
-        match self.ring.open(volume, &content) {
-            Ok(found) => Ok(Some(found)),
-            Err(source) => Err(ManagerError::WrappedKey { volume, file: self.ring.file.clone(), source }),
+        if let Ok(found) = self.ring.open(volume, &content) {
+            return Ok(Some(found));
         }
+        let ring = KeyRing::load(&self.ring.file).and_then(KeyRing::with_loaded).map_err(ManagerError::WrappingKey)?;
+        open(&ring, volume, &content).map(Some)
+    }
+
+    /// The keys of all volumes whose records open.
+    pub fn all(&mut self) -> Result<Vec<(Uuid, XtsKey)>, ManagerError> {
+        let open = |record: SiteRecord| {
+            let volume = record.name.parse().ok()?;
+            Some((volume, self.ring.open(volume, &record.content).ok()?.key))
+        };
+        Ok(self.site.list(RecordKind::Key)?.into_iter().filter_map(open).collect())
+    }
+
+    /// The volumes whose records do not open.
+    pub fn unopened(&mut self) -> Result<Vec<Uuid>, ManagerError> {
+        let unopened = |record: SiteRecord| {
+            let volume = record.name.parse().ok()?;
+            let is_fine = WrappedKey::is_withdrawn(&record.content) || self.ring.open(volume, &record.content).is_ok();
+            (!is_fine).then_some(volume)
+        };
+        Ok(self.site.list(RecordKind::Key)?.into_iter().filter_map(unopened).collect())
     }
 
     /// Creates or replaces the record of a volume. The caller has checked that `key` opens the volume.
@@ -145,7 +194,8 @@ impl WrappedKeys {
     /// Warns if the site has records and this host's wrapping key opens none. Otherwise the mistake would show only
     /// once this host is lost.
     fn warn_if_foreign(&mut self) -> Result<(), ManagerError> {
-        let records = self.site.list(RecordKind::Key)?;
+        let mut records = self.site.list(RecordKind::Key)?;
+        records.retain(|record| !WrappedKey::is_withdrawn(&record.content));
         for record in &records {
             if let Ok(volume) = record.name.parse()
                 && self.ring.open(volume, &record.content).is_ok()
@@ -161,8 +211,13 @@ impl WrappedKeys {
     }
 
     fn read(&mut self, volume: Uuid) -> Result<Option<Vec<u8>>, ManagerError> {
-        Ok(self.site.get(RecordKind::Key, &volume.to_string())?)
+        let record = self.site.get(RecordKind::Key, &volume.to_string())?;
+        Ok(record.filter(|content| !WrappedKey::is_withdrawn(content)))
     }
+}
+
+fn open(ring: &KeyRing, volume: Uuid, content: &[u8]) -> Result<Unwrapped, ManagerError> {
+    ring.open(volume, content).map_err(|source| ManagerError::WrappedKey { volume, file: ring.file.clone(), source })
 }
 
 /// The store of the site that the options or the host's defaults name.

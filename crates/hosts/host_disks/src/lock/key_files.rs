@@ -16,7 +16,7 @@ use crate::{DiskError, Root, crash};
 use block_io::replace::OWNER_ONLY;
 use keys::KeyError;
 use keys::locked::{self, LockedFile};
-use keys::ring::{KeyId, earlier_files, without_links};
+use keys::ring::{KeyId, earlier_files, loaded_files, without_links};
 use manager::defaults;
 use manager::installed::{DiskFile, all_files};
 use process::small_file::{self, Content};
@@ -200,6 +200,7 @@ fn named(root: &Root) -> Vec<PathBuf> {
     let defaults = defaults::read(&root.defaults()).unwrap_or_default();
     let wrapping_key = defaults::wrapping_key_file(&defaults).unwrap_or_else(|| root.wrapping_key());
     paths.extend(earlier_files(&wrapping_key));
+    paths.extend(loaded_files(&wrapping_key));
     paths.push(wrapping_key);
     for disk in all_files(&root.disks()).unwrap_or_default().iter().filter_map(|file| DiskFile::read(file).ok()) {
         paths.extend(disk.key_file());

@@ -11,12 +11,12 @@ use zeroize::Zeroizing;
 use super::key_files::{self, KeyFile};
 use super::memory::Memory;
 use super::seal::Seal;
-use super::{KeysInUse, LockError, Sealer, UNLOCKING_SERVICE, check_is_elsewhere, unlocking_service};
+use super::{KeysInUse, LockError, Pcrs, Sealer, UNLOCKING_SERVICE, unlocking_service};
 use crate::error::not_changed;
 use crate::files::{is_empty_file, is_taken, write_new};
 use crate::systemd::State;
 use crate::wrapping::WrappingError;
-use crate::{DiskError, Host};
+use crate::{DiskError, Host, key_place};
 use block_io::replace::OWNER_ONLY;
 use crypto::xts::XtsKey;
 use keys::generate::new_volume_key;
@@ -31,6 +31,8 @@ pub struct LockRequest<'a> {
     pub recovery: Option<Recovery<'a>>,
     /// `None` for the sealer of the present seal.
     pub sealer: Option<Sealer>,
+    /// `None` for those of the present seal, or else none.
+    pub pcrs: Option<Pcrs>,
 }
 
 /// The way by which the user gets the recovery key.
@@ -63,22 +65,27 @@ impl Locking {
         host.systemd.check_running()?;
         let present = Seal::read_unless_damaged(&host.root)?;
         let replaced = present.as_ref().map(|seal| seal.host_key);
+        let present_pcrs = present.as_ref().and_then(|seal| seal.pcrs.clone());
         let sealer = request.sealer.or(present.map(|seal| seal.with)).ok_or(LockError::Incomplete)?;
+        if request.pcrs.is_some() && !matches!(sealer, Sealer::Tpm { .. }) {
+            return Err(LockError::PcrsWithoutTpm.into());
+        }
+        let pcrs = request.pcrs.or(present_pcrs).unwrap_or_default();
         host.journal().check_no_changes()?;
         check_all_open(&key_files::read_all(&host.root)?)?;
         let memory = Memory::mount(host)?;
         let host_key = match request.recovery {
             Some(Recovery::File(file)) => {
-                check_is_elsewhere(&host.root, file)?;
+                key_place::check_for_locked(&host.root, file)?;
                 key_for(file, &memory)?
             }
             Some(Recovery::StandardOutput) => {
-                check_is_elsewhere(&host.root, Path::new("/dev/stdout"))?;
+                key_place::check_for_locked(&host.root, Path::new("/dev/stdout"))?;
                 new_volume_key()?
             }
             None => memory.get(replaced.ok_or(LockError::Incomplete)?).ok_or(LockError::Shut)?,
         };
-        let seal = Seal::create(&host_key, sealer, &memory.scratch())?;
+        let seal = Seal::create(&host_key, sealer, pcrs, &memory.scratch())?;
         memory.put(&host_key)?;
         Ok(Locking { host: host.clone(), memory, host_key, seal, replaced })
     }

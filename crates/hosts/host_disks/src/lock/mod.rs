@@ -11,6 +11,7 @@
 //! | this one | the state of the lock, and the form in which commands store keys |
 //! | `locking`, `unlocking` | the commands |
 //! | `sealer`, `seal` | the programs that seal, and the file with their result |
+//! | `renewal` | seals the host key anew when a server has a new key |
 //! | `key_files` | finds the host's key files, and changes their form |
 //! | `memory` | the open host key, and the keys that are lent to other users |
 //! | `drive` | tells whether a thief could read a file |
@@ -19,6 +20,7 @@ mod drive;
 mod key_files;
 mod locking;
 mod memory;
+mod renewal;
 mod seal;
 mod sealer;
 mod unlocking;
@@ -41,10 +43,11 @@ use keys::ring::KeyId;
 use memory::Memory;
 use seal::Seal;
 
-pub use drive::{check_is_elsewhere, is_exposed};
+pub use drive::{is_exposed, share_a_drive};
 pub use key_files::{PlainKeys, plain_keys};
 pub use locking::{LockRequest, Locked, Locking, Recovery};
-pub use sealer::{SealError, Sealer};
+pub use renewal::renew_seal;
+pub use sealer::{Pcrs, SealError, Sealer};
 pub use unlocking::{Recovered, lend, open_foreign, open_seal, recover, remove_lock};
 
 /// Why a command for the lock has failed.
@@ -73,8 +76,8 @@ pub enum LockError {
          the key files of another host, add --foreign"
     )]
     OtherHostKey { found: KeyId, needed: KeyId },
-    #[error("{} is on a drive of this host, where a thief would find the key: name a file elsewhere, or in /run", .0.display())]
-    OnOwnDrive(PathBuf),
+    #[error("only a TPM has PCRs: leave --pcrs out, or add --with tpm2")]
+    PcrsWithoutTpm,
     #[error("another command is changing disks or keys: wait for its end")]
     Busy,
 }

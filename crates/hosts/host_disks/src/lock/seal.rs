@@ -9,9 +9,9 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{LockError, SealError, Sealer};
+use super::{KeysInUse, LockError, Pcrs, SealError, Sealer};
 use crate::error::{not_changed, not_opened};
-use crate::{DiskError, Root, crash};
+use crate::{DiskError, Host, Root, crash};
 use block_io::replace::replace;
 use crypto::xts::XtsKey;
 use keys::ring::KeyId;
@@ -23,6 +23,9 @@ pub(super) struct Seal {
     format: u32,
     pub host_key: KeyId,
     pub with: Sealer,
+    /// What a TPM has bound the seal to. Release 0.9.0 has left that to systemd, and has not noted it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pcrs: Option<Pcrs>,
     /// The output of the sealer, in base64.
     sealed: String,
     /// The host keys under which some files are still locked, wrapped under the sealed one.
@@ -36,12 +39,14 @@ impl Seal {
     }
 
     /// Seals a host key, and sees that the seal opens. `scratch` is a directory in memory for the sealer.
-    pub fn create(host_key: &XtsKey, sealer: Sealer, scratch: &Path) -> Result<Seal, LockError> {
-        let sealed = match sealer.seal(host_key, scratch) {
+    pub fn create(host_key: &XtsKey, sealer: Sealer, pcrs: Pcrs, scratch: &Path) -> Result<Seal, LockError> {
+        let sealed = match sealer.seal(host_key, &pcrs, scratch) {
             Ok(sealed) => STANDARD.encode(sealed),
             Err(source) => return Err(LockError::NotSealed { sealer, source }),
         };
-        let seal = Seal { format: FORMAT, host_key: KeyId::of(host_key), with: sealer, sealed, earlier: Vec::new() };
+        let pcrs = matches!(sealer, Sealer::Tpm { .. }).then_some(pcrs);
+        let seal =
+            Seal { format: FORMAT, host_key: KeyId::of(host_key), with: sealer, pcrs, sealed, earlier: Vec::new() };
         match seal.open(scratch) {
             Ok(_) => Ok(seal),
             Err(source) => Err(LockError::NotReopened { sealer: seal.with, source }),
@@ -83,9 +88,21 @@ impl Seal {
 
     /// Has the sealer open the host key.
     pub fn open(&self, scratch: &Path) -> Result<XtsKey, SealError> {
-        let sealed = STANDARD.decode(&self.sealed).unwrap_or_default();
-        let key = self.with.open(&sealed, scratch)?;
+        let key = self.with.open(&self.sealed(), scratch)?;
         if KeyId::of(&key) == self.host_key { Ok(key) } else { Err(SealError::NoKey) }
+    }
+
+    /// The output of the sealer.
+    pub fn sealed(&self) -> Vec<u8> {
+        STANDARD.decode(&self.sealed).unwrap_or_default()
+    }
+
+    /// Stores this seal in the place of an `old` one of the same host key, unless a command has changed that meanwhile.
+    pub fn replace(mut self, old: &Seal, host: &Host, host_key: &XtsKey) -> Result<(), DiskError> {
+        let _alone = KeysInUse::take_alone(host)?;
+        let present = Seal::read(&host.root)?.filter(|seal| seal.sealed == old.sealed).ok_or(LockError::Busy)?;
+        self.set_earlier_keys(host_key, &present.earlier_keys(host_key));
+        self.store(&host.root)
     }
 
     pub fn has_earlier_keys(&self) -> bool {

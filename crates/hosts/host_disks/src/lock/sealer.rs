@@ -3,6 +3,7 @@
 //! The key passes only through pipes. A program gets the same environment in a command and at boot, so a seal that has opened
 //! once does not depend on the shell of an administrator.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, Read, Write};
 use std::os::unix::process::CommandExt;
@@ -33,6 +34,15 @@ pub enum Sealer {
     Program(PathBuf),
 }
 
+/// The registers of a TPM whose values a seal needs. Without any, the seal outlasts every update of the firmware.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pcrs(BTreeSet<u8>);
+
+/// A text names no PCRs.
+#[derive(Debug, thiserror::Error)]
+#[error("write none, or numbers from 0 to 23 such as 7 or 0+7")]
+pub struct NoPcrs;
+
 /// A text names no sealer.
 #[derive(Debug, thiserror::Error)]
 #[error("write tpm2, tang:http://HOST, or program:PATH with an absolute path")]
@@ -51,6 +61,8 @@ pub enum SealError {
     NoOutput(Said),
     #[error("it has printed more than {} KiB", OUTPUT_BYTES_MAX >> 10)]
     TooMuchOutput,
+    #[error("its list of keys cannot be read")]
+    NoAdvertisement,
     #[error("its output is not the host key")]
     NoKey,
     #[error("its output has the host key in the clear")]
@@ -65,9 +77,9 @@ type Output = Zeroizing<Vec<u8>>;
 
 impl Sealer {
     /// Seals a host key. `scratch` is a directory in memory, for the temporary files of the program.
-    pub(super) fn seal(&self, host_key: &XtsKey, scratch: &Path) -> Result<Output, SealError> {
+    pub(super) fn seal(&self, host_key: &XtsKey, pcrs: &Pcrs, scratch: &Path) -> Result<Output, SealError> {
         let line = locked::line_of(host_key);
-        let sealed = run(self.sealing_command(), line.as_bytes(), scratch)?;
+        let sealed = run(self.sealing_command(pcrs), line.as_bytes(), scratch)?;
         let has = |secret: &[u8]| sealed.windows(secret.len()).any(|window| window == secret);
         if has(line.trim_end().as_bytes()) || has(host_key.bytes()) {
             return Err(SealError::Clear);
@@ -87,10 +99,12 @@ impl Sealer {
         }
     }
 
-    fn sealing_command(&self) -> Command {
+    fn sealing_command(&self, pcrs: &Pcrs) -> Command {
         match self {
-            // By default systemd-creds falls back to a secret on the same drive.
-            Sealer::Tpm { device } => systemd_creds(&["encrypt", "--with-key=tpm2"], device.as_deref()),
+            // By default systemd-creds falls back to a secret on the same drive, and its PCRs depend on its release.
+            Sealer::Tpm { device } => {
+                systemd_creds(&["encrypt", "--with-key=tpm2", &format!("--tpm2-pcrs={pcrs}")], device.as_deref())
+            }
             Sealer::Tang { url, thumbprint: Some(thumbprint) } => {
                 command("clevis", &["encrypt", "tang", &json!({"url": url, "thp": thumbprint}).to_string()])
             }
@@ -117,14 +131,14 @@ fn systemd_creds(arguments: &[&str], device: Option<&str>) -> Command {
     command
 }
 
-fn command(program: impl AsRef<Path>, arguments: &[&str]) -> Command {
+pub(super) fn command(program: impl AsRef<Path>, arguments: &[&str]) -> Command {
     let mut command = Command::new(program.as_ref());
     command.args(arguments);
     command
 }
 
 /// Runs a program within the time limit, and returns its output, which is not empty.
-fn run(mut command: Command, input: &[u8], scratch: &Path) -> Result<Output, SealError> {
+pub(super) fn run(mut command: Command, input: &[u8], scratch: &Path) -> Result<Output, SealError> {
     command.env_clear().env("PATH", SEARCH_PATH).env("HOME", "/root").env("TMPDIR", scratch);
     command.current_dir("/").process_group(0);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -194,6 +208,24 @@ impl fmt::Display for Said {
     }
 }
 
+impl FromStr for Pcrs {
+    type Err = NoPcrs;
+
+    fn from_str(text: &str) -> Result<Pcrs, NoPcrs> {
+        if text == "none" {
+            return Ok(Pcrs::default());
+        }
+        let parse = |number: &str| number.parse().ok().filter(|&number| number < PCR_COUNT).ok_or(NoPcrs);
+        text.split(['+', ',']).map(parse).collect::<Result<_, _>>().map(Pcrs)
+    }
+}
+
+impl fmt::Display for Pcrs {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0.iter().map(u8::to_string).collect::<Vec<_>>().join("+"))
+    }
+}
+
 impl FromStr for Sealer {
     type Err = NoSealer;
 
@@ -244,6 +276,7 @@ impl TryFrom<String> for Sealer {
 
 /// The search path that systemd gives to services.
 const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const PCR_COUNT: u8 = 24;
 const TIME_LIMIT: Duration = Duration::from_secs(20);
 /// How long the pipes of a program that has ended may stay open.
 const LAST_WORDS_TIME: Duration = Duration::from_secs(1);

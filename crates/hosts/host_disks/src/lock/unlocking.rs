@@ -57,7 +57,7 @@ pub fn recover(host: &Host, file: &Path) -> Result<Recovered, DiskError> {
     };
     // A server that does not open the seal may be another one, so only a person has a server seal anew.
     if matches!(seal.with, Sealer::Tpm { .. }) {
-        return seal_anew(host, &memory, seal, &host_key);
+        return seal_anew(host, &memory, &seal, &host_key);
     }
     match try_seal(&seal, &memory) {
         Ok(_) => Ok(Recovered::SealOpens),
@@ -120,15 +120,11 @@ fn try_seal(seal: &Seal, memory: &Memory) -> Result<XtsKey, DiskError> {
     }
 }
 
-fn seal_anew(host: &Host, memory: &Memory, old: Seal, host_key: &XtsKey) -> Result<Recovered, DiskError> {
-    let mut new = match Seal::create(host_key, old.with.clone(), &memory.scratch()) {
-        Ok(new) => new,
+fn seal_anew(host: &Host, memory: &Memory, old: &Seal, host_key: &XtsKey) -> Result<Recovered, DiskError> {
+    match Seal::create(host_key, old.with.clone(), old.pcrs.clone().unwrap_or_default(), &memory.scratch()) {
+        Ok(new) => new.replace(old, host, host_key)?,
         Err(failure) => return Ok(Recovered::SealFails(failure)),
-    };
-    let _alone = KeysInUse::take_alone(host)?;
-    let present = Seal::read(&host.root)?.filter(|seal| seal.host_key == old.host_key).ok_or(LockError::Busy)?;
-    new.set_earlier_keys(host_key, &present.earlier_keys(host_key));
-    new.store(&host.root)?;
+    }
     memory.forget_failure();
     Ok(Recovered::SealedAnew)
 }

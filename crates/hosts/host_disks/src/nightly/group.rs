@@ -69,7 +69,7 @@ fn prepare<'a>(
         pvc: None,
         schedule: Some(schedule),
     })?;
-    if job.stores_key() {
+    if job.stores_key() || job.is_of_disk() {
         note_target(&member.target);
     }
     Ok(job)

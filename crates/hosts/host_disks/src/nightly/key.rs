@@ -25,7 +25,7 @@ fn try_and_mend(volume: &Handle, target: &Target, note_target: fn(&Target)) -> R
         return Ok(if matches!(volume.key(), Ok(None)) { BackupKey::Unneeded } else { BackupKey::Untried });
     };
     let options = volume.options()?;
-    let Some(ring) = archive::ring_for(options)? else {
+    let Some(ring) = archive::ring_for(volume)? else {
         // The target may have a key from the time before `backup-keys: off`.
         let ring = wrapped_keys::ring_of(options)?;
         return Ok(archive::examine(ring.as_ref(), archive, &newest)?.as_recorded(false));

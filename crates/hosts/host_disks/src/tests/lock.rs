@@ -30,8 +30,10 @@ impl World {
     fn lock(&self, recovery_file: Option<&str>) -> Result<(), DiskError> {
         let file = recovery_file.map(|name| self.path(name));
         let sealer = format!("program:{}", self.path("srv/sealer").display()).parse().ok();
-        let locking =
-            Locking::prepare(&self.host, LockRequest { recovery: file.as_deref().map(Recovery::File), sealer })?;
+        let locking = Locking::prepare(
+            &self.host,
+            LockRequest { recovery: file.as_deref().map(Recovery::File), sealer, pcrs: None },
+        )?;
         file.iter().try_for_each(|file| locking.save_recovery(file))?;
         locking.carry_out().map(drop)
     }

@@ -146,7 +146,7 @@ impl World {
     }
 
     pub fn remove(&self, disk: &str) -> Result<(), DiskError> {
-        let request = RemoveRequest { name: name(disk), keep_key: false, keep_volume: false };
+        let request = RemoveRequest { name: name(disk), keep_key: false, keep_volume: false, erases: false };
         remove::plan(&self.host, &request)?.carry_out(&Silent)
     }
 

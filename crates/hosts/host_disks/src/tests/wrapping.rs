@@ -4,9 +4,10 @@ use std::fs;
 use std::path::Path;
 
 use super::kill;
-use super::world::{DATA, World, name};
+use super::world::{DATA, Silent, World, name};
 use crate::error::DiskError;
 use crate::files::fingerprint;
+use crate::remove::{self, RemoveRequest};
 use crate::wrapping::ledger::{Ledger, note_target};
 use crate::wrapping::{self, WrappingError};
 use backup::{Archive, Target, TargetPlace};
@@ -137,7 +138,7 @@ fn target_is_reported_as_open_only_if_all_its_backups_have_their_keys() {
     fs::rename(world.key_file("a"), world.path("elsewhere")).unwrap();
     let wrapped = wrapping::wrap_all(&world.host).unwrap();
     assert!(wrapped.targets.is_empty());
-    assert_eq!(wrapped.foreign_backups.len(), 1);
+    assert_eq!(wrapped.unopened.len(), 1);
     fs::rename(world.path("elsewhere"), world.key_file("a")).unwrap();
     assert_eq!(wrapping::wrap_all(&world.host).unwrap().targets.len(), 1);
 }
@@ -239,8 +240,66 @@ fn no_key_and_no_file_is_overwritten() {
     let id = world.ring().id();
     assert!(matches!(wrapping::install(&world.host, &new_key()), Err(DiskError::Wrapping(WrappingError::OtherKey))));
     assert_eq!(world.ring().id(), id);
-    let save = |file: &Path| wrapping::save(file, &world.ring().present);
+    let save = |file: &Path| wrapping::save(file, b"key");
     assert!(matches!(save(&world.key_file("a")), Err(DiskError::Wrapping(WrappingError::FileExists(_)))));
     save(&world.path("saved")).unwrap();
-    save(&world.path("saved")).unwrap();
+}
+
+#[test]
+fn loaded_key_opens_old_things_wraps_nothing_and_goes_with_the_next_rotation() {
+    let world = alone();
+    let first = world.ring();
+    let dir = world.host.root.folder(&name("a"));
+    let record = dir.join(disk_format::WRAPPED_KEY_FILE);
+    let old_record = fs::read(&record).unwrap();
+    world.rotate().unwrap();
+    wrapping::keep_loaded(&world.host, &first.present).unwrap();
+    wrapping::wrap_all(&world.host).unwrap();
+    assert!(world.ring().earlier.is_empty() && folder::get(&first, &dir).is_err());
+
+    world.lose_settings_and_keys();
+    fs::write(&record, old_record).unwrap();
+    assert!(folder::get(&world.ring(), &dir).err().unwrap().to_string().contains(&first.id().to_string()));
+    world.attach("a").unwrap();
+    world.assert_serves("a", DATA);
+    assert!(folder::get(&world.ring(), &dir).unwrap().is_some());
+
+    wrapping::replace(&world.host, &keys::saved::new_wrapping_key().unwrap()).unwrap();
+    wrapping::wrap_all(&world.host).unwrap();
+    wrapping::retire(&world.host).unwrap();
+    assert!(keys::ring::loaded_files(&world.ring().file).is_empty());
+}
+
+#[test]
+fn new_host_inherits_the_targets_of_a_drive_until_a_user_gives_them_up() {
+    let world = alone().with_backup();
+    fs::remove_dir_all(world.host.root.below("/var/lib/sealblk-keys")).unwrap();
+    let place = world.target().place().to_string();
+    fs::rename(world.path("backups"), world.path("unplugged")).unwrap();
+    assert!(matches!(world.rotate(), Err(DiskError::Wrapping(WrappingError::StillNeeded))));
+    assert!(Ledger::of(&world.host.root).forget(&place, world.ring().id()).unwrap());
+    world.rotate().unwrap();
+}
+
+#[test]
+fn killed_erasure_is_finished_by_the_same_command_and_leaves_no_key() {
+    let erase = |world: &World| {
+        let request = RemoveRequest { name: name("a"), keep_key: false, keep_volume: false, erases: true };
+        remove::plan(&world.host, &request)?.carry_out(&Silent)
+    };
+    for in_site in [false, true] {
+        let set_up = || {
+            let world = if in_site { World::in_site().with_disk() } else { alone() }.with_backup();
+            world.rekey("a").unwrap();
+            world.with_backup()
+        };
+        kill::at_each_point(set_up, erase, |world| {
+            if world.host.root.disk_file(&name("a")).exists() {
+                erase(world).unwrap();
+            }
+            assert!(wrapping::wrap_all(&world.host).unwrap().unopened.is_empty());
+            assert!(world.keys_in_target(&world.ring()).is_empty());
+            assert_eq!(fs::read_dir(world.host.root.keys()).unwrap().count(), 0);
+        });
+    }
 }

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::WRAPPING_SERVICE;
+use super::{WRAPPING_SERVICE, WrappingError, on_drive, with_own_defaults};
 use crate::error::{not_changed, not_opened};
 use crate::{DiskError, Host, Root, Service, crash};
 use backup::{Archive, Target, key_objects};
@@ -36,6 +36,32 @@ pub struct Entries {
     /// When each key was last written to a user's file, or read from one, in seconds since 1970.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub saved: BTreeMap<KeyId, u64>,
+    /// The wrapping keys that this host has had before its present one.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub replaced: BTreeSet<KeyId>,
+    /// The labels of the targets that a user has given up.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub given_up: BTreeSet<Uuid>,
+    /// The volumes whose keys are kept elsewhere, and were wrapped on request.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub requested: BTreeSet<Uuid>,
+    /// The volume that `disk rekey` has replaced, for each key that it has made.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub predecessors: BTreeMap<KeyId, Predecessor>,
+    /// The keys of the disks whose erasure has begun.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub erased: BTreeSet<KeyId>,
+    /// The folders that a restore has given a wrapped key, and no settings.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub folders: BTreeSet<PathBuf>,
+}
+
+/// The volume of a disk before a change of its key.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Predecessor {
+    pub volume: Uuid,
+    /// `None` for a key that was in no file.
+    pub key: Option<KeyId>,
 }
 
 /// A target of backups.
@@ -55,18 +81,21 @@ pub struct TargetEntry {
     pub wrapped_with: Option<KeyId>,
 }
 
-/// Enters a target to which backups go, or from which they have come, if this host stores keys with its backups. The
-/// earlier backups in a new target then get their keys, too.
+/// Enters a target to which backups go, or from which they have come, unless this host keeps keys out of its backups. The
+/// earlier backups in a new target then get their keys, too. On a host without a wrapping key, `key save` does that.
 pub fn note_target(host: &Host, target: &Target) -> Result<(), DiskError> {
     // Other defaults are not those of this host's services.
-    let is_of_host = host.options.defaults.as_ref() == Some(&host.root.defaults());
+    let is_of_host = host.options.defaults == with_own_defaults(host).options.defaults;
     if !is_of_host || !archive::are_keys_allowed(&host.options)? {
         return Ok(());
     }
-    let Some(ring) = wrapped_keys::ring_of(&host.options)? else { return Ok(()) };
+    let ring = wrapped_keys::ring_of(&host.options)?;
     let ledger = Ledger::of(&host.root);
     let Some(new) = ledger.add(target)? else { return Ok(()) };
+    on_drive::update(host);
+    let Some(ring) = ring else { return Ok(()) };
     if Archive::all(target).map_err(ManagerError::from)?.is_empty() {
+        ledger.tell_saving(target, ring.id());
         return ledger.note_wrapped(&new, ring.id());
     }
     if let Err(error) = Service::new(host.systemd.clone(), WRAPPING_SERVICE.to_owned()).start_in_background() {
@@ -87,6 +116,10 @@ impl Ledger {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Entries::default()),
             Err(error) => Err(not_opened(&path)(error)),
         }
+    }
+
+    pub fn targets(&self) -> Result<Vec<KnownTarget>, DiskError> {
+        Ok(self.read()?.targets.into_iter().map(|entry| entry.target).collect())
     }
 
     /// Whether all places were brought up to date with this key.
@@ -110,7 +143,7 @@ impl Ledger {
             if !entries.targets.iter().any(|entry| entry.target.is(&place, &labels)) {
                 let target = KnownTarget { place, label };
                 new = Some(target.clone());
-                entries.targets.push(TargetEntry { target, wrapped_with: None });
+                entries.enter(target);
             }
         })?;
         Ok(new)
@@ -124,12 +157,20 @@ impl Ledger {
         })
     }
 
-    /// Removes the entries of a place that a rotation to `key` has not reached. Returns whether there were any.
+    /// Removes the entries of a place that a rotation to `key` has not reached. Without such entries, it removes those of the
+    /// targets that are not at the place now. Returns whether there were any.
     pub fn forget(&self, place: &str, key: KeyId) -> Result<bool, DiskError> {
-        let is_meant = |entry: &TargetEntry| entry.target.place == place && entry.wrapped_with != Some(key);
-        let is_known = self.read()?.targets.iter().any(is_meant);
-        self.change(|entries| entries.targets.retain(|entry| !is_meant(entry)))?;
-        Ok(is_known)
+        let entries = self.read()?;
+        let mut meant: Vec<&KnownTarget> = entries.targets_behind(key).filter(|one| one.place == place).collect();
+        if meant.is_empty() {
+            let all = entries.targets.iter().map(|entry| &entry.target);
+            meant = all.filter(|one| one.place == place && one.open().is_err()).collect();
+        }
+        self.change(|entries| {
+            entries.targets.retain(|entry| !meant.contains(&&entry.target));
+            entries.given_up.extend(meant.iter().map(|target| target.label));
+        })?;
+        Ok(!meant.is_empty())
     }
 
     /// Notes that a user has had a file with this key. The status warns if the note is missing, so a failure is only logged.
@@ -139,9 +180,19 @@ impl Ledger {
         }
     }
 
-    /// Notes that no place is up to date. A key may become the present one a second time.
-    pub(super) fn forget_progress(&self) -> Result<(), DiskError> {
+    /// Leaves the time at which a key was saved in a target. Only messages need it, so a failure is only logged.
+    pub(super) fn tell_saving(&self, target: &Target, key: KeyId) {
+        if let Some(&time_s) = self.read().unwrap_or_default().saved.get(&key)
+            && let Err(error) = key_objects::note_saved(target, &key.to_string(), time_s)
+        {
+            log::debug!("{}: {error}", target.place());
+        }
+    }
+
+    /// Notes that a key is replaced, and that no place is up to date. A key may become the present one a second time.
+    pub(super) fn begin_rotation(&self, replaced: Option<KeyId>) -> Result<(), DiskError> {
         self.change(|entries| {
+            entries.replaced.extend(replaced);
             entries.volumes_wrapped_with = None;
             entries.targets.iter_mut().for_each(|entry| entry.wrapped_with = None);
         })
@@ -165,6 +216,14 @@ impl Ledger {
 }
 
 impl Entries {
+    /// Enters a target that no rotation has reached, unless it has an entry.
+    pub fn enter(&mut self, target: KnownTarget) {
+        self.given_up.remove(&target.label);
+        if !self.targets.iter().any(|entry| entry.target == target) {
+            self.targets.push(TargetEntry { target, wrapped_with: None });
+        }
+    }
+
     /// The targets that were not brought up to date with this key.
     pub fn targets_behind(&self, key: KeyId) -> impl Iterator<Item = &KnownTarget> {
         self.targets.iter().filter(move |entry| entry.wrapped_with != Some(key)).map(|entry| &entry.target)
@@ -172,6 +231,16 @@ impl Entries {
 }
 
 impl KnownTarget {
+    /// Opens the target. Fails if its place has another one now.
+    pub fn open(&self) -> Result<Target, DiskError> {
+        let place = self.place.parse().map_err(ManagerError::usage)?;
+        let target = Target::open(&place).map_err(ManagerError::from)?;
+        if !key_objects::labels(&target).map_err(ManagerError::from)?.contains(&self.label) {
+            return Err(WrappingError::OtherTarget.into());
+        }
+        Ok(target)
+    }
+
     /// Whether this is the target that has these labels at this place.
     pub(super) fn is(&self, place: &str, labels: &BTreeSet<Uuid>) -> bool {
         self.place == place && labels.contains(&self.label)

@@ -7,34 +7,39 @@
 //! | --- | --- |
 //! | this one | the files of the wrapping key |
 //! | [`ledger`] | the targets in which this host has stored keys, and how far a rotation has come |
+//! | [`site_targets`], `on_drive` | the lists of targets that outlast a host |
+//! | [`requests`] | wraps or withdraws a key that a user keeps elsewhere |
 //! | `wrap` | brings the wrapped keys in all places up to date |
 //! | `evidence`, `unopened` | tries the wrapped keys in targets, and keeps the results for the status |
 
 mod evidence;
 pub mod ledger;
+mod on_drive;
+pub mod requests;
+pub mod site_targets;
 mod unopened;
 mod wrap;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use zeroize::Zeroizing;
-
 use crate::error::not_changed;
-use crate::files::{change_settings, is_taken, link, shred_file, write_new};
+use crate::files::{change_settings, is_key_in_file, is_taken, link, opens_folder, shred_file, write_new};
 use crate::{DiskError, Host, crash, lock};
+use admin::discovery::walk;
 use block_io::replace::{self, OWNER_ONLY};
 use crypto::xts::XtsKey;
-use keys::generate::{new_volume_key, wrapping_key_manifest};
 use keys::ring::{self, KeyId, KeyRing};
+use keys::saved::{self, new_wrapping_key};
 use ledger::Ledger;
 use manager::defaults;
 use manager::settings_edit::Change;
 use manager::wrapped_keys::{self, WrappedKeys};
+use model::DiskName;
 
 pub use evidence::{ArchiveEvent, is_key_lost, known_damage, note_archive, note_missing_archives};
 pub use unopened::{UnopenedBackup, unopened_backups};
-pub use wrap::{Failure, Wrapped, wrap_all};
+pub use wrap::{Failure, UnopenedArchive, Wrapped, wrap_all};
 
 /// Why a command for the wrapping key has failed.
 #[derive(Debug, thiserror::Error)]
@@ -43,11 +48,14 @@ pub enum WrappingError {
         "this host has no wrapping key: `sealblk key save FILE` makes one, and `sealblk key load FILE` takes a saved one"
     )]
     NoKey,
-    #[error(
-        "this host has another wrapping key. To restore backups of another site, give `sealblk backup restore` the file with \
-         --wrapping-key. To replace this host's key, add --replace"
-    )]
+    #[error("this host has another wrapping key")]
     OtherKey,
+    #[error("that is the key of {0}, and no wrapping key: give the file of `sealblk key save`")]
+    OfDisk(String),
+    #[error("disk {0} has no key file outside /etc/sealblk, so only the wrapping key brings it back")]
+    KeyNotElsewhere(DiskName),
+    #[error("the wrapping key does not open disk {0}: see `sealblk disk status {0}`")]
+    NotWrapped(DiskName),
     #[error("{} exists, and may be the only copy of a key: name a new file", .0.display())]
     FileExists(PathBuf),
     #[error("{} does not read back as it was written", .0.display())]
@@ -56,6 +64,11 @@ pub enum WrappingError {
     StillNeeded,
     #[error("it is not the target in which this host has stored keys: mount or plug in that drive")]
     OtherTarget,
+    #[error(
+        "nothing was changed, as the backup target {place} may have the key: {source}. If that target is gone for good, run \
+         `sealblk key rotate --forget {place}`"
+    )]
+    TargetAway { place: String, source: Box<DiskError> },
 }
 
 /// Loads the host's wrapping keys. `None` if its defaults name none.
@@ -72,7 +85,7 @@ pub fn required_ring(host: &Host) -> Result<KeyRing, DiskError> {
 pub fn create(host: &Host) -> Result<KeyRing, DiskError> {
     let file = host.root.wrapping_key();
     if !is_taken(&file) {
-        write_present(host, &file, &new_volume_key()?)?;
+        write_key(host, &file, &new_wrapping_key()?)?;
     }
     let ring = wrapped_keys::load_ring(&file)?;
     name_in_defaults(host, &file)?;
@@ -88,22 +101,49 @@ pub fn install(host: &Host, key: &XtsKey) -> Result<(), DiskError> {
     replace(host, key)
 }
 
+/// Keeps a key that only opens old things, until the next rotation ends. The host has a wrapping key.
+pub fn keep_loaded(host: &Host, key: &XtsKey) -> Result<(), DiskError> {
+    let ring = required_ring(host)?;
+    if ring.has(KeyId::of(key)) {
+        return Ok(());
+    }
+    write_key(host, &ring::loaded_file(&ring.file, KeyId::of(key)), key)
+}
+
+/// Fails for the key of a disk or a volume on this host.
+pub fn check_is_of_no_disk(host: &Host, key: &XtsKey) -> Result<(), DiskError> {
+    // A user may have taken one key for both purposes.
+    if ring(host).ok().flatten().is_some_and(|ring| ring.has(KeyId::of(key))) {
+        return Ok(());
+    }
+    for disk in host.disks().unwrap_or_default() {
+        if disk.key_file().is_some_and(|file| file.is_file() && is_key_in_file(key, &file)) {
+            return Err(WrappingError::OfDisk(format!("disk {}", disk.name)).into());
+        }
+    }
+    let folders = walk(&[host.root.volumes(), host.root.replica_root()]).volumes;
+    match folders.into_iter().find(|dir| opens_folder(key, dir)) {
+        Some(dir) => Err(WrappingError::OfDisk(format!("the volume in {}", dir.display())).into()),
+        None => Ok(()),
+    }
+}
+
 /// Makes a key the present wrapping key. The key before it stays, until [`retire`].
 pub fn replace(host: &Host, key: &XtsKey) -> Result<(), DiskError> {
     let named = present_file(host)?.unwrap_or_else(|| host.root.wrapping_key());
     let file = ring::without_links(&named);
     let present = if is_taken(&file) { Some(KeyId::of(&ring::load_key(&file)?)) } else { None };
     if present != Some(KeyId::of(key)) {
-        Ledger::of(&host.root).forget_progress()?;
+        Ledger::of(&host.root).begin_rotation(present)?;
         if let Some(id) = present {
             keep_as_earlier(&file, id)?;
         }
-        write_present(host, &file, key)?;
+        write_key(host, &file, key)?;
     }
     name_in_defaults(host, &named)
 }
 
-/// Destroys the earlier wrapping keys. Fails unless the present one is seen to open all that they have opened.
+/// Destroys the earlier wrapping keys, and with them the loaded ones. Fails unless the present one is seen to open all that they have opened.
 pub fn retire(host: &Host) -> Result<(), DiskError> {
     let ring = required_ring(host)?;
     if !ring.earlier.is_empty() {
@@ -114,30 +154,25 @@ pub fn retire(host: &Host) -> Result<(), DiskError> {
         if is_needed {
             return Err(WrappingError::StillNeeded.into());
         }
+        ring::loaded_files(&ring.file).iter().try_for_each(|file| shred_file(file))?;
     }
     ring::earlier_files(&ring.file).iter().try_for_each(|file| shred_file(file))
 }
 
-/// The content of the file that a user saves.
-pub fn saved_form(key: &XtsKey) -> Result<Zeroizing<String>, DiskError> {
-    Ok(wrapping_key_manifest(key)?)
-}
-
-/// Writes a key to a file for the user, and reads it back. A file that has this key already stays as it is.
-pub fn save(file: &Path, key: &XtsKey) -> Result<(), DiskError> {
-    let has_key = || file.is_file() && ring::load_key(file).is_ok_and(|found| KeyId::of(&found) == KeyId::of(key));
-    if has_key() {
-        return Ok(());
-    }
+/// Writes a new file with a key for the user, and reads it back.
+pub fn save(file: &Path, content: &[u8]) -> Result<(), DiskError> {
     if is_taken(file) {
         return Err(WrappingError::FileExists(file.to_owned()).into());
     }
-    write_new(file, saved_form(key)?.as_bytes(), OWNER_ONLY).map_err(not_changed(file))?;
-    if has_key() { Ok(()) } else { Err(WrappingError::NotReadBack(file.to_owned()).into()) }
+    write_new(file, content, OWNER_ONLY).map_err(not_changed(file))?;
+    match process::small_file::read(file, 1) {
+        Ok(found) if *found == content => Ok(()),
+        _ => Err(WrappingError::NotReadBack(file.to_owned()).into()),
+    }
 }
 
 /// The host with the defaults of its services, also if that file is newer than this process.
-fn with_own_defaults(host: &Host) -> Host {
+pub(crate) fn with_own_defaults(host: &Host) -> Host {
     let mut host = host.clone();
     host.options.defaults = Some(host.root.defaults()).filter(|file| is_taken(file));
     host
@@ -156,11 +191,11 @@ fn keep_as_earlier(file: &Path, id: KeyId) -> Result<(), DiskError> {
     link(file, &earlier)
 }
 
-fn write_present(host: &Host, file: &Path, key: &XtsKey) -> Result<(), DiskError> {
+fn write_key(host: &Host, file: &Path, key: &XtsKey) -> Result<(), DiskError> {
     let dir = file.parent().unwrap_or(file);
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     fs::create_dir_all(dir).map_err(not_changed(dir))?;
-    let stored = lock::stored_form(&host.root, file, saved_form(key)?.as_bytes())?;
+    let stored = lock::stored_form(&host.root, file, saved::for_host(key)?.as_bytes())?;
     crash::point();
     replace::replace(dir, &name, &stored).map_err(|error| not_changed(file)(error.into_parts().1))
 }

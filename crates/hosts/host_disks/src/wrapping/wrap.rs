@@ -1,18 +1,20 @@
 //! Brings the wrapped keys in all places up to date: adds those that are missing, and wraps those of earlier keys anew.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
 
+use uuid::Uuid;
+
 use super::ledger::{KnownTarget, Ledger};
-use super::{WrappingError, evidence, required_ring, with_own_defaults};
+use super::{evidence, on_drive, required_ring, with_own_defaults};
 use crate::error::not_opened;
 use crate::files::key_in;
 use crate::{DiskError, Host, crash};
 use admin::discovery::drive_dirs;
 use backup::{Archive, BackupError, Manifest, Target, TargetPlace, key_objects};
 use crypto::xts::XtsKey;
-use keys::ring::{KeyRing, without_links};
+use keys::ring::{KeyId, KeyRing, without_links};
 use manager::durable::sync_folder_of;
 use manager::installed::{self, DiskFile};
 use manager::operations::backup::Schedule;
@@ -22,11 +24,39 @@ use manager::{ManagerError, defaults};
 /// The outcome of [`wrap_all`].
 #[derive(Default)]
 pub struct Wrapped {
-    /// The targets in which the wrapping key opens the backups of all disks.
+    /// The targets in which the wrapping key opens the backups of all disks, but for those whose keys a user has withdrawn.
     pub targets: BTreeSet<String>,
-    /// The names of the disks whose backups the wrapping key does not open, as this host lacks their keys.
-    pub foreign_backups: BTreeSet<String>,
+    /// The targets that could not be tried.
+    pub away: BTreeSet<String>,
+    /// The backups that the wrapping key does not open.
+    pub unopened: Vec<UnopenedArchive>,
+    /// The folders whose wrapped keys a rotation could not open.
+    pub unopened_folders: BTreeSet<String>,
+    /// The names of this host's disks whose keys are kept elsewhere, or in a cluster.
+    pub with_own_key: BTreeSet<String>,
+    /// True if the defaults keep the wrapped keys out of backups.
+    pub are_backups_excluded: bool,
     pub failures: Vec<Failure>,
+}
+
+/// The backups of a volume that have no key under this host's wrapping key.
+pub struct UnopenedArchive {
+    /// The disk's name in its newest backup.
+    pub disk: String,
+    pub place: String,
+    /// The wrapping keys that open them, each with the time by which it was saved.
+    pub needed: BTreeMap<KeyId, Option<u64>>,
+}
+
+impl UnopenedArchive {
+    /// Reads which wrapping keys open an archive.
+    pub fn of(target: &Target, archive: Archive<'_>, disk: &str) -> Result<UnopenedArchive, BackupError> {
+        let mut needed = BTreeMap::new();
+        for id in archive::wrapping_keys(archive)? {
+            needed.insert(id, key_objects::saved_s(target, &id.to_string())?);
+        }
+        Ok(UnopenedArchive { disk: disk.to_owned(), place: target.place().to_string(), needed })
+    }
 }
 
 /// A place that was not brought up to date.
@@ -39,7 +69,9 @@ pub struct Failure {
 /// Brings all places up to date. A place that fails stops no other.
 pub fn wrap_all(host: &Host) -> Result<Wrapped, DiskError> {
     let host = &with_own_defaults(host);
-    let mut pass = Pass { host, ring: required_ring(host)?, disks: host.disks()?, outcome: Wrapped::default() };
+    let are_backups_excluded = !archive::are_keys_allowed(&host.options)?;
+    let outcome = Wrapped { are_backups_excluded, ..Wrapped::default() };
+    let mut pass = Pass { host, ring: required_ring(host)?, disks: host.disks()?, kept_elsewhere: Vec::new(), outcome };
     let ledger = Ledger::of(&host.root);
     let id = pass.ring.id();
     let is_rotating = !pass.ring.earlier.is_empty();
@@ -54,13 +86,18 @@ pub fn wrap_all(host: &Host) -> Result<Wrapped, DiskError> {
     let missing = pass.outcome.failures.len();
     pass.rewrap_volumes()?;
     pass.enter_scheduled_targets(&ledger)?;
+    on_drive::update(host);
     if pass.outcome.failures.len() == missing {
         ledger.change(|entries| entries.volumes_wrapped_with = Some(id))?;
     }
 
     for entry in ledger.read()?.targets {
         let known = entry.target;
-        match pass.wrap_target(&known) {
+        let wrapped = pass.wrap_target(&known);
+        if wrapped.is_err() {
+            pass.outcome.away.insert(known.place.clone());
+        }
+        match wrapped {
             Ok(()) => ledger.note_wrapped(&known, id)?,
             // A drive may be plugged in only now and then.
             Err(error) if entry.wrapped_with == Some(id) => log::debug!("{}: {error}", known.place),
@@ -76,6 +113,8 @@ struct Pass<'a> {
     host: &'a Host,
     ring: KeyRing,
     disks: Vec<DiskFile>,
+    /// The volumes whose backups get no key, although a restored disk may have brought that key here.
+    kept_elsewhere: Vec<Uuid>,
     outcome: Wrapped,
 }
 
@@ -91,9 +130,19 @@ impl Pass<'_> {
     fn wrap_keys_of_disks(&mut self) {
         for disk in self.disks.clone().iter().filter(|disk| !disk.is_read_only && disk.object.is_none()) {
             crash::point();
-            let stored = self.host.volume_of(disk).and_then(|volume| Ok(wrapped_keys::store_if_missing(&volume)?));
+            let stored = self.wrap_key_of(disk);
             self.note(format!("disk {}", disk.name), stored);
         }
+    }
+
+    fn wrap_key_of(&mut self, disk: &DiskFile) -> Result<(), DiskError> {
+        let volume = self.host.volume_of(disk)?;
+        let is_in_secret = !disk.is_replicated() && wrapped_keys::is_in_cluster(volume.options()?);
+        if is_in_secret || wrapped_keys::is_kept_elsewhere(&volume)? {
+            self.outcome.with_own_key.insert(disk.name.clone());
+            self.kept_elsewhere.extend(volume.id());
+        }
+        Ok(wrapped_keys::store_if_missing(&volume)?)
     }
 
     /// Wraps the records in the site's store and in all folders anew, also those of volumes that are no disk.
@@ -104,11 +153,16 @@ impl Pass<'_> {
         crash::point();
         let in_site = self.rewrap_in_site();
         self.note("the site's keys".to_owned(), in_site);
+        // The loaded keys go at the end of the rotation.
+        let ring = wrapped_keys::load_ring(&self.ring.file)?.with_loaded()?;
         for dir in self.folders()? {
             crash::point();
             // The drive of a disk may not be mounted.
             let superblock = disk_format::read_superblock(&dir).map_err(ManagerError::from);
-            let rewrapped = superblock.and_then(|_| folder::rewrap(&self.ring, &dir));
+            let rewrapped = superblock.and_then(|_| folder::rewrap(&ring, &dir));
+            if rewrapped.is_ok() && folder::get(&self.ring, &dir).is_err() {
+                self.outcome.unopened_folders.insert(dir.display().to_string());
+            }
             self.note(dir.display().to_string(), rewrapped.map_err(DiskError::from));
         }
         Ok(())
@@ -126,7 +180,7 @@ impl Pass<'_> {
         for disk in self.disks.iter().filter(|disk| !disk.is_read_only && !disk.is_replicated()) {
             folders.extend(disk.dir.clone());
         }
-        let mut others = Vec::new();
+        let mut others = Vec::from_iter(Ledger::of(&self.host.root).read()?.folders);
         for file in installed::all_files(&self.host.root.disks())? {
             others.extend(DiskFile::read(&file).ok().and_then(|disk| disk.dir));
         }
@@ -169,28 +223,30 @@ impl Pass<'_> {
     }
 
     fn wrap_target(&mut self, known: &KnownTarget) -> Result<(), DiskError> {
-        let place = known.place.parse().map_err(ManagerError::usage)?;
-        let target = Target::open(&place).map_err(ManagerError::from)?;
-        if !known.is(&known.place, &key_objects::labels(&target).map_err(ManagerError::from)?) {
-            return Err(WrappingError::OtherTarget.into());
-        }
+        let target = known.open()?;
+        Ledger::of(&self.host.root).tell_saving(&target, self.ring.id());
         let wrapped = self.wrap_archives(&target);
         if let Err(error) = evidence::note_keys(self.host, &target, known) {
-            log::warn!("`sealblk status` does not learn of the keys in {place}: {error}");
+            log::warn!("`sealblk status` does not learn of the keys in {}: {error}", known.place);
         }
         Ok(wrapped?)
     }
 
     fn wrap_archives(&mut self, target: &Target) -> Result<(), ManagerError> {
         let mut lacking = Vec::new();
+        let opening_ring = wrapped_keys::load_ring(&self.ring.file)?.with_loaded()?;
+        let requested = Ledger::of(&self.host.root).read().unwrap_or_default().requested;
         for archive in Archive::all(target)? {
             archive.delete_keys_if_empty()?;
             crash::point();
-            let obstacle = match archive::get(&self.ring, archive) {
+            let ring = if self.outcome.are_backups_excluded { &self.ring } else { &opening_ring };
+            let obstacle = match archive::get(ring, archive) {
                 Ok(Some(key)) => {
                     archive::put(&self.ring, archive, &key)?;
                     continue;
                 }
+                Ok(None) if archive.are_keys_withdrawn()? && !requested.contains(&archive.volume) => continue,
+                Ok(None) if self.kept_elsewhere.contains(&archive.volume) => continue,
                 Ok(None) => None,
                 Err(
                     error @ (ManagerError::WrappedKey { .. } | ManagerError::Backup(BackupError::Unreadable { .. })),
@@ -205,9 +261,11 @@ impl Pass<'_> {
                 return Err(error);
             }
         }
-        if !lacking.is_empty() && archive::are_keys_allowed(&self.host.options)? {
+        if !lacking.is_empty() && !self.outcome.are_backups_excluded {
             self.supply_keys(&mut lacking)?;
-            self.outcome.foreign_backups.extend(lacking.iter().map(|one| one.newest.disk.name.clone()));
+            for one in &lacking {
+                self.outcome.unopened.push(UnopenedArchive::of(target, one.archive, &one.newest.disk.name)?);
+            }
         }
         if lacking.is_empty() {
             self.outcome.targets.insert(target.place().to_string());
@@ -218,7 +276,9 @@ impl Pass<'_> {
     /// Stores the keys that this host has, and removes their archives from the list.
     fn supply_keys(&self, lacking: &mut Vec<Lacking<'_>>) -> Result<(), ManagerError> {
         let mut files = installed::all_files(&self.host.root.keys())?;
-        files.extend(self.disks.iter().filter_map(DiskFile::key_file));
+        files.retain(|file| without_links(file).starts_with(without_links(&self.host.root.settings())));
+        // The key of any other disk comes from its wrapped form, if it has one.
+        files.extend(self.disks.iter().filter(|disk| !disk.has_key_elsewhere()).filter_map(DiskFile::key_file));
         // A pipe would wait for its writer.
         for key in files.iter().filter(|file| file.is_file()).filter_map(|file| key_in(file)) {
             self.supply(&key, lacking)?;

@@ -16,10 +16,11 @@ use crate::survey::Look;
 use crypto::derive::key_check;
 use crypto::xts::XtsKey;
 use host_disks::Root;
+use host_disks::erase::disk_of_old_key;
 use host_disks::wrapping::ledger::Ledger;
 use keys::ring::{KeyRing, load_key};
 use manager::defaults;
-use manager::installed::DiskFile;
+use manager::installed::{self, DiskFile};
 use manager::settings::Settings;
 use manager::words::shell_word;
 use manager::wrapped_keys::{folder, load_ring};
@@ -106,6 +107,13 @@ impl<'a> Keys<'a> {
                 report.add(Problem::UnmovedKey { file }.of(WRAPPING_KEY));
             }
         }
+        for file in installed::all_files(&root.keys()).unwrap_or_default() {
+            let is_gone = |name: &str| !look.files.iter().any(|disk| disk.name == name);
+            if disk_of_old_key(&file).is_some_and(is_gone) {
+                let file = file.display().to_string();
+                report.add(Problem::OldKeyLeft { file: shell_word(&file) }.of(file));
+            }
+        }
         if self.site.is_some() {
             let copies = look.volumes.iter().filter(|copy| copy.is_copy && copy.is_encrypted);
             report.unopened = copies.map(|copy| copy.id).filter(|volume| !self.opened.contains(volume)).collect();
@@ -147,7 +155,17 @@ impl<'a> Keys<'a> {
             Ring::Open(ring) => prove_in_folder(disk, ring),
         };
         let fault = self.fault_of_key_file(disk, &proof);
-        proof.and(fault)
+        let unasked = self.wrapped_unasked(disk, &proof);
+        proof.and(fault).and(unasked)
+    }
+
+    fn wrapped_unasked(&self, disk: &LocalDisk<'_>, wrapped: &Proof) -> Option<Problem> {
+        let settings = disk.file.filter(|file| self.is_root && file.has_key_elsewhere())?;
+        let volume = disk.volume.filter(|_| wrapped.state() == State::Proven)?;
+        if Ledger::of(&Root::new("/")).read().ok()?.requested.contains(&volume) {
+            return None;
+        }
+        Some(Problem::KeyWrappedUnasked { file: settings.key_file()?.display().to_string(), disk: disk.argument() })
     }
 
     /// The proof of anything that needs a wrapping key which cannot be read.
@@ -182,6 +200,7 @@ impl<'a> Keys<'a> {
             Some(key) if site.wrapped_keys.contains_key(&volume) => {
                 format!("sealblk disk attach {} --key {}", disk.argument(), shell_word(key))
             }
+            Some(_) if has_key_elsewhere(disk) || site.withdrawn_keys.contains(&volume) => return kept_elsewhere(disk),
             Some(_) if site.views.contains_key(&volume) => WRAP.to_owned(),
             _ => return own_key(disk),
         };
@@ -231,6 +250,7 @@ fn prove_in_folder(disk: &LocalDisk<'_>, ring: &KeyRing) -> Proof {
     match record {
         Some(Ok(Some(found))) if fits(&found.key, disk) => Proof::proven(OPENS),
         _ if disk.file.is_none() => own_key(disk),
+        Some(Ok(None)) if has_key_elsewhere(disk) && !has_record(disk) => kept_elsewhere(disk),
         Some(Ok(_)) => Problem::KeyNotWrapped { remedy: WRAP.to_owned() }.into(),
         Some(Err(error)) => Problem::unseen(error, WRAP).into(),
         None => Proof::unknown("its directory was not read"),
@@ -240,6 +260,19 @@ fn prove_in_folder(disk: &LocalDisk<'_>, ring: &KeyRing) -> Proof {
 /// Whether a key is that of a disk, as far as a directory on this host can tell.
 fn fits(key: &XtsKey, disk: &LocalDisk<'_>) -> bool {
     disk.stored.as_ref().is_none_or(|stored| stored.key_check == Some(key_check(key, stored.id)))
+}
+
+fn has_key_elsewhere(disk: &LocalDisk<'_>) -> bool {
+    disk.file.is_some_and(DiskFile::has_key_elsewhere)
+}
+
+fn has_record(disk: &LocalDisk<'_>) -> bool {
+    disk.stored.as_ref().is_some_and(|stored| stored.dir.join(disk_format::WRAPPED_KEY_FILE).exists())
+}
+
+fn kept_elsewhere(disk: &LocalDisk<'_>) -> Proof {
+    let remedy = format!("sealblk key wrap {}    # or keep a copy of its key file", disk.argument());
+    Problem::OwnKey { remedy }.into()
 }
 
 fn own_key(disk: &LocalDisk<'_>) -> Proof {

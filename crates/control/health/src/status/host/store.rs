@@ -11,6 +11,7 @@ use super::storage::judge_image;
 use crate::problem::remedies::on_host;
 use crate::proof::Proof;
 use crate::status::{answer_by, in_thread};
+use keys::wrapped::WrappedKey;
 use manager::{VolumeOptions, wrapped_keys};
 use model::{NodeName, OriginSource, View};
 use replication_io::transport;
@@ -23,6 +24,8 @@ pub struct Stored {
     /// The volumes that are not deleted.
     pub views: HashMap<Uuid, View>,
     pub wrapped_keys: HashMap<Uuid, Vec<u8>>,
+    /// The volumes whose wrapped keys a user has taken away.
+    pub withdrawn_keys: Vec<Uuid>,
     pub active_nodes: usize,
     /// The addresses of the replicas, by the names of their nodes.
     addresses: HashMap<String, String>,
@@ -37,6 +40,8 @@ impl Stored {
         stored.views = views.map(|view| (view.volume, view)).collect();
         let keys = store.list(RecordKind::Key).ok()?.into_iter();
         stored.wrapped_keys = keys.filter_map(|record| Some((record.name.parse().ok()?, record.content))).collect();
+        let withdrawn = stored.wrapped_keys.extract_if(|_, record| WrappedKey::is_withdrawn(record));
+        stored.withdrawn_keys = withdrawn.map(|(volume, _)| volume).collect();
         for record in store.list(RecordKind::Node).ok()? {
             if let Ok(NodeRecord { address, state, .. }) = serde_json::from_slice(&record.content) {
                 stored.active_nodes += usize::from(state == NodeState::Active);

@@ -142,13 +142,19 @@ impl SiteRecords {
             wishes: CopyWish::read_all(store)?,
             orphans: volumes_with(store, RecordKind::Orphan)?,
             detached: Detached::read(store)?,
-            wrapped_keys: volumes_with(store, RecordKind::Key)?,
+            wrapped_keys: volumes_with_wrapped_key(store)?,
             removed: nodes.into_keys().collect(),
             signing: signing_of_hosts(store)?,
             is_replacing_authority: replace_ca::is_under_way(store)?,
             accepted: Accepted::of_site(store)?,
         })
     }
+}
+
+fn volumes_with_wrapped_key(store: &mut dyn SiteStore) -> Result<HashSet<Uuid>, ReadError> {
+    let mut records = store.list(RecordKind::Key)?;
+    records.retain(|record| !keys::wrapped::WrappedKey::is_withdrawn(&record.content));
+    Ok(records.iter().filter_map(|record| record.name.parse().ok()).collect())
 }
 
 fn volumes_with(store: &mut dyn SiteStore, kind: RecordKind) -> Result<HashSet<Uuid>, ReadError> {

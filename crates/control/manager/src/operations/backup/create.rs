@@ -109,7 +109,7 @@ impl<'a> BackupJob<'a> {
             Some(pvc) => (pvc.name, Some(pvc.key_source), Some(pvc.record)),
             None => (name_of(volume, superblock.id)?, key_source_of(volume)?, None),
         };
-        let stores_key = key.is_some() && pvc.is_none() && ring_for_backups(volume)?.is_some();
+        let stores_key = key.is_some() && pvc.is_none() && ring_for_backups(volume).is_some();
         let disk = Disk {
             volume: superblock.id,
             name,
@@ -149,6 +149,11 @@ impl<'a> BackupJob<'a> {
     /// Whether the target gets the volume's key in wrapped form.
     pub fn stores_key(&self) -> bool {
         self.stores_key
+    }
+
+    /// Whether the backup is of a host's disk, so that a later wrapping key should open it.
+    pub fn is_of_disk(&self) -> bool {
+        self.key.is_some() && self.disk.pvc.is_none() && self.volume.disk().is_some()
     }
 
     /// Takes the snapshot, unless the user has named one.
@@ -208,7 +213,7 @@ impl<'a> BackupJob<'a> {
     /// Stores the volume's key with its backups, under the wrapping key that this host has now.
     fn store_wrapped_key(&self) -> Result<(), ManagerError> {
         let (true, Some(key)) = (self.stores_key, self.key) else { return Ok(()) };
-        let Some(ring) = ring_for_backups(self.volume)? else { return Ok(()) };
+        let Some(ring) = ring_for_backups(self.volume) else { return Ok(()) };
         wrapped_keys::archive::put(&ring, Archive::new(self.target, self.disk.volume), key)
     }
 
@@ -255,11 +260,11 @@ impl Drop for BackupJob<'_> {
 }
 
 /// The wrapping keys for the backups of a volume. A backup without its key is better than none.
-fn ring_for_backups(volume: &Handle) -> Result<Option<KeyRing>, ManagerError> {
-    Ok(wrapped_keys::archive::ring_for(volume.options()?).unwrap_or_else(|error| {
+fn ring_for_backups(volume: &Handle) -> Option<KeyRing> {
+    wrapped_keys::archive::ring_for(volume).unwrap_or_else(|error| {
         log::warn!("the backup of {volume} does not get the wrapped key: {error}");
         None
-    }))
+    })
 }
 
 /// Makes a permit for the backups of a volume, with the volume's key.

@@ -36,6 +36,8 @@ pub enum Inquiry {
     Machine(Uuid),
     /// Whether a host name or an IP address leads the host to a node. Release 0.9.0 refuses the question.
     Reach { node: NodeName, address: String },
+    /// No question: the site was recovered without the host. Release 0.9.0 refuses it.
+    Recovered(serde_json::Value),
 }
 
 /// An order for one volume.

@@ -1,0 +1,75 @@
+//! Which wrapping key a site has, by the states of its hosts.
+
+use std::collections::BTreeSet;
+
+use crate::roster::Roster;
+use crate::{SiteError, install};
+use host_disks::{Host, wrapping};
+use keys::ring::KeyId;
+use view_store::dump::Dump;
+use view_store::site::RecordKind;
+
+/// A wrapping key that a site needs, and a host lacks.
+pub struct MissingKey {
+    pub id: KeyId,
+    /// When a user has last saved or loaded its file, in seconds since 1970.
+    pub saved_s: Option<u64>,
+}
+
+/// Whether some host of the site has this key as its present one, and no host has replaced it.
+pub fn is_present(host: &Host, key: KeyId) -> Result<bool, SiteError> {
+    Ok(SiteKeyIds::of(&install::read_roster(host)?).present.contains(&key))
+}
+
+/// The keys of the site in a dump that this host has not even loaded.
+pub(crate) fn missing(host: &Host, dump: &Dump) -> Result<Vec<MissingKey>, SiteError> {
+    let ring = wrapping::ring(host)?.map(|ring| ring.with_loaded()).transpose()?;
+    let present = SiteKeyIds::of(&Roster::of(dump.clone())?).present;
+    let missing = present.into_iter().filter(|&id| !ring.as_ref().is_some_and(|ring| ring.has(id)));
+    Ok(missing.map(|id| MissingKey { id, saved_s: saved_s(dump, id) }).collect())
+}
+
+/// Gives this host the keys of the site in a dump, as far as a user has loaded them. The order of the user's files does not matter.
+pub(crate) fn take_from_loaded(host: &Host, dump: &Dump) -> Result<(), SiteError> {
+    let Some(ring) = wrapping::ring(host)? else { return Ok(()) };
+    let ids = SiteKeyIds::of(&Roster::of(dump.clone())?);
+    let own = wrapping::required_ring(host)?;
+    let ring = ring.with_loaded()?;
+    // A dump may lag behind the rotation that this host has begun.
+    let is_ahead = ids.present.iter().all(|id| own.earlier_ids().contains(id));
+    let Some(present) = ids.present.iter().find_map(|&id| ring.get(id)).filter(|_| !is_ahead) else { return Ok(()) };
+    for earlier in ids.earlier.iter().filter(|&&id| !own.has(id)).filter_map(|&id| ring.get(id)) {
+        wrapping::replace(host, earlier)?;
+    }
+    Ok(wrapping::replace(host, present)?)
+}
+
+/// The name of the record that says when a key was saved.
+pub(crate) fn saved_record(key: KeyId) -> String {
+    format!("saved-{key}")
+}
+
+pub(crate) fn saved_s(dump: &Dump, key: KeyId) -> Option<u64> {
+    dump.record(RecordKind::Site, &saved_record(key))?.parse().ok()
+}
+
+/// The keys of a site's hosts.
+pub(crate) struct SiteKeyIds {
+    /// One key, unless the hosts disagree.
+    pub present: BTreeSet<KeyId>,
+    /// The keys that a rotation is replacing.
+    pub earlier: BTreeSet<KeyId>,
+}
+
+impl SiteKeyIds {
+    pub fn of(roster: &Roster) -> SiteKeyIds {
+        let states: Vec<_> = roster.states().filter_map(|(_, state)| state?.keys).collect();
+        let earlier: BTreeSet<KeyId> = states.iter().flat_map(|keys| keys.earlier.iter().copied()).collect();
+        let present = states.iter().map(|keys| keys.present).filter(|id| !earlier.contains(id)).collect();
+        SiteKeyIds { present, earlier }
+    }
+
+    pub fn all(&self) -> impl Iterator<Item = KeyId> {
+        self.present.iter().chain(&self.earlier).copied()
+    }
+}

@@ -1,0 +1,112 @@
+//! `sealblk backup restore --all`: makes a disk for each name in a target, after the loss of all hosts.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::Failures;
+use super::restore::{RestoreArgs, restore};
+use crate::cli::disk::host::this_host;
+use crate::cli::{CliError, one_line, output, shell_word, signals};
+use backup::{Archive, BackupId, Manifest, Target};
+use host_disks::lost::Loss;
+use host_disks::restore::is_whole_disk;
+use manager::operations::backup::{BackupRef, find};
+use model::DiskName;
+
+/// The backups of one volume.
+struct Candidate {
+    newest: Manifest,
+    oldest: BackupId,
+    is_withdrawn: bool,
+}
+
+pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
+    let target = args.target.open()?;
+    let given = args.given_ring()?;
+    let mut failures = Failures::default();
+    let by_name = candidates(&target, &mut failures)?;
+    if by_name.is_empty() && failures.0 == 0 {
+        return Err(CliError::Backups(format!("{} has no backups of disks of hosts", target.place())));
+    }
+    let stop = signals::stop().map_err(CliError::Signals)?;
+    for (name, mut volumes) in by_name {
+        if matches!(signals::is_asked(&stop, Duration::ZERO), Ok(true)) {
+            return Err(CliError::Backups("stopped: the same command restores the remaining disks".to_owned()));
+        }
+        volumes.sort_by_key(|volume| volume.newest.snapshot.taken_s);
+        let Some(chosen) = volumes.pop() else { continue };
+        if chosen.is_withdrawn {
+            output::show(&format!(
+                "left out {}: it was erased, or opens only with its own key file\n",
+                one_line(&name)
+            ))?;
+            continue;
+        }
+        for other in volumes.iter().filter(|other| !other.is_withdrawn) {
+            report_other(&target, other, &chosen, &mut failures)?;
+        }
+        if name.parse::<DiskName>().is_ok_and(|name| is_whole_disk(&this_host(), &name)) {
+            output::show(&format!("left out {name}: this host has that disk\n"))?;
+            continue;
+        }
+        let wanted = BackupRef { disk: chosen.newest.disk.volume.to_string(), id: None };
+        let found = find(&target, &wanted).map_err(CliError::from);
+        if let Err(error) = found.and_then(|found| restore(args, &target, &found, given.as_ref(), Loss::Proven)) {
+            failures.note(format!("disk {name}: {error}"));
+        }
+    }
+    failures.into_result("disks were not restored")
+}
+
+/// The volumes of a target, by the names in their newest backups.
+fn candidates(target: &Target, failures: &mut Failures) -> Result<BTreeMap<String, Vec<Candidate>>, CliError> {
+    let mut by_name: BTreeMap<String, Vec<Candidate>> = BTreeMap::new();
+    for archive in Archive::all(target)? {
+        match Candidate::of(archive) {
+            Ok(Some(found)) => by_name.entry(found.newest.disk.name.clone()).or_default().push(found),
+            Ok(None) => {}
+            Err(error) => failures.note_of_archive(archive, target, error)?,
+        }
+    }
+    Ok(by_name)
+}
+
+impl Candidate {
+    /// `None` for an archive that is not to become a disk.
+    fn of(archive: Archive<'_>) -> Result<Option<Candidate>, CliError> {
+        let Some(&oldest) = archive.backups()?.finished.first() else { return Ok(None) };
+        let Some(newest) = archive.newest_usable_manifest()? else {
+            return Err(CliError::Backups("none of its backups can be read: see `sealblk backup verify`".to_owned()));
+        };
+        if newest.disk.pvc.is_some() {
+            output::show(&format!(
+                "left out {}: it is a PVC, for `sealblk backup restore-pvcs`\n",
+                one_line(&newest.disk.name)
+            ))?;
+            return Ok(None);
+        }
+        Ok(Some(Candidate { newest, oldest, is_withdrawn: archive.are_keys_withdrawn()? }))
+    }
+
+    fn host(&self) -> Option<&str> {
+        self.newest.provenance.home.as_ref()?.host.as_deref()
+    }
+}
+
+/// Names a volume whose name a later one has. It was the same disk before a rekey or a restore, unless both have lived at once.
+fn report_other(
+    target: &Target,
+    other: &Candidate,
+    chosen: &Candidate,
+    failures: &mut Failures,
+) -> Result<(), CliError> {
+    let Manifest { id, disk, .. } = &other.newest;
+    let name = one_line(&disk.name);
+    let command =
+        format!("sealblk backup restore {} {} --name NAME", disk.volume, shell_word(&target.place().to_string()));
+    if *id > chosen.oldest || other.host() != chosen.host() {
+        failures.note(format!("{name}@{id} may be of another disk with the same name. To restore it: {command}"));
+        return Ok(());
+    }
+    output::show(&format!("left out {name}@{id}: a later volume has that name, as after a rekey\n"))
+}
