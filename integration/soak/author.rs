@@ -12,7 +12,7 @@ use crate::step::{
 };
 use crate::story::{Setup, Story};
 
-/// The site of a seed. Most sites have three hosts, and every third one has two releases.
+/// The site of a seed. Most sites have three hosts, every third one has two releases, and every second one loses all hosts in the end.
 pub fn setup(seed: u64) -> Setup {
     let mut random = Rng::with_seed(seed);
     let hosts = [3, 3, 3, 4, 4, 5][random.usize(..6)];
@@ -22,7 +22,8 @@ pub fn setup(seed: u64) -> Setup {
         last_release = random.choose_multiple((0..hosts).map(HostId::at), count);
     }
     let replace_after_s = [5, 10, 600][random.usize(..3)];
-    Setup { seed, hosts, replace_after_s, last_release, has_linux_guest: false }
+    let last_drives = (seed % 2 == 1).then(|| HostId::at(random.usize(..hosts)));
+    Setup { seed, hosts, replace_after_s, last_release, has_linux_guest: false, last_drives }
 }
 
 /// The story of a site's seed. A story with more rounds has the same beginning.
@@ -137,10 +138,18 @@ impl Author {
                     self.add(Step::disk(disk, Detach(host)));
                 }
             }
+            Step::Host { host, does: HostAction::Reinstall } => {
+                for (name, _) in self.model.disks.clone().iter().filter(|(_, disk)| disk.host == *host) {
+                    self.add(Step::vm(name, VmEvent::ShutDown));
+                }
+            }
             Step::Disk { disk, does: Snapshot(_) } if self.one_in(3) => {
                 self.add(Step::vm(disk, VmEvent::Save));
             }
-            Step::Disk { disk, does: Remove | Rename(_) | Import | WriteMapped | RestoreView | Revert { .. } } => {
+            Step::Disk {
+                disk,
+                does: Remove | Erase | Rename(_) | Import | WriteMapped | RestoreView | Revert { .. },
+            } => {
                 self.add(Step::vm(disk, VmEvent::ShutDown));
             }
             _ => {}
@@ -193,7 +202,8 @@ impl Author {
             17..=19 => BackUp { name: self.backup_name(), is_nightly: self.one_in(3) },
             20..=22 => Replicate { copies: self.random.usize(2..=3) },
             23..=24 => Rekey,
-            25..=26 => Remove,
+            25 => Remove,
+            26 => self.pick([Remove, Erase, Erase, UnwrapKey]),
             27 => Detach(self.host()),
             28 => TakeOver(self.host()),
             29 => Reload,
@@ -231,7 +241,7 @@ impl Author {
             0 => Install(self.pick([Release::Last, Release::Present])),
             1..=2 => self.pick([Drain, Rejoin, Rejoin, DrainDrive, DrainDrive, Rebalance, ChangeAddress]),
             3 => self.pick([Clean, CollectGarbage, PruneBackups, VerifyBackups]),
-            _ => self.pick([RenewCertificate, ReplaceAuthority, RotateKey, LoadKey, Lock, Unlock]),
+            _ => self.pick([RenewCertificate, ReplaceAuthority, RotateKey, LoadKey, SaveKey, Reinstall, Lock, Unlock]),
         };
         Some(Step::Host { host: self.host(), does })
     }

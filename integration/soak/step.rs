@@ -79,6 +79,10 @@ pub enum DiskAction {
         class: Class,
     },
     Remove,
+    /// The disk is removed, and its backups do not open any more.
+    Erase,
+    /// The disk's wrapped key is taken away while its key file is on a stick, and is then stored again.
+    UnwrapKey,
     Attach(HostId),
     Detach(HostId),
     /// Another host takes the disk from its running VM, which is then ended.
@@ -142,7 +146,13 @@ pub enum Disaster {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum BackupAction {
-    Restore { name: Name, host: HostId, copies: usize },
+    Restore {
+        name: Name,
+        host: HostId,
+        copies: usize,
+    },
+    /// A restore has to fail, as the disk was erased.
+    FailToRestore,
     Protect,
     Unprotect,
     Delete,
@@ -170,6 +180,12 @@ pub enum HostAction {
     ReplaceAuthority,
     RotateKey,
     LoadKey,
+    /// The administrator saves the key again, and keeps only its short form.
+    SaveKey,
+    /// The host gets a new system, keeps the drives with its copies, and is invited under its name.
+    Reinstall,
+    /// All hosts are lost. This one gets a new system, and recovers the site from its drives and the saved file.
+    RecoverFromDrives,
     Lock,
     Unlock,
 }

@@ -28,6 +28,9 @@ pub struct Setup {
     /// Whether Linux under QEMU verifies its writes to a further disk of the first host, throughout the story.
     #[serde(default)]
     pub has_linux_guest: bool,
+    /// The host whose drives are all that is left at the end. Without one, the administrator empties the site.
+    #[serde(default)]
+    pub last_drives: Option<HostId>,
 }
 
 impl Story {

@@ -10,7 +10,7 @@ use support::paths::sealblk_program;
 use super::script::{self, Facts};
 use crate::author;
 use crate::model::Model;
-use crate::step::{HostId, Step};
+use crate::step::{HostAction, HostId, Step};
 
 struct Exemption {
     reason: &'static str,
@@ -48,7 +48,6 @@ const EXEMPTIONS: &[Exemption] = &[
         reason: "is the part of `disk add` or `disk remove` for a volume without a service",
         commands: &["volume create", "volume clone", "volume delete"],
     },
-    Exemption { reason: "gives flushed writes up, which the model never does", commands: &["site recover"] },
     Exemption {
         reason: "needs Kubernetes",
         commands: &["controller", "csi install", "key rotate-namespace", "backup pvcs", "backup restore-pvcs"],
@@ -105,6 +104,9 @@ fn lines_of_random_stories() -> BTreeSet<String> {
             }
             lines.extend(script::of_step(step, &model, &facts));
             model.apply(step);
+        }
+        if let Some(host) = story.setup.last_drives {
+            lines.extend(script::of_step(&Step::Host { host, does: HostAction::RecoverFromDrives }, &model, &facts));
         }
     }
     lines.into_iter().map(|line| line.text).collect()

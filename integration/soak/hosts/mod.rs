@@ -109,6 +109,14 @@ impl Hosts {
         wait_until(&format!("the success of `{}`", line.text), || self.run(line.host, &line.text).is_success);
     }
 
+    /// Cuts the power of the `lost` hosts, and boots one of them with a new system.
+    fn reinstall(&mut self, host: HostId, lost: &[HostId]) {
+        self.inject(&Fault::PowerCut(lost.to_vec()));
+        self.nodes[host.index()].replace_system(&mut self.random);
+        self.network.plug(host.index());
+        self.nodes[host.index()].boot_again();
+    }
+
     fn end_attempt(&mut self, exit: Exit) {
         self.job.shell = None;
         let says_done = self.job.lines[0].repeated.iter().any(|error| exit.stderr.contains(error));
@@ -140,6 +148,10 @@ impl Site for Hosts {
             Step::Host { host, does: HostAction::ChangeAddress } => {
                 self.network.change_address(host.index());
                 self.facts.addresses[host.index()] = self.network.address(host.index());
+            }
+            Step::Host { host, does: HostAction::Reinstall } => self.reinstall(*host, &[*host]),
+            Step::Host { host, does: HostAction::RecoverFromDrives } => {
+                self.reinstall(*host, &Vec::from_iter(model.setup.host_ids()));
             }
             Step::Disk {
                 disk,

@@ -90,6 +90,11 @@ impl Node {
         self.drives().for_each(Drive::bind_to_mount);
     }
 
+    /// Gives a host that is off an empty drive for its system.
+    pub fn replace_system(&mut self, random: &mut Rng) {
+        self.system = Bay::with_new_drive(SYSTEM, random);
+    }
+
     /// Mounts the drives again that were away.
     pub fn bring_drives_back(&mut self) {
         for bay in &mut self.bays {

@@ -35,13 +35,19 @@ pub fn set_up(model: &Model, facts: &Facts) -> Vec<Line> {
     lines.push(line(first, format!("ssh-keygen -q -t ed25519 -N '' -f {SHARED}/id_ed25519 && mkdir {TARGET}")));
     for host in model.setup.host_ids() {
         let release = if model.old_hosts.contains(&host) { Release::Last } else { Release::Present };
-        lines.push(line(host, format!("cd /root/.ssh && cp {SHARED}/id_* . && cp id_*.pub authorized_keys")));
-        lines.push(line(host, format!("{} && sync --file-system /etc", install(release))));
+        lines.extend(set_up_host(host, release));
     }
     lines.push(line(first, format!("sealblk site init {first} {}", facts.addresses[0])));
     lines.extend(model.setup.host_ids().skip(1).map(|host| invite(first, host, facts)));
     lines.push(line(first, format!("sealblk key save {SAVED_KEY}")));
     lines
+}
+
+fn set_up_host(host: HostId, release: Release) -> [Line; 2] {
+    [
+        line(host, format!("cd /root/.ssh && cp {SHARED}/id_* . && cp id_*.pub authorized_keys")),
+        line(host, format!("{} && sync --file-system /etc", install(release))),
+    ]
 }
 
 pub fn of_step(step: &Step, model: &Model, facts: &Facts) -> Vec<Line> {
@@ -85,9 +91,18 @@ fn on_disk(name: &str, action: &DiskAction, model: &Model, facts: &Facts) -> Vec
             let class = if disk.copies > 0 { class_option(*class) } else { "" };
             vec![at_home(format!("sealblk disk add {clone} --from {name}@{snapshot} {class}")).unless(EXISTS)]
         }
-        DiskAction::Remove => {
-            let remove = at_home(format!("sealblk disk remove {name} --yes")).unless(NO_DISK);
+        DiskAction::Remove | DiskAction::Erase => {
+            let option = if *action == DiskAction::Erase { "--erase" } else { "" };
+            let remove = at_home(format!("sealblk disk remove {name} --yes {option}")).unless(NO_DISK);
             disk.standby.iter().map(detach).chain([remove]).collect()
+        }
+        DiskAction::UnwrapKey => {
+            let keep = format!("cp {settings} /run/settings && cp $(sed -n 's/^key: file://p' {settings}) /run/stick");
+            vec![
+                at_home(format!("{keep} && sed -i 's,^key: .*,key: file:/run/stick,' {settings}")),
+                at_home(format!("sealblk key unwrap {name} && sealblk key wrap {name}")),
+                at_home(format!("cp /run/settings {settings} && rm /run/stick && sync --file-system /etc")),
+            ]
         }
         DiskAction::Attach(host) => vec![attach(host)],
         DiskAction::Detach(host) => vec![detach(host)],
@@ -185,6 +200,11 @@ fn on_backup(backup: &str, action: &BackupAction, model: &Model) -> Line {
             let key = format!("--wrapping-key {SAVED_KEY}");
             line(*host, format!("sealblk backup restore {backup} {TARGET} --name {name} {place} {key}")).unless(EXISTS)
         }
+        BackupAction::FailToRestore => {
+            let restore =
+                format!("sealblk backup restore {backup} {TARGET} --dir /run/erased --wrapping-key {SAVED_KEY}");
+            line(host, format!("{restore} 2>&1 | grep 'the disk was erased'"))
+        }
         BackupAction::Protect => line(host, format!("sealblk backup protect {backup} {TARGET}")),
         BackupAction::Unprotect => line(host, format!("sealblk backup unprotect {backup} {TARGET}")),
         BackupAction::Delete => delete_backup(host, backup),
@@ -228,7 +248,23 @@ fn on_host(host: HostId, action: HostAction, model: &Model, facts: &Facts) -> Ve
             // An interrupted rotation is finished first. The earlier file is destroyed when the command says so.
             let new = format!("{SAVED_KEY}.new");
             let finish = format!("[ ! -e {new} ] || {{ sealblk key rotate; rm {new}; }}");
-            vec![here(&format!("{finish}; sealblk key rotate {new} --yes && mv {new} {SAVED_KEY}"))]
+            let rotate = format!("sealblk key rotate {new} --yes | grep Destroy");
+            vec![here(&format!("{finish}; {rotate} && mv {new} {SAVED_KEY}"))]
+        }
+        HostAction::SaveKey => {
+            let typed = format!("{SAVED_KEY}.typed");
+            vec![here(&format!("umask 077; sealblk key save - | grep SEALBLK1 >{typed} && mv {typed} {SAVED_KEY}"))]
+        }
+        HostAction::Reinstall => {
+            let attached = model.disks.iter().filter(|(_, disk)| disk.is_attached_on(host));
+            let attach = attached.map(|(name, _)| here(&format!("sealblk disk attach {name}")));
+            set_up_host(host, Release::Present).into_iter().chain([invite(other, host, facts)]).chain(attach).collect()
+        }
+        HostAction::RecoverFromDrives => {
+            // The command fails in the end if some disk has no copy on this host.
+            let recover = here("sealblk site recover --yes").unless(&["nothing to recover"]);
+            let load = here(&format!("sealblk key load {SAVED_KEY}"));
+            set_up_host(host, Release::Present).into_iter().chain([load, recover]).collect()
         }
         HostAction::LoadKey => vec![here(&format!("sealblk key load {SAVED_KEY}")), here("sealblk key wrap")],
         HostAction::Lock => vec![here("sealblk key lock $(mktemp -u -p /run) --with program:/usr/local/bin/seal")],

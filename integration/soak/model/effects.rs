@@ -41,7 +41,8 @@ impl Model {
                 changes_copies || matches!(does, SetClass(_) | RenewChecksums | RestoreView | Rekey | TakeOver(_))
             }
             Step::Host { does, .. } => {
-                matches!(does, Install(_) | Drain | Rejoin | DrainDrive | Rebalance | ChangeAddress | ReplaceAuthority)
+                let moves_copies = matches!(does, Drain | Rejoin | DrainDrive | Rebalance);
+                moves_copies || matches!(does, Install(_) | Reinstall | ChangeAddress | ReplaceAuthority)
             }
             _ => false,
         };
@@ -72,6 +73,10 @@ impl Model {
                 self.disk_mut(clone).origin = Some(Origin { copies_min: parent.copies_min() });
             }
             DiskAction::Remove => _ = self.disks.remove(name),
+            DiskAction::Erase => {
+                let disk = self.disks.remove(name).expect("the disk");
+                self.backups.iter_mut().for_each(|backup| backup.is_erased |= backup.volume == disk.volume);
+            }
             DiskAction::Attach(host) => _ = self.disk_mut(name).standby.insert(*host),
             DiskAction::Detach(host) => _ = self.disk_mut(name).standby.remove(host),
             DiskAction::TakeOver(host) => {
@@ -81,12 +86,14 @@ impl Model {
             }
             DiskAction::Rename(new) => {
                 let disk = self.disks.remove(name).expect("the disk");
-                self.disks.insert(new.clone(), disk);
+                self.disks.insert(new.clone(), Disk { has_past: true, ..disk });
             }
             DiskAction::Rekey => {
                 let volume = self.new_volume();
                 let disk = self.disk_mut(name);
                 disk.volume = volume;
+                disk.key = volume;
+                disk.has_past = true;
                 disk.snapshots.clear();
             }
             DiskAction::Replicate { copies } | DiskAction::SetCopies(copies) => self.set_copies(name, *copies),
@@ -108,10 +115,12 @@ impl Model {
                 disk.vm = if snapshot.has_saved_vm && snapshot.shape == disk.shape { Vm::Saved } else { Vm::Off };
             }
             DiskAction::BackUp { name: backup, .. } => {
-                let Disk { shape, class, volume, .. } = self.disks[name];
-                self.backups.push(Backup { name: backup.clone(), is_protected: false, shape, class, volume });
+                let Disk { shape, class, volume, key, .. } = self.disks[name];
+                let name = backup.clone();
+                self.backups.push(Backup { name, is_protected: false, is_erased: false, key, shape, class, volume });
             }
             DiskAction::Reload
+            | DiskAction::UnwrapKey
             | DiskAction::MoveCopy
             | DiskAction::SetIops(_)
             | DiskAction::RenewChecksums
@@ -130,7 +139,9 @@ impl Model {
             BackupAction::Restore { name, host, copies } => {
                 self.add_disk(name, *host, *copies, self.backups[index].shape);
                 self.disk_mut(name).class = self.backups[index].class;
+                self.disk_mut(name).key = self.backups[index].key;
             }
+            BackupAction::FailToRestore => {}
             BackupAction::Protect => self.backups[index].is_protected = true,
             BackupAction::Unprotect => self.backups[index].is_protected = false,
             BackupAction::Delete => _ = self.backups.remove(index),
@@ -142,7 +153,8 @@ impl Model {
             HostAction::Install(Release::Last) => _ = self.old_hosts.insert(host),
             HostAction::Install(Release::Present) => _ = self.old_hosts.remove(&host),
             HostAction::Lock => _ = self.locked_hosts.insert(host),
-            HostAction::Unlock => _ = self.locked_hosts.remove(&host),
+            HostAction::Unlock | HostAction::Reinstall => _ = self.locked_hosts.remove(&host),
+            HostAction::RecoverFromDrives => self.lose_all_but(host),
             HostAction::PruneBackups => {
                 let before = self.backups.clone();
                 self.backups.retain(|backup| {
@@ -154,7 +166,21 @@ impl Model {
         }
     }
 
+    /// Keeps the disks whose data a host surely has on its drives for copies. The others may or may not come back.
+    fn lose_all_but(&mut self, host: HostId) {
+        let hosts = self.setup.hosts;
+        self.disks.retain(|_, disk| disk.copies_min() == hosts);
+        for disk in self.disks.values_mut() {
+            disk.host = host;
+            disk.standby.clear();
+            disk.copies = 1;
+        }
+        self.old_hosts.remove(&host);
+        self.faults.push(Fault::PowerCut(self.setup.host_ids().filter(|other| *other != host).collect()));
+    }
+
     fn add_disk(&mut self, name: &str, host: HostId, copies: usize, shape: Shape) {
+        let volume = self.new_volume();
         let disk = Disk {
             host,
             standby: BTreeSet::new(),
@@ -165,7 +191,9 @@ impl Model {
             vm: Vm::Off,
             snapshots: BTreeMap::new(),
             origin: None,
-            volume: self.new_volume(),
+            volume,
+            key: volume,
+            has_past: false,
         };
         self.disks.insert(name.to_owned(), disk);
     }

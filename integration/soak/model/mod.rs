@@ -46,6 +46,10 @@ pub struct Disk {
     /// What a clone may still read from.
     pub origin: Option<Origin>,
     volume: VolumeNumber,
+    /// The volume that has had the disk's key first. A restored disk has the key of its backup.
+    key: VolumeNumber,
+    /// Whether the disk has had another key or another name, which may have left key files on some hosts.
+    has_past: bool,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -78,6 +82,8 @@ pub struct Origin {
 pub struct Backup {
     pub name: Name,
     pub is_protected: bool,
+    pub is_erased: bool,
+    key: VolumeNumber,
     shape: Shape,
     class: Class,
     volume: VolumeNumber,

@@ -31,6 +31,9 @@ impl Model {
             Step::Disk { does: DiskAction::TakeOver(_), .. } => false,
             // A further fault could destroy the one copy that is left.
             Step::Disk { does: DiskAction::Recover(_), .. } => false,
+            Step::Host { does: HostAction::Reinstall, .. } => false,
+            // The step edits the disk's settings as no person would beside a fault.
+            Step::Disk { does: DiskAction::UnwrapKey, .. } => false,
             Step::Disk { .. } | Step::Backup { .. } | Step::Host { .. } => true,
             _ => false,
         };
@@ -70,6 +73,12 @@ impl Model {
                 disk.vm == Vm::Running && disk.standby.contains(host) && self.recent_faults.iter().all(is_cable)
             }
             DiskAction::Remove => is_off && !self.has_damage(),
+            DiskAction::Erase => {
+                let has_own_key = self.disks.values().filter(|other| other.key == disk.key).count() == 1;
+                let is_plain = has_own_key && !disk.has_past && !self.may_be_in_family(disk);
+                is_off && is_plain && self.is_settled() && !self.setup.has_two_releases()
+            }
+            DiskAction::UnwrapKey => self.is_settled() && !self.setup.has_two_releases(),
             DiskAction::Rename(name) => is_off && self.is_free(name) && self.is_settled(),
             DiskAction::Import => is_off,
             DiskAction::WriteMapped => is_off && self.is_settled(),
@@ -104,7 +113,8 @@ impl Model {
     fn allows_on_backup(&self, name: &str, action: &BackupAction) -> bool {
         let Some(backup) = self.backup(name) else { return false };
         match action {
-            BackupAction::Restore { name, host, .. } => self.is_free(name) && self.is_on(*host),
+            BackupAction::Restore { name, host, .. } => !backup.is_erased && self.is_free(name) && self.is_on(*host),
+            BackupAction::FailToRestore => backup.is_erased,
             BackupAction::Protect | BackupAction::Delete => !backup.is_protected,
             BackupAction::Unprotect => backup.is_protected,
         }
@@ -133,7 +143,17 @@ impl Model {
             HostAction::ChangeAddress | HostAction::Rebalance => self.is_settled(),
             HostAction::Lock => !self.locked_hosts.contains(&host),
             HostAction::Unlock => self.locked_hosts.contains(&host),
-            HostAction::PruneBackups | HostAction::VerifyBackups => !self.backups.is_empty(),
+            HostAction::PruneBackups => !self.backups.is_empty(),
+            HostAction::VerifyBackups => {
+                !self.backups.is_empty() && !self.backups.iter().any(|backup| backup.is_erased)
+            }
+            HostAction::SaveKey => !self.setup.has_two_releases(),
+            HostAction::Reinstall => {
+                let is_rebuilt = |disk: &Disk| disk.host != host || disk.copies > 0 && disk.vm == Vm::Off;
+                self.is_settled() && !self.setup.has_two_releases() && self.disks.values().all(is_rebuilt)
+            }
+            // Only the end of a run takes this step.
+            HostAction::RecoverFromDrives => false,
             HostAction::Clean
             | HostAction::CollectGarbage
             | HostAction::RenewCertificate

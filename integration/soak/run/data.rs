@@ -75,7 +75,7 @@ impl Run<'_> {
                 let content = self.data(disk).snapshots[snapshot].content.clone();
                 self.disks.insert(name.clone(), DiskData::new(content));
             }
-            DiskAction::Remove => _ = self.disks.remove(disk),
+            DiskAction::Remove | DiskAction::Erase => _ = self.disks.remove(disk),
             DiskAction::Rename(name) => {
                 let data = self.disks.remove(disk).expect("the disk");
                 self.disks.insert(name.clone(), data);

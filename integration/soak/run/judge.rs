@@ -6,7 +6,7 @@ use crate::guest::Order;
 use crate::model::Vm;
 use crate::outcome::Failure;
 use crate::site::ListedDisk;
-use crate::step::{BackupAction, DiskAction, Fault, Files, HostId, Name, Step};
+use crate::step::{BackupAction, DiskAction, Fault, Files, HostAction, HostId, Name, Step};
 
 impl Run<'_> {
     /// Each guest goes on that the manual says may keep running.
@@ -56,15 +56,36 @@ impl Run<'_> {
                 self.take(&Step::disk(&name, DiskAction::Export { snapshot: Some(snapshot) }))?;
             }
         }
+        self.audit_backups(HostId::FIRST)
+    }
+
+    /// The saved file restores each backup, but for those that were erased.
+    fn audit_backups(&mut self, host: HostId) -> Result<(), Failure> {
         for backup in self.model.backups.clone() {
+            if backup.is_erased {
+                self.take(&Step::backup(&backup.name, BackupAction::FailToRestore))?;
+                continue;
+            }
             // A removal keeps a key file that opens another volume, and a later backup of this name may have another key.
             let name = format!("restored-{}-{}", backup.name, self.steps_begun);
-            let restore = BackupAction::Restore { name: name.clone(), host: HostId::FIRST, copies: 0 };
+            let restore = BackupAction::Restore { name: name.clone(), host, copies: 0 };
             self.take(&Step::backup(&backup.name, restore))?;
             self.take(&Step::disk(&name, DiskAction::Export { snapshot: None }))?;
             self.take(&Step::disk(&name, DiskAction::Remove))?;
         }
         Ok(())
+    }
+
+    /// After the loss of all hosts, the saved file brings back what the drives of one host have, and what the target has.
+    pub(super) fn recover_from_drives(&mut self, host: HostId) -> Result<(), Failure> {
+        self.tell("all hosts are lost");
+        self.take(&Step::Host { host, does: HostAction::RecoverFromDrives })?;
+        for (name, disk) in self.model.disks.clone() {
+            for snapshot in disk.snapshots.into_keys().map(Some).chain([None]) {
+                self.take(&Step::disk(&name, DiskAction::Export { snapshot }))?;
+            }
+        }
+        self.audit_backups(host)
     }
 
     /// Without its disks and backups, the site has nothing left.

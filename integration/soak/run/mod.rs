@@ -80,7 +80,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Takes the story's steps, audits the site, and empties it.
+    /// Takes the story's steps, audits the site, and empties it or loses it.
     pub fn play(&mut self) -> Result<(), Failure> {
         self.settle()?;
         let linux = self.boot_linux()?;
@@ -101,7 +101,10 @@ impl<'a> Run<'a> {
         }
         self.shut_down_vms()?;
         self.audit()?;
-        self.empty_site()
+        match self.story.setup.last_drives {
+            Some(host) => self.recover_from_drives(host),
+            None => self.empty_site(),
+        }
     }
 
     fn take(&mut self, step: &Step) -> Result<(), Failure> {

@@ -76,6 +76,11 @@ fn copies_leave_a_drive_that_cannot_read() {
     play(include_str!("copies_leave_a_drive_that_cannot_read.story"));
 }
 
+#[test]
+fn one_drive_and_the_typed_key_bring_all_back_but_the_erased_disk() {
+    play(include_str!("one_drive_and_the_typed_key_bring_all_back.story"));
+}
+
 fn play(text: &str) {
     let mut counts = Counts::default();
     assert_holds(&Story::parse(text), Duration::MAX, &mut counts);
