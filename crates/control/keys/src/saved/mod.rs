@@ -106,7 +106,8 @@ fn keys_of_manifests(letters: &Letters) -> Vec<XtsKey> {
 
 /// Whether some lines of text would pass for a raw key by their length.
 fn is_text_of_raw_length(content: &[u8]) -> bool {
-    content.len() == KEY_BYTES && str::from_utf8(content).is_ok_and(|text| text.trim_end().contains('\n'))
+    let is_text = content.iter().all(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace());
+    content.len() == KEY_BYTES && is_text && content.trim_ascii_end().contains(&b'\n')
 }
 
 /// The first line of the key file of a host's disk.
