@@ -56,6 +56,7 @@ pub mod layers;
 pub mod mirror;
 mod mount_id;
 pub mod node_root;
+mod paths;
 mod record_bytes;
 mod record_file;
 mod regions;
@@ -70,7 +71,7 @@ mod superblock_record;
 mod view_record;
 mod writing;
 
-use std::fs::{File, Metadata};
+use std::fs::File;
 use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -88,7 +89,6 @@ pub use device_change::{DeviceChange, Evidence, Tally};
 pub use error::StoreError;
 pub use holder::{LockHolder, LockHolderError};
 pub use last_flush::LastFlushFile;
-use layers::LayerList;
 use model::Origin;
 pub use record_bytes::RecordBytes;
 pub use record_file::open_without_access_time;
@@ -207,54 +207,6 @@ impl Store {
             self.unlock();
         }
         taken
-    }
-
-    /// Fails unless the paths of an open copy with these layers and this size still lead to its whole files. Descriptors go on
-    /// working when a file is deleted, or when its drive is unmounted.
-    ///
-    /// A missing file is reported before one that was replaced.
-    pub fn check_paths_of_copy(&self, list: &LayerList, size_bytes: u64) -> Result<(), StoreError> {
-        for path in [&self.data_path, &self.dir.join(REGIONS_FILE)] {
-            path.metadata().map_err(StoreError::io(path, "examine"))?;
-        }
-        if let Err(missing) = layers::folder::check_presence(&self.dir, list, size_bytes) {
-            // A whole copy of an earlier time has other layers.
-            if Store::open(&self.dir, LockMode::Inspect).and_then(|found| found.check_layers()).is_ok() {
-                check_identity_of(&self.folder, &self.dir)?;
-            }
-            return Err(missing);
-        }
-        self.check_identity()?;
-        let length_bytes = self.length_bytes()?;
-        if length_bytes < size_bytes {
-            return Err(StoreError::DataTooShort { path: self.data_path.clone(), length_bytes, size_bytes });
-        }
-        Ok(())
-    }
-
-    /// Whether another file has the name of the data, or of the open table of `regions`.
-    pub fn has_replaced_file(&self, regions: &File) -> bool {
-        let is_replaced = |file, path: &Path| matches!(check_identity_of(file, path), Err(StoreError::Replaced { .. }));
-        is_replaced(&self.data, &self.data_path) || is_replaced(regions, &self.dir.join(REGIONS_FILE))
-    }
-
-    /// Whether the path of the folder leads to the one that is open.
-    pub fn is_in_own_folder(&self) -> bool {
-        check_identity_of(&self.folder, &self.dir).is_ok()
-    }
-
-    /// Whether the folder is the one that is open, and has some file for each name of a copy with these layers.
-    pub fn has_files_in_own_folder(&self, list: &LayerList, size_bytes: u64) -> bool {
-        self.is_in_own_folder()
-            && self.data_path.exists()
-            && self.dir.join(REGIONS_FILE).exists()
-            && layers::folder::check_presence(&self.dir, list, size_bytes).is_ok()
-    }
-
-    /// Fails unless the paths of the folder and the data lead to the ones that are open.
-    pub fn check_identity(&self) -> Result<(), StoreError> {
-        check_identity_of(&self.folder, &self.dir)?;
-        check_identity_of(&self.data, &self.data_path)
     }
 
     fn take_locks(&self, access: LockMode) -> Result<u64, StoreError> {
@@ -488,14 +440,6 @@ fn is_on_server(file: &File) -> bool {
 /// The length of a file or a block device. It seeks, because the metadata of a device has no length.
 fn length_bytes(data: &File) -> io::Result<u64> {
     Ok(rustix::fs::seek(data, SeekFrom::End(0))?)
-}
-
-/// Fails unless a path leads to an open file.
-fn check_identity_of(file: &File, path: &Path) -> Result<(), StoreError> {
-    let identity = |metadata: Metadata| (metadata.dev(), metadata.ino());
-    let now = path.metadata().map(identity).map_err(StoreError::io(path, "examine"))?;
-    let open = file.metadata().map(identity).map_err(StoreError::io(path, "examine"))?;
-    if open == now { Ok(()) } else { Err(StoreError::Replaced { path: path.to_owned() }) }
 }
 
 /// The name of the superblock's file in the folder of a volume.
