@@ -192,7 +192,9 @@ impl<'a> Removal<'a> {
         service.disable_and_stop()?;
         let mut is_key_free = false;
         // Only the folder has the id of its volume, without which the same command would not find the backups again.
-        if let Some(erasure) = self.erasure.as_ref().filter(|_| self.disk.replicated_id().is_none()) {
+        if self.disk.replicated_id().is_none()
+            && let Some(erasure) = &self.erasure
+        {
             erasure.carry_out(self.host).inspect_err(|_| service.restore(state))?;
         }
         if self.volume == VolumeFate::Deleted {

@@ -37,7 +37,10 @@ pub(crate) fn take_from_loaded(host: &Host, dump: &Dump) -> Result<(), SiteError
     let ring = ring.with_loaded()?;
     // A dump may lag behind the rotation that this host has begun.
     let is_ahead = ids.present.iter().all(|id| own.earlier_ids().contains(id));
-    let Some(present) = ids.present.iter().find_map(|&id| ring.get(id)).filter(|_| !is_ahead) else { return Ok(()) };
+    if is_ahead {
+        return Ok(());
+    }
+    let Some(present) = ids.present.iter().find_map(|&id| ring.get(id)) else { return Ok(()) };
     for earlier in ids.earlier.iter().filter(|&&id| !own.has(id)).filter_map(|&id| ring.get(id)) {
         wrapping::replace(host, earlier)?;
     }

@@ -161,8 +161,8 @@ impl<'a> Keys<'a> {
 
     fn wrapped_unasked(&self, disk: &LocalDisk<'_>, wrapped: &Proof) -> Option<Problem> {
         let settings = disk.file.filter(|file| self.is_root && file.has_key_elsewhere())?;
-        let volume = disk.volume.filter(|_| wrapped.state() == State::Proven)?;
-        if Ledger::of(&Root::new("/")).read().ok()?.requested.contains(&volume) {
+        let volume = disk.volume?;
+        if wrapped.state() != State::Proven || Ledger::of(&Root::new("/")).read().ok()?.requested.contains(&volume) {
             return None;
         }
         Some(Problem::KeyWrappedUnasked { file: settings.key_file()?.display().to_string(), disk: disk.argument() })
