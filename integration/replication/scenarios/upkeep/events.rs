@@ -318,6 +318,28 @@ fn volumes_follow_their_nodes_to_new_addresses() {
 }
 
 #[test]
+fn guest_in_mode_hard_goes_on_when_a_copy_moves_within_the_peer_timeout() {
+    let mut site = start("");
+    (0..3).for_each(|host| site.enter(host));
+    let disk = site.create_with("vm", &pattern(1, MIB));
+    let words = format!("serve --config {} --peer-timeout 20s", site.install(0, &disk).display());
+    let socket = site.run_dir(0).join(&disk.name);
+    let _writer = support::nodes::Writer { process: site.begin(0, &words), socket: socket.clone() }.serving();
+    site.run(&format!("volume remove-member {} node-c", socket.display()));
+    site.run(&format!("volume set {} --failure-mode hard", socket.display()));
+    let mut guest = Guest::connect(&socket);
+    guest.write(0, &pattern(2, MIB));
+
+    // The view with the new address is stored while the copy is in sync, and so waits for that copy.
+    site.kill(1);
+    site.readdress(1);
+    site.boot(1);
+    site.enter(1);
+    guest.write(0, &pattern(3, MIB));
+    guest.flush();
+}
+
+#[test]
 fn claim_follows_a_copy_that_moves_after_its_greeting() {
     let mut site = start("");
     (0..3).for_each(|host| site.enter(host));

@@ -18,7 +18,7 @@ use super::{
     Action, ChannelId, JoinState, Link, Loss, MemberSet, Payload, Phase, Purpose, Stage, StopReason, Time, Writer,
 };
 use crate::message::{Reply, Request};
-use model::{Incarnation, Layer, MemberIndex, MemberState, View, ViewNumber};
+use model::{Incarnation, Layer, Member, MemberIndex, MemberState, View, ViewNumber};
 
 /// The state of changes of the view.
 #[derive(Debug)]
@@ -304,6 +304,14 @@ impl Writer {
             Some(next) => next.number,
             None => self.view.number,
         }
+    }
+
+    /// A member with the address at which it is to be called. A stored view cannot come into force before its copies in sync have
+    /// accepted it, so a new address in that view counts at once.
+    pub fn peer(&self, member: MemberIndex) -> &Member {
+        let known = &self.view.members[usize::from(member.0)];
+        let stored = self.change.stored().map(|next| &next.members[usize::from(member.0)]);
+        stored.filter(|stored| stored.node == known.node).unwrap_or(known)
     }
 
     /// Members that the change under way removes for good. As soon as it may be stored, another writer may take over

@@ -79,8 +79,8 @@ impl Connector {
         Connector { volume, writer, tls, right, opening_time, failures, adding, reached, moves }
     }
 
-    /// Runs `store`, which puts a member's new address into the view, and calls the member there meanwhile. The view may not
-    /// change before that member has answered, as during a claim in mode `hard`.
+    /// Runs `store`, which puts a member's new address into the view, and calls the member there meanwhile. During a claim,
+    /// the view may not change before that member has answered.
     pub(super) fn while_moving<T>(&self, member: &Member, address: &str, store: impl FnOnce() -> T) -> T {
         lock(&self.moves).insert(member.node.clone(), Move { from: member.address.clone(), to: address.to_owned() });
         let stored = store();

@@ -617,7 +617,7 @@ impl SharedState {
 
     /// Asks the connector to open connections with a member.
     fn call(&mut self, member: MemberIndex, session: u64, purpose: Purpose) {
-        let peer = self.writer.view().members[usize::from(member.0)].clone();
+        let peer = self.writer.peer(member).clone();
         let call = Call { member, peer, session, view: self.announced, purpose };
         if let Some(calls) = &self.calls {
             // This fails only while the process ends.

@@ -238,6 +238,21 @@ fn zone_of_a_member_can_change_in_sync() {
 }
 
 #[test]
+fn copy_that_a_stored_view_waits_for_is_called_at_its_address_in_that_view() {
+    let mut bench = Bench::serving_in_mode(&[1, 1], FailureMode::Hard);
+    bench.deaf = vec![1];
+    bench.writer.disconnected(Time(bench.now), MemberIndex(1), bench.sessions[1], None);
+    bench.change(1, added("node-1"));
+    bench.pass(TIMEOUT_US * 20);
+    assert_eq!(bench.edited(1), None);
+    assert_ne!(bench.writer.view().members[1].address, "node.example:1");
+    assert_eq!(bench.writer.peer(MemberIndex(1)).address, "node.example:1");
+    bench.deaf.clear();
+    bench.pass(TIMEOUT_US * 4);
+    assert_eq!(bench.edited(1), Some(Ok(())));
+}
+
+#[test]
 fn address_of_a_member_can_change() {
     let mut bench = Bench::serving(&[1, 1], false);
     bench.deaf = vec![1];
