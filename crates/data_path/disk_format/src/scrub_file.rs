@@ -70,7 +70,7 @@ impl ScrubFile {
         }
     }
 
-    /// Changes the file, and syncs it if it tells of new damage. Only [`create`](Self::create) makes the file of a volume on a device.
+    /// Changes the file, and syncs it if it is new or tells of new damage. Only [`create`](Self::create) makes the file of a volume on a device.
     pub fn change(dir: &Path, change: impl FnOnce(&mut ScrubFile)) -> io::Result<()> {
         static TURNS: FileSystemLocks = FileSystemLocks::new();
         let turn = TURNS.of(dir);
@@ -87,7 +87,9 @@ impl ScrubFile {
             return Err(io::ErrorKind::NotFound.into());
         }
         file.write(&after)?;
-        if after.has_news_for(&before.unwrap_or_default()) { file.open()?.sync_data() } else { Ok(()) }
+        // A power cut may leave a new file full of zeros, which would read as damaged.
+        let must_last = before.is_none_or(|before| after.has_news_for(&before));
+        if must_last { file.open()?.sync_data() } else { Ok(()) }
     }
 
     /// Whether the file has more lost blocks than `earlier`, or the first blocks that were accepted after a power cut.
