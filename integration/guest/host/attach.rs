@@ -96,7 +96,7 @@ fn wrapped_key_brings_a_disk_back_and_goes_with_its_volume() {
     assert_eq!(host.wrapped_keys().lines().count(), 3);
     let serial = host.run("grep ^serial: /etc/sealblk/disks/s.yaml");
     // As on a host that still has the old key under the usual name.
-    host.run(&format!("{DETACH} && mv /etc/sealblk/keys/s.old-* {KEY} && cp {KEY} /srv/old && {ATTACH}"));
+    host.run(&format!("mv /etc/sealblk/keys/s.old-* /srv/old && {DETACH} && cp /srv/old {KEY} && {ATTACH}"));
     host.run(&format!("cmp {KEY} /srv/old"));
     assert_eq!(host.run("grep ^serial: /etc/sealblk/disks/s.yaml"), serial);
     assert_eq!(host.content("s"), "image\n");

@@ -23,7 +23,7 @@ use host_disks::lost::{self, Loss};
 use host_disks::restore::RestoreRequest;
 use host_disks::wrapping::UnopenedArchive;
 use host_disks::wrapping::ledger::Ledger;
-use keys::ring::KeyRing;
+use keys::ring::{KeyId, KeyRing};
 use manager::operations::backup::{
     BackupRef, Found, RestoredCopies, RestoredVolume, find, restore_copies, restore_folder,
 };
@@ -139,11 +139,14 @@ pub(super) fn restore(
         _ => error.into(),
     })?;
     let mut options = args.volume.options();
-    let key = if options.key.source.is_some() {
-        options.load_key(None)?
-    } else {
-        wrapped_key(&options, given, target, found.archive)?
-    };
+    let mut own_key = if options.key.source.is_some() { options.load_key(None)? } else { None };
+    // The backup of a restored folder names the saved file as its key.
+    let as_wrapping_key = own_key.take_if(|key| is_wrapping_key_of(found.archive, key)).map(KeyRing::of_key);
+    let given = given.or(as_wrapping_key.as_ref());
+    if as_wrapping_key.is_some() {
+        options.key.source = None;
+    }
+    let key = if options.key.source.is_some() { own_key } else { wrapped_key(&options, given, target, found.archive)? };
     let key = key.ok_or_else(|| missing_key(target, found.archive, &backup.manifest))?;
     backup.manifest.check_key(&key)?;
     options.key.loaded = Some(Arc::new(key.try_clone().map_err(ManagerError::from)?));
@@ -229,37 +232,47 @@ fn wrapped_key(
     if let Some(ring) = given {
         let key = wrapped_keys::archive::get(ring, archive)?;
         // A rotation has to reach the target if the file is this host's.
-        if key.is_some() && wrapped_keys::ring_of(options).is_ok_and(|own| own.is_some_and(|own| own.has(ring.id()))) {
+        if key.is_some() && is_of_host(options, ring) {
             super::note_target(target);
         }
         return Ok(key);
     }
     let Some(ring) = wrapped_keys::ring_of(options)? else { return Ok(None) };
-    if let Some(key) = wrapped_keys::archive::get(&ring, archive)? {
+    if let Some(key) = wrapped_keys::archive::get(&ring.with_loaded()?, archive)? {
         super::note_target(target);
         return Ok(Some(key));
     }
-    match wrapped_keys::archive::get(&ring.with_loaded()?, archive)? {
-        Some(key) => Ok(Some(key)),
-        None => Ok(wrapped_keys::load(options, archive.volume)?),
-    }
+    Ok(wrapped_keys::load(options, archive.volume)?)
+}
+
+/// Whether an archive has its key under this one. A user may also have taken one key for both purposes.
+fn is_wrapping_key_of(archive: Archive<'_>, key: &XtsKey) -> bool {
+    let is_own =
+        archive.newest_usable_manifest().is_ok_and(|newest| newest.is_some_and(|one| one.check_key(key).is_ok()));
+    !is_own && wrapped_keys::archive::wrapping_keys(archive).is_ok_and(|ids| ids.contains(&KeyId::of(key)))
+}
+
+/// Whether this host has the key of a saved file, if only as a loaded one.
+fn is_of_host(options: &VolumeOptions, given: &KeyRing) -> bool {
+    wrapped_keys::opening_ring_of(options).is_ok_and(|own| own.is_some_and(|own| own.has(given.id())))
 }
 
 /// Gives a restored folder its key in wrapped form, as it has no other.
 fn store_key(options: &VolumeOptions, given: Option<&KeyRing>, dir: &Path, key: &XtsKey) -> Result<(), CliError> {
-    if let Some(ring) = given {
-        wrapped_keys::folder::put(ring, dir, key, None)?;
+    let foreign = given.filter(|ring| !is_of_host(options, ring));
+    let own = if foreign.is_some() { None } else { wrapped_keys::ring_of(options)? };
+    let Some(ring) = foreign.or(own.as_ref()) else { return Ok(()) };
+    wrapped_keys::folder::put(ring, dir, key, None)?;
+    let path = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
+    let noted = Ledger::of(&this_host().root).change(|entries| _ = entries.folders.insert(path));
+    if foreign.is_some() {
         return output::show(
-            "It opens only with that saved file, also after a rotation: load the file with `sealblk key load`, or give it to \
-             `serve` or `disk export` as --key file:FILE.\n",
+            "It opens with that saved file: load the file with `sealblk key load`. `serve` and `disk export` also take it as \
+             --key file:FILE, if `key save` has written it without a passphrase.\n",
         );
     }
-    if let Some(ring) = wrapped_keys::ring_of(options)? {
-        wrapped_keys::folder::put(&ring, dir, key, None)?;
-        let path = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
-        if let Err(error) = Ledger::of(&this_host().root).change(|entries| _ = entries.folders.insert(path)) {
-            log::warn!("no rotation reaches {}, which needs the wrapping key {}: {error}", dir.display(), ring.id());
-        }
+    if let Err(error) = noted {
+        log::warn!("no rotation reaches {}, which needs the wrapping key {}: {error}", dir.display(), ring.id());
     }
     Ok(())
 }

@@ -35,15 +35,15 @@ pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
         }
         volumes.sort_by_key(|volume| volume.newest.snapshot.taken_s);
         let Some(chosen) = volumes.pop() else { continue };
+        for other in volumes.iter().filter(|other| !other.is_withdrawn) {
+            report_other(&target, other, &chosen, &mut failures)?;
+        }
         if chosen.is_withdrawn {
             output::show(&format!(
                 "left out {}: it was erased, or opens only with its own key file\n",
                 one_line(&name)
             ))?;
             continue;
-        }
-        for other in volumes.iter().filter(|other| !other.is_withdrawn) {
-            report_other(&target, other, &chosen, &mut failures)?;
         }
         if name.parse::<DiskName>().is_ok_and(|name| is_whole_disk(&this_host(), &name)) {
             output::show(&format!("left out {name}: this host has that disk\n"))?;
@@ -104,7 +104,7 @@ fn report_other(
     let name = one_line(&disk.name);
     let command =
         format!("sealblk backup restore {} {} --name NAME", disk.volume, shell_word(&target.place().to_string()));
-    if *id > chosen.oldest || other.host() != chosen.host() {
+    if chosen.is_withdrawn || *id > chosen.oldest || other.host() != chosen.host() {
         failures.note(format!("{name}@{id} may be of another disk with the same name. To restore it: {command}"));
         return Ok(());
     }

@@ -10,8 +10,8 @@ use super::remove::summary;
 use crate::cli::confirm::confirm;
 use crate::cli::{CliError, output, usage};
 use health::problem::remedies::own_node;
-use host_disks::Host;
 use host_disks::detach::{self, DetachRequest, Detachment, Lost};
+use host_disks::{Host, old_keys};
 use manager::ManagerError;
 use manager::site::detached::Detached;
 use manager::site::hosts::HostSite;
@@ -23,7 +23,7 @@ pub struct DetachArgs {
     /// Name of the disk, as in /etc/sealblk/disks/NAME.yaml
     #[arg(value_name = "DISK")]
     name: DiskName,
-    /// Keep the key file, even if the key is kept wrapped beside the view
+    /// Keep the key files, even if the keys are kept wrapped
     #[arg(long)]
     keep_key: bool,
     /// Do not ask before settings are deleted that `disk attach` would not write again
@@ -40,8 +40,13 @@ pub fn run(args: &DetachArgs) -> Result<(), CliError> {
     let request = DetachRequest { name: args.name.clone(), keep_key: args.keep_key };
     let Detachment { removal, lost } = detach::plan(&host, &request)?;
     output::show(&summary(&removal))?;
-    for file in host_disks::erase::old_key_files(&host.root, args.name.as_str()) {
-        output::show(&format!("old key   {} stays: destroy it once no backup needs it\n", file.display()))?;
+    for file in old_keys::files_of(&host.root, &removal.disk) {
+        let fate = if removal.spare_old_keys.contains(&file) {
+            "is deleted, as no backup in the site's targets needs that file"
+        } else {
+            "stays: destroy it once no backup needs it"
+        };
+        output::show(&format!("old key   {} {fate}\n", file.display()))?;
     }
     if !lost.is_empty() {
         let lost: Vec<String> = lost.iter().map(describe).collect();

@@ -10,7 +10,8 @@ use crate::cli::volume::delete::with_snapshots;
 use crate::cli::volume::snapshots::named;
 use crate::cli::{CliError, one_line, output, size, usage};
 use host_disks::Host;
-use host_disks::erase::{Erasure, FoundBackups, old_key_files};
+use host_disks::erase::{Erasure, FoundBackups};
+use host_disks::old_keys;
 use host_disks::remove::{self, KeyFate, KeyKept, Removal, RemoveRequest, VolumeFate};
 use host_disks::wrapping::ledger::Ledger;
 use host_disks::wrapping::{self, site_targets};
@@ -86,7 +87,7 @@ impl Remains {
 
     /// Opens no target, as one that hangs must not keep a disk from being removed.
     fn add_untouched(&mut self, host: &Host, disk: &DiskFile) {
-        for file in old_key_files(&host.root, &disk.name) {
+        for file in old_keys::files_of(&host.root, disk) {
             self.add_readable("old key", &format!("{} stays", file.display()));
         }
         if !has_wrapping_key(host) || disk.key.is_none() {
@@ -182,6 +183,7 @@ fn describe_key(key: &KeyFate) -> String {
     match key {
         KeyFate::Deleted(file) => file.display().to_string(),
         KeyFate::OnlyWrapped(file) => format!("{} is deleted; the wrapped key beside the view stays", file.display()),
+        KeyFate::Outdated(file) => format!("{} is deleted, as the disk has got a new key", file.display()),
         KeyFate::Stays(KeyKept::Untouched) => "stays".to_owned(),
         KeyFate::Stays(KeyKept::AsAsked(file)) => format!("{} stays", file.display()),
         KeyFate::Stays(KeyKept::Missing(file)) => format!("{} is not there", file.display()),
@@ -203,6 +205,6 @@ fn consequence(removal: &Removal<'_>, remains: &Remains) -> &'static str {
         _ if remains.is_readable => "All its data will be lost, but for the backups that stay.",
         KeyFate::Deleted(_) if removal.erasure.is_some() => "All its data will be lost, also in all known backups.",
         KeyFate::Deleted(_) => "All its data will be lost, also in backups.",
-        KeyFate::OnlyWrapped(_) | KeyFate::Stays(_) => "All its data will be lost.",
+        KeyFate::OnlyWrapped(_) | KeyFate::Outdated(_) | KeyFate::Stays(_) => "All its data will be lost.",
     }
 }

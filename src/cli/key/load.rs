@@ -16,7 +16,7 @@ use host_disks::wrapping::ledger::Ledger;
 use host_disks::wrapping::{self, WrappingError};
 use keys::ring::KeyId;
 use keys::saved::SavedKey;
-use site_setup::{rotate, site_key};
+use site_setup::{SiteError, rotate, site_key};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -47,6 +47,7 @@ pub fn run(args: &LoadArgs) -> Result<(), CliError> {
             replace(&host, &saved, args.yes)?
         }
         Err(host_disks::DiskError::Wrapping(WrappingError::OtherKey)) => return keep_loaded(&host, &saved),
+        Ok(()) if args.replace => wrapping::replace_loaded(&host)?,
         installed => installed?,
     }
     Ledger::of(&host.root).note_saved(id, now_s());
@@ -78,6 +79,10 @@ fn replace(host: &Host, saved: &SavedKey, is_confirmed: bool) -> Result<(), CliE
             )));
         }
         confirm(false, &format!("{harm}. Go on?"))?;
+    }
+    let is_new = is_in_site(host)? && site_key::is_present(host, KeyId::of(&saved.key)).is_ok_and(|present| !present);
+    if is_new && let Err(refusal @ SiteError::Untended { .. }) = rotate::check_can_begin(host) {
+        return Err(refusal.into());
     }
     Ok(rotate::begin(host, &saved.key)?)
 }

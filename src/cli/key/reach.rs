@@ -44,6 +44,10 @@ pub fn describe_backups(wrapped: &Wrapped) -> String {
     if !wrapped.targets.is_empty() {
         text += &format!("It opens the backups in {}.\n", list(&wrapped.targets));
     }
+    if !wrapped.left_out.is_empty() {
+        let disks = list(&wrapped.left_out);
+        text += &format!("Left out are the backups of {disks} whose keys are erased, or kept elsewhere.\n");
+    }
     for archive in &wrapped.unopened {
         let needed = describe_needed(archive);
         text += &one_line(&format!(

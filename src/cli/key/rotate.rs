@@ -34,7 +34,8 @@ pub struct RotateArgs {
     /// Do not wait for this target. Its backups will open only with the earlier file
     #[arg(long, value_name = "TARGET")]
     forget: Vec<TargetPlace>,
-    /// Give the drive of this removed node up. It will open only with an earlier file
+    /// Give up the drive of this removed node, or of the node's earlier hosts. It will open only with an earlier file, and its host
+    /// is not told of a recovery any more
     #[arg(long, value_name = "NODE")]
     forget_node: Vec<NodeName>,
     #[command(flatten)]
@@ -114,6 +115,7 @@ fn begin(host: &Host, file: &Path, is_in_site: bool, args: &RotateArgs) -> Resul
     check_can_ask(args.yes)?;
     ledger.change(|entries| entries.rotation = Some(id))?;
     saved_file::hand_out(host, file, &key, &args.passphrase)?;
+    saved_file::warn_if_on_own_drive(host, file);
     let question = "The earlier file will stop opening disks and backups. Is the new one stored away from this host?";
     confirm(args.yes, question)?;
     ledger.note_saved(id, now_s());
@@ -216,15 +218,19 @@ fn advise(host: &Host, wrapped: &Wrapped, is_in_site: bool) -> Result<String, Cl
     if wrapped.unopened.iter().any(|archive| !archive.needed.is_empty()) {
         reasons.push("Some backups need another file, as named above.".to_owned());
     }
-    let drives = if is_in_site { places::removed_drives(host)? } else { Vec::new() };
-    for node in drives {
-        reasons.push(format!(
-            "The new key does not open the drive of the removed node {node}. To give it up: sealblk key rotate --forget-node {node}"
-        ));
+    let needing = if is_in_site { rotate::nodes_needing_other_files(host)? } else { Vec::new() };
+    for node in needing {
+        reasons.push(format!("Some backups or volumes of {node} need another file: run `sealblk key wrap` there."));
+    }
+    let drives = if is_in_site { places::unreached_drives(host)? } else { Vec::new() };
+    for drive in drives {
+        let node = drive.node();
+        reasons
+            .push(format!("The new key does not open {drive}. To give it up: sealblk key rotate --forget-node {node}"));
     }
     if reasons.is_empty() {
         let id = wrapping::required_ring(host)?.id();
-        return Ok(format!("Keep the file that has {id} in its first line.\n{DESTROY}"));
+        return Ok(format!("Keep the file with the wrapping key {id}.\n{DESTROY}"));
     }
     Ok(format!("{}\nKeep the earlier files for as long as you may need that.", reasons.join("\n")))
 }

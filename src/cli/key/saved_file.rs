@@ -86,6 +86,13 @@ pub fn check_place(host: &Host, file: &Path) -> Result<(), CliError> {
     Ok(key_place::check(&host.root, destination).map_err(DiskError::from)?)
 }
 
+/// Warns of a new file with a key that would be lost, or stolen, with this host.
+pub fn warn_if_on_own_drive(host: &Host, file: &Path) {
+    if !is_stream(file) && key_place::is_on_own_drive(&host.root, file) {
+        log::warn!("{} is on a drive of this host: move it elsewhere, where only you can read it", file.display());
+    }
+}
+
 pub fn is_stream(file: &Path) -> bool {
     file == Path::new("-")
 }

@@ -22,7 +22,7 @@ use volume::{Location, Volume};
 /// Opens the volume on standby. It is locked only while a virtual machine uses it.
 pub(super) fn attach(request: &Request, dir: &Path, stop: BorrowedFd<'_>) -> Result<Attached, CliError> {
     let args = &request.args;
-    let key = request.options.load_key(Some(stop))?.map(|given| open_with(given, dir));
+    let key = request.options.load_key(Some(stop))?.map(|given| open_with(given, dir).key);
     let read_only = args.disk.read_only;
     let access = if read_only { LockMode::Shared } else { LockMode::Exclusive };
     let volume = Arc::new(Volume::on_standby(dir, key.as_ref(), access)?);
@@ -60,7 +60,7 @@ pub(super) fn attach(request: &Request, dir: &Path, stop: BorrowedFd<'_>) -> Res
 
 /// Checks the key and the origin, while another process may serve the volume.
 pub(super) fn check(options: &VolumeOptions, dir: &Path) -> Result<(), CliError> {
-    let key = options.load_key(None)?.map(|given| open_with(given, dir));
+    let key = options.load_key(None)?.map(|given| open_with(given, dir).key);
     let volume = Volume::on_standby(dir, key.as_ref(), LockMode::Exclusive)?;
     origin::paths(&volume).map(drop)
 }

@@ -100,6 +100,12 @@ pub fn labels(target: &dyn Objects) -> Result<BTreeSet<Uuid>, BackupError> {
     Ok(names_in(target, LABELS)?.iter().filter_map(|name| name.parse().ok()).collect())
 }
 
+/// Whether a directory is a target with a label.
+pub fn is_labelled(dir: &std::path::Path) -> bool {
+    let mut entries = std::fs::read_dir(dir.join(LABELS)).into_iter().flatten().flatten();
+    entries.any(|entry| entry.file_name().to_str().is_some_and(|name| name.parse::<Uuid>().is_ok()))
+}
+
 /// Gives a target a label. Hosts that do so at once leave several.
 pub fn add_label(target: &dyn Objects, label: Uuid) -> Result<(), BackupError> {
     target.put(&format!("{LABELS}{label}"), &MARK.to_vec().into())

@@ -61,6 +61,11 @@ impl KeyRing {
         KeyRing { file: file.to_owned(), present, earlier: Vec::new() }.with_keys_in(earlier_files(file))
     }
 
+    /// A ring of one key, which has no file of its own.
+    pub fn of_key(present: XtsKey) -> KeyRing {
+        KeyRing { file: PathBuf::new(), present, earlier: Vec::new() }
+    }
+
     /// Adds the loaded keys as earlier ones. Such a ring is only for opening, and proves nothing about the saved file.
     pub fn with_loaded(self) -> Result<KeyRing, KeyError> {
         let files = loaded_files(&self.file);

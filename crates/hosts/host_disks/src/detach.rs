@@ -1,19 +1,22 @@
 //! Detaches a disk: takes a replicated disk off this host, and keeps its volume.
 //!
 //! This is a [removal](crate::remove) that keeps the volume, with one difference. The key file goes, too, if the same
-//! key is kept wrapped beside the view.
+//! key is kept wrapped beside the view. So do the disk's earlier keys, if all backups that need them have them wrapped.
 
 use std::path::PathBuf;
 
+use crate::attach::id_in_site;
 use crate::files::{is_key_in_file, is_taken};
 use crate::new_settings::default_group;
 use crate::remove::{KeyFate, KeyKept, Removal, RemoveRefusal, fate_of_key};
-use crate::{DiskError, Host};
+use crate::{DiskError, Host, old_keys};
 use manager::installed::{self, DiskFile};
 use manager::settings_edit::Change;
 use manager::shared_settings::{self, Sharer, changes_for};
 use manager::wrapped_keys::{Unwrapped, WrappedKeys};
+use manager::{Handle, Kind, ManagerError};
 use model::DiskName;
+use view_store::ViewStoreError;
 
 /// A request to take a disk off this host.
 pub struct DetachRequest {
@@ -56,8 +59,11 @@ pub fn plan<'a>(host: &'a Host, request: &DetachRequest) -> Result<Detachment<'a
         log::debug!("the settings of the disk are not shared: {error}");
     }
     let lost = lost_settings(host, name, &disk, wrapped.as_ref());
-    let removal = Removal::keeping_volume(host, name, disk, lock).with_key(key);
+    let mut removal = Removal::keeping_volume(host, name, disk, lock).with_key(key);
     removal.check_unused()?;
+    if !request.keep_key {
+        removal.spare_old_keys = select_spare(host, &removal.disk, &old_keys::files_of(&host.root, &removal.disk));
+    }
     Ok(Detachment { removal, lost })
 }
 
@@ -83,7 +89,7 @@ fn shared_settings(host: &Host, disk: &DiskFile) -> Result<Vec<Change>, DiskErro
     Ok(changes_for(volume.options()?, volume.id()?, volume.key()?)?)
 }
 
-/// The key file is deleted only if the wrapped key is the same key, and nothing else on this host needs the file.
+/// The key file is deleted only if its key is kept wrapped wherever that is needed, and nothing else on this host needs the file.
 fn plan_key(
     host: &Host,
     request: &DetachRequest,
@@ -97,14 +103,31 @@ fn plan_key(
     if request.keep_key {
         return Ok(KeyFate::Stays(KeyKept::AsAsked(file)));
     }
-    match wrapped {
-        Some(wrapped) if is_key_in_file(&wrapped.key, &file) => {}
-        _ => return Ok(KeyFate::Stays(KeyKept::OnlyCopy(file))),
+    let is_wrapped = wrapped.is_some_and(|wrapped| is_key_in_file(&wrapped.key, &file));
+    let is_spare = || !select_spare(host, disk, std::slice::from_ref(&file)).is_empty();
+    if !is_wrapped && !(has_successor(host, &request.name, disk) && is_spare()) {
+        return Ok(KeyFate::Stays(KeyKept::OnlyCopy(file)));
     }
     match fate_of_key(host, &request.name, disk, &host.other_disks(disk)?) {
-        KeyFate::Deleted(file) => Ok(KeyFate::OnlyWrapped(file)),
+        KeyFate::Deleted(file) if is_wrapped => Ok(KeyFate::OnlyWrapped(file)),
+        KeyFate::Deleted(file) => Ok(KeyFate::Outdated(file)),
         other => Ok(other),
     }
+}
+
+/// Whether the disk's volume is destroyed, and another one has its name, as after a change of key on another host.
+fn has_successor(host: &Host, name: &DiskName, disk: &DiskFile) -> bool {
+    let is_destroyed = |volume: Handle| match volume.kind() {
+        Ok(Kind::Copies(copies)) => matches!(copies.view(), Err(ManagerError::Views(ViewStoreError::Deleted { .. }))),
+        _ => false,
+    };
+    host.volume_of(disk).is_ok_and(is_destroyed) && id_in_site(host, name).is_ok()
+}
+
+/// Selects those files with earlier keys of a disk that nothing needs. After a failure all of them stay.
+fn select_spare(host: &Host, disk: &DiskFile, files: &[PathBuf]) -> Vec<PathBuf> {
+    let spare = host.other_disks(disk).and_then(|others| old_keys::select_spare(host, files, &others));
+    spare.inspect_err(|error| log::debug!("the earlier keys stay: {error}")).unwrap_or_default()
 }
 
 /// The settings that `disk attach` would not write again, and the changes to the service.

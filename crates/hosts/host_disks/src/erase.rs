@@ -2,20 +2,21 @@
 //!
 //! Invariant: no key goes that another disk of this host or its site has, too.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use uuid::Uuid;
 
 use crate::files::{fingerprint, is_taken, key_in, shred_file};
-use crate::wrapping::ledger::{Entries, KnownTarget, Ledger};
-use crate::wrapping::requests::{Targets, withdraw_keys};
+use crate::old_keys::{self, is_old_key_of, predecessors};
+use crate::wrapping::ledger::{KnownTarget, Ledger};
+use crate::wrapping::requests::withdraw_keys;
+use crate::wrapping::targets::Targets;
 use crate::wrapping::with_own_defaults;
-use crate::{DiskError, Host, Root, crash};
+use crate::{DiskError, Host, crash};
 use backup::{Archive, BackupError, Manifest, Target};
 use crypto::xts::XtsKey;
 use keys::ring::KeyId;
 use manager::installed::{self, DiskFile};
-use manager::operations::rekey::short;
 use manager::wrapped_keys::{WrappedKeys, archive};
 use manager::{ManagerError, wrapped_keys};
 
@@ -84,7 +85,7 @@ impl Erasure {
         let is_of_earlier = |file: &PathBuf| earlier.iter().any(|&volume| is_old_key_of(file, volume));
         let mut old_keys = installed::all_files(&host.root.keys())?;
         old_keys.retain(is_of_earlier);
-        let mut other_old_keys = old_key_files(&host.root, &disk.name);
+        let mut other_old_keys = old_keys::files_of(&host.root, disk);
         other_old_keys.retain(|file| !is_of_earlier(file));
         let has_unknown_past = was_rekeyed && earlier.is_empty();
 
@@ -168,33 +169,4 @@ impl Identity<'_> {
         let other = in_site.all()?.into_iter().find(|(volume, key)| !self.volumes.contains(volume) && self.has(key));
         Ok(other.map(|(volume, _)| format!("volume {volume}")))
     }
-}
-
-/// The volumes that a disk with this key has had before, as far as this host has changed its key.
-fn predecessors(entries: &Entries, mut key: Option<KeyId>) -> Vec<Uuid> {
-    let mut volumes = Vec::new();
-    while let Some(found) =
-        key.and_then(|id| entries.predecessors.get(&id)).filter(|one| !volumes.contains(&one.volume))
-    {
-        volumes.push(found.volume);
-        key = found.key;
-    }
-    volumes
-}
-
-fn is_old_key_of(file: &Path, volume: Uuid) -> bool {
-    file.to_string_lossy().ends_with(&format!(".old-{}.yaml", short(volume)))
-}
-
-/// The files in which `disk rekey` has left the earlier keys of a disk.
-pub fn old_key_files(root: &Root, disk: &str) -> Vec<PathBuf> {
-    let mut files = installed::all_files(&root.keys()).unwrap_or_default();
-    files.retain(|file| disk_of_old_key(file) == Some(disk));
-    files
-}
-
-/// The name of the disk whose earlier key a file has. `None` for any other file.
-pub fn disk_of_old_key(file: &Path) -> Option<&str> {
-    let (disk, volume) = file.file_name()?.to_str()?.strip_suffix(".yaml")?.rsplit_once(".old-")?;
-    (volume.len() == 8 && volume.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(disk)
 }

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf, absolute};
 
 use crate::wrapping::ledger::Ledger;
 use crate::{Root, lock};
+use backup::key_objects;
 use block_device::fstab;
 use manager::durable::is_mount_point;
 use manager::installed::{DiskFile, disk_files};
@@ -49,7 +50,9 @@ fn check_mount_and_targets(root: &Root, file: &Path) -> Result<(), BadPlace> {
     if let Some(dir) = missing_mount(root, &file) {
         return Err(BadPlace::Unmounted(dir));
     }
-    match target_folders(root).into_iter().find(|dir| file.starts_with(dir)) {
+    // Another host may write to a folder that this one only has mounted.
+    let labelled = file.ancestors().skip(1).filter(|dir| key_objects::is_labelled(dir)).map(Path::to_owned);
+    match target_folders(root).into_iter().chain(labelled).find(|dir| file.starts_with(dir)) {
         Some(dir) => Err(BadPlace::Target(dir)),
         None => Ok(()),
     }

@@ -24,6 +24,7 @@
 //! | [`nightly`], [`backup_environment`] | the disks of the nightly backups, and the file with their variables |
 //! | [`freeze`] | the commands that freeze a guest for a backup |
 //! | [`erase`] | the keys of a removed disk in its backups, and from before a change of key |
+//! | [`old_keys`] | the files with the keys that disks have had before a change of key |
 //! | [`key_place`] | the places in which a user must not save a key |
 //! | [`hidden`] | the paths that a service cannot use |
 //! | [`new_settings`], [`choose_nodes`] | the settings file of a new disk, and the nodes for its copies |
@@ -57,6 +58,7 @@ pub mod lost;
 pub mod mounts;
 pub mod new_settings;
 pub mod nightly;
+pub mod old_keys;
 pub mod rekey;
 mod rekey_keys;
 pub mod relocate;

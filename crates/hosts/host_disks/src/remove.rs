@@ -48,6 +48,8 @@ pub struct Removal<'a> {
     /// The clones that need the volume.
     pub clones: Vec<CloneStatus>,
     pub erasure: Option<Erasure>,
+    /// The files with earlier keys of a detached disk that are deleted.
+    pub spare_old_keys: Vec<PathBuf>,
     _lock: NameLock,
 }
 
@@ -69,6 +71,8 @@ pub enum KeyFate {
     Deleted(PathBuf),
     /// The file is deleted, and the key stays wrapped beside the view.
     OnlyWrapped(PathBuf),
+    /// The file is deleted, as another host has given the disk a new key, and the backups have this one wrapped.
+    Outdated(PathBuf),
     Stays(KeyKept),
 }
 
@@ -154,6 +158,7 @@ impl<'a> Removal<'a> {
             key: KeyFate::Stays(KeyKept::Untouched),
             clones: Vec::new(),
             erasure: None,
+            spare_old_keys: Vec::new(),
             _lock: lock,
         }
     }
@@ -211,9 +216,10 @@ impl<'a> Removal<'a> {
                     log::warn!("the volume was not there, so its key is kept: {}", key.display());
                 }
             }
-            KeyFate::Deleted(key) | KeyFate::OnlyWrapped(key) => shred_file(key)?,
+            KeyFate::Deleted(key) | KeyFate::OnlyWrapped(key) | KeyFate::Outdated(key) => shred_file(key)?,
             KeyFate::Stays(_) => {}
         }
+        self.spare_old_keys.iter().try_for_each(|file| shred_file(file))?;
         if let Some(socket) = &self.disk.socket {
             remove_dead_sockets(socket)?;
         }

@@ -11,6 +11,7 @@ use crate::reach::Obstacle;
 use host_disks::DiskError;
 use host_disks::systemd::{NoServices, ServiceError};
 use keys::KeyError;
+use keys::ring::KeyId;
 use manager::ManagerError;
 use model::NodeName;
 use replication_io::transport::OpenError;
@@ -140,8 +141,11 @@ pub enum SiteError {
          `sealblk node remove {node}`"
     )]
     Untended { node: NodeName },
-    #[error("{node} is no removed node of this site: see `sealblk node list`")]
-    NotRemoved { node: NodeName },
+    #[error(
+        "the site on this drive has the wrapping key {of_site}, and does not know this host's key {own}. Name the LATER of the two \
+         files with `sealblk key load FILE --replace`, as the site will have that key. Each file has its day in its second line"
+    )]
+    UnclearKeyOrder { of_site: KeyId, own: KeyId },
     #[error(
         "the new authority waits for {}. The hosts go on by themselves once these are back or removed",
         .nodes.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")

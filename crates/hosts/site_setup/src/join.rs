@@ -15,7 +15,9 @@ use crate::node::{client_urls_in, view_of};
 use crate::record::{HostRecord, Stage};
 use crate::roster::Roster;
 use crate::secrets::certificate_paths;
-use crate::{SiteError, SiteFiles, SiteNode, files, install, messenger, reach, relocate, rotate, stand_in, trust};
+use crate::{
+    SiteError, SiteFiles, SiteNode, earlier_hosts, files, install, messenger, reach, relocate, rotate, stand_in, trust,
+};
 use crypto::xts::XtsKey;
 use host_disks::{Host, wrapping};
 use keys::KeyError;
@@ -43,8 +45,9 @@ pub fn join(host: &Host, invitation: &Invitation) -> Result<(), SiteError> {
     let new_key = new_wrapping_key(&files, invitation, member.is_some())?;
     // A member does not ask etcd without need, as its majority may depend on the new certificate.
     let asks_site = member.is_none() || new_key.is_some();
-    if let Some(roster) = try_certificate(&files, invitation, asks_site)? {
-        check_fits_site(&files, invitation, &roster, member.as_ref())?;
+    let roster = try_certificate(&files, invitation, asks_site)?;
+    if let Some(roster) = &roster {
+        check_fits_site(&files, invitation, roster, member.as_ref())?;
     }
     if let Some(record) = &member
         && record.node != *node
@@ -90,6 +93,7 @@ pub fn join(host: &Host, invitation: &Invitation) -> Result<(), SiteError> {
         Some(record) if record.node != *node => _ = relocate::move_own_services(host, record, slice::from_ref(node))?,
         Some(_) => {}
         None => {
+            roster.iter().try_for_each(|roster| earlier_hosts::note(host, roster, invitation))?;
             etcd.take_over()?;
             install::write_replica_settings(&files, node)?;
             mark_orphans(host, node)?;

@@ -15,6 +15,7 @@
 //! | [`dump_file`], `roster`, `host_state` | the content of etcd beside the copies, and the records of the hosts in it |
 //! | [`news`] | what hosts tell each other without etcd |
 //! | [`messenger`] | tells returning hosts of a recovery that has made a new authority |
+//! | `earlier_hosts` | the hosts that new ones have replaced under their names |
 //! | [`places`], [`site_key`] | the places with wrapped keys, and which wrapping key the site has |
 //! | [`go_back`] | what keeps a host, with or without a site, from going back to an earlier release |
 //! | `stand_in` | a new host with the drive of a node, before its recovery |
@@ -28,6 +29,7 @@ mod audit;
 mod checks;
 mod disks;
 pub mod dump_file;
+mod earlier_hosts;
 pub mod error;
 mod files;
 #[cfg(feature = "testing")]

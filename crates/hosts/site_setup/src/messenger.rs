@@ -12,9 +12,9 @@ use std::time::{Duration, Instant, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
+use crate::earlier_hosts::EarlierHost;
 use crate::error::of_file;
 use crate::files::{self, PUBLIC};
-use crate::host_state::HostState;
 use crate::news::News;
 use crate::record::HostRecord;
 use crate::roster::Roster;
@@ -26,7 +26,6 @@ use host_disks::{Host, wrapping};
 use keys::ring::{KeyId, KeyRing};
 use manager::durable::remove_durably;
 use manager::orders::site::{AskedHost, Inquiry};
-use model::NodeName;
 use tls::authority::Authority;
 use tls::certificate::Certificate;
 use tls::{Configs, PeerNames};
@@ -55,6 +54,13 @@ struct Received {
     /// The wrapping key in the messenger's name.
     from: KeyId,
     message: Message,
+}
+
+/// A message, and the hosts that believe its messenger.
+struct Letter {
+    hosts: Vec<AskedHost>,
+    message: serde_json::Value,
+    configs: Configs,
 }
 
 /// Sends the messages of one host, on a thread of its own, as most of the old hosts never answer.
@@ -92,7 +98,7 @@ pub(crate) fn has_outdated(roster: &Roster, ring: &KeyRing) -> bool {
 }
 
 impl Sender {
-    /// Tells the removed nodes that trust none of this host's authorities, unless the attempt before has not ended.
+    /// Tells the earlier hosts that trust none of this host's authorities, unless the attempt before has not ended.
     pub fn send(&mut self, host: &Host, roster: &Roster, news: &News) -> Result<(), SiteError> {
         if news.generation.is_first() || self.sending.as_ref().is_some_and(|sending| !sending.is_finished()) {
             return Ok(());
@@ -104,21 +110,28 @@ impl Sender {
         for messenger in
             Messenger::all(roster).iter().filter(|one| one.authority_id().as_ref() != Some(&authority.key_id))
         {
-            let nodes = messenger.addressees(roster, news, authority);
-            if !nodes.is_empty()
+            let addressees = messenger.addressees(roster, news, authority);
+            if !addressees.is_empty()
                 && let Some(ring) = wrapping::ring(host)?
                 && let Some(configs) = messenger.configs(&files, &ring)?
             {
-                letters.push((AskedHost::look_up(&mut roster.dump.clone(), nodes)?, configs));
+                let mut news = news.clone();
+                // The site may have another host for such a node.
+                news.removed.extend(addressees.iter().map(|one| one.node.clone()));
+                let message = serde_json::json!(Message { news, authority: authority.pem.clone() });
+                let mut hosts = Vec::new();
+                for addressee in &addressees {
+                    hosts.extend(addressee.to_ask()?);
+                }
+                letters.push(Letter { hosts, message, configs });
             }
         }
         if letters.is_empty() {
             return Ok(());
         }
-        let message = serde_json::json!(Message { news: news.clone(), authority: authority.pem.clone() });
         let send = move || {
-            for (hosts, configs) in letters {
-                AskedHost::ask_all(hosts, Inquiry::Recovered(message.clone()), &configs, Instant::now() + ANSWER_TIME);
+            for Letter { hosts, message, configs } in letters {
+                AskedHost::ask_all(hosts, Inquiry::Recovered(message), &configs, Instant::now() + ANSWER_TIME);
             }
         };
         let started = thread::Builder::new().name("messenger".to_owned()).spawn(send);
@@ -190,16 +203,16 @@ impl Messenger {
         self.own.certificate().is_some_and(fits) && self.own.open_with(&ring.present).is_some()
     }
 
-    /// The removed nodes that trust this messenger's authority, and not the `present` one.
-    fn addressees(&self, roster: &Roster, news: &News, present: &Certificate) -> Vec<NodeName> {
+    /// The hosts that have left the site, and that trust this messenger's authority, and not the `present` one.
+    fn addressees(&self, roster: &Roster, news: &News, present: &Certificate) -> Vec<EarlierHost> {
         let taken: BTreeSet<&String> = roster.present().map(|node| &roster.nodes[node].address).collect();
-        let is_addressee = |node: &&NodeName| {
-            let trusts = HostState::of(&roster.dump, node).unwrap_or_default().trusts;
-            let is_cut_off =
-                self.authority_id().is_some_and(|id| trusts.contains(&id)) && !trusts.contains(&present.key_id);
-            is_cut_off && !taken.contains(&roster.nodes[*node].address) && !places::is_drive_given_up(roster, node)
+        let is_addressee = |host: &EarlierHost| {
+            let trusts_messenger = self.authority_id().is_some_and(|id| host.trusts.contains(&id));
+            trusts_messenger && !host.trusts.contains(&present.key_id) && !taken.contains(&host.address)
         };
-        news.removed.iter().filter(is_addressee).cloned().collect()
+        let removed = news.removed.iter().filter(|node| !places::is_drive_given_up(roster, node));
+        let removed = removed.filter_map(|node| EarlierHost::of_node(roster, node));
+        removed.chain(EarlierHost::replaced(roster)).filter(is_addressee).collect()
     }
 
     /// `None` if the ring does not open the private key, or the certificate has ended.

@@ -3,9 +3,11 @@
 //! Invariant: a target is in the [site's list](SiteTarget) before the state of a host stops naming it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use uuid::Uuid;
 
+use crate::earlier_hosts::{self, EarlierHost};
 use crate::host_state::HostState;
 use crate::news::News;
 use crate::roster::Roster;
@@ -67,19 +69,52 @@ pub fn give_up_targets(host: &Host, place: &str) -> Result<bool, SiteError> {
     Ok(is_known)
 }
 
-/// The removed nodes whose drives a user has not given up. No rotation reaches such a drive.
-pub fn removed_drives(host: &Host) -> Result<Vec<NodeName>, SiteError> {
-    let roster = install::read_roster(host)?;
-    Ok(roster.removed().filter(|node| !is_drive_given_up(&roster, node)).cloned().collect())
+/// A drive that no rotation reaches.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub enum UnreachedDrive {
+    OfRemoved(NodeName),
+    /// Another host has become this node.
+    OfReplaced(NodeName),
 }
 
-/// Notes that nobody needs the drive of a removed node.
+impl UnreachedDrive {
+    pub fn node(&self) -> &NodeName {
+        let (UnreachedDrive::OfRemoved(node) | UnreachedDrive::OfReplaced(node)) = self;
+        node
+    }
+}
+
+impl fmt::Display for UnreachedDrive {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            UnreachedDrive::OfRemoved(node) => write!(f, "the drive of the removed node {node}"),
+            UnreachedDrive::OfReplaced(node) => write!(f, "the drive of the earlier host of {node}"),
+        }
+    }
+}
+
+/// The drives that have left the site, and that a user has not given up.
+pub fn unreached_drives(host: &Host) -> Result<Vec<UnreachedDrive>, SiteError> {
+    let roster = install::read_roster(host)?;
+    let removed = roster.removed().filter(|node| !is_drive_given_up(&roster, node)).cloned();
+    let replaced = EarlierHost::replaced(&roster).into_iter().map(|one| UnreachedDrive::OfReplaced(one.node));
+    let drives: BTreeSet<UnreachedDrive> = removed.map(UnreachedDrive::OfRemoved).chain(replaced).collect();
+    Ok(Vec::from_iter(drives))
+}
+
+/// Notes that nobody needs the drive of a removed node, or those of a node's earlier hosts.
 pub fn give_up_drive(host: &Host, node: &NodeName) -> Result<(), SiteError> {
-    if !install::read_roster(host)?.removed().any(|removed| removed == node) {
-        return Err(SiteError::NotRemoved { node: node.clone() });
+    let roster = install::read_roster(host)?;
+    if !roster.nodes.contains_key(node) {
+        return Err(SiteError::UnknownNode { node: node.clone() });
     }
     let mut site = HostSite::open(&install::options_of_services(host)?)?;
-    Ok(site.store().put(RecordKind::Site, &drive_record(node), b"{}")?)
+    if roster.removed().any(|removed| removed == node) {
+        site.store().put(RecordKind::Site, &drive_record(node), b"{}")?;
+    } else if !EarlierHost::replaced(&roster).iter().any(|one| one.node == *node) {
+        log::warn!("{node} is not removed, and has no earlier host whose drive could be given up");
+    }
+    earlier_hosts::give_up(site.store(), node)
 }
 
 pub(crate) fn is_drive_given_up(roster: &Roster, node: &NodeName) -> bool {

@@ -107,7 +107,12 @@ pub fn prepare(host: &Host, moved: &[SiteNode]) -> Result<Recovery, SiteError> {
         return Err(SiteError::HasMajority);
     }
     let record = relocate::move_own_services(host, record, moved)?;
-    plan(host, record, moved, lock)
+    let recovery = plan(host, record, moved, lock)?;
+    if let Err(refusal) = site_key::check_order(host, &recovery.found.dump) {
+        recovery.decline(host)?;
+        return Err(refusal);
+    }
+    Ok(recovery)
 }
 
 pub(crate) fn has_majority(host: &Host) -> bool {

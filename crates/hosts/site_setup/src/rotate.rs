@@ -47,6 +47,9 @@ pub(crate) struct KeyState {
     is_rewrapped: bool,
     /// The targets in which the host has stored keys.
     pub targets: Vec<KnownTarget>,
+    /// True if some of the host's backups or volumes need the file of another wrapping key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    needs_other_files: bool,
 }
 
 /// Something for which a rotation waits.
@@ -114,6 +117,14 @@ pub fn awaited(host: &Host, key: KeyId) -> Result<Vec<Awaited>, SiteError> {
     Ok(awaited_in(&install::read_roster(host)?, key))
 }
 
+/// The other nodes whose hosts have backups or volumes that the present wrapping key does not open, and another one does.
+pub fn nodes_needing_other_files(host: &Host) -> Result<Vec<NodeName>, SiteError> {
+    let roster = install::read_roster(host)?;
+    let own = HostRecord::member(&SiteFiles::new(&host.root))?.node.name;
+    let needing = key_states(&roster).filter(|(node, keys)| keys.needs_other_files && **node != own);
+    Ok(needing.map(|(node, _)| node.clone()).collect())
+}
+
 /// The nodes that have another wrapping key than those of this ring, and do not replace one of these by theirs.
 pub fn nodes_with_other_keys(dump: Dump, ring: &KeyRing) -> Vec<NodeName> {
     let Ok(roster) = Roster::of(dump) else { return Vec::new() };
@@ -139,7 +150,8 @@ impl KeyState {
             present: ring.id(),
             earlier: ring.earlier_ids(),
             is_rewrapped: ring.earlier.is_empty() || ledger.is_complete(ring.id())?,
-            targets: ledger.read()?.targets.into_iter().map(|entry| entry.target).collect(),
+            needs_other_files: ledger.read()?.needs_other_files,
+            targets: ledger.targets()?,
         }))
     }
 
@@ -342,6 +354,7 @@ mod tests {
             present: present.parse().unwrap(),
             earlier,
             is_rewrapped,
+            needs_other_files: false,
             targets: labels.iter().map(target).collect(),
         }
     }

@@ -29,7 +29,24 @@ pub(crate) fn missing(host: &Host, dump: &Dump) -> Result<Vec<MissingKey>, SiteE
     Ok(missing.map(|id| MissingKey { id, saved_s: saved_s(dump, id) }).collect())
 }
 
-/// Gives this host the keys of the site in a dump, as far as a user has loaded them. The order of the user's files does not matter.
+/// Fails if a user has loaded the key of the site in a dump beside one that the dump does not know. That one may be of a later
+/// rotation, which the recovery must not undo.
+pub(crate) fn check_order(host: &Host, dump: &Dump) -> Result<(), SiteError> {
+    // A host whose keys are shut, or damaged, still recovers the site.
+    let Ok(Some(ring)) = wrapping::ring(host) else { return Ok(()) };
+    let ids = SiteKeyIds::of(&Roster::of(dump.clone())?);
+    let own = ring.id();
+    if ids.all().any(|id| ring.has(id)) || saved_s(dump, own).is_some() {
+        return Ok(());
+    }
+    let loaded = ring.with_loaded()?;
+    match ids.present.iter().find(|&&id| loaded.has(id)) {
+        Some(&of_site) => Err(SiteError::UnclearKeyOrder { of_site, own }),
+        None => Ok(()),
+    }
+}
+
+/// Gives this host the keys of the site in a dump, as far as a user has loaded them.
 pub(crate) fn take_from_loaded(host: &Host, dump: &Dump) -> Result<(), SiteError> {
     let Some(ring) = wrapping::ring(host)? else { return Ok(()) };
     let ids = SiteKeyIds::of(&Roster::of(dump.clone())?);

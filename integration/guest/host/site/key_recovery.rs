@@ -23,6 +23,8 @@ fn site_from_one_drive_serves_its_disks_knows_its_targets_and_takes_its_old_host
     assert!(String::from_utf8_lossy(&asked.stdout).contains("this host needs the file with the wrapping key"));
     // The first file that the user has found is the wrong one.
     site.run(D, "sealblk key generate | sealblk key load - && sealblk key load /root/first.key");
+    assert!(site.fail(D, "sealblk site recover 10.0.0.4 --yes").contains("Name the LATER of the two files"));
+    site.run(D, "sealblk key load /root/first.key --replace");
     site.run(D, "sealblk site recover 10.0.0.4 --yes");
     site.assert_has_data(D, "own");
     site.assert_has_data(D, "other");
@@ -54,6 +56,36 @@ fn site_from_one_drive_serves_its_disks_knows_its_targets_and_takes_its_old_host
     site.await_well(&[D, B, C]);
     site.run(C, "test ! -e /etc/sealblk/wrapping-key.yaml");
     assert!(site.run(D, "sealblk key rotate").contains("Destroy"));
+}
+
+#[test]
+fn drive_that_has_missed_a_rotation_does_not_undo_it_and_a_replaced_host_is_not_forgotten() {
+    let mut site = Site::boot();
+    site.run(A, "sealblk site init node-a 10.0.0.1");
+    site.run(A, "sealblk site invite node-b 10.0.0.2 | ssh 10.0.0.2 sealblk site join");
+    site.add_disk(B, "vm");
+    site.run(A, "sealblk key save - | ssh 10.0.0.4 'umask 077 && cat >/root/first.key'");
+    site.await_in_dump(A, &["site/messenger-", "site/saved-", "\\\"vm\\\""]);
+    site.run(A, "tar -cS /var/lib/sealblk | ssh 10.0.0.4 tar -xC /");
+    for host in [A, B] {
+        site.hosts[host].cut_power();
+    }
+    site.run(C, "sealblk key save - | ssh 10.0.0.4 'umask 077 && cat >/root/later.key'");
+    site.run(C, "rm /etc/sealblk/wrapping-key.yaml && sed -i /^wrapping-key/d /etc/sealblk/defaults.yaml");
+
+    site.run(D, "sealblk key load /root/later.key && sealblk key load /root/first.key");
+    assert!(site.fail(D, "sealblk site recover 10.0.0.4 --yes").contains("Name the LATER of the two files"));
+    site.run(D, "sealblk key load /root/later.key --replace && sealblk site recover 10.0.0.4 --yes");
+    site.assert_has_data(D, "vm");
+    site.run(D, "sealblk site invite node-b 10.0.0.3 | ssh 10.0.0.3 sealblk site join");
+    let said = site.run(D, "sealblk key rotate");
+    assert!(said.contains("drive of the earlier host of node-b") && !said.contains("Destroy"), "{said}");
+    site.run(D, "[ $(head -qn 1 /root/later.key /etc/sealblk/wrapping-key.yaml | uniq | wc -l) = 1 ]");
+
+    site.hosts[B].0.boot_again_in_any_state();
+    site.connect(B);
+    site.remedy(B, "sealblk site invite");
+    assert!(site.run(D, "sealblk key rotate --forget-node node-b").contains("Destroy"));
 }
 
 #[test]

@@ -72,6 +72,14 @@ fn drives_of_locked_hosts_have_no_key_and_the_hosts_unlock_at_boot() {
 fn seals_follow_the_new_keys_of_their_servers(site: &Site) {
     let vault = "HOME=/root VAULT_ADDR=http://10.0.0.4:8200 VAULT_TOKEN=root vault write";
     site.run(D, &format!("{vault} -force transit/keys/sealblk/rotate"));
+    let allow = |verbs: &str| {
+        let policy = format!("printf 'path \"transit/%s/sealblk\" {{ capabilities = [\"update\"] }}\\n' {verbs}");
+        site.run(D, &format!("{policy} | {} policy write sealblk -", vault.trim_end_matches(" write")));
+    };
+    allow("decrypt");
+    site.run(C, "systemctl restart sealblk-unlock");
+    patiently("warning", || site.status(C)["remarks"].to_string().contains("keep the old key there"));
+    allow("encrypt decrypt");
     site.run(D, "/usr/libexec/tangd-rotate-keys -d /var/lib/tang && chown -R _tang: /var/lib/tang");
     for host in [B, C] {
         let read_seal = || site.hosts[host].run("cat /etc/sealblk/sealed-host-key.json");

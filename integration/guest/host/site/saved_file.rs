@@ -86,6 +86,9 @@ fn typed_key_restores_all_disks_on_a_new_host(site: &Site) {
     site.run(B, "sealblk backup restore vm /backups --wrapping-key /srv/first.key --dir /srv/look");
     site.run(B, "sealblk disk export /srv/look /srv/look.raw --key file:/srv/first.key");
     site.run(B, "timeout 2 sealblk serve /srv/look --socket /run/look --key file:/srv/first.key; [ $? = 124 ]");
+    site.run(B, "mkdir /srv/again && sealblk backup create /srv/look /srv/again --key file:/srv/first.key");
+    site.run(B, "sealblk backup restore look /srv/again --key file:/srv/first.key --dir /srv/second-look");
+    site.run(B, "sealblk disk export /srv/second-look - --key file:/srv/first.key | cmp - /srv/look.raw");
 
     assert!(site.fail(B, &format!("echo {} | sealblk key load -", &typed[..64])).contains("mistyped or cut short"));
     site.run(B, &format!("echo {typed} | sealblk key load - && sealblk disk export /srv/look - >/dev/null"));
@@ -94,17 +97,27 @@ fn typed_key_restores_all_disks_on_a_new_host(site: &Site) {
     site.assert_has_data(B, "vm");
     site.assert_has_data(B, "removed");
     assert!(site.run(B, "sealblk backup restore --all /backups").contains("left out vm: this host has that disk"));
+
+    site.run(B, "sealblk disk add twin --size 4M && sealblk backup create twin /backups");
+    site.run(A, "sealblk disk add twin --size 4M && mkdir /second && sealblk backup create twin /second");
+    site.run(A, "sleep 1 && sealblk backup create twin /second && sealblk disk remove twin --erase --yes");
+    site.run(A, "scp -qr /second/*-*-* 10.0.0.2:/backups/");
+    assert!(
+        site.fail(B, "sealblk backup restore --all /backups").contains("may be of another disk with the same name")
+    );
 }
 
 fn earlier_file_opens_old_things_and_replaces_nothing(site: &Site) {
     site.run(A, "sealblk backup restore vm /backups --dir /srv/restored");
+    site.run(A, "sealblk backup restore vm /backups --wrapping-key /root/first.key --dir /srv/by-file");
     assert!(site.run(A, "cp -r /backups /copy && sealblk key rotate /root/second.key --yes").contains("Destroy"));
-    site.run(A, "sealblk disk export /srv/restored - >/dev/null");
+    site.run(A, "sealblk disk export /srv/restored - >/dev/null && sealblk disk export /srv/by-file - >/dev/null");
     let restore = "sealblk backup restore vm /copy --name old";
     site.fail(A, restore);
     assert!(site.fail(A, "sealblk key load /root/first.key --replace").contains("has had the key"));
     site.run(A, &format!("sealblk key load /root/first.key && {restore} && sealblk key wrap"));
     site.assert_has_data(A, "old");
+    site.run(A, "sealblk backup verify /copy --disk vm --wrapping-key /root/second.key");
     site.run(A, "sealblk backup verify /backups --disk vm --wrapping-key /root/second.key");
     site.fail(A, "sealblk backup verify /backups --disk vm --wrapping-key /root/first.key");
     assert!(site.fail(A, "sealblk disk remove old --erase --yes").contains("disk vm has the same key"));

@@ -314,6 +314,10 @@ problems! {
     PlainKeys => Warning,
         "the keys there are unencrypted, so a thief of their drive can read the disks",
         "see `sealblk key lock --help`, or encrypt that drive with LUKS";
+    /// The seal opens, and could not be renewed.
+    SealNotRenewed { reason: String } => Warning,
+        "their seal does not follow a new key of its server, so keep the old key there: {reason}",
+        "systemctl restart sealblk-unlock    # tries again";
     /// A locked host has a plain key that sealblk does not manage.
     StrayKey { file: String, dir: String } => Warning,
         "has an unencrypted key, although this host is locked",

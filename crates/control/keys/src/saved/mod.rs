@@ -104,10 +104,10 @@ fn keys_of_manifests(letters: &Letters) -> Vec<XtsKey> {
     keys
 }
 
-/// Whether some lines of text would pass for a raw key by their length.
+/// Whether some words would pass for a raw key by their length.
 fn is_text_of_raw_length(content: &[u8]) -> bool {
     let is_text = content.iter().all(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace());
-    content.len() == KEY_BYTES && is_text && content.trim_ascii_end().contains(&b'\n')
+    content.len() == KEY_BYTES && is_text && content.trim_ascii_end().iter().any(u8::is_ascii_whitespace)
 }
 
 /// The first line of the key file of a host's disk.

@@ -42,7 +42,8 @@ pub(super) fn of(key: &XtsKey) -> Zeroizing<String> {
 /// The keys of all short forms in a text whose checksums fit.
 pub(super) fn find_all(letters: &Letters) -> Vec<XtsKey> {
     let mut keys = Vec::new();
-    for rest in letters.after(BEGINNING) {
+    // A person may take the separator for a letter.
+    for rest in letters.after(PREFIX.as_str()).filter_map(|rest| rest.strip_prefix(['1', 'l', 'L', 'i', 'I'])) {
         keys.extend(decode(rest, HALF_BYTES).or_else(|| decode(rest, KEY_BYTES)));
     }
     keys

@@ -101,6 +101,8 @@ fn raw_key_is_taken_and_that_of_a_disk_or_one_of_two_is_not() {
     let key = new_volume_key().unwrap();
     assert_eq!(id_in(key.bytes()).unwrap(), KeyId::of(&key));
     assert!(id_in(format!("{:064x}", 7).as_bytes()).is_ok());
+    assert!(id_in(format!("Dear Ann, {:054x}", 7).as_bytes()).is_err());
+    assert_eq!(id_in(short_form::of(&key).replacen('1', "l", 1).as_bytes()).unwrap(), KeyId::of(&key));
     assert!(matches!(id_in(disk_key_manifest(&key).unwrap().as_bytes()), Err(KeyError::OfDisk { .. })));
     let both = format!("{}{}", *for_host(&key).unwrap(), *short_form::of(&new_wrapping_key().unwrap()));
     assert!(matches!(id_in(both.as_bytes()), Err(KeyError::SeveralKeys { found: 2, .. })));

@@ -30,7 +30,7 @@ mod state;
 
 use std::fmt;
 use std::os::fd::BorrowedFd;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use uuid::Uuid;
@@ -74,6 +74,8 @@ pub struct Handle {
     kind: OnceLock<Kind>,
     /// The key, once it is loaded. A pipe delivers it only once.
     key: OnceLock<Option<XtsKey>>,
+    /// The wrapping key that a user has given in the place of the key.
+    given_wrapping_key: OnceLock<XtsKey>,
 }
 
 /// Where a volume is stored.
@@ -149,6 +151,7 @@ impl Handle {
             trusts_copy_for_cipher: false,
             kind: OnceLock::new(),
             key: OnceLock::new(),
+            given_wrapping_key: OnceLock::new(),
         }
     }
 
@@ -249,10 +252,23 @@ impl Handle {
                 }
             }
             Kind::Folder(dir) | Kind::OneCopy(dir) => {
-                self.options.load_key(stop)?.map(|given| wrapped_keys::folder::open_with(given, dir))
+                self.options.load_key(stop)?.map(|given| self.key_of_folder(given, dir))
             }
         };
         Ok(self.key.get_or_init(|| key).as_ref())
+    }
+
+    fn key_of_folder(&self, given: XtsKey, dir: &Path) -> XtsKey {
+        let opened = wrapped_keys::folder::open_with(given, dir);
+        if let Some(wrapping_key) = opened.wrapping_key {
+            self.given_wrapping_key.get_or_init(|| wrapping_key);
+        }
+        opened.key
+    }
+
+    /// The wrapping key that a user has given in the place of the volume's key, once that key is loaded.
+    pub fn given_wrapping_key(&self) -> Option<&XtsKey> {
+        self.given_wrapping_key.get()
     }
 
     /// Opens a snapshot for reading. This claims nothing, so a virtual machine may use the volume meanwhile.

@@ -47,10 +47,19 @@ impl StoredKey {
 /// Loads the wrapping keys, if the backups of a volume are to have its key.
 pub fn ring_for(volume: &Handle) -> Result<Option<KeyRing>, ManagerError> {
     let options = volume.options()?;
+    let given = volume.given_wrapping_key();
+    if given.is_some() && !are_keys_allowed(options)? {
+        return Err(ManagerError::usage(
+            "the defaults have `backup-keys: off`, and the saved file alone will NOT open it. `sealblk disk attach` writes a key file",
+        ));
+    }
     if is_in_cluster(options) || !are_keys_allowed(options)? || is_kept_elsewhere(volume)? {
         return Ok(None);
     }
-    ring_of(options)
+    match (ring_of(options)?, given) {
+        (None, Some(given)) => Ok(Some(KeyRing::of_key(given.try_clone()?))),
+        (own, _) => Ok(own),
+    }
 }
 
 /// Whether the host's defaults let targets have wrapped keys.

@@ -3,7 +3,7 @@
 use std::fs::{OpenOptions, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::{Unwrapped, is_in_cluster, opening_ring_of, ring_of};
 use crate::durable::{move_durably, remove_durably, shred, sync_folder_of};
@@ -24,12 +24,19 @@ pub fn load(options: &VolumeOptions, dir: &Path) -> Result<Option<XtsKey>, Manag
     Ok(get(&ring, dir)?.map(|found| found.key))
 }
 
-/// The key of a folder, if a user has given the wrapping key that opens its record. Otherwise the given key.
-pub fn open_with(given: XtsKey, dir: &Path) -> XtsKey {
-    let ring = KeyRing { file: PathBuf::new(), present: given, earlier: Vec::new() };
+/// The key of a folder, from a key that a user has given.
+pub struct GivenKey {
+    pub key: XtsKey,
+    /// The given key, if that is the wrapping key which opens the folder's record.
+    pub wrapping_key: Option<XtsKey>,
+}
+
+/// Takes a given key for the wrapping key of a folder's record, or else for the folder's own key.
+pub fn open_with(given: XtsKey, dir: &Path) -> GivenKey {
+    let ring = KeyRing::of_key(given);
     match get(&ring, dir) {
-        Ok(Some(found)) => found.key,
-        Ok(None) | Err(_) => ring.present,
+        Ok(Some(found)) => GivenKey { key: found.key, wrapping_key: Some(ring.present) },
+        Ok(None) | Err(_) => GivenKey { key: ring.present, wrapping_key: None },
     }
 }
 

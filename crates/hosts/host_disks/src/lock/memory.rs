@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::key_files::{KeyFile, Ownership};
 use crate::error::not_changed;
-use crate::files::{is_taken, shred_file};
+use crate::files::{is_taken, remove_file, shred_file};
 use crate::{DiskError, Host, Root, Service};
 use block_io::replace::{Draft, OWNER_ONLY};
 use crypto::xts::XtsKey;
@@ -97,6 +97,16 @@ impl Memory {
         let _ = fs::remove_file(self.dir.join(FAILURE));
     }
 
+    /// Why the seal was not renewed at the last attempt. `None` if it was, or had no need.
+    pub fn renewal_failure(&self) -> Option<String> {
+        fs::read_to_string(self.dir.join(RENEWAL_FAILURE)).ok()
+    }
+
+    pub fn note_renewal(&self, failure: Option<&DiskError>) -> Result<(), DiskError> {
+        let file = self.dir.join(RENEWAL_FAILURE);
+        failure.map_or_else(|| remove_file(&file), |failure| self.write(&file, failure.to_string().as_bytes(), None))
+    }
+
     /// Replaces a file at one instant. Without an `ownership`, only root can read it.
     fn write(&self, file: &Path, content: &[u8], ownership: Option<Ownership>) -> Result<(), DiskError> {
         let name = file.file_name().unwrap_or_default().to_string_lossy();
@@ -114,3 +124,4 @@ impl Memory {
 
 const MOUNT_UNIT: &str = "run-sealblk.unlocked.mount";
 const FAILURE: &str = "failure";
+const RENEWAL_FAILURE: &str = "renewal-failure";

@@ -92,16 +92,18 @@ pub enum LockState {
     /// The host key is not open. `failure` is the result of the last attempt.
     Shut { failure: Option<String> },
     /// The host key is open. With a `failure`, the seal would not open at the next boot.
-    Open { failure: Option<String>, opens_at_boot: bool },
+    Open { failure: Option<String>, renewal_failure: Option<String>, opens_at_boot: bool },
 }
 
 /// Looks at the lock of a host, as root.
 pub fn state(root: &Root) -> LockState {
     let memory = Memory::of(root);
     match Seal::read(root) {
-        Ok(Some(seal)) if memory.has(seal.host_key) => {
-            LockState::Open { failure: memory.failure(), opens_at_boot: is_taken(&root.at_boot(UNLOCKING_SERVICE)) }
-        }
+        Ok(Some(seal)) if memory.has(seal.host_key) => LockState::Open {
+            failure: memory.failure(),
+            renewal_failure: memory.renewal_failure(),
+            opens_at_boot: is_taken(&root.at_boot(UNLOCKING_SERVICE)),
+        },
         Ok(Some(_)) => LockState::Shut { failure: memory.failure() },
         Ok(None) if !key_files::has_locked(root) => LockState::Plain,
         Ok(None) | Err(_) => LockState::SealLost,

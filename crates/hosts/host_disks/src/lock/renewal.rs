@@ -16,8 +16,14 @@ use super::sealer::{command, run};
 use super::{LockError, SealError, Sealer};
 use crate::{DiskError, Host};
 
-/// Replaces the seal, if its sealer may have a new key. The caller has just opened that seal.
+/// Replaces the seal, if its sealer may have a new key. The caller has just opened that seal. The result is noted for the status.
 pub fn renew_seal(host: &Host) -> Result<(), DiskError> {
+    let renewed = renew(host);
+    Memory::of(&host.root).note_renewal(renewed.as_ref().err())?;
+    renewed
+}
+
+fn renew(host: &Host) -> Result<(), DiskError> {
     let old = Seal::read(&host.root)?.ok_or(LockError::NotLocked)?;
     let memory = Memory::of(&host.root);
     let host_key = memory.get(old.host_key).ok_or(LockError::Shut)?;

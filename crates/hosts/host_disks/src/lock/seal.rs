@@ -40,6 +40,17 @@ impl Seal {
 
     /// Seals a host key, and sees that the seal opens. `scratch` is a directory in memory for the sealer.
     pub fn create(host_key: &XtsKey, sealer: Sealer, pcrs: Pcrs, scratch: &Path) -> Result<Seal, LockError> {
+        let is_unbound = matches!(sealer, Sealer::Tpm { .. }) && pcrs == Pcrs::default();
+        match Seal::create_bound(host_key, sealer.clone(), pcrs.clone(), scratch) {
+            // systemd 252 makes a seal without a register, and then refuses to open it.
+            Err(LockError::NotReopened { .. }) if is_unbound => {
+                Ok(Seal { pcrs: Some(pcrs), ..Seal::create_bound(host_key, sealer, Pcrs::unused(), scratch)? })
+            }
+            created => created,
+        }
+    }
+
+    fn create_bound(host_key: &XtsKey, sealer: Sealer, pcrs: Pcrs, scratch: &Path) -> Result<Seal, LockError> {
         let sealed = match sealer.seal(host_key, &pcrs, scratch) {
             Ok(sealed) => STANDARD.encode(sealed),
             Err(source) => return Err(LockError::NotSealed { sealer, source }),

@@ -208,6 +208,13 @@ impl fmt::Display for Said {
     }
 }
 
+impl Pcrs {
+    /// The register for debugging, which is zero after each start, and which no firmware or boot loader extends.
+    pub(super) fn unused() -> Pcrs {
+        Pcrs(BTreeSet::from([16]))
+    }
+}
+
 impl FromStr for Pcrs {
     type Err = NoPcrs;
 

@@ -9,6 +9,7 @@ mod fake_systemd;
 pub mod kill;
 mod lock;
 mod lost;
+mod old_keys;
 mod rekey;
 mod rekey_in_use;
 mod released;

@@ -155,4 +155,4 @@ fn record(world: &World) -> String {
 
 const RECORD: &str = "etc/sealblk/unfinished/a.json";
 /// The last point before the commit. A search for it would take seconds with copies.
-const POINTS_BEFORE_COMMIT: usize = 11;
+const POINTS_BEFORE_COMMIT: usize = 12;

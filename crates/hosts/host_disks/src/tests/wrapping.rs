@@ -77,7 +77,7 @@ impl World {
     }
 
     /// The fingerprints of the keys that a ring finds in the target.
-    fn keys_in_target(&self, ring: &KeyRing) -> Vec<[u8; 32]> {
+    pub(super) fn keys_in_target(&self, ring: &KeyRing) -> Vec<[u8; 32]> {
         let target = self.target();
         let archives = Archive::all(&target).unwrap();
         archives.into_iter().filter_map(|one| archive::get(ring, one).unwrap()).map(|key| fingerprint(&key)).collect()
@@ -141,6 +141,26 @@ fn target_is_reported_as_open_only_if_all_its_backups_have_their_keys() {
     assert_eq!(wrapped.unopened.len(), 1);
     fs::rename(world.path("elsewhere"), world.key_file("a")).unwrap();
     assert_eq!(wrapping::wrap_all(&world.host).unwrap().targets.len(), 1);
+}
+
+#[test]
+fn other_hosts_learn_of_backups_that_need_another_file_until_that_is_loaded() {
+    let world = alone().with_backup();
+    let first = world.ring();
+    let needs_other_files = || Ledger::of(&world.host.root).read().unwrap().needs_other_files;
+    world.remove("a").unwrap();
+    fs::rename(world.path("backups"), world.path("unplugged")).unwrap();
+    Ledger::of(&world.host.root).forget(world.path("backups").to_str().unwrap(), first.id()).unwrap();
+    world.rotate().unwrap();
+    assert!(!needs_other_files());
+
+    fs::rename(world.path("unplugged"), world.path("backups")).unwrap();
+    Ledger::of(&world.host.root).add(&world.target()).unwrap();
+    wrapping::wrap_all(&world.host).unwrap();
+    assert!(needs_other_files());
+    wrapping::keep_loaded(&world.host, &first.present).unwrap();
+    wrapping::wrap_all(&world.host).unwrap();
+    assert!(!needs_other_files());
 }
 
 #[test]
@@ -297,7 +317,8 @@ fn killed_erasure_is_finished_by_the_same_command_and_leaves_no_key() {
             if world.host.root.disk_file(&name("a")).exists() {
                 erase(world).unwrap();
             }
-            assert!(wrapping::wrap_all(&world.host).unwrap().unopened.is_empty());
+            let wrapped = wrapping::wrap_all(&world.host).unwrap();
+            assert!(wrapped.unopened.is_empty() && wrapped.left_out.contains("a"));
             assert!(world.keys_in_target(&world.ring()).is_empty());
             assert_eq!(fs::read_dir(world.host.root.keys()).unwrap().count(), 0);
         });

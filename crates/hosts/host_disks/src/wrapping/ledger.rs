@@ -31,6 +31,9 @@ pub struct Entries {
     /// The key under which this host's volumes were all wrapped.
     pub volumes_wrapped_with: Option<KeyId>,
     pub targets: Vec<TargetEntry>,
+    /// True if some of this host's backups or volumes need the file of a wrapping key that the host does not have.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub needs_other_files: bool,
     /// The key to which a command of this host rotates, until that command has reported its end.
     pub rotation: Option<KeyId>,
     /// When each key was last written to a user's file, or read from one, in seconds since 1970.
@@ -194,6 +197,7 @@ impl Ledger {
         self.change(|entries| {
             entries.replaced.extend(replaced);
             entries.volumes_wrapped_with = None;
+            entries.needs_other_files = false;
             entries.targets.iter_mut().for_each(|entry| entry.wrapped_with = None);
         })
     }

@@ -8,6 +8,7 @@
 //! | this one | the files of the wrapping key |
 //! | [`ledger`] | the targets in which this host has stored keys, and how far a rotation has come |
 //! | [`site_targets`], `on_drive` | the lists of targets that outlast a host |
+//! | `targets` | opens all targets of the host and its site |
 //! | [`requests`] | wraps or withdraws a key that a user keeps elsewhere |
 //! | `wrap` | brings the wrapped keys in all places up to date |
 //! | `evidence`, `unopened` | tries the wrapped keys in targets, and keeps the results for the status |
@@ -17,6 +18,7 @@ pub mod ledger;
 mod on_drive;
 pub mod requests;
 pub mod site_targets;
+pub(crate) mod targets;
 mod unopened;
 mod wrap;
 
@@ -108,6 +110,19 @@ pub fn keep_loaded(host: &Host, key: &XtsKey) -> Result<(), DiskError> {
         return Ok(());
     }
     write_key(host, &ring::loaded_file(&ring.file, KeyId::of(key)), key)
+}
+
+/// Begins a rotation from the loaded keys to the present one.
+pub fn replace_loaded(host: &Host) -> Result<(), DiskError> {
+    let ring = required_ring(host)?;
+    for loaded in ring::loaded_files(&ring.file) {
+        let id = KeyId::of(&ring::load_key(&loaded)?);
+        if !ring.has(id) {
+            Ledger::of(&host.root).begin_rotation(Some(id))?;
+            link(&loaded, &ring::earlier_file(&ring.file, id))?;
+        }
+    }
+    Ok(())
 }
 
 /// Fails for the key of a disk or a volume on this host.

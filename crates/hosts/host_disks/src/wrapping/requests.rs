@@ -1,7 +1,8 @@
 //! Wraps the key of a disk that a user keeps outside `/etc/sealblk`, or takes its wrapped forms away again.
 
 use super::ledger::{KnownTarget, Ledger};
-use super::{WrappingError, evidence, required_ring, site_targets, with_own_defaults};
+use super::targets::Targets;
+use super::{WrappingError, evidence, required_ring, with_own_defaults};
 use crate::{DiskError, Host};
 use backup::{Archive, Target};
 use manager::{Handle, ManagerError, wrapped_keys};
@@ -54,30 +55,4 @@ fn withdraw_from(host: &Host, volume: &Handle, target: &Target) -> Result<(), Di
 pub(crate) fn withdraw_keys(host: &Host, target: &Target, archive: Archive<'_>) -> Result<(), DiskError> {
     archive.withdraw_keys().map_err(ManagerError::from)?;
     evidence::note_archive(host, target, archive.volume, evidence::ArchiveEvent::Deleted)
-}
-
-/// All targets of a host and its site.
-pub(crate) struct Targets {
-    pub reached: Vec<Target>,
-    /// The targets that only other hosts reach.
-    pub unreached: Vec<KnownTarget>,
-}
-
-impl Targets {
-    /// Opens the targets. Fails if one of this host's own is away.
-    pub fn open(host: &Host) -> Result<Targets, DiskError> {
-        let own = Ledger::of(&host.root).targets()?;
-        let mut targets = Targets { reached: Vec::new(), unreached: Vec::new() };
-        for known in &own {
-            let away = |source| WrappingError::TargetAway { place: known.place.clone(), source: Box::new(source) };
-            targets.reached.push(known.open().map_err(away)?);
-        }
-        for other in site_targets::of_other_hosts(host, &own)? {
-            match other.target.open() {
-                Ok(target) => targets.reached.push(target),
-                Err(_) => targets.unreached.push(other.target),
-            }
-        }
-        Ok(targets)
-    }
 }

@@ -24,12 +24,14 @@ use manager::{ManagerError, defaults};
 /// The outcome of [`wrap_all`].
 #[derive(Default)]
 pub struct Wrapped {
-    /// The targets in which the wrapping key opens the backups of all disks, but for those whose keys a user has withdrawn.
+    /// The targets in which the wrapping key opens the backups of all disks but those that are `left_out`.
     pub targets: BTreeSet<String>,
     /// The targets that could not be tried.
     pub away: BTreeSet<String>,
     /// The backups that the wrapping key does not open.
     pub unopened: Vec<UnopenedArchive>,
+    /// The names of the disks whose backups are meant to have no wrapped key, as it is erased, or kept elsewhere.
+    pub left_out: BTreeSet<String>,
     /// The folders whose wrapped keys a rotation could not open.
     pub unopened_folders: BTreeSet<String>,
     /// The names of this host's disks whose keys are kept elsewhere, or in a cluster.
@@ -37,6 +39,13 @@ pub struct Wrapped {
     /// True if the defaults keep the wrapped keys out of backups.
     pub are_backups_excluded: bool,
     pub failures: Vec<Failure>,
+}
+
+impl Wrapped {
+    /// Whether some backups or volumes need another file than that of the present wrapping key.
+    pub fn needs_other_files(&self) -> bool {
+        !self.unopened_folders.is_empty() || self.unopened.iter().any(|archive| !archive.needed.is_empty())
+    }
 }
 
 /// The backups of a volume that have no key under this host's wrapping key.
@@ -87,6 +96,7 @@ pub fn wrap_all(host: &Host) -> Result<Wrapped, DiskError> {
     pass.rewrap_volumes()?;
     pass.enter_scheduled_targets(&ledger)?;
     on_drive::update(host);
+    pass.note_other_files(&ledger)?;
     if pass.outcome.failures.len() == missing {
         ledger.change(|entries| entries.volumes_wrapped_with = Some(id))?;
     }
@@ -97,6 +107,7 @@ pub fn wrap_all(host: &Host) -> Result<Wrapped, DiskError> {
         if wrapped.is_err() {
             pass.outcome.away.insert(known.place.clone());
         }
+        pass.note_other_files(&ledger)?;
         match wrapped {
             Ok(()) => ledger.note_wrapped(&known, id)?,
             // A drive may be plugged in only now and then.
@@ -104,6 +115,9 @@ pub fn wrap_all(host: &Host) -> Result<Wrapped, DiskError> {
             Err(error) if !is_rotating => log::warn!("backup target {}: {error}", known.place),
             Err(error) => pass.note(format!("backup target {}", known.place), Err(error)),
         }
+    }
+    if pass.outcome.away.is_empty() && !pass.outcome.needs_other_files() {
+        ledger.change(|entries| entries.needs_other_files = false)?;
     }
     Ok(pass.outcome)
 }
@@ -127,6 +141,11 @@ struct Lacking<'a> {
 }
 
 impl Pass<'_> {
+    /// Lets the other hosts know of what needs another file, before they learn that this host has done its part.
+    fn note_other_files(&self, ledger: &Ledger) -> Result<(), DiskError> {
+        ledger.change(|entries| entries.needs_other_files |= self.outcome.needs_other_files())
+    }
+
     fn wrap_keys_of_disks(&mut self) {
         for disk in self.disks.clone().iter().filter(|disk| !disk.is_read_only && disk.object.is_none()) {
             crash::point();
@@ -245,20 +264,22 @@ impl Pass<'_> {
                     archive::put(&self.ring, archive, &key)?;
                     continue;
                 }
-                Ok(None) if archive.are_keys_withdrawn()? && !requested.contains(&archive.volume) => continue,
-                Ok(None) if self.kept_elsewhere.contains(&archive.volume) => continue,
+                Ok(None) if self.is_left_out(archive, &requested)? => {
+                    self.outcome.left_out.extend(archive.newest_usable_manifest()?.map(|newest| newest.disk.name));
+                    continue;
+                }
                 Ok(None) => None,
                 Err(
                     error @ (ManagerError::WrappedKey { .. } | ManagerError::Backup(BackupError::Unreadable { .. })),
                 ) => Some(error),
                 Err(error) => return Err(error),
             };
-            if let Some(newest) = archive.newest_usable_manifest()?
-                && newest.disk.pvc.is_none()
-            {
-                lacking.push(Lacking { archive, newest, obstacle });
-            } else if let Some(error) = obstacle {
-                return Err(error);
+            match (archive.newest_usable_manifest()?, obstacle) {
+                (Some(newest), obstacle) if newest.disk.pvc.is_none() => {
+                    lacking.push(Lacking { archive, newest, obstacle });
+                }
+                (_, Some(error)) => return Err(error),
+                (newest, None) => self.outcome.left_out.extend(newest.map(|newest| newest.disk.name)),
             }
         }
         if !lacking.is_empty() && !self.outcome.are_backups_excluded {
@@ -271,6 +292,12 @@ impl Pass<'_> {
             self.outcome.targets.insert(target.place().to_string());
         }
         lacking.into_iter().find_map(|one| one.obstacle).map_or(Ok(()), Err)
+    }
+
+    /// Whether a user wants no wrapped key in an archive. `requested` are the volumes for which a user has asked for one.
+    fn is_left_out(&self, archive: Archive<'_>, requested: &BTreeSet<Uuid>) -> Result<bool, BackupError> {
+        let is_withdrawn = archive.are_keys_withdrawn()? && !requested.contains(&archive.volume);
+        Ok(is_withdrawn || self.kept_elsewhere.contains(&archive.volume))
     }
 
     /// Stores the keys that this host has, and removes their archives from the list.

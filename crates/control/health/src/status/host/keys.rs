@@ -16,11 +16,11 @@ use crate::survey::Look;
 use crypto::derive::key_check;
 use crypto::xts::XtsKey;
 use host_disks::Root;
-use host_disks::erase::disk_of_old_key;
+use host_disks::old_keys;
 use host_disks::wrapping::ledger::Ledger;
 use keys::ring::{KeyRing, load_key};
 use manager::defaults;
-use manager::installed::{self, DiskFile};
+use manager::installed::DiskFile;
 use manager::settings::Settings;
 use manager::words::shell_word;
 use manager::wrapped_keys::{folder, load_ring};
@@ -107,12 +107,9 @@ impl<'a> Keys<'a> {
                 report.add(Problem::UnmovedKey { file }.of(WRAPPING_KEY));
             }
         }
-        for file in installed::all_files(&root.keys()).unwrap_or_default() {
-            let is_gone = |name: &str| !look.files.iter().any(|disk| disk.name == name);
-            if disk_of_old_key(&file).is_some_and(is_gone) {
-                let file = file.display().to_string();
-                report.add(Problem::OldKeyLeft { file: shell_word(&file) }.of(file));
-            }
+        for file in old_keys::files_of_none(root, &look.files) {
+            let file = file.display().to_string();
+            report.add(Problem::OldKeyLeft { file: shell_word(&file) }.of(file));
         }
         if self.site.is_some() {
             let copies = look.volumes.iter().filter(|copy| copy.is_copy && copy.is_encrypted);

@@ -27,11 +27,13 @@ pub fn judge(root: &Root, mut files: impl Iterator<Item = PathBuf>, report: &mut
             report.add(Problem::KeysShut { reason }.of(SUBJECT));
             return false;
         }
-        LockState::Open { failure, opens_at_boot } => {
+        LockState::Open { failure, renewal_failure, opens_at_boot } => {
             if let Some(reason) = failure {
                 report.add(Problem::SealFails { reason }.of(SUBJECT));
             } else if !opens_at_boot {
                 report.add(Problem::UnlockDisabled.of(SUBJECT));
+            } else if let Some(reason) = renewal_failure {
+                report.add(Problem::SealNotRenewed { reason }.of(SUBJECT));
             }
             judge_plain_keys_of_locked_host(root, report);
         }
