@@ -104,6 +104,10 @@ pub fn run(args: UpkeepArgs) -> Result<(), CliError> {
         policy: args.policy.policy(),
         follow_after: args.follow_after,
         port,
+        own_node: || {
+            let own = health::problem::remedies::own_node()?;
+            Some(model::NewMember { address: own.replica(), node: own.name, zone: None })
+        },
     };
     service_manager::tell("READY=1");
     helper::note_start();

@@ -140,7 +140,7 @@ pub(super) fn restore(
     })?;
     let mut options = args.volume.options();
     let mut own_key = if options.key.source.is_some() { options.load_key(None)? } else { None };
-    // The backup of a restored folder names the saved file as its key.
+    // A restored folder takes the saved file as its key, and so do its backups.
     let as_wrapping_key = own_key.take_if(|key| is_wrapping_key_of(found.archive, key)).map(KeyRing::of_key);
     let given = given.or(as_wrapping_key.as_ref());
     if as_wrapping_key.is_some() {
@@ -187,6 +187,7 @@ pub(super) fn restore(
         OnDamage::Fail => found.id.to_string(),
         OnDamage::Skip => format!("{} in part", found.id),
     };
+    let has_wrapped_key = wrapped_keys::archive::wrapping_keys(found.archive).is_ok_and(|ids| !ids.is_empty());
     let disk = RestoredDisk::prepare(&RestoreRequest {
         name: &name,
         backup: Some(&attempt),
@@ -195,6 +196,7 @@ pub(super) fn restore(
         class,
         options: &options,
         key: &key,
+        unwrapped_source: backup.manifest.disk.key.as_deref().filter(|_| !has_wrapped_key),
     })?;
     let mut id = None;
     let mut lost = LostRanges::default();
@@ -270,6 +272,9 @@ fn store_key(options: &VolumeOptions, given: Option<&KeyRing>, dir: &Path, key: 
             "It opens with that saved file: load the file with `sealblk key load`. `serve` and `disk export` also take it as \
              --key file:FILE, if `key save` has written it without a passphrase.\n",
         );
+    }
+    if given.is_some_and(|given| given.id() != ring.id()) {
+        output::show(&format!("It opens with this host's wrapping key {}, and needs no --key here.\n", ring.id()))?;
     }
     if let Err(error) = noted {
         log::warn!("no rotation reaches {}, which needs the wrapping key {}: {error}", dir.display(), ring.id());

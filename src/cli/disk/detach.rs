@@ -1,16 +1,17 @@
 //! `sealblk disk detach`: takes a replicated disk off this host, and keeps its volume.
 //!
-//! The user is asked only if `disk attach` would not bring all settings back.
+//! The user is asked only if `disk attach` would not bring all settings and keys back.
 
 use clap::Args;
 use uuid::Uuid;
 
 use super::host::{Terminal, host_of};
 use super::remove::summary;
-use crate::cli::confirm::confirm;
+use crate::cli::confirm::{check_can_ask, confirm};
 use crate::cli::{CliError, output, usage};
 use health::problem::remedies::own_node;
 use host_disks::detach::{self, DetachRequest, Detachment, Lost};
+use host_disks::remove::KeyFate;
 use host_disks::{Host, old_keys};
 use manager::ManagerError;
 use manager::site::detached::Detached;
@@ -26,7 +27,7 @@ pub struct DetachArgs {
     /// Keep the key files, even if the keys are kept wrapped
     #[arg(long)]
     keep_key: bool,
-    /// Do not ask before settings are deleted that `disk attach` would not write again
+    /// Do not ask before settings or earlier keys are deleted that `disk attach` would not write again
     #[arg(long)]
     yes: bool,
 }
@@ -35,18 +36,26 @@ const EXAMPLES: &str = "  \
   sealblk disk detach vm-7
   sealblk disk detach vm-7 --keep-key --yes";
 
+const OLD_KEYS: &str = "The saved file opens the earlier backups in the site's targets. Any that were made with `backup-keys: off`, \
+    or with a release before 0.9.0, need your own copy of the earlier key.\n";
+
 pub fn run(args: &DetachArgs) -> Result<(), CliError> {
     let host = host_of(&args.name);
-    let request = DetachRequest { name: args.name.clone(), keep_key: args.keep_key };
+    let may_lose_old_keys = check_can_ask(args.yes).is_ok();
+    let request = DetachRequest { name: args.name.clone(), keep_key: args.keep_key, may_lose_old_keys };
     let Detachment { removal, lost } = detach::plan(&host, &request)?;
     output::show(&summary(&removal))?;
     for file in old_keys::files_of(&host.root, &removal.disk) {
         let fate = if removal.spare_old_keys.contains(&file) {
-            "is deleted, as no backup in the site's targets needs that file"
+            "is deleted"
         } else {
             "stays: destroy it once no backup needs it"
         };
         output::show(&format!("old key   {} {fate}\n", file.display()))?;
+    }
+    if !removal.spare_old_keys.is_empty() || matches!(removal.key, KeyFate::Outdated(_)) {
+        output::show(OLD_KEYS)?;
+        confirm(args.yes, "With --keep-key, the earlier keys stay. Go on?")?;
     }
     if !lost.is_empty() {
         let lost: Vec<String> = lost.iter().map(describe).collect();

@@ -106,6 +106,11 @@ fn describe(name: &DiskName, summary: &Summary) -> String {
         text +=
             "           ONLY that file opens the disk while the data is copied: run `sealblk key save FILE` first\n";
     }
+    if summary.was_key_elsewhere {
+        text += &format!(
+            "           it is ON THIS HOST. To keep it off: move the file, set `key` in the settings, and run `sealblk key unwrap {name}`\n"
+        );
+    }
     text += &format!("old key    stays, as {}\n", summary.keys.old);
     for other in &summary.disks_with_old_key {
         text += &format!("           disk {other} has the old key, too, and keeps it\n");

@@ -78,7 +78,15 @@ impl Remains {
     fn of(host: &Host, removal: &Removal<'_>) -> Remains {
         let mut remains = Remains::default();
         match &removal.erasure {
-            Some(erasure) => remains.add_erasure(erasure),
+            Some(erasure) => {
+                remains.add_erasure(erasure);
+                if removal.disk.is_replicated() {
+                    remains.add(
+                        "hosts",
+                        "each other host that has the disk attached KEEPS the key: run this command there",
+                    );
+                }
+            }
             None if removal.volume == VolumeFate::Deleted => remains.add_untouched(host, &removal.disk),
             None => {}
         }
@@ -109,10 +117,7 @@ impl Remains {
             self.add_readable("old key", &format!("{} STAYS, as it may be of another disk", file.display()));
         }
         if erasure.has_unknown_past {
-            self.add_readable(
-                "backups",
-                "from before a rekey STAY, if there are any: this host does not know their volumes",
-            );
+            self.add_readable("backups", "from before a rekey may STAY: this host does not know all earlier volumes");
         }
         for found in &erasure.erased {
             self.add("backups", &format!("of volume {} in {} lose their wrapped key", found.volume, found.place));
@@ -120,7 +125,7 @@ impl Remains {
         for FoundBackups { volume, place, .. } in &erasure.related {
             self.add_readable(
                 "backups",
-                &format!("of volume {volume} in {place} STAY, and have the disk's key or its name"),
+                &format!("of volume {volume} in {place} STAY, and have the disk's key, name or serial number"),
             );
         }
         for target in erasure.unreached() {
@@ -203,6 +208,9 @@ fn consequence(removal: &Removal<'_>, remains: &Remains) -> &'static str {
     }
     match removal.key {
         _ if remains.is_readable => "All its data will be lost, but for the backups that stay.",
+        KeyFate::Deleted(_) if removal.erasure.is_some() && removal.disk.is_replicated() => {
+            "All its data will be lost, also in all known backups once you have removed the disk on each host that has it attached."
+        }
         KeyFate::Deleted(_) if removal.erasure.is_some() => "All its data will be lost, also in all known backups.",
         KeyFate::Deleted(_) => "All its data will be lost, also in backups.",
         KeyFate::OnlyWrapped(_) | KeyFate::Outdated(_) | KeyFate::Stays(_) => "All its data will be lost.",

@@ -20,6 +20,12 @@ impl RestoredDisk {
     /// Checks all that would keep the service from starting after a long restore.
     pub fn prepare(request: &RestoreRequest<'_>) -> Result<RestoredDisk, CliError> {
         let restoration = Restoration::prepare(&this_host(), request)?;
+        let usual = this_host().root.key_file(request.name).display().to_string();
+        if request.options.key.source.is_some() && restoration.key_source().ends_with(&usual) {
+            log::info!(
+                "this host keeps the key in {usual}, and the host's saved file will open the disk and its backups"
+            );
+        }
         Ok(RestoredDisk { name: request.name.clone(), restoration })
     }
 

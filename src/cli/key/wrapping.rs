@@ -11,6 +11,7 @@ use crate::cli::{CliError, one_line, output, usage};
 use admin::snapshots::now_s;
 use backup::{Target, TargetPlace};
 use host_disks::wrapping::ledger::Ledger;
+use host_disks::wrapping::requests::Withdrawn;
 use host_disks::wrapping::{self, Wrapped, requests};
 use host_disks::{Host, key_place};
 use model::DiskName;
@@ -141,13 +142,16 @@ pub(super) fn enter_targets(host: &Host, places: &[TargetPlace]) -> Result<Vec<T
 }
 
 pub fn unwrap(args: &UnwrapArgs) -> Result<(), CliError> {
-    let unreached = requests::withdraw(&this_host(), &args.disk)?;
+    let Withdrawn { unreached, same_key } = requests::withdraw(&this_host(), &args.disk)?;
     let mut text =
         format!("disk {} and its backups have no wrapped key any more, so keep its key file safe\n", args.disk);
     for target in unreached {
         text +=
             &one_line(&format!("Not reached: {}, a target of another host, which may still have one.", target.place));
         text.push('\n');
+    }
+    for disk in same_key {
+        text += &format!("Disk {disk} has the same key, and may still have it wrapped.\n");
     }
     text += "Free blocks, etcd's log and copies of a target may keep it. `sealblk key rotate NEW-FILE` makes those useless.\n";
     output::show(&text)

@@ -39,7 +39,7 @@ pub(crate) fn follow(host: &Host, name: &DiskName, disk: &DiskFile) -> Result<()
     let mut key_file = host.root.key_file(name);
     if !is_key_in_file(&wrapped.key, &key_file) {
         let files = KeyFiles::plan(name, key_file, disk, &others, id, host.volume_of(disk)?.id()?);
-        files.write(&host.root, disk, &wrapped.key)?;
+        files.take(&host.root, disk, &wrapped.key)?;
         files.swap()?;
         key_file = files.new;
     }

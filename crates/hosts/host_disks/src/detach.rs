@@ -1,7 +1,7 @@
 //! Detaches a disk: takes a replicated disk off this host, and keeps its volume.
 //!
 //! This is a [removal](crate::remove) that keeps the volume, with one difference. The key file goes, too, if the same
-//! key is kept wrapped beside the view. So do the disk's earlier keys, if all backups that need them have them wrapped.
+//! key is kept wrapped beside the view. So do the disk's earlier keys, if the user agrees, and all known backups have them wrapped.
 
 use std::path::PathBuf;
 
@@ -23,6 +23,8 @@ pub struct DetachRequest {
     pub name: DiskName,
     /// True if the key file stays, even if the key is kept wrapped.
     pub keep_key: bool,
+    /// True if the user is asked, or has confirmed all. A backup that the site does not know may need an earlier key.
+    pub may_lose_old_keys: bool,
 }
 
 /// A disk that is to be detached.
@@ -61,7 +63,7 @@ pub fn plan<'a>(host: &'a Host, request: &DetachRequest) -> Result<Detachment<'a
     let lost = lost_settings(host, name, &disk, wrapped.as_ref());
     let mut removal = Removal::keeping_volume(host, name, disk, lock).with_key(key);
     removal.check_unused()?;
-    if !request.keep_key {
+    if request.may_lose_old_keys && !request.keep_key {
         removal.spare_old_keys = select_spare(host, &removal.disk, &old_keys::files_of(&host.root, &removal.disk));
     }
     Ok(Detachment { removal, lost })
@@ -105,7 +107,8 @@ fn plan_key(
     }
     let is_wrapped = wrapped.is_some_and(|wrapped| is_key_in_file(&wrapped.key, &file));
     let is_spare = || !select_spare(host, disk, std::slice::from_ref(&file)).is_empty();
-    if !is_wrapped && !(has_successor(host, &request.name, disk) && is_spare()) {
+    let may_go = is_wrapped || request.may_lose_old_keys && has_successor(host, &request.name, disk) && is_spare();
+    if !may_go {
         return Ok(KeyFate::Stays(KeyKept::OnlyCopy(file)));
     }
     match fate_of_key(host, &request.name, disk, &host.other_disks(disk)?) {

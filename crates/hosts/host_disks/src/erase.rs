@@ -8,7 +8,8 @@ use uuid::Uuid;
 
 use crate::files::{fingerprint, is_taken, key_in, shred_file};
 use crate::old_keys::{self, is_old_key_of, predecessors};
-use crate::wrapping::ledger::{KnownTarget, Ledger};
+use crate::rekey::default_serial;
+use crate::wrapping::ledger::{KnownTarget, Ledger, Predecessor};
 use crate::wrapping::requests::withdraw_keys;
 use crate::wrapping::targets::Targets;
 use crate::wrapping::with_own_defaults;
@@ -18,7 +19,7 @@ use crypto::xts::XtsKey;
 use keys::ring::KeyId;
 use manager::installed::{self, DiskFile};
 use manager::wrapped_keys::{WrappedKeys, archive};
-use manager::{ManagerError, wrapped_keys};
+use manager::{ManagerError, settings, wrapped_keys};
 
 /// What an erasure deletes, and what it leaves.
 pub struct Erasure {
@@ -65,6 +66,8 @@ struct Identity<'a> {
     /// The present volume first, unless an interrupted command has deleted its folder, and then those before each rekey.
     volumes: Vec<Uuid>,
     keys: Vec<XtsKey>,
+    /// The keys before each rekey, also those whose files are gone.
+    earlier_ids: Vec<KeyId>,
 }
 
 impl Erasure {
@@ -80,17 +83,19 @@ impl Erasure {
             return Err(EraseRefusal::NoVolume.into());
         }
         // A rekey leaves the setting `serial`. A restored disk lacks it, and has only the key of its original.
-        let was_rekeyed = disk.settings.contains_key("serial");
-        let earlier = if was_rekeyed { predecessors(&entries, key_id) } else { Vec::new() };
-        let is_of_earlier = |file: &PathBuf| earlier.iter().any(|&volume| is_old_key_of(file, volume));
+        let serial = settings::value(&disk.settings, "serial");
+        let earlier = if serial.is_some() { predecessors(&entries, key_id) } else { Vec::new() };
+        let is_of_earlier = |file: &PathBuf| earlier.iter().any(|one| is_old_key_of(file, one.volume));
         let mut old_keys = installed::all_files(&host.root.keys())?;
         old_keys.retain(is_of_earlier);
         let mut other_old_keys = old_keys::files_of(&host.root, disk);
         other_old_keys.retain(|file| !is_of_earlier(file));
-        let has_unknown_past = was_rekeyed && earlier.is_empty();
+        let has_unknown_past = serial.is_some_and(|serial| !is_whole_past(&earlier, serial));
 
         let keys = old_keys.iter().filter_map(|file| key_in(file)).chain(key).collect();
-        let identity = Identity { disk, volumes: volume.into_iter().chain(earlier).collect(), keys };
+        let volumes = volume.into_iter().chain(earlier.iter().map(|one| one.volume)).collect();
+        let identity =
+            Identity { disk, volumes, keys, earlier_ids: earlier.iter().filter_map(|one| one.key).collect() };
         if let Some(other) = identity.other_user(host, others)? {
             return Err(EraseRefusal::SharedKey(other).into());
         }
@@ -115,11 +120,13 @@ impl Erasure {
             let newest = archive.newest_usable_manifest()?;
             let has_key = newest.as_ref().is_some_and(|newest| identity.opens(newest));
             let has_name = newest.as_ref().is_some_and(|newest| newest.disk.name == identity.disk.name);
+            let is_first = settings::value(&identity.disk.settings, "serial")
+                .is_some_and(|serial| is_serial_of(serial, archive.volume));
             let found = FoundBackups { place: target.place().to_string(), volume: archive.volume, target: position };
             // A restored disk has the key and the name of its original, which may live on.
             if identity.volumes.contains(&archive.volume) {
                 self.erased.push(found);
-            } else if (has_key || has_name) && !archive::wrapping_keys(archive)?.is_empty() {
+            } else if (has_key || has_name || is_first) && !archive::wrapping_keys(archive)?.is_empty() {
                 self.related.push(found);
             }
         }
@@ -150,7 +157,7 @@ impl Identity<'_> {
     }
 
     fn has(&self, key: &XtsKey) -> bool {
-        self.keys.iter().any(|own| fingerprint(own) == fingerprint(key))
+        self.earlier_ids.contains(&KeyId::of(key)) || self.keys.iter().any(|own| fingerprint(own) == fingerprint(key))
     }
 
     /// Names another disk or volume that has one of these keys.
@@ -169,4 +176,14 @@ impl Identity<'_> {
         let other = in_site.all()?.into_iter().find(|(volume, key)| !self.volumes.contains(volume) && self.has(key));
         Ok(other.map(|(volume, _)| format!("volume {volume}")))
     }
+}
+
+/// Whether a disk's predecessors lead back to its first volume, whose id has given the disk its serial number.
+fn is_whole_past(earlier: &[Predecessor], serial: &str) -> bool {
+    earlier.last().is_some_and(|first| is_serial_of(serial, first.volume))
+        && !earlier.iter().any(|one| one.may_have_gap)
+}
+
+fn is_serial_of(serial: &str, volume: Uuid) -> bool {
+    serial == default_serial(volume)
 }

@@ -6,7 +6,7 @@ use uuid::Uuid;
 
 use crate::files::{fingerprint, key_in};
 use crate::host::may_need_key_file;
-use crate::wrapping::ledger::{Entries, Ledger};
+use crate::wrapping::ledger::{Entries, Ledger, Predecessor};
 use crate::wrapping::targets::Targets;
 use crate::wrapping::{self, with_own_defaults};
 use crate::{DiskError, Host, Root};
@@ -27,7 +27,7 @@ pub fn files_of(root: &Root, disk: &DiskFile) -> Vec<PathBuf> {
     let key = disk.key_file().filter(|file| file.is_file()).and_then(|file| key_in(&file));
     let earlier = predecessors(&Ledger::of(root).read().unwrap_or_default(), key.as_ref().map(KeyId::of));
     files.retain(|file| {
-        disk_of(file) == Some(disk.name.as_str()) || earlier.iter().any(|&volume| is_old_key_of(file, volume))
+        disk_of(file) == Some(disk.name.as_str()) || earlier.iter().any(|one| is_old_key_of(file, one.volume))
     });
     files
 }
@@ -86,16 +86,14 @@ fn is_wrapped_wherever_needed(ring: &KeyRing, key: &XtsKey, targets: &[Target]) 
     Ok(true)
 }
 
-/// The volumes that a disk with this key has had before, as far as this host has changed its key.
-pub(crate) fn predecessors(entries: &Entries, mut key: Option<KeyId>) -> Vec<Uuid> {
-    let mut volumes = Vec::new();
-    while let Some(found) =
-        key.and_then(|id| entries.predecessors.get(&id)).filter(|one| !volumes.contains(&one.volume))
-    {
-        volumes.push(found.volume);
+/// The volumes that a disk with this key has had before, as far as this host knows them, the latest first.
+pub(crate) fn predecessors(entries: &Entries, mut key: Option<KeyId>) -> Vec<Predecessor> {
+    let mut chain = Vec::new();
+    while let Some(found) = key.and_then(|id| entries.predecessors.get(&id)).filter(|one| !chain.contains(*one)) {
+        chain.push(*found);
         key = found.key;
     }
-    volumes
+    chain
 }
 
 pub(crate) fn is_old_key_of(file: &Path, volume: Uuid) -> bool {

@@ -67,6 +67,8 @@ pub struct Summary {
     pub is_in_use: bool,
     /// True if the new key will also be kept in wrapped form.
     pub is_key_wrapped: bool,
+    /// True if the old key is kept off this host, which the new one is not.
+    pub was_key_elsewhere: bool,
 }
 
 /// Where the two keys are at the end.
@@ -365,6 +367,7 @@ impl Rekey {
             is_replicated: old.disk.is_replicated(),
             is_in_use: self.switch.is_some(),
             is_key_wrapped: old.has_wrapping_key(),
+            was_key_elsewhere: old.disk.has_key_elsewhere(),
         })
     }
 
@@ -489,6 +492,10 @@ impl Rekey {
 fn serial_of(disk: &DiskFile, volume: Uuid) -> String {
     match settings::value(&disk.settings, "serial") {
         Some(serial) => serial.to_owned(),
-        None => volume.simple().to_string()[..Serial::BYTES].to_owned(),
+        None => default_serial(volume),
     }
+}
+
+pub(crate) fn default_serial(volume: Uuid) -> String {
+    volume.simple().to_string()[..Serial::BYTES].to_owned()
 }

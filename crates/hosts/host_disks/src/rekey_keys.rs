@@ -62,20 +62,36 @@ impl KeyFiles {
 
     /// Makes the new key, and [writes](Self::write) it.
     pub fn generate(&self, root: &Root, disk: &DiskFile) -> Result<(), DiskError> {
-        self.write(root, disk, &new_volume_key()?)
+        let key = new_volume_key()?;
+        self.note_predecessor(root, disk, &key, false)?;
+        self.write(root, disk, &key)
+    }
+
+    /// [Writes](Self::write) a new key that another host has made.
+    pub fn take(&self, root: &Root, disk: &DiskFile, key: &XtsKey) -> Result<(), DiskError> {
+        self.note_predecessor(root, disk, key, true)?;
+        self.write(root, disk, key)
+    }
+
+    fn note_predecessor(
+        &self,
+        root: &Root,
+        disk: &DiskFile,
+        key: &XtsKey,
+        may_have_gap: bool,
+    ) -> Result<(), DiskError> {
+        let Some(volume) = self.old_volume else { return Ok(()) };
+        let old_key = disk.key_file().filter(|file| file.is_file()).and_then(|file| key_in(&file));
+        let predecessor = Predecessor { volume, key: old_key.as_ref().map(KeyId::of), may_have_gap };
+        Ledger::of(root).change(|entries| _ = entries.predecessors.insert(KeyId::of(key), predecessor))
     }
 
     /// Writes the new key durably. It gets the owner and the permissions of the old key, as the disk's service may run
     /// as a user of its own.
-    pub fn write(&self, root: &Root, disk: &DiskFile, key: &XtsKey) -> Result<(), DiskError> {
+    fn write(&self, root: &Root, disk: &DiskFile, key: &XtsKey) -> Result<(), DiskError> {
         // An earlier attempt may have been killed here.
         if is_empty_file(&self.draft) || is_key_in_file(key, &self.draft) {
             remove_file(&self.draft)?;
-        }
-        if let Some(volume) = self.old_volume {
-            let old_key = disk.key_file().filter(|file| file.is_file()).and_then(|file| key_in(&file));
-            let predecessor = Predecessor { volume, key: old_key.as_ref().map(KeyId::of) };
-            Ledger::of(root).change(|entries| _ = entries.predecessors.insert(KeyId::of(key), predecessor))?;
         }
         write_key(root, &self.draft, key)?;
         let Some(old_key) = disk.key_file().filter(|file| is_taken(file)) else { return Ok(()) };

@@ -5,7 +5,7 @@
 //! same restore go on from there.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::{Path, PathBuf, absolute};
 use std::thread;
 
 use serde_json::json;
@@ -20,10 +20,11 @@ use crate::files::{
 };
 use crate::journal::NameLock;
 use crate::new_settings::{NewSettings, absolute_source};
-use crate::{DiskError, Host, lost};
+use crate::{DiskError, Host, hidden, lost, wrapping};
 use admin::discovery::drive_dirs;
 use crypto::xts::XtsKey;
 use keys::KeySource;
+use keys::ring::without_links;
 use manager::operations::backup::unfinished_restores;
 use manager::{VolumeOptions, local_drives};
 use model::{DiskName, DriveClass, DriveName, NewMember};
@@ -41,6 +42,8 @@ pub struct RestoreRequest<'a> {
     /// The options of the command line, with the source of `key` unless that came from the backup.
     pub options: &'a VolumeOptions,
     pub key: &'a XtsKey,
+    /// The source of the key at the time of the backup, if the backup has no wrapped key.
+    pub unwrapped_source: Option<&'a str>,
 }
 
 /// A disk whose name is reserved, and whose key is in its place.
@@ -79,6 +82,9 @@ impl Restoration {
             _ => Vec::new(),
         };
         let key_source = match options.key_source()? {
+            Some(KeySource::File(file)) if request.keeps_key_elsewhere(host, &file) => {
+                source_of(&absolute(&file).unwrap_or(file))
+            }
             Some(KeySource::File(file)) => source_of(&install_key(host, name, Some(&file), request.key)?),
             None => source_of(&install_key(host, name, None, request.key)?),
             Some(_) => absolute_source(options.key.source.as_deref().unwrap_or_default())?,
@@ -91,6 +97,11 @@ impl Restoration {
     /// [`serve`](Self::serve).
     pub fn has_volume(&self) -> bool {
         self.creation.has_volume
+    }
+
+    /// The source of the key, as the service finds it.
+    pub fn key_source(&self) -> &str {
+        &self.key_source
     }
 
     /// The nodes that were chosen for the copies.
@@ -138,6 +149,15 @@ impl Drop for Restoration {
 }
 
 impl RestoreRequest<'_> {
+    /// Whether the key is still where the original has kept it off its host. This host would wrap a copy of that key.
+    fn keeps_key_elsewhere(&self, host: &Host, file: &Path) -> bool {
+        let Ok(file) = absolute(file) else { return false };
+        let is_elsewhere = !without_links(&file).starts_with(without_links(&host.root.settings()));
+        let is_usable = file.is_file() && hidden::obstacle(&file, false, &host.service(self.name)).is_none();
+        let is_as_before = self.unwrapped_source == Some(&source_of(&file));
+        is_as_before && is_elsewhere && is_usable && !matches!(wrapping::ring(host), Ok(None))
+    }
+
     /// The record of an interrupted restore of the same backup, if its volume is whole.
     fn interrupted_with_volume(&self, host: &Host) -> Result<Option<Creation>, DiskError> {
         let Some(earlier) = host.journal().creation_of(self.name) else { return Ok(None) };

@@ -50,6 +50,10 @@ fn key_on_a_stick_is_wrapped_only_on_request(site: &Site) {
     site.run(A, "mv /srv/stick /srv/away && ! sealblk key unwrap secret && mv /srv/away /srv/stick");
     site.run(A, "sealblk key unwrap secret && sealblk backup create secret /backups && sealblk key wrap");
     site.run(A, &format!("! {has_record} && ! ({restore}) && {restore} --key file:/srv/stick"));
+    site.run(A, "sealblk backup restore secret /backups --name again --key file:/srv/stick && sealblk key wrap");
+    site.run(A, "test ! -e /etc/sealblk/keys/again.yaml && test ! -e /var/lib/sealblk/again/wrapped-key.json");
+    assert!(site.run(A, "sealblk key unwrap secret").contains("Disk again has the same key"));
+    site.run(A, "sealblk disk remove again --yes");
     site.await_well(&[A]);
 }
 

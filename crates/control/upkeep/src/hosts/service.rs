@@ -24,7 +24,7 @@ use manager::site::Site;
 use manager::site::hosts::{HostSite, Reading, label};
 use manager::site::wishes::CopyWish;
 use manager::{ManagerError, VolumeOptions};
-use model::NodeName;
+use model::{NewMember, NodeName};
 use process::locks::lock;
 use process::wait::Wait;
 use replication_io::transport::{Moves, follow_moves};
@@ -42,6 +42,8 @@ pub struct ServiceSettings {
     /// The port on which the host takes orders from other hosts. `None` takes none.
     pub port: Option<u16>,
     pub reporter: Reporter,
+    /// Reads this host's node from its own files. `None` unless `sealblk site` has set the host up.
+    pub own_node: fn() -> Option<NewMember>,
 }
 
 /// The upkeep of one host.
@@ -141,16 +143,23 @@ impl Service {
         let configs = host.tls.current();
         let names: Vec<NodeName> = configs.names.iter().filter_map(|name| name.parse().ok()).collect();
 
+        let disks = self.settings.settings_dir.join("disks");
+        let desk =
+            Desk { options: options.clone(), tls: host.tls.clone(), disks, reporter: self.settings.reporter.clone() };
+        if let Some(listener) = &mut self.listener
+            && let Some(own) = (self.settings.own_node)()
+            && let Err(error) = listener.open_early(desk.clone(), &own.node, own.address)
+        {
+            log::debug!("{error}");
+        }
+
         // A recovery stores its view before its wish, and a person's choice is stored before the members change.
         let earlier_wishes = CopyWish::read_all(connection.site.store())?;
         let mut reading = connection.site.read()?;
-        if let Some(listener) = &mut self.listener {
-            let disks = self.settings.settings_dir.join("disks");
-            let reporter = self.settings.reporter.clone();
-            let desk = Desk { options: options.clone(), tls: host.tls.clone(), disks, reporter };
-            if let Err(error) = listener.keep_open(desk, &reading.site, &names, connection.site.store()) {
-                troubles.push(error.to_string());
-            }
+        if let Some(listener) = &mut self.listener
+            && let Err(error) = listener.keep_open(desk, &reading.site, &names, connection.site.store())
+        {
+            troubles.push(error.to_string());
         }
         *lock(&self.moves) = moves_in(&reading.site);
         reading.survey(&configs, &names);

@@ -255,7 +255,8 @@ impl Hook<'_> {
             return Ok(());
         }
 
-        let detachment = detach::plan(self.host, &DetachRequest { name: name.clone(), keep_key: false })?;
+        let detachment =
+            detach::plan(self.host, &DetachRequest { name: name.clone(), keep_key: false, may_lose_old_keys: false })?;
         let is_key_wrapped =
             matches!(detachment.removal.key, KeyFate::OnlyWrapped(_) | KeyFate::Stays(KeyKept::NotUsual { .. }));
         if !is_key_wrapped || !detachment.lost.is_empty() || attach::id_in_site(self.host, &name)? != id {

@@ -2,8 +2,10 @@
 
 use std::fs;
 
-use super::world::World;
+use super::world::{World, name};
+use crate::detach::{self, DetachRequest};
 use crate::old_keys::files_of_none;
+use crate::remove::{self, RemoveRequest};
 use crate::wrapping::ledger::Ledger;
 use backup::Archive;
 
@@ -54,4 +56,32 @@ fn earlier_key_stays_unless_the_saved_file_is_seen_to_open_its_backups() {
         world.detach("a").unwrap();
         assert_eq!(files_of_none(&world.host.root, &[]).len(), 1);
     }
+}
+
+#[test]
+fn earlier_key_stays_unless_a_user_agrees() {
+    let world = rekeyed();
+    let request = DetachRequest { name: name("a"), keep_key: false, may_lose_old_keys: false };
+    assert!(detach::plan(&world.host, &request).unwrap().removal.spare_old_keys.is_empty());
+}
+
+#[test]
+fn erasure_knows_the_earlier_key_without_its_file_and_sees_a_gap_in_the_past() {
+    let world = rekeyed();
+    let old_key = files_of_none(&world.host.root, &[]).remove(0);
+    world.add("copy").unwrap();
+    let own_key = fs::read(world.key_file("copy")).unwrap();
+    fs::rename(old_key, world.key_file("copy")).unwrap();
+    let request = RemoveRequest { name: name("a"), keep_key: false, keep_volume: false, erases: true };
+    let plan = || remove::plan(&world.host, &request).map(|removal| removal.erasure.unwrap());
+    assert!(plan().err().unwrap().to_string().contains("disk copy has the same key"));
+    fs::write(world.key_file("copy"), own_key).unwrap();
+    assert!(!plan().unwrap().has_unknown_past);
+
+    Ledger::of(&world.host.root).change(|entries| entries.predecessors.clear()).unwrap();
+    world.rename("a", "b").unwrap();
+    world.rekey("b").unwrap();
+    let request = RemoveRequest { name: name("b"), ..request };
+    let erasure = remove::plan(&world.host, &request).unwrap().erasure.unwrap();
+    assert!(erasure.has_unknown_past && erasure.related.len() == 1);
 }

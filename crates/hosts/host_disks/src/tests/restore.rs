@@ -103,6 +103,7 @@ fn prepare(world: &World, backup: Option<&str>) -> Result<Restoration, DiskError
         class: None,
         options: &options,
         key: &key,
+        unwrapped_source: None,
     };
     Restoration::prepare(&world.host, &request)
 }

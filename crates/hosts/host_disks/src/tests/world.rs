@@ -157,7 +157,7 @@ impl World {
     }
 
     pub fn detach(&self, disk: &str) -> Result<(), DiskError> {
-        let request = DetachRequest { name: name(disk), keep_key: false };
+        let request = DetachRequest { name: name(disk), keep_key: false, may_lose_old_keys: true };
         detach::plan(&self.host, &request)?.removal.carry_out(&Silent)
     }
 

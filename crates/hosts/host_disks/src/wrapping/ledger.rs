@@ -65,6 +65,9 @@ pub struct Predecessor {
     pub volume: Uuid,
     /// `None` for a key that was in no file.
     pub key: Option<KeyId>,
+    /// True if another host has changed the key, so that further volumes may lie in between.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_have_gap: bool,
 }
 
 /// A target of backups.

@@ -3,8 +3,10 @@
 use super::ledger::{KnownTarget, Ledger};
 use super::targets::Targets;
 use super::{WrappingError, evidence, required_ring, with_own_defaults};
+use crate::files::is_key_in_file;
 use crate::{DiskError, Host};
 use backup::{Archive, Target};
+use manager::installed::DiskFile;
 use manager::{Handle, ManagerError, wrapped_keys};
 use model::DiskName;
 
@@ -23,9 +25,16 @@ pub fn wrap(host: &Host, name: &DiskName) -> Result<(), DiskError> {
     Ok(())
 }
 
-/// Deletes the wrapped key of a disk from its volume and its backups. Returns the targets of other hosts that this one does not
-/// reach. The volume comes first, as its wrapped key would give the backups theirs again.
-pub fn withdraw(host: &Host, name: &DiskName) -> Result<Vec<KnownTarget>, DiskError> {
+/// The places in which a withdrawn key may stay.
+pub struct Withdrawn {
+    /// The targets of other hosts that this one does not reach.
+    pub unreached: Vec<KnownTarget>,
+    /// The other disks of this host that have the same key, as after a restore.
+    pub same_key: Vec<String>,
+}
+
+/// Deletes the wrapped key of a disk from its volume and its backups. The volume comes first, as its wrapped key would give the backups theirs again.
+pub fn withdraw(host: &Host, name: &DiskName) -> Result<Withdrawn, DiskError> {
     let host = &with_own_defaults(host);
     let _lock = host.lock_settled(name)?;
     let disk = host.read_disk(name)?;
@@ -40,7 +49,12 @@ pub fn withdraw(host: &Host, name: &DiskName) -> Result<Vec<KnownTarget>, DiskEr
     for target in &targets.reached {
         withdraw_from(host, &volume, target)?;
     }
-    Ok(targets.unreached)
+    let key = volume.key()?;
+    let has_key = |other: &DiskFile| {
+        other.key_file().zip(key).is_some_and(|(file, key)| file.is_file() && is_key_in_file(key, &file))
+    };
+    let same_key = host.other_disks(&disk)?.into_iter().filter(has_key).map(|other| other.name).collect();
+    Ok(Withdrawn { unreached: targets.unreached, same_key })
 }
 
 fn withdraw_from(host: &Host, volume: &Handle, target: &Target) -> Result<(), DiskError> {

@@ -310,7 +310,7 @@ fn name_of(volume: &Handle, id: Uuid) -> Result<String, ManagerError> {
 /// Where the volume's key comes from. Text that is no source may be a key that was pasted by mistake, and is left out.
 fn key_source_of(volume: &Handle) -> Result<Option<String>, ManagerError> {
     let options = volume.options()?;
-    Ok(options.key.source.clone().filter(|_| options.key_source().is_ok()))
+    Ok(options.key.source.clone().filter(|_| options.key_source().is_ok() && volume.given_wrapping_key().is_none()))
 }
 
 fn refusal(volume: &Handle, reason: impl ToString) -> ManagerError {

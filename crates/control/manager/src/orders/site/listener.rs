@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{IpAddr, TcpListener};
+use std::slice;
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -11,7 +12,7 @@ use rustix::net::Shutdown;
 use super::Desk;
 use super::address::{self, OwnAddress};
 use crate::ManagerError;
-use crate::site::Site;
+use crate::site::{Node, Site, Standing};
 use model::NodeName;
 use process::locks::lock;
 use process::log_limit::LogLimit;
@@ -38,6 +39,20 @@ impl Listener {
     /// Opens no port yet, because the address depends on the site.
     pub fn new(port: u16) -> Listener {
         Listener { port, bound: None, next_check: Instant::now() }
+    }
+
+    /// Listens beside a replica's address, unless a port is open. A recovered site has to reach a host whose etcd has no majority.
+    pub fn open_early(&mut self, desk: Desk, name: &NodeName, replica: String) -> Result<(), ManagerError> {
+        if self.bound.is_some() {
+            return Ok(());
+        }
+        let nodes = [(name.clone(), Node::new(replica, None, Standing::Open))].into();
+        let Some(address) = OwnAddress::find(&Site { nodes, ..Site::default() }, slice::from_ref(name)) else {
+            return Ok(());
+        };
+        let ip = address.ip;
+        self.bound = Some(Bound::open(address, self.port, desk).map_err(|source| ManagerError::Listen { ip, source })?);
+        Ok(())
     }
 
     /// Listens on this host's present address in the site, and stores that address under the host's names.
