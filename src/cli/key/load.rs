@@ -53,6 +53,9 @@ pub fn run(args: &LoadArgs) -> Result<(), CliError> {
     Ledger::of(&host.root).note_saved(id, now_s());
     output::show(&format!("this host has the wrapping key {id}\n"))?;
     if !wrapping::required_ring(&host)?.earlier.is_empty() {
+        if site_key::awaits_recovery(&host).unwrap_or(false) {
+            return output::show("Keep both files, and go on with `sealblk site recover`.\n");
+        }
         return output::show("To retire the earlier key, run `sealblk key rotate`.\n");
     }
     into_result(&wrapping::wrap_all(&host)?)

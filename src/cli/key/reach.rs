@@ -22,6 +22,9 @@ pub fn describe(host: &Host, wrapped: &Wrapped) -> Result<String, CliError> {
     if !unopened.is_empty() {
         text += &format!("It does NOT open the volumes {}: see `sealblk status`.\n", list(&unopened));
     }
+    if !wrapped.unopened_folders.is_empty() {
+        text += &format!("It does NOT open the volumes in {}.\n", list(&wrapped.unopened_folders));
+    }
     if wrapped.are_backups_excluded {
         return Ok(text + "It opens NO new backup, as the defaults have `backup-keys: off`.\n");
     }

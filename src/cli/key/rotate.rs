@@ -21,7 +21,7 @@ use keys::ring::KeyId;
 use keys::saved::new_wrapping_key;
 use model::NodeName;
 use site_setup::rotate::{self, Awaited};
-use site_setup::{SiteError, places};
+use site_setup::{SiteError, places, site_key};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -54,6 +54,11 @@ pub fn run(args: &RotateArgs) -> Result<(), CliError> {
     let ledger = Ledger::of(&host.root);
     let was_rotating = !wrapping::required_ring(&host)?.earlier.is_empty() || ledger.read()?.rotation.is_some();
     let is_in_site = is_in_site(&host)?;
+    if site_key::awaits_recovery(&host)? {
+        return Err(CliError::usage(
+            "this host has the drive of a site, which needs its keys as they are: run `sealblk site recover` first, or join that site",
+        ));
+    }
     enter_targets(&host, &args.targets)?;
     for node in &args.forget_node {
         places::give_up_drive(&host, node)?;

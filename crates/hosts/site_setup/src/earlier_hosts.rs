@@ -15,7 +15,6 @@ use host_disks::Host;
 use manager::orders::site::AskedHost;
 use manager::site::hosts::HostSite;
 use model::NodeName;
-use replication_io::replica::leftover::copies_in;
 use view_store::dump::Dump;
 use view_store::site::{RecordKind, SiteStore};
 
@@ -81,12 +80,7 @@ pub(crate) fn give_up(store: &mut dyn SiteStore, node: &NodeName) -> Result<(), 
 }
 
 fn has_drive_of(host: &Host, node: &NodeName) -> Result<bool, SiteError> {
-    let root = host.root.replica_root();
-    Ok(match DumpFile::of_node(&root)? {
-        Some(file) => file.node.name == *node,
-        // `site leave` moves the dump aside.
-        None => copies_in(&root).is_ok_and(|copies| !copies.is_empty()),
-    })
+    Ok(DumpFile::of_node(&host.root.replica_root())?.is_some_and(|file| file.node.name == *node))
 }
 
 fn record(node: &NodeName) -> String {

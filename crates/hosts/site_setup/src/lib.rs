@@ -14,7 +14,7 @@
 //! | [`reach`] | asks the other hosts whether an address leads to this host |
 //! | [`dump_file`], `roster`, `host_state` | the content of etcd beside the copies, and the records of the hosts in it |
 //! | [`news`] | what hosts tell each other without etcd |
-//! | [`messenger`] | tells returning hosts of a recovery that has made a new authority |
+//! | [`messenger`], `recovery_proof` | tell returning hosts of a recovery that has made a new authority |
 //! | `earlier_hosts` | the hosts that new ones have replaced under their names |
 //! | [`places`], [`site_key`] | the places with wrapped keys, and which wrapping key the site has |
 //! | [`go_back`] | what keeps a host, with or without a site, from going back to an earlier release |
@@ -53,6 +53,7 @@ mod raft_log;
 pub mod reach;
 pub mod record;
 pub mod recover;
+mod recovery_proof;
 pub mod relocate;
 pub mod renew;
 pub mod replace_ca;

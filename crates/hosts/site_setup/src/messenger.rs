@@ -4,7 +4,7 @@
 //! etcd, with its private key under the wrapping key. Only the saved file makes that certificate usable.
 //!
 //! Invariant: a messenger is no node. etcd refuses its certificate, and its name has the id of the wrapping key, so that the
-//! hosts stop believing it after a rotation.
+//! hosts stop believing it after a rotation, unless it brings a [proof](recovery_proof) of their present key.
 
 use std::collections::BTreeSet;
 use std::thread::{self, JoinHandle};
@@ -17,6 +17,7 @@ use crate::error::of_file;
 use crate::files::{self, PUBLIC};
 use crate::news::News;
 use crate::record::HostRecord;
+use crate::recovery_proof::{self, Proofs};
 use crate::roster::Roster;
 use crate::secrets::{self, DAY, NodeCertificate, certificate_paths};
 use crate::site_key::SiteKeyIds;
@@ -46,6 +47,7 @@ struct Message {
     news: News,
     /// The certificate of the site's present authority, in PEM.
     authority: String,
+    proofs: Proofs,
 }
 
 /// A message as `sealblk upkeep` leaves it for the service of its host.
@@ -72,9 +74,13 @@ pub(crate) struct Sender {
 /// Keeps the messengers of all authorities under the present wrapping key, and makes that of this host's authority.
 pub(crate) fn keep(host: &Host, roster: &Roster, store: &mut dyn SiteStore) -> Result<(), SiteError> {
     let files = SiteFiles::new(&host.root);
-    let Some(ring) = wrapping::ring(host)?.filter(|ring| rotate::is_on_all_hosts(roster, ring.id())) else {
+    let Some(ring) = wrapping::ring(host)? else { return Ok(()) };
+    recovery_proof::keep(&ring, roster, store)?;
+    if !rotate::is_on_all_hosts(roster, ring.id()) {
         return Ok(());
-    };
+    }
+    // A user may have found the file for a drive only after the recovery.
+    let ring = ring.with_loaded()?;
     let mut messengers = Messenger::all(roster);
     if secrets::has_authority(&files)? {
         let authority = secrets::read_authority(&files)?;
@@ -118,7 +124,8 @@ impl Sender {
                 let mut news = news.clone();
                 // The site may have another host for such a node.
                 news.removed.extend(addressees.iter().map(|one| one.node.clone()));
-                let message = serde_json::json!(Message { news, authority: authority.pem.clone() });
+                let message =
+                    serde_json::json!(Message { news, authority: authority.pem.clone(), proofs: Proofs::of(roster) });
                 let mut hosts = Vec::new();
                 for addressee in &addressees {
                     hosts.extend(addressee.to_ask()?);
@@ -159,7 +166,8 @@ pub(crate) fn follow(host: &Host, record: &HostRecord, roster: &Roster) -> Resul
     let Some(text) = files::read(&files.message())? else { return Ok(false) };
     remove_durably(&files.message()).map_err(of_file(&files.message()))?;
     let Ok(Received { from, message }) = serde_json::from_str(&text) else { return Ok(false) };
-    let is_known = SiteKeyIds::of(roster).all().any(|id| id == from);
+    let is_known =
+        SiteKeyIds::of(roster).all().any(|id| id == from) || message.proofs.prove(message.news.generation, roster);
     if !is_known || message.news.generation < record.generation || !message.news.removed.contains(&record.node.name) {
         return Ok(false);
     }

@@ -27,7 +27,7 @@ use view_store::site::RecordKind;
 /// One etcd in the life of a site. Each recovery begins a greater one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Generation {
-    number: u64,
+    pub(crate) number: u64,
     /// Tells apart two recoveries that did not know of each other.
     pub(crate) token: Uuid,
 }

@@ -21,7 +21,7 @@ use crate::error::of_file;
 use crate::news::News;
 use crate::record::HostRecord;
 use crate::roster::Roster;
-use crate::{SiteError, SiteFiles, files, install, messenger, places, replace_ca, site_key};
+use crate::{SiteError, SiteFiles, files, install, messenger, places, recovery_proof, replace_ca, site_key};
 use admin::snapshots::now_s;
 use block_io::replace::OWNER_ONLY;
 use crypto::xts::XtsKey;
@@ -43,6 +43,9 @@ use view_store::site::{RecordKind, SiteStore};
 pub(crate) struct KeyState {
     pub present: KeyId,
     pub earlier: Vec<KeyId>,
+    /// The key that checks a [proof](recovery_proof) of the present key. Release 0.9.0 has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub public: Option<String>,
     /// True if nothing that the host knows of needs an earlier key.
     is_rewrapped: bool,
     /// The targets in which the host has stored keys.
@@ -149,6 +152,7 @@ impl KeyState {
         Ok(Some(KeyState {
             present: ring.id(),
             earlier: ring.earlier_ids(),
+            public: Some(recovery_proof::public_key(&ring.present)),
             is_rewrapped: ring.earlier.is_empty() || ledger.is_complete(ring.id())?,
             needs_other_files: ledger.read()?.needs_other_files,
             targets: ledger.targets()?,
@@ -353,6 +357,7 @@ mod tests {
         KeyState {
             present: present.parse().unwrap(),
             earlier,
+            public: None,
             is_rewrapped,
             needs_other_files: false,
             targets: labels.iter().map(target).collect(),

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use crate::dump_file::DumpFile;
+use crate::record::{HostRecord, Stage};
 use crate::roster::Roster;
-use crate::{SiteError, install};
+use crate::{SiteError, SiteFiles, install};
 use host_disks::{Host, wrapping};
 use keys::ring::KeyId;
 use view_store::dump::Dump;
@@ -29,21 +31,31 @@ pub(crate) fn missing(host: &Host, dump: &Dump) -> Result<Vec<MissingKey>, SiteE
     Ok(missing.map(|id| MissingKey { id, saved_s: saved_s(dump, id) }).collect())
 }
 
-/// Fails if a user has loaded the key of the site in a dump beside one that the dump does not know. That one may be of a later
-/// rotation, which the recovery must not undo.
+/// Fails if a user has given this host the key of the site in a dump, and one that the dump does not know, in no order. That one may
+/// be of a later rotation, which the recovery must not undo.
 pub(crate) fn check_order(host: &Host, dump: &Dump) -> Result<(), SiteError> {
     // A host whose keys are shut, or damaged, still recovers the site.
     let Ok(Some(ring)) = wrapping::ring(host) else { return Ok(()) };
     let ids = SiteKeyIds::of(&Roster::of(dump.clone())?);
-    let own = ring.id();
-    if ids.all().any(|id| ring.has(id)) || saved_s(dump, own).is_some() {
-        return Ok(());
-    }
-    let loaded = ring.with_loaded()?;
-    match ids.present.iter().find(|&&id| loaded.has(id)) {
-        Some(&of_site) => Err(SiteError::UnclearKeyOrder { of_site, own }),
+    let replaced = ring.earlier_ids();
+    let Ok(ring) = ring.with_loaded() else { return Ok(()) };
+    let unordered = || ring.keys().map(KeyId::of).filter(|id| !replaced.contains(id));
+    let of_site = unordered().find(|id| ids.present.contains(id));
+    let unknown = unordered().find(|&id| !ids.all().any(|known| known == id) && saved_s(dump, id).is_none());
+    match of_site.zip(unknown) {
+        Some((of_site, own)) => Err(SiteError::UnclearKeyOrder { of_site, own }),
         None => Ok(()),
     }
+}
+
+/// Whether this host is no node, and has the drive of one, which needs one of the host's keys. No rotation reaches that drive.
+pub fn awaits_recovery(host: &Host) -> Result<bool, SiteError> {
+    if HostRecord::read(&SiteFiles::new(&host.root))?.is_some_and(|record| record.stage == Stage::Member) {
+        return Ok(false);
+    }
+    let Some(file) = DumpFile::of_node(&host.root.replica_root())? else { return Ok(false) };
+    let ring = wrapping::required_ring(host)?.with_loaded()?;
+    Ok(SiteKeyIds::of(&Roster::of(file.dump)?).all().any(|id| ring.has(id)))
 }
 
 /// Gives this host the keys of the site in a dump, as far as a user has loaded them.

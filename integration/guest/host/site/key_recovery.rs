@@ -67,21 +67,26 @@ fn drive_that_has_missed_a_rotation_does_not_undo_it_and_a_replaced_host_is_not_
     site.run(A, "sealblk key save - | ssh 10.0.0.4 'umask 077 && cat >/root/first.key'");
     site.await_in_dump(A, &["site/messenger-", "site/saved-", "\\\"vm\\\""]);
     site.run(A, "tar -cS /var/lib/sealblk | ssh 10.0.0.4 tar -xC /");
+    site.run(A, "sealblk key rotate - --yes | ssh 10.0.0.4 'umask 077 && cat >/root/later.key'");
+    let later = site.run(D, "grep -m 1 -oE '[0-9a-f]{16}' /root/later.key");
+    site.await_in_dump(B, &[later.trim()]);
     for host in [A, B] {
         site.hosts[host].cut_power();
     }
-    site.run(C, "sealblk key save - | ssh 10.0.0.4 'umask 077 && cat >/root/later.key'");
-    site.run(C, "rm /etc/sealblk/wrapping-key.yaml && sed -i /^wrapping-key/d /etc/sealblk/defaults.yaml");
 
-    site.run(D, "sealblk key load /root/later.key && sealblk key load /root/first.key");
+    site.run(D, "sealblk key load /root/first.key && sealblk key load /root/later.key");
     assert!(site.fail(D, "sealblk site recover 10.0.0.4 --yes").contains("Name the LATER of the two files"));
-    site.run(D, "sealblk key load /root/later.key --replace && sealblk site recover 10.0.0.4 --yes");
+    site.run(D, "sealblk key load /root/later.key --replace");
+    assert!(site.fail(D, "sealblk key rotate").contains("run `sealblk site recover` first"));
+    site.run(D, "sealblk site recover 10.0.0.4 --yes");
     site.assert_has_data(D, "vm");
     site.run(D, "sealblk site invite node-b 10.0.0.3 | ssh 10.0.0.3 sealblk site join");
     let said = site.run(D, "sealblk key rotate");
     assert!(said.contains("drive of the earlier host of node-b") && !said.contains("Destroy"), "{said}");
     site.run(D, "[ $(head -qn 1 /root/later.key /etc/sealblk/wrapping-key.yaml | uniq | wc -l) = 1 ]");
+    site.run(D, "sealblk key rotate /root/third.key --yes");
 
+    // It has no majority of its etcd, and neither the first key nor the present one.
     site.hosts[B].0.boot_again_in_any_state();
     site.connect(B);
     site.remedy(B, "sealblk site invite");

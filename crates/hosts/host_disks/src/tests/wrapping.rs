@@ -279,6 +279,7 @@ fn loaded_key_opens_old_things_wraps_nothing_and_goes_with_the_next_rotation() {
 
     world.lose_settings_and_keys();
     fs::write(&record, old_record).unwrap();
+    assert!(wrapping::wrap_all(&world.host).unwrap().needs_other_files());
     assert!(folder::get(&world.ring(), &dir).err().unwrap().to_string().contains(&first.id().to_string()));
     world.attach("a").unwrap();
     world.assert_serves("a", DATA);

@@ -32,7 +32,7 @@ pub struct Wrapped {
     pub unopened: Vec<UnopenedArchive>,
     /// The names of the disks whose backups are meant to have no wrapped key, as it is erased, or kept elsewhere.
     pub left_out: BTreeSet<String>,
-    /// The folders whose wrapped keys a rotation could not open.
+    /// The folders whose wrapped keys the present wrapping key does not open.
     pub unopened_folders: BTreeSet<String>,
     /// The names of this host's disks whose keys are kept elsewhere, or in a cluster.
     pub with_own_key: BTreeSet<String>,
@@ -167,6 +167,7 @@ impl Pass<'_> {
     /// Wraps the records in the site's store and in all folders anew, also those of volumes that are no disk.
     fn rewrap_volumes(&mut self) -> Result<(), DiskError> {
         if self.ring.earlier.is_empty() {
+            self.try_folders();
             return Ok(());
         }
         crash::point();
@@ -185,6 +186,16 @@ impl Pass<'_> {
             self.note(dir.display().to_string(), rewrapped.map_err(DiskError::from));
         }
         Ok(())
+    }
+
+    /// Notes the folders that need another wrapping key. Outside a rotation, nothing waits for those that cannot be read.
+    fn try_folders(&mut self) {
+        for dir in self.folders().unwrap_or_default() {
+            if let Err(error @ ManagerError::WrappedKey { .. }) = folder::get(&self.ring, &dir) {
+                log::info!("{}: {error}", dir.display());
+                self.outcome.unopened_folders.insert(dir.display().to_string());
+            }
+        }
     }
 
     fn rewrap_in_site(&self) -> Result<(), DiskError> {
