@@ -21,8 +21,7 @@ use backup::{Archive, Backup, LostRanges, Manifest, OnDamage, Target};
 use crypto::xts::XtsKey;
 use host_disks::lost::{self, Loss};
 use host_disks::restore::RestoreRequest;
-use host_disks::wrapping::UnopenedArchive;
-use host_disks::wrapping::ledger::Ledger;
+use host_disks::wrapping::{UnopenedArchive, loose_folders};
 use keys::ring::{KeyId, KeyRing};
 use manager::operations::backup::{
     BackupRef, Found, RestoredCopies, RestoredVolume, find, restore_copies, restore_folder,
@@ -265,8 +264,7 @@ fn store_key(options: &VolumeOptions, given: Option<&KeyRing>, dir: &Path, key: 
     let own = if foreign.is_some() { None } else { wrapped_keys::ring_of(options)? };
     let Some(ring) = foreign.or(own.as_ref()) else { return Ok(()) };
     wrapped_keys::folder::put(ring, dir, key, None)?;
-    let path = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
-    let noted = Ledger::of(&this_host().root).change(|entries| _ = entries.folders.insert(path));
+    let noted = loose_folders::note(&this_host().root, dir);
     if foreign.is_some() {
         return output::show(
             "It opens with that saved file: load the file with `sealblk key load`. `serve` and `disk export` also take it as \

@@ -127,7 +127,17 @@ pub fn run(args: &AddArgs) -> Result<(), CliError> {
     {
         copy_wishes::inherit_debt(volume);
     }
+    if let Some(Origin::Snapshot(snapshot)) = &args.from {
+        warn_of_parents_key(&host, &snapshot.disk.to_string(), &args.name);
+    }
     output::show(&report(&request, &added, &host.root))
+}
+
+/// Warns if a clone brings the key of its parent to this host, although a user keeps that key elsewhere.
+fn warn_of_parents_key(host: &host_disks::Host, parent: &str, clone: &DiskName) {
+    if parent.parse().is_ok_and(|parent| host.read_disk(&parent).is_ok_and(|disk| disk.has_key_elsewhere())) {
+        log::warn!("the key of {clone} also opens {parent} and its backups, until you run `sealblk disk fill {clone}`");
+    }
 }
 
 impl AddArgs {

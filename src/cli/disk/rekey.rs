@@ -54,6 +54,7 @@ pub fn run(args: &RekeyArgs) -> Result<(), CliError> {
     }
     let rotation = rekey::prepare(&host, name)?;
     let is_resumed = rotation.summary.is_none();
+    let sharing = rotation.summary.as_ref().map(|summary| summary.disks_with_old_key.clone()).unwrap_or_default();
     if let Some(summary) = &rotation.summary {
         output::show(&describe(name, summary))?;
         confirm(args.yes, if summary.is_in_use { QUESTION_IN_USE } else { QUESTION_UNUSED })?;
@@ -64,7 +65,7 @@ pub fn run(args: &RekeyArgs) -> Result<(), CliError> {
     if let Some((old, new)) = old.zip(volume_of(&host, name)) {
         pass_choices_on(&host, old, new, wish);
     }
-    output::show(&report(name, &rekeyed, &host.root))?;
+    output::show(&report(name, &rekeyed, &host.root, &sharing))?;
     if is_resumed {
         output::show("An earlier command has made that key.\n")?;
     }
@@ -133,13 +134,19 @@ fn describe(name: &DiskName, summary: &Summary) -> String {
     text
 }
 
-fn report(name: &DiskName, rekeyed: &Rekeyed, root: &Root) -> String {
+/// `sharing` are the other disks that have the old key.
+fn report(name: &DiskName, rekeyed: &Rekeyed, root: &Root, sharing: &[String]) -> String {
     let mut text = format!("disk {name} has a new key\n");
     let is_replicated = !matches!(rekeyed.other_hosts, OtherHosts::None);
     let advice = if rekeyed.is_key_wrapped { wrapped_at(is_replicated) } else { NOT_WRAPPED };
     text += &format!("new key    {}{advice}\n", rekeyed.keys.new.display());
-    text += &format!("old key    {}. Destroy it once no backup needs it\n", rekeyed.keys.old);
-    if rekeyed.remains.is_none() {
+    let fate = if sharing.is_empty() {
+        "Destroy it once no backup needs it".to_owned()
+    } else {
+        format!("KEEP it, as it is also the key of {}", sharing.join(", "))
+    };
+    text += &format!("old key    {}. {fate}\n", rekeyed.keys.old);
+    if rekeyed.remains.is_none() && sharing.is_empty() {
         text += "old data   is deleted, so the old key opens only earlier backups\n";
     }
     let advice = match rekeyed.other_hosts {

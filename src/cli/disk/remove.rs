@@ -80,6 +80,7 @@ impl Remains {
         match &removal.erasure {
             Some(erasure) => {
                 remains.add_erasure(erasure);
+                remains.add("restores", "of its backups on other hosts KEEP the key");
                 if removal.disk.is_replicated() {
                     remains.add(
                         "hosts",
@@ -212,7 +213,9 @@ fn consequence(removal: &Removal<'_>, remains: &Remains) -> &'static str {
             "All its data will be lost, also in all known backups once you have removed the disk on each host that has it attached."
         }
         KeyFate::Deleted(_) if removal.erasure.is_some() => "All its data will be lost, also in all known backups.",
-        KeyFate::Deleted(_) => "All its data will be lost, also in backups.",
+        KeyFate::Deleted(_) => {
+            "All its data will be lost. Its backups stay, for whoever has its key or a saved file that opens them."
+        }
         KeyFate::OnlyWrapped(_) | KeyFate::Outdated(_) | KeyFate::Stays(_) => "All its data will be lost.",
     }
 }

@@ -25,6 +25,8 @@ impl RestoredDisk {
             log::info!(
                 "this host keeps the key in {usual}, and the host's saved file will open the disk and its backups"
             );
+        } else if let Some(file) = restoration.key_source().strip_prefix("file:").filter(|file| *file != usual) {
+            log::info!("the key stays off this host, so the disk needs {file} at each start");
         }
         Ok(RestoredDisk { name: request.name.clone(), restoration })
     }

@@ -47,15 +47,15 @@ pub fn run(args: &LoadArgs) -> Result<(), CliError> {
             replace(&host, &saved, args.yes)?
         }
         Err(host_disks::DiskError::Wrapping(WrappingError::OtherKey)) => return keep_loaded(&host, &saved),
-        Ok(()) if args.replace => wrapping::replace_loaded(&host)?,
+        Ok(()) if args.replace => wrapping::outrank_loaded(&host)?,
         installed => installed?,
     }
     Ledger::of(&host.root).note_saved(id, now_s());
     output::show(&format!("this host has the wrapping key {id}\n"))?;
+    if args.replace && site_key::awaits_recovery(&host).unwrap_or(false) {
+        return output::show("Keep both files, and go on with `sealblk site recover`.\n");
+    }
     if !wrapping::required_ring(&host)?.earlier.is_empty() {
-        if site_key::awaits_recovery(&host).unwrap_or(false) {
-            return output::show("Keep both files, and go on with `sealblk site recover`.\n");
-        }
         return output::show("To retire the earlier key, run `sealblk key rotate`.\n");
     }
     into_result(&wrapping::wrap_all(&host)?)
@@ -78,7 +78,7 @@ fn replace(host: &Host, saved: &SavedKey, is_confirmed: bool) -> Result<(), CliE
             format!("{doubt}. If it replaces the present key, the newest saved file stops opening disks and backups");
         if !std::io::stdin().is_terminal() {
             return Err(CliError::Usage(format!(
-                "{harm}. To open old things, leave --replace out. To go on, add --yes"
+                "{harm}. To open old things, leave --replace out. If the file is the later one, add --yes"
             )));
         }
         confirm(false, &format!("{harm}. Go on?"))?;

@@ -25,6 +25,9 @@ pub fn describe(host: &Host, wrapped: &Wrapped) -> Result<String, CliError> {
     if !wrapped.unopened_folders.is_empty() {
         text += &format!("It does NOT open the volumes in {}.\n", list(&wrapped.unopened_folders));
     }
+    if !wrapped.away_folders.is_empty() {
+        text += &format!("It was not tried on the volumes in {}, which are not there.\n", list(&wrapped.away_folders));
+    }
     if wrapped.are_backups_excluded {
         return Ok(text + "It opens NO new backup, as the defaults have `backup-keys: off`.\n");
     }

@@ -16,7 +16,7 @@ use admin::snapshots::now_s;
 use backup::TargetPlace;
 use host_disks::Host;
 use host_disks::wrapping::ledger::Ledger;
-use host_disks::wrapping::{self, Wrapped, WrappingError};
+use host_disks::wrapping::{self, Wrapped, WrappingError, loose_folders};
 use keys::ring::KeyId;
 use keys::saved::new_wrapping_key;
 use model::NodeName;
@@ -31,7 +31,7 @@ pub struct RotateArgs {
     /// A further target whose backups are to open with the new key; repeat it for more
     #[arg(long = "target", value_name = "TARGET")]
     targets: Vec<TargetPlace>,
-    /// Do not wait for this target. Its backups will open only with the earlier file
+    /// Do not wait for this target, or for this directory of a restored volume. It will open only with the earlier file
     #[arg(long, value_name = "TARGET")]
     forget: Vec<TargetPlace>,
     /// Give up the drive of this removed node, or of the node's earlier hosts. It will open only with an earlier file, and its host
@@ -56,7 +56,7 @@ pub fn run(args: &RotateArgs) -> Result<(), CliError> {
     let is_in_site = is_in_site(&host)?;
     if site_key::awaits_recovery(&host)? {
         return Err(CliError::usage(
-            "this host has the drive of a site, which needs its keys as they are: run `sealblk site recover` first, or join that site",
+            "this host has the drive of a site, which needs its keys as they are: run `sealblk site recover` first, or join that site, or unmount that drive",
         ));
     }
     enter_targets(&host, &args.targets)?;
@@ -132,7 +132,8 @@ fn forget(host: &Host, place: &TargetPlace, id: KeyId, is_in_site: bool) -> Resu
     let place = place.strip_suffix('/').unwrap_or(&place);
     let is_own = Ledger::of(&host.root).forget(place, id)?;
     let is_of_removed = is_in_site && places::give_up_targets(host, place)?;
-    if !is_own && !is_of_removed {
+    let is_folder = loose_folders::forget(&host.root, Path::new(place))?;
+    if !is_own && !is_of_removed && !is_folder {
         log::warn!("this host does not wait for {place}");
     }
     Ok(())
@@ -217,6 +218,12 @@ fn advise(host: &Host, wrapped: &Wrapped, is_in_site: bool) -> Result<String, Cl
     if !wrapped.unopened_folders.is_empty() {
         reasons.push(format!("The new key does not open the volumes in {}.", reach::list(&wrapped.unopened_folders)));
     }
+    for dir in &wrapped.away_folders {
+        reasons.push(format!(
+            "The volume in {dir} is not there, and was not tried. To give it up: sealblk key rotate --forget {}",
+            shell_word(dir)
+        ));
+    }
     if !wrapped.away.is_empty() {
         reasons.push(format!("The backups in {} were not tried now.", reach::list(&wrapped.away)));
     }
@@ -225,7 +232,8 @@ fn advise(host: &Host, wrapped: &Wrapped, is_in_site: bool) -> Result<String, Cl
     }
     let needing = if is_in_site { rotate::nodes_needing_other_files(host)? } else { Vec::new() };
     for node in needing {
-        reasons.push(format!("Some backups or volumes of {node} need another file: run `sealblk key wrap` there."));
+        reasons
+            .push(format!("Some backups or volumes of {node} may need another file: run `sealblk key rotate` there."));
     }
     let drives = if is_in_site { places::unreached_drives(host)? } else { Vec::new() };
     for drive in drives {

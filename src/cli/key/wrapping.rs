@@ -122,6 +122,9 @@ pub fn wrap(args: &WrapArgs) -> Result<(), CliError> {
     if unopened > 0 {
         return Err(CliError::NotWrapped { places: unopened });
     }
+    if !wrapped.unopened_folders.is_empty() {
+        output::show(&format!("the volumes in {} need another file\n", reach::list(&wrapped.unopened_folders)))?;
+    }
     if wrapped.with_own_key.is_empty() {
         return output::show("the wrapping key opens all disks of this host\n");
     }
@@ -142,7 +145,7 @@ pub(super) fn enter_targets(host: &Host, places: &[TargetPlace]) -> Result<Vec<T
 }
 
 pub fn unwrap(args: &UnwrapArgs) -> Result<(), CliError> {
-    let Withdrawn { unreached, same_key } = requests::withdraw(&this_host(), &args.disk)?;
+    let Withdrawn { unreached, same_key, clones } = requests::withdraw(&this_host(), &args.disk)?;
     let mut text =
         format!("disk {} and its backups have no wrapped key any more, so keep its key file safe\n", args.disk);
     for target in unreached {
@@ -152,6 +155,11 @@ pub fn unwrap(args: &UnwrapArgs) -> Result<(), CliError> {
     }
     for disk in same_key {
         text += &format!("Disk {disk} has the same key, and may still have it wrapped.\n");
+    }
+    for clone in clones {
+        text +=
+            &one_line(&format!("The clone {clone} has this key under its own, until `sealblk disk fill` has ended."));
+        text.push('\n');
     }
     text += "Free blocks, etcd's log and copies of a target may keep it. `sealblk key rotate NEW-FILE` makes those useless.\n";
     output::show(&text)

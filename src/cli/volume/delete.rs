@@ -3,9 +3,11 @@
 use clap::Args;
 
 use crate::cli::confirm::confirm;
+use crate::cli::disk::host::this_host;
 use crate::cli::disk_args::{DiskArg, VolumeArgs};
 use crate::cli::{CliError, output, size, usage};
 use disk_format::{Cipher, Superblock};
+use host_disks::wrapping::loose_folders;
 use manager::operations::delete::{self, Data, Deleted, KeyUse, Summary};
 use manager::{Handle, ManagerError};
 use model::NodeName;
@@ -40,7 +42,13 @@ pub fn run(args: &DeleteArgs) -> Result<(), CliError> {
         return Err(CliError::IsDisk { name: disk.name.clone() });
     }
     let key_use = if args.without_key { KeyUse::Lost } else { KeyUse::Load };
-    delete_and_tell(&volume, key_use, args.yes)
+    delete_and_tell(&volume, key_use, args.yes)?;
+    if let manager::Kind::Folder(dir) = volume.kind()?
+        && let Err(error) = loose_folders::forget(&this_host().root, dir)
+    {
+        log::debug!("the next rotation will ask for the deleted volume: {error}");
+    }
+    Ok(())
 }
 
 /// Describes a volume, deletes it after the user's confirmation, and says what has become of it.

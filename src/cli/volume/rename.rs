@@ -6,6 +6,8 @@ use clap::Args;
 
 use crate::cli::disk_args::{DiskArg, VolumeArgs};
 use crate::cli::{CliError, disk, output, usage};
+use host_disks::wrapping::loose_folders;
+use manager::Kind;
 use manager::operations::rename::rename;
 use model::DiskName;
 
@@ -37,6 +39,11 @@ pub fn run(args: &RenameArgs) -> Result<(), CliError> {
         return disk::rename::rename(&disk_name(&disk.name)?, &disk_name(&args.new.to_string_lossy())?);
     }
     rename(&volume, &args.new)?;
+    if let Kind::Folder(old) = volume.kind()?
+        && let Err(error) = loose_folders::rename(&disk::host::this_host().root, old, &args.new)
+    {
+        log::warn!("no rotation of the wrapping key finds the volume under its new name: {error}");
+    }
     output::show(&format!("renamed {volume} to {}\n", args.new.display()))
 }
 

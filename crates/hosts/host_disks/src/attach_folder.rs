@@ -10,6 +10,7 @@ use crate::attach::{AttachRefusal, AttachRequest, Attached, NoWrappedKey};
 use crate::attach_key::DiskKey;
 use crate::files::{check_socket_name, is_empty_file, is_taken, remove_file, source_of};
 use crate::new_settings::{NewSettings, Place, absolute_source, default_group};
+use crate::wrapping::loose_folders;
 use crate::{DiskError, Host};
 use admin::discovery::drive_dirs;
 use manager::catalog::FolderCatalog;
@@ -51,6 +52,7 @@ pub(crate) fn attach(host: &Host, request: &AttachRequest, dir: &Path) -> Result
     }
     let volume = host.volume_of(&disk)?;
     wrapped_keys::store_if_missing(&volume)?;
+    loose_folders::forget(&host.root, dir)?;
     host.service(name).enable_and_start()?;
     let has_ring = wrapped_keys::ring_of(&host.options)?.is_some();
     let is_key_wrapped = has_ring && disk.key_file().is_some() && !wrapped_keys::is_kept_elsewhere(&volume)?;
@@ -92,7 +94,7 @@ fn install(host: &Host, request: &AttachRequest, name: &DiskName, dir: &Path) ->
     let no_key = |missing| refusal(AttachRefusal::NoKey { missing, file: usual.clone() });
     let key = match (&request.key, wrapped) {
         _ if request.no_encryption => None,
-        (Some(text), _) => Some(DiskKey::load(host, absolute_source(text)?)?),
+        (Some(text), _) => Some(given_key(host, text, name, dir)?),
         (None, Some(Ok(Some(found)))) => Some(DiskKey::with_file(host, found.key, name, superblock.id)?),
         (None, _) if is_taken(&usual) => Some(DiskKey::load(host, source_of(&usual))?),
         (None, Some(Ok(None))) => return Err(no_key(NoWrappedKey::NoRecord)),
@@ -110,6 +112,18 @@ fn install(host: &Host, request: &AttachRequest, name: &DiskName, dir: &Path) ->
         serial: serial.as_deref(),
     };
     settings.write_with(host, proposal.as_slice()).inspect_err(|_| key.iter().for_each(DiskKey::remove_new_file))
+}
+
+/// Loads the key that a user has named. The saved file stands for the key that it opens in the folder.
+fn given_key(host: &Host, source: &str, name: &DiskName, dir: &Path) -> Result<DiskKey, DiskError> {
+    let mut given = DiskKey::load(host, absolute_source(source)?)?;
+    let opened = folder::open_with(given.key, dir);
+    if opened.wrapping_key.is_some() {
+        let volume = disk_format::read_superblock(dir).map_err(ManagerError::from)?.id;
+        return DiskKey::with_file(host, opened.key, name, volume);
+    }
+    given.key = opened.key;
+    Ok(given)
 }
 
 /// Proposes the target that a volume had before its settings were lost. The record of the nightly run lies on the drive.

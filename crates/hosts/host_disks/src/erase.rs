@@ -6,17 +6,19 @@ use std::path::PathBuf;
 
 use uuid::Uuid;
 
-use crate::files::{fingerprint, is_taken, key_in, shred_file};
+use crate::files::{fingerprint, is_taken, key_in, opens_folder, shred_file};
 use crate::old_keys::{self, is_old_key_of, predecessors};
 use crate::rekey::default_serial;
 use crate::wrapping::ledger::{KnownTarget, Ledger, Predecessor};
 use crate::wrapping::requests::withdraw_keys;
 use crate::wrapping::targets::Targets;
-use crate::wrapping::with_own_defaults;
+use crate::wrapping::{loose_folders, with_own_defaults};
 use crate::{DiskError, Host, crash};
+use admin::discovery::walk;
 use backup::{Archive, BackupError, Manifest, Target};
 use crypto::xts::XtsKey;
 use keys::ring::KeyId;
+use manager::catalog::FolderCatalog;
 use manager::installed::{self, DiskFile};
 use manager::wrapped_keys::{WrappedKeys, archive};
 use manager::{ManagerError, settings, wrapped_keys};
@@ -171,6 +173,15 @@ impl Identity<'_> {
             {
                 return Ok(Some(format!("disk {}", other.name)));
             }
+        }
+        let mut folders = walk(&[host.root.volumes()]).volumes;
+        folders.retain(|dir| !installed::is_copy(dir) && !FolderCatalog::is_kept(dir));
+        folders.extend(loose_folders::all(&host.root));
+        let is_other =
+            |dir: &PathBuf| disk_format::read_superblock(dir).is_ok_and(|one| !self.volumes.contains(&one.id));
+        let has_key = |dir: &PathBuf| self.keys.iter().any(|key| opens_folder(key, dir));
+        if let Some(dir) = folders.into_iter().filter(is_other).find(has_key) {
+            return Ok(Some(format!("the volume in {}", dir.display())));
         }
         let Some(mut in_site) = WrappedKeys::open(&host.options)? else { return Ok(None) };
         let other = in_site.all()?.into_iter().find(|(volume, key)| !self.volumes.contains(volume) && self.has(key));

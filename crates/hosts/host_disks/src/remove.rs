@@ -17,6 +17,7 @@ use crate::nightly::record::follow_settings;
 use crate::remote_users::host_with_machine;
 use crate::systemd::State;
 use crate::users::{InUse, await_reconnection, user_of};
+use crate::wrapping::loose_folders;
 use crate::{Caller, DiskError, Host, crash};
 use admin::discovery::walk;
 use admin::snapshots::CloneStatus;
@@ -227,6 +228,9 @@ impl<'a> Removal<'a> {
         let _ = fs::remove_dir(self.host.root.socket(&self.name));
         if self.service_changes().is_some() {
             service.revert()?;
+        }
+        if let Some(dir) = self.disk.dir.as_ref().filter(|_| self.volume == VolumeFate::Stays) {
+            loose_folders::note(&self.host.root, dir)?;
         }
         self.host.journal().end_creation(&self.name)?;
         self.host.journal().end_remains(&self.name)?;

@@ -142,8 +142,8 @@ pub enum SiteError {
     )]
     Untended { node: NodeName },
     #[error(
-        "the site on this drive has the wrapping key {of_site}, and does not know this host's key {own}. Name the LATER of the two \
-         files with `sealblk key load FILE --replace`, as the site will have that key. Each file has its day in its second line"
+        "the site has the wrapping key {of_site}, and does not know this host's key {own}. Name the LATER of the two \
+         files with `sealblk key load FILE --replace --yes`, as the site will have that key. Each file has its day in its second line"
     )]
     UnclearKeyOrder { of_site: KeyId, own: KeyId },
     #[error(

@@ -75,12 +75,12 @@ pub(crate) struct Sender {
 pub(crate) fn keep(host: &Host, roster: &Roster, store: &mut dyn SiteStore) -> Result<(), SiteError> {
     let files = SiteFiles::new(&host.root);
     let Some(ring) = wrapping::ring(host)? else { return Ok(()) };
+    // A user may have found a file only after the recovery.
+    let ring = ring.with_loaded()?;
     recovery_proof::keep(&ring, roster, store)?;
     if !rotate::is_on_all_hosts(roster, ring.id()) {
         return Ok(());
     }
-    // A user may have found the file for a drive only after the recovery.
-    let ring = ring.with_loaded()?;
     let mut messengers = Messenger::all(roster);
     if secrets::has_authority(&files)? {
         let authority = secrets::read_authority(&files)?;
@@ -104,7 +104,7 @@ pub(crate) fn has_outdated(roster: &Roster, ring: &KeyRing) -> bool {
 }
 
 impl Sender {
-    /// Tells the earlier hosts that trust none of this host's authorities, unless the attempt before has not ended.
+    /// Tells the earlier hosts, unless the attempt before has not ended. Those that trust this host may ask only other nodes for news.
     pub fn send(&mut self, host: &Host, roster: &Roster, news: &News) -> Result<(), SiteError> {
         if news.generation.is_first() || self.sending.as_ref().is_some_and(|sending| !sending.is_finished()) {
             return Ok(());
@@ -113,10 +113,8 @@ impl Sender {
         let trusted = trust::trusted(&files)?;
         let [authority] = &trusted[..] else { return Ok(()) };
         let mut letters = Vec::new();
-        for messenger in
-            Messenger::all(roster).iter().filter(|one| one.authority_id().as_ref() != Some(&authority.key_id))
-        {
-            let addressees = messenger.addressees(roster, news, authority);
+        for messenger in Messenger::all(roster) {
+            let addressees = messenger.addressees(roster, news);
             if !addressees.is_empty()
                 && let Some(ring) = wrapping::ring(host)?
                 && let Some(configs) = messenger.configs(&files, &ring)?
@@ -174,7 +172,8 @@ pub(crate) fn follow(host: &Host, record: &HostRecord, roster: &Roster) -> Resul
     if files::read(&files.told_authority())?.is_none_or(|told| *told != message.authority) {
         files::write(&files.told_authority(), &message.authority, PUBLIC, None)?;
     }
-    message.news.follow(host, record)
+    // This host may have joined again since the message was sent.
+    if message.news.generation == record.generation { Ok(false) } else { message.news.follow(host, record) }
 }
 
 /// Whether a messenger has named this authority as that of the recovered site.
@@ -211,12 +210,12 @@ impl Messenger {
         self.own.certificate().is_some_and(fits) && self.own.open_with(&ring.present).is_some()
     }
 
-    /// The hosts that have left the site, and that trust this messenger's authority, and not the `present` one.
-    fn addressees(&self, roster: &Roster, news: &News, present: &Certificate) -> Vec<EarlierHost> {
+    /// The hosts that have left the site, and that trust this messenger's authority.
+    fn addressees(&self, roster: &Roster, news: &News) -> Vec<EarlierHost> {
         let taken: BTreeSet<&String> = roster.present().map(|node| &roster.nodes[node].address).collect();
         let is_addressee = |host: &EarlierHost| {
             let trusts_messenger = self.authority_id().is_some_and(|id| host.trusts.contains(&id));
-            trusts_messenger && !host.trusts.contains(&present.key_id) && !taken.contains(&host.address)
+            trusts_messenger && !taken.contains(&host.address)
         };
         let removed = news.removed.iter().filter(|node| !places::is_drive_given_up(roster, node));
         let removed = removed.filter_map(|node| EarlierHost::of_node(roster, node));

@@ -15,7 +15,6 @@ use crate::disks::{self, Refresh};
 use crate::dump_file::DumpFile;
 use crate::error::of_file;
 use crate::files::SiteLock;
-use crate::host_state::HostState;
 use crate::local_etcd::LocalEtcd;
 use crate::news::{Generation, News};
 use crate::record::{HostRecord, Stage};
@@ -109,10 +108,7 @@ pub fn prepare(host: &Host, moved: &[SiteNode]) -> Result<Recovery, SiteError> {
     }
     let record = relocate::move_own_services(host, record, moved)?;
     let recovery = plan(host, record, moved, lock)?;
-    // A member has got its key from the site, and no rotation has passed it by.
-    let own_state = HostState::of(&recovery.found.dump, &recovery.record.node.name);
-    let has_own_key = recovery.record.stage == Stage::Member && own_state.is_some_and(|state| state.keys.is_some());
-    if !has_own_key && let Err(refusal) = site_key::check_order(host, &recovery.found.dump) {
+    if let Err(refusal) = site_key::check_order(host, &recovery.found.dump) {
         recovery.decline(host)?;
         return Err(refusal);
     }

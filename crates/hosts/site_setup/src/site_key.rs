@@ -6,6 +6,7 @@ use crate::dump_file::DumpFile;
 use crate::record::{HostRecord, Stage};
 use crate::roster::Roster;
 use crate::{SiteError, SiteFiles, install};
+use host_disks::wrapping::ledger::{Entries, Ledger};
 use host_disks::{Host, wrapping};
 use keys::ring::KeyId;
 use view_store::dump::Dump;
@@ -37,7 +38,9 @@ pub(crate) fn check_order(host: &Host, dump: &Dump) -> Result<(), SiteError> {
     // A host whose keys are shut, or damaged, still recovers the site.
     let Ok(Some(ring)) = wrapping::ring(host) else { return Ok(()) };
     let ids = SiteKeyIds::of(&Roster::of(dump.clone())?);
-    let replaced = ring.earlier_ids();
+    let Entries { mut replaced, outranked, .. } = Ledger::of(&host.root).read().unwrap_or_default();
+    replaced.extend(outranked.into_iter().chain(ring.earlier_ids()));
+    replaced.remove(&ring.id());
     let Ok(ring) = ring.with_loaded() else { return Ok(()) };
     let unordered = || ring.keys().map(KeyId::of).filter(|id| !replaced.contains(id));
     let of_site = unordered().find(|id| ids.present.contains(id));
@@ -70,6 +73,12 @@ pub(crate) fn take_from_loaded(host: &Host, dump: &Dump) -> Result<(), SiteError
         return Ok(());
     }
     let Some(present) = ids.present.iter().find_map(|&id| ring.get(id)) else { return Ok(()) };
+    let Entries { replaced, outranked, .. } = Ledger::of(&host.root).read()?;
+    let id = KeyId::of(present);
+    if id != own.id() && (replaced.contains(&id) || outranked.contains(&id)) {
+        let mut missed = ids.all().filter(|&id| !own.has(id)).filter_map(|id| ring.get(id));
+        return Ok(missed.try_for_each(|key| wrapping::add_earlier(host, key))?);
+    }
     for earlier in ids.earlier.iter().filter(|&&id| !own.has(id)).filter_map(|&id| ring.get(id)) {
         wrapping::replace(host, earlier)?;
     }

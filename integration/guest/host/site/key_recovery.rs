@@ -94,6 +94,34 @@ fn drive_that_has_missed_a_rotation_does_not_undo_it_and_a_replaced_host_is_not_
 }
 
 #[test]
+fn recovery_on_a_removed_host_keeps_the_later_key_and_stops_the_hosts_that_have_removed_it() {
+    let mut site = Site::boot();
+    site.run(A, "sealblk site init node-a 10.0.0.1");
+    site.run(A, "sealblk site invite node-b 10.0.0.2 | ssh 10.0.0.2 sealblk site join");
+    site.add_disk(A, "vm");
+    site.await_in_dump(B, &["site/messenger-", "\\\"vm\\\""]);
+    site.hosts[B].cut_power();
+    site.run(A, "sealblk node remove node-b --yes && sealblk key rotate /root/later.key --yes");
+    let later = site.run(A, "grep SEALBLK1 /root/later.key");
+    site.hosts[A].cut_power();
+
+    site.hosts[B].0.boot_again_in_any_state();
+    site.connect(B);
+    site.run(
+        B,
+        &format!("echo '{later}' >/run/later.key && chmod 600 /run/later.key && sealblk key load /run/later.key"),
+    );
+    assert!(site.fail(B, "sealblk site recover --yes").contains("Name the LATER of the two files"));
+    site.run(B, "sealblk key load /run/later.key --replace --yes && sealblk site recover --yes");
+    site.assert_has_data(B, "vm");
+
+    site.hosts[A].0.boot_again_in_any_state();
+    site.connect(A);
+    site.remedy(A, "sealblk site invite");
+    patiently("end of the old disk", || site.hosts[A].run("systemctl is-active sealblk@vm || true") != "active\n");
+}
+
+#[test]
 fn rotation_waits_for_a_host_that_only_stores_and_that_host_recovers_a_site_that_grows() {
     let mut site = Site::boot();
     site.run(A, "sealblk site init node-a 10.0.0.1 && sealblk key save /root/first.key");

@@ -53,7 +53,10 @@ fn key_on_a_stick_is_wrapped_only_on_request(site: &Site) {
     site.run(A, "sealblk backup restore secret /backups --name again --key file:/srv/stick && sealblk key wrap");
     site.run(A, "test ! -e /etc/sealblk/keys/again.yaml && test ! -e /var/lib/sealblk/again/wrapped-key.json");
     assert!(site.run(A, "sealblk key unwrap secret").contains("Disk again has the same key"));
-    site.run(A, "sealblk disk remove again --yes");
+    site.run(A, "sealblk disk remove again --yes && sealblk disk snapshot secret@now");
+    assert!(site.run(A, "sealblk disk add clone --from secret@now 2>&1").contains("also opens secret"));
+    assert!(site.run(A, "sealblk key unwrap secret").contains("clone has this key"));
+    site.run(A, "sealblk disk remove clone --yes");
     site.await_well(&[A]);
 }
 
@@ -93,6 +96,10 @@ fn typed_key_restores_all_disks_on_a_new_host(site: &Site) {
     site.run(B, "mkdir /srv/again && sealblk backup create /srv/look /srv/again --key file:/srv/first.key");
     site.run(B, "sealblk backup restore look /srv/again --key file:/srv/first.key --dir /srv/second-look");
     site.run(B, "sealblk disk export /srv/second-look - --key file:/srv/first.key | cmp - /srv/look.raw");
+    site.run(
+        B,
+        "sealblk disk attach /srv/second-look --key file:/srv/first.key && sealblk disk remove second-look --yes",
+    );
 
     assert!(site.fail(B, &format!("echo {} | sealblk key load -", &typed[..64])).contains("mistyped or cut short"));
     site.run(B, &format!("echo {typed} | sealblk key load - && sealblk disk export /srv/look - >/dev/null"));
@@ -114,8 +121,12 @@ fn typed_key_restores_all_disks_on_a_new_host(site: &Site) {
 fn earlier_file_opens_old_things_and_replaces_nothing(site: &Site) {
     site.run(A, "sealblk backup restore vm /backups --dir /srv/restored");
     site.run(A, "sealblk backup restore vm /backups --wrapping-key /root/first.key --dir /srv/by-file");
-    assert!(site.run(A, "cp -r /backups /copy && sealblk key rotate /root/second.key --yes").contains("Destroy"));
-    site.run(A, "sealblk disk export /srv/restored - >/dev/null && sealblk disk export /srv/by-file - >/dev/null");
+    assert!(site.fail(A, "sealblk disk remove vm --erase --yes").contains("the volume in /srv/"));
+    site.run(A, "sealblk volume rename /srv/by-file /srv/renamed && rm -r /srv/look");
+    let said = site.run(A, "cp -r /backups /copy && sealblk key rotate /root/second.key --yes");
+    assert!(said.contains("--forget /srv/look") && !said.contains("Destroy"), "{said}");
+    assert!(site.run(A, "sealblk key rotate --forget /srv/look").contains("Destroy"));
+    site.run(A, "sealblk disk export /srv/restored - >/dev/null && sealblk disk export /srv/renamed - >/dev/null");
     let restore = "sealblk backup restore vm /copy --name old";
     site.fail(A, restore);
     assert!(site.fail(A, "sealblk key load /root/first.key --replace").contains("has had the key"));

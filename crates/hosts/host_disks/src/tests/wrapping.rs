@@ -181,6 +181,25 @@ fn rotation_waits_for_each_drive_that_has_had_backups_at_one_path() {
 }
 
 #[test]
+fn rotation_reaches_a_kept_volume_and_names_it_while_it_is_away() {
+    let world = alone();
+    let request = RemoveRequest { name: name("a"), keep_key: false, keep_volume: true, erases: false };
+    remove::plan(&world.host, &request).unwrap().carry_out(&Silent).unwrap();
+    let (old, new) = (world.host.root.folder(&name("a")), world.path("moved"));
+    fs::rename(&old, &new).unwrap();
+    wrapping::loose_folders::rename(&world.host.root, &old, &new).unwrap();
+    world.rotate().unwrap();
+    assert!(folder::get(&saved(new_key()), &new).unwrap().is_some());
+
+    fs::rename(&new, world.path("unmounted")).unwrap();
+    assert!(!wrapping::wrap_all(&world.host).unwrap().needs_other_files());
+    wrapping::replace(&world.host, &keys::saved::new_wrapping_key().unwrap()).unwrap();
+    assert_eq!(wrapping::wrap_all(&world.host).unwrap().away_folders.len(), 1);
+    assert!(wrapping::loose_folders::forget(&world.host.root, &new).unwrap());
+    assert!(!wrapping::wrap_all(&world.host).unwrap().needs_other_files());
+}
+
+#[test]
 fn rotation_waits_for_the_drive_of_a_disk() {
     let world = alone();
     let dir = world.host.root.folder(&name("a"));

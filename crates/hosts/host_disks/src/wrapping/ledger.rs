@@ -42,6 +42,9 @@ pub struct Entries {
     /// The wrapping keys that this host has had before its present one.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub replaced: BTreeSet<KeyId>,
+    /// The loaded keys of which a user has said that they are not later than the present one.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub outranked: BTreeSet<KeyId>,
     /// The labels of the targets that a user has given up.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub given_up: BTreeSet<Uuid>,
@@ -54,9 +57,9 @@ pub struct Entries {
     /// The keys of the disks whose erasure has begun.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub erased: BTreeSet<KeyId>,
-    /// The folders that a restore has given a wrapped key, and no settings.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub folders: BTreeSet<PathBuf>,
+    /// The [loose folders](super::loose_folders), each with the key that was last seen to open it.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub loose_folders: BTreeMap<PathBuf, Option<KeyId>>,
 }
 
 /// The volume of a disk before a change of its key.

@@ -8,6 +8,7 @@
 //! | this one | the files of the wrapping key |
 //! | [`ledger`] | the targets in which this host has stored keys, and how far a rotation has come |
 //! | [`site_targets`], `on_drive` | the lists of targets that outlast a host |
+//! | [`loose_folders`] | the volumes with a wrapped key that are no disks |
 //! | `targets` | opens all targets of the host and its site |
 //! | [`requests`] | wraps or withdraws a key that a user keeps elsewhere |
 //! | `wrap` | brings the wrapped keys in all places up to date |
@@ -15,6 +16,7 @@
 
 mod evidence;
 pub mod ledger;
+pub mod loose_folders;
 mod on_drive;
 pub mod requests;
 pub mod site_targets;
@@ -112,17 +114,18 @@ pub fn keep_loaded(host: &Host, key: &XtsKey) -> Result<(), DiskError> {
     write_key(host, &ring::loaded_file(&ring.file, KeyId::of(key)), key)
 }
 
-/// Begins a rotation from the loaded keys to the present one.
-pub fn replace_loaded(host: &Host) -> Result<(), DiskError> {
+/// Notes that the present key is a later one than the loaded keys. These stay loaded, as they may be of other sites.
+pub fn outrank_loaded(host: &Host) -> Result<(), DiskError> {
+    let loaded = required_ring(host)?.with_loaded()?.earlier_ids();
+    Ledger::of(&host.root).change(|entries| entries.outranked.extend(loaded))
+}
+
+/// Begins a rotation from a key to the present one.
+pub fn add_earlier(host: &Host, key: &XtsKey) -> Result<(), DiskError> {
     let ring = required_ring(host)?;
-    for loaded in ring::loaded_files(&ring.file) {
-        let id = KeyId::of(&ring::load_key(&loaded)?);
-        if !ring.has(id) {
-            Ledger::of(&host.root).begin_rotation(Some(id))?;
-            link(&loaded, &ring::earlier_file(&ring.file, id))?;
-        }
-    }
-    Ok(())
+    let id = KeyId::of(key);
+    Ledger::of(&host.root).begin_rotation(Some(id))?;
+    write_key(host, &ring::earlier_file(&ring.file, id), key)
 }
 
 /// Fails for the key of a disk or a volume on this host.

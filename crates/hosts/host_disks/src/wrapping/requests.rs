@@ -31,6 +31,8 @@ pub struct Withdrawn {
     pub unreached: Vec<KnownTarget>,
     /// The other disks of this host that have the same key, as after a restore.
     pub same_key: Vec<String>,
+    /// The clones that still read the disk.
+    pub clones: Vec<String>,
 }
 
 /// Deletes the wrapped key of a disk from its volume and its backups. The volume comes first, as its wrapped key would give the backups theirs again.
@@ -54,7 +56,8 @@ pub fn withdraw(host: &Host, name: &DiskName) -> Result<Withdrawn, DiskError> {
         other.key_file().zip(key).is_some_and(|(file, key)| file.is_file() && is_key_in_file(key, &file))
     };
     let same_key = host.other_disks(&disk)?.into_iter().filter(has_key).map(|other| other.name).collect();
-    Ok(Withdrawn { unreached: targets.unreached, same_key })
+    let clones = volume.clones().into_iter().flatten().map(|(_, clone)| clone.name).collect();
+    Ok(Withdrawn { unreached: targets.unreached, same_key, clones })
 }
 
 fn withdraw_from(host: &Host, volume: &Handle, target: &Target) -> Result<(), DiskError> {

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use uuid::Uuid;
 
 use super::ledger::{KnownTarget, Ledger};
-use super::{evidence, on_drive, required_ring, with_own_defaults};
+use super::{evidence, loose_folders, on_drive, required_ring, with_own_defaults};
 use crate::error::not_opened;
 use crate::files::key_in;
 use crate::{DiskError, Host, crash};
@@ -34,6 +34,8 @@ pub struct Wrapped {
     pub left_out: BTreeSet<String>,
     /// The folders whose wrapped keys the present wrapping key does not open.
     pub unopened_folders: BTreeSet<String>,
+    /// The loose folders that could not be tried.
+    pub away_folders: BTreeSet<String>,
     /// The names of this host's disks whose keys are kept elsewhere, or in a cluster.
     pub with_own_key: BTreeSet<String>,
     /// True if the defaults keep the wrapped keys out of backups.
@@ -42,9 +44,11 @@ pub struct Wrapped {
 }
 
 impl Wrapped {
-    /// Whether some backups or volumes need another file than that of the present wrapping key.
+    /// Whether some backups or volumes may need another file than that of the present wrapping key.
     pub fn needs_other_files(&self) -> bool {
-        !self.unopened_folders.is_empty() || self.unopened.iter().any(|archive| !archive.needed.is_empty())
+        !self.unopened_folders.is_empty()
+            || !self.away_folders.is_empty()
+            || self.unopened.iter().any(|archive| !archive.needed.is_empty())
     }
 }
 
@@ -94,6 +98,7 @@ pub fn wrap_all(host: &Host) -> Result<Wrapped, DiskError> {
     // Only a rotation has to wait for these. A key that is in no record does not depend on the earlier wrapping key.
     let missing = pass.outcome.failures.len();
     pass.rewrap_volumes()?;
+    pass.try_folders()?;
     pass.enter_scheduled_targets(&ledger)?;
     on_drive::update(host);
     pass.note_other_files(&ledger)?;
@@ -167,7 +172,6 @@ impl Pass<'_> {
     /// Wraps the records in the site's store and in all folders anew, also those of volumes that are no disk.
     fn rewrap_volumes(&mut self) -> Result<(), DiskError> {
         if self.ring.earlier.is_empty() {
-            self.try_folders();
             return Ok(());
         }
         crash::point();
@@ -180,22 +184,28 @@ impl Pass<'_> {
             // The drive of a disk may not be mounted.
             let superblock = disk_format::read_superblock(&dir).map_err(ManagerError::from);
             let rewrapped = superblock.and_then(|_| folder::rewrap(&ring, &dir));
-            if rewrapped.is_ok() && folder::get(&self.ring, &dir).is_err() {
-                self.outcome.unopened_folders.insert(dir.display().to_string());
-            }
             self.note(dir.display().to_string(), rewrapped.map_err(DiskError::from));
         }
         Ok(())
     }
 
-    /// Notes the folders that need another wrapping key. Outside a rotation, nothing waits for those that cannot be read.
-    fn try_folders(&mut self) {
+    /// Notes the folders that need another wrapping key, or are away. Outside a rotation, nothing waits for those that cannot be read.
+    fn try_folders(&mut self) -> Result<(), DiskError> {
         for dir in self.folders().unwrap_or_default() {
-            if let Err(error @ ManagerError::WrappedKey { .. }) = folder::get(&self.ring, &dir) {
-                log::info!("{}: {error}", dir.display());
-                self.outcome.unopened_folders.insert(dir.display().to_string());
+            match folder::get(&self.ring, &dir) {
+                Ok(Some(found)) if !found.is_outdated => {
+                    loose_folders::note_opened(&self.host.root, &dir, self.ring.id())?
+                }
+                Err(error @ ManagerError::WrappedKey { .. }) => {
+                    log::info!("{}: {error}", dir.display());
+                    self.outcome.unopened_folders.insert(dir.display().to_string());
+                }
+                Ok(_) | Err(_) => {}
             }
         }
+        let away = loose_folders::away(&self.host.root, self.ring.id())?;
+        self.outcome.away_folders.extend(away.iter().map(|dir| dir.display().to_string()));
+        Ok(())
     }
 
     fn rewrap_in_site(&self) -> Result<(), DiskError> {
@@ -210,7 +220,7 @@ impl Pass<'_> {
         for disk in self.disks.iter().filter(|disk| !disk.is_read_only && !disk.is_replicated()) {
             folders.extend(disk.dir.clone());
         }
-        let mut others = Vec::from_iter(Ledger::of(&self.host.root).read()?.folders);
+        let mut others = Vec::from_iter(Ledger::of(&self.host.root).read()?.loose_folders.into_keys());
         for file in installed::all_files(&self.host.root.disks())? {
             others.extend(DiskFile::read(&file).ok().and_then(|disk| disk.dir));
         }
