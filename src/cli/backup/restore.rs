@@ -264,10 +264,10 @@ fn store_key(options: &VolumeOptions, given: Option<&KeyRing>, dir: &Path, key: 
     let own = if foreign.is_some() { None } else { wrapped_keys::ring_of(options)? };
     let Some(ring) = foreign.or(own.as_ref()) else { return Ok(()) };
     wrapped_keys::folder::put(ring, dir, key, None)?;
-    let noted = loose_folders::note(&this_host().root, dir);
+    let noted = loose_folders::note(&this_host(), dir);
     if foreign.is_some() {
         return output::show(
-            "It opens with that saved file: load the file with `sealblk key load`. `serve` and `disk export` also take it as \
+            "It opens with that saved file, so KEEP the file also after a rotation, unless you load it here with `sealblk key load`. `serve` and `disk export` also take it as \
              --key file:FILE, if `key save` has written it without a passphrase.\n",
         );
     }

@@ -10,6 +10,7 @@ use crate::cli::volume::integrity;
 use crate::cli::volume::snapshots::named;
 use crate::cli::{CliError, copy_wishes, output, usage};
 use health::status::acceptance;
+use host_disks::key_holders;
 use host_disks::rekey::{self, Cancelled, OtherHosts, Rekeyed, Summary};
 use host_disks::{Host, Root};
 use manager::Handle;
@@ -54,7 +55,6 @@ pub fn run(args: &RekeyArgs) -> Result<(), CliError> {
     }
     let rotation = rekey::prepare(&host, name)?;
     let is_resumed = rotation.summary.is_none();
-    let sharing = rotation.summary.as_ref().map(|summary| summary.disks_with_old_key.clone()).unwrap_or_default();
     if let Some(summary) = &rotation.summary {
         output::show(&describe(name, summary))?;
         confirm(args.yes, if summary.is_in_use { QUESTION_IN_USE } else { QUESTION_UNUSED })?;
@@ -65,6 +65,10 @@ pub fn run(args: &RekeyArgs) -> Result<(), CliError> {
     if let Some((old, new)) = old.zip(volume_of(&host, name)) {
         pass_choices_on(&host, old, new, wish);
     }
+    let sharing = match key_holders::of_file(&host, name, rekeyed.keys.old.as_ref(), old) {
+        Ok(holders) => holders.iter().map(ToString::to_string).collect(),
+        Err(_) => vec!["any disk that was restored from its backups".to_owned()],
+    };
     output::show(&report(name, &rekeyed, &host.root, &sharing))?;
     if is_resumed {
         output::show("An earlier command has made that key.\n")?;
@@ -134,7 +138,7 @@ fn describe(name: &DiskName, summary: &Summary) -> String {
     text
 }
 
-/// `sharing` are the other disks that have the old key.
+/// `sharing` are the other volumes that have the old key.
 fn report(name: &DiskName, rekeyed: &Rekeyed, root: &Root, sharing: &[String]) -> String {
     let mut text = format!("disk {name} has a new key\n");
     let is_replicated = !matches!(rekeyed.other_hosts, OtherHosts::None);
@@ -143,7 +147,7 @@ fn report(name: &DiskName, rekeyed: &Rekeyed, root: &Root, sharing: &[String]) -
     let fate = if sharing.is_empty() {
         "Destroy it once no backup needs it".to_owned()
     } else {
-        format!("KEEP it, as it is also the key of {}", sharing.join(", "))
+        format!("It is ALSO THE KEY of {}: keep it until that has a new key, too", sharing.join(", "))
     };
     text += &format!("old key    {}. {fate}\n", rekeyed.keys.old);
     if rekeyed.remains.is_none() && sharing.is_empty() {

@@ -107,7 +107,10 @@ impl Remains {
         targets.extend(of_others.into_iter().map(|other| other.target));
         let places: BTreeSet<String> = targets.into_iter().map(|target| target.place).collect();
         let place = if places.is_empty() { "any target".to_owned() } else { Vec::from_iter(places).join(", ") };
-        self.add_readable("backups", &format!("in {place} stay, and open with the wrapping key. --erase ends that"));
+        self.add_readable(
+            "backups",
+            &format!("in {place} stay, and open with the wrapping key if it has opened them so far. --erase ends that"),
+        );
     }
 
     fn add_erasure(&mut self, erasure: &Erasure) {

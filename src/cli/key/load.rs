@@ -14,7 +14,7 @@ use admin::snapshots::now_s;
 use host_disks::Host;
 use host_disks::wrapping::ledger::Ledger;
 use host_disks::wrapping::{self, WrappingError};
-use keys::ring::KeyId;
+use keys::ring::{KeyId, KeyRing};
 use keys::saved::SavedKey;
 use site_setup::{SiteError, rotate, site_key};
 
@@ -52,8 +52,8 @@ pub fn run(args: &LoadArgs) -> Result<(), CliError> {
     }
     Ledger::of(&host.root).note_saved(id, now_s());
     output::show(&format!("this host has the wrapping key {id}\n"))?;
-    if args.replace && site_key::awaits_recovery(&host).unwrap_or(false) {
-        return output::show("Keep both files, and go on with `sealblk site recover`.\n");
+    if args.replace && may_be_recovering(&host) {
+        return output::show("Keep all files. If the site's etcd is lost, go on with `sealblk site recover`.\n");
     }
     if !wrapping::required_ring(&host)?.earlier.is_empty() {
         return output::show("To retire the earlier key, run `sealblk key rotate`.\n");
@@ -61,10 +61,21 @@ pub fn run(args: &LoadArgs) -> Result<(), CliError> {
     into_result(&wrapping::wrap_all(&host)?)
 }
 
+/// Whether this host has several wrapping keys, and a site without an etcd that answers.
+fn may_be_recovering(host: &Host) -> bool {
+    let Ok(Ok(ring)) = wrapping::required_ring(host).map(KeyRing::with_loaded) else { return false };
+    let lacks_etcd = || is_in_site(host).unwrap_or(false) && site_key::is_present(host, ring.id()).is_err();
+    !ring.earlier.is_empty() && (site_key::awaits_recovery(host).unwrap_or(false) || lacks_etcd())
+}
+
 fn keep_loaded(host: &Host, saved: &SavedKey) -> Result<(), CliError> {
     wrapping::keep_loaded(host, &saved.key)?;
     let loaded = KeyId::of(&saved.key);
     let present = wrapping::required_ring(host)?.id();
+    // A site that works has missed no rotation, so no later recovery has to ask for the order.
+    if is_in_site(host)? && site_key::is_present(host, present).unwrap_or(false) {
+        wrapping::outrank_loaded(host)?;
+    }
     output::show(&format!(
         "this host keeps its wrapping key {present}, and opens the disks and backups of the key {loaded}, too\n\
          If the file is meant to be this host's key from now on, add --replace.\n"

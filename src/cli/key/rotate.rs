@@ -132,7 +132,7 @@ fn forget(host: &Host, place: &TargetPlace, id: KeyId, is_in_site: bool) -> Resu
     let place = place.strip_suffix('/').unwrap_or(&place);
     let is_own = Ledger::of(&host.root).forget(place, id)?;
     let is_of_removed = is_in_site && places::give_up_targets(host, place)?;
-    let is_folder = loose_folders::forget(&host.root, Path::new(place))?;
+    let is_folder = loose_folders::give_up(&host.root, Path::new(place))?;
     if !is_own && !is_of_removed && !is_folder {
         log::warn!("this host does not wait for {place}");
     }
@@ -248,8 +248,7 @@ fn advise(host: &Host, wrapped: &Wrapped, is_in_site: bool) -> Result<String, Cl
     Ok(format!("{}\nKeep the earlier files for as long as you may need that.", reasons.join("\n")))
 }
 
-const DESTROY: &str =
-    "Destroy the earlier file, unless you still need a copy of a target, or a target that you have given up.";
+const DESTROY: &str = "Destroy the earlier file, unless you still need a copy of a target, a directory restored on a host without keys, or a target that you have given up.";
 const GIVE_UP: &str = "Mend that, or give a target up with --forget, and run `sealblk key rotate`";
 /// How long the command waits for the next step of any host.
 const PATIENCE: Duration = Duration::from_secs(120);

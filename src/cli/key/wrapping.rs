@@ -153,8 +153,9 @@ pub fn unwrap(args: &UnwrapArgs) -> Result<(), CliError> {
             &one_line(&format!("Not reached: {}, a target of another host, which may still have one.", target.place));
         text.push('\n');
     }
-    for disk in same_key {
-        text += &format!("Disk {disk} has the same key, and may still have it wrapped.\n");
+    for holder in same_key {
+        text += &one_line(&format!("The same key may still be wrapped for {holder}."));
+        text.push('\n');
     }
     for clone in clones {
         text +=

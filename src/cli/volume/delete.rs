@@ -42,9 +42,11 @@ pub fn run(args: &DeleteArgs) -> Result<(), CliError> {
         return Err(CliError::IsDisk { name: disk.name.clone() });
     }
     let key_use = if args.without_key { KeyUse::Lost } else { KeyUse::Load };
+    let id = if matches!(volume.kind(), Ok(manager::Kind::Folder(_))) { volume.id().ok() } else { None };
     delete_and_tell(&volume, key_use, args.yes)?;
-    if let manager::Kind::Folder(dir) = volume.kind()?
-        && let Err(error) = loose_folders::forget(&this_host().root, dir)
+    if let Some(id) = id
+        && let manager::Kind::Folder(dir) = volume.kind()?
+        && let Err(error) = loose_folders::forget(&this_host().root, dir, id)
     {
         log::debug!("the next rotation will ask for the deleted volume: {error}");
     }

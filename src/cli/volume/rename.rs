@@ -40,7 +40,7 @@ pub fn run(args: &RenameArgs) -> Result<(), CliError> {
     }
     rename(&volume, &args.new)?;
     if let Kind::Folder(old) = volume.kind()?
-        && let Err(error) = loose_folders::rename(&disk::host::this_host().root, old, &args.new)
+        && let Err(error) = loose_folders::rename(&disk::host::this_host(), old, &args.new)
     {
         log::warn!("no rotation of the wrapping key finds the volume under its new name: {error}");
     }

@@ -6,21 +6,20 @@ use std::path::PathBuf;
 
 use uuid::Uuid;
 
-use crate::files::{fingerprint, is_taken, key_in, opens_folder, shred_file};
+use crate::files::{is_taken, key_in, shred_file};
+use crate::key_holders::{Holder, Search};
 use crate::old_keys::{self, is_old_key_of, predecessors};
 use crate::rekey::default_serial;
 use crate::wrapping::ledger::{KnownTarget, Ledger, Predecessor};
 use crate::wrapping::requests::withdraw_keys;
 use crate::wrapping::targets::Targets;
-use crate::wrapping::{loose_folders, with_own_defaults};
+use crate::wrapping::with_own_defaults;
 use crate::{DiskError, Host, crash};
-use admin::discovery::walk;
 use backup::{Archive, BackupError, Manifest, Target};
 use crypto::xts::XtsKey;
 use keys::ring::KeyId;
-use manager::catalog::FolderCatalog;
 use manager::installed::{self, DiskFile};
-use manager::wrapped_keys::{WrappedKeys, archive};
+use manager::wrapped_keys::archive;
 use manager::{ManagerError, settings, wrapped_keys};
 
 /// What an erasure deletes, and what it leaves.
@@ -52,10 +51,8 @@ pub struct FoundBackups {
 pub enum EraseRefusal {
     #[error("its clones can still read it: fill or remove them first")]
     Clones,
-    #[error(
-        "{0} has the same key, as after a restore: remove that one, or give it a new key with `sealblk disk rekey`"
-    )]
-    SharedKey(String),
+    #[error("{} has the same key, as after a restore: {}", .0, .0.remedy())]
+    SharedKey(Holder),
     #[error("it is only one copy of a volume: erase the disk that has all copies")]
     OneCopy,
     #[error("its volume is not there: mount its drive")]
@@ -68,8 +65,6 @@ struct Identity<'a> {
     /// The present volume first, unless an interrupted command has deleted its folder, and then those before each rekey.
     volumes: Vec<Uuid>,
     keys: Vec<XtsKey>,
-    /// The keys before each rekey, also those whose files are gone.
-    earlier_ids: Vec<KeyId>,
 }
 
 impl Erasure {
@@ -96,9 +91,10 @@ impl Erasure {
 
         let keys = old_keys.iter().filter_map(|file| key_in(file)).chain(key).collect();
         let volumes = volume.into_iter().chain(earlier.iter().map(|one| one.volume)).collect();
-        let identity =
-            Identity { disk, volumes, keys, earlier_ids: earlier.iter().filter_map(|one| one.key).collect() };
-        if let Some(other) = identity.other_user(host, others)? {
+        let identity = Identity { disk, volumes, keys };
+        let ids: Vec<KeyId> = earlier.iter().filter_map(|one| one.key).collect();
+        let search = Search { keys: identity.keys.iter().collect(), ids: &ids, own_volumes: &identity.volumes };
+        if let Some(other) = search.run(host, others)?.into_iter().next() {
             return Err(EraseRefusal::SharedKey(other).into());
         }
         let mut erasure = Erasure {
@@ -156,36 +152,6 @@ impl Erasure {
 impl Identity<'_> {
     fn opens(&self, manifest: &Manifest) -> bool {
         self.keys.iter().any(|key| manifest.check_key(key).is_ok())
-    }
-
-    fn has(&self, key: &XtsKey) -> bool {
-        self.earlier_ids.contains(&KeyId::of(key)) || self.keys.iter().any(|own| fingerprint(own) == fingerprint(key))
-    }
-
-    /// Names another disk or volume that has one of these keys.
-    fn other_user(&self, host: &Host, others: &[DiskFile]) -> Result<Option<String>, DiskError> {
-        for other in others {
-            if other
-                .key_file()
-                .filter(|file| file.is_file())
-                .and_then(|file| key_in(&file))
-                .is_some_and(|key| self.has(&key))
-            {
-                return Ok(Some(format!("disk {}", other.name)));
-            }
-        }
-        let mut folders = walk(&[host.root.volumes()]).volumes;
-        folders.retain(|dir| !installed::is_copy(dir) && !FolderCatalog::is_kept(dir));
-        folders.extend(loose_folders::all(&host.root));
-        let is_other =
-            |dir: &PathBuf| disk_format::read_superblock(dir).is_ok_and(|one| !self.volumes.contains(&one.id));
-        let has_key = |dir: &PathBuf| self.keys.iter().any(|key| opens_folder(key, dir));
-        if let Some(dir) = folders.into_iter().filter(is_other).find(has_key) {
-            return Ok(Some(format!("the volume in {}", dir.display())));
-        }
-        let Some(mut in_site) = WrappedKeys::open(&host.options)? else { return Ok(None) };
-        let other = in_site.all()?.into_iter().find(|(volume, key)| !self.volumes.contains(volume) && self.has(key));
-        Ok(other.map(|(volume, _)| format!("volume {volume}")))
     }
 }
 

@@ -25,6 +25,7 @@
 //! | [`freeze`] | the commands that freeze a guest for a backup |
 //! | [`erase`] | the keys of a removed disk in its backups, and from before a change of key |
 //! | [`old_keys`] | the files with the keys that disks have had before a change of key |
+//! | [`key_holders`] | the other volumes that have the key of a disk |
 //! | [`key_place`] | the places in which a user must not save a key |
 //! | [`hidden`] | the paths that a service cannot use |
 //! | [`new_settings`], [`choose_nodes`] | the settings file of a new disk, and the nodes for its copies |
@@ -51,6 +52,7 @@ pub mod freeze;
 pub mod hidden;
 pub mod host;
 pub mod journal;
+pub mod key_holders;
 pub mod key_place;
 pub mod libvirt;
 pub mod lock;

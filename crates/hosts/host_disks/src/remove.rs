@@ -13,11 +13,12 @@ use crate::files::{
 };
 use crate::host::{has_key_file, may_have_volume_of, may_need_key_file};
 use crate::journal::NameLock;
+use crate::key_holders::Holder;
 use crate::nightly::record::follow_settings;
 use crate::remote_users::host_with_machine;
 use crate::systemd::State;
 use crate::users::{InUse, await_reconnection, user_of};
-use crate::wrapping::loose_folders;
+use crate::wrapping::{self, loose_folders};
 use crate::{Caller, DiskError, Host, crash};
 use admin::discovery::walk;
 use admin::snapshots::CloneStatus;
@@ -172,9 +173,7 @@ impl<'a> Removal<'a> {
         match &self.key {
             _ if self.volume != VolumeFate::Deleted => Err(EraseRefusal::OneCopy),
             _ if !self.clones.is_empty() => Err(EraseRefusal::Clones),
-            KeyFate::Stays(KeyKept::OpensOther { dir }) => {
-                Err(EraseRefusal::SharedKey(format!("the volume in {}", dir.display())))
-            }
+            KeyFate::Stays(KeyKept::OpensOther { dir }) => Err(EraseRefusal::SharedKey(Holder::Folder(dir.clone()))),
             _ => Ok(()),
         }
     }
@@ -197,6 +196,7 @@ impl<'a> Removal<'a> {
         let state = service.state()?;
         service.disable_and_stop()?;
         let mut is_key_free = false;
+        let is_unmounted = self.disk.dir.as_ref().is_some_and(|dir| seems_unmounted(dir));
         // Only the folder has the id of its volume, without which the same command would not find the backups again.
         if self.disk.replicated_id().is_none()
             && let Some(erasure) = &self.erasure
@@ -229,8 +229,13 @@ impl<'a> Removal<'a> {
         if self.service_changes().is_some() {
             service.revert()?;
         }
-        if let Some(dir) = self.disk.dir.as_ref().filter(|_| self.volume == VolumeFate::Stays) {
-            loose_folders::note(&self.host.root, dir)?;
+        let may_stay = self.volume == VolumeFate::Stays || is_unmounted && !is_key_free;
+        if let Some(dir) = &self.disk.dir
+            && may_stay
+            && !self.disk.is_replicated()
+            && !matches!(wrapping::ring(self.host), Ok(None))
+        {
+            loose_folders::note(self.host, dir)?;
         }
         self.host.journal().end_creation(&self.name)?;
         self.host.journal().end_remains(&self.name)?;
@@ -407,4 +412,10 @@ fn is_wrapped_for_other_volume(host: &Host, disk: &DiskFile, dir: &Path, key: &X
     }
     let Ok(Some(mut keys)) = WrappedKeys::open(&host.options) else { return false };
     matches!(keys.get(superblock.id), Ok(Some(wrapped)) if fingerprint(&wrapped.key) == fingerprint(key))
+}
+
+/// Whether the place of a folder is empty or missing, as a mount point is. An interrupted removal seldom leaves it so.
+fn seems_unmounted(dir: &Path) -> bool {
+    let is_bare = |dir: &Path| !fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some());
+    is_bare(dir) && (dir.exists() || dir.parent().is_some_and(is_bare))
 }

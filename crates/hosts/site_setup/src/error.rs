@@ -142,10 +142,11 @@ pub enum SiteError {
     )]
     Untended { node: NodeName },
     #[error(
-        "the site has the wrapping key {of_site}, and does not know this host's key {own}. Name the LATER of the two \
-         files with `sealblk key load FILE --replace --yes`, as the site will have that key. Each file has its day in its second line"
+        "the site has the wrapping key {of_site}, and this host has also got {other}, which the site does not know. Run \
+         `sealblk key load FILE --replace --yes` with the file of the key that the site is to have: {other} only if that is of a LATER \
+         rotation of THIS site, and else {of_site}"
     )]
-    UnclearKeyOrder { of_site: KeyId, own: KeyId },
+    UnclearKeyOrder { of_site: KeyId, other: KeyId },
     #[error(
         "the new authority waits for {}. The hosts go on by themselves once these are back or removed",
         .nodes.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")

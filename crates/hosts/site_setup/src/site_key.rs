@@ -46,7 +46,7 @@ pub(crate) fn check_order(host: &Host, dump: &Dump) -> Result<(), SiteError> {
     let of_site = unordered().find(|id| ids.present.contains(id));
     let unknown = unordered().find(|&id| !ids.all().any(|known| known == id) && saved_s(dump, id).is_none());
     match of_site.zip(unknown) {
-        Some((of_site, own)) => Err(SiteError::UnclearKeyOrder { of_site, own }),
+        Some((of_site, other)) => Err(SiteError::UnclearKeyOrder { of_site, other }),
         None => Ok(()),
     }
 }

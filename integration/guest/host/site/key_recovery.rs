@@ -23,7 +23,7 @@ fn site_from_one_drive_serves_its_disks_knows_its_targets_and_takes_its_old_host
     assert!(String::from_utf8_lossy(&asked.stdout).contains("this host needs the file with the wrapping key"));
     // The first file that the user has found is the wrong one.
     site.run(D, "sealblk key generate | sealblk key load - && sealblk key load /root/first.key");
-    assert!(site.fail(D, "sealblk site recover 10.0.0.4 --yes").contains("Name the LATER of the two files"));
+    assert!(site.fail(D, "sealblk site recover 10.0.0.4 --yes").contains("is of a LATER rotation"));
     site.run(D, "sealblk key load /root/first.key --replace");
     site.run(D, "sealblk site recover 10.0.0.4 --yes");
     site.assert_has_data(D, "own");
@@ -75,7 +75,7 @@ fn drive_that_has_missed_a_rotation_does_not_undo_it_and_a_replaced_host_is_not_
     }
 
     site.run(D, "sealblk key load /root/first.key && sealblk key load /root/later.key");
-    assert!(site.fail(D, "sealblk site recover 10.0.0.4 --yes").contains("Name the LATER of the two files"));
+    assert!(site.fail(D, "sealblk site recover 10.0.0.4 --yes").contains("is of a LATER rotation"));
     site.run(D, "sealblk key load /root/later.key --replace");
     assert!(site.fail(D, "sealblk key rotate").contains("run `sealblk site recover` first"));
     site.run(D, "sealblk site recover 10.0.0.4 --yes");
@@ -111,7 +111,7 @@ fn recovery_on_a_removed_host_keeps_the_later_key_and_stops_the_hosts_that_have_
         B,
         &format!("echo '{later}' >/run/later.key && chmod 600 /run/later.key && sealblk key load /run/later.key"),
     );
-    assert!(site.fail(B, "sealblk site recover --yes").contains("Name the LATER of the two files"));
+    assert!(site.fail(B, "sealblk site recover --yes").contains("is of a LATER rotation"));
     site.run(B, "sealblk key load /run/later.key --replace --yes && sealblk site recover --yes");
     site.assert_has_data(B, "vm");
 

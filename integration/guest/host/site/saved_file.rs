@@ -52,7 +52,7 @@ fn key_on_a_stick_is_wrapped_only_on_request(site: &Site) {
     site.run(A, &format!("! {has_record} && ! ({restore}) && {restore} --key file:/srv/stick"));
     site.run(A, "sealblk backup restore secret /backups --name again --key file:/srv/stick && sealblk key wrap");
     site.run(A, "test ! -e /etc/sealblk/keys/again.yaml && test ! -e /var/lib/sealblk/again/wrapped-key.json");
-    assert!(site.run(A, "sealblk key unwrap secret").contains("Disk again has the same key"));
+    assert!(site.run(A, "sealblk key unwrap secret").contains("wrapped for disk again"));
     site.run(A, "sealblk disk remove again --yes && sealblk disk snapshot secret@now");
     assert!(site.run(A, "sealblk disk add clone --from secret@now 2>&1").contains("also opens secret"));
     assert!(site.run(A, "sealblk key unwrap secret").contains("clone has this key"));
@@ -136,6 +136,7 @@ fn earlier_file_opens_old_things_and_replaces_nothing(site: &Site) {
     site.run(A, "sealblk backup verify /backups --disk vm --wrapping-key /root/second.key");
     site.fail(A, "sealblk backup verify /backups --disk vm --wrapping-key /root/first.key");
     assert!(site.fail(A, "sealblk disk remove old --erase --yes").contains("disk vm has the same key"));
+    assert!(site.run(A, "sealblk disk rekey old --yes").contains("ALSO THE KEY of disk vm"));
 }
 
 fn file_with_a_passphrase_opens_only_with_it(site: &Site) {

@@ -7,6 +7,7 @@ use super::kill;
 use super::world::{DATA, Silent, World, name};
 use crate::error::DiskError;
 use crate::files::fingerprint;
+use crate::key_holders::{self, Holder};
 use crate::remove::{self, RemoveRequest};
 use crate::wrapping::ledger::{Ledger, note_target};
 use crate::wrapping::{self, WrappingError};
@@ -187,7 +188,10 @@ fn rotation_reaches_a_kept_volume_and_names_it_while_it_is_away() {
     remove::plan(&world.host, &request).unwrap().carry_out(&Silent).unwrap();
     let (old, new) = (world.host.root.folder(&name("a")), world.path("moved"));
     fs::rename(&old, &new).unwrap();
-    wrapping::loose_folders::rename(&world.host.root, &old, &new).unwrap();
+    wrapping::loose_folders::rename(&world.host, &old, &new).unwrap();
+    // A new host has only the drive.
+    wrapping::wrap_all(&world.host).unwrap();
+    fs::remove_dir_all(world.path("var/lib/sealblk-keys")).unwrap();
     world.rotate().unwrap();
     assert!(folder::get(&saved(new_key()), &new).unwrap().is_some());
 
@@ -195,8 +199,32 @@ fn rotation_reaches_a_kept_volume_and_names_it_while_it_is_away() {
     assert!(!wrapping::wrap_all(&world.host).unwrap().needs_other_files());
     wrapping::replace(&world.host, &keys::saved::new_wrapping_key().unwrap()).unwrap();
     assert_eq!(wrapping::wrap_all(&world.host).unwrap().away_folders.len(), 1);
-    assert!(wrapping::loose_folders::forget(&world.host.root, &new).unwrap());
+    assert!(wrapping::loose_folders::give_up(&world.host.root, &new).unwrap());
     assert!(!wrapping::wrap_all(&world.host).unwrap().needs_other_files());
+}
+
+#[test]
+fn loose_folder_is_known_by_its_volume_also_while_its_drive_is_away() {
+    let world = alone();
+    let dir = world.host.root.folder(&name("a"));
+    let keep_volume = || {
+        let request = RemoveRequest { name: name("a"), keep_key: false, keep_volume: true, erases: false };
+        remove::plan(&world.host, &request).unwrap().carry_out(&Silent).unwrap();
+    };
+    fs::rename(&dir, world.path("first-drive")).unwrap();
+    keep_volume();
+    assert_eq!(wrapping::wrap_all(&world.host).unwrap().away_folders.len(), 1);
+    fs::rename(world.path("first-drive"), &dir).unwrap();
+    assert!(wrapping::wrap_all(&world.host).unwrap().away_folders.is_empty());
+
+    fs::rename(&dir, world.path("first-drive")).unwrap();
+    fs::rename(world.key_file("a"), world.path("first-key")).unwrap();
+    world.add("a").unwrap();
+    let holders = key_holders::of_file(&world.host, &name("a"), &world.path("first-key"), None).unwrap();
+    assert!(matches!(holders[..], [Holder::Folder(_)]));
+    keep_volume();
+    wrapping::replace(&world.host, &new_key()).unwrap();
+    assert_eq!(wrapping::wrap_all(&world.host).unwrap().away_folders.len(), 1);
 }
 
 #[test]

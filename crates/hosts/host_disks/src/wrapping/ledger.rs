@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::loose_folders::LooseFolder;
 use super::{WRAPPING_SERVICE, WrappingError, on_drive, with_own_defaults};
 use crate::error::{not_changed, not_opened};
 use crate::{DiskError, Host, Root, Service, crash};
@@ -57,9 +58,11 @@ pub struct Entries {
     /// The keys of the disks whose erasure has begun.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub erased: BTreeSet<KeyId>,
-    /// The [loose folders](super::loose_folders), each with the key that was last seen to open it.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub loose_folders: BTreeMap<PathBuf, Option<KeyId>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub loose_folders: Vec<LooseFolder>,
+    /// The paths that have left that list, and that the list on a drive may still have.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub former_folders: BTreeSet<PathBuf>,
 }
 
 /// The volume of a disk before a change of its key.

@@ -2,51 +2,137 @@
 
 use std::path::{Path, PathBuf, absolute};
 
-use super::ledger::Ledger;
-use crate::{DiskError, Root};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::ledger::{Entries, Ledger};
+use super::on_drive;
+use crate::{DiskError, Host, Root};
+use crypto::derive::key_check;
+use crypto::xts::XtsKey;
 use keys::ring::KeyId;
 
-/// Enters a folder, if it has a wrapped key.
-pub fn note(root: &Root, dir: &Path) -> Result<(), DiskError> {
-    if !dir.join(disk_format::WRAPPED_KEY_FILE).exists() {
-        return Ok(());
-    }
-    Ledger::of(root).change(|entries| _ = entries.loose_folders.insert(whole_path(dir), None))
+/// The entry of a folder in the ledger. Several drives may have had a folder at one path.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LooseFolder {
+    pub dir: PathBuf,
+    /// `None` if the folder's drive has not been mounted since the entry was made.
+    volume: Option<SeenVolume>,
+    /// The wrapping key that was last seen to open the folder.
+    opened_by: Option<KeyId>,
 }
 
-/// Takes a folder out, as it is deleted, has become a disk, or is given up. Returns whether the ledger has had it.
-pub fn forget(root: &Root, dir: &Path) -> Result<bool, DiskError> {
-    let dir = whole_path(dir);
-    let is_known = all(root).contains(&dir);
-    if is_known {
-        Ledger::of(root).change(|entries| _ = entries.loose_folders.remove(&dir))?;
+/// What a folder's superblock has said.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct SeenVolume {
+    id: Uuid,
+    key_check: Option<[u8; 32]>,
+}
+
+impl LooseFolder {
+    /// Whether a key is that of the volume, also while the folder is away.
+    pub(crate) fn has_key(&self, key: &XtsKey) -> bool {
+        let volume = self.volume.or_else(|| SeenVolume::in_folder(&self.dir));
+        volume.is_some_and(|volume| volume.key_check == Some(key_check(key, volume.id)))
     }
-    Ok(is_known)
+
+    pub(crate) fn id(&self) -> Option<Uuid> {
+        self.volume.map(|volume| volume.id)
+    }
+
+    /// Enters the folder of an earlier host, unless this host has it, or has taken it out.
+    pub(super) fn inherit(self, entries: &mut Entries) {
+        let is_same = |one: &LooseFolder| one.dir == self.dir && self.id().is_none_or(|id| one.id() == Some(id));
+        if !entries.loose_folders.iter().any(is_same) && !entries.former_folders.contains(&self.dir) {
+            entries.loose_folders.push(self);
+        }
+    }
+
+    fn is(&self, dir: &Path, volume: SeenVolume) -> bool {
+        self.dir == dir && self.volume.is_none_or(|own| own.id == volume.id)
+    }
+
+    fn is_there(&self) -> bool {
+        SeenVolume::in_folder(&self.dir).is_some_and(|volume| self.is(&self.dir, volume))
+    }
+}
+
+impl SeenVolume {
+    fn in_folder(dir: &Path) -> Option<SeenVolume> {
+        let superblock = disk_format::read_superblock(dir).ok()?;
+        Some(SeenVolume { id: superblock.id, key_check: superblock.key_check })
+    }
+}
+
+/// Enters a folder that has a wrapped key, or whose drive is not mounted.
+pub fn note(host: &Host, dir: &Path) -> Result<(), DiskError> {
+    let volume = SeenVolume::in_folder(dir);
+    if volume.is_some() && !dir.join(disk_format::WRAPPED_KEY_FILE).exists() {
+        return Ok(());
+    }
+    let new = LooseFolder { dir: whole_path(dir), volume, opened_by: None };
+    Ledger::of(&host.root).change(|entries| {
+        entries.loose_folders.retain(|one| one.dir != new.dir || one.id() != new.id());
+        entries.loose_folders.push(new);
+    })?;
+    on_drive::update(host);
+    Ok(())
+}
+
+/// Takes the folder of a volume out, as it is deleted, or has become a disk.
+pub fn forget(root: &Root, dir: &Path, volume: Uuid) -> Result<(), DiskError> {
+    let dir = whole_path(dir);
+    remove(root, |one| one.dir == dir && one.id().is_none_or(|id| id == volume)).map(drop)
+}
+
+/// Takes out the folders at a path that are away. Returns whether there were any.
+pub fn give_up(root: &Root, dir: &Path) -> Result<bool, DiskError> {
+    let dir = whole_path(dir);
+    remove(root, |one| one.dir == dir && !one.is_there())
 }
 
 /// Follows a folder to its new path.
-pub fn rename(root: &Root, old: &Path, new: &Path) -> Result<(), DiskError> {
-    if all(root).contains(&whole_path(old)) {
-        note(root, new)?;
+pub fn rename(host: &Host, old: &Path, new: &Path) -> Result<(), DiskError> {
+    let Some(volume) = SeenVolume::in_folder(new) else { return Ok(()) };
+    let old = whole_path(old);
+    if all(&host.root).iter().any(|one| one.is(&old, volume)) {
+        note(host, new)?;
     }
-    forget(root, old).map(drop)
+    forget(&host.root, &old, volume.id)
 }
 
 /// The folders in the ledger. The status names a ledger that cannot be read.
-pub fn all(root: &Root) -> Vec<PathBuf> {
-    Ledger::of(root).read().unwrap_or_default().loose_folders.into_keys().collect()
+pub fn all(root: &Root) -> Vec<LooseFolder> {
+    Ledger::of(root).read().unwrap_or_default().loose_folders
 }
 
 /// Notes that a key opens a folder, if that is a loose one.
 pub(super) fn note_opened(root: &Root, dir: &Path, key: KeyId) -> Result<(), DiskError> {
-    Ledger::of(root).change(|entries| entries.loose_folders.get_mut(dir).into_iter().for_each(|seen| *seen = Some(key)))
+    let Some(volume) = SeenVolume::in_folder(dir) else { return Ok(()) };
+    Ledger::of(root).change(|entries| {
+        for one in entries.loose_folders.iter_mut().filter(|one| one.is(dir, volume)) {
+            one.volume = Some(volume);
+            one.opened_by = Some(key);
+        }
+    })
 }
 
 /// The folders that are not there, and that this key has not been seen to open.
 pub(super) fn away(root: &Root, key: KeyId) -> Result<Vec<PathBuf>, DiskError> {
-    let mut folders = Ledger::of(root).read()?.loose_folders;
-    folders.retain(|dir, seen| *seen != Some(key) && !disk_format::is_volume(dir));
-    Ok(folders.into_keys().collect())
+    let folders = Ledger::of(root).read()?.loose_folders.into_iter();
+    Ok(folders.filter(|one| one.opened_by != Some(key) && !one.is_there()).map(|one| one.dir).collect())
+}
+
+/// Removes some entries, and returns whether there were any. Without any, this needs no right to write.
+fn remove(root: &Root, is_meant: impl Fn(&LooseFolder) -> bool) -> Result<bool, DiskError> {
+    let is_known = all(root).iter().any(&is_meant);
+    if is_known {
+        Ledger::of(root).change(|entries| {
+            let removed = entries.loose_folders.extract_if(.., |one| is_meant(one));
+            entries.former_folders.extend(removed.map(|one| one.dir));
+        })?;
+    }
+    Ok(is_known)
 }
 
 /// The path without links of a folder, which may be gone.

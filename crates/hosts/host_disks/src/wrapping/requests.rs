@@ -3,10 +3,9 @@
 use super::ledger::{KnownTarget, Ledger};
 use super::targets::Targets;
 use super::{WrappingError, evidence, required_ring, with_own_defaults};
-use crate::files::is_key_in_file;
+use crate::key_holders::{Holder, Search};
 use crate::{DiskError, Host};
 use backup::{Archive, Target};
-use manager::installed::DiskFile;
 use manager::{Handle, ManagerError, wrapped_keys};
 use model::DiskName;
 
@@ -29,8 +28,8 @@ pub fn wrap(host: &Host, name: &DiskName) -> Result<(), DiskError> {
 pub struct Withdrawn {
     /// The targets of other hosts that this one does not reach.
     pub unreached: Vec<KnownTarget>,
-    /// The other disks of this host that have the same key, as after a restore.
-    pub same_key: Vec<String>,
+    /// The other volumes that have the same key, as after a restore.
+    pub same_key: Vec<Holder>,
     /// The clones that still read the disk.
     pub clones: Vec<String>,
 }
@@ -51,11 +50,8 @@ pub fn withdraw(host: &Host, name: &DiskName) -> Result<Withdrawn, DiskError> {
     for target in &targets.reached {
         withdraw_from(host, &volume, target)?;
     }
-    let key = volume.key()?;
-    let has_key = |other: &DiskFile| {
-        other.key_file().zip(key).is_some_and(|(file, key)| file.is_file() && is_key_in_file(key, &file))
-    };
-    let same_key = host.other_disks(&disk)?.into_iter().filter(has_key).map(|other| other.name).collect();
+    let search = Search { keys: Vec::from_iter(volume.key()?), ids: &[], own_volumes: &[id] };
+    let same_key = search.run(host, &host.other_disks(&disk)?)?;
     let clones = volume.clones().into_iter().flatten().map(|(_, clone)| clone.name).collect();
     Ok(Withdrawn { unreached: targets.unreached, same_key, clones })
 }

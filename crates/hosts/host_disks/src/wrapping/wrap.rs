@@ -94,6 +94,7 @@ pub fn wrap_all(host: &Host) -> Result<Wrapped, DiskError> {
         sync_folder_of(&file).map_err(not_opened(&file))?;
     }
 
+    on_drive::update(host);
     pass.wrap_keys_of_disks();
     // Only a rotation has to wait for these. A key that is in no record does not depend on the earlier wrapping key.
     let missing = pass.outcome.failures.len();
@@ -197,7 +198,7 @@ impl Pass<'_> {
                     loose_folders::note_opened(&self.host.root, &dir, self.ring.id())?
                 }
                 Err(error @ ManagerError::WrappedKey { .. }) => {
-                    log::info!("{}: {error}", dir.display());
+                    log::info!("{}: {error}. With that file loaded, the next rotation includes it", dir.display());
                     self.outcome.unopened_folders.insert(dir.display().to_string());
                 }
                 Ok(_) | Err(_) => {}
@@ -220,7 +221,8 @@ impl Pass<'_> {
         for disk in self.disks.iter().filter(|disk| !disk.is_read_only && !disk.is_replicated()) {
             folders.extend(disk.dir.clone());
         }
-        let mut others = Vec::from_iter(Ledger::of(&self.host.root).read()?.loose_folders.into_keys());
+        let mut others =
+            Vec::from_iter(Ledger::of(&self.host.root).read()?.loose_folders.into_iter().map(|one| one.dir));
         for file in installed::all_files(&self.host.root.disks())? {
             others.extend(DiskFile::read(&file).ok().and_then(|disk| disk.dir));
         }
