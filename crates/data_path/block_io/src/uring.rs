@@ -3,6 +3,8 @@
 //! The ring has one submitter and deferred task work, so that the kernel processes completions when this thread asks
 //! for them and never interrupts it. The thread sleeps inside the ring. Poll requests in the same ring watch the other
 //! descriptors that may wake it, such as the queue's kick, so that going to sleep is one system call.
+//!
+//! A second ring of the same thread defers nothing: see [`Sleep::Elsewhere`].
 
 use std::fs::File;
 use std::io;
@@ -21,7 +23,7 @@ use super::{Completion, Engine, Errno, FileEngine, Operation, WATCHED_MAX};
 
 /// Whether this process may make a ring that does what the engine needs.
 pub fn probe() -> io::Result<()> {
-    let ring = make(1)?;
+    let ring = make(1, Sleep::Inside)?;
     let mut probe = io_uring::Probe::new();
     ring.submitter().register_probe(&mut probe)?;
     let needed = [opcode::Readv::CODE, opcode::Writev::CODE, opcode::Fsync::CODE, opcode::Fallocate::CODE];
@@ -37,7 +39,7 @@ pub fn probe() -> io::Result<()> {
 pub fn await_block(file: &File, offset: u64) -> io::Result<()> {
     let mut scratch = Scratch::default();
     let block = Segment::new(scratch.bytes(BUFFER_ALIGN).as_mut_ptr(), BUFFER_ALIGN);
-    let mut engine = UringEngine::without_file(1)?;
+    let mut engine = UringEngine::with_ring(1, Sleep::Inside)?;
     engine.begin(Some(file.as_raw_fd()), Operation::Read { offset }, &[block], 0);
     // This waits for the read, which uses the block and the file.
     drop(engine);
@@ -71,6 +73,16 @@ struct Flight {
     first: usize,
 }
 
+/// Where the thread of a ring sleeps while it waits for completions.
+#[derive(Clone, Copy)]
+enum Sleep {
+    /// In the ring itself.
+    Inside,
+    /// In another call, which watches the ring's descriptor. Deferred task work would not wake the thread there: the
+    /// kernel tells those who poll a ring only of posted completions, and posts deferred ones when the ring is entered.
+    Elsewhere,
+}
+
 /// The completions that one call has reaped so far.
 #[derive(Default)]
 struct Reaped {
@@ -81,17 +93,21 @@ struct Reaped {
 impl UringEngine {
     /// A ring for at most `depth` operations at once.
     pub fn new(file: Arc<BlockFile>, depth: usize) -> io::Result<Self> {
-        let mut engine = Self::without_file(depth)?;
+        let mut engine = Self::with_ring(depth, Sleep::Inside)?;
         engine.ring.submitter().register_files(&[file.as_raw_fd(), file.zeroing_descriptor()])?;
         engine.file = Some(file);
         Ok(engine)
     }
 
-    /// A ring that has no file of its own, for [`FileEngine::submit_to`].
+    /// A ring that has no file of its own, for [`FileEngine::submit_to`]. Its thread may sleep in another engine.
     pub fn without_file(depth: usize) -> io::Result<Self> {
+        Self::with_ring(depth, Sleep::Elsewhere)
+    }
+
+    fn with_ring(depth: usize, sleep: Sleep) -> io::Result<Self> {
         let entries = depth.next_power_of_two().clamp(8, ENTRIES_MAX);
         Ok(Self {
-            ring: make(entries as u32)?,
+            ring: make(entries as u32, sleep)?,
             file: None,
             flights: Slab::new(),
             spare: Vec::new(),
@@ -102,7 +118,8 @@ impl UringEngine {
         })
     }
 
-    /// A descriptor that is readable while operations have completed, for a thread that sleeps in another engine.
+    /// A descriptor that is readable while operations have completed, for a thread that sleeps in another engine. The
+    /// ring has to be one [without a file](Self::without_file).
     pub fn waker(&self) -> BorrowedFd<'_> {
         // SAFETY: the ring is open for as long as `self` is borrowed.
         unsafe { BorrowedFd::borrow_raw(self.ring.as_raw_fd()) }
@@ -369,11 +386,15 @@ fn entry_of_other(flight: &Flight, file: types::Fd) -> squeue::Entry {
     }
 }
 
-fn make(entries: u32) -> io::Result<IoUring> {
-    IoUring::builder()
+fn make(entries: u32, sleep: Sleep) -> io::Result<IoUring> {
+    let mut builder = IoUring::builder();
+    match sleep {
+        Sleep::Inside => builder.setup_defer_taskrun(),
+        Sleep::Elsewhere => builder.setup_coop_taskrun(),
+    };
+    builder
         .setup_clamp()
         .setup_single_issuer()
-        .setup_defer_taskrun()
         .setup_taskrun_flag()
         .setup_cqsize(entries.max(8) * 2)
         .build(entries)
@@ -429,6 +450,37 @@ mod tests {
             engine.drive(&mut completions).unwrap();
             assert_eq!(completions.len(), expected);
         }
+    }
+
+    /// A clone's queue sleeps in the ring of its own file, while a read of the parent is in a second ring. A pipe
+    /// stands for a drive that answers only after the thread has gone to sleep.
+    #[test]
+    fn read_of_a_second_ring_wakes_the_thread_that_sleeps_in_the_first() {
+        use std::io::Write;
+        use std::os::fd::AsFd;
+        use std::time::Duration;
+
+        let (slow_drive, mut answer) = io::pipe().unwrap();
+        let (alarm, mut ring_alarm) = io::pipe().unwrap();
+        let mut memory = [0; 1];
+        let mut first = UringEngine::with_ring(8, Sleep::Inside).unwrap();
+        let mut second = UringEngine::without_file(8).unwrap();
+        let segments = [Segment::new(memory.as_mut_ptr(), memory.len())];
+        second.begin(Some(slow_drive.as_raw_fd()), Operation::Read { offset: 0 }, &segments, 7);
+        second.hand_over().unwrap();
+        std::thread::spawn(move || {
+            std::thread::sleep(Duration::from_millis(200));
+            answer.write_all(b"x").unwrap();
+            std::thread::sleep(Duration::from_secs(20));
+            let _ = ring_alarm.write_all(b"x");
+        });
+        let mut completions = Vec::new();
+        while completions.is_empty() {
+            first.wait(&[alarm.as_fd(), second.waker()]).unwrap();
+            assert!(first.watched[0], "only the alarm woke the thread");
+            second.drive(&mut completions).unwrap();
+        }
+        assert_eq!((completions[0].token, completions[0].result), (7, Ok(())));
     }
 
     /// Otherwise the next process that opens the volume waits until the kernel has freed the ring.
