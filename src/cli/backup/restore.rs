@@ -27,7 +27,8 @@ use manager::operations::backup::{
     BackupRef, Found, RestoredCopies, RestoredVolume, find, restore_copies, restore_folder,
 };
 use manager::site::wishes::CopyWish;
-use manager::{ManagerError, VolumeOptions, wrapped_keys};
+use manager::wrapped_keys::{self, WrappedKeys};
+use manager::{Handle, ManagerError, VolumeOptions};
 use model::{DiskName, DriveClass, FailureMode, NewMember};
 
 #[derive(Args)]
@@ -177,6 +178,9 @@ pub(super) fn restore(
         let RestoredVolume { id, lost } = make_copies(args, &members, &backup, &name, &options)?;
         args.wish.note(id, members.len(), has_choice);
         output::show(&format!("restored {what} as volume {name}, with the id {id}\n"))?;
+        if options.key.source.is_none() {
+            store_key_in_site(&options, id)?;
+        }
         list_lost(&lost)?;
         return partial::into_result(&backup.manifest, &lost);
     }
@@ -278,6 +282,19 @@ fn store_key(options: &VolumeOptions, given: Option<&KeyRing>, dir: &Path, key: 
         log::warn!("no rotation reaches {}, which needs the wrapping key {}: {error}", dir.display(), ring.id());
     }
     Ok(())
+}
+
+/// Gives a restored volume with copies its key in wrapped form, as it has no other.
+fn store_key_in_site(options: &VolumeOptions, volume: Uuid) -> Result<(), CliError> {
+    if WrappedKeys::open(options)?.is_none() {
+        log::warn!(
+            "this host has no wrapping key, so only the key in the backup opens the volume: restore without --no-service, or \
+             after `sealblk key load FILE`"
+        );
+        return Ok(());
+    }
+    let key = options.load_key(None)?;
+    Ok(wrapped_keys::store_on_request(&Handle::of_id(volume, options.clone()).with_key(key))?)
 }
 
 fn missing_key(target: &Target, archive: Archive<'_>, manifest: &Manifest) -> CliError {

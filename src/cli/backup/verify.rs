@@ -92,6 +92,13 @@ pub fn run(args: &VerifyArgs) -> Result<(), CliError> {
     let mut progress = OperationProgress::default();
     let mut failures = Failures::default();
     for archive in archives_of(&target, args.disk.as_deref())? {
+        if is_key_required && args.disk.is_none() && archive.are_keys_withdrawn().unwrap_or(false) {
+            log::warn!(
+                "left out the backups of volume {}: it was erased, or opens only with its own key",
+                archive.volume
+            );
+            continue;
+        }
         if is_key_required && let Some(ring) = &keys.ring {
             keys.key = match wrapped_keys::archive::get(ring, archive) {
                 Ok(Some(key)) => Some(key),

@@ -33,6 +33,7 @@ pub fn describe(host: &Host, wrapped: &Wrapped) -> Result<String, CliError> {
     }
     text += &describe_backups(wrapped);
     let mut untried = wrapped.away.clone();
+    untried.extend(wrapped.heard_of.iter().cloned());
     let own = Ledger::of(&host.root).targets()?;
     // The status reports a store that does not answer.
     let of_others = site_targets::of_other_hosts(host, &own).unwrap_or_default();

@@ -11,7 +11,7 @@ use super::saved_file::{self, PassphraseArg, is_stream};
 use super::wrapping::{enter_targets, into_result, is_in_site};
 use crate::cli::confirm::{check_can_ask, confirm};
 use crate::cli::disk::host::this_host;
-use crate::cli::{CliError, output, shell_word, usage};
+use crate::cli::{CliError, one_line, output, shell_word, usage};
 use admin::snapshots::now_s;
 use backup::TargetPlace;
 use host_disks::Host;
@@ -87,6 +87,12 @@ pub fn run(args: &RotateArgs) -> Result<(), CliError> {
     } else {
         wrapping::retire(&host)?;
     }
+    if let Some(untaken) = ledger.read()?.rotation.filter(|&meant| meant != id) {
+        return output::show(&format!(
+            "the rotation to the wrapping key {untaken} has NOT begun, and the file with that key opens nothing yet\n\
+             Keep all earlier files: the wrapping key is still {id}. To go on, run `sealblk key rotate FILE` with the new file.\n"
+        ));
+    }
     report(&host, &wrapped, was_rotating, args.file.as_deref().is_some_and(is_stream))?;
     Ok(ledger.change(|entries| entries.rotation = None)?)
 }
@@ -119,7 +125,12 @@ fn begin(host: &Host, file: &Path, is_in_site: bool, args: &RotateArgs) -> Resul
     }
     check_can_ask(args.yes)?;
     ledger.change(|entries| entries.rotation = Some(id))?;
-    saved_file::hand_out(host, file, &key, &args.passphrase)?;
+    if let Err(error) = saved_file::hand_out(host, file, &key, &args.passphrase) {
+        if !is_stream(file) && file.symlink_metadata().is_err() {
+            ledger.change(|entries| entries.rotation = interrupted)?;
+        }
+        return Err(error);
+    }
     saved_file::warn_if_on_own_drive(host, file);
     let question = "The earlier file will stop opening disks and backups. Is the new one stored away from this host?";
     confirm(args.yes, question)?;
@@ -202,7 +213,7 @@ fn report(host: &Host, wrapped: &Wrapped, was_rotating: bool, is_output_taken: b
         format!("the wrapping key {id} has replaced the earlier one\n{backups}{}", advise(host, wrapped, is_in_site)?)
     };
     if is_output_taken {
-        log::info!("{text}");
+        text.lines().for_each(|line| log::info!("{line}"));
         return Ok(());
     }
     output::show(&format!("{text}\n"))
@@ -222,6 +233,12 @@ fn advise(host: &Host, wrapped: &Wrapped, is_in_site: bool) -> Result<String, Cl
         reasons.push(format!(
             "The volume in {dir} is not there, and was not tried. To give it up: sealblk key rotate --forget {}",
             shell_word(dir)
+        ));
+    }
+    for place in &wrapped.heard_of {
+        let word = one_line(&shell_word(place));
+        reasons.push(format!(
+            "An earlier host also had backups in {word}. Run `sealblk key rotate --target {word}`, or `--forget {word}`."
         ));
     }
     if !wrapped.away.is_empty() {

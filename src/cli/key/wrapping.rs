@@ -11,7 +11,7 @@ use crate::cli::{CliError, one_line, output, usage};
 use admin::snapshots::now_s;
 use backup::{Target, TargetPlace};
 use host_disks::wrapping::ledger::Ledger;
-use host_disks::wrapping::requests::Withdrawn;
+use host_disks::wrapping::requests::{RelatedBackups, Withdrawn};
 use host_disks::wrapping::{self, Wrapped, requests};
 use host_disks::{Host, key_place};
 use model::DiskName;
@@ -145,9 +145,21 @@ pub(super) fn enter_targets(host: &Host, places: &[TargetPlace]) -> Result<Vec<T
 }
 
 pub fn unwrap(args: &UnwrapArgs) -> Result<(), CliError> {
-    let Withdrawn { unreached, same_key, clones } = requests::withdraw(&this_host(), &args.disk)?;
+    let Withdrawn { unreached, same_key, related, clones } = requests::withdraw(&this_host(), &args.disk)?;
+    let backups = if related.is_empty() { "its backups" } else { "the backups of its present volume" };
     let mut text =
-        format!("disk {} and its backups have no wrapped key any more, so keep its key file safe\n", args.disk);
+        format!("disk {} and {backups} have no wrapped key any more, so keep its key file safe\n", args.disk);
+    for RelatedBackups { place, volume, has_same_key } in related {
+        let reach = if has_same_key {
+            "Their key also opens the disk as it is now, as after a restore"
+        } else {
+            "They may have the disk's data from before a rekey"
+        };
+        text += &one_line(&format!(
+            "The saved file STILL opens the backups of volume {volume} in {place}, until you delete them with `sealblk backup delete`. {reach}."
+        ));
+        text.push('\n');
+    }
     for target in unreached {
         text +=
             &one_line(&format!("Not reached: {}, a target of another host, which may still have one.", target.place));

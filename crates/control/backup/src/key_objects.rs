@@ -125,6 +125,46 @@ pub fn note_saved(target: &dyn Objects, wrapping_key: &str, time_s: u64) -> Resu
     target.put(&format!("{LABELS}{SAVED}{wrapping_key}-{time_s}"), &MARK.to_vec().into())
 }
 
+/// The note that another target has backups under a wrapping key.
+pub struct OtherTarget {
+    pub wrapping_key: String,
+    pub label: Uuid,
+    /// The directory or the bucket, as commands take it.
+    pub place: String,
+}
+
+impl OtherTarget {
+    pub fn store(&self, target: &dyn Objects) -> Result<(), BackupError> {
+        target.put(&self.name(), &self.place.clone().into_bytes().into())
+    }
+
+    pub fn delete(&self, target: &dyn Objects) -> Result<(), BackupError> {
+        target.delete(&self.name())
+    }
+
+    fn name(&self) -> String {
+        format!("{LABELS}{OTHER}{}-{}", self.wrapping_key, self.label)
+    }
+}
+
+/// The other targets that a target names. A damaged note is left out.
+pub fn other_targets(target: &dyn Objects) -> Result<Vec<OtherTarget>, BackupError> {
+    let mut others = Vec::new();
+    for name in names_in(target, LABELS)? {
+        let Some((wrapping_key, label)) = name.strip_prefix(OTHER).and_then(|rest| rest.split_once('-')) else {
+            continue;
+        };
+        let Ok(label) = label.parse() else { continue };
+        let place = match target.get(&format!("{LABELS}{name}"), PLACE_BYTES_MAX) {
+            Ok(content) => String::from_utf8_lossy(&content.to_bytes()?).into_owned(),
+            Err(error) if error.is_of_one_object() => continue,
+            Err(error) => return Err(error),
+        };
+        others.push(OtherTarget { wrapping_key: wrapping_key.to_owned(), label, place });
+    }
+    Ok(others)
+}
+
 fn names_in(objects: &dyn Objects, directory: &str) -> Result<BTreeSet<String>, BackupError> {
     let mut names = BTreeSet::new();
     objects.list(directory, &mut |listed| {
@@ -137,6 +177,8 @@ fn names_in(objects: &dyn Objects, directory: &str) -> Result<BTreeSet<String>, 
 const KEYS: &str = "keys";
 const LABELS: &str = "labels/";
 const SAVED: &str = "saved-";
+const OTHER: &str = "other-";
+const PLACE_BYTES_MAX: u64 = 8 << 10;
 const WITHDRAWN: &str = "withdrawn";
 const MARK: &[u8] = b"sealblk\n";
 const KEY_BYTES_MAX: u64 = 64 << 10;

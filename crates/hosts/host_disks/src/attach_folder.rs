@@ -53,6 +53,7 @@ pub(crate) fn attach(host: &Host, request: &AttachRequest, dir: &Path) -> Result
     let volume = host.volume_of(&disk)?;
     wrapped_keys::store_if_missing(&volume)?;
     loose_folders::forget(&host.root, dir, superblock.id)?;
+    crate::wrapping::on_drive::update(host);
     host.service(name).enable_and_start()?;
     let has_ring = wrapped_keys::ring_of(&host.options)?.is_some();
     let is_key_wrapped = has_ring && disk.key_file().is_some() && !wrapped_keys::is_kept_elsewhere(&volume)?;

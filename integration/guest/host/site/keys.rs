@@ -46,6 +46,9 @@ fn saved_file_and_backups_bring_all_disks_back_on_a_new_site() {
     site.run(D, "sealblk key load /root/site.key && sealblk site init node-d 10.0.0.4");
     site.run(D, "sealblk backup restore copies /backups --copies 1");
     site.assert_has_data(D, "copies");
+    site.run(D, "sealblk backup restore copies /backups --copies 1 --name later --no-service");
+    site.run(D, "sealblk disk attach later");
+    site.assert_has_data(D, "later");
     assert_eq!(site.run(D, "sealblk disk export /drive/folder - | head -c 6"), "plain\n");
     site.run(D, "sealblk disk attach /drive/folder");
     assert_eq!(site.run(D, "sealblk disk export folder - | head -c 6"), "plain\n");

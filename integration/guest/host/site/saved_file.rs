@@ -39,6 +39,9 @@ fn key_on_a_stick_is_wrapped_only_on_request(site: &Site) {
         A,
         &format!("sealblk backup create secret /backups && sealblk key wrap && ! {has_record} && ! ({restore})"),
     );
+    for name in ["/run/sealblk/secret", "/var/lib/sealblk/secret"] {
+        site.run(A, &format!("sealblk backup create {name} /backups && ! ({restore})"));
+    }
     assert!(site.run(A, "sealblk key save /root/first.key").contains("does NOT open the disks secret"));
     site.run(A, &format!("sealblk key wrap secret && {has_record} && {restore}"));
     let warns = || site.status(A)["remarks"].to_string().contains("sealblk key unwrap secret");
@@ -57,6 +60,12 @@ fn key_on_a_stick_is_wrapped_only_on_request(site: &Site) {
     assert!(site.run(A, "sealblk disk add clone --from secret@now 2>&1").contains("also opens secret"));
     assert!(site.run(A, "sealblk key unwrap secret").contains("clone has this key"));
     site.run(A, "sealblk disk remove clone --yes");
+    site.run(A, "sealblk backup verify /backups --wrapping-key /root/first.key");
+
+    site.run(A, "sealblk backup restore vm /backups --name moved && mv /etc/sealblk/keys/moved.yaml /srv/moved");
+    site.run(A, "sed -i 's,^key:.*,key: file:/srv/moved,' /etc/sealblk/disks/moved.yaml");
+    assert!(site.run(A, "sealblk key unwrap moved").contains("Their key also opens the disk as it is now"));
+    site.run(A, "sealblk disk remove moved --yes");
     site.await_well(&[A]);
 }
 
@@ -123,6 +132,9 @@ fn earlier_file_opens_old_things_and_replaces_nothing(site: &Site) {
     site.run(A, "sealblk backup restore vm /backups --wrapping-key /root/first.key --dir /srv/by-file");
     assert!(site.fail(A, "sealblk disk remove vm --erase --yes").contains("the volume in /srv/"));
     site.run(A, "sealblk volume rename /srv/by-file /srv/renamed && rm -r /srv/look");
+    site.run(A, "echo no | script -qec 'sealblk key rotate /root/second.key' /dev/null; test -s /root/second.key");
+    let said = site.run(A, "sealblk key rotate");
+    assert!(said.contains("has NOT begun") && !said.contains("Destroy"), "{said}");
     let said = site.run(A, "cp -r /backups /copy && sealblk key rotate /root/second.key --yes");
     assert!(said.contains("--forget /srv/look") && !said.contains("Destroy"), "{said}");
     assert!(site.run(A, "sealblk key rotate --forget /srv/look").contains("Destroy"));

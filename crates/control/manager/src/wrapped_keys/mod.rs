@@ -15,9 +15,9 @@ mod site;
 
 use std::path::Path;
 
-use crate::installed::DiskFile;
 use crate::{Handle, Kind, ManagerError, VolumeOptions, defaults, settings};
-use keys::ring::KeyRing;
+use keys::KeySource;
+use keys::ring::{KeyRing, without_links};
 
 pub use keys::ring::Unwrapped;
 pub use site::{WrappedKeys, has_records, load, remove_of_destroyed, remove_of_destroyed_or_warn, site_of};
@@ -72,15 +72,25 @@ pub fn withdraw(volume: &Handle) -> Result<(), ManagerError> {
     }
 }
 
-/// Whether a disk has its key [elsewhere](DiskFile::has_key_elsewhere), and its volume has no wrapped key.
+/// Whether a volume has its key in a file outside the folder with the host's settings, and has no wrapped key.
 pub fn is_kept_elsewhere(volume: &Handle) -> Result<bool, ManagerError> {
-    if !volume.disk().is_some_and(DiskFile::has_key_elsewhere) {
+    if !has_key_elsewhere(volume)? {
         return Ok(false);
     }
     match volume.kind()? {
         Kind::Copies(replicated) => Ok(!site::has_record(replicated)?),
         Kind::Folder(dir) | Kind::OneCopy(dir) => Ok(!dir.join(disk_format::WRAPPED_KEY_FILE).exists()),
     }
+}
+
+fn has_key_elsewhere(volume: &Handle) -> Result<bool, ManagerError> {
+    if let Some(disk) = volume.disk() {
+        return Ok(disk.has_key_elsewhere());
+    }
+    let options = volume.options()?;
+    let Ok(Some(KeySource::File(file))) = options.key_source() else { return Ok(false) };
+    let Some(settings) = options.defaults.as_deref().and_then(Path::parent) else { return Ok(false) };
+    Ok(!without_links(&file).starts_with(without_links(settings)))
 }
 
 fn serial_of(volume: &Handle) -> Option<&str> {

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use super::kill;
 use super::world::{DATA, Silent, World, name};
+use crate::attach::{AttachRequest, Wanted};
 use crate::error::DiskError;
 use crate::files::fingerprint;
 use crate::key_holders::{self, Holder};
@@ -347,6 +348,61 @@ fn new_host_inherits_the_targets_of_a_drive_until_a_user_gives_them_up() {
     assert!(matches!(world.rotate(), Err(DiskError::Wrapping(WrappingError::StillNeeded))));
     assert!(Ledger::of(&world.host.root).forget(&place, world.ring().id()).unwrap());
     world.rotate().unwrap();
+}
+
+#[test]
+fn host_that_is_restored_from_one_target_hears_of_the_other_until_it_is_named_or_given_up() {
+    for gives_up in [false, true] {
+        let world = alone().with_backup();
+        fs::create_dir(world.path("second")).unwrap();
+        let second = Target::open(&TargetPlace::Directory(world.path("second"))).unwrap();
+        note_target(&world.host, &second).unwrap();
+        fs::remove_dir_all(world.path("var/lib/sealblk-keys")).unwrap();
+        fs::remove_file(world.host.root.volumes().join(".backup-targets.json")).unwrap();
+        note_target(&world.host, &world.target()).unwrap();
+        world.rotate().unwrap();
+        let place = second.place().to_string();
+        let wrapped = wrapping::wrap_all(&world.host).unwrap();
+        assert!(wrapped.needs_other_files() && wrapped.heard_of.contains(&place));
+
+        let ledger = Ledger::of(&world.host.root);
+        if gives_up {
+            assert!(ledger.forget(&place, world.ring().id()).unwrap());
+        } else {
+            ledger.add(&second).unwrap();
+        }
+        assert!(!wrapping::wrap_all(&world.host).unwrap().needs_other_files());
+    }
+}
+
+#[test]
+fn rotation_reaches_the_neighbours_of_an_attached_folder_and_its_drive_gets_the_list() {
+    let world = alone().with_backup();
+    world.add("b").unwrap();
+    fs::create_dir(world.path("old-drive")).unwrap();
+    for disk in ["a", "b"] {
+        world.host.service(&name(disk)).disable_and_stop().unwrap();
+        fs::remove_file(world.key_file(disk)).unwrap();
+        fs::remove_file(world.host.root.disk_file(&name(disk))).unwrap();
+        fs::rename(world.host.root.folder(&name(disk)), world.path("old-drive").join(disk)).unwrap();
+    }
+    let volume = Wanted::Name(name("a"));
+    let request = AttachRequest { volume, name: None, key: None, no_encryption: false, socket_group: None };
+    crate::attach_folder::attach(&world.host, &request, &world.path("old-drive/a")).unwrap();
+    world.rotate().unwrap();
+    assert!(folder::get(&saved(new_key()), &world.path("old-drive/b")).unwrap().is_some());
+    assert!(world.has("old-drive/.backup-targets.json"));
+}
+
+#[test]
+fn giving_up_a_place_keeps_the_drive_that_is_plugged_in_there() {
+    let world = alone().with_backup();
+    fs::rename(world.path("backups"), world.path("lost")).unwrap();
+    let world = world.with_backup();
+    wrapping::replace(&world.host, &new_key()).unwrap();
+    assert!(Ledger::of(&world.host.root).forget(&world.target().place().to_string(), world.ring().id()).unwrap());
+    world.rotate().unwrap();
+    assert_eq!(world.keys_in_target(&saved(new_key())).len(), 1);
 }
 
 #[test]

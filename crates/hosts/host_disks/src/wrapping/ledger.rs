@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::loose_folders::LooseFolder;
-use super::{WRAPPING_SERVICE, WrappingError, on_drive, with_own_defaults};
+use super::{WRAPPING_SERVICE, WrappingError, in_targets, on_drive, with_own_defaults};
 use crate::error::{not_changed, not_opened};
 use crate::{DiskError, Host, Root, Service, crash};
 use backup::{Archive, Target, key_objects};
@@ -49,6 +49,9 @@ pub struct Entries {
     /// The labels of the targets that a user has given up.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub given_up: BTreeSet<Uuid>,
+    /// The targets that only [another target names](super::in_targets).
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub heard_of: BTreeSet<KnownTarget>,
     /// The volumes whose keys are kept elsewhere, and were wrapped on request.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub requested: BTreeSet<Uuid>,
@@ -106,6 +109,7 @@ pub fn note_target(host: &Host, target: &Target) -> Result<(), DiskError> {
     let Some(new) = ledger.add(target)? else { return Ok(()) };
     on_drive::update(host);
     let Some(ring) = ring else { return Ok(()) };
+    in_targets::update_all(host);
     if Archive::all(target).map_err(ManagerError::from)?.is_empty() {
         ledger.tell_saving(target, ring.id());
         return ledger.note_wrapped(&new, ring.id());
@@ -152,6 +156,7 @@ impl Ledger {
         let label = *labels.first().expect("the target has a label");
         let mut new = None;
         self.change(|entries| {
+            entries.heard_of.retain(|one| !labels.contains(&one.label));
             if !entries.targets.iter().any(|entry| entry.target.is(&place, &labels)) {
                 let target = KnownTarget { place, label };
                 new = Some(target.clone());
@@ -169,17 +174,22 @@ impl Ledger {
         })
     }
 
-    /// Removes the entries of a place that a rotation to `key` has not reached. Without such entries, it removes those of the
-    /// targets that are not at the place now. Returns whether there were any.
+    /// Removes the entries of the targets that are not at a place now. Without such entries, it removes the one that is there, if
+    /// a rotation to `key` has not reached it. Returns whether there were any.
     pub fn forget(&self, place: &str, key: KeyId) -> Result<bool, DiskError> {
         let entries = self.read()?;
-        let mut meant: Vec<&KnownTarget> = entries.targets_behind(key).filter(|one| one.place == place).collect();
+        let is_away = |one: &&KnownTarget| one.place == place && one.open().is_err();
+        let mut meant: Vec<&KnownTarget> = entries.targets_behind(key).filter(is_away).collect();
+        meant.extend(entries.heard_of.iter().filter(|one| one.place == place));
         if meant.is_empty() {
-            let all = entries.targets.iter().map(|entry| &entry.target);
-            meant = all.filter(|one| one.place == place && one.open().is_err()).collect();
+            meant = entries.targets_behind(key).filter(|one| one.place == place).collect();
+        }
+        if meant.is_empty() {
+            meant = entries.targets.iter().map(|entry| &entry.target).filter(is_away).collect();
         }
         self.change(|entries| {
             entries.targets.retain(|entry| !meant.contains(&&entry.target));
+            entries.heard_of.retain(|target| !meant.contains(&target));
             entries.given_up.extend(meant.iter().map(|target| target.label));
         })?;
         Ok(!meant.is_empty())
@@ -232,6 +242,7 @@ impl Entries {
     /// Enters a target that no rotation has reached, unless it has an entry.
     pub fn enter(&mut self, target: KnownTarget) {
         self.given_up.remove(&target.label);
+        self.heard_of.retain(|one| one.label != target.label);
         if !self.targets.iter().any(|entry| entry.target == target) {
             self.targets.push(TargetEntry { target, wrapped_with: None });
         }

@@ -1,16 +1,20 @@
 //! The *loose* folders: volumes with a wrapped key that no disk's settings name, as after a restore. A rotation has to reach them.
 
+use std::fs;
 use std::path::{Path, PathBuf, absolute};
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::ledger::{Entries, Ledger};
-use super::on_drive;
+use super::{on_drive, with_own_defaults};
 use crate::{DiskError, Host, Root};
+use admin::discovery::drive_dirs;
 use crypto::derive::key_check;
 use crypto::xts::XtsKey;
 use keys::ring::KeyId;
+use manager::catalog::FolderCatalog;
+use manager::wrapped_keys::{self, folder};
 
 /// The entry of a folder in the ledger. Several drives may have had a folder at one path.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,6 +81,28 @@ pub fn note(host: &Host, dir: &Path) -> Result<(), DiskError> {
     })?;
     on_drive::update(host);
     Ok(())
+}
+
+/// Enters the folders in these directories that this host's wrapping keys open, and that are no disks. The drive of a lost host
+/// has such folders beside the one that a user has attached.
+pub(super) fn note_neighbours<'a>(host: &Host, dirs: impl Iterator<Item = &'a PathBuf>) -> Result<(), DiskError> {
+    let Some(ring) = wrapped_keys::opening_ring_of(&with_own_defaults(host).options)? else { return Ok(()) };
+    let disks: Vec<PathBuf> = host.disks()?.iter().filter_map(|disk| disk.dir.as_deref()).map(whole_path).collect();
+    let drives = drive_dirs(&host.root.replica_root());
+    // Each rotation searches this host's own drives, and `disk add` makes its folders there before their settings.
+    let foreign =
+        dirs.filter(|dir| !drives.contains(dir)).flat_map(|dir| drive_dirs(dir).into_iter().chain([dir.clone()]));
+    let mut found = Vec::new();
+    for dir in foreign.flat_map(fs::read_dir).flatten().flatten().map(|entry| whole_path(&entry.path())) {
+        let is_whole = !disk_format::is_interrupted(&dir) && !FolderCatalog::is_kept(&dir);
+        if is_whole && !disks.contains(&dir) && matches!(folder::get(&ring, &dir), Ok(Some(_))) {
+            found.push(LooseFolder { volume: SeenVolume::in_folder(&dir), dir, opened_by: None });
+        }
+    }
+    Ledger::of(&host.root).change(|entries| {
+        found.retain(|new| !entries.loose_folders.iter().any(|one| one.dir == new.dir && one.id() == new.id()));
+        entries.loose_folders.extend(found);
+    })
 }
 
 /// Takes the folder of a volume out, as it is deleted, or has become a disk.

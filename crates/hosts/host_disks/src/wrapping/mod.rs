@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | this one | the files of the wrapping key |
 //! | [`ledger`] | the targets in which this host has stored keys, and how far a rotation has come |
-//! | [`site_targets`], `on_drive` | the lists of targets that outlast a host |
+//! | [`site_targets`], `on_drive`, `in_targets` | the lists of targets that outlast a host |
 //! | [`loose_folders`] | the volumes with a wrapped key that are no disks |
 //! | `targets` | opens all targets of the host and its site |
 //! | [`requests`] | wraps or withdraws a key that a user keeps elsewhere |
@@ -15,9 +15,10 @@
 //! | `evidence`, `unopened` | tries the wrapped keys in targets, and keeps the results for the status |
 
 mod evidence;
+mod in_targets;
 pub mod ledger;
 pub mod loose_folders;
-mod on_drive;
+pub(crate) mod on_drive;
 pub mod requests;
 pub mod site_targets;
 pub(crate) mod targets;
@@ -153,6 +154,8 @@ pub fn replace(host: &Host, key: &XtsKey) -> Result<(), DiskError> {
     let present = if is_taken(&file) { Some(KeyId::of(&ring::load_key(&file)?)) } else { None };
     if present != Some(KeyId::of(key)) {
         Ledger::of(&host.root).begin_rotation(present)?;
+        // A rotation that another host has begun outdates one that a user has broken off here.
+        Ledger::of(&host.root).change(|entries| _ = entries.rotation.take_if(|meant| *meant != KeyId::of(key)))?;
         if let Some(id) = present {
             keep_as_earlier(&file, id)?;
         }

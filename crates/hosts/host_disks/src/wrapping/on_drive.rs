@@ -1,27 +1,34 @@
 //! The copy of a host's lists of targets and loose folders beside its volumes. A new host that gets the drive inherits them.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use super::ledger::{KnownTarget, Ledger};
-use super::loose_folders::LooseFolder;
+use super::loose_folders::{self, LooseFolder};
 use crate::error::not_changed;
 use crate::{DiskError, Host};
 use disk_format::{StateFile, StateKind};
 
 /// Enters the places that the drives of this host's disks know, and writes the lists anew. The host has its own lists in the
 /// ledger, so a failure is only logged.
-pub(super) fn update(host: &Host) {
+pub(crate) fn update(host: &Host) {
     if let Err(error) = try_update(host) {
         log::warn!("a new host with this one's drive would not know its backup targets: {error}");
     }
 }
 
 fn try_update(host: &Host) -> Result<(), DiskError> {
-    let own = host.root.volumes();
-    let mut dirs = BTreeSet::from([own.clone()]);
-    let folders = host.disks()?.into_iter().filter(|disk| !disk.is_replicated()).filter_map(|disk| disk.dir);
-    dirs.extend(folders.filter_map(|dir| dir.parent().map(PathBuf::from)));
+    let mut dirs = BTreeSet::from([host.root.volumes()]);
+    let mut written = dirs.clone();
+    for disk in host.disks()?.iter().filter(|disk| !disk.is_replicated()) {
+        let Some(dir) = &disk.dir else { continue };
+        dirs.extend(dir.parent().map(PathBuf::from));
+        // Without its volume, the parent may be a bare mount point.
+        if !disk.is_read_only && disk_format::is_volume(dir) {
+            written.extend(dir.parent().map(PathBuf::from));
+        }
+    }
     let inherited: Vec<KnownTarget> = dirs.iter().filter_map(|dir| file(dir).read()).flatten().collect();
     let folders: Vec<LooseFolder> = dirs.iter().filter_map(|dir| file_of_folders(dir).read()).flatten().collect();
     let ledger = Ledger::of(&host.root);
@@ -34,15 +41,23 @@ fn try_update(host: &Host) -> Result<(), DiskError> {
             }
         }
     })?;
+    loose_folders::note_neighbours(host, written.iter().filter(|dir| **dir != host.root.volumes()))?;
     let folders = ledger.read()?.loose_folders;
-    if own.is_dir() && file_of_folders(&own).read().unwrap_or_default() != folders {
-        file_of_folders(&own).write(&folders).map_err(not_changed(&own))?;
-    }
     let targets = ledger.targets()?;
-    if !own.is_dir() || file(&own).read().unwrap_or_default() == targets {
-        return Ok(());
+    let write = |dir: &PathBuf| write(dir, &targets, &folders).map_err(not_changed(dir));
+    // A drive that takes no writes keeps no other from getting the lists.
+    let results: Vec<_> = written.iter().filter(|dir| dir.is_dir()).map(write).collect();
+    results.into_iter().collect()
+}
+
+fn write(dir: &Path, targets: &Vec<KnownTarget>, folders: &Vec<LooseFolder>) -> io::Result<()> {
+    if file_of_folders(dir).read().unwrap_or_default() != *folders {
+        file_of_folders(dir).write(folders)?;
     }
-    file(&own).write(&targets).map_err(not_changed(&own))
+    if file(dir).read().unwrap_or_default() != *targets {
+        file(dir).write(targets)?;
+    }
+    Ok(())
 }
 
 fn file(dir: &Path) -> StateFile<Vec<KnownTarget>> {

@@ -1,11 +1,16 @@
 //! Wraps the key of a disk that a user keeps outside `/etc/sealblk`, or takes its wrapped forms away again.
 
-use super::ledger::{KnownTarget, Ledger};
+use uuid::Uuid;
+
+use super::ledger::{KnownTarget, Ledger, Predecessor};
 use super::targets::Targets;
 use super::{WrappingError, evidence, required_ring, with_own_defaults};
 use crate::key_holders::{Holder, Search};
+use crate::old_keys::predecessors;
 use crate::{DiskError, Host};
-use backup::{Archive, Target};
+use backup::{Archive, BackupError, Target};
+use crypto::xts::XtsKey;
+use keys::ring::KeyId;
 use manager::{Handle, ManagerError, wrapped_keys};
 use model::DiskName;
 
@@ -30,8 +35,18 @@ pub struct Withdrawn {
     pub unreached: Vec<KnownTarget>,
     /// The other volumes that have the same key, as after a restore.
     pub same_key: Vec<Holder>,
+    /// The backups of other volumes that have the disk's key or its name, and keep their wrapped keys.
+    pub related: Vec<RelatedBackups>,
     /// The clones that still read the disk.
     pub clones: Vec<String>,
+}
+
+/// The backups of the volume that a disk has had before a rekey or a restore.
+pub struct RelatedBackups {
+    pub place: String,
+    pub volume: Uuid,
+    /// True if their key also opens the disk as it is now.
+    pub has_same_key: bool,
 }
 
 /// Deletes the wrapped key of a disk from its volume and its backups. The volume comes first, as its wrapped key would give the backups theirs again.
@@ -53,7 +68,34 @@ pub fn withdraw(host: &Host, name: &DiskName) -> Result<Withdrawn, DiskError> {
     let search = Search { keys: Vec::from_iter(volume.key()?), ids: &[], own_volumes: &[id] };
     let same_key = search.run(host, &host.other_disks(&disk)?)?;
     let clones = volume.clones().into_iter().flatten().map(|(_, clone)| clone.name).collect();
-    Ok(Withdrawn { unreached: targets.unreached, same_key, clones })
+    let key = volume.key()?;
+    let earlier = predecessors(&Ledger::of(&host.root).read()?, key.map(KeyId::of));
+    let mut related = Vec::new();
+    for target in &targets.reached {
+        related.extend(related_in(target, name, key, &earlier).map_err(ManagerError::from)?);
+    }
+    Ok(Withdrawn { unreached: targets.unreached, same_key, related, clones })
+}
+
+fn related_in(
+    target: &Target,
+    name: &DiskName,
+    key: Option<&XtsKey>,
+    earlier: &[Predecessor],
+) -> Result<Vec<RelatedBackups>, BackupError> {
+    let mut related = Vec::new();
+    for archive in Archive::all(target)? {
+        if wrapped_keys::archive::wrapping_keys(archive)?.is_empty() {
+            continue;
+        }
+        let Some(newest) = archive.newest_usable_manifest()? else { continue };
+        let has_same_key = key.is_some_and(|key| newest.check_key(key).is_ok());
+        let is_earlier = earlier.iter().any(|one| one.volume == archive.volume);
+        if has_same_key || is_earlier || newest.disk.name == name.as_str() {
+            related.push(RelatedBackups { place: target.place().to_string(), volume: archive.volume, has_same_key });
+        }
+    }
+    Ok(related)
 }
 
 fn withdraw_from(host: &Host, volume: &Handle, target: &Target) -> Result<(), DiskError> {

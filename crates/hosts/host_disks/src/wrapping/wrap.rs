@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use uuid::Uuid;
 
 use super::ledger::{KnownTarget, Ledger};
-use super::{evidence, loose_folders, on_drive, required_ring, with_own_defaults};
+use super::{evidence, in_targets, loose_folders, on_drive, required_ring, with_own_defaults};
 use crate::error::not_opened;
 use crate::files::key_in;
 use crate::{DiskError, Host, crash};
@@ -28,6 +28,8 @@ pub struct Wrapped {
     pub targets: BTreeSet<String>,
     /// The targets that could not be tried.
     pub away: BTreeSet<String>,
+    /// The targets of earlier hosts that only another target names.
+    pub heard_of: BTreeSet<String>,
     /// The backups that the wrapping key does not open.
     pub unopened: Vec<UnopenedArchive>,
     /// The names of the disks whose backups are meant to have no wrapped key, as it is erased, or kept elsewhere.
@@ -48,6 +50,7 @@ impl Wrapped {
     pub fn needs_other_files(&self) -> bool {
         !self.unopened_folders.is_empty()
             || !self.away_folders.is_empty()
+            || !self.heard_of.is_empty()
             || self.unopened.iter().any(|archive| !archive.needed.is_empty())
     }
 }
@@ -148,7 +151,8 @@ struct Lacking<'a> {
 
 impl Pass<'_> {
     /// Lets the other hosts know of what needs another file, before they learn that this host has done its part.
-    fn note_other_files(&self, ledger: &Ledger) -> Result<(), DiskError> {
+    fn note_other_files(&mut self, ledger: &Ledger) -> Result<(), DiskError> {
+        self.outcome.heard_of = ledger.read()?.heard_of.into_iter().map(|target| target.place).collect();
         ledger.change(|entries| entries.needs_other_files |= self.outcome.needs_other_files())
     }
 
@@ -271,7 +275,8 @@ impl Pass<'_> {
         if let Err(error) = evidence::note_keys(self.host, &target, known) {
             log::warn!("`sealblk status` does not learn of the keys in {}: {error}", known.place);
         }
-        Ok(wrapped?)
+        wrapped?;
+        in_targets::update(self.host, &target)
     }
 
     fn wrap_archives(&mut self, target: &Target) -> Result<(), ManagerError> {
