@@ -21,6 +21,7 @@ use backup::{Archive, Backup, LostRanges, Manifest, OnDamage, Target};
 use crypto::xts::XtsKey;
 use host_disks::lost::{self, Loss};
 use host_disks::restore::RestoreRequest;
+use host_disks::wrapping::ledger::Ledger;
 use host_disks::wrapping::{UnopenedArchive, loose_folders};
 use keys::ring::{KeyId, KeyRing};
 use manager::operations::backup::{
@@ -164,6 +165,9 @@ pub(super) fn restore(
         list_lost(&lost)?;
         return partial::into_result(&backup.manifest, &lost);
     }
+    if let Some(given) = given.filter(|given| !is_of_host(&options, given)) {
+        note_target_of_other_key(target, given);
+    }
     let name = new_name(args, &backup.manifest)?;
     lost::make_way(&this_host(), &name, loss, &key)?;
     let class = class_of(args, &backup.manifest);
@@ -248,6 +252,17 @@ fn wrapped_key(
         return Ok(Some(key));
     }
     Ok(wrapped_keys::load(options, archive.volume)?)
+}
+
+/// Remembers a target for the day on which a user loads its file, and later rotates that key.
+fn note_target_of_other_key(target: &Target, given: &KeyRing) {
+    let host = this_host();
+    if matches!(wrapped_keys::ring_of(&host.options), Ok(None)) {
+        return super::note_target(target);
+    }
+    if let Err(error) = Ledger::of(&host.root).hear_of(target) {
+        log::warn!("no rotation of the wrapping key {} reaches {}: {error}", given.id(), target.place());
+    }
 }
 
 /// Whether an archive has its key under this one. A user may also have taken one key for both purposes.

@@ -238,7 +238,8 @@ fn advise(host: &Host, wrapped: &Wrapped, is_in_site: bool) -> Result<String, Cl
     for place in &wrapped.heard_of {
         let word = one_line(&shell_word(place));
         reasons.push(format!(
-            "An earlier host also had backups in {word}. Run `sealblk key rotate --target {word}`, or `--forget {word}`."
+            "An earlier host had a further target at {word}. Connect that, load its file with `sealblk key load`, and run \
+             `sealblk key rotate --target {word}`. To give it up: sealblk key rotate --forget {word}"
         ));
     }
     if !wrapped.away.is_empty() {

@@ -53,7 +53,12 @@ pub(crate) fn check_order(host: &Host, dump: &Dump) -> Result<(), SiteError> {
 
 /// Whether this host is no node, and has the drive of one, which needs one of the host's keys. No rotation reaches that drive.
 pub fn awaits_recovery(host: &Host) -> Result<bool, SiteError> {
-    if HostRecord::read(&SiteFiles::new(&host.root))?.is_some_and(|record| record.stage == Stage::Member) {
+    let is_node = match HostRecord::read(&SiteFiles::new(&host.root))? {
+        Some(record) => record.stage == Stage::Member,
+        // A site that is kept by hand has only its store in the defaults.
+        None => manager::wrapped_keys::site_of(&host.options).map_err(host_disks::DiskError::from)?.is_some(),
+    };
+    if is_node {
         return Ok(false);
     }
     let Some(file) = DumpFile::of_node(&host.root.replica_root())? else { return Ok(false) };

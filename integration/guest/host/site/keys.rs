@@ -17,6 +17,17 @@ fn backup_with_a_permit_gets_its_wrapped_key_from_a_host_with_keys() {
 }
 
 #[test]
+fn rotation_reaches_the_target_of_a_restore_from_before_its_file_was_loaded() {
+    let host = super::super::Host::with_package();
+    host.run("sealblk disk add vm --size 4M && sealblk key save /run/one.key && mkdir /srv/backups");
+    host.run("sealblk backup create vm /srv/backups && sealblk disk remove vm --yes");
+    host.run("rm -r /var/lib/sealblk-keys /var/lib/sealblk/.backup-targets.json /etc/sealblk/defaults.yaml");
+    host.run("rm /etc/sealblk/wrapping-key.yaml");
+    host.run("sealblk backup restore --all /srv/backups --wrapping-key /run/one.key && sealblk key load /run/one.key");
+    host.run("sealblk key rotate /run/two.key --yes && sealblk backup verify /srv/backups --wrapping-key /run/two.key");
+}
+
+#[test]
 fn saved_file_and_backups_bring_all_disks_back_on_a_new_site() {
     let mut site = Site::of_three();
     site.run(D, "ssh 10.0.0.1 sealblk key save - >/root/site.key && chmod 600 /root/site.key");

@@ -1,6 +1,6 @@
 //! The wrapped key in the folder of a volume. It goes where the folder goes, and is deleted with the volume.
 
-use std::fs::{OpenOptions, Permissions};
+use std::fs::{File, OpenOptions, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -108,6 +108,9 @@ pub fn put(ring: &KeyRing, dir: &Path, key: &XtsKey, serial: Option<&str>) -> Re
     let path = dir.join(WRAPPED_KEY_FILE);
     let draft = dir.join(format!("{WRAPPED_KEY_FILE}.new"));
     let write = || {
+        // A command and the service `sealblk-keys` may both find the record missing, and have one name for their drafts.
+        let turn = ring.file.is_file().then(|| File::open(&ring.file)).and_then(Result::ok);
+        turn.iter().try_for_each(File::lock)?;
         // The folder may belong to another user, whose link must not lead root to another file.
         remove_durably(&draft)?;
         let mut file = OpenOptions::new().write(true).create_new(true).open(&draft)?;

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use super::kill;
 use super::world::{DATA, Silent, World, name};
@@ -356,7 +357,11 @@ fn host_that_is_restored_from_one_target_hears_of_the_other_until_it_is_named_or
         let world = alone().with_backup();
         fs::create_dir(world.path("second")).unwrap();
         let second = Target::open(&TargetPlace::Directory(world.path("second"))).unwrap();
+        // The drives take turns.
+        fs::rename(world.path("backups"), world.path("unplugged")).unwrap();
         note_target(&world.host, &second).unwrap();
+        fs::rename(world.path("unplugged"), world.path("backups")).unwrap();
+        let world = world.with_backup();
         fs::remove_dir_all(world.path("var/lib/sealblk-keys")).unwrap();
         fs::remove_file(world.host.root.volumes().join(".backup-targets.json")).unwrap();
         note_target(&world.host, &world.target()).unwrap();
@@ -364,6 +369,7 @@ fn host_that_is_restored_from_one_target_hears_of_the_other_until_it_is_named_or
         let place = second.place().to_string();
         let wrapped = wrapping::wrap_all(&world.host).unwrap();
         assert!(wrapped.needs_other_files() && wrapped.heard_of.contains(&place));
+        assert_eq!(wrapping::targets::Targets::open(&world.host).unwrap().unreached.len(), 1);
 
         let ledger = Ledger::of(&world.host.root);
         if gives_up {
@@ -392,6 +398,24 @@ fn rotation_reaches_the_neighbours_of_an_attached_folder_and_its_drive_gets_the_
     world.rotate().unwrap();
     assert!(folder::get(&saved(new_key()), &world.path("old-drive/b")).unwrap().is_some());
     assert!(world.has("old-drive/.backup-targets.json"));
+
+    let site = World::in_site().with_disk();
+    let copy = admin::discovery::walk(&[site.host.root.replica_root()]).volumes.remove(0);
+    assert!(Command::new("cp").arg("-a").arg(copy).arg(world.path("old-drive")).status().unwrap().success());
+    assert_eq!(wrapping::wrap_all(&world.host).unwrap().unopened_folders.len(), 1);
+}
+
+#[test]
+fn processes_that_store_one_wrapped_key_take_turns() {
+    let world = alone();
+    let dir = world.host.root.folder(&name("a"));
+    let ring = world.ring();
+    let key = folder::get(&ring, &dir).unwrap().unwrap().key;
+    std::thread::scope(|scope| {
+        for _ in 0..4 {
+            scope.spawn(|| (0..200).for_each(|_| folder::put(&ring, &dir, &key, None).unwrap()));
+        }
+    });
 }
 
 #[test]

@@ -49,7 +49,7 @@ pub struct Entries {
     /// The labels of the targets that a user has given up.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub given_up: BTreeSet<Uuid>,
-    /// The targets that only [another target names](super::in_targets).
+    /// The targets that only another target names, or that only a restore with another file has used.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub heard_of: BTreeSet<KnownTarget>,
     /// The volumes whose keys are kept elsewhere, and were wrapped on request.
@@ -106,7 +106,12 @@ pub fn note_target(host: &Host, target: &Target) -> Result<(), DiskError> {
     }
     let ring = wrapped_keys::ring_of(&host.options)?;
     let ledger = Ledger::of(&host.root);
-    let Some(new) = ledger.add(target)? else { return Ok(()) };
+    let Some(new) = ledger.add(target)? else {
+        if let Err(error) = in_targets::update(host, target) {
+            log::debug!("{}: {error}", target.place());
+        }
+        return Ok(());
+    };
     on_drive::update(host);
     let Some(ring) = ring else { return Ok(()) };
     in_targets::update_all(host);
@@ -164,6 +169,17 @@ impl Ledger {
             }
         })?;
         Ok(new)
+    }
+
+    /// Notes a target from which a disk has come with another file than this host's. That file may become the host's later.
+    pub fn hear_of(&self, target: &Target) -> Result<(), DiskError> {
+        let labels = key_objects::labels(target).map_err(ManagerError::from)?;
+        let place = target.place().to_string();
+        self.change(|entries| {
+            if !entries.targets.iter().any(|entry| labels.contains(&entry.target.label)) {
+                entries.heard_of.extend(labels.first().map(|&label| KnownTarget { place, label }));
+            }
+        })
     }
 
     /// Notes that this key opens all archives of a target that the host can open.

@@ -14,6 +14,7 @@ use crypto::derive::key_check;
 use crypto::xts::XtsKey;
 use keys::ring::KeyId;
 use manager::catalog::FolderCatalog;
+use manager::installed;
 use manager::wrapped_keys::{self, folder};
 
 /// The entry of a folder in the ledger. Several drives may have had a folder at one path.
@@ -83,19 +84,21 @@ pub fn note(host: &Host, dir: &Path) -> Result<(), DiskError> {
     Ok(())
 }
 
-/// Enters the folders in these directories that this host's wrapping keys open, and that are no disks. The drive of a lost host
-/// has such folders beside the one that a user has attached.
+/// Enters the folders in these directories that this host's wrapping keys open, and that are no disks, and the copies of a
+/// site. The drive of a lost host has such folders beside the one that a user has attached.
 pub(super) fn note_neighbours<'a>(host: &Host, dirs: impl Iterator<Item = &'a PathBuf>) -> Result<(), DiskError> {
     let Some(ring) = wrapped_keys::opening_ring_of(&with_own_defaults(host).options)? else { return Ok(()) };
     let disks: Vec<PathBuf> = host.disks()?.iter().filter_map(|disk| disk.dir.as_deref()).map(whole_path).collect();
-    let drives = drive_dirs(&host.root.replica_root());
+    let mut drives = drive_dirs(&host.root.replica_root());
+    drives.push(host.root.replica_root());
     // Each rotation searches this host's own drives, and `disk add` makes its folders there before their settings.
     let foreign =
         dirs.filter(|dir| !drives.contains(dir)).flat_map(|dir| drive_dirs(dir).into_iter().chain([dir.clone()]));
     let mut found = Vec::new();
     for dir in foreign.flat_map(fs::read_dir).flatten().flatten().map(|entry| whole_path(&entry.path())) {
         let is_whole = !disk_format::is_interrupted(&dir) && !FolderCatalog::is_kept(&dir);
-        if is_whole && !disks.contains(&dir) && matches!(folder::get(&ring, &dir), Ok(Some(_))) {
+        let has_key = installed::is_copy(&dir) || matches!(folder::get(&ring, &dir), Ok(Some(_)));
+        if is_whole && has_key && !disks.contains(&dir) {
             found.push(LooseFolder { volume: SeenVolume::in_folder(&dir), dir, opened_by: None });
         }
     }

@@ -8,7 +8,7 @@ use backup::Target;
 /// All targets of a host and its site.
 pub(crate) struct Targets {
     pub reached: Vec<Target>,
-    /// The targets that only other hosts reach.
+    /// The targets that only other hosts reach, or that earlier hosts have had.
     pub unreached: Vec<KnownTarget>,
 }
 
@@ -27,6 +27,7 @@ impl Targets {
                 Err(_) => targets.unreached.push(other.target),
             }
         }
+        targets.unreached.extend(Ledger::of(&host.root).read()?.heard_of);
         Ok(targets)
     }
 }

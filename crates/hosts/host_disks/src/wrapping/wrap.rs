@@ -208,6 +208,11 @@ impl Pass<'_> {
                 Ok(_) | Err(_) => {}
             }
         }
+        // The key of such a copy is in the dump on its drive, which only `site recover` reads.
+        let loose = loose_folders::all(&self.host.root).into_iter().map(|one| one.dir);
+        self.outcome
+            .unopened_folders
+            .extend(loose.filter(|dir| installed::is_copy(dir)).map(|dir| dir.display().to_string()));
         let away = loose_folders::away(&self.host.root, self.ring.id())?;
         self.outcome.away_folders.extend(away.iter().map(|dir| dir.display().to_string()));
         Ok(())
