@@ -100,6 +100,20 @@ fn note_target(target: &Target) {
     }
 }
 
+/// Lets a rotation know of a target that was only read. A user without root has no ledger, so a failure is no warning.
+fn hear_of(target: &Target) {
+    if let Err(error) = host_disks::wrapping::ledger::hear_of(&this_host(), target) {
+        log::debug!("no rotation of a wrapping key will name {}: {error}", target.place());
+    }
+}
+
+/// Whether a target has a key under one of this host's wrapping keys.
+fn has_keys_of_host(target: &Target) -> bool {
+    let Ok(Some(ring)) = manager::wrapped_keys::opening_ring_of(&this_host().options) else { return false };
+    let archives = backup::Archive::all(target).unwrap_or_default();
+    archives.into_iter().flat_map(manager::wrapped_keys::archive::wrapping_keys).flatten().any(|id| ring.has(id))
+}
+
 /// Tells `sealblk status` what a command has found out about an archive. Only root keeps the records of a host.
 fn note_archive(target: &Target, archive: Archive<'_>, event: ArchiveEvent) {
     if rustix::process::geteuid().is_root()

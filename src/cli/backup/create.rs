@@ -215,7 +215,7 @@ fn remind_of_key(created: &Created) {
     let key = disk.key.as_ref().map(|source| format!(" ({source})")).unwrap_or_default();
     log::warn!(
         "only the key of {}{key} opens this backup, and the key is not in the backup. A key outside /etc/sealblk needs \
-         `sealblk key wrap DISK`. For any other, run `sealblk key save FILE` once, and after a backup with a permit `sealblk key wrap --target TARGET`. Or \
+         `sealblk key wrap DISK`, or without a disk a place in /etc/sealblk/keys. For any other, run `sealblk key save FILE` once, and after a backup with a permit `sealblk key wrap --target TARGET`. Or \
          save the key elsewhere, then confirm that once with `sealblk backup create --key-is-saved`",
         disk.name
     );

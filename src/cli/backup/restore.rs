@@ -21,7 +21,6 @@ use backup::{Archive, Backup, LostRanges, Manifest, OnDamage, Target};
 use crypto::xts::XtsKey;
 use host_disks::lost::{self, Loss};
 use host_disks::restore::RestoreRequest;
-use host_disks::wrapping::ledger::Ledger;
 use host_disks::wrapping::{UnopenedArchive, loose_folders};
 use keys::ring::{KeyId, KeyRing};
 use manager::operations::backup::{
@@ -150,6 +149,7 @@ pub(super) fn restore(
     let key = if options.key.source.is_some() { own_key } else { wrapped_key(&options, given, target, found.archive)? };
     let key = key.ok_or_else(|| missing_key(target, found.archive, &backup.manifest))?;
     backup.manifest.check_key(&key)?;
+    remember_target(args, target, found.archive);
     options.key.loaded = Some(Arc::new(key.try_clone().map_err(ManagerError::from)?));
     let what = format!("{}@{}", backup.manifest.disk.name, found.id);
     let on_damage = args.partial.on_damage();
@@ -164,9 +164,6 @@ pub(super) fn restore(
         }
         list_lost(&lost)?;
         return partial::into_result(&backup.manifest, &lost);
-    }
-    if let Some(given) = given.filter(|given| !is_of_host(&options, given)) {
-        note_target_of_other_key(target, given);
     }
     let name = new_name(args, &backup.manifest)?;
     lost::make_way(&this_host(), &name, loss, &key)?;
@@ -254,15 +251,15 @@ fn wrapped_key(
     Ok(wrapped_keys::load(options, archive.volume)?)
 }
 
-/// Remembers a target for the day on which a user loads its file, and later rotates that key.
-fn note_target_of_other_key(target: &Target, given: &KeyRing) {
-    let host = this_host();
-    if matches!(wrapped_keys::ring_of(&host.options), Ok(None)) {
-        return super::note_target(target);
+/// Remembers a target with wrapped keys for the day on which a user loads their file, and later rotates that key.
+fn remember_target(args: &RestoreArgs, target: &Target, archive: Archive<'_>) {
+    if !wrapped_keys::archive::wrapping_keys(archive).is_ok_and(|ids| !ids.is_empty()) {
+        return;
     }
-    if let Err(error) = Ledger::of(&host.root).hear_of(target) {
-        log::warn!("no rotation of the wrapping key {} reaches {}: {error}", given.id(), target.place());
+    if args.dir.is_none() && matches!(wrapped_keys::ring_of(&this_host().options), Ok(None)) {
+        super::note_target(target);
     }
+    super::hear_of(target);
 }
 
 /// Whether an archive has its key under this one. A user may also have taken one key for both purposes.

@@ -11,7 +11,6 @@ use backup::{Archive, BackupId, Manifest, Target};
 use host_disks::lost::Loss;
 use host_disks::restore::is_whole_disk;
 use manager::operations::backup::{BackupRef, find};
-use manager::wrapped_keys;
 use model::DiskName;
 
 /// The backups of one volume.
@@ -29,8 +28,9 @@ pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
     if by_name.is_empty() && failures.0 == 0 {
         return Err(CliError::Backups(format!("{} has no backups of disks of hosts", target.place())));
     }
-    if has_keys_of_host(&target) {
+    if super::has_keys_of_host(&target) {
         super::note_target(&target);
+        super::hear_of(&target);
     }
     let stop = signals::stop().map_err(CliError::Signals)?;
     for (name, mut volumes) in by_name {
@@ -60,13 +60,6 @@ pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
         }
     }
     failures.into_result("disks were not restored")
-}
-
-/// Whether a target has a key under one of this host's wrapping keys. A rotation has to reach it, even if no disk comes from it.
-fn has_keys_of_host(target: &Target) -> bool {
-    let Ok(Some(ring)) = wrapped_keys::opening_ring_of(&this_host().options) else { return false };
-    let archives = Archive::all(target).unwrap_or_default();
-    archives.into_iter().flat_map(wrapped_keys::archive::wrapping_keys).flatten().any(|id| ring.has(id))
 }
 
 /// The volumes of a target, by the names in their newest backups.

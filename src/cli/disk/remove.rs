@@ -133,10 +133,7 @@ impl Remains {
             );
         }
         for target in erasure.unreached() {
-            self.add_readable(
-                "backups",
-                &format!("in {} STAY, as only another host reaches that target", target.place),
-            );
+            self.add_readable("backups", &format!("in {} STAY, as this host does not use that target", target.place));
         }
     }
 

@@ -227,7 +227,8 @@ fn advise(host: &Host, wrapped: &Wrapped, is_in_site: bool) -> Result<String, Cl
         reasons.push(format!("The new key does not open the volumes {}: see `sealblk status`.", reach::list(&volumes)));
     }
     if !wrapped.unopened_folders.is_empty() {
-        reasons.push(format!("The new key does not open the volumes in {}.", reach::list(&wrapped.unopened_folders)));
+        let folders = reach::list(&wrapped.unopened_folders);
+        reasons.push(format!("The new key does not open the volumes in {folders}. Delete those that you do not need."));
     }
     for dir in &wrapped.away_folders {
         reasons.push(format!(
@@ -238,8 +239,8 @@ fn advise(host: &Host, wrapped: &Wrapped, is_in_site: bool) -> Result<String, Cl
     for place in &wrapped.heard_of {
         let word = one_line(&shell_word(place));
         reasons.push(format!(
-            "An earlier host had a further target at {word}. Connect that, load its file with `sealblk key load`, and run \
-             `sealblk key rotate --target {word}`. To give it up: sealblk key rotate --forget {word}"
+            "A further target at {word} may need an earlier file. If it is yours, connect it, load that file with `sealblk key load`, \
+             and run `sealblk key rotate --target {word}`. If not: sealblk key rotate --forget {word}"
         ));
     }
     if !wrapped.away.is_empty() {

@@ -162,7 +162,7 @@ pub fn unwrap(args: &UnwrapArgs) -> Result<(), CliError> {
     }
     for target in unreached {
         text +=
-            &one_line(&format!("Not reached: {}, a target of another host, which may still have one.", target.place));
+            &one_line(&format!("Not reached: {}, which this host does not use. It may still have one.", target.place));
         text.push('\n');
     }
     for holder in same_key {

@@ -25,6 +25,14 @@ fn rotation_reaches_the_target_of_a_restore_from_before_its_file_was_loaded() {
     host.run("rm /etc/sealblk/wrapping-key.yaml");
     host.run("sealblk backup restore --all /srv/backups --wrapping-key /run/one.key && sealblk key load /run/one.key");
     host.run("sealblk key rotate /run/two.key --yes && sealblk backup verify /srv/backups --wrapping-key /run/two.key");
+
+    for read in ["verify /srv/backups", "restore vm /srv/backups --key file:/etc/sealblk/keys/vm.yaml --dir /srv/look"]
+    {
+        host.run("rm -r /var/lib/sealblk-keys /var/lib/sealblk/.backup-targets.json");
+        host.run(&format!(
+            "sealblk backup {read} && sealblk key save - 2>&1 | grep 'not tried on the backups in /srv/backups'"
+        ));
+    }
 }
 
 #[test]

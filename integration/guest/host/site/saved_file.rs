@@ -39,7 +39,10 @@ fn key_on_a_stick_is_wrapped_only_on_request(site: &Site) {
         A,
         &format!("sealblk backup create secret /backups && sealblk key wrap && ! {has_record} && ! ({restore})"),
     );
-    for name in ["/run/sealblk/secret", "/var/lib/sealblk/secret"] {
+    site.run(A, "cp /srv/stick /srv/second-stick");
+    for name in
+        ["/run/sealblk/secret", "/var/lib/sealblk/secret", "/var/lib/sealblk/secret --key file:/srv/second-stick"]
+    {
         site.run(A, &format!("sealblk backup create {name} /backups && ! ({restore})"));
     }
     assert!(site.run(A, "sealblk key save /root/first.key").contains("does NOT open the disks secret"));

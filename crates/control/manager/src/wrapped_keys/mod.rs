@@ -15,10 +15,9 @@ mod site;
 
 use std::path::Path;
 
-use crate::installed::{self, DiskFile};
 use crate::{Handle, Kind, ManagerError, VolumeOptions, defaults, settings};
 use keys::KeySource;
-use keys::ring::KeyRing;
+use keys::ring::{KeyRing, without_links};
 
 pub use keys::ring::Unwrapped;
 pub use site::{WrappedKeys, has_records, load, remove_of_destroyed, remove_of_destroyed_or_warn, site_of};
@@ -73,7 +72,7 @@ pub fn withdraw(volume: &Handle) -> Result<(), ManagerError> {
     }
 }
 
-/// Whether a volume has the key that a disk keeps [elsewhere](DiskFile::has_key_elsewhere), and has no wrapped key.
+/// Whether a volume has its key in a file outside the folder with the host's settings, and has no wrapped key.
 pub fn is_kept_elsewhere(volume: &Handle) -> Result<bool, ManagerError> {
     if !has_key_elsewhere(volume)? {
         return Ok(false);
@@ -91,10 +90,8 @@ fn has_key_elsewhere(volume: &Handle) -> Result<bool, ManagerError> {
     let options = volume.options()?;
     let Ok(Some(KeySource::File(file))) = options.key_source() else { return Ok(false) };
     let Some(settings) = options.defaults.as_deref().and_then(Path::parent) else { return Ok(false) };
-    // A user may also name a disk by its socket, its folder or its id.
-    let files = installed::disk_files(&settings.join("disks")).unwrap_or_default();
-    let mut disks = files.iter().filter_map(|file| DiskFile::read(file).ok()).filter(DiskFile::has_key_elsewhere);
-    Ok(disks.any(|disk| disk.key_file().is_some_and(|own| installed::is_same(&own, &file))))
+    // The volume may be the disk of another host, or a detached one, or a disk that a user has named by its folder.
+    Ok(!without_links(&file).starts_with(without_links(settings)))
 }
 
 fn serial_of(volume: &Handle) -> Option<&str> {

@@ -49,7 +49,7 @@ pub struct Entries {
     /// The labels of the targets that a user has given up.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub given_up: BTreeSet<Uuid>,
-    /// The targets that only another target names, or that only a restore with another file has used.
+    /// The targets that only another target names, or that commands have only read.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub heard_of: BTreeSet<KnownTarget>,
     /// The volumes whose keys are kept elsewhere, and were wrapped on request.
@@ -99,9 +99,7 @@ pub struct TargetEntry {
 /// Enters a target to which backups go, or from which they have come, unless this host keeps keys out of its backups. The
 /// earlier backups in a new target then get their keys, too. On a host without a wrapping key, `key save` does that.
 pub fn note_target(host: &Host, target: &Target) -> Result<(), DiskError> {
-    // Other defaults are not those of this host's services.
-    let is_of_host = host.options.defaults == with_own_defaults(host).options.defaults;
-    if !is_of_host || !archive::are_keys_allowed(&host.options)? {
+    if !has_own_defaults(host) || !archive::are_keys_allowed(&host.options)? {
         return Ok(());
     }
     let ring = wrapped_keys::ring_of(&host.options)?;
@@ -123,6 +121,26 @@ pub fn note_target(host: &Host, target: &Target) -> Result<(), DiskError> {
         log::debug!("the earlier backups get their keys at night: {error}");
     }
     Ok(())
+}
+
+/// Notes a target with wrapped keys that a command has only read. Their wrapping key may be this host's, now or later.
+pub fn hear_of(host: &Host, target: &Target) -> Result<(), DiskError> {
+    if !has_own_defaults(host) {
+        return Ok(());
+    }
+    let labels = key_objects::labels(target).map_err(ManagerError::from)?;
+    let place = target.place().to_string();
+    Ledger::of(&host.root).change(|entries| {
+        let mut known = entries.targets.iter().map(|entry| &entry.target.label).chain(&entries.given_up);
+        if !known.any(|label| labels.contains(label)) {
+            entries.heard_of.extend(labels.first().map(|&label| KnownTarget { place, label }));
+        }
+    })
+}
+
+/// Whether a command has the defaults of this host's services.
+fn has_own_defaults(host: &Host) -> bool {
+    host.options.defaults == with_own_defaults(host).options.defaults
 }
 
 impl Ledger {
@@ -169,17 +187,6 @@ impl Ledger {
             }
         })?;
         Ok(new)
-    }
-
-    /// Notes a target from which a disk has come with another file than this host's. That file may become the host's later.
-    pub fn hear_of(&self, target: &Target) -> Result<(), DiskError> {
-        let labels = key_objects::labels(target).map_err(ManagerError::from)?;
-        let place = target.place().to_string();
-        self.change(|entries| {
-            if !entries.targets.iter().any(|entry| labels.contains(&entry.target.label)) {
-                entries.heard_of.extend(labels.first().map(|&label| KnownTarget { place, label }));
-            }
-        })
     }
 
     /// Notes that this key opens all archives of a target that the host can open.
