@@ -85,7 +85,7 @@ pub fn run(args: &VerifyArgs) -> Result<(), CliError> {
     let is_key_required = ring.is_some();
     let mut keys = Keys { key, namespace_keys, ring: ring.or_else(ring_of_host), is_key_required };
     let target = args.target.open()?;
-    if super::has_keys_of_host(&target) {
+    if is_key_required || super::has_keys_of_host(&target) {
         super::hear_of(&target);
     }
     super::note_missing_archives(&target);

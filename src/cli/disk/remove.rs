@@ -129,7 +129,7 @@ impl Remains {
         for FoundBackups { volume, place, .. } in &erasure.related {
             self.add_readable(
                 "backups",
-                &format!("of volume {volume} in {place} STAY, and have the disk's key, name or serial number"),
+                &format!("of volume {volume} in {place} STAY, and have the disk's key, name or serial number: see `sealblk backup delete`"),
             );
         }
         for target in erasure.unreached() {

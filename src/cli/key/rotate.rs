@@ -243,7 +243,10 @@ fn advise(host: &Host, wrapped: &Wrapped, is_in_site: bool) -> Result<String, Cl
              and run `sealblk key rotate --target {word}`. If not: sealblk key rotate --forget {word}"
         ));
     }
-    if !wrapped.away.is_empty() {
+    // Drives that take turns are never all there, and the ledger has what each one has shown under this key.
+    let id = wrapping::required_ring(host)?.id();
+    let entries = Ledger::of(&host.root).read()?;
+    if !wrapped.away.is_empty() && (entries.needs_other_files || entries.targets_behind(id).next().is_some()) {
         reasons.push(format!("The backups in {} were not tried now.", reach::list(&wrapped.away)));
     }
     if wrapped.unopened.iter().any(|archive| !archive.needed.is_empty()) {
@@ -261,7 +264,6 @@ fn advise(host: &Host, wrapped: &Wrapped, is_in_site: bool) -> Result<String, Cl
             .push(format!("The new key does not open {drive}. To give it up: sealblk key rotate --forget-node {node}"));
     }
     if reasons.is_empty() {
-        let id = wrapping::required_ring(host)?.id();
         return Ok(format!("Keep the file with the wrapping key {id}.\n{DESTROY}"));
     }
     Ok(format!("{}\nKeep the earlier files for as long as you may need that.", reasons.join("\n")))

@@ -355,7 +355,7 @@ impl<'a> Addition<'a> {
             members: self.creation.members,
             drive: self.creation.drive,
             new_key,
-            is_key_wrapped: self.wraps_key,
+            is_key_wrapped: self.wraps_key && !is_key_kept_elsewhere,
         })
     }
 

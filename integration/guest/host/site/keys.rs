@@ -33,6 +33,10 @@ fn rotation_reaches_the_target_of_a_restore_from_before_its_file_was_loaded() {
             "sealblk backup {read} && sealblk key save - 2>&1 | grep 'not tried on the backups in /srv/backups'"
         ));
     }
+    host.run("rm -r /var/lib/sealblk-keys /var/lib/sealblk/.backup-targets.json /etc/sealblk/defaults.yaml /etc/sealblk/wrapping*");
+    host.run("sealblk backup verify /srv/backups --wrapping-key /run/two.key && sealblk key load /run/two.key");
+    let said = host.run("sealblk key rotate /run/three.key --yes");
+    assert!(said.contains("/srv/backups") && !said.contains("Destroy"), "{said}");
 }
 
 #[test]

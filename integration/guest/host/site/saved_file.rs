@@ -69,6 +69,9 @@ fn key_on_a_stick_is_wrapped_only_on_request(site: &Site) {
     site.run(A, "sed -i 's,^key:.*,key: file:/srv/moved,' /etc/sealblk/disks/moved.yaml");
     assert!(site.run(A, "sealblk key unwrap moved").contains("Their key also opens the disk as it is now"));
     site.run(A, "sealblk disk remove moved --yes");
+    site.run(A, "echo 'backup: /backups' >>/etc/sealblk/disks/secret.yaml && systemctl start sealblk-backup");
+    site.await_well(&[A]);
+    site.run(A, "sed -i '/^backup:/s/:.*/: off/' /etc/sealblk/disks/secret.yaml");
     site.await_well(&[A]);
 }
 

@@ -78,7 +78,7 @@ fn write(
     Ok(())
 }
 
-fn of_site(host: &Host) -> Result<Vec<SiteTarget>, DiskError> {
+pub(super) fn of_site(host: &Host) -> Result<Vec<SiteTarget>, DiskError> {
     let Some(mut site) = site_of(&with_own_defaults(host).options)? else { return Ok(Vec::new()) };
     Ok(SiteTarget::read_all(&mut *site)?)
 }

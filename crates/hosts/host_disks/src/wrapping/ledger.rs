@@ -129,6 +129,9 @@ pub fn hear_of(host: &Host, target: &Target) -> Result<(), DiskError> {
         return Ok(());
     }
     let labels = key_objects::labels(target).map_err(ManagerError::from)?;
+    if in_targets::of_site(host).unwrap_or_default().iter().any(|one| labels.contains(&one.target.label)) {
+        return Ok(());
+    }
     let place = target.place().to_string();
     Ledger::of(&host.root).change(|entries| {
         let mut known = entries.targets.iter().map(|entry| &entry.target.label).chain(&entries.given_up);
