@@ -263,6 +263,7 @@ impl<'a> Attachment<'a> {
         match wrapped_keys.get(self.id) {
             Ok(Some(found)) if serial.is_none() || found.serial.as_deref() == serial => return Ok(true),
             Ok(None) if self.host.read_disk(&self.name)?.has_key_elsewhere() => return Ok(false),
+            Ok(None) if wrapped_keys.is_withdrawn(self.id)? => return Ok(false),
             Ok(_) => {}
             Err(ManagerError::WrappedKey { source: UnwrapError::Damaged | UnwrapError::Mismatch { .. }, .. })
                 if self.request.key.is_some() =>

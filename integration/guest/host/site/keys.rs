@@ -21,19 +21,19 @@ fn rotation_reaches_the_target_of_a_restore_from_before_its_file_was_loaded() {
     let host = super::super::Host::with_package();
     host.run("sealblk disk add vm --size 4M && sealblk key save /run/one.key && mkdir /srv/backups");
     host.run("sealblk backup create vm /srv/backups && sealblk disk remove vm --yes");
-    host.run("rm -r /var/lib/sealblk-keys /var/lib/sealblk/.backup-targets.json /etc/sealblk/defaults.yaml");
+    host.run("rm -rf /var/lib/sealblk-keys /var/lib/sealblk/.backup-targets.json /etc/sealblk/defaults.yaml");
     host.run("rm /etc/sealblk/wrapping-key.yaml");
     host.run("sealblk backup restore --all /srv/backups --wrapping-key /run/one.key && sealblk key load /run/one.key");
     host.run("sealblk key rotate /run/two.key --yes && sealblk backup verify /srv/backups --wrapping-key /run/two.key");
 
     for read in ["verify /srv/backups", "restore vm /srv/backups --key file:/etc/sealblk/keys/vm.yaml --dir /srv/look"]
     {
-        host.run("rm -r /var/lib/sealblk-keys /var/lib/sealblk/.backup-targets.json");
+        host.run("rm -rf /var/lib/sealblk-keys /var/lib/sealblk/.backup-targets.json");
         host.run(&format!(
             "sealblk backup {read} && sealblk key save - 2>&1 | grep 'not tried on the backups in /srv/backups'"
         ));
     }
-    host.run("rm -r /var/lib/sealblk-keys /var/lib/sealblk/.backup-targets.json /etc/sealblk/defaults.yaml /etc/sealblk/wrapping*");
+    host.run("rm -rf /var/lib/sealblk-keys /var/lib/sealblk/.backup-targets.json /etc/sealblk/defaults.yaml /etc/sealblk/wrapping*");
     host.run("sealblk backup verify /srv/backups --wrapping-key /run/two.key && sealblk key load /run/two.key");
     let said = host.run("sealblk key rotate /run/three.key --yes");
     assert!(said.contains("/srv/backups") && !said.contains("Destroy"), "{said}");

@@ -40,10 +40,12 @@ fn key_on_a_stick_is_wrapped_only_on_request(site: &Site) {
         &format!("sealblk backup create secret /backups && sealblk key wrap && ! {has_record} && ! ({restore})"),
     );
     site.run(A, "cp /srv/stick /srv/second-stick");
-    for name in
-        ["/run/sealblk/secret", "/var/lib/sealblk/secret", "/var/lib/sealblk/secret --key file:/srv/second-stick"]
-    {
-        site.run(A, &format!("sealblk backup create {name} /backups && ! ({restore})"));
+    for arguments in [
+        "/run/sealblk/secret /backups",
+        "/var/lib/sealblk/secret /backups",
+        "/var/lib/sealblk/secret /backups --key file:/srv/second-stick",
+    ] {
+        site.run(A, &format!("sealblk backup create {arguments} && ! ({restore})"));
     }
     assert!(site.run(A, "sealblk key save /root/first.key").contains("does NOT open the disks secret"));
     site.run(A, &format!("sealblk key wrap secret && {has_record} && {restore}"));
@@ -71,6 +73,8 @@ fn key_on_a_stick_is_wrapped_only_on_request(site: &Site) {
     site.run(A, "sealblk disk remove moved --yes");
     site.run(A, "echo 'backup: /backups' >>/etc/sealblk/disks/secret.yaml && systemctl start sealblk-backup");
     site.await_well(&[A]);
+    site.run(A, "mv /backups /away && sealblk key wrap secret; mv /away /backups && ! sealblk status");
+    site.run(A, "sealblk key unwrap secret");
     site.run(A, "sed -i '/^backup:/s/:.*/: off/' /etc/sealblk/disks/secret.yaml");
     site.await_well(&[A]);
 }

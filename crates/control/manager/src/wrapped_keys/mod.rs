@@ -72,10 +72,13 @@ pub fn withdraw(volume: &Handle) -> Result<(), ManagerError> {
     }
 }
 
-/// Whether a volume has its key in a file outside the folder with the host's settings, and has no wrapped key.
+/// Whether a volume has its key in a file outside the folder with the host's settings and has no wrapped key, or a user has
+/// withdrawn its wrapped key from the site.
 pub fn is_kept_elsewhere(volume: &Handle) -> Result<bool, ManagerError> {
     if !has_key_elsewhere(volume)? {
-        return Ok(false);
+        // This host may have got its key file before a user has withdrawn the wrapped key on another one.
+        let Kind::Copies(replicated) = volume.kind()? else { return Ok(false) };
+        return WrappedKeys::open(replicated.options())?.map_or(Ok(false), |mut keys| keys.is_withdrawn(replicated.id));
     }
     match volume.kind()? {
         Kind::Copies(replicated) => Ok(!site::has_record(replicated)?),

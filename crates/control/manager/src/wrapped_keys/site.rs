@@ -134,6 +134,12 @@ impl WrappedKeys {
         open(&ring, volume, &content).map(Some)
     }
 
+    /// Whether a user has withdrawn the wrapped key of a volume.
+    pub fn is_withdrawn(&mut self, volume: Uuid) -> Result<bool, ManagerError> {
+        let record = self.site.get(RecordKind::Key, &volume.to_string())?;
+        Ok(record.is_some_and(|content| WrappedKey::is_withdrawn(&content)))
+    }
+
     /// The keys of all volumes whose records open.
     pub fn all(&mut self) -> Result<Vec<(Uuid, XtsKey)>, ManagerError> {
         let open = |record: SiteRecord| {

@@ -419,6 +419,17 @@ fn processes_that_store_one_wrapped_key_take_turns() {
 }
 
 #[test]
+fn host_with_a_key_file_does_not_wrap_a_key_that_another_host_has_withdrawn() {
+    let world = World::in_site().with_disk();
+    manager::wrapped_keys::withdraw(&world.volume("a")).unwrap();
+    world.attach("a").unwrap();
+    let world = world.with_backup();
+    wrapping::wrap_all(&world.host).unwrap();
+    assert!(world.keys_in_target(&world.ring()).is_empty());
+    assert!(manager::wrapped_keys::is_kept_elsewhere(&world.volume("a")).unwrap());
+}
+
+#[test]
 fn giving_up_a_place_keeps_the_drive_that_is_plugged_in_there() {
     let world = alone().with_backup();
     fs::rename(world.path("backups"), world.path("lost")).unwrap();

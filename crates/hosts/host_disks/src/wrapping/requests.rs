@@ -37,6 +37,8 @@ pub struct Withdrawn {
     pub same_key: Vec<Holder>,
     /// The backups of other volumes that have the disk's key or its name, and keep their wrapped keys.
     pub related: Vec<RelatedBackups>,
+    /// True if other hosts may have attached the disk, and have its key in a file.
+    pub is_replicated: bool,
     /// The clones that still read the disk.
     pub clones: Vec<String>,
 }
@@ -74,7 +76,7 @@ pub fn withdraw(host: &Host, name: &DiskName) -> Result<Withdrawn, DiskError> {
     for target in &targets.reached {
         related.extend(related_in(target, name, key, &earlier).map_err(ManagerError::from)?);
     }
-    Ok(Withdrawn { unreached: targets.unreached, same_key, related, clones })
+    Ok(Withdrawn { unreached: targets.unreached, same_key, related, is_replicated: disk.is_replicated(), clones })
 }
 
 fn related_in(

@@ -86,9 +86,7 @@ impl Backups<'_> {
                 Proof::proven("the wrapping key opens its backups")
             }
             // The proof of the disk's key has the warning.
-            (_, BackupKey::Absent) if disk.file.is_some_and(DiskFile::has_key_elsewhere) => {
-                Proof::unneeded("its key is kept elsewhere")
-            }
+            (_, BackupKey::Absent) if self.keys.is_kept_elsewhere(disk) => Proof::unneeded("its key is kept elsewhere"),
             (Ring::Absent, _) => own_key.into(),
             _ if !defaults::allows_keys_in_backups(self.defaults) => own_key.into(),
             (_, BackupKey::Untried) => Problem::BackupKeyUntried.into(),

@@ -165,6 +165,15 @@ impl<'a> Keys<'a> {
         Some(Problem::KeyWrappedUnasked { file: settings.key_file()?.display().to_string(), disk: disk.argument() })
     }
 
+    /// Whether a disk is meant to have no wrapped key, and has none.
+    pub fn is_kept_elsewhere(&self, disk: &LocalDisk<'_>) -> bool {
+        if !disk.is_replicated {
+            return has_key_elsewhere(disk) && !has_record(disk);
+        }
+        let (Some(site), Some(volume)) = (self.site, disk.volume) else { return false };
+        site.withdrawn_keys.contains(&volume) || has_key_elsewhere(disk) && !site.wrapped_keys.contains_key(&volume)
+    }
+
     /// The proof of anything that needs a wrapping key which cannot be read.
     pub fn unreadable(&self) -> Proof {
         if self.is_root {
