@@ -45,7 +45,7 @@ PACKAGE_OF_CRATE = $(if $(filter sealblk%,$(CRATE)),,sealblk-)$(subst _,-,$(notd
 
 .PHONY: build dist package cargo-deb image chart demo container packages packages-to-compile-tests root-on-debian
 .PHONY: unit check test test-host test-upgrade test-cluster test-system test-stories stories-and-lint gate
-.PHONY: test-long test-cipher test-unsampled test-variants test-shipped test-only test-all test-aarch64 simulate simulate-backups mutations soak fuzz
+.PHONY: test-long test-cipher test-unsampled test-variants test-shipped test-only test-all test-aarch64 simulate simulate-backups mutations soak soak-cluster fuzz
 .PHONY: fmt lint lint-demo doc site reference audit bench bench-replication bench-jobs bench-sums bench-recovery bench-volumes bench-rebuild bench-rekey bench-backup
 .NOTPARALLEL:
 
@@ -165,6 +165,13 @@ soak: root-on-debian require-history
 	SOAK_SECONDS=$(SECONDS) SOAK_SHRINK_SECONDS=$(SHRINK_SECONDS) SEED=$(SEED) STORY=$(abspath $(STORY)) \
 		SEALBLK_PROGRAM=$(or $(SEALBLK_PROGRAM),$(CARGO_TARGET_DIR)/debug/sealblk) \
 		cargo test --workspace --test soak -- --nocapture any_seed_holds
+
+# The same for a cluster, whose objects, etcd and drives are lost.
+soak-cluster: root-on-debian
+	.ci/prepare cluster
+	cargo build --workspace --bins --test cluster
+	SOAK_SECONDS=$(SECONDS) SEED=$(SEED) SEALBLK_PROGRAM=$(or $(SEALBLK_PROGRAM),$(CARGO_TARGET_DIR)/debug/sealblk) \
+		cargo test --workspace --test cluster -- --nocapture any_seed_holds
 
 # Whether the simulator finds what it is for: each mutation breaks a promise on purpose, and must be caught.
 mutations: packages-mutations

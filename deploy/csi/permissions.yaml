@@ -48,7 +48,7 @@ rules:
   - apiGroups: [""]
     resources: [namespaces]
     verbs: [list, watch]
-  # The driver only reads them, for the PVCs of each volume.
+  # The driver reads them for the PVCs of each volume, and makes them again in a recovery.
   - apiGroups: [""]
     resources: [persistentvolumes]
     verbs: [get, list, watch, create, patch, update, delete]
@@ -123,6 +123,11 @@ rules:
     resources: [configmaps]
     resourceNames: [sealblk-notices, sealblk-destroyed, sealblk-waiting]
     verbs: [get, patch]
+  # Which wrapping key a person has saved.
+  - apiGroups: [""]
+    resources: [configmaps]
+    resourceNames: [sealblk-saved-key]
+    verbs: [get, list, watch]
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [get, list, watch, create, update, patch, delete]

@@ -334,6 +334,17 @@ groups:
     annotations:
       summary: "The target had lost {{ $value }} pieces of {{ $labels.name }}, which are stored again"
       description: "Check the target's drive, or the lifecycle rules of its bucket."
+- name: sealblk-proofs
+  rules:
+  # Lost copies and blocks have alerts of their own, which come sooner.
+  - alert: SealblkNotProven
+    expr: sealblk_upkeep_unproven
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: "The guarantee `{{ $labels.guarantee }}` of {{ or $labels.name \"the cluster\" }} is not proven: {{ $labels.reason }}"
+      description: "`sealblk status` in the pod sealblk-tools says why, and prints the remedy."
+
 - name: sealblk-pvc-backups
   rules:
   # The CronJob succeeds only if it has backed up all PVCs, and has found no damage. The metrics are those of kube-state-metrics.

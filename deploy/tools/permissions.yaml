@@ -77,6 +77,16 @@ rules:
     resources: [configmaps]
     resourceNames: [sealblk-notices]
     verbs: [get, patch]
+  # A rotation of the wrapping key has to know the targets.
+  - apiGroups: [""]
+    resources: [configmaps]
+    resourceNames: [sealblk-saved-key]
+    verbs: [get, patch]
+  # Backups expire only for a volume that the driver has destroyed.
+  - apiGroups: [""]
+    resources: [configmaps]
+    resourceNames: [sealblk-destroyed]
+    verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -177,6 +187,10 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumes]
     verbs: [list, patch]
+  # A recovery makes the namespaces of its PVCs.
+  - apiGroups: [""]
+    resources: [namespaces]
+    verbs: [create]
   - apiGroups: [storage.k8s.io]
     resources: [storageclasses]
     verbs: [get]
@@ -207,7 +221,7 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [delete]
-  # A volume's key is deleted with the volume.
+  # A volume's key is deleted with the volume, and `sealblk key save` stores the wrapping key.
   - apiGroups: [""]
     resources: [secrets]
     verbs: [patch, delete]

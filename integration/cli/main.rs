@@ -469,6 +469,14 @@ fn import_refuses_image_that_does_not_fit() {
 }
 
 #[test]
+fn option_of_a_restore_may_stand_between_its_arguments() {
+    let bench = Bench::new();
+    for command in ["restore vm", "restore-pvcs vms/disk"] {
+        bench.fails(1, &format!("backup {command} --name other /nowhere"), &["there is no such directory"]);
+    }
+}
+
+#[test]
 fn usage_error_has_exit_status_2() {
     let bench = Bench::new();
     let cases: [(&str, &[&str]); 17] = [

@@ -3,12 +3,14 @@
 //! | module | what it has |
 //! | --- | --- |
 //! | `step`, `story` | what can happen, and its form as text |
-//! | `model` | which steps can be taken, what the manual promises, and what each sector may contain |
+//! | `model` | which steps can be taken, and what the manual promises. `support::content` says what each sector may contain |
 //! | `author`, `known_faults` | the random story of a seed, and what it avoids |
 //! | `run`, `guest` | the steps as they are taken and judged, on any `site::Site` |
 //! | `hosts` | the site of booted hosts: its commands, drives and faults |
 //! | `trial`, `shrink`, `outcome` | the report, with a shortened story after a failure |
 //! | `stories` | written stories, each of which has shown a fault |
+//!
+//! `csi::bad_days` of the tests in `cluster` does the same for a cluster.
 //!
 //! A seed repeats the steps, but not their timing against the guests' requests. Needs root.
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::guest::Halt;
-use crate::model::content::WrongSector;
 use crate::step::Name;
+use support::content::WrongSector;
 
 /// A promise that the site has broken.
 #[derive(Debug, thiserror::Error)]

@@ -15,6 +15,7 @@ pub mod clones;
 pub mod cluster;
 pub mod configuration;
 pub mod confined;
+pub mod content;
 pub mod copiers;
 pub mod dirty_log;
 pub mod escape;

@@ -75,6 +75,23 @@ impl TargetArg {
     }
 }
 
+/// The argument that names the target of a restore, unless `--all` does.
+#[derive(Args)]
+pub(super) struct RestoreTargetArg {
+    /// Where the backups are: an existing directory, or s3://BUCKET/PREFIX. The endpoint and the credentials for S3 come
+    /// from AWS_ENDPOINT_URL, AWS_REGION, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
+    #[arg(value_name = "TARGET", required_unless_present = "all")]
+    target: Option<TargetPlace>,
+}
+
+impl RestoreTargetArg {
+    /// Opens the target. `all` is the value of that option.
+    pub fn open(&self, all: Option<&TargetPlace>) -> Result<Target, CliError> {
+        let place = all.or(self.target.as_ref()).ok_or_else(|| CliError::usage("name the target"))?;
+        Ok(Target::open(place)?)
+    }
+}
+
 pub fn run(command: BackupCommand) -> Result<(), CliError> {
     match command {
         BackupCommand::Create(args) => create::run(&args),
@@ -84,7 +101,7 @@ pub fn run(command: BackupCommand) -> Result<(), CliError> {
         BackupCommand::Delete(args) => prune::delete(&args),
         BackupCommand::Protect(args) => protect::protect(&args),
         BackupCommand::Unprotect(args) => protect::unprotect(&args),
-        BackupCommand::Restore(args) if args.all => restore_all::run(&args),
+        BackupCommand::Restore(args) if args.all.is_some() => restore_all::run(&args),
         BackupCommand::Restore(args) => restore::run(&args, host_disks::lost::Loss::Proven),
         BackupCommand::Permit(args) => permit::run(&args),
         BackupCommand::Run(args) => run::run(&args),

@@ -1,9 +1,9 @@
-//! `sealblk key`: a host's wrapping key and its lock, new keys as Secret manifests, and the keys of a Kubernetes namespace.
+//! `sealblk key`: the wrapping key of a host or a cluster, a host's lock, new keys as Secret manifests, and the keys of a Kubernetes namespace.
 
-mod load;
+pub(super) mod load;
 mod lock;
 mod reach;
-mod rotate;
+pub(super) mod rotate;
 pub(super) mod saved_file;
 mod watch;
 pub(super) mod wrapping;
@@ -15,7 +15,8 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 
-use super::disk::host::this_host;
+use super::cluster::WholeCluster;
+use super::disk::host::{is_host, this_host};
 use super::key_args::ClusterArgs;
 use super::{CliError, cluster, output, usage};
 use keys::generate::{self, KeyRequest, Namespace, PvcLabel};
@@ -24,11 +25,11 @@ use manager::options::{is_in_cluster, namespace_source};
 
 #[derive(Subcommand)]
 pub enum KeyCommand {
-    /// Write the one file that brings all disks back: the wrapping key. A host without such a key gets one
+    /// Write the one file that brings all disks or PVCs back: the wrapping key. A host or a cluster without such a key gets one
     Save(wrapping::SaveArgs),
-    /// Give a new host the saved wrapping key. On a host that has another one, the file only opens old disks and backups
+    /// Give a new host or cluster the saved wrapping key. Beside another key, the file only opens old disks and backups
     Load(load::LoadArgs),
-    /// Replace the wrapping key on all hosts and in all backup targets, and destroy the earlier one
+    /// Replace the wrapping key on all hosts or drives and in all backup targets, and destroy the earlier one
     Rotate(rotate::RotateArgs),
     /// Wrap the keys that this host's disks and their backups lack. That also happens each night
     #[command(after_help = usage::examples(wrapping::WRAP_EXAMPLES))]
@@ -96,9 +97,18 @@ impl KeyCommand {
 /// Runs a subcommand of `sealblk key`.
 pub fn run(command: KeyCommand) -> Result<(), CliError> {
     match command {
-        KeyCommand::Save(args) => wrapping::save(&args),
-        KeyCommand::Load(args) => load::run(&args),
-        KeyCommand::Rotate(args) => rotate::run(&args),
+        KeyCommand::Save(args) => match WholeCluster::find(&args.cluster, is_host)? {
+            Some(cluster) => cluster.save(&args),
+            None => wrapping::save(&args),
+        },
+        KeyCommand::Load(args) => match WholeCluster::find(&args.cluster, is_host)? {
+            Some(cluster) => cluster.load(&args),
+            None => load::run(&args),
+        },
+        KeyCommand::Rotate(args) => match WholeCluster::find(&args.cluster, is_host)? {
+            Some(cluster) => cluster.rotate(&args),
+            None => rotate::run(&args),
+        },
         KeyCommand::Wrap(args) => wrapping::wrap(&args),
         KeyCommand::Unwrap(args) => wrapping::unwrap(&args),
         KeyCommand::Lock(args) => lock::lock(&args),

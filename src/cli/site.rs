@@ -32,7 +32,7 @@ pub enum SiteCommand {
     Invite(InviteArgs),
     /// Make this host the node that an invitation names. A host that has joined already gets a new certificate
     Join(JoinArgs),
-    /// Make the site work again on this host, after it has lost most of its hosts or all of etcd
+    /// Make the site work again on this host, after it has lost most of its hosts or all of etcd. In a cluster, make lost PVCs again from the drives
     Recover(recover::RecoverArgs),
     /// Give this host a new address. If several hosts have moved, name them all, on each of them
     Move(recover::MoveArgs),

@@ -8,6 +8,7 @@ use clap::Args;
 use uuid::Uuid;
 
 use super::CliError;
+use super::key_args::ClusterArgs;
 use backup::Target;
 use cluster_names::name::Namespace;
 use cluster_names::{Access, WithoutCluster};
@@ -60,6 +61,32 @@ pub fn follow_noted_moves(_: &Access, _: &Namespace) {}
 /// False, as this program reads no kubeconfig.
 pub fn runs_programs(_: &Access) -> bool {
     false
+}
+
+/// The cluster that a command for a whole site is meant for. This program never has one.
+pub enum WholeCluster {}
+
+impl WholeCluster {
+    pub fn find(args: &ClusterArgs, _: impl FnOnce() -> bool) -> Result<Option<WholeCluster>, CliError> {
+        let access = args.options().access;
+        if access.kubeconfig.is_some() || access.context.is_some() { Err(WithoutCluster.into()) } else { Ok(None) }
+    }
+
+    pub fn save(&self, _: &super::key::wrapping::SaveArgs) -> Result<(), CliError> {
+        match *self {}
+    }
+
+    pub fn load(&self, _: &super::key::load::LoadArgs) -> Result<(), CliError> {
+        match *self {}
+    }
+
+    pub fn rotate(&self, _: &super::key::rotate::RotateArgs) -> Result<(), CliError> {
+        match *self {}
+    }
+
+    pub fn recover(&self, _: super::TlsArgs, _: bool) -> Result<(), CliError> {
+        match *self {}
+    }
 }
 
 /// The cluster whose nodes and volumes a command lists. This program never has one.

@@ -49,7 +49,7 @@ fn pvcs_of_every_kind_come_back_in_a_new_cluster() {
     assert!(fail(&mut site.backup(&restore_all)).contains(&format!("there is no namespace {vms}")));
     site.platform.cluster.kubectl(&["create", "namespace", vms]);
     assert!(fail(&mut site.backup(&restore_all)).contains("Restore the Secret storageos-namespace-key"));
-    site.run_page("kubernetes/backup.md", "## Restore into a new cluster", vms);
+    site.run_page("kubernetes/backup.md", "give it that key before it gets any PVC", vms);
 
     interrupted_restores_show_no_pvc(&site, &saved);
     let said = printed(&site.restore(&restore_all));
@@ -185,7 +185,7 @@ fn backup_is_proven_while_it_is_fresh_and_scheduled(platform: &Platform<'_>, vms
     cluster.kubectl(&["-n", SYSTEM, "patch", "cronjob/sealblk-backup", "--subresource=status", "-p", &success]);
     await_proof(cluster, &disk.name, "BackupProven", "True Proven");
     cluster.kubectl(&["label", "namespace", vms, "sealblk.io/backup-"]);
-    await_proof(cluster, &disk.name, "BackupProven", "True BackupsEnded");
+    await_proof(cluster, &disk.name, "BackupProven", "False BackupsEnded");
     cluster.kubectl(&["label", "namespace", vms, "sealblk.io/backup=true"]);
 }
 

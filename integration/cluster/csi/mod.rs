@@ -2,6 +2,7 @@
 //! processes; the guest is a front end on the socket that a pod would see.
 
 mod backups;
+mod bad_days;
 pub mod client;
 mod clone_failures;
 mod clone_objects;

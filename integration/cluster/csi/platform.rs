@@ -28,7 +28,7 @@ impl<'a> Platform<'a> {
     pub fn start(fixture: &'a Fixture) -> Platform<'a> {
         let cluster = &fixture.cluster.cluster;
         // They name a Service, which cannot be reached here. The controller gets the same with its address.
-        cluster.kubectl(&["delete", "validatingwebhookconfiguration/sealblk", "mutatingwebhookconfiguration/sealblk"]);
+        cluster.kubectl(&["delete", "validatingwebhookconfiguration,mutatingwebhookconfiguration", "--all"]);
         let manager = cluster.start_controller_manager();
         let platform = Platform { fixture, cluster, controller: Controller::start(cluster, &[]), _manager: manager };
         // The API server reads a new configuration with a short delay.
@@ -40,6 +40,20 @@ impl<'a> Platform<'a> {
             let answer = cluster.feed(&["create", "--dry-run=server", "-o", "json", "-f", "-"], &trial.to_string());
             String::from_utf8_lossy(&answer.stdout).contains("nodeStageSecretRef")
         });
+        platform
+    }
+
+    /// The same with webhooks for every namespace, as an installation has them.
+    pub fn start_for_all_namespaces(fixture: &'a Fixture) -> Platform<'a> {
+        let platform = Platform::start(fixture);
+        for kind in ["validatingwebhookconfiguration", "mutatingwebhookconfiguration"] {
+            let name = format!("{kind}/{}", platform.controller.configuration);
+            let mut webhooks = platform.cluster.get("", &name)["webhooks"].clone();
+            for webhook in webhooks.as_array_mut().expect("webhooks") {
+                webhook["namespaceSelector"] = json!({});
+            }
+            platform.cluster.patch("", &name, &json!({ "webhooks": webhooks }));
+        }
         platform
     }
 

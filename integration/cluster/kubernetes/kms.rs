@@ -7,13 +7,15 @@ use std::process::Command;
 use support::cluster::Cluster;
 use support::cluster::kms::KmsPlugin;
 use support::guest::Guest;
+use support::nodes::{LocalNodes, PKI, name};
 use support::paths::sealblk_program;
 use support::search::Traces;
 use support::serving::Serving;
+use support::wait_until;
 use tempfile::TempDir;
 
 use super::admission::secret_name;
-use super::controller::{Controller, NODE_ACCOUNT, SYSTEM, await_key, await_obstacle, bind_keys, encrypted};
+use super::controller::{Controller, DEPLOY, NODE_ACCOUNT, SYSTEM, await_key, await_obstacle, bind_keys, encrypted};
 use super::tenant::{assert_success, bytes, stderr};
 
 /// A version of the protocol between the API server and the plugin.
@@ -88,6 +90,17 @@ fn assert_secrets_are_encrypted(version: KmsVersion) {
     drop(guest);
     serving.terminate();
     if !is_always_asked {
+        cluster.apply(&fs::read_to_string(format!("{DEPLOY}/volumes.yaml")).expect("a manifest"));
+        let nodes = LocalNodes::new(1);
+        nodes.certify(PKI, [name(0)]);
+        let mut status = nodes.command("status");
+        nodes.identify(0, &mut status);
+        status.env("KUBECONFIG", cluster.admin_kubeconfig());
+        wait_until("a status that names the KMS", || {
+            let output = status.output().expect("running sealblk");
+            println!("{output:?}");
+            !output.status.success() && String::from_utf8_lossy(&output.stdout).contains("its KMS provider fails")
+        });
         assert_success(&volume(&["volume", "export"], "5s", &["/dev/null"]));
         controller.claim(&namespace, "late");
         return;

@@ -156,6 +156,13 @@ fn failed_device_and_missing_controller_raise_their_alerts() {
 }
 
 #[test]
+fn guarantee_that_is_not_proven_raises_an_alert() {
+    let key =
+        (r#"sealblk_upkeep_unproven{instance="a",volume="v",name="n",guarantee="key",reason="SecretLost"}"#, 1.0, 0.0);
+    check(&[&[key]], &["SealblkNotProven"]);
+}
+
+#[test]
 fn clone_without_its_origin_raises_an_alert() {
     let failing = |value| (r#"sealblk_volume_origin_failing{instance="a",volume="v",name="n"}"#, value, 0.0);
     check(&[&[failing(1.0)]], &["SealblkOriginFails"]);

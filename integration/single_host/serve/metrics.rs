@@ -17,8 +17,8 @@ use support::served::{self, Served};
 use support::volume::Volume;
 use support::wait_until;
 
-/// The metric that only the controller of the CSI driver has.
-const OF_CONTROLLER: &str = "sealblk_upkeep_leading";
+/// The metrics that only the controller of the CSI driver has.
+const OF_CONTROLLER: [&str; 2] = ["sealblk_upkeep_leading", "sealblk_upkeep_unproven"];
 
 #[test]
 fn exporter_relays_the_metrics_of_a_collector_and_fails_without_one() {
@@ -73,7 +73,7 @@ fn prometheus_scrapes_every_metric_that_rules_and_dashboard_use() {
     for file in ["alerts.yaml", "dashboard.json"] {
         let text = fs::read_to_string(monitoring(file)).expect(file);
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-        let mut used = words.filter(|word| word.starts_with("sealblk_") && *word != OF_CONTROLLER).peekable();
+        let mut used = words.filter(|word| word.starts_with("sealblk_") && !OF_CONTROLLER.contains(word)).peekable();
         assert!(used.peek().is_some(), "{file} uses no metrics");
         for name in used {
             let suffixes = ["_total", "_bucket", "_sum", "_count", ""];

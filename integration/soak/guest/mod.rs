@@ -15,7 +15,7 @@ use hypervisor::{Hypervisor, Panel};
 use workload::Workload;
 
 use crate::model::Shape;
-use crate::model::content::{Ledger, WrongSector};
+use support::content::{Ledger, WrongSector};
 
 /// The handle of a guest. Dropping it kills the VM.
 pub struct Guest {

@@ -12,7 +12,7 @@ use support::request::{DISCARD, Request, WRITE_ZEROES, segments};
 use super::hypervisor::{Hypervisor, SavedVm};
 use super::{Halt, Order, Report};
 use crate::model::Shape;
-use crate::model::content::{Ledger, SECTOR_BYTES, Version, Write};
+use support::content::{Ledger, SECTOR_BYTES, Version, Write};
 
 pub struct Workload {
     hypervisor: Hypervisor,

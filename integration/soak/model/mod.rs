@@ -3,7 +3,6 @@
 //! The model follows from the steps alone, and never from an answer of the site. So a seed gives the same story on every
 //! machine, and a story can be shortened without a site. [`content`] has the part that depends on timing: the sectors.
 
-pub mod content;
 mod effects;
 mod rules;
 

@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use super::Run;
 use crate::guest::{Guest, Order, SavedVm};
 use crate::model::GROWTH_BYTES;
-use crate::model::content::{Content, Ledger, Version, Write};
 use crate::outcome::Failure;
 use crate::step::{BackupAction, DiskAction, Name};
+use support::content::{Content, Ledger, Version, Write};
 
 /// The data of a disk, and the guest that changes it.
 #[derive(Default)]

@@ -15,11 +15,11 @@ use std::time::{Duration, Instant};
 use data::DiskData;
 
 use crate::model::Model;
-use crate::model::content::Content;
 use crate::outcome::{Counts, Failure};
 use crate::site::{Progress, Site};
 use crate::step::{Fault, Name, Step};
 use crate::story::Story;
+use support::content::Content;
 
 pub struct Run<'a> {
     site: &'a mut dyn Site,

@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{LazyLock, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -34,10 +35,11 @@ pub struct Cluster {
     folder: TempDir,
     port: u16,
     etcd_url: String,
+    peer_url: String,
     authority: Authority,
     api_server_flags: Vec<String>,
     api_server: Mutex<Option<Program>>,
-    etcd: Program,
+    etcd: Mutex<Option<Program>>,
     api: OnceLock<Api>,
 }
 
@@ -55,17 +57,12 @@ impl Cluster {
         let [port, etcd_port, peer_port] = free_ports(3).try_into().expect("three ports");
         let etcd_url = format!("http://127.0.0.1:{etcd_port}");
         let peer_url = format!("http://127.0.0.1:{peer_port}");
-        let mut etcd = Command::new(binary("etcd"));
-        etcd.arg("--data-dir")
-            .arg(folder.path().join("etcd"))
-            .args(["--listen-client-urls", &etcd_url, "--advertise-client-urls", &etcd_url])
-            .args(["--listen-peer-urls", &peer_url, "--initial-advertise-peer-urls", &peer_url])
-            .args(["--initial-cluster", &format!("default={peer_url}")]);
-        let etcd = Program::start("etcd", etcd, folder.path());
+        let etcd = Mutex::new(Some(start_etcd(folder.path(), &etcd_url, &peer_url)));
         let cluster = Cluster {
             authority: Authority::make(folder.path()),
             port,
             etcd_url,
+            peer_url,
             api_server_flags: api_server_flags.iter().map(|&flag| flag.to_owned()).collect(),
             api_server: Mutex::new(None),
             etcd,
@@ -156,21 +153,40 @@ impl Cluster {
     }
 
     /// Sends the API server a signal, such as SIGSTOP and SIGCONT.
-    pub fn signal_api_server(&self, signal: rustix::process::Signal) {
+    pub fn signal_api_server(&self, signal: Signal) {
         let api_server = self.api_server.lock().expect("the API server's state");
         let pid = api_server.as_ref().expect("a running API server").pid();
-        let pid = rustix::process::Pid::from_raw(pid as i32).expect("a process id");
-        rustix::process::kill_process(pid, signal).expect("a signal to it");
+        let pid = Pid::from_raw(pid as i32).expect("a process id");
+        kill_process(pid, signal).expect("a signal to it");
     }
 
     /// Stops etcd for a while, so that requests pile up in the API server.
     pub fn pause_store(&self, time: Duration) {
-        let pid = i32::try_from(self.etcd.pid()).expect("a process id");
-        for (signal, wait) in [(libc::SIGSTOP, time), (libc::SIGCONT, Duration::ZERO)] {
-            // SAFETY: no memory is involved; the program has not been waited for, so the id is its own.
-            assert_eq!(unsafe { libc::kill(pid, signal) }, 0, "the signal was not sent");
-            std::thread::sleep(wait);
-        }
+        self.while_store_pauses(|| std::thread::sleep(time));
+    }
+
+    /// Copies etcd's data into a new folder, as a backup of the control plane does.
+    pub fn save_store(&self, backup: &Path) {
+        self.while_store_pauses(|| copy_folder(&self.etcd_folder(), backup));
+    }
+
+    /// Restarts the control plane with the data of [`Cluster::save_store`]. All resource versions go back.
+    pub fn restore_store(&self, backup: &Path) {
+        self.stop_api_server();
+        let mut etcd = self.etcd.lock().expect("etcd's state");
+        *etcd = None;
+        fs::remove_dir_all(self.etcd_folder()).expect("deleting etcd's data");
+        copy_folder(backup, &self.etcd_folder());
+        *etcd = Some(start_etcd(self.folder.path(), &self.etcd_url, &self.peer_url));
+        self.start_api_server();
+    }
+
+    fn while_store_pauses(&self, work: impl FnOnce()) {
+        let etcd = self.etcd.lock().expect("etcd's state");
+        let pid = Pid::from_raw(etcd.as_ref().expect("a running etcd").pid() as i32).expect("a process id");
+        kill_process(pid, Signal::STOP).expect("a signal to etcd");
+        work();
+        kill_process(pid, Signal::CONT).expect("a signal to etcd");
     }
 
     /// What the API server has logged since it was last started.
@@ -402,6 +418,20 @@ impl Cluster {
     fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }
+}
+
+fn start_etcd(folder: &Path, url: &str, peer_url: &str) -> Program {
+    let mut etcd = Command::new(binary("etcd"));
+    etcd.arg("--data-dir")
+        .arg(folder.join("etcd"))
+        .args(["--listen-client-urls", url, "--advertise-client-urls", url])
+        .args(["--listen-peer-urls", peer_url, "--initial-advertise-peer-urls", peer_url])
+        .args(["--initial-cluster", &format!("default={peer_url}")]);
+    Program::start("etcd", etcd, folder)
+}
+
+fn copy_folder(from: &Path, to: &Path) {
+    crate::nodes::succeed(Command::new("cp").arg("--archive").arg(from).arg(to));
 }
 
 /// Returns the output of a run that must have succeeded.

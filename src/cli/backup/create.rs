@@ -13,7 +13,6 @@ use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, output, size, usage};
 use backup::create::Created;
 use backup::{Archive, Manifest, Target};
-use keys::names::NAMESPACE_KEY_SECRET;
 use manager::operations::backup::{BackupJob, BackupRequest, Right};
 use manager::orders::site::SiteCourier;
 use manager::{DiskRef, Handle};
@@ -201,15 +200,8 @@ fn warn_of(created: &Created) {
 
 fn remind_of_key(created: &Created) {
     let disk = &created.manifest.disk;
-    if disk.key_is_saved {
-        return;
-    }
-    if disk.pvc.as_ref().is_some_and(|pvc| pvc.wrapped_key.is_some()) {
-        let namespace = disk.name.split('/').next().unwrap_or_default();
-        log::warn!(
-            "without this cluster, only a saved key opens this backup. Save the Secret \
-             {namespace}/{NAMESPACE_KEY_SECRET} elsewhere, then confirm that with --key-is-saved"
-        );
+    // The job for PVCs knows more of their keys.
+    if disk.key_is_saved || disk.pvc.is_some() {
         return;
     }
     let key = disk.key.as_ref().map(|source| format!(" ({source})")).unwrap_or_default();

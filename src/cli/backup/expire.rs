@@ -6,8 +6,8 @@ use admin::snapshots::now_s;
 use backup::expiry::{Expired, Expiry};
 use backup::{Archive, Manifest, Target};
 
-/// Tells whether the volume of a backup is known to be deleted.
-pub type IsGone<'a> = dyn Fn(&Manifest) -> Result<bool, CliError> + 'a;
+/// Tells whether the volume of a backup is deleted. `None` if the volume is missing, and nobody is known to have deleted it.
+pub type IsGone<'a> = dyn Fn(&Manifest) -> Result<Option<bool>, CliError> + 'a;
 
 /// Goes through all archives of a target. The backups of a deleted volume stay for `after_s` seconds.
 pub fn run(target: &Target, schedule: &str, after_s: u64, is_gone: &IsGone<'_>) -> Result<(), CliError> {
@@ -26,11 +26,23 @@ pub fn run(target: &Target, schedule: &str, after_s: u64, is_gone: &IsGone<'_>) 
 
 fn in_archive(archive: Archive<'_>, expiry: Expiry<'_>, is_gone: &IsGone<'_>) -> Result<(), CliError> {
     for line in expiry.own_lines(archive)? {
-        if !is_gone(&line.newest)? {
-            line.volume_exists()?;
-            continue;
-        }
         let disk = &line.newest.disk.name;
+        match is_gone(&line.newest)? {
+            Some(true) => {}
+            Some(false) => {
+                line.volume_exists()?;
+                continue;
+            }
+            None if line.was_seen_gone() => {}
+            None => {
+                log::warn!(
+                    "volume {} of {disk} is missing, and not known to be deleted, so its backups do not expire. See `sealblk site \
+                     recover`, or delete them with `sealblk backup delete`",
+                    archive.volume
+                );
+                continue;
+            }
+        }
         match line.volume_is_gone(expiry)? {
             Expired::NotBefore(time_s) => {
                 let volume = archive.volume;

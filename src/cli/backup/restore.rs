@@ -6,7 +6,7 @@ use std::sync::Arc;
 use clap::Args;
 use uuid::Uuid;
 
-use super::TargetArg;
+use super::RestoreTargetArg;
 use super::partial::{self, PartialArg};
 use crate::cli::disk::add::{copy_count, usual_copies};
 use crate::cli::disk::host::this_host;
@@ -17,7 +17,7 @@ use crate::cli::key::saved_file;
 use crate::cli::member_arg::{self, MEMBER, MemberArg};
 use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, copy_wishes, output, usage};
-use backup::{Archive, Backup, LostRanges, Manifest, OnDamage, Target};
+use backup::{Archive, Backup, LostRanges, Manifest, OnDamage, Target, TargetPlace};
 use crypto::xts::XtsKey;
 use host_disks::lost::{self, Loss};
 use host_disks::restore::RestoreRequest;
@@ -32,16 +32,16 @@ use manager::{Handle, ManagerError, VolumeOptions};
 use model::{DiskName, DriveClass, FailureMode, NewMember};
 
 #[derive(Args)]
-#[command(after_help = usage::examples(EXAMPLES), allow_missing_positional = true)]
+#[command(after_help = usage::examples(EXAMPLES))]
 pub struct RestoreArgs {
     /// Name or volume id of the disk, for its newest backup; or DISK@BACKUP, as `sealblk backup list` shows it
     #[arg(value_name = "DISK", required_unless_present = "all")]
     backup: Option<BackupRef>,
     #[command(flatten)]
-    pub(super) target: TargetArg,
-    /// Restore each disk of the target that this host does not have, from its newest backup
-    #[arg(long, conflicts_with_all = ["backup", "name", "dir", "key"])]
-    pub(super) all: bool,
+    pub(super) target: RestoreTargetArg,
+    /// Restore each disk of this target that this host does not have, from its newest backup
+    #[arg(long, value_name = "TARGET", conflicts_with_all = ["backup", "name", "dir", "key"])]
+    pub(super) all: Option<TargetPlace>,
     /// Name of the new disk [default: the name in the backup]
     #[arg(long, conflicts_with = "dir")]
     name: Option<DiskName>,
@@ -119,7 +119,7 @@ impl RestoreArgs {
 /// Runs `backup restore`. `loss` says when a disk gives its name up for the restore.
 pub fn run(args: &RestoreArgs, loss: Loss) -> Result<(), CliError> {
     let wanted = args.backup.as_ref().ok_or_else(|| CliError::usage("name the disk, or give --all"))?;
-    let target = args.target.open()?;
+    let target = args.target.open(None)?;
     let found = find(&target, wanted)?;
     restore(args, &target, &found, args.given_ring()?.as_ref(), loss)
 }

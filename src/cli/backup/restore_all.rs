@@ -21,7 +21,7 @@ struct Candidate {
 }
 
 pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
-    let target = args.target.open()?;
+    let target = args.target.open(args.all.as_ref())?;
     let given = args.given_ring()?;
     let mut failures = Failures::default();
     let by_name = candidates(&target, &mut failures)?;

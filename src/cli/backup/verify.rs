@@ -13,13 +13,14 @@ use crate::cli::key::saved_file;
 use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, KeyArgs, disk_args, output, size, usage};
 use admin::snapshots::now_s;
+use backup::key_objects::{note_namespace_key, saved_namespace_keys};
 use backup::review::{Check, GivenUp, Review, review};
 use backup::{Archive, BackupError, BackupId, Manifest, Target};
 use crypto::xts::XtsKey;
 use host_disks::wrapping::{ArchiveEvent, UnopenedArchive, is_key_lost};
-use keys::NamespaceKeys;
 use keys::ring::KeyRing;
-use manager::operations::backup::{archives_of, unwrap_key};
+use keys::{Namespace, NamespaceKeys};
+use manager::operations::backup::{archives_of, unwrap_any_key, unwrap_key};
 use manager::wrapped_keys::archive::{StoredKey, examine};
 use manager::{ManagerError, VolumeOptions, wrapped_keys};
 
@@ -83,7 +84,8 @@ pub fn run(args: &VerifyArgs) -> Result<(), CliError> {
     let namespace_keys = if key.is_none() { options.load_namespace_keys()? } else { None };
     let ring = args.wrapping_key.as_deref().map(saved_file::read_ring).transpose()?;
     let is_key_required = ring.is_some();
-    let mut keys = Keys { key, namespace_keys, ring: ring.or_else(ring_of_host), is_key_required };
+    let is_saved_file = options.key.namespace_key.as_ref().is_some_and(|source| source.starts_with("file:"));
+    let mut keys = Keys { key, namespace_keys, unwrapped: None, ring: ring.or_else(ring_of_host), is_key_required };
     let target = args.target.open()?;
     if is_key_required || super::has_keys_of_host(&target) {
         super::hear_of(&target);
@@ -115,6 +117,12 @@ pub fn run(args: &VerifyArgs) -> Result<(), CliError> {
                 }
                 Err(error) => return Err(error.into()),
             };
+        }
+        if let Some(namespace_keys) = &keys.namespace_keys {
+            keys.unwrapped = unwrap_any_key(archive, namespace_keys).ok().flatten();
+            if is_saved_file && let Err(error) = note_saved_namespace_key(&target, archive, namespace_keys) {
+                log::warn!("the backups of PVCs do not learn that this key is saved: {error}");
+            }
         }
         let judged = judge(&target, archive, &keys, &mut damage, &mut progress);
         progress.end_phase();
@@ -163,6 +171,18 @@ pub fn run(args: &VerifyArgs) -> Result<(), CliError> {
     }
 }
 
+/// Notes in the target that a person has saved a namespace's key, if the newest backup of a PVC has its key under that one.
+fn note_saved_namespace_key(target: &Target, archive: Archive<'_>, keys: &NamespaceKeys) -> Result<(), BackupError> {
+    let Some(newest) = archive.newest_usable_manifest()? else { return Ok(()) };
+    let Some((namespace, _)) = newest.disk.name.split_once('/') else { return Ok(()) };
+    let id = keys.current.id().to_string();
+    let is_of_namespace = namespace.parse::<Namespace>().is_ok() && unwrap_key(&newest, keys).is_some();
+    if is_of_namespace && !saved_namespace_keys(target, namespace)?.contains(&id) {
+        note_namespace_key(target, namespace, &id)?;
+    }
+    Ok(())
+}
+
 /// Says which file opens an archive that the given one does not.
 fn name_needed_file(target: &Target, archive: Archive<'_>, ring: &KeyRing) {
     if let Ok(unopened) = UnopenedArchive::of(target, archive, "")
@@ -184,6 +204,8 @@ fn ring_of_host() -> Option<KeyRing> {
 struct Keys {
     key: Option<XtsKey>,
     namespace_keys: Option<NamespaceKeys>,
+    /// What those have opened in any backup of the present archive.
+    unwrapped: Option<XtsKey>,
     /// The wrapping key that the user has given, or else those of this host.
     ring: Option<KeyRing>,
     /// True if `key` is what a given wrapping key has opened in the present archive.
@@ -198,9 +220,8 @@ impl Keys {
             None if self.is_key_required => return Err(BackupError::WrongWrappingKey),
             None => {}
         }
-        if let Some(namespace_keys) = &self.namespace_keys {
-            let key = unwrap_key(manifest, namespace_keys).ok_or(BackupError::WrongNamespaceKey)?;
-            manifest.check_key(&key)?;
+        if self.namespace_keys.is_some() {
+            manifest.check_key(self.unwrapped.as_ref().ok_or(BackupError::WrongNamespaceKey)?)?;
         }
         Ok(())
     }

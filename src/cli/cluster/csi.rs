@@ -219,7 +219,8 @@ fn run_controller(controller: &Arc<ControllerService>, endpoint: &Path, stop: Un
 fn serve_metrics(controller: Arc<ControllerService>, address: SocketAddr) -> Result<(), CliError> {
     let listener = TcpListener::bind(address).map_err(|source| CliError::Listen { address, source })?;
     let text = Arc::new(move || {
-        metrics::controller::text(controller.lead.is_gained(), controller.upkeep_summary()).map_err(io::Error::other)
+        metrics::controller::text(controller.lead.is_gained(), controller.upkeep_summary(), controller.unproven())
+            .map_err(io::Error::other)
     });
     in_background("metrics", async move || {
         if let Err(error) = health::exporter::serve(listener, text, None).await {

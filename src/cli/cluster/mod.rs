@@ -8,7 +8,9 @@ mod error;
 mod listed;
 mod namespace_keys;
 mod pvc_backups;
+mod recover;
 mod tls_request;
+mod wrapping_key;
 
 pub use ::csi::notices::follow_noted_moves;
 pub use kubernetes::runs_programs;
@@ -20,3 +22,4 @@ pub use listed::ListedCluster;
 pub use namespace_keys::{RotateArgs, VerifyArgs, rotate as rotate_keys, verify as verify_keys};
 pub use pvc_backups::{PvcBackupArgs, PvcRestoreArgs, back_up as back_up_pvcs, restore as restore_pvcs};
 pub use tls_request::{RequestArgs, run as request_certificate};
+pub use wrapping_key::WholeCluster;

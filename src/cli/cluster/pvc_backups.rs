@@ -1,6 +1,7 @@
 //! `sealblk backup pvcs` and `sealblk backup restore-pvcs`: the backups of a cluster's PVCs.
 
 use std::collections::HashMap;
+use std::path::PathBuf;
 
 use clap::Args;
 use uuid::Uuid;
@@ -10,15 +11,19 @@ use crate::cli::backup::is_target_of_job;
 use crate::cli::backup::partial::{PartialArg, list_lost};
 use crate::cli::backup::prune::KeepArgs;
 use crate::cli::backup::upkeep::{self, Rules};
-use crate::cli::backup::{Failures, TargetArg, create, expire};
+use crate::cli::backup::{Failures, RestoreTargetArg, TargetArg, create, expire};
+use crate::cli::key::saved_file;
 use crate::cli::key_args::ClusterArgs;
 use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, TlsArgs, one_line, output, size, usage};
-use backup::{Archive, BackupError, Retention};
+use backup::{Archive, BackupError, Manifest, Retention, TargetPlace};
 use csi::controller::backups::{
     BACKUP_LABEL, GivenKey, Outcome, PvcBackupError, PvcBackupRequest, PvcBackups, PvcName, PvcRestoreRequest,
-    WantedPvcs, find_pvcs,
+    VolumeFate, WantedPvcs, find_pvcs, note_target,
 };
+use health::status::site::cluster::BackupKey;
+use keys::names::NAMESPACE_KEY_SECRET;
+use keys::ring::KeyRing;
 use keys::{Namespace, ObjectName};
 use manager::VolumeOptions;
 use manager::operations::Watcher;
@@ -39,7 +44,7 @@ pub struct PvcBackupArgs {
     /// Read and store everything anew, and share nothing with earlier backups
     #[arg(long)]
     full: bool,
-    /// Confirm that the keys of the namespaces are backed up elsewhere
+    /// Confirm that the first key of each namespace is saved elsewhere. `backup verify --namespace-key file:PATH` confirms a later one
     #[arg(long)]
     key_is_saved: bool,
     #[command(flatten)]
@@ -64,10 +69,16 @@ const BACKUP_EXAMPLES: &str = "  \
 #[command(after_help = usage::examples(RESTORE_EXAMPLES))]
 pub struct PvcRestoreArgs {
     /// NAMESPACE for all its PVCs, NAMESPACE/PVC for one, or NAMESPACE/PVC@BACKUP for another backup than the newest
-    #[arg(value_name = "PVCS")]
-    wanted: WantedPvcs,
+    #[arg(value_name = "PVCS", required_unless_present = "all")]
+    wanted: Option<WantedPvcs>,
     #[command(flatten)]
-    target: TargetArg,
+    target: RestoreTargetArg,
+    /// Restore the PVCs of all namespaces from this target, and make the namespaces that are missing
+    #[arg(long, value_name = "TARGET", conflicts_with_all = ["wanted", "namespace", "name", "key"])]
+    all: Option<TargetPlace>,
+    /// The cluster's saved wrapping key, or - for standard input [default: the one that this cluster has]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["key", "namespace_key"])]
+    wrapping_key: Option<PathBuf>,
     /// Namespace of the new PVCs [default: the one in the backup]
     #[arg(long, value_name = "NAME")]
     namespace: Option<Namespace>,
@@ -94,6 +105,7 @@ pub struct PvcRestoreArgs {
 
 const RESTORE_EXAMPLES: &str = "  \
   sealblk backup restore-pvcs vms s3://backups/cluster-a
+  sealblk backup restore-pvcs --all s3://backups/cluster-a
   sealblk backup restore-pvcs vms/disk-0@20261224T020000Z-5f0c93a1 \\
       s3://backups/cluster-a --name disk-0-old";
 
@@ -122,13 +134,48 @@ pub fn back_up(args: PvcBackupArgs) -> Result<(), CliError> {
             failures.note(format!("{pvc}: {error}"));
         }
     }
+    if let Err(error) = cluster.wrap_earlier_backups(&target, &schedule) {
+        log::warn!("the backups of deleted PVCs may lack their wrapped keys: {error}");
+    }
     let mut expired = Ok(());
     if let Some(after_s) = args.expire.seconds() {
-        expired = expire::run(&target, &schedule, after_s, &|manifest| cluster.is_deleted(manifest).map_err(failed));
+        expired = let_expire(&cluster, &request, after_s);
     }
     failures.into_result("PVCs could not be backed up and pruned, or have lost blocks or damaged backups")?;
     rules_checked.map_err(BackupError::Rules)?;
     expired
+}
+
+fn let_expire(cluster: &PvcBackups, request: &PvcBackupRequest<'_>, after_s: u64) -> Result<(), CliError> {
+    let deletions = cluster.deletions().map_err(failed)?;
+    let is_gone = |manifest: &Manifest| {
+        let fate = cluster.fate_of(manifest, &deletions).map_err(failed)?;
+        Ok((fate != VolumeFate::Unknown).then_some(fate == VolumeFate::Deleted))
+    };
+    expire::run(request.target, request.schedule, after_s, &is_gone)
+}
+
+/// Warns of a backup that no saved key is known to open.
+fn remind_of_key(pvc: &PvcName, manifest: &Manifest, opened_by: BackupKey) {
+    let secret = format!("{}/{NAMESPACE_KEY_SECRET}", pvc.namespace);
+    let has_wrapped_key = manifest.disk.pvc.as_ref().is_some_and(|pvc| pvc.wrapped_key.is_some());
+    match opened_by {
+        BackupKey::Wrapping(_) | BackupKey::Saved => {}
+        BackupKey::Changed => log::warn!(
+            "the Secret {secret} is gone, or has another key than the one that was saved, so the last backup that the saved key \
+             opens stays. Run `sealblk key save` once. Or save that Secret again, and prove it with `sealblk backup verify TARGET \
+             --disk {pvc} --namespace-key file:PATH`"
+        ),
+        BackupKey::Unconfirmed if has_wrapped_key => log::warn!(
+            "without this cluster, only a saved key opens this backup. Run `sealblk key save` once. Or save the Secret {secret} \
+             elsewhere, then confirm that with --key-is-saved"
+        ),
+        BackupKey::Unconfirmed => log::warn!(
+            "only the key of {pvc} ({}) opens this backup, and the key is not in the backup. Save that Secret elsewhere, then \
+             confirm that with --key-is-saved",
+            manifest.disk.key.as_deref().unwrap_or_default()
+        ),
+    }
 }
 
 fn choose_pvcs(cluster: &PvcBackups, args: &PvcBackupArgs) -> Result<Vec<PvcName>, CliError> {
@@ -182,14 +229,15 @@ fn look_after(
     progress.end_phase();
     match outcome.map_err(failed)? {
         Outcome::Skipped(reason) => output::show(&format!("skipped {pvc}: {reason}\n")),
-        Outcome::BackedUp(created) => {
+        Outcome::BackedUp { created, opened_by } => {
             create::report(&created)?;
+            remind_of_key(pvc, &created.manifest, opened_by);
             let manifest = created.manifest.clone();
             *night.backups.entry(manifest.disk.volume).or_default() += 1;
             let rules = night.spare_new(manifest.disk.volume, rules);
             let outcome = upkeep::run(request.target, manifest.disk.volume, rules, Some(*created), progress)?;
             if night.is_of_job {
-                cluster.note_backup(&manifest, outcome.damaged > 0);
+                cluster.note_backup(&manifest, opened_by, outcome.damaged > 0);
             }
             outcome.result?;
             if outcome.damaged > 0 {
@@ -211,13 +259,19 @@ fn look_after(
 }
 
 pub fn restore(args: PvcRestoreArgs) -> Result<(), CliError> {
-    if args.name.is_some() && args.wanted.name.is_none() {
+    let wanted = args.wanted.clone().unwrap_or_default();
+    if args.name.is_some() && wanted.name.is_none() {
         return Err(CliError::usage("--name is for one PVC: name that PVC as NAMESPACE/PVC"));
     }
-    let target = args.target.open()?;
-    let found = find_pvcs(&target, &args.wanted).map_err(failed)?;
+    let target = args.target.open(args.all.as_ref())?;
+    let found = find_pvcs(&target, &wanted).map_err(failed)?;
     let key = load_given_key(&args)?;
     let cluster = connect(args.tls, &args.cluster)?;
+    if cluster.ring().is_ok_and(|ring| ring.is_some())
+        && let Err(error) = note_target(&target, &args.cluster.cluster())
+    {
+        log::warn!("`sealblk key rotate` will need --target {}: {error}", target.place());
+    }
     let mut failures = Failures::default();
     let mut progress = OperationProgress::default();
     let mut partial_pvcs = 0;
@@ -230,7 +284,9 @@ pub fn restore(args: PvcRestoreArgs) -> Result<(), CliError> {
             name: args.name.as_ref().unwrap_or(&backup.name.name).clone(),
         };
         let class = args.storage_class.as_deref();
-        let request = PvcRestoreRequest { backup, destination, class, key: &key, on_damage: args.partial.on_damage() };
+        let on_damage = args.partial.on_damage();
+        let request =
+            PvcRestoreRequest { backup, destination, class, key: &key, on_damage, makes_namespace: args.all.is_some() };
         let outcome = cluster.restore(&request, &mut progress);
         progress.end_phase();
         let what = format!("{}@{} as PVC {}", backup.name, backup.id, request.destination);
@@ -264,6 +320,9 @@ pub fn restore(args: PvcRestoreArgs) -> Result<(), CliError> {
 }
 
 fn load_given_key(args: &PvcRestoreArgs) -> Result<GivenKey, CliError> {
+    if let Some(file) = &args.wrapping_key {
+        return Ok(GivenKey::Wrapping(KeyRing::of_key(saved_file::read(file)?.key)));
+    }
     let key =
         KeyOptions { source: args.key.clone(), namespace_key: args.namespace_key.clone(), ..KeyOptions::default() };
     let options = VolumeOptions { key, cluster: args.cluster.options(), ..VolumeOptions::default() };
@@ -279,6 +338,6 @@ fn connect(mut tls: TlsArgs, cluster: &ClusterArgs) -> Result<PvcBackups, CliErr
     PvcBackups::connect(own_name(&tls)?, tls, cluster.cluster()).map_err(failed)
 }
 
-fn failed(error: PvcBackupError) -> CliError {
+pub(super) fn failed(error: PvcBackupError) -> CliError {
     CommandError::PvcBackup(error).into()
 }

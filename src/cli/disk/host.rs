@@ -13,10 +13,23 @@ use manager::installed::{self, DiskFile};
 use manager::operations::Watcher;
 use manager::operations::delete::KeyUse;
 use model::DiskName;
+use site_setup::SiteFiles;
+use site_setup::dump_file::DumpFile;
+use site_setup::record::HostRecord;
 
 /// The host on which this process runs.
 pub fn this_host() -> Host {
     Host { root: Root::new("/"), systemd: Arc::new(Systemctl), options: disk_args::options() }
+}
+
+/// Whether this machine has disks, a wrapping key, or a site of its own. In doubt it has.
+pub fn is_host() -> bool {
+    let host = this_host();
+    let has_no_disks = installed::all_files(&host.root.disks()).is_ok_and(|files| files.is_empty());
+    let has_no_key = !host.root.wrapping_key().exists() && matches!(host_disks::wrapping::ring(&host), Ok(None));
+    let has_no_site = matches!(HostRecord::read(&SiteFiles::new(&host.root)), Ok(None));
+    let has_no_drive = !DumpFile::path(&host.root.replica_root()).exists();
+    !(has_no_disks && has_no_key && has_no_site && has_no_drive)
 }
 
 /// The host for a command that acts on an existing disk. Warns of a mistake in that disk's settings.

@@ -9,6 +9,7 @@ use super::saved_file;
 use super::wrapping::{into_result, is_in_site};
 use crate::cli::confirm::confirm;
 use crate::cli::disk::host::this_host;
+use crate::cli::key_args::ClusterArgs;
 use crate::cli::{CliError, output, usage};
 use admin::snapshots::now_s;
 use host_disks::Host;
@@ -22,13 +23,15 @@ use site_setup::{SiteError, rotate, site_key};
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct LoadArgs {
     /// The saved file, or any text with its key; - for standard input
-    file: PathBuf,
+    pub file: PathBuf,
     /// Replace this host's wrapping key, and on a site that of all hosts. All keys are then wrapped anew
     #[arg(long)]
-    replace: bool,
+    pub replace: bool,
     /// Replace the key also if the file seems to be an earlier one
     #[arg(long, requires = "replace")]
-    yes: bool,
+    pub yes: bool,
+    #[command(flatten)]
+    pub cluster: ClusterArgs,
 }
 
 const EXAMPLES: &str = "  \

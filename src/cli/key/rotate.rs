@@ -11,6 +11,7 @@ use super::saved_file::{self, PassphraseArg, is_stream};
 use super::wrapping::{enter_targets, into_result, is_in_site};
 use crate::cli::confirm::{check_can_ask, confirm};
 use crate::cli::disk::host::this_host;
+use crate::cli::key_args::ClusterArgs;
 use crate::cli::{CliError, one_line, output, shell_word, usage};
 use admin::snapshots::now_s;
 use backup::TargetPlace;
@@ -27,22 +28,24 @@ use site_setup::{SiteError, places, site_key};
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct RotateArgs {
     /// New file for the new key, or - for standard output. Without it, the command only finishes an earlier rotation
-    file: Option<PathBuf>,
+    pub file: Option<PathBuf>,
     /// A further target whose backups are to open with the new key; repeat it for more
     #[arg(long = "target", value_name = "TARGET")]
-    targets: Vec<TargetPlace>,
+    pub targets: Vec<TargetPlace>,
     /// Do not wait for this target, or for this directory of a restored volume. It will open only with the earlier file
     #[arg(long, value_name = "TARGET")]
-    forget: Vec<TargetPlace>,
+    pub forget: Vec<TargetPlace>,
     /// Give up the drive of this removed node, or of the node's earlier hosts. It will open only with an earlier file, and its host
     /// is not told of a recovery any more
     #[arg(long, value_name = "NODE")]
-    forget_node: Vec<NodeName>,
+    pub forget_node: Vec<NodeName>,
     #[command(flatten)]
-    passphrase: PassphraseArg,
+    pub passphrase: PassphraseArg,
     /// Do not ask whether the new file is stored safely
     #[arg(long)]
-    yes: bool,
+    pub yes: bool,
+    #[command(flatten)]
+    pub cluster: ClusterArgs,
 }
 
 const EXAMPLES: &str = "  \

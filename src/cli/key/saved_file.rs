@@ -66,6 +66,17 @@ pub fn read_ring(file: &Path) -> Result<KeyRing, CliError> {
 
 /// Gives the user a key, in a new file or on standard output. A file that has this key already stays as it is.
 pub fn hand_out(host: &Host, file: &Path, key: &XtsKey, option: &PassphraseArg) -> Result<(), CliError> {
+    hand_out_for(host, &origin(host), file, key, option)
+}
+
+/// As [`hand_out`]. `origin` tells a person what the file is for.
+pub fn hand_out_for(
+    host: &Host,
+    origin: &str,
+    file: &Path,
+    key: &XtsKey,
+    option: &PassphraseArg,
+) -> Result<(), CliError> {
     check_place(host, file)?;
     if !is_stream(file) && file.is_file() && read(file).is_ok_and(|found| KeyId::of(&found.key) == KeyId::of(key)) {
         let is_encrypted = saved::find_encrypted(&keys::read_plain(file)?).is_some();
@@ -73,7 +84,7 @@ pub fn hand_out(host: &Host, file: &Path, key: &XtsKey, option: &PassphraseArg) 
             return Ok(());
         }
     }
-    let mut text = saved::for_person(key, &origin(host))?;
+    let mut text = saved::for_person(key, &format!("Saved on {}, {origin}.", day_text(now_s())))?;
     if option.passphrase {
         text = encrypt(file, &text)?;
     }
@@ -109,11 +120,11 @@ pub fn describe_needed(archive: &UnopenedArchive) -> String {
     if files.is_empty() { "the disk's own key file".to_owned() } else { files.join(", or ") }
 }
 
-/// The sentence by which a person tells this file from others.
+/// The words by which a person tells this file from others.
 fn origin(host: &Host) -> String {
     let host_name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let on = format!("Saved on {}, on the host {}", day_text(now_s()), host_name.trim());
-    let Ok(Some(record)) = HostRecord::read(&SiteFiles::new(&host.root)) else { return format!("{on}.") };
+    let on = format!("on the host {}", host_name.trim());
+    let Ok(Some(record)) = HostRecord::read(&SiteFiles::new(&host.root)) else { return on };
     let on_drive = DumpFile::of_node(&host.root.replica_root()).ok().flatten();
     let mut nodes: Vec<String> = on_drive.iter().flat_map(DumpFile::nodes).map(|node| node.to_string()).collect();
     if nodes.is_empty() {
@@ -121,7 +132,7 @@ fn origin(host: &Host) -> String {
     }
     let others = if nodes.len() > NAMED_NODES_MAX { " and others" } else { "" };
     nodes.truncate(NAMED_NODES_MAX);
-    format!("{on}, for the site of {}{others}.", nodes.join(", "))
+    format!("{on}, for the site of {}{others}", nodes.join(", "))
 }
 
 /// Encrypts a text, and sees that the passphrase opens the result.

@@ -7,6 +7,7 @@ use clap::Args;
 use super::reach;
 use super::saved_file::{self, PassphraseArg, describe_needed, is_stream};
 use crate::cli::disk::host::this_host;
+use crate::cli::key_args::ClusterArgs;
 use crate::cli::{CliError, one_line, output, usage};
 use admin::snapshots::now_s;
 use backup::{Target, TargetPlace};
@@ -32,14 +33,17 @@ pub struct WrapArgs {
 #[command(after_help = usage::examples(SAVE_EXAMPLES))]
 pub struct SaveArgs {
     /// New file for the key, or - for standard output
-    file: PathBuf,
+    pub file: PathBuf,
     #[command(flatten)]
-    passphrase: PassphraseArg,
+    pub passphrase: PassphraseArg,
+    #[command(flatten)]
+    pub cluster: ClusterArgs,
 }
 
 const SAVE_EXAMPLES: &str = "  \
   sealblk key save /media/usb/sealblk.key
-  ssh root@10.0.0.1 sealblk key save - >sealblk.key";
+  ssh root@10.0.0.1 sealblk key save - >sealblk.key
+  sealblk key save cluster.key --context production";
 
 #[derive(Args)]
 pub struct UnwrapArgs {
@@ -122,6 +126,9 @@ pub fn wrap(args: &WrapArgs) -> Result<(), CliError> {
     if unopened > 0 {
         return Err(CliError::NotWrapped { places: unopened });
     }
+    if !wrapped.away.is_empty() {
+        output::show(&format!("it was not tried on the backups in {}\n", reach::list(&wrapped.away)))?;
+    }
     if !wrapped.unopened_folders.is_empty() {
         output::show(&format!("the volumes in {} need another file\n", reach::list(&wrapped.unopened_folders)))?;
     }
@@ -145,7 +152,8 @@ pub(super) fn enter_targets(host: &Host, places: &[TargetPlace]) -> Result<Vec<T
 }
 
 pub fn unwrap(args: &UnwrapArgs) -> Result<(), CliError> {
-    let Withdrawn { unreached, same_key, related, clones } = requests::withdraw(&this_host(), &args.disk)?;
+    let Withdrawn { unreached, same_key, related, is_replicated, clones } =
+        requests::withdraw(&this_host(), &args.disk)?;
     let backups = if related.is_empty() { "its backups" } else { "the backups of its present volume" };
     let mut text =
         format!("disk {} and {backups} have no wrapped key any more, so keep its key file safe\n", args.disk);
@@ -168,6 +176,9 @@ pub fn unwrap(args: &UnwrapArgs) -> Result<(), CliError> {
     for holder in same_key {
         text += &one_line(&format!("The same key may still be wrapped for {holder}."));
         text.push('\n');
+    }
+    if is_replicated {
+        text += "Each other host that has the disk attached KEEPS its key file: move that file, or detach the disk there.\n";
     }
     for clone in clones {
         text +=

@@ -17,8 +17,14 @@ use upkeep::{Condition, CopyCount, CopyHealth, NodeSummary, Summary, VolumeLabel
 
 /// Writes `metrics.md`.
 pub fn page() -> Page {
-    let scrape =
-        metrics::text(example_host()).unwrap() + &metrics::controller::text(false, Default::default()).unwrap();
+    let label = VolumeLabel { name: "a".to_owned(), pvc: None };
+    let unproven = metrics::controller::Unproven {
+        disk: Some((Default::default(), label)),
+        guarantee: "key".to_owned(),
+        reason: "SecretLost".to_owned(),
+    };
+    let of_controller = metrics::controller::text(false, Default::default(), vec![unproven]).unwrap();
+    let scrape = metrics::text(example_host()).unwrap() + &of_controller;
     let mut rows = BTreeMap::new();
     for text in scrape.split("# HELP ").skip(1) {
         let family = Family::parse(text);

@@ -5,13 +5,15 @@ use std::str::FromStr;
 use clap::Args;
 
 use super::{node_address, report_etcd};
+use crate::cli::cluster::WholeCluster;
 use crate::cli::confirm::confirm;
 use crate::cli::disk::attach::{attach_folders, attach_volumes};
-use crate::cli::disk::host::this_host;
+use crate::cli::disk::host::{is_host, this_host};
 use crate::cli::key::saved_file;
 use crate::cli::key::wrapping::adopt_targets;
+use crate::cli::key_args::ClusterArgs;
 use crate::cli::volume::recover::plan_text;
-use crate::cli::{CliError, output, table, usage};
+use crate::cli::{CliError, TlsArgs, output, table, usage};
 use host_disks::Host;
 use manager::recovery::{Action, Plan};
 use model::{NodeName, Parent};
@@ -32,6 +34,10 @@ pub struct RecoverArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
+    #[command(flatten)]
+    tls: TlsArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
 }
 
 const RECOVER_EXAMPLES: &str = "  \
@@ -71,6 +77,14 @@ impl FromStr for NewAddress {
 }
 
 pub fn recover(args: &RecoverArgs) -> Result<(), CliError> {
+    if let Some(cluster) = WholeCluster::find(&args.cluster, || !args.moved.is_empty() || is_host())? {
+        if !args.moved.is_empty() {
+            return Err(CliError::usage(
+                "the nodes of a cluster have the addresses of their Nodes: leave the addresses out",
+            ));
+        }
+        return cluster.recover(args.tls.clone(), args.yes);
+    }
     let host = this_host();
     let recovery = site_setup::recover::prepare(&host, &nodes_of(&host, &args.moved)?)?;
     output::show(&describe(&recovery))?;

@@ -16,7 +16,7 @@ use crate::cli::etcd_args::EtcdArgs;
 use crate::cli::key_args::ClusterArgs;
 use crate::cli::member_arg::{self, MEMBER, MemberArg};
 use crate::cli::{CliError, TlsArgs, output};
-use manager::recovery::{Action, Findings, Plan, Scope, rejoin_parent};
+use manager::recovery::{Action, Findings, Plan, Scope, check_key_of_object, rejoin_parent};
 use manager::site::Site;
 use manager::{DiskRef, Handle, Replicated, ViewPlace, Views, VolumeOptions};
 use model::NodeName;
@@ -155,7 +155,11 @@ impl RecoverArgs {
         if let Some(cluster) = ListedCluster::find(&volume.options().cluster.access) {
             cluster.check_has_no_other_object(volume)?;
         }
-        Ok(Findings::gather(volume.id, &volume.views(), scope, &configs)?)
+        let findings = Findings::gather(volume.id, &volume.views(), scope, &configs)?;
+        if findings.stored.is_none() {
+            check_key_of_object(volume, &findings, &configs)?;
+        }
+        Ok(findings)
     }
 }
 

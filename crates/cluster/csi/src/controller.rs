@@ -17,6 +17,10 @@
 //! | `lead` | decides which of a cluster's controllers works |
 //! | `upkeep` | has lost copies replaced, keeps the status of volumes true, holds drains up, and moves pods off lost nodes |
 //! | [`backups`] | backs PVCs up and restores them, in a process of its own that orders snapshots as the controller does |
+//! | `records` | the record on each copy from which a volume's objects can be made again |
+//! | [`recovery`] | does that, in the process of a command |
+//! | [`wrapping`] | saves, loads and rotates the cluster's wrapping key, in the process of a command |
+//! | `requests` | the requests of such commands to the API server |
 //! | `parameters`, `redundancy` | what classes and PVCs ask for |
 //! | `placement`, `addresses` | which nodes get copies, and where their replicas listen |
 
@@ -33,10 +37,14 @@ mod orders;
 mod parameters;
 mod parents;
 mod placement;
+mod records;
+pub mod recovery;
 mod redundancy;
+mod requests;
 mod snapshots;
 mod upkeep;
 mod volumes;
+pub mod wrapping;
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -63,8 +71,9 @@ use manager::copies::create::Maker;
 use manager::copies::origin::Host;
 use manager::{Handle, ManagerError, in_cluster, reasons};
 use model::{NodeName, View};
+pub use requests::SiteError;
 use tls::{Configs, Reloading};
-pub use upkeep::{ClusterSite, FencedPods, SiteError};
+pub use upkeep::{ClusterSite, FencedPods};
 use view_store::kubernetes::{Found, Spec, VolumeName};
 use volume::VolumeError;
 

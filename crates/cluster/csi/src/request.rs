@@ -104,7 +104,7 @@ pub fn key(secrets: &HashMap<String, String>, parameter: &str) -> Result<(XtsKey
              {parameter} of the StorageClass"
         )));
     }
-    keys::passed(secrets).map_err(|error| Status::invalid_argument(error.to_string()))
+    keys::passed(secrets, None).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
 /// Reads the PVC that a volume is for. `None` if the PVC does not exist.

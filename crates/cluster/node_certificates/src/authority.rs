@@ -5,6 +5,7 @@
 //! | Secret | `tls.crt`, `tls.key` | the authority that signs, in PEM |
 //! | ConfigMap [`AUTHORITIES`] | `ca.crt` | all authorities that nodes trust. An admin changes it |
 //! | | `signing.crt` | the one of them that signs. Nodes with a certificate of another ask for a new one |
+//! | | `secret` | the name of the Secret, for `sealblk status` |
 //!
 //! Invariant: the controller never creates a second authority, because nodes that trust the first would refuse the new
 //! certificates. Nothing is signed before the ConfigMap exists. So if the ConfigMap exists and the Secret does not, the
@@ -97,7 +98,7 @@ impl AuthorityStore {
 
     async fn publish(&self, authority: &Authority) -> Result<(), AuthorityStoreError> {
         let certificate = authority.certificate();
-        let data = json!({ TRUSTED: certificate, SIGNING: certificate });
+        let data = json!({ TRUSTED: certificate, SIGNING: certificate, SECRET: self.secret.as_str() });
         let map = json!({ "metadata": metadata(AUTHORITIES), "data": data });
         self.create_object::<ConfigMap>("ConfigMap", AUTHORITIES, map).await
     }
@@ -111,11 +112,12 @@ impl AuthorityStore {
         if !trusted.any(|trusted| Some(trusted) == own) {
             return Err(AuthorityStoreError::Untrusted { secret: self.display() });
         }
-        if field(SIGNING) == authority.certificate() {
+        if field(SIGNING) == authority.certificate() && field(SECRET) == self.secret.as_str() {
             return Ok(());
         }
         let version = &map.metadata.resource_version;
-        let patch = json!({ "metadata": { "resourceVersion": version }, "data": { SIGNING: authority.certificate() } });
+        let data = json!({ SIGNING: authority.certificate(), SECRET: self.secret.as_str() });
+        let patch = json!({ "metadata": { "resourceVersion": version }, "data": data });
         let patched = self.api::<ConfigMap>().patch(AUTHORITIES, &PatchParams::default(), &Patch::Merge(patch)).await;
         patched.map(drop).map_err(self.failed("ConfigMap", AUTHORITIES))
     }
@@ -173,6 +175,7 @@ pub const TRUSTED: &str = "ca.crt";
 /// The ConfigMap's field with the authority that signs.
 pub const SIGNING: &str = "signing.crt";
 
+const SECRET: &str = "secret";
 const CERTIFICATE: &str = "tls.crt";
 const KEY: &str = "tls.key";
 const COMPONENT: &str = "authority";

@@ -9,6 +9,8 @@
 //! 2. deletes the Secret of the previous PVC, and notes the new PVC in the `Volume`;
 //! 3. names the Secret in the PVC's annotations.
 //!
+//! A second PersistentVolume, as a restore drill makes it, gives a volume two PVCs. Step 2 then waits until the first PVC is gone.
+//!
 //! A PVC gets only a key that was made for its volume alone. A key that a StorageClass or a person has named may open
 //! other disks, too. If one of the two Secrets is lost, the operator makes it again from the other.
 //!
@@ -26,7 +28,7 @@ use crate::failure::{Failure, Obstacle};
 use crate::protection;
 use crate::pvc::{Key, Pvc};
 use crate::volume_keys::{VersionedKeys, may_pass};
-use crate::volumes::{VolumeObject, is_key};
+use crate::volumes::{VolumeObject, is_key, is_secret_seen};
 use crypto::xts::XtsKey;
 use keys::manifest::Secret;
 use keys::names::{Namespace, ObjectName, key_secret_of};
@@ -47,17 +49,21 @@ pub struct Names {
     spare: Option<ObjectName>,
     /// Whether the operator may make a Secret with the key, if the PVC has none.
     may_get: bool,
+    /// True if another PVC has had the volume last. The operator itself may then have deleted this PVC's Secret, and its end must not
+    /// pass for the tenant's wish to shred.
+    is_successor: bool,
 }
 
 impl Names {
     /// The names for a key that was made for one volume, which has this UID.
     pub fn of_own_key(uid: Option<String>) -> Names {
-        Names { known: None, spare: uid.and_then(|uid| key_secret_of(&uid)), may_get: true }
+        Names { known: None, spare: uid.and_then(|uid| key_secret_of(&uid)), may_get: true, is_successor: false }
     }
 
     fn of(pvc: &Pvc<'_>, volume: &VolumeObject, has_own_key: bool) -> Names {
         let mut names = Names { may_get: has_own_key, ..Names::of_own_key(volume.uid()) };
         let Some(holder) = &volume.spec.pvc else { return names };
+        names.is_successor = holder.uid.as_deref() != Some(pvc.uid);
         let Some(secret) = secret_of(holder) else { return names };
         // This PVC has had the key before.
         names.may_get |= volume.spec.is_held_by(pvc);
@@ -152,7 +158,7 @@ impl Binding<'_> {
         let lost = || Obstacle::Lasting(format!("Secret {home}/{name} {LOST}"));
         let Ok(Key::Known(own) | Key::Named(own)) = pvc.key() else { return Err(lost()) };
         let secret = context.keys(&pvc.namespace).find(&own).await.map_err(obstacle)?.ok_or_else(lost)?;
-        let key = secret::open_volume_key(&secret, None).map_err(obstacle)?;
+        let key = context.keys(&pvc.namespace).open(&secret).await.map_err(obstacle)?;
         // Without a check value in the `Volume`, only the Secret that the `Volume` names for this PVC is trusted.
         let is_noted = match &volume.spec.pvc {
             Some(holder) => holder.uid.as_deref() == Some(pvc.uid) && secret_of(holder) == Some(own),
@@ -167,7 +173,7 @@ impl Binding<'_> {
             Some(status) if !status.is_deleted() => {}
             _ => return Err(Obstacle::Lasting("the PVC's volume was deleted".to_owned())),
         }
-        context.keys(home).restore_for_volume(name, &secret).await.map_err(obstacle)?;
+        context.keys(home).restore_for_volume(name, &secret, &key).await.map_err(obstacle)?;
         Ok(key)
     }
 
@@ -176,7 +182,7 @@ impl Binding<'_> {
         let Binding { context, pvc, .. } = *self;
         let is_noted = |volume: &VolumeObject| {
             let noted = volume.spec.pvc.as_ref().and_then(|holder| holder.secret_name.as_deref());
-            volume.spec.is_held_by(pvc) && noted == secret.map(ObjectName::as_str)
+            volume.spec.is_held_by(pvc) && noted == secret.map(ObjectName::as_str) && is_secret_seen(volume)
         };
         if is_noted(self.volume) {
             return Ok(());
@@ -190,6 +196,9 @@ impl Binding<'_> {
         if let Some(previous) = &volume.spec.pvc
             && previous.uid.as_deref() != Some(pvc.uid)
         {
+            if context.is_bound_to(previous, self.name).await? {
+                return Ok(());
+            }
             self.remove_secret_of(previous, secret, key).await?;
         }
         let namespaces = Api::<NamespaceObject>::all(context.client.clone());
@@ -261,7 +270,7 @@ pub async fn give_key(
     let mut free_name = None;
     for name in candidates {
         match keys.find(&name).await {
-            Ok(Some(secret)) if secret::is_of_key(&secret, key) && is_there_to_stay(&secret, pvc) => {
+            Ok(Some(secret)) if secret::is_of_key(&secret, key) && is_there_to_stay(&secret, pvc, names) => {
                 context.pvcs.hold(pvc).await?;
                 protection::protect(context, pvc, &name, &secret).await?;
                 if name != pvc.own_secret {
@@ -283,11 +292,11 @@ pub async fn give_key(
 
     let name = free_name.ok_or_else(|| Obstacle::Lasting(NO_NAME.to_owned()))?;
     context.pvcs.hold(pvc).await?;
-    let wrapping = match context.namespace_key(&mut keys, pvc).await.map_err(obstacle)? {
-        Some(wrapping) => wrapping,
-        None => VersionedKeys::stand_in().map_err(obstacle)?,
+    let made = match context.namespace_key(&mut keys, pvc).await.map_err(obstacle)? {
+        Some(wrapping) => keys.make(&name, pvc, key, context.form_for(pvc).await?, wrapping).await,
+        None => keys.make(&name, pvc, key, Form::Clear, VersionedKeys::stand_in().map_err(obstacle)?).await,
     };
-    let secret = keys.make(&name, pvc, key, Form::Clear, wrapping).await.map_err(obstacle)?;
+    let secret = made.map_err(obstacle)?;
     // Another operator may have made a new key under this name, from an older state of the PVC.
     if !secret::is_of_key(&secret, key) {
         return Err(Obstacle::Lasting(format!("Secret {name} has got another key meanwhile")));
@@ -314,8 +323,8 @@ fn secret_of(holder: &Holder) -> Option<ObjectName> {
 }
 
 /// Whether a Secret stays for as long as the PVC.
-fn is_there_to_stay(secret: &Secret, pvc: &Pvc<'_>) -> bool {
-    !secret.is_being_deleted() || secret.has_finalizer(&pvc.secret_finalizer())
+fn is_there_to_stay(secret: &Secret, pvc: &Pvc<'_>, names: &Names) -> bool {
+    !secret.is_being_deleted() || (secret.has_finalizer(&pvc.secret_finalizer()) && !names.is_successor)
 }
 
 const LOST: &str =

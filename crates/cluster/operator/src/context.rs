@@ -4,17 +4,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::PersistentVolume;
-use kube::{Api, Client};
+use kube::{Api, Client, ResourceExt};
 
 use crate::classes;
-use crate::encryption::Storage;
+use crate::encryption::{Form, Storage, requested_form};
 use crate::failure::Failure;
 use crate::pvc::Pvc;
 use crate::pvcs::Pvcs;
 use crate::volume_keys::{VersionedKeys, VolumeKeys};
 use crate::volumes::{VolumeObject, Volumes};
 use keys::KeyError;
-use keys::names::Namespace;
+use keys::names::{Namespace, ObjectName};
+use view_store::kubernetes::Holder;
 
 /// The operator's picture of the cluster, and its way to change the cluster.
 pub struct Context {
@@ -35,6 +36,20 @@ impl Context {
     pub async fn storage(&self, pvc: &Pvc<'_>) -> Result<Storage, Failure> {
         let storage = classes::storage(&self.client, pvc.class_name()).await;
         storage.map_err(|source| Failure::Class { pvc: pvc.to_string(), source })
+    }
+
+    /// The form in which a PVC wants its key.
+    pub async fn form_for(&self, pvc: &Pvc<'_>) -> Result<Form, Failure> {
+        let requested = requested_form(pvc.object.labels(), &self.storage(pvc).await?, &self.provisioners);
+        Ok(requested.ok().flatten().unwrap_or(Form::Clear))
+    }
+
+    /// Whether the PVC that a `Volume` names still exists, and has a PersistentVolume that leads to this `volume`.
+    pub async fn is_bound_to(&self, holder: &Holder, volume: &ObjectName) -> Result<bool, Failure> {
+        let Some(object) = self.pvcs.seen(holder) else { return Ok(false) };
+        let Some(pvc) = Pvc::new(&object) else { return Ok(false) };
+        let bound = self.persistent_volume(&pvc).await?;
+        Ok(bound.is_some_and(|bound| self.volumes.name_of(&bound).as_ref() == Some(volume)))
     }
 
     /// The `Volume` in the operator's namespace that a PVC names, as the watch has shown it.

@@ -1,12 +1,13 @@
-//! Keeps the definition of a `Volume`, and the namespace with the volumes' keys, from being deleted while there are
+//! Keeps the definition of a `Volume`, the namespace with the volumes' keys, and the wrapping key from being deleted while there are
 //! volumes.
 //!
-//! `kubectl delete -k deploy` would delete both. Kubernetes cannot take such a deletion back: it marks all volumes as
+//! `kubectl delete -k deploy` would delete them. Kubernetes cannot take such a deletion back: it marks all volumes as
 //! deleted at once, and allows no new volume until the last old one is gone. So a policy, which the API servers apply
 //! by themselves, refuses the deletion. The policy is not in `deploy/`, because it has to stay when all of that goes.
 
 use std::time::Duration;
 
+use keys::names::WRAPPING_KEY_SECRET;
 use kube::Client;
 use kubernetes::{RequestError, request};
 use process::wait::Wait;
@@ -15,8 +16,12 @@ use serde_json::{Value, json};
 /// Makes the policy when there are volumes, and deletes it when there are none, until the caller drops the future.
 pub async fn run(client: &Client) {
     let mut has_warned = false;
+    // The policy of an earlier release has fewer rules.
+    let mut is_current = false;
     loop {
-        match keep(client).await {
+        let kept = keep(client, is_current).await;
+        is_current |= kept.is_ok();
+        match kept {
             // There is no definition yet, or the API server is older than 1.30.
             Ok(()) | Err(RequestError::NotFound { .. } | RequestError::NoSuchKind { .. }) => has_warned = false,
             Err(error) if !has_warned => {
@@ -30,7 +35,7 @@ pub async fn run(client: &Client) {
 }
 
 /// Makes or deletes the policy, as the cluster needs it now.
-async fn keep(client: &Client) -> Result<(), RequestError> {
+async fn keep(client: &Client, is_current: bool) -> Result<(), RequestError> {
     let volumes = read(client, "/apis/sealblk.io/v1alpha1/volumes?limit=1").await?;
     // Only a clear answer takes the policy away.
     let has_volumes = volumes["items"] != json!([]);
@@ -40,7 +45,7 @@ async fn keep(client: &Client) -> Result<(), RequestError> {
         Err(RequestError::NotFound { .. }) => Value::Null,
         binding => binding?,
     };
-    if has_volumes && binding.is_null() {
+    if has_volumes && (binding.is_null() || !is_current) {
         let policy = policy(client.default_namespace());
         request::apply(client, &policy_path, policy.to_string().into_bytes(), TIME_MAX).await?;
         request::apply(client, &binding_path, binding_of_policy().to_string().into_bytes(), TIME_MAX).await?;
@@ -73,15 +78,17 @@ fn policy(namespace: &str) -> Value {
         "there are volumes of sealblk, whose data would be lost with it. Delete them first. To do without, delete sealblk's \
          controller, and then: kubectl delete validatingadmissionpolicybinding {NAME}"
     );
+    let is_of_tenant = format!(r#"request.resource.resource == "secrets" && request.namespace != "{namespace}""#);
     json!({
         "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingAdmissionPolicy", "metadata": metadata(),
         "spec": {
             "failurePolicy": "Fail",
             "matchConstraints": {"resourceRules": [
                 rule("", "namespaces", namespace),
+                rule("", "secrets", WRAPPING_KEY_SECRET),
                 rule("apiextensions.k8s.io", "customresourcedefinitions", "volumes.sealblk.io"),
             ]},
-            "validations": [{"expression": "false", "message": message}],
+            "validations": [{"expression": is_of_tenant, "message": message}],
         },
     })
 }

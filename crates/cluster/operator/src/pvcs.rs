@@ -1,7 +1,7 @@
 //! The PVCs of the cluster: looks them up in the watch's cache, and writes annotations and conditions on them.
 
 use std::collections::HashMap;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -42,10 +42,10 @@ impl Pvcs {
         Pvcs { client, store, changes: Mutex::default() }
     }
 
-    /// Whether the watch has shown the PVC that a `Volume` names.
-    pub fn has_seen(&self, holder: &Holder) -> bool {
+    /// The PVC that a `Volume` names, as the watch has shown it.
+    pub fn seen(&self, holder: &Holder) -> Option<Arc<PersistentVolumeClaim>> {
         let pvc = self.store.get(&ObjectRef::new(&holder.name).within(&holder.namespace));
-        pvc.is_some_and(|pvc| pvc.metadata.uid == holder.uid)
+        pvc.filter(|pvc| pvc.metadata.uid == holder.uid)
     }
 
     /// Whether the Secret was made for another PVC that exists in the same namespace.

@@ -1,10 +1,11 @@
 //! Deletes the key of a retained volume when its tenant has shredded the disk.
 //!
 //! With the reclaim policy Retain, a volume outlives its PVC, and so does the volume's Secret. To shred a disk, a
-//! tenant deletes the PVC and then the PVC's Secret. The operator then deletes the volume's Secret, except in two
+//! tenant deletes the PVC and then the PVC's Secret. The operator then deletes the volume's Secret, except in three
 //! cases:
 //!
 //! - The whole namespace was deleted.
+//! - The `Volume` was restored, and the PVC's Secret has not existed since.
 //! - The volume was deleted and stays for its snapshots. The driver deletes its key with the last snapshot.
 //!
 //! The operator may not watch Secrets, so it looks for each such Secret from time to time. The watches only choose the
@@ -17,7 +18,7 @@ use kube::api::ListParams;
 use kube::{Api, ResourceExt};
 
 use crate::context::Context;
-use crate::volumes::VolumeObject;
+use crate::volumes::{VolumeObject, is_secret_seen};
 use keys::KeyError;
 use keys::names::{Namespace, ObjectName};
 use process::log_limit::LogLimit;
@@ -33,6 +34,7 @@ struct Retained {
     namespace: Namespace,
     /// The Secret of that PVC.
     secret: ObjectName,
+    is_secret_seen: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -68,7 +70,7 @@ fn as_retained(context: &Context, volume: &VolumeObject) -> Option<Retained> {
     let holder = volume.spec.pvc.as_ref()?;
     // The operator notes the namespace's UID with the Secret, and removes the UID once the Secret is gone.
     let is_secret_noted = holder.namespace_uid.is_some();
-    if !is_secret_noted || volume.spec.kept_for_snapshots || context.pvcs.has_seen(holder) {
+    if !is_secret_noted || volume.spec.kept_for_snapshots || context.pvcs.seen(holder).is_some() {
         return None;
     }
     Some(Retained {
@@ -76,15 +78,20 @@ fn as_retained(context: &Context, volume: &VolumeObject) -> Option<Retained> {
         holder: holder.clone(),
         namespace: holder.namespace.parse().ok()?,
         secret: holder.secret_name.as_deref()?.parse().ok()?,
+        is_secret_seen: is_secret_seen(volume),
     })
 }
 
 /// Deletes the volume's Secret if the tenant has deleted the PVC's Secret.
 async fn shred_if_asked(context: &Context, retained: &Retained) -> Result<(), ShredError> {
-    let Retained { name, holder, namespace, secret } = retained;
+    let Retained { name, holder, namespace, secret, .. } = retained;
     let client = &context.client;
     let secrets = Api::<Secret>::namespaced(client.clone(), namespace.as_str());
-    if secrets.get_metadata_opt(secret.as_str()).await?.is_some() || is_needed(context, retained).await? {
+    let has_secret = secrets.get_metadata_opt(secret.as_str()).await?.is_some();
+    if has_secret && retained.is_secret_seen {
+        return Ok(());
+    }
+    if !has_secret && is_needed(context, retained).await? {
         return Ok(());
     }
     let Some(volume) = context.volumes.get(name).await? else { return Ok(()) };
@@ -92,14 +99,23 @@ async fn shred_if_asked(context: &Context, retained: &Retained) -> Result<(), Sh
     if volume.spec.pvc.as_ref() != Some(holder) || volume.spec.kept_for_snapshots {
         return Ok(());
     }
-    // The namespace is read after the Secret, because Kubernetes marks a namespace as deleted before its Secrets go.
-    if let Some(found) = Api::<NamespaceObject>::all(client.clone()).get_metadata_opt(namespace.as_str()).await?
-        && found.metadata.deletion_timestamp.is_none()
-        && found.uid() == holder.namespace_uid
-    {
-        context.keys(&context.volumes.namespace).remove_for_volume(name).await?;
-        log::info!("shredded volume {name}: PVC {namespace}/{} and its Secret were deleted", holder.name);
+    if has_secret {
+        return Ok(context.volumes.note_secret_seen(&volume).await?);
     }
+    // The namespace is read after the Secret, because Kubernetes marks a namespace as deleted before its Secrets go.
+    let found = Api::<NamespaceObject>::all(client.clone()).get_metadata_opt(namespace.as_str()).await?;
+    let is_same =
+        found.is_some_and(|found| found.metadata.deletion_timestamp.is_none() && found.uid() == holder.namespace_uid);
+    if !is_same {
+        return Ok(context.volumes.forget_secret(&volume).await?);
+    }
+    if !retained.is_secret_seen || !is_secret_seen(&volume) {
+        return Ok(());
+    }
+    let volume = context.volumes.note_shredded(&volume).await?;
+    context.keys(namespace).remove_text(secret).await?;
+    context.keys(&context.volumes.namespace).remove_for_volume(name).await?;
+    log::info!("shredded volume {name}: PVC {namespace}/{} and its Secret were deleted", holder.name);
     Ok(context.volumes.forget_secret(&volume).await?)
 }
 

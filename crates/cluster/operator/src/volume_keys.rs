@@ -18,7 +18,7 @@ use crypto::xts::XtsKey;
 use keys::cluster::{ClusterClient, ClusterError};
 use keys::generate;
 use keys::manifest::Secret;
-use keys::names::{Namespace, ObjectName, SECRET_FINALIZER_PREFIX, namespace_key_secret};
+use keys::names::{Namespace, ObjectName, SECRET_FINALIZER_PREFIX, namespace_key_secret, text_copy};
 use keys::secret::{self, NamespaceKey, NamespaceKeys};
 use keys::{KeyError, KeyOrigin};
 use kubernetes::RequestError;
@@ -150,9 +150,25 @@ impl VolumeKeys<'_> {
         secret.map(|secret| secret::open_volume_key(&secret, None)).transpose()
     }
 
+    /// Opens the key in a Secret of this namespace, in either form.
+    pub async fn open(&mut self, secret: &Secret) -> Result<XtsKey, KeyError> {
+        let keys = if secret::is_wrapped(secret) { self.namespace_key().await? } else { None };
+        secret::open_volume_key(secret, keys.as_ref().map(|read| &read.keys))
+    }
+
+    /// Deletes the text copy of a Secret that is gone. Kubernetes leaves a copy that was restored without its owner.
+    pub async fn remove_text(&mut self, name: &ObjectName) -> Result<(), KeyError> {
+        let Some(copy) = text_copy(name) else { return Ok(()) };
+        match found(self.session.secret(self.namespace, &copy).await)? {
+            Some(secret) if secret.is_text() => Ok(self.session.delete_secret(self.namespace, &copy, &secret).await?),
+            _ => Ok(()),
+        }
+    }
+
     /// Makes a volume's Secret again, from the Secret of its PVC.
-    pub async fn restore_for_volume(&mut self, name: &ObjectName, from: &Secret) -> Result<(), KeyError> {
-        if self.session.create_secret(self.namespace, name, generate::copy_for_volume(name, from)?).await?.is_some() {
+    pub async fn restore_for_volume(&mut self, name: &ObjectName, from: &Secret, key: &XtsKey) -> Result<(), KeyError> {
+        let object = generate::copy_for_volume(name, from, key)?;
+        if self.session.create_secret(self.namespace, name, object).await?.is_some() {
             log::info!("restored Secret {}/{name} from {}", self.namespace, from.origin());
         }
         Ok(())

@@ -25,7 +25,7 @@ use crypto::derive;
 use crypto::xts::XtsKey;
 use keys::names::{KEY_SECRET_ATTRIBUTE, Namespace, ObjectName};
 use kubernetes::watch;
-use view_store::kubernetes::Holder;
+use view_store::kubernetes::{Holder, Mark};
 
 /// A `Volume` with the few fields that matter here.
 pub type VolumeObject = Object<VolumeSpec, VolumeStatus>;
@@ -107,7 +107,9 @@ pub fn resource() -> ApiResource {
 
 /// Leaves out what the operator does not need.
 fn trim(volume: &mut VolumeObject) {
+    let seen = volume.annotations_mut().remove_entry(SECRET_SEEN);
     volume.metadata = watch::identity(&volume.metadata);
+    volume.metadata.annotations = seen.map(|seen| [seen].into());
 }
 
 impl Volumes {
@@ -151,21 +153,42 @@ impl Volumes {
 
     /// Notes a volume's PVC, and the value by which the volume's key can be recognized.
     pub async fn note_holder(&self, volume: &VolumeObject, holder: &Holder, key: &XtsKey) -> Result<(), kube::Error> {
-        let mut spec = json!({"claim": holder, "keyCheck": key_check(volume, key)});
+        let mut spec = json!({"claim": holder});
+        // A `Volume` that was restored without its view keeps the value that it has.
+        if let Some(check) = key_check(volume, key) {
+            spec["keyCheck"] = json!(check);
+        }
         // Without an explicit null, a merge patch would keep the Secret name of the PVC before.
         spec["claim"]["secretName"] = json!(holder.secret_name);
-        self.change_spec(volume, spec).await
+        let seen = volume.uid().filter(|_| !is_original(volume));
+        self.change(volume, json!({SECRET_SEEN: seen, SHREDDED: null}), spec).await.map(drop)
+    }
+
+    /// Notes that the Secret of the volume's last PVC exists.
+    pub async fn note_secret_seen(&self, volume: &VolumeObject) -> Result<(), kube::Error> {
+        self.change(volume, json!({SECRET_SEEN: volume.uid()}), json!({})).await.map(drop)
+    }
+
+    /// Notes that a person has shredded the volume, so that the driver takes its wrapped key off the drives. Returns the new object.
+    pub async fn note_shredded(&self, volume: &VolumeObject) -> Result<VolumeObject, kube::Error> {
+        self.change(volume, json!({SHREDDED: "true"}), json!({})).await
     }
 
     /// Notes that the Secret of the volume's last PVC is gone.
     pub async fn forget_secret(&self, volume: &VolumeObject) -> Result<(), kube::Error> {
-        self.change_spec(volume, json!({"claim": {"namespaceUid": null}})).await
+        self.change(volume, json!({}), json!({"claim": {"namespaceUid": null}})).await.map(drop)
     }
 
-    /// Merges fields into the spec. Fails if the object has changed since it was read.
-    async fn change_spec(&self, volume: &VolumeObject, spec: Value) -> Result<(), kube::Error> {
-        let patch = json!({"metadata": {"resourceVersion": volume.resource_version()}, "spec": spec});
-        self.api().patch(&volume.name_any(), &PatchParams::default(), &Patch::Merge(patch)).await.map(drop)
+    /// Merges annotations, and fields of the spec. Fails if the object has changed since it was read.
+    async fn change(
+        &self,
+        volume: &VolumeObject,
+        annotations: Value,
+        spec: Value,
+    ) -> Result<VolumeObject, kube::Error> {
+        let metadata = json!({"resourceVersion": volume.resource_version(), "annotations": annotations});
+        let patch = Patch::Merge(json!({"metadata": metadata, "spec": spec}));
+        self.api().patch(&volume.name_any(), &PatchParams::default(), &patch).await
     }
 
     fn api(&self) -> Api<VolumeObject> {
@@ -188,6 +211,18 @@ impl Volumes {
 fn names_secret_of(volume: &VolumeObject, holder: &Holder) -> bool {
     let Some(other) = &volume.spec.pvc else { return false };
     holder.secret_name.is_some() && other.secret_name == holder.secret_name && other.namespace == holder.namespace
+}
+
+/// Whether the Secret of the volume's PVC has existed beside this very object. Only then does its absence show a deletion: a tool may
+/// restore the `Volume` before the Secret.
+pub fn is_secret_seen(volume: &VolumeObject) -> bool {
+    is_original(volume) || volume.annotations().get(SECRET_SEEN) == volume.metadata.uid.as_ref()
+}
+
+/// Whether the driver has made this object. The driver takes the UID for the volume's id, and a restored object has another UID.
+fn is_original(volume: &VolumeObject) -> bool {
+    let id = volume.status.as_ref().and_then(|status| status.view.as_ref()?.volume.as_ref());
+    id == volume.metadata.uid.as_ref()
 }
 
 /// Whether this is the key of a volume. `None` until the operator has seen its key.
@@ -226,3 +261,7 @@ impl VolumeStatus {
         Some((in_sync == all && !self.is_deleted(), text))
     }
 }
+
+/// The annotation with the UID of a restored `Volume`, once the operator has seen the Secret of its PVC.
+const SECRET_SEEN: &str = "sealblk.io/secret-seen";
+const SHREDDED: &str = Mark::Shredded.annotation();

@@ -65,6 +65,11 @@ impl Expiry<'_> {
 }
 
 impl OwnLine<'_> {
+    /// Whether an earlier run has seen that the volume is deleted.
+    pub fn was_seen_gone(&self) -> bool {
+        !self.sightings().is_empty()
+    }
+
     /// Notes that the volume exists, so that a later deletion has its whole waiting time.
     pub fn volume_exists(&self) -> Result<(), BackupError> {
         for seen_s in self.sightings() {

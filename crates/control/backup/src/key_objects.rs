@@ -165,6 +165,17 @@ pub fn other_targets(target: &dyn Objects) -> Result<Vec<OtherTarget>, BackupErr
     Ok(others)
 }
 
+/// The ids of the keys of a Kubernetes namespace that a user has saved.
+pub fn saved_namespace_keys(target: &dyn Objects, namespace: &str) -> Result<BTreeSet<String>, BackupError> {
+    let beginning = format!("{NAMESPACE}{namespace}.");
+    Ok(names_in(target, LABELS)?.iter().filter_map(|name| Some(name.strip_prefix(&beginning)?.to_owned())).collect())
+}
+
+/// Notes that a user has saved the key of a namespace that has this id. A restore of the cluster does not change the note.
+pub fn note_namespace_key(target: &dyn Objects, namespace: &str, id: &str) -> Result<(), BackupError> {
+    target.put(&format!("{LABELS}{NAMESPACE}{namespace}.{id}"), &MARK.to_vec().into())
+}
+
 fn names_in(objects: &dyn Objects, directory: &str) -> Result<BTreeSet<String>, BackupError> {
     let mut names = BTreeSet::new();
     objects.list(directory, &mut |listed| {
@@ -179,6 +190,7 @@ const LABELS: &str = "labels/";
 const SAVED: &str = "saved-";
 const OTHER: &str = "other-";
 const PLACE_BYTES_MAX: u64 = 8 << 10;
+const NAMESPACE: &str = "namespace-key.";
 const WITHDRAWN: &str = "withdrawn";
 const MARK: &[u8] = b"sealblk\n";
 const KEY_BYTES_MAX: u64 = 64 << 10;

@@ -153,13 +153,27 @@ pub fn secret_of_volume(name: &ObjectName, fields: &HashMap<String, String>) -> 
     object.to_string().into_bytes()
 }
 
-/// The same, from a PVC's Secret with this key.
+/// The same, from a PVC's Secret with this `key`, which that Secret may have only in wrapped form.
 ///
 /// # Errors
 ///
 /// [`KeyError`] if a field cannot be decoded.
-pub fn copy_for_volume(name: &ObjectName, secret: &Secret) -> Result<Vec<u8>, KeyError> {
-    Ok(secret_of_volume(name, &fields_as_text(secret)?))
+pub fn copy_for_volume(name: &ObjectName, secret: &Secret, key: &XtsKey) -> Result<Vec<u8>, KeyError> {
+    Ok(secret_of_volume(name, &with_clear_key(fields_as_text(secret)?, key)))
+}
+
+/// Adds the clear key to the fields of its Secret.
+pub fn with_clear_key(mut fields: HashMap<String, String>, key: &XtsKey) -> HashMap<String, String> {
+    fields.insert(names::KEY_FIELD.to_owned(), STANDARD.encode(key.bytes()));
+    fields
+}
+
+/// The fields of a Secret for a key that has lost all its Secrets. No stored key opens the wrapped form in them. The caller holds a
+/// [`Wiping`] guard.
+pub fn fields_of_key(key: &XtsKey) -> Result<HashMap<String, String>, KeyError> {
+    let wrapping = secret::wrap(key, &NamespaceKey::generate()?)?;
+    let encode = |(field, value): (&str, Option<&[u8]>)| Some((field.to_owned(), STANDARD.encode(value?)));
+    Ok(with_clear_key(wrapping.fields().into_iter().filter_map(encode).collect(), key))
 }
 
 /// The fields of a PVC's Secret, as Kubernetes would pass them to a CSI driver from the copy with text.

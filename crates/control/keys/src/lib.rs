@@ -150,11 +150,14 @@ impl Default for Cluster<'_> {
 /// # Errors
 ///
 /// [`KeyError`] if the fields are not those of a good key.
-pub fn passed(fields: &HashMap<String, String>) -> Result<(XtsKey, Zeroizing<Vec<u8>>), KeyError> {
+pub fn passed(
+    fields: &HashMap<String, String>,
+    namespace_keys: Option<&NamespaceKeys>,
+) -> Result<(XtsKey, Zeroizing<Vec<u8>>), KeyError> {
     let manifest =
         serde_json::json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "key"}, "data": fields});
     let manifest = Zeroizing::new(manifest.to_string().into_bytes());
-    let key = volume_key(Path::new("the request"), &manifest, None)?;
+    let key = volume_key(Path::new("the request"), &manifest, namespace_keys)?;
     Ok((key, manifest))
 }
 

@@ -28,6 +28,7 @@ pub struct Secret {
     uid: Option<String>,
     deleting: bool,
     finalizers: Vec<String>,
+    owners: Vec<Owner>,
     kind: Option<String>,
     data: BTreeMap<String, FieldValue>,
     string_data: BTreeMap<String, FieldValue>,
@@ -50,6 +51,11 @@ impl Secret {
 
     pub fn finalizers(&self) -> impl Iterator<Item = &str> {
         self.finalizers.iter().map(String::as_str)
+    }
+
+    /// Whether Kubernetes deletes this Secret together with that one.
+    pub fn is_owned_by(&self, owner: &Secret) -> bool {
+        self.owners.iter().any(|reference| reference.uid == owner.uid)
     }
 
     /// Whether it is a copy in which all values are text.
@@ -293,12 +299,24 @@ impl Manifest {
     }
 
     fn with_origin(self, origin: KeyOrigin) -> Secret {
-        let Metadata { resource_version, uid, deletion_timestamp, finalizers, .. } = self.metadata.unwrap_or_default();
+        let Metadata { resource_version, uid, deletion_timestamp, finalizers, owner_references, .. } =
+            self.metadata.unwrap_or_default();
         let deleting = deletion_timestamp.is_some();
         let finalizers = finalizers.unwrap_or_default();
+        let owners = owner_references.unwrap_or_default();
         let data = self.data.0;
         let string_data = self.string_data.0;
-        Secret { origin, resource_version, uid, deleting, finalizers, kind: self.secret_type, data, string_data }
+        Secret {
+            origin,
+            resource_version,
+            uid,
+            deleting,
+            finalizers,
+            owners,
+            kind: self.secret_type,
+            data,
+            string_data,
+        }
     }
 }
 
@@ -311,6 +329,12 @@ struct Metadata {
     uid: Option<String>,
     deletion_timestamp: Option<String>,
     finalizers: Option<Vec<String>>,
+    owner_references: Option<Vec<Owner>>,
+}
+
+#[derive(serde::Deserialize)]
+struct Owner {
+    uid: Option<String>,
 }
 
 /// The fields of `data` or `stringData`. A field that occurs twice is an error: parsers differ in which one they use.

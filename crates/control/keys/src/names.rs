@@ -6,6 +6,8 @@ pub use cluster_names::name::{CSI_DRIVER, LABEL_LENGTH_MAX, NameError, Namespace
 /// The Secret that holds a namespace's key.
 pub const NAMESPACE_KEY_SECRET: &str = "storageos-namespace-key";
 
+/// The Secret that holds a cluster's wrapping key, in the namespace of the driver.
+pub const WRAPPING_KEY_SECRET: &str = "sealblk-wrapping-key";
 /// The name of a volume key's Secret is this and a random UUID.
 pub const VOLUME_KEY_SECRET_PREFIX: &str = "storageos-volume-key-";
 

@@ -187,6 +187,18 @@ pub fn without_links(file: &Path) -> PathBuf {
     file.canonicalize().unwrap_or_else(|_| file.to_owned())
 }
 
+impl From<u64> for KeyId {
+    fn from(number: u64) -> KeyId {
+        KeyId(number)
+    }
+}
+
+impl From<KeyId> for u64 {
+    fn from(id: KeyId) -> u64 {
+        id.0
+    }
+}
+
 impl fmt::Display for KeyId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)

@@ -27,6 +27,7 @@ use zeroize::{Zeroizing, zeroize_stack};
 use super::error::{KeyError, KeyOrigin};
 use super::manifest::Secret;
 use super::names::{self, ObjectName};
+use super::ring::KeyId;
 use crypto::Locked;
 use crypto::xts::{XtsKey, XtsKeyError};
 
@@ -57,6 +58,13 @@ impl NamespaceKey {
 
     pub fn bytes(&self) -> &[u8; NAMESPACE_KEY_BYTES] {
         &self.bytes
+    }
+
+    /// The public name of the key. No key can be computed from it.
+    pub fn id(&self) -> KeyId {
+        let digest = mac(b"sealblk v1 namespace key id", self.bytes()).finalize().into_bytes();
+        zeroize_stack::<STACK_BYTES>();
+        u64::from_be_bytes(*digest.first_chunk().expect("a digest has 32 bytes")).into()
     }
 
     /// Copies a key of the right length into locked memory.

@@ -100,7 +100,7 @@ pub enum ManagerError {
     #[error("volume {volume} of the cluster cannot be used: {what}")]
     Spec { volume: VolumeName, what: String },
     #[error(
-        "volume {volume} of the cluster has no copies yet: create them with `sealblk volume create --view kubernetes:{volume}`"
+        "volume {volume} of the cluster has no list of copies. If it has had data, run `sealblk site recover`. For a Volume of your own that is new, see docs/kubernetes/outside-hosts.md"
     )]
     NotMade { volume: VolumeName },
 

@@ -237,7 +237,7 @@ fn sync(folder: &File, dir: &Path) -> Result<(), StoreError> {
 /// The name of `volume.json` while the volume is being deleted.
 const DELETED_FILE: &str = "volume.json.deleted";
 /// The other files of a volume: see [`disk_format`](super).
-const FILES: [&str; 15] = [
+const FILES: [&str; 16] = [
     DATA_FILE,
     DEVICE_FILE,
     super::device_change::LINK_DRAFT,
@@ -248,6 +248,7 @@ const FILES: [&str; 15] = [
     crate::last_flush::LAST_FLUSH_FILE,
     "writer.sock",
     super::WRAPPED_KEY_FILE,
+    crate::recovery_record::RECOVERY_FILE,
     crate::scrub_file::SCRUB_FILE,
     crate::damage_notes::DAMAGE_FILE,
     crate::saved_blocks::SAVED_FILE,

@@ -26,6 +26,7 @@
 //! | `view.json` | the view that the copy accepted last; here it is just bytes |
 //! | `last-flush` | the [`LastFlushFile`] |
 //! | `writer.sock` | the admin socket of the writer |
+//! | `wrapped-key.json.spare` | in a cluster, the [`RecoveryRecord`] |
 //! | `overwritten` | the blocks that a majority has outvoted |
 //!
 //! Invariants:
@@ -59,6 +60,7 @@ pub mod node_root;
 mod paths;
 mod record_bytes;
 mod record_file;
+mod recovery_record;
 mod regions;
 mod reserve;
 mod saved_blocks;
@@ -92,6 +94,7 @@ pub use last_flush::LastFlushFile;
 use model::Origin;
 pub use record_bytes::RecordBytes;
 pub use record_file::open_without_access_time;
+pub use recovery_record::{RecordTag, RecoveryRecord};
 pub use regions::{REGIONS_FILE, RegionTableError, RegionTableFile};
 pub use reserve::{keep_node_reserve, with_node_reserve, with_reserve};
 pub use scrub_file::ScrubFile;

@@ -13,7 +13,9 @@ use model::{NodeName, ViewNumber};
 #[derive(Debug, thiserror::Error)]
 pub enum ViewStoreError {
     /// The volume has no view there.
-    #[error("{place} does not exist: check --view, or create the volume with `sealblk volume create`")]
+    #[error(
+        "{place} does not exist: check --view. If the volume has had copies, `sealblk status` shows how to recover it"
+    )]
     NotFound { place: String },
     /// The volume has a view there already.
     #[error("{place} exists already, so the volume was created before: use another volume, or serve this one")]

@@ -101,7 +101,8 @@ fn let_expire(disks: &Disks, expiry: &ScheduledExpiry, schedule: &str) -> Result
         }
     }
     let options = disk_args::options();
-    let is_gone = |manifest: &Manifest| Ok(!volumes.contains(&manifest.disk.volume) && is_deleted(manifest, &options)?);
+    let is_gone =
+        |manifest: &Manifest| Ok(Some(!volumes.contains(&manifest.disk.volume) && is_deleted(manifest, &options)?));
     let mut failures = Failures::default();
     for place in places {
         let target = Target::open(place).map_err(CliError::from);

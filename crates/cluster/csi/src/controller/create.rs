@@ -12,6 +12,7 @@ use tonic::{Code, Status};
 
 use super::clones::CloneSource;
 use super::parameters::{Parameters, attributes, object_name};
+use super::records::{self, Binding, Description, NewRecord, PersistentVolumeRecord, PvcRecord};
 use super::upkeep::replicas_label;
 use super::{ControllerService, kinds, message, placement, status};
 use crate::messages::{CapacityRange, CreateVolumeRequest, CreateVolumeResponse};
@@ -22,12 +23,13 @@ use block_io::statistics::PvcRef;
 use block_io::throttle::IoLimits;
 use crypto::xts::XtsKey;
 use keys::Namespace;
-use keys::cluster::secret_of_volume;
+use keys::cluster::{secret_of_volume, wrapping_key};
 use keys::names::{ENCRYPTION, KEY_SECRET_ATTRIBUTE, KIND_ATTRIBUTE, SECRET_NAME_ANNOTATION, key_secret_of};
 use kubernetes::helper_pvc;
 use manager::copies::create::{NewVolume, create_in_cluster};
-use manager::in_cluster;
-use model::{DriveClass, View};
+use manager::{in_cluster, reasons};
+use model::{DriveClass, Member, NewMember, View};
+use replication_io::transport::OpenError;
 use view_store::kubernetes::{Attributes, Found, Holder, KeyPlace, Spec, VolumeKind, VolumeName};
 
 /// The volume that a request asks for.
@@ -72,6 +74,7 @@ impl ControllerService {
             self.delete_temporary_snapshot(source)?;
         }
         let size_bytes = made?;
+        self.store_first_record(&wanted, &key)?;
         if wanted.source.is_some() {
             self.fill_if_too_deep(name, key)?;
         }
@@ -112,6 +115,8 @@ impl ControllerService {
         let failure_mode = parameters.redundancy.failure_mode();
         let attributes = attributes(IoLimits::default(), failure_mode, &request.mutable_parameters)?;
         let secrets = self.secrets_for(request, pvc.as_ref())?;
+        let namespace = pvc_name.namespace.parse().unwrap_or_else(|_| self.namespace.clone());
+        let secrets = secret_of_volume::unwrap_fields(secrets, namespace, &self.cluster).map_err(unavailable)?;
         let (key, _) = key(&secrets, "csi.storage.k8s.io/provisioner-secret-name")?;
         let kind = self.choose_kind(&name, &capabilities, source.as_ref(), pvc.as_ref())?;
         let size_bytes = kinds::size_for(kind, size_bytes, range)?;
@@ -205,6 +210,31 @@ impl ControllerService {
         let view = create_in_cluster(&object, &spec, class.clone(), key, origin, self.maker(&configs))
             .map_err(|error| status(&wanted.name, error, true))?;
         Ok(view.size_bytes)
+    }
+
+    /// Gives the copies their recovery record before Kubernetes learns of the volume. One copy is enough, as upkeep sees to the others.
+    fn store_first_record(&self, wanted: &Wanted, key: &XtsKey) -> Result<(), Status> {
+        let name = &wanted.name;
+        let found = in_cluster(name, &self.cluster).find().map_err(of_store)?;
+        let Some(Found { spec, view: Some(view), marks, .. }) = found else {
+            return Err(Status::aborted("the volume was deleted meanwhile"));
+        };
+        let binding = wanted.pvc.as_ref().map(|pvc| Binding {
+            persistent_volume: PersistentVolumeRecord::expected(name.name(), pvc),
+            pvc: Some(PvcRecord::of(pvc)),
+            has_backups: false,
+        });
+        let ring = wrapping_key::load(&self.namespace, &self.cluster).map_err(unavailable)?;
+        let ring = ring.filter(|_| records::may_wrap(&spec, &marks));
+        let description = Description::new(name, &spec, binding);
+        let record = NewRecord::of(view.volume, &description, key, ring.as_ref()).map_err(unavailable)?;
+        let members: Vec<NewMember> = view.present().map(Member::as_new).collect();
+        let failures = records::copies::store(&record, &members, &self.tls.current());
+        let is_due = ring.is_some() && !failures.iter().all(OpenError::is_not_understood);
+        if is_due && failures.len() == members.len() {
+            return Err(unavailable(format!("no copy of volume {name} has its wrapped key: {}", reasons(&failures))));
+        }
+        Ok(())
     }
 
     /// Whether the key is the one that the operator has made for this very PVC. The StorageClass or the PVC may have

@@ -32,7 +32,10 @@ impl ControllerService {
         }
         self.fills.stop(&name)?;
         let Some(found) = in_cluster(&name, &self.cluster).find().map_err(of_store)? else {
-            self.remove_key(&name)?;
+            // A deletion removes the key before the object. So beside a PersistentVolume, this is the key of copies that have lost their object.
+            if persistent_volumes_of(&self.cluster.access, &name)?.is_empty() {
+                self.remove_key(&name)?;
+            }
             return Ok(DeleteVolumeResponse {});
         };
         // The provisioner goes on without the key if its Secret is lost, as after the deletion of a namespace.

@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use uuid::Uuid;
 
-use super::remedies::{ADD_HOSTS, BACK_UP, UNLOCK, WRAP};
+use super::remedies::{ADD_HOSTS, BACK_UP, SAVE_IN_CLUSTER, UNLOCK, WRAP};
 use super::{Bytes, Entry, Finding, Kind, Seconds, kebab_case};
 use crate::proof::Guarantee;
 use host_disks::sockets::MENDING_UNIT;
@@ -475,9 +475,8 @@ problems! {
         "cannot update the status of volumes, so their conditions may be outdated",
         "kubectl -n sealblk-system logs -l app.kubernetes.io/component=csi -c csi    # if its rights are narrowed, apply the manifests again";
     /// A bound PVC of the driver has lost its `Volume`.
-    VolumeGone => NotServed,
-        "its PVC is bound, and its Volume is gone, so no pod can mount it",
-        "sealblk backup restore-pvcs --help    # or apply the Volume again, under the volumeHandle of its PersistentVolume; or delete the PVC, if its data is not needed";
+    VolumeGone => NotServed, "its PVC is bound, and its Volume is gone, so no pod can mount it",
+        "sealblk site recover    # without copies, see `sealblk backup restore-pvcs`; or delete the PVC, if its data is not needed";
     /// The driver of a node that is ready has sent no heartbeat for a minute.
     DriverStopped { node: String } => Service,
         "its driver has stopped sending heartbeats, and without it no disk starts or is repaired there",
@@ -497,9 +496,8 @@ problems! {
         "its PVC has lost its PersistentVolume, so no pod can mount it",
         "kubectl get pvc -A | grep Lost    # restore that PersistentVolume, with the volumeHandle {handle} and the nodeStageSecretRef {own}";
     /// A `Volume` that was in use has lost its status, or its list of copies cannot be read.
-    VolumeViewLost { reason: String, object: String } => Copies,
-        "{reason}",
-        "read -rp 'Id of the volume, and NAME=ADDRESS of a node with a copy: ' id node && sealblk disk recover --view kubernetes:{object} --id $id --member $node    # the id is usually the UID of the Volume; without any copy, restore the PVC";
+    VolumeViewLost { reason: String } => Copies, "{reason}",
+        "sealblk site recover    # without any copy, restore the PVC";
     /// A deleted PVC was applied again, while its volume stayed for snapshots or clones.
     PvcOnDeletedVolume { remedy: String } => NotServed,
         "its PVC is bound to a deleted volume, which stays only for snapshots or clones",
@@ -521,9 +519,7 @@ problems! {
         "the Volumes {one} and {other} both name its copies, so deleting either may delete its data",
         "read -rp 'NAMESPACE and NAME of the Volume that no PersistentVolume has as its volumeHandle: ' namespace name && kubectl -n $namespace patch volumes.sealblk.io $name --subresource=status --type=merge -p '{{\"status\":{{\"view\":null}}}}'    # then remove its finalizers, and delete it";
     /// The Secret with the key of a `Volume` is missing.
-    SecretLost { describe: String } => Certificate,
-        "the Secret with its key is gone, so it cannot start again",
-        "{describe}    # names the Secret: unless sealblk remakes that from the PVC's, restore it, or copy the data out while its pod still runs";
+    SecretLost { remedy: String } => Certificate, "the Secret with its key is gone, so it cannot start again", "{remedy}";
     /// That Secret has another key, or is damaged.
     SecretWrong { describe: String } => Certificate,
         "the key in its Secret is damaged or does not fit, so it cannot start again",
@@ -543,7 +539,7 @@ problems! {
     /// A `Volume` without a bound PVC has no list of copies. It is being made, or was restored without its status.
     NoCopiesYet => Warning,
         "has no list of copies",
-        "wait if it is being made; if it has had copies, see `sealblk disk recover --help`";
+        "wait if it is being made; if it has had copies, run `sealblk site recover`";
     /// A volume has had backups, and the CronJob is gone.
     BackupJobGone => Warning, "has had backups, and no nightly job makes more", "apply deploy/backup";
     /// A retained volume has lost its PVC and its Secrets.
@@ -559,9 +555,40 @@ problems! {
         "waits for its first nightly backup",
         "kubectl -n sealblk-system create job backup-$(date +%s) --from=cronjob/sealblk-backup";
     /// A PVC has had backups, and its namespace lacks the label for them.
-    BackupsEnded { namespace: String } => Warning,
-        "has had backups, and the nightly job leaves its namespace out",
-        "kubectl label --overwrite namespace {namespace} sealblk.io/backup=true    # or label the PVC sealblk.io/backup=false";
+    BackupsEnded { namespace: String } => Backup, "has had backups, and the nightly job leaves its namespace out",
+        "kubectl label --overwrite namespace {namespace} sealblk.io/backup=true    # or =false, if that is meant";
+    /// No file is known to have the cluster's wrapping key, or the cluster has none.
+    ClusterKeyUnsaved => Warning, "is not saved, so the drives alone bring no PVC back after the loss of etcd",
+        "{SAVE_IN_CLUSTER}    # and keep that file elsewhere";
+    /// The Secret `sealblk-wrapping-key` is gone, or has another key than the saved file.
+    ClusterKeyLost { saved: KeyId } => Certificate, "is not the one that was saved, so that file opens no new PVC",
+        "sealblk key load - --replace    # with the file that has the wrapping key {saved}";
+    /// The copies have a wrapped key of which the cluster knows nothing, as after a restore of etcd.
+    OtherWrappingKey { needed: KeyId } => Certificate, "its copies have its key under a wrapping key that the cluster lacks",
+        "sealblk key load -    # with the file that has the wrapping key {needed}; if that is lost, see `sealblk key rotate`";
+    /// Some copies have the wrapped key, and one does not. Upkeep stores it within seconds.
+    KeyNotOnCopy { node: NodeName } => Warning, "its copy on {node} lacks its wrapped key",
+        "if this stays, upgrade that node's replica, or read the log of sealblk-csi";
+    /// A user has brought the key of a PVC, or release 0.3 has made its volume.
+    PvcOwnKey { remedy: String } => Warning, "needs its own Secret after the loss of the cluster", "{remedy}";
+    /// A retained volume has lost its PVC and its Secrets, and drives may still have its wrapped key.
+    KeyOnDrives { nodes: String, object: String } => Warning, "has no Secret, and the saved file may still open it on {nodes}",
+        "kubectl annotate --overwrite {object} sealblk.io/shredded=true    # to shred it; a node that is gone needs `sealblk key rotate`";
+    /// The namespace has another key than the one that was saved, or none.
+    NamespaceKeyChanged => Backup, "the namespace key that was saved does not open its newest backup",
+        "{SAVE_IN_CLUSTER}    # or see the log of the backup job";
+    /// The backups of a PVC are older than the wrapping key, and open with the key of its namespace.
+    PvcBackupKeyMissing => Warning, "the saved wrapping key does not open its backups yet",
+        "kubectl -n sealblk-system create job backup-$(date +%s) --from=cronjob/sealblk-backup";
+    /// The backups of a PVC have its key under an earlier wrapping key, or under a namespace key that was never saved.
+    PvcBackupKeyOutdated => Backup, "the saved wrapping key does not open its backups",
+        "kubectl -n sealblk-system create job backup-$(date +%s) --from=cronjob/sealblk-backup";
+    /// The Secret with the CA of the nodes' certificates is gone.
+    AuthoritySecretLost { secret: String } => Certificate, "its Secret {secret} is gone, so no certificate can be made or renewed",
+        "restore that Secret, or replace the CA as docs/kubernetes/certificates.md says";
+    /// The API server reports that its KMS provider is unhealthy.
+    KmsFails => Certificate, "its KMS provider fails, so no disk can start once the API server has restarted",
+        "kubectl get --raw /healthz/kms-providers    # and check the KMS and its plugin";
 }
 
 impl Problem {

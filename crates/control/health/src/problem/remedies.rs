@@ -1,9 +1,7 @@
 //! The remedies that several problems share, or that depend on this host's place in its site.
 
-use uuid::Uuid;
-
 use host_disks::Root;
-use model::{NewMember, NodeName};
+use model::NodeName;
 use site_setup::record::HostRecord;
 use site_setup::{SiteFiles, SiteNode};
 
@@ -57,15 +55,6 @@ pub fn further_node(is_cluster: bool) -> String {
     }
 }
 
-/// The command that gives the copies of a volume a `Volume` again, beginning with that of `member`.
-pub fn recovery_in_cluster(volume: Uuid, member: &NewMember) -> String {
-    let NewMember { node, address, .. } = member;
-    let command = format!(
-        "sealblk disk recover --view kubernetes:$object --id {volume} --member {node}={address}    # first apply that object again"
-    );
-    asking("NAMESPACE/NAME of its Volume", "object", &command)
-}
-
 /// A remedy that asks for the `variables` of a command, which only a person knows.
 fn asking(question: &str, variables: &str, command: &str) -> String {
     format!("read -rp '{question}: ' {variables} && {command}")
@@ -86,3 +75,5 @@ pub const CHECK_CONFIG: &str = "sealblk check-config";
 pub const WRAP: &str = "sealblk key wrap";
 pub const BACK_UP: &str = "systemctl start sealblk-backup; journalctl -u sealblk-backup";
 pub const ADD_HOSTS: &str = "add hosts with `sealblk site invite`";
+pub const SAVE_IN_CLUSTER: &str =
+    "(umask 077; set -C; kubectl -n sealblk-system exec deploy/sealblk-tools -- sealblk key save - >cluster.key)";

@@ -15,6 +15,7 @@ pub mod secret_of_volume;
 pub(super) mod session;
 pub mod verification;
 mod wiped_thread;
+pub mod wrapping_key;
 
 use super::error::{KeyError, SourceError};
 use super::manifest::Secret;

@@ -15,8 +15,8 @@ use super::{Cluster, wiped_thread};
 use crate::error::KeyError;
 use crate::generate;
 use crate::manifest::Secret;
-use crate::names::{Namespace, ObjectName, VOLUME_FINALIZER};
-use crate::secret;
+use crate::names::{KEY_FIELD, Namespace, ObjectName, VOLUME_FINALIZER, namespace_key_secret};
+use crate::{KeySource, secret};
 use crypto::xts::XtsKey;
 use kubernetes::RequestError;
 use process::alloc::Wiping;
@@ -46,6 +46,21 @@ pub fn fields_of_pvc(
     run(cluster, async move |client| generate::fields_as_text(&client.secret(&namespace, &name).await?))
 }
 
+/// Adds the clear key to fields that have only the wrapped one, with the key of the PVC's `namespace`. Nodes get the volume's Secret
+/// alone. The caller holds a [`Wiping`] guard.
+pub fn unwrap_fields(
+    fields: HashMap<String, String>,
+    namespace: Namespace,
+    cluster: &Cluster<'_>,
+) -> Result<HashMap<String, String>, KeyError> {
+    if fields.contains_key(KEY_FIELD) || !fields.contains_key("vuk") {
+        return Ok(fields);
+    }
+    let source = KeySource::Kubernetes { namespace, name: namespace_key_secret() };
+    let (key, _) = crate::passed(&fields, Some(&source.load_namespace_keys(cluster)?))?;
+    Ok(generate::with_clear_key(fields, &key))
+}
+
 /// Whether this Secret exists and has the key.
 pub fn is_in(
     (namespace, name): (Namespace, ObjectName),
@@ -65,7 +80,7 @@ pub fn remove((namespace, name): (Namespace, ObjectName), cluster: &Cluster<'_>)
     run(cluster, async move |client| client.remove_secret_of_volume(&namespace, &name).await)
 }
 
-fn run<T: Send + 'static>(
+pub(super) fn run<T: Send + 'static>(
     cluster: &Cluster<'_>,
     work: impl AsyncFnOnce(&mut ClusterClient) -> Result<T, KeyError> + Send + 'static,
 ) -> Result<T, KeyError> {

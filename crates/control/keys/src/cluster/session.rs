@@ -93,13 +93,41 @@ impl ClusterClient {
             }
             let answer = answer.map_err(|source| self.action(format!("list {object}"), source))?;
             let page = manifest::parse_page(namespace, &answer)
-                .filter(|page| page.next.chars().all(|c| c.is_ascii_alphanumeric() || "-_.=".contains(c)))
+                .filter(|page| is_token(&page.next))
                 .ok_or_else(|| ClusterError::NotTheObject { server: self.server.clone(), object: object.clone() })?;
             secrets.extend(page.secrets.into_iter().filter(|(name, secret)| secret::is_of_volume(name, secret)));
             if page.next.is_empty() {
                 return Ok(secrets);
             }
             next = format!("&continue={}", page.next);
+        }
+    }
+
+    /// The PVCs of a namespace that have a volume, each with the Secret that it names in this namespace.
+    pub async fn secrets_of_pvcs(&mut self, namespace: &Namespace) -> Result<Vec<(PvcName, ObjectName)>, ClusterError> {
+        let object = format!("the PVCs of namespace {namespace}");
+        let mut named = Vec::new();
+        let mut next = String::new();
+        loop {
+            self.renew_patience();
+            let path = format!("/api/v1/namespaces/{namespace}/{PVCS}?limit={PVC_PAGE_LENGTH}&continue={next}");
+            let answer = self.retries.get(&self.client, &path, &object).await;
+            let answer = answer.map_err(|source| self.action(format!("list {object}"), source))?;
+            let page: Value = serde_json::from_slice(&answer).unwrap_or_default();
+            for item in page["items"].as_array().into_iter().flatten() {
+                let Some(Ok(name)) = item["metadata"]["name"].as_str().map(str::parse) else { continue };
+                let pvc = PvcName { namespace: namespace.clone(), name };
+                let annotations = serde_json::from_value(item["metadata"]["annotations"].clone()).unwrap_or_default();
+                if item["spec"]["volumeName"].is_string()
+                    && let Ok(secret) = annotated_secret(pvc.clone(), &annotations)
+                {
+                    named.push((pvc, secret));
+                }
+            }
+            match page["metadata"]["continue"].as_str() {
+                Some(token) if !token.is_empty() && is_token(token) => token.clone_into(&mut next),
+                _ => return Ok(named),
+            }
         }
     }
 
@@ -171,7 +199,7 @@ impl ClusterClient {
         Ok(copy)
     }
 
-    /// Stores the text copy of a Secret if the copy has other values, or if there is no copy and one is `wanted`.
+    /// Stores the text copy of a Secret if the copy has other values or has lost its owner, or if there is no copy and one is `wanted`.
     ///
     /// An existing copy stays as it is if `secret` is outdated, as after a rotation that has overtaken the caller.
     pub async fn refresh_text(
@@ -197,7 +225,8 @@ impl ClusterClient {
             };
             // The Secret is read after its copy, and only that version of the copy is replaced. So old values never
             // replace newer ones.
-            if secret::is_text_of(&stored, secret)? || !self.is_current(namespace, name, secret).await? {
+            let is_right = secret::is_text_of(&stored, secret)? && stored.is_owned_by(secret);
+            if is_right || !self.is_current(namespace, name, secret).await? {
                 return Ok(());
             }
             let object = generate::text_copy(&copy, &as_owner(name, secret), secret, stored.resource_version())?;
@@ -215,6 +244,9 @@ impl ClusterClient {
             Err(KeyError::Cluster(ClusterError::NoSecret { .. })) => return Ok(false),
             now => now?,
         };
+        if now.uid() != read.uid() {
+            return Ok(false);
+        }
         for field in secret::FIELDS {
             if now.field(field)? != read.field(field)? {
                 return Ok(false);
@@ -261,6 +293,11 @@ impl ClusterClient {
     }
 }
 
+/// Whether the token that continues a list needs no escaping in a path.
+fn is_token(text: &str) -> bool {
+    text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.=".contains(c))
+}
+
 /// The reference by which a text copy goes with its Secret.
 fn as_owner(name: &ObjectName, secret: &Secret) -> Value {
     json!({"apiVersion": "v1", "kind": "Secret", "name": name.as_str(), "uid": secret.uid()})
@@ -304,6 +341,8 @@ const SECRETS: &str = "secrets";
 /// Secrets in one answer. 500 of the size of a volume key's take half a megabyte.
 const PAGE_LENGTH: usize = 256;
 
+/// An answer may have 4 MiB, and the annotations of each PVC 256 KiB.
+const PVC_PAGE_LENGTH: usize = 10;
 /// Timeout of a request that changes an object.
 const CHANGE_TIME_MAX: Duration = Duration::from_secs(10);
 /// How often a text copy is read again because another process has just changed it.

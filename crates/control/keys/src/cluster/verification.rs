@@ -25,7 +25,7 @@ pub struct KeyReport {
 pub struct KeyFinding {
     pub secret: String,
     /// [`KEY_FORM_CLEAR`] if the Secret has the key in the clear and wrapped, [`KEY_FORM_WRAPPED`] if it has only the
-    /// wrapped form.
+    /// wrapped form. `missing` for a Secret that a PVC names in vain.
     pub form: &'static str,
     /// Why it does not open; none when it does.
     pub problem: Option<String>,
@@ -70,6 +70,7 @@ pub fn verify(namespace: &Namespace, cluster: &Cluster<'_>) -> Result<KeyReport,
                 problem: opened.err().map(|error| error.to_string()),
             });
         }
+        volume_keys.extend(find_missing(&mut session, &namespace, &volume_keys).await?);
         Ok(KeyReport {
             namespace: namespace.to_string(),
             rotation_unfinished: keys.next.is_some(),
@@ -77,4 +78,34 @@ pub fn verify(namespace: &Namespace, cluster: &Cluster<'_>) -> Result<KeyReport,
             volume_keys,
         })
     })
+}
+
+/// Finds the PVCs whose Secrets are not among those that were `listed`.
+async fn find_missing(
+    session: &mut ClusterClient,
+    namespace: &Namespace,
+    listed: &[KeyFinding],
+) -> Result<Vec<KeyFinding>, KeyError> {
+    let named = match session.secrets_of_pvcs(namespace).await {
+        Err(error) if error.is_forbidden() => {
+            log::warn!("a PVC that has lost its Secret goes unseen: {error}");
+            return Ok(Vec::new());
+        }
+        named => named?,
+    };
+    let mut missing = Vec::new();
+    for (pvc, name) in named {
+        if listed.iter().any(|finding| finding.secret == name.as_str()) {
+            continue;
+        }
+        // The PVC and its Secret may be newer than the list.
+        match session.secret(namespace, &name).await {
+            Ok(found) if secret::is_of_volume(&name, &found) => continue,
+            Err(KeyError::Cluster(error)) if !error.is_no_secret() => return Err(error.into()),
+            Ok(_) | Err(_) => {}
+        }
+        let problem = format!("PVC {pvc} names this Secret, which does not exist or has no key");
+        missing.push(KeyFinding { secret: name.to_string(), form: "missing", problem: Some(problem) });
+    }
+    Ok(missing)
 }

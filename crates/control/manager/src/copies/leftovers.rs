@@ -11,7 +11,7 @@ use crate::catalog::ViewCatalog;
 use crate::holds::is_garbage;
 use crate::site::{Answer, Site};
 use disk_format::node_root;
-use disk_format::{LockMode, Store};
+use disk_format::{LockMode, RecoveryRecord, Store};
 use model::{Checkpoint, CopyState, DiskName, FormerCopy, NodeName, Parent, View, ViewNumber};
 use replication::message::Examination;
 use replication_io::replica::leftover::records_of;
@@ -78,8 +78,12 @@ impl<'a> Judge<'a> {
             None => node_root::copy_dir(self.root, volume),
         };
         let on_drive = node_root::on_drive(&dir);
-        let copy =
-            LocalCopy { former, records: records_of(&dir, volume), store: Store::open(&dir, LockMode::Inspect).ok() };
+        let copy = LocalCopy {
+            former,
+            has_recovery_record: RecoveryRecord::file(&dir).exists(),
+            records: records_of(&dir, volume),
+            store: Store::open(&dir, LockMode::Inspect).ok(),
+        };
         let verdict = match views(volume)().read() {
             Ok(_) if on_drive.is_err() => Verdict::Unknown("its drive is not mounted, or hangs".to_owned()),
             // The volume's last clone has not got to destroy it.
@@ -177,6 +181,7 @@ impl<'a> Judge<'a> {
 /// What can be read of a copy on this node.
 struct LocalCopy {
     former: Option<FormerCopy>,
+    has_recovery_record: bool,
     records: Option<Examination>,
     store: Option<Store>,
 }
@@ -188,7 +193,7 @@ impl LocalCopy {
     }
 
     fn judge_without_view(&self, views: impl Fn(Uuid) -> Views) -> Verdict {
-        if !self.is_empty() {
+        if !self.is_empty() || self.has_recovery_record {
             return Verdict::Unknown("its list of copies is not there, so this may be the last copy".to_owned());
         }
         if let Some(parent) = self.view().and_then(View::parent)

@@ -43,7 +43,7 @@ impl Handle {
             // The object may have been restored without its status, which has the volume's id.
             Err(ManagerError::NotMade { volume }) => {
                 return Err(ManagerError::Usage(format!(
-                    "volume {volume} has no list of copies: give --view kubernetes:{volume}, and the name of its copies' \
+                    "volume {volume} has no list of copies: run `sealblk site recover`. Or give --view kubernetes:{volume}, and the name of its copies' \
                      directories as --id"
                 )));
             }

@@ -237,6 +237,12 @@ impl Description {
                 object.name, source.snapshot
             )));
         }
+        if let Some(holder) = &spec.pvc {
+            return Err(ManagerError::Usage(format!(
+                "volume {} is that of the PVC {}/{}, which would get an empty disk: run `sealblk site recover`",
+                object.name, holder.namespace, holder.name
+            )));
+        }
         let key = options.key_of_spec(&object.name, &spec, None)?;
         Ok(Description { spec, key })
     }

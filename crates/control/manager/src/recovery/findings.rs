@@ -241,4 +241,4 @@ fn fault_of(site: &Site, node: &NodeName, volume: Uuid) -> Option<String> {
 
 const DAMAGED: &str = "the copy is damaged, and does not open";
 /// How long a node may take to answer.
-const ANSWER_TIME: Duration = Duration::from_secs(5);
+pub(super) const ANSWER_TIME: Duration = Duration::from_secs(5);

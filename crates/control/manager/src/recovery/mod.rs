@@ -22,5 +22,6 @@ pub use findings::{CopyRecords, Findings, FoundCopy, FoundFormer, Scope, Unusabl
 pub use origin::lost_origin_of_folder;
 pub use plan::{Action, CopyFate, Plan, PlannedCopy};
 pub use stored::{
-    ParentState, give_name_up, has_given_name_up, lost_name, orphans, parent_state, rejoin_parent, view_to_recover,
+    ParentState, check_key_of_object, give_name_up, has_given_name_up, lost_name, orphans, parent_state, rejoin_parent,
+    view_to_recover,
 };

@@ -129,6 +129,23 @@ impl Plan {
         Ok(Plan::new(rebuilt.salvaged.map_or(Action::RestoreView, Action::Salvage), findings, rebuilt.view))
     }
 
+    /// Changes a plan that only restores the view, so that a writer that is at work in the newest view does not notice.
+    ///
+    /// A higher number would end that writer's claim, and fail the files that are open on its disk. So the store gets the newest view
+    /// under its own number, as from a backup that was made just now. Only what the copies do not record is assumed.
+    pub fn keeping_writer(mut self, findings: &Findings) -> Plan {
+        let newest = &self.before;
+        let have_all_answered = newest.present().all(|member| findings.copy_on(&member.node).is_some());
+        let is_later = self.stored.as_ref().is_none_or(|stored| stored.number < newest.number);
+        let is_served = newest.writer.is_some() && self.next.writer == newest.writer && findings.site.is_in_use(newest);
+        if self.action == Action::RestoreView && have_all_answered && is_later && is_served {
+            let mut next = View { snapshots: self.next.snapshots, ..newest.clone() };
+            next.history.evidence = self.next.history.evidence;
+            self.next = next;
+        }
+        self
+    }
+
     /// The copies that have this fate.
     pub fn copies_with(&self, fate: CopyFate) -> impl Iterator<Item = &FoundCopy> {
         self.copies.iter().filter(move |copy| copy.fate == fate).map(|copy| &copy.found)

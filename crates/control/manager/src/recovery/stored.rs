@@ -1,11 +1,18 @@
 //! Reads and stores the view of a volume that is being recovered, and keeps the volume's parent and clones in step.
 
+use std::time::Instant;
+
+use super::findings::{ANSWER_TIME, Findings};
 use crate::catalog::{Catalog, Need, ViewCatalog};
 use crate::copies::origin::views_of;
 use crate::holds::{is_garbage, status_of};
-use crate::{ManagerError, Views};
+use crate::{ManagerError, Replicated, Views};
+use crypto::derive::key_check;
+use disk_format::Superblock;
 use disk_format::holds::Hold;
 use model::{DiskName, Parent, View};
+use replication_io::transport;
+use tls::Configs;
 use view_store::{Swap, ViewStoreError};
 use volume::snapshot::unfilled;
 
@@ -48,6 +55,25 @@ pub(super) fn store(views: &Views, stored: Option<&View>, next: &View) -> Result
         Swap::Stored => Ok(()),
         Swap::Conflict(view) => Err(ManagerError::ViewReplaced { volume: next.volume, number: view.number }),
     }
+}
+
+/// Fails if a `Volume` is to get the view of copies that its key does not open. A key that cannot be loaded proves nothing.
+pub fn check_key_of_object(volume: &Replicated, findings: &Findings, configs: &Configs) -> Result<(), ManagerError> {
+    let Some(object) = volume.object() else { return Ok(()) };
+    let Some(found) = object.find()? else { return Ok(()) };
+    let Ok(Some(key)) = volume.options().key_of_spec(&object.name, &found.spec, None) else { return Ok(()) };
+    for answer in findings.answers.iter().filter(|answer| answer.result.is_ok()) {
+        let Some(node) = findings.site.nodes.get(&answer.node) else { continue };
+        let described =
+            transport::describe(&node.address, &answer.node, configs, volume.id, Instant::now() + ANSWER_TIME);
+        let Some(superblock) = described.ok().and_then(|content| Superblock::parse(&content).ok()) else { continue };
+        if superblock.key_check != Some(key_check(&key, volume.id)) {
+            let what =
+                format!("its key does not open volume {}. `sealblk site recover` pairs them by their keys", volume.id);
+            return Err(ManagerError::Spec { volume: object.name, what });
+        }
+    }
+    Ok(())
 }
 
 /// Makes a recovered clone known to its parent again. The clone's hold may have been lost with the views.

@@ -270,14 +270,16 @@ impl Site {
         nodes
     }
 
-    /// The volumes that have no view although a writer has used their copies, each with the nodes of these copies.
+    /// The volumes that have no view although their creation has ended, each with the nodes of these copies.
     pub fn without_view(&self) -> BTreeMap<Uuid, Vec<&NodeName>> {
         let known: HashSet<Uuid> = self.volumes.iter().map(|volume| volume.view.volume).collect();
         let mut unknown: BTreeMap<Uuid, Vec<&NodeName>> = BTreeMap::new();
         for (name, node) in &self.nodes {
             for copy in node.inventory().iter().flat_map(|inventory| inventory.copies.values()) {
                 let was_used = copy.position.is_some_and(|position| position.shown.accepted > ViewNumber(1));
-                if was_used && !known.contains(&copy.volume) {
+                // The views were read before the nodes were asked, so a volume may be newer than those.
+                let was_made = copy.record.is_some() && copy.made_s + CREATION_S < admin::snapshots::now_s();
+                if (was_used || was_made) && !known.contains(&copy.volume) {
                     unknown.entry(copy.volume).or_default().push(name);
                 }
             }
@@ -400,3 +402,5 @@ pub(crate) fn is_short_of_room(free_bytes: u64, total_bytes: u64) -> bool {
 
 /// A new copy takes almost no space. But a node with less than this would stop the guest's first writes.
 const NEW_VOLUME_BYTES_MIN: u64 = 256 << 20;
+/// The longest time between reading the views and asking the nodes, in seconds.
+const CREATION_S: u64 = 10;

@@ -23,7 +23,7 @@ use model::{ClaimKind, Since, View, WriterId};
 use process::backoff::Backoff;
 use process::locks::lock;
 use replication::writer::StopReason;
-use replication_io::presence;
+use replication_io::presence::{self, Heard};
 use replication_io::writer::{AttachError, Setup};
 use view_store::{Swap, ViewStore, ViewStoreError};
 use volume::attachment::Attachment;
@@ -150,6 +150,7 @@ impl Inner {
             self.check_fence(&view).map_err(failed)?;
             check_not_diverged(&view)?;
             let heard = presence::hear_all(&view, node, self.plan.copy.dir(), &tls.current(), ANSWER_TIME);
+            check_not_outdated(&mut *views, &view, &heard)?;
             let mut lender = Lender::judge(&view, &heard);
             if matches!(lender, Lender::Silent | Lender::Unsettled)
                 && view.writer.as_ref().is_some_and(|writer| views.is_gone(&writer.node))
@@ -311,6 +312,20 @@ pub(super) fn check_not_diverged(view: &View) -> Result<(), ClaimError> {
         Some(node) => Err(failed(AttachError::Stopped(StopReason::Diverged { node }))),
         None => Ok(()),
     }
+}
+
+/// Fails if a copy knows a later view than the stored one, as after a restore of the store. Each reservation would raise the number
+/// of the outdated view, until the copies seemed to have diverged.
+fn check_not_outdated(views: &mut dyn ViewStore, view: &View, heard: &[Heard]) -> Result<(), ClaimError> {
+    let newest = presence::shown(heard).into_iter().max_by_key(|(_, shown)| shown.accepted);
+    let Some((member, shown)) = newest.filter(|(_, shown)| shown.accepted > view.number) else { return Ok(()) };
+    // A writer may have stored that view while the copies were asked.
+    let stored = views.read().map_err(|error| failed(error.into()))?.number;
+    if stored >= shown.accepted {
+        return Ok(());
+    }
+    let node = view.members[usize::from(member.0)].node.clone();
+    Err(failed(AttachError::Stopped(StopReason::WentBack { node, accepted: shown.accepted, stored })))
 }
 
 /// Whether the view's writer has only borrowed the volume.

@@ -17,7 +17,7 @@ use crate::measure;
 use crate::wire::{FreeSpace, InventoryPage, ListedCopy, PAGE_COPIES_MAX, RefusalCode, Report};
 use disk_format::layers::may_be_loss;
 use disk_format::node_root::{former_copies_in, former_name};
-use disk_format::{Cipher, DamageNotes, LockMode, Store, StoreError, restore_records};
+use disk_format::{Cipher, DamageNotes, LockMode, RecoveryRecord, Store, StoreError, restore_records};
 use model::{Checkpoint, DriveId, Member, MemberState};
 use tls::PeerNames;
 
@@ -108,6 +108,7 @@ impl Listing {
             if copy.former.is_none() {
                 restore_records(&dir);
             }
+            copy.record = RecoveryRecord::file(&dir).read().map(|record| record.tag());
             // The holder of a copy may have been in the middle of a change.
             let mut inspect = || inspect(&dir, &self.names, &drive.rot, copy);
             if let Err(denied) = inspect().or_else(|_| inspect()) {

@@ -21,6 +21,7 @@
 //! | `orders` | checks who gives an order, and carries it out |
 //! | `examine` | reads the records of a copy without opening it |
 //! | `inventory` | lists the copies, for upkeep |
+//! | `recovery_records` | keeps the record from which a cluster makes a volume's objects again |
 //! | `readers` | serves snapshots, without opening the copy either |
 //! | `room` | how much room there is for copies |
 //! | `open_copies` | opens copies, counts their connections, and closes copies that are idle |
@@ -62,6 +63,7 @@ mod mounts;
 mod open_copies;
 mod orders;
 mod readers;
+mod recovery_records;
 mod refusal_log;
 mod renew;
 mod resync_turns;

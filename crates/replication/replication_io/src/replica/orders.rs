@@ -21,7 +21,7 @@ use super::refusal_log::Denied;
 use super::renew::{make_former, renew};
 use super::room::measure;
 use super::takeover::peek_accepted;
-use super::{ServerState, mirrors};
+use super::{ServerState, mirrors, recovery_records};
 use crate::copy::recorded_view;
 use crate::permit::Permit;
 use crate::transport::Connection;
@@ -62,8 +62,8 @@ pub fn obey<'a>(
     };
     let Visit(drive) = &drive.visit(&mut slot)?;
     match permit {
-        // The sender is checked against the copy that it reads.
-        _ if matches!(frame.order, Order::ReadRemains(_)) => {}
+        // The sender is checked against the copy that it reads or changes.
+        _ if matches!(frame.order, Order::ReadRemains(_) | Order::KeepRecord(_)) => {}
         Some(permit) => authenticate_repair(drive, connection, frame, permit)?,
         None => authenticate(drive, connection, frame)?,
     }
@@ -82,6 +82,8 @@ pub fn obey<'a>(
         Order::SetAside => make_former(&state.drives, volume, frame.view).map(|()| Report::Done),
         Order::ReadRemains(request) => remains(drive, connection, frame, permit, request),
         Order::Verify { offset } => verify(drive, volume, *offset),
+        Order::KeepRecord(record) => recovery_records::keep(state, connection, frame, record),
+        Order::ReadRecord => recovery_records::read(drive, volume),
         Order::Describe => describe(drive, volume),
         Order::Examine => examine(state, drive, volume),
         Order::Delete => delete(state, drive, volume, frame.view, address),
@@ -115,7 +117,7 @@ pub fn obey<'a>(
 /// Fails unless the sender may give the order.
 fn authenticate(drive: &Drive, connection: &Connection, frame: &OrderFrame) -> Result<(), Denied> {
     match &frame.order {
-        Order::Describe | Order::Examine | Order::Measure | Order::Inventory { .. } => Ok(()),
+        Order::Describe | Order::Examine | Order::ReadRecord | Order::Measure | Order::Inventory { .. } => Ok(()),
         Order::Verify { .. } | Order::FormerCopies { .. } | Order::Permit { .. } | Order::Unknown => Ok(()),
         // There is no copy yet, so the sender is checked against the superblock and the view that it brings.
         Order::Create { superblock, view } | Order::Renew { superblock, view, .. } => {
@@ -171,7 +173,7 @@ fn authenticate_repair(
 }
 
 /// Fails unless the sender may write a volume with this superblock. `view` is the last one that the copy has accepted.
-fn check_writer(
+pub(super) fn check_writer(
     connection: &Connection,
     frame: &OrderFrame,
     superblock: &Superblock,

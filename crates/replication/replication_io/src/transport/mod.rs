@@ -28,7 +28,8 @@ pub use error::TransportError;
 pub use moves::{Moves, follow_moves};
 pub(crate) use orders::order_and_stay;
 pub use orders::{
-    OrderScope, create, delete, describe, examine, inventory, lengthen, measure, newest_version, order, verify,
+    OrderScope, create, delete, describe, examine, inventory, keep_record, lengthen, measure, newest_version, order,
+    read_record, verify,
 };
 pub use session::{OpenError, open};
 

@@ -11,6 +11,7 @@ use super::{Connection, OpenError};
 use crate::permit::Authority;
 use crate::proof;
 use crate::wire::{FreeSpace, InventoryPage, Opening, Order, OrderFrame, ProtocolVersion, Report, WireError};
+use disk_format::RecoveryRecord;
 use disk_format::layers::Verified;
 use model::{NodeName, View, ViewNumber};
 use replication::message::{Examination, Welcome};
@@ -136,6 +137,39 @@ pub fn describe(
 ) -> Result<Vec<u8>, OpenError> {
     match order(address, node, configs, OrderScope::without_view(volume), Order::Describe, None, deadline)? {
         Report::Described { superblock } => Ok(superblock),
+        _ => Err(wrong_answer(node)),
+    }
+}
+
+/// Orders the replica on `node` to store the recovery record of a volume.
+///
+/// If the replica is of 0.9.0 or older, the error [`is_not_understood`](OpenError::is_not_understood).
+pub fn keep_record(
+    address: &str,
+    node: &NodeName,
+    configs: &Configs,
+    volume: Uuid,
+    record: RecoveryRecord,
+    authority: impl Authority,
+    deadline: Instant,
+) -> Result<(), OpenError> {
+    let scope = OrderScope::without_view(volume);
+    match order(address, node, configs, scope, Order::KeepRecord(record), authority, deadline)? {
+        Report::Done => Ok(()),
+        _ => Err(wrong_answer(node)),
+    }
+}
+
+/// Asks the replica on `node` for the recovery record of its copy of a volume.
+pub fn read_record(
+    address: &str,
+    node: &NodeName,
+    configs: &Configs,
+    volume: Uuid,
+    deadline: Instant,
+) -> Result<Option<RecoveryRecord>, OpenError> {
+    match order(address, node, configs, OrderScope::without_view(volume), Order::ReadRecord, None, deadline)? {
+        Report::Record { record } => Ok(record),
         _ => Err(wrong_answer(node)),
     }
 }

@@ -1,5 +1,6 @@
 //! The list of a node's copies, as its replica reports it.
 
+use disk_format::RecordTag;
 use model::{DriveId, DriveReport, FormerCopy, Position};
 use std::num::NonZeroU32;
 
@@ -88,6 +89,9 @@ pub struct ListedCopy {
     /// True if such a volume names this node as a writer, which needs no copy.
     #[serde(rename = "named_writer", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_named_writer: bool,
+    /// The copy's recovery record, if it has a whole one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub record: Option<RecordTag>,
 }
 
 /// How far the mirror of a copy has come.
@@ -114,5 +118,5 @@ fn is_zero(count: &u64) -> bool {
     *count == 0
 }
 
-/// The most copies in a page. An entry has at most 530 bytes, and the drives need room, too.
-pub const PAGE_COPIES_MAX: usize = 315;
+/// The most copies in a page. An entry has at most 600 bytes, and the drives need room, too.
+pub const PAGE_COPIES_MAX: usize = 278;

@@ -13,8 +13,8 @@ use super::header::{FrameHeader, FrameKind};
 use super::opening::{append_proof, decode_has_proof};
 use super::{InventoryPage, ProtocolVersion, WireError, Withheld};
 use admin::snapshots::SnapshotFailure;
-use disk_format::DamageNotes;
 use disk_format::layers::Verified;
+use disk_format::{DamageNotes, RecoveryRecord};
 use model::{DriveId, DriveReport, FormerCopy, Layer, NodeName, Snapshot, View, ViewNumber};
 use replication::message::{Examination, Welcome};
 use replication::presence::Presence;
@@ -101,6 +101,10 @@ pub enum Order {
     },
     /// List the node's former copies, as [`Order::Inventory`] lists the present ones.
     FormerCopies { after: Option<Uuid> },
+    /// Store a record with the copy, and with all former copies of the volume. Answered by [`Report::Done`].
+    KeepRecord(RecoveryRecord),
+    /// Read that record. There is no proof, as the record is how a recovery gets the key. Answered by [`Report::Record`].
+    ReadRecord,
     /// Take a [permit](crate::permit) in place of the proof of the next opening on this connection. The frame's proof
     /// is the permit's signature. Answered by [`Report::Done`].
     Permit { node: NodeName, expires_s: u64 },
@@ -185,6 +189,8 @@ pub enum Report {
     },
     /// How far the blocks of the copy are good.
     Verified(Verified),
+    /// The recovery record of the copy. `None` if it is missing or damaged.
+    Record { record: Option<RecoveryRecord> },
     /// Why the copy does not serve a snapshot.
     Withheld(Withheld),
 }

@@ -11,6 +11,7 @@
 //! | `status`, `origin` | the object's status: the view with a clone's origin, and a summary for people |
 //! | `observed` | what the nodes have answered, for that summary |
 //! | `verdict`, `backup_note` | the conditions that say what is proven of the volume, and its last backup |
+//! | `marks` | the annotations that say what is to become of the volume's key |
 //! | `name` | the name of a `Volume` |
 //!
 //! Nodes may change the status, and so the view, but not the spec. A member can read and write all of an unencrypted
@@ -22,6 +23,7 @@ mod events;
 #[path = "../../../../../fuzz/harness/volume_object.rs"]
 pub mod fuzz;
 mod holds;
+mod marks;
 mod name;
 mod object;
 mod observed;
@@ -39,6 +41,7 @@ use uuid::Uuid;
 
 pub use crate::spec::{BelowMinimum, Holder, KeyPlace, Limits, ReplicasLabel, Size, Source, Spec, VolumeKind};
 pub use backup_note::BackupNote;
+pub use marks::{Mark, Marks};
 pub use name::{VolumeName, VolumeNameError};
 pub use object::{AccessError, list, list_parents};
 use object::{Conversation, FINALIZER, VolumeObject};
@@ -72,6 +75,7 @@ pub struct Found {
     /// `None` until the copies are made.
     pub view: Option<View>,
     pub snapshot_refusal: Option<SnapshotRefusal>,
+    pub marks: Marks,
 }
 
 /// The fields of a spec that a VolumeAttributesClass sets. Those that are `None` stay as they are.
@@ -103,7 +107,7 @@ impl ClusterVolume {
         };
         let (spec, view) = self.parts(&object)?;
         let snapshot_refusal = object.status().ok().and_then(|status| status.snapshot_refusal);
-        Ok(Some(Found { uid, spec, view, snapshot_refusal }))
+        Ok(Some(Found { uid, spec, view, snapshot_refusal, marks: Marks::among(&object.annotations) }))
     }
 
     /// Takes this name for the name of a PVC, and finds the driver's volume to which that PVC is bound.

@@ -12,7 +12,7 @@ use serde_json::Value;
 use uuid::Uuid;
 
 use super::status::Status;
-use super::{BackupNote, ClusterVolume, Spec, Verdict, VolumeName};
+use super::{BackupNote, ClusterVolume, Marks, Spec, Verdict, VolumeName};
 use crate::{RecordDamage, ViewStoreError};
 use kubernetes::RequestError;
 use model::{NodeName, View, ViewNumber};
@@ -66,6 +66,7 @@ pub struct WatchedVolume {
     /// True if the spec has changed since the conditions were written, so that `kubectl wait` does not believe them.
     pub has_old_conditions: bool,
     pub backup: Option<BackupNote>,
+    pub marks: Marks,
     /// See [`VolumeName::is_of_driver`].
     pub is_of_driver: bool,
 }
@@ -111,6 +112,7 @@ impl WatchedVolume {
             observed: status.observed,
             verdicts,
             backup,
+            marks: Marks::among(annotations),
             is_of_driver,
         })
     }

@@ -128,8 +128,10 @@ impl KubernetesViews {
     fn examine(&mut self, object: &VolumeObject) -> Result<(Status, Option<View>), ViewStoreError> {
         let status = object.status().map_err(|what| self.at.damaged(RecordDamage::Field { what }))?;
         let view = self.at.view_of(&status)?;
+        // A recovery gives a new object the newest view that the copies know, or a later one.
         if let Some(seen) = &self.seen
             && seen.uid != object.uid
+            && view.as_ref().is_none_or(|view| view.number < seen.number)
         {
             return Err(self.at.damaged(RecordDamage::OtherObject));
         }

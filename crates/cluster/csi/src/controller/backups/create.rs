@@ -1,20 +1,27 @@
 //! Chooses the PVCs that get backups, and backs one up.
 
+use std::collections::HashSet;
+
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 use uuid::Uuid;
 
+use super::archives::{note_backup_key, note_target};
 use super::objects::phase;
 use super::{BoundVolume, PvcBackupError, PvcBackups, PvcName};
 use crate::controller::in_cluster;
 use crate::controller::orders::ByNotices;
+use crate::controller::records::may_wrap;
+use crate::controller::requests::request;
+use crate::controller::upkeep::destroyed;
 use admin::snapshots::now_s;
 use backup::create::Created;
-use backup::{Manifest, Pvc, Target};
+use backup::{Archive, Manifest, Pvc, Target};
+use health::status::site::cluster::BackupKey;
 use keys::Namespace;
 use manager::operations::Watcher;
-use manager::operations::backup::{BackupJob, BackupRequest, PvcOfVolume, Right};
-use manager::{ManagerError, ViewPlace};
+use manager::operations::backup::{BackupJob, BackupRequest, PvcOfVolume, Right, issue_permit};
+use manager::{ManagerError, ViewPlace, wrapped_keys};
 use view_store::kubernetes::{BackupNote, Found, VolumeName};
 
 /// The label that turns backups on for a namespace with `true`, and off for one PVC with `false`.
@@ -33,13 +40,28 @@ pub struct PvcBackupRequest<'a> {
 
 /// What has become of one PVC.
 pub enum Outcome {
-    BackedUp(Box<Created>),
+    BackedUp {
+        created: Box<Created>,
+        opened_by: BackupKey,
+    },
     Skipped(Skipped),
     /// The backup of the volume with this id has failed.
     Failed {
         volume: Uuid,
         error: PvcBackupError,
     },
+}
+
+/// The volumes that the driver has destroyed last.
+pub struct Deletions(HashSet<Uuid>);
+
+/// What has become of the volume of a backup.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum VolumeFate {
+    Exists,
+    Deleted,
+    /// The `Volume` is missing, and nobody is known to have deleted it.
+    Unknown,
 }
 
 /// Why a PVC needs no backup.
@@ -67,25 +89,41 @@ impl PvcBackups {
         self.objects.uid_of(namespace)?.ok_or_else(|| PvcBackupError::NoNamespace(namespace.to_string()))
     }
 
-    /// Whether the volume of a backup that this cluster has made is deleted.
-    pub fn is_deleted(&self, manifest: &Manifest) -> Result<bool, PvcBackupError> {
-        let _runtime = self.runtime.enter();
-        let Some(name) = object_of(manifest) else { return Ok(false) };
-        match in_cluster(&name, &self.service.cluster).find().map_err(ManagerError::from)? {
-            None => Ok(true),
-            Some(Found { view: Some(view), .. }) => Ok(view.is_deleted() || view.volume != manifest.disk.volume),
-            // The object has lost its view, and the backups may be all that is left.
-            Some(Found { view: None, .. }) => Ok(false),
+    /// Reads which volumes are known to be deleted.
+    pub fn deletions(&self) -> Result<Deletions, PvcBackupError> {
+        let action = format!("read the ConfigMap {}", destroyed::NAME);
+        let read = async |client| destroyed::read(client, &self.service.namespace).await;
+        match request(&self.service.cluster, &action, read) {
+            Err(error) if error.has_code(403) => {
+                log::warn!("no further backups begin to expire: {error}. Apply deploy/backup of this release");
+                Ok(Deletions(HashSet::new()))
+            }
+            read => Ok(Deletions(read?)),
         }
     }
 
+    /// Finds out what has become of the volume of a backup that this cluster has made.
+    pub fn fate_of(&self, manifest: &Manifest, deletions: &Deletions) -> Result<VolumeFate, PvcBackupError> {
+        let _runtime = self.runtime.enter();
+        let Some(name) = object_of(manifest) else { return Ok(VolumeFate::Exists) };
+        let volume = manifest.disk.volume;
+        Ok(match in_cluster(&name, &self.service.cluster).find().map_err(ManagerError::from)? {
+            Some(Found { view: Some(view), .. }) if view.volume == volume && view.is_deleted() => VolumeFate::Deleted,
+            Some(Found { view: Some(view), .. }) if view.volume == volume => VolumeFate::Exists,
+            // The object has lost its view, and the backups may be all that is left.
+            Some(Found { view: None, .. }) => VolumeFate::Exists,
+            _ if deletions.0.contains(&volume) => VolumeFate::Deleted,
+            _ => VolumeFate::Unknown,
+        })
+    }
+
     /// Tells the status of a backup by the nightly job, and whether damage was found beside it.
-    pub fn note_backup(&self, manifest: &Manifest, has_damage: bool) {
+    pub fn note_backup(&self, manifest: &Manifest, opened_by: BackupKey, has_damage: bool) {
         let note = BackupNote { seen_s: now_s(), newest_s: Some(manifest.id.begun_s()), has_damage };
         let _runtime = self.runtime.enter();
-        if let Some(name) = object_of(manifest)
-            && let Err(error) = in_cluster(&name, &self.service.cluster).note_backup(&note)
-        {
+        let Some(name) = object_of(manifest) else { return };
+        note_backup_key(&name, opened_by, &self.service.cluster);
+        if let Err(error) = in_cluster(&name, &self.service.cluster).note_backup(&note) {
             log::warn!("`sealblk status` may not learn of the backup of {}: {error}", manifest.disk.name);
         }
     }
@@ -115,7 +153,7 @@ impl PvcBackups {
         }
         let Some(volume) = self.volume_of(&pvc)? else { return Ok(Outcome::Skipped(Skipped::OtherDriver)) };
         match self.back_up_volume(name, &pvc, &volume, request, progress) {
-            Ok(created) => Ok(Outcome::BackedUp(Box::new(created))),
+            Ok(backed_up) => Ok(backed_up),
             Err(_) if matches!(self.objects.pvc(name), Ok(None)) => Ok(Outcome::Skipped(Skipped::Deleted)),
             Err(error) => Ok(Outcome::Failed { volume: volume.handle.id()?, error }),
         }
@@ -128,8 +166,9 @@ impl PvcBackups {
         volume: &BoundVolume,
         request: &PvcBackupRequest<'_>,
         progress: &mut dyn Watcher,
-    ) -> Result<Created, PvcBackupError> {
-        let key = self.describe_key(name, pvc, volume)?;
+    ) -> Result<Outcome, PvcBackupError> {
+        let key = self.describe_key(name, pvc, volume, request)?;
+        let opened_by = self.store_wrapped_key(volume, request.target)?.unwrap_or(key.opened_by);
         let spec = pvc.spec.clone().unwrap_or_default();
         let record = Pvc {
             storage_class: spec.storage_class_name.filter(|class| !class.is_empty()),
@@ -146,13 +185,27 @@ impl PvcBackups {
             snapshot: None,
             right: Right::Key,
             is_full: request.is_full,
-            key_is_saved: request.key_is_saved,
+            key_is_saved: matches!(opened_by, BackupKey::Wrapping(_) | BackupKey::Saved),
             courier: &courier,
             pvc: Some(PvcOfVolume { name: name.to_string(), key_source: key.source, record }),
             schedule: Some(request.schedule),
         })?;
         job.take_snapshot()?;
-        Ok(job.run(progress)?)
+        let created = Box::new(job.run(progress)?);
+        // Meanwhile a prune may have deleted the key of an archive that had no backup, or a rotation may have ended.
+        let opened_by = self.store_wrapped_key(volume, request.target)?.unwrap_or(key.opened_by);
+        Ok(Outcome::BackedUp { created, opened_by })
+    }
+
+    /// Stores a volume's key with its backups, if the cluster has a wrapping key.
+    fn store_wrapped_key(&self, volume: &BoundVolume, target: &Target) -> Result<Option<BackupKey>, PvcBackupError> {
+        let (true, Some(key)) = (may_wrap(&volume.spec, &volume.marks), volume.handle.key()?) else { return Ok(None) };
+        let Some(ring) = self.ring()? else { return Ok(None) };
+        // This checks the key.
+        issue_permit(&volume.handle)?;
+        note_target(target, &self.service.cluster)?;
+        wrapped_keys::archive::put(&ring, Archive::new(target, volume.handle.id()?), key)?;
+        Ok(Some(BackupKey::Wrapping(ring.id())))
     }
 }
 
@@ -162,7 +215,7 @@ pub fn is_exempt(pvc: &PersistentVolumeClaim) -> bool {
 }
 
 /// The `Volume` of which a backup was made.
-fn object_of(manifest: &Manifest) -> Option<VolumeName> {
+pub(super) fn object_of(manifest: &Manifest) -> Option<VolumeName> {
     match manifest.provenance.home.as_ref()?.object.as_ref()?.parse() {
         Ok(ViewPlace::Kubernetes(name)) => Some(name),
         _ => None,

@@ -4,8 +4,10 @@ use std::io;
 
 use tonic::Status;
 
+use crate::controller::SiteError;
 use backup::BackupError;
 use keys::KeyError;
+use keys::ring::KeyId;
 use kubernetes::{ConnectError, RequestError};
 use manager::ManagerError;
 
@@ -27,6 +29,10 @@ pub enum PvcBackupError {
     Backup(#[from] BackupError),
     #[error(transparent)]
     Key(#[from] KeyError),
+    #[error(transparent)]
+    Site(#[from] SiteError),
+    #[error("the backup needs the file with the wrapping key {0}: give it to `sealblk key load`, or as --wrapping-key")]
+    NoWrappingKey(KeyId),
     #[error("there is no namespace {0}")]
     NoNamespace(String),
     #[error("its PersistentVolume {0} does not exist")]

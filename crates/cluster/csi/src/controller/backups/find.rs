@@ -25,10 +25,10 @@ impl fmt::Display for PvcName {
     }
 }
 
-/// PVCs as a user has named them: `NAMESPACE`, `NAMESPACE/NAME` or `NAMESPACE/NAME@BACKUP`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// PVCs as a user has named them: `NAMESPACE`, `NAMESPACE/NAME` or `NAMESPACE/NAME@BACKUP`. The default is all PVCs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WantedPvcs {
-    pub namespace: Namespace,
+    pub namespace: Option<Namespace>,
     /// `None` for all PVCs of the namespace.
     pub name: Option<ObjectName>,
     /// `None` for the newest backup.
@@ -41,14 +41,14 @@ impl FromStr for WantedPvcs {
     fn from_str(text: &str) -> Result<WantedPvcs, &'static str> {
         const FORMS: &str = "write NAMESPACE, NAMESPACE/PVC or NAMESPACE/PVC@BACKUP";
         let Some((namespace, pvc)) = text.split_once('/') else {
-            return Ok(WantedPvcs { namespace: text.parse().map_err(|_| FORMS)?, name: None, id: None });
+            return Ok(WantedPvcs { namespace: Some(text.parse().map_err(|_| FORMS)?), name: None, id: None });
         };
         let (name, id) = match pvc.split_once('@') {
             Some((name, id)) => (name, Some(id.parse()?)),
             None => (pvc, None),
         };
         Ok(WantedPvcs {
-            namespace: namespace.parse().map_err(|_| FORMS)?,
+            namespace: Some(namespace.parse().map_err(|_| FORMS)?),
             name: Some(name.parse().map_err(|_| FORMS)?),
             id,
         })
@@ -57,16 +57,18 @@ impl FromStr for WantedPvcs {
 
 impl WantedPvcs {
     fn includes(&self, pvc: &PvcName) -> bool {
-        pvc.namespace == self.namespace && self.name.as_ref().is_none_or(|name| *name == pvc.name)
+        let is_in_namespace = self.namespace.as_ref().is_none_or(|namespace| *namespace == pvc.namespace);
+        is_in_namespace && self.name.as_ref().is_none_or(|name| *name == pvc.name)
     }
 }
 
 impl fmt::Display for WantedPvcs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Some(namespace) = &self.namespace else { return write!(f, "any PVC") };
         match (&self.name, self.id) {
-            (None, _) => write!(f, "a PVC in namespace {}", self.namespace),
-            (Some(name), None) => write!(f, "PVC {}/{name}", self.namespace),
-            (Some(name), Some(id)) => write!(f, "PVC {}/{name}@{id}", self.namespace),
+            (None, _) => write!(f, "a PVC in namespace {namespace}"),
+            (Some(name), None) => write!(f, "PVC {namespace}/{name}"),
+            (Some(name), Some(id)) => write!(f, "PVC {namespace}/{name}@{id}"),
         }
     }
 }
@@ -96,7 +98,7 @@ pub enum LeftOut {
     Unknown { volume: Uuid, error: BackupError },
 }
 
-/// The newest usable backup of one volume.
+/// The newest usable backup of one volume under the name of one PVC.
 struct Candidate<'a> {
     found: FoundPvc<'a>,
     /// Why a newer backup cannot be used.
@@ -113,19 +115,22 @@ pub fn find_pvcs<'a>(target: &'a Target, wanted: &WantedPvcs) -> Result<FoundPvc
     let mut newest: BTreeMap<String, Candidate<'a>> = BTreeMap::new();
     let mut left_out = Vec::new();
     for archive in Archive::all(target)? {
-        let candidate = match find_in(archive, wanted) {
-            Ok(Some(candidate)) => candidate,
-            Ok(None) => continue,
+        let candidates = match find_in(archive, wanted) {
+            Ok(candidates) => candidates,
             Err(error) if error.is_of_one_object() || target.is_directory() => {
                 left_out.push(LeftOut::Unknown { volume: archive.volume, error });
                 continue;
             }
             Err(error) => return Err(error.into()),
         };
-        let name = candidate.found.name.to_string();
-        if newest.get(&name).is_none_or(|other| (other.time_s, other.found.id) < (candidate.time_s, candidate.found.id))
-        {
-            newest.insert(name, candidate);
+        for candidate in candidates {
+            let name = candidate.found.name.to_string();
+            if newest
+                .get(&name)
+                .is_none_or(|other| (other.time_s, other.found.id) < (candidate.time_s, candidate.found.id))
+            {
+                newest.insert(name, candidate);
+            }
         }
     }
     if wanted.name.is_some() && !newest.is_empty() {
@@ -144,11 +149,13 @@ pub fn find_pvcs<'a>(target: &'a Target, wanted: &WantedPvcs) -> Result<FoundPvc
     Ok(FoundPvcs { pvcs, left_out })
 }
 
-/// Finds the named or the newest backup of one volume, if it is of a wanted PVC. Fails if no manifest tells that.
-fn find_in<'a>(archive: Archive<'a>, wanted: &WantedPvcs) -> Result<Option<Candidate<'a>>, BackupError> {
+/// Finds the named or the newest backup of each wanted PVC that one volume has had. Fails if no manifest can be read.
+fn find_in<'a>(archive: Archive<'a>, wanted: &WantedPvcs) -> Result<Vec<Candidate<'a>>, BackupError> {
     let backups = archive.backups()?;
     let ids = backups.finished.iter().rev().filter(|&&id| wanted.id.is_none_or(|wanted| wanted == id));
+    let mut candidates: Vec<Candidate<'a>> = Vec::new();
     let mut damage = None;
+    let mut has_manifest = false;
     for &id in ids {
         let manifest = match archive.manifest(id) {
             Ok(manifest) => manifest,
@@ -158,17 +165,21 @@ fn find_in<'a>(archive: Archive<'a>, wanted: &WantedPvcs) -> Result<Option<Candi
             }
             Err(error) => return Err(error),
         };
+        has_manifest = true;
+        let damage = damage.take();
         let time_s = manifest.begun_s();
-        let Some(found) = pvc_in(archive, manifest).filter(|found| wanted.includes(&found.name)) else {
-            return Ok(None);
-        };
-        let time_s = if time_s > now_s() { last_past_time(archive, &backups)?.unwrap_or(time_s) } else { time_s };
-        return Ok(Some(Candidate { found, damage, time_s }));
+        // The volume of a host's disk has had no PVC.
+        let Some(found) = pvc_in(archive, manifest) else { break };
+        if wanted.includes(&found.name) && candidates.iter().all(|newer| newer.found.name != found.name) {
+            let time_s = if time_s > now_s() { last_past_time(archive, &backups)?.unwrap_or(time_s) } else { time_s };
+            candidates.push(Candidate { found, damage, time_s });
+        }
     }
     match damage {
+        _ if has_manifest => Ok(candidates),
         Some(error) => Err(error),
-        None if wanted.id.is_none() => archive.check_no_manifest_is_lost(&backups).map(|()| None),
-        None => Ok(None),
+        None if wanted.id.is_none() => archive.check_no_manifest_is_lost(&backups).map(|()| candidates),
+        None => Ok(candidates),
     }
 }
 

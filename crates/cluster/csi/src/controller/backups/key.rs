@@ -2,23 +2,30 @@
 //!
 //! A PVC's Secret goes with the PVC, and each new PVC has another key. So a backup contains the key, wrapped under the
 //! key of the namespace. One saved Secret then opens all backups of the namespace, also those of later PVCs.
+//!
+//! A namespace gets another key by a rotation, or after the loss of its Secret. So the target notes the ids of the keys that were saved.
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 
-use super::{BoundVolume, PvcBackupError, PvcBackups, PvcName};
-use backup::{Archive, Manifest, WrappedKey};
+use super::{BoundVolume, PvcBackupError, PvcBackupRequest, PvcBackups, PvcName};
+use backup::key_objects::{note_namespace_key, saved_namespace_keys};
+use backup::{Archive, BackupError, Manifest, WrappedKey};
 use crypto::xts::XtsKey;
+use health::status::site::cluster::BackupKey;
 use keys::cluster::secret_of_volume;
 use keys::names::{NAMESPACE_KEY_SECRET, SECRET_NAME_ANNOTATION, namespace_key_secret};
 use keys::{KeyError, KeySource, Namespace, NamespaceKeys, ObjectName};
-use manager::operations::backup::{unwrap_key, wrap_key};
+use manager::operations::backup::{unwrap_any_key, unwrap_key, wrap_key};
+use manager::wrapped_keys;
 
 /// What a backup says of its key.
 pub(super) struct DescribedKey {
     /// The Secret with the key, as a key source.
     pub source: String,
     pub wrapped: Option<WrappedKey>,
+    /// What opens the backup, apart from a wrapping key.
+    pub opened_by: BackupKey,
 }
 
 impl PvcBackups {
@@ -29,9 +36,15 @@ impl PvcBackups {
         name: &PvcName,
         pvc: &PersistentVolumeClaim,
         volume: &BoundVolume,
+        request: &PvcBackupRequest<'_>,
     ) -> Result<DescribedKey, PvcBackupError> {
         let key = volume.handle.key()?.ok_or(PvcBackupError::NotEncrypted)?;
-        let of_volume = || DescribedKey { source: format!("kubernetes:{}", volume.name), wrapped: None };
+        let archive = Archive::new(request.target, volume.handle.id()?);
+        // A wrapping key makes each backup count as saved, which says nothing of other keys.
+        let last_saved = if archive.wrapping_keys()?.is_empty() { last_saved(archive)? } else { None };
+        let is_confirmed = request.key_is_saved || last_saved.is_some();
+        let opened_by = if is_confirmed { BackupKey::Saved } else { BackupKey::Unconfirmed };
+        let of_volume = || DescribedKey { source: format!("kubernetes:{}", volume.name), wrapped: None, opened_by };
         let secret = pvc.annotations().get(SECRET_NAME_ANNOTATION).and_then(|name| name.parse::<ObjectName>().ok());
         let Some(secret) = secret else { return Ok(of_volume()) };
         let is_own = volume.spec.has_own_key
@@ -40,13 +53,28 @@ impl PvcBackups {
             return Ok(of_volume());
         }
         let source = format!("kubernetes:{}/{secret}", name.namespace);
-        let Some(namespace_keys) = self.namespace_keys(&name.namespace)? else {
-            return Ok(DescribedKey { source, wrapped: None });
+        let keys = self.namespace_keys(&name.namespace)?;
+        let saved_ids = saved_namespace_keys(request.target, name.namespace.as_str())?;
+        // Release 0.9.0 has noted no ids.
+        let wrapped_before = last_saved.filter(|manifest| wraps_key_for(manifest, &name.namespace));
+        let opened_by = match &keys {
+            Some(keys) if saved_ids.contains(&keys.current.id().to_string()) => BackupKey::Saved,
+            _ if !saved_ids.is_empty() => BackupKey::Changed,
+            None if wrapped_before.is_some() => BackupKey::Changed,
+            Some(keys) if wrapped_before.is_some_and(|manifest| unwrap_key(&manifest, keys).is_none()) => {
+                BackupKey::Changed
+            }
+            Some(keys) if is_confirmed => {
+                note_namespace_key(request.target, name.namespace.as_str(), &keys.current.id().to_string())?;
+                BackupKey::Saved
+            }
+            _ => opened_by,
         };
-        Ok(DescribedKey { source, wrapped: Some(wrap_key(key, &namespace_keys)?) })
+        let wrapped = keys.map(|keys| wrap_key(key, &keys)).transpose()?;
+        Ok(DescribedKey { source, wrapped, opened_by })
     }
 
-    /// Finds the key of a backup among the Secrets of these namespaces.
+    /// Finds the key of a backup by the cluster's wrapping key, or among the Secrets of these namespaces.
     ///
     /// Anybody who can write to the target can forge a manifest for a key of their own. So the manifest does not choose
     /// the namespace, and a tenant's key cannot vouch for the backup of another tenant.
@@ -58,9 +86,14 @@ impl PvcBackups {
     ) -> Result<XtsKey, PvcBackupError> {
         let secret = secret_in(manifest);
         let is_right = |key: &XtsKey| manifest.check_key(key).is_ok();
+        if let Some(ring) = self.ring()?
+            && let Some(key) = wrapped_keys::archive::get(&ring, archive)?.filter(is_right)
+        {
+            return Ok(key);
+        }
         for &namespace in namespaces {
             if let Some(keys) = self.namespace_keys(namespace)?
-                && let Some(key) = unwrap_any(archive, manifest, &keys)?.filter(is_right)
+                && let Some(key) = unwrap_any_key(archive, &keys)?.filter(is_right)
             {
                 return Ok(key);
             }
@@ -70,6 +103,9 @@ impl PvcBackups {
                 return Ok(key);
             }
         }
+        if let Some(&id) = wrapped_keys::archive::wrapping_keys(archive)?.first() {
+            return Err(PvcBackupError::NoWrappingKey(id));
+        }
         let has_wrapped_key = manifest.disk.pvc.as_ref().is_some_and(|pvc| pvc.wrapped_key.is_some());
         let wanted = match secret {
             Some(secret) if !has_wrapped_key => secret.to_string(),
@@ -78,10 +114,23 @@ impl PvcBackups {
         Err(PvcBackupError::NoKey { wanted })
     }
 
-    fn namespace_keys(&self, namespace: &Namespace) -> Result<Option<NamespaceKeys>, KeyError> {
+    pub(super) fn namespace_keys(&self, namespace: &Namespace) -> Result<Option<NamespaceKeys>, KeyError> {
         let source = KeySource::Kubernetes { namespace: namespace.clone(), name: namespace_key_secret() };
         if_present(source.load_namespace_keys(&self.service.cluster))
     }
+}
+
+/// The newest backup of which a person has said that its key is saved.
+fn last_saved(archive: Archive<'_>) -> Result<Option<Manifest>, BackupError> {
+    let backups = archive.backups()?;
+    let mut manifests = archive.usable_manifests(&backups);
+    manifests.find(|manifest| !matches!(manifest, Ok(manifest) if !manifest.disk.key_is_saved)).transpose()
+}
+
+/// Whether a backup has its key under a key of this namespace.
+fn wraps_key_for(manifest: &Manifest, namespace: &Namespace) -> bool {
+    let has_wrapped_key = manifest.disk.pvc.as_ref().is_some_and(|pvc| pvc.wrapped_key.is_some());
+    has_wrapped_key && manifest.disk.name.starts_with(&format!("{namespace}/"))
 }
 
 /// The name of the Secret that had the key at the backup.
@@ -90,19 +139,6 @@ fn secret_in(manifest: &Manifest) -> Option<ObjectName> {
         Ok(KeySource::Kubernetes { name, .. }) => Some(name),
         _ => None,
     }
-}
-
-/// Opens the key in a backup, or else in the newest backup of its volume. A later namespace key may have wrapped that.
-pub(super) fn unwrap_any(
-    archive: Archive<'_>,
-    manifest: &Manifest,
-    keys: &NamespaceKeys,
-) -> Result<Option<XtsKey>, PvcBackupError> {
-    if let Some(key) = unwrap_key(manifest, keys) {
-        return Ok(Some(key));
-    }
-    let newest = archive.backups()?.finished.last().and_then(|&id| archive.manifest(id).ok());
-    Ok(newest.and_then(|newest| unwrap_key(&newest, keys)))
 }
 
 /// Turns the error for a missing Secret into `None`.

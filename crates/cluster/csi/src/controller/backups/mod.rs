@@ -9,9 +9,11 @@
 //! | `create` | chooses the PVCs of a namespace, and backs one up |
 //! | `find` | finds the backups of PVCs in a target |
 //! | `key` | names and wraps a PVC's key for a backup, and finds the key for a restore |
+//! | `archives` | keeps that key with the backups, under the cluster's wrapping key |
 //! | `restore` | makes a PVC from a backup |
 //! | `helper` | the temporary PVC through which a restore fills the new volume |
 
+mod archives;
 mod create;
 mod error;
 mod find;
@@ -29,14 +31,15 @@ use crate::notices::follow_noted_moves;
 use keys::Cluster;
 use keys::names::CSI_DRIVER;
 use kubernetes::name::system_namespace;
-use manager::Handle;
+use manager::{Handle, ManagerError, in_cluster};
 use model::NodeName;
 use objects::Objects;
 use tls::Reloading;
-use view_store::kubernetes::{Spec, VolumeName};
+use view_store::kubernetes::{Found, Marks, Spec, VolumeName};
 
+pub use archives::{WrappedArchives, note_target, wrap_target};
 pub(super) use create::is_exempt;
-pub use create::{BACKUP_LABEL, Outcome, PvcBackupRequest, Skipped};
+pub use create::{BACKUP_LABEL, Deletions, Outcome, PvcBackupRequest, Skipped, VolumeFate};
 pub use error::PvcBackupError;
 pub use find::{FoundPvc, FoundPvcs, LeftOut, PvcName, WantedPvcs, find_pvcs};
 pub use restore::{GivenKey, PvcRestoreRequest, Restored};
@@ -54,6 +57,7 @@ pub struct PvcBackups {
 struct BoundVolume {
     name: VolumeName,
     spec: Spec,
+    marks: Marks,
     /// The handle has the volume's key.
     handle: Handle,
 }
@@ -88,6 +92,8 @@ impl PvcBackups {
         }
         let key = self.service.key_of(&name, &spec, &view)?;
         let handle = self.service.handle(&name, &view, key);
-        Ok(Some(BoundVolume { name, spec, handle }))
+        let found = in_cluster(&name, &self.service.cluster).find().map_err(ManagerError::from)?;
+        let Found { marks, .. } = found.ok_or_else(absent)?;
+        Ok(Some(BoundVolume { name, spec, marks, handle }))
     }
 }

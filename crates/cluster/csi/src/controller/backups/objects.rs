@@ -72,6 +72,19 @@ impl Objects {
         self.get(&format!("/apis/storage.k8s.io/v1/storageclasses/{name}"), &format!("StorageClass {name}"))
     }
 
+    pub fn create_namespace(&self, name: &Namespace) -> Result<(), PvcBackupError> {
+        let object = serde_json::json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name.as_str()}});
+        match self.runtime.block_on(request::create(
+            &self.client,
+            "/api/v1/namespaces",
+            object.to_string().into(),
+            CHANGE_TIME,
+        )) {
+            Ok(_) | Err(RequestError::Exists { .. }) => Ok(()),
+            Err(source) => Err(PvcBackupError::Request { action: format!("create namespace {name}"), source }),
+        }
+    }
+
     pub fn create_pvc(&self, name: &PvcName, pvc: &Value) -> Result<(), PvcBackupError> {
         self.post_pvc(name, pvc, "")
     }

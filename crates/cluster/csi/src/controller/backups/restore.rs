@@ -7,14 +7,15 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde_json::{Value, json};
 
 use super::helper::{Helper, Order, is_restore_of, lost_bytes};
-use super::key::unwrap_any;
 use super::objects::{Objects, phase, volume_name};
 use super::{BoundVolume, FoundPvc, PvcBackupError, PvcBackups, PvcName};
 use backup::{BackupError, LostRanges, Manifest, OnDamage, Pvc};
 use crypto::xts::XtsKey;
 use keys::NamespaceKeys;
+use keys::ring::KeyRing;
 use manager::operations::Watcher;
-use manager::operations::backup::{Bookmark, Filling};
+use manager::operations::backup::{Bookmark, Filling, unwrap_any_key};
+use manager::wrapped_keys;
 use view_store::kubernetes::Size;
 
 /// A request for the restore of one PVC.
@@ -26,14 +27,17 @@ pub struct PvcRestoreRequest<'a> {
     pub class: Option<&'a str>,
     pub key: &'a GivenKey,
     pub on_damage: OnDamage,
+    /// True if a missing namespace is made.
+    pub makes_namespace: bool,
 }
 
 /// What the user has given to open the backups.
 pub enum GivenKey {
-    /// The key is looked for in the namespaces of the new PVC and of the original.
+    /// The key is looked for by the cluster's wrapping key, and in the namespaces of the new PVC and of the original.
     None,
     OfVolume(XtsKey),
     OfNamespace(NamespaceKeys),
+    Wrapping(KeyRing),
 }
 
 /// A PVC that is restored.
@@ -62,7 +66,8 @@ impl PvcBackups {
         if let Some(existing) = self.objects.pvc(destination)? {
             return finish_earlier(&helper, &existing, &label, progress);
         }
-        if !self.objects.has_namespace(&destination.namespace)? {
+        let has_namespace = self.objects.has_namespace(&destination.namespace)?;
+        if !has_namespace && !request.makes_namespace {
             return Err(PvcBackupError::NoNamespace(destination.namespace.to_string()));
         }
 
@@ -71,7 +76,11 @@ impl PvcBackups {
         let key = match request.key {
             GivenKey::OfVolume(key) => key,
             GivenKey::OfNamespace(keys) => {
-                found_key = unwrap_any(*archive, &backup.manifest, keys)?.ok_or(BackupError::WrongNamespaceKey)?;
+                found_key = unwrap_any_key(*archive, keys)?.ok_or(BackupError::WrongNamespaceKey)?;
+                &found_key
+            }
+            GivenKey::Wrapping(ring) => {
+                found_key = wrapped_keys::archive::get(ring, *archive)?.ok_or(BackupError::WrongWrappingKey)?;
                 &found_key
             }
             GivenKey::None => {
@@ -81,6 +90,9 @@ impl PvcBackups {
         };
         backup.manifest.check_key(key)?;
         let record = record_in(&backup.manifest, name)?;
+        if !has_namespace {
+            self.objects.create_namespace(&destination.namespace)?;
+        }
         let order = order_for(&backup.manifest, record, request.class, label)?;
         self.objects.try_pvc(destination, &manifest_of(destination, &order, None))?;
 

@@ -9,8 +9,9 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::PersistentVolume;
 
 use super::labels::{BoundPvc, PvcPhase};
+use crate::controller::records::PersistentVolumeRecord;
 use keys::names::CSI_DRIVER;
-use view_store::kubernetes::WatchedVolume;
+use view_store::kubernetes::{VolumeName, WatchedVolume};
 
 /// The PVCs of a cluster, and the PersistentVolumes that lead from them to volumes.
 #[derive(Clone)]
@@ -21,6 +22,8 @@ pub struct Bindings {
     sources: BTreeMap<String, Arc<VolumeSource>>,
     /// The PVCs that are not pending, by the handles of their PersistentVolumes.
     by_handle: HashMap<String, Vec<Arc<BoundPvc>>>,
+    /// The PersistentVolumes by their handles.
+    sources_by_handle: HashMap<String, Vec<Arc<VolumeSource>>>,
 }
 
 /// What a PersistentVolume of the driver gives a pod. The names are written as `NAMESPACE/NAME`.
@@ -28,6 +31,9 @@ pub struct VolumeSource {
     pub volume: String,
     /// The Secret whose key the node gets.
     pub secret: Option<String>,
+    /// True if the PersistentVolume's PVC is gone.
+    pub is_released: bool,
+    pub record: PersistentVolumeRecord,
 }
 
 impl VolumeSource {
@@ -37,7 +43,13 @@ impl VolumeSource {
         let secret = source.node_stage_secret_ref.as_ref();
         let secret =
             secret.and_then(|secret| Some(format!("{}/{}", secret.namespace.as_ref()?, secret.name.as_ref()?)));
-        Some(VolumeSource { volume: source.volume_handle.clone(), secret })
+        let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
+        Some(VolumeSource {
+            volume: source.volume_handle.clone(),
+            secret,
+            is_released: matches!(phase, Some("Released" | "Failed")),
+            record: PersistentVolumeRecord::of(volume),
+        })
     }
 }
 
@@ -49,7 +61,26 @@ impl Bindings {
                 by_handle.entry(source.volume.clone()).or_default().push(pvc.clone());
             }
         }
-        Bindings { pvcs, sources, by_handle }
+        let mut sources_by_handle: HashMap<_, Vec<_>> = HashMap::new();
+        for source in sources.values() {
+            sources_by_handle.entry(source.volume.clone()).or_default().push(source.clone());
+        }
+        Bindings { pvcs, sources, by_handle, sources_by_handle }
+    }
+
+    pub fn has_source(&self, name: &str) -> bool {
+        self.sources.contains_key(name)
+    }
+
+    /// The PVC of a namespace that names a PersistentVolume. A PVC of any other tenant could name it, too.
+    pub fn pvc_naming(&self, persistent_volume: &str, namespace: Option<&str>) -> Option<&BoundPvc> {
+        let mut pvcs = self.pvcs.values().map(Arc::as_ref);
+        pvcs.find(|pvc| pvc.volume == persistent_volume && Some(pvc.name.namespace.as_str()) == namespace)
+    }
+
+    /// The PersistentVolumes that lead to a volume.
+    pub fn sources_of(&self, volume: &VolumeName) -> &[Arc<VolumeSource>] {
+        self.sources_by_handle.get(&volume.to_string()).map_or(&[], Vec::as_slice)
     }
 
     /// The PersistentVolume of a PVC, if it exists and is the driver's.

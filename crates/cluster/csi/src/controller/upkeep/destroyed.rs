@@ -1,7 +1,7 @@
-//! The list of volumes that were destroyed while a node may still have had a copy.
+//! The list of the volumes that the driver has destroyed last.
 //!
-//! A copy whose `Volume` is missing is never deleted for that reason alone, because the object may come back from a
-//! backup. So the controller notes such volumes in a ConfigMap: each id is a key, and its value is the time.
+//! Neither a copy nor a backup is deleted only because its `Volume` is missing, as a restore of etcd loses objects, too. So the controller
+//! notes each destruction in a ConfigMap: the id is a key, and its value is the time. A word after the time says that no copy is left.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
@@ -47,15 +47,20 @@ impl Known {
         let unknown: HashSet<Uuid> = listed.map(|copy| copy.volume).filter(|id| !volumes.contains(id)).collect();
         let is_old = self.read_at.is_none_or(|time| time.elapsed() > READ_INTERVAL);
         if !unknown.is_empty() && (is_old || !unknown.is_subset(&self.unknown)) {
-            let maps = Api::<ConfigMap>::namespaced(client.clone(), namespace.as_str());
-            let entries = request(maps.get_opt(NAME))?.and_then(|map| map.data).unwrap_or_default();
-            self.destroyed = entries.keys().filter_map(|id| id.parse().ok()).collect();
+            self.destroyed = request(read(client.clone(), namespace))?;
             self.read_at = Some(Instant::now());
         }
         site.destroyed = unknown.intersection(&self.destroyed).copied().collect();
         self.unknown = unknown;
         Ok(())
     }
+}
+
+/// Reads the list.
+pub async fn read(client: Client, namespace: &Namespace) -> Result<HashSet<Uuid>, kube::Error> {
+    let map = Api::<ConfigMap>::namespaced(client, namespace.as_str()).get_opt(NAME).await?;
+    let entries = map.and_then(|map| map.data).unwrap_or_default();
+    Ok(entries.keys().filter_map(|id| id.parse().ok()).collect())
 }
 
 /// The nodes on which the deletion of a volume may leave a former copy, or a copy on a drive that is away.
@@ -74,32 +79,37 @@ pub fn nodes_with_remains(site: &Site) -> HashSet<NodeName> {
 }
 
 impl ControllerService {
-    /// Adds a volume that is being destroyed to the list, unless all nodes that ever had a copy are there to delete it.
+    /// Adds a volume that is being destroyed to the list.
     pub(in crate::controller) fn note_destroyed(&self, view: &View) {
         let deletes_all =
             |node: &NodeName| self.upkeep.watched.is_open(node) && !lock(&self.upkeep.with_remains).contains(node);
         // A renewal may have left a former copy since the last round.
         let is_certain = view.upkeep.renewal.is_none()
             && view.members.iter().all(|member| member.state != MemberState::Retired && deletes_all(&member.node));
-        if !is_certain && let Err(error) = self.add_to_destroyed(view.volume) {
-            log::warn!("a node that is away may keep its copy of volume {}: {error}", view.volume);
+        if let Err(error) = self.add_to_destroyed(view.volume, is_certain) {
+            log::warn!(
+                "the backups of volume {} do not expire, and a node that is away keeps its copy: {error}",
+                view.volume
+            );
         }
     }
 
-    fn add_to_destroyed(&self, volume: Uuid) -> Result<(), Failure> {
+    fn add_to_destroyed(&self, volume: Uuid, is_certain: bool) -> Result<(), Failure> {
         let client = Handle::current().block_on(kubernetes::connect(&self.cluster.access))?;
         let maps = Api::<ConfigMap>::namespaced(client, self.namespace.as_str());
         let mut entries: Vec<_> = request(get_or_create(&maps, NAME))?.data.unwrap_or_default().into_iter().collect();
-        entries.sort_by_key(|(_, time)| time.parse::<u64>().unwrap_or(0));
+        // The entries for which a node may still wait go last. All times have as many digits.
+        entries.sort_by_cached_key(|(_, value)| (!value.ends_with(NO_COPY_LEFT), value.clone()));
         entries.truncate((entries.len() + 1).saturating_sub(ENTRIES_MAX));
         let mut data: Map<String, Value> = entries.into_iter().map(|(oldest, _)| (oldest, Value::Null)).collect();
-        data.insert(volume.to_string(), json!(now_s().to_string()));
+        data.insert(volume.to_string(), json!(format!("{}{}", now_s(), if is_certain { NO_COPY_LEFT } else { "" })));
         request(maps.patch(NAME, &PatchParams::default(), &Patch::Merge(json!({"data": data}))))?;
         Ok(())
     }
 }
 
-const NAME: &str = "sealblk-destroyed";
+pub const NAME: &str = "sealblk-destroyed";
+const NO_COPY_LEFT: &str = " gone";
 /// A ConfigMap holds 1 MiB, and an entry takes some 100 bytes with the record of its owner.
 const ENTRIES_MAX: usize = 5000;
 const READ_INTERVAL: Duration = Duration::from_secs(600);

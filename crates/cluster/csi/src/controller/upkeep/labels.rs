@@ -13,6 +13,7 @@ use uuid::Uuid;
 use super::proofs::seconds;
 use super::{Failure, Round};
 use crate::controller::backups::is_exempt;
+use crate::controller::records::PvcRecord;
 use crate::controller::redundancy::{
     DATA_LOCALITY, REPLICAS, TooFewCopies, check_copies, copies_of_storageos, parse_bool,
 };
@@ -42,6 +43,7 @@ pub struct BoundPvc {
     pub is_exempt: bool,
     /// The reason of the operator's condition on the PVC's key.
     pub key_ready: Option<String>,
+    pub record: PvcRecord,
 }
 
 /// Whether a PVC has the PersistentVolume that it names.
@@ -73,6 +75,7 @@ impl BoundPvc {
             made_s: pvc.metadata.creation_timestamp.as_ref().map_or(0, seconds),
             is_exempt: is_exempt(pvc),
             key_ready: key_ready.and_then(|condition| condition.reason.clone()),
+            record: PvcRecord::of(pvc),
         })
     }
 

@@ -2,7 +2,6 @@
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
-use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -10,6 +9,7 @@ use k8s_openapi::api::batch::v1::CronJob;
 use kube::{Api, Client};
 use uuid::Uuid;
 
+use super::cluster_keys;
 use super::fencing::record::{self, Record};
 use super::proofs::key_trials::{KeyTester, Trial};
 use super::proofs::nightly::{BackupJob, JOB};
@@ -18,22 +18,23 @@ use super::proofs::viewless::StrandedPvc;
 use super::proofs::{accepted, node_facts, unnoted_backup_s, viewless, volume_facts};
 use super::watched::Objects;
 use crate::controller::lead;
+use crate::controller::records::saved_key::SavedKey;
+use crate::controller::requests::{LIST_SITE, SiteError, request};
 use admin::snapshots::now_s;
-use backup::{Archive, BackupError, Target};
+use backup::{Archive, Target};
 use health::status::acceptance::Accepted;
 use health::status::answer_by;
 use health::status::gather::Question;
-use health::status::site::cluster::{ClusterFacts, ControllerFacts, DiskFacts, KeyState};
+use health::status::site::cluster::{ClusterFacts, ControllerFacts, DiskFacts, KeyFacts, KeyState};
 use keys::Cluster;
+use keys::cluster::wrapping_key;
 use keys::names::SYSTEM_NAMESPACE;
-use kubernetes::ConnectError;
 use kubernetes::name::system_namespace;
 use manager::in_cluster;
 use manager::site::Site;
 use model::NodeName;
 use tls::Configs;
 use upkeep::VolumeLabel;
-use view_store::ViewStoreError;
 use view_store::kubernetes::{BackupNote, VolumeName, WatchedVolume};
 
 /// The site of a cluster.
@@ -45,31 +46,6 @@ pub struct ClusterSite {
     objects: Objects,
 }
 
-/// Why the site of a cluster cannot be read.
-#[derive(Debug, thiserror::Error)]
-pub enum SiteError {
-    #[error("cannot prepare a request: {0}: check the limit of open files")]
-    Prepare(#[from] io::Error),
-    #[error(transparent)]
-    Connect(#[from] ConnectError),
-    #[error("cannot list the cluster's nodes and volumes: {0}")]
-    Request(#[from] Box<kube::Error>),
-    #[error("cannot list the cluster's nodes and volumes: the API server does not answer")]
-    Timeout,
-    #[error("cannot read the CronJob {JOB}: {0}")]
-    NightlyJob(#[source] Box<kube::Error>),
-    #[error("cannot read the ConfigMap {name}: {0}", name = record::NAME)]
-    Waiting(#[source] Box<kube::Error>),
-    #[error("cannot read the Lease {name}: {0}", name = lead::NAME)]
-    Lease(#[source] Box<kube::Error>),
-    #[error("cannot change the ConfigMap {name}: {0}", name = accepted::NAME)]
-    Accepted(#[source] Box<kube::Error>),
-    #[error(transparent)]
-    Backup(#[from] BackupError),
-    #[error(transparent)]
-    View(#[from] ViewStoreError),
-}
-
 impl ClusterSite {
     pub fn new(cluster: Cluster<'static>) -> ClusterSite {
         ClusterSite { cluster, volumes: HashMap::new(), objects: Objects::default() }
@@ -77,7 +53,7 @@ impl ClusterSite {
 
     /// Reads all nodes and all views. No node is asked yet.
     pub fn read(&mut self) -> Result<Site, SiteError> {
-        let objects = self.request(Objects::read)?;
+        let objects = self.request(LIST_SITE, Objects::read)?;
         self.volumes = objects.volumes.iter().rev().map(|volume| (volume.view.volume, volume.clone())).collect();
         self.objects = objects;
         Ok(self.objects.site())
@@ -87,7 +63,7 @@ impl ClusterSite {
     ///
     /// Keys are tried as the time allows. For most that a working controller has found to fit, its word counts.
     pub fn facts(&mut self, configs: Arc<Configs>, question: Question) -> ClusterFacts {
-        let controller = self.request_one(lead::read_facts, SiteError::Lease);
+        let controller = self.request(&format!("read the Lease {}", lead::NAME), lead::read_facts);
         let leader = controller.as_ref().ok().and_then(Option::as_ref);
         let has_conditions = leader.is_some_and(ControllerFacts::keeps_conditions);
         let keys_deadline = question.deadline - TIME_AFTER_KEYS;
@@ -96,17 +72,21 @@ impl ClusterSite {
         let trials = self.trials(question.volume, has_conditions);
         let results = tester.begin(trials, keys_deadline.saturating_duration_since(Instant::now()));
         // Without the right to read them, all warnings are shown.
-        let accepted = self.request(accepted::read).unwrap_or_default();
+        let accepted = self.request("read the accepted warnings", accepted::read).unwrap_or_default();
+        let keys = self.key_facts(keys_deadline);
         let job = self.backup_job();
         let lost = self.objects.lost_nodes();
-        let record =
-            if lost.is_empty() { Ok(Record::default()) } else { self.request_one(Record::read, SiteError::Waiting) };
+        let record = if lost.is_empty() {
+            Ok(Record::default())
+        } else {
+            self.request(&format!("read the ConfigMap {}", record::NAME), Record::read)
+        };
         let mut objects = self.objects.clone();
         if let Ok(Some(job)) = &job {
             objects.jobs = Some([(JOB.to_owned(), job.clone())].into());
         }
         // After a failure they stay unknown, which the proofs say.
-        let stranded = self.request(async |client| {
+        let stranded = self.request(LIST_SITE, async |client| {
             objects.read_tenants(client.clone()).await;
             StrandedPvc::find(&objects, client).await
         });
@@ -127,7 +107,8 @@ impl ClusterSite {
             nightly_job: job.map(|job| job.map(|job| job.state)).map_err(Into::into),
             nodes: node_facts(&objects, &record.as_ref().map(Record::vacated).unwrap_or_default()),
             volumes: volume_facts(&objects, key_of),
-            idle_scrubs: leader.and_then(|leader| leader.upkeep).map(|upkeep| upkeep.idle_scrubs).unwrap_or_default(),
+            idle_scrubs: leader.and_then(|leader| Some(leader.upkeep.as_ref()?.idle_scrubs)).unwrap_or_default(),
+            keys,
         };
         let waiting = record.map(|record| record.waiting_on(&lost));
         ClusterFacts {
@@ -138,6 +119,20 @@ impl ClusterSite {
             waiting: waiting.map_err(Into::into),
             controller: controller.map_err(Into::into),
         }
+    }
+
+    fn key_facts(&self, deadline: Instant) -> KeyFacts {
+        let patience = deadline.saturating_duration_since(Instant::now()).min(COPY_TIME);
+        let ring = wrapping_key::load(&system_namespace(), &Cluster { patience, ..self.cluster.clone() });
+        let read = self.request("read the cluster's keys", async |client| {
+            let saved = SavedKey::read(client.clone()).await.ok();
+            Ok(cluster_keys::read_facts(client, &ring, saved.as_ref()).await)
+        });
+        read.unwrap_or_else(|error| KeyFacts {
+            wrapping: Err(error.to_string()),
+            lost_authority: Err(error.to_string()),
+            is_kms_failing: false,
+        })
     }
 
     /// The trial of the `only` volume's key. Or else those of all keys that no condition vouches for, and of a sample.
@@ -157,11 +152,12 @@ impl ClusterSite {
 
     /// Finds another object than `own` to which a volume belongs.
     pub fn other_object_of(&self, volume: Uuid, own: &VolumeName) -> Result<Option<VolumeName>, SiteError> {
-        Ok(self.request(Objects::read)?.names_of(volume).find(|name| *name != own).cloned())
+        Ok(self.request(LIST_SITE, Objects::read)?.names_of(volume).find(|name| *name != own).cloned())
     }
 
     pub fn change_accepted(&self, edit: impl FnOnce(&mut Accepted)) -> Result<(), SiteError> {
-        self.request_one(async |client| accepted::change(client, edit).await, SiteError::Accepted)
+        let action = format!("change the ConfigMap {}", accepted::NAME);
+        self.request(&action, async |client| accepted::change(client, edit).await)
     }
 
     /// Corrects the notes of backups by what the job's target has now. `damaged` counts for the volumes that were read back.
@@ -197,31 +193,15 @@ impl ClusterSite {
     /// Reads the CronJob of the nightly backups. `None` if the cluster has none.
     fn backup_job(&self) -> Result<Option<Arc<BackupJob>>, SiteError> {
         let read = async |client| Api::<CronJob>::namespaced(client, SYSTEM_NAMESPACE).get_opt(JOB).await;
-        Ok(self.request_one(read, SiteError::NightlyJob)?.map(|job| Arc::new(BackupJob::read(&job))))
+        Ok(self.request(&format!("read the CronJob {JOB}"), read)?.map(|job| Arc::new(BackupJob::read(&job))))
     }
 
-    /// As [`request`](Self::request), for one object, which `failed` names.
-    fn request_one<T>(
+    fn request<T>(
         &self,
-        read: impl AsyncFnOnce(Client) -> Result<T, kube::Error>,
-        failed: fn(Box<kube::Error>) -> SiteError,
+        action: &str,
+        send: impl AsyncFnOnce(Client) -> Result<T, kube::Error>,
     ) -> Result<T, SiteError> {
-        match self.request(read) {
-            Err(SiteError::Request(error)) => Err(failed(error)),
-            answer => answer,
-        }
-    }
-
-    fn request<T>(&self, read: impl AsyncFnOnce(Client) -> Result<T, kube::Error>) -> Result<T, SiteError> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let answer = runtime.block_on(async {
-            let client = kubernetes::connect(&self.cluster.access).await?;
-            let answer = tokio::time::timeout(LIST_TIME, read(client)).await;
-            Ok(answer.map_err(|_| SiteError::Timeout)?.map_err(Box::new)?)
-        });
-        // Does not wait for a name server that has not answered.
-        runtime.shutdown_background();
-        answer
+        request(&self.cluster, action, send)
     }
 
     /// Calls [`Site::find_stale_views`] after a survey.
@@ -242,4 +222,3 @@ const SAMPLED_KEYS: usize = 50;
 /// The time that a status needs after the trials of keys.
 const TIME_AFTER_KEYS: Duration = Duration::from_millis(1200);
 const COPY_TIME: Duration = Duration::from_secs(1);
-const LIST_TIME: Duration = Duration::from_secs(60);

@@ -14,20 +14,28 @@
 //! | `guards` | what holds a drain up, and what keeps a replica on a node that is leaving |
 //! | `fencing` | deletes the pods of a lost node, so that they start on another |
 //! | `spread` | keeps the two pods of each controller on different nodes |
+//! | `stale_views` | stores views anew after a restore of etcd |
+//! | `cluster_keys` | the wrapping key, the CA and the KMS |
+//! | `keeper` | keeps the recovery records on the copies right |
+//! | `completion` | makes the Secret and the PersistentVolume of a recovered volume |
 //! | `listing` | the site as a command reads it, once |
-//! | `destroyed` | the volumes of which a node that is away may still have a copy |
+//! | `destroyed` | the volumes that the driver has destroyed |
 
-mod bindings;
-mod destroyed;
+pub(super) mod bindings;
+mod cluster_keys;
+mod completion;
+pub(super) mod destroyed;
 mod fencing;
 mod guards;
+mod keeper;
 mod labels;
 mod listing;
 mod offers;
 mod proofs;
 mod reports;
 mod spread;
-mod watched;
+mod stale_views;
+pub(super) mod watched;
 
 use std::collections::{HashMap, HashSet};
 use std::error::Error;
@@ -40,14 +48,17 @@ use uuid::Uuid;
 
 use super::ControllerService;
 use admin::snapshots::now_s;
+use cluster_keys::ClusterKeys;
 pub use fencing::FencedPods;
 use fencing::Fencing;
 use guards::Guards;
+use health::metrics::controller::Unproven;
 use health::status::disks::data::Scrubs;
-use health::status::site::cluster::UpkeepFacts;
+use health::status::site::cluster::{RecordFacts, UpkeepFacts};
+use keeper::Keeper;
 use labels::Labels;
 pub(super) use labels::replicas_label;
-pub use listing::{ClusterSite, SiteError};
+pub use listing::ClusterSite;
 use manager::in_cluster;
 use manager::site::Site;
 use model::{NodeName, View};
@@ -59,6 +70,7 @@ use process::wait::Wait;
 use proofs::Prover;
 use reports::Reports;
 use spread::Spread;
+use stale_views::StaleViews;
 use upkeep::{Now, Plan, Planner, Policy, Summary, VolumeLabel};
 use view_store::kubernetes::WatchedVolume;
 use watched::{Objects, Watched};
@@ -69,6 +81,8 @@ pub struct Upkeep {
     watched: Watched,
     /// The result of the last round.
     summary: Mutex<Arc<Summary>>,
+    /// What the last round could not prove.
+    unproven: Mutex<Vec<Unproven>>,
     /// `None` until upkeep begins.
     facts: Mutex<Option<UpkeepFacts>>,
     /// The nodes that had a faulty drive or a former copy in the last round.
@@ -97,6 +111,11 @@ struct Rounds {
     guards: Guards,
     fencing: Fencing,
     spread: Spread,
+    stale_views: StaleViews,
+    cluster_keys: Option<ClusterKeys>,
+    keeper: Keeper,
+    /// `None` while the wrapping key cannot be read.
+    records: Option<RecordFacts>,
     destroyed: destroyed::Known,
     was_halted: bool,
     /// Since when the status of some volume could not be written, in seconds since 1970.
@@ -119,9 +138,14 @@ impl ControllerService {
         lock(&self.upkeep.summary).clone()
     }
 
+    /// The guarantees that upkeep's last round could not prove.
+    pub fn unproven(&self) -> Vec<Unproven> {
+        lock(&self.upkeep.unproven).clone()
+    }
+
     /// What `sealblk status` is told of upkeep. `None` until that begins.
     pub(super) fn upkeep_facts(&self) -> Option<UpkeepFacts> {
-        *lock(&self.upkeep.facts)
+        lock(&self.upkeep.facts).clone()
     }
 
     /// Runs one round after the other. The calling thread may block on the current runtime.
@@ -138,6 +162,10 @@ impl ControllerService {
             guards: Guards::default(),
             fencing: Fencing::new(fenced, policy.replace_after),
             spread: Spread::default(),
+            stale_views: StaleViews::default(),
+            cluster_keys: None,
+            keeper: Keeper::default(),
+            records: None,
             destroyed: destroyed::Known::default(),
             was_halted: false,
             unwritten_s: None,
@@ -194,7 +222,12 @@ impl Rounds {
         self.warn("guard the nodes against drains", guarded);
         let offered = self.offers.publish(&round);
         self.warn("offer repairs to the nodes", offered);
-        let verdicts = self.prover.verdicts(&round, &self.fencing.vacated());
+        let restored = self.stale_views.update(&round);
+        let mut is_busy = round.plan.is_busy || matches!(restored, Ok(true));
+        self.warn("restore an outdated list of copies", restored.map(drop));
+        let keys = ClusterKeys::refresh(self.cluster_keys.take(), &round);
+        let verdicts = self.prover.verdicts(&round, &self.fencing.vacated(), &keys.facts);
+        *lock(&service.upkeep.unproven) = proofs::unproven(&round, &verdicts, &keys.facts);
         let reported = self.reports.update(&round, &self.offers, verdicts);
         self.unwritten_s = if reported.is_ok() { None } else { self.unwritten_s.or(Some(now_s())) };
         self.warn("update the status of volumes", reported);
@@ -203,13 +236,22 @@ impl Rounds {
         self.warn("follow the labels of PVCs", followed);
         let spread = self.spread.update(&round);
         self.warn("spread the pods of the controllers", spread);
+        self.records = keys.facts.wrapping.as_ref().ok().map(|wrapping| keeper::facts(&round, wrapping));
+        let kept = self.keeper.update(&round, &keys);
+        is_busy |= matches!(kept, Ok(true));
+        self.warn("store a recovery record", kept.map(drop));
+        self.cluster_keys = Some(keys);
         self.note_progress(service);
-        round.plan.is_busy
+        is_busy
     }
 
     fn note_progress(&self, service: &ControllerService) {
-        *lock(&service.upkeep.facts) =
-            Some(UpkeepFacts { round_s: now_s(), unwritten_s: self.unwritten_s, idle_scrubs: self.prover.idle_scrubs });
+        *lock(&service.upkeep.facts) = Some(UpkeepFacts {
+            round_s: now_s(),
+            unwritten_s: self.unwritten_s,
+            idle_scrubs: self.prover.idle_scrubs,
+            records: self.records.clone(),
+        });
     }
 
     fn warn(&self, action: &str, result: Result<(), Failure>) {

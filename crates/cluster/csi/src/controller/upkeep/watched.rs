@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use k8s_openapi::api::batch::v1::CronJob;
-use k8s_openapi::api::core::v1::{Namespace as NamespaceObject, Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{
+    ConfigMap, Namespace as NamespaceObject, Node, PersistentVolume, PersistentVolumeClaim, Pod,
+};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams};
@@ -24,6 +26,7 @@ use super::labels::BoundPvc;
 use super::proofs::nightly::{self, BackupJob};
 use crate::controller::backups::BACKUP_LABEL;
 use crate::controller::placement::{is_cordoned, is_evacuated, is_labelled, is_usable, member};
+use crate::controller::records::saved_key::{self, SavedKey};
 use crate::node::heartbeat;
 use crate::notices::PAUSE;
 use health::status::site::cluster::Heartbeat;
@@ -47,6 +50,7 @@ pub struct Watched {
     budgets: Cache<Budget>,
     jobs: Cache<BackupJob>,
     backed_up_namespaces: Cache<BackedUp>,
+    saved_key: Cache<SavedKey>,
 }
 
 /// The watched objects at one moment.
@@ -62,6 +66,8 @@ pub struct Objects {
     pub jobs: Option<BTreeMap<String, Arc<BackupJob>>>,
     /// `None` while the namespaces are not known.
     pub backed_up_namespaces: Option<BTreeMap<String, Arc<BackedUp>>>,
+    /// `None` while its ConfigMap cannot be watched.
+    pub saved_key: Option<Arc<SavedKey>>,
     /// `None` while the guards cannot be watched. The volumes are repaired all the same.
     pub guards: Option<GuardObjects>,
 }
@@ -111,8 +117,12 @@ pub enum GuardPod {
 /// The disruption budget of a guard. Only its existence matters.
 pub struct Budget;
 
-/// A namespace whose label asks for backups. Only its existence matters.
-pub struct BackedUp;
+/// What the label of a namespace says of its backups.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum BackedUp {
+    Wanted,
+    Declined,
+}
 
 /// What a cache keeps of an object.
 trait Cached: Sized {
@@ -158,7 +168,10 @@ impl Watched {
         let budgets = |client| Api::<PodDisruptionBudget>::namespaced(client, namespace.as_str());
         let jobs = |client| Api::<CronJob>::namespaced(client, namespace.as_str());
         let of_backups = all.clone().fields(&format!("metadata.name={}", nightly::JOB));
+        let maps = |client| Api::<ConfigMap>::namespaced(client, namespace.as_str());
+        let of_saved_key = all.clone().fields(&format!("metadata.name={}", saved_key::NAME));
         futures::join!(
+            self.saved_key.follow(access, maps, &of_saved_key),
             self.nodes.follow(access, Api::<Node>::all, &all),
             self.volumes.follow(access, all_volumes, &all),
             self.pvcs.follow(access, Api::<PersistentVolumeClaim>::all, &all),
@@ -194,6 +207,7 @@ impl Watched {
                 .map(|(pvcs, sources)| Bindings::new(pvcs, sources)),
             jobs: self.jobs.objects(),
             backed_up_namespaces: self.backed_up_namespaces.objects(),
+            saved_key: self.saved_key.objects().map(|mut maps| maps.remove(saved_key::NAME).unwrap_or_default()),
             guards,
             ..of_volumes
         })
@@ -318,7 +332,19 @@ impl Cached for BackedUp {
     type Object = NamespaceObject;
 
     fn of(namespace: &NamespaceObject) -> Option<BackedUp> {
-        (namespace.labels().get(BACKUP_LABEL)? == "true").then_some(BackedUp)
+        match namespace.labels().get(BACKUP_LABEL)?.as_str() {
+            "true" => Some(BackedUp::Wanted),
+            "false" => Some(BackedUp::Declined),
+            _ => None,
+        }
+    }
+}
+
+impl Cached for SavedKey {
+    type Object = ConfigMap;
+
+    fn of(map: &ConfigMap) -> Option<SavedKey> {
+        Some(SavedKey::of(map))
     }
 }
 
@@ -449,6 +475,11 @@ impl Objects {
     /// The PVC that has a volume now.
     pub fn pvc_of(&self, volume: &WatchedVolume) -> Option<&BoundPvc> {
         self.pvcs_of(volume).first().copied()
+    }
+
+    /// What the label of a namespace says of its backups.
+    pub fn backups_of(&self, namespace: &str) -> Option<BackedUp> {
+        self.backed_up_namespaces.as_ref()?.get(namespace).map(|choice| **choice)
     }
 
     /// What people call a volume. Without a PVC, it keeps the name of its last one.

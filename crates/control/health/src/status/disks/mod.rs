@@ -17,7 +17,6 @@ use super::hosts::SeenHost;
 use super::report::Report;
 use super::site::{SiteRecords, SiteState, Source, cluster};
 use crate::problem::Problem;
-use crate::problem::remedies::recovery_in_cluster;
 use crate::proof::{DiskProofs, Proof, State};
 use data::Scrubs;
 use key::SavedKeys;
@@ -142,7 +141,7 @@ fn prove_unlisted(state: &SiteState, report: &mut Report) {
     for (&volume, nodes) in &without_view {
         let node = &nodes[0];
         let remedy = if state.is_cluster() {
-            recovery_in_cluster(volume, &site.nodes[node].as_member(node))
+            "sealblk site recover".to_owned()
         } else {
             format!("sealblk disk recover --id {volume} --member {node}")
         };

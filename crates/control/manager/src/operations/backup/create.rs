@@ -110,13 +110,15 @@ impl<'a> BackupJob<'a> {
             None => (name_of(volume, superblock.id)?, key_source_of(volume)?, None),
         };
         let stores_key = key.is_some() && pvc.is_none() && ring_for_backups(volume).is_some();
+        // The key that opens the backup of a PVC can change from one backup to the next.
+        let was_key_saved = pvc.is_none() && earlier_disk.is_some_and(|disk| disk.key_is_saved);
         let disk = Disk {
             volume: superblock.id,
             name,
             sector_size_bytes: superblock.sector_size.bytes(),
             writer_public_key,
             key: key_source.or_else(|| earlier_disk?.key.clone()),
-            key_is_saved: stores_key || request.key_is_saved || earlier_disk.is_some_and(|disk| disk.key_is_saved),
+            key_is_saved: stores_key || request.key_is_saved || was_key_saved,
             pvc,
             class: drive_class::of_volume(volume)?,
         };

@@ -39,4 +39,4 @@ pub use restore::{
 pub use schedule::{
     BackupKey, Days, FreezeCommands, NightlyJob, Schedule, ScheduledDisk, ScheduledExpiry, ScheduledTarget, Surplus,
 };
-pub use wrapped_key::{unwrap_key, wrap_key};
+pub use wrapped_key::{unwrap_any_key, unwrap_key, wrap_key};

@@ -1,13 +1,13 @@
 //! The key in the backup of a PVC, which the key of the PVC's namespace has wrapped.
 
-use backup::{Manifest, WrappedKey};
+use backup::{Archive, BackupError, Manifest, WrappedKey};
 use crypto::xts::XtsKey;
 use keys::secret::{self, Wrapping};
 use keys::{KeyError, NamespaceKeys};
 
-/// Wraps a volume's key for its backup.
+/// Wraps a volume's key for its backup. The next key of an unfinished rotation is not used, as nobody has saved it.
 pub fn wrap_key(key: &XtsKey, namespace_keys: &NamespaceKeys) -> Result<WrappedKey, KeyError> {
-    let Wrapping { iv, vuk, hmac } = secret::wrap(key, namespace_keys.for_wrapping())?;
+    let Wrapping { iv, vuk, hmac } = secret::wrap(key, &namespace_keys.current)?;
     Ok(WrappedKey { iv, vuk: vuk.to_vec(), hmac })
 }
 
@@ -19,4 +19,15 @@ pub fn unwrap_key(manifest: &Manifest, namespace_keys: &NamespaceKeys) -> Option
         log::warn!("the key in backup {} cannot be used: {error}", manifest.id);
         None
     })
+}
+
+/// Opens the key of a volume in any of its backups, as different namespace keys may have wrapped it.
+pub fn unwrap_any_key(archive: Archive<'_>, namespace_keys: &NamespaceKeys) -> Result<Option<XtsKey>, BackupError> {
+    for manifest in archive.usable_manifests(&archive.backups()?) {
+        let manifest = manifest?;
+        if let Some(key) = unwrap_key(&manifest, namespace_keys).filter(|key| manifest.check_key(key).is_ok()) {
+            return Ok(Some(key));
+        }
+    }
+    Ok(None)
 }

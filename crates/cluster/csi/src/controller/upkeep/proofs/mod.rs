@@ -25,13 +25,17 @@ use uuid::Uuid;
 use super::Round;
 use super::labels::{BoundPvc, PvcPhase};
 use super::watched::Objects;
+use crate::controller::records;
 use backup::snapshot_name::is_of_backup;
+use health::metrics::controller::Unproven;
 use health::status::disks::SiteDisk;
 use health::status::disks::data::Scrubs;
-use health::status::site::cluster::{DiskFacts, KeyState, NodeFacts, PodSecret, Readiness, VolumeFacts, prove_volume};
+use health::status::site::cluster::{
+    DiskFacts, KeyFacts, KeyState, KeyWrapping, NodeFacts, PodSecret, Readiness, VolumeFacts, prove_volume,
+};
 use key_schedule::KeySchedule;
 use kubernetes::name::system_namespace;
-use view_store::kubernetes::{Verdict, WatchedVolume};
+use view_store::kubernetes::{Mark, Verdict, WatchedVolume};
 
 /// What the controller remembers for the proofs from one round to the next.
 pub struct Prover {
@@ -45,7 +49,12 @@ impl Prover {
     }
 
     /// The conditions that each volume should have. `vacated` are the lost nodes on which no pod waits.
-    pub fn verdicts(&mut self, round: &Round<'_>, vacated: &BTreeSet<String>) -> HashMap<Uuid, Vec<Verdict>> {
+    pub fn verdicts(
+        &mut self,
+        round: &Round<'_>,
+        vacated: &BTreeSet<String>,
+        keys: &KeyFacts,
+    ) -> HashMap<Uuid, Vec<Verdict>> {
         self.keys.update(round);
         let nightly_job = match &round.objects.jobs {
             Some(jobs) => Ok(jobs.get(nightly::JOB).map(|job| job.state)),
@@ -56,6 +65,7 @@ impl Prover {
             nodes: node_facts(round.objects, vacated),
             volumes: volume_facts(round.objects, |volume| self.keys.state_of(volume)),
             idle_scrubs: self.idle_scrubs,
+            keys: keys.clone(),
         };
         let mut all = HashMap::new();
         for (id, health) in &round.plan.health {
@@ -78,6 +88,22 @@ impl Prover {
         }
         all
     }
+}
+
+/// What does not hold, for the metrics.
+pub fn unproven(round: &Round<'_>, verdicts: &HashMap<Uuid, Vec<Verdict>>, keys: &KeyFacts) -> Vec<Unproven> {
+    let mut all = Vec::new();
+    for (id, verdicts) in verdicts {
+        for verdict in verdicts.iter().filter(|verdict| verdict.holds != Some(true)) {
+            let disk = Some((*id, round.label(&round.volumes[id].view)));
+            all.push(Unproven { disk, guarantee: verdict.guarantee.to_lowercase(), reason: verdict.reason.clone() });
+        }
+    }
+    for finding in keys.findings().into_iter().filter(|finding| !finding.is_warning()) {
+        all.push(Unproven { disk: None, guarantee: "key".to_owned(), reason: verdicts::camel_case(&finding.code) });
+    }
+    all.dedup();
+    all
 }
 
 /// The facts of all nodes. `vacated` are the lost nodes on which no pod waits.
@@ -121,6 +147,8 @@ pub fn volume_facts(objects: &Objects, key_of: impl Fn(&WatchedVolume) -> KeySta
             own_secret: own_secret(volume),
             pod_secret: pod_secret(objects, volume),
             key: key_of(volume),
+            wrapping: key_wrapping(volume),
+            backup_key: volume.marks.get(Mark::BackupKey).and_then(|text| serde_json::from_str(text).ok()),
             coverage: nightly::coverage(objects, volume),
             backed_up_s: volume.backup.and_then(|note| note.newest_s),
             is_backup_lost: volume.backup.is_some_and(|note| note.has_damage || note.newest_s.is_none()),
@@ -129,6 +157,16 @@ pub fn volume_facts(objects: &Objects, key_of: impl Fn(&WatchedVolume) -> KeySta
         all.insert(volume.view.volume, facts);
     }
     all
+}
+
+fn key_wrapping(volume: &WatchedVolume) -> KeyWrapping {
+    if !records::has_records(&volume.name, &volume.spec, system_namespace().as_str()) {
+        KeyWrapping::Impossible
+    } else if records::may_wrap(&volume.spec, &volume.marks) {
+        KeyWrapping::Wanted
+    } else {
+        KeyWrapping::OnRequest
+    }
 }
 
 /// The Secret that the PersistentVolume of a volume should name. A volume of release 0.3 or earlier has none under its own name.

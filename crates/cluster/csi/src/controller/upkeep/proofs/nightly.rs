@@ -4,7 +4,7 @@ use k8s_openapi::api::batch::v1::CronJob;
 
 use super::seconds;
 use crate::controller::upkeep::labels::BoundPvc;
-use crate::controller::upkeep::watched::Objects;
+use crate::controller::upkeep::watched::{BackedUp, Objects};
 use health::status::site::cluster::Coverage;
 use manager::operations::backup::NightlyJob;
 use view_store::kubernetes::WatchedVolume;
@@ -37,17 +37,19 @@ impl BackupJob {
 /// Whether the job is meant to back a volume up.
 pub fn coverage(objects: &Objects, volume: &WatchedVolume) -> Coverage {
     let job = objects.jobs.as_ref().and_then(|jobs| jobs.get(JOB));
-    let (Some(job), Some(labelled), Some(_)) = (job, &objects.backed_up_namespaces, &objects.bindings) else {
+    let (Some(job), Some(_), Some(_)) = (job, &objects.backed_up_namespaces, &objects.bindings) else {
         return Coverage::Unseen;
     };
     let of_pvc = |pvc: &BoundPvc| {
         let leaves_out = |named: &[String], name| !named.is_empty() && !named.contains(name);
         if pvc.is_exempt || leaves_out(&job.namespaces, &pvc.name.namespace) || leaves_out(&job.pvcs, &pvc.name.name) {
             Coverage::Exempt
-        } else if job.namespaces.is_empty() && !labelled.contains_key(&pvc.name.namespace) {
-            Coverage::NamespaceLeftOut(pvc.name.namespace.clone())
         } else {
-            Coverage::Since(pvc.made_s)
+            match objects.backups_of(&pvc.name.namespace) {
+                None if job.namespaces.is_empty() => Coverage::NamespaceLeftOut(pvc.name.namespace.clone()),
+                Some(BackedUp::Declined) if job.namespaces.is_empty() => Coverage::Exempt,
+                _ => Coverage::Since(pvc.made_s),
+            }
         }
     };
     let all = objects.pvcs_of(volume).into_iter().map(of_pvc);

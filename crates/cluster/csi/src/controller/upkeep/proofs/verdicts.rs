@@ -21,8 +21,11 @@ pub fn keep_stored_key(verdicts: &mut [Verdict], volume: &WatchedVolume) {
 /// The result of the controller's last trial of a key, as the object has it.
 pub fn stored_key(volume: &WatchedVolume) -> Option<KeyState> {
     match volume.verdicts.iter().find(|verdict| verdict.guarantee == KEY)?.reason.as_str() {
-        "Proven" => Some(KeyState::FitsForController),
-        "SecretLost" | "Shredded" => Some(KeyState::Missing),
+        // The other problems of a key are judged anew.
+        "Proven" | "KeyNotWrapped" | "KeyNotOnCopy" | "PvcOwnKey" | "OtherWrappingKey" => {
+            Some(KeyState::FitsForController)
+        }
+        "SecretLost" | "Shredded" | "KeyOnDrives" => Some(KeyState::Missing),
         "SecretWrong" => Some(KeyState::Wrong),
         "KeyOutOfReach" => Some(KeyState::OutOfReach("sealblk-csi cannot get at it")),
         _ => None,
@@ -56,7 +59,7 @@ fn message_of(finding: &Finding) -> String {
 }
 
 /// Turns `secret-lost` into `SecretLost`.
-fn camel_case(code: &str) -> String {
+pub fn camel_case(code: &str) -> String {
     let letters = code.split('-').flat_map(str::char_indices);
     letters.map(|(index, letter)| if index == 0 { letter.to_ascii_uppercase() } else { letter }).collect()
 }

@@ -1,6 +1,6 @@
 //! Judges the CronJob that backs a cluster's PVCs up, and proves that each PVC that it covers has a fresh backup.
 
-use super::{Coverage, DiskFacts, VolumeFacts};
+use super::{BackupKey, Coverage, DiskFacts, KeyWrapping, VolumeFacts};
 use crate::limits::BACKUP_AGE_MAX_S;
 use crate::problem::{Finding, Problem, Seconds};
 use crate::proof::Proof;
@@ -28,7 +28,7 @@ pub(super) fn prove(volume: &VolumeFacts, facts: &DiskFacts) -> Proof {
         Err(error) => return unseen_job(error).into(),
     };
     match &volume.coverage {
-        Coverage::Since(made_s) => prove_fresh(volume, *made_s, job),
+        Coverage::Since(made_s) => prove_fresh(volume, *made_s, job).and(judge_key(volume, facts)),
         Coverage::NamespaceLeftOut(namespace) if volume.backed_up_s.or(volume.backup_begun_s).is_some() => {
             Problem::BackupsEnded { namespace: namespace.clone() }.into()
         }
@@ -65,6 +65,19 @@ fn prove_fresh(volume: &VolumeFacts, made_s: u64, job: &NightlyJob) -> Proof {
         // Nothing says since when a namespace has its label. But a job that succeeds has passed over no PVC.
         None if is_old(made_s.max(job.succeeded_s.unwrap_or(job.created_s))) => Problem::PvcBackupOld.into(),
         None => Problem::FirstPvcBackup.into(),
+    }
+}
+
+/// Finds a backup that the file which a person has saved does not open.
+fn judge_key(volume: &VolumeFacts, facts: &DiskFacts) -> Option<Problem> {
+    volume.backed_up_s.or(volume.backup_begun_s)?;
+    let present = facts.keys.wrapping.as_ref().ok()?.present().filter(|_| volume.wrapping == KeyWrapping::Wanted);
+    match (volume.backup_key, present) {
+        (Some(BackupKey::Wrapping(id)), Some(present)) if id == present => None,
+        (Some(BackupKey::Changed | BackupKey::Wrapping(_)), Some(_)) => Some(Problem::PvcBackupKeyOutdated),
+        (_, Some(_)) => Some(Problem::PvcBackupKeyMissing),
+        (Some(BackupKey::Changed), None) => Some(Problem::NamespaceKeyChanged),
+        (_, None) => None,
     }
 }
 

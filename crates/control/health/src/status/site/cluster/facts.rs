@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::{BackupKey, KeyFacts, KeyWrapping, RecordFacts};
 use crate::status::ReadError;
 use crate::status::acceptance::Accepted;
 use crate::status::disks::data::Scrubs;
@@ -31,6 +32,7 @@ pub struct DiskFacts {
     pub volumes: HashMap<Uuid, VolumeFacts>,
     /// How often the controller has idle volumes scrubbed.
     pub idle_scrubs: Scrubs,
+    pub keys: KeyFacts,
 }
 
 /// What the Lease of the driver's controllers says.
@@ -42,13 +44,15 @@ pub struct ControllerFacts {
 }
 
 /// What the leading controller says of its upkeep.
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct UpkeepFacts {
     /// When the last round ended, or else when upkeep began.
     pub round_s: u64,
     /// Since when each round has failed to write the conditions of some volume.
     pub unwritten_s: Option<u64>,
     pub idle_scrubs: Scrubs,
+    /// `None` before the first round, and while the wrapping key cannot be read.
+    pub records: Option<RecordFacts>,
 }
 
 /// A Node of the cluster.
@@ -99,6 +103,9 @@ pub struct VolumeFacts {
     pub own_secret: Option<String>,
     pub pod_secret: PodSecret,
     pub key: KeyState,
+    pub wrapping: KeyWrapping,
+    /// `None` until a job of this release has backed the volume up.
+    pub backup_key: Option<BackupKey>,
     pub coverage: Coverage,
     /// When a job has last backed the volume up. Jobs of release 0.9.0 do not note that.
     pub backed_up_s: Option<u64>,
@@ -158,7 +165,7 @@ pub enum Coverage {
     Since(u64),
     /// The job passes over this namespace, which is that of the PVC.
     NamespaceLeftOut(String),
-    /// The PVC's label, or the job's arguments, leave it out.
+    /// The label of the PVC or of its namespace, or the job's arguments, leave it out.
     Exempt,
     NoPvc,
     /// The PVCs or the namespaces cannot be read.

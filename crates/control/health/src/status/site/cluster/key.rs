@@ -1,11 +1,13 @@
-//! Proves that the Secret of a cluster's volume is there, and has the volume's key.
+//! Proves that the Secret of a cluster's volume is there and has the volume's key, and that the saved file opens the volume.
 
-use super::{KeyState, PodSecret, VolumeFacts, served};
+use super::wrapping::{judge_records, wrapped_keys};
+use super::{KeyState, PodSecret, VolumeFacts, WrappingFacts, served};
 use crate::problem::Problem;
 use crate::proof::Proof;
 use crate::status::disks::SiteDisk;
+use model::NodeName;
 
-pub(super) fn prove(disk: SiteDisk<'_>, volume: &VolumeFacts) -> Proof {
+pub(super) fn prove(disk: SiteDisk<'_>, volume: &VolumeFacts, wrapping: Option<&WrappingFacts>) -> Proof {
     if disk.view.is_kept {
         return Proof::unneeded("its clones have its key");
     }
@@ -13,15 +15,24 @@ pub(super) fn prove(disk: SiteDisk<'_>, volume: &VolumeFacts) -> Proof {
         return Proof::unneeded("it has no encryption");
     }
     let describe = format!("kubectl -n {} describe volumes.sealblk.io {}", volume.namespace, volume.name);
+    let of_records = || judge_records(disk, volume, wrapping?);
     match &volume.key {
-        KeyState::Fits => Proof::proven("the key in its Secret fits a copy in sync"),
+        KeyState::Fits => Proof::proven("the key in its Secret fits a copy in sync").and(of_records()),
         KeyState::FitsForController => Proof::proven(
             "the key in its Secret fitted when sealblk-csi last tried it, which it does every ten minutes",
-        ),
+        )
+        .and(of_records()),
         KeyState::Missing if volume.is_given_up && !volume.is_retired && served::server(disk).is_none() => {
-            Problem::Shredded { handle: format!("{}/{}", volume.namespace, volume.name) }.into()
+            judge_shredding(disk, volume, wrapping).into()
         }
-        KeyState::Missing => Problem::SecretLost { describe }.into(),
+        KeyState::Missing if wrapped_keys(disk).next().is_some() => {
+            Problem::SecretLost { remedy: "sealblk site recover    # makes it again from the copies".to_owned() }.into()
+        }
+        KeyState::Missing => {
+            let advice =
+                "unless sealblk remakes that from the PVC's, restore it, or copy the data out while its pod still runs";
+            Problem::SecretLost { remedy: format!("{describe}    # names the Secret: {advice}") }.into()
+        }
         KeyState::Wrong => Problem::SecretWrong { describe }.into(),
         KeyState::OutOfReach(reason) => Problem::KeyOutOfReach { reason }.into(),
         KeyState::Unseen(_) if disk.has_no_copy() => Proof::unknown("no copy in sync answers"),
@@ -30,6 +41,23 @@ pub(super) fn prove(disk: SiteDisk<'_>, volume: &VolumeFacts) -> Proof {
             let remedy = format!("sealblk disk status {}    # tries that key", disk.argument());
             Problem::unseen("its key was not tried yet", remedy).into()
         }
+    }
+}
+
+/// Judges a retained volume without a Secret. A node that is away may still have the wrapped key.
+fn judge_shredding(disk: SiteDisk<'_>, volume: &VolumeFacts, wrapping: Option<&WrappingFacts>) -> Problem {
+    let mut nodes: Vec<&str> = wrapped_keys(disk).map(|(node, _)| node.as_str()).collect();
+    if wrapping.is_none_or(|wrapping| wrapping.present().is_some()) {
+        let members = disk.view.present().map(|member| &member.node);
+        let is_unseen = |node: &&NodeName| disk.site.listed(node, disk.view.volume).is_none_or(|copy| copy.is_damaged);
+        nodes.extend(members.filter(is_unseen).map(NodeName::as_str));
+    }
+    if nodes.is_empty() {
+        return Problem::Shredded { handle: format!("{}/{}", volume.namespace, volume.name) };
+    }
+    Problem::KeyOnDrives {
+        nodes: nodes.join(", "),
+        object: format!("-n {} volumes.sealblk.io {}", volume.namespace, volume.name),
     }
 }
 

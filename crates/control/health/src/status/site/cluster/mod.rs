@@ -6,6 +6,7 @@ mod key;
 mod served;
 #[cfg(test)]
 mod tests;
+mod wrapping;
 
 use crate::limits::{ROUND_AGE_MAX_S, SCRUB_EVERY_S};
 use crate::problem::Problem;
@@ -22,6 +23,7 @@ pub use facts::{
     UpkeepFacts, ViewlessVolume, VolumeFacts,
 };
 pub use served::trouble_of_process;
+pub use wrapping::{BackupKey, KeyFacts, KeyWrapping, RecordFacts, WrappingFacts};
 
 pub(super) fn judge(facts: &ClusterFacts, report: &mut Report) {
     report.is_cluster = true;
@@ -31,14 +33,14 @@ pub(super) fn judge(facts: &ClusterFacts, report: &mut Report) {
     // A cluster whose volumes were all made by hand needs no driver.
     if matches!(facts.controller, Ok(Some(_))) || facts.disks.volumes.values().any(|volume| volume.is_of_driver) {
         judge_drivers(facts, report);
+        facts.disks.keys.findings().into_iter().for_each(|finding| report.add(finding));
     }
 }
 
 fn prove_viewless(volume: &ViewlessVolume, report: &mut Report) {
-    let object = volume.object.clone();
-    let subject = format!("volume {object}");
+    let subject = format!("volume {}", volume.object);
     let Some(reason) = volume.loss.clone() else { return report.add(Problem::NoCopiesYet.of(subject)) };
-    let copies = Problem::VolumeViewLost { reason, object }.into();
+    let copies = Problem::VolumeViewLost { reason }.into();
     report.disks.in_site += 1;
     report.add_disk(
         subject,
@@ -66,7 +68,7 @@ pub fn prove_volume(disk: SiteDisk<'_>, facts: &DiskFacts) -> DiskProofs {
         served: served::prove(disk, volume, facts).and(twin(volume)),
         copies: copies::prove(disk).and(single_copy(disk, volume)),
         data: data::prove(disk, scrubs, &|_, node| Proof::unknown(format!("{node} has its image"))),
-        key: key::prove(disk, volume).and(key::judge_pod_secret(volume)),
+        key: key::prove(disk, volume, facts.keys.wrapping.as_ref().ok()).and(key::judge_pod_secret(volume)),
         backup: backup::prove(volume, facts),
     }
 }
@@ -119,7 +121,7 @@ impl ControllerFacts {
         let Some(renewed_s) = self.renewed_s.filter(|time_s| now_s().abs_diff(*time_s) <= LEASE_AGE_MAX_S) else {
             return Some(Problem::NoController);
         };
-        let upkeep = self.upkeep?;
+        let upkeep = self.upkeep.as_ref()?;
         if renewed_s.saturating_sub(upkeep.round_s) > ROUND_AGE_MAX_S {
             return Some(Problem::ControllerStalls);
         }

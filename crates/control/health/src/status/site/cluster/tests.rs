@@ -17,6 +17,7 @@ fn unproven(change: impl FnOnce(&mut View, &mut VolumeFacts)) -> String {
         nodes: Default::default(),
         volumes: [(view.volume, volume)].into(),
         idle_scrubs: Scrubs::Every(SCRUB_EVERY_S),
+        keys: KeyFacts { wrapping: Ok(WrappingFacts::default()), lost_authority: Ok(None), is_kms_failing: false },
     };
     let state = state_with(vec![view], Default::default());
     let site = &state.reading.site;
@@ -48,6 +49,8 @@ fn sound_volume() -> VolumeFacts {
         own_secret: Some("sealblk-system/pvc-1".to_owned()),
         pod_secret: super::PodSecret::Own,
         key: KeyState::Fits,
+        wrapping: KeyWrapping::Wanted,
+        backup_key: None,
         coverage: Coverage::Exempt,
         backed_up_s: None,
         is_backup_lost: false,
@@ -96,7 +99,8 @@ fn persistent_volume_needs_a_secret_and_another_one_is_a_warning() {
 #[test]
 fn controller_that_cannot_write_vouches_for_nothing() {
     let with = |unwritten_s| {
-        let upkeep = Some(UpkeepFacts { round_s: now_s(), unwritten_s, idle_scrubs: Scrubs::Unscheduled });
+        let upkeep =
+            Some(UpkeepFacts { round_s: now_s(), unwritten_s, idle_scrubs: Scrubs::Unscheduled, records: None });
         ControllerFacts { renewed_s: Some(now_s()), upkeep }
     };
     assert!(with(None).keeps_conditions() && with(Some(now_s())).keeps_conditions());

@@ -1,0 +1,31 @@
+//! The recovery record that each copy of a PVC's volume has, and the cluster's wrapping key.
+//!
+//! A record describes the volume's objects, and is signed with the volume's key. Once a person has saved a wrapping key, the record also
+//! has the volume's key in wrapped form. So the drives and that one file make a cluster's PVCs again.
+//!
+//! | file | contents |
+//! | --- | --- |
+//! | `description` | the objects of a volume |
+//! | `record` | signs a description, and opens a record |
+//! | `copies` | stores records on the nodes, and reads them |
+//! | `saved_key` | the ConfigMap that says which wrapping key a person has saved |
+
+pub mod copies;
+mod description;
+mod record;
+pub mod saved_key;
+
+pub use description::{Binding, Description, PersistentVolumeRecord, PvcRecord, RecoveryRequest, claim_reference};
+pub use record::{NewRecord, Record};
+
+use view_store::kubernetes::{Mark, Marks, Spec, VolumeName};
+
+/// Whether the copies of a volume get records. The volumes of release 0.3 and earlier have no Secret of their own.
+pub fn has_records(name: &VolumeName, spec: &Spec, driver_namespace: &str) -> bool {
+    spec.encrypted && spec.pvc.is_some() && name.namespace() == driver_namespace
+}
+
+/// Whether a volume's key may be wrapped. A key that a user has brought is wrapped only on request.
+pub fn may_wrap(spec: &Spec, marks: &Marks) -> bool {
+    spec.has_own_key || marks.is_set(Mark::WrapKey)
+}

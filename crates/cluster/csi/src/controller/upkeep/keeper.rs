@@ -1,0 +1,282 @@
+//! Keeps the recovery record on each copy right: after a new copy, a changed PVC, a new wrapping key, or shredding.
+//!
+//! Invariant: a wrapped key is replaced only by another wrapped key, or while the volume's Secret has the key, or after a person has
+//! shredded the volume. A record under a wrapping key that this cluster does not know stays, as the cluster may be the outdated one.
+
+use std::collections::{BTreeSet, HashMap};
+use std::time::{Duration, Instant};
+
+use tokio::runtime::Handle;
+use uuid::Uuid;
+
+use super::cluster_keys::ClusterKeys;
+use super::labels::PvcPhase;
+use super::watched::BackedUp;
+use super::{Failure, Round, completion};
+use crate::controller::records::{self, Binding, Description, NewRecord, Record, copies};
+use crypto::xts::XtsKey;
+use disk_format::RecordTag;
+use health::status::site::cluster::{RecordFacts, WrappingFacts};
+use keys::Cluster;
+use keys::ring::{KeyId, KeyRing};
+use manager::catalog::ObjectKey;
+use manager::site::Site;
+use manager::{in_cluster, reasons};
+use model::NewMember;
+use process::alloc::Wiping;
+use process::wait::Wait;
+use replication_io::each;
+use view_store::kubernetes::{Mark, WatchedVolume};
+
+/// The last attempt for each volume.
+#[derive(Default)]
+pub struct Keeper(HashMap<Uuid, Attempt>);
+
+struct Attempt {
+    wish: Wish,
+    /// The record that the copies should have. `None` if none could be made.
+    tag: Option<RecordTag>,
+    /// The records that the copies had before.
+    listed: Vec<ListedRecord>,
+    has_failed: bool,
+    at: Instant,
+}
+
+/// All that a volume's record follows from.
+#[derive(PartialEq)]
+struct Wish {
+    /// Without a binding, the record keeps the one that it has.
+    description: Description,
+    wrapping_key: Option<KeyId>,
+    recovery: Option<String>,
+}
+
+/// A copy or a former copy, and its record.
+#[derive(Clone, PartialEq)]
+struct ListedRecord {
+    node: NewMember,
+    is_former: bool,
+    tag: Option<RecordTag>,
+}
+
+/// The work on one volume.
+pub(super) struct Task<'a> {
+    pub round: &'a Round<'a>,
+    pub volume: &'a WatchedVolume,
+    pub ring: Option<&'a KeyRing>,
+    wish: Wish,
+    listed: Vec<ListedRecord>,
+}
+
+impl Keeper {
+    /// Sends no request while all records are right. Returns true if it has worked on a volume.
+    pub fn update(&mut self, round: &Round<'_>, keys: &ClusterKeys) -> Result<bool, Failure> {
+        self.0.retain(|id, _| round.volumes.contains_key(id));
+        let (Ok(wrapping), Some(_)) = (&keys.facts.wrapping, &round.objects.bindings) else { return Ok(false) };
+        let mut all_listed = listed_records(&round.site);
+        let mut due = Vec::new();
+        for (id, volume) in round.volumes.iter().filter(|(_, volume)| has_records(round, volume)) {
+            let listed = all_listed.remove(id).unwrap_or_default();
+            let task = Task { round, volume, ring: keys.ring.as_ref(), wish: wish(round, volume, wrapping), listed };
+            if let Some(last) = self.0.get_mut(id)
+                && !last.is_outdated(&task)
+            {
+                // A record that is lost later is then a change.
+                last.listed = task.listed;
+            } else if !task.has_foreign_record(wrapping) {
+                due.push(task);
+            }
+        }
+        due.sort_by_key(|task| {
+            (task.wish.recovery.is_none(), self.0.get(&task.volume.view.volume).map(|last| last.at))
+        });
+        let began = Instant::now();
+        let runtime = Handle::current();
+        let mut result = Ok(!due.is_empty());
+        while !due.is_empty() && began.elapsed() < TIME_IN_A_ROUND {
+            let batch: Vec<Task<'_>> = due.drain(..due.len().min(AT_ONCE)).collect();
+            let run = |task: &Task<'_>| {
+                let _runtime = runtime.enter();
+                let _wiping = Wiping::start();
+                task.run()
+            };
+            let outcomes = each(batch.iter().collect(), run);
+            for (Task { volume, wish, listed, .. }, outcome) in batch.into_iter().zip(outcomes) {
+                let has_failed = outcome.is_err();
+                let tag = outcome.unwrap_or_else(|error| {
+                    result = Err(format!("volume {}: {error}", volume.name).into());
+                    None
+                });
+                self.0.insert(volume.view.volume, Attempt { wish, tag, listed, has_failed, at: Instant::now() });
+            }
+        }
+        result
+    }
+}
+
+impl Attempt {
+    fn is_outdated(&self, task: &Task<'_>) -> bool {
+        if self.wish != task.wish {
+            return true;
+        }
+        if self.tag.is_some() && task.listed.iter().all(|copy| copy.tag == self.tag) {
+            return false;
+        }
+        let pause = if self.has_failed || task.wish.recovery.is_some() { RETRY_PAUSE.duration() } else { PAUSE };
+        self.listed != task.listed || self.at.elapsed() >= pause
+    }
+}
+
+impl Task<'_> {
+    /// Brings the records up to date. Returns the tag that they should have, if that is known.
+    fn run(&self) -> Result<Option<RecordTag>, Failure> {
+        if let Some(request) = &self.wish.recovery {
+            completion::complete(self, request)?;
+            return Ok(None);
+        }
+        let mut description = self.wish.description.clone();
+        let key = match self.key_in_secret()? {
+            Some(_) if description.is_shredded => {
+                // A person has restored the Secret.
+                in_cluster(&self.volume.name, &self.cluster()).mark(Mark::Shredded, None)?;
+                return Ok(None);
+            }
+            Some(key) => key,
+            None if description.is_shredded => match self
+                .read_records()?
+                .iter()
+                .find_map(|record| record.unwrap(self.ring))
+            {
+                Some(key) => key,
+                None => {
+                    return Ok(self.listed.iter().find_map(|copy| copy.tag.filter(|tag| tag.wrapping_key.is_none())));
+                }
+            },
+            // The records may have the last key.
+            None => return Ok(None),
+        };
+        if description.binding.is_none() {
+            description.binding = self.read_records()?.into_iter().find_map(|record| record.description.binding);
+        }
+        let ring = self.ring.filter(|_| self.wish.wrapping_key.is_some() && !description.is_shredded);
+        let record = NewRecord::of(self.volume.view.volume, &description, &key, ring)?;
+        let tag = Some(record.stored.tag());
+        let mut nodes: Vec<NewMember> =
+            self.listed.iter().filter(|copy| copy.tag != tag).map(|copy| copy.node.clone()).collect();
+        nodes.dedup();
+        // A node refuses the record if the key is not that of its copy.
+        let mut failures = copies::store(&record, &nodes, &self.round.service.tls.current());
+        failures.retain(|error| !error.is_not_understood() && !error.is_absent());
+        if failures.is_empty() { Ok(tag) } else { Err(reasons(&failures).into()) }
+    }
+
+    pub(super) fn cluster(&self) -> Cluster<'static> {
+        Cluster { patience: PATIENCE, ..self.round.service.cluster.clone() }
+    }
+
+    /// Loads the key in the volume's Secret. `None` if there is no such Secret.
+    pub(super) fn key_in_secret(&self) -> Result<Option<XtsKey>, Failure> {
+        let WatchedVolume { name, spec, view, .. } = self.volume;
+        let driver_namespace = Some(&self.round.service.namespace);
+        Ok(ObjectKey { name, spec, id: view.volume, cluster: &self.cluster(), driver_namespace }.find()?)
+    }
+
+    /// Reads the records of the present copies. Those of the copies in sync come first.
+    pub(super) fn read_records(&self) -> Result<Vec<Record>, Failure> {
+        let present = self.listed.iter().filter(|copy| !copy.is_former && copy.tag.is_some());
+        let mut nodes: Vec<NewMember> = present.map(|copy| copy.node.clone()).collect();
+        nodes.sort_by_key(|copy| !self.volume.view.is_in_sync(&copy.node));
+        Ok(copies::read(self.volume.view.volume, &nodes, &self.round.service.tls.current())?)
+    }
+
+    fn has_foreign_record(&self, wrapping: &WrappingFacts) -> bool {
+        let mut keys = self.listed.iter().filter_map(|copy| copy.tag?.wrapping_key);
+        self.wish.recovery.is_none() && keys.any(|id| wrapping.is_foreign(id.into()))
+    }
+}
+
+fn has_records(round: &Round<'_>, volume: &WatchedVolume) -> bool {
+    records::has_records(&volume.name, &volume.spec, round.service.namespace.as_str()) && !volume.view.is_deleted()
+}
+
+fn wish(round: &Round<'_>, volume: &WatchedVolume, wrapping: &WrappingFacts) -> Wish {
+    let mut description = Description::new(&volume.name, &volume.spec, binding(round, volume));
+    // The operator sets the mark, deletes the volume's Secret, and then removes this UID.
+    let has_operator_ended = volume.spec.pvc.as_ref().is_some_and(|holder| holder.namespace_uid.is_none());
+    description.is_shredded = volume.marks.is_set(Mark::Shredded) && has_operator_ended;
+    Wish {
+        description,
+        wrapping_key: wrapping.present().filter(|_| records::may_wrap(&volume.spec, &volume.marks)),
+        recovery: volume.marks.get(Mark::Recovery).map(str::to_owned),
+    }
+}
+
+/// The volume's PersistentVolume and PVC. `None` while one of them is missing, unless Kubernetes has seen the PVC's deletion.
+fn binding(round: &Round<'_>, volume: &WatchedVolume) -> Option<Binding> {
+    let bindings = round.objects.bindings.as_ref()?;
+    let Some(pvc) = round.objects.pvc_of(volume) else {
+        let released = bindings.sources_of(&volume.name).iter().find(|source| source.is_released)?;
+        return Some(Binding { persistent_volume: released.record.clone(), pvc: None, has_backups: false });
+    };
+    let source = bindings.source_of(pvc).filter(|_| pvc.phase == PvcPhase::Bound)?;
+    let has_backups = round.objects.backups_of(&pvc.name.namespace) == Some(BackedUp::Wanted);
+    Some(Binding { persistent_volume: source.record.clone(), pvc: Some(pvc.record.clone()), has_backups })
+}
+
+/// The copies and former copies of each volume, in the order of their nodes.
+fn listed_records(site: &Site) -> HashMap<Uuid, Vec<ListedRecord>> {
+    let mut all: HashMap<Uuid, Vec<ListedRecord>> = HashMap::new();
+    for (name, node) in &site.nodes {
+        for copy in node.inventory().iter().flat_map(|inventory| inventory.all_copies()) {
+            // A damaged copy gets no first record.
+            if copy.record.is_some() || !copy.is_damaged {
+                let listed =
+                    ListedRecord { node: node.as_member(name), is_former: copy.former.is_some(), tag: copy.record };
+                all.entry(copy.volume).or_default().push(listed);
+            }
+        }
+    }
+    all
+}
+
+/// Sums up the records that the nodes have listed, for the commands that wait for them.
+pub fn facts(round: &Round<'_>, wrapping: &WrappingFacts) -> RecordFacts {
+    let mut facts = RecordFacts { keys: wrapping.keys.clone(), ..RecordFacts::default() };
+    let mut foreign = BTreeSet::new();
+    for (name, node) in &round.site.nodes {
+        if node.is_expected(1)
+            && (node.inventory().is_none() || node.drives().iter().any(|drive| drive.fault.is_some()))
+        {
+            facts.unseen_nodes.push(name.to_string());
+        }
+        let copies = node.inventory().into_iter().flat_map(|inventory| inventory.all_copies());
+        for id in copies.filter_map(|copy| Some(KeyId::from(copy.record?.wrapping_key?))) {
+            facts.under_earlier_keys += usize::from(wrapping.keys.contains(&id) && wrapping.present() != Some(id));
+            foreign.extend(wrapping.is_foreign(id).then_some(id));
+        }
+    }
+    facts.foreign_keys = foreign.into_iter().collect();
+    for volume in round.volumes.values().filter(|volume| volume.is_of_driver && !volume.view.is_deleted()) {
+        let key_on = |node| round.site.listed(node, volume.view.volume)?.record?.wrapping_key.map(KeyId::from);
+        let is_covered =
+            volume.view.present().all(|member| key_on(&member.node).is_some_and(|id| wrapping.present() == Some(id)));
+        if volume.marks.is_set(Mark::Shredded) {
+            continue;
+        } else if !has_records(round, volume) || !records::may_wrap(&volume.spec, &volume.marks) {
+            facts.with_own_key += 1;
+        } else if is_covered {
+            facts.covered += 1;
+        } else {
+            facts.lacking += 1;
+        }
+    }
+    facts
+}
+
+const AT_ONCE: usize = 8;
+/// After an upgrade all volumes are due, which must not hold repairs up.
+const TIME_IN_A_ROUND: Duration = Duration::from_secs(2);
+const RETRY_PAUSE: Wait = Wait { real: Duration::from_secs(15), short: Duration::from_secs(2) };
+/// The pause for a volume without a Secret, or with a replica of an earlier release.
+const PAUSE: Duration = Duration::from_secs(60);
+const PATIENCE: Duration = Duration::from_secs(3);

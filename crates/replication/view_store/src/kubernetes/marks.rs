@@ -1,0 +1,59 @@
+//! The annotations of a `Volume` that say what is to become of its key.
+
+use std::collections::BTreeMap;
+
+use serde_json::json;
+
+use super::ClusterVolume;
+use crate::ViewStoreError;
+
+/// An annotation of a `Volume`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Mark {
+    /// The operator has seen that a person has shredded the volume.
+    Shredded,
+    /// An administrator wants the key wrapped, although it was not made for this volume alone.
+    WrapKey,
+    /// A recovery asks the driver's controller for the objects that its own account may not create.
+    Recovery,
+    /// What opens the volume's newest backup without this cluster.
+    BackupKey,
+}
+
+/// The marks of one `Volume`, with their values.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Marks(BTreeMap<Mark, String>);
+
+impl Mark {
+    pub const fn annotation(self) -> &'static str {
+        match self {
+            Mark::Shredded => "sealblk.io/shredded",
+            Mark::WrapKey => "sealblk.io/wrap-key",
+            Mark::Recovery => "sealblk.io/recovery",
+            Mark::BackupKey => "sealblk.io/backup-key",
+        }
+    }
+}
+
+impl Marks {
+    pub(super) fn among(annotations: &BTreeMap<String, String>) -> Marks {
+        let all = [Mark::Shredded, Mark::WrapKey, Mark::Recovery, Mark::BackupKey];
+        Marks(all.into_iter().filter_map(|mark| Some((mark, annotations.get(mark.annotation())?.clone()))).collect())
+    }
+
+    pub fn get(&self, mark: Mark) -> Option<&str> {
+        self.0.get(&mark).map(String::as_str)
+    }
+
+    /// Whether a mark has the value `true`.
+    pub fn is_set(&self, mark: Mark) -> bool {
+        self.get(mark) == Some("true")
+    }
+}
+
+impl ClusterVolume {
+    /// Stores a mark, or removes it for `None`.
+    pub fn mark(&self, mark: Mark, value: Option<&str>) -> Result<(), ViewStoreError> {
+        self.change_metadata(&json!({"annotations": {mark.annotation(): value}}))
+    }
+}

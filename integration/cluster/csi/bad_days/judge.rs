@@ -1,0 +1,125 @@
+//! Compares a cluster with the model.
+
+use std::fs;
+use std::process::Output;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use support::wait_until;
+
+use super::administrator::printed;
+use super::model::State;
+use super::run::{Disk, Run};
+use super::step::{Pvc, name_of, namespace_of};
+use crate::kubernetes::controller::{await_key, condition};
+use crate::volumes::fixture::{NODES, succeed};
+
+impl Run<'_> {
+    /// Waits until the status is well, and then checks that this is true.
+    pub fn judge(&mut self) {
+        self.await_well();
+        for (pvc, volume) in self.story.model.volumes.clone() {
+            let claim = format!("pvc/{}", name_of(pvc));
+            let has_pvc = self.platform.cluster.exists(namespace_of(pvc), &claim);
+            assert_eq!(has_pvc, volume.state == State::Bound, "{claim} is {:?}", volume.state);
+            match volume.state {
+                State::Bound => {
+                    self.await_bound(pvc);
+                    self.assert_content(pvc, &format!("pvc:{}/{}", namespace_of(pvc), name_of(pvc)));
+                }
+                State::Retained => {
+                    self.assert_content(pvc, &format!("kubernetes:{}", self.story.disks[&pvc].volume.id))
+                }
+                State::Shredded => self.await_shredded(pvc),
+                State::Deleted => {}
+            }
+        }
+    }
+
+    pub fn status(&self) -> Output {
+        let mut status = self.tools(&["status"]);
+        self.platform.fixture.cluster.identify(NODES, &mut status);
+        status.output().unwrap()
+    }
+
+    /// Follows the remedies that the status names for keys and lost objects.
+    fn await_well(&self) {
+        let mut last = String::new();
+        wait_until("a status that is well", || {
+            let output = self.status();
+            let said = printed(&output);
+            let findings: Vec<&str> = said.lines().skip_while(|line| !line.starts_with("backup ")).collect();
+            if findings.join("\n") != last {
+                last = findings.join("\n");
+                println!("{said}");
+            }
+            // A cluster that has lost all its objects cannot know of the file.
+            let lacks_key = said.contains("sealblk key load")
+                || self.story.model.has_saved_key && said.contains("cluster-key-unsaved");
+            if lacks_key {
+                self.load_key();
+            } else if said.contains("sealblk site recover") {
+                self.recover();
+            }
+            output.status.success() && !lacks_key
+        });
+    }
+
+    fn await_bound(&self, pvc: Pvc) {
+        let cluster = self.platform.cluster;
+        wait_until("a bound PVC", || {
+            let claim = await_key(cluster, namespace_of(pvc), &name_of(pvc));
+            assert_eq!(claim["spec"]["volumeName"], self.story.disks[&pvc].volume.name.as_str());
+            let secret =
+                format!("secret/{}", condition(&claim, "sealblk.io/KeyReady")["message"].as_str().unwrap_or_default());
+            claim["status"]["phase"] == "Bound" && cluster.exists(namespace_of(pvc), &secret)
+        });
+    }
+
+    /// Reads a volume through its guest, or else with this key.
+    fn assert_content(&mut self, pvc: Pvc, key: &str) {
+        let mut export = self.platform.fixture.administer("export");
+        let Disk { volume, ledger, guest, .. } = self.disk(pvc);
+        let image = match guest {
+            Some(guest) => guest.read(0, SIZE_BYTES),
+            None => succeed(export.args([&format!("kubernetes:{}", volume.id), "-", "--key", key])).stdout,
+        };
+        assert_eq!(image.len(), SIZE_BYTES);
+        ledger.observe(0, &image).unwrap_or_else(|wrong| panic!("{}: {wrong}", name_of(pvc)));
+    }
+
+    /// Waits for the seconds that upkeep needs to tell the drives of a deleted PVC, or of a reclaim policy.
+    pub fn await_records(&self) {
+        for (&pvc, volume) in self.story.model.volumes.iter().filter(|(_, volume)| volume.state != State::Deleted) {
+            let policy = format!(r#""reclaim_policy":"{:?}""#, volume.policy);
+            let is_current = |text: &String| {
+                text.contains(&policy) && text.contains(r#""pvc":null"#) != (volume.state == State::Bound)
+            };
+            wait_until("current records", || self.records(pvc).iter().all(is_current));
+        }
+    }
+
+    /// The recovery records of a volume's copies, without the escapes of their nested JSON.
+    fn records(&self, pvc: Pvc) -> Vec<String> {
+        let folder = |node| self.platform.fixture.cluster.copies(node).join(&self.story.disks[&pvc].id);
+        let read = |node| fs::read_to_string(folder(node).join(RECORD_FILE)).unwrap_or_default();
+        (0..NODES).map(|node| read(node).replace('\\', "")).collect()
+    }
+
+    /// Waits until no drive has the key of a volume in wrapped form, and checks that no Secret has that key.
+    pub fn await_shredded(&self, pvc: Pvc) {
+        let key = &self.story.disks[&pvc].key;
+        wait_until("the end of the wrapped keys", || {
+            !self.records(pvc).iter().any(|text| text.contains(r#"wrapped_key":""#))
+        });
+        let secrets = self.platform.cluster.kubectl(&["get", "secrets", "--all-namespaces", "-o", "json"]);
+        let in_secret = key.as_str().expect("a key");
+        let as_text = STANDARD.decode(in_secret).expect("base64");
+        for form in [in_secret, &String::from_utf8_lossy(&as_text)] {
+            assert!(!secrets.contains(form), "a Secret has the key of {}", name_of(pvc));
+        }
+    }
+}
+
+pub const RECORD_FILE: &str = "wrapped-key.json.spare";
+const SIZE_BYTES: usize = 1 << 20;

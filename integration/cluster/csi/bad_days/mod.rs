@@ -1,0 +1,106 @@
+//! The test of the whole product in a cluster: tenants and an administrator work, while objects, etcd and whole clusters are lost.
+//!
+//! | module | what it has |
+//! | --- | --- |
+//! | `step` | what can happen |
+//! | `model` | which steps can be taken, what each volume is afterwards, and the random story of a seed |
+//! | `run` | plays a story, through restarts of the control plane |
+//! | `tenant`, `administrator`, `faults` | the steps, as the manual describes them |
+//! | `judge` | compares the cluster with the model |
+//! | `without_file` | what holds in a cluster whose administrator has saved no wrapping key |
+//!
+//! The administrator keeps only the file that sealblk has told them to keep, and has only the accounts of `deploy/tools`.
+
+mod administrator;
+mod faults;
+mod judge;
+mod model;
+mod run;
+mod step;
+mod tenant;
+mod without_file;
+
+use std::env;
+use std::time::{Duration, Instant};
+
+use run::play;
+use step::Step::*;
+use step::{Form, Object, Policy};
+
+#[test]
+fn pvcs_outlast_yesterdays_etcd_and_their_cluster() {
+    play(&[
+        Create(0, Form::Clear, Policy::Delete),
+        SaveKey,
+        Create(1, Form::Wrapped, Policy::Retain),
+        Boot(0),
+        BackUp,
+        SaveEtcd,
+        Write(0),
+        Create(2, Form::Clear, Policy::Delete),
+        Boot(2),
+        BackUp,
+        RestoreEtcd,
+        RestartReplica(1),
+        Write(0),
+        Write(2),
+        Delete(1),
+        Shred(1),
+        RotateKey,
+        NewCluster,
+    ]);
+}
+
+#[test]
+fn saved_file_restores_all_namespaces_whatever_became_of_their_keys() {
+    play(&[
+        SaveKey,
+        Create(0, Form::Clear, Policy::Delete),
+        BackUp,
+        Lose(0, Object::NamespaceKey),
+        Create(2, Form::Clear, Policy::Delete),
+        Create(1, Form::Wrapped, Policy::Delete),
+        BackUp,
+        RotateNamespaceKey(1),
+        RotateKey,
+        BackUp,
+        NewDrives,
+    ]);
+}
+
+#[test]
+fn retained_volume_outlasts_a_drill_and_is_shredded_only_on_request() {
+    play(&[
+        Create(0, Form::Clear, Policy::Retain),
+        SaveKey,
+        Drill(0),
+        Delete(0),
+        Reuse(0),
+        RestoreObjects(0),
+        Delete(0),
+        Shred(0),
+        NewCluster,
+    ]);
+}
+
+#[test]
+fn any_lost_object_comes_back() {
+    let mut steps = vec![SaveKey, Create(0, Form::Clear, Policy::Delete), Clone(0, 2)];
+    steps.extend(Object::ALL.map(|object| Lose(0, object)));
+    steps.push(NewCluster);
+    play(&steps);
+}
+
+/// `make soak-cluster`: one cluster after the other for `SOAK_SECONDS`, from `SEED` on.
+#[test]
+fn any_seed_holds_in_a_cluster() {
+    let number = |name| env::var(name).ok().filter(|text| !text.is_empty()).map(|text| text.parse().expect("a number"));
+    let end = Instant::now() + Duration::from_secs(number("SOAK_SECONDS").unwrap_or(0));
+    for seed in number("SEED").unwrap_or(1).. {
+        println!("seed {seed}");
+        play(&model::story(seed));
+        if Instant::now() > end {
+            return;
+        }
+    }
+}

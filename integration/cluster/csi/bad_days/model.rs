@@ -1,0 +1,190 @@
+//! What each volume of a story should be, and which steps can come next.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use fastrand::Rng;
+
+use super::step::{Form, Object, Policy, Pvc, Step};
+use crate::volumes::fixture::NODES;
+
+/// The cluster as the manual promises it.
+#[derive(Default)]
+pub struct Model {
+    pub volumes: BTreeMap<Pvc, Volume>,
+    pub has_saved_key: bool,
+    /// The PVCs in the backup of etcd. `None` without such a backup.
+    pub in_saved_etcd: Option<BTreeSet<Pvc>>,
+}
+
+/// The volume that was made for a PVC.
+#[derive(Clone, Copy)]
+pub struct Volume {
+    pub state: State,
+    pub form: Form,
+    pub policy: Policy,
+    pub has_guest: bool,
+    pub has_snapshot: bool,
+    pub has_backup: bool,
+    /// True if the volume has had an earlier PVC.
+    pub was_reused: bool,
+    /// True for a clone, and for the parent of one.
+    pub has_relatives: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum State {
+    Bound,
+    /// Its PVC is deleted, and its PersistentVolume is released.
+    Retained,
+    Shredded,
+    Deleted,
+}
+
+impl Model {
+    pub fn in_state(&self, state: State) -> impl Iterator<Item = Pvc> {
+        self.volumes.iter().filter(move |(_, volume)| volume.state == state).map(|(pvc, _)| *pvc)
+    }
+
+    pub fn allows(&self, step: Step) -> bool {
+        let is = |pvc, state| self.volumes.get(&pvc).filter(|volume| volume.state == state);
+        let bound = |pvc| is(pvc, State::Bound);
+        let has_pvcs = self.in_state(State::Bound).next().is_some();
+        match step {
+            Step::Create(pvc, ..) => !self.volumes.contains_key(&pvc),
+            Step::Clone(parent, pvc) => {
+                let is_idle = bound(parent).is_some_and(|volume| !volume.has_guest);
+                is_idle && parent % 2 == pvc % 2 && !self.volumes.contains_key(&pvc)
+            }
+            Step::Boot(pvc) | Step::ToggleSnapshot(pvc) => bound(pvc).is_some_and(|volume| !volume.has_guest),
+            Step::Write(pvc) | Step::Drill(pvc) | Step::RotateNamespaceKey(pvc) => bound(pvc).is_some(),
+            Step::Delete(pvc) => bound(pvc).is_some_and(|volume| !volume.has_snapshot),
+            Step::Reuse(pvc) => is(pvc, State::Retained).is_some(),
+            Step::Shred(pvc) => is(pvc, State::Retained).is_some_and(|volume| !volume.has_relatives),
+            Step::SaveKey | Step::SaveEtcd | Step::RestartReplica(_) => true,
+            Step::BackUp => has_pvcs,
+            Step::Lose(pvc, _) | Step::RestoreObjects(pvc) => self.has_saved_key && bound(pvc).is_some(),
+            Step::RestoreEtcd => self.has_saved_key && self.in_saved_etcd.is_some(),
+            Step::RotateKey | Step::NewCluster => self.has_saved_key,
+            Step::NewDrives => self.has_saved_key && self.volumes.values().any(|volume| volume.has_backup),
+        }
+    }
+
+    pub fn apply(&mut self, step: Step) {
+        match step {
+            Step::Create(pvc, form, policy) => _ = self.volumes.insert(pvc, Volume::new(form, policy)),
+            Step::Clone(parent, pvc) => {
+                self.volume(parent).has_relatives = true;
+                self.volumes.insert(pvc, Volume { has_relatives: true, ..Volume::new(Form::Clear, Policy::Delete) });
+            }
+            Step::Boot(pvc) => self.volume(pvc).has_guest = true,
+            Step::ToggleSnapshot(pvc) => self.volume(pvc).has_snapshot ^= true,
+            Step::Delete(pvc) => {
+                let volume = self.volume(pvc);
+                volume.has_guest = false;
+                volume.state = if volume.policy == Policy::Retain { State::Retained } else { State::Deleted };
+            }
+            Step::Reuse(pvc) => {
+                self.volume(pvc).state = State::Bound;
+                self.volume(pvc).was_reused = true;
+            }
+            Step::Shred(pvc) => {
+                self.volume(pvc).state = State::Shredded;
+                // The manual has both kinds of backups destroyed.
+                self.volume(pvc).has_backup = false;
+                self.in_saved_etcd = None;
+            }
+            Step::SaveKey => self.has_saved_key = true,
+            Step::BackUp => {
+                self.volumes.values_mut().for_each(|volume| volume.has_backup |= volume.state == State::Bound);
+            }
+            Step::SaveEtcd => self.in_saved_etcd = Some(self.in_state(State::Bound).collect()),
+            Step::NewCluster => {
+                self.volumes.values_mut().for_each(|volume| volume.has_guest = false);
+                self.in_saved_etcd = None;
+            }
+            Step::NewDrives => {
+                self.volumes.retain(|_, volume| volume.has_backup);
+                for volume in self.volumes.values_mut() {
+                    *volume = Volume { has_backup: true, ..Volume::new(volume.form, Policy::Delete) };
+                }
+                self.in_saved_etcd = None;
+            }
+            Step::Write(_)
+            | Step::Drill(_)
+            | Step::RotateNamespaceKey(_)
+            | Step::RotateKey
+            | Step::RestartReplica(_)
+            | Step::Lose(..)
+            | Step::RestoreObjects(_)
+            | Step::RestoreEtcd => {}
+        }
+    }
+
+    fn volume(&mut self, pvc: Pvc) -> &mut Volume {
+        self.volumes.get_mut(&pvc).expect("a volume")
+    }
+}
+
+impl Volume {
+    fn new(form: Form, policy: Policy) -> Volume {
+        let state = State::Bound;
+        Volume {
+            state,
+            form,
+            policy,
+            has_guest: false,
+            has_snapshot: false,
+            has_backup: false,
+            was_reused: false,
+            has_relatives: false,
+        }
+    }
+}
+
+/// The random story of a seed. It ends with the loss of the cluster.
+pub fn story(seed: u64) -> Vec<Step> {
+    let mut random = Rng::with_seed(seed);
+    let mut model = Model::default();
+    let mut steps = Vec::new();
+    while steps.len() < STEPS {
+        let step = if steps.len() == STEPS_BEFORE_KEY { Step::SaveKey } else { any_step(&mut random) };
+        if model.allows(step) {
+            model.apply(step);
+            steps.push(step);
+        }
+    }
+    steps.push(if random.bool() && model.allows(Step::NewDrives) { Step::NewDrives } else { Step::NewCluster });
+    steps
+}
+
+fn any_step(random: &mut Rng) -> Step {
+    let pvc = random.usize(..PVCS);
+    let form = if random.u8(..3) == 0 { Form::Wrapped } else { Form::Clear };
+    let policy = if random.bool() { Policy::Retain } else { Policy::Delete };
+    let weighted = [
+        (5, Step::Create(pvc, form, policy)),
+        (8, Step::Clone(pvc, random.usize(..PVCS))),
+        (4, Step::Boot(pvc)),
+        (5, Step::Write(pvc)),
+        (3, Step::ToggleSnapshot(pvc)),
+        (6, Step::Delete(pvc)),
+        (8, Step::Reuse(pvc)),
+        (8, Step::Shred(pvc)),
+        (2, Step::Drill(pvc)),
+        (2, Step::RotateNamespaceKey(pvc)),
+        (1, Step::RotateKey),
+        (3, Step::BackUp),
+        (2, Step::SaveEtcd),
+        (1, Step::RestartReplica(random.usize(..NODES))),
+        (8, Step::Lose(pvc, random.choice(Object::ALL).expect("an object"))),
+        (2, Step::RestoreObjects(pvc)),
+        (3, Step::RestoreEtcd),
+        (1, Step::NewCluster),
+    ];
+    let all: Vec<Step> = weighted.into_iter().flat_map(|(weight, step)| vec![step; weight]).collect();
+    random.choice(all).expect("a step")
+}
+
+const STEPS: usize = 24;
+const STEPS_BEFORE_KEY: usize = 3;
+const PVCS: usize = 6;

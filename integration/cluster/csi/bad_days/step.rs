@@ -1,0 +1,89 @@
+//! What can happen to a cluster.
+
+/// The number of a PVC. Even numbers share one namespace, and odd ones another.
+pub type Pvc = usize;
+
+/// One event of a story.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Step {
+    Create(Pvc, Form, Policy),
+    /// Makes the second PVC from the first.
+    Clone(Pvc, Pvc),
+    /// Starts a guest, which runs through the later steps.
+    Boot(Pvc),
+    Write(Pvc),
+    /// Takes a snapshot, or deletes the one that the PVC has.
+    ToggleSnapshot(Pvc),
+    Delete(Pvc),
+    /// Gives a retained volume to a new PVC of the same name.
+    Reuse(Pvc),
+    Shred(Pvc),
+    /// Restores the PVC and its PersistentVolume under other names in another namespace, and deletes them again.
+    Drill(Pvc),
+    RotateNamespaceKey(Pvc),
+
+    SaveKey,
+    RotateKey,
+    BackUp,
+    SaveEtcd,
+
+    RestartReplica(usize),
+    /// Deletes an object although its finalizers would keep it.
+    Lose(Pvc, Object),
+    /// A backup tool replaces the PVC's `Volume` and Secrets by objects without a status and without owners.
+    RestoreObjects(Pvc),
+    RestoreEtcd,
+    /// A new cluster gets the old drives.
+    NewCluster,
+    /// Only the backups are left.
+    NewDrives,
+}
+
+/// The form of a key in its PVC's Secret.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Form {
+    Clear,
+    Wrapped,
+}
+
+/// The reclaim policy of a PersistentVolume.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Policy {
+    Delete,
+    Retain,
+}
+
+/// What can be lost.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Object {
+    SecretOfPvc,
+    SecretOfVolume,
+    BothSecrets,
+    NamespaceKey,
+    Volume,
+    PersistentVolume,
+    WrappingKey,
+    /// All ConfigMaps and Leases of `sealblk-system`.
+    Bookkeeping,
+}
+
+impl Object {
+    pub const ALL: [Object; 8] = [
+        Object::SecretOfPvc,
+        Object::SecretOfVolume,
+        Object::BothSecrets,
+        Object::NamespaceKey,
+        Object::Volume,
+        Object::PersistentVolume,
+        Object::WrappingKey,
+        Object::Bookkeeping,
+    ];
+}
+
+pub fn namespace_of(pvc: Pvc) -> &'static str {
+    ["even", "odd"][pvc % 2]
+}
+
+pub fn name_of(pvc: Pvc) -> String {
+    format!("disk-{pvc}")
+}

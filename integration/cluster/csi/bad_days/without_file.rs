@@ -1,0 +1,104 @@
+//! A cluster whose keys exist only as Secrets, as after an upgrade.
+
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddr};
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::json;
+use support::exporter::get;
+use support::wait_until;
+
+use super::administrator::printed;
+use super::judge::RECORD_FILE;
+use super::run::{Run, play_and};
+use super::step::Step::Create;
+use super::step::{Form, Object, Policy};
+use crate::csi::sidecars::text;
+use crate::kubernetes::controller::SYSTEM;
+use crate::volumes::fixture::{NODES, fail, succeed};
+
+#[test]
+fn keys_in_secrets_are_proven_and_pair_volumes_with_their_copies() {
+    play_and(&[Create(0, Form::Clear, Policy::Delete), Create(2, Form::Clear, Policy::Delete)], |run| {
+        await_finding(run, "cluster-key-unsaved");
+        copies_of_an_earlier_release_are_paired_by_their_keys(run);
+        lost_authority_fails(run);
+        last_backup_that_the_saved_key_opens_stays(run);
+        lost_secrets_fail(run);
+    });
+}
+
+fn copies_of_an_earlier_release_are_paired_by_their_keys(run: &mut Run<'_>) {
+    let fixture = run.platform.fixture;
+    for pvc in [0, 2] {
+        run.restore_objects(pvc);
+        let id = &run.disk(pvc).id;
+        (0..NODES).for_each(|node| fs::remove_file(fixture.cluster.copies(node).join(id).join(RECORD_FILE)).unwrap());
+    }
+    let view = format!("--view=kubernetes:{}", run.disk(0).volume.id);
+    assert!(fail(fixture.administer("create").arg(&view)).contains("site recover"));
+    let mut swapped = fixture.administer("restore-view");
+    swapped.args([&view, "--id", &run.disk(2).id, "--yes", &format!("--member=node-a={}", fixture.cluster.address(0))]);
+    assert!(fail(&mut swapped).contains("key"));
+    run.recover();
+    run.judge();
+}
+
+fn lost_authority_fails(run: &Run<'_>) {
+    let cluster = run.platform.cluster;
+    let metadata = json!({"namespace": SYSTEM, "name": "sealblk-authorities"});
+    cluster.apply(
+        &json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"signing.crt": ""}})
+            .to_string(),
+    );
+    await_failure(run, "its Secret sealblk-authority is gone");
+    cluster.delete(SYSTEM, "configmap/sealblk-authorities");
+}
+
+fn last_backup_that_the_saved_key_opens_stays(run: &mut Run<'_>) {
+    let saved = run.story.path("even.key");
+    let secret = run.platform.cluster.get("even", "secret/storageos-namespace-key");
+    fs::write(&saved, STANDARD.decode(text(&secret["data"]["key"])).unwrap()).unwrap();
+    succeed(run.backup_job().arg("--key-is-saved"));
+
+    run.lose(0, Object::NamespaceKey);
+    run.platform.disk(("even", "later"), &json!({}), 1);
+    for _ in 0..2 {
+        run.write(0);
+        let said = printed(&run.backup_job().arg("--key-is-saved").output().unwrap());
+        assert!(said.contains("has another key than the one that was saved"), "{said}");
+    }
+    await_failure(run, "the namespace key that was saved does not open its newest backup");
+    let mut verify = run.tools(&["backup", "verify", "--disk=even/disk-0"]);
+    verify.arg(run.story.path("target")).arg(format!("--namespace-key=file:{}", saved.display()));
+    assert_eq!(printed(&succeed(&mut verify)).matches(": ok").count(), 2);
+}
+
+fn lost_secrets_fail(run: &mut Run<'_>) {
+    let cluster = run.platform.cluster;
+    let secret = run.secret_of(2);
+    // The controller may make the first Secret again before the second is gone.
+    wait_until("the loss of both Secrets", || {
+        run.lose(2, Object::BothSecrets);
+        std::thread::sleep(std::time::Duration::from_secs(2));
+        !cluster.exists("even", &secret) && !cluster.exists(SYSTEM, &format!("secret/{}", run.disk(2).volume.name))
+    });
+    await_failure(run, "the Secret with its key is gone");
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, run.story.metrics_port));
+    wait_until("the metric of the alert", || {
+        get(address, "/metrics").1.contains(r#"guarantee="key",reason="SecretLost"} 1"#)
+    });
+    let mut verify = run.platform.fixture.cluster.command("key");
+    let output = verify.args(["verify", "even", "--kubeconfig"]).arg(cluster.admin_kubeconfig()).output().unwrap();
+    assert!(!output.status.success() && printed(&output).contains("disk-2"), "{output:?}");
+}
+
+fn await_finding(run: &Run<'_>, words: &str) {
+    wait_until(words, || printed(&run.status()).contains(words));
+}
+
+fn await_failure(run: &Run<'_>, words: &str) {
+    await_finding(run, words);
+    assert!(!run.status().status.success());
+}
