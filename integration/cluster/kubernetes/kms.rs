@@ -91,6 +91,11 @@ fn assert_secrets_are_encrypted(version: KmsVersion) {
     serving.terminate();
     if !is_always_asked {
         cluster.apply(&fs::read_to_string(format!("{DEPLOY}/volumes.yaml")).expect("a manifest"));
+        // Without the driver's Lease, the cluster has no keys to judge.
+        let metadata = serde_json::json!({"namespace": SYSTEM, "name": "sealblk-csi"});
+        cluster.create(
+            &serde_json::json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata}),
+        );
         let nodes = LocalNodes::new(1);
         nodes.certify(PKI, [name(0)]);
         let mut status = nodes.command("status");
@@ -98,7 +103,6 @@ fn assert_secrets_are_encrypted(version: KmsVersion) {
         status.env("KUBECONFIG", cluster.admin_kubeconfig());
         wait_until("a status that names the KMS", || {
             let output = status.output().expect("running sealblk");
-            println!("{output:?}");
             !output.status.success() && String::from_utf8_lossy(&output.stdout).contains("its KMS provider fails")
         });
         assert_success(&volume(&["volume", "export"], "5s", &["/dev/null"]));

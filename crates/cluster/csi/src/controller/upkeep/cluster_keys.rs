@@ -94,8 +94,12 @@ async fn find_lost_authority(client: Client) -> Result<Option<String>, kube::Err
 
 /// Whether the API server says that its KMS provider fails. It hands Secrets out from its cache until it restarts.
 async fn is_kms_failing(client: &Client) -> bool {
+    // Every account may read this path, and none below it.
     let health = request::get(client, "/healthz", PATIENCE).await;
-    matches!(health, Err(RequestError::Unable { message, .. }) if message.contains("[-]kms-provider"))
+    let without_kms = "/healthz?exclude=kms-providers&exclude=kms-provider-0&exclude=kms-provider-1";
+    matches!(health, Err(RequestError::Unable { .. }))
+        && request::get(client, without_kms, PATIENCE).await.is_ok()
+        && request::get(client, "/healthz", PATIENCE).await.is_err()
 }
 
 const PAUSE: Duration = Duration::from_secs(600);
