@@ -109,7 +109,7 @@ impl Remains {
         let place = if places.is_empty() { "any target".to_owned() } else { Vec::from_iter(places).join(", ") };
         self.add_readable(
             "backups",
-            &format!("in {place} stay, and open with the wrapping key if it has opened them so far. --erase ends that"),
+            &format!("in {place} stay, and open with the wrapping key if it has opened them so far. --erase ends that now, and `sealblk backup delete` later"),
         );
     }
 

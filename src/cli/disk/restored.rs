@@ -22,9 +22,7 @@ impl RestoredDisk {
         let restoration = Restoration::prepare(&this_host(), request)?;
         let usual = this_host().root.key_file(request.name).display().to_string();
         if request.options.key.source.is_some() && restoration.key_source().ends_with(&usual) {
-            log::info!(
-                "this host keeps the key in {usual}, and the host's saved file will open the disk and its backups"
-            );
+            log::info!("this host keeps the key in {usual}, and wraps it like those of its other disks");
         } else if let Some(file) = restoration.key_source().strip_prefix("file:").filter(|file| *file != usual) {
             log::info!("the key stays off this host, so the disk needs {file} at each start");
         }

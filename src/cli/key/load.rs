@@ -113,6 +113,12 @@ fn doubt_about(host: &Host, saved: &SavedKey) -> Result<Option<String>, CliError
     if Ledger::of(&host.root).read()?.replaced.contains(&id) || wrapping::required_ring(host)?.has(id) {
         return Ok(Some(format!("this host has had the key {id} before")));
     }
+    let is_alone = manager::wrapped_keys::site_of(&host.options)?.is_none();
+    if is_alone && saved.is_labelled && !Ledger::of(&host.root).targets()?.is_empty() {
+        return Ok(Some(format!(
+            "the key {id} may be an earlier one, and only that key would open this host's backups"
+        )));
+    }
     // `key rotate` gives each new key to a host of its site.
     Ok((is_in_site && saved.is_labelled)
         .then(|| format!("no host of the site has the key {id}, so it may be an earlier one")))

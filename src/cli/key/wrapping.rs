@@ -132,6 +132,11 @@ pub fn wrap(args: &WrapArgs) -> Result<(), CliError> {
     if !wrapped.unopened_folders.is_empty() {
         output::show(&format!("the volumes in {} need another file\n", reach::list(&wrapped.unopened_folders)))?;
     }
+    let volumes = reach::volumes_without_key(&host);
+    if !volumes.is_empty() {
+        let volumes = reach::list(&volumes);
+        return output::show(&format!("the wrapping key does NOT open the volumes {volumes}: see `sealblk status`\n"));
+    }
     if wrapped.with_own_key.is_empty() {
         return output::show("the wrapping key opens all disks of this host\n");
     }

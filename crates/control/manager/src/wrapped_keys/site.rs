@@ -119,6 +119,11 @@ impl WrappedKeys {
         Ok(ring_of(options)?.map(|ring| WrappedKeys { site, ring }))
     }
 
+    /// Adds the [loaded keys](KeyRing::with_loaded), whose records a rotation includes.
+    pub fn with_loaded(self) -> Result<WrappedKeys, ManagerError> {
+        Ok(WrappedKeys { ring: self.ring.with_loaded().map_err(ManagerError::WrappingKey)?, ..self })
+    }
+
     /// Reads and opens the record of a volume. `None` if the volume has no record.
     pub fn get(&mut self, volume: Uuid) -> Result<Option<Unwrapped>, ManagerError> {
         self.read(volume)?.map(|content| open(&self.ring, volume, &content)).transpose()

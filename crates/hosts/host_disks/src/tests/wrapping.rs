@@ -19,7 +19,7 @@ use keys::ring::KeyRing;
 use manager::operations::Unwatched;
 use manager::operations::backup::{BackupJob, BackupRequest, Right};
 use manager::orders::NoCourier;
-use manager::wrapped_keys::{archive, folder};
+use manager::wrapped_keys::{WrappedKeys, archive, folder};
 
 fn new_key() -> XtsKey {
     XtsKey::from_bytes(&Vec::from_iter(1..=64)).unwrap()
@@ -427,6 +427,19 @@ fn host_with_a_key_file_does_not_wrap_a_key_that_another_host_has_withdrawn() {
     wrapping::wrap_all(&world.host).unwrap();
     assert!(world.keys_in_target(&world.ring()).is_empty());
     assert!(manager::wrapped_keys::is_kept_elsewhere(&world.volume("a")).unwrap());
+}
+
+#[test]
+fn rotation_includes_the_records_of_a_site_that_only_a_loaded_key_opens() {
+    let world = World::in_site().with_disk();
+    let first = world.ring();
+    fs::remove_file(&first.file).unwrap();
+    wrapping::install(&world.host, &keys::saved::new_wrapping_key().unwrap()).unwrap();
+    wrapping::keep_loaded(&world.host, &first.present).unwrap();
+    let unopened = || WrappedKeys::open(&world.host.options).unwrap().unwrap().unopened().unwrap().len();
+    assert_eq!(unopened(), 1);
+    world.rotate().unwrap();
+    assert_eq!(unopened(), 0);
 }
 
 #[test]

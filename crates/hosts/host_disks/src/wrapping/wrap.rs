@@ -219,8 +219,8 @@ impl Pass<'_> {
     }
 
     fn rewrap_in_site(&self) -> Result<(), DiskError> {
-        let Some(mut keys) = WrappedKeys::open(&self.host.options)? else { return Ok(()) };
-        keys.rewrap()?;
+        let Some(keys) = WrappedKeys::open(&self.host.options)? else { return Ok(()) };
+        keys.with_loaded()?.rewrap()?;
         Ok(wrapped_keys::remove_of_destroyed(&self.host.options)?)
     }
 

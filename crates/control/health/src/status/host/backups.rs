@@ -79,7 +79,9 @@ impl Backups<'_> {
         if disk.is_unencrypted() || disk.has_key_in_cluster() {
             return Proof::unneeded("its backups have no wrapped key");
         }
-        let own_key = Problem::BackupOwnKey { dir: Root::new("/").keys().display().to_string() };
+        let elsewhere = disk.file.filter(|file| file.has_key_elsewhere()).and_then(DiskFile::key_file);
+        let place = elsewhere.unwrap_or_else(|| Root::new("/").keys());
+        let own_key = Problem::BackupOwnKey { dir: shell_word(&place.display().to_string()) };
         match (&self.keys.ring, key) {
             (Ring::Unreadable, _) => self.keys.unreadable(),
             (Ring::Open(ring), BackupKey::Opens(id)) if ring.has(id) => {
