@@ -6,7 +6,7 @@ use crate::cli::volume::recover::plan_text;
 use crate::cli::{CliError, TlsArgs, one_line, output};
 use backup::snapshot_name::is_of_backup;
 use csi::controller::recovery::{LeftOut, RecoveredVolume, Recovery};
-use manager::recovery::{CopyFate, Plan};
+use manager::recovery::{Action, Plan};
 
 impl WholeCluster {
     /// Prints the plan, asks, and carries it out.
@@ -74,13 +74,16 @@ fn describe_volume(volume: &RecoveredVolume) -> String {
     if volume.is_shredded() {
         text += "  It was shredded, and gets no key.\n";
     }
+    if volume.has_no_key {
+        text += "  It has neither a PVC nor a key, as after shredding. If you need it, restore its Secret.\n";
+    }
     text + &volume.view.as_ref().map(describe_view).unwrap_or_default()
 }
 
 /// Says what is special about the copies and the snapshots.
 fn describe_view(plan: &Plan) -> String {
     let mut text = String::new();
-    if plan.copies_with(CopyFate::GoesOn).count() < plan.before.wanted_copies() {
+    if plan.copies.len() < plan.before.present().count() || plan.action != Action::RestoreView {
         text += &plan_text::copies(plan);
         text += "  Not all its copies are there. Writes that only the others have are LOST, and the PVC may be one that you have deleted.\n";
     }

@@ -264,7 +264,7 @@ impl Reach {
             ));
         }
         if is_rotation && facts.under_earlier_keys > 0 {
-            self.failures.push("some copies still need an earlier key: see `sealblk site recover`".to_owned());
+            self.failures.push("some copies still need an earlier key: see `sealblk status`".to_owned());
         }
         if is_rotation && !facts.unseen_nodes.is_empty() {
             self.failures.push(format!("not all drives of {} answer", facts.unseen_nodes.join(", ")));

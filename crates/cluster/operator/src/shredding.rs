@@ -1,11 +1,12 @@
 //! Deletes the key of a retained volume when its tenant has shredded the disk.
 //!
 //! With the reclaim policy Retain, a volume outlives its PVC, and so does the volume's Secret. To shred a disk, a
-//! tenant deletes the PVC and then the PVC's Secret. The operator then deletes the volume's Secret, except in three
+//! tenant deletes the PVC and then the PVC's Secret. The operator then deletes the volume's Secret, except in four
 //! cases:
 //!
 //! - The whole namespace was deleted.
 //! - The `Volume` was restored, and the PVC's Secret has not existed since.
+//! - The copies know a later PVC than etcd does.
 //! - The volume was deleted and stays for its snapshots. The driver deletes its key with the last snapshot.
 //!
 //! The operator may not watch Secrets, so it looks for each such Secret from time to time. The watches only choose the
@@ -24,6 +25,7 @@ use keys::names::{Namespace, ObjectName};
 use process::log_limit::LogLimit;
 use process::wait::Wait;
 use view_store::kubernetes::Holder;
+use view_store::kubernetes::Mark;
 
 /// A volume whose PVC seems to be gone, and whose PVC's Secret is not known to be gone.
 struct Retained {
@@ -70,7 +72,9 @@ fn as_retained(context: &Context, volume: &VolumeObject) -> Option<Retained> {
     let holder = volume.spec.pvc.as_ref()?;
     // The operator notes the namespace's UID with the Secret, and removes the UID once the Secret is gone.
     let is_secret_noted = holder.namespace_uid.is_some();
-    if !is_secret_noted || volume.spec.kept_for_snapshots || context.pvcs.seen(holder).is_some() {
+    // The volume has had a later PVC, of which a restored etcd knows nothing.
+    let has_moved = volume.annotations().contains_key(Mark::MovedTo.annotation());
+    if has_moved || !is_secret_noted || volume.spec.kept_for_snapshots || context.pvcs.seen(holder).is_some() {
         return None;
     }
     Some(Retained {

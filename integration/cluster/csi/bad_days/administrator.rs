@@ -85,6 +85,11 @@ impl Run<'_> {
                 self.load_key();
             }
             // The copies of a volume that was deleted after the backup of etcd are gone.
+            for &pvc in &self.story.model.moved {
+                if said.contains(&format!("delete the PVC {}/{} again", namespace_of(pvc), name_of(pvc))) {
+                    self.platform.delete(namespace_of(pvc), &format!("pvc/{}", name_of(pvc)));
+                }
+            }
             assert!(!said.contains("systemd"), "the command has taken this machine for a host");
             let without_copies = said.matches("no node has a copy").count();
             output.status.success() || without_copies > 0 && said.matches("LEFT OUT").count() == without_copies

@@ -24,6 +24,8 @@ impl Run<'_> {
             assert_eq!(has_pvc, volume.state == State::Bound, "{claim} is {:?}", volume.state);
             match volume.state {
                 State::Bound => {
+                    let object = self.platform.cluster.get("", &format!("pv/{}", self.disk(pvc).volume.name));
+                    assert_eq!(object["spec"]["persistentVolumeReclaimPolicy"], format!("{:?}", volume.policy));
                     self.await_bound(pvc);
                     self.assert_content(pvc, &format!("pvc:{}/{}", namespace_of(pvc), name_of(pvc)));
                 }

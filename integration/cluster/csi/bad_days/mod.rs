@@ -91,6 +91,11 @@ fn any_lost_object_comes_back() {
     play(&steps);
 }
 
+#[test]
+fn volume_that_has_moved_since_the_backup_of_etcd_is_kept_for_its_later_pvc() {
+    play(&[SaveKey, Create(0, Form::Clear, Policy::Delete), SaveEtcd, Move(0, 1), Write(1), RestoreEtcd]);
+}
+
 /// `make soak-cluster`: one cluster after the other for `SOAK_SECONDS`, from `SEED` on.
 #[test]
 fn any_seed_holds_in_a_cluster() {

@@ -11,6 +11,8 @@ use crate::volumes::fixture::NODES;
 #[derive(Default)]
 pub struct Model {
     pub volumes: BTreeMap<Pvc, Volume>,
+    /// The PVCs whose volumes have gone to other PVCs.
+    pub moved: BTreeSet<Pvc>,
     pub has_saved_key: bool,
     /// The PVCs in the backup of etcd. `None` without such a backup.
     pub in_saved_etcd: Option<BTreeSet<Pvc>>,
@@ -50,14 +52,15 @@ impl Model {
         let bound = |pvc| is(pvc, State::Bound);
         let has_pvcs = self.in_state(State::Bound).next().is_some();
         match step {
-            Step::Create(pvc, ..) => !self.volumes.contains_key(&pvc),
+            Step::Create(pvc, ..) => self.is_unused(pvc),
             Step::Clone(parent, pvc) => {
                 let is_idle = bound(parent).is_some_and(|volume| !volume.has_guest);
-                is_idle && parent % 2 == pvc % 2 && !self.volumes.contains_key(&pvc)
+                is_idle && parent % 2 == pvc % 2 && self.is_unused(pvc)
             }
             Step::Boot(pvc) | Step::ToggleSnapshot(pvc) => bound(pvc).is_some_and(|volume| !volume.has_guest),
             Step::Write(pvc) | Step::Drill(pvc) | Step::RotateNamespaceKey(pvc) => bound(pvc).is_some(),
             Step::Delete(pvc) => bound(pvc).is_some_and(|volume| !volume.has_snapshot),
+            Step::Move(from, to) => bound(from).is_some_and(|volume| !volume.has_backup) && self.is_unused(to),
             Step::Reuse(pvc) => is(pvc, State::Retained).is_some(),
             Step::Shred(pvc) => is(pvc, State::Retained).is_some_and(|volume| !volume.has_relatives),
             Step::SaveKey | Step::SaveEtcd | Step::RestartReplica(_) => true,
@@ -86,6 +89,11 @@ impl Model {
             Step::Reuse(pvc) => {
                 self.volume(pvc).state = State::Bound;
                 self.volume(pvc).was_reused = true;
+            }
+            Step::Move(from, to) => {
+                let volume = self.volumes.remove(&from).expect("a volume");
+                self.volumes.insert(to, Volume { policy: Policy::Retain, has_guest: false, ..volume });
+                self.moved.insert(from);
             }
             Step::Shred(pvc) => {
                 self.volume(pvc).state = State::Shredded;
@@ -118,6 +126,10 @@ impl Model {
             | Step::RestoreObjects(_)
             | Step::RestoreEtcd => {}
         }
+    }
+
+    fn is_unused(&self, pvc: Pvc) -> bool {
+        !self.volumes.contains_key(&pvc) && !self.moved.contains(&pvc)
     }
 
     fn volume(&mut self, pvc: Pvc) -> &mut Volume {
@@ -169,6 +181,7 @@ fn any_step(random: &mut Rng) -> Step {
         (3, Step::ToggleSnapshot(pvc)),
         (6, Step::Delete(pvc)),
         (8, Step::Reuse(pvc)),
+        (4, Step::Move(pvc, random.usize(..PVCS))),
         (8, Step::Shred(pvc)),
         (2, Step::Drill(pvc)),
         (2, Step::RotateNamespaceKey(pvc)),

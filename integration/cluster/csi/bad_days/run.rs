@@ -151,6 +151,7 @@ impl Run<'_> {
             Step::ToggleSnapshot(pvc) => self.toggle_snapshot(pvc),
             Step::Delete(pvc) => self.delete(pvc),
             Step::Reuse(pvc) => self.reuse(pvc),
+            Step::Move(from, to) => self.move_volume(from, to),
             Step::Shred(pvc) => self.shred(pvc),
             Step::Drill(pvc) => self.drill(pvc),
             Step::RotateNamespaceKey(pvc) => self.rotate_namespace_key(pvc),

@@ -17,6 +17,8 @@ pub enum Step {
     Delete(Pvc),
     /// Gives a retained volume to a new PVC of the same name.
     Reuse(Pvc),
+    /// Retains the volume of the first PVC, and gives it to the second.
+    Move(Pvc, Pvc),
     Shred(Pvc),
     /// Restores the PVC and its PersistentVolume under other names in another namespace, and deletes them again.
     Drill(Pvc),

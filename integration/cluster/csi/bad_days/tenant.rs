@@ -128,9 +128,18 @@ impl Run<'_> {
     pub fn reuse(&mut self, pvc: Pvc) {
         self.provide_namespace(pvc);
         let volume = &self.story.disks[&pvc].volume;
-        self.platform.change(volume, &json!({"claimRef": {"uid": null, "resourceVersion": null}}));
+        self.platform.change(volume, &json!({"claimRef": {"namespace": namespace_of(pvc), "name": name_of(pvc), "uid": null, "resourceVersion": null}}));
         self.platform.claim((namespace_of(pvc), &name_of(pvc)), &Value::Null, &json!({"volumeName": volume.name}));
         await_key(self.platform.cluster, namespace_of(pvc), &name_of(pvc));
+    }
+
+    pub fn move_volume(&mut self, from: Pvc, to: Pvc) {
+        self.stop_guest(from);
+        let disk = self.story.disks.remove(&from).expect("a disk");
+        self.platform.change(&disk.volume, &json!({"persistentVolumeReclaimPolicy": "Retain"}));
+        self.platform.delete(namespace_of(from), &format!("pvc/{}", name_of(from)));
+        self.story.disks.insert(to, disk);
+        self.reuse(to);
     }
 
     /// Deletes the Secret that a retained volume's PVC has had, and the volume's backups.

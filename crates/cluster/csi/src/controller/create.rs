@@ -223,6 +223,7 @@ impl ControllerService {
             persistent_volume: PersistentVolumeRecord::expected(name.name(), pvc),
             pvc: Some(PvcRecord::of(pvc)),
             has_backups: false,
+            number: 0,
         });
         let ring = wrapping_key::load(&self.namespace, &self.cluster).map_err(unavailable)?;
         let ring = ring.filter(|_| records::may_wrap(&spec, &marks));

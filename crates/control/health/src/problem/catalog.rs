@@ -477,6 +477,9 @@ problems! {
     /// A bound PVC of the driver has lost its `Volume`.
     VolumeGone => NotServed, "its PVC is bound, and its Volume is gone, so no pod can mount it",
         "sealblk site recover    # without copies, see `sealblk backup restore-pvcs`; or delete the PVC, if its data is not needed";
+    /// The objects of a volume are older than its copies, which know another PVC.
+    PvcMoved { pvc: String } => NotServed, "has had the PVC {pvc} since, as after a restore of etcd, and has that PVC's data",
+        "sealblk site recover";
     /// The driver of a node that is ready has sent no heartbeat for a minute.
     DriverStopped { node: String } => Service,
         "its driver has stopped sending heartbeats, and without it no disk starts or is repaired there",

@@ -18,6 +18,10 @@ pub enum Mark {
     Recovery,
     /// What opens the volume's newest backup without this cluster.
     BackupKey,
+    /// How often the volume has changed its PVC or its reclaim policy. The copies have the same count, unless etcd has gone back.
+    Binding,
+    /// The PVC that the volume had at a later time than this object knows of, as `NAMESPACE/NAME`.
+    MovedTo,
 }
 
 /// The marks of one `Volume`, with their values.
@@ -31,18 +35,25 @@ impl Mark {
             Mark::WrapKey => "sealblk.io/wrap-key",
             Mark::Recovery => "sealblk.io/recovery",
             Mark::BackupKey => "sealblk.io/backup-key",
+            Mark::Binding => "sealblk.io/binding",
+            Mark::MovedTo => "sealblk.io/moved-to",
         }
     }
 }
 
 impl Marks {
     pub(super) fn among(annotations: &BTreeMap<String, String>) -> Marks {
-        let all = [Mark::Shredded, Mark::WrapKey, Mark::Recovery, Mark::BackupKey];
+        let all = [Mark::Shredded, Mark::WrapKey, Mark::Recovery, Mark::BackupKey, Mark::Binding, Mark::MovedTo];
         Marks(all.into_iter().filter_map(|mark| Some((mark, annotations.get(mark.annotation())?.clone()))).collect())
     }
 
     pub fn get(&self, mark: Mark) -> Option<&str> {
         self.0.get(&mark).map(String::as_str)
+    }
+
+    /// The value of [`Mark::Binding`].
+    pub fn binding_number(&self) -> u64 {
+        self.get(Mark::Binding).and_then(|text| text.parse().ok()).unwrap_or(0)
     }
 
     /// Whether a mark has the value `true`.

@@ -35,6 +35,9 @@ pub struct Binding {
     /// True if the PVC's namespace has the label for backups.
     #[serde(default)]
     pub has_backups: bool,
+    /// Counts the changes of the PVC and of the reclaim policy, so that a restored etcd is seen to be behind.
+    #[serde(default)]
+    pub number: u64,
 }
 
 /// The fields of a PersistentVolume that do not follow from the `Volume`.
@@ -59,11 +62,12 @@ pub struct PvcRecord {
     labels: BTreeMap<String, String>,
 }
 
-/// What a recovery asks of the controller beside the volume's Secret, in the mark of a `Volume`.
+/// What a recovery asks of the controller, in the mark of a `Volume`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RecoveryRequest {
     /// The PVC that a new PersistentVolume is to name. `None` if the volume needs no PersistentVolume.
     pub claim: Option<Holder>,
+    pub needs_secret: bool,
 }
 
 impl Description {
@@ -79,6 +83,17 @@ impl Description {
 
     pub fn pvc(&self) -> Option<&PvcRecord> {
         self.binding.as_ref()?.pvc.as_ref()
+    }
+}
+
+impl Binding {
+    /// The PVC, as `NAMESPACE/NAME`.
+    pub fn pvc_name(&self) -> Option<String> {
+        self.pvc.as_ref().map(|pvc| format!("{}/{}", pvc.namespace, pvc.name))
+    }
+
+    pub fn is_retained(&self) -> bool {
+        self.persistent_volume.reclaim_policy.as_deref() == Some("Retain")
     }
 }
 

@@ -16,7 +16,7 @@ mod record;
 pub mod saved_key;
 
 pub use description::{Binding, Description, PersistentVolumeRecord, PvcRecord, RecoveryRequest, claim_reference};
-pub use record::{NewRecord, Record};
+pub use record::{NewRecord, Record, latest_binding};
 
 use view_store::kubernetes::{Mark, Marks, Spec, VolumeName};
 

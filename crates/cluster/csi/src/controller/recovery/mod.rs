@@ -54,6 +54,8 @@ pub struct RecoveredVolume {
     /// `None` if the volume has its view.
     pub view: Option<Plan>,
     pub lacks_secret: bool,
+    /// True for a volume without a PVC that no Secret and no record opens.
+    pub has_no_key: bool,
     pub lacks_persistent_volume: bool,
     /// `None` if the volume is to have no PVC.
     pub pvc: Option<PlannedPvc>,
@@ -99,6 +101,15 @@ pub enum Obstacle {
         "it waits for its copy on {0}, which may be the newest: bring that back, or give the node up by deleting its Node"
     )]
     AwaitsNode(NodeName),
+    #[error(
+        "it had the PVC {later} after the backup of etcd: delete the PVC {earlier} again, which now retains it, and repeat this command"
+    )]
+    Moved { earlier: String, later: String },
+    #[error(
+        "it may have been shredded by release 0.9.0. Decide by `kubectl -n {} annotate volumes.sealblk.io {} sealblk.io/shredded=true`, or `=false`",
+        .0.namespace(), .0.name()
+    )]
+    MayBeShredded(VolumeName),
     #[error("no node has a copy: see `sealblk backup restore-pvcs`")]
     NoCopy,
     #[error("{0}: apply its Volume, and see `sealblk disk recover --help`")]

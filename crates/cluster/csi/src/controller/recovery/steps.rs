@@ -28,13 +28,20 @@ pub fn carry_out(volume: &RecoveredVolume, cluster: &Cluster<'static>) -> Result
     if let (true, Some(plan)) = (volume.lacks_object, &volume.view) {
         object.create(&spec_of(volume, plan))?;
     }
+    // The PVC may have got another name, which upkeep is to take for a change.
+    if let (Some(binding), true) = (&volume.description.binding, volume.pvc.is_some() || volume.lacks_object) {
+        object.mark(Mark::Binding, Some(&binding.number.to_string()))?;
+    }
     if volume.is_shredded() {
         object.mark(Mark::Shredded, Some("true"))?;
     } else if volume.lacks_object && !volume.description.spec.has_own_key && volume.was_wrapped {
         object.mark(Mark::WrapKey, Some("true"))?;
     }
     if volume.lacks_secret || volume.lacks_persistent_volume {
-        let wanted = RecoveryRequest { claim: claim.filter(|_| volume.lacks_persistent_volume) };
+        let wanted = RecoveryRequest {
+            claim: claim.filter(|_| volume.lacks_persistent_volume),
+            needs_secret: volume.lacks_secret,
+        };
         object.mark(Mark::Recovery, Some(&json!(wanted).to_string()))?;
     }
     if let Some(plan) = &volume.view {

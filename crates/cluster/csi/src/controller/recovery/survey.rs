@@ -119,8 +119,14 @@ impl Survey {
             description.is_shredded = key.is_none() && records.iter().any(|record| record.description.is_shredded);
             lacks_secret = key.is_none() && !description.is_shredded;
         }
-        if lacks_secret {
-            self.check_key_is_found(&object, &records)?;
+        description.binding = records::latest_binding(&records).cloned();
+        let mut has_no_key = false;
+        match if lacks_secret { self.check_key_is_found(&object, &records) } else { Ok(()) } {
+            // A volume that is shredded before `key save` cannot sign that.
+            Err(Obstacle::NeedsSecret(_)) if description.binding.is_some() && description.pvc().is_none() => {
+                has_no_key = true
+            }
+            checked => checked?,
         }
         let plan = self.plan_view(id)?;
         let mut volume = RecoveredVolume {
@@ -130,7 +136,8 @@ impl Survey {
             description,
             size_bytes: plan.next.size_bytes,
             was_wrapped: records.iter().any(|record| record.wrapping_key.is_some()),
-            lacks_secret,
+            lacks_secret: lacks_secret && !has_no_key,
+            has_no_key,
             lacks_persistent_volume: false,
             pvc: None,
             view: None,
@@ -150,17 +157,30 @@ impl Survey {
         let has_persistent_volume = self.objects.bindings.as_ref().is_some_and(|all| !all.sources_of(name).is_empty());
         let may_be_unbound = !has_persistent_volume && !view.is_kept && !spec.kept_for_snapshots;
         let lacks_secret = self.key_in_secret(name, spec, view.volume)?.is_none();
-        if !lacks_secret && !may_be_unbound {
+        let moved_to = marks.get(Mark::MovedTo);
+        if !lacks_secret && !may_be_unbound && moved_to.is_none() {
             return Ok(None);
         }
         let records = self.read_records(view.volume)?;
-        let binding = records.iter().find_map(|record| record.description.binding.clone());
+        let binding = records::latest_binding(&records).cloned();
+        let pvc = self.objects.pvc_of(listed);
+        if let (Some(later), Some(earlier)) = (moved_to, pvc) {
+            let earlier = format!("{}/{}", earlier.record.namespace, earlier.record.name);
+            return if earlier == later { Ok(None) } else { Err(Obstacle::Moved { earlier, later: later.to_owned() }) };
+        }
+        let sources = self.objects.bindings.as_ref().map_or(&[][..], |all| all.sources_of(name));
+        let is_released = moved_to.is_none() && sources.iter().any(|source| source.is_released);
         let is_given_up =
-            self.objects.pvc_of(listed).is_none() && binding.as_ref().is_none_or(|binding| binding.pvc.is_none());
+            pvc.is_none() && (is_released || binding.as_ref().is_none_or(|binding| binding.pvc.is_none()));
         match if lacks_secret { self.check_key_is_found(name, &records) } else { Ok(()) } {
             // A release without the mark has shredded it.
             Err(Obstacle::NeedsSecret(_)) if is_given_up => return Ok(None),
             checked => checked?,
+        }
+        let has_secret_ended = spec.pvc.as_ref().is_some_and(|holder| holder.namespace_uid.is_none());
+        let is_asked_for = marks.get(Mark::Shredded).or(marks.get(Mark::Recovery)).is_some();
+        if lacks_secret && is_given_up && has_secret_ended && !is_asked_for {
+            return Err(Obstacle::MayBeShredded(name.clone()));
         }
         let mut volume = RecoveredVolume {
             id: view.volume,
@@ -171,15 +191,17 @@ impl Survey {
             lacks_object: false,
             view: None,
             lacks_secret,
+            has_no_key: false,
             lacks_persistent_volume: false,
             pvc: None,
         };
         // A person may have deleted the PersistentVolume of a retained volume. And a new volume is about to get its first one.
         let is_new = listed.view.history.recovered == ViewNumber::NONE && self.is_pvc_pending(spec);
-        if may_be_unbound && !is_new && (!is_given_up || marks.get(Mark::Recovery).is_some()) {
+        let needs_binding = may_be_unbound && !is_new && (!is_given_up || marks.get(Mark::Recovery).is_some());
+        if needs_binding || moved_to.is_some() {
             self.plan_binding(&mut volume, taken)?;
         }
-        Ok((volume.lacks_secret || volume.lacks_persistent_volume).then_some(volume))
+        Ok((volume.lacks_secret || volume.lacks_persistent_volume || volume.pvc.is_some()).then_some(volume))
     }
 
     /// Plans the view, without the members that are no Nodes any more.

@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use super::keeper::Task;
 use super::{Failure, request};
-use crate::controller::records::{Record, RecoveryRequest};
+use crate::controller::records::{Record, RecoveryRequest, latest_binding};
 use keys::cluster::secret_of_volume;
 use keys::generate::fields_of_key;
 use manager::in_cluster;
@@ -22,7 +22,7 @@ pub fn complete(task: &Task<'_>, mark: &str) -> Result<(), Failure> {
     let name = &task.volume.name;
     let mut records = task.read_records()?;
     records.retain(|record| record.description.object == name.to_string());
-    if !task.volume.marks.is_set(Mark::Shredded) && task.key_in_secret()?.is_none() {
+    if wanted.needs_secret && !task.volume.marks.is_set(Mark::Shredded) && task.key_in_secret()?.is_none() {
         make_secret(task, &records)?;
     }
     if let Some(claim) = &wanted.claim {
@@ -45,7 +45,7 @@ fn make_secret(task: &Task<'_>, records: &[Record]) -> Result<(), Failure> {
 
 fn make_persistent_volume(task: &Task<'_>, records: &[Record], claim: &Holder) -> Result<(), Failure> {
     let volume = task.volume;
-    let binding = records.iter().find_map(|record| record.description.binding.as_ref());
+    let binding = latest_binding(records);
     let recorded = &binding.ok_or("its copies know no PersistentVolume")?.persistent_volume;
     // Without any UID, the next PVC of that name would get the volume.
     let reference = Holder { uid: claim.uid.clone().or(Some(Uuid::nil().to_string())), ..claim.clone() };

@@ -12,8 +12,8 @@ use uuid::Uuid;
 use super::cluster_keys::ClusterKeys;
 use super::labels::PvcPhase;
 use super::watched::BackedUp;
-use super::{Failure, Round, completion};
-use crate::controller::records::{self, Binding, Description, NewRecord, Record, copies};
+use super::{Failure, Round, completion, rebinding};
+use crate::controller::records::{self, Binding, Description, NewRecord, Record, copies, latest_binding};
 use crypto::xts::XtsKey;
 use disk_format::RecordTag;
 use health::status::site::cluster::{RecordFacts, WrappingFacts};
@@ -112,6 +112,46 @@ impl Keeper {
         }
         result
     }
+
+    /// Sums up the records that the nodes have listed, for the commands that wait for them.
+    pub fn facts(&self, round: &Round<'_>, wrapping: &WrappingFacts) -> RecordFacts {
+        let mut facts = RecordFacts { keys: wrapping.keys.clone(), ..RecordFacts::default() };
+        let mut foreign = BTreeSet::new();
+        for (name, node) in &round.site.nodes {
+            if node.is_expected(1)
+                && (node.inventory().is_none() || node.drives().iter().any(|drive| drive.fault.is_some()))
+            {
+                facts.unseen_nodes.push(name.to_string());
+            }
+            let copies = node.inventory().into_iter().flat_map(|inventory| inventory.all_copies());
+            for id in copies.filter_map(|copy| Some(KeyId::from(copy.record?.wrapping_key?))) {
+                facts.under_earlier_keys += usize::from(wrapping.keys.contains(&id) && wrapping.present() != Some(id));
+                foreign.extend(wrapping.is_foreign(id).then_some(id));
+            }
+        }
+        facts.foreign_keys = foreign.into_iter().collect();
+        for volume in round.volumes.values().filter(|volume| volume.is_of_driver && !volume.view.is_deleted()) {
+            let key_on = |node| round.site.listed(node, volume.view.volume)?.record?.wrapping_key.map(KeyId::from);
+            let is_covered = volume
+                .view
+                .present()
+                .all(|member| key_on(&member.node).is_some_and(|id| wrapping.present() == Some(id)));
+            // Release 0.9.0 shreds without a mark.
+            let has_no_key = self.0.get(&volume.view.volume).is_some_and(|last| last.tag.is_none() && !last.has_failed);
+            let is_released = binding(round, volume).is_some_and(|binding| binding.pvc.is_none());
+            let is_in_dispute = volume.marks.get(Mark::MovedTo).is_some();
+            if volume.marks.is_set(Mark::Shredded) || has_no_key && is_released && !is_in_dispute {
+                continue;
+            } else if !has_records(round, volume) || !records::may_wrap(&volume.spec, &volume.marks) {
+                facts.with_own_key += 1;
+            } else if is_covered {
+                facts.covered += 1;
+            } else {
+                facts.lacking += 1;
+            }
+        }
+        facts
+    }
 }
 
 impl Attempt {
@@ -156,7 +196,7 @@ impl Task<'_> {
             None => return Ok(None),
         };
         if description.binding.is_none() {
-            description.binding = self.read_records()?.into_iter().find_map(|record| record.description.binding);
+            description.binding = latest_binding(&self.read_records()?).cloned();
         }
         let ring = self.ring.filter(|_| self.wish.wrapping_key.is_some() && !description.is_shredded);
         let record = NewRecord::of(self.volume.view.volume, &description, &key, ring)?;
@@ -164,6 +204,14 @@ impl Task<'_> {
         let mut nodes: Vec<NewMember> =
             self.listed.iter().filter(|copy| copy.tag != tag).map(|copy| copy.node.clone()).collect();
         nodes.dedup();
+        let is_in_doubt = !nodes.is_empty() || self.volume.marks.get(Mark::MovedTo).is_some();
+        if is_in_doubt
+            && let Some(present) = &self.wish.description.binding
+            && let Some(recorded) = latest_binding(&self.read_records()?)
+            && !rebinding::is_settled(self, present, recorded)?
+        {
+            return Ok(None);
+        }
         // A node refuses the record if the key is not that of its copy.
         let mut failures = copies::store(&record, &nodes, &self.round.service.tls.current());
         failures.retain(|error| !error.is_not_understood() && !error.is_absent());
@@ -214,13 +262,14 @@ fn wish(round: &Round<'_>, volume: &WatchedVolume, wrapping: &WrappingFacts) -> 
 /// The volume's PersistentVolume and PVC. `None` while one of them is missing, unless Kubernetes has seen the PVC's deletion.
 fn binding(round: &Round<'_>, volume: &WatchedVolume) -> Option<Binding> {
     let bindings = round.objects.bindings.as_ref()?;
+    let number = volume.marks.binding_number();
     let Some(pvc) = round.objects.pvc_of(volume) else {
         let released = bindings.sources_of(&volume.name).iter().find(|source| source.is_released)?;
-        return Some(Binding { persistent_volume: released.record.clone(), pvc: None, has_backups: false });
+        return Some(Binding { persistent_volume: released.record.clone(), pvc: None, has_backups: false, number });
     };
     let source = bindings.source_of(pvc).filter(|_| pvc.phase == PvcPhase::Bound)?;
     let has_backups = round.objects.backups_of(&pvc.name.namespace) == Some(BackedUp::Wanted);
-    Some(Binding { persistent_volume: source.record.clone(), pvc: Some(pvc.record.clone()), has_backups })
+    Some(Binding { persistent_volume: source.record.clone(), pvc: Some(pvc.record.clone()), has_backups, number })
 }
 
 /// The copies and former copies of each volume, in the order of their nodes.
@@ -237,40 +286,6 @@ fn listed_records(site: &Site) -> HashMap<Uuid, Vec<ListedRecord>> {
         }
     }
     all
-}
-
-/// Sums up the records that the nodes have listed, for the commands that wait for them.
-pub fn facts(round: &Round<'_>, wrapping: &WrappingFacts) -> RecordFacts {
-    let mut facts = RecordFacts { keys: wrapping.keys.clone(), ..RecordFacts::default() };
-    let mut foreign = BTreeSet::new();
-    for (name, node) in &round.site.nodes {
-        if node.is_expected(1)
-            && (node.inventory().is_none() || node.drives().iter().any(|drive| drive.fault.is_some()))
-        {
-            facts.unseen_nodes.push(name.to_string());
-        }
-        let copies = node.inventory().into_iter().flat_map(|inventory| inventory.all_copies());
-        for id in copies.filter_map(|copy| Some(KeyId::from(copy.record?.wrapping_key?))) {
-            facts.under_earlier_keys += usize::from(wrapping.keys.contains(&id) && wrapping.present() != Some(id));
-            foreign.extend(wrapping.is_foreign(id).then_some(id));
-        }
-    }
-    facts.foreign_keys = foreign.into_iter().collect();
-    for volume in round.volumes.values().filter(|volume| volume.is_of_driver && !volume.view.is_deleted()) {
-        let key_on = |node| round.site.listed(node, volume.view.volume)?.record?.wrapping_key.map(KeyId::from);
-        let is_covered =
-            volume.view.present().all(|member| key_on(&member.node).is_some_and(|id| wrapping.present() == Some(id)));
-        if volume.marks.is_set(Mark::Shredded) {
-            continue;
-        } else if !has_records(round, volume) || !records::may_wrap(&volume.spec, &volume.marks) {
-            facts.with_own_key += 1;
-        } else if is_covered {
-            facts.covered += 1;
-        } else {
-            facts.lacking += 1;
-        }
-    }
-    facts
 }
 
 const AT_ONCE: usize = 8;

@@ -17,6 +17,7 @@
 //! | `stale_views` | stores views anew after a restore of etcd |
 //! | `cluster_keys` | the wrapping key, the CA and the KMS |
 //! | `keeper` | keeps the recovery records on the copies right |
+//! | `rebinding` | notices that the copies know a later PVC than etcd |
 //! | `completion` | makes the Secret and the PersistentVolume of a recovered volume |
 //! | `listing` | the site as a command reads it, once |
 //! | `destroyed` | the volumes that the driver has destroyed |
@@ -32,6 +33,7 @@ mod labels;
 mod listing;
 mod offers;
 mod proofs;
+mod rebinding;
 mod reports;
 mod spread;
 mod stale_views;
@@ -236,7 +238,7 @@ impl Rounds {
         self.warn("follow the labels of PVCs", followed);
         let spread = self.spread.update(&round);
         self.warn("spread the pods of the controllers", spread);
-        self.records = keys.facts.wrapping.as_ref().ok().map(|wrapping| keeper::facts(&round, wrapping));
+        self.records = keys.facts.wrapping.as_ref().ok().map(|wrapping| self.keeper.facts(&round, wrapping));
         let kept = self.keeper.update(&round, &keys);
         is_busy |= matches!(kept, Ok(true));
         self.warn("store a recovery record", kept.map(drop));

@@ -149,6 +149,7 @@ pub fn volume_facts(objects: &Objects, key_of: impl Fn(&WatchedVolume) -> KeySta
             key: key_of(volume),
             wrapping: key_wrapping(volume),
             backup_key: volume.marks.get(Mark::BackupKey).and_then(|text| serde_json::from_str(text).ok()),
+            moved_to: volume.marks.get(Mark::MovedTo).map(str::to_owned),
             coverage: nightly::coverage(objects, volume),
             backed_up_s: volume.backup.and_then(|note| note.newest_s),
             is_backup_lost: volume.backup.is_some_and(|note| note.has_damage || note.newest_s.is_none()),

@@ -106,6 +106,8 @@ pub struct VolumeFacts {
     pub wrapping: KeyWrapping,
     /// `None` until a job of this release has backed the volume up.
     pub backup_key: Option<BackupKey>,
+    /// The PVC that the copies know from a later time than the objects are of.
+    pub moved_to: Option<String>,
     pub coverage: Coverage,
     /// When a job has last backed the volume up. Jobs of release 0.9.0 do not note that.
     pub backed_up_s: Option<u64>,

@@ -65,7 +65,9 @@ pub fn prove_volume(disk: SiteDisk<'_>, facts: &DiskFacts) -> DiskProofs {
         None => facts.idle_scrubs,
     };
     DiskProofs {
-        served: served::prove(disk, volume, facts).and(twin(volume)),
+        served: served::prove(disk, volume, facts)
+            .and(twin(volume))
+            .and(volume.moved_to.clone().map(|pvc| Problem::PvcMoved { pvc })),
         copies: copies::prove(disk).and(single_copy(disk, volume)),
         data: data::prove(disk, scrubs, &|_, node| Proof::unknown(format!("{node} has its image"))),
         key: key::prove(disk, volume, facts.keys.wrapping.as_ref().ok()).and(key::judge_pod_secret(volume)),

@@ -51,6 +51,7 @@ fn sound_volume() -> VolumeFacts {
         key: KeyState::Fits,
         wrapping: KeyWrapping::Wanted,
         backup_key: None,
+        moved_to: None,
         coverage: Coverage::Exempt,
         backed_up_s: None,
         is_backup_lost: false,

@@ -1,0 +1,48 @@
+//! Tells a change of a volume's PVC from a cluster whose objects have gone back in time.
+//!
+//! Each change is counted in the `Volume` first, and then in the records. So a record with a higher number knows more than etcd.
+
+use k8s_openapi::api::core::v1::PersistentVolume;
+use kube::Api;
+use kube::api::{Patch, PatchParams};
+use serde_json::json;
+
+use super::keeper::Task;
+use super::{Failure, request};
+use crate::controller::records::Binding;
+use manager::in_cluster;
+use view_store::kubernetes::Mark;
+
+/// Compares the binding in the cluster with the latest one in the records. Returns true if the records may get the cluster's.
+///
+/// Otherwise this changes the objects, and a later round compares them again.
+pub fn is_settled(task: &Task<'_>, present: &Binding, recorded: &Binding) -> Result<bool, Failure> {
+    let object = in_cluster(&task.volume.name, &task.cluster());
+    let is_behind = recorded.number > present.number;
+    let moved_to = recorded.pvc_name().filter(|name| is_behind && Some(name) != present.pvc_name().as_ref());
+    if is_behind && !present.is_retained() && (recorded.is_retained() || moved_to.is_some()) {
+        retain(task, present)?;
+        return Ok(false);
+    }
+    if task.volume.marks.get(Mark::MovedTo) != moved_to.as_deref() {
+        object.mark(Mark::MovedTo, moved_to.as_deref())?;
+    }
+    if moved_to.is_some() {
+        return Ok(false);
+    }
+    let has_changed = present.pvc_name() != recorded.pvc_name() || present.is_retained() != recorded.is_retained();
+    let number = present.number.max(recorded.number + u64::from(has_changed));
+    if number != present.number {
+        object.mark(Mark::Binding, Some(&number.to_string()))?;
+    }
+    Ok(number == present.number)
+}
+
+/// Keeps the deletion of a PVC from destroying the volume.
+fn retain(task: &Task<'_>, binding: &Binding) -> Result<(), Failure> {
+    let name = &binding.persistent_volume.name;
+    let patch = Patch::Merge(json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}}));
+    request(Api::<PersistentVolume>::all(task.round.client.clone()).patch(name, &PatchParams::default(), &patch))?;
+    log::warn!("the PersistentVolume {name} is retained, as its copies know of later changes than etcd");
+    Ok(())
+}
