@@ -167,7 +167,8 @@ fn remind_of_key(pvc: &PvcName, manifest: &Manifest, opened_by: BackupKey) {
              --disk {pvc} --namespace-key file:PATH`"
         ),
         BackupKey::Unconfirmed if has_wrapped_key => log::warn!(
-            "without this cluster, only a saved key opens this backup. Run `sealblk key save` once. Or save the Secret {secret} \
+            "without this cluster, only a saved key opens this backup. Run `sealblk key save` once, and give the Volume of a key that \
+             a user has brought the annotation sealblk.io/wrap-key=true. Or save the Secret {secret} \
              elsewhere, then confirm that with --key-is-saved"
         ),
         BackupKey::Unconfirmed => log::warn!(

@@ -253,7 +253,7 @@ impl Reach {
                 counted(facts.with_own_key, "volume")
             ));
         }
-        for id in &facts.foreign_keys {
+        for id in &facts.lacking_keys {
             self.lines.push(format!("Some copies need the file with the wrapping key {id}: see `sealblk status`."));
             self.has_other_keys = true;
         }

@@ -62,6 +62,8 @@ impl Run<'_> {
                 self.load_key();
             } else if said.contains("sealblk site recover") {
                 self.recover();
+            } else if said.contains("its rotation has not ended") {
+                println!("{}", printed(&self.tools(&["key", "rotate"]).output().unwrap()));
             }
             output.status.success() && !lacks_key
         });

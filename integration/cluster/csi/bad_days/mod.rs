@@ -23,7 +23,8 @@ mod without_file;
 use std::env;
 use std::time::{Duration, Instant};
 
-use run::play;
+use crate::kubernetes::controller::SYSTEM;
+use run::{play, play_and};
 use step::Step::*;
 use step::{Form, Object, Policy};
 
@@ -93,7 +94,20 @@ fn any_lost_object_comes_back() {
 
 #[test]
 fn volume_that_has_moved_since_the_backup_of_etcd_is_kept_for_its_later_pvc() {
-    play(&[SaveKey, Create(0, Form::Clear, Policy::Delete), SaveEtcd, Move(0, 1), Write(1), RestoreEtcd]);
+    play(&[SaveKey, Create(0, Form::Clear, Policy::Delete), SaveEtcd, Move(0, 1), Write(1), RotateKey, RestoreEtcd]);
+}
+
+#[test]
+fn rotation_names_the_file_that_an_unrecovered_volume_needs() {
+    play_and(&[SaveKey, Create(0, Form::Clear, Policy::Delete)], |run| {
+        let volume = run.disk(0).volume.name.clone();
+        run.lose(0, Object::Volume);
+        run.lose(0, Object::WrappingKey);
+        assert!(!run.platform.cluster.exists(SYSTEM, &format!("volumes.sealblk.io/{volume}")));
+        let output = run.tools(&["key", "rotate", "--yes"]).arg(run.story.path("new.key")).output().unwrap();
+        let said = administrator::printed(&output);
+        assert!(said.contains("Some copies need the file") && !said.contains("Destroy"), "{said}");
+    });
 }
 
 /// `make soak-cluster`: one cluster after the other for `SOAK_SECONDS`, from `SEED` on.

@@ -106,6 +106,10 @@ pub enum Obstacle {
     )]
     Moved { earlier: String, later: String },
     #[error(
+        "it had the PVC {0} by another PersistentVolume: give it to that PVC as docs/kubernetes/pvcs.md says for a retained volume"
+    )]
+    OtherPersistentVolume(String),
+    #[error(
         "it may have been shredded by release 0.9.0. Decide by `kubectl -n {} annotate volumes.sealblk.io {} sealblk.io/shredded=true`, or `=false`",
         .0.namespace(), .0.name()
     )]

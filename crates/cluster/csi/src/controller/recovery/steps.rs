@@ -54,7 +54,7 @@ pub fn carry_out(volume: &RecoveredVolume, cluster: &Cluster<'static>) -> Result
 /// Whether the controller has done its part, and the PVC is bound.
 pub fn is_finished(volume: &RecoveredVolume, cluster: &Cluster<'static>) -> Result<bool, SiteError> {
     let found = in_cluster(&volume.object, cluster).find()?;
-    if found.is_none_or(|found| found.marks.get(Mark::Recovery).is_some()) {
+    if found.is_none_or(|found| found.marks.get(Mark::Recovery).or(found.marks.get(Mark::MovedTo)).is_some()) {
         return Ok(false);
     }
     let Some(PlannedPvc { record, .. }) = &volume.pvc else { return Ok(true) };

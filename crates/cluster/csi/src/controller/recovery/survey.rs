@@ -123,7 +123,9 @@ impl Survey {
         let mut has_no_key = false;
         match if lacks_secret { self.check_key_is_found(&object, &records) } else { Ok(()) } {
             // A volume that is shredded before `key save` cannot sign that.
-            Err(Obstacle::NeedsSecret(_)) if description.binding.is_some() && description.pvc().is_none() => {
+            Err(Obstacle::NeedsSecret(_))
+                if description.spec.has_own_key && description.binding.is_some() && description.pvc().is_none() =>
+            {
                 has_no_key = true
             }
             checked => checked?,
@@ -200,6 +202,9 @@ impl Survey {
         let needs_binding = may_be_unbound && !is_new && (!is_given_up || marks.get(Mark::Recovery).is_some());
         if needs_binding || moved_to.is_some() {
             self.plan_binding(&mut volume, taken)?;
+        }
+        if let (Some(later), None, Some(_)) = (moved_to, &volume.pvc, volume.description.pvc()) {
+            return Err(Obstacle::OtherPersistentVolume(later.to_owned()));
         }
         Ok((volume.lacks_secret || volume.lacks_persistent_volume || volume.pvc.is_some()).then_some(volume))
     }

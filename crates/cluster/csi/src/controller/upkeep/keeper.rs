@@ -126,6 +126,7 @@ impl Keeper {
             let copies = node.inventory().into_iter().flat_map(|inventory| inventory.all_copies());
             for id in copies.filter_map(|copy| Some(KeyId::from(copy.record?.wrapping_key?))) {
                 facts.under_earlier_keys += usize::from(wrapping.keys.contains(&id) && wrapping.present() != Some(id));
+                facts.lacking_keys.extend(Some(id).filter(|id| !wrapping.keys.contains(id)));
                 foreign.extend(wrapping.is_foreign(id).then_some(id));
             }
         }
@@ -195,6 +196,12 @@ impl Task<'_> {
             // The records may have the last key.
             None => return Ok(None),
         };
+        let is_wrapped = self.listed.iter().any(|copy| copy.tag.is_some_and(|tag| tag.wrapping_key.is_some()));
+        if is_wrapped && !self.volume.spec.has_own_key && self.volume.marks.get(Mark::WrapKey).is_none() {
+            // A restore has lost the request. Only the value `false` takes it back.
+            in_cluster(&self.volume.name, &self.cluster()).mark(Mark::WrapKey, Some("true"))?;
+            return Ok(None);
+        }
         if description.binding.is_none() {
             description.binding = latest_binding(&self.read_records()?).cloned();
         }
@@ -207,8 +214,7 @@ impl Task<'_> {
         let is_in_doubt = !nodes.is_empty() || self.volume.marks.get(Mark::MovedTo).is_some();
         if is_in_doubt
             && let Some(present) = &self.wish.description.binding
-            && let Some(recorded) = latest_binding(&self.read_records()?)
-            && !rebinding::is_settled(self, present, recorded)?
+            && !rebinding::is_settled(self, present, &self.read_records()?)?
         {
             return Ok(None);
         }

@@ -9,17 +9,20 @@ use serde_json::json;
 
 use super::keeper::Task;
 use super::{Failure, request};
-use crate::controller::records::Binding;
+use crate::controller::records::{Binding, Record, latest_binding};
 use manager::in_cluster;
 use view_store::kubernetes::Mark;
 
 /// Compares the binding in the cluster with the latest one in the records. Returns true if the records may get the cluster's.
 ///
 /// Otherwise this changes the objects, and a later round compares them again.
-pub fn is_settled(task: &Task<'_>, present: &Binding, recorded: &Binding) -> Result<bool, Failure> {
+pub fn is_settled(task: &Task<'_>, present: &Binding, records: &[Record]) -> Result<bool, Failure> {
+    let Some(recorded) = latest_binding(records) else { return Ok(true) };
     let object = in_cluster(&task.volume.name, &task.cluster());
     let is_behind = recorded.number > present.number;
-    let moved_to = recorded.pvc_name().filter(|name| is_behind && Some(name) != present.pvc_name().as_ref());
+    // The later PVC may be deleted, too. Its data is then still not for the earlier one.
+    let last_pvc = recorded.pvc_name().or_else(|| last_holder(records, recorded).filter(|_| present.pvc.is_some()));
+    let moved_to = last_pvc.filter(|name| is_behind && Some(name) != present.pvc_name().as_ref());
     if is_behind && !present.is_retained() && (recorded.is_retained() || moved_to.is_some()) {
         retain(task, present)?;
         return Ok(false);
@@ -36,6 +39,13 @@ pub fn is_settled(task: &Task<'_>, present: &Binding, recorded: &Binding) -> Res
         object.mark(Mark::Binding, Some(&number.to_string()))?;
     }
     Ok(number == present.number)
+}
+
+/// The PVC that the `Volume` named when the records got this binding, as `NAMESPACE/NAME`.
+fn last_holder(records: &[Record], binding: &Binding) -> Option<String> {
+    let record = records.iter().find(|record| record.description.binding.as_ref() == Some(binding))?;
+    let holder = record.description.spec.pvc.as_ref()?;
+    Some(format!("{}/{}", holder.namespace, holder.name))
 }
 
 /// Keeps the deletion of a PVC from destroying the volume.

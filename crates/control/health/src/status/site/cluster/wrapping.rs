@@ -46,6 +46,8 @@ pub struct RecordFacts {
     pub under_earlier_keys: usize,
     /// The keys of records that the cluster neither has nor has replaced.
     pub foreign_keys: Vec<KeyId>,
+    /// All keys that copies need and the cluster lacks, also those that a person has replaced.
+    pub lacking_keys: BTreeSet<KeyId>,
     /// The nodes that are silent, or have a faulty drive.
     pub unseen_nodes: Vec<String>,
 }
