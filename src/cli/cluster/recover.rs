@@ -38,14 +38,16 @@ fn carry_out(recovery: &Recovery) -> Result<usize, CliError> {
     }
     begun.retain(|volume| unfinished.iter().all(|other| other.id != volume.id));
     for volume in &begun {
-        output::show(&format!("recovered {}\n", volume.label()))?;
+        let lack =
+            if recovery.lacks_parent(volume) { ", but its reads WAIT for its parent, which was left out" } else { "" };
+        output::show(&format!("recovered {}{lack}\n", volume.label()))?;
     }
     Ok(recovery.volumes.len() - begun.len())
 }
 
 fn describe(recovery: &Recovery) -> String {
     let mut text: String = recovery.volumes.iter().map(describe_volume).collect();
-    for LeftOut { label, obstacle } in &recovery.left_out {
+    for LeftOut { label, obstacle, .. } in &recovery.left_out {
         text += &one_line(&format!("{label} is LEFT OUT: {obstacle}"));
         text.push('\n');
     }
@@ -83,7 +85,8 @@ fn describe_volume(volume: &RecoveredVolume) -> String {
 /// Says what is special about the copies and the snapshots.
 fn describe_view(plan: &Plan) -> String {
     let mut text = String::new();
-    if plan.copies.len() < plan.before.present().count() || plan.action != Action::RestoreView {
+    let was_served = plan.before.in_sync().next().is_some();
+    if plan.copies.len() < plan.before.present().count() || was_served && plan.action != Action::RestoreView {
         text += &plan_text::copies(plan);
         text += "  Not all its copies are there. Writes that only the others have are LOST, and the PVC may be one that you have deleted.\n";
     }

@@ -89,10 +89,16 @@ impl Secret {
             return Ok(None);
         };
         let mut decoded = decode(value.text().ok_or_else(not_text)?);
-        if self.is_text() {
+        if self.is_text() || self.has_key_as_text() {
             decoded = decoded.and_then(|text| decode(std::str::from_utf8(&text).ok()?));
         }
         decoded.map(Some).ok_or_else(|| KeyError::Base64 { origin: self.origin.clone(), field })
+    }
+
+    /// Whether `key` has the base64 of a volume key, as in the Secret that a StorageClass names. The kubelet passes only text.
+    fn has_key_as_text(&self) -> bool {
+        let key = || decode(std::str::from_utf8(&decode(self.data.get("key")?.text()?)?).ok()?);
+        key().is_some_and(|key| key.len() == crypto::xts::KEY_BYTES)
     }
 }
 

@@ -43,6 +43,14 @@ fn copies_of_an_earlier_release_are_paired_by_their_keys(run: &mut Run<'_>) {
     assert!(fail(&mut swapped).contains("key"));
     run.recover();
     run.judge();
+
+    // A StorageClass names a Secret with text, of any type.
+    let mut of_class = run.platform.backup(SYSTEM, &run.story.disks[&0].volume.name);
+    of_class["metadata"] = json!({"namespace": "even", "name": "of-class"});
+    of_class["type"] = json!("Opaque");
+    run.platform.cluster.create(&of_class);
+    let volume = format!("kubernetes:{}", run.disk(0).volume.id);
+    succeed(fixture.administer("export").args([&volume, "-", "--key=kubernetes:even/of-class"]));
 }
 
 fn lost_authority_fails(run: &Run<'_>) {

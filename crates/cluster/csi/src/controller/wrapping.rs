@@ -85,6 +85,8 @@ impl ClusterKey {
         keys: &[KeyId],
         is_final: impl Fn(&RecordFacts) -> bool,
     ) -> Result<RecordFacts, SiteError> {
+        // Somebody else may have changed the Secret, which the controller would notice only within minutes.
+        self.note(|saved| saved.stored = keys.to_vec())?;
         let mut last = None;
         let mut changed = Instant::now();
         loop {

@@ -19,7 +19,7 @@ use keys::ring::KeyId;
 pub struct SavedKey {
     /// The key of the file that a person has saved or loaded last.
     pub id: Option<KeyId>,
-    /// The keys that a command has last stored in the Secret, the present one first.
+    /// The keys that a command has last stored or seen in the Secret, the present one first.
     pub stored: Vec<KeyId>,
     /// The keys that a person has replaced. A record under such a key may be overwritten.
     pub replaced: BTreeSet<KeyId>,

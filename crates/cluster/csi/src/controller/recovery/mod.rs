@@ -71,6 +71,7 @@ pub struct PlannedPvc {
 
 /// A volume that cannot be recovered now.
 pub struct LeftOut {
+    pub id: Uuid,
     /// The volume's PVC, or else its id.
     pub label: String,
     pub obstacle: Obstacle,
@@ -81,7 +82,9 @@ pub struct LeftOut {
 pub enum Obstacle {
     #[error("it needs the file with the wrapping key {0}: give that to `sealblk key load`")]
     NeedsFile(KeyId),
-    #[error("its copies have no wrapped key: restore the Secret {0}, or that of its PVC")]
+    #[error(
+        "its copies have no wrapped key: restore the Secret {0}, or that of its PVC. If its StorageClass names the key, copy that Secret to this name"
+    )]
     NeedsSecret(VolumeName),
     #[error("the Secret {0} has another key than its copies: replace it from a backup")]
     WrongSecret(VolumeName),
@@ -144,6 +147,12 @@ impl Recovery {
     /// Reads the cluster, and asks all nodes.
     pub fn prepare(cluster: Cluster<'static>, configs: Arc<Configs>) -> Result<Recovery, SiteError> {
         survey::Survey::take(cluster, configs)?.plan()
+    }
+
+    /// Whether a volume is an unfilled clone whose parent has no view, and gets none now.
+    pub fn lacks_parent(&self, volume: &RecoveredVolume) -> bool {
+        let parent = volume.view.as_ref().and_then(|plan| plan.next.parent());
+        parent.is_some_and(|parent| self.left_out.iter().any(|one| one.id == parent.volume))
     }
 
     /// Makes the objects of one volume that a command may make, and asks the controller for the others.

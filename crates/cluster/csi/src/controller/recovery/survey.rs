@@ -71,13 +71,17 @@ impl Survey {
             let label = pair.as_ref().map_or_else(|_| format!("volume {id}"), |pair| label(&pair.description));
             match pair.and_then(|pair| self.plan_unlisted(id, pair, &mut taken)) {
                 Ok(volume) => volumes.push(volume),
-                Err(obstacle) => left_out.push(LeftOut { label, obstacle }),
+                Err(obstacle) => left_out.push(LeftOut { id, label, obstacle }),
             }
         }
         for volume in &self.objects.volumes {
             match self.plan_listed(volume, &mut taken) {
                 Ok(planned) => volumes.extend(planned),
-                Err(obstacle) => left_out.push(LeftOut { label: format!("volume {}", volume.name), obstacle }),
+                Err(obstacle) => left_out.push(LeftOut {
+                    id: volume.view.volume,
+                    label: format!("volume {}", volume.name),
+                    obstacle,
+                }),
             }
         }
         volumes

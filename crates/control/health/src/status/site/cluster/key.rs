@@ -9,7 +9,10 @@ use model::NodeName;
 
 pub(super) fn prove(disk: SiteDisk<'_>, volume: &VolumeFacts, wrapping: Option<&WrappingFacts>) -> Proof {
     if disk.view.is_kept {
-        return Proof::unneeded("its clones have its key");
+        // A recovery needs the key of the parent itself.
+        let of_records = wrapping.and_then(|wrapping| judge_records(disk, volume, wrapping));
+        let own_key = of_records.filter(|problem| matches!(problem, Problem::PvcOwnKey { .. }));
+        return Proof::unneeded("its clones have its key").and(own_key);
     }
     if !volume.is_encrypted {
         return Proof::unneeded("it has no encryption");

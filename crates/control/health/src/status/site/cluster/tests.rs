@@ -12,12 +12,15 @@ fn unproven(change: impl FnOnce(&mut View, &mut VolumeFacts)) -> String {
     let mut view = sound_view();
     let mut volume = sound_volume();
     change(&mut view, &mut volume);
+    // The copies here have no records, so only a key that needs none meets a wrapping key.
+    let keys = Vec::from_iter((volume.wrapping == KeyWrapping::OnRequest).then(|| 1.into()));
+    let wrapping = Ok(WrappingFacts { keys, ..WrappingFacts::default() });
     let facts = DiskFacts {
         nightly_job: Ok(None),
         nodes: Default::default(),
         volumes: [(view.volume, volume)].into(),
         idle_scrubs: Scrubs::Every(SCRUB_EVERY_S),
-        keys: KeyFacts { wrapping: Ok(WrappingFacts::default()), lost_authority: Ok(None), is_kms_failing: false },
+        keys: KeyFacts { wrapping, lost_authority: Ok(None), is_kms_failing: false },
     };
     let state = state_with(vec![view], Default::default());
     let site = &state.reading.site;
@@ -70,6 +73,15 @@ fn single_copy_is_a_warning_unless_the_volume_is_deleted() {
     assert_eq!(with(2, false), "");
     assert_eq!(with(1, false), "copies warning one-copy");
     assert_eq!(with(1, true), "");
+}
+
+#[test]
+fn deleted_parent_with_its_own_key_stays_a_warning() {
+    let found = unproven(|view, volume| {
+        view.is_kept = true;
+        volume.wrapping = KeyWrapping::OnRequest;
+    });
+    assert!(found.contains("key warning pvc-own-key"), "{found}");
 }
 
 #[test]
