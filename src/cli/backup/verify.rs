@@ -178,7 +178,7 @@ fn note_saved_namespace_key(target: &Target, archive: Archive<'_>, keys: &Namesp
     let id = keys.current.id().to_string();
     let is_of_namespace = namespace.parse::<Namespace>().is_ok() && unwrap_key(&newest, keys).is_some();
     if is_of_namespace && !saved_namespace_keys(target, namespace)?.contains(&id) {
-        note_namespace_key(target, namespace, &id)?;
+        note_namespace_key(target, namespace, &id, newest.snapshot.taken_s)?;
     }
     Ok(())
 }

@@ -72,9 +72,7 @@ fn as_retained(context: &Context, volume: &VolumeObject) -> Option<Retained> {
     let holder = volume.spec.pvc.as_ref()?;
     // The operator notes the namespace's UID with the Secret, and removes the UID once the Secret is gone.
     let is_secret_noted = holder.namespace_uid.is_some();
-    // The volume has had a later PVC, of which a restored etcd knows nothing.
-    let has_moved = volume.annotations().contains_key(Mark::MovedTo.annotation());
-    if has_moved || !is_secret_noted || volume.spec.kept_for_snapshots || context.pvcs.seen(holder).is_some() {
+    if !is_secret_noted || volume.spec.kept_for_snapshots || context.pvcs.seen(holder).is_some() {
         return None;
     }
     Some(Retained {
@@ -113,7 +111,9 @@ async fn shred_if_asked(context: &Context, retained: &Retained) -> Result<(), Sh
     if !is_same {
         return Ok(context.volumes.forget_secret(&volume).await?);
     }
-    if !retained.is_secret_seen || !is_secret_seen(&volume) {
+    // The volume may have had a later PVC, of which a restored etcd knows nothing.
+    let has_moved = volume.annotations().contains_key(Mark::MovedTo.annotation());
+    if has_moved || !retained.is_secret_seen || !is_secret_seen(&volume) {
         return Ok(());
     }
     let volume = context.volumes.note_shredded(&volume).await?;

@@ -2,7 +2,7 @@
 //!
 //! This crate opens no key. Each object is named after the wrapping key that opens it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use uuid::Uuid;
 
@@ -165,15 +165,24 @@ pub fn other_targets(target: &dyn Objects) -> Result<Vec<OtherTarget>, BackupErr
     Ok(others)
 }
 
-/// The ids of the keys of a Kubernetes namespace that a user has saved.
+/// The id of the key of a Kubernetes namespace that a user has saved last, or several that date from one second. A user may have
+/// discarded the earlier keys.
 pub fn saved_namespace_keys(target: &dyn Objects, namespace: &str) -> Result<BTreeSet<String>, BackupError> {
     let beginning = format!("{NAMESPACE}{namespace}.");
-    Ok(names_in(target, LABELS)?.iter().filter_map(|name| Some(name.strip_prefix(&beginning)?.to_owned())).collect())
+    let mut by_time: BTreeMap<u64, BTreeSet<String>> = BTreeMap::new();
+    for name in names_in(target, LABELS)? {
+        if let Some((id, time)) = name.strip_prefix(&beginning).and_then(|rest| rest.split_once('.'))
+            && let Ok(time_s) = time.parse()
+        {
+            by_time.entry(time_s).or_default().insert(id.to_owned());
+        }
+    }
+    Ok(by_time.pop_last().map(|(_, ids)| ids).unwrap_or_default())
 }
 
-/// Notes that a user has saved the key of a namespace that has this id. A restore of the cluster does not change the note.
-pub fn note_namespace_key(target: &dyn Objects, namespace: &str, id: &str) -> Result<(), BackupError> {
-    target.put(&format!("{LABELS}{NAMESPACE}{namespace}.{id}"), &MARK.to_vec().into())
+/// Notes that a user has saved the key that a namespace had at a time. A restore of the cluster does not change the note.
+pub fn note_namespace_key(target: &dyn Objects, namespace: &str, id: &str, time_s: u64) -> Result<(), BackupError> {
+    target.put(&format!("{LABELS}{NAMESPACE}{namespace}.{id}.{time_s}"), &MARK.to_vec().into())
 }
 
 fn names_in(objects: &dyn Objects, directory: &str) -> Result<BTreeSet<String>, BackupError> {
@@ -194,3 +203,19 @@ const NAMESPACE: &str = "namespace-key.";
 const WITHDRAWN: &str = "withdrawn";
 const MARK: &[u8] = b"sealblk\n";
 const KEY_BYTES_MAX: u64 = 64 << 10;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Target, TargetPlace};
+
+    #[test]
+    fn only_the_latest_namespace_key_counts_as_saved() {
+        let dir = tempfile::tempdir().unwrap();
+        let target = Target::open(&TargetPlace::Directory(dir.path().to_owned())).unwrap();
+        for (id, time_s) in [("first", 9), ("second", 20), ("first", 10)] {
+            note_namespace_key(&target, "vms", id, time_s).unwrap();
+        }
+        assert!(saved_namespace_keys(&target, "vms").unwrap().iter().eq(["second"]));
+    }
+}

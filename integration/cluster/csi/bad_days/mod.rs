@@ -23,6 +23,9 @@ mod without_file;
 use std::env;
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
+use serde_json::json;
+
 use crate::kubernetes::controller::SYSTEM;
 use run::{play, play_and};
 use step::Step::*;
@@ -95,6 +98,23 @@ fn any_lost_object_comes_back() {
 #[test]
 fn volume_that_has_moved_since_the_backup_of_etcd_is_kept_for_its_later_pvc() {
     play(&[SaveKey, Create(0, Form::Clear, Policy::Delete), SaveEtcd, Move(0, 1), Write(1), RotateKey, RestoreEtcd]);
+}
+
+#[test]
+fn former_tenant_cannot_shred_a_volume_that_has_moved_on() {
+    play_and(&[SaveKey, Create(0, Form::Clear, Policy::Retain), Delete(0)], |run| {
+        let volume = run.disk(0).volume.name.clone();
+        let cluster = run.platform.cluster;
+        let object = format!("volumes.sealblk.io/{volume}");
+        // Upkeep would take the mark away, as these copies know no later PVC.
+        run.platform.fixture.drivers["controller-3"].signal(Signal::STOP);
+        cluster.patch(SYSTEM, &object, &json!({"metadata": {"annotations": {"sealblk.io/moved-to": "odd/disk-1"}}}));
+        let secret = cluster.get(SYSTEM, &object)["spec"]["claim"]["secretName"].clone();
+        run.platform.delete("even", &format!("secret/{}", secret.as_str().unwrap()));
+        // The controller looks every five seconds.
+        std::thread::sleep(Duration::from_secs(12));
+        assert!(cluster.exists(SYSTEM, &format!("secret/{volume}")));
+    });
 }
 
 #[test]

@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 
 use super::{BoundVolume, PvcBackupError, PvcBackupRequest, PvcBackups, PvcName};
+use admin::snapshots::now_s;
 use backup::key_objects::{note_namespace_key, saved_namespace_keys};
 use backup::{Archive, BackupError, Manifest, WrappedKey};
 use crypto::xts::XtsKey;
@@ -65,7 +66,12 @@ impl PvcBackups {
                 BackupKey::Changed
             }
             Some(keys) if is_confirmed => {
-                note_namespace_key(request.target, name.namespace.as_str(), &keys.current.id().to_string())?;
+                note_namespace_key(
+                    request.target,
+                    name.namespace.as_str(),
+                    &keys.current.id().to_string(),
+                    admin::snapshots::now_s(),
+                )?;
                 BackupKey::Saved
             }
             _ => opened_by,

@@ -94,7 +94,9 @@ pub enum Obstacle {
     Undescribed,
     #[error("its copies have no record, and their key is that of several volumes: see `sealblk disk recover --help`")]
     SharedKey,
-    #[error("the Volume {0} is that of other copies")]
+    #[error(
+        "the Volume {0} has other copies, as when its PVC was pending in a backup of etcd and has got an empty volume since. Copy out what you need of that one, delete its PVC, and repeat this command"
+    )]
     ObjectTaken(VolumeName),
     #[error("the PersistentVolume {0} is that of another volume")]
     PersistentVolumeTaken(String),
