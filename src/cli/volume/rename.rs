@@ -39,7 +39,8 @@ pub fn run(args: &RenameArgs) -> Result<(), CliError> {
         return disk::rename::rename(&disk_name(&disk.name)?, &disk_name(&args.new.to_string_lossy())?);
     }
     rename(&volume, &args.new)?;
-    if let Kind::Folder(old) = volume.kind()?
+    // The socket of a replicated volume has no kind here, and no folder to follow.
+    if let Ok(Kind::Folder(old)) = volume.kind()
         && let Err(error) = loose_folders::rename(&disk::host::this_host(), old, &args.new)
     {
         log::warn!("no rotation of the wrapping key finds the volume under its new name: {error}");

@@ -66,12 +66,7 @@ impl PvcBackups {
                 BackupKey::Changed
             }
             Some(keys) if is_confirmed => {
-                note_namespace_key(
-                    request.target,
-                    name.namespace.as_str(),
-                    &keys.current.id().to_string(),
-                    admin::snapshots::now_s(),
-                )?;
+                note_namespace_key(request.target, name.namespace.as_str(), &keys.current.id().to_string(), now_s())?;
                 BackupKey::Saved
             }
             _ => opened_by,
