@@ -171,7 +171,12 @@ fn revert_changes_every_copy_from_any_node() {
             // The replica may still hold the copy itself.
             succeed(Command::new("cp").arg("-aT").arg(nodes.copy(node)).arg(nodes.path("backup")));
             nodes.volume_at(node, "backup".as_ref(), "export", &["copy", "--key", "file:key"]).unwrap();
-            assert!(fs::read(nodes.path("copy")).unwrap() == expected, "the copy on {}", name(node));
+            assert!(
+                fs::read(nodes.path("copy")).unwrap() == expected,
+                "the copy on {} in {:?}",
+                name(node),
+                nodes.view()
+            );
             fs::remove_dir_all(nodes.path("backup")).unwrap();
         }
     };
