@@ -72,6 +72,13 @@ impl CopyTable {
         let (_, volume) = idle[0];
         Some(volume)
     }
+
+    /// Ends the reservation that began at this time, unless another thread has changed the slot meanwhile.
+    fn end_reservation(&mut self, volume: Uuid, began: Instant) {
+        if matches!(self.volumes.get(&volume), Some(CopySlot::Released { since, .. }) if *since == began) {
+            self.volumes.remove(&volume);
+        }
+    }
 }
 
 /// The state of one volume's copy in the table.
@@ -85,9 +92,9 @@ enum CopySlot {
         idle_since: Instant,
     },
     /// The copy was closed for another process, which is about to open it and to claim the volume. Writers in a higher
-    /// view wait until that has happened, or until the time is over.
+    /// view wait until that has happened, or while the copy [is reserved](OpenCopies::is_reserved).
     Released {
-        until: Instant,
+        since: Instant,
         /// The view that the copy had accepted. A higher one shows that the process has claimed the volume.
         accepted: ViewNumber,
     },
@@ -203,17 +210,18 @@ impl OpenCopies {
                     }
                     list = self.wait(list, left);
                 }
-                Some(&mut CopySlot::Released { until, accepted: before }) if Instant::now() < until => {
+                Some(&mut CopySlot::Released { since, accepted: before }) if since.elapsed() < RELEASED => {
                     // The disk may be slow, and other copies are on other disks.
                     drop(list);
                     let accepted = peek_accepted(&self.dir(volume), volume)?;
                     if view <= accepted {
                         return Err(held(view, accepted, None));
                     }
+                    // The process has claimed the volume and was replaced since, or it has given up.
+                    let is_over = accepted > before || !self.is_reserved(volume, since);
                     list = self.lock();
-                    if accepted > before {
-                        // The process has claimed the volume, and was replaced since.
-                        list.volumes.remove(&volume);
+                    if is_over {
+                        list.end_reservation(volume, since);
                         continue;
                     }
                     if Instant::now() >= deadline {
@@ -244,10 +252,14 @@ impl OpenCopies {
         let incarnation = self.close(volume, deadline)?;
         // Without a copy there is nothing to wait for.
         let accepted = peek_accepted(&self.dir(volume), volume).unwrap_or_default();
-        let until = Instant::now() + RELEASED;
-        self.lock().volumes.insert(volume, CopySlot::Released { until, accepted });
+        self.lock().volumes.insert(volume, CopySlot::Released { since: Instant::now(), accepted });
         self.changed.notify_all();
         Ok(incarnation)
+    }
+
+    /// Whether the process for which a copy was released has that copy, or may be about to take it.
+    fn is_reserved(&self, volume: Uuid, released: Instant) -> bool {
+        released.elapsed() < TAKING || live_holder(&self.dir(volume)).is_some()
     }
 
     /// Deletes a copy. Fails if another process of this node has it open, or a writer other than a repair.
@@ -401,7 +413,7 @@ impl OpenCopies {
         while let Some(volume) = list.volumes.iter().find(|(_, slot)| idle(slot)).map(|(volume, _)| *volume) {
             list = self.shut(list, volume).0;
         }
-        list.volumes.retain(|_, slot| !matches!(slot, CopySlot::Released { until, .. } if *until <= now));
+        list.volumes.retain(|_, slot| !matches!(slot, CopySlot::Released { since, .. } if *since + RELEASED <= now));
         list.turned_away.retain(|_, writer| !writer.is_outdated());
     }
 
@@ -615,8 +627,10 @@ const IDLE: Duration = Duration::from_secs(30);
 const IDLE_WITH_DELETED_FILES: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The most idle copies that stay open.
 const IDLE_MAX: usize = 1024;
-/// How long a released copy is reserved for the process that asked for it.
+/// The longest time for which a released copy is reserved for the process that asked for it.
 const RELEASED: Duration = Duration::from_secs(5);
+/// The time for that process to take the copy. It is shorter than a lease, after which a writer goes on without the copy.
+const TAKING: Duration = Duration::from_millis(1500);
 
 #[cfg(test)]
 mod tests {

@@ -43,6 +43,21 @@ fn release_gives_copy_to_local_process() {
 }
 
 #[test]
+fn released_copy_that_no_process_has_is_free_before_a_lease_ends() {
+    let scene = Scene::new();
+    let replica = scene.run();
+    scene.create(&replica).unwrap();
+    admin::client::release(&replica.root, scene.volume).unwrap();
+    // The process takes the copy, and finds that it must not claim the volume.
+    drop(once_free(|| Store::open(&scene.dir(), LockMode::Exclusive)));
+
+    let given_up = Instant::now();
+    while scene.open(&replica, &scene.hello(2, 2)).is_err() {}
+
+    assert!(given_up.elapsed() < Duration::from_secs(3), "{:?}", given_up.elapsed());
+}
+
+#[test]
 fn stop_finishes_requests_and_closes_copies() {
     let scene = Scene::new();
     let replica = scene.run();
