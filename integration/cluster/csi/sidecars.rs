@@ -69,13 +69,14 @@ impl Sidecars<'_> {
         })
     }
 
-    /// Makes the volume and the PersistentVolume for a claim.
-    fn make_volume(
-        &self,
-        claim: &Value,
-        create_volume: impl FnOnce(&CreateVolumeRequest) -> csi::messages::Volume,
-    ) -> Volume {
-        let class = self.cluster.get("", &format!("storageclass/{}", text(&claim["spec"]["storageClassName"])));
+    /// Calls CreateVolume for a claim once, and makes no PersistentVolume.
+    pub fn try_create(&self, claim: &Value) -> Result<CreateVolumeResponse, tonic::Status> {
+        self.driver.call("Controller/CreateVolume", &self.request_for(claim))
+    }
+
+    /// The call of the provisioner for a claim.
+    fn request_for(&self, claim: &Value) -> CreateVolumeRequest {
+        let class = self.class_of(claim);
         let mut claim = claim.clone();
         // With the first key that it finds.
         wait_until("an order, and a key for it", || {
@@ -97,17 +98,30 @@ impl Sidecars<'_> {
         let of_claim = [("namespace", "namespace"), ("name", "name")].map(|(name, field)| {
             (format!("csi.storage.k8s.io/pvc/{name}"), text(&claim["metadata"][field]).to_owned())
         });
-        let request = CreateVolumeRequest {
-            name: name.clone(),
+        CreateVolumeRequest {
+            name,
             capacity_range: Some(CapacityRange { required_bytes: requested_bytes(claim), limit_bytes: 0 }),
             volume_capabilities: vec![capability_of(claim, fs_type)],
             parameters: own.chain(of_claim).collect(),
             secrets: secret.as_ref().map(|secret| self.secrets(&secret.namespace, &secret.name)).unwrap_or_default(),
             volume_content_source: self.source(claim),
             ..CreateVolumeRequest::default()
-        };
+        }
+    }
+
+    /// Makes the volume and the PersistentVolume for a claim.
+    fn make_volume(
+        &self,
+        claim: &Value,
+        create_volume: impl FnOnce(&CreateVolumeRequest) -> csi::messages::Volume,
+    ) -> Volume {
+        let request = self.request_for(claim);
+        let claim = &self.now(claim);
         let made = create_volume(&request);
-        let secret = secret.unwrap_or_default();
+        let name = request.name;
+        let class = self.class_of(claim);
+        let secret = SecretRef::of(&class, claim, "provisioner").unwrap_or_default();
+        let fs_type = class["parameters"]["csi.storage.k8s.io/fstype"].as_str().unwrap_or_default();
         let volume = json!({
             "apiVersion": "v1",
             "kind": "PersistentVolume",
@@ -209,6 +223,10 @@ impl Sidecars<'_> {
         let data: HashMap<String, String> = serde_json::from_value(secret["data"].clone()).expect("values");
         let decode = |value| String::from_utf8(STANDARD.decode(value).expect("base64")).expect("text");
         data.into_iter().map(|(name, value)| (name, decode(value))).collect()
+    }
+
+    fn class_of(&self, claim: &Value) -> Value {
+        self.cluster.get("", &format!("storageclass/{}", text(&claim["spec"]["storageClassName"])))
     }
 
     /// The claim as it is now.

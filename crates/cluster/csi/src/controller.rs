@@ -92,6 +92,7 @@ pub struct ControllerService {
     pending: BusyVolumes,
     fills: Fills,
     upkeep: upkeep::Upkeep,
+    unrecovered: recovery::UnrecoveredVolumes,
 }
 
 impl ControllerService {
@@ -124,6 +125,7 @@ impl ControllerService {
             pending: BusyVolumes::default(),
             fills: Fills::default(),
             upkeep: upkeep::Upkeep::default(),
+            unrecovered: recovery::UnrecoveredVolumes::default(),
         }
     }
 

@@ -48,6 +48,8 @@ impl Run<'_> {
             Step::RestartReplica(_) => {}
             Step::NewDrives => self.restore_backups(),
             Step::RestoreEtcd => {
+                self.ask_for_pending_pvcs();
+                self.await_retention_of_moved_volumes();
                 self.run_job_before_recovery();
                 self.recover();
                 self.repeat_what_etcd_has_lost();
@@ -55,6 +57,39 @@ impl Run<'_> {
             _ => self.recover(),
         }
         self.judge();
+    }
+
+    /// The provisioner asks again for each PVC that was pending in the backup. None may get an empty volume.
+    fn ask_for_pending_pvcs(&self) {
+        for pvc in self.story.model.in_state(State::Bound) {
+            let name = format!("pvc/{}", name_of(pvc));
+            if !self.platform.cluster.exists(namespace_of(pvc), &name) {
+                continue;
+            }
+            let claim = self.platform.cluster.get(namespace_of(pvc), &name);
+            if claim["spec"]["volumeName"].is_null() {
+                wait_until("a refusal that names the remedy", || {
+                    let refused = self.platform.sidecars().try_create(&claim).expect_err("an empty volume");
+                    refused.to_string().contains("sealblk site recover")
+                });
+            }
+        }
+    }
+
+    /// A PVC that has come back must not destroy the data of a later one, also before anybody has loaded a key.
+    fn await_retention_of_moved_volumes(&self) {
+        let cluster = self.platform.cluster;
+        for &pvc in &self.story.model.moved {
+            let name = format!("pvc/{}", name_of(pvc));
+            if !cluster.exists(namespace_of(pvc), &name) {
+                continue;
+            }
+            let claim = cluster.get(namespace_of(pvc), &name);
+            let Some(volume) = claim["spec"]["volumeName"].as_str() else { continue };
+            let policy = || cluster.get("", &format!("pv/{volume}"))["spec"]["persistentVolumeReclaimPolicy"].clone();
+            let has_copies = self.story.disks.values().any(|disk| disk.volume.name == volume);
+            wait_until("a retained volume", || !has_copies || policy() == "Retain");
+        }
     }
 
     /// The job may fail, and must take no volume for deleted that lives.

@@ -96,8 +96,16 @@ fn any_lost_object_comes_back() {
 }
 
 #[test]
-fn volume_that_has_moved_since_the_backup_of_etcd_is_kept_for_its_later_pvc() {
-    play(&[SaveKey, Create(0, Form::Clear, Policy::Delete), SaveEtcd, Move(0, 1), Write(1), RotateKey, RestoreEtcd]);
+fn volumes_that_were_bound_after_the_backup_of_etcd_come_back_to_their_later_pvcs() {
+    play(&[
+        SaveKey,
+        Create(0, Form::Clear, Policy::Delete),
+        SaveEtcdWithPending(2),
+        Move(0, 1),
+        Write(1),
+        RotateKey,
+        RestoreEtcd,
+    ]);
 }
 
 #[test]

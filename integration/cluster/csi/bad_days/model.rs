@@ -52,7 +52,7 @@ impl Model {
         let bound = |pvc| is(pvc, State::Bound);
         let has_pvcs = self.in_state(State::Bound).next().is_some();
         match step {
-            Step::Create(pvc, ..) => self.is_unused(pvc),
+            Step::Create(pvc, ..) | Step::SaveEtcdWithPending(pvc) => self.is_unused(pvc),
             Step::Clone(parent, pvc) => {
                 let is_idle = bound(parent).is_some_and(|volume| !volume.has_guest);
                 is_idle && parent % 2 == pvc % 2 && self.is_unused(pvc)
@@ -106,6 +106,10 @@ impl Model {
                 self.volumes.values_mut().for_each(|volume| volume.has_backup |= volume.state == State::Bound);
             }
             Step::SaveEtcd => self.in_saved_etcd = Some(self.in_state(State::Bound).collect()),
+            Step::SaveEtcdWithPending(pvc) => {
+                self.apply(Step::Create(pvc, Form::Clear, Policy::Delete));
+                self.apply(Step::SaveEtcd);
+            }
             Step::NewCluster => {
                 self.volumes.values_mut().for_each(|volume| volume.has_guest = false);
                 self.in_saved_etcd = None;

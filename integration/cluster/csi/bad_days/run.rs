@@ -158,10 +158,8 @@ impl Run<'_> {
             Step::SaveKey => self.save_key(),
             Step::RotateKey => self.rotate_key(),
             Step::BackUp => self.back_up(),
-            Step::SaveEtcd => {
-                let _ = fs::remove_dir_all(self.story.path(SAVED_ETCD));
-                self.platform.cluster.save_store(&self.story.path(SAVED_ETCD));
-            }
+            Step::SaveEtcd => self.save_etcd(),
+            Step::SaveEtcdWithPending(pvc) => self.create_after(pvc, Run::save_etcd),
             Step::Lose(pvc, object) => {
                 self.await_records();
                 self.lose(pvc, object);
@@ -174,6 +172,11 @@ impl Run<'_> {
             self.recover_from(step);
         }
         true
+    }
+
+    fn save_etcd(&self) {
+        let _ = fs::remove_dir_all(self.story.path(SAVED_ETCD));
+        self.platform.cluster.save_store(&self.story.path(SAVED_ETCD));
     }
 
     pub fn disk(&mut self, pvc: Pvc) -> &mut Disk {

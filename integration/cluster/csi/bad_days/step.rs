@@ -28,6 +28,8 @@ pub enum Step {
     RotateKey,
     BackUp,
     SaveEtcd,
+    /// Saves etcd while a new PVC is pending, and provisions that PVC afterwards.
+    SaveEtcdWithPending(Pvc),
 
     RestartReplica(usize),
     /// Deletes an object although its finalizers would keep it.

@@ -27,6 +27,17 @@ impl Run<'_> {
         self.write(pvc);
     }
 
+    /// Makes a PVC that is pending during `meanwhile`.
+    pub fn create_after(&mut self, pvc: Pvc, meanwhile: impl FnOnce(&Self)) {
+        self.provide_namespace(pvc);
+        let claim = self.platform.claim((namespace_of(pvc), &name_of(pvc)), &Value::Null, &Value::Null);
+        await_key(self.platform.cluster, namespace_of(pvc), &name_of(pvc));
+        meanwhile(self);
+        let volume = self.platform.sidecars().provision(&claim);
+        self.add_disk(pvc, volume, Content::default());
+        self.write(pvc);
+    }
+
     pub fn create_clone(&mut self, parent: Pvc, pvc: Pvc) {
         let source = json!({"dataSource": {"kind": "PersistentVolumeClaim", "name": name_of(parent)}});
         let claim = self.platform.claim((namespace_of(pvc), &name_of(pvc)), &Value::Null, &source);

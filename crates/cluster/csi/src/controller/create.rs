@@ -5,6 +5,7 @@
 //! [`manager::copies::create`].
 
 use std::collections::HashMap;
+use std::time::SystemTime;
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
@@ -13,6 +14,7 @@ use tonic::{Code, Status};
 use super::clones::CloneSource;
 use super::parameters::{Parameters, attributes, object_name};
 use super::records::{self, Binding, Description, NewRecord, PersistentVolumeRecord, PvcRecord};
+use super::recovery::RESTORE_TIME_MIN;
 use super::upkeep::replicas_label;
 use super::{ControllerService, kinds, message, placement, status};
 use crate::messages::{CapacityRange, CreateVolumeRequest, CreateVolumeResponse};
@@ -30,7 +32,7 @@ use manager::copies::create::{NewVolume, create_in_cluster};
 use manager::{in_cluster, reasons};
 use model::{DriveClass, Member, NewMember, View};
 use replication_io::transport::OpenError;
-use view_store::kubernetes::{Attributes, Found, Holder, KeyPlace, Spec, VolumeKind, VolumeName};
+use view_store::kubernetes::{Attributes, Found, Holder, KeyPlace, Mark, Spec, VolumeKind, VolumeName};
 
 /// The volume that a request asks for.
 struct Wanted {
@@ -63,6 +65,7 @@ impl ControllerService {
         {
             return Ok(CreateVolumeResponse { volume: Some(message(&earlier, size_bytes)) });
         }
+        self.leave_to_recovery(&wanted)?;
 
         // A key that an interrupted call has stored wins over the request's key, because copies may exist with it.
         let key = secret_of_volume::keep(name.parts(), wanted.secrets.clone(), &self.cluster).map_err(unavailable)?;
@@ -142,6 +145,33 @@ impl ControllerService {
             )));
         };
         secret_of_volume::fields_of_pvc(place, &self.cluster).map_err(unavailable)
+    }
+
+    /// Fails for a PVC that was pending in a backup of etcd, and has had a volume since. Its data is on the drives.
+    fn leave_to_recovery(&self, wanted: &Wanted) -> Result<(), Status> {
+        let name = &wanted.name;
+        if !wanted.may_be_from_backup() {
+            return Ok(());
+        }
+        if let Some(found) = in_cluster(name, &self.cluster).find().map_err(of_store)? {
+            if found.marks.get(Mark::Recovery).is_some() {
+                return Err(Status::aborted(format!("volume {name} is being recovered")));
+            }
+            if found.view.is_some() {
+                return Ok(());
+            }
+        }
+        match self.unrecovered.contains(name, &self.cluster, self.tls.current()) {
+            Ok(false) => Ok(()),
+            Ok(true) => Err(unavailable(format!(
+                "the drives have this PVC's volume {name}, which etcd has forgotten: run `sealblk site recover`"
+            ))),
+            // The rights of release 0.9.0 allow no survey. An empty volume overwrites nothing.
+            Err(error) => {
+                log::warn!("cannot tell whether the drives have an earlier volume {name}: {error}");
+                Ok(())
+            }
+        }
     }
 
     /// Returns the size of the volume, which an earlier call may have made.
@@ -263,6 +293,12 @@ impl Wanted {
         let namespace: Namespace = self.pvc_name.namespace.parse().ok()?;
         let (own_namespace, object) = self.name.parts();
         if namespace == own_namespace { None } else { Some(VolumeName::from((namespace, object))) }
+    }
+
+    /// Whether the PVC is old enough to have come from a backup of etcd.
+    fn may_be_from_backup(&self) -> bool {
+        let created = self.pvc.as_ref().and_then(ResourceExt::creation_timestamp);
+        created.is_some_and(|created| SystemTime::from(created.0).elapsed().is_ok_and(|age| age >= RESTORE_TIME_MIN))
     }
 
     /// The class of the drives for the copies. That of a clone's source does not count.

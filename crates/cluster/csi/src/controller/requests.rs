@@ -18,7 +18,7 @@ pub enum SiteError {
     Prepare(#[from] io::Error),
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    #[error("cannot {action}: {source}")]
+    #[error("cannot {action}: {}", reason(source))]
     Request { action: String, source: Box<kube::Error> },
     #[error("cannot {action}: the API server does not answer")]
     Timeout { action: String },
@@ -43,6 +43,14 @@ impl SiteError {
     pub fn has_code(&self, code: u16) -> bool {
         let SiteError::Request { source, .. } = self else { return false };
         matches!(&**source, kube::Error::Api(status) if status.code == code)
+    }
+}
+
+/// The words of the API server, without the rest of its answer.
+fn reason(error: &kube::Error) -> String {
+    match error {
+        kube::Error::Api(status) => status.message.clone(),
+        other => other.to_string(),
     }
 }
 

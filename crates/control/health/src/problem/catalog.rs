@@ -562,7 +562,7 @@ problems! {
         "kubectl label --overwrite namespace {namespace} sealblk.io/backup=true    # or =false, if that is meant";
     /// No file is known to have the cluster's wrapping key, or the cluster has none.
     ClusterKeyUnsaved => Warning, "is not saved, so the drives alone bring no PVC back after the loss of etcd",
-        "{SAVE_IN_CLUSTER}    # and keep that file elsewhere";
+        "{SAVE_IN_CLUSTER}    # and keep that file elsewhere; if you have the file of a lost cluster, run `sealblk key load -` instead";
     /// The Secret `sealblk-wrapping-key` is gone, or has another key than the saved file.
     ClusterKeyLost { saved: KeyId } => Certificate, "is not the one that was saved, so that file opens no new PVC",
         "sealblk key load - --replace    # with the file that has the wrapping key {saved}";

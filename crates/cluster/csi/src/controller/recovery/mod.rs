@@ -7,10 +7,12 @@
 //! | `survey` | reads the cluster and the nodes, and plans each volume |
 //! | `pairing` | finds the `Volume` and the key of copies that have no view |
 //! | `steps` | makes the objects of one volume |
+//! | `unrecovered` | keeps CreateVolume from taking the name of a volume that waits for a recovery |
 
 mod pairing;
 mod steps;
 mod survey;
+mod unrecovered;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,6 +32,7 @@ use replication_io::each;
 use replication_io::recovery::{NodeAnswer, RecoveryError, newest_view};
 use replication_io::transport::{self, OpenError};
 use tls::Configs;
+pub(super) use unrecovered::{RESTORE_TIME_MIN, UnrecoveredVolumes};
 use view_store::kubernetes::VolumeName;
 
 /// What a recovery would do. Making it changes nothing.
@@ -95,7 +98,7 @@ pub enum Obstacle {
     #[error("its copies have no record, and their key is that of several volumes: see `sealblk disk recover --help`")]
     SharedKey,
     #[error(
-        "the Volume {0} has other copies, as when its PVC was pending in a backup of etcd and has got an empty volume since. Copy out what you need of that one, delete its PVC, and repeat this command"
+        "the Volume {0} has other copies, which are newer. Copy out what you need of them, delete their PVC, and repeat this command"
     )]
     ObjectTaken(VolumeName),
     #[error("the PersistentVolume {0} is that of another volume")]

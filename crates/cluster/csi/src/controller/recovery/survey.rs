@@ -92,7 +92,7 @@ impl Survey {
     }
 
     /// The volumes that have copies and no view. The newest comes first, and so keeps the name of a PVC that both have had.
-    fn unlisted_volumes(&self) -> Vec<Uuid> {
+    pub fn unlisted_volumes(&self) -> Vec<Uuid> {
         let mut ids: BTreeSet<Uuid> = self.site.without_view().into_keys().collect();
         let listed: HashSet<Uuid> = self.objects.volumes.iter().map(|volume| volume.view.volume).collect();
         let copies =
@@ -255,6 +255,10 @@ impl Survey {
         }
         let Some(mut record) = binding.pvc.clone().filter(|_| !volume.description.is_shredded) else { return Ok(()) };
         let first_choice = format!("{}/{}", record.namespace, record.name);
+        if self.is_waiting_for(&first_choice, name) {
+            volume.pvc = Some(PlannedPvc { record, is_new: false, taken_name: None });
+            return Ok(());
+        }
         let mut is_free = |name: String| !self.has_pvc(&name) && taken.pvcs.insert(name);
         let mut taken_name = None;
         if !is_free(first_choice.clone()) {
@@ -271,6 +275,13 @@ impl Survey {
     /// Whether a PVC exists. The list has only those that name a volume.
     fn has_pvc(&self, name: &str) -> bool {
         super::steps::find_pvc(name, &self.cluster).is_ok_and(|found| found.is_some())
+    }
+
+    /// Whether a PVC is the very one for which a PersistentVolume was made, and is pending again.
+    fn is_waiting_for(&self, pvc: &str, persistent_volume: &str) -> bool {
+        let Ok(Some(pvc)) = super::steps::find_pvc(pvc, &self.cluster) else { return false };
+        let is_pending = pvc.spec.is_none_or(|spec| spec.volume_name.is_none());
+        is_pending && pvc.metadata.uid.is_some_and(|uid| persistent_volume.ends_with(&uid))
     }
 
     /// Whether the PVC that a spec names waits for its volume.

@@ -49,6 +49,8 @@ struct Wish {
     description: Description,
     wrapping_key: Option<KeyId>,
     recovery: Option<String>,
+    /// True if a copy has a record under a wrapping key that this cluster does not know.
+    has_foreign_record: bool,
 }
 
 /// A copy or a former copy, and its record.
@@ -77,13 +79,14 @@ impl Keeper {
         let mut due = Vec::new();
         for (id, volume) in round.volumes.iter().filter(|(_, volume)| has_records(round, volume)) {
             let listed = all_listed.remove(id).unwrap_or_default();
-            let task = Task { round, volume, ring: keys.ring.as_ref(), wish: wish(round, volume, wrapping), listed };
+            let wish = wish(round, volume, wrapping, &listed);
+            let task = Task { round, volume, ring: keys.ring.as_ref(), wish, listed };
             if let Some(last) = self.0.get_mut(id)
                 && !last.is_outdated(&task)
             {
                 // A record that is lost later is then a change.
                 last.listed = task.listed;
-            } else if !task.has_foreign_record(wrapping) {
+            } else {
                 due.push(task);
             }
         }
@@ -138,7 +141,7 @@ impl Keeper {
                 .present()
                 .all(|member| key_on(&member.node).is_some_and(|id| wrapping.present() == Some(id)));
             // Release 0.9.0 shreds without a mark.
-            let has_no_key = self.0.get(&volume.view.volume).is_some_and(|last| last.tag.is_none() && !last.has_failed);
+            let has_no_key = self.0.get(&volume.view.volume).is_some_and(Attempt::has_found_no_key);
             let is_released = binding(round, volume).is_some_and(|binding| binding.pvc.is_none());
             let is_in_dispute = volume.marks.get(Mark::MovedTo).is_some();
             if volume.marks.is_set(Mark::Shredded) || has_no_key && is_released && !is_in_dispute {
@@ -156,6 +159,10 @@ impl Keeper {
 }
 
 impl Attempt {
+    fn has_found_no_key(&self) -> bool {
+        self.tag.is_none() && !self.has_failed && !self.wish.has_foreign_record
+    }
+
     fn is_outdated(&self, task: &Task<'_>) -> bool {
         if self.wish != task.wish {
             return true;
@@ -174,6 +181,9 @@ impl Task<'_> {
         if let Some(request) = &self.wish.recovery {
             completion::complete(self, request)?;
             return Ok(None);
+        }
+        if self.wish.has_foreign_record {
+            return self.compare_binding_only();
         }
         let mut description = self.wish.description.clone();
         let key = match self.key_in_secret()? {
@@ -194,7 +204,7 @@ impl Task<'_> {
                 }
             },
             // The records may have the last key.
-            None => return Ok(None),
+            None => return self.compare_binding_only(),
         };
         let is_wrapped = self.listed.iter().any(|copy| copy.tag.is_some_and(|tag| tag.wrapping_key.is_some()));
         if is_wrapped && !self.volume.spec.has_own_key && self.volume.marks.get(Mark::WrapKey).is_none() {
@@ -224,6 +234,14 @@ impl Task<'_> {
         if failures.is_empty() { Ok(tag) } else { Err(reasons(&failures).into()) }
     }
 
+    /// Leaves the records as they are. A later PVC that they know still has the volume retained.
+    fn compare_binding_only(&self) -> Result<Option<RecordTag>, Failure> {
+        if let Some(present) = &self.wish.description.binding {
+            rebinding::is_settled(self, present, &self.read_records()?)?;
+        }
+        Ok(None)
+    }
+
     pub(super) fn cluster(&self) -> Cluster<'static> {
         Cluster { patience: PATIENCE, ..self.round.service.cluster.clone() }
     }
@@ -242,18 +260,13 @@ impl Task<'_> {
         nodes.sort_by_key(|copy| !self.volume.view.is_in_sync(&copy.node));
         Ok(copies::read(self.volume.view.volume, &nodes, &self.round.service.tls.current())?)
     }
-
-    fn has_foreign_record(&self, wrapping: &WrappingFacts) -> bool {
-        let mut keys = self.listed.iter().filter_map(|copy| copy.tag?.wrapping_key);
-        self.wish.recovery.is_none() && keys.any(|id| wrapping.is_foreign(id.into()))
-    }
 }
 
 fn has_records(round: &Round<'_>, volume: &WatchedVolume) -> bool {
     records::has_records(&volume.name, &volume.spec, round.service.namespace.as_str()) && !volume.view.is_deleted()
 }
 
-fn wish(round: &Round<'_>, volume: &WatchedVolume, wrapping: &WrappingFacts) -> Wish {
+fn wish(round: &Round<'_>, volume: &WatchedVolume, wrapping: &WrappingFacts, listed: &[ListedRecord]) -> Wish {
     let mut description = Description::new(&volume.name, &volume.spec, binding(round, volume));
     // The operator sets the mark, deletes the volume's Secret, and then removes this UID.
     let has_operator_ended = volume.spec.pvc.as_ref().is_some_and(|holder| holder.namespace_uid.is_none());
@@ -262,6 +275,10 @@ fn wish(round: &Round<'_>, volume: &WatchedVolume, wrapping: &WrappingFacts) -> 
         description,
         wrapping_key: wrapping.present().filter(|_| records::may_wrap(&volume.spec, &volume.marks)),
         recovery: volume.marks.get(Mark::Recovery).map(str::to_owned),
+        has_foreign_record: listed
+            .iter()
+            .filter_map(|copy| copy.tag?.wrapping_key)
+            .any(|id| wrapping.is_foreign(id.into())),
     }
 }
 
