@@ -97,6 +97,9 @@ impl Run<'_> {
         let output = self.backup_job().output().unwrap();
         let said = printed(&output);
         println!("{said}");
+        for &pvc in &self.story.model.moved {
+            assert!(!said.contains(&format!("backed up {}/{}@", namespace_of(pvc), name_of(pvc))), "{said}");
+        }
         for (pvc, volume) in &mut self.story.model.volumes {
             let name = format!("{}/{}", namespace_of(*pvc), name_of(*pvc));
             assert!(volume.state == State::Deleted || !said.contains(&format!("{name} is deleted")), "{said}");

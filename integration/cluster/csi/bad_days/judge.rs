@@ -97,7 +97,8 @@ impl Run<'_> {
         for (&pvc, volume) in self.story.model.volumes.iter().filter(|(_, volume)| volume.state != State::Deleted) {
             let policy = format!(r#""reclaim_policy":"{:?}""#, volume.policy);
             let is_current = |text: &String| {
-                text.contains(&policy) && text.contains(r#""pvc":null"#) != (volume.state == State::Bound)
+                let has_holder = text.contains(&format!(r#""name":"{}""#, name_of(pvc)));
+                has_holder && text.contains(&policy) && text.contains(r#""pvc":null"#) != (volume.state == State::Bound)
             };
             wait_until("current records", || self.records(pvc).iter().all(is_current));
         }

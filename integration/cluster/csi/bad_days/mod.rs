@@ -23,8 +23,10 @@ mod without_file;
 use std::env;
 use std::time::{Duration, Instant};
 
+use csi::messages::DeleteVolumeRequest;
 use rustix::process::Signal;
 use serde_json::json;
+use support::wait_until;
 
 use crate::kubernetes::controller::SYSTEM;
 use run::{play, play_and};
@@ -122,6 +124,28 @@ fn former_tenant_cannot_shred_a_volume_that_has_moved_on() {
         // The controller looks every five seconds.
         std::thread::sleep(Duration::from_secs(12));
         assert!(cluster.exists(SYSTEM, &format!("secret/{volume}")));
+    });
+}
+
+#[test]
+fn restored_etcd_lets_no_earlier_pvc_decide_over_a_retained_volume() {
+    let retained = [SaveKey, Create(0, Form::Clear, Policy::Retain), Delete(0), SaveEtcd];
+    play_and(&[&retained[..], &[Reuse(0), Move(0, 1), Delete(1), RestoreEtcd]].concat(), |run| {
+        let volume = &run.story.disks[&1].volume;
+        let cluster = run.platform.cluster;
+        let object = format!("volumes.sealblk.io/{}", volume.name);
+        wait_until("the later PVC", || cluster.get(SYSTEM, &object)["spec"]["claim"]["name"] == "disk-1");
+
+        // Without a PersistentVolume, upkeep does not count the changes again.
+        run.platform.delete("", &format!("pv/{}", volume.name));
+        wait_until("an outdated count that stays", || {
+            cluster.patch(SYSTEM, &object, &json!({"metadata": {"annotations": {"sealblk.io/binding": null}}}));
+            std::thread::sleep(Duration::from_secs(1));
+            cluster.get(SYSTEM, &object)["metadata"]["annotations"]["sealblk.io/binding"].is_null()
+        });
+        let request = DeleteVolumeRequest { volume_id: volume.id.clone(), ..DeleteVolumeRequest::default() };
+        let refused = run.platform.fixture.controller().call::<()>("Controller/DeleteVolume", &request).unwrap_err();
+        assert!(refused.message().contains("later changes"), "{refused}");
     });
 }
 

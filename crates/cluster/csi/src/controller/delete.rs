@@ -48,6 +48,8 @@ impl ControllerService {
             self.delete_unfinished(&name, &found, volume_key.as_ref())?;
             return Ok(DeleteVolumeResponse {});
         };
+        self.check_binding_is_current(&name)
+            .map_err(|doubt| Status::unavailable(format!("volume {name} stays: {doubt}")))?;
         let call = Call::new(self, Instant::now());
         let deleted = call.volume(&name, &found.spec, view).delete(volume_key.as_ref(), secrets);
         deleted.map_err(|error| failure(&name, error, volume_key.is_some()))?;

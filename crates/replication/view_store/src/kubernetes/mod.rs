@@ -270,6 +270,14 @@ impl ClusterVolume {
         })
     }
 
+    /// Names another PVC as the last one of a retained volume. No Secret of that PVC is known.
+    pub fn replace_holder(&self, holder: &Holder) -> Result<(), ViewStoreError> {
+        let Holder { namespace, name, secret_name, .. } = holder;
+        let claim =
+            json!({"namespace": namespace, "name": name, "secretName": secret_name, "uid": null, "namespaceUid": null});
+        self.change_spec(|_, _| Ok(Some(json!({ "claim": claim }))))
+    }
+
     /// Stores attributes in the spec.
     pub fn modify(&self, attributes: &Attributes) -> Result<(), ViewStoreError> {
         self.change_spec(|spec, _| {

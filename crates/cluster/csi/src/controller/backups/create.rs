@@ -167,6 +167,7 @@ impl PvcBackups {
         request: &PvcBackupRequest<'_>,
         progress: &mut dyn Watcher,
     ) -> Result<Outcome, PvcBackupError> {
+        self.service.check_binding_is_current(&volume.name)?;
         let key = self.describe_key(name, pvc, volume, request)?;
         let opened_by = self.store_wrapped_key(volume, request.target)?.unwrap_or(key.opened_by);
         let spec = pvc.spec.clone().unwrap_or_default();

@@ -31,6 +31,8 @@ pub enum PvcBackupError {
     Key(#[from] KeyError),
     #[error(transparent)]
     Site(#[from] SiteError),
+    #[error(transparent)]
+    NotCurrent(#[from] crate::controller::records::NotCurrent),
     #[error("the backup needs the file with the wrapping key {0}: give it to `sealblk key load`, or as --wrapping-key")]
     NoWrappingKey(KeyId),
     #[error("there is no namespace {0}")]

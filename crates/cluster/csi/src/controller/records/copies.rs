@@ -38,6 +38,16 @@ pub fn read(volume: Uuid, nodes: &[NewMember], configs: &Configs) -> Result<Vec<
     }
 }
 
+/// Reads the records of these nodes. Fails only if no node answers at all.
+pub fn read_answered(volume: Uuid, nodes: &[NewMember], configs: &Configs) -> Result<Vec<Record>, OpenError> {
+    let mut answers = each(nodes.iter().collect(), |node| read_one(volume, node, configs));
+    let is_silence = |error: &OpenError| !matches!(error, OpenError::Refused { .. }) && !error.is_not_understood();
+    if answers.iter().all(|answer| answer.as_ref().is_err_and(is_silence)) {
+        answers.pop().transpose()?;
+    }
+    Ok(answers.into_iter().flatten().flatten().collect())
+}
+
 /// Reads the superblock of a node's copy. `None` if it is damaged.
 pub fn superblock(volume: Uuid, copy: &NewMember, configs: &Configs) -> Result<Option<Superblock>, OpenError> {
     let content = transport::describe(&copy.address, &copy.node, configs, volume, Instant::now() + ANSWER_TIME)?;

@@ -8,13 +8,16 @@
 //! | `description` | the objects of a volume |
 //! | `record` | signs a description, and opens a record |
 //! | `copies` | stores records on the nodes, and reads them |
+//! | `currency` | compares the records with a `Volume`, before a deletion or a backup |
 //! | `saved_key` | the ConfigMap that says which wrapping key a person has saved |
 
 pub mod copies;
+mod currency;
 mod description;
 mod record;
 pub mod saved_key;
 
+pub use currency::NotCurrent;
 pub use description::{Binding, Description, PersistentVolumeRecord, PvcRecord, RecoveryRequest, claim_reference};
 pub use record::{NewRecord, Record, latest_binding};
 

@@ -11,7 +11,7 @@ use super::keeper::Task;
 use super::{Failure, request};
 use crate::controller::records::{Binding, Record, latest_binding};
 use manager::in_cluster;
-use view_store::kubernetes::Mark;
+use view_store::kubernetes::{Holder, Mark};
 
 /// Compares the binding in the cluster with the latest one in the records. Returns true if the records may get the cluster's.
 ///
@@ -21,7 +21,9 @@ pub fn is_settled(task: &Task<'_>, present: &Binding, records: &[Record]) -> Res
     let object = in_cluster(&task.volume.name, &task.cluster());
     let is_behind = recorded.number > present.number;
     // The later PVC may be deleted, too. Its data is then still not for the earlier one.
-    let last_pvc = recorded.pvc_name().or_else(|| last_holder(records, recorded).filter(|_| present.pvc.is_some()));
+    let holder = last_holder(records, recorded);
+    let name_of_holder = holder.map(|holder| format!("{}/{}", holder.namespace, holder.name));
+    let last_pvc = recorded.pvc_name().or(name_of_holder.filter(|_| present.pvc.is_some()));
     let moved_to = last_pvc.filter(|name| is_behind && Some(name) != present.pvc_name().as_ref());
     if is_behind && !present.is_retained() && (recorded.is_retained() || moved_to.is_some()) {
         retain(task, present)?;
@@ -33,7 +35,19 @@ pub fn is_settled(task: &Task<'_>, present: &Binding, records: &[Record]) -> Res
     if moved_to.is_some() {
         return Ok(false);
     }
-    let has_changed = present.pvc_name() != recorded.pvc_name() || present.is_retained() != recorded.is_retained();
+    // A PVC may have come and gone between two rounds.
+    let noted = task.volume.spec.pvc.as_ref().filter(|_| present.pvc.is_none());
+    let other_holder = holder.filter(|holder| noted.is_some_and(|noted| !is_same_pvc(noted, holder)));
+    if let Some(holder) = other_holder.filter(|_| is_behind) {
+        // Only the Secret of the last PVC shreds a retained volume.
+        if task.volume.marks.is_set(Mark::Shredded) && !records.iter().any(|record| record.description.is_shredded) {
+            object.mark(Mark::Shredded, Some("false"))?;
+        }
+        object.replace_holder(holder)?;
+        return Ok(false);
+    }
+    let has_other_pvc = present.pvc_name() != recorded.pvc_name() || other_holder.is_some();
+    let has_changed = has_other_pvc || present.is_retained() != recorded.is_retained();
     let number = present.number.max(recorded.number + u64::from(has_changed));
     if number != present.number {
         object.mark(Mark::Binding, Some(&number.to_string()))?;
@@ -41,11 +55,15 @@ pub fn is_settled(task: &Task<'_>, present: &Binding, records: &[Record]) -> Res
     Ok(number == present.number)
 }
 
-/// The PVC that the `Volume` named when the records got this binding, as `NAMESPACE/NAME`.
-fn last_holder(records: &[Record], binding: &Binding) -> Option<String> {
+/// The PVC that the `Volume` named when the records got this binding.
+fn last_holder<'a>(records: &'a [Record], binding: &Binding) -> Option<&'a Holder> {
     let record = records.iter().find(|record| record.description.binding.as_ref() == Some(binding))?;
-    let holder = record.description.spec.pvc.as_ref()?;
-    Some(format!("{}/{}", holder.namespace, holder.name))
+    record.description.spec.pvc.as_ref()
+}
+
+/// Whether two holders are one PVC. The records have no UIDs, but each PVC has a Secret of its own.
+fn is_same_pvc(one: &Holder, other: &Holder) -> bool {
+    one.pvc() == other.pvc() && one.secret_name == other.secret_name
 }
 
 /// Keeps the deletion of a PVC from destroying the volume.

@@ -1,0 +1,45 @@
+//! Asks the copies whether a `Volume` is current, before its PVC decides over the data. Upkeep would find that out too late.
+
+use super::{copies, has_records, latest_binding};
+use crate::controller::ControllerService;
+use manager::in_cluster;
+use model::{Member, NewMember};
+use replication_io::transport::OpenError;
+use view_store::ViewStoreError;
+use view_store::kubernetes::{Found, VolumeName};
+
+/// Why the PVC of a volume may not be its last one.
+#[derive(Debug, thiserror::Error)]
+pub enum NotCurrent {
+    #[error("its copies know of later changes of its PVC than etcd does: see `sealblk site recover`")]
+    Behind,
+    #[error("no copy in sync answers, so a later PVC cannot be ruled out: {0}")]
+    Silent(#[source] Box<OpenError>),
+    #[error(transparent)]
+    Unread(#[from] ViewStoreError),
+}
+
+impl ControllerService {
+    /// Fails if the volume has had another PVC or reclaim policy than etcd knows, as after a restore of etcd.
+    pub(in crate::controller) fn check_binding_is_current(&self, name: &VolumeName) -> Result<(), NotCurrent> {
+        let object = in_cluster(name, &self.cluster);
+        let Some(Found { spec, view: Some(view), .. }) = object.find()? else { return Ok(()) };
+        if !has_records(name, &spec, self.namespace.as_str()) || view.is_kept {
+            return Ok(());
+        }
+        let mut views = object.views(view.volume);
+        let members: Vec<NewMember> =
+            view.present().filter(|member| !views.is_gone(&member.node)).map(Member::as_new).collect();
+        let records = match copies::read_answered(view.volume, &members, &self.tls.current()) {
+            Ok(records) => records,
+            Err(silence) => return Err(NotCurrent::Silent(Box::new(silence))),
+        };
+        // Upkeep counts a change in the object first, so the object is read last.
+        let known = object.find()?.map_or(u64::MAX, |found| found.marks.binding_number());
+        if latest_binding(&records).is_some_and(|latest| latest.number > known) {
+            Err(NotCurrent::Behind)
+        } else {
+            Ok(())
+        }
+    }
+}
