@@ -55,6 +55,18 @@ impl WriterKey {
         Ok(WriterKey { seed })
     }
 
+    /// The [`writer_public_key`] of the volume.
+    pub fn public(&self) -> [u8; 32] {
+        let public = self.public_inner();
+        zeroize_stack::<STACK_BYTES>();
+        public
+    }
+
+    #[inline(never)]
+    fn public_inner(&self) -> [u8; 32] {
+        SigningKey::from_bytes(&self.seed).verifying_key().to_bytes()
+    }
+
     /// Makes an Ed25519 signature (RFC 8032).
     pub fn sign(&self, message: &[u8]) -> [u8; 64] {
         let signature = self.sign_inner(message);

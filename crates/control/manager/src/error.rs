@@ -220,6 +220,15 @@ pub enum ManagerError {
     NoCopyAnswers { volume: Uuid },
     #[error("the list of copies of volume {volume} is outdated, so nothing was deleted: see `sealblk disk recover`")]
     StaleView { volume: Uuid },
+    /// The view of a volume has a name that its deed lacks.
+    #[error(
+        "the site lists volume {volume} as {name}, but its key has signed {}, so a host without keys may have changed that. If you are sure, run `sealblk volume rename {volume} {name}`",
+        .signed.as_ref().map_or_else(|| "no name".to_owned(), |signed| format!("the name {signed}"))
+    )]
+    UnsignedName { volume: Uuid, name: model::DiskName, signed: Option<model::DiskName> },
+    /// The view of a volume deletes it, and its deed does not.
+    #[error("volume {volume} is listed as deleted, which its key has not signed: see `sealblk status`")]
+    UnsignedDeletion { volume: Uuid },
     /// Another process has changed the view, perhaps to serve the volume.
     #[error("volume {volume} was not deleted, as another process uses it: see `sealblk disk status`")]
     Changed { volume: Uuid },

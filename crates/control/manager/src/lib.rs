@@ -23,12 +23,14 @@
 //! | [`folder_clone`], [`folder_snapshots`] | the steps that only a volume in one folder has |
 //! | [`copies`] | the steps that only a replicated volume has |
 //! | [`wrapped_keys`] | the keys that are kept with the data, under the wrapping key of a host or a site |
+//! | [`deeds`] | what the key of a volume has signed of it, in a site whose nodes can all write to etcd |
 //! | [`times`], [`words`] | times, numbers and commands in texts for people |
 //! | [`durable`] | renames and removals that survive a power cut |
 
 pub mod catalog;
 pub mod collect;
 pub mod copies;
+pub mod deeds;
 pub mod defaults;
 pub mod delete;
 pub mod drive_class;

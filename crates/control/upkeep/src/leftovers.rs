@@ -176,7 +176,7 @@ impl Leftover {
         // The plan may be some seconds old.
         let mut judge = Judge::new(root, std::slice::from_ref(&self.node), Some(configs));
         let answer = match views {
-            Some(views) => judge.prove(volume, former, |_| views.clone(), Consent::Nothing)?,
+            Some(views) => judge.prove_unasked(volume, former, &views)?,
             None => may_delete(OldCopy::without_view(volume, former), Members::Gone, Consent::Nothing),
         };
         let proof = answer.map_err(|reason| self.kept(reason))?;

@@ -19,7 +19,7 @@ use crypto::xts::XtsKey;
 use keys::wrapped::UnwrapError;
 use manager::installed::DiskFile;
 use manager::wrapped_keys::WrappedKeys;
-use manager::{Handle, Kind, ManagerError, Replicated, defaults, settings, shared_settings};
+use manager::{Handle, Kind, ManagerError, Replicated, deeds, defaults, settings, shared_settings};
 use model::{DiskName, ImageFile, NodeName, OriginSource, View};
 use view_store::site::AllViews;
 
@@ -333,16 +333,15 @@ pub(crate) fn id_in_site(host: &Host, name: &DiskName) -> Result<Uuid, DiskError
     for error in &all.unreadable {
         log::warn!("{error}");
     }
-    let mut ids = Vec::new();
-    for view in &all.views {
-        if view.name.as_ref() == Some(name) && !view.is_deleted() && !view.is_kept {
-            ids.push(view.volume);
+    let has_name = |view: &&View| view.name.as_ref() == Some(name) && !view.is_deleted() && !view.is_kept;
+    let named: Vec<&View> = all.views.iter().filter(has_name).collect();
+    let reason = match named[..] {
+        [view] => {
+            deeds::check_name(&host.options.clone().with_defaults()?, view)?;
+            return Ok(view.volume);
         }
-    }
-    let reason = match ids[..] {
-        [id] => return Ok(id),
         [] => AttachRefusal::Unknown,
-        _ => AttachRefusal::Ambiguous { ids },
+        _ => AttachRefusal::Ambiguous { ids: named.iter().map(|view| view.volume).collect() },
     };
     Err(DiskError::NotAttached { name: name.clone(), reason })
 }
@@ -351,6 +350,7 @@ fn name_in_view(host: &Host, id: Uuid) -> Result<DiskName, DiskError> {
     host.check_defaults()?;
     let options = host.options.clone().with_defaults()?;
     let view = options.views(options.view_place()?, id)().load()?;
+    deeds::check_name(&options, &view)?;
     view.name.ok_or(DiskError::Nameless { volume: id })
 }
 

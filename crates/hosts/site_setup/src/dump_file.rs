@@ -8,6 +8,7 @@ use std::thread::{self, JoinHandle};
 use serde::{Deserialize, Serialize};
 
 use crate::error::of_file;
+use crate::guard::LocalCopies;
 use crate::news::Generation;
 use crate::roster::Roster;
 use crate::{SiteError, SiteNode, files};
@@ -16,9 +17,9 @@ use admin::discovery::drive_dirs;
 use block_io::replace::OWNER_ONLY;
 use disk_format::checksum;
 use disk_format::node_root::{KnownDrive, drive_link};
+use manager::deeds::on_drive;
 use manager::durable::is_mount_point;
 use model::{DriveId, NodeName};
-use replication_io::replica::leftover::copies_in;
 use view_store::dump::Dump;
 
 /// The content of the file: JSON with a checksum.
@@ -50,7 +51,7 @@ struct FileKeeper {
 impl DumpFile {
     /// The path of the file in the folder of a replica's copies.
     pub fn path(root: &Path) -> PathBuf {
-        root.join(".site-dump.json")
+        on_drive::path(root)
     }
 
     /// The nodes of the site that are not removed.
@@ -139,11 +140,8 @@ fn update(root: &Path, drive: DriveId, new: Option<DumpFile>) -> Result<Option<D
     let has_root = matches!(replica_status(root), Ok(Some(status)) if status.drive_fault.is_none());
     let has_drive = has_root && (drive.is_root() || is_mount_point(&dir));
     let Some(mut file) = new.filter(|_| has_drive) else { return Ok(earlier) };
-    if let Some(earlier) = &earlier {
-        for (volume, _) in copies_in(&dir).map_err(of_file(&dir))? {
-            file.dump.keep_from(earlier, volume);
-        }
-    }
+    let copies = LocalCopies::of(&dir).map_err(of_file(&dir))?;
+    copies.keep(&mut file.dump, &earlier.unwrap_or_default());
     file.write(&path)?;
     Ok(Some(file.dump))
 }

@@ -33,6 +33,9 @@ pub(crate) struct HostState {
     /// True if the host's etcd has worked as a member, the last time that it was one.
     pub is_proven: bool,
     pub is_restart_due: bool,
+    /// False for a host of release 0.9.0, which neither makes nor checks the signatures of records.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub checks_signatures: bool,
     /// `None` for a host without a wrapping key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keys: Option<KeyState>,
@@ -77,6 +80,7 @@ impl HostState {
             self.keys = keys;
         }
         let certificate = secrets::own_certificate(files)?;
+        self.checks_signatures = true;
         self.address = node.address.to_string();
         self.serials.insert(certificate.serial);
         self.certificate = certificate.pem;

@@ -42,7 +42,9 @@ fn found(host: &Host, node: &SiteNode) -> Result<(), SiteError> {
     etcd.found()?;
     install::write_replica_settings(&files, node)?;
     install::write_defaults(&files, &format!("etcd:{}", node.client_url()))?;
-    HostSite::open(&install::options_of_services(host)?)?.put_follow_after(FOLLOW_AFTER)?;
+    let mut site = HostSite::open(&install::options_of_services(host)?)?;
+    site.put_follow_after(FOLLOW_AFTER)?;
+    manager::deeds::begin_signing(site.store())?;
     HostRecord::new(node, Stage::Member).write(&files)
 }
 

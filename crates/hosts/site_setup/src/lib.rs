@@ -13,6 +13,7 @@
 //! | `audit`, `raft_log` | find members with other data, and voters without a vote |
 //! | [`reach`] | asks the other hosts whether an address leads to this host |
 //! | [`dump_file`], `roster`, `host_state` | the content of etcd beside the copies, and the records of the hosts in it |
+//! | `guard` | stores the deeds and wrapped keys again that etcd has lost, or a node without keys has changed |
 //! | [`news`] | what hosts tell each other without etcd |
 //! | [`messenger`], `recovery_proof` | tell returning hosts of a recovery that has made a new authority |
 //! | `earlier_hosts` | the hosts that new ones have replaced under their names |
@@ -36,6 +37,7 @@ mod files;
 #[path = "../../../../fuzz/harness/site.rs"]
 pub mod fuzz;
 pub mod go_back;
+mod guard;
 mod host_state;
 pub mod init;
 mod install;

@@ -15,6 +15,7 @@ use crate::disks::{self, Refresh};
 use crate::dump_file::DumpFile;
 use crate::error::of_file;
 use crate::files::SiteLock;
+use crate::guard::LocalCopies;
 use crate::local_etcd::LocalEtcd;
 use crate::news::{Generation, News};
 use crate::record::{HostRecord, Stage};
@@ -29,7 +30,6 @@ use manager::site::hosts::{HostSite, label};
 use manager::site::{Node, Site, Standing};
 use model::{NodeName, Parent, View};
 use replication_io::recovery::{self, Freshness, NodeAnswer, RecoveryError};
-use replication_io::replica::leftover::copies_in;
 use replication_io::{each, transport};
 use tls::Configs;
 use view_store::dump::Dump;
@@ -258,9 +258,8 @@ fn newest_dump(host: &Host) -> Result<(Dump, Freshness), SiteError> {
     }
     dumps.sort_by_key(|dump| (Generation::of(dump), dump.revision));
     let mut newest = dumps.pop().unwrap_or_default();
-    for (volume, _) in copies_in(&root).unwrap_or_default() {
-        dumps.iter().rev().for_each(|earlier| newest.keep_from(earlier, volume));
-    }
+    let copies = LocalCopies::of(&root).unwrap_or_default();
+    dumps.iter().rev().for_each(|earlier| copies.keep(&mut newest, earlier));
     Ok((newest, freshness))
 }
 

@@ -15,7 +15,9 @@ use crate::record::HostRecord;
 use crate::roster::Roster;
 use crate::rotate::{self, Rotator};
 use crate::seating::Seating;
-use crate::{SiteError, SiteFiles, SiteNode, disks, files, install, messenger, places, renew, replace_ca, revocation};
+use crate::{
+    SiteError, SiteFiles, SiteNode, disks, files, guard, install, messenger, places, renew, replace_ca, revocation,
+};
 use host_disks::Host;
 use manager::VolumeOptions;
 use manager::site::hosts::HostSite;
@@ -222,7 +224,7 @@ impl Tender {
         let mut site = HostSite::open(options)?;
         let store = site.store();
         let duties = [
-            self.restore_keys(roster, store),
+            self.guard_records(roster, store),
             self.claim_orphans(roster, store),
             revocation::revoke_removed(roster, seating, store),
             self.update_revocation_list(roster, options),
@@ -249,17 +251,14 @@ impl Tender {
         Ok(if is_settled && !local.is_left_over(seating)? { Pace::Settled } else { Pace::Busy })
     }
 
-    /// Stores the wrapped keys that this host's drive has, and etcd has lost.
-    fn restore_keys(&self, roster: &Roster, store: &mut dyn SiteStore) -> Result<(), SiteError> {
-        for (name, key) in self.dump_keeper.kept().iter().flat_map(|kept| kept.records(RecordKind::Key)) {
-            if roster.dump.record(RecordKind::Key, name).is_none()
-                && name.parse().ok().and_then(|volume| roster.dump.view(volume)).is_some_and(|view| !view.is_deleted())
-            {
-                store.put(RecordKind::Key, name, key.as_bytes())?;
-                log::warn!("etcd had lost the wrapped key of volume {name}, which is stored again");
-            }
-        }
-        Ok(())
+    /// Defends the records of volumes with what this host's drive has.
+    fn guard_records(&self, roster: &Roster, store: &mut dyn SiteStore) -> Result<(), SiteError> {
+        guard::begin_signing(roster, store)?;
+        let Some(kept) = self.dump_keeper.kept() else { return Ok(()) };
+        guard::restore_deeds(kept, roster, store)?;
+        guard::restore_lost_keys(kept, roster, store)?;
+        guard::offer_spare_keys(kept, roster, store)?;
+        guard::restore_changed_keys(&self.host, kept, roster, store)
     }
 
     /// Removes the marks of volumes that had lost or left their host, and are disks of this one.

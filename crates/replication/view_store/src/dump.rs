@@ -52,6 +52,10 @@ impl Dump {
         self.entries.insert(key_of(kind, name), content);
     }
 
+    pub fn remove_record(&mut self, kind: RecordKind, name: &str) {
+        self.entries.remove(&key_of(kind, name));
+    }
+
     /// The view of a volume. `None` also if it cannot be read.
     pub fn view(&self, volume: Uuid) -> Option<View> {
         record::parse(self.entries.get(&volume.to_string())?.as_bytes(), volume).ok()
@@ -111,7 +115,7 @@ impl SiteStore for Dump {
     }
 
     fn remove(&mut self, kind: RecordKind, name: &str) -> Result<(), ViewStoreError> {
-        self.entries.remove(&key_of(kind, name));
+        self.remove_record(kind, name);
         Ok(())
     }
 }

@@ -355,6 +355,10 @@ impl ViewStore for EtcdViews {
         crate::site::is_removed(&mut *self.endpoints.site(self.tls.clone(), self.prefix()), node)
     }
 
+    fn site(&self) -> Option<Box<dyn crate::site::SiteStore>> {
+        Some(self.endpoints.site(self.tls.clone(), self.prefix()))
+    }
+
     fn holds(&mut self) -> Result<Vec<Hold>, ViewStoreError> {
         self.run(async |views| {
             let answer = views.reach().await?.0.get(views.hold_key(None), Some(GetOptions::new().with_prefix())).await;

@@ -141,6 +141,11 @@ pub trait ViewStore: Send {
         false
     }
 
+    /// The other records of the site, in a store that every node can change.
+    fn site(&self) -> Option<Box<dyn site::SiteStore>> {
+        None
+    }
+
     /// The check of new members, for a store in which not only administrators can change views.
     fn member_check(&self) -> Option<MemberCheck> {
         None

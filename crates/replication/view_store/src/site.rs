@@ -58,12 +58,17 @@ pub enum RecordKind {
     Detached,
     /// The number of copies that a volume is meant to have, under the volume's id.
     Copies,
+    /// What the key of a volume has signed of it, under the volume's id. It outlasts the volume.
+    Deed,
+    /// The last signed wrapped key of a volume whose record has been changed since, under the volume's id.
+    SpareKey,
 }
 
 impl RecordKind {
     /// The kinds whose records belong to a volume, and go when it is destroyed.
-    pub const OF_VOLUMES: [RecordKind; 6] = [
+    pub const OF_VOLUMES: [RecordKind; 7] = [
         RecordKind::Key,
+        RecordKind::SpareKey,
         RecordKind::Settings,
         RecordKind::SingleCopy,
         RecordKind::Orphan,
@@ -88,6 +93,8 @@ impl RecordKind {
             RecordKind::Orphan => "orphans",
             RecordKind::Detached => "detached",
             RecordKind::Copies => "copies",
+            RecordKind::Deed => "deeds",
+            RecordKind::SpareKey => "spare-keys",
         }
     }
 }

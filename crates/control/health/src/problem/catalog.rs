@@ -178,6 +178,14 @@ problems! {
     DisputedCopy { node: NodeName } => Space,
         "{node} keeps a former copy, which may have the last writes before a crash",
         "sealblk replica clean --given-up    # on {node}, unless the guest misses data";
+    /// The view of a volume with copies deletes it, and its deed does not.
+    UnsignedDeletion { volume: Uuid } => Service,
+        "is listed as deleted, which its key has not signed, so its copies stay",
+        "sealblk disk recover {volume}    # unless you have deleted it: then run `sealblk replica clean` on its nodes";
+    /// The view of a volume has a name that its deed lacks.
+    UnsignedName { volume: Uuid, signed: String } => Service,
+        "is listed under a name that its key has not signed, so no host attaches it",
+        "sealblk volume rename {volume} {signed}    # the name that it has had";
     /// A disk of a site has one copy.
     OneCopy { remedy: String } => Warning, "has a single copy, and is lost with its node", "{remedy}";
     /// A disk has two copies, and the site has nodes for three.

@@ -209,13 +209,16 @@ impl Catalog for ViewCatalog<'_> {
 
     fn mark_deleted(&mut self) -> Result<(), ManagerError> {
         let mut deletion = self.begin_deletion()?;
-        deletion.mark(&mut *self.store)?;
+        let root = &self.host.as_ref().ok_or(Obstacle::NoRight)?.root;
+        deletion.mark(&mut *self.store, root)?;
         self.deletion = Some(deletion);
         Ok(())
     }
 
     fn destroy(&mut self) -> Result<Destroyed, ManagerError> {
-        let nodes = self.begin_deletion()?.destroy(&mut *self.store)?;
+        let deletion = self.begin_deletion()?;
+        let root = &self.host.as_ref().ok_or(Obstacle::NoRight)?.root;
+        let nodes = deletion.destroy(&mut *self.store, root)?;
         Ok(Destroyed { nodes, folder_stays: false })
     }
 

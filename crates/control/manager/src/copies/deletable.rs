@@ -88,6 +88,10 @@ pub enum KeepReason {
     MayHaveOtherData,
     #[error("its records are damaged, so its worth is unknown: only `replica clean --given-up` deletes it")]
     Unreadable,
+    #[error("the volume's key has not signed its deletion: see `sealblk status`")]
+    UnsignedDeletion,
+    #[error("it knows none of the nodes that have taken its place: if you trust them, run `sealblk replica clean`")]
+    NoWitness,
 }
 
 /// Why the replica has not deleted a copy.

@@ -7,6 +7,7 @@
 //!
 //! After a crash, or if some nodes could not be reached, all of this can be done again.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -14,6 +15,7 @@ use std::time::{Duration, Instant};
 use super::open::writer_key;
 use super::{ManagerError, lookup};
 use crate::catalog::Life;
+use crate::deeds::Registry;
 use crypto::derive::WriterKey;
 use crypto::xts::XtsKey;
 use disk_format::Superblock;
@@ -35,6 +37,8 @@ pub(crate) struct Deletion {
     /// The highest view number that any copy may know.
     known: ViewNumber,
     signer: Option<WriterKey>,
+    /// True once this process has been asked to delete the volume. Otherwise it only finishes what the view says.
+    is_asked_for: bool,
     members: Members,
 }
 
@@ -87,7 +91,7 @@ impl Deletion {
         let answers: Vec<NodeAnswer> = asked.into_iter().map(|asked| asked.answer).collect();
         check_view_is_current(&stored, &answers, views)?;
         let known = recovery::known(Some(&stored), &answers);
-        Ok(Deletion { stored, superblock, known, signer: None, members })
+        Ok(Deletion { stored, superblock, known, signer: None, is_asked_for: false, members })
     }
 
     /// Checks and takes the volume's key. Without this call, the replicas keep the copies of an encrypted volume.
@@ -106,8 +110,22 @@ impl Deletion {
         self.members.time_each
     }
 
-    /// Stores that the volume is deleted.
-    pub fn mark(&mut self, views: &mut dyn ViewStore) -> Result<(), ManagerError> {
+    /// Stores that the volume is deleted, and signs that if the key is known. `root` is the folder of this host's replica.
+    pub fn mark(&mut self, views: &mut dyn ViewStore, root: &Path) -> Result<(), ManagerError> {
+        self.is_asked_for = true;
+        let mut registry = Registry::beside(views, root)?;
+        if let (Some(registry), Some(signer)) = (&mut registry, &self.signer) {
+            registry.sign_deletion(&self.stored, signer, self.stored.number.max(self.known).next())?;
+        }
+        self.store_mark(views)?;
+        if let (Some(registry), Some(signer)) = (&mut registry, &self.signer) {
+            registry.sign_deletion(&self.stored, signer, self.stored.number)?;
+            registry.confirm(&self.stored, signer, None)?;
+        }
+        Ok(())
+    }
+
+    fn store_mark(&mut self, views: &mut dyn ViewStore) -> Result<(), ManagerError> {
         if Life::of_view(&self.stored) == Life::Deleted {
             return Ok(());
         }
@@ -123,7 +141,7 @@ impl Deletion {
                 if other.writer == self.stored.writer && other.claim_kind() == Some(ClaimKind::Repair) =>
             {
                 self.stored = other;
-                return self.mark(views);
+                return self.store_mark(views);
             }
             Swap::Conflict(_) => return Err(self.changed()),
         };
@@ -135,10 +153,18 @@ impl Deletion {
     /// # Errors
     ///
     /// After [`ManagerError::CopiesLeft`] the volume is destroyed, and some nodes may still have a copy.
-    pub fn destroy(mut self, views: &mut dyn ViewStore) -> Result<Vec<NodeName>, ManagerError> {
+    pub fn destroy(mut self, views: &mut dyn ViewStore, root: &Path) -> Result<Vec<NodeName>, ManagerError> {
         // A salvage has brought the volume back.
         if Life::of_view(&self.stored) != Life::Deleted {
             return Err(self.changed());
+        }
+        if !self.is_asked_for
+            && let Some(mut registry) = Registry::beside(views, root)?
+            && let Some(statement) =
+                registry.statement(self.stored.volume, self.signer.as_ref().map(WriterKey::public))?
+            && statement.contradicts_deletion(&self.stored)
+        {
+            return Err(ManagerError::UnsignedDeletion { volume: self.stored.volume });
         }
         if !self.stored.is_deleted() {
             let next = self.stored.deleted(self.known);

@@ -1,6 +1,6 @@
 //! Gathers on this node what [`may_delete`] needs: the records of a copy, the stored view, and the answers of the members.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 
@@ -8,6 +8,7 @@ use super::count::good_copies;
 use super::deletable::{Blocks, Consent, Deletable, KeepReason, Members, OldCopy, may_delete};
 use super::{ManagerError, Views, blocks};
 use crate::catalog::ViewCatalog;
+use crate::deeds::{Registry, Statement};
 use crate::holds::is_garbage;
 use crate::site::{Answer, Site};
 use disk_format::node_root;
@@ -73,10 +74,7 @@ impl<'a> Judge<'a> {
         former: Option<FormerCopy>,
         views: impl Fn(Uuid) -> Views,
     ) -> Result<Option<Judged>, ManagerError> {
-        let dir = match former {
-            Some(former) => node_root::former_dir(self.root, former),
-            None => node_root::copy_dir(self.root, volume),
-        };
+        let dir = self.dir(volume, former);
         let on_drive = node_root::on_drive(&dir);
         let copy = LocalCopy {
             former,
@@ -130,6 +128,38 @@ impl<'a> Judge<'a> {
         judge_anew()
     }
 
+    /// As [`prove`](Self::prove), for a deletion that no person has asked for. In a site with deeds, the view alone proves nothing.
+    pub fn prove_unasked(
+        &mut self,
+        volume: Uuid,
+        former: Option<FormerCopy>,
+        views: &Views,
+    ) -> Result<Result<Deletable, KeepReason>, ManagerError> {
+        let mut store = views();
+        let Some(mut registry) = Registry::beside(&*store, self.root)? else {
+            return self.prove(volume, former, |_| views.clone(), Consent::Nothing);
+        };
+        let dir = self.dir(volume, former);
+        let public = disk_format::read_superblock(&dir).ok().and_then(|superblock| superblock.writer_public_key);
+        let statement = registry.statement(volume, public)?;
+        let stored = store.read()?;
+        let accepted = records_of(&dir, volume).map(|records| records.view);
+        if let Some(doubt) = statement.and_then(|statement| doubt_by_deed(&statement, &stored, accepted.as_deref())) {
+            return Ok(Err(doubt));
+        }
+        let answer = self.prove(volume, former, |_| views.clone(), Consent::Nothing)?;
+        // The proof has to be of the members that were checked here.
+        let is_unchanged = store.read()?.members == stored.members;
+        Ok(answer.and_then(|proof| if is_unchanged { Ok(proof) } else { Err(KeepReason::Changed) }))
+    }
+
+    fn dir(&self, volume: Uuid, former: Option<FormerCopy>) -> PathBuf {
+        match former {
+            Some(former) => node_root::former_dir(self.root, former),
+            None => node_root::copy_dir(self.root, volume),
+        }
+    }
+
     fn by_view(&mut self, local: &LocalCopy, stored: &View) -> Verdict {
         let position = local.records.as_ref().map(Examination::position);
         let by_name: Option<Vec<OldCopy>> =
@@ -176,6 +206,16 @@ impl<'a> Judge<'a> {
             members => members,
         }
     }
+}
+
+/// Why a `stored` view may be the work of a node without the key. The view that a copy has `accepted` is that of a writer.
+fn doubt_by_deed(statement: &Statement, stored: &View, accepted: Option<&View>) -> Option<KeepReason> {
+    if stored.is_deleted() || stored.is_kept && statement.deleted_in.is_none() {
+        let has_outlived = |deleted_in| accepted.is_some_and(|view| !view.is_kept && view.number >= deleted_in);
+        return statement.deleted_in.is_none_or(has_outlived).then_some(KeepReason::UnsignedDeletion);
+    }
+    let has_witness = accepted?.present().any(|member| stored.is_in_sync(&member.node));
+    (!has_witness).then_some(KeepReason::NoWitness)
 }
 
 /// What can be read of a copy on this node.

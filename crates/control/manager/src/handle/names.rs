@@ -98,7 +98,9 @@ pub(super) fn in_site(name: &DiskName, options: &VolumeOptions) -> Result<Option
             "{name}: several volumes of the site have that name: give one of {ids}"
         )));
     }
-    Ok(views.first().map(|view| view.volume))
+    let Some(view) = views.first() else { return Ok(None) };
+    crate::deeds::check_name(&options, view)?;
+    Ok(Some(view.volume))
 }
 
 /// Whether this host has a disk of this name, and that disk serves another volume than `id`.

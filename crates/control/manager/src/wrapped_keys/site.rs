@@ -10,7 +10,9 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::{Unwrapped, ring_of};
+use crate::deeds::{self, Registry};
 use crate::{Handle, Kind, ManagerError, Replicated, VolumeOptions};
+use crypto::derive::WriterKey;
 use crypto::xts::XtsKey;
 use keys::ring::KeyRing;
 use keys::wrapped::WrappedKey;
@@ -69,13 +71,22 @@ pub(super) fn has_record(replicated: &Replicated) -> Result<bool, ManagerError> 
 pub(super) fn withdraw(volume: &Handle, replicated: &Replicated) -> Result<(), ManagerError> {
     Volume::elsewhere(replicated.superblock(ANSWER_TIME)?, volume.key()?)?;
     let Some(mut site) = site_of(replicated.options())? else { return Ok(()) };
-    Ok(site.put(RecordKind::Key, &replicated.id.to_string(), &WrappedKey::withdrawn().render())?)
+    let record = WrappedKey::withdrawn().render();
+    if let (Some(mut registry), Some(key)) = (Registry::of_host(replicated.options())?, volume.key()?) {
+        registry.sign_key_record(&replicated.store().read()?, &WriterKey::derive(key, replicated.id)?, &record)?;
+    }
+    Ok(site.put(RecordKind::Key, &replicated.id.to_string(), &record)?)
 }
 
 /// Removes the keys and the other records of all destroyed volumes of the site. This needs no wrapping key.
 ///
-/// The record of a volume without a view stays, because a lost view can be restored.
+/// The record of a volume without a view stays, because a lost view can be restored. So does one whose deed denies the deletion.
 pub fn remove_of_destroyed(options: &VolumeOptions) -> Result<(), ManagerError> {
+    remove_records(options, None)
+}
+
+/// As [`remove_of_destroyed`], whatever the deed of the volume `given_up` says.
+fn remove_records(options: &VolumeOptions, given_up: Option<Uuid>) -> Result<(), ManagerError> {
     let Some(mut site) = site_of(options)? else { return Ok(()) };
     let mut records = Vec::new();
     for kind in RecordKind::OF_VOLUMES {
@@ -84,7 +95,10 @@ pub fn remove_of_destroyed(options: &VolumeOptions) -> Result<(), ManagerError> 
     if records.is_empty() {
         return Ok(());
     }
-    let views = site.views()?.views;
+    let mut views = site.views()?.views;
+    let mut statements = deeds::statements(&mut *site)?;
+    statements.retain(|volume, _| Some(*volume) != given_up);
+    views.retain(|view| !statements.get(&view.volume).is_some_and(|signed| signed.contradicts_deletion(view)));
     let destroyed: BTreeSet<String> =
         views.iter().filter(|view| view.is_deleted()).map(|view| view.volume.to_string()).collect();
     for (kind, name) in records.iter().filter(|(_, name)| destroyed.contains(name)) {
@@ -97,7 +111,7 @@ pub fn remove_of_destroyed(options: &VolumeOptions) -> Result<(), ManagerError> 
 /// effect, so a failure is only a warning.
 pub fn remove_of_destroyed_or_warn(volume: &Handle) {
     let Ok(Kind::Copies(replicated)) = volume.kind() else { return };
-    if let Err(error) = remove_of_destroyed(replicated.options()) {
+    if let Err(error) = remove_records(replicated.options(), Some(replicated.id)) {
         let id = replicated.id;
         log::warn!("the wrapped key of a deleted volume may be left: {error}. Run `sealblk disk gc {id}`");
     }
@@ -107,6 +121,7 @@ pub fn remove_of_destroyed_or_warn(volume: &Handle) {
 pub struct WrappedKeys {
     site: Box<dyn SiteStore>,
     ring: KeyRing,
+    options: VolumeOptions,
 }
 
 impl WrappedKeys {
@@ -116,7 +131,7 @@ impl WrappedKeys {
             return Ok(None);
         }
         let Some(site) = site_of(options)? else { return Ok(None) };
-        Ok(ring_of(options)?.map(|ring| WrappedKeys { site, ring }))
+        Ok(ring_of(options)?.map(|ring| WrappedKeys { site, ring, options: options.clone() }))
     }
 
     /// Adds the [loaded keys](KeyRing::with_loaded), whose records a rotation includes.
@@ -168,7 +183,11 @@ impl WrappedKeys {
     pub fn put(&mut self, volume: &Replicated, key: &XtsKey, serial: Option<&str>) -> Result<(), ManagerError> {
         self.warn_if_foreign()?;
         let name = volume.id.to_string();
-        self.site.put(RecordKind::Key, &name, &self.ring.wrap(volume.id, key, serial))?;
+        let record = self.ring.wrap(volume.id, key, serial);
+        if let Some(mut registry) = Registry::of_host(&self.options)? {
+            registry.sign_key_record(&volume.store().read()?, &WriterKey::derive(key, volume.id)?, &record)?;
+        }
+        self.site.put(RecordKind::Key, &name, &record)?;
         if volume.store().read()?.is_deleted() {
             self.site.remove(RecordKind::Key, &name)?;
         }
@@ -180,6 +199,27 @@ impl WrappedKeys {
     pub fn rewrap(&mut self) -> Result<(), ManagerError> {
         for record in self.rewrapped()? {
             self.site.put(RecordKind::Key, &record.name, &record.content)?;
+        }
+        // Until then the drives keep the earlier records as spares.
+        self.sign_records()
+    }
+
+    /// Signs each record that opens, as after a rotation or an upgrade.
+    pub fn sign_records(&mut self) -> Result<(), ManagerError> {
+        let Some(mut registry) = Registry::of_host(&self.options)? else { return Ok(()) };
+        let records = self.site.list(RecordKind::Key)?;
+        let statements = deeds::statements(&mut *self.site)?;
+        for view in self.site.views()?.views.iter().filter(|view| !view.is_deleted()) {
+            let name = view.volume.to_string();
+            let Some(record) = records.iter().find(|record| record.name == name) else { continue };
+            let is_signed = statements.get(&view.volume).is_some_and(|signed| signed.names_key_record(&record.content));
+            // A person may have withdrawn the key since the list was read.
+            if !is_signed
+                && let Some(content) = self.read(view.volume)?
+                && let Ok(found) = self.ring.open(view.volume, &content)
+            {
+                registry.sign_key_record(view, &WriterKey::derive(&found.key, view.volume)?, &content)?;
+            }
         }
         Ok(())
     }

@@ -1,18 +1,24 @@
-//! The work that a host does now and then, beside the tasks of a plan: it keeps the wrapped keys complete, and frees
+//! The work that a host does now and then, beside the tasks of a plan: it keeps the wrapped keys and deeds complete, and frees
 //! what no clone needs.
 
 use super::work::Workshop;
 use crate::{Condition, Plan};
+use crypto::derive::WriterKey;
 use manager::catalog::{Key, ViewCatalog};
 use manager::collect::{Asking, collect};
+use manager::deeds::Registry;
 use manager::site::Site;
 use manager::site::hosts::label;
+use manager::wrapped_keys::WrappedKeys;
 use manager::{ManagerError, wrapped_keys};
 use model::View;
 
 /// Does all chores once. Returns a sentence for each chore that has failed.
 pub(super) fn run(workshop: &Workshop, site: &Site, plan: &Plan) -> Vec<String> {
     let mut failures = Vec::new();
+    if let Err(error) = sign_deeds(workshop, site) {
+        failures.push(format!("cannot sign the names and keys of the volumes: {error}"));
+    }
     for volume in &site.volumes {
         let view = &*volume.view;
         let Some(health) = plan.health.get(&view.volume) else { continue };
@@ -33,6 +39,22 @@ pub(super) fn run(workshop: &Workshop, site: &Site, plan: &Plan) -> Vec<String> 
         failures.push(format!("cannot remove the wrapped keys of deleted volumes: {error}"));
     }
     failures
+}
+
+/// Brings the deeds of the volumes up to date, as far as this host has their keys.
+fn sign_deeds(workshop: &Workshop, site: &Site) -> Result<(), ManagerError> {
+    let Some(mut registry) = Registry::of_host(&workshop.options)? else { return Ok(()) };
+    for id in site.volumes.iter().filter(|volume| !volume.view.is_deleted()).map(|volume| volume.view.volume) {
+        // The status names a key that cannot be read.
+        let Ok(Some(key)) = workshop.keys.load(id) else { continue };
+        let disk = workshop.keys.disk(id).map(|disk| disk.name.as_str());
+        // A command may have renamed or deleted the volume since the round began.
+        registry.confirm(&workshop.views(id)().read()?, &WriterKey::derive(&key, id)?, disk)?;
+    }
+    match WrappedKeys::open(&workshop.options) {
+        Ok(Some(mut keys)) => keys.sign_records(),
+        Ok(None) | Err(_) => Ok(()),
+    }
 }
 
 /// Whether the volume, or one of its snapshots, is deleted and stays for clones.

@@ -10,6 +10,7 @@
 
 mod authority;
 pub mod cluster;
+mod deeds_and_views;
 mod drives;
 pub mod etcd;
 pub mod membership;
@@ -28,6 +29,7 @@ use super::report::Report;
 use crate::problem::Finding;
 use crate::proof::Guarantee;
 use cluster::ClusterFacts;
+use manager::deeds::{self, Statement};
 use manager::orders::site::HostAnswer;
 use manager::site::Node;
 use manager::site::detached::Detached;
@@ -70,6 +72,7 @@ pub struct SiteRecords {
     pub detached: Detached,
     /// The volumes that have a wrapped key, whether that opens or not.
     pub wrapped_keys: HashSet<Uuid>,
+    pub deeds: HashMap<Uuid, Statement>,
     pub removed: HashSet<NodeName>,
     pub signing: BTreeMap<NodeName, Signing>,
     pub is_replacing_authority: bool,
@@ -83,6 +86,7 @@ pub fn prove(state: &SiteState, hosts: &[SeenHost], unseen: Vec<Finding>, report
     report.disks.copies_to_move = state.reading.site.moves.len().saturating_sub(state.plan.ended_moves.len());
     match &state.source {
         Source::Hosts(records) => {
+            deeds_and_views::compare(&state.reading.site, &records.deeds).into_iter().for_each(|one| report.add(one));
             report.add_site_proof(Guarantee::Certificates, authority::prove_certificates(state, records, hosts));
             if state.is_tended {
                 report.add_site_proof(Guarantee::Invitations, authority::prove_invitations(state, records, hosts));
@@ -143,6 +147,7 @@ impl SiteRecords {
             orphans: volumes_with(store, RecordKind::Orphan)?,
             detached: Detached::read(store)?,
             wrapped_keys: volumes_with_wrapped_key(store)?,
+            deeds: deeds::statements(store)?,
             removed: nodes.into_keys().collect(),
             signing: signing_of_hosts(store)?,
             is_replacing_authority: replace_ca::is_under_way(store)?,

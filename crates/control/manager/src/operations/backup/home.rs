@@ -8,6 +8,7 @@ use std::time::UNIX_EPOCH;
 
 use sha2::{Digest, Sha256};
 
+use crate::deeds::Registry;
 use crate::{Handle, Kind, ManagerError, VolumeOptions};
 use backup::{Home, Manifest};
 use view_store::ViewStoreError;
@@ -58,7 +59,10 @@ pub fn is_deleted(manifest: &Manifest, options: &VolumeOptions) -> Result<bool, 
     match replicated.view() {
         // A store that has never heard of the volume may be a new one, or the wrong one.
         Ok(_) | Err(ManagerError::Views(ViewStoreError::NotFound { .. })) => Ok(false),
-        Err(ManagerError::Views(ViewStoreError::Deleted { .. } | ViewStoreError::Kept { .. })) => Ok(true),
+        Err(ManagerError::Views(ViewStoreError::Deleted { .. } | ViewStoreError::Kept { .. })) => {
+            let Some(mut registry) = Registry::of_host(options)? else { return Ok(true) };
+            Ok(registry.statement(replicated.id, None)?.is_none_or(|statement| statement.deleted_in.is_some()))
+        }
         Err(error) => Err(error),
     }
 }

@@ -37,7 +37,8 @@ impl Rekeying {
         let first = new_copies.view()?;
         let mut next = first.claimed_by(writer.clone());
         next.name = Some(self.name.clone());
-        swap(old, new_copies, &first, &next)
+        swap(old, new_copies, &first, &next)?;
+        crate::operations::rename::sign_name(&new, new_copies, &self.name)
     }
 
     /// Deletes the old volume unless it has changed. After an error, [`is_committed`](Self::is_committed) tells the outcome.

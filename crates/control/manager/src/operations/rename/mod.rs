@@ -7,9 +7,11 @@ mod folder;
 
 use std::path::Path;
 
+use crate::deeds::Registry;
 use crate::installed::{self, DISKS, DiskFile};
 use crate::orders::{Addressee, NoCourier, Order, Refusal, Terms, execute, give};
 use crate::{Handle, Kind, ManagerError, Replicated};
+use crypto::derive::WriterKey;
 pub use folder::{FolderMove, OpenClone};
 use model::DiskName;
 use replication::writer::ViewSettings;
@@ -109,8 +111,20 @@ fn check_name_is_free(volume: &Handle, replicated: &Replicated, name: &DiskName)
     Ok(())
 }
 
-/// Stores the name in the view.
+/// Stores the name in the view, and in the deed.
 pub(super) fn store_name(volume: &Handle, replicated: &Replicated, name: &DiskName) -> Result<(), ManagerError> {
+    store_name_in_view(volume, replicated, name)?;
+    sign_name(volume, replicated, name)
+}
+
+/// Signs the name of a volume, if this host has its key. Otherwise the host with its disk does.
+pub(super) fn sign_name(volume: &Handle, replicated: &Replicated, name: &DiskName) -> Result<(), ManagerError> {
+    let Some(mut registry) = Registry::of_host(replicated.options())? else { return Ok(()) };
+    let Ok(Some(key)) = volume.key() else { return Ok(()) };
+    Ok(registry.sign_name(&replicated.view()?, &WriterKey::derive(key, replicated.id)?, name)?)
+}
+
+fn store_name_in_view(volume: &Handle, replicated: &Replicated, name: &DiskName) -> Result<(), ManagerError> {
     if replicated.view()?.name.as_ref() == Some(name) {
         return Ok(());
     }

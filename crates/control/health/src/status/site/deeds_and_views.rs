@@ -1,0 +1,33 @@
+//! Finds the views that say what no holder of the volume's key has signed.
+
+use std::collections::HashMap;
+
+use uuid::Uuid;
+
+use crate::problem::{Finding, Problem};
+use manager::deeds::Statement;
+use manager::site::Site;
+use model::View;
+
+pub(super) fn compare(site: &Site, deeds: &HashMap<Uuid, Statement>) -> Vec<Finding> {
+    let of_view = |view: &View| {
+        let statement = deeds.get(&view.volume)?;
+        let subject = match &statement.name {
+            Some(name) => format!("disk {name}"),
+            None => format!("volume {}", view.volume),
+        };
+        Some(judge(site, view, statement)?.of(subject))
+    };
+    site.volumes.iter().filter_map(|volume| of_view(&volume.view)).collect()
+}
+
+fn judge(site: &Site, view: &View, statement: &Statement) -> Option<Problem> {
+    let volume = view.volume;
+    if view.is_deleted() || view.is_kept {
+        let has_copy = site.nodes.keys().any(|node| site.listed(node, volume).is_some());
+        return (has_copy && statement.contradicts_deletion(view)).then_some(Problem::UnsignedDeletion { volume });
+    }
+    let signed = statement.name.as_ref()?;
+    let is_signed = view.name.as_ref().is_some_and(|name| statement.allows_name(view, name));
+    (!is_signed).then(|| Problem::UnsignedName { volume, signed: signed.to_string() })
+}

@@ -1,0 +1,183 @@
+//! Reads and signs the deeds of a site. The dump on this host's drive tells if etcd has lost a deed, or has an earlier one.
+
+use std::collections::HashMap;
+use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use uuid::Uuid;
+
+use super::{Deed, PublicKey, Statement, digest_of, on_drive};
+use crate::recovery::lost_name;
+use crate::{ManagerError, VolumeOptions, installed, wrapped_keys};
+use crypto::derive::{WriterKey, writer_public_key};
+use model::{DiskName, View, ViewNumber};
+use replication_io::errands::Errands;
+use view_store::dump::Dump;
+use view_store::site::{RecordKind, SiteStore};
+use view_store::{ViewStore, ViewStoreError};
+
+/// The deeds of a site that has begun to sign.
+pub struct Registry {
+    site: Box<dyn SiteStore>,
+    on_drive: Dump,
+}
+
+impl Registry {
+    /// The registry beside a volume's view. `root` is the folder of this host's replica. `None` for a store without deeds.
+    pub fn beside(views: &dyn ViewStore, root: &Path) -> Result<Option<Registry>, ViewStoreError> {
+        views.site().map_or(Ok(None), |site| Registry::open(site, root))
+    }
+
+    /// The registry of the site that the options or the host's defaults name.
+    pub fn of_host(options: &VolumeOptions) -> Result<Option<Registry>, ManagerError> {
+        let Some(site) = wrapped_keys::site_of(options)? else { return Ok(None) };
+        let root = match (&options.root, options.defaults.as_deref().and_then(Path::parent)) {
+            (None, Some(settings)) => installed::replica_root_by(&settings.join("replica.yaml")),
+            _ => options.root().to_owned(),
+        };
+        Ok(Registry::open(site, &root)?)
+    }
+
+    fn open(site: Box<dyn SiteStore>, root: &Path) -> Result<Option<Registry>, ViewStoreError> {
+        static READER: Errands = Errands::within(Duration::from_secs(2));
+        let root = root.to_owned();
+        // The drive may hang.
+        Registry::with(site, READER.run(move || on_drive::read(&root)).flatten().unwrap_or_default())
+    }
+
+    pub(super) fn with(mut site: Box<dyn SiteStore>, mut on_drive: Dump) -> Result<Option<Registry>, ViewStoreError> {
+        let has_begun = is_signing(&mut on_drive)? || is_signing(&mut *site)?;
+        Ok(has_begun.then_some(Registry { site, on_drive }))
+    }
+
+    /// The latest statement of a volume. `public` is the volume's public key, if that is known.
+    pub fn statement(&mut self, volume: Uuid, public: Option<PublicKey>) -> Result<Option<Statement>, ViewStoreError> {
+        Ok(Deed::latest(self.kept(volume), self.stored(volume)?, public).map(|deed| deed.statement))
+    }
+
+    fn kept(&self, volume: Uuid) -> Option<Deed> {
+        Deed::parse(volume, self.on_drive.record(RecordKind::Deed, &volume.to_string())?)
+    }
+
+    fn stored(&mut self, volume: Uuid) -> Result<Option<Deed>, ViewStoreError> {
+        let text = self.site.get(RecordKind::Deed, &volume.to_string())?;
+        Ok(text.and_then(|text| Deed::parse(volume, str::from_utf8(&text).ok()?)))
+    }
+
+    /// Signs the name that a person has given to a volume that lives.
+    pub fn sign_name(&mut self, view: &View, signer: &WriterKey, name: &DiskName) -> Result<(), ViewStoreError> {
+        self.amend(view, signer, |statement| {
+            statement.name = Some(name.clone());
+            statement.deleted_in = None;
+        })
+    }
+
+    /// Signs the record with a volume's wrapped key.
+    pub fn sign_key_record(&mut self, view: &View, signer: &WriterKey, record: &[u8]) -> Result<(), ViewStoreError> {
+        self.amend(view, signer, |statement| statement.key_record = Some(digest_of(record)))
+    }
+
+    /// Allows the deletion of a volume, before the view `deleted_in` is stored. The name stays until [`confirm`](Self::confirm).
+    pub fn sign_deletion(
+        &mut self,
+        view: &View,
+        signer: &WriterKey,
+        deleted_in: ViewNumber,
+    ) -> Result<(), ViewStoreError> {
+        self.amend(view, signer, |statement| statement.deleted_in = statement.deleted_in.max(Some(deleted_in)))
+    }
+
+    /// Gives a volume its first deed, and ends a deletion that has taken effect or has failed. `disk` is the name of this host's disk
+    /// with that volume.
+    pub fn confirm(&mut self, view: &View, signer: &WriterKey, disk: Option<&str>) -> Result<(), ViewStoreError> {
+        let is_live = !view.is_deleted() && !view.is_kept;
+        let is_name_of_disk = disk.is_some() && view.name.as_ref().map(DiskName::as_str) == disk;
+        self.amend(view, signer, |statement| match statement.deleted_in {
+            Some(_) if !is_live => statement.name = None,
+            Some(deleted_in) if view.number < deleted_in => {}
+            _ if is_live && is_name_of_disk => {
+                statement.name.clone_from(&view.name);
+                statement.deleted_in = None;
+            }
+            _ if is_live && statement.name.is_some() => statement.deleted_in = None,
+            _ => {}
+        })
+    }
+
+    /// Fails if the deed of a volume does not give it this name.
+    pub(super) fn check_name(
+        &mut self,
+        view: &View,
+        public: Option<PublicKey>,
+        name: &DiskName,
+    ) -> Result<(), ManagerError> {
+        match self.statement(view.volume, public)? {
+            Some(statement) if !statement.allows_name(view, name) => {
+                Err(ManagerError::UnsignedName { volume: view.volume, name: name.clone(), signed: statement.name })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Stores a changed statement. The first one of a volume says what its view does.
+    fn amend(
+        &mut self,
+        view: &View,
+        signer: &WriterKey,
+        change: impl FnOnce(&mut Statement),
+    ) -> Result<(), ViewStoreError> {
+        let stored = self.stored(view.volume)?.filter(|deed| deed.public == signer.public());
+        let latest = Deed::latest(self.kept(view.volume), stored.clone(), Some(signer.public()));
+        let mut statement = latest.map_or_else(|| Statement::first(view), |deed| deed.statement);
+        change(&mut statement);
+        if stored.is_some_and(|stored| stored.statement == statement) {
+            return Ok(());
+        }
+        // The time puts this deed after one that only other drives have.
+        let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as u64);
+        statement.number = statement.number.saturating_add(1).max(now_ms);
+        let deed = Deed::sign(view.volume, statement, signer);
+        self.site.put(RecordKind::Deed, &view.volume.to_string(), deed.text.as_bytes())
+    }
+}
+
+impl Statement {
+    fn first(view: &View) -> Statement {
+        if view.is_deleted() || view.is_kept {
+            Statement { deleted_in: Some(view.number), ..Statement::default() }
+        } else {
+            Statement { name: view.name.clone(), ..Statement::default() }
+        }
+    }
+
+    /// Whether this is the signed name, or the one that a restore leaves to the volume whose name it takes.
+    pub fn allows_name(&self, view: &View, name: &DiskName) -> bool {
+        self.name.as_ref().is_some_and(|signed| signed == name || lost_name(view, signed) == *name)
+    }
+}
+
+/// Fails unless the holders of a volume's key know it by the name that its view has.
+pub fn check_name(options: &VolumeOptions, view: &View) -> Result<(), ManagerError> {
+    let (Some(name), Some(mut registry)) = (&view.name, Registry::of_host(options)?) else { return Ok(()) };
+    let key = wrapped_keys::load(options, view.volume).ok().flatten();
+    registry.check_name(view, key.map(|key| writer_public_key(&key, view.volume)), name)
+}
+
+/// The [unchecked](Statement::unchecked) statements of all volumes.
+pub fn statements(site: &mut dyn SiteStore) -> Result<HashMap<Uuid, Statement>, ViewStoreError> {
+    let records = site.list(RecordKind::Deed)?.into_iter();
+    Ok(records.filter_map(|record| Some((record.name.parse().ok()?, Statement::unchecked(&record.content)?))).collect())
+}
+
+/// Whether a site signs deeds.
+pub fn is_signing(site: &mut dyn SiteStore) -> Result<bool, ViewStoreError> {
+    Ok(site.get(RecordKind::Site, SIGNING)?.is_some())
+}
+
+/// Lets a site sign deeds. A host of release 0.9.0 would rename and delete volumes against them.
+pub fn begin_signing(site: &mut dyn SiteStore) -> Result<(), ViewStoreError> {
+    site.put(RecordKind::Site, SIGNING, b"{}")
+}
+
+/// The record of a site that signs deeds.
+pub(super) const SIGNING: &str = "deeds";
