@@ -26,6 +26,7 @@ use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::Api;
@@ -55,7 +56,7 @@ use manager::orders::{Addressee, Device, Order, Refusal, Terms, execute};
 use model::{ClaimKind, NodeName, View, ViewNumber};
 use mounts::{is_same, is_within};
 use tls::Reloading;
-use view_store::kubernetes::{Spec, VolumeName};
+use view_store::kubernetes::{Mark, Spec, VolumeName};
 
 /// The service Node, which runs once on each node.
 pub struct NodeService {
@@ -119,6 +120,7 @@ impl NodeService {
         } else {
             let (_, key_manifest) = key(secrets, "csi.storage.k8s.io/node-stage-secret-name")?;
             let (spec, _) = self.read(name)?;
+            self.check_has_not_moved(name)?;
             capability.check(spec.kind)?;
             // The kubelet names only the first access mode of a PersistentVolume, which may have others.
             let is_shared = spec.kind.is_disk() && (capability.is_shared || self.is_read_write_many(name, &spec)?);
@@ -131,6 +133,17 @@ impl NodeService {
             disk.end()?;
         }
         ready
+    }
+
+    /// Fails if the volume has the data of a later PVC than etcd knows. A disk that runs needs no API server, so this does not either.
+    fn check_has_not_moved(&self, name: &VolumeName) -> Result<(), Status> {
+        let cluster = Cluster { patience: MARK_PATIENCE, ..self.cluster.clone() };
+        match in_cluster(name, &cluster).find() {
+            Ok(Some(found)) if found.marks.get(Mark::MovedTo).is_some() => Err(Status::failed_precondition(format!(
+                "volume {name} has had another PVC since the backup of etcd: see `sealblk site recover`"
+            ))),
+            _ => Ok(()),
+        }
     }
 
     /// Whether the volume's PersistentVolume, or else its PVC, has the access mode ReadWriteMany.
@@ -181,6 +194,8 @@ impl NodeService {
         if request.staging_target_path.is_empty() {
             return Err(Status::failed_precondition("the request lacks staging_target_path: stage the volume first"));
         }
+        // The pod of the later PVC may have the volume staged on this node.
+        volume_name(id)?.map_or(Ok(()), |name| self.check_has_not_moved(&name))?;
         if let Some(device) = self.staged_device(id)? {
             device.publish(Path::new(&request.staging_target_path), target, &capability, request.readonly)?;
             return Ok(NodePublishVolumeResponse {});
@@ -360,3 +375,4 @@ fn failed(action: &str, target: &Path, source: io::Error) -> Status {
 
 /// Why a staged disk does not answer.
 const STARTING: &str = "its process is being started";
+const MARK_PATIENCE: Duration = Duration::from_secs(1);

@@ -3,6 +3,7 @@
 use std::fs;
 use std::process::{Command, Output};
 
+use csi::messages::NodeStageVolumeRequest;
 use support::wait_until;
 
 use super::model::State;
@@ -88,7 +89,24 @@ impl Run<'_> {
             let Some(volume) = claim["spec"]["volumeName"].as_str() else { continue };
             let policy = || cluster.get("", &format!("pv/{volume}"))["spec"]["persistentVolumeReclaimPolicy"].clone();
             let has_copies = self.story.disks.values().any(|disk| disk.volume.name == volume);
-            wait_until("a retained volume", || !has_copies || policy() == "Retain");
+            if !has_copies {
+                continue;
+            }
+            wait_until("a retained volume", || policy() == "Retain");
+            let object = format!("volumes.sealblk.io/{volume}");
+            wait_until("its mark", || {
+                cluster.get(SYSTEM, &object)["metadata"]["annotations"]["sealblk.io/moved-to"].is_string()
+            });
+            // Nor may the pod of that PVC get the data.
+            let fixture = self.platform.fixture;
+            let secrets = self.platform.sidecars().secrets(SYSTEM, volume);
+            let request = NodeStageVolumeRequest { secrets, ..fixture.stage_request(&format!("{SYSTEM}/{volume}")) };
+            let idle = (0..NODES).find(|&node| fixture.disks(node).is_empty());
+            if let Some(node) = idle {
+                let refused =
+                    fixture.node(node).call::<()>("Node/NodeStageVolume", &request).expect_err("a staged volume");
+                assert!(refused.message().contains("site recover"), "{refused}");
+            }
         }
     }
 

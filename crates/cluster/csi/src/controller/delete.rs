@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt;
 use tonic::Status;
 
+use super::records::Witnesses;
 use super::snapshots::{SnapshotId, view_is_lost};
 use super::{ControllerService, status};
 use crate::messages::{DeleteVolumeRequest, DeleteVolumeResponse};
@@ -48,7 +49,7 @@ impl ControllerService {
             self.delete_unfinished(&name, &found, volume_key.as_ref())?;
             return Ok(DeleteVolumeResponse {});
         };
-        self.check_binding_is_current(&name)
+        self.check_binding_is_current(&name, Witnesses::All)
             .map_err(|doubt| Status::unavailable(format!("volume {name} stays: {doubt}")))?;
         let call = Call::new(self, Instant::now());
         let deleted = call.volume(&name, &found.spec, view).delete(volume_key.as_ref(), secrets);

@@ -275,7 +275,7 @@ impl ClusterVolume {
         let Holder { namespace, name, secret_name, .. } = holder;
         let claim =
             json!({"namespace": namespace, "name": name, "secretName": secret_name, "uid": null, "namespaceUid": null});
-        self.change_spec(|_, _| Ok(Some(json!({ "claim": claim }))))
+        self.change_spec(|spec, _| Ok((spec.pvc.as_ref() != Some(holder)).then(|| json!({ "claim": claim }))))
     }
 
     /// Stores attributes in the spec.

@@ -11,7 +11,7 @@ use super::objects::phase;
 use super::{BoundVolume, PvcBackupError, PvcBackups, PvcName};
 use crate::controller::in_cluster;
 use crate::controller::orders::ByNotices;
-use crate::controller::records::may_wrap;
+use crate::controller::records::{Witnesses, may_wrap};
 use crate::controller::requests::request;
 use crate::controller::upkeep::destroyed;
 use admin::snapshots::now_s;
@@ -167,7 +167,7 @@ impl PvcBackups {
         request: &PvcBackupRequest<'_>,
         progress: &mut dyn Watcher,
     ) -> Result<Outcome, PvcBackupError> {
-        self.service.check_binding_is_current(&volume.name)?;
+        self.service.check_binding_is_current(&volume.name, Witnesses::Any)?;
         let key = self.describe_key(name, pvc, volume, request)?;
         let opened_by = self.store_wrapped_key(volume, request.target)?.unwrap_or(key.opened_by);
         let spec = pvc.spec.clone().unwrap_or_default();

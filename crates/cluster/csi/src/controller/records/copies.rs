@@ -25,7 +25,7 @@ pub fn store(record: &NewRecord, nodes: &[NewMember], configs: &Configs) -> Vec<
 pub fn read(volume: Uuid, nodes: &[NewMember], configs: &Configs) -> Result<Vec<Record>, OpenError> {
     let mut records = Vec::new();
     let mut failure = None;
-    for answer in each(nodes.iter().collect(), |node| read_one(volume, node, configs)) {
+    for answer in read_each(volume, nodes, configs) {
         match answer {
             Ok(record) => records.extend(record),
             Err(error) if error.is_not_understood() => {}
@@ -38,14 +38,9 @@ pub fn read(volume: Uuid, nodes: &[NewMember], configs: &Configs) -> Result<Vec<
     }
 }
 
-/// Reads the records of these nodes. Fails only if no node answers at all.
-pub fn read_answered(volume: Uuid, nodes: &[NewMember], configs: &Configs) -> Result<Vec<Record>, OpenError> {
-    let mut answers = each(nodes.iter().collect(), |node| read_one(volume, node, configs));
-    let is_silence = |error: &OpenError| !matches!(error, OpenError::Refused { .. }) && !error.is_not_understood();
-    if answers.iter().all(|answer| answer.as_ref().is_err_and(is_silence)) {
-        answers.pop().transpose()?;
-    }
-    Ok(answers.into_iter().flatten().flatten().collect())
+/// Asks all these nodes for their records at once.
+pub fn read_each(volume: Uuid, nodes: &[NewMember], configs: &Configs) -> Vec<Result<Option<Record>, OpenError>> {
+    each(nodes.iter().collect(), |node| read_one(volume, node, configs))
 }
 
 /// Reads the superblock of a node's copy. `None` if it is damaged.

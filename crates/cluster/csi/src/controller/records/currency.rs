@@ -13,15 +13,27 @@ use view_store::kubernetes::{Found, VolumeName};
 pub enum NotCurrent {
     #[error("its copies know of later changes of its PVC than etcd does: see `sealblk site recover`")]
     Behind,
-    #[error("no copy in sync answers, so a later PVC cannot be ruled out: {0}")]
+    #[error("a copy that is away may know of a later PVC: {0}")]
     Silent(#[source] Box<OpenError>),
     #[error(transparent)]
     Unread(#[from] ViewStoreError),
 }
 
+/// The copies that have to answer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Witnesses {
+    Any,
+    /// All but those on nodes that are gone, for a step that cannot be undone.
+    All,
+}
+
 impl ControllerService {
     /// Fails if the volume has had another PVC or reclaim policy than etcd knows, as after a restore of etcd.
-    pub(in crate::controller) fn check_binding_is_current(&self, name: &VolumeName) -> Result<(), NotCurrent> {
+    pub(in crate::controller) fn check_binding_is_current(
+        &self,
+        name: &VolumeName,
+        witnesses: Witnesses,
+    ) -> Result<(), NotCurrent> {
         let object = in_cluster(name, &self.cluster);
         let Some(Found { spec, view: Some(view), .. }) = object.find()? else { return Ok(()) };
         if !has_records(name, &spec, self.namespace.as_str()) || view.is_kept {
@@ -30,10 +42,20 @@ impl ControllerService {
         let mut views = object.views(view.volume);
         let members: Vec<NewMember> =
             view.present().filter(|member| !views.is_gone(&member.node)).map(Member::as_new).collect();
-        let records = match copies::read_answered(view.volume, &members, &self.tls.current()) {
-            Ok(records) => records,
-            Err(silence) => return Err(NotCurrent::Silent(Box::new(silence))),
-        };
+        let mut records = Vec::new();
+        let mut silences = Vec::new();
+        for answer in copies::read_each(view.volume, &members, &self.tls.current()) {
+            match answer {
+                Ok(record) => records.extend(record),
+                Err(error) if error.is_not_understood() || matches!(error, OpenError::Refused { .. }) => {}
+                Err(error) => silences.push(error),
+            }
+        }
+        if (witnesses == Witnesses::All || silences.len() == members.len())
+            && let Some(silence) = silences.pop()
+        {
+            return Err(NotCurrent::Silent(Box::new(silence)));
+        }
         // Upkeep counts a change in the object first, so the object is read last.
         let known = object.find()?.map_or(u64::MAX, |found| found.marks.binding_number());
         if latest_binding(&records).is_some_and(|latest| latest.number > known) {

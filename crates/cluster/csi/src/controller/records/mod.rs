@@ -17,7 +17,7 @@ mod description;
 mod record;
 pub mod saved_key;
 
-pub use currency::NotCurrent;
+pub use currency::{NotCurrent, Witnesses};
 pub use description::{Binding, Description, PersistentVolumeRecord, PvcRecord, RecoveryRequest, claim_reference};
 pub use record::{NewRecord, Record, latest_binding};
 

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 use super::{Failure, Round};
+use crate::controller::records::Witnesses;
 use crate::controller::recovery::{examine_copies, views_of};
 use manager::recovery::{Action, Findings, Plan};
 use manager::site::Site;
@@ -47,6 +48,10 @@ fn restore(round: &Round<'_>, volume: Uuid, site: &Arc<Site>) -> Result<bool, Fa
     let views = views_of(name, volume, &round.service.cluster);
     let stored = views().read()?;
     if stored.is_deleted() {
+        return Ok(false);
+    }
+    // The outdated view keeps the pod of an earlier PVC from the data of a later one.
+    if !site.is_in_use(&stored) && round.service.check_binding_is_current(name, Witnesses::All).is_err() {
         return Ok(false);
     }
     let findings = examine_copies(volume, Some(stored), site, &round.service.tls.current());
