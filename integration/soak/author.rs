@@ -7,8 +7,8 @@ use fastrand::Rng;
 use crate::known_faults;
 use crate::model::{Model, Vm};
 use crate::step::{
-    BackupAction, Class, CopyPart, DiskAction, DriveFault, Fault, Files, HostAction, HostId, Mode, Name, Release,
-    Service, ServiceFault, Step, VmEvent,
+    BackupAction, Class, CopyPart, DiskAction, DriveFault, Fault, Files, Forgery, HostAction, HostId, Mode, Name,
+    Release, Service, ServiceFault, Step, VmEvent,
 };
 use crate::story::{Setup, Story};
 
@@ -132,7 +132,7 @@ impl Author {
             Step::Disk { disk, does: Clone { snapshot, .. } } => {
                 self.add(Step::disk(disk, Snapshot(snapshot.clone())));
             }
-            Step::Disk { disk, does: Recover(_) } => {
+            Step::Disk { disk, does: Recover(_) | Forge(_) } => {
                 self.add(Step::vm(disk, VmEvent::ShutDown));
                 for host in self.model.disks[disk].standby.clone() {
                     self.add(Step::disk(disk, Detach(host)));
@@ -206,6 +206,7 @@ impl Author {
             26 => self.pick([Remove, Erase, Erase, UnwrapKey]),
             27 => Detach(self.host()),
             28 => TakeOver(self.host()),
+            29 if self.one_in(2) => Forge(self.pick([Forgery::Deletion, Forgery::Name, Forgery::WrappedKey])),
             29 => Reload,
             30 => Rename(self.disk_name()),
             31 => SetCopies(self.copies()),

@@ -104,6 +104,8 @@ pub enum DiskAction {
     RestoreView,
     /// Only an old copy keeps the disk's data, while upkeep and `replica clean` run. Nothing may be lost in the end.
     Recover(Disaster),
+    /// A node changes records of the disk in the store of views, without any key. Nothing may be lost in the end.
+    Forge(Forgery),
     Scrub {
         repairs: bool,
     },
@@ -140,6 +142,16 @@ pub enum Disaster {
     FormerCopyInScript,
     /// A copy is set aside, and one block rots in all others.
     FormerBlock,
+}
+
+/// What a node without keys does to the records of a disk.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Forgery {
+    /// The view deletes the volume, and its other records go.
+    Deletion,
+    Name,
+    WrappedKey,
 }
 
 /// What an administrator does to a backup.

@@ -21,6 +21,7 @@ pub mod dirty_log;
 pub mod escape;
 pub mod exporter;
 pub mod features;
+pub mod forger;
 pub mod gentle_load;
 pub mod guest;
 pub mod helm;

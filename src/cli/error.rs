@@ -79,6 +79,8 @@ pub enum CliError {
     Passphrase(#[from] super::key::saved_file::PassphraseError),
     #[error("the rotation has not ended, so keep both files: {0}")]
     RotationWaits(String),
+    #[error("the answer to the theft has not ended: {0}")]
+    Unanswered(String),
     /// `site recover` has named them.
     #[error("{disks} of the site's disks are not back yet: see `sealblk status`")]
     NotAllRecovered { disks: usize },

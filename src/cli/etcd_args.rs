@@ -7,7 +7,7 @@ use clap::Args;
 use manager::options::EtcdOptions;
 
 /// How to reach the etcd that keeps the views.
-#[derive(Args)]
+#[derive(Args, Default)]
 #[command(next_help_heading = "etcd")]
 pub struct EtcdArgs {
     /// Certificates of the authorities that sign etcd's certificate, in PEM [default: the authorities that this host

@@ -38,7 +38,7 @@ struct Choice {
 }
 
 /// Which cluster keys and volumes are read from.
-#[derive(Args, Clone)]
+#[derive(Args, Clone, Default)]
 #[command(next_help_heading = "Kubernetes")]
 pub struct ClusterArgs {
     /// Kubeconfig of the cluster [default: in a pod its ServiceAccount, elsewhere the one that kubectl uses]

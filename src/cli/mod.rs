@@ -142,6 +142,9 @@ enum Command {
     /// Switch a disk to its new key before its service starts, for the services of the package
     #[command(hide = true)]
     SwitchVolume(disk::rekey::SwitchArgs),
+    /// Name the links that the volumes of this host have, for the upgrade of the package
+    #[command(hide = true)]
+    NameLinks,
     /// Keep a file system frozen for another sealblk, which takes a snapshot
     #[command(hide = true)]
     Freeze(map::FreezeArgs),
@@ -276,6 +279,7 @@ fn protected() -> Result<u8, CliError> {
         Command::Benchmark(args) => benchmark::run(&args)?,
         Command::ReleaseParent(args) => serve::origin::help(&args)?,
         Command::SwitchVolume(args) => disk::rekey::switch(&args)?,
+        Command::NameLinks => host_disks::links::begin(&disk::host::this_host())?,
         Command::GenerateDocs(args) => generate_docs::run(&args)?,
     }
     Ok(0)

@@ -4,6 +4,7 @@
 
 mod invitation_file;
 mod recover;
+mod shut_out;
 mod tend;
 
 use std::net::IpAddr;
@@ -38,8 +39,10 @@ pub enum SiteCommand {
     Move(recover::MoveArgs),
     /// Renew this node's certificate now. The hosts of a site also do that by themselves
     Renew(RenewArgs),
-    /// Give the site a new certificate authority, and all hosts new certificates, while the disks run
+    /// Give the site a new certificate authority, and all hosts new certificates, while the disks run. After a theft, use `shut-out`
     ReplaceCa(ReplaceCaArgs),
+    /// Answer the theft of a host: remove it, and replace the authority, the wrapping key and the keys of all disks
+    ShutOut(shut_out::ShutOutArgs),
     /// Undo the setup of this host, after `sealblk node remove` or on a site without disks. Keys are moved aside
     Leave(LeaveArgs),
     /// Look after the members of etcd, for the service of the package
@@ -116,7 +119,7 @@ pub struct ReplaceCaArgs {}
 
 const REPLACE_CA_EXAMPLES: &str = "  \
   sealblk site replace-ca
-  sealblk node remove node-b && sealblk site replace-ca";
+  ssh root@10.0.0.2 sealblk site replace-ca";
 
 #[derive(Args)]
 #[command(after_help = usage::examples(LEAVE_EXAMPLES))]
@@ -149,6 +152,8 @@ impl NodeArgs {
 
 /// Runs a subcommand of `sealblk site`.
 pub fn run(command: &SiteCommand) -> Result<(), CliError> {
+    // A library holds the authority's key.
+    keys::protection::lock_all_memory();
     match command {
         SiteCommand::Init(args) => init(args),
         SiteCommand::Invite(args) => invite(args),
@@ -157,6 +162,7 @@ pub fn run(command: &SiteCommand) -> Result<(), CliError> {
         SiteCommand::Move(args) => recover::relocate(args),
         SiteCommand::Renew(_) => renew(),
         SiteCommand::ReplaceCa(_) => replace_ca(),
+        SiteCommand::ShutOut(args) => shut_out::run(args),
         SiteCommand::Leave(_) => leave(),
         SiteCommand::Tend => tend::run(),
     }
@@ -190,6 +196,13 @@ fn join(args: &JoinArgs) -> Result<(), CliError> {
     let host = this_host();
     let invitation = invitation_file::read(args.file.as_deref())?;
     site_setup::join::join(&host, &invitation)?;
+    if invitation.answers_theft() {
+        // The host's service does the same in its next round.
+        if let Err(error) = site_setup::theft::report_acceptance(&host) {
+            log::debug!("{error}");
+        }
+        return output::print("this host has the new authority\n");
+    }
     let has_key = SiteFiles::new(&host.root).wrapping_key().exists();
     let role = if has_key { "" } else { ", and only stores copies" };
     output::print(&format!("this host is {}{role}\n", invitation.node))?;

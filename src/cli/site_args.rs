@@ -16,7 +16,7 @@ use tls::Reloading;
 use upkeep::VolumeLabel;
 
 /// The store of views, and this node's certificate.
-#[derive(Args)]
+#[derive(Args, Default)]
 pub struct SiteArgs {
     /// Where the lists of copies and of nodes are kept: file:DIR or etcd:URL,...
     #[arg(long, value_name = "PLACE", help_heading = "Replication")]

@@ -9,7 +9,7 @@ use manager::VolumeOptions;
 use tls::{Reloading, TlsPaths};
 
 /// The files of a node's certificate, which are read again when they change.
-#[derive(Args, Clone)]
+#[derive(Args, Clone, Default)]
 #[command(next_help_heading = "Certificates")]
 pub struct TlsArgs {
     /// Certificate of this node, followed by its chain, in PEM
@@ -29,7 +29,8 @@ pub struct TlsArgs {
 impl TlsArgs {
     /// The files that are given.
     pub fn files(&self) -> Vec<PathBuf> {
-        [&self.tls_cert, &self.tls_key, &self.tls_ca, &self.tls_crl].into_iter().flatten().cloned().collect()
+        let given = [&self.tls_cert, &self.tls_key, &self.tls_ca, &self.tls_crl].into_iter().flatten().cloned();
+        given.chain(self.paths().map(|paths| paths.removed())).collect()
     }
 
     /// The paths of the files, if a certificate is given.

@@ -48,6 +48,7 @@ const EXEMPTIONS: &[Exemption] = &[
         reason: "is the part of `disk add` or `disk remove` for a volume without a service",
         commands: &["volume create", "volume clone", "volume delete"],
     },
+    Exemption { reason: "gives a host up for good, and has a story in `guest`", commands: &["site shut-out"] },
     Exemption {
         reason: "needs Kubernetes",
         commands: &["controller", "csi install", "key rotate-namespace", "backup pvcs", "backup restore-pvcs"],

@@ -4,6 +4,7 @@ mod coverage;
 mod disasters;
 mod drive;
 mod faults;
+mod forgeries;
 mod inspection;
 mod medium;
 mod node;
@@ -155,7 +156,12 @@ impl Site for Hosts {
             }
             Step::Disk {
                 disk,
-                does: DiskAction::AddCopy | DiskAction::RemoveCopy | DiskAction::MoveCopy | DiskAction::Recover(_),
+                does:
+                    DiskAction::AddCopy
+                    | DiskAction::RemoveCopy
+                    | DiskAction::MoveCopy
+                    | DiskAction::Recover(_)
+                    | DiskAction::Forge(_),
             } => {
                 self.facts.volume = self.volume_of(disk).unwrap_or_default();
                 self.facts.members = self.members(disk);

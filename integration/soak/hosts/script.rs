@@ -146,6 +146,7 @@ fn on_disk(name: &str, action: &DiskAction, model: &Model, facts: &Facts) -> Vec
             let restore = format!("systemctl stop sealblk@{name}; sealblk disk restore-view {name} --yes");
             vec![at_home(restore), service("start")]
         }
+        DiskAction::Forge(forgery) => super::forgeries::lines(name, *forgery, model, facts),
         DiskAction::Recover(disaster) => super::disasters::lines(name, *disaster, model, facts),
         DiskAction::Scrub { repairs } => {
             let option = if *repairs && disk.copies > 0 { "--repair" } else { "" };

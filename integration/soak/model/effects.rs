@@ -126,6 +126,7 @@ impl Model {
             | DiskAction::RenewChecksums
             | DiskAction::RestoreView
             | DiskAction::Recover(_)
+            | DiskAction::Forge(_)
             | DiskAction::Scrub { .. }
             | DiskAction::Import
             | DiskAction::WriteMapped

@@ -30,7 +30,7 @@ impl Model {
             // The step reads the log of the one process that it replaces.
             Step::Disk { does: DiskAction::TakeOver(_), .. } => false,
             // A further fault could destroy the one copy that is left.
-            Step::Disk { does: DiskAction::Recover(_), .. } => false,
+            Step::Disk { does: DiskAction::Recover(_) | DiskAction::Forge(_), .. } => false,
             Step::Host { does: HostAction::Reinstall, .. } => false,
             // The step edits the disk's settings as no person would beside a fault.
             Step::Disk { does: DiskAction::UnwrapKey, .. } => false,
@@ -83,7 +83,7 @@ impl Model {
             DiskAction::Import => is_off,
             DiskAction::WriteMapped => is_off && self.is_settled(),
             DiskAction::RestoreView => is_off && can_change_copies && disk.standby.is_empty(),
-            DiskAction::Recover(_) => {
+            DiskAction::Recover(_) | DiskAction::Forge(_) => {
                 let is_alone = disk.standby.is_empty() && !self.may_be_in_family(disk);
                 is_off && is_alone && can_change_copies && disk.copies > 2 && !self.setup.has_two_releases()
             }

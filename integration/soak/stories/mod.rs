@@ -81,6 +81,11 @@ fn one_drive_and_the_typed_key_bring_all_back_but_the_erased_disk() {
     play(include_str!("one_drive_and_the_typed_key_bring_all_back.story"));
 }
 
+#[test]
+fn node_without_keys_forges_records_in_vain() {
+    play(include_str!("node_without_keys_forges_records.story"));
+}
+
 fn play(text: &str) {
     let mut counts = Counts::default();
     assert_holds(&Story::parse(text), Duration::MAX, &mut counts);

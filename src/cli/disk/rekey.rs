@@ -42,6 +42,11 @@ const EXAMPLES: &str = "  \
   sealblk disk rekey vm-7
   sealblk disk rekey vm-7 --cancel";
 
+/// Does what `sealblk disk rekey` does.
+pub fn give_new_key(name: &DiskName, yes: bool) -> Result<(), CliError> {
+    run(&RekeyArgs { name: name.clone(), yes, cancel: false })
+}
+
 pub fn run(args: &RekeyArgs) -> Result<(), CliError> {
     let name = &args.name;
     let host = host_of(name);

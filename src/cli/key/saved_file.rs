@@ -23,7 +23,7 @@ use site_setup::dump_file::DumpFile;
 use site_setup::record::HostRecord;
 
 /// The option of the commands that write a saved file.
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub struct PassphraseArg {
     /// Encrypt the file with a passphrase, in the format of age. Commands ask for it on the terminal, or read it from the file
     /// that SEALBLK_PASSPHRASE_FILE names

@@ -14,8 +14,9 @@ use manager::site::{Site, Standing};
 use manager::words::counted;
 use model::{Member, NodeName, Zone};
 use replication_io::transport;
+use site_setup::{SiteFiles, revocation};
 use tls::Configs;
-use view_store::site::{NodeRecord, NodeState};
+use view_store::site::{NodeRecord, NodeState, SiteStore};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -67,6 +68,9 @@ pub fn run(args: &AddArgs) -> Result<(), CliError> {
     let zone = args.zone.clone().or_else(|| known?.zone.clone());
     let left_addresses = left_addresses(&site, name, address, &access.tls.current());
     let record = NodeRecord { address: address.clone(), left_addresses, zone, state: NodeState::Active };
+    if known.is_some_and(|node| node.standing == Standing::Gone) {
+        pardon(name, access.store.store())?;
+    }
     access.store.put_node(name, &record)?;
     let mut text = format!("node {name} is active, and {answer}\n");
     let moving = members_on(&site, name).filter(|member| record.left_addresses.contains(&member.address)).count();
@@ -74,6 +78,17 @@ pub fn run(args: &AddArgs) -> Result<(), CliError> {
         text += &format!("upkeep gives the new address to {}\n", counted(moving, "volume"));
     }
     output::print(&text)
+}
+
+/// Lets a removed node use its certificate again, in a site whose hosts refuse that.
+fn pardon(name: &NodeName, store: &mut dyn SiteStore) -> Result<(), CliError> {
+    let host = crate::cli::disk::host::this_host();
+    if SiteFiles::new(&host.root).record().exists() && !revocation::pardon(&host, name, store)? {
+        return Err(CliError::usage(format!(
+            "the certificate of node {name} is revoked: run this command on a host with the authority's key"
+        )));
+    }
+    Ok(())
 }
 
 /// The addresses that views have for a node, and that the node has left now that it has the address `present`.

@@ -34,7 +34,25 @@ const EXAMPLES: &str = "  \
 /// Runs `node remove`.
 pub fn run(args: &RemoveArgs) -> Result<(), CliError> {
     let name = &args.name;
-    let mut access = args.site.open()?;
+    let was_storage_only = remove(name, &args.site, args.yes)?;
+    if SiteFiles::new(&this_host().root).record().exists() && !was_storage_only {
+        output::print(&format!(
+            "That host has the site's keys. If it may be in other hands, run `sealblk site shut-out {name} NEW-FILE`.\n"
+        ))?;
+    }
+    args.site.report_etcd()
+}
+
+/// Removes a node of this host's site, and waits until it has no seat in etcd.
+pub fn on_this_host(name: &NodeName, yes: bool) -> Result<(), CliError> {
+    let site = SiteArgs::default();
+    remove(name, &site, yes)?;
+    site.report_etcd()
+}
+
+/// Asks, and removes a node. Returns whether it was one for storage only.
+fn remove(name: &NodeName, site: &SiteArgs, yes: bool) -> Result<bool, CliError> {
+    let mut access = site.open()?;
     let mut reading = access.store.read()?;
     let removed = record(known(&reading, name)?, NodeState::Removed);
     reading.survey(&access.tls.current(), &[]);
@@ -47,16 +65,11 @@ pub fn run(args: &RemoveArgs) -> Result<(), CliError> {
         dangers += "Without this node, these volumes may lose data. If it still runs, use `sealblk node drain`.\n";
     }
     output::show(&format!("node {name} is a member of {}\n{dangers}", counted(copies, "volume")))?;
-    confirm(args.yes, &format!("Is node {name} gone for good?"))?;
+    confirm(yes, &format!("Is node {name} gone for good?"))?;
     access.store.put_node(name, &removed)?;
     let next = if copies > 0 { ": `sealblk disk list --all` shows how far its copies are replaced" } else { "" };
     output::print(&format!("node {name} is removed{next}\n"))?;
-    if SiteFiles::new(&this_host().root).record().exists() && !access.store.is_storage_only(name)? {
-        output::print(
-            "That host has the authority's key. If it may be in other hands, run `sealblk site replace-ca`.\n",
-        )?;
-    }
-    args.site.report_etcd()
+    Ok(access.store.is_storage_only(name)?)
 }
 
 /// A line for each volume that may be lost with its copy on a node. `is_given_up` tells which of those copies go.

@@ -55,6 +55,7 @@ fn needs(service: &Service, reach: &Reach) -> Needs {
             let mut needs = for_other_nodes(options);
             needs.reads.extend(own_files);
             needs.reads.extend(folder_of_views(options));
+            needs.reads.extend(Some(options.root().to_owned()).filter(|root| needs.reads_only_listed && root.exists()));
             needs
         }
         Reach::Writer { options, root } => Needs {
@@ -77,7 +78,25 @@ fn for_other_nodes(options: &VolumeOptions) -> Needs {
     let access = &options.cluster.access;
     needs.reads.extend(access.kubeconfig.clone());
     needs.runs_programs = matches!(options.view, Some(ViewPlace::Kubernetes(_))) && cluster::runs_programs(access);
+    if let Some(folder) = folder_of_site_certificate(options) {
+        needs.reads.push(folder.to_owned());
+        needs.reads_only_listed = true;
+    }
     needs
+}
+
+/// The folder with the certificate of a site whose etcd has IP addresses. Such a process needs no file that is replaced elsewhere,
+/// and so can be kept from the keys of the site and of other disks.
+fn folder_of_site_certificate(options: &VolumeOptions) -> Option<&'static Path> {
+    let folder = Path::new("/etc/sealblk/tls");
+    let Some(ViewPlace::Etcd(endpoints)) = &options.view else { return None };
+    let tls = options.tls.as_ref()?;
+    let mut files = [tls.cert.clone(), tls.key.clone(), tls.ca.clone()]
+        .into_iter()
+        .chain(tls.crl.clone())
+        .chain(options.etcd.files());
+    let is_in_folder = |file: PathBuf| file.parent() == Some(folder) && !file.is_symlink();
+    (endpoints.have_ip_addresses() && files.all(is_in_folder)).then_some(folder)
 }
 
 fn folder_of_views(options: &VolumeOptions) -> Option<PathBuf> {

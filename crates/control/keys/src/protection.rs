@@ -2,6 +2,7 @@
 
 use std::io;
 
+use rustix::mm::{MlockAllFlags, mlockall};
 use rustix::process::{DumpableBehavior, Resource, Rlimit, setrlimit};
 
 /// Keeps other processes of the same user from reading this one's memory, and disables core dumps: `PR_SET_DUMPABLE` 0
@@ -15,6 +16,16 @@ pub fn protect() -> io::Result<()> {
     setrlimit(Resource::Core, none)?;
     rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
     Ok(())
+}
+
+/// Keeps all memory of this process out of swap, for a key that a library holds. A process whose limit of locked memory cannot
+/// be lifted stays as it is, as its allocations would fail.
+pub fn lock_all_memory() {
+    let unlimited = Rlimit { current: None, maximum: None };
+    let flags = MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;
+    if let Err(error) = setrlimit(Resource::Memlock, unlimited).and_then(|()| mlockall(flags)) {
+        log::debug!("the memory of this process may be swapped: {error}");
+    }
 }
 
 #[cfg(test)]

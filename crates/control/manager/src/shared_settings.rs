@@ -2,7 +2,8 @@
 //!
 //! The settings file stays what the service reads, and the file that was edited last gives the record. Some settings name
 //! commands that root runs, and every node can write to the store. So the record is wrapped under the volume's key. The record of
-//! a volume without encryption gives no settings for backups, and only proposes their target to a person.
+//! a volume without encryption gives no settings for backups, and only proposes their target to a person. Commands are
+//! only proposed, too, unless a host with the wrapping key has vouched for them: one disk's key must not give root on other hosts.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -10,13 +11,14 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 use uuid::Uuid;
 
 use crate::installed::DiskFile;
 use crate::operations::backup::ScheduledTarget;
 use crate::settings::Settings;
 use crate::settings_edit::Change;
-use crate::{Handle, ManagerError, VolumeOptions, defaults, settings_command};
+use crate::{Handle, ManagerError, VolumeOptions, defaults, settings_command, wrapped_keys};
 use crypto::wrap::Wrapping;
 use crypto::xts::XtsKey;
 use view_store::site::{RecordKind, SiteStore};
@@ -37,13 +39,31 @@ struct Record {
     changed_ms: u64,
     /// The settings as JSON, wrapped if the volume has a key, in Base64.
     settings: String,
+    /// The [voucher](SharedSettings::voucher) for the commands.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    voucher: Option<String>,
+}
+
+/// A record that is opened.
+#[derive(Clone, Default, PartialEq)]
+struct Stored {
+    changed_ms: u64,
+    settings: SharedSettings,
+    voucher: Option<String>,
 }
 
 /// Stores the settings of a host's disks when they change.
 #[derive(Default)]
 pub struct Sharer {
     /// The settings of each volume when they were last compared with its record.
-    compared: HashMap<Uuid, SharedSettings>,
+    compared: HashMap<Uuid, Compared>,
+}
+
+/// The settings in a host's files, and that host's voucher for them.
+#[derive(PartialEq)]
+struct Compared {
+    settings: SharedSettings,
+    voucher: Option<String>,
 }
 
 impl Sharer {
@@ -53,30 +73,42 @@ impl Sharer {
         let Some(volume) = disk.replicated_id().filter(|_| !disk.has_view) else { return Ok(()) };
         let inherited = if is_home { defaults_of(options)? } else { Settings::new() };
         let mut settings = SharedSettings { own: shared_among(&disk.settings), inherited: shared_among(&inherited) };
+        let ring = if settings.has_commands() { wrapped_keys::ring_of(options).ok().flatten() } else { None };
+        let seen = Compared {
+            voucher: ring.and_then(|ring| settings.voucher(volume, &ring.present)),
+            settings: settings.clone(),
+        };
         let earlier = self.compared.get(&volume);
-        if earlier == Some(&settings) {
+        if earlier == Some(&seen) {
             return Ok(());
         }
-        let seen = settings.clone();
-        let is_edited = earlier.is_some_and(|earlier| earlier.own != settings.own);
+        let is_edited = earlier.is_some_and(|earlier| earlier.settings.own != settings.own);
         let Some(mut site) = options.view_place()?.site(&options.etcd) else { return Ok(()) };
         let handle = Handle::of_disk_by_id(disk.clone(), options.clone())?;
         let key = handle.key()?;
         let modified = disk.file.metadata().and_then(|file| file.modified()).unwrap_or_else(|_| SystemTime::now());
-        let mut changed_ms = modified.duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as u64);
+        let changed_ms = modified.duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as u64);
         let stored = read(&mut *site, volume, key)?;
-        if let Some((stored_ms, stored)) = &stored {
-            if !is_edited && changed_ms <= *stored_ms {
-                settings.own.clone_from(&stored.own);
-                settings.complete_commands(&seen);
+        if let Some(stored) = &stored {
+            if !is_edited && changed_ms <= stored.changed_ms {
+                settings.own.clone_from(&stored.settings.own);
+                settings.complete_commands(&seen.settings);
             }
             if !is_home {
-                settings.inherited.clone_from(&stored.inherited);
+                settings.inherited.clone_from(&stored.settings.inherited);
             }
-            changed_ms = changed_ms.max(*stored_ms);
         }
-        if stored.map(|(_, stored)| stored).unwrap_or_default() != settings {
-            write(&mut *site, volume, key, changed_ms, &settings)?;
+        let stored = stored.unwrap_or_default();
+        // This host vouches only for what its own files have.
+        let own_voucher = seen.voucher.clone().filter(|_| settings.commands() == seen.settings.commands());
+        let voucher = own_voucher.or_else(|| stored.voucher.clone());
+        if stored.settings != settings || stored.voucher != voucher {
+            write(
+                &mut *site,
+                volume,
+                key,
+                &Stored { changed_ms: changed_ms.max(stored.changed_ms), settings, voucher },
+            )?;
         }
         self.compared.insert(volume, seen);
         Ok(())
@@ -92,24 +124,42 @@ pub fn has_record(options: &VolumeOptions, volume: Uuid) -> Result<bool, Manager
 /// The changes that give a new settings file the shared settings of its volume. A host with a default for backups keeps it.
 pub fn changes_for(options: &VolumeOptions, volume: Uuid, key: Option<&XtsKey>) -> Result<Vec<Change>, ManagerError> {
     let Some(mut site) = options.view_place()?.site(&options.etcd) else { return Ok(Vec::new()) };
-    let Some((_, SharedSettings { own, mut inherited })) = read(&mut *site, volume, key)? else {
-        return Ok(Vec::new());
-    };
+    let Some(stored) = read(&mut *site, volume, key)? else { return Ok(Vec::new()) };
+    let is_vouched_for = stored.is_vouched_for(volume, options);
+    let SharedSettings { own, mut inherited } = stored.settings;
     if defaults_of(options)?.contains_key("backup") {
         inherited.clear();
     }
     inherited.extend(own);
     let proposal = inherited.get("backup").filter(|_| key.is_none()).and_then(|target| propose_target(target));
     inherited.retain(|name, _| NAMES.contains(&name.as_str()) && (key.is_some() || !name.starts_with("backup")));
-    Ok(inherited.iter().map(|(name, value)| Change::set(name, value)).chain(proposal).collect())
+    let change = |(name, value): (&String, &String)| {
+        if is_vouched_for || !COMMANDS.contains(&name.as_str()) {
+            return Some(Change::set(name, value));
+        }
+        // A second line would be no comment.
+        (!value.contains(char::is_control)).then(|| Change::propose(name, value, UNCONFIRMED))
+    };
+    Ok(inherited.iter().filter_map(change).chain(proposal).collect())
 }
 
 /// Gives the volume that replaces `old` the record of `old`, if there is one.
 pub(crate) fn pass_on(old: &Handle, new: &Handle) -> Result<(), ManagerError> {
     let options = old.options()?;
     let Some(mut site) = options.view_place()?.site(&options.etcd) else { return Ok(()) };
-    let Some((changed_ms, settings)) = read(&mut *site, old.id()?, old.key()?)? else { return Ok(()) };
-    write(&mut *site, new.id()?, new.key()?, changed_ms, &settings)
+    let Some(mut stored) = read(&mut *site, old.id()?, old.key()?)? else { return Ok(()) };
+    let is_vouched_for = stored.is_vouched_for(old.id()?, options);
+    let ring = wrapped_keys::ring_of(options).ok().flatten().filter(|_| is_vouched_for);
+    let volume = new.id()?;
+    stored.voucher = ring.and_then(|ring| stored.settings.voucher(volume, &ring.present));
+    write(&mut *site, volume, new.key()?, &stored)
+}
+
+/// Whether a disk's file only proposes the command that freezes its guest.
+pub fn has_proposed_command(disk: &DiskFile) -> bool {
+    let prefix = format!("# {UNCONFIRMED}backup-freeze: ");
+    let text = std::fs::read_to_string(&disk.file).unwrap_or_default();
+    !disk.settings.contains_key("backup-freeze") && text.lines().any(|line| line.starts_with(&prefix))
 }
 
 /// The target of backups that a disk's file only proposes.
@@ -125,19 +175,19 @@ pub fn propose_target(text: &str) -> Option<Change> {
     is_target.then(|| Change::propose("backup", text, UNCONFIRMED))
 }
 
-/// Reads the record of a volume: its time and its settings. `None` also for a record that the key does not open.
-fn read(
-    site: &mut dyn SiteStore,
-    volume: Uuid,
-    key: Option<&XtsKey>,
-) -> Result<Option<(u64, SharedSettings)>, ManagerError> {
+/// Reads the record of a volume. `None` also for a record that the key does not open.
+fn read(site: &mut dyn SiteStore, volume: Uuid, key: Option<&XtsKey>) -> Result<Option<Stored>, ManagerError> {
     let Some(content) = site.get(RecordKind::Settings, &volume.to_string())? else { return Ok(None) };
     let open = |record: Record| {
         let mut bytes = STANDARD.decode(record.settings).ok()?;
         if let Some(key) = key {
             bytes = Wrapping { key, volume, context: CONTEXT }.unwrap(&bytes)?.to_vec();
         }
-        Some((record.changed_ms, serde_json::from_slice(&bytes).ok()?))
+        Some(Stored {
+            changed_ms: record.changed_ms,
+            settings: serde_json::from_slice(&bytes).ok()?,
+            voucher: record.voucher,
+        })
     };
     let opened = serde_json::from_slice(&content).ok().and_then(open);
     if opened.is_none() {
@@ -146,19 +196,37 @@ fn read(
     Ok(opened)
 }
 
-fn write(
-    site: &mut dyn SiteStore,
-    volume: Uuid,
-    key: Option<&XtsKey>,
-    changed_ms: u64,
-    settings: &SharedSettings,
-) -> Result<(), ManagerError> {
-    let record = Record { changed_ms, settings: STANDARD.encode(settings.seal(volume, key)) };
+fn write(site: &mut dyn SiteStore, volume: Uuid, key: Option<&XtsKey>, stored: &Stored) -> Result<(), ManagerError> {
+    let settings = STANDARD.encode(stored.settings.seal(volume, key));
+    let record = Record { changed_ms: stored.changed_ms, settings, voucher: stored.voucher.clone() };
     let content = serde_json::to_vec(&record).expect("a record of strings");
     Ok(site.put(RecordKind::Settings, &volume.to_string(), &content)?)
 }
 
+impl Stored {
+    fn is_vouched_for(&self, volume: Uuid, options: &VolumeOptions) -> bool {
+        let Some(ring) = wrapped_keys::ring_of(options).ok().flatten() else { return false };
+        self.voucher.is_some() && ring.keys().any(|key| self.settings.voucher(volume, key) == self.voucher)
+    }
+}
+
 impl SharedSettings {
+    /// The values of the [`COMMANDS`], in the file and in the defaults.
+    fn commands(&self) -> Vec<Option<&String>> {
+        COMMANDS.iter().flat_map(|name| [self.own.get(*name), self.inherited.get(*name)]).collect()
+    }
+
+    fn has_commands(&self) -> bool {
+        self.commands().iter().any(Option::is_some)
+    }
+
+    /// The digest of the commands, wrapped under a wrapping key, in Base64. `None` without commands.
+    fn voucher(&self, volume: Uuid, wrapping_key: &XtsKey) -> Option<String> {
+        let digest = Sha256::digest(serde_json::to_vec(&self.commands()).expect("a list of strings"));
+        let wrapping = Wrapping { key: wrapping_key, volume, context: VOUCHER_CONTEXT };
+        self.has_commands().then(|| STANDARD.encode(wrapping.wrap(&digest)))
+    }
+
     /// Replaces the commands that an earlier release has cut at a `#` by those of the file.
     fn complete_commands(&mut self, of_file: &SharedSettings) {
         for (name, value) in &mut self.own {
@@ -215,5 +283,8 @@ const NAMES: &[&str] = &[
 ];
 /// The beginning of the comment with a proposed setting.
 pub const UNCONFIRMED: &str = "unconfirmed: ";
+/// The settings that root runs.
+const COMMANDS: [&str; 2] = ["backup-freeze", "backup-thaw"];
 const CONTEXT: &[u8] = b"settings";
+const VOUCHER_CONTEXT: &[u8] = b"commands";
 const WRAPPED_BLOCK_BYTES: usize = 8;

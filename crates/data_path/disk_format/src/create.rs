@@ -98,6 +98,7 @@ pub fn create(
     if is_elsewhere {
         files.add(dir.join(DEVICE_FILE));
         device::record(dir, &data)?;
+        crate::links::name_own(dir, superblock.id);
     }
     if let Content::Origin(_, place) = content {
         let link = origin_link(dir);

@@ -101,6 +101,7 @@ impl DeviceChange {
         }
         fs::rename(&draft, &link).map_err(StoreError::io(&link, "replace"))?;
         self.sync_folder()?;
+        crate::links::name_own(&self.dir, read_superblock(&self.dir)?.id);
         layers::folder::remove_file(&self.dir.join(DEVICE_FILE))?;
         device::record(&self.dir, &self.new.file)?;
         self.sync_folder()

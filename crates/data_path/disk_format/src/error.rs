@@ -55,6 +55,12 @@ pub enum StoreError {
     /// `volume.json` is damaged, or of another version.
     #[error("{} cannot be used: {reason}: {}", .path.display(), remedy(.path, .reason))]
     Superblock { path: PathBuf, reason: SuperblockError },
+    /// `data` is a link that the host's list does not name.
+    #[error("{} is a link that this host does not know. If you have made it, add this line to {}: {line}", .path.display(), crate::links::LIST)]
+    UnnamedLink { path: PathBuf, line: String },
+    /// Another file of the volume is a link.
+    #[error("{} is a link, which could lead to any file of this host: put the file itself there", .path.display())]
+    StrayLink { path: PathBuf },
     /// There is no `data`, or it is a link to nothing.
     #[error("{} does not exist: restore it, or the device that it links to", .path.display())]
     NoData { path: PathBuf },

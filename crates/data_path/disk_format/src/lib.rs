@@ -54,6 +54,7 @@ mod holder;
 pub mod holds;
 mod last_flush;
 pub mod layers;
+pub mod links;
 pub mod mirror;
 mod mount_id;
 pub mod node_root;
@@ -157,6 +158,7 @@ impl Store {
         lock_folder(&folder, access, dir)?;
         let superblock = read_superblock(dir)?;
         let data_path = dir.join(DATA_FILE);
+        links::check(dir, superblock.id)?;
         let data = open_data(&data_path)?;
         device::check(dir, &data_path, &data)?;
         lock(&data, access, &data_path)?;

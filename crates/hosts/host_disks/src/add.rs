@@ -91,7 +91,9 @@ pub fn add(host: &Host, request: &AddRequest, caller: &dyn Caller) -> Result<Add
         addition.choose_place()?;
         addition.carry_out()?;
     }
-    addition.end()
+    let added = addition.end()?;
+    crate::links::guard(host, host.read_disk(&request.name)?.dir.as_deref());
+    Ok(added)
 }
 
 /// A disk that is to be added.

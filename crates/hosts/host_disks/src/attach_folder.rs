@@ -32,6 +32,7 @@ pub(crate) fn attach(host: &Host, request: &AttachRequest, dir: &Path) -> Result
         return Err(refusal(AttachRefusal::OneCopy));
     }
     let _lock = host.lock_settled(name)?;
+    crate::links::guard(host, Some(dir));
     let file = host.root.disk_file(name);
     if is_empty_file(&file) {
         // A command was killed while it wrote the settings.

@@ -55,6 +55,7 @@ pub mod journal;
 pub mod key_holders;
 pub mod key_place;
 pub mod libvirt;
+pub mod links;
 pub mod lock;
 pub mod lost;
 pub mod mounts;

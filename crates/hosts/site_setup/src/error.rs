@@ -54,9 +54,13 @@ pub enum SiteError {
     LoopbackName { address: HostAddress },
     #[error("cannot listen on {address}: {source}: stop the program that has this port")]
     PortTaken { address: SocketAddr, source: io::Error },
-    #[error("etcd is not installed: run `apt install etcd-server`")]
+    #[error(
+        "etcd is not installed: run `apt install etcd-server`, or put any etcd from 3.4 to 3.7 into /usr/local/bin"
+    )]
     NoEtcd,
-    #[error("etcd does not run on this host, as `etcd --version` fails: run `apt install --reinstall etcd-server`")]
+    #[error("cannot add the user etcd: {reason}")]
+    NoEtcdUser { reason: String },
+    #[error("etcd does not run on this host, as `etcd --version` fails: install it again")]
     BrokenEtcd,
     #[error("etcd {version} cannot add a member without a risk to its majority: install etcd 3.4 or later")]
     OldEtcd { version: String },
@@ -154,6 +158,16 @@ pub enum SiteError {
     AuthorityWaits { nodes: Vec<NodeName> },
     #[error("the site's authority is being replaced: `sealblk site replace-ca` waits for the end of that")]
     AuthorityChanges,
+    #[error("etcd names a next authority that no key of the site has signed, so that authority is not trusted")]
+    SuccessorUnsigned,
+    #[error("the answer to the theft of {node} has not ended: run `sealblk site shut-out {node}`")]
+    TheftUnanswered { node: NodeName },
+    #[error("this host is {node}: run this command on a host that you still have")]
+    OwnNode { node: NodeName },
+    #[error("node {node} runs an earlier release, which cannot take part: upgrade it, or remove it")]
+    EarlierRelease { node: NodeName },
+    #[error("this invitation only brings a new authority to a host that is that node already")]
+    NoMember,
     #[error("{} does not open the key of the site's new authority, so that authority is not trusted", .file.display())]
     SuccessorUnopened { file: PathBuf },
 }

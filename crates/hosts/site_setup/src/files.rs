@@ -36,6 +36,16 @@ impl SiteFiles {
         self.root.below("/etc/sealblk/site.json")
     }
 
+    /// The file of the [`Memory`](crate::memory::Memory).
+    pub(crate) fn memory(&self) -> PathBuf {
+        self.root.below("/etc/sealblk/site-memory.json")
+    }
+
+    /// The folder with the certificate that an invitation has brought, until all hosts trust its authority.
+    pub(crate) fn next_certificate(&self) -> PathBuf {
+        self.root.below("/etc/sealblk/next-tls")
+    }
+
     /// The folder with the site's authority and its key, as `sealblk tls bootstrap` has them.
     pub fn authority(&self) -> PathBuf {
         self.root.below("/etc/sealblk/authority")

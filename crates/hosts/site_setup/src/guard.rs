@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 
-use crate::SiteError;
+use crate::memory::Memory;
 use crate::roster::Roster;
+use crate::{SiteError, SiteFiles};
 use host_disks::{Host, wrapping};
 use manager::deeds::{self, Deed, PublicKey, Statement, on_drive};
 use replication_io::replica::leftover::copies_in;
@@ -44,10 +45,17 @@ impl on_drive::Copies for LocalCopies {
     }
 }
 
-/// Lets the site sign deeds once no host runs release 0.9.0.
-pub(crate) fn begin_signing(roster: &Roster, store: &mut dyn SiteStore) -> Result<(), SiteError> {
+/// Lets the site sign deeds once no host runs release 0.9.0. This host demands signatures from then on.
+pub(crate) fn begin_signing(files: &SiteFiles, roster: &Roster, store: &mut dyn SiteStore) -> Result<(), SiteError> {
     let is_upgraded = roster.states().all(|(_, state)| state.is_some_and(|state| state.checks_signatures));
-    if is_upgraded && !deeds::is_signing(store)? {
+    let has_begun = deeds::has_begun(&roster.dump);
+    let memory = Memory::change(files, |memory| {
+        memory.demands_signatures |= is_upgraded || has_begun;
+        memory
+            .storage_only
+            .extend(roster.dump.records(RecordKind::StorageOnly).filter_map(|(name, _)| name.parse().ok()));
+    })?;
+    if memory.demands_signatures && !has_begun {
         deeds::begin_signing(store)?;
         log::info!("the site signs the names, wrapped keys and deletions of its disks from now on");
     }

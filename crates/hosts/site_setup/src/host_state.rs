@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::memory::Memory;
 use crate::rotate::KeyState;
-use crate::{SiteError, SiteFiles, SiteNode, files, secrets, trust};
+use crate::{SiteError, SiteFiles, SiteNode, files, recovery_proof, secrets, trust};
 use host_disks::lock::{self, LockState};
 use host_disks::{Host, Root};
 use model::NodeName;
@@ -33,6 +34,9 @@ pub(crate) struct HostState {
     /// True if the host's etcd has worked as a member, the last time that it was one.
     pub is_proven: bool,
     pub is_restart_due: bool,
+    /// The key of the authority that an invitation has brought to the host, until the host trusts no other.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub handover: Option<String>,
     /// False for a host of release 0.9.0, which neither makes nor checks the signatures of records.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub checks_signatures: bool,
@@ -76,11 +80,16 @@ impl HostState {
     pub fn refresh(&mut self, host: &Host, node: &SiteNode) -> Result<(), SiteError> {
         let files = &SiteFiles::new(&host.root);
         // The status names a key that cannot be read. Until it is mended, a rotation waits for this host.
-        if let Ok(keys) = KeyState::of(host) {
+        if let Ok(mut keys) = KeyState::of(host) {
+            if let Some(keys) = &mut keys {
+                let earlier = self.keys.take().and_then(|earlier| earlier.endorsement);
+                keys.endorsement = recovery_proof::endorse(files, keys, earlier);
+            }
             self.keys = keys;
         }
         let certificate = secrets::own_certificate(files)?;
         self.checks_signatures = true;
+        self.handover = Memory::read(files)?.handover.and_then(|handover| handover.authority()).map(|next| next.key_id);
         self.address = node.address.to_string();
         self.serials.insert(certificate.serial);
         self.certificate = certificate.pem;
@@ -105,6 +114,11 @@ impl HostState {
             true if self.is_authority_unusable => Signing::Unusable,
             true => Signing::Possible,
         }
+    }
+
+    /// Whether the host has a certificate from the `next` authority, or the means to get one.
+    pub fn has_next(&self, next: &Certificate) -> bool {
+        self.handover.as_ref() == Some(&next.key_id) || self.certificate().is_some_and(|own| own.is_from(next))
     }
 
     pub fn certificate(&self) -> Option<Certificate> {

@@ -34,6 +34,7 @@ pub fn init(host: &Host, node: &SiteNode, zone: Option<&Zone>) -> Result<(), Sit
 fn found(host: &Host, node: &SiteNode) -> Result<(), SiteError> {
     let files = SiteFiles::new(&host.root);
     HostRecord::new(node, Stage::Founding).write(&files)?;
+    LocalEtcd::new(host, node).provide_unit()?;
     secrets::create_missing_keys(&files)?;
     let certificate = NodeCertificate::issue(&secrets::read_authority(&files)?, node)?;
     install::install_certificate(&files, &certificate)?;

@@ -117,6 +117,17 @@ pub(crate) fn read_roster(host: &Host) -> Result<Roster, SiteError> {
     Roster::of(dump.unwrap_or_default())
 }
 
+/// As [`read_roster`], while the members of etcd restart in turn.
+pub(crate) fn read_roster_patiently(host: &Host) -> Result<Roster, SiteError> {
+    let deadline = Instant::now() + RESTART_TIME;
+    loop {
+        match read_roster(host) {
+            Err(_) if Instant::now() < deadline => std::thread::sleep(Duration::from_secs(1)),
+            read => return read,
+        }
+    }
+}
+
 /// Starts the replica, and fails unless it answers.
 pub(crate) fn start_replica(host: &Host, node: &SiteNode) -> Result<(), SiteError> {
     service(host, "sealblk-replica").enable_and_start()?;
@@ -171,3 +182,4 @@ pub(crate) fn service(host: &Host, name: &str) -> Service {
 }
 
 const ANSWER_TIME: Duration = Duration::from_secs(10);
+const RESTART_TIME: Duration = Duration::from_secs(30);

@@ -12,6 +12,7 @@ use zeroize::Zeroizing;
 use crate::SiteNode;
 use crate::news::Generation;
 use crate::secrets::{NodeCertificate, SiteKeys};
+use crate::theft::Notice;
 use model::Zone;
 use process::small_file;
 
@@ -27,6 +28,9 @@ pub struct Invitation {
     pub(crate) certificate: NodeCertificate,
     /// `None` for a host that only stores copies.
     pub(crate) keys: Option<SiteKeys>,
+    /// Set if the invitation brings a member the authority that replaces a stolen one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) theft: Option<Notice>,
 }
 
 /// Why a text is not an invitation.
@@ -44,6 +48,11 @@ impl Invitation {
     /// Whether the invited host gets no key that opens a disk.
     pub fn is_storage_only(&self) -> bool {
         self.keys.is_none()
+    }
+
+    /// Whether the invitation only brings a new authority.
+    pub fn answers_theft(&self) -> bool {
+        self.theft.is_some()
     }
 
     /// Formats the invitation in lines that a terminal takes.
@@ -107,6 +116,7 @@ mod tests {
             view: "etcd:https://[fd00::1]:2379".to_owned(),
             certificate: NodeCertificate { authority: "a".to_owned(), certificate: "c".to_owned(), key: secret("k") },
             keys: Some(SiteKeys { authority_key: secret("ak"), wrapping_key: secret("wk") }),
+            theft: None,
         };
         invitation.to_text().to_string()
     }

@@ -7,8 +7,10 @@ use std::time::{Duration, Instant};
 
 use crate::checks::check_no_other_node;
 use crate::invitation::Invitation;
+use crate::memory::Memory;
 use crate::record::HostRecord;
 use crate::secrets::{self, NodeCertificate, SiteKeys};
+use crate::theft::Notice;
 use crate::{SiteError, SiteFiles, SiteNode, install, replace_ca};
 use host_disks::Host;
 use manager::site::hosts::HostSite;
@@ -46,7 +48,7 @@ pub fn invite(host: &Host, request: InviteRequest) -> Result<Invitation, SiteErr
             }
             nodes.retain(|name, known| *name != request.node.name || answers(host, name, known));
             check_no_other_node(&nodes, &request.node)?;
-            settle_role(&mut site, &request)?
+            settle_role(&files, &mut site, &request)?
         }
         // The majority may depend on a host whose certificate has expired. The join makes the same check.
         Err(ManagerError::Views(error)) => {
@@ -57,9 +59,10 @@ pub fn invite(host: &Host, request: InviteRequest) -> Result<Invitation, SiteErr
     };
     let defaults = defaults::read(&host.root.defaults())?;
     let view = settings::value(&defaults, "view").ok_or(SiteError::NoSite)?.to_owned();
+    let theft = Notice::of(&Memory::read(&files)?);
     let certificate = NodeCertificate::issue(&authority, &request.node)?;
     let keys = if role == Role::StorageOnly { None } else { Some(SiteKeys::read(&files, &authority)?) };
-    Ok(Invitation { node: request.node, zone: request.zone, view, generation, certificate, keys })
+    Ok(Invitation { node: request.node, zone: request.zone, view, generation, certificate, keys, theft })
 }
 
 /// Whether a node answers at the address in its record. If it does not, the node may have moved.
@@ -71,14 +74,18 @@ fn answers(host: &Host, name: &NodeName, record: &NodeRecord) -> bool {
 const ANSWER_TIME: Duration = Duration::from_secs(3);
 
 /// Decides whether the host gets the keys, and notes that in the site.
-fn settle_role(site: &mut HostSite, request: &InviteRequest) -> Result<Role, SiteError> {
+fn settle_role(files: &SiteFiles, site: &mut HostSite, request: &InviteRequest) -> Result<Role, SiteError> {
     let node = &request.node.name;
     let Some(role) = request.role else {
-        if site.is_storage_only(node)? {
+        if site.is_storage_only(node)? || Memory::read(files)?.storage_only.contains(node) {
             return Err(SiteError::StorageOnly { node: node.clone() });
         }
         return Ok(Role::WithKeys);
     };
     site.note_storage_only(node, role == Role::StorageOnly)?;
+    if role == Role::WithKeys {
+        let _lock = files.lock()?;
+        Memory::change(files, |memory| _ = memory.storage_only.remove(node))?;
+    }
     Ok(role)
 }

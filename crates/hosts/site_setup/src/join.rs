@@ -38,6 +38,11 @@ pub fn join(host: &Host, invitation: &Invitation) -> Result<(), SiteError> {
     let node = &invitation.node;
     let files = SiteFiles::new(&host.root);
     let lock = files.lock()?;
+    if let Some(notice) = &invitation.theft {
+        notice.accept(host, invitation)?;
+        drop(lock);
+        return Ok(install::service(host, "sealblk-site").restart()?);
+    }
     stand_in::withdraw(host)?;
     let earlier = check_host(host, node, "join")?;
     let new_authority = new_authority(&files, invitation, earlier.as_ref())?;
@@ -57,6 +62,7 @@ pub fn join(host: &Host, invitation: &Invitation) -> Result<(), SiteError> {
     }
     if member.is_none() {
         HostRecord::new(node, Stage::Joining).write(&files)?;
+        LocalEtcd::new(host, node).provide_unit()?;
     }
 
     if let Some(authority) = &new_authority {

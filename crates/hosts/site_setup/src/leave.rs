@@ -55,9 +55,18 @@ pub fn leave(host: &Host) -> Result<Left, SiteError> {
         install::change_settings(&host.root.defaults(), &removals)?;
     }
     let of_etcd = certificate_paths(&files.etcd_certificate());
-    for path in [of_etcd.key, of_etcd.cert, of_etcd.ca, files.revocation_list(), files.news(), files.key_offer()] {
+    for path in [
+        of_etcd.key,
+        of_etcd.cert,
+        of_etcd.ca,
+        files.revocation_list(),
+        files.news(),
+        files.key_offer(),
+        files.memory(),
+    ] {
         remove_durably(&path).map_err(of_file(&path))?;
     }
+    files::remove_folder(&files.next_certificate())?;
     let mut kept = Vec::new();
     let mut paths = keys::ring::earlier_files(&files.wrapping_key());
     paths.extend(keys::ring::loaded_files(&files.wrapping_key()));

@@ -5,7 +5,7 @@
 //!
 //! | module | contents |
 //! | --- | --- |
-//! | [`init`], [`invite`], [`join`], [`leave`], [`recover`], [`relocate`], [`renew`], [`replace_ca`], [`rotate`] | the commands |
+//! | [`init`], [`invite`], [`join`], [`leave`], [`recover`], [`relocate`], [`renew`], [`replace_ca`], [`rotate`], [`theft`] | the commands |
 //! | [`invitation`] | the secret text that brings a host its certificate and its keys |
 //! | [`node`], [`record`] | a node's name and addresses, and the file that says that this host is that node |
 //! | [`tend`] | the rounds of the service on each host |
@@ -20,8 +20,9 @@
 //! | [`places`], [`site_key`] | the places with wrapped keys, and which wrapping key the site has |
 //! | [`go_back`] | what keeps a host, with or without a site, from going back to an earlier release |
 //! | `stand_in` | a new host with the drive of a node, before its recovery |
-//! | `trust`, `revocation` | the certificates that this host accepts |
-//! | `local_etcd`, `room`, `disks` | Debian's etcd on this host, its space, and the services of its disks |
+//! | `trust`, [`revocation`] | the certificates that this host accepts |
+//! | `memory` | what this host does not leave to etcd |
+//! | `local_etcd`, `etcd_program`, `room`, `disks` | etcd on this host, its program, its space, and the services of its disks |
 //! | `checks`, `install`, `secrets`, `secret_text`, `wrapped_pem`, `files` | the steps that the commands share |
 
 #![forbid(unsafe_code)]
@@ -32,6 +33,7 @@ mod disks;
 pub mod dump_file;
 mod earlier_hosts;
 pub mod error;
+mod etcd_program;
 mod files;
 #[cfg(feature = "testing")]
 #[path = "../../../../fuzz/harness/site.rs"]
@@ -47,6 +49,7 @@ pub mod join;
 pub mod leave;
 mod local_etcd;
 pub mod members;
+mod memory;
 pub mod messenger;
 pub mod news;
 pub mod node;
@@ -59,7 +62,7 @@ mod recovery_proof;
 pub mod relocate;
 pub mod renew;
 pub mod replace_ca;
-mod revocation;
+pub mod revocation;
 mod room;
 mod roster;
 pub mod rotate;
@@ -69,6 +72,7 @@ mod secrets;
 pub mod site_key;
 mod stand_in;
 pub mod tend;
+pub mod theft;
 mod trust;
 mod wrapped_pem;
 

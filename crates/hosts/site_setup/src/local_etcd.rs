@@ -1,14 +1,14 @@
-//! Debian's etcd on this host: its settings, its data and its service.
+//! etcd on this host: its settings, its data and its service.
 //!
 //! The settings name other members only until etcd has started once. Afterwards an etcd that has lost its data fails
 //! to start. Otherwise it would found an empty etcd, or vote without its log.
 
-use std::path::PathBuf;
-use std::process::Command;
+use std::path::{Path, PathBuf};
 
 use nix::unistd::User;
 
 use crate::error::{ForeignEtcd, of_file};
+use crate::etcd_program::{EtcdProgram, Version, is_own_unit};
 use crate::files::{self, PUBLIC};
 use crate::news::Generation;
 use crate::node::{CLIENT_PORT, PEER_PORT};
@@ -54,11 +54,7 @@ impl<'a> LocalEtcd<'a> {
 
     /// Fails unless etcd is installed, and is sealblk's or was never used. Debian starts an empty etcd on `localhost`.
     pub fn check_free(&self) -> Result<(), SiteError> {
-        LocalEtcd::user()?;
-        if self.service.property("LoadState")? == "not-found" {
-            return Err(SiteError::NoEtcd);
-        }
-        check_version()?;
+        EtcdProgram::find()?.version()?;
         if self.is_own()? {
             return Ok(());
         }
@@ -67,13 +63,22 @@ impl<'a> LocalEtcd<'a> {
         }
         for property in ["FragmentPath", "DropInPaths"] {
             let paths = self.service.property(property)?;
+            let is_by_hand = |path: &&str| path.starts_with("/etc/") && path.contains("/etcd.service");
             if let Some(path) =
-                paths.split(' ').find(|path| path.starts_with("/etc/") && path.contains("/etcd.service"))
+                paths.split(' ').filter(is_by_hand).find(|path| !is_own_unit(&self.files, Path::new(path)))
             {
                 return Err(ForeignEtcd::Unit(path.to_owned()).into());
             }
         }
         self.check_debians_etcd_is_empty()
+    }
+
+    /// Gives the etcd on the path a user and a unit. The etcd of a member stays as it is.
+    pub fn provide_unit(&self) -> Result<(), SiteError> {
+        if self.has_data()? {
+            return Ok(());
+        }
+        EtcdProgram::find()?.provide_unit(&self.files, &self.service)
     }
 
     /// Whether sealblk has written etcd's settings.
@@ -144,7 +149,7 @@ impl<'a> LocalEtcd<'a> {
     pub fn add_missing_settings(&self) -> Result<(), SiteError> {
         revocation::create_missing_list(&self.files)?;
         self.turn_start_check_off()?;
-        let earlier = files::read(&self.settings_file())?.unwrap_or_default();
+        let earlier = self.without_other_names(&files::read(&self.settings_file())?.unwrap_or_default());
         let mut missing = self.own_settings(&FirstStart::Fail);
         missing.retain(|(name, _)| !earlier.contains(&format!("ETCD_{name}=")));
         if missing.is_empty() || !earlier.starts_with(HEADING) {
@@ -278,8 +283,24 @@ impl<'a> LocalEtcd<'a> {
 
     fn write_settings(&self, first_start: &FirstStart<'_>) -> Result<(), SiteError> {
         revocation::create_missing_list(&self.files)?;
-        let earlier = files::read(&self.settings_file())?.unwrap_or_default();
+        let earlier = self.without_other_names(&files::read(&self.settings_file())?.unwrap_or_default());
         files::write(&self.settings_file(), &self.settings(first_start, &earlier), PUBLIC, None)
+    }
+
+    /// The name by which this etcd knows [`SKIP_PEER_ADDRESS`]. 3.6 refuses both names together, and 3.7 has only the later one.
+    fn name_of_skip(&self) -> &'static str {
+        let version = EtcdProgram::of_unit(&self.files).and_then(|program| program.version());
+        let is_later = version.is_ok_and(|version| version >= Version { major: 3, minor: 6 });
+        SKIP_PEER_ADDRESS[usize::from(is_later)]
+    }
+
+    /// Some settings without the line that is for another version of etcd.
+    fn without_other_names(&self, settings: &str) -> String {
+        let own = self.name_of_skip();
+        let is_other = |line: &str| {
+            SKIP_PEER_ADDRESS.iter().any(|name| *name != own && line.starts_with(&format!("ETCD_{name}=")))
+        };
+        settings.lines().filter(|line| !is_other(line)).map(|line| format!("{line}\n")).collect()
     }
 
     /// The text of the settings. Other settings in the `earlier` text stay.
@@ -337,7 +358,7 @@ impl<'a> LocalEtcd<'a> {
             ("TRUSTED_CA_FILE", ca.clone()),
             ("PEER_CLIENT_CERT_AUTH", "true".to_owned()),
             // A host with several addresses may connect from another one than its certificate has.
-            ("EXPERIMENTAL_PEER_SKIP_CLIENT_SAN_VERIFICATION", "true".to_owned()),
+            (self.name_of_skip(), "true".to_owned()),
             ("PEER_CERT_FILE", cert),
             ("PEER_KEY_FILE", key),
             ("PEER_TRUSTED_CA_FILE", ca),
@@ -360,15 +381,6 @@ impl<'a> LocalEtcd<'a> {
     }
 }
 
-/// Fails for an etcd that does not run, or that makes a voter of each new member.
-fn check_version() -> Result<(), SiteError> {
-    let output = Command::new("etcd").arg("--version").output().map_err(|_| SiteError::NoEtcd)?;
-    let text = String::from_utf8_lossy(&output.stdout);
-    let version = text.lines().find_map(|line| line.strip_prefix("etcd Version: ")).ok_or(SiteError::BrokenEtcd)?;
-    let numbers: Vec<u32> = version.split('.').map_while(|number| number.parse().ok()).collect();
-    if numbers[..] < VERSION_MIN[..] { Err(SiteError::OldEtcd { version: version.to_owned() }) } else { Ok(()) }
-}
-
 /// Whether the text of an environment file has more than comments.
 fn has_settings(text: &str) -> bool {
     text.lines().map(str::trim).any(|line| !line.is_empty() && !line.starts_with(['#', ';']))
@@ -383,7 +395,8 @@ const TOKEN: &str = "ETCD_INITIAL_CLUSTER_TOKEN=sealblk-";
 /// The setting by which a member compares itself with the others when it starts.
 const START_CHECK: &str = "EXPERIMENTAL_INITIAL_CORRUPT_CHECK";
 const UNSEEN_PORT: u16 = 2378;
-/// The first release of etcd that has learners.
-const VERSION_MIN: [u32; 2] = [3, 4];
+/// The earlier and the later name of the setting by which etcd takes a peer from any address.
+const SKIP_PEER_ADDRESS: [&str; 2] =
+    ["EXPERIMENTAL_PEER_SKIP_CLIENT_SAN_VERIFICATION", "PEER_SKIP_CLIENT_SAN_VERIFICATION"];
 const DEBIANS_DATA: &str = "/var/lib/etcd/default";
 const DEBIANS_ETCD: &str = "etcd:http://localhost:2379,http://127.0.0.1:2379";

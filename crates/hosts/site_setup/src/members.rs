@@ -156,12 +156,21 @@ impl Members {
     }
 
     /// Mends an etcd that has reached its quota. The host of the first voter that answers does that for all.
-    fn reclaim_space(&mut self, own: Option<&Seat>, seating: &Seating, etcd: &dyn Membership) -> Result<(), SiteError> {
+    fn reclaim_space(
+        &mut self,
+        own: Option<&Seat>,
+        seating: &Seating,
+        etcd: &mut dyn Membership,
+    ) -> Result<(), SiteError> {
         let first = seating.voters().find(|seat| seat.member.answers);
         let is_first = own.zip(first).is_some_and(|(own, first)| own.member.id == first.member.id);
         if is_first && self.reclaimed.is_none_or(|time| time.elapsed() > RECLAIM_PAUSE) {
             log::warn!("etcd has reached its quota, so its history is dropped");
             self.reclaimed = Some(Instant::now());
+            // A learner refuses to shrink its database, and would raise the alarm again. Its host applies anew.
+            if let Some(learner) = seating.learner().filter(|seat| seat.state.is_some()) {
+                make_change(SeatChange::Remove(learner.member.id), seating, etcd)?;
+            }
             etcd.database().reclaim_space()?;
         }
         Ok(())

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::earlier_hosts::EarlierHost;
 use crate::error::of_file;
 use crate::files::{self, PUBLIC};
+use crate::memory::Memory;
 use crate::news::News;
 use crate::record::HostRecord;
 use crate::recovery_proof::{self, Proofs};
@@ -78,7 +79,9 @@ pub(crate) fn keep(host: &Host, roster: &Roster, store: &mut dyn SiteStore) -> R
     // A user may have found a file only after the recovery.
     let ring = ring.with_loaded()?;
     recovery_proof::keep(&ring, roster, store)?;
-    if !rotate::is_on_all_hosts(roster, ring.id()) {
+    let memory = Memory::read(&files)?;
+    let is_stolen = memory.theft.is_some_and(|theft| theft.wrapping_key == Some(ring.id()));
+    if !rotate::is_on_all_hosts(roster, ring.id()) || is_stolen || memory.handover.is_some() {
         return Ok(());
     }
     let mut messengers = Messenger::all(roster);
@@ -157,9 +160,9 @@ pub fn receive(files: &SiteFiles, sender: &PeerNames, message: serde_json::Value
     serde_json::Value::Null
 }
 
-/// Follows a message of a later generation. `roster` is the site as this host has last seen it. Returns whether that has changed
-/// anything.
-pub(crate) fn follow(host: &Host, record: &HostRecord, roster: &Roster) -> Result<bool, SiteError> {
+/// Follows a message of a later generation. `roster` is the site as this host has last seen it. A site that `has_majority` does not
+/// make way for a host that it has removed. Returns whether that has changed anything.
+pub(crate) fn follow(host: &Host, record: &HostRecord, roster: &Roster, has_majority: bool) -> Result<bool, SiteError> {
     let files = SiteFiles::new(&host.root);
     let Some(text) = files::read(&files.message())? else { return Ok(false) };
     remove_durably(&files.message()).map_err(of_file(&files.message()))?;
@@ -167,6 +170,9 @@ pub(crate) fn follow(host: &Host, record: &HostRecord, roster: &Roster) -> Resul
     let is_known =
         SiteKeyIds::of(roster).all().any(|id| id == from) || message.proofs.prove(message.news.generation, roster);
     if !is_known || message.news.generation < record.generation || !message.news.removed.contains(&record.node.name) {
+        return Ok(false);
+    }
+    if has_majority && message.news.is_of_removed_hosts(roster) {
         return Ok(false);
     }
     if files::read(&files.told_authority())?.is_none_or(|told| *told != message.authority) {

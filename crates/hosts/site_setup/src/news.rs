@@ -13,7 +13,9 @@ use uuid::Uuid;
 use crate::disks::{self, Refresh};
 use crate::files::{self, PUBLIC};
 use crate::local_etcd::LocalEtcd;
+use crate::node::{HostAddress, client_urls_in};
 use crate::record::HostRecord;
+use crate::recovery_proof::Proofs;
 use crate::roster::Roster;
 use crate::seating::Seating;
 use crate::{SiteError, SiteFiles, install};
@@ -22,7 +24,7 @@ use manager::orders::site::{AskedHost, HostAnswer, Inquiry, InquiryError};
 use manager::settings_edit::Change;
 use model::NodeName;
 use view_store::dump::Dump;
-use view_store::site::RecordKind;
+use view_store::site::{RecordKind, SiteStore};
 
 /// One etcd in the life of a site. Each recovery begins a greater one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -47,6 +49,9 @@ pub(crate) struct News {
     pub removed: BTreeSet<NodeName>,
     /// The removed nodes that are still members of a volume.
     pub unreplaced: BTreeSet<NodeName>,
+    /// The signatures of the generation. Release 0.9.0 has none.
+    #[serde(default)]
+    pub proofs: Proofs,
 }
 
 /// What some hosts have said to a question for their news.
@@ -77,8 +82,8 @@ impl Generation {
         Generation { number: self.number.saturating_add(1), token: Uuid::new_v4() }
     }
 
-    pub(crate) fn store_in(self, dump: &mut Dump) {
-        dump.set_record(RecordKind::Site, GENERATION, serde_json::to_string(&self).expect("a record of numbers"));
+    pub(crate) fn store_in(self, store: &mut dyn SiteStore) -> Result<(), SiteError> {
+        Ok(store.put(RecordKind::Site, GENERATION, &serde_json::to_vec(&self).expect("a record of numbers"))?)
     }
 
     pub(crate) fn is_first(&self) -> bool {
@@ -99,7 +104,25 @@ impl News {
             }
         }
         let generation = Generation::of(&roster.dump);
-        News { generation, revision: roster.dump.revision, on_drive: None, view, removed, unreplaced }
+        News {
+            generation,
+            revision: roster.dump.revision,
+            on_drive: None,
+            view,
+            removed,
+            unreplaced,
+            proofs: Proofs::of(roster),
+        }
+    }
+
+    /// Whether only hosts that the `roster` has removed are members of this etcd.
+    pub fn is_of_removed_hosts(&self, roster: &Roster) -> bool {
+        let has_host = |nodes: &mut dyn Iterator<Item = &NodeName>, url: &str| {
+            let mut hosts = nodes.map(|node| HostAddress::of_endpoint(&roster.nodes[node].address));
+            hosts.any(|host| host == HostAddress::of_endpoint(url))
+        };
+        let urls = client_urls_in(&self.view);
+        urls.iter().all(|url| has_host(&mut roster.removed(), url) && !has_host(&mut roster.present(), url))
     }
 
     /// Whether the host's drive has a revision of etcd, or a later one.

@@ -203,7 +203,7 @@ impl Recovery {
         let node = record.node.clone();
         let etcd = LocalEtcd::new(host, &node);
         let generation = record.generation.max(Generation::of(&found.dump)).next();
-        generation.store_in(&mut dump);
+        generation.store_in(&mut dump)?;
         found.write(&files.recovery_dump())?;
         // A host whose keys are shut, or damaged, still recovers the site.
         if let Err(error) = site_key::take_from_loaded(host, &found.dump) {

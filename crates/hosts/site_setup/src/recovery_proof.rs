@@ -10,9 +10,12 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::SiteError;
+use crate::host_state::HostState;
+use crate::memory::Memory;
 use crate::news::Generation;
 use crate::roster::Roster;
+use crate::rotate::KeyState;
+use crate::{SiteError, SiteFiles, secrets, trust};
 use crypto::derive::{WriterKey, verify_writer, writer_public_key};
 use crypto::xts::XtsKey;
 use keys::ring::KeyRing;
@@ -20,7 +23,7 @@ use manager::ManagerError;
 use view_store::site::{RecordKind, SiteStore};
 
 /// The signatures of one generation, in Base64.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Proofs(BTreeSet<String>);
 
 impl Proofs {
@@ -36,6 +39,65 @@ impl Proofs {
         let signatures: Vec<[u8; 64]> = self.0.iter().filter_map(|signature| decode(signature)).collect();
         public_keys.any(|public| signatures.iter().any(|one| verify_writer(&public, &statement(generation), one)))
     }
+
+    /// As [`prove`](Self::prove), for proofs that any node may have brought.
+    pub fn prove_endorsed(
+        &self,
+        generation: Generation,
+        roster: &Roster,
+        files: &SiteFiles,
+    ) -> Result<bool, SiteError> {
+        for signature in &self.0 {
+            if is_by_endorsed_key(&statement(generation), signature, roster, files)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// Signs a message with a wrapping key, in Base64.
+pub(crate) fn sign(wrapping_key: &XtsKey, message: &[u8]) -> Result<String, SiteError> {
+    let signer = WriterKey::derive(wrapping_key, SIGNER).map_err(ManagerError::from)?;
+    Ok(STANDARD.encode(signer.sign(message)))
+}
+
+/// Whether a message is [signed](sign) with a wrapping key for which a trusted authority has vouched.
+pub(crate) fn is_by_endorsed_key(
+    message: &[u8],
+    signature: &str,
+    roster: &Roster,
+    files: &SiteFiles,
+) -> Result<bool, SiteError> {
+    let Some(signature) = decode(signature) else { return Ok(false) };
+    for keys in roster.nodes.keys().filter_map(|node| HostState::of(&roster.dump, node)?.keys) {
+        if let Some(public) = &keys.public
+            && decode(public).is_some_and(|public| verify_writer(&public, message, &signature))
+            && trust::is_signed(files, &endorsement_of(public), keys.endorsement.as_deref())?
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// The authority's signature of this host's wrapping key: the `earlier` one, if that still holds. So a host without keys can check
+/// what the holder of the saved file has signed.
+pub(crate) fn endorse(files: &SiteFiles, keys: &KeyState, earlier: Option<String>) -> Option<String> {
+    let statement = endorsement_of(keys.public.as_ref()?);
+    if trust::is_signed(files, &statement, earlier.as_deref()).unwrap_or(true) {
+        return earlier;
+    }
+    // The next authority vouches for no key that a thief has.
+    let theft = Memory::read(files).ok()?.theft;
+    if theft.is_some_and(|theft| theft.wrapping_key == Some(keys.present)) {
+        return None;
+    }
+    secrets::read_authority(files).ok()?.sign_statement(&statement).ok()
+}
+
+fn endorsement_of(public: &str) -> String {
+    format!("wrapping key {public}")
 }
 
 /// Signs the generation of a recovered site with all keys of a ring, unless the site has these signatures.
@@ -47,8 +109,7 @@ pub(crate) fn keep(ring: &KeyRing, roster: &Roster, store: &mut dyn SiteStore) -
     let stored = Proofs::of(roster);
     let mut proofs = stored.clone();
     for key in ring.keys() {
-        let signer = WriterKey::derive(key, SIGNER).map_err(ManagerError::from)?;
-        proofs.0.insert(STANDARD.encode(signer.sign(&statement(generation))));
+        proofs.0.insert(sign(key, &statement(generation))?);
     }
     if proofs == stored {
         return Ok(());

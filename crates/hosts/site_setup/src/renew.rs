@@ -10,11 +10,12 @@ use serde::{Deserialize, Serialize};
 use crate::files::{self, PUBLIC};
 use crate::host_state::HostState;
 use crate::local_etcd::LocalEtcd;
+use crate::memory::Memory;
 use crate::node::HostAddress;
 use crate::record::HostRecord;
 use crate::roster::Roster;
 use crate::secrets::{self, AUTHORITY_LIFE, DAY, NodeCertificate, certificate_paths};
-use crate::{SiteError, SiteFiles, SiteNode, install, replace_ca, trust};
+use crate::{SiteError, SiteFiles, SiteNode, install, replace_ca, revocation, trust};
 use host_disks::Host;
 use tls::Configs;
 use tls::authority::Authority;
@@ -78,14 +79,20 @@ fn lasting_authority(files: &SiteFiles) -> Result<Authority, SiteError> {
 ///
 /// The key and the DNS names stay those of a certificate that the site has made. So a false record gains nothing.
 pub(crate) fn offer_to_others(files: &SiteFiles, roster: &Roster, store: &mut dyn SiteStore) -> Result<(), SiteError> {
-    if !secrets::has_authority(files)? {
+    let memory = Memory::read(files)?;
+    // The thief of the earlier authority could show a certificate for any node.
+    if !secrets::has_authority(files)? || memory.handover.is_some() {
         return Ok(());
     }
     for (name, state) in roster.states() {
         let Some(state) = state.filter(|state| !state.can_sign) else { continue };
         let Some(present) = state.certificate() else { continue };
         let is_ours = trust::trusted(files)?.iter().any(|trusted| present.is_from(trusted));
-        if !is_ours || !present.has_name(name.as_str()) || roster.is_revoked(&present) {
+        if !is_ours
+            || !present.has_name(name.as_str())
+            || roster.is_revoked(&present)
+            || revocation::is_remembered(&memory, &present)
+        {
             continue;
         }
         let authority = lasting_authority(files)?;

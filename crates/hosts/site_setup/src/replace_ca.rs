@@ -2,18 +2,23 @@
 //!
 //! The command only stores the successor. The [service](crate::tend) of each host then takes three steps, each when all
 //! hosts have taken the one before: it trusts the successor, gets a certificate from it, and ends the trust in all others.
+//!
+//! A host trusts a successor only if its wrapping key opens that, or a key that the host knows has signed it. In a [`Handover`], etcd
+//! has no key of the successor, which invitations bring instead.
 
+use std::slice;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
 use crate::host_state::HostState;
+use crate::memory::Memory;
 use crate::record::HostRecord;
 use crate::roster::Roster;
-use crate::secrets::{self, AUTHORITY_LIFE};
+use crate::secrets::{self, AUTHORITY_LIFE, NodeCertificate};
 use crate::wrapped_pem::WrappedPem;
-use crate::{SiteError, SiteFiles, SiteNode, install, renew, trust};
+use crate::{SiteError, SiteFiles, SiteNode, files, install, recovery_proof, renew, trust};
 use host_disks::Host;
 use manager::site::hosts::HostSite;
 use manager::wrapped_keys::load_ring;
@@ -31,6 +36,19 @@ struct Successor {
     /// True if no host had the key of the present authority. Each host with the wrapping key then takes the next one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     follows_loss: bool,
+    /// The signature of the present authority.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    signature: Option<String>,
+    /// The signature of the wrapping key, which takes the place of a lost authority.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    proof: Option<String>,
+}
+
+/// A replacement whose authority a person has brought to this host. No other record of a successor counts meanwhile.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Handover {
+    /// The record of the successor.
+    record: String,
 }
 
 /// The steps that each host takes.
@@ -51,7 +69,14 @@ pub fn replace_ca(host: &Host) -> Result<(), SiteError> {
         return Err(SiteError::NoAuthority { file: host.root.authority_key() });
     }
     host_disks::wrapping::required_ring(host)?;
-    if successor(&roster).is_none() {
+    let memory = Memory::read(&files)?;
+    if let Some(theft) = memory.theft {
+        return Err(SiteError::TheftUnanswered { node: theft.node });
+    }
+    if roster.present().count() == 1 && secrets::has_authority(&files)? && successor(&roster).is_none() {
+        // No other host needs the key.
+        Handover::begin(host)?;
+    } else if successor(&roster).is_none() {
         if let Some((node, _)) = roster.states().find(|(_, state)| state.is_none()) {
             return Err(SiteError::Untended { node: node.clone() });
         }
@@ -59,13 +84,20 @@ pub fn replace_ca(host: &Host) -> Result<(), SiteError> {
         let record = serde_json::to_vec(&record).expect("a record of strings");
         HostSite::open(&install::options_of_services(host)?)?.store().put(RecordKind::Site, RECORD, &record)?;
     }
+    await_end(host)
+}
+
+/// Waits for the end of a replacement, as long as any host takes a step.
+pub(crate) fn await_end(host: &Host) -> Result<(), SiteError> {
+    let files = SiteFiles::new(&host.root);
     let mut awaited = Vec::new();
     let mut last_progress = Instant::now();
     while last_progress.elapsed() < PATIENCE {
         thread::sleep(LOOK_INTERVAL);
         // etcd restarts on each host in turn.
         let Ok(roster) = install::read_roster(host) else { continue };
-        let Some(next) = successor(&roster) else { return Ok(()) };
+        let handover = Memory::read(&files)?.handover.and_then(|handover| handover.authority());
+        let Some(next) = handover.or_else(|| successor(&roster)) else { return Ok(()) };
         let laggards = laggards(&roster, &next);
         if laggards != awaited {
             last_progress = Instant::now();
@@ -103,33 +135,128 @@ pub(crate) fn advance(
     roster: &Roster,
     store: &mut dyn SiteStore,
 ) -> Result<(), SiteError> {
-    let (Some(record), Some(next)) = (Successor::of(&roster.dump), successor(roster)) else { return Ok(()) };
-    // Only a host with the wrapping key can have made a record that opens.
-    let authority = if secrets::has_authority(files)? {
-        Some(record.open(files)?)
-    } else if record.follows_loss || !has_signer(roster) {
-        record.open(files).ok()
-    } else {
-        None
-    };
-    let step = step_of_site(roster, &next);
-    trust::add(files, &next)?;
-    if step >= Step::Certify
-        && let Some(authority) = authority
-        && !secrets::own_certificate(files)?.is_from(&next)
-    {
-        secrets::write_authority(files, &authority)?;
-        renew::renew_own(files, node)?;
-        log::info!("this host has a certificate from the new authority");
+    let memory = Memory::read(files)?;
+    if let Some(handover) = &memory.handover {
+        return handover.advance(files, node, roster, store);
     }
-    if step >= Step::Distrust && secrets::own_certificate(files)?.is_from(&next) {
-        trust::set(files, &[next])?;
+    let (Some(record), Some(next)) = (Successor::of(&roster.dump), successor(roster)) else { return Ok(()) };
+    let is_signed = !memory.demands_signatures || record.is_signed(&next, roster, files)?;
+    // Only a host with the wrapping key can have made a record that opens.
+    let authority = match record.open(files) {
+        Ok(authority) if secrets::has_authority(files)? || record.follows_loss || !has_signer(roster) => {
+            Some(authority)
+        }
+        Err(SiteError::SuccessorUnopened { .. }) if !is_signed && secrets::has_authority(files)? => {
+            log::warn!("etcd has named a next authority that no key of the site has signed, which is dropped");
+            return Ok(store.remove(RecordKind::Site, RECORD)?);
+        }
+        Err(error) if record.authority.has_key() && secrets::has_authority(files)? => return Err(error),
+        _ if !is_signed => return Err(SiteError::SuccessorUnsigned),
+        _ => None,
+    };
+    if !is_signed {
+        // A host of release 0.9.0 has made the record.
+        let signed = record.signed(&next, files)?;
+        store.put(RecordKind::Site, RECORD, &serde_json::to_vec(&signed).expect("a record of strings"))?;
+    }
+    take_steps(files, roster, store, &next, || {
+        let Some(authority) = authority else { return Ok(()) };
+        secrets::write_authority(files, &authority)?;
+        renew::renew_own(files, node)
+    })
+}
+
+/// Takes the steps towards the `next` authority. `certify` gives this host its certificate, unless another host does that.
+fn take_steps(
+    files: &SiteFiles,
+    roster: &Roster,
+    store: &mut dyn SiteStore,
+    next: &Certificate,
+    certify: impl FnOnce() -> Result<(), SiteError>,
+) -> Result<(), SiteError> {
+    let step = step_of_site(roster, next);
+    trust::add(files, next)?;
+    if step >= Step::Certify && !secrets::own_certificate(files)?.is_from(next) {
+        certify()?;
+    }
+    if step >= Step::Distrust && secrets::own_certificate(files)?.is_from(next) {
+        trust::set(files, slice::from_ref(next))?;
     }
     if step == Step::Done {
         store.remove(RecordKind::Site, RECORD)?;
         log::info!("all hosts trust only the new authority");
     }
     Ok(())
+}
+
+impl Handover {
+    /// Gives this host a new authority, unless an interrupted command has done that.
+    pub fn begin(host: &Host) -> Result<(), SiteError> {
+        let files = SiteFiles::new(&host.root);
+        let _lock = files.lock()?;
+        let present = secrets::read_authority(&files)?;
+        let begun = Memory::read(&files)?.handover.and_then(|handover| handover.authority());
+        if begun.is_some_and(|next| next.key_id == secrets::certificate_of(&present).key_id) {
+            return Ok(());
+        }
+        let authority = Authority::create(Life::from_now(SystemTime::now(), AUTHORITY_LIFE))?;
+        let next = secrets::certificate_of(&authority);
+        let record = Successor {
+            signature: Some(present.sign_statement(&statement(&next))?),
+            authority: WrappedPem::without_key(next.pem),
+            follows_loss: false,
+            proof: None,
+        };
+        let handover = Handover { record: serde_json::to_string(&record).expect("a record of strings") };
+        Memory::change(&files, |memory| memory.handover = Some(handover))?;
+        secrets::write_authority(&files, &authority)
+    }
+
+    /// The certificate of the next authority.
+    pub fn authority(&self) -> Option<Certificate> {
+        serde_json::from_str::<Successor>(&self.record).ok()?.authority.certificate()
+    }
+
+    /// The other hosts that still lack their certificates from the next authority.
+    pub fn uncertified(&self, roster: &Roster) -> Vec<NodeName> {
+        let Some(next) = self.authority() else { return Vec::new() };
+        let lacking = roster.states().filter(|(_, state)| state.as_ref().is_none_or(|state| !state.has_next(&next)));
+        lacking.map(|(name, _)| name.clone()).collect()
+    }
+
+    fn advance(
+        &self,
+        files: &SiteFiles,
+        node: &SiteNode,
+        roster: &Roster,
+        store: &mut dyn SiteStore,
+    ) -> Result<(), SiteError> {
+        let Some(next) = self.authority() else { return Ok(()) };
+        let has_key =
+            secrets::read_authority(files).is_ok_and(|own| secrets::certificate_of(&own).key_id == next.key_id);
+        let staged = NodeCertificate::read(&files.next_certificate())?;
+        let is_certified = secrets::own_certificate(files)?.is_from(&next);
+        if !has_key && staged.is_none() && !is_certified {
+            // The command was interrupted, or this host's keys are shut.
+            return Ok(());
+        }
+        let stored = roster.dump.record(RecordKind::Site, RECORD);
+        if stored != Some(&self.record) {
+            if trust::trusted(files)? == [next.clone()] {
+                files::remove_folder(&files.next_certificate())?;
+                return Memory::change(files, |memory| memory.handover = None).map(drop);
+            }
+            store.put(RecordKind::Site, RECORD, self.record.as_bytes())?;
+        }
+        take_steps(files, roster, store, &next, || match staged {
+            Some(certificate) => install::install_certificate(files, &certificate),
+            None => renew::renew_own(files, node),
+        })
+    }
+}
+
+fn statement(next: &Certificate) -> String {
+    format!("next authority {}", next.key_id)
 }
 
 fn has_signer(roster: &Roster) -> bool {
@@ -165,7 +292,27 @@ impl Successor {
         let authority = Authority::create(Life::from_now(SystemTime::now(), AUTHORITY_LIFE))?;
         let ring = load_ring(&files.wrapping_key())?;
         let authority = WrappedPem::new(&ring.present, secrets::certificate_of(&authority).pem, &authority.key());
-        Ok(Successor { authority, follows_loss: false })
+        let next = authority.certificate().expect("a certificate that sealblk has made");
+        Successor { authority, follows_loss: false, signature: None, proof: None }.signed(&next, files)
+    }
+
+    /// Adds the signatures of the keys that this host has.
+    fn signed(mut self, next: &Certificate, files: &SiteFiles) -> Result<Successor, SiteError> {
+        let statement = statement(next);
+        if let Ok(present) = secrets::read_authority(files) {
+            self.signature = Some(present.sign_statement(&statement)?);
+        }
+        self.proof = Some(recovery_proof::sign(&load_ring(&files.wrapping_key())?.present, statement.as_bytes())?);
+        Ok(self)
+    }
+
+    fn is_signed(&self, next: &Certificate, roster: &Roster, files: &SiteFiles) -> Result<bool, SiteError> {
+        let statement = statement(next);
+        if trust::trusted(files)?.contains(next) || trust::is_signed(files, &statement, self.signature.as_deref())? {
+            return Ok(true);
+        }
+        let Some(proof) = &self.proof else { return Ok(false) };
+        recovery_proof::is_by_endorsed_key(statement.as_bytes(), proof, roster, files)
     }
 
     fn open(&self, files: &SiteFiles) -> Result<Authority, SiteError> {

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::error::of_file;
+use crate::memory::Memory;
 use crate::news::News;
 use crate::record::HostRecord;
 use crate::roster::Roster;
@@ -46,6 +47,9 @@ pub(crate) struct KeyState {
     /// The key that checks a [proof](recovery_proof) of the present key. Release 0.9.0 has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub public: Option<String>,
+    /// The authority's signature of that key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub endorsement: Option<String>,
     /// True if nothing that the host knows of needs an earlier key.
     is_rewrapped: bool,
     /// The targets in which the host has stored keys.
@@ -153,6 +157,7 @@ impl KeyState {
             present: ring.id(),
             earlier: ring.earlier_ids(),
             public: Some(recovery_proof::public_key(&ring.present)),
+            endorsement: None,
             is_rewrapped: ring.earlier.is_empty() || ledger.is_complete(ring.id())?,
             needs_other_files: ledger.read()?.needs_other_files,
             targets: ledger.targets()?,
@@ -174,6 +179,10 @@ impl Rotator {
         store: &mut dyn SiteStore,
     ) -> Result<(), SiteError> {
         let Some(ring) = wrapping::ring(host)? else { return Ok(()) };
+        // A thief may pose as any node, for as long as this host trusts the stolen authority.
+        if Memory::read(&SiteFiles::new(&host.root))?.handover.is_some() {
+            return Ok(());
+        }
         if let Some(key) = fetch_successor(host, roster, &ring)? {
             // A rotation begins only with a key that a user has in a file.
             Ledger::of(&host.root).note_saved(KeyId::of(&key), now_s());
@@ -358,6 +367,7 @@ mod tests {
             present: present.parse().unwrap(),
             earlier,
             public: None,
+            endorsement: None,
             is_rewrapped,
             needs_other_files: false,
             targets: labels.iter().map(target).collect(),

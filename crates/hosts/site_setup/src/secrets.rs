@@ -49,6 +49,17 @@ impl NodeCertificate {
         })
     }
 
+    /// Reads the files of a folder. `None` unless they are all there.
+    pub fn read(dir: &Path) -> Result<Option<NodeCertificate>, SiteError> {
+        let paths = certificate_paths(dir);
+        let [Some(authority), Some(certificate), Some(key)] =
+            [files::read(&paths.ca)?, files::read(&paths.cert)?, files::read(&paths.key)?]
+        else {
+            return Ok(None);
+        };
+        Ok(Some(NodeCertificate { authority: authority.to_string(), certificate: certificate.to_string(), key }))
+    }
+
     /// Writes the files into a folder. A file of authorities that is there stays, as it may trust a successor, too.
     pub fn write(&self, dir: &Path, owner: Option<&User>) -> Result<(), SiteError> {
         files::make_folder(dir, 0o755)?;
@@ -128,6 +139,7 @@ pub(crate) fn read_authority(files: &SiteFiles) -> Result<Authority, SiteError> 
     if !files::exists(&file)? {
         return Err(SiteError::NoAuthority { file });
     }
+    keys::protection::lock_all_memory();
     let key = small_file::as_utf8(&keys::read_plain(&file)?);
     let certificate = files::read_present(&files.authority().join(AUTHORITY))?;
     Ok(Authority::from_pem(&certificate, str::from_utf8(&key).unwrap_or_default())?)

@@ -44,6 +44,7 @@ pub(crate) fn set_up(host: &Host, moved: &[SiteNode]) -> Result<HostRecord, Site
     }
     let record = HostRecord::new(&node, Stage::Recovering);
     record.write(&files)?;
+    LocalEtcd::new(host, &node).provide_unit()?;
     Ok(record)
 }
 

@@ -10,6 +10,7 @@ use crate::dump_file::DumpKeeper;
 use crate::host_state::HostState;
 use crate::local_etcd::LocalEtcd;
 use crate::members::Members;
+use crate::memory::{KnownEtcd, Memory};
 use crate::news::{Generation, News};
 use crate::record::HostRecord;
 use crate::roster::Roster;
@@ -17,11 +18,13 @@ use crate::rotate::{self, Rotator};
 use crate::seating::Seating;
 use crate::{
     SiteError, SiteFiles, SiteNode, disks, files, guard, install, messenger, places, renew, replace_ca, revocation,
+    theft,
 };
 use host_disks::Host;
 use manager::VolumeOptions;
 use manager::site::hosts::HostSite;
 use model::NodeName;
+use view_store::dump::Dump;
 use view_store::membership::{EtcdSurvey, Membership};
 use view_store::site::{RecordKind, SiteStore};
 
@@ -97,6 +100,7 @@ impl Tender {
             self.troubles.extend(renew::renew_own_if_due(&self.files, node).err());
         }
         self.troubles.extend(install::restore_certificate_of_etcd(&self.files).err());
+        self.troubles.extend(host_disks::links::begin(&self.host).err().map(SiteError::from));
         self.troubles.extend(local.add_missing_settings().err());
         self.troubles.extend(self.members.keep_running(&local).err());
 
@@ -116,7 +120,7 @@ impl Tender {
         let dump = self.roster.as_ref().filter(|_| seating.is_ok()).map(|roster| &roster.dump);
         self.troubles.extend(self.dump_keeper.keep(self.host.root.replica_root(), node, dump).err());
         let is_all_well = seating.as_ref().is_ok_and(|seating| seating.voters().all(|seat| seat.member.answers));
-        if self.ask_for_news(&record, is_all_well)? {
+        if self.ask_for_news(&record, seating.is_ok(), is_all_well)? {
             return Ok(Pace::Busy);
         }
         let Ok(seating) = seating else {
@@ -167,7 +171,8 @@ impl Tender {
         etcd: &dyn Membership,
         generation: Generation,
     ) -> Result<Seating, SiteError> {
-        if let Some(dump) = etcd.database().dump(self.roster.as_ref().map(|roster| &roster.dump))? {
+        if let Some(mut dump) = etcd.database().dump(self.roster.as_ref().map(|roster| &roster.dump))? {
+            self.keep_generation(&mut dump, generation, options)?;
             if Generation::of(&dump) < generation {
                 return Err(SiteError::EarlierEtcd);
             }
@@ -176,8 +181,26 @@ impl Tender {
         Seating::of(survey, self.roster.as_ref().expect("a first dump is new"), options)
     }
 
+    /// Undoes a change of the generation within one etcd. A recovery would have made another etcd.
+    fn keep_generation(
+        &self,
+        dump: &mut Dump,
+        generation: Generation,
+        options: &VolumeOptions,
+    ) -> Result<(), SiteError> {
+        let own = KnownEtcd { cluster: dump.cluster, generation };
+        if Generation::of(dump) == generation {
+            Memory::change(&self.files, |memory| memory.etcd = Some(own))?;
+        } else if Memory::read(&self.files)?.etcd == Some(own) {
+            log::warn!("a record in etcd has claimed a recovery that has not taken place, and is corrected");
+            generation.store_in(HostSite::open(options)?.store())?;
+            generation.store_in(dump)?;
+        }
+        Ok(())
+    }
+
     /// Asks other hosts whether etcd was rebuilt, or this host was removed. Returns whether that has changed anything.
-    fn ask_for_news(&mut self, record: &HostRecord, is_all_well: bool) -> Result<bool, SiteError> {
+    fn ask_for_news(&mut self, record: &HostRecord, has_majority: bool, is_all_well: bool) -> Result<bool, SiteError> {
         let has_message = files::exists(&self.files.message())?;
         if !has_message && self.asked.is_some_and(|asked| asked.elapsed() < NEWS_INTERVAL) {
             return Ok(false);
@@ -187,7 +210,7 @@ impl Tender {
             _ => None,
         };
         let Some(roster) = self.roster.as_ref().or(of_drive.as_ref()) else { return Ok(false) };
-        if messenger::follow(&self.host, record, roster)? {
+        if messenger::follow(&self.host, record, roster, has_majority)? {
             return Ok(true);
         }
         let mut nodes: Vec<NodeName> = roster.present().filter(|name| **name != record.node.name).cloned().collect();
@@ -197,7 +220,16 @@ impl Tender {
         }
         let news = News::ask(&self.host, roster, nodes);
         self.asked = Some(Instant::now());
-        news?.map_or(Ok(false), |news| news.follow(&self.host, record))
+        let Some(news) = news? else { return Ok(false) };
+        // A host whose etcd works gives that up only for a holder of the wrapping key.
+        if has_majority
+            && Memory::read(&self.files)?.demands_signatures
+            && (news.generation == record.generation
+                || !news.proofs.prove_endorsed(news.generation, roster, &self.files)?)
+        {
+            return Ok(false);
+        }
+        news.follow(&self.host, record)
     }
 
     /// Does the duties that need a majority of etcd.
@@ -227,8 +259,9 @@ impl Tender {
             self.guard_records(roster, store),
             self.claim_orphans(roster, store),
             revocation::revoke_removed(roster, seating, store),
-            self.update_revocation_list(roster, options),
+            self.update_revocation_lists(node, roster, seating, options),
             replace_ca::advance(&self.files, node, roster, store),
+            theft::forget_if_answered(&self.host),
             messenger::keep(&self.host, roster, store),
             self.rotator.advance(&self.host, roster, self.dump_keeper.kept(), store),
             renew::offer_to_others(&self.files, roster, store),
@@ -253,7 +286,7 @@ impl Tender {
 
     /// Defends the records of volumes with what this host's drive has.
     fn guard_records(&self, roster: &Roster, store: &mut dyn SiteStore) -> Result<(), SiteError> {
-        guard::begin_signing(roster, store)?;
+        guard::begin_signing(&self.files, roster, store)?;
         let Some(kept) = self.dump_keeper.kept() else { return Ok(()) };
         guard::restore_deeds(kept, roster, store)?;
         guard::restore_lost_keys(kept, roster, store)?;
@@ -273,8 +306,16 @@ impl Tender {
         Ok(())
     }
 
-    fn update_revocation_list(&mut self, roster: &Roster, options: &VolumeOptions) -> Result<(), SiteError> {
-        let serials = revocation::revoked(roster, options.tls.as_ref().and_then(|tls| tls.crl.as_deref()))?;
+    fn update_revocation_lists(
+        &mut self,
+        node: &SiteNode,
+        roster: &Roster,
+        seating: &Seating,
+        options: &VolumeOptions,
+    ) -> Result<(), SiteError> {
+        let mut serials = revocation::remember(&self.files, &node.name, roster, seating)?;
+        revocation::write_for_replica(&self.files, &serials)?;
+        serials.extend(revocation::revoked(roster, options.tls.as_ref().and_then(|tls| tls.crl.as_deref()))?);
         if self.revoked.as_ref() != Some(&serials) {
             revocation::write_list(&self.files, &serials)?;
             self.revoked = Some(serials);

@@ -11,6 +11,12 @@ pub(crate) fn trusted(files: &SiteFiles) -> Result<Vec<Certificate>, SiteError> 
     Ok(Certificate::parse_all(&text.unwrap_or_default()))
 }
 
+/// Whether an authority that this host trusts has signed a statement.
+pub(crate) fn is_signed(files: &SiteFiles, statement: &str, signature: Option<&str>) -> Result<bool, SiteError> {
+    let Some(signature) = signature else { return Ok(false) };
+    Ok(trusted(files)?.iter().any(|authority| authority.has_signed(statement, signature)))
+}
+
 /// Trusts one more authority, or the later edition of one that is trusted.
 pub(crate) fn add(files: &SiteFiles, authority: &Certificate) -> Result<(), SiteError> {
     let mut all = trusted(files)?;

@@ -28,6 +28,15 @@ impl WrappedPem {
         WrappedPem { certificate, wrapped_key: STANDARD.encode(wrapping(wrapping_key, &parsed).wrap(&padded)) }
     }
 
+    /// A certificate whose key takes another way.
+    pub fn without_key(certificate: String) -> WrappedPem {
+        WrappedPem { certificate, wrapped_key: String::new() }
+    }
+
+    pub fn has_key(&self) -> bool {
+        !self.wrapped_key.is_empty()
+    }
+
     pub fn certificate(&self) -> Option<Certificate> {
         Certificate::parse(&self.certificate)
     }

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::SystemTime;
 
-use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams, SerialNumber};
+use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams, SerialNumber, SigningKey};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use x509_parser::prelude::{CertificateRevocationList, FromDer, GeneralName, X509Certificate};
@@ -51,7 +51,7 @@ impl Certificate {
         let common_name = parsed.subject().iter_common_name().find_map(|name| name.as_str().ok());
         Some(Certificate {
             life: life(&der)?,
-            serial: hex(&parsed.serial.to_bytes_be()),
+            serial: serial_of(&parsed),
             key_id: hex(&parsed.public_key().subject_public_key.data),
             names: alternatives.filter_map(name_of).collect(),
             public_key_info: parsed.public_key().raw.to_vec(),
@@ -67,10 +67,31 @@ impl Certificate {
         accepts(&authority.der, &self.der, self.life.begin)
     }
 
+    /// Whether this authority has [signed a statement](Authority::sign_statement).
+    pub fn has_signed(&self, statement: &str, signature: &str) -> bool {
+        let (Some(key), Some(signature)) = (bytes_of(&self.key_id), bytes_of(signature)) else { return false };
+        let message = signed_message(statement);
+        let algorithms = super::provider::provider().signature_verification_algorithms.all;
+        algorithms.iter().any(|algorithm| algorithm.verify_signature(&key, &message, &signature).is_ok())
+    }
+
     /// Whether the certificate has this DNS name or IP address.
     pub fn has_name(&self, name: &str) -> bool {
         self.names.iter().any(|own| own.eq_ignore_ascii_case(name))
     }
+}
+
+impl Authority {
+    /// Signs a text that is no certificate. Returns the signature in hexadecimal digits.
+    pub fn sign_statement(&self, statement: &str) -> Result<String, AuthorityError> {
+        let signature = self.issuer().key().sign(&signed_message(statement)).map_err(AuthorityError::Make)?;
+        Ok(hex(&signature))
+    }
+}
+
+/// No certificate and no revocation list begins as this message does.
+fn signed_message(statement: &str) -> Vec<u8> {
+    format!("sealblk v1 statement: {statement}").into_bytes()
 }
 
 /// The serial numbers in revocation lists, which are given in PEM.
@@ -104,6 +125,11 @@ pub fn unsigned_revocation_list<'a>(serials: impl Iterator<Item = &'a String>) -
     };
     let list = parameters.signed_by(Authority::create(life)?.issuer()).map_err(AuthorityError::Make)?;
     Ok(list.der().to_vec())
+}
+
+/// The serial number of a certificate, in hexadecimal digits.
+pub(super) fn serial_of(certificate: &X509Certificate<'_>) -> String {
+    hex(&certificate.serial.to_bytes_be())
 }
 
 fn name_of(name: &GeneralName<'_>) -> Option<String> {

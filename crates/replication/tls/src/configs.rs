@@ -1,5 +1,6 @@
 //! A node's two configurations: one for connections that it makes, one for those that it accepts.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -33,13 +34,15 @@ pub struct Configs {
     pub names: PeerNames,
     /// When a newer revocation list is due. The old lists stay in force after that.
     pub crl_next_update: Option<SystemTime>,
+    /// The [serial numbers of removed nodes](TlsPaths::removed). A handshake accepts them, so that such a host can learn of its removal.
+    pub(super) removed: BTreeSet<String>,
 }
 
 impl Configs {
     /// Builds the configurations from the files. Fails if a file is unusable, or a certificate is not valid at `now`.
     pub fn load(paths: &TlsPaths, now: SystemTime) -> Result<Configs, FilesError> {
         let identity = NodeIdentity::load(paths, now)?;
-        Configs::new(&identity).map_err(|source| match (&paths.crl, source) {
+        Configs::new(&identity, paths.read_removed()).map_err(|source| match (&paths.crl, source) {
             (Some(path), VerifierBuilderError::InvalidCrl(_)) => FilesError::RevocationList { path: path.clone() },
             (_, source) => FilesError::Verifier { path: paths.ca.clone(), source },
         })
@@ -49,7 +52,7 @@ impl Configs {
     ///
     /// If there are revocation lists, the verifiers by default refuse a certificate whose authority has no list. An
     /// overdue list stays in force, because stopping all replication for lack of a newer list would be worse.
-    fn new(identity: &NodeIdentity) -> Result<Configs, VerifierBuilderError> {
+    fn new(identity: &NodeIdentity, removed: BTreeSet<String>) -> Result<Configs, VerifierBuilderError> {
         let provider = Arc::new(provider());
         let shown = Arc::new(SingleCertAndKey::from(identity.certified_key.clone()));
 
@@ -86,6 +89,7 @@ impl Configs {
             lives: [identity.life, identity.authority_life],
             names: identity.names.clone(),
             crl_next_update: identity.crl_next_update,
+            removed,
         })
     }
 }

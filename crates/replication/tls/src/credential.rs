@@ -41,9 +41,21 @@ impl Credential {
         self.end
     }
 
+    /// Whether the peer has connected to this node with the certificate of a removed node.
+    pub fn is_of_removed_node(&self, configs: &Configs) -> bool {
+        if configs.removed.is_empty() || self.called.is_some() {
+            return false;
+        }
+        let own = self.chain.first().and_then(|der| X509Certificate::from_der(der).ok());
+        own.is_some_and(|(_, own)| configs.removed.contains(&super::certificate::serial_of(&own)))
+    }
+
     /// Checks whether a handshake with these configurations would accept the certificates at `now`.
     pub fn check(&self, configs: &Configs, now: SystemTime) -> Result<(), Reason> {
         let (own, others) = self.chain.split_first().ok_or(Reason::NoCertificate)?;
+        if self.is_of_removed_node(configs) {
+            return Err(rustls::Error::from(rustls::CertificateError::Revoked).into());
+        }
         let now = UnixTime::since_unix_epoch(now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default());
         match &self.called {
             Some(name) => configs.servers.verify_server_cert(own, others, name, &[], now).map(|_verified| ())?,

@@ -4,6 +4,7 @@
 //! another certificate, a certificate that has expired or is not for both ends of a connection, an empty revocation
 //! list. A file of more than [`PEM_MEBIBYTES_MAX`] MiB is not read.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::File;
 use std::io;
@@ -35,6 +36,19 @@ pub struct TlsPaths {
     pub ca: PathBuf,
     /// The certificate revocation lists. If given, the file must contain a list for every authority.
     pub crl: Option<PathBuf>,
+}
+
+impl TlsPaths {
+    /// The optional file beside the authorities with the serial numbers of removed nodes, a line each.
+    pub fn removed(&self) -> PathBuf {
+        self.ca.with_file_name("removed-serials")
+    }
+
+    /// The serial numbers of removed nodes. The service of a site keeps that file, and other hosts have none.
+    pub(super) fn read_removed(&self) -> BTreeSet<String> {
+        let Ok(content) = read(&self.removed()) else { return BTreeSet::new() };
+        String::from_utf8_lossy(&content).split_whitespace().map(str::to_owned).collect()
+    }
 }
 
 /// A node's certificate, key, trusted authorities and revocation lists, which were valid when they were loaded.

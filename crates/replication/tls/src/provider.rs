@@ -7,9 +7,12 @@ use rustls::SupportedCipherSuite;
 use rustls::crypto::{CryptoProvider, aws_lc_rs, ring};
 
 /// Returns the crypto provider for rustls. AES-128 is preferred because it is the cheapest cipher; the data of
-/// encrypted volumes is already encrypted with AES-256.
+/// encrypted volumes is already encrypted with AES-256. The hybrid key exchange with ML-KEM comes first, so that a recorded
+/// connection stays secret from a quantum computer.
 pub(super) fn provider() -> CryptoProvider {
-    CryptoProvider { cipher_suites: suites(has_vaes_alone()), ..aws_lc_rs::default_provider() }
+    use aws_lc_rs::kx_group::{SECP256R1, SECP384R1, X25519, X25519MLKEM768};
+    let kx_groups = vec![X25519MLKEM768, X25519, SECP256R1, SECP384R1];
+    CryptoProvider { cipher_suites: suites(has_vaes_alone()), kx_groups, ..aws_lc_rs::default_provider() }
 }
 
 pub(super) fn suites(by_ring: bool) -> Vec<SupportedCipherSuite> {

@@ -109,7 +109,8 @@ struct Stamps(Vec<Option<[i128; 5]>>);
 impl Stamps {
     fn of(paths: &TlsPaths) -> Stamps {
         let TlsPaths { cert, key, ca, crl } = paths;
-        let all = [cert, key, ca].into_iter().chain(crl);
+        let removed = paths.removed();
+        let all = [cert, key, ca, &removed].into_iter().chain(crl);
         Stamps(all.map(|path| stamp(path)).collect())
     }
 }

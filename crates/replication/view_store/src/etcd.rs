@@ -117,6 +117,12 @@ impl FromStr for Endpoints {
 }
 
 impl Endpoints {
+    /// Whether no member has a name that has to be resolved.
+    pub fn have_ip_addresses(&self) -> bool {
+        let is_by_ip = |place: &str| place.parse::<std::net::SocketAddr>().is_ok();
+        self.0.iter().all(|url| url.split_once("://").is_some_and(|(_, place)| is_by_ip(place)))
+    }
+
     /// The store of the view of `volume` in this etcd. See [`EtcdViews::new`].
     pub fn views(&self, tls: EtcdTls, prefix: &str, volume: Uuid, timeout: Duration) -> Box<dyn ViewStore> {
         Box::new(EtcdViews::new(self.clone(), tls, prefix, volume, timeout))
@@ -357,6 +363,13 @@ impl ViewStore for EtcdViews {
 
     fn site(&self) -> Option<Box<dyn crate::site::SiteStore>> {
         Some(self.endpoints.site(self.tls.clone(), self.prefix()))
+    }
+
+    fn discard(&mut self) -> Result<(), ViewStoreError> {
+        self.run(async |views| {
+            let answer = views.reach().await?.0.delete(views.key.clone(), None).await;
+            answer.map(drop).map_err(|error| views.failed(error))
+        })
     }
 
     fn holds(&mut self) -> Result<Vec<Hold>, ViewStoreError> {

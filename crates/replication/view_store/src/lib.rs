@@ -146,6 +146,11 @@ pub trait ViewStore: Send {
         None
     }
 
+    /// Removes a view that a node without the key has stored, in a store that has a [site](Self::site).
+    fn discard(&mut self) -> Result<(), ViewStoreError> {
+        Ok(())
+    }
+
     /// The check of new members, for a store in which not only administrators can change views.
     fn member_check(&self) -> Option<MemberCheck> {
         None

@@ -1,6 +1,7 @@
 //! A site of four booted hosts, set up and repaired by the commands of the manual. The gate has the story of this file.
 
 mod addresses;
+mod any_etcd;
 mod certificates;
 mod classes;
 mod drives;
@@ -19,6 +20,7 @@ mod rekey;
 mod saved_file;
 mod setup;
 mod status;
+mod trust;
 mod upgrade;
 
 use std::time::{Duration, Instant};

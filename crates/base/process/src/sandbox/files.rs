@@ -16,7 +16,7 @@ use super::{Needs, Network};
 /// Builds the Landlock ruleset for a process with these needs. Warns and returns `None` if the kernel lacks Landlock.
 pub fn ruleset(needs: &Needs) -> Result<Option<OwnedFd>, RulesetError> {
     let mut handled = AccessFs::from_all(TESTED);
-    if needs.network == Network::Connecting {
+    if needs.network == Network::Connecting && !needs.reads_only_listed {
         handled &= !READ;
     }
     let mut ruleset = Ruleset::default().handle_access(handled)?;
@@ -34,6 +34,7 @@ pub fn ruleset(needs: &Needs) -> Result<Option<OwnedFd>, RulesetError> {
     let writes = needs.writes.iter().cloned().chain(needs.writes_later.as_deref().map(existing));
     let writes = writes.chain(needs.writes_mounted.as_deref().map(above_mount));
     let reads = needs.reads.iter().cloned().chain([PathBuf::from("/proc")]);
+    let reads = reads.chain(needs.reads_only_listed.then(files_of_system).into_iter().flatten());
     let ruleset = ruleset
         .create()?
         .add_rules(path_beneath_rules(writes, WRITE & handled))?
@@ -46,6 +47,13 @@ pub fn ruleset(needs: &Needs) -> Result<Option<OwnedFd>, RulesetError> {
         );
     }
     Ok(ruleset)
+}
+
+/// What the C library may read for a connection, without sealblk's own folder in /etc.
+fn files_of_system() -> Vec<PathBuf> {
+    let in_etc = ["hosts", "host.conf", "resolv.conf", "nsswitch.conf", "gai.conf", "ld.so.cache", "localtime", "ssl"];
+    let others = ["/usr", "/lib", "/lib64", "/sys", "/dev/urandom", "/run/systemd/resolve"];
+    in_etc.iter().map(|name| Path::new("/etc").join(name)).chain(others.map(PathBuf::from)).collect()
 }
 
 /// Returns `path` if it exists, or else its nearest existing ancestor.

@@ -53,6 +53,9 @@ pub struct Needs {
     pub runs_programs: bool,
     /// True if the process looks after the disks of other processes, which may belong to any user and may begin later.
     pub looks_after_others: bool,
+    /// True if a [connecting](Network::Connecting) process reads only `reads`, `writes` and the system's files. A file directly in
+    /// /etc is lost to it once that file is replaced.
+    pub reads_only_listed: bool,
 }
 
 /// How a process talks with other processes.
@@ -93,6 +96,7 @@ impl Needs {
             network,
             runs_programs: false,
             looks_after_others: false,
+            reads_only_listed: false,
         }
     }
 

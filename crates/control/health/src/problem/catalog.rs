@@ -178,6 +178,10 @@ problems! {
     DisputedCopy { node: NodeName } => Space,
         "{node} keeps a former copy, which may have the last writes before a crash",
         "sealblk replica clean --given-up    # on {node}, unless the guest misses data";
+    /// `site shut-out` has begun, and this host still has a key that the thief has.
+    TheftUnanswered { node: NodeName } => Certificate,
+        "some are still those that were stolen with {node}",
+        "sealblk site shut-out {node}    # with a new file for the wrapping key, until that is replaced";
     /// The view of a volume with copies deletes it, and its deed does not.
     UnsignedDeletion { volume: Uuid } => Service,
         "is listed as deleted, which its key has not signed, so its copies stay",
@@ -355,6 +359,10 @@ problems! {
     BackupUnconfirmed { target: String, file: String } => Backup,
         "has had nightly backups to {target} before it was attached, and gets none",
         "sed -i 's/^# {UNCONFIRMED}//' {file}    # if that target is right; or add `backup: off`";
+    /// A disk was attached, and no host with the wrapping key has vouched for the commands that freeze its guest.
+    FreezeUnconfirmed { file: String } => Warning,
+        "has had a command that freezes its guest for backups, which is only proposed here",
+        "sed -i 's/^# {UNCONFIRMED}//' {file}    # if root may run those commands; or delete those lines";
     /// A cluster's nightly job has failed, or has not succeeded for 30 hours.
     BackupJobFails { reason: String } => Backup,
         "{reason}",

@@ -22,7 +22,7 @@ use uuid::Uuid;
 
 use crypto::derive::{WriterKey, verify_writer};
 use model::{DiskName, View, ViewNumber};
-pub use registry::{Registry, begin_signing, check_name, is_signing, statements};
+pub use registry::{Registry, begin_signing, check_name, has_begun, is_deletion_denied, statements};
 
 /// The public key of a volume's writers.
 pub type PublicKey = [u8; 32];

@@ -45,9 +45,9 @@ impl Registry {
         Registry::with(site, READER.run(move || on_drive::read(&root)).flatten().unwrap_or_default())
     }
 
-    pub(super) fn with(mut site: Box<dyn SiteStore>, mut on_drive: Dump) -> Result<Option<Registry>, ViewStoreError> {
-        let has_begun = is_signing(&mut on_drive)? || is_signing(&mut *site)?;
-        Ok(has_begun.then_some(Registry { site, on_drive }))
+    pub(super) fn with(mut site: Box<dyn SiteStore>, on_drive: Dump) -> Result<Option<Registry>, ViewStoreError> {
+        let is_signing = has_begun(&on_drive) || site.get(RecordKind::Site, SIGNING)?.is_some();
+        Ok(is_signing.then_some(Registry { site, on_drive }))
     }
 
     /// The latest statement of a volume. `public` is the volume's public key, if that is known.
@@ -163,15 +163,26 @@ pub fn check_name(options: &VolumeOptions, view: &View) -> Result<(), ManagerErr
     registry.check_name(view, key.map(|key| writer_public_key(&key, view.volume)), name)
 }
 
+/// Whether the stored view deletes a volume, and the stored deed does not.
+pub fn is_deletion_denied(views: &mut dyn ViewStore) -> Result<bool, ViewStoreError> {
+    let Some(mut site) = views.site() else { return Ok(false) };
+    let view = match views.read() {
+        Err(ViewStoreError::NotFound { .. }) => return Ok(false),
+        read => read?,
+    };
+    let statement = site.get(RecordKind::Deed, &view.volume.to_string())?.and_then(|text| Statement::unchecked(&text));
+    Ok(statement.is_some_and(|statement| statement.contradicts_deletion(&view)))
+}
+
 /// The [unchecked](Statement::unchecked) statements of all volumes.
 pub fn statements(site: &mut dyn SiteStore) -> Result<HashMap<Uuid, Statement>, ViewStoreError> {
     let records = site.list(RecordKind::Deed)?.into_iter();
     Ok(records.filter_map(|record| Some((record.name.parse().ok()?, Statement::unchecked(&record.content)?))).collect())
 }
 
-/// Whether a site signs deeds.
-pub fn is_signing(site: &mut dyn SiteStore) -> Result<bool, ViewStoreError> {
-    Ok(site.get(RecordKind::Site, SIGNING)?.is_some())
+/// Whether the site of a dump signs deeds.
+pub fn has_begun(dump: &Dump) -> bool {
+    dump.record(RecordKind::Site, SIGNING).is_some()
 }
 
 /// Lets a site sign deeds. A host of release 0.9.0 would rename and delete volumes against them.

@@ -5,6 +5,7 @@ use std::time::Instant;
 use super::findings::{ANSWER_TIME, Findings};
 use crate::catalog::{Catalog, Need, ViewCatalog};
 use crate::copies::origin::views_of;
+use crate::deeds::is_deletion_denied;
 use crate::holds::{is_garbage, status_of};
 use crate::{ManagerError, Replicated, Views};
 use crypto::derive::key_check;
@@ -49,6 +50,9 @@ pub fn parent_state<'a>(views: &Views, view: &'a View) -> Result<ParentState<'a>
 /// Replaces the `stored` view, which is `None` if it is lost, by the recovered one.
 pub(super) fn store(views: &Views, stored: Option<&View>, next: &View) -> Result<(), ManagerError> {
     rejoin_parent(views, next)?;
+    if stored.is_none() && is_deletion_denied(&mut *views())? {
+        views().discard()?;
+    }
     let mut store = views();
     let Some(stored) = stored else { return Ok(store.create(next)?) };
     match store.swap(stored.number, next)? {
@@ -105,11 +109,14 @@ pub fn orphans(views: &Views, next: &View) -> Result<Vec<String>, ManagerError> 
 }
 
 /// Reads the view that a recovery starts from. Returns `None` if the view is lost. A deleted volume is refused, unless
-/// clones need it.
+/// clones need it. A deletion that the volume's deed denies counts as the loss of the view.
 pub fn view_to_recover(views: &Views) -> Result<Option<View>, ManagerError> {
     let mut store = views();
     match store.load() {
         Ok(view) => Ok(Some(view)),
+        Err(ViewStoreError::Deleted { .. } | ViewStoreError::Kept { .. }) if is_deletion_denied(&mut *store)? => {
+            Ok(None)
+        }
         Err(ViewStoreError::NotFound { .. }) => Ok(None),
         Err(ViewStoreError::Kept { .. }) if !is_garbage(&mut ViewCatalog::for_reading(views.clone()))? => {
             Ok(Some(store.read()?))

@@ -17,6 +17,10 @@ use cluster_names::WithoutCluster;
 pub struct Endpoints(Infallible);
 
 impl Endpoints {
+    pub fn have_ip_addresses(&self) -> bool {
+        match self.0 {}
+    }
+
     pub fn views(&self, _: EtcdTls, _: &str, _: Uuid, _: Duration) -> Box<dyn ViewStore> {
         match self.0 {}
     }

@@ -76,7 +76,12 @@ impl Desk {
             }
             request => request?,
         };
+        let is_removed = line.tls().credential.is_of_removed_node(&self.tls.current());
         let letter = match request {
+            // The news tell a host that it is removed.
+            _ if is_removed && !matches!(request, Request::Inquiry(Inquiry::News)) => {
+                return Ok(line.send(&Reply::Refused(Refusal::Denied("this node is removed".to_owned())))?);
+            }
             Request::Order(letter) => letter,
             Request::Inquiry(inquiry) => {
                 let report = (self.reporter)(inquiry, &line.tls().peer);

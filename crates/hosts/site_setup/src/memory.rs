@@ -1,0 +1,55 @@
+//! What a host remembers of its site, because any node can change or delete it in etcd.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::error::of_file;
+use crate::files::{self, PUBLIC};
+use crate::news::Generation;
+use crate::replace_ca::Handover;
+use crate::revocation::KnownNode;
+use crate::theft::Theft;
+use crate::{SiteError, SiteFiles};
+use model::NodeName;
+
+/// The content of the file. Only a holder of the lock of the site's files changes it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Memory {
+    /// True once all hosts have checked signatures. From then on, this host demands them.
+    pub demands_signatures: bool,
+    pub etcd: Option<KnownEtcd>,
+    pub nodes: BTreeMap<NodeName, KnownNode>,
+    /// The nodes that were invited for storage only.
+    pub storage_only: BTreeSet<NodeName>,
+    pub handover: Option<Handover>,
+    pub theft: Option<Theft>,
+}
+
+/// The etcd of a generation. A recovery makes an etcd with another id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct KnownEtcd {
+    pub cluster: u64,
+    pub generation: Generation,
+}
+
+impl Memory {
+    pub fn read(files: &SiteFiles) -> Result<Memory, SiteError> {
+        let file = files.memory();
+        let Some(text) = files::read(&file)? else { return Ok(Memory::default()) };
+        serde_json::from_str(&text).map_err(|error| of_file(&file)(error.into()))
+    }
+
+    /// Changes the file, unless the change leaves its content as it is.
+    pub fn change(files: &SiteFiles, change: impl FnOnce(&mut Memory)) -> Result<Memory, SiteError> {
+        let earlier = Memory::read(files)?;
+        let mut memory = earlier.clone();
+        change(&mut memory);
+        if memory != earlier {
+            let text = serde_json::to_string_pretty(&memory).expect("a record of strings");
+            files::write(&files.memory(), &(text + "\n"), PUBLIC, None)?;
+        }
+        Ok(memory)
+    }
+}

@@ -1,0 +1,207 @@
+//! What a node without keys can do with its certificate and its drive, and the answer to a stolen host.
+
+use std::thread;
+use std::time::Duration;
+
+use support::forger::{DELETION, forge};
+
+use super::hosts::{A, B, C, D, Site, patiently};
+
+#[test]
+fn node_without_keys_deletes_no_data_and_gives_no_vm_another_disk() {
+    let site = Site::of_three();
+    site.run(A, "sealblk site invite node-d 10.0.0.4 --storage-only | ssh 10.0.0.4 sealblk site join");
+    for disk in ["payroll", "tenant"] {
+        site.add_disk(A, disk);
+    }
+    disk_reads_no_key_of_the_site(&site);
+    let [payroll, tenant] = ["payroll", "tenant"].map(|disk| volume_of(&site, A, disk));
+    site.run(A, "sealblk disk detach payroll --yes && sealblk disk detach tenant --yes");
+    await_rounds();
+
+    swapped_names_are_refused(&site, &payroll, &tenant);
+    overwritten_key_comes_back(&site, &payroll);
+    forged_deletion_deletes_nothing(&site, &payroll);
+    only_the_wrapping_key_vouches_for_commands(&site, &payroll);
+    forged_records_of_the_site_are_not_obeyed(&site);
+    link_on_a_drive_is_not_followed(&site);
+    removed_node_stays_out(&site);
+    site.await_well(&[A]);
+}
+
+fn swapped_names_are_refused(site: &Site, payroll: &str, tenant: &str) {
+    site.run(
+        D,
+        &forge(&format!(
+            "edit_view {payroll} s/payroll/tenant/; edit_view {tenant} s/tenant/payroll/; del deeds/{payroll}"
+        )),
+    );
+    assert!(site.fail(B, "sealblk disk attach tenant").contains("its key has signed the name payroll"));
+    for volume in [payroll, tenant] {
+        site.run(B, &site.remedy(B, &format!("sealblk volume rename {volume}")));
+    }
+    site.await_well(&[B]);
+}
+
+fn overwritten_key_comes_back(site: &Site, volume: &str) {
+    let read = || site.hosts[D].run(&forge(&format!("get keys/{volume}")));
+    let good = read();
+    for forged in [r#"{"format":1,"wrapped":"AAAA"}"#, r#"{"format":1,"wrapped":""}"#] {
+        site.run(D, &forge(&format!("echo '{forged}' | put keys/{volume}")));
+        patiently("good record", || read() == good);
+    }
+}
+
+fn forged_deletion_deletes_nothing(site: &Site, volume: &str) {
+    site.run(D, &forge(&format!("edit_view {volume} {DELETION}; del keys/{volume}; del deeds/{volume}")));
+    let remedy = site.remedy(B, "sealblk disk recover");
+    for host in [A, B, C, D] {
+        site.run(host, "systemctl restart sealblk-upkeep");
+    }
+    await_rounds();
+    site.run(B, &remedy.replace("recover", "recover --yes"));
+    patiently("the disk", || site.output(B, "sealblk disk attach payroll").status.success());
+    site.assert_has_data(B, "payroll");
+    site.await_three_copies(B, "payroll");
+}
+
+fn only_the_wrapping_key_vouches_for_commands(site: &Site, volume: &str) {
+    let record = || site.hosts[D].run(&forge(&format!("get settings/{volume}")));
+    site.run(B, "printf 'backup-freeze: /bin/true\\nbackup-thaw: /bin/true\\n' >>/etc/sealblk/disks/payroll.yaml");
+    patiently("voucher", || record().contains("voucher"));
+    site.run(B, "sealblk disk detach payroll --yes");
+    site.run(C, "sealblk disk attach payroll && grep '^backup-freeze' /etc/sealblk/disks/payroll.yaml && sealblk disk detach payroll --yes");
+    // A holder of the disk's key can store just this.
+    site.run(
+        D,
+        &forge(&format!(
+            r#"get settings/{volume} | sed 's/,"voucher":"[^"]*"//' >/run/record; put settings/{volume} </run/record"#
+        )),
+    );
+    site.run(A, "sealblk disk attach payroll && grep '^# unconfirmed: backup-freeze' /etc/sealblk/disks/payroll.yaml");
+    site.run(A, "! grep '^backup-' /etc/sealblk/disks/payroll.yaml && sealblk status | grep freeze-unconfirmed");
+}
+
+fn forged_records_of_the_site_are_not_obeyed(site: &Site) {
+    let trusted =
+        || [A, B, C, D].map(|host| site.hosts[host].run("cat /etc/sealblk/tls/ca.pem /etc/sealblk/site.json"));
+    let before = trusted();
+    site.run(D, "sealblk tls bootstrap /run/own --node thief");
+    let successor = r#"printf '{"certificate":"%s","wrapped_key":"","follows_loss":true}' "$(sed -z 's/\n/\\n/g' /run/own/ca.pem)""#;
+    let generation = r#"echo '{"number":7,"token":"00000000-0000-4000-8000-000000000007"}'"#;
+    for host in [A, B, C] {
+        site.run(host, "systemctl stop sealblk-site");
+    }
+    site.run(D, &forge(&format!("{successor} | put site/next-authority; {generation} | put site/generation")));
+    patiently("refusal", || site.hosts[D].run("journalctl -u sealblk-site").contains("no key of the site has signed"));
+    for host in [A, B, C] {
+        site.run(host, "systemctl start sealblk-site");
+    }
+    patiently("corrected records", || {
+        let records = site.hosts[D].run(&forge("get site/next-authority; get site/generation"));
+        !records.contains("certificate") && !records.contains('7')
+    });
+    assert_eq!(trusted(), before);
+    assert_eq!(site.voters(A), "node-a node-b node-c");
+}
+
+fn link_on_a_drive_is_not_followed(site: &Site) {
+    site.run(
+        A,
+        "sealblk disk add local --size 1M --no-copies && systemctl stop sealblk@local && truncate -s 1M /var/lib/plain",
+    );
+    site.run(A, "cd /var/lib/sealblk/local && rm -f data.* && ln -sf /var/lib/plain data");
+    let refusal = site.fail(A, "echo image | sealblk disk import local - --raw");
+    let (_, line) = refusal.trim().split_once("/etc/sealblk/links: ").expect(&refusal);
+    site.run(
+        A,
+        &format!(
+            "echo '{line}' >>/etc/sealblk/links && systemctl start sealblk@local && sealblk disk remove local --yes"
+        ),
+    );
+}
+
+fn removed_node_stays_out(site: &Site) {
+    let serial = site
+        .run(D, "openssl x509 -noout -serial -in /etc/sealblk/tls/cert.pem | sed -E 's/serial=(00)*//' | tr A-F a-f");
+    site.run(A, "sealblk node drain node-d && sealblk node remove node-d --yes");
+    patiently("refusal by etcd", || !site.output(D, "sealblk node list").status.success());
+    let undo = format!(
+        "get nodes/node-d | sed s/removed/active/ >/run/record; put nodes/node-d </run/record; del revoked/{}",
+        serial.trim()
+    );
+    site.run(C, &forge(&undo));
+    await_rounds();
+    site.fail(D, "sealblk node list");
+    site.run(D, "mkdir /run/views && sealblk key generate --output /run/own.key");
+    let create =
+        "sealblk volume create --size 1T --key file:/run/own.key --member node-a=10.0.0.1:7420 --view file:/run/views";
+    assert!(site.fail(D, create).contains("removed node"));
+    site.run(A, "sealblk node remove node-d --yes");
+}
+
+/// The sandbox of a disk's process lets it read its certificate, and no key of the site or of a disk.
+fn disk_reads_no_key_of_the_site(site: &Site) {
+    let opened = "strace -f -e trace=openat,landlock_add_rule,landlock_create_ruleset -y -o /run/trace";
+    site.run(A, "systemctl stop sealblk@tenant");
+    site.output(A, &format!("timeout 5 {opened} sealblk serve --config /etc/sealblk/disks/tenant.yaml"));
+    site.run(A, "systemctl start sealblk@tenant");
+    let trace = site.hosts[A].run("grep landlock /run/trace");
+    let rules: Vec<&str> = trace.lines().filter(|line| line.contains("landlock_add_rule")).collect();
+    assert!(trace.lines().any(|line| line.contains("create_ruleset({") && line.contains("READ_FILE")), "{trace}");
+    assert!(rules.iter().any(|rule| rule.contains("</etc/sealblk/tls>")), "{trace}");
+    for above in ["</>", "</etc>", "</etc/sealblk>", "</etc/sealblk/keys>", "</run>"] {
+        assert!(!rules.iter().any(|rule| rule.contains(above)), "{trace}");
+    }
+}
+
+#[test]
+fn one_command_answers_a_stolen_host() {
+    let site = Site::of_three();
+    site.run(A, "sealblk site invite node-d 10.0.0.4 --storage-only | ssh 10.0.0.4 sealblk site join");
+    for (host, disk) in [(A, "first"), (C, "second")] {
+        site.add_disk(host, disk);
+    }
+    let load = site.load(A, "first");
+    let keys = "cat /etc/sealblk/wrapping-key.yaml /etc/sealblk/authority/ca-key.pem /etc/sealblk/keys/first.yaml";
+    let stolen = site.hosts[A].run(keys);
+    // The thief has the keys, and makes a certificate for a node that stays.
+    site.run(B, "systemctl stop sealblk-site sealblk-upkeep sealblk-replica etcd");
+    site.run(B, "cp -r /etc/sealblk/authority /run/ca && sealblk tls bootstrap /run/ca --node node-d && cp /run/ca/node-d/* /etc/sealblk/tls");
+    patiently("the thief's way to etcd", || site.output(B, "sealblk node list").status.success());
+
+    let command = "sealblk site shut-out node-b /root/new.key --yes";
+    let output = site.output(A, command);
+    assert!(!output.status.success());
+    let said = String::from_utf8(output.stdout).unwrap();
+    let invitations: Vec<&str> = said.lines().filter(|line| line.contains("site invite")).collect();
+    assert_eq!(invitations.len(), 2);
+    site.remedy(A, "sealblk site shut-out node-b");
+    patiently("the next authority", || {
+        site.hosts[B].run(&forge("get site/next-authority || true")).contains(r#""wrapped_key":"""#)
+    });
+    assert!(site.fail(A, "sealblk site replace-ca").contains("shut-out"));
+    invitations.into_iter().for_each(|line| _ = site.run(A, line));
+
+    assert!(site.fail(A, command).contains("these disks have their old keys: second"));
+    site.fail(B, "sealblk node list");
+    site.run(C, "sealblk site shut-out node-b --yes");
+    site.await_well(&[A, C, D]);
+    let present = site.hosts[A].run(keys);
+    let is_secret = |line: &&str| line.len() > 60 && !line.starts_with('#');
+    assert!(stolen.lines().filter(is_secret).all(|line| !present.contains(line)));
+    site.run(D, "test ! -e /etc/sealblk/authority && test ! -e /etc/sealblk/wrapping-key.yaml");
+    load.await_progress();
+    load.finish();
+    site.assert_has_data(A, "first");
+    site.assert_has_data(C, "second");
+}
+
+fn volume_of(site: &Site, host: usize, disk: &str) -> String {
+    site.hosts[host].run(&format!("sed -n 's/^id: //p' /etc/sealblk/disks/{disk}.yaml")).trim().to_owned()
+}
+
+/// Waits for what must not happen, for some rounds of each service.
+fn await_rounds() {
+    thread::sleep(Duration::from_secs(12));
+}

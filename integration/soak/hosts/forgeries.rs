@@ -1,0 +1,33 @@
+//! The records that a node without keys changes for a stopped disk, and the commands that bring the disk back.
+
+use support::forger::{DELETION, forge};
+
+use super::script::{Facts, Line, line};
+use crate::model::Model;
+use crate::step::Forgery;
+
+pub fn lines(name: &str, forgery: Forgery, model: &Model, facts: &Facts) -> Vec<Line> {
+    let host = model.disks[name].host;
+    let forger = *facts.members.last().expect("a member");
+    let id = &facts.volume;
+    let change = match forgery {
+        Forgery::Deletion => format!("edit_view {id} {DELETION} && del keys/{id} && del deeds/{id}"),
+        Forgery::Name => {
+            format!(r#"edit_view {id} 's/\n    "name": "[^"]*"/\n    "name": "forged"/' && del deeds/{id}"#)
+        }
+        Forgery::WrappedKey => format!(r#"echo '{{"format":1,"wrapped":"AAAA"}}' | put keys/{id}"#),
+    };
+    let remedy = match forgery {
+        Forgery::Deletion => format!("sealblk disk recover {id} --yes"),
+        Forgery::Name => format!("sealblk volume rename {id} {name}"),
+        Forgery::WrappedKey => "true".to_owned(),
+    };
+    vec![
+        line(host, format!("systemctl stop sealblk@{name}")),
+        line(forger, forge(&change)),
+        // Upkeep would delete what the view calls left over.
+        line(host, "sleep 8".to_owned()),
+        line(host, remedy),
+        line(host, format!("systemctl start sealblk@{name}")),
+    ]
+}
