@@ -18,7 +18,7 @@ pub enum Mark {
     Recovery,
     /// What opens the volume's newest backup without this cluster.
     BackupKey,
-    /// How often the volume has changed its PVC or its reclaim policy. The copies have the same count, unless etcd has gone back.
+    /// When the volume has changed its PVC or its reclaim policy. The copies have one of these times, unless etcd has gone back.
     Binding,
     /// The PVC that the volume had at a later time than this object knows of, as `NAMESPACE/NAME`.
     MovedTo,
@@ -49,11 +49,6 @@ impl Marks {
 
     pub fn get(&self, mark: Mark) -> Option<&str> {
         self.0.get(&mark).map(String::as_str)
-    }
-
-    /// The value of [`Mark::Binding`].
-    pub fn binding_number(&self) -> u64 {
-        self.get(Mark::Binding).and_then(|text| text.parse().ok()).unwrap_or(0)
     }
 
     /// Whether a mark has the value `true`.

@@ -1,6 +1,6 @@
 //! Asks the copies whether a `Volume` is current, before its PVC decides over the data. Upkeep would find that out too late.
 
-use super::{copies, has_records, latest_binding};
+use super::{BindingHistory, copies, has_records};
 use crate::controller::ControllerService;
 use manager::in_cluster;
 use model::{Member, NewMember};
@@ -57,8 +57,8 @@ impl ControllerService {
             return Err(NotCurrent::Silent(Box::new(silence)));
         }
         // Upkeep counts a change in the object first, so the object is read last.
-        let known = object.find()?.map_or(u64::MAX, |found| found.marks.binding_number());
-        if latest_binding(&records).is_some_and(|latest| latest.number > known) {
+        let Some(history) = object.find()?.map(|found| BindingHistory::of(&found.marks)) else { return Ok(()) };
+        if history.deciding(&records).is_some_and(|binding| !history.knows(binding.number)) {
             Err(NotCurrent::Behind)
         } else {
             Ok(())

@@ -35,7 +35,7 @@ pub struct Binding {
     /// True if the PVC's namespace has the label for backups.
     #[serde(default)]
     pub has_backups: bool,
-    /// Counts the changes of the PVC and of the reclaim policy, so that a restored etcd is seen to be behind.
+    /// Changes with the PVC and the reclaim policy: see [`BindingHistory`](super::BindingHistory).
     #[serde(default)]
     pub number: u64,
 }

@@ -8,17 +8,20 @@
 //! | `description` | the objects of a volume |
 //! | `record` | signs a description, and opens a record |
 //! | `copies` | stores records on the nodes, and reads them |
+//! | `history` | the bindings that etcd knows of |
 //! | `currency` | compares the records with a `Volume`, before a deletion or a backup |
 //! | `saved_key` | the ConfigMap that says which wrapping key a person has saved |
 
 pub mod copies;
 mod currency;
 mod description;
+mod history;
 mod record;
 pub mod saved_key;
 
 pub use currency::{NotCurrent, Witnesses};
 pub use description::{Binding, Description, PersistentVolumeRecord, PvcRecord, RecoveryRequest, claim_reference};
+pub use history::BindingHistory;
 pub use record::{NewRecord, Record, latest_binding};
 
 use view_store::kubernetes::{Mark, Marks, Spec, VolumeName};

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::{PlannedPvc, RecoveredVolume, views_of};
 use crate::controller::backups::BACKUP_LABEL;
-use crate::controller::records::{Binding, RecoveryRequest, claim_reference};
+use crate::controller::records::{Binding, BindingHistory, RecoveryRequest, claim_reference};
 use crate::controller::requests::{SiteError, request};
 use keys::Cluster;
 use manager::in_cluster;
@@ -30,7 +30,9 @@ pub fn carry_out(volume: &RecoveredVolume, cluster: &Cluster<'static>) -> Result
     }
     // The PVC may have got another name, which upkeep is to take for a change.
     if let (Some(binding), true) = (&volume.description.binding, volume.pvc.is_some() || volume.lacks_object) {
-        object.mark(Mark::Binding, Some(&binding.number.to_string()))?;
+        let mut history = BindingHistory::of(&object.find()?.map(|found| found.marks).unwrap_or_default());
+        history.adopt(binding.number);
+        object.mark(Mark::Binding, Some(&history.to_string()))?;
     }
     if volume.is_shredded() {
         object.mark(Mark::Shredded, Some("true"))?;

@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use super::pairing::{Pair, Pairing};
 use super::{LeftOut, Obstacle, PlannedPvc, RecoveredVolume, Recovery, examine_copies};
-use crate::controller::records::{self, Description, Record, copies};
+use crate::controller::records::{self, BindingHistory, Description, Record, copies};
 use crate::controller::requests::{LIST_SITE, SiteError, request};
 use crate::controller::upkeep::destroyed;
 use crate::controller::upkeep::watched::Objects;
@@ -168,7 +168,7 @@ impl Survey {
             return Ok(None);
         }
         let records = self.read_records(view.volume)?;
-        let binding = records::latest_binding(&records).cloned();
+        let binding = BindingHistory::of(marks).deciding(&records).cloned();
         let pvc = self.objects.pvc_of(listed);
         if let (Some(later), Some(earlier)) = (moved_to, pvc) {
             let earlier = format!("{}/{}", earlier.record.namespace, earlier.record.name);

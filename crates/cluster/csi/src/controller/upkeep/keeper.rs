@@ -13,7 +13,7 @@ use super::cluster_keys::ClusterKeys;
 use super::labels::PvcPhase;
 use super::watched::BackedUp;
 use super::{Failure, Round, completion, rebinding};
-use crate::controller::records::{self, Binding, Description, NewRecord, Record, copies, latest_binding};
+use crate::controller::records::{self, Binding, BindingHistory, Description, NewRecord, Record, copies};
 use crypto::xts::XtsKey;
 use disk_format::RecordTag;
 use health::status::site::cluster::{RecordFacts, WrappingFacts};
@@ -213,7 +213,7 @@ impl Task<'_> {
             return Ok(None);
         }
         if description.binding.is_none() {
-            description.binding = latest_binding(&self.read_records()?).cloned();
+            description.binding = BindingHistory::of(&self.volume.marks).deciding(&self.read_records()?).cloned();
         }
         let ring = self.ring.filter(|_| self.wish.wrapping_key.is_some() && !description.is_shredded);
         let record = NewRecord::of(self.volume.view.volume, &description, &key, ring)?;
@@ -285,7 +285,7 @@ fn wish(round: &Round<'_>, volume: &WatchedVolume, wrapping: &WrappingFacts, lis
 /// The volume's PersistentVolume and PVC. `None` while one of them is missing, unless Kubernetes has seen the PVC's deletion.
 fn binding(round: &Round<'_>, volume: &WatchedVolume) -> Option<Binding> {
     let bindings = round.objects.bindings.as_ref()?;
-    let number = volume.marks.binding_number();
+    let number = BindingHistory::of(&volume.marks).present();
     let Some(pvc) = round.objects.pvc_of(volume) else {
         let released = bindings.sources_of(&volume.name).iter().find(|source| source.is_released)?;
         return Some(Binding { persistent_volume: released.record.clone(), pvc: None, has_backups: false, number });

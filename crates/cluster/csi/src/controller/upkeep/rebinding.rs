@@ -1,6 +1,6 @@
 //! Tells a change of a volume's PVC from a cluster whose objects have gone back in time.
 //!
-//! Each change is counted in the `Volume` first, and then in the records. So a record with a higher number knows more than etcd.
+//! Each change gets a number in the `Volume` first, and then in the records. So a record with another number knows more than etcd.
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::Api;
@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::keeper::Task;
 use super::{Failure, request};
-use crate::controller::records::{Binding, Record, latest_binding};
+use crate::controller::records::{Binding, BindingHistory, Record};
 use manager::in_cluster;
 use view_store::kubernetes::{Holder, Mark};
 
@@ -17,9 +17,10 @@ use view_store::kubernetes::{Holder, Mark};
 ///
 /// Otherwise this changes the objects, and a later round compares them again.
 pub fn is_settled(task: &Task<'_>, present: &Binding, records: &[Record]) -> Result<bool, Failure> {
-    let Some(recorded) = latest_binding(records) else { return Ok(true) };
+    let known = BindingHistory::of(&task.volume.marks);
+    let Some(recorded) = known.deciding(records) else { return Ok(true) };
     let object = in_cluster(&task.volume.name, &task.cluster());
-    let is_behind = recorded.number > present.number;
+    let is_behind = !known.knows(recorded.number);
     // The later PVC may be deleted, too. Its data is then still not for the earlier one.
     let holder = last_holder(records, recorded);
     let name_of_holder = holder.map(|holder| format!("{}/{}", holder.namespace, holder.name));
@@ -48,11 +49,15 @@ pub fn is_settled(task: &Task<'_>, present: &Binding, records: &[Record]) -> Res
     }
     let has_other_pvc = present.pvc_name() != recorded.pvc_name() || other_holder.is_some();
     let has_changed = has_other_pvc || present.is_retained() != recorded.is_retained();
-    let number = present.number.max(recorded.number + u64::from(has_changed));
-    if number != present.number {
-        object.mark(Mark::Binding, Some(&number.to_string()))?;
+    let mut history = known.clone();
+    history.adopt(recorded.number);
+    if has_changed && history.present() == recorded.number {
+        history.advance();
     }
-    Ok(number == present.number)
+    if history != known {
+        object.mark(Mark::Binding, Some(&history.to_string()))?;
+    }
+    Ok(history == known)
 }
 
 /// The PVC that the `Volume` named when the records got this binding.
