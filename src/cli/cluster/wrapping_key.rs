@@ -18,7 +18,7 @@ use crate::cli::{CliError, one_line, output, shell_word};
 use backup::{Target, TargetPlace};
 use csi::controller::SiteError;
 use csi::controller::backups::wrap_target;
-use csi::controller::wrapping::{ClusterKey, ids_of};
+use csi::controller::wrapping::{ClusterKey, KeyOrigin, ids_of};
 use health::status::site::cluster::RecordFacts;
 use keys::ring::{KeyId, KeyRing};
 use keys::saved::new_wrapping_key;
@@ -81,6 +81,7 @@ impl WholeCluster {
         let id = KeyId::of(&key);
         let Some(found) = self.0.ring().map_err(of_site)? else {
             self.check_is_not_replaced(id, args)?;
+            self.0.note(|saved| saved.origin = KeyOrigin::Loaded).map_err(of_site)?;
             return self.install(KeyRing::of_key(key), Vec::new());
         };
         let before = ids_of(Some(&found));
@@ -93,6 +94,9 @@ impl WholeCluster {
         }
         if args.replace || is_later()? {
             self.check_is_not_replaced(id, args)?;
+            let is_ordered = args.replace || self.0.saved().map_err(of_site)?.origin == KeyOrigin::Made;
+            let origin = if is_ordered { KeyOrigin::Loaded } else { KeyOrigin::Unordered };
+            self.0.note(|saved| saved.origin = origin).map_err(of_site)?;
             earlier.push(present);
             return self.install(KeyRing { present: key, earlier, file }, before);
         }
@@ -111,6 +115,11 @@ impl WholeCluster {
         let found = self.0.ring().map_err(of_site)?;
         let ring = match (&args.file, found) {
             (Some(file), found) => self.begin_rotation(file, found, args)?,
+            (None, Some(_)) if self.0.saved().map_err(of_site)?.origin == KeyOrigin::Unordered => {
+                return Err(CliError::usage(
+                    "nothing says which of the loaded keys is the latest, so keep all their files, and run `sealblk key rotate NEW-FILE`",
+                ));
+            }
             (None, Some(ring)) => ring,
             (None, None) => return Err(CliError::usage("the cluster has no wrapping key: run `sealblk key save`")),
         };
@@ -151,6 +160,7 @@ impl WholeCluster {
             "The earlier file will stop opening PVCs and backups. Is the new one stored outside the cluster?",
         )?;
         self.0.store(&ring, before).map_err(of_site)?;
+        self.0.note(|saved| saved.origin = KeyOrigin::Made).map_err(of_site)?;
         // Only volumes that have their Secrets get new records.
         self.0.note(|saved| saved.replaced.extend(&unknown)).map_err(of_site)?;
         Ok(ring)

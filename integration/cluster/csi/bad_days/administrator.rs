@@ -21,7 +21,7 @@ impl Run<'_> {
     }
 
     /// Rotates the wrapping key, and destroys the earlier file, as the command has to allow.
-    pub fn rotate_key(&mut self) {
+    pub fn rotate_key(&self) {
         let new = self.story.path("new.key");
         let said = printed(&succeed(self.tools(&["key", "rotate", "--yes"]).arg(&new)));
         assert!(said.contains("Destroy the earlier file"), "{said}");
@@ -99,6 +99,11 @@ impl Run<'_> {
             });
             // Nor may the pod of that PVC get the data.
             let fixture = self.platform.fixture;
+            let refused = fixture
+                .controller()
+                .try_snapshot(&format!("{SYSTEM}/{volume}"), "of-later-data")
+                .expect_err("a snapshot");
+            assert!(refused.message().contains("site recover"), "{refused}");
             let secrets = self.platform.sidecars().secrets(SYSTEM, volume);
             let request = NodeStageVolumeRequest { secrets, ..fixture.stage_request(&format!("{SYSTEM}/{volume}")) };
             let idle = (0..NODES).find(|&node| fixture.disks(node).is_empty());

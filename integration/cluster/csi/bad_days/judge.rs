@@ -63,7 +63,11 @@ impl Run<'_> {
             } else if said.contains("sealblk site recover") {
                 self.recover();
             } else if said.contains("its rotation has not ended") {
-                println!("{}", printed(&self.tools(&["key", "rotate"]).output().unwrap()));
+                let said = printed(&self.tools(&["key", "rotate"]).output().unwrap());
+                println!("{said}");
+                if said.contains("NEW-FILE") {
+                    self.rotate_key();
+                }
             }
             output.status.success() && !lacks_key
         });

@@ -29,6 +29,7 @@ use serde_json::json;
 use support::wait_until;
 
 use crate::kubernetes::controller::SYSTEM;
+use crate::volumes::fixture::succeed;
 use run::{play, play_and};
 use step::Step::*;
 use step::{Form, Object, Policy};
@@ -151,7 +152,7 @@ fn restored_etcd_lets_no_earlier_pvc_decide_over_a_retained_volume() {
 
 #[test]
 fn rotation_names_the_file_that_an_unrecovered_volume_needs() {
-    play_and(&[SaveKey, Create(0, Form::Clear, Policy::Delete)], |run| {
+    play_and(&[SaveKey, Create(0, Form::Clear, Policy::Delete), Create(1, Form::Clear, Policy::Delete)], |run| {
         let volume = run.disk(0).volume.name.clone();
         run.lose(0, Object::Volume);
         run.lose(0, Object::WrappingKey);
@@ -159,6 +160,14 @@ fn rotation_names_the_file_that_an_unrecovered_volume_needs() {
         let output = run.tools(&["key", "rotate", "--yes"]).arg(run.story.path("new.key")).output().unwrap();
         let said = administrator::printed(&output);
         assert!(said.contains("Some copies need the file") && !said.contains("Destroy"), "{said}");
+
+        // In a new cluster, nothing says which of two files is the later one.
+        run.platform.cluster.kubectl(&["-n", SYSTEM, "delete", "configmaps", "--all"]);
+        run.lose(1, Object::WrappingKey);
+        run.load_key();
+        succeed(run.tools(&["key", "load"]).arg(run.story.path("new.key")));
+        let said = administrator::printed(&run.tools(&["key", "rotate"]).output().unwrap());
+        assert!(said.contains("NEW-FILE") && !said.contains("Destroy"), "{said}");
     });
 }
 

@@ -89,6 +89,7 @@ impl ControllerService {
         let id = &source.snapshot;
         let absent = || Status::not_found(format!("there is no {source}"));
         let (parent_spec, parent_view) = self.with_copies(&id.volume)?.ok_or_else(absent)?;
+        self.check_has_not_moved(&id.volume)?;
         let source_bytes = source.size_bytes(&parent_view).ok_or_else(absent)?;
         if range.unwrap_or_default().required_bytes == 0 {
             spec.size = Size(source_bytes.next_multiple_of(UNIT_BYTES));

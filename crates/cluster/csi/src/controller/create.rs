@@ -254,6 +254,7 @@ impl ControllerService {
             pvc: Some(PvcRecord::of(pvc)),
             has_backups: false,
             number: 0,
+            history: records::BindingHistory::default(),
         });
         let ring = wrapping_key::load(&self.namespace, &self.cluster).map_err(unavailable)?;
         let ring = ring.filter(|_| records::may_wrap(&spec, &marks));

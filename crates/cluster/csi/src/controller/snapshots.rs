@@ -57,6 +57,7 @@ impl ControllerService {
         // A snapshot's name is unique among all volumes, so calls with the same name take turns, too.
         let _name_turn = self.pending.enter(&format!("@{name}"))?;
         let _turn = self.await_turn(&volume)?;
+        self.check_has_not_moved(&volume)?;
         if let Some((_, view)) = self.with_copies(&volume)?
             && let Some(snapshot) = committed(&view, &name)
         {

@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::Namespace;
 use kube::Api;
 
 use super::lead;
+pub use super::records::saved_key::KeyOrigin;
 use super::records::saved_key::{self, SavedKey};
 use super::requests::{SiteError, request};
 use health::status::site::cluster::RecordFacts;

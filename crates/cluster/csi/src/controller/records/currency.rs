@@ -1,12 +1,15 @@
 //! Asks the copies whether a `Volume` is current, before its PVC decides over the data. Upkeep would find that out too late.
 
+use tonic::Status;
+
 use super::{BindingHistory, copies, has_records};
 use crate::controller::ControllerService;
+use crate::request::of_store;
 use manager::in_cluster;
 use model::{Member, NewMember};
 use replication_io::transport::OpenError;
 use view_store::ViewStoreError;
-use view_store::kubernetes::{Found, VolumeName};
+use view_store::kubernetes::{Found, Mark, VolumeName};
 
 /// Why the PVC of a volume may not be its last one.
 #[derive(Debug, thiserror::Error)]
@@ -28,6 +31,16 @@ pub enum Witnesses {
 }
 
 impl ControllerService {
+    /// Fails if upkeep has found a later PVC on the copies. This asks no node, as a frozen guest may be waiting.
+    pub(in crate::controller) fn check_has_not_moved(&self, name: &VolumeName) -> Result<(), Status> {
+        match in_cluster(name, &self.cluster).find().map_err(of_store)? {
+            Some(found) if found.marks.get(Mark::MovedTo).is_some() => {
+                Err(Status::failed_precondition(format!("volume {name} is not copied: {}", NotCurrent::Behind)))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Fails if the volume has had another PVC or reclaim policy than etcd knows, as after a restore of etcd.
     pub(in crate::controller) fn check_binding_is_current(
         &self,

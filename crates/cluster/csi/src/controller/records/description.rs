@@ -7,6 +7,7 @@ use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::BindingHistory;
 use keys::names::{
     CSI_DRIVER, DELETION_SECRET_NAME_ANNOTATION, DELETION_SECRET_NAMESPACE_ANNOTATION, KEY_SECRET_ATTRIBUTE,
     KIND_ATTRIBUTE, SECRET_NAME_ANNOTATION, SECRET_NAMESPACE_ANNOTATION,
@@ -35,9 +36,12 @@ pub struct Binding {
     /// True if the PVC's namespace has the label for backups.
     #[serde(default)]
     pub has_backups: bool,
-    /// Changes with the PVC and the reclaim policy: see [`BindingHistory`](super::BindingHistory).
+    /// Changes with the PVC and the reclaim policy: see [`BindingHistory`].
     #[serde(default)]
     pub number: u64,
+    /// The history of the `Volume` that has had this binding.
+    #[serde(default)]
+    pub history: BindingHistory,
 }
 
 /// The fields of a PersistentVolume that do not follow from the `Volume`.

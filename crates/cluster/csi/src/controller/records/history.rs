@@ -5,13 +5,42 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use super::{Binding, Record};
 use admin::snapshots::now_s;
 use view_store::kubernetes::{Mark, Marks};
 
 /// The value of [`Mark::Binding`]: some numbers, the present one first. The last one stands for all lower numbers, too.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
 pub struct BindingHistory(Vec<u64>);
+
+/// The binding by which a volume without a `Volume` goes on, with the history of the latest one. That may have forgotten another.
+pub fn latest_binding(records: &[Record]) -> Option<Binding> {
+    let bindings = records.iter().rev().filter_map(|record| record.description.binding.as_ref());
+    let history = bindings.max_by_key(|binding| binding.number)?.history.clone();
+    let deciding = history.deciding(records)?.clone();
+    Some(Binding { history, ..deciding })
+}
+
+impl Default for BindingHistory {
+    fn default() -> BindingHistory {
+        BindingHistory::parse("")
+    }
+}
+
+impl From<String> for BindingHistory {
+    fn from(text: String) -> BindingHistory {
+        BindingHistory::parse(&text)
+    }
+}
+
+impl From<BindingHistory> for String {
+    fn from(history: BindingHistory) -> String {
+        history.to_string()
+    }
+}
 
 impl BindingHistory {
     pub fn of(marks: &Marks) -> BindingHistory {

@@ -21,8 +21,8 @@ pub mod saved_key;
 
 pub use currency::{NotCurrent, Witnesses};
 pub use description::{Binding, Description, PersistentVolumeRecord, PvcRecord, RecoveryRequest, claim_reference};
-pub use history::BindingHistory;
-pub use record::{NewRecord, Record, latest_binding};
+pub use history::{BindingHistory, latest_binding};
+pub use record::{NewRecord, Record};
 
 use view_store::kubernetes::{Mark, Marks, Spec, VolumeName};
 

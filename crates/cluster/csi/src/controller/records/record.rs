@@ -5,7 +5,7 @@
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{Binding, Description};
+use super::Description;
 use crypto::LockedError;
 use crypto::derive::{WriterKey, key_check, verify_writer};
 use crypto::xts::XtsKey;
@@ -110,11 +110,6 @@ impl Record {
         let name = holder.secret_name.as_ref()?.parse().ok()?;
         Some(KeySource::Kubernetes { namespace: holder.namespace.parse().ok()?, name })
     }
-}
-
-/// The latest binding that any of these records has.
-pub fn latest_binding(records: &[Record]) -> Option<&Binding> {
-    records.iter().rev().filter_map(|record| record.description.binding.as_ref()).max_by_key(|binding| binding.number)
 }
 
 fn message(volume: Uuid, description: &str) -> Vec<u8> {

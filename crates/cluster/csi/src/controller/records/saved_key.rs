@@ -25,6 +25,19 @@ pub struct SavedKey {
     pub replaced: BTreeSet<KeyId>,
     /// The targets that have wrapped keys.
     pub targets: BTreeSet<String>,
+    #[serde(default)]
+    pub origin: KeyOrigin,
+}
+
+/// How a cluster has come by its present key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum KeyOrigin {
+    #[default]
+    Made,
+    Loaded,
+    /// A person has loaded several keys, and nothing says which of them is the latest.
+    Unordered,
 }
 
 impl SavedKey {

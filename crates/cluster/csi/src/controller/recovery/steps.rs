@@ -30,7 +30,8 @@ pub fn carry_out(volume: &RecoveredVolume, cluster: &Cluster<'static>) -> Result
     }
     // The PVC may have got another name, which upkeep is to take for a change.
     if let (Some(binding), true) = (&volume.description.binding, volume.pvc.is_some() || volume.lacks_object) {
-        let mut history = BindingHistory::of(&object.find()?.map(|found| found.marks).unwrap_or_default());
+        let marks = object.find()?.map(|found| found.marks).filter(|marks| marks.get(Mark::Binding).is_some());
+        let mut history = marks.map_or_else(|| binding.history.clone(), |marks| BindingHistory::of(&marks));
         history.adopt(binding.number);
         object.mark(Mark::Binding, Some(&history.to_string()))?;
     }

@@ -123,7 +123,7 @@ impl Survey {
             description.is_shredded = key.is_none() && records.iter().any(|record| record.description.is_shredded);
             lacks_secret = key.is_none() && !description.is_shredded;
         }
-        description.binding = records::latest_binding(&records).cloned();
+        description.binding = records::latest_binding(&records);
         let mut has_no_key = false;
         match if lacks_secret { self.check_key_is_found(&object, &records) } else { Ok(()) } {
             // A volume that is shredded before `key save` cannot sign that.

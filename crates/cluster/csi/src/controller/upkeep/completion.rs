@@ -46,6 +46,7 @@ fn make_secret(task: &Task<'_>, records: &[Record]) -> Result<(), Failure> {
 fn make_persistent_volume(task: &Task<'_>, records: &[Record], claim: &Holder) -> Result<(), Failure> {
     let volume = task.volume;
     let binding = latest_binding(records);
+    let binding = binding.as_ref();
     let recorded = &binding.ok_or("its copies know no PersistentVolume")?.persistent_volume;
     // Without any UID, the next PVC of that name would get the volume.
     let reference = Holder { uid: claim.uid.clone().or(Some(Uuid::nil().to_string())), ..claim.clone() };

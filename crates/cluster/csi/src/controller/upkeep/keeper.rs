@@ -285,14 +285,27 @@ fn wish(round: &Round<'_>, volume: &WatchedVolume, wrapping: &WrappingFacts, lis
 /// The volume's PersistentVolume and PVC. `None` while one of them is missing, unless Kubernetes has seen the PVC's deletion.
 fn binding(round: &Round<'_>, volume: &WatchedVolume) -> Option<Binding> {
     let bindings = round.objects.bindings.as_ref()?;
-    let number = BindingHistory::of(&volume.marks).present();
+    let history = BindingHistory::of(&volume.marks);
+    let number = history.present();
     let Some(pvc) = round.objects.pvc_of(volume) else {
         let released = bindings.sources_of(&volume.name).iter().find(|source| source.is_released)?;
-        return Some(Binding { persistent_volume: released.record.clone(), pvc: None, has_backups: false, number });
+        return Some(Binding {
+            persistent_volume: released.record.clone(),
+            pvc: None,
+            has_backups: false,
+            number,
+            history,
+        });
     };
     let source = bindings.source_of(pvc).filter(|_| pvc.phase == PvcPhase::Bound)?;
     let has_backups = round.objects.backups_of(&pvc.name.namespace) == Some(BackedUp::Wanted);
-    Some(Binding { persistent_volume: source.record.clone(), pvc: Some(pvc.record.clone()), has_backups, number })
+    Some(Binding {
+        persistent_volume: source.record.clone(),
+        pvc: Some(pvc.record.clone()),
+        has_backups,
+        number,
+        history,
+    })
 }
 
 /// The copies and former copies of each volume, in the order of their nodes.
