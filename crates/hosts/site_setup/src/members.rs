@@ -245,6 +245,7 @@ pub fn await_settled(host: &Host) -> Result<Option<Seating>, SiteError> {
     let Some(record) = HostRecord::read(&SiteFiles::new(&host.root))? else { return Ok(None) };
     let begun = Instant::now();
     let mut has_told = false;
+    let mut learner_away = None;
     loop {
         let error = match Seating::read(host) {
             Ok(seating) if seating.seat_left_by(&record.node).is_some_and(|seat| !seat.member.votes) => {
@@ -252,7 +253,16 @@ pub fn await_settled(host: &Host) -> Result<Option<Seating>, SiteError> {
             }
             Ok(seating) if seating.is_settled() => return Ok(Some(seating)),
             // The learner is the only one that is missing, and no host waits for its seat.
-            Ok(seating) if is_only_learner_away(&seating) => return Ok(Some(seating)),
+            Ok(seating) if is_only_learner_away(&seating) => {
+                // A learner that is to become the third voter may just be starting.
+                learner_away = silence_of_learner(&seating, learner_away);
+                if seating.voters().count() != 2
+                    || learner_away.is_none_or(|silence| silence.since.elapsed() > QUIET_TIME)
+                {
+                    return Ok(Some(seating));
+                }
+                SiteError::Unsettled
+            }
             Ok(_) => SiteError::Unsettled,
             // etcd refuses a host that has just been removed.
             Err(_) if HostRecord::member(&SiteFiles::new(&host.root))?.is_removed => return Ok(None),

@@ -160,9 +160,9 @@ pub fn receive(files: &SiteFiles, sender: &PeerNames, message: serde_json::Value
     serde_json::Value::Null
 }
 
-/// Follows a message of a later generation. `roster` is the site as this host has last seen it. A site that `has_majority` does not
-/// make way for a host that it has removed. Returns whether that has changed anything.
-pub(crate) fn follow(host: &Host, record: &HostRecord, roster: &Roster, has_majority: bool) -> Result<bool, SiteError> {
+/// Follows a message of a later generation. `roster` is the site as this host has last seen it. Returns whether that has changed
+/// anything.
+pub(crate) fn follow(host: &Host, record: &HostRecord, roster: &Roster) -> Result<bool, SiteError> {
     let files = SiteFiles::new(&host.root);
     let Some(text) = files::read(&files.message())? else { return Ok(false) };
     remove_durably(&files.message()).map_err(of_file(&files.message()))?;
@@ -170,9 +170,6 @@ pub(crate) fn follow(host: &Host, record: &HostRecord, roster: &Roster, has_majo
     let is_known =
         SiteKeyIds::of(roster).all().any(|id| id == from) || message.proofs.prove(message.news.generation, roster);
     if !is_known || message.news.generation < record.generation || !message.news.removed.contains(&record.node.name) {
-        return Ok(false);
-    }
-    if has_majority && message.news.is_of_removed_hosts(roster) {
         return Ok(false);
     }
     if files::read(&files.told_authority())?.is_none_or(|told| *told != message.authority) {

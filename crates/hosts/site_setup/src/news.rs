@@ -13,7 +13,6 @@ use uuid::Uuid;
 use crate::disks::{self, Refresh};
 use crate::files::{self, PUBLIC};
 use crate::local_etcd::LocalEtcd;
-use crate::node::{HostAddress, client_urls_in};
 use crate::record::HostRecord;
 use crate::recovery_proof::Proofs;
 use crate::roster::Roster;
@@ -113,16 +112,6 @@ impl News {
             unreplaced,
             proofs: Proofs::of(roster),
         }
-    }
-
-    /// Whether only hosts that the `roster` has removed are members of this etcd.
-    pub fn is_of_removed_hosts(&self, roster: &Roster) -> bool {
-        let has_host = |nodes: &mut dyn Iterator<Item = &NodeName>, url: &str| {
-            let mut hosts = nodes.map(|node| HostAddress::of_endpoint(&roster.nodes[node].address));
-            hosts.any(|host| host == HostAddress::of_endpoint(url))
-        };
-        let urls = client_urls_in(&self.view);
-        urls.iter().all(|url| has_host(&mut roster.removed(), url) && !has_host(&mut roster.present(), url))
     }
 
     /// Whether the host's drive has a revision of etcd, or a later one.

@@ -210,7 +210,7 @@ impl Tender {
             _ => None,
         };
         let Some(roster) = self.roster.as_ref().or(of_drive.as_ref()) else { return Ok(false) };
-        if messenger::follow(&self.host, record, roster, has_majority)? {
+        if messenger::follow(&self.host, record, roster)? {
             return Ok(true);
         }
         let mut nodes: Vec<NodeName> = roster.present().filter(|name| **name != record.node.name).cloned().collect();
