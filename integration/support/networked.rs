@@ -209,6 +209,11 @@ impl Nodes {
 
     /// Starts a node's replica and waits until it listens.
     pub fn start_replica(&mut self, node: usize) {
+        self.start_replica_with(node, &[]);
+    }
+
+    /// Starts a node's replica with further options.
+    pub fn start_replica_with(&mut self, node: usize, options: &[&str]) {
         let mut command = self.command(node, "replica");
         if !self.mounts.is_empty() {
             // Such nodes run it in a container.
@@ -216,6 +221,7 @@ impl Nodes {
             command.arg("replica");
             self.network.enter(node, &mut command);
         }
+        command.args(options);
         self.check_revocation(node, &mut command);
         self.nodes.start_replica(node, command, &self.listening(node));
     }

@@ -42,6 +42,8 @@ struct Shared {
     finish: AtomicBool,
     abandon: AtomicBool,
     rest: AtomicBool,
+    skips_last_check: AtomicBool,
+    has_read_everything: AtomicBool,
     ended: AtomicU64,
     longest_us: AtomicU64,
 }
@@ -73,6 +75,12 @@ impl Load {
     pub fn await_progress(&self, count: u64) {
         let goal = self.ended() + count;
         self.await_that("the guest has gone on", || self.ended() >= goal);
+    }
+
+    /// Waits until the guest has begun to write, and so many more requests have ended.
+    pub fn await_writing(&self, count: u64) {
+        self.await_that("the guest has read its disk", || self.shared.has_read_everything.load(Ordering::Acquire));
+        self.await_progress(count);
     }
 
     /// Waits until a condition holds.
@@ -114,6 +122,12 @@ impl Load {
     pub fn finish(mut self) -> Model {
         self.shared.finish.store(true, Ordering::Release);
         self.end().unwrap_or_else(|error| std::panic::resume_unwind(error))
+    }
+
+    /// Waits for requests in flight, flushes, and disconnects at once.
+    pub fn finish_with_flush(self) -> Model {
+        self.shared.skips_last_check.store(true, Ordering::Release);
+        self.finish()
     }
 
     /// Disconnects without waiting. Blocks with requests in flight stay uncertain.
@@ -185,6 +199,7 @@ impl Work {
 
     fn run(mut self) -> Model {
         self.read_everything();
+        self.shared.has_read_everything.store(true, Ordering::Release);
         while !self.is_to_end() {
             self.fill_up();
             self.wait();
@@ -193,6 +208,8 @@ impl Work {
         if !self.is_abandoned() {
             self.begin(0, FLUSH, 0, 0);
             self.drain();
+        }
+        if !self.shared.skips_last_check.load(Ordering::Acquire) {
             self.read_everything();
         }
         self.model

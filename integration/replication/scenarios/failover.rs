@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use support::guest::{Guest, Options};
-use support::model::BLOCK;
-use support::networked::{Nodes, PATIENT, Plan};
+use support::model::{BLOCK, Model};
+use support::networked::{Nodes, PATIENT, Plan, Writer};
 use support::pattern::pattern;
 use support::request::{Layout, OK, Request};
 use support::workload::{Load, Manner};
@@ -22,17 +22,44 @@ fn acknowledged_writes_survive_killed_writer() {
 }
 
 #[test]
-fn acknowledged_writes_survive_killing_every_process() {
+fn acknowledged_writes_survive_killing_every_process_without_write_behind() {
+    let plan = Plan { nodes: 5, ..Plan::USUAL };
+    let mut nodes = Nodes::start(&plan);
+    for node in 0..plan.nodes {
+        nodes.kill_replica(node);
+        nodes.start_replica_with(node, &["--write-behind", "0"]);
+    }
+    let writer = nodes.serve(0, &[]);
+    nodes.await_in_sync(0);
+    let load = Load::start(&writer.socket, new_model(&plan), Manner::usual(25));
+    load.await_writing(1000);
+    signal_every_process(&nodes, &plan, &writer);
+    let model = load.abandon();
+    restart_on_last_node(nodes, &plan, writer, model);
+}
+
+/// With write-behind, the writes since the last flush may be in the memory of the replicas.
+#[test]
+fn flushed_writes_survive_killing_every_process() {
     let plan = Plan { nodes: 5, ..Plan::USUAL };
     let mut nodes = Nodes::start(&plan);
     let writer = nodes.serve(0, &[]);
     nodes.await_in_sync(0);
     let load = Load::start(&writer.socket, new_model(&plan), Manner::usual(25));
-    load.await_progress(1000);
+    load.await_writing(500);
+    let model = load.finish_with_flush();
+    signal_every_process(&nodes, &plan, &writer);
+    restart_on_last_node(nodes, &plan, writer, model);
+}
+
+fn signal_every_process(nodes: &Nodes, plan: &Plan, writer: &Writer) {
     (0..plan.nodes).for_each(|node| nodes.signal_replica(node, Signal::KILL));
     writer.process.signal(Signal::KILL);
-    let model = load.abandon();
-    writer.process.kill();
+}
+
+/// Starts all replicas again, and checks the disk from another node than that of the `killed` writer.
+fn restart_on_last_node(mut nodes: Nodes, plan: &Plan, killed: Writer, model: Model) {
+    killed.process.kill();
     for node in 0..plan.nodes {
         nodes.kill_replica(node);
         nodes.start_replica(node);
