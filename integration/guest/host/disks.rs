@@ -237,7 +237,7 @@ impl Host {
     pub(super) fn everything(&self) -> String {
         self.run(
             "find /etc/sealblk /var/lib/sealblk /run/sealblk /etc/systemd/system/*.wants \
-             ! -name '.upkeep-*' ! -name '.etcd-state*' ! -name '.duties*' | sort; \
+             ! -name '.upkeep-*' ! -name '.etcd-state*' ! -name '.duties*' ! -path /etc/sealblk/links | sort; \
              systemctl list-units --plain --no-legend 'sealblk@*'",
         )
     }

@@ -109,7 +109,7 @@ fn killed_lock_loses_no_key_and_is_finished_by_the_same_command() {
                 world.assert_status_sees_what_is_left();
                 world.lock(Some("new.key")).unwrap();
                 world.assert_has_no_plain_key();
-                assert_eq!(world.settings_and_keys().len(), 4);
+                assert_eq!(world.settings_and_keys().len(), 5);
                 world.lose_memory();
                 lock::recover(&world.host, &world.path("new.key")).unwrap();
                 world.assert_keys_open();
