@@ -86,7 +86,7 @@ pub fn kill_writers(plan: &Plan, hosts: &[usize], last: usize, seed: u64) {
     for (turn, &node) in hosts.iter().enumerate() {
         let writer = nodes.serve(node, &[]);
         let load = Load::start(&writer.socket, model, Manner::usual(seed + turn as u64));
-        load.await_writing(500);
+        load.await_progress(500);
         writer.process.kill();
         model = load.abandon();
     }

@@ -71,16 +71,11 @@ impl Load {
         self.shared.ended.load(Ordering::Acquire)
     }
 
-    /// Waits until so many more requests have ended.
+    /// Waits until so many more requests have ended. Those of the first look at the disk do not count, as none is a write.
     pub fn await_progress(&self, count: u64) {
+        self.await_that("the guest has read its disk", || self.shared.has_read_everything.load(Ordering::Acquire));
         let goal = self.ended() + count;
         self.await_that("the guest has gone on", || self.ended() >= goal);
-    }
-
-    /// Waits until the guest has begun to write, and so many more requests have ended.
-    pub fn await_writing(&self, count: u64) {
-        self.await_that("the guest has read its disk", || self.shared.has_read_everything.load(Ordering::Acquire));
-        self.await_progress(count);
     }
 
     /// Waits until a condition holds.

@@ -32,7 +32,7 @@ fn acknowledged_writes_survive_killing_every_process_without_write_behind() {
     let writer = nodes.serve(0, &[]);
     nodes.await_in_sync(0);
     let load = Load::start(&writer.socket, new_model(&plan), Manner::usual(25));
-    load.await_writing(1000);
+    load.await_progress(1000);
     signal_every_process(&nodes, &plan, &writer);
     let model = load.abandon();
     restart_on_last_node(nodes, &plan, writer, model);
@@ -46,7 +46,7 @@ fn flushed_writes_survive_killing_every_process() {
     let writer = nodes.serve(0, &[]);
     nodes.await_in_sync(0);
     let load = Load::start(&writer.socket, new_model(&plan), Manner::usual(25));
-    load.await_writing(500);
+    load.await_progress(500);
     let model = load.finish_with_flush();
     signal_every_process(&nodes, &plan, &writer);
     restart_on_last_node(nodes, &plan, writer, model);
