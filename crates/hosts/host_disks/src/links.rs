@@ -42,7 +42,9 @@ fn try_to_guard(host: &Host, dir: &Path) -> Result<(), DiskError> {
     let file = host.root.below(LIST);
     let is_guarded = LinkList::read(&file).is_some_and(|list| list.guards(dir));
     let is_on_device = dir.join(DATA_FILE).metadata().is_ok_and(|data| data.file_type().is_block_device());
-    if let Some(line) = link_of(dir).filter(|_| is_on_device || !is_guarded) {
+    if (is_on_device || !is_guarded)
+        && let Some(line) = link_of(dir)
+    {
         add_line(&file, &line).map_err(not_changed(&file))?;
     }
     if is_guarded { Ok(()) } else { add_line(&file, &line_of_folder(dir)).map_err(not_changed(&file)) }

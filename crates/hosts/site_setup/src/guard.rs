@@ -65,10 +65,10 @@ pub(crate) fn begin_signing(files: &SiteFiles, roster: &Roster, store: &mut dyn 
 /// Stores the deeds that the dump on this host's drive has `kept`, where etcd has none or an earlier one.
 pub(crate) fn restore_deeds(kept: &Dump, roster: &Roster, store: &mut dyn SiteStore) -> Result<(), SiteError> {
     for (name, text) in kept.records(RecordKind::Deed) {
-        let Some(volume) = name.parse().ok().filter(|_| roster.dump.record(RecordKind::Deed, name) != Some(text))
-        else {
+        if roster.dump.record(RecordKind::Deed, name) == Some(text) {
             continue;
-        };
+        }
+        let Ok(volume) = name.parse() else { continue };
         let Some(own) = Deed::parse(volume, text) else { continue };
         // The roster is some time old.
         let stored = store.get(RecordKind::Deed, name)?;

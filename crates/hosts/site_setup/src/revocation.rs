@@ -68,7 +68,9 @@ pub(crate) fn remember(
         for (name, record) in &roster.nodes {
             let is_removed = record.state == NodeState::Removed;
             // A host that joins under the name of a removed node shows its certificate before it is active.
-            if let Some(state) = HostState::of(&roster.dump, name).filter(|_| !is_removed || is_first_look) {
+            if (!is_removed || is_first_look)
+                && let Some(state) = HostState::of(&roster.dump, name)
+            {
                 learn(&mut memory.nodes, name, &state, &authorities);
             }
             let known = memory.nodes.entry(name.clone()).or_default();

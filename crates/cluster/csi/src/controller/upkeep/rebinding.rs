@@ -24,7 +24,8 @@ pub fn is_settled(task: &Task<'_>, present: &Binding, records: &[Record]) -> Res
     // The later PVC may be deleted, too. Its data is then still not for the earlier one.
     let holder = last_holder(records, recorded);
     let name_of_holder = holder.map(|holder| format!("{}/{}", holder.namespace, holder.name));
-    let last_pvc = recorded.pvc_name().or(name_of_holder.filter(|_| present.pvc.is_some()));
+    let is_bound = present.pvc.is_some();
+    let last_pvc = if is_bound { recorded.pvc_name().or(name_of_holder) } else { recorded.pvc_name() };
     let moved_to = last_pvc.filter(|name| is_behind && Some(name) != present.pvc_name().as_ref());
     if is_behind && !present.is_retained() && (recorded.is_retained() || moved_to.is_some()) {
         retain(task, present)?;
@@ -37,9 +38,9 @@ pub fn is_settled(task: &Task<'_>, present: &Binding, records: &[Record]) -> Res
         return Ok(false);
     }
     // A PVC may have come and gone between two rounds.
-    let noted = task.volume.spec.pvc.as_ref().filter(|_| present.pvc.is_none());
+    let noted = if is_bound { None } else { task.volume.spec.pvc.as_ref() };
     let other_holder = holder.filter(|holder| noted.is_some_and(|noted| !is_same_pvc(noted, holder)));
-    if let Some(holder) = other_holder.filter(|_| is_behind) {
+    if is_behind && let Some(holder) = other_holder {
         // Only the Secret of the last PVC shreds a retained volume.
         if task.volume.marks.is_set(Mark::Shredded) && !records.iter().any(|record| record.description.is_shredded) {
             object.mark(Mark::Shredded, Some("false"))?;
