@@ -6,6 +6,7 @@ use std::sync::{Arc, LazyLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::kubernetes::controller::deploy;
@@ -127,6 +128,10 @@ impl Fixture {
     /// Kills a node's replica with SIGKILL.
     pub fn kill_replica(&mut self, node: usize) {
         self.nodes.kill_replica(node);
+    }
+
+    pub fn signal_replica(&self, node: usize, signal: Signal) {
+        self.nodes.signal_replica(node, signal);
     }
 
     /// Kills all replicas, and starts them on other ports.

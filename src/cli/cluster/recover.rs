@@ -47,9 +47,12 @@ fn carry_out(recovery: &Recovery) -> Result<usize, CliError> {
 
 fn describe(recovery: &Recovery) -> String {
     let mut text: String = recovery.volumes.iter().map(describe_volume).collect();
-    for LeftOut { label, obstacle, .. } in &recovery.left_out {
+    for LeftOut { label, obstacle, may_be_deleted, .. } in &recovery.left_out {
         text += &one_line(&format!("{label} is LEFT OUT: {obstacle}"));
         text.push('\n');
+        if *may_be_deleted {
+            text += "  Not all its nodes have a copy, so you may have deleted it. Then see `sealblk replica clean --help`.\n";
+        }
     }
     if text.is_empty() {
         text += "no volume on the nodes that answer lacks an object\n";
@@ -79,11 +82,11 @@ fn describe_volume(volume: &RecoveredVolume) -> String {
     if volume.has_no_key {
         text += "  It has neither a PVC nor a key, as after shredding. If you need it, restore its Secret.\n";
     }
-    text + &volume.view.as_ref().map(describe_view).unwrap_or_default()
+    text + &volume.view.as_ref().map(|plan| describe_view(volume, plan)).unwrap_or_default()
 }
 
 /// Says what is special about the copies and the snapshots.
-fn describe_view(plan: &Plan) -> String {
+fn describe_view(volume: &RecoveredVolume, plan: &Plan) -> String {
     let mut text = String::new();
     let was_served = plan.before.in_sync().next().is_some();
     if plan.copies.len() < plan.before.present().count() || was_served && plan.action != Action::RestoreView {
@@ -91,12 +94,8 @@ fn describe_view(plan: &Plan) -> String {
         text += "  Not all its copies are there. Writes that only the others have are LOST, and the PVC may be one that you have deleted.\n";
     }
     let snapshots = plan.next.committed_snapshots().filter(|snapshot| !is_of_backup(&snapshot.name));
-    let names: Vec<String> = snapshots.map(|snapshot| snapshot.name.to_string()).collect();
-    if !names.is_empty() {
-        text += &format!(
-            "  It keeps the snapshots {}. `sealblk disk snapshots` lists them, also without a VolumeSnapshot.\n",
-            names.join(", ")
-        );
+    for snapshot in snapshots {
+        text += &format!("  It keeps the snapshot with the handle {}@{}.\n", volume.object, snapshot.name);
     }
     text
 }

@@ -125,7 +125,7 @@ impl ControllerService {
             pending: BusyVolumes::default(),
             fills: Fills::default(),
             upkeep: upkeep::Upkeep::default(),
-            unrecovered: recovery::UnrecoveredVolumes::default(),
+            unrecovered: recovery::UnrecoveredVolumes::new(),
         }
     }
 

@@ -7,10 +7,12 @@
 //! | `run` | plays a story, through restarts of the control plane |
 //! | `tenant`, `administrator`, `faults` | the steps, as the manual describes them |
 //! | `judge` | compares the cluster with the model |
+//! | `absent_nodes` | what waits for a node that does not answer |
 //! | `without_file` | what holds in a cluster whose administrator has saved no wrapping key |
 //!
 //! The administrator keeps only the file that sealblk has told them to keep, and has only the accounts of `deploy/tools`.
 
+mod absent_nodes;
 mod administrator;
 mod faults;
 mod judge;

@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 use super::clones::CloneSource;
 use super::parameters::{Parameters, attributes, object_name};
 use super::records::{self, Binding, Description, NewRecord, PersistentVolumeRecord, PvcRecord};
-use super::recovery::RESTORE_TIME_MIN;
+use super::recovery::{RESTORE_TIME_MIN, Trace};
 use super::upkeep::replicas_label;
 use super::{ControllerService, kinds, message, placement, status};
 use crate::messages::{CapacityRange, CreateVolumeRequest, CreateVolumeResponse};
@@ -30,7 +30,7 @@ use keys::names::{ENCRYPTION, KEY_SECRET_ATTRIBUTE, KIND_ATTRIBUTE, SECRET_NAME_
 use kubernetes::helper_pvc;
 use manager::copies::create::{NewVolume, create_in_cluster};
 use manager::{in_cluster, reasons};
-use model::{DriveClass, Member, NewMember, View};
+use model::{DriveClass, Member, NewMember, NodeName, View};
 use replication_io::transport::OpenError;
 use view_store::kubernetes::{Attributes, Found, Holder, KeyPlace, Mark, Spec, VolumeKind, VolumeName};
 
@@ -150,9 +150,7 @@ impl ControllerService {
     /// Fails for a PVC that was pending in a backup of etcd, and has had a volume since. Its data is on the drives.
     fn leave_to_recovery(&self, wanted: &Wanted) -> Result<(), Status> {
         let name = &wanted.name;
-        if !wanted.may_be_from_backup() {
-            return Ok(());
-        }
+        let Some(pvc_created) = wanted.pvc_created().filter(may_be_from_backup) else { return Ok(()) };
         if let Some(found) = in_cluster(name, &self.cluster).find().map_err(of_store)? {
             if found.marks.get(Mark::Recovery).is_some() {
                 return Err(Status::aborted(format!("volume {name} is being recovered")));
@@ -161,9 +159,18 @@ impl ControllerService {
                 return Ok(());
             }
         }
-        match self.unrecovered.contains(name, &self.cluster, self.tls.current()) {
-            Ok(false) => Ok(()),
-            Ok(true) => Err(unavailable(format!(
+        match self.unrecovered.trace(name, &self.cluster, self.tls.current()) {
+            Ok(Trace::Unseen { silent_nodes })
+                if silent_nodes.len() >= wanted.copies() && self.unrecovered.awaits_nodes_for(pvc_created) =>
+            {
+                let nodes: Vec<&str> = silent_nodes.iter().map(NodeName::as_str).collect();
+                Err(unavailable(format!(
+                    "the PVC is older than this controller, and waits some minutes for {}, which may have its volume",
+                    nodes.join(", ")
+                )))
+            }
+            Ok(Trace::Unseen { .. }) => Ok(()),
+            Ok(Trace::Found) => Err(unavailable(format!(
                 "the drives have this PVC's volume {name}, which etcd has forgotten: run `sealblk site recover`"
             ))),
             // The rights of release 0.9.0 allow no survey. An empty volume overwrites nothing.
@@ -230,7 +237,7 @@ impl ControllerService {
         }
 
         let configs = self.tls.current();
-        let copies = wanted.attributes.copies.unwrap_or(wanted.parameters.redundancy.copies());
+        let copies = wanted.copies();
         let class = wanted.drive_class();
         let consumer = wanted.pvc.as_ref().and_then(placement::consumer);
         spec.members = placement::choose(&self.cluster.access, &configs, copies, class, spec.size.0, consumer)?;
@@ -296,10 +303,12 @@ impl Wanted {
         if namespace == own_namespace { None } else { Some(VolumeName::from((namespace, object))) }
     }
 
-    /// Whether the PVC is old enough to have come from a backup of etcd.
-    fn may_be_from_backup(&self) -> bool {
-        let created = self.pvc.as_ref().and_then(ResourceExt::creation_timestamp);
-        created.is_some_and(|created| SystemTime::from(created.0).elapsed().is_ok_and(|age| age >= RESTORE_TIME_MIN))
+    fn pvc_created(&self) -> Option<SystemTime> {
+        Some(self.pvc.as_ref()?.creation_timestamp()?.0.into())
+    }
+
+    fn copies(&self) -> usize {
+        self.attributes.copies.unwrap_or(self.parameters.redundancy.copies())
     }
 
     /// The class of the drives for the copies. That of a clone's source does not count.
@@ -346,6 +355,11 @@ impl Wanted {
             ..Spec::new(self.size_bytes, self.parameters.sector_size.bytes(), Vec::new())
         }
     }
+}
+
+/// Whether a PVC is old enough to have come from a backup of etcd.
+fn may_be_from_backup(created: &SystemTime) -> bool {
+    created.elapsed().is_ok_and(|age| age >= RESTORE_TIME_MIN)
 }
 
 /// The size of a volume whose request names none.

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::Namespace;
 use kube::Api;
+use uuid::Uuid;
 
 use super::lead;
 pub use super::records::saved_key::KeyOrigin;
@@ -80,21 +81,25 @@ impl ClusterKey {
         }
     }
 
-    /// Waits for the controller's report on the drives with these `keys`, until that report `is_final` or stops changing.
+    /// Waits for a new report of the controller on the drives with these `keys`, until that report `is_final` or stops changing.
     pub fn await_records(
         &self,
         keys: &[KeyId],
         is_final: impl Fn(&RecordFacts) -> bool,
     ) -> Result<RecordFacts, SiteError> {
-        // Somebody else may have changed the Secret, which the controller would notice only within minutes.
-        self.note(|saved| saved.stored = keys.to_vec())?;
+        // The request also has the controller read the Secret again, which somebody else may have changed.
+        let own_request = Uuid::new_v4();
+        self.note(|saved| saved.request = Some(own_request))?;
         let mut last = None;
         let mut changed = Instant::now();
         loop {
             let controller = request(&self.cluster, &format!("read the Lease {}", lead::NAME), lead::read_facts)?;
             let upkeep =
                 controller.filter(|controller| controller.keeps_conditions()).and_then(|controller| controller.upkeep);
-            let facts = upkeep.and_then(|upkeep| upkeep.records).filter(|facts| facts.keys == keys);
+            // Another command may have made a later request.
+            let requests = [own_request, self.saved()?.request.unwrap_or(own_request)];
+            let is_fresh = |facts: &RecordFacts| facts.request.is_some_and(|request| requests.contains(&request));
+            let facts = upkeep.and_then(|upkeep| upkeep.records).filter(|facts| facts.keys == keys && is_fresh(facts));
             match facts {
                 Some(facts) if is_final(&facts) => return Ok(facts),
                 facts if facts != last => {

@@ -599,8 +599,8 @@ problems! {
     /// The backups of a PVC are older than the wrapping key, and open with the key of its namespace.
     PvcBackupKeyMissing => Warning, "the saved wrapping key does not open its backups yet",
         "kubectl -n sealblk-system create job backup-$(date +%s) --from=cronjob/sealblk-backup";
-    /// The backups of a PVC have its key under an earlier wrapping key, or under a namespace key that was never saved.
-    PvcBackupKeyOutdated => Backup, "the saved wrapping key does not open its backups",
+    /// The backups of a PVC last had its key under an earlier wrapping key, or under a namespace key that was never saved.
+    PvcBackupKeyOutdated => Backup, "its backups were last seen with another key than the saved wrapping key",
         "kubectl -n sealblk-system create job backup-$(date +%s) --from=cronjob/sealblk-backup";
     /// The Secret with the CA of the nodes' certificates is gone.
     AuthoritySecretLost { secret: String } => Certificate, "its Secret {secret} is gone, so no certificate can be made or renewed",

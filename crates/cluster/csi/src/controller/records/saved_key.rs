@@ -8,6 +8,7 @@ use kube::api::{Patch, PatchParams};
 use kube::{Api, Client};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use uuid::Uuid;
 
 use crate::notices::get_or_create;
 use keys::names::SYSTEM_NAMESPACE;
@@ -27,6 +28,8 @@ pub struct SavedKey {
     pub targets: BTreeSet<String>,
     #[serde(default)]
     pub origin: KeyOrigin,
+    /// A command's request for a report on the drives. The controller's report repeats it.
+    pub request: Option<Uuid>,
 }
 
 /// How a cluster has come by its present key.

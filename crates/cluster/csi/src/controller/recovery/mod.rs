@@ -32,7 +32,7 @@ use replication_io::each;
 use replication_io::recovery::{NodeAnswer, RecoveryError, newest_view};
 use replication_io::transport::{self, OpenError};
 use tls::Configs;
-pub(super) use unrecovered::{RESTORE_TIME_MIN, UnrecoveredVolumes};
+pub(super) use unrecovered::{RESTORE_TIME_MIN, Trace, UnrecoveredVolumes};
 use view_store::kubernetes::VolumeName;
 
 /// What a recovery would do. Making it changes nothing.
@@ -78,6 +78,8 @@ pub struct LeftOut {
     /// The volume's PVC, or else its id.
     pub label: String,
     pub obstacle: Obstacle,
+    /// True if the volume has no view, and a node of its members answers without a copy.
+    pub may_be_deleted: bool,
 }
 
 /// What keeps a volume from being recovered.

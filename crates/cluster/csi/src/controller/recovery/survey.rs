@@ -71,7 +71,9 @@ impl Survey {
             let label = pair.as_ref().map_or_else(|_| format!("volume {id}"), |pair| label(&pair.description));
             match pair.and_then(|pair| self.plan_unlisted(id, pair, &mut taken)) {
                 Ok(volume) => volumes.push(volume),
-                Err(obstacle) => left_out.push(LeftOut { id, label, obstacle }),
+                Err(obstacle) => {
+                    left_out.push(LeftOut { id, label, obstacle, may_be_deleted: self.has_member_without_copy(id) })
+                }
             }
         }
         for volume in &self.objects.volumes {
@@ -81,14 +83,28 @@ impl Survey {
                     id: volume.view.volume,
                     label: format!("volume {}", volume.name),
                     obstacle,
+                    may_be_deleted: false,
                 }),
             }
         }
         volumes
             .sort_by_key(|volume| volume.view.as_ref().and_then(|plan| plan.next.parent()).map(|parent| parent.depth));
-        let silent = self.site.nodes.iter().filter(|(_, node)| node.inventory().is_none() && node.is_expected(0));
-        let silent_nodes = silent.map(|(name, _)| name.clone()).collect();
+        let silent_nodes = self.silent_nodes();
         Ok(Recovery { cluster: self.cluster, volumes, left_out, silent_nodes })
+    }
+
+    /// The storage nodes that have not listed their copies.
+    pub fn silent_nodes(&self) -> Vec<NodeName> {
+        let silent = self.site.nodes.iter().filter(|(_, node)| node.inventory().is_none() && node.is_expected(0));
+        silent.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Whether the node of a member has listed its copies, and none of this volume.
+    fn has_member_without_copy(&self, id: Uuid) -> bool {
+        let findings = examine_copies(id, None, &self.site, &self.configs);
+        let has_answered = |node| self.site.nodes.get(node).is_some_and(|node| node.inventory().is_some());
+        let mut nodes = findings.newest_view().into_iter().flat_map(View::present).map(|member| &member.node);
+        nodes.any(|node| has_answered(node) && self.site.listed(node, id).is_none())
     }
 
     /// The volumes that have copies and no view. The newest comes first, and so keeps the name of a PVC that both have had.

@@ -20,7 +20,7 @@ use health::status::site::cluster::{RecordFacts, WrappingFacts};
 use keys::Cluster;
 use keys::ring::{KeyId, KeyRing};
 use manager::catalog::ObjectKey;
-use manager::site::Site;
+use manager::site::{Site, Standing};
 use manager::{in_cluster, reasons};
 use model::NewMember;
 use process::alloc::Wiping;
@@ -118,7 +118,8 @@ impl Keeper {
 
     /// Sums up the records that the nodes have listed, for the commands that wait for them.
     pub fn facts(&self, round: &Round<'_>, wrapping: &WrappingFacts) -> RecordFacts {
-        let mut facts = RecordFacts { keys: wrapping.keys.clone(), ..RecordFacts::default() };
+        let request = round.objects.saved_key.as_ref().and_then(|saved| saved.request);
+        let mut facts = RecordFacts { request, keys: wrapping.keys.clone(), ..RecordFacts::default() };
         let mut foreign = BTreeSet::new();
         for (name, node) in &round.site.nodes {
             if node.is_expected(1)
@@ -136,10 +137,8 @@ impl Keeper {
         facts.foreign_keys = foreign.into_iter().collect();
         for volume in round.volumes.values().filter(|volume| volume.is_of_driver && !volume.view.is_deleted()) {
             let key_on = |node| round.site.listed(node, volume.view.volume)?.record?.wrapping_key.map(KeyId::from);
-            let is_covered = volume
-                .view
-                .present()
-                .all(|member| key_on(&member.node).is_some_and(|id| wrapping.present() == Some(id)));
+            let has_key = |node| key_on(node).is_some_and(|id| wrapping.present() == Some(id));
+            let is_gone = |node| round.site.nodes.get(node).is_some_and(|node| node.standing == Standing::Gone);
             // Release 0.9.0 shreds without a mark.
             let has_no_key = self.0.get(&volume.view.volume).is_some_and(Attempt::has_found_no_key);
             let is_released = binding(round, volume).is_some_and(|binding| binding.pvc.is_none());
@@ -148,10 +147,12 @@ impl Keeper {
                 continue;
             } else if !has_records(round, volume) || !records::may_wrap(&volume.spec, &volume.marks) {
                 facts.with_own_key += 1;
-            } else if is_covered {
-                facts.covered += 1;
             } else {
-                facts.lacking += 1;
+                let nodes = || volume.view.present().map(|member| &member.node);
+                let is_covered = nodes().any(|node| has_key(node) && volume.view.is_in_sync(node));
+                let is_complete = nodes().all(|node| has_key(node) || is_gone(node));
+                facts.covered += usize::from(is_covered);
+                facts.lacking += usize::from(!is_complete);
             }
         }
         facts

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use super::VolumeFacts;
 use crate::problem::{Finding, Problem};
@@ -34,11 +35,13 @@ pub struct WrappingFacts {
 /// What the controller has last seen of the recovery records on all nodes.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct RecordFacts {
+    /// The last request for a report that the controller had seen before it asked the nodes.
+    pub request: Option<Uuid>,
     /// The wrapping keys that the controller had, the present one first.
     pub keys: Vec<KeyId>,
-    /// How many volumes have their key on each copy, under the present key.
+    /// How many volumes have their key on a copy in sync, under the present key.
     pub covered: usize,
-    /// How many volumes should have that, and do not.
+    /// How many volumes lack that key on some copy. Copies on deleted nodes do not count.
     pub lacking: usize,
     /// How many volumes have a key that is not wrapped.
     pub with_own_key: usize,
