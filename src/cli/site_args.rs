@@ -133,7 +133,7 @@ impl ListAccess {
     /// Reads what the status needs beside nodes and views.
     pub fn records(&mut self, question: status::gather::Question) -> Result<status::site::Source, status::ReadError> {
         Ok(match &mut self.source {
-            Source::Hosts(site) => status::site::Source::Hosts(Box::new(SiteRecords::read(site)?)),
+            Source::Hosts(site) => status::site::Source::Hosts(Box::new(SiteRecords::read(site, &self.tls.current())?)),
             Source::Cluster(cluster) => {
                 status::site::Source::Cluster(Box::new(cluster.facts(self.tls.current(), question)))
             }

@@ -70,7 +70,7 @@ pub fn restore(args: &RecoverArgs) -> Result<(), CliError> {
     let volume = args.resolve()?.locate_for_recovery()?;
     let findings = args.gather_from_members(&volume)?;
     match Plan::restore_view(&findings, args.node.as_ref())? {
-        Some(plan) => carry_out(&plan, &volume.views(), args.yes),
+        Some(plan) => carry_out(&plan, &volume.views_for_recovery(), args.yes),
         None => {
             rejoin(&findings, &volume.views())?;
             output::print(&format!(
@@ -86,7 +86,7 @@ pub fn salvage(args: &RecoverArgs) -> Result<(), CliError> {
     let volume = args.resolve()?.locate_for_recovery()?;
     let mut findings = args.gather_from_members(&volume)?;
     findings.discount_damaged_copies();
-    carry_out(&Plan::salvage(&findings, args.node.as_ref())?, &volume.views(), args.yes)
+    carry_out(&Plan::salvage(&findings, args.node.as_ref())?, &volume.views_for_recovery(), args.yes)
 }
 
 /// Prints a plan, asks, and stores it.

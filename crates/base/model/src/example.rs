@@ -21,6 +21,7 @@ impl View {
             snapshots: Vec::new(),
             origin: None,
             is_kept: false,
+            signature: Default::default(),
             upkeep: Default::default(),
         }
     }

@@ -56,5 +56,5 @@ pub use stamp::Stamp;
 pub use ticket::{SnapshotMarks, Ticket, TicketError, Tickets};
 pub use ticket_record::{LastWrite, TicketRecord};
 pub use upkeep::{RenewalCheck, Replacement, ScrubRecord, Upkeep};
-pub use view::{View, ViewNumber, WriterId};
+pub use view::{View, ViewNumber, ViewSignature, WriterId};
 pub use zone::{Placement, Spread, Zone, ZoneError};

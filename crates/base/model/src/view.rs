@@ -54,6 +54,8 @@ pub struct View {
     pub is_kept: bool,
     #[serde(default, skip_serializing_if = "Upkeep::is_empty")]
     pub upkeep: Upkeep,
+    #[serde(default, skip_serializing_if = "ViewSignature::is_absent")]
+    pub signature: ViewSignature,
 }
 
 impl View {
@@ -207,6 +209,26 @@ impl<'de> Deserialize<'de> for View {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<View, D::Error> {
         // This calls the inherent function that `serde(remote = "Self")` derives, and does not recurse.
         View::deserialize(deserializer)
+    }
+}
+
+/// The signature by which the volume's key vouches for the rest of a view, in hexadecimal. Only views in etcd have one.
+///
+/// It is no part of what the view says, so all signatures compare as equal. A view that is derived from a signed one keeps a
+/// signature that does not fit.
+#[derive(Clone, Debug, Default, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct ViewSignature(pub Option<Box<str>>);
+
+impl ViewSignature {
+    fn is_absent(&self) -> bool {
+        self.0.is_none()
+    }
+}
+
+impl PartialEq for ViewSignature {
+    fn eq(&self, _: &ViewSignature) -> bool {
+        true
     }
 }
 

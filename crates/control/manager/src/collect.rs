@@ -8,7 +8,7 @@
 use uuid::Uuid;
 
 use crate::ManagerError;
-use crate::catalog::{Catalog, Destroyed, Obstacle};
+use crate::catalog::{Catalog, Destroyed, Life, Obstacle, Role};
 use crate::plan::{State, Step, next_step};
 use admin::snapshots::SnapshotEdit;
 
@@ -80,7 +80,9 @@ pub(crate) fn read_state(catalog: &mut dyn Catalog, asking: Asking) -> Result<Op
     if record.snapshots.is_empty() && asking == Asking::AsNeeded {
         return Ok(Some(State::new(record, Vec::new())));
     }
-    let mut state = State::new(record, catalog.holds()?);
+    let may_free = record.life != Life::Live || record.snapshots_with(Role::Hidden).next().is_some();
+    let holds = if may_free { catalog.all_holds()? } else { catalog.holds()? };
+    let mut state = State::new(record, holds);
     if asking == Asking::All {
         for held in &mut state.holds {
             held.need = Some(catalog.need(&held.hold));

@@ -107,7 +107,7 @@ pub fn gc(catalog: &mut dyn Catalog) -> Result<Report, ManagerError> {
 /// the clone's name.
 pub fn check_lost(catalog: &mut dyn Catalog, clone: Uuid) -> Result<String, ManagerError> {
     let refused = |reason: String| ManagerError::HoldKept { clone, reason };
-    let holds = catalog.holds()?;
+    let holds = catalog.all_holds()?;
     let Some(hold) = holds.iter().find(|hold| hold.clone == clone) else {
         return Err(refused("the volume has no hold of that clone".to_owned()));
     };
@@ -123,7 +123,7 @@ pub fn check_lost(catalog: &mut dyn Catalog, clone: Uuid) -> Result<String, Mana
 /// Removes the hold of a clone that is [lost](check_lost). A following [`gc`] frees the snapshot.
 pub fn drop_hold(catalog: &mut dyn Catalog, clone: Uuid) -> Result<(), ManagerError> {
     check_lost(catalog, clone)?;
-    catalog.remove_hold(clone)
+    catalog.give_up_clone(clone)
 }
 
 /// Deletes the temporary snapshots that the CSI driver has left, and returns their names. One that a clone holds stays

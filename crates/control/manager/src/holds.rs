@@ -119,7 +119,7 @@ fn unneeded(
     }
     let snapshots = snapshots.iter().map(SnapshotRecord::taken).collect();
     let record = Record { id: Uuid::nil(), life: Life::Live, snapshots, parent: None };
-    let holds = catalog.holds().map_err(SnapshotFailure::other)?;
+    let holds = catalog.all_holds().map_err(SnapshotFailure::other)?;
     let mut state = State::new(record, holds);
     while let Some(Step::DropSnapshot(name)) = next_change(&mut state, |hold| ask(catalog, hold)) {
         state.record.snapshots.retain(|record| record.snapshot.name != name);

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use crate::Views;
 use crate::copies::lookup::{self, LookupError};
 use crate::copies::open::{Options, writer_settings};
+use crate::deeds::KeyedViews;
 use crate::operations::JobSocket;
 use crate::site::is_short_of_room;
 use admin::messages::MemberRepair;
@@ -64,6 +65,7 @@ impl Repair {
     pub fn claim(self, view: &View) -> Result<RepairClaim, Unclaimed> {
         let superblock = lookup::superblock(view, &self.tls.current(), LOOKUP_TIME)?;
         self.check_right(view, &superblock)?;
+        let views = KeyedViews::of_writer(self.views, self.right.signer(), self.tls.clone());
         let options = Options::default();
         let setup = Setup {
             node: self.node,
@@ -78,7 +80,8 @@ impl Repair {
             settings: writer_settings(&options),
         };
         let own_copy = copy_dir(&self.root, view.volume);
-        let plan = RepairPlan { setup, views: &*self.views, own_copy: &own_copy, is_writer_lost: self.is_writer_lost };
+        let plan =
+            RepairPlan { setup, views: &|| views.store(), own_copy: &own_copy, is_writer_lost: self.is_writer_lost };
         Ok(plan.claim()?)
     }
 

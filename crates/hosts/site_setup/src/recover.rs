@@ -22,7 +22,10 @@ use crate::record::{HostRecord, Stage};
 use crate::roster::Roster;
 use crate::site_key::{self, MissingKey};
 use crate::{SiteError, SiteFiles, SiteNode, install, relocate, renew, secrets, stand_in};
-use host_disks::Host;
+use crypto::derive::WriterKey;
+use host_disks::{Host, wrapping};
+use keys::ring::KeyRing;
+use manager::deeds::Witnesses;
 use manager::durable::remove_durably;
 use manager::recovery::{Action, Findings, FoundCopy, Plan};
 use manager::site::detached::Detached;
@@ -30,7 +33,7 @@ use manager::site::hosts::{HostSite, label};
 use manager::site::{Node, Site, Standing};
 use model::{NodeName, Parent, View};
 use replication_io::recovery::{self, Freshness, NodeAnswer, RecoveryError};
-use replication_io::{each, transport};
+use replication_io::{each, transport, view_signature};
 use tls::Configs;
 use view_store::dump::Dump;
 use view_store::site::{NodeRecord, NodeState, RecordKind};
@@ -140,16 +143,16 @@ pub(crate) fn plan(host: &Host, record: HostRecord, moved: &[SiteNode], lock: Si
         site.nodes.iter().filter(|(_, node)| node.is_silent()).map(|(name, _)| name).collect();
 
     let volumes: BTreeSet<Uuid> = dump.volumes().chain(answers.keys().copied()).collect();
+    // Without the wrapping key, the copies confirm the new views.
+    let ring = wrapping::ring(host).ok().flatten();
     let mut disks = Vec::new();
     for volume in volumes {
-        disks.extend(recover_volume(
-            &mut dump,
-            freshness,
-            volume,
-            answers.remove(&volume).unwrap_or_default(),
-            &site,
-            &silent,
-        ));
+        let answers = answers.remove(&volume).unwrap_or_default();
+        let Some(disk) = recover_volume(&mut dump, freshness, volume, answers, &site, &silent) else { continue };
+        if let (Fate::GoesOn(plan), Some(ring)) = (&disk.fate, &ring) {
+            sign_view(&mut dump, plan.next.clone(), ring);
+        }
+        disks.push(disk);
     }
     let detached = Detached::read(&mut dump)?;
     let is_new_host = record.stage == Stage::Recovering && disks::replicated(host)?.is_empty();
@@ -311,16 +314,29 @@ fn examine_all(name: &NodeName, node: &Node, configs: &Configs) -> Vec<(Uuid, No
     node.inventory().iter().flat_map(|inventory| inventory.copies.keys()).map(examine).collect()
 }
 
+/// Signs a recovered view in the dump, if the ring opens the volume's key.
+fn sign_view(dump: &mut Dump, mut view: View, ring: &KeyRing) {
+    let Some(record) = dump.record(RecordKind::Key, &view.volume.to_string()) else { return };
+    let Ok(found) = ring.open(view.volume, record.as_bytes()) else { return };
+    let Ok(signer) = WriterKey::derive(&found.key, view.volume) else { return };
+    view_signature::sign(&mut view, &signer);
+    dump.set_view(&view);
+}
+
 /// Puts the view with which a volume goes on into the dump. Returns `None` for a deleted volume.
 fn recover_volume(
     dump: &mut Dump,
     freshness: Freshness,
     volume: Uuid,
-    answers: Vec<NodeAnswer>,
+    mut answers: Vec<NodeAnswer>,
     site: &Arc<Site>,
     lost: &BTreeSet<&NodeName>,
 ) -> Option<RecoveredDisk> {
-    let stored = dump.view(volume);
+    let mut stored = dump.view(volume);
+    if let Some(witnesses) = Witnesses::in_dump(dump, volume) {
+        stored.take_if(|view| witnesses.discredit(view, &answers, true));
+        witnesses.discount_beside(stored.as_ref(), &mut answers, None);
+    }
     let newest = recovery::newest_view(stored.as_ref(), &answers)?.clone();
     if stored.as_ref().is_some_and(View::is_deleted) {
         return None;

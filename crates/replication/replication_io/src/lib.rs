@@ -12,6 +12,7 @@
 //! | [`measure`] | asks the copies how much room they have, and when they were written |
 //! | [`recovery`] | goes on when the stored view, or the last copy in sync, is lost |
 //! | [`proof`] | a writer's signature, which shows that it holds the volume's key |
+//! | [`view_signature`] | that key's signature on a view |
 //! | [`drive_reads`] | reads that show whether a drive works |
 //! | [`own_drive`] | a time limit for work on the copy of this node |
 //! | [`permit`] | the right of a node without that key to repair the volume |
@@ -33,6 +34,7 @@ pub mod recovery;
 pub mod replica;
 pub mod snapshot;
 pub mod transport;
+pub mod view_signature;
 pub mod wire;
 pub mod writer;
 

@@ -64,6 +64,14 @@ impl WriteRight {
         }
     }
 
+    /// The writer's key, if this right is that key.
+    pub fn signer(&self) -> Option<Arc<WriterKey>> {
+        match self {
+            WriteRight::Key(key) => Some(key.clone()),
+            WriteRight::Certificate | WriteRight::Permit(_) => None,
+        }
+    }
+
     pub fn is_certificate(&self) -> bool {
         matches!(self, WriteRight::Certificate)
     }

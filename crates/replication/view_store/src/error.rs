@@ -119,12 +119,15 @@ pub enum RecordDamage {
     /// The view is older than one that was read there before.
     #[error("it has view {found}, and had view {seen} before")]
     WentBack { seen: ViewNumber, found: ViewNumber },
+    /// A node without the volume's key may have stored it.
+    #[error("the volume's key has not signed it, and {objection}")]
+    Contradicted { objection: String },
 }
 
 impl RecordDamage {
     /// Whether the view is whole, so that its replacement can follow it.
     fn is_readable(&self) -> bool {
-        matches!(self, Self::OtherObject | Self::WentBack { .. })
+        matches!(self, Self::OtherObject | Self::WentBack { .. } | Self::Contradicted { .. })
     }
 
     /// Whether the view is whole, and this sealblk too old for it.

@@ -366,10 +366,16 @@ impl ViewStore for EtcdViews {
     }
 
     fn discard(&mut self) -> Result<(), ViewStoreError> {
-        self.run(async |views| {
-            let answer = views.reach().await?.0.delete(views.key.clone(), None).await;
-            answer.map(drop).map_err(|error| views.failed(error))
+        // The record may be damaged, so the way to etcd is that of a key without a value.
+        let mut other = EtcdViews { key: format!("{}.none", self.key), seen: None, ..self.clone() };
+        other.run(async |other| {
+            let answer = other.reach().await?.0.delete(self.key.clone(), None).await;
+            answer.map(drop).map_err(|error| self.failed(error))
         })
+    }
+
+    fn add_signature(&mut self, signed: &View) -> Result<(), ViewStoreError> {
+        self.run(async |views| views.change(Some(signed.number), signed).await).map(drop)
     }
 
     fn holds(&mut self) -> Result<Vec<Hold>, ViewStoreError> {

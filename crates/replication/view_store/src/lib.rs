@@ -36,6 +36,8 @@ pub mod record;
 pub mod site;
 mod spec;
 
+use std::path::Path;
+
 use uuid::Uuid;
 
 pub use error::{RecordDamage, ViewStoreError};
@@ -151,6 +153,16 @@ pub trait ViewStore: Send {
         Ok(())
     }
 
+    /// Stores the present view again with its signature, unless a later one has followed, in a store that has a [site](Self::site).
+    fn add_signature(&mut self, _signed: &View) -> Result<(), ViewStoreError> {
+        Ok(())
+    }
+
+    /// The folder of this host's replica, whose dump remembers the records of the [site](Self::site).
+    fn replica_root(&self) -> Option<&Path> {
+        None
+    }
+
     /// The check of new members, for a store in which not only administrators can change views.
     fn member_check(&self) -> Option<MemberCheck> {
         None
@@ -252,6 +264,7 @@ mod tests {
             snapshots: Vec::new(),
             origin: None,
             is_kept: false,
+            signature: Default::default(),
             upkeep: Default::default(),
         }
     }

@@ -1,7 +1,7 @@
 //! What the hosts of a site keep beside their views, in the same folder or etcd: a record for each node and each
 //! host, wrapped keys, and the moves of a rebalance.
 //!
-//! Only its own host, or a command of an administrator, changes a record. So the last change wins, and there is no compare-and-swap.
+//! Only its own host, or a command of an administrator, changes most records, so the last change wins. Any host may change a deed.
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -22,6 +22,21 @@ pub trait SiteStore: Send {
 
     /// Creates or replaces a record, durably.
     fn put(&mut self, kind: RecordKind, name: &str, content: &[u8]) -> Result<(), ViewStoreError>;
+
+    /// Stores a record if that still has the content `before`. Returns false otherwise. Only etcd does that in one step.
+    fn replace(
+        &mut self,
+        kind: RecordKind,
+        name: &str,
+        before: Option<&[u8]>,
+        content: &[u8],
+    ) -> Result<bool, ViewStoreError> {
+        if self.get(kind, name)?.as_deref() != before {
+            return Ok(false);
+        }
+        self.put(kind, name, content)?;
+        Ok(true)
+    }
 
     /// Removes a record, if it exists.
     fn remove(&mut self, kind: RecordKind, name: &str) -> Result<(), ViewStoreError>;

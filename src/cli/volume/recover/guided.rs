@@ -133,7 +133,7 @@ impl GuidedArgs {
             }
             Advice::RestoreView(plan) => {
                 self.check_nobody_is_awaited(&findings)?;
-                carry_out(&plan, &volume.views(), self.common.yes)
+                carry_out(&plan, &volume.views_for_recovery(), self.common.yes)
             }
             Advice::Choose(sides) => match self.chosen_copy(&findings)? {
                 Some(copy) => self.use_copy(volume, &findings, &copy),
@@ -207,7 +207,7 @@ impl GuidedArgs {
 
     /// Makes the volume go on from a copy. A former copy is recalled first.
     fn use_copy(&self, volume: &Replicated, findings: &Findings, copy: &FoundCopy) -> Result<(), CliError> {
-        let views = volume.views();
+        let views = volume.views_for_recovery();
         let yes = self.common.yes;
         let Some(former) = &copy.former else {
             return carry_out(&Plan::from_copy_on(findings, &copy.node)?, &views, yes);

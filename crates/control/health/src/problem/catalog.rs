@@ -186,6 +186,10 @@ problems! {
     UnsignedDeletion { volume: Uuid } => Service,
         "is listed as deleted, which its key has not signed, so its copies stay",
         "sealblk disk recover {volume}    # unless you have deleted it: then run `sealblk replica clean` on its nodes";
+    /// The view of a volume is not signed, and takes something away that a copy has.
+    UnsignedView { volume: Uuid, objection: String } => Service,
+        "does not start, as its key has not signed its list of copies, and {objection}",
+        "sealblk disk recover {volume}";
     /// The view of a volume has a name that its deed lacks.
     UnsignedName { volume: Uuid, signed: String } => Service,
         "is listed under a name that its key has not signed, so no host attaches it",

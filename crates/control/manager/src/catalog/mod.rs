@@ -50,6 +50,18 @@ pub trait Catalog {
     /// Lists the holds of the volume's clones.
     fn holds(&mut self) -> Result<Vec<Hold>, ManagerError>;
 
+    /// Lists the holds that the deeds of a site imply, beside the `stored` ones. That reads all deeds.
+    fn lost_holds(&mut self, _stored: &[Hold]) -> Result<Vec<Hold>, ManagerError> {
+        Ok(Vec::new())
+    }
+
+    /// Lists the holds that may keep something from being freed: the stored ones, and the lost ones.
+    fn all_holds(&mut self) -> Result<Vec<Hold>, ManagerError> {
+        let mut holds = self.holds()?;
+        holds.extend(self.lost_holds(&holds)?);
+        Ok(holds)
+    }
+
     /// Reads the record of the clone that a hold names, to learn whether the clone still needs its snapshot.
     fn need(&self, hold: &Hold) -> Need;
 
@@ -58,6 +70,11 @@ pub trait Catalog {
 
     /// Removes the hold of a clone, if there is one.
     fn remove_hold(&mut self, clone: Uuid) -> Result<(), ManagerError>;
+
+    /// Removes the hold of a clone that a person has declared lost, whatever that clone's deed says.
+    fn give_up_clone(&mut self, clone: Uuid) -> Result<(), ManagerError> {
+        self.remove_hold(clone)
+    }
 
     /// Has the volume's writer delete a snapshot. The writer hides the snapshot, and drops every hidden snapshot that no
     /// clone needs.

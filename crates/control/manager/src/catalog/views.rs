@@ -10,8 +10,9 @@ use super::{Catalog, Destroyed, Need, Obstacle, Record};
 use crate::copies::delete::Deletion;
 use crate::copies::open::{Opening, Options, open};
 use crate::copies::origin::{Host, views_of};
-use crate::{ManagerError, Views};
+use crate::{ManagerError, Views, deeds};
 use admin::snapshots::{Cause, SnapshotEdit, SnapshotFailure, Snapshots};
+use crypto::derive::WriterKey;
 use crypto::xts::XtsKey;
 use disk_format::holds::Hold;
 use disk_format::node_root::copy_dir;
@@ -183,12 +184,32 @@ impl Catalog for ViewCatalog<'_> {
             Ok(None) => return Need::NotFound,
             Err(_) => return Need::Unknown,
         };
-        match clone.origin {
-            Some(origin) if !origin.is_filled() => {
-                Need::Unfilled { name: clone.name.map(String::from), filled_bytes: origin.filled_bytes }
-            }
-            _ => Need::Over,
+        if let Some(origin) = clone.origin.as_ref().filter(|origin| !origin.is_filled()) {
+            return Need::Unfilled { name: clone.name.map(String::from), filled_bytes: origin.filled_bytes };
         }
+        match deeds::is_release_denied(&*self.store, &clone) {
+            Ok(false) => Need::Over,
+            Ok(true) => Need::NotFound,
+            Err(_) => Need::Unknown,
+        }
+    }
+
+    fn lost_holds(&mut self, stored: &[Hold]) -> Result<Vec<Hold>, ManagerError> {
+        if self.store.site().is_none() {
+            return Ok(Vec::new());
+        }
+        let Some(volume) = self.read()?.map(|view| view.volume) else { return Ok(Vec::new()) };
+        deeds::lost_holds(&self.views, volume, stored)
+    }
+
+    fn give_up_clone(&mut self, clone: Uuid) -> Result<(), ManagerError> {
+        self.remove_hold(clone)?;
+        if self.lost_holds(&[])?.iter().all(|hold| hold.clone != clone) {
+            return Ok(());
+        }
+        let view = self.store.read()?;
+        let signer = WriterKey::derive(self.key.get().ok_or(Obstacle::NoKey)?, view.volume)?;
+        Ok(deeds::give_up_clone(&*self.store, &view, &signer, clone)?)
     }
 
     fn add_hold(&mut self, hold: &Hold) -> Result<(), ManagerError> {
@@ -209,16 +230,14 @@ impl Catalog for ViewCatalog<'_> {
 
     fn mark_deleted(&mut self) -> Result<(), ManagerError> {
         let mut deletion = self.begin_deletion()?;
-        let root = &self.host.as_ref().ok_or(Obstacle::NoRight)?.root;
-        deletion.mark(&mut *self.store, root)?;
+        deletion.mark(&mut *self.store)?;
         self.deletion = Some(deletion);
         Ok(())
     }
 
     fn destroy(&mut self) -> Result<Destroyed, ManagerError> {
         let deletion = self.begin_deletion()?;
-        let root = &self.host.as_ref().ok_or(Obstacle::NoRight)?.root;
-        let nodes = deletion.destroy(&mut *self.store, root)?;
+        let nodes = deletion.destroy(&mut *self.store)?;
         Ok(Destroyed { nodes, folder_stays: false })
     }
 

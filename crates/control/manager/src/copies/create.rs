@@ -116,6 +116,7 @@ impl NewVolume<'_> {
             snapshots: Vec::new(),
             origin: None,
             is_kept: false,
+            signature: Default::default(),
             upkeep: Upkeep { sums: Some(true), ..Upkeep::default() },
         };
         Ok(NewVolume { superblock, signer: writer_key(key, id)?, announced, absent: Vec::new(), maker })

@@ -90,6 +90,8 @@ pub enum KeepReason {
     Unreadable,
     #[error("the volume's key has not signed its deletion: see `sealblk status`")]
     UnsignedDeletion,
+    #[error("the volume's key has not signed its list of copies: see `sealblk status`")]
+    UnsignedView,
     #[error("it knows none of the nodes that have taken its place: if you trust them, run `sealblk replica clean`")]
     NoWitness,
 }

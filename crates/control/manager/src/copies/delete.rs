@@ -7,7 +7,6 @@
 //!
 //! After a crash, or if some nodes could not be reached, all of this can be done again.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -15,7 +14,7 @@ use std::time::{Duration, Instant};
 use super::open::writer_key;
 use super::{ManagerError, lookup};
 use crate::catalog::Life;
-use crate::deeds::Registry;
+use crate::deeds::{Doubt, Registry};
 use crypto::derive::WriterKey;
 use crypto::xts::XtsKey;
 use disk_format::Superblock;
@@ -23,7 +22,7 @@ use model::{ClaimKind, Member, MemberIndex, NodeName, View, ViewNumber};
 use replication::presence::{Availability, Presence};
 use replication_io::recovery::{self, NodeAnswer};
 use replication_io::transport::OpenError;
-use replication_io::{each, transport};
+use replication_io::{each, transport, view_signature};
 use tls::Configs;
 use view_store::{Swap, ViewStore};
 use volume::Volume;
@@ -110,11 +109,12 @@ impl Deletion {
         self.members.time_each
     }
 
-    /// Stores that the volume is deleted, and signs that if the key is known. `root` is the folder of this host's replica.
-    pub fn mark(&mut self, views: &mut dyn ViewStore, root: &Path) -> Result<(), ManagerError> {
+    /// Stores that the volume is deleted, and signs that if the key is known.
+    pub fn mark(&mut self, views: &mut dyn ViewStore) -> Result<(), ManagerError> {
         self.is_asked_for = true;
-        let mut registry = Registry::beside(views, root)?;
+        let mut registry = Registry::of_store(views)?;
         if let (Some(registry), Some(signer)) = (&mut registry, &self.signer) {
+            self.check_is_not_contradicted(registry, signer)?;
             registry.sign_deletion(&self.stored, signer, self.stored.number.max(self.known).next())?;
         }
         self.store_mark(views)?;
@@ -133,6 +133,7 @@ impl Deletion {
         // relatives goes without.
         let has_relatives = self.stored.committed_snapshots().next().is_some() || self.stored.parent().is_some();
         let next = if has_relatives { self.stored.kept(self.known) } else { self.stored.deleted(self.known) };
+        let next = self.signed(next, views);
         self.stored = match views.swap(self.stored.number, &next)? {
             Swap::Stored => next,
             Swap::Conflict(other) if Life::of_view(&other) == Life::Deleted => other,
@@ -153,13 +154,14 @@ impl Deletion {
     /// # Errors
     ///
     /// After [`ManagerError::CopiesLeft`] the volume is destroyed, and some nodes may still have a copy.
-    pub fn destroy(mut self, views: &mut dyn ViewStore, root: &Path) -> Result<Vec<NodeName>, ManagerError> {
+    pub fn destroy(mut self, views: &mut dyn ViewStore) -> Result<Vec<NodeName>, ManagerError> {
         // A salvage has brought the volume back.
         if Life::of_view(&self.stored) != Life::Deleted {
             return Err(self.changed());
         }
+        let mut registry = Registry::of_store(views)?;
         if !self.is_asked_for
-            && let Some(mut registry) = Registry::beside(views, root)?
+            && let Some(registry) = &mut registry
             && let Some(statement) =
                 registry.statement(self.stored.volume, self.signer.as_ref().map(WriterKey::public))?
             && statement.contradicts_deletion(&self.stored)
@@ -167,14 +169,36 @@ impl Deletion {
             return Err(ManagerError::UnsignedDeletion { volume: self.stored.volume });
         }
         if !self.stored.is_deleted() {
-            let next = self.stored.deleted(self.known);
+            if let (Some(registry), Some(signer)) = (&mut registry, &self.signer) {
+                self.check_is_not_contradicted(registry, signer)?;
+            }
+            let next = self.signed(self.stored.deleted(self.known), views);
             self.stored = match views.swap(self.stored.number, &next)? {
                 Swap::Stored => next,
                 Swap::Conflict(other) if other.is_deleted() => other,
                 Swap::Conflict(_) => return Err(self.changed()),
             };
         }
+        if let (Some(registry), Some(signer)) = (&mut registry, &self.signer) {
+            registry.note_view(views, &self.stored, signer, &self.members.configs)?;
+        }
         delete_copies(&self.stored, &self.members, self.signer.as_ref())
+    }
+
+    /// Fails for a forged view, which may lack the snapshots that clones need.
+    fn check_is_not_contradicted(&self, registry: &mut Registry, signer: &WriterKey) -> Result<(), ManagerError> {
+        let witnesses = registry.witnesses_by_key(self.stored.volume, signer.public())?;
+        match witnesses.check(&self.stored, &self.members.configs) {
+            Err(doubt @ Doubt::Contradicted { .. }) => Err(doubt.about(&self.stored).into()),
+            Ok(()) | Err(Doubt::Unconfirmed) => Ok(()),
+        }
+    }
+
+    fn signed(&self, mut view: View, views: &dyn ViewStore) -> View {
+        if let Some(signer) = self.signer.as_ref().filter(|_| views.site().is_some()) {
+            view_signature::sign(&mut view, signer);
+        }
+        view
     }
 
     fn changed(&self) -> ManagerError {

@@ -136,7 +136,7 @@ impl<'a> Judge<'a> {
         views: &Views,
     ) -> Result<Result<Deletable, KeepReason>, ManagerError> {
         let mut store = views();
-        let Some(mut registry) = Registry::beside(&*store, self.root)? else {
+        let Some(mut registry) = Registry::of_store(&*store)? else {
             return self.prove(volume, former, |_| views.clone(), Consent::Nothing);
         };
         let dir = self.dir(volume, former);
@@ -146,6 +146,11 @@ impl<'a> Judge<'a> {
         let accepted = records_of(&dir, volume).map(|records| records.view);
         if let Some(doubt) = statement.and_then(|statement| doubt_by_deed(&statement, &stored, accepted.as_deref())) {
             return Ok(Err(doubt));
+        }
+        if let (Some(public), Some(configs)) = (public, self.configs)
+            && registry.witnesses_by_key(volume, public)?.check(&stored, configs).is_err()
+        {
+            return Ok(Err(KeepReason::UnsignedView));
         }
         let answer = self.prove(volume, former, |_| views.clone(), Consent::Nothing)?;
         // The proof has to be of the members that were checked here.

@@ -12,6 +12,7 @@ use uuid::Uuid;
 
 use super::origin::{self, Host};
 use super::{ManagerError, Views, lookup};
+use crate::deeds::KeyedViews;
 use crate::holds::ViewClones;
 use block_io::EngineKind;
 use block_io::statistics::PvcRef;
@@ -102,14 +103,16 @@ pub fn open(opening: Opening<'_>) -> Result<Opened, ManagerError> {
     let sized_view = view.clone().sized(volume.superblock().size_bytes);
     let volume = volume.with_size(sized_view.size_bytes);
     volume.set_pvc(pvc);
-    let signer = writer_key(key, volume.id())?;
+    let right = WriteRight::of_key(writer_key(key, volume.id())?);
+    let checked_views = KeyedViews::of_writer(views.clone(), right.signer(), tls.clone());
+    checked_views.check(view)?;
     let fill_queues = u16::from(view.origin.is_some());
     let setup = Setup {
         node,
         engine: options.engine,
         superblock: volume.superblock().clone(),
         tls,
-        right: WriteRight::of_key(signer),
+        right,
         queues: options.queues + fill_queues,
         poll_limit: options.poll_limit,
         opening_time: options.peer_timeout,
@@ -121,8 +124,8 @@ pub fn open(opening: Opening<'_>) -> Result<Opened, ManagerError> {
     let copies = Copies::new(Plan {
         volume: volume.clone(),
         setup,
-        clones: Box::new(ViewClones(views.clone())),
-        views: Box::new(move || views()),
+        clones: Box::new(ViewClones(views)),
+        views: Box::new(move || checked_views.store()),
         copy,
         socket,
         sharing: options.sharing,

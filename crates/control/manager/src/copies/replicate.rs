@@ -189,6 +189,7 @@ impl Replication<'_> {
             snapshots,
             origin: None,
             is_kept: false,
+            signature: Default::default(),
             upkeep: Upkeep { sums: disk_format::sums::has_sums(store.dir())?.then_some(true), ..Upkeep::default() },
         })
     }

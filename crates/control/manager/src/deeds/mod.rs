@@ -1,4 +1,4 @@
-//! The *deed* of a volume: its name, its wrapped key and its deletion, signed with the volume's key.
+//! The *deed* of a volume: its name, wrapped key, members, parent and deletion, signed with the volume's key.
 //!
 //! Every node of a site can write to etcd. So a host gives a name to no volume, and deletes no copy, against that volume's deed. The
 //! drives keep the latest deeds, and store them again. A volume without a deed is taken as its view describes it.
@@ -8,11 +8,19 @@
 //! | this one | the record, and its signature |
 //! | `registry` | reads and signs deeds, in etcd and with this host's drive as a witness |
 //! | [`on_drive`] | what a drive keeps when etcd has lost or changed it |
+//! | `witnesses` | whether the copies confirm a view that is not signed |
+//! | `site_views` | the store that signs views, and refuses those in doubt |
+//! | `clones` | the holds that the deeds of clones imply |
 
+mod clones;
 pub mod on_drive;
 mod registry;
+mod site_views;
 #[cfg(test)]
 mod tests;
+mod witnesses;
+
+use std::collections::BTreeSet;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -20,9 +28,14 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use uuid::Uuid;
 
+pub(crate) use clones::{give_up_clone, is_release_denied, lost_holds};
 use crypto::derive::{WriterKey, verify_writer};
-use model::{DiskName, View, ViewNumber};
-pub use registry::{Registry, begin_signing, check_name, has_begun, is_deletion_denied, statements};
+use model::{DiskName, Layer, View, ViewNumber};
+pub use registry::{
+    Registry, begin_signing, check_name, contradicted_views, has_begun, is_deletion_denied, replica_root, statements,
+};
+pub(crate) use site_views::{KeyedViews, beside_drive};
+pub use witnesses::{Doubt, Harm, KnownMembers, Witnesses};
 
 /// The public key of a volume's writers.
 pub type PublicKey = [u8; 32];
@@ -38,6 +51,28 @@ pub struct Statement {
     pub deleted_in: Option<ViewNumber>,
     /// The [digest](digest_of) of the record with the wrapped key.
     pub key_record: Option<String>,
+    /// Empty until a host with the key has seen a view that is signed or confirmed.
+    #[serde(default)]
+    pub known_members: KnownMembers,
+    /// `None` unless the volume is a clone that is not filled.
+    pub parent: Option<ParentLayer>,
+    /// The clones whose holds a person has dropped, although their deeds name this volume.
+    #[serde(default)]
+    pub given_up_clones: BTreeSet<Uuid>,
+}
+
+/// The snapshot that a clone reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ParentLayer {
+    pub volume: Uuid,
+    pub layer: Layer,
+}
+
+impl ParentLayer {
+    fn of(view: &View) -> Option<ParentLayer> {
+        let parent = view.origin.as_ref().filter(|origin| !origin.is_filled())?.parent()?;
+        Some(ParentLayer { volume: parent.volume, layer: parent.layer })
+    }
 }
 
 /// A deed whose signature fits the public key that it names. Only a copy or the volume's key tells whether that key is the right one.

@@ -1,17 +1,21 @@
 //! Reads and signs the deeds of a site. The dump on this host's drive tells if etcd has lost a deed, or has an earlier one.
 
-use std::collections::HashMap;
-use std::path::Path;
+use std::collections::{BTreeSet, HashMap};
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use uuid::Uuid;
 
-use super::{Deed, PublicKey, Statement, digest_of, on_drive};
+use super::witnesses::is_silent;
+use super::{Deed, Doubt, KnownMembers, ParentLayer, PublicKey, Statement, Witnesses, digest_of, on_drive};
 use crate::recovery::lost_name;
 use crate::{ManagerError, VolumeOptions, installed, wrapped_keys};
 use crypto::derive::{WriterKey, writer_public_key};
 use model::{DiskName, View, ViewNumber};
+use replication_io::each;
 use replication_io::errands::Errands;
+use replication_io::view_signature::{is_signed, sign};
+use tls::Configs;
 use view_store::dump::Dump;
 use view_store::site::{RecordKind, SiteStore};
 use view_store::{ViewStore, ViewStoreError};
@@ -23,19 +27,16 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// The registry beside a volume's view. `root` is the folder of this host's replica. `None` for a store without deeds.
-    pub fn beside(views: &dyn ViewStore, root: &Path) -> Result<Option<Registry>, ViewStoreError> {
-        views.site().map_or(Ok(None), |site| Registry::open(site, root))
+    /// The registry beside a volume's view. `None` for a store without deeds.
+    pub fn of_store(views: &dyn ViewStore) -> Result<Option<Registry>, ViewStoreError> {
+        let (Some(site), Some(root)) = (views.site(), views.replica_root()) else { return Ok(None) };
+        Registry::open(site, root)
     }
 
     /// The registry of the site that the options or the host's defaults name.
     pub fn of_host(options: &VolumeOptions) -> Result<Option<Registry>, ManagerError> {
         let Some(site) = wrapped_keys::site_of(options)? else { return Ok(None) };
-        let root = match (&options.root, options.defaults.as_deref().and_then(Path::parent)) {
-            (None, Some(settings)) => installed::replica_root_by(&settings.join("replica.yaml")),
-            _ => options.root().to_owned(),
-        };
-        Ok(Registry::open(site, &root)?)
+        Ok(Registry::open(site, &replica_root(options))?)
     }
 
     fn open(site: Box<dyn SiteStore>, root: &Path) -> Result<Option<Registry>, ViewStoreError> {
@@ -52,16 +53,35 @@ impl Registry {
 
     /// The latest statement of a volume. `public` is the volume's public key, if that is known.
     pub fn statement(&mut self, volume: Uuid, public: Option<PublicKey>) -> Result<Option<Statement>, ViewStoreError> {
-        Ok(Deed::latest(self.kept(volume), self.stored(volume)?, public).map(|deed| deed.statement))
+        Ok(self.deed(volume, public)?.map(|deed| deed.statement))
+    }
+
+    pub(super) fn deed(&mut self, volume: Uuid, public: Option<PublicKey>) -> Result<Option<Deed>, ViewStoreError> {
+        let stored = self.site.get(RecordKind::Deed, &volume.to_string())?;
+        Ok(Deed::latest(self.kept(volume), parse_stored(volume, stored.as_deref()), public))
+    }
+
+    /// What a process without the key checks a volume's views against. `None` for a volume without a deed.
+    pub fn witnesses(&mut self, volume: Uuid) -> Result<Option<Witnesses>, ViewStoreError> {
+        Ok(self.deed(volume, None)?.map(Witnesses::of))
+    }
+
+    /// The same for a process that knows the volume's public key.
+    pub fn witnesses_by_key(&mut self, volume: Uuid, public: PublicKey) -> Result<Witnesses, ViewStoreError> {
+        let known = self.statement(volume, Some(public))?.map(|statement| statement.known_members);
+        Ok(Witnesses { public, known: known.unwrap_or_default() })
+    }
+
+    /// The volumes of which some deed names this parent. Their signatures are not checked.
+    pub(super) fn naming_parent(&mut self, volume: Uuid) -> Result<BTreeSet<Uuid>, ViewStoreError> {
+        let mut all = Vec::from_iter(statements(&mut *self.site)?);
+        all.extend(statements(&mut self.on_drive)?);
+        all.retain(|(_, statement)| statement.parent.is_some_and(|parent| parent.volume == volume));
+        Ok(all.into_iter().map(|(clone, _)| clone).collect())
     }
 
     fn kept(&self, volume: Uuid) -> Option<Deed> {
         Deed::parse(volume, self.on_drive.record(RecordKind::Deed, &volume.to_string())?)
-    }
-
-    fn stored(&mut self, volume: Uuid) -> Result<Option<Deed>, ViewStoreError> {
-        let text = self.site.get(RecordKind::Deed, &volume.to_string())?;
-        Ok(text.and_then(|text| Deed::parse(volume, str::from_utf8(&text).ok()?)))
     }
 
     /// Signs the name that a person has given to a volume that lives.
@@ -104,6 +124,43 @@ impl Registry {
         })
     }
 
+    /// Notes the members and the parent of a stored view. An unsigned view has to be confirmed by all copies, and is signed then.
+    pub fn note_view(
+        &mut self,
+        store: &mut dyn ViewStore,
+        view: &View,
+        signer: &WriterKey,
+        configs: &Configs,
+    ) -> Result<(), ViewStoreError> {
+        let witnesses = self.witnesses_by_key(view.volume, signer.public())?;
+        if !witnesses.have_signed(view) {
+            if view.is_deleted() || view.is_kept {
+                return Ok(());
+            }
+            let answers = witnesses.hear(view, configs);
+            let is_missed = |answer| is_silent(answer) && !store.is_gone(&answer.node);
+            if answers.iter().any(is_missed) || witnesses.judge(view, &answers).is_err() {
+                return Ok(());
+            }
+            let mut signed = view.clone();
+            sign(&mut signed, signer);
+            store.add_signature(&signed)?;
+        }
+        self.amend(view, signer, |statement| {
+            let known = KnownMembers::of(view);
+            // Another host may have seen a later view.
+            if view.number < statement.known_members.view && witnesses.known != statement.known_members {
+                return;
+            }
+            let parent = ParentLayer::of(view);
+            let is_same = known.members == statement.known_members.members && parent == statement.parent;
+            if !is_same || view.number < statement.known_members.view {
+                statement.known_members = known;
+                statement.parent = parent;
+            }
+        })
+    }
+
     /// Fails if the deed of a volume does not give it this name.
     pub(super) fn check_name(
         &mut self,
@@ -120,34 +177,51 @@ impl Registry {
     }
 
     /// Stores a changed statement. The first one of a volume says what its view does.
-    fn amend(
+    pub(super) fn amend(
         &mut self,
         view: &View,
         signer: &WriterKey,
-        change: impl FnOnce(&mut Statement),
+        change: impl Fn(&mut Statement),
     ) -> Result<(), ViewStoreError> {
-        let stored = self.stored(view.volume)?.filter(|deed| deed.public == signer.public());
-        let latest = Deed::latest(self.kept(view.volume), stored.clone(), Some(signer.public()));
-        let mut statement = latest.map_or_else(|| Statement::first(view), |deed| deed.statement);
-        change(&mut statement);
-        if stored.is_some_and(|stored| stored.statement == statement) {
-            return Ok(());
+        let name = view.volume.to_string();
+        for _ in 0..TRIES_MAX {
+            let before = self.site.get(RecordKind::Deed, &name)?;
+            let stored = parse_stored(view.volume, before.as_deref()).filter(|deed| deed.public == signer.public());
+            let latest = Deed::latest(self.kept(view.volume), stored.clone(), Some(signer.public()));
+            let mut statement = latest.map_or_else(|| Statement::first(view, signer), |deed| deed.statement);
+            change(&mut statement);
+            if stored.is_some_and(|stored| stored.statement == statement) {
+                return Ok(());
+            }
+            // The time puts this deed after one that only other drives have.
+            let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as u64);
+            statement.number = statement.number.saturating_add(1).max(now_ms);
+            let deed = Deed::sign(view.volume, statement, signer);
+            if self.site.replace(RecordKind::Deed, &name, before.as_deref(), deed.text.as_bytes())? {
+                return Ok(());
+            }
         }
-        // The time puts this deed after one that only other drives have.
-        let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as u64);
-        statement.number = statement.number.saturating_add(1).max(now_ms);
-        let deed = Deed::sign(view.volume, statement, signer);
-        self.site.put(RecordKind::Deed, &view.volume.to_string(), deed.text.as_bytes())
+        let source = "other hosts keep changing it".into();
+        Err(ViewStoreError::Unavailable { place: format!("the deed of volume {name}"), source })
     }
 }
 
+fn parse_stored(volume: Uuid, record: Option<&[u8]>) -> Option<Deed> {
+    Deed::parse(volume, str::from_utf8(record?).ok()?)
+}
+
 impl Statement {
-    fn first(view: &View) -> Statement {
+    fn first(view: &View, signer: &WriterKey) -> Statement {
+        let mut first = Statement { parent: ParentLayer::of(view), ..Statement::default() };
         if view.is_deleted() || view.is_kept {
-            Statement { deleted_in: Some(view.number), ..Statement::default() }
+            first.deleted_in = Some(view.number);
         } else {
-            Statement { name: view.name.clone(), ..Statement::default() }
+            first.name.clone_from(&view.name);
         }
+        if view.number == ViewNumber(1) || is_signed(view, &signer.public()) {
+            first.known_members = KnownMembers::of(view);
+        }
+        first
     }
 
     /// Whether this is the signed name, or the one that a restore leaves to the volume whose name it takes.
@@ -180,6 +254,36 @@ pub fn statements(site: &mut dyn SiteStore) -> Result<HashMap<Uuid, Statement>, 
     Ok(records.filter_map(|record| Some((record.name.parse().ok()?, Statement::unchecked(&record.content)?))).collect())
 }
 
+/// The stored views that the copies contradict, by the deeds in etcd. Only the copies of unsigned views are asked.
+pub fn contradicted_views(site: &mut dyn SiteStore, configs: &Configs) -> Result<HashMap<Uuid, Doubt>, ViewStoreError> {
+    let records = site.list(RecordKind::Deed)?;
+    if records.is_empty() {
+        return Ok(HashMap::new());
+    }
+    let deeds: HashMap<String, Vec<u8>> = records.into_iter().map(|record| (record.name, record.content)).collect();
+    let mut unsigned = Vec::new();
+    for view in site.views()?.views.into_iter().filter(|view| !view.is_deleted()) {
+        let deed = parse_stored(view.volume, deeds.get(&view.volume.to_string()).map(Vec::as_slice));
+        let witnesses = deed.map(Witnesses::of).filter(|witnesses| !witnesses.have_signed(&view));
+        unsigned.extend(witnesses.map(|witnesses| (view, witnesses)));
+    }
+    let mut doubts = HashMap::new();
+    for batch in unsigned.chunks(ASKED_AT_ONCE) {
+        let check = |(view, witnesses): &(View, Witnesses)| Some((view.volume, witnesses.check(view, configs).err()?));
+        doubts.extend(each(batch.iter().collect(), check).into_iter().flatten());
+    }
+    doubts.retain(|_, doubt| *doubt != Doubt::Unconfirmed);
+    Ok(doubts)
+}
+
+/// The folder of this host's replica.
+pub fn replica_root(options: &VolumeOptions) -> PathBuf {
+    match (&options.root, options.defaults.as_deref().and_then(Path::parent)) {
+        (None, Some(settings)) => installed::replica_root_by(&settings.join("replica.yaml")),
+        _ => options.root().to_owned(),
+    }
+}
+
 /// Whether the site of a dump signs deeds.
 pub fn has_begun(dump: &Dump) -> bool {
     dump.record(RecordKind::Site, SIGNING).is_some()
@@ -192,3 +296,5 @@ pub fn begin_signing(site: &mut dyn SiteStore) -> Result<(), ViewStoreError> {
 
 /// The record of a site that signs deeds.
 pub(super) const SIGNING: &str = "deeds";
+const TRIES_MAX: usize = 5;
+const ASKED_AT_ONCE: usize = 64;

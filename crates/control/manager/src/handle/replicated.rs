@@ -12,7 +12,7 @@ use crate::copies::open::{Opened, Opening, Options, open};
 use crate::copies::origin::Host;
 use crate::copies::snapshot::{Reading, read};
 use crate::orders::Refusal;
-use crate::{ManagerError, ViewPlace, Views, VolumeOptions, in_cluster, wrapped_keys};
+use crate::{ManagerError, ViewPlace, Views, VolumeOptions, in_cluster, recovery, wrapped_keys};
 use crypto::xts::XtsKey;
 use disk_format::node_root::copy_dir;
 use disk_format::{Cipher, Superblock};
@@ -70,7 +70,12 @@ impl Replicated {
 
     /// Makes one connection to the store of the view.
     pub fn store(&self) -> Box<dyn ViewStore> {
-        self.place.store(self.id, &self.cluster(), &self.options.etcd)
+        self.views()()
+    }
+
+    /// The store for the plan of a recovery. In a site it signs that plan, if this host has the volume's key.
+    pub fn views_for_recovery(&self) -> Views {
+        recovery::signing_views(&self.options, self.id, self.views())
     }
 
     /// Reads the stored view. Fails for a deleted volume.

@@ -91,7 +91,11 @@ impl VolumeOptions {
         let place = place.clone();
         let cluster = self.cluster();
         let etcd = self.etcd.clone();
-        Arc::new(move || place.store(id, &cluster, &etcd))
+        if !matches!(place, ViewPlace::Etcd(_)) {
+            return Arc::new(move || place.store(id, &cluster, &etcd));
+        }
+        let root = crate::deeds::replica_root(self);
+        Arc::new(move || crate::deeds::beside_drive(place.store(id, &cluster, &etcd), root.clone()))
     }
 
     /// Reads this node's certificate.

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 use super::stored::view_to_recover;
+use crate::deeds::{Registry, Witnesses};
 use crate::site::{Answer, Site, Standing};
 use crate::{ManagerError, Views};
 use model::{
@@ -82,7 +83,17 @@ pub struct CopyRecords {
 impl Findings {
     /// Reads the stored view, and asks its members and the nodes of `scope`.
     pub fn gather(volume: Uuid, views: &Views, scope: Scope, configs: &Configs) -> Result<Findings, ManagerError> {
-        let stored = view_to_recover(views)?;
+        let mut stored = view_to_recover(views)?;
+        let witnesses = match Registry::of_store(&*views())? {
+            Some(mut registry) => registry.witnesses(volume)?,
+            None => None,
+        };
+        if let Some(witnesses) = &witnesses {
+            let has_choice = scope.chosen.is_some();
+            stored.take_if(|view| {
+                !witnesses.have_signed(view) && witnesses.discredit(view, &witnesses.hear(view, configs), has_choice)
+            });
+        }
         let members: &[Member] = stored.as_ref().map_or(&[], |view| &view.members);
         let mut nodes = scope.named;
         let mut site = Site::default();
@@ -94,13 +105,17 @@ impl Findings {
         }
         nodes.extend(stored.iter().flat_map(View::present).map(Member::as_new));
         nodes.extend(members.iter().filter(|member| scope.chosen.as_ref() == Some(&member.node)).map(Member::as_new));
+        nodes.extend(witnesses.iter().filter(|_| stored.is_none()).flat_map(Witnesses::members));
         let mut to_ask: Vec<(NodeName, String)> = Vec::new();
         for NewMember { node, address, .. } in &nodes {
             if to_ask.iter().all(|(other, _)| other != node) {
                 to_ask.push((node.clone(), address.clone()));
             }
         }
-        let answers = recovery::examine_copies(to_ask, volume, configs, ANSWER_TIME);
+        let mut answers = recovery::examine_copies(to_ask, volume, configs, ANSWER_TIME);
+        if let Some(witnesses) = &witnesses {
+            witnesses.discount_beside(stored.as_ref(), &mut answers, scope.chosen.as_ref());
+        }
         let copies = answers.iter().flat_map(|answer| &answer.result);
         nodes.extend(copies.flat_map(|copy| copy.view.present()).map(Member::as_new));
         // Of two addresses of a node, the first one counts.

@@ -23,5 +23,5 @@ pub use origin::lost_origin_of_folder;
 pub use plan::{Action, CopyFate, Plan, PlannedCopy};
 pub use stored::{
     ParentState, check_key_of_object, give_name_up, has_given_name_up, lost_name, orphans, parent_state, rejoin_parent,
-    view_to_recover,
+    signing_views, view_to_recover,
 };

@@ -1,20 +1,23 @@
 //! Reads and stores the view of a volume that is being recovered, and keeps the volume's parent and clones in step.
 
+use std::sync::Arc;
 use std::time::Instant;
+
+use uuid::Uuid;
 
 use super::findings::{ANSWER_TIME, Findings};
 use crate::catalog::{Catalog, Need, ViewCatalog};
 use crate::copies::origin::views_of;
-use crate::deeds::is_deletion_denied;
+use crate::deeds::{KeyedViews, Registry, is_deletion_denied};
 use crate::holds::{is_garbage, status_of};
-use crate::{ManagerError, Replicated, Views};
-use crypto::derive::key_check;
+use crate::{ManagerError, Replicated, Views, VolumeOptions, wrapped_keys};
+use crypto::derive::{WriterKey, key_check};
 use disk_format::Superblock;
 use disk_format::holds::Hold;
 use model::{DiskName, Parent, View};
 use replication_io::transport;
 use tls::Configs;
-use view_store::{Swap, ViewStoreError};
+use view_store::{Swap, ViewStore, ViewStoreError};
 use volume::snapshot::unfilled;
 
 /// The state of the parent that a recovered view names.
@@ -50,7 +53,7 @@ pub fn parent_state<'a>(views: &Views, view: &'a View) -> Result<ParentState<'a>
 /// Replaces the `stored` view, which is `None` if it is lost, by the recovered one.
 pub(super) fn store(views: &Views, stored: Option<&View>, next: &View) -> Result<(), ManagerError> {
     rejoin_parent(views, next)?;
-    if stored.is_none() && is_deletion_denied(&mut *views())? {
+    if stored.is_none() && may_be_forged(&mut *views(), next.volume)? {
         views().discard()?;
     }
     let mut store = views();
@@ -59,6 +62,26 @@ pub(super) fn store(views: &Views, stored: Option<&View>, next: &View) -> Result
         Swap::Stored => Ok(()),
         Swap::Conflict(view) => Err(ManagerError::ViewReplaced { volume: next.volume, number: view.number }),
     }
+}
+
+/// Whether a site has a view of the volume that is damaged, or that the volume's key has not signed.
+fn may_be_forged(store: &mut dyn ViewStore, volume: Uuid) -> Result<bool, ManagerError> {
+    let Some(mut registry) = Registry::of_store(store)? else { return Ok(false) };
+    match store.read() {
+        Ok(view) => Ok(registry.witnesses(volume)?.is_some_and(|witnesses| !witnesses.have_signed(&view))),
+        Err(error) => Ok(matches!(error, ViewStoreError::Damaged { .. })),
+    }
+}
+
+/// The store that signs the plan of a recovery, if this host has the volume's key. Otherwise the copies have to confirm that plan.
+pub fn signing_views(options: &VolumeOptions, volume: Uuid, views: Views) -> Views {
+    if views().site().is_none() {
+        return views;
+    }
+    let key = wrapped_keys::load(options, volume).ok().flatten().or_else(|| options.load_key(None).ok().flatten());
+    let Some(signer) = key.and_then(|key| WriterKey::derive(&key, volume).ok()) else { return views };
+    let keyed = KeyedViews::of_recovery(views, signer);
+    Arc::new(move || keyed.store())
 }
 
 /// Fails if a `Volume` is to get the view of copies that its key does not open. A key that cannot be loaded proves nothing.
@@ -118,6 +141,8 @@ pub fn view_to_recover(views: &Views) -> Result<Option<View>, ManagerError> {
             Ok(None)
         }
         Err(ViewStoreError::NotFound { .. }) => Ok(None),
+        // No command moves a key of a site's etcd away.
+        Err(ViewStoreError::Damaged { .. }) if Registry::of_store(&*store)?.is_some() => Ok(None),
         Err(ViewStoreError::Kept { .. }) if !is_garbage(&mut ViewCatalog::for_reading(views.clone()))? => {
             Ok(Some(store.read()?))
         }

@@ -49,7 +49,11 @@ fn sign_deeds(workshop: &Workshop, site: &Site) -> Result<(), ManagerError> {
         let Ok(Some(key)) = workshop.keys.load(id) else { continue };
         let disk = workshop.keys.disk(id).map(|disk| disk.name.as_str());
         // A command may have renamed or deleted the volume since the round began.
-        registry.confirm(&workshop.views(id)().read()?, &WriterKey::derive(&key, id)?, disk)?;
+        let mut store = workshop.views(id)();
+        let view = store.read()?;
+        let signer = WriterKey::derive(&key, id)?;
+        registry.confirm(&view, &signer, disk)?;
+        registry.note_view(&mut *store, &view, &signer, &workshop.host.tls.current())?;
     }
     match WrappedKeys::open(&workshop.options) {
         Ok(Some(mut keys)) => keys.sign_records(),

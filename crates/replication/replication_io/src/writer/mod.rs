@@ -248,7 +248,9 @@ impl ReplicatedVolume {
 
         let (orders, ordered) = channel();
         let (calls, called) = channel();
-        let shared = Arc::new(Shared::new(began, writer, local, shown, usize::from(channels), orders, calls));
+        let mut shared = Shared::new(began, writer, local, shown, usize::from(channels), orders, calls);
+        shared.view_signer = right.signer().filter(|_| views.site().is_some());
+        let shared = Arc::new(shared);
         shared.expect_queues(expected);
         if let Some(dir) = &dir {
             shared.measure_jobs_by(dir);

@@ -101,6 +101,7 @@ impl PeerConnection {
         {
             // Such a replica refuses a view with fields that it does not know.
             accepted.upkeep = Default::default();
+            accepted.signature = Default::default();
         }
         let data = match request {
             Request::Write { len, .. } => Some(memory.source(payload, len as usize).ok_or(PeerError::NoBytes)?),

@@ -33,6 +33,7 @@ use crate::wire::ProtocolVersion;
 use admin::volume_status::ReplicationStatus;
 use block_io::event_queue::EventQueue;
 use block_io::segments::Segment;
+use crypto::derive::WriterKey;
 use disk_format::SectorFile;
 use model::{MEMBERS_MAX, Member, MemberIndex, NodeName, Shown, ViewNumber};
 use replication::message::Welcome;
@@ -55,6 +56,8 @@ pub(crate) struct Shared {
     events: Vec<EventQueue<ChannelEvent>>,
     stopped: AtomicBool,
     closing: AtomicBool,
+    /// Signs the views that the copies get. `None` outside a site, and without encryption.
+    pub(crate) view_signer: Option<Arc<WriterKey>>,
 }
 
 /// The writer's state machine, and everything else that its lock guards.
@@ -163,6 +166,7 @@ impl Shared {
             events,
             stopped: AtomicBool::new(false),
             closing: AtomicBool::new(false),
+            view_signer: None,
         }
     }
 

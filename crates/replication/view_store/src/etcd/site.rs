@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use etcd_client::GetOptions;
+use etcd_client::{Compare, CompareOp, GetOptions, Txn, TxnOp};
 use uuid::Uuid;
 
 use super::{Endpoints, EtcdError, EtcdTls, EtcdViews};
@@ -86,6 +86,25 @@ impl SiteStore for EtcdSite {
             let (mut client, _) = etcd.reach().await?;
             client.put(key, content, None).await.map_err(|error| unknown(etcd, error))?;
             Ok(())
+        })
+    }
+
+    fn replace(
+        &mut self,
+        kind: RecordKind,
+        name: &str,
+        before: Option<&[u8]>,
+        content: &[u8],
+    ) -> Result<bool, ViewStoreError> {
+        let key = self.key(kind, name);
+        let condition = match before {
+            Some(before) => Compare::value(key.as_str(), CompareOp::Equal, before),
+            None => Compare::version(key.as_str(), CompareOp::Equal, 0),
+        };
+        let change = Txn::new().when([condition]).and_then([TxnOp::put(key, content, None)]);
+        self.etcd.run(async |etcd| {
+            let (mut client, _) = etcd.reach().await?;
+            Ok(client.txn(change).await.map_err(|error| unknown(etcd, error))?.succeeded())
         })
     }
 

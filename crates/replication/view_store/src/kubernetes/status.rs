@@ -301,6 +301,7 @@ impl StoredView {
             snapshots: self.snapshots.iter().map(StoredSnapshot::snapshot).collect(),
             origin: self.origin.clone().map(|origin| Box::new(origin.into())),
             is_kept: self.kept,
+            signature: Default::default(),
             upkeep: self.upkeep.clone(),
         })
     }

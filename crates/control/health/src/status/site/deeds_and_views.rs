@@ -1,22 +1,21 @@
 //! Finds the views that say what no holder of the volume's key has signed.
 
-use std::collections::HashMap;
-
-use uuid::Uuid;
-
+use super::SiteRecords;
 use crate::problem::{Finding, Problem};
 use manager::deeds::Statement;
 use manager::site::Site;
 use model::View;
 
-pub(super) fn compare(site: &Site, deeds: &HashMap<Uuid, Statement>) -> Vec<Finding> {
+pub(super) fn compare(site: &Site, records: &SiteRecords) -> Vec<Finding> {
     let of_view = |view: &View| {
-        let statement = deeds.get(&view.volume)?;
+        let statement = records.deeds.get(&view.volume)?;
         let subject = match &statement.name {
             Some(name) => format!("disk {name}"),
             None => format!("volume {}", view.volume),
         };
-        Some(judge(site, view, statement)?.of(subject))
+        let doubt = records.contradicted_views.get(&view.volume);
+        let forgery = doubt.map(|doubt| Problem::UnsignedView { volume: view.volume, objection: doubt.to_string() });
+        Some(forgery.or_else(|| judge(site, view, statement))?.of(subject))
     };
     site.volumes.iter().filter_map(|volume| of_view(&volume.view)).collect()
 }

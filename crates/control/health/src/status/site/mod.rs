@@ -29,7 +29,7 @@ use super::report::Report;
 use crate::problem::Finding;
 use crate::proof::Guarantee;
 use cluster::ClusterFacts;
-use manager::deeds::{self, Statement};
+use manager::deeds::{self, Doubt, Statement};
 use manager::orders::site::HostAnswer;
 use manager::site::Node;
 use manager::site::detached::Detached;
@@ -37,6 +37,7 @@ use manager::site::hosts::{HostSite, Reading};
 use manager::site::wishes::CopyWish;
 use model::{NodeName, View};
 use site_setup::{Signing, replace_ca, signing_of_hosts};
+use tls::Configs;
 use upkeep::Plan;
 use view_store::site::{NodeState, RecordKind, SiteStore};
 
@@ -73,6 +74,8 @@ pub struct SiteRecords {
     /// The volumes that have a wrapped key, whether that opens or not.
     pub wrapped_keys: HashSet<Uuid>,
     pub deeds: HashMap<Uuid, Statement>,
+    /// The unsigned views that a copy contradicts.
+    pub contradicted_views: HashMap<Uuid, Doubt>,
     pub removed: HashSet<NodeName>,
     pub signing: BTreeMap<NodeName, Signing>,
     pub is_replacing_authority: bool,
@@ -86,7 +89,7 @@ pub fn prove(state: &SiteState, hosts: &[SeenHost], unseen: Vec<Finding>, report
     report.disks.copies_to_move = state.reading.site.moves.len().saturating_sub(state.plan.ended_moves.len());
     match &state.source {
         Source::Hosts(records) => {
-            deeds_and_views::compare(&state.reading.site, &records.deeds).into_iter().for_each(|one| report.add(one));
+            deeds_and_views::compare(&state.reading.site, records).into_iter().for_each(|one| report.add(one));
             report.add_site_proof(Guarantee::Certificates, authority::prove_certificates(state, records, hosts));
             if state.is_tended {
                 report.add_site_proof(Guarantee::Invitations, authority::prove_invitations(state, records, hosts));
@@ -138,7 +141,7 @@ impl SiteState {
 }
 
 impl SiteRecords {
-    pub fn read(site: &mut HostSite) -> Result<SiteRecords, ReadError> {
+    pub fn read(site: &mut HostSite, configs: &Configs) -> Result<SiteRecords, ReadError> {
         let mut nodes = site.nodes()?;
         nodes.retain(|_, node| node.state == NodeState::Removed);
         let store = site.store();
@@ -148,6 +151,7 @@ impl SiteRecords {
             detached: Detached::read(store)?,
             wrapped_keys: volumes_with_wrapped_key(store)?,
             deeds: deeds::statements(store)?,
+            contradicted_views: deeds::contradicted_views(store, configs)?,
             removed: nodes.into_keys().collect(),
             signing: signing_of_hosts(store)?,
             is_replacing_authority: replace_ca::is_under_way(store)?,

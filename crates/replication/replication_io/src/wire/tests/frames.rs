@@ -387,6 +387,7 @@ pub(super) fn pinned_view() -> View {
         snapshots: Vec::new(),
         origin: None,
         is_kept: false,
+        signature: Default::default(),
         upkeep: Default::default(),
     }
 }
@@ -570,6 +571,7 @@ fn any_view() -> impl Strategy<Value = Box<View>> {
                 snapshots: Vec::new(),
                 origin: None,
                 is_kept: false,
+                signature: Default::default(),
                 upkeep: Default::default(),
             })
         })

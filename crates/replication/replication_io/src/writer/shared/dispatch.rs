@@ -49,9 +49,12 @@ impl Shared {
                 }
             }
             Action::Disconnect { member } => self.end_session(state, member, own),
-            Action::Send { member, channel, id, view, request, payload } => {
-                if let Request::Accept(accepted) = &request {
+            Action::Send { member, channel, id, view, mut request, payload } => {
+                if let Request::Accept(accepted) = &mut request {
                     state.announced = state.announced.max(accepted.number);
+                    if let Some(signer) = &self.view_signer {
+                        crate::view_signature::sign(accepted, signer);
+                    }
                 }
                 deliver(channel, ChannelEvent::Send { member, id, view, request, payload });
             }

@@ -1,0 +1,256 @@
+//! Decides whether a view that the volume's key has not signed is believed.
+//!
+//! Release 0.9.0 and a recovery without the key store such views, too. So the copies are asked: the view holds if it takes nothing
+//! away that a copy in sync has accepted. The deed says which nodes to ask, as the view may leave them out.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::{Deed, PublicKey};
+use model::{NewMember, NodeName, SnapshotName, View, ViewNumber};
+use replication_io::recovery::{NodeAnswer, examine_copies};
+use replication_io::transport::OpenError;
+use replication_io::view_signature::is_signed;
+use replication_io::wire::{OpeningRefusal, RefusalCode};
+use tls::Configs;
+use view_store::dump::Dump;
+use view_store::site::RecordKind;
+
+/// The members of a volume, as a holder of its key has last seen them change.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownMembers {
+    /// The view that has had them.
+    pub view: ViewNumber,
+    pub members: Vec<KnownMember>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownMember {
+    node: NodeName,
+    address: String,
+    is_in_sync: bool,
+}
+
+/// What the views of one volume are checked against.
+pub struct Witnesses {
+    pub(super) public: PublicKey,
+    pub(super) known: KnownMembers,
+}
+
+/// Why an unsigned view is not believed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Doubt {
+    #[error("the copy on {node} says that it {harm}")]
+    Contradicted { node: NodeName, harm: Harm },
+    #[error(
+        "the volume's key has not signed it, and no copy that the key knows confirms it. If their nodes do not come back, see `sealblk \
+         disk recover --node`"
+    )]
+    Unconfirmed,
+}
+
+/// What a view takes away from a copy in sync.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Harm {
+    #[error("takes that copy out of sync")]
+    DropsCopy,
+    #[error("gives {0} a place that it has not had")]
+    Promotes(NodeName),
+    #[error("drops the snapshot {0}")]
+    DropsSnapshot(SnapshotName),
+    #[error("changes the origin")]
+    ChangesOrigin,
+    #[error("changes the size, the failure mode or the lease")]
+    ChangesSettings,
+}
+
+/// The view that a copy has accepted.
+struct Testimony<'a> {
+    node: &'a NodeName,
+    view: &'a View,
+    is_signed: bool,
+    /// What the view in doubt takes away from this copy.
+    harm: Option<Harm>,
+}
+
+impl KnownMembers {
+    pub(super) fn of(view: &View) -> KnownMembers {
+        let members = view.present().map(|member| KnownMember {
+            node: member.node.clone(),
+            address: member.address.clone(),
+            is_in_sync: view.is_in_sync(&member.node),
+        });
+        KnownMembers { view: view.number, members: members.collect() }
+    }
+
+    fn find(&self, node: &NodeName) -> Option<&KnownMember> {
+        self.members.iter().find(|member| member.node == *node)
+    }
+}
+
+impl Witnesses {
+    pub(super) fn of(deed: Deed) -> Witnesses {
+        Witnesses { public: deed.public, known: deed.statement.known_members }
+    }
+
+    /// The witnesses that the deed in a dump names.
+    pub fn in_dump(dump: &Dump, volume: Uuid) -> Option<Witnesses> {
+        Deed::parse(volume, dump.record(RecordKind::Deed, &volume.to_string())?).map(Witnesses::of)
+    }
+
+    /// Whether the key has signed a view, and has seen no later one with other members.
+    pub fn have_signed(&self, view: &View) -> bool {
+        view.number >= self.known.view && is_signed(view, &self.public)
+    }
+
+    pub fn members(&self) -> impl Iterator<Item = NewMember> {
+        let members = self.known.members.iter();
+        members.map(|member| NewMember { node: member.node.clone(), address: member.address.clone(), zone: None })
+    }
+
+    /// Fails unless a view is signed, or the copies confirm it. A signed view costs no request.
+    pub fn check(&self, view: &View, configs: &Configs) -> Result<(), Doubt> {
+        if self.have_signed(view) || view.is_deleted() { Ok(()) } else { self.judge(view, &self.hear(view, configs)) }
+    }
+
+    /// Asks the members of the view and those of the deed, at the addresses of both. Returns one answer for each node.
+    pub fn hear(&self, view: &View, configs: &Configs) -> Vec<NodeAnswer> {
+        let members = view.present().map(|member| member.as_new()).chain(self.members());
+        let mut places: Vec<_> = members.map(|member| (member.node, member.address)).collect();
+        places.sort();
+        places.dedup();
+        let mut answers = examine_copies(places, view.volume, configs, ANSWER_TIME);
+        answers.sort_by_cached_key(|answer| (answer.node.clone(), answer.result.is_err(), is_silent(answer)));
+        answers.dedup_by(|one, other| one.node == other.node);
+        answers
+    }
+
+    /// As [`check`](Self::check), with the answers of the copies.
+    pub fn judge(&self, view: &View, answers: &[NodeAnswer]) -> Result<(), Doubt> {
+        // The deed itself says whether a volume is deleted.
+        if self.have_signed(view) || view.is_deleted() {
+            return Ok(());
+        }
+        let heard = self.testimonies(view, answers);
+        self.find_objection(view, &heard, ViewNumber::MAX)?;
+        let is_confirmed = self.known.members.is_empty() || heard.iter().any(|copy| self.confirms(copy));
+        if is_confirmed { Ok(()) } else { Err(Doubt::Unconfirmed) }
+    }
+
+    /// Whether a recovery has to go by the copies in place of this stored view. `has_choice` is true if a person has named a copy.
+    pub fn discredit(&self, stored: &View, answers: &[NodeAnswer], has_choice: bool) -> bool {
+        match self.judge(stored, answers) {
+            Ok(()) => false,
+            Err(Doubt::Contradicted { .. }) => true,
+            Err(Doubt::Unconfirmed) => {
+                let is_awaited = |answer: &NodeAnswer| is_silent(answer) && self.known.find(&answer.node).is_some();
+                answers.iter().any(|answer| answer.result.is_ok()) && (has_choice || !answers.iter().any(is_awaited))
+            }
+        }
+    }
+
+    /// Turns the answer of each copy into a refusal whose own view is unsigned, and contradicted by a copy that it claims to follow. Its
+    /// node may have changed that view on the drive. The `chosen` copy stays, and so does one that the `stored` view has overtaken.
+    pub fn discount_beside(&self, stored: Option<&View>, answers: &mut [NodeAnswer], chosen: Option<&NodeName>) {
+        let doubt_of = |answer: &NodeAnswer| {
+            let view = &answer.result.as_ref().ok()?.view;
+            let is_overtaken = stored.is_some_and(|stored| stored.number >= view.number);
+            if is_overtaken || chosen == Some(&answer.node) || is_signed(view, &self.public) {
+                return None;
+            }
+            self.find_objection(view, &self.testimonies(view, answers), view.number).err()
+        };
+        let doubts: Vec<Option<Doubt>> = answers.iter().map(doubt_of).collect();
+        for (answer, doubt) in answers.iter_mut().zip(doubts) {
+            let Some(doubt) = doubt else { continue };
+            let reason = format!("the volume's key has not signed its view, and {doubt}. Only --node takes it");
+            let refusal = OpeningRefusal::new(RefusalCode::Damaged, &reason);
+            answer.result = Err(OpenError::Refused { node: answer.node.clone(), refusal });
+        }
+    }
+
+    fn testimonies<'a>(&self, doubted: &View, answers: &'a [NodeAnswer]) -> Vec<Testimony<'a>> {
+        let of_answer = |NodeAnswer { node, result }: &'a NodeAnswer| {
+            let view = &*result.as_ref().ok()?.view;
+            Some(Testimony { node, view, is_signed: is_signed(view, &self.public), harm: harm(node, view, doubted) })
+        };
+        answers.iter().filter_map(of_answer).collect()
+    }
+
+    /// Fails for the first copy that is harmed, and has not been left behind. Only copies up to the view `latest` may object.
+    fn find_objection(&self, doubted: &View, heard: &[Testimony<'_>], latest: ViewNumber) -> Result<(), Doubt> {
+        for copy in heard.iter().filter(|copy| copy.view.number <= latest) {
+            let has_voice = copy.is_signed || self.known.find(copy.node).is_some_and(|member| member.is_in_sync);
+            if let Some(harm) = &copy.harm
+                && has_voice
+                && !self.is_overruled(copy, doubted, heard)
+            {
+                return Err(Doubt::Contradicted { node: copy.node.clone(), harm: harm.clone() });
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the volume has gone on without a copy. A signed view proves that, and so do two copies, as one node has only one.
+    fn is_overruled(&self, objector: &Testimony<'_>, doubted: &View, heard: &[Testimony<'_>]) -> bool {
+        let is_later = |copy: &&Testimony<'_>| {
+            let agrees = copy.view.is_in_sync(objector.node) == doubted.is_in_sync(objector.node);
+            copy.view.number > objector.view.number && copy.view.is_in_sync(copy.node) && agrees && self.confirms(copy)
+        };
+        let later: Vec<&Testimony<'_>> = heard.iter().filter(is_later).collect();
+        later.len() >= 2 || later.iter().any(|copy| copy.is_signed)
+    }
+
+    fn confirms(&self, copy: &Testimony<'_>) -> bool {
+        copy.harm.is_none() && (copy.is_signed || self.known.find(copy.node).is_some())
+    }
+}
+
+/// Whether a node has not said what copy it has.
+pub(super) fn is_silent(answer: &NodeAnswer) -> bool {
+    answer.result.as_ref().is_err_and(|error| !error.is_absent())
+}
+
+/// What the view `next` takes away from the copy on a node, which has `accepted` an earlier one.
+fn harm(node: &NodeName, accepted: &View, next: &View) -> Option<Harm> {
+    if !accepted.is_in_sync(node) {
+        return None;
+    }
+    if !next.is_in_sync(node) {
+        return Some(Harm::DropsCopy);
+    }
+    let is_promoted = |other: &&NodeName| {
+        let is_new_replacement = next.replacement_of(other).is_some() && accepted.replacement_of(other).is_none();
+        accepted.member_on(other).is_none()
+            || next.is_in_sync(other) && !accepted.is_in_sync(other)
+            || is_new_replacement
+    };
+    if let Some(other) = next.present().map(|member| &member.node).find(is_promoted) {
+        return Some(Harm::Promotes(other.clone()));
+    }
+    for snapshot in accepted.committed_snapshots() {
+        let kept = next.committed_snapshots().find(|kept| kept.is(snapshot));
+        // A deletion hides all snapshots.
+        if kept.is_none_or(|kept| kept.is_hidden() && !snapshot.is_hidden() && !next.is_kept) {
+            return Some(Harm::DropsSnapshot(snapshot.name.clone()));
+        }
+    }
+    let keeps_origin = match (accepted.origin.as_deref(), next.origin.as_deref()) {
+        (None, next) => next.is_none(),
+        (Some(own), None) => own.is_filled() || own.is_dropped,
+        (Some(own), Some(next)) => {
+            own.source == next.source && own.size_bytes == next.size_bytes && next.filled_bytes <= own.filled_bytes
+        }
+    };
+    if !keeps_origin {
+        return Some(Harm::ChangesOrigin);
+    }
+    let keeps_settings = next.size_bytes >= accepted.size_bytes
+        && next.failure_mode == accepted.failure_mode
+        && next.lease_ms >= accepted.lease_ms;
+    (!keeps_settings).then_some(Harm::ChangesSettings)
+}
+
+const ANSWER_TIME: Duration = Duration::from_secs(2);
