@@ -277,7 +277,10 @@ impl Reach {
             self.failures.push("some copies still need an earlier key: see `sealblk status`".to_owned());
         }
         if is_rotation && !facts.unseen_nodes.is_empty() {
-            self.failures.push(format!("not all drives of {} answer", facts.unseen_nodes.join(", ")));
+            self.failures.push(format!(
+                "not all drives of {} answer through a replica of this release",
+                facts.unseen_nodes.join(", ")
+            ));
         }
     }
 

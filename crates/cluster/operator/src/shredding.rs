@@ -1,10 +1,11 @@
 //! Deletes the key of a retained volume when its tenant has shredded the disk.
 //!
 //! With the reclaim policy Retain, a volume outlives its PVC, and so does the volume's Secret. To shred a disk, a
-//! tenant deletes the PVC and then the PVC's Secret. The operator then deletes the volume's Secret, except in four
+//! tenant deletes the PVC and then the PVC's Secret. The operator then deletes the volume's Secret, except in five
 //! cases:
 //!
 //! - The whole namespace was deleted.
+//! - The volume's own Secret is gone, too, as after the loss of all Secrets.
 //! - The `Volume` was restored, and the PVC's Secret has not existed since.
 //! - The copies know a later PVC than etcd does.
 //! - The volume was deleted and stays for its snapshots. The driver deletes its key with the last snapshot.
@@ -108,19 +109,34 @@ async fn shred_if_asked(context: &Context, retained: &Retained) -> Result<(), Sh
     let found = Api::<NamespaceObject>::all(client.clone()).get_metadata_opt(namespace.as_str()).await?;
     let is_same =
         found.is_some_and(|found| found.metadata.deletion_timestamp.is_none() && found.uid() == holder.namespace_uid);
-    if !is_same {
+    let has_begun = volume.annotations().get(Mark::Shredded.annotation()).is_some_and(|value| value == "true");
+    if !is_same && has_begun {
         return Ok(context.volumes.forget_secret(&volume).await?);
+    }
+    if !is_same {
+        return Ok(context.volumes.note_secret_lost(&volume).await?);
     }
     // The volume may have had a later PVC, of which a restored etcd knows nothing.
     let has_moved = volume.annotations().contains_key(Mark::MovedTo.annotation());
     if has_moved || !retained.is_secret_seen || !is_secret_seen(&volume) {
         return Ok(());
     }
+    // A tenant cannot delete that Secret, so it has gone by an accident, which may have taken the other one.
+    if !has_begun && !has_own_secret(context, name).await? {
+        log::warn!("volume {name} has lost both its Secrets, and is not shredded: see `sealblk status`");
+        return Ok(context.volumes.note_secret_lost(&volume).await?);
+    }
     let volume = context.volumes.note_shredded(&volume).await?;
     context.keys(namespace).remove_text(secret).await?;
     context.keys(&context.volumes.namespace).remove_for_volume(name).await?;
     log::info!("shredded volume {name}: PVC {namespace}/{} and its Secret were deleted", holder.name);
     Ok(context.volumes.forget_secret(&volume).await?)
+}
+
+async fn has_own_secret(context: &Context, name: &ObjectName) -> Result<bool, kube::Error> {
+    let secrets = Api::<Secret>::namespaced(context.client.clone(), context.volumes.namespace.as_str());
+    let found = secrets.get_metadata_opt(name.as_str()).await?;
+    Ok(found.is_some_and(|secret| secret.metadata.deletion_timestamp.is_none()))
 }
 
 /// Whether the key is still needed: the volume is bound, is promised to another PVC, or is about to be deleted.

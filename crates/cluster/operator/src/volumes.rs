@@ -179,6 +179,11 @@ impl Volumes {
         self.change(volume, json!({}), json!({"claim": {"namespaceUid": null}})).await.map(drop)
     }
 
+    /// Notes that the Secret of the volume's last PVC is gone, although nobody has shredded the volume.
+    pub async fn note_secret_lost(&self, volume: &VolumeObject) -> Result<(), kube::Error> {
+        self.change(volume, json!({SHREDDED: "false"}), json!({"claim": {"namespaceUid": null}})).await.map(drop)
+    }
+
     /// Merges annotations, and fields of the spec. Fails if the object has changed since it was read.
     async fn change(
         &self,

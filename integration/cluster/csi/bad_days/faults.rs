@@ -70,7 +70,7 @@ impl Run<'_> {
     }
 
     /// Deletes an object by force, if it exists.
-    fn remove(&self, namespace: &str, what: &str) {
+    pub fn remove(&self, namespace: &str, what: &str) {
         let cluster = self.platform.cluster;
         let namespace = if namespace.is_empty() { "default" } else { namespace };
         cluster.kubectl(&["-n", namespace, "delete", what, "--wait=false", "--ignore-not-found"]);

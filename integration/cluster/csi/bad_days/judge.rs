@@ -109,7 +109,7 @@ impl Run<'_> {
     }
 
     /// The recovery records of a volume's copies, without the escapes of their nested JSON.
-    fn records(&self, pvc: Pvc) -> Vec<String> {
+    pub fn records(&self, pvc: Pvc) -> Vec<String> {
         let folder = |node| self.platform.fixture.cluster.copies(node).join(&self.story.disks[&pvc].id);
         let read = |node| fs::read_to_string(folder(node).join(RECORD_FILE)).unwrap_or_default();
         (0..NODES).map(|node| read(node).replace('\\', "")).collect()

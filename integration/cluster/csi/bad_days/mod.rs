@@ -153,6 +153,40 @@ fn restored_etcd_lets_no_earlier_pvc_decide_over_a_retained_volume() {
 }
 
 #[test]
+fn retained_volume_that_loses_all_its_secrets_is_not_shredded() {
+    play_and(&[SaveKey, Create(0, Form::Clear, Policy::Retain)], |run| {
+        let volume = run.disk(0).volume.name.clone();
+        let cluster = run.platform.cluster;
+        let object = || cluster.get(SYSTEM, &format!("volumes.sealblk.io/{volume}"));
+        wait_until("a noted Secret", || object()["spec"]["claim"]["namespaceUid"].is_string());
+        run.delete(0);
+        run.story.model.apply(Delete(0));
+        run.await_records();
+        let of_pvc = format!("secret/{}", object()["spec"]["claim"]["secretName"].as_str().unwrap());
+        run.remove(SYSTEM, &format!("secret/{volume}"));
+        run.remove("even", &of_pvc);
+        wait_until("the controller's verdict", || object()["spec"]["claim"]["namespaceUid"].is_null());
+        assert_eq!(object()["metadata"]["annotations"]["sealblk.io/shredded"], "false");
+        run.judge();
+    });
+}
+
+#[test]
+fn retained_volume_tells_its_copies_of_a_new_pvc_while_the_wrapping_key_is_lost() {
+    play_and(&[SaveKey, Create(0, Form::Clear, Policy::Retain)], |run| {
+        run.lose(0, Object::WrappingKey);
+        run.lose(0, Object::Bookkeeping);
+        // This command waits until the controller has seen the loss.
+        let said = administrator::printed(&run.tools(&["key", "save", "-"]).output().unwrap());
+        assert!(said.contains("sealblk key load"), "{said}");
+        run.move_volume(0, 1);
+        run.story.model.apply(Move(0, 1));
+        run.await_records();
+        assert!(run.records(1).iter().all(|text| text.contains(r#"wrapped_key":""#)));
+    });
+}
+
+#[test]
 fn rotation_names_the_file_that_an_unrecovered_volume_needs() {
     play_and(&[SaveKey, Create(0, Form::Clear, Policy::Delete), Create(1, Form::Clear, Policy::Delete)], |run| {
         let volume = run.disk(0).volume.name.clone();

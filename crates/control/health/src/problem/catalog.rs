@@ -596,7 +596,7 @@ problems! {
     PvcOwnKey { remedy: String } => Warning, "needs its own Secret after the loss of the cluster", "{remedy}";
     /// A retained volume has lost its PVC and its Secrets, and drives may still have its wrapped key.
     KeyOnDrives { nodes: String, object: String } => Warning, "has no Secret, and the saved file may still open it on {nodes}",
-        "kubectl annotate --overwrite {object} sealblk.io/shredded=true    # to shred it; a node that is gone needs `sealblk key rotate`";
+        "kubectl annotate --overwrite {object} sealblk.io/shredded=true    # shreds it, with the wrapping key and upgraded nodes; =false keeps it. A node that is gone needs `sealblk key rotate`";
     /// The namespace has another key than the one that was saved, or none.
     NamespaceKeyChanged => Backup, "the namespace key that was saved does not open its newest backup",
         "{SAVE_IN_CLUSTER}    # or see the log of the backup job";

@@ -142,11 +142,13 @@ pub struct Inventory {
     pub former: Vec<ListedCopy>,
     /// False for a replica up to 0.8.0, which knows neither drives nor classes.
     pub knows_drives: bool,
+    /// False for a replica up to 0.9.0, whose drives may have recovery records that it does not list.
+    pub keeps_records: bool,
 }
 
 impl Inventory {
     pub fn of(listed: InventoryPage) -> Inventory {
-        let InventoryPage { free_bytes, total_bytes, copies, is_rotting, mut drives, .. } = listed;
+        let InventoryPage { free_bytes, total_bytes, copies, is_rotting, mut drives, keeps_records, .. } = listed;
         let knows_drives = !drives.is_empty();
         if !knows_drives {
             // A replica of 0.7 does not tell the size of its file system.
@@ -166,12 +168,13 @@ impl Inventory {
             copies: present.into_iter().map(|copy| (copy.volume, copy)).collect(),
             former,
             knows_drives,
+            keeps_records,
         }
     }
 
     #[cfg(any(test, feature = "testing"))]
     pub fn of_root(root: DriveReport) -> Inventory {
-        Inventory { drives: vec![root], knows_drives: true, ..Inventory::default() }
+        Inventory { drives: vec![root], knows_drives: true, keeps_records: true, ..Inventory::default() }
     }
 
     /// The free space of all sound drives that are meant for copies. One copy has to fit on one of them.

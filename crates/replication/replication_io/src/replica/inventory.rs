@@ -87,7 +87,15 @@ fn page_of(
     }
     listed.sort_by_key(|copy| copy.volume);
     let FreeSpace { free_bytes, total_bytes, is_rotting, drives, .. } = of_node(drives);
-    Ok(Report::Inventory(InventoryPage { free_bytes, total_bytes, copies: listed, more, is_rotting, drives }))
+    Ok(Report::Inventory(InventoryPage {
+        free_bytes,
+        total_bytes,
+        copies: listed,
+        more,
+        is_rotting,
+        drives,
+        keeps_records: true,
+    }))
 }
 
 /// The question that each drive gets for a page.

@@ -24,6 +24,9 @@ pub struct InventoryPage {
     /// The root and the drives below it. Empty from a replica up to 0.8.0.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub drives: Vec<DriveReport>,
+    /// False from a replica up to 0.9.0, which neither lists nor changes the recovery records on its drives.
+    #[serde(rename = "records", default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_records: bool,
 }
 
 impl InventoryPage {

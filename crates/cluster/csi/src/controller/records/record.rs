@@ -39,6 +39,12 @@ struct Text {
     wrapped_key: Option<String>,
 }
 
+/// A volume's key in wrapped form.
+struct Wrapped {
+    by: KeyId,
+    text: String,
+}
+
 impl NewRecord {
     /// Makes the record of a volume. It has the `key` if there is a `ring`.
     pub fn of(
@@ -47,17 +53,29 @@ impl NewRecord {
         key: &XtsKey,
         ring: Option<&KeyRing>,
     ) -> Result<NewRecord, LockedError> {
+        let wrap = |ring: &KeyRing| String::from_utf8_lossy(&ring.wrap(volume, key, None)).into_owned();
+        NewRecord::sign(volume, description, key, ring.map(|ring| Wrapped { by: ring.id(), text: wrap(ring) }))
+    }
+
+    /// Makes a record with another description, and with the wrapped key of an `earlier` one.
+    pub fn after(earlier: &Record, description: &Description, key: &XtsKey) -> Result<NewRecord, LockedError> {
+        let wrapped = earlier.wrapping_key.zip(earlier.wrapped_key.clone()).map(|(by, text)| Wrapped { by, text });
+        NewRecord::sign(earlier.superblock.id, description, key, wrapped)
+    }
+
+    fn sign(
+        volume: Uuid,
+        description: &Description,
+        key: &XtsKey,
+        wrapped: Option<Wrapped>,
+    ) -> Result<NewRecord, LockedError> {
         let signer = WriterKey::derive(key, volume)?;
         let description = serde_json::to_string(description).expect("a description has string keys only");
         let signature = signer.sign(&message(volume, &description));
-        let wrapped_key = ring.map(|ring| String::from_utf8_lossy(&ring.wrap(volume, key, None)).into_owned());
-        let text = Text { format: FORMAT, description, signature, wrapped_key };
+        let wrapping_key = wrapped.as_ref().map(|wrapped| wrapped.by.into());
+        let text = Text { format: FORMAT, description, signature, wrapped_key: wrapped.map(|wrapped| wrapped.text) };
         let text = serde_json::to_string(&text).expect("a record of strings and numbers");
-        Ok(NewRecord {
-            volume,
-            stored: RecoveryRecord { wrapping_key: ring.map(|ring| ring.id().into()), text },
-            signer,
-        })
+        Ok(NewRecord { volume, stored: RecoveryRecord { wrapping_key, text }, signer })
     }
 }
 

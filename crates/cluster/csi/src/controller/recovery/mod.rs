@@ -145,6 +145,12 @@ impl RecoveredVolume {
         }
     }
 
+    /// Whether release 0.9.0 has served the volume last. That release keeps no description up to date.
+    pub fn may_have_old_description(&self) -> bool {
+        let has_old_writer = |view: &View| view.writer.is_some() && view.history.evidence.tickets().is_none();
+        self.description.binding.is_some() && self.view.as_ref().is_some_and(|plan| has_old_writer(&plan.before))
+    }
+
     pub fn is_shredded(&self) -> bool {
         self.description.is_shredded
     }

@@ -1,9 +1,10 @@
 //! Keeps the recovery record on each copy right: after a new copy, a changed PVC, a new wrapping key, or shredding.
 //!
 //! Invariant: a wrapped key is replaced only by another wrapped key, or while the volume's Secret has the key, or after a person has
-//! shredded the volume. A record under a wrapping key that this cluster does not know stays, as the cluster may be the outdated one.
+//! shredded the volume. A key under a wrapping key that this cluster does not know stays, as the cluster may be the outdated one.
 
 use std::collections::{BTreeSet, HashMap};
+use std::slice;
 use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
@@ -59,6 +60,8 @@ struct ListedRecord {
     node: NewMember,
     is_former: bool,
     tag: Option<RecordTag>,
+    /// The upgrade of a replica makes its copies due.
+    is_record_kept: bool,
 }
 
 /// The work on one volume.
@@ -122,9 +125,8 @@ impl Keeper {
         let mut facts = RecordFacts { request, keys: wrapping.keys.clone(), ..RecordFacts::default() };
         let mut foreign = BTreeSet::new();
         for (name, node) in &round.site.nodes {
-            if node.is_expected(1)
-                && (node.inventory().is_none() || node.drives().iter().any(|drive| drive.fault.is_some()))
-            {
+            let lists_records = node.inventory().is_some_and(|inventory| inventory.keeps_records);
+            if node.is_expected(1) && (!lists_records || node.drives().iter().any(|drive| drive.fault.is_some())) {
                 facts.unseen_nodes.push(name.to_string());
             }
             let copies = node.inventory().into_iter().flat_map(|inventory| inventory.all_copies());
@@ -184,7 +186,7 @@ impl Task<'_> {
             return Ok(None);
         }
         if self.wish.has_foreign_record {
-            return self.compare_binding_only();
+            return self.update_bindings_only(self.key_in_secret()?);
         }
         let mut description = self.wish.description.clone();
         let key = match self.key_in_secret()? {
@@ -205,7 +207,7 @@ impl Task<'_> {
                 }
             },
             // The records may have the last key.
-            None => return self.compare_binding_only(),
+            None => return self.update_bindings_only(None),
         };
         let is_wrapped = self.listed.iter().any(|copy| copy.tag.is_some_and(|tag| tag.wrapping_key.is_some()));
         if is_wrapped && !self.volume.spec.has_own_key && self.volume.marks.get(Mark::WrapKey).is_none() {
@@ -235,10 +237,27 @@ impl Task<'_> {
         if failures.is_empty() { Ok(tag) } else { Err(reasons(&failures).into()) }
     }
 
-    /// Leaves the records as they are. A later PVC that they know still has the volume retained.
-    fn compare_binding_only(&self) -> Result<Option<RecordTag>, Failure> {
-        if let Some(present) = &self.wish.description.binding {
-            rebinding::is_settled(self, present, &self.read_records()?)?;
+    /// Tells the copies of a change of the PVC, and leaves each wrapped key as it is. Without a `key`, a record may open.
+    fn update_bindings_only(&self, key: Option<XtsKey>) -> Result<Option<RecordTag>, Failure> {
+        let Some(present) = &self.wish.description.binding else { return Ok(None) };
+        let records = self.read_records()?;
+        if !rebinding::is_settled(self, present, &records)? {
+            return Ok(None);
+        }
+        let Some(key) = key.or_else(|| records.iter().find_map(|record| record.unwrap(self.ring))) else {
+            return Ok(None);
+        };
+        let configs = self.round.service.tls.current();
+        for copy in self.listed.iter().filter(|copy| !copy.is_former && copy.tag.is_some()) {
+            let node = slice::from_ref(&copy.node);
+            let Some(own) = copies::read(self.volume.view.volume, node, &configs)?.pop() else { continue };
+            // Only a record without a key may say that the volume is shredded.
+            let description = Description { is_shredded: own.description.is_shredded, ..self.wish.description.clone() };
+            if own.description != description
+                && let Some(failure) = copies::store(&NewRecord::after(&own, &description, &key)?, node, &configs).pop()
+            {
+                return Err(failure.into());
+            }
         }
         Ok(None)
     }
@@ -313,11 +332,16 @@ fn binding(round: &Round<'_>, volume: &WatchedVolume) -> Option<Binding> {
 fn listed_records(site: &Site) -> HashMap<Uuid, Vec<ListedRecord>> {
     let mut all: HashMap<Uuid, Vec<ListedRecord>> = HashMap::new();
     for (name, node) in &site.nodes {
-        for copy in node.inventory().iter().flat_map(|inventory| inventory.all_copies()) {
+        let Some(inventory) = node.inventory() else { continue };
+        for copy in inventory.all_copies() {
             // A damaged copy gets no first record.
             if copy.record.is_some() || !copy.is_damaged {
-                let listed =
-                    ListedRecord { node: node.as_member(name), is_former: copy.former.is_some(), tag: copy.record };
+                let listed = ListedRecord {
+                    node: node.as_member(name),
+                    is_former: copy.former.is_some(),
+                    tag: copy.record,
+                    is_record_kept: inventory.keeps_records,
+                };
                 all.entry(copy.volume).or_default().push(listed);
             }
         }
@@ -329,6 +353,6 @@ const AT_ONCE: usize = 8;
 /// After an upgrade all volumes are due, which must not hold repairs up.
 const TIME_IN_A_ROUND: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Wait = Wait { real: Duration::from_secs(15), short: Duration::from_secs(2) };
-/// The pause for a volume without a Secret, or with a replica of an earlier release.
+/// The pause for a volume whose records cannot be made right.
 const PAUSE: Duration = Duration::from_secs(60);
 const PATIENCE: Duration = Duration::from_secs(3);

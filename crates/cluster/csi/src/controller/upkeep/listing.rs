@@ -97,9 +97,11 @@ impl ClusterSite {
             tried.insert(result.volume, result.state);
         }
 
+        let are_secrets_readable = keys.wrapping.is_ok() && !keys.is_kms_failing;
         let is_word_enough = has_conditions && question.volume.is_none();
         let key_of = |volume: &WatchedVolume| match tried.get(&volume.view.volume).cloned().unwrap_or(KeyState::Untried)
         {
+            open @ KeyState::Unseen(_) if !are_secrets_readable => open,
             open @ (KeyState::Untried | KeyState::Unseen(_)) if is_word_enough => stored_key(volume).unwrap_or(open),
             state => state,
         };

@@ -74,6 +74,7 @@ pub(super) fn pinned() -> Vec<Pinned> {
         report(
             "report-inventory",
             Report::Inventory(InventoryPage {
+                keeps_records: false,
                 free_bytes: 1,
                 copies: vec![copy],
                 more: true,

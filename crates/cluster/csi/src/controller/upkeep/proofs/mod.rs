@@ -138,7 +138,11 @@ pub fn volume_facts(objects: &Objects, key_of: impl Fn(&WatchedVolume) -> KeySta
             is_of_driver: volume.is_of_driver,
             is_encrypted: volume.spec.encrypted,
             is_retired: volume.spec.kept_for_snapshots,
-            is_given_up: is_secret_forgotten && !is_being_recovered && objects.bindings.is_some() && pvcs.is_empty(),
+            is_given_up: is_secret_forgotten
+                && volume.marks.get(Mark::Shredded) != Some("false")
+                && !is_being_recovered
+                && objects.bindings.is_some()
+                && pvcs.is_empty(),
             is_pvc_lost: pvcs.iter().any(|pvc| pvc.phase == PvcPhase::Lost && !has_successor(pvc)),
             is_bound: !bound.is_empty(),
             second_pvc: bound

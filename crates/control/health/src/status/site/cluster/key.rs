@@ -52,7 +52,11 @@ fn judge_shredding(disk: SiteDisk<'_>, volume: &VolumeFacts, wrapping: Option<&W
     let mut nodes: Vec<&str> = wrapped_keys(disk).map(|(node, _)| node.as_str()).collect();
     if wrapping.is_none_or(|wrapping| wrapping.present().is_some()) {
         let members = disk.view.present().map(|member| &member.node);
-        let is_unseen = |node: &&NodeName| disk.site.listed(node, disk.view.volume).is_none_or(|copy| copy.is_damaged);
+        let is_unseen = |node: &&NodeName| {
+            let inventory = disk.site.nodes.get(node).and_then(|node| node.inventory());
+            let lists_records = inventory.is_some_and(|inventory| inventory.keeps_records);
+            !lists_records || disk.site.listed(node, disk.view.volume).is_none_or(|copy| copy.is_damaged)
+        };
         nodes.extend(members.filter(is_unseen).map(NodeName::as_str));
     }
     if nodes.is_empty() {

@@ -51,7 +51,7 @@ pub struct RecordFacts {
     pub foreign_keys: Vec<KeyId>,
     /// All keys that copies need and the cluster lacks, also those that a person has replaced.
     pub lacking_keys: BTreeSet<KeyId>,
-    /// The nodes that are silent, or have a faulty drive.
+    /// The nodes that are silent, have a faulty drive, or run release 0.9.0.
     pub unseen_nodes: Vec<String>,
 }
 
@@ -85,8 +85,8 @@ impl KeyFacts {
     }
 
     pub fn findings(&self) -> Vec<Finding> {
-        let unseen =
-            |reason| Problem::unseen(reason, "apply the manifests of this release, whose accounts may read that");
+        let remedy = "check the API server's log and its KMS provider, and apply the manifests of this release";
+        let unseen = |reason| Problem::unseen(reason, remedy);
         let of_wrapping = match &self.wrapping {
             Ok(wrapping) => wrapping.problem(),
             Err(reason) => Some(unseen(reason)),
