@@ -206,7 +206,7 @@ impl Author {
             26 => self.pick([Remove, Erase, Erase, UnwrapKey]),
             27 => Detach(self.host()),
             28 => TakeOver(self.host()),
-            29 if self.one_in(2) => Forge(self.pick([Forgery::Deletion, Forgery::Name, Forgery::WrappedKey])),
+            29 if self.one_in(2) => Forge(self.pick(Forgery::ALL)),
             29 => Reload,
             30 => Rename(self.disk_name()),
             31 => SetCopies(self.copies()),

@@ -152,6 +152,17 @@ pub enum Forgery {
     Deletion,
     Name,
     WrappedKey,
+    /// The view has no snapshots.
+    Snapshots,
+    /// The view calls a copy in sync behind.
+    Copy,
+    /// The record of the view is no view.
+    Noise,
+}
+
+impl Forgery {
+    pub const ALL: [Forgery; 6] =
+        [Forgery::Deletion, Forgery::Name, Forgery::WrappedKey, Forgery::Snapshots, Forgery::Copy, Forgery::Noise];
 }
 
 /// What an administrator does to a backup.

@@ -15,6 +15,15 @@ pub fn forge(line: &str) -> String {
 /// The script for `edit_view` that deletes a volume.
 pub const DELETION: &str = r#"'s/"state": (\{[^}]*\}|"behind")/"state": "retired"/g; s/"writer": \{[^}]*\}/"writer": null/; s/\n    "snapshots": \[/\n    "dropped": [/'"#;
 
+/// The script for `edit_view` that drops all snapshots.
+pub const WITHOUT_SNAPSHOTS: &str = r#"'s/\n    "snapshots": \[/\n    "dropped": [/'"#;
+
+/// The script for `edit_view` that calls a clone filled.
+pub const WITHOUT_ORIGIN: &str = r#"'s/\n    "origin": \{/\n    "dropped": {/'"#;
+
+/// The script for `edit_view` that takes the first copy in sync out of sync.
+pub const ONE_COPY_BEHIND: &str = r#"'s/"state": \{[^}]*\}/"state": "behind"/'"#;
+
 const FUNCTIONS: &str = r#"
     ask() {
         member=$(sed -nE 's|^view: *.?etcd:https://([0-9.:]*).*|\1|p' /etc/sealblk/defaults.yaml);

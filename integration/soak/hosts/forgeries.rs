@@ -1,6 +1,6 @@
 //! The records that a node without keys changes for a stopped disk, and the commands that bring the disk back.
 
-use support::forger::{DELETION, forge};
+use support::forger::{DELETION, ONE_COPY_BEHIND, WITHOUT_SNAPSHOTS, forge};
 
 use super::script::{Facts, Line, line};
 use crate::model::Model;
@@ -16,9 +16,14 @@ pub fn lines(name: &str, forgery: Forgery, model: &Model, facts: &Facts) -> Vec<
             format!(r#"edit_view {id} 's/\n    "name": "[^"]*"/\n    "name": "forged"/' && del deeds/{id}"#)
         }
         Forgery::WrappedKey => format!(r#"echo '{{"format":1,"wrapped":"AAAA"}}' | put keys/{id}"#),
+        Forgery::Snapshots => format!("edit_view {id} {WITHOUT_SNAPSHOTS} && del deeds/{id}"),
+        Forgery::Copy => format!("edit_view {id} {ONE_COPY_BEHIND} && del deeds/{id}"),
+        Forgery::Noise => format!("echo noise | put {id}"),
     };
     let remedy = match forgery {
-        Forgery::Deletion => format!("sealblk disk recover {id} --yes"),
+        Forgery::Deletion | Forgery::Snapshots | Forgery::Copy | Forgery::Noise => {
+            format!("sealblk disk recover {id} --yes")
+        }
         Forgery::Name => format!("sealblk volume rename {id} {name}"),
         Forgery::WrappedKey => "true".to_owned(),
     };

@@ -80,7 +80,7 @@ fn describe_volume(volume: &RecoveredVolume) -> String {
         text += "  It was shredded, and gets no key.\n";
     }
     if volume.may_have_old_description() {
-        text += "  Release 0.9.0 has served it last. If it got another PVC under that release, the PVC above gets THAT ONE'S DATA.\n";
+        text += "  Release 0.9.0 has written it last. If it got another PVC under that release, the PVC above gets THAT ONE'S DATA.\n";
     }
     if volume.has_no_key {
         text += "  It has neither a PVC nor a key, as after shredding. If you need it, restore its Secret.\n";

@@ -212,7 +212,7 @@ impl<'de> Deserialize<'de> for View {
     }
 }
 
-/// The signature by which the volume's key vouches for the rest of a view, in hexadecimal. Only views in etcd have one.
+/// The signature by which the volume's key vouches for the rest of a view, in hexadecimal. Views in etcd have one, and those of copies.
 ///
 /// It is no part of what the view says, so all signatures compare as equal. A view that is derived from a signed one keeps a
 /// signature that does not fit.
@@ -221,7 +221,7 @@ impl<'de> Deserialize<'de> for View {
 pub struct ViewSignature(pub Option<Box<str>>);
 
 impl ViewSignature {
-    fn is_absent(&self) -> bool {
+    pub fn is_absent(&self) -> bool {
         self.0.is_none()
     }
 }

@@ -151,6 +151,7 @@ impl Run<'_> {
                     self.platform.delete(namespace_of(pvc), &format!("pvc/{}", name_of(pvc)));
                 }
             }
+            assert!(!said.contains("Release 0.9.0"), "no process of that release has run");
             assert!(!said.contains("systemd"), "the command has taken this machine for a host");
             let without_copies = said.matches("no node has a copy").count();
             output.status.success() || without_copies > 0 && said.matches("LEFT OUT").count() == without_copies

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use support::forger::{DELETION, forge};
+use support::forger::{DELETION, ONE_COPY_BEHIND, WITHOUT_ORIGIN, WITHOUT_SNAPSHOTS, forge};
 
 use super::hosts::{A, B, C, D, Site, patiently};
 
@@ -26,6 +26,42 @@ fn node_without_keys_deletes_no_data_and_gives_no_vm_another_disk() {
     forged_records_of_the_site_are_not_obeyed(&site);
     link_on_a_drive_is_not_followed(&site);
     removed_node_stays_out(&site);
+    site.await_well(&[A]);
+}
+
+#[test]
+fn node_without_keys_drops_no_snapshot_no_copy_and_no_hold() {
+    let site = Site::of_three();
+    site.run(A, "sealblk site invite node-d 10.0.0.4 --storage-only | ssh 10.0.0.4 sealblk site join");
+    site.add_disk(A, "golden");
+    let golden = volume_of(&site, A, "golden");
+    site.run(A, "sealblk disk snapshot golden monday && systemctl stop sealblk@golden");
+
+    for (script, objection) in [(WITHOUT_SNAPSHOTS, "drops the snapshot monday"), (ONE_COPY_BEHIND, "out of sync")] {
+        site.run(D, &forge(&format!("edit_view {golden} {script} && del deeds/{golden}")));
+        assert!(site.fail(A, "sealblk disk snapshot golden tuesday").contains(objection));
+        await_rounds();
+        site.run(B, &site.remedy(B, "sealblk disk recover").replace("recover", "recover --yes"));
+    }
+    site.run(D, &forge(&format!("echo noise | put {golden}")));
+    site.run(B, &format!("sealblk disk recover {golden} --yes"));
+
+    site.run(A, "sealblk disk clone golden@monday tenant && systemctl stop sealblk@tenant");
+    let tenant = volume_of(&site, A, "tenant");
+    site.run(A, "sealblk disk remove golden --yes");
+    await_rounds();
+    let release = format!("del {golden}.holds/{tenant} && edit_view {tenant} {WITHOUT_ORIGIN} && del deeds/{tenant}");
+    site.run(D, &forge(&release));
+    site.run(A, &format!("sealblk disk gc {golden} || true"));
+    await_rounds();
+    site.run(B, &site.remedy(B, "sealblk disk recover").replace("recover", "recover --yes"));
+    site.run(A, "systemctl start sealblk@tenant");
+    site.assert_has_data(A, "tenant");
+
+    site.run(A, "sealblk disk fill tenant");
+    patiently("the end of the parent", || {
+        site.output(B, &format!("test ! -e /var/lib/sealblk/{golden}")).status.success()
+    });
     site.await_well(&[A]);
 }
 

@@ -51,7 +51,7 @@ impl Copies for PublicKey {
     }
 }
 
-fn signer(seed: u8, volume: Uuid) -> WriterKey {
+pub(super) fn signer(seed: u8, volume: Uuid) -> WriterKey {
     let bytes: [u8; 64] = std::array::from_fn(|index| seed + index as u8);
     WriterKey::derive(&XtsKey::from_bytes(&bytes).unwrap(), volume).unwrap()
 }
@@ -100,6 +100,13 @@ impl Scene {
     fn allows(&self, text: &str) -> bool {
         self.registry().check_name(&self.view, None, &name(text)).is_ok()
     }
+}
+
+#[test]
+fn deed_keeps_the_members_of_a_first_view() {
+    let scene = Scene::new();
+    let witnesses = scene.registry().witnesses(scene.view.volume).unwrap().unwrap();
+    assert_eq!(Vec::from_iter(witnesses.members().map(|member| member.node.to_string())), ["a"]);
 }
 
 #[test]

@@ -12,7 +12,7 @@ use super::{Deed, PublicKey};
 use model::{NewMember, NodeName, SnapshotName, View, ViewNumber};
 use replication_io::recovery::{NodeAnswer, examine_copies};
 use replication_io::transport::OpenError;
-use replication_io::view_signature::is_signed;
+use replication_io::view_signature::{is_signed, is_signed_for_copy};
 use replication_io::wire::{OpeningRefusal, RefusalCode};
 use tls::Configs;
 use view_store::dump::Dump;
@@ -157,7 +157,7 @@ impl Witnesses {
         let doubt_of = |answer: &NodeAnswer| {
             let view = &answer.result.as_ref().ok()?.view;
             let is_overtaken = stored.is_some_and(|stored| stored.number >= view.number);
-            if is_overtaken || chosen == Some(&answer.node) || is_signed(view, &self.public) {
+            if is_overtaken || chosen == Some(&answer.node) || is_signed_for_copy(view, &self.public) {
                 return None;
             }
             self.find_objection(view, &self.testimonies(view, answers), view.number).err()
@@ -174,7 +174,12 @@ impl Witnesses {
     fn testimonies<'a>(&self, doubted: &View, answers: &'a [NodeAnswer]) -> Vec<Testimony<'a>> {
         let of_answer = |NodeAnswer { node, result }: &'a NodeAnswer| {
             let view = &*result.as_ref().ok()?.view;
-            Some(Testimony { node, view, is_signed: is_signed(view, &self.public), harm: harm(node, view, doubted) })
+            Some(Testimony {
+                node,
+                view,
+                is_signed: is_signed_for_copy(view, &self.public),
+                harm: harm(node, view, doubted),
+            })
         };
         answers.iter().filter_map(of_answer).collect()
     }
@@ -254,3 +259,6 @@ fn harm(node: &NodeName, accepted: &View, next: &View) -> Option<Harm> {
 }
 
 const ANSWER_TIME: Duration = Duration::from_secs(2);
+
+#[cfg(test)]
+mod tests;

@@ -249,7 +249,7 @@ impl ReplicatedVolume {
         let (orders, ordered) = channel();
         let (calls, called) = channel();
         let mut shared = Shared::new(began, writer, local, shown, usize::from(channels), orders, calls);
-        shared.view_signer = right.signer().filter(|_| views.site().is_some());
+        shared.view_signer = right.signer();
         let shared = Arc::new(shared);
         shared.expect_queues(expected);
         if let Some(dir) = &dir {

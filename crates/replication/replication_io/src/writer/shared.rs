@@ -56,7 +56,7 @@ pub(crate) struct Shared {
     events: Vec<EventQueue<ChannelEvent>>,
     stopped: AtomicBool,
     closing: AtomicBool,
-    /// Signs the views that the copies get. `None` outside a site, and without encryption.
+    /// Signs the views that the copies get. `None` without the volume's key.
     pub(crate) view_signer: Option<Arc<WriterKey>>,
 }
 

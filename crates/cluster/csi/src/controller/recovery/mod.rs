@@ -27,7 +27,7 @@ use keys::{Cluster, KeyError};
 use manager::recovery::{Findings, Plan};
 use manager::site::Site;
 use manager::{ManagerError, Views, in_cluster};
-use model::{NodeName, View};
+use model::{ClaimKind, NodeName, View};
 use replication_io::each;
 use replication_io::recovery::{NodeAnswer, RecoveryError, newest_view};
 use replication_io::transport::{self, OpenError};
@@ -147,8 +147,10 @@ impl RecoveredVolume {
 
     /// Whether release 0.9.0 has served the volume last. That release keeps no description up to date.
     pub fn may_have_old_description(&self) -> bool {
-        let has_old_writer = |view: &View| view.writer.is_some() && view.history.evidence.tickets().is_none();
-        self.description.binding.is_some() && self.view.as_ref().is_some_and(|plan| has_old_writer(&plan.before))
+        // A repair has no key, and so signs no view either.
+        let has_old_writer =
+            |view: &View| view.claim_kind().is_some_and(|kind| kind != ClaimKind::Repair) && view.signature.is_absent();
+        self.description.pvc().is_some() && self.view.as_ref().is_some_and(|plan| has_old_writer(&plan.before))
     }
 
     pub fn is_shredded(&self) -> bool {

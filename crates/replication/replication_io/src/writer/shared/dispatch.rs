@@ -53,7 +53,7 @@ impl Shared {
                 if let Request::Accept(accepted) = &mut request {
                     state.announced = state.announced.max(accepted.number);
                     if let Some(signer) = &self.view_signer {
-                        crate::view_signature::sign(accepted, signer);
+                        crate::view_signature::sign_for_copy(accepted, signer);
                     }
                 }
                 deliver(channel, ChannelEvent::Send { member, id, view, request, payload });
