@@ -46,7 +46,7 @@ fn node_without_keys_drops_no_snapshot_no_copy_and_no_hold() {
     site.run(D, &forge(&format!("echo noise | put {golden}")));
     site.run(B, &format!("sealblk disk recover {golden} --yes"));
 
-    site.run(A, "sealblk disk clone golden@monday tenant && systemctl stop sealblk@tenant");
+    site.run(A, "sealblk disk add tenant --from golden@monday && systemctl stop sealblk@tenant");
     let tenant = volume_of(&site, A, "tenant");
     site.run(A, "sealblk disk remove golden --yes");
     await_rounds();

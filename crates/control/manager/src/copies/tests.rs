@@ -1,7 +1,6 @@
 //! Volumes on replicas in this process, with real sockets, TLS and files. The caller is none of the members, as the driver of
 //! Kubernetes.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -147,14 +146,14 @@ fn volume_is_deleted_with_its_key() {
     assert!(matches!(wrong, ManagerError::Volume(VolumeError::WrongKey { .. })), "{wrong}");
 
     // Replicas keep their copies without the key, and the volume is deleted all the same.
-    deletion.mark(&mut cluster.views(), Path::new("")).unwrap();
-    let left = deletion.destroy(&mut cluster.views(), Path::new("")).unwrap_err();
+    deletion.mark(&mut cluster.views()).unwrap();
+    let left = deletion.destroy(&mut cluster.views()).unwrap_err();
     assert!(matches!(&left, ManagerError::CopiesLeft { left, .. } if left.len() == 2), "{left}");
     assert!(cluster.views().read().unwrap().is_deleted());
 
     let mut again = cluster.begin_deletion().unwrap();
     again.unlock(Some(&cluster.key)).unwrap();
-    assert_eq!(again.destroy(&mut cluster.views(), Path::new("")).unwrap().len(), 2);
+    assert_eq!(again.destroy(&mut cluster.views()).unwrap().len(), 2);
     assert_eq!(cluster.copies(), 0);
 }
 
@@ -164,7 +163,7 @@ fn volume_that_is_not_marked_is_not_destroyed() {
     cluster.plan().create(&mut cluster.views()).unwrap();
     let mut deletion = cluster.begin_deletion().unwrap();
     deletion.unlock(Some(&cluster.key)).unwrap();
-    assert!(matches!(deletion.destroy(&mut cluster.views(), Path::new("")), Err(ManagerError::Changed { .. })));
+    assert!(matches!(deletion.destroy(&mut cluster.views()), Err(ManagerError::Changed { .. })));
     assert_eq!(cluster.copies(), 2);
 }
 
@@ -180,7 +179,7 @@ fn deletion_outlasts_a_view_of_a_repair_but_not_one_of_a_service() {
         let progress = View { number: claimed.number.next(), ..claimed.clone() };
         cluster.views().swap(claimed.number, &progress).unwrap();
 
-        let is_marked = deletion.mark(&mut cluster.views(), Path::new("")).is_ok();
+        let is_marked = deletion.mark(&mut cluster.views()).is_ok();
         assert_eq!(is_marked, kind == ClaimKind::Repair);
         assert_eq!(cluster.views().read().unwrap().is_deleted(), is_marked);
     }

@@ -90,9 +90,14 @@ impl Findings {
         };
         if let Some(witnesses) = &witnesses {
             let has_choice = scope.chosen.is_some();
-            stored.take_if(|view| {
+            let is_forged = |view: &mut View| {
                 !witnesses.have_signed(view) && witnesses.discredit(view, &witnesses.hear(view, configs), has_choice)
-            });
+            };
+            if let Some(View { number, .. }) = stored.take_if(is_forged) {
+                log::warn!(
+                    "the stored view {number} counts as lost: no key has signed it, and the copies do not confirm it"
+                );
+            }
         }
         let members: &[Member] = stored.as_ref().map_or(&[], |view| &view.members);
         let mut nodes = scope.named;

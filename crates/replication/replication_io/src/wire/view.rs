@@ -68,6 +68,7 @@ mod tests {
             accepted.add(index << 52..(index << 52) + (1 << 50));
         }
         let view = View {
+            signature: model::ViewSignature(Some("f".repeat(128).into())),
             volume: Uuid::max(),
             name: Some("n".repeat(63).parse().unwrap()),
             number: ViewNumber::MAX,
