@@ -10,7 +10,8 @@ fn two_hosts_without_the_package_of_etcd_recover_from_its_quota() {
     for host in [A, B] {
         site.run(host, removal);
     }
-    site.run(A, "sealblk site init node-a 10.0.0.1");
+    site.run(A, "mkdir -p /opt/etcd && mv /usr/local/bin/etcd /opt/etcd");
+    site.run(A, "PATH=$PATH:/opt/etcd sealblk site init node-a 10.0.0.1");
     site.run(A, "sealblk site invite node-b 10.0.0.2 | ssh 10.0.0.2 sealblk site join");
     site.add_disk(A, "vm");
 

@@ -91,6 +91,8 @@ fn both_ends_learn_the_other_name_and_share_an_exporter() {
         exporters.push(client.exporter);
         let suite = client.connection.negotiated_cipher_suite().unwrap().suite();
         assert_eq!(suite, rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
+        let group = client.connection.negotiated_key_exchange_group().unwrap().name();
+        assert_eq!(group, rustls::NamedGroup::X25519MLKEM768);
         assert_eq!(client.connection.handshake_kind(), Some(rustls::HandshakeKind::Full));
 
         send_hello(&mut client, &mut server);

@@ -65,6 +65,9 @@ pub fn prove_all(state: Option<&SiteState>, hosts: &[SeenHost], report: &mut Rep
         for disk in &host.proofs.disks {
             let attachment = Attachment { host, disk };
             match disk.volume.filter(|_| disk.is_replicated).and_then(|volume| state?.reading.view_of(volume)) {
+                // The site has a finding for that deletion, with the way back.
+                Some(view) if state.is_some_and(|state| state.is_deletion_denied(view)) => attachment
+                    .add_to(report, DiskProofs::all(Proof::unknown("it is listed as deleted without its key"))),
                 Some(view) if view.is_kept || view.is_deleted() => {
                     attachment.add_to(report, attachment.of_deleted(view))
                 }

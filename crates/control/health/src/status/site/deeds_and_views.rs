@@ -23,10 +23,13 @@ pub(super) fn compare(site: &Site, records: &SiteRecords) -> Vec<Finding> {
 fn judge(site: &Site, view: &View, statement: &Statement) -> Option<Problem> {
     let volume = view.volume;
     if view.is_deleted() || view.is_kept {
-        let has_copy = site.nodes.keys().any(|node| site.listed(node, volume).is_some());
-        return (has_copy && statement.contradicts_deletion(view)).then_some(Problem::UnsignedDeletion { volume });
+        return is_deletion_denied(site, view, statement).then_some(Problem::UnsignedDeletion { volume });
     }
     let signed = statement.name.as_ref()?;
     let is_signed = view.name.as_ref().is_some_and(|name| statement.allows_name(view, name));
     (!is_signed).then(|| Problem::UnsignedName { volume, signed: signed.to_string() })
+}
+
+pub(super) fn is_deletion_denied(site: &Site, view: &View, statement: &Statement) -> bool {
+    statement.contradicts_deletion(view) && site.nodes.keys().any(|node| site.listed(node, view.volume).is_some())
 }

@@ -129,6 +129,13 @@ impl SiteState {
         hosts.iter().any(|host| host.is(node) || (host.is_own && !self.is_cluster() && self.own_names.contains(node)))
     }
 
+    /// Whether a view deletes a volume that has copies, and its deed does not.
+    pub fn is_deletion_denied(&self, view: &View) -> bool {
+        let Source::Hosts(records) = &self.source else { return false };
+        let statement = records.deeds.get(&view.volume);
+        statement.is_some_and(|statement| deeds_and_views::is_deletion_denied(&self.reading.site, view, statement))
+    }
+
     /// Whether a node is silent, and has not been given up.
     fn is_missed(&self, name: &NodeName, node: &Node) -> bool {
         node.is_silent() && node.is_expected(self.reading.volumes_on(name).count())
