@@ -27,8 +27,8 @@ use crate::encryption::Form;
 use crate::failure::{Failure, Obstacle};
 use crate::protection;
 use crate::pvc::{Key, Pvc};
-use crate::volume_keys::{VersionedKeys, may_pass};
-use crate::volumes::{VolumeObject, is_key, is_secret_seen};
+use crate::volume_keys::{OwnSecret, VersionedKeys, may_pass};
+use crate::volumes::{VolumeObject, is_key, is_secret_noted};
 use crypto::xts::XtsKey;
 use keys::manifest::Secret;
 use keys::names::{Namespace, ObjectName, key_secret_of};
@@ -126,32 +126,37 @@ impl Binding<'_> {
     /// Takes the three steps. `None` if the PVC has no Secret with the key, and may not get one.
     async fn carry_out(&self) -> Result<Option<Given>, Obstacle> {
         let Binding { context, pvc, volume, .. } = *self;
-        let key = self.key_of_volume().await?;
+        let own = self.secret_of_volume().await?;
         let is_shared = context.volumes.note_shared_key(volume).await.map_err(Failure::of_volume(pvc))?;
         let names = Names::of(pvc, volume, volume.spec.has_own_key && !is_shared);
-        let given = give_key(context, pvc, &key, &names).await?;
+        let given = give_key(context, pvc, &own.key, &names).await?;
         let secret = given.as_ref().map(|given| &given.name);
-        self.note_holder(secret, &key).await?;
+        self.note_holder(secret, &own).await?;
         if let Some(secret) = secret {
             name_key(context, pvc, secret).await?;
         }
         Ok(given)
     }
 
-    /// Reads the key in the volume's Secret. If that Secret is lost, makes it again.
-    async fn key_of_volume(&self) -> Result<XtsKey, Obstacle> {
+    /// Reads the volume's Secret. If that is lost, makes it again.
+    async fn secret_of_volume(&self) -> Result<OwnSecret, Obstacle> {
         let Binding { context, pvc, name, volume } = *self;
         let home = &context.volumes.namespace;
-        let found = context.keys(home).clear_key(name).await.map_err(|error| obstacle(pvc, error))?;
-        let Some(key) = found else { return self.restore_secret_of_volume().await };
-        match is_key(volume, &key) {
+        let read = async || context.keys(home).own_secret(name).await.map_err(|error| obstacle(pvc, error));
+        let mut found = read().await?;
+        if found.is_none() {
+            self.restore_secret_of_volume().await?;
+            found = read().await?;
+        }
+        let own = found.ok_or_else(|| Obstacle::Lasting(format!("Secret {home}/{name} {LOST}")))?;
+        match is_key(volume, &own.key) {
             Some(false) => Err(Obstacle::Lasting(format!("Secret {home}/{name} {OTHER_KEY}"))),
-            Some(true) | None => Ok(key),
+            Some(true) | None => Ok(own),
         }
     }
 
-    /// Makes the volume's Secret again from the PVC's Secret, and returns the key.
-    async fn restore_secret_of_volume(&self) -> Result<XtsKey, Obstacle> {
+    /// Makes the volume's Secret again from the PVC's Secret.
+    async fn restore_secret_of_volume(&self) -> Result<(), Obstacle> {
         let Binding { context, pvc, name, volume } = *self;
         let home = &context.volumes.namespace;
         let obstacle = |error| obstacle(pvc, error);
@@ -173,16 +178,15 @@ impl Binding<'_> {
             Some(status) if !status.is_deleted() => {}
             _ => return Err(Obstacle::Lasting("the PVC's volume was deleted".to_owned())),
         }
-        context.keys(home).restore_for_volume(name, &secret, &key).await.map_err(obstacle)?;
-        Ok(key)
+        context.keys(home).restore_for_volume(name, &secret, &key).await.map_err(obstacle)
     }
 
     /// Notes the PVC and its `secret` in the `Volume`, and removes the Secret of the previous PVC.
-    async fn note_holder(&self, secret: Option<&ObjectName>, key: &XtsKey) -> Result<(), Obstacle> {
+    async fn note_holder(&self, secret: Option<&ObjectName>, own: &OwnSecret) -> Result<(), Obstacle> {
         let Binding { context, pvc, .. } = *self;
         let is_noted = |volume: &VolumeObject| {
             let noted = volume.spec.pvc.as_ref().and_then(|holder| holder.secret_name.as_deref());
-            volume.spec.is_held_by(pvc) && noted == secret.map(ObjectName::as_str) && is_secret_seen(volume)
+            volume.spec.is_held_by(pvc) && noted == secret.map(ObjectName::as_str) && is_secret_noted(volume, &own.uid)
         };
         if is_noted(self.volume) {
             return Ok(());
@@ -199,7 +203,7 @@ impl Binding<'_> {
             if context.is_bound_to(previous, self.name).await? {
                 return Ok(());
             }
-            self.remove_secret_of(previous, secret, key).await?;
+            self.remove_secret_of(previous, secret, &own.key).await?;
         }
         let namespaces = Api::<NamespaceObject>::all(context.client.clone());
         let namespace = namespaces.get_metadata_opt(pvc.namespace.as_str()).await.map_err(&failed)?;
@@ -210,7 +214,7 @@ impl Binding<'_> {
             secret_name: secret.map(ObjectName::to_string),
             namespace_uid: namespace.and_then(|namespace| namespace.uid()),
         };
-        Ok(context.volumes.note_holder(&volume, &holder, key).await.map_err(&failed)?)
+        Ok(context.volumes.note_holder(&volume, &holder, own).await.map_err(&failed)?)
     }
 
     /// Deletes the Secret that the operator has made for the `previous` PVC of the volume. A Secret that a person has

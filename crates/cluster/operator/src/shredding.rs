@@ -1,12 +1,11 @@
 //! Deletes the key of a retained volume when its tenant has shredded the disk.
 //!
 //! With the reclaim policy Retain, a volume outlives its PVC, and so does the volume's Secret. To shred a disk, a
-//! tenant deletes the PVC and then the PVC's Secret. The operator then deletes the volume's Secret, except in five
+//! tenant deletes the PVC and then the PVC's Secret. The operator then deletes the volume's Secret, except in four
 //! cases:
 //!
 //! - The whole namespace was deleted.
-//! - The volume's own Secret is gone, too, as after the loss of all Secrets.
-//! - The `Volume` was restored, and the PVC's Secret has not existed since.
+//! - The `Volume` or its Secret was lost or restored, and the PVC's Secret has not existed beside them since.
 //! - The copies know a later PVC than etcd does.
 //! - The volume was deleted and stays for its snapshots. The driver deletes its key with the last snapshot.
 //!
@@ -16,11 +15,11 @@
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Namespace as NamespaceObject, PersistentVolume, Secret};
-use kube::api::ListParams;
+use kube::api::{ListParams, ObjectMeta};
 use kube::{Api, ResourceExt};
 
 use crate::context::Context;
-use crate::volumes::{VolumeObject, is_secret_seen};
+use crate::volumes::{VolumeObject, are_originals, is_secret_noted};
 use keys::KeyError;
 use keys::names::{Namespace, ObjectName};
 use process::log_limit::LogLimit;
@@ -37,7 +36,6 @@ struct Retained {
     namespace: Namespace,
     /// The Secret of that PVC.
     secret: ObjectName,
-    is_secret_seen: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -72,8 +70,8 @@ pub async fn run(context: &Context) {
 fn as_retained(context: &Context, volume: &VolumeObject) -> Option<Retained> {
     let holder = volume.spec.pvc.as_ref()?;
     // The operator notes the namespace's UID with the Secret, and removes the UID once the Secret is gone.
-    let is_secret_noted = holder.namespace_uid.is_some();
-    if !is_secret_noted || volume.spec.kept_for_snapshots || context.pvcs.seen(holder).is_some() {
+    let is_secret_watched = holder.namespace_uid.is_some();
+    if !is_secret_watched || volume.spec.kept_for_snapshots || context.pvcs.seen(holder).is_some() {
         return None;
     }
     Some(Retained {
@@ -81,7 +79,6 @@ fn as_retained(context: &Context, volume: &VolumeObject) -> Option<Retained> {
         holder: holder.clone(),
         namespace: holder.namespace.parse().ok()?,
         secret: holder.secret_name.as_deref()?.parse().ok()?,
-        is_secret_seen: is_secret_seen(volume),
     })
 }
 
@@ -91,7 +88,10 @@ async fn shred_if_asked(context: &Context, retained: &Retained) -> Result<(), Sh
     let client = &context.client;
     let secrets = Api::<Secret>::namespaced(client.clone(), namespace.as_str());
     let has_secret = secrets.get_metadata_opt(secret.as_str()).await?.is_some();
-    if has_secret && retained.is_secret_seen {
+    let own_secret = read_own_secret(context, name).await?;
+    let own_uid = own_secret.as_ref().and_then(|own| own.uid.as_deref());
+    let is_noted = |volume: &VolumeObject| own_uid.is_some_and(|uid| is_secret_noted(volume, uid));
+    if has_secret && context.volumes.seen(name.as_str()).is_none_or(|volume| is_noted(&volume)) {
         return Ok(());
     }
     if !has_secret && is_needed(context, retained).await? {
@@ -103,28 +103,23 @@ async fn shred_if_asked(context: &Context, retained: &Retained) -> Result<(), Sh
         return Ok(());
     }
     if has_secret {
-        return Ok(context.volumes.note_secret_seen(&volume).await?);
+        let Some(uid) = own_uid else { return Ok(()) };
+        return Ok(context.volumes.note_secret_seen(&volume, uid).await?);
     }
     // The namespace is read after the Secret, because Kubernetes marks a namespace as deleted before its Secrets go.
     let found = Api::<NamespaceObject>::all(client.clone()).get_metadata_opt(namespace.as_str()).await?;
     let is_same =
         found.is_some_and(|found| found.metadata.deletion_timestamp.is_none() && found.uid() == holder.namespace_uid);
-    let has_begun = volume.annotations().get(Mark::Shredded.annotation()).is_some_and(|value| value == "true");
-    if !is_same && has_begun {
-        return Ok(context.volumes.forget_secret(&volume).await?);
-    }
     if !is_same {
-        return Ok(context.volumes.note_secret_lost(&volume).await?);
+        return Ok(context.volumes.forget_secret(&volume).await?);
     }
     // The volume may have had a later PVC, of which a restored etcd knows nothing.
     let has_moved = volume.annotations().contains_key(Mark::MovedTo.annotation());
-    if has_moved || !retained.is_secret_seen || !is_secret_seen(&volume) {
+    let has_begun = volume.annotations().get(Mark::Shredded.annotation()).is_some_and(|value| value == "true");
+    let is_asked_for =
+        has_begun || is_noted(&volume) || own_secret.as_ref().is_some_and(|own| are_originals(&volume, own));
+    if has_moved || !is_asked_for {
         return Ok(());
-    }
-    // A tenant cannot delete that Secret, so it has gone by an accident, which may have taken the other one.
-    if !has_begun && !has_own_secret(context, name).await? {
-        log::warn!("volume {name} has lost both its Secrets, and is not shredded: see `sealblk status`");
-        return Ok(context.volumes.note_secret_lost(&volume).await?);
     }
     let volume = context.volumes.note_shredded(&volume).await?;
     context.keys(namespace).remove_text(secret).await?;
@@ -133,10 +128,11 @@ async fn shred_if_asked(context: &Context, retained: &Retained) -> Result<(), Sh
     Ok(context.volumes.forget_secret(&volume).await?)
 }
 
-async fn has_own_secret(context: &Context, name: &ObjectName) -> Result<bool, kube::Error> {
+/// Reads the metadata of the volume's Secret. `None` also while that is being deleted, which no tenant can ask for.
+async fn read_own_secret(context: &Context, name: &ObjectName) -> Result<Option<ObjectMeta>, kube::Error> {
     let secrets = Api::<Secret>::namespaced(context.client.clone(), context.volumes.namespace.as_str());
     let found = secrets.get_metadata_opt(name.as_str()).await?;
-    Ok(found.is_some_and(|secret| secret.metadata.deletion_timestamp.is_none()))
+    Ok(found.map(|secret| secret.metadata).filter(|secret| secret.deletion_timestamp.is_none()))
 }
 
 /// Whether the key is still needed: the volume is bound, is promised to another PVC, or is about to be deleted.

@@ -23,6 +23,12 @@ use keys::secret::{self, NamespaceKey, NamespaceKeys};
 use keys::{KeyError, KeyOrigin};
 use kubernetes::RequestError;
 
+/// The Secret that a volume has in the operator's namespace.
+pub struct OwnSecret {
+    pub uid: String,
+    pub key: XtsKey,
+}
+
 /// The keys of one namespace. Its thread holds a [`Wiping`](process::alloc::Wiping) guard.
 pub struct VolumeKeys<'a> {
     session: ClusterClient,
@@ -143,11 +149,11 @@ impl VolumeKeys<'_> {
         }
     }
 
-    /// Reads the clear key in a Secret, whichever namespace key it is also wrapped under. `None` if the Secret does not
-    /// exist.
-    pub async fn clear_key(&mut self, name: &ObjectName) -> Result<Option<XtsKey>, KeyError> {
-        let secret = found(self.session.secret(self.namespace, name).await)?;
-        secret.map(|secret| secret::open_volume_key(&secret, None)).transpose()
+    /// Reads a volume's Secret, whichever namespace key its key is also wrapped under. `None` if the Secret does not exist.
+    pub async fn own_secret(&mut self, name: &ObjectName) -> Result<Option<OwnSecret>, KeyError> {
+        let Some(secret) = found(self.session.secret(self.namespace, name).await)? else { return Ok(None) };
+        let key = secret::open_volume_key(&secret, None)?;
+        Ok(Some(OwnSecret { uid: secret.uid().unwrap_or_default().to_owned(), key }))
     }
 
     /// Opens the key in a Secret of this namespace, in either form.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use futures::channel::oneshot;
 use futures::{Stream, StreamExt};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use kube::api::{ListParams, Patch, PatchParams};
+use kube::api::{ListParams, ObjectMeta, Patch, PatchParams};
 use kube::core::object::Object;
 use kube::core::{ApiResource, GroupVersionKind};
 use kube::runtime::WatchStreamExt;
@@ -21,6 +21,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::pvc::Pvc;
+use crate::volume_keys::OwnSecret;
 use crypto::derive;
 use crypto::xts::XtsKey;
 use keys::names::{KEY_SECRET_ATTRIBUTE, Namespace, ObjectName};
@@ -152,21 +153,25 @@ impl Volumes {
     }
 
     /// Notes a volume's PVC, and the value by which the volume's key can be recognized.
-    pub async fn note_holder(&self, volume: &VolumeObject, holder: &Holder, key: &XtsKey) -> Result<(), kube::Error> {
+    pub async fn note_holder(
+        &self,
+        volume: &VolumeObject,
+        holder: &Holder,
+        own: &OwnSecret,
+    ) -> Result<(), kube::Error> {
         let mut spec = json!({"claim": holder});
         // A `Volume` that was restored without its view keeps the value that it has.
-        if let Some(check) = key_check(volume, key) {
+        if let Some(check) = key_check(volume, &own.key) {
             spec["keyCheck"] = json!(check);
         }
         // Without an explicit null, a merge patch would keep the Secret name of the PVC before.
         spec["claim"]["secretName"] = json!(holder.secret_name);
-        let seen = volume.uid().filter(|_| !is_original(volume));
-        self.change(volume, json!({SECRET_SEEN: seen, SHREDDED: null}), spec).await.map(drop)
+        self.change(volume, json!({SECRET_SEEN: sighting(volume, &own.uid), SHREDDED: null}), spec).await.map(drop)
     }
 
-    /// Notes that the Secret of the volume's last PVC exists.
-    pub async fn note_secret_seen(&self, volume: &VolumeObject) -> Result<(), kube::Error> {
-        self.change(volume, json!({SECRET_SEEN: volume.uid()}), json!({})).await.map(drop)
+    /// Notes that the Secret of the volume's last PVC exists, beside the volume's Secret with this UID.
+    pub async fn note_secret_seen(&self, volume: &VolumeObject, own_secret: &str) -> Result<(), kube::Error> {
+        self.change(volume, json!({SECRET_SEEN: sighting(volume, own_secret)}), json!({})).await.map(drop)
     }
 
     /// Notes that a person has shredded the volume, so that the driver takes its wrapped key off the drives. Returns the new object.
@@ -177,11 +182,6 @@ impl Volumes {
     /// Notes that the Secret of the volume's last PVC is gone.
     pub async fn forget_secret(&self, volume: &VolumeObject) -> Result<(), kube::Error> {
         self.change(volume, json!({}), json!({"claim": {"namespaceUid": null}})).await.map(drop)
-    }
-
-    /// Notes that the Secret of the volume's last PVC is gone, although nobody has shredded the volume.
-    pub async fn note_secret_lost(&self, volume: &VolumeObject) -> Result<(), kube::Error> {
-        self.change(volume, json!({SHREDDED: "false"}), json!({"claim": {"namespaceUid": null}})).await.map(drop)
     }
 
     /// Merges annotations, and fields of the spec. Fails if the object has changed since it was read.
@@ -218,16 +218,23 @@ fn names_secret_of(volume: &VolumeObject, holder: &Holder) -> bool {
     holder.secret_name.is_some() && other.secret_name == holder.secret_name && other.namespace == holder.namespace
 }
 
-/// Whether the Secret of the volume's PVC has existed beside this very object. Only then does its absence show a deletion: a tool may
-/// restore the `Volume` before the Secret.
-pub fn is_secret_seen(volume: &VolumeObject) -> bool {
-    is_original(volume) || volume.annotations().get(SECRET_SEEN) == volume.metadata.uid.as_ref()
+/// Whether the Secret of the volume's PVC was noted beside this very object, and beside the volume's Secret with this UID. Only then
+/// does its absence show a deletion: a tool or a recovery may bring the other two back first.
+pub fn is_secret_noted(volume: &VolumeObject, own_secret: &str) -> bool {
+    volume.annotations().get(SECRET_SEEN) == Some(&sighting(volume, own_secret))
 }
 
-/// Whether the driver has made this object. The driver takes the UID for the volume's id, and a restored object has another UID.
-fn is_original(volume: &VolumeObject) -> bool {
+/// Whether the driver has made both the object and its Secret, and nothing is noted yet, as after an upgrade.
+///
+/// The driver makes the Secret first, and takes the object's UID for the volume's id. A restored object has another UID.
+pub fn are_originals(volume: &VolumeObject, own_secret: &ObjectMeta) -> bool {
     let id = volume.status.as_ref().and_then(|status| status.view.as_ref()?.volume.as_ref());
-    id == volume.metadata.uid.as_ref()
+    let is_secret_older = own_secret.creation_timestamp <= volume.metadata.creation_timestamp;
+    id == volume.metadata.uid.as_ref() && is_secret_older && !volume.annotations().contains_key(SECRET_SEEN)
+}
+
+fn sighting(volume: &VolumeObject, own_secret: &str) -> String {
+    format!("{}/{own_secret}", volume.uid().unwrap_or_default())
 }
 
 /// Whether this is the key of a volume. `None` until the operator has seen its key.

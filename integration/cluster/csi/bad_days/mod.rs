@@ -165,8 +165,10 @@ fn retained_volume_that_loses_all_its_secrets_is_not_shredded() {
         let of_pvc = format!("secret/{}", object()["spec"]["claim"]["secretName"].as_str().unwrap());
         run.remove(SYSTEM, &format!("secret/{volume}"));
         run.remove("even", &of_pvc);
-        wait_until("the controller's verdict", || object()["spec"]["claim"]["namespaceUid"].is_null());
-        assert_eq!(object()["metadata"]["annotations"]["sealblk.io/shredded"], "false");
+        run.recover();
+        // The controller looks every second.
+        std::thread::sleep(Duration::from_secs(4));
+        assert!(cluster.exists(SYSTEM, &format!("secret/{volume}")));
         run.judge();
     });
 }

@@ -120,7 +120,7 @@ pub enum Obstacle {
     )]
     OtherPersistentVolume(String),
     #[error(
-        "it may have been shredded by release 0.9.0. Decide by `kubectl -n {} annotate volumes.sealblk.io {} sealblk.io/shredded=true`, or `=false`",
+        "it may have been shredded by release 0.9.0, or by hand. Decide by `kubectl -n {} annotate volumes.sealblk.io {} sealblk.io/shredded=true`, or `=false`",
         .0.namespace(), .0.name()
     )]
     MayBeShredded(VolumeName),

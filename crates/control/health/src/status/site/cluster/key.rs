@@ -50,7 +50,7 @@ pub(super) fn prove(disk: SiteDisk<'_>, volume: &VolumeFacts, wrapping: Option<&
 /// Judges a retained volume without a Secret. A node that is away may still have the wrapped key.
 fn judge_shredding(disk: SiteDisk<'_>, volume: &VolumeFacts, wrapping: Option<&WrappingFacts>) -> Problem {
     let mut nodes: Vec<&str> = wrapped_keys(disk).map(|(node, _)| node.as_str()).collect();
-    if wrapping.is_none_or(|wrapping| wrapping.present().is_some()) {
+    if wrapping.is_none_or(|wrapping| wrapping.present().or(wrapping.saved).is_some()) {
         let members = disk.view.present().map(|member| &member.node);
         let is_unseen = |node: &&NodeName| {
             let inventory = disk.site.nodes.get(node).and_then(|node| node.inventory());
