@@ -35,6 +35,8 @@ struct Reach {
     failures: Vec<String>,
     /// True if some backups need another wrapping key.
     has_other_keys: bool,
+    /// True if an earlier key goes on opening the backups of another cluster.
+    has_other_cluster: bool,
 }
 
 impl WholeCluster {
@@ -111,7 +113,7 @@ impl WholeCluster {
             ));
         }
         let forgotten: Vec<String> = args.forget.iter().map(ToString::to_string).collect();
-        self.0.note(|saved| saved.targets.retain(|place| !forgotten.contains(place))).map_err(of_site)?;
+        self.0.note(|saved| saved.targets.retain(|place, _| !forgotten.contains(place))).map_err(of_site)?;
         let found = self.0.ring().map_err(of_site)?;
         let ring = match (&args.file, found) {
             (Some(file), found) => self.begin_rotation(file, found, args)?,
@@ -140,7 +142,7 @@ impl WholeCluster {
         let before = ids_of(Some(&ring));
         self.0.store(&KeyRing::of_key(ring.present), before).map_err(of_site)?;
         reach.lines.push(format!("Keep the file with the wrapping key {id}."));
-        reach.lines.push(if reach.has_other_keys { KEEP } else { DESTROY }.to_owned());
+        reach.lines.push(reach.advice().to_owned());
         report(&format!("the cluster has only the wrapping key {id}"), &reach, is_output_taken)
     }
 
@@ -211,7 +213,7 @@ impl WholeCluster {
     /// Wraps the keys in all known targets, and waits until the controller has done so on the drives.
     fn wrap_all(&self, ring: &KeyRing, given: &[TargetPlace], is_rotation: bool) -> Result<Reach, CliError> {
         let mut reach = Reach::default();
-        let mut places: BTreeSet<String> = self.0.saved().map_err(of_site)?.targets;
+        let mut places: BTreeSet<String> = self.0.saved().map_err(of_site)?.targets.into_keys().collect();
         places.extend(given.iter().map(ToString::to_string));
         places.extend(env::var("TARGET").ok().and_then(|place| Some(place.parse::<TargetPlace>().ok()?.to_string())));
         for place in &places {
@@ -241,6 +243,13 @@ impl WholeCluster {
         reach.lines.push(format!("It opens the backups of {} in {place}.", counted(wrapped.opened, "volume")));
         if !wrapped.with_own_key.is_empty() {
             reach.lines.push(format!("Some backups of {} need another key there.", wrapped.with_own_key.join(", ")));
+        }
+        reach.has_other_cluster |= wrapped.of_other_clusters > 0;
+        if wrapped.has_had_other_content {
+            reach.failures.push(format!(
+                "{place} is not the target that it has been. Mount that, or give it up with `sealblk key rotate --forget {}`",
+                shell_word(place)
+            ));
         }
         for id in wrapped.other_keys {
             reach.lines.push(format!("Some backups there need the file with the wrapping key {id}."));
@@ -284,6 +293,17 @@ impl Reach {
         }
     }
 
+    /// What to do with the earlier file, after a rotation.
+    fn advice(&self) -> &'static str {
+        if self.has_other_keys {
+            KEEP
+        } else if self.has_other_cluster {
+            KEEP_FOR_OTHER_CLUSTER
+        } else {
+            DESTROY
+        }
+    }
+
     fn into_result(self) -> Result<(), CliError> {
         if self.failures.is_empty() {
             return Ok(());
@@ -309,3 +329,4 @@ const SHREDDING: &str = "from now on the drives have the key of each PVC in wrap
                          cluster, you will also have to run `sealblk key rotate`, and to destroy this file";
 const DESTROY: &str = "Destroy the earlier file, unless you still need a drive that has left the cluster, or backups in a target that is not named above.";
 const KEEP: &str = "Keep the earlier files for as long as you may need what they alone open.";
+const KEEP_FOR_OTHER_CLUSTER: &str = "Another cluster has made some of these backups, and the earlier file still opens those. Destroy the earlier file only if that cluster is gone.";

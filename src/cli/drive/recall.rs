@@ -16,7 +16,7 @@ use admin::client::change_drive;
 use admin::messages::DriveChange;
 use manager::VolumeOptions;
 use manager::local_drives::{LocalFormer, former_copies};
-use manager::recovery::{Findings, Plan, Scope};
+use manager::recovery::{Findings, Plan, Scope, signing_views};
 use model::{DriveName, FormerCopy, NodeName, View};
 use replication_io::recovery::RecoveryError;
 
@@ -62,7 +62,7 @@ pub fn run(args: &RecallArgs) -> Result<(), CliError> {
     let node = former.view.as_ref().and_then(|view| name_in(view, &status.nodes));
     let Some(node) = node else { return Err(CliError::usage("that copy is unreadable, or another node's")) };
     let id = former.copy.volume;
-    let views = options.views(place, id);
+    let views = signing_views(&options, id, options.views(place, id));
     let scope = Scope { chosen: Some(node.clone()), ..Scope::default() };
     let findings = Findings::gather(id, &views, scope, &options.certificate()?.current())?;
     let plan = Plan::recall(&findings, &node, former.copy).map_err(|error| match error {

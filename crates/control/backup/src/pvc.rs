@@ -15,6 +15,9 @@ pub struct Pvc {
     pub kind: String,
     /// `None` if the namespace has no key, or if the volume's key is not the PVC's own.
     pub wrapped_key: Option<WrappedKey>,
+    /// True for a key that a user has brought, and that no wrapping key is to open.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_key_kept_apart: bool,
 }
 
 /// The volume's key, wrapped under the key of the PVC's namespace. The fields are those of a key's Secret.

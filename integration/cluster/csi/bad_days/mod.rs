@@ -8,6 +8,7 @@
 //! | `tenant`, `administrator`, `faults` | the steps, as the manual describes them |
 //! | `judge` | compares the cluster with the model |
 //! | `absent_nodes` | what waits for a node that does not answer |
+//! | `targets` | what a rotation does to a target |
 //! | `without_file` | what holds in a cluster whose administrator has saved no wrapping key |
 //!
 //! The administrator keeps only the file that sealblk has told them to keep, and has only the accounts of `deploy/tools`.
@@ -19,6 +20,7 @@ mod judge;
 mod model;
 mod run;
 mod step;
+mod targets;
 mod tenant;
 mod without_file;
 
@@ -169,6 +171,19 @@ fn retained_volume_that_loses_all_its_secrets_is_not_shredded() {
         // The controller looks every second.
         std::thread::sleep(Duration::from_secs(4));
         assert!(cluster.exists(SYSTEM, &format!("secret/{volume}")));
+        run.judge();
+    });
+}
+
+#[test]
+fn retained_volume_of_a_deleted_namespace_gets_its_lost_secret_back() {
+    play_and(&[SaveKey, Create(0, Form::Clear, Policy::Retain), Delete(0)], |run| {
+        let volume = run.disk(0).volume.name.clone();
+        let cluster = run.platform.cluster;
+        cluster.kubectl(&["delete", "namespace/even", "--wait=false"]);
+        let object = || cluster.get(SYSTEM, &format!("volumes.sealblk.io/{volume}"));
+        wait_until("the mark", || object()["metadata"]["annotations"]["sealblk.io/outlasted"].is_string());
+        run.remove(SYSTEM, &format!("secret/{volume}"));
         run.judge();
     });
 }

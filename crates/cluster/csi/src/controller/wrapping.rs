@@ -35,6 +35,12 @@ impl ClusterKey {
         }
     }
 
+    /// What the backups of this cluster name as their schedule: the UID of sealblk's namespace.
+    pub fn schedule(&self) -> Result<Option<String>, SiteError> {
+        let find = async |client| Api::<Namespace>::all(client).get_metadata(system_namespace().as_str()).await;
+        Ok(request(&self.cluster, "read sealblk's namespace", find)?.metadata.uid)
+    }
+
     pub fn ring(&self) -> Result<Option<KeyRing>, SiteError> {
         Ok(wrapping_key::load(&system_namespace(), &self.cluster)?)
     }

@@ -595,13 +595,13 @@ problems! {
     /// A user has brought the key of a PVC, or release 0.3 has made its volume.
     PvcOwnKey { remedy: String } => Warning, "needs its own Secret after the loss of the cluster", "{remedy}";
     /// A retained volume has lost its PVC and its Secrets, and drives may still have its wrapped key.
-    KeyOnDrives { nodes: String, object: String } => Warning, "has no Secret, and the saved file may still open it on {nodes}",
-        "kubectl annotate --overwrite {object} sealblk.io/shredded=true    # shreds it, with the wrapping key and upgraded nodes; =false keeps it. A node that is gone needs `sealblk key rotate`";
+    KeyOnDrives { nodes: String, remedy: String } => Warning, "has no Secret, and the saved file may still open it on {nodes}",
+        "{remedy}";
     /// The namespace has another key than the one that was saved, or none.
     NamespaceKeyChanged => Backup, "the namespace key that was saved does not open its newest backup",
         "{SAVE_IN_CLUSTER}    # or see the log of the backup job";
     /// The backups of a PVC are older than the wrapping key, and open with the key of its namespace.
-    PvcBackupKeyMissing => Warning, "the saved wrapping key does not open its backups yet",
+    PvcBackupKeyMissing => Warning, "the saved wrapping key was not yet seen to open its backups",
         "kubectl -n sealblk-system create job backup-$(date +%s) --from=cronjob/sealblk-backup";
     /// The backups of a PVC last had its key under an earlier wrapping key, or under a namespace key that was never saved.
     PvcBackupKeyOutdated => Backup, "its backups were last seen with another key than the saved wrapping key",

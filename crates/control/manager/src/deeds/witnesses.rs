@@ -135,7 +135,8 @@ impl Witnesses {
         }
         let heard = self.testimonies(view, answers);
         self.find_objection(view, &heard, ViewNumber::MAX)?;
-        let is_confirmed = self.known.members.is_empty() || heard.iter().any(|copy| self.confirms(copy));
+        let is_halted = view.diverged().is_some() && heard.iter().any(|copy| copy.is_signed);
+        let is_confirmed = self.known.members.is_empty() || is_halted || heard.iter().any(|copy| self.confirms(copy));
         if is_confirmed { Ok(()) } else { Err(Doubt::Unconfirmed) }
     }
 
@@ -188,8 +189,11 @@ impl Witnesses {
     fn find_objection(&self, doubted: &View, heard: &[Testimony<'_>], latest: ViewNumber) -> Result<(), Doubt> {
         for copy in heard.iter().filter(|copy| copy.view.number <= latest) {
             let has_voice = copy.is_signed || self.known.find(copy.node).is_some_and(|member| member.is_in_sync);
+            // A host without the key may have recalled a former copy. No writer claims such a view, and the others still object.
+            let is_recalled = doubted.diverged() == Some(copy.node) && self.known.members.len() > 1;
             if let Some(harm) = &copy.harm
                 && has_voice
+                && !is_recalled
                 && !self.is_overruled(copy, doubted, heard)
             {
                 return Err(Doubt::Contradicted { node: copy.node.clone(), harm: harm.clone() });

@@ -148,6 +148,18 @@ fn damaged(archive: Archive<'_>, id: KeyId, reason: &str) -> BackupError {
 ///
 /// The caller has checked that `key` is the volume's.
 pub fn put(ring: &KeyRing, archive: Archive<'_>, key: &XtsKey) -> Result<(), ManagerError> {
+    add(ring, archive, key)?;
+    for id in ring.earlier_ids() {
+        // A bucket may forbid deletions. The object is useless once the earlier key is destroyed.
+        if let Err(error) = archive.delete_wrapped_key(&id.to_string()) {
+            log::warn!("the earlier wrapping key still opens the backups of volume {}: {error}", archive.volume);
+        }
+    }
+    Ok(())
+}
+
+/// As [`put`], but deletes nothing.
+pub fn add(ring: &KeyRing, archive: Archive<'_>, key: &XtsKey) -> Result<(), ManagerError> {
     let name = ring.id().to_string();
     // The name of the object says which key opens it.
     let content = WrappedKey::new(&ring.present, archive.volume, key).render();
@@ -157,12 +169,6 @@ pub fn put(ring: &KeyRing, archive: Archive<'_>, key: &XtsKey) -> Result<(), Man
     };
     if stored.as_ref() != Some(&content) {
         archive.store_wrapped_key(&name, &content)?;
-    }
-    for id in ring.earlier_ids() {
-        // A bucket may forbid deletions. The object is useless once the earlier key is destroyed.
-        if let Err(error) = archive.delete_wrapped_key(&id.to_string()) {
-            log::warn!("the earlier wrapping key still opens the backups of volume {}: {error}", archive.volume);
-        }
     }
     Ok(())
 }

@@ -22,6 +22,8 @@ pub enum Mark {
     Binding,
     /// The PVC that the volume had at a later time than this object knows of, as `NAMESPACE/NAME`.
     MovedTo,
+    /// The name of the last PVC's Secret, whose end the volume's own Secret has outlasted. So that end has shredded nothing.
+    Outlasted,
 }
 
 /// The marks of one `Volume`, with their values.
@@ -37,13 +39,22 @@ impl Mark {
             Mark::BackupKey => "sealblk.io/backup-key",
             Mark::Binding => "sealblk.io/binding",
             Mark::MovedTo => "sealblk.io/moved-to",
+            Mark::Outlasted => "sealblk.io/outlasted",
         }
     }
 }
 
 impl Marks {
     pub(super) fn among(annotations: &BTreeMap<String, String>) -> Marks {
-        let all = [Mark::Shredded, Mark::WrapKey, Mark::Recovery, Mark::BackupKey, Mark::Binding, Mark::MovedTo];
+        let all = [
+            Mark::Shredded,
+            Mark::WrapKey,
+            Mark::Recovery,
+            Mark::BackupKey,
+            Mark::Binding,
+            Mark::MovedTo,
+            Mark::Outlasted,
+        ];
         Marks(all.into_iter().filter_map(|mark| Some((mark, annotations.get(mark.annotation())?.clone()))).collect())
     }
 

@@ -2,10 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use uuid::Uuid;
+
 use super::create::object_of;
 use super::{PvcBackupError, PvcBackups};
+use crate::controller::records::may_wrap;
+use crate::controller::records::saved_key::SavedKey;
 use crate::controller::wrapping::ClusterKey;
-use backup::{Archive, Manifest, Target};
+use backup::{Archive, Manifest, Target, key_objects};
 use crypto::xts::XtsKey;
 use health::status::site::cluster::BackupKey;
 use keys::Cluster;
@@ -13,10 +17,10 @@ use keys::cluster::wrapping_key;
 use keys::names::namespace_key_secret;
 use keys::ring::{KeyId, KeyRing};
 use keys::{KeyError, KeySource};
-use manager::in_cluster;
 use manager::operations::backup::unwrap_any_key;
 use manager::wrapped_keys::archive::{self, StoredKey};
-use view_store::kubernetes::{Mark, VolumeName};
+use manager::{ManagerError, in_cluster};
+use view_store::kubernetes::{Found, Mark, VolumeName};
 
 /// What a wrapping key opens in one target.
 #[derive(Default)]
@@ -26,6 +30,17 @@ pub struct WrappedArchives {
     pub with_own_key: Vec<String>,
     /// The other wrapping keys that some backups need.
     pub other_keys: BTreeSet<KeyId>,
+    /// How many of the opened archives another cluster has made. They keep their keys under its wrapping key, too.
+    pub of_other_clusters: usize,
+    /// True if the cluster has known another target at this place, such as a drive that is not mounted now.
+    pub has_had_other_content: bool,
+}
+
+/// Who has made the newest backup of an archive. Another cluster may still run, and rely on its own wrapping key.
+#[derive(Clone, Copy)]
+enum Maker {
+    ThisCluster,
+    OtherCluster,
 }
 
 impl PvcBackups {
@@ -39,11 +54,16 @@ impl PvcBackups {
         let Some(ring) = self.ring()? else { return Ok(()) };
         let cluster = &self.service.cluster;
         for found in Archive::all(target)? {
-            if archive::wrapping_keys(found)?.iter().all(|id| *id != ring.id())
-                && let Some(newest) = found.newest_usable_manifest()?
-                && newest.provenance.schedule.as_deref() == Some(schedule)
+            let needed = archive::wrapping_keys(found)?;
+            if needed.contains(&ring.id()) {
+                continue;
+            }
+            let Some(newest) = found.newest_usable_manifest()? else { continue };
+            if newest.provenance.schedule.as_deref() == Some(schedule)
+                && !wrap_archive(found, &newest, Maker::ThisCluster, &ring, cluster)?
+                && let Some(id) = needed.first()
             {
-                wrap_archive(found, &newest, &ring, cluster)?;
+                log::warn!("the backups of {} need the file with the wrapping key {id}", newest.disk.name);
             }
         }
         Ok(())
@@ -52,8 +72,20 @@ impl PvcBackups {
 
 /// Notes in the cluster that a target has wrapped keys, so that a rotation reaches it.
 pub fn note_target(target: &Target, cluster: &Cluster<'static>) -> Result<(), PvcBackupError> {
+    let mut labels = key_objects::labels(target)?;
+    if labels.is_empty() {
+        let label = Uuid::new_v4();
+        // A restore may have no right to write.
+        labels.extend(key_objects::add_label(target, label).ok().map(|()| label));
+    }
     let place = target.place().to_string();
-    Ok(ClusterKey { cluster: cluster.clone() }.note(|saved| _ = saved.targets.insert(place.clone()))?)
+    let note = |saved: &mut SavedKey| {
+        let known = saved.targets.entry(place.clone()).or_default();
+        if known.is_disjoint(&labels) {
+            known.extend(labels.first());
+        }
+    };
+    Ok(ClusterKey { cluster: cluster.clone() }.note(note)?)
 }
 
 /// Stores the keys of all PVCs in a target under the present wrapping key, as far as any key of the cluster opens them.
@@ -65,13 +97,23 @@ pub fn wrap_target(
     ring: &KeyRing,
     cluster: &Cluster<'static>,
 ) -> Result<WrappedArchives, PvcBackupError> {
-    note_target(target, cluster)?;
-    let mut wrapped = WrappedArchives::default();
+    let cluster_key = ClusterKey { cluster: cluster.clone() };
+    let schedule = cluster_key.schedule()?;
+    let known_labels = cluster_key.saved()?.targets.remove(&target.place().to_string()).unwrap_or_default();
+    let has_had_other_content = !known_labels.is_subset(&key_objects::labels(target)?);
+    if !has_had_other_content {
+        note_target(target, cluster)?;
+    }
+    let mut wrapped = WrappedArchives { has_had_other_content, ..WrappedArchives::default() };
     for found in Archive::all(target)? {
         let Some(newest) = found.newest_usable_manifest()?.filter(|newest| newest.disk.pvc.is_some()) else { continue };
-        if wrap_archive(found, &newest, ring, cluster)? {
+        let is_own = newest.provenance.schedule == schedule || find_volume(found, &newest, cluster)?.is_some();
+        let maker = if is_own { Maker::ThisCluster } else { Maker::OtherCluster };
+        if wrap_archive(found, &newest, maker, ring, cluster)? {
             wrapped.opened += 1;
-            if let Some(object) = object_of(&newest).filter(|_| is_nightly) {
+            let stored = archive::wrapping_keys(found)?;
+            wrapped.of_other_clusters += usize::from(!is_own && stored.iter().any(|id| *id != ring.id()));
+            if let Some(object) = object_of(&newest).filter(|_| is_nightly && is_own) {
                 note_backup_key(&object, BackupKey::Wrapping(ring.id()), cluster);
             }
             continue;
@@ -97,16 +139,35 @@ pub(super) fn note_backup_key(object: &VolumeName, key: BackupKey, cluster: &Clu
 fn wrap_archive(
     found: Archive<'_>,
     newest: &Manifest,
+    maker: Maker,
     ring: &KeyRing,
     cluster: &Cluster<'_>,
 ) -> Result<bool, PvcBackupError> {
     let mut key = archive::get(ring, found)?.filter(|key| newest.check_key(key).is_ok());
-    if key.is_none() && !found.are_keys_withdrawn()? {
+    if key.is_none() && !found.are_keys_withdrawn()? && may_get_key(found, newest, cluster)? {
         key = open_by_namespace(found, newest, cluster)?;
     }
     let Some(key) = key else { return Ok(false) };
-    archive::put(ring, found, &key)?;
+    match maker {
+        Maker::ThisCluster => archive::put(ring, found, &key)?,
+        Maker::OtherCluster => archive::add(ring, found, &key)?,
+    }
     Ok(matches!(archive::examine(Some(ring), found, newest)?, StoredKey::Opens(id) if id == ring.id()))
+}
+
+/// Whether an archive may get its first wrapped key. For a deleted volume, its last backup says so.
+fn may_get_key(found: Archive<'_>, newest: &Manifest, cluster: &Cluster<'_>) -> Result<bool, PvcBackupError> {
+    Ok(match find_volume(found, newest, cluster)? {
+        Some(volume) => may_wrap(&volume.spec, &volume.marks),
+        None => newest.disk.pvc.as_ref().is_some_and(|pvc| !pvc.is_key_kept_apart),
+    })
+}
+
+/// The `Volume` of an archive, if this cluster has it.
+fn find_volume(found: Archive<'_>, newest: &Manifest, cluster: &Cluster<'_>) -> Result<Option<Found>, PvcBackupError> {
+    let Some(object) = object_of(newest) else { return Ok(None) };
+    let volume = in_cluster(&object, cluster).find().map_err(ManagerError::from)?;
+    Ok(volume.filter(|volume| volume.view.as_ref().is_some_and(|view| view.volume == found.volume)))
 }
 
 fn open_by_namespace(

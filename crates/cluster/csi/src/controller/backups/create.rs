@@ -22,7 +22,7 @@ use keys::Namespace;
 use manager::operations::Watcher;
 use manager::operations::backup::{BackupJob, BackupRequest, PvcOfVolume, Right, issue_permit};
 use manager::{ManagerError, ViewPlace, wrapped_keys};
-use view_store::kubernetes::{BackupNote, Found, VolumeName};
+use view_store::kubernetes::{BackupNote, Found, Mark, VolumeName};
 
 /// The label that turns backups on for a namespace with `true`, and off for one PVC with `false`.
 pub const BACKUP_LABEL: &str = "sealblk.io/backup";
@@ -178,6 +178,7 @@ impl PvcBackups {
             labels: pvc.labels().clone(),
             kind: volume.spec.kind.name().to_owned(),
             wrapped_key: key.wrapped,
+            is_key_kept_apart: !may_wrap(&volume.spec, &volume.marks),
         };
         let courier = ByNotices::new(&self.service, &volume.name, &volume.spec, None);
         let mut job = BackupJob::prepare(BackupRequest {
@@ -200,12 +201,17 @@ impl PvcBackups {
 
     /// Stores a volume's key with its backups, if the cluster has a wrapping key.
     fn store_wrapped_key(&self, volume: &BoundVolume, target: &Target) -> Result<Option<BackupKey>, PvcBackupError> {
+        let archive = Archive::new(target, volume.handle.id()?);
+        let is_taken_back = !volume.spec.has_own_key && volume.marks.get(Mark::WrapKey) == Some("false");
+        if is_taken_back && !wrapped_keys::archive::wrapping_keys(archive)?.is_empty() {
+            archive.withdraw_keys()?;
+        }
         let (true, Some(key)) = (may_wrap(&volume.spec, &volume.marks), volume.handle.key()?) else { return Ok(None) };
         let Some(ring) = self.ring()? else { return Ok(None) };
         // This checks the key.
         issue_permit(&volume.handle)?;
         note_target(target, &self.service.cluster)?;
-        wrapped_keys::archive::put(&ring, Archive::new(target, volume.handle.id()?), key)?;
+        wrapped_keys::archive::put(&ring, archive, key)?;
         Ok(Some(BackupKey::Wrapping(ring.id())))
     }
 }

@@ -35,3 +35,13 @@ pub fn has_records(name: &VolumeName, spec: &Spec, driver_namespace: &str) -> bo
 pub fn may_wrap(spec: &Spec, marks: &Marks) -> bool {
     spec.has_own_key || marks.is_set(Mark::WrapKey)
 }
+
+/// The name of the last PVC's Secret, if nothing watches that any more, and the end of that Secret may have shredded the volume.
+///
+/// Release 0.9.0 shreds without a mark, so only a mark shows that it has not.
+pub fn secret_that_may_have_shredded<'a>(spec: &'a Spec, marks: &Marks) -> Option<&'a str> {
+    let holder = spec.pvc.as_ref().filter(|holder| holder.namespace_uid.is_none())?;
+    let secret = holder.secret_name.as_deref().unwrap_or_default();
+    let is_kept = marks.get(Mark::Outlasted) == Some(secret) || marks.get(Mark::Shredded) == Some("false");
+    (marks.is_set(Mark::Shredded) || !is_kept).then_some(secret)
+}

@@ -1,7 +1,7 @@
 //! The ConfigMap that says which wrapping key a person has saved. No account may watch Secrets, so a change of this ConfigMap also
 //! tells the controller to read the keys again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Patch, PatchParams};
@@ -24,8 +24,8 @@ pub struct SavedKey {
     pub stored: Vec<KeyId>,
     /// The keys that a person has replaced. A record under such a key may be overwritten.
     pub replaced: BTreeSet<KeyId>,
-    /// The targets that have wrapped keys.
-    pub targets: BTreeSet<String>,
+    /// The places of the targets that have wrapped keys, each with a label of each target that was seen there.
+    pub targets: BTreeMap<String, BTreeSet<Uuid>>,
     #[serde(default)]
     pub origin: KeyOrigin,
     /// A command's request for a report on the drives. The controller's report repeats it.

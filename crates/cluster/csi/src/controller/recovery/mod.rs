@@ -27,7 +27,7 @@ use keys::{Cluster, KeyError};
 use manager::recovery::{Findings, Plan};
 use manager::site::Site;
 use manager::{ManagerError, Views, in_cluster};
-use model::{ClaimKind, NodeName, View};
+use model::{ClaimKind, NodeName, View, ViewNumber};
 use replication_io::each;
 use replication_io::recovery::{NodeAnswer, RecoveryError, newest_view};
 use replication_io::transport::{self, OpenError};
@@ -147,9 +147,11 @@ impl RecoveredVolume {
 
     /// Whether release 0.9.0 has served the volume last. That release keeps no description up to date.
     pub fn may_have_old_description(&self) -> bool {
-        // A repair has no key, and so signs no view either.
-        let has_old_writer =
-            |view: &View| view.claim_kind().is_some_and(|kind| kind != ClaimKind::Repair) && view.signature.is_absent();
+        // Nothing signs the first view, or that of a repair.
+        let is_of_key = |view: &View| {
+            view.number > ViewNumber(1) && view.claim_kind().is_some_and(|kind| kind != ClaimKind::Repair)
+        };
+        let has_old_writer = |view: &View| is_of_key(view) && view.signature.is_absent();
         self.description.pvc().is_some() && self.view.as_ref().is_some_and(|plan| has_old_writer(&plan.before))
     }
 

@@ -199,9 +199,8 @@ impl Survey {
             Err(Obstacle::NeedsSecret(_)) if is_given_up => return Ok(None),
             checked => checked?,
         }
-        let has_secret_ended = spec.pvc.as_ref().is_some_and(|holder| holder.namespace_uid.is_none());
-        let is_asked_for = marks.get(Mark::Shredded).or(marks.get(Mark::Recovery)).is_some();
-        if lacks_secret && is_given_up && has_secret_ended && !is_asked_for {
+        let may_be_shredded = records::secret_that_may_have_shredded(spec, marks).is_some();
+        if lacks_secret && is_given_up && may_be_shredded && marks.get(Mark::Recovery).is_none() {
             return Err(Obstacle::MayBeShredded(name.clone()));
         }
         let mut volume = RecoveredVolume {

@@ -52,6 +52,8 @@ struct Wish {
     recovery: Option<String>,
     /// True if a copy has a record under a wrapping key that this cluster does not know.
     has_foreign_record: bool,
+    /// The last PVC's Secret, if a volume without a PVC has yet to be seen with a key after the end of that Secret.
+    ended_secret: Option<String>,
 }
 
 /// A copy or a former copy, and its record.
@@ -185,6 +187,12 @@ impl Task<'_> {
             completion::complete(self, request)?;
             return Ok(None);
         }
+        if let Some(secret) = &self.wish.ended_secret
+            && self.key_in_secret()?.is_some()
+        {
+            in_cluster(&self.volume.name, &self.cluster()).mark(Mark::Outlasted, Some(secret))?;
+            return Ok(None);
+        }
         if self.wish.has_foreign_record {
             return self.update_bindings_only(self.key_in_secret()?);
         }
@@ -291,7 +299,12 @@ fn wish(round: &Round<'_>, volume: &WatchedVolume, wrapping: &WrappingFacts, lis
     // The operator sets the mark, deletes the volume's Secret, and then removes this UID.
     let has_operator_ended = volume.spec.pvc.as_ref().is_some_and(|holder| holder.namespace_uid.is_none());
     description.is_shredded = volume.marks.is_set(Mark::Shredded) && has_operator_ended;
+    let ended_secret = records::secret_that_may_have_shredded(&volume.spec, &volume.marks)
+        .filter(|_| round.objects.pvcs_of(volume).is_empty() && !volume.marks.is_set(Mark::Shredded))
+        // A new volume has no PersistentVolume yet.
+        .filter(|_| description.binding.is_some() || volume.marks.get(Mark::Binding).is_some());
     Wish {
+        ended_secret: ended_secret.map(str::to_owned),
         description,
         wrapping_key: wrapping.present().filter(|_| records::may_wrap(&volume.spec, &volume.marks)),
         recovery: volume.marks.get(Mark::Recovery).map(str::to_owned),

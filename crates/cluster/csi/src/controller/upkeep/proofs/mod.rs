@@ -125,7 +125,7 @@ pub fn node_facts(objects: &Objects, vacated: &BTreeSet<String>) -> BTreeMap<Str
 pub fn volume_facts(objects: &Objects, key_of: impl Fn(&WatchedVolume) -> KeyState) -> HashMap<Uuid, VolumeFacts> {
     let mut all = HashMap::new();
     for volume in objects.volumes.iter().rev() {
-        let is_secret_forgotten = volume.spec.pvc.as_ref().is_some_and(|holder| holder.namespace_uid.is_none());
+        let may_be_shredded = records::secret_that_may_have_shredded(&volume.spec, &volume.marks).is_some();
         let is_being_recovered = volume.marks.get(Mark::Recovery).is_some();
         let pvcs = objects.pvcs_of(volume);
         let bound: Vec<_> = pvcs.iter().filter(|pvc| pvc.phase == PvcPhase::Bound && !pvc.is_terminating).collect();
@@ -138,11 +138,8 @@ pub fn volume_facts(objects: &Objects, key_of: impl Fn(&WatchedVolume) -> KeySta
             is_of_driver: volume.is_of_driver,
             is_encrypted: volume.spec.encrypted,
             is_retired: volume.spec.kept_for_snapshots,
-            is_given_up: is_secret_forgotten
-                && volume.marks.get(Mark::Shredded) != Some("false")
-                && !is_being_recovered
-                && objects.bindings.is_some()
-                && pvcs.is_empty(),
+            is_given_up: may_be_shredded && !is_being_recovered && objects.bindings.is_some() && pvcs.is_empty(),
+            is_shredded: volume.marks.is_set(Mark::Shredded),
             is_pvc_lost: pvcs.iter().any(|pvc| pvc.phase == PvcPhase::Lost && !has_successor(pvc)),
             is_bound: !bound.is_empty(),
             second_pvc: bound

@@ -91,8 +91,10 @@ pub struct VolumeFacts {
     pub is_encrypted: bool,
     /// True if the volume is deleted, and stays for its snapshots.
     pub is_retired: bool,
-    /// True if the volume's PVC is gone, and no Secret of that PVC is noted.
+    /// True if the volume's PVC is gone, and the end of that PVC's Secret may have shredded the volume.
     pub is_given_up: bool,
+    /// True if the controller or a person has marked the volume as shredded.
+    pub is_shredded: bool,
     /// True if the volume's PVC is in the phase `Lost`.
     pub is_pvc_lost: bool,
     /// True if the volume's PVC is in the phase `Bound`, and is not being deleted.

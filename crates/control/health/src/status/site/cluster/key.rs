@@ -62,10 +62,16 @@ fn judge_shredding(disk: SiteDisk<'_>, volume: &VolumeFacts, wrapping: Option<&W
     if nodes.is_empty() {
         return Problem::Shredded { handle: format!("{}/{}", volume.namespace, volume.name) };
     }
-    Problem::KeyOnDrives {
-        nodes: nodes.join(", "),
-        object: format!("-n {} volumes.sealblk.io {}", volume.namespace, volume.name),
-    }
+    let object = format!("-n {} volumes.sealblk.io {}", volume.namespace, volume.name);
+    let remedy = if volume.is_shredded {
+        "bring those nodes back with this release, and load a wrapping key that is lost. A node that is gone needs `sealblk key rotate`"
+            .to_owned()
+    } else {
+        format!(
+            "kubectl annotate --overwrite {object} sealblk.io/shredded=false    # keeps it, for `sealblk site recover`; =true shreds it"
+        )
+    };
+    Problem::KeyOnDrives { nodes: nodes.join(", "), remedy }
 }
 
 /// Finds a PersistentVolume that does not give a pod the key which was tried.

@@ -46,6 +46,7 @@ fn sound_volume() -> VolumeFacts {
         is_encrypted: true,
         is_retired: false,
         is_given_up: false,
+        is_shredded: false,
         is_pvc_lost: false,
         is_bound: false,
         second_pvc: None,

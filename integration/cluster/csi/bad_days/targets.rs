@@ -1,0 +1,59 @@
+//! What a rotation does to the wrapped keys in a target.
+
+use std::fs;
+
+use serde_json::json;
+
+use super::administrator::printed;
+use super::run::{Run, play_and};
+use super::step::Step::{BackUp, Create, NewDrives, SaveKey};
+use super::step::{Form, Policy};
+use crate::kubernetes::controller::SYSTEM;
+use crate::volumes::fixture::succeed;
+
+#[test]
+fn rotation_takes_no_empty_directory_for_its_target() {
+    play_and(&[SaveKey, Create(0, Form::Clear, Policy::Delete), BackUp], |run| {
+        let target = run.story.path("target");
+        fs::rename(&target, run.story.path("unmounted")).unwrap();
+        fs::create_dir(&target).unwrap();
+        let output = run.tools(&["key", "rotate", "--yes"]).arg(run.story.path("new.key")).output().unwrap();
+        let said = printed(&output);
+        assert!(!output.status.success() && said.contains("is not the target that it has been"), "{said}");
+
+        fs::remove_dir_all(&target).unwrap();
+        fs::rename(run.story.path("unmounted"), &target).unwrap();
+        let said = printed(&succeed(&mut run.tools(&["key", "rotate"])));
+        assert!(said.contains("backups of 1 volume") && said.contains("Destroy the earlier file,"), "{said}");
+
+        brought_key_leaves_the_target_on_request(run);
+    });
+}
+
+fn brought_key_leaves_the_target_on_request(run: &mut Run<'_>) {
+    let object = format!("volumes.sealblk.io/{}", run.disk(0).volume.name);
+    let annotations = json!({"sealblk.io/wrap-key": "false"});
+    let patch = json!({"metadata": {"annotations": annotations}, "spec": {"hasOwnKey": false}});
+    run.platform.cluster.patch(SYSTEM, &object, &patch);
+    succeed(&mut run.backup_job());
+    let id = run.disk(0).id.clone();
+    assert_eq!(wrapping_keys(run, &id), ["withdrawn"]);
+}
+
+#[test]
+fn rotation_leaves_the_backups_of_another_cluster_their_keys() {
+    play_and(&[SaveKey, Create(0, Form::Clear, Policy::Delete), BackUp, NewDrives], |run| {
+        let mut archives = fs::read_dir(run.story.path("target")).unwrap().flatten();
+        let id = archives.find_map(|entry| entry.file_name().to_str()?.parse::<uuid::Uuid>().ok()).unwrap().to_string();
+        let before = wrapping_keys(run, &id);
+        let said = printed(&succeed(run.tools(&["key", "rotate", "--yes"]).arg(run.story.path("new.key"))));
+        assert!(said.contains("only if that cluster is gone"), "{said}");
+        let after = wrapping_keys(run, &id);
+        assert!(after.len() == 2 && after.contains(&before[0]), "{after:?}");
+    });
+}
+
+fn wrapping_keys(run: &Run<'_>, volume: &str) -> Vec<String> {
+    let entries = fs::read_dir(run.story.path("target").join(volume).join("keys")).unwrap().flatten();
+    entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
+}
