@@ -35,8 +35,8 @@ struct Reach {
     failures: Vec<String>,
     /// True if some backups need another wrapping key.
     has_other_keys: bool,
-    /// True if an earlier key goes on opening the backups of another cluster.
-    has_other_cluster: bool,
+    /// What a person has to know before they destroy an earlier file.
+    conditions: Vec<String>,
 }
 
 impl WholeCluster {
@@ -142,7 +142,7 @@ impl WholeCluster {
         let before = ids_of(Some(&ring));
         self.0.store(&KeyRing::of_key(ring.present), before).map_err(of_site)?;
         reach.lines.push(format!("Keep the file with the wrapping key {id}."));
-        reach.lines.push(reach.advice().to_owned());
+        reach.lines.push(reach.advice());
         report(&format!("the cluster has only the wrapping key {id}"), &reach, is_output_taken)
     }
 
@@ -244,7 +244,18 @@ impl WholeCluster {
         if !wrapped.with_own_key.is_empty() {
             reach.lines.push(format!("Some backups of {} need another key there.", wrapped.with_own_key.join(", ")));
         }
-        reach.has_other_cluster |= wrapped.of_other_clusters > 0;
+        for id in wrapped.further_keys {
+            reach.lines.push(format!("The wrapping key {id} opens some of them, too."));
+        }
+        if wrapped.of_other_clusters > 0 {
+            reach
+                .lines
+                .push("Another cluster may have made some of them, and earlier files still open those.".to_owned());
+            reach.conditions.push(format!("no other cluster uses {place}"));
+        }
+        if wrapped.is_empty {
+            reach.conditions.push(format!("{place} is meant to have no backups"));
+        }
         if wrapped.has_had_other_content {
             reach.failures.push(format!(
                 "{place} is not the target that it has been. Mount that, or give it up with `sealblk key rotate --forget {}`",
@@ -294,14 +305,14 @@ impl Reach {
     }
 
     /// What to do with the earlier file, after a rotation.
-    fn advice(&self) -> &'static str {
+    fn advice(&self) -> String {
         if self.has_other_keys {
-            KEEP
-        } else if self.has_other_cluster {
-            KEEP_FOR_OTHER_CLUSTER
-        } else {
-            DESTROY
+            return KEEP.to_owned();
         }
+        if self.conditions.is_empty() {
+            return format!("Destroy the earlier file, unless you still need {ELSEWHERE}.");
+        }
+        format!("Destroy the earlier file ONLY IF {}. Keep it also for {ELSEWHERE}.", self.conditions.join(", and "))
     }
 
     fn into_result(self) -> Result<(), CliError> {
@@ -327,6 +338,5 @@ pub(super) fn of_site(error: SiteError) -> CliError {
 
 const SHREDDING: &str = "from now on the drives have the key of each PVC in wrapped form. To shred a PVC on a drive that has left the \
                          cluster, you will also have to run `sealblk key rotate`, and to destroy this file";
-const DESTROY: &str = "Destroy the earlier file, unless you still need a drive that has left the cluster, or backups in a target that is not named above.";
+const ELSEWHERE: &str = "a drive that has left the cluster, or backups in a target that is not named above";
 const KEEP: &str = "Keep the earlier files for as long as you may need what they alone open.";
-const KEEP_FOR_OTHER_CLUSTER: &str = "Another cluster has made some of these backups, and the earlier file still opens those. Destroy the earlier file only if that cluster is gone.";

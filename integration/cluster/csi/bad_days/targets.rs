@@ -9,7 +9,7 @@ use super::run::{Run, play_and};
 use super::step::Step::{BackUp, Create, NewDrives, SaveKey};
 use super::step::{Form, Policy};
 use crate::kubernetes::controller::SYSTEM;
-use crate::volumes::fixture::succeed;
+use crate::volumes::fixture::{NODES, succeed};
 
 #[test]
 fn rotation_takes_no_empty_directory_for_its_target() {
@@ -47,9 +47,29 @@ fn rotation_leaves_the_backups_of_another_cluster_their_keys() {
         let id = archives.find_map(|entry| entry.file_name().to_str()?.parse::<uuid::Uuid>().ok()).unwrap().to_string();
         let before = wrapping_keys(run, &id);
         let said = printed(&succeed(run.tools(&["key", "rotate", "--yes"]).arg(run.story.path("new.key"))));
-        assert!(said.contains("only if that cluster is gone"), "{said}");
+        assert!(said.contains("ONLY IF no other cluster uses"), "{said}");
         let after = wrapping_keys(run, &id);
         assert!(after.len() == 2 && after.contains(&before[0]), "{after:?}");
+    });
+}
+
+#[test]
+fn backup_made_by_hand_hides_no_pvc_from_a_rotation_or_a_restore() {
+    play_and(&[SaveKey, Create(0, Form::Clear, Policy::Delete), BackUp], |run| {
+        let id = run.disk(0).id.clone();
+        let before = wrapping_keys(run, &id);
+        let mut by_hand = run.tools(&["backup", "create", "even/disk-0"]);
+        run.platform.fixture.cluster.identify(NODES, by_hand.arg(run.story.path("target")));
+        succeed(&mut by_hand);
+        run.delete(0);
+        run.rotate_key();
+        let after = wrapping_keys(run, &id);
+        assert!(after.len() == 1 && after != before, "{after:?}");
+
+        let mut restore = run.tools(&["backup", "restore-pvcs", "--all"]);
+        run.platform.fixture.cluster.identify(NODES, restore.arg(run.story.path("target")));
+        let said = printed(&run.platform.sidecars().provision_during(&mut restore));
+        assert!(said.contains("as PVC even/disk-0") && said.contains("has the later backup"), "{said}");
     });
 }
 

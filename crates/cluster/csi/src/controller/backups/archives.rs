@@ -9,7 +9,7 @@ use super::{PvcBackupError, PvcBackups};
 use crate::controller::records::may_wrap;
 use crate::controller::records::saved_key::SavedKey;
 use crate::controller::wrapping::ClusterKey;
-use backup::{Archive, Manifest, Target, key_objects};
+use backup::{Archive, BackupError, Manifest, Target, key_objects};
 use crypto::xts::XtsKey;
 use health::status::site::cluster::BackupKey;
 use keys::Cluster;
@@ -18,7 +18,7 @@ use keys::names::namespace_key_secret;
 use keys::ring::{KeyId, KeyRing};
 use keys::{KeyError, KeySource};
 use manager::operations::backup::unwrap_any_key;
-use manager::wrapped_keys::archive::{self, StoredKey};
+use manager::wrapped_keys::archive;
 use manager::{ManagerError, in_cluster};
 use view_store::kubernetes::{Found, Mark, VolumeName};
 
@@ -30,7 +30,11 @@ pub struct WrappedArchives {
     pub with_own_key: Vec<String>,
     /// The other wrapping keys that some backups need.
     pub other_keys: BTreeSet<KeyId>,
-    /// How many of the opened archives another cluster has made. They keep their keys under its wrapping key, too.
+    /// The other wrapping keys that open some of this cluster's backups, too.
+    pub further_keys: BTreeSet<KeyId>,
+    /// True for a target without backups, which may be a bare mount point.
+    pub is_empty: bool,
+    /// How many of the opened archives another cluster may have made. They keep their keys under its wrapping key, too.
     pub of_other_clusters: usize,
     /// True if the cluster has known another target at this place, such as a drive that is not mounted now.
     pub has_had_other_content: bool,
@@ -58,9 +62,9 @@ impl PvcBackups {
             if needed.contains(&ring.id()) {
                 continue;
             }
-            let Some(newest) = found.newest_usable_manifest()? else { continue };
+            let Some(newest) = newest_manifest(found)? else { continue };
             if newest.provenance.schedule.as_deref() == Some(schedule)
-                && !wrap_archive(found, &newest, Maker::ThisCluster, &ring, cluster)?
+                && !wrap_archive(found, Some(&newest), Maker::ThisCluster, &ring, cluster)?
                 && let Some(id) = needed.first()
             {
                 log::warn!("the backups of {} need the file with the wrapping key {id}", newest.disk.name);
@@ -99,32 +103,62 @@ pub fn wrap_target(
 ) -> Result<WrappedArchives, PvcBackupError> {
     let cluster_key = ClusterKey { cluster: cluster.clone() };
     let schedule = cluster_key.schedule()?;
-    let known_labels = cluster_key.saved()?.targets.remove(&target.place().to_string()).unwrap_or_default();
+    let mut saved = cluster_key.saved()?;
+    let known_labels = saved.targets.remove(&target.place().to_string()).unwrap_or_default();
     let has_had_other_content = !known_labels.is_subset(&key_objects::labels(target)?);
     if !has_had_other_content {
         note_target(target, cluster)?;
     }
     let mut wrapped = WrappedArchives { has_had_other_content, ..WrappedArchives::default() };
-    for found in Archive::all(target)? {
-        let Some(newest) = found.newest_usable_manifest()?.filter(|newest| newest.disk.pvc.is_some()) else { continue };
-        let is_own = newest.provenance.schedule == schedule || find_volume(found, &newest, cluster)?.is_some();
+    let archives = Archive::all(target)?;
+    wrapped.is_empty = archives.is_empty();
+    for found in archives {
+        let newest = newest_manifest(found)?;
+        let is_own = match &newest {
+            Some(newest) => newest.provenance.schedule == schedule || find_volume(found, newest, cluster)?.is_some(),
+            None => false,
+        };
         let maker = if is_own { Maker::ThisCluster } else { Maker::OtherCluster };
-        if wrap_archive(found, &newest, maker, ring, cluster)? {
+        if wrap_archive(found, newest.as_ref(), maker, ring, cluster)? {
             wrapped.opened += 1;
-            let stored = archive::wrapping_keys(found)?;
-            wrapped.of_other_clusters += usize::from(!is_own && stored.iter().any(|id| *id != ring.id()));
-            if let Some(object) = object_of(&newest).filter(|_| is_nightly && is_own) {
+            let mut others = archive::wrapping_keys(found)?;
+            others.retain(|id| *id != ring.id());
+            if is_own {
+                others.retain(|id| !saved.replaced.contains(id) || found.delete_wrapped_key(&id.to_string()).is_err());
+                wrapped.further_keys.extend(others);
+            } else if !others.is_empty() {
+                wrapped.of_other_clusters += 1;
+            }
+            if let Some(object) = newest.as_ref().and_then(object_of).filter(|_| is_nightly && is_own) {
                 note_backup_key(&object, BackupKey::Wrapping(ring.id()), cluster);
             }
             continue;
         }
         let needed = archive::wrapping_keys(found)?;
-        if needed.is_empty() {
-            wrapped.with_own_key.push(newest.disk.name);
+        match newest {
+            Some(newest) if object_of(&newest).is_none() && newest.disk.pvc.is_none() => {
+                // The disk of a host matters only if it needs a file of this cluster.
+                wrapped.other_keys.extend(needed.into_iter().filter(|id| ring.has(*id) || saved.replaced.contains(id)));
+            }
+            Some(newest) if needed.is_empty() => wrapped.with_own_key.push(newest.disk.name),
+            _ => wrapped.other_keys.extend(needed),
         }
-        wrapped.other_keys.extend(needed);
     }
     Ok(wrapped)
+}
+
+/// The newest usable backup that records a PVC, or else the newest of all. `backup create` records none.
+fn newest_manifest(found: Archive<'_>) -> Result<Option<Manifest>, BackupError> {
+    let backups = found.backups()?;
+    let mut newest = None;
+    for manifest in found.usable_manifests(&backups) {
+        let manifest = manifest?;
+        if manifest.disk.pvc.is_some() || object_of(&manifest).is_none() {
+            return Ok(Some(manifest));
+        }
+        newest.get_or_insert(manifest);
+    }
+    Ok(newest)
 }
 
 /// Tells the status what opens the newest backup of a volume, which may be deleted.
@@ -135,24 +169,29 @@ pub(super) fn note_backup_key(object: &VolumeName, key: BackupKey, cluster: &Clu
     }
 }
 
-/// Returns whether the present key opens the archive afterwards.
+/// Returns whether the present key opens the archive afterwards. A wrapped key is carried over also while no manifest can be read.
 fn wrap_archive(
     found: Archive<'_>,
-    newest: &Manifest,
+    newest: Option<&Manifest>,
     maker: Maker,
     ring: &KeyRing,
     cluster: &Cluster<'_>,
 ) -> Result<bool, PvcBackupError> {
-    let mut key = archive::get(ring, found)?.filter(|key| newest.check_key(key).is_ok());
-    if key.is_none() && !found.are_keys_withdrawn()? && may_get_key(found, newest, cluster)? {
+    let mut key = archive::get(ring, found)?.filter(|key| newest.is_none_or(|newest| newest.check_key(key).is_ok()));
+    if key.is_none()
+        && let Some(newest) = newest
+        && !found.are_keys_withdrawn()?
+        && may_get_key(found, newest, cluster)?
+    {
         key = open_by_namespace(found, newest, cluster)?;
     }
     let Some(key) = key else { return Ok(false) };
+    // Both read back what they have stored.
     match maker {
         Maker::ThisCluster => archive::put(ring, found, &key)?,
         Maker::OtherCluster => archive::add(ring, found, &key)?,
     }
-    Ok(matches!(archive::examine(Some(ring), found, newest)?, StoredKey::Opens(id) if id == ring.id()))
+    Ok(true)
 }
 
 /// Whether an archive may get its first wrapped key. For a deleted volume, its last backup says so.

@@ -7,6 +7,7 @@ use std::str::FromStr;
 use uuid::Uuid;
 
 use super::PvcBackupError;
+use super::create::object_of;
 use admin::snapshots::now_s;
 use backup::{Archive, BackupError, BackupId, Backups, Manifest, Target};
 use keys::{Namespace, ObjectName};
@@ -155,6 +156,7 @@ fn find_in<'a>(archive: Archive<'a>, wanted: &WantedPvcs) -> Result<Vec<Candidat
     let ids = backups.finished.iter().rev().filter(|&&id| wanted.id.is_none_or(|wanted| wanted == id));
     let mut candidates: Vec<Candidate<'a>> = Vec::new();
     let mut damage = None;
+    let mut by_hand = None;
     let mut has_manifest = false;
     for &id in ids {
         let manifest = match archive.manifest(id) {
@@ -166,11 +168,27 @@ fn find_in<'a>(archive: Archive<'a>, wanted: &WantedPvcs) -> Result<Vec<Candidat
             Err(error) => return Err(error),
         };
         has_manifest = true;
-        let damage = damage.take();
         let time_s = manifest.begun_s();
-        // The volume of a host's disk has had no PVC.
-        let Some(found) = pvc_in(archive, manifest) else { break };
+        let is_of_cluster = object_of(&manifest).is_some();
+        let found = match pvc_in(archive, manifest) {
+            Some(found) => found,
+            // `backup create` has made this one, and has recorded no PVC.
+            None if is_of_cluster => {
+                by_hand = by_hand.or(Some(id));
+                continue;
+            }
+            // The volume of a host's disk has had no PVC.
+            None => break,
+        };
+        let damage = damage.take();
         if wanted.includes(&found.name) && candidates.iter().all(|newer| newer.found.name != found.name) {
+            if let Some(later) = by_hand.take() {
+                let volume = archive.volume;
+                log::warn!(
+                    "{} has the later backup {volume}@{later}, which only `sealblk backup restore` takes",
+                    found.name
+                );
+            }
             let time_s = if time_s > now_s() { last_past_time(archive, &backups)?.unwrap_or(time_s) } else { time_s };
             candidates.push(Candidate { found, damage, time_s });
         }
