@@ -63,9 +63,13 @@ enum Step {
 /// Begins a replacement unless one is under way, and waits for its end.
 pub fn replace_ca(host: &Host) -> Result<(), SiteError> {
     let files = SiteFiles::new(&host.root);
-    HostRecord::member(&files)?;
+    let own = HostRecord::member(&files)?.node.name;
     let roster = install::read_roster(host)?;
-    if !secrets::has_authority(&files)? && has_signer(&roster) {
+    // This host's own record may be some seconds behind.
+    let has_other_signer =
+        roster.states().any(|(node, state)| *node != own && state.is_some_and(|state| state.can_sign));
+    let has_own_key = secrets::has_authority(&files)?;
+    if !has_own_key && has_other_signer {
         return Err(SiteError::NoAuthority { file: host.root.authority_key() });
     }
     host_disks::wrapping::required_ring(host)?;
@@ -73,14 +77,14 @@ pub fn replace_ca(host: &Host) -> Result<(), SiteError> {
     if let Some(theft) = memory.theft {
         return Err(SiteError::TheftUnanswered { node: theft.node });
     }
-    if roster.present().count() == 1 && secrets::has_authority(&files)? && successor(&roster).is_none() {
+    if roster.present().count() == 1 && has_own_key && successor(&roster).is_none() {
         // No other host needs the key.
         Handover::begin(host)?;
     } else if successor(&roster).is_none() {
         if let Some((node, _)) = roster.states().find(|(_, state)| state.is_none()) {
             return Err(SiteError::Untended { node: node.clone() });
         }
-        let record = Successor { follows_loss: !has_signer(&roster), ..Successor::create(&files)? };
+        let record = Successor { follows_loss: !has_own_key, ..Successor::create(&files)? };
         let record = serde_json::to_vec(&record).expect("a record of strings");
         HostSite::open(&install::options_of_services(host)?)?.store().put(RecordKind::Site, RECORD, &record)?;
     }
