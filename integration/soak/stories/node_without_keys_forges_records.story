@@ -1,4 +1,4 @@
-# A node changes the records of a disk in etcd, in each of three ways.
+# A node changes the records of a disk in etcd, in each of six ways.
 {"seed":1,"hosts":3,"replace_after_s":5}
 {"disk":{"disk":"vm","does":{"add":{"host":"a","members":["a","b","c"],"sector_bytes":512}}}}
 {"vm":{"disk":"vm","does":{"boot":"a"}}}
@@ -10,5 +10,11 @@
 {"disk":{"disk":"vm","does":{"forge":"name"}}}
 "settle"
 {"disk":{"disk":"vm","does":{"forge":"wrapped-key"}}}
+"settle"
+{"disk":{"disk":"vm","does":{"forge":"snapshots"}}}
+"settle"
+{"disk":{"disk":"vm","does":{"forge":"copy"}}}
+"settle"
+{"disk":{"disk":"vm","does":{"forge":"noise"}}}
 "settle"
 "audit"
