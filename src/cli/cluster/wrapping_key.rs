@@ -129,11 +129,8 @@ impl WholeCluster {
         let mut reach = self.wrap_all(&ring, &args.targets, true)?;
         let is_output_taken = args.file.as_deref().is_some_and(is_stream);
         if !reach.failures.is_empty() {
-            report(
-                &format!("the cluster has the wrapping key {id}, and keeps the earlier ones"),
-                &reach,
-                is_output_taken,
-            )?;
+            let others = if ring.earlier.is_empty() { "" } else { ", and keeps the earlier ones" };
+            report(&format!("the cluster has the wrapping key {id}{others}"), &reach, is_output_taken)?;
             return Err(CliError::RotationWaits(format!(
                 "{}. Mend that, and run `sealblk key rotate`",
                 reach.failures.join(". ")

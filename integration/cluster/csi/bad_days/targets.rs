@@ -69,7 +69,7 @@ fn backup_made_by_hand_hides_no_pvc_from_a_rotation_or_a_restore() {
         let mut restore = run.tools(&["backup", "restore-pvcs", "--all"]);
         run.platform.fixture.cluster.identify(NODES, restore.arg(run.story.path("target")));
         let said = printed(&run.platform.sidecars().provision_during(&mut restore));
-        assert!(said.contains("as PVC even/disk-0") && said.contains("has the later backup"), "{said}");
+        assert!(said.contains("as PVC even/disk-0") && said.contains("has recorded no PVC"), "{said}");
     });
 }
 

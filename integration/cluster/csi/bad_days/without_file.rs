@@ -69,6 +69,8 @@ fn last_backup_that_the_saved_key_opens_stays(run: &mut Run<'_>) {
     let secret = run.platform.cluster.get("even", "secret/storageos-namespace-key");
     fs::write(&saved, STANDARD.decode(text(&secret["data"]["key"])).unwrap()).unwrap();
     succeed(run.backup_job().arg("--key-is-saved"));
+    // Release 0.9.0 notes no id of the saved key.
+    fs::remove_dir_all(run.story.path("target/labels")).unwrap();
 
     run.lose(0, Object::NamespaceKey);
     run.platform.disk(("even", "later"), &json!({}), 1);

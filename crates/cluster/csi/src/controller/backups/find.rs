@@ -157,6 +157,7 @@ fn find_in<'a>(archive: Archive<'a>, wanted: &WantedPvcs) -> Result<Vec<Candidat
     let mut candidates: Vec<Candidate<'a>> = Vec::new();
     let mut damage = None;
     let mut by_hand = None;
+    let mut has_pvc = false;
     let mut has_manifest = false;
     for &id in ids {
         let manifest = match archive.manifest(id) {
@@ -174,24 +175,25 @@ fn find_in<'a>(archive: Archive<'a>, wanted: &WantedPvcs) -> Result<Vec<Candidat
             Some(found) => found,
             // `backup create` has made this one, and has recorded no PVC.
             None if is_of_cluster => {
-                by_hand = by_hand.or(Some(id));
+                by_hand = by_hand.or(Some(id).filter(|_| !has_pvc));
                 continue;
             }
             // The volume of a host's disk has had no PVC.
             None => break,
         };
+        has_pvc = true;
         let damage = damage.take();
         if wanted.includes(&found.name) && candidates.iter().all(|newer| newer.found.name != found.name) {
-            if let Some(later) = by_hand.take() {
-                let volume = archive.volume;
-                log::warn!(
-                    "{} has the later backup {volume}@{later}, which only `sealblk backup restore` takes",
-                    found.name
-                );
-            }
             let time_s = if time_s > now_s() { last_past_time(archive, &backups)?.unwrap_or(time_s) } else { time_s };
             candidates.push(Candidate { found, damage, time_s });
         }
+    }
+    if let Some(id) = by_hand.filter(|_| !candidates.is_empty() || wanted.namespace.is_none()) {
+        log::warn!(
+            "the backup {}@{id} is left out, as `backup create` has recorded no PVC for it. It is the newest of its volume, whose \
+             PVC may have changed",
+            archive.volume
+        );
     }
     match damage {
         _ if has_manifest => Ok(candidates),

@@ -8,10 +8,11 @@
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 
+use super::create::object_of;
 use super::{BoundVolume, PvcBackupError, PvcBackupRequest, PvcBackups, PvcName};
 use admin::snapshots::now_s;
 use backup::key_objects::{note_namespace_key, saved_namespace_keys};
-use backup::{Archive, BackupError, Manifest, WrappedKey};
+use backup::{Archive, BackupError, Manifest, Target, WrappedKey};
 use crypto::xts::XtsKey;
 use health::status::site::cluster::BackupKey;
 use keys::cluster::secret_of_volume;
@@ -42,7 +43,7 @@ impl PvcBackups {
         let key = volume.handle.key()?.ok_or(PvcBackupError::NotEncrypted)?;
         let archive = Archive::new(request.target, volume.handle.id()?);
         // A wrapping key makes each backup count as saved, which says nothing of other keys.
-        let last_saved = if archive.wrapping_keys()?.is_empty() { last_saved(archive)? } else { None };
+        let last_saved = if archive.wrapping_keys()?.is_empty() { last_saved(archive, &name.namespace)? } else { None };
         let is_confirmed = request.key_is_saved || last_saved.is_some();
         let opened_by = if is_confirmed { BackupKey::Saved } else { BackupKey::Unconfirmed };
         let of_volume = || DescribedKey { source: format!("kubernetes:{}", volume.name), wrapped: None, opened_by };
@@ -57,19 +58,19 @@ impl PvcBackups {
         let keys = self.namespace_keys(&name.namespace)?;
         let saved_ids = saved_namespace_keys(request.target, name.namespace.as_str())?;
         // Release 0.9.0 has noted no ids.
-        let wrapped_before = last_saved.filter(|manifest| wraps_key_for(manifest, &name.namespace));
+        let wrapped_before = last_saved.filter(has_wrapped_key);
         let opened_by = match &keys {
             Some(keys) if saved_ids.contains(&keys.current.id().to_string()) => BackupKey::Saved,
             _ if !saved_ids.is_empty() => BackupKey::Changed,
             None if wrapped_before.is_some() => BackupKey::Changed,
-            Some(keys) if wrapped_before.is_some_and(|manifest| unwrap_key(&manifest, keys).is_none()) => {
+            None => opened_by,
+            Some(keys) if wrapped_before.as_ref().is_some_and(|manifest| unwrap_key(manifest, keys).is_none()) => {
                 BackupKey::Changed
             }
-            Some(keys) if is_confirmed => {
-                note_namespace_key(request.target, name.namespace.as_str(), &keys.current.id().to_string(), now_s())?;
-                BackupKey::Saved
+            Some(keys) if request.key_is_saved || wrapped_before.is_some() => {
+                note_first_saved_key(request.target, &name.namespace, keys)?
             }
-            _ => opened_by,
+            Some(_) => BackupKey::Unconfirmed,
         };
         let wrapped = keys.map(|keys| wrap_key(key, &keys)).transpose()?;
         Ok(DescribedKey { source, wrapped, opened_by })
@@ -107,9 +108,8 @@ impl PvcBackups {
         if let Some(&id) = wrapped_keys::archive::wrapping_keys(archive)?.first() {
             return Err(PvcBackupError::NoWrappingKey(id));
         }
-        let has_wrapped_key = manifest.disk.pvc.as_ref().is_some_and(|pvc| pvc.wrapped_key.is_some());
         let wanted = match secret {
-            Some(secret) if !has_wrapped_key => secret.to_string(),
+            Some(secret) if !has_wrapped_key(manifest) => secret.to_string(),
             _ => NAMESPACE_KEY_SECRET.to_owned(),
         };
         Err(PvcBackupError::NoKey { wanted })
@@ -121,17 +121,48 @@ impl PvcBackups {
     }
 }
 
-/// The newest backup of which a person has said that its key is saved.
-fn last_saved(archive: Archive<'_>) -> Result<Option<Manifest>, BackupError> {
-    let backups = archive.backups()?;
-    let mut manifests = archive.usable_manifests(&backups);
-    manifests.find(|manifest| !matches!(manifest, Ok(manifest) if !manifest.disk.key_is_saved)).transpose()
+/// Notes a namespace's key as saved, unless the namespace's last saved backup has another one. A new PVC has no backup to tell that.
+fn note_first_saved_key(
+    target: &Target,
+    namespace: &Namespace,
+    keys: &NamespaceKeys,
+) -> Result<BackupKey, BackupError> {
+    let mut saved = Vec::new();
+    for archive in Archive::all(target)? {
+        match last_saved(archive, namespace) {
+            Ok(manifest) => saved.extend(manifest.filter(has_wrapped_key)),
+            Err(error) => {
+                log::warn!("the backups of volume {} do not say which key was saved: {error}", archive.volume)
+            }
+        }
+    }
+    if saved.iter().max_by_key(|manifest| manifest.begun_s()).is_some_and(|last| unwrap_key(last, keys).is_none()) {
+        return Ok(BackupKey::Changed);
+    }
+    note_namespace_key(target, namespace.as_str(), &keys.current.id().to_string(), now_s())?;
+    Ok(BackupKey::Saved)
 }
 
-/// Whether a backup has its key under a key of this namespace.
-fn wraps_key_for(manifest: &Manifest, namespace: &Namespace) -> bool {
-    let has_wrapped_key = manifest.disk.pvc.as_ref().is_some_and(|pvc| pvc.wrapped_key.is_some());
-    has_wrapped_key && manifest.disk.name.starts_with(&format!("{namespace}/"))
+/// The newest backup of a PVC in this namespace of which a person has said that its key is saved.
+fn last_saved(archive: Archive<'_>, namespace: &Namespace) -> Result<Option<Manifest>, BackupError> {
+    let prefix = format!("{namespace}/");
+    let backups = archive.backups()?;
+    for manifest in archive.usable_manifests(&backups) {
+        let manifest = manifest?;
+        // The volume of a host's disk has had no PVC.
+        if manifest.disk.pvc.is_none() && object_of(&manifest).is_none() {
+            break;
+        }
+        if manifest.disk.key_is_saved && manifest.disk.pvc.is_some() {
+            return Ok(Some(manifest).filter(|manifest| manifest.disk.name.starts_with(&prefix)));
+        }
+    }
+    Ok(None)
+}
+
+/// Whether a backup has its key under the key of its PVC's namespace.
+fn has_wrapped_key(manifest: &Manifest) -> bool {
+    manifest.disk.pvc.as_ref().is_some_and(|pvc| pvc.wrapped_key.is_some())
 }
 
 /// The name of the Secret that had the key at the backup.
