@@ -56,8 +56,7 @@ impl Run<'_> {
                 println!("{said}");
             }
             // A cluster that has lost all its objects cannot know of the file.
-            let lacks_key = said.contains("sealblk key load")
-                || self.story.model.has_saved_key && said.contains("cluster-key-unsaved");
+            let lacks_key = self.story.model.has_saved_key && said.contains("sealblk key load");
             if lacks_key {
                 self.load_key();
             } else if said.contains("sealblk site recover") {
