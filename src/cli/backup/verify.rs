@@ -173,7 +173,10 @@ pub fn run(args: &VerifyArgs) -> Result<(), CliError> {
 
 /// Notes in the target that a person has saved a namespace's key, if the newest backup of a PVC has its key under that one.
 fn note_saved_namespace_key(target: &Target, archive: Archive<'_>, keys: &NamespaceKeys) -> Result<(), BackupError> {
-    let Some(newest) = archive.newest_usable_manifest()? else { return Ok(()) };
+    let backups = archive.backups()?;
+    // `backup create` records no PVC.
+    let is_of_pvc = |manifest: &Result<Manifest, _>| !matches!(manifest, Ok(manifest) if manifest.disk.pvc.is_none());
+    let Some(newest) = archive.usable_manifests(&backups).find(is_of_pvc).transpose()? else { return Ok(()) };
     let Some((namespace, _)) = newest.disk.name.split_once('/') else { return Ok(()) };
     let id = keys.current.id().to_string();
     let is_of_namespace = namespace.parse::<Namespace>().is_ok() && unwrap_key(&newest, keys).is_some();

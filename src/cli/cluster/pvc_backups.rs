@@ -161,15 +161,18 @@ fn remind_of_key(pvc: &PvcName, manifest: &Manifest, opened_by: BackupKey) {
     let has_wrapped_key = manifest.disk.pvc.as_ref().is_some_and(|pvc| pvc.wrapped_key.is_some());
     match opened_by {
         BackupKey::Wrapping(_) | BackupKey::Saved => {}
+        BackupKey::Changed if has_wrapped_key => log::warn!(
+            "the Secret {secret} has another key than the one that was saved. The last backup that the saved key opens stays, if \
+             there is one. {SAVE_ONCE}. Or save that Secret again, and prove it with `sealblk backup verify TARGET --disk {pvc} \
+             --namespace-key file:PATH`"
+        ),
         BackupKey::Changed => log::warn!(
-            "the Secret {secret} is gone, or has another key than the one that was saved, so the last backup that the saved key \
-             opens stays. Run `sealblk key save` once. Or save that Secret again, and prove it with `sealblk backup verify TARGET \
-             --disk {pvc} --namespace-key file:PATH`"
+            "no namespace key opens this backup, as the Secret {secret} is gone, or the PVC has no Secret with the volume's key. The \
+             last backup that a saved key opens stays, if there is one. {SAVE_ONCE}"
         ),
         BackupKey::Unconfirmed if has_wrapped_key => log::warn!(
-            "without this cluster, only a saved key opens this backup. Run `sealblk key save` once, and give the Volume of a key that \
-             a user has brought the annotation sealblk.io/wrap-key=true. Or save the Secret {secret} \
-             elsewhere, then confirm that with --key-is-saved"
+            "without this cluster, only a saved key opens this backup. {SAVE_ONCE}. Or save the Secret {secret} elsewhere, then \
+             confirm that with --key-is-saved"
         ),
         BackupKey::Unconfirmed => log::warn!(
             "only the key of {pvc} ({}) opens this backup, and the key is not in the backup. Save that Secret elsewhere, then \
@@ -342,3 +345,5 @@ fn connect(mut tls: TlsArgs, cluster: &ClusterArgs) -> Result<PvcBackups, CliErr
 pub(super) fn failed(error: PvcBackupError) -> CliError {
     CommandError::PvcBackup(error).into()
 }
+
+const SAVE_ONCE: &str = "Run `sealblk key save` once, and give the Volume of a key that a user has brought the annotation sealblk.io/wrap-key=true";

@@ -77,9 +77,12 @@ impl Run<'_> {
         wait_until("a bound PVC", || {
             let claim = await_key(cluster, namespace_of(pvc), &name_of(pvc));
             assert_eq!(claim["spec"]["volumeName"], self.story.disks[&pvc].volume.name.as_str());
-            let secret =
-                format!("secret/{}", condition(&claim, "sealblk.io/KeyReady")["message"].as_str().unwrap_or_default());
-            claim["status"]["phase"] == "Bound" && cluster.exists(namespace_of(pvc), &secret)
+            let ready = condition(&claim, "sealblk.io/KeyReady");
+            // The message is the name of the Secret only while the key is ready.
+            let secret = format!("secret/{}", ready["message"].as_str().unwrap_or_default());
+            claim["status"]["phase"] == "Bound"
+                && ready["status"] == "True"
+                && cluster.exists(namespace_of(pvc), &secret)
         });
     }
 

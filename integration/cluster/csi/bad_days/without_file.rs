@@ -73,6 +73,8 @@ fn last_backup_that_the_saved_key_opens_stays(run: &mut Run<'_>) {
     fs::remove_dir_all(run.story.path("target/labels")).unwrap();
 
     run.lose(0, Object::NamespaceKey);
+    let said = printed(&run.backup_job().arg("--key-is-saved").output().unwrap());
+    assert!(said.contains("no namespace key opens this backup") || said.contains("has another key"), "{said}");
     run.platform.disk(("even", "later"), &json!({}), 1);
     for _ in 0..2 {
         run.write(0);

@@ -124,8 +124,7 @@ pub fn wrap_target(
             let mut others = archive::wrapping_keys(found)?;
             others.retain(|id| *id != ring.id());
             if is_own {
-                others.retain(|id| !saved.replaced.contains(id) || found.delete_wrapped_key(&id.to_string()).is_err());
-                wrapped.further_keys.extend(others);
+                wrapped.further_keys.extend(delete_replaced_keys(found, others, &saved.replaced));
             } else if !others.is_empty() {
                 wrapped.of_other_clusters += 1;
             }
@@ -145,6 +144,18 @@ pub fn wrap_target(
         }
     }
     Ok(wrapped)
+}
+
+/// Deletes those of an archive's `stored` keys that a person has replaced. Returns the ones that stay.
+fn delete_replaced_keys(found: Archive<'_>, stored: Vec<KeyId>, replaced: &BTreeSet<KeyId>) -> Vec<KeyId> {
+    let (outdated, mut staying): (Vec<KeyId>, Vec<KeyId>) = stored.into_iter().partition(|id| replaced.contains(id));
+    for id in outdated {
+        // A bucket may forbid deletions.
+        if found.delete_wrapped_key(&id.to_string()).is_err() {
+            staying.push(id);
+        }
+    }
+    staying
 }
 
 /// The newest usable backup that records a PVC, or else the newest of all. `backup create` records none.

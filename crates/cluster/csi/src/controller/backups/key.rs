@@ -2,23 +2,21 @@
 //!
 //! A PVC's Secret goes with the PVC, and each new PVC has another key. So a backup contains the key, wrapped under the
 //! key of the namespace. One saved Secret then opens all backups of the namespace, also those of later PVCs.
-//!
-//! A namespace gets another key by a rotation, or after the loss of its Secret. So the target notes the ids of the keys that were saved.
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 
-use super::create::object_of;
+use super::saved::{Evidence, has_wrapped_key};
 use super::{BoundVolume, PvcBackupError, PvcBackupRequest, PvcBackups, PvcName};
-use admin::snapshots::now_s;
-use backup::key_objects::{note_namespace_key, saved_namespace_keys};
-use backup::{Archive, BackupError, Manifest, Target, WrappedKey};
+use crate::controller::records::may_wrap;
+use backup::key_objects::saved_namespace_keys;
+use backup::{Archive, Manifest, WrappedKey};
 use crypto::xts::XtsKey;
 use health::status::site::cluster::BackupKey;
 use keys::cluster::secret_of_volume;
 use keys::names::{NAMESPACE_KEY_SECRET, SECRET_NAME_ANNOTATION, namespace_key_secret};
 use keys::{KeyError, KeySource, Namespace, NamespaceKeys, ObjectName};
-use manager::operations::backup::{unwrap_any_key, unwrap_key, wrap_key};
+use manager::operations::backup::{unwrap_any_key, wrap_key};
 use manager::wrapped_keys;
 
 /// What a backup says of its key.
@@ -41,38 +39,36 @@ impl PvcBackups {
         request: &PvcBackupRequest<'_>,
     ) -> Result<DescribedKey, PvcBackupError> {
         let key = volume.handle.key()?.ok_or(PvcBackupError::NotEncrypted)?;
-        let archive = Archive::new(request.target, volume.handle.id()?);
-        // A wrapping key makes each backup count as saved, which says nothing of other keys.
-        let last_saved = if archive.wrapping_keys()?.is_empty() { last_saved(archive, &name.namespace)? } else { None };
-        let is_confirmed = request.key_is_saved || last_saved.is_some();
-        let opened_by = if is_confirmed { BackupKey::Saved } else { BackupKey::Unconfirmed };
-        let of_volume = || DescribedKey { source: format!("kubernetes:{}", volume.name), wrapped: None, opened_by };
         let secret = pvc.annotations().get(SECRET_NAME_ANNOTATION).and_then(|name| name.parse::<ObjectName>().ok());
-        let Some(secret) = secret else { return Ok(of_volume()) };
-        let is_own = volume.spec.has_own_key
-            || secret_of_volume::is_in((name.namespace.clone(), secret.clone()), key, &self.service.cluster)?;
-        if !is_own {
-            return Ok(of_volume());
+        let mut source = format!("kubernetes:{}", volume.name);
+        let mut keys = None;
+        let mut is_own = false;
+        if let Some(secret) = secret {
+            is_own = volume.spec.has_own_key
+                || secret_of_volume::is_in((name.namespace.clone(), secret.clone()), key, &self.service.cluster)?;
+            if is_own {
+                source = format!("kubernetes:{}/{secret}", name.namespace);
+                keys = self.namespace_keys(&name.namespace)?;
+            }
         }
-        let source = format!("kubernetes:{}/{secret}", name.namespace);
-        let keys = self.namespace_keys(&name.namespace)?;
-        let saved_ids = saved_namespace_keys(request.target, name.namespace.as_str())?;
-        // Release 0.9.0 has noted no ids.
-        let wrapped_before = last_saved.filter(has_wrapped_key);
+        let wrapped = keys.as_ref().map(|keys| wrap_key(key, keys)).transpose()?;
+        // The wrapping key opens this backup, which confirms no other key.
+        if may_wrap(&volume.spec, &volume.marks) && self.ring()?.is_some() {
+            return Ok(DescribedKey { source, wrapped, opened_by: BackupKey::Unconfirmed });
+        }
+        let evidence = Evidence {
+            archive: Archive::new(request.target, volume.handle.id()?),
+            target: request.target,
+            namespace: &name.namespace,
+            key_is_saved: request.key_is_saved,
+        };
         let opened_by = match &keys {
-            Some(keys) if saved_ids.contains(&keys.current.id().to_string()) => BackupKey::Saved,
-            _ if !saved_ids.is_empty() => BackupKey::Changed,
-            None if wrapped_before.is_some() => BackupKey::Changed,
-            None => opened_by,
-            Some(keys) if wrapped_before.as_ref().is_some_and(|manifest| unwrap_key(manifest, keys).is_none()) => {
+            Some(keys) => evidence.of_namespace_key(keys)?,
+            None if is_own && !saved_namespace_keys(request.target, name.namespace.as_str())?.is_empty() => {
                 BackupKey::Changed
             }
-            Some(keys) if request.key_is_saved || wrapped_before.is_some() => {
-                note_first_saved_key(request.target, &name.namespace, keys)?
-            }
-            Some(_) => BackupKey::Unconfirmed,
+            None => evidence.of_volume_key(volume.spec.has_own_key)?,
         };
-        let wrapped = keys.map(|keys| wrap_key(key, &keys)).transpose()?;
         Ok(DescribedKey { source, wrapped, opened_by })
     }
 
@@ -119,50 +115,6 @@ impl PvcBackups {
         let source = KeySource::Kubernetes { namespace: namespace.clone(), name: namespace_key_secret() };
         if_present(source.load_namespace_keys(&self.service.cluster))
     }
-}
-
-/// Notes a namespace's key as saved, unless the namespace's last saved backup has another one. A new PVC has no backup to tell that.
-fn note_first_saved_key(
-    target: &Target,
-    namespace: &Namespace,
-    keys: &NamespaceKeys,
-) -> Result<BackupKey, BackupError> {
-    let mut saved = Vec::new();
-    for archive in Archive::all(target)? {
-        match last_saved(archive, namespace) {
-            Ok(manifest) => saved.extend(manifest.filter(has_wrapped_key)),
-            Err(error) => {
-                log::warn!("the backups of volume {} do not say which key was saved: {error}", archive.volume)
-            }
-        }
-    }
-    if saved.iter().max_by_key(|manifest| manifest.begun_s()).is_some_and(|last| unwrap_key(last, keys).is_none()) {
-        return Ok(BackupKey::Changed);
-    }
-    note_namespace_key(target, namespace.as_str(), &keys.current.id().to_string(), now_s())?;
-    Ok(BackupKey::Saved)
-}
-
-/// The newest backup of a PVC in this namespace of which a person has said that its key is saved.
-fn last_saved(archive: Archive<'_>, namespace: &Namespace) -> Result<Option<Manifest>, BackupError> {
-    let prefix = format!("{namespace}/");
-    let backups = archive.backups()?;
-    for manifest in archive.usable_manifests(&backups) {
-        let manifest = manifest?;
-        // The volume of a host's disk has had no PVC.
-        if manifest.disk.pvc.is_none() && object_of(&manifest).is_none() {
-            break;
-        }
-        if manifest.disk.key_is_saved && manifest.disk.pvc.is_some() {
-            return Ok(Some(manifest).filter(|manifest| manifest.disk.name.starts_with(&prefix)));
-        }
-    }
-    Ok(None)
-}
-
-/// Whether a backup has its key under the key of its PVC's namespace.
-fn has_wrapped_key(manifest: &Manifest) -> bool {
-    manifest.disk.pvc.as_ref().is_some_and(|pvc| pvc.wrapped_key.is_some())
 }
 
 /// The name of the Secret that had the key at the backup.

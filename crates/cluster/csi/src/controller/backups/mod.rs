@@ -9,6 +9,7 @@
 //! | `create` | chooses the PVCs of a namespace, and backs one up |
 //! | `find` | finds the backups of PVCs in a target |
 //! | `key` | names and wraps a PVC's key for a backup, and finds the key for a restore |
+//! | `saved` | whether a saved key opens a backup |
 //! | `archives` | keeps that key with the backups, under the cluster's wrapping key |
 //! | `restore` | makes a PVC from a backup |
 //! | `helper` | the temporary PVC through which a restore fills the new volume |
@@ -21,6 +22,7 @@ mod helper;
 mod key;
 mod objects;
 mod restore;
+mod saved;
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use tempfile::TempDir;
