@@ -44,7 +44,7 @@ pub struct PvcBackupArgs {
     /// Read and store everything anew, and share nothing with earlier backups
     #[arg(long)]
     full: bool,
-    /// Confirm that the first key of each namespace is saved elsewhere. `backup verify --namespace-key file:PATH` confirms a later one
+    /// Confirm that the first key of each namespace is saved elsewhere, and each key that it does not open. `backup verify --namespace-key file:PATH` confirms a later one
     #[arg(long)]
     key_is_saved: bool,
     #[command(flatten)]

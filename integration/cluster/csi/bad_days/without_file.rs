@@ -87,6 +87,26 @@ fn last_backup_that_the_saved_key_opens_stays(run: &mut Run<'_>) {
     assert_eq!(printed(&succeed(&mut verify)).matches(": ok").count(), 2);
 }
 
+#[test]
+fn key_that_was_proven_after_the_last_backup_keeps_that_backup() {
+    play_and(&[Create(0, Form::Clear, Policy::Delete)], |run| {
+        succeed(run.backup_job().arg("--key-is-saved"));
+        run.rotate_namespace_key(0);
+        succeed(run.backup_job().arg("--key-is-saved"));
+        let saved = run.story.path("second.key");
+        let secret = run.platform.cluster.get("even", "secret/storageos-namespace-key");
+        fs::write(&saved, STANDARD.decode(text(&secret["data"]["key"])).unwrap()).unwrap();
+        let mut verify = run.tools(&["backup", "verify", "--disk=even/disk-0"]);
+        verify.arg(run.story.path("target")).arg(format!("--namespace-key=file:{}", saved.display()));
+        succeed(&mut verify);
+
+        run.rotate_namespace_key(0);
+        run.write(0);
+        succeed(run.backup_job().arg("--key-is-saved"));
+        assert_eq!(printed(&succeed(&mut verify)).matches(": ok").count(), 3);
+    });
+}
+
 fn lost_secrets_fail(run: &mut Run<'_>) {
     let cluster = run.platform.cluster;
     let secret = run.secret_of(2);

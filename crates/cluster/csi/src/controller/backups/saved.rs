@@ -58,15 +58,20 @@ impl Evidence<'_> {
     /// saves the key of the namespace.
     pub fn of_volume_key(&self, is_generated: bool) -> Result<BackupKey, BackupError> {
         let last = last_saved(self.archive)?;
-        Ok(if last.as_ref().is_some_and(has_wrapped_key) {
-            BackupKey::Changed
-        } else if last.is_none() && !self.key_is_saved {
-            BackupKey::Unconfirmed
-        } else if is_generated {
-            BackupKey::Changed
-        } else {
-            BackupKey::Saved
-        })
+        if last.as_ref().is_some_and(has_wrapped_key) {
+            return Ok(BackupKey::Changed);
+        }
+        if last.is_none() && !self.key_is_saved {
+            return Ok(BackupKey::Unconfirmed);
+        }
+        if !is_generated {
+            return Ok(BackupKey::Saved);
+        }
+        // The namespace's next key must not pass for the one that the person has saved.
+        if self.last_saved_of_namespace()?.is_none() {
+            note_namespace_key(self.target, self.namespace.as_str(), UNKNOWN_KEY, 0)?;
+        }
+        Ok(BackupKey::Changed)
     }
 
     fn last_saved_of_namespace(&self) -> Result<Option<Manifest>, BackupError> {
@@ -110,3 +115,6 @@ fn last_saved(archive: Archive<'_>) -> Result<Option<Manifest>, BackupError> {
 pub(super) fn has_wrapped_key(manifest: &Manifest) -> bool {
     manifest.disk.pvc.as_ref().is_some_and(|pvc| pvc.wrapped_key.is_some())
 }
+
+/// Takes the place of the id of a saved key that was gone before the first backup.
+const UNKNOWN_KEY: &str = "unknown";
