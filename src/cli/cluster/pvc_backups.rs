@@ -162,7 +162,7 @@ fn remind_of_key(pvc: &PvcName, manifest: &Manifest, opened_by: BackupKey) {
     match opened_by {
         BackupKey::Wrapping(_) | BackupKey::Saved => {}
         BackupKey::Changed if has_wrapped_key => log::warn!(
-            "the Secret {secret} has another key than the one that was saved. The last backup that the saved key opens stays, if \
+            "the Secret {secret} has another key than the one that was saved, or is not known to be that one. The last backup that the saved key opens stays, if \
              there is one. {SAVE_ONCE}. Or save that Secret again, and prove it with `sealblk backup verify TARGET --disk {pvc} \
              --namespace-key file:PATH`"
         ),

@@ -15,9 +15,9 @@ pub struct Pvc {
     pub kind: String,
     /// `None` if the namespace has no key, or if the volume's key is not the PVC's own.
     pub wrapped_key: Option<WrappedKey>,
-    /// The id of the namespace's key, if that is not the one that was saved. A person may save it later.
+    /// The id of the namespace's key, unless that is known to be saved. A person may save it later.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub changed_key: Option<String>,
+    pub unsaved_key: Option<String>,
     /// True for a key that a user has brought, and that no wrapping key is to open.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_key_kept_apart: bool,

@@ -107,6 +107,21 @@ fn key_that_was_proven_after_the_last_backup_keeps_that_backup() {
     });
 }
 
+#[test]
+fn option_confirms_no_key_that_has_replaced_the_first_one() {
+    play_and(&[Create(0, Form::Clear, Policy::Delete)], |run| {
+        succeed(&mut run.backup_job());
+        run.rotate_namespace_key(0);
+        for _ in 0..2 {
+            run.write(0);
+            let said = printed(&succeed(run.backup_job().arg("--key-is-saved")));
+            assert!(said.contains("has another key than the one that was saved"), "{said}");
+        }
+        let manifests = fs::read_dir(run.story.path("target").join(&run.disk(0).id).join("backups")).unwrap().flatten();
+        assert_eq!(manifests.filter(|entry| entry.file_name().to_string_lossy().ends_with(".manifest")).count(), 2);
+    });
+}
+
 fn lost_secrets_fail(run: &mut Run<'_>) {
     let cluster = run.platform.cluster;
     let secret = run.secret_of(2);

@@ -38,8 +38,8 @@ pub struct Choice<'a> {
     newest_s: Option<u64>,
     /// True once a whole backup was seen that a saved key opens.
     has_saved_key: bool,
-    /// The later keys of the namespace under which a whole backup was seen.
-    changed_keys: BTreeSet<String>,
+    /// The unsaved keys of the namespace under which a whole backup was seen.
+    unsaved_keys: BTreeSet<String>,
 }
 
 struct SeenLine {
@@ -75,7 +75,7 @@ impl<'a> Choice<'a> {
             places: HashMap::new(),
             newest_s: None,
             has_saved_key: false,
-            changed_keys: BTreeSet::new(),
+            unsaved_keys: BTreeSet::new(),
         }
     }
 
@@ -87,7 +87,7 @@ impl<'a> Choice<'a> {
         let is_kept = self.rules_keep(judged) || self.backups.is_pinned(judged.verdict.id);
         let Some(manifest) = &judged.verdict.manifest else { return is_kept };
         let is_kept = self.is_last_with_saved_key(manifest, &judged.verdict) || is_kept;
-        let is_kept = self.is_last_with_changed_key(manifest, &judged.verdict) || is_kept;
+        let is_kept = self.is_last_with_unsaved_key(manifest, &judged.verdict) || is_kept;
         let lost = &manifest.contents.lost;
         let is_supplier = self.supplies(lost, judged.verdict.problem.is_none());
         if is_kept && !lost.is_empty() {
@@ -107,14 +107,14 @@ impl<'a> Choice<'a> {
         true
     }
 
-    /// The same for a key that the namespace has got after the saved one.
-    fn is_last_with_changed_key(&mut self, manifest: &Manifest, verdict: &Verdict) -> bool {
-        let Some(id) = manifest.disk.pvc.as_ref().and_then(|pvc| pvc.changed_key.as_ref()) else { return false };
-        if self.has_saved_key || self.changed_keys.contains(id) {
+    /// The same for a key of the namespace that was not known to be saved.
+    fn is_last_with_unsaved_key(&mut self, manifest: &Manifest, verdict: &Verdict) -> bool {
+        let Some(id) = manifest.disk.pvc.as_ref().and_then(|pvc| pvc.unsaved_key.as_ref()) else { return false };
+        if self.has_saved_key || self.unsaved_keys.contains(id) {
             return false;
         }
         if verdict.problem.is_none() {
-            self.changed_keys.insert(id.clone());
+            self.unsaved_keys.insert(id.clone());
         }
         true
     }

@@ -26,8 +26,8 @@ pub(super) struct DescribedKey {
     pub wrapped: Option<WrappedKey>,
     /// What opens the backup, apart from a wrapping key.
     pub opened_by: BackupKey,
-    /// See [`backup::Pvc::changed_key`].
-    pub changed_key: Option<String>,
+    /// See [`backup::Pvc::unsaved_key`].
+    pub unsaved_key: Option<String>,
 }
 
 impl PvcBackups {
@@ -56,7 +56,7 @@ impl PvcBackups {
         let wrapped = keys.as_ref().map(|keys| wrap_key(key, keys)).transpose()?;
         // The wrapping key opens this backup, which confirms no other key.
         if may_wrap(&volume.spec, &volume.marks) && self.ring()?.is_some() {
-            return Ok(DescribedKey { source, wrapped, opened_by: BackupKey::Unconfirmed, changed_key: None });
+            return Ok(DescribedKey { source, wrapped, opened_by: BackupKey::Unconfirmed, unsaved_key: None });
         }
         let evidence = Evidence {
             archive: Archive::new(request.target, volume.handle.id()?),
@@ -71,8 +71,8 @@ impl PvcBackups {
             }
             None => evidence.of_volume_key(volume.spec.has_own_key)?,
         };
-        let changed_key = keys.filter(|_| opened_by == BackupKey::Changed).map(|keys| keys.current.id().to_string());
-        Ok(DescribedKey { source, wrapped, opened_by, changed_key })
+        let unsaved_key = keys.filter(|_| opened_by != BackupKey::Saved).map(|keys| keys.current.id().to_string());
+        Ok(DescribedKey { source, wrapped, opened_by, unsaved_key })
     }
 
     /// Finds the key of a backup by the cluster's wrapping key, or among the Secrets of these namespaces.

@@ -39,6 +39,10 @@ impl Evidence<'_> {
         {
             return Ok(BackupKey::Changed);
         }
+        // The option confirms only the first key.
+        if own.is_none() && self.has_had_unsaved_key_beside(&id)? {
+            return Ok(BackupKey::Changed);
+        }
         let backups = self.archive.backups()?;
         let mut earlier = self.archive.usable_manifests(&backups).flatten();
         if let Some(manifest) =
@@ -85,6 +89,25 @@ impl Evidence<'_> {
             }
         }
         Ok(all.into_iter().max_by_key(Manifest::begun_s))
+    }
+
+    /// Whether a backup of the namespace has noted another key than the one with this id. The person may have saved that one.
+    fn has_had_unsaved_key_beside(&self, id: &str) -> Result<bool, BackupError> {
+        let has_other_key = |manifest: Manifest| {
+            let noted = manifest.disk.pvc.as_ref().and_then(|pvc| pvc.unsaved_key.as_deref());
+            noted.is_some_and(|noted| noted != id) && self.is_under_namespace_key(&manifest)
+        };
+        for archive in Archive::all(self.target)? {
+            // The wrapping key opens its backups anyway. A later step reports an archive that cannot be read.
+            let (Ok(true), Ok(backups)) = (archive.wrapping_keys().map(|keys| keys.is_empty()), archive.backups())
+            else {
+                continue;
+            };
+            if archive.usable_manifests(&backups).flatten().any(has_other_key) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn is_under_namespace_key(&self, manifest: &Manifest) -> bool {
