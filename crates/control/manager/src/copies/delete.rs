@@ -195,7 +195,9 @@ impl Deletion {
     }
 
     fn signed(&self, mut view: View, views: &dyn ViewStore) -> View {
-        if let Some(signer) = self.signer.as_ref().filter(|_| views.site().is_some()) {
+        if views.site().is_some()
+            && let Some(signer) = &self.signer
+        {
             view_signature::sign(&mut view, signer);
         }
         view

@@ -110,7 +110,9 @@ impl Findings {
         }
         nodes.extend(stored.iter().flat_map(View::present).map(Member::as_new));
         nodes.extend(members.iter().filter(|member| scope.chosen.as_ref() == Some(&member.node)).map(Member::as_new));
-        nodes.extend(witnesses.iter().filter(|_| stored.is_none()).flat_map(Witnesses::members));
+        if stored.is_none() {
+            nodes.extend(witnesses.iter().flat_map(Witnesses::members));
+        }
         let mut to_ask: Vec<(NodeName, String)> = Vec::new();
         for NewMember { node, address, .. } in &nodes {
             if to_ask.iter().all(|(other, _)| other != node) {

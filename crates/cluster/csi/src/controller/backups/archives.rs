@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use uuid::Uuid;
 
-use super::create::object_of;
+use super::create::{is_of_host_disk, object_of};
 use super::{PvcBackupError, PvcBackups};
 use crate::controller::records::may_wrap;
 use crate::controller::records::saved_key::SavedKey;
@@ -128,14 +128,17 @@ pub fn wrap_target(
             } else if !others.is_empty() {
                 wrapped.of_other_clusters += 1;
             }
-            if let Some(object) = newest.as_ref().and_then(object_of).filter(|_| is_nightly && is_own) {
+            if is_nightly
+                && is_own
+                && let Some(object) = newest.as_ref().and_then(object_of)
+            {
                 note_backup_key(&object, BackupKey::Wrapping(ring.id()), cluster);
             }
             continue;
         }
         let needed = archive::wrapping_keys(found)?;
         match newest {
-            Some(newest) if object_of(&newest).is_none() && newest.disk.pvc.is_none() => {
+            Some(newest) if is_of_host_disk(&newest) => {
                 // The disk of a host matters only if it needs a file of this cluster.
                 wrapped.other_keys.extend(needed.into_iter().filter(|id| ring.has(*id) || saved.replaced.contains(id)));
             }
@@ -164,7 +167,7 @@ fn newest_manifest(found: Archive<'_>) -> Result<Option<Manifest>, BackupError> 
     let mut newest = None;
     for manifest in found.usable_manifests(&backups) {
         let manifest = manifest?;
-        if manifest.disk.pvc.is_some() || object_of(&manifest).is_none() {
+        if manifest.disk.pvc.is_some() || is_of_host_disk(&manifest) {
             return Ok(Some(manifest));
         }
         newest.get_or_insert(manifest);

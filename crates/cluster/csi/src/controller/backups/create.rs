@@ -229,3 +229,8 @@ pub(super) fn object_of(manifest: &Manifest) -> Option<VolumeName> {
         _ => None,
     }
 }
+
+/// Whether a backup is of a host's disk. One that `backup create` has made in a cluster records no PVC either, but names its `Volume`.
+pub(super) fn is_of_host_disk(manifest: &Manifest) -> bool {
+    manifest.disk.pvc.is_none() && object_of(manifest).is_none()
+}

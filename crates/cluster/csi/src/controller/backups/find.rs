@@ -175,7 +175,9 @@ fn find_in<'a>(archive: Archive<'a>, wanted: &WantedPvcs) -> Result<Vec<Candidat
             Some(found) => found,
             // `backup create` has made this one, and has recorded no PVC.
             None if is_of_cluster => {
-                by_hand = by_hand.or(Some(id).filter(|_| !has_pvc));
+                if !has_pvc {
+                    by_hand.get_or_insert(id);
+                }
                 continue;
             }
             // The volume of a host's disk has had no PVC.
@@ -188,7 +190,8 @@ fn find_in<'a>(archive: Archive<'a>, wanted: &WantedPvcs) -> Result<Vec<Candidat
             candidates.push(Candidate { found, damage, time_s });
         }
     }
-    if let Some(id) = by_hand.filter(|_| !candidates.is_empty() || wanted.namespace.is_none()) {
+    let is_volume_wanted = !candidates.is_empty() || wanted.namespace.is_none();
+    if is_volume_wanted && let Some(id) = by_hand {
         log::warn!(
             "the backup {}@{id} is left out, as `backup create` has recorded no PVC for it. It is the newest of its volume, whose \
              PVC may have changed",

@@ -71,7 +71,8 @@ impl PvcBackups {
             }
             None => evidence.of_volume_key(volume.spec.has_own_key)?,
         };
-        let unsaved_key = keys.filter(|_| opened_by != BackupKey::Saved).map(|keys| keys.current.id().to_string());
+        let key_id = keys.map(|keys| keys.current.id().to_string());
+        let unsaved_key = if opened_by == BackupKey::Saved { None } else { key_id };
         Ok(DescribedKey { source, wrapped, opened_by, unsaved_key })
     }
 

@@ -10,7 +10,7 @@
 //! | `find` | finds the backups of PVCs in a target |
 //! | `key` | names and wraps a PVC's key for a backup, and finds the key for a restore |
 //! | `saved` | whether a saved key opens a backup |
-//! | `archives` | keeps that key with the backups, under the cluster's wrapping key |
+//! | `archives` | keeps a PVC's key with its backups, under the cluster's wrapping key |
 //! | `restore` | makes a PVC from a backup |
 //! | `helper` | the temporary PVC through which a restore fills the new volume |
 

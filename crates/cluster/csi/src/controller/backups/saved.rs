@@ -3,7 +3,7 @@
 //! A namespace gets another key by a rotation, or after the loss of its Secret. So the target notes the ids of the keys that were saved.
 //! Release 0.9.0 has noted none, and only its manifests tell. A prune keeps the last backup that counts as saved.
 
-use super::create::object_of;
+use super::create::is_of_host_disk;
 use admin::snapshots::now_s;
 use backup::key_objects::{note_namespace_key, saved_namespace_keys};
 use backup::{Archive, BackupError, Manifest, Target};
@@ -124,11 +124,11 @@ fn last_saved(archive: Archive<'_>) -> Result<Option<Manifest>, BackupError> {
     let backups = archive.backups()?;
     for manifest in archive.usable_manifests(&backups) {
         let manifest = manifest?;
-        match &manifest.disk.pvc {
-            Some(_) if manifest.disk.key_is_saved => return Ok(Some(manifest)),
-            // The volume of a host's disk has had no PVC.
-            None if object_of(&manifest).is_none() => break,
-            _ => {}
+        if is_of_host_disk(&manifest) {
+            break;
+        }
+        if manifest.disk.pvc.is_some() && manifest.disk.key_is_saved {
+            return Ok(Some(manifest));
         }
     }
     Ok(None)

@@ -62,7 +62,7 @@ struct ListedRecord {
     node: NewMember,
     is_former: bool,
     tag: Option<RecordTag>,
-    /// The upgrade of a replica makes its copies due.
+    /// False for a replica of release 0.9.0, so that its upgrade makes the volume due.
     is_record_kept: bool,
 }
 
@@ -299,10 +299,14 @@ fn wish(round: &Round<'_>, volume: &WatchedVolume, wrapping: &WrappingFacts, lis
     // The operator sets the mark, deletes the volume's Secret, and then removes this UID.
     let has_operator_ended = volume.spec.pvc.as_ref().is_some_and(|holder| holder.namespace_uid.is_none());
     description.is_shredded = volume.marks.is_set(Mark::Shredded) && has_operator_ended;
-    let ended_secret = records::secret_that_may_have_shredded(&volume.spec, &volume.marks)
-        .filter(|_| round.objects.pvcs_of(volume).is_empty() && !volume.marks.is_set(Mark::Shredded))
-        // A new volume has no PersistentVolume yet.
-        .filter(|_| description.binding.is_some() || volume.marks.get(Mark::Binding).is_some());
+    // A new volume has no PersistentVolume yet.
+    let has_been_bound = description.binding.is_some() || volume.marks.get(Mark::Binding).is_some();
+    let is_retained = has_been_bound && round.objects.pvcs_of(volume).is_empty();
+    let ended_secret = if is_retained && !volume.marks.is_set(Mark::Shredded) {
+        records::secret_that_may_have_shredded(&volume.spec, &volume.marks)
+    } else {
+        None
+    };
     Wish {
         ended_secret: ended_secret.map(str::to_owned),
         description,
