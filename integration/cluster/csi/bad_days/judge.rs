@@ -5,6 +5,7 @@ use std::process::Output;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use serde_json::Value;
 use support::wait_until;
 
 use super::administrator::printed;
@@ -39,17 +40,29 @@ impl Run<'_> {
     }
 
     pub fn status(&self) -> Output {
+        self.status_with(&[])
+    }
+
+    fn status_with(&self, options: &[&str]) -> Output {
         let mut status = self.tools(&["status"]);
-        self.platform.fixture.cluster.identify(NODES, &mut status);
+        self.platform.fixture.cluster.identify(NODES, status.args(options));
         status.output().unwrap()
+    }
+
+    /// Whether the status has no problem, apart from the free space of this machine.
+    pub fn is_well(&self) -> bool {
+        let output = self.status_with(&["--json"]);
+        let Ok(report) = serde_json::from_slice::<Value>(&output.stdout) else { return false };
+        let problems = report["problems"].as_array().expect("a list");
+        let lacks_only_space = !problems.is_empty() && problems.iter().all(|problem| problem["code"] == "space-low");
+        output.status.success() || lacks_only_space
     }
 
     /// Follows the remedies that the status names for keys and lost objects.
     fn await_well(&self) {
         let mut last = String::new();
         wait_until("a status that is well", || {
-            let output = self.status();
-            let said = printed(&output);
+            let said = printed(&self.status());
             let findings: Vec<&str> = said.lines().skip_while(|line| !line.starts_with("backup ")).collect();
             if findings.join("\n") != last {
                 last = findings.join("\n");
@@ -68,7 +81,7 @@ impl Run<'_> {
                     self.rotate_key();
                 }
             }
-            output.status.success() && !lacks_key
+            !lacks_key && self.is_well()
         });
     }
 
