@@ -13,7 +13,7 @@ use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, output, size, usage};
 use backup::create::Created;
 use backup::{Archive, Manifest, Target};
-use manager::operations::backup::{BackupJob, BackupRequest, Right};
+use manager::operations::backup::{BackupJob, BackupRequest, Right, object_of};
 use manager::orders::site::SiteCourier;
 use manager::{DiskRef, Handle};
 use model::SnapshotName;
@@ -205,6 +205,14 @@ fn remind_of_key(created: &Created) {
         return;
     }
     let key = disk.key.as_ref().map(|source| format!(" ({source})")).unwrap_or_default();
+    if object_of(&created.manifest).is_some() {
+        log::warn!(
+            "this backup has no key of {}{key}. `sealblk backup pvcs` stores the key with the volume's backups, under \
+             the key that you have saved",
+            disk.name
+        );
+        return;
+    }
     log::warn!(
         "only the key of {}{key} opens this backup, and the key is not in the backup. A key outside /etc/sealblk needs \
          `sealblk key wrap DISK`, or without a disk a place in /etc/sealblk/keys. For any other, run `sealblk key save FILE` once, and after a backup with a permit `sealblk key wrap --target TARGET`. Or \

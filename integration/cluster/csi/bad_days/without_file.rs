@@ -110,6 +110,11 @@ fn key_that_was_proven_after_the_last_backup_keeps_that_backup() {
 #[test]
 fn option_confirms_no_key_that_has_replaced_the_first_one() {
     play_and(&[Create(0, Form::Clear, Policy::Delete)], |run| {
+        let mut by_hand = run.tools(&["backup", "create", "even/disk-0"]);
+        run.platform.fixture.cluster.identify(NODES, by_hand.arg(run.story.path("target")));
+        let said = printed(&succeed(&mut by_hand));
+        assert!(said.contains("`sealblk backup pvcs` stores the key"), "{said}");
+
         succeed(&mut run.backup_job());
         run.rotate_namespace_key(0);
         for _ in 0..2 {
@@ -147,5 +152,5 @@ fn await_finding(run: &Run<'_>, words: &str) {
 
 fn await_failure(run: &Run<'_>, words: &str) {
     await_finding(run, words);
-    assert!(!run.status().status.success());
+    assert!(!run.is_well());
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use uuid::Uuid;
 
-use super::create::{is_of_host_disk, object_of};
+use super::create::is_of_host_disk;
 use super::{PvcBackupError, PvcBackups};
 use crate::controller::records::may_wrap;
 use crate::controller::records::saved_key::SavedKey;
@@ -17,7 +17,7 @@ use keys::cluster::wrapping_key;
 use keys::names::namespace_key_secret;
 use keys::ring::{KeyId, KeyRing};
 use keys::{KeyError, KeySource};
-use manager::operations::backup::unwrap_any_key;
+use manager::operations::backup::{object_of, unwrap_any_key};
 use manager::wrapped_keys::archive;
 use manager::{ManagerError, in_cluster};
 use view_store::kubernetes::{Found, Mark, VolumeName};

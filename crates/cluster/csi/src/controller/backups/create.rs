@@ -20,9 +20,9 @@ use backup::{Archive, Manifest, Pvc, Target};
 use health::status::site::cluster::BackupKey;
 use keys::Namespace;
 use manager::operations::Watcher;
-use manager::operations::backup::{BackupJob, BackupRequest, PvcOfVolume, Right, issue_permit};
-use manager::{ManagerError, ViewPlace, wrapped_keys};
-use view_store::kubernetes::{BackupNote, Found, Mark, VolumeName};
+use manager::operations::backup::{BackupJob, BackupRequest, PvcOfVolume, Right, issue_permit, object_of};
+use manager::{ManagerError, wrapped_keys};
+use view_store::kubernetes::{BackupNote, Found, Mark};
 
 /// The label that turns backups on for a namespace with `true`, and off for one PVC with `false`.
 pub const BACKUP_LABEL: &str = "sealblk.io/backup";
@@ -220,14 +220,6 @@ impl PvcBackups {
 /// Whether the label of a PVC turns its backups off.
 pub fn is_exempt(pvc: &PersistentVolumeClaim) -> bool {
     pvc.labels().get(BACKUP_LABEL).is_some_and(|value| value == "false")
-}
-
-/// The `Volume` of which a backup was made.
-pub(super) fn object_of(manifest: &Manifest) -> Option<VolumeName> {
-    match manifest.provenance.home.as_ref()?.object.as_ref()?.parse() {
-        Ok(ViewPlace::Kubernetes(name)) => Some(name),
-        _ => None,
-    }
 }
 
 /// Whether a backup is of a host's disk. One that `backup create` has made in a cluster records no PVC either, but names its `Volume`.

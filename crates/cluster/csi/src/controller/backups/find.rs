@@ -7,11 +7,11 @@ use std::str::FromStr;
 use uuid::Uuid;
 
 use super::PvcBackupError;
-use super::create::object_of;
 use admin::snapshots::now_s;
 use backup::{Archive, BackupError, BackupId, Backups, Manifest, Target};
 use keys::{Namespace, ObjectName};
 use manager::ManagerError;
+use manager::operations::backup::object_of;
 
 /// The namespace and the name of a PVC.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,9 +9,18 @@ use std::time::UNIX_EPOCH;
 use sha2::{Digest, Sha256};
 
 use crate::deeds::Registry;
-use crate::{Handle, Kind, ManagerError, VolumeOptions};
+use crate::{Handle, Kind, ManagerError, ViewPlace, VolumeOptions};
 use backup::{Home, Manifest};
 use view_store::ViewStoreError;
+use view_store::kubernetes::VolumeName;
+
+/// The `Volume` of which a backup was made.
+pub fn object_of(manifest: &Manifest) -> Option<VolumeName> {
+    match manifest.provenance.home.as_ref()?.object.as_ref()?.parse() {
+        Ok(ViewPlace::Kubernetes(name)) => Some(name),
+        _ => None,
+    }
+}
 
 pub(super) fn describe(volume: &Handle) -> Result<Home, ManagerError> {
     let dir = match volume.kind()? {

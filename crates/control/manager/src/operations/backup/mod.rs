@@ -30,7 +30,7 @@ pub use create::{BackupJob, BackupRequest, PvcOfVolume, Right, issue_permit};
 pub use edition::edition;
 pub use filling::{Bookmark, Filling};
 pub use find::{BackupRef, Found, archives_of, find, find_even_unfinished, is_place_of};
-pub use home::{is_deleted, schedule_of_host};
+pub use home::{is_deleted, object_of, schedule_of_host};
 pub use leftovers::is_under_way;
 pub use mounts::check_mounted;
 pub use restore::{
