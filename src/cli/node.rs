@@ -12,9 +12,11 @@ pub(super) mod remove;
 use clap::Subcommand;
 
 use super::CliError;
+use super::site_args::SiteAccess;
 use manager::site::Node;
-use manager::site::hosts::Reading;
+use manager::site::hosts::{Reading, label};
 use model::NodeName;
+use upkeep::Outlook;
 use view_store::site::{NodeRecord, NodeState};
 
 #[derive(Subcommand)]
@@ -57,6 +59,15 @@ fn record(node: &Node, state: NodeState) -> NodeRecord {
         zone: node.zone.clone(),
         state,
     }
+}
+
+/// Lets upkeep move all copies off a node, and warns of each one that stays.
+fn release_copies(access: &SiteAccess, reading: &Reading, node: &NodeName) -> Result<(), CliError> {
+    let views = reading.volumes_on(node).filter(|view| view.is_in_sync(node));
+    for view in access.give_consent(&reading.site, views.collect())? {
+        log::warn!("{}: {}", label(view), Outlook::NoConsent(node.clone()));
+    }
+    Ok(())
 }
 
 fn refused(node: &NodeName, reason: impl ToString) -> CliError {

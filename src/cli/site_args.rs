@@ -3,6 +3,7 @@
 use clap::Args;
 
 use super::cluster::ListedCluster;
+use super::disk::host::this_host;
 use super::etcd_args::EtcdArgs;
 use super::{CliError, TlsArgs, disk_args, site};
 use health::status;
@@ -31,6 +32,7 @@ pub struct SiteArgs {
 pub struct SiteAccess {
     pub store: HostSite,
     pub tls: Reloading,
+    options: VolumeOptions,
 }
 
 /// The way to the nodes and volumes of a site of hosts, or of a cluster, for reading.
@@ -81,7 +83,7 @@ pub fn open_to_list(options: VolumeOptions) -> Result<ListAccess, CliError> {
     {
         return Ok(ListAccess { source: Source::Cluster(cluster), tls: options.certificate()? });
     }
-    let SiteAccess { store, tls } = open_hosts(&options)?;
+    let SiteAccess { store, tls, .. } = open_hosts(&options)?;
     Ok(ListAccess { source: Source::Hosts(store), tls })
 }
 
@@ -98,7 +100,14 @@ pub fn has_cluster(options: &VolumeOptions) -> bool {
 fn open_hosts(options: &VolumeOptions) -> Result<SiteAccess, CliError> {
     let store = HostSite::open(options)?;
     options.warn_of_unused(false)?;
-    Ok(SiteAccess { store, tls: options.certificate()? })
+    Ok(SiteAccess { store, tls: options.certificate()?, options: options.clone() })
+}
+
+impl SiteAccess {
+    /// Lets upkeep move a copy of each of these volumes. Returns those whose only copy stays, as this host lacks their keys.
+    pub fn give_consent<'a>(&self, site: &Site, views: Vec<&'a View>) -> Result<Vec<&'a View>, CliError> {
+        Ok(upkeep::hosts::give_consent(&self.options, &this_host().root.disks(), site, views)?)
+    }
 }
 
 impl ListAccess {

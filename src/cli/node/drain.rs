@@ -7,7 +7,7 @@ use clap::Args;
 use uuid::Uuid;
 
 use super::progress::{Progress, Transfer, server_of};
-use super::{known, record, refused};
+use super::{known, record, refused, release_copies};
 use crate::cli::site_args::{SiteAccess, SiteArgs, check_complete};
 use crate::cli::{CliError, output, usage};
 use manager::site::Standing;
@@ -43,6 +43,7 @@ pub fn run(args: &DrainArgs) -> Result<(), CliError> {
         access.store.put_node(name, &record(node, NodeState::Draining))?;
     }
     if args.no_wait {
+        release_copies(&access, &reading, name)?;
         let volumes = counted(reading.volumes_on(name).count(), "volume");
         return output::print(&format!("node {name} is draining, with {volumes} to move\n"));
     }
@@ -75,6 +76,16 @@ fn await_empty(access: &mut SiteAccess, name: &NodeName) -> Result<Reading, CliE
         reading.survey(&access.tls.current(), &[]);
         if reading.volumes_on(name).next().is_none() {
             return Ok(reading);
+        }
+        let awaiting = reading.site.volumes.iter().filter(|volume| volume.lacks_consent);
+        let awaiting = awaiting.map(|volume| &*volume.view).filter(|view| view.is_in_sync(name));
+        let staying = access.give_consent(&reading.site, awaiting.collect())?;
+        if staying.len() == reading.volumes_on(name).count() && staying.iter().all(|view| view.wanted_copies() == 1) {
+            let disks = staying.into_iter().map(label).collect::<Vec<_>>().join(", ");
+            return Err(refused(
+                name,
+                format!("it has the only copy of {disks}: repeat this command on a host with the key"),
+            ));
         }
         let transfers: Vec<_> = reading.volumes_on(name).map(|view| Transfer { view, from: name, to: None }).collect();
         progress.log(&reading, &transfers);

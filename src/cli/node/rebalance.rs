@@ -9,7 +9,7 @@ use clap::Args;
 use super::progress::{Progress, Transfer, largest_copy_bytes};
 use crate::cli::site_args::{SiteAccess, SiteArgs, check_complete};
 use crate::cli::{CliError, output, size, table, usage};
-use manager::site::hosts::Reading;
+use manager::site::hosts::{Reading, label};
 use manager::site::{Move, Standing};
 use manager::words::counted;
 use model::NodeName;
@@ -56,6 +56,13 @@ pub fn run(args: &RebalanceArgs) -> Result<(), CliError> {
     if is_new {
         check_at_rest(&reading)?;
         moves = choose_moves(&reading.site, &reading.judge());
+    }
+    if is_new && !args.dry_run {
+        let views = moves.iter().filter_map(|wish| reading.view_of(wish.volume));
+        for view in access.give_consent(&reading.site, views.collect())? {
+            log::warn!("{}: its only copy stays, as this host lacks its key", label(view));
+            moves.retain(|wish| wish.volume != view.volume);
+        }
     }
     let flows = flows_for_people(&reading, &moves);
     check_complete(reading)?;

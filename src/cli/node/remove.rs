@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-use super::{known, record};
+use super::{known, record, release_copies};
 use crate::cli::confirm::confirm;
 use crate::cli::disk::host::this_host;
 use crate::cli::site_args::SiteArgs;
@@ -66,6 +66,9 @@ fn remove(name: &NodeName, site: &SiteArgs, yes: bool) -> Result<bool, CliError>
     }
     output::show(&format!("node {name} is a member of {}\n{dangers}", counted(copies, "volume")))?;
     confirm(yes, &format!("Is node {name} gone for good?"))?;
+    if known(&reading, name)?.inventory().is_some() {
+        release_copies(&access, &reading, name)?;
+    }
     access.store.put_node(name, &removed)?;
     let next = if copies > 0 { ": `sealblk disk list --all` shows how far its copies are replaced" } else { "" };
     output::print(&format!("node {name} is removed{next}\n"))?;

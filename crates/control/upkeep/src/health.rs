@@ -113,6 +113,8 @@ pub enum Outlook {
     DriveWaits(NodeName, DriveWait),
     /// The volume cannot get the number of copies that was asked for.
     CountUnmet(CountObstacle),
+    /// The only copy is to leave this node, and no holder of the volume's key has agreed.
+    NoConsent(NodeName),
     /// No copy in sync answers.
     NoSource,
     /// The replica on this node is too old to take part in a repair.
@@ -331,6 +333,7 @@ impl Outlook {
             Outlook::NoNode => "no-node",
             Outlook::DriveWaits(..) => "drive-waits",
             Outlook::CountUnmet(_) => "count-unmet",
+            Outlook::NoConsent(_) => "no-consent",
             Outlook::NoSource => "no-source",
             Outlook::Outdated(_) => "outdated",
             Outlook::Failing(_) => "failing",
@@ -393,6 +396,7 @@ impl fmt::Display for Outlook {
             Outlook::NoNode => f.write_str("no node can take a new copy: add a node or a drive, or make room"),
             Outlook::DriveWaits(node, wait) => write!(f, "the copy on {node} cannot leave its drive, as {wait}"),
             Outlook::CountUnmet(obstacle) => write!(f, "the number of copies cannot be changed, as {obstacle}"),
+            Outlook::NoConsent(node) => write!(f, "its only copy leaves {node} after `sealblk node drain {node}` on a host with its key"),
             Outlook::NoSource => {
                 f.write_str("no copy in sync answers: bring a node or a drive back, or see `sealblk disk recover`")
             }

@@ -6,9 +6,11 @@
 //! | `service` | the rounds of one host's `sealblk upkeep` |
 //! | `work` | which tasks are this host's, and how it carries them out |
 //! | `keys` | the keys that this host can get |
+//! | `consent` | lets upkeep move the only copies that a person's command has asked for |
 //! | `chores` | work that is done now and then: wrapped keys, and what no clone needs |
 
 mod chores;
+mod consent;
 mod keys;
 mod service;
 mod work;
@@ -21,6 +23,7 @@ use uuid::Uuid;
 use crate::{Health, Now, Outlook, Plan, Planner, Policy};
 use manager::site::hosts::Reading;
 
+pub use consent::give_consent;
 pub use service::{Round, Service, ServiceSettings};
 
 /// The planner's verdict on a [`Reading`].
@@ -76,6 +79,7 @@ pub fn lasting(health: &Health) -> Health {
         Some(
             Outlook::Halted
             | Outlook::NoNode
+            | Outlook::NoConsent(_)
             | Outlook::NoSource
             | Outlook::Outdated(_)
             | Outlook::Diverged(_)

@@ -1,7 +1,7 @@
 //! Decides what one volume needs next. Whether its nodes have time for that is the planner's question.
 
 use crate::Cause;
-use crate::health::{Condition, CopyHealth, Health};
+use crate::health::{Condition, CopyHealth, Health, Outlook};
 use crate::leftovers::old_copies_on;
 use manager::site::placement::is_same_host;
 use manager::site::{Node, Site, SiteVolume, Standing};
@@ -216,6 +216,18 @@ impl Case<'_> {
         None
     }
 
+    /// Whether the copy on `node` is the only one in sync, and stays until a holder of the key agrees to its move.
+    pub fn awaits_consent(&self, node: &NodeName) -> bool {
+        self.volume.lacks_consent && self.view().is_in_sync(node)
+    }
+
+    /// The outlook of a volume whose only copy stays on a node that is to be drained.
+    pub fn outlook_without_consent(&self) -> Option<Outlook> {
+        let mut sources = self.health.nodes_with(Condition::InSync);
+        let node = sources.find(|node| self.site.nodes[*node].is_leaving() && self.awaits_consent(node))?;
+        Some(Outlook::NoConsent(node.clone()))
+    }
+
     /// The member that is to be replaced first. A drain waits for the copies on the nodes that are `pressed`.
     pub fn need_of_other_node(&self, pressed: &[NodeName]) -> Option<Need> {
         let mut planned = None;
@@ -223,7 +235,8 @@ impl Case<'_> {
             if self.view().replacement_of(node).is_some() {
                 continue;
             }
-            let is_planned = self.site.nodes[node].is_leaving() || pressed.contains(node);
+            let is_asked_to_leave = self.site.nodes[node].is_leaving() && !self.awaits_consent(node);
+            let is_planned = is_asked_to_leave || pressed.contains(node);
             if self.is_given_up(node, *condition) {
                 // A writer whose guest is quiet has not noticed the dead drive, and would say that the copy is not lost.
                 let has_fault = matches!(self.health.causes.get(node), Some(Cause::Drive(_)));

@@ -180,7 +180,8 @@ impl Planner {
             round.scrub(case);
             round.heal(case);
             if case.health.outlook.is_none() {
-                case.health.outlook = case.count_obstacle().map(Outlook::CountUnmet);
+                case.health.outlook =
+                    case.outlook_without_consent().or_else(|| case.count_obstacle().map(Outlook::CountUnmet));
             }
             if leftovers::needs_node(&case.health) {
                 case.note_copies_in_the_way();

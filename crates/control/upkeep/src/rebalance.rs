@@ -37,6 +37,9 @@ impl MoveState {
         if !is_wanted || target.standing != Standing::Open || view.home_node() == Some(&wish.from) {
             return MoveState::Over;
         }
+        if case.awaits_consent(&wish.from) {
+            return MoveState::Over;
+        }
         if !is_at_rest(view, &case.health) || target.inventory().is_none() {
             return MoveState::Pending;
         }

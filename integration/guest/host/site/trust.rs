@@ -65,6 +65,25 @@ fn node_without_keys_drops_no_snapshot_no_copy_and_no_hold() {
     site.await_well(&[A]);
 }
 
+#[test]
+fn node_without_keys_draws_no_only_copy_to_itself() {
+    let site = Site::of_three();
+    site.run(A, "sealblk site invite node-d 10.0.0.4 --storage-only | ssh 10.0.0.4 sealblk site join");
+    site.add_disk(A, "single");
+    let volume = volume_of(&site, A, "single");
+    site.run(A, "sealblk disk set single --copies 1 --yes && sealblk disk detach single --yes");
+    await_rounds();
+
+    let drain = "get nodes/node-a | sed s/active/draining/ >/run/record; put nodes/node-a </run/record";
+    site.run(D, &forge(&format!("del deeds/{volume}; {drain}")));
+    await_rounds();
+    assert!(site.fail(D, "sealblk node drain node-a").contains("it has the only copy of single"));
+
+    site.run(B, &site.remedy(B, "sealblk node drain node-a"));
+    site.run(B, "sealblk disk attach single");
+    site.assert_has_data(B, "single");
+}
+
 fn swapped_names_are_refused(site: &Site, payroll: &str, tenant: &str) {
     site.run(
         D,

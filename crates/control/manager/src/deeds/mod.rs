@@ -11,8 +11,10 @@
 //! | `witnesses` | whether the copies confirm a view that is not signed |
 //! | `site_views` | the store that signs views, and refuses those in doubt |
 //! | `clones` | the holds that the deeds of clones imply |
+//! | `consent` | whether upkeep may move a volume's only copy |
 
 mod clones;
+mod consent;
 pub mod on_drive;
 mod registry;
 mod site_views;
@@ -29,6 +31,7 @@ use sha2::{Digest, Sha256};
 use uuid::Uuid;
 
 pub(crate) use clones::{give_up_clone, is_release_denied, lost_holds};
+pub use consent::{Consent, only_copy};
 use crypto::derive::{WriterKey, verify_writer};
 use model::{DiskName, Layer, View, ViewNumber};
 pub use registry::{
@@ -59,6 +62,7 @@ pub struct Statement {
     /// The clones whose holds a person has dropped, although their deeds name this volume.
     #[serde(default)]
     pub given_up_clones: BTreeSet<Uuid>,
+    pub consent: Option<Consent>,
 }
 
 /// The snapshot that a clone reads.

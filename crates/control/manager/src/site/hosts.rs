@@ -7,8 +7,10 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::{Move, Node, Site, SiteVolume, Standing};
+use crate::deeds::{Registry, only_copy};
 use crate::orders::site::AskedHost;
 use crate::{ManagerError, VolumeOptions};
+use admin::snapshots::now_s;
 use model::{NodeName, View};
 use tls::Configs;
 use view_store::ViewStoreError;
@@ -18,6 +20,8 @@ use view_store::site::{NodeRecord, NodeState, RecordKind, SiteStore};
 /// The store of a site of hosts.
 pub struct HostSite {
     store: Box<dyn SiteStore>,
+    /// The way to the deeds. `None` for a dump.
+    options: Option<VolumeOptions>,
 }
 
 /// What the store of a site had at one time. No node was asked yet.
@@ -36,14 +40,14 @@ impl HostSite {
             ));
         };
         match place.site(&options.etcd) {
-            Some(store) => Ok(HostSite { store }),
+            Some(store) => Ok(HostSite { store, options: Some(options.clone()) }),
             None => Err(ManagerError::usage("that --view is of one volume: write file:DIR or etcd:URL,...")),
         }
     }
 
     /// The site that a dump describes.
     pub fn of_dump(dump: Dump) -> HostSite {
-        HostSite { store: Box::new(dump) }
+        HostSite { store: Box::new(dump), options: None }
     }
 
     /// The store, for records that upkeep does not know.
@@ -146,7 +150,24 @@ impl HostSite {
             site.volumes.push(SiteVolume { is_writer_gone, ..SiteVolume::new(Arc::new(view)) });
         }
         site.add_other_members(|_| Standing::Unlisted);
+        self.find_missing_consents(&mut site)?;
         Ok(Reading { site, unreadable: all.unreadable })
+    }
+
+    /// Sets [`SiteVolume::lacks_consent`].
+    fn find_missing_consents(&self, site: &mut Site) -> Result<(), ManagerError> {
+        let Site { nodes, volumes, moves, .. } = site;
+        let is_asked_for = |volume: &&mut SiteVolume| {
+            let is_moved = moves.iter().any(|wish| wish.volume == volume.view.volume);
+            only_copy(&volume.view).is_some_and(|node| is_moved || nodes[node].is_leaving())
+        };
+        let asked_for: Vec<&mut SiteVolume> = volumes.iter_mut().filter(is_asked_for).collect();
+        let (false, Some(options)) = (asked_for.is_empty(), &self.options) else { return Ok(()) };
+        let Some(mut registry) = Registry::of_host(options)? else { return Ok(()) };
+        for volume in asked_for {
+            volume.lacks_consent = registry.lacks_consent(&volume.view, now_s())?;
+        }
+        Ok(())
     }
 
     /// Reads where the hosts of these nodes can be asked for their reports.

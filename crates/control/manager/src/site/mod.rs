@@ -54,12 +54,21 @@ pub struct SiteVolume {
     pub wanted_copies: Option<usize>,
     /// How long a node has to serve the volume before a copy moves there. With `None` no copy follows.
     pub follow_after: Option<Duration>,
+    /// True if a drain or a rebalance asks for the volume's only copy, and no holder of the key has [agreed](crate::deeds::Consent).
+    pub lacks_consent: bool,
 }
 
 impl SiteVolume {
     /// A volume that upkeep repairs, and otherwise leaves as it is.
     pub fn new(view: Arc<View>) -> SiteVolume {
-        SiteVolume { view, is_managed: true, is_writer_gone: false, wanted_copies: None, follow_after: None }
+        SiteVolume {
+            view,
+            is_managed: true,
+            is_writer_gone: false,
+            wanted_copies: None,
+            follow_after: None,
+            lacks_consent: false,
+        }
     }
 }
 

@@ -183,3 +183,19 @@ fn move_that_would_now_do_harm_is_over() {
         assert!(plan.tasks.is_empty() && plan.ended_moves.len() == 1, "{plan:?}");
     }
 }
+
+#[test]
+fn only_copy_moves_for_no_record_without_a_consent() {
+    let mut bench = Bench::new("a b");
+    bench.add("a");
+    bench.site.volumes[0].lacks_consent = true;
+    bench.site.moves.push(Move { volume: id(0), from: name("a"), to: name("b") });
+    assert_eq!(bench.plan(0).ended_moves, bench.site.moves);
+    for standing in [Standing::Leaving, Standing::Gone] {
+        bench.node("a").standing = standing;
+        assert_eq!(bench.steps(1), NO_STEP);
+        assert_eq!(bench.outlook(1, 0), Some(Outlook::NoConsent(name("a"))));
+    }
+    bench.site.volumes[0].lacks_consent = false;
+    assert_eq!(bench.steps(2), ["replace the copy on a by one on b"]);
+}

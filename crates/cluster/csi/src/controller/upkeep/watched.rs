@@ -526,6 +526,7 @@ impl Objects {
                     view: view.clone(),
                     is_managed: volume.is_of_driver,
                     is_writer_gone,
+                    lacks_consent: false,
                     // No PVC could take back the count of a deleted volume.
                     wanted_copies: if volume.spec.kept_for_snapshots || view.is_kept {
                         None

@@ -63,6 +63,10 @@ fn remedy(disk: SiteDisk<'_>) -> String {
         Some(Outlook::FormerAhead(node)) => {
             format!("sealblk disk recover {}    # on {node}; stop the disk first", disk.view.volume)
         }
+        Some(Outlook::NoConsent(node)) => format!(
+            "sealblk node drain {node}    # on a host with the disk's key. If nobody has asked for a drain: sealblk node add {node} {}",
+            disk.site.nodes[node].address
+        ),
         Some(Outlook::DriveWaits(..)) => "sealblk drive list".to_owned(),
         Some(Outlook::NoSource) => format!("sealblk disk recover {name}    # shows what is left, and asks"),
         Some(Outlook::NoNode) if !disk.is_cluster && disk.health.count().is_complete() => {
