@@ -71,7 +71,7 @@ fn node_without_keys_draws_no_only_copy_to_itself() {
     site.run(A, "sealblk site invite node-d 10.0.0.4 --storage-only | ssh 10.0.0.4 sealblk site join");
     site.add_disk(A, "single");
     let volume = volume_of(&site, A, "single");
-    site.run(A, "sealblk disk set single --copies 1 --yes && sealblk disk detach single --yes");
+    site.run(A, "sealblk disk set single --copies 1 && sealblk disk detach single --yes");
     await_rounds();
 
     let drain = "get nodes/node-a | sed s/active/draining/ >/run/record; put nodes/node-a </run/record";
