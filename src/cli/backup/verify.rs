@@ -13,7 +13,7 @@ use crate::cli::key::saved_file;
 use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, KeyArgs, disk_args, output, size, usage};
 use admin::snapshots::now_s;
-use backup::key_objects::{note_namespace_key, saved_namespace_keys};
+use backup::key_objects::{note_namespace_key, note_proven_namespace_key, saved_namespace_keys};
 use backup::review::{Check, GivenUp, Review, review};
 use backup::{Archive, BackupError, BackupId, Manifest, Target};
 use crypto::xts::XtsKey;
@@ -180,10 +180,13 @@ fn note_saved_namespace_key(target: &Target, archive: Archive<'_>, keys: &Namesp
     let Some((namespace, _)) = newest.disk.name.split_once('/') else { return Ok(()) };
     let id = keys.current.id().to_string();
     let is_of_namespace = namespace.parse::<Namespace>().is_ok() && unwrap_key(&newest, keys).is_some();
-    if is_of_namespace && !saved_namespace_keys(target, namespace)?.contains(&id) {
+    if !is_of_namespace {
+        return Ok(());
+    }
+    if !saved_namespace_keys(target, namespace)?.contains(&id) {
         note_namespace_key(target, namespace, &id, newest.snapshot.taken_s)?;
     }
-    Ok(())
+    note_proven_namespace_key(target, namespace, &id)
 }
 
 /// Says which file opens an archive that the given one does not.

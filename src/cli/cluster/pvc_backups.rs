@@ -44,7 +44,7 @@ pub struct PvcBackupArgs {
     /// Read and store everything anew, and share nothing with earlier backups
     #[arg(long)]
     full: bool,
-    /// Confirm that the first key of each namespace is saved elsewhere, and each key that it does not open. `backup verify --namespace-key file:PATH` confirms a later one
+    /// Do not remind of the first key of any namespace, also of a later namespace, nor of the keys that users have brought. Only `backup verify --namespace-key file:PATH` proves a key
     #[arg(long)]
     key_is_saved: bool,
     #[command(flatten)]
@@ -160,7 +160,7 @@ fn remind_of_key(pvc: &PvcName, manifest: &Manifest, opened_by: BackupKey) {
     let secret = format!("{}/{NAMESPACE_KEY_SECRET}", pvc.namespace);
     let has_wrapped_key = manifest.disk.pvc.as_ref().is_some_and(|pvc| pvc.wrapped_key.is_some());
     match opened_by {
-        BackupKey::Wrapping(_) | BackupKey::Saved => {}
+        BackupKey::Wrapping(_) | BackupKey::Saved | BackupKey::Declared => {}
         BackupKey::Changed if has_wrapped_key => log::warn!(
             "the Secret {secret} has another key than the one that was saved, or is not known to be that one. The last backup that the saved key opens stays, if \
              there is one. {SAVE_ONCE}. Or save that Secret again, and prove it with `sealblk backup verify TARGET --disk {pvc} \

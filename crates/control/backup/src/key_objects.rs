@@ -185,6 +185,15 @@ pub fn note_namespace_key(target: &dyn Objects, namespace: &str, id: &str, time_
     target.put(&format!("{LABELS}{NAMESPACE}{namespace}.{id}.{time_s}"), &MARK.to_vec().into())
 }
 
+/// Notes that a key of a namespace has come from a user's file, and has opened a backup.
+pub fn note_proven_namespace_key(target: &dyn Objects, namespace: &str, id: &str) -> Result<(), BackupError> {
+    target.put(&format!("{LABELS}{PROVEN}{namespace}.{id}"), &MARK.to_vec().into())
+}
+
+pub fn is_namespace_key_proven(target: &dyn Objects, namespace: &str, id: &str) -> Result<bool, BackupError> {
+    Ok(names_in(target, LABELS)?.contains(&format!("{PROVEN}{namespace}.{id}")))
+}
+
 fn names_in(objects: &dyn Objects, directory: &str) -> Result<BTreeSet<String>, BackupError> {
     let mut names = BTreeSet::new();
     objects.list(directory, &mut |listed| {
@@ -200,6 +209,7 @@ const SAVED: &str = "saved-";
 const OTHER: &str = "other-";
 const PLACE_BYTES_MAX: u64 = 8 << 10;
 const NAMESPACE: &str = "namespace-key.";
+const PROVEN: &str = "proven-namespace-key.";
 const WITHDRAWN: &str = "withdrawn";
 const MARK: &[u8] = b"sealblk\n";
 const KEY_BYTES_MAX: u64 = 64 << 10;

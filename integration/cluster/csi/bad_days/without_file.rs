@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::process::Command;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -65,9 +66,7 @@ fn lost_authority_fails(run: &Run<'_>) {
 }
 
 fn last_backup_that_the_saved_key_opens_stays(run: &mut Run<'_>) {
-    let saved = run.story.path("even.key");
-    let secret = run.platform.cluster.get("even", "secret/storageos-namespace-key");
-    fs::write(&saved, STANDARD.decode(text(&secret["data"]["key"])).unwrap()).unwrap();
+    let mut verify = verify_with_present_key(run, "even.key");
     succeed(run.backup_job().arg("--key-is-saved"));
     // Release 0.9.0 notes no id of the saved key.
     fs::remove_dir_all(run.story.path("target/labels")).unwrap();
@@ -82,8 +81,6 @@ fn last_backup_that_the_saved_key_opens_stays(run: &mut Run<'_>) {
         assert!(said.contains("has another key than the one that was saved"), "{said}");
     }
     await_failure(run, "the namespace key that was saved does not open its newest backup");
-    let mut verify = run.tools(&["backup", "verify", "--disk=even/disk-0"]);
-    verify.arg(run.story.path("target")).arg(format!("--namespace-key=file:{}", saved.display()));
     assert_eq!(printed(&succeed(&mut verify)).matches(": ok").count(), 2);
 }
 
@@ -93,11 +90,7 @@ fn key_that_was_proven_after_the_last_backup_keeps_that_backup() {
         succeed(run.backup_job().arg("--key-is-saved"));
         run.rotate_namespace_key(0);
         succeed(run.backup_job().arg("--key-is-saved"));
-        let saved = run.story.path("second.key");
-        let secret = run.platform.cluster.get("even", "secret/storageos-namespace-key");
-        fs::write(&saved, STANDARD.decode(text(&secret["data"]["key"])).unwrap()).unwrap();
-        let mut verify = run.tools(&["backup", "verify", "--disk=even/disk-0"]);
-        verify.arg(run.story.path("target")).arg(format!("--namespace-key=file:{}", saved.display()));
+        let mut verify = verify_with_present_key(run, "second.key");
         succeed(&mut verify);
 
         run.rotate_namespace_key(0);
@@ -125,6 +118,36 @@ fn option_confirms_no_key_that_has_replaced_the_first_one() {
         let manifests = fs::read_dir(run.story.path("target").join(&run.disk(0).id).join("backups")).unwrap().flatten();
         assert_eq!(manifests.filter(|entry| entry.file_name().to_string_lossy().ends_with(".manifest")).count(), 2);
     });
+}
+
+#[test]
+fn option_proves_no_key_and_an_empty_target_hides_no_change() {
+    play_and(&[Create(0, Form::Clear, Policy::Delete)], |run| {
+        let unproven = "no saved key was seen to open its backups";
+        succeed(run.backup_job().arg("--key-is-saved"));
+        await_finding(run, unproven);
+        succeed(&mut verify_with_present_key(run, "first.key"));
+        succeed(run.backup_job().arg("--key-is-saved"));
+        wait_until("a proven key", || !printed(&run.status()).contains(unproven));
+
+        run.rotate_namespace_key(0);
+        succeed(run.backup_job().arg("--key-is-saved"));
+        fs::rename(run.story.path("target"), run.story.path("old-target")).unwrap();
+        fs::create_dir(run.story.path("target")).unwrap();
+        let said = printed(&succeed(run.backup_job().arg("--key-is-saved")));
+        assert!(said.contains("has another key than the one that was saved"), "{said}");
+        await_failure(run, "the namespace key that was saved does not open its newest backup");
+    });
+}
+
+/// Saves the key of the namespace `even` in a file, and returns the command that proves it.
+fn verify_with_present_key(run: &Run<'_>, file: &str) -> Command {
+    let saved = run.story.path(file);
+    let secret = run.platform.cluster.get("even", "secret/storageos-namespace-key");
+    fs::write(&saved, STANDARD.decode(text(&secret["data"]["key"])).unwrap()).unwrap();
+    let mut verify = run.tools(&["backup", "verify", "--disk=even/disk-0"]);
+    verify.arg(run.story.path("target")).arg(format!("--namespace-key=file:{}", saved.display()));
+    verify
 }
 
 fn lost_secrets_fail(run: &mut Run<'_>) {

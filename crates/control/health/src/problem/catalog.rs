@@ -600,6 +600,10 @@ problems! {
     /// The namespace has another key than the one that was saved, or none.
     NamespaceKeyChanged => Backup, "the namespace key that was saved does not open its newest backup",
         "{SAVE_IN_CLUSTER}    # or see the log of the backup job";
+    /// No wrapping key opens the backups of a PVC, and `backup verify --namespace-key file:PATH` has not opened them either.
+    PvcBackupKeyUnproven => Warning, "no saved key was seen to open its backups",
+        "{SAVE_IN_CLUSTER}    # a key that a user has brought also needs the annotation sealblk.io/wrap-key=true on its Volume. Or prove the \
+         namespace's key with `sealblk backup verify TARGET --disk NAMESPACE/PVC --namespace-key file:PATH`, and await the next job";
     /// The backups of a PVC are older than the wrapping key, and open with the key of its namespace.
     PvcBackupKeyMissing => Warning, "the saved wrapping key was not yet seen to open its backups",
         "kubectl -n sealblk-system create job backup-$(date +%s) --from=cronjob/sealblk-backup";

@@ -188,7 +188,7 @@ impl PvcBackups {
             snapshot: None,
             right: Right::Key,
             is_full: request.is_full,
-            key_is_saved: matches!(opened_by, BackupKey::Wrapping(_) | BackupKey::Saved),
+            key_is_saved: opened_by.counts_as_saved(),
             courier: &courier,
             pvc: Some(PvcOfVolume { name: name.to_string(), key_source: key.source, record }),
             schedule: Some(request.schedule),

@@ -106,6 +106,8 @@ struct Candidate<'a> {
     damage: Option<BackupError>,
     /// When the volume was last backed up, as far as the clocks can be believed.
     time_s: u64,
+    /// When the oldest backup of the volume began.
+    first_s: u64,
 }
 
 /// Chooses one backup for each of the wanted PVCs.
@@ -113,7 +115,7 @@ struct Candidate<'a> {
 /// A PVC is known by its name, and has another volume after each restore. So its newest backup is the newest of all
 /// volumes that it has had.
 pub fn find_pvcs<'a>(target: &'a Target, wanted: &WantedPvcs) -> Result<FoundPvcs<'a>, PvcBackupError> {
-    let mut newest: BTreeMap<String, Candidate<'a>> = BTreeMap::new();
+    let mut by_name: BTreeMap<String, Vec<Candidate<'a>>> = BTreeMap::new();
     let mut left_out = Vec::new();
     for archive in Archive::all(target)? {
         let candidates = match find_in(archive, wanted) {
@@ -125,20 +127,15 @@ pub fn find_pvcs<'a>(target: &'a Target, wanted: &WantedPvcs) -> Result<FoundPvc
             Err(error) => return Err(error.into()),
         };
         for candidate in candidates {
-            let name = candidate.found.name.to_string();
-            if newest
-                .get(&name)
-                .is_none_or(|other| (other.time_s, other.found.id) < (candidate.time_s, candidate.found.id))
-            {
-                newest.insert(name, candidate);
-            }
+            by_name.entry(candidate.found.name.to_string()).or_default().push(candidate);
         }
     }
+    let newest: Vec<Candidate<'a>> = by_name.into_values().filter_map(choose_newest).collect();
     if wanted.name.is_some() && !newest.is_empty() {
         left_out.drain(..).for_each(|unknown| log::warn!("{unknown}"));
     }
     let mut pvcs = Vec::new();
-    for Candidate { found, damage, .. } in newest.into_values() {
+    for Candidate { found, damage, .. } in newest {
         match damage {
             Some(error) => left_out.push(LeftOut::Newest { name: found.name, usable: found.id, error }),
             None => pvcs.push(found),
@@ -148,6 +145,19 @@ pub fn find_pvcs<'a>(target: &'a Target, wanted: &WantedPvcs) -> Result<FoundPvc
         return Err(ManagerError::NoBackup { target: target.place().to_string(), wanted: wanted.to_string() }.into());
     }
     Ok(FoundPvcs { pvcs, left_out })
+}
+
+/// Chooses among the volumes of one PVC. Warns of each volume that the PVC has had in between, as after a restore of etcd.
+fn choose_newest(mut candidates: Vec<Candidate<'_>>) -> Option<Candidate<'_>> {
+    candidates.sort_by_key(|candidate| (candidate.time_s, candidate.found.id));
+    let newest = candidates.pop()?;
+    for other in candidates.iter().filter(|other| other.first_s > newest.first_s) {
+        let FoundPvc { name, id, .. } = &other.found;
+        log::warn!(
+            "{name} has had a younger volume than that of its newest backup. That volume's last backup is {name}@{id}"
+        );
+    }
+    Some(newest)
 }
 
 /// Finds the named or the newest backup of each wanted PVC that one volume has had. Fails if no manifest can be read.
@@ -187,7 +197,8 @@ fn find_in<'a>(archive: Archive<'a>, wanted: &WantedPvcs) -> Result<Vec<Candidat
         let damage = damage.take();
         if wanted.includes(&found.name) && candidates.iter().all(|newer| newer.found.name != found.name) {
             let time_s = if time_s > now_s() { last_past_time(archive, &backups)?.unwrap_or(time_s) } else { time_s };
-            candidates.push(Candidate { found, damage, time_s });
+            let first_s = backups.finished.first().map_or(time_s, |first| first.begun_s());
+            candidates.push(Candidate { found, damage, time_s, first_s });
         }
     }
     let is_volume_wanted = !candidates.is_empty() || wanted.namespace.is_none();

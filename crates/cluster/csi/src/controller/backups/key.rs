@@ -18,6 +18,7 @@ use keys::names::{NAMESPACE_KEY_SECRET, SECRET_NAME_ANNOTATION, namespace_key_se
 use keys::{KeyError, KeySource, Namespace, NamespaceKeys, ObjectName};
 use manager::operations::backup::{unwrap_any_key, wrap_key};
 use manager::wrapped_keys;
+use view_store::kubernetes::Mark;
 
 /// What a backup says of its key.
 pub(super) struct DescribedKey {
@@ -63,6 +64,7 @@ impl PvcBackups {
             target: request.target,
             namespace: &name.namespace,
             key_is_saved: request.key_is_saved,
+            earlier: volume.marks.get(Mark::BackupKey).and_then(|text| serde_json::from_str(text).ok()),
         };
         let opened_by = match &keys {
             Some(keys) => evidence.of_namespace_key(keys)?,
@@ -72,7 +74,7 @@ impl PvcBackups {
             None => evidence.of_volume_key(volume.spec.has_own_key)?,
         };
         let key_id = keys.map(|keys| keys.current.id().to_string());
-        let unsaved_key = if opened_by == BackupKey::Saved { None } else { key_id };
+        let unsaved_key = if opened_by.counts_as_saved() { None } else { key_id };
         Ok(DescribedKey { source, wrapped, opened_by, unsaved_key })
     }
 

@@ -2,10 +2,12 @@
 //!
 //! A namespace gets another key by a rotation, or after the loss of its Secret. So the target notes the ids of the keys that were saved.
 //! Release 0.9.0 has noted none, and only its manifests tell. A prune keeps the last backup that counts as saved.
+//!
+//! An option that stays in a job's arguments cannot know which key a person has. So only `backup verify` proves one.
 
 use super::create::is_of_host_disk;
 use admin::snapshots::now_s;
-use backup::key_objects::{note_namespace_key, saved_namespace_keys};
+use backup::key_objects::{is_namespace_key_proven, note_namespace_key, saved_namespace_keys};
 use backup::{Archive, BackupError, Manifest, Target};
 use health::status::site::cluster::BackupKey;
 use keys::{Namespace, NamespaceKeys};
@@ -18,6 +20,8 @@ pub(super) struct Evidence<'a> {
     pub namespace: &'a Namespace,
     /// The option `--key-is-saved`, which stays in the job's arguments whatever becomes of the keys.
     pub key_is_saved: bool,
+    /// What the last nightly job has found, also in another target.
+    pub earlier: Option<BackupKey>,
 }
 
 impl Evidence<'_> {
@@ -25,10 +29,17 @@ impl Evidence<'_> {
     pub fn of_namespace_key(&self, keys: &NamespaceKeys) -> Result<BackupKey, BackupError> {
         let id = keys.current.id().to_string();
         let saved_ids = saved_namespace_keys(self.target, self.namespace.as_str())?;
+        if saved_ids.contains(&id) {
+            let is_proven = is_namespace_key_proven(self.target, self.namespace.as_str(), &id)?;
+            return Ok(if is_proven { BackupKey::Saved } else { BackupKey::Declared });
+        }
         if !saved_ids.is_empty() {
-            return Ok(if saved_ids.contains(&id) { BackupKey::Saved } else { BackupKey::Changed });
+            return Ok(BackupKey::Changed);
         }
         let own = last_saved(self.archive)?.filter(|manifest| self.is_under_namespace_key(manifest));
+        if own.is_none() && self.earlier == Some(BackupKey::Changed) {
+            return Ok(BackupKey::Changed);
+        }
         if own.is_none() && !self.key_is_saved {
             return Ok(BackupKey::Unconfirmed);
         }
@@ -55,7 +66,7 @@ impl Evidence<'_> {
             );
         }
         note_namespace_key(self.target, self.namespace.as_str(), &id, now_s())?;
-        Ok(BackupKey::Saved)
+        Ok(BackupKey::Declared)
     }
 
     /// Judges a backup that only the volume's own key opens. `is_generated` is true if sealblk has made that key, for which a person
@@ -69,7 +80,7 @@ impl Evidence<'_> {
             return Ok(BackupKey::Unconfirmed);
         }
         if !is_generated {
-            return Ok(BackupKey::Saved);
+            return Ok(BackupKey::Declared);
         }
         // The namespace's next key must not pass for the one that the person has saved.
         if self.last_saved_of_namespace()?.is_none() {

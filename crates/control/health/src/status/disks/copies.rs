@@ -59,6 +59,9 @@ pub(super) fn judge_number(disk: SiteDisk<'_>, wish: Option<CopyWish>) -> Option
 fn remedy(disk: SiteDisk<'_>) -> String {
     let name = disk.argument();
     match &disk.health.outlook {
+        Some(Outlook::StaleView) if disk.is_cluster => {
+            format!("sealblk site recover    # and if this problem stays: sealblk disk recover {name}")
+        }
         Some(Outlook::Diverged(_) | Outlook::StaleView) => format!("sealblk disk recover {name}"),
         Some(Outlook::FormerAhead(node)) => {
             format!("sealblk disk recover {}    # on {node}; stop the disk first", disk.view.volume)

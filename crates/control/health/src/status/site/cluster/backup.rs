@@ -77,7 +77,8 @@ fn judge_key(volume: &VolumeFacts, facts: &DiskFacts) -> Option<Problem> {
         (Some(BackupKey::Changed | BackupKey::Wrapping(_)), Some(_)) => Some(Problem::PvcBackupKeyOutdated),
         (_, Some(_)) => Some(Problem::PvcBackupKeyMissing),
         (Some(BackupKey::Changed), None) => Some(Problem::NamespaceKeyChanged),
-        (_, None) => None,
+        (Some(BackupKey::Declared | BackupKey::Unconfirmed) | None, None) => Some(Problem::PvcBackupKeyUnproven),
+        (Some(BackupKey::Saved | BackupKey::Wrapping(_)), None) => None,
     }
 }
 

@@ -70,12 +70,21 @@ pub enum KeyWrapping {
 #[serde(rename_all = "kebab-case")]
 pub enum BackupKey {
     Wrapping(KeyId),
-    /// A key of the namespace or of the volume that a person has saved.
+    /// A key of the namespace, which `backup verify` has read from a file.
     Saved,
-    /// Such a key, of which that is not known.
+    /// A key of the namespace or of the volume, which counts as saved by `--key-is-saved`.
+    Declared,
+    /// Such a key, of which nobody has said that.
     Unconfirmed,
     /// Nothing that is known: a person has saved a key of the namespace, and the namespace has another one now, or none.
     Changed,
+}
+
+impl BackupKey {
+    /// Whether the job reminds of no key.
+    pub fn counts_as_saved(self) -> bool {
+        matches!(self, BackupKey::Wrapping(_) | BackupKey::Saved | BackupKey::Declared)
+    }
 }
 
 impl KeyFacts {
