@@ -179,8 +179,17 @@ fn note_saved_namespace_key(target: &Target, archive: Archive<'_>, keys: &Namesp
     let Some(newest) = archive.usable_manifests(&backups).find(is_of_pvc).transpose()? else { return Ok(()) };
     let Some((namespace, _)) = newest.disk.name.split_once('/') else { return Ok(()) };
     let id = keys.current.id().to_string();
-    let is_of_namespace = namespace.parse::<Namespace>().is_ok() && unwrap_key(&newest, keys).is_some();
-    if !is_of_namespace {
+    if namespace.parse::<Namespace>().is_err() {
+        return Ok(());
+    }
+    if unwrap_key(&newest, keys).is_none() {
+        if unwrap_any_key(archive, keys)?.is_some() {
+            log::warn!(
+                "this key is NOT proven: it opens the newest backup of {} only while an older one is there, as the namespace has \
+                 another key by now. Save that key, and prove it",
+                newest.disk.name
+            );
+        }
         return Ok(());
     }
     if !saved_namespace_keys(target, namespace)?.contains(&id) {

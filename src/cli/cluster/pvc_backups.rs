@@ -172,7 +172,7 @@ fn remind_of_key(pvc: &PvcName, manifest: &Manifest, opened_by: BackupKey) {
         ),
         BackupKey::Unconfirmed if has_wrapped_key => log::warn!(
             "without this cluster, only a saved key opens this backup. {SAVE_ONCE}. Or save the Secret {secret} elsewhere, then \
-             confirm that with --key-is-saved"
+             prove it with `sealblk backup verify TARGET --disk {pvc} --namespace-key file:PATH`. --key-is-saved ends only this reminder"
         ),
         BackupKey::Unconfirmed => log::warn!(
             "only the key of {pvc} ({}) opens this backup, and the key is not in the backup. Save that Secret elsewhere, then \

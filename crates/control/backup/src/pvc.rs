@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::BackupId;
+
 /// The PVC of a volume, as it was at the backup.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Pvc {
@@ -15,12 +17,26 @@ pub struct Pvc {
     pub kind: String,
     /// `None` if the namespace has no key, or if the volume's key is not the PVC's own.
     pub wrapped_key: Option<WrappedKey>,
-    /// The id of the namespace's key, unless that is known to be saved. A person may save it later.
+    /// `None` in a backup of release 0.9.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub unsaved_key: Option<String>,
+    pub key_proof: Option<KeyProof>,
     /// True for a key that a user has brought, and that no wrapping key is to open.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_key_kept_apart: bool,
+}
+
+/// Whether a file that a person has saved was seen to open a PVC's backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum KeyProof {
+    Proven,
+    /// The person may have any key that the namespace has had.
+    Unproven {
+        /// The id of the key that has wrapped the volume's key.
+        namespace_key: Option<String>,
+        /// The backups of release 0.9.0 under other keys, whose ids are not known.
+        under_unknown_keys: Vec<BackupId>,
+    },
 }
 
 /// The volume's key, wrapped under the key of the PVC's namespace. The fields are those of a key's Secret.

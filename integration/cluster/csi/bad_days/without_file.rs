@@ -8,7 +8,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 use support::exporter::get;
-use support::wait_until;
+use support::{releases, wait_until};
 
 use super::administrator::printed;
 use super::judge::RECORD_FILE;
@@ -137,6 +137,34 @@ fn option_proves_no_key_and_an_empty_target_hides_no_change() {
         let said = printed(&succeed(run.backup_job().arg("--key-is-saved")));
         assert!(said.contains("has another key than the one that was saved"), "{said}");
         await_failure(run, "the namespace key that was saved does not open its newest backup");
+    });
+}
+
+#[test]
+fn key_that_was_replaced_under_the_last_release_keeps_its_backup() {
+    play_and(&[Create(0, Form::Clear, Policy::Delete)], |run| {
+        let mut verify = verify_with_present_key(run, "first.key");
+        let mut earlier_job = Command::new(releases::program());
+        earlier_job.args(["backup", "pvcs", "--key-is-saved"]).arg(run.story.path("target"));
+        earlier_job.env("KUBECONFIG", run.platform.cluster.kubeconfig(SYSTEM, "sealblk-backup"));
+        earlier_job.current_dir(verify.get_current_dir().expect("the folder of the certificates"));
+        run.platform.fixture.cluster.identify(NODES, &mut earlier_job);
+        for _ in 0..2 {
+            succeed(&mut earlier_job);
+            run.rotate_namespace_key(0);
+        }
+        succeed(&mut earlier_job);
+
+        for _ in 0..2 {
+            succeed(run.backup_job().arg("--key-is-saved"));
+        }
+        let said = printed(&succeed(&mut verify));
+        assert!(said.contains("this key is NOT proven") && said.matches(": ok").count() == 3, "{said}");
+
+        let mut verify = verify_with_present_key(run, "third.key");
+        succeed(&mut verify);
+        succeed(&mut run.backup_job());
+        assert_eq!(printed(&succeed(&mut verify)).matches(": ok").count(), 1);
     });
 }
 

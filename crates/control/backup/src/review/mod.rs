@@ -9,9 +9,11 @@
 //! | `reading` | reads pieces back, and leaves a note for each damaged one |
 //! | `record` | what the last check has found, and which pieces are due to be read |
 //! | `choice` | decides which backups stay |
+//! | `key_bearers` | which backups of a PVC stay for their keys |
 //! | `sweep` | deletes the objects that no backup needs |
 
 mod choice;
+mod key_bearers;
 mod reading;
 mod record;
 mod survey;

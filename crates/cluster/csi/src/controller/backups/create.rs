@@ -178,7 +178,7 @@ impl PvcBackups {
             labels: pvc.labels().clone(),
             kind: volume.spec.kind.name().to_owned(),
             wrapped_key: key.wrapped,
-            unsaved_key: key.unsaved_key,
+            key_proof: Some(key.proof),
             is_key_kept_apart: !may_wrap(&volume.spec, &volume.marks),
         };
         let courier = ByNotices::new(&self.service, &volume.name, &volume.spec, None);

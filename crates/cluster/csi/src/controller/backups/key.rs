@@ -10,7 +10,7 @@ use super::saved::{Evidence, has_wrapped_key};
 use super::{BoundVolume, PvcBackupError, PvcBackupRequest, PvcBackups, PvcName};
 use crate::controller::records::may_wrap;
 use backup::key_objects::saved_namespace_keys;
-use backup::{Archive, Manifest, WrappedKey};
+use backup::{Archive, KeyProof, Manifest, WrappedKey};
 use crypto::xts::XtsKey;
 use health::status::site::cluster::BackupKey;
 use keys::cluster::secret_of_volume;
@@ -27,8 +27,7 @@ pub(super) struct DescribedKey {
     pub wrapped: Option<WrappedKey>,
     /// What opens the backup, apart from a wrapping key.
     pub opened_by: BackupKey,
-    /// See [`backup::Pvc::unsaved_key`].
-    pub unsaved_key: Option<String>,
+    pub proof: KeyProof,
 }
 
 impl PvcBackups {
@@ -57,7 +56,7 @@ impl PvcBackups {
         let wrapped = keys.as_ref().map(|keys| wrap_key(key, keys)).transpose()?;
         // The wrapping key opens this backup, which confirms no other key.
         if may_wrap(&volume.spec, &volume.marks) && self.ring()?.is_some() {
-            return Ok(DescribedKey { source, wrapped, opened_by: BackupKey::Unconfirmed, unsaved_key: None });
+            return Ok(DescribedKey { source, wrapped, opened_by: BackupKey::Unconfirmed, proof: KeyProof::Proven });
         }
         let evidence = Evidence {
             archive: Archive::new(request.target, volume.handle.id()?),
@@ -73,9 +72,11 @@ impl PvcBackups {
             }
             None => evidence.of_volume_key(volume.spec.has_own_key)?,
         };
-        let key_id = keys.map(|keys| keys.current.id().to_string());
-        let unsaved_key = if opened_by.counts_as_saved() { None } else { key_id };
-        Ok(DescribedKey { source, wrapped, opened_by, unsaved_key })
+        let proof = match opened_by {
+            BackupKey::Saved => KeyProof::Proven,
+            _ => evidence.without_proof(keys.as_ref())?,
+        };
+        Ok(DescribedKey { source, wrapped, opened_by, proof })
     }
 
     /// Finds the key of a backup by the cluster's wrapping key, or among the Secrets of these namespaces.

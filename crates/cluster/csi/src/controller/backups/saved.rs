@@ -1,14 +1,14 @@
 //! Decides whether a key that a person has saved opens a PVC's next backup, where no wrapping key does.
 //!
 //! A namespace gets another key by a rotation, or after the loss of its Secret. So the target notes the ids of the keys that were saved.
-//! Release 0.9.0 has noted none, and only its manifests tell. A prune keeps the last backup that counts as saved.
+//! Release 0.9.0 has noted none, and only its manifests tell.
 //!
 //! An option that stays in a job's arguments cannot know which key a person has. So only `backup verify` proves one.
 
 use super::create::is_of_host_disk;
 use admin::snapshots::now_s;
 use backup::key_objects::{is_namespace_key_proven, note_namespace_key, saved_namespace_keys};
-use backup::{Archive, BackupError, Manifest, Target};
+use backup::{Archive, BackupError, KeyProof, Manifest, Target};
 use health::status::site::cluster::BackupKey;
 use keys::{Namespace, NamespaceKeys};
 use manager::operations::backup::unwrap_key;
@@ -89,6 +89,20 @@ impl Evidence<'_> {
         Ok(BackupKey::Changed)
     }
 
+    /// What a prune has to know of a backup that no saved file was seen to open. `keys` wrap that backup's key.
+    pub fn without_proof(&self, keys: Option<&NamespaceKeys>) -> Result<KeyProof, BackupError> {
+        let backups = self.archive.backups()?;
+        let mut under_unknown_keys = Vec::new();
+        for manifest in self.archive.usable_manifests(&backups) {
+            let manifest = manifest?;
+            let has_unknown_key = has_wrapped_key(&manifest) && proof_in(&manifest).is_none();
+            if has_unknown_key && keys.is_none_or(|keys| unwrap_key(&manifest, keys).is_none()) {
+                under_unknown_keys.push(manifest.id);
+            }
+        }
+        Ok(KeyProof::Unproven { namespace_key: keys.map(|keys| keys.current.id().to_string()), under_unknown_keys })
+    }
+
     fn last_saved_of_namespace(&self) -> Result<Option<Manifest>, BackupError> {
         let mut all = Vec::new();
         for archive in Archive::all(self.target)? {
@@ -105,8 +119,8 @@ impl Evidence<'_> {
     /// Whether a backup of the namespace has noted another key than the one with this id. The person may have saved that one.
     fn has_had_unsaved_key_beside(&self, id: &str) -> Result<bool, BackupError> {
         let has_other_key = |manifest: Manifest| {
-            let noted = manifest.disk.pvc.as_ref().and_then(|pvc| pvc.unsaved_key.as_deref());
-            noted.is_some_and(|noted| noted != id) && self.is_under_namespace_key(&manifest)
+            let Some(KeyProof::Unproven { namespace_key: Some(noted), .. }) = proof_in(&manifest) else { return false };
+            noted != id && self.is_under_namespace_key(&manifest)
         };
         for archive in Archive::all(self.target)? {
             // The wrapping key opens its backups anyway. A later step reports an archive that cannot be read.
@@ -143,6 +157,10 @@ fn last_saved(archive: Archive<'_>) -> Result<Option<Manifest>, BackupError> {
         }
     }
     Ok(None)
+}
+
+fn proof_in(manifest: &Manifest) -> Option<&KeyProof> {
+    manifest.disk.pvc.as_ref()?.key_proof.as_ref()
 }
 
 /// Whether a backup has its key under the key of its PVC's namespace.

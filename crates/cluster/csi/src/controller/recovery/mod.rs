@@ -94,7 +94,7 @@ pub enum Obstacle {
     #[error("the Secret {0} has another key than its copies: replace it from a backup")]
     WrongSecret(VolumeName),
     #[error(
-        "its copies have no record, and no Volume without a list of copies has their key: restore its Volume and its Secret"
+        "its copies have no record, and no Volume without a list of copies has their key: unless it was shredded, restore its Volume and its Secret"
     )]
     Undescribed,
     #[error("its copies have no record, and their key is that of several volumes: see `sealblk disk recover --help`")]
