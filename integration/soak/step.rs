@@ -158,11 +158,23 @@ pub enum Forgery {
     Copy,
     /// The record of the view is no view.
     Noise,
+    /// The view and the deed are signed ones from earlier.
+    Replay,
+    /// The view is gone, and the node's drive has a later one, without snapshots and with another copy behind.
+    Drive,
 }
 
 impl Forgery {
-    pub const ALL: [Forgery; 6] =
-        [Forgery::Deletion, Forgery::Name, Forgery::WrappedKey, Forgery::Snapshots, Forgery::Copy, Forgery::Noise];
+    pub const ALL: [Forgery; 8] = [
+        Forgery::Deletion,
+        Forgery::Name,
+        Forgery::WrappedKey,
+        Forgery::Snapshots,
+        Forgery::Copy,
+        Forgery::Noise,
+        Forgery::Replay,
+        Forgery::Drive,
+    ];
 }
 
 /// What an administrator does to a backup.

@@ -8,6 +8,7 @@
 /// | `put NAME` | stores its input |
 /// | `del NAME` | deletes a record |
 /// | `edit_view VOLUME SCRIPT` | stores the next view of a volume, as a script for `sed -z` changes the present one |
+/// | `edit_file FILE SCRIPT` | does the same to a file with a view |
 pub fn forge(line: &str) -> String {
     format!("{} {line}", FUNCTIONS.lines().map(str::trim).collect::<Vec<_>>().join(" "))
 }
@@ -35,9 +36,10 @@ const FUNCTIONS: &str = r#"
     get() { ask range "$1" | sed -nE 's/.*"value":"([^"]*)".*/\1/p' | base64 -d; };
     put() { ask put "$1" ",\"value\":\"$(base64 -w0)\"" >/dev/null; };
     del() { ask deleterange "$1" >/dev/null; };
-    edit_view() {
-        get "$1" | head -n -2 >/run/view;
+    edit_file() {
+        head -n -2 "$1" >/run/view;
         number=$(sed -nE 's/^    "number": ([0-9]+),/\1/p' /run/view);
         sed -zE -i "s/\n    \"number\": $number,/\n    \"number\": $((number + 1)),/; $2" /run/view;
-        printf '  "checksum": "%s"\n}\n' $(sha256sum </run/view | cut -c -64) | cat /run/view - | put "$1";
-    };"#;
+        printf '  "checksum": "%s"\n}\n' $(sha256sum </run/view | cut -c -64) | cat /run/view - >"$1";
+    };
+    edit_view() { get "$1" >/run/stored && edit_file /run/stored "$2" && put "$1" </run/stored; };"#;

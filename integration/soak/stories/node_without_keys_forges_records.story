@@ -1,4 +1,4 @@
-# A node changes the records of a disk in etcd, in each of six ways.
+# A node changes the records of a disk in etcd and on its drive, in each of eight ways.
 {"seed":1,"hosts":3,"replace_after_s":5}
 {"disk":{"disk":"vm","does":{"add":{"host":"a","members":["a","b","c"],"sector_bytes":512}}}}
 {"vm":{"disk":"vm","does":{"boot":"a"}}}
@@ -16,5 +16,9 @@
 {"disk":{"disk":"vm","does":{"forge":"copy"}}}
 "settle"
 {"disk":{"disk":"vm","does":{"forge":"noise"}}}
+"settle"
+{"disk":{"disk":"vm","does":{"forge":"replay"}}}
+"settle"
+{"disk":{"disk":"vm","does":{"forge":"drive"}}}
 "settle"
 "audit"

@@ -162,11 +162,18 @@ impl Deletion {
         let mut registry = Registry::of_store(views)?;
         if !self.is_asked_for
             && let Some(registry) = &mut registry
-            && let Some(statement) =
-                registry.statement(self.stored.volume, self.signer.as_ref().map(WriterKey::public))?
-            && statement.contradicts_deletion(&self.stored)
         {
-            return Err(ManagerError::UnsignedDeletion { volume: self.stored.volume });
+            let is_denied = match registry.statement(self.stored.volume, self.signer.as_ref().map(WriterKey::public))? {
+                Some(statement) => statement.contradicts_deletion(&self.stored),
+                // Upkeep asks the copies before it gives a first deed.
+                None => self
+                    .signer
+                    .as_ref()
+                    .is_some_and(|signer| !view_signature::is_signed(&self.stored, &signer.public())),
+            };
+            if is_denied {
+                return Err(ManagerError::UnsignedDeletion { volume: self.stored.volume });
+            }
         }
         if !self.stored.is_deleted() {
             if let (Some(registry), Some(signer)) = (&mut registry, &self.signer) {

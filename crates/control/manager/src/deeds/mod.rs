@@ -1,12 +1,14 @@
 //! The *deed* of a volume: its name, wrapped key, members, parent and deletion, signed with the volume's key.
 //!
 //! Every node of a site can write to etcd. So a host gives a name to no volume, and deletes no copy, against that volume's deed. The
-//! drives keep the latest deeds, and store them again. A volume without a deed is taken as its view describes it.
+//! drives keep the latest deeds, and store them again. A volume without a deed is taken as its view describes it, unless a copy
+//! has a signed view.
 //!
 //! | file | contents |
 //! | --- | --- |
 //! | this one | the record, and its signature |
 //! | `registry` | reads and signs deeds, in etcd and with this host's drive as a witness |
+//! | `first` | the first deed of a volume, which the copies may have to supply |
 //! | [`on_drive`] | what a drive keeps when etcd has lost or changed it |
 //! | `witnesses` | whether the copies confirm a view that is not signed |
 //! | `site_views` | the store that signs views, and refuses those in doubt |
@@ -15,6 +17,7 @@
 
 mod clones;
 mod consent;
+mod first;
 pub mod on_drive;
 mod registry;
 mod site_views;

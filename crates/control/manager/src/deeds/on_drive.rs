@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use uuid::Uuid;
 
-use super::registry::SIGNING;
+use super::registry::{SIGNING, has_begun};
 use super::{Deed, PublicKey, Statement};
 use disk_format::checksum;
 use view_store::dump::Dump;
@@ -46,6 +46,19 @@ pub fn keep(dump: &mut Dump, earlier: &Dump, copies: &dyn Copies) {
     for volume in volumes {
         let statement = keep_deed(dump, earlier, volume, copies);
         keep_key(dump, earlier, volume, statement, copies.has(volume));
+    }
+    if has_begun(dump) {
+        keep_keys_without_deed(dump, earlier, copies);
+    }
+}
+
+/// Keeps the wrapped key of each copy whose deed no drive has seen, whatever the view says.
+fn keep_keys_without_deed(dump: &mut Dump, earlier: &Dump, copies: &dyn Copies) {
+    for (name, record) in earlier.records(RecordKind::Key) {
+        let is_lost = [RecordKind::Key, RecordKind::Deed].iter().all(|&kind| dump.record(kind, name).is_none());
+        if is_lost && name.parse().is_ok_and(|volume| copies.has(volume)) {
+            dump.set_record(RecordKind::Key, name, record.to_owned());
+        }
     }
 }
 

@@ -237,7 +237,7 @@ pub fn check_name(options: &VolumeOptions, view: &View) -> Result<(), ManagerErr
     registry.check_name(view, key.map(|key| writer_public_key(&key, view.volume)), name)
 }
 
-/// Whether the stored view deletes a volume, and the stored deed does not.
+/// Whether the stored view deletes a volume, and the stored deed does not. A site that signs needs a deed for a volume's destruction.
 pub fn is_deletion_denied(views: &mut dyn ViewStore) -> Result<bool, ViewStoreError> {
     let Some(mut site) = views.site() else { return Ok(false) };
     let view = match views.read() {
@@ -245,7 +245,10 @@ pub fn is_deletion_denied(views: &mut dyn ViewStore) -> Result<bool, ViewStoreEr
         read => read?,
     };
     let statement = site.get(RecordKind::Deed, &view.volume.to_string())?.and_then(|text| Statement::unchecked(&text));
-    Ok(statement.is_some_and(|statement| statement.contradicts_deletion(&view)))
+    match statement {
+        Some(statement) => Ok(statement.contradicts_deletion(&view)),
+        None => Ok(view.is_deleted() && Registry::of_store(views)?.is_some()),
+    }
 }
 
 /// The [unchecked](Statement::unchecked) statements of all volumes.

@@ -196,3 +196,16 @@ fn drive_forgets_the_key_only_for_a_signed_deletion() {
     scene.round();
     assert_eq!(scene.kept(RecordKind::SpareKey), None);
 }
+
+#[test]
+fn drive_keeps_a_key_whose_deed_it_has_never_seen() {
+    let mut scene = Scene::new();
+    let volume = scene.view.volume.to_string();
+    scene.on_drive.remove_record(RecordKind::Deed, &volume);
+    scene.etcd.0.lock().unwrap().set_view(&scene.view.deleted(scene.view.number));
+    for kind in [RecordKind::Key, RecordKind::Deed] {
+        scene.etcd.remove(kind, &volume).unwrap();
+    }
+    scene.round();
+    assert_eq!(scene.kept(RecordKind::Key), Some("first"));
+}

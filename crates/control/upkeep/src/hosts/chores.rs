@@ -44,7 +44,12 @@ pub(super) fn run(workshop: &Workshop, site: &Site, plan: &Plan) -> Vec<String> 
 /// Brings the deeds of the volumes up to date, as far as this host has their keys.
 fn sign_deeds(workshop: &Workshop, site: &Site) -> Result<(), ManagerError> {
     let Some(mut registry) = Registry::of_host(&workshop.options)? else { return Ok(()) };
-    for id in site.volumes.iter().filter(|volume| !volume.view.is_deleted()).map(|volume| volume.view.volume) {
+    let configs = workshop.host.tls.current();
+    for volume in &site.volumes {
+        let id = volume.view.volume;
+        if volume.view.is_deleted() && site.nodes.keys().all(|node| site.listed(node, id).is_none()) {
+            continue;
+        }
         // The status names a key that cannot be read.
         let Ok(Some(key)) = workshop.keys.load(id) else { continue };
         let disk = workshop.keys.disk(id).map(|disk| disk.name.as_str());
@@ -52,8 +57,11 @@ fn sign_deeds(workshop: &Workshop, site: &Site) -> Result<(), ManagerError> {
         let mut store = workshop.views(id)();
         let view = store.read()?;
         let signer = WriterKey::derive(&key, id)?;
+        if !registry.give_first_deed(&view, &signer, site, &configs)? || volume.view.is_deleted() {
+            continue;
+        }
         registry.confirm(&view, &signer, disk)?;
-        registry.note_view(&mut *store, &view, &signer, &workshop.host.tls.current())?;
+        registry.note_view(&mut *store, &view, &signer, &configs)?;
     }
     match WrappedKeys::open(&workshop.options) {
         Ok(Some(mut keys)) => keys.sign_records(),
