@@ -185,8 +185,8 @@ fn note_saved_namespace_key(target: &Target, archive: Archive<'_>, keys: &Namesp
     if unwrap_key(&newest, keys).is_none() {
         if unwrap_any_key(archive, keys)?.is_some() {
             log::warn!(
-                "this key is NOT proven: it opens the newest backup of {} only while an older one is there, as the namespace has \
-                 another key by now. Save that key, and prove it",
+                "this key is NOT proven: it opens the backups of {}, but the namespace has another key by now, which later PVCs \
+                 need. Save that key, and prove it",
                 newest.disk.name
             );
         }

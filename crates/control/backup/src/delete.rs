@@ -8,6 +8,12 @@ pub fn delete(archive: Archive<'_>, id: BackupId) -> Result<(), BackupError> {
     if archive.backups()?.is_protected(id) {
         return Err(BackupError::Protected { id });
     }
+    // A full target must not keep a user from making room.
+    if let Ok(manifest) = archive.manifest(id)
+        && let Err(error) = archive.keep_key_of(&manifest)
+    {
+        log::warn!("a namespace key that opens only backup {id} no longer opens the others: {error}");
+    }
     mark_deleted(archive, id);
     archive.objects.delete(&archive.manifest_name(id))?;
     archive.objects.delete(&archive.claim_name(id))

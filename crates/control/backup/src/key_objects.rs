@@ -30,10 +30,13 @@ impl Archive<'_> {
 
     /// Stores a wrapped key, and reads it back.
     pub fn store_wrapped_key(&self, wrapping_key: &str, content: &[u8]) -> Result<(), BackupError> {
-        let name = self.key_name(wrapping_key);
-        self.objects.put(&name, &content.to_vec().into())?;
-        if self.objects.get(&name, KEY_BYTES_MAX)?.to_bytes()? != content {
-            return Err(BackupError::damaged(&name, "it is not what was just stored"));
+        self.put_checked(&self.key_name(wrapping_key), content)
+    }
+
+    pub(crate) fn put_checked(&self, name: &str, content: &[u8]) -> Result<(), BackupError> {
+        self.objects.put(name, &content.to_vec().into())?;
+        if self.objects.get(name, KEY_BYTES_MAX)?.to_bytes()? != content {
+            return Err(BackupError::damaged(name, "it is not what was just stored"));
         }
         Ok(())
     }
@@ -65,9 +68,11 @@ impl Archive<'_> {
     /// Deletes the wrapped keys if the archive has no trace of a backup.
     pub fn delete_keys_if_empty(&self) -> Result<(), BackupError> {
         let names = self.wrapping_keys()?;
-        if names.is_empty() || !self.is_empty()? {
+        let has_keys = !names.is_empty() || !self.earlier_key_names()?.is_empty();
+        if !has_keys || !self.is_empty()? {
             return Ok(());
         }
+        self.delete_earlier_keys()?;
         for name in names {
             let content = self.wrapped_key(&name)?;
             self.delete_wrapped_key(&name)?;
@@ -194,7 +199,7 @@ pub fn is_namespace_key_proven(target: &dyn Objects, namespace: &str, id: &str) 
     Ok(names_in(target, LABELS)?.contains(&format!("{PROVEN}{namespace}.{id}")))
 }
 
-fn names_in(objects: &dyn Objects, directory: &str) -> Result<BTreeSet<String>, BackupError> {
+pub(crate) fn names_in(objects: &dyn Objects, directory: &str) -> Result<BTreeSet<String>, BackupError> {
     let mut names = BTreeSet::new();
     objects.list(directory, &mut |listed| {
         names.extend(listed.name.strip_prefix(directory).map(str::to_owned));
@@ -212,7 +217,7 @@ const NAMESPACE: &str = "namespace-key.";
 const PROVEN: &str = "proven-namespace-key.";
 const WITHDRAWN: &str = "withdrawn";
 const MARK: &[u8] = b"sealblk\n";
-const KEY_BYTES_MAX: u64 = 64 << 10;
+pub(crate) const KEY_BYTES_MAX: u64 = 64 << 10;
 
 #[cfg(test)]
 mod tests {

@@ -13,6 +13,7 @@
 //! | `id`, `digest`, `piece`, `list`, `lost`, `manifest`, `pvc`, `mark` | the stored forms |
 //! | `inventory` | the pieces that an archive has |
 //! | `key_objects` | the wrapped key of a volume, and the labels of a target |
+//! | `earlier_keys` | the wrapped keys that deleted backups of a PVC leave behind |
 //! | `line` | tells apart the backups of two directories with the same volume |
 //! | `snapshot_name` | the names of the snapshots that are taken for backups |
 //! | `permit` | the right to sign the backups of a volume |
@@ -39,6 +40,7 @@ mod archive;
 pub mod create;
 pub mod delete;
 mod digest;
+mod earlier_keys;
 mod error;
 pub mod expiry;
 #[cfg(feature = "testing")]

@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::BackupId;
-
 /// The PVC of a volume, as it was at the backup.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Pvc {
@@ -25,6 +23,20 @@ pub struct Pvc {
     pub is_key_kept_apart: bool,
 }
 
+impl Pvc {
+    pub fn is_key_proven(&self) -> bool {
+        self.key_proof == Some(KeyProof::Proven)
+    }
+
+    /// The id of the namespace's key, if that is known and not proven.
+    pub fn unproven_key(&self) -> Option<&str> {
+        match self.key_proof.as_ref()? {
+            KeyProof::Proven => None,
+            KeyProof::Unproven { namespace_key } => namespace_key.as_deref(),
+        }
+    }
+}
+
 /// Whether a file that a person has saved was seen to open a PVC's backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -34,8 +46,6 @@ pub enum KeyProof {
     Unproven {
         /// The id of the key that has wrapped the volume's key.
         namespace_key: Option<String>,
-        /// The backups of release 0.9.0 under other keys, whose ids are not known.
-        under_unknown_keys: Vec<BackupId>,
     },
 }
 

@@ -96,7 +96,7 @@ fn key_that_was_proven_after_the_last_backup_keeps_that_backup() {
         run.rotate_namespace_key(0);
         run.write(0);
         succeed(run.backup_job().arg("--key-is-saved"));
-        assert_eq!(printed(&succeed(&mut verify)).matches(": ok").count(), 3);
+        assert_eq!(printed(&succeed(&mut verify)).matches(": ok").count(), 2);
     });
 }
 
@@ -108,6 +108,7 @@ fn option_confirms_no_key_that_has_replaced_the_first_one() {
         let said = printed(&succeed(&mut by_hand));
         assert!(said.contains("`sealblk backup pvcs` stores the key"), "{said}");
 
+        let mut verify = verify_with_present_key(run, "first.key");
         succeed(&mut run.backup_job());
         run.rotate_namespace_key(0);
         for _ in 0..2 {
@@ -115,8 +116,7 @@ fn option_confirms_no_key_that_has_replaced_the_first_one() {
             let said = printed(&succeed(run.backup_job().arg("--key-is-saved")));
             assert!(said.contains("has another key than the one that was saved"), "{said}");
         }
-        let manifests = fs::read_dir(run.story.path("target").join(&run.disk(0).id).join("backups")).unwrap().flatten();
-        assert_eq!(manifests.filter(|entry| entry.file_name().to_string_lossy().ends_with(".manifest")).count(), 2);
+        succeed(&mut verify);
     });
 }
 
@@ -141,7 +141,7 @@ fn option_proves_no_key_and_an_empty_target_hides_no_change() {
 }
 
 #[test]
-fn key_that_was_replaced_under_the_last_release_keeps_its_backup() {
+fn key_that_was_replaced_under_the_last_release_outlasts_a_prune() {
     play_and(&[Create(0, Form::Clear, Policy::Delete)], |run| {
         let mut verify = verify_with_present_key(run, "first.key");
         let mut earlier_job = Command::new(releases::program());
@@ -155,16 +155,14 @@ fn key_that_was_replaced_under_the_last_release_keeps_its_backup() {
         }
         succeed(&mut earlier_job);
 
-        for _ in 0..2 {
-            succeed(run.backup_job().arg("--key-is-saved"));
-        }
+        succeed(run.tools(&["backup", "prune", "--keep-last=1"]).arg(run.story.path("target")));
+        succeed(run.backup_job().arg("--key-is-saved"));
         let said = printed(&succeed(&mut verify));
-        assert!(said.contains("this key is NOT proven") && said.matches(": ok").count() == 3, "{said}");
+        assert!(said.contains("this key is NOT proven") && said.matches(": ok").count() == 1, "{said}");
 
-        let mut verify = verify_with_present_key(run, "third.key");
-        succeed(&mut verify);
+        succeed(&mut verify_with_present_key(run, "third.key"));
         succeed(&mut run.backup_job());
-        assert_eq!(printed(&succeed(&mut verify)).matches(": ok").count(), 1);
+        assert!(fail(&mut verify).contains("another key"), "a rotation ends the use of the earlier key");
     });
 }
 

@@ -8,11 +8,10 @@
 //!
 //! For each block that a kept backup has lost, the newest earlier backup that has the block stays, too.
 //!
-//! The backups of a PVC stay, too, [through which a saved key may open the newer ones](super::key_bearers).
+//! The newest whole backup of a PVC that a saved key opens stays, too.
 
 use std::collections::{BTreeSet, HashMap};
 
-use super::key_bearers::KeyBearers;
 use super::survey::{Judged, Verdict};
 use crate::line::Line;
 use crate::retention::Quota;
@@ -36,7 +35,8 @@ pub struct Choice<'a> {
     places: HashMap<Place, Option<BTreeSet<Line>>>,
     /// When the newest backup began, in seconds since 1970.
     newest_s: Option<u64>,
-    key_bearers: KeyBearers,
+    /// True once a whole backup was seen that a saved key opens.
+    has_saved_key: bool,
 }
 
 struct SeenLine {
@@ -71,7 +71,7 @@ impl<'a> Choice<'a> {
             seen: HashMap::new(),
             places: HashMap::new(),
             newest_s: None,
-            key_bearers: KeyBearers::default(),
+            has_saved_key: false,
         }
     }
 
@@ -82,7 +82,7 @@ impl<'a> Choice<'a> {
         }
         let is_kept = self.rules_keep(judged) || self.backups.is_pinned(judged.verdict.id);
         let Some(manifest) = &judged.verdict.manifest else { return is_kept };
-        let is_kept = self.key_bearers.admit(manifest, judged.verdict.problem.is_none()) || is_kept;
+        let is_kept = self.is_last_with_saved_key(manifest, &judged.verdict) || is_kept;
         let lost = &manifest.contents.lost;
         let is_supplier = self.supplies(lost, judged.verdict.problem.is_none());
         if is_kept && !lost.is_empty() {
@@ -91,6 +91,15 @@ impl<'a> Choice<'a> {
             }
         }
         is_kept || is_supplier
+    }
+
+    /// Whether no newer backup that is whole opens with a saved key, and the next one does.
+    fn is_last_with_saved_key(&mut self, manifest: &Manifest, verdict: &Verdict) -> bool {
+        if self.has_saved_key || manifest.disk.pvc.is_none() || !manifest.disk.key_is_saved {
+            return false;
+        }
+        self.has_saved_key = verdict.problem.is_none();
+        true
     }
 
     /// Whether the directory that has made the last backup makes no backups any more.

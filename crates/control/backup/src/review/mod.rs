@@ -9,11 +9,9 @@
 //! | `reading` | reads pieces back, and leaves a note for each damaged one |
 //! | `record` | what the last check has found, and which pieces are due to be read |
 //! | `choice` | decides which backups stay |
-//! | `key_bearers` | which backups of a PVC stay for their keys |
 //! | `sweep` | deletes the objects that no backup needs |
 
 mod choice;
-mod key_bearers;
 mod reading;
 mod record;
 mod survey;
@@ -22,6 +20,7 @@ mod sweep;
 use std::collections::BTreeSet;
 
 use crate::delete::{abandon, delete_unless_pinned};
+use crate::earlier_keys::StayingKeys;
 use crate::mark::end_lapsed_holds;
 use crate::{Archive, BackupError, BackupId, Backups, PieceList, Retention, Watcher};
 use choice::Choice;
@@ -144,6 +143,7 @@ pub fn review(archive: Archive<'_>, request: Review, watcher: &mut dyn Watcher) 
     let mut swept = None;
     let is_unowned_given_up = request.given_up.is_unowned;
     if may_delete {
+        kept.extend(keep_keys(archive, &kept, &mut dropped)?);
         for verdict in dropped.into_iter().rev() {
             if delete_unless_pinned(archive, verdict.id)? {
                 deleted.insert(verdict.id);
@@ -171,6 +171,30 @@ pub fn review(archive: Archive<'_>, request: Review, watcher: &mut dyn Watcher) 
         unrecorded = unrecorded.or(record.store(archive, &kept, request.now_s).err());
     }
     Ok(Reviewed { kept, deleted, swept, unowned, has_lost_newest, spared, unrecorded })
+}
+
+/// Stores the keys that would be lost with the `dropped` backups. Takes out and returns each backup whose key cannot be stored.
+fn keep_keys(archive: Archive<'_>, kept: &[Verdict], dropped: &mut Vec<Verdict>) -> Result<Vec<Verdict>, BackupError> {
+    let whole = kept.iter().filter(|verdict| verdict.problem.is_none());
+    let staying = StayingKeys::of(whole.filter_map(|verdict| verdict.manifest.as_ref()));
+    if staying.is_proven {
+        archive.delete_earlier_keys()?;
+    }
+    let mut needed = Vec::new();
+    for verdict in std::mem::take(dropped) {
+        let outcome = match &verdict.manifest {
+            Some(manifest) if !staying.cover(manifest) => archive.keep_key_of(manifest),
+            _ => Ok(()),
+        };
+        match outcome {
+            Ok(()) => dropped.push(verdict),
+            Err(error) => {
+                log::warn!("backup {} stays, as a saved key may need it: {error}", verdict.id);
+                needed.push(verdict);
+            }
+        }
+    }
+    Ok(needed)
 }
 
 /// The verdicts on backups that were finished, and have only their claim now.

@@ -74,7 +74,7 @@ impl PvcBackups {
         };
         let proof = match opened_by {
             BackupKey::Saved => KeyProof::Proven,
-            _ => evidence.without_proof(keys.as_ref())?,
+            _ => KeyProof::Unproven { namespace_key: keys.map(|keys| keys.current.id().to_string()) },
         };
         Ok(DescribedKey { source, wrapped, opened_by, proof })
     }

@@ -8,7 +8,7 @@
 use super::create::is_of_host_disk;
 use admin::snapshots::now_s;
 use backup::key_objects::{is_namespace_key_proven, note_namespace_key, saved_namespace_keys};
-use backup::{Archive, BackupError, KeyProof, Manifest, Target};
+use backup::{Archive, BackupError, Manifest, Target};
 use health::status::site::cluster::BackupKey;
 use keys::{Namespace, NamespaceKeys};
 use manager::operations::backup::unwrap_key;
@@ -89,20 +89,6 @@ impl Evidence<'_> {
         Ok(BackupKey::Changed)
     }
 
-    /// What a prune has to know of a backup that no saved file was seen to open. `keys` wrap that backup's key.
-    pub fn without_proof(&self, keys: Option<&NamespaceKeys>) -> Result<KeyProof, BackupError> {
-        let backups = self.archive.backups()?;
-        let mut under_unknown_keys = Vec::new();
-        for manifest in self.archive.usable_manifests(&backups) {
-            let manifest = manifest?;
-            let has_unknown_key = has_wrapped_key(&manifest) && proof_in(&manifest).is_none();
-            if has_unknown_key && keys.is_none_or(|keys| unwrap_key(&manifest, keys).is_none()) {
-                under_unknown_keys.push(manifest.id);
-            }
-        }
-        Ok(KeyProof::Unproven { namespace_key: keys.map(|keys| keys.current.id().to_string()), under_unknown_keys })
-    }
-
     fn last_saved_of_namespace(&self) -> Result<Option<Manifest>, BackupError> {
         let mut all = Vec::new();
         for archive in Archive::all(self.target)? {
@@ -119,8 +105,8 @@ impl Evidence<'_> {
     /// Whether a backup of the namespace has noted another key than the one with this id. The person may have saved that one.
     fn has_had_unsaved_key_beside(&self, id: &str) -> Result<bool, BackupError> {
         let has_other_key = |manifest: Manifest| {
-            let Some(KeyProof::Unproven { namespace_key: Some(noted), .. }) = proof_in(&manifest) else { return false };
-            noted != id && self.is_under_namespace_key(&manifest)
+            let noted = manifest.disk.pvc.as_ref().and_then(|pvc| pvc.unproven_key());
+            noted.is_some_and(|noted| noted != id) && self.is_under_namespace_key(&manifest)
         };
         for archive in Archive::all(self.target)? {
             // The wrapping key opens its backups anyway. A later step reports an archive that cannot be read.
@@ -157,10 +143,6 @@ fn last_saved(archive: Archive<'_>) -> Result<Option<Manifest>, BackupError> {
         }
     }
     Ok(None)
-}
-
-fn proof_in(manifest: &Manifest) -> Option<&KeyProof> {
-    manifest.disk.pvc.as_ref()?.key_proof.as_ref()
 }
 
 /// Whether a backup has its key under the key of its PVC's namespace.

@@ -13,21 +13,29 @@ pub fn wrap_key(key: &XtsKey, namespace_keys: &NamespaceKeys) -> Result<WrappedK
 
 /// Opens the key in a manifest. Returns `None` if the manifest has none, or if another namespace key has wrapped it.
 pub fn unwrap_key(manifest: &Manifest, namespace_keys: &NamespaceKeys) -> Option<XtsKey> {
-    let WrappedKey { iv, vuk, hmac } = manifest.disk.pvc.as_ref()?.wrapped_key.clone()?;
-    let wrapping = Wrapping { iv, vuk: vuk.try_into().ok()?, hmac };
-    secret::unwrap(&wrapping, namespace_keys).unwrap_or_else(|error| {
-        log::warn!("the key in backup {} cannot be used: {error}", manifest.id);
-        None
-    })
+    unwrap(manifest.disk.pvc.as_ref()?.wrapped_key.as_ref()?, namespace_keys)
 }
 
-/// Opens the key of a volume in any of its backups, as different namespace keys may have wrapped it.
+/// Opens the key of a volume in any of its backups, also a deleted one, as different namespace keys may have wrapped it.
 pub fn unwrap_any_key(archive: Archive<'_>, namespace_keys: &NamespaceKeys) -> Result<Option<XtsKey>, BackupError> {
+    let mut newest = None;
     for manifest in archive.usable_manifests(&archive.backups()?) {
         let manifest = manifest?;
         if let Some(key) = unwrap_key(&manifest, namespace_keys).filter(|key| manifest.check_key(key).is_ok()) {
             return Ok(Some(key));
         }
+        newest.get_or_insert(manifest);
     }
-    Ok(None)
+    let Some(newest) = newest else { return Ok(None) };
+    let mut keys = archive.earlier_keys()?.into_iter().filter_map(|wrapped| unwrap(&wrapped, namespace_keys));
+    Ok(keys.find(|key| newest.check_key(key).is_ok()))
+}
+
+fn unwrap(wrapped: &WrappedKey, namespace_keys: &NamespaceKeys) -> Option<XtsKey> {
+    let WrappedKey { iv, vuk, hmac } = wrapped.clone();
+    let wrapping = Wrapping { iv, vuk: vuk.try_into().ok()?, hmac };
+    secret::unwrap(&wrapping, namespace_keys).unwrap_or_else(|error| {
+        log::warn!("the key in a backup cannot be used: {error}");
+        None
+    })
 }
