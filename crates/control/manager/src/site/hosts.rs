@@ -21,7 +21,7 @@ use view_store::site::{NodeRecord, NodeState, RecordKind, SiteStore};
 pub struct HostSite {
     store: Box<dyn SiteStore>,
     /// The way to the deeds. `None` for a dump.
-    options: Option<VolumeOptions>,
+    options: Option<Box<VolumeOptions>>,
 }
 
 /// What the store of a site had at one time. No node was asked yet.
@@ -40,7 +40,7 @@ impl HostSite {
             ));
         };
         match place.site(&options.etcd) {
-            Some(store) => Ok(HostSite { store, options: Some(options.clone()) }),
+            Some(store) => Ok(HostSite { store, options: Some(Box::new(options.clone())) }),
             None => Err(ManagerError::usage("that --view is of one volume: write file:DIR or etcd:URL,...")),
         }
     }
