@@ -51,6 +51,8 @@ fn pvc_from_before_an_outage_waits_for_the_nodes_that_could_have_all_its_copies(
     let refused = platform.sidecars().try_create(&single).expect_err("an empty volume");
     assert!(refused.message().contains("waits some minutes for node-c"), "{refused}");
     platform.sidecars().try_create(&double).expect("a node that answers would have a copy");
+    // A PVC has its time of creation in whole seconds.
+    sleep(Duration::from_secs(1));
     let younger = claim(&platform, "younger", "0");
     sleep(AGE_IN_A_BACKUP);
     platform.sidecars().try_create(&younger).expect("no backup of etcd has this PVC");
