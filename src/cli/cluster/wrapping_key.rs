@@ -239,7 +239,8 @@ impl WholeCluster {
         let wrapped = wrap_target(&target, is_nightly, ring, &self.0.cluster).map_err(failed)?;
         reach.lines.push(format!("It opens the backups of {} in {place}.", counted(wrapped.opened, "volume")));
         if !wrapped.with_own_key.is_empty() {
-            reach.lines.push(format!("Some backups of {} need another key there.", wrapped.with_own_key.join(", ")));
+            let pvcs = wrapped.with_own_key.join(", ");
+            reach.lines.push(format!("The backups of {pvcs} need another key there: keep their own key, or the earlier one of their namespace."));
         }
         for id in wrapped.further_keys {
             reach.lines.push(format!("The wrapping key {id} opens some of them, too."));

@@ -1,6 +1,7 @@
 //! Deletes single backups. Their space returns with a [sweep](crate::review::sweep).
 
 use crate::mark::{Mark, MarkKind};
+use crate::review::sweep;
 use crate::{Archive, BackupError, BackupId, manifest};
 
 /// Deletes a backup that a user has named, finished or not. Fails if the backup is protected.
@@ -8,15 +9,19 @@ pub fn delete(archive: Archive<'_>, id: BackupId) -> Result<(), BackupError> {
     if archive.backups()?.is_protected(id) {
         return Err(BackupError::Protected { id });
     }
-    // A full target must not keep a user from making room.
+    let mut unstored = None;
     if let Ok(manifest) = archive.manifest(id)
-        && let Err(error) = archive.keep_key_of(&manifest)
+        && archive.keep_key_of(&manifest).is_err()
     {
-        log::warn!("a namespace key that opens only backup {id} no longer opens the others: {error}");
+        unstored = Some(manifest);
     }
     mark_deleted(archive, id);
     archive.objects.delete(&archive.manifest_name(id))?;
-    archive.objects.delete(&archive.claim_name(id))
+    archive.objects.delete(&archive.claim_name(id))?;
+    // A full target takes the backup's key only once the backup has made room.
+    let Some(manifest) = unstored else { return Ok(()) };
+    sweep(archive, &[id])?;
+    if archive.backups()?.finished.is_empty() { Ok(()) } else { archive.keep_key_of(&manifest) }
 }
 
 /// Deletes a finished backup, unless a user or a restore has pinned it by now. Returns whether the backup is gone.

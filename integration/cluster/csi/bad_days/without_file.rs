@@ -13,7 +13,7 @@ use support::{releases, wait_until};
 use super::administrator::printed;
 use super::judge::RECORD_FILE;
 use super::run::{Run, play_and};
-use super::step::Step::Create;
+use super::step::Step::{BackUp, Create, Delete, RotateNamespaceKey, SaveKey};
 use super::step::{Form, Object, Policy};
 use crate::csi::sidecars::text;
 use crate::kubernetes::controller::SYSTEM;
@@ -80,7 +80,7 @@ fn last_backup_that_the_saved_key_opens_stays(run: &mut Run<'_>) {
         let said = printed(&run.backup_job().arg("--key-is-saved").output().unwrap());
         assert!(said.contains("has another key than the one that was saved"), "{said}");
     }
-    await_failure(run, "the namespace key that was saved does not open its newest backup");
+    await_failure(run, "its newest backup is not under the namespace key that was saved");
     assert_eq!(printed(&succeed(&mut verify)).matches(": ok").count(), 2);
 }
 
@@ -136,7 +136,7 @@ fn option_proves_no_key_and_an_empty_target_hides_no_change() {
         fs::create_dir(run.story.path("target")).unwrap();
         let said = printed(&succeed(run.backup_job().arg("--key-is-saved")));
         assert!(said.contains("has another key than the one that was saved"), "{said}");
-        await_failure(run, "the namespace key that was saved does not open its newest backup");
+        await_failure(run, "its newest backup is not under the namespace key that was saved");
     });
 }
 
@@ -163,6 +163,14 @@ fn key_that_was_replaced_under_the_last_release_outlasts_a_prune() {
         succeed(&mut verify_with_present_key(run, "third.key"));
         succeed(&mut run.backup_job());
         assert!(fail(&mut verify).contains("another key"), "a rotation ends the use of the earlier key");
+    });
+}
+
+#[test]
+fn first_saved_file_opens_the_backups_of_a_retained_volume_after_a_rotation() {
+    play_and(&[Create(0, Form::Wrapped, Policy::Retain), BackUp, RotateNamespaceKey(0), Delete(0), SaveKey], |run| {
+        let mut verify = run.tools(&["backup", "verify", "--wrapping-key"]);
+        succeed(verify.arg(run.story.path("saved.key")).arg(run.story.path("target")));
     });
 }
 

@@ -142,6 +142,38 @@ fn prune_makes_room_after_a_target_is_full_or_has_refused_two_backups() {
 }
 
 #[test]
+fn full_target_loses_no_wrapped_key_of_a_pvc() {
+    let refusal = || BackupError::Full { target: "small".to_owned() };
+    let mut target = Small { target: Memory::default(), objects_max: usize::MAX, refusal };
+    let ids = [1, 2].map(|mark| {
+        let image = Image::of_marks(&[mark]);
+        let permit = permit(&key(0));
+        let mut request = request(&image, &key(0), &permit);
+        request.disk.pvc = Some(crate::Pvc {
+            storage_class: None,
+            access_modes: Vec::new(),
+            volume_mode: None,
+            labels: BTreeMap::new(),
+            kind: "disk".to_owned(),
+            wrapped_key: Some(crate::WrappedKey { iv: [mark; 32], vuk: Vec::new(), hmac: [0; 32] }),
+            key_proof: None,
+            is_key_kept_apart: false,
+        });
+        create(&target, request, &mut Unwatched).unwrap().manifest.id
+    });
+    target.objects_max = target.target.names().len();
+    assert!(prune(&target, "last=1").unwrap().deleted.is_empty());
+
+    let archive = Archive::new(&target, VOLUME);
+    crate::delete::delete(archive, ids[0]).unwrap();
+    assert_eq!(Vec::from_iter(archive.earlier_keys().unwrap().iter().map(|key| key.iv)), [[1; 32]]);
+
+    crate::delete::delete(archive, ids[1]).unwrap();
+    sweep(archive, &ids).unwrap();
+    assert!(archive.earlier_keys().unwrap().is_empty());
+}
+
+#[test]
 fn prune_deletes_no_good_backup_in_favour_of_a_damaged_one() {
     let target = Memory::default();
     let archive = target.archive();

@@ -598,7 +598,7 @@ problems! {
     KeyOnDrives { nodes: String, remedy: String } => Warning, "has no Secret, and the saved file may still open it on {nodes}",
         "{remedy}";
     /// The namespace has another key than the one that was saved, or none.
-    NamespaceKeyChanged => Backup, "the namespace key that was saved does not open its newest backup",
+    NamespaceKeyChanged => Backup, "its newest backup is not under the namespace key that was saved",
         "{SAVE_IN_CLUSTER}    # or see the log of the backup job";
     /// No wrapping key opens the backups of a PVC, and `backup verify --namespace-key file:PATH` has not opened them either.
     PvcBackupKeyUnproven => Warning, "no saved key was seen to open its backups",

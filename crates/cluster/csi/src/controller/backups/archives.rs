@@ -197,7 +197,10 @@ fn wrap_archive(
         && !found.are_keys_withdrawn()?
         && may_get_key(found, newest, cluster)?
     {
-        key = open_by_namespace(found, newest, cluster)?;
+        key = match key_of_volume(newest, cluster)? {
+            Some(key) => Some(key),
+            None => open_by_namespace(found, newest, cluster)?,
+        };
     }
     let Some(key) = key else { return Ok(false) };
     // Both read back what they have stored.
@@ -221,6 +224,17 @@ fn find_volume(found: Archive<'_>, newest: &Manifest, cluster: &Cluster<'_>) -> 
     let Some(object) = object_of(newest) else { return Ok(None) };
     let volume = in_cluster(&object, cluster).find().map_err(ManagerError::from)?;
     Ok(volume.filter(|volume| volume.view.as_ref().is_some_and(|view| view.volume == found.volume)))
+}
+
+/// Reads the key of a backup from the Secret of its `Volume`, if that still exists.
+fn key_of_volume(newest: &Manifest, cluster: &Cluster<'_>) -> Result<Option<XtsKey>, PvcBackupError> {
+    let Some(object) = object_of(newest) else { return Ok(None) };
+    let Ok(source) = format!("kubernetes:{object}").parse::<KeySource>() else { return Ok(None) };
+    let key = match source.load(None, cluster) {
+        Err(KeyError::Cluster(error)) if error.is_no_secret() || error.is_forbidden() => return Ok(None),
+        key => key?,
+    };
+    Ok(newest.check_key(&key).is_ok().then_some(key))
 }
 
 fn open_by_namespace(
