@@ -93,9 +93,15 @@ impl Run<'_> {
             let ready = condition(&claim, "sealblk.io/KeyReady");
             // The message is the name of the Secret only while the key is ready.
             let secret = format!("secret/{}", ready["message"].as_str().unwrap_or_default());
-            claim["status"]["phase"] == "Bound"
-                && ready["status"] == "True"
-                && cluster.exists(namespace_of(pvc), &secret)
+            if claim["status"]["phase"] != "Bound"
+                || ready["status"] != "True"
+                || !cluster.exists(namespace_of(pvc), &secret)
+            {
+                return false;
+            }
+            // The controller replaces a wrapped key that has lost its namespace key at its next look.
+            let is_clear = cluster.get(namespace_of(pvc), &secret)["data"]["key"].is_string();
+            is_clear || cluster.exists(namespace_of(pvc), "secret/storageos-namespace-key")
         });
     }
 
