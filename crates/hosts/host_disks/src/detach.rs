@@ -5,11 +5,15 @@
 
 use std::path::PathBuf;
 
+use uuid::Uuid;
+
 use crate::attach::id_in_site;
 use crate::files::{is_key_in_file, is_taken};
 use crate::new_settings::default_group;
 use crate::remove::{KeyFate, KeyKept, Removal, RemoveRefusal, fate_of_key};
 use crate::{DiskError, Host, old_keys};
+use crypto::derive::writer_public_key;
+use manager::deeds::Registry;
 use manager::installed::{self, DiskFile};
 use manager::settings_edit::Change;
 use manager::shared_settings::{self, Sharer, changes_for};
@@ -121,10 +125,20 @@ fn plan_key(
 /// Whether the disk's volume is destroyed, and another one has its name, as after a change of key on another host.
 fn has_successor(host: &Host, name: &DiskName, disk: &DiskFile) -> bool {
     let is_destroyed = |volume: Handle| match volume.kind() {
-        Ok(Kind::Copies(copies)) => matches!(copies.view(), Err(ManagerError::Views(ViewStoreError::Deleted { .. }))),
+        Ok(Kind::Copies(copies)) => {
+            let is_deleted = matches!(copies.view(), Err(ManagerError::Views(ViewStoreError::Deleted { .. })));
+            is_deleted && is_deletion_signed(host, &volume, copies.id).unwrap_or(false)
+        }
         _ => false,
     };
     host.volume_of(disk).is_ok_and(is_destroyed) && id_in_site(host, name).is_ok()
+}
+
+/// Whether the key of a volume has signed its deletion, in a site that signs.
+fn is_deletion_signed(host: &Host, volume: &Handle, id: Uuid) -> Result<bool, ManagerError> {
+    let Some(mut registry) = Registry::of_host(&host.options)? else { return Ok(true) };
+    let public = volume.key()?.map(|key| writer_public_key(key, id));
+    Ok(registry.allows_deletion(id, public)?)
 }
 
 /// Selects those files with earlier keys of a disk that nothing needs. After a failure all of them stay.

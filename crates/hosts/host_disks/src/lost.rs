@@ -20,6 +20,7 @@ use backup::{BackupId, Manifest, Target, TargetPlace};
 use crypto::xts::XtsKey;
 use disk_format::holds::HoldFolder;
 use disk_format::read_superblock;
+use manager::deeds::Registry;
 use manager::installed::DiskFile;
 use manager::operations::backup::archives_of;
 use manager::operations::rename::FolderMove;
@@ -116,6 +117,9 @@ pub fn make_way(host: &Host, name: &DiskName, loss: Loss, key: &XtsKey) -> Resul
     }
     if let Some(LostVolume { views, view }) = lost {
         let new_name = give_name_up(&views, &view, name)?;
+        if let Some(mut registry) = Registry::of_store(&*views()).map_err(ManagerError::from)? {
+            registry.sign_lost_name(&view, key, &new_name)?;
+        }
         log::warn!("volume {} has lost its copies, and is called {new_name} from now on", view.volume);
     }
     Ok(())

@@ -87,7 +87,9 @@ pub(crate) fn remember(
 /// Notes the certificates that a host names as its own. It may name those of others, to have them revoked with it.
 fn learn(nodes: &mut BTreeMap<NodeName, KnownNode>, name: &NodeName, state: &HostState, authorities: &[Certificate]) {
     let is_known = |nodes: &BTreeMap<NodeName, KnownNode>, serial| nodes.values().any(|known| known.has(serial));
-    let shown = state.certificate().filter(|own| own.has_name(name.as_str()));
+    // A certificate also has its node's address, which is a valid name of another node.
+    let is_own = |shown: &Certificate| shown.names.first().is_some_and(|first| first == name.as_str());
+    let shown = state.certificate().filter(is_own);
     if let Some(own) = shown.filter(|own| !nodes.get(name).is_some_and(|known| known.has(&own.serial)))
         && authorities.iter().any(|authority| own.is_from(authority))
     {

@@ -106,7 +106,9 @@ impl Tender {
 
         let options = install::options_of_services(&self.host)?;
         let mut etcd = install::membership(&options)?;
-        let seating = match survey_with_majority(&mut *etcd) {
+        let survey = survey_with_majority(&mut *etcd);
+        let is_etcd_working = survey.is_ok();
+        let seating = match survey {
             Ok(mut survey) => {
                 self.troubles.extend(self.audit.mark_lacking_votes(&mut survey, &local, &options.etcd).err());
                 let seating = self.read_etcd(survey.clone(), &options, &*etcd, record.generation);
@@ -120,7 +122,9 @@ impl Tender {
         let dump = self.roster.as_ref().filter(|_| seating.is_ok()).map(|roster| &roster.dump);
         self.troubles.extend(self.dump_keeper.keep(self.host.root.replica_root(), node, dump).err());
         let is_all_well = seating.as_ref().is_ok_and(|seating| seating.voters().all(|seat| seat.member.answers));
-        if self.ask_for_news(&record, seating.is_ok(), is_all_well)? {
+        // Any node can store a record that leaves this host without a seating.
+        let has_majority = is_etcd_working && !matches!(seating, Err(SiteError::EarlierEtcd));
+        if self.ask_for_news(&record, has_majority, is_all_well)? {
             return Ok(Pace::Busy);
         }
         let Ok(seating) = seating else {

@@ -24,6 +24,7 @@ fn node_without_keys_deletes_no_data_and_gives_no_vm_another_disk() {
     forged_deletion_deletes_nothing(&site, &payroll);
     only_the_wrapping_key_vouches_for_commands(&site, &payroll);
     forged_records_of_the_site_are_not_obeyed(&site);
+    damaged_record_makes_no_host_believe_news(&site);
     link_on_a_drive_is_not_followed(&site);
     removed_node_stays_out(&site);
     site.await_well(&[A]);
@@ -160,6 +161,18 @@ fn forged_records_of_the_site_are_not_obeyed(site: &Site) {
     assert_eq!(site.voters(A), "node-a node-b node-c");
 }
 
+fn damaged_record_makes_no_host_believe_news(site: &Site) {
+    let records = || [A, B, C].map(|host| site.hosts[host].run("cat /etc/sealblk/site.json"));
+    let before = records();
+    let news = "/run/sealblk-locks/.news";
+    site.run(D, "systemctl stop sealblk-site");
+    site.run(D, &format!(r#"sed -i 's/"number":0/"number":7/' {news} && grep -q '"number":7' {news}"#));
+    site.run(D, &forge("echo noise | put nodes/other"));
+    await_rounds();
+    site.run(D, &forge("del nodes/other && systemctl start sealblk-site"));
+    assert_eq!(records(), before);
+}
+
 fn link_on_a_drive_is_not_followed(site: &Site) {
     site.run(
         A,
@@ -186,8 +199,13 @@ fn removed_node_stays_out(site: &Site) {
         serial.trim()
     );
     site.run(C, &forge(&undo));
+    // The certificate also has the node's address.
+    let alias =
+        "for kind in nodes host-states; do get $kind/node-d >/run/record; put $kind/10.0.0.4 </run/record; done";
+    site.run(C, &forge(&format!("{alias}; del host-states/node-d")));
     await_rounds();
     site.fail(D, "sealblk node list");
+    site.run(C, &forge("del nodes/10.0.0.4; del host-states/10.0.0.4"));
     site.run(D, "mkdir /run/views && sealblk key generate --output /run/own.key");
     let create =
         "sealblk volume create --size 1T --key file:/run/own.key --member node-a=10.0.0.1:7420 --view file:/run/views";

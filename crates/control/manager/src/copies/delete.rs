@@ -162,18 +162,9 @@ impl Deletion {
         let mut registry = Registry::of_store(views)?;
         if !self.is_asked_for
             && let Some(registry) = &mut registry
+            && self.is_denied(registry)?
         {
-            let is_denied = match registry.statement(self.stored.volume, self.signer.as_ref().map(WriterKey::public))? {
-                Some(statement) => statement.contradicts_deletion(&self.stored),
-                // Upkeep asks the copies before it gives a first deed.
-                None => self
-                    .signer
-                    .as_ref()
-                    .is_some_and(|signer| !view_signature::is_signed(&self.stored, &signer.public())),
-            };
-            if is_denied {
-                return Err(ManagerError::UnsignedDeletion { volume: self.stored.volume });
-            }
+            return Err(ManagerError::UnsignedDeletion { volume: self.stored.volume });
         }
         if !self.stored.is_deleted() {
             if let (Some(registry), Some(signer)) = (&mut registry, &self.signer) {
@@ -190,6 +181,19 @@ impl Deletion {
             registry.note_view(views, &self.stored, signer, &self.members.configs)?;
         }
         delete_copies(&self.stored, &self.members, self.signer.as_ref())
+    }
+
+    /// Whether no holder of the key is known to have asked for the deletion that the view has.
+    fn is_denied(&self, registry: &mut Registry) -> Result<bool, ManagerError> {
+        let volume = self.stored.volume;
+        let public = self.signer.as_ref().map(WriterKey::public);
+        Ok(match (registry.statement(volume, public)?, public) {
+            (Some(statement), _) => statement.contradicts_deletion(&self.stored),
+            (None, Some(public)) => {
+                !view_signature::is_signed(&self.stored, &public) && !registry.was_deleted_earlier(volume)
+            }
+            (None, None) => false,
+        })
     }
 
     /// Fails for a forged view, which may lack the snapshots that clones need.

@@ -16,7 +16,6 @@ use disk_format::{LockMode, RecoveryRecord, Store};
 use model::{Checkpoint, CopyState, DiskName, FormerCopy, NodeName, Parent, View, ViewNumber};
 use replication::message::Examination;
 use replication_io::replica::leftover::records_of;
-use replication_io::view_signature::is_signed_for_copy;
 use tls::Configs;
 use view_store::{RecordDamage, ViewStoreError};
 
@@ -145,10 +144,8 @@ impl<'a> Judge<'a> {
         let statement = registry.statement(volume, public)?;
         let stored = store.read()?;
         let accepted = records_of(&dir, volume).map(|records| records.view);
-        let has_signed_view =
-            public.zip(accepted.as_deref()).is_some_and(|(public, view)| is_signed_for_copy(view, &public));
-        // The deed of such a copy has been deleted.
-        let statement = statement.or_else(|| has_signed_view.then(Statement::default));
+        let needs_deed = public.is_some() && !registry.was_deleted_earlier(volume);
+        let statement = statement.or_else(|| needs_deed.then(Statement::default));
         if let Some(doubt) = statement.and_then(|statement| doubt_by_deed(&statement, &stored, accepted.as_deref())) {
             return Ok(Err(doubt));
         }

@@ -1,13 +1,13 @@
 //! Gives a volume its first deed.
 //!
-//! A node can delete a deed before any drive has it. So a missing deed allows nothing that a copy with a signed view contradicts.
+//! A node can delete a deed before any drive has it, and forge the view. So a copy's signed view counts more than an unsigned one in etcd.
 
 use std::time::Duration;
 
-use super::Registry;
+use super::{KnownMembers, ParentLayer, Registry, Statement};
 use crate::site::Site;
 use crypto::derive::WriterKey;
-use model::View;
+use model::{View, ViewNumber};
 use replication_io::recovery::examine_copies;
 use replication_io::view_signature::{is_signed, is_signed_for_copy};
 use tls::Configs;
@@ -15,30 +15,39 @@ use view_store::ViewStoreError;
 
 impl Registry {
     /// Makes a deed of the `stored` view if that is signed, or else of the latest signed view that a copy in the `site` has.
-    ///
-    /// Returns false if the volume still has no deed, as no copy confirms that it is deleted.
     pub fn give_first_deed(
         &mut self,
         stored: &View,
         signer: &WriterKey,
         site: &Site,
         configs: &Configs,
-    ) -> Result<bool, ViewStoreError> {
+    ) -> Result<(), ViewStoreError> {
         let public = signer.public();
         if self.deed(stored.volume, Some(public))?.is_some() {
-            return Ok(true);
+            return Ok(());
         }
         let mut accepted = Vec::new();
-        if !is_signed(stored, &public) {
+        if !is_signed(stored, &public) && !self.was_deleted_earlier(stored.volume) {
             accepted = accepted_views(stored, site, configs);
-            if accepted.is_empty() && (stored.is_deleted() || stored.is_kept) {
-                return Ok(false);
-            }
         }
         accepted.retain(|view| is_signed_for_copy(view, &public));
         let source = accepted.iter().max_by_key(|view| view.number).unwrap_or(stored);
-        self.amend(source, signer, |_| {})?;
-        Ok(true)
+        self.amend(source, signer, |_| {})
+    }
+
+    /// What a view says of its volume, apart from a deletion that nothing proves.
+    pub(super) fn first_statement(&self, view: &View, signer: &WriterKey) -> Statement {
+        let is_signed = is_signed(view, &signer.public());
+        let mut first = Statement { parent: ParentLayer::of(view), ..Statement::default() };
+        if (view.is_deleted() || view.is_kept) && (is_signed || self.was_deleted_earlier(view.volume)) {
+            first.deleted_in = Some(view.number);
+        } else {
+            first.name.clone_from(&view.name);
+        }
+        if view.number == ViewNumber(1) || is_signed {
+            first.known_members = KnownMembers::of(view);
+        }
+        first
     }
 }
 

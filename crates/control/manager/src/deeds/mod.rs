@@ -1,13 +1,14 @@
 //! The *deed* of a volume: its name, wrapped key, members, parent and deletion, signed with the volume's key.
 //!
 //! Every node of a site can write to etcd. So a host gives a name to no volume, and deletes no copy, against that volume's deed. The
-//! drives keep the latest deeds, and store them again. A volume without a deed is taken as its view describes it, unless a copy
-//! has a signed view.
+//! drives keep the latest deeds, and store them again. A volume without a deed is taken as its view describes it, apart from
+//! its deletion.
 //!
 //! | file | contents |
 //! | --- | --- |
 //! | this one | the record, and its signature |
 //! | `registry` | reads and signs deeds, in etcd and with this host's drive as a witness |
+//! | `signing` | since when a site signs |
 //! | `first` | the first deed of a volume, which the copies may have to supply |
 //! | [`on_drive`] | what a drive keeps when etcd has lost or changed it |
 //! | `witnesses` | whether the copies confirm a view that is not signed |
@@ -20,6 +21,7 @@ mod consent;
 mod first;
 pub mod on_drive;
 mod registry;
+mod signing;
 mod site_views;
 #[cfg(test)]
 mod tests;
@@ -37,9 +39,9 @@ pub(crate) use clones::{give_up_clone, is_release_denied, lost_holds};
 pub use consent::{Consent, only_copy};
 use crypto::derive::{WriterKey, verify_writer};
 use model::{DiskName, Layer, View, ViewNumber};
-pub use registry::{
-    Registry, begin_signing, check_name, contradicted_views, has_begun, is_deletion_denied, replica_root, statements,
-};
+pub(crate) use registry::has_other_name;
+pub use registry::{Registry, check_name, contradicted_views, is_deletion_denied, replica_root, statements};
+pub use signing::{begin_signing, has_begun};
 pub(crate) use site_views::{KeyedViews, beside_drive};
 pub use witnesses::{Doubt, Harm, KnownMembers, Witnesses};
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use uuid::Uuid;
 
-use super::registry::{SIGNING, has_begun};
+use super::signing::{SIGNING, has_begun};
 use super::{Deed, PublicKey, Statement};
 use disk_format::checksum;
 use view_store::dump::Dump;

@@ -6,15 +6,17 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use uuid::Uuid;
 
+use super::signing::Signing;
 use super::witnesses::is_silent;
 use super::{Deed, Doubt, KnownMembers, ParentLayer, PublicKey, Statement, Witnesses, digest_of, on_drive};
-use crate::recovery::lost_name;
+use crate::recovery::{is_lost_name, lost_name};
 use crate::{ManagerError, VolumeOptions, installed, wrapped_keys};
 use crypto::derive::{WriterKey, writer_public_key};
+use crypto::xts::XtsKey;
 use model::{DiskName, View, ViewNumber};
 use replication_io::each;
 use replication_io::errands::Errands;
-use replication_io::view_signature::{is_signed, sign};
+use replication_io::view_signature::sign;
 use tls::Configs;
 use view_store::dump::Dump;
 use view_store::site::{RecordKind, SiteStore};
@@ -24,6 +26,7 @@ use view_store::{ViewStore, ViewStoreError};
 pub struct Registry {
     site: Box<dyn SiteStore>,
     on_drive: Dump,
+    signing: Signing,
 }
 
 impl Registry {
@@ -40,15 +43,25 @@ impl Registry {
     }
 
     fn open(site: Box<dyn SiteStore>, root: &Path) -> Result<Option<Registry>, ViewStoreError> {
-        static READER: Errands = Errands::within(Duration::from_secs(2));
-        let root = root.to_owned();
-        // The drive may hang.
-        Registry::with(site, READER.run(move || on_drive::read(&root)).flatten().unwrap_or_default())
+        Registry::with(site, read_drive(root))
     }
 
     pub(super) fn with(mut site: Box<dyn SiteStore>, on_drive: Dump) -> Result<Option<Registry>, ViewStoreError> {
-        let is_signing = has_begun(&on_drive) || site.get(RecordKind::Site, SIGNING)?.is_some();
-        Ok(is_signing.then_some(Registry { site, on_drive }))
+        let signing = Signing::read(&on_drive, &mut *site)?;
+        Ok(signing.map(|signing| Registry { site, on_drive, signing }))
+    }
+
+    /// Whether a holder of the key has deleted an encrypted volume, or that was before the site began to sign.
+    pub fn allows_deletion(&mut self, volume: Uuid, public: Option<PublicKey>) -> Result<bool, ViewStoreError> {
+        Ok(match self.statement(volume, public)? {
+            Some(statement) => statement.deleted_in.is_some(),
+            None => self.was_deleted_earlier(volume),
+        })
+    }
+
+    /// Whether a volume was deleted before the site began to sign.
+    pub(crate) fn was_deleted_earlier(&self, volume: Uuid) -> bool {
+        self.signing.earlier_deletions.contains(&volume)
     }
 
     /// The latest statement of a volume. `public` is the volume's public key, if that is known.
@@ -161,6 +174,15 @@ impl Registry {
         })
     }
 
+    /// Signs the name that a volume gets when a restore takes its own. Does nothing with another key than the volume's.
+    pub fn sign_lost_name(&mut self, view: &View, key: &XtsKey, name: &DiskName) -> Result<(), ManagerError> {
+        let signer = WriterKey::derive(key, view.volume)?;
+        if self.deed(view.volume, Some(signer.public()))?.is_some() {
+            self.sign_name(view, &signer, name)?;
+        }
+        Ok(())
+    }
+
     /// Fails if the deed of a volume does not give it this name.
     pub(super) fn check_name(
         &mut self,
@@ -176,7 +198,7 @@ impl Registry {
         }
     }
 
-    /// Stores a changed statement. The first one of a volume says what its view does.
+    /// Stores a changed statement. A volume without a deed gets its [first](Self::first_statement).
     pub(super) fn amend(
         &mut self,
         view: &View,
@@ -188,7 +210,7 @@ impl Registry {
             let before = self.site.get(RecordKind::Deed, &name)?;
             let stored = parse_stored(view.volume, before.as_deref()).filter(|deed| deed.public == signer.public());
             let latest = Deed::latest(self.kept(view.volume), stored.clone(), Some(signer.public()));
-            let mut statement = latest.map_or_else(|| Statement::first(view, signer), |deed| deed.statement);
+            let mut statement = latest.map_or_else(|| self.first_statement(view, signer), |deed| deed.statement);
             change(&mut statement);
             if stored.is_some_and(|stored| stored.statement == statement) {
                 return Ok(());
@@ -211,19 +233,6 @@ fn parse_stored(volume: Uuid, record: Option<&[u8]>) -> Option<Deed> {
 }
 
 impl Statement {
-    fn first(view: &View, signer: &WriterKey) -> Statement {
-        let mut first = Statement { parent: ParentLayer::of(view), ..Statement::default() };
-        if view.is_deleted() || view.is_kept {
-            first.deleted_in = Some(view.number);
-        } else {
-            first.name.clone_from(&view.name);
-        }
-        if view.number == ViewNumber(1) || is_signed(view, &signer.public()) {
-            first.known_members = KnownMembers::of(view);
-        }
-        first
-    }
-
     /// Whether this is the signed name, or the one that a restore leaves to the volume whose name it takes.
     pub fn allows_name(&self, view: &View, name: &DiskName) -> bool {
         self.name.as_ref().is_some_and(|signed| signed == name || lost_name(view, signed) == *name)
@@ -237,6 +246,27 @@ pub fn check_name(options: &VolumeOptions, view: &View) -> Result<(), ManagerErr
     registry.check_name(view, key.map(|key| writer_public_key(&key, view.volume)), name)
 }
 
+/// Whether the deed of a volume has another name than a copy or a process says. Asks etcd only if this host's drive has a doubt.
+pub(crate) fn has_other_name(options: &VolumeOptions, volume: Uuid, name: &DiskName) -> bool {
+    let is_other =
+        |statement: Statement| statement.name.is_some_and(|signed| signed != *name && !is_lost_name(volume, name));
+    let on_drive = read_drive(&replica_root(options));
+    let kept = on_drive.record(RecordKind::Deed, &volume.to_string());
+    if !kept.and_then(|text| Statement::unchecked(text.as_bytes())).is_some_and(is_other) {
+        return false;
+    }
+    let latest =
+        Registry::of_host(options).ok().flatten().and_then(|mut registry| registry.statement(volume, None).ok());
+    latest.flatten().is_none_or(is_other)
+}
+
+/// Reads the dump in a replica's folder. It is empty if the drive hangs.
+fn read_drive(root: &Path) -> Dump {
+    static READER: Errands = Errands::within(Duration::from_secs(2));
+    let root = root.to_owned();
+    READER.run(move || on_drive::read(&root)).flatten().unwrap_or_default()
+}
+
 /// Whether the stored view deletes a volume, and the stored deed does not. A site that signs needs a deed for a volume's destruction.
 pub fn is_deletion_denied(views: &mut dyn ViewStore) -> Result<bool, ViewStoreError> {
     let Some(mut site) = views.site() else { return Ok(false) };
@@ -247,7 +277,10 @@ pub fn is_deletion_denied(views: &mut dyn ViewStore) -> Result<bool, ViewStoreEr
     let statement = site.get(RecordKind::Deed, &view.volume.to_string())?.and_then(|text| Statement::unchecked(&text));
     match statement {
         Some(statement) => Ok(statement.contradicts_deletion(&view)),
-        None => Ok(view.is_deleted() && Registry::of_store(views)?.is_some()),
+        None if view.is_deleted() => {
+            Ok(Registry::of_store(views)?.is_some_and(|registry| !registry.was_deleted_earlier(view.volume)))
+        }
+        None => Ok(false),
     }
 }
 
@@ -287,17 +320,5 @@ pub fn replica_root(options: &VolumeOptions) -> PathBuf {
     }
 }
 
-/// Whether the site of a dump signs deeds.
-pub fn has_begun(dump: &Dump) -> bool {
-    dump.record(RecordKind::Site, SIGNING).is_some()
-}
-
-/// Lets a site sign deeds. A host of release 0.9.0 would rename and delete volumes against them.
-pub fn begin_signing(site: &mut dyn SiteStore) -> Result<(), ViewStoreError> {
-    site.put(RecordKind::Site, SIGNING, b"{}")
-}
-
-/// The record of a site that signs deeds.
-pub(super) const SIGNING: &str = "deeds";
 const TRIES_MAX: usize = 5;
 const ASKED_AT_ONCE: usize = 64;

@@ -51,9 +51,13 @@ impl Copies for PublicKey {
     }
 }
 
-pub(super) fn signer(seed: u8, volume: Uuid) -> WriterKey {
+fn key(seed: u8) -> XtsKey {
     let bytes: [u8; 64] = std::array::from_fn(|index| seed + index as u8);
-    WriterKey::derive(&XtsKey::from_bytes(&bytes).unwrap(), volume).unwrap()
+    XtsKey::from_bytes(&bytes).unwrap()
+}
+
+pub(super) fn signer(seed: u8, volume: Uuid) -> WriterKey {
+    WriterKey::derive(&key(seed), volume).unwrap()
 }
 
 fn name(text: &str) -> DiskName {
@@ -208,4 +212,30 @@ fn drive_keeps_a_key_whose_deed_it_has_never_seen() {
     }
     scene.round();
     assert_eq!(scene.kept(RecordKind::Key), Some("first"));
+}
+
+#[test]
+fn first_deed_has_only_a_deletion_that_is_signed_or_from_before() {
+    for is_from_before in [false, true] {
+        let mut scene = Scene::new();
+        let kept = View { is_kept: true, ..scene.view.clone() };
+        scene.on_drive = Dump::default();
+        scene.etcd = Etcd::default();
+        scene.etcd.0.lock().unwrap().set_view(if is_from_before { &kept } else { &scene.view });
+        begin_signing(&mut scene.etcd).unwrap();
+        let is_allowed = || scene.registry().allows_deletion(kept.volume, Some(scene.signer.public())).unwrap();
+        assert_eq!(is_allowed(), is_from_before);
+        scene.registry().sign_key_record(&kept, &scene.signer, b"record").unwrap();
+        assert_eq!(is_allowed(), is_from_before);
+    }
+}
+
+#[test]
+fn lost_volume_gives_its_name_up_only_with_its_own_key() {
+    let scene = Scene::new();
+    let lost = crate::recovery::lost_name(&scene.view, &name("payroll"));
+    for (seed, keeps_name) in [(1, true), (0, false)] {
+        scene.registry().sign_lost_name(&scene.view, &key(seed), &lost).unwrap();
+        assert_eq!(scene.allows("payroll"), keeps_name);
+    }
 }

@@ -71,6 +71,7 @@ pub(super) fn replicated(name: &DiskName, options: &VolumeOptions) -> Result<Opt
     let mut found = volumes_named(name, options);
     let mut deleted = DeletedVolumes::new(options);
     found.retain(|volume| !is_replaced(volume, name, &mut deleted));
+    found.retain(|volume| !crate::deeds::has_other_name(options, volume.id, name));
     if found.len() <= 1 {
         return Ok(found.pop());
     }

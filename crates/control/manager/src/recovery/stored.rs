@@ -162,17 +162,22 @@ pub fn give_name_up(views: &Views, stored: &View, name: &DiskName) -> Result<Dis
 
 /// Whether a volume has [given its name up](give_name_up).
 pub fn has_given_name_up(view: &View) -> bool {
-    view.name.as_ref().is_some_and(|name| name.as_str().ends_with(&lost_suffix(view)))
+    view.name.as_ref().is_some_and(|name| is_lost_name(view.volume, name))
+}
+
+/// Whether a volume gets such a name when it [gives its own up](give_name_up).
+pub(crate) fn is_lost_name(volume: Uuid, name: &DiskName) -> bool {
+    name.as_str().ends_with(&lost_suffix(volume))
 }
 
 /// The name that a volume gets when it gives `name` up.
 pub fn lost_name(view: &View, name: &DiskName) -> DiskName {
     let stem: String = name.as_str().chars().take(LOST_STEM_CHARACTERS_MAX).collect();
-    (stem + &lost_suffix(view)).parse().expect("a short name with more letters and digits")
+    (stem + &lost_suffix(view.volume)).parse().expect("a short name with more letters and digits")
 }
 
-fn lost_suffix(view: &View) -> String {
-    format!("-lost-{:08x}", view.volume.as_fields().0)
+fn lost_suffix(volume: Uuid) -> String {
+    format!("-lost-{:08x}", volume.as_fields().0)
 }
 
 const LOST_STEM_CHARACTERS_MAX: usize = 48;

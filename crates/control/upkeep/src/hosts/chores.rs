@@ -57,7 +57,8 @@ fn sign_deeds(workshop: &Workshop, site: &Site) -> Result<(), ManagerError> {
         let mut store = workshop.views(id)();
         let view = store.read()?;
         let signer = WriterKey::derive(&key, id)?;
-        if !registry.give_first_deed(&view, &signer, site, &configs)? || volume.view.is_deleted() {
+        registry.give_first_deed(&view, &signer, site, &configs)?;
+        if volume.view.is_deleted() {
             continue;
         }
         registry.confirm(&view, &signer, disk)?;

@@ -70,7 +70,7 @@ pub fn is_deleted(manifest: &Manifest, options: &VolumeOptions) -> Result<bool, 
         Ok(_) | Err(ManagerError::Views(ViewStoreError::NotFound { .. })) => Ok(false),
         Err(ManagerError::Views(ViewStoreError::Deleted { .. } | ViewStoreError::Kept { .. })) => {
             let Some(mut registry) = Registry::of_host(options)? else { return Ok(true) };
-            Ok(registry.statement(replicated.id, None)?.is_none_or(|statement| statement.deleted_in.is_some()))
+            Ok(registry.allows_deletion(replicated.id, Some(manifest.disk.writer_public_key))?)
         }
         Err(error) => Err(error),
     }
