@@ -162,7 +162,10 @@ impl HostSite {
             only_copy(&volume.view).is_some_and(|node| is_moved || nodes[node].is_leaving())
         };
         let asked_for: Vec<&mut SiteVolume> = volumes.iter_mut().filter(is_asked_for).collect();
-        let (false, Some(options)) = (asked_for.is_empty(), &self.options) else { return Ok(()) };
+        if asked_for.is_empty() {
+            return Ok(());
+        }
+        let Some(options) = &self.options else { return Ok(()) };
         let Some(mut registry) = Registry::of_host(options)? else { return Ok(()) };
         for volume in asked_for {
             volume.lacks_consent = registry.lacks_consent(&volume.view, now_s())?;
