@@ -173,7 +173,7 @@ fn back_up_first_cluster() -> Saved {
 
 fn backup_is_proven_while_it_is_fresh_and_scheduled(platform: &Platform<'_>, vms: &str, disk: &Volume) {
     let cluster = platform.cluster;
-    await_proof(cluster, &disk.name, "BackupProven", "True Proven");
+    await_proof(cluster, &disk.name, "BackupProven", FRESH_WITH_UNPROVEN_KEY);
     let long_ago = json!({"seen_s": 1, "newest_s": 1, "has_damage": false}).to_string();
     let long_ago = json!({"metadata": {"annotations": {"sealblk.io/last-backup": long_ago}}});
     cluster.patch(SYSTEM, &format!("volumes.sealblk.io/{}", disk.name), &long_ago);
@@ -183,7 +183,7 @@ fn backup_is_proven_while_it_is_fresh_and_scheduled(platform: &Platform<'_>, vms
     // A job of release 0.9.0 leaves only its snapshot, and its success.
     let success = json!({"status": {"lastSuccessfulTime": "2100-01-01T00:00:00Z"}}).to_string();
     cluster.kubectl(&["-n", SYSTEM, "patch", "cronjob/sealblk-backup", "--subresource=status", "-p", &success]);
-    await_proof(cluster, &disk.name, "BackupProven", "True Proven");
+    await_proof(cluster, &disk.name, "BackupProven", FRESH_WITH_UNPROVEN_KEY);
     cluster.kubectl(&["label", "namespace", vms, "sealblk.io/backup-"]);
     await_proof(cluster, &disk.name, "BackupProven", "False BackupsEnded");
     cluster.kubectl(&["label", "namespace", vms, "sealblk.io/backup=true"]);
@@ -228,11 +228,11 @@ fn lost_backup_is_not_proven(site: &Site<'_>, vms: &str, files: &Volume) {
     let never = json!({"status": {"lastSuccessfulTime": null}}).to_string();
     cluster.kubectl(&["-n", SYSTEM, "patch", "cronjob/sealblk-backup", "--subresource=status", "-p", &never]);
     let only = back_up(&nightly);
-    await_proof(cluster, &files.name, "BackupProven", "True Proven");
+    await_proof(cluster, &files.name, "BackupProven", FRESH_WITH_UNPROVEN_KEY);
     succeed(&mut in_tools(&["delete", &only]));
     await_proof(cluster, &files.name, "BackupProven", "False PvcBackupLost");
     back_up(&nightly);
-    await_proof(cluster, &files.name, "BackupProven", "True Proven");
+    await_proof(cluster, &files.name, "BackupProven", FRESH_WITH_UNPROVEN_KEY);
     succeed(Command::new("find").arg(nightly.path()).args(["-size", "+1000k", "-delete"]));
     cluster.kubectl(&["-n", SYSTEM, "annotate", "volumes.sealblk.io", &files.name, "sealblk.io/last-backup-"]);
     fail(&mut in_tools(&["verify"]));
@@ -240,7 +240,7 @@ fn lost_backup_is_not_proven(site: &Site<'_>, vms: &str, files: &Volume) {
     await_proof(cluster, &files.name, "BackupProven", "False PvcBackupLost");
 
     back_up(&nightly);
-    await_proof(cluster, &files.name, "BackupProven", "True Proven");
+    await_proof(cluster, &files.name, "BackupProven", FRESH_WITH_UNPROVEN_KEY);
     succeed(Command::new("find").arg(nightly.path()).args([
         "-path",
         "*/backups/*",
@@ -442,3 +442,6 @@ fn printed(output: &Output) -> String {
 const STORED_BACKUPS: &str = "pvc-backups";
 const MIB: usize = 1 << 20;
 const SIZE_BYTES: usize = 32 * MIB;
+
+/// The condition of a fresh backup, as long as no saved file has opened it.
+const FRESH_WITH_UNPROVEN_KEY: &str = "True PvcBackupKeyUnproven";
