@@ -116,7 +116,7 @@ pub(crate) fn offer_spare_keys(kept: &Dump, roster: &Roster, store: &mut dyn Sit
 }
 
 /// Replaces the wrapped keys that are neither signed nor open, by spare keys that open.
-pub(crate) fn restore_unsaved_keys(
+pub(crate) fn restore_changed_keys(
     host: &Host,
     kept: &Dump,
     roster: &Roster,

@@ -295,7 +295,7 @@ impl Tender {
         guard::restore_deeds(kept, roster, store)?;
         guard::restore_lost_keys(kept, roster, store)?;
         guard::offer_spare_keys(kept, roster, store)?;
-        guard::restore_unsaved_keys(&self.host, kept, roster, store)
+        guard::restore_changed_keys(&self.host, kept, roster, store)
     }
 
     /// Removes the marks of volumes that had lost or left their host, and are disks of this one.
