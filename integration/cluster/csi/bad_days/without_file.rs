@@ -15,6 +15,7 @@ use super::judge::RECORD_FILE;
 use super::run::{Run, play_and};
 use super::step::Step::{BackUp, Create, Delete, RotateNamespaceKey, SaveKey};
 use super::step::{Form, Object, Policy};
+use crate::csi::proofs::await_proof;
 use crate::csi::sidecars::text;
 use crate::kubernetes::controller::SYSTEM;
 use crate::volumes::fixture::{NODES, fail, succeed};
@@ -85,7 +86,7 @@ fn last_backup_that_the_saved_key_opens_stays(run: &mut Run<'_>) {
 }
 
 #[test]
-fn key_that_was_proven_after_the_last_backup_keeps_that_backup() {
+fn key_that_was_proven_after_the_last_backup_outlasts_the_next_rotation() {
     play_and(&[Create(0, Form::Clear, Policy::Delete)], |run| {
         succeed(run.backup_job().arg("--key-is-saved"));
         run.rotate_namespace_key(0);
@@ -128,7 +129,8 @@ fn option_proves_no_key_and_an_empty_target_hides_no_change() {
         await_finding(run, unproven);
         succeed(&mut verify_with_present_key(run, "first.key"));
         succeed(run.backup_job().arg("--key-is-saved"));
-        wait_until("a proven key", || !printed(&run.status()).contains(unproven));
+        await_proof(run.platform.cluster, &run.story.disks[&0].volume.name, "BackupProven", "True Proven");
+        assert!(!printed(&run.status()).contains(unproven));
 
         run.rotate_namespace_key(0);
         succeed(run.backup_job().arg("--key-is-saved"));
