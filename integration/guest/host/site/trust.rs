@@ -85,6 +85,17 @@ fn node_without_keys_draws_no_only_copy_to_itself() {
     site.assert_has_data(B, "single");
 }
 
+#[test]
+fn detach_deletes_the_key_of_a_volume_that_a_signed_rekey_has_replaced() {
+    let site = Site::of_three();
+    site.add_disk(A, "vm");
+    site.run(B, "sealblk disk attach vm && systemctl stop sealblk@vm && test -e /etc/sealblk/keys/vm.yaml");
+    site.run(A, "sealblk key save /root/saved.key && sealblk disk rekey vm --yes");
+    await_rounds();
+    site.run(B, "sealblk disk detach vm --yes && test ! -e /etc/sealblk/keys/vm.yaml");
+    site.assert_has_data(A, "vm");
+}
+
 fn swapped_names_are_refused(site: &Site, payroll: &str, tenant: &str) {
     site.run(
         D,
