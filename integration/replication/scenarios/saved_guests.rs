@@ -392,6 +392,8 @@ fn guest_goes_to_the_last_release_and_back_and_notices_its_writes() {
             } else {
                 guest.reconnect(&writer.socket)
             }
+            // The last release cannot tell the end of a resync from a write, and would refuse a guest that was saved before it.
+            nodes.await_in_sync(0);
             assert_goes_on(&mut guest);
         }
     }
