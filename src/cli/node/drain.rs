@@ -36,13 +36,14 @@ const EXAMPLES: &str = "  \
 pub fn run(args: &DrainArgs) -> Result<(), CliError> {
     let name = &args.name;
     let mut access = args.site.open()?;
-    let reading = access.store.read()?;
+    let mut reading = access.store.read()?;
     let node = known(&reading, name)?;
     // The copies of a removed node move anyway.
     if node.standing != Standing::Gone {
         access.store.put_node(name, &record(node, NodeState::Draining))?;
     }
     if args.no_wait {
+        reading.survey(&access.tls.current(), &[]);
         release_copies(&access, &reading, name)?;
         let volumes = counted(reading.volumes_on(name).count(), "volume");
         return output::print(&format!("node {name} is draining, with {volumes} to move\n"));

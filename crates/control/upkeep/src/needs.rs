@@ -218,7 +218,8 @@ impl Case<'_> {
 
     /// Whether the copy on `node` is the only one in sync, and stays until a holder of the key agrees to its move.
     pub fn awaits_consent(&self, node: &NodeName) -> bool {
-        self.volume.lacks_consent && self.view().is_in_sync(node)
+        let view = self.view();
+        self.volume.lacks_consent && view.is_in_sync(node) && !self.site.is_unencrypted_on(node, view.volume)
     }
 
     /// The outlook of a volume whose only copy stays on a node that is to be drained.

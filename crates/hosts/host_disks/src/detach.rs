@@ -80,6 +80,13 @@ fn wrapped_key(host: &Host, disk: &DiskFile) -> Result<Option<Unwrapped>, DiskEr
     Ok(keys.get(volume.id()?)?)
 }
 
+/// Whether the wrapped key is beyond the reach of other nodes. That of a new disk takes a moment to get there.
+fn is_wrapped_on_drive(host: &Host, disk: &DiskFile) -> Result<bool, DiskError> {
+    let volume = host.volume_of(disk)?;
+    let Some(mut keys) = WrappedKeys::open(volume.options()?)? else { return Ok(false) };
+    Ok(keys.await_on_drive(volume.id()?)?)
+}
+
 /// Stores the settings of a disk that is so new that upkeep has not done that yet.
 fn share_settings(host: &Host, disk: &DiskFile) -> Result<(), DiskError> {
     let volume = host.volume_of(disk)?;
@@ -116,6 +123,9 @@ fn plan_key(
         return Ok(KeyFate::Stays(KeyKept::OnlyCopy(file)));
     }
     match fate_of_key(host, &request.name, disk, &host.other_disks(disk)?) {
+        KeyFate::Deleted(file) if is_wrapped && !is_wrapped_on_drive(host, disk)? => {
+            Ok(KeyFate::Stays(KeyKept::OnlyCopy(file)))
+        }
         KeyFate::Deleted(file) if is_wrapped => Ok(KeyFate::OnlyWrapped(file)),
         KeyFate::Deleted(file) => Ok(KeyFate::Outdated(file)),
         other => Ok(other),

@@ -73,16 +73,39 @@ fn node_without_keys_draws_no_only_copy_to_itself() {
     site.add_disk(A, "single");
     let volume = volume_of(&site, A, "single");
     site.run(A, "sealblk disk set single --copies 1 && sealblk disk detach single --yes");
+    site.run(A, "sealblk volume create --size 4M --name open --no-encryption --member node-a=10.0.0.1:7420");
     await_rounds();
 
     let drain = "get nodes/node-a | sed s/active/draining/ >/run/record; put nodes/node-a </run/record";
     site.run(D, &forge(&format!("del deeds/{volume}; {drain}")));
     await_rounds();
-    assert!(site.fail(D, "sealblk node drain node-a").contains("it has the only copy of single"));
+    assert!(site.fail(D, "sealblk node drain node-a").contains("it has the only copy of single:"));
 
     site.run(B, &site.remedy(B, "sealblk node drain node-a"));
     site.run(B, "sealblk disk attach single");
     site.assert_has_data(B, "single");
+}
+
+#[test]
+fn disk_whose_records_no_drive_has_keeps_its_key_file_and_its_only_copy() {
+    let site = Site::of_three();
+    site.run(A, "sealblk site invite node-d 10.0.0.4 --storage-only | ssh 10.0.0.4 sealblk site join");
+    site.run(A, "sealblk disk add hasty --size 8M && sealblk disk detach hasty --yes");
+    site.run(A, "test ! -e /etc/sealblk/keys/hasty.yaml");
+    await_rounds();
+    for host in [A, B, C, D] {
+        site.run(host, "systemctl stop sealblk-site");
+    }
+    site.add_disk(A, "single");
+    let volume = volume_of(&site, A, "single");
+    site.run(A, "sealblk disk set single --copies 1 && sealblk disk detach single --yes");
+    site.run(A, "test -e /etc/sealblk/keys/single.yaml");
+
+    let drain = "get nodes/node-a | sed s/active/draining/ >/run/record; put nodes/node-a </run/record";
+    site.run(D, &forge(&format!("del deeds/{volume}; {drain}")));
+    site.run(D, &forge(&format!("for _ in $(seq 100); do del deeds/{volume}; sleep 0.1; done")));
+    site.run(A, &format!("test -e /var/lib/sealblk/{volume}"));
+    assert!(site.fail(D, "sealblk node drain node-a").contains("only copy of single"));
 }
 
 #[test]

@@ -25,11 +25,12 @@ pub fn only_copy(view: &View) -> Option<&NodeName> {
 }
 
 impl Registry {
-    /// Whether a volume has a deed and only one copy in sync, and no consent to a move of that copy.
+    /// Whether a volume has only one copy in sync, and no consent to a move of that copy. A node may have deleted the deed, so only
+    /// the copy tells that a volume has no key and needs no consent.
     pub fn lacks_consent(&mut self, view: &View, now_s: u64) -> Result<bool, ViewStoreError> {
         let Some(node) = only_copy(view) else { return Ok(false) };
-        let Some(statement) = self.statement(view.volume, None)? else { return Ok(false) };
-        Ok(!statement.consent.is_some_and(|consent| consent.node == *node && now_s < consent.until_s))
+        let consent = self.statement(view.volume, None)?.and_then(|statement| statement.consent);
+        Ok(!consent.is_some_and(|consent| consent.node == *node && now_s < consent.until_s))
     }
 
     /// Lets upkeep move the only copy in sync off its present node.

@@ -2,7 +2,7 @@
 //!
 //! Every node of a site can write to etcd. So a host gives a name to no volume, and deletes no copy, against that volume's deed. The
 //! drives keep the latest deeds, and store them again. A volume without a deed is taken as its view describes it, apart from
-//! its deletion.
+//! its deletion and the move of its only copy.
 //!
 //! | file | contents |
 //! | --- | --- |
@@ -39,8 +39,8 @@ pub(crate) use clones::{give_up_clone, is_release_denied, lost_holds};
 pub use consent::{Consent, only_copy};
 use crypto::derive::{WriterKey, verify_writer};
 use model::{DiskName, Layer, View, ViewNumber};
-pub(crate) use registry::has_other_name;
 pub use registry::{Registry, check_name, contradicted_views, is_deletion_denied, replica_root, statements};
+pub(crate) use registry::{await_key_on_drive, has_other_name};
 pub use signing::{begin_signing, has_begun};
 pub(crate) use site_views::{KeyedViews, beside_drive};
 pub use witnesses::{Doubt, Harm, KnownMembers, Witnesses};

@@ -105,7 +105,7 @@ fn keep_key(dump: &mut Dump, earlier: &Dump, volume: Uuid, statement: Option<Sta
 }
 
 /// The last record of a key that a dump knows to be signed.
-fn signed_key<'a>(dump: &'a Dump, volume: &str) -> Option<&'a str> {
+pub(super) fn signed_key<'a>(dump: &'a Dump, volume: &str) -> Option<&'a str> {
     let statement = Statement::unchecked(dump.record(RecordKind::Deed, volume)?.as_bytes())?;
     let present = dump.record(RecordKind::Key, volume).filter(|record| statement.names_key_record(record.as_bytes()));
     present.or(dump.record(RecordKind::SpareKey, volume))

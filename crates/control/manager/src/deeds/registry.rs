@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::thread;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use uuid::Uuid;
 
@@ -260,6 +261,28 @@ pub(crate) fn has_other_name(options: &VolumeOptions, volume: Uuid, name: &DiskN
     latest.flatten().is_none_or(is_other)
 }
 
+/// Waits until this host's drive has a signed record that `opens`, as a node could until then delete the only one. Returns false
+/// if that takes too long. A site that does not sign has nothing to wait for.
+pub(crate) fn await_key_on_drive(
+    options: &VolumeOptions,
+    volume: Uuid,
+    opens: impl Fn(&[u8]) -> bool,
+) -> Result<bool, ManagerError> {
+    if Registry::of_host(options)?.is_none() {
+        return Ok(true);
+    }
+    let root = replica_root(options);
+    let deadline = Instant::now() + DUMP_PATIENCE;
+    loop {
+        let dump = read_drive(&root);
+        let is_kept = on_drive::signed_key(&dump, &volume.to_string()).is_some_and(|record| opens(record.as_bytes()));
+        if is_kept || Instant::now() >= deadline {
+            return Ok(is_kept);
+        }
+        thread::sleep(DUMP_INTERVAL);
+    }
+}
+
 /// Reads the dump in a replica's folder. It is empty if the drive hangs.
 fn read_drive(root: &Path) -> Dump {
     static READER: Errands = Errands::within(Duration::from_secs(2));
@@ -322,3 +345,7 @@ pub fn replica_root(options: &VolumeOptions) -> PathBuf {
 
 const TRIES_MAX: usize = 5;
 const ASKED_AT_ONCE: usize = 64;
+
+/// How long the site's service may take to bring a record to the drive, and how often a command looks there meanwhile.
+const DUMP_PATIENCE: Duration = Duration::from_secs(15);
+const DUMP_INTERVAL: Duration = Duration::from_millis(200);

@@ -321,6 +321,11 @@ impl Site {
     pub fn listed(&self, node: &NodeName, volume: Uuid) -> Option<&ListedCopy> {
         self.nodes.get(node)?.inventory()?.copies.get(&volume)
     }
+
+    /// Whether a node has said that its copy of a volume has no key.
+    pub fn is_unencrypted_on(&self, node: &NodeName, volume: Uuid) -> bool {
+        self.listed(node, volume).is_some_and(|copy| copy.is_unencrypted)
+    }
 }
 
 impl Node {

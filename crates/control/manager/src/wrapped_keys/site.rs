@@ -154,6 +154,11 @@ impl WrappedKeys {
         open(&ring, volume, &content).map(Some)
     }
 
+    /// Waits until this host's drive has the record of a volume, in a site that signs. Returns false if that takes too long.
+    pub fn await_on_drive(&mut self, volume: Uuid) -> Result<bool, ManagerError> {
+        deeds::await_key_on_drive(&self.options, volume, |record| self.ring.open(volume, record).is_ok())
+    }
+
     /// Whether a user has withdrawn the wrapped key of a volume.
     pub fn is_withdrawn(&mut self, volume: Uuid) -> Result<bool, ManagerError> {
         let record = self.site.get(RecordKind::Key, &volume.to_string())?;

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::keys::Keys;
 use admin::snapshots::now_s;
 use crypto::derive::WriterKey;
-use manager::deeds::Registry;
+use manager::deeds::{Registry, only_copy};
 use manager::installed::{DiskFile, disk_files};
 use manager::site::Site;
 use manager::{ManagerError, VolumeOptions};
@@ -28,7 +28,8 @@ pub fn give_consent<'a>(
     let keys = Keys::new(options.clone(), files.iter().filter_map(|file| DiskFile::read(file).ok()).collect(), site);
     let mut without_key = Vec::new();
     for view in views {
-        if !registry.lacks_consent(view, now_s())? {
+        let is_unencrypted = only_copy(view).is_some_and(|node| site.is_unencrypted_on(node, view.volume));
+        if is_unencrypted || !registry.lacks_consent(view, now_s())? {
             continue;
         }
         match keys.load(view.volume) {
