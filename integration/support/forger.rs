@@ -19,6 +19,12 @@ pub const DELETION: &str = r#"'s/"state": (\{[^}]*\}|"behind")/"state": "retired
 /// The script for `edit_view` that drops all snapshots.
 pub const WITHOUT_SNAPSHOTS: &str = r#"'s/\n    "snapshots": \[/\n    "dropped": [/'"#;
 
+/// The script for `edit_view` that renames the snapshot `monday`.
+pub const RENAMED_SNAPSHOT: &str = r#"'s/"name": "monday"/"name": "sunday"/'"#;
+
+/// The script for `edit_view` that gives the first member an address at which nothing listens.
+pub const WRONG_ADDRESS: &str = r#"'s/:7420"/:7421"/'"#;
+
 /// The script for `edit_view` that calls a clone filled.
 pub const WITHOUT_ORIGIN: &str = r#"'s/\n    "origin": \{/\n    "dropped": {/'"#;
 

@@ -198,7 +198,7 @@ fn join(args: &JoinArgs) -> Result<(), CliError> {
     site_setup::join::join(&host, &invitation)?;
     if invitation.answers_theft() {
         // The host's service does the same in its next round.
-        if let Err(error) = site_setup::theft::report_acceptance(&host) {
+        if let Err(error) = site_setup::theft::report_progress(&host) {
             log::debug!("{error}");
         }
         return output::print("this host has the new authority\n");

@@ -21,6 +21,7 @@ use backup::{Archive, Backup, LostRanges, Manifest, OnDamage, Target, TargetPlac
 use crypto::xts::XtsKey;
 use host_disks::lost::{self, Loss};
 use host_disks::restore::RestoreRequest;
+use host_disks::wrapping::stolen::StolenKeys;
 use host_disks::wrapping::{UnopenedArchive, loose_folders};
 use keys::ring::{KeyId, KeyRing};
 use manager::operations::backup::{
@@ -149,6 +150,11 @@ pub(super) fn restore(
     let key = if options.key.source.is_some() { own_key } else { wrapped_key(&options, given, target, found.archive)? };
     let key = key.ok_or_else(|| missing_key(target, found.archive, &backup.manifest))?;
     backup.manifest.check_key(&key)?;
+    if StolenKeys::of(&this_host()).is_ok_and(|stolen| stolen.of_disks.contains(&KeyId::of(&key))) {
+        log::warn!(
+            "the key of this backup was stolen with a host: run `sealblk disk rekey` before the disk gets new data"
+        );
+    }
     remember_target(args, target, found.archive);
     options.key.loaded = Some(Arc::new(key.try_clone().map_err(ManagerError::from)?));
     let what = format!("{}@{}", backup.manifest.disk.name, found.id);

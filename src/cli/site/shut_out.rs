@@ -12,7 +12,7 @@ use crate::cli::key::saved_file::{PassphraseArg, is_stream};
 use crate::cli::node::remove;
 use crate::cli::{CliError, output, shell_word, usage};
 use host_disks::Host;
-use host_disks::wrapping::{self, WrappingError};
+use host_disks::wrapping;
 use model::NodeName;
 use site_setup::SiteFiles;
 use site_setup::theft::{self, Uninvited};
@@ -26,7 +26,7 @@ pub struct ShutOutArgs {
     file: Option<PathBuf>,
     #[command(flatten)]
     passphrase: PassphraseArg,
-    /// Do not ask for confirmation
+    /// Do not ask for confirmation. The new keys then delete the disks' snapshots without a question
     #[arg(long)]
     yes: bool,
 }
@@ -39,9 +39,10 @@ pub fn run(args: &ShutOutArgs) -> Result<(), CliError> {
     let host = this_host();
     let node = &args.node;
     if theft::unanswered(&SiteFiles::new(&host.root))?.as_ref() != Some(node) {
-        if args.file.is_none() {
+        if args.file.as_deref().is_none_or(|file| is_stream(file) || file.symlink_metadata().is_ok()) {
             return Err(CliError::usage(format!(
-                "this host has nothing left to do about a theft of {node}. To begin an answer, also name a new file for the wrapping key"
+                "this host has nothing left to do about a theft of {node}. To begin an answer, name a file for the new wrapping key that \
+                 does not exist yet"
             )));
         }
         begin(&host, args)?;
@@ -63,11 +64,11 @@ pub fn run(args: &ShutOutArgs) -> Result<(), CliError> {
 fn begin(host: &Host, args: &ShutOutArgs) -> Result<(), CliError> {
     let node = &args.node;
     theft::check_can_begin(host, node)?;
-    if let Some(file) = args.file.as_deref().filter(|file| is_stream(file) || file.symlink_metadata().is_ok()) {
-        return Err(host_disks::DiskError::from(WrappingError::FileExists(file.to_owned())).into());
-    }
     remove::on_this_host(node, args.yes)?;
-    confirm(args.yes, "Replace the authority, the wrapping key and the keys of all disks?")?;
+    confirm(
+        args.yes,
+        "Replace the authority, the wrapping key and the keys of all disks? That deletes their snapshots.",
+    )?;
     Ok(theft::begin(host, node)?)
 }
 
@@ -99,6 +100,7 @@ fn give_new_keys(host: &Host, args: &ShutOutArgs) -> Result<(), CliError> {
             log::error!("disk {disk} keeps its key: {error}");
         }
     }
+    theft::report_progress(host)?;
     let left = theft::exposed(host)?;
     let mut names: Vec<String> = left.on_this_host.iter().map(ToString::to_string).collect();
     names.extend(left.elsewhere);
@@ -107,7 +109,7 @@ fn give_new_keys(host: &Host, args: &ShutOutArgs) -> Result<(), CliError> {
     }
     Err(CliError::Unanswered(format!(
         "these disks have their old keys: {}. Run `sealblk site shut-out {}` on their hosts. Attach a disk without a host here, and run this \
-         command again",
+         command again. `sealblk status` has the remedy for a disk that has lost its copies",
         names.join(", "),
         args.node
     )))

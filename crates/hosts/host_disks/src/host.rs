@@ -70,7 +70,7 @@ impl Host {
     }
 
     /// The disks that have a service. Settings that cannot be read are skipped, as no service runs with them.
-    pub(crate) fn disks(&self) -> Result<Vec<DiskFile>, DiskError> {
+    pub fn disks(&self) -> Result<Vec<DiskFile>, DiskError> {
         let files = installed::disk_files(&self.root.disks())?;
         Ok(files.iter().filter_map(|file| DiskFile::read(file).ok()).collect())
     }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::memory::Memory;
 use crate::rotate::KeyState;
-use crate::{SiteError, SiteFiles, SiteNode, files, recovery_proof, secrets, trust};
+use crate::{SiteError, SiteFiles, SiteNode, files, recovery_proof, secrets, theft, trust};
 use host_disks::lock::{self, LockState};
 use host_disks::{Host, Root};
 use model::NodeName;
@@ -37,6 +37,9 @@ pub(crate) struct HostState {
     /// The key of the authority that an invitation has brought to the host, until the host trusts no other.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub handover: Option<String>,
+    /// The host's disks without copies that have stolen keys, until the theft is answered.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub exposed_disks: Vec<String>,
     /// False for a host of release 0.9.0, which neither makes nor checks the signatures of records.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub checks_signatures: bool,
@@ -83,9 +86,13 @@ impl HostState {
         if let Ok(mut keys) = KeyState::of(host) {
             if let Some(keys) = &mut keys {
                 let earlier = self.keys.take().and_then(|earlier| earlier.endorsement);
-                keys.endorsement = recovery_proof::endorse(files, keys, earlier);
+                keys.endorsement = recovery_proof::endorse(host, keys, earlier);
             }
             self.keys = keys;
+        }
+        // The status names what cannot be read. Until then, the earlier list stands.
+        if let Ok(disks) = theft::exposed_here(host) {
+            self.exposed_disks = disks;
         }
         let certificate = secrets::own_certificate(files)?;
         self.checks_signatures = true;

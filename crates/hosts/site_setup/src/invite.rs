@@ -59,7 +59,7 @@ pub fn invite(host: &Host, request: InviteRequest) -> Result<Invitation, SiteErr
     };
     let defaults = defaults::read(&host.root.defaults())?;
     let view = settings::value(&defaults, "view").ok_or(SiteError::NoSite)?.to_owned();
-    let theft = Notice::of(&Memory::read(&files)?);
+    let theft = Notice::of(host)?;
     let certificate = NodeCertificate::issue(&authority, &request.node)?;
     let keys = if role == Role::StorageOnly { None } else { Some(SiteKeys::read(&files, &authority)?) };
     Ok(Invitation { node: request.node, zone: request.zone, view, generation, certificate, keys, theft })

@@ -9,7 +9,6 @@ use crate::files::{self, PUBLIC};
 use crate::news::Generation;
 use crate::replace_ca::Handover;
 use crate::revocation::KnownNode;
-use crate::theft::Theft;
 use crate::{SiteError, SiteFiles};
 use model::NodeName;
 
@@ -24,7 +23,8 @@ pub(crate) struct Memory {
     /// The nodes that were invited for storage only.
     pub storage_only: BTreeSet<NodeName>,
     pub handover: Option<Handover>,
-    pub theft: Option<Theft>,
+    /// The node whose theft is not fully answered.
+    pub stolen_node: Option<NodeName>,
 }
 
 /// The etcd of a generation. A recovery makes an etcd with another id.

@@ -23,7 +23,7 @@ use crate::roster::Roster;
 use crate::secrets::{self, DAY, NodeCertificate, certificate_paths};
 use crate::site_key::SiteKeyIds;
 use crate::wrapped_pem::WrappedPem;
-use crate::{SiteError, SiteFiles, places, rotate, trust};
+use crate::{SiteError, SiteFiles, places, rotate, theft, trust};
 use host_disks::{Host, wrapping};
 use keys::ring::{KeyId, KeyRing};
 use manager::durable::remove_durably;
@@ -80,8 +80,7 @@ pub(crate) fn keep(host: &Host, roster: &Roster, store: &mut dyn SiteStore) -> R
     let ring = ring.with_loaded()?;
     recovery_proof::keep(&ring, roster, store)?;
     let memory = Memory::read(&files)?;
-    let is_stolen = memory.theft.is_some_and(|theft| theft.wrapping_key == Some(ring.id()));
-    if !rotate::is_on_all_hosts(roster, ring.id()) || is_stolen || memory.handover.is_some() {
+    if !rotate::is_on_all_hosts(roster, ring.id()) || theft::has_stolen_key(host)? || memory.handover.is_some() {
         return Ok(());
     }
     let mut messengers = Messenger::all(roster);

@@ -11,13 +11,13 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::host_state::HostState;
-use crate::memory::Memory;
 use crate::news::Generation;
 use crate::roster::Roster;
 use crate::rotate::KeyState;
-use crate::{SiteError, SiteFiles, secrets, trust};
+use crate::{SiteError, SiteFiles, secrets, theft, trust};
 use crypto::derive::{WriterKey, verify_writer, writer_public_key};
 use crypto::xts::XtsKey;
+use host_disks::Host;
 use keys::ring::KeyRing;
 use manager::ManagerError;
 use view_store::site::{RecordKind, SiteStore};
@@ -83,14 +83,14 @@ pub(crate) fn is_by_endorsed_key(
 
 /// The authority's signature of this host's wrapping key: the `earlier` one, if that still holds. So a host without keys can check
 /// what the holder of the saved file has signed.
-pub(crate) fn endorse(files: &SiteFiles, keys: &KeyState, earlier: Option<String>) -> Option<String> {
+pub(crate) fn endorse(host: &Host, keys: &KeyState, earlier: Option<String>) -> Option<String> {
+    let files = &SiteFiles::new(&host.root);
     let statement = endorsement_of(keys.public.as_ref()?);
     if trust::is_signed(files, &statement, earlier.as_deref()).unwrap_or(true) {
         return earlier;
     }
     // The next authority vouches for no key that a thief has.
-    let theft = Memory::read(files).ok()?.theft;
-    if theft.is_some_and(|theft| theft.wrapping_key == Some(keys.present)) {
+    if theft::has_stolen_key(host).ok()? {
         return None;
     }
     secrets::read_authority(files).ok()?.sign_statement(&statement).ok()

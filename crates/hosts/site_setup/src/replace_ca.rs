@@ -74,12 +74,14 @@ pub fn replace_ca(host: &Host) -> Result<(), SiteError> {
     }
     host_disks::wrapping::required_ring(host)?;
     let memory = Memory::read(&files)?;
-    if let Some(theft) = memory.theft {
-        return Err(SiteError::TheftUnanswered { node: theft.node });
+    if let Some(node) = memory.stolen_node {
+        return Err(SiteError::TheftUnanswered { node });
     }
     if roster.present().count() == 1 && has_own_key && successor(&roster).is_none() {
         // No other host needs the key.
-        Handover::begin(host)?;
+        if !Handover::has_begun(&files)? {
+            Handover::begin(host)?;
+        }
     } else if successor(&roster).is_none() {
         if let Some((node, _)) = roster.states().find(|(_, state)| state.is_none()) {
             return Err(SiteError::Untended { node: node.clone() });
@@ -194,15 +196,18 @@ fn take_steps(
 }
 
 impl Handover {
-    /// Gives this host a new authority, unless an interrupted command has done that.
+    /// Whether an interrupted command has given this host a new authority.
+    fn has_begun(files: &SiteFiles) -> Result<bool, SiteError> {
+        let present = secrets::certificate_of(&secrets::read_authority(files)?);
+        let begun = Memory::read(files)?.handover.and_then(|handover| handover.authority());
+        Ok(begun.is_some_and(|next| next.key_id == present.key_id))
+    }
+
+    /// Gives this host a new authority.
     pub fn begin(host: &Host) -> Result<(), SiteError> {
         let files = SiteFiles::new(&host.root);
         let _lock = files.lock()?;
         let present = secrets::read_authority(&files)?;
-        let begun = Memory::read(&files)?.handover.and_then(|handover| handover.authority());
-        if begun.is_some_and(|next| next.key_id == secrets::certificate_of(&present).key_id) {
-            return Ok(());
-        }
         let authority = Authority::create(Life::from_now(SystemTime::now(), AUTHORITY_LIFE))?;
         let next = secrets::certificate_of(&authority);
         let record = Successor {

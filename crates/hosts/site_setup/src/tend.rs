@@ -265,7 +265,7 @@ impl Tender {
             revocation::revoke_removed(roster, seating, store),
             self.update_revocation_lists(node, roster, seating, options),
             replace_ca::advance(&self.files, node, roster, store),
-            theft::forget_if_answered(&self.host),
+            theft::advance(&self.host, roster, store),
             messenger::keep(&self.host, roster, store),
             self.rotator.advance(&self.host, roster, self.dump_keeper.kept(), store),
             renew::offer_to_others(&self.files, roster, store),

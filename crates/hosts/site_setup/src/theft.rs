@@ -9,7 +9,6 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use uuid::Uuid;
 
 use crate::host_state::HostState;
 use crate::invitation::Invitation;
@@ -17,33 +16,25 @@ use crate::memory::Memory;
 use crate::node::HostAddress;
 use crate::record::{HostRecord, Stage};
 use crate::replace_ca::{self, Handover};
+use crate::roster::Roster;
 use crate::{SiteError, SiteFiles, SiteNode, files, install, secrets};
+use host_disks::wrapping::ledger::Ledger;
+use host_disks::wrapping::stolen::{self, StolenKeys, StolenRing};
 use host_disks::{Host, wrapping};
 use keys::ring::KeyId;
-use manager::installed::{self, DiskFile};
 use manager::site::hosts::{HostSite, label};
-use manager::{Handle, VolumeOptions};
 use model::{DiskName, NodeName};
 use tls::authority::Authority;
-use view_store::site::RecordKind;
-
-/// A theft that this host has not fully answered.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Theft {
-    pub node: NodeName,
-    /// The stolen wrapping key. `None` on a host for storage only.
-    pub wrapping_key: Option<KeyId>,
-    /// True on the host that has begun the answer, and looks after the disks of the whole site.
-    leads: bool,
-    /// The volumes whose keys the thief may have. They are noted when the wrapping key is replaced.
-    exposed: Option<BTreeSet<Uuid>>,
-}
+use view_store::dump::Dump;
+use view_store::site::{RecordKind, SiteStore};
 
 /// What an invitation brings of a theft.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Notice {
     node: NodeName,
     handover: Handover,
+    /// The stolen wrapping keys. A rotation may not have brought all of them to the invited host yet.
+    wrapping_keys: BTreeSet<KeyId>,
 }
 
 /// A host that needs an invitation to get the new authority.
@@ -62,7 +53,7 @@ pub struct Exposed {
 
 /// The stolen node, while this host has something left to do about it.
 pub fn unanswered(files: &SiteFiles) -> Result<Option<NodeName>, SiteError> {
-    Ok(Memory::read(files)?.theft.map(|theft| theft.node))
+    Ok(Memory::read(files)?.stolen_node)
 }
 
 /// Fails unless this host can begin the answer.
@@ -84,14 +75,18 @@ pub fn check_can_begin(host: &Host, stolen: &NodeName) -> Result<(), SiteError> 
     }
 }
 
-/// Notes the theft, and makes the new authority. The node is removed already.
+/// Notes the theft, and makes a new authority, as the thief may have that of an earlier answer. The node is removed already.
 pub fn begin(host: &Host, stolen: &NodeName) -> Result<(), SiteError> {
     let files = SiteFiles::new(&host.root);
-    let wrapping_key = Some(wrapping::required_ring(host)?.id());
+    let mut roster = install::read_roster(host)?;
+    let of_hosts = roster.nodes.keys().filter_map(|node| HostState::of(&roster.dump, node)?.keys);
+    stolen::note_theft(host, &of_hosts.map(|keys| keys.present).collect())?;
+    if let Some(ring) = StolenRing::load(host)? {
+        ring.note_keys_of_site(&mut roster.dump)?;
+    }
     Handover::begin(host)?;
     let _lock = files.lock()?;
-    let theft = Theft { node: stolen.clone(), wrapping_key, leads: true, exposed: None };
-    Memory::change(&files, |memory| memory.theft = Some(theft)).map(drop)
+    Memory::change(&files, |memory| memory.stolen_node = Some(stolen.clone())).map(drop)
 }
 
 /// Waits until all hosts trust only the new authority. Returns at once with the hosts that need an invitation first.
@@ -115,8 +110,8 @@ pub fn replace_authority(host: &Host) -> Result<Vec<Uninvited>, SiteError> {
     Ok(uninvited)
 }
 
-/// Tells the site that this host has the new authority, without waiting for a round of its service.
-pub fn report_acceptance(host: &Host) -> Result<(), SiteError> {
+/// Tells the site how far this host has come, without waiting for a round of its service.
+pub fn report_progress(host: &Host) -> Result<(), SiteError> {
     let files = SiteFiles::new(&host.root);
     let node = HostRecord::member(&files)?.node;
     install::read_roster_patiently(host)?;
@@ -127,66 +122,95 @@ pub fn report_acceptance(host: &Host) -> Result<(), SiteError> {
     state.store(site.store(), &node.name)
 }
 
-/// Whether this host still wraps keys under the stolen key.
+/// Whether this host has a theft to answer, and still wraps keys under a stolen key.
 pub fn has_stolen_key(host: &Host) -> Result<bool, SiteError> {
-    let stolen = Memory::read(&SiteFiles::new(&host.root))?.theft.and_then(|theft| theft.wrapping_key);
-    Ok(stolen.is_some() && wrapping::ring(host)?.map(|ring| ring.id()) == stolen)
+    if unanswered(&SiteFiles::new(&host.root))?.is_none() {
+        return Ok(false);
+    }
+    let stolen = StolenKeys::of(host)?.wrapping;
+    Ok(wrapping::ring(host)?.is_some_and(|ring| stolen.contains(&ring.id())))
 }
 
 /// Lists the disks that need new keys. Ends the answer if there is none.
 pub fn exposed(host: &Host) -> Result<Exposed, SiteError> {
-    let files = SiteFiles::new(&host.root);
-    let _lock = files.lock()?;
-    let Some(theft) = Memory::read(&files)?.theft else { return Ok(Exposed::default()) };
-    list_exposed(host, theft)
+    let roster = install::read_roster(host)?;
+    let _lock = SiteFiles::new(&host.root).lock()?;
+    let mut site = HostSite::open(&install::options_of_services(host)?)?;
+    share_stolen_keys(host, &roster.dump, site.store())?;
+    list_exposed(host, &roster)
 }
 
-/// Ends the answer once this host has no stolen key left. The caller has the lock of the site's files.
-pub(crate) fn forget_if_answered(host: &Host) -> Result<(), SiteError> {
+/// Does this host's part in a round of its service. The caller has the lock of the site's files.
+pub(crate) fn advance(host: &Host, roster: &Roster, store: &mut dyn SiteStore) -> Result<(), SiteError> {
+    share_stolen_keys(host, &roster.dump, store)?;
     let memory = Memory::read(&SiteFiles::new(&host.root))?;
-    match memory.theft {
-        Some(theft) if memory.handover.is_none() && !has_stolen_key(host)? => list_exposed(host, theft).map(drop),
-        _ => Ok(()),
+    if memory.stolen_node.is_some() && memory.handover.is_none() && !has_stolen_key(host)? {
+        list_exposed(host, roster)?;
     }
+    Ok(())
 }
 
-fn list_exposed(host: &Host, theft: Theft) -> Result<Exposed, SiteError> {
-    let is_exposed = |volume: &Uuid| theft.exposed.as_ref().is_none_or(|noted| noted.contains(volume));
-    let mut volumes = BTreeSet::new();
+/// The names of this host's disks without copies that have stolen keys, while the host has a theft to answer.
+pub(crate) fn exposed_here(host: &Host) -> Result<Vec<String>, SiteError> {
+    if unanswered(&SiteFiles::new(&host.root))?.is_none() {
+        return Ok(Vec::new());
+    }
+    let stolen = StolenKeys::of(host)?;
+    let ring = wrapping::ring(host)?;
+    let mut disks = host.disks()?;
+    disks.retain(|disk| !disk.is_replicated() && stolen.include_key_of(disk, ring.as_ref()));
+    Ok(disks.into_iter().map(|disk| disk.name).collect())
+}
+
+/// Gives this host and the site the stolen keys of disks that either knows. Each host has seen only some of them.
+fn share_stolen_keys(host: &Host, dump: &Dump, store: &mut dyn SiteStore) -> Result<(), SiteError> {
+    let record = dump.record(RecordKind::Site, STOLEN_KEYS);
+    let stored: BTreeSet<KeyId> = record.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
+    let own = StolenKeys::of(host)?.of_disks;
+    if !own.is_superset(&stored) {
+        Ledger::of(&host.root).change(|entries| entries.stolen.of_disks.extend(&stored))?;
+    }
+    if !stored.is_superset(&own) {
+        let all = serde_json::to_vec(&(&own | &stored)).expect("a list of ids");
+        store.put(RecordKind::Site, STOLEN_KEYS, &all)?;
+    }
+    Ok(())
+}
+
+fn list_exposed(host: &Host, roster: &Roster) -> Result<Exposed, SiteError> {
+    let files = SiteFiles::new(&host.root);
+    let stolen = StolenKeys::of(host)?;
+    let ring = wrapping::ring(host)?;
+    let mut in_site = match &ring {
+        Some(ring) => stolen.volumes_in(&mut roster.dump.clone(), ring)?,
+        None => BTreeSet::new(),
+    };
     let mut exposed = Exposed::default();
-    for file in installed::disk_files(&host.root.disks())? {
-        let disk = DiskFile::read(&file)?;
-        // The thief has had no way to a key that is kept elsewhere.
-        if disk.key_file().is_none() || disk.has_key_elsewhere() || disk.is_read_only {
-            continue;
-        }
-        let volume = volume_of(&disk, &host.options)?;
-        if is_exposed(&volume) && volumes.insert(volume) {
+    for disk in host.disks()?.iter().filter(|disk| !disk.is_read_only) {
+        let has_stolen_record = disk.replicated_id().is_some_and(|volume| in_site.remove(&volume));
+        if has_stolen_record || stolen.include_key_of(disk, ring.as_ref()) {
             exposed.on_this_host.extend(disk.name.parse());
         }
     }
-    if theft.leads {
-        let dump = install::read_roster(host)?.dump;
-        let wrapped = dump.records(RecordKind::Key).filter_map(|(name, _)| dump.view(name.parse().ok()?));
-        for view in wrapped.filter(|view| !view.is_deleted() && !view.is_kept && is_exposed(&view.volume)) {
-            if volumes.insert(view.volume) {
-                exposed.elsewhere.push(label(&view));
-            }
-        }
+    let views = in_site.into_iter().filter_map(|volume| roster.dump.view(volume));
+    exposed.elsewhere.extend(views.filter(|view| !view.is_deleted() && !view.is_kept).map(|view| label(&view)));
+    let own = HostRecord::member(&files)?.node.name;
+    for (node, state) in roster.states().filter(|(node, _)| **node != own) {
+        let disks = state.map(|state| state.exposed_disks).unwrap_or_default();
+        exposed.elsewhere.extend(disks.into_iter().map(|disk| format!("{disk} on {node}")));
     }
-    let rest = (!volumes.is_empty()).then(|| Theft { exposed: theft.exposed.clone().or(Some(volumes)), ..theft });
-    Memory::change(&SiteFiles::new(&host.root), |memory| memory.theft = rest)?;
+    if exposed.on_this_host.is_empty() && exposed.elsewhere.is_empty() {
+        Memory::change(&files, |memory| memory.stolen_node = None)?;
+    }
     Ok(exposed)
-}
-
-fn volume_of(disk: &DiskFile, options: &VolumeOptions) -> Result<Uuid, SiteError> {
-    Ok(Handle::of_disk_by_id(disk.clone(), options.clone())?.id()?)
 }
 
 impl Notice {
     /// What this host has to tell an invited one. `None` unless it is replacing a stolen authority.
-    pub fn of(memory: &Memory) -> Option<Notice> {
-        Some(Notice { node: memory.theft.as_ref()?.node.clone(), handover: memory.handover.clone()? })
+    pub fn of(host: &Host) -> Result<Option<Notice>, SiteError> {
+        let memory = Memory::read(&SiteFiles::new(&host.root))?;
+        let (Some(node), Some(handover)) = (memory.stolen_node, memory.handover) else { return Ok(None) };
+        Ok(Some(Notice { node, handover, wrapping_keys: StolenKeys::of(host)?.wrapping }))
     }
 
     /// Gives this host the authority of an invitation. Its service does the rest. The caller has the lock of the site's files.
@@ -196,11 +220,10 @@ impl Notice {
         if !record.is_some_and(|record| record.stage == Stage::Member && record.node == invitation.node) {
             return Err(SiteError::NoMember);
         }
-        let wrapping_key = wrapping::ring(host)?.map(|ring| ring.id());
-        let theft = Theft { node: self.node.clone(), wrapping_key, leads: false, exposed: None };
+        stolen::note_theft(host, &self.wrapping_keys)?;
         Memory::change(&files, |memory| {
             memory.handover = Some(self.handover.clone());
-            memory.theft = memory.theft.take().filter(|own| own.leads && own.node == self.node).or(Some(theft));
+            memory.stolen_node = Some(self.node.clone());
         })?;
         files::remove_folder(&files.next_certificate())?;
         match &invitation.keys {
@@ -212,3 +235,6 @@ impl Notice {
         }
     }
 }
+
+/// The record with the ids of the stolen keys of disks.
+const STOLEN_KEYS: &str = "stolen-keys";

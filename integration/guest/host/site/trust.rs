@@ -3,7 +3,9 @@
 use std::thread;
 use std::time::Duration;
 
-use support::forger::{DELETION, ONE_COPY_BEHIND, WITHOUT_ORIGIN, WITHOUT_SNAPSHOTS, forge};
+use support::forger::{
+    DELETION, ONE_COPY_BEHIND, RENAMED_SNAPSHOT, WITHOUT_ORIGIN, WITHOUT_SNAPSHOTS, WRONG_ADDRESS, forge,
+};
 
 use super::hosts::{A, B, C, D, Site, patiently};
 
@@ -38,7 +40,12 @@ fn node_without_keys_drops_no_snapshot_no_copy_and_no_hold() {
     let golden = volume_of(&site, A, "golden");
     site.run(A, "sealblk disk snapshot golden monday && systemctl stop sealblk@golden");
 
-    for (script, objection) in [(WITHOUT_SNAPSHOTS, "drops the snapshot monday"), (ONE_COPY_BEHIND, "out of sync")] {
+    for (script, objection) in [
+        (WITHOUT_SNAPSHOTS, "drops the snapshot monday"),
+        (ONE_COPY_BEHIND, "out of sync"),
+        (RENAMED_SNAPSHOT, "changes the snapshot monday"),
+        (WRONG_ADDRESS, "at which it does not answer"),
+    ] {
         site.run(D, &forge(&format!("edit_view {golden} {script} && del deeds/{golden}")));
         assert!(site.fail(A, "sealblk disk snapshot golden tuesday").contains(objection));
         await_rounds();
@@ -269,6 +276,12 @@ fn one_command_answers_a_stolen_host() {
     for (host, disk) in [(A, "first"), (C, "second")] {
         site.add_disk(host, disk);
     }
+    site.run(C, "sealblk disk add local --size 4M --no-copies");
+    site.run(
+        A,
+        "sealblk disk add earlier --size 4M --no-copies && mkdir /root/bk && sealblk backup create earlier /root/bk",
+    );
+    site.run(A, "sealblk disk remove earlier --yes");
     let load = site.load(A, "first");
     let keys = "cat /etc/sealblk/wrapping-key.yaml /etc/sealblk/authority/ca-key.pem /etc/sealblk/keys/first.yaml";
     let stolen = site.hosts[A].run(keys);
@@ -290,7 +303,7 @@ fn one_command_answers_a_stolen_host() {
     assert!(site.fail(A, "sealblk site replace-ca").contains("shut-out"));
     invitations.into_iter().for_each(|line| _ = site.run(A, line));
 
-    assert!(site.fail(A, command).contains("these disks have their old keys: second"));
+    assert!(site.fail(A, command).contains("these disks have their old keys: second, local on node-c"));
     site.fail(B, "sealblk node list");
     site.run(C, "sealblk site shut-out node-b --yes");
     site.await_well(&[A, C, D]);
@@ -302,6 +315,34 @@ fn one_command_answers_a_stolen_host() {
     load.finish();
     site.assert_has_data(A, "first");
     site.assert_has_data(C, "second");
+
+    site.run(A, "sealblk backup restore earlier /root/bk --no-copies 2>&1 | grep 'was stolen'");
+    site.run(A, &format!("{} --yes", site.remedy(A, "sealblk disk rekey earlier")));
+    site.run(A, "! sealblk status | grep key-stolen");
+}
+
+#[test]
+fn second_theft_during_the_answer_brings_another_authority() {
+    let site = Site::of_three();
+    site.run(A, "sealblk site invite node-d 10.0.0.4 | ssh 10.0.0.4 sealblk site join");
+    let authority = |host: usize| site.hosts[host].run("cat /etc/sealblk/authority/ca-key.pem");
+    let invitations = |command: &str| {
+        let said = String::from_utf8(site.output(A, command).stdout).unwrap();
+        said.lines().filter(|line| line.contains("site invite")).map(str::to_owned).collect::<Vec<_>>()
+    };
+    let switch_off = "systemctl stop sealblk-site sealblk-upkeep sealblk-replica etcd";
+    site.run(B, switch_off);
+    let lines = invitations("sealblk site shut-out node-b /root/second.key --yes");
+    site.run(A, lines.iter().find(|line| line.contains("node-c")).unwrap());
+    assert_eq!(authority(A), authority(C));
+    patiently("three voters", || site.voters(A) == "node-a node-c node-d");
+
+    site.run(C, switch_off);
+    let command = "sealblk site shut-out node-c /root/third.key --yes";
+    invitations(command).iter().for_each(|line| _ = site.run(A, line));
+    site.run(A, command);
+    assert_ne!(authority(A), authority(C));
+    assert_eq!(authority(A), authority(D));
 }
 
 fn volume_of(site: &Site, host: usize, disk: &str) -> String {

@@ -178,10 +178,14 @@ problems! {
     DisputedCopy { node: NodeName } => Space,
         "{node} keeps a former copy, which may have the last writes before a crash",
         "sealblk replica clean --given-up    # on {node}, unless the guest misses data";
-    /// `site shut-out` has begun, and this host still has a key that the thief has.
+    /// `site shut-out` has begun, and the site still has a key that the thief has.
     TheftUnanswered { node: NodeName } => Certificate,
         "some are still those that were stolen with {node}",
         "sealblk site shut-out {node}    # with a new file for the wrapping key, until that is replaced";
+    /// The disk has a key that a thief has, too, as after the restore of a backup from before `site shut-out`.
+    KeyStolen { disk: String } => Certificate,
+        "has a key that was stolen with a host",
+        "sealblk disk rekey {disk}";
     /// The view of a volume with copies deletes it, and its deed does not.
     UnsignedDeletion { volume: Uuid } => Service,
         "is listed as deleted, which its key has not signed, so its copies stay",

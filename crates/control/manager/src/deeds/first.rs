@@ -44,7 +44,7 @@ impl Registry {
         } else {
             first.name.clone_from(&view.name);
         }
-        if view.number == ViewNumber(1) || is_signed {
+        if view.number == ViewNumber(1) || is_signed || is_signed_for_copy(view, &signer.public()) {
             first.known_members = KnownMembers::of(view);
         }
         first

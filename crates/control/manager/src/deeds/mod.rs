@@ -12,6 +12,7 @@
 //! | `first` | the first deed of a volume, which the copies may have to supply |
 //! | [`on_drive`] | what a drive keeps when etcd has lost or changed it |
 //! | `witnesses` | whether the copies confirm a view that is not signed |
+//! | `harm` | what such a view may change |
 //! | `site_views` | the store that signs views, and refuses those in doubt |
 //! | `clones` | the holds that the deeds of clones imply |
 //! | `consent` | whether upkeep may move a volume's only copy |
@@ -19,6 +20,7 @@
 mod clones;
 mod consent;
 mod first;
+mod harm;
 pub mod on_drive;
 mod registry;
 mod signing;
@@ -38,12 +40,13 @@ use uuid::Uuid;
 pub(crate) use clones::{give_up_clone, is_release_denied, lost_holds};
 pub use consent::{Consent, only_copy};
 use crypto::derive::{WriterKey, verify_writer};
+pub use harm::Harm;
 use model::{DiskName, Layer, View, ViewNumber};
 pub use registry::{Registry, check_name, contradicted_views, is_deletion_denied, replica_root, statements};
 pub(crate) use registry::{await_key_on_drive, has_other_name};
 pub use signing::{begin_signing, has_begun};
 pub(crate) use site_views::{KeyedViews, beside_drive};
-pub use witnesses::{Doubt, Harm, KnownMembers, Witnesses};
+pub use witnesses::{Doubt, KnownMembers, Witnesses};
 
 /// The public key of a volume's writers.
 pub type PublicKey = [u8; 32];

@@ -8,8 +8,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::harm::{Harm, harm};
 use super::{Deed, PublicKey};
-use model::{NewMember, NodeName, SnapshotName, View, ViewNumber};
+use model::{NewMember, NodeName, View, ViewNumber};
 use replication_io::recovery::{NodeAnswer, examine_copies};
 use replication_io::transport::OpenError;
 use replication_io::view_signature::{is_signed, is_signed_for_copy};
@@ -49,21 +50,6 @@ pub enum Doubt {
          disk recover --node`"
     )]
     Unconfirmed,
-}
-
-/// What a view takes away from a copy in sync.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Harm {
-    #[error("takes that copy out of sync")]
-    DropsCopy,
-    #[error("gives {0} a place that it has not had")]
-    Promotes(NodeName),
-    #[error("drops the snapshot {0}")]
-    DropsSnapshot(SnapshotName),
-    #[error("changes the origin")]
-    ChangesOrigin,
-    #[error("changes the size, the failure mode or the lease")]
-    ChangesSettings,
 }
 
 /// The view that a copy has accepted.
@@ -115,15 +101,24 @@ impl Witnesses {
         if self.have_signed(view) || view.is_deleted() { Ok(()) } else { self.judge(view, &self.hear(view, configs)) }
     }
 
-    /// Asks the members of the view and those of the deed, at the addresses of both. Returns one answer for each node.
+    /// Asks the members of the view and those of the deed, at the addresses of both. Returns one answer for each node, and also the
+    /// failure of a node that answers only at the deed's address.
     pub fn hear(&self, view: &View, configs: &Configs) -> Vec<NodeAnswer> {
-        let members = view.present().map(|member| member.as_new()).chain(self.members());
-        let mut places: Vec<_> = members.map(|member| (member.node, member.address)).collect();
-        places.sort();
-        places.dedup();
-        let mut answers = examine_copies(places, view.volume, configs, ANSWER_TIME);
-        answers.sort_by_cached_key(|answer| (answer.node.clone(), answer.result.is_err(), is_silent(answer)));
-        answers.dedup_by(|one, other| one.node == other.node);
+        let mut places = Vec::new();
+        for member in view.present().map(|member| member.as_new()).chain(self.members()) {
+            let place = (member.node, member.address);
+            if !places.contains(&place) {
+                places.push(place);
+            }
+        }
+        let mut answers: Vec<NodeAnswer> = Vec::new();
+        // The answers are in the order of the places, so that of the view's address comes first.
+        for answer in examine_copies(places, view.volume, configs, ANSWER_TIME) {
+            let first = answers.iter().find(|first| first.node == answer.node);
+            if first.is_none_or(|first| is_silent(first) && answer.result.is_ok()) {
+                answers.push(answer);
+            }
+        }
         answers
     }
 
@@ -174,13 +169,12 @@ impl Witnesses {
 
     fn testimonies<'a>(&self, doubted: &View, answers: &'a [NodeAnswer]) -> Vec<Testimony<'a>> {
         let of_answer = |NodeAnswer { node, result }: &'a NodeAnswer| {
-            let view = &*result.as_ref().ok()?.view;
-            Some(Testimony {
-                node,
-                view,
-                is_signed: is_signed_for_copy(view, &self.public),
-                harm: harm(node, view, doubted),
-            })
+            let copy = result.as_ref().ok()?;
+            let view = &*copy.view;
+            let is_hidden =
+                view.is_in_sync(node) && answers.iter().any(|other| other.node == *node && is_silent(other));
+            let harm = harm(node, copy, doubted).or(is_hidden.then_some(Harm::HidesCopy));
+            Some(Testimony { node, view, is_signed: is_signed_for_copy(view, &self.public), harm })
         };
         answers.iter().filter_map(of_answer).collect()
     }
@@ -220,46 +214,6 @@ impl Witnesses {
 /// Whether a node has not said what copy it has.
 pub(super) fn is_silent(answer: &NodeAnswer) -> bool {
     answer.result.as_ref().is_err_and(|error| !error.is_absent())
-}
-
-/// What the view `next` takes away from the copy on a node, which has `accepted` an earlier one.
-fn harm(node: &NodeName, accepted: &View, next: &View) -> Option<Harm> {
-    if !accepted.is_in_sync(node) {
-        return None;
-    }
-    if !next.is_in_sync(node) {
-        return Some(Harm::DropsCopy);
-    }
-    let is_promoted = |other: &&NodeName| {
-        let is_new_replacement = next.replacement_of(other).is_some() && accepted.replacement_of(other).is_none();
-        accepted.member_on(other).is_none()
-            || next.is_in_sync(other) && !accepted.is_in_sync(other)
-            || is_new_replacement
-    };
-    if let Some(other) = next.present().map(|member| &member.node).find(is_promoted) {
-        return Some(Harm::Promotes(other.clone()));
-    }
-    for snapshot in accepted.committed_snapshots() {
-        let kept = next.committed_snapshots().find(|kept| kept.is(snapshot));
-        // A deletion hides all snapshots.
-        if kept.is_none_or(|kept| kept.is_hidden() && !snapshot.is_hidden() && !next.is_kept) {
-            return Some(Harm::DropsSnapshot(snapshot.name.clone()));
-        }
-    }
-    let keeps_origin = match (accepted.origin.as_deref(), next.origin.as_deref()) {
-        (None, next) => next.is_none(),
-        (Some(own), None) => own.is_filled() || own.is_dropped,
-        (Some(own), Some(next)) => {
-            own.source == next.source && own.size_bytes == next.size_bytes && next.filled_bytes <= own.filled_bytes
-        }
-    };
-    if !keeps_origin {
-        return Some(Harm::ChangesOrigin);
-    }
-    let keeps_settings = next.size_bytes >= accepted.size_bytes
-        && next.failure_mode == accepted.failure_mode
-        && next.lease_ms >= accepted.lease_ms;
-    (!keeps_settings).then_some(Harm::ChangesSettings)
 }
 
 const ANSWER_TIME: Duration = Duration::from_secs(2);

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::loose_folders::LooseFolder;
+use super::stolen::StolenKeys;
 use super::{WRAPPING_SERVICE, WrappingError, in_targets, on_drive, with_own_defaults};
 use crate::error::{not_changed, not_opened};
 use crate::{DiskError, Host, Root, Service, crash};
@@ -61,6 +62,8 @@ pub struct Entries {
     /// The keys of the disks whose erasure has begun.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub erased: BTreeSet<KeyId>,
+    #[serde(skip_serializing_if = "StolenKeys::is_empty")]
+    pub stolen: StolenKeys,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub loose_folders: Vec<LooseFolder>,
     /// The paths that have left that list, and that the list on a drive may still have.

@@ -11,6 +11,7 @@
 //! | [`loose_folders`] | the volumes with a wrapped key that are no disks |
 //! | `targets` | opens all targets of the host and its site |
 //! | [`requests`] | wraps or withdraws a key that a user keeps elsewhere |
+//! | [`stolen`] | the keys that the thief of a host has |
 //! | `wrap` | brings the wrapped keys in all places up to date |
 //! | `evidence`, `unopened` | tries the wrapped keys in targets, and keeps the results for the status |
 
@@ -21,6 +22,7 @@ pub mod loose_folders;
 pub(crate) mod on_drive;
 pub mod requests;
 pub mod site_targets;
+pub mod stolen;
 pub(crate) mod targets;
 mod unopened;
 mod wrap;

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use uuid::Uuid;
 
 use super::ledger::{KnownTarget, Ledger};
+use super::stolen::StolenRing;
 use super::{evidence, in_targets, loose_folders, on_drive, required_ring, with_own_defaults};
 use crate::error::not_opened;
 use crate::files::key_in;
@@ -87,7 +88,9 @@ pub fn wrap_all(host: &Host) -> Result<Wrapped, DiskError> {
     let host = &with_own_defaults(host);
     let are_backups_excluded = !archive::are_keys_allowed(&host.options)?;
     let outcome = Wrapped { are_backups_excluded, ..Wrapped::default() };
-    let mut pass = Pass { host, ring: required_ring(host)?, disks: host.disks()?, kept_elsewhere: Vec::new(), outcome };
+    let ring = required_ring(host)?;
+    let stolen = StolenRing::load(host)?;
+    let mut pass = Pass { host, ring, stolen, disks: host.disks()?, kept_elsewhere: Vec::new(), outcome };
     let ledger = Ledger::of(&host.root);
     let id = pass.ring.id();
     let is_rotating = !pass.ring.earlier.is_empty();
@@ -135,6 +138,8 @@ pub fn wrap_all(host: &Host) -> Result<Wrapped, DiskError> {
 struct Pass<'a> {
     host: &'a Host,
     ring: KeyRing,
+    /// Notes each key that the thief has, before its record is wrapped anew.
+    stolen: Option<StolenRing>,
     disks: Vec<DiskFile>,
     /// The volumes whose backups get no key, although a restored disk may have brought that key here.
     kept_elsewhere: Vec<Uuid>,
@@ -186,6 +191,9 @@ impl Pass<'_> {
         let ring = wrapped_keys::load_ring(&self.ring.file)?.with_loaded()?;
         for dir in self.folders()? {
             crash::point();
+            if let Some(stolen) = &self.stolen {
+                stolen.note_key_of_folder(&dir)?;
+            }
             // The drive of a disk may not be mounted.
             let superblock = disk_format::read_superblock(&dir).map_err(ManagerError::from);
             let rewrapped = superblock.and_then(|_| folder::rewrap(&ring, &dir));
@@ -220,6 +228,11 @@ impl Pass<'_> {
 
     fn rewrap_in_site(&self) -> Result<(), DiskError> {
         let Some(keys) = WrappedKeys::open(&self.host.options)? else { return Ok(()) };
+        if let Some(stolen) = &self.stolen
+            && let Some(mut site) = wrapped_keys::site_of(&self.host.options)?
+        {
+            stolen.note_keys_of_site(&mut *site)?;
+        }
         keys.with_loaded()?.rewrap()?;
         Ok(wrapped_keys::remove_of_destroyed(&self.host.options)?)
     }
@@ -276,6 +289,9 @@ impl Pass<'_> {
     fn wrap_target(&mut self, known: &KnownTarget) -> Result<(), DiskError> {
         let target = known.open()?;
         Ledger::of(&self.host.root).tell_saving(&target, self.ring.id());
+        if let Some(stolen) = &self.stolen {
+            stolen.note_keys_of_target(&target)?;
+        }
         let wrapped = self.wrap_archives(&target);
         if let Err(error) = evidence::note_keys(self.host, &target, known) {
             log::warn!("`sealblk status` does not learn of the keys in {}: {error}", known.place);

@@ -15,9 +15,10 @@ use crate::status::host_report::{HostReport, KeyTrial, WrappingKey};
 use crate::survey::Look;
 use crypto::derive::key_check;
 use crypto::xts::XtsKey;
-use host_disks::Root;
 use host_disks::old_keys;
 use host_disks::wrapping::ledger::Ledger;
+use host_disks::wrapping::stolen::StolenKeys;
+use host_disks::{Host, Root};
 use keys::ring::{KeyRing, load_key};
 use manager::defaults;
 use manager::installed::DiskFile;
@@ -25,7 +26,7 @@ use manager::settings::Settings;
 use manager::words::shell_word;
 use manager::wrapped_keys::{folder, load_ring};
 use site_setup::dump_file::DumpFile;
-use site_setup::{SiteNode, rotate};
+use site_setup::{SiteFiles, SiteNode, rotate, theft};
 
 /// The wrapping key of this host, and the records of its site.
 pub struct Keys<'a> {
@@ -114,6 +115,21 @@ impl<'a> Keys<'a> {
         if self.site.is_some() {
             let copies = look.volumes.iter().filter(|copy| copy.is_copy && copy.is_encrypted);
             report.unopened = copies.map(|copy| copy.id).filter(|volume| !self.opened.contains(volume)).collect();
+        }
+    }
+
+    /// Reports a theft that is not answered, or else each disk that has got a stolen key since.
+    pub fn judge_theft(&self, host: &Host, look: &Look, report: &mut HostReport) {
+        if let Ok(Some(node)) = theft::unanswered(&SiteFiles::new(&host.root)) {
+            return report.add(Problem::TheftUnanswered { node }.of("the keys"));
+        }
+        let stolen = StolenKeys::of(host).unwrap_or_default();
+        let ring = match &self.ring {
+            Ring::Open(ring) => Some(ring),
+            Ring::Absent | Ring::Unreadable => None,
+        };
+        for disk in look.files.iter().filter(|disk| stolen.include_key_of(disk, ring)) {
+            report.add(Problem::KeyStolen { disk: shell_word(&disk.name) }.of(format!("disk {}", disk.name)));
         }
     }
 

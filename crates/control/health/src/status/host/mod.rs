@@ -58,10 +58,8 @@ pub fn report(survey: &Survey, options: &VolumeOptions, access: Access, asker: A
     services::judge(survey, &look, has_site, &mut report);
     services::note_unfinished_work(survey, &look, &(access.this_host)(), &mut report);
     certificate::judge(options, asker, &mut report);
-    if let Ok(Some(node)) = site_setup::theft::unanswered(&site_setup::SiteFiles::new(&(access.this_host)().root)) {
-        report.add(crate::problem::Problem::TheftUnanswered { node }.of("the keys"));
-    }
     let keys = Keys::load(&defaults, &look, stored.as_ref(), &mut report);
+    keys.judge_theft(&(access.this_host)(), &look, &mut report);
     let backups = Backups { look: &look, defaults: &defaults, keys: &keys };
     backups.judge_others(survey, &mut report);
     for file in look.files.iter().filter(|file| manager::shared_settings::has_proposed_command(file)) {

@@ -1,7 +1,7 @@
 use super::*;
 use crate::deeds::tests::signer;
 use crypto::derive::WriterKey;
-use model::{Checkpoint, FailureMode, Incarnation, Layer, Member, MemberState, Origin, Snapshot};
+use model::{Checkpoint, FailureMode, Incarnation, Layer, Member, MemberState, Origin, RenewalCheck, Snapshot};
 use replication::message::Examination;
 use replication_io::view_signature::{sign, sign_for_copy};
 
@@ -46,6 +46,10 @@ fn signed_copy(node: &str, view: &View) -> NodeAnswer {
     unsigned_copy(node, &view)
 }
 
+fn finished_check(node: &str) -> RenewalCheck {
+    RenewalCheck { node: node.parse().unwrap(), uncompared: None, time_s: 1 }
+}
+
 fn harm_of(view: &View, answers: &[NodeAnswer]) -> Option<Harm> {
     match witnesses().judge(view, answers) {
         Ok(()) => None,
@@ -57,7 +61,17 @@ fn harm_of(view: &View, answers: &[NodeAnswer]) -> Option<Harm> {
 #[test]
 fn one_honest_copy_refutes_each_harm_that_a_lying_copy_confirms() {
     let snapshot = Harm::DropsSnapshot("monday".parse().unwrap());
+    let changed = Harm::ChangesSnapshot("monday".parse().unwrap());
     let forgeries = [
+        (next(|view| view.snapshots[0].name = "backup-1".parse().unwrap()), changed.clone()),
+        (next(|view| view.snapshots[0].committed = Some(Checkpoint(0))), changed),
+        (next(|view| view.snapshots[0].committed = Some(Checkpoint(1000))), Harm::DropsCopy),
+        (next(|view| view.history.checkpoint = Checkpoint(1000)), Harm::DropsCopy),
+        (next(|view| view.origin.as_mut().unwrap().wrapped.push_str("ff")), Harm::ChangesOrigin),
+        (next(|view| view.origin.as_mut().unwrap().committed = Checkpoint(1000)), Harm::DropsCopy),
+        (next(|view| view.size_bytes *= 2), Harm::ChangesSettings),
+        (next(|view| view.upkeep.sums = Some(false)), Harm::ChangesSettings),
+        (next(|view| view.upkeep.renewal = Some(finished_check("b"))), Harm::ChangesRecords),
         (next(|view| view.snapshots.clear()), snapshot.clone()),
         (next(|view| view.snapshots[0].hide()), snapshot.clone()),
         (next(|view| view.snapshots[0].committed = None), snapshot),
