@@ -21,8 +21,7 @@ use backup::{Archive, Backup, LostRanges, Manifest, OnDamage, Target, TargetPlac
 use crypto::xts::XtsKey;
 use host_disks::lost::{self, Loss};
 use host_disks::restore::RestoreRequest;
-use host_disks::wrapping::stolen::StolenKeys;
-use host_disks::wrapping::{UnopenedArchive, loose_folders};
+use host_disks::wrapping::{UnopenedArchive, loose_folders, stolen};
 use keys::ring::{KeyId, KeyRing};
 use manager::operations::backup::{
     BackupRef, Found, RestoredCopies, RestoredVolume, find, restore_copies, restore_folder,
@@ -150,7 +149,8 @@ pub(super) fn restore(
     let key = if options.key.source.is_some() { own_key } else { wrapped_key(&options, given, target, found.archive)? };
     let key = key.ok_or_else(|| missing_key(target, found.archive, &backup.manifest))?;
     backup.manifest.check_key(&key)?;
-    if StolenKeys::of(&this_host()).is_ok_and(|stolen| stolen.of_disks.contains(&KeyId::of(&key))) {
+    let wrapping_keys = wrapped_keys::archive::wrapping_keys(found.archive).unwrap_or_default();
+    if stolen::note_return(&this_host(), &key, &wrapping_keys).unwrap_or(false) {
         log::warn!(
             "the key of this backup was stolen with a host: run `sealblk disk rekey` before the disk gets new data"
         );

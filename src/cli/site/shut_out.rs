@@ -41,8 +41,8 @@ pub fn run(args: &ShutOutArgs) -> Result<(), CliError> {
     if theft::unanswered(&SiteFiles::new(&host.root))?.as_ref() != Some(node) {
         if args.file.as_deref().is_none_or(|file| is_stream(file) || file.symlink_metadata().is_ok()) {
             return Err(CliError::usage(format!(
-                "this host has nothing left to do about a theft of {node}. To begin an answer, name a file for the new wrapping key that \
-                 does not exist yet"
+                "no answer to a theft of {node} is under way on this host. To begin one, name a file for the new wrapping key that does \
+                 not exist yet"
             )));
         }
         begin(&host, args)?;

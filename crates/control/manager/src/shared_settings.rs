@@ -4,6 +4,8 @@
 //! commands that root runs, and every node can write to the store. So the record is wrapped under the volume's key. The record of
 //! a volume without encryption gives no settings for backups, and only proposes their target to a person. Commands are
 //! only proposed, too, unless a host with the wrapping key has vouched for them: one disk's key must not give root on other hosts.
+//!
+//! An earlier record could have fewer backups kept. So a site that signs goes by the record in the volume's [deed](crate::deeds).
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -14,11 +16,13 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use uuid::Uuid;
 
+use crate::deeds::Registry;
 use crate::installed::DiskFile;
 use crate::operations::backup::ScheduledTarget;
 use crate::settings::Settings;
 use crate::settings_edit::Change;
 use crate::{Handle, ManagerError, VolumeOptions, defaults, settings_command, wrapped_keys};
+use crypto::derive::{WriterKey, writer_public_key};
 use crypto::wrap::Wrapping;
 use crypto::xts::XtsKey;
 use view_store::site::{RecordKind, SiteStore};
@@ -88,7 +92,7 @@ impl Sharer {
         let key = handle.key()?;
         let modified = disk.file.metadata().and_then(|file| file.modified()).unwrap_or_else(|_| SystemTime::now());
         let changed_ms = modified.duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as u64);
-        let stored = read(&mut *site, volume, key)?;
+        let stored = read(&mut *site, options, volume, key)?;
         if let Some(stored) = &stored {
             if !is_edited && changed_ms <= stored.changed_ms {
                 settings.own.clone_from(&stored.settings.own);
@@ -105,6 +109,7 @@ impl Sharer {
         if stored.settings != settings || stored.voucher != voucher {
             write(
                 &mut *site,
+                options,
                 volume,
                 key,
                 &Stored { changed_ms: changed_ms.max(stored.changed_ms), settings, voucher },
@@ -124,7 +129,7 @@ pub fn has_record(options: &VolumeOptions, volume: Uuid) -> Result<bool, Manager
 /// The changes that give a new settings file the shared settings of its volume. A host with a default for backups keeps it.
 pub fn changes_for(options: &VolumeOptions, volume: Uuid, key: Option<&XtsKey>) -> Result<Vec<Change>, ManagerError> {
     let Some(mut site) = options.view_place()?.site(&options.etcd) else { return Ok(Vec::new()) };
-    let Some(stored) = read(&mut *site, volume, key)? else { return Ok(Vec::new()) };
+    let Some(stored) = read(&mut *site, options, volume, key)? else { return Ok(Vec::new()) };
     let is_vouched_for = stored.is_vouched_for(volume, options);
     let SharedSettings { own, mut inherited } = stored.settings;
     if defaults_of(options)?.contains_key("backup") {
@@ -147,12 +152,12 @@ pub fn changes_for(options: &VolumeOptions, volume: Uuid, key: Option<&XtsKey>) 
 pub(crate) fn pass_on(old: &Handle, new: &Handle) -> Result<(), ManagerError> {
     let options = old.options()?;
     let Some(mut site) = options.view_place()?.site(&options.etcd) else { return Ok(()) };
-    let Some(mut stored) = read(&mut *site, old.id()?, old.key()?)? else { return Ok(()) };
+    let Some(mut stored) = read(&mut *site, options, old.id()?, old.key()?)? else { return Ok(()) };
     let is_vouched_for = stored.is_vouched_for(old.id()?, options);
     let ring = wrapped_keys::ring_of(options).ok().flatten().filter(|_| is_vouched_for);
     let volume = new.id()?;
     stored.voucher = ring.and_then(|ring| stored.settings.voucher(volume, &ring.present));
-    write(&mut *site, volume, new.key()?, &stored)
+    write(&mut *site, options, volume, new.key()?, &stored)
 }
 
 /// Whether a disk's file only proposes the command that freezes its guest.
@@ -176,8 +181,17 @@ pub fn propose_target(text: &str) -> Option<Change> {
 }
 
 /// Reads the record of a volume. `None` also for a record that the key does not open.
-fn read(site: &mut dyn SiteStore, volume: Uuid, key: Option<&XtsKey>) -> Result<Option<Stored>, ManagerError> {
-    let Some(content) = site.get(RecordKind::Settings, &volume.to_string())? else { return Ok(None) };
+fn read(
+    site: &mut dyn SiteStore,
+    options: &VolumeOptions,
+    volume: Uuid,
+    key: Option<&XtsKey>,
+) -> Result<Option<Stored>, ManagerError> {
+    let content = match signed_record(options, volume, key)? {
+        Some(signed) => Some(signed.into_bytes()),
+        None => site.get(RecordKind::Settings, &volume.to_string())?,
+    };
+    let Some(content) = content else { return Ok(None) };
     let open = |record: Record| {
         let mut bytes = STANDARD.decode(record.settings).ok()?;
         if let Some(key) = key {
@@ -196,11 +210,27 @@ fn read(site: &mut dyn SiteStore, volume: Uuid, key: Option<&XtsKey>) -> Result<
     Ok(opened)
 }
 
-fn write(site: &mut dyn SiteStore, volume: Uuid, key: Option<&XtsKey>, stored: &Stored) -> Result<(), ManagerError> {
+fn signed_record(options: &VolumeOptions, volume: Uuid, key: Option<&XtsKey>) -> Result<Option<String>, ManagerError> {
+    let (Some(key), Some(mut registry)) = (key, Registry::of_host(options)?) else { return Ok(None) };
+    let statement = registry.statement(volume, Some(writer_public_key(key, volume)))?;
+    Ok(statement.and_then(|statement| statement.settings))
+}
+
+fn write(
+    site: &mut dyn SiteStore,
+    options: &VolumeOptions,
+    volume: Uuid,
+    key: Option<&XtsKey>,
+    stored: &Stored,
+) -> Result<(), ManagerError> {
     let settings = STANDARD.encode(stored.settings.seal(volume, key));
     let record = Record { changed_ms: stored.changed_ms, settings, voucher: stored.voucher.clone() };
-    let content = serde_json::to_vec(&record).expect("a record of strings");
-    Ok(site.put(RecordKind::Settings, &volume.to_string(), &content)?)
+    let content = serde_json::to_string(&record).expect("a record of strings");
+    if let (Some(key), Some(mut registry)) = (key, Registry::of_host(options)?) {
+        let view = options.views(options.view_place()?, volume)().read()?;
+        registry.sign_settings(&view, &WriterKey::derive(key, volume)?, &content)?;
+    }
+    Ok(site.put(RecordKind::Settings, &volume.to_string(), content.as_bytes())?)
 }
 
 impl Stored {

@@ -46,7 +46,13 @@ impl Draft {
         let new_path = dir.join(format!("{name}{NEW_SUFFIX}"));
         let open = || {
             let folder = File::open(dir)?;
-            let file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&new_path)?;
+            // A link on a data drive must not lead to another file of the host.
+            if new_path.is_symlink() {
+                fs::remove_file(&new_path)?;
+            }
+            let mut options = OpenOptions::new();
+            options.write(true).create(true).truncate(true).mode(mode).custom_flags(libc::O_NOFOLLOW);
+            let file = options.open(&new_path)?;
             Ok((folder, file))
         };
         let (folder, file) = open().map_err(ReplaceError::untouched(&new_path))?;
@@ -133,6 +139,17 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
+
+    #[test]
+    fn link_in_the_place_of_the_draft_is_not_followed() {
+        let dir = tempfile::tempdir().unwrap();
+        let other = dir.path().join("other");
+        fs::write(&other, b"other").unwrap();
+        std::os::unix::fs::symlink(&other, dir.path().join("record.new")).unwrap();
+        replace(dir.path(), "record", b"record").unwrap();
+        assert_eq!(fs::read(other).unwrap(), b"other");
+        assert_eq!(fs::read(dir.path().join("record")).unwrap(), b"record");
+    }
 
     #[test]
     fn a_file_is_made_and_replaced_and_no_draft_is_left() {

@@ -31,12 +31,17 @@ impl LockHolder {
     ///
     /// On a full disk it only warns, because serving the volume matters more.
     pub fn record(dir: &Path) -> Result<LockHolder, LockHolderError> {
+        LockHolder::record_by(dir, File::write_all)
+    }
+
+    fn record_by(dir: &Path, write: fn(&mut File, &[u8]) -> io::Result<()>) -> Result<LockHolder, LockHolderError> {
         let path = dir.join(HOLDER_FILE);
         let pid = std::process::id();
         let started =
             start_time(pid).map_err(|source| LockHolderError { action: "write", path: path.clone(), source })?;
         // Without a sync: after a power loss, the process is gone, too.
-        let written = Draft::write(dir, HOLDER_FILE, OWNER_ONLY, |file| writeln!(file, "{pid} {started}"))
+        let line = format!("{pid} {started}\n");
+        let written = Draft::write(dir, HOLDER_FILE, OWNER_ONLY, |file| write(file, line.as_bytes()))
             .and_then(|mut note| note.install());
         let note = match written.map_err(ReplaceError::into_parts) {
             Ok(()) => Some(path),
@@ -157,8 +162,7 @@ mod tests {
     fn on_a_full_disk_there_is_no_note_and_no_error() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join(HOLDER_FILE), "1 1\n").unwrap();
-        std::os::unix::fs::symlink("/dev/full", dir.path().join("holder.new")).unwrap();
-        let held = LockHolder::record(dir.path()).unwrap();
+        let held = LockHolder::record_by(dir.path(), |_, _| Err(io::ErrorKind::StorageFull.into())).unwrap();
         assert_eq!(LockHolder::read(dir.path()).unwrap(), None, "the old note names another process");
         drop(held);
         // Now there is room again.

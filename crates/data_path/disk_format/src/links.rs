@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 
-use super::{DATA_FILE, REGIONS_FILE, StoreError};
+use super::{DATA_FILE, REGIONS_FILE, StoreError, holds};
 
 /// The file with a line `guard FOLDER` for each guarded folder, and a line `VOLUME TARGET` for each link.
 pub const LIST: &str = "/etc/sealblk/links";
@@ -82,10 +82,12 @@ pub(super) fn name_own(dir: &Path, volume: Uuid) {
     }
 }
 
-/// A file with sectors, checksums or regions that is a link, which sealblk never makes.
+/// A file with sectors, checksums, regions or holds that is a link, which sealblk never makes.
 fn other_link(dir: &Path) -> Option<PathBuf> {
     let entries = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten();
-    let is_own = |name: &str| name.starts_with("data.") && name != "data.new" || [LAYERS, REGIONS_FILE].contains(&name);
+    let is_own = |name: &str| {
+        name.starts_with("data.") && name != "data.new" || [LAYERS, REGIONS_FILE, holds::FOLDER].contains(&name)
+    };
     let own = entries(dir.to_owned()).filter(|entry| entry.file_name().to_str().is_some_and(is_own));
     let mut all = own.chain(entries(dir.join(LAYERS)));
     all.find(|entry| entry.file_type().is_ok_and(|kind| kind.is_symlink())).map(|entry| entry.path())

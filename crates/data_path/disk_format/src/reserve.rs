@@ -98,7 +98,7 @@ struct ReserveFile {
 
 impl ReserveFile {
     fn lock(path: &Path, operation: FlockOperation) -> io::Result<ReserveFile> {
-        let file = File::options().write(true).open(path)?;
+        let file = File::options().write(true).custom_flags(libc::O_NOFOLLOW).open(path)?;
         let block_bytes = rustix::fs::fstatvfs(&file)?.f_frsize;
         let wanted_bytes = block_bytes.saturating_mul(RESERVE_BLOCKS).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX);
         rustix::fs::flock(&file, operation)?;

@@ -105,6 +105,9 @@ fn install(host: &Host, request: &AttachRequest, name: &DiskName, dir: &Path) ->
     };
     let proposal = propose_former_target(host, dir, superblock.id);
     Volume::elsewhere(superblock, key.as_ref().map(|key| &key.key)).map_err(ManagerError::from)?;
+    if let Some(key) = &key {
+        crate::wrapping::stolen::note_return(host, &key.key, folder::wrapping_key_of(dir).as_slice())?;
+    }
     key.iter().try_for_each(|key| key.write_file(&host.root))?;
     let settings = NewSettings {
         name,

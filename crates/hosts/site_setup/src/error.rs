@@ -168,6 +168,8 @@ pub enum SiteError {
     EarlierRelease { node: NodeName },
     #[error("this invitation only brings a new authority to a host that is that node already")]
     NoMember,
+    #[error("this invitation is outdated, as this host has had its authority or a later one: destroy it")]
+    AnswerOutdated,
     #[error("{} does not open the key of the site's new authority, so that authority is not trusted", .file.display())]
     SuccessorUnopened { file: PathBuf },
 }

@@ -6,6 +6,7 @@
 use std::time::{Duration, Instant};
 
 use crate::checks::check_no_other_node;
+use crate::host_state::HostState;
 use crate::invitation::Invitation;
 use crate::memory::Memory;
 use crate::record::HostRecord;
@@ -17,6 +18,7 @@ use manager::site::hosts::HostSite;
 use manager::{ManagerError, defaults, settings};
 use model::{NodeName, Zone};
 use replication_io::transport;
+use tls::certificate::Certificate;
 use view_store::site::{NodeRecord, NodeState, RecordKind};
 
 /// A request to invite a host.
@@ -40,6 +42,7 @@ pub fn invite(host: &Host, request: InviteRequest) -> Result<Invitation, SiteErr
     let generation = HostRecord::member(&files)?.generation;
     let authority = secrets::read_authority(&files)?;
     let mut site = HostSite::open(&install::options_of_services(host)?)?;
+    let certificate = NodeCertificate::issue(&authority, &request.node)?;
     let role = match site.nodes() {
         Ok(mut nodes) => {
             let is_new = nodes.get(&request.node.name).is_none_or(|known| known.state == NodeState::Removed);
@@ -48,6 +51,9 @@ pub fn invite(host: &Host, request: InviteRequest) -> Result<Invitation, SiteErr
             }
             nodes.retain(|name, known| *name != request.node.name || answers(host, name, known));
             check_no_other_node(&nodes, &request.node)?;
+            if !is_new {
+                note_serial(&mut site, &request.node.name, &certificate)?;
+            }
             settle_role(&files, &mut site, &request)?
         }
         // The majority may depend on a host whose certificate has expired. The join makes the same check.
@@ -60,9 +66,15 @@ pub fn invite(host: &Host, request: InviteRequest) -> Result<Invitation, SiteErr
     let defaults = defaults::read(&host.root.defaults())?;
     let view = settings::value(&defaults, "view").ok_or(SiteError::NoSite)?.to_owned();
     let theft = Notice::of(host)?;
-    let certificate = NodeCertificate::issue(&authority, &request.node)?;
     let keys = if role == Role::StorageOnly { None } else { Some(SiteKeys::read(&files, &authority)?) };
     Ok(Invitation { node: request.node, zone: request.zone, view, generation, certificate, keys, theft })
+}
+
+/// Adds a new certificate to those of a node of the site, so that the node's removal revokes it even if it is never used.
+fn note_serial(site: &mut HostSite, node: &NodeName, certificate: &NodeCertificate) -> Result<(), SiteError> {
+    let Some(mut state) = HostState::read(site.store(), node)? else { return Ok(()) };
+    state.serials.extend(Certificate::parse(&certificate.certificate).map(|new| new.serial));
+    state.store(site.store(), node)
 }
 
 /// Whether a node answers at the address in its record. If it does not, the node may have moved.

@@ -1,6 +1,7 @@
 //! What a host remembers of its site, because any node can change or delete it in etcd.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +26,8 @@ pub(crate) struct Memory {
     pub handover: Option<Handover>,
     /// The node whose theft is not fully answered.
     pub stolen_node: Option<NodeName>,
+    /// When the authority of the latest answer to a theft was made.
+    pub last_answer: Option<SystemTime>,
 }
 
 /// The etcd of a generation. A recovery makes an etcd with another id.
@@ -39,6 +42,12 @@ impl Memory {
         let file = files.memory();
         let Some(text) = files::read(&file)? else { return Ok(Memory::default()) };
         serde_json::from_str(&text).map_err(|error| of_file(&file)(error.into()))
+    }
+
+    /// Notes that the present handover answers the theft of a node.
+    pub fn note_theft(&mut self, node: &NodeName) {
+        self.stolen_node = Some(node.clone());
+        self.last_answer = self.handover.as_ref().and_then(Handover::begin_time);
     }
 
     /// Changes the file, unless the change leaves its content as it is.

@@ -226,6 +226,11 @@ impl Handover {
         serde_json::from_str::<Successor>(&self.record).ok()?.authority.certificate()
     }
 
+    /// When the next authority was made.
+    pub fn begin_time(&self) -> Option<SystemTime> {
+        Some(self.authority()?.life.begin)
+    }
+
     /// The other hosts that still lack their certificates from the next authority.
     pub fn uncertified(&self, roster: &Roster) -> Vec<NodeName> {
         let Some(next) = self.authority() else { return Vec::new() };

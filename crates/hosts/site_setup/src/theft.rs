@@ -86,7 +86,7 @@ pub fn begin(host: &Host, stolen: &NodeName) -> Result<(), SiteError> {
     }
     Handover::begin(host)?;
     let _lock = files.lock()?;
-    Memory::change(&files, |memory| memory.stolen_node = Some(stolen.clone())).map(drop)
+    Memory::change(&files, |memory| memory.note_theft(stolen)).map(drop)
 }
 
 /// Waits until all hosts trust only the new authority. Returns at once with the hosts that need an invitation first.
@@ -158,21 +158,26 @@ pub(crate) fn exposed_here(host: &Host) -> Result<Vec<String>, SiteError> {
     let stolen = StolenKeys::of(host)?;
     let ring = wrapping::ring(host)?;
     let mut disks = host.disks()?;
-    disks.retain(|disk| !disk.is_replicated() && stolen.include_key_of(disk, ring.as_ref()));
+    disks.retain(|disk| !disk.is_replicated() && stolen.has_key_of(disk, ring.as_ref()));
     Ok(disks.into_iter().map(|disk| disk.name).collect())
 }
 
-/// Gives this host and the site the stolen keys of disks that either knows. Each host has seen only some of them.
+/// Gives this host and the site the stolen keys that either knows. Each host has seen only some of them.
 fn share_stolen_keys(host: &Host, dump: &Dump, store: &mut dyn SiteStore) -> Result<(), SiteError> {
     let record = dump.record(RecordKind::Site, STOLEN_KEYS);
-    let stored: BTreeSet<KeyId> = record.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
-    let own = StolenKeys::of(host)?.of_disks;
-    if !own.is_superset(&stored) {
-        Ledger::of(&host.root).change(|entries| entries.stolen.of_disks.extend(&stored))?;
+    let stored: StolenKeys = record.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
+    let mut own = StolenKeys::of(host)?;
+    if own == stored {
+        return Ok(());
     }
-    if !stored.is_superset(&own) {
-        let all = serde_json::to_vec(&(&own | &stored)).expect("a list of ids");
-        store.put(RecordKind::Site, STOLEN_KEYS, &all)?;
+    let mut believed = stored.clone();
+    // Any node knows the ids of the wrapping keys in use, and could call them stolen.
+    let ring = wrapping::ring(host)?;
+    believed.wrapping.retain(|id| ring.as_ref().is_some_and(|ring| !ring.has(*id)));
+    Ledger::of(&host.root).change(|entries| entries.stolen.include(&believed))?;
+    own.include(&stored);
+    if own != stored {
+        store.put(RecordKind::Site, STOLEN_KEYS, &serde_json::to_vec(&own).expect("lists of ids"))?;
     }
     Ok(())
 }
@@ -188,7 +193,7 @@ fn list_exposed(host: &Host, roster: &Roster) -> Result<Exposed, SiteError> {
     let mut exposed = Exposed::default();
     for disk in host.disks()?.iter().filter(|disk| !disk.is_read_only) {
         let has_stolen_record = disk.replicated_id().is_some_and(|volume| in_site.remove(&volume));
-        if has_stolen_record || stolen.include_key_of(disk, ring.as_ref()) {
+        if has_stolen_record || stolen.has_key_of(disk, ring.as_ref()) {
             exposed.on_this_host.extend(disk.name.parse());
         }
     }
@@ -220,10 +225,16 @@ impl Notice {
         if !record.is_some_and(|record| record.stage == Stage::Member && record.node == invitation.node) {
             return Err(SiteError::NoMember);
         }
+        let memory = Memory::read(&files)?;
+        // The thief of a later theft may have the authority of an earlier answer.
+        let begin = self.handover.begin_time();
+        if begin < memory.last_answer || begin == memory.last_answer && memory.handover.is_none() {
+            return Err(SiteError::AnswerOutdated);
+        }
         stolen::note_theft(host, &self.wrapping_keys)?;
         Memory::change(&files, |memory| {
             memory.handover = Some(self.handover.clone());
-            memory.stolen_node = Some(self.node.clone());
+            memory.note_theft(&self.node);
         })?;
         files::remove_folder(&files.next_certificate())?;
         match &invitation.keys {
@@ -236,5 +247,5 @@ impl Notice {
     }
 }
 
-/// The record with the ids of the stolen keys of disks.
+/// The record with the ids of the stolen keys.
 const STOLEN_KEYS: &str = "stolen-keys";

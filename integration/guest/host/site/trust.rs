@@ -168,13 +168,17 @@ fn only_the_wrapping_key_vouches_for_commands(site: &Site, volume: &str) {
     patiently("voucher", || record().contains("voucher"));
     site.run(B, "sealblk disk detach payroll --yes");
     site.run(C, "sealblk disk attach payroll && grep '^backup-freeze' /etc/sealblk/disks/payroll.yaml && sealblk disk detach payroll --yes");
-    // A holder of the disk's key can store just this.
-    site.run(
-        D,
-        &forge(&format!(
-            r#"get settings/{volume} | sed 's/,"voucher":"[^"]*"//' >/run/record; put settings/{volume} </run/record"#
-        )),
-    );
+    // A host with only the disk's key can store just this.
+    site.run(C, "sealblk disk attach payroll");
+    site.run(D, &forge(&format!("get settings/{volume} >/run/record")));
+    site.run(C, "sed -i 's/^wrapping-key/#&/' /etc/sealblk/defaults.yaml && systemctl restart sealblk-upkeep");
+    let vouched_for = record();
+    site.run(C, "sed -i s/true/false/ /etc/sealblk/disks/payroll.yaml");
+    patiently("other commands", || record() != vouched_for);
+    site.run(C, "systemctl stop sealblk-upkeep && sed -i 's/^#wrapping-key/wrapping-key/' /etc/sealblk/defaults.yaml");
+    site.run(C, "sealblk disk detach payroll --yes && systemctl start sealblk-upkeep");
+    // The earlier record does not count.
+    site.run(D, &forge(&format!("put settings/{volume} </run/record")));
     site.run(A, "sealblk disk attach payroll && grep '^# unconfirmed: backup-freeze' /etc/sealblk/disks/payroll.yaml");
     site.run(A, "! grep '^backup-' /etc/sealblk/disks/payroll.yaml && sealblk status | grep freeze-unconfirmed");
 }
@@ -282,6 +286,8 @@ fn one_command_answers_a_stolen_host() {
         "sealblk disk add earlier --size 4M --no-copies && mkdir /root/bk && sealblk backup create earlier /root/bk",
     );
     site.run(A, "sealblk disk remove earlier --yes");
+    site.run(A, "sealblk disk add away --size 4M --no-copies && sealblk backup create away /root/bk && sealblk disk remove away --yes");
+    site.run(A, "sealblk key save /root/old.key && cp -r /root/bk /root/off-site && rm -r $(grep -l '\"away\"' /root/bk/*/backups/* | cut -d/ -f-4)");
     let load = site.load(A, "first");
     let keys = "cat /etc/sealblk/wrapping-key.yaml /etc/sealblk/authority/ca-key.pem /etc/sealblk/keys/first.yaml";
     let stolen = site.hosts[A].run(keys);
@@ -319,6 +325,8 @@ fn one_command_answers_a_stolen_host() {
     site.run(A, "sealblk backup restore earlier /root/bk --no-copies 2>&1 | grep 'was stolen'");
     site.run(A, &format!("{} --yes", site.remedy(A, "sealblk disk rekey earlier")));
     site.run(A, "! sealblk status | grep key-stolen");
+    site.run(A, "sealblk backup restore away /root/off-site --wrapping-key /root/old.key --no-copies");
+    site.remedy(A, "sealblk disk rekey away");
 }
 
 #[test]
@@ -335,12 +343,14 @@ fn second_theft_during_the_answer_brings_another_authority() {
     let lines = invitations("sealblk site shut-out node-b /root/second.key --yes");
     site.run(A, lines.iter().find(|line| line.contains("node-c")).unwrap());
     assert_eq!(authority(A), authority(C));
+    site.run(A, "sealblk site invite node-d 10.0.0.4 | ssh 10.0.0.4 'cat >/root/unused'");
     patiently("three voters", || site.voters(A) == "node-a node-c node-d");
 
     site.run(C, switch_off);
     let command = "sealblk site shut-out node-c /root/third.key --yes";
     invitations(command).iter().for_each(|line| _ = site.run(A, line));
     site.run(A, command);
+    assert!(site.fail(D, "sealblk site join /root/unused").contains("outdated"));
     assert_ne!(authority(A), authority(C));
     assert_eq!(authority(A), authority(D));
 }

@@ -181,7 +181,7 @@ problems! {
     /// `site shut-out` has begun, and the site still has a key that the thief has.
     TheftUnanswered { node: NodeName } => Certificate,
         "some are still those that were stolen with {node}",
-        "sealblk site shut-out {node}    # with a new file for the wrapping key, until that is replaced";
+        "sealblk site shut-out {node}    # says what is left to do";
     /// The disk has a key that a thief has, too, as after the restore of a backup from before `site shut-out`.
     KeyStolen { disk: String } => Certificate,
         "has a key that was stolen with a host",
@@ -482,7 +482,7 @@ problems! {
     /// A replacement of the CA has not ended.
     AuthorityChanges => Certificate,
         "its replacement has not ended, so some hosts still trust the earlier one",
-        "sealblk site replace-ca    # on a host with the keys; names the hosts that it waits for";
+        "sealblk site replace-ca    # on a host with the keys; names the hosts that it waits for. After a theft, repeat `site shut-out`";
 
     // Clusters
 

@@ -1,4 +1,4 @@
-//! The *deed* of a volume: its name, wrapped key, members, parent and deletion, signed with the volume's key.
+//! The *deed* of a volume: its name, wrapped key, members, parent, settings and deletion, signed with the volume's key.
 //!
 //! Every node of a site can write to etcd. So a host gives a name to no volume, and deletes no copy, against that volume's deed. The
 //! drives keep the latest deeds, and store them again. A volume without a deed is taken as its view describes it, apart from
@@ -71,6 +71,8 @@ pub struct Statement {
     #[serde(default)]
     pub given_up_clones: BTreeSet<Uuid>,
     pub consent: Option<Consent>,
+    /// The record with the [settings that follow the disk](crate::shared_settings).
+    pub settings: Option<String>,
 }
 
 /// The snapshot that a clone reads.

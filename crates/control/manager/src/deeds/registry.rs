@@ -111,6 +111,21 @@ impl Registry {
         self.amend(view, signer, |statement| statement.key_record = Some(digest_of(record)))
     }
 
+    /// Signs the record with a volume's settings.
+    pub fn sign_settings(&mut self, view: &View, signer: &WriterKey, record: &str) -> Result<(), ViewStoreError> {
+        self.amend(view, signer, |statement| statement.settings = Some(record.to_owned()))
+    }
+
+    /// Signs the stored settings of a volume whose deed has none, as they are from before the site began to sign.
+    pub fn adopt_settings(&mut self, view: &View, signer: &WriterKey) -> Result<(), ViewStoreError> {
+        let stored = self.site.get(RecordKind::Settings, &view.volume.to_string())?;
+        let Some(record) = stored.and_then(|record| String::from_utf8(record).ok()) else { return Ok(()) };
+        if record.len() > SETTINGS_BYTES_MAX {
+            return Ok(());
+        }
+        self.amend(view, signer, |statement| _ = statement.settings.get_or_insert_with(|| record.clone()))
+    }
+
     /// Allows the deletion of a volume, before the view `deleted_in` is stored. The name stays until [`confirm`](Self::confirm).
     pub fn sign_deletion(
         &mut self,
@@ -343,6 +358,8 @@ pub fn replica_root(options: &VolumeOptions) -> PathBuf {
     }
 }
 
+/// A node must not blow a deed up beyond what etcd takes.
+const SETTINGS_BYTES_MAX: usize = 64 << 10;
 const TRIES_MAX: usize = 5;
 const ASKED_AT_ONCE: usize = 64;
 

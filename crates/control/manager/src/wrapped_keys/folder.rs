@@ -10,8 +10,8 @@ use crate::durable::{move_durably, remove_durably, shred, sync_folder_of};
 use crate::{Handle, ManagerError, VolumeOptions};
 use crypto::xts::XtsKey;
 use disk_format::{Cipher, WRAPPED_KEY_FILE};
-use keys::ring::KeyRing;
-use keys::wrapped::UnwrapError;
+use keys::ring::{KeyId, KeyRing};
+use keys::wrapped::{UnwrapError, WrappedKey};
 use process::small_file;
 use volume::Volume;
 
@@ -60,6 +60,12 @@ pub fn get(ring: &KeyRing, dir: &Path) -> Result<Option<Unwrapped>, ManagerError
         Ok(found) => Ok(Some(found)),
         Err(source) => Err(ManagerError::WrappedKey { volume, file: ring.file.clone(), source }),
     }
+}
+
+/// The wrapping key that the record in a folder names.
+pub fn wrapping_key_of(dir: &Path) -> Option<KeyId> {
+    let content = small_file::read(&dir.join(WRAPPED_KEY_FILE), 1).ok()?;
+    WrappedKey::parse(&content).ok()?.wrapping_key
 }
 
 /// Wraps the record in a folder anew, if only an earlier wrapping key opens it.

@@ -62,6 +62,7 @@ fn sign_deeds(workshop: &Workshop, site: &Site) -> Result<(), ManagerError> {
             continue;
         }
         registry.confirm(&view, &signer, disk)?;
+        registry.adopt_settings(&view, &signer)?;
         registry.note_view(&mut *store, &view, &signer, &configs)?;
     }
     match WrappedKeys::open(&workshop.options) {

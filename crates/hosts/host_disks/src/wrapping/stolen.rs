@@ -13,6 +13,7 @@ use super::ring;
 use crate::files::key_in;
 use crate::{DiskError, Host};
 use backup::{Archive, Target};
+use crypto::xts::XtsKey;
 use keys::ring::{KeyId, KeyRing};
 use manager::ManagerError;
 use manager::installed::DiskFile;
@@ -42,8 +43,14 @@ impl StolenKeys {
         *self == StolenKeys::default()
     }
 
+    /// Adds the keys of another list.
+    pub fn include(&mut self, other: &StolenKeys) {
+        self.wrapping.extend(&other.wrapping);
+        self.of_disks.extend(&other.of_disks);
+    }
+
     /// Whether the key of a disk is stolen, as far as this host's files tell.
-    pub fn include_key_of(&self, disk: &DiskFile, ring: Option<&KeyRing>) -> bool {
+    pub fn has_key_of(&self, disk: &DiskFile, ring: Option<&KeyRing>) -> bool {
         if self.of_disks.is_empty() || disk.is_read_only {
             return false;
         }
@@ -71,6 +78,17 @@ pub fn note_theft(host: &Host, others: &BTreeSet<KeyId>) -> Result<(), DiskError
         entries.stolen.wrapping.extend(others);
         entries.stolen.of_disks.extend(of_disks);
     })
+}
+
+/// Notes the key of a volume that comes back as stolen, if it was stored under a stolen one of these `wrapping_keys`. Returns
+/// whether the key is stolen.
+pub fn note_return(host: &Host, key: &XtsKey, wrapping_keys: &[KeyId]) -> Result<bool, DiskError> {
+    let stolen = StolenKeys::of(host)?;
+    if !wrapping_keys.iter().any(|id| stolen.wrapping.contains(id)) {
+        return Ok(stolen.of_disks.contains(&KeyId::of(key)));
+    }
+    Ledger::of(&host.root).change(|entries| _ = entries.stolen.of_disks.insert(KeyId::of(key)))?;
+    Ok(true)
 }
 
 impl StolenRing {

@@ -25,8 +25,8 @@ pub(super) fn set_behind(dir: &Path) {
 
 fn create(dir: &Path, name: &str) {
     let path = dir.join(name);
-    if !path.exists()
-        && let Err(error) = File::create(&path).and_then(|_| File::open(dir)?.sync_all())
+    if path.symlink_metadata().is_err()
+        && let Err(error) = File::create_new(&path).and_then(|_| File::open(dir)?.sync_all())
     {
         log::warn!("cannot make {}: {error}", path.display());
     }

@@ -58,9 +58,7 @@ pub fn attend(
     let refused = |volume| RefusedPeer { address, names: Some(&names), volume };
     let mut permit = None;
     let (volume, denied) = match read_opening_after_permit(&mut connection, &mut permit, deadline) {
-        Ok(_) if connection.credential().is_of_removed_node(&configs) => {
-            (None, Denied::Mismatch("the certificate is that of a removed node: invite that host again"))
-        }
+        Ok(_) if connection.credential().is_of_removed_node(&configs) => (None, Denied::RemovedNode),
         Ok((Opening::Hello(hello), version)) => match enter(state, &connection, &hello, permit, slot) {
             Ok(entered) => {
                 let end = serve(state, connection, entered, version, &hello, address, configs);

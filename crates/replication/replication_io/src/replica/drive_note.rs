@@ -6,6 +6,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -73,7 +74,8 @@ impl NotePlace {
             return Ok(());
         }
         let draft = self.file.with_extension("new");
-        let mut file = File::create(&draft)?;
+        let mut file =
+            File::options().write(true).create(true).truncate(true).custom_flags(libc::O_NOFOLLOW).open(&draft)?;
         file.write_all(&serde_json::to_vec(&note)?)?;
         file.sync_all()?;
         fs::rename(draft, &self.file)?;

@@ -31,6 +31,8 @@ pub enum Denied {
         /// The name that it gives itself.
         node: NodeName,
     },
+    #[error("the certificate is that of a removed node: invite that host again")]
+    RemovedNode,
     /// There is no copy of the volume.
     #[error(
         "there is no copy of volume {volume} on this node: check that its disk is mounted; if the copy is lost, remove the node from the members and add it again"
@@ -132,7 +134,9 @@ impl Denied {
         match self {
             Self::Wire(error) => error.refusal_code(),
             Self::Name { .. } | Self::NoProof | Self::WrongProof | Self::NeedlessProof => RefusalCode::NotPermitted,
-            Self::NotAWriter { .. } | Self::WrongPermit | Self::ExpiredPermit => RefusalCode::NotPermitted,
+            Self::NotAWriter { .. } | Self::WrongPermit | Self::ExpiredPermit | Self::RemovedNode => {
+                RefusalCode::NotPermitted
+            }
             Self::NoSuchVolume { .. } => RefusalCode::NoSuchVolume,
             Self::Mismatch(_) | Self::Superblock(_) | Self::OtherNode { .. } => RefusalCode::Malformed,
             Self::Exists { .. } => RefusalCode::Exists,

@@ -128,7 +128,7 @@ impl<'a> Keys<'a> {
             Ring::Open(ring) => Some(ring),
             Ring::Absent | Ring::Unreadable => None,
         };
-        for disk in look.files.iter().filter(|disk| stolen.include_key_of(disk, ring)) {
+        for disk in look.files.iter().filter(|disk| stolen.has_key_of(disk, ring)) {
             report.add(Problem::KeyStolen { disk: shell_word(&disk.name) }.of(format!("disk {}", disk.name)));
         }
     }

@@ -223,7 +223,12 @@ impl ScheduledDisk {
     pub fn change_all(dir: &Path, edit: impl FnOnce(&mut Vec<ScheduledDisk>)) -> io::Result<()> {
         // A replica has the lock of the directory itself.
         let mut options = File::options();
-        options.write(true).create(true).truncate(false).mode(OWNER_ONLY);
+        options
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(OWNER_ONLY)
+            .custom_flags(rustix::fs::OFlags::NOFOLLOW.bits() as i32);
         let lock = options.open(dir.join(LOCK))?;
         lock.lock()?;
         let before = ScheduledDisk::read_all(dir);
