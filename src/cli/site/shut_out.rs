@@ -14,7 +14,6 @@ use crate::cli::{CliError, output, shell_word, usage};
 use host_disks::Host;
 use host_disks::wrapping;
 use model::NodeName;
-use site_setup::SiteFiles;
 use site_setup::theft::{self, Uninvited};
 
 #[derive(Args)]
@@ -38,7 +37,7 @@ const EXAMPLES: &str = "  \
 pub fn run(args: &ShutOutArgs) -> Result<(), CliError> {
     let host = this_host();
     let node = &args.node;
-    if theft::unanswered(&SiteFiles::new(&host.root))?.as_ref() != Some(node) {
+    if !theft::is_answering(&host, node)? {
         if args.file.as_deref().is_none_or(|file| is_stream(file) || file.symlink_metadata().is_ok()) {
             return Err(CliError::usage(format!(
                 "no answer to a theft of {node} is under way on this host. To begin one, name a file for the new wrapping key that does \

@@ -32,7 +32,7 @@ pub(crate) fn attach(host: &Host, request: &AttachRequest, dir: &Path) -> Result
         return Err(refusal(AttachRefusal::OneCopy));
     }
     let _lock = host.lock_settled(name)?;
-    crate::links::guard(host, Some(dir));
+    crate::links::guard(host, None);
     let file = host.root.disk_file(name);
     if is_empty_file(&file) {
         // A command was killed while it wrote the settings.
@@ -45,7 +45,10 @@ pub(crate) fn attach(host: &Host, request: &AttachRequest, dir: &Path) -> Result
         Some(disk) if disk != *name => return Err(refusal(AttachRefusal::OtherName { disk })),
         Some(_) => {}
         None if is_taken(&file) => return Err(refusal(AttachRefusal::NameTaken)),
-        None => install(host, request, name, dir)?,
+        None => {
+            crate::links::guard(host, Some(dir));
+            install(host, request, name, dir)?
+        }
     }
     let disk = host.read_disk(name)?;
     if let Ok(Some(key)) = folder::load(&host.options, dir) {

@@ -106,7 +106,9 @@ pub enum SiteError {
     StorageOnly { node: NodeName },
     #[error("without etcd, it is not known whether node {node} may have the keys: add --storage-only or --with-keys")]
     RoleUnknown { node: NodeName },
-    #[error("this host cannot use the site's etcd: {0}. Check the network, and this host's clock")]
+    #[error(
+        "this host cannot use the site's etcd: {0}. Check the network and this host's clock, or make a new invitation"
+    )]
     Unreachable(#[source] Box<ManagerError>),
     #[error("this host's replica does not answer: {0}: see `journalctl -u sealblk-replica`")]
     NoReplica(#[source] Box<OpenError>),

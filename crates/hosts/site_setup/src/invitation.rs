@@ -3,6 +3,8 @@
 //! The text is JSON and its SHA-256, in Base64 between two marks. So it survives a terminal, an editor and a mail
 //! program, and a change is noticed before a wrong key is installed.
 
+use std::collections::BTreeSet;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
@@ -13,6 +15,7 @@ use crate::SiteNode;
 use crate::news::Generation;
 use crate::secrets::{NodeCertificate, SiteKeys};
 use crate::theft::Notice;
+use keys::ring::KeyId;
 use model::Zone;
 use process::small_file;
 
@@ -31,6 +34,9 @@ pub struct Invitation {
     /// Set if the invitation brings a member the authority that replaces a stolen one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) theft: Option<Notice>,
+    /// The wrapping keys that thieves have. A host that has missed the answer may still use one.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) stolen_keys: BTreeSet<KeyId>,
 }
 
 /// Why a text is not an invitation.
@@ -117,6 +123,7 @@ mod tests {
             certificate: NodeCertificate { authority: "a".to_owned(), certificate: "c".to_owned(), key: secret("k") },
             keys: Some(SiteKeys { authority_key: secret("ak"), wrapping_key: secret("wk") }),
             theft: None,
+            stolen_keys: BTreeSet::new(),
         };
         invitation.to_text().to_string()
     }

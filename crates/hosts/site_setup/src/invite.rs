@@ -11,9 +11,10 @@ use crate::invitation::Invitation;
 use crate::memory::Memory;
 use crate::record::HostRecord;
 use crate::secrets::{self, NodeCertificate, SiteKeys};
-use crate::theft::Notice;
+use crate::theft::{self, Notice};
 use crate::{SiteError, SiteFiles, SiteNode, install, replace_ca};
 use host_disks::Host;
+use host_disks::wrapping::stolen::StolenKeys;
 use manager::site::hosts::HostSite;
 use manager::{ManagerError, defaults, settings};
 use model::{NodeName, Zone};
@@ -40,6 +41,10 @@ pub enum Role {
 pub fn invite(host: &Host, request: InviteRequest) -> Result<Invitation, SiteError> {
     let files = SiteFiles::new(&host.root);
     let generation = HostRecord::member(&files)?.generation;
+    // A second theft under that name could not be told from the first.
+    if let Some(node) = theft::unanswered(&files)?.filter(|stolen| *stolen == request.node.name) {
+        return Err(SiteError::TheftUnanswered { node });
+    }
     let authority = secrets::read_authority(&files)?;
     let mut site = HostSite::open(&install::options_of_services(host)?)?;
     let certificate = NodeCertificate::issue(&authority, &request.node)?;
@@ -65,9 +70,10 @@ pub fn invite(host: &Host, request: InviteRequest) -> Result<Invitation, SiteErr
     };
     let defaults = defaults::read(&host.root.defaults())?;
     let view = settings::value(&defaults, "view").ok_or(SiteError::NoSite)?.to_owned();
-    let theft = Notice::of(host)?;
+    let theft = Notice::of(&Memory::read(&files)?);
+    let stolen_keys = StolenKeys::of(host)?.wrapping;
     let keys = if role == Role::StorageOnly { None } else { Some(SiteKeys::read(&files, &authority)?) };
-    Ok(Invitation { node: request.node, zone: request.zone, view, generation, certificate, keys, theft })
+    Ok(Invitation { node: request.node, zone: request.zone, view, generation, certificate, keys, theft, stolen_keys })
 }
 
 /// Adds a new certificate to those of a node of the site, so that the node's removal revokes it even if it is never used.

@@ -76,6 +76,7 @@ pub fn join(host: &Host, invitation: &Invitation) -> Result<(), SiteError> {
         install::service(host, "sealblk-replica").restart()?;
     }
     remove_durably(&files.told_authority()).map_err(of_file(&files.told_authority()))?;
+    wrapping::stolen::note_missed_thefts(host, &invitation.stolen_keys)?;
     if let Some(keys) = &invitation.keys {
         keys.write(&files, &invitation.certificate.authority)?;
     }

@@ -21,7 +21,6 @@ use crate::{SiteError, SiteFiles, SiteNode, files, install, secrets};
 use host_disks::wrapping::ledger::Ledger;
 use host_disks::wrapping::stolen::{self, StolenKeys, StolenRing};
 use host_disks::{Host, wrapping};
-use keys::ring::KeyId;
 use manager::site::hosts::{HostSite, label};
 use model::{DiskName, NodeName};
 use tls::authority::Authority;
@@ -33,8 +32,6 @@ use view_store::site::{RecordKind, SiteStore};
 pub(crate) struct Notice {
     node: NodeName,
     handover: Handover,
-    /// The stolen wrapping keys. A rotation may not have brought all of them to the invited host yet.
-    wrapping_keys: BTreeSet<KeyId>,
 }
 
 /// A host that needs an invitation to get the new authority.
@@ -54,6 +51,16 @@ pub struct Exposed {
 /// The stolen node, while this host has something left to do about it.
 pub fn unanswered(files: &SiteFiles) -> Result<Option<NodeName>, SiteError> {
     Ok(Memory::read(files)?.stolen_node)
+}
+
+/// Whether this host is answering the theft of a node, and no other host has joined under that name since.
+pub fn is_answering(host: &Host, stolen: &NodeName) -> Result<bool, SiteError> {
+    let memory = Memory::read(&SiteFiles::new(&host.root))?;
+    if memory.stolen_node.as_ref() != Some(stolen) {
+        return Ok(false);
+    }
+    // No host can join while the authority is being replaced.
+    Ok(memory.handover.is_some() || install::read_roster_patiently(host)?.present().all(|node| node != stolen))
 }
 
 /// Fails unless this host can begin the answer.
@@ -212,10 +219,8 @@ fn list_exposed(host: &Host, roster: &Roster) -> Result<Exposed, SiteError> {
 
 impl Notice {
     /// What this host has to tell an invited one. `None` unless it is replacing a stolen authority.
-    pub fn of(host: &Host) -> Result<Option<Notice>, SiteError> {
-        let memory = Memory::read(&SiteFiles::new(&host.root))?;
-        let (Some(node), Some(handover)) = (memory.stolen_node, memory.handover) else { return Ok(None) };
-        Ok(Some(Notice { node, handover, wrapping_keys: StolenKeys::of(host)?.wrapping }))
+    pub fn of(memory: &Memory) -> Option<Notice> {
+        Some(Notice { node: memory.stolen_node.clone()?, handover: memory.handover.clone()? })
     }
 
     /// Gives this host the authority of an invitation. Its service does the rest. The caller has the lock of the site's files.
@@ -231,7 +236,7 @@ impl Notice {
         if begin < memory.last_answer || begin == memory.last_answer && memory.handover.is_none() {
             return Err(SiteError::AnswerOutdated);
         }
-        stolen::note_theft(host, &self.wrapping_keys)?;
+        stolen::note_theft(host, &invitation.stolen_keys)?;
         Memory::change(&files, |memory| {
             memory.handover = Some(self.handover.clone());
             memory.note_theft(&self.node);

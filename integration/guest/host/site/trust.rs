@@ -23,11 +23,13 @@ fn node_without_keys_deletes_no_data_and_gives_no_vm_another_disk() {
 
     swapped_names_are_refused(&site, &payroll, &tenant);
     overwritten_key_comes_back(&site, &payroll);
+    forged_serial_is_not_taken(&site, &tenant);
     forged_deletion_deletes_nothing(&site, &payroll);
     only_the_wrapping_key_vouches_for_commands(&site, &payroll);
     forged_records_of_the_site_are_not_obeyed(&site);
     damaged_record_makes_no_host_believe_news(&site);
     link_on_a_drive_is_not_followed(&site);
+    swapped_directories_are_named(&site);
     removed_node_stays_out(&site);
     site.await_well(&[A]);
 }
@@ -147,6 +149,25 @@ fn overwritten_key_comes_back(site: &Site, volume: &str) {
         site.run(D, &forge(&format!("echo '{forged}' | put keys/{volume}")));
         patiently("good record", || read() == good);
     }
+}
+
+fn forged_serial_is_not_taken(site: &Site, volume: &str) {
+    let with_serial = r#"sed 's/{/{"serial":"payroll",/'"#;
+    site.run(D, &forge(&format!("get keys/{volume} | {with_serial} >/run/record; put keys/{volume} </run/record")));
+    site.run(B, "sealblk disk attach tenant && ! grep ^serial /etc/sealblk/disks/tenant.yaml");
+    site.run(B, "sealblk disk detach tenant --yes");
+}
+
+fn swapped_directories_are_named(site: &Site) {
+    let swap = "cd /var/lib/sealblk && mv one third && mv two one && mv third two";
+    site.run(
+        A,
+        "for disk in one two; do sealblk disk add $disk --size 1M --no-copies && systemctl stop sealblk@$disk; done",
+    );
+    site.run(A, swap);
+    let status = site.status(A).to_string();
+    assert!(status.contains("directory-of-other") && !status.contains(".wrong"), "{status}");
+    site.run(A, &format!("{swap} && sealblk disk remove one --yes && sealblk disk remove two --yes"));
 }
 
 fn forged_deletion_deletes_nothing(site: &Site, volume: &str) {
@@ -310,6 +331,7 @@ fn one_command_answers_a_stolen_host() {
     invitations.into_iter().for_each(|line| _ = site.run(A, line));
 
     assert!(site.fail(A, command).contains("these disks have their old keys: second, local on node-c"));
+    assert!(site.fail(A, "sealblk site invite node-b 10.0.0.2").contains("has not ended"));
     site.fail(B, "sealblk node list");
     site.run(C, "sealblk site shut-out node-b --yes");
     site.await_well(&[A, C, D]);
@@ -339,6 +361,7 @@ fn second_theft_during_the_answer_brings_another_authority() {
         said.lines().filter(|line| line.contains("site invite")).map(str::to_owned).collect::<Vec<_>>()
     };
     let switch_off = "systemctl stop sealblk-site sealblk-upkeep sealblk-replica etcd";
+    site.run(B, "sealblk disk add local --size 1M --no-copies");
     site.run(B, switch_off);
     let lines = invitations("sealblk site shut-out node-b /root/second.key --yes");
     site.run(A, lines.iter().find(|line| line.contains("node-c")).unwrap());
@@ -353,6 +376,10 @@ fn second_theft_during_the_answer_brings_another_authority() {
     assert!(site.fail(D, "sealblk site join /root/unused").contains("outdated"));
     assert_ne!(authority(A), authority(C));
     assert_eq!(authority(A), authority(D));
+
+    // This host has missed the answers.
+    site.run(A, "sealblk site invite node-b 10.0.0.2 | ssh 10.0.0.2 sealblk site join");
+    site.remedy(B, "sealblk disk rekey local");
 }
 
 fn volume_of(site: &Site, host: usize, disk: &str) -> String {

@@ -274,6 +274,10 @@ problems! {
     KeyNotShared { remedy: String } => Certificate,
         "only this host has its key, as a host for storage only cannot share keys",
         "{remedy}";
+    /// The disk's key does not open the volume in its directory, and that of another disk does.
+    DirectoryOfOther { dir: String, other: String } => NotServed,
+        "its directory {dir} has a volume that only the key of disk {other} opens",
+        "ls -ld {dir}    # move each directory back to its own disk";
     /// The disk's key file is missing or wrong.
     KeyFileUnusable { file: String, remedy: String } => Certificate,
         "its key file {file} does not open it, so it cannot start again",

@@ -62,6 +62,8 @@ pub struct Statement {
     pub deleted_in: Option<ViewNumber>,
     /// The [digest](digest_of) of the record with the wrapped key.
     pub key_record: Option<String>,
+    /// The disk's serial number in that record, where the wrapping does not cover it.
+    pub serial: Option<String>,
     /// Empty until a host with the key has seen a view that is signed or confirmed.
     #[serde(default)]
     pub known_members: KnownMembers,

@@ -14,6 +14,7 @@ use crate::recovery::{is_lost_name, lost_name};
 use crate::{ManagerError, VolumeOptions, installed, wrapped_keys};
 use crypto::derive::{WriterKey, writer_public_key};
 use crypto::xts::XtsKey;
+use keys::wrapped::WrappedKey;
 use model::{DiskName, View, ViewNumber};
 use replication_io::each;
 use replication_io::errands::Errands;
@@ -108,7 +109,11 @@ impl Registry {
 
     /// Signs the record with a volume's wrapped key.
     pub fn sign_key_record(&mut self, view: &View, signer: &WriterKey, record: &[u8]) -> Result<(), ViewStoreError> {
-        self.amend(view, signer, |statement| statement.key_record = Some(digest_of(record)))
+        let serial = WrappedKey::parse(record).ok().and_then(|record| record.serial);
+        self.amend(view, signer, |statement| {
+            statement.key_record = Some(digest_of(record));
+            statement.serial.clone_from(&serial);
+        })
     }
 
     /// Signs the record with a volume's settings.

@@ -12,7 +12,7 @@ use uuid::Uuid;
 use super::{Unwrapped, ring_of};
 use crate::deeds::{self, Registry};
 use crate::{Handle, Kind, ManagerError, Replicated, VolumeOptions};
-use crypto::derive::WriterKey;
+use crypto::derive::{WriterKey, writer_public_key};
 use crypto::xts::XtsKey;
 use keys::ring::KeyRing;
 use keys::wrapped::WrappedKey;
@@ -141,10 +141,15 @@ impl WrappedKeys {
 
     /// Reads and opens the record of a volume. `None` if the volume has no record.
     pub fn get(&mut self, volume: Uuid) -> Result<Option<Unwrapped>, ManagerError> {
-        self.read(volume)?.map(|content| open(&self.ring, volume, &content)).transpose()
+        let Some(content) = self.read(volume)? else { return Ok(None) };
+        let found = open(&self.ring, volume, &content)?;
+        match Registry::of_host(&self.options)? {
+            Some(mut registry) => with_signed_serial(found, volume, &mut registry).map(Some),
+            None => Ok(Some(found)),
+        }
     }
 
-    /// As [`get`](Self::get), also with the [loaded keys](KeyRing::with_loaded).
+    /// As [`get`](Self::get), also with the [loaded keys](KeyRing::with_loaded). The serial number is not checked.
     pub fn get_with_loaded(&mut self, volume: Uuid) -> Result<Option<Unwrapped>, ManagerError> {
         let Some(content) = self.read(volume)? else { return Ok(None) };
         if let Ok(found) = self.ring.open(volume, &content) {
@@ -220,9 +225,16 @@ impl WrappedKeys {
             let is_signed = statements.get(&view.volume).is_some_and(|signed| signed.names_key_record(&record.content));
             // A person may have withdrawn the key since the list was read.
             if !is_signed
-                && let Some(content) = self.read(view.volume)?
+                && let Some(mut content) = self.read(view.volume)?
                 && let Ok(found) = self.ring.open(view.volume, &content)
             {
+                let stored_serial = found.serial.clone();
+                let found = with_signed_serial(found, view.volume, &mut registry)?;
+                if found.serial != stored_serial {
+                    log::warn!("the serial number of volume {name} was changed without its key, and is stored again");
+                    content = self.ring.wrap(view.volume, &found.key, found.serial.as_deref());
+                    self.site.put(RecordKind::Key, &name, &content)?;
+                }
                 registry.sign_key_record(view, &WriterKey::derive(&found.key, view.volume)?, &content)?;
             }
         }
@@ -269,6 +281,14 @@ impl WrappedKeys {
     fn read(&mut self, volume: Uuid) -> Result<Option<Vec<u8>>, ManagerError> {
         let record = self.site.get(RecordKind::Key, &volume.to_string())?;
         Ok(record.filter(|content| !WrappedKey::is_withdrawn(content)))
+    }
+}
+
+/// Replaces the serial number of a record by the one that the volume's key has signed, if the deed names any record.
+fn with_signed_serial(found: Unwrapped, volume: Uuid, registry: &mut Registry) -> Result<Unwrapped, ManagerError> {
+    match registry.statement(volume, Some(writer_public_key(&found.key, volume)))? {
+        Some(signed) if signed.key_record.is_some() => Ok(Unwrapped { serial: signed.serial, ..found }),
+        _ => Ok(found),
     }
 }
 

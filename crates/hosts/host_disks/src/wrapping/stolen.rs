@@ -80,6 +80,18 @@ pub fn note_theft(host: &Host, others: &BTreeSet<KeyId>) -> Result<(), DiskError
     })
 }
 
+/// Notes the stolen wrapping keys of a site that this host joins. If the host still uses one, its disks' keys are stolen, too.
+pub fn note_missed_thefts(host: &Host, wrapping_keys: &BTreeSet<KeyId>) -> Result<(), DiskError> {
+    if wrapping_keys.is_empty() {
+        return Ok(());
+    }
+    // The join may be what mends a damaged key.
+    if ring(host).ok().flatten().is_some_and(|ring| wrapping_keys.contains(&ring.id())) {
+        return note_theft(host, wrapping_keys);
+    }
+    Ledger::of(&host.root).change(|entries| entries.stolen.wrapping.extend(wrapping_keys))
+}
+
 /// Notes the key of a volume that comes back as stolen, if it was stored under a stolen one of these `wrapping_keys`. Returns
 /// whether the key is stolen.
 pub fn note_return(host: &Host, key: &XtsKey, wrapping_keys: &[KeyId]) -> Result<bool, DiskError> {

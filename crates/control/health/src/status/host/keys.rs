@@ -35,6 +35,8 @@ pub struct Keys<'a> {
     site: Option<&'a Stored>,
     /// The volumes of the site whose records the ring opens.
     opened: BTreeSet<Uuid>,
+    /// The settings of this host's disks.
+    disks: &'a [DiskFile],
     node: Option<SiteNode>,
     is_root: bool,
 }
@@ -49,10 +51,17 @@ pub enum Ring {
 
 impl<'a> Keys<'a> {
     /// Loads the wrapping key, and reports its problems.
-    pub fn load(defaults: &Settings, look: &Look, site: Option<&'a Stored>, report: &mut HostReport) -> Keys<'a> {
+    pub fn load(defaults: &Settings, look: &'a Look, site: Option<&'a Stored>, report: &mut HostReport) -> Keys<'a> {
         let root = Root::new("/");
         let is_root = rustix::process::geteuid().is_root();
-        let mut keys = Keys { ring: Ring::Unreadable, site, opened: BTreeSet::new(), node: own_node(), is_root };
+        let mut keys = Keys {
+            ring: Ring::Unreadable,
+            site,
+            opened: BTreeSet::new(),
+            disks: &look.files,
+            node: own_node(),
+            is_root,
+        };
         let should_have_key = keys.node.is_some() && has_authority();
         let file = defaults::wrapping_key_file(defaults).or_else(|| should_have_key.then(|| root.wrapping_key()));
         let of_disks = look.files.iter().filter(|disk| !disk.is_read_only).filter_map(DiskFile::key_file);
@@ -242,18 +251,35 @@ impl<'a> Keys<'a> {
         {
             return None;
         }
+        let is_other_key = !disk.is_replicated && load_key(&path).is_ok();
+        if is_other_key && let Some(problem) = self.directory_of_other(disk) {
+            return Some(problem);
+        }
         let file = shell_word(&path.display().to_string());
         let volume = match &settings.dir {
             Some(dir) if !disk.is_replicated => format!("{} --name ", shell_word(&dir.display().to_string())),
             _ => String::new(),
         };
-        let attach = format!("sealblk disk attach {volume}{}", disk.argument());
+        let caution =
+            if is_other_key { "    # unless another volume has taken the place of that directory" } else { "" };
+        let attach = format!("sealblk disk attach {volume}{}{caution}", disk.argument());
         let remedy = match wrapped.state() {
             State::Proven if path.exists() => format!("mv --backup=numbered {file} {file}.wrong && {attach}"),
             State::Proven => attach,
             _ => format!("ls -l {file}    # put your copy there; until then, do not stop the disk"),
         };
         Some(Problem::KeyFileUnusable { file, remedy })
+    }
+
+    /// The problem of a disk whose directory has the volume of another disk. The wrapped key in there would give the VM that volume.
+    fn directory_of_other(&self, disk: &LocalDisk<'_>) -> Option<Problem> {
+        let dir = shell_word(&disk.stored.as_ref()?.dir.display().to_string());
+        let has_its_key = |other: &&DiskFile| {
+            let file = other.key_file().filter(|file| file.is_file());
+            file.is_some_and(|file| load_key(&file).is_ok_and(|key| fits(&key, disk)))
+        };
+        let other = self.disks.iter().find(has_its_key)?.name.clone();
+        Some(Problem::DirectoryOfOther { dir, other })
     }
 
     /// Whether a key is that of a disk without a directory on this host, as far as the site's wrapped key can tell.
@@ -316,7 +342,8 @@ mod tests {
         let pvc = Some(("vms".to_owned(), "disk".to_owned()));
         let name = DiskName { volume: String::new(), name: "vms/disk".to_owned(), pvc };
         let seen = Disk { name, is_expected: true, socket: None, answer: Answer::NoProcess };
-        let keys = Keys { ring: Ring::Absent, site: None, opened: BTreeSet::new(), node: None, is_root: true };
+        let keys =
+            Keys { ring: Ring::Absent, site: None, opened: BTreeSet::new(), disks: &[], node: None, is_root: true };
         let prove = |is_replicated| {
             keys.prove(&LocalDisk {
                 seen: &seen,
