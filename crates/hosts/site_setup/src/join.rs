@@ -9,7 +9,7 @@ use crate::checks::{check_host, check_no_other_node};
 use crate::disks::{self, Refresh};
 use crate::error::of_file;
 use crate::invitation::Invitation;
-use crate::leave::move_aside;
+use crate::leave::{move_aside, moved_aside};
 use crate::local_etcd::LocalEtcd;
 use crate::node::{client_urls_in, view_of};
 use crate::record::{HostRecord, Stage};
@@ -21,7 +21,7 @@ use crate::{
 use crypto::xts::XtsKey;
 use host_disks::{Host, wrapping};
 use keys::KeyError;
-use keys::ring::KeyId;
+use keys::ring::{KeyId, load_key};
 use manager::durable::remove_durably;
 use manager::options::EtcdOptions;
 use manager::site::detached::Detached;
@@ -76,7 +76,7 @@ pub fn join(host: &Host, invitation: &Invitation) -> Result<(), SiteError> {
         install::service(host, "sealblk-replica").restart()?;
     }
     remove_durably(&files.told_authority()).map_err(of_file(&files.told_authority()))?;
-    wrapping::stolen::note_missed_thefts(host, &invitation.stolen_keys)?;
+    wrapping::stolen::note_missed_thefts(host, &invitation.stolen_keys, &former_wrapping_keys(&files))?;
     if let Some(keys) = &invitation.keys {
         keys.write(&files, &invitation.certificate.authority)?;
     }
@@ -110,6 +110,13 @@ pub fn join(host: &Host, invitation: &Invitation) -> Result<(), SiteError> {
     HostRecord { generation, ..HostRecord::new(node, Stage::Member) }.write(&files)?;
     drop(lock);
     install::start_services(host)
+}
+
+/// The wrapping keys that this host has had before it left a site.
+fn former_wrapping_keys(files: &SiteFiles) -> Vec<KeyId> {
+    let present = files.wrapping_key();
+    let keys = moved_aside(&present).filter_map(|file| load_key(&file).ok());
+    keys.map(|key| KeyId::of(&key)).collect()
 }
 
 /// Marks the volumes that an earlier host of this node has served, so that the status names them until a host has them.

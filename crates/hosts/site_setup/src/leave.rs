@@ -20,6 +20,7 @@ use manager::installed::{self, DiskFile};
 use manager::settings_edit::Change;
 use manager::site::Standing;
 use manager::site::hosts::HostSite;
+use model::NodeName;
 
 /// A host that has left its site.
 pub struct Left {
@@ -97,13 +98,7 @@ fn check_not_needed(host: &Host, record: &HostRecord) -> Result<(), SiteError> {
     let mut reading = match HostSite::open(&options)?.read() {
         Ok(reading) => reading,
         // etcd refuses a removed node, but only once that node has no seat.
-        Err(error) => {
-            return match news_of_others(host)?.filter(|news| news.removed.contains(&node.name)) {
-                Some(news) if news.unreplaced.contains(&node.name) => Err(Need::Copies.into()),
-                Some(_) => Ok(()),
-                None => Err(error.into()),
-            };
-        }
+        Err(error) => return if is_given_up_by_others(host, &node.name)? { Ok(()) } else { Err(error.into()) },
     };
     if let Some(error) = reading.unreadable.pop() {
         return Err(error.into());
@@ -126,10 +121,22 @@ fn check_not_needed(host: &Host, record: &HostRecord) -> Result<(), SiteError> {
     Ok(())
 }
 
-fn news_of_others(host: &Host) -> Result<Option<News>, SiteError> {
-    let Some(file) = DumpFile::read(&DumpFile::path(&host.root.replica_root()))? else { return Ok(None) };
+/// Whether the other hosts show that the site goes on without this node. Fails if they still wait for its copies.
+fn is_given_up_by_others(host: &Host, node: &NodeName) -> Result<bool, SiteError> {
+    let Some(file) = DumpFile::read(&DumpFile::path(&host.root.replica_root()))? else { return Ok(false) };
     let roster = Roster::of(file.dump)?;
-    News::ask(host, &roster, roster.present().cloned().collect())
+    let others = roster.present().filter(|other| *other != node).cloned().collect();
+    let answers = News::ask_each(host, &roster, others)?;
+    if answers.show_other_authority() {
+        log::warn!(
+            "the other hosts have a new authority, and cannot be asked: keep this host's copies until their status is well"
+        );
+        return Ok(true);
+    }
+    match answers.into_latest(&roster).filter(|news| news.removed.contains(node)) {
+        Some(news) if news.unreplaced.contains(node) => Err(Need::Copies.into()),
+        news => Ok(news.is_some()),
+    }
 }
 
 /// Gives a file or a folder a name that nothing has yet. Returns the new path, unless there was nothing to move.
@@ -139,11 +146,20 @@ pub(crate) fn move_aside(path: &Path) -> Result<Option<PathBuf>, SiteError> {
     }
     let mut number = 1;
     loop {
-        let aside = PathBuf::from(format!("{}.left-{number}", path.display()));
+        let aside = aside(path, number);
         if !files::exists(&aside)? {
             move_durably(path, &aside).map_err(of_file(path))?;
             return Ok(Some(aside));
         }
         number += 1;
     }
+}
+
+/// The files that [`move_aside`] has made of a path.
+pub(crate) fn moved_aside(path: &Path) -> impl Iterator<Item = PathBuf> {
+    (1..).map(|number| aside(path, number)).take_while(|file| file.exists())
+}
+
+fn aside(path: &Path, number: u32) -> PathBuf {
+    PathBuf::from(format!("{}.left-{number}", path.display()))
 }

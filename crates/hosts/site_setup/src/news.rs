@@ -22,6 +22,7 @@ use host_disks::Host;
 use manager::orders::site::{AskedHost, HostAnswer, Inquiry, InquiryError};
 use manager::settings_edit::Change;
 use model::NodeName;
+use tls::error::{Reason, TlsError};
 use view_store::dump::Dump;
 use view_store::site::{RecordKind, SiteStore};
 
@@ -59,6 +60,8 @@ pub(crate) struct Answers {
     news: BTreeMap<NodeName, News>,
     /// The nodes whose hosts have taken the connection, and have refused the question, as release 0.8.0 does.
     misunderstood: BTreeSet<NodeName>,
+    /// True if some host has shown the certificate of an authority that this host does not trust.
+    has_other_authority: bool,
 }
 
 impl Answers {
@@ -68,6 +71,18 @@ impl Answers {
 
     pub fn is_misunderstood_by(&self, node: &NodeName) -> bool {
         self.misunderstood.contains(node)
+    }
+
+    /// Whether the other hosts have replaced their authority without this one.
+    pub fn show_other_authority(&self) -> bool {
+        self.has_other_authority && self.news.is_empty() && self.misunderstood.is_empty()
+    }
+
+    /// The latest news that is not older than the roster.
+    pub fn into_latest(self, roster: &Roster) -> Option<News> {
+        let age = |news: &News| (news.generation, news.revision);
+        let latest = self.news.into_values().max_by_key(age);
+        latest.filter(|news| age(news) >= (Generation::of(&roster.dump), roster.dump.revision))
     }
 }
 
@@ -126,9 +141,7 @@ impl News {
 
     /// Asks the hosts of some nodes, and returns the latest news that is not older than the roster.
     pub fn ask(host: &Host, roster: &Roster, nodes: Vec<NodeName>) -> Result<Option<News>, SiteError> {
-        let all = News::ask_each(host, roster, nodes)?.news.into_values();
-        let age = |news: &News| (news.generation, news.revision);
-        Ok(all.max_by_key(age).filter(|news| age(news) >= (Generation::of(&roster.dump), roster.dump.revision)))
+        Ok(News::ask_each(host, roster, nodes)?.into_latest(roster))
     }
 
     /// Asks the hosts of some nodes, all at once.
@@ -144,6 +157,9 @@ impl News {
                 Err(InquiryError::NotUnderstood) => _ = answers.misunderstood.insert(node),
                 Err(InquiryError::Unreachable { source, .. }) if source.kind() == ErrorKind::UnexpectedEof => {
                     answers.misunderstood.insert(node);
+                }
+                Err(InquiryError::Tls(TlsError { reason: Reason::UnknownAuthority, .. })) => {
+                    answers.has_other_authority = true;
                 }
                 Err(_) => {}
             }

@@ -378,6 +378,7 @@ fn second_theft_during_the_answer_brings_another_authority() {
     assert_eq!(authority(A), authority(D));
 
     // This host has missed the answers.
+    site.run(B, "sealblk site leave");
     site.run(A, "sealblk site invite node-b 10.0.0.2 | ssh 10.0.0.2 sealblk site join");
     site.remedy(B, "sealblk disk rekey local");
 }

@@ -70,18 +70,13 @@ impl StolenKeys {
 pub fn note_theft(host: &Host, others: &BTreeSet<KeyId>) -> Result<(), DiskError> {
     let Some(ring) = ring(host)? else { return Ok(()) };
     let ring = ring.with_loaded()?;
-    let disks = host.disks()?;
-    // The thief has had no way to a key that is kept elsewhere, unless that is wrapped.
-    let of_disks = disks.iter().filter(|disk| !disk.has_key_elsewhere()).filter_map(key_in_file);
-    Ledger::of(&host.root).change(|entries| {
-        entries.stolen.wrapping.extend(ring.keys().map(KeyId::of));
-        entries.stolen.wrapping.extend(others);
-        entries.stolen.of_disks.extend(of_disks);
-    })
+    let wrapping = ring.keys().map(KeyId::of).chain(others.iter().copied()).collect();
+    note(host, &StolenKeys { wrapping, of_disks: keys_of_disks(host)? })
 }
 
-/// Notes the stolen wrapping keys of a site that this host joins. If the host still uses one, its disks' keys are stolen, too.
-pub fn note_missed_thefts(host: &Host, wrapping_keys: &BTreeSet<KeyId>) -> Result<(), DiskError> {
+/// Notes the stolen wrapping keys of a site that this host joins. If the host still uses one, or has
+/// had one among its `former` keys, its disks' keys are stolen, too.
+pub fn note_missed_thefts(host: &Host, wrapping_keys: &BTreeSet<KeyId>, former: &[KeyId]) -> Result<(), DiskError> {
     if wrapping_keys.is_empty() {
         return Ok(());
     }
@@ -89,7 +84,20 @@ pub fn note_missed_thefts(host: &Host, wrapping_keys: &BTreeSet<KeyId>) -> Resul
     if ring(host).ok().flatten().is_some_and(|ring| wrapping_keys.contains(&ring.id())) {
         return note_theft(host, wrapping_keys);
     }
-    Ledger::of(&host.root).change(|entries| entries.stolen.wrapping.extend(wrapping_keys))
+    let known = StolenKeys::of(host)?.wrapping;
+    let has_missed_one = former.iter().any(|id| wrapping_keys.contains(id) && !known.contains(id));
+    let of_disks = if has_missed_one { keys_of_disks(host)? } else { BTreeSet::new() };
+    note(host, &StolenKeys { wrapping: wrapping_keys.clone(), of_disks })
+}
+
+fn note(host: &Host, stolen: &StolenKeys) -> Result<(), DiskError> {
+    Ledger::of(&host.root).change(|entries| entries.stolen.include(stolen))
+}
+
+/// The keys of this host's disks that a thief of its wrapping key has.
+fn keys_of_disks(host: &Host) -> Result<BTreeSet<KeyId>, DiskError> {
+    // The thief has had no way to a key that is kept elsewhere, unless that is wrapped.
+    Ok(host.disks()?.iter().filter(|disk| !disk.has_key_elsewhere()).filter_map(key_in_file).collect())
 }
 
 /// Notes the key of a volume that comes back as stolen, if it was stored under a stolen one of these `wrapping_keys`. Returns
