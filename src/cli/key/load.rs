@@ -17,7 +17,7 @@ use host_disks::wrapping::ledger::Ledger;
 use host_disks::wrapping::{self, WrappingError};
 use keys::ring::{KeyId, KeyRing};
 use keys::saved::SavedKey;
-use site_setup::{SiteError, rotate, site_key};
+use site_setup::{SiteError, rotate, site_key, theft};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -44,6 +44,10 @@ pub fn run(args: &LoadArgs) -> Result<(), CliError> {
     let id = KeyId::of(&saved.key);
     if !saved.is_labelled {
         wrapping::check_is_of_no_disk(&host, &saved.key)?;
+    }
+    let becomes_own = args.replace || !host.root.wrapping_key().exists();
+    if becomes_own && !args.yes {
+        theft::check_not_stolen(&host, &saved.key)?;
     }
     match wrapping::install(&host, &saved.key) {
         Err(host_disks::DiskError::Wrapping(WrappingError::OtherKey)) if args.replace => {

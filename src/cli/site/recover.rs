@@ -176,6 +176,10 @@ fn describe(recovery: &Recovery) -> String {
         text += &format!("{line}\n");
         text.extend(describe_details(disk, recovery).lines().map(|line| format!("    {}\n", line.trim_start())));
     }
+    if recovery.disks.iter().any(|disk| disk.has_unsigned_name) {
+        text += "Some names of disks are not signed, as under release 0.9.0. Whoever has had the drive could have swapped them:\n\
+                 if in doubt, check each disk's content before its VM starts.\n";
+    }
     for key in &recovery.missing_keys {
         let file = saved_file::describe(key.id, key.saved_s);
         text += &format!("To serve the disks, this host needs {file}: give it to `sealblk key load` first.\n");

@@ -70,6 +70,11 @@ pub enum SiteError {
     ForeignFile { path: PathBuf },
     #[error("{} has the setting `{name}`, so this host is set up by hand: remove that setting", .file.display())]
     ForeignSetting { file: PathBuf, name: &'static str },
+    #[error(
+        "the wrapping key {stolen} was stolen with a host, and must wrap nothing again: give the later file, with the key {of_site}, \
+         to `sealblk key load` first"
+    )]
+    StolenWrappingKey { stolen: KeyId, of_site: KeyId },
     #[error("this host is already {node}: `sealblk site leave` undoes that")]
     OtherNode { node: SiteNode },
     #[error("this host belongs to another site, whose authority is in {}: see `sealblk site leave`. If the site was just recovered, try again in a minute", .file.display())]

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a wrapped key is replaced only by one that opens, and only if no deed has signed the present one.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -51,6 +52,7 @@ pub(crate) fn begin_signing(files: &SiteFiles, roster: &Roster, store: &mut dyn 
     let has_begun = deeds::has_begun(&roster.dump);
     let memory = Memory::change(files, |memory| {
         memory.demands_signatures |= is_upgraded || has_begun;
+        memory.signing = memory.signing.take().or_else(|| deeds::signing_digest(&roster.dump));
         memory
             .storage_only
             .extend(roster.dump.records(RecordKind::StorageOnly).filter_map(|(name, _)| name.parse().ok()));
@@ -60,6 +62,16 @@ pub(crate) fn begin_signing(files: &SiteFiles, roster: &Roster, store: &mut dyn 
         log::info!("the site signs the names, wrapped keys and deletions of its disks from now on");
     }
     Ok(())
+}
+
+/// The content of etcd for this host's drive: without a list of earlier deletions that has changed since the host has learned it.
+pub(crate) fn for_drive<'a>(files: &SiteFiles, dump: &'a Dump) -> Cow<'a, Dump> {
+    let known = Memory::read(files).map_or(Some(String::new()), |memory| memory.signing);
+    let mut dump = Cow::Borrowed(dump);
+    if known.is_some_and(|known| Some(known) != deeds::signing_digest(&dump)) && deeds::has_begun(&dump) {
+        deeds::allow_no_earlier_deletion(dump.to_mut());
+    }
+    dump
 }
 
 /// Stores the deeds that the dump on this host's drive has `kept`, where etcd has none or an earlier one.

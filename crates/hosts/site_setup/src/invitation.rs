@@ -37,6 +37,9 @@ pub struct Invitation {
     /// The wrapping keys that thieves have. A host that has missed the answer may still use one.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) stolen_keys: BTreeSet<KeyId>,
+    /// The digest of the record by which the site has begun to sign.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) signing: Option<String>,
 }
 
 /// Why a text is not an invitation.
@@ -124,6 +127,7 @@ mod tests {
             keys: Some(SiteKeys { authority_key: secret("ak"), wrapping_key: secret("wk") }),
             theft: None,
             stolen_keys: BTreeSet::new(),
+            signing: None,
         };
         invitation.to_text().to_string()
     }

@@ -70,10 +70,21 @@ pub fn invite(host: &Host, request: InviteRequest) -> Result<Invitation, SiteErr
     };
     let defaults = defaults::read(&host.root.defaults())?;
     let view = settings::value(&defaults, "view").ok_or(SiteError::NoSite)?.to_owned();
-    let theft = Notice::of(&Memory::read(&files)?);
+    let memory = Memory::read(&files)?;
+    let theft = Notice::of(&memory);
     let stolen_keys = StolenKeys::of(host)?.wrapping;
     let keys = if role == Role::StorageOnly { None } else { Some(SiteKeys::read(&files, &authority)?) };
-    Ok(Invitation { node: request.node, zone: request.zone, view, generation, certificate, keys, theft, stolen_keys })
+    Ok(Invitation {
+        node: request.node,
+        zone: request.zone,
+        view,
+        generation,
+        certificate,
+        keys,
+        theft,
+        stolen_keys,
+        signing: memory.signing,
+    })
 }
 
 /// Adds a new certificate to those of a node of the site, so that the node's removal revokes it even if it is never used.

@@ -11,6 +11,7 @@ use crate::error::of_file;
 use crate::invitation::Invitation;
 use crate::leave::{move_aside, moved_aside};
 use crate::local_etcd::LocalEtcd;
+use crate::memory::Memory;
 use crate::node::{client_urls_in, view_of};
 use crate::record::{HostRecord, Stage};
 use crate::roster::Roster;
@@ -76,6 +77,7 @@ pub fn join(host: &Host, invitation: &Invitation) -> Result<(), SiteError> {
         install::service(host, "sealblk-replica").restart()?;
     }
     remove_durably(&files.told_authority()).map_err(of_file(&files.told_authority()))?;
+    Memory::change(&files, |memory| memory.signing = memory.signing.take().or_else(|| invitation.signing.clone()))?;
     wrapping::stolen::note_missed_thefts(host, &invitation.stolen_keys, &former_wrapping_keys(&files))?;
     if let Some(keys) = &invitation.keys {
         keys.write(&files, &invitation.certificate.authority)?;

@@ -19,6 +19,8 @@ use model::NodeName;
 pub(crate) struct Memory {
     /// True once all hosts have checked signatures. From then on, this host demands them.
     pub demands_signatures: bool,
+    /// The digest of the record by which the site has begun to sign, which lists the earlier deletions.
+    pub signing: Option<String>,
     pub etcd: Option<KnownEtcd>,
     pub nodes: BTreeMap<NodeName, KnownNode>,
     /// The nodes that were invited for storage only.

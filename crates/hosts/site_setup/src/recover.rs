@@ -17,21 +17,22 @@ use crate::error::of_file;
 use crate::files::SiteLock;
 use crate::guard::LocalCopies;
 use crate::local_etcd::LocalEtcd;
+use crate::memory::Memory;
 use crate::news::{Generation, News};
 use crate::record::{HostRecord, Stage};
 use crate::roster::Roster;
 use crate::site_key::{self, MissingKey};
-use crate::{SiteError, SiteFiles, SiteNode, install, relocate, renew, secrets, stand_in};
+use crate::{SiteError, SiteFiles, SiteNode, install, relocate, renew, secrets, stand_in, theft};
 use crypto::derive::WriterKey;
 use host_disks::{Host, wrapping};
 use keys::ring::KeyRing;
-use manager::deeds::Witnesses;
+use manager::deeds::{self, Deed, PublicKey, Witnesses};
 use manager::durable::remove_durably;
 use manager::recovery::{Action, Findings, FoundCopy, Plan};
 use manager::site::detached::Detached;
 use manager::site::hosts::{HostSite, label};
 use manager::site::{Node, Site, Standing};
-use model::{NodeName, Parent, View};
+use model::{DiskName, NodeName, Parent, View};
 use replication_io::recovery::{self, Freshness, NodeAnswer, RecoveryError};
 use replication_io::{each, transport, view_signature};
 use tls::Configs;
@@ -63,6 +64,8 @@ pub struct RecoveredDisk {
     pub fate: Fate,
     /// True if the node that has served the disk is given up.
     pub has_lost_host: bool,
+    /// True if the volume's key has not signed the name that the dump has, as under release 0.9.0.
+    pub has_unsigned_name: bool,
     /// The copies that answer, and that no plan names.
     pub other_copies: Vec<FoundCopy>,
     /// The snapshot that the volume reads as a clone.
@@ -111,7 +114,8 @@ pub fn prepare(host: &Host, moved: &[SiteNode]) -> Result<Recovery, SiteError> {
     }
     let record = relocate::move_own_services(host, record, moved)?;
     let recovery = plan(host, record, moved, lock)?;
-    if let Err(refusal) = site_key::check_order(host, &recovery.found.dump) {
+    let found = &recovery.found.dump;
+    if let Err(refusal) = theft::check_own_key(host, found).and_then(|()| site_key::check_order(host, found)) {
         recovery.decline(host)?;
         return Err(refusal);
     }
@@ -128,6 +132,10 @@ pub(crate) fn plan(host: &Host, record: HostRecord, moved: &[SiteNode], lock: Si
     start_own_replica(host, &record)?;
     let (found, freshness) = newest_dump(host)?;
     let mut dump = found.clone();
+    // Nothing on a new host vouches for that list.
+    if deeds::has_begun(&dump) && Memory::read(&SiteFiles::new(&host.root))?.signing.is_none() {
+        deeds::allow_no_earlier_deletion(&mut dump);
+    }
     for node in moved.iter().chain([&record.node]) {
         let earlier = HostSite::of_dump(dump.clone()).nodes()?.remove(&node.name);
         if earlier.is_none() && *node != record.node {
@@ -148,9 +156,25 @@ pub(crate) fn plan(host: &Host, record: HostRecord, moved: &[SiteNode], lock: Si
     let mut disks = Vec::new();
     for volume in volumes {
         let answers = answers.remove(&volume).unwrap_or_default();
-        let Some(disk) = recover_volume(&mut dump, freshness, volume, answers, &site, &silent) else { continue };
-        if let (Fate::GoesOn(plan), Some(ring)) = (&disk.fate, &ring) {
-            sign_view(&mut dump, plan.next.clone(), ring);
+        let signer = ring.as_ref().and_then(|ring| signer_of(&dump, volume, ring));
+        let public = signer.as_ref().map(WriterKey::public);
+        let name = public.map(|public| find_name(&dump, volume, &answers, public));
+        let Some(mut disk) = recover_volume(&mut dump, freshness, volume, public, answers, &site, &silent) else {
+            continue;
+        };
+        if let (Fate::GoesOn(plan), Some(signer)) = (&mut disk.fate, &signer) {
+            match name {
+                Some(SignedName::InView(name)) if name != plan.next.name => {
+                    plan.next.name = name;
+                    disk.label = label(&plan.next);
+                    disk.has_unsigned_name = true;
+                }
+                Some(SignedName::Nowhere) => disk.has_unsigned_name = plan.next.name.is_some(),
+                _ => {}
+            }
+            let mut view = plan.next.clone();
+            view_signature::sign(&mut view, signer);
+            dump.set_view(&view);
         }
         disks.push(disk);
     }
@@ -314,13 +338,29 @@ fn examine_all(name: &NodeName, node: &Node, configs: &Configs) -> Vec<(Uuid, No
     node.inventory().iter().flat_map(|inventory| inventory.copies.keys()).map(examine).collect()
 }
 
-/// Signs a recovered view in the dump, if the ring opens the volume's key.
-fn sign_view(dump: &mut Dump, mut view: View, ring: &KeyRing) {
-    let Some(record) = dump.record(RecordKind::Key, &view.volume.to_string()) else { return };
-    let Ok(found) = ring.open(view.volume, record.as_bytes()) else { return };
-    let Ok(signer) = WriterKey::derive(&found.key, view.volume) else { return };
-    view_signature::sign(&mut view, &signer);
-    dump.set_view(&view);
+/// The key that signs the views of a volume, if the ring opens the volume's key.
+fn signer_of(dump: &Dump, volume: Uuid, ring: &KeyRing) -> Option<WriterKey> {
+    let record = dump.record(RecordKind::Key, &volume.to_string())?;
+    let found = ring.open(volume, record.as_bytes()).ok()?;
+    WriterKey::derive(&found.key, volume).ok()
+}
+
+/// Where a volume's key has signed the volume's name.
+enum SignedName {
+    InDeed,
+    /// The dump has no deed, and this is the name in the latest signed view.
+    InView(Option<DiskName>),
+    Nowhere,
+}
+
+fn find_name(dump: &Dump, volume: Uuid, answers: &[NodeAnswer], public: PublicKey) -> SignedName {
+    if Deed::in_dump(dump, volume, Some(public)).is_some() {
+        return SignedName::InDeed;
+    }
+    let stored = dump.view(volume).filter(|view| view_signature::is_signed(view, &public));
+    let accepted = answers.iter().flat_map(|answer| &answer.result).map(|copy| &*copy.view);
+    let signed = accepted.filter(|view| view_signature::is_signed_for_copy(view, &public)).chain(&stored);
+    signed.max_by_key(|view| view.number).map_or(SignedName::Nowhere, |view| SignedName::InView(view.name.clone()))
 }
 
 /// Puts the view with which a volume goes on into the dump. Returns `None` for a deleted volume.
@@ -328,12 +368,13 @@ fn recover_volume(
     dump: &mut Dump,
     freshness: Freshness,
     volume: Uuid,
+    public: Option<PublicKey>,
     mut answers: Vec<NodeAnswer>,
     site: &Arc<Site>,
     lost: &BTreeSet<&NodeName>,
 ) -> Option<RecoveredDisk> {
     let mut stored = dump.view(volume);
-    if let Some(witnesses) = Witnesses::in_dump(dump, volume) {
+    if let Some(witnesses) = Witnesses::in_dump(dump, volume, public) {
         stored.take_if(|view| witnesses.discredit(view, &answers, true));
         witnesses.discount_beside(stored.as_ref(), &mut answers, None);
     }
@@ -358,7 +399,15 @@ fn recover_volume(
     let next = if let Fate::GoesOn(plan) = &fate { &plan.next } else { &newest };
     let origin = next.origin.as_ref().filter(|origin| !origin.is_filled());
     let parent = origin.and_then(|origin| origin.parent()).cloned();
-    Some(RecoveredDisk { volume, label: label(&newest), fate, has_lost_host, other_copies, parent })
+    Some(RecoveredDisk {
+        volume,
+        label: label(&newest),
+        fate,
+        has_lost_host,
+        has_unsigned_name: false,
+        other_copies,
+        parent,
+    })
 }
 
 /// The next view, with the present addresses of members that have moved. The same view if none has.

@@ -193,7 +193,7 @@ impl Rotator {
         }
         update_offer(&SiteFiles::new(&host.root), roster, &ring)?;
         if ring.earlier.is_empty() {
-            return share_saving(host, ring.id(), &roster.dump, store);
+            return share_saving(host, &ring.present, &roster.dump, store);
         }
         let awaited = awaited_in(roster, ring.id());
         if awaited.iter().any(|one| matches!(one, Awaited::Key(_))) {
@@ -231,15 +231,15 @@ impl Rotator {
 }
 
 /// Gives this host and the site the later of their notes that a key is saved, so that the note outlasts any host.
-fn share_saving(host: &Host, key: KeyId, dump: &Dump, store: &mut dyn SiteStore) -> Result<(), SiteError> {
+fn share_saving(host: &Host, key: &XtsKey, dump: &Dump, store: &mut dyn SiteStore) -> Result<(), SiteError> {
     let ledger = Ledger::of(&host.root);
-    let name = site_key::saved_record(key);
-    let own_s = ledger.read()?.saved.get(&key).copied().unwrap_or(0);
-    let stored_s = site_key::saved_s(dump, key).unwrap_or(0);
+    let id = KeyId::of(key);
+    let own_s = ledger.read()?.saved.get(&id).copied().unwrap_or(0);
+    let stored_s = site_key::Saving::read(dump, key).map_or(0, |saving| saving.time_s);
     match own_s.cmp(&stored_s) {
-        Ordering::Less => ledger.change(|entries| _ = entries.saved.insert(key, stored_s))?,
+        Ordering::Less => ledger.change(|entries| _ = entries.saved.insert(id, stored_s))?,
         Ordering::Equal => {}
-        Ordering::Greater => store.put(RecordKind::Site, &name, own_s.to_string().as_bytes())?,
+        Ordering::Greater => site_key::Saving::new(key, own_s).store(store, id)?,
     }
     Ok(())
 }

@@ -2,15 +2,20 @@
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
 use crate::dump_file::DumpFile;
 use crate::record::{HostRecord, Stage};
 use crate::roster::Roster;
 use crate::{SiteError, SiteFiles, install};
+use crypto::wrap::Wrapping;
+use crypto::xts::XtsKey;
 use host_disks::wrapping::ledger::{Entries, Ledger};
 use host_disks::{Host, wrapping};
 use keys::ring::KeyId;
 use view_store::dump::Dump;
-use view_store::site::RecordKind;
+use view_store::site::{RecordKind, SiteStore};
 
 /// A wrapping key that a site needs, and a host lacks.
 pub struct MissingKey {
@@ -90,13 +95,41 @@ pub(crate) fn take_from_loaded(host: &Host, dump: &Dump) -> Result<(), SiteError
     Ok(wrapping::replace(host, present)?)
 }
 
-/// The name of the record that says when a key was saved.
-pub(crate) fn saved_record(key: KeyId) -> String {
-    format!("saved-{key}")
+/// The record that says when a key was saved.
+#[derive(PartialEq, Serialize, Deserialize)]
+pub(crate) struct Saving {
+    pub time_s: u64,
+    /// The time, wrapped under that key. A node without the key could otherwise silence the warning of an unsaved key.
+    voucher: Vec<u8>,
 }
 
-pub(crate) fn saved_s(dump: &Dump, key: KeyId) -> Option<u64> {
-    dump.record(RecordKind::Site, &saved_record(key))?.parse().ok()
+impl Saving {
+    pub fn new(key: &XtsKey, time_s: u64) -> Saving {
+        let wrapping = Wrapping { key, volume: Uuid::nil(), context: b"saved" };
+        Saving { time_s, voucher: wrapping.wrap(&u128::from(time_s).to_be_bytes()) }
+    }
+
+    /// Reads the record of a key, if a holder of the key has stored it.
+    pub fn read(dump: &Dump, key: &XtsKey) -> Option<Saving> {
+        Saving::unchecked(dump, KeyId::of(key)).filter(|saving| *saving == Saving::new(key, saving.time_s))
+    }
+
+    pub fn store(&self, store: &mut dyn SiteStore, key: KeyId) -> Result<(), SiteError> {
+        let content = serde_json::to_vec(self).expect("a record of numbers");
+        Ok(store.put(RecordKind::Site, &Saving::record(key), &content)?)
+    }
+
+    fn unchecked(dump: &Dump, key: KeyId) -> Option<Saving> {
+        serde_json::from_str(dump.record(RecordKind::Site, &Saving::record(key))?).ok()
+    }
+
+    fn record(key: KeyId) -> String {
+        format!("saved-{key}")
+    }
+}
+
+fn saved_s(dump: &Dump, key: KeyId) -> Option<u64> {
+    Saving::unchecked(dump, key).map(|saving| saving.time_s)
 }
 
 /// The keys of a site's hosts.

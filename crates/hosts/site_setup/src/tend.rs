@@ -120,7 +120,8 @@ impl Tender {
             Err(error) => Err(error),
         };
         let dump = self.roster.as_ref().filter(|_| seating.is_ok()).map(|roster| &roster.dump);
-        self.troubles.extend(self.dump_keeper.keep(self.host.root.replica_root(), node, dump).err());
+        let dump = dump.map(|dump| guard::for_drive(&self.files, dump));
+        self.troubles.extend(self.dump_keeper.keep(self.host.root.replica_root(), node, dump.as_deref()).err());
         let is_all_well = seating.as_ref().is_ok_and(|seating| seating.voters().all(|seat| seat.member.answers));
         // Any node can store a record that leaves this host without a seating.
         let has_majority = is_etcd_working && !matches!(seating, Err(SiteError::EarlierEtcd));

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::dump_file::DumpFile;
 use crate::host_state::HostState;
 use crate::invitation::Invitation;
 use crate::memory::Memory;
@@ -17,10 +18,14 @@ use crate::node::HostAddress;
 use crate::record::{HostRecord, Stage};
 use crate::replace_ca::{self, Handover};
 use crate::roster::Roster;
+use crate::site_key::SiteKeyIds;
 use crate::{SiteError, SiteFiles, SiteNode, files, install, secrets};
+use crypto::xts::XtsKey;
 use host_disks::wrapping::ledger::Ledger;
 use host_disks::wrapping::stolen::{self, StolenKeys, StolenRing};
 use host_disks::{Host, wrapping};
+use keys::ring::{KeyId, KeyRing};
+use keys::wrapped::WrappedKey;
 use manager::site::hosts::{HostSite, label};
 use model::{DiskName, NodeName};
 use tls::authority::Authority;
@@ -169,10 +174,49 @@ pub(crate) fn exposed_here(host: &Host) -> Result<Vec<String>, SiteError> {
     Ok(disks.into_iter().map(|disk| disk.name).collect())
 }
 
+/// Fails if the site on this host's drive has replaced a wrapping key after its theft.
+pub fn check_not_stolen(host: &Host, key: &XtsKey) -> Result<(), SiteError> {
+    // A drive that cannot be read must not keep a host from its key.
+    let Ok(Some(file)) = DumpFile::of_node(&host.root.replica_root()) else { return Ok(()) };
+    check_keys(KeyId::of(key), &[key], &file.dump)
+}
+
+/// Fails if a recovery from a dump would go on with a wrapping key that the site has replaced after its theft.
+pub(crate) fn check_own_key(host: &Host, dump: &Dump) -> Result<(), SiteError> {
+    // A host whose keys are shut, or damaged, still recovers the site.
+    let Ok(Ok(ring)) = wrapping::required_ring(host).map(KeyRing::with_loaded) else { return Ok(()) };
+    check_keys(ring.id(), &Vec::from_iter(ring.keys()), dump)
+}
+
+/// Fails if the `present` key is stolen, and the site in a dump uses none of a host's `keys`.
+fn check_keys(present: KeyId, keys: &[&XtsKey], dump: &Dump) -> Result<(), SiteError> {
+    if !stolen_in(dump).wrapping.contains(&present) {
+        return Ok(());
+    }
+    let of_site = SiteKeyIds::of(&Roster::of(dump.clone())?).present;
+    // Any node can call a key stolen.
+    let is_in_use = |key: &&XtsKey| of_site.contains(&KeyId::of(key)) || opens_a_record(key, dump);
+    match of_site.first() {
+        Some(&of_site) if !keys.iter().any(is_in_use) => Err(SiteError::StolenWrappingKey { stolen: present, of_site }),
+        _ => Ok(()),
+    }
+}
+
+fn opens_a_record(key: &XtsKey, dump: &Dump) -> bool {
+    let open = |(volume, record): (&str, &str)| {
+        WrappedKey::parse(record.as_bytes()).ok()?.open(key, volume.parse().ok()?).ok()
+    };
+    dump.records(RecordKind::Key).find_map(open).is_some()
+}
+
+fn stolen_in(dump: &Dump) -> StolenKeys {
+    let record = dump.record(RecordKind::Site, STOLEN_KEYS);
+    record.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+}
+
 /// Gives this host and the site the stolen keys that either knows. Each host has seen only some of them.
 fn share_stolen_keys(host: &Host, dump: &Dump, store: &mut dyn SiteStore) -> Result<(), SiteError> {
-    let record = dump.record(RecordKind::Site, STOLEN_KEYS);
-    let stored: StolenKeys = record.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
+    let stored = stolen_in(dump);
     let mut own = StolenKeys::of(host)?;
     if own == stored {
         return Ok(());
@@ -208,8 +252,13 @@ fn list_exposed(host: &Host, roster: &Roster) -> Result<Exposed, SiteError> {
     exposed.elsewhere.extend(views.filter(|view| !view.is_deleted() && !view.is_kept).map(|view| label(&view)));
     let own = HostRecord::member(&files)?.node.name;
     for (node, state) in roster.states().filter(|(node, _)| **node != own) {
-        let disks = state.map(|state| state.exposed_disks).unwrap_or_default();
-        exposed.elsewhere.extend(disks.into_iter().map(|disk| format!("{disk} on {node}")));
+        match state {
+            Some(state) if !state.checks_signatures => {
+                exposed.elsewhere.push(format!("perhaps some on {node}, which needs an upgrade"))
+            }
+            Some(state) => exposed.elsewhere.extend(state.exposed_disks.iter().map(|disk| format!("{disk} on {node}"))),
+            None => {}
+        }
     }
     if exposed.on_this_host.is_empty() && exposed.elsewhere.is_empty() {
         Memory::change(&files, |memory| memory.stolen_node = None)?;

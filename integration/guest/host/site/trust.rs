@@ -1,11 +1,16 @@
 //! What a node without keys can do with its certificate and its drive, and the answer to a stolen host.
 
-use std::thread;
+use std::path::Path;
 use std::time::Duration;
+use std::{fs, thread};
 
+use model::View;
+use serde_json::{Value, json};
 use support::forger::{
     DELETION, ONE_COPY_BEHIND, RENAMED_SNAPSHOT, WITHOUT_ORIGIN, WITHOUT_SNAPSHOTS, WRONG_ADDRESS, forge,
 };
+use view_store::dump::Dump;
+use view_store::site::RecordKind;
 
 use super::hosts::{A, B, C, D, Site, patiently};
 
@@ -115,6 +120,67 @@ fn disk_whose_records_no_drive_has_keeps_its_key_file_and_its_only_copy() {
     site.run(D, &forge(&format!("for _ in $(seq 100); do del deeds/{volume}; sleep 0.1; done")));
     site.run(A, &format!("test -e /var/lib/sealblk/{volume}"));
     assert!(site.fail(D, "sealblk node drain node-a").contains("only copy of single"));
+}
+
+#[test]
+fn joining_host_believes_no_forged_list_of_earlier_deletions() {
+    let site = Site::of_three();
+    site.add_disk(A, "payroll");
+    let volume = volume_of(&site, A, "payroll");
+    site.run(A, "sealblk disk detach payroll --yes && sealblk site invite node-d 10.0.0.4 | ssh 10.0.0.4 'cat >/root/invitation'");
+    let list = format!(r#"echo '{{"earlier_deletions":["{volume}"]}}' | put site/deeds"#);
+    site.run(C, &forge(&list));
+    site.run(D, "sealblk site join /root/invitation");
+    let dump = "/var/lib/sealblk/.site-dump.json";
+    patiently("the dump", || site.output(D, &format!("grep -q earlier_deletions {dump}")).status.success());
+    site.run(D, &format!("! grep earlier_deletions {dump} | grep -o 'earlier_deletions[^}}]*{volume}'"));
+
+    let state: Value = serde_json::from_str(&site.run(C, &forge("get host-states/node-a"))).unwrap();
+    let key = state["keys"]["present"].as_str().unwrap();
+    let saving = r#"{"time_s":4000000000,"voucher":[]}"#;
+    site.run(C, &forge(&format!("echo '{saving}' | put site/saved-{key}")));
+    await_rounds();
+    assert!(site.status(A).to_string().contains("unsaved-key"));
+}
+
+#[test]
+fn recovery_from_a_drive_takes_neither_forged_names_nor_a_stolen_wrapping_key() {
+    let mut site = Site::of_three();
+    site.add_disk(A, "payroll");
+    site.run(A, "sealblk disk add tenant --size 4M && sealblk key save /root/old.key");
+    site.run(B, "systemctl stop sealblk-site sealblk-upkeep sealblk-replica etcd");
+    let command = "sealblk site shut-out node-b /root/new.key --yes";
+    let said = String::from_utf8(site.output(A, command).stdout).unwrap();
+    site.run(A, "sealblk go-back 0.9.0 2>&1 | grep 'answer to a theft'");
+    said.lines().filter(|line| line.contains("site invite")).for_each(|line| _ = site.run(A, line));
+    site.run(A, command);
+    let [payroll, tenant] = ["payroll", "tenant"].map(|disk| volume_of(&site, A, disk));
+    site.run(A, "systemctl stop sealblk@payroll sealblk@tenant && scp /root/*.key 10.0.0.4:/root");
+    await_rounds();
+    site.run(C, "systemctl stop sealblk-site sealblk-replica && tar -cSC /var/lib/sealblk . | ssh 10.0.0.4 tar -xC /var/lib/sealblk");
+    [A, B, C].into_iter().for_each(|host| site.hosts[host].cut_power());
+    swap_names_in_dump(&site.hosts[D].path("var/lib/sealblk/.site-dump.json"), [&payroll, &tenant]);
+
+    let recover = "sealblk site recover 10.0.0.4 --yes";
+    assert!(site.fail(D, "sealblk key load /root/old.key").contains("was stolen"));
+    site.run(D, "sealblk key load /root/old.key --replace --yes");
+    assert!(site.fail(D, recover).contains("was stolen"));
+    site.run(D, &format!("sealblk key load /root/new.key && {recover}"));
+    assert_eq!(volume_of(&site, D, "payroll"), payroll);
+    site.run(D, "sealblk disk export payroll /root/export");
+}
+
+/// Swaps the names in the views of two volumes, and deletes their deeds.
+fn swap_names_in_dump(file: &Path, volumes: [&str; 2]) {
+    let mut content: Value = serde_json::from_slice(&fs::read(file).unwrap()).unwrap();
+    let mut dump: Dump = serde_json::from_value(content["dump"].take()).unwrap();
+    let [one, other] = volumes.map(|volume| dump.view(volume.parse().unwrap()).unwrap());
+    for (view, name) in [(&one, &other.name), (&other, &one.name)] {
+        dump.set_view(&View { number: view.number.next(), name: name.clone(), ..view.clone() });
+        dump.remove_record(RecordKind::Deed, &view.volume.to_string());
+    }
+    let forged = json!({ "node": content["node"], "dump": dump });
+    fs::write(file, disk_format::checksum::render(&forged)).unwrap();
 }
 
 #[test]

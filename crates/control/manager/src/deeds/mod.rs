@@ -36,6 +36,8 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use uuid::Uuid;
+use view_store::dump::Dump;
+use view_store::site::RecordKind;
 
 pub(crate) use clones::{give_up_clone, is_release_denied, lost_holds};
 pub use consent::{Consent, only_copy};
@@ -44,7 +46,7 @@ pub use harm::Harm;
 use model::{DiskName, Layer, View, ViewNumber};
 pub use registry::{Registry, check_name, contradicted_views, is_deletion_denied, replica_root, statements};
 pub(crate) use registry::{await_key_on_drive, has_other_name};
-pub use signing::{begin_signing, has_begun};
+pub use signing::{allow_no_earlier_deletion, begin_signing, has_begun, signing_digest};
 pub(crate) use site_views::{KeyedViews, beside_drive};
 pub use witnesses::{Doubt, KnownMembers, Witnesses};
 
@@ -134,6 +136,12 @@ impl Deed {
         let public = public.or(kept.as_ref().or(stored.as_ref()).map(|deed| deed.public))?;
         let genuine = kept.into_iter().chain(stored).filter(|deed| deed.public == public);
         genuine.max_by_key(|deed| deed.statement.number)
+    }
+
+    /// The deed in a dump, unless it is of another key than the `public` one.
+    pub fn in_dump(dump: &Dump, volume: Uuid, public: Option<PublicKey>) -> Option<Deed> {
+        let deed = Deed::parse(volume, dump.record(RecordKind::Deed, &volume.to_string())?)?;
+        public.is_none_or(|public| public == deed.public).then_some(deed)
     }
 }
 

@@ -17,7 +17,6 @@ use replication_io::view_signature::{is_signed, is_signed_for_copy};
 use replication_io::wire::{OpeningRefusal, RefusalCode};
 use tls::Configs;
 use view_store::dump::Dump;
-use view_store::site::RecordKind;
 
 /// The members of a volume, as a holder of its key has last seen them change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,9 +80,10 @@ impl Witnesses {
         Witnesses { public: deed.public, known: deed.statement.known_members }
     }
 
-    /// The witnesses that the deed in a dump names.
-    pub fn in_dump(dump: &Dump, volume: Uuid) -> Option<Witnesses> {
-        Deed::parse(volume, dump.record(RecordKind::Deed, &volume.to_string())?).map(Witnesses::of)
+    /// The witnesses that the deed in a dump names. With the volume's `public` key, a deed of another key counts as none.
+    pub fn in_dump(dump: &Dump, volume: Uuid, public: Option<PublicKey>) -> Option<Witnesses> {
+        let of_deed = Deed::in_dump(dump, volume, public).map(Witnesses::of);
+        of_deed.or(public.map(|public| Witnesses { public, known: KnownMembers::default() }))
     }
 
     /// Whether the key has signed a view, and has seen no later one with other members.

@@ -2,22 +2,30 @@
 
 use super::volumes::DROP_CLASS;
 use super::{GoBackError, Obstacle, Release, Remedy};
-use crate::SiteFiles;
 use crate::dump_file::DumpFile;
 use crate::node::HostAddress;
 use crate::record::{HostRecord, Stage};
+use crate::{SiteFiles, theft};
 use host_disks::Host;
 use manager::site::hosts::label;
 
 pub fn obstacles(host: &Host, release: Release) -> Result<Vec<Obstacle>, GoBackError> {
     let root = &host.root;
     let record = HostRecord::read(&SiteFiles::new(root))?;
-    let Some(record) = record.filter(|_| release < Release::minor(9)) else { return Ok(Vec::new()) };
+    let Some(record) = record else { return Ok(Vec::new()) };
     let mut obstacles = Vec::new();
     let mut add = |what: &str, advice: &str| {
         let what = format!("{release} cannot {what}");
         obstacles.push(Obstacle { subject: "the site".to_owned(), what, remedy: Remedy::ByHand(advice.to_owned()) });
     };
+    if release < Release::minor(10)
+        && let Some(stolen) = theft::unanswered(&SiteFiles::new(root))?
+    {
+        add("finish the answer to a theft", &format!("run `sealblk site shut-out {stolen}`"));
+    }
+    if release >= Release::minor(9) {
+        return Ok(obstacles);
+    }
     if record.stage == Stage::Recovering {
         add("finish a recovery", "run `sealblk site recover`");
     }
