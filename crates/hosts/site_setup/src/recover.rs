@@ -152,7 +152,7 @@ pub(crate) fn plan(host: &Host, record: HostRecord, moved: &[SiteNode], lock: Si
 
     let volumes: BTreeSet<Uuid> = dump.volumes().chain(answers.keys().copied()).collect();
     // Without the wrapping key, the copies confirm the new views.
-    let ring = wrapping::ring(host).ok().flatten();
+    let ring = wrapping::required_ring(host).ok().and_then(|ring| ring.with_loaded().ok());
     let mut disks = Vec::new();
     for volume in volumes {
         let answers = answers.remove(&volume).unwrap_or_default();
@@ -357,10 +357,9 @@ fn find_name(dump: &Dump, volume: Uuid, answers: &[NodeAnswer], public: PublicKe
     if Deed::in_dump(dump, volume, Some(public)).is_some() {
         return SignedName::InDeed;
     }
-    let stored = dump.view(volume).filter(|view| view_signature::is_signed(view, &public));
-    let accepted = answers.iter().flat_map(|answer| &answer.result).map(|copy| &*copy.view);
-    let signed = accepted.filter(|view| view_signature::is_signed_for_copy(view, &public)).chain(&stored);
-    signed.max_by_key(|view| view.number).map_or(SignedName::Nowhere, |view| SignedName::InView(view.name.clone()))
+    let stored = dump.view(volume);
+    let signed = deeds::latest_signed(stored.as_ref(), answers, public);
+    signed.map_or(SignedName::Nowhere, |view| SignedName::InView(view.name.clone()))
 }
 
 /// Puts the view with which a volume goes on into the dump. Returns `None` for a deleted volume.

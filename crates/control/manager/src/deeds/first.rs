@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
-use super::{KnownMembers, ParentLayer, Registry, Statement};
+use super::{KnownMembers, ParentLayer, PublicKey, Registry, Statement};
 use crate::site::Site;
 use crypto::derive::WriterKey;
 use model::{View, ViewNumber};
-use replication_io::recovery::examine_copies;
+use replication_io::recovery::{NodeAnswer, examine_copies};
 use replication_io::view_signature::{is_signed, is_signed_for_copy};
 use tls::Configs;
 use view_store::ViewStoreError;
@@ -26,12 +26,11 @@ impl Registry {
         if self.deed(stored.volume, Some(public))?.is_some() {
             return Ok(());
         }
-        let mut accepted = Vec::new();
+        let mut answers = Vec::new();
         if !is_signed(stored, &public) && !self.was_deleted_earlier(stored.volume) {
-            accepted = accepted_views(stored, site, configs);
+            answers = ask_copies(stored, site, configs);
         }
-        accepted.retain(|view| is_signed_for_copy(view, &public));
-        let source = accepted.iter().max_by_key(|view| view.number).unwrap_or(stored);
+        let source = latest_signed(None, &answers, public).unwrap_or(stored);
         self.amend(source, signer, |_| {})
     }
 
@@ -51,12 +50,18 @@ impl Registry {
     }
 }
 
-/// The views that the copies of a volume have accepted. The stored view may leave their nodes out.
-fn accepted_views(stored: &View, site: &Site, configs: &Configs) -> Vec<View> {
+/// The latest view that a volume's key has signed, among the `stored` one and those that the copies have accepted.
+pub fn latest_signed<'a>(stored: Option<&'a View>, answers: &'a [NodeAnswer], public: PublicKey) -> Option<&'a View> {
+    let accepted = answers.iter().flat_map(|answer| &answer.result).map(|copy| &*copy.view);
+    let stored = stored.filter(|view| is_signed(view, &public));
+    accepted.filter(|view| is_signed_for_copy(view, &public)).chain(stored).max_by_key(|view| view.number)
+}
+
+/// Asks all copies of a volume. The stored view may leave their nodes out.
+fn ask_copies(stored: &View, site: &Site, configs: &Configs) -> Vec<NodeAnswer> {
     let nodes = site.nodes.iter().filter(|(name, _)| site.listed(name, stored.volume).is_some());
     let places = nodes.map(|(name, node)| (name.clone(), node.address.clone())).collect();
-    let answers = examine_copies(places, stored.volume, configs, ANSWER_TIME);
-    answers.into_iter().filter_map(|answer| Some(View::clone(&answer.result.ok()?.view))).collect()
+    examine_copies(places, stored.volume, configs, ANSWER_TIME)
 }
 
 const ANSWER_TIME: Duration = Duration::from_secs(2);

@@ -42,6 +42,7 @@ use view_store::site::RecordKind;
 pub(crate) use clones::{give_up_clone, is_release_denied, lost_holds};
 pub use consent::{Consent, only_copy};
 use crypto::derive::{WriterKey, verify_writer};
+pub use first::latest_signed;
 pub use harm::Harm;
 use model::{DiskName, Layer, View, ViewNumber};
 pub use registry::{Registry, check_name, contradicted_views, is_deletion_denied, replica_root, statements};

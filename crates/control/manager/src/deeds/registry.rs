@@ -9,7 +9,9 @@ use uuid::Uuid;
 
 use super::signing::Signing;
 use super::witnesses::is_silent;
-use super::{Deed, Doubt, KnownMembers, ParentLayer, PublicKey, Statement, Witnesses, digest_of, on_drive};
+use super::{
+    Deed, Doubt, KnownMembers, ParentLayer, PublicKey, Statement, Witnesses, digest_of, latest_signed, on_drive,
+};
 use crate::recovery::{is_lost_name, lost_name};
 use crate::{ManagerError, VolumeOptions, installed, wrapped_keys};
 use crypto::derive::{WriterKey, writer_public_key};
@@ -18,7 +20,7 @@ use keys::wrapped::WrappedKey;
 use model::{DiskName, View, ViewNumber};
 use replication_io::each;
 use replication_io::errands::Errands;
-use replication_io::view_signature::sign;
+use replication_io::view_signature::{is_signed, sign};
 use tls::Configs;
 use view_store::dump::Dump;
 use view_store::site::{RecordKind, SiteStore};
@@ -264,7 +266,19 @@ impl Statement {
 pub fn check_name(options: &VolumeOptions, view: &View) -> Result<(), ManagerError> {
     let (Some(name), Some(mut registry)) = (&view.name, Registry::of_host(options)?) else { return Ok(()) };
     let key = wrapped_keys::load(options, view.volume).ok().flatten();
-    registry.check_name(view, key.map(|key| writer_public_key(&key, view.volume)), name)
+    let public = key.map(|key| writer_public_key(&key, view.volume));
+    registry.check_name(view, public, name)?;
+    let Some(public) = public.filter(|public| !is_signed(view, public)) else { return Ok(()) };
+    if registry.deed(view.volume, Some(public))?.is_some() {
+        return Ok(());
+    }
+    let answers = registry.witnesses_by_key(view.volume, public)?.hear(view, &options.certificate()?.current());
+    match latest_signed(None, &answers, public).and_then(|accepted| accepted.name.clone()) {
+        Some(signed) if signed != *name && lost_name(view, &signed) != *name => {
+            Err(ManagerError::UnsignedName { volume: view.volume, name: name.clone(), signed: Some(signed) })
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Whether the deed of a volume has another name than a copy or a process says. Asks etcd only if this host's drive has a doubt.
