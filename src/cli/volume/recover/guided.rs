@@ -354,6 +354,16 @@ fn list(findings: &Findings) -> String {
 
 /// Says what is left to do for a volume that has a copy in sync.
 fn describe_sound(findings: &Findings) -> String {
+    let in_sync = findings.copies().into_iter().find(|copy| copy.state == CopyState::InSync);
+    if let Some(forged) = findings.answers.iter().find(|answer| manager::deeds::is_discounted(answer))
+        && let Some(sound) = in_sync
+    {
+        return format!(
+            "The copy on {} has a forged list of copies, and keeps the disk from starting. To go on without that list, run\n\
+             sealblk disk restore-view {} --node {}\n",
+            forged.node, findings.volume, sound.node
+        );
+    }
     let mut text = "Nothing to recover: a copy in sync answers.\n".to_owned();
     let Some(view) = &findings.stored else { return text };
     let good = findings.copies().iter().filter(|copy| copy.state == CopyState::InSync).count();

@@ -49,7 +49,7 @@ pub use registry::{Registry, check_name, contradicted_views, is_deletion_denied,
 pub(crate) use registry::{await_key_on_drive, has_other_name};
 pub use signing::{allow_no_earlier_deletion, begin_signing, has_begun, signing_digest};
 pub(crate) use site_views::{KeyedViews, beside_drive};
-pub use witnesses::{Doubt, KnownMembers, Witnesses};
+pub use witnesses::{Doubt, KnownMembers, Witnesses, is_discounted};
 
 /// The public key of a volume's writers.
 pub type PublicKey = [u8; 32];

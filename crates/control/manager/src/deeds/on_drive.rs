@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use serde::Deserialize;
 use uuid::Uuid;
@@ -9,6 +10,7 @@ use uuid::Uuid;
 use super::signing::{SIGNING, has_begun};
 use super::{Deed, PublicKey, Statement};
 use disk_format::checksum;
+use replication_io::errands::Errands;
 use view_store::dump::Dump;
 use view_store::site::RecordKind;
 
@@ -17,8 +19,15 @@ pub fn path(root: &Path) -> PathBuf {
     root.join(".site-dump.json")
 }
 
+/// Reads the dump in a root, whose drive may hang.
+pub fn read_patiently(root: &Path) -> Option<Dump> {
+    static READER: Errands = Errands::within(Duration::from_secs(2));
+    let root = root.to_owned();
+    READER.run(move || read(&root)).flatten()
+}
+
 /// Reads the dump in a root. `None` if there is none, or this user may not read it.
-pub(super) fn read(root: &Path) -> Option<Dump> {
+fn read(root: &Path) -> Option<Dump> {
     #[derive(Deserialize)]
     struct File {
         dump: Dump,

@@ -19,7 +19,6 @@ use crypto::xts::XtsKey;
 use keys::wrapped::WrappedKey;
 use model::{DiskName, View, ViewNumber};
 use replication_io::each;
-use replication_io::errands::Errands;
 use replication_io::view_signature::{is_signed, sign};
 use tls::Configs;
 use view_store::dump::Dump;
@@ -85,8 +84,7 @@ impl Registry {
 
     /// The same for a process that knows the volume's public key.
     pub fn witnesses_by_key(&mut self, volume: Uuid, public: PublicKey) -> Result<Witnesses, ViewStoreError> {
-        let known = self.statement(volume, Some(public))?.map(|statement| statement.known_members);
-        Ok(Witnesses { public, known: known.unwrap_or_default() })
+        Ok(self.deed(volume, Some(public))?.map_or(Witnesses::of_key(public), Witnesses::of))
     }
 
     /// The volumes of which some deed names this parent. Their signatures are not checked.
@@ -319,9 +317,7 @@ pub(crate) fn await_key_on_drive(
 
 /// Reads the dump in a replica's folder. It is empty if the drive hangs.
 fn read_drive(root: &Path) -> Dump {
-    static READER: Errands = Errands::within(Duration::from_secs(2));
-    let root = root.to_owned();
-    READER.run(move || on_drive::read(&root)).flatten().unwrap_or_default()
+    on_drive::read_patiently(root).unwrap_or_default()
 }
 
 /// Whether the stored view deletes a volume, and the stored deed does not. A site that signs needs a deed for a volume's destruction.

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::harm::{Harm, harm};
-use super::{Deed, PublicKey};
+use super::{Deed, PublicKey, Statement};
 use model::{NewMember, NodeName, View, ViewNumber};
 use replication_io::recovery::{NodeAnswer, examine_copies};
 use replication_io::transport::OpenError;
@@ -37,6 +37,8 @@ pub struct KnownMember {
 pub struct Witnesses {
     pub(super) public: PublicKey,
     pub(super) known: KnownMembers,
+    /// What the deed says of the volume's name and deletion. `None` without a deed.
+    pub(super) statement: Option<Statement>,
 }
 
 /// Why an unsigned view is not believed.
@@ -77,13 +79,18 @@ impl KnownMembers {
 
 impl Witnesses {
     pub(super) fn of(deed: Deed) -> Witnesses {
-        Witnesses { public: deed.public, known: deed.statement.known_members }
+        Witnesses { public: deed.public, known: deed.statement.known_members.clone(), statement: Some(deed.statement) }
     }
 
     /// The witnesses that the deed in a dump names. With the volume's `public` key, a deed of another key counts as none.
     pub fn in_dump(dump: &Dump, volume: Uuid, public: Option<PublicKey>) -> Option<Witnesses> {
         let of_deed = Deed::in_dump(dump, volume, public).map(Witnesses::of);
-        of_deed.or(public.map(|public| Witnesses { public, known: KnownMembers::default() }))
+        of_deed.or(public.map(Witnesses::of_key))
+    }
+
+    /// The witnesses of a volume without a deed.
+    pub(super) fn of_key(public: PublicKey) -> Witnesses {
+        Witnesses { public, known: KnownMembers::default(), statement: None }
     }
 
     /// Whether the key has signed a view, and has seen no later one with other members.
@@ -150,6 +157,9 @@ impl Witnesses {
     /// Turns the answer of each copy into a refusal whose own view is unsigned, and contradicted by a copy that it claims to follow. Its
     /// node may have changed that view on the drive. The `chosen` copy stays, and so does one that the `stored` view has overtaken.
     pub fn discount_beside(&self, stored: Option<&View>, answers: &mut [NodeAnswer], chosen: Option<&NodeName>) {
+        for copy in answers.iter_mut().flat_map(|answer| &mut answer.result) {
+            self.correct(&mut copy.view);
+        }
         let doubt_of = |answer: &NodeAnswer| {
             let view = &answer.result.as_ref().ok()?.view;
             let is_overtaken = stored.is_some_and(|stored| stored.number >= view.number);
@@ -161,9 +171,23 @@ impl Witnesses {
         let doubts: Vec<Option<Doubt>> = answers.iter().map(doubt_of).collect();
         for (answer, doubt) in answers.iter_mut().zip(doubts) {
             let Some(doubt) = doubt else { continue };
-            let reason = format!("the volume's key has not signed its view, and {doubt}. Only --node takes it");
+            let reason = format!("{DISCOUNTED}, and {doubt}. Only --node takes it");
             let refusal = OpeningRefusal::new(RefusalCode::Damaged, &reason);
             answer.result = Err(OpenError::Refused { node: answer.node.clone(), refusal });
+        }
+    }
+
+    /// Takes a deletion and a name out of a copy's unsigned view, if the deed denies them. A recovery would sign them.
+    fn correct(&self, view: &mut View) {
+        let Some(statement) = self.statement.as_ref().filter(|statement| statement.deleted_in.is_none()) else {
+            return;
+        };
+        if is_signed_for_copy(view, &self.public) {
+            return;
+        }
+        view.is_kept = false;
+        if view.name.as_ref().is_none_or(|name| !statement.allows_name(view, name)) {
+            view.name.clone_from(&statement.name);
         }
     }
 
@@ -216,6 +240,12 @@ pub(super) fn is_silent(answer: &NodeAnswer) -> bool {
     answer.result.as_ref().is_err_and(|error| !error.is_absent())
 }
 
+/// Whether a recovery has [passed over](Witnesses::discount_beside) a copy for its view.
+pub fn is_discounted(answer: &NodeAnswer) -> bool {
+    matches!(&answer.result, Err(OpenError::Refused { refusal, .. }) if refusal.to_string().contains(DISCOUNTED))
+}
+
+const DISCOUNTED: &str = "the volume's key has not signed its view";
 const ANSWER_TIME: Duration = Duration::from_secs(2);
 
 #[cfg(test)]

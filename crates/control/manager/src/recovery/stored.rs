@@ -64,10 +64,11 @@ pub(super) fn store(views: &Views, stored: Option<&View>, next: &View) -> Result
     }
 }
 
-/// Whether a site has a view of the volume that is damaged, or that the volume's key has not signed.
+/// Whether a site has a view of the volume that is damaged, that the volume's key has not signed, or whose deletion the deed denies.
 fn may_be_forged(store: &mut dyn ViewStore, volume: Uuid) -> Result<bool, ManagerError> {
     let Some(mut registry) = Registry::of_store(store)? else { return Ok(false) };
     match store.read() {
+        Ok(view) if (view.is_kept || view.is_deleted()) && is_deletion_denied(store)? => Ok(true),
         Ok(view) => Ok(registry.witnesses(volume)?.is_some_and(|witnesses| !witnesses.have_signed(&view))),
         Err(error) => Ok(matches!(error, ViewStoreError::Damaged { .. })),
     }

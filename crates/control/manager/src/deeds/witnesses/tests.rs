@@ -25,7 +25,7 @@ fn genuine() -> View {
 }
 
 fn witnesses() -> Witnesses {
-    Witnesses { public: key().public(), known: KnownMembers::of(&genuine()) }
+    Witnesses { public: key().public(), known: KnownMembers::of(&genuine()), statement: Some(Statement::default()) }
 }
 
 fn next(change: impl FnOnce(&mut View)) -> View {
@@ -128,6 +128,25 @@ fn members_that_a_view_has_put_in_place_confirm_nothing() {
     assert_eq!(witnesses().judge(&forged, &answers), Err(Doubt::Unconfirmed));
     answers.push(signed_copy("a", &genuine()));
     assert_eq!(harm_of(&forged, &answers), Some(Harm::DropsCopy));
+}
+
+#[test]
+fn recovery_takes_neither_a_deletion_nor_a_name_from_an_unsigned_copy() {
+    let forged = next(|view| {
+        view.is_kept = true;
+        view.name = "forged".parse().ok();
+    });
+    let mut answers = [unsigned_copy("a", &forged), signed_copy("b", &genuine())];
+    witnesses().discount_beside(None, &mut answers, None);
+    assert_eq!(*answers[0].result.as_ref().unwrap().view, next(|view| view.name = None));
+
+    let with_hidden_snapshot = next(|view| {
+        view.is_kept = true;
+        view.snapshots[0].hide();
+    });
+    let mut answers = [unsigned_copy("a", &with_hidden_snapshot), signed_copy("b", &genuine())];
+    witnesses().discount_beside(None, &mut answers, None);
+    assert!(is_discounted(&answers[0]) && !is_discounted(&answers[1]));
 }
 
 #[test]
