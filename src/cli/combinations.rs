@@ -142,7 +142,6 @@ const WAYS: &[Way] = &[
             "must-replace",
             "no-encryption",
             "volume",
-            "read-only",
             "on-full",
             "scrub-repair",
             "etcd-cert",

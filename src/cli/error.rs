@@ -86,6 +86,9 @@ pub enum CliError {
     NotAllRecovered { disks: usize },
     #[error(transparent)]
     Unrecovered(#[from] super::volume::recover::guided::Unrecovered),
+    /// `node take-over` has logged why.
+    #[error("{failed} of {vms} VMs were not taken over: give the command again")]
+    NotAllTakenOver { failed: usize, vms: usize },
     /// `disk attach --from` has logged why.
     #[error("{failed} of {disks} disks were not attached")]
     NotAllAttached { failed: usize, disks: usize },

@@ -3,9 +3,11 @@
 use std::io;
 
 use clap::{Subcommand, ValueEnum};
+use uuid::Uuid;
 
 use super::CliError;
 use super::disk::host::{Terminal, this_host};
+use host_disks::libvirt::autostart;
 use host_disks::libvirt::hook::Hook;
 use host_disks::mounts::shutdown;
 use host_disks::sockets;
@@ -16,6 +18,11 @@ pub enum LibvirtCommand {
     Hook {
         /// The operation that libvirt names to its hook
         operation: Operation,
+    },
+    /// Start a VM that has not got its disks at the host's boot, once they can be had
+    StartWhenReady {
+        /// The VM's UUID
+        vm: Uuid,
     },
     /// Give the sockets that libvirt has left to root:root back to their owners and groups
     MendSockets,
@@ -33,6 +40,7 @@ pub enum Operation {
 pub fn run(command: &LibvirtCommand) -> Result<(), CliError> {
     match command {
         LibvirtCommand::Hook { operation } => hook(*operation),
+        LibvirtCommand::StartWhenReady { vm } => Ok(autostart::start_when_ready(&this_host(), *vm)?),
         LibvirtCommand::MendSockets => Ok(sockets::mend_all(&this_host())?),
     }
 }

@@ -165,6 +165,7 @@ impl Command {
         match self {
             Command::Serve(_) | Command::Metrics(_) | Command::Upkeep(_) | Command::Controller(_) => true,
             Command::Map(_) | Command::Mounts(_) => true,
+            Command::Libvirt(command) => matches!(command, libvirt::LibvirtCommand::StartWhenReady { .. }),
             Command::Csi(args) => args.is_daemon(),
             Command::Replica(args) => args.is_daemon(),
             Command::Tls(command) => command.is_daemon(),

@@ -1,6 +1,6 @@
 //! `sealblk node`: enters the hosts that keep copies, and takes them out.
 //!
-//! These commands change only records in the store of the site. The copies are moved by `sealblk upkeep`.
+//! Apart from `take-over`, these commands change only records in the store of the site. The copies are moved by `sealblk upkeep`.
 
 mod add;
 mod drain;
@@ -8,6 +8,7 @@ pub(super) mod list;
 pub(super) mod progress;
 mod rebalance;
 pub(super) mod remove;
+mod take_over;
 
 use clap::Subcommand;
 
@@ -32,6 +33,8 @@ pub enum NodeCommand {
     Drain(Box<drain::DrainArgs>),
     /// Declare a node lost for good, so that its copies are replaced at once
     Remove(Box<remove::RemoveArgs>),
+    /// Define and start the VMs of a dead host on this one, with libvirt
+    TakeOver(take_over::TakeOverArgs),
 }
 
 /// Runs a subcommand of `sealblk node`.
@@ -42,6 +45,7 @@ pub fn run(command: NodeCommand) -> Result<(), CliError> {
         NodeCommand::Rebalance(args) => rebalance::run(&args),
         NodeCommand::Drain(args) => drain::run(&args),
         NodeCommand::Remove(args) => remove::run(&args),
+        NodeCommand::TakeOver(args) => take_over::run(&args),
     }
 }
 

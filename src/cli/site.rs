@@ -48,6 +48,9 @@ pub enum SiteCommand {
     /// Look after the members of etcd, for the service of the package
     #[command(hide = true)]
     Tend,
+    /// Wait until no guest needs this host, which shuts down, for the service of the package
+    #[command(hide = true)]
+    Linger,
 }
 
 /// The arguments that describe a node.
@@ -131,7 +134,7 @@ const LEAVE_EXAMPLES: &str = "  \
 
 impl SiteCommand {
     pub fn is_daemon(&self) -> bool {
-        matches!(self, SiteCommand::Tend)
+        matches!(self, SiteCommand::Tend | SiteCommand::Linger)
     }
 }
 
@@ -165,6 +168,7 @@ pub fn run(command: &SiteCommand) -> Result<(), CliError> {
         SiteCommand::ShutOut(args) => shut_out::run(args),
         SiteCommand::Leave(_) => leave(),
         SiteCommand::Tend => tend::run(),
+        SiteCommand::Linger => Ok(site_setup::linger::linger(&this_host())?),
     }
 }
 

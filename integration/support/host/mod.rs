@@ -80,7 +80,15 @@ impl Host {
     /// Has systemd shut the host down in order. The power goes when systemd has stopped all units, and would end
     /// the remaining processes.
     pub fn shut_down(&mut self) {
+        self.begin_shutdown();
+        self.await_shutdown();
+    }
+
+    pub fn begin_shutdown(&self) {
         self.run("systemctl start --no-block --job-mode replace-irreversibly reboot.target");
+    }
+
+    pub fn await_shutdown(&mut self) {
         let name = format!("/proc/{}/comm", self.systemd);
         wait_until("the end of all units", || fs::read_to_string(&name).unwrap_or_default() != "systemd\n");
         self.cut_power();

@@ -157,6 +157,7 @@ fn prepare<'a>(args: &CreateArgs, disk: &'a Named, target: &'a Target) -> Result
         None => Right::Key,
     };
     Ok(BackupJob::prepare(BackupRequest {
+        vm: host_disks::libvirt::definitions::of_volume(&host_disks::Root::new("/"), &disk.volume),
         volume: &disk.volume,
         target,
         snapshot: disk.snapshot.clone(),

@@ -19,10 +19,12 @@ use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, copy_wishes, output, usage};
 use backup::{Archive, Backup, LostRanges, Manifest, OnDamage, Target, TargetPlace};
 use crypto::xts::XtsKey;
+use host_disks::libvirt::definitions;
 use host_disks::lost::{self, Loss};
 use host_disks::restore::RestoreRequest;
 use host_disks::wrapping::{UnopenedArchive, loose_folders, stolen};
 use keys::ring::{KeyId, KeyRing};
+use manager::operations::backup::VmDefinition;
 use manager::operations::backup::{
     BackupRef, Found, RestoredCopies, RestoredVolume, find, restore_copies, restore_folder,
 };
@@ -192,6 +194,7 @@ pub(super) fn restore(
         return partial::into_result(&backup.manifest, &lost);
     }
     let is_replicated = copies.is_some() || !args.members.is_empty();
+    let vm = VmDefinition::of_backup(&backup.manifest.disk, &key);
     // What --partial has made must not pass for a whole restore.
     let attempt = match on_damage {
         OnDamage::Fail => found.id.to_string(),
@@ -226,6 +229,13 @@ pub(super) fn restore(
     list_lost(&lost)?;
     let report = disk.serve(id, args.socket.group())?;
     output::show(&format!("restored {what}\n{report}"))?;
+    match vm.map(|vm| definitions::give_back(&this_host().root, &vm)) {
+        Some(Ok(file)) => {
+            output::show(&format!("VM        {}: read it, and give it to `virsh define`\n", file.display()))?
+        }
+        Some(Err(error)) => log::warn!("the definition of the disk's VM is not restored: {error}"),
+        None => {}
+    }
     if had_volume && on_damage == OnDamage::Skip {
         return Err(CliError::PartlyRestored(
             "the restore may lack ranges, which its earlier attempt has listed".into(),

@@ -180,6 +180,12 @@ fn report(request: &AddRequest, added: &Added, root: &Root) -> String {
         let nodes: Vec<&str> = members.iter().map(|member| member.node.as_str()).collect();
         text += &format!("copies    {}\n", nodes.join(", "));
     }
+    if let Some(Origin::Image(image)) = &request.origin {
+        text += &format!(
+            "image     KEEP {} until the disk is filled. The fill runs beside the VM, or now with `sealblk disk fill {name}`\n",
+            image.display()
+        );
+    }
     if added.drive != DriveName::Root {
         text += &format!("drive     {}\n", added.drive);
     }

@@ -12,7 +12,7 @@ use crate::cli::{CliError, output, usage};
 use health::problem::remedies::own_node;
 use host_disks::detach::{self, DetachRequest, Detachment, Lost};
 use host_disks::remove::KeyFate;
-use host_disks::{Host, old_keys};
+use host_disks::{DiskError, Host, old_keys};
 use manager::ManagerError;
 use manager::site::detached::Detached;
 use manager::site::hosts::HostSite;
@@ -43,7 +43,13 @@ pub fn run(args: &DetachArgs) -> Result<(), CliError> {
     let host = host_of(&args.name);
     let may_lose_old_keys = check_can_ask(args.yes).is_ok();
     let request = DetachRequest { name: args.name.clone(), keep_key: args.keep_key, may_lose_old_keys };
-    let Detachment { removal, lost } = detach::plan(&host, &request)?;
+    let Detachment { removal, lost } = match detach::plan(&host, &request) {
+        // The hook of libvirt has done that after a migration.
+        Err(DiskError::NoDisk { .. }) if detach::is_detached(&host, &args.name) => {
+            return output::print(&format!("disk {} is detached from this host already\n", args.name));
+        }
+        planned => planned?,
+    };
     output::show(&summary(&removal))?;
     for file in old_keys::files_of(&host.root, &removal.disk) {
         let fate = if removal.spare_old_keys.contains(&file) {

@@ -86,7 +86,7 @@ pub(super) fn attach(
         None => Some(host.root),
     };
     let reach = Reach::Writer { options: options.clone(), root };
-    let service = Service::new(volume, false, Box::new(copies.clone()));
+    let service = Service::new(volume, false, Box::new(copies.clone())).write_protected(args.disk.read_only);
     Ok(Some(Attached { service, means: "replicated".to_owned(), copies: Some(copies), reach }))
 }
 

@@ -95,8 +95,8 @@ fn check_folder(args: &ServeArgs) -> Result<(), CliError> {
 
 fn check_copies(args: &ServeArgs, volume: &CopiesOf) -> Result<(), CliError> {
     let refused = |option| Err(CliError::Usage(format!("{option} cannot be used with a replicated volume")));
-    if args.disk.read_only {
-        return refused("--read-only");
+    if args.disk.read_only && args.replication.id.is_none() {
+        return refused("--read-only without --id");
     }
     if args.disk.on_full.is_some() {
         return refused("--on-full");

@@ -59,6 +59,9 @@ struct Listed {
     /// The names of libvirt's VMs on this host that have the socket as a disk, whether or not they run.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     libvirt_vms: Vec<String>,
+    /// The image that the volume reads until it is filled.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    needed_image: Option<String>,
     /// True if the volume stays only for its clones. For a copy, the store of the views is asked only if another volume
     /// has the same name.
     deleted: bool,
@@ -82,6 +85,7 @@ impl Listed {
             socket: None,
             machine: None,
             libvirt_vms: Vec::new(),
+            needed_image: stored.needed_image,
             is_copy: stored.is_copy,
             writer: stored.last_writer,
         }
@@ -99,6 +103,7 @@ impl Listed {
             socket: Some(socket.display().to_string()),
             machine: device.machine.map(|machine| machine.name),
             libvirt_vms: naming.map(|domain| domain.name.clone()).collect(),
+            needed_image: None,
             deleted: false,
             is_copy: false,
             writer: None,
@@ -122,9 +127,11 @@ pub fn run(args: &ListArgs) -> Result<(), CliError> {
     }
     let domains = Domain::all(&Root::new("/"));
     for (socket, status) in found.served {
+        let has_origin = status.device.origin.is_some();
         let mut listed = Listed::of_served(&socket, status, &domains);
         if let Some(stored) = by_id.remove(&listed.volume) {
             listed.dir = stored.dir;
+            listed.needed_image = stored.needed_image.filter(|_| has_origin);
         }
         by_id.insert(listed.volume.clone(), listed);
     }
@@ -178,7 +185,11 @@ fn table(volumes: &[Listed], all_have_answered: bool) -> String {
     for (listed, machine) in volumes.iter().zip(machines) {
         let socket = listed.socket.as_deref().unwrap_or("-");
         let size = size::rounded(listed.size_bytes);
-        text += &format!("{:width$}  {size:>8}  {machine:vm_width$}  {socket}\n", listed.name);
+        text += &format!("{:width$}  {size:>8}  {machine:vm_width$}  {socket}", listed.name);
+        if let Some(image) = &listed.needed_image {
+            text += &format!("  (not filled: needs {image})");
+        }
+        text += "\n";
     }
     text
 }
@@ -216,6 +227,7 @@ pub mod tests {
             socket: Some("a".into()),
             machine: Some("a".to_owned()),
             libvirt_vms: vec!["a".to_owned()],
+            needed_image: Some("a".to_owned()),
             deleted: false,
             is_copy: false,
             writer: None,

@@ -12,7 +12,7 @@ use admin::discovery::SERVED;
 use health::survey::upkeep as summary_file;
 use manager::site::Site;
 use manager::words::counted;
-use model::{DiskName, NodeName, View};
+use model::{DiskName, NodeName, Origin, View};
 use upkeep::hosts::Judge;
 use upkeep::{Condition, CopyCount, CopyHealth, Health, VolumeLabel};
 
@@ -35,6 +35,9 @@ struct Listed<'a> {
     copies: &'a [CopyHealth],
     /// The copies of the parent, for a clone that is not filled yet.
     origin: Option<CopyCount>,
+    /// The image that the volume reads until it is filled.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    needed_image: Option<&'a str>,
     /// The node whose `sealblk serve` has the volume, or had it last. `None` after a command such as an import.
     writer: Option<&'a NodeName>,
     /// What is wrong with the volume. Empty if all is well.
@@ -100,6 +103,7 @@ impl<'a> Listed<'a> {
             count: health.count(),
             copies: &health.copies,
             origin: health.origin,
+            needed_image: view.origin.as_deref().and_then(Origin::needed_image),
             writer: view.home_node(),
             remarks: health.remarks(),
             nodes: health.nodes_with(Condition::InSync).map(NodeName::as_str).collect(),
@@ -114,7 +118,11 @@ fn for_people(volumes: &[Listed<'_>]) -> String {
             listed.label.clone(),
             size::rounded_or(listed.size_bytes, "?"),
             listed.count.to_string(),
-            listed.origin.map_or("-".to_owned(), |count| count.to_string()),
+            match (listed.origin, listed.needed_image) {
+                (Some(count), _) => count.to_string(),
+                (None, Some(image)) => format!("needs {image}"),
+                (None, None) => "-".to_owned(),
+            },
             if listed.nodes.is_empty() { "-".to_owned() } else { listed.nodes.join(",") },
             listed.writer.map_or("-".to_owned(), NodeName::to_string),
             listed.remarks.clone(),
@@ -151,6 +159,7 @@ pub mod tests {
             count,
             copies: &copies,
             origin: Some(count),
+            needed_image: Some("a"),
             writer: Some(&copies[0].node),
             remarks: String::new(),
             nodes: Vec::new(),

@@ -105,6 +105,14 @@ impl Parent {
 }
 
 impl Origin {
+    /// The path of the image, if the origin is one, and the clone is not filled.
+    pub fn needed_image(&self) -> Option<&str> {
+        match &self.source {
+            OriginSource::Image(image) if !self.is_filled() => Some(&image.path),
+            _ => None,
+        }
+    }
+
     /// The byte range that has not been copied yet, in which reads may still need the origin.
     pub fn unfilled(&self) -> Range<u64> {
         self.filled_bytes..self.size_bytes

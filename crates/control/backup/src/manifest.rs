@@ -48,6 +48,9 @@ pub struct Disk {
     /// The class of drives that the volume kept to. Releases up to 0.8.0 ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub class: Option<DriveClass>,
+    /// The definition of the disk's VM, sealed with the volume's key. Releases up to 0.9.0 ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vm: Option<String>,
 }
 
 /// The pieces of a backup.

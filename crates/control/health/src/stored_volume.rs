@@ -31,6 +31,8 @@ pub struct StoredVolume {
     pub is_copy: bool,
     /// The node that serves the volume, by the last view that the copy has accepted.
     pub last_writer: Option<NodeName>,
+    /// The image that the volume reads until it is filled.
+    pub needed_image: Option<String>,
 }
 
 impl StoredVolume {
@@ -59,6 +61,10 @@ impl StoredVolume {
         let view = recorded_view(dir, superblock.id).ok().flatten();
         let is_copy = view.is_some();
         let last_writer = view.as_ref().and_then(|view| view.serving_node().cloned());
+        let origin = match &view {
+            Some(view) => view.origin.as_deref().cloned(),
+            None => disk_format::layers::read_list(dir).ok().and_then(|list| list.origin().cloned()),
+        };
         if let Some(view) = view {
             // The superblock of a copy keeps the size with which the volume began.
             size_bytes = view.size_bytes;
@@ -75,6 +81,7 @@ impl StoredVolume {
             size_bytes,
             is_copy,
             last_writer,
+            needed_image: origin.as_ref().and_then(|origin| origin.needed_image()).map(str::to_owned),
             is_encrypted: superblock.cipher != Cipher::None,
             key_check: superblock.key_check,
             changed_s: folder.mtime().try_into().unwrap_or(0),

@@ -45,6 +45,7 @@ pub struct DiskFile {
     /// The `Volume` object of a cluster, as `kubernetes:NAMESPACE/NAME`.
     pub object: Option<String>,
     pub socket: Option<PathBuf>,
+    /// True for a disk that only reads its directory. With `id`, `read-only` concerns the guest alone.
     pub is_read_only: bool,
     /// Whether the file itself says where the view is.
     pub has_view: bool,
@@ -75,7 +76,7 @@ impl DiskFile {
             id: value("id").and_then(|id| id.parse().ok()),
             object: value("volume").map(str::to_owned),
             socket: value("socket").map(of_service),
-            is_read_only: settings::is_on(&settings, "read-only"),
+            is_read_only: settings::is_on(&settings, "read-only") && value("id").is_none(),
             has_view: value("view").is_some(),
             root: of_service(value("root").unwrap_or(VOLUMES)),
             key: value("key").map(str::to_owned),

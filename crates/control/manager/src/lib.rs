@@ -50,6 +50,7 @@ pub mod orders;
 pub mod plan;
 pub mod recovery;
 pub mod repair;
+pub mod sealed_json;
 pub mod settings;
 mod settings_command;
 pub mod settings_edit;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde_saphyr::Spanned;
 
-use crate::{ManagerError, settings_command};
+use crate::{ManagerError, settings_command, shared_settings};
 use process::small_file;
 
 /// The settings of one file by their names. Each value knows its line.
@@ -21,7 +21,7 @@ pub fn read(file: &Path) -> Result<Settings, ManagerError> {
         with_snippet: false,
     };
     // A comment may be in any encoding.
-    let text = String::from_utf8_lossy(&content);
+    let text = without_overridden(&String::from_utf8_lossy(&content));
     let mut settings: Settings = serde_saphyr::from_str_with_options(&text, options).map_err(|error| {
         let line = error.location().map(|location| location.line());
         let flaw = line.and_then(|line| small_file::flaw_of_yaml(&text, line));
@@ -36,6 +36,21 @@ pub fn read(file: &Path) -> Result<Settings, ManagerError> {
         return Err(mistake(file, setting, "this is not UTF-8: save the file in UTF-8"));
     }
     Ok(settings)
+}
+
+/// Turns each line into a comment whose setting follows a disk, and comes again later. A script may append such a setting
+/// after `disk attach` has written it.
+fn without_overridden(text: &str) -> String {
+    let lines: Vec<&str> = text.split_inclusive('\n').collect();
+    let name_in = |line: &'_ str| shared_settings::NAMES.iter().find(|name| line.split(':').next() == Some(name));
+    let mut kept = String::new();
+    for (index, line) in lines.iter().enumerate() {
+        if name_in(line).is_some_and(|name| lines[index + 1..].iter().any(|later| name_in(later) == Some(name))) {
+            kept += "# ";
+        }
+        kept += line;
+    }
+    kept
 }
 
 /// Reads the bytes of a settings file, without a byte order mark.
@@ -122,6 +137,18 @@ mod tests {
         fs::write(file.path(), b"socket: s\ndir: m\xfcller\n").unwrap();
         let error = read(file.path()).unwrap_err().to_string();
         assert!(error.contains("line 2: this is not UTF-8"), "{error}");
+    }
+
+    #[test]
+    fn appended_setting_overrides_one_that_has_followed_the_disk() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(file.path(), "iops: 10\niops-burst: 30\nsocket: s\niops: 20\n").unwrap();
+        let settings = read(file.path()).unwrap();
+        assert_eq!(value(&settings, "iops"), Some("20"));
+        assert_eq!(settings["iops"].referenced.line(), 4);
+        assert_eq!(value(&settings, "iops-burst"), Some("30"));
+        fs::write(file.path(), "key: a\nkey: b\n").unwrap();
+        assert!(read(file.path()).unwrap_err().to_string().contains("each name once"));
     }
 
     #[test]

@@ -100,16 +100,18 @@ fn changed_text(content: &[u8], changes: &[Change]) -> Vec<u8> {
     let margin =
         lines.iter().find(|line| has_content(line) && !line.starts_with(b"---")).map_or(0, |line| indentation(line));
     let mut current: Option<&Change> = None;
+    let mut is_repeated = false;
     for line in &lines {
         let is_first = has_content(line) && indentation(line) <= margin;
         if is_first {
             current = changes.iter().find(|change| change.is_for(line));
+            is_repeated = current.is_some_and(|change| found.contains(&&change.name));
             found.extend(current.map(|change| &change.name));
         }
         match current.filter(|_| has_content(line)) {
             None => text.extend_from_slice(line),
             Some(Change { remark: Some(remark), .. }) => text.extend([b"# ", remark.as_bytes(), line].concat()),
-            Some(change) if is_first && change.value.is_some() => {
+            Some(change) if is_first && !is_repeated && change.value.is_some() => {
                 text.extend([&line[..margin.min(indentation(line))], change.line().as_bytes()].concat());
             }
             Some(_) => {}

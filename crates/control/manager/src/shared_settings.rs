@@ -286,7 +286,9 @@ fn shared_among(settings: &Settings) -> BTreeMap<String, String> {
 }
 
 /// The settings that follow a disk.
-const NAMES: &[&str] = &[
+pub const NAMES: &[&str] = &[
+    "serial",
+    "read-only",
     "backup",
     "backup-keep",
     "backup-verify",

@@ -26,6 +26,8 @@ use volume::workers::{Task, Workers};
 pub struct Service {
     volume: Arc<Volume>,
     read_only: bool,
+    /// True if guests and programs may only read, while the process looks after the volume as usual.
+    is_write_protected: bool,
     ownership: Box<dyn Ownership>,
     fill: FillSettings,
     /// True if a guest that was migrated or restored here goes on whatever it has left.
@@ -81,6 +83,7 @@ impl Service {
         Service {
             volume,
             read_only,
+            is_write_protected: false,
             ownership,
             fill: FillSettings::default(),
             trusts_arrivals: false,
@@ -93,6 +96,11 @@ impl Service {
     /// Sets when and how fast a clone is filled. The lowest rate holds for merges, too.
     pub fn with_fill(self, fill: FillSettings) -> Service {
         Service { fill, ..self }
+    }
+
+    /// Sets whether the writes of guests and programs are refused.
+    pub fn write_protected(self, is_write_protected: bool) -> Service {
+        Service { is_write_protected, ..self }
     }
 
     /// Sets whether a guest that was migrated or restored here may go on although it has left other content.
@@ -121,7 +129,7 @@ impl Service {
 
     /// Whether writes are refused.
     pub fn read_only(&self) -> bool {
-        self.read_only
+        self.read_only || self.is_write_protected
     }
 
     /// Returns the attachment on which to start a ring. The first ring claims the volume, unless the guest [has

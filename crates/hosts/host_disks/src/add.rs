@@ -223,7 +223,15 @@ impl<'a> Addition<'a> {
         if self.creation.id.is_some() {
             self.host.check_defaults()?;
         }
-        Ok(())
+        // The choice of nodes names a volume of the site in its own words.
+        match crate::namesakes::check_free(self.host, name, None) {
+            Err(DiskError::NameInSite { namesake: crate::namesakes::Namesake::Replicated(_), .. })
+                if self.creation.id.is_some() =>
+            {
+                Ok(())
+            }
+            checked => checked,
+        }
     }
 
     /// Fails if the options do not fit the origin, or if the service could not read an image.

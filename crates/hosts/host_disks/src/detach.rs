@@ -73,6 +73,12 @@ pub fn plan<'a>(host: &'a Host, request: &DetachRequest) -> Result<Detachment<'a
     Ok(Detachment { removal, lost })
 }
 
+/// Whether the site has a disk of this name, and this host has no settings for that disk under any name.
+pub fn is_detached(host: &Host, name: &DiskName) -> bool {
+    let is_here = |id: Uuid| host.disks().is_ok_and(|disks| disks.iter().any(|disk| disk.replicated_id() == Some(id)));
+    id_in_site(host, name).is_ok_and(|id| !is_here(id))
+}
+
 /// Reads the disk's key back from the store of views.
 fn wrapped_key(host: &Host, disk: &DiskFile) -> Result<Option<Unwrapped>, DiskError> {
     let volume = host.volume_of(disk)?;
@@ -168,7 +174,7 @@ fn lost_settings(host: &Host, name: &DiskName, disk: &DiskFile, wrapped: Option<
             "root" => installed::of_service(value) == host.root.replica_root(),
             "socket" => installed::of_service(value) == host.root.socket(name),
             "socket-group" => default_group() == Some(value),
-            "serial" => matches!(wrapped, Some(wrapped) if wrapped.serial.as_deref() == Some(value)),
+            "serial" if wrapped.is_some_and(|wrapped| wrapped.serial.as_deref() == Some(value)) => true,
             _ => shared.contains(&Change::set(setting, value)),
         };
         if !comes_back {

@@ -80,6 +80,10 @@ pub enum DiskError {
     NotRekeyed { name: DiskName, reason: RekeyRefusal },
     #[error("the VM cannot get the disk {}: {reason}", .socket.display())]
     NotForVm { socket: PathBuf, reason: VmRefusal },
+    #[error("the name {name} is taken: {namesake}. A VM could mistake one for the other, so choose another name")]
+    NameInSite { name: DiskName, namesake: crate::namesakes::Namesake },
+    #[error("{0}. sealblk starts the VM when its disks can be had")]
+    VmStartsLater(#[source] Box<DiskError>),
     #[error("disk {name} cannot return to its old key, as its old volume is deleted")]
     PastReturn { name: DiskName },
 

@@ -19,6 +19,7 @@
 //! | [`host`], [`root`], [`systemd`] | the disks, the paths and the services of a host |
 //! | [`users`] | the virtual machine or block device that uses a disk |
 //! | [`remote_users`] | the virtual machines on other hosts that use a disk |
+//! | [`holdings`], [`namesakes`] | what the site knows of this host's own disks and VMs, and the disks that share a name |
 //! | [`libvirt`], [`sockets`] | libvirt's VMs and its hook, and who may connect to a disk |
 //! | [`mounts`] | the mounts of mapped disks: before they come, and when the host shuts down |
 //! | [`nightly`], [`backup_environment`] | the disks of the nightly backups, and the file with their variables |
@@ -50,6 +51,7 @@ pub mod error;
 mod files;
 pub mod freeze;
 pub mod hidden;
+pub mod holdings;
 pub mod host;
 pub mod journal;
 pub mod key_holders;
@@ -59,6 +61,7 @@ pub mod links;
 pub mod lock;
 pub mod lost;
 pub mod mounts;
+pub mod namesakes;
 pub mod new_settings;
 pub mod nightly;
 pub mod old_keys;

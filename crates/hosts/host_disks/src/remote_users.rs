@@ -2,32 +2,23 @@
 //!
 //! The copies know only a writer. A machine has none while its service restarts, and a paused machine may have none.
 
+use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::backlog::waiting_at;
+use crate::libvirt::{Domain, notes};
 use crate::users::{RECONNECTION_TIME, status_at};
-use crate::{DiskError, Host};
+use crate::{DiskError, Host, Root};
 use manager::installed::DiskFile;
-use manager::orders::site::{AskedHost, HostAnswer, Inquiry};
+use manager::orders::site::{AskedHost, HostAnswer, Inquiry, Usage};
 use manager::wrapped_keys::site_of;
 use manager::{Handle, Kind, ManagerError};
 use model::NodeName;
 use view_store::ViewStoreError;
 use view_store::site::RecordKind;
-
-/// A host's answer to [`Inquiry::Machine`]. Release 0.9.0 takes all but a name for "unused".
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(untagged)]
-pub enum Usage {
-    /// The name of the machine that is connected.
-    Machine(String),
-    /// The disk's service does not run yet, or its machine may still be about to connect.
-    Starting { has_client: bool },
-}
 
 /// The use of a volume on another host.
 pub(crate) struct RemoteUsage {
@@ -36,9 +27,21 @@ pub(crate) struct RemoteUsage {
 }
 
 /// The use of a volume on this host. `None` if no machine has it.
-pub fn usage_of(disks: &[DiskFile], volume: Uuid) -> Option<Usage> {
-    let disk = disks.iter().find(|disk| !disk.is_read_only && disk.replicated_id() == Some(volume))?;
-    let path = disk.socket.as_ref()?;
+pub fn usage_of(root: &Root, disks: &[DiskFile], volume: Uuid) -> Option<Usage> {
+    let disk = disks.iter().find(|disk| !disk.is_read_only && disk.replicated_id() == Some(volume));
+    let socket = disk.and_then(|disk| disk.socket.as_deref());
+    let at_socket = socket.and_then(usage_at);
+    if matches!(at_socket, Some(Usage::Machine(_))) {
+        return at_socket;
+    }
+    // A paused VM does not connect to a service that has restarted.
+    if let Some(domain) = socket.and_then(|socket| Domain::running_with(root, socket)) {
+        return Some(Usage::Machine(domain.name));
+    }
+    if notes::is_reserved(root, volume) { Some(Usage::Starting { has_client: true }) } else { at_socket }
+}
+
+fn usage_at(path: &Path) -> Option<Usage> {
     let Ok(Some(status)) = status_at(path) else {
         // systemd keeps the listener during a restart.
         return waiting_at(path).map(|waiting| Usage::Starting { has_client: waiting > 0 });

@@ -105,6 +105,7 @@ impl Rename {
         }
         let planned = Rename::plan(host, old, new, &disk)?;
         planned.check_new_names(host)?;
+        crate::namesakes::check_free(host, new, disk.replicated_id())?;
         planned.check_service_changes(host)?;
         if let Some(folder) = &planned.folder {
             services_of_clones(host, folder)?;

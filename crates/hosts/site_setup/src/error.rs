@@ -75,6 +75,8 @@ pub enum SiteError {
          to `sealblk key load` first"
     )]
     StolenWrappingKey { stolen: KeyId, of_site: KeyId },
+    #[error("cannot take over the VMs of {node}: {reason}")]
+    VmsNotTaken { node: NodeName, reason: crate::take_over::TakeOverRefusal },
     #[error("this host is already {node}: `sealblk site leave` undoes that")]
     OtherNode { node: SiteNode },
     #[error("this host belongs to another site, whose authority is in {}: see `sealblk site leave`. If the site was just recovered, try again in a minute", .file.display())]

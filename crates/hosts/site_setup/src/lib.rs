@@ -14,6 +14,8 @@
 //! | [`reach`] | asks the other hosts whether an address leads to this host |
 //! | [`dump_file`], `roster`, `host_state` | the content of etcd beside the copies, and the records of the hosts in it |
 //! | `guard` | stores the deeds and wrapped keys again that etcd has lost, or a node without keys has changed |
+//! | [`linger`] | keeps a host that shuts down until no guest needs it |
+//! | [`take_over`] | keeps the definitions of a host's VMs in the site, and gives those of a dead host to this one |
 //! | [`news`] | what hosts tell each other without etcd |
 //! | [`messenger`], `recovery_proof` | tell returning hosts of a recovery that has made a new authority |
 //! | `earlier_hosts` | the hosts that new ones have replaced under their names |
@@ -47,6 +49,7 @@ pub mod invitation;
 pub mod invite;
 pub mod join;
 pub mod leave;
+pub mod linger;
 mod local_etcd;
 pub mod members;
 mod memory;
@@ -71,6 +74,7 @@ mod secret_text;
 mod secrets;
 pub mod site_key;
 mod stand_in;
+pub mod take_over;
 pub mod tend;
 pub mod theft;
 mod trust;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use crate::error::of_file;
 use crate::files::{self, PUBLIC};
@@ -25,6 +26,8 @@ pub(crate) struct Memory {
     pub nodes: BTreeMap<NodeName, KnownNode>,
     /// The nodes that were invited for storage only.
     pub storage_only: BTreeSet<NodeName>,
+    /// The VMs that this host has listed in the site.
+    pub vms: BTreeSet<Uuid>,
     pub handover: Option<Handover>,
     /// The node whose theft is not fully answered.
     pub stolen_node: Option<NodeName>,

@@ -18,7 +18,7 @@ use crate::rotate::{self, Rotator};
 use crate::seating::Seating;
 use crate::{
     SiteError, SiteFiles, SiteNode, disks, files, guard, install, messenger, places, renew, replace_ca, revocation,
-    theft,
+    take_over, theft,
 };
 use host_disks::Host;
 use manager::VolumeOptions;
@@ -267,6 +267,7 @@ impl Tender {
             self.update_revocation_lists(node, roster, seating, options),
             replace_ca::advance(&self.files, node, roster, store),
             theft::advance(&self.host, roster, store),
+            take_over::keep_holdings(&self.host, node, roster, store),
             messenger::keep(&self.host, roster, store),
             self.rotator.advance(&self.host, roster, self.dump_keeper.kept(), store),
             renew::offer_to_others(&self.files, roster, store),

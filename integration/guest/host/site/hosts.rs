@@ -124,6 +124,11 @@ impl Site {
         self.connect(host);
     }
 
+    /// Boots a host that is off. [`connect`](Self::connect) gives it its network.
+    pub fn boot_without_network(&mut self, host: usize) {
+        self.hosts[host].0.boot_again_in_any_state();
+    }
+
     /// Runs a command line on a host, and prints it with its output.
     pub fn output(&self, host: usize, line: &str) -> Output {
         let begun = Instant::now();

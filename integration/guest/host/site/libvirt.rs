@@ -25,6 +25,7 @@ fn vm_is_installed_gets_a_disk_migrates_and_starts_elsewhere_after_a_power_cut()
     site.await_result(B, "vdb");
     site.run(B, "grep 'iops: 5000' /etc/sealblk/disks/vm-1.yaml");
     assert_eq!(site.files_of_disks(A), "");
+    site.run(A, "sealblk disk detach vm-1 && ! sealblk disk detach misspelt");
     site.await_well(&[A, B]);
 
     site.run(A, "virsh define /srv/vm-1.xml");
@@ -40,12 +41,10 @@ fn vm_is_installed_gets_a_disk_migrates_and_starts_elsewhere_after_a_power_cut()
     // etcd has no leader for a moment, as if the dead host had been that.
     site.run(C, "systemctl stop sealblk-site && systemctl kill --signal STOP etcd");
     site.run(C, "systemd-run sh -c 'sleep 5; systemctl kill --signal CONT etcd'");
-    let said = fs::read_to_string(site.hosts[B].drive().join(GUEST_LOG)).unwrap();
-    let flushed: u32 = details(&said, "flushed").pop().unwrap().parse().unwrap();
+    let flushed = site.last_flushed(B);
     site.run(A, "virsh start vm-1");
     site.await_result(A, "vdb");
-    let found: u32 = site.results(A, "found").pop().unwrap().parse().unwrap();
-    assert!(found >= flushed, "round {flushed} was flushed, and the disk has round {found}");
+    site.assert_found(A, flushed);
 }
 
 #[test]
@@ -134,10 +133,10 @@ fn slips_under_libvirt_are_refused_found_or_mended() {
     site.assert_no_start(D, "vm-1", "cannot start sealblk@vm-1");
 
     run("virsh autostart vm-1");
-    let mut start = site.hosts[D].command("virsh start vm-1").spawn().unwrap();
-    wait_until("QEMU", || site.hosts[D].path("run/libvirt/qemu/vm-1.pid").exists());
+    site.assert_no_start(D, "vm-1", "sealblk starts the VM when its disks can be had");
+    site.remedy(D, "virsh start vm-1");
     run("mv /srv/vm-1.yaml /etc/sealblk/keys");
-    assert!(start.wait().unwrap().success());
+    patiently("the VM", || site.runs(D, "vm-1"));
 
     // dpkg keeps the hook.
     run("virsh destroy vm-1 && dpkg --remove sealblk && virsh start vm-1");
@@ -163,14 +162,22 @@ fn printed_arguments_start_qemu_and_a_foreign_back_end_is_left_alone() {
         "sealblk disk print vm-1 --for libvirt | sed s,sealblk/vm-1,other, | virsh attach-device vm-1 /dev/stdin --config",
     );
     run("virsh start vm-1");
+
+    // The libvirt of a user calls the hook as that user.
+    run(
+        "virsh dumpxml vm-1 | setpriv --reuid 65534 --regid 65534 --clear-groups /etc/libvirt/hooks/qemu.d/sealblk vm-1 prepare begin -",
+    );
 }
 
 impl Site {
     /// Boots the hosts, and gets libvirt ready on some of them.
-    fn with_libvirt(hosts: &[usize]) -> Site {
-        let site = Site::boot_debian("debian-libvirt", PACKAGES);
+    pub(super) fn with_libvirt(hosts: &[usize]) -> Site {
+        Site::boot_debian("debian-libvirt", PACKAGES).with_libvirt_on(hosts)
+    }
+
+    pub(super) fn with_libvirt_on(self, hosts: &[usize]) -> Site {
         for &index in hosts {
-            let host = &site.hosts[index];
+            let host = &self.hosts[index];
             // libvirt migrates only between hosts that differ.
             host.run(&format!("hostname host-{index}"));
             host.write("etc/hosts", "127.0.0.1 localhost\n10.0.0.1 host-0\n10.0.0.2 host-1\n10.0.0.4 host-3\n");
@@ -182,11 +189,11 @@ impl Site {
             host.install_package();
             host.write("boot/job", include_str!("libvirt.sh"));
         }
-        site
+        self
     }
 
     /// Creates and starts the VM `vm-1`, whose guest runs `libvirt.sh`.
-    fn install_guest(&self, host: usize) {
+    pub(super) fn install_guest(&self, host: usize) {
         let arguments = Images::get().arguments();
         // libvirt would round this size, which is that of `support::machine`, for the same reason.
         let memory = "-m 262152K -object memory-backend-memfd,id=odd,size=262152K,share=on -machine memory-backend=odd";
@@ -199,13 +206,29 @@ impl Site {
         self.run(host, &installation(&options));
     }
 
-    fn migrate(&self, from: usize, to: usize) {
+    pub(super) fn migrate(&self, from: usize, to: usize) {
         self.run(from, &migration_to(to));
     }
 
     #[track_caller]
-    fn assert_no_start(&self, host: usize, vm: &str, reason: &str) {
+    pub(super) fn assert_no_start(&self, host: usize, vm: &str, reason: &str) {
         assert!(self.fail(host, &format!("virsh start {vm}")).contains(reason));
+    }
+
+    pub(super) fn runs(&self, host: usize, vm: &str) -> bool {
+        self.hosts[host].run("timeout 20 virsh list --name").lines().any(|name| name == vm)
+    }
+
+    /// The last round that the guest has flushed on a host, also on one that is off.
+    pub(super) fn last_flushed(&self, host: usize) -> u32 {
+        let said = fs::read_to_string(self.hosts[host].drive().join(GUEST_LOG)).unwrap();
+        details(&said, "flushed").pop().unwrap().parse().unwrap()
+    }
+
+    /// Checks that the guest which has just started has found the round that was `flushed`.
+    pub(super) fn assert_found(&self, host: usize, flushed: u32) {
+        let found: u32 = self.results(host, "found").pop().unwrap().parse().unwrap();
+        assert!(found >= flushed, "round {flushed} was flushed, and the disk has round {found}");
     }
 
     fn files_of_disks(&self, host: usize) -> String {
@@ -213,12 +236,12 @@ impl Site {
     }
 
     /// Waits until the guest has begun and ended a step on this host.
-    fn await_result(&self, host: usize, step: &str) {
+    pub(super) fn await_result(&self, host: usize, step: &str) {
         let before = self.results(host, step).len();
         wait_until(step, || self.results(host, step).len() >= before + 2);
     }
 
-    fn results(&self, host: usize, step: &str) -> Vec<String> {
+    pub(super) fn results(&self, host: usize, step: &str) -> Vec<String> {
         details(&fs::read_to_string(self.hosts[host].path(GUEST_LOG)).unwrap_or_default(), step)
     }
 }
@@ -232,7 +255,7 @@ fn details(said: &str, step: &str) -> Vec<String> {
 }
 
 /// The manual's command that creates `vm-1`, with options in place of those for its size.
-fn installation(options: &str) -> String {
+pub(super) fn installation(options: &str) -> String {
     let [command] = blocks(include_str!("../../../../docs/getting-started/first-vm.md"), "4. Boot the VM");
     command.replace("--memory 2048 --vcpus 2", &format!("--network none --noautoconsole {options}"))
 }

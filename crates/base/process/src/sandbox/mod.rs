@@ -123,7 +123,9 @@ impl Needs {
             return 0;
         }
         let to_end = if self.network == Network::Listening { threads::CAP_KILL } else { 0 };
-        threads::CAP_DAC_OVERRIDE | threads::CAP_LEASE | to_end
+        // A disk with a user of its own reads the node's certificate by this.
+        let to_read = if user == 0 { 0 } else { threads::CAP_DAC_READ_SEARCH };
+        threads::CAP_DAC_OVERRIDE | threads::CAP_LEASE | to_end | to_read
     }
 }
 

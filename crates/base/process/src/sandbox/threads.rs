@@ -16,6 +16,8 @@ use std::time::{Duration, Instant};
 
 /// The capability to use files whatever their permissions.
 pub const CAP_DAC_OVERRIDE: u32 = 1 << 1;
+/// The capability to read files whatever their permissions.
+pub const CAP_DAC_READ_SEARCH: u32 = 1 << 2;
 /// The capability to end processes of other users.
 pub const CAP_KILL: u32 = 1 << 5;
 /// The capability to ask the kernel whether a file of another user is open.

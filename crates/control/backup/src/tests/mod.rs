@@ -189,6 +189,7 @@ fn request<'a>(image: &'a Image, key: &XtsKey, permit: &'a BackupPermit) -> NewB
         name: "vm-1".to_owned(),
         sector_size_bytes: 512,
         class: None,
+        vm: None,
         writer_public_key: writer_public_key(key, VOLUME),
         key: None,
         key_is_saved: false,

@@ -111,6 +111,10 @@ problems! {
     VmWithoutDisk { disk: String, vm: String } => NotServed,
         "the VM {vm} runs, and is not connected to it",
         "journalctl --lines 20 --unit sealblk@{disk}    # the VM may need a new start";
+    /// A VM that starts with its host has not got its disks yet. sealblk keeps trying.
+    VmNotStarted { vm: String, reason: String } => NotServed,
+        "has not started yet: {reason}",
+        "virsh start {vm}    # after mending the disk; sealblk tries that by itself";
     /// VMs on several hosts have the disk, and none migrates.
     VmRunsTwice { nodes: String, vm: String, other: NodeName } => NotServed,
         "VMs on {nodes} have it at once",

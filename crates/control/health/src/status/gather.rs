@@ -96,7 +96,10 @@ pub fn reporter(survey: Survey, options: VolumeOptions, access: Access) -> Repor
         match inquiry {
             Inquiry::News => return news::answer(&SiteFiles::new(&(access.this_host)().root)),
             Inquiry::WrappingKey => return rotate::answer(&SiteFiles::new(&(access.this_host)().root), asking),
-            Inquiry::Machine(volume) => return serde_json::json!(usage_of(&survey.disk_files(), volume)),
+            Inquiry::Machine(volume) => {
+                return serde_json::json!(usage_of(&(access.this_host)().root, &survey.disk_files(), volume));
+            }
+            Inquiry::Guests => return site_setup::linger::answer(&(access.this_host)().root, &survey.disk_files()),
             Inquiry::Reach { node, address } => {
                 return site_setup::reach::answer(&(access.this_host)(), node, &address);
             }

@@ -28,6 +28,12 @@ impl Opened {
         }
     }
 
+    /// As [`claim`](Self::claim), for a command that writes. A paused virtual machine could not go on after that.
+    pub fn claim_to_write(self) -> Result<ClaimedVolume, ManagerError> {
+        self.copies.check_no_machine().map_err(|source| self.claim_failed(source))?;
+        self.claim()
+    }
+
     /// Borrows the volume for a change that a guest cannot see, such as a fill. A virtual machine that waits for its
     /// disk goes on afterwards. Fails if a virtual machine may still be running.
     pub fn borrow(self) -> Result<ClaimedVolume, ManagerError> {

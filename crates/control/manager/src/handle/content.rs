@@ -68,7 +68,7 @@ impl Handle {
                 Ok(Finished { outcome, released: Ok(()) })
             }
             Kind::Copies(replicated) => {
-                let mut claimed = replicated.open(key)?.claim()?;
+                let mut claimed = replicated.open(key)?.claim_to_write()?;
                 let outcome = work(&mut claimed);
                 Ok(Finished { outcome, released: claimed.release() })
             }
@@ -84,7 +84,11 @@ impl Handle {
                 let mut content = DataFile::read_only(&volume).map_err(ManagerError::Content)?;
                 Ok(Finished { outcome: work(&mut content), released: Ok(()) })
             }
-            Kind::Copies(_) => self.write_content(|volume| work(volume.content())),
+            Kind::Copies(replicated) => {
+                let mut claimed = replicated.open(key)?.claim()?;
+                let outcome = work(claimed.content());
+                Ok(Finished { outcome, released: claimed.release() })
+            }
         }
     }
 }

@@ -202,6 +202,16 @@ impl Inner {
                 }
                 stored => stored?,
             };
+            // A guest that goes on is the machine that was paused there, or its ticket is refused.
+            if kind == ClaimKind::Service && !guest.goes_on {
+                match self.check_no_machine(&stored) {
+                    Err(_) if Instant::now() < rest => {
+                        thread::sleep(LOOK);
+                        continue;
+                    }
+                    checked => checked?,
+                }
+            }
             if guest.last_served().is_some()
                 && let Some(missing) = self.cut_off_from(&stored.view)
             {
@@ -216,6 +226,18 @@ impl Inner {
                 attached => return attached.map_err(failed),
             }
         }
+    }
+
+    /// Fails if the other node that has served the volume last still has a virtual machine on it. A node that seems dead is not asked.
+    pub(super) fn check_no_machine(&self, Stored { view, heard, .. }: &Stored) -> Result<(), ClaimError> {
+        let Some(home) = view.home_node().filter(|home| **home != self.plan.setup.node) else { return Ok(()) };
+        let is_at_rest =
+            Availability::judge(view, heard.iter().map(|heard| (heard.member, heard.presence))) == Availability::AtRest;
+        let has_answered = heard.iter().any(|heard| Some(heard.member) == view.member_on(home));
+        if (is_at_rest || has_answered) && (self.plan.has_machine)(home) {
+            return Err(ClaimError::InUse { owner: format!("a virtual machine on node {home}") });
+        }
+        Ok(())
     }
 
     /// The nodes in sync that do not answer, if another node has claimed the volume and this one reaches a single copy,
@@ -321,7 +343,10 @@ impl Inner {
                 log::warn!("serving from the other copies, as the copy on this node does not open: {error}");
                 None
             }
-            Err(error) if lock(&self.state).uptake == Uptake::Tried => {
+            Err(error)
+                if lock(&self.state).uptake == Uptake::Tried
+                    || error.is_closed_to_user() && kind == ClaimKind::Service =>
+            {
                 log::warn!(
                     "reaching the copy on this node through its replica, as this process cannot open it: {error}"
                 );

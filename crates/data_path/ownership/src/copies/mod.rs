@@ -45,6 +45,7 @@ use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, RwLock};
+use std::time::Instant;
 
 use uuid::Uuid;
 use vmm_sys_util::eventfd::EventFd;
@@ -77,6 +78,7 @@ pub struct Plan {
     /// Opens the store of the volume's view.
     pub views: Box<dyn Fn() -> Box<dyn ViewStore> + Send + Sync>,
     pub clones: Box<dyn Clones>,
+    pub has_machine: MachineFinder,
     /// The folder of the copy on this node.
     pub copy: CopyPlace,
     /// The socket of the virtual machine. The admin socket is beside it.
@@ -85,6 +87,9 @@ pub struct Plan {
     /// Ends the process. It is called when the writer has stopped for any reason other than a new writer.
     pub end: Box<dyn Fn(StopReason) + Send + Sync>,
 }
+
+/// Asks the host of a node whether a virtual machine has the volume there. The copies cannot tell a paused machine from none.
+pub type MachineFinder = Box<dyn Fn(&NodeName) -> bool + Send + Sync>;
 
 /// The rule for when this process may claim a volume that other nodes also use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -238,6 +243,13 @@ impl Copies {
     pub fn claim_for_command(&self) -> Result<Arc<Attachment>, ClaimError> {
         let program = Guest { queues: 1, is_program: true, ..Guest::default() };
         self.0.claim(program, ClaimKind::Command, &|| true)
+    }
+
+    /// Fails if a virtual machine on another node has the volume, also while it is paused.
+    pub fn check_no_machine(&self) -> Result<(), ClaimError> {
+        let rest = Instant::now() + claim::REST_PATIENCE;
+        let stored = self.0.await_rest(rest, Instant::now() + claim::CLAIM_TIME_MAX, &|| true)?;
+        self.0.check_no_machine(&stored)
     }
 
     /// Describes what the guest's writes wait for, as "wait until ...".

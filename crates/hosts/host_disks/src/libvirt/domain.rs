@@ -23,6 +23,8 @@ pub struct Domain {
     pub account: Option<Account>,
     /// True from the start of the VM until its end, also while it is paused.
     pub is_active: bool,
+    /// The id of the QEMU of an active VM.
+    process: Option<u32>,
 }
 
 /// A disk of a VM, of any kind.
@@ -69,6 +71,12 @@ impl Domain {
         domains.into_values().collect()
     }
 
+    /// The VM whose QEMU has a disk at this socket. libvirt may not have noticed yet that a QEMU has ended.
+    pub fn running_with(root: &Root, socket: &Path) -> Option<Domain> {
+        let runs = |domain: &Domain| domain.process.is_some_and(|id| Path::new(&format!("/proc/{id}")).exists());
+        read_folder(&root.below(ACTIVE)).into_iter().find(|domain| domain.disk_at(socket).is_some() && runs(domain))
+    }
+
     /// The sockets of the VM's vhost-user disks.
     pub fn sockets(&self) -> impl Iterator<Item = &Path> {
         self.disks.iter().filter_map(|disk| disk.socket.as_deref())
@@ -84,9 +92,14 @@ impl Domain {
         root.below(DEFINED).join(self.file_name()).metadata().ok()?.modified().ok()
     }
 
-    /// Whether libvirt starts the VM when the host boots.
-    pub(super) fn starts_at_boot(&self, root: &Root) -> bool {
-        root.below(DEFINED).join("autostart").join(self.file_name()).is_symlink()
+    /// The text of the VM's definition. `None` for a transient VM.
+    pub fn definition(&self, root: &Root) -> Option<String> {
+        fs::read_to_string(root.below(DEFINED).join(self.file_name())).ok()
+    }
+
+    /// Since when libvirt starts the VM at each boot of the host. `None` without `virsh autostart`.
+    pub(crate) fn autostart_since(&self, root: &Root) -> Option<SystemTime> {
+        root.below(DEFINED).join("autostart").join(self.file_name()).symlink_metadata().ok()?.modified().ok()
     }
 
     fn file_name(&self) -> String {
@@ -115,7 +128,8 @@ impl FromStr for Domain {
         let disks = disks.map(|disk| disk_of(disk, usage)).collect();
         let label = children(domain, "seclabel").find(|label| label.attribute("model") == Some("dac"));
         let account = label.and_then(|label| text_of(label, "label")).and_then(Account::of_label);
-        Ok(Domain { name: name.to_owned(), id, disks, account, is_active })
+        let process = top.attribute("pid").and_then(|id| id.parse().ok());
+        Ok(Domain { name: name.to_owned(), id, disks, account, is_active, process })
     }
 }
 
@@ -155,7 +169,7 @@ fn text_of<'a>(parent: Node<'a, '_>, name: &'static str) -> Option<&'a str> {
 }
 
 /// libvirt's folder with the states of the active VMs.
-const ACTIVE: &str = "/run/libvirt/qemu";
+pub(super) const ACTIVE: &str = "/run/libvirt/qemu";
 /// libvirt's folder with the definitions.
 const DEFINED: &str = "/etc/libvirt/qemu";
 

@@ -1,20 +1,31 @@
 //! The VMs that libvirt runs on this host, and their disks.
 //!
-//! Nothing here asks libvirt, which must not be called from its own hook. libvirt's files have all that is needed.
+//! The hook never asks libvirt, which would wait for the hook. libvirt's files have all that is needed.
 //!
 //! | module | contents |
 //! | --- | --- |
 //! | `domain` | the definition of a VM |
 //! | [`hook`] | what happens before a VM starts, and after it has gone |
+//! | `start` | gives a VM its disks |
+//! | [`autostart`] | starts a VM later, whose disks cannot be had when its host boots |
+//! | [`definitions`] | the definitions that go with backups |
+//! | [`virsh`] | gives libvirt orders |
+//! | `notes` | what one call of the hook leaves for the next |
 //! | `rivals` | the check that no VM on another host has a disk |
 
+pub mod autostart;
+pub mod definitions;
 mod domain;
 pub mod hook;
+pub(crate) mod notes;
 mod rivals;
+mod start;
+pub mod virsh;
 
 use std::io;
 use std::path::PathBuf;
 
+use crate::namesakes::Namesake;
 use crate::sockets::Account;
 use crate::users::InUse;
 use model::NodeName;
@@ -29,6 +40,14 @@ pub enum VmRefusal {
     InUse(InUse),
     #[error("virtual machine {name} uses it on node {node}: shut that down first, or migrate it")]
     MachineElsewhere { name: String, node: NodeName },
+    #[error("a virtual machine on node {node} is just starting with it")]
+    StartsElsewhere { node: NodeName },
+    #[error("its service is not ready yet: see `sealblk status`")]
+    NotReady,
+    #[error(
+        "{0}, and the VM may mean that one: run `sealblk disk rename` for one of them, and change the socket in its VM's definition"
+    )]
+    Ambiguous(Namesake),
     #[error("it is in use on node {node}")]
     InUseElsewhere { node: NodeName },
     #[error("none of its copies in sync answers: see `sealblk status`")]

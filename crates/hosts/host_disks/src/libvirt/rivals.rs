@@ -1,14 +1,15 @@
 //! Checks that no VM on another host has a disk.
 //!
-//! `serve` refuses a second guest by itself, but only once that guest runs, and it lets the disk of a paused VM go.
+//! `serve` refuses a second guest by itself, but only once that guest runs.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
 use super::VmRefusal;
-use crate::remote_users::{self, RemoteUsage, Usage};
+use crate::remote_users::{self, RemoteUsage};
 use crate::{DiskError, Host};
 use manager::installed::DiskFile;
+use manager::orders::site::Usage;
 use manager::wrapped_keys::site_of;
 use manager::{Handle, Kind, VolumeOptions};
 use model::ClaimKind;
@@ -68,14 +69,29 @@ pub(super) fn find_elsewhere(volume: &Handle) -> Result<Option<VmRefusal>, DiskE
 }
 
 /// Asks all other hosts for a VM with the volume. The view does not name the host at which a paused VM has arrived.
+///
+/// Of two hosts on which a VM is just starting, the one whose name comes later gives way.
 pub(super) fn ask_hosts(volume: &Handle) -> Result<Option<VmRefusal>, DiskError> {
-    for RemoteUsage { node, usage } in remote_users::ask(volume)? {
-        if let Usage::Machine(name) = usage {
-            return Ok(Some(VmRefusal::MachineElsewhere { name, node }));
+    let Kind::Copies(replicated) = volume.kind()? else { return Ok(None) };
+    let own_node = replicated.host()?.node;
+    let deadline = Instant::now() + GIVING_WAY_TIME;
+    loop {
+        let mut starting = Vec::new();
+        for RemoteUsage { node, usage } in remote_users::ask(volume)? {
+            match usage {
+                Usage::Machine(name) => return Ok(Some(VmRefusal::MachineElsewhere { name, node })),
+                Usage::Starting { has_client: true } => starting.push(node),
+                Usage::Starting { has_client: false } => {}
+            }
         }
+        let Some(node) = starting.into_iter().min() else { return Ok(None) };
+        if node < own_node || Instant::now() >= deadline {
+            return Ok(Some(VmRefusal::StartsElsewhere { node }));
+        }
+        thread::sleep(LOOK);
     }
-    Ok(None)
 }
 
+const GIVING_WAY_TIME: Duration = Duration::from_secs(10);
 const ELECTION_TIME: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_millis(200);

@@ -12,6 +12,14 @@ use crate::systemd::systemctl;
 pub const DRIVER_UNIT: &str = "sealblk-csi-shutdown.service";
 /// The unit that releases the mapped disks.
 const MOUNTS_UNIT: &str = "sealblk-mounts.service";
+/// The unit that waits for the disks to stop.
+const LINGER_UNIT: &str = "sealblk-linger.service";
+
+/// Whether the service of some disk has yet to stop.
+pub fn has_disk_services() -> bool {
+    let states = "--state=active,activating,reloading,deactivating";
+    systemctl(&["list-units", "--no-legend", states], Some("sealblk@*.service")).is_ok_and(|units| !units.is_empty())
+}
 
 /// Whether this host is shutting down or rebooting.
 pub fn is_under_way() -> bool {
@@ -33,7 +41,7 @@ pub fn await_other_services() {
 /// Reads a line of `systemctl list-jobs`.
 fn is_running_for_other(job: &str) -> bool {
     match job.split_whitespace().collect::<Vec<_>>()[..] {
-        [_number, unit, _kind, "running"] => ![DRIVER_UNIT, MOUNTS_UNIT].contains(&unit),
+        [_number, unit, _kind, "running"] => ![DRIVER_UNIT, MOUNTS_UNIT, LINGER_UNIT].contains(&unit),
         _ => false,
     }
 }

@@ -58,6 +58,7 @@ fn prepare<'a>(
     note_target: fn(&Target),
 ) -> Result<BackupJob<'a>, ManagerError> {
     let job = BackupJob::prepare(BackupRequest {
+        vm: crate::libvirt::definitions::of_volume(&crate::Root::new("/"), &member.disk.volume),
         volume: &member.disk.volume,
         target: &member.target,
         snapshot: None,

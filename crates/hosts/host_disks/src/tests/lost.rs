@@ -67,6 +67,7 @@ fn backup_from_before_a_rename_is_found_by_the_key_and_needs_a_choice() {
     fs::create_dir(world.path("backups")).unwrap();
     let place: TargetPlace = world.path("backups").to_str().unwrap().parse().unwrap();
     let request = BackupRequest {
+        vm: None,
         volume: &world.volume("a"),
         target: &Target::open(&place).unwrap(),
         snapshot: None,

@@ -52,6 +52,7 @@ impl World {
         let target = self.target();
         let volume = self.volume("a");
         let request = BackupRequest {
+            vm: None,
             volume: &volume,
             target: &target,
             snapshot: None,

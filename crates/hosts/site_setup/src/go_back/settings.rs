@@ -53,6 +53,7 @@ const NEVER_BEFORE_0_9: &[(&str, &str)] = &[
 struct File {
     reader: Reader,
     settings: Settings,
+    text: String,
     /// True for the file of a disk that has no copies.
     is_of_one_folder: bool,
 }
@@ -72,7 +73,17 @@ pub fn obstacles(release: Release, upkeep_file: &str) -> Result<Vec<Obstacle>, G
         // No release starts with a file that this one cannot read.
         let Ok(settings) = settings::read(&path) else { continue };
         let is_of_one_folder = path.starts_with(DISKS) && DiskFile::read(&path).is_ok_and(|disk| !disk.is_replicated());
-        obstacles.extend(File { reader, settings, is_of_one_folder }.obstacle(&path, release));
+        let text = settings::read_content(&path)
+            .map(|content| String::from_utf8_lossy(&content).into_owned())
+            .unwrap_or_default();
+        if release < Release::minor(10) && settings.contains_key("id") && settings::is_on(&settings, "read-only") {
+            obstacles.push(Obstacle {
+                subject: path.display().to_string(),
+                what: format!("{release} refuses read-only for a disk with copies"),
+                remedy: Remedy::ByHand("remove that setting, after which the guest can write".to_owned()),
+            });
+        }
+        obstacles.extend(File { reader, settings, text, is_of_one_folder }.obstacle(&path, release));
     }
     let skipped = backup_environment::skipped_lines();
     if release == Release::minor(8) && !skipped.is_empty() {
@@ -99,7 +110,9 @@ impl File {
         let mut steps = Vec::new();
         let mut changes = Vec::new();
         for (name, setting) in &self.settings {
-            let Some(edit) = self.edit(name, &setting.value, release) else { continue };
+            let is_repeated = self.text.lines().filter(|line| line.split(':').next() == Some(name)).count() > 1;
+            let once = (is_repeated && release < Release::minor(10)).then(|| Edit::Rewrite(setting.value.clone()));
+            let Some(edit) = self.edit(name, &setting.value, release).or(once) else { continue };
             names.push(name.as_str());
             match edit {
                 Edit::Hide(since) => {
@@ -191,7 +204,12 @@ mod tests {
     fn gone_back(text: &str, reader: Reader, minor: u32) -> String {
         let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
         fs::write(&path, text).unwrap();
-        let file = File { reader, settings: settings::read(&path).unwrap(), is_of_one_folder: text.contains("dir:") };
+        let file = File {
+            reader,
+            settings: settings::read(&path).unwrap(),
+            text: String::new(),
+            is_of_one_folder: text.contains("dir:"),
+        };
         if let Some(obstacle) = file.obstacle(&path, Release::minor(minor)) {
             let Remedy::Undo { work, .. } = obstacle.remedy else { return "by hand".to_owned() };
             work().unwrap();

@@ -183,6 +183,7 @@ impl PvcBackups {
         };
         let courier = ByNotices::new(&self.service, &volume.name, &volume.spec, None);
         let mut job = BackupJob::prepare(BackupRequest {
+            vm: None,
             volume: &volume.handle,
             target: request.target,
             snapshot: None,

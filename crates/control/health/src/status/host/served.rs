@@ -15,6 +15,7 @@ use crate::status::host_report::{Guest, HostReport, Role};
 use crate::survey::{Look, Survey};
 use admin::discovery::SERVED;
 use admin::volume_status::{ReplicationStatus, StatusSource, VolumeStatus};
+use host_disks::libvirt::autostart::{self, Waiting};
 use host_disks::libvirt::{DiskUsage, Domain, DomainDisk};
 use host_disks::{Root, sockets};
 use manager::installed::{DiskFile, all_files};
@@ -107,6 +108,15 @@ impl<'a> Vms<'a> {
                     Problem::VmWithoutDisk { disk: shell_word(&name), vm: user.vm.clone() }.of(format!("disk {name}")),
                 );
             }
+        }
+    }
+
+    /// Reports the VMs that sealblk has yet to start.
+    pub fn judge_waiting(survey: &Survey, report: &mut HostReport) {
+        for Waiting { vm, reason, .. } in
+            autostart::waiting(&Root::new("/")).into_iter().filter(|_| survey.is_of_package())
+        {
+            report.add(Problem::VmNotStarted { vm: shell_word(&vm), reason }.of(format!("the VM {vm}")));
         }
     }
 

@@ -7,6 +7,7 @@ use std::io;
 use std::thread;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::leftovers::Run;
@@ -16,11 +17,13 @@ use crate::operations::CommandJob;
 use crate::operations::merge::{Patience, merge};
 use crate::operations::{Watcher, snapshots};
 use crate::orders::{Courier, Terms};
+use crate::sealed_json;
 use crate::{Handle, Kind, ManagerError, drive_class, wrapped_keys};
 use admin::snapshots::{SnapshotEdit, now_s};
 use backup::create::{Created, NewBackup, Source, create};
 use backup::{Archive, BackupError, BackupPermit, Disk, Provenance, Pvc, Target, TargetPlace, snapshot_name};
 use crypto::derive::WriterKey;
+use crypto::wrap::Wrapping;
 use crypto::xts::XtsKey;
 use keys::ring::KeyRing;
 use model::SnapshotName;
@@ -43,6 +46,26 @@ pub struct BackupRequest<'a> {
     pub pvc: Option<PvcOfVolume>,
     /// See [`Provenance::schedule`].
     pub schedule: Option<&'a str>,
+    /// The VM that has the disk. A backup with a permit leaves it out.
+    pub vm: Option<VmDefinition>,
+}
+
+/// The definition of a VM of libvirt.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct VmDefinition {
+    pub name: String,
+    pub xml: String,
+}
+
+impl VmDefinition {
+    /// The definition that a backup has of its disk's VM.
+    pub fn of_backup(disk: &Disk, key: &XtsKey) -> Option<VmDefinition> {
+        sealed_json::open(disk.vm.as_ref()?, &VmDefinition::wrapping(key, disk.volume))
+    }
+
+    fn wrapping(key: &XtsKey, volume: Uuid) -> Wrapping<'_> {
+        Wrapping { key, volume, context: b"definition" }
+    }
 }
 
 /// The PVC whose volume is backed up.
@@ -121,6 +144,10 @@ impl<'a> BackupJob<'a> {
             key_is_saved: stores_key || request.key_is_saved || was_key_saved,
             pvc,
             class: drive_class::of_volume(volume)?,
+            vm: request
+                .vm
+                .zip(key)
+                .map(|(vm, key)| sealed_json::seal(&vm, &VmDefinition::wrapping(key, superblock.id))),
         };
         let (snapshot, run) = match request.snapshot {
             Some(named) => (named, None),

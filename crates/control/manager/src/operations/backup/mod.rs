@@ -26,7 +26,7 @@ mod schedule;
 mod source;
 mod wrapped_key;
 
-pub use create::{BackupJob, BackupRequest, PvcOfVolume, Right, issue_permit};
+pub use create::{BackupJob, BackupRequest, PvcOfVolume, Right, VmDefinition, issue_permit};
 pub use edition::edition;
 pub use filling::{Bookmark, Filling};
 pub use find::{BackupRef, Found, archives_of, find, find_even_unfinished, is_place_of};

@@ -10,6 +10,7 @@
 //! | --- | --- |
 //! | `courier` | sends an order |
 //! | `inquiry` | asks for a host's report |
+//! | `usage` | asks for the virtual machine that has a volume |
 //! | `wire` | the messages |
 //! | `address` | where a host listens, and the record of that |
 //! | `listener` | accepts connections |
@@ -23,10 +24,12 @@ mod desk;
 pub mod fuzz;
 mod inquiry;
 mod listener;
+mod usage;
 mod wire;
 
 pub use courier::SiteCourier;
 pub use desk::{Desk, Reporter};
 pub use inquiry::{AskedHost, HostAnswer, InquiryError};
 pub use listener::Listener;
+pub use usage::{Usage, has_machine};
 pub use wire::Inquiry;

@@ -1,0 +1,203 @@
+//! What only one host has, as its site knows it: the names of its disks without copies, and the definitions of its VMs.
+//!
+//! Each host keeps its own record. A definition makes root run a program, and may have passwords, so the VMs are sealed with the
+//! wrapping key.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::libvirt::Domain;
+use crate::wrapping::stolen::StolenKeys;
+use crate::{DiskError, Host, wrapping};
+use admin::snapshots::now_s;
+use crypto::wrap::Wrapping;
+use crypto::xts::XtsKey;
+use keys::ring::{KeyId, KeyRing};
+use manager::installed::{DiskFile, is_same};
+use manager::operations::backup::VmDefinition;
+use manager::sealed_json;
+use model::NodeName;
+use view_store::ViewStoreError;
+use view_store::site::{RecordKind, SiteStore};
+
+/// The record of one host.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Holdings {
+    /// The names of the disks without copies.
+    pub local_disks: BTreeSet<String>,
+    vms: Option<SealedVms>,
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+struct SealedVms {
+    wrapping_key: KeyId,
+    text: String,
+}
+
+/// A VM with a disk of sealblk.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct HeldVm {
+    pub id: Uuid,
+    pub definition: VmDefinition,
+    pub is_running: bool,
+    pub has_autostart: bool,
+    pub last_run: Option<Run>,
+}
+
+/// A time in which a VM has run on a host.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Run {
+    /// In seconds since 1970.
+    pub since_s: u64,
+    /// The volume behind each socket.
+    pub volumes: BTreeMap<PathBuf, Uuid>,
+}
+
+impl Holdings {
+    /// Reads the records of all hosts. A damaged one is left out.
+    pub fn read_all(store: &mut dyn SiteStore) -> Result<BTreeMap<NodeName, Holdings>, ViewStoreError> {
+        let records = store.list(RecordKind::Site)?.into_iter();
+        let parse = |name: &str, content: &[u8]| {
+            Some((name.strip_prefix(RECORD)?.parse().ok()?, serde_json::from_slice(content).ok()?))
+        };
+        Ok(records.filter_map(|record| parse(&record.name, &record.content)).collect())
+    }
+
+    pub fn store(&self, store: &mut dyn SiteStore, node: &NodeName) -> Result<(), ViewStoreError> {
+        store.put(RecordKind::Site, &format!("{RECORD}{node}"), &serde_json::to_vec(self).expect("a record of strings"))
+    }
+
+    /// The VMs of the host of `node`. `None` if they were changed without a key, or the ring lacks their key.
+    pub fn vms(&self, node: &NodeName, ring: &KeyRing) -> Option<Vec<HeldVm>> {
+        let Some(sealed) = &self.vms else { return Some(Vec::new()) };
+        let context = context(node);
+        sealed_json::open(&sealed.text, &wrapping(ring.get(sealed.wrapping_key)?, &context))
+    }
+
+    pub fn set_vms(&mut self, node: &NodeName, ring: &KeyRing, vms: &[HeldVm]) {
+        let seal = || SealedVms {
+            wrapping_key: ring.id(),
+            text: sealed_json::seal(&vms, &wrapping(&ring.present, &context(node))),
+        };
+        self.vms = (!vms.is_empty()).then(seal);
+    }
+
+    /// The wrapping key under which the VMs are sealed.
+    pub fn wrapping_key(&self) -> Option<KeyId> {
+        self.vms.as_ref().map(|sealed| sealed.wrapping_key)
+    }
+}
+
+/// The node on which a VM has last been started, with that run.
+pub fn last_run(all: &BTreeMap<NodeName, Holdings>, ring: &KeyRing, vm: Uuid) -> Option<(NodeName, Run)> {
+    let run_on = |(node, holdings): (&NodeName, &Holdings)| {
+        let held = holdings.vms(node, ring)?.into_iter().find(|held| held.id == vm)?;
+        Some((node.clone(), held.last_run?))
+    };
+    all.iter().filter_map(run_on).max_by_key(|(_, run)| run.since_s)
+}
+
+/// Brings the record of this host up to date, and returns the ids of the VMs that the host has.
+///
+/// A VM leaves the record only if it is among those that the host has `had`. So a host that is installed anew keeps those of its node.
+pub fn publish(
+    host: &Host,
+    node: &NodeName,
+    stored: &Holdings,
+    had: &BTreeSet<Uuid>,
+    store: &mut dyn SiteStore,
+) -> Result<BTreeSet<Uuid>, DiskError> {
+    let disks = host.disks()?;
+    let mut holdings = Holdings { local_disks: local_names(&disks), ..stored.clone() };
+    let mut ids = had.clone();
+    // The status names a key that cannot be read.
+    if let Ok(Some(ring)) = wrapping::ring(host) {
+        let earlier = stored.vms(node, &ring).unwrap_or_default();
+        let domains = Domain::all(&host.root);
+        let mut vms: Vec<HeldVm> =
+            domains.iter().filter_map(|domain| HeldVm::of(host, domain, &disks, &earlier)).collect();
+        ids = vms.iter().map(|vm| vm.id).collect();
+        vms.extend(earlier.iter().filter(|vm| !ids.contains(&vm.id) && !had.contains(&vm.id)).cloned());
+        holdings.set_vms(node, &ring, &vms);
+    }
+    if holdings != *stored {
+        holdings.store(store, node)?;
+    }
+    Ok(ids)
+}
+
+/// Seals the VMs of the other hosts under the present wrapping key, as such a host may be dead. What a thief could have sealed stays.
+pub fn reseal(
+    host: &Host,
+    own: &NodeName,
+    all: &BTreeMap<NodeName, Holdings>,
+    store: &mut dyn SiteStore,
+) -> Result<(), DiskError> {
+    let Ok(Some(ring)) = wrapping::ring(host) else { return Ok(()) };
+    for (node, holdings) in all.iter().filter(|(node, _)| *node != own) {
+        let Some(key) = holdings.wrapping_key().filter(|key| ring.earlier_ids().contains(key)) else { continue };
+        if let Some(vms) = holdings.vms(node, &ring)
+            && !StolenKeys::of(host)?.wrapping.contains(&key)
+        {
+            let mut resealed = holdings.clone();
+            resealed.set_vms(node, &ring, &vms);
+            let name = format!("{RECORD}{node}");
+            let [before, after] =
+                [holdings, &resealed].map(|record| serde_json::to_vec(record).expect("a record of strings"));
+            store.replace(RecordKind::Site, &name, Some(&before), &after)?;
+        }
+    }
+    Ok(())
+}
+
+fn local_names(disks: &[DiskFile]) -> BTreeSet<String> {
+    let local = disks.iter().filter(|disk| !disk.is_read_only && disk.dir.is_some() && !disk.is_replicated());
+    local.map(|disk| disk.name.clone()).collect()
+}
+
+/// The id of the volume that a disk serves.
+pub(crate) fn volume_of(disk: &DiskFile) -> Option<Uuid> {
+    disk.replicated_id().or_else(|| Some(disk_format::read_superblock(disk.dir.as_ref()?).ok()?.id))
+}
+
+impl HeldVm {
+    /// `None` for a transient VM, and for one without a disk of sealblk.
+    fn of(host: &Host, domain: &Domain, disks: &[DiskFile], earlier: &[HeldVm]) -> Option<HeldVm> {
+        let disk_at = |socket| disks.iter().find(|disk| disk.socket.as_ref().is_some_and(|own| is_same(own, socket)));
+        let served = host.root.below(admin::discovery::SERVED);
+        domain.sockets().find(|socket| socket.starts_with(&served) || disk_at(socket).is_some())?;
+        let earlier = earlier.iter().find(|vm| vm.id == domain.id);
+        let mut last_run = earlier.and_then(|vm| vm.last_run.clone());
+        if domain.is_active {
+            let going_on = last_run.take().filter(|_| earlier.is_some_and(|vm| vm.is_running));
+            let mut run = going_on.unwrap_or_else(|| Run { since_s: now_s(), volumes: BTreeMap::new() });
+            let new_sockets: Vec<_> = domain.sockets().filter(|socket| !run.volumes.contains_key(*socket)).collect();
+            run.volumes.extend(
+                new_sockets.into_iter().filter_map(|socket| Some((socket.to_owned(), volume_of(disk_at(socket)?)?))),
+            );
+            last_run = Some(run);
+        }
+        Some(HeldVm {
+            id: domain.id,
+            definition: VmDefinition { name: domain.name.clone(), xml: domain.definition(&host.root)? },
+            is_running: domain.is_active,
+            has_autostart: domain.autostart_since(&host.root).is_some(),
+            last_run,
+        })
+    }
+}
+
+fn context(node: &NodeName) -> String {
+    format!("VMs of {node}")
+}
+
+fn wrapping<'a>(key: &'a XtsKey, context: &'a str) -> Wrapping<'a> {
+    Wrapping { key, volume: Uuid::nil(), context: context.as_bytes() }
+}
+
+/// The beginning of the name of a record.
+const RECORD: &str = "holdings-";

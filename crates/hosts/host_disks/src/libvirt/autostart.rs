@@ -1,0 +1,129 @@
+//! Starts a VM that comes with its host, once its disks can be had.
+//!
+//! libvirt starts such VMs one after the other, and tries each only once. A VM that waited for a disk would keep the others down,
+//! among them perhaps the router that the disk needs. So its start fails at once, and a service of its own tries again.
+
+use std::fs;
+use std::thread;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::domain::ACTIVE;
+use super::notes::{Note, Notes};
+use super::start::{Start, VmStart, is_rival};
+use super::{Domain, virsh};
+use crate::{DiskError, Host, Root, Service};
+
+/// A VM that waits for its disks.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub struct Waiting {
+    pub vm: String,
+    /// Why the VM has not started at the last try.
+    pub reason: String,
+    cause: Cause,
+}
+
+/// Why a VM starts without a person.
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(super) enum Cause {
+    /// The VM has `virsh autostart`.
+    Autostart,
+    /// The VM ran when the host was shut down, and `libvirt-guests` brings it back.
+    Resumption,
+}
+
+impl Cause {
+    pub fn of(root: &Root, domain: &Domain) -> Option<Cause> {
+        let resumed = fs::read_to_string(root.below(RESUMED)).unwrap_or_default();
+        if resumed.contains(&domain.id.to_string()) {
+            return Some(Cause::Resumption);
+        }
+        domain.autostart_since(root).map(|_| Cause::Autostart)
+    }
+
+    /// Whether this has made libvirt try the VM at this boot.
+    pub fn holds_since_boot(self, root: &Root, domain: &Domain) -> bool {
+        let boot = root.below(ACTIVE).join("autostarted").metadata().and_then(|file| file.modified());
+        self == Cause::Resumption || boot.is_ok_and(|boot| domain.autostart_since(root) < Some(boot))
+    }
+}
+
+/// The VMs of a host that wait.
+pub fn waiting(root: &Root) -> Vec<Waiting> {
+    Note::Waiting.of_all(root).iter().filter_map(|text| serde_json::from_str(text).ok()).collect()
+}
+
+/// Has the service of a VM run [`start_when_ready`].
+pub(super) fn defer(host: &Host, domain: &Domain, cause: Cause, reason: &DiskError) -> Result<(), DiskError> {
+    let notes = Notes::of(&host.root, domain.id);
+    let cause = Waiting::read(&notes).map_or(cause, |earlier| earlier.cause);
+    Waiting { vm: domain.name.clone(), reason: reason.to_string(), cause }.leave(&notes)?;
+    Ok(Service::new(host.systemd.clone(), format!("sealblk-vm@{}", domain.id)).start_in_background()?)
+}
+
+/// Tries to start a VM until it has got its disks, runs elsewhere, or is no longer meant to start.
+pub fn start_when_ready(host: &Host, vm: Uuid) -> Result<(), DiskError> {
+    let notes = Notes::of(&host.root, vm);
+    if Waiting::read(&notes).is_some_and(|waiting| waiting.cause == Cause::Resumption) {
+        revive_libvirt_guests(host)?;
+    }
+    // The hook removes the note when the VM gets its disks.
+    while let Some(waiting) = Waiting::read(&notes) {
+        let is_wanted =
+            |domain: &Domain| waiting.cause == Cause::Resumption || domain.autostart_since(&host.root).is_some();
+        let found = Domain::all(&host.root).into_iter().find(|domain| domain.id == vm);
+        let Some(domain) = found.filter(|domain| !domain.is_active && is_wanted(domain)) else { break };
+        let (reason, pause) = match (VmStart { host, domain: &domain }).provide_disks(Start::Usual) {
+            Ok(()) => match virsh::start(vm) {
+                Ok(()) => {
+                    log::info!("started the VM {}", domain.name);
+                    break;
+                }
+                Err(error) => (error.to_string(), LIBVIRT_PAUSE),
+            },
+            Err(error) if is_rival(&error) => {
+                log::warn!("the VM {} stays off: {error}", domain.name);
+                break;
+            }
+            Err(error) => (error.to_string(), PAUSE),
+        };
+        notes.take(Note::Reserving);
+        if reason != waiting.reason {
+            log::warn!("the VM {} waits: {reason}", domain.name);
+            Waiting { reason, ..waiting }.leave(&notes)?;
+        }
+        thread::sleep(pause);
+    }
+    notes.take(Note::Waiting);
+    Ok(())
+}
+
+/// Starts `libvirt-guests` again, which has failed with the VM's start. It would otherwise not look after the guests at the next shutdown.
+fn revive_libvirt_guests(host: &Host) -> Result<(), DiskError> {
+    let service = Service::new(host.systemd.clone(), "libvirt-guests".to_owned());
+    while service.property("ActiveState")? == "activating" {
+        thread::sleep(PAUSE);
+    }
+    if service.property("ActiveState")? == "failed" {
+        service.start_in_background()?;
+    }
+    Ok(())
+}
+
+impl Waiting {
+    fn read(notes: &Notes) -> Option<Waiting> {
+        serde_json::from_str(&notes.read(Note::Waiting)?).ok()
+    }
+
+    fn leave(&self, notes: &Notes) -> Result<(), DiskError> {
+        notes.leave(Note::Waiting, &serde_json::to_string(self).expect("a record of strings"))
+    }
+}
+
+/// The file with the ids of the VMs that `libvirt-guests` has yet to bring back.
+const RESUMED: &str = "/var/lib/libvirt/libvirt-guests";
+const PAUSE: Duration = Duration::from_secs(2);
+/// The pause after libvirt has refused the start, which it logs each time.
+const LIBVIRT_PAUSE: Duration = Duration::from_secs(15);

@@ -1,0 +1,134 @@
+//! Keeps the definitions of each host's VMs in the site, and gives those of a dead host to this one.
+
+use std::time::{Duration, Instant};
+
+use crate::memory::Memory;
+use crate::record::HostRecord;
+use crate::roster::Roster;
+use crate::{SiteError, SiteFiles, SiteNode, install};
+use host_disks::holdings::{self, HeldVm, Holdings};
+use host_disks::libvirt::Domain;
+use host_disks::libvirt::virsh::{self, VirshError};
+use host_disks::wrapping::stolen::StolenKeys;
+use host_disks::{Host, wrapping};
+use manager::orders::site::{AskedHost, Inquiry};
+use manager::site::hosts::HostSite;
+use model::NodeName;
+use view_store::site::SiteStore;
+
+/// The VMs of a dead host that are to come to this one.
+pub struct TakeOver {
+    node: NodeName,
+    pub vms: Vec<TakenVm>,
+}
+
+/// One VM of a dead host.
+pub struct TakenVm {
+    pub vm: HeldVm,
+    /// True if this host has a definition of the VM, which stays.
+    pub is_defined_here: bool,
+}
+
+/// Why the VMs of a node are not taken over.
+#[derive(Debug, thiserror::Error)]
+pub enum TakeOverRefusal {
+    #[error("its host answers: migrate its VMs, or switch it off")]
+    HostAnswers,
+    #[error("the site knows no VM that is at home there")]
+    NoVm,
+    #[error("the site knows no VM {0} that is at home there")]
+    UnknownVm(String),
+    #[error(
+        "this host's wrapping key does not open their definitions, or a thief has their key. A backup of a VM's disk has them, too"
+    )]
+    Unreadable,
+}
+
+/// Does this host's part in a round of its service. The caller has the lock of the site's files.
+pub(crate) fn keep_holdings(
+    host: &Host,
+    node: &SiteNode,
+    roster: &Roster,
+    store: &mut dyn SiteStore,
+) -> Result<(), SiteError> {
+    let files = SiteFiles::new(&host.root);
+    let all = Holdings::read_all(&mut roster.dump.clone())?;
+    let stored = all.get(&node.name).cloned().unwrap_or_default();
+    let vms = holdings::publish(host, &node.name, &stored, &Memory::read(&files)?.vms, store)?;
+    Memory::change(&files, |memory| memory.vms = vms)?;
+    Ok(holdings::reseal(host, &node.name, &all, store)?)
+}
+
+/// Finds the VMs that are at home on a node: the `wanted` ones, or else all.
+pub fn plan(host: &Host, node: &NodeName, wanted: &[String]) -> Result<TakeOver, SiteError> {
+    let refused = |reason| SiteError::VmsNotTaken { node: node.clone(), reason };
+    let own = HostRecord::member(&SiteFiles::new(&host.root))?.node.name;
+    let mut roster = install::read_roster_patiently(host)?;
+    if !roster.nodes.contains_key(node) {
+        return Err(SiteError::UnknownNode { node: node.clone() });
+    }
+    let all = Holdings::read_all(&mut roster.dump)?;
+    let ring = wrapping::required_ring(host)?.with_loaded()?;
+    let holdings = all.get(node).cloned().unwrap_or_default();
+    let stolen = StolenKeys::of(host)?.wrapping;
+    let is_trusted = holdings.wrapping_key().is_none_or(|key| key == ring.id() || !stolen.contains(&key));
+    let mut vms =
+        holdings.vms(node, &ring).filter(|_| is_trusted).ok_or_else(|| refused(TakeOverRefusal::Unreadable))?;
+    // A VM may be defined on several hosts.
+    vms.retain(|vm| holdings::last_run(&all, &ring, vm.id).is_none_or(|(last, _)| last == *node));
+    if let Some(name) = wanted.iter().find(|name| vms.iter().all(|vm| vm.definition.name != **name)) {
+        return Err(refused(TakeOverRefusal::UnknownVm(name.clone())));
+    }
+    vms.retain(|vm| wanted.is_empty() || wanted.contains(&vm.definition.name));
+    if vms.is_empty() {
+        return Err(refused(TakeOverRefusal::NoVm));
+    }
+    if *node != own && answers(host, node, &mut roster.dump)? {
+        return Err(refused(TakeOverRefusal::HostAnswers));
+    }
+    let here = Domain::all(&host.root);
+    let taken = |vm: HeldVm| TakenVm { is_defined_here: here.iter().any(|domain| domain.id == vm.id), vm };
+    Ok(TakeOver { node: node.clone(), vms: vms.into_iter().map(taken).collect() })
+}
+
+fn answers(host: &Host, node: &NodeName, store: &mut dyn SiteStore) -> Result<bool, SiteError> {
+    let configs = install::options_of_services(host)?.certificate()?.current();
+    let hosts = AskedHost::look_up(store, vec![node.clone()])?;
+    let answers = AskedHost::ask_all(hosts, Inquiry::News, &configs, Instant::now() + ANSWER_TIME);
+    Ok(answers.iter().any(|answer| answer.report.is_ok()))
+}
+
+impl TakenVm {
+    /// Whether the VM is to run.
+    pub fn starts(&self) -> bool {
+        self.vm.is_running || self.vm.has_autostart
+    }
+
+    /// Defines the VM on this host, and starts it if it is to run. The hook brings its disks.
+    pub fn carry_out(&self, host: &Host) -> Result<(), VirshError> {
+        let id = self.vm.id;
+        if !self.is_defined_here {
+            virsh::define(&self.vm.definition.xml)?;
+        }
+        if self.vm.has_autostart {
+            virsh::autostart(id)?;
+        }
+        let runs = Domain::all(&host.root).iter().any(|domain| domain.id == id && domain.is_active);
+        if self.starts() && !runs { virsh::start(id) } else { Ok(()) }
+    }
+}
+
+impl TakeOver {
+    /// Takes the VMs that this host has got out of the dead host's record, so that no other host takes them, too.
+    pub fn note_taken(&self, host: &Host, taken: &[&TakenVm]) -> Result<(), SiteError> {
+        let mut site = HostSite::open(&install::options_of_services(host)?)?;
+        let ring = wrapping::required_ring(host)?.with_loaded()?;
+        let Some(mut holdings) = Holdings::read_all(site.store())?.remove(&self.node) else { return Ok(()) };
+        let Some(mut vms) = holdings.vms(&self.node, &ring) else { return Ok(()) };
+        vms.retain(|vm| taken.iter().all(|taken| taken.vm.id != vm.id));
+        holdings.set_vms(&self.node, &ring, &vms);
+        Ok(holdings.store(site.store(), &self.node)?)
+    }
+}
+
+const ANSWER_TIME: Duration = Duration::from_secs(3);

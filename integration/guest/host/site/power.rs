@@ -1,0 +1,146 @@
+//! The VMs of libvirt come through power cuts and shutdowns of their site, and each runs once.
+
+use std::thread;
+use std::time::Duration;
+
+use super::super::copies::{THREE_HOSTS, blocks};
+use super::super::libvirt::PACKAGES;
+use super::hosts::{A, B, C, Site, patiently};
+
+#[test]
+fn vm_comes_back_once_after_each_power_cut_and_holds_no_other_up() {
+    let mut site = Site::with_libvirt(&[A, B]);
+    site.set_up();
+    site.run(A, "sealblk disk add vm-1 --size 64M && qemu-img create -f qcow2 /var/lib/libvirt/images/router.qcow2 1M");
+    site.install_guest(A);
+    site.run(
+        A,
+        "virt-install --name router --memory 32 --osinfo linux2022 --import --disk /var/lib/libvirt/images/router.qcow2 \
+         --network none --graphics none --noautoconsole --autostart && virsh autostart vm-1",
+    );
+    site.await_result(A, "flushed");
+
+    [A, B, C].into_iter().for_each(|host| site.hosts[host].cut_power());
+    let flushed = site.last_flushed(A);
+    site.boot_without_network(A);
+    patiently("the router", || site.runs(A, "router"));
+    assert!(!site.runs(A, "vm-1"));
+    site.connect(A);
+    site.remedy(A, "virsh start vm-1");
+    for host in [C, B] {
+        site.boot_without_network(host);
+        site.connect(host);
+    }
+    patiently("the VM", || site.runs(A, "vm-1"));
+    site.await_result(A, "flushed");
+    site.assert_found(A, flushed);
+    site.await_well(&[A]);
+
+    assert!(site.fail(B, "sealblk node take-over node-a --yes").contains("its host answers"));
+    site.hosts[A].cut_power();
+    let flushed = site.last_flushed(A);
+    site.run(B, "sealblk node take-over node-a --yes");
+    site.await_result(B, "flushed");
+    site.assert_found(B, flushed);
+    assert!(site.fail(B, "sealblk node take-over node-a --yes").contains("knows no VM"));
+
+    site.boot_without_network(A);
+    patiently("the router", || site.runs(A, "router"));
+    site.connect(A);
+    patiently("the end of the wait", || {
+        site.hosts[A].run("journalctl -b -t sealblk").contains("the VM vm-1 stays off")
+    });
+    assert!(!site.runs(A, "vm-1"));
+    site.run(B, "virsh reset vm-1");
+    site.await_result(B, "flushed");
+}
+
+#[test]
+fn guest_writes_until_it_is_saved_when_all_hosts_shut_down_and_goes_on_after_their_boot() {
+    let mut site = Site::with_libvirt(&[A]);
+    site.set_up();
+    site.run(A, "sealblk disk add vm-1 --size 64M");
+    site.install_guest(A);
+    let [commands] = blocks(include_str!("../../../../docs/hosts/nodes.md"), "Reboot a host, or shut the site down");
+    site.run(A, commands);
+    // The guest has work to do when the other hosts are ready to power off.
+    site.run(A, "systemd-run -p After=libvirt-guests.service -p RemainAfterExit=yes -p ExecStop='/bin/sleep 20' true");
+    site.await_result(A, "flushed");
+
+    // One host alone waits for nothing.
+    site.hosts[C].shut_down();
+    site.boot_without_network(C);
+    site.connect(C);
+    site.await_three_copies(A, "vm-1");
+    site.await_well(&[A, C]);
+
+    [B, C, A].into_iter().for_each(|host| site.hosts[host].begin_shutdown());
+    thread::sleep(Duration::from_secs(8));
+    let flushed = site.last_flushed(A);
+    [B, C, A].into_iter().for_each(|host| site.hosts[host].await_shutdown());
+    assert!(site.last_flushed(A) > flushed, "the guest could not write");
+
+    for host in [A, B, C] {
+        site.boot_without_network(host);
+        site.connect(host);
+    }
+    patiently("the VM", || site.runs(A, "vm-1"));
+    site.await_result(A, "flushed");
+    assert_eq!(site.results(A, "found").len(), 1, "the guest has booted anew");
+    site.run(A, "systemctl is-active libvirt-guests");
+}
+
+#[test]
+fn guest_of_two_hosts_and_a_witness_outlasts_either_of_the_others() {
+    let mut site = Site::boot();
+    let [commands] = blocks(THREE_HOSTS, "Two hosts and a witness");
+    site.run(A, &format!("set -e\n{}", commands.replace("10G", "4M")));
+    patiently("three voters", || site.voters(A) == "node-a node-b witness");
+    site.run(C, "test -z \"$(ls /var/lib/sealblk)\"");
+    let load = site.load(A, "vm-7");
+    for host in [B, C] {
+        site.await_well(&[A]);
+        site.hosts[host].cut_power();
+        load.await_progress();
+        site.boot_without_network(host);
+        site.connect(host);
+    }
+    load.finish();
+    site.await_well(&[A]);
+}
+
+#[test]
+fn pacemaker_restarts_a_vm_after_a_power_cut() {
+    let packages = format!("{PACKAGES},pacemaker,pacemaker-cli-utils,corosync,resource-agents,crmsh");
+    let mut site = Site::boot_debian("debian-pacemaker", &packages).with_libvirt_on(&[A, B]);
+    site.set_up();
+    site.run(A, "sealblk disk add vm-1 --size 64M");
+    site.install_guest(A);
+    for host in [A, B, C] {
+        site.hosts[host].write("etc/corosync/corosync.conf", COROSYNC);
+        site.run(
+            host,
+            "systemctl stop pacemaker corosync && rm -f /var/lib/pacemaker/cib/* && systemctl start pacemaker",
+        );
+    }
+    // These hosts have no device for fencing, and the third one has no libvirt.
+    let settings = "crm configure property stonith-enabled=false && crm node standby host-2";
+    patiently("Pacemaker", || site.output(A, settings).status.success());
+    let [commands] =
+        blocks(include_str!("../../../../docs/failures/dead-host.md"), "Restart VMs automatically with Pacemaker");
+    site.run(A, &format!("set -e\n{commands}"));
+    patiently("the resource", || {
+        site.run(A, "crm_resource --locate --resource vm-1 || true").contains("is running on")
+    });
+    let (first, second) = if site.runs(A, "vm-1") { (A, B) } else { (B, A) };
+    site.await_result(first, "flushed");
+
+    site.hosts[first].cut_power();
+    let flushed = site.last_flushed(first);
+    site.await_result(second, "flushed");
+    site.assert_found(second, flushed);
+}
+
+const COROSYNC: &str = "totem {\nversion: 2\ncluster_name: site\n}\nquorum {\nprovider: corosync_votequorum\n}\nsystem {\nsched_rr: no\n}\n\
+    nodelist {\nnode {\nname: host-0\nnodeid: 1\nring0_addr: 10.0.0.1\n}\nnode {\nname: host-1\nnodeid: 2\nring0_addr: 10.0.0.2\n}\n\
+    node {\nname: host-2\nnodeid: 3\nring0_addr: 10.0.0.3\n}\n}\n";
