@@ -2,6 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use rustix::fs::Access;
+use rustix::io::Errno;
+
 use super::{ServeArgs, origin};
 use crate::cli::{CliError, cluster};
 use manager::{ViewPlace, VolumeOptions};
@@ -59,12 +62,17 @@ fn needs(service: &Service, reach: &Reach) -> Needs {
             needs
         }
         Reach::Writer { options, root } => Needs {
-            writes: own_files,
+            writes: own_files.into_iter().filter(|path| !is_closed_to_user(path)).collect(),
             writes_later: root.clone(),
             writes_mounted: folder_of_views(options),
             ..for_other_nodes(options)
         },
     }
+}
+
+/// Whether this process has a user of its own, who may not write to a copy, and so reaches that through the replica.
+fn is_closed_to_user(path: &Path) -> bool {
+    !rustix::process::geteuid().is_root() && rustix::fs::access(path, Access::WRITE_OK) == Err(Errno::ACCESS)
 }
 
 /// What a process needs to connect to the replicas and to the store of the view.

@@ -86,8 +86,14 @@ impl Holdings {
         self.vms = (!vms.is_empty()).then(seal);
     }
 
+    /// Whether a thief could have sealed the VMs.
+    pub fn has_stolen_key(&self, host: &Host) -> Result<bool, DiskError> {
+        let stolen = StolenKeys::of(host)?.wrapping;
+        Ok(self.wrapping_key().is_some_and(|key| stolen.contains(&key)))
+    }
+
     /// The wrapping key under which the VMs are sealed.
-    pub fn wrapping_key(&self) -> Option<KeyId> {
+    fn wrapping_key(&self) -> Option<KeyId> {
         self.vms.as_ref().map(|sealed| sealed.wrapping_key)
     }
 }
@@ -121,7 +127,9 @@ pub fn publish(
         let mut vms: Vec<HeldVm> =
             domains.iter().filter_map(|domain| HeldVm::of(host, domain, &disks, &earlier)).collect();
         ids = vms.iter().map(|vm| vm.id).collect();
-        vms.extend(earlier.iter().filter(|vm| !ids.contains(&vm.id) && !had.contains(&vm.id)).cloned());
+        if !stored.has_stolen_key(host)? {
+            vms.extend(earlier.iter().filter(|vm| !ids.contains(&vm.id) && !had.contains(&vm.id)).cloned());
+        }
         holdings.set_vms(node, &ring, &vms);
     }
     if holdings != *stored {
@@ -139,9 +147,9 @@ pub fn reseal(
 ) -> Result<(), DiskError> {
     let Ok(Some(ring)) = wrapping::ring(host) else { return Ok(()) };
     for (node, holdings) in all.iter().filter(|(node, _)| *node != own) {
-        let Some(key) = holdings.wrapping_key().filter(|key| ring.earlier_ids().contains(key)) else { continue };
-        if let Some(vms) = holdings.vms(node, &ring)
-            && !StolenKeys::of(host)?.wrapping.contains(&key)
+        if holdings.wrapping_key().is_some_and(|key| ring.earlier_ids().contains(&key))
+            && !holdings.has_stolen_key(host)?
+            && let Some(vms) = holdings.vms(node, &ring)
         {
             let mut resealed = holdings.clone();
             resealed.set_vms(node, &ring, &vms);

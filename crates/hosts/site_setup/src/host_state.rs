@@ -7,8 +7,10 @@ use serde::{Deserialize, Serialize};
 use crate::memory::Memory;
 use crate::rotate::KeyState;
 use crate::{SiteError, SiteFiles, SiteNode, files, recovery_proof, secrets, theft, trust};
+use crypto::xts::XtsKey;
 use host_disks::lock::{self, LockState};
-use host_disks::{Host, Root};
+use host_disks::{Host, Root, wrapping};
+use keys::ring::KeyRing;
 use model::NodeName;
 use tls::certificate::Certificate;
 use view_store::dump::Dump;
@@ -46,6 +48,9 @@ pub(crate) struct HostState {
     /// `None` for a host without a wrapping key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keys: Option<KeyState>,
+    /// The node's name, signed with the host's wrapping key. Without it, an answer to a theft gives the host no keys.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key_proof: Option<String>,
 }
 
 /// Whether a host can make certificates.
@@ -90,6 +95,9 @@ impl HostState {
             }
             self.keys = keys;
         }
+        if let Ok(Some(ring)) = wrapping::ring(host) {
+            self.key_proof = key_proof(&node.name, &ring.present);
+        }
         // The status names what cannot be read. Until then, the earlier list stands.
         if let Ok(disks) = theft::exposed_here(host) {
             self.exposed_disks = disks;
@@ -113,6 +121,11 @@ impl HostState {
     pub fn store(&self, store: &mut dyn SiteStore, node: &NodeName) -> Result<(), SiteError> {
         let content = serde_json::to_vec(self).expect("a record of strings");
         Ok(store.put(RecordKind::HostState, node.as_str(), &content)?)
+    }
+
+    /// Whether the host of `node` has shown that it has a wrapping key of the ring, and says that it has the authority's key.
+    pub fn proves_keys(&self, node: &NodeName, ring: &KeyRing) -> bool {
+        self.can_sign && self.key_proof.is_some() && ring.keys().any(|key| key_proof(node, key) == self.key_proof)
     }
 
     pub fn signing(&self) -> Signing {
@@ -149,4 +162,8 @@ impl Signing {
         };
         Ok(if is_usable { Signing::Possible } else { Signing::Unusable })
     }
+}
+
+fn key_proof(node: &NodeName, wrapping_key: &XtsKey) -> Option<String> {
+    recovery_proof::sign(wrapping_key, format!("sealblk v1 host with keys {node}").as_bytes()).ok()
 }

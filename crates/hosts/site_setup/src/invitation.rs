@@ -16,6 +16,7 @@ use crate::news::Generation;
 use crate::secrets::{NodeCertificate, SiteKeys};
 use crate::theft::Notice;
 use keys::ring::KeyId;
+use model::NodeName;
 use model::Zone;
 use process::small_file;
 
@@ -37,6 +38,9 @@ pub struct Invitation {
     /// The wrapping keys that thieves have. A host that has missed the answer may still use one.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) stolen_keys: BTreeSet<KeyId>,
+    /// The nodes that were invited for storage only. Such a node can delete its mark in etcd.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) storage_only: BTreeSet<NodeName>,
     /// The digest of the record by which the site has begun to sign.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) signing: Option<String>,
@@ -127,6 +131,7 @@ mod tests {
             keys: Some(SiteKeys { authority_key: secret("ak"), wrapping_key: secret("wk") }),
             theft: None,
             stolen_keys: BTreeSet::new(),
+            storage_only: BTreeSet::new(),
             signing: None,
         };
         invitation.to_text().to_string()

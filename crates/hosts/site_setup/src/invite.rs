@@ -83,6 +83,7 @@ pub fn invite(host: &Host, request: InviteRequest) -> Result<Invitation, SiteErr
         keys,
         theft,
         stolen_keys,
+        storage_only: memory.storage_only,
         signing: memory.signing,
     })
 }
@@ -112,9 +113,10 @@ fn settle_role(files: &SiteFiles, site: &mut HostSite, request: &InviteRequest) 
         return Ok(Role::WithKeys);
     };
     site.note_storage_only(node, role == Role::StorageOnly)?;
-    if role == Role::WithKeys {
-        let _lock = files.lock()?;
-        Memory::change(files, |memory| _ = memory.storage_only.remove(node))?;
-    }
+    let _lock = files.lock()?;
+    Memory::change(files, |memory| match role {
+        Role::WithKeys => _ = memory.storage_only.remove(node),
+        Role::StorageOnly => _ = memory.storage_only.insert(node.clone()),
+    })?;
     Ok(role)
 }

@@ -77,7 +77,10 @@ pub fn join(host: &Host, invitation: &Invitation) -> Result<(), SiteError> {
         install::service(host, "sealblk-replica").restart()?;
     }
     remove_durably(&files.told_authority()).map_err(of_file(&files.told_authority()))?;
-    Memory::change(&files, |memory| memory.signing = memory.signing.take().or_else(|| invitation.signing.clone()))?;
+    Memory::change(&files, |memory| {
+        memory.signing = memory.signing.take().or_else(|| invitation.signing.clone());
+        memory.storage_only.extend(invitation.storage_only.iter().cloned());
+    })?;
     wrapping::stolen::note_missed_thefts(host, &invitation.stolen_keys, &former_wrapping_keys(&files))?;
     if let Some(keys) = &invitation.keys {
         keys.write(&files, &invitation.certificate.authority)?;

@@ -9,7 +9,6 @@ use crate::{SiteError, SiteFiles, SiteNode, install};
 use host_disks::holdings::{self, HeldVm, Holdings};
 use host_disks::libvirt::Domain;
 use host_disks::libvirt::virsh::{self, VirshError};
-use host_disks::wrapping::stolen::StolenKeys;
 use host_disks::{Host, wrapping};
 use manager::orders::site::{AskedHost, Inquiry};
 use manager::site::hosts::HostSite;
@@ -70,8 +69,7 @@ pub fn plan(host: &Host, node: &NodeName, wanted: &[String]) -> Result<TakeOver,
     let all = Holdings::read_all(&mut roster.dump)?;
     let ring = wrapping::required_ring(host)?.with_loaded()?;
     let holdings = all.get(node).cloned().unwrap_or_default();
-    let stolen = StolenKeys::of(host)?.wrapping;
-    let is_trusted = holdings.wrapping_key().is_none_or(|key| key == ring.id() || !stolen.contains(&key));
+    let is_trusted = !holdings.has_stolen_key(host)?;
     let mut vms =
         holdings.vms(node, &ring).filter(|_| is_trusted).ok_or_else(|| refused(TakeOverRefusal::Unreadable))?;
     // A VM may be defined on several hosts.
@@ -125,6 +123,9 @@ impl TakeOver {
         let ring = wrapping::required_ring(host)?.with_loaded()?;
         let Some(mut holdings) = Holdings::read_all(site.store())?.remove(&self.node) else { return Ok(()) };
         let Some(mut vms) = holdings.vms(&self.node, &ring) else { return Ok(()) };
+        if holdings.has_stolen_key(host)? {
+            return Ok(());
+        }
         vms.retain(|vm| taken.iter().all(|taken| taken.vm.id != vm.id));
         holdings.set_vms(&self.node, &ring, &vms);
         Ok(holdings.store(site.store(), &self.node)?)

@@ -108,9 +108,10 @@ pub fn replace_authority(host: &Host) -> Result<Vec<Uninvited>, SiteError> {
     let Some(handover) = memory.handover else { return Ok(Vec::new()) };
     let own = HostRecord::member(&files)?.node.name;
     let roster = install::read_roster_patiently(host)?;
+    let ring = wrapping::required_ring(host)?;
     let describe = |name: NodeName| {
         let address = HostAddress::of_endpoint(&roster.nodes[&name].address)?;
-        let has_keys = HostState::of(&roster.dump, &name).is_some_and(|state| state.can_sign);
+        let has_keys = HostState::of(&roster.dump, &name).is_some_and(|state| state.proves_keys(&name, &ring));
         let is_storage_only = !has_keys || memory.storage_only.contains(&name);
         Some(Uninvited { node: SiteNode { name, address }, is_storage_only })
     };
@@ -188,25 +189,29 @@ pub(crate) fn check_own_key(host: &Host, dump: &Dump) -> Result<(), SiteError> {
     check_keys(ring.id(), &Vec::from_iter(ring.keys()), dump)
 }
 
-/// Fails if the `present` key is stolen, and the site in a dump uses none of a host's `keys`.
+/// Fails if the `present` key is stolen, and the site in a dump has a later one that is not among a host's `keys`.
 fn check_keys(present: KeyId, keys: &[&XtsKey], dump: &Dump) -> Result<(), SiteError> {
-    if !stolen_in(dump).wrapping.contains(&present) {
+    let stolen = stolen_in(dump);
+    if !stolen.wrapping.contains(&present) {
         return Ok(());
     }
-    let of_site = SiteKeyIds::of(&Roster::of(dump.clone())?).present;
-    // Any node can call a key stolen.
-    let is_in_use = |key: &&XtsKey| of_site.contains(&KeyId::of(key)) || opens_a_record(key, dump);
-    match of_site.first() {
+    let mut later = SiteKeyIds::of(&Roster::of(dump.clone())?).present;
+    later.retain(|id| !stolen.wrapping.contains(id));
+    // Any node can call a wrapping key stolen, but does not know the ids of the keys that it wraps.
+    let is_in_use = |key: &&XtsKey| later.contains(&KeyId::of(key)) || wraps_a_sound_key(key, dump, &stolen);
+    match later.first() {
         Some(&of_site) if !keys.iter().any(is_in_use) => Err(SiteError::StolenWrappingKey { stolen: present, of_site }),
         _ => Ok(()),
     }
 }
 
-fn opens_a_record(key: &XtsKey, dump: &Dump) -> bool {
-    let open = |(volume, record): (&str, &str)| {
-        WrappedKey::parse(record.as_bytes()).ok()?.open(key, volume.parse().ok()?).ok()
+/// Whether a wrapping key opens the record of a volume that lives, and whose key is not stolen.
+fn wraps_a_sound_key(wrapping_key: &XtsKey, dump: &Dump, stolen: &StolenKeys) -> bool {
+    let open = |(name, record): (&str, &str)| {
+        let view = dump.view(name.parse().ok()?).filter(|view| !view.is_deleted())?;
+        WrappedKey::parse(record.as_bytes()).ok()?.open(wrapping_key, view.volume).ok()
     };
-    dump.records(RecordKind::Key).find_map(open).is_some()
+    dump.records(RecordKind::Key).filter_map(open).any(|key| !stolen.of_disks.contains(&KeyId::of(&key)))
 }
 
 fn stolen_in(dump: &Dump) -> StolenKeys {

@@ -216,7 +216,7 @@ impl Site {
     }
 
     pub(super) fn runs(&self, host: usize, vm: &str) -> bool {
-        self.hosts[host].run("timeout 20 virsh list --name").lines().any(|name| name == vm)
+        self.hosts[host].run("timeout 20 virsh list --name || true").lines().any(|name| name == vm)
     }
 
     /// The last round that the guest has flushed on a host, also on one that is off.

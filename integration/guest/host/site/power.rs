@@ -53,6 +53,11 @@ fn vm_comes_back_once_after_each_power_cut_and_holds_no_other_up() {
     assert!(!site.runs(A, "vm-1"));
     site.run(B, "virsh reset vm-1");
     site.await_result(B, "flushed");
+
+    // The thief of a host could have written its definitions.
+    site.hosts[B].cut_power();
+    site.output(A, "sealblk site shut-out node-b /root/new.key --yes");
+    assert!(site.fail(A, "sealblk node take-over node-b --yes").contains("a thief has their key"));
 }
 
 #[test]

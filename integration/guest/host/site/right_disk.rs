@@ -21,7 +21,7 @@ fn paused_vm_owns_its_disk_and_no_second_one_starts() {
 
     site.run(A, "virsh suspend vm-1");
     assert!(
-        site.fail(B, "sealblk disk import vm-1 /srv/image --raw --force")
+        site.fail(B, "sealblk disk import vm-1 /srv/image --raw")
             .contains("in use by a virtual machine on node node-a")
     );
     site.run(B, "sealblk disk export vm-1 /srv/export");
@@ -101,7 +101,7 @@ fn settings_follow_a_disk_and_an_image_is_named_while_it_is_needed() {
         site.output(B, attach).status.success()
     });
     site.run(B, "echo 'iops: 1000' >>/etc/sealblk/disks/vm.yaml && systemctl reload sealblk@vm");
-    site.run(B, "sealblk disk status /run/sealblk/vm | grep '1000 requests/s'");
+    site.run(B, "sealblk disk set /run/sealblk/vm --bandwidth 0 | grep '1000 requests/s'");
     site.assert_has_data(B, "vm");
     assert_ne!(Guest::connect(&site.socket(B, "vm")).offered & 1 << VIRTIO_BLK_F_RO, 0);
     site.run(B, "sealblk disk snapshot vm monday");
@@ -132,6 +132,7 @@ fn existing_vm_is_brought_over() {
     site.run(A, &format!("virt-install --name legacy --disk {image} {options} | virsh define /dev/stdin"));
     let [commands] = blocks(include_str!("../../../../docs/hosts/hypervisors.md"), "Bring an existing VM over");
     site.run(A, &format!("set -e\n{commands}"));
+    patiently("the fill", || site.output(A, "sealblk disk fill legacy").status.success());
     site.run(A, &format!("rm {image} && virsh destroy legacy && systemctl restart sealblk@legacy"));
     site.run(A, "sealblk disk export legacy /srv/export && cmp /srv/export /srv/raw");
 }

@@ -144,6 +144,28 @@ fn joining_host_believes_no_forged_list_of_earlier_deletions() {
 }
 
 #[test]
+fn node_without_keys_gets_none_from_a_later_host_or_by_an_answer_to_a_theft() {
+    let site = Site::boot();
+    site.run(
+        A,
+        "sealblk site init node-a 10.0.0.1 && sealblk site invite node-b 10.0.0.2 | ssh 10.0.0.2 sealblk site join",
+    );
+    site.run(A, "sealblk site invite node-c 10.0.0.3 --storage-only | ssh 10.0.0.3 sealblk site join");
+    site.run(C, &forge("del storage-only/node-c"));
+    site.run(A, "sealblk site invite node-d 10.0.0.4 | ssh 10.0.0.4 sealblk site join");
+    assert!(site.fail(D, "sealblk site invite node-c 10.0.0.3 >/root/invitation").contains("--with-keys"));
+
+    patiently("three voters", || site.voters(A).split(' ').count() >= 3);
+    site.run(C, "systemctl stop sealblk-site");
+    let claim = r#"get host-states/node-c | sed 's/"can_sign":false/"can_sign":true/' >/run/record; put host-states/node-c </run/record"#;
+    site.run(C, &forge(claim));
+    site.run(D, r#"systemctl stop sealblk-site && sed -zi 's/"storage_only": \[[^]]*\]/"storage_only": []/' /etc/sealblk/site-memory.json"#);
+    site.run(D, "systemctl start sealblk-site");
+    let said = String::from_utf8(site.output(D, "sealblk site shut-out node-b /root/new.key --yes").stdout).unwrap();
+    assert!(said.contains("node-c 10.0.0.3 --storage-only") && said.contains("node-a 10.0.0.1 --with-keys"));
+}
+
+#[test]
 fn recovery_from_a_drive_takes_neither_forged_names_nor_a_stolen_wrapping_key() {
     let mut site = Site::of_three();
     site.add_disk(A, "payroll");
@@ -153,7 +175,10 @@ fn recovery_from_a_drive_takes_neither_forged_names_nor_a_stolen_wrapping_key() 
     let said = String::from_utf8(site.output(A, command).stdout).unwrap();
     site.run(A, "sealblk go-back 0.9.0 2>&1 | grep 'answer to a theft'");
     said.lines().filter(|line| line.contains("site invite")).for_each(|line| _ = site.run(A, line));
+    let old_record = format!("keys/{}", volume_of(&site, A, "payroll"));
+    site.run(C, &forge(&format!("get {old_record} >/run/record")));
     site.run(A, command);
+    site.run(C, &forge(&format!("systemctl stop sealblk-upkeep && put {old_record} </run/record")));
     let [payroll, tenant] = ["payroll", "tenant"].map(|disk| volume_of(&site, A, disk));
     site.run(A, "systemctl stop sealblk@payroll sealblk@tenant && scp /root/*.key 10.0.0.4:/root");
     await_rounds();

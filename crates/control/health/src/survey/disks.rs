@@ -122,6 +122,7 @@ mod tests {
                 snapshots: Default::default(),
                 is_copy: false,
                 last_writer: None,
+                needed_image: None,
             }
         };
         let copy = stored(&format!("/var/lib/sealblk/{id}"), "vm-7");
