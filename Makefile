@@ -21,6 +21,7 @@ CARGO_DEB := $(CARGO_TARGET_DIR)/tools/cargo-deb-$(CARGO_DEB_VERSION)/bin/cargo-
 # What `make package` packages, and where. Another program than the default has to be there already.
 PROGRAM ?= $(CARGO_TARGET_DIR)/dist/sealblk
 PACKAGE ?= $(CARGO_TARGET_DIR)/sealblk.deb
+RPM ?= $(basename $(PACKAGE)).rpm
 # What `make image` builds for.
 PLATFORMS ?= amd64 arm64
 
@@ -43,7 +44,7 @@ SEED ?= $(shell date +%s)
 TIERS = @FILTER='$(FILTER)' SAMPLE=$(SAMPLE) .ci/step "make $@" .ci/tier
 PACKAGE_OF_CRATE = $(if $(filter sealblk%,$(CRATE)),,sealblk-)$(subst _,-,$(notdir $(CRATE:/=)))
 
-.PHONY: build dist package cargo-deb image chart demo container packages packages-to-compile-tests root-on-debian
+.PHONY: build dist package deb cargo-deb image chart demo container packages packages-to-compile-tests root-on-debian
 .PHONY: unit check test test-host test-upgrade test-cluster test-system test-stories stories-and-lint gate
 .PHONY: test-long test-cipher test-unsampled test-variants test-shipped test-only test-all test-aarch64 simulate simulate-backups mutations soak soak-cluster fuzz
 .PHONY: fmt lint lint-demo doc site reference audit bench bench-replication bench-jobs bench-sums bench-recovery bench-volumes bench-rebuild bench-rekey bench-backup
@@ -57,8 +58,11 @@ build: packages
 dist: packages
 	@.ci/step "make $@" cargo build --profile dist
 
-# A Debian package, with manual pages, completions and systemd units.
-package: $(if $(filter file,$(origin PROGRAM)),dist) packages-package $(CARGO_DEB)
+# A Debian package and an RPM, with manual pages, completions and systemd units.
+package: packages-rpm deb
+	deploy/package/rpm/build $(PACKAGE) $(RPM)
+
+deb: $(if $(filter file,$(origin PROGRAM)),dist) packages-package $(CARGO_DEB)
 	deploy/package/build $(CARGO_DEB) $(PROGRAM) $(PACKAGE) $(PACKAGE_OPTIONS)
 
 cargo-deb: $(CARGO_DEB)

@@ -111,7 +111,7 @@ pub fn package_release(host: &Host, release: Release) {
     let folder = tempfile::tempdir().unwrap();
     let package = folder.path().join("released.deb");
     let mut make = Command::new("make");
-    make.arg("package").arg(format!("PROGRAM={}", release.program().display()));
+    make.arg("deb").arg(format!("PROGRAM={}", release.program().display()));
     make.arg(format!("PACKAGE={}", package.display()));
     make.arg(format!("PACKAGE_OPTIONS=--fast --deb-version {}-1", release.version));
     check(&make.env_remove("MAKEFLAGS").current_dir(repository()).output().unwrap());

@@ -191,7 +191,7 @@ pub fn copy_package_to(destination: &Path) {
     let run = env::var("NEXTEST_RUN_ID").unwrap_or_else(|_| process::id().to_string());
     if fs::read_to_string(&made_in).unwrap_or_default() != run {
         let mut make = Command::new("make");
-        make.arg("package").arg(format!("PROGRAM={}", sealblk_program()));
+        make.arg("deb").arg(format!("PROGRAM={}", sealblk_program()));
         make.arg(format!("PACKAGE={package}")).env_remove("MAKEFLAGS");
         make.arg("PACKAGE_OPTIONS=--fast --compress-type=gz --compress-system");
         make.current_dir(repository());
