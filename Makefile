@@ -44,7 +44,7 @@ SEED ?= $(shell date +%s)
 TIERS = @FILTER='$(FILTER)' SAMPLE=$(SAMPLE) .ci/step "make $@" .ci/tier
 PACKAGE_OF_CRATE = $(if $(filter sealblk%,$(CRATE)),,sealblk-)$(subst _,-,$(notdir $(CRATE:/=)))
 
-.PHONY: build dist package deb cargo-deb image chart demo container packages packages-to-compile-tests root-on-debian
+.PHONY: build dist package deb cargo-deb image chart release demo container packages packages-to-compile-tests root-on-debian
 .PHONY: unit check test test-host test-upgrade test-cluster test-system test-stories stories-and-lint gate
 .PHONY: test-long test-cipher test-unsampled test-variants test-shipped test-only test-all test-aarch64 simulate simulate-backups mutations soak soak-cluster fuzz
 .PHONY: fmt lint lint-demo doc site reference audit bench bench-replication bench-jobs bench-sums bench-recovery bench-volumes bench-rebuild bench-rekey bench-backup
@@ -79,6 +79,11 @@ image:
 chart:
 	@mkdir -p $(CARGO_TARGET_DIR)
 	@deploy/chart/build $(CARGO_TARGET_DIR)
+
+# The files of the release TAG=vVERSION, in target/release-files: both packages, the image, the chart and SHA256SUMS. The image is
+# also pushed to IMAGE=REGISTRY/sealblk.
+release:
+	@deploy/release "$$TAG" "$$IMAGE" $(CARGO_TARGET_DIR)/release-files
 
 # A guest on an encrypted disk of 1 GiB, and the proof that the host's file is ciphertext.
 demo: require-debian require-rust packages-compiler
