@@ -3,6 +3,7 @@
 
 mod attach;
 mod backups;
+mod confined;
 mod copies;
 mod disks;
 mod driver;
@@ -18,6 +19,7 @@ mod package;
 mod rekey;
 mod rekey_in_use;
 mod rename;
+mod rpm;
 mod site;
 mod test_packages;
 
