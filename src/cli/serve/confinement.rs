@@ -2,12 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use rustix::fs::Access;
-use rustix::io::Errno;
-
 use super::{ServeArgs, origin};
 use crate::cli::{CliError, cluster};
 use manager::{ViewPlace, VolumeOptions};
+use ownership::copies::is_closed_to_user;
 use ownership::service::Service;
 use process::sandbox::{self, Needs, Network};
 
@@ -68,11 +66,6 @@ fn needs(service: &Service, reach: &Reach) -> Needs {
             ..for_other_nodes(options)
         },
     }
-}
-
-/// Whether this process has a user of its own, who may not write to a copy, and so reaches that through the replica.
-fn is_closed_to_user(path: &Path) -> bool {
-    !rustix::process::geteuid().is_root() && rustix::fs::access(path, Access::WRITE_OK) == Err(Errno::ACCESS)
 }
 
 /// What a process needs to connect to the replicas and to the store of the view.

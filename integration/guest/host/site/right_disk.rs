@@ -101,8 +101,8 @@ fn settings_follow_a_disk_and_an_image_is_named_while_it_is_needed() {
         site.output(B, attach).status.success()
     });
     site.run(B, "echo 'iops: 1000' >>/etc/sealblk/disks/vm.yaml && systemctl reload sealblk@vm");
-    site.run(B, "sealblk disk set /run/sealblk/vm --bandwidth 0 | grep '1000 requests/s'");
     site.assert_has_data(B, "vm");
+    site.run(B, "sealblk disk set /run/sealblk/vm --bandwidth 0 | grep '1000 requests/s'");
     assert_ne!(Guest::connect(&site.socket(B, "vm")).offered & 1 << VIRTIO_BLK_F_RO, 0);
     site.run(B, "sealblk disk snapshot vm monday");
     assert!(site.fail(B, "sealblk go-back 0.9.0 >&2").contains("refuses read-only"));

@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use super::lender::{Lender, RECONNECTION_TIME};
 use super::loan::is_lent;
-use super::own_copy::Uptake;
+use super::own_copy::{Uptake, is_closed_to_user};
 use super::{Begun, Copies, CopyPlace, Inner, Sharing};
 use crate::contract::{ClaimError, Guest};
 use admin::messages::Successor;
@@ -338,15 +338,14 @@ impl Inner {
         let Stored { views, view, heard } = stored;
         // Until this is done, no other process can be told whether it may have the copy.
         let _claiming = lock(&self.changing_hands);
-        let copy = match self.take_copy(&view, take_over) {
+        let is_closed = matches!(&self.plan.copy, CopyPlace::IfMember(dir) if is_closed_to_user(dir));
+        let taken = if is_closed { Ok(None) } else { self.take_copy(&view, take_over) };
+        let copy = match taken {
             Err(error) if error.is_fault_of_copy() && view.is_in_sync_beside(&self.plan.setup.node) => {
                 log::warn!("serving from the other copies, as the copy on this node does not open: {error}");
                 None
             }
-            Err(error)
-                if lock(&self.state).uptake == Uptake::Tried
-                    || error.is_closed_to_user() && kind == ClaimKind::Service =>
-            {
+            Err(error) if lock(&self.state).uptake == Uptake::Tried => {
                 log::warn!(
                     "reaching the copy on this node through its replica, as this process cannot open it: {error}"
                 );

@@ -59,6 +59,7 @@ use answers::Answers;
 use loan::Loan;
 use model::{ClaimKind, GuestWrites, NodeName, Since, Ticket, ViewNumber};
 use own_copy::Uptake;
+pub use own_copy::is_closed_to_user;
 use process::locks::lock;
 use replication::writer::StopReason;
 use replication_io::presence;

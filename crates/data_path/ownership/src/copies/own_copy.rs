@@ -6,9 +6,13 @@
 //! A process at rest claims nothing, because its guest may be going on elsewhere. And there is only one attempt: if the copy
 //! does not open, the writer goes on reaching it through the replica.
 
+use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
+
+use rustix::fs::Access;
+use rustix::io::Errno;
 
 use super::Inner;
 use crate::changes::Change;
@@ -29,6 +33,11 @@ pub(super) enum Uptake {
     Due(ViewNumber),
     /// A claim was ended for the copy. Until one has opened it, claims may do without it.
     Tried,
+}
+
+/// Whether this process has a user of its own, who may not write to a copy, and so reaches that through the replica.
+pub fn is_closed_to_user(copy: &Path) -> bool {
+    !rustix::process::geteuid().is_root() && rustix::fs::access(copy, Access::WRITE_OK) == Err(Errno::ACCESS)
 }
 
 impl Inner {
@@ -68,7 +77,8 @@ impl Inner {
     /// Updates the [`Uptake`]. Returns true if the rings of a guest should start anew.
     fn look_at_own_copy(&self) -> bool {
         // The replica may keep its copies where this process does not look, or may not read.
-        let is_readable = || disk_format::read_superblock(self.plan.copy.dir()).is_ok();
+        let dir = self.plan.copy.dir();
+        let is_readable = || !is_closed_to_user(dir) && disk_format::read_superblock(dir).is_ok();
         let ready = self.view_with_ready_copy().filter(|_| is_readable());
         let mut state = lock(&self.state);
         state.uptake = match (state.uptake, ready) {

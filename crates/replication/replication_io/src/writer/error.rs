@@ -108,12 +108,6 @@ impl AttachError {
         }
     }
 
-    /// Returns true if this process runs as a user who may not open the copy on this node.
-    pub fn is_closed_to_user(&self) -> bool {
-        let is_denied = matches!(self, Self::Copy(CopyError::Store(StoreError::Io { source, .. })) if source.kind() == std::io::ErrorKind::PermissionDenied);
-        is_denied && !rustix::process::geteuid().is_root()
-    }
-
     /// Returns true if another process of this node has the copy open. That process may be about to end.
     pub fn is_in_use(&self) -> bool {
         matches!(self, Self::Copy(CopyError::Store(StoreError::InUse { .. })) | Self::Release { .. })
