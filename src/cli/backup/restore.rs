@@ -229,6 +229,9 @@ pub(super) fn restore(
     list_lost(&lost)?;
     let report = disk.serve(id, args.socket.group())?;
     output::show(&format!("restored {what}\n{report}"))?;
+    if vm.is_some() {
+        host_disks::namesakes::note_restore(&this_host(), &name, backup.manifest.disk.volume)?;
+    }
     match vm.map(|vm| definitions::give_back(&this_host().root, &vm)) {
         Some(Ok(file)) => {
             output::show(&format!("VM        {}: read it, and give it to `virsh define`\n", file.display()))?

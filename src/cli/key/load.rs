@@ -46,8 +46,8 @@ pub fn run(args: &LoadArgs) -> Result<(), CliError> {
         wrapping::check_is_of_no_disk(&host, &saved.key)?;
     }
     let becomes_own = args.replace || !host.root.wrapping_key().exists();
-    if becomes_own && !args.yes {
-        theft::check_not_stolen(&host, &saved.key)?;
+    if becomes_own {
+        theft::check_not_stolen(&host, id, args.yes)?;
     }
     match wrapping::install(&host, &saved.key) {
         Err(host_disks::DiskError::Wrapping(WrappingError::OtherKey)) if args.replace => {

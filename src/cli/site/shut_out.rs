@@ -40,7 +40,7 @@ pub fn run(args: &ShutOutArgs) -> Result<(), CliError> {
     if !theft::is_answering(&host, node)? {
         if args.file.as_deref().is_none_or(|file| is_stream(file) || file.symlink_metadata().is_ok()) {
             return Err(CliError::usage(format!(
-                "no answer to a theft of {node} is under way on this host. To begin one, name a file for the new wrapping key that does \
+                "no answer to a theft of {node} is under way on this host: if there was one, it is complete. To begin one, name a file for the new wrapping key that does \
                  not exist yet"
             )));
         }
@@ -115,10 +115,11 @@ fn give_new_keys(host: &Host, args: &ShutOutArgs) -> Result<(), CliError> {
 }
 
 fn lines(uninvited: &[Uninvited]) -> String {
-    let line = |Uninvited { node, is_storage_only }: &Uninvited| {
+    let line = |Uninvited { node, is_storage_only, may_have_got_keys }: &Uninvited| {
         let role = if *is_storage_only { "--storage-only" } else { "--with-keys" };
+        let remark = if *may_have_got_keys { "    # --with-keys, if you have given this host the keys" } else { "" };
         let address = shell_word(&node.address.to_string());
-        format!("  sealblk site invite {} {address} {role} | ssh root@{address} sealblk site join\n", node.name)
+        format!("  sealblk site invite {} {address} {role} | ssh root@{address} sealblk site join{remark}\n", node.name)
     };
     uninvited.iter().map(line).collect()
 }

@@ -7,7 +7,7 @@
 //!
 //! An earlier record could have fewer backups kept. So a site that signs goes by the record in the volume's [deed](crate::deeds).
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use base64::Engine;
@@ -25,6 +25,7 @@ use crate::{Handle, ManagerError, VolumeOptions, defaults, settings_command, wra
 use crypto::derive::{WriterKey, writer_public_key};
 use crypto::wrap::Wrapping;
 use crypto::xts::XtsKey;
+use keys::ring::KeyId;
 use view_store::site::{RecordKind, SiteStore};
 
 /// The settings of a disk that do not depend on its host.
@@ -126,11 +127,17 @@ pub fn has_record(options: &VolumeOptions, volume: Uuid) -> Result<bool, Manager
     Ok(site.get(RecordKind::Settings, &volume.to_string())?.is_some())
 }
 
-/// The changes that give a new settings file the shared settings of its volume. A host with a default for backups keeps it.
-pub fn changes_for(options: &VolumeOptions, volume: Uuid, key: Option<&XtsKey>) -> Result<Vec<Change>, ManagerError> {
+/// The changes that give a new settings file the shared settings of its volume. A host with a default for backups keeps it. The
+/// `stolen` wrapping keys vouch for nothing.
+pub fn changes_for(
+    options: &VolumeOptions,
+    volume: Uuid,
+    key: Option<&XtsKey>,
+    stolen: &BTreeSet<KeyId>,
+) -> Result<Vec<Change>, ManagerError> {
     let Some(mut site) = options.view_place()?.site(&options.etcd) else { return Ok(Vec::new()) };
     let Some(stored) = read(&mut *site, options, volume, key)? else { return Ok(Vec::new()) };
-    let is_vouched_for = stored.is_vouched_for(volume, options);
+    let is_vouched_for = stored.vouching_key(volume, options).is_some_and(|key| !stolen.contains(&key));
     let SharedSettings { own, mut inherited } = stored.settings;
     if defaults_of(options)?.contains_key("backup") {
         inherited.clear();
@@ -153,11 +160,18 @@ pub(crate) fn pass_on(old: &Handle, new: &Handle) -> Result<(), ManagerError> {
     let options = old.options()?;
     let Some(mut site) = options.view_place()?.site(&options.etcd) else { return Ok(()) };
     let Some(mut stored) = read(&mut *site, options, old.id()?, old.key()?)? else { return Ok(()) };
-    let is_vouched_for = stored.is_vouched_for(old.id()?, options);
-    let ring = wrapped_keys::ring_of(options).ok().flatten().filter(|_| is_vouched_for);
+    // An earlier key may be a stolen one.
+    let vouching_key = stored.vouching_key(old.id()?, options);
+    let ring = wrapped_keys::ring_of(options).ok().flatten().filter(|ring| Some(ring.id()) == vouching_key);
     let volume = new.id()?;
     stored.voucher = ring.and_then(|ring| stored.settings.voucher(volume, &ring.present));
     write(&mut *site, options, volume, new.key()?, &stored)
+}
+
+/// The changes that turn the commands in a disk's file into proposals.
+pub fn doubt_commands(disk: &DiskFile) -> Vec<Change> {
+    let present = COMMANDS.iter().filter(|name| disk.settings.contains_key(**name));
+    present.map(|name| Change::hide(name, UNCONFIRMED)).collect()
 }
 
 /// Whether a disk's file only proposes the command that freezes its guest.
@@ -234,9 +248,11 @@ fn write(
 }
 
 impl Stored {
-    fn is_vouched_for(&self, volume: Uuid, options: &VolumeOptions) -> bool {
-        let Some(ring) = wrapped_keys::ring_of(options).ok().flatten() else { return false };
-        self.voucher.is_some() && ring.keys().any(|key| self.settings.voucher(volume, key) == self.voucher)
+    /// The wrapping key of this host that has vouched for the commands.
+    fn vouching_key(&self, volume: Uuid, options: &VolumeOptions) -> Option<KeyId> {
+        let ring = wrapped_keys::ring_of(options).ok()??;
+        let has_vouched = |key: &&XtsKey| self.voucher.is_some() && self.settings.voucher(volume, key) == self.voucher;
+        ring.keys().find(has_vouched).map(KeyId::of)
     }
 }
 

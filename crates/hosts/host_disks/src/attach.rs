@@ -14,6 +14,7 @@ use crate::attach_key::DiskKey;
 use crate::error::UsageError;
 use crate::files::{check_socket_name, is_empty_file, is_taken, remove_file};
 use crate::new_settings::{NewSettings, Place, absolute_source, default_group};
+use crate::wrapping::stolen::StolenKeys;
 use crate::{DiskError, Host, attach_folder, attach_successor, crash};
 use crypto::xts::XtsKey;
 use keys::wrapped::UnwrapError;
@@ -186,7 +187,8 @@ impl<'a> Attachment<'a> {
             key: key.map(|key| key.source.as_str()),
             serial: serial.as_deref(),
         };
-        let shared = shared_settings::changes_for(volume.options(), self.id, key.map(|key| &key.key))?;
+        let stolen = StolenKeys::of(self.host)?.wrapping;
+        let shared = shared_settings::changes_for(volume.options(), self.id, key.map(|key| &key.key), &stolen)?;
         settings.write_with(self.host, &shared)?;
         let started = self.store_key_and_start(volume, key.map(|key| &key.key), wrapped_keys, serial.as_deref());
         if started.is_err() && self.host.service(&self.name).disable_and_stop().is_ok() {

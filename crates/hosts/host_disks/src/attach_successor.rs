@@ -8,6 +8,7 @@ use crate::files::{change_settings, is_key_in_file, source_of};
 use crate::nightly::record::follow_settings;
 use crate::rekey_keys::KeyFiles;
 use crate::users::user_of;
+use crate::wrapping::stolen::StolenKeys;
 use crate::{DiskError, Host};
 use manager::installed::DiskFile;
 use manager::settings_edit::Change;
@@ -33,7 +34,8 @@ pub(crate) fn follow(host: &Host, name: &DiskName, disk: &DiskFile) -> Result<()
     let mut wrapped_keys = WrappedKeys::open(replicated.options())?.ok_or_else(refusal)?;
     let wrapped = wrapped_keys.get(id)?.ok_or_else(refusal)?;
     replicated.open(Some(&wrapped.key))?;
-    let mut changes = shared_settings::changes_for(replicated.options(), id, Some(&wrapped.key))?;
+    let mut changes =
+        shared_settings::changes_for(replicated.options(), id, Some(&wrapped.key), &StolenKeys::of(host)?.wrapping)?;
 
     host.service(name).stop()?;
     let mut key_file = host.root.key_file(name);

@@ -11,6 +11,7 @@ use crate::attach::id_in_site;
 use crate::files::{is_key_in_file, is_taken};
 use crate::new_settings::default_group;
 use crate::remove::{KeyFate, KeyKept, Removal, RemoveRefusal, fate_of_key};
+use crate::wrapping::stolen::StolenKeys;
 use crate::{DiskError, Host, old_keys};
 use crypto::derive::writer_public_key;
 use manager::deeds::Registry;
@@ -105,7 +106,7 @@ fn share_settings(host: &Host, disk: &DiskFile) -> Result<(), DiskError> {
 /// Reads the disk's settings back from the store of views.
 fn shared_settings(host: &Host, disk: &DiskFile) -> Result<Vec<Change>, DiskError> {
     let volume = host.volume_of(disk)?;
-    Ok(changes_for(volume.options()?, volume.id()?, volume.key()?)?)
+    Ok(changes_for(volume.options()?, volume.id()?, volume.key()?, &StolenKeys::of(host)?.wrapping)?)
 }
 
 /// The key file is deleted only if its key is kept wrapped wherever that is needed, and nothing else on this host needs the file.

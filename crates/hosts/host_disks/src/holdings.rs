@@ -16,7 +16,7 @@ use admin::snapshots::now_s;
 use crypto::wrap::Wrapping;
 use crypto::xts::XtsKey;
 use keys::ring::{KeyId, KeyRing};
-use manager::installed::{DiskFile, is_same};
+use manager::installed::DiskFile;
 use manager::operations::backup::VmDefinition;
 use manager::sealed_json;
 use model::NodeName;
@@ -162,9 +162,11 @@ pub fn reseal(
     Ok(())
 }
 
+/// Goes by the settings alone, as a drive may hang. The folder of a copy is named after its volume.
 fn local_names(disks: &[DiskFile]) -> BTreeSet<String> {
-    let local = disks.iter().filter(|disk| !disk.is_read_only && disk.dir.is_some() && !disk.is_replicated());
-    local.map(|disk| disk.name.clone()).collect()
+    let is_of_copy = |dir: &PathBuf| dir.file_name().and_then(|name| name.to_str()?.parse::<Uuid>().ok()).is_some();
+    let is_local = |disk: &&DiskFile| !disk.has_view && disk.dir.as_ref().is_some_and(|dir| !is_of_copy(dir));
+    disks.iter().filter(|disk| !disk.is_read_only).filter(is_local).map(|disk| disk.name.clone()).collect()
 }
 
 /// The id of the volume that a disk serves.
@@ -175,7 +177,7 @@ pub(crate) fn volume_of(disk: &DiskFile) -> Option<Uuid> {
 impl HeldVm {
     /// `None` for a transient VM, and for one without a disk of sealblk.
     fn of(host: &Host, domain: &Domain, disks: &[DiskFile], earlier: &[HeldVm]) -> Option<HeldVm> {
-        let disk_at = |socket| disks.iter().find(|disk| disk.socket.as_ref().is_some_and(|own| is_same(own, socket)));
+        let disk_at = |socket| disks.iter().find(|disk| disk.socket.as_deref() == Some(socket));
         let served = host.root.below(admin::discovery::SERVED);
         domain.sockets().find(|socket| socket.starts_with(&served) || disk_at(socket).is_some())?;
         let earlier = earlier.iter().find(|vm| vm.id == domain.id);

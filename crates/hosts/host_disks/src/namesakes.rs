@@ -1,10 +1,13 @@
 //! Keeps a name to one volume in a site. A VM knows its disk only by the name, and may start on any host.
 
 use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::Write;
 use std::path::Path;
 
 use uuid::Uuid;
 
+use crate::error::not_changed;
 use crate::holdings::{self, Holdings};
 use crate::{DiskError, Host, wrapping};
 use manager::deeds::on_drive;
@@ -44,6 +47,17 @@ pub(crate) fn check_free(host: &Host, name: &DiskName, volume: Option<Uuid>) -> 
         Some(namesake) => Err(DiskError::NameInSite { name: name.clone(), namesake }),
         None => Ok(()),
     }
+}
+
+/// Notes in the settings of a disk whose backup it is. The VM of that volume may then have the disk, also while the original is left.
+pub fn note_restore(host: &Host, name: &DiskName, original: Uuid) -> Result<(), DiskError> {
+    let file = host.root.disk_file(name);
+    let append = || writeln!(File::options().append(true).open(&file)?, "{RESTORED}{original}");
+    if is_restored_from(host, name, original) { Ok(()) } else { append().map_err(not_changed(&file)) }
+}
+
+fn is_restored_from(host: &Host, name: &DiskName, original: Uuid) -> bool {
+    fs::read_to_string(host.root.disk_file(name)).is_ok_and(|text| text.contains(&format!("{RESTORED}{original}")))
 }
 
 fn own_node(host: &Host) -> Option<NodeName> {
@@ -94,7 +108,8 @@ impl Names {
         let ring = wrapping::ring(host).ok().flatten();
         let last_run = ring.and_then(|ring| holdings::last_run(&self.holdings, &ring, vm));
         let is_own = match last_run.as_ref().and_then(|(node, run)| Some((node, *run.volumes.get(disk.socket)?))) {
-            Some((node, volume)) => Some(volume) == disk.volume || *node == self.own_node && !disk.is_replicated,
+            Some((_, volume)) if Some(volume) == disk.volume || is_restored_from(host, disk.name, volume) => true,
+            Some((node, _)) => *node == self.own_node && !disk.is_replicated,
             // Hosts have always had disks of their own under one name, and their VMs do not move.
             None => !disk.is_replicated && matches!(namesake, Namesake::Local(_)),
         };
@@ -109,3 +124,5 @@ pub(crate) struct Offered<'a> {
     pub volume: Option<Uuid>,
     pub is_replicated: bool,
 }
+
+const RESTORED: &str = "# restored from a backup of volume ";

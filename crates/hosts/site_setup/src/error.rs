@@ -72,7 +72,7 @@ pub enum SiteError {
     ForeignSetting { file: PathBuf, name: &'static str },
     #[error(
         "the wrapping key {stolen} was stolen with a host, and must wrap nothing again: give the later file, with the key {of_site}, \
-         to `sealblk key load` first"
+         to `sealblk key load` first. If no host was stolen, load the earlier file with --replace --yes"
     )]
     StolenWrappingKey { stolen: KeyId, of_site: KeyId },
     #[error("cannot take over the VMs of {node}: {reason}")]

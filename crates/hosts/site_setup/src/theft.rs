@@ -20,12 +20,10 @@ use crate::replace_ca::{self, Handover};
 use crate::roster::Roster;
 use crate::site_key::SiteKeyIds;
 use crate::{SiteError, SiteFiles, SiteNode, files, install, secrets};
-use crypto::xts::XtsKey;
 use host_disks::wrapping::ledger::Ledger;
 use host_disks::wrapping::stolen::{self, StolenKeys, StolenRing};
 use host_disks::{Host, wrapping};
 use keys::ring::{KeyId, KeyRing};
-use keys::wrapped::WrappedKey;
 use manager::site::hosts::{HostSite, label};
 use model::{DiskName, NodeName};
 use tls::authority::Authority;
@@ -43,6 +41,8 @@ pub(crate) struct Notice {
 pub struct Uninvited {
     pub node: SiteNode,
     pub is_storage_only: bool,
+    /// True if the host shows that it has the keys, although it was invited for storage only.
+    pub may_have_got_keys: bool,
 }
 
 /// The disks whose keys the thief may have.
@@ -113,7 +113,11 @@ pub fn replace_authority(host: &Host) -> Result<Vec<Uninvited>, SiteError> {
         let address = HostAddress::of_endpoint(&roster.nodes[&name].address)?;
         let has_keys = HostState::of(&roster.dump, &name).is_some_and(|state| state.proves_keys(&name, &ring));
         let is_storage_only = !has_keys || memory.storage_only.contains(&name);
-        Some(Uninvited { node: SiteNode { name, address }, is_storage_only })
+        Some(Uninvited {
+            node: SiteNode { name, address },
+            is_storage_only,
+            may_have_got_keys: is_storage_only && has_keys,
+        })
     };
     let others = handover.uncertified(&roster).into_iter().filter(|name| *name != own);
     let uninvited: Vec<Uninvited> = others.filter_map(describe).collect();
@@ -175,43 +179,41 @@ pub(crate) fn exposed_here(host: &Host) -> Result<Vec<String>, SiteError> {
     Ok(disks.into_iter().map(|disk| disk.name).collect())
 }
 
-/// Fails if the site on this host's drive has replaced a wrapping key after its theft.
-pub fn check_not_stolen(host: &Host, key: &XtsKey) -> Result<(), SiteError> {
+/// Fails if the site on this host's drive has replaced a wrapping key after its theft. Any node can say that of any key, so a user may insist.
+pub fn check_not_stolen(host: &Host, key: KeyId, is_insisted_on: bool) -> Result<(), SiteError> {
     // A drive that cannot be read must not keep a host from its key.
     let Ok(Some(file)) = DumpFile::of_node(&host.root.replica_root()) else { return Ok(()) };
-    check_keys(KeyId::of(key), &[key], &file.dump)
+    match check_keys(key, &[key], &file.dump) {
+        Err(SiteError::StolenWrappingKey { .. }) if is_insisted_on => {
+            Ok(Ledger::of(&host.root).change(|entries| _ = entries.insisted_on.insert(key))?)
+        }
+        checked => checked,
+    }
 }
 
 /// Fails if a recovery from a dump would go on with a wrapping key that the site has replaced after its theft.
 pub(crate) fn check_own_key(host: &Host, dump: &Dump) -> Result<(), SiteError> {
     // A host whose keys are shut, or damaged, still recovers the site.
     let Ok(Ok(ring)) = wrapping::required_ring(host).map(KeyRing::with_loaded) else { return Ok(()) };
-    check_keys(ring.id(), &Vec::from_iter(ring.keys()), dump)
+    if Ledger::of(&host.root).read().unwrap_or_default().insisted_on.contains(&ring.id()) {
+        return Ok(());
+    }
+    check_keys(ring.id(), &Vec::from_iter(ring.keys().map(KeyId::of)), dump)
 }
 
 /// Fails if the `present` key is stolen, and the site in a dump has a later one that is not among a host's `keys`.
-fn check_keys(present: KeyId, keys: &[&XtsKey], dump: &Dump) -> Result<(), SiteError> {
-    let stolen = stolen_in(dump);
-    if !stolen.wrapping.contains(&present) {
+fn check_keys(present: KeyId, keys: &[KeyId], dump: &Dump) -> Result<(), SiteError> {
+    let stolen = stolen_in(dump).wrapping;
+    if !stolen.contains(&present) {
         return Ok(());
     }
-    let mut later = SiteKeyIds::of(&Roster::of(dump.clone())?).present;
-    later.retain(|id| !stolen.wrapping.contains(id));
-    // Any node can call a wrapping key stolen, but does not know the ids of the keys that it wraps.
-    let is_in_use = |key: &&XtsKey| later.contains(&KeyId::of(key)) || wraps_a_sound_key(key, dump, &stolen);
+    let later = &SiteKeyIds::of(&Roster::of(dump.clone())?).present - &stolen;
     match later.first() {
-        Some(&of_site) if !keys.iter().any(is_in_use) => Err(SiteError::StolenWrappingKey { stolen: present, of_site }),
+        Some(&of_site) if !keys.iter().any(|key| later.contains(key)) => {
+            Err(SiteError::StolenWrappingKey { stolen: present, of_site })
+        }
         _ => Ok(()),
     }
-}
-
-/// Whether a wrapping key opens the record of a volume that lives, and whose key is not stolen.
-fn wraps_a_sound_key(wrapping_key: &XtsKey, dump: &Dump, stolen: &StolenKeys) -> bool {
-    let open = |(name, record): (&str, &str)| {
-        let view = dump.view(name.parse().ok()?).filter(|view| !view.is_deleted())?;
-        WrappedKey::parse(record.as_bytes()).ok()?.open(wrapping_key, view.volume).ok()
-    };
-    dump.records(RecordKind::Key).filter_map(open).any(|key| !stolen.of_disks.contains(&KeyId::of(&key)))
 }
 
 fn stolen_in(dump: &Dump) -> StolenKeys {

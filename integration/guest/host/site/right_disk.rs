@@ -89,6 +89,12 @@ fn name_means_one_volume_and_a_backup_has_the_definition() {
     site.run(A, "virsh undefine vm-1 && sealblk disk remove vm-1 --yes");
     site.run(A, "sealblk backup restore vm-1 /srv/backups | grep /etc/sealblk/vms/vm-1.xml");
     site.run(A, "virsh define /etc/sealblk/vms/vm-1.xml && virsh start vm-1");
+
+    // A disk without copies is restored on another host, while its own host still has it.
+    site.run(A, "virsh destroy vm-1 && sealblk disk remove vm-1 --yes && sealblk disk add vm-1 --size 4M --no-copies");
+    site.run(A, "virsh start vm-1 && mkdir /srv/later && sealblk backup create vm-1 /srv/later && scp -r /srv/later 10.0.0.2:/srv");
+    patiently("the names", || has_record(B, r#"local_disks[^]]*vm-1"#));
+    site.run(B, "sealblk backup restore vm-1 /srv/later --no-copies && virsh define /etc/sealblk/vms/vm-1.xml && virsh start vm-1");
 }
 
 #[test]

@@ -188,7 +188,7 @@ fn recovery_from_a_drive_takes_neither_forged_names_nor_a_stolen_wrapping_key() 
 
     let recover = "sealblk site recover 10.0.0.4 --yes";
     assert!(site.fail(D, "sealblk key load /root/old.key").contains("was stolen"));
-    site.run(D, "sealblk key load /root/old.key --replace --yes");
+    site.run(D, "mv /var/lib/sealblk/.site-dump.json /root && sealblk key load /root/old.key && mv /root/.site-dump.json /var/lib/sealblk");
     assert!(site.fail(D, recover).contains("was stolen"));
     site.run(D, &format!("sealblk key load /root/new.key && {recover}"));
     assert_eq!(volume_of(&site, D, "payroll"), payroll);
@@ -400,6 +400,14 @@ fn one_command_answers_a_stolen_host() {
     site.run(A, "sealblk disk remove earlier --yes");
     site.run(A, "sealblk disk add away --size 4M --no-copies && sealblk backup create away /root/bk && sealblk disk remove away --yes");
     site.run(A, "sealblk key save /root/old.key && cp -r /root/bk /root/off-site && rm -r $(grep -l '\"away\"' /root/bk/*/backups/* | cut -d/ -f-4)");
+    let commands = "printf 'backup-freeze: /bin/true\\nbackup-thaw: /bin/true\\n' >>/etc/sealblk/disks";
+    site.run(B, &format!("sealblk disk add planted --size 4M && {commands}/planted.yaml"));
+    site.run(C, &format!("{commands}/second.yaml"));
+    let planted = volume_of(&site, B, "planted");
+    patiently("the voucher", || {
+        site.hosts[D].run(&forge(&format!("get settings/{planted} || true"))).contains("voucher")
+    });
+    site.run(B, "systemctl stop sealblk@planted");
     let load = site.load(A, "first");
     let keys = "cat /etc/sealblk/wrapping-key.yaml /etc/sealblk/authority/ca-key.pem /etc/sealblk/keys/first.yaml";
     let stolen = site.hosts[A].run(keys);
@@ -415,6 +423,7 @@ fn one_command_answers_a_stolen_host() {
     let invitations: Vec<&str> = said.lines().filter(|line| line.contains("site invite")).collect();
     assert_eq!(invitations.len(), 2);
     site.remedy(A, "sealblk site shut-out node-b");
+    site.run(A, "sealblk disk attach planted && grep '^# unconfirmed: backup-freeze' /etc/sealblk/disks/planted.yaml");
     patiently("the next authority", || {
         site.hosts[B].run(&forge("get site/next-authority || true")).contains(r#""wrapped_key":"""#)
     });
@@ -424,7 +433,10 @@ fn one_command_answers_a_stolen_host() {
     assert!(site.fail(A, command).contains("these disks have their old keys: second, local on node-c"));
     assert!(site.fail(A, "sealblk site invite node-b 10.0.0.2").contains("has not ended"));
     site.fail(B, "sealblk node list");
-    site.run(C, "sealblk site shut-out node-b --yes");
+    site.run(
+        C,
+        "sealblk site shut-out node-b --yes && grep '^# unconfirmed: backup-freeze' /etc/sealblk/disks/second.yaml",
+    );
     site.await_well(&[A, C, D]);
     let present = site.hosts[A].run(keys);
     let is_secret = |line: &&str| line.len() > 60 && !line.starts_with('#');

@@ -223,6 +223,8 @@ fn first_deed_has_only_a_deletion_that_is_signed_or_from_before() {
         scene.etcd = Etcd::default();
         scene.etcd.0.lock().unwrap().set_view(if is_from_before { &kept } else { &scene.view });
         begin_signing(&mut scene.etcd).unwrap();
+        assert!(!scene.registry().allows_deletion(kept.volume, None).unwrap(), "only the list on the drive counts");
+        scene.round();
         let is_allowed = || scene.registry().allows_deletion(kept.volume, Some(scene.signer.public())).unwrap();
         assert_eq!(is_allowed(), is_from_before);
         scene.registry().sign_key_record(&kept, &scene.signer, b"record").unwrap();

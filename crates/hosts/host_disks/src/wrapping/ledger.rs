@@ -47,6 +47,9 @@ pub struct Entries {
     /// The loaded keys of which a user has said that they are not later than the present one.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub outranked: BTreeSet<KeyId>,
+    /// The keys that a user has loaded although the site on this host's drive calls them stolen.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub insisted_on: BTreeSet<KeyId>,
     /// The labels of the targets that a user has given up.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub given_up: BTreeSet<Uuid>,

@@ -10,14 +10,15 @@ use uuid::Uuid;
 
 use super::ledger::Ledger;
 use super::ring;
+use crate::error::not_changed;
 use crate::files::key_in;
 use crate::{DiskError, Host};
 use backup::{Archive, Target};
 use crypto::xts::XtsKey;
 use keys::ring::{KeyId, KeyRing};
-use manager::ManagerError;
 use manager::installed::DiskFile;
 use manager::wrapped_keys::{archive, folder};
+use manager::{ManagerError, settings_edit, shared_settings};
 use view_store::site::{RecordKind, SiteStore};
 
 /// The ids of the stolen keys.
@@ -71,7 +72,23 @@ pub fn note_theft(host: &Host, others: &BTreeSet<KeyId>) -> Result<(), DiskError
     let Some(ring) = ring(host)? else { return Ok(()) };
     let ring = ring.with_loaded()?;
     let wrapping = ring.keys().map(KeyId::of).chain(others.iter().copied()).collect();
-    note(host, &StolenKeys { wrapping, of_disks: keys_of_disks(host)? })
+    note(host, &StolenKeys { wrapping, of_disks: keys_of_disks(host)? })?;
+    doubt_commands(host)
+}
+
+/// Turns the commands of this host's disks with copies into proposals. The thief could have vouched for them before they came here.
+fn doubt_commands(host: &Host) -> Result<(), DiskError> {
+    for disk in host.disks()?.iter().filter(|disk| disk.is_replicated()) {
+        let changes = shared_settings::doubt_commands(disk);
+        if !changes.is_empty() {
+            settings_edit::rewrite(&disk.file, &changes).map_err(not_changed(&disk.file))?;
+            log::warn!(
+                "the commands in {} are comments now: take the comment off those that are yours",
+                disk.file.display()
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Notes the stolen wrapping keys of a site that this host joins. If the host still uses one, or has
