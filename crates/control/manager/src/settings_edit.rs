@@ -35,9 +35,13 @@ impl Change {
         Change { remark: Some(remark.to_owned()), ..Change::remove(name) }
     }
 
-    /// A comment for a new file, with a setting after the text `remark`.
+    /// A comment with a setting after the text `remark`. A file that has the setting, or that comment, stays as it is.
     pub fn propose(name: &str, value: &str, remark: &str) -> Change {
         Change { remark: Some(remark.to_owned()), ..Change::set(name, value) }
+    }
+
+    fn is_proposal(&self) -> bool {
+        self.value.is_some() && self.remark.is_some()
     }
 
     /// Whether a line of a file has this setting.
@@ -84,7 +88,7 @@ fn write_draft(file: &Path, changes: &[Change]) -> io::Result<Draft> {
 
     // YAML has other ways to write a setting than one line that begins with its name.
     let written = settings::read(draft.new_path());
-    for change in changes {
+    for change in changes.iter().filter(|change| !change.is_proposal()) {
         if !matches!(&written, Ok(written) if settings::value(written, &change.name) == change.value.as_deref()) {
             return Err(io::Error::other("write each setting as `name: value` on a line of its own"));
         }
@@ -108,7 +112,7 @@ fn changed_text(content: &[u8], changes: &[Change]) -> Vec<u8> {
             is_repeated = current.is_some_and(|change| found.contains(&&change.name));
             found.extend(current.map(|change| &change.name));
         }
-        match current.filter(|_| has_content(line)) {
+        match current.filter(|change| has_content(line) && !change.is_proposal()) {
             None => text.extend_from_slice(line),
             Some(Change { remark: Some(remark), .. }) => text.extend([b"# ", remark.as_bytes(), line].concat()),
             Some(change) if is_first && !is_repeated && change.value.is_some() => {
@@ -121,8 +125,10 @@ fn changed_text(content: &[u8], changes: &[Change]) -> Vec<u8> {
         text.push(b'\n');
     }
     for change in changes {
-        if !found.contains(&&change.name) {
-            text.extend_from_slice(change.line().as_bytes());
+        let line = change.line();
+        let is_proposed = change.is_proposal() && lines.contains(&line.as_bytes());
+        if !found.contains(&&change.name) && !is_proposed {
+            text.extend_from_slice(line.as_bytes());
         }
     }
     text
@@ -152,6 +158,17 @@ mod tests {
         rewrite(&file, &changes).unwrap();
         let expected = "# mine\nkey: \"file:/b c\"\nkey-timeout: 5s\nsocket: s\nserial: 07\n";
         assert_eq!(fs::read_to_string(&file).unwrap(), expected);
+    }
+
+    #[test]
+    fn proposal_is_added_once_and_leaves_the_files_own_setting_alone() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("disk.yaml");
+        fs::write(&file, "backup-freeze: mine\n").unwrap();
+        let changes = ["backup-freeze", "backup-thaw"].map(|name| Change::propose(name, "theirs", "unconfirmed: "));
+        rewrite(&file, &changes).unwrap();
+        rewrite(&file, &changes).unwrap();
+        assert_eq!(fs::read_to_string(&file).unwrap(), "backup-freeze: mine\n# unconfirmed: backup-thaw: theirs\n");
     }
 
     #[test]
