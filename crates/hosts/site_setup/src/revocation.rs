@@ -64,11 +64,11 @@ pub(crate) fn remember(
 ) -> Result<BTreeSet<String>, SiteError> {
     let authorities = trust::trusted(files)?;
     let memory = Memory::change(files, |memory| {
-        let is_first_look = memory.nodes.is_empty();
         for (name, record) in &roster.nodes {
             let is_removed = record.state == NodeState::Removed;
+            let is_unknown = memory.nodes.get(name).is_none_or(KnownNode::is_empty);
             // A host that joins under the name of a removed node shows its certificate before it is active.
-            if (!is_removed || is_first_look)
+            if (!is_removed || is_unknown)
                 && let Some(state) = HostState::of(&roster.dump, name)
             {
                 learn(&mut memory.nodes, name, &state, &authorities);
@@ -103,6 +103,10 @@ fn learn(nodes: &mut BTreeMap<NodeName, KnownNode>, name: &NodeName, state: &Hos
 }
 
 impl KnownNode {
+    fn is_empty(&self) -> bool {
+        self.valid.is_empty() && self.revoked.is_empty()
+    }
+
     fn has(&self, serial: &str) -> bool {
         self.valid.contains(serial) || self.revoked.contains(serial)
     }

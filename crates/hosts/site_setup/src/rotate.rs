@@ -29,6 +29,7 @@ use crypto::xts::XtsKey;
 use host_disks::Host;
 use host_disks::wrapping;
 use host_disks::wrapping::ledger::{KnownTarget, Ledger};
+use host_disks::wrapping::stolen::StolenRing;
 use keys::ring::{KeyId, KeyRing};
 use keys::wrapped::WrappedKey;
 use manager::durable::remove_durably;
@@ -204,6 +205,11 @@ impl Rotator {
             return self.start_rewrap(host);
         }
         let outdated_on_drive = on_drive.map(|dump| rewrapped(&ring, dump)).unwrap_or_default();
+        if let Some(dump) = on_drive
+            && let Some(stolen) = StolenRing::load(host)?
+        {
+            stolen.note_keys_of_site(&mut dump.clone())?;
+        }
         for Rewrapped { volume, record } in &outdated_on_drive {
             let name = volume.to_string();
             // etcd has lost this volume, and the drive has its only key.

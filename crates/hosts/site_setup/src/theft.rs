@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use crate::dump_file::DumpFile;
 use crate::host_state::HostState;
@@ -24,6 +25,7 @@ use host_disks::wrapping::ledger::Ledger;
 use host_disks::wrapping::stolen::{self, StolenKeys, StolenRing};
 use host_disks::{Host, wrapping};
 use keys::ring::{KeyId, KeyRing};
+use manager::deeds::{Deed, on_drive};
 use manager::site::hosts::{HostSite, label};
 use model::{DiskName, NodeName};
 use tls::authority::Authority;
@@ -95,6 +97,7 @@ pub fn begin(host: &Host, stolen: &NodeName) -> Result<(), SiteError> {
     stolen::note_theft(host, &of_hosts.map(|keys| keys.present).collect())?;
     if let Some(ring) = StolenRing::load(host)? {
         ring.note_keys_of_site(&mut roster.dump)?;
+        ring.note_keys_of_site(&mut dump_on_drive(host))?;
     }
     Handover::begin(host)?;
     let _lock = files.lock()?;
@@ -244,10 +247,12 @@ fn list_exposed(host: &Host, roster: &Roster) -> Result<Exposed, SiteError> {
     let files = SiteFiles::new(&host.root);
     let stolen = StolenKeys::of(host)?;
     let ring = wrapping::ring(host)?;
-    let mut in_site = match &ring {
-        Some(ring) => stolen.volumes_in(&mut roster.dump.clone(), ring)?,
-        None => BTreeSet::new(),
-    };
+    let mut on_drive = dump_on_drive(host);
+    let mut in_site = BTreeSet::new();
+    if let Some(ring) = &ring {
+        in_site.extend(stolen.volumes_in(&mut roster.dump.clone(), ring)?);
+        in_site.extend(stolen.volumes_in(&mut on_drive, ring)?);
+    }
     let mut exposed = Exposed::default();
     for disk in host.disks()?.iter().filter(|disk| !disk.is_read_only) {
         let has_stolen_record = disk.replicated_id().is_some_and(|volume| in_site.remove(&volume));
@@ -255,8 +260,7 @@ fn list_exposed(host: &Host, roster: &Roster) -> Result<Exposed, SiteError> {
             exposed.on_this_host.extend(disk.name.parse());
         }
     }
-    let views = in_site.into_iter().filter_map(|volume| roster.dump.view(volume));
-    exposed.elsewhere.extend(views.filter(|view| !view.is_deleted() && !view.is_kept).map(|view| label(&view)));
+    exposed.elsewhere.extend(in_site.into_iter().filter_map(|volume| label_of_live(volume, &roster.dump, &on_drive)));
     let own = HostRecord::member(&files)?.node.name;
     for (node, state) in roster.states().filter(|(node, _)| **node != own) {
         match state {
@@ -271,6 +275,21 @@ fn list_exposed(host: &Host, roster: &Roster) -> Result<Exposed, SiteError> {
         Memory::change(&files, |memory| memory.stolen_node = None)?;
     }
     Ok(exposed)
+}
+
+/// What to call a volume. `None` if it is deleted. The thief may have forged a deletion, or have deleted the view.
+fn label_of_live(volume: Uuid, in_etcd: &Dump, on_drive: &Dump) -> Option<String> {
+    if let Some(view) = in_etcd.view(volume).filter(|view| !view.is_deleted() && !view.is_kept) {
+        return Some(label(&view));
+    }
+    let deed = Deed::latest(Deed::in_dump(on_drive, volume, None), Deed::in_dump(in_etcd, volume, None), None)?;
+    let name = deed.statement.name?;
+    Some(format!("{name}, after `sealblk disk recover --id {volume}`"))
+}
+
+/// The dump beside this host's copies, which has the records that a thief has deleted in etcd. Empty if it cannot be read.
+fn dump_on_drive(host: &Host) -> Dump {
+    on_drive::read_patiently(&host.root.replica_root()).unwrap_or_default()
 }
 
 impl Notice {

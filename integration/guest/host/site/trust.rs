@@ -455,6 +455,38 @@ fn one_command_answers_a_stolen_host() {
 }
 
 #[test]
+fn disk_whose_records_the_thief_has_deleted_gets_a_new_key() {
+    let site = Site::of_three();
+    site.add_disk(B, "hidden");
+    let volume = volume_of(&site, B, "hidden");
+    await_rounds();
+    site.run(B, "systemctl stop sealblk@hidden sealblk-site sealblk-upkeep sealblk-replica");
+    site.run(B, &forge(&format!("del {volume}; del keys/{volume}")));
+
+    let command = "sealblk site shut-out node-b /root/new.key --yes";
+    let said = String::from_utf8(site.output(A, command).stdout).unwrap();
+    said.lines().filter(|line| line.contains("site invite")).for_each(|line| _ = site.run(A, line));
+    assert!(site.fail(A, command).contains("old keys: hidden"));
+    site.run(A, &format!("sealblk disk recover --id {volume} --member node-a --yes && sealblk disk attach hidden"));
+    site.run(A, command);
+    assert_ne!(volume_of(&site, A, "hidden"), volume);
+    site.assert_has_data(A, "hidden");
+}
+
+#[test]
+fn node_that_is_removed_right_after_its_join_stays_out() {
+    let site = Site::of_three();
+    site.run(A, "systemctl stop sealblk-site");
+    site.run(B, "sealblk site invite node-d 10.0.0.4 --storage-only | ssh 10.0.0.4 sealblk site join");
+    site.run(B, "sealblk node drain node-d && sealblk node remove node-d --yes");
+    site.run(A, "systemctl start sealblk-site");
+    site.run(D, "mkdir /run/views && sealblk key generate --output /run/own.key");
+    let create =
+        "sealblk volume create --size 4M --key file:/run/own.key --member node-a=10.0.0.1:7420 --view file:/run/views";
+    patiently("the refusal", || String::from_utf8_lossy(&site.output(D, create).stderr).contains("removed node"));
+}
+
+#[test]
 fn second_theft_during_the_answer_brings_another_authority() {
     let site = Site::of_three();
     site.run(A, "sealblk site invite node-d 10.0.0.4 | ssh 10.0.0.4 sealblk site join");
