@@ -7,7 +7,7 @@ use crate::cli::disk::host::this_host;
 use crate::cli::{CliError, output, table, usage};
 use model::NodeName;
 use replication_io::each;
-use site_setup::take_over::{self, TakenVm};
+use site_setup::take_over::{self, OwnDefinition, TakenVm};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -30,8 +30,11 @@ const EXAMPLES: &str = "  \
 pub fn run(args: &TakeOverArgs) -> Result<(), CliError> {
     let host = this_host();
     let plan = take_over::plan(&host, &args.node, &args.vms)?;
-    let rows: Vec<_> =
+    let mut rows: Vec<_> =
         plan.vms.iter().map(|taken| [taken.vm.definition.name.clone(), describe(taken).to_owned()]).collect();
+    rows.extend(
+        plan.moved.iter().map(|vm| [vm.name.clone(), format!("is left out, as it has last run on {}", vm.home)]),
+    );
     output::show(&table::format(&rows))?;
     confirm(args.yes, &format!("If {} is only cut off, its VMs lose their disks. Go on?", args.node))?;
     let mut done = Vec::new();
@@ -53,11 +56,13 @@ pub fn run(args: &TakeOverArgs) -> Result<(), CliError> {
 }
 
 fn describe(taken: &TakenVm) -> &'static str {
-    match (taken.is_defined_here, taken.starts()) {
-        (false, true) => "is defined and started",
-        (false, false) => "is defined, and stays off",
-        (true, true) => "is started, with the definition that this host has",
-        (true, false) => "is defined here already, and stays off",
+    match (&taken.own_definition, taken.starts()) {
+        (OwnDefinition::Missing, true) => "is defined and started",
+        (OwnDefinition::Missing, false) => "is defined, and stays off",
+        (OwnDefinition::Stays, true) => "is started, with the definition that this host has",
+        (OwnDefinition::Stays, false) => "is defined here already, and stays off",
+        (OwnDefinition::Outdated(_), true) => "is defined anew, as it has other disks by now, and started",
+        (OwnDefinition::Outdated(_), false) => "is defined anew, as it has other disks by now, and stays off",
     }
 }
 

@@ -17,6 +17,7 @@ use crate::error::{Remedy, UsageError};
 use crate::files::{
     check_socket_name, fingerprint, is_empty_file, is_taken, opens_folder, remove_file, source_of, write_key,
 };
+use crate::namesakes::{self, Checked, Namesake};
 use crate::new_settings::{NewSettings, absolute_source};
 use crate::{Caller, DiskError, Host, crash, hidden, remove};
 use crypto::xts::XtsKey;
@@ -87,9 +88,10 @@ pub fn add(host: &Host, request: &AddRequest, caller: &dyn Caller) -> Result<Add
         addition.serve_earlier_volume()?;
     } else {
         addition.check_names()?;
+        let checked = addition.check_name_in_site()?;
         addition.check_origin()?;
         addition.choose_place()?;
-        addition.carry_out()?;
+        addition.carry_out(checked)?;
     }
     let added = addition.end()?;
     crate::links::guard(host, host.read_disk(&request.name)?.dir.as_deref());
@@ -223,15 +225,28 @@ impl<'a> Addition<'a> {
         if self.creation.id.is_some() {
             self.host.check_defaults()?;
         }
-        // The choice of nodes names a volume of the site in its own words.
-        match crate::namesakes::check_free(self.host, name, None) {
-            Err(DiskError::NameInSite { namesake: crate::namesakes::Namesake::Replicated(_), .. })
-                if self.creation.id.is_some() =>
-            {
-                Ok(())
+        Ok(())
+    }
+
+    fn check_name_in_site(&self) -> Result<Checked, DiskError> {
+        match namesakes::check_free(self.host, &self.request.name, None) {
+            // The choice of nodes names a volume of the site in its own words.
+            Err(DiskError::NameInSite { namesake: Namesake::Replicated(_), .. }) if self.request.copies.is_some() => {
+                Ok(Checked::InSite)
             }
             checked => checked,
         }
+    }
+
+    /// Fails if another host has taken the name meanwhile. Of two hosts that add it at once, at least one sees the other.
+    fn confirm_name(&self, checked: Checked) -> Result<(), DiskError> {
+        if checked == Checked::OnlyHere {
+            return Ok(());
+        }
+        if self.creation.id.is_none() {
+            namesakes::announce(self.host);
+        }
+        namesakes::check_free(self.host, &self.request.name, self.creation.id).map(drop)
     }
 
     /// Fails if the options do not fit the origin, or if the service could not read an image.
@@ -268,7 +283,7 @@ impl<'a> Addition<'a> {
         Ok(())
     }
 
-    fn carry_out(&mut self) -> Result<(), DiskError> {
+    fn carry_out(&mut self, checked: Checked) -> Result<(), DiskError> {
         self.host.journal().store_creation(&self.creation)?;
         if let Err(error) = self.settings().write(self.host) {
             // The record tells the next try that an earlier key is its own.
@@ -283,11 +298,15 @@ impl<'a> Addition<'a> {
             Err(DiskError::Manager(error)) if error.may_have_created() => return Err(self.half_added(error.into())),
             Err(error) => return Err(self.undo_files(error)),
         }
-        let Err(error) = self.serve() else { return Ok(()) };
+        let Err(error) = self.confirm_name(checked).and_then(|()| self.serve()) else { return Ok(()) };
         if self.remove_service_and_volume().is_err() {
             return Err(self.half_added(error));
         }
-        Err(self.undo_files(error))
+        let error = self.undo_files(error);
+        if checked == Checked::InSite && self.creation.id.is_none() {
+            namesakes::announce(self.host);
+        }
+        Err(error)
     }
 
     fn create_key_and_volume(&self) -> Result<(), DiskError> {

@@ -335,8 +335,7 @@ pub(crate) fn id_in_site(host: &Host, name: &DiskName) -> Result<Uuid, DiskError
     for error in &all.unreadable {
         log::warn!("{error}");
     }
-    let has_name = |view: &&View| view.name.as_ref() == Some(name) && !view.is_deleted() && !view.is_kept;
-    let named: Vec<&View> = all.views.iter().filter(has_name).collect();
+    let named: Vec<&View> = all.views.iter().filter(|view| crate::namesakes::has_name(view, name.as_str())).collect();
     let reason = match named[..] {
         [view] => {
             deeds::check_name(&host.options.clone().with_defaults()?, view)?;

@@ -36,7 +36,7 @@ pub fn choose_nodes(
     let mut reading = HostSite::open(&options)?.read()?;
     for other in &reading.site.volumes {
         let view = &other.view;
-        if view.name.as_ref() == Some(disk) && !view.is_deleted() && !view.is_kept {
+        if crate::namesakes::has_name(view, disk.as_str()) {
             return Err(refusal(PlacementRefusal::NameTaken { volume: view.volume }));
         }
     }

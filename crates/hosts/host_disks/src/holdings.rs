@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::time::UNIX_EPOCH;
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -12,7 +13,6 @@ use uuid::Uuid;
 use crate::libvirt::Domain;
 use crate::wrapping::stolen::StolenKeys;
 use crate::{DiskError, Host, wrapping};
-use admin::snapshots::now_s;
 use crypto::wrap::Wrapping;
 use crypto::xts::XtsKey;
 use keys::ring::{KeyId, KeyRing};
@@ -53,7 +53,7 @@ pub struct HeldVm {
 pub struct Run {
     /// In seconds since 1970.
     pub since_s: u64,
-    /// The volume behind each socket.
+    /// The volume that the host has behind each socket, which it follows after the run, too.
     pub volumes: BTreeMap<PathBuf, Uuid>,
 }
 
@@ -138,6 +138,23 @@ pub fn publish(
     Ok(ids)
 }
 
+/// Brings the names in the record of this host up to date, ahead of the site's service. A site without that service has no such records.
+pub(crate) fn publish_names(host: &Host, node: &NodeName, store: &mut dyn SiteStore) -> Result<(), DiskError> {
+    if store.get(RecordKind::HostState, node.as_str())?.is_none() {
+        return Ok(());
+    }
+    let name = format!("{RECORD}{node}");
+    loop {
+        let before = store.get(RecordKind::Site, &name)?;
+        let stored: Holdings = before.as_ref().and_then(|text| serde_json::from_slice(text).ok()).unwrap_or_default();
+        let holdings = Holdings { local_disks: local_names(&host.disks()?), ..stored.clone() };
+        let after = serde_json::to_vec(&holdings).expect("a record of strings");
+        if holdings == stored || store.replace(RecordKind::Site, &name, before.as_deref(), &after)? {
+            return Ok(());
+        }
+    }
+}
+
 /// Seals the VMs of the other hosts under the present wrapping key, as such a host may be dead. What a thief could have sealed stays.
 pub fn reseal(
     host: &Host,
@@ -180,21 +197,29 @@ impl HeldVm {
         let disk_at = |socket| disks.iter().find(|disk| disk.socket.as_deref() == Some(socket));
         let served = host.root.below(admin::discovery::SERVED);
         domain.sockets().find(|socket| socket.starts_with(&served) || disk_at(socket).is_some())?;
-        let earlier = earlier.iter().find(|vm| vm.id == domain.id);
-        let mut last_run = earlier.and_then(|vm| vm.last_run.clone());
-        if domain.is_active {
-            let going_on = last_run.take().filter(|_| earlier.is_some_and(|vm| vm.is_running));
-            let mut run = going_on.unwrap_or_else(|| Run { since_s: now_s(), volumes: BTreeMap::new() });
-            let new_sockets: Vec<_> = domain.sockets().filter(|socket| !run.volumes.contains_key(*socket)).collect();
-            run.volumes.extend(
-                new_sockets.into_iter().filter_map(|socket| Some((socket.to_owned(), volume_of(disk_at(socket)?)?))),
-            );
-            last_run = Some(run);
+        let mut last_run = earlier.iter().find(|vm| vm.id == domain.id).and_then(|vm| vm.last_run.clone());
+        let started = domain.started_at(&host.root).and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        let since_s = started.map(|time| time.as_secs());
+        let goes_on = since_s.is_some() && since_s == last_run.as_ref().map(|run| run.since_s);
+        // A migration to this host may still be called off.
+        let new_run = since_s.filter(|_| !goes_on && !domain.is_in_transit);
+        if let Some(since_s) = new_run {
+            last_run = Some(Run { since_s, volumes: BTreeMap::new() });
+        }
+        let is_running = goes_on || new_run.is_some();
+        if let Some(run) = &mut last_run {
+            let volume_at = |socket| {
+                let disk = disk_at(socket)?;
+                // The drive of a disk without copies may hang, so it is read only once in a run.
+                let known = disk.replicated_id().or_else(|| run.volumes.get(socket).copied());
+                known.or_else(|| if is_running { volume_of(disk) } else { None })
+            };
+            run.volumes = domain.sockets().filter_map(|socket| Some((socket.to_owned(), volume_at(socket)?))).collect();
         }
         Some(HeldVm {
             id: domain.id,
             definition: VmDefinition { name: domain.name.clone(), xml: domain.definition(&host.root)? },
-            is_running: domain.is_active,
+            is_running,
             has_autostart: domain.autostart_since(&host.root).is_some(),
             last_run,
         })

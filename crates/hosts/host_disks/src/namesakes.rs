@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use crate::error::not_changed;
 use crate::holdings::{self, Holdings};
-use crate::{DiskError, Host, wrapping};
+use crate::{DiskError, Host, rekey, wrapping};
 use manager::deeds::on_drive;
 use manager::site::hosts::HostSite;
 use manager::wrapped_keys::site_of;
@@ -25,6 +25,8 @@ pub enum Namesake {
     Replicated(Uuid),
     #[error("node {0} has another disk of that name, without copies")]
     Local(NodeName),
+    #[error("node {node}, where the VM has last run, has the volume {volume} under that name")]
+    OfLastRun { node: NodeName, volume: Uuid },
 }
 
 /// The names of a site's disks.
@@ -35,18 +37,42 @@ pub(crate) struct Names {
     holdings: BTreeMap<NodeName, Holdings>,
 }
 
+/// Whether the site was asked for a name.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Checked {
+    InSite,
+    /// The host has no site, or the store does not answer.
+    OnlyHere,
+}
+
 /// Fails if the site has another disk with this name. `volume` is that of the disk itself, if it has copies.
 ///
 /// A disk without copies needs no store of views, so a store that does not answer is only a warning.
-pub(crate) fn check_free(host: &Host, name: &DiskName, volume: Option<Uuid>) -> Result<(), DiskError> {
-    let Ok(Some(mut store)) = site_of(&host.options) else { return Ok(()) };
-    let Some(own_node) = own_node(host) else { return Ok(()) };
-    let names = Names::read(own_node, &mut *store);
-    let names = names.inspect_err(|error| log::warn!("another disk of the site may have the name {name}: {error}"));
-    match names.ok().and_then(|names| names.namesake(name, volume)) {
+pub(crate) fn check_free(host: &Host, name: &DiskName, volume: Option<Uuid>) -> Result<Checked, DiskError> {
+    let Some(names) = Names::in_store(host) else { return Ok(Checked::OnlyHere) };
+    match names.namesake(name, volume) {
         Some(namesake) => Err(DiskError::NameInSite { name: name.clone(), namesake }),
-        None => Ok(()),
+        None => Ok(Checked::InSite),
     }
+}
+
+/// Tells the site at once which disks without copies this host has. The site's service makes up for a failure.
+pub(crate) fn announce(host: &Host) {
+    if let Ok(Some(mut store)) = site_of(&host.options)
+        && let Some(node) = own_node(host)
+        && let Err(error) = holdings::publish_names(host, &node, &mut *store)
+    {
+        log::debug!("the site learns the names of this host's disks later: {error}");
+    }
+}
+
+/// Whether a volume of the site has this name, and is not deleted.
+pub fn has_name(view: &View, name: &str) -> bool {
+    view.name.as_ref().is_some_and(|own| own.as_str() == name) && is_live(view)
+}
+
+fn is_live(view: &View) -> bool {
+    !view.is_deleted() && !view.is_kept
 }
 
 /// Notes in the settings of a disk whose backup it is. The VM of that volume may then have the disk, also while the original is left.
@@ -71,6 +97,13 @@ impl Names {
         Names::read(own_node(host)?, &mut dump).ok()
     }
 
+    /// `None` without a site, and if its store does not answer.
+    pub fn in_store(host: &Host) -> Option<Names> {
+        let mut store = site_of(&host.options).ok()??;
+        let names = Names::read(own_node(host)?, &mut *store);
+        names.inspect_err(|error| log::warn!("another disk of the site may have the same name: {error}")).ok()
+    }
+
     fn read(own_node: NodeName, store: &mut dyn SiteStore) -> Result<Names, ViewStoreError> {
         let mut holdings = Holdings::read_all(store)?;
         let mut nodes = Dump::default();
@@ -88,11 +121,7 @@ impl Names {
     }
 
     fn namesake(&self, name: &DiskName, volume: Option<Uuid>) -> Option<Namesake> {
-        let has_name = |view: &&View| view.name.as_ref() == Some(name) && !view.is_deleted() && !view.is_kept;
-        let mut named = self.views.iter().filter(has_name);
-        // During a change of key, the new volume has the name before the old one is gone.
-        if !named.clone().any(|view| Some(view.volume) == volume)
-            && let Some(view) = named.next()
+        if let Some(view) = self.views.iter().find(|view| has_name(view, name.as_str()) && Some(view.volume) != volume)
         {
             return Some(Namesake::Replicated(view.volume));
         }
@@ -104,16 +133,23 @@ impl Names {
 
     /// The disk for which a VM may mistake the one that this host has behind a socket.
     pub fn confusable(&self, host: &Host, vm: Uuid, disk: &Offered<'_>) -> Option<Namesake> {
-        let namesake = self.namesake(disk.name, disk.volume.filter(|_| disk.is_replicated))?;
+        let namesake = self.namesake(disk.name, disk.volume.filter(|_| disk.is_replicated));
         let ring = wrapping::ring(host).ok().flatten();
         let last_run = ring.and_then(|ring| holdings::last_run(&self.holdings, &ring, vm));
-        let is_own = match last_run.as_ref().and_then(|(node, run)| Some((node, *run.volumes.get(disk.socket)?))) {
-            Some((_, volume)) if Some(volume) == disk.volume || is_restored_from(host, disk.name, volume) => true,
-            Some((node, _)) => *node == self.own_node && !disk.is_replicated,
-            // Hosts have always had disks of their own under one name, and their VMs do not move.
-            None => !disk.is_replicated && matches!(namesake, Namesake::Local(_)),
+        let Some((node, volume)) = last_run.and_then(|(node, run)| Some((node, *run.volumes.get(disk.socket)?))) else {
+            return namesake.filter(|namesake| match namesake {
+                // Hosts have always had disks of their own under one name, and their VMs do not move.
+                Namesake::Local(_) => disk.is_replicated,
+                // During a change of key, the new volume has the name before the old one is gone.
+                _ => !rekey::is_unfinished(host, disk.name),
+            });
         };
-        (!is_own).then_some(namesake)
+        if node == self.own_node || Some(volume) == disk.volume || is_restored_from(host, disk.name, volume) {
+            return None;
+        }
+        // That volume may have got another name on a third host.
+        let is_left = self.views.iter().any(|view| view.volume == volume && is_live(view));
+        namesake.or(is_left.then_some(Namesake::OfLastRun { node, volume }))
     }
 }
 

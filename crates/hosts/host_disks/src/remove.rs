@@ -241,6 +241,9 @@ impl<'a> Removal<'a> {
         self.host.journal().end_remains(&self.name)?;
         remove_file(&self.disk.file)?;
         follow_settings(&self.host.root, &self.name);
+        if !self.disk.is_replicated() {
+            crate::namesakes::announce(self.host);
+        }
         Ok(())
     }
 

@@ -63,7 +63,11 @@ pub fn rename(host: &Host, old: &DiskName, new: &DiskName) -> Result<Renamed, Di
         None => Rename::begin(host, old, new)?,
     };
     rename.carry_out(host)?;
-    rename.result(host)
+    let renamed = rename.result(host)?;
+    if !renamed.disk.is_replicated() {
+        crate::namesakes::announce(host);
+    }
+    Ok(renamed)
 }
 
 /// Whether this rename has begun and not ended.

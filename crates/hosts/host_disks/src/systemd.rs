@@ -99,6 +99,14 @@ impl Service {
         self.order(Order::Start)
     }
 
+    pub fn enable(&self) -> Result<(), ServiceError> {
+        self.order(Order::Enable)
+    }
+
+    pub fn disable(&self) -> Result<(), ServiceError> {
+        self.order(Order::Disable)
+    }
+
     pub fn start(&self) -> Result<(), ServiceError> {
         self.order(Order::Start)
     }

@@ -7,9 +7,10 @@ use crate::record::HostRecord;
 use crate::roster::Roster;
 use crate::{SiteError, SiteFiles, SiteNode, install};
 use host_disks::holdings::{self, HeldVm, Holdings};
-use host_disks::libvirt::Domain;
 use host_disks::libvirt::virsh::{self, VirshError};
-use host_disks::{Host, wrapping};
+use host_disks::libvirt::{Domain, definitions};
+use host_disks::{DiskError, Host, wrapping};
+use manager::operations::backup::VmDefinition;
 use manager::orders::site::{AskedHost, Inquiry};
 use manager::site::hosts::HostSite;
 use model::NodeName;
@@ -19,13 +20,36 @@ use view_store::site::SiteStore;
 pub struct TakeOver {
     node: NodeName,
     pub vms: Vec<TakenVm>,
+    pub moved: Vec<MovedVm>,
+}
+
+/// A VM that the dead host defines, and that has run on another host since.
+pub struct MovedVm {
+    pub name: String,
+    pub home: NodeName,
 }
 
 /// One VM of a dead host.
 pub struct TakenVm {
     pub vm: HeldVm,
-    /// True if this host has a definition of the VM, which stays.
-    pub is_defined_here: bool,
+    pub own_definition: OwnDefinition,
+}
+
+/// The definition that this host has of a dead host's VM.
+pub enum OwnDefinition {
+    Missing,
+    Stays,
+    /// The VM has got other disks since. The definition is saved, and replaced.
+    Outdated(VmDefinition),
+}
+
+/// Why one VM was not taken over.
+#[derive(Debug, thiserror::Error)]
+pub enum VmFailure {
+    #[error(transparent)]
+    Virsh(#[from] VirshError),
+    #[error(transparent)]
+    NotSaved(#[from] DiskError),
 }
 
 /// Why the VMs of a node are not taken over.
@@ -37,6 +61,8 @@ pub enum TakeOverRefusal {
     NoVm,
     #[error("the site knows no VM {0} that is at home there")]
     UnknownVm(String),
+    #[error("the VM {name} has last run on node {home}")]
+    Moved { name: String, home: NodeName },
     #[error(
         "this host's wrapping key does not open their definitions, or a thief has their key. A backup of a VM's disk has them, too"
     )]
@@ -72,8 +98,18 @@ pub fn plan(host: &Host, node: &NodeName, wanted: &[String]) -> Result<TakeOver,
     let is_trusted = !holdings.has_stolen_key(host)?;
     let mut vms =
         holdings.vms(node, &ring).filter(|_| is_trusted).ok_or_else(|| refused(TakeOverRefusal::Unreadable))?;
-    // A VM may be defined on several hosts.
-    vms.retain(|vm| holdings::last_run(&all, &ring, vm.id).is_none_or(|(last, _)| last == *node));
+    let mut moved = Vec::new();
+    vms.retain(|vm| match holdings::last_run(&all, &ring, vm.id) {
+        Some((home, _)) if home != *node => {
+            moved.push(MovedVm { name: vm.definition.name.clone(), home });
+            false
+        }
+        _ => true,
+    });
+    moved.retain(|vm| wanted.is_empty() || wanted.contains(&vm.name));
+    if let Some(MovedVm { name, home }) = moved.first().filter(|_| !wanted.is_empty() || vms.is_empty()) {
+        return Err(refused(TakeOverRefusal::Moved { name: name.clone(), home: home.clone() }));
+    }
     if let Some(name) = wanted.iter().find(|name| vms.iter().all(|vm| vm.definition.name != **name)) {
         return Err(refused(TakeOverRefusal::UnknownVm(name.clone())));
     }
@@ -85,8 +121,20 @@ pub fn plan(host: &Host, node: &NodeName, wanted: &[String]) -> Result<TakeOver,
         return Err(refused(TakeOverRefusal::HostAnswers));
     }
     let here = Domain::all(&host.root);
-    let taken = |vm: HeldVm| TakenVm { is_defined_here: here.iter().any(|domain| domain.id == vm.id), vm };
-    Ok(TakeOver { node: node.clone(), vms: vms.into_iter().map(taken).collect() })
+    let taken = |vm: HeldVm| TakenVm { own_definition: OwnDefinition::of(host, &here, &vm), vm };
+    Ok(TakeOver { node: node.clone(), vms: vms.into_iter().map(taken).collect(), moved })
+}
+
+impl OwnDefinition {
+    fn of(host: &Host, here: &[Domain], vm: &HeldVm) -> OwnDefinition {
+        let Some(own) = here.iter().find(|domain| domain.id == vm.id) else { return OwnDefinition::Missing };
+        let has_other_disks =
+            !own.is_active && vm.definition.xml.parse().is_ok_and(|last: Domain| last.disks != own.disks);
+        match own.definition(&host.root) {
+            Some(xml) if has_other_disks => OwnDefinition::Outdated(VmDefinition { name: own.name.clone(), xml }),
+            _ => OwnDefinition::Stays,
+        }
+    }
 }
 
 fn answers(host: &Host, node: &NodeName, store: &mut dyn SiteStore) -> Result<bool, SiteError> {
@@ -103,16 +151,23 @@ impl TakenVm {
     }
 
     /// Defines the VM on this host, and starts it if it is to run. The hook brings its disks.
-    pub fn carry_out(&self, host: &Host) -> Result<(), VirshError> {
+    pub fn carry_out(&self, host: &Host) -> Result<(), VmFailure> {
         let id = self.vm.id;
-        if !self.is_defined_here {
+        if let OwnDefinition::Outdated(own) = &self.own_definition {
+            let file = definitions::give_back(&host.root, own)?;
+            log::info!("saved this host's earlier definition of {} as {}", own.name, file.display());
+        }
+        if !matches!(self.own_definition, OwnDefinition::Stays) {
             virsh::define(&self.vm.definition.xml)?;
         }
         if self.vm.has_autostart {
             virsh::autostart(id)?;
         }
         let runs = Domain::all(&host.root).iter().any(|domain| domain.id == id && domain.is_active);
-        if self.starts() && !runs { virsh::start(id) } else { Ok(()) }
+        if self.starts() && !runs {
+            virsh::start(id)?;
+        }
+        Ok(())
     }
 }
 

@@ -179,7 +179,7 @@ impl Site {
         for &index in hosts {
             let host = &self.hosts[index];
             // libvirt migrates only between hosts that differ.
-            host.run(&format!("hostname host-{index}"));
+            host.run(&format!("hostname host-{index} && hostname >/etc/hostname"));
             host.write("etc/hosts", "127.0.0.1 localhost\n10.0.0.1 host-0\n10.0.0.2 host-1\n10.0.0.4 host-3\n");
             host.write("etc/libvirt/libvirtd.conf", &format!("host_uuid = \"{}\"\n", uuid::Uuid::new_v4()));
             // libvirt has to find a hook that comes while it runs.

@@ -36,11 +36,21 @@ fn vm_comes_back_once_after_each_power_cut_and_holds_no_other_up() {
     site.assert_found(A, flushed);
     site.await_well(&[A]);
 
+    // The other host keeps a definition that is soon outdated, and sees a migration that is called off.
+    site.run(A, "virsh dumpxml --inactive vm-1 | ssh 10.0.0.2 virsh define /dev/stdin");
+    site.run(A, "sealblk disk add log --size 4M");
+    site.run(A, "sealblk disk print log --for libvirt --vm vm-1 | virsh attach-device vm-1 /dev/stdin --persistent");
+    site.run(A, "systemd-run --unit sealblk-test virsh migrate --live --bandwidth 1 --migrateuri tcp://10.0.0.2 vm-1 qemu+ssh://host-1/system");
+    patiently("the migration", || site.runs(B, "vm-1"));
+    thread::sleep(Duration::from_secs(8));
+    site.run(A, "journalctl -u sealblk-test >&2; virsh domjobabort vm-1");
+    patiently("the end of the migration", || !site.runs(B, "vm-1"));
+
     assert!(site.fail(B, "sealblk node take-over node-a --yes").contains("its host answers"));
     site.hosts[A].cut_power();
     let flushed = site.last_flushed(A);
-    site.run(B, "sealblk node take-over node-a --yes");
-    site.await_result(B, "flushed");
+    site.run(B, "sealblk node take-over node-a --yes && grep '<name>vm-1' /etc/sealblk/vms/vm-1.xml");
+    site.await_result(B, "vdb");
     site.assert_found(B, flushed);
     assert!(site.fail(B, "sealblk node take-over node-a --yes").contains("knows no VM"));
 
@@ -85,6 +95,14 @@ fn guest_writes_until_it_is_saved_when_all_hosts_shut_down_and_goes_on_after_the
     [B, C, A].into_iter().for_each(|host| site.hosts[host].await_shutdown());
     assert!(site.last_flushed(A) > flushed, "the guest could not write");
 
+    // The power returns only for a moment.
+    site.boot_without_network(A);
+    site.connect(A);
+    site.remedy(A, "virsh start vm-1");
+    patiently("libvirt-guests", || site.output(A, "test ! -e /var/lib/libvirt/libvirt-guests").status.success());
+    site.run(A, "sync");
+    site.hosts[A].cut_power();
+
     for host in [A, B, C] {
         site.boot_without_network(host);
         site.connect(host);
@@ -93,6 +111,8 @@ fn guest_writes_until_it_is_saved_when_all_hosts_shut_down_and_goes_on_after_the
     site.await_result(A, "flushed");
     assert_eq!(site.results(A, "found").len(), 1, "the guest has booted anew");
     site.run(A, "systemctl is-active libvirt-guests");
+    let is_enabled = "systemctl is-enabled sealblk-vm@$(virsh domuuid vm-1)";
+    patiently("the end of the wait", || !site.output(A, is_enabled).status.success());
 }
 
 #[test]

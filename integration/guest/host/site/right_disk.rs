@@ -98,6 +98,34 @@ fn name_means_one_volume_and_a_backup_has_the_definition() {
 }
 
 #[test]
+fn name_that_two_hosts_take_gives_no_vm_the_other_disk() {
+    let site = Site::with_libvirt(&[A, B]);
+    site.set_up();
+    for (round, options) in [["", ""], ["", "--no-copies"], ["--no-copies", "--no-copies"]].into_iter().enumerate() {
+        let add = |host: usize| format!("sealblk disk add twin-{round} --size 4M {}", options[host]);
+        let adds = [A, B].map(|host| site.hosts[host].command(&add(host)).spawn().unwrap());
+        assert_ne!(adds.map(|mut add| add.wait().unwrap().success()), [true, true]);
+    }
+    site.run(A, "sealblk disk add own --size 4M --no-copies");
+    site.fail(B, "sealblk disk add own --size 4M");
+    site.run(A, "sealblk disk remove own --yes");
+    site.run(B, "sealblk disk add own --size 4M");
+
+    site.run(A, "sealblk disk add vm-1 --size 4M");
+    site.run(A, &installation("--memory 64"));
+    let has_run = "sealblk node take-over node-a --yes 2>&1 | grep 'its host answers'";
+    patiently("the record of the VM", || site.output(B, has_run).status.success());
+    // That record may be from the moment before the start.
+    std::thread::sleep(std::time::Duration::from_secs(8));
+    site.run(A, "virsh destroy vm-1 && virsh dumpxml vm-1 | ssh 10.0.0.2 virsh define /dev/stdin");
+    site.run(B, "sealblk disk attach vm-1 && sealblk disk rename vm-1 old && sealblk disk add vm-1 --size 4M");
+    site.assert_no_start(B, "vm-1", "where the VM has last run");
+    site.run(A, "virsh start vm-1 && virsh destroy vm-1");
+    site.run(A, "sealblk status | grep 'sealblk disk rename vm-1 NEW' && sealblk disk rename vm-1 old");
+    patiently("the start", || site.output(B, "virsh start vm-1").status.success());
+}
+
+#[test]
 fn settings_follow_a_disk_and_an_image_is_named_while_it_is_needed() {
     let site = Site::of_three();
     site.add_disk(A, "vm");

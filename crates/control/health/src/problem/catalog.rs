@@ -115,6 +115,10 @@ problems! {
     VmNotStarted { vm: String, reason: String } => NotServed,
         "has not started yet: {reason}",
         "virsh start {vm}    # after mending the disk; sealblk tries that by itself";
+    /// A VM that moves to another host would find another volume under the name of its disk.
+    NameShared { disk: String, volume: String } => Warning,
+        "on other hosts, its name means the volume {volume}",
+        "sealblk disk rename {disk} NEW    # and change the socket in the definition of its VM";
     /// VMs on several hosts have the disk, and none migrates.
     VmRunsTwice { nodes: String, vm: String, other: NodeName } => NotServed,
         "VMs on {nodes} have it at once",

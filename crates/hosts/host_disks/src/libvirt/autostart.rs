@@ -13,7 +13,7 @@ use uuid::Uuid;
 use super::domain::ACTIVE;
 use super::notes::{Note, Notes};
 use super::start::{Start, VmStart, is_rival};
-use super::{Domain, virsh};
+use super::{Domain, VmRefusal, virsh};
 use crate::{DiskError, Host, Root, Service};
 
 /// A VM that waits for its disks.
@@ -22,11 +22,10 @@ pub struct Waiting {
     pub vm: String,
     /// Why the VM has not started at the last try.
     pub reason: String,
-    cause: Cause,
 }
 
 /// Why a VM starts without a person.
-#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq)]
 pub(super) enum Cause {
     /// The VM has `virsh autostart`.
     Autostart,
@@ -42,12 +41,12 @@ impl Cause {
         }
         domain.autostart_since(root).map(|_| Cause::Autostart)
     }
+}
 
-    /// Whether this has made libvirt try the VM at this boot.
-    pub fn holds_since_boot(self, root: &Root, domain: &Domain) -> bool {
-        let boot = root.below(ACTIVE).join("autostarted").metadata().and_then(|file| file.modified());
-        self == Cause::Resumption || boot.is_ok_and(|boot| domain.autostart_since(root) < Some(boot))
-    }
+/// Whether a VM's `virsh autostart` has made libvirt try it at this boot.
+pub(super) fn is_since_boot(root: &Root, domain: &Domain) -> bool {
+    let boot = root.below(ACTIVE).join("autostarted").metadata().and_then(|file| file.modified());
+    boot.is_ok_and(|boot| domain.autostart_since(root) < Some(boot))
 }
 
 /// The VMs of a host that wait.
@@ -55,26 +54,49 @@ pub fn waiting(root: &Root) -> Vec<Waiting> {
     Note::Waiting.of_all(root).iter().filter_map(|text| serde_json::from_str(text).ok()).collect()
 }
 
-/// Has the service of a VM run [`start_when_ready`].
+/// Has the service of a VM run [`start_when_ready`]. That service is enabled while the VM is to be resumed.
 pub(super) fn defer(host: &Host, domain: &Domain, cause: Cause, reason: &DiskError) -> Result<(), DiskError> {
     let notes = Notes::of(&host.root, domain.id);
-    let cause = Waiting::read(&notes).map_or(cause, |earlier| earlier.cause);
-    Waiting { vm: domain.name.clone(), reason: reason.to_string(), cause }.leave(&notes)?;
-    Ok(Service::new(host.systemd.clone(), format!("sealblk-vm@{}", domain.id)).start_in_background()?)
+    Waiting { vm: domain.name.clone(), reason: reason.to_string() }.leave(&notes)?;
+    let service = service_of(host, domain.id);
+    // `libvirt-guests` forgets the VM after this try, and the host may boot again before the disks can be had.
+    if cause == Cause::Resumption {
+        service.enable()?;
+    }
+    Ok(service.start_in_background()?)
+}
+
+/// Whether `libvirt-guests` is bringing the host's VMs back, one after the other.
+pub(super) fn is_resuming(host: &Host) -> bool {
+    libvirt_guests(host).property("ActiveState").is_ok_and(|state| state == "activating")
+}
+
+fn service_of(host: &Host, vm: Uuid) -> Service {
+    Service::new(host.systemd.clone(), format!("sealblk-vm@{vm}"))
+}
+
+fn libvirt_guests(host: &Host) -> Service {
+    Service::new(host.systemd.clone(), "libvirt-guests".to_owned())
 }
 
 /// Tries to start a VM until it has got its disks, runs elsewhere, or is no longer meant to start.
 pub fn start_when_ready(host: &Host, vm: Uuid) -> Result<(), DiskError> {
     let notes = Notes::of(&host.root, vm);
-    if Waiting::read(&notes).is_some_and(|waiting| waiting.cause == Cause::Resumption) {
+    let service = service_of(host, vm);
+    let find = || Domain::all(&host.root).into_iter().find(|domain| domain.id == vm);
+    if service.state()?.is_enabled {
+        // The note of an earlier boot is gone.
+        if let (None, Some(domain)) = (Waiting::read(&notes), find()) {
+            let reason = VmRefusal::NotReady.to_string();
+            Waiting { vm: domain.name, reason }.leave(&notes)?;
+        }
         revive_libvirt_guests(host)?;
     }
     // The hook removes the note when the VM gets its disks.
     while let Some(waiting) = Waiting::read(&notes) {
-        let is_wanted =
-            |domain: &Domain| waiting.cause == Cause::Resumption || domain.autostart_since(&host.root).is_some();
-        let found = Domain::all(&host.root).into_iter().find(|domain| domain.id == vm);
-        let Some(domain) = found.filter(|domain| !domain.is_active && is_wanted(domain)) else { break };
+        let is_resumed = service.state()?.is_enabled;
+        let is_wanted = |domain: &Domain| is_resumed || domain.autostart_since(&host.root).is_some();
+        let Some(domain) = find().filter(|domain| !domain.is_active && is_wanted(domain)) else { break };
         let (reason, pause) = match (VmStart { host, domain: &domain }).provide_disks(Start::Usual) {
             Ok(()) => match virsh::start(vm) {
                 Ok(()) => {
@@ -97,13 +119,16 @@ pub fn start_when_ready(host: &Host, vm: Uuid) -> Result<(), DiskError> {
         thread::sleep(pause);
     }
     notes.take(Note::Waiting);
+    if service.state()?.is_enabled {
+        service.disable()?;
+    }
     Ok(())
 }
 
 /// Starts `libvirt-guests` again, which has failed with the VM's start. It would otherwise not look after the guests at the next shutdown.
 fn revive_libvirt_guests(host: &Host) -> Result<(), DiskError> {
-    let service = Service::new(host.systemd.clone(), "libvirt-guests".to_owned());
-    while service.property("ActiveState")? == "activating" {
+    let service = libvirt_guests(host);
+    while is_resuming(host) {
         thread::sleep(PAUSE);
     }
     if service.property("ActiveState")? == "failed" {

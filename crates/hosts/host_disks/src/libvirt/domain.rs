@@ -23,6 +23,8 @@ pub struct Domain {
     pub account: Option<Account>,
     /// True from the start of the VM until its end, also while it is paused.
     pub is_active: bool,
+    /// True while the VM is paused for its start, or for a migration. It may never run on this host.
+    pub is_in_transit: bool,
     /// The id of the QEMU of an active VM.
     process: Option<u32>,
 }
@@ -92,6 +94,12 @@ impl Domain {
         root.below(DEFINED).join(self.file_name()).metadata().ok()?.modified().ok()
     }
 
+    /// When the VM's QEMU was started. `None` without a QEMU.
+    pub fn started_at(&self, root: &Root) -> Option<SystemTime> {
+        let file = root.below(ACTIVE).join(format!("{}.pid", self.name));
+        file.metadata().ok()?.modified().ok().filter(|_| self.is_active)
+    }
+
     /// The text of the VM's definition. `None` for a transient VM.
     pub fn definition(&self, root: &Root) -> Option<String> {
         fs::read_to_string(root.below(DEFINED).join(self.file_name())).ok()
@@ -124,12 +132,13 @@ impl FromStr for Domain {
             _ if top.attribute("reason").is_some_and(|reason| reason.starts_with("migrat")) => DiskUsage::Migrating,
             _ => DiskUsage::Paused,
         };
+        let is_in_transit = usage == DiskUsage::Migrating || top.attribute("reason") == Some("starting up");
         let disks = children(domain, "devices").flat_map(|devices| children(devices, "disk"));
         let disks = disks.map(|disk| disk_of(disk, usage)).collect();
         let label = children(domain, "seclabel").find(|label| label.attribute("model") == Some("dac"));
         let account = label.and_then(|label| text_of(label, "label")).and_then(Account::of_label);
         let process = top.attribute("pid").and_then(|id| id.parse().ok());
-        Ok(Domain { name: name.to_owned(), id, disks, account, is_active, process })
+        Ok(Domain { name: name.to_owned(), id, disks, account, is_active, is_in_transit, process })
     }
 }
 

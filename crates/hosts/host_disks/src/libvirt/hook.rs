@@ -43,7 +43,11 @@ impl Hook<'_> {
         // An offline migration leaves its note behind, and stores the definition.
         let is_incoming = notes.take(Note::Incoming) == Some(self.time_of_definition());
         let cause = Cause::of(&host.root, domain).filter(|_| !is_incoming);
-        let is_at_boot = is_first && cause.is_some_and(|cause| cause.holds_since_boot(&host.root, domain));
+        let is_at_boot = match cause {
+            Some(Cause::Resumption) => is_first || autostart::is_resuming(host),
+            Some(Cause::Autostart) => is_first && autostart::is_since_boot(&host.root, domain),
+            None => false,
+        };
 
         let start = VmStart { host, domain };
         let ready = if is_at_boot { start.check_ready() } else { Ok(()) };

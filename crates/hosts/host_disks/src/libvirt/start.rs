@@ -85,7 +85,15 @@ impl VmStart<'_> {
 
     /// Fails if the VM may mean another disk of the site than the one that it would get here.
     fn check_names(&self, disks: &[VmDisk<'_>]) -> Result<(), DiskError> {
-        let Some(names) = Names::on_drive(self.host) else { return Ok(()) };
+        let Some(on_drive) = Names::on_drive(self.host) else { return Ok(()) };
+        // The drive lags behind the store by some seconds.
+        self.check_names_in(&on_drive, disks).or_else(|refusal| match Names::in_store(self.host) {
+            Some(in_store) => self.check_names_in(&in_store, disks),
+            None => Err(refusal),
+        })
+    }
+
+    fn check_names_in(&self, names: &Names, disks: &[VmDisk<'_>]) -> Result<(), DiskError> {
         for VmDisk { socket, backend } in disks {
             let Some(name) = &self.name_of(socket) else { continue };
             let offered = match backend {
@@ -96,12 +104,16 @@ impl VmStart<'_> {
                 Backend::InSite(id) => Offered { socket, name, volume: Some(*id), is_replicated: true },
                 Backend::ByHand => continue,
             };
+            let mut confusable = names.confusable(self.host, self.domain.id, &offered);
             // The hook attaches the successor of a deleted volume.
-            let is_outdated = || matches!(backend, Backend::Attached(_, disk) if self.is_outdated(disk));
-            match names.confusable(self.host, self.domain.id, &offered) {
-                Some(Namesake::Replicated(_)) if is_outdated() => {}
-                Some(namesake) => return Err(refused(socket, VmRefusal::Ambiguous(namesake))),
-                None => {}
+            if let Some(Namesake::Replicated(successor)) = confusable
+                && matches!(backend, Backend::Attached(_, disk) if self.is_outdated(disk))
+            {
+                confusable =
+                    names.confusable(self.host, self.domain.id, &Offered { volume: Some(successor), ..offered });
+            }
+            if let Some(namesake) = confusable {
+                return Err(refused(socket, VmRefusal::Ambiguous(namesake)));
             }
         }
         Ok(())

@@ -66,6 +66,9 @@ pub fn report(survey: &Survey, options: &VolumeOptions, access: Access, asker: A
         let path = manager::words::shell_word(&file.file.display().to_string());
         report.add(crate::problem::Problem::FreezeUnconfirmed { file: path }.of(format!("disk {}", file.name)));
     }
+    if let Some(stored) = &stored {
+        stored.judge_names(&(access.this_host)(), &look.files, &mut report);
+    }
     let vms = Vms::read(&look);
     let disks = LocalDisk::all(&look);
     vms.judge_missing_disks(survey, &disks, &mut report);

@@ -8,10 +8,16 @@ use uuid::Uuid;
 
 use super::Asker;
 use super::storage::judge_image;
+use crate::problem::Problem;
 use crate::problem::remedies::on_host;
 use crate::proof::Proof;
+use crate::status::host_report::HostReport;
 use crate::status::{answer_by, in_thread};
+use host_disks::namesakes::has_name;
+use host_disks::{Host, rekey};
 use keys::wrapped::WrappedKey;
+use manager::installed::DiskFile;
+use manager::words::shell_word;
 use manager::{VolumeOptions, wrapped_keys};
 use model::{NodeName, OriginSource, View};
 use replication_io::transport;
@@ -67,6 +73,24 @@ impl Stored {
             }
         }
         proofs
+    }
+
+    /// Reports the disks of this host whose names another volume of the site has.
+    pub fn judge_names(&self, host: &Host, files: &[DiskFile], report: &mut HostReport) {
+        let is_made_from =
+            |view: &View, other: &View| view.parent().is_some_and(|parent| parent.volume == other.volume);
+        for file in files.iter().filter(|file| !file.is_read_only && file.object.is_none()) {
+            let own = file.replicated_id().and_then(|id| self.views.get(&id));
+            // A change of key has two volumes for a while, and leaves the settings of other hosts behind.
+            let is_outdated = file.is_replicated() && own.is_none_or(|own| own.is_kept);
+            let is_rekeyed = || file.name.parse().is_ok_and(|name| rekey::is_unfinished(host, &name));
+            let is_other = |view: &&View| own.is_none_or(|own| own.volume != view.volume && !is_made_from(view, own));
+            let namesake = self.views.values().filter(|view| has_name(view, &file.name)).find(is_other);
+            if let Some(view) = namesake.filter(|_| !is_outdated && !is_rekeyed()) {
+                let problem = Problem::NameShared { disk: shell_word(&file.name), volume: view.volume.to_string() };
+                report.add(problem.of(format!("disk {}", file.name)));
+            }
+        }
     }
 
     /// The nodes that were silent in upkeep's last round, and do not answer now either.
