@@ -221,6 +221,10 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [delete]
+  # A restore says what its temporary PVC waits for.
+  - apiGroups: [""]
+    resources: [events]
+    verbs: [list]
   # A volume's key is deleted with the volume, and `sealblk key save` stores the wrapping key.
   - apiGroups: [""]
     resources: [secrets]

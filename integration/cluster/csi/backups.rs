@@ -13,6 +13,7 @@ use support::process::Process;
 use support::{archive, releases, wait_until};
 use tempfile::TempDir;
 
+use super::drives;
 use super::fencing::await_status;
 use super::fixture::Fixture;
 use super::platform::{Platform, SECRET_NAME};
@@ -69,6 +70,56 @@ fn pvcs_of_every_kind_come_back_in_a_new_cluster() {
     });
     older_backup_is_restored_beside_the_pvc(&site, &saved);
     what_a_restore_leaves_out_has_its_own_exit_status(&site, &saved);
+}
+
+#[test]
+fn thin_pvc_with_an_unmet_label_comes_back_while_a_node_is_cordoned() {
+    let folder = TempDir::new().unwrap();
+    fs::create_dir(folder.path().join("target")).unwrap();
+    let fixture = Fixture::start_upkept(&[]);
+    let site = Site::start(&fixture, folder.path());
+    let Site { platform, .. } = &site;
+    let cluster = platform.cluster;
+    let vms = platform.controller.namespace("vms");
+    let size_bytes = 300 * MIB;
+    let provision = |name: &str, mut spec: Value| {
+        spec["resources"] = json!({"requests": {"storage": size_bytes.to_string()}});
+        platform.sidecars().provision(&platform.claim((&vms, name), &Value::Null, &spec)).id
+    };
+    let disk = provision("disk", json!({}));
+    fixture.import(&disk, &original());
+    cluster.kubectl(&["-n", &vms, "label", "pvc/disk", "storageos.com/replicas=3"]);
+    cluster.kubectl(&["label", "namespace", &vms, "sealblk.io/backup=true"]);
+    succeed(&mut site.backup("pvcs target --key-is-saved"));
+
+    let _drives = drives::mount_on_all(&fixture, "default/a", 256 << 20);
+    cluster.kubectl(&["cordon", "node-c"]);
+    site.restore(&format!("restore-pvcs {vms}/disk target --name restored"));
+    let restored = format!("{SYSTEM}/{}", text(&cluster.get(&vms, "pvc/restored")["spec"]["volumeName"]));
+    let clone = provision("clone", json!({"dataSource": {"kind": "PersistentVolumeClaim", "name": "disk"}}));
+    for id in [&restored, &clone] {
+        assert_eq!(fixture.object(id)["spec"]["failureMode"], "soft");
+        fixture.assert_content(id, &original(), size_bytes as i64);
+    }
+    cluster.kubectl(&["uncordon", "node-c"]);
+    [&restored, &clone].into_iter().for_each(|id| fixture.await_whole(id, 3));
+
+    cluster.kubectl(&["cordon", "node-b", "node-c"]);
+    let mut waiting = site.backup(&format!("restore-pvcs {vms}/disk target --name waiting"));
+    let log = folder.path().join("log");
+    let mut waiting = waiting.stderr(fs::File::create(&log).unwrap()).spawn().unwrap();
+    let helper = || cluster.get(SYSTEM, "pvc")["items"][0].clone();
+    wait_until("a helper", || helper()["status"]["phase"] == "Pending");
+    let refusal = platform.sidecars().try_create(&helper()).unwrap_err();
+    let metadata = &helper()["metadata"];
+    cluster.create(&json!({
+        "apiVersion": "v1", "kind": "Event", "metadata": {"namespace": SYSTEM, "name": "refusal"},
+        "involvedObject": {"namespace": SYSTEM, "name": metadata["name"], "uid": metadata["uid"]},
+        "type": "Warning", "message": refusal.message(),
+    }));
+    wait_until("the reason", || fs::read_to_string(&log).unwrap().contains("uncordon or start a node"));
+    waiting.kill().unwrap();
+    waiting.wait().unwrap();
 }
 
 /// The archive `pvc-backups` of each release has a target, and the key of the namespace.

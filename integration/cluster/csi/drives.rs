@@ -62,7 +62,7 @@ fn attributes_class_moves_served_and_idle_volumes_to_other_drives() {
     let [served, idle] = ["pvc-served", "pvc-idle"].map(|name| fixture.create(name));
     fixture.import(&served, &golden());
     fixture.import(&idle, &golden());
-    assert_eq!(fixture.modify(&idle, "driveClass", "hdd").unwrap_err().code(), Code::ResourceExhausted);
+    assert_eq!(fixture.modify(&idle, "driveClass", "hdd").unwrap_err().code(), Code::InvalidArgument);
     assert!(fixture.object(&idle)["spec"]["driveClass"].is_null());
 
     let _drives = mount_on_all(&fixture, "hdd/a", 1 << 30);
@@ -138,7 +138,7 @@ fn class_is_refused_beside_a_replica_of_release_0_8() {
     assert!(is_on_class(&fixture, &create(&fixture, &request).volume_id, "hdd"));
 }
 
-fn mount_on_all(fixture: &Fixture, drive: &str, bytes: u64) -> Vec<SmallMemory> {
+pub fn mount_on_all(fixture: &Fixture, drive: &str, bytes: u64) -> Vec<SmallMemory> {
     let mounts = (0..NODES).map(|node| mount(fixture, node, drive, bytes)).collect();
     (0..NODES).for_each(|node| await_drive(fixture, node, drive));
     mounts

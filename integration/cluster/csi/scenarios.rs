@@ -462,7 +462,7 @@ fn claim_decides_on_first_node_and_redundancy() {
     cluster.apply(&labelled.to_string());
     request.name = "pvc-compressed".to_owned();
     let refused = fixture.controller().code::<CreateVolumeResponse>("Controller/CreateVolume", &request);
-    assert_eq!(refused, Code::InvalidArgument);
+    assert_eq!(refused, Code::FailedPrecondition);
 }
 
 #[test]

@@ -163,7 +163,15 @@ impl Sidecars<'_> {
         // The first replicas may not be ready yet.
         wait_until("a volume", || {
             let answer = self.driver.call::<CreateVolumeResponse>("Controller/CreateVolume", request);
-            made = answer.inspect_err(|refused| println!("not created yet: {refused}")).ok();
+            if let Err(refused) = &answer {
+                assert_ne!(
+                    refused.code(),
+                    tonic::Code::InvalidArgument,
+                    "the provisioner would now wait for minutes: {refused}"
+                );
+                println!("not created yet: {refused}");
+            }
+            made = answer.ok();
             made.is_some()
         });
         made.and_then(|answer| answer.volume).expect("a volume")

@@ -79,7 +79,7 @@ pub use mark::{Hold, protect, unprotect};
 pub use objects::{Listed, Objects, Visitor};
 pub use permit::BackupPermit;
 pub use piece::PIECE_BYTES;
-pub use pvc::{KeyProof, Pvc, WrappedKey};
+pub use pvc::{KeyProof, Pvc, PvcRedundancy, WrappedKey};
 pub use read::{Backup, Destination, OnDamage, Piece};
 pub use retention::Retention;
 pub use spool::{Spool, SpoolWriter};

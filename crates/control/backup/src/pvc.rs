@@ -21,6 +21,16 @@ pub struct Pvc {
     /// True for a key that a user has brought, and that no wrapping key is to open.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_key_kept_apart: bool,
+    /// `None` in a backup of release 0.9.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub redundancy: Option<PvcRedundancy>,
+}
+
+/// What the volume of a PVC has really had. The PVC's labels may ask for something else.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct PvcRedundancy {
+    pub copies: usize,
+    pub failure_mode: model::FailureMode,
 }
 
 impl Pvc {

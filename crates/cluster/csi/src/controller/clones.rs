@@ -12,7 +12,7 @@ use tonic::Status;
 use super::fills::Fill;
 use super::parameters::snapshot_name;
 use super::snapshots::{SnapshotId, committed, no_snapshot};
-use super::{ControllerService, status};
+use super::{ControllerService, placement, status};
 use crate::messages::volume_content_source::Type as SourceType;
 use crate::messages::{CapacityRange, VolumeContentSource};
 use crate::request::{UNIT_BYTES, is_in_range, missing, no_volume, of_store, required, unavailable};
@@ -126,6 +126,13 @@ impl ControllerService {
         })?;
         *spec = plan.complete(spec.clone());
         Ok(plan)
+    }
+
+    /// The most data that a volume has. `None` if that is not known, as for a clone that is not filled.
+    pub(super) fn data_bytes(&self, view: &View) -> Option<u64> {
+        let is_whole = view.origin.as_ref().is_none_or(|origin| origin.is_filled());
+        let bytes = is_whole.then(|| placement::copy_bytes(view, &self.tls.current()))??;
+        Some(bytes.min(view.size_bytes))
     }
 
     /// Deletes the snapshot that the controller has taken for a clone. Its data stays while the clone needs it.

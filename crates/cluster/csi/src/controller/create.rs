@@ -3,6 +3,8 @@
 //! Kubernetes repeats the call until it succeeds, and an earlier call may have been interrupted at any point. So each
 //! call first looks for what an earlier call has made. It returns a finished volume, and removes an unfinished one: see
 //! [`manager::copies::create`].
+//!
+//! After INVALID_ARGUMENT, the provisioner waits for minutes. So what the operator or a label can mend has another code.
 
 use std::collections::HashMap;
 use std::time::SystemTime;
@@ -11,8 +13,10 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 use tonic::{Code, Status};
 
+use super::backups::RestoreNeeds;
 use super::clones::CloneSource;
 use super::parameters::{Parameters, attributes, object_name};
+use super::placement::{Demand, Placement};
 use super::records::{self, Binding, Description, NewRecord, PersistentVolumeRecord, PvcRecord};
 use super::recovery::{RESTORE_TIME_MIN, Trace};
 use super::upkeep::replicas_label;
@@ -53,6 +57,8 @@ struct Wanted {
     pvc_name: PvcRef,
     /// `None` if the PVC does not exist.
     pvc: Option<PersistentVolumeClaim>,
+    /// `None` unless the PVC is the helper of a restore.
+    restore: Option<RestoreNeeds>,
 }
 
 impl ControllerService {
@@ -113,7 +119,11 @@ impl ControllerService {
         let pvc = read_pvc(&self.cluster.access, &pvc_name)?;
         if let Some(pvc) = &pvc {
             parameters.redundancy =
-                parameters.redundancy.with_labels(pvc.labels()).map_err(Status::invalid_argument)?;
+                parameters.redundancy.with_labels(pvc.labels()).map_err(Status::failed_precondition)?;
+        }
+        let restore = pvc.as_ref().filter(|_| pvc_name.namespace == self.namespace.as_str()).and_then(RestoreNeeds::of);
+        if let Some(needs) = &restore {
+            parameters.redundancy = parameters.redundancy.with_exactly(needs.copies, needs.failure_mode);
         }
         let failure_mode = parameters.redundancy.failure_mode();
         let attributes = attributes(IoLimits::default(), failure_mode, &request.mutable_parameters)?;
@@ -123,7 +133,20 @@ impl ControllerService {
         let (key, _) = key(&secrets, "csi.storage.k8s.io/provisioner-secret-name")?;
         let kind = self.choose_kind(&name, &capabilities, source.as_ref(), pvc.as_ref())?;
         let size_bytes = kinds::size_for(kind, size_bytes, range)?;
-        Ok(Wanted { name, range, size_bytes, parameters, attributes, source, kind, key, secrets, pvc_name, pvc })
+        Ok(Wanted {
+            name,
+            range,
+            size_bytes,
+            parameters,
+            attributes,
+            source,
+            kind,
+            key,
+            secrets,
+            pvc_name,
+            pvc,
+            restore,
+        })
     }
 
     /// The fields of the new volume's key. If the class names no key, as those of StorageOS do not, the PVC does.
@@ -139,8 +162,8 @@ impl ControllerService {
         let namespace = pvc.namespace().and_then(|namespace| namespace.parse().ok());
         let secret = pvc.annotations().get(SECRET_NAME_ANNOTATION).and_then(|name| name.parse().ok());
         let Some(place) = namespace.zip(secret) else {
-            return Err(Status::invalid_argument(format!(
-                "the PVC has no key, and every volume is encrypted: its StorageClass needs the parameter {ENCRYPTION}: \
+            return Err(Status::failed_precondition(format!(
+                "the PVC has no key yet, and every volume is encrypted: its StorageClass needs the parameter {ENCRYPTION}: \
                  \"true\", or the PVC that label"
             )));
         };
@@ -237,16 +260,28 @@ impl ControllerService {
         }
 
         let configs = self.tls.current();
-        let copies = wanted.copies();
         let class = wanted.drive_class();
-        let consumer = wanted.pvc.as_ref().and_then(placement::consumer);
-        spec.members = placement::choose(&self.cluster.access, &configs, copies, class, spec.size.0, consumer)?;
+        let demand = Demand {
+            copies: wanted.copies(),
+            failure_mode: spec.failure_mode,
+            class,
+            bytes: self.first_data_bytes(wanted)?.unwrap_or(spec.size.0),
+            consumer: wanted.pvc.as_ref().and_then(placement::consumer),
+        };
+        let Placement { members, absent } = placement::choose(&self.cluster.access, &configs, &demand)?;
+        spec.members = members;
 
         let object = in_cluster(&wanted.name, &self.cluster);
         let origin = plan.as_ref().map(|plan| &plan.origin);
-        let view = create_in_cluster(&object, &spec, class.clone(), key, origin, self.maker(&configs))
+        let view = create_in_cluster(&object, &spec, class.clone(), absent, key, origin, self.maker(&configs))
             .map_err(|error| status(&wanted.name, error, true))?;
         Ok(view.size_bytes)
+    }
+
+    /// How much data a volume gets from its snapshot or its backup. The original may have outgrown the drives' free space.
+    fn first_data_bytes(&self, wanted: &Wanted) -> Result<Option<u64>, Status> {
+        let Some(source) = &wanted.source else { return Ok(wanted.restore.as_ref().map(|needs| needs.data_bytes)) };
+        Ok(self.with_copies(&source.snapshot.volume)?.and_then(|(_, parent)| self.data_bytes(&parent)))
     }
 
     /// Gives the copies their recovery record before Kubernetes learns of the volume. One copy is enough, as upkeep sees to the others.
@@ -267,7 +302,8 @@ impl ControllerService {
         let ring = ring.filter(|_| records::may_wrap(&spec, &marks));
         let description = Description::new(name, &spec, binding);
         let record = NewRecord::of(view.volume, &description, key, ring.as_ref()).map_err(unavailable)?;
-        let members: Vec<NewMember> = view.present().map(Member::as_new).collect();
+        let members: Vec<NewMember> =
+            view.present().filter(|member| view.is_in_sync(&member.node)).map(Member::as_new).collect();
         let failures = records::copies::store(&record, &members, &self.tls.current());
         let is_due = ring.is_some() && !failures.iter().all(OpenError::is_not_understood);
         if is_due && failures.len() == members.len() {

@@ -6,9 +6,10 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::parameters::attributes;
+use super::placement::Demand;
 use super::{ControllerService, placement};
 use crate::messages::{ControllerModifyVolumeRequest, ControllerModifyVolumeResponse};
 use crate::request::{missing, no_volume, of_store, unavailable, volume_name};
@@ -46,7 +47,10 @@ impl ControllerService {
         if let Some(class) = new_class {
             // In a class without room, such as a misspelled one, no lost copy could be rebuilt.
             let copies = attributes.copies.unwrap_or(view.wanted_copies());
-            placement::choose(&self.cluster.access, &self.tls.current(), copies, class, view.size_bytes, None)?;
+            let configs = self.tls.current();
+            let bytes = self.data_bytes(view).unwrap_or(view.size_bytes);
+            let demand = Demand { copies, failure_mode: view.failure_mode, class, bytes, consumer: None };
+            placement::choose(&self.cluster.access, &configs, &demand).map_err(as_final)?;
         }
         in_cluster(name, &self.cluster).modify(attributes).map_err(of_store)?;
         self.wake_nodes(&name.to_string());
@@ -71,6 +75,15 @@ impl ControllerService {
             }
             thread::sleep(POLL_INTERVAL);
         }
+    }
+}
+
+/// Gives a refusal a code after which the resizer knows that nothing has changed. It would otherwise never try another class.
+fn as_final(refusal: Status) -> Status {
+    match refusal.code() {
+        // Only after this code can a user take the VolumeAttributesClass off the PVC again.
+        Code::ResourceExhausted => Status::invalid_argument(refusal.message()),
+        _ => Status::failed_precondition(refusal.message()),
     }
 }
 

@@ -1,12 +1,14 @@
 //! Chooses the nodes for a volume's copies.
 //!
 //! Candidates are the nodes that carry the label of the replicas, are ready and not cordoned, and whose replicas
-//! answer. A copy goes only where the whole volume fits on one drive of its class at that moment. Disks are thin, so
+//! answer. A copy goes only where the whole volume, or the data of a restore, fits on one drive of its class at that moment. Disks are thin, so
 //! together they may later need more space than there is. During an upgrade, replicas of an older version cannot tell
 //! their free space: they may get copies of the default class, too.
 //!
 //! The first copy goes to the node of the first pod that uses the volume, if that node is known. The others are
 //! [spread](manager::site::placement) over zones and free space. Drives that keep rotting come last.
+//!
+//! If too few nodes are left, one that is cordoned or not ready becomes a member without a copy. So the failure mode counts all members from the start.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +23,7 @@ use super::redundancy::TRUE;
 use crate::request::unavailable;
 use kubernetes::{self, Access};
 use manager::site::placement::{Candidate, spread};
-use model::{DriveClass, NewMember};
+use model::{DriveClass, FailureMode, Member, NewMember, NodeName, View};
 use replication_io::transport::{self, OpenError};
 use replication_io::wire::FreeSpace;
 use replication_io::{drive_choice, each};
@@ -33,25 +35,40 @@ pub fn consumer(pvc: &PersistentVolumeClaim) -> Option<&str> {
     pvc.annotations().get(CONSUMER).map(String::as_str)
 }
 
-/// Chooses `count` nodes for a volume, `consumer` among them if it can keep a copy.
+/// What a volume needs of its nodes.
+pub struct Demand<'a> {
+    pub copies: usize,
+    pub failure_mode: FailureMode,
+    pub class: &'a DriveClass,
+    /// The free space that each copy needs.
+    pub bytes: u64,
+    /// The node that is to have a copy, if it can keep one.
+    pub consumer: Option<&'a str>,
+}
+
+/// The nodes of a new volume.
+pub struct Placement {
+    pub members: Vec<NewMember>,
+    /// The members that get their copies later.
+    pub absent: Vec<NodeName>,
+}
+
+/// Chooses the nodes for a volume.
 ///
 /// UNAVAILABLE if the API server or the replicas do not answer. RESOURCE_EXHAUSTED if too few nodes have space.
 /// FAILED_PRECONDITION while a node is too old for the class.
-pub fn choose(
-    access: &Access,
-    configs: &Configs,
-    count: usize,
-    class: &DriveClass,
-    size_bytes: u64,
-    consumer: Option<&str>,
-) -> Result<Vec<NewMember>, Status> {
+pub fn choose(access: &Access, configs: &Configs, demand: &Demand<'_>) -> Result<Placement, Status> {
+    let &Demand { copies: count, failure_mode, class, bytes: size_bytes, consumer } = demand;
     let nodes = storage_nodes(access)?;
     check_releases(class, &nodes, configs)?;
     let members = usable_members(&nodes);
     let ready = members.len();
-    if ready < count {
+    let resting = resting_members(&nodes);
+    let needed = needed_at_once(count, failure_mode, &resting);
+    if ready < needed {
+        let remedy = if ready + resting.len() >= count { "uncordon or start a node, " } else { "" };
         return Err(Status::resource_exhausted(format!(
-            "a volume needs {count} nodes for its copies, and {ready} are ready: label more nodes with {LABEL}, or use \
+            "a volume needs {needed} nodes for its copies, and {ready} are ready: {remedy}label more nodes with {LABEL}, or use \
              a StorageClass with fewer `replicas`"
         )));
     }
@@ -79,17 +96,23 @@ pub fn choose(
             break;
         }
     }
-    if fitting.len() >= count {
-        return Ok(spread(fitting, Uuid::new_v4(), count));
+    if fitting.len() >= needed {
+        let present = count.min(fitting.len());
+        let mut members = spread(fitting, Uuid::new_v4(), present);
+        let resting = resting.into_iter().map(|member| candidate(member, 1.0, false)).collect();
+        let later = spread(resting, Uuid::new_v4(), count - present);
+        let absent = later.iter().map(|member| member.node.clone()).collect();
+        members.extend(later);
+        return Ok(Placement { members, absent });
     }
 
-    if fitting.len() + failures.len() >= count {
+    if fitting.len() + failures.len() >= needed {
         // The PVC shows this message, which has to stay short also if a large cluster has lost its network.
         failures.truncate(count);
         return Err(unavailable(format!("too few nodes for {count} copies: {}", failures.join("; "))));
     }
     Err(Status::resource_exhausted(format!(
-        "a volume of {} needs {count} nodes with as much free space on one drive of the class {class}, and {} have it: \
+        "a volume of {} needs {needed} nodes with as much free space on one drive of the class {class}, and {} have it: \
          make room, add drives, or label more nodes with {LABEL}",
         block_io::size::rounded(size_bytes),
         fitting.len()
@@ -98,8 +121,15 @@ pub fn choose(
 
 /// The size in bytes of the largest volume with `count` copies that can be made now, at most [`BYTES_MAX`]. Nodes that
 /// do not answer do not count.
-pub fn capacity(access: &Access, configs: &Configs, count: usize, class: &DriveClass) -> Result<u64, Status> {
+pub fn capacity(
+    access: &Access,
+    configs: &Configs,
+    count: usize,
+    failure_mode: FailureMode,
+    class: &DriveClass,
+) -> Result<u64, Status> {
     let nodes = storage_nodes(access)?;
+    let needed = needed_at_once(count, failure_mode, &resting_members(&nodes));
     if check_releases(class, &nodes, configs).is_err() {
         return Ok(0);
     }
@@ -111,7 +141,7 @@ pub fn capacity(access: &Access, configs: &Configs, count: usize, class: &DriveC
     }
     free_bytes.sort_unstable();
     free_bytes.reverse();
-    Ok(free_bytes.get(count - 1).copied().unwrap_or(0))
+    Ok(free_bytes.get(needed - 1).copied().unwrap_or(0))
 }
 
 /// Lists the nodes that have the label of the replicas.
@@ -127,6 +157,24 @@ fn storage_nodes(access: &Access) -> Result<Vec<Node>, Status> {
 /// The nodes that may get new copies.
 fn usable_members(nodes: &[Node]) -> Vec<NewMember> {
     nodes.iter().filter(|node| is_usable(node)).filter_map(member).collect()
+}
+
+/// The nodes that take no copy now, and are meant to return.
+fn resting_members(nodes: &[Node]) -> Vec<NewMember> {
+    nodes.iter().filter(|node| !is_usable(node) && !is_evacuated(node)).filter_map(member).collect()
+}
+
+/// How many of `count` copies a new volume must begin with.
+fn needed_at_once(count: usize, failure_mode: FailureMode, resting: &[NewMember]) -> usize {
+    failure_mode.in_sync_min(count).max(count.saturating_sub(resting.len()))
+}
+
+/// The space that the largest copy of a volume takes. `None` if no copy in sync answers.
+pub fn copy_bytes(view: &View, configs: &Configs) -> Option<u64> {
+    let deadline = Instant::now() + ANSWER_TIME;
+    let in_sync = view.present().filter(|member| view.is_in_sync(&member.node)).collect();
+    let ask = |member: &Member| transport::measure(&member.address, &member.node, configs, Some(view.volume), deadline);
+    each(in_sync, ask).into_iter().flatten().map(|space| space.copy_bytes).max()
 }
 
 /// Fails if the release on a node would refuse the view of a volume with this class. A node that does not answer is passed

@@ -69,6 +69,12 @@ impl Redundancy {
         Ok(self)
     }
 
+    /// Applies what a volume has really had.
+    pub fn with_exactly(self, copies: Option<usize>, failure_mode: Option<FailureMode>) -> Redundancy {
+        let copies = copies.filter(|copies| (1..=MEMBERS_MAX).contains(copies)).or(self.copies);
+        Redundancy { copies, failure_mode: failure_mode.map(Mode::Named).or(self.failure_mode), ..self }
+    }
+
     /// How many copies the volume has.
     pub fn copies(&self) -> usize {
         self.copies.unwrap_or(COPIES_DEFAULT)
@@ -145,7 +151,7 @@ const COPIES_DEFAULT: usize = 3;
 /// The label or parameter by which a copy follows its volume to the node that serves it.
 pub const DATA_LOCALITY: &str = "storageos.com/automatic-data-locality";
 pub const REPLICAS: &str = "storageos.com/replicas";
-const FAILURE_MODE: &str = "storageos.com/failure-mode";
+pub const FAILURE_MODE: &str = "storageos.com/failure-mode";
 /// The most replicas that StorageOS allowed.
 const REPLICAS_MAX: usize = 5;
 const ZONE: &str = "topology.kubernetes.io/zone";

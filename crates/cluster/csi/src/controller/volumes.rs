@@ -142,7 +142,9 @@ impl ControllerService {
             return Ok(GetCapacityResponse::default());
         }
         let copies = parameters.redundancy.copies();
-        let bytes = placement::capacity(&self.cluster.access, &self.tls.current(), copies, &parameters.drive_class)?;
+        let mode = parameters.redundancy.failure_mode();
+        let bytes =
+            placement::capacity(&self.cluster.access, &self.tls.current(), copies, mode, &parameters.drive_class)?;
         let available_capacity = (bytes / UNIT_BYTES * UNIT_BYTES) as i64;
         Ok(GetCapacityResponse { available_capacity, ..GetCapacityResponse::default() })
     }

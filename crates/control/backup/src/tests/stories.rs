@@ -158,6 +158,7 @@ fn full_target_loses_no_wrapped_key_of_a_pvc() {
             wrapped_key: Some(crate::WrappedKey { iv: [mark; 32], vuk: Vec::new(), hmac: [0; 32] }),
             key_proof: None,
             is_key_kept_apart: false,
+            redundancy: None,
         });
         create(&target, request, &mut Unwatched).unwrap().manifest.id
     });

@@ -42,7 +42,7 @@ pub struct Maker<'a> {
     pub time_each: Duration,
 }
 
-/// Creates a volume in a cluster, together with its `Volume` object.
+/// Creates a volume in a cluster, together with its `Volume` object. The `absent` members get their copies later.
 ///
 /// After [`ManagerError::FirstView`] the volume may exist, and a later call finds it. After any other error only
 /// copies on nodes that do not answer are left.
@@ -50,6 +50,7 @@ pub fn create_in_cluster(
     object: &ClusterVolume,
     spec: &Spec,
     class: DriveClass,
+    absent: Vec<NodeName>,
     key: &XtsKey,
     origin: Option<&NewOrigin>,
     maker: Maker<'_>,
@@ -64,7 +65,7 @@ pub fn create_in_cluster(
             return Err(ManagerError::Spec { volume: object.name.clone(), what });
         }
         let new = NewVolume::plan(found.uid, spec, Some(key), maker)?;
-        let new = new.of_class(class).cloning(origin, Some(key))?;
+        let new = new.of_class(class).without(absent).cloning(origin, Some(key))?;
         new.create(&mut *object.views(found.uid))
     };
     let created = create();

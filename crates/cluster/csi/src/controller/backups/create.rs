@@ -16,7 +16,7 @@ use crate::controller::requests::request;
 use crate::controller::upkeep::destroyed;
 use admin::snapshots::now_s;
 use backup::create::Created;
-use backup::{Archive, Manifest, Pvc, Target};
+use backup::{Archive, Manifest, Pvc, PvcRedundancy, Target};
 use health::status::site::cluster::BackupKey;
 use keys::Namespace;
 use manager::operations::Watcher;
@@ -180,6 +180,12 @@ impl PvcBackups {
             wrapped_key: key.wrapped,
             key_proof: Some(key.proof),
             is_key_kept_apart: !may_wrap(&volume.spec, &volume.marks),
+            redundancy: self
+                .service
+                .with_copies(&volume.name)
+                .ok()
+                .flatten()
+                .map(|(_, view)| PvcRedundancy { copies: view.wanted_copies(), failure_mode: view.failure_mode }),
         };
         let courier = ByNotices::new(&self.service, &volume.name, &volume.spec, None);
         let mut job = BackupJob::prepare(BackupRequest {

@@ -15,11 +15,15 @@ use serde_json::{Value, json};
 use super::objects::{Objects, phase, volume_name};
 use super::{PvcBackupError, PvcName};
 use crate::controller::placement::LABEL as STORAGE_NODE_LABEL;
+use crate::controller::redundancy::{FAILURE_MODE, REPLICAS};
 use crate::notices::tag;
-use backup::BackupError;
+use backup::{BackupError, PvcRedundancy};
+use k8s_openapi::api::storage::v1::StorageClass;
 use keys::names::CSI_DRIVER;
 use keys::{Namespace, ObjectName};
 use manager::operations::Watcher;
+use model::FailureMode;
+use serde::{Deserialize, Serialize};
 
 /// The helper PVC for one final PVC. It need not exist.
 pub(super) struct Helper<'a> {
@@ -37,6 +41,46 @@ pub(super) struct Order {
     pub labels: BTreeMap<String, String>,
     /// The spec of a PVC, without a volume.
     pub spec: Value,
+    pub data_bytes: u64,
+    /// What the original has had. `None` if the backup does not say that.
+    pub redundancy: Option<PvcRedundancy>,
+    /// True if the user has named the class.
+    pub is_class_chosen: bool,
+}
+
+/// What a helper tells the driver, beside its class and its labels.
+#[derive(Default, Serialize, Deserialize)]
+pub struct RestoreNeeds {
+    pub data_bytes: u64,
+    pub copies: Option<usize>,
+    pub failure_mode: Option<FailureMode>,
+}
+
+impl RestoreNeeds {
+    pub fn of(helper: &PersistentVolumeClaim) -> Option<RestoreNeeds> {
+        serde_json::from_str(helper.annotations().get(NEEDS_ANNOTATION)?).ok()
+    }
+}
+
+impl Order {
+    /// Takes the labels for copies and failure mode out of `labels`, where something else decides.
+    ///
+    /// A class that the user has chosen decides if it names a number of copies. Otherwise the original stands for its labels, which may have had no effect.
+    fn needs(&self, class: &StorageClass, labels: &mut BTreeMap<String, String>) -> RestoreNeeds {
+        let mut needs = RestoreNeeds { data_bytes: self.data_bytes, ..RestoreNeeds::default() };
+        let mut parameters = class.parameters.iter().flat_map(BTreeMap::keys);
+        let does_class_decide = self.is_class_chosen && parameters.any(|name| name == "replicas" || name == REPLICAS);
+        if !does_class_decide && self.redundancy.is_none() {
+            return needs;
+        }
+        let had_count = labels.remove(REPLICAS).is_some();
+        let had_mode = labels.remove(FAILURE_MODE).is_some();
+        if let Some(original) = self.redundancy.filter(|_| !does_class_decide) {
+            needs.copies = had_count.then_some(original.copies);
+            needs.failure_mode = (had_count || had_mode).then_some(original.failure_mode);
+        }
+        needs
+    }
 }
 
 impl<'a> Helper<'a> {
@@ -63,8 +107,23 @@ impl<'a> Helper<'a> {
             }
             None => self.objects.create_pvc(&self.name, &manifest)?,
         }
+        let began = Instant::now();
+        let mut told = None;
         wait_for(&self.name, "the new volume is not made", progress, || {
-            Ok(self.read()?.filter(|helper| phase(helper) == "Bound"))
+            let Some(helper) = self.read()? else { return Ok(None) };
+            if phase(&helper) == "Bound" {
+                return Ok(Some(helper));
+            }
+            if began.elapsed() >= QUIET_TIME {
+                // An account of release 0.9.0 may not read events.
+                let warning = self.objects.last_warning(&self.name, &helper).unwrap_or_default();
+                let reason = warning.unwrap_or_else(|| "the driver's controller has not answered".to_owned());
+                if told.as_ref() != Some(&reason) {
+                    log::warn!("{} waits for its volume: {reason}", self.destination);
+                    told = Some(reason);
+                }
+            }
+            Ok(None)
         })
     }
 
@@ -125,6 +184,8 @@ impl<'a> Helper<'a> {
         // Other labels could make programs such as Argo CD take the helper for an object of theirs.
         let mut labels = order.labels.clone();
         labels.retain(|name, _| name.starts_with("storageos.com/") || name.starts_with("sealblk.io/"));
+        let needs = order.needs(&class, &mut labels);
+        annotations[NEEDS_ANNOTATION] = json!(serde_json::to_string(&needs).expect("a record of numbers"));
         Ok(json!({
             "apiVersion": "v1",
             "kind": "PersistentVolumeClaim",
@@ -180,7 +241,7 @@ fn wait_for<T>(
     pvc: &PvcName,
     what: &'static str,
     progress: &mut dyn Watcher,
-    ask: impl Fn() -> Result<Option<T>, PvcBackupError>,
+    mut ask: impl FnMut() -> Result<Option<T>, PvcBackupError>,
 ) -> Result<T, PvcBackupError> {
     let began = Instant::now();
     while began.elapsed() < Duration::from_secs(WAITING_MINUTES * 60) {
@@ -208,7 +269,11 @@ const DESTINATION_ANNOTATION: &str = "sealblk.io/restore-for";
 const PROGRESS_ANNOTATION: &str = "sealblk.io/restore-progress";
 /// The annotation with the number of bytes that a restore has left out.
 const LOSS_ANNOTATION: &str = "sealblk.io/restore-lost-bytes";
+/// The annotation with the [`RestoreNeeds`].
+const NEEDS_ANNOTATION: &str = "sealblk.io/restore-needs";
 /// The annotation for which the provisioner waits in a class with `WaitForFirstConsumer`.
 const SELECTED_NODE_ANNOTATION: &str = "volume.kubernetes.io/selected-node";
+/// How long a restore waits for its volume before it says why.
+const QUIET_TIME: Duration = Duration::from_secs(10);
 const WAITING_MINUTES: u64 = 5;
 const POLL_INTERVAL: Duration = Duration::from_millis(300);

@@ -44,6 +44,7 @@ pub(super) use create::is_exempt;
 pub use create::{BACKUP_LABEL, Deletions, Outcome, PvcBackupRequest, Skipped, VolumeFate};
 pub use error::PvcBackupError;
 pub use find::{FoundPvc, FoundPvcs, LeftOut, PvcName, WantedPvcs, find_pvcs};
+pub(super) use helper::RestoreNeeds;
 pub use restore::{GivenKey, PvcRestoreRequest, Restored};
 
 /// The backups of one cluster's PVCs. Its methods block.

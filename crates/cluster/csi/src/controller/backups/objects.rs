@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use hyper::body::Bytes;
-use k8s_openapi::api::core::v1::{Namespace as NamespaceObject, Node, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{Event, Namespace as NamespaceObject, Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::{List, ListableResource};
 use kube::{Client, ResourceExt};
@@ -60,6 +60,17 @@ impl Objects {
 
     pub fn pvc(&self, name: &PvcName) -> Result<Option<PersistentVolumeClaim>, PvcBackupError> {
         self.get(&pvc_path(name), &format!("PVC {name}"))
+    }
+
+    /// The text of the newest warning about a PVC.
+    pub fn last_warning(&self, name: &PvcName, pvc: &PersistentVolumeClaim) -> Result<Option<String>, PvcBackupError> {
+        let uid = pvc.uid().unwrap_or_default();
+        let path = format!(
+            "/api/v1/namespaces/{}/events?fieldSelector=type%3DWarning,involvedObject.uid%3D{uid}&",
+            name.namespace
+        );
+        let events = self.list(&path, &format!("the events of PVC {name}"), |event: Event| Some(event))?;
+        Ok(events.into_iter().max_by_key(|event| event.last_timestamp.clone()).and_then(|event| event.message))
     }
 
     pub fn persistent_volume(&self, name: &str) -> Result<Option<PersistentVolume>, PvcBackupError> {

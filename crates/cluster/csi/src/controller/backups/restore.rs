@@ -182,6 +182,7 @@ fn record_in<'a>(manifest: &'a Manifest, name: &PvcName) -> Result<&'a Pvc, PvcB
 }
 
 fn order_for(manifest: &Manifest, record: &Pvc, class: Option<&str>, label: String) -> Result<Order, PvcBackupError> {
+    let is_class_chosen = class.is_some();
     let Some(class) = class.or(record.storage_class.as_deref()) else {
         return Err(PvcBackupError::UnfitClass { reason: "the PVC had no StorageClass".to_owned() });
     };
@@ -191,7 +192,15 @@ fn order_for(manifest: &Manifest, record: &Pvc, class: Option<&str>, label: Stri
         "storageClassName": class,
         "resources": {"requests": {"storage": Size(manifest.snapshot.size_bytes)}},
     });
-    Ok(Order { backup: label, class: class.to_owned(), labels: record.labels.clone(), spec })
+    Ok(Order {
+        backup: label,
+        class: class.to_owned(),
+        labels: record.labels.clone(),
+        spec,
+        data_bytes: manifest.contents.pieces.saturating_mul(backup::PIECE_BYTES),
+        redundancy: record.redundancy,
+        is_class_chosen,
+    })
 }
 
 /// The user's PVC, for the PersistentVolume of this name.
