@@ -30,8 +30,7 @@ const EXAMPLES: &str = "  \
 pub fn run(args: &TakeOverArgs) -> Result<(), CliError> {
     let host = this_host();
     let plan = take_over::plan(&host, &args.node, &args.vms)?;
-    let mut rows: Vec<_> =
-        plan.vms.iter().map(|taken| [taken.vm.definition.name.clone(), describe(taken).to_owned()]).collect();
+    let mut rows: Vec<_> = plan.vms.iter().map(|taken| [taken.vm.definition.name.clone(), describe(taken)]).collect();
     rows.extend(
         plan.moved.iter().map(|vm| [vm.name.clone(), format!("is left out, as it has last run on {}", vm.home)]),
     );
@@ -55,15 +54,17 @@ pub fn run(args: &TakeOverArgs) -> Result<(), CliError> {
     output::print(&format!("this host has taken over from {}\n", args.node))
 }
 
-fn describe(taken: &TakenVm) -> &'static str {
-    match (&taken.own_definition, taken.starts()) {
+fn describe(taken: &TakenVm) -> String {
+    let fate = match (&taken.own_definition, taken.starts()) {
         (OwnDefinition::Missing, true) => "is defined and started",
         (OwnDefinition::Missing, false) => "is defined, and stays off",
         (OwnDefinition::Stays, true) => "is started, with the definition that this host has",
         (OwnDefinition::Stays, false) => "is defined here already, and stays off",
         (OwnDefinition::Outdated(_), true) => "is defined anew, as it has other disks by now, and started",
         (OwnDefinition::Outdated(_), false) => "is defined anew, as it has other disks by now, and stays off",
-    }
+    };
+    let state = if taken.has_outdated_state { "; its saved state here is outdated, and is deleted" } else { "" };
+    format!("{fate}{state}")
 }
 
 const STARTED_AT_ONCE: usize = 4;

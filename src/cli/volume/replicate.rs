@@ -85,6 +85,9 @@ pub fn run(args: &ReplicateArgs) -> Result<(), CliError> {
     }
     let superblock = disk_format::read_superblock(&dir)?;
     let id = superblock.id;
+    if let (Some(_), Some(name)) = (handle.disk(), &name) {
+        host_disks::namesakes::check_free(&disk::host::this_host(), name, Some(id))?;
+    }
     let own_names = replica::ask(root)?.nodes;
     let drive = drive_for_copy(root, &dir);
     let members = match args.copies {

@@ -211,7 +211,7 @@ pub enum ManagerError {
     #[error("the hold of clone {clone} was not dropped: {reason}")]
     HoldKept { clone: Uuid, reason: String },
 
-    #[error("volume {volume} is served on {node}: stop `sealblk serve` there first")]
+    #[error("volume {volume} is served on {node}: stop `sealblk serve` there first, or the service of that disk")]
     Served { volume: Uuid, node: String },
     /// Without them it cannot be known whether a virtual machine uses the volume.
     #[error(

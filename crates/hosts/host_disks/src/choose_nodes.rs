@@ -14,8 +14,8 @@ pub enum PlacementRefusal {
     #[error("volume {volume} has that name: choose another one, or see `sealblk disk attach`")]
     NameTaken { volume: Uuid },
     #[error(
-        "only {fit} of the site's nodes can take a copy, and --copies asks for {wanted}{}: see `sealblk node list` and \
-         `sealblk node add`",
+        "only {fit} of the site's nodes can take a copy, and the disk is to have {wanted}{}: see `sealblk node list` and \
+         `sealblk node add`, or give fewer --copies, or --no-copies",
         list(.unfit)
     )]
     TooFewNodes { fit: usize, wanted: usize, unfit: Vec<UnfitNode> },

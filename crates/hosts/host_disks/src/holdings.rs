@@ -53,7 +53,7 @@ pub struct HeldVm {
 pub struct Run {
     /// In seconds since 1970.
     pub since_s: u64,
-    /// The volume that the host has behind each socket, which it follows after the run, too.
+    /// The volume that the host has had last behind each socket of the VM, also after the run.
     pub volumes: BTreeMap<PathBuf, Uuid>,
 }
 
@@ -105,6 +105,19 @@ pub fn last_run(all: &BTreeMap<NodeName, Holdings>, ring: &KeyRing, vm: Uuid) ->
         Some((node.clone(), held.last_run?))
     };
     all.iter().filter_map(run_on).max_by_key(|(_, run)| run.since_s)
+}
+
+/// The name of another VM than `vm` that has run with a volume, and still names it.
+pub(crate) fn other_vm_with(
+    all: &BTreeMap<NodeName, Holdings>,
+    ring: &KeyRing,
+    volume: Uuid,
+    vm: Uuid,
+) -> Option<String> {
+    let has_volume =
+        |held: &HeldVm| held.last_run.iter().flat_map(|run| run.volumes.values()).any(|own| *own == volume);
+    let mut vms = all.iter().filter_map(|(node, holdings)| holdings.vms(node, ring)).flatten();
+    vms.find(|held| held.id != vm && has_volume(held)).map(|held| held.definition.name)
 }
 
 /// Brings the record of this host up to date, and returns the ids of the VMs that the host has.
@@ -209,10 +222,10 @@ impl HeldVm {
         let is_running = goes_on || new_run.is_some();
         if let Some(run) = &mut last_run {
             let volume_at = |socket| {
-                let disk = disk_at(socket)?;
+                let disk = disk_at(socket);
                 // The drive of a disk without copies may hang, so it is read only once in a run.
-                let known = disk.replicated_id().or_else(|| run.volumes.get(socket).copied());
-                known.or_else(|| if is_running { volume_of(disk) } else { None })
+                let known = disk.and_then(DiskFile::replicated_id).or_else(|| run.volumes.get(socket).copied());
+                known.or_else(|| volume_of(disk.filter(|_| is_running)?))
             };
             run.volumes = domain.sockets().filter_map(|socket| Some((socket.to_owned(), volume_at(socket)?))).collect();
         }

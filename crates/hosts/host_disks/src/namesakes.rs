@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 
 use crate::error::not_changed;
 use crate::holdings::{self, Holdings};
+use crate::libvirt::Domain;
 use crate::{DiskError, Host, rekey, wrapping};
 use manager::deeds::on_drive;
 use manager::site::hosts::HostSite;
@@ -25,8 +26,10 @@ pub enum Namesake {
     Replicated(Uuid),
     #[error("node {0} has another disk of that name, without copies")]
     Local(NodeName),
-    #[error("node {node}, where the VM has last run, has the volume {volume} under that name")]
+    #[error("node {node}, where the VM has last run, has had the volume {volume} under that name")]
     OfLastRun { node: NodeName, volume: Uuid },
+    #[error("that name has gone to a disk of the VM {0}, while this VM's own disk has another name by now")]
+    OfOtherVm(String),
 }
 
 /// The names of a site's disks.
@@ -39,7 +42,7 @@ pub(crate) struct Names {
 
 /// Whether the site was asked for a name.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Checked {
+pub enum Checked {
     InSite,
     /// The host has no site, or the store does not answer.
     OnlyHere,
@@ -48,7 +51,7 @@ pub(crate) enum Checked {
 /// Fails if the site has another disk with this name. `volume` is that of the disk itself, if it has copies.
 ///
 /// A disk without copies needs no store of views, so a store that does not answer is only a warning.
-pub(crate) fn check_free(host: &Host, name: &DiskName, volume: Option<Uuid>) -> Result<Checked, DiskError> {
+pub fn check_free(host: &Host, name: &DiskName, volume: Option<Uuid>) -> Result<Checked, DiskError> {
     let Some(names) = Names::in_store(host) else { return Ok(Checked::OnlyHere) };
     match names.namesake(name, volume) {
         Some(namesake) => Err(DiskError::NameInSite { name: name.clone(), namesake }),
@@ -132,25 +135,38 @@ impl Names {
     }
 
     /// The disk for which a VM may mistake the one that this host has behind a socket.
-    pub fn confusable(&self, host: &Host, vm: Uuid, disk: &Offered<'_>) -> Option<Namesake> {
+    pub fn confusable(&self, host: &Host, vm: &Domain, disk: &Offered<'_>) -> Option<Namesake> {
         let namesake = self.namesake(disk.name, disk.volume.filter(|_| disk.is_replicated));
         let ring = wrapping::ring(host).ok().flatten();
-        let last_run = ring.and_then(|ring| holdings::last_run(&self.holdings, &ring, vm));
-        let Some((node, volume)) = last_run.and_then(|(node, run)| Some((node, *run.volumes.get(disk.socket)?))) else {
-            return namesake.filter(|namesake| match namesake {
-                // Hosts have always had disks of their own under one name, and their VMs do not move.
-                Namesake::Local(_) => disk.is_replicated,
-                // During a change of key, the new volume has the name before the old one is gone.
-                _ => !rekey::is_unfinished(host, disk.name),
-            });
-        };
-        if node == self.own_node || Some(volume) == disk.volume || is_restored_from(host, disk.name, volume) {
-            return None;
+        let last_run = ring.as_ref().and_then(|ring| holdings::last_run(&self.holdings, ring, vm.id));
+        let Some((node, run)) = last_run else { return without_run(host, disk, namesake) };
+        let is_own = |volume: &Uuid| Some(*volume) == disk.volume || is_restored_from(host, disk.name, *volume);
+        let is_left = |volume: &Uuid| self.views.iter().any(|view| view.volume == *volume && is_live(view));
+        let owner = || holdings::other_vm_with(&self.holdings, ring.as_ref()?, disk.volume?, vm.id);
+        match run.volumes.get(disk.socket) {
+            Some(volume) if is_own(volume) => None,
+            // The user has replaced the disk here, unless it has come from another VM.
+            Some(volume) if node == self.own_node => owner().filter(|_| is_left(volume)).map(Namesake::OfOtherVm),
+            // That volume may have got another name on a third host.
+            Some(&volume) => namesake.or(is_left(&volume).then_some(Namesake::OfLastRun { node, volume })),
+            None => {
+                // This definition is older than the new name of its disk.
+                let is_missed = |(socket, volume): (&PathBuf, &Uuid)| vm.disk_at(socket).is_none() && is_left(volume);
+                let is_outdated = run.volumes.iter().any(is_missed) && !run.volumes.values().any(is_own);
+                owner().filter(|_| is_outdated).map(Namesake::OfOtherVm).or_else(|| without_run(host, disk, namesake))
+            }
         }
-        // That volume may have got another name on a third host.
-        let is_left = self.views.iter().any(|view| view.volume == volume && is_live(view));
-        namesake.or(is_left.then_some(Namesake::OfLastRun { node, volume }))
     }
+}
+
+/// The namesake that counts for a VM which has never had the disk's socket.
+fn without_run(host: &Host, disk: &Offered<'_>, namesake: Option<Namesake>) -> Option<Namesake> {
+    namesake.filter(|namesake| match namesake {
+        // Hosts have always had disks of their own under one name, and their VMs do not move.
+        Namesake::Local(_) => disk.is_replicated,
+        // During a change of key, the new volume has the name before the old one is gone.
+        _ => !rekey::is_unfinished(host, disk.name),
+    })
 }
 
 /// The disk that a VM would get on this host.

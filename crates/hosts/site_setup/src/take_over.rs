@@ -1,6 +1,6 @@
 //! Keeps the definitions of each host's VMs in the site, and gives those of a dead host to this one.
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use crate::memory::Memory;
 use crate::record::HostRecord;
@@ -33,6 +33,8 @@ pub struct MovedVm {
 pub struct TakenVm {
     pub vm: HeldVm,
     pub own_definition: OwnDefinition,
+    /// True if this host has saved the VM before its run on the dead host. The disks would refuse that state.
+    pub has_outdated_state: bool,
 }
 
 /// The definition that this host has of a dead host's VM.
@@ -121,13 +123,19 @@ pub fn plan(host: &Host, node: &NodeName, wanted: &[String]) -> Result<TakeOver,
         return Err(refused(TakeOverRefusal::HostAnswers));
     }
     let here = Domain::all(&host.root);
-    let taken = |vm: HeldVm| TakenVm { own_definition: OwnDefinition::of(host, &here, &vm), vm };
+    let taken = |vm: HeldVm| {
+        let own = here.iter().find(|domain| domain.id == vm.id);
+        let saved = own.and_then(|domain| domain.saved_at(&host.root));
+        let started = vm.last_run.as_ref().map(|run| UNIX_EPOCH + Duration::from_secs(run.since_s));
+        let has_outdated_state = saved.is_some() && saved < started;
+        TakenVm { own_definition: OwnDefinition::of(host, own, &vm), has_outdated_state, vm }
+    };
     Ok(TakeOver { node: node.clone(), vms: vms.into_iter().map(taken).collect(), moved })
 }
 
 impl OwnDefinition {
-    fn of(host: &Host, here: &[Domain], vm: &HeldVm) -> OwnDefinition {
-        let Some(own) = here.iter().find(|domain| domain.id == vm.id) else { return OwnDefinition::Missing };
+    fn of(host: &Host, own: Option<&Domain>, vm: &HeldVm) -> OwnDefinition {
+        let Some(own) = own else { return OwnDefinition::Missing };
         let has_other_disks =
             !own.is_active && vm.definition.xml.parse().is_ok_and(|last: Domain| last.disks != own.disks);
         match own.definition(&host.root) {
@@ -159,6 +167,9 @@ impl TakenVm {
         }
         if !matches!(self.own_definition, OwnDefinition::Stays) {
             virsh::define(&self.vm.definition.xml)?;
+        }
+        if self.has_outdated_state {
+            virsh::remove_saved_state(id)?;
         }
         if self.vm.has_autostart {
             virsh::autostart(id)?;

@@ -78,7 +78,8 @@ pub fn check_can_begin(host: &Host, stolen: &NodeName) -> Result<(), SiteError> 
     }
     secrets::read_authority(&files)?;
     wrapping::required_ring(host)?;
-    let roster = install::read_roster(host)?;
+    // The stolen host may have been etcd's leader.
+    let roster = install::read_roster_patiently(host)?;
     if !roster.nodes.contains_key(stolen) {
         return Err(SiteError::UnknownNode { node: stolen.clone() });
     }
@@ -265,7 +266,7 @@ fn list_exposed(host: &Host, roster: &Roster) -> Result<Exposed, SiteError> {
     for (node, state) in roster.states().filter(|(node, _)| **node != own) {
         match state {
             Some(state) if !state.checks_signatures => {
-                exposed.elsewhere.push(format!("perhaps some on {node}, which needs an upgrade"))
+                exposed.elsewhere.push(format!("perhaps some on {node} (it needs an upgrade)"))
             }
             Some(state) => exposed.elsewhere.extend(state.exposed_disks.iter().map(|disk| format!("{disk} on {node}"))),
             None => {}
@@ -284,7 +285,7 @@ fn label_of_live(volume: Uuid, in_etcd: &Dump, on_drive: &Dump) -> Option<String
     }
     let deed = Deed::latest(Deed::in_dump(on_drive, volume, None), Deed::in_dump(in_etcd, volume, None), None)?;
     let name = deed.statement.name?;
-    Some(format!("{name}, after `sealblk disk recover --id {volume}`"))
+    Some(format!("{name} (after `sealblk disk recover --id {volume}`)"))
 }
 
 /// The dump beside this host's copies, which has the records that a thief has deleted in etcd. Empty if it cannot be read.

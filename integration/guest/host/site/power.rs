@@ -36,8 +36,11 @@ fn vm_comes_back_once_after_each_power_cut_and_holds_no_other_up() {
     site.assert_found(A, flushed);
     site.await_well(&[A]);
 
-    // The other host keeps a definition that is soon outdated, and sees a migration that is called off.
-    site.run(A, "virsh dumpxml --inactive vm-1 | ssh 10.0.0.2 virsh define /dev/stdin");
+    // The other host keeps a definition and a saved state that are soon outdated, and sees a migration that is called off.
+    site.run(A, "virsh managedsave vm-1 && virsh dumpxml --inactive vm-1 | ssh 10.0.0.2 virsh define /dev/stdin");
+    site.run(A, "cp /var/lib/libvirt/qemu/save/vm-1.save /srv && virsh managedsave-remove vm-1 && scp /srv/vm-1.save 10.0.0.2:/srv");
+    site.run(A, "sleep 2 && virsh start vm-1");
+    site.await_result(A, "flushed");
     site.run(A, "sealblk disk add log --size 4M");
     site.run(A, "sealblk disk print log --for libvirt --vm vm-1 | virsh attach-device vm-1 /dev/stdin --persistent");
     site.run(A, "systemd-run --unit sealblk-test virsh migrate --live --bandwidth 1 --migrateuri tcp://10.0.0.2 vm-1 qemu+ssh://host-1/system");
@@ -45,6 +48,8 @@ fn vm_comes_back_once_after_each_power_cut_and_holds_no_other_up() {
     thread::sleep(Duration::from_secs(8));
     site.run(A, "journalctl -u sealblk-test >&2; virsh domjobabort vm-1");
     patiently("the end of the migration", || !site.runs(B, "vm-1"));
+
+    site.run(B, "mv /srv/vm-1.save /var/lib/libvirt/qemu/save && systemctl restart libvirtd");
 
     assert!(site.fail(B, "sealblk node take-over node-a --yes").contains("its host answers"));
     site.hosts[A].cut_power();
@@ -66,7 +71,8 @@ fn vm_comes_back_once_after_each_power_cut_and_holds_no_other_up() {
 
     // The thief of a host could have written its definitions.
     site.hosts[B].cut_power();
-    site.output(A, "sealblk site shut-out node-b /root/new.key --yes");
+    let shut_out = "sealblk site shut-out node-b /root/new.key --yes";
+    patiently("the answer", || site.fail(A, shut_out).contains("run this command again after that"));
     assert!(site.fail(A, "sealblk node take-over node-b --yes").contains("a thief has their key"));
 }
 

@@ -81,6 +81,7 @@ fn name_means_one_volume_and_a_backup_has_the_definition() {
     patiently("the names", || has_record(A, r#"local_disks[^]]*vm-1"#));
     site.run(A, "virsh destroy vm-1 && virsh dumpxml vm-1 | ssh 10.0.0.2 virsh define /dev/stdin");
     site.assert_no_start(B, "vm-1", "the VM may mean that one");
+    assert!(site.fail(B, "sealblk disk replicate vm-1 --copies 3").contains("another disk of that name"));
     site.run(A, "virsh start vm-1 && virsh destroy vm-1");
     site.run(B, "sealblk disk rename vm-1 other && virsh start vm-1 && virsh destroy vm-1 && virsh undefine vm-1");
 
@@ -95,6 +96,26 @@ fn name_means_one_volume_and_a_backup_has_the_definition() {
     site.run(A, "virsh start vm-1 && mkdir /srv/later && sealblk backup create vm-1 /srv/later && scp -r /srv/later 10.0.0.2:/srv");
     patiently("the names", || has_record(B, r#"local_disks[^]]*vm-1"#));
     site.run(B, "sealblk backup restore vm-1 /srv/later --no-copies && virsh define /etc/sealblk/vms/vm-1.xml && virsh start vm-1");
+    site.remedy(C, "virsh destroy vm-1");
+}
+
+#[test]
+fn outdated_definition_gets_no_disk_of_another_vm() {
+    let site = Site::with_libvirt(&[A, B]);
+    site.set_up();
+    site.run(A, "sealblk disk add vm-1 --size 4M");
+    site.run(A, &installation("--memory 64"));
+    site.run(A, "virsh migrate --live --persistent vm-1 qemu+ssh://host-1/system && virsh dumpxml vm-1 >/srv/vm.xml");
+    site.run(B, "virsh destroy vm-1 && sealblk disk rename vm-1 mail");
+    site.run(B, "virsh dumpxml vm-1 | sed s,sealblk/vm-1,sealblk/mail, | virsh define /dev/stdin && virsh start vm-1");
+    site.run(B, "sealblk disk add vm-1 --size 4M");
+    site.run(B, &installation("--memory 64").replace("--name vm-1", "--name two"));
+    // The site learns of a run within some seconds.
+    std::thread::sleep(std::time::Duration::from_secs(12));
+    site.run(B, "virsh destroy two");
+    site.assert_no_start(A, "vm-1", "a disk of the VM two");
+    site.run(B, "virsh destroy vm-1");
+    site.run(A, "sed s,sealblk/vm-1,sealblk/mail, /srv/vm.xml | virsh define /dev/stdin && virsh start vm-1");
 }
 
 #[test]
@@ -122,7 +143,7 @@ fn name_that_two_hosts_take_gives_no_vm_the_other_disk() {
     site.assert_no_start(B, "vm-1", "where the VM has last run");
     site.run(A, "virsh start vm-1 && virsh destroy vm-1");
     site.run(A, "sealblk status | grep 'sealblk disk rename vm-1 NEW' && sealblk disk rename vm-1 old");
-    patiently("the start", || site.output(B, "virsh start vm-1").status.success());
+    site.run(B, "virsh dumpxml vm-1 | sed s,sealblk/vm-1,sealblk/old, | virsh define /dev/stdin && virsh start vm-1");
 }
 
 #[test]

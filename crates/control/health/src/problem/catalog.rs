@@ -123,6 +123,10 @@ problems! {
     VmRunsTwice { nodes: String, vm: String, other: NodeName } => NotServed,
         "VMs on {nodes} have it at once",
         "virsh destroy {vm}    # on {other}; only if that VM is the spare one";
+    /// A VM was restored on another host, and its old host has started it, too.
+    VmHasTwin { vm: String, first: NodeName, other: NodeName } => NotServed,
+        "runs on {first} and on {other}",
+        "virsh destroy {vm}    # on the host that has the spare one; then undefine it there";
     /// VMs without libvirt are connected on several hosts, as before a migration.
     VmWaits { nodes: String } => Warning,
         "VMs on {nodes} are connected to it",

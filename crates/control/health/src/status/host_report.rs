@@ -74,6 +74,8 @@ pub struct HostProofs {
     pub idle_scrubs: Scrubs,
     /// The warnings that were accepted while the host had no site.
     pub accepted: Accepted,
+    /// The names of libvirt's VMs that run with a disk of the host, by their ids.
+    pub running_vms: BTreeMap<Uuid, String>,
 }
 
 /// A disk, as one host sees it. Its proofs of key and backup hold for the host's wrapping key, saved or not.

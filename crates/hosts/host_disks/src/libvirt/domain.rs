@@ -100,6 +100,11 @@ impl Domain {
         file.metadata().ok()?.modified().ok().filter(|_| self.is_active)
     }
 
+    /// When libvirt has saved the state from which the VM's next start goes on. `None` without such a state.
+    pub fn saved_at(&self, root: &Root) -> Option<SystemTime> {
+        root.below(SAVED).join(format!("{}.save", self.name)).metadata().ok()?.modified().ok()
+    }
+
     /// The text of the VM's definition. `None` for a transient VM.
     pub fn definition(&self, root: &Root) -> Option<String> {
         fs::read_to_string(root.below(DEFINED).join(self.file_name())).ok()
@@ -179,6 +184,8 @@ fn text_of<'a>(parent: Node<'a, '_>, name: &'static str) -> Option<&'a str> {
 
 /// libvirt's folder with the states of the active VMs.
 pub(super) const ACTIVE: &str = "/run/libvirt/qemu";
+/// libvirt's folder for `virsh managedsave`.
+const SAVED: &str = "/var/lib/libvirt/qemu/save";
 /// libvirt's folder with the definitions.
 const DEFINED: &str = "/etc/libvirt/qemu";
 

@@ -45,9 +45,11 @@ pub enum VmRefusal {
     #[error("its service is not ready yet: see `sealblk status`")]
     NotReady,
     #[error(
-        "{0}, and the VM may mean that one: run `sealblk disk rename` for one of them, and change the socket in its VM's definition"
+        "{0}, and the VM may mean that one. If the VM has moved, undefine it here. Otherwise run `sealblk disk rename` for one of the disks, and change the socket in its VM's definition"
     )]
     Ambiguous(Namesake),
+    #[error("{0}: change the socket in this definition, or undefine it if the VM has moved")]
+    Outdated(Namesake),
     #[error("it is in use on node {node}")]
     InUseElsewhere { node: NodeName },
     #[error("none of its copies in sync answers: see `sealblk status`")]
@@ -67,4 +69,13 @@ pub enum VmRefusal {
     Closed { account: Account, source: io::Error },
     #[error("the settings of that disk name the socket {}", .socket.display())]
     OtherSocket { socket: PathBuf },
+}
+
+impl From<Namesake> for VmRefusal {
+    fn from(namesake: Namesake) -> VmRefusal {
+        match namesake {
+            Namesake::OfOtherVm(_) => VmRefusal::Outdated(namesake),
+            _ => VmRefusal::Ambiguous(namesake),
+        }
+    }
 }

@@ -104,16 +104,15 @@ impl VmStart<'_> {
                 Backend::InSite(id) => Offered { socket, name, volume: Some(*id), is_replicated: true },
                 Backend::ByHand => continue,
             };
-            let mut confusable = names.confusable(self.host, self.domain.id, &offered);
+            let mut confusable = names.confusable(self.host, self.domain, &offered);
             // The hook attaches the successor of a deleted volume.
             if let Some(Namesake::Replicated(successor)) = confusable
                 && matches!(backend, Backend::Attached(_, disk) if self.is_outdated(disk))
             {
-                confusable =
-                    names.confusable(self.host, self.domain.id, &Offered { volume: Some(successor), ..offered });
+                confusable = names.confusable(self.host, self.domain, &Offered { volume: Some(successor), ..offered });
             }
             if let Some(namesake) = confusable {
-                return Err(refused(socket, VmRefusal::Ambiguous(namesake)));
+                return Err(refused(socket, namesake.into()));
             }
         }
         Ok(())

@@ -22,6 +22,10 @@ pub fn autostart(vm: Uuid) -> Result<(), VirshError> {
     run(&["autostart", &vm.to_string()], "")
 }
 
+pub fn remove_saved_state(vm: Uuid) -> Result<(), VirshError> {
+    run(&["managedsave-remove", &vm.to_string()], "")
+}
+
 pub fn start(vm: Uuid) -> Result<(), VirshError> {
     run(&["start", &vm.to_string()], "")
 }

@@ -60,6 +60,7 @@ struct HostedDisk<'a> {
 pub fn prove_all(state: Option<&SiteState>, hosts: &[SeenHost], report: &mut Report) {
     let saved = SavedKeys::of(hosts);
     saved.findings().for_each(|finding| report.add(finding.clone()));
+    served::judge_twins(hosts, report);
     let mut attached: HashMap<Uuid, Vec<Attachment<'_>>> = HashMap::new();
     for host in hosts {
         for disk in &host.proofs.disks {

@@ -1,6 +1,9 @@
 //! Proves that some host of the site serves a volume, and that its VM runs once.
 
+use std::collections::HashMap;
+
 use super::{Attachment, HostedDisk};
+use super::{Report, SeenHost};
 use crate::problem::Problem;
 use crate::proof::Proof;
 use crate::status::host_report::{Guest, Role};
@@ -61,6 +64,20 @@ fn lost_home(hosted: &HostedDisk<'_>) -> Option<Problem> {
         node.standing == Standing::Gone || (node.is_silent() && !hosted.state.is_up(home, hosted.hosts))
     });
     (is_removed || is_down).then(|| Problem::HostLost { node: home.clone() })
+}
+
+/// Reports the VMs that run on two hosts, where each may have disks of its own.
+pub(super) fn judge_twins(hosts: &[SeenHost], report: &mut Report) {
+    let mut homes = HashMap::new();
+    for host in hosts {
+        let Some(node) = &host.node else { continue };
+        for (id, name) in &host.proofs.running_vms {
+            if let Some(first) = homes.insert(id, node) {
+                let twin = Problem::VmHasTwin { vm: shell_word(name), first: first.clone(), other: node.clone() };
+                report.add(twin.of(format!("the VM {name}")));
+            }
+        }
+    }
 }
 
 /// Finds VMs on several hosts, unless one of them migrates.

@@ -81,6 +81,7 @@ pub fn report(survey: &Survey, options: &VolumeOptions, access: Access, asker: A
         unreached: Vec::new(),
         idle_scrubs: Scrubs::of(look.host.upkeep.as_ref().and_then(|summary| summary.scrub_every_s)),
         accepted: Accepted::of_host(),
+        running_vms: vms.running_with(&disks),
     };
     if let (Asker::OtherHost, Some(stored), Some(summary)) = (asker, &stored, &look.host.upkeep) {
         proofs.unreached = stored.unreached_nodes(summary, options);

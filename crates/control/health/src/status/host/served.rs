@@ -1,8 +1,10 @@
 //! Proves that this host serves a disk, and that its guest gets it.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+
+use uuid::Uuid;
 
 use super::local_disk::LocalDisk;
 use super::lock::are_keys_shut;
@@ -31,6 +33,7 @@ pub struct Vms<'a> {
 /// A VM of libvirt, with one of its disks.
 struct User {
     vm: String,
+    id: Uuid,
     disk: DomainDisk,
 }
 
@@ -41,12 +44,12 @@ impl<'a> Vms<'a> {
         // A disk most likely belongs to the VM that runs, or else to the one that was defined first.
         domains.sort_by_cached_key(|domain| (!domain.is_active, domain.defined_at(&root)));
         let mut users: HashMap<PathBuf, Vec<User>> = HashMap::new();
-        for Domain { name, disks, .. } in domains {
+        for Domain { name, id, disks, .. } in domains {
             for disk in disks {
                 let Some(socket) = &disk.socket else { continue };
                 let of_socket = users.entry(without_links(socket)).or_default();
                 if of_socket.iter().all(|user| user.vm != name) {
-                    of_socket.push(User { vm: name.clone(), disk });
+                    of_socket.push(User { vm: name.clone(), id, disk });
                 }
             }
         }
@@ -93,6 +96,12 @@ impl<'a> Vms<'a> {
             None if machine.is_some() => Guest::Connected,
             None => Guest::None,
         }
+    }
+
+    /// The names of the VMs that run with one of these disks, by their ids.
+    pub fn running_with(&self, disks: &[LocalDisk<'_>]) -> BTreeMap<Uuid, String> {
+        let users = disks.iter().flat_map(|disk| self.users_of(disk));
+        users.filter(|user| user.disk.usage == DiskUsage::Running).map(|user| (user.id, user.vm.clone())).collect()
     }
 
     /// Reports the VMs that run with a socket of sealblk, which no disk has.
