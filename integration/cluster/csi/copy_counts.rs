@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use csi::messages::{CapacityRange, ControllerExpandVolumeRequest};
 use serde_json::{Value, json};
 use support::clones::{assert_reads, change, golden};
 use support::{releases, wait_until};
@@ -35,6 +36,25 @@ fn attributes_class_adds_and_removes_copies() {
         wait_until("the end of the third copy", || fixture.copies().len() == 2);
     });
     assert!(text(&fixture.object(&id)["status"]["nodes"]).contains("node-a"), "the guest's node keeps its copy");
+}
+
+#[test]
+fn deleted_parent_gets_as_many_copies_as_its_clone() {
+    let mut fixture = Fixture::start_upkept(&[]);
+    let mut request = fixture.create_request(VOLUME);
+    request.parameters.insert("replicas".to_owned(), "1".to_owned());
+    let parent = create(&fixture, &request).volume_id;
+    fixture.import(&parent, &golden());
+    let home = (0..NODES).find(|node| fixture.object(&parent)["status"]["nodes"] == name(*node)).unwrap();
+    let clone = create(&fixture, &fixture.clone_request("pvc-clone", &parent)).volume_id;
+    fixture.delete_volume(&parent);
+    wait_until("three copies of the parent", || fixture.object(&parent)["status"]["inSync"] == "3/3");
+    fixture.cluster.kill_replica(home);
+    fixture.assert_content(&clone, &golden(), SIZE);
+
+    let capacity_range = Some(CapacityRange { required_bytes: 5 << 40, limit_bytes: 0 });
+    let expand = ControllerExpandVolumeRequest { volume_id: clone, capacity_range, ..Default::default() };
+    assert_eq!(fixture.controller().code::<()>("Controller/ControllerExpandVolume", &expand), Code::OutOfRange);
 }
 
 #[test]

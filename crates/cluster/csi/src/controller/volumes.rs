@@ -23,6 +23,7 @@ use crate::request::{
 use kubernetes::RequestError;
 use manager::in_cluster;
 use model::View;
+use replication::region::Regions;
 use view_store::kubernetes::{Spec, VolumeName, list};
 
 impl ControllerService {
@@ -114,6 +115,12 @@ impl ControllerService {
         if !is_in_range(Some(range), wanted_bytes) {
             let present = block_io::size::exact(present_bytes);
             return Err(Status::out_of_range(format!("volume {id} has {present} and never becomes smaller")));
+        }
+        // No node would serve the volume with that size. After this code, a user can ask for less.
+        let max_bytes = Regions::of(view.size_bytes).max_bytes();
+        if wanted_bytes > max_bytes {
+            let max = block_io::size::exact(max_bytes);
+            return Err(Status::out_of_range(format!("volume {id} can grow to {max}: clone it into a larger PVC")));
         }
         in_cluster(&name, &self.cluster).enlarge(wanted_bytes).map_err(of_store)?;
         self.wake_nodes(id);
