@@ -73,6 +73,8 @@ fn label_counts_only_when_it_changes() {
         label(&fixture, &format!("storageos.com/replicas={value}"));
         fixture.await_event(namespace, "LabelRefused", words);
     }
+    label(&fixture, "storageos.com/failure-mode=hard");
+    fixture.await_event(namespace, "LabelRefused", "its failure mode is 2");
     assert!(fixture.object(&id)["spec"]["copies"].is_null());
     assert_eq!(fixture.copies().len(), 3);
 

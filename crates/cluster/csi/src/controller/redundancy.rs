@@ -118,6 +118,13 @@ pub fn check_copies(copies: usize, mode: FailureMode) -> Result<(), TooFewCopies
     }
 }
 
+/// Whether a value of [`FAILURE_MODE`] needs as many of a volume's copies as its mode does.
+pub fn means_mode(text: &str, mode: FailureMode, copies: usize) -> bool {
+    let Ok(named) = mode_of_storageos(text) else { return false };
+    let by_label = Redundancy { copies: Some(copies), failure_mode: Some(named), is_storageos: true };
+    by_label.failure_mode().in_sync_min(copies) == mode.in_sync_min(copies)
+}
+
 /// Parses a truth value as StorageOS does.
 pub fn parse_bool(text: &str) -> Option<bool> {
     if FALSE.contains(&text) {

@@ -15,7 +15,7 @@ use super::{Failure, Round};
 use crate::controller::backups::is_exempt;
 use crate::controller::records::PvcRecord;
 use crate::controller::redundancy::{
-    DATA_LOCALITY, REPLICAS, TooFewCopies, check_copies, copies_of_storageos, parse_bool,
+    DATA_LOCALITY, FAILURE_MODE, REPLICAS, TooFewCopies, check_copies, copies_of_storageos, means_mode, parse_bool,
 };
 use block_io::statistics::PvcRef;
 use keys::names::CSI_DRIVER;
@@ -37,6 +37,8 @@ pub struct BoundPvc {
     pub replicas: ReplicasLabel,
     /// The value of the label [`DATA_LOCALITY`].
     data_locality: Option<String>,
+    /// The value of the label [`FAILURE_MODE`].
+    failure_mode: Option<String>,
     /// When the PVC was made, in seconds since 1970.
     pub made_s: u64,
     /// True if the PVC's label turns its backups off.
@@ -72,6 +74,7 @@ impl BoundPvc {
             volume: pvc.spec.as_ref()?.volume_name.clone()?,
             replicas: replicas_label(pvc)?,
             data_locality: pvc.labels().get(DATA_LOCALITY).cloned(),
+            failure_mode: pvc.labels().get(FAILURE_MODE).cloned(),
             made_s: pvc.metadata.creation_timestamp.as_ref().map_or(0, seconds),
             is_exempt: is_exempt(pvc),
             key_ready: key_ready.and_then(|condition| condition.reason.clone()),
@@ -80,7 +83,9 @@ impl BoundPvc {
     }
 
     fn asks_the_same(&self, other: &BoundPvc) -> bool {
-        self.replicas == other.replicas && self.data_locality == other.data_locality
+        self.replicas == other.replicas
+            && self.data_locality == other.data_locality
+            && self.failure_mode == other.failure_mode
     }
 
     /// How long a node has to serve the PVC's volume until a copy follows. `None` if no copy is to follow.
@@ -106,6 +111,8 @@ enum LabelError {
     Value { name: &'static str, value: String, allowed: String },
     #[error("label {REPLICAS} has no effect: {0}")]
     TooFew(#[from] TooFewCopies),
+    #[error("label {FAILURE_MODE} has no effect once the volume is made: its failure mode is {0}")]
+    ModeIsFixed(FailureMode),
 }
 
 impl Labels {
@@ -143,6 +150,10 @@ fn apply(round: &Round<'_>, volume: &WatchedVolume, pvc: &BoundPvc) -> Result<()
             value: value.clone(),
             allowed: "true or false".to_owned(),
         });
+    }
+    let view = &volume.view;
+    if pvc.failure_mode.as_ref().is_some_and(|label| !means_mode(label, view.failure_mode, view.wanted_copies())) {
+        errors.push(LabelError::ModeIsFixed(view.failure_mode));
     }
     for error in errors {
         round.warn_of(volume, "LabelRefused", &error.to_string());
