@@ -132,6 +132,28 @@ fn guest_that_is_saved_while_its_service_is_stopped_is_refused_after_another_gue
     assert_goes_on(&mut guest);
 }
 
+/// QEMU 10 starts the rings of a paused VM when it connects again, and saves that VM without stopping them.
+#[test]
+fn guest_that_is_saved_with_idle_rings_goes_on_but_not_after_another_guest() {
+    let mut nodes = Nodes::start(&Plan::USUAL);
+    let (mut writer, mut guest) = serve_guest(&mut nodes);
+    for is_changed in [false, true] {
+        guest.stop_queue(0);
+        writer.process.terminate();
+        writer = nodes.serve(0, &[]);
+        guest.reconnect(&writer.socket);
+        guest.disconnect();
+        writer.process.terminate();
+        writer = nodes.serve(1, &[]);
+        if !is_changed {
+            guest.migrate(&writer.socket);
+            assert_goes_on(&mut guest);
+        }
+    }
+    Guest::connect(&writer.socket).write(0, &pattern(3, BYTES));
+    assert_cannot_arrive(&mut guest, writer);
+}
+
 #[test]
 fn guest_that_is_saved_while_another_has_its_disk_is_refused() {
     let mut nodes = Nodes::start(&Plan::USUAL);

@@ -51,6 +51,15 @@ fn set_up_host(host: HostId, release: Release) -> [Line; 2] {
 }
 
 pub fn of_step(step: &Step, model: &Model, facts: &Facts) -> Vec<Line> {
+    let mut lines = commands_of(step, model, facts);
+    // The last release does not make the link durable by which a disk starts at boot.
+    for line in lines.iter_mut().filter(|line| model.old_hosts.contains(&line.host)) {
+        line.text = format!("({}) && sync /etc/systemd/system/multi-user.target.wants", line.text);
+    }
+    lines
+}
+
+fn commands_of(step: &Step, model: &Model, facts: &Facts) -> Vec<Line> {
     match step {
         Step::Disk { disk, does: DiskAction::Add { host, members, sector_bytes } } => {
             let members: Vec<String> = members.iter().map(|member| format!("--member {member}")).collect();

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -55,6 +55,12 @@ pub struct Run {
     pub since_s: u64,
     /// The volume that the host has had last behind each socket of the VM, also after the run.
     pub volumes: BTreeMap<PathBuf, Uuid>,
+}
+
+impl Run {
+    pub fn since(&self) -> SystemTime {
+        UNIX_EPOCH.checked_add(Duration::from_secs(self.since_s)).unwrap_or(UNIX_EPOCH)
+    }
 }
 
 impl Holdings {

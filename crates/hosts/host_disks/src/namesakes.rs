@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use uuid::Uuid;
 
@@ -28,7 +29,7 @@ pub enum Namesake {
     Local(NodeName),
     #[error("node {node}, where the VM has last run, has had the volume {volume} under that name")]
     OfLastRun { node: NodeName, volume: Uuid },
-    #[error("that name has gone to a disk of the VM {0}, while this VM's own disk has another name by now")]
+    #[error("it is a disk of the VM {0}, and this VM has last run with another one")]
     OfOtherVm(String),
 }
 
@@ -142,10 +143,14 @@ impl Names {
         let Some((node, run)) = last_run else { return without_run(host, disk, namesake) };
         let is_own = |volume: &Uuid| Some(*volume) == disk.volume || is_restored_from(host, disk.name, *volume);
         let is_left = |volume: &Uuid| self.views.iter().any(|view| view.volume == *volume && is_live(view));
-        let owner = || holdings::other_vm_with(&self.holdings, ring.as_ref()?, disk.volume?, vm.id);
+        // A user who has edited the VM since may have given it the disk of another one.
+        let is_edited = vm.defined_at(&host.root) > Some(run.since() + Duration::from_secs(1));
+        let owner =
+            || holdings::other_vm_with(&self.holdings, ring.as_ref().filter(|_| !is_edited)?, disk.volume?, vm.id);
         match run.volumes.get(disk.socket) {
             Some(volume) if is_own(volume) => None,
-            // The user has replaced the disk here, unless it has come from another VM.
+            // The user has replaced the disk here.
+            Some(_) if node == self.own_node && disk.is_attached => None,
             Some(volume) if node == self.own_node => owner().filter(|_| is_left(volume)).map(Namesake::OfOtherVm),
             // That volume may have got another name on a third host.
             Some(&volume) => namesake.or(is_left(&volume).then_some(Namesake::OfLastRun { node, volume })),
@@ -175,6 +180,8 @@ pub(crate) struct Offered<'a> {
     pub name: &'a DiskName,
     pub volume: Option<Uuid>,
     pub is_replicated: bool,
+    /// False if the hook would fetch the disk from the site, by its name.
+    pub is_attached: bool,
 }
 
 const RESTORED: &str = "# restored from a backup of volume ";

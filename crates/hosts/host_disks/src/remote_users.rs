@@ -28,8 +28,7 @@ pub(crate) struct RemoteUsage {
 
 /// The use of a volume on this host. `None` if no machine has it.
 pub fn usage_of(root: &Root, disks: &[DiskFile], volume: Uuid) -> Option<Usage> {
-    let disk = disks.iter().find(|disk| !disk.is_read_only && disk.replicated_id() == Some(volume));
-    let socket = disk.and_then(|disk| disk.socket.as_deref());
+    let socket = socket_of(disks, volume);
     let at_socket = socket.and_then(usage_at);
     if matches!(at_socket, Some(Usage::Machine(_))) {
         return at_socket;
@@ -39,6 +38,16 @@ pub fn usage_of(root: &Root, disks: &[DiskFile], volume: Uuid) -> Option<Usage> 
         return Some(Usage::Machine(domain.name));
     }
     if notes::is_reserved(root, volume) { Some(Usage::Starting { has_client: true }) } else { at_socket }
+}
+
+/// As [`usage_of`], but only for a VM of libvirt that neither starts nor migrates.
+pub fn arrival_at(root: &Root, disks: &[DiskFile], volume: Uuid) -> Option<Usage> {
+    let domain = Domain::running_with(root, socket_of(disks, volume)?)?;
+    (!domain.is_in_transit).then_some(Usage::Machine(domain.name))
+}
+
+fn socket_of(disks: &[DiskFile], volume: Uuid) -> Option<&Path> {
+    disks.iter().find(|disk| !disk.is_read_only && disk.replicated_id() == Some(volume))?.socket.as_deref()
 }
 
 fn usage_at(path: &Path) -> Option<Usage> {

@@ -1,12 +1,12 @@
 //! Keeps the definitions of each host's VMs in the site, and gives those of a dead host to this one.
 
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use crate::memory::Memory;
 use crate::record::HostRecord;
 use crate::roster::Roster;
 use crate::{SiteError, SiteFiles, SiteNode, install};
-use host_disks::holdings::{self, HeldVm, Holdings};
+use host_disks::holdings::{self, HeldVm, Holdings, Run};
 use host_disks::libvirt::virsh::{self, VirshError};
 use host_disks::libvirt::{Domain, definitions};
 use host_disks::{DiskError, Host, wrapping};
@@ -41,6 +41,8 @@ pub struct TakenVm {
 pub enum OwnDefinition {
     Missing,
     Stays,
+    /// The VM runs here since before its start on the dead host, as after a partition.
+    OfTwin,
     /// The VM has got other disks since. The definition is saved, and replaced.
     Outdated(VmDefinition),
 }
@@ -52,6 +54,10 @@ pub enum VmFailure {
     Virsh(#[from] VirshError),
     #[error(transparent)]
     NotSaved(#[from] DiskError),
+    #[error(
+        "its run from before the dead host's has not ended here, and has most likely lost its disks: end that with `virsh destroy`"
+    )]
+    Twin,
 }
 
 /// Why the VMs of a node are not taken over.
@@ -126,7 +132,7 @@ pub fn plan(host: &Host, node: &NodeName, wanted: &[String]) -> Result<TakeOver,
     let taken = |vm: HeldVm| {
         let own = here.iter().find(|domain| domain.id == vm.id);
         let saved = own.and_then(|domain| domain.saved_at(&host.root));
-        let started = vm.last_run.as_ref().map(|run| UNIX_EPOCH + Duration::from_secs(run.since_s));
+        let started = vm.last_run.as_ref().map(Run::since);
         let has_outdated_state = saved.is_some() && saved < started;
         TakenVm { own_definition: OwnDefinition::of(host, own, &vm), has_outdated_state, vm }
     };
@@ -136,6 +142,10 @@ pub fn plan(host: &Host, node: &NodeName, wanted: &[String]) -> Result<TakeOver,
 impl OwnDefinition {
     fn of(host: &Host, own: Option<&Domain>, vm: &HeldVm) -> OwnDefinition {
         let Some(own) = own else { return OwnDefinition::Missing };
+        let started = own.started_at(&host.root);
+        if started.is_some() && started < vm.last_run.as_ref().map(Run::since) {
+            return OwnDefinition::OfTwin;
+        }
         let has_other_disks =
             !own.is_active && vm.definition.xml.parse().is_ok_and(|last: Domain| last.disks != own.disks);
         match own.definition(&host.root) {
@@ -161,6 +171,9 @@ impl TakenVm {
     /// Defines the VM on this host, and starts it if it is to run. The hook brings its disks.
     pub fn carry_out(&self, host: &Host) -> Result<(), VmFailure> {
         let id = self.vm.id;
+        if matches!(self.own_definition, OwnDefinition::OfTwin) {
+            return Err(VmFailure::Twin);
+        }
         if let OwnDefinition::Outdated(own) = &self.own_definition {
             let file = definitions::give_back(&host.root, own)?;
             log::info!("saved this host's earlier definition of {} as {}", own.name, file.display());

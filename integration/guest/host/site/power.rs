@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use super::super::copies::{THREE_HOSTS, blocks};
 use super::super::libvirt::PACKAGES;
-use super::hosts::{A, B, C, Site, patiently};
+use super::hosts::{A, B, C, D, Site, patiently};
+use super::libvirt::installation;
 
 #[test]
 fn vm_comes_back_once_after_each_power_cut_and_holds_no_other_up() {
@@ -74,6 +75,28 @@ fn vm_comes_back_once_after_each_power_cut_and_holds_no_other_up() {
     let shut_out = "sealblk site shut-out node-b /root/new.key --yes";
     patiently("the answer", || site.fail(A, shut_out).contains("run this command again after that"));
     assert!(site.fail(A, "sealblk node take-over node-b --yes").contains("a thief has their key"));
+}
+
+#[test]
+fn vm_that_was_cut_off_takes_no_disk_back_and_is_not_taken_for_its_successor() {
+    let mut site = Site::with_libvirt(&[A, B]);
+    site.set_up();
+    // The firmware finds nothing to boot, and never writes.
+    site.run(A, "sealblk disk add vm-1 --size 4M");
+    site.run(A, &installation("--memory 64"));
+    thread::sleep(Duration::from_secs(8));
+
+    site.run(D, "ip link set port0 nomaster");
+    site.run(B, "sealblk node take-over node-a --yes");
+    thread::sleep(Duration::from_secs(8));
+    site.run(B, "virsh suspend vm-1");
+    site.run(D, "ip link set port0 master lan");
+    patiently("the refusal", || site.hosts[A].run("journalctl -u sealblk@vm-1").contains("has taken over from"));
+    site.run(B, "sealblk disk list --all | grep 'vm-1.*node-b'");
+
+    site.hosts[B].cut_power();
+    assert!(site.fail(A, "sealblk node take-over node-b --yes").contains("virsh destroy"));
+    site.run(A, "virsh destroy vm-1 && sealblk node take-over node-b --yes");
 }
 
 #[test]

@@ -38,7 +38,10 @@ fn paused_vm_owns_its_disk_and_no_second_one_starts() {
     let hook = "/etc/libvirt/hooks/qemu.d/filter";
     site.hosts[B].write(&hook[1..], "#!/bin/sh\n[ \"$2\" != migrate ] || tr \"'\" '\"'\n");
     site.run(B, &format!("chmod +x {hook}"));
-    site.run(A, "virsh migrate --live --persistent vm-1 qemu+ssh://host-1/system");
+    site.run(A, "virsh suspend vm-1 && virsh migrate --live --persistent vm-1 qemu+ssh://host-1/system");
+    let import = "truncate -s 1M /srv/image && sealblk disk import vm-1 /srv/image --raw";
+    assert!(site.fail(C, import).contains("in use by a virtual machine on node node-b"));
+    site.run(B, "virsh resume vm-1");
     site.await_result(B, "flushed");
 
     for _ in 0..3 {

@@ -17,7 +17,7 @@ use crate::problem::{Finding, Problem};
 use crate::proof::{Guarantee, Proof};
 use crate::survey::Survey;
 use host_disks::Host;
-use host_disks::remote_users::usage_of;
+use host_disks::remote_users::{arrival_at, usage_of};
 use manager::VolumeOptions;
 use manager::orders::site::{Inquiry, Reporter};
 use site_setup::{SiteFiles, news, rotate};
@@ -96,6 +96,9 @@ pub fn reporter(survey: Survey, options: VolumeOptions, access: Access) -> Repor
         match inquiry {
             Inquiry::News => return news::answer(&SiteFiles::new(&(access.this_host)().root)),
             Inquiry::WrappingKey => return rotate::answer(&SiteFiles::new(&(access.this_host)().root), asking),
+            Inquiry::ArrivedMachine(volume) => {
+                return serde_json::json!(arrival_at(&(access.this_host)().root, &survey.disk_files(), volume));
+            }
             Inquiry::Machine(volume) => {
                 return serde_json::json!(usage_of(&(access.this_host)().root, &survey.disk_files(), volume));
             }

@@ -14,7 +14,7 @@ use super::origin::{self, Host};
 use super::{ManagerError, Views, lookup};
 use crate::deeds::KeyedViews;
 use crate::holds::ViewClones;
-use crate::orders::site::has_machine;
+use crate::orders::site::SiteMachines;
 use block_io::EngineKind;
 use block_io::statistics::PvcRef;
 use crypto::derive::WriterKey;
@@ -22,7 +22,7 @@ use crypto::xts::XtsKey;
 use disk_format::node_root::copy_dir;
 use disk_format::{Cipher, StoreError};
 use model::{NodeName, View};
-use ownership::copies::{Copies, CopyPlace, MachineFinder, Plan, Sharing};
+use ownership::copies::{Copies, CopyPlace, Plan, Sharing};
 use replication::message::PAYLOAD_BYTES_MAX;
 use replication::open_limit::OpenLimit;
 use replication::writer::{self, BelowMin, ResyncRate, StopReason};
@@ -107,7 +107,7 @@ pub fn open(opening: Opening<'_>) -> Result<Opened, ManagerError> {
     let right = WriteRight::of_key(writer_key(key, volume.id())?);
     let checked_views = KeyedViews::of_writer(views.clone(), right.signer(), tls.clone());
     checked_views.check(view)?;
-    let has_machine = machine_finder(views.clone(), tls.clone(), volume.id());
+    let machines = Box::new(SiteMachines { views: views.clone(), tls: tls.clone(), volume: volume.id() });
     let fill_queues = u16::from(view.origin.is_some());
     let setup = Setup {
         node,
@@ -128,17 +128,13 @@ pub fn open(opening: Opening<'_>) -> Result<Opened, ManagerError> {
         setup,
         clones: Box::new(ViewClones(views)),
         views: Box::new(move || checked_views.store()),
-        has_machine,
+        machines,
         copy,
         socket,
         sharing: options.sharing,
         end: Box::new(move |reason| end(&location, reason)),
     })?;
     Ok(Opened { volume, copies })
-}
-
-fn machine_finder(views: Views, tls: Arc<Reloading>, volume: Uuid) -> MachineFinder {
-    Box::new(move |node| views().site().is_some_and(|mut site| has_machine(&mut *site, node, volume, &tls.current())))
 }
 
 impl Opening<'_> {

@@ -437,7 +437,6 @@ impl Rings {
         }
         let mut served = served.map_err(|error| SessionError::Inflight(format!("queue {index}: {error}")))?;
         let kick = kick.try_clone().map_err(host)?;
-        self.erase_departure(index);
         self.share_cache_mode(index, &served).map_err(|_| SessionError::RingAddress { index })?;
         let ring = &mut self.rings[usize::from(index)];
         ring.has_run_since_rest = true;

@@ -15,7 +15,7 @@ use super::own_copy::{Uptake, is_closed_to_user};
 use super::{Begun, Copies, CopyPlace, Inner, Sharing};
 use crate::contract::{ClaimError, Guest};
 use admin::messages::Successor;
-use model::{ClaimKind, Since, Ticket, View};
+use model::{ClaimKind, NodeName, Since, Ticket, View};
 use process::locks::lock;
 use replication::presence::Availability;
 use replication::writer::StopReason;
@@ -202,9 +202,8 @@ impl Inner {
                 }
                 stored => stored?,
             };
-            // A guest that goes on is the machine that was paused there, or its ticket is refused.
-            if kind == ClaimKind::Service && !guest.goes_on {
-                match self.check_no_machine(&stored) {
+            if kind == ClaimKind::Service {
+                match self.check_no_machine(&stored, guest) {
                     Err(_) if Instant::now() < rest => {
                         thread::sleep(LOOK);
                         continue;
@@ -229,15 +228,22 @@ impl Inner {
     }
 
     /// Fails if the other node that has served the volume last still has a virtual machine on it. A node that seems dead is not asked.
-    pub(super) fn check_no_machine(&self, Stored { view, heard, .. }: &Stored) -> Result<(), ClaimError> {
+    fn check_no_machine(&self, Stored { view, heard, .. }: &Stored, guest: Guest) -> Result<(), ClaimError> {
         let Some(home) = view.home_node().filter(|home| **home != self.plan.setup.node) else { return Ok(()) };
         let is_at_rest =
             Availability::judge(view, heard.iter().map(|heard| (heard.member, heard.presence))) == Availability::AtRest;
         let has_answered = heard.iter().any(|heard| Some(heard.member) == view.member_on(home));
-        if (is_at_rest || has_answered) && (self.plan.has_machine)(home) {
-            return Err(ClaimError::InUse { owner: format!("a virtual machine on node {home}") });
+        if !is_at_rest && !has_answered {
+            return Ok(());
         }
-        Ok(())
+        let machines = &self.plan.machines;
+        match (guest.goes_on, guest.last_claim) {
+            (false, _) if machines.is_on(home) => Err(ClaimError::InUse { owner: machine_on(home) }),
+            // The ticket of this guest is still valid if its successor has written nothing.
+            (true, Some(_)) if machines.has_arrived_on(home) => Err(ClaimError::Superseded { owner: machine_on(home) }),
+            // A guest that arrives here is the machine that was paused there, or its ticket is refused.
+            _ => Ok(()),
+        }
     }
 
     /// The nodes in sync that do not answer, if another node has claimed the volume and this one reaches a single copy,
@@ -457,6 +463,10 @@ pub(super) fn waiting(attachment: &Attachment) -> ClaimError {
 /// The nodes of a view whose copies are in sync.
 pub(super) fn in_sync(view: &View) -> Vec<String> {
     view.in_sync().map(|member| view.members[usize::from(member.0)].node.to_string()).collect()
+}
+
+pub(super) fn machine_on(node: &NodeName) -> String {
+    format!("a virtual machine on node {node}")
 }
 
 /// Describes the user of a volume whose guest is running, for an error message.

@@ -79,7 +79,7 @@ pub struct Plan {
     /// Opens the store of the volume's view.
     pub views: Box<dyn Fn() -> Box<dyn ViewStore> + Send + Sync>,
     pub clones: Box<dyn Clones>,
-    pub has_machine: MachineFinder,
+    pub machines: Box<dyn Machines>,
     /// The folder of the copy on this node.
     pub copy: CopyPlace,
     /// The socket of the virtual machine. The admin socket is beside it.
@@ -89,8 +89,17 @@ pub struct Plan {
     pub end: Box<dyn Fn(StopReason) + Send + Sync>,
 }
 
-/// Asks the host of a node whether a virtual machine has the volume there. The copies cannot tell a paused machine from none.
-pub type MachineFinder = Box<dyn Fn(&NodeName) -> bool + Send + Sync>;
+/// Asks other hosts for virtual machines with the volume. The copies cannot tell a paused machine from none.
+pub trait Machines: Send + Sync {
+    /// Whether a machine has the volume on a node, or waits for it.
+    fn is_on(&self, node: &NodeName) -> bool;
+
+    /// Whether a machine is known to have arrived on a node. The target of a migration has not.
+    fn has_arrived_on(&self, node: &NodeName) -> bool;
+
+    /// Finds any other node on which a machine has the volume.
+    fn find_elsewhere(&self) -> Option<NodeName>;
+}
 
 /// The rule for when this process may claim a volume that other nodes also use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -249,8 +258,12 @@ impl Copies {
     /// Fails if a virtual machine on another node has the volume, also while it is paused.
     pub fn check_no_machine(&self) -> Result<(), ClaimError> {
         let rest = Instant::now() + claim::REST_PATIENCE;
-        let stored = self.0.await_rest(rest, Instant::now() + claim::CLAIM_TIME_MAX, &|| true)?;
-        self.0.check_no_machine(&stored)
+        self.0.await_rest(rest, Instant::now() + claim::CLAIM_TIME_MAX, &|| true)?;
+        // The view does not name the node at which a paused machine has arrived.
+        match self.0.plan.machines.find_elsewhere() {
+            Some(node) => Err(ClaimError::InUse { owner: claim::machine_on(&node) }),
+            None => Ok(()),
+        }
     }
 
     /// Describes what the guest's writes wait for, as "wait until ...".

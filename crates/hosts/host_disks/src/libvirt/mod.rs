@@ -48,7 +48,9 @@ pub enum VmRefusal {
         "{0}, and the VM may mean that one. If the VM has moved, undefine it here. Otherwise run `sealblk disk rename` for one of the disks, and change the socket in its VM's definition"
     )]
     Ambiguous(Namesake),
-    #[error("{0}: change the socket in this definition, or undefine it if the VM has moved")]
+    #[error(
+        "{0}: undefine the VM here if it has moved. Otherwise check the sockets in its definition, and define it anew"
+    )]
     Outdated(Namesake),
     #[error("it is in use on node {node}")]
     InUseElsewhere { node: NodeName },

@@ -31,5 +31,6 @@ pub use courier::SiteCourier;
 pub use desk::{Desk, Reporter};
 pub use inquiry::{AskedHost, HostAnswer, InquiryError};
 pub use listener::Listener;
-pub use usage::{Usage, has_machine};
+pub(crate) use usage::SiteMachines;
+pub use usage::Usage;
 pub use wire::Inquiry;

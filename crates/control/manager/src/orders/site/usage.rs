@@ -1,14 +1,17 @@
 //! What a host says of the virtual machine that uses a volume there.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{AskedHost, Inquiry};
+use crate::Views;
 use model::NodeName;
-use tls::Configs;
-use view_store::site::SiteStore;
+use ownership::copies::Machines;
+use tls::Reloading;
+use view_store::site::RecordKind;
 
 /// A host's answer to [`Inquiry::Machine`]. Release 0.9.0 takes all but a name for "unused".
 #[derive(Debug, Serialize, Deserialize)]
@@ -20,12 +23,46 @@ pub enum Usage {
     Starting { has_client: bool },
 }
 
-/// Whether the host of a node says that a machine has a volume there, or waits for it. False without an answer.
-pub fn has_machine(store: &mut dyn SiteStore, node: &NodeName, volume: Uuid, configs: &Configs) -> bool {
-    let Ok(hosts) = AskedHost::look_up(store, vec![node.clone()]) else { return false };
-    let answers = AskedHost::ask_all(hosts, Inquiry::Machine(volume), configs, Instant::now() + ANSWER_TIME);
-    let usage = answers.into_iter().find_map(|answer| serde_json::from_value(answer.report.ok()?).ok());
-    matches!(usage, Some(Usage::Machine(_) | Usage::Starting { has_client: true }))
+/// The virtual machines that other hosts of a site have on one volume. A host that does not answer has none.
+pub(crate) struct SiteMachines {
+    pub views: Views,
+    pub tls: Arc<Reloading>,
+    pub volume: Uuid,
+}
+
+impl Machines for SiteMachines {
+    fn is_on(&self, node: &NodeName) -> bool {
+        self.find(Some(node), Inquiry::Machine(self.volume)).is_some()
+    }
+
+    fn has_arrived_on(&self, node: &NodeName) -> bool {
+        self.find(Some(node), Inquiry::ArrivedMachine(self.volume)).is_some()
+    }
+
+    fn find_elsewhere(&self) -> Option<NodeName> {
+        self.find(None, Inquiry::Machine(self.volume))
+    }
+}
+
+impl SiteMachines {
+    /// Asks the host of one node, or else all other hosts, and returns a node that has a machine.
+    fn find(&self, node: Option<&NodeName>, inquiry: Inquiry) -> Option<NodeName> {
+        let mut store = (self.views)().site()?;
+        let configs = self.tls.current();
+        let nodes = match node {
+            Some(node) => vec![node.clone()],
+            None => {
+                let names = store.list(RecordKind::Host).ok()?.into_iter().map(|record| record.name);
+                names.filter(|name| !configs.names.has(name)).filter_map(|name| name.parse().ok()).collect()
+            }
+        };
+        let hosts = AskedHost::look_up(&mut *store, nodes).ok()?;
+        let answers = AskedHost::ask_all(hosts, inquiry, &configs, Instant::now() + ANSWER_TIME);
+        answers.into_iter().find_map(|answer| {
+            let usage = serde_json::from_value(answer.report.ok()?).ok()?;
+            matches!(usage, Usage::Machine(_) | Usage::Starting { has_client: true }).then_some(answer.node)
+        })
+    }
 }
 
 const ANSWER_TIME: Duration = Duration::from_secs(5);

@@ -34,6 +34,8 @@ pub enum Inquiry {
     WrappingKey,
     /// The name of the VM that is connected to this volume on the host, an object while its service starts, or `null`.
     Machine(Uuid),
+    /// As `Machine`, but only for a VM of libvirt that neither starts nor migrates. Release 0.9.0 refuses the question.
+    ArrivedMachine(Uuid),
     /// The volumes that guests use on the host, and whether the host shuts down. Release 0.9.0 refuses the question.
     Guests,
     /// Whether a host name or an IP address leads the host to a node. Release 0.9.0 refuses the question.

@@ -13,6 +13,7 @@ impl Rings {
     /// Marks a ring that has just stopped, if that was the last one. The memory of rings that have stopped
     /// earlier may have another use by now.
     pub(super) fn mark_departure(&mut self, index: u16) {
+        self.erase_departure(index);
         if self.rings.iter().any(|ring| ring.worker.is_some()) || self.check().is_err() {
             return;
         }
@@ -37,20 +38,22 @@ impl Rings {
     /// Stops all rings because this process is about to end the connection, and marks one. The guest may be saved before it
     /// connects again.
     pub fn mark_disconnection(&mut self) {
-        let running = (0..).zip(&self.rings).find(|(_, ring)| ring.worker.is_some());
-        let Some((index, _)) = running else { return };
+        let running = (0..).zip(&self.rings).filter(|(_, ring)| ring.worker.is_some());
+        let running: Vec<u16> = running.map(|(index, _)| index).collect();
+        let Some((&index, others)) = running.split_first() else { return };
         if has_left(&self.front_end) {
             return;
         }
         self.halt_all();
         self.rest_if_stopped();
+        others.iter().for_each(|other| self.erase_departure(*other));
         self.mark_departure(index);
     }
 
     /// Marks the ring of a resuming guest that is refused, so that a save and a restore do not get the guest the disk.
     pub(super) fn mark_refusal(&self, index: u16, error: &ClaimError) {
         let guest = self.guest();
-        if !guest.goes_on || self.find_departure().is_some() {
+        if !guest.goes_on || self.find_departure().is_some_and(|mark| mark.departure.version.is_some()) {
             return;
         }
         let inflight = self.inflight.as_ref();
@@ -88,15 +91,21 @@ impl Rings {
     /// What the marks in the rings that are about to start say of the guest's departure from another process.
     pub(super) fn find_departure(&self) -> Option<VolumeMark> {
         let is_starting = |ring: &RingState| ring.kick.is_some();
-        let mut marks = self.stopped_rings(is_starting).filter_map(|ring| ring.read_mark().ok()?);
-        let mut mark = marks.next()?;
-        let is_current = mark.completed == self.completed(is_starting);
-        mark.departure.version.take_if(|_| !is_current);
+        let completed = self.completed(is_starting);
+        let marks = self.stopped_rings(is_starting).filter_map(|ring| ring.read_mark().ok()?);
+        let mut mark = marks.min_by_key(|mark| mark.completed != completed)?;
+        mark.departure.version.take_if(|_| mark.completed != completed);
         Some(mark)
     }
 
-    /// Removes the mark of a ring that starts.
-    pub(super) fn erase_departure(&self, index: u16) {
+    /// Removes an earlier mark from a ring that has just stopped.
+    ///
+    /// A mark outlasts the start of its ring, until a request completes there. QEMU starts the rings of a paused VM when it connects
+    /// again, and then saves that VM without stopping them.
+    fn erase_departure(&self, index: u16) {
+        if has_left(&self.front_end) {
+            return;
+        }
         if let Some(Err(error)) = self.stopped_ring(index).map(|ring| ring.erase_mark()) {
             log::debug!("queue {index} keeps its mark: {error}");
         }
