@@ -58,7 +58,7 @@ fn describe(taken: &TakenVm) -> String {
     let fate = match (&taken.own_definition, taken.starts()) {
         (OwnDefinition::Missing, true) => "is defined and started",
         (OwnDefinition::Missing, false) => "is defined, and stays off",
-        (OwnDefinition::OfTwin, _) => "is left out, as an earlier run of it has not ended here",
+        (OwnDefinition::OfTwin, _) => "is left out, as another QEMU of it has not ended here",
         (OwnDefinition::Stays, true) => "is started, with the definition that this host has",
         (OwnDefinition::Stays, false) => "is defined here already, and stays off",
         (OwnDefinition::Outdated(_), true) => "is defined anew, as it has other disks by now, and started",

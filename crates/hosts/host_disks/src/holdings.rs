@@ -53,7 +53,7 @@ pub struct HeldVm {
 pub struct Run {
     /// In seconds since 1970.
     pub since_s: u64,
-    /// The volume that the host has had last behind each socket of the VM, also after the run.
+    /// The volume behind each socket that the VM still has.
     pub volumes: BTreeMap<PathBuf, Uuid>,
 }
 
@@ -228,10 +228,11 @@ impl HeldVm {
         let is_running = goes_on || new_run.is_some();
         if let Some(run) = &mut last_run {
             let volume_at = |socket| {
-                let disk = disk_at(socket);
+                // Only a run shows that a volume is the VM's.
+                let disk = disk_at(socket).filter(|_| is_running);
                 // The drive of a disk without copies may hang, so it is read only once in a run.
                 let known = disk.and_then(DiskFile::replicated_id).or_else(|| run.volumes.get(socket).copied());
-                known.or_else(|| volume_of(disk.filter(|_| is_running)?))
+                known.or_else(|| volume_of(disk?))
             };
             run.volumes = domain.sockets().filter_map(|socket| Some((socket.to_owned(), volume_at(socket)?))).collect();
         }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use uuid::Uuid;
 
@@ -143,21 +142,18 @@ impl Names {
         let Some((node, run)) = last_run else { return without_run(host, disk, namesake) };
         let is_own = |volume: &Uuid| Some(*volume) == disk.volume || is_restored_from(host, disk.name, *volume);
         let is_left = |volume: &Uuid| self.views.iter().any(|view| view.volume == *volume && is_live(view));
-        // A user who has edited the VM since may have given it the disk of another one.
-        let is_edited = vm.defined_at(&host.root) > Some(run.since() + Duration::from_secs(1));
-        let owner =
-            || holdings::other_vm_with(&self.holdings, ring.as_ref().filter(|_| !is_edited)?, disk.volume?, vm.id);
+        let owner = || holdings::other_vm_with(&self.holdings, ring.as_ref()?, disk.volume?, vm.id);
         match run.volumes.get(disk.socket) {
             Some(volume) if is_own(volume) => None,
-            // The user has replaced the disk here.
-            Some(_) if node == self.own_node && disk.is_attached => None,
+            // The user has replaced the disk here, unless it has come with another VM.
             Some(volume) if node == self.own_node => owner().filter(|_| is_left(volume)).map(Namesake::OfOtherVm),
             // That volume may have got another name on a third host.
             Some(&volume) => namesake.or(is_left(&volume).then_some(Namesake::OfLastRun { node, volume })),
             None => {
                 // This definition is older than the new name of its disk.
                 let is_missed = |(socket, volume): (&PathBuf, &Uuid)| vm.disk_at(socket).is_none() && is_left(volume);
-                let is_outdated = run.volumes.iter().any(is_missed) && !run.volumes.values().any(is_own);
+                let is_edited = vm.defined_at(&host.root) > Some(run.since());
+                let is_outdated = !is_edited && run.volumes.iter().any(is_missed) && !run.volumes.values().any(is_own);
                 owner().filter(|_| is_outdated).map(Namesake::OfOtherVm).or_else(|| without_run(host, disk, namesake))
             }
         }
@@ -180,8 +176,6 @@ pub(crate) struct Offered<'a> {
     pub name: &'a DiskName,
     pub volume: Option<Uuid>,
     pub is_replicated: bool,
-    /// False if the hook would fetch the disk from the site, by its name.
-    pub is_attached: bool,
 }
 
 const RESTORED: &str = "# restored from a backup of volume ";

@@ -41,7 +41,7 @@ pub struct TakenVm {
 pub enum OwnDefinition {
     Missing,
     Stays,
-    /// The VM runs here since before its start on the dead host, as after a partition.
+    /// The VM has a QEMU here that is left from a partition, or from a migration that was cut short.
     OfTwin,
     /// The VM has got other disks since. The definition is saved, and replaced.
     Outdated(VmDefinition),
@@ -55,7 +55,7 @@ pub enum VmFailure {
     #[error(transparent)]
     NotSaved(#[from] DiskError),
     #[error(
-        "its run from before the dead host's has not ended here, and has most likely lost its disks: end that with `virsh destroy`"
+        "it has a QEMU here that is left from an earlier run, or from a migration that has not ended: first end that with `virsh destroy`"
     )]
     Twin,
 }
@@ -143,14 +143,15 @@ impl OwnDefinition {
     fn of(host: &Host, own: Option<&Domain>, vm: &HeldVm) -> OwnDefinition {
         let Some(own) = own else { return OwnDefinition::Missing };
         let started = own.started_at(&host.root);
-        if started.is_some() && started < vm.last_run.as_ref().map(Run::since) {
+        if own.is_in_transit || started.is_some() && started < vm.last_run.as_ref().map(Run::since) {
             return OwnDefinition::OfTwin;
         }
         let has_other_disks =
             !own.is_active && vm.definition.xml.parse().is_ok_and(|last: Domain| last.disks != own.disks);
         match own.definition(&host.root) {
             Some(xml) if has_other_disks => OwnDefinition::Outdated(VmDefinition { name: own.name.clone(), xml }),
-            _ => OwnDefinition::Stays,
+            Some(_) => OwnDefinition::Stays,
+            None => OwnDefinition::Missing,
         }
     }
 }

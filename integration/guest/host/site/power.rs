@@ -92,11 +92,30 @@ fn vm_that_was_cut_off_takes_no_disk_back_and_is_not_taken_for_its_successor() {
     site.run(B, "virsh suspend vm-1");
     site.run(D, "ip link set port0 master lan");
     patiently("the refusal", || site.hosts[A].run("journalctl -u sealblk@vm-1").contains("has taken over from"));
-    site.run(B, "sealblk disk list --all | grep 'vm-1.*node-b'");
+    site.run(B, "systemctl stop sealblk@vm-1");
+    site.run(A, "systemctl restart sealblk@vm-1 && ! journalctl -u sealblk@vm-1 | grep 'taken over from node-b'");
+    site.run(B, "systemctl start sealblk@vm-1");
 
     site.hosts[B].cut_power();
     assert!(site.fail(A, "sealblk node take-over node-b --yes").contains("virsh destroy"));
     site.run(A, "virsh destroy vm-1 && sealblk node take-over node-b --yes");
+}
+
+#[test]
+fn vm_whose_host_dies_during_its_migration_is_taken_over() {
+    let mut site = Site::with_libvirt(&[A, B]);
+    site.set_up();
+    site.run(A, "sealblk disk add vm-1 --size 64M");
+    site.install_guest(A);
+    site.await_result(A, "flushed");
+    site.run(A, "systemd-run virsh migrate --live --bandwidth 1 vm-1 qemu+ssh://host-1/system");
+    patiently("the migration", || site.runs(B, "vm-1"));
+    thread::sleep(Duration::from_secs(5));
+    site.run(D, "ip link set port0 nomaster");
+    site.hosts[A].cut_power();
+    assert!(site.fail(B, "sealblk node take-over node-a --yes").contains("virsh destroy"));
+    site.run(B, "virsh destroy vm-1; sealblk node take-over node-a --yes");
+    site.await_result(B, "flushed");
 }
 
 #[test]

@@ -119,6 +119,14 @@ fn outdated_definition_gets_no_disk_of_another_vm() {
     site.assert_no_start(A, "vm-1", "a disk of the VM two");
     site.run(B, "virsh destroy vm-1");
     site.run(A, "sed s,sealblk/vm-1,sealblk/mail, /srv/vm.xml | virsh define /dev/stdin && virsh start vm-1");
+
+    // The same on the VM's own host, where the other VM has left its disk.
+    site.run(A, "sleep 8 && virsh destroy vm-1 && sealblk disk rename mail old");
+    site.run(B, "sealblk disk detach mail --yes; sealblk disk rename vm-1 mail");
+    site.run(B, "virsh dumpxml two | sed s,sealblk/vm-1,sealblk/mail, | virsh define /dev/stdin && virsh start two");
+    site.run(B, "virsh migrate --live --persistent two qemu+ssh://host-0/system");
+    site.run(A, "sleep 12 && virsh destroy two");
+    site.assert_no_start(A, "vm-1", "a disk of the VM two");
 }
 
 #[test]

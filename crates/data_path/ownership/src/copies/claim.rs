@@ -106,6 +106,9 @@ impl Copies {
                 && free_since.get_or_insert_with(Instant::now).elapsed() < RECONNECTION_TIME.duration();
             match availability {
                 Availability::Free if may_return => thread::sleep(LOOK),
+                Availability::Free if self.0.has_machine_at_home(&view, &heard) => {
+                    return Ok(Some(Begun::Standby(previous)));
+                }
                 Availability::Free => break (Stored { views, view, heard }, previous),
                 Availability::AtRest | Availability::Running => return Ok(Some(Begun::Standby(previous))),
                 Availability::Unknown if wait(in_sync(&view)) => thread::sleep(LOOK),
@@ -244,6 +247,12 @@ impl Inner {
             // A guest that arrives here is the machine that was paused there, or its ticket is refused.
             _ => Ok(()),
         }
+    }
+
+    /// Whether the other node that has served the volume last is alive, and has a virtual machine that waits for its service.
+    fn has_machine_at_home(&self, view: &View, heard: &[Heard]) -> bool {
+        let Some(home) = view.home_node().filter(|home| **home != self.plan.setup.node) else { return false };
+        heard.iter().any(|heard| Some(heard.member) == view.member_on(home)) && self.plan.machines.has_arrived_on(home)
     }
 
     /// The nodes in sync that do not answer, if another node has claimed the volume and this one reaches a single copy,

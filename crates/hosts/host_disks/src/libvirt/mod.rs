@@ -49,7 +49,7 @@ pub enum VmRefusal {
     )]
     Ambiguous(Namesake),
     #[error(
-        "{0}: undefine the VM here if it has moved. Otherwise check the sockets in its definition, and define it anew"
+        "{0}: undefine the VM here if it has moved. Otherwise correct the socket in its definition, or take the disk out of the other VM"
     )]
     Outdated(Namesake),
     #[error("it is in use on node {node}")]

@@ -98,16 +98,10 @@ impl VmStart<'_> {
             let Some(name) = &self.name_of(socket) else { continue };
             let offered = match backend {
                 Backend::Attached(_, disk) if disk.is_read_only => continue,
-                Backend::Attached(_, disk) => Offered {
-                    socket,
-                    name,
-                    volume: volume_of(disk),
-                    is_replicated: disk.is_replicated(),
-                    is_attached: true,
-                },
-                Backend::InSite(id) => {
-                    Offered { socket, name, volume: Some(*id), is_replicated: true, is_attached: false }
+                Backend::Attached(_, disk) => {
+                    Offered { socket, name, volume: volume_of(disk), is_replicated: disk.is_replicated() }
                 }
+                Backend::InSite(id) => Offered { socket, name, volume: Some(*id), is_replicated: true },
                 Backend::ByHand => continue,
             };
             let mut confusable = names.confusable(self.host, self.domain, &offered);
