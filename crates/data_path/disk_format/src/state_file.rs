@@ -61,7 +61,12 @@ impl<T: Serialize + DeserializeOwned> StateFile<T> {
         match self.kind {
             StateKind::Report | StateKind::DurableReport => self.replace(&serde_json::to_vec(value)?, READABLE_BY_ALL),
             StateKind::Record => self.replace(&checksum::render_line(value), OWNER_ONLY),
-            StateKind::RecordInPlace => self.overwrite(checksum::render_line(value)),
+            StateKind::RecordInPlace => {
+                // A power cut may keep a new content with the old length. So the length seldom changes.
+                let mut content = checksum::render_line(value);
+                content.resize(content.len().next_multiple_of(SECTOR_BYTES), b' ');
+                self.overwrite(content)
+            }
         }
     }
 
@@ -145,6 +150,7 @@ impl<T: Serialize + DeserializeOwned> StateFile<T> {
     }
 }
 
+const SECTOR_BYTES: usize = 512;
 const READABLE_BY_ALL: u32 = 0o644;
 /// The largest file is upkeep's report, which grows with the volumes of a site.
 const FILE_MEBIBYTES_MAX: u64 = 64;
@@ -159,6 +165,18 @@ mod tests {
     #[derive(Debug, PartialEq, Serialize, serde::Deserialize)]
     struct Job {
         position: u64,
+    }
+
+    #[test]
+    fn record_in_place_keeps_its_length_while_it_fits_a_sector() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("record");
+        let file = StateFile::new(path.clone(), RecordInPlace);
+        let lengths = [1, 100].map(|count| {
+            file.write(&std::collections::BTreeMap::from([("blocks".to_owned(), vec![7; count])])).unwrap();
+            path.metadata().unwrap().len()
+        });
+        assert_eq!(lengths, [512, 512]);
     }
 
     #[test]
