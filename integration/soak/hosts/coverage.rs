@@ -49,6 +49,7 @@ const EXEMPTIONS: &[Exemption] = &[
         commands: &["volume create", "volume clone", "volume delete"],
     },
     Exemption { reason: "gives a host up for good, and has a story in `guest`", commands: &["site shut-out"] },
+    Exemption { reason: "needs libvirt, and has stories in `guest`", commands: &["node take-over"] },
     Exemption {
         reason: "needs Kubernetes",
         commands: &["controller", "csi install", "key rotate-namespace", "backup pvcs", "backup restore-pvcs"],
