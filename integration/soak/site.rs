@@ -66,4 +66,6 @@ pub struct Problem {
 pub struct ListedDisk {
     pub name: Name,
     pub copies_in_sync: usize,
+    /// The nodes whose copies are not in sync.
+    pub lagging: Vec<String>,
 }

@@ -38,6 +38,7 @@ struct Volume {
 #[derive(Deserialize)]
 struct Member {
     node: String,
+    condition: String,
 }
 
 #[derive(Deserialize)]
@@ -85,8 +86,11 @@ impl Hosts {
     }
 
     pub(super) fn listed_disks(&self) -> Option<Vec<ListedDisk>> {
-        let listed =
-            |volume: Volume| ListedDisk { name: volume.name.unwrap_or_default(), copies_in_sync: volume.in_sync };
+        let listed = |volume: Volume| {
+            let lagging = volume.copies.into_iter().filter(|copy| copy.condition != "in-sync");
+            let lagging = lagging.map(|copy| copy.node).collect();
+            ListedDisk { name: volume.name.unwrap_or_default(), copies_in_sync: volume.in_sync, lagging }
+        };
         let mut disks: Vec<ListedDisk> = self.volumes()?.into_iter().map(listed).collect();
         disks.sort();
         Some(disks)

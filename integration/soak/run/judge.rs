@@ -1,5 +1,7 @@
 //! The four judgements: guests keep their disks, the site gets well, all data is the model's, and nothing is left over.
 
+use std::collections::BTreeMap;
+
 use super::vms::LINUX_DISK;
 use super::{Faults, Run};
 use crate::guest::Order;
@@ -144,10 +146,11 @@ impl Run<'_> {
 
     pub(super) fn check_copy_counts(&mut self) -> Result<(), Failure> {
         let replicated = self.model.disks.iter().filter(|(_, disk)| disk.copies > 0);
-        let wanted: Vec<ListedDisk> =
-            replicated.map(|(name, disk)| ListedDisk { name: name.clone(), copies_in_sync: disk.copies }).collect();
+        let wanted: BTreeMap<&Name, usize> = replicated.map(|(name, disk)| (name, disk.copies)).collect();
+        let is_wanted =
+            |listed: &[ListedDisk]| listed.iter().map(|disk| (&disk.name, disk.copies_in_sync)).eq(wanted.clone());
         match self.site.disks() {
-            Some(listed) if listed == wanted => Ok(()),
+            Some(listed) if is_wanted(&listed) => Ok(()),
             listed => Err(Failure::Differs(format!("it lists {listed:?}, not {wanted:?}"))),
         }
     }

@@ -41,15 +41,21 @@ impl Run<'_> {
     /// Waits for a good status beside the model's copies. Also fails if that status has come late, or too early.
     pub(super) fn await_good_status(&mut self) -> Result<(), Failure> {
         let mut whole_since = None;
-        let mut early_looks = 0;
+        let mut early_looks: Vec<String> = Vec::new();
         let mut falsehood = None;
         self.wait(Faults::Last, |run| {
             let problems = run.site.problems();
             let counted = run.check_copy_counts();
             whole_since = counted.is_ok().then(|| whole_since.unwrap_or_else(Instant::now));
-            // The site may change between two commands.
-            early_looks = if problems.is_empty() && counted.is_err() { early_looks + 1 } else { 0 };
-            if early_looks >= EARLY_LOOKS_MAX {
+            // The site may change between two commands, and does so at each look while it renews one copy after the other.
+            match &counted {
+                Err(lack) if problems.is_empty() => {
+                    early_looks.retain(|earlier| *earlier == lack.to_string());
+                    early_looks.push(lack.to_string());
+                }
+                _ => early_looks.clear(),
+            }
+            if early_looks.len() >= EARLY_LOOKS_MAX {
                 falsehood = Some(format!("all is well, and {counted:?}"));
             }
             if problems.is_empty() {
