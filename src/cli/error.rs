@@ -87,7 +87,7 @@ pub enum CliError {
     #[error(transparent)]
     Unrecovered(#[from] super::volume::recover::guided::Unrecovered),
     /// `node take-over` has logged why.
-    #[error("{failed} of {vms} VMs were not taken over: give the command again")]
+    #[error("{failed} of {vms} VMs were not taken over: mend the causes above, and give the command again")]
     NotAllTakenOver { failed: usize, vms: usize },
     /// `disk attach --from` has logged why.
     #[error("{failed} of {disks} disks were not attached")]

@@ -64,7 +64,7 @@ fn describe(taken: &TakenVm) -> String {
         (OwnDefinition::Outdated(_), true) => "is defined anew, as it has other disks by now, and started",
         (OwnDefinition::Outdated(_), false) => "is defined anew, as it has other disks by now, and stays off",
     };
-    let state = if taken.has_outdated_state { "; its saved state here is outdated, and is deleted" } else { "" };
+    let state = if taken.saved_earlier.is_some() { "; its saved state here is outdated, and is set aside" } else { "" };
     format!("{fate}{state}")
 }
 

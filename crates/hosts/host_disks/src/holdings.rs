@@ -221,15 +221,14 @@ impl HeldVm {
         let since_s = started.map(|time| time.as_secs());
         let goes_on = since_s.is_some() && since_s == last_run.as_ref().map(|run| run.since_s);
         // A migration to this host may still be called off.
-        let new_run = since_s.filter(|_| !goes_on && !domain.is_in_transit);
-        if let Some(since_s) = new_run {
-            last_run = Some(Run { since_s, volumes: BTreeMap::new() });
+        let is_running = goes_on || (since_s.is_some() && !domain.is_in_transit);
+        if is_running && !goes_on {
+            last_run = since_s.map(|since_s| Run { since_s, volumes: BTreeMap::new() });
         }
-        let is_running = goes_on || new_run.is_some();
         if let Some(run) = &mut last_run {
             let volume_at = |socket| {
                 // Only a run shows that a volume is the VM's.
-                let disk = disk_at(socket).filter(|_| is_running);
+                let disk = if is_running { disk_at(socket) } else { None };
                 // The drive of a disk without copies may hang, so it is read only once in a run.
                 let known = disk.and_then(DiskFile::replicated_id).or_else(|| run.volumes.get(socket).copied());
                 known.or_else(|| volume_of(disk?))

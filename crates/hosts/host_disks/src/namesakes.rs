@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use uuid::Uuid;
 
 use crate::error::not_changed;
-use crate::holdings::{self, Holdings};
+use crate::holdings::{self, Holdings, Run};
 use crate::libvirt::Domain;
 use crate::{DiskError, Host, rekey, wrapping};
 use manager::deeds::on_drive;
@@ -136,27 +136,38 @@ impl Names {
 
     /// The disk for which a VM may mistake the one that this host has behind a socket.
     pub fn confusable(&self, host: &Host, vm: &Domain, disk: &Offered<'_>) -> Option<Namesake> {
-        let namesake = self.namesake(disk.name, disk.volume.filter(|_| disk.is_replicated));
-        let ring = wrapping::ring(host).ok().flatten();
-        let last_run = ring.as_ref().and_then(|ring| holdings::last_run(&self.holdings, ring, vm.id));
-        let Some((node, run)) = last_run else { return without_run(host, disk, namesake) };
-        let is_own = |volume: &Uuid| Some(*volume) == disk.volume || is_restored_from(host, disk.name, *volume);
-        let is_left = |volume: &Uuid| self.views.iter().any(|view| view.volume == *volume && is_live(view));
-        let owner = || holdings::other_vm_with(&self.holdings, ring.as_ref()?, disk.volume?, vm.id);
-        match run.volumes.get(disk.socket) {
-            Some(volume) if is_own(volume) => None,
-            // The user has replaced the disk here, unless it has come with another VM.
-            Some(volume) if node == self.own_node => owner().filter(|_| is_left(volume)).map(Namesake::OfOtherVm),
-            // That volume may have got another name on a third host.
-            Some(&volume) => namesake.or(is_left(&volume).then_some(Namesake::OfLastRun { node, volume })),
-            None => {
-                // This definition is older than the new name of its disk.
-                let is_missed = |(socket, volume): (&PathBuf, &Uuid)| vm.disk_at(socket).is_none() && is_left(volume);
-                let is_edited = vm.defined_at(&host.root) > Some(run.since());
-                let is_outdated = !is_edited && run.volumes.iter().any(is_missed) && !run.volumes.values().any(is_own);
-                owner().filter(|_| is_outdated).map(Namesake::OfOtherVm).or_else(|| without_run(host, disk, namesake))
-            }
+        let namesake = self.namesake(disk.name, disk.replicated_volume());
+        let Ok(Some(ring)) = wrapping::ring(host) else { return without_run(host, disk, namesake) };
+        let Some((node, run)) = holdings::last_run(&self.holdings, &ring, vm.id) else {
+            return without_run(host, disk, namesake);
+        };
+        let other_vm = || holdings::other_vm_with(&self.holdings, &ring, disk.volume?, vm.id).map(Namesake::OfOtherVm);
+        let Some(&earlier) = run.volumes.get(disk.socket) else {
+            let of_other_vm = if self.is_definition_outdated(host, vm, &run, disk) { other_vm() } else { None };
+            return of_other_vm.or_else(|| without_run(host, disk, namesake));
+        };
+        if disk.continues(host, earlier) {
+            return None;
         }
+        if node == self.own_node {
+            // The user has replaced the disk here, unless it has come with another VM.
+            return if self.is_live(earlier) { other_vm() } else { None };
+        }
+        // The earlier volume may have got another name on a third host.
+        namesake.or(self.is_live(earlier).then_some(Namesake::OfLastRun { node, volume: earlier }))
+    }
+
+    /// Whether a definition is older than the new name of a disk with which its VM has last run.
+    fn is_definition_outdated(&self, host: &Host, vm: &Domain, run: &Run, disk: &Offered<'_>) -> bool {
+        let is_edited = vm.defined_at(&host.root) > Some(run.since());
+        let lacks_disk =
+            run.volumes.iter().any(|(socket, volume)| vm.disk_at(socket).is_none() && self.is_live(*volume));
+        let has_had_disk = run.volumes.values().any(|volume| disk.continues(host, *volume));
+        !is_edited && lacks_disk && !has_had_disk
+    }
+
+    fn is_live(&self, volume: Uuid) -> bool {
+        self.views.iter().any(|view| view.volume == volume && is_live(view))
     }
 }
 
@@ -176,6 +187,17 @@ pub(crate) struct Offered<'a> {
     pub name: &'a DiskName,
     pub volume: Option<Uuid>,
     pub is_replicated: bool,
+}
+
+impl Offered<'_> {
+    fn replicated_volume(&self) -> Option<Uuid> {
+        if self.is_replicated { self.volume } else { None }
+    }
+
+    /// Whether the disk has this volume, or was restored from a backup of it.
+    fn continues(&self, host: &Host, volume: Uuid) -> bool {
+        self.volume == Some(volume) || is_restored_from(host, self.name, volume)
+    }
 }
 
 const RESTORED: &str = "# restored from a backup of volume ";

@@ -13,18 +13,11 @@ use crate::libvirt::{Domain, notes};
 use crate::users::{RECONNECTION_TIME, status_at};
 use crate::{DiskError, Host, Root};
 use manager::installed::DiskFile;
-use manager::orders::site::{AskedHost, HostAnswer, Inquiry, Usage};
+use manager::orders::site::{Inquiry, RemoteUsage, Usage};
 use manager::wrapped_keys::site_of;
 use manager::{Handle, Kind, ManagerError};
 use model::NodeName;
 use view_store::ViewStoreError;
-use view_store::site::RecordKind;
-
-/// The use of a volume on another host.
-pub(crate) struct RemoteUsage {
-    pub node: NodeName,
-    pub usage: Usage,
-}
 
 /// The use of a volume on this host. `None` if no machine has it.
 pub fn usage_of(root: &Root, disks: &[DiskFile], volume: Uuid) -> Option<Usage> {
@@ -69,13 +62,7 @@ pub(crate) fn ask(volume: &Handle) -> Result<Vec<RemoteUsage>, DiskError> {
     let Kind::Copies(replicated) = volume.kind()? else { return Ok(Vec::new()) };
     let Some(mut store) = site_of(replicated.options())? else { return Ok(Vec::new()) };
     let tls = replicated.host()?.tls.current();
-    let names = store.list(RecordKind::Host)?.into_iter().map(|record| record.name);
-    let others = names.filter(|name| !tls.names.has(name)).filter_map(|name| name.parse().ok()).collect();
-    let hosts = AskedHost::look_up(&mut *store, others)?;
-    let answers = AskedHost::ask_all(hosts, Inquiry::Machine(replicated.id), &tls, Instant::now() + ANSWER_TIME);
-    let read =
-        |HostAnswer { node, report }| Some(RemoteUsage { node, usage: serde_json::from_value(report.ok()?).ok()? });
-    Ok(answers.into_iter().filter_map(read).collect())
+    Ok(RemoteUsage::ask(&mut *store, None, Inquiry::Machine(replicated.id), &tls)?)
 }
 
 /// Finds another host on which a machine would lose its disk if the volume were deleted. Waits for services that start.
@@ -102,7 +89,7 @@ fn await_answers(volume: &Handle) -> Result<Option<NodeName>, DiskError> {
         }
         // A paused machine does not connect to a service that starts.
         let is_late = Instant::now() >= deadline;
-        let counts = |remote: &RemoteUsage| is_late || !matches!(remote.usage, Usage::Starting { has_client: false });
+        let counts = |remote: &RemoteUsage| is_late || remote.has_machine();
         if let Some(remote) = usages.into_iter().find(counts) {
             return Ok(Some(remote.node));
         }
@@ -110,7 +97,6 @@ fn await_answers(volume: &Handle) -> Result<Option<NodeName>, DiskError> {
     }
 }
 
-const ANSWER_TIME: Duration = Duration::from_secs(5);
 /// How long a service may take to start, and to show that it has no machine.
 const START_PATIENCE: Duration = Duration::from_secs(20);
 const LOOK: Duration = Duration::from_millis(200);

@@ -5,6 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::backlog::waiting_at;
+use crate::libvirt::Domain;
 use crate::{DiskError, Root, Service};
 use admin::client::volume_status;
 use admin::volume_status::VolumeStatus;
@@ -69,7 +70,13 @@ pub(crate) fn user_of(root: &Root, disk: &DiskFile) -> Result<Option<InUse>, Dis
     if is_mapped(root, &disk.name) {
         return Ok(Some(InUse::Mapped { disk: disk.name.clone() }));
     }
-    machine_of(disk)
+    Ok(machine_of(disk)?.or_else(|| unconnected_vm(root, disk)))
+}
+
+/// Finds a VM of libvirt that has a disk without a connection. A paused VM does not connect to a service that has restarted.
+fn unconnected_vm(root: &Root, disk: &DiskFile) -> Option<InUse> {
+    let domain = Domain::running_with(root, disk.socket.as_deref()?)?;
+    Some(InUse::Machine { process: domain.process?, name: domain.name })
 }
 
 /// Finds the virtual machine that is connected to a disk, also through another socket than the settings say.

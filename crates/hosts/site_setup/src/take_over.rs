@@ -33,8 +33,8 @@ pub struct MovedVm {
 pub struct TakenVm {
     pub vm: HeldVm,
     pub own_definition: OwnDefinition,
-    /// True if this host has saved the VM before its run on the dead host. The disks would refuse that state.
-    pub has_outdated_state: bool,
+    /// The VM on this host, if that was saved before its run on the dead host. The disks would refuse its state.
+    pub saved_earlier: Option<Domain>,
 }
 
 /// The definition that this host has of a dead host's VM.
@@ -103,9 +103,10 @@ pub fn plan(host: &Host, node: &NodeName, wanted: &[String]) -> Result<TakeOver,
     let all = Holdings::read_all(&mut roster.dump)?;
     let ring = wrapping::required_ring(host)?.with_loaded()?;
     let holdings = all.get(node).cloned().unwrap_or_default();
-    let is_trusted = !holdings.has_stolen_key(host)?;
-    let mut vms =
-        holdings.vms(node, &ring).filter(|_| is_trusted).ok_or_else(|| refused(TakeOverRefusal::Unreadable))?;
+    if holdings.has_stolen_key(host)? {
+        return Err(refused(TakeOverRefusal::Unreadable));
+    }
+    let mut vms = holdings.vms(node, &ring).ok_or_else(|| refused(TakeOverRefusal::Unreadable))?;
     let mut moved = Vec::new();
     vms.retain(|vm| match holdings::last_run(&all, &ring, vm.id) {
         Some((home, _)) if home != *node => {
@@ -115,7 +116,8 @@ pub fn plan(host: &Host, node: &NodeName, wanted: &[String]) -> Result<TakeOver,
         _ => true,
     });
     moved.retain(|vm| wanted.is_empty() || wanted.contains(&vm.name));
-    if let Some(MovedVm { name, home }) = moved.first().filter(|_| !wanted.is_empty() || vms.is_empty()) {
+    let goes_on_without_moved = wanted.is_empty() && !vms.is_empty();
+    if !goes_on_without_moved && let Some(MovedVm { name, home }) = moved.first() {
         return Err(refused(TakeOverRefusal::Moved { name: name.clone(), home: home.clone() }));
     }
     if let Some(name) = wanted.iter().find(|name| vms.iter().all(|vm| vm.definition.name != **name)) {
@@ -131,10 +133,10 @@ pub fn plan(host: &Host, node: &NodeName, wanted: &[String]) -> Result<TakeOver,
     let here = Domain::all(&host.root);
     let taken = |vm: HeldVm| {
         let own = here.iter().find(|domain| domain.id == vm.id);
-        let saved = own.and_then(|domain| domain.saved_at(&host.root));
         let started = vm.last_run.as_ref().map(Run::since);
-        let has_outdated_state = saved.is_some() && saved < started;
-        TakenVm { own_definition: OwnDefinition::of(host, own, &vm), has_outdated_state, vm }
+        let is_saved_earlier = |own: &&Domain| own.saved_at(&host.root).is_some_and(|saved| Some(saved) < started);
+        let saved_earlier = own.filter(is_saved_earlier).cloned();
+        TakenVm { own_definition: OwnDefinition::of(host, own, &vm), saved_earlier, vm }
     };
     Ok(TakeOver { node: node.clone(), vms: vms.into_iter().map(taken).collect(), moved })
 }
@@ -182,8 +184,11 @@ impl TakenVm {
         if !matches!(self.own_definition, OwnDefinition::Stays) {
             virsh::define(&self.vm.definition.xml)?;
         }
-        if self.has_outdated_state {
+        if let Some(own) = &self.saved_earlier {
+            // Only the clocks of two hosts say that the state is outdated.
+            let file = own.keep_saved_state(&host.root)?;
             virsh::remove_saved_state(id)?;
+            log::info!("moved the saved state of {} to {}: delete that file if the VM works", own.name, file.display());
         }
         if self.vm.has_autostart {
             virsh::autostart(id)?;

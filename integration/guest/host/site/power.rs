@@ -56,6 +56,7 @@ fn vm_comes_back_once_after_each_power_cut_and_holds_no_other_up() {
     site.hosts[A].cut_power();
     let flushed = site.last_flushed(A);
     site.run(B, "sealblk node take-over node-a --yes && grep '<name>vm-1' /etc/sealblk/vms/vm-1.xml");
+    site.run(B, "ls /var/lib/libvirt/qemu/save/vm-1.outdated-*");
     site.await_result(B, "vdb");
     site.assert_found(B, flushed);
     assert!(site.fail(B, "sealblk node take-over node-a --yes").contains("knows no VM"));
@@ -67,6 +68,9 @@ fn vm_comes_back_once_after_each_power_cut_and_holds_no_other_up() {
         site.hosts[A].run("journalctl -b -t sealblk").contains("the VM vm-1 stays off")
     });
     assert!(!site.runs(A, "vm-1"));
+    patiently("the record", || {
+        site.fail(C, "sealblk node take-over node-a vm-1 --yes").contains("last run on node node-b")
+    });
     site.run(B, "virsh reset vm-1");
     site.await_result(B, "flushed");
 
@@ -151,7 +155,17 @@ fn guest_writes_until_it_is_saved_when_all_hosts_shut_down_and_goes_on_after_the
     site.run(A, "sync");
     site.hosts[A].cut_power();
 
-    for host in [A, B, C] {
+    site.boot_without_network(A);
+    site.connect(A);
+    // The manual's command ends the wait. The VM then waits again, as it did after the boot.
+    let service = "sealblk-vm@$(virsh domuuid vm-1)";
+    let waits = || site.output(A, &format!("systemctl is-active {service}")).status.success();
+    site.remedy(A, "virsh start vm-1");
+    patiently("the wait", waits);
+    site.run(A, &format!("systemctl disable {service}"));
+    patiently("the end of the wait", || !waits());
+    site.run(A, &format!("systemctl enable --now {service}"));
+    for host in [B, C] {
         site.boot_without_network(host);
         site.connect(host);
     }
@@ -159,8 +173,8 @@ fn guest_writes_until_it_is_saved_when_all_hosts_shut_down_and_goes_on_after_the
     site.await_result(A, "flushed");
     assert_eq!(site.results(A, "found").len(), 1, "the guest has booted anew");
     site.run(A, "systemctl is-active libvirt-guests");
-    let is_enabled = "systemctl is-enabled sealblk-vm@$(virsh domuuid vm-1)";
-    patiently("the end of the wait", || !site.output(A, is_enabled).status.success());
+    let is_enabled = format!("systemctl is-enabled {service}");
+    patiently("the end of the wait", || !site.output(A, &is_enabled).status.success());
 }
 
 #[test]

@@ -27,7 +27,9 @@ fn paused_vm_owns_its_disk_and_no_second_one_starts() {
     site.run(B, "sealblk disk export vm-1 /srv/export");
     site.run(A, "systemctl stop sealblk@vm-1");
     assert!(site.fail(B, "sealblk disk remove vm-1 --yes").contains("a virtual machine on node-a"));
+    assert!(site.fail(A, "sealblk disk remove vm-1 --yes").contains("virtual machine vm-1"));
     site.run(A, "systemctl start sealblk@vm-1");
+    assert!(site.fail(A, "sealblk disk rename vm-1 other").contains("virtual machine vm-1"));
     let qemu = "timeout 10 qemu-system-x86_64 -display none -M q35 $(sealblk disk print vm-1 --for qemu --memory 64M)";
     site.output(B, qemu);
     site.run(B, "journalctl -u sealblk@vm-1 | grep 'in use by a virtual machine on node node-a'");
@@ -98,7 +100,9 @@ fn name_means_one_volume_and_a_backup_has_the_definition() {
     site.run(A, "virsh destroy vm-1 && sealblk disk remove vm-1 --yes && sealblk disk add vm-1 --size 4M --no-copies");
     site.run(A, "virsh start vm-1 && mkdir /srv/later && sealblk backup create vm-1 /srv/later && scp -r /srv/later 10.0.0.2:/srv");
     patiently("the names", || has_record(B, r#"local_disks[^]]*vm-1"#));
-    site.run(B, "sealblk backup restore vm-1 /srv/later --no-copies && virsh define /etc/sealblk/vms/vm-1.xml && virsh start vm-1");
+    site.run(B, "sealblk backup restore vm-1 /srv/later --no-copies && virsh define /etc/sealblk/vms/vm-1.xml");
+    // The site learns of a run within some seconds.
+    patiently("the start", || site.output(B, "virsh start vm-1").status.success());
     site.remedy(C, "virsh destroy vm-1");
 }
 

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::SystemTime;
@@ -9,8 +11,9 @@ use std::time::SystemTime;
 use roxmltree::{Document, Node};
 use uuid::Uuid;
 
-use crate::Root;
+use crate::error::not_changed;
 use crate::sockets::Account;
+use crate::{DiskError, Root};
 use manager::installed::{all_files, is_same};
 
 /// A VM of libvirt.
@@ -26,7 +29,7 @@ pub struct Domain {
     /// True while the VM is paused for its start, or for a migration. It may never run on this host.
     pub is_in_transit: bool,
     /// The id of the QEMU of an active VM.
-    process: Option<u32>,
+    pub(crate) process: Option<i32>,
 }
 
 /// A disk of a VM, of any kind.
@@ -102,7 +105,22 @@ impl Domain {
 
     /// When libvirt has saved the state from which the VM's next start goes on. `None` without such a state.
     pub fn saved_at(&self, root: &Root) -> Option<SystemTime> {
-        root.below(SAVED).join(format!("{}.save", self.name)).metadata().ok()?.modified().ok()
+        self.saved_state(root).metadata().ok()?.modified().ok()
+    }
+
+    /// Gives the file of the saved state a second name, which libvirt neither uses nor deletes. Returns that path.
+    pub fn keep_saved_state(&self, root: &Root) -> Result<PathBuf, DiskError> {
+        let state = self.saved_state(root);
+        let saved_s = state.metadata().map_err(not_changed(&state))?.mtime();
+        let kept = state.with_extension(format!("outdated-{saved_s}"));
+        match fs::hard_link(&state, &kept) {
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(not_changed(&kept)(error)),
+            _ => Ok(kept),
+        }
+    }
+
+    fn saved_state(&self, root: &Root) -> PathBuf {
+        root.below(SAVED).join(format!("{}.save", self.name))
     }
 
     /// The text of the VM's definition. `None` for a transient VM.

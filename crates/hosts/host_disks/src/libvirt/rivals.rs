@@ -6,10 +6,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::VmRefusal;
-use crate::remote_users::{self, RemoteUsage};
+use crate::remote_users;
 use crate::{DiskError, Host};
 use manager::installed::DiskFile;
-use manager::orders::site::Usage;
+use manager::orders::site::{RemoteUsage, Usage};
 use manager::wrapped_keys::site_of;
 use manager::{Handle, Kind, VolumeOptions};
 use model::ClaimKind;

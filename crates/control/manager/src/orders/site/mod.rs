@@ -32,5 +32,5 @@ pub use desk::{Desk, Reporter};
 pub use inquiry::{AskedHost, HostAnswer, InquiryError};
 pub use listener::Listener;
 pub(crate) use usage::SiteMachines;
-pub use usage::Usage;
+pub use usage::{RemoteUsage, Usage};
 pub use wire::Inquiry;
