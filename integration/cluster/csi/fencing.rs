@@ -6,11 +6,13 @@ use csi::messages::volume_capability::AccessMode;
 use csi::messages::volume_capability::access_mode::Mode;
 use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
+use support::clones::{change, golden};
 use support::cluster::Cluster;
 use support::nodes::succeed;
 use support::wait_until;
 
 use super::fixture::{Fixture, server};
+use super::guests::verify_during;
 use super::proofs::await_proof;
 use crate::kubernetes::controller::DEPLOY;
 use crate::volumes::fixture::{NODES, name};
@@ -135,6 +137,34 @@ fn pod_moves_only_when_its_node_is_lost_to_all_and_its_volume_can_follow() {
     let tenant = Tenant::of(&fixture);
     tenant.await_event("unlabelled", "deleted");
     assert_eq!(tenant.pods(), "bare daemon exempt foreign mixed");
+}
+
+#[test]
+fn pod_moves_after_a_blackout_although_a_copy_has_to_catch_up() {
+    let mut fixture = Fixture::start();
+    let id = fixture.create("pvc-1");
+    let mut content = golden();
+    fixture.import(&id, &content);
+    for node in 0..=NODES {
+        fixture.start_node(node);
+    }
+    let mut guest = fixture.boot(LOST, &id);
+    fixture.cluster.kill_replica(2);
+    change(&mut guest, &mut content, 0);
+
+    kill_process(server(&fixture.disks(LOST)[0]).unwrap(), Signal::STOP).unwrap();
+    fixture.cluster.kill_replica(1);
+    fixture.cluster.kill_replica(0);
+    fixture.cluster.start_replica(0);
+    fixture.cluster.start_replica(2);
+    let tenant = Tenant::of(&fixture);
+    tenant.cluster.create(&json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name(LOST)}}));
+    tenant.claim("ours", "csi.sealblk.io", &id);
+    tenant.start_pod("labelled", Some("true"), Some("StatefulSet"), &["ours"]);
+    tenant.set_ready(LOST, "Unknown");
+    tenant.await_event("labelled", "deleted");
+
+    verify_during(&mut fixture.boot(0, &id), content, || ());
 }
 
 #[test]

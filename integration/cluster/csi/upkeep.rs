@@ -191,6 +191,27 @@ fn all_nodes_are_replaced_by_adding_draining_and_deleting() {
 }
 
 #[test]
+fn drain_waits_until_the_copy_of_a_hard_volume_has_moved() {
+    let mut upkept = Upkept::start(&[]);
+    let _controllers = upkept.fixture.cluster.cluster.start_controller_manager();
+    let mut request = upkept.fixture.create_request("pvc-hard");
+    request.parameters.insert("failureMode".to_owned(), "hard".to_owned());
+    let id = create(&upkept.fixture, &request).volume_id;
+    upkept.fixture.import(&id, &golden());
+    let mut guest = upkept.fixture.boot(GUESTS, &id);
+    verify_during(&mut guest, golden(), || {
+        let mut drain = upkept.drain(0);
+        let events = || upkept.kubectl("-n default get events --field-selector reason=DrainWaits -o json");
+        wait_until("the reason for the wait", || events().contains("need all copies in the failure mode hard"));
+        assert!(drain.try_wait().unwrap().is_none());
+        upkept.add_node();
+        assert!(drain.wait().unwrap().success());
+        assert!(!upkept.status("pvc-hard")["nodes"].as_str().unwrap().contains(&name(0)));
+        upkept.destroy(0);
+    });
+}
+
+#[test]
 fn nodes_die_one_by_one_and_every_status_says_so() {
     repeat_if_late(|timing| {
         let mut upkept = Upkept::start(&["--replace-after=2s"]);

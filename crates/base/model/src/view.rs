@@ -190,6 +190,11 @@ impl View {
     pub fn in_sync_min(&self) -> usize {
         self.failure_mode.in_sync_min(self.counted())
     }
+
+    /// Whether writes wait as soon as one copy is missing.
+    pub fn needs_all_copies(&self) -> bool {
+        self.in_sync_min() >= self.counted()
+    }
 }
 
 impl Serialize for View {

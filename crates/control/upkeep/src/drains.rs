@@ -2,6 +2,7 @@
 //!
 //! A drain cannot tell a reboot from a farewell. So it passes if each volume of the node has all its other copies in
 //! sync, on nodes that are not being drained themselves. The next drain then waits for the repairs that this one causes.
+//! A volume in use also has to keep the copies that its failure mode needs.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
@@ -9,7 +10,7 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use crate::health::Condition;
-use crate::needs::Case;
+use crate::needs::{Activity, Case};
 use manager::site::{Drain, Site, Standing};
 use model::NodeName;
 
@@ -31,11 +32,14 @@ pub enum DrainVerdict {
 pub(crate) struct DrainTurns {
     /// When the drain of each node was last allowed.
     allowed_at: HashMap<NodeName, Duration>,
+    /// When each volume was last served whose writes need all its copies.
+    served_at: HashMap<Uuid, Duration>,
 }
 
 impl DrainTurns {
     /// Judges each drain that has not passed yet.
     pub fn judge(&mut self, site: &Site, cases: &[Case<'_>], now: Duration) -> BTreeMap<NodeName, DrainVerdict> {
+        self.note_served(cases, now);
         // A drain that was allowed may pass before a new verdict reaches it.
         let mut departing = HashSet::new();
         let mut asking = Vec::new();
@@ -52,7 +56,8 @@ impl DrainTurns {
 
         let mut verdicts = BTreeMap::new();
         for name in asking {
-            let needing = cases.iter().filter(|case| !can_spare(case, name, &departing));
+            let needing =
+                cases.iter().filter(|case| !can_spare(case, name, &departing) || self.stops_writes(case, name));
             let volumes: Vec<Uuid> = needing.map(|case| case.view().volume).collect();
             if !volumes.is_empty() {
                 verdicts.insert(name.clone(), DrainVerdict::Waits(volumes));
@@ -66,6 +71,23 @@ impl DrainTurns {
         }
         self.end_unused_turns(&mut verdicts, now);
         verdicts
+    }
+
+    /// Whether the writes to a volume in use would wait without the copy on `node`.
+    pub fn stops_writes(&self, case: &Case<'_>, node: &NodeName) -> bool {
+        self.served_at.contains_key(&case.view().volume) && case.health.condition_of(node) == Some(Condition::InSync)
+    }
+
+    fn note_served(&mut self, cases: &[Case<'_>], now: Duration) {
+        let earlier = std::mem::take(&mut self.served_at);
+        for case in cases.iter().filter(|case| case.view().needs_all_copies()) {
+            let volume = case.view().volume;
+            let served_at = match case.activity() {
+                Activity::Served(_) => Some(now),
+                _ => earlier.get(&volume).copied().filter(|time| now.saturating_sub(*time) < POD_MOVE_TIME),
+            };
+            self.served_at.extend(served_at.map(|time| (volume, time)));
+        }
     }
 
     fn end_unused_turns(&self, verdicts: &mut BTreeMap<NodeName, DrainVerdict>, now: Duration) {
@@ -92,3 +114,5 @@ fn can_spare(case: &Case<'_>, node: &NodeName, departing: &HashSet<&NodeName>) -
 
 /// How long a turn lasts. `kubectl drain` tries every five seconds, and the autoscaler every ten.
 const TURN_TIME: Duration = Duration::from_secs(20);
+/// How long a volume counts as used after its pod has ended. The drain may have evicted that pod, which then starts elsewhere.
+const POD_MOVE_TIME: Duration = Duration::from_secs(120);

@@ -16,8 +16,8 @@ use super::*;
 use admin::messages::MemberRepair;
 use manager::site::{Answer, Drain, Inventory, Move, Node, Site, SiteVolume, Standing};
 use model::{
-    ClaimKind, DriveClass, DriveReport, Incarnation, Member, MemberState, NodeName, Origin, OriginSource, Replacement,
-    ScrubRecord, View, WriterId,
+    ClaimKind, DriveClass, DriveReport, FailureMode, Incarnation, Member, MemberState, NodeName, Origin, OriginSource,
+    Replacement, ScrubRecord, View, WriterId,
 };
 use replication_io::wire::ListedCopy;
 
@@ -403,6 +403,34 @@ fn only_copy_moves_off_a_node_that_is_drained() {
     let plan = bench.plan(0);
     assert_eq!(plan.drains[&name("a")], DrainVerdict::Waits(vec![id(0)]));
     assert_eq!(plan.tasks[0].step.to_string(), "replace the copy on a by one on b");
+}
+
+#[test]
+fn copy_that_writes_need_moves_before_its_node_is_drained() {
+    let mut bench = Bench::new("a b c");
+    bench.add("a b");
+    bench.view(0).failure_mode = FailureMode::Hard;
+    bench.node("a").drain = Drain::Held;
+    assert_eq!(bench.plan(0).drains[&name("a")], DrainVerdict::Passes, "nothing uses the volume");
+
+    bench.claim(0, "b", ClaimKind::Service);
+    let waits = DrainVerdict::Waits(vec![id(0)]);
+    assert_eq!(bench.plan(1).drains[&name("a")], waits);
+    assert_eq!(bench.steps(2), ["replace the copy on a by one on c"]);
+
+    // An evicted pod may be about to start on another node.
+    bench.inventory("b").copies.get_mut(&id(0)).unwrap().is_in_use = false;
+    assert_eq!(bench.plan(121).drains[&name("a")], waits);
+    assert_eq!(bench.plan(122).drains[&name("a")], DrainVerdict::Passes);
+
+    bench.claim(0, "b", ClaimKind::Service);
+    bench.view(0).failure_mode = FailureMode::Soft;
+    assert_eq!(bench.plan(123).drains[&name("a")], DrainVerdict::Passes);
+
+    // The writes wait for a dead node already.
+    bench.view(0).failure_mode = FailureMode::Hard;
+    bench.silence("a");
+    assert_eq!(bench.plan(124).drains[&name("a")], DrainVerdict::Passes);
 }
 
 #[test]

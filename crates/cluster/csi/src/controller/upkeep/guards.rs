@@ -232,11 +232,15 @@ fn why_drain_waits(round: &Round<'_>, volumes: &[Uuid]) -> String {
     let mut reasons = Vec::new();
     for id in volumes.iter().take(VOLUMES_NAMED) {
         let health = &round.plan.health[id];
+        let volume = round.volumes[id];
         let mut remarks = health.remarks();
-        if remarks.is_empty() {
+        if health.is_whole() && health.wanted > 1 && volume.view.needs_all_copies() {
+            let mode = format!("its writes need all copies in the failure mode {}", volume.view.failure_mode);
+            remarks = if remarks.is_empty() { mode } else { format!("{mode}; {remarks}") };
+        } else if remarks.is_empty() {
             remarks = "another of its nodes is being drained".to_owned();
         }
-        reasons.push(format!("{} ({}: {remarks})", round.volumes[id].name, health.count()));
+        reasons.push(format!("{} ({}: {remarks})", volume.name, health.count()));
     }
     if volumes.len() > VOLUMES_NAMED {
         reasons.push(format!("and {} more", volumes.len() - VOLUMES_NAMED));

@@ -183,8 +183,12 @@ fn is_replaced(pod: &Pod) -> bool {
 }
 
 /// Whether a node could read and write the volume with the copies that answer.
+///
+/// The next writer brings a copy that is behind into sync. After a blackout no repair does, as the old writer may still live.
 fn can_be_served(view: &View, health: &Health) -> bool {
-    let has_copies = health.count().in_sync >= view.in_sync_min();
+    let in_sync = health.count().in_sync;
+    let catching_up = health.nodes_with(Condition::Behind).filter(|node| !health.causes.contains_key(*node)).count();
+    let has_copies = in_sync > 0 && in_sync + catching_up >= view.in_sync_min();
     let has_origin = health.origin.is_none_or(|origin| origin.in_sync > 0);
     let is_in_doubt = matches!(health.outlook, Some(Outlook::Diverged(_) | Outlook::StaleView));
     has_copies && has_origin && !is_in_doubt
