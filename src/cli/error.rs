@@ -132,6 +132,8 @@ pub enum CliError {
     DeviceFailed(#[source] DeviceError),
     #[error("disk {name} is a block device of this host: run `sealblk disk unmap {name}` first")]
     Mapped { name: String },
+    #[error("{volume} is in use: {user}")]
+    InUse { volume: String, user: host_disks::users::InUse },
     #[error("disk {name} was not mapped, as {reason}")]
     NotMapped { name: DiskName, reason: String },
     #[error("{snapshot} was not mounted: {reason}")]

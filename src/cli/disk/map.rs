@@ -48,7 +48,8 @@ pub fn map(args: &MapArgs) -> Result<(), CliError> {
     let refused = |reason| CliError::NotMapped { name: name.clone(), reason };
     let mapping = mapping_of(name.as_str());
     let was_working = matches!(mapping.state(), MappingState::Working(_));
-    if !was_working && let Some(user) = users::machine_of(&disk)? {
+    let libvirt_vm = || users::libvirt_vm_of(&this_host().root, &disk);
+    if !was_working && let Some(user) = users::machine_of(&disk)?.or_else(libvirt_vm) {
         return Err(refused(user.to_string()));
     }
     if let MappingState::Broken(device) = mapping.state()

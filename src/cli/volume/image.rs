@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use clap::Args;
 
+use super::overwrite;
 use crate::cli::disk::map;
 use crate::cli::disk_args::{DiskArg, VolumeArgs, disk_parser, snapshot_in};
 use crate::cli::progress::{self, Meter};
@@ -72,7 +73,7 @@ const EXPORT_EXAMPLES: &str = "  \
 /// Runs `volume import`.
 pub fn import(args: &ImportArgs) -> Result<(), CliError> {
     let handle = args.volume.resolve_content(&args.disk.disk)?;
-    map::check_not_mapped(&handle)?;
+    overwrite::check_unused(&handle)?;
     match handle.write_content(|volume| import_into(args, volume.content())) {
         Ok(finished) => {
             if let Ok(Kind::Folder(dir)) = handle.kind() {

@@ -20,6 +20,7 @@ pub(super) mod list_all;
 mod members;
 mod mount;
 pub(super) mod operation_progress;
+mod overwrite;
 pub(super) mod recover;
 mod relocate;
 mod rename;

@@ -8,9 +8,8 @@ use std::time::Duration;
 use clap::Args;
 use jiff::Timestamp;
 
-use super::integrity;
 use super::operation_progress::OperationProgress;
-use crate::cli::disk::map;
+use super::{integrity, overwrite};
 use crate::cli::disk_args::{SnapshotArg, VolumeArgs};
 use crate::cli::{CliError, output, signals, size, usage};
 use disk_format::StoreError;
@@ -45,7 +44,7 @@ const EXAMPLES: &str = "  \
 pub fn run(args: &RevertArgs) -> Result<(), CliError> {
     let snapshot = args.snapshot.get()?;
     let handle = args.volume.resolve_content(&snapshot.disk)?;
-    map::check_not_mapped(&handle)?;
+    overwrite::check_unused(&handle)?;
     // A mistyped name must not take the volume from a process that has it at rest.
     drop(handle.read_snapshot(&snapshot.name)?);
 

@@ -151,23 +151,35 @@ impl Names {
         }
         if node == self.own_node {
             // The user has replaced the disk here, unless it has come with another VM.
-            return if self.is_live(earlier) { other_vm() } else { None };
+            return if self.is_left(host, earlier) { other_vm() } else { None };
         }
         // The earlier volume may have got another name on a third host.
-        namesake.or(self.is_live(earlier).then_some(Namesake::OfLastRun { node, volume: earlier }))
+        namesake.or(self.is_left(host, earlier).then_some(Namesake::OfLastRun { node, volume: earlier }))
     }
 
     /// Whether a definition is older than the new name of a disk with which its VM has last run.
     fn is_definition_outdated(&self, host: &Host, vm: &Domain, run: &Run, disk: &Offered<'_>) -> bool {
         let is_edited = vm.defined_at(&host.root) > Some(run.since());
         let lacks_disk =
-            run.volumes.iter().any(|(socket, volume)| vm.disk_at(socket).is_none() && self.is_live(*volume));
+            run.volumes.iter().any(|(socket, volume)| vm.disk_at(socket).is_none() && self.is_left(host, *volume));
         let has_had_disk = run.volumes.values().any(|volume| disk.continues(host, *volume));
         !is_edited && lacks_disk && !has_had_disk
     }
 
-    fn is_live(&self, volume: Uuid) -> bool {
-        self.views.iter().any(|view| view.volume == volume && is_live(view))
+    /// Whether a volume still exists, with copies in the site, or without any on this host.
+    fn is_left(&self, host: &Host, volume: Uuid) -> bool {
+        if let Some(view) = self.views.iter().find(|view| view.volume == volume) {
+            return is_live(view);
+        }
+        let disks = host.disks().unwrap_or_default();
+        disks.iter().any(|disk| !disk.is_replicated() && holdings::volume_of(disk) == Some(volume))
+    }
+
+    /// The node on which a VM has last run, if that is another one.
+    pub fn other_home(&self, host: &Host, vm: Uuid) -> Option<NodeName> {
+        let ring = wrapping::ring(host).ok()??;
+        let (node, _) = holdings::last_run(&self.holdings, &ring, vm)?;
+        (node != self.own_node).then_some(node)
     }
 }
 

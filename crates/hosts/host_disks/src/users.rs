@@ -70,11 +70,11 @@ pub(crate) fn user_of(root: &Root, disk: &DiskFile) -> Result<Option<InUse>, Dis
     if is_mapped(root, &disk.name) {
         return Ok(Some(InUse::Mapped { disk: disk.name.clone() }));
     }
-    Ok(machine_of(disk)?.or_else(|| unconnected_vm(root, disk)))
+    Ok(machine_of(disk)?.or_else(|| libvirt_vm_of(root, disk)))
 }
 
-/// Finds a VM of libvirt that has a disk without a connection. A paused VM does not connect to a service that has restarted.
-fn unconnected_vm(root: &Root, disk: &DiskFile) -> Option<InUse> {
+/// Finds the VM of libvirt that has a disk. A VM that has arrived paused has no claim, and may have no connection.
+pub fn libvirt_vm_of(root: &Root, disk: &DiskFile) -> Option<InUse> {
     let domain = Domain::running_with(root, disk.socket.as_deref()?)?;
     Some(InUse::Machine { process: domain.process?, name: domain.name })
 }

@@ -71,6 +71,9 @@ fn vm_comes_back_once_after_each_power_cut_and_holds_no_other_up() {
     patiently("the record", || {
         site.fail(C, "sealblk node take-over node-a vm-1 --yes").contains("last run on node node-b")
     });
+    patiently("the warning", || {
+        String::from_utf8_lossy(&site.output(A, "sealblk status").stdout).contains("virsh autostart --disable vm-1")
+    });
     site.run(B, "virsh reset vm-1");
     site.await_result(B, "flushed");
 
@@ -93,7 +96,8 @@ fn vm_that_was_cut_off_takes_no_disk_back_and_is_not_taken_for_its_successor() {
     site.run(D, "ip link set port0 nomaster");
     site.run(B, "sealblk node take-over node-a --yes");
     thread::sleep(Duration::from_secs(8));
-    site.run(B, "virsh suspend vm-1");
+    // libvirt gives a VM that was saved while it was paused the state of a migration.
+    site.run(B, "virsh suspend vm-1 && virsh managedsave vm-1 && virsh start vm-1");
     site.run(D, "ip link set port0 master lan");
     patiently("the refusal", || site.hosts[A].run("journalctl -u sealblk@vm-1").contains("has taken over from"));
     site.run(B, "systemctl stop sealblk@vm-1");

@@ -43,6 +43,12 @@ fn paused_vm_owns_its_disk_and_no_second_one_starts() {
     site.run(A, "virsh suspend vm-1 && virsh migrate --live --persistent vm-1 qemu+ssh://host-1/system");
     let import = "truncate -s 1M /srv/image && sealblk disk import vm-1 /srv/image --raw";
     assert!(site.fail(C, import).contains("in use by a virtual machine on node node-b"));
+    assert!(site.fail(B, import).contains("virtual machine vm-1"));
+    assert!(site.fail(B, "sealblk disk map vm-1").contains("virtual machine vm-1"));
+    site.run(B, "virsh managedsave vm-1 && sealblk disk snapshot vm-1 saved && virsh start vm-1");
+    assert!(site.fail(B, "sealblk disk revert vm-1@saved").contains("virtual machine vm-1"));
+    let by_id = "sealblk disk import $(sealblk disk list --all --json | grep -o '[0-9a-f-]\\{36\\}') /srv/image --raw";
+    assert!(site.fail(B, by_id).contains("virtual machine vm-1"));
     site.run(B, "virsh resume vm-1");
     site.await_result(B, "flushed");
 
@@ -131,6 +137,16 @@ fn outdated_definition_gets_no_disk_of_another_vm() {
     site.run(B, "virsh migrate --live --persistent two qemu+ssh://host-0/system");
     site.run(A, "sleep 12 && virsh destroy two");
     site.assert_no_start(A, "vm-1", "a disk of the VM two");
+
+    // The same with disks without copies.
+    site.run(A, "virsh undefine vm-1 && virsh undefine two");
+    for vm in ["first", "second"] {
+        site.run(A, "sealblk disk rename boot before; sealblk disk add boot --size 4M --no-copies");
+        let command = installation("--memory 64").replace("--name vm-1", &format!("--name {vm}"));
+        site.run(A, &command.replace("vm-1", "boot"));
+        site.run(A, &format!("sleep 12 && virsh destroy {vm}"));
+    }
+    site.assert_no_start(A, "first", "a disk of the VM second");
 }
 
 #[test]

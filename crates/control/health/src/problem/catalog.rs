@@ -115,6 +115,10 @@ problems! {
     VmNotStarted { vm: String, reason: String } => NotServed,
         "has not started yet: {reason}",
         "virsh start {vm}    # after mending the disk; sealblk tries that by itself";
+    /// A VM has moved, and its old host would still start it after a power cut or a shutdown of the site.
+    VmLeftBehind { vm: String, home: NodeName } => Warning,
+        "has last run on {home}, and still starts with this host",
+        "virsh autostart --disable {vm}    # and enable that on {home}";
     /// A VM that moves to another host would find another volume under the name of its disk.
     NameShared { disk: String, volume: String } => Warning,
         "on other hosts, its name means the volume {volume}",

@@ -14,7 +14,9 @@ use super::domain::ACTIVE;
 use super::notes::{Note, Notes};
 use super::start::{Start, VmStart, is_rival};
 use super::{Domain, VmRefusal, virsh};
+use crate::namesakes::Names;
 use crate::{DiskError, Host, Root, Service};
+use model::NodeName;
 
 /// A VM that waits for its disks.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -22,6 +24,13 @@ pub struct Waiting {
     pub vm: String,
     /// Why the VM has not started at the last try.
     pub reason: String,
+}
+
+/// A VM that has moved, and still has `virsh autostart` on this host.
+pub struct LeftBehind {
+    pub vm: String,
+    /// The node on which the VM has last run.
+    pub home: NodeName,
 }
 
 /// Why a VM starts without a person.
@@ -52,6 +61,18 @@ pub(super) fn is_since_boot(root: &Root, domain: &Domain) -> bool {
 /// The VMs of a host that wait.
 pub fn waiting(root: &Root) -> Vec<Waiting> {
     Note::Waiting.of_all(root).iter().filter_map(|text| serde_json::from_str(text).ok()).collect()
+}
+
+/// The VMs that this host would start at its next boot, although they have moved. Their new host may have saved them.
+pub fn left_behind(host: &Host) -> Vec<LeftBehind> {
+    let mut domains = Domain::all(&host.root);
+    domains.retain(|domain| !domain.is_active && domain.autostart_since(&host.root).is_some());
+    if domains.is_empty() {
+        return Vec::new();
+    }
+    let Some(names) = Names::on_drive(host) else { return Vec::new() };
+    let left_behind = |domain: Domain| Some(LeftBehind { home: names.other_home(host, domain.id)?, vm: domain.name });
+    domains.into_iter().filter_map(left_behind).collect()
 }
 
 /// Has the service of a VM run [`start_when_ready`]. That service is enabled while the VM is to be resumed.

@@ -152,7 +152,7 @@ impl FromStr for Domain {
         let usage = match top.attribute("state") {
             _ if !is_active => DiskUsage::Defined,
             Some("running") => DiskUsage::Running,
-            _ if top.attribute("reason").is_some_and(|reason| reason.starts_with("migrat")) => DiskUsage::Migrating,
+            _ if is_paused_for_migration(top) => DiskUsage::Migrating,
             _ => DiskUsage::Paused,
         };
         let is_in_transit = usage == DiskUsage::Migrating || top.attribute("reason") == Some("starting up");
@@ -163,6 +163,12 @@ impl FromStr for Domain {
         let process = top.attribute("pid").and_then(|id| id.parse().ok());
         Ok(Domain { name: name.to_owned(), id, disks, account, is_active, is_in_transit, process })
     }
+}
+
+/// A VM that was saved while it was paused has the same reason after its restore, but no job.
+fn is_paused_for_migration(state: Node<'_, '_>) -> bool {
+    let has_job = children(state, "job").any(|job| job.attribute("async").is_some_and(|kind| kind != "none"));
+    has_job && state.attribute("reason").is_some_and(|reason| reason.starts_with("migrat"))
 }
 
 fn read_folder(dir: &Path) -> Vec<Domain> {

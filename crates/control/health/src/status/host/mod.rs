@@ -72,7 +72,7 @@ pub fn report(survey: &Survey, options: &VolumeOptions, access: Access, asker: A
     let vms = Vms::read(&look);
     let disks = LocalDisk::all(&look);
     vms.judge_missing_disks(survey, &disks, &mut report);
-    Vms::judge_waiting(survey, &mut report);
+    Vms::judge_autostarts(survey, &(access.this_host)(), &mut report);
 
     let mut proofs = HostProofs {
         disks: Vec::new(),

@@ -17,9 +17,9 @@ use crate::status::host_report::{Guest, HostReport, Role};
 use crate::survey::{Look, Survey};
 use admin::discovery::SERVED;
 use admin::volume_status::{ReplicationStatus, StatusSource, VolumeStatus};
-use host_disks::libvirt::autostart::{self, Waiting};
+use host_disks::libvirt::autostart::{self, LeftBehind, Waiting};
 use host_disks::libvirt::{DiskUsage, Domain, DomainDisk};
-use host_disks::{Root, sockets};
+use host_disks::{Host, Root, sockets};
 use manager::installed::{DiskFile, all_files};
 use manager::words::shell_word;
 
@@ -120,12 +120,16 @@ impl<'a> Vms<'a> {
         }
     }
 
-    /// Reports the VMs that sealblk has yet to start.
-    pub fn judge_waiting(survey: &Survey, report: &mut HostReport) {
-        for Waiting { vm, reason, .. } in
-            autostart::waiting(&Root::new("/")).into_iter().filter(|_| survey.is_of_package())
-        {
+    /// Reports the VMs that sealblk has yet to start, and those that the next boot would start on the wrong host.
+    pub fn judge_autostarts(survey: &Survey, host: &Host, report: &mut HostReport) {
+        if !survey.is_of_package() {
+            return;
+        }
+        for Waiting { vm, reason, .. } in autostart::waiting(&host.root) {
             report.add(Problem::VmNotStarted { vm: shell_word(&vm), reason }.of(format!("the VM {vm}")));
+        }
+        for LeftBehind { vm, home } in autostart::left_behind(host) {
+            report.add(Problem::VmLeftBehind { vm: shell_word(&vm), home }.of(format!("the VM {vm}")));
         }
     }
 
