@@ -32,7 +32,7 @@ pub fn run(args: &TakeOverArgs) -> Result<(), CliError> {
     let plan = take_over::plan(&host, &args.node, &args.vms)?;
     let mut rows: Vec<_> = plan.vms.iter().map(|taken| [taken.vm.definition.name.clone(), describe(taken)]).collect();
     rows.extend(
-        plan.moved.iter().map(|vm| [vm.name.clone(), format!("is left out, as it has last run on {}", vm.home)]),
+        plan.moved.iter().map(|vm| [vm.name.clone(), format!("will be left out, as it has last run on {}", vm.home)]),
     );
     output::show(&table::format(&rows))?;
     confirm(args.yes, &format!("If {} is only cut off, its VMs lose their disks. Go on?", args.node))?;
@@ -56,15 +56,16 @@ pub fn run(args: &TakeOverArgs) -> Result<(), CliError> {
 
 fn describe(taken: &TakenVm) -> String {
     let fate = match (&taken.own_definition, taken.starts()) {
-        (OwnDefinition::Missing, true) => "is defined and started",
-        (OwnDefinition::Missing, false) => "is defined, and stays off",
-        (OwnDefinition::OfTwin, _) => "is left out, as another QEMU of it has not ended here",
-        (OwnDefinition::Stays, true) => "is started, with the definition that this host has",
+        (OwnDefinition::Missing, true) => "will be defined and started",
+        (OwnDefinition::Missing, false) => "will be defined, and stays off",
+        (OwnDefinition::OfTwin, _) => "will be left out, as another QEMU of it has not ended here",
+        (OwnDefinition::Stays, true) => "will be started, with the definition that this host has",
         (OwnDefinition::Stays, false) => "is defined here already, and stays off",
-        (OwnDefinition::Outdated(_), true) => "is defined anew, as it has other disks by now, and started",
-        (OwnDefinition::Outdated(_), false) => "is defined anew, as it has other disks by now, and stays off",
+        (OwnDefinition::Outdated(_), true) => "will be defined anew, as it has other disks by now, and started",
+        (OwnDefinition::Outdated(_), false) => "will be defined anew, as it has other disks by now, and stays off",
     };
-    let state = if taken.saved_earlier.is_some() { "; its saved state here is outdated, and is set aside" } else { "" };
+    let state =
+        if taken.saved_earlier.is_some() { "; its saved state here is outdated, and will be set aside" } else { "" };
     format!("{fate}{state}")
 }
 

@@ -49,6 +49,8 @@ fn paused_vm_owns_its_disk_and_no_second_one_starts() {
     assert!(site.fail(B, "sealblk disk revert vm-1@saved").contains("virtual machine vm-1"));
     let by_id = "sealblk disk import $(sealblk disk list --all --json | grep -o '[0-9a-f-]\\{36\\}') /srv/image --raw";
     assert!(site.fail(B, by_id).contains("virtual machine vm-1"));
+    let by_folder = "sealblk disk import /var/lib/sealblk/*-*-*-*-* /srv/image --raw";
+    assert!(site.fail(B, by_folder).contains("virtual machine vm-1"));
     site.run(B, "virsh resume vm-1");
     site.await_result(B, "flushed");
 
@@ -147,6 +149,9 @@ fn outdated_definition_gets_no_disk_of_another_vm() {
         site.run(A, &format!("sleep 12 && virsh destroy {vm}"));
     }
     site.assert_no_start(A, "first", "a disk of the VM second");
+    site.run(A, "virsh start second --paused && truncate -s 1M /srv/image");
+    let by_folder = "sealblk disk import /var/lib/sealblk/boot /srv/image --raw";
+    assert!(site.fail(A, by_folder).contains("virtual machine second"));
 }
 
 #[test]

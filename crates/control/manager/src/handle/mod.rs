@@ -216,11 +216,6 @@ impl Handle {
         if self.is_disk_named { self.disk.as_ref() } else { None }
     }
 
-    /// The same, however the user has named the volume.
-    pub fn served_as(&self) -> Option<&DiskFile> {
-        self.disk.as_ref()
-    }
-
     /// The options, filled from the disk's settings and, for a replicated volume, from the host's defaults.
     pub fn options(&self) -> Result<&VolumeOptions, ManagerError> {
         match self.kind()? {

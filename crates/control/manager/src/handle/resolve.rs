@@ -15,7 +15,7 @@ use std::path::Path;
 
 use uuid::Uuid;
 
-use super::{DiskRef, Handle, Target, names};
+use super::{DiskRef, Handle, Kind, Target, names};
 use crate::installed::{self, DiskFile, find_disk, is_same};
 use crate::options::volume_name;
 use crate::{ManagerError, VolumeOptions};
@@ -113,6 +113,16 @@ impl Handle {
             }
         }
         Handle::of_settings(disk, options)
+    }
+
+    /// The settings of the disk through which this host's VMs write to the volume, however the user has named that volume.
+    pub fn served_as(&self) -> Result<Option<DiskFile>, ManagerError> {
+        let kind = self.kind()?;
+        let has_volume = |disk: &DiskFile| match kind {
+            Kind::Folder(dir) | Kind::OneCopy(dir) => disk.folder().is_some_and(|own| is_same(&own, dir)),
+            Kind::Copies(replicated) => disk.replicated_id() == Some(replicated.id),
+        };
+        Ok(self.disk.clone().or_else(|| find_disk(|disk| !disk.is_read_only && has_volume(disk))))
     }
 
     fn of_settings(disk: DiskFile, options: VolumeOptions) -> Result<Handle, ManagerError> {

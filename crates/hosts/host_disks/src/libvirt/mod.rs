@@ -49,7 +49,7 @@ pub enum VmRefusal {
     )]
     Ambiguous(Namesake),
     #[error(
-        "{0}: undefine the VM here if it has moved. Otherwise correct the socket in its definition, or take the disk out of the other VM"
+        "{0}. If this VM is to have the disk, take the disk out of the other VM. Otherwise correct the socket in its definition, or undefine it here if it has moved"
     )]
     Outdated(Namesake),
     #[error("it is in use on node {node}")]
