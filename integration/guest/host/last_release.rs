@@ -123,6 +123,7 @@ pub fn package_release(host: &Host, release: Release) {
             &release.file(&format!("deploy/package/scripts/{script}")),
         );
     }
+    host.run(&format!("cd /{UNITS} && rm {UNRELEASED_UNITS}"));
     if release == Release::V0_8 {
         host.run(&format!("rm /{UNITS}/sealblk-status.* /{UNITS}/sealblk-keys.service /{UNITS}/*unlock*"));
         host.run(&format!("rm -r /{UNITS}/sealblk-sockets.service /srv/released/etc/libvirt"));
@@ -136,6 +137,7 @@ pub fn package_release(host: &Host, release: Release) {
 
 const RELEASED: &str = "/srv/released/sealblk";
 const UNITS: &str = "srv/released/usr/lib/systemd/system";
+const UNRELEASED_UNITS: &str = "sealblk-guests.service sealblk-linger.service sealblk-vm@.service";
 const DISKS: [&str; 8] =
     ["plain", "of-image", "of-deleted", "of-rekeyed", "of-outside", "on-device", "copies", "of-copies"];
 /// The guests write to the first MiB of each disk. The last one has the content of the image.
