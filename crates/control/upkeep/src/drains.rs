@@ -32,7 +32,7 @@ pub enum DrainVerdict {
 pub(crate) struct DrainTurns {
     /// When the drain of each node was last allowed.
     allowed_at: HashMap<NodeName, Duration>,
-    /// When each volume was last served whose writes need all its copies.
+    /// For the volumes whose writes need all copies, the time at which each was last served.
     served_at: HashMap<Uuid, Duration>,
 }
 

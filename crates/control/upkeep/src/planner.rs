@@ -244,8 +244,9 @@ impl Planner {
             let volumes: HashSet<&Uuid> = volumes.iter().collect();
             for case in cases.iter().filter(|case| volumes.contains(&case.view().volume)) {
                 // A whole volume with other copies waits for a drained node, which may just be about to reboot.
-                let is_in_vain = is_overdue || self.drain_turns.stops_writes(case, node);
-                if case.health.wanted == 1 || (is_in_vain && case.health.is_whole()) {
+                // No such wait helps a volume whose writes need all copies.
+                let is_wait_over = is_overdue || self.drain_turns.stops_writes(case, node);
+                if case.health.wanted == 1 || (is_wait_over && case.health.is_whole()) {
                     pressed.entry(case.view().volume).or_default().push(node.clone());
                 }
             }

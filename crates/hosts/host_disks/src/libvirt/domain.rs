@@ -165,7 +165,7 @@ impl FromStr for Domain {
     }
 }
 
-/// A VM that was saved while it was paused has the same reason after its restore, but no job.
+/// Whether a migration has paused a VM. A VM that was saved while it was paused has the same reason after its restore, but no job.
 fn is_paused_for_migration(state: Node<'_, '_>) -> bool {
     let has_job = children(state, "job").any(|job| job.attribute("async").is_some_and(|kind| kind != "none"));
     has_job && state.attribute("reason").is_some_and(|reason| reason.starts_with("migrat"))
