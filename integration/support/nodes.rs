@@ -263,6 +263,12 @@ fn first_difference(one: &Path, other: &Path) -> Option<u64> {
     }
 }
 
+/// A length that no file in `dir` can have. `None` if the file system has no such limit, as XFS.
+pub fn impossible_length(dir: &Path) -> Option<u64> {
+    let length = 64 << 40;
+    tempfile::tempfile_in(dir).expect("a file").set_len(length).is_err().then_some(length)
+}
+
 fn next_data(file: &File, offset: u64) -> Option<u64> {
     match rustix::fs::seek(file, rustix::fs::SeekFrom::Data(offset)) {
         Err(rustix::io::Errno::NXIO) => None,

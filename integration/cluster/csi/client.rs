@@ -44,6 +44,24 @@ impl Client {
         }
     }
 
+    /// Calls a method until the resizer would take up a user's next wish. It repeats the old one after each code that may mean
+    /// "still running" (`IsFinalError` in its `pkg/util/util.go`).
+    pub fn call_as_resizer<A: Message + Default>(&self, method: &str, request: &impl Message) -> Result<A, Status> {
+        let uncertain =
+            [Code::Cancelled, Code::DeadlineExceeded, Code::Unavailable, Code::ResourceExhausted, Code::Aborted];
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            match self.call(method, request) {
+                Err(status) if uncertain.contains(&status.code()) => {
+                    assert!(Instant::now() < deadline, "the resizer would repeat {method} for ever: {status}");
+                    println!("{method}, again: {status}");
+                    thread::sleep(Duration::from_millis(200));
+                }
+                answer => return answer,
+            }
+        }
+    }
+
     /// Calls a method that must fail.
     pub fn code<A: Message + Default>(&self, method: &str, request: &impl Message) -> Code {
         match self.call::<A>(method, request) {

@@ -2,7 +2,6 @@
 
 use std::fs;
 
-use csi::messages::{CapacityRange, ControllerExpandVolumeRequest};
 use serde_json::{Value, json};
 use support::clones::{assert_reads, change, golden};
 use support::{releases, wait_until};
@@ -51,10 +50,6 @@ fn deleted_parent_gets_as_many_copies_as_its_clone() {
     wait_until("three copies of the parent", || fixture.object(&parent)["status"]["inSync"] == "3/3");
     fixture.cluster.kill_replica(home);
     fixture.assert_content(&clone, &golden(), SIZE);
-
-    let capacity_range = Some(CapacityRange { required_bytes: 5 << 40, limit_bytes: 0 });
-    let expand = ControllerExpandVolumeRequest { volume_id: clone, capacity_range, ..Default::default() };
-    assert_eq!(fixture.controller().code::<()>("Controller/ControllerExpandVolume", &expand), Code::OutOfRange);
 }
 
 #[test]

@@ -82,9 +82,7 @@ impl Use {
     fn grow(&self, fixture: &Fixture, size_bytes: i64) {
         let volume_id = self.stage.volume_id.clone();
         let capacity_range = Some(CapacityRange { required_bytes: size_bytes, limit_bytes: 0 });
-        let request =
-            ControllerExpandVolumeRequest { volume_id: volume_id.clone(), capacity_range, ..Default::default() };
-        fixture.controller().succeed::<ControllerExpandVolumeResponse>("Controller/ControllerExpandVolume", &request);
+        fixture.expand(&volume_id, size_bytes).unwrap();
         let volume_path = self.target.display().to_string();
         let request = NodeExpandVolumeRequest { volume_id, volume_path, capacity_range, ..Default::default() };
         self.repeat("Node/NodeExpandVolume", &request);
@@ -118,6 +116,7 @@ fn each_kind_gives_its_pods_what_it_was_made_for() {
     fixture.start_node(0);
     xfs_grows_and_its_clone_mounts_beside_it(&fixture);
     block_device_grows_and_can_be_read_only(&fixture);
+    size_that_cannot_be_keeps_no_pod_from_starting(&fixture);
     disk_stays_a_disk_whatever_its_class_says(&fixture);
     for kind in ["ext4", "xfs"] {
         next_pod_gets_a_new_mount_after_a_shutdown(&fixture, kind);
@@ -183,6 +182,34 @@ fn block_device_grows_and_can_be_read_only(fixture: &Fixture) {
     used.unpublish(&reader);
     used.end();
     fixture.assert_content(&id, &content, 2 * SIZE);
+}
+
+/// Release 0.9.0 has stored every size that a PVC asked for.
+fn size_that_cannot_be_keeps_no_pod_from_starting(fixture: &Fixture) {
+    let id = make(fixture, fixture.create_request("pvc-large"), &block());
+    let store_size = |bytes: i64| {
+        let (namespace, name) = id.split_once('/').unwrap();
+        let patch = serde_json::json!({"spec": {"size": bytes.to_string()}});
+        fixture.cluster.cluster.patch(namespace, &format!("volumes.sealblk.io/{name}"), &patch);
+    };
+    store_size(5 << 40);
+    let used = Use::begin(fixture, 0, &id, &block());
+    used.grow(fixture, 5 << 40);
+    assert_eq!(used.stats().usage[0].total, 5 << 40);
+    used.grow(fixture, 9 << 40);
+    assert_eq!(used.stats().usage[0].total, 9 << 40);
+
+    let Some(impossible) = support::nodes::impossible_length(&fixture.cluster.copies(0)) else { return used.end() };
+    assert_eq!(fixture.expand(&id, impossible as i64).unwrap_err().code(), Code::OutOfRange);
+    assert_eq!(fixture.object(&id)["spec"]["size"], "9Ti");
+    used.end();
+    store_size(impossible as i64);
+    let used = Use::begin(fixture, 0, &id, &block());
+    let volume_path = used.target.display().to_string();
+    let grow = NodeExpandVolumeRequest { volume_id: id.clone(), volume_path, ..Default::default() };
+    // Only after this code does a kubelet go on with the mount.
+    assert_eq!(used.driver.code::<()>("Node/NodeExpandVolume", &grow), Code::FailedPrecondition);
+    used.end();
 }
 
 fn next_pod_gets_a_new_mount_after_a_shutdown(fixture: &Fixture, kind: &str) {

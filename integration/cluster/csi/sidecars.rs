@@ -185,7 +185,7 @@ impl Sidecars<'_> {
             capacity_range: Some(range),
             ..Default::default()
         };
-        let expanded = self.driver.call("Controller/ControllerExpandVolume", &request);
+        let expanded = self.driver.call_as_resizer("Controller/ControllerExpandVolume", &request);
         let expanded: ControllerExpandVolumeResponse = expanded.expect("a larger volume");
         assert!(expanded.node_expansion_required);
         let capacity = json!({"spec": {"capacity": {"storage": expanded.capacity_bytes.to_string()}}});

@@ -1,9 +1,9 @@
 //! Changes a volume as a VolumeAttributesClass does, and looks at what upkeep makes of it.
 
-use csi::messages::ControllerModifyVolumeRequest;
+use csi::messages::{CapacityRange, ControllerExpandVolumeRequest, ControllerModifyVolumeRequest};
 use serde_json::Value;
 use support::wait_until;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::fixture::Fixture;
 use crate::volumes::fixture::NODES;
@@ -23,13 +23,14 @@ impl Fixture {
         let mutable_parameters = [(name.to_owned(), value.to_owned())].into();
         let request =
             ControllerModifyVolumeRequest { volume_id: id.to_owned(), mutable_parameters, ..Default::default() };
-        let mut answer = Ok(());
-        wait_until("a final answer", || {
-            answer = self.controller().call("Controller/ControllerModifyVolume", &request);
-            println!("{name} {value}: {answer:?}");
-            !answer.as_ref().is_err_and(|status| status.code() == Code::Unavailable)
-        });
-        answer
+        self.controller().call_as_resizer("Controller/ControllerModifyVolume", &request)
+    }
+
+    /// Asks the controller for a larger volume, as the resizer does.
+    pub fn expand(&self, id: &str, required_bytes: i64) -> Result<(), Status> {
+        let capacity_range = Some(CapacityRange { required_bytes, limit_bytes: 0 });
+        let request = ControllerExpandVolumeRequest { volume_id: id.to_owned(), capacity_range, ..Default::default() };
+        self.controller().call_as_resizer("Controller/ControllerExpandVolume", &request)
     }
 
     /// The `Volume` with this id.

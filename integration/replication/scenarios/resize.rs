@@ -1,16 +1,30 @@
 //! A volume with copies grows on all of them.
 
+use std::fs::{self, File};
+use std::path::Path;
+use std::time::Duration;
+
+use disk_format::RegionTableFile;
+use model::View;
+use replication::region::Regions;
 use support::guest::Guest;
 use support::model::BLOCK;
 use support::networked::{Nodes, Plan, succeed};
-use support::nodes::fail;
+use support::nodes::{fail, impossible_length};
+use support::paths::sealblk_program;
 use support::pattern::pattern;
+use support::releases;
 use support::workload::{Load, Manner};
+use view_store::ViewStore;
+use view_store::file::FileViews;
 
 use crate::fixture::new_model;
 
 const OLD: u64 = Plan::USUAL.size_bytes;
 const NEW: u64 = 2 * OLD + (1 << 20);
+/// A size that needs regions of twice the size.
+const LARGE: u64 = 5 << 40;
+const REGION: u64 = 4 << 20;
 
 /// One copy is away meanwhile, and grows when it returns.
 #[test]
@@ -65,20 +79,100 @@ fn volume_that_is_not_served_grows_on_every_copy() {
     }
 }
 
+/// One copy is away, and has the later one of two writes, as after an interrupted resync. Both end up in one region.
 #[test]
-fn volume_does_not_outgrow_the_tables_of_its_copies() {
+fn volume_outgrows_its_regions_and_no_copy_misses_a_write() {
     let mut nodes = Nodes::start(&Plan::USUAL);
     let writer = nodes.serve(0, &[]);
     nodes.await_in_sync(0);
     let mut guest = Guest::connect(&writer.socket);
-    guest.write(0, &pattern(1, BLOCK));
-    let error = nodes.volume(0, "resize", &["8T"]).unwrap_err();
-    assert!(error.contains("can grow to 4 TiB"), "{error}");
-    assert!(guest.read(0, BLOCK) == pattern(1, BLOCK));
-    guest.write(0, &pattern(2, BLOCK));
+    let write_settled = |guest: &mut Guest, nodes: &Nodes, offset, seed| {
+        guest.write(offset, &pattern(seed, BLOCK));
+        nodes.await_settled(0);
+    };
+    write_settled(&mut guest, &nodes, REGION, 1);
+    nodes.stop_replica(2);
+    write_settled(&mut guest, &nodes, 0, 2);
+    write_settled(&mut guest, &nodes, REGION, 1);
+    let regions = Regions::of(OLD);
+    let open_table = |dir: &Path| RegionTableFile::open(dir, nodes.id(), REGION, regions.count()).unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    fs::copy(nodes.copy(1).join("regions"), folder.path().join("regions")).unwrap();
+    let row = open_table(folder.path()).rows()[1];
+    open_table(&nodes.copy(2)).set_rows(&[(1, row)]).unwrap();
+
+    if let Some(impossible) = impossible_length(&nodes.copy(0)) {
+        let error = nodes.volume(0, "resize", &[&impossible.to_string()]).unwrap_err();
+        assert!(error.contains("the limit of the file system"), "{error}");
+        assert_eq!(nodes.view().size_bytes, OLD);
+    }
+    nodes.volume(0, "resize", &[&LARGE.to_string()]).unwrap();
+    assert_eq!(nodes.status(0).unreconciled_regions, 0, "copies in sync need no comparison");
+    nodes.start_replica(2);
+    nodes.await_in_sync(0);
+    assert!(guest.read(0, BLOCK) == pattern(2, BLOCK));
+    drop(guest);
+    let mut guest = Guest::connect(&writer.socket);
+    assert_eq!(capacity(&guest), LARGE);
+    write_settled(&mut guest, &nodes, LARGE - BLOCK as u64, 3);
     drop(guest);
     writer.process.terminate();
     nodes.assert_equal();
+}
+
+#[test]
+fn growth_that_has_ended_with_the_stored_size_is_completed_by_the_next_claim() {
+    let mut nodes = Nodes::start(&Plan { diskless: 1, ..Plan::USUAL });
+    write_first_block(&mut nodes, 0, 1);
+    let view = nodes.view();
+    let grown = View { number: view.number.next(), size_bytes: LARGE, ..view.clone() };
+    FileViews::new(&nodes.path("views"), nodes.id(), Duration::from_secs(5)).swap(view.number, &grown).unwrap();
+    // As after a crash between the data and the table.
+    nodes.stop_replica(1);
+    File::options().write(true).open(nodes.copy(1).join("data")).unwrap().set_len(LARGE).unwrap();
+    nodes.start_replica(1);
+
+    let writer = nodes.serve(3, &[]);
+    let mut guest = Guest::connect(&writer.socket);
+    assert_eq!(capacity(&guest), LARGE);
+    assert!(guest.read(0, BLOCK) == pattern(1, BLOCK));
+    guest.write(LARGE - BLOCK as u64, &pattern(2, BLOCK));
+    nodes.await_in_sync(3);
+    drop(guest);
+    writer.process.terminate();
+    nodes.assert_equal_with(&[1, 2]);
+}
+
+#[test]
+fn last_release_keeps_a_volume_from_larger_regions_and_serves_one_that_has_them() {
+    let mut nodes = Nodes::start(&Plan::USUAL);
+    write_first_block(&mut nodes, 0, 1);
+    nodes.restart_with_program(2, &releases::program());
+    let error = fail(&mut nodes.resize(0, &LARGE.to_string()));
+    assert!(error.contains("until sealblk on node node-c is upgraded"), "{error}");
+    assert_eq!(nodes.view().size_bytes, OLD);
+
+    nodes.restart_with_program(2, Path::new(sealblk_program()));
+    succeed(&mut nodes.resize(0, &LARGE.to_string()));
+    for node in 0..3 {
+        nodes.restart_with_program(node, &releases::program());
+    }
+    let writer = nodes.serve(1, &[]);
+    nodes.await_in_sync(1);
+    let mut guest = Guest::connect(&writer.socket);
+    assert_eq!(capacity(&guest), LARGE);
+    assert!(guest.read(0, BLOCK) == pattern(1, BLOCK));
+    guest.write(LARGE - BLOCK as u64, &pattern(2, BLOCK));
+    drop(guest);
+    writer.process.terminate();
+    nodes.assert_equal();
+}
+
+fn write_first_block(nodes: &mut Nodes, node: usize, seed: u64) {
+    let writer = nodes.serve(node, &[]);
+    nodes.await_in_sync(node);
+    Guest::connect(&writer.socket).write(0, &pattern(seed, BLOCK));
+    writer.process.terminate();
 }
 
 fn capacity(guest: &Guest) -> u64 {

@@ -248,7 +248,9 @@ fn status(name: &VolumeName, error: ManagerError, has_key: bool) -> Status {
         // The snapshot was deleted meanwhile, or the volume has grown. The next call tells which.
         ManagerError::Volume(VolumeError::Unfit { .. }) => Status::aborted(message),
         // The request has the key of another volume.
-        ManagerError::Volume(error) if !matches!(error, VolumeError::Geometry(_)) => Status::invalid_argument(message),
+        ManagerError::Volume(
+            VolumeError::WrongKey { .. } | VolumeError::KeyNeeded { .. } | VolumeError::NotEncrypted { .. },
+        ) => Status::invalid_argument(message),
         _ => Status::internal(message),
     }
 }

@@ -24,6 +24,7 @@
 pub mod controller;
 mod error;
 mod events;
+mod growth;
 mod identity;
 pub mod messages;
 pub mod node;

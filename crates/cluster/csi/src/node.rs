@@ -33,6 +33,7 @@ use kube::Api;
 use tokio::runtime::Handle;
 use tonic::{Code, Status};
 
+use crate::growth;
 use crate::identity::topology;
 use crate::messages::node_service_capability::{self, Rpc, rpc};
 use crate::messages::{
@@ -55,6 +56,7 @@ use manager::in_cluster;
 use manager::orders::{Addressee, Device, Order, Refusal, Terms, execute};
 use model::{ClaimKind, NodeName, View, ViewNumber};
 use mounts::{is_same, is_within};
+use replication_io::growth_check::GrowthObstacle;
 use tls::Reloading;
 use view_store::kubernetes::{Mark, Spec, VolumeName};
 
@@ -332,11 +334,23 @@ impl NodeService {
         let terms = Terms { device: Device::None, ..Terms::default() };
         match execute(Addressee::Process(&socket), &Order::Resize { size_bytes: wanted_bytes }, terms) {
             Ok(_) => Ok(wanted_bytes),
-            Err(error) => Err(match error.refusal() {
-                Some(Refusal::NotServed) => not_served(),
-                Some(refusal) => not_grown(refusal),
-                None => not_grown(&error),
-            }),
+            Err(error) => {
+                self.check_growth(name, wanted_bytes)?;
+                Err(match error.refusal() {
+                    Some(Refusal::NotServed) => not_served(),
+                    Some(refusal) => not_grown(refusal),
+                    None => not_grown(&error),
+                })
+            }
+        }
+    }
+
+    /// Fails if a copy cannot have this size. With this code the kubelet starts the pod, and tries again at the next mount.
+    fn check_growth(&self, name: &VolumeName, size_bytes: u64) -> Result<(), Status> {
+        let (spec, Some(view)) = self.read(name)? else { return Ok(()) };
+        match growth::check(&view.sized(spec.size.0), size_bytes, &self.tls.current()) {
+            Ok(()) | Err(GrowthObstacle::Silent { .. }) => Ok(()),
+            Err(obstacle) => Err(Status::failed_precondition(format!("volume {name} has not grown: {obstacle}"))),
         }
     }
 

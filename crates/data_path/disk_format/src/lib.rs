@@ -96,7 +96,7 @@ use model::Origin;
 pub use record_bytes::RecordBytes;
 pub use record_file::open_without_access_time;
 pub use recovery_record::{RecordTag, RecoveryRecord};
-pub use regions::{REGIONS_FILE, RegionTableError, RegionTableFile};
+pub use regions::{MergedTable, REGIONS_FILE, RegionTableError, RegionTableFile};
 pub use reserve::{keep_node_reserve, with_node_reserve, with_reserve};
 pub use scrub_file::ScrubFile;
 pub use sector_file::{SectorFile, has_sectors_on, is_sector_file};

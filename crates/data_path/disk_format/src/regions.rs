@@ -28,6 +28,7 @@ mod error;
 #[path = "../../../../fuzz/harness/regions.rs"]
 pub mod fuzz;
 mod medium;
+mod merge;
 mod read;
 
 use std::collections::BTreeMap;
@@ -48,6 +49,7 @@ use super::damage_notes;
 use super::reserve::{RoomError, allocate_whole};
 use block_io::replace::{Draft, OWNER_ONLY, ReplaceError};
 pub use error::RegionTableError;
+pub use merge::MergedTable;
 
 /// The open region table of a copy. Its owner must also hold the folder's [`Store`](super::Store) exclusively.
 #[derive(Debug)]

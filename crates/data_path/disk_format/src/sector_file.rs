@@ -43,6 +43,23 @@ impl Store {
         Ok(if is_file { length_bytes - length_bytes % u64::from(sector_size.bytes()) } else { size_bytes })
     }
 
+    /// The size up to which the volume can grow here: the length of the longest file that the file system allows.
+    pub fn size_max_bytes(&self) -> Result<u64, StoreError> {
+        if !self.data_path.is_file() {
+            return self.extent_bytes();
+        }
+        // A file system refuses a position beyond its limit, so a search finds the limit and changes nothing.
+        let file = File::open(&self.data_path).map_err(StoreError::io(&self.data_path, "open"))?;
+        let mut size_bytes = 0;
+        for bit in (0..i64::BITS - 1).rev() {
+            let tried_bytes = size_bytes | 1 << bit;
+            if rustix::fs::seek(&file, rustix::fs::SeekFrom::Start(tried_bytes)).is_ok() {
+                size_bytes = tried_bytes;
+            }
+        }
+        Ok(size_bytes)
+    }
+
     /// The time of the last write to a sector. `None` for a block device, which does not keep that time.
     pub fn last_write(&self) -> Option<SystemTime> {
         let data = self.data_path.metadata().ok()?;

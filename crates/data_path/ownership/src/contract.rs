@@ -11,9 +11,9 @@ pub use model::GuestWrites;
 
 use crate::changes::ChangeRequests;
 use admin::snapshots::{SnapshotEdit, SnapshotFailure};
-use block_io::size;
 use disk_format::{GeometryError, StoreError};
 use model::{Stamp, Ticket};
+use replication_io::growth_check::GrowthObstacle;
 use replication_io::writer::AttachError;
 use volume::attachment::Attachment;
 
@@ -260,9 +260,8 @@ pub enum ChangeError {
     Geometry(#[from] GeometryError),
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The new size would need larger regions, but their size was fixed when the volume was created.
-    #[error("a volume with copies that began with its size can grow to {}: copy it into a larger one", size::exact(*.max_bytes))]
-    TooLarge { max_bytes: u64 },
+    #[error(transparent)]
+    Growth(#[from] GrowthObstacle),
     /// A copy in sync could not be extended.
     #[error("the copy on node {node} did not grow: {reason}")]
     Copy { node: String, reason: String },

@@ -3,8 +3,10 @@
 //! A copy keeps a durable [`Row`] for each region. It has a [`Stamp`] of the last write, and an **intent** if the
 //! region may differ from other copies. The rows of two copies show which regions one lacks.
 
+use serde::{Deserialize, Serialize};
+
 pub use model::Stamp;
-use model::ViewNumber;
+use model::{MemberState, ViewNumber};
 
 /// The number of a region, from the start of the volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -30,12 +32,51 @@ impl Row {
         Row { written: Stamp(bits >> 1), intent: bits & 1 == 1 }
     }
 
+    /// The row of a region that is made of regions with these `rows`.
+    ///
+    /// The latest stamp stands for all of them only if the copy is complete. A copy whose resync was interrupted may have the
+    /// latest write and lack an earlier one, so each region that it has written gets an intent.
+    pub fn merged(rows: impl Iterator<Item = Row>, completeness: Completeness) -> Row {
+        let mut merged = Row::default();
+        for row in rows {
+            merged.written = merged.written.max(row.written);
+            merged.intent |= row.intent;
+        }
+        merged.intent |= completeness == Completeness::Unknown && merged.written != Stamp::NONE;
+        merged
+    }
+
     /// Unpacks a row that was read from a copy's disk. The first release stored a view number in place of the stamp;
     /// such rows are recognized because no real stamp is that low.
     pub fn from_stored(bits: u64) -> Row {
         let Row { written: Stamp(number), intent } = Row::from_bits(bits);
         let written = if number < Stamp::FIRST.0 { ViewNumber(number).into() } else { Stamp(number) };
         Row { written, intent }
+    }
+}
+
+/// What is known of a copy whose regions become larger.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Completeness {
+    /// The copy has every write of the volume.
+    Complete,
+    #[default]
+    Unknown,
+}
+
+impl Completeness {
+    /// What the stored view says of a member.
+    pub fn of(state: MemberState) -> Completeness {
+        match state {
+            // A recovery calls the copy in sync that it has chosen, whatever that lacks, and names no incarnation.
+            MemberState::InSync(incarnation) if !incarnation.0.is_nil() => Completeness::Complete,
+            _ => Completeness::Unknown,
+        }
+    }
+
+    pub fn is_unknown(&self) -> bool {
+        *self == Completeness::Unknown
     }
 }
 
@@ -72,6 +113,11 @@ impl Regions {
     /// The size up to which the volume can grow while its regions keep their size.
     pub fn max_bytes(&self) -> u64 {
         self.region_bytes.saturating_mul(REGIONS_MAX)
+    }
+
+    /// Whether the regions are larger than those of the smallest volumes, so that the volume may have had smaller ones.
+    pub fn may_be_merged(&self) -> bool {
+        self.region_bytes > REGION_BYTES_MIN
     }
 
     pub fn count(&self) -> u32 {
@@ -116,6 +162,18 @@ mod tests {
         assert_eq!(regions.touched(4, 4).collect::<Vec<_>>(), [RegionIndex(1)]);
         assert_eq!(regions.touched(4, 0).count(), 0);
         assert_eq!(regions.range(RegionIndex(2)), (8, 10));
+    }
+
+    #[test]
+    fn merged_row_hides_no_missing_write() {
+        let written = |view| Row { written: ViewNumber(view).into(), intent: false };
+        let in_sync = Row::merged([written(5), written(7)].into_iter(), Completeness::Complete);
+        assert_eq!(in_sync, written(7));
+        let half_resynced = Row::merged([written(3), written(7)].into_iter(), Completeness::Unknown);
+        assert_eq!(half_resynced, Row { intent: true, ..written(7) });
+        let open = Row::merged([Row { intent: true, ..written(3) }, written(7)].into_iter(), Completeness::Complete);
+        assert!(open.intent);
+        assert_eq!(Row::merged([Row::default(); 2].into_iter(), Completeness::Unknown), Row::default());
     }
 
     #[test]

@@ -10,6 +10,7 @@
 //! | [`transport`] | those bytes over TCP and TLS |
 //! | [`presence`] | finds out whether a volume's writer is alive |
 //! | [`measure`] | asks the copies how much room they have, and when they were written |
+//! | [`growth_check`] | asks the copies whether they can grow to a size |
 //! | [`recovery`] | goes on when the stored view, or the last copy in sync, is lost |
 //! | [`proof`] | a writer's signature, which shows that it holds the volume's key |
 //! | [`view_signature`] | that key's signature on a view |
@@ -25,6 +26,7 @@ pub mod drive_reads;
 #[cfg(feature = "testing")]
 mod earlier_protocol;
 pub mod errands;
+pub mod growth_check;
 pub mod measure;
 pub mod own_drive;
 pub mod permit;

@@ -131,6 +131,7 @@ pub fn folder(dir: &Path) -> Result<FreeSpace, StoreError> {
         has_sums: sums::has_sums(dir)? && !sums::are_missing(dir)?,
         unchecked_bytes: sums::unchecked_bytes(dir).ok(),
         damage: DamageNotes::read(dir),
+        size_max_bytes: store.size_max_bytes().ok(),
         ..file_system(place)?
     })
 }

@@ -130,7 +130,11 @@ impl ControllerService {
         let secrets = self.secrets_for(request, pvc.as_ref())?;
         let namespace = pvc_name.namespace.parse().unwrap_or_else(|_| self.namespace.clone());
         let secrets = secret_of_volume::unwrap_fields(secrets, namespace, &self.cluster).map_err(unavailable)?;
-        let (key, _) = key(&secrets, "csi.storage.k8s.io/provisioner-secret-name")?;
+        let (key, _) = match key(&secrets, "csi.storage.k8s.io/provisioner-secret-name") {
+            // After INVALID_ARGUMENT, the provisioner would try a corrected Secret only five minutes later.
+            Err(refusal) if pvc.is_some() => return Err(Status::failed_precondition(refusal.message())),
+            read => read?,
+        };
         let kind = self.choose_kind(&name, &capabilities, source.as_ref(), pvc.as_ref())?;
         let size_bytes = kinds::size_for(kind, size_bytes, range)?;
         Ok(Wanted {

@@ -7,6 +7,7 @@ use tonic::{Code, Status};
 
 use super::parameters::Parameters;
 use super::{ControllerService, PAGE_ENTRIES_MAX, TIME_EACH, is_offered, message, placement};
+use crate::growth;
 use crate::messages::controller_get_volume_response::VolumeStatus;
 use crate::messages::list_volumes_response::Entry;
 use crate::messages::validate_volume_capabilities_response::Confirmed;
@@ -23,7 +24,7 @@ use crate::request::{
 use kubernetes::RequestError;
 use manager::in_cluster;
 use model::View;
-use replication::region::Regions;
+use replication_io::growth_check::GrowthObstacle;
 use view_store::kubernetes::{Spec, VolumeName, list};
 
 impl ControllerService {
@@ -116,11 +117,9 @@ impl ControllerService {
             let present = block_io::size::exact(present_bytes);
             return Err(Status::out_of_range(format!("volume {id} has {present} and never becomes smaller")));
         }
-        // No node would serve the volume with that size. After this code, a user can ask for less.
-        let max_bytes = Regions::of(view.size_bytes).max_bytes();
-        if wanted_bytes > max_bytes {
-            let max = block_io::size::exact(max_bytes);
-            return Err(Status::out_of_range(format!("volume {id} can grow to {max}: clone it into a larger PVC")));
+        // Kubernetes never lowers a size that the controller has accepted.
+        if wanted_bytes > spec.size.0 {
+            growth::check(&view, wanted_bytes, &self.tls.current()).map_err(|obstacle| not_grown(id, &obstacle))?;
         }
         in_cluster(&name, &self.cluster).enlarge(wanted_bytes).map_err(of_store)?;
         self.wake_nodes(id);
@@ -173,6 +172,16 @@ impl ControllerService {
         if let Err(reason) = self.notify(TIME_EACH, async |notices| notices.wake(id).await) {
             log::warn!("the node that serves volume {id} learns of its change late: {reason}");
         }
+    }
+}
+
+/// The error for a size that is not stored. Each of these codes is final for the resizer, so that a user can ask for less.
+fn not_grown(id: &str, obstacle: &GrowthObstacle) -> Status {
+    let message = format!("volume {id} cannot grow that far: {obstacle}");
+    match obstacle {
+        GrowthObstacle::TooLarge { .. } => Status::out_of_range(message),
+        // After this code the resizer soon tries again.
+        _ => Status::internal(message),
     }
 }
 

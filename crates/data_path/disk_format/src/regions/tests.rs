@@ -338,6 +338,28 @@ fn damaged_rows_count_as_written_in_the_accepted_view() {
 }
 
 #[test]
+fn merged_table_keeps_the_header_and_replaces_nothing_until_it_is_installed() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut table = RegionTableFile::create(dir.path(), VOLUME, REGION_BYTES, COUNT).unwrap();
+    table.set_accepted(2, &[(0, 2), (3, 4), (199, 8)]).unwrap();
+    table.set_checkpoint(9, &[]).unwrap();
+    drop(table);
+    let prepare = || MergedTable::prepare(dir.path(), VOLUME, 4 * REGION_BYTES, 70, |rows| rows.iter().sum()).unwrap();
+
+    drop(prepare());
+    assert_eq!(RegionTableFile::open(dir.path(), VOLUME, REGION_BYTES, COUNT).unwrap().rows()[3], 4);
+    prepare().unwrap().install().unwrap();
+    assert!(prepare().is_none());
+
+    let merged = RegionTableFile::open(dir.path(), VOLUME, 4 * REGION_BYTES, 70).unwrap();
+    let mut rows = [0; 70];
+    rows[0] = 6;
+    rows[49] = 8;
+    assert_eq!((merged.accepted(), merged.checkpoint(), merged.rows()), (2, 9, rows.as_slice()));
+    assert!(!merged.was_damaged && !merged.is_overwritten());
+}
+
+#[test]
 fn a_table_is_created_changed_and_opened_again() {
     let dir = tempfile::tempdir().unwrap();
     let open = |volume, region_bytes, count| RegionTableFile::open(dir.path(), volume, region_bytes, count);

@@ -11,6 +11,7 @@
 //! | `session` | one connection of a writer |
 //! | `executor` | disk operations of one thread |
 //! | `blocks` | proves, saves and loses single blocks |
+//! | `growth` | extends the copy |
 //! | `persist` | makes rows and views durable, in a thread of its own |
 //! | `restore_mark` | keeps the copy closed while old files are copied over it |
 //! | `turned_away` | remembers a writer between its sessions, while the copy fails it |
@@ -22,6 +23,7 @@
 mod blocks;
 mod error;
 pub mod executor;
+pub mod growth;
 mod persist;
 mod restore_mark;
 pub mod session;
@@ -54,7 +56,7 @@ use disk_format::{
 use model::{Checkpoint, FlushNumber, Incarnation, MemberState, NodeName, View, ViewNumber};
 use process::locks::lock;
 use replication::message::{ROWS_MAX, Request};
-use replication::region::{RegionIndex, Regions, Row};
+use replication::region::{Completeness, RegionIndex, Regions, Row};
 use replication::replica::Replica;
 use replication::writer::LocalCache;
 use view_store::record;
@@ -120,6 +122,7 @@ impl OpenCopy {
         let superblock = store.superblock();
         let regions = Regions::of(store.extent_bytes()?);
         let view = recorded_view(dir, superblock.id)?;
+        growth::complete(&store, regions)?;
         let mut table = open_table(dir, superblock.id, &regions, view.is_some())?;
         table.keep_room();
         keep_room_for_views(dir);
@@ -230,11 +233,11 @@ impl OpenCopy {
         self.regions.size_bytes()
     }
 
-    /// Extends the copy's files for a volume of `size_bytes`. It takes effect at the next [`open`](Self::open).
+    /// Extends the copy's files for a volume of `size_bytes`, and closes the copy.
     ///
     /// Fails with [`StoreError::DataTooShort`] for a block device that is shorter.
-    pub fn lengthen(&self, size_bytes: u64) -> Result<(), StoreError> {
-        self.store.lengthen(size_bytes)
+    pub fn lengthen(self: Arc<Self>, size_bytes: u64, completeness: Completeness) -> Result<(), CopyError> {
+        growth::lengthen(&self.store, size_bytes, completeness)
     }
 
     /// The folder of the copy.
@@ -535,7 +538,8 @@ impl OpenCopy {
                 regions.iter().all(|(region, written)| region.0 < self.regions.count() && written.view() <= view)
             }
             Request::Accept(ref view) => {
-                view.volume == self.superblock().id && view.size_bytes <= self.regions.size_bytes()
+                let has_same_regions = Regions::of(view.size_bytes).region_bytes() == self.regions.region_bytes();
+                view.volume == self.superblock().id && view.size_bytes <= self.regions.size_bytes() && has_same_regions
             }
             Request::Flush | Request::Ping => true,
         }

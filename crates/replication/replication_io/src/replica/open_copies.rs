@@ -20,8 +20,10 @@ use super::leftover::copies_in;
 use super::refusal_log::Denied;
 use super::takeover::{self, CLOSING_TIMEOUT, NEW_STEP, WriterRequest, held, live_holder, peek_accepted};
 use crate::copy::OpenCopy;
+use crate::copy::growth;
 use crate::copy::shared_replica::SharedReplica;
 use crate::copy::turned_away::TurnedAway;
+use crate::wire::NewLength;
 use admin::client::writer_presence;
 use block_io::EngineKind;
 use disk_format::node_root::{copy_dir, drive_of};
@@ -297,9 +299,10 @@ impl OpenCopies {
         }
     }
 
-    /// Extends a copy to at least `size_bytes`, closing it for that if it is shorter. Fails if it is still in use at
+    /// Extends a copy to at least this length, closing it for that if it is shorter. Fails if it is still in use at
     /// `deadline`.
-    pub fn lengthen(&self, volume: Uuid, size_bytes: u64, deadline: Instant) -> Result<(), Denied> {
+    pub fn lengthen(&self, volume: Uuid, length: NewLength, deadline: Instant) -> Result<(), Denied> {
+        let NewLength { size_bytes, completeness } = length;
         let dir = self.dir(volume);
         if Store::open(&dir, LockMode::Inspect)?.length_bytes()? >= size_bytes {
             return Ok(());
@@ -311,7 +314,10 @@ impl OpenCopies {
             }
             drop(self.wait(self.lock(), NEW_STEP));
         }
-        self.while_closed(volume, deadline, || Ok(Store::open(&dir, LockMode::Exclusive)?.lengthen(size_bytes)?))?;
+        self.while_closed(volume, deadline, || {
+            let store = Store::open(&dir, LockMode::Exclusive)?;
+            Ok(growth::lengthen(&store, size_bytes, completeness)?)
+        })?;
         log::info!("{}: room for {}", dir.display(), block_io::size::rounded(size_bytes));
         Ok(())
     }

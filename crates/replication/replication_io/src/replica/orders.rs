@@ -25,7 +25,7 @@ use super::{ServerState, mirrors, recovery_records};
 use crate::copy::recorded_view;
 use crate::permit::Permit;
 use crate::transport::Connection;
-use crate::wire::{Order, OrderFrame, REMAINS_BYTES_MAX, RefusalCode, RemainsRequest, Report, WireError};
+use crate::wire::{NewLength, Order, OrderFrame, REMAINS_BYTES_MAX, RefusalCode, RemainsRequest, Report, WireError};
 use crate::writer::snapshots::prepare_copy;
 use disk_format::Superblock;
 use disk_format::layers::remains::read_remains;
@@ -87,7 +87,7 @@ pub fn obey<'a>(
         Order::Describe => describe(drive, volume),
         Order::Examine => examine(state, drive, volume),
         Order::Delete => delete(state, drive, volume, frame.view, address),
-        Order::Lengthen { size_bytes } => lengthen(drive, volume, *size_bytes),
+        Order::Lengthen(length) => lengthen(drive, volume, *length),
         Order::Measure => measure(&state.drives, drive, volume),
         Order::FormerCopies { after } => former_copies(state, *after),
         #[cfg(feature = "testing")]
@@ -164,7 +164,7 @@ fn authenticate_repair(
 ) -> Result<(), Denied> {
     let superblock = match &frame.order {
         Order::Create { superblock, .. } | Order::Renew { superblock, .. } => Superblock::parse(superblock)?,
-        Order::Lengthen { .. } | Order::Mirror { .. } | Order::SwitchToMirror | Order::SetAside => {
+        Order::Lengthen(_) | Order::Mirror { .. } | Order::SwitchToMirror | Order::SetAside => {
             superblock_of(&drive.copies.dir(frame.volume), frame.volume)?
         }
         _ => return Err(Denied::WrongPermit),
@@ -263,9 +263,9 @@ fn delete(
     Ok(Report::Done)
 }
 
-/// Makes a copy at least `size_bytes` long.
-fn lengthen(drive: &Drive, volume: Uuid, size_bytes: u64) -> Result<Report, Denied> {
-    drive.copies.lengthen(volume, size_bytes, Instant::now() + PATIENCE)?;
+/// Gives a copy at least this length.
+fn lengthen(drive: &Drive, volume: Uuid, length: NewLength) -> Result<Report, Denied> {
+    drive.copies.lengthen(volume, length, Instant::now() + PATIENCE)?;
     Ok(Report::Done)
 }
 

@@ -10,7 +10,9 @@ use super::session::Attempt;
 use super::{Connection, OpenError};
 use crate::permit::Authority;
 use crate::proof;
-use crate::wire::{FreeSpace, InventoryPage, Opening, Order, OrderFrame, ProtocolVersion, Report, WireError};
+use crate::wire::{
+    FreeSpace, InventoryPage, NewLength, Opening, Order, OrderFrame, ProtocolVersion, Report, WireError,
+};
 use disk_format::RecoveryRecord;
 use disk_format::layers::Verified;
 use model::{NodeName, View, ViewNumber};
@@ -111,17 +113,17 @@ pub fn delete(
     }
 }
 
-/// Orders the replica on `node` to extend its copy to at least `size_bytes`.
+/// Orders the replica on `node` to extend its copy to at least this length.
 pub fn lengthen(
     address: &str,
     node: &NodeName,
     configs: &Configs,
     scope: OrderScope,
-    size_bytes: u64,
+    length: NewLength,
     authority: impl Authority,
     deadline: Instant,
 ) -> Result<(), OpenError> {
-    match order(address, node, configs, scope, Order::Lengthen { size_bytes }, authority, deadline)? {
+    match order(address, node, configs, scope, Order::Lengthen(length), authority, deadline)? {
         Report::Done => Ok(()),
         _ => Err(wrong_answer(node)),
     }

@@ -48,7 +48,9 @@ pub use error::WireError;
 pub use header::{FrameHeader, FrameKind, HEADER_BYTES, LAYER_BYTES, Role};
 pub use inventory::{InventoryPage, ListedCopy, MirrorStage, PAGE_COPIES_MAX};
 pub use opening::{Answer, MAGIC, Opening, volume_of_first_release};
-pub use order::{FreeSpace, Order, OrderFrame, REMAINS_BYTES_MAX, RemainsRequest, Report, SUPERBLOCK_BYTES_MAX};
+pub use order::{
+    FreeSpace, NewLength, Order, OrderFrame, REMAINS_BYTES_MAX, RemainsRequest, Report, SUPERBLOCK_BYTES_MAX,
+};
 pub use refusal::{OpeningRefusal, REFUSAL_TEXT_BYTES_MAX, RefusalCode};
 pub use reply::{ReplyFrame, encode_reply};
 pub use request::{RequestFrame, encode_request};

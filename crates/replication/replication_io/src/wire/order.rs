@@ -18,6 +18,7 @@ use disk_format::{DamageNotes, RecoveryRecord};
 use model::{DriveId, DriveReport, FormerCopy, Layer, NodeName, Snapshot, View, ViewNumber};
 use replication::message::{Examination, Welcome};
 use replication::presence::Presence;
+use replication::region::Completeness;
 
 /// The most bytes of a superblock.
 pub const SUPERBLOCK_BYTES_MAX: usize = 32 * 1024;
@@ -67,10 +68,7 @@ pub enum Order {
     /// Delete the copy. The frame's view is the one that has deleted the volume.
     Delete,
     /// Extend the copy, because its volume grows.
-    Lengthen {
-        /// The size of the volume.
-        size_bytes: u64,
-    },
+    Lengthen(NewLength),
     /// Tell how much room there is, and how much of it the volume's copy takes. There is no proof, as it is asked
     /// before there is a volume. Answered by [`Report::Measured`].
     Measure,
@@ -111,6 +109,23 @@ pub enum Order {
     /// An order of a later release.
     #[serde(other)]
     Unknown,
+}
+
+/// The length that a copy is to have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewLength {
+    /// The size of the volume.
+    pub size_bytes: u64,
+    /// What the sender's view says of the copy. It matters only if the size needs larger regions.
+    #[serde(default, skip_serializing_if = "Completeness::is_unknown")]
+    pub completeness: Completeness,
+}
+
+impl NewLength {
+    /// A length for a copy of which nothing is known.
+    pub fn of(size_bytes: u64) -> NewLength {
+        NewLength { size_bytes, completeness: Completeness::Unknown }
+    }
 }
 
 /// A range of an old copy, in which a writer looks for lost blocks.
@@ -227,6 +242,9 @@ pub struct FreeSpace {
     /// True if the copy is open, and its files were deleted, cut or replaced. Replicas up to 0.9.0 never say so.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lacks_files: bool,
+    /// The size up to which the copy can grow. Replicas up to 0.9.0 do not send it, and cannot merge regions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size_max_bytes: Option<u64>,
     /// All drives of the node, if it has no copy of the volume. The other figures are then those of the best drive of the
     /// default class. Empty from a replica up to 0.8.0.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

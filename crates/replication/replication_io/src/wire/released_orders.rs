@@ -2,6 +2,7 @@
 //!
 //! These frames never change, and there will be no more of them: orders of later versions have none.
 
+use super::NewLength;
 use super::body::Body;
 use super::header::{FrameHeader, FrameKind};
 use super::opening::{Answer, append_proof, decode_has_proof};
@@ -33,7 +34,7 @@ pub(super) fn encode_order(frame: &OrderFrame, mut body: Vec<u8>, out: &mut Vec<
             append_proof(&mut body, proof, volume.as_bytes());
             FrameKind::Delete
         }
-        Order::Lengthen { size_bytes } => {
+        Order::Lengthen(NewLength { size_bytes, .. }) => {
             append_proof(&mut body, proof, &[&volume.as_bytes()[..], &size_bytes.to_le_bytes()].concat());
             FrameKind::Lengthen
         }
@@ -64,7 +65,7 @@ pub(super) fn decode_order(kind: FrameKind, view: ViewNumber, body: &mut Body<'_
         FrameKind::Describe => Order::Describe,
         FrameKind::Examine => Order::Examine,
         FrameKind::Measure => Order::Measure,
-        FrameKind::Lengthen => Order::Lengthen { size_bytes: body.u64()? },
+        FrameKind::Lengthen => Order::Lengthen(NewLength::of(body.u64()?)),
         _ => Order::Delete,
     };
     let proof = if has_proof { Some(body.array()?) } else { None };

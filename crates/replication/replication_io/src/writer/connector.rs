@@ -16,10 +16,12 @@ use uuid::Uuid;
 use super::shared::Shared;
 use crate::permit::WriteRight;
 use crate::transport::{Connection, OpenError, OrderScope, examine, lengthen, open};
+use crate::wire::NewLength;
 use crate::wire::ProtocolVersion;
 use model::{Member, MemberIndex, MemberState, NodeName, ViewNumber, WriterId};
 use process::locks::lock;
 use replication::message::{Hello, Welcome};
+use replication::region::Completeness;
 use replication::writer::ChannelId;
 use tls::{CheckedCredential, Reloading};
 
@@ -173,13 +175,10 @@ impl Connector {
     }
 
     fn begin_session(&self, shared: &Arc<Shared>, call: &Call, channels: &[ChannelId]) -> Result<(), OpenError> {
-        let may_be_short = match call.peer.state {
-            // A recovery has chosen this copy, which may be from before a growth.
-            MemberState::InSync(incarnation) => incarnation.0.is_nil(),
-            _ => true,
-        };
-        if may_be_short {
-            self.lengthen(shared, call)?;
+        let regions = shared.look(|state| *state.writer.regions());
+        // A size that needs larger regions is stored before the copies grow, so a crash can leave a complete copy short.
+        if Completeness::of(call.peer.state).is_unknown() || regions.may_be_merged() {
+            self.lengthen(call, regions.size_bytes())?;
         }
         // The first connection replaces the session before, so it has to be made before the others.
         let (first, checked, welcome) = self.open(shared, call, &self.resolve(&call.peer), ChannelId::CONTROL)?;
@@ -197,13 +196,13 @@ impl Connector {
     }
 
     /// Extends a copy before a session with it, because the volume may have grown while the copy was offline.
-    fn lengthen(&self, shared: &Shared, call: &Call) -> Result<(), OpenError> {
-        let size_bytes = shared.look(|state| state.writer.regions().size_bytes());
+    fn lengthen(&self, call: &Call, size_bytes: u64) -> Result<(), OpenError> {
+        let length = NewLength { size_bytes, completeness: Completeness::of(call.peer.state) };
         let address = self.resolve(&call.peer);
         let configs = self.tls.current();
         let scope = OrderScope { volume: self.volume, view: call.view };
         let deadline = Instant::now() + self.opening_time;
-        lengthen(&address, &call.peer.node, &configs, scope, size_bytes, &self.right, deadline)
+        lengthen(&address, &call.peer.node, &configs, scope, length, &self.right, deadline)
     }
 
     /// Connects channels in a running session. It retries as long as they need the connection, because the session

@@ -43,7 +43,7 @@ pub enum AttachError {
     Copy(#[from] CopyError),
     /// The copy on this node cannot grow with the volume.
     #[error(transparent)]
-    Lengthen(StoreError),
+    Lengthen(CopyError),
     /// Another process of this node has the copy open, and keeps it.
     #[error("cannot use the copy in {}, which another process of this node has open: {source}", .dir.display())]
     Release {

@@ -18,6 +18,7 @@ use block_io::EngineKind;
 use disk_format::node_root::{in_root, on_drive};
 use disk_format::{LockMode, Store, StoreError};
 use model::{Incarnation, NodeName, View};
+use replication::region::Completeness;
 
 /// The copy on this node, as a claim has found it.
 pub enum OwnCopy {
@@ -54,8 +55,10 @@ pub fn take_copy(
     view: &View,
     node: &NodeName,
 ) -> Result<OwnCopy, AttachError> {
+    let own = view.present().find(|member| member.node == *node);
+    let completeness = own.map(|member| Completeness::of(member.state)).unwrap_or_default();
     if !view.is_in_sync_beside(node) {
-        return take_for(view, dir, kind, successor).map(OwnCopy::Open);
+        return take_for(view, dir, kind, successor, completeness).map(OwnCopy::Open);
     }
     let drive = OwnDrive::of(dir);
     let view = view.clone();
@@ -64,7 +67,7 @@ pub fn take_copy(
         await_read(dir);
         await_thaw(dir);
     });
-    match answered.and_then(|()| drive.run(move |dir| take_for(&view, dir, kind, successor))) {
+    match answered.and_then(|()| drive.run(move |dir| take_for(&view, dir, kind, successor, completeness))) {
         Ok(taken) => taken.map(OwnCopy::Open),
         Err(hangs) => {
             log::warn!("serving from the other copies, as {hangs}");
@@ -78,6 +81,7 @@ fn take_for(
     dir: &Path,
     kind: Option<EngineKind>,
     successor: Option<Successor>,
+    completeness: Completeness,
 ) -> Result<Arc<OpenCopy>, AttachError> {
     let copy = take(dir, kind, successor)?;
     let found = copy.superblock().id;
@@ -87,8 +91,7 @@ fn take_for(
     if copy.extent_bytes() >= view.size_bytes {
         return Ok(copy);
     }
-    copy.lengthen(view.size_bytes).map_err(AttachError::Lengthen)?;
-    drop(copy);
+    copy.lengthen(view.size_bytes, completeness).map_err(AttachError::Lengthen)?;
     take(dir, kind, None)
 }
 
@@ -116,8 +119,7 @@ pub(super) fn reopen(dir: &Path, kind: Option<EngineKind>, size_bytes: u64) -> R
     if copy.extent_bytes() >= size_bytes {
         return Ok(copy);
     }
-    copy.lengthen(size_bytes)?;
-    drop(copy);
+    copy.lengthen(size_bytes, Completeness::Unknown)?;
     take_if_idle(dir, kind)
 }
 

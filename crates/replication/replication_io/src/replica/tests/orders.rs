@@ -1,5 +1,6 @@
 //! Orders, by peers of today and of version 4.
 
+use crate::wire::NewLength;
 use std::sync::Arc;
 
 use super::*;
@@ -34,7 +35,7 @@ fn peers_of_both_frame_formats_give_all_orders() {
             assert_eq!(*examination.view, scene.view(1));
             assert!(measure(address, node_b, &configs, Some(scene.volume), deadline()).unwrap().free_bytes > 0);
             let place = OrderScope { volume: scene.volume, view: ViewNumber(1) };
-            lengthen(address, node_b, &configs, place, 2 * SIZE_BYTES, signer, deadline()).unwrap();
+            lengthen(address, node_b, &configs, place, NewLength::of(2 * SIZE_BYTES), signer, deadline()).unwrap();
             assert_eq!(scene.dir().join("data").metadata().unwrap().len(), 2 * SIZE_BYTES);
             let error = delete(address, node_b, &configs, &scene.view(1), signer, deadline()).unwrap_err();
             assert_eq!(error.superseded(), Some(ViewNumber(1)), "the copy has accepted this view");
@@ -51,7 +52,7 @@ fn orders_that_change_a_copy_require_its_writer() {
         let replica = scene.run();
         scene.create(&replica).unwrap();
         let thief = encrypted.then(|| WriterKey::derive(&key(1), scene.volume).unwrap());
-        for what in [Order::Delete, Order::Lengthen { size_bytes: 2 * SIZE_BYTES }] {
+        for what in [Order::Delete, Order::Lengthen(NewLength::of(2 * SIZE_BYTES))] {
             for signer in [None, thief.as_ref()] {
                 let (node_b, stranger, place) =
                     (node("node-b"), scene.node("node-z"), OrderScope { volume: scene.volume, view: ViewNumber(9) });

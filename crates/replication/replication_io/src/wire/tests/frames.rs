@@ -159,7 +159,7 @@ pub(super) fn pinned() -> Vec<(&'static str, Frame, String)> {
         ),
         (
             "lengthen",
-            released(5, Some([0x44; 64]), Order::Lengthen { size_bytes: 1 << 40 }),
+            released(5, Some([0x44; 64]), Order::Lengthen(crate::wire::NewLength::of(1 << 40))),
             "0f 00 0000 68000000 0500000000000000 0000000000000000 0000000000000000 \
                 7365616c626c6b00020004000100000011111111111111111111111111111111 \
                 0000000000010000 \
@@ -297,7 +297,7 @@ pub(super) fn pinned() -> Vec<(&'static str, Frame, String)> {
         ),
         (
             "order-lengthen",
-            order(ProtocolVersion::V5, 5, None, Order::Lengthen { size_bytes: 1 << 40 }),
+            order(ProtocolVersion::V5, 5, None, Order::Lengthen(crate::wire::NewLength::of(1 << 40))),
             order_hex(5, false, r#"{"order":"lengthen","size_bytes":1099511627776}"#),
         ),
         (
@@ -414,8 +414,11 @@ pub(super) fn any_frame() -> impl Strategy<Value = Frame> {
     // In the frames of version 5 it is text.
     let superblock = || "\\PC{1,200}\n".prop_map(String::into_bytes);
     let create = (superblock(), any_view()).prop_map(|(superblock, view)| Order::Create { superblock, view });
-    let proven =
-        prop_oneof![Just(Order::Delete), any::<u64>().prop_map(|size_bytes| Order::Lengthen { size_bytes }), create];
+    let proven = prop_oneof![
+        Just(Order::Delete),
+        any::<u64>().prop_map(|size_bytes| Order::Lengthen(crate::wire::NewLength::of(size_bytes))),
+        create
+    ];
     let proven =
         (any_uuid(), any_number(), any_proof(), proven).prop_map(|(volume, view, proof, order)| match &order {
             Order::Create { view, .. } => OrderFrame { volume: view.volume, view: view.number, proof, order },
@@ -616,6 +619,7 @@ const VOLUME: Uuid = Uuid::from_bytes([0x11; 16]);
 const INCARNATION: Incarnation = Incarnation(Uuid::from_bytes([0x33; 16]));
 const ROOM: FreeSpace = FreeSpace {
     lacks_files: false,
+    size_max_bytes: None,
     drives: Vec::new(),
     free_bytes: 1 << 40,
     copy_bytes: 1 << 20,
