@@ -45,7 +45,7 @@ spec:
         - {name: Drive-Class, type: string, jsonPath: .status.view.upkeep.class, priority: 1}
         - {name: Spread, type: string, jsonPath: '.status.conditions[?(@.type=="Spread")].status', priority: 1}
         - {name: View, type: integer, jsonPath: .status.view.number, priority: 1}
-        - {name: Mode, type: string, jsonPath: .spec.failureMode, priority: 1}
+        - {name: Mode, type: string, jsonPath: .status.view.failureMode, priority: 1}
         - {name: Only-Snapshots, type: boolean, jsonPath: .spec.keptForSnapshots, priority: 1}
         - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
       schema:

@@ -119,6 +119,31 @@ webhooks:
     matchPolicy: Equivalent
     sideEffects: None
     timeoutSeconds: 10
+  # The controller needs its rights on keys until the PVCs of a deleted namespace are gone.
+  - name: key-bindings.sealblk.io
+    clientConfig:
+      service:
+        name: sealblk-controller
+        namespace: sealblk-system
+        path: /key-bindings
+        port: 443
+    rules:
+      - apiGroups: [rbac.authorization.k8s.io]
+        apiVersions: [v1]
+        operations: [DELETE]
+        resources: [rolebindings]
+        scope: Namespaced
+    matchConditions:
+      - name: binding-is-for-the-keys-of-a-tenant
+        expression: oldObject.roleRef.name == "sealblk-controller-keys" && request.namespace != "sealblk-system"
+      # Kubernetes empties a namespace by requests for whole collections, which have no name. Helm and kubectl name the binding.
+      - name: namespace-is-being-emptied
+        expression: request.?name.orValue("") == ""
+    failurePolicy: Fail
+    admissionReviewVersions: [v1]
+    matchPolicy: Equivalent
+    sideEffects: None
+    timeoutSeconds: 10
 ---
 # These change an object a little, and refuse none. Without an answer the API server goes on, but for new volumes of sealblk:
 # the provisioner tries again.

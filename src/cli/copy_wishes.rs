@@ -1,20 +1,50 @@
-//! Tells this host's site how many copies a volume is meant to have. A site that was set up by hand keeps no such records.
+//! Tells this host's site, or the `Volume` of a PVC, how many copies a volume is meant to have. A site that was set up by hand keeps no such records.
 
 use uuid::Uuid;
 
 use super::disk::host::this_host;
-use manager::ManagerError;
 use manager::site::hosts::HostSite;
 use manager::site::placement::USUAL_COPIES;
 use manager::site::wishes::CopyWish;
+use manager::{Handle, Kind, ManagerError, Replicated};
+use model::DriveClass;
 use site_setup::SiteFiles;
 use site_setup::record::HostRecord;
-use view_store::ViewStoreError;
 use view_store::site::SiteStore;
+use view_store::{ClusterVolume, ViewStoreError};
 
 /// Stores a wish. Returns whether the site has it.
 pub fn note(volume: Uuid, wish: CopyWish) -> bool {
     change(|store| wish.store(store, volume))
+}
+
+/// Stores a person's choice in the `Volume` of a PVC, whose upkeep would otherwise undo the change. Does nothing for any other
+/// volume.
+pub fn note_in_spec(volume: &Handle, copies: Option<usize>, class: Option<DriveClass>) {
+    if let Ok(Kind::Copies(replicated)) = volume.kind() {
+        change_spec(replicated, |object| object.ask_for(copies, class));
+    }
+}
+
+/// Stores that a recovery has left a volume with fewer copies. Returns whether upkeep will add the others.
+pub fn note_debt(volume: &Replicated, wish: CopyWish) -> bool {
+    if volume.object().is_none() {
+        return note(volume.id, wish);
+    }
+    change_spec(volume, |object| object.ask_for(object.spec()?.copies.or(wish.owed()), None))
+}
+
+/// Edits the `Volume` of a PVC. Returns false for any other volume, and after a failure.
+fn change_spec(volume: &Replicated, edit: impl FnOnce(&ClusterVolume) -> Result<(), ViewStoreError>) -> bool {
+    let Some(object) = volume.object() else { return false };
+    let changed = match object.is_of_driver(volume.id) {
+        Ok(false) => return false,
+        Ok(true) => edit(&object),
+        Err(error) => Err(error),
+    };
+    changed
+        .inspect_err(|error| log::warn!("the Volume has not noted which copies it is meant to have: {error}"))
+        .is_ok()
 }
 
 /// Stores why a new volume has fewer copies than usual: a person has chosen that, or the site lacks hosts.

@@ -31,7 +31,7 @@ pub fn run(command: &MountsCommand) -> Result<(), CliError> {
         MountsCommand::CatchUp { disk } => Ok(late::catch_up(&root, disk)?),
         MountsCommand::Release => {
             if shutdown::is_under_way() && !root.mappings().is_empty() {
-                shutdown::await_other_services();
+                shutdown::await_other_services(None);
                 release(&root.mappings(), &[]);
             }
             Ok(())

@@ -121,6 +121,8 @@ fn keep(args: KeepArgs) -> Result<(), CliError> {
         state_dir: std::env::var_os("STATE_DIRECTORY").map(PathBuf::from),
         engine: args.engine,
         write_behind_bytes: args.write_behind,
+        // A kubelet sets this variable in every container.
+        is_in_pod: std::env::var_os("KUBERNETES_SERVICE_HOST").is_some(),
         ..ReplicaSettings::default()
     };
     let server = ReplicaServer::start(root.clone(), listener, tls, settings)?;

@@ -119,3 +119,10 @@
 {{- end -}}
 {{- $_ := set .container "args" $arguments -}}
 {{- end -}}
+
+{{- /* Not empty if the cluster has no such namespace, or is deleting it. `helm template` sees no cluster, and misses none. */ -}}
+{{- define "sealblk.lacksNamespace" -}}
+{{- if and (ne . "sealblk-system") (lookup "v1" "Namespace" "" "kube-system") -}}
+  {{- if ne (dig "status" "phase" "" (lookup "v1" "Namespace" "" .)) "Active" }}true{{ end -}}
+{{- end -}}
+{{- end -}}

@@ -28,8 +28,11 @@
     {{- $bindings := list -}}
     {{- $_ := set $object "kind" "RoleBinding" -}}
     {{- range $namespace := append $values.keyNamespaces "sealblk-system" | uniq -}}
-      {{- $_ := set $object.metadata "namespace" $namespace -}}
-      {{- $bindings = append $bindings (toYaml $object) -}}
+      {{- $isBound := lookup "rbac.authorization.k8s.io/v1" "RoleBinding" $namespace $object.metadata.name -}}
+      {{- if or $isBound (not (include "sealblk.lacksNamespace" $namespace)) -}}
+        {{- $_ := set $object.metadata "namespace" $namespace -}}
+        {{- $bindings = append $bindings (toYaml $object) -}}
+      {{- end -}}
     {{- end -}}
     {{- $text = join "\n---\n" $bindings -}}
   {{- else if eq $object.kind "StorageClass" -}}

@@ -48,8 +48,8 @@ spec:
       dnsPolicy: Default
       # To end a `serve` on this node that has been replaced: see docs/failures/cluster.md.
       hostPID: true
-      # More than what a replica gives itself to finish what is in flight and to sync.
-      terminationGracePeriodSeconds: 60
+      # More than what a replica gives itself to wait for pods at a shutdown, to finish what is in flight and to sync.
+      terminationGracePeriodSeconds: 120
       containers:
         - name: replica
           image: sealblk:0.10.0

@@ -2,11 +2,13 @@
 
 use std::fs;
 
+use csi::messages::CreateVolumeRequest;
 use serde_json::{Value, json};
 use support::clones::{assert_reads, change, golden};
 use support::{releases, wait_until};
 use tonic::Code;
 
+use super::bad_days::printed;
 use super::clones::create;
 use super::drives;
 use super::fixture::{Fixture, SIZE, server};
@@ -38,18 +40,81 @@ fn attributes_class_adds_and_removes_copies() {
 }
 
 #[test]
-fn deleted_parent_gets_as_many_copies_as_its_clone() {
+fn clone_becomes_as_safe_as_its_class_asks() {
     let mut fixture = Fixture::start_upkept(&[]);
-    let mut request = fixture.create_request(VOLUME);
-    request.parameters.insert("replicas".to_owned(), "1".to_owned());
-    let parent = create(&fixture, &request).volume_id;
-    fixture.import(&parent, &golden());
-    let home = (0..NODES).find(|node| fixture.object(&parent)["status"]["nodes"] == name(*node)).unwrap();
-    let clone = create(&fixture, &fixture.clone_request("pvc-clone", &parent)).volume_id;
+    let with_one_copy = |mut request: CreateVolumeRequest| {
+        request.parameters.insert("replicas".to_owned(), "1".to_owned());
+        create(&fixture, &request).volume_id
+    };
+    let grandparent = with_one_copy(fixture.create_request(VOLUME));
+    fixture.import(&grandparent, &golden());
+    let home = (0..NODES).find(|node| fixture.object(&grandparent)["status"]["nodes"] == name(*node)).unwrap();
+    let filled = create(&fixture, &fixture.clone_request("pvc-filled", &grandparent)).volume_id;
+    assert!(fixture.object(&filled)["status"]["view"]["origin"].is_null());
+
+    let parent = with_one_copy(fixture.clone_request("pvc-parent", &grandparent));
+    let clone = with_one_copy(fixture.clone_request("pvc-clone", &parent));
+    fixture.modify(&clone, "replicas", "3").unwrap();
+    wait_until("the risk in the status", || fixture.object(&clone)["status"]["observed"]["origin"] == "1/3");
+    fixture.delete_volume(&grandparent);
     fixture.delete_volume(&parent);
-    wait_until("three copies of the parent", || fixture.object(&parent)["status"]["inSync"] == "3/3");
+    fixture.await_whole(&clone, 3);
     fixture.cluster.kill_replica(home);
     fixture.assert_content(&clone, &golden(), SIZE);
+    fixture.assert_content(&filled, &golden(), SIZE);
+}
+
+#[test]
+fn commands_change_the_volume_of_a_running_pod() {
+    let mut fixture = Fixture::start();
+    (0..NODES).for_each(|node| drop(fixture.start_node_as_kubelet(node)));
+    let id = fixture.create(VOLUME);
+    fixture.import(&id, &golden());
+    fixture.modify(&id, "replicas", "3").unwrap();
+    let volume = format!("kubernetes:{id}");
+    let run = |fixture: &Fixture, words: &str| {
+        let mut words = words.split(' ');
+        let mut command = fixture.in_tools(words.next().unwrap());
+        let output = command.arg(&volume).args(words).output().unwrap();
+        (output.status.success(), printed(&output))
+    };
+    let content = verify_during(&mut fixture.boot(0, &id), golden(), || {
+        for words in ["scrub", "set --copies 2", "set --failure-mode hard", "set --checksums on", "set --copies 3"] {
+            let (is_done, said) = run(&fixture, words);
+            assert!(is_done, "{words}: {said}");
+            if let Some(count) = words.strip_prefix("set --copies ") {
+                fixture.await_whole(&id, count.parse().unwrap());
+                assert_eq!(fixture.object(&id)["spec"]["copies"].to_string(), count);
+            }
+        }
+        wait_until("the real mode", || fixture.object(&id)["spec"]["failureMode"] == "hard");
+        assert!(run(&fixture, "set --failure-mode soft").0);
+        let (is_done, said) = run(&fixture, "resize 1G");
+        assert!(!is_done && said.contains("request more storage in the PVC"), "{said}");
+    });
+    fixture.node(0).succeed::<()>("Node/NodeUnstageVolume", &fixture.unstage_request(&id));
+
+    // A salvage leaves one copy, and upkeep adds the others.
+    let (namespace, object) = id.split_once('/').unwrap();
+    fixture.cluster.cluster.patch(
+        namespace,
+        &format!("volumes.sealblk.io/{object}"),
+        &json!({"spec": {"copies": null}}),
+    );
+    let uid = text(&fixture.object(&id)["metadata"]["uid"]).to_owned();
+    fixture.cluster.kill_replica(2);
+    fixture.import(&id, &content);
+    for node in [0, 1] {
+        fixture.cluster.kill_replica(node);
+        fs::remove_dir_all(fixture.cluster.copies(node).join(&uid)).unwrap();
+    }
+    fixture.cluster.start_replica(2);
+    let (is_done, said) = run(&fixture, "salvage --yes");
+    assert!(is_done && said.contains("upkeep adds the others"), "{said}");
+    fixture.cluster.start_replica(0);
+    fixture.cluster.start_replica(1);
+    fixture.await_whole(&id, 3);
+    fixture.assert_content(&id, &content, SIZE);
 }
 
 #[test]

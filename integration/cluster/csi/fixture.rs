@@ -18,6 +18,7 @@ use support::{releases, wait_until};
 use tempfile::TempDir;
 
 use super::client::Client;
+use crate::kubernetes::controller::DEPLOY;
 use crate::volumes::fixture::{self, NODES, SECRET, name};
 
 /// Fields are dropped in this order: processes first.
@@ -110,6 +111,30 @@ impl Fixture {
         command
     }
 
+    /// `sealblk disk SUBCOMMAND` as in the pod `sealblk-tools`: with its account, and with the certificate in the defaults.
+    pub fn in_tools(&self, subcommand: &str) -> Command {
+        let cluster = &self.cluster.cluster;
+        cluster.kubectl(&["apply", "-f", &format!("{DEPLOY}/tools/permissions.yaml")]);
+        let mut command = self.cluster.command("volume");
+        command.arg(subcommand).envs(self.environment_of_tools());
+        command
+    }
+
+    /// The variables that give `sealblk` the account and the defaults of the pod `sealblk-tools`.
+    pub fn environment_of_tools(&self) -> [(&'static str, PathBuf); 2] {
+        let mut identified = self.cluster.command("status");
+        self.cluster.identify(NODES, &mut identified);
+        let folder = identified.get_current_dir().expect("a directory");
+        let words: Vec<_> = identified.get_args().skip(1).map(|word| word.to_string_lossy()).collect();
+        let mut defaults = String::new();
+        for pair in words.chunks(2) {
+            defaults += &format!("{}: {}\n", pair[0].trim_start_matches('-'), folder.join(&*pair[1]).display());
+        }
+        fs::write(self.path("defaults.yaml"), defaults).expect("the defaults");
+        let kubeconfig = self.cluster.cluster.kubeconfig("sealblk-system", "sealblk-tools");
+        [("KUBECONFIG", kubeconfig), ("SEALBLK_DEFAULTS", self.path("defaults.yaml"))]
+    }
+
     /// Restarts all replicas at other addresses, which their nodes have then.
     pub fn move_replicas(&mut self) {
         self.cluster.move_replicas();
@@ -156,6 +181,33 @@ impl Fixture {
     /// Kills a driver as `kill -9` does.
     pub fn kill_driver(&mut self, name: &str) {
         self.drivers.remove(name).expect("it runs").kill();
+    }
+
+    /// Ends all processes of a storage node at once, and empties what it had in memory.
+    pub fn cut_power(&mut self, node: usize) {
+        self.kill_driver(&format!("node-{node}"));
+        self.kill_disks(node);
+        self.cluster.kill_replica(node);
+        fs::remove_dir_all(self.run_dir(node)).expect("the node's disks are gone");
+    }
+
+    pub fn power_on(&mut self, node: usize) {
+        self.cluster.start_replica(node);
+        self.start_node_as_kubelet(node);
+    }
+
+    fn kill_disks(&self, node: usize) {
+        for disk in self.disks(node) {
+            let mapping = Mapping::new(disk.join("device"));
+            if let MappingState::Working(device) = mapping.state() {
+                device.stacked().into_iter().for_each(|twin| drop(twin.detach_when_unused()));
+            }
+            let _ = mapping.abandon();
+            if let Some(process) = server(&disk) {
+                let _ = kill_process(process, Signal::KILL);
+            }
+            let _ = unmount(&disk, UnmountFlags::DETACH);
+        }
     }
 
     pub fn controller(&self) -> Client {
@@ -249,17 +301,7 @@ impl Drop for Fixture {
     fn drop(&mut self) {
         self.drivers.clear();
         // The first node that a test adds may have disks, too.
-        for disk in (0..=NODES + 1).flat_map(|node| self.disks(node)) {
-            let mapping = Mapping::new(disk.join("device"));
-            if let MappingState::Working(device) = mapping.state() {
-                device.stacked().into_iter().for_each(|twin| drop(twin.detach_when_unused()));
-            }
-            let _ = mapping.abandon();
-            if let Some(process) = server(&disk) {
-                let _ = kill_process(process, Signal::KILL);
-            }
-            let _ = unmount(&disk, UnmountFlags::DETACH);
-        }
+        (0..=NODES + 1).for_each(|node| self.kill_disks(node));
         for entry in fs::read_dir(self.folder.path()).into_iter().flatten().flatten() {
             let _ = unmount(entry.path(), UnmountFlags::DETACH);
         }

@@ -194,3 +194,32 @@ fn await_decision(platform: &Platform<'_>, volume: &Volume) {
     let object = || platform.cluster.get(SYSTEM, &format!("volumes.sealblk.io/{}", volume.name));
     wait_until("the controller's look", || object()["spec"]["claim"]["namespaceUid"].is_null());
 }
+
+#[test]
+fn namespace_with_its_own_bindings_for_keys_can_be_deleted() {
+    let fixture = Fixture::start();
+    let platform = Platform::start(&fixture);
+    let cluster = platform.cluster;
+    let vms = platform.controller.namespace("vms");
+    for (binding, role, account) in [
+        ("sealblk-controller-keys", "sealblk-controller-keys", "sealblk-controller"),
+        ("sealblk-csi-keys", "sealblk-keys", "sealblk-csi"),
+    ] {
+        cluster.kubectl(&["delete", "clusterrolebinding", binding]);
+        let account = format!("--serviceaccount={SYSTEM}:{account}");
+        for namespace in [&vms, SYSTEM] {
+            cluster.kubectl(&["-n", namespace, "create", "rolebinding", binding, "--clusterrole", role, &account]);
+        }
+    }
+    let volume = platform.disk((&vms, "disk"), &Value::Null, 1);
+    // The PVC outlasts the first attempts to empty the namespace, as while the controller restarts.
+    let rights = cluster.get("", "clusterrole/sealblk-controller-keys")["rules"].clone();
+    cluster.patch("", "clusterrole/sealblk-controller-keys", &json!({"rules": []}));
+    cluster.kubectl(&["delete", "namespace", &vms, "--wait=false"]);
+    wait_until("a first attempt", || cluster.get("", &format!("namespace/{vms}"))["status"]["conditions"].is_array());
+    cluster.patch("", "clusterrole/sealblk-controller-keys", &json!({ "rules": rights }));
+    wait_until("the end of the namespace", || !cluster.exists("", &format!("namespace/{vms}")));
+
+    platform.sidecars().delete(&volume);
+    assert!(fixture.copies().is_empty() && !cluster.exists(SYSTEM, &format!("secret/{}", volume.name)));
+}

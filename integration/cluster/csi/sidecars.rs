@@ -297,10 +297,10 @@ fn requested_bytes(claim: &Value) -> i64 {
     bytes(&claim["spec"]["resources"]["requests"]["storage"])
 }
 
-/// A quantity in bytes, `Mi` or `Gi`.
+/// A quantity in bytes, `Mi`, `Gi` or `Ti`.
 fn bytes(quantity: &Value) -> i64 {
     let quantity = text(quantity);
-    let (number, unit) = [("Mi", 1 << 20), ("Gi", 1 << 30), ("", 1)]
+    let (number, unit) = [("Mi", 1 << 20), ("Gi", 1 << 30), ("Ti", 1 << 40), ("", 1)]
         .into_iter()
         .find_map(|(suffix, unit)| Some((quantity.strip_suffix(suffix)?, unit)))
         .expect("the last one fits");

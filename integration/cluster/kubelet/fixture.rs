@@ -38,6 +38,15 @@ impl Fixture {
 
     /// The same with the chart and the program of the last release, if that program is given.
     pub fn start_with(released: Option<&Path>) -> Fixture {
+        Fixture::start_nodes(NODES, released)
+    }
+
+    /// A cluster that has only the nodes with copies.
+    pub fn start_without_spare() -> Fixture {
+        Fixture::start_nodes(COPIES, None)
+    }
+
+    fn start_nodes(count: usize, released: Option<&Path>) -> Fixture {
         let cluster = Cluster::start(&API_SERVER_FLAGS);
         let mut redirect = Command::new("iptables");
         redirect.args("--table nat --append PREROUTING --destination 10.0.0.1 --protocol tcp --dport 443".split(' '));
@@ -47,7 +56,7 @@ impl Fixture {
         let mut make = Command::new(Path::new(FOLDER).join("layer"));
         make.envs(released.map(|program| ("RELEASED", program)));
         succeed(make.arg(layer.path()).arg(binary("kubelet")).arg(sealblk_program()));
-        let nodes = (0..NODES).map(|index| Node::boot(&cluster, index, layer.path())).collect();
+        let nodes = (0..count).map(|index| Node::boot(&cluster, index, layer.path())).collect();
         let namespace = cluster.namespace("vms");
         let fixture = Fixture { nodes, _programs: programs, cluster, namespace, _layer: layer };
 

@@ -9,6 +9,7 @@
 //! | `database` | PostgreSQL in that cluster, and its clients |
 //! | `backups` | the CronJob and the pod of `deploy/backup` |
 //! | `outages` | the faults from which databases come back by themselves |
+//! | `power` | reboots, shutdowns and blackouts of three nodes without a spare |
 //! | `drives` | drives that come and go under the pods |
 //! | `monitoring` | a Prometheus with what the chart gives its operator |
 //! | `upgrade` | the upgrade of such a cluster by Helm |
@@ -25,6 +26,7 @@ mod host;
 mod monitoring;
 mod node;
 mod outages;
+mod power;
 mod registrar;
 mod scenarios;
 mod steps;

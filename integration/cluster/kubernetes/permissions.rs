@@ -133,6 +133,15 @@ fn chart_keeps_keys_and_metrics_to_the_namespaces_in_its_values() {
         account.is_no_longer_allowed(&elsewhere);
         assert!(account.may("get secrets", &inside) && account.may("get secrets", SYSTEM));
     }
+    let _manager = cluster.start_controller_manager();
+    let values = format!("keyNamespaces={{{inside},deleted}}");
+    cluster.kubectl(&["create", "namespace", "deleted"]);
+    helm.run(&["upgrade", "sealblk", &helm.chart, "--reuse-values", "--set", &values]);
+    // No controller runs here that would answer the webhook.
+    cluster.kubectl(&["-n", "deleted", "delete", "rolebinding", KEYS]);
+    cluster.kubectl(&["delete", "namespace", "deleted"]);
+    let said = helm.run(&["upgrade", "sealblk", &helm.chart, "--reuse-values"]);
+    assert!(said.contains("the namespace deleted of keyNamespaces does not exist"), "{said}");
     for (namespace, workload) in [
         (REPLICAS, "daemonset/sealblk-exporter"),
         (REPLICAS, "daemonset/sealblk-storage-exporter"),

@@ -22,6 +22,7 @@ use crate::cli::{CliError, TlsArgs, limits, signals, usage};
 use ::upkeep::Policy;
 use cluster_names::Access;
 use csi::controller::{Candidate, ControllerService, FencedPods};
+use csi::node::desk::NodeDesk;
 use csi::node::disks::Disks;
 use csi::node::snapshots::Orders;
 use csi::node::{NodeService, changes, failures, heartbeat, upkeep};
@@ -52,12 +53,9 @@ enum CsiCommand {
     /// Make the node's directory for certificates, or say why the node cannot run sealblk. Runs in a pod on that node
     #[command(hide = true)]
     Prepare(install::NodeArg),
-    /// If the node is shutting down, end the processes that use its disks, and then the disks
+    /// If the node is shutting down, end the processes that use its disks, and then the disks. Wait for the pods that use its copies
     #[command(hide = true)]
-    Release {
-        /// The driver's --run-dir
-        run_dir: PathBuf,
-    },
+    Release(shutdown::ReleaseArgs),
 }
 
 #[derive(Args)]
@@ -78,6 +76,9 @@ struct DriveArgs {
     /// For the node: namespace of the driver's controller
     #[arg(long, value_name = "NAME", default_value = SYSTEM_NAMESPACE)]
     namespace: Namespace,
+    /// For the node: port on which it takes the orders that commands give for the disks of its pods. 0 takes none
+    #[arg(long, value_name = "PORT", default_value_t = 7419)]
+    port: u16,
     /// For the controller: address and port on which Prometheus scrapes the health of all volumes, without a password
     #[arg(long, value_name = "ADDRESS:PORT")]
     metrics_listen: Option<SocketAddr>,
@@ -117,7 +118,7 @@ pub fn run(args: CsiArgs) -> Result<(), CliError> {
         Some(CsiCommand::Install(args)) => install::run(&args),
         Some(CsiCommand::Guard) => guard(),
         Some(CsiCommand::Prepare(node)) => install::prepare(&node),
-        Some(CsiCommand::Release { run_dir }) => shutdown::release(run_dir),
+        Some(CsiCommand::Release(args)) => shutdown::release(&args),
         None => drive(args.drive),
     }
 }
@@ -166,13 +167,30 @@ fn drive(args: DriveArgs) -> Result<(), CliError> {
                 disks,
                 cluster,
                 pending: Default::default(),
+                is_shutting_down: Default::default(),
             });
             let listener = server::listen(&endpoint).map_err(CommandError::Csi)?;
-            shutdown::register(node.disks.dir());
-            look_after_disks(&node, args.namespace)?;
+            if shutdown::is_service() {
+                prepare_for_shutdown(&node, &args.tls, args.port)?;
+            }
+            look_after_disks(&node, args.namespace, args.port)?;
             Ok(server::run(listener, CsiService::Node(node), stop).map_err(CommandError::Csi)?)
         }
     }
+}
+
+/// Has systemd end the disks of a node in order, and keeps the node's replica for the pods of other nodes meanwhile.
+fn prepare_for_shutdown(node: &Arc<NodeService>, tls: &TlsArgs, port: u16) -> Result<(), CliError> {
+    let mut options = tls_options(tls);
+    options.extend(option_with("--root", Some(&node.root)));
+    options.push(format!("--port={port}").into());
+    shutdown::register(node.disks.dir(), &options);
+    let theirs = node.clone();
+    spawn("shutdown", move || {
+        if let Err(error) = shutdown::follow_announcements(&theirs, port) {
+            log::info!("a graceful node shutdown of the kubelet would end the replica at once: {error}");
+        }
+    })
 }
 
 /// Starts the threads of a controller. Those that change volumes begin when the controller leads.
@@ -254,7 +272,7 @@ fn option_with(option: &str, file: Option<&Path>) -> Vec<OsString> {
 }
 
 /// Starts the threads that keep a node's disks served, apply changes of their specs, and repair volumes.
-fn look_after_disks(node: &Arc<NodeService>, namespace: Namespace) -> Result<(), CliError> {
+fn look_after_disks(node: &Arc<NodeService>, namespace: Namespace, port: u16) -> Result<(), CliError> {
     let theirs = node.clone();
     spawn("disks", move || {
         theirs.disks.upgrade(&theirs.pending);
@@ -274,7 +292,8 @@ fn look_after_disks(node: &Arc<NodeService>, namespace: Namespace) -> Result<(),
     let theirs = node.clone();
     in_background("failures", async move || failures::follow(theirs).await)?;
     let theirs = node.clone();
-    in_background("heartbeat", async move || heartbeat::keep_sending(&theirs).await)?;
+    let desk = (port != 0).then(|| NodeDesk::new(node.clone(), port));
+    in_background("heartbeat", async move || heartbeat::keep_sending(&theirs, desk).await)?;
     let (heard, notices) = mpsc::channel();
     let theirs = node.clone();
     let access = node.cluster.access.clone();

@@ -29,6 +29,8 @@ impl<'a> OwnCopies<'a> {
         let names = status.nodes.iter().filter_map(|name| name.parse().ok()).collect();
         let load = |tls| VolumeOptions { tls, ..options.clone() }.with_defaults()?.certificate();
         let certificate = load(status.certificate_files.clone().map(paths_of)).or_else(|_| load(None));
+        // The replica of a cluster names the files as its pod sees them.
+        let certificate = certificate.or_else(|_| load(Some(paths_of_cluster_node())));
         let configs = certificate.ok().map(|certificate| certificate.current());
         OwnCopies { root, status, options, names, configs }
     }
@@ -141,4 +143,9 @@ pub fn name_before(name: Option<&DiskName>) -> String {
 
 fn paths_of(CertificateFiles { cert, key, ca, crl }: CertificateFiles) -> TlsPaths {
     TlsPaths { cert: cert.into(), key: key.into(), ca: ca.into(), crl: crl.map(Into::into) }
+}
+
+fn paths_of_cluster_node() -> TlsPaths {
+    let dir = Path::new("/etc/sealblk/tls");
+    TlsPaths { cert: dir.join("tls.crt"), key: dir.join("tls.key"), ca: dir.join("ca.crt"), crl: None }
 }

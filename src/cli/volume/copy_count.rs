@@ -68,6 +68,7 @@ pub fn set(volume: &Handle, count: usize, spec: &SpecArgs) -> Result<(), CliErro
         }
     }
     copy_wishes::note(id, CopyWish::Chosen(count));
+    copy_wishes::note_in_spec(volume, Some(count), None);
     if count == 1 {
         log::warn!("with one copy, the disk is lost with its node");
     }

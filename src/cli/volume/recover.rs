@@ -70,7 +70,7 @@ pub fn restore(args: &RecoverArgs) -> Result<(), CliError> {
     let volume = args.resolve()?.locate_for_recovery()?;
     let findings = args.gather_from_members(&volume)?;
     match Plan::restore_view(&findings, args.node.as_ref())? {
-        Some(plan) => carry_out(&plan, &volume.views_for_recovery(), args.yes),
+        Some(plan) => carry_out(&plan, &volume, args.yes),
         None => {
             rejoin(&findings, &volume.views())?;
             output::print(&format!(
@@ -86,11 +86,12 @@ pub fn salvage(args: &RecoverArgs) -> Result<(), CliError> {
     let volume = args.resolve()?.locate_for_recovery()?;
     let mut findings = args.gather_from_members(&volume)?;
     findings.discount_damaged_copies();
-    carry_out(&Plan::salvage(&findings, args.node.as_ref())?, &volume.views_for_recovery(), args.yes)
+    carry_out(&Plan::salvage(&findings, args.node.as_ref())?, &volume, args.yes)
 }
 
 /// Prints a plan, asks, and stores it.
-fn carry_out(plan: &Plan, views: &Views, yes: bool) -> Result<(), CliError> {
+fn carry_out(plan: &Plan, volume: &Replicated, yes: bool) -> Result<(), CliError> {
+    let views = &volume.views_for_recovery();
     let is_salvage = matches!(plan.action, Action::Salvage(_));
     output::show(&plan_text::describe(plan, views)?)?;
     confirm(yes, if is_salvage { "Continue without the lost writes?" } else { "Store it?" })?;
@@ -100,7 +101,7 @@ fn carry_out(plan: &Plan, views: &Views, yes: bool) -> Result<(), CliError> {
     output::print(&format!("volume {id}: view {} is stored. Serve the volume{advice}\n", plan.next.number))?;
     let wanted = plan.before.wanted_copies();
     let left = plan.next.wanted_copies();
-    if plan.owed_copies().is_some_and(|wish| crate::cli::copy_wishes::note(id, wish)) {
+    if plan.owed_copies().is_some_and(|wish| crate::cli::copy_wishes::note_debt(volume, wish)) {
         output::print(&format!(
             "It keeps {left} of its {wanted} copies, and upkeep adds the others on the nodes that answer\n"
         ))?;

@@ -16,7 +16,7 @@ use crate::cli::disk::relocate;
 use crate::cli::disk_args::DiskArg;
 use crate::cli::io_limits::LimitArgs;
 use crate::cli::{CliError, output, usage};
-use crate::cli::{disk, site_args};
+use crate::cli::{copy_wishes, disk, site_args};
 use admin::integrity::NoChecksums;
 use admin::volume_status::{ReplicationStatus, StatusSource, VolumeStatus};
 use block_io::throttle::IoLimits;
@@ -172,6 +172,7 @@ fn set_view(volume: &Handle, settings: ViewSettings, spec: &SpecArgs) -> Result<
         if copy_watch::status(volume)?.class != class {
             return Err(ManagerError::from(ClassRefusal::OldWriter).into());
         }
+        copy_wishes::note_in_spec(volume, None, Some(class.clone()));
         text += &format!("class: {class}. Upkeep moves the copies: see `sealblk drive list`\n");
     }
     output::print(&text)

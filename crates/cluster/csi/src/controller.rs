@@ -71,6 +71,7 @@ use manager::copies::create::Maker;
 use manager::copies::origin::Host;
 use manager::{Handle, ManagerError, in_cluster, reasons};
 use model::{NodeName, View};
+pub(crate) use placement::replica_address;
 pub use requests::SiteError;
 use tls::{Configs, Reloading};
 pub use upkeep::{ClusterSite, FencedPods};

@@ -12,10 +12,12 @@
 //! Each `serve` is a process that outlives the driver: see [`disks`].
 
 pub mod changes;
+pub mod desk;
 mod devices;
 pub mod disks;
 pub mod failures;
 pub mod heartbeat;
+pub mod linger;
 mod mounts;
 pub mod snapshots;
 pub mod upkeep;
@@ -26,6 +28,7 @@ use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::PersistentVolume;
@@ -71,6 +74,8 @@ pub struct NodeService {
     pub cluster: Cluster<'static>,
     /// The volumes on which a call or a background thread is working.
     pub pending: BusyVolumes,
+    /// True once a shutdown is announced. The kubelet may delay that to end its pods first.
+    pub is_shutting_down: AtomicBool,
 }
 
 impl NodeService {

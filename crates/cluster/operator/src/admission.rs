@@ -20,7 +20,7 @@ use crate::provisioning;
 use crate::pvc::Pvc;
 use crate::review::{self, BadReview, parse};
 use crate::server::{Review, Reviewed};
-use crate::{classes, evictions, namespace_keys};
+use crate::{classes, evictions, key_bindings, namespace_keys};
 use crate::{machines, migrations};
 use keys::names::{NameError, SECRET_NAME_ANNOTATION};
 use process::log_limit::LogLimit;
@@ -87,6 +87,7 @@ impl Review for Admission {
             Reviewed::Machine => machines::review(&self.client, body).await,
             Reviewed::Eviction => evictions::review(&self.client, body).await,
             Reviewed::NamespaceKey => namespace_keys::review(body),
+            Reviewed::KeyBinding => key_bindings::review(&self.client, body).await,
             Reviewed::Migration => migrations::review(&self.client, body).await,
         }
     }

@@ -26,6 +26,7 @@
 //! | `migrations` | refuses live migrations that would fail because of a disk |
 //! | `evictions` | holds the eviction of a storage node's guard that does not run |
 //! | `namespace_keys` | refuses a change that would drop a namespace's key |
+//! | `key_bindings` | keeps the operator's rights in a namespace that is being deleted |
 //! | `machines` | names sealblk's disks on virtual machines of KubeVirt |
 //! | `review`, `server`, [`certificate`] | the format of reviews, their HTTPS server, and its certificate |
 //! | `classes`, `encryption` | whether a PVC or its StorageClass asks for encryption |
@@ -43,6 +44,7 @@ mod encryption;
 mod evictions;
 mod failure;
 mod guard;
+mod key_bindings;
 mod key_place;
 mod last_key;
 mod machines;

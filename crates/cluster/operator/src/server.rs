@@ -62,6 +62,8 @@ pub enum Reviewed {
     Eviction,
     /// `/namespace-keys`: a change that would drop a namespace's key.
     NamespaceKey,
+    /// `/key-bindings`: the deletion of the operator's RoleBinding together with its namespace.
+    KeyBinding,
 }
 
 impl Reviewed {
@@ -75,6 +77,7 @@ impl Reviewed {
             "/migrations" => Some(Reviewed::Migration),
             "/evictions" => Some(Reviewed::Eviction),
             "/namespace-keys" => Some(Reviewed::NamespaceKey),
+            "/key-bindings" => Some(Reviewed::KeyBinding),
             _ => None,
         }
     }

@@ -23,6 +23,8 @@ pub struct Health {
     pub causes: BTreeMap<NodeName, Cause>,
     /// The copies of the parent, for a clone that is not filled yet.
     pub origin: Option<CopyCount>,
+    /// The number of copies of the weakest ancestor that a clone still reads, if the clone itself has more.
+    pub weak_origin_copies: Option<usize>,
     /// How many bytes a scrub has found wrong and could not repair, or no copy can read.
     pub wrong_bytes: u64,
     /// The nodes whose copies keep rotting.
@@ -145,6 +147,7 @@ impl Health {
             copies,
             causes,
             origin: None,
+            weak_origin_copies: None,
             wrong_bytes: view.wrong_bytes(),
             rotting: site.rotting_copies(view, now_s),
             outlook: None,
@@ -227,6 +230,8 @@ pub(crate) fn with_origins(cases: Vec<Case<'_>>) -> HashMap<Uuid, Health> {
             line.push(*count);
             clone = *parent;
         }
+        health.weak_origin_copies =
+            line.iter().map(|count| count.wanted).min().filter(|&fewest| fewest < health.wanted);
         health.origin = line.into_iter().min_by_key(|count| (count.is_complete(), count.in_sync));
         all.insert(volume.view.volume, health);
     }

@@ -53,6 +53,8 @@ fn devices_of(mapping: &Mapping) -> Vec<LoopDevice> {
 }
 
 /// Returns when these devices have no mounts and no users, or their users have outlasted SIGKILL.
+///
+/// A program that a process starts after its SIGTERM gets none, as it may save that process's state.
 fn end_users(numbers: &[Dev]) {
     let start = Instant::now();
     let mut warned = HashSet::new();
@@ -61,11 +63,12 @@ fn end_users(numbers: &[Dev]) {
         if users.is_empty() && own_mounts(numbers).is_empty() {
             return;
         }
+        let ending = warned.clone();
         for user in users {
             // A signal fails only if the process has just ended.
             if start.elapsed() >= USER_PATIENCE {
                 let _ = kill_process(user.0, Signal::KILL);
-            } else if warned.insert(user) {
+            } else if !user.ancestors().any(|ancestor| ending.contains(&ancestor)) && warned.insert(user) {
                 log::info!("ending process {} ({}), which uses a disk", user.0, user.name());
                 let _ = kill_process(user.0, Signal::TERM);
             }

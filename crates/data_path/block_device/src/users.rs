@@ -73,6 +73,17 @@ impl Process {
         name.trim_end().escape_debug().to_string()
     }
 
+    /// The parent of the process, the parent of that one, and so on.
+    pub fn ancestors(self) -> impl Iterator<Item = Process> {
+        std::iter::successors(self.parent(), |process| process.parent())
+    }
+
+    fn parent(self) -> Option<Process> {
+        let status = fs::read_to_string(self.folder().join("status")).ok()?;
+        let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"))?;
+        Pid::from_raw(parent.trim().parse().ok()?).map(Process)
+    }
+
     /// Whether the process has one of these devices open, or a file or folder on one of them.
     pub fn has_open(self, numbers: &[Dev]) -> bool {
         let folder = self.folder();

@@ -118,6 +118,13 @@ pub struct LockHolderError {
     source: io::Error,
 }
 
+impl LockHolderError {
+    /// Whether this process may not use the file.
+    pub fn is_denied(&self) -> bool {
+        self.source.kind() == io::ErrorKind::PermissionDenied
+    }
+}
+
 pub(super) fn parse(text: &str, noted: Option<SystemTime>) -> Option<LockHolder> {
     let (pid, started) = text.strip_suffix('\n')?.split_once(' ')?;
     let pid = pid.parse().ok().filter(|pid| (1..=i32::MAX as u32).contains(pid))?;

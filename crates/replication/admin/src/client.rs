@@ -20,7 +20,8 @@ use uuid::Uuid;
 
 use super::lines;
 use super::messages::{
-    AdminRequest, ChangeResult, DriveChange, Released, ScrubLine, ScrubOutcome, ScrubRequest, Successor, WriterPresence,
+    AdminRequest, ChangeResult, DriveChange, Lingering, Released, ScrubLine, ScrubOutcome, ScrubRequest, Successor,
+    WriterPresence,
 };
 use super::replica::RELEASE_TIME;
 use super::replica_status::ReplicaStatus;
@@ -156,6 +157,11 @@ pub fn change_drive(root: &Path, change: DriveChange) -> Result<(), AskError> {
         ChangeResult::Done => Ok(()),
         ChangeResult::Failed { reason } => Err(AskError::Failed(reason)),
     }
+}
+
+/// Has the replica in `root` go on for some seconds, even if it is told to stop. `None` if no replica runs.
+pub fn linger(root: &Path) -> io::Result<Option<Lingering>> {
+    request(&SocketPlace::of_replica(root), &AdminRequest::Linger, GIVE_UP_TIME)
 }
 
 /// Asks the writer that has the copy in `dir` open whether a guest uses the volume.

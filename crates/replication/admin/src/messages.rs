@@ -3,7 +3,9 @@
 //! A request is one line of JSON. Most answers are one line, too. A scrub is answered by many lines, the last of which
 //! says how it ended. A request that cannot be carried out is answered by [`Refused`].
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -68,6 +70,17 @@ pub enum AdminRequest {
     ClaimBack,
     /// Changes a drive of a replica, or a copy on one. Answered by a [`ChangeResult`].
     Drive(DriveChange),
+    /// Has a replica go on for some seconds even if it is told to stop, as its node shuts down. Answered by [`Lingering`].
+    Linger,
+}
+
+/// The answer of a replica to [`AdminRequest::Linger`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lingering {
+    /// The id of the replica's process.
+    pub process: u32,
+    /// The nodes whose writers are connected, each with the address from which it connects. Repairs do not count.
+    pub writers: BTreeMap<String, IpAddr>,
 }
 
 /// A request about the drives of a replica.

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
-use super::messages::{AdminRequest, ChangeResult, DriveChange, Failure, Released};
+use super::messages::{AdminRequest, ChangeResult, DriveChange, Failure, Lingering, Released};
 use super::replica_status::ReplicaStatus;
 use super::server::{AdminListener, Client};
 use super::socket::SocketPlace;
@@ -31,6 +31,9 @@ pub trait Replica: Send + Sync + 'static {
     fn delete(&self, volume: Uuid, deadline: Instant) -> Result<(), Failure>;
 
     fn change_drive(&self, change: DriveChange) -> Result<(), Failure>;
+
+    /// Puts a stop off for some seconds.
+    fn linger(&self) -> Lingering;
 }
 
 /// Creates the admin socket in `root`, the folder of the copies. The caller must hold that folder's lock.
@@ -59,6 +62,7 @@ fn answer(client: &Client, request: AdminRequest, replica: &impl Replica) -> io:
         },
         AdminRequest::Delete { volume } => client.send(&ChangeResult::from(replica.delete(volume, deadline))),
         AdminRequest::Drive(change) => client.send(&ChangeResult::from(replica.change_drive(change))),
+        AdminRequest::Linger => client.send(&replica.linger()),
         AdminRequest::Presence
         | AdminRequest::Resize { .. }
         | AdminRequest::AddMember(_)

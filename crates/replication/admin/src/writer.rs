@@ -375,7 +375,7 @@ fn answer_as_writer(client: &Client, request: AdminRequest, state: &State) -> io
         AdminRequest::SetSums { sums } => client
             .send(&ChangeResult::from(writer.set_view(ViewSettings { sums: Some(sums), ..ViewSettings::default() }))),
         AdminRequest::Scrub(request) => send_scrub(client, |report| writer.scrub(&request, report)),
-        AdminRequest::Delete { .. } | AdminRequest::Drive(_) => {
+        AdminRequest::Delete { .. } | AdminRequest::Drive(_) | AdminRequest::Linger => {
             client.refuse("the volume is served: stop this process first")
         }
         // The caller has answered these.

@@ -46,7 +46,9 @@ impl Run<'_> {
     /// Does what the manual says after a fault, and judges the outcome.
     pub fn recover_from(&mut self, fault: Step) {
         match fault {
-            Step::RestartReplica(_) => {}
+            Step::RestartReplica(_) | Step::Return(_) => {}
+            Step::Drain(node) => self.uncordon(node),
+            Step::Blackout(away) => return self.work_without(away),
             Step::NewDrives => self.restore_backups(),
             Step::RestoreEtcd => {
                 self.ask_for_pending_pvcs();

@@ -43,7 +43,7 @@ impl Run<'_> {
         self.status_with(&[])
     }
 
-    fn status_with(&self, options: &[&str]) -> Output {
+    pub fn status_with(&self, options: &[&str]) -> Output {
         let mut status = self.tools(&["status"]);
         self.platform.fixture.cluster.identify(NODES, status.args(options));
         status.output().unwrap()
@@ -107,6 +107,12 @@ impl Run<'_> {
 
     /// Reads a volume through its guest, or else with this key.
     fn assert_content(&mut self, pvc: Pvc, key: &str) {
+        // An export would have terabytes of zeros.
+        if self.story.model.volumes[&pvc].is_large && self.disk(pvc).guest.is_none() {
+            self.boot(pvc);
+            self.assert_content(pvc, key);
+            return self.stop_guest(pvc);
+        }
         let mut export = self.platform.fixture.administer("export");
         let Disk { volume, ledger, guest, .. } = self.disk(pvc);
         let image = match guest {

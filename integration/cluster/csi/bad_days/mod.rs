@@ -5,7 +5,7 @@
 //! | `step` | what can happen |
 //! | `model` | which steps can be taken, what each volume is afterwards, and the random story of a seed |
 //! | `run` | plays a story, through restarts of the control plane |
-//! | `tenant`, `administrator`, `faults` | the steps, as the manual describes them |
+//! | `tenant`, `administrator`, `maintenance`, `faults` | the steps, as the manual describes them |
 //! | `judge` | compares the cluster with the model |
 //! | `absent_nodes` | what waits for a node that does not answer |
 //! | `targets` | what a rotation does to a target |
@@ -17,6 +17,7 @@ mod absent_nodes;
 mod administrator;
 mod faults;
 mod judge;
+mod maintenance;
 mod model;
 mod run;
 mod step;
@@ -34,6 +35,7 @@ use support::wait_until;
 
 use crate::kubernetes::controller::SYSTEM;
 use crate::volumes::fixture::succeed;
+pub use administrator::printed;
 use run::{play, play_and};
 use step::Step::*;
 use step::{Form, Object, Policy};
@@ -91,6 +93,24 @@ fn retained_volume_outlasts_a_drill_and_is_shredded_only_on_request() {
         Delete(0),
         Shred(0),
         NewCluster,
+    ]);
+}
+
+#[test]
+fn any_maintenance_and_a_blackout_leave_pvcs_that_restore() {
+    play(&[
+        SaveKey,
+        Create(0, Form::Clear, Policy::Delete),
+        CloneAcrossClasses(0, 2),
+        RestoreUnderCordon(0, 4, 1),
+        Boot(2),
+        Grow(2),
+        Drain(2),
+        Boot(0),
+        Blackout(0),
+        Return(0),
+        BackUp,
+        NewDrives,
     ]);
 }
 

@@ -14,6 +14,8 @@ pub struct Model {
     /// The PVCs whose volumes have gone to other PVCs.
     pub moved: BTreeSet<Pvc>,
     pub has_saved_key: bool,
+    /// The node that has stayed away after a blackout.
+    pub away: Option<usize>,
     /// The PVCs in the backup of etcd. `None` without such a backup.
     pub in_saved_etcd: Option<BTreeSet<Pvc>>,
 }
@@ -31,6 +33,7 @@ pub struct Volume {
     pub was_reused: bool,
     /// True for a clone, and for the parent of one.
     pub has_relatives: bool,
+    pub is_large: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -52,9 +55,14 @@ impl Model {
         let bound = |pvc| is(pvc, State::Bound);
         let has_pvcs = self.in_state(State::Bound).next().is_some();
         match step {
+            Step::Return(node) => self.away == Some(node),
+            _ if self.away.is_some() => false,
             Step::Create(pvc, ..) | Step::SaveEtcdWithPending(pvc) => self.is_unused(pvc),
-            Step::Clone(parent, pvc) => {
-                let is_idle = bound(parent).is_some_and(|volume| !volume.has_guest);
+            Step::Grow(pvc) => bound(pvc).is_some_and(|volume| !volume.is_large),
+            Step::Clone(parent, pvc)
+            | Step::CloneAcrossClasses(parent, pvc)
+            | Step::RestoreUnderCordon(parent, pvc, _) => {
+                let is_idle = bound(parent).is_some_and(|volume| !volume.has_guest && !volume.is_large);
                 is_idle && parent % 2 == pvc % 2 && self.is_unused(pvc)
             }
             Step::Boot(pvc) | Step::ToggleSnapshot(pvc) => bound(pvc).is_some_and(|volume| !volume.has_guest),
@@ -63,7 +71,7 @@ impl Model {
             Step::Move(from, to) => bound(from).is_some_and(|volume| !volume.has_backup) && self.is_unused(to),
             Step::Reuse(pvc) => is(pvc, State::Retained).is_some(),
             Step::Shred(pvc) => is(pvc, State::Retained).is_some_and(|volume| !volume.has_relatives),
-            Step::SaveKey | Step::SaveEtcd | Step::RestartReplica(_) => true,
+            Step::SaveKey | Step::SaveEtcd | Step::RestartReplica(_) | Step::Drain(_) | Step::Blackout(_) => true,
             Step::BackUp => has_pvcs,
             Step::Lose(pvc, _) | Step::RestoreObjects(pvc) => self.has_saved_key && bound(pvc).is_some(),
             Step::RestoreEtcd => self.has_saved_key && self.in_saved_etcd.is_some(),
@@ -75,7 +83,15 @@ impl Model {
     pub fn apply(&mut self, step: Step) {
         match step {
             Step::Create(pvc, form, policy) => _ = self.volumes.insert(pvc, Volume::new(form, policy)),
-            Step::Clone(parent, pvc) => {
+            Step::Grow(pvc) => self.volume(pvc).is_large = true,
+            Step::Blackout(node) => {
+                self.volumes.values_mut().for_each(|volume| volume.has_guest = false);
+                self.away = Some(node);
+            }
+            Step::Return(_) => self.away = None,
+            Step::Clone(parent, pvc)
+            | Step::CloneAcrossClasses(parent, pvc)
+            | Step::RestoreUnderCordon(parent, pvc, _) => {
                 self.volume(parent).has_relatives = true;
                 self.volumes.insert(pvc, Volume { has_relatives: true, ..Volume::new(Form::Clear, Policy::Delete) });
             }
@@ -117,7 +133,11 @@ impl Model {
             Step::NewDrives => {
                 self.volumes.retain(|_, volume| volume.has_backup);
                 for volume in self.volumes.values_mut() {
-                    *volume = Volume { has_backup: true, ..Volume::new(volume.form, Policy::Delete) };
+                    *volume = Volume {
+                        has_backup: true,
+                        is_large: volume.is_large,
+                        ..Volume::new(volume.form, Policy::Delete)
+                    };
                 }
                 self.in_saved_etcd = None;
             }
@@ -126,6 +146,7 @@ impl Model {
             | Step::RotateNamespaceKey(_)
             | Step::RotateKey
             | Step::RestartReplica(_)
+            | Step::Drain(_)
             | Step::Lose(..)
             | Step::RestoreObjects(_)
             | Step::RestoreEtcd => {}
@@ -153,6 +174,7 @@ impl Volume {
             has_backup: false,
             was_reused: false,
             has_relatives: false,
+            is_large: false,
         }
     }
 }
@@ -162,8 +184,12 @@ pub fn story(seed: u64) -> Vec<Step> {
     let mut random = Rng::with_seed(seed);
     let mut model = Model::default();
     let mut steps = Vec::new();
-    while steps.len() < STEPS {
-        let step = if steps.len() == STEPS_BEFORE_KEY { Step::SaveKey } else { any_step(&mut random) };
+    while steps.len() < STEPS || model.away.is_some() {
+        let step = match model.away {
+            Some(node) => Step::Return(node),
+            None if steps.len() >= STEPS_BEFORE_KEY && !model.has_saved_key => Step::SaveKey,
+            None => any_step(&mut random),
+        };
         if model.allows(step) {
             model.apply(step);
             steps.push(step);
@@ -197,6 +223,11 @@ fn any_step(random: &mut Rng) -> Step {
         (2, Step::RestoreObjects(pvc)),
         (3, Step::RestoreEtcd),
         (1, Step::NewCluster),
+        (4, Step::Grow(pvc)),
+        (8, Step::CloneAcrossClasses(pvc, random.usize(..PVCS))),
+        (8, Step::RestoreUnderCordon(pvc, random.usize(..PVCS), random.usize(..NODES))),
+        (2, Step::Drain(random.usize(..NODES))),
+        (2, Step::Blackout(random.usize(..NODES))),
     ];
     let all: Vec<Step> = weighted.into_iter().flat_map(|(weight, step)| vec![step; weight]).collect();
     random.choice(all).expect("a step")

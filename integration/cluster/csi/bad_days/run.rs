@@ -84,6 +84,9 @@ pub fn play_and(steps: &[Step], more: impl FnOnce(&mut Run<'_>)) {
             return more(&mut run);
         };
         run.await_records();
+        if let Step::Drain(node) = step {
+            run.await_turn_to_drain(node);
+        }
         if matches!(step, Step::NewCluster | Step::NewDrives) {
             Vec::from_iter(run.story.disks.keys().copied()).into_iter().for_each(|pvc| run.stop_guest(pvc));
         }
@@ -114,10 +117,18 @@ impl Story {
     /// Lets a fault strike that restarts processes.
     fn strike(&mut self, step: Step, mut fixture: Fixture) -> Fixture {
         match step {
-            Step::RestartReplica(node) => {
+            Step::RestartReplica(node) | Step::Drain(node) => {
                 fixture.cluster.kill_replica(node);
                 fixture.cluster.start_replica(node);
             }
+            Step::Blackout(away) => {
+                fixture.kill_driver(&format!("controller-{NODES}"));
+                (0..NODES).for_each(|node| fixture.cut_power(node));
+                self.disks.values_mut().for_each(|disk| disk.guest = None);
+                (0..NODES).filter(|node| *node != away).for_each(|node| fixture.power_on(node));
+                fixture.start_controller();
+            }
+            Step::Return(node) => fixture.power_on(node),
             // The drivers and the guests of the nodes run on.
             Step::RestoreEtcd => {
                 fixture.kill_driver(&format!("controller-{NODES}"));
@@ -165,7 +176,11 @@ impl Run<'_> {
                 self.lose(pvc, object);
             }
             Step::RestoreObjects(pvc) => self.restore_objects(pvc),
-            Step::RestartReplica(_) | Step::RestoreEtcd | Step::NewCluster | Step::NewDrives => return false,
+            Step::Grow(pvc) => self.grow(pvc),
+            Step::CloneAcrossClasses(parent, pvc) => self.clone_across_classes(parent, pvc),
+            Step::RestoreUnderCordon(parent, pvc, node) => self.restore_under_cordon(parent, pvc, node),
+            Step::RestartReplica(_) | Step::Drain(_) | Step::Blackout(_) | Step::Return(_) => return false,
+            Step::RestoreEtcd | Step::NewCluster | Step::NewDrives => return false,
         }
         self.story.model.apply(step);
         if matches!(step, Step::Lose(..) | Step::RestoreObjects(_)) {

@@ -23,6 +23,12 @@ pub enum Step {
     /// Restores the PVC and its PersistentVolume under other names in another namespace, and deletes them again.
     Drill(Pvc),
     RotateNamespaceKey(Pvc),
+    /// Enlarges the PVC to a size that needs larger regions.
+    Grow(Pvc),
+    /// Makes the second PVC from the first, which has one copy meanwhile.
+    CloneAcrossClasses(Pvc, Pvc),
+    /// Restores a snapshot of the first PVC as the second, while this node is cordoned.
+    RestoreUnderCordon(Pvc, Pvc, usize),
 
     SaveKey,
     RotateKey,
@@ -32,6 +38,12 @@ pub enum Step {
     SaveEtcdWithPending(Pvc),
 
     RestartReplica(usize),
+    /// Cordons a node, and restarts its replica once a drain could pass.
+    Drain(usize),
+    /// All nodes lose their power, and this one stays away.
+    Blackout(usize),
+    /// The node that has stayed away is back.
+    Return(usize),
     /// Deletes an object although its finalizers would keep it.
     Lose(Pvc, Object),
     /// A backup tool replaces the PVC's `Volume` and Secrets by objects without a status and without owners.

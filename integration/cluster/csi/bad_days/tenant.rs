@@ -213,7 +213,7 @@ impl Disk {
     }
 }
 
-fn node_of(pvc: Pvc) -> usize {
+pub fn node_of(pvc: Pvc) -> usize {
     pvc % NODES
 }
 

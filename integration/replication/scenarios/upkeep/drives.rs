@@ -7,7 +7,7 @@ use support::clones::{MIB, assert_reads};
 use support::exporter::Exporter;
 use support::guest::Guest;
 use support::loopback::{BindMount, Frozen, LoopDevice, Mount, SmallMemory, run};
-use support::nodes::{assert_equal, fail};
+use support::nodes::{assert_equal, fail, succeed};
 use support::pattern::pattern;
 use support::site::{COMPUTE, Disk, Site};
 use support::wait_until;
@@ -42,6 +42,35 @@ fn replica_without_its_drive_takes_no_copies_and_one_with_a_new_drive_does() {
     let _new_drive = SmallMemory::mount(site.root(2), 256 << 20);
     site.boot(2);
     site.await_all_on([0, 1, 2]);
+    assert_equal(&site.copy(0, &disk), [site.copy(2, &disk)]);
+    site.kill(2);
+}
+
+#[test]
+fn disk_that_runs_on_a_node_gets_a_copy_on_its_new_only_drive() {
+    let mut site = start("");
+    site.kill(2);
+    let drive = SmallMemory::mount(site.root(2), 256 << 20);
+    site.boot(2);
+    (0..3).for_each(|host| site.enter(host));
+    let disk = idle_disk(&site, "vm", &pattern(1, MIB));
+    let service = site.serve(2, &disk);
+    let mut guest = Guest::connect(&service.socket);
+    guest.write(0, &pattern(2, MIB)[..4096]);
+
+    site.kill(2);
+    fs::remove_dir_all(site.copy(2, &disk)).unwrap();
+    drop(drive);
+    fs::create_dir_all(site.root(2)).unwrap();
+    let _new_drive = SmallMemory::mount(site.root(2), 256 << 20);
+    site.boot(2);
+    wait_until("a new copy", || site.copy(2, &disk).exists());
+    guest.write(0, &pattern(1, MIB)[..4096]);
+    site.await_all_on([0, 1, 2]);
+    succeed(&mut site.volume_command(2, "resize", &disk, "128M"));
+    assert_reads(&mut guest, &pattern(1, MIB));
+    drop(guest);
+    service.process.terminate();
     assert_equal(&site.copy(0, &disk), [site.copy(2, &disk)]);
     site.kill(2);
 }

@@ -133,7 +133,7 @@ impl GuidedArgs {
             }
             Advice::RestoreView(plan) => {
                 self.check_nobody_is_awaited(&findings)?;
-                carry_out(&plan, &volume.views_for_recovery(), self.common.yes)
+                carry_out(&plan, volume, self.common.yes)
             }
             Advice::Choose(sides) => match self.chosen_copy(&findings)? {
                 Some(copy) => self.use_copy(volume, &findings, &copy),
@@ -210,7 +210,7 @@ impl GuidedArgs {
         let views = volume.views_for_recovery();
         let yes = self.common.yes;
         let Some(former) = &copy.former else {
-            return carry_out(&Plan::from_copy_on(findings, &copy.node)?, &views, yes);
+            return carry_out(&Plan::from_copy_on(findings, &copy.node)?, volume, yes);
         };
         let root = self.root();
         if !former_dir(&root, former.copy).is_dir() {
@@ -232,7 +232,7 @@ impl GuidedArgs {
             plan.store(&views)?;
         }
         recall::order(&root, former.copy, &former.drive)?;
-        carry_out(&Plan::from_copy_on(&self.gather(volume)?, &copy.node)?, &views, yes)
+        carry_out(&Plan::from_copy_on(&self.gather(volume)?, &copy.node)?, volume, yes)
     }
 
     /// Recovers a disk that this host does not know, as the `error` says.

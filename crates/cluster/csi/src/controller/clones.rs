@@ -151,15 +151,17 @@ impl ControllerService {
         self.remove_snapshot(id, Instant::now()).map_err(repeat)
     }
 
-    /// Fills a new clone that would read through too many ancestors. ABORTED while the fill goes on.
-    pub(super) fn fill_if_too_deep(&self, name: &VolumeName, key: XtsKey) -> Result<(), Status> {
+    /// Fills a new clone that would read through too many ancestors, or from a parent with fewer copies than its own class
+    /// asks for. ABORTED while the fill goes on.
+    pub(super) fn fill_if_needed(&self, name: &VolumeName, parent: &VolumeName, key: XtsKey) -> Result<(), Status> {
         // The view is read second. Otherwise a fill that ends in between would be started again.
         let running = self.fills.of(name);
-        let (_, view) = in_cluster(name, &self.cluster).read().map_err(of_store)?;
+        let (spec, view) = in_cluster(name, &self.cluster).read().map_err(of_store)?;
         let view = view.ok_or_else(|| Status::aborted("the volume was deleted meanwhile"))?;
+        let is_too_deep = view.parent().is_some_and(Parent::is_too_deep);
         let fill = match running {
             Some(fill) => fill,
-            None if view.parent().is_some_and(Parent::is_too_deep) => {
+            None if is_too_deep || view.parent().is_some() && self.is_weaker(parent, asked_copies(&spec, &view))? => {
                 let clone = self.handle(name, &view, key);
                 self.fills.start(name, move |mut fill: &Fill| {
                     fill_here(&clone, Remedy::None, FillSettings::default().rate, &mut fill).map_err(unavailable)
@@ -167,12 +169,28 @@ impl ControllerService {
             }
             None => return Ok(()),
         };
-        if let Some(result) = self.fills.wait(&fill, CALL_TIME) {
-            return result;
+        match self.fills.wait(&fill, CALL_TIME) {
+            Some(result) if is_too_deep => result,
+            // The clone of a weak parent works without the fill, and its status names the risk.
+            Some(_) => Ok(()),
+            None => {
+                let reason = if is_too_deep { "ends a long line of clones" } else { "has a source with fewer copies" };
+                let filled = rounded(fill.reached_bytes());
+                Err(Status::aborted(format!("volume {name} {reason}, and is filled first: it has {filled}")))
+            }
         }
-        let filled = rounded(fill.reached_bytes());
-        Err(Status::aborted(format!("volume {name} ends a long line of clones, and is filled first: it has {filled}")))
     }
+
+    /// Whether a volume is meant to have fewer than this many copies.
+    fn is_weaker(&self, volume: &VolumeName, copies: usize) -> Result<bool, Status> {
+        let found = self.with_copies(volume)?;
+        Ok(found.is_some_and(|(spec, view)| asked_copies(&spec, &view) < copies))
+    }
+}
+
+/// The number of copies that a volume has, or is to get.
+fn asked_copies(spec: &Spec, view: &View) -> usize {
+    spec.copies.unwrap_or(view.wanted_copies())
 }
 
 /// How long a call waits for a fill. The provisioner gives a call one minute.

@@ -84,8 +84,8 @@ impl ControllerService {
         }
         let size_bytes = made?;
         self.store_first_record(&wanted, &key)?;
-        if wanted.source.is_some() {
-            self.fill_if_too_deep(name, key)?;
+        if let Some(source) = &wanted.source {
+            self.fill_if_needed(name, &source.snapshot.volume, key)?;
         }
 
         let mut volume = message(name, size_bytes);

@@ -263,16 +263,19 @@ pub fn is_usable(node: &Node) -> bool {
 
 /// The node as a member: its replica listens at the address in the annotation, or else at the node's own.
 pub fn member(node: &Node) -> Option<NewMember> {
-    let address = match node.annotations().get(ADDRESS) {
-        Some(address) => address.clone(),
-        None => {
-            let addresses = node.status.as_ref()?.addresses.as_ref()?;
-            let own = &addresses.iter().find(|address| address.type_ == "InternalIP")?.address;
-            if own.contains(':') { format!("[{own}]:{PORT}") } else { format!("{own}:{PORT}") }
-        }
-    };
+    let address = replica_address(node)?;
     let zone = node.labels().get("topology.kubernetes.io/zone").and_then(|zone| zone.parse().ok());
     Some(NewMember { node: node.name_any().parse().ok()?, address, zone })
+}
+
+/// The address at which the replica of a node listens, if the node has a replica. `None` while the node has no address.
+pub fn replica_address(node: &Node) -> Option<String> {
+    if let Some(address) = node.annotations().get(ADDRESS) {
+        return Some(address.clone());
+    }
+    let addresses = node.status.as_ref()?.addresses.as_ref()?;
+    let own = &addresses.iter().find(|address| address.type_ == "InternalIP")?.address;
+    Some(if own.contains(':') { format!("[{own}]:{PORT}") } else { format!("{own}:{PORT}") })
 }
 
 /// How many replicas are asked at the same time.

@@ -326,7 +326,8 @@ impl NodeDisk<'_> {
         draft.and_then(|mut draft| draft.install()).map_err(ReplaceError::into_source)
     }
 
-    fn key(&self) -> PathBuf {
+    /// The file with the volume's key.
+    pub(super) fn key(&self) -> PathBuf {
         self.dir.join("key")
     }
 

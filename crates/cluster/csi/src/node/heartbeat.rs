@@ -7,19 +7,21 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
-use kube::Api;
 use kube::api::{Patch, PatchParams};
+use kube::{Api, ResourceExt};
 use serde_json::json;
 
 use super::NodeService;
+use super::desk::NodeDesk;
 use admin::client::volume_status;
 use block_device::mapping::MappingState;
 use health::status::site::cluster::{Heartbeat, trouble_of_process};
 use process::log_limit::LogLimit;
 use replication_io::each;
+use view_store::kubernetes::ORDER_ADDRESS;
 
-/// Sends heartbeats, until the caller drops the future.
-pub async fn keep_sending(node: &NodeService) {
+/// Sends heartbeats, and keeps the address of the `desk` in the Node, until the caller drops the future.
+pub async fn keep_sending(node: &NodeService, mut desk: Option<NodeDesk>) {
     let log_limit = LogLimit::new(1, Duration::from_secs(24 * 3600));
     let started = Time(Timestamp::now());
     loop {
@@ -29,7 +31,7 @@ pub async fn keep_sending(node: &NodeService) {
             tokio::time::sleep(SECOND_LOOK_AFTER).await;
             troubles = troubles_of(node, troubles.into_keys().collect());
         }
-        let sent = tokio::time::timeout(REQUEST_TIME, send(node, &started, &troubles)).await;
+        let sent = tokio::time::timeout(REQUEST_TIME, send(node, &started, &troubles, desk.as_mut())).await;
         if let Err(error) = sent.unwrap_or_else(|elapsed| Err(elapsed.into()))
             && let Some(held_back) = log_limit.allow()
         {
@@ -71,7 +73,12 @@ fn troubles_of(node: &NodeService, volumes: Vec<String>) -> BTreeMap<String, Str
     each(volumes, look).into_iter().flatten().collect()
 }
 
-async fn send(node: &NodeService, started: &Time, troubles: &BTreeMap<String, String>) -> Result<(), Box<dyn Error>> {
+async fn send(
+    node: &NodeService,
+    started: &Time,
+    troubles: &BTreeMap<String, String>,
+    desk: Option<&mut NodeDesk>,
+) -> Result<(), Box<dyn Error>> {
     let mut message = "the service sealblk-csi ran at the time of the last heartbeat".to_owned();
     message.extend(troubles.iter().map(|(volume, trouble)| format!("\n{volume}: {trouble}")));
     let condition = json!({
@@ -85,7 +92,12 @@ async fn send(node: &NodeService, started: &Time, troubles: &BTreeMap<String, St
     let patch = Patch::Strategic(json!({"status": {"conditions": [condition]}}));
     // A new client has the kubelet's renewed certificate.
     let nodes = Api::<Node>::all(kubernetes::connect(&node.cluster.access).await?);
-    nodes.patch_status(node.name.as_str(), &PatchParams::default(), &patch).await?;
+    let object = nodes.patch_status(node.name.as_str(), &PatchParams::default(), &patch).await?;
+    let address = desk.and_then(|desk| desk.keep_open(&object));
+    if object.annotations().get(ORDER_ADDRESS) != address.as_ref() {
+        let patch = Patch::Merge(json!({"metadata": {"annotations": {ORDER_ADDRESS: address}}}));
+        nodes.patch_status(node.name.as_str(), &PatchParams::default(), &patch).await?;
+    }
     Ok(())
 }
 

@@ -59,9 +59,9 @@ problems! {
     /// A file, a process or a store does not answer, or cannot be read.
     Unseen { reason: String, remedy: String } => Unseen, "{reason}", "{remedy}";
     /// A guarantee is not proven, and no other problem says why.
-    Unproven { guarantee: Guarantee, reason: String } => Unseen,
+    Unproven { guarantee: Guarantee, reason: String, log: &'static str } => Unseen,
         "`{guarantee}` is not proven: {reason}",
-        "sealblk status    # once more; if this stays, see `journalctl -u sealblk-upkeep`";
+        "sealblk status    # once more; if this stays, see `{log}`";
     /// The service `sealblk-upkeep` of a host does not answer.
     HostUnseen { node: NodeName, reason: String } => Unseen,
         "{reason}, so other hosts see neither its disks, nor its backups or certificate",
@@ -191,9 +191,9 @@ problems! {
         "a process from before its recovery still writes to it, and the next backup or repair would take it from that guest",
         "shut its VM down, and restart its service or its pod";
     /// A former copy may have the last writes before a crash.
-    DisputedCopy { node: NodeName } => Space,
+    DisputedCopy { node: NodeName, remedy: String } => Space,
         "{node} keeps a former copy, which may have the last writes before a crash",
-        "sealblk replica clean --given-up    # on {node}, unless the guest misses data";
+        "{remedy}";
     /// `site shut-out` has begun, and the site still has a key that the thief has.
     TheftUnanswered { node: NodeName } => Certificate,
         "some are still those that were stolen with {node}",
@@ -225,9 +225,9 @@ problems! {
         "can lose several copies at once, as {place}",
         "sealblk disk move {disk} {from} {to}";
     /// Upkeep cannot prove that an old copy is needless.
-    OldCopy { node: NodeName } => Warning,
+    OldCopy { node: NodeName, remedy: String } => Warning,
         "{node} keeps an old copy that is damaged, or may have data that the others lack",
-        "sealblk replica clean --given-up    # on {node}, unless the guest misses data";
+        "{remedy}";
     /// A copy that is away may have the last writes.
     CopyAhead { node: NodeName } => Warning,
         "the copy on {node} may have writes that the others lack",
@@ -281,6 +281,10 @@ problems! {
     Unfilled { disk: String, origin: String } => Warning,
         "is lost with {origin} until it is filled",
         "sealblk disk fill {disk}";
+    /// The clone of a cluster still reads a parent with fewer copies, and its node fills it.
+    BeingFilled { disk: String, origin: String } => Warning,
+        "is lost with {origin} until its node has filled it",
+        "sealblk disk status {disk}    # shows how far the fill is";
 
     // Keys
 
@@ -464,10 +468,12 @@ problems! {
     RootIsDrive => Warning,
         "has the links to all drives, so all copies of the node fail with it",
         "mount it below `_drives` instead";
+    /// A node has drives, and keeps copies in its root, which usually lies on the system's drive.
+    CopiesInRoot { copies: String, remedy: String } => Warning, "keeps {copies}, although its node has other drives", "{remedy}";
     /// A drive keeps former copies.
-    FormerCopies => Warning, "keeps former copies", "wait for upkeep, or see `sealblk replica clean` on that node";
+    FormerCopies { remedy: String } => Warning, "keeps former copies", "{remedy}";
     /// A drive is being drained, or is drained or removed.
-    DriveLeaves { state: String, remedy: &'static str } => Warning, "{state}", "{remedy}";
+    DriveLeaves { state: String, remedy: String } => Warning, "{state}", "{remedy}";
 
     // etcd and certificates
 

@@ -14,6 +14,41 @@ pub fn on_host(remedy: &str, node: &NodeName) -> String {
     }
 }
 
+/// The way to run a command for the drives of a node.
+#[derive(Clone, Copy)]
+pub struct AtReplica<'a> {
+    pub node: &'a NodeName,
+    pub is_cluster: bool,
+}
+
+impl AtReplica<'_> {
+    /// The remedy that runs `sealblk` with these arguments, which may end with a remark.
+    pub fn run(self, arguments: &str) -> String {
+        let AtReplica { node, is_cluster } = self;
+        if !is_cluster {
+            return on_host(&format!("sealblk {arguments}"), node);
+        }
+        let pod =
+            format!("get pods -o name -l app.kubernetes.io/component=replica --field-selector spec.nodeName={node}");
+        format!("kubectl -n sealblk-replicas exec -it $(kubectl -n sealblk-replicas {pod}) -- sealblk {arguments}")
+    }
+}
+
+/// The remedy that deletes an old copy on a node. `object` is the `Volume` in a cluster, which a replica's pod may not read.
+pub fn clean_up(node: &NodeName, object: Option<&str>) -> String {
+    let view = object.map(|object| format!(" --view kubernetes:{object} --kubeconfig {KUBELET_CREDENTIALS}"));
+    format!("sealblk replica clean --given-up{}    # on {node}, unless the guest misses data", view.unwrap_or_default())
+}
+
+/// The command that shows the log of upkeep.
+pub fn log_of_upkeep(is_cluster: bool) -> &'static str {
+    if is_cluster {
+        "kubectl -n sealblk-system logs -l app.kubernetes.io/component=csi -c csi"
+    } else {
+        "journalctl -u sealblk-upkeep"
+    }
+}
+
 /// The remedy that invites a node again. `role` is an option with a space before it, or empty.
 pub fn invitation(node: &SiteNode, role: &str) -> String {
     let SiteNode { name, address } = node;
@@ -77,3 +112,5 @@ pub const BACK_UP: &str = "systemctl start sealblk-backup; journalctl -u sealblk
 pub const ADD_HOSTS: &str = "add hosts with `sealblk site invite`";
 pub const SAVE_IN_CLUSTER: &str =
     "(umask 077; set -C; kubectl -n sealblk-system exec deploy/sealblk-tools -- sealblk key save - >cluster.key)";
+/// The kubeconfig of a kubelet, where kubeadm keeps it.
+const KUBELET_CREDENTIALS: &str = "/etc/kubernetes/kubelet.conf";

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::acceptance::Accepted;
+use crate::problem::remedies::log_of_upkeep;
 use crate::problem::{Finding, Kind, Problem};
 use crate::proof::{DiskProofs, Guarantee, Proof};
 use model::NodeName;
@@ -160,7 +161,8 @@ impl Report {
             for ProofRow { subject, guarantee, proof, .. } in &self.proofs {
                 if !proof.state().is_well() && proof.findings().iter().all(Finding::is_warning) {
                     let reason = proof.evidence().to_owned();
-                    self.problems.push(Problem::Unproven { guarantee: *guarantee, reason }.of(subject));
+                    let log = log_of_upkeep(self.is_cluster);
+                    self.problems.push(Problem::Unproven { guarantee: *guarantee, reason, log }.of(subject));
                 }
             }
         }

@@ -161,6 +161,12 @@ impl Handle {
         self
     }
 
+    /// Names the socket of the process that serves the volume on this host.
+    pub fn served_at(mut self, socket: PathBuf) -> Handle {
+        self.socket = Some(socket);
+        self
+    }
+
     /// Gives the handle a key that the caller has loaded. `None` for a volume that is not encrypted.
     pub fn with_key(mut self, key: Option<XtsKey>) -> Handle {
         self.key = OnceLock::from(key);

@@ -54,7 +54,7 @@ impl Replicated {
     }
 
     /// Whether this process is the CSI driver's controller, beside which no volume is served.
-    pub(super) fn is_for_driver(&self) -> bool {
+    pub(crate) fn is_for_driver(&self) -> bool {
         matches!(self.sharing, Sharing::Unserved)
     }
 

@@ -236,6 +236,31 @@ impl Site {
         }
     }
 
+    /// Asks upkeep to give each deleted volume as many copies as the unfilled clones have that read it, directly or through
+    /// other clones. No person could change the number of such a volume.
+    pub fn want_copies_for_clones(&mut self, is_deleted: impl Fn(&View) -> bool) {
+        let mut parents = HashMap::new();
+        for SiteVolume { view, .. } in &self.volumes {
+            if view.origin.as_ref().is_some_and(|origin| !origin.is_filled())
+                && let Some(parent) = view.parent()
+            {
+                parents.insert(view.volume, parent.volume);
+            }
+        }
+        let mut needed: HashMap<Uuid, usize> = HashMap::new();
+        for SiteVolume { view, .. } in self.volumes.iter().filter(|volume| !volume.view.is_kept) {
+            let ancestors = std::iter::successors(parents.get(&view.volume), |ancestor| parents.get(ancestor));
+            for ancestor in ancestors.take(parents.len()) {
+                let most = needed.entry(*ancestor).or_default();
+                *most = view.wanted_copies().max(*most);
+            }
+        }
+        for volume in self.volumes.iter_mut().filter(|volume| is_deleted(&volume.view)) {
+            let needed = needed.get(&volume.view.volume).copied();
+            volume.wanted_copies = needed.filter(|copies| *copies > volume.view.wanted_copies());
+        }
+    }
+
     /// Finds the volumes whose view has gone back in time, as after a restore of the store from a backup.
     ///
     /// A copy also knows a later view if a writer has stored one during the survey. So `read_again` is asked for the

@@ -18,7 +18,7 @@ use crate::{Jobs, Leftover, LeftoverKind, Now, Plan, Planner, Policy, Task};
 use admin::client::replica_status;
 use manager::copies::origin::Host;
 use manager::installed::{self, DiskFile, SettingsChecks, disk_files};
-use manager::orders::site::{Desk, Listener, Reporter};
+use manager::orders::site::{Desk, HostVolumes, Listener, Reporter};
 use manager::shared_settings::Sharer;
 use manager::site::Site;
 use manager::site::hosts::{HostSite, Reading, label};
@@ -144,8 +144,8 @@ impl Service {
         let names: Vec<NodeName> = configs.names.iter().filter_map(|name| name.parse().ok()).collect();
 
         let disks = self.settings.settings_dir.join("disks");
-        let desk =
-            Desk { options: options.clone(), tls: host.tls.clone(), disks, reporter: self.settings.reporter.clone() };
+        let volumes = Arc::new(HostVolumes { options: options.clone(), disks });
+        let desk = Desk { tls: host.tls.clone(), volumes, reporter: self.settings.reporter.clone() };
         if let Some(listener) = &mut self.listener
             && let Some(own) = (self.settings.own_node)()
             && let Err(error) = listener.open_early(desk.clone(), &own.node, own.address)
@@ -168,6 +168,7 @@ impl Service {
         if let Err(error) = connection.follow_wishes(&mut site, earlier_wishes) {
             troubles.push(format!("no disk gets the copies that it is owed: {error}"));
         }
+        site.want_copies_for_clones(|view| view.is_kept);
         let follow_after = self.settings.follow_after.or_else(|| connection.follow_after(troubles));
         // Only the serving host can order the move, and other hosts may have other settings.
         for volume in &mut site.volumes {

@@ -360,7 +360,7 @@ impl Inner {
                 log::warn!("serving from the other copies, as the copy on this node does not open: {error}");
                 None
             }
-            Err(error) if lock(&self.state).uptake == Uptake::Tried => {
+            Err(error) if self.may_leave_copy_to_replica(&error) => {
                 log::warn!(
                     "reaching the copy on this node through its replica, as this process cannot open it: {error}"
                 );
@@ -396,6 +396,14 @@ impl Inner {
             state.last_claim = Some(claim);
         }
         Ok(attachment)
+    }
+
+    /// Whether a claim goes on although the copy on this node does not open. A denial at the start is a fault of the setup,
+    /// and a later one comes from the sandbox, when the node has got a new drive.
+    fn may_leave_copy_to_replica(&self, error: &AttachError) -> bool {
+        let state = lock(&self.state);
+        let is_denied = matches!(error, AttachError::Copy(error) if error.is_denied());
+        state.uptake == Uptake::Tried || is_denied && state.last_claim.is_some()
     }
 
     /// Opens the copy on this node, if the node is a member, and extends it to the view's size.

@@ -26,22 +26,25 @@ pub fn is_under_way() -> bool {
     systemctl(&["show", "--value", "--property", "SystemState"], None).is_ok_and(|state| state == "stopping")
 }
 
-/// Waits until systemd runs no jobs but those of the units that release disks.
-pub fn await_other_services() {
+/// Waits until systemd runs no jobs but those of the units that release disks, and that of the `replica`'s unit, which waits for
+/// the disks.
+pub fn await_other_services(replica: Option<&str>) {
     let start = Instant::now();
     let mut quiet_looks = 0;
     // systemd answers a question before it begins the next job, so one look is not enough.
     while quiet_looks < QUIET_LOOKS && start.elapsed() < PATIENCE {
         thread::sleep(POLL_INTERVAL);
         let jobs = systemctl(&["list-jobs", "--no-legend", "--plain", "--full"], None).unwrap_or_default();
-        quiet_looks = if jobs.lines().any(is_running_for_other) { 0 } else { quiet_looks + 1 };
+        quiet_looks = if jobs.lines().any(|job| is_running_for_other(job, replica)) { 0 } else { quiet_looks + 1 };
     }
 }
 
 /// Reads a line of `systemctl list-jobs`.
-fn is_running_for_other(job: &str) -> bool {
+fn is_running_for_other(job: &str, replica: Option<&str>) -> bool {
     match job.split_whitespace().collect::<Vec<_>>()[..] {
-        [_number, unit, _kind, "running"] => ![DRIVER_UNIT, MOUNTS_UNIT, LINGER_UNIT].contains(&unit),
+        [_number, unit, _kind, "running"] => {
+            ![DRIVER_UNIT, MOUNTS_UNIT, LINGER_UNIT].contains(&unit) && Some(unit) != replica
+        }
         _ => false,
     }
 }

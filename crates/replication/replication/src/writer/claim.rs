@@ -336,6 +336,16 @@ impl Writer {
         self.local_cache = cache;
     }
 
+    /// Treats the copy on this node like any other from now on. Returns false while that copy is in sync or connected.
+    pub fn forget_local(&mut self) -> bool {
+        let Some(local) = self.local else { return false };
+        if self.in_sync().contains(local) || self.member(local).is_up() {
+            return false;
+        }
+        self.local = None;
+        true
+    }
+
     /// The local copy, if it has every acknowledged write. No other copy may have come further, as files that are
     /// overwritten from a backup keep their cache, too.
     fn intact_local_copy(&self, here: MemberSet) -> MemberSet {

@@ -82,6 +82,15 @@ impl CopyError {
         }
     }
 
+    /// Whether this process may not open the copy's files.
+    pub fn is_denied(&self) -> bool {
+        match self {
+            Self::Store(StoreError::Io { source, .. }) => source.kind() == io::ErrorKind::PermissionDenied,
+            Self::Holder(error) => error.is_denied(),
+            _ => false,
+        }
+    }
+
     /// The error number for a writer: that of a full disk, or else `EIO`.
     pub(super) fn errno(&self) -> i32 {
         let Some(source) = self.source() else { return libc::EIO };

@@ -8,7 +8,7 @@ use uuid::Uuid;
 use super::refusal_log::Denied;
 use super::{ServerState, create, renew, status};
 use crate::copy::recorded_view;
-use admin::messages::{DriveChange, Failure};
+use admin::messages::{DriveChange, Failure, Lingering};
 use admin::replica::Replica;
 use admin::replica_status::ReplicaStatus;
 use disk_format::node_root::{copy_dir, former_name};
@@ -31,6 +31,11 @@ impl Replica for ServerState {
         self.delete_copy(volume, deadline)?;
         log::info!("deleted the copy of volume {volume}");
         Ok(())
+    }
+
+    fn linger(&self) -> Lingering {
+        self.stay.extend();
+        Lingering { process: std::process::id(), writers: self.connections.writers() }
     }
 
     fn change_drive(&self, change: DriveChange) -> Result<(), Failure> {

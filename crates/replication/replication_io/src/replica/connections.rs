@@ -8,7 +8,7 @@
 //! refuse, also if they were replaced during its handshake.
 
 use std::collections::{BTreeMap, HashMap};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
@@ -53,6 +53,15 @@ impl Connections {
     /// Removes a connection that has ended.
     pub fn leave(&self, id: ConnectionId) {
         self.lock().remove(&id);
+    }
+
+    /// The nodes whose writers are connected, each with its address. A repair does not count.
+    pub fn writers(&self) -> BTreeMap<String, IpAddr> {
+        let mut writers = BTreeMap::new();
+        for connection in self.lock().values().filter(|connection| connection.permit.is_none()) {
+            writers.extend(connection.names.iter().next().map(|name| (name.to_owned(), connection.address.ip())));
+        }
+        writers
     }
 
     /// Ends the connections that would be refused now.

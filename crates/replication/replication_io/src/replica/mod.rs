@@ -71,6 +71,7 @@ mod room;
 mod room_watch;
 mod root;
 mod status;
+mod stay;
 mod takeover;
 #[cfg(test)]
 mod tests;
@@ -121,6 +122,8 @@ pub struct ReplicaSettings {
     pub shared_bytes: usize,
     /// How many bytes of writes to one copy may be answered before its disk has done them.
     pub write_behind_bytes: u64,
+    /// True in a pod, whose stop signal may come before the node's driver has said that the node shuts down.
+    pub is_in_pod: bool,
 }
 
 impl Default for ReplicaSettings {
@@ -131,6 +134,7 @@ impl Default for ReplicaSettings {
             opening_time: OPENING_TIME,
             shared_bytes: SHARED_BYTES,
             write_behind_bytes: WRITE_BEHIND_BYTES,
+            is_in_pod: false,
         }
     }
 }
@@ -145,6 +149,7 @@ struct ServerState {
     refusals: RefusalLog,
     connections: Connections,
     readers: Readers,
+    stay: stay::Stay,
     next_id: AtomicU64,
 }
 
@@ -162,6 +167,9 @@ pub struct ReplicaServer {
     accepted: AcceptQueue,
     admin: AdminListener,
     root: Root,
+    is_in_pod: bool,
+    /// When the stop signal came.
+    signalled: Option<Instant>,
 }
 
 impl ReplicaServer {
@@ -212,9 +220,19 @@ impl ReplicaServer {
             refusals: RefusalLog::default(),
             connections: Connections::default(),
             readers: Readers::default(),
+            stay: stay::Stay::default(),
             next_id: AtomicU64::new(0),
         });
-        Ok(ReplicaServer { state, listener, handshakes, accepted, admin, root: held })
+        Ok(ReplicaServer {
+            state,
+            listener,
+            handshakes,
+            accepted,
+            admin,
+            root: held,
+            is_in_pod: settings.is_in_pod,
+            signalled: None,
+        })
     }
 
     /// Finds the mounted drives, within some seconds. Call it after the process has entered its sandbox, which needs an answer
@@ -265,17 +283,26 @@ impl ReplicaServer {
     }
 
     /// Sleeps until there is something to do, at most for a [`TICK`]. Returns true if it is time to stop.
-    fn wait(&self, stop: BorrowedFd<'_>) -> Result<bool, ReplicaError> {
+    fn wait(&mut self, stop: BorrowedFd<'_>) -> Result<bool, ReplicaError> {
         let listener = self.listener.as_fd();
         let admin = self.admin.as_fd();
         let accepted = self.accepted.as_fd();
         let handshakes = self.handshakes.as_fd();
-        let mut polled = [&stop, &listener, &admin, &accepted, &handshakes].map(|fd| PollFd::new(fd, PollFlags::IN));
+        let mut all = [&stop, &listener, &admin, &accepted, &handshakes].map(|fd| PollFd::new(fd, PollFlags::IN));
+        // The signal stays readable.
+        let polled = &mut all[usize::from(self.signalled.is_some())..];
         let time = Timespec { tv_sec: TICK.as_secs() as i64, tv_nsec: TICK.subsec_nanos().into() };
-        match rustix::event::poll(&mut polled, Some(&time)) {
-            Ok(_) | Err(rustix::io::Errno::INTR) => Ok(!polled[0].revents().is_empty()),
-            Err(error) => Err(ReplicaError::Network(error.into())),
+        match rustix::event::poll(polled, Some(&time)) {
+            Ok(_) | Err(rustix::io::Errno::INTR) => {}
+            Err(error) => return Err(ReplicaError::Network(error.into())),
         }
+        if !all[0].revents().is_empty() {
+            self.signalled = Some(Instant::now());
+            if self.is_in_pod && !self.state.connections.writers().is_empty() {
+                self.state.stay.extend();
+            }
+        }
+        Ok(self.signalled.is_some_and(|time| self.state.stay.is_over(time)))
     }
 
     fn accept(&mut self) {

@@ -141,6 +141,16 @@ impl Control {
             }
             // The next tick brings another try.
             Ok(None) => {}
+            // The sandbox ends at a file system that was mounted on the root after its start.
+            Err(error)
+                if error.is_denied()
+                    && self.local.is_some_and(|member| self.shared.leave_copy_to_replica(member, session)) =>
+            {
+                log::warn!(
+                    "reaching the copy on this node through its replica, as this process cannot open it: {error}"
+                );
+                self.joining = None;
+            }
             Err(error) => {
                 log::error!("{error}");
                 self.shared.note_error(&self.writer.node, error.to_string(), true);

@@ -43,7 +43,7 @@ pub use crate::spec::{BelowMinimum, Holder, KeyPlace, Limits, ReplicasLabel, Siz
 pub use backup_note::BackupNote;
 pub use marks::{Mark, Marks};
 pub use name::{VolumeName, VolumeNameError};
-pub use object::{AccessError, list, list_parents};
+pub use object::{AccessError, ORDER_ADDRESS, list, list_parents};
 use object::{Conversation, FINALIZER, VolumeObject};
 pub use observed::{Observed, Viewless, WatchedVolume};
 pub use status::SnapshotRefusal;
@@ -55,7 +55,7 @@ use crate::{RecordDamage, ViewStore, ViewStoreError, block_on, check_usable};
 use block_io::statistics::PvcRef;
 use kubernetes::name::system_namespace;
 use kubernetes::{Access, RequestError};
-use model::{DriveClass, Member, NewMember, View};
+use model::{DriveClass, Member, NewMember, NodeName, View};
 
 /// A `Volume` object, and how to reach it.
 #[derive(Clone, Debug)]
@@ -91,6 +91,16 @@ type Outcome<T> = io::Result<Result<T, AccessError>>;
 
 /// Reading, which nodes may do, too.
 impl ClusterVolume {
+    /// The address at which the driver of a node takes orders, if it has published one.
+    pub fn order_address(&self, node: &NodeName) -> Result<Option<String>, ViewStoreError> {
+        self.ask(async |conversation| conversation.order_address(node).await)
+    }
+
+    /// Whether the CSI driver looks after this object, whose volume has this id.
+    pub fn is_of_driver(&self, volume: Uuid) -> Result<bool, ViewStoreError> {
+        Ok(self.name.is_of_driver(&self.get()?.uid, volume))
+    }
+
     /// The store of the view of `volume`, which is in this object.
     pub fn views(&self, volume: Uuid) -> Box<dyn ViewStore> {
         Box::new(KubernetesViews::new(self.clone(), volume))
@@ -288,6 +298,11 @@ impl ClusterVolume {
             }
             Ok(Some(json!({"limits": attributes.limits.as_patch(), "copies": copies, "driveClass": class})))
         })
+    }
+
+    /// Stores the number of copies and the class of drives that upkeep is to keep. What is `None` stays as it is.
+    pub fn ask_for(&self, copies: Option<usize>, class: Option<DriveClass>) -> Result<(), ViewStoreError> {
+        self.modify(&Attributes { limits: self.spec()?.limits, copies, drive_class: class })
     }
 
     /// Notes the label of the PVC, unless it is noted. `copies` returns the field of that name for the spec that it gets.

@@ -98,6 +98,17 @@ impl<'a> Conversation<'a> {
         }
     }
 
+    /// Reads the address at which the driver of a node takes orders. `None` if there is no such node or address.
+    pub async fn order_address(&self, node: &NodeName) -> Result<Option<String>, AccessError> {
+        let answer = match request::get(&self.client, &format!("/api/v1/nodes/{node}"), ANSWER_TIME_MAX).await {
+            Ok(answer) => answer,
+            Err(RequestError::NotFound { .. }) => return Ok(None),
+            Err(source) => return Err(self.failed(source)),
+        };
+        let node: Value = serde_json::from_slice(&answer).unwrap_or_default();
+        Ok(node["metadata"]["annotations"][ORDER_ADDRESS].as_str().map(str::to_owned))
+    }
+
     /// Creates the object.
     pub async fn create(&self, spec: &Spec) -> Result<VolumeObject, AccessError> {
         let object = json!({
@@ -400,6 +411,8 @@ struct ItemMetadata {
     name: String,
 }
 
+/// The annotation of a Node that has the address at which its driver takes orders: HOST:PORT.
+pub const ORDER_ADDRESS: &str = "sealblk.io/order-address";
 /// The finalizer that keeps an object, and with it the view, until the copies are deleted.
 pub const FINALIZER: &str = "sealblk.io/copies";
 const TOO_MANY_REQUESTS: u16 = 429;

@@ -15,7 +15,7 @@ pub use crate::spec::{BelowMinimum, Holder, KeyPlace, Limits, ReplicasLabel, Siz
 use crate::{ViewStore, ViewStoreError};
 use cluster_names::name::{Namespace, ObjectName};
 use cluster_names::{Access, WithoutCluster};
-use model::{NewMember, View};
+use model::{DriveClass, NewMember, NodeName, View};
 
 /// The name of a `Volume` of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,6 +102,18 @@ impl ClusterVolume {
     }
 
     pub fn declare_member(&self, _: &NewMember) -> Result<(), ViewStoreError> {
+        match self.name.0 {}
+    }
+
+    pub fn order_address(&self, _: &NodeName) -> Result<Option<String>, ViewStoreError> {
+        match self.name.0 {}
+    }
+
+    pub fn is_of_driver(&self, _: Uuid) -> Result<bool, ViewStoreError> {
+        match self.name.0 {}
+    }
+
+    pub fn ask_for(&self, _: Option<usize>, _: Option<DriveClass>) -> Result<(), ViewStoreError> {
         match self.name.0 {}
     }
 

@@ -23,6 +23,8 @@ use super::watched::{GuardObjects, GuardPod};
 use super::{Failure, Round, request};
 use crate::events;
 use crate::notices::tag;
+use manager::site::Drain;
+use model::NodeName;
 use upkeep::DrainVerdict;
 
 /// The label of the guards' pods and budgets. Its value is the name of the guard.
@@ -74,7 +76,7 @@ impl Guards {
             let time = match earlier.get(node.as_str()) {
                 Some(time) if time.elapsed() < EVENT_INTERVAL => *time,
                 _ => {
-                    send_event(round, node.as_str(), why_drain_waits(round, volumes))?;
+                    send_event(round, node.as_str(), why_drain_waits(round, node, volumes))?;
                     Instant::now()
                 }
             };
@@ -228,13 +230,15 @@ fn delete<K: Own>(round: &Round<'_>, name: &str) -> Result<(), Failure> {
     })
 }
 
-fn why_drain_waits(round: &Round<'_>, volumes: &[Uuid]) -> String {
+fn why_drain_waits(round: &Round<'_>, drained: &NodeName, volumes: &[Uuid]) -> String {
     let mut reasons = Vec::new();
     for id in volumes.iter().take(VOLUMES_NAMED) {
         let health = &round.plan.health[id];
         let volume = round.volumes[id];
         let mut remarks = health.remarks();
-        if health.is_whole() && health.wanted > 1 && volume.view.needs_all_copies() {
+        let is_drained = |node: &NodeName| matches!(round.site.nodes[node].drain, Drain::Allowed | Drain::Passed);
+        let is_other_drained = volume.view.present().any(|member| member.node != *drained && is_drained(&member.node));
+        if health.is_whole() && health.wanted > 1 && volume.view.needs_all_copies() && !is_other_drained {
             let mode = format!("its writes need all copies in the failure mode {}", volume.view.failure_mode);
             remarks = if remarks.is_empty() { mode } else { format!("{mode}; {remarks}") };
         } else if remarks.is_empty() {
@@ -245,7 +249,8 @@ fn why_drain_waits(round: &Round<'_>, volumes: &[Uuid]) -> String {
     if volumes.len() > VOLUMES_NAMED {
         reasons.push(format!("and {} more", volumes.len() - VOLUMES_NAMED));
     }
-    format!("A drain waits for the volumes that cannot spare this node's copy: {}", reasons.join(", "))
+    let advice = if round.site.open_nodes() == 0 { SHUTDOWN_ADVICE } else { "" };
+    format!("A drain waits for the volumes that cannot spare this node's copy: {}{advice}", reasons.join(", "))
 }
 
 fn send_event(round: &Round<'_>, node: &str, message: String) -> Result<(), Failure> {
@@ -262,6 +267,8 @@ fn send_event(round: &Round<'_>, node: &str, message: String) -> Result<(), Fail
 
 /// The name of the PodTemplate in `deploy/csi/guard.yaml`.
 const TEMPLATE: &str = "sealblk-guard";
+const SHUTDOWN_ADVICE: &str =
+    ". To shut all nodes down with their drives, give the drain --pod-selector='app.kubernetes.io/name!=sealblk'";
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 const EVENT_INTERVAL: Duration = Duration::from_secs(300);
 const VOLUMES_NAMED: usize = 3;

@@ -20,7 +20,7 @@ use crate::events;
 use manager::in_cluster;
 use model::{NodeName, View, ViewNumber};
 use replication_io::each;
-use upkeep::{Condition, Health, Outlook};
+use upkeep::{Condition, CopyCount, Health, Outlook};
 use view_store::kubernetes::{Observed, Verdict, WatchedVolume};
 
 /// What this process has reported last.
@@ -85,6 +85,10 @@ impl Reports {
                 result =
                     result.and(in_cluster(&volume.name, &round.service.cluster).adopt_members().map_err(Failure::from));
             }
+            if volume.is_of_driver && volume.spec.failure_mode != volume.view.failure_mode {
+                let adopted = in_cluster(&volume.name, &round.service.cluster).adopt_failure_mode();
+                result = result.and(adopted.map_err(Failure::from));
+            }
             let stored = self.unconfirmed.get(id).map_or(&volume.verdicts, |sent| &sent.verdicts);
             if verdicts != *stored || volume.has_old_conditions {
                 judged.push(Update { volume, report, verdicts, is_for_pvc: false });
@@ -132,6 +136,11 @@ impl Reports {
 /// The record for the status of a volume. `None` if all is well.
 fn observed(view: &View, health: &Health, obstacle: Option<&str>) -> Option<Observed> {
     let mut message = health.remarks();
+    if message.is_empty()
+        && let Some(count) = health.weak_origin_copies
+    {
+        message = format!("until it is filled, it is lost with the {} of its origin", manager::words::copies(count));
+    }
     if message.is_empty() {
         return None;
     }
@@ -143,9 +152,11 @@ fn observed(view: &View, health: &Health, obstacle: Option<&str>) -> Option<Obse
         Condition::Behind => view.is_in_sync(&copy.node),
         _ => true,
     });
+    let weak_origin = health.weak_origin_copies.map(|in_sync| CopyCount { in_sync, wanted: health.wanted });
+    let origin = health.origin.filter(|count| !count.is_complete()).or(weak_origin);
     Some(Observed {
         absent: absent.map(|copy| copy.node.clone()).collect(),
-        origin: health.origin.filter(|count| !count.is_complete()).map(|count| count.to_string()),
+        origin: origin.map(|count| count.to_string()),
         upkeep: health.outlook.as_ref().map(|outlook| outlook.name().to_owned()),
         message: message.chars().take(MESSAGE_CHARACTERS_MAX).collect(),
     })

@@ -515,15 +515,6 @@ impl Objects {
                 site.nodes.insert(name, site::Node::new(address, zone, node.standing));
             }
         }
-        let mut of_clones = HashMap::new();
-        for view in self.volumes.iter().map(|volume| &volume.view) {
-            if let Some(parent) =
-                view.origin.as_ref().filter(|origin| !origin.is_filled()).and_then(|origin| origin.parent())
-            {
-                let most = of_clones.entry(parent.volume).or_default();
-                *most = view.wanted_copies().max(*most);
-            }
-        }
         let mut ids = HashSet::new();
         for volume in &self.volumes {
             let view = &volume.view;
@@ -536,16 +527,14 @@ impl Objects {
                     is_managed: volume.is_of_driver,
                     is_writer_gone,
                     lacks_consent: false,
-                    // No PVC could take back the count of a deleted volume. Its clones are only as safe as it is.
-                    wanted_copies: if volume.spec.kept_for_snapshots || view.is_kept {
-                        of_clones.get(&view.volume).copied().filter(|copies| *copies > view.wanted_copies())
-                    } else {
-                        volume.spec.copies
-                    },
+                    wanted_copies: volume.spec.copies,
                     follow_after: self.pvc_of(volume).and_then(|pvc| pvc.follow_after(&volume.spec)),
                 });
             }
         }
+        let retired = self.volumes.iter().filter(|volume| volume.spec.kept_for_snapshots);
+        let retired: HashSet<Uuid> = retired.map(|volume| volume.view.volume).collect();
+        site.want_copies_for_clones(|view| view.is_kept || retired.contains(&view.volume));
         site.add_other_members(|name| self.nodes.get(name.as_str()).map_or(Standing::Gone, |node| node.standing));
         for (name, node) in &mut site.nodes {
             node.drain = self.drain(name);

@@ -2,7 +2,7 @@
 
 use super::SiteDisk;
 use crate::problem::Problem;
-use crate::problem::remedies::{ADD_HOSTS, further_node};
+use crate::problem::remedies::{ADD_HOSTS, clean_up, further_node};
 use crate::proof::Proof;
 use manager::recovery::has_given_name_up;
 use manager::site::Standing;
@@ -59,10 +59,15 @@ pub(super) fn judge_number(disk: SiteDisk<'_>, wish: Option<CopyWish>) -> Option
 fn remedy(disk: SiteDisk<'_>) -> String {
     let name = disk.argument();
     match &disk.health.outlook {
-        Some(Outlook::StaleView) if disk.is_cluster => {
+        Some(Outlook::StaleView) if disk.is_cluster() => {
             format!("sealblk site recover    # and if this problem stays: sealblk disk recover {name}")
         }
         Some(Outlook::Diverged(_) | Outlook::StaleView) => format!("sealblk disk recover {name}"),
+        Some(Outlook::FormerAhead(node)) if let Some(object) = disk.object => format!(
+            "cd /etc/sealblk/tls && sealblk volume recover {} --view kubernetes:{object} --kubeconfig ~/admin.conf --tls-cert tls.crt \
+             --tls-key tls.key --tls-ca ca.crt    # on {node}, with your own kubeconfig; stop the pod first",
+            disk.view.volume
+        ),
         Some(Outlook::FormerAhead(node)) => {
             format!("sealblk disk recover {}    # on {node}; stop the disk first", disk.view.volume)
         }
@@ -72,10 +77,10 @@ fn remedy(disk: SiteDisk<'_>) -> String {
         ),
         Some(Outlook::DriveWaits(..)) => "sealblk drive list".to_owned(),
         Some(Outlook::NoSource) => format!("sealblk disk recover {name}    # shows what is left, and asks"),
-        Some(Outlook::NoNode) if !disk.is_cluster && disk.health.count().is_complete() => {
+        Some(Outlook::NoNode) if !disk.is_cluster() && disk.health.count().is_complete() => {
             "sealblk node list    # a node that is to go needs a successor; or lower `disk set --copies`".to_owned()
         }
-        Some(Outlook::NoNode) => further_node(disk.is_cluster),
+        Some(Outlook::NoNode) => further_node(disk.is_cluster()),
         _ => "sealblk disk list --all    # shows how far the repair is".to_owned(),
     }
 }
@@ -136,10 +141,12 @@ fn judge_writer(disk: SiteDisk<'_>) -> Option<Problem> {
 fn old_copies(disk: SiteDisk<'_>) -> Vec<Problem> {
     let SiteDisk { site, view, health, .. } = disk;
     let disputed: Vec<&NodeName> = disputed_leftovers(site, view).collect();
-    let mut problems: Vec<Problem> =
-        disputed.iter().map(|&node| Problem::DisputedCopy { node: node.clone() }).collect();
+    let mut problems: Vec<Problem> = disputed
+        .iter()
+        .map(|&node| Problem::DisputedCopy { node: node.clone(), remedy: clean_up(node, disk.object) })
+        .collect();
     for node in unproven_leftovers(site, view, health).into_iter().filter(|node| !disputed.contains(node)) {
-        problems.push(Problem::OldCopy { node: node.clone() });
+        problems.push(Problem::OldCopy { node: node.clone(), remedy: clean_up(node, disk.object) });
     }
     for node in view.history.evidence.disputed().iter().filter(|node| view.member_on(node).is_some()) {
         problems.push(Problem::CopyAhead { node: node.clone() });

@@ -47,7 +47,9 @@ fn unfilled_source(view: &View) -> Option<&OriginSource> {
 fn prove_source(disk: SiteDisk<'_>, reader: &View, source: &OriginSource, prove_image: &ImageProver<'_>) -> Proof {
     match source {
         OriginSource::Parent(parent) => prove_ancestors(disk, parent, prove_image),
-        OriginSource::Image(ImageFile { node: Some(node), .. }) if !disk.is_cluster => prove_image(reader.volume, node),
+        OriginSource::Image(ImageFile { node: Some(node), .. }) if !disk.is_cluster() => {
+            prove_image(reader.volume, node)
+        }
         OriginSource::Image(image) => Problem::Unfilled { disk: disk.argument(), origin: image.path.clone() }.into(),
     }
 }
@@ -73,8 +75,11 @@ fn prove_blocks(disk: SiteDisk<'_>, scrubs: Scrubs) -> Proof {
     };
     let ended_s = view.upkeep.scrub.unwrap_or_default().ended_s;
     let last = if ended_s >= made_s { LastScrub::Ended(ended_s) } else { LastScrub::NoneSince(made_s) };
-    let remedy =
-        format!("sealblk disk status {}    # a scrub needs `scrub-every`, and all copies in sync", disk.argument());
+    let remedy = if disk.is_cluster() {
+        format!("sealblk disk scrub {}", disk.argument())
+    } else {
+        format!("sealblk disk status {}    # a scrub needs `scrub-every`, and all copies in sync", disk.argument())
+    };
     last.prove(scrubs, view.size_bytes, remedy).and(judge_accepted(&view.upkeep.accepted, disk.argument()))
 }
 
@@ -99,7 +104,11 @@ fn prove_ancestors(disk: SiteDisk<'_>, parent: &Parent, prove_image: &ImageProve
         Proof::unknown(format!("its origin {} has lost blocks", parent.name))
     } else if view.wanted_copies() < disk.health.wanted {
         let origin = format!("the {} of {}", manager::words::copies(view.wanted_copies()), parent.name);
-        Problem::Unfilled { disk: disk.argument(), origin }.into()
+        if disk.is_cluster() && disk.site.is_in_use(disk.view) {
+            Problem::BeingFilled { disk: disk.argument(), origin }.into()
+        } else {
+            Problem::Unfilled { disk: disk.argument(), origin }.into()
+        }
     } else {
         Proof::proven("its parent is there")
     };

@@ -17,6 +17,7 @@ use super::hosts::SeenHost;
 use super::report::Report;
 use super::site::{SiteRecords, SiteState, Source, cluster};
 use crate::problem::Problem;
+use crate::problem::remedies::{AtReplica, clean_up};
 use crate::proof::{DiskProofs, Proof, State};
 use data::Scrubs;
 use key::SavedKeys;
@@ -36,7 +37,8 @@ pub struct SiteDisk<'a> {
     pub label: &'a str,
     /// The word by which a command names the volume, if that is not its label.
     pub other_name: Option<&'a str>,
-    pub is_cluster: bool,
+    /// `NAMESPACE/NAME` of the volume's object, in a cluster.
+    pub object: Option<&'a str>,
 }
 
 /// A disk, as one of its hosts sees it.
@@ -85,9 +87,9 @@ pub fn prove_all(state: Option<&SiteState>, hosts: &[SeenHost], report: &mut Rep
     for view in site.volumes.iter().map(|volume| &*volume.view) {
         let Some(health) = state.plan.health.get(&view.volume) else { continue };
         let label = &state.labels[&view.volume];
+        let object = object_of(view, &state.source);
         let other_name = other_name(view, label, &state.source);
-        let disk =
-            SiteDisk { site, view, health, label, other_name: other_name.as_deref(), is_cluster: state.is_cluster() };
+        let disk = SiteDisk { site, view, health, label, other_name: other_name.as_deref(), object: object.as_deref() };
         let subject = format!("disk {}", disk.label);
         if disk.has_no_copy() && has_given_name_up(view) {
             let proofs = DiskProofs::all(Problem::ReplacedVolume { volume: view.volume }.into());
@@ -123,11 +125,18 @@ fn without_site(mut proofs: DiskProofs) -> DiskProofs {
     proofs
 }
 
+/// `NAMESPACE/NAME` of a volume's object, in a cluster.
+fn object_of(view: &View, source: &Source) -> Option<String> {
+    let Source::Cluster(facts) = source else { return None };
+    let volume = facts.disks.volumes.get(&view.volume)?;
+    Some(format!("{}/{}", volume.namespace, volume.name))
+}
+
 /// The word for a volume whose label no command takes. The name of a deleted volume may be that of another one.
 fn other_name(view: &View, label: &str, source: &Source) -> Option<String> {
     let Source::Cluster(facts) = source else { return view.is_kept.then(|| view.volume.to_string()) };
     let volume = facts.disks.volumes.get(&view.volume)?;
-    let object = format!("{}/{}", volume.namespace, volume.name);
+    let object = object_of(view, source)?;
     (label == object || volume.is_retired).then(|| format!("kubernetes:{object}"))
 }
 
@@ -158,7 +167,12 @@ fn prove_unlisted(state: &SiteState, report: &mut Report) {
         for copy in inventory.copies.values().filter(|copy| copy.is_damaged) {
             let is_judged = state.plan.health.contains_key(&copy.volume) || without_view.contains_key(&copy.volume);
             if !is_judged && inventory.drive_of(copy).is_some_and(|drive| drive.fault.is_none()) {
-                report.add(Problem::OldCopy { node: name.clone() }.of(format!("volume {}", copy.volume)));
+                let remedy = if state.is_cluster() {
+                    AtReplica { node: name, is_cluster: true }.run("replica status")
+                } else {
+                    clean_up(name, None)
+                };
+                report.add(Problem::OldCopy { node: name.clone(), remedy }.of(format!("volume {}", copy.volume)));
             }
         }
     }
@@ -168,6 +182,10 @@ impl SiteDisk<'_> {
     /// The word by which a command names the volume.
     pub fn argument(&self) -> String {
         shell_word(self.other_name.unwrap_or(self.label))
+    }
+
+    pub fn is_cluster(&self) -> bool {
+        self.object.is_some()
     }
 
     pub fn has_no_copy(&self) -> bool {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{SiteState, drives};
 use crate::problem::Problem;
+use crate::problem::remedies::AtReplica;
 use crate::proof::Proof;
 use crate::status::hosts::SeenHost;
 use crate::status::report::{NodeRow, Report};
@@ -24,12 +25,8 @@ pub fn prove(state: &SiteState, hosts: &[SeenHost], report: &mut Report) -> Proo
         for problem in problems_of(state, hosts, name, node) {
             proof.add(problem.of(format!("node {name}")));
         }
-        let drain = if state.is_cluster() {
-            format!("kubectl annotate node {name} sealblk.io/evacuate=true")
-        } else {
-            format!("sealblk node drain {name}")
-        };
-        drives::judge(name, node.drives(), drain).into_iter().for_each(|finding| report.add(finding));
+        let replica = AtReplica { node: name, is_cluster: state.is_cluster() };
+        drives::judge(replica, node.drives()).into_iter().for_each(|finding| report.add(finding));
     }
     let keys: BTreeSet<_> = hosts.iter().filter_map(SeenHost::key_trial).map(|trial| trial.present).collect();
     if state.is_tended && keys.len() > 1 {
@@ -49,7 +46,7 @@ fn problems_of(state: &SiteState, hosts: &[SeenHost], name: &NodeName, node: &No
     if let Some(fault) = node.drive_fault() {
         return vec![Problem::DriveFails {
             reason: fault.to_owned(),
-            remedy: format!("sealblk replica status    # on {name}"),
+            remedy: AtReplica { node: name, is_cluster: state.is_cluster() }.run("replica status"),
         }];
     }
     let host = node.address.rsplit_once(':').map_or(&*node.address, |(host, _)| host.trim_matches(['[', ']']));

@@ -14,14 +14,16 @@ use tls::Configs;
 use view_store::ViewStoreError;
 use view_store::site::SiteStore;
 
-/// The courier between the hosts of a site. It carries nothing for a volume in one folder, or of a cluster.
+/// The courier to another host of a site, or to the driver of a cluster's node. It carries nothing for a volume in one folder.
 pub struct SiteCourier;
 
 impl Courier for SiteCourier {
     fn carry(&self, errand: &Errand<'_>) -> Result<Delivery, ManagerError> {
         // A process on standby may carry the order out without the view. Otherwise the executor meets the same errors.
         let Ok(Kind::Copies(replicated)) = errand.volume.kind() else { return Ok(Delivery::NoWriter) };
-        let Some(mut store) = replicated.place.site(&replicated.options().etcd) else { return Ok(Delivery::NoWriter) };
+        let Some(mut store) = replicated.place.site(&replicated.options().etcd) else {
+            return carry_in_cluster(errand, replicated);
+        };
         let view = match replicated.view() {
             Ok(view) => view,
             // The executor would wait for the store once more.
@@ -34,10 +36,29 @@ impl Courier for SiteCourier {
         };
         let Some(node) = other_writer(replicated, &view) else { return Ok(Delivery::NoWriter) };
         let trip = Trip { errand, replicated, node };
-        match trip.connect(&mut *store) {
+        match trip.look_up(&mut *store).and_then(|address| trip.connect(&address)) {
             Ok(line) => trip.deliver(line),
             Err(missed) => Ok(Delivery::Missed(missed)),
         }
+    }
+}
+
+/// Takes an order to the driver of the node that serves a volume. The driver's own controller has another courier.
+fn carry_in_cluster(errand: &Errand<'_>, replicated: &Replicated) -> Result<Delivery, ManagerError> {
+    let Some(object) = replicated.object().filter(|_| !replicated.is_for_driver()) else {
+        return Ok(Delivery::NoWriter);
+    };
+    let Ok(view) = replicated.view() else { return Ok(Delivery::NoWriter) };
+    let Some(node) = other_writer(replicated, &view) else { return Ok(Delivery::NoWriter) };
+    // The writer may be a host outside the cluster, or have an earlier release.
+    let Ok(Some(address)) = object.order_address(&node) else { return Ok(Delivery::NoWriter) };
+    let trip = Trip { errand, replicated, node };
+    match trip.connect(&address) {
+        Ok(line) => trip.deliver(line),
+        Err(Missed::Unreachable { node, address, source }) => {
+            Ok(Delivery::Missed(Missed::DriverUnreachable { node, address, source }))
+        }
+        Err(missed) => Ok(Delivery::Missed(missed)),
     }
 }
 
@@ -56,14 +77,17 @@ struct Trip<'a> {
 }
 
 impl Trip<'_> {
-    /// Returns a connection on which the node waits for the order.
-    fn connect(&self, store: &mut dyn SiteStore) -> Result<Line, Missed> {
-        let node = || self.node.clone();
+    /// The address at which a host of a site takes orders.
+    fn look_up(&self, store: &mut dyn SiteStore) -> Result<String, Missed> {
         let address = address::look_up(store, &self.node).map_err(|error| self.unprepared(error.into()))?;
-        let address = address.ok_or_else(|| Missed::NoService { node: node() })?;
+        address.ok_or_else(|| Missed::NoService { node: self.node.clone() })
+    }
+
+    /// Returns a connection on which the node waits for the order.
+    fn connect(&self, address: &str) -> Result<Line, Missed> {
         let configs = self.replicated.host().map_err(|error| self.unprepared(error))?.tls.current();
-        let unreachable = |source| Missed::Unreachable { node: node(), address: address.clone(), source };
-        let stream = open(&address).map_err(unreachable)?;
+        let unreachable = |source| Missed::Unreachable { node: self.node.clone(), address: address.to_owned(), source };
+        let stream = open(address).map_err(unreachable)?;
         let mut line = self.shake_hands(stream, &configs)?;
         await_ready(&mut line, HANDSHAKE_TIME).map_err(unreachable)?;
         Ok(line)

@@ -24,12 +24,41 @@ use tls::{Established, PeerNames, Reloading, TlsError};
 /// All that a host needs to take orders. It has no key.
 #[derive(Clone)]
 pub struct Desk {
+    pub tls: Arc<Reloading>,
+    pub volumes: Arc<dyn ServedVolumes>,
+    pub reporter: Reporter,
+}
+
+/// The volumes for which a host takes orders.
+pub trait ServedVolumes: Send + Sync {
+    /// The handle of a volume. `None` if the host certainly does not serve it.
+    fn handle(&self, volume: Uuid) -> Result<Option<Handle>, ManagerError>;
+
+    /// Why the host takes no such order, whoever gives it.
+    fn objection(&self, _order: &Order) -> Option<Refusal> {
+        None
+    }
+}
+
+/// The volumes of a host of a site.
+pub struct HostVolumes {
     /// The options of the site, filled from the host's defaults.
     pub options: VolumeOptions,
-    pub tls: Arc<Reloading>,
     /// The folder with the settings files of the host's disks.
     pub disks: PathBuf,
-    pub reporter: Reporter,
+}
+
+impl ServedVolumes for HostVolumes {
+    /// The handle has the settings of the volume's disk, if this host has any.
+    fn handle(&self, volume: Uuid) -> Result<Option<Handle>, ManagerError> {
+        let files = disk_files(&self.disks)?;
+        let mut disks = files.iter().filter_map(|file| DiskFile::read_absolute(file).ok());
+        let handle = match disks.find(|disk| disk.replicated_id() == Some(volume)) {
+            Some(disk) => Handle::of_disk_by_id(disk, self.options.clone())?,
+            None => Handle::of_id(volume, self.options.clone()),
+        };
+        Ok(Some(handle.trusting_copy_for_cipher()))
+    }
 }
 
 /// Answers the questions about this host, which any node may ask. It is told the names of that node.
@@ -61,6 +90,12 @@ pub(super) enum Denial {
     Unchecked(#[source] Box<ManagerError>),
 }
 
+impl Denial {
+    fn unchecked(error: ManagerError) -> Denial {
+        Denial::Unchecked(Box::new(error))
+    }
+}
+
 impl Desk {
     /// Answers the one order of a connection.
     pub(super) fn serve(&self, stream: TcpStream) -> Result<(), DeskError> {
@@ -88,14 +123,18 @@ impl Desk {
                 return Ok(line.send(&Reply::Report(report))?);
             }
         };
-        if let Err(denial) = self.check_right(&letter, line.tls()) {
-            let refusal = match denial {
-                Denial::NoProof => Refusal::NoKey,
-                _ => Refusal::Denied(denial.to_string()),
-            };
-            line.send(&Reply::Refused(refusal))?;
-            return Err(DeskError::Denied { volume: letter.volume, denial });
-        }
+        let volume = match self.admit(&letter, line.tls()) {
+            Ok(Some(volume)) => volume,
+            Ok(None) => return Ok(line.send(&Reply::Refused(Refusal::NotServed))?),
+            Err(denial) => {
+                let refusal = match denial {
+                    Denial::NoProof => Refusal::NoKey,
+                    _ => Refusal::Denied(denial.to_string()),
+                };
+                line.send(&Reply::Refused(refusal))?;
+                return Err(DeskError::Denied { volume: letter.volume, denial });
+            }
+        };
         if letter.order != Order::Status {
             let sender = line.tls().peer.iter().next().unwrap_or_default();
             let order = serde_json::to_string(&letter.order).unwrap_or_default();
@@ -104,7 +143,7 @@ impl Desk {
 
         let line = RefCell::new(line);
         let watcher = |finding: ScrubLine| line.borrow_mut().send(&Reply::Scrub(finding)).is_ok();
-        let reply = match self.carry_out(&letter, Terms { watcher: &watcher, ..Terms::default() }) {
+        let reply = match self.carry_out(&volume, &letter, Terms { watcher: &watcher, ..Terms::default() }) {
             Ok(outcome) => Reply::Done(outcome),
             Err(ManagerError::Refused(refused)) => Reply::Refused(refused.refusal),
             Err(error) => Reply::Refused(Refusal::Failed(error.to_string())),
@@ -112,13 +151,18 @@ impl Desk {
         Ok(line.into_inner().send(&reply)?)
     }
 
-    fn check_right(&self, letter: &Letter, connection: &Established) -> Result<(), Denial> {
-        let unchecked = |error| Denial::Unchecked(Box::new(error));
+    /// Returns the volume of an order that the sender may give. `None` if this host does not serve it.
+    fn admit(&self, letter: &Letter, connection: &Established) -> Result<Option<Handle>, Denial> {
         if matches!(letter.order, Order::SetPvc(_) | Order::Fill | Order::Repair(_)) && !letter.order.is_move() {
             return Err(Denial::LocalOrder);
         }
-        let volume = self.handle(letter.volume).map_err(unchecked)?;
-        if let Some(public_key) = public_key_of(&volume, letter.volume).map_err(unchecked)? {
+        let Some(volume) = self.volumes.handle(letter.volume).map_err(Denial::unchecked)? else { return Ok(None) };
+        self.check_right(&volume, letter, connection)?;
+        Ok(Some(volume))
+    }
+
+    fn check_right(&self, volume: &Handle, letter: &Letter, connection: &Established) -> Result<(), Denial> {
+        if let Some(public_key) = public_key_of(volume, letter.volume).map_err(Denial::unchecked)? {
             let proof = letter.proof.as_deref().ok_or(Denial::NoProof)?;
             let signature = proof.try_into().map_err(|_| Denial::WrongProof)?;
             let message = signed_message(&connection.exporter, letter.volume);
@@ -128,7 +172,11 @@ impl Desk {
         if matches!(letter.order, Order::SetLimits(_)) {
             return Err(Denial::LocalOrder);
         }
-        if self.may_write(&volume, &connection.peer).map_err(unchecked)? { Ok(()) } else { Err(Denial::NoWriter) }
+        if self.may_write(volume, &connection.peer).map_err(Denial::unchecked)? {
+            Ok(())
+        } else {
+            Err(Denial::NoWriter)
+        }
     }
 
     /// Whether a certificate names a node that may write a volume without encryption.
@@ -140,28 +188,19 @@ impl Desk {
         Ok(superblock.writer_public_key.is_none() && names.any(|node| view.may_write(&node, &superblock.writers)))
     }
 
-    fn carry_out(&self, letter: &Letter, terms: Terms<'_>) -> Result<Outcome, ManagerError> {
-        let volume = self.handle(letter.volume)?;
+    fn carry_out(&self, volume: &Handle, letter: &Letter, terms: Terms<'_>) -> Result<Outcome, ManagerError> {
         // The settings of a disk may have changed since its process has started.
-        let status = execute(Addressee::Writer(&volume), &Order::Status, terms)?;
+        let status = execute(Addressee::Writer(volume), &Order::Status, terms)?;
         if !matches!(&status, Outcome::Status(status) if status.device.volume == letter.volume.to_string()) {
-            return Err(Refusal::NotServed.of(&letter.order, &volume));
+            return Err(Refusal::NotServed.of(&letter.order, volume));
         }
         if letter.order == Order::Status {
             return Ok(status);
         }
-        execute(Addressee::Writer(&volume), &letter.order, terms)
-    }
-
-    /// The handle of a volume, with the settings of its disk if this host has any.
-    fn handle(&self, volume: Uuid) -> Result<Handle, ManagerError> {
-        let files = disk_files(&self.disks)?;
-        let mut disks = files.iter().filter_map(|file| DiskFile::read_absolute(file).ok());
-        let handle = match disks.find(|disk| disk.replicated_id() == Some(volume)) {
-            Some(disk) => Handle::of_disk_by_id(disk, self.options.clone())?,
-            None => Handle::of_id(volume, self.options.clone()),
-        };
-        Ok(handle.trusting_copy_for_cipher())
+        if let Some(refusal) = self.volumes.objection(&letter.order) {
+            return Err(refusal.of(&letter.order, volume));
+        }
+        execute(Addressee::Writer(volume), &letter.order, terms)
     }
 }
 

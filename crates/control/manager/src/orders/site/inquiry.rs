@@ -42,6 +42,11 @@ pub enum InquiryError {
 }
 
 impl AskedHost {
+    /// A host whose address is known.
+    pub fn at(node: NodeName, address: String) -> AskedHost {
+        AskedHost { node, address: Some(address) }
+    }
+
     /// Reads the addresses of these nodes' hosts.
     pub fn look_up(store: &mut dyn SiteStore, nodes: Vec<NodeName>) -> Result<Vec<AskedHost>, ViewStoreError> {
         let mut addresses = address::read_all(store)?;

@@ -14,6 +14,7 @@ use super::address::{self, OwnAddress};
 use crate::ManagerError;
 use crate::site::{Node, Site, Standing};
 use model::NodeName;
+use process::alloc::Wiping;
 use process::locks::lock;
 use process::log_limit::LogLimit;
 use replication_io::replica::HandshakeLimit;
@@ -43,16 +44,34 @@ impl Listener {
 
     /// Listens beside a replica's address, unless a port is open. A recovered site has to reach a host whose etcd has no majority.
     pub fn open_early(&mut self, desk: Desk, name: &NodeName, replica: String) -> Result<(), ManagerError> {
-        if self.bound.is_some() {
-            return Ok(());
+        if self.bound.is_none() {
+            self.open_beside(desk, name, replica)?;
         }
-        let nodes = [(name.clone(), Node::new(replica, None, Standing::Open))].into();
-        let Some(address) = OwnAddress::find(&Site { nodes, ..Site::default() }, slice::from_ref(name)) else {
-            return Ok(());
-        };
-        let ip = address.ip;
-        self.bound = Some(Bound::open(address, self.port, desk).map_err(|source| ManagerError::Listen { ip, source })?);
         Ok(())
+    }
+
+    /// Listens beside the address that this node's replica has, or would have. Returns the address for other hosts, or `None`
+    /// if the replica's address cannot be resolved.
+    pub fn open_beside(
+        &mut self,
+        desk: Desk,
+        name: &NodeName,
+        replica: String,
+    ) -> Result<Option<String>, ManagerError> {
+        let nodes = [(name.clone(), Node::new(replica, None, Standing::Open))].into();
+        let address = OwnAddress::find(&Site { nodes, ..Site::default() }, slice::from_ref(name));
+        address.map(|address| self.listen_on(address, desk)).transpose()
+    }
+
+    /// Keeps or opens a port on this address. Returns HOST:PORT.
+    fn listen_on(&mut self, address: OwnAddress, desk: Desk) -> Result<String, ManagerError> {
+        let failed = |source| ManagerError::Listen { ip: address.ip, source };
+        let bound = match self.bound.take().filter(|bound| bound.address == address) {
+            Some(bound) => bound,
+            None => Bound::open(address.clone(), self.port, desk).map_err(failed)?,
+        };
+        let port = self.bound.insert(bound).socket.local_addr().map_err(failed)?.port();
+        Ok(format!("{}:{port}", address.host))
     }
 
     /// Listens on this host's present address in the site, and stores that address under the host's names.
@@ -70,14 +89,9 @@ impl Listener {
             return Ok(());
         }
         let Some(address) = OwnAddress::find(site, names) else { return Ok(()) };
-        let failed = |source| ManagerError::Listen { ip: address.ip, source };
-        let bound = match self.bound.take().filter(|bound| bound.address == address) {
-            Some(bound) => bound,
-            None => Bound::open(address.clone(), self.port, desk).map_err(failed)?,
-        };
-        let port = self.bound.insert(bound).socket.local_addr().map_err(failed)?.port();
+        let published = self.listen_on(address, desk)?;
         for name in names {
-            address::publish(store, name, &format!("{}:{port}", address.host))?;
+            address::publish(store, name, &published)?;
         }
         self.next_check = Instant::now() + CHECK_INTERVAL;
         Ok(())
@@ -133,6 +147,8 @@ fn accept(socket: &TcpListener, limit: &Arc<HandshakeLimit>, desk: &Mutex<Desk>)
         let desk = lock(desk).clone();
         let log_limit = log_limit.clone();
         let serve = move || {
+            // The check of a proof may load the volume's key.
+            let _wiping = Wiping::start();
             if let Err(error) = desk.serve(stream)
                 && let Some(held_back) = log_limit.allow()
             {

@@ -1,7 +1,8 @@
 //! Carries orders between the hosts of a site.
 //!
 //! The service `sealblk upkeep` of each host listens for orders, and stores its address beside the views. A command
-//! finds the writer's node in the view, and sends its order there over mutual TLS.
+//! finds the writer's node in the view, and sends its order there over mutual TLS. In a cluster the CSI driver of each node
+//! listens, and its Node has the address.
 //!
 //! Invariant: a certificate alone orders nothing for an encrypted volume. The sender signs the connection with a key
 //! that only the volume's key gives, as a writer does for a replica.
@@ -28,7 +29,7 @@ mod usage;
 mod wire;
 
 pub use courier::SiteCourier;
-pub use desk::{Desk, Reporter};
+pub use desk::{Desk, HostVolumes, Reporter, ServedVolumes};
 pub use inquiry::{AskedHost, HostAnswer, InquiryError};
 pub use listener::Listener;
 pub(crate) use usage::SiteMachines;

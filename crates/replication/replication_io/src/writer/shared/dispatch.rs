@@ -125,6 +125,24 @@ impl Shared {
         }
     }
 
+    /// Ends a failed session with the copy in this process, and reaches that copy through its replica from now on. Returns
+    /// false, and does nothing, while the copy is in sync.
+    pub(crate) fn leave_copy_to_replica(self: &Arc<Self>, member: MemberIndex, session: u64) -> bool {
+        let own = Some(ChannelId::CONTROL);
+        self.with_writer(own, |state, now| {
+            if !state.is_session(member, session) || !state.writer.forget_local() {
+                return false;
+            }
+            self.end_session(state, member, own);
+            state.local = None;
+            for channel in 0..self.events.len() as u16 {
+                self.deliver(ChannelId(channel), own, ChannelEvent::CopyRetired);
+            }
+            state.writer.disconnected(now, member, session, None);
+            true
+        })
+    }
+
     /// Ends the session with a member on all channels.
     pub(super) fn end_session(&self, state: &mut SharedState, member: MemberIndex, own: Option<ChannelId>) {
         state.sessions[usize::from(member.0)] = None;

@@ -70,14 +70,15 @@ impl Prover {
         let mut all = HashMap::new();
         for (id, health) in &round.plan.health {
             let volume = round.volumes[id];
-            let label = format!("kubernetes:{}", volume.name);
+            let object = volume.name.to_string();
+            let label = format!("kubernetes:{object}");
             let disk = SiteDisk {
                 site: &round.site,
                 view: &volume.view,
                 health,
                 label: &label,
                 other_name: None,
-                is_cluster: true,
+                object: Some(&object),
             };
             let mut verdicts = verdicts::of(prove_volume(disk, &facts));
             // A new leader would otherwise write each object twice.

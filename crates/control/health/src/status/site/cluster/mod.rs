@@ -16,6 +16,7 @@ use crate::status::disks::data::Scrubs;
 use crate::status::disks::{SiteDisk, copies, data};
 use crate::status::report::Report;
 use admin::snapshots::now_s;
+use manager::site::placement::USUAL_COPIES;
 use upkeep::{Waiting, WaitingWorkload};
 
 pub use facts::{
@@ -82,12 +83,12 @@ fn twin(volume: &VolumeFacts) -> Option<Problem> {
 
 fn single_copy(disk: SiteDisk<'_>, volume: &VolumeFacts) -> Option<Problem> {
     let remedy = if volume.is_of_driver {
-        "give its PVC the label storageos.com/replicas=2"
+        format!("sealblk disk set {} --copies {}", disk.argument(), disk.site.open_nodes().clamp(2, USUAL_COPIES))
     } else {
-        "see `sealblk disk add-member --help`"
+        "see `sealblk disk add-member --help`".to_owned()
     };
     let is_live = !disk.view.is_kept && !volume.is_retired;
-    (is_live && disk.health.wanted == 1).then(|| Problem::OneCopy { remedy: remedy.to_owned() })
+    (is_live && disk.health.wanted == 1).then(|| Problem::OneCopy { remedy })
 }
 
 /// Adds the problems of the driver's controller, and of its service on each node.

@@ -25,8 +25,14 @@ fn unproven(change: impl FnOnce(&mut View, &mut VolumeFacts)) -> String {
     let state = state_with(vec![view], Default::default());
     let site = &state.reading.site;
     let health = &state.plan.health[&Uuid::nil()];
-    let disk =
-        SiteDisk { site, view: &site.volumes[0].view, health, label: "vms/disk", other_name: None, is_cluster: true };
+    let disk = SiteDisk {
+        site,
+        view: &site.volumes[0].view,
+        health,
+        label: "vms/disk",
+        other_name: None,
+        object: Some("sealblk-system/pvc-1"),
+    };
     let mut lines = Vec::new();
     for (guarantee, proof) in prove_volume(disk, &facts).into_list() {
         if proof.state() > State::Proven {
