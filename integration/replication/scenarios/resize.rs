@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::path::Path;
+use std::thread;
 use std::time::Duration;
 
 use disk_format::RegionTableFile;
@@ -118,6 +119,30 @@ fn volume_outgrows_its_regions_and_no_copy_misses_a_write() {
     drop(guest);
     writer.process.terminate();
     nodes.assert_equal();
+}
+
+#[test]
+fn copy_that_was_cut_to_an_earlier_size_is_not_filled_with_zeros() {
+    let mut nodes = Nodes::start(&Plan::USUAL);
+    let writer = nodes.serve(0, &[]);
+    nodes.await_in_sync(0);
+    nodes.volume(0, "set", &["--checksums", "off"]).unwrap();
+    nodes.volume(0, "resize", &[&NEW.to_string()]).unwrap();
+    let last = NEW - BLOCK as u64;
+    Guest::connect(&writer.socket).write(last, &pattern(1, BLOCK));
+    nodes.await_settled(0);
+    writer.process.terminate();
+    nodes.stop_replica(0);
+    File::options().write(true).open(nodes.copy(0).join("data")).unwrap().set_len(OLD).unwrap();
+    nodes.start_replica(0);
+
+    let writer = nodes.serve(1, &[]);
+    nodes.await_out_of_sync(1, 0);
+    let mut guest = Guest::connect(&writer.socket);
+    // Long enough for several attempts to bring the copy back.
+    thread::sleep(Duration::from_secs(8));
+    assert_eq!(nodes.status(1).in_sync, 2);
+    assert!(guest.read(last, BLOCK) == pattern(1, BLOCK));
 }
 
 #[test]

@@ -177,7 +177,9 @@ impl Connector {
     fn begin_session(&self, shared: &Arc<Shared>, call: &Call, channels: &[ChannelId]) -> Result<(), OpenError> {
         let regions = shared.look(|state| *state.writer.regions());
         // A size that needs larger regions is stored before the copies grow, so a crash can leave a complete copy short.
-        if Completeness::of(call.peer.state).is_unknown() || regions.may_be_merged() {
+        // A growth also passes over the copy on the writer's node, which the writer usually extends when it opens it.
+        let is_own = call.peer.node == self.writer.node;
+        if Completeness::of(call.peer.state).is_unknown() || regions.may_be_merged() || is_own {
             self.lengthen(call, regions.size_bytes())?;
         }
         // The first connection replaces the session before, so it has to be made before the others.

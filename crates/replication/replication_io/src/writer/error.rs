@@ -103,7 +103,7 @@ impl AttachError {
     pub fn is_fault_of_copy(&self) -> bool {
         match self {
             Self::Copy(CopyError::Store(error)) => error.is_fault_of_copy(),
-            Self::Copy(_) => true,
+            Self::Copy(_) | Self::Lengthen(CopyError::Store(StoreError::DataTooShort { .. })) => true,
             _ => false,
         }
     }
