@@ -88,7 +88,7 @@ fn single_copy(disk: SiteDisk<'_>, volume: &VolumeFacts) -> Option<Problem> {
         "see `sealblk disk add-member --help`".to_owned()
     };
     let is_live = !disk.view.is_kept && !volume.is_retired;
-    (is_live && disk.health.wanted == 1).then(|| Problem::OneCopy { remedy })
+    (is_live && disk.health.wanted == 1).then_some(Problem::OneCopy { remedy })
 }
 
 /// Adds the problems of the driver's controller, and of its service on each node.
