@@ -32,6 +32,7 @@ mod io_limits;
 mod journal;
 mod key;
 mod key_args;
+mod kubelet;
 mod libvirt;
 mod limits;
 mod log_lines;

@@ -97,10 +97,12 @@ fn thin_pvc_with_an_unmet_label_comes_back_while_a_node_is_cordoned() {
     site.restore(&format!("restore-pvcs {vms}/disk target --name restored"));
     let restored = format!("{SYSTEM}/{}", text(&cluster.get(&vms, "pvc/restored")["spec"]["volumeName"]));
     let clone = provision("clone", json!({"dataSource": {"kind": "PersistentVolumeClaim", "name": "disk"}}));
-    for id in [&restored, &clone] {
+    let second = provision("second", json!({"dataSource": {"kind": "PersistentVolumeClaim", "name": "clone"}}));
+    for id in [&restored, &second, &clone] {
         assert_eq!(fixture.object(id)["spec"]["failureMode"], "soft");
         fixture.assert_content(id, &original(), size_bytes as i64);
     }
+    fixture.expand(&clone, 5 << 40).expect("a member without a copy is no obstacle");
     cluster.kubectl(&["uncordon", "node-c"]);
     [&restored, &clone].into_iter().for_each(|id| fixture.await_whole(id, 3));
 
@@ -120,6 +122,33 @@ fn thin_pvc_with_an_unmet_label_comes_back_while_a_node_is_cordoned() {
     wait_until("the reason", || fs::read_to_string(&log).unwrap().contains("uncordon or start a node"));
     waiting.kill().unwrap();
     waiting.wait().unwrap();
+}
+
+#[test]
+fn pvc_comes_back_with_the_copies_and_the_mode_that_a_command_has_set() {
+    let folder = TempDir::new().unwrap();
+    fs::create_dir(folder.path().join("target")).unwrap();
+    let fixture = Fixture::start_upkept(&[]);
+    let site = Site::start(&fixture, folder.path());
+    let Site { platform, .. } = &site;
+    let cluster = platform.cluster;
+    let vms = platform.controller.namespace("vms");
+    let mut class = cluster.get("", "storageclass/sealblk");
+    class["metadata"] = json!({"name": "single"});
+    class["parameters"]["replicas"] = json!("1");
+    cluster.create(&class);
+    let claim = platform.claim((&vms, "disk"), &Value::Null, &json!({"storageClassName": "single"}));
+    let disk = platform.sidecars().provision(&claim).id;
+    fixture.import(&disk, &original()[..MIB]);
+    succeed(fixture.in_tools("set").arg(format!("kubernetes:{disk}")).args(["--copies=3", "--failure-mode=hard"]));
+    fixture.await_whole(&disk, 3);
+    cluster.kubectl(&["label", "namespace", &vms, "sealblk.io/backup=true"]);
+    succeed(&mut site.backup("pvcs target --key-is-saved"));
+
+    site.restore(&format!("restore-pvcs {vms}/disk target --name restored"));
+    let restored = format!("{SYSTEM}/{}", text(&cluster.get(&vms, "pvc/restored")["spec"]["volumeName"]));
+    fixture.await_whole(&restored, 3);
+    assert_eq!(fixture.object(&restored)["spec"]["failureMode"], "hard");
 }
 
 /// The archive `pvc-backups` of each release has a target, and the key of the namespace.

@@ -8,6 +8,7 @@ use support::wait_until;
 
 use super::fixture::{COMPONENT, COPIES, Fixture};
 use super::host::run_isolated;
+use super::node::Node;
 use super::registrar;
 use super::steps::Steps;
 use crate::kubernetes::commands::{documented, replaced, run_commands};
@@ -19,6 +20,13 @@ fn nodes_are_rebooted_in_turn_and_shut_down_in_each_way() {
         let mut site = Site::start();
         site.shut_down_all("power-off without a drain", |fixture| {
             fixture.nodes.iter().for_each(|node| node.host.begin_shutdown());
+        });
+        site.shut_down_all("power-off that reaches the pod's node last", |fixture| {
+            let pod = fixture.cluster.get(&fixture.namespace, POD);
+            let is_home = |node: &&Node| pod["spec"]["nodeName"] == node.name.as_str();
+            fixture.nodes.iter().filter(|node| !is_home(node)).for_each(|node| node.host.begin_shutdown());
+            thread::sleep(Duration::from_secs(25));
+            fixture.nodes.iter().filter(is_home).for_each(|node| node.host.begin_shutdown());
         });
         site.shut_down_all("power-off that signals all containers at once", |fixture| {
             fixture.nodes.iter().for_each(|node| drop(node.host.run(SIGNAL_REPLICA_AT_SHUTDOWN)));

@@ -1,5 +1,6 @@
 //! `sealblk replica clean`: deletes copies that no volume needs any more.
 
+use std::env;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -8,7 +9,7 @@ use super::leftovers::{self, OwnCopies};
 use crate::cli::confirm::confirm;
 use crate::cli::etcd_args::EtcdArgs;
 use crate::cli::key_args::ClusterArgs;
-use crate::cli::{CliError, disk_args, output, usage};
+use crate::cli::{CliError, disk_args, kubelet, output, usage};
 use manager::copies::deletable::{Consent, Deletable, KeepReason, Members, OldCopy, may_delete};
 use manager::copies::leftovers::{Judged, Verdict};
 use manager::{ViewPlace, VolumeOptions};
@@ -60,12 +61,21 @@ impl ViewsArgs {
             cluster: self.cluster.options(),
             ..disk_args::options()
         };
-        let options = options.with_default_view()?;
+        let mut options = options.with_default_view()?;
+        if matches!(options.view, Some(ViewPlace::Kubernetes(_))) && !has_own_kubeconfig() {
+            let given = options.cluster.access.kubeconfig.take();
+            options.cluster.access.kubeconfig = given.or(kubelet::kubeconfig().map(PathBuf::from));
+        }
         if options.view.is_some() {
             options.warn_of_unused(false)?;
         }
         Ok(options)
     }
+}
+
+/// Whether kubectl would find a kubeconfig.
+fn has_own_kubeconfig() -> bool {
+    env::var_os("KUBECONFIG").is_some() || env::home_dir().is_some_and(|home| home.join(".kube/config").exists())
 }
 
 /// Runs `replica clean`.

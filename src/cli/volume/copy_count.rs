@@ -47,6 +47,8 @@ pub fn set(volume: &Handle, count: usize, spec: &SpecArgs) -> Result<(), CliErro
                 break;
             }
             members::add_member(volume, object.as_ref(), new)?;
+            // Otherwise upkeep would remove this copy again if the next one fails.
+            copy_wishes::note_in_spec(volume, Some(count), None);
             output::print(&format!("node {} gets a copy, which syncs in the background\n", new.node))?;
         }
     } else {

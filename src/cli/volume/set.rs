@@ -156,6 +156,10 @@ fn check_class(volume: &Handle, class: &DriveClass, spec: &SpecArgs) -> Result<(
 /// Stores a new name, class or failure mode in the view.
 fn set_view(volume: &Handle, settings: ViewSettings, spec: &SpecArgs) -> Result<(), CliError> {
     let object = spec.object(volume, &copy_watch::status(volume)?)?;
+    // The class is noted first, as the driver would otherwise put the old one back.
+    if settings.class.is_some() {
+        copy_wishes::note_in_spec(volume, None, settings.class.clone());
+    }
     give::<()>(volume, &Order::SetView(settings.clone()), Terms::default())?;
     if let Some(object) = object {
         object.adopt_failure_mode().map_err(|source| CliError::SpecMode { volume: object.name.clone(), source })?;
@@ -172,7 +176,6 @@ fn set_view(volume: &Handle, settings: ViewSettings, spec: &SpecArgs) -> Result<
         if copy_watch::status(volume)?.class != class {
             return Err(ManagerError::from(ClassRefusal::OldWriter).into());
         }
-        copy_wishes::note_in_spec(volume, None, Some(class.clone()));
         text += &format!("class: {class}. Upkeep moves the copies: see `sealblk drive list`\n");
     }
     output::print(&text)

@@ -16,6 +16,11 @@ use keys::names::{Namespace, PVC_FINALIZER};
 pub async fn review(client: &Client, body: &[u8]) -> Result<Vec<u8>, BadReview> {
     let request = parse::<DynamicObject>(body)?;
     let response = AdmissionResponse::from(&request);
+    // An API server before 1.28 ignores the conditions.
+    let role = request.old_object.as_ref().map(|binding| &binding.data["roleRef"]["name"]);
+    if !request.name.is_empty() || role.is_none_or(|role| role != KEYS_ROLE) {
+        return encode(response);
+    }
     // Everybody on the network can send a review, and this name goes into the path of a request.
     let Ok(namespace) = request.namespace.as_deref().unwrap_or_default().parse::<Namespace>() else {
         return encode(response);
@@ -45,5 +50,6 @@ async fn has_held_pvc(client: &Client, namespace: &Namespace) -> Result<bool, ku
     }
 }
 
+const KEYS_ROLE: &str = "sealblk-controller-keys";
 /// The metadata of a PVC can take 256 KiB, and the operator has little memory.
 const PAGE_OBJECTS: u32 = 50;

@@ -136,6 +136,11 @@ impl StoreError {
         }
     }
 
+    /// Whether this process may not use a file.
+    pub fn is_denied(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::PermissionDenied)
+    }
+
     /// Whether a path leads to no file.
     pub fn is_missing_file(&self) -> bool {
         match self {

@@ -28,15 +28,18 @@ pub enum GrowthObstacle {
 pub fn check(measuring: &Measuring<'_>, view: &View, size_bytes: u64) -> Result<(), GrowthObstacle> {
     let members: Vec<_> = view.present().cloned().collect();
     let answers = measuring.try_copies(members.clone());
-    for copy in answers.iter().flatten() {
+    // A node without a copy answers with its drives.
+    for copy in answers.iter().flatten().filter(|copy| copy.space.drives.is_empty()) {
         check_copy(copy, view.size_bytes, size_bytes)?;
     }
     for (member, answer) in members.into_iter().zip(answers) {
-        if let Err(error) = answer
-            && view.is_in_sync(&member.node)
-            && needs_larger_regions(view.size_bytes, size_bytes)
-        {
-            return Err(GrowthObstacle::Silent { node: member.node, reason: error.to_string() });
+        let reason = match answer {
+            Ok(copy) if copy.space.drives.is_empty() => continue,
+            Ok(_) => "the node has lost it".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        if view.is_in_sync(&member.node) && needs_larger_regions(view.size_bytes, size_bytes) {
+            return Err(GrowthObstacle::Silent { node: member.node, reason });
         }
     }
     Ok(())

@@ -61,6 +61,10 @@ impl MeasureError {
             MeasureError::Hanging => false,
         }
     }
+
+    fn is_denied(&self) -> bool {
+        matches!(self, MeasureError::Own(error) if error.is_denied())
+    }
 }
 
 impl Measuring<'_> {
@@ -79,9 +83,12 @@ impl Measuring<'_> {
 
     fn copy(&self, member: &Member) -> Result<Measurement, MeasureError> {
         let asked = SystemTime::now();
-        let space = match self.dir {
-            Some(dir) if member.node == *self.node => own_folder(dir, self.open.clone())?,
-            _ => {
+        let own_dir = self.dir.filter(|_| member.node == *self.node);
+        let own = own_dir.map(|dir| own_folder(dir, self.open.clone()));
+        // A writer's sandbox does not cover a drive that was mounted after its start.
+        let space = match own.filter(|measured| !measured.as_ref().is_err_and(MeasureError::is_denied)) {
+            Some(measured) => measured?,
+            None => {
                 let deadline = Instant::now() + self.timeout;
                 transport::measure(&member.address, &member.node, self.configs, Some(self.volume), deadline)?
             }

@@ -67,7 +67,7 @@ fn disk_that_runs_on_a_node_gets_a_copy_on_its_new_only_drive() {
     wait_until("a new copy", || site.copy(2, &disk).exists());
     guest.write(0, &pattern(1, MIB)[..4096]);
     site.await_all_on([0, 1, 2]);
-    succeed(&mut site.command(2, &format!("volume resize {} 128M", service.socket.display())));
+    succeed(&mut site.command(2, &format!("volume resize {} 5T", service.socket.display())));
     assert_reads(&mut guest, &pattern(1, MIB));
     drop(guest);
     service.process.terminate();

@@ -13,7 +13,7 @@ use std::process::Command;
 use clap::Args;
 
 use crate::cli::cluster::CommandError;
-use crate::cli::{CliError, one_line, usage};
+use crate::cli::{CliError, kubelet, one_line, usage};
 use block_io::replace::{Draft, ReplaceError};
 
 #[derive(Args)]
@@ -138,9 +138,11 @@ fn earlier_program() -> Option<String> {
 
 /// Gives the service those paths of this node that are not the unit's. What `systemctl edit` has set counts more.
 fn write_paths(args: &InstallArgs) -> Result<(), InstallError> {
-    let found = KUBECONFIGS.into_iter().find(|path| Path::new(path).exists());
+    let found = kubelet::kubeconfig();
     let mut settings = String::new();
-    if let Some(kubeconfig) = args.kubelet_kubeconfig.as_deref().or(found.filter(|path| *path != KUBECONFIGS[0])) {
+    if let Some(kubeconfig) =
+        args.kubelet_kubeconfig.as_deref().or(found.filter(|path| *path != kubelet::KUBECONFIG_OF_KUBEADM))
+    {
         settings += &format!("Environment=KUBECONFIG_OF_NODE={kubeconfig}\n");
     }
     if args.kubelet_dir != KUBELET_DIR {
@@ -267,15 +269,6 @@ const OTHER_DIR: &str = "choose another with the Helm value programDir, or with 
 const LINK: &str = "/usr/local/bin/sealblk";
 const TLS_DIR: &str = "/etc/sealblk/tls";
 const KUBELET_DIR: &str = "/var/lib/kubelet";
-/// The kubelet's credentials: with kubeadm, RKE2, K3s, k0s and MicroK8s, and on GKE, EKS and AKS.
-const KUBECONFIGS: [&str; 6] = [
-    "/etc/kubernetes/kubelet.conf",
-    "/var/lib/rancher/rke2/agent/kubelet.kubeconfig",
-    "/var/lib/rancher/k3s/agent/kubelet.kubeconfig",
-    "/var/lib/k0s/kubelet.conf",
-    "/var/snap/microk8s/current/credentials/kubelet.config",
-    "/var/lib/kubelet/kubeconfig",
-];
 const HEADING: &str = "# Written by `sealblk csi install`.\n";
 /// systemd reads this file before `override.conf`.
 const PATHS: &str = "10-paths.conf";

@@ -128,10 +128,14 @@ impl ControllerService {
         Ok(plan)
     }
 
-    /// The most data that a volume has. `None` if that is not known, as for a clone that is not filled.
-    pub(super) fn data_bytes(&self, view: &View) -> Option<u64> {
-        let is_whole = view.origin.as_ref().is_none_or(|origin| origin.is_filled());
-        let bytes = is_whole.then(|| placement::copy_bytes(view, &self.tls.current()))??;
+    /// The most data that a volume has, with what it still reads from its ancestors. `None` if that is not known.
+    pub(super) fn data_bytes(&self, volume: &VolumeName) -> Option<u64> {
+        let (spec, view) = self.with_copies(volume).ok()??;
+        let mut bytes = placement::copy_bytes(&view, &self.tls.current())?;
+        if view.origin.as_ref().is_some_and(|origin| !origin.is_filled()) {
+            let parent = SnapshotId::parse(&spec.source?.snapshot)?.volume;
+            bytes += self.data_bytes(&parent)?;
+        }
         Some(bytes.min(view.size_bytes))
     }
 

@@ -34,7 +34,7 @@ use keys::names::{ENCRYPTION, KEY_SECRET_ATTRIBUTE, KIND_ATTRIBUTE, SECRET_NAME_
 use kubernetes::helper_pvc;
 use manager::copies::create::{NewVolume, create_in_cluster};
 use manager::{in_cluster, reasons};
-use model::{DriveClass, Member, NewMember, NodeName, View};
+use model::{DriveClass, MEMBERS_MAX, Member, NewMember, NodeName, View};
 use replication_io::transport::OpenError;
 use view_store::kubernetes::{Attributes, Found, Holder, KeyPlace, Mark, Spec, VolumeKind, VolumeName};
 
@@ -269,7 +269,7 @@ impl ControllerService {
             copies: wanted.copies(),
             failure_mode: spec.failure_mode,
             class,
-            bytes: self.first_data_bytes(wanted)?.unwrap_or(spec.size.0),
+            bytes: self.first_data_bytes(wanted).unwrap_or(spec.size.0),
             consumer: wanted.pvc.as_ref().and_then(placement::consumer),
         };
         let Placement { members, absent } = placement::choose(&self.cluster.access, &configs, &demand)?;
@@ -283,9 +283,11 @@ impl ControllerService {
     }
 
     /// How much data a volume gets from its snapshot or its backup. The original may have outgrown the drives' free space.
-    fn first_data_bytes(&self, wanted: &Wanted) -> Result<Option<u64>, Status> {
-        let Some(source) = &wanted.source else { return Ok(wanted.restore.as_ref().map(|needs| needs.data_bytes)) };
-        Ok(self.with_copies(&source.snapshot.volume)?.and_then(|(_, parent)| self.data_bytes(&parent)))
+    fn first_data_bytes(&self, wanted: &Wanted) -> Option<u64> {
+        match &wanted.source {
+            Some(source) => self.data_bytes(&source.snapshot.volume),
+            None => wanted.restore.as_ref().map(|needs| needs.data_bytes),
+        }
     }
 
     /// Gives the copies their recovery record before Kubernetes learns of the volume. One copy is enough, as upkeep sees to the others.
@@ -351,6 +353,12 @@ impl Wanted {
         self.attributes.copies.unwrap_or(self.parameters.redundancy.copies())
     }
 
+    /// The copies that the original of a restored volume has had, if those are more than the volume begins with.
+    fn later_copies(&self) -> Option<usize> {
+        let original = self.restore.as_ref()?.later_copies?;
+        (self.copies() < original && original <= MEMBERS_MAX).then_some(original)
+    }
+
     /// The class of the drives for the copies. That of a clone's source does not count.
     fn drive_class(&self) -> &DriveClass {
         self.attributes.drive_class.as_ref().unwrap_or(&self.parameters.drive_class)
@@ -388,7 +396,7 @@ impl Wanted {
             has_own_key,
             failure_mode: self.parameters.redundancy.failure_mode(),
             limits: self.attributes.limits,
-            copies: self.attributes.copies,
+            copies: self.attributes.copies.or(self.later_copies()),
             replicas_label: self.pvc.as_ref().and_then(replicas_label),
             drive_class: self.attributes.drive_class.clone(),
             data_locality: self.parameters.data_locality,

@@ -48,7 +48,7 @@ impl ControllerService {
             // In a class without room, such as a misspelled one, no lost copy could be rebuilt.
             let copies = attributes.copies.unwrap_or(view.wanted_copies());
             let configs = self.tls.current();
-            let bytes = self.data_bytes(view).unwrap_or(view.size_bytes);
+            let bytes = self.data_bytes(name).unwrap_or(view.size_bytes);
             let demand = Demand { copies, failure_mode: view.failure_mode, class, bytes, consumer: None };
             placement::choose(&self.cluster.access, &configs, &demand).map_err(as_final)?;
         }

@@ -63,7 +63,7 @@ pub fn choose(access: &Access, configs: &Configs, demand: &Demand<'_>) -> Result
     check_releases(class, &nodes, configs)?;
     let members = usable_members(&nodes);
     let ready = members.len();
-    let resting = resting_members(&nodes);
+    let resting = resting_members(&nodes, configs, class);
     let needed = needed_at_once(count, failure_mode, &resting);
     if ready < needed {
         let remedy = if ready + resting.len() >= count { "uncordon or start a node, " } else { "" };
@@ -129,7 +129,7 @@ pub fn capacity(
     class: &DriveClass,
 ) -> Result<u64, Status> {
     let nodes = storage_nodes(access)?;
-    let needed = needed_at_once(count, failure_mode, &resting_members(&nodes));
+    let needed = needed_at_once(count, failure_mode, &resting_members(&nodes, configs, class));
     if check_releases(class, &nodes, configs).is_err() {
         return Ok(0);
     }
@@ -159,9 +159,18 @@ fn usable_members(nodes: &[Node]) -> Vec<NewMember> {
     nodes.iter().filter(|node| is_usable(node)).filter_map(member).collect()
 }
 
-/// The nodes that take no copy now, and are meant to return.
-fn resting_members(nodes: &[Node]) -> Vec<NewMember> {
-    nodes.iter().filter(|node| !is_usable(node) && !is_evacuated(node)).filter_map(member).collect()
+/// The nodes that take no copy now, and are meant to return. A node that has no drive of the class is left out, if it says so.
+fn resting_members(nodes: &[Node], configs: &Configs, class: &DriveClass) -> Vec<NewMember> {
+    let resting = nodes.iter().filter(|node| !is_usable(node) && !is_evacuated(node));
+    let resting: Vec<NewMember> = resting.filter_map(member).collect();
+    if class.is_default() {
+        return resting;
+    }
+    let answers = resting.chunks(ASKED_AT_ONCE).flat_map(|batch| measure(batch, configs, class, 0));
+    answers
+        .filter(|(_, answer)| !answer.as_ref().is_ok_and(|room| room.free_bytes == 0))
+        .map(|(member, _)| member)
+        .collect()
 }
 
 /// How many of `count` copies a new volume must begin with.

@@ -152,7 +152,9 @@ impl ControllerService {
         let bytes =
             placement::capacity(&self.cluster.access, &self.tls.current(), copies, mode, &parameters.drive_class)?;
         let available_capacity = (bytes / UNIT_BYTES * UNIT_BYTES) as i64;
-        Ok(GetCapacityResponse { available_capacity, ..GetCapacityResponse::default() })
+        // The scheduler would hold a pod back whose PVC is larger than the capacity, although a clone needs only the space of its data.
+        let maximum_volume_size = (available_capacity > 0).then_some(i64::MAX / UNIT_BYTES as i64 * UNIT_BYTES as i64);
+        Ok(GetCapacityResponse { available_capacity, maximum_volume_size, ..GetCapacityResponse::default() })
     }
 
     /// Reads the spec and the view of a volume that exists for Kubernetes.

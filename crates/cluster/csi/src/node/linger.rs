@@ -3,7 +3,8 @@
 //! When all nodes power off together, those without pods are ready first. A writer cannot go on without a copy then, because
 //! the API server that stores its view may be off, too. So every copy stays for a node that shuts down.
 
-use std::net::{IpAddr, SocketAddr};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -14,6 +15,7 @@ use admin::client;
 use admin::replica_status::LocalCopyState;
 use disk_format::node_root::copy_dir;
 use manager::orders::site::{AskedHost, Inquiry};
+use model::{Member, View};
 use replication_io::copy::recorded_view;
 use tls::Configs;
 
@@ -28,12 +30,19 @@ pub fn linger(root: &Path, configs: &Configs, port: u16) {
     let begun = Instant::now();
     let mut said = String::new();
     while let Ok(Some(lingering)) = client::linger(root) {
-        let patience = if is_needed_for_writes(root) { PATIENCE_IF_NEEDED } else { PATIENCE_FOR_STAYING };
-        let writers = lingering.writers.into_iter();
-        let awaited = if begun.elapsed() < patience {
-            writers.map(|(node, _)| node).collect()
+        let waited = begun.elapsed();
+        // The nodes are asked once in each round, so that the next request reaches the replica in time.
+        let awaited = if waited < PATIENCE_FOR_STAYING {
+            lingering.writers.into_keys().collect()
         } else {
-            leaving(writers, configs, port)
+            let views = if waited < PATIENCE_IF_NEEDED { views_in_use(root) } else { Vec::new() };
+            let mut desks = desks_of_members(&views, port);
+            for (node, ip) in &lingering.writers {
+                desks.entry(node.clone()).or_insert_with(|| SocketAddr::new(*ip, port).to_string());
+            }
+            let leaving = leaving(desks, configs);
+            let is_needed = views.iter().any(|view| lacks_copies_without(view, &leaving));
+            lingering.writers.into_keys().filter(|node| is_needed || leaving.contains(node)).collect::<Vec<_>>()
         };
         if awaited.is_empty() {
             return;
@@ -49,19 +58,33 @@ pub fn linger(root: &Path, configs: &Configs, port: u16) {
     }
 }
 
-/// Whether some writer cannot write without its copy on this node.
-fn is_needed_for_writes(root: &Path) -> bool {
-    let Ok(Some(status)) = client::replica_status(root) else { return false };
+/// The views of this node's copies that are in sync and in use.
+fn views_in_use(root: &Path) -> Vec<View> {
+    let Ok(Some(status)) = client::replica_status(root) else { return Vec::new() };
     let used = status.copies.iter().filter(|copy| copy.connections > 0 && copy.state == LocalCopyState::InSync);
-    let mut views = used.filter_map(|copy| recorded_view(&copy_dir(root, copy.volume), copy.volume).ok()?);
-    views.any(|view| view.in_sync().count() <= view.in_sync_min())
+    used.filter_map(|copy| recorded_view(&copy_dir(root, copy.volume), copy.volume).ok()?).collect()
+}
+
+/// The addresses of the drivers on the nodes of all members, this one too.
+fn desks_of_members(views: &[View], port: u16) -> BTreeMap<String, String> {
+    let desk_of = |member: &Member| {
+        let (host, _) = member.address.rsplit_once(':')?;
+        Some((member.node.to_string(), format!("{host}:{port}")))
+    };
+    views.iter().flat_map(View::present).filter_map(desk_of).collect()
+}
+
+/// Whether a volume's writes would wait once the `leaving` nodes are off.
+fn lacks_copies_without(view: &View, leaving: &[String]) -> bool {
+    let in_sync = view.present().filter(|member| view.is_in_sync(&member.node));
+    let staying = in_sync.filter(|member| leaving.iter().all(|node| node != member.node.as_str()));
+    staying.count() < view.in_sync_min()
 }
 
 /// The nodes that shut down. A node's driver is among the first services to stop, so silence counts, too.
-fn leaving(nodes: impl Iterator<Item = (String, IpAddr)>, configs: &Configs, port: u16) -> Vec<String> {
-    let host_of =
-        |(node, ip): (String, IpAddr)| Some(AskedHost::at(node.parse().ok()?, SocketAddr::new(ip, port).to_string()));
-    let hosts = nodes.filter_map(host_of).collect();
+fn leaving(desks: BTreeMap<String, String>, configs: &Configs) -> Vec<String> {
+    let host_of = |(node, address): (String, String)| Some(AskedHost::at(node.parse().ok()?, address));
+    let hosts = desks.into_iter().filter_map(host_of).collect();
     let mut leaving = Vec::new();
     for answer in AskedHost::ask_all(hosts, Inquiry::Guests, configs, Instant::now() + ANSWER_TIME) {
         let plans = answer.report.ok().and_then(|report| serde_json::from_value::<Plans>(report).ok());
@@ -74,7 +97,7 @@ fn leaving(nodes: impl Iterator<Item = (String, IpAddr)>, configs: &Configs, por
 
 /// The longest wait. A pod gets 90 seconds for its end, and its file system is unmounted after that.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// The wait for a node that does not shut down, and cannot write without this one. A UPS may tell that node last.
+/// The wait for a node that does not shut down, and cannot write without those that do. A UPS may tell that node last.
 const PATIENCE_IF_NEEDED: Duration = Duration::from_secs(60);
 /// The wait for any other node that does not shut down.
 const PATIENCE_FOR_STAYING: Duration = Duration::from_secs(10);

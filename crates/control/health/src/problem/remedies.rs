@@ -36,8 +36,11 @@ impl AtReplica<'_> {
 
 /// The remedy that deletes an old copy on a node. `object` is the `Volume` in a cluster, which a replica's pod may not read.
 pub fn clean_up(node: &NodeName, object: Option<&str>) -> String {
-    let view = object.map(|object| format!(" --view kubernetes:{object} --kubeconfig {KUBELET_CREDENTIALS}"));
-    format!("sealblk replica clean --given-up{}    # on {node}, unless the guest misses data", view.unwrap_or_default())
+    let command = match object {
+        Some(object) => format!("{ON_CLUSTER_NODE} replica clean --given-up --view kubernetes:{object}"),
+        None => "sealblk replica clean --given-up".to_owned(),
+    };
+    format!("{command}    # on {node}, unless the guest misses data")
 }
 
 /// The command that shows the log of upkeep.
@@ -112,5 +115,5 @@ pub const BACK_UP: &str = "systemctl start sealblk-backup; journalctl -u sealblk
 pub const ADD_HOSTS: &str = "add hosts with `sealblk site invite`";
 pub const SAVE_IN_CLUSTER: &str =
     "(umask 077; set -C; kubectl -n sealblk-system exec deploy/sealblk-tools -- sealblk key save - >cluster.key)";
-/// The kubeconfig of a kubelet, where kubeadm keeps it.
-const KUBELET_CREDENTIALS: &str = "/etc/kubernetes/kubelet.conf";
+/// The program on a node of a cluster, which is not on the path if `/usr` is read-only.
+pub const ON_CLUSTER_NODE: &str = "PATH=$PATH:/opt/sealblk/bin sealblk";

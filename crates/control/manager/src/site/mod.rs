@@ -256,7 +256,8 @@ impl Site {
             }
         }
         for volume in self.volumes.iter_mut().filter(|volume| is_deleted(&volume.view)) {
-            let needed = needed.get(&volume.view.volume).copied();
+            // A salvage may have left a debt.
+            let needed = needed.get(&volume.view.volume).copied().max(volume.wanted_copies);
             volume.wanted_copies = needed.filter(|copies| *copies > volume.view.wanted_copies());
         }
     }

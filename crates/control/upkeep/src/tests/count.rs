@@ -82,3 +82,12 @@ fn count_below_the_failure_mode_or_out_of_range_is_refused() {
         assert_eq!(bench.outlook(1, 0), Some(Outlook::CountUnmet(obstacle)));
     }
 }
+
+#[test]
+fn deleted_volume_keeps_its_debt_and_gives_no_copy_up() {
+    for (count, steps) in [(4, &["add a copy on d"][..]), (2, &[])] {
+        let mut bench = wanting("a b c d", count);
+        bench.site.want_copies_for_clones(|_| true);
+        assert_eq!(bench.steps(0), steps);
+    }
+}

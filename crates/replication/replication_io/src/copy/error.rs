@@ -85,7 +85,7 @@ impl CopyError {
     /// Whether this process may not open the copy's files.
     pub fn is_denied(&self) -> bool {
         match self {
-            Self::Store(StoreError::Io { source, .. }) => source.kind() == io::ErrorKind::PermissionDenied,
+            Self::Store(error) => error.is_denied(),
             Self::Holder(error) => error.is_denied(),
             _ => false,
         }

@@ -170,7 +170,10 @@ impl PvcBackups {
         self.service.check_binding_is_current(&volume.name, Witnesses::Any)?;
         let key = self.describe_key(name, pvc, volume, request)?;
         let opened_by = self.store_wrapped_key(volume, request.target)?.unwrap_or(key.opened_by);
-        let view = self.service.with_copies(&volume.name)?.map(|(_, view)| view);
+        let redundancy = self
+            .service
+            .with_copies(&volume.name)?
+            .map(|(_, view)| PvcRedundancy { copies: view.wanted_copies(), failure_mode: view.failure_mode });
         let spec = pvc.spec.clone().unwrap_or_default();
         let record = Pvc {
             storage_class: spec.storage_class_name.filter(|class| !class.is_empty()),
@@ -181,8 +184,7 @@ impl PvcBackups {
             wrapped_key: key.wrapped,
             key_proof: Some(key.proof),
             is_key_kept_apart: !may_wrap(&volume.spec, &volume.marks),
-            redundancy: view
-                .map(|view| PvcRedundancy { copies: view.wanted_copies(), failure_mode: view.failure_mode }),
+            redundancy,
         };
         let courier = ByNotices::new(&self.service, &volume.name, &volume.spec, None);
         let mut job = BackupJob::prepare(BackupRequest {

@@ -54,6 +54,8 @@ pub struct RestoreNeeds {
     pub data_bytes: u64,
     pub copies: Option<usize>,
     pub failure_mode: Option<FailureMode>,
+    /// The copies that upkeep is to reach, if the class has fewer. They keep no volume from being made.
+    pub later_copies: Option<usize>,
 }
 
 impl RestoreNeeds {
@@ -70,14 +72,15 @@ impl Order {
         let mut needs = RestoreNeeds { data_bytes: self.data_bytes, ..RestoreNeeds::default() };
         let mut parameters = class.parameters.iter().flat_map(BTreeMap::keys);
         let does_class_decide = self.is_class_chosen && parameters.any(|name| name == "replicas" || name == REPLICAS);
-        if !does_class_decide && self.redundancy.is_none() {
+        if !self.is_class_chosen && self.redundancy.is_none() {
             return needs;
         }
         let had_count = labels.remove(REPLICAS).is_some();
         let had_mode = labels.remove(FAILURE_MODE).is_some();
         if let Some(original) = self.redundancy.filter(|_| !does_class_decide) {
             needs.copies = had_count.then_some(original.copies);
-            needs.failure_mode = (had_count || had_mode).then_some(original.failure_mode);
+            needs.failure_mode = (had_count || had_mode || !self.is_class_chosen).then_some(original.failure_mode);
+            needs.later_copies = (!self.is_class_chosen).then_some(original.copies);
         }
         needs
     }

@@ -2,7 +2,7 @@
 
 use super::SiteDisk;
 use crate::problem::Problem;
-use crate::problem::remedies::{ADD_HOSTS, clean_up, further_node};
+use crate::problem::remedies::{ADD_HOSTS, ON_CLUSTER_NODE, clean_up, further_node};
 use crate::proof::Proof;
 use manager::recovery::has_given_name_up;
 use manager::site::Standing;
@@ -64,7 +64,7 @@ fn remedy(disk: SiteDisk<'_>) -> String {
         }
         Some(Outlook::Diverged(_) | Outlook::StaleView) => format!("sealblk disk recover {name}"),
         Some(Outlook::FormerAhead(node)) if let Some(object) = disk.object => format!(
-            "cd /etc/sealblk/tls && sealblk volume recover {} --view kubernetes:{object} --kubeconfig ~/admin.conf --tls-cert tls.crt \
+            "cd /etc/sealblk/tls && {ON_CLUSTER_NODE} volume recover {} --view kubernetes:{object} --kubeconfig ~/admin.conf --tls-cert tls.crt \
              --tls-key tls.key --tls-ca ca.crt    # on {node}, with your own kubeconfig; stop the pod first",
             disk.view.volume
         ),

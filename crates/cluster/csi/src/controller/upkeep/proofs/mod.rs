@@ -140,6 +140,7 @@ pub fn volume_facts(objects: &Objects, key_of: impl Fn(&WatchedVolume) -> KeySta
             is_encrypted: volume.spec.encrypted,
             is_retired: volume.spec.kept_for_snapshots,
             is_given_up: may_be_shredded && !is_being_recovered && objects.bindings.is_some() && pvcs.is_empty(),
+            is_stray_clone: !is_being_recovered && is_stray_clone(objects, volume),
             is_shredded: volume.marks.is_set(Mark::Shredded),
             is_pvc_lost: pvcs.iter().any(|pvc| pvc.phase == PvcPhase::Lost && !has_successor(pvc)),
             is_bound: !bound.is_empty(),
@@ -161,6 +162,14 @@ pub fn volume_facts(objects: &Objects, key_of: impl Fn(&WatchedVolume) -> KeySta
         all.insert(volume.view.volume, facts);
     }
     all
+}
+
+/// Whether nothing in Kubernetes leads to a clone. The provisioner forgets a PVC that is deleted while its volume is filled.
+fn is_stray_clone(objects: &Objects, volume: &WatchedVolume) -> bool {
+    let Some((bindings, holder)) = objects.bindings.as_ref().zip(volume.spec.pvc.as_ref()) else { return false };
+    let is_live = !volume.view.is_kept && !volume.spec.kept_for_snapshots;
+    let has_pvc = bindings.pvcs.contains_key(&format!("{}/{}", holder.namespace, holder.name));
+    volume.spec.source.is_some() && is_live && !has_pvc && bindings.sources_of(&volume.name).is_empty()
 }
 
 fn key_wrapping(volume: &WatchedVolume) -> KeyWrapping {

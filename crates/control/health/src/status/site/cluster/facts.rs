@@ -93,6 +93,8 @@ pub struct VolumeFacts {
     pub is_retired: bool,
     /// True if the volume's PVC is gone, and the end of that PVC's Secret may have shredded the volume.
     pub is_given_up: bool,
+    /// True if the volume is a clone that has neither a PVC nor a PersistentVolume.
+    pub is_stray_clone: bool,
     /// True if the controller or a person has marked the volume as shredded.
     pub is_shredded: bool,
     /// True if the volume's PVC is in the phase `Lost`.

@@ -10,6 +10,7 @@ mod wrapping;
 
 use crate::limits::{ROUND_AGE_MAX_S, SCRUB_EVERY_S};
 use crate::problem::Problem;
+use crate::problem::remedies::further_node;
 use crate::proof::{DiskProofs, Proof};
 use crate::status::ReadError;
 use crate::status::disks::data::Scrubs;
@@ -17,6 +18,7 @@ use crate::status::disks::{SiteDisk, copies, data};
 use crate::status::report::Report;
 use admin::snapshots::now_s;
 use manager::site::placement::USUAL_COPIES;
+use model::FailureMode;
 use upkeep::{Waiting, WaitingWorkload};
 
 pub use facts::{
@@ -68,6 +70,7 @@ pub fn prove_volume(disk: SiteDisk<'_>, facts: &DiskFacts) -> DiskProofs {
     DiskProofs {
         served: served::prove(disk, volume, facts)
             .and(twin(volume))
+            .and(volume.is_stray_clone.then(|| Problem::StrayClone { disk: disk.argument().to_string() }))
             .and(volume.moved_to.clone().map(|pvc| Problem::PvcMoved { pvc })),
         copies: copies::prove(disk).and(single_copy(disk, volume)),
         data: data::prove(disk, scrubs, &|_, node| Proof::unknown(format!("{node} has its image"))),
@@ -82,10 +85,15 @@ fn twin(volume: &VolumeFacts) -> Option<Problem> {
 }
 
 fn single_copy(disk: SiteDisk<'_>, volume: &VolumeFacts) -> Option<Problem> {
-    let remedy = if volume.is_of_driver {
-        format!("sealblk disk set {} --copies {}", disk.argument(), disk.site.open_nodes().clamp(2, USUAL_COPIES))
-    } else {
+    let copies = disk.site.open_nodes().min(USUAL_COPIES);
+    // One copy behaves alike in every mode. With several in the mode `hard`, each drain would wait for the pod.
+    let mode = if disk.view.failure_mode == FailureMode::Hard { " --failure-mode soft" } else { "" };
+    let remedy = if !volume.is_of_driver {
         "see `sealblk disk add-member --help`".to_owned()
+    } else if copies < 2 {
+        further_node(true)
+    } else {
+        format!("sealblk disk set {} --copies {copies}{mode}", disk.argument())
     };
     let is_live = !disk.view.is_kept && !volume.is_retired;
     (is_live && disk.health.wanted == 1).then_some(Problem::OneCopy { remedy })

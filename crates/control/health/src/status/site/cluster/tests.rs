@@ -52,6 +52,7 @@ fn sound_volume() -> VolumeFacts {
         is_encrypted: true,
         is_retired: false,
         is_given_up: false,
+        is_stray_clone: false,
         is_shredded: false,
         is_pvc_lost: false,
         is_bound: false,
@@ -106,6 +107,7 @@ fn key_is_well_only_if_it_was_tried_or_a_user_keeps_it_elsewhere() {
 fn lost_pvc_fails_and_ended_backups_are_a_warning() {
     assert_eq!(unproven(|_, volume| volume.is_pvc_lost = true), "served failed pvc-lost");
     assert_eq!(unproven(|_, volume| volume.second_pvc = Some("vms/other".to_owned())), "served warning pvc-twice");
+    assert_eq!(unproven(|_, volume| volume.is_stray_clone = true), "served warning stray-clone");
     assert_eq!(unproven(|_, volume| volume.backed_up_s = Some(1)), "backup warning backup-job-gone");
 }
 

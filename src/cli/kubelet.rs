@@ -1,0 +1,19 @@
+//! Finds the credentials of this node's kubelet.
+
+use std::path::Path;
+
+/// The kubelet's kubeconfig, if it is where a known distribution of Kubernetes keeps it.
+pub fn kubeconfig() -> Option<&'static str> {
+    KUBECONFIGS.into_iter().find(|path| Path::new(path).exists())
+}
+
+pub const KUBECONFIG_OF_KUBEADM: &str = "/etc/kubernetes/kubelet.conf";
+/// The kubelet's credentials: with kubeadm, RKE2, K3s, k0s and MicroK8s, and on GKE, EKS and AKS.
+const KUBECONFIGS: [&str; 6] = [
+    KUBECONFIG_OF_KUBEADM,
+    "/var/lib/rancher/rke2/agent/kubelet.kubeconfig",
+    "/var/lib/rancher/k3s/agent/kubelet.kubeconfig",
+    "/var/lib/k0s/kubelet.conf",
+    "/var/snap/microk8s/current/credentials/kubelet.config",
+    "/var/lib/kubelet/kubeconfig",
+];
