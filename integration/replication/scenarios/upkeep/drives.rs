@@ -75,6 +75,22 @@ fn disk_that_runs_on_a_node_gets_a_copy_on_its_new_only_drive() {
     site.kill(2);
 }
 
+#[test]
+fn copy_that_was_cut_to_an_earlier_size_is_made_anew_without_a_spare_node() {
+    let mut site = start("");
+    (0..3).for_each(|host| site.enter(host));
+    let disk = idle_disk(&site, "vm", &pattern(1, MIB));
+    site.volume("resize", &disk, " 2M");
+    site.import(&disk, &pattern(2, 2 * MIB));
+    site.kill(2);
+    let data = site.copy(2, &disk).join("data");
+    fs::File::options().write(true).open(&data).unwrap().set_len(MIB as u64).unwrap();
+    site.boot(2);
+    wait_until("a whole copy", || data.metadata().is_ok_and(|data| data.len() == 2 * MIB as u64));
+    site.await_all_on([0, 1, 2]);
+    assert_equal(&site.copy(0, &disk), [site.copy(2, &disk)]);
+}
+
 /// Checks that a disk starts on the node whose drive is bad.
 fn assert_is_served_on_node_c(site: &Site, disk: &Disk) {
     let service = site.serve(2, disk);

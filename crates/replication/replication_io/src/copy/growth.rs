@@ -19,7 +19,7 @@ pub fn lengthen(store: &Store, size_bytes: u64, completeness: Completeness) -> R
 }
 
 /// Fails if a copy is shorter than in the last view that it has accepted. Extending it would put zeros in the place of data.
-fn check_uncut(store: &Store) -> Result<(), CopyError> {
+pub fn check_uncut(store: &Store) -> Result<(), CopyError> {
     let Some(view) = recorded_view(store.dir(), store.superblock().id)? else { return Ok(()) };
     let length_bytes = store.length_bytes()?;
     if length_bytes < view.size_bytes {

@@ -12,7 +12,7 @@ use super::examine::records;
 use super::refusal_log::Denied;
 use super::room::of_node;
 use super::trial::{DriveFault, Fault};
-use crate::copy::CopyError;
+use crate::copy::{CopyError, growth};
 use crate::measure;
 use crate::wire::{FreeSpace, InventoryPage, ListedCopy, PAGE_COPIES_MAX, RefusalCode, Report};
 use disk_format::layers::may_be_loss;
@@ -150,6 +150,7 @@ fn inspect(dir: &Path, names: &PeerNames, rot: &DriveRot, copy: &mut ListedCopy)
     copy.written_ns = store.last_write().and_then(measure::nanoseconds);
     copy.bytes = store.allocated_bytes()?;
     store.check_layers()?;
+    growth::check_uncut(&store)?;
     recorded
 }
 
