@@ -170,11 +170,12 @@ fn metrics_in(expression: &str) -> BTreeSet<String> {
 
 /// The rules whose metrics have no series until something has gone wrong, or only while a clone is filled. A target has to
 /// declare these metrics.
-const WITHOUT_LASTING_SERIES: [&str; 6] = [
+const WITHOUT_LASTING_SERIES: [&str; 7] = [
     "SealblkOriginFails",
     "SealblkCopiesDiverged",
     "SealblkRepairWaits",
     "SealblkCopiesDiffer",
     "SealblkBlocksLost",
     "SealblkPartlyMeasured",
+    "SealblkNotProven",
 ];
