@@ -74,8 +74,7 @@ fn pvcs_of_every_kind_come_back_in_a_new_cluster() {
 
 #[test]
 fn thin_pvc_with_an_unmet_label_comes_back_while_a_node_is_cordoned() {
-    let folder = TempDir::new().unwrap();
-    fs::create_dir(folder.path().join("target")).unwrap();
+    let folder = folder_with_target();
     let fixture = Fixture::start_upkept(&[]);
     let site = Site::start(&fixture, folder.path());
     let Site { platform, .. } = &site;
@@ -94,7 +93,8 @@ fn thin_pvc_with_an_unmet_label_comes_back_while_a_node_is_cordoned() {
 
     let _drives = drives::mount_on_all(&fixture, "default/a", 256 << 20);
     cluster.kubectl(&["cordon", "node-c"]);
-    site.restore(&format!("restore-pvcs {vms}/disk target --name restored"));
+    let output = site.restore(&format!("restore-pvcs {vms}/disk target --name restored"));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("begins with 2 of 3 copies"), "{output:?}");
     let restored = format!("{SYSTEM}/{}", text(&cluster.get(&vms, "pvc/restored")["spec"]["volumeName"]));
     let clone = provision("clone", json!({"dataSource": {"kind": "PersistentVolumeClaim", "name": "disk"}}));
     let second = provision("second", json!({"dataSource": {"kind": "PersistentVolumeClaim", "name": "clone"}}));
@@ -105,6 +105,7 @@ fn thin_pvc_with_an_unmet_label_comes_back_while_a_node_is_cordoned() {
     fixture.expand(&clone, 5 << 40).expect("a member without a copy is no obstacle");
     cluster.kubectl(&["uncordon", "node-c"]);
     [&restored, &clone].into_iter().for_each(|id| fixture.await_whole(id, 3));
+    assert!(fixture.object(&restored)["spec"]["copies"].is_null(), "the unmet label has come along");
 
     cluster.kubectl(&["cordon", "node-b", "node-c"]);
     let mut waiting = site.backup(&format!("restore-pvcs {vms}/disk target --name waiting"));
@@ -126,8 +127,7 @@ fn thin_pvc_with_an_unmet_label_comes_back_while_a_node_is_cordoned() {
 
 #[test]
 fn pvc_comes_back_with_the_copies_and_the_mode_that_a_command_has_set() {
-    let folder = TempDir::new().unwrap();
-    fs::create_dir(folder.path().join("target")).unwrap();
+    let folder = folder_with_target();
     let fixture = Fixture::start_upkept(&[]);
     let site = Site::start(&fixture, folder.path());
     let Site { platform, .. } = &site;
@@ -149,6 +149,18 @@ fn pvc_comes_back_with_the_copies_and_the_mode_that_a_command_has_set() {
     let restored = format!("{SYSTEM}/{}", text(&cluster.get(&vms, "pvc/restored")["spec"]["volumeName"]));
     fixture.await_whole(&restored, 3);
     assert_eq!(fixture.object(&restored)["spec"]["failureMode"], "hard");
+
+    // As after a salvage, a labelled volume has fewer copies than it is to get.
+    cluster.kubectl(&["-n", &vms, "label", "pvc/disk", "storageos.com/replicas=1"]);
+    fixture.await_whole(&disk, 2);
+    cluster.kubectl(&["cordon", "node-a", "node-b", "node-c"]);
+    fixture.modify(&disk, "replicas", "3").unwrap();
+    succeed(&mut site.backup("pvcs target --key-is-saved"));
+    assert_eq!(fixture.object(&disk)["status"]["inSync"], "2/2");
+    cluster.kubectl(&["uncordon", "node-a", "node-b", "node-c"]);
+    site.restore(&format!("restore-pvcs {vms}/disk target --name refilled"));
+    let refilled = format!("{SYSTEM}/{}", text(&cluster.get(&vms, "pvc/refilled")["spec"]["volumeName"]));
+    fixture.await_whole(&refilled, 3);
 }
 
 /// The archive `pvc-backups` of each release has a target, and the key of the namespace.
@@ -173,8 +185,7 @@ fn pvcs_come_back_from_stored_backups_up_to_the_last_release() {
 /// `integration/upgrade/stored/make` runs this with the program of a release, and keeps the archive by `STORE_IN`.
 #[test]
 fn pvc_backups_to_store_can_be_made() {
-    let folder = TempDir::new().unwrap();
-    fs::create_dir(folder.path().join("target")).unwrap();
+    let folder = folder_with_target();
     let fixture = Fixture::start();
     let site = Site::start(&fixture, folder.path());
     let vms = site.platform.controller.namespace("vms");
@@ -197,8 +208,7 @@ fn pvc_backups_to_store_can_be_made() {
 
 /// Makes PVCs, backs them up twice, and saves the key of their namespace before the last PVC exists.
 fn back_up_first_cluster() -> Saved {
-    let folder = TempDir::new().unwrap();
-    fs::create_dir(folder.path().join("target")).unwrap();
+    let folder = folder_with_target();
     let fixture = Fixture::start();
     let site = Site::start(&fixture, folder.path());
     let Site { platform, .. } = &site;
@@ -498,6 +508,13 @@ impl<'a> Site<'a> {
         let secret = format!("secret/{}", text(&pvc["metadata"]["annotations"][SECRET_NAME]));
         cluster.get(namespace, &secret)["data"]["key"].clone()
     }
+}
+
+/// A folder with the empty target `target`.
+fn folder_with_target() -> TempDir {
+    let folder = TempDir::new().unwrap();
+    fs::create_dir(folder.path().join("target")).unwrap();
+    folder
 }
 
 fn original() -> Vec<u8> {

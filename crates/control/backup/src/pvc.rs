@@ -30,6 +30,9 @@ pub struct Pvc {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct PvcRedundancy {
     pub copies: usize,
+    /// The copies that upkeep was to reach, as after a salvage.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub asked_copies: Option<usize>,
     pub failure_mode: model::FailureMode,
 }
 

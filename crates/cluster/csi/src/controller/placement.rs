@@ -145,7 +145,7 @@ pub fn capacity(
 }
 
 /// Lists the nodes that have the label of the replicas.
-fn storage_nodes(access: &Access) -> Result<Vec<Node>, Status> {
+pub fn storage_nodes(access: &Access) -> Result<Vec<Node>, Status> {
     let nodes = Handle::current().block_on(async {
         let client = kubernetes::connect(access).await.map_err(unavailable)?;
         let nodes = Api::<Node>::all(client).list(&ListParams::default().labels(LABEL)).await;

@@ -11,6 +11,7 @@ use super::objects::phase;
 use super::{BoundVolume, PvcBackupError, PvcBackups, PvcName};
 use crate::controller::in_cluster;
 use crate::controller::orders::ByNotices;
+use crate::controller::placement::storage_nodes;
 use crate::controller::records::{Witnesses, may_wrap};
 use crate::controller::requests::request;
 use crate::controller::upkeep::destroyed;
@@ -170,10 +171,7 @@ impl PvcBackups {
         self.service.check_binding_is_current(&volume.name, Witnesses::Any)?;
         let key = self.describe_key(name, pvc, volume, request)?;
         let opened_by = self.store_wrapped_key(volume, request.target)?.unwrap_or(key.opened_by);
-        let redundancy = self
-            .service
-            .with_copies(&volume.name)?
-            .map(|(_, view)| PvcRedundancy { copies: view.wanted_copies(), failure_mode: view.failure_mode });
+        let redundancy = self.redundancy_of(volume)?;
         let spec = pvc.spec.clone().unwrap_or_default();
         let record = Pvc {
             storage_class: spec.storage_class_name.filter(|class| !class.is_empty()),
@@ -204,6 +202,18 @@ impl PvcBackups {
         // Meanwhile a prune may have deleted the key of an archive that had no backup, or a rotation may have ended.
         let opened_by = self.store_wrapped_key(volume, request.target)?.unwrap_or(key.opened_by);
         Ok(Outcome::BackedUp { created, opened_by })
+    }
+
+    /// The copies and the mode of a volume. A wish for more copies counts as far as the cluster has nodes.
+    fn redundancy_of(&self, volume: &BoundVolume) -> Result<Option<PvcRedundancy>, PvcBackupError> {
+        let Some((spec, view)) = self.service.with_copies(&volume.name)? else { return Ok(None) };
+        let copies = view.wanted_copies();
+        let mut redundancy = PvcRedundancy { copies, asked_copies: None, failure_mode: view.failure_mode };
+        if let Some(asked) = spec.copies.filter(|asked| *asked > copies) {
+            let nodes = storage_nodes(&self.service.cluster.access)?.len();
+            redundancy.asked_copies = (nodes > copies).then_some(asked.min(nodes));
+        }
+        Ok(Some(redundancy))
     }
 
     /// Stores a volume's key with its backups, if the cluster has a wrapping key.

@@ -80,7 +80,8 @@ impl Order {
         if let Some(original) = self.redundancy.filter(|_| !does_class_decide) {
             needs.copies = had_count.then_some(original.copies);
             needs.failure_mode = (had_count || had_mode || !self.is_class_chosen).then_some(original.failure_mode);
-            needs.later_copies = (!self.is_class_chosen).then_some(original.copies);
+            needs.later_copies =
+                (had_count || !self.is_class_chosen).then(|| original.asked_copies.unwrap_or(original.copies));
         }
         needs
     }

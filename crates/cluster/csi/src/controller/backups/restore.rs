@@ -102,6 +102,7 @@ impl PvcBackups {
             helper.delete(&bound)?;
             return Err(PvcBackupError::UnfitClass { reason: format!("StorageClass {} makes {reason}", order.class) });
         }
+        self.warn_of_absent_copies(&volume, destination)?;
         let place = format!("{} {destination}", self.schedule()?);
         let mut filling = Filling::new(&backup, key, &volume.handle, request.on_damage, &place);
         let mut bookmark = OnHelper { objects: &self.objects, helper: &helper, bound: &bound, destination };
@@ -115,6 +116,19 @@ impl PvcBackups {
             self.objects.pvc(destination)?.ok_or_else(|| PvcBackupError::Driver("the new PVC was deleted".into()))?;
         helper.hand_over(&filled, &created, progress)?;
         Ok(Restored { is_earlier: false, lost_bytes: lost.bytes(), lost })
+    }
+
+    /// Says so if a new volume begins without some of its copies, as while a node is cordoned.
+    fn warn_of_absent_copies(&self, volume: &BoundVolume, destination: &PvcName) -> Result<(), PvcBackupError> {
+        let Some((_, view)) = self.service.with_copies(&volume.name)? else { return Ok(()) };
+        let present = view.in_sync().count();
+        let wanted = view.wanted_copies();
+        if present < wanted {
+            log::warn!(
+                "{destination} begins with {present} of {wanted} copies, and upkeep adds the rest when it finds nodes"
+            );
+        }
+        Ok(())
     }
 }
 
