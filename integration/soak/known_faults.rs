@@ -44,6 +44,14 @@ const KNOWN_FAULTS: &[KnownFault] = &[
         is_met: |model, step| model.setup.has_two_releases() && changes_writer_under_guest(model, step),
     },
     KnownFault {
+        name: "the last release does not follow the only copy of a served disk to a new address",
+        is_met: |model, step| {
+            let has_single_copy = model.disks.values().any(|disk| disk.copies == 1);
+            let is_move = matches!(step, Step::Host { does: HostAction::ChangeAddress, .. });
+            !model.old_hosts.is_empty() && has_single_copy && is_move
+        },
+    },
+    KnownFault {
         name: "the last release may wait for minutes when it stops etcd for a new CA",
         is_met: |model, step| {
             !model.old_hosts.is_empty() && matches!(step, Step::Host { does: HostAction::ReplaceAuthority, .. })

@@ -340,6 +340,28 @@ fn guest_in_mode_hard_goes_on_when_a_copy_moves_within_the_peer_timeout() {
 }
 
 #[test]
+fn writer_without_a_copy_follows_the_only_one_to_a_new_address() {
+    let mut site = start("");
+    (0..3).for_each(|host| site.enter(host));
+    let disk = site.create_with("vm", &pattern(1, MIB));
+    let service = site.serve(COMPUTE, &disk);
+    for node in ["node-a", "node-c"] {
+        site.run(&format!("volume remove-member {} {node}", service.socket.display()));
+    }
+    let mut guest = Guest::connect(&service.socket);
+    guest.write(0, &pattern(2, MIB));
+    guest.flush();
+
+    site.kill(1);
+    site.readdress(1);
+    site.boot(1);
+    site.enter(1);
+    guest.write(MIB as u64 / 2, &pattern(2, MIB)[MIB / 2..]);
+    guest.flush();
+    assert_reads(&mut guest, &pattern(2, MIB));
+}
+
+#[test]
 fn claim_follows_a_copy_that_moves_after_its_greeting() {
     let mut site = start("");
     (0..3).for_each(|host| site.enter(host));
@@ -467,6 +489,27 @@ fn clone_is_made_while_a_node_of_its_parent_is_down() {
     site.boot(2);
     site.await_listed("3 volumes, 0 incomplete");
     assert!(site.copy(2, &early).exists() && !site.copy(2, &late).exists());
+}
+
+#[test]
+fn deleted_parent_with_one_copy_gets_the_copies_of_its_clone() {
+    let mut site = start("");
+    (0..3).for_each(|host| site.enter(host));
+    let content = pattern(1, MIB);
+    let golden = site.create_with("golden", &content);
+    let service = site.serve(0, &golden);
+    site.run(&format!("volume set {} --copies 1", service.socket.display()));
+    service.process.terminate();
+    site.volume("snapshot", &golden, "@v1");
+    let has_parent = |site: &Site, host| site.copy(host, &golden).exists();
+    wait_until("a single copy", || (0..3).filter(|host| has_parent(&site, *host)).count() == 1);
+    let home = (0..3).find(|host| has_parent(&site, *host)).unwrap();
+    let clone = site.clone_of(&golden, "vm");
+    site.install(COMPUTE, &clone);
+    site.volume("delete", &golden, " --yes");
+    site.await_all_on([0, 1, 2]);
+    site.kill(home);
+    site.assert_has(COMPUTE, &clone, "", &content);
 }
 
 #[test]

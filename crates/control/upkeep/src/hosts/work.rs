@@ -4,7 +4,7 @@
 //! the volume's key. Two hosts may begin the same repair. One of them then fails to claim the volume.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use uuid::Uuid;
@@ -44,6 +44,9 @@ impl Workshop {
         if matches!(task.runner, Runner::Writer(_)) {
             return is_named;
         }
+        if self.cut_off_writer(task).is_some() {
+            return true;
+        }
         match self.is_encrypted(task.volume) {
             Some(false) => self.names.contains(member_to_run(task, health)),
             Some(true) | None => is_named || self.keys.has_disk_for(task.volume),
@@ -55,6 +58,9 @@ impl Workshop {
         let Runner::Repair { is_writer_lost, .. } = task.runner else {
             return order_writer(&self.writer_of(task.volume)?, &task.step);
         };
+        if let Some(writer) = self.cut_off_writer(task) {
+            return order_writer(&writer, &task.step);
+        }
         let Some(right) = self.right_to(task.volume)? else {
             // A host that has the key gets the first turn.
             if task.failures > 0 {
@@ -110,14 +116,21 @@ impl Workshop {
         Ok(member.unwrap_or(&self.host.node).clone())
     }
 
+    /// This host's writer of a volume whose member has moved. If that member has the only copy in sync, no node sees the writer,
+    /// so the plan takes the volume for an idle one.
+    fn cut_off_writer(&self, task: &Task) -> Option<PathBuf> {
+        if !matches!(task.step, Step::Members(MemberRepair::Readdress { .. })) {
+            return None;
+        }
+        let socket = self.writer_of(task.volume).ok()?;
+        is_writer(&socket, task.volume).then_some(socket)
+    }
+
     /// Finds the process of this host that is the writer of a volume.
     fn writer_of(&self, volume: Uuid) -> Result<PathBuf, ManagerError> {
         if let Some(disk) = self.keys.disk(volume)
             && let Some(socket) = &disk.socket
-            && let Ok(Some(status)) = volume_status(socket)
-            && let Some(copies) = status.copies
-            && copies.source == StatusSource::Writer
-            && copies.volume == volume.to_string()
+            && is_writer(socket, volume)
         {
             return Ok(socket.clone());
         }
@@ -125,6 +138,12 @@ impl Workshop {
         let advice = "its `sealblk serve` is not found: that needs a disk's settings file, or a socket in /run/sealblk";
         found.ok_or_else(|| ManagerError::Upkeep(advice.to_owned()))
     }
+}
+
+/// Whether the process at this socket is the writer of a volume.
+fn is_writer(socket: &Path, volume: Uuid) -> bool {
+    let Ok(Some(status)) = volume_status(socket) else { return false };
+    status.copies.is_some_and(|copies| copies.source == StatusSource::Writer && copies.volume == volume.to_string())
 }
 
 /// The node that repairs a volume without encryption. Only a member may write such a volume, and the writer cannot
