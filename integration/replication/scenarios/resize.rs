@@ -169,6 +169,23 @@ fn growth_that_has_ended_with_the_stored_size_is_completed_by_the_next_claim() {
 }
 
 #[test]
+fn growth_whose_stored_size_is_lost_is_completed_by_the_recovery() {
+    let mut nodes = Nodes::start(&Plan::USUAL);
+    let first_view = nodes.stored_view();
+    write_first_block(&mut nodes, 0, 1);
+    nodes.stop_replica(1);
+    File::options().write(true).open(nodes.copy(1).join("data")).unwrap().set_len(LARGE).unwrap();
+    nodes.start_replica(1);
+    fs::write(nodes.path("views").join(format!("{}.json", nodes.id())), first_view).unwrap();
+    nodes.recover(0, "restore-view").unwrap();
+    assert_eq!(nodes.view().size_bytes, LARGE);
+
+    let writer = nodes.serve(0, &[]);
+    nodes.await_in_sync(0);
+    assert!(Guest::connect(&writer.socket).read(0, BLOCK) == pattern(1, BLOCK));
+}
+
+#[test]
 fn last_release_keeps_a_volume_from_larger_regions_and_serves_one_that_has_them() {
     let mut nodes = Nodes::start(&Plan::USUAL);
     write_first_block(&mut nodes, 0, 1);

@@ -66,6 +66,9 @@ pub struct Examination {
     /// The copy's last incarnation, if the replica has seen that no write of that incarnation was lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub intact: Option<Incarnation>,
+    /// The size for which the copy has merged its regions since it has accepted `view`. The copy can serve no smaller size.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub merged_for_bytes: Option<u64>,
 }
 
 impl Examination {

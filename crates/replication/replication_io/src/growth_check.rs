@@ -10,7 +10,7 @@ use replication::region::Regions;
 pub enum GrowthObstacle {
     #[error(
         "its copy on node {node} can have at most {}, which is the limit of the file system or device there",
-        size::exact(*.max_bytes)
+        rounded_down(*.max_bytes)
     )]
     TooLarge { node: NodeName, max_bytes: u64 },
     #[error("it can have at most {} until sealblk on node {node} is upgraded", size::exact(*.max_bytes))]
@@ -61,6 +61,11 @@ fn check_copy(copy: &Measurement, present_bytes: u64, size_bytes: u64) -> Result
     }
 }
 
+/// Writes a limit so that a user can ask for that size. A file on ext4 ends just below 16 TiB.
+fn rounded_down(bytes: u64) -> String {
+    if bytes < 1 << 40 { size::exact(bytes) } else { format!("{} GiB", bytes >> 30) }
+}
+
 /// The free space that a new region table needs, with a margin. A table has at most 8.2 MiB.
 const TABLE_ROOM_BYTES: u64 = 64 << 20;
 
@@ -83,5 +88,7 @@ mod tests {
         assert_eq!(checked(Some(8 << 40), 1 << 20, 5 << 40), Err(GrowthObstacle::Full { node: node.clone() }));
         let too_large = GrowthObstacle::TooLarge { node: node.clone(), max_bytes: 2 << 40 };
         assert_eq!(checked(Some(2 << 40), 1 << 30, 3 << 40), Err(too_large));
+        let on_ext4 = checked(Some((16 << 40) - 4096), 1 << 30, 16 << 40).unwrap_err();
+        assert!(on_ext4.to_string().contains("at most 16383 GiB"), "{on_ext4}");
     }
 }

@@ -83,15 +83,17 @@ impl Measuring<'_> {
 
     fn copy(&self, member: &Member) -> Result<Measurement, MeasureError> {
         let asked = SystemTime::now();
-        let own_dir = self.dir.filter(|_| member.node == *self.node);
-        let own = own_dir.map(|dir| own_folder(dir, self.open.clone()));
-        // A writer's sandbox does not cover a drive that was mounted after its start.
-        let space = match own.filter(|measured| !measured.as_ref().is_err_and(MeasureError::is_denied)) {
-            Some(measured) => measured?,
-            None => {
-                let deadline = Instant::now() + self.timeout;
-                transport::measure(&member.address, &member.node, self.configs, Some(self.volume), deadline)?
-            }
+        let ask_replica = || {
+            let deadline = Instant::now() + self.timeout;
+            transport::measure(&member.address, &member.node, self.configs, Some(self.volume), deadline)
+        };
+        let space = match self.dir {
+            Some(dir) if member.node == *self.node => match own_folder(dir, self.open.clone()) {
+                // A writer's sandbox does not cover a drive that was mounted after its start.
+                Err(error) if error.is_denied() => ask_replica()?,
+                measured => measured?,
+            },
+            _ => ask_replica()?,
         };
         let modified = modified_by_own_clock(&space, asked, SystemTime::now());
         Ok(Measurement { node: member.node.clone(), space, modified })

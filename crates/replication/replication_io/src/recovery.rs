@@ -11,7 +11,9 @@ use uuid::Uuid;
 
 use super::each;
 use super::transport::{OpenError, examine};
-use model::{Checkpoint, CopyState, Incarnation, MEMBERS_MAX, Member, MemberState, NodeName, View, ViewNumber};
+use model::{
+    Checkpoint, CopyState, Incarnation, MEMBERS_MAX, Member, MemberState, NodeName, Snapshot, View, ViewNumber,
+};
 use replication::message::Examination;
 use tls::Configs;
 
@@ -63,16 +65,21 @@ pub fn restore(
     if let Some(node) = node {
         let chosen = said.iter().find(|(other, _)| *other == node);
         let (_, chosen) = chosen.ok_or_else(|| RecoveryError::NotThere { node: node.clone() })?;
+        // The other copies cannot take a snapshot back, so they are abandoned and made anew.
+        let brings_snapshot_back = stored.is_some_and(|stored| has_given_up_snapshot(stored, node, chosen));
         if let Some(stored) = stored
             && is_bypassed(stored, node, chosen)
+            && !brings_snapshot_back
         {
             if chosen.checkpoint == Checkpoint::default() && !chosen.view.is_in_sync(node) {
                 return Err(RecoveryError::Unfinished { node: node.clone() });
             }
             return Ok(Some(reunited(stored, known(Some(stored), answers), node, chosen)));
         }
-        let mut next = restored(&chosen.view, known(stored, answers))?;
-        if stored.is_some_and(|stored| stored.diverged().is_some()) && next.is_in_sync(node) {
+        let mut next = restored(&chosen.view, stored, answers)?;
+        let has_diverged =
+            stored.is_some_and(|stored| stored.diverged().is_some() || is_bypassed(stored, node, chosen));
+        if has_diverged && next.is_in_sync(node) {
             keep_side_of(chosen, answers, &mut next);
         } else {
             assume_doubts(&mut next, answers);
@@ -101,7 +108,7 @@ pub fn restore(
         }
         return Ok(None);
     }
-    let mut next = restored(&newest.view, known(stored, answers))?;
+    let mut next = restored(&newest.view, stored, answers)?;
     assume_doubts(&mut next, answers);
     Ok(Some(next))
 }
@@ -144,6 +151,13 @@ fn is_bypassed(stored: &View, node: &NodeName, copy: &Examination) -> bool {
     state.is_of_history() && is_bypassed && has_place
 }
 
+/// Whether a copy that was in sync before a recovery has a snapshot that the `stored` view has lost since.
+fn has_given_up_snapshot(stored: &View, node: &NodeName, copy: &Examination) -> bool {
+    let is_lost = |snapshot: &Snapshot| !stored.snapshots.iter().any(|kept| kept.is(snapshot));
+    let was_in_sync = copy.view.number < stored.history.recovered && copy.view.is_in_sync(node);
+    was_in_sync && copy.view.committed_snapshots().any(is_lost)
+}
+
 /// Builds the view that goes back to the bypassed `copy` on `node`. All other members are resynced from that copy.
 fn reunited(stored: &View, known: ViewNumber, node: &NodeName, copy: &Examination) -> View {
     let mut next = stored.recovered(known);
@@ -170,8 +184,11 @@ fn reunited(stored: &View, known: ViewNumber, node: &NodeName, copy: &Examinatio
 }
 
 /// Builds the view that continues from `accepted`. Hidden snapshots become visible, because their holds may be lost.
-fn restored(accepted: &View, known: ViewNumber) -> Result<View, RecoveryError> {
-    let mut next = accepted.recovered(known);
+fn restored(accepted: &View, stored: Option<&View>, answers: &[NodeAnswer]) -> Result<View, RecoveryError> {
+    let mut next = accepted.recovered(known(stored, answers));
+    // A size that needs larger regions is stored before any copy accepts it.
+    let merged_sizes = said(answers).into_iter().filter_map(|(_, copy)| copy.merged_for_bytes);
+    next.size_bytes = merged_sizes.fold(next.size_bytes, u64::max);
     for snapshot in &mut next.snapshots {
         snapshot.unhide();
     }
@@ -475,8 +492,14 @@ mod tests {
 
     fn answer(node: &str, view: &View, checkpoint: u64) -> NodeAnswer {
         let view = Box::new(view.clone());
-        let record =
-            Examination { view, checkpoint: Checkpoint(checkpoint), noted_s: 7, open_regions: 1, intact: None };
+        let record = Examination {
+            view,
+            checkpoint: Checkpoint(checkpoint),
+            noted_s: 7,
+            open_regions: 1,
+            intact: None,
+            merged_for_bytes: None,
+        };
         NodeAnswer { node: name(node), result: Ok(record) }
     }
 

@@ -23,8 +23,11 @@ fn copy_of_a_removed_member_outlasts_a_clean_and_brings_the_disk_back() {
     assert!(chosen.contains("node-c") && chosen.contains("last write 2"), "{plan}");
     site.assert_has(NODE, &disk, "", &content());
 
+    site.volume("resize", &disk, " 2M");
+    site.volume("snapshot", &disk, " since");
     site.boot(0);
     let plan = site.run("disk recover vm --node node-a --yes");
+    assert!(plan.contains("LOST, too: since.") && plan.contains("its earlier size of 1 MiB"), "{plan}");
     assert!(plan.lines().any(|line| line.starts_with("  node-a") && line.ends_with("GOES ON")), "{plan}");
 }
 
@@ -48,13 +51,17 @@ fn writes_that_a_recovery_has_given_up_outlast_new_copies_on_their_nodes() {
     let service = site.serve(0, &disk);
     site.run(&format!("volume set {} --copies 3", service.socket.display()));
     site.await_all_on([0, 1, 2]);
+    site.run(&format!("volume snapshot {} since", service.socket.display()));
     service.process.terminate();
     site.assert_has(0, &disk, "", &content());
     assert!(site.run("disk recover vm").contains("To go back to the former copy on node-b"));
     site.run(&format!("drive recall {} --root node-a --yes", disk.id));
     let plan = site.run("disk recover vm --node node-a --yes");
-    assert!(plan.contains("These snapshots are LOST, too: late"), "{plan}");
+    assert!(plan.contains("These snapshots are LOST, too: since."), "{plan}");
     site.assert_has(0, &disk, "", &later);
+    site.await_all_on([0, 1, 2]);
+    site.kill(0);
+    site.assert_has(NODE, &disk, "@late", &later);
 }
 
 #[test]

@@ -84,7 +84,10 @@ fn describe_restore(plan: &Plan, views: &Views) -> Result<String, CliError> {
         } else {
             text += &format!("Writes after {} are LOST.\n", kept_until(plan));
         }
-        text += &describe_lost_snapshots(plan, views)?;
+    }
+    text += &describe_lost_snapshots(plan, views)?;
+    if next.size_bytes < plan.before.size_bytes {
+        text += &format!("The disk returns to its earlier size of {}.\n", size::rounded(next.size_bytes));
     }
     for FoundCopy { node, .. } in plan.copies_with(CopyFate::Abandoned) {
         text += &format!("The later writes on node {node} are given up. That copy is kept, and is not used.\n");

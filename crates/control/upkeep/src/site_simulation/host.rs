@@ -107,6 +107,7 @@ impl StoredCopy {
             noted_s: 0,
             open_regions,
             intact: None,
+            merged_for_bytes: None,
         }
     }
 

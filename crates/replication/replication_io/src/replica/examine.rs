@@ -13,8 +13,9 @@ use super::ServerState;
 use super::drive::Drive;
 use super::refusal_log::Denied;
 use crate::copy::{CopyError, recorded_view};
+use crate::growth_check::needs_larger_regions;
 use crate::wire::Report;
-use disk_format::RegionTableFile;
+use disk_format::{LockMode, RegionTableFile, Store};
 use model::{Checkpoint, Incarnation, MemberState, View, ViewNumber};
 use replication::message::Examination;
 use replication::presence::Presence;
@@ -30,9 +31,16 @@ pub fn examine(state: &ServerState, drive: &Drive, volume: Uuid) -> Result<Repor
     let mut examination = records(dir, volume)?;
     let sealed = sealed_incarnation(state, dir, &examination.view);
     examination.intact = sealed.or(drive.copies.intact_incarnation(volume));
+    examination.merged_for_bytes = merged_size(dir, &examination.view);
     let is_foreign = state.refusals.has_foreign_writer(volume, Instant::now());
     let presence = if is_foreign { Presence::FOREIGN } else { drive.copies.presence(volume) };
     Ok(Report::Examined { examination, presence })
+}
+
+/// The length of a copy that was extended to larger regions than those of its `view`.
+fn merged_size(dir: &Path, view: &View) -> Option<u64> {
+    let extent_bytes = Store::open(dir, LockMode::Inspect).and_then(|store| store.extent_bytes()).ok()?;
+    needs_larger_regions(view.size_bytes, extent_bytes).then_some(extent_bytes)
 }
 
 /// The incarnation in which a writer on this node has had the copy, if the copy has kept its cache since.
@@ -63,5 +71,6 @@ pub fn records(dir: &Path, volume: Uuid) -> Result<Examination, Denied> {
         noted_s: table.noted_s,
         open_regions: table.open_regions,
         intact: None,
+        merged_for_bytes: None,
     })
 }

@@ -132,7 +132,8 @@ pub(super) fn decode_report(kind: FrameKind, body: &mut Body<'_>) -> Result<Repo
             let open_regions = body.u32()?;
             let presence = decode_presence(body)?;
             let view = view::decode(kind, body.remainder())?;
-            let examination = Examination { view, checkpoint, noted_s, open_regions, intact: None };
+            let examination =
+                Examination { view, checkpoint, noted_s, open_regions, intact: None, merged_for_bytes: None };
             Report::Examined { examination, presence }
         }
         _ => Report::Done,

@@ -242,9 +242,11 @@ fn between(before: Option<&View>, after: &View) -> Vec<Event> {
         }
     }
     // If only the number is new, a resync begins.
-    if events.is_empty() && before.members == after.members {
-        let behind = |member: &&Member| matches!(member.state, MemberState::Behind | MemberState::Added);
-        let behind = nodes(after.members.iter().filter(behind));
+    let is_behind = |member: &&Member| matches!(member.state, MemberState::Behind | MemberState::Added);
+    let mut behind = after.members.iter().filter(is_behind).peekable();
+    let is_only_number_new = events.is_empty() && before.members == after.members && before.origin == after.origin;
+    if is_only_number_new && behind.peek().is_some() {
+        let behind = nodes(behind);
         events.push(normal("ResyncStarted", format!("syncing the copies on {behind}")));
     }
     events

@@ -36,7 +36,14 @@ fn next(change: impl FnOnce(&mut View)) -> View {
 
 fn unsigned_copy(node: &str, view: &View) -> NodeAnswer {
     let view = Box::new(view.clone());
-    let copy = Examination { view, checkpoint: Checkpoint(1), noted_s: 1, open_regions: 0, intact: None };
+    let copy = Examination {
+        view,
+        checkpoint: Checkpoint(1),
+        noted_s: 1,
+        open_regions: 0,
+        intact: None,
+        merged_for_bytes: None,
+    };
     NodeAnswer { node: node.parse().unwrap(), result: Ok(copy) }
 }
 

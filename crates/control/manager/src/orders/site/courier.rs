@@ -45,9 +45,10 @@ impl Courier for SiteCourier {
 
 /// Takes an order to the driver of the node that serves a volume. The driver's own controller has another courier.
 fn carry_in_cluster(errand: &Errand<'_>, replicated: &Replicated) -> Result<Delivery, ManagerError> {
-    let Some(object) = replicated.object().filter(|_| !replicated.is_for_driver()) else {
+    if replicated.is_for_driver() {
         return Ok(Delivery::NoWriter);
-    };
+    }
+    let Some(object) = replicated.object() else { return Ok(Delivery::NoWriter) };
     let Ok(view) = replicated.view() else { return Ok(Delivery::NoWriter) };
     let Some(node) = other_writer(replicated, &view) else { return Ok(Delivery::NoWriter) };
     // The writer may be a host outside the cluster, or have an earlier release.

@@ -33,6 +33,7 @@ pub(super) fn pinned() -> Vec<(&'static str, Frame, String)> {
         noted_s: 1_800_000_000,
         open_regions: 3,
         intact: None,
+        merged_for_bytes: None,
     };
     let presence = Presence { attachment: Some(writer().attachment), silent_ms: 2000, guest_is_running: true };
     let rows = vec![
@@ -446,7 +447,14 @@ pub(super) fn any_frame() -> impl Strategy<Value = Frame> {
         .prop_map(|(attachment, silent_ms, guest_is_running)| Presence { attachment, silent_ms, guest_is_running });
     let examined = (any_view(), any::<u64>(), any::<u64>(), any::<u32>(), presence).prop_map(
         |(view, checkpoint, noted_s, open_regions, presence)| Report::Examined {
-            examination: Examination { view, checkpoint: Checkpoint(checkpoint), noted_s, open_regions, intact: None },
+            examination: Examination {
+                view,
+                checkpoint: Checkpoint(checkpoint),
+                noted_s,
+                open_regions,
+                intact: None,
+                merged_for_bytes: None,
+            },
             presence,
         },
     );
