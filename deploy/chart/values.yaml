@@ -16,7 +16,7 @@ defaultExt4Class: false
 # the label storageos.com/fenced=true do.
 fenceAllPods: false
 
-# The only namespaces, besides sealblk-system, in which sealblk may use Secrets, such as [vms, images]. They have to exist.
+# The only namespaces, besides sealblk-system, in which sealblk may use Secrets, such as [vms, images].
 # PVCs of sealblk in other namespaces stay pending. With none, sealblk may use the Secrets of every namespace.
 keyNamespaces: []
 

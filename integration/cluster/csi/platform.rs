@@ -11,7 +11,7 @@ use support::wait_until;
 
 use super::fixture::Fixture;
 use super::sidecars::{Sidecars, Volume};
-use crate::kubernetes::controller::{Controller, await_key, condition, touch};
+use crate::kubernetes::controller::{Controller, SYSTEM, await_key, condition, touch};
 use crate::volumes::fixture::{NODES, name, succeed};
 
 pub struct Platform<'a> {
@@ -29,6 +29,8 @@ impl<'a> Platform<'a> {
         let cluster = &fixture.cluster.cluster;
         // They name a Service, which cannot be reached here. The controller gets the same with its address.
         cluster.kubectl(&["delete", "validatingwebhookconfiguration,mutatingwebhookconfiguration", "--all"]);
+        // The controller runs as a process here, so the status would miss the pods of this Deployment.
+        cluster.kubectl(&["-n", SYSTEM, "delete", "deployment/sealblk-controller", "--ignore-not-found"]);
         let manager = cluster.start_controller_manager();
         let platform = Platform { fixture, cluster, controller: Controller::start(cluster, &[]), _manager: manager };
         // The API server reads a new configuration with a short delay.

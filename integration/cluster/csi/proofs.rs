@@ -41,6 +41,7 @@ fn proofs_follow_keys_and_drivers_and_mix_with_the_last_release() {
         await_proof(&cluster, "pvc-1", kind, "True Unneeded");
     }
     volume_made_by_hand_is_well(fixture);
+    operator_without_a_pod_is_a_problem(fixture);
     second_volume_of_a_pvc_name_has_its_own_proofs(fixture);
     lost_and_wrong_keys_fail(fixture);
     driver_is_upgraded_and_stops(fixture, id);
@@ -247,6 +248,26 @@ fn cluster_goes_back(fixture: &mut Fixture, id: &str) {
     fixture.start_controller();
     await_problems(fixture, &[]);
     fixture.controller().snapshot(id, "tuesday");
+}
+
+fn operator_without_a_pod_is_a_problem(fixture: &Fixture) {
+    let cluster = &fixture.cluster.cluster;
+    cluster.kubectl(&["apply", "-f", &format!("{DEPLOY}/controller.yaml")]);
+    for (pods, problems) in [(0, &["no-operator"][..]), (1, &[])] {
+        let status =
+            json!({"observedGeneration": 1, "replicas": pods, "readyReplicas": pods, "availableReplicas": pods});
+        let patch = json!({ "status": status }).to_string();
+        cluster.kubectl(&[
+            "-n",
+            SYSTEM,
+            "patch",
+            "deployment/sealblk-controller",
+            "--subresource=status",
+            "-p",
+            &patch,
+        ]);
+        await_problems(fixture, problems);
+    }
 }
 
 fn volume_made_by_hand_is_well(fixture: &Fixture) {

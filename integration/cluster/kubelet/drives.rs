@@ -120,21 +120,21 @@ impl ReplicaPod<'_> {
         });
     }
 
-    /// Makes a former copy, and recalls it as the manual says.
+    /// Makes a former copy, and recalls it as the manual says. The commands find the node's credentials.
     fn recall(&self, volume: &Volume) {
         let node = &self.fixture.nodes[NODE];
-        let kubeconfig = self.fixture.cluster.kubectl(&["config", "view", "--raw", "--flatten"]);
-        node.host.write("root/admin.conf", &kubeconfig.replace(&self.fixture.cluster.url(), "https://10.0.0.1"));
         let status = self.status_of(volume);
         let id = text(&status["view"]["volume"]);
+        let object = format!("kubernetes:{SYSTEM}/{}", volume.name);
+        node.host.run(&format!("{PROGRAM} replica clean --given-up --view {object} --yes"));
         let mut recall = node.host.command(&format!(
-            "cd {DRIVES}/default/a && cp -aT {id} .former-{id}-7 && cd /etc/sealblk/tls && \
-             {PROGRAM} drive recall {id} --view kubernetes:{SYSTEM}/{} --kubeconfig /root/admin.conf \
-             --tls-cert tls.crt --tls-key tls.key --tls-ca ca.crt --yes",
-            volume.name
+            "cd {DRIVES}/default/a && cp -aT {id} .former-{id}-7 && {PROGRAM} drive recall {id} --view {object} --yes 2>&1"
         ));
+        let next_step = format!("`sealblk disk recover {object} --node {}`", node.name);
         // Upkeep may be quicker, and delete the former copy.
-        wait_until("the recall", || recall.status().expect("running nsenter").success());
+        wait_until("the recall", || {
+            String::from_utf8_lossy(&recall.output().expect("running nsenter").stdout).contains(&next_step)
+        });
         assert_eq!(self.status_of(volume)["view"]["history"]["evidence"]["diverged"], node.name);
     }
 

@@ -145,7 +145,9 @@ impl Site {
         self.fixture.nodes.iter_mut().for_each(|node| node.host.cut_power());
         self.boot((0..COPIES).filter(|node| *node != away));
         self.steps.done(&format!("blackout, and a boot without {}", self.fixture.nodes[away].name));
+        let booted = Instant::now();
         self.await_log(Some(&before));
+        assert!(booted.elapsed() < RETURN_TIME_MAX, "the pod was down for {:?} after the boot", booted.elapsed());
         self.steps.done(if home == away { "the pod has moved" } else { "the pod runs again" });
         self.boot([away]);
         self.await_whole();
@@ -202,6 +204,8 @@ impl Site {
 const PAGE: &str = "kubernetes/nodes.md";
 const POD: &str = "pod/journal-0";
 const CLAIM: &str = "pvc/data-journal-0";
+/// A node counts as lost after 40 s, and the kubelet needs some more to start a pod.
+const RETURN_TIME_MAX: Duration = Duration::from_secs(90);
 const LONE_SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(50);
 /// What systemd does to a container that has a scope. These nodes have none, as their containerd manages the cgroups itself.
 const SIGNAL_REPLICA_AT_SHUTDOWN: &str = r#"

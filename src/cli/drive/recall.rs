@@ -11,7 +11,7 @@ use super::{DriveRefusal, RootArg};
 use crate::cli::confirm::confirm;
 use crate::cli::replica::clean::ViewsArgs;
 use crate::cli::volume::recover::plan_text;
-use crate::cli::{CliError, TlsArgs, output, replica, table, usage};
+use crate::cli::{CliError, TlsArgs, kubelet, output, replica, table, usage};
 use admin::client::change_drive;
 use admin::messages::DriveChange;
 use manager::VolumeOptions;
@@ -57,7 +57,11 @@ pub fn run(args: &RecallArgs) -> Result<(), CliError> {
     }
     output::show(&for_people(&found))?;
     let [former] = &found[..] else { return Err(CliError::usage("name one of these former copies with --tag")) };
-    let options = VolumeOptions { tls: args.tls.paths(), ..args.views.with_defaults()? }.with_defaults()?;
+    let mut options = VolumeOptions { tls: args.tls.paths(), ..args.views.with_defaults()? }.with_defaults()?;
+    let is_in_cluster = options.view.as_ref().is_some_and(|place| place.object().is_some());
+    if is_in_cluster && options.tls.is_none() {
+        options.tls = kubelet::node_certificate();
+    }
     let Some(place) = &options.view else { return Err(CliError::usage("give --view")) };
     let node = former.view.as_ref().and_then(|view| name_in(view, &status.nodes));
     let Some(node) = node else { return Err(CliError::usage("that copy is unreadable, or another node's")) };
@@ -74,9 +78,13 @@ pub fn run(args: &RecallArgs) -> Result<(), CliError> {
     plan.store(&views)?;
     output::show(&format!("{disk} does not start until you choose a copy with `sealblk disk recover`\n"))?;
     order(&root, former.copy, &former.drive)?;
+    let next = match place.object() {
+        Some(object) => format!("`sealblk disk recover kubernetes:{object} --node {node}` in the pod sealblk-tools"),
+        None => format!("`sealblk disk recover {id} --node {node}`"),
+    };
     output::show(&format!(
         "this node's copy of {disk} is the one on drive {} again\n\
-         To go on from it, run `sealblk disk recover {id} --node {node}`\n",
+         To go on from it, run {next}\n",
         former.drive
     ))
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
-use crate::cli::{CliError, size};
+use crate::cli::{CliError, kubelet, size};
 use admin::replica_status::{CertificateFiles, ReplicaStatus};
 use manager::VolumeOptions;
 use manager::copies::deletable::{Consent, Deletable, KeepReason, may_delete};
@@ -30,7 +30,7 @@ impl<'a> OwnCopies<'a> {
         let load = |tls| VolumeOptions { tls, ..options.clone() }.with_defaults()?.certificate();
         let certificate = load(status.certificate_files.clone().map(paths_of)).or_else(|_| load(None));
         // The replica of a cluster names the files as its pod sees them.
-        let certificate = certificate.or_else(|_| load(Some(paths_of_cluster_node())));
+        let certificate = certificate.or_else(|_| load(kubelet::node_certificate()));
         let configs = certificate.ok().map(|certificate| certificate.current());
         OwnCopies { root, status, options, names, configs }
     }
@@ -143,9 +143,4 @@ pub fn name_before(name: Option<&DiskName>) -> String {
 
 fn paths_of(CertificateFiles { cert, key, ca, crl }: CertificateFiles) -> TlsPaths {
     TlsPaths { cert: cert.into(), key: key.into(), ca: ca.into(), crl: crl.map(Into::into) }
-}
-
-fn paths_of_cluster_node() -> TlsPaths {
-    let dir = Path::new("/etc/sealblk/tls");
-    TlsPaths { cert: dir.join("tls.crt"), key: dir.join("tls.key"), ca: dir.join("ca.crt"), crl: None }
 }

@@ -71,6 +71,8 @@ impl Run<'_> {
         self.add_disk(pvc, volume, content);
         self.write(pvc);
         assert!(self.paste_remedies());
+        let remedy = format!("kubectl uncordon {}", name(node));
+        wait_until("the cordon in the status", || printed(&self.status_with(&[])).contains(&remedy));
         self.uncordon(node);
         fixture.await_whole(&id, 3);
     }

@@ -15,6 +15,7 @@ use crate::cli::drive::recall;
 use crate::cli::{CliError, output, replica, site_args, size, usage};
 use backup::TargetPlace;
 use disk_format::node_root::former_dir;
+use health::problem::remedies::recall_in_cluster;
 use host_disks::lost::parked_folder;
 use manager::handle::is_name_of_other_volume;
 use manager::local_drives::{former_copies, inspect};
@@ -57,6 +58,8 @@ pub enum Unrecovered {
     Choose(String),
     #[error("the best copy is a former one, which only its own node can recall: give this command on {0}")]
     OtherNode(NodeName),
+    #[error("the best copy is a former one, which only its own node can recall: run `{recall}` on {node}")]
+    OtherClusterNode { node: NodeName, recall: String },
     #[error("no usable copy and no backup was found: bring a node or a drive back, or name the backups with --target")]
     NothingLeft,
     #[error("nothing proves which of these backups are of this disk: choose their volume with --backup-of")]
@@ -123,7 +126,7 @@ impl GuidedArgs {
                     let backups = self.backups(Some(volume.id), name.or_else(|| view?.name.clone()));
                     return self.recover_orphan(origin, &backups, Shape::of(view, &findings.site));
                 }
-                output::show(&(list(&findings) + &describe_sound(&findings)))?;
+                output::show(&(list(&findings) + &describe_sound(&findings, object_of(volume).as_deref())))?;
                 let was_recovered =
                     findings.newest_view().is_some_and(|view| view.history.recovered != ViewNumber::NONE);
                 if was_recovered || !self.targets.is_empty() {
@@ -215,7 +218,11 @@ impl GuidedArgs {
         let root = self.root();
         if !former_dir(&root, former.copy).is_dir() {
             output::show(&list(findings))?;
-            return Err(Unrecovered::OtherNode(copy.node.clone()).into());
+            let node = copy.node.clone();
+            return Err(CliError::from(match object_of(volume) {
+                Some(object) => Unrecovered::OtherClusterNode { node, recall: recall_in_cluster(volume.id, &object) },
+                None => Unrecovered::OtherNode(node),
+            }));
         }
         // Without a stored view no writer can start, so there is nothing to halt.
         let plan = findings.stored.as_ref().map(|_| Plan::recall(findings, &copy.node, former.copy)).transpose()?;
@@ -334,6 +341,11 @@ fn survey(options: &VolumeOptions) -> Result<Site, CliError> {
     Ok(site)
 }
 
+/// `NAMESPACE/NAME` of a volume's object, in a cluster.
+fn object_of(volume: &Replicated) -> Option<String> {
+    Some(volume.place.object()?.to_string())
+}
+
 fn list(findings: &Findings) -> String {
     let mut text = format!("volume {}\n", findings.volume);
     let diverged = findings.stored.as_ref().and_then(|view| view.diverged());
@@ -352,8 +364,8 @@ fn list(findings: &Findings) -> String {
     text
 }
 
-/// Says what is left to do for a volume that has a copy in sync.
-fn describe_sound(findings: &Findings) -> String {
+/// Says what is left to do for a volume that has a copy in sync. `object` is its `Volume` in a cluster.
+fn describe_sound(findings: &Findings, object: Option<&str>) -> String {
     let in_sync = findings.copies().into_iter().find(|copy| copy.state == CopyState::InSync);
     if let Some(forged) = findings.answers.iter().find(|answer| manager::deeds::is_discounted(answer))
         && let Some(sound) = in_sync
@@ -372,9 +384,12 @@ fn describe_sound(findings: &Findings) -> String {
     }
     for FoundCopy { node, former, state, .. } in findings.copies() {
         if former.is_some() && (state.may_be_given_up() || state == CopyState::Disputed) {
+            let recall = match object {
+                Some(object) => recall_in_cluster(view.volume, object),
+                None => format!("sealblk drive recall {}", view.volume),
+            };
             text += &format!(
-                "To go back to the former copy on {node}, run `sealblk drive recall {}` there.\n",
-                view.volume
+                "To go back to the former copy on {node}, and give up the writes since then, stop the disk and run `{recall}` there.\n"
             );
         } else if state.may_be_given_up() {
             text +=
@@ -392,9 +407,9 @@ fn describe_sound(findings: &Findings) -> String {
     }
     if view.wrong_bytes() > 0 {
         let wrong = size::rounded(view.wrong_bytes());
+        let disk = object.map_or(view.volume.to_string(), |object| format!("kubernetes:{object}"));
         text += &format!(
-            "But {wrong} are lost or differ: bring old drives back, and run `sealblk disk scrub {} --repair`.\n",
-            view.volume
+            "But {wrong} are lost or differ: bring old drives back, and run `sealblk disk scrub {disk} --repair`.\n"
         );
     }
     text

@@ -167,8 +167,8 @@ impl ControllerService {
         let secret = pvc.annotations().get(SECRET_NAME_ANNOTATION).and_then(|name| name.parse().ok());
         let Some(place) = namespace.zip(secret) else {
             return Err(Status::failed_precondition(format!(
-                "the PVC has no key yet, and every volume is encrypted: its StorageClass needs the parameter {ENCRYPTION}: \
-                 \"true\", or the PVC that label"
+                "the PVC has no key yet, and every volume is encrypted: sealblk-controller has to run, and the StorageClass \
+                 needs the parameter {ENCRYPTION}: \"true\", or the PVC that label"
             )));
         };
         secret_of_volume::fields_of_pvc(place, &self.cluster).map_err(unavailable)

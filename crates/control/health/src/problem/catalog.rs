@@ -86,7 +86,9 @@ problems! {
     /// The guest is refused, or has been waiting for 30 seconds.
     GuestHindered { disk: String, reason: String } => NotServed, "its guest {reason}", "sealblk disk status {disk}";
     /// Too few copies are in sync for the failure mode.
-    WritesWait { disk: String } => NotServed, "its writes wait for copies", "sealblk disk status {disk}";
+    WritesWait { disk: String } => NotServed,
+        "its writes wait for copies",
+        "sealblk disk status {disk}    # they go on when a copy is back, or upkeep has replaced it";
     /// A clone cannot read its origin.
     OriginFails { disk: String, reason: String } => NotServed,
         "its origin fails: {reason}",
@@ -417,9 +419,7 @@ problems! {
     // Hosts and drives
 
     /// Neither the replica nor the upkeep of a node answers.
-    NodeSilent { node: NodeName, removal: &'static str } => Node,
-        "does not answer",
-        "{removal} {node}    # only if it is gone for good; otherwise check it and the network";
+    NodeSilent { remedy: String } => Node, "does not answer", "{remedy}";
     /// A host runs, and its replica does not answer.
     ReplicaSilent { node: NodeName } => Node,
         "its host runs, and its replica does not answer",
@@ -520,6 +520,10 @@ problems! {
     NoController => Service,
         "no controller leads, so no PVC is made or repaired, and no pod leaves a lost node",
         "kubectl -n sealblk-system describe pods -l app.kubernetes.io/component=csi    # if they run, check the clocks";
+    /// No pod `sealblk-controller` is available.
+    NoOperator => Service,
+        "no pod is available, so no new PVC gets a key, and no certificate is signed",
+        "kubectl -n sealblk-system describe deployment,pods -l app.kubernetes.io/component=controller";
     /// The pod `sealblk-csi` that leads has ended no round of upkeep for two minutes.
     ControllerStalls => Service,
         "has not looked at the nodes lately, so no copy is repaired",

@@ -1,5 +1,7 @@
 //! The remedies that several problems share, or that depend on this host's place in its site.
 
+use uuid::Uuid;
+
 use host_disks::Root;
 use model::NodeName;
 use site_setup::record::HostRecord;
@@ -41,6 +43,11 @@ pub fn clean_up(node: &NodeName, object: Option<&str>) -> String {
         None => "sealblk replica clean --given-up".to_owned(),
     };
     format!("{command}    # on {node}, unless the guest misses data")
+}
+
+/// The command that makes a former copy the copy of a cluster's node again. `object` is the `Volume`.
+pub fn recall_in_cluster(volume: Uuid, object: &str) -> String {
+    format!("{ON_CLUSTER_NODE} drive recall {volume} --view kubernetes:{object}")
 }
 
 /// The command that shows the log of upkeep.
@@ -115,5 +122,5 @@ pub const BACK_UP: &str = "systemctl start sealblk-backup; journalctl -u sealblk
 pub const ADD_HOSTS: &str = "add hosts with `sealblk site invite`";
 pub const SAVE_IN_CLUSTER: &str =
     "(umask 077; set -C; kubectl -n sealblk-system exec deploy/sealblk-tools -- sealblk key save - >cluster.key)";
-/// The program on a node of a cluster, which is not on the path if `/usr` is read-only.
-pub const ON_CLUSTER_NODE: &str = "PATH=$PATH:/opt/sealblk/bin sealblk";
+/// The program on a node of a cluster, which is not on the path if `/usr` is read-only. The second folder is that of GKE.
+const ON_CLUSTER_NODE: &str = "PATH=$PATH:/opt/sealblk/bin:/home/kubernetes/bin sealblk";

@@ -5,6 +5,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::batch::v1::CronJob;
 use kube::{Api, Client};
 use uuid::Uuid;
@@ -74,6 +75,8 @@ impl ClusterSite {
         // Without the right to read them, all warnings are shown.
         let accepted = self.request("read the accepted warnings", accepted::read).unwrap_or_default();
         let keys = self.key_facts(keys_deadline);
+        // The rights of release 0.9.0 do not allow this.
+        let is_operator_down = self.request("read the operator's Deployment", is_operator_down).unwrap_or(false);
         let job = self.backup_job();
         let lost = self.objects.lost_nodes();
         let record = if lost.is_empty() {
@@ -120,6 +123,7 @@ impl ClusterSite {
             accepted,
             waiting: waiting.map_err(Into::into),
             controller: controller.map_err(Into::into),
+            is_operator_down,
         }
     }
 
@@ -220,6 +224,14 @@ impl ClusterSite {
     }
 }
 
+/// Whether Kubernetes has looked at the Deployment of the operator, and found no available pod.
+async fn is_operator_down(client: Client) -> Result<bool, kube::Error> {
+    let deployment = Api::<Deployment>::namespaced(client, SYSTEM_NAMESPACE).get_opt(OPERATOR).await?;
+    let Some(status) = deployment.and_then(|deployment| deployment.status) else { return Ok(false) };
+    Ok(status.observed_generation.is_some() && status.available_replicas.unwrap_or(0) == 0)
+}
+
+const OPERATOR: &str = "sealblk-controller";
 const SAMPLED_KEYS: usize = 50;
 /// The time that a status needs after the trials of keys.
 const TIME_AFTER_KEYS: Duration = Duration::from_millis(1200);

@@ -2,14 +2,14 @@
 
 use super::SiteDisk;
 use crate::problem::Problem;
-use crate::problem::remedies::{ADD_HOSTS, ON_CLUSTER_NODE, clean_up, further_node};
+use crate::problem::remedies::{ADD_HOSTS, clean_up, further_node, recall_in_cluster};
 use crate::proof::Proof;
 use manager::recovery::has_given_name_up;
-use manager::site::Standing;
 use manager::site::placement::{USUAL_COPIES, is_same_host};
 use manager::site::wishes::CopyWish;
+use manager::site::{Drain, Node, Standing};
 use model::{NewMember, NodeName, Placement, Spread};
-use upkeep::{Condition, CopyCount, Health, Outlook, disputed_leftovers, unproven_leftovers};
+use upkeep::{Condition, CopyCount, CountObstacle, Health, Outlook, disputed_leftovers, unproven_leftovers};
 
 pub fn prove(disk: SiteDisk<'_>) -> Proof {
     let SiteDisk { site, view, health, .. } = disk;
@@ -20,7 +20,9 @@ pub fn prove(disk: SiteDisk<'_>) -> Proof {
         Proof::proven(format!("{} of {} are in sync, on {}", count.in_sync, count.wanted, nodes.join(", ")))
     } else {
         let degraded = if count.is_complete() { "" } else { "degraded, with " };
-        Problem::Degraded { state: format!("{degraded}{count} copies in sync: {remarks}"), remedy: remedy(disk) }.into()
+        let cordon = cordoned_node_in_the_way(disk).map(|node| format!("; {node} is cordoned")).unwrap_or_default();
+        let state = format!("{degraded}{count} copies in sync: {remarks}{cordon}");
+        Problem::Degraded { state, remedy: remedy(disk) }.into()
     };
     for node in health.nodes_with(Condition::InSync) {
         if site.listed(node, view.volume).is_some_and(|copy| copy.lacks_files) {
@@ -63,11 +65,9 @@ fn remedy(disk: SiteDisk<'_>) -> String {
             format!("sealblk site recover    # and if this problem stays: sealblk disk recover {name}")
         }
         Some(Outlook::Diverged(_) | Outlook::StaleView) => format!("sealblk disk recover {name}"),
-        Some(Outlook::FormerAhead(node)) if let Some(object) = disk.object => format!(
-            "cd /etc/sealblk/tls && {ON_CLUSTER_NODE} volume recover {} --view kubernetes:{object} --kubeconfig ~/admin.conf --tls-cert tls.crt \
-             --tls-key tls.key --tls-ca ca.crt    # on {node}, with your own kubeconfig; stop the pod first",
-            disk.view.volume
-        ),
+        Some(Outlook::FormerAhead(node)) if let Some(object) = disk.object => {
+            format!("{}    # on {node}; stop the pod first", recall_in_cluster(disk.view.volume, object))
+        }
         Some(Outlook::FormerAhead(node)) => {
             format!("sealblk disk recover {}    # on {node}; stop the disk first", disk.view.volume)
         }
@@ -77,12 +77,34 @@ fn remedy(disk: SiteDisk<'_>) -> String {
         ),
         Some(Outlook::DriveWaits(..)) => "sealblk drive list".to_owned(),
         Some(Outlook::NoSource) => format!("sealblk disk recover {name}    # shows what is left, and asks"),
+        _ if let Some(node) = cordoned_node_in_the_way(disk) => {
+            format!("kubectl uncordon {node}    # when its maintenance is over")
+        }
+        Some(Outlook::CountUnmet(CountObstacle::NoNode(_))) if disk.health.wanted < USUAL_COPIES => {
+            further_node(disk.is_cluster())
+        }
+        Some(Outlook::CountUnmet(CountObstacle::Damage)) => format!("sealblk disk scrub {name} --repair"),
+        Some(Outlook::CountUnmet(_)) => {
+            let present = disk.health.wanted;
+            format!("sealblk disk set {name} --copies {present}    # only if you want to keep the present number")
+        }
         Some(Outlook::NoNode) if !disk.is_cluster() && disk.health.count().is_complete() => {
             "sealblk node list    # a node that is to go needs a successor; or lower `disk set --copies`".to_owned()
         }
         Some(Outlook::NoNode) => further_node(disk.is_cluster()),
         _ => "sealblk disk list --all    # shows how far the repair is".to_owned(),
     }
+}
+
+/// A cordoned node that could take the copy for which a volume finds no node.
+fn cordoned_node_in_the_way<'a>(disk: SiteDisk<'a>) -> Option<&'a NodeName> {
+    let SiteDisk { site, view, health, .. } = disk;
+    if !matches!(health.outlook, Some(Outlook::NoNode | Outlook::CountUnmet(CountObstacle::NoNode(_)))) {
+        return None;
+    }
+    let is_cordoned = |node: &Node| node.standing == Standing::Closed && node.drain != Drain::None;
+    let cordoned = site.nodes.iter().filter(|(_, node)| is_cordoned(node));
+    cordoned.map(|(name, _)| name).find(|name| !view.is_in_sync(name))
 }
 
 /// Whether a command, a rebalance or a drain is moving a copy without any trouble.
@@ -147,6 +169,10 @@ fn old_copies(disk: SiteDisk<'_>) -> Vec<Problem> {
         .collect();
     for node in unproven_leftovers(site, view, health).into_iter().filter(|node| !disputed.contains(node)) {
         problems.push(Problem::OldCopy { node: node.clone(), remedy: clean_up(node, disk.object) });
+    }
+    // Those problems advise a deletion, and an old copy may be all that is left.
+    if disk.has_no_copy() {
+        problems.clear();
     }
     for node in view.history.evidence.disputed().iter().filter(|node| view.member_on(node).is_some()) {
         problems.push(Problem::CopyAhead { node: node.clone() });

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::{SiteState, drives};
+use super::cluster::Readiness;
+use super::{SiteState, Source, drives};
 use crate::problem::Problem;
 use crate::problem::remedies::AtReplica;
 use crate::proof::Proof;
@@ -40,8 +41,7 @@ fn problems_of(state: &SiteState, hosts: &[SeenHost], name: &NodeName, node: &No
         return vec![Problem::ReplicaSilent { node: name.clone() }];
     }
     if state.is_missed(name, node) {
-        let removal = if state.is_cluster() { "kubectl delete node" } else { "sealblk node remove" };
-        return vec![Problem::NodeSilent { node: name.clone(), removal }];
+        return vec![Problem::NodeSilent { remedy: remedy_for_silence(state, name) }];
     }
     if let Some(fault) = node.drive_fault() {
         return vec![Problem::DriveFails {
@@ -53,6 +53,21 @@ fn problems_of(state: &SiteState, hosts: &[SeenHost], name: &NodeName, node: &No
     let cut_off = hosts.iter().filter(|other| !node.is_silent() && other.proofs.unreached.contains(name));
     let unreached = |from| Problem::NodeUnreached { from, address: node.address.clone(), host: shell_word(host) };
     cut_off.filter_map(|other| other.node.clone()).map(unreached).collect()
+}
+
+fn remedy_for_silence(state: &SiteState, name: &NodeName) -> String {
+    let removal = match &state.source {
+        Source::Cluster(facts)
+            if facts.disks.nodes.get(name.as_str()).is_some_and(|node| node.readiness == Readiness::Ready) =>
+        {
+            return format!(
+                "kubectl -n sealblk-replicas get pods --field-selector spec.nodeName={name}    # if its replica runs, check the network"
+            );
+        }
+        Source::Cluster(_) => "kubectl delete node",
+        _ => "sealblk node remove",
+    };
+    format!("{removal} {name}    # only if it is gone for good; otherwise check it and the network")
 }
 
 fn row_of(state: &SiteState, name: &NodeName, node: &Node) -> NodeRow {

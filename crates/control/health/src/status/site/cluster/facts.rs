@@ -22,6 +22,8 @@ pub struct ClusterFacts {
     pub waiting: Result<Waiting, ReadError>,
     /// `None` if the driver's controller has never run.
     pub controller: Result<Option<ControllerFacts>, ReadError>,
+    /// True if no pod `sealblk-controller` is available.
+    pub is_operator_down: bool,
 }
 
 /// What the proofs of the volumes rest on, for both the status and the controller.

@@ -99,7 +99,7 @@ fn single_copy(disk: SiteDisk<'_>, volume: &VolumeFacts) -> Option<Problem> {
     (is_live && disk.health.wanted == 1).then_some(Problem::OneCopy { remedy })
 }
 
-/// Adds the problems of the driver's controller, and of its service on each node.
+/// Adds the problems of the controllers, and of the driver's service on each node.
 fn judge_drivers(facts: &ClusterFacts, report: &mut Report) {
     let problem = match &facts.controller {
         Ok(Some(controller)) => controller.problem(),
@@ -108,6 +108,9 @@ fn judge_drivers(facts: &ClusterFacts, report: &mut Report) {
     };
     if let Some(problem) = problem {
         report.add(problem.of("sealblk-csi"));
+    }
+    if facts.is_operator_down {
+        report.add(Problem::NoOperator.of("sealblk-controller"));
     }
     match &facts.pvcs_without_volume {
         Some(pvcs) => pvcs.iter().for_each(|pvc| report.add(Problem::VolumeGone.of(format!("disk {pvc}")))),
