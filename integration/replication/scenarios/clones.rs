@@ -485,6 +485,8 @@ fn deleted_parent_is_salvaged_for_its_clone() {
     nodes.start_replica(1);
     let said = String::from_utf8(succeed(&mut parent.recover(&nodes, "salvage", 1)).stdout).unwrap();
     assert!(said.contains("comes back for its clones") && said.contains("written or filled: late."), "{said}");
+    let listed = String::from_utf8(succeed(&mut nodes.with_view(DISKLESS, "list --all")).stdout).unwrap();
+    assert!(listed.lines().any(|line| line.starts_with("late") && line.ends_with("is lost")), "{listed}");
     let error = fail(&mut late.command(&nodes, "export", " -"));
     assert!(error.lines().last().unwrap().contains("--without-origin"), "{error}");
     assert!(String::from_utf8(succeed(&mut late.recover(&nodes, "restore-view", 3)).stdout).unwrap().contains("LOST"));

@@ -57,7 +57,9 @@ pub fn run(site: &SiteArgs, json: bool) -> Result<(), CliError> {
     let mut volumes = Vec::new();
     for volume in &reading.site.volumes {
         if let Some(health) = plan.health.get(&volume.view.volume) {
-            volumes.push(Listed::of(&volume.view, health, access.label(&volume.view)));
+            let mut listed = Listed::of(&volume.view, health, access.label(&volume.view));
+            listed.note_lost_origin(&volume.view, &reading.site);
+            volumes.push(listed);
         }
     }
     volumes.sort_by(|one, other| one.label.cmp(&other.label));
@@ -108,6 +110,17 @@ impl<'a> Listed<'a> {
             remarks: health.remarks(),
             nodes: health.nodes_with(Condition::InSync).map(NodeName::as_str).collect(),
         }
+    }
+
+    /// Counts no copy of a parent that has lost the snapshot which this clone reads.
+    fn note_lost_origin(&mut self, view: &View, site: &Site) {
+        let (Some(count), Some(parent)) = (&mut self.origin, view.parent()) else { return };
+        if site.view_with(parent).is_some() {
+            return;
+        }
+        count.in_sync = 0;
+        let separator = if self.remarks.is_empty() { "" } else { "; " };
+        self.remarks += &format!("{separator}its origin {} is lost", parent.name);
     }
 }
 

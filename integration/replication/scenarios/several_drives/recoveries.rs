@@ -25,9 +25,11 @@ fn copy_of_a_removed_member_outlasts_a_clean_and_brings_the_disk_back() {
 
     site.volume("resize", &disk, " 2M");
     site.volume("snapshot", &disk, " since");
+    site.volume("snapshot", &disk, &format!(" snapshot-{}", disk.id));
     site.boot(0);
     let plan = site.run("disk recover vm --node node-a --yes");
-    assert!(plan.contains("LOST, too: since.") && plan.contains("its earlier size of 1 MiB"), "{plan}");
+    assert!(plan.contains(&format!("LOST, too: since, snapshot-{}.\nTheir VolumeSnapshots", disk.id)), "{plan}");
+    assert!(plan.contains("its earlier size of 1 MiB"), "{plan}");
     assert!(plan.lines().any(|line| line.starts_with("  node-a") && line.ends_with("GOES ON")), "{plan}");
 }
 
@@ -57,7 +59,7 @@ fn writes_that_a_recovery_has_given_up_outlast_new_copies_on_their_nodes() {
     assert!(site.run("disk recover vm").contains("To go back to the former copy on node-b"));
     site.run(&format!("drive recall {} --root node-a --yes", disk.id));
     let plan = site.run("disk recover vm --node node-a --yes");
-    assert!(plan.contains("These snapshots are LOST, too: since."), "{plan}");
+    assert!(plan.contains("These snapshots are LOST, too: since.\nThese snapshots come back: late, backup-"), "{plan}");
     site.assert_has(0, &disk, "", &later);
     site.await_all_on([0, 1, 2]);
     site.kill(0);

@@ -3,11 +3,12 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use jiff::Timestamp;
+use uuid::Uuid;
 
 use crate::cli::{CliError, duration, size};
 use manager::Views;
 use manager::recovery::{Action, CopyFate, CopyRecords, FoundCopy, ParentState, Plan, Unusable, orphans, parent_state};
-use model::{NodeName, Parent, View};
+use model::{NodeName, Parent, Snapshot, SnapshotName, View};
 use replication::region::Regions;
 
 /// Says what a plan keeps and what it gives up.
@@ -86,6 +87,7 @@ fn describe_restore(plan: &Plan, views: &Views) -> Result<String, CliError> {
         }
     }
     text += &describe_lost_snapshots(plan, views)?;
+    text += &describe_returning_snapshots(plan);
     if next.size_bytes < plan.before.size_bytes {
         text += &format!("The disk returns to its earlier size of {}.\n", size::rounded(next.size_bytes));
     }
@@ -106,7 +108,7 @@ fn describe_restore(plan: &Plan, views: &Views) -> Result<String, CliError> {
     }
     text += &about_origin(views, next)?;
     text +=
-        "If the volume is still served, that process may lose it at any time. Shut its virtual machine down first.\n";
+        "If the volume is still served, that process may lose it at any time. Stop its virtual machine or pod first.\n";
     Ok(text)
 }
 
@@ -122,6 +124,7 @@ fn describe_salvage(plan: &Plan, node: &NodeName, views: &Views) -> Result<Strin
     }
     text += ".\n";
     text += &describe_lost_snapshots(plan, views)?;
+    text += &describe_returning_snapshots(plan);
     text += &describe_family(plan, views)?;
     for FoundCopy { node, records, .. } in plan.copies_with(CopyFate::Overwritten) {
         if records.as_ref().is_ok_and(|records| records.position.checkpoint > plan.next.history.checkpoint) {
@@ -151,10 +154,27 @@ pub fn lost_snapshots(plan: &Plan, orphans: &[String]) -> String {
         let lost: Vec<&str> = plan.lost_snapshots.iter().map(|name| name.as_str()).collect();
         text += &format!("These snapshots are LOST, too: {}.\n", lost.join(", "));
     }
+    if plan.lost_snapshots.iter().any(is_of_volume_snapshot) {
+        text += "Their VolumeSnapshots stay ready, and no longer restore. Each name ends with the UID that this command shows: \
+                 kubectl get volumesnapshots -A -o custom-columns=:.metadata.namespace,:.metadata.name,:.metadata.uid\n";
+    }
     if !orphans.is_empty() {
         text += &format!("These clones LOSE all that they have not written or filled: {}.\n", orphans.join(", "));
     }
     text
+}
+
+/// Whether a snapshot has the name that Kubernetes gives to the snapshot of a VolumeSnapshot.
+fn is_of_volume_snapshot(name: &SnapshotName) -> bool {
+    name.as_str().strip_prefix("snapshot-").is_some_and(|uid| Uuid::try_parse(uid).is_ok())
+}
+
+/// Names the snapshots that a plan brings back with an earlier copy. Empty if there are none.
+fn describe_returning_snapshots(plan: &Plan) -> String {
+    let is_known = |snapshot: &Snapshot| plan.before.snapshots.iter().any(|known| known.is(snapshot));
+    let returning = plan.next.committed_snapshots().filter(|snapshot| !is_known(snapshot));
+    let names: Vec<&str> = returning.map(|snapshot| snapshot.name.as_str()).collect();
+    if names.is_empty() { String::new() } else { format!("These snapshots come back: {}.\n", names.join(", ")) }
 }
 
 /// Says what a salvage means for a volume that is a clone, or a deleted parent.

@@ -21,7 +21,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use model::{DriveClass, DriveReport, NewMember, NodeName, View, ViewNumber, Zone};
+use model::{DriveClass, DriveReport, NewMember, NodeName, Parent, View, ViewNumber, Zone};
 pub use replication_io::drive_choice::is_full;
 use replication_io::drive_choice::{self, FULL_BYTES};
 use replication_io::measure::margin_bytes;
@@ -338,6 +338,12 @@ impl Site {
         view.present().filter_map(|member| self.listed(&member.node, view.volume)).any(|copy| copy.is_in_use)
     }
 
+    /// The view of the volume that has this snapshot for its clones. `None` if the volume or the snapshot is lost.
+    pub fn view_with(&self, parent: &Parent) -> Option<&View> {
+        let mut views = self.volumes.iter().map(|volume| &*volume.view);
+        views.find(|view| view.volume == parent.volume && view.snapshots.iter().any(|snapshot| parent.is(snapshot)))
+    }
+
     /// The drive on which a node has its copy of a volume.
     pub fn drive_of(&self, node: &NodeName, volume: Uuid) -> Option<&DriveReport> {
         self.nodes.get(node)?.inventory()?.drive_of(self.listed(node, volume)?)
@@ -394,6 +400,11 @@ impl Node {
     /// Whether a new copy would be on a drive that keeps rotting. The node then gets it only if no other node can take it.
     pub fn is_rotting(&self, class: &DriveClass) -> bool {
         self.best_drive(class).is_some_and(|drive| drive.is_rotting)
+    }
+
+    /// Whether the node keeps its copies, and a cordon keeps new ones away.
+    pub fn is_cordoned(&self) -> bool {
+        self.standing == Standing::Closed && self.drain != Drain::None
     }
 
     /// Whether all copies have to move off the node.

@@ -543,7 +543,9 @@ impl OriginError {
 
     /// The error for a parent that no longer has the snapshot.
     pub fn gone() -> OriginError {
-        OriginError::lost("it is gone for good: see `sealblk disk fill --without-origin`")
+        OriginError::lost(
+            "its volume no longer has that snapshot: see `sealblk disk recover` of that volume, or `sealblk disk fill --without-origin`",
+        )
     }
 
     /// Adds the name of the origin to the message.

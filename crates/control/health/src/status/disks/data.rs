@@ -91,10 +91,7 @@ pub fn judge_accepted(accepted: &AcceptedBlocks, disk: String) -> Option<Problem
 
 /// Proves the parent of an unfilled clone, and each further ancestor that the parent still reads.
 fn prove_ancestors(disk: SiteDisk<'_>, parent: &Parent, prove_image: &ImageProver<'_>) -> Proof {
-    let mut views = disk.site.volumes.iter().map(|volume| &volume.view);
-    let view =
-        views.find(|view| view.volume == parent.volume && view.snapshots.iter().any(|snapshot| parent.is(snapshot)));
-    let (Some(view), Some(count)) = (view, disk.health.origin) else {
+    let (Some(view), Some(count)) = (disk.site.view_with(parent), disk.health.origin) else {
         let reason = format!("the site has no snapshot {}", parent.name);
         return Problem::OriginLost { disk: disk.argument(), reason }.into();
     };
