@@ -42,6 +42,7 @@ fn proofs_follow_keys_and_drivers_and_mix_with_the_last_release() {
     }
     volume_made_by_hand_is_well(fixture);
     operator_without_a_pod_is_a_problem(fixture);
+    pending_pvc_and_cordon_are_shown(fixture);
     second_volume_of_a_pvc_name_has_its_own_proofs(fixture);
     lost_and_wrong_keys_fail(fixture);
     driver_is_upgraded_and_stops(fixture, id);
@@ -268,6 +269,25 @@ fn operator_without_a_pod_is_a_problem(fixture: &Fixture) {
         ]);
         await_problems(fixture, problems);
     }
+}
+
+fn pending_pvc_and_cordon_are_shown(fixture: &Fixture) {
+    let cluster = &fixture.cluster.cluster;
+    let namespace = &fixture.cluster.namespace;
+    for (name, driver) in [("ours", "csi.sealblk.io"), ("foreign", "csi.example.com")] {
+        let annotations = json!({"volume.kubernetes.io/storage-provisioner": driver});
+        cluster.create(&json!({
+            "apiVersion": "v1", "kind": "PersistentVolumeClaim",
+            "metadata": {"namespace": namespace, "name": name, "annotations": annotations},
+            "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "64Mi"}}},
+        }));
+    }
+    cluster.kubectl(&["cordon", &name(1)]);
+    let status = await_status(fixture, &format!("kubectl -n {namespace} describe pvc ours"));
+    assert!(!status.contains("foreign"), "{status}");
+    assert!(status.lines().any(|line| line.starts_with(&name(1)) && line.contains("cordoned")), "{status}");
+    cluster.kubectl(&["uncordon", &name(1)]);
+    cluster.kubectl(&["-n", namespace, "delete", "pvc", "ours", "foreign", "--wait=false"]);
 }
 
 fn volume_made_by_hand_is_well(fixture: &Fixture) {

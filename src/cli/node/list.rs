@@ -32,6 +32,8 @@ struct Listed<'a> {
     zone: Option<&'a Zone>,
     /// `active`, `draining`, `removed`, or `unlisted` for a node that volumes name and nobody has entered.
     state: &'static str,
+    #[serde(skip)]
+    is_cordoned: bool,
     answers: bool,
     /// True if the node's replica is too old to list its copies.
     outdated: bool,
@@ -69,6 +71,7 @@ fn listed<'a>(reading: &Reading, name: &'a NodeName, node: &'a Node) -> Listed<'
         address: &node.address,
         zone: node.zone.as_ref(),
         state: state_of(node.standing),
+        is_cordoned: node.is_cordoned(),
         answers: !node.is_silent(),
         outdated: matches!(node.answer, Answer::Outdated),
         drive_fault: node.drive_fault(),
@@ -102,7 +105,7 @@ fn for_people(nodes: &[Listed<'_>], remedy: &str) -> String {
             node.node.to_string(),
             node.address.to_owned(),
             node.zone.map_or("-".to_owned(), Zone::to_string),
-            node.state.to_owned(),
+            if node.is_cordoned { "cordoned" } else { node.state }.to_owned(),
             answers.to_owned(),
             node.copies.map_or("?".to_owned(), |copies| copies.to_string()),
             size::rounded_or(node.free_bytes, "?"),
@@ -143,6 +146,7 @@ pub mod tests {
             address: "a",
             zone: Some(&zone),
             state,
+            is_cordoned: false,
             answers: true,
             outdated: false,
             drive_fault: Some("a"),

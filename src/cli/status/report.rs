@@ -64,7 +64,7 @@ fn node_table(report: &Report) -> String {
     for node in &report.nodes {
         rows.push([
             node.node.clone(),
-            node.state.to_owned(),
+            if node.is_cordoned { "cordoned" } else { node.state }.to_owned(),
             if node.answers { "yes" } else { "no" }.to_owned(),
             size::rounded_or(node.used_bytes, "?"),
             size::rounded_or(node.free_bytes, "?"),
@@ -199,6 +199,7 @@ pub mod tests {
         let node = |state| NodeRow {
             node: a(),
             state,
+            is_cordoned: false,
             answers: true,
             used_bytes: Some(1),
             free_bytes: Some(1),

@@ -597,6 +597,10 @@ problems! {
     NoHeartbeat => Warning,
         "its driver has never sent a heartbeat, so it is not known to run",
         "finish the upgrade, or see `journalctl -u sealblk-csi` on that node";
+    /// Kubernetes has asked the driver for the volume of a PVC, and has not got it yet.
+    PvcPending { namespace: String, name: String } => Warning,
+        "its PVC waits for a volume",
+        "kubectl -n {namespace} describe pvc {name}    # its events say why";
     /// A `Volume` without a bound PVC has no list of copies. It is being made, or was restored without its status.
     NoCopiesYet => Warning,
         "has no list of copies",

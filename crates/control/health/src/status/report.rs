@@ -60,6 +60,8 @@ pub struct ProofRow {
 pub struct NodeRow {
     pub node: String,
     pub state: &'static str,
+    #[serde(skip)]
+    pub is_cordoned: bool,
     pub answers: bool,
     /// The space that the node's copies take. `None` without an answer.
     pub used_bytes: Option<u64>,

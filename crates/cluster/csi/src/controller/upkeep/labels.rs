@@ -60,7 +60,6 @@ impl BoundPvc {
     pub fn read(pvc: &PersistentVolumeClaim) -> Option<BoundPvc> {
         let mut conditions = pvc.status.iter().flat_map(|status| status.conditions.iter().flatten());
         let key_ready = conditions.find(|condition| condition.type_ == "sealblk.io/KeyReady");
-        let provisioner = pvc.annotations().get("volume.kubernetes.io/storage-provisioner");
         let phase = match pvc.status.as_ref().and_then(|status| status.phase.as_deref()) {
             Some("Bound") => PvcPhase::Bound,
             Some("Lost") => PvcPhase::Lost,
@@ -69,7 +68,7 @@ impl BoundPvc {
         Some(BoundPvc {
             name: PvcRef { namespace: pvc.namespace()?, name: pvc.name_any() },
             phase,
-            is_of_driver: provisioner.is_some_and(|name| name == CSI_DRIVER),
+            is_of_driver: is_of_driver(pvc),
             is_terminating: pvc.metadata.deletion_timestamp.is_some(),
             volume: pvc.spec.as_ref()?.volume_name.clone()?,
             replicas: replicas_label(pvc)?,
@@ -93,6 +92,11 @@ impl BoundPvc {
         let by_label = self.data_locality.as_deref().and_then(parse_bool);
         by_label.unwrap_or(spec.data_locality).then(|| FOLLOW_AFTER.duration())
     }
+}
+
+/// Whether Kubernetes has asked the driver to provision a PVC.
+pub fn is_of_driver(pvc: &PersistentVolumeClaim) -> bool {
+    pvc.annotations().get("volume.kubernetes.io/storage-provisioner").is_some_and(|name| name == CSI_DRIVER)
 }
 
 /// The label [`REPLICAS`] of a PVC, as a spec notes it.

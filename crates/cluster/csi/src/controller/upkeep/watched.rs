@@ -22,13 +22,14 @@ use uuid::Uuid;
 use super::Failure;
 use super::bindings::{Bindings, VolumeSource};
 use super::guards::{self, COPIES_LABEL, GUARD_LABEL};
-use super::labels::BoundPvc;
+use super::labels::{BoundPvc, is_of_driver};
 use super::proofs::nightly::{self, BackupJob};
 use crate::controller::backups::BACKUP_LABEL;
 use crate::controller::placement::{is_cordoned, is_evacuated, is_labelled, is_usable, member};
 use crate::controller::records::saved_key::{self, SavedKey};
 use crate::node::heartbeat;
 use crate::notices::PAUSE;
+use block_io::statistics::PvcRef;
 use health::status::site::cluster::Heartbeat;
 use kubernetes::Access;
 use kubernetes::name::Namespace;
@@ -62,6 +63,8 @@ pub struct Objects {
     pub viewless: Vec<Arc<Viewless>>,
     /// `None` while the PVCs or the PersistentVolumes are not known.
     pub bindings: Option<Bindings>,
+    /// The PVCs that wait for the driver to make their volumes. Only [`read_tenants`](Self::read_tenants) finds them.
+    pub pending_pvcs: Vec<PvcRef>,
     /// The CronJob of the backups by its name, if there is one. `None` while that is not known.
     pub jobs: Option<BTreeMap<String, Arc<BackupJob>>>,
     /// `None` while the namespaces are not known.
@@ -76,6 +79,12 @@ pub struct Objects {
 enum VolumeObject {
     WithView(Arc<WatchedVolume>),
     Viewless(Arc<Viewless>),
+}
+
+/// A PVC that names a PersistentVolume, or that Kubernetes has asked the driver to provision.
+enum PvcObject {
+    WithVolume(Arc<BoundPvc>),
+    Pending(PvcRef),
 }
 
 /// The pods and the disruption budgets of the guards, by their names.
@@ -312,6 +321,22 @@ impl Cached for BoundPvc {
     }
 }
 
+impl Cached for PvcObject {
+    type Object = PersistentVolumeClaim;
+
+    fn of(pvc: &PersistentVolumeClaim) -> Option<PvcObject> {
+        if let Some(bound) = BoundPvc::read(pvc) {
+            return Some(PvcObject::WithVolume(Arc::new(bound)));
+        }
+        let name = PvcRef { namespace: pvc.namespace()?, name: pvc.name_any() };
+        (is_of_driver(pvc) && pvc.metadata.deletion_timestamp.is_none()).then_some(PvcObject::Pending(name))
+    }
+
+    fn key(pvc: &PersistentVolumeClaim) -> String {
+        BoundPvc::key(pvc)
+    }
+}
+
 impl Cached for Budget {
     type Object = PodDisruptionBudget;
 
@@ -465,11 +490,21 @@ impl Objects {
     /// Reads the PVCs, their PersistentVolumes and the namespaces once. What cannot be read stays unknown.
     pub async fn read_tenants(&mut self, client: Client) {
         let (pvcs, namespaces) =
-            futures::join!(list::<BoundPvc>(Api::all(client.clone())), list::<BackedUp>(Api::all(client.clone())));
+            futures::join!(list::<PvcObject>(Api::all(client.clone())), list::<BackedUp>(Api::all(client.clone())));
         // A PersistentVolume is made before a PVC is bound to it.
         let sources = list::<VolumeSource>(Api::all(client)).await;
-        self.bindings = pvcs.ok().zip(sources.ok()).map(|(pvcs, sources)| Bindings::new(pvcs, sources));
         self.backed_up_namespaces = namespaces.ok();
+        self.bindings = None;
+        self.pending_pvcs.clear();
+        let (Ok(pvcs), Ok(sources)) = (pvcs, sources) else { return };
+        let mut with_volume = BTreeMap::new();
+        for (key, pvc) in pvcs {
+            match &*pvc {
+                PvcObject::WithVolume(pvc) => drop(with_volume.insert(key, pvc.clone())),
+                PvcObject::Pending(name) => self.pending_pvcs.push(name.clone()),
+            }
+        }
+        self.bindings = Some(Bindings::new(with_volume, sources));
     }
 
     /// The PVC that has a volume now.

@@ -5,9 +5,9 @@ use crate::problem::Problem;
 use crate::problem::remedies::{ADD_HOSTS, clean_up, further_node, recall_in_cluster};
 use crate::proof::Proof;
 use manager::recovery::has_given_name_up;
+use manager::site::Standing;
 use manager::site::placement::{USUAL_COPIES, is_same_host};
 use manager::site::wishes::CopyWish;
-use manager::site::{Drain, Node, Standing};
 use model::{NewMember, NodeName, Placement, Spread};
 use upkeep::{Condition, CopyCount, CountObstacle, Health, Outlook, disputed_leftovers, unproven_leftovers};
 
@@ -102,8 +102,7 @@ fn cordoned_node_in_the_way<'a>(disk: SiteDisk<'a>) -> Option<&'a NodeName> {
     if !matches!(health.outlook, Some(Outlook::NoNode | Outlook::CountUnmet(CountObstacle::NoNode(_)))) {
         return None;
     }
-    let is_cordoned = |node: &Node| node.standing == Standing::Closed && node.drain != Drain::None;
-    let cordoned = site.nodes.iter().filter(|(_, node)| is_cordoned(node));
+    let cordoned = site.nodes.iter().filter(|(_, node)| node.is_cordoned());
     cordoned.map(|(name, _)| name).find(|name| !view.is_in_sync(name))
 }
 

@@ -75,6 +75,7 @@ fn row_of(state: &SiteState, name: &NodeName, node: &Node) -> NodeRow {
     NodeRow {
         node: name.to_string(),
         state: state_of(node.standing),
+        is_cordoned: node.is_cordoned(),
         answers: !node.is_silent(),
         used_bytes: inventory.map(|known| known.copies.values().map(|copy| copy.bytes).fold(0, u64::saturating_add)),
         free_bytes: inventory.map(|known| known.free_bytes()),

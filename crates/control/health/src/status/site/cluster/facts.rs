@@ -9,6 +9,7 @@ use super::{BackupKey, KeyFacts, KeyWrapping, RecordFacts};
 use crate::status::ReadError;
 use crate::status::acceptance::Accepted;
 use crate::status::disks::data::Scrubs;
+use block_io::statistics::PvcRef;
 use manager::operations::backup::NightlyJob;
 use upkeep::Waiting;
 
@@ -18,6 +19,8 @@ pub struct ClusterFacts {
     pub viewless: Vec<ViewlessVolume>,
     /// The bound PVCs of the driver that have no `Volume`, as `NAMESPACE/NAME`. `None` if the PVCs cannot be read.
     pub pvcs_without_volume: Option<Vec<String>>,
+    /// The PVCs that wait for the driver to make their volumes.
+    pub pending_pvcs: Vec<PvcRef>,
     pub accepted: Accepted,
     pub waiting: Result<Waiting, ReadError>,
     /// `None` if the driver's controller has never run.

@@ -17,6 +17,7 @@ use crate::status::disks::data::Scrubs;
 use crate::status::disks::{SiteDisk, copies, data};
 use crate::status::report::Report;
 use admin::snapshots::now_s;
+use block_io::statistics::PvcRef;
 use manager::site::placement::USUAL_COPIES;
 use model::FailureMode;
 use upkeep::{Waiting, WaitingWorkload};
@@ -33,8 +34,13 @@ pub(super) fn judge(facts: &ClusterFacts, report: &mut Report) {
     judge_workloads(facts.waiting.as_ref(), report);
     backup::judge(&facts.disks, report);
     facts.viewless.iter().for_each(|volume| prove_viewless(volume, report));
+    for PvcRef { namespace, name } in &facts.pending_pvcs {
+        let problem = Problem::PvcPending { namespace: namespace.clone(), name: name.clone() };
+        report.add(problem.of(format!("disk {namespace}/{name}")));
+    }
     // A cluster whose volumes were all made by hand needs no driver.
-    if matches!(facts.controller, Ok(Some(_))) || facts.disks.volumes.values().any(|volume| volume.is_of_driver) {
+    let needs_driver = !facts.pending_pvcs.is_empty() || facts.disks.volumes.values().any(|volume| volume.is_of_driver);
+    if matches!(facts.controller, Ok(Some(_))) || needs_driver {
         judge_drivers(facts, report);
         facts.disks.keys.findings().into_iter().for_each(|finding| report.add(finding));
     }
