@@ -61,7 +61,7 @@ impl Nodes {
     pub fn with_view(&self, node: usize, words: &str) -> Command {
         let mut command = self.command(node, "volume");
         command.args(words.split(' ')).args(["--view", "file:views"]);
-        if !words.starts_with("create") {
+        if !words.starts_with("create") && !words.starts_with("list") {
             command.args(["--root", &name(node)]);
         }
         self.nodes.identify(node, &mut command);
