@@ -494,6 +494,8 @@ fn deleted_parent_is_salvaged_for_its_clone() {
     parent.run(&nodes, "delete", " --yes");
     clone.run(&nodes, "fill", "");
     clone.assert_has(&nodes, "", &golden());
+    assert!(parent.copy(&nodes, 1).exists(), "the copy that was given up may still bring the origin of `late` back");
+    late.run(&nodes, "fill", " --without-origin --yes");
     assert!(!parent.copy(&nodes, 1).exists());
 }
 

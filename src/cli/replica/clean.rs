@@ -91,9 +91,12 @@ pub fn run(args: &CleanArgs) -> Result<(), CliError> {
     if found.is_empty() {
         return output::print("no copy can be deleted\n");
     }
-    let given_up = found.iter().filter(|copy| needed_consent(copy) == Consent::GivenUp).count();
-    if given_up > 0 {
-        output::print(&format!("--given-up deletes {given_up} of those that are otherwise kept\n"))?;
+    let given_up: Vec<&Judged> = found.iter().filter(|copy| needed_consent(copy) == Consent::GivenUp).collect();
+    if !given_up.is_empty() {
+        output::print(&format!("--given-up deletes {} of those that are otherwise kept\n", given_up.len()))?;
+    }
+    for copy in given_up {
+        output::show(&own.waiting_clones(copy)?)?;
     }
     let relies_on_members = |copy: &Judged| matches!(copy.verdict.may_delete(Consent::Nothing), Some(Ok(proof)) if !proof.is_of_deleted_volume());
     if found.iter().any(relies_on_members) {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
+use crate::cli::volume::recover::plan_text;
 use crate::cli::{CliError, kubelet, size};
 use admin::replica_status::{CertificateFiles, ReplicaStatus};
 use manager::VolumeOptions;
@@ -70,6 +71,14 @@ impl<'a> OwnCopies<'a> {
     pub fn prove(&self, copy: &Judged, consent: Consent) -> Result<Result<Deletable, KeepReason>, CliError> {
         let place = self.options.view.as_ref().ok_or_else(|| CliError::usage("give --view"))?;
         Ok(self.new_judge().prove(copy.volume, copy.former, |volume| self.options.views(place, volume), consent)?)
+    }
+
+    /// Names the clones that may lose their origin with a given-up copy. Empty if there are none.
+    pub fn waiting_clones(&self, copy: &Judged) -> Result<String, CliError> {
+        let Some(place) = &self.options.view else { return Ok(String::new()) };
+        let views = self.options.views(place, copy.volume);
+        let Ok(stored) = views().read() else { return Ok(String::new()) };
+        plan_text::waiting_clones(&views, &stored)
     }
 
     /// Lists former copies under a heading. Empty if there are none.

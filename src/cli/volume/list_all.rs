@@ -112,13 +112,12 @@ impl<'a> Listed<'a> {
         }
     }
 
-    /// Counts no copy of a parent that has lost the snapshot which this clone reads.
+    /// Says so if the snapshot that this clone reads is lost. No copy of the parent counts then.
     fn note_lost_origin(&mut self, view: &View, site: &Site) {
-        let (Some(count), Some(parent)) = (&mut self.origin, view.parent()) else { return };
-        if site.view_with(parent).is_some() {
-            return;
+        let Some(parent) = site.lost_origin_of(view) else { return };
+        if let Some(count) = &mut self.origin {
+            count.in_sync = 0;
         }
-        count.in_sync = 0;
         let separator = if self.remarks.is_empty() { "" } else { "; " };
         self.remarks += &format!("{separator}its origin {} is lost", parent.name);
     }

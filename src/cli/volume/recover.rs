@@ -105,7 +105,7 @@ fn carry_out(plan: &Plan, volume: &Replicated, yes: bool) -> Result<(), CliError
         output::print(&format!(
             "It keeps {left} of its {wanted} copies, and upkeep adds the others on the nodes that answer\n"
         ))?;
-    } else if is_salvage && left < wanted {
+    } else if plan.action != Action::RestoreView && left < wanted {
         let remedy = format!("sealblk disk set {id} --copies {wanted}");
         output::print(&format!(
             "It keeps only {left} of its {wanted} copies. To get the others back, run `{remedy}`\n"

@@ -175,6 +175,11 @@ impl View {
         self.present().next().is_none()
     }
 
+    /// Whether a recovery may have given up a copy with snapshots that this view lacks.
+    pub fn may_get_snapshots_back(&self) -> bool {
+        self.history.recovered != ViewNumber::NONE && !self.is_deleted()
+    }
+
     /// How the copies in sync are spread over zones.
     pub fn spread(&self) -> Spread {
         let in_sync = self.members.iter().filter(|member| matches!(member.state, MemberState::InSync(_)));

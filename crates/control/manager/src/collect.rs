@@ -77,7 +77,7 @@ pub fn collect_or_warn(catalog: &mut dyn Catalog) {
 pub(crate) fn read_state(catalog: &mut dyn Catalog, asking: Asking) -> Result<Option<State>, ManagerError> {
     let Some(record) = catalog.record()? else { return Ok(None) };
     // Without a snapshot no hold counts.
-    if record.snapshots.is_empty() && asking == Asking::AsNeeded {
+    if record.snapshots.is_empty() && !record.may_get_snapshots_back && asking == Asking::AsNeeded {
         return Ok(Some(State::new(record, Vec::new())));
     }
     let may_free = record.life != Life::Live || record.snapshots_with(Role::Hidden).next().is_some();

@@ -35,15 +35,15 @@ impl<'a> DriverVolume<'a> {
     /// `key` was parsed from `secrets`, the fields of the Secret with which the driver was called. Both are empty if
     /// that Secret is lost.
     pub fn delete(&self, key: Option<&'a XtsKey>, secrets: HashMap<String, String>) -> Result<(), ManagerError> {
-        let has_snapshots = self.view.committed_snapshots().next().is_some();
+        let may_stay = self.view.committed_snapshots().next().is_some() || self.view.may_get_snapshots_back();
         let key = match key {
             Some(key) => Key::Borrowed(key),
             // An earlier call may have put the key aside.
-            None if has_snapshots => Key::Unknown,
+            None if may_stay => Key::Unknown,
             None => Key::Absent,
         };
         let mut catalog = self.catalog(key).in_callers_turn();
-        if has_snapshots {
+        if may_stay {
             catalog.check_deletable()?;
             if let Some(secret) = self.key_places().secret_to_make()
                 && !secrets.is_empty()

@@ -118,7 +118,7 @@ fn unneeded(
         return Ok(names);
     }
     let snapshots = snapshots.iter().map(SnapshotRecord::taken).collect();
-    let record = Record { id: Uuid::nil(), life: Life::Live, snapshots, parent: None };
+    let record = Record { id: Uuid::nil(), life: Life::Live, snapshots, may_get_snapshots_back: false, parent: None };
     let holds = catalog.all_holds().map_err(SnapshotFailure::other)?;
     let mut state = State::new(record, holds);
     while let Some(Step::DropSnapshot(name)) = next_change(&mut state, |hold| ask(catalog, hold)) {

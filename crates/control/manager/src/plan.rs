@@ -151,9 +151,10 @@ impl State {
         if held.need == Some(Need::Over) {
             return true;
         }
-        // A salvage may have lost the snapshot. Until the volume is deleted, its record may also just be outdated.
+        // Until the volume is deleted, its record may just be outdated.
         let has_snapshot = self.record.snapshots.iter().any(|record| record.snapshot.layer == held.hold.layer);
-        self.record.life == Life::Deleted && !has_snapshot
+        let awaits_snapshot = self.record.may_get_snapshots_back && held.need != Some(Need::NotFound);
+        self.record.life == Life::Deleted && !has_snapshot && !awaits_snapshot
     }
 }
 
@@ -171,7 +172,7 @@ mod tests {
                 Snapshot { layer: Layer(layer), name: name(layer), taken_s: 0, size_bytes: 512, committed: None };
             snapshots.push(SnapshotRecord { snapshot, role: *role });
         }
-        State::new(Record { id: Uuid::nil(), life, snapshots, parent: None }, Vec::new())
+        State::new(Record { id: Uuid::nil(), life, snapshots, may_get_snapshots_back: false, parent: None }, Vec::new())
     }
 
     fn name(layer: u64) -> SnapshotName {
@@ -243,6 +244,18 @@ mod tests {
         assert_eq!(next_step(&state), Some(Step::ReleaseParent));
         state.has_released_parent = true;
         assert_eq!(next_step(&state), None);
+    }
+
+    #[test]
+    fn deleted_volume_stays_for_a_clone_whose_snapshot_may_come_back() {
+        let mut state = volume(Life::Deleted, &[]);
+        state.record.may_get_snapshots_back = true;
+        let hold = add_hold(&mut state, 7, None);
+        assert_eq!(next_step(&state), Some(Step::AskClone(hold.clone())));
+        state.note_need(hold.clone, Need::Unfilled { name: None, filled_bytes: 0 });
+        assert_eq!(next_step(&state), None);
+        state.note_need(hold.clone, Need::NotFound);
+        assert_eq!(next_step(&state), Some(Step::RemoveHold(hold.clone)));
     }
 
     #[test]

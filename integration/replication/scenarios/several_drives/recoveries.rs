@@ -34,6 +34,29 @@ fn copy_of_a_removed_member_outlasts_a_clean_and_brings_the_disk_back() {
 }
 
 #[test]
+fn given_up_copy_outlasts_the_deletion_of_its_volume_for_a_clone() {
+    let mut site = start("");
+    let disk = idle_disk(&site, "vm");
+    site.kill(NODE);
+    let later = pattern(2, MIB);
+    site.import(&disk, &later);
+    site.volume("snapshot", &disk, " v1");
+    let clone = site.clone_anywhere(&disk, "clone");
+    (0..2).for_each(|host| site.kill(host));
+    site.boot(NODE);
+    site.run("disk recover vm --give-up --yes");
+    (0..2).for_each(|host| site.boot(host));
+    let warning = "that a given-up copy may still have: clone.";
+    assert!(site.run("disk recover vm").contains(warning));
+
+    site.volume("delete", &disk, " --yes");
+    assert!(site.run("replica clean node-a --yes").contains("no copy can be deleted"));
+    let plan = site.run(&format!("disk recover {} --node node-a --yes", disk.id));
+    assert!(plan.contains("come back: v1.") && plan.contains("comes back for its clones"), "{plan}");
+    site.assert_has(COMPUTE, &clone, "", &later);
+}
+
+#[test]
 fn writes_that_a_recovery_has_given_up_outlast_new_copies_on_their_nodes() {
     let mut site = start("");
     let disk = idle_disk(&site, "vm");

@@ -123,10 +123,14 @@ impl GuidedArgs {
                     if view.is_some_and(has_given_name_up) {
                         return Err(Unrecovered::Replaced(volume.id).into());
                     }
+                    output::show(&describe_ways_back(&findings, object_of(volume).as_deref()))?;
                     let backups = self.backups(Some(volume.id), name.or_else(|| view?.name.clone()));
                     return self.recover_orphan(origin, &backups, Shape::of(view, &findings.site));
                 }
                 output::show(&(list(&findings) + &describe_sound(&findings, object_of(volume).as_deref())))?;
+                if let Some(stored) = &findings.stored {
+                    output::show(&plan_text::waiting_clones(&volume.views(), stored)?)?;
+                }
                 let was_recovered =
                     findings.newest_view().is_some_and(|view| view.history.recovered != ViewNumber::NONE);
                 if was_recovered || !self.targets.is_empty() {
@@ -382,20 +386,7 @@ fn describe_sound(findings: &Findings, object: Option<&str>) -> String {
     if good < view.wanted_copies() {
         text += "Waiting is better: upkeep rebuilds the other copies, and `sealblk status` says what that needs.\n";
     }
-    for FoundCopy { node, former, state, .. } in findings.copies() {
-        if former.is_some() && (state.may_be_given_up() || state == CopyState::Disputed) {
-            let recall = match object {
-                Some(object) => recall_in_cluster(view.volume, object),
-                None => format!("sealblk drive recall {}", view.volume),
-            };
-            text += &format!(
-                "To go back to the former copy on {node}, and give up the writes since then, stop the disk and run `{recall}` there.\n"
-            );
-        } else if state.may_be_given_up() {
-            text +=
-                &format!("To go back to the copy on {node}, and give up the writes since then, add --node {node}.\n");
-        }
-    }
+    text += &describe_ways_back(findings, object);
     for lost in findings.site.volumes.iter().map(|known| &known.view).filter(|other| !other.is_deleted()) {
         if let Some(name) =
             view.name.as_ref().map(|name| lost_name(lost, name)).filter(|name| lost.name.as_ref() == Some(name))
@@ -411,6 +402,26 @@ fn describe_sound(findings: &Findings, object: Option<&str>) -> String {
         text += &format!(
             "But {wrong} are lost or differ: bring old drives back, and run `sealblk disk scrub {disk} --repair`.\n"
         );
+    }
+    text
+}
+
+/// Says how to go back to each copy that a recovery has given up.
+fn describe_ways_back(findings: &Findings, object: Option<&str>) -> String {
+    let mut text = String::new();
+    for FoundCopy { node, former, state, .. } in findings.copies() {
+        if former.is_some() && (state.may_be_given_up() || state == CopyState::Disputed) {
+            let recall = match object {
+                Some(object) => recall_in_cluster(findings.volume, object),
+                None => format!("sealblk drive recall {}", findings.volume),
+            };
+            text += &format!(
+                "To go back to the former copy on {node}, and give up the writes since then, stop the disk and run `{recall}` there.\n"
+            );
+        } else if state.may_be_given_up() {
+            text +=
+                &format!("To go back to the copy on {node}, and give up the writes since then, add --node {node}.\n");
+        }
     }
     text
 }

@@ -107,6 +107,9 @@ fn describe_restore(plan: &Plan, views: &Views) -> Result<String, CliError> {
                  snapshot or the volume. Snapshots that were deleted and stayed for clones are back, as restored-…\n";
     }
     text += &about_origin(views, next)?;
+    if plan.stored.as_ref().is_some_and(|stored| stored.is_kept) && !next.is_kept {
+        text += BACK_FOR_CLONES;
+    }
     text +=
         "If the volume is still served, that process may lose it at any time. Stop its virtual machine or pod first.\n";
     Ok(text)
@@ -142,8 +145,11 @@ fn describe_lost_snapshots(plan: &Plan, views: &Views) -> Result<String, CliErro
     if plan.lost_snapshots.is_empty() {
         return Ok(String::new());
     }
-    // The clones are known only beside a stored view.
-    let orphans = if plan.stored.is_some() { orphans(views, &plan.next)? } else { Vec::new() };
+    let orphans = match orphans(views, &plan.next) {
+        // The holds may be lost with the view.
+        Err(_) if plan.stored.is_none() => Vec::new(),
+        orphans => orphans?,
+    };
     Ok(lost_snapshots(plan, &orphans))
 }
 
@@ -162,6 +168,19 @@ pub fn lost_snapshots(plan: &Plan, orphans: &[String]) -> String {
         text += &format!("These clones LOSE all that they have not written or filled: {}.\n", orphans.join(", "));
     }
     text
+}
+
+/// Names the clones whose snapshot only a given-up copy can still have. Empty if there are none.
+pub fn waiting_clones(views: &Views, stored: &View) -> Result<String, CliError> {
+    let clones = if stored.may_get_snapshots_back() { orphans(views, stored)? } else { Vec::new() };
+    if clones.is_empty() {
+        return Ok(String::new());
+    }
+    let volume = stored.volume;
+    Ok(format!(
+        "These clones need a snapshot that volume {volume} has lost, and that a given-up copy may still have: {}.\n",
+        clones.join(", ")
+    ))
 }
 
 /// Whether a snapshot has the name that Kubernetes gives to the snapshot of a VolumeSnapshot.
@@ -185,8 +204,7 @@ fn describe_family(plan: &Plan, views: &Views) -> Result<String, CliError> {
         text += "The clone needs its origin again: restart its `sealblk serve`.\n";
     }
     if stored.is_kept {
-        text += "The volume was deleted, and comes back for its clones. If they cannot read it yet, serve it once. \
-                 Then delete it again.\n";
+        text += BACK_FOR_CLONES;
     }
     Ok(text)
 }
@@ -246,3 +264,4 @@ pub fn about_origin(views: &Views, view: &View) -> Result<String, CliError> {
 }
 
 const UNKNOWN_TIME: &str = "an unknown time";
+const BACK_FOR_CLONES: &str = "The volume was deleted, and comes back for its clones. If they cannot read it yet, serve it once. Then delete it again.\n";

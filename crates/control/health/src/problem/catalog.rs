@@ -254,9 +254,7 @@ problems! {
         "{size} cannot be read, or differ between the copies",
         "sealblk disk status {disk}";
     /// The image or the snapshot behind an unfilled disk is missing or changed.
-    OriginLost { disk: String, reason: String } => Damage,
-        "is not filled, and has lost its origin: {reason}",
-        "sealblk disk fill {disk}    # after you have put the origin back unchanged; --without-origin gives its data up";
+    OriginLost { reason: String, remedy: String } => Damage, "is not filled, and has lost its origin: {reason}", "{remedy}";
     /// A read of an unfilled clone has met a damaged block of its origin.
     OriginDamaged { disk: String, offset: u64 } => Damage,
         "a read at byte {offset} has met a damaged block of its origin",

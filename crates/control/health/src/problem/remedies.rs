@@ -50,6 +50,13 @@ pub fn recall_in_cluster(volume: Uuid, object: &str) -> String {
     format!("{ON_CLUSTER_NODE} drive recall {volume} --view kubernetes:{object}")
 }
 
+/// The remedy for a clone whose origin is a file or a folder that is gone.
+pub fn put_origin_back(disk: &str) -> String {
+    format!(
+        "sealblk disk fill {disk}    # after you have put the origin back unchanged; --without-origin gives its data up"
+    )
+}
+
 /// The command that shows the log of upkeep.
 pub fn log_of_upkeep(is_cluster: bool) -> &'static str {
     if is_cluster {

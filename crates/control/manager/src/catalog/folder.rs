@@ -117,7 +117,7 @@ impl Catalog for FolderCatalog {
         {
             parent = Some(ParentRecord { is_filled: is_durably_filled(origin, &dir) });
         }
-        Ok(Some(Record { id: record.id, life, snapshots, parent }))
+        Ok(Some(Record { id: record.id, life, snapshots, may_get_snapshots_back: false, parent }))
     }
 
     fn holds(&mut self) -> Result<Vec<Hold>, ManagerError> {

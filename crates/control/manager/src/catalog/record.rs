@@ -12,6 +12,8 @@ pub struct Record {
     pub life: Life,
     /// The oldest snapshot comes first.
     pub snapshots: Vec<SnapshotRecord>,
+    /// True if a copy that a recovery has given up may have further snapshots.
+    pub may_get_snapshots_back: bool,
     /// `None` unless the volume is a clone of a snapshot.
     pub parent: Option<ParentRecord>,
 }
@@ -66,7 +68,8 @@ impl Record {
             parent = Some(ParentRecord { is_filled: origin.is_filled() });
         }
         let snapshots = view.snapshots.iter().map(SnapshotRecord::in_view).collect();
-        Record { id: view.volume, life: Life::of_view(view), snapshots, parent }
+        let may_get_snapshots_back = view.may_get_snapshots_back();
+        Record { id: view.volume, life: Life::of_view(view), snapshots, may_get_snapshots_back, parent }
     }
 
     /// Finds a snapshot by its present name.

@@ -131,7 +131,9 @@ impl Deletion {
         }
         // A kept view still names the snapshots and the parent. Programs before 0.6 cannot read one, so a volume without
         // relatives goes without.
-        let has_relatives = self.stored.committed_snapshots().next().is_some() || self.stored.parent().is_some();
+        let may_have_clones =
+            self.stored.committed_snapshots().next().is_some() || self.stored.may_get_snapshots_back();
+        let has_relatives = may_have_clones || self.stored.parent().is_some();
         let next = if has_relatives { self.stored.kept(self.known) } else { self.stored.deleted(self.known) };
         let next = self.signed(next, views);
         self.stored = match views.swap(self.stored.number, &next)? {

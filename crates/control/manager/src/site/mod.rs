@@ -344,6 +344,12 @@ impl Site {
         views.find(|view| view.volume == parent.volume && view.snapshots.iter().any(|snapshot| parent.is(snapshot)))
     }
 
+    /// The origin of an unfilled clone, if the site no longer has that snapshot.
+    pub fn lost_origin_of<'a>(&self, clone: &'a View) -> Option<&'a Parent> {
+        let origin = clone.origin.as_ref().filter(|origin| !origin.is_filled())?;
+        origin.parent().filter(|parent| self.view_with(parent).is_none())
+    }
+
     /// The drive on which a node has its copy of a volume.
     pub fn drive_of(&self, node: &NodeName, volume: Uuid) -> Option<&DriveReport> {
         self.nodes.get(node)?.inventory()?.drive_of(self.listed(node, volume)?)

@@ -33,8 +33,8 @@ pub(super) fn log(writer: &Writer, action: &Action) {
         Action::Lost(member, loss) => log::warn!("the copy on node {} is no longer in sync: {loss}", node(*member)),
         Action::LeftAlone { member, accepted } => log::error!(
             "ignoring the copy on node {}, which was removed when the volume was recovered (it knows view {accepted} \
-             from before): to replace it, remove the member, run `sealblk replica clean --given-up` on that node, and \
-             add the member again",
+             from before): upkeep replaces it. Without upkeep, remove the member, run `sealblk replica clean --given-up` on \
+             that node, and add the member again",
             node(*member)
         ),
         Action::Unreadable { member, offset, len, errno } => log::warn!(

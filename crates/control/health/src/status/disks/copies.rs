@@ -169,8 +169,8 @@ fn old_copies(disk: SiteDisk<'_>) -> Vec<Problem> {
     for node in unproven_leftovers(site, view, health).into_iter().filter(|node| !disputed.contains(node)) {
         problems.push(Problem::OldCopy { node: node.clone(), remedy: clean_up(node, disk.object) });
     }
-    // Those problems advise a deletion, and an old copy may be all that is left.
-    if disk.has_no_copy() {
+    // Those problems advise a deletion, and an old copy may be all that is left of the volume, or of a clone's origin.
+    if !problems.is_empty() && (disk.has_no_copy() || has_lost_origin_of_clone(disk)) {
         problems.clear();
     }
     for node in view.history.evidence.disputed().iter().filter(|node| view.member_on(node).is_some()) {
@@ -180,4 +180,10 @@ fn old_copies(disk: SiteDisk<'_>) -> Vec<Problem> {
         problems.push(Problem::ReturnedVolume { volume: view.volume });
     }
     problems
+}
+
+/// Whether a clone needs a snapshot that the volume has lost.
+fn has_lost_origin_of_clone(disk: SiteDisk<'_>) -> bool {
+    let mut lost = disk.site.volumes.iter().filter_map(|clone| disk.site.lost_origin_of(&clone.view));
+    lost.any(|origin| origin.volume == disk.view.volume)
 }

@@ -93,7 +93,12 @@ pub fn judge_accepted(accepted: &AcceptedBlocks, disk: String) -> Option<Problem
 fn prove_ancestors(disk: SiteDisk<'_>, parent: &Parent, prove_image: &ImageProver<'_>) -> Proof {
     let (Some(view), Some(count)) = (disk.site.view_with(parent), disk.health.origin) else {
         let reason = format!("the site has no snapshot {}", parent.name);
-        return Problem::OriginLost { disk: disk.argument(), reason }.into();
+        let volume = parent.object.as_ref().map_or(parent.volume.to_string(), |object| format!("kubernetes:{object}"));
+        let remedy = format!(
+            "sealblk disk recover {volume}    # if no copy has it, `sealblk disk fill {} --without-origin` gives its data up",
+            disk.argument()
+        );
+        return Problem::OriginLost { reason, remedy }.into();
     };
     let proof = if count.in_sync == 0 {
         Proof::failed(format!("no copy of its origin {} answers", parent.name))

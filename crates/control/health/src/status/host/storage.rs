@@ -6,7 +6,7 @@ use std::path::Path;
 use super::Asker;
 use super::local_disk::{LocalDisk, OF_CLUSTER};
 use super::store::Stored;
-use crate::problem::remedies::ADD_HOSTS;
+use crate::problem::remedies::{ADD_HOSTS, put_origin_back};
 use crate::problem::{Bytes, Problem};
 use crate::proof::Proof;
 use crate::status::disks::data::{LastScrub, judge_accepted};
@@ -171,7 +171,7 @@ fn prove_origin(disk: &LocalDisk<'_>, dir: &Path, origin: &Origin, asker: Asker)
     if is_hidden(&place, asker) {
         return Problem::Unfilled { disk: disk.argument(), origin: parent.name.clone() }.into();
     }
-    let lost = |reason| Problem::OriginLost { disk: disk.argument(), reason }.into();
+    let lost = |reason| Problem::OriginLost { reason, remedy: put_origin_back(&disk.argument()) }.into();
     let folder = parent_folder(&place, parent.volume);
     let list = folder.as_ref().and_then(|folder| layers::read_list(folder).ok());
     let list = list.filter(|list| list.snapshots().iter().any(|snapshot| parent.is(snapshot)));
@@ -194,7 +194,9 @@ fn prove_origin(disk: &LocalDisk<'_>, dir: &Path, origin: &Origin, asker: Asker)
 pub fn judge_image(disk: &str, path: &Path, image: &ImageFile, asker: Asker) -> Problem {
     let disk = shell_word(disk);
     match check_in_place(path, image) {
-        Err(error) if !is_hidden(path, asker) => Problem::OriginLost { disk, reason: error.to_string() },
+        Err(error) if !is_hidden(path, asker) => {
+            Problem::OriginLost { reason: error.to_string(), remedy: put_origin_back(&disk) }
+        }
         _ => Problem::Unfilled { disk, origin: path.display().to_string() },
     }
 }
