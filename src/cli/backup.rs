@@ -142,7 +142,12 @@ fn note_archive(target: &Target, archive: Archive<'_>, event: ArchiveEvent) {
 
 /// Whether a target is that of a cluster's nightly job. `None` without the variable that the job and the pod for commands have.
 pub(super) fn is_target_of_job(target: &Target) -> Option<bool> {
-    std::env::var("TARGET").ok().map(|place| is_place_of(&place, target))
+    std::env::var(JOB_TARGET).ok().map(|place| is_place_of(&place, target))
+}
+
+/// The target of a cluster's nightly job, in the pod for commands.
+pub(super) fn target_of_job() -> Option<TargetPlace> {
+    std::env::var(JOB_TARGET).ok()?.parse().ok()
 }
 
 /// Tells a cluster's status what the job's target has now. `damaged` counts the damaged backups of the volumes that were read.
@@ -195,6 +200,9 @@ impl Failures {
         }
     }
 }
+
+/// The variable that has the target of a cluster's nightly job.
+const JOB_TARGET: &str = "TARGET";
 
 #[cfg(test)]
 pub mod tests {

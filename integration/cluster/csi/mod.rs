@@ -22,6 +22,7 @@ mod platform;
 mod proofs;
 mod restarts;
 mod retained;
+mod salvage;
 mod scenarios;
 pub mod sidecars;
 pub mod snapshot_calls;

@@ -12,8 +12,10 @@ use crate::cli::confirm::confirm;
 use crate::cli::disk::host::this_host;
 use crate::cli::{CliError, copy_wishes, output};
 use backup::TargetPlace;
+use backup::snapshot_name::is_of_backup;
 use host_disks::lost::{LastBackup, Loss, last_backups};
 use manager::local_drives;
+use manager::recovery::FoundCopy;
 use manager::site::Site;
 use manager::site::placement::Openings;
 use manager::site::wishes::CopyWish;
@@ -109,6 +111,21 @@ impl Backups {
         self.found.iter().map(line).collect()
     }
 
+    /// Warns if a snapshot in the view shows a backup that is later than the `chosen` copy, and than all that were found.
+    pub fn describe_unseen(&self, view: &View, chosen: &FoundCopy) -> String {
+        let complete_s = chosen.records.as_ref().ok().and_then(|records| records.complete_s);
+        let of_backups = view.committed_snapshots().filter(|snapshot| is_of_backup(&snapshot.name));
+        match of_backups.map(|snapshot| snapshot.taken_s).max() {
+            Some(begun_s) if Some(begun_s) > complete_s.max(self.newest_s()) => format!(
+                "A backup was begun at {}, and was not found. It may have LATER writes than the copy on {}: name its target \
+                 with --target.\n",
+                time(begun_s),
+                chosen.node
+            ),
+            _ => String::new(),
+        }
+    }
+
     /// Describes the backups of a disk that works, and how the newest one becomes a second disk.
     pub fn describe_beside_disk(&self, was_recovered: bool) -> String {
         let Ok(LastBackup { target, volume, id, .. }) = self.newest() else { return String::new() };
@@ -130,7 +147,8 @@ impl Backups {
         let mut words = vec!["restore".to_owned(), format!("{volume}@{id}"), target.to_string()];
         let Some(name) = &self.name else {
             return Err(CliError::Usage(format!(
-                "the backup is the best that is left: see `sealblk backup restore {volume}@{id}`, or `backup restore-pvcs` for a PVC"
+                "the backup is the best that is left: see `sealblk backup restore {volume}@{id}`, or `backup restore-pvcs` for a PVC. \
+                 To go on from a copy all the same, add --node"
             )));
         };
         words.push(format!("--name={name}"));

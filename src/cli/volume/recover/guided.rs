@@ -9,6 +9,7 @@ use uuid::Uuid;
 
 use super::backups::{Backups, Shape};
 use super::{NO_NODE, RecoverArgs, carry_out, plan_text, rejoin};
+use crate::cli::backup::target_of_job;
 use crate::cli::confirm::confirm;
 use crate::cli::disk::host::this_host;
 use crate::cli::drive::recall;
@@ -170,7 +171,12 @@ impl GuidedArgs {
         let view = findings.newest_view();
         let is_replaced = view.is_some_and(has_given_name_up);
         let name = name.or_else(|| view?.name.clone());
-        let backups = if is_replaced { Backups::default() } else { self.backups(Some(volume.id), name) };
+        let mut targets = self.targets.clone();
+        if volume.place.object().is_some() {
+            targets.extend(target_of_job().filter(|target| !self.targets.contains(target)));
+        }
+        let backed_up = self.backup_of.unwrap_or(volume.id);
+        let backups = if is_replaced { Backups::default() } else { Backups::find(Some(backed_up), name, &targets) };
         let advice = match self.chosen_copy(findings)? {
             Some(copy) => Advice::UseCopy(Box::new(copy)),
             None => findings.advise(backups.newest_s()),
@@ -181,6 +187,9 @@ impl GuidedArgs {
             output::show(&list(findings))?;
         }
         output::show(&backups.describe())?;
+        if let (Advice::UseCopy(copy), Some(view)) = (&advice, view) {
+            output::show(&backups.describe_unseen(view, copy))?;
+        }
         match advice {
             Advice::UseCopy(copy) if must_wait => {
                 let until = plan_text::complete_until(&copy);

@@ -1,0 +1,70 @@
+//! A PVC's volume goes on from an outdated copy, beside a later backup and a clone of a later snapshot.
+
+use std::time::Duration;
+use std::{fs, thread};
+
+use support::pattern::pattern;
+use support::wait_until;
+
+use super::bad_days::printed;
+use super::clones::{assert_nothing_is_left, create};
+use super::fixture::{Fixture, SIZE};
+use crate::volumes::fixture::{NODES, name, succeed};
+
+#[test]
+fn later_backup_is_named_and_deleted_volume_brings_the_origin_of_its_clone_back() {
+    let mut fixture = Fixture::start_upkept(&[]);
+    let id = fixture.create("pvc-1");
+    let disk = format!("kubernetes:{id}");
+    fixture.import(&id, &pattern(1, MIB));
+    fixture.cluster.cluster.kubectl(&["cordon", &name(2)]);
+    fixture.cluster.kill_replica(2);
+    let later = pattern(2, MIB);
+    fixture.import(&id, &later);
+    let snapshot = fixture.controller().snapshot(&id, "late").snapshot_id;
+    let clone = create(&fixture, &fixture.restore_request("pvc-2", &snapshot)).volume_id;
+    let target = fixture.path("target");
+    fs::create_dir(&target).unwrap();
+    // Times have whole seconds.
+    thread::sleep(Duration::from_secs(2));
+    let mut backup = fixture.cluster.command("backup");
+    backup.args(["create", &disk]).arg(&target).arg("--kubeconfig").arg(fixture.cluster.cluster.admin_kubeconfig());
+    fixture.cluster.identify(NODES, &mut backup);
+    succeed(&mut backup);
+    (0..2).for_each(|node| fixture.cluster.kill_replica(node));
+    fixture.cluster.start_replica(2);
+    fixture.cluster.cluster.kubectl(&["uncordon", &name(2)]);
+
+    let said = printed(&fixture.in_tools("recover").arg(&disk).env_remove("TARGET").output().unwrap());
+    assert!(said.contains("It may have LATER writes than the copy on node-c"), "{said}");
+    let said = printed(&fixture.in_tools("recover").arg(&disk).env("TARGET", &target).output().unwrap());
+    assert!(said.contains("The best that is left is the backup"), "{said}");
+    succeed(fixture.in_tools("recover").args([&disk, "--give-up", "--yes", "--node", &name(2)]));
+
+    fixture.delete_volume(&id);
+    (0..2).for_each(|node| fixture.cluster.start_replica(node));
+    let mut status = fixture.cluster.command("status");
+    status.envs(fixture.environment_of_tools());
+    let remedy = format!("sealblk disk recover {disk}");
+    wait_until("the lost origin in the status", || printed(&status.output().unwrap()).contains(&remedy));
+    fixture.await_whole(&id, 3);
+    let go_back = || fixture.in_tools("recover").args([&disk, "--yes", "--node", &name(0)]).output().unwrap();
+    let said = printed(&go_back());
+    let (_, arguments) = said.split_once("sealblk drive ").expect("the command for the node");
+    let mut recall = fixture.cluster.command("drive");
+    recall.args(arguments.split('`').next().unwrap().split(' ')).args(["--root", &name(0), "--yes"]);
+    recall.arg("--kubeconfig").arg(fixture.cluster.cluster.kubelet_kubeconfig(&name(0)));
+    fixture.cluster.identify(0, &mut recall);
+    succeed(&mut recall);
+    let output = go_back();
+    assert!(output.status.success(), "{output:?}");
+    fixture.assert_content(&clone, &later, SIZE);
+
+    fixture.controller().delete_snapshot(&snapshot);
+    fixture.delete_volume(&clone);
+    wait_until("the end of all volumes", || fixture.objects().is_empty());
+    wait_until("the end of all copies", || fixture.copies().is_empty());
+    assert_nothing_is_left(&fixture);
+}
+
+const MIB: usize = 1 << 20;
