@@ -47,7 +47,7 @@ pub fn run(args: &FillArgs) -> Result<(), CliError> {
     // The fill may have ended a deleted parent.
     wrapped_keys::remove_of_destroyed_or_warn(&volume);
     let lost_bytes = integrity::lost_bytes(&volume);
-    let what = if lost_bytes == 0 { "has all its data" } else { "is filled" };
+    let what = if lost_bytes == 0 && !args.without_origin { "has all its data" } else { "is filled" };
     output::show(&format!("{volume} {what}, and needs no origin\n"))?;
     integrity::fail_if_lost(&volume, lost_bytes)
 }

@@ -219,9 +219,9 @@ problems! {
     /// A disk of a site has one copy.
     OneCopy { remedy: String } => Warning, "has a single copy, and is lost with its node", "{remedy}";
     /// A clone has neither a PVC nor a PersistentVolume.
-    StrayClone { disk: String } => Warning,
+    StrayClone { object: String } => Warning,
         "has neither a PVC nor a PersistentVolume, as after the deletion of a pending PVC",
-        "sealblk disk delete {disk}    # unless you need its data";
+        "sealblk volume delete kubernetes:{object}    # unless you need its data";
     /// A disk has two copies, and the site has nodes for three.
     TwoCopies { disk: String } => Warning,
         "has two copies, although the site has nodes for three",

@@ -57,6 +57,11 @@ pub fn put_origin_back(disk: &str) -> String {
     )
 }
 
+/// The remedy for a node of a cluster that takes no copy only because of its cordon.
+pub fn uncordon(node: &NodeName) -> String {
+    format!("kubectl uncordon {node}    # when its maintenance is over")
+}
+
 /// The command that shows the log of upkeep.
 pub fn log_of_upkeep(is_cluster: bool) -> &'static str {
     if is_cluster {

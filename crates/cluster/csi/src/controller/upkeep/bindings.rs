@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 
 use super::labels::{BoundPvc, PvcPhase};
 use crate::controller::records::PersistentVolumeRecord;
+use block_io::statistics::PvcRef;
 use keys::names::CSI_DRIVER;
 use view_store::kubernetes::{VolumeName, WatchedVolume};
 
@@ -18,12 +19,20 @@ use view_store::kubernetes::{VolumeName, WatchedVolume};
 pub struct Bindings {
     /// The PVCs by `NAMESPACE/NAME`.
     pub pvcs: BTreeMap<String, Arc<BoundPvc>>,
+    /// The PVCs that wait for the driver to make their volumes, in the same way.
+    pub pending: BTreeMap<String, PvcRef>,
     /// The PersistentVolumes by their names.
     sources: BTreeMap<String, Arc<VolumeSource>>,
     /// The PVCs that are not pending, by the handles of their PersistentVolumes.
     by_handle: HashMap<String, Vec<Arc<BoundPvc>>>,
     /// The PersistentVolumes by their handles.
     sources_by_handle: HashMap<String, Vec<Arc<VolumeSource>>>,
+}
+
+/// A PVC that names a PersistentVolume, or that Kubernetes has asked the driver to provision.
+pub enum PvcObject {
+    WithVolume(Arc<BoundPvc>),
+    Pending(PvcRef),
 }
 
 /// What a PersistentVolume of the driver gives a pod. The names are written as `NAMESPACE/NAME`.
@@ -54,7 +63,15 @@ impl VolumeSource {
 }
 
 impl Bindings {
-    pub fn new(pvcs: BTreeMap<String, Arc<BoundPvc>>, sources: BTreeMap<String, Arc<VolumeSource>>) -> Bindings {
+    pub fn new(all: BTreeMap<String, Arc<PvcObject>>, sources: BTreeMap<String, Arc<VolumeSource>>) -> Bindings {
+        let mut pvcs = BTreeMap::new();
+        let mut pending = BTreeMap::new();
+        for (key, object) in all {
+            match &*object {
+                PvcObject::WithVolume(pvc) => drop(pvcs.insert(key, pvc.clone())),
+                PvcObject::Pending(name) => drop(pending.insert(key, name.clone())),
+            }
+        }
         let mut by_handle: HashMap<_, Vec<_>> = HashMap::new();
         for pvc in pvcs.values().filter(|pvc| pvc.phase != PvcPhase::Pending) {
             if let Some(source) = sources.get(&pvc.volume) {
@@ -65,7 +82,7 @@ impl Bindings {
         for source in sources.values() {
             sources_by_handle.entry(source.volume.clone()).or_default().push(source.clone());
         }
-        Bindings { pvcs, sources, by_handle, sources_by_handle }
+        Bindings { pvcs, pending, sources, by_handle, sources_by_handle }
     }
 
     pub fn has_source(&self, name: &str) -> bool {

@@ -120,7 +120,7 @@ impl ClusterSite {
             disks,
             viewless: viewless::facts(&objects, stranded.as_deref().unwrap_or_default()),
             pvcs_without_volume: stranded.map(|stranded| viewless::pvcs_without_volume(&objects, &stranded)),
-            pending_pvcs: objects.pending_pvcs,
+            pending_pvcs: objects.bindings.into_iter().flat_map(|bindings| bindings.pending.into_values()).collect(),
             accepted,
             waiting: waiting.map_err(Into::into),
             controller: controller.map_err(Into::into),

@@ -20,7 +20,7 @@ use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
 use super::Failure;
-use super::bindings::{Bindings, VolumeSource};
+use super::bindings::{Bindings, PvcObject, VolumeSource};
 use super::guards::{self, COPIES_LABEL, GUARD_LABEL};
 use super::labels::{BoundPvc, is_of_driver};
 use super::proofs::nightly::{self, BackupJob};
@@ -45,7 +45,7 @@ use view_store::kubernetes::{Viewless, VolumeName, WatchedVolume};
 pub struct Watched {
     nodes: Cache<ClusterNode>,
     volumes: Cache<VolumeObject>,
-    pvcs: Cache<BoundPvc>,
+    pvcs: Cache<PvcObject>,
     sources: Cache<VolumeSource>,
     guards: Cache<GuardPod>,
     budgets: Cache<Budget>,
@@ -63,8 +63,6 @@ pub struct Objects {
     pub viewless: Vec<Arc<Viewless>>,
     /// `None` while the PVCs or the PersistentVolumes are not known.
     pub bindings: Option<Bindings>,
-    /// The PVCs that wait for the driver to make their volumes. Only [`read_tenants`](Self::read_tenants) finds them.
-    pub pending_pvcs: Vec<PvcRef>,
     /// The CronJob of the backups by its name, if there is one. `None` while that is not known.
     pub jobs: Option<BTreeMap<String, Arc<BackupJob>>>,
     /// `None` while the namespaces are not known.
@@ -79,12 +77,6 @@ pub struct Objects {
 enum VolumeObject {
     WithView(Arc<WatchedVolume>),
     Viewless(Arc<Viewless>),
-}
-
-/// A PVC that names a PersistentVolume, or that Kubernetes has asked the driver to provision.
-enum PvcObject {
-    WithVolume(Arc<BoundPvc>),
-    Pending(PvcRef),
 }
 
 /// The pods and the disruption budgets of the guards, by their names.
@@ -309,18 +301,6 @@ impl Cached for VolumeObject {
     }
 }
 
-impl Cached for BoundPvc {
-    type Object = PersistentVolumeClaim;
-
-    fn of(pvc: &PersistentVolumeClaim) -> Option<BoundPvc> {
-        BoundPvc::read(pvc)
-    }
-
-    fn key(pvc: &PersistentVolumeClaim) -> String {
-        format!("{}/{}", pvc.namespace().unwrap_or_default(), pvc.name_any())
-    }
-}
-
 impl Cached for PvcObject {
     type Object = PersistentVolumeClaim;
 
@@ -333,7 +313,7 @@ impl Cached for PvcObject {
     }
 
     fn key(pvc: &PersistentVolumeClaim) -> String {
-        BoundPvc::key(pvc)
+        format!("{}/{}", pvc.namespace().unwrap_or_default(), pvc.name_any())
     }
 }
 
@@ -493,18 +473,8 @@ impl Objects {
             futures::join!(list::<PvcObject>(Api::all(client.clone())), list::<BackedUp>(Api::all(client.clone())));
         // A PersistentVolume is made before a PVC is bound to it.
         let sources = list::<VolumeSource>(Api::all(client)).await;
+        self.bindings = pvcs.ok().zip(sources.ok()).map(|(pvcs, sources)| Bindings::new(pvcs, sources));
         self.backed_up_namespaces = namespaces.ok();
-        self.bindings = None;
-        self.pending_pvcs.clear();
-        let (Ok(pvcs), Ok(sources)) = (pvcs, sources) else { return };
-        let mut with_volume = BTreeMap::new();
-        for (key, pvc) in pvcs {
-            match &*pvc {
-                PvcObject::WithVolume(pvc) => drop(with_volume.insert(key, pvc.clone())),
-                PvcObject::Pending(name) => self.pending_pvcs.push(name.clone()),
-            }
-        }
-        self.bindings = Some(Bindings::new(with_volume, sources));
     }
 
     /// The PVC that has a volume now.

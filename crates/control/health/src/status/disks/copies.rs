@@ -2,7 +2,7 @@
 
 use super::SiteDisk;
 use crate::problem::Problem;
-use crate::problem::remedies::{ADD_HOSTS, clean_up, further_node, recall_in_cluster};
+use crate::problem::remedies::{ADD_HOSTS, clean_up, further_node, recall_in_cluster, uncordon};
 use crate::proof::Proof;
 use manager::recovery::has_given_name_up;
 use manager::site::Standing;
@@ -77,13 +77,16 @@ fn remedy(disk: SiteDisk<'_>) -> String {
         ),
         Some(Outlook::DriveWaits(..)) => "sealblk drive list".to_owned(),
         Some(Outlook::NoSource) => format!("sealblk disk recover {name}    # shows what is left, and asks"),
-        _ if let Some(node) = cordoned_node_in_the_way(disk) => {
-            format!("kubectl uncordon {node}    # when its maintenance is over")
-        }
+        _ if let Some(node) = cordoned_node_in_the_way(disk) => uncordon(node),
         Some(Outlook::CountUnmet(CountObstacle::NoNode(_))) if disk.health.wanted < USUAL_COPIES => {
             further_node(disk.is_cluster())
         }
-        Some(Outlook::CountUnmet(CountObstacle::Damage)) => format!("sealblk disk scrub {name} --repair"),
+        Some(Outlook::CountUnmet(CountObstacle::Damage)) => {
+            let present = disk.health.wanted;
+            format!(
+                "sealblk disk scrub {name} --repair    # if blocks stay lost, restore a backup, or `disk set --copies {present}`"
+            )
+        }
         Some(Outlook::CountUnmet(_)) => {
             let present = disk.health.wanted;
             format!("sealblk disk set {name} --copies {present}    # only if you want to keep the present number")
@@ -98,10 +101,14 @@ fn remedy(disk: SiteDisk<'_>) -> String {
 
 /// A cordoned node that could take the copy for which a volume finds no node.
 fn cordoned_node_in_the_way<'a>(disk: SiteDisk<'a>) -> Option<&'a NodeName> {
-    let SiteDisk { site, view, health, .. } = disk;
-    if !matches!(health.outlook, Some(Outlook::NoNode | Outlook::CountUnmet(CountObstacle::NoNode(_)))) {
-        return None;
-    }
+    let needs_node =
+        matches!(disk.health.outlook, Some(Outlook::NoNode | Outlook::CountUnmet(CountObstacle::NoNode(_))));
+    cordoned_node_without_copy(disk).filter(|_| needs_node)
+}
+
+/// A cordoned node on which a volume has no copy in sync.
+pub fn cordoned_node_without_copy<'a>(disk: SiteDisk<'a>) -> Option<&'a NodeName> {
+    let SiteDisk { site, view, .. } = disk;
     let cordoned = site.nodes.iter().filter(|(_, node)| node.is_cordoned());
     cordoned.map(|(name, _)| name).find(|name| !view.is_in_sync(name))
 }

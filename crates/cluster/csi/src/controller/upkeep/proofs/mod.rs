@@ -168,7 +168,8 @@ pub fn volume_facts(objects: &Objects, key_of: impl Fn(&WatchedVolume) -> KeySta
 fn is_stray_clone(objects: &Objects, volume: &WatchedVolume) -> bool {
     let Some((bindings, holder)) = objects.bindings.as_ref().zip(volume.spec.pvc.as_ref()) else { return false };
     let is_live = !volume.view.is_kept && !volume.spec.kept_for_snapshots;
-    let has_pvc = bindings.pvcs.contains_key(&format!("{}/{}", holder.namespace, holder.name));
+    let pvc = format!("{}/{}", holder.namespace, holder.name);
+    let has_pvc = bindings.pvcs.contains_key(&pvc) || bindings.pending.contains_key(&pvc);
     volume.spec.source.is_some() && is_live && !has_pvc && bindings.sources_of(&volume.name).is_empty()
 }
 

@@ -127,6 +127,11 @@ pub struct VolumeFacts {
 }
 
 impl VolumeFacts {
+    /// The `Volume`, as `NAMESPACE/NAME`.
+    pub(super) fn object(&self) -> String {
+        format!("{}/{}", self.namespace, self.name)
+    }
+
     /// What a remedy calls the Secret that the volume's PersistentVolume should name.
     pub(super) fn secret_for_pods(&self) -> String {
         self.own_secret.clone().unwrap_or_else(|| format!("that it has had, in the namespace {}", self.namespace))

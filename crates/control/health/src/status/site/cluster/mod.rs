@@ -10,9 +10,10 @@ mod wrapping;
 
 use crate::limits::{ROUND_AGE_MAX_S, SCRUB_EVERY_S};
 use crate::problem::Problem;
-use crate::problem::remedies::further_node;
+use crate::problem::remedies::{further_node, uncordon};
 use crate::proof::{DiskProofs, Proof};
 use crate::status::ReadError;
+use crate::status::disks::copies::cordoned_node_without_copy;
 use crate::status::disks::data::Scrubs;
 use crate::status::disks::{SiteDisk, copies, data};
 use crate::status::report::Report;
@@ -76,7 +77,7 @@ pub fn prove_volume(disk: SiteDisk<'_>, facts: &DiskFacts) -> DiskProofs {
     DiskProofs {
         served: served::prove(disk, volume, facts)
             .and(twin(volume))
-            .and(volume.is_stray_clone.then(|| Problem::StrayClone { disk: disk.argument().to_string() }))
+            .and(volume.is_stray_clone.then(|| Problem::StrayClone { object: volume.object() }))
             .and(volume.moved_to.clone().map(|pvc| Problem::PvcMoved { pvc })),
         copies: copies::prove(disk).and(single_copy(disk, volume)),
         data: data::prove(disk, scrubs, &|_, node| Proof::unknown(format!("{node} has its image"))),
@@ -87,7 +88,7 @@ pub fn prove_volume(disk: SiteDisk<'_>, facts: &DiskFacts) -> DiskProofs {
 
 fn twin(volume: &VolumeFacts) -> Option<Problem> {
     let one = volume.twin.clone()?;
-    Some(Problem::VolumeTwice { one, other: format!("{}/{}", volume.namespace, volume.name) })
+    Some(Problem::VolumeTwice { one, other: volume.object() })
 }
 
 fn single_copy(disk: SiteDisk<'_>, volume: &VolumeFacts) -> Option<Problem> {
@@ -96,6 +97,10 @@ fn single_copy(disk: SiteDisk<'_>, volume: &VolumeFacts) -> Option<Problem> {
     let mode = if disk.view.failure_mode == FailureMode::Hard { " --failure-mode soft" } else { "" };
     let remedy = if !volume.is_of_driver {
         "see `sealblk disk add-member --help`".to_owned()
+    } else if copies < 2
+        && let Some(node) = cordoned_node_without_copy(disk)
+    {
+        uncordon(node)
     } else if copies < 2 {
         further_node(true)
     } else {
