@@ -263,7 +263,9 @@ pub enum ChangeError {
     #[error(transparent)]
     Growth(#[from] GrowthObstacle),
     /// A copy in sync could not be extended.
-    #[error("the copy on node {node} did not grow: {reason}")]
+    #[error(
+        "the copy on node {node} did not grow: {reason}. If that node is away, try again when it is back, or while the disk is in use"
+    )]
     Copy { node: String, reason: String },
     #[error(transparent)]
     Claim(#[from] ClaimError),

@@ -17,7 +17,9 @@ pub enum GrowthObstacle {
     EarlierRelease { node: NodeName, max_bytes: u64 },
     #[error("the drive of its copy on node {node} needs {} of free space for that", size::exact(TABLE_ROOM_BYTES))]
     Full { node: NodeName },
-    #[error("its copy on node {node} does not answer: {reason}")]
+    #[error(
+        "its copy on node {node} does not answer: {reason}. Try again when that node is back, or while the disk is in use"
+    )]
     Silent { node: NodeName, reason: String },
 }
 
