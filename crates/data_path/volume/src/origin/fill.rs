@@ -62,12 +62,15 @@ pub fn fill(attachment: &Attachment, rate: ResyncRate, watcher: &mut dyn Watcher
     fill_with(attachment, rate, OnDamage::CarryLoss, watcher)
 }
 
-/// Does what [`fill`] does, but takes zeros for the damaged blocks of the origin, and logs their places.
+/// Does what [`fill`] does, but takes zeros for the damaged blocks of the origin, and for what an ancestor's lost origin had.
 pub fn fill_around_damage(
     attachment: &Attachment,
     rate: ResyncRate,
     watcher: &mut dyn Watcher,
 ) -> Result<(), FillError> {
+    if let Some(reader) = attachment.volume().origin() {
+        reader.tolerate_lost_ancestors();
+    }
     fill_with(attachment, rate, OnDamage::TakeZeros, watcher)
 }
 

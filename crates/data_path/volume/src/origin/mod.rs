@@ -132,6 +132,20 @@ struct State {
     meter: JobMeter,
     /// True once a fill in this process has recorded that the whole origin is copied.
     is_filled: bool,
+    tolerance: Tolerance,
+}
+
+/// Which unreadable origins count as empty, in a fill that may give its origin up.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Tolerance {
+    #[default]
+    None,
+    /// Those of the ancestors. What the parent has written itself is still read then.
+    OfAncestors,
+    /// This one, too.
+    OfOrigin,
+    /// This origin has failed, and is empty from now on.
+    GivenUp,
 }
 
 impl OriginReader {
@@ -236,6 +250,36 @@ impl OriginReader {
         true
     }
 
+    /// Reads zeros from now on where an ancestor cannot read its own origin.
+    pub(super) fn tolerate_lost_ancestors(&self) {
+        let mut state = lock(&self.state);
+        state.tolerance = Tolerance::OfAncestors;
+        state.failure = None;
+        drop(state);
+        *lock(&self.opened) = None;
+    }
+
+    /// Does what [`with_opened`](Self::with_opened) does, but returns `None` for an origin that counts as empty.
+    fn unless_given_up<T>(
+        &self,
+        work: impl FnMut(&Opened) -> Result<T, OriginError>,
+    ) -> Result<Option<T>, OriginError> {
+        let tolerance = lock(&self.state).tolerance;
+        if tolerance == Tolerance::GivenUp {
+            return Ok(None);
+        }
+        match self.with_opened(work) {
+            Err(OriginError::Away(_) | OriginError::Lost(_)) if tolerance == Tolerance::OfOrigin => {
+                let before = std::mem::replace(&mut lock(&self.state).tolerance, Tolerance::GivenUp);
+                if before != Tolerance::GivenUp {
+                    log::warn!("the data that only {} has is lost", self.source);
+                }
+                Ok(None)
+            }
+            done => done.map(Some),
+        }
+    }
+
     /// Returns true until the clone has dropped its origin.
     pub(super) fn is_needed(&self) -> bool {
         lock(&self.secret).is_some()
@@ -287,7 +331,7 @@ impl OriginReader {
 
     /// Reads whole sectors of the origin as plaintext. `bytes` must be aligned for direct I/O.
     fn read_plain(&self, at: u64, bytes: &mut [u8]) -> Result<(), OriginError> {
-        let read = self.with_opened(|opened| {
+        let read = self.unless_given_up(|opened| {
             if at + bytes.len() as u64 > self.size_bytes {
                 return Err(OriginError::Lost("it ends before".to_owned()));
             }
@@ -299,7 +343,10 @@ impl OriginReader {
         if matches!(read, Err(OriginError::Damaged(_) | OriginError::LostBlock { .. })) {
             lock(&self.state).damaged_at = Some(at);
         }
-        read
+        if read?.is_none() {
+            bytes.fill(0);
+        }
+        Ok(())
     }
 
     /// The open parent. Never waits: returns `None` while another thread opens the origin.
@@ -325,11 +372,12 @@ impl OriginReader {
 
     /// Finds the next data or hole in the origin, from `at` on. Returns the origin's size if there is none.
     pub(super) fn seek(&self, at: u64, sought: Sought) -> Result<u64, OriginError> {
-        let found = self.with_opened(|opened| match opened {
+        let found = self.unless_given_up(|opened| match opened {
             Opened::Parent(parent) => parent.sectors.find(at, sought),
             Opened::Image(image) => image.seek(at, sought).map_err(OriginError::lost),
         });
-        Ok(found?.clamp(at.min(self.size_bytes), self.size_bytes))
+        let in_empty_origin = if sought == Sought::Data { self.size_bytes } else { at };
+        Ok(found?.unwrap_or(in_empty_origin).clamp(at.min(self.size_bytes), self.size_bytes))
     }
 
     /// Finds the next data or hole in a clone, from `at` on. Returns `u64::MAX` if there is none.
@@ -446,6 +494,12 @@ impl OriginReader {
             }
             _ => return Err(OriginError::Lost("this kind of volume cannot have it as its origin".to_owned())),
         };
+        if let Opened::Parent(parent) = &new
+            && let Some(next) = parent.sectors.origin()
+            && lock(&self.state).tolerance != Tolerance::None
+        {
+            lock(&next.state).tolerance = Tolerance::OfOrigin;
+        }
         Ok(opened.insert(new).clone())
     }
 
