@@ -238,6 +238,11 @@ rules:
     resources: [configmaps]
     resourceNames: [sealblk-accepted]
     verbs: [get, patch]
+  # For `sealblk volume delete`.
+  - apiGroups: [""]
+    resources: [configmaps]
+    resourceNames: [sealblk-destroyed]
+    verbs: [get, patch]
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     resourceNames: [sealblk-csi]

@@ -117,6 +117,10 @@ impl ListedCluster {
         match *self {}
     }
 
+    pub fn note_destroyed(&self, _: Uuid) -> Result<(), CliError> {
+        match *self {}
+    }
+
     pub fn note_backups(&mut self, _: &Target, _: &HashMap<Uuid, usize>) -> Result<(), CliError> {
         match *self {}
     }

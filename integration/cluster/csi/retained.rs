@@ -53,6 +53,8 @@ fn volume_and_key_stay_until_they_are_deleted_or_shredded() {
     for object in volumes["items"].as_array().expect("volumes") {
         let id = format!("kubernetes:{SYSTEM}/{}", object["metadata"]["name"].as_str().expect("a name"));
         succeed(fixture.administer("delete").args([&id, "--yes"]));
+        let destroyed = platform.cluster.get(SYSTEM, "configmap/sealblk-destroyed");
+        assert!(destroyed["data"][object["status"]["view"]["volume"].as_str().expect("an id")].is_string());
     }
     wait_until("the end of the guard", || platform.cluster.try_kubectl(&dry_run).status.success());
     let keys = platform.cluster.kubectl(&["-n", SYSTEM, "get", "secrets", "-o", "name"]);

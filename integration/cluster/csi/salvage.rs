@@ -60,8 +60,9 @@ fn later_backup_is_named_and_deleted_volume_brings_the_origin_of_its_clone_back(
     assert!(output.status.success(), "{output:?}");
     fixture.assert_content(&clone, &later, SIZE);
 
-    fixture.controller().delete_snapshot(&snapshot);
     fixture.delete_volume(&clone);
+    // Upkeep uses the volume while it repairs the other copies.
+    wait_until("the deletion", || fixture.in_tools("delete").args([&disk, "--yes"]).status().unwrap().success());
     wait_until("the end of all volumes", || fixture.objects().is_empty());
     wait_until("the end of all copies", || fixture.copies().is_empty());
     assert_nothing_is_left(&fixture);

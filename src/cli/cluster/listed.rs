@@ -67,6 +67,10 @@ impl ListedCluster {
         Ok(self.0.change_accepted(edit).map_err(CommandError::Site)?)
     }
 
+    pub fn note_destroyed(&self, volume: Uuid) -> Result<(), CliError> {
+        Ok(self.0.note_destroyed(volume).map_err(CommandError::Site)?)
+    }
+
     pub fn note_backups(&mut self, target: &Target, damaged: &HashMap<Uuid, usize>) -> Result<(), CliError> {
         Ok(self.0.note_backups(target, damaged).map_err(CommandError::Site)?)
     }

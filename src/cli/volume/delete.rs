@@ -2,14 +2,16 @@
 
 use clap::Args;
 
+use crate::cli::cluster::ListedCluster;
 use crate::cli::confirm::confirm;
 use crate::cli::disk::host::this_host;
 use crate::cli::disk_args::{DiskArg, VolumeArgs};
 use crate::cli::{CliError, output, size, usage};
 use disk_format::{Cipher, Superblock};
 use host_disks::wrapping::loose_folders;
+use keys::names::SYSTEM_NAMESPACE;
 use manager::operations::delete::{self, Data, Deleted, KeyUse, Summary};
-use manager::{Handle, ManagerError};
+use manager::{Handle, ManagerError, Replicated};
 use model::NodeName;
 
 #[derive(Args)]
@@ -62,6 +64,11 @@ pub fn delete_and_tell(volume: &Handle, key_use: KeyUse, yes: bool) -> Result<()
         confirm(yes, "All its data will be lost. Delete it?")?;
     }
     let deleted = prepared.carry_out();
+    if matches!(deleted, Ok(Deleted::Gone(_)))
+        && let Ok(manager::Kind::Copies(replicated)) = volume.kind()
+    {
+        tell_controller(replicated);
+    }
     if let Err(ManagerError::CopiesLeft { done, .. }) = &deleted {
         output::print(&deleted_copies(done))?;
     }
@@ -81,6 +88,17 @@ pub fn delete_and_tell(volume: &Handle, key_use: KeyUse, yes: bool) -> Result<()
             format!("{label} is deleted. Its clones still read its copies, which go with the last of them\n")
         }
     })
+}
+
+/// Lets a cluster's controller remove the former copies of a destroyed volume of the driver, and lets its backups expire.
+fn tell_controller(volume: &Replicated) {
+    let is_of_driver = volume.place.object().is_some_and(|object| object.namespace() == SYSTEM_NAMESPACE);
+    if is_of_driver
+        && let Some(cluster) = ListedCluster::find(&volume.options().cluster.access)
+        && let Err(error) = cluster.note_destroyed(volume.id)
+    {
+        log::warn!("the former copies and the backups of volume {} stay: {error}", volume.id);
+    }
 }
 
 /// The words that mention a volume's snapshots at the end of a summary.

@@ -1,4 +1,4 @@
-//! The list of the volumes that the driver has destroyed last.
+//! The list of the volumes that the driver or `volume delete` has destroyed last.
 //!
 //! Neither a copy nor a backup is deleted only because its `Volume` is missing, as a restore of etcd loses objects, too. So the controller
 //! notes each destruction in a ConfigMap: the id is a key, and its value is the time. A word after the time says that no copy is left.
@@ -63,6 +63,18 @@ pub async fn read(client: Client, namespace: &Namespace) -> Result<HashSet<Uuid>
     Ok(entries.keys().filter_map(|id| id.parse().ok()).collect())
 }
 
+/// Adds a volume to the list. `is_certain` says that no copy of it is left.
+pub async fn add(client: Client, namespace: &Namespace, volume: Uuid, is_certain: bool) -> Result<(), kube::Error> {
+    let maps = Api::<ConfigMap>::namespaced(client, namespace.as_str());
+    let mut entries: Vec<_> = get_or_create(&maps, NAME).await?.data.unwrap_or_default().into_iter().collect();
+    // The entries for which a node may still wait go last. All times have as many digits.
+    entries.sort_by_cached_key(|(_, value)| (!value.ends_with(NO_COPY_LEFT), value.clone()));
+    entries.truncate((entries.len() + 1).saturating_sub(ENTRIES_MAX));
+    let mut data: Map<String, Value> = entries.into_iter().map(|(oldest, _)| (oldest, Value::Null)).collect();
+    data.insert(volume.to_string(), json!(format!("{}{}", now_s(), if is_certain { NO_COPY_LEFT } else { "" })));
+    maps.patch(NAME, &PatchParams::default(), &Patch::Merge(json!({"data": data}))).await.map(drop)
+}
+
 /// The nodes on which the deletion of a volume may leave a former copy, or a copy on a drive that is away.
 pub fn nodes_with_remains(site: &Site) -> HashSet<NodeName> {
     let mut nodes = HashSet::new();
@@ -96,15 +108,7 @@ impl ControllerService {
 
     fn add_to_destroyed(&self, volume: Uuid, is_certain: bool) -> Result<(), Failure> {
         let client = Handle::current().block_on(kubernetes::connect(&self.cluster.access))?;
-        let maps = Api::<ConfigMap>::namespaced(client, self.namespace.as_str());
-        let mut entries: Vec<_> = request(get_or_create(&maps, NAME))?.data.unwrap_or_default().into_iter().collect();
-        // The entries for which a node may still wait go last. All times have as many digits.
-        entries.sort_by_cached_key(|(_, value)| (!value.ends_with(NO_COPY_LEFT), value.clone()));
-        entries.truncate((entries.len() + 1).saturating_sub(ENTRIES_MAX));
-        let mut data: Map<String, Value> = entries.into_iter().map(|(oldest, _)| (oldest, Value::Null)).collect();
-        data.insert(volume.to_string(), json!(format!("{}{}", now_s(), if is_certain { NO_COPY_LEFT } else { "" })));
-        request(maps.patch(NAME, &PatchParams::default(), &Patch::Merge(json!({"data": data}))))?;
-        Ok(())
+        request(add(client, &self.namespace, volume, is_certain))
     }
 }
 

@@ -10,7 +10,6 @@ use k8s_openapi::api::batch::v1::CronJob;
 use kube::{Api, Client};
 use uuid::Uuid;
 
-use super::cluster_keys;
 use super::fencing::record::{self, Record};
 use super::proofs::key_trials::{KeyTester, Trial};
 use super::proofs::nightly::{BackupJob, JOB};
@@ -18,6 +17,7 @@ use super::proofs::verdicts::stored_key;
 use super::proofs::viewless::StrandedPvc;
 use super::proofs::{accepted, node_facts, unnoted_backup_s, viewless, volume_facts};
 use super::watched::Objects;
+use super::{cluster_keys, destroyed};
 use crate::controller::lead;
 use crate::controller::records::saved_key::SavedKey;
 use crate::controller::requests::{LIST_SITE, SiteError, request};
@@ -165,6 +165,12 @@ impl ClusterSite {
     pub fn change_accepted(&self, edit: impl FnOnce(&mut Accepted)) -> Result<(), SiteError> {
         let action = format!("change the ConfigMap {}", accepted::NAME);
         self.request(&action, async |client| accepted::change(client, edit).await)
+    }
+
+    /// Tells the controller that a command has destroyed a volume.
+    pub fn note_destroyed(&self, volume: Uuid) -> Result<(), SiteError> {
+        let action = format!("change the ConfigMap {}", destroyed::NAME);
+        self.request(&action, async |client| destroyed::add(client, &system_namespace(), volume, false).await)
     }
 
     /// Corrects the notes of backups by what the job's target has now. `damaged` counts for the volumes that were read back.
