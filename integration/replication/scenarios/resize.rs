@@ -210,6 +210,27 @@ fn last_release_keeps_a_volume_from_larger_regions_and_serves_one_that_has_them(
     nodes.assert_equal();
 }
 
+#[test]
+fn salvage_of_a_copy_that_has_missed_larger_regions_waits_for_the_upgrade_of_the_last_release() {
+    let mut nodes = Nodes::start(&Plan::USUAL);
+    write_first_block(&mut nodes, 0, 1);
+    nodes.stop_replica(2);
+    let writer = nodes.serve(0, &[]);
+    Guest::connect(&writer.socket).write(BLOCK as u64, &pattern(2, BLOCK));
+    writer.process.terminate();
+    succeed(&mut nodes.resize(0, &LARGE.to_string()));
+    nodes.start_replica(2);
+    nodes.restart_with_program(2, &releases::program());
+    (0..2).for_each(|node| nodes.stop_replica(node));
+    let error = nodes.recover(0, "salvage").unwrap_err();
+    assert!(error.contains("until sealblk on node node-c is upgraded"), "{error}");
+
+    nodes.restart_with_program(2, Path::new(sealblk_program()));
+    nodes.recover(0, "salvage").unwrap();
+    let writer = nodes.serve(2, &[]);
+    assert!(Guest::connect(&writer.socket).read(0, BLOCK) == pattern(1, BLOCK));
+}
+
 fn write_first_block(nodes: &mut Nodes, node: usize, seed: u64) {
     let writer = nodes.serve(node, &[]);
     nodes.await_in_sync(node);

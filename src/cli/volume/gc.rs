@@ -124,6 +124,12 @@ impl VolumeReport {
         for snapshot in &report.kept_snapshots {
             lines.extend(self.why_kept(snapshot));
         }
+        for clone in &report.waiting_clones {
+            lines.push(format!(
+                "clone {} waits for a snapshot that a recovery has given up: see `sealblk disk recover {}`",
+                clone.name, self.disk
+            ));
+        }
         lines.extend(report.obstacle.clone());
         if lines.is_empty() {
             return String::new();
@@ -167,6 +173,7 @@ pub mod tests {
         let clones = states.map(|state| gc::HoldingClone { volume: Uuid::nil(), name: "a".to_owned(), state });
         let kept = KeptSnapshot { name: "a".parse().unwrap(), deleted: true, temporary: true, clones: clones.into() };
         let report = Report {
+            waiting_clones: Vec::new(),
             removed_holds: vec![Uuid::nil()],
             dropped_snapshots: vec!["a".parse().unwrap()],
             destroyed: false,

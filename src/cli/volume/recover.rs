@@ -16,7 +16,7 @@ use crate::cli::etcd_args::EtcdArgs;
 use crate::cli::key_args::ClusterArgs;
 use crate::cli::member_arg::{self, MEMBER, MemberArg};
 use crate::cli::{CliError, TlsArgs, output};
-use manager::recovery::{Action, Findings, Plan, Scope, check_key_of_object, rejoin_parent};
+use manager::recovery::{Action, Findings, Plan, Scope, check_key_of_object, check_size_of_copy, rejoin_parent};
 use manager::site::Site;
 use manager::{DiskRef, Handle, Replicated, ViewPlace, Views, VolumeOptions};
 use model::NodeName;
@@ -70,7 +70,7 @@ pub fn restore(args: &RecoverArgs) -> Result<(), CliError> {
     let volume = args.resolve()?.locate_for_recovery()?;
     let findings = args.gather_from_members(&volume)?;
     match Plan::restore_view(&findings, args.node.as_ref())? {
-        Some(plan) => carry_out(&plan, &volume, args.yes),
+        Some(plan) => carry_out(&plan, &findings, &volume, args.yes),
         None => {
             rejoin(&findings, &volume.views())?;
             output::print(&format!(
@@ -86,11 +86,12 @@ pub fn salvage(args: &RecoverArgs) -> Result<(), CliError> {
     let volume = args.resolve()?.locate_for_recovery()?;
     let mut findings = args.gather_from_members(&volume)?;
     findings.discount_damaged_copies();
-    carry_out(&Plan::salvage(&findings, args.node.as_ref())?, &volume, args.yes)
+    carry_out(&Plan::salvage(&findings, args.node.as_ref())?, &findings, &volume, args.yes)
 }
 
 /// Prints a plan, asks, and stores it.
-fn carry_out(plan: &Plan, volume: &Replicated, yes: bool) -> Result<(), CliError> {
+fn carry_out(plan: &Plan, findings: &Findings, volume: &Replicated, yes: bool) -> Result<(), CliError> {
+    check_size_of_copy(plan, findings, &volume.options().certificate()?.current())?;
     let views = &volume.views_for_recovery();
     let is_salvage = matches!(plan.action, Action::Salvage(_));
     output::show(&plan_text::describe(plan, views)?)?;

@@ -14,12 +14,14 @@ use crate::copies::replicate::Unfit;
 use crate::drive_class::ClassRefusal;
 use crate::orders::{Refusal, Refused};
 use admin::snapshots::SnapshotFailure;
+use block_io::size;
 use crypto::LockedError;
 use disk_format::{StoreError, TooManyWriters};
 use keys::{KeyError, SourceError};
 use model::{DiskName, NodeName, SnapshotName, ViewError, ViewNumber};
 use ownership::contract::ClaimError;
 use replication_io::copy::CopyError;
+use replication_io::growth_check::GrowthObstacle;
 use replication_io::snapshot::ReadError;
 use replication_io::transport::OpenError;
 use replication_io::writer::AttachError;
@@ -96,6 +98,9 @@ pub enum ManagerError {
         "nothing was changed, as another process has just stored view {number} of volume {volume}: stop the process that serves the volume, and try again"
     )]
     ViewReplaced { volume: Uuid, number: ViewNumber },
+    /// The copy from which a recovery would go on cannot reach the size of the volume.
+    #[error("the volume has grown to {} without this copy, and {obstacle}. Nothing was changed", size::exact(*.size_bytes))]
+    MissedGrowth { size_bytes: u64, obstacle: GrowthObstacle },
     /// The spec of a `Volume` object does not fit.
     #[error("volume {volume} of the cluster cannot be used: {what}")]
     Spec { volume: VolumeName, what: String },

@@ -36,6 +36,9 @@ pub struct Report {
     pub deleted: bool,
     /// The snapshots that clones hold, and those that no user has asked to keep.
     pub kept_snapshots: Vec<KeptSnapshot>,
+    /// The clones that wait for a snapshot which a recovery has given up.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub waiting_clones: Vec<HoldingClone>,
     /// What could be freed, and why this process has not freed it.
     pub obstacle: Option<String>,
 }
@@ -206,6 +209,9 @@ impl Report {
     /// Adds what stays.
     fn describe(&mut self, state: &State) {
         self.deleted = state.record.life != Life::Live;
+        if state.record.may_get_snapshots_back {
+            self.waiting_clones = state.holds_on_lost_snapshots().map(HoldingClone::of).collect();
+        }
         for SnapshotRecord { snapshot, role } in &state.record.snapshots {
             let clones: Vec<_> = state.holds_on(snapshot.layer).map(HoldingClone::of).collect();
             let is_of_retired = *role == Role::Offered && self.deleted;

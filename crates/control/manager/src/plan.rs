@@ -93,7 +93,7 @@ fn next_for_deleted(state: &State) -> Option<Step> {
     // for its own clones, unless its fill was interrupted at the very end.
     if let Some(parent) = state.record.parent
         && !state.has_released_parent
-        && (!is_held || parent.is_filled)
+        && (!is_held || parent.is_filled && state.holds_on_lost_snapshots().next().is_none())
     {
         return Some(Step::ReleaseParent);
     }
@@ -146,15 +146,23 @@ impl State {
         self.holds.iter().filter(move |held| held.hold.layer == layer)
     }
 
+    /// The holds on snapshots that the record lacks.
+    pub fn holds_on_lost_snapshots(&self) -> impl Iterator<Item = &HoldState> {
+        self.holds.iter().filter(|held| !self.has_snapshot_of(held))
+    }
+
+    fn has_snapshot_of(&self, held: &HoldState) -> bool {
+        self.record.snapshots.iter().any(|record| record.snapshot.layer == held.hold.layer)
+    }
+
     /// Whether a hold keeps nothing that its clone could read.
     fn is_void(&self, held: &HoldState) -> bool {
         if held.need == Some(Need::Over) {
             return true;
         }
         // Until the volume is deleted, its record may just be outdated.
-        let has_snapshot = self.record.snapshots.iter().any(|record| record.snapshot.layer == held.hold.layer);
         let awaits_snapshot = self.record.may_get_snapshots_back && held.need != Some(Need::NotFound);
-        self.record.life == Life::Deleted && !has_snapshot && !awaits_snapshot
+        self.record.life == Life::Deleted && !self.has_snapshot_of(held) && !awaits_snapshot
     }
 }
 
@@ -253,6 +261,7 @@ mod tests {
         let hold = add_hold(&mut state, 7, None);
         assert_eq!(next_step(&state), Some(Step::AskClone(hold.clone())));
         state.note_need(hold.clone, Need::Unfilled { name: None, filled_bytes: 0 });
+        state.record.parent = Some(ParentRecord { is_filled: true });
         assert_eq!(next_step(&state), None);
         state.note_need(hold.clone, Need::NotFound);
         assert_eq!(next_step(&state), Some(Step::RemoveHold(hold.clone)));

@@ -77,6 +77,9 @@ pub fn restore(
             return Ok(Some(reunited(stored, known(Some(stored), answers), node, chosen)));
         }
         let mut next = restored(&chosen.view, stored, answers)?;
+        if let Some(stored) = stored.filter(|_| brings_snapshot_back) {
+            keep_settings_of(stored, &mut next);
+        }
         let has_diverged =
             stored.is_some_and(|stored| stored.diverged().is_some() || is_bypassed(stored, node, chosen));
         if has_diverged && next.is_in_sync(node) {
@@ -111,6 +114,13 @@ pub fn restore(
     let mut next = restored(&newest.view, stored, answers)?;
     assume_doubts(&mut next, answers);
     Ok(Some(next))
+}
+
+/// Gives a view that goes back to an earlier copy what a user may have set since. Another disk may have the earlier name.
+fn keep_settings_of(stored: &View, next: &mut View) {
+    next.name.clone_from(&stored.name);
+    next.failure_mode = stored.failure_mode;
+    next.upkeep.class = stored.upkeep.class.clone();
 }
 
 /// Gives a recovered view the doubts that the lost one may have had. The copies do not record them.

@@ -1,5 +1,7 @@
 //! `sealblk disk recover` finds what is left of a disk.
 
+use support::guest::Guest;
+
 use super::*;
 
 #[test]
@@ -43,9 +45,10 @@ fn given_up_copy_outlasts_the_deletion_of_its_volume_for_a_clone() {
     site.volume("snapshot", &disk, " v1");
     let clone = site.clone_anywhere(&disk, "clone");
     (0..2).for_each(|host| site.kill(host));
-    site.boot(NODE);
+    // Upkeep would set the given-up copies aside at some time, for new ones.
+    site.start_replica(NODE);
     site.run("disk recover vm --give-up --yes");
-    (0..2).for_each(|host| site.boot(host));
+    (0..2).for_each(|host| site.start_replica(host));
     let warning = "that a given-up copy may still have: clone.";
     assert!(site.run("disk recover vm").contains(warning));
 
@@ -54,6 +57,53 @@ fn given_up_copy_outlasts_the_deletion_of_its_volume_for_a_clone() {
     let plan = site.run(&format!("disk recover {} --node node-a --yes", disk.id));
     assert!(plan.contains("come back: v1.") && plan.contains("comes back for its clones"), "{plan}");
     site.assert_has(COMPUTE, &clone, "", &later);
+}
+
+#[test]
+fn filled_volume_keeps_its_parent_for_a_clone_of_its_given_up_copy() {
+    let mut site = start("");
+    let parent = site.create_with("parent", &content());
+    site.volume("snapshot", &parent, " v1");
+    let disk = site.clone_anywhere(&parent, "vm");
+    site.volume("delete", &parent, " --yes");
+    // The copy that is salvaged has been in sync, but drops out before its first checkpoint.
+    site.volume("snapshot", &disk, " early");
+    site.kill(NODE);
+    write_block(&site, &disk, 0, &content()[..4096]);
+    site.volume("snapshot", &disk, " v1");
+    let clone = site.clone_anywhere(&disk, "clone");
+    (0..2).for_each(|host| site.kill(host));
+    site.start_replica(NODE);
+    site.run(&format!("disk recover {} --give-up --yes", disk.id));
+    (0..2).for_each(|host| site.start_replica(host));
+
+    site.volume("fill", &disk, "");
+    site.volume("gc", &parent, "");
+    let said = site.run(&format!("disk gc {} {}", disk.id, disk.key_option()));
+    assert!(said.contains("clone clone waits for a snapshot"), "{said}");
+    let service = site.serve(NODE, &disk);
+    site.run(&format!("volume set {} --name renamed", service.socket.display()));
+    service.process.terminate();
+    site.run(&format!("disk recover {} --node node-a --yes", disk.id));
+    site.assert_has(COMPUTE, &clone, "", &content());
+    assert!(site.run("disk list --all").contains("renamed"));
+}
+
+#[test]
+fn clone_that_gives_up_its_origin_keeps_what_its_parent_has_written() {
+    let site = start("");
+    let ancestor = site.create_with("ancestor", &pattern(1, 2 * MIB));
+    site.volume("snapshot", &ancestor, " v1");
+    let parent = site.clone_anywhere(&ancestor, "parent");
+    write_block(&site, &parent, MIB as u64, &pattern(2, 4096));
+    site.volume("snapshot", &parent, " v1");
+    let clone = site.clone_anywhere(&parent, "clone");
+    fs::remove_file(site.path("views").join(format!("{}.json", ancestor.id))).unwrap();
+
+    site.volume("fill", &clone, " --without-origin --yes");
+    let mut left = vec![0; 2 * MIB];
+    left[MIB..][..4096].copy_from_slice(&pattern(2, 4096));
+    site.assert_has(COMPUTE, &clone, "", &left);
 }
 
 #[test]
@@ -207,6 +257,15 @@ fn clone_without_copies_is_not_called_sound_without_its_parent() {
     assert!(site.run("volume recover ./child").contains("Nothing to recover"));
     fs::remove_dir_all(site.path("parent")).unwrap();
     assert!(refusal(&site, "volume recover ./child").contains("cannot read its origin"));
+}
+
+fn write_block(site: &Site, disk: &Disk, offset: u64, block: &[u8]) {
+    let service = site.serve(0, disk);
+    let mut guest = Guest::connect(&service.socket);
+    guest.write(offset, block);
+    guest.flush();
+    drop(guest);
+    service.process.terminate();
 }
 
 /// All that a command says which has to fail.

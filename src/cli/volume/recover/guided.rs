@@ -141,7 +141,7 @@ impl GuidedArgs {
             }
             Advice::RestoreView(plan) => {
                 self.check_nobody_is_awaited(&findings)?;
-                carry_out(&plan, volume, self.common.yes)
+                carry_out(&plan, &findings, volume, self.common.yes)
             }
             Advice::Choose(sides) => match self.chosen_copy(&findings)? {
                 Some(copy) => self.use_copy(volume, &findings, &copy),
@@ -226,7 +226,7 @@ impl GuidedArgs {
         let views = volume.views_for_recovery();
         let yes = self.common.yes;
         let Some(former) = &copy.former else {
-            return carry_out(&Plan::from_copy_on(findings, &copy.node)?, volume, yes);
+            return carry_out(&Plan::from_copy_on(findings, &copy.node)?, findings, volume, yes);
         };
         let root = self.root();
         if !former_dir(&root, former.copy).is_dir() {
@@ -252,7 +252,8 @@ impl GuidedArgs {
             plan.store(&views)?;
         }
         recall::order(&root, former.copy, &former.drive)?;
-        carry_out(&Plan::from_copy_on(&self.gather(volume)?, &copy.node)?, volume, yes)
+        let findings = self.gather(volume)?;
+        carry_out(&Plan::from_copy_on(&findings, &copy.node)?, &findings, volume, yes)
     }
 
     /// Recovers a disk that this host does not know, as the `error` says.
@@ -424,9 +425,12 @@ fn describe_ways_back(findings: &Findings, object: Option<&str>) -> String {
                 Some(object) => recall_in_cluster(findings.volume, object),
                 None => format!("sealblk drive recall {}", findings.volume),
             };
-            text += &format!(
+            let way = format!(
                 "To go back to the former copy on {node}, and give up the writes since then, stop the disk and run `{recall}` there.\n"
             );
+            if !text.contains(&way) {
+                text += &way;
+            }
         } else if state.may_be_given_up() {
             text +=
                 &format!("To go back to the copy on {node}, and give up the writes since then, add --node {node}.\n");

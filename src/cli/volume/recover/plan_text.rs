@@ -108,7 +108,7 @@ fn describe_restore(plan: &Plan, views: &Views) -> Result<String, CliError> {
     }
     text += &about_origin(views, next)?;
     if plan.stored.as_ref().is_some_and(|stored| stored.is_kept) && !next.is_kept {
-        text += BACK_FOR_CLONES;
+        text += &back_for_clones(views, plan.next.volume);
     }
     text +=
         "If the volume is still served, that process may lose it at any time. Stop its virtual machine or pod first.\n";
@@ -172,7 +172,7 @@ pub fn lost_snapshots(plan: &Plan, orphans: &[String]) -> String {
 
 /// Names the clones whose snapshot only a given-up copy can still have. Empty if there are none.
 pub fn waiting_clones(views: &Views, stored: &View) -> Result<String, CliError> {
-    let clones = if stored.may_get_snapshots_back() { orphans(views, stored)? } else { Vec::new() };
+    let clones = manager::recovery::waiting_clones(views, stored)?;
     if clones.is_empty() {
         return Ok(String::new());
     }
@@ -204,7 +204,7 @@ fn describe_family(plan: &Plan, views: &Views) -> Result<String, CliError> {
         text += "The clone needs its origin again: restart its `sealblk serve`.\n";
     }
     if stored.is_kept {
-        text += BACK_FOR_CLONES;
+        text += &back_for_clones(views, plan.next.volume);
     }
     Ok(text)
 }
@@ -263,5 +263,12 @@ pub fn about_origin(views: &Views, view: &View) -> Result<String, CliError> {
     })
 }
 
+fn back_for_clones(views: &Views, id: Uuid) -> String {
+    let volume = views().object().map_or(id.to_string(), |object| format!("kubernetes:{object}"));
+    format!(
+        "The volume was deleted, and comes back for its clones. If they cannot read it yet, serve it once. Then delete it again: \
+         `sealblk volume delete {volume}`.\n"
+    )
+}
+
 const UNKNOWN_TIME: &str = "an unknown time";
-const BACK_FOR_CLONES: &str = "The volume was deleted, and comes back for its clones. If they cannot read it yet, serve it once. Then delete it again.\n";

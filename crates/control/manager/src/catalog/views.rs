@@ -9,7 +9,8 @@ use uuid::Uuid;
 use super::{Catalog, Destroyed, Need, Obstacle, Record};
 use crate::copies::delete::Deletion;
 use crate::copies::open::{Opening, Options, open};
-use crate::copies::origin::{Host, views_of};
+use crate::copies::origin::{Host, views_of, views_of_relative};
+use crate::recovery::waiting_clones;
 use crate::{ManagerError, Views, deeds};
 use admin::snapshots::{Cause, SnapshotEdit, SnapshotFailure, Snapshots};
 use crypto::derive::WriterKey;
@@ -113,6 +114,15 @@ impl<'a> ViewCatalog<'a> {
         Ok(())
     }
 
+    /// Whether clones wait for a given-up copy of `clone`. That copy may be unfilled, although the volume has been filled since.
+    fn has_waiting_clones(&self, hold: &Hold, clone: &View) -> Result<bool, ManagerError> {
+        if !clone.may_get_snapshots_back() {
+            return Ok(false);
+        }
+        let views = views_of_relative(&*self.store, hold.clone, hold.place.clone())?;
+        Ok(!waiting_clones(&views, clone)?.is_empty())
+    }
+
     /// Borrows the volume for a change of its snapshots, unless it has a writer.
     fn edit_as_writer(&mut self, edit: &SnapshotEdit) -> Result<(), ManagerError> {
         let host = self.host.clone().ok_or(Obstacle::NoRight)?;
@@ -186,6 +196,11 @@ impl Catalog for ViewCatalog<'_> {
         };
         if let Some(origin) = clone.origin.as_ref().filter(|origin| !origin.is_filled()) {
             return Need::Unfilled { name: clone.name.map(String::from), filled_bytes: origin.filled_bytes };
+        }
+        match self.has_waiting_clones(hold, &clone) {
+            Ok(false) => {}
+            Ok(true) => return Need::Unfilled { name: clone.name.map(String::from), filled_bytes: 0 },
+            Err(_) => return Need::Unknown,
         }
         match deeds::is_release_denied(&*self.store, &clone) {
             Ok(false) => Need::Over,

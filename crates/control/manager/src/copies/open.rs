@@ -205,9 +205,8 @@ impl Opening<'_> {
         let host = Host { node: self.node.clone(), tls: self.tls.clone(), root, socket: parent_socket.into() };
         let views = self.views.clone();
         let id = volume.id();
-        reader.set_release(Box::new(move |parent, key| {
-            host.release(&*views(), id, parent, key).map_err(io::Error::other)
-        }));
+        reader
+            .set_release(Box::new(move |parent, key| host.release(&views, id, parent, key).map_err(io::Error::other)));
         Ok(volume)
     }
 }

@@ -11,6 +11,7 @@ use super::create::NewVolume;
 use super::snapshot::{Reading, read_for_clone};
 use super::{ManagerError, Views};
 use crate::catalog::{Catalog, Key, ViewCatalog};
+use crate::recovery::waiting_clones;
 use crate::{collect, holds};
 use crypto::xts::XtsKey;
 use disk_format::holds::Hold;
@@ -112,9 +113,16 @@ impl ParentOpener {
 
 /// The views of a clone's parent.
 pub(crate) fn views_of(clone: &dyn ViewStore, parent: &Parent) -> Result<Views, ViewStoreError> {
-    let volume = parent.volume;
-    let object = parent.object.clone();
-    let first = Mutex::new(clone.relative(volume, object.as_deref())?);
+    views_of_relative(clone, parent.volume, parent.object.clone())
+}
+
+/// The views of another volume in the same store.
+pub(crate) fn views_of_relative(
+    store: &dyn ViewStore,
+    volume: Uuid,
+    object: Option<String>,
+) -> Result<Views, ViewStoreError> {
+    let first = Mutex::new(store.relative(volume, object.as_deref())?);
     Ok(Arc::new(move || lock(&first).relative(volume, object.as_deref()).expect("the same call has worked before")))
 }
 
@@ -158,14 +166,27 @@ impl Host {
     }
 
     /// Releases the parent of a clone that is filled. `key` is the parent's.
+    ///
+    /// The hold stays while clones wait for a given-up copy, which may still read the parent.
     pub(super) fn release(
         &self,
-        views: &dyn ViewStore,
+        views: &Views,
         clone: Uuid,
         parent: &Parent,
         key: &XtsKey,
     ) -> Result<(), ManagerError> {
-        let mut catalog = ViewCatalog::new(views_of(views, parent)?, self.clone(), Key::Borrowed(key));
+        let mut store = views();
+        let waiting = waiting_clones(views, &store.read()?)?;
+        if !waiting.is_empty() {
+            let Parent { name, volume, .. } = parent;
+            log::warn!(
+                "{name} stays, as a given-up copy may need it for these clones: {}. When they are filled or deleted, \
+                 `sealblk disk gc {volume}` frees it",
+                waiting.join(", ")
+            );
+            return Ok(());
+        }
+        let mut catalog = ViewCatalog::new(views_of(&*store, parent)?, self.clone(), Key::Borrowed(key));
         collect::release(&mut catalog, clone)
     }
 }

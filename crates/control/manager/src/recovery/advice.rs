@@ -73,8 +73,12 @@ impl Findings {
     fn rank(&self, copy: &FoundCopy) -> Option<Rank> {
         let history = self.newest_view().map(|view| view.history.clone()).unwrap_or_default();
         let position = copy.records.as_ref().ok()?.position;
-        let was_never_complete =
+        let has_no_checkpoint =
             position.checkpoint == Checkpoint::default() && history.checkpoint > position.checkpoint;
+        // A copy with which the volume began may have dropped out before the first checkpoint.
+        let present = self.copy_on(&copy.node).filter(|_| copy.former.is_none());
+        let was_in_sync = present.is_some_and(|present| present.view.is_in_sync(&copy.node));
+        let was_never_complete = has_no_checkpoint && !was_in_sync;
         let rank = Rank {
             is_of_history: copy.state.is_of_history() || copy.state == CopyState::Newer,
             is_since_recovery: position.shown.accepted >= history.recovered,

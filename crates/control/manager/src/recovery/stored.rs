@@ -1,11 +1,12 @@
 //! Reads and stores the view of a volume that is being recovered, and keeps the volume's parent and clones in step.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use uuid::Uuid;
 
 use super::findings::{ANSWER_TIME, Findings};
+use super::plan::{Action, Plan};
 use crate::catalog::{Catalog, Need, ViewCatalog};
 use crate::copies::origin::views_of;
 use crate::deeds::{KeyedViews, Registry, is_deletion_denied};
@@ -14,7 +15,9 @@ use crate::{ManagerError, Replicated, Views, VolumeOptions, wrapped_keys};
 use crypto::derive::{WriterKey, key_check};
 use disk_format::Superblock;
 use disk_format::holds::Hold;
-use model::{DiskName, Parent, View};
+use model::{DiskName, Member, Parent, View};
+use replication_io::growth_check::{self, GrowthObstacle};
+use replication_io::measure::Measuring;
 use replication_io::transport;
 use tls::Configs;
 use view_store::{Swap, ViewStore, ViewStoreError};
@@ -130,6 +133,34 @@ pub fn orphans(views: &Views, next: &View) -> Result<Vec<String>, ManagerError> 
         }
     }
     Ok(names)
+}
+
+/// The names of the clones whose snapshot only a given-up copy can still have.
+pub fn waiting_clones(views: &Views, stored: &View) -> Result<Vec<String>, ManagerError> {
+    if stored.may_get_snapshots_back() { orphans(views, stored) } else { Ok(Vec::new()) }
+}
+
+/// Fails if the plan goes on from a copy that has missed a growth, and cannot make up for it.
+pub fn check_size_of_copy(plan: &Plan, findings: &Findings, configs: &Arc<Configs>) -> Result<(), ManagerError> {
+    if !matches!(plan.action, Action::Salvage(_) | Action::ChooseSide) {
+        return Ok(());
+    }
+    let View { volume, size_bytes, .. } = plan.next;
+    for member in plan.next.present().filter(|member| plan.next.is_in_sync(&member.node)) {
+        let Some(copy) = findings.copy_on(&member.node) else { continue };
+        if copy.view.size_bytes >= size_bytes {
+            continue;
+        }
+        let address = findings.site.nodes.get(&member.node).map_or(&member.address, |node| &node.address).clone();
+        let alone = View { members: vec![Member { address, ..member.clone() }], ..View::clone(&copy.view) };
+        let measuring =
+            Measuring { volume, node: &member.node, dir: None, open: Weak::new(), configs, timeout: ANSWER_TIME };
+        match growth_check::check(&measuring, &alone, size_bytes) {
+            Ok(()) | Err(GrowthObstacle::Silent { .. }) => {}
+            Err(obstacle) => return Err(ManagerError::MissedGrowth { size_bytes, obstacle }),
+        }
+    }
+    Ok(())
 }
 
 /// Reads the view that a recovery starts from. Returns `None` if the view is lost. A deleted volume is refused, unless

@@ -8,6 +8,7 @@ use super::{Rekeying, folder};
 use crate::catalog::{Catalog, FolderCatalog, Key, ViewCatalog};
 use crate::collect::{Asking, Outcome, collect};
 use crate::copies::delete::delete_copies_on;
+use crate::plan::HoldState;
 use crate::site::Standing;
 use crate::site::hosts::HostSite;
 use crate::{Handle, Kind, ManagerError, Replicated, holds, wrapped_keys};
@@ -95,9 +96,9 @@ fn destroy(catalog: &mut dyn Catalog) -> Result<Option<Remains>, ManagerError> {
     loop {
         match collect(catalog, Asking::All).map(|collection| collection.outcome) {
             Ok(Outcome::Gone(_)) => return Ok(None),
-            Ok(Outcome::Needed(_)) => {
-                let clones = holds::clones(catalog)?;
-                return Ok(Some(Remains::ForClones(clones.into_iter().map(|(_, clone)| clone.name).collect())));
+            Ok(Outcome::Needed(state)) => {
+                let name = |held: &HoldState| holds::status_of(&held.hold, &catalog.need(&held.hold)).name;
+                return Ok(Some(Remains::ForClones(state.holds.iter().map(name).collect())));
             }
             Err(ManagerError::CopiesLeft { left, .. }) => return Ok(Some(Remains::Copies(left))),
             _ if Instant::now() < deadline => thread::sleep(RETRY),
