@@ -1,8 +1,9 @@
-//! A PVC's volume goes on from an outdated copy, beside a later backup and a clone of a later snapshot.
+//! The clones of a PVC outlast its salvage, and a restore of etcd.
 
 use std::time::Duration;
 use std::{fs, thread};
 
+use csi::messages::DeleteSnapshotRequest;
 use support::pattern::pattern;
 use support::wait_until;
 
@@ -66,6 +67,26 @@ fn later_backup_is_named_and_deleted_volume_brings_the_origin_of_its_clone_back(
     wait_until("the end of all volumes", || fixture.objects().is_empty());
     wait_until("the end of all copies", || fixture.copies().is_empty());
     assert_nothing_is_left(&fixture);
+}
+
+#[test]
+fn snapshot_stays_for_a_clone_that_a_restore_of_etcd_has_left_without_objects() {
+    let mut fixture = Fixture::start_upkept(&[]);
+    let id = fixture.create("pvc-1");
+    fixture.import(&id, &pattern(1, MIB));
+    let snapshot_id = fixture.controller().snapshot(&id, "early").snapshot_id;
+    let saved = fixture.path("etcd");
+    fixture.cluster.cluster.save_store(&saved);
+    create(&fixture, &fixture.restore_request("pvc-2", &snapshot_id));
+    fixture.kill_driver(&format!("controller-{NODES}"));
+    fixture.cluster.cluster.restore_store(&saved);
+    fixture.start_controller();
+
+    let request = DeleteSnapshotRequest { snapshot_id, ..Default::default() };
+    wait_until("a refusal that names the remedy", || {
+        let refused = fixture.controller().call::<()>("Controller/DeleteSnapshot", &request).expect_err("a deletion");
+        refused.message().contains("sealblk site recover")
+    });
 }
 
 const MIB: usize = 1 << 20;

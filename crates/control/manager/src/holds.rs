@@ -94,7 +94,17 @@ pub struct ViewClones(pub Views);
 impl Clones for ViewClones {
     /// The records of the clones decide, because a clone in a cluster has no right to remove its hold.
     fn unneeded(&self, snapshots: &[Snapshot]) -> Result<Vec<SnapshotName>, SnapshotFailure> {
-        unneeded(&mut ViewCatalog::for_reading(self.0.clone()), snapshots, |catalog, hold| catalog.need(hold))
+        let mut catalog = ViewCatalog::for_reading(self.0.clone());
+        let mut names = unneeded(&mut catalog, snapshots, |catalog, hold| catalog.need(hold))?;
+        if names.is_empty() {
+            return Ok(names);
+        }
+        // A store that has gone back in time lacks holds. Then its view lacks the hidden snapshot, too.
+        let stored = (self.0)().read().map_err(SnapshotFailure::other)?;
+        // A recovery adds holds before it stores the view.
+        let confirmed = unneeded(&mut catalog, &stored.snapshots, |catalog, hold| catalog.need(hold))?;
+        names.retain(|name| confirmed.contains(name));
+        Ok(names)
     }
 
     /// Answers within seconds, even if the store of the views hangs.

@@ -136,6 +136,20 @@ fn volumes_that_were_bound_after_the_backup_of_etcd_come_back_to_their_later_pvc
 }
 
 #[test]
+fn absent_clone_keeps_its_origin_in_a_parent_whose_guest_runs_through_a_restore_of_etcd() {
+    play(&[
+        SaveKey,
+        Create(0, Form::Clear, Policy::Delete),
+        SaveEtcd,
+        Clone(0, 2),
+        Boot(0),
+        RestoreEtcd,
+        Write(0),
+        Write(2),
+    ]);
+}
+
+#[test]
 fn former_tenant_cannot_shred_a_volume_that_has_moved_on() {
     play_and(&[SaveKey, Create(0, Form::Clear, Policy::Retain), Delete(0)], |run| {
         let volume = run.disk(0).volume.name.clone();

@@ -51,6 +51,7 @@ impl ControllerService {
         };
         self.check_binding_is_current(&name, Witnesses::All)
             .map_err(|doubt| Status::unavailable(format!("volume {name} stays: {doubt}")))?;
+        self.check_no_lost_clone(&name)?;
         let call = Call::new(self, Instant::now());
         let deleted = call.volume(&name, &found.spec, view).delete(volume_key.as_ref(), secrets);
         deleted.map_err(|error| failure(&name, error, volume_key.is_some()))?;

@@ -1,10 +1,13 @@
 //! The plan of one recovery. Making it changes nothing.
 
+use uuid::Uuid;
+
 use super::findings::{Findings, FoundCopy, Unusable};
 use super::stored::store;
 use crate::site::wishes::CopyWish;
 use crate::{ManagerError, Views};
-use model::{CopyState, FormerCopy, NodeName, SnapshotName, View};
+use disk_format::holds::Hold;
+use model::{CopyState, FormerCopy, NodeName, Snapshot, SnapshotName, View};
 use replication::message::Examination;
 use replication_io::recovery::{self, Freshness, RecoveryError};
 
@@ -133,13 +136,14 @@ impl Plan {
     ///
     /// A higher number would end that writer's claim, and fail the files that are open on its disk. So the store gets the newest view
     /// under its own number, as from a backup that was made just now. Only what the copies do not record is assumed.
+    /// The writer would hide its hidden snapshots again, so these stay hidden, and [`store`](Self::store) gives them holds.
     pub fn keeping_writer(mut self, findings: &Findings) -> Plan {
         let newest = &self.before;
         let have_all_answered = newest.present().all(|member| findings.copy_on(&member.node).is_some());
         let is_later = self.stored.as_ref().is_none_or(|stored| stored.number < newest.number);
         let is_served = newest.writer.is_some() && self.next.writer == newest.writer && findings.site.is_in_use(newest);
         if self.action == Action::RestoreView && have_all_answered && is_later && is_served {
-            let mut next = View { snapshots: self.next.snapshots, ..newest.clone() };
+            let mut next = newest.clone();
             next.history.evidence = self.next.history.evidence;
             self.next = next;
         }
@@ -153,7 +157,28 @@ impl Plan {
 
     /// Stores the next view. Fails if the stored one has changed since the plan was made.
     pub fn store(&self, views: &Views) -> Result<(), ManagerError> {
+        if self.next.number == self.before.number {
+            self.hold_hidden_snapshots(views)?;
+        }
         store(views, self.stored.as_ref(), &self.next)
+    }
+
+    /// Keeps each hidden snapshot whose holds may be lost, until a user drops the hold that stands in for them.
+    fn hold_hidden_snapshots(&self, views: &Views) -> Result<(), ManagerError> {
+        // No clone is made of a hidden snapshot, so the store has all holds of one that it knows as hidden.
+        let has_all_holds = |snapshot: &Snapshot| {
+            self.stored.iter().flat_map(|view| &view.snapshots).any(|own| own.name == snapshot.name)
+        };
+        for snapshot in self.next.snapshots.iter().filter(|snapshot| snapshot.is_hidden() && !has_all_holds(snapshot)) {
+            let clone = Uuid::from_u64_pair(0, snapshot.layer.0);
+            views().add_hold(&Hold { clone, layer: snapshot.layer, place: Some("unknown".to_owned()) })?;
+            log::warn!(
+                "volume {}: the snapshot {} stays for clones that may not be back yet: see `sealblk disk gc`",
+                self.next.volume,
+                snapshot.name
+            );
+        }
+        Ok(())
     }
 
     fn salvage_from(findings: &Findings, node: &NodeName, copy: &Examination) -> Plan {

@@ -33,6 +33,11 @@ pub struct Known {
 }
 
 impl Known {
+    /// The volumes of which the nodes had copies without a `Volume` at the last update.
+    pub fn without_object(&self) -> impl Iterator<Item = Uuid> {
+        self.unknown.iter().copied()
+    }
+
     /// Tells the site which of the copies without a `Volume` are those of destroyed volumes. The list is read only if
     /// the nodes have such copies.
     pub fn update(

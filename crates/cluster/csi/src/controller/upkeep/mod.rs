@@ -31,6 +31,7 @@ mod guards;
 mod keeper;
 mod labels;
 mod listing;
+mod lost_clones;
 mod offers;
 mod proofs;
 mod rebinding;
@@ -61,6 +62,7 @@ use keeper::Keeper;
 use labels::Labels;
 pub(super) use labels::replicas_label;
 pub use listing::ClusterSite;
+use lost_clones::LostVolumes;
 use manager::in_cluster;
 use manager::site::Site;
 use model::{NodeName, View};
@@ -89,6 +91,7 @@ pub struct Upkeep {
     facts: Mutex<Option<UpkeepFacts>>,
     /// The nodes that had a faulty drive or a former copy in the last round.
     with_remains: Mutex<HashSet<NodeName>>,
+    lost_volumes: Mutex<LostVolumes>,
 }
 
 /// What one round knows.
@@ -208,6 +211,7 @@ impl Rounds {
         self.warn("read a view again", checked);
         let updated = self.destroyed.update(&client, &service.namespace, objects, &mut site);
         self.warn("read the list of destroyed volumes", updated);
+        *lock(&service.upkeep.lost_volumes) = LostVolumes::of(&site, self.destroyed.without_object());
         let plan = self.planner.plan(&site, Now::since(self.start));
         if plan.is_halted && !self.was_halted {
             log::error!(
