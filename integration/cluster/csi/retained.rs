@@ -48,6 +48,9 @@ fn volume_and_key_stay_until_they_are_deleted_or_shredded() {
     let new = platform.disk((&other, "new"), &Value::Null, 2);
     platform.assert_has((&other, "new"), &new, 2);
 
+    let refused = fixture.administer("delete").args([&format!("{other}/new"), "--yes"]).output().unwrap();
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("kubectl delete pvc"), "{refused:?}");
+
     // Without volumes nothing is in the way, and no key is left.
     let volumes = platform.cluster.get(SYSTEM, "volumes.sealblk.io");
     for object in volumes["items"].as_array().expect("volumes") {

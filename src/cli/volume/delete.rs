@@ -38,6 +38,10 @@ const EXAMPLES: &str = "  \
 pub fn run(args: &DeleteArgs) -> Result<(), CliError> {
     // The volume of a PVC is deleted with the PVC, and the folder of a disk with the disk.
     let volume = args.disk.resolve(&args.volume)?.without_pvc();
+    let has_copies = |volume: &Handle| volume.is_replicated().unwrap_or(false);
+    if !has_copies(&volume) && has_copies(&args.disk.resolve(&args.volume)?) {
+        return Err(CliError::usage("that is a PVC: `kubectl delete pvc` deletes it, and its volume"));
+    }
     if let Some(disk) = volume.disk()
         && !disk.is_replicated()
     {

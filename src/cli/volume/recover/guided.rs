@@ -331,7 +331,11 @@ impl GuidedArgs {
     /// The copy that `--node` means.
     fn chosen_copy(&self, findings: &Findings) -> Result<Option<FoundCopy>, RecoveryError> {
         let Some(node) = &self.common.node else { return Ok(None) };
-        findings.best_on(node).map(Some).ok_or_else(|| RecoveryError::NotThere { node: node.clone() })
+        match findings.best_on(node) {
+            Some(copy) => Ok(Some(copy)),
+            None if findings.copy_on(node).is_some() => Err(RecoveryError::Unfinished { node: node.clone() }),
+            None => Err(RecoveryError::NotThere { node: node.clone() }),
+        }
     }
 }
 

@@ -114,13 +114,13 @@ impl<'a> ViewCatalog<'a> {
         Ok(())
     }
 
-    /// Whether clones wait for a given-up copy of `clone`. That copy may be unfilled, although the volume has been filled since.
-    fn has_waiting_clones(&self, hold: &Hold, clone: &View) -> Result<bool, ManagerError> {
+    /// The names of the clones that wait for a given-up copy of `clone`. That copy may be unfilled, although the volume has been filled since.
+    fn clones_that_wait_for(&self, hold: &Hold, clone: &View) -> Result<Vec<String>, ManagerError> {
         if !clone.may_get_snapshots_back() {
-            return Ok(false);
+            return Ok(Vec::new());
         }
         let views = views_of_relative(&*self.store, hold.clone, hold.place.clone())?;
-        Ok(!waiting_clones(&views, clone)?.is_empty())
+        waiting_clones(&views, clone)
     }
 
     /// Borrows the volume for a change of its snapshots, unless it has a writer.
@@ -197,9 +197,9 @@ impl Catalog for ViewCatalog<'_> {
         if let Some(origin) = clone.origin.as_ref().filter(|origin| !origin.is_filled()) {
             return Need::Unfilled { name: clone.name.map(String::from), filled_bytes: origin.filled_bytes };
         }
-        match self.has_waiting_clones(hold, &clone) {
-            Ok(false) => {}
-            Ok(true) => return Need::Unfilled { name: clone.name.map(String::from), filled_bytes: 0 },
+        match self.clones_that_wait_for(hold, &clone) {
+            Ok(names) if names.is_empty() => {}
+            Ok(names) => return Need::Unfilled { name: names.into_iter().next(), filled_bytes: 0 },
             Err(_) => return Need::Unknown,
         }
         match deeds::is_release_denied(&*self.store, &clone) {

@@ -212,7 +212,11 @@ fn check_no_other_writer(
         return Ok(());
     }
     if matches!(replicated.availability(view)?, Availability::AtRest | Availability::Running) {
-        let advice = "name its socket there while a VM runs, or stop that process";
+        let advice = if replicated.object().is_some() {
+            "stop its pod, and give the command again"
+        } else {
+            "name its socket there while a VM runs, or stop that process"
+        };
         return Err(not_filled(volume, format!("it is served on node {}: {advice}", writer.node)));
     }
     Ok(())
