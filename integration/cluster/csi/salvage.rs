@@ -80,13 +80,18 @@ fn snapshot_stays_for_a_clone_that_a_restore_of_etcd_has_left_without_objects() 
     create(&fixture, &fixture.restore_request("pvc-2", &snapshot_id));
     fixture.kill_driver(&format!("controller-{NODES}"));
     fixture.cluster.cluster.restore_store(&saved);
+    fixture.cluster.kill_replica(2);
     fixture.start_controller();
 
     let request = DeleteSnapshotRequest { snapshot_id, ..Default::default() };
-    wait_until("a refusal that names the remedy", || {
-        let refused = fixture.controller().call::<()>("Controller/DeleteSnapshot", &request).expect_err("a deletion");
-        refused.message().contains("sealblk site recover")
+    let delete = |fixture: &Fixture| fixture.controller().call::<()>("Controller/DeleteSnapshot", &request);
+    wait_until("a refusal that names the node", || {
+        delete(&fixture).expect_err("a deletion").message().contains("until node node-c answers")
     });
+    fixture.cluster.start_replica(2);
+    wait_until("the deletion", || delete(&fixture).is_ok());
+    let said = printed(&succeed(fixture.administer("gc").arg(format!("kubernetes:{id}"))));
+    assert!(said.contains("deleted snapshot") && said.contains("stays for clone"), "{said}");
 }
 
 const MIB: usize = 1 << 20;

@@ -1,5 +1,9 @@
-//! Keeps a parent for the clones that a restore of etcd has left without their objects, and without their holds.
+//! Keeps a parent's snapshot for each clone that a restore of etcd has left without its objects, and without its hold.
+//!
+//! The copies of such a clone name its parent, so upkeep stores the hold again. Until each node has shown its copies to this
+//! controller, no snapshot is deleted.
 
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -7,70 +11,102 @@ use std::time::{Duration, Instant};
 use tonic::Status;
 use uuid::Uuid;
 
+use super::{Failure, Round};
 use crate::controller::ControllerService;
 use crate::controller::recovery::{examine_copies, views_of};
 use crate::request::of_store;
+use disk_format::holds::Hold;
 use manager::in_cluster;
-use manager::site::Site;
+use manager::site::Standing;
+use model::{NodeName, Parent};
 use process::locks::lock;
 use view_store::kubernetes::VolumeName;
 use volume::snapshot::unfilled;
 
-/// The volumes that had copies and no `Volume` in the last round, and that are not known to be destroyed.
-#[derive(Clone, Default)]
-pub enum LostVolumes {
-    /// No round has asked the nodes yet.
-    #[default]
-    Unknown,
-    None,
-    Some {
-        ids: Vec<Uuid>,
-        site: Arc<Site>,
-    },
-}
+/// The examined volumes that have copies and no `Volume`, each with the parent that may still lack its hold.
+#[derive(Default)]
+pub struct LostClones(HashMap<Uuid, Option<Parent>>);
 
-impl LostVolumes {
-    pub fn of(site: &Site, without_object: impl Iterator<Item = Uuid>) -> LostVolumes {
-        let ids: Vec<Uuid> = without_object.filter(|id| !site.destroyed.contains(id)).collect();
-        if ids.is_empty() { LostVolumes::None } else { LostVolumes::Some { ids, site: Arc::new(site.clone()) } }
-    }
-}
-
-impl ControllerService {
-    /// Fails if the nodes have copies of an unfilled clone of this volume, and the volume has no hold of that clone.
-    pub(in crate::controller) fn check_no_lost_clone(&self, name: &VolumeName) -> Result<(), Status> {
-        let view = in_cluster(name, &self.cluster).find().map_err(of_store)?.and_then(|found| found.view);
-        let Some(view) = view else { return Ok(()) };
-        let (ids, site) = match self.await_first_round() {
-            LostVolumes::Unknown => return Err(Status::unavailable("the controller has not asked the nodes yet")),
-            LostVolumes::None => return Ok(()),
-            LostVolumes::Some { ids, site } => (ids, site),
-        };
-        let holds = views_of(name, view.volume, &self.cluster)().holds().map_err(of_store)?;
-        for id in ids.into_iter().filter(|id| holds.iter().all(|hold| hold.clone != *id)) {
-            let findings = examine_copies(id, None, &site, &self.tls.current());
-            let origin = findings.newest_view().and_then(|clone| unfilled(clone.origin.as_deref()));
-            if origin.and_then(|origin| origin.parent()).is_some_and(|parent| parent.volume == view.volume) {
-                return Err(Status::unavailable(format!(
-                    "volume {name} and its snapshots stay, as its clone {id} has lost its objects: run `sealblk site recover`"
-                )));
+impl LostClones {
+    /// Stores the missing holds of the volumes `without_object`.
+    pub fn update(&mut self, round: &Round<'_>, without_object: impl Iterator<Item = Uuid>) -> Result<(), Failure> {
+        let lost: BTreeSet<Uuid> = without_object.filter(|id| !round.site.destroyed.contains(id)).collect();
+        self.0.retain(|id, _| lost.contains(id));
+        let is_complete = self.examine(round, &lost);
+        for (&clone, unheld) in &mut self.0 {
+            let Some(parent) = unheld else { continue };
+            let Some(volume) = round.volumes.get(&parent.volume) else { continue };
+            let mut store = views_of(&volume.name, parent.volume, &round.service.cluster)();
+            if store.holds()?.iter().all(|hold| hold.clone != clone) {
+                store.add_hold(&Hold { clone, layer: parent.layer, place: None })?;
+                log::warn!("{} stays for its clone {clone}, which has no Volume: see `sealblk status`", parent.name);
             }
+            *unheld = None;
+        }
+        if is_complete {
+            note_unheard_nodes(round);
         }
         Ok(())
     }
 
-    /// The sidecars repeat their pending calls as soon as a controller leads.
-    fn await_first_round(&self) -> LostVolumes {
+    /// Finds the parents of the new ones among the `lost` volumes. Returns false if the time was too short for all.
+    fn examine(&mut self, round: &Round<'_>, lost: &BTreeSet<Uuid>) -> bool {
+        let new: Vec<Uuid> = lost.iter().copied().filter(|id| !self.0.contains_key(id)).collect();
+        if new.is_empty() || round.volumes.is_empty() {
+            return true;
+        }
+        let site = Arc::new(round.site.clone());
+        let deadline = Instant::now() + TIME_IN_A_ROUND;
+        for id in new {
+            if Instant::now() > deadline {
+                return false;
+            }
+            if let Some(view) = examine_copies(id, None, &site, &round.service.tls.current()).newest_view() {
+                self.0.insert(id, unfilled(view.origin.as_deref()).and_then(|origin| origin.parent()).cloned());
+            }
+        }
+        true
+    }
+}
+
+/// Notes the nodes that have been silent in each round so far.
+fn note_unheard_nodes(round: &Round<'_>) {
+    let silent = round.site.nodes.iter().filter(|(_, node)| node.is_silent() && node.standing != Standing::Gone);
+    let mut unheard = lock(&round.service.upkeep.unheard);
+    let was_unheard = |name: &NodeName| unheard.as_ref().is_none_or(|before| before.contains(name));
+    *unheard = Some(silent.map(|(name, _)| name.clone()).filter(was_unheard).collect());
+}
+
+impl ControllerService {
+    /// Fails for a volume with snapshots while its holds may be incomplete.
+    pub(in crate::controller) fn check_no_lost_clone(&self, name: &VolumeName) -> Result<(), Status> {
+        let view = in_cluster(name, &self.cluster).find().map_err(of_store)?.and_then(|found| found.view);
+        if view.is_none_or(|view| view.snapshots.is_empty()) {
+            return Ok(());
+        }
+        let unheard =
+            self.await_first_round().ok_or_else(|| Status::unavailable("the nodes have not been asked yet"))?;
+        match unheard.first() {
+            Some(node) => Err(Status::unavailable(format!(
+                "the snapshots of volume {name} stay until node {node} answers or is deleted, as it may have a clone that etcd has lost"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the nodes that have never answered. The sidecars repeat their pending calls as soon as a controller leads.
+    fn await_first_round(&self) -> Option<BTreeSet<NodeName>> {
         let deadline = Instant::now() + FIRST_ROUND_TIME;
         loop {
-            let lost = lock(&self.upkeep.lost_volumes).clone();
-            if !matches!(lost, LostVolumes::Unknown) || Instant::now() > deadline {
-                return lost;
+            let unheard = lock(&self.upkeep.unheard).clone();
+            if unheard.is_some() || Instant::now() > deadline {
+                return unheard;
             }
             thread::sleep(POLL_INTERVAL);
         }
     }
 }
 
+const TIME_IN_A_ROUND: Duration = Duration::from_secs(2);
 const FIRST_ROUND_TIME: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -40,7 +40,7 @@ mod spread;
 mod stale_views;
 pub(super) mod watched;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::error::Error;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -62,7 +62,7 @@ use keeper::Keeper;
 use labels::Labels;
 pub(super) use labels::replicas_label;
 pub use listing::ClusterSite;
-use lost_clones::LostVolumes;
+use lost_clones::LostClones;
 use manager::in_cluster;
 use manager::site::Site;
 use model::{NodeName, View};
@@ -91,7 +91,8 @@ pub struct Upkeep {
     facts: Mutex<Option<UpkeepFacts>>,
     /// The nodes that had a faulty drive or a former copy in the last round.
     with_remains: Mutex<HashSet<NodeName>>,
-    lost_volumes: Mutex<LostVolumes>,
+    /// The nodes that have not shown their copies to this controller. `None` before its first round.
+    unheard: Mutex<Option<BTreeSet<NodeName>>>,
 }
 
 /// What one round knows.
@@ -117,6 +118,7 @@ struct Rounds {
     fencing: Fencing,
     spread: Spread,
     stale_views: StaleViews,
+    lost_clones: LostClones,
     cluster_keys: Option<ClusterKeys>,
     keeper: Keeper,
     /// `None` while the wrapping key cannot be read.
@@ -168,6 +170,7 @@ impl ControllerService {
             fencing: Fencing::new(fenced, policy.replace_after),
             spread: Spread::default(),
             stale_views: StaleViews::default(),
+            lost_clones: LostClones::default(),
             cluster_keys: None,
             keeper: Keeper::default(),
             records: None,
@@ -211,7 +214,6 @@ impl Rounds {
         self.warn("read a view again", checked);
         let updated = self.destroyed.update(&client, &service.namespace, objects, &mut site);
         self.warn("read the list of destroyed volumes", updated);
-        *lock(&service.upkeep.lost_volumes) = LostVolumes::of(&site, self.destroyed.without_object());
         let plan = self.planner.plan(&site, Now::since(self.start));
         if plan.is_halted && !self.was_halted {
             log::error!(
@@ -228,6 +230,8 @@ impl Rounds {
         self.warn("guard the nodes against drains", guarded);
         let offered = self.offers.publish(&round);
         self.warn("offer repairs to the nodes", offered);
+        let held = self.lost_clones.update(&round, self.destroyed.without_object());
+        self.warn("keep the snapshot of a clone without a Volume", held);
         let restored = self.stale_views.update(&round);
         let mut is_busy = round.plan.is_busy || matches!(restored, Ok(true));
         self.warn("restore an outdated list of copies", restored.map(drop));
