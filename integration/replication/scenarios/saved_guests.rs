@@ -308,6 +308,20 @@ fn guest_with_unflushed_writes_on_its_only_copy_goes_on_after_a_kill_and_a_claim
 }
 
 #[test]
+fn guest_with_unflushed_writes_goes_on_after_its_writer_was_away_until_the_replicas_closed_their_copies() {
+    let mut nodes = Nodes::start(&Plan { diskless: 1, ..Plan::USUAL });
+    let writer = nodes.serve(WITHOUT_COPY, &[]);
+    let mut guest = Guest::connect_as(&writer.socket, Options::CLOUD_HYPERVISOR);
+    guest.flush();
+    guest.write(0, &pattern(1, BYTES));
+    drop(writer);
+    (0..WITHOUT_COPY).for_each(|node| drop(nodes.replica(node).await_line(": closed")));
+    let writer = nodes.serve(WITHOUT_COPY, &[]);
+    guest.reconnect(&writer.socket);
+    assert!(guest.read(0, BYTES) == pattern(1, BYTES));
+}
+
+#[test]
 fn seal_that_a_replica_of_the_last_release_has_left_vouches_for_no_write() {
     for first_node in [0, 1] {
         let mut nodes = Nodes::start(&Plan { nodes: 1, diskless: 1, ..Plan::USUAL });

@@ -136,7 +136,9 @@ impl Writer {
         let node_of = |member: MemberIndex| self.view.members[usize::from(member.0)].node.clone();
         let staying = self.in_sync().without(self.lost());
         let cached = self.local.filter(|_| self.local_cache != LocalCache::MaybeLost);
-        if staying.len() == 1 && (cached == Some(source) || self.tickets.intact.contains(source)) {
+        // Any of them may become the source, if this one fails.
+        let has_all_writes = |member| cached == Some(member) || self.tickets.intact.contains(member);
+        if has_all_writes(source) && staying.iter().all(has_all_writes) {
             return;
         }
         let is_behind = |&member: &MemberIndex| {
