@@ -315,7 +315,7 @@ fn guest_with_unflushed_writes_goes_on_after_its_writer_was_away_until_the_repli
     guest.flush();
     guest.write(0, &pattern(1, BYTES));
     drop(writer);
-    (0..WITHOUT_COPY).for_each(|node| drop(nodes.replica(node).await_line(": closed")));
+    (0..WITHOUT_COPY).for_each(|node| nodes.replica(node).await_line(": closed"));
     let writer = nodes.serve(WITHOUT_COPY, &[]);
     guest.reconnect(&writer.socket);
     assert!(guest.read(0, BYTES) == pattern(1, BYTES));
