@@ -14,8 +14,8 @@ use super::drives;
 use super::fixture::{Fixture, SIZE, server};
 use super::guests::verify_during;
 use super::sidecars::text;
-use crate::kubernetes::controller::SYSTEM;
-use crate::volumes::fixture::{NODES, name};
+use crate::kubernetes::controller::{DEPLOY, SYSTEM};
+use crate::volumes::fixture::{NODES, name, succeed};
 
 #[test]
 fn attributes_class_adds_and_removes_copies() {
@@ -62,6 +62,34 @@ fn clone_becomes_as_safe_as_its_class_asks() {
     fixture.cluster.kill_replica(home);
     fixture.assert_content(&clone, &golden(), SIZE);
     fixture.assert_content(&filled, &golden(), SIZE);
+}
+
+#[test]
+fn status_names_a_way_out_for_writes_that_wait_for_a_deleted_node() {
+    let mut fixture = Fixture::start();
+    (0..NODES).for_each(|node| drop(fixture.start_node_as_kubelet(node)));
+    let mut request = fixture.create_request(VOLUME);
+    request.parameters.insert("failureMode".to_owned(), "hard".to_owned());
+    let id = create(&fixture, &request).volume_id;
+    let mut guest = fixture.boot(0, &id);
+    fixture.cut_power(2);
+    fixture.cluster.cluster.kubectl(&["delete", "node", &name(2)]);
+
+    let mut status = fixture.cluster.command("status");
+    fixture.cluster.cluster.kubectl(&["apply", "-f", &format!("{DEPLOY}/tools/permissions.yaml")]);
+    status.envs(fixture.environment_of_tools());
+    let heartbeat = || fixture.cluster.cluster.get("", "node/node-a")["status"].to_string();
+    wait_until("the trouble in the node's heartbeat", || heartbeat().contains("its writes wait for copies"));
+    let mut said = String::new();
+    wait_until("the way out", || {
+        said = printed(&status.output().unwrap());
+        said.contains(WAY_OUT)
+    });
+    assert_eq!(said.matches("its writes wait for copies").count(), 1, "{said}");
+    let arguments = said.split_once(WAY_OUT).unwrap().1.lines().next().unwrap();
+    succeed(fixture.in_tools("set").args(arguments.split(' ')));
+    guest.write(0, &golden()[..4096]);
+    guest.flush();
 }
 
 #[test]
@@ -233,3 +261,4 @@ fn label(fixture: &Fixture, change: &str) {
 
 const VOLUME: &str = "pvc-1";
 const LOCALITY: &str = "storageos.com/automatic-data-locality";
+const WAY_OUT: &str = "or let writes go on: sealblk disk set ";

@@ -48,6 +48,7 @@ fn later_backup_is_named_and_deleted_volume_brings_the_origin_of_its_clone_back(
     status.envs(fixture.environment_of_tools());
     let remedy = format!("sealblk disk recover {disk}");
     wait_until("the lost origin in the status", || printed(&status.output().unwrap()).contains(&remedy));
+    wait_until("the lost origin in the Volume", || fixture.object(&clone)["status"]["observed"]["origin"] == "0/3");
     fixture.await_whole(&id, 3);
     let go_back = || fixture.in_tools("recover").args([&disk, "--yes", "--node", &name(0)]).output().unwrap();
     let said = printed(&go_back());
@@ -60,6 +61,7 @@ fn later_backup_is_named_and_deleted_volume_brings_the_origin_of_its_clone_back(
     let output = go_back();
     assert!(output.status.success(), "{output:?}");
     fixture.assert_content(&clone, &later, SIZE);
+    wait_until("a clone with its origin", || fixture.object(&clone)["status"]["observed"]["origin"] != "0/3");
 
     fixture.delete_volume(&clone);
     // Upkeep uses the volume while it repairs the other copies.

@@ -385,6 +385,13 @@ fn creation_fails_cleanly_while_a_node_is_down() {
     fixture.cluster.start_replica(1);
     fixture.create("pvc-1");
     assert_eq!(fixture.copies().len(), 3);
+
+    fixture.cluster.kill_replica(1);
+    let refused = controller.call::<CreateVolumeResponse>("Controller/CreateVolume", &fixture.create_request("pvc-2"));
+    assert!(refused.is_err_and(|status| status.message().ends_with("to begin without a node, cordon it")));
+    fixture.cluster.cluster.kubectl(&["cordon", "node-b"]);
+    fixture.create("pvc-2");
+    assert_eq!(fixture.copies().len(), 3 + 2);
 }
 
 #[test]

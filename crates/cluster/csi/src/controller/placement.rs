@@ -109,7 +109,9 @@ pub fn choose(access: &Access, configs: &Configs, demand: &Demand<'_>) -> Result
     if fitting.len() + failures.len() >= needed {
         // The PVC shows this message, which has to stay short also if a large cluster has lost its network.
         failures.truncate(count);
-        return Err(unavailable(format!("too few nodes for {count} copies: {}", failures.join("; "))));
+        let can_begin = fitting.len() >= failure_mode.in_sync_min(count);
+        let remedy = if can_begin { "; to begin without a node, cordon it" } else { "" };
+        return Err(unavailable(format!("too few nodes for {count} copies: {}{remedy}", failures.join("; "))));
     }
     Err(Status::resource_exhausted(format!(
         "a volume of {} needs {needed} nodes with as much free space on one drive of the class {class}, and {} have it: \

@@ -3,6 +3,7 @@
 //! An object is written only when there is something else to say.
 
 use std::collections::{BTreeSet, HashMap};
+use std::iter;
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolumeClaim};
@@ -18,10 +19,12 @@ use super::offers::Offers;
 use super::{Failure, Round, request};
 use crate::events;
 use manager::in_cluster;
-use model::{NodeName, View, ViewNumber};
+use manager::site::Site;
+use model::{NodeName, Parent, View, ViewNumber};
 use replication_io::each;
 use upkeep::{Condition, CopyCount, Health, Outlook};
 use view_store::kubernetes::{Observed, Verdict, WatchedVolume};
+use volume::snapshot::unfilled;
 
 /// What this process has reported last.
 #[derive(Default)]
@@ -74,8 +77,8 @@ impl Reports {
         let mut result = Ok(());
         for (id, health) in &round.plan.health {
             let volume = round.volumes[id];
-            let report =
-                Report { view: volume.view.number, observed: observed(&volume.view, health, offers.obstacle(*id)) };
+            let observed = observed(&round.site, &volume.view, health, offers.obstacle(*id));
+            let report = Report { view: volume.view.number, observed };
             let verdicts = verdicts.remove(id).unwrap_or_default();
             if self.is_due(volume, &report) {
                 due.push(Update { volume, report, verdicts, is_for_pvc: true });
@@ -134,9 +137,12 @@ impl Reports {
 }
 
 /// The record for the status of a volume. `None` if all is well.
-fn observed(view: &View, health: &Health, obstacle: Option<&str>) -> Option<Observed> {
+fn observed(site: &Site, view: &View, health: &Health, obstacle: Option<&str>) -> Option<Observed> {
+    let lost_origin = lost_origin(site, view);
     let mut message = health.remarks();
-    if message.is_empty()
+    if let Some(parent) = lost_origin {
+        message = format!("it is not filled, and its origin {} is lost: see `sealblk status`", parent.name);
+    } else if message.is_empty()
         && let Some(count) = health.weak_origin_copies
     {
         message = format!("until it is filled, it is lost with the {} of its origin", manager::words::copies(count));
@@ -153,13 +159,21 @@ fn observed(view: &View, health: &Health, obstacle: Option<&str>) -> Option<Obse
         _ => true,
     });
     let weak_origin = health.weak_origin_copies.map(|in_sync| CopyCount { in_sync, wanted: health.wanted });
-    let origin = health.origin.filter(|count| !count.is_complete()).or(weak_origin);
+    let no_origin = lost_origin.map(|_| CopyCount { in_sync: 0, wanted: health.wanted });
+    let origin = no_origin.or(health.origin.filter(|count| !count.is_complete())).or(weak_origin);
     Some(Observed {
         absent: absent.map(|copy| copy.node.clone()).collect(),
         origin: origin.map(|count| count.to_string()),
         upkeep: health.outlook.as_ref().map(|outlook| outlook.name().to_owned()),
         message: message.chars().take(MESSAGE_CHARACTERS_MAX).collect(),
     })
+}
+
+/// A snapshot that the site no longer has, and that an unfilled clone reads, itself or through its parent.
+fn lost_origin<'a>(site: &'a Site, clone: &'a View) -> Option<&'a Parent> {
+    let needed_parent = |view: &&'a View| site.view_with(unfilled(view.origin.as_deref())?.parent()?);
+    let line = iter::successors(Some(clone), needed_parent);
+    line.take(site.volumes.len()).find_map(|view| site.lost_origin_of(view))
 }
 
 /// Whether the spec of a driver's volume names other nodes than its view, as after a replacement.

@@ -8,7 +8,7 @@ use manager::recovery::has_given_name_up;
 use manager::site::Standing;
 use manager::site::placement::{USUAL_COPIES, is_same_host};
 use manager::site::wishes::CopyWish;
-use model::{NewMember, NodeName, Placement, Spread};
+use model::{FailureMode, NewMember, NodeName, Placement, Spread};
 use upkeep::{Condition, CopyCount, CountObstacle, Health, Outlook, disputed_leftovers, unproven_leftovers};
 
 pub fn prove(disk: SiteDisk<'_>) -> Proof {
@@ -94,9 +94,19 @@ fn remedy(disk: SiteDisk<'_>) -> String {
         Some(Outlook::NoNode) if !disk.is_cluster() && disk.health.count().is_complete() => {
             "sealblk node list    # a node that is to go needs a successor; or lower `disk set --copies`".to_owned()
         }
+        Some(Outlook::NoNode) if would_write_if_soft(disk) => {
+            let further = further_node(disk.is_cluster());
+            format!("{further}    # or let writes go on: sealblk disk set {name} --failure-mode soft")
+        }
         Some(Outlook::NoNode) => further_node(disk.is_cluster()),
         _ => "sealblk disk list --all    # shows how far the repair is".to_owned(),
     }
+}
+
+/// Whether a volume has too few copies for writes, and enough for the failure mode `soft`.
+fn would_write_if_soft(disk: SiteDisk<'_>) -> bool {
+    let CopyCount { in_sync, wanted } = disk.health.count();
+    in_sync < disk.view.in_sync_min() && in_sync >= FailureMode::Soft.in_sync_min(wanted)
 }
 
 /// A cordoned node that could take the copy for which a volume finds no node.

@@ -48,7 +48,12 @@ pub(super) fn prove(disk: SiteDisk<'_>, volume: &VolumeFacts, facts: &DiskFacts)
     if disk.health.origin.is_some_and(|count| count.in_sync == 0) {
         proof.add(Proof::failed("no copy of its origin answers"));
     }
-    proof.and(troubles_on_nodes(volume, facts))
+    let mut troubles = troubles_on_nodes(volume, facts);
+    if has_too_few && server(disk).is_some() {
+        let reported = Problem::WritesWait { disk: disk.argument() }.without_subject().description;
+        troubles.retain(|problem| !matches!(problem, Problem::DiskFails { reason, .. } if *reason == reported));
+    }
+    proof.and(troubles)
 }
 
 /// The way out for a PVC that is bound to a deleted volume.
