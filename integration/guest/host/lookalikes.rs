@@ -55,6 +55,10 @@ fn name_of_a_disk_and_of_another_volume_is_refused() {
         let error = host.fail(&format!("sealblk volume {command}"));
         assert!(error.contains("several volumes of this host have that name"), "{command}: {error}");
     }
+    // A creation that is killed before it has stored its view leaves such copies.
+    host.run("mkdir /srv/aside && mv /srv/views/*.json /srv/aside");
+    assert!(host.run("sealblk volume status db").contains("16 MiB"));
+    host.run("mv /srv/aside/* /srv/views");
     host.run(&format!("sealblk disk remove db --yes && sealblk volume delete db --yes {key}"));
 }
 

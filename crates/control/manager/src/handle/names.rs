@@ -2,7 +2,8 @@
 //!
 //! The name is that of a settings file in `/etc/sealblk/disks`, or else the name in the view of a replicated volume
 //! that is served here or has a copy here. A name that two volumes have is refused. A deleted volume gives way,
-//! though: its copies may stay for its clones, and their records still contain the name.
+//! though: its copies may stay for its clones, and their records still contain the name. So do the empty copies that
+//! an interrupted creation has left.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -163,7 +164,14 @@ fn has_store_of_views(options: &VolumeOptions) -> bool {
 }
 
 fn is_alive(volume: &NamedVolume, deleted: &mut DeletedVolumes) -> bool {
-    volume.socket.is_some() || !deleted.contains(volume.id)
+    volume.socket.is_some() || !(deleted.contains(volume.id) || is_never_created(volume, deleted))
+}
+
+/// Whether a copy is from a creation that has stored no view. No copy is in sync in the view that a new copy gets.
+fn is_never_created(volume: &NamedVolume, store: &mut DeletedVolumes) -> bool {
+    let recorded = volume.copy.as_ref().and_then(|dir| recorded_view(dir, volume.id).ok().flatten());
+    let is_empty = recorded.is_some_and(|view| view.in_sync().next().is_none());
+    is_empty && matches!(store.read(volume.id), Some(Err(ViewStoreError::NotFound { .. })))
 }
 
 /// Whether a restore has taken the name of a volume, which its copies cannot know.
@@ -204,6 +212,11 @@ impl DeletedVolumes {
     }
 
     fn view_of(&mut self, id: Uuid) -> Option<View> {
+        self.read(id)?.ok()
+    }
+
+    /// The answer of the store. `None` if no store was asked.
+    fn read(&mut self, id: Uuid) -> Option<Result<View, ViewStoreError>> {
         if self.failure.is_some() {
             return None;
         }
@@ -212,7 +225,7 @@ impl DeletedVolumes {
         if let Err(error @ ViewStoreError::Unavailable { .. }) = &read {
             self.failure = Some(error.to_string());
         }
-        read.ok()
+        Some(read)
     }
 }
 
