@@ -92,7 +92,7 @@ impl Bench {
         for part in parts {
             assert!(error.contains(part), "{arguments}: no {part:?} in {error}");
         }
-        for piece in STANDARD.encode(&self.key).as_bytes().chunks_exact(8) {
+        for piece in STANDARD.encode(&self.key).as_bytes().as_chunks::<8>().0 {
             assert!(!error.contains(std::str::from_utf8(piece).unwrap()), "{arguments}: {error}");
         }
     }

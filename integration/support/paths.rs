@@ -23,9 +23,9 @@ pub fn repository() -> &'static Path {
 
 /// Cargo's target folder.
 pub fn target_folder() -> PathBuf {
-    // A test or a benchmark is TARGET/PROFILE/deps/NAME.
+    // A test or a benchmark is TARGET/PROFILE/build/PACKAGE/HASH/out/NAME.
     let this_program = env::current_exe().expect("the path of this program");
-    this_program.ancestors().nth(3).expect("the target folder").to_owned()
+    this_program.ancestors().nth(6).expect("the target folder").to_owned()
 }
 
 /// The folder for temporary files that Cargo calls `CARGO_TARGET_TMPDIR`. Cargo does not tell it to a library.

@@ -53,7 +53,7 @@ pub async fn run(client: Client, settings: SignerSettings) -> Infallible {
             log::warn!("cannot watch certificate signing requests: {error}; trying again");
         }
     });
-    futures::join!(answers, signer.authority.keep()).1
+    futures::future::join(answers, signer.authority.keep()).await.1
 }
 
 struct Signer {

@@ -244,6 +244,7 @@ impl Replica {
     }
 
     /// Takes the actions that the caller has to carry out now, in order.
+    #[expect(clippy::drain_collect, reason = "the list keeps its capacity for the next request")]
     pub fn take_actions(&mut self) -> Vec<ReplicaAction> {
         self.actions.drain(..).collect()
     }

@@ -21,7 +21,7 @@ impl ControllerService {
     /// Looks after the parents for ever. The calling thread may block on the current runtime.
     pub fn look_after_parents(&self) {
         let _wiping = Wiping::start();
-        for round in 0_u64.. {
+        for round in 0..=u64::MAX {
             thread::sleep(INTERVAL.duration());
             self.collect_all(round);
         }

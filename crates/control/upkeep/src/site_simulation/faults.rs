@@ -40,7 +40,7 @@ impl World {
             8 | 9 => self.processes.clear(),
             10 | 11 => {
                 self.processes.retain(|process| process.is_repair());
-                self.service_host = Some(host).filter(|_| self.random.u8(..3) > 0);
+                self.service_host = (self.random.u8(..3) > 0).then_some(host);
             }
             12 => self.is_guest_busy = self.random.u8(..3) > 0,
             13 => self.planner = Planner::new(POLICY),

@@ -2,12 +2,12 @@
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use fuser::{
-    BsdFileFlags, Errno, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, LockOwner, OpenAccMode,
-    OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry,
-    ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    Errno, FallocateFlags, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, LockOwner, Mode,
+    OpenAccMode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty,
+    ReplyEntry, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, Request, SecurityContext, SetAttr, Whence, WriteFlags,
 };
 use rustix::fs::SeekFrom;
 
@@ -43,27 +43,17 @@ impl Filesystem for Directory {
         &self,
         request: &Request,
         node: INodeNo,
-        mode: Option<u32>,
-        user: Option<u32>,
-        group: Option<u32>,
-        size: Option<u64>,
-        _: Option<TimeOrNow>,
-        _: Option<TimeOrNow>,
-        _: Option<SystemTime>,
+        changes: SetAttr,
         handle: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
         _: bool,
         reply: ReplyAttr,
     ) {
         self.permissions(node, |present| {
-            present.mode = mode.map_or(present.mode, |mode| (mode & 0o7777) as u16);
-            present.user = user.unwrap_or(present.user);
-            present.group = group.unwrap_or(present.group);
+            present.mode = changes.mode.map_or(present.mode, |mode| mode.bits());
+            present.user = changes.uid.unwrap_or(present.user);
+            present.group = changes.gid.unwrap_or(present.group);
         });
-        let Some(length) = size.filter(|_| node == FILE_NODE) else {
+        let Some(length) = changes.size.filter(|_| node == FILE_NODE) else {
             return reply.attr(&UNCACHED, &self.attributes(node));
         };
         // A program may truncate a file that it has not opened.
@@ -80,15 +70,15 @@ impl Filesystem for Directory {
         request: &Request,
         _: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _: u32,
+        kind: FileType,
+        mode: Mode,
+        _: Mode,
         _: u32,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let kind = mode & libc::S_IFMT;
-        let mode = (mode & 0o7777) as u16;
-        if kind == libc::S_IFSOCK {
+        if kind == FileType::Socket {
             let is_own = is_of_this_process(request);
             let mut names = lock(&self.names);
             if !is_own || names.is_socket_fixed || names.socket.is_some() {
@@ -97,10 +87,10 @@ impl Filesystem for Directory {
             }
             names.socket = Some(name.to_owned());
             drop(names);
-            self.permissions(SOCKET_NODE, |present| present.mode = mode);
+            self.permissions(SOCKET_NODE, |present| present.mode = mode.bits());
             return reply.entry(&UNCACHED, &self.attributes(SOCKET_NODE), GENERATION);
         }
-        if kind != libc::S_IFREG {
+        if kind != FileType::RegularFile {
             return reply.error(self.refuse(name));
         }
         self.content.open();
@@ -111,7 +101,17 @@ impl Filesystem for Directory {
         self.content.close();
     }
 
-    fn mkdir(&self, _: &Request, _: INodeNo, name: &OsStr, _: u32, _: u32, _: Owner, reply: ReplyEntry) {
+    fn mkdir(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        name: &OsStr,
+        _: Mode,
+        _: Mode,
+        _: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
         reply.error(self.refuse(name));
     }
 
@@ -187,11 +187,12 @@ impl Filesystem for Directory {
         request: &Request,
         _: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        _: i32,
+        mode: Mode,
+        umask: Mode,
+        _: OpenFlags,
         _: bool,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         self.content.open();
@@ -199,7 +200,7 @@ impl Filesystem for Directory {
             reply.error(error);
             return self.content.close();
         }
-        let mode = (mode & !umask & 0o7777) as u16;
+        let mode = mode.difference(umask).bits();
         self.permissions(FILE_NODE, |present| *present = Permissions { user: owner.uid, group: owner.gid, mode });
         reply.created(&UNCACHED, &self.attributes(FILE_NODE), GENERATION, self.handle(), OPENED);
     }
@@ -341,9 +342,10 @@ impl Filesystem for Directory {
         handle: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
+        let mode = mode.bits();
         let end = offset.saturating_add(length);
         self.content.learn_size_for(end);
         let size_bytes = self.content.volume().size_bytes();
@@ -369,14 +371,14 @@ impl Filesystem for Directory {
         finish(reply, zeroed);
     }
 
-    fn lseek(&self, request: &Request, _: INodeNo, handle: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
-        self.content.learn_size_for(offset.unsigned_abs() + 1);
-        let length = self.content.length();
-        let place = match (u64::try_from(offset), whence) {
-            (Ok(offset), _) if offset >= length => return reply.error(Errno::ENXIO),
-            (Ok(offset), libc::SEEK_DATA) => SeekFrom::Data(offset),
-            (Ok(offset), libc::SEEK_HOLE) => SeekFrom::Hole(offset),
-            _ => return reply.error(Errno::EINVAL),
+    fn lseek(&self, request: &Request, _: INodeNo, handle: FileHandle, offset: u64, whence: Whence, reply: ReplyLseek) {
+        self.content.learn_size_for(offset + 1);
+        if offset >= self.content.length() {
+            return reply.error(Errno::ENXIO);
+        }
+        let place = match whence {
+            Whence::Data => SeekFrom::Data(offset),
+            Whence::Hole => SeekFrom::Hole(offset),
         };
         match self.check(handle).and_then(|()| self.content.jobs(request, false)) {
             Err(error) => reply.error(error),
@@ -384,7 +386,7 @@ impl Filesystem for Directory {
                 // The claim may have found a larger volume.
                 let length = self.content.length();
                 jobs.send(move |served, _| match served.seek(place) {
-                    Ok(offset) => reply.offset(offset.min(length) as i64),
+                    Ok(offset) => reply.offset(offset.min(length)),
                     Err(error) => reply.error(error.into()),
                 });
             }

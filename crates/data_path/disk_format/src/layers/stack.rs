@@ -79,10 +79,10 @@ impl Stack {
             // Without copies there is no resync, so only the top file and the files of a merge can have unsynced
             // changes. Syncing all files would stall the guest at each snapshot.
             let is_merged_into = |file: usize| files.list.0[file].snapshot.is_none();
-            for file in 0..files.top() {
+            for (file, open) in files.open.iter().enumerate().take(files.top()) {
                 let is_merged_down = file > 0 && is_merged_into(file - 1);
                 if !is_merged_into(file) && !is_merged_down {
-                    files.open[file].assume_synced();
+                    open.assume_synced();
                 }
             }
         }

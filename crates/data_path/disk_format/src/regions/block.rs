@@ -93,7 +93,7 @@ impl TableHeader {
 /// Encodes rows as the block with the index `place`.
 pub fn rows_to_block(rows: &BlockRows, place: u64) -> Block {
     let mut block = [0; BLOCK_BYTES];
-    for (bytes, row) in block.chunks_exact_mut(ROW_BYTES).zip(rows) {
+    for (bytes, row) in block.as_chunks_mut::<ROW_BYTES>().0.iter_mut().zip(rows) {
         bytes.copy_from_slice(&row.to_le_bytes());
     }
     add_checksum(&mut block, place);

@@ -31,11 +31,11 @@ impl PartitionTable {
     fn in_boot_record(head: &[u8]) -> Option<PartitionTable> {
         let (entries, signature) = head.get(446..512)?.split_at(64);
         let number = |entry: &[u8], at: usize| entry[at..].first_chunk().map_or(0, |bytes| u32::from_le_bytes(*bytes));
-        let is_entry = |entry: &[u8]| match entry[4] {
+        let is_entry = |entry: &[u8; 16]| match entry[4] {
             0 => entry.iter().all(|byte| *byte == 0),
             _ => matches!(entry[0], 0 | 0x80) && number(entry, 8) > 0 && number(entry, 12) > 0,
         };
-        let entries = entries.chunks_exact(16);
+        let entries = entries.as_chunks::<16>().0.iter();
         // On a disk with a GUID partition table, an entry of this type covers the whole disk, or 2 TiB.
         let is_protective = entries.clone().any(|entry| entry[4] == 0xee);
         if signature != [0x55, 0xaa] || !entries.clone().all(is_entry) || is_protective {
@@ -74,7 +74,7 @@ mod tests {
     /// A boot record with partitions of this type, start and length.
     fn boot_record(partitions: &[(u8, u32, u32)]) -> Vec<u8> {
         let mut head = vec![0; 4096];
-        for (entry, (kind, start, count)) in head[446..510].chunks_exact_mut(16).zip(partitions) {
+        for (entry, (kind, start, count)) in head[446..510].as_chunks_mut::<16>().0.iter_mut().zip(partitions) {
             entry[4] = *kind;
             entry[8..12].copy_from_slice(&start.to_le_bytes());
             entry[12..].copy_from_slice(&count.to_le_bytes());

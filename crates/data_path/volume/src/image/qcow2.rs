@@ -173,7 +173,7 @@ impl<F: ReadAt> Qcow2<F> {
         }
         let mut table = vec![0; length as usize];
         read_exact_at(&self.file, &mut table, offset)?;
-        self.l1 = table.chunks_exact(8).map(|entry| number64(entry, 0) & OFFSET_MASK).collect();
+        self.l1 = table.as_chunks::<8>().0.iter().map(|entry| number64(entry, 0) & OFFSET_MASK).collect();
         // Each L2 table has its own cluster. This also bounds the time of the checks below.
         let tables = self.l1.iter().filter(|offset| **offset != 0).count() as u64;
         if tables * self.cluster_bytes() > self.file.length_bytes() {

@@ -313,6 +313,7 @@ impl Writer {
     }
 
     /// Takes the actions that the caller has to carry out now, in order.
+    #[expect(clippy::drain_collect, reason = "the list keeps its capacity for the next request")]
     pub fn take_actions(&mut self) -> Vec<Action> {
         self.actions.drain(..).collect()
     }

@@ -47,7 +47,7 @@ impl Budget {
             let raised = granted + STEP_BYTES;
             if raised <= self.shared_bytes { Some(raised) } else { None }
         };
-        let taken = self.granted.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok();
+        let taken = self.granted.try_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok();
         if !taken {
             self.is_short.store(true, Ordering::Relaxed);
         }

@@ -45,7 +45,7 @@ impl ClearedMap {
 
     /// Writes the bytes that the map stands for into `target`, which must have their length.
     pub fn expand(&self, target: &mut [u8]) {
-        for (index, unit) in target.chunks_exact_mut(UNIT_BYTES).enumerate() {
+        for (index, unit) in target.as_chunks_mut::<UNIT_BYTES>().0.iter_mut().enumerate() {
             if self.is_cleared(index) {
                 unit.copy_from_slice(&CLEARED_UNIT);
             } else {

@@ -362,7 +362,7 @@ pub(super) fn hex(bytes: &[u8]) -> String {
 /// The bytes that hexadecimal digits are; spaces do not count.
 pub(super) fn bytes(hex: &str) -> Vec<u8> {
     let digits: Vec<u32> = hex.chars().filter_map(|char| char.to_digit(16)).collect();
-    digits.chunks_exact(2).map(|pair| (pair[0] << 4 | pair[1]) as u8).collect()
+    digits.as_chunks::<2>().0.iter().map(|pair| (pair[0] << 4 | pair[1]) as u8).collect()
 }
 
 pub(super) fn pinned_view() -> View {
