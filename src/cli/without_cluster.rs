@@ -113,6 +113,10 @@ impl ListedCluster {
         match *self {}
     }
 
+    pub fn check_no_lost_clone(&self, _: &manager::Replicated) -> Result<(), CliError> {
+        match *self {}
+    }
+
     pub fn change_accepted(&self, _: impl FnOnce(&mut Accepted)) -> Result<(), CliError> {
         match *self {}
     }

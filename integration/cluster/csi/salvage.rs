@@ -3,13 +3,15 @@
 use std::time::Duration;
 use std::{fs, thread};
 
-use csi::messages::DeleteSnapshotRequest;
+use csi::messages::{DeleteSnapshotRequest, DeleteVolumeRequest};
 use support::pattern::pattern;
 use support::wait_until;
 
 use super::bad_days::printed;
 use super::clones::{assert_nothing_is_left, create};
 use super::fixture::{Fixture, SIZE};
+use super::sidecars::text;
+use crate::kubernetes::controller::SYSTEM;
 use crate::volumes::fixture::{NODES, name, succeed};
 
 #[test]
@@ -90,10 +92,46 @@ fn snapshot_stays_for_a_clone_that_a_restore_of_etcd_has_left_without_objects() 
     wait_until("a refusal that names the node", || {
         delete(&fixture).expect_err("a deletion").message().contains("until node node-c answers")
     });
+    let lease = || fixture.cluster.cluster.kubectl(&["-n", SYSTEM, "get", "leases", "-o=json"]);
+    wait_until("the node in the controller's Lease", || lease().contains(r#"unheard\":[\"node-c"#));
+    let said =
+        printed(&fixture.administer("delete-snapshot").args([&format!("kubernetes:{id}"), "early"]).output().unwrap());
+    assert!(said.contains("until node node-c answers"), "{said}");
     fixture.cluster.start_replica(2);
     wait_until("the deletion", || delete(&fixture).is_ok());
     let said = printed(&succeed(fixture.administer("gc").arg(format!("kubernetes:{id}"))));
     assert!(said.contains("deleted snapshot") && said.contains("stays for clone"), "{said}");
+}
+
+#[test]
+fn snapshot_stays_whose_volume_has_moved_since_the_backup_of_etcd() {
+    let mut fixture = Fixture::start_upkept(&[]);
+    let mut request = fixture.create_request("pvc-1");
+    request.parameters.insert("replicas".to_owned(), "1".to_owned());
+    let id = create(&fixture, &request).volume_id;
+    fixture.import(&id, &pattern(1, MIB));
+    let nodes = |fixture: &Fixture| text(&fixture.object(&id)["status"]["nodes"]).to_owned();
+    let first = nodes(&fixture);
+    let saved = fixture.path("etcd");
+    fixture.cluster.cluster.save_store(&saved);
+    fixture.cluster.cluster.kubectl(&["cordon", &first]);
+    wait_until("the move", || !nodes(&fixture).contains(&first) && fixture.copies().len() == 1);
+    let second = (0..NODES).find(|node| name(*node) == nodes(&fixture)).expect("another node");
+    let snapshot = fixture.controller().snapshot(&id, "late").snapshot_id;
+    fixture.kill_driver(&format!("controller-{NODES}"));
+    fixture.cluster.cluster.restore_store(&saved);
+    fixture.cluster.kill_replica(second);
+    fixture.start_controller();
+
+    let request = DeleteVolumeRequest { volume_id: id.clone(), secrets: fixture.secrets.clone() };
+    let delete = |fixture: &Fixture| fixture.controller().call::<()>("Controller/DeleteVolume", &request);
+    wait_until("a refusal that names the node", || {
+        delete(&fixture).expect_err("a deletion").message().contains(&format!("until node {} answers", name(second)))
+    });
+    fixture.cluster.start_replica(second);
+    wait_until("the deletion", || delete(&fixture).is_ok());
+    let clone = create(&fixture, &fixture.restore_request("pvc-2", &snapshot)).volume_id;
+    fixture.assert_content(&clone, &pattern(1, MIB), SIZE);
 }
 
 const MIB: usize = 1 << 20;

@@ -63,6 +63,12 @@ impl ListedCluster {
         }
     }
 
+    /// Fails while a node may have a clone of this volume that a restore of etcd has lost.
+    pub fn check_no_lost_clone(&self, volume: &Replicated) -> Result<(), CliError> {
+        let Some(unheard) = self.0.unheard_node() else { return Ok(()) };
+        Err(CliError::usage(format!("volume {}: {unheard}", volume.id)))
+    }
+
     pub fn change_accepted(&self, edit: impl FnOnce(&mut Accepted)) -> Result<(), CliError> {
         Ok(self.0.change_accepted(edit).map_err(CommandError::Site)?)
     }

@@ -49,6 +49,7 @@ pub fn run(args: &DeleteArgs) -> Result<(), CliError> {
     }
     let key_use = if args.without_key { KeyUse::Lost } else { KeyUse::Load };
     let id = if matches!(volume.kind(), Ok(manager::Kind::Folder(_))) { volume.id().ok() } else { None };
+    check_no_lost_clone(&volume)?;
     delete_and_tell(&volume, key_use, args.yes)?;
     if let Some(id) = id
         && let manager::Kind::Folder(dir) = volume.kind()?
@@ -96,13 +97,27 @@ pub fn delete_and_tell(volume: &Handle, key_use: KeyUse, yes: bool) -> Result<()
 
 /// Lets a cluster's controller remove the former copies of a destroyed volume of the driver, and lets its backups expire.
 fn tell_controller(volume: &Replicated) {
-    let is_of_driver = volume.place.object().is_some_and(|object| object.namespace() == SYSTEM_NAMESPACE);
-    if is_of_driver
-        && let Some(cluster) = ListedCluster::find(&volume.options().cluster.access)
+    if let Some(cluster) = cluster_of_driver(volume)
         && let Err(error) = cluster.note_destroyed(volume.id)
     {
         log::warn!("the former copies and the backups of volume {} stay: {error}", volume.id);
     }
+}
+
+/// Fails for a volume of the driver whose snapshots a clone without a `Volume` may need.
+pub(super) fn check_no_lost_clone(volume: &Handle) -> Result<(), CliError> {
+    let Ok(manager::Kind::Copies(replicated)) = volume.kind() else { return Ok(()) };
+    let Some(cluster) = cluster_of_driver(replicated) else { return Ok(()) };
+    if replicated.view().is_ok_and(|view| view.snapshots.is_empty()) {
+        return Ok(());
+    }
+    cluster.check_no_lost_clone(replicated)
+}
+
+/// The cluster whose driver has made a volume.
+fn cluster_of_driver(volume: &Replicated) -> Option<ListedCluster> {
+    volume.place.object().filter(|object| object.namespace() == SYSTEM_NAMESPACE)?;
+    ListedCluster::find(&volume.options().cluster.access)
 }
 
 /// The words that mention a volume's snapshots at the end of a summary.

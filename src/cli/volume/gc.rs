@@ -146,7 +146,8 @@ impl VolumeReport {
             lines.push(format!("{what} was taken to clone a PVC. Unless that PVC is still pending, run"));
             lines.push(format!("  sealblk disk gc {disk} --drop-temporary-snapshots"));
         } else if snapshot.clones.is_empty() {
-            lines.push(format!("{what} stays until its VolumeSnapshot is deleted"));
+            lines.push(format!("{what} stays until its VolumeSnapshot is deleted. If it has none, run"));
+            lines.push(format!("  sealblk disk delete-snapshot {disk} {}", snapshot.name));
         }
         for clone in &snapshot.clones {
             let stays = format!("{what} stays for clone {}", clone.name);

@@ -389,7 +389,7 @@ impl fmt::Display for Outlook {
         match self {
             Outlook::Repairing => f.write_str("a repair is under way"),
             Outlook::Due => f.write_str(
-                "a repair is due: if it does not begin, see `journalctl -u sealblk-upkeep` on a host with the volume's key, or the log of a cluster's controller",
+                "a repair is due: if it does not begin, see the log of upkeep on a host with the volume's key, or that of a cluster's controller",
             ),
             Outlook::Queued => f.write_str("the repair waits for its turn"),
             Outlook::AwaitsReturn => f.write_str("a copy is replaced if its node or drive stays away"),

@@ -173,7 +173,7 @@ impl Plan {
             let clone = Uuid::from_u64_pair(0, snapshot.layer.0);
             views().add_hold(&Hold { clone, layer: snapshot.layer, place: Some("unknown".to_owned()) })?;
             log::warn!(
-                "volume {}: the snapshot {} stays for clones that may not be back yet: see `sealblk disk gc`",
+                "volume {}: the snapshot {} stays for clones that may not be back yet: run `sealblk disk gc` with its disk's name",
                 self.next.volume,
                 snapshot.name
             );

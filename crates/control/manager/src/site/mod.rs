@@ -271,7 +271,8 @@ impl Site {
         mut read_again: impl FnMut(Uuid) -> Result<Option<ViewNumber>, E>,
     ) -> Result<(), E> {
         for SiteVolume { view, .. } in &self.volumes {
-            let positions = view.present().filter_map(|member| self.listed(&member.node, view.volume)?.position);
+            // All copies may have moved to other nodes since.
+            let positions = self.nodes.keys().filter_map(|node| self.listed(node, view.volume)?.position);
             let accepted = positions.map(|position| position.shown.accepted).max().unwrap_or_default();
             if accepted > view.number && read_again(view.volume)?.is_some_and(|stored| stored < accepted) {
                 self.stale.insert(view.volume);

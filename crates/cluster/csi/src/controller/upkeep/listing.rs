@@ -11,6 +11,7 @@ use kube::{Api, Client};
 use uuid::Uuid;
 
 use super::fencing::record::{self, Record};
+use super::lost_clones::UnheardNode;
 use super::proofs::key_trials::{KeyTester, Trial};
 use super::proofs::nightly::{BackupJob, JOB};
 use super::proofs::verdicts::stored_key;
@@ -165,6 +166,12 @@ impl ClusterSite {
     pub fn change_accepted(&self, edit: impl FnOnce(&mut Accepted)) -> Result<(), SiteError> {
         let action = format!("change the ConfigMap {}", accepted::NAME);
         self.request(&action, async |client| accepted::change(client, edit).await)
+    }
+
+    /// A node that keeps the controller from deleting snapshots. `None` also if the controller's Lease cannot be read.
+    pub fn unheard_node(&self) -> Option<UnheardNode> {
+        let controller = self.request(&format!("read the Lease {}", lead::NAME), lead::read_facts).ok()??;
+        controller.upkeep?.unheard.pop_first().map(UnheardNode)
     }
 
     /// Tells the controller that a command has destroyed a volume.

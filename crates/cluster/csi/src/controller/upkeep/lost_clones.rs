@@ -1,7 +1,7 @@
 //! Keeps a parent's snapshot for each clone that a restore of etcd has left without its objects, and without its hold.
 //!
 //! The copies of such a clone name its parent, so upkeep stores the hold again. Until each node has shown its copies to this
-//! controller, no snapshot is deleted.
+//! controller, no snapshot is deleted. Neither is a volume whose copies may have moved since the backup, and may have snapshots there.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -18,14 +18,20 @@ use crate::request::of_store;
 use disk_format::holds::Hold;
 use manager::in_cluster;
 use manager::site::Standing;
-use model::{NodeName, Parent};
+use model::{Member, NodeName, Parent, View};
 use process::locks::lock;
+use replication_io::{each, transport};
 use view_store::kubernetes::VolumeName;
 use volume::snapshot::unfilled;
 
 /// The examined volumes that have copies and no `Volume`, each with the parent that may still lack its hold.
 #[derive(Default)]
 pub struct LostClones(HashMap<Uuid, Option<Parent>>);
+
+/// A node that has not answered since the start of the controller.
+#[derive(Debug, thiserror::Error)]
+#[error("its snapshots stay until node {0} answers or is deleted, as that node may have a clone that etcd has lost")]
+pub struct UnheardNode(pub(super) NodeName);
 
 impl LostClones {
     /// Stores the missing holds of the volumes `without_object`.
@@ -43,6 +49,7 @@ impl LostClones {
             }
             *unheld = None;
         }
+        note_moved_volumes(round);
         if is_complete {
             note_unheard_nodes(round);
         }
@@ -77,21 +84,43 @@ fn note_unheard_nodes(round: &Round<'_>) {
     *unheard = Some(silent.map(|(name, _)| name.clone()).filter(was_unheard).collect());
 }
 
+/// Notes the volumes with an outdated view that have a copy on a node which that view does not name.
+fn note_moved_volumes(round: &Round<'_>) {
+    let site = &round.site;
+    let has_moved = |id: &Uuid| {
+        let mut others = site.nodes.keys().filter(|node| round.volumes[id].view.member_on(node).is_none());
+        others.any(|node| site.listed(node, *id).is_some())
+    };
+    *lock(&round.service.upkeep.moved) = site.stale.iter().copied().filter(has_moved).collect();
+}
+
 impl ControllerService {
-    /// Fails for a volume with snapshots while its holds may be incomplete.
+    /// Fails for a volume whose snapshots or holds may be incomplete.
     pub(in crate::controller) fn check_no_lost_clone(&self, name: &VolumeName) -> Result<(), Status> {
         let view = in_cluster(name, &self.cluster).find().map_err(of_store)?.and_then(|found| found.view);
-        if view.is_none_or(|view| view.snapshots.is_empty()) {
-            return Ok(());
+        let Some(view) = view.filter(|view| !view.is_deleted()) else { return Ok(()) };
+        if !view.snapshots.is_empty() || !self.has_copy_in_sync(&view) {
+            let unheard =
+                self.await_first_round().ok_or_else(|| Status::unavailable("the nodes have not been asked yet"))?;
+            if let Some(node) = unheard.first() {
+                return Err(Status::unavailable(format!("volume {name}: {}", UnheardNode(node.clone()))));
+            }
         }
-        let unheard =
-            self.await_first_round().ok_or_else(|| Status::unavailable("the nodes have not been asked yet"))?;
-        match unheard.first() {
-            Some(node) => Err(Status::unavailable(format!(
-                "the snapshots of volume {name} stay until node {node} answers or is deleted, as it may have a clone that etcd has lost"
-            ))),
-            None => Ok(()),
+        if lock(&self.upkeep.moved).contains(&view.volume) {
+            return Err(Status::unavailable(format!(
+                "volume {name} stays while its list of copies is outdated: see `sealblk status`"
+            )));
         }
+        Ok(())
+    }
+
+    /// Whether a member that the view has in sync shows its copy.
+    fn has_copy_in_sync(&self, view: &View) -> bool {
+        let configs = self.tls.current();
+        let deadline = Instant::now() + ANSWER_TIME;
+        let in_sync = view.present().filter(|member| view.is_in_sync(&member.node)).collect();
+        let ask = |member: &Member| transport::examine(&member.address, &member.node, &configs, view.volume, deadline);
+        each(in_sync, ask).iter().any(Result::is_ok)
     }
 
     /// Returns the nodes that have never answered. The sidecars repeat their pending calls as soon as a controller leads.
@@ -107,6 +136,7 @@ impl ControllerService {
     }
 }
 
+const ANSWER_TIME: Duration = Duration::from_secs(3);
 const TIME_IN_A_ROUND: Duration = Duration::from_secs(2);
 const FIRST_ROUND_TIME: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

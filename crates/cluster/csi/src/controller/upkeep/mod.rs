@@ -93,6 +93,8 @@ pub struct Upkeep {
     with_remains: Mutex<HashSet<NodeName>>,
     /// The nodes that have not shown their copies to this controller. `None` before its first round.
     unheard: Mutex<Option<BTreeSet<NodeName>>>,
+    /// The volumes whose copies are on other nodes than their outdated views say.
+    moved: Mutex<HashSet<Uuid>>,
 }
 
 /// What one round knows.
@@ -261,6 +263,7 @@ impl Rounds {
             unwritten_s: self.unwritten_s,
             idle_scrubs: self.prover.idle_scrubs,
             records: self.records.clone(),
+            unheard: lock(&service.upkeep.unheard).clone().unwrap_or_default(),
         });
     }
 

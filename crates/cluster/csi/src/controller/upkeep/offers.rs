@@ -99,4 +99,4 @@ const TASKS_MAX: usize = 100;
 const LEFTOVERS_MAX: usize = 100;
 /// For how many seconds one page of leftovers is offered.
 const LEFTOVER_TURN_S: u64 = 15;
-const RETRY_PAUSE: Duration = Duration::from_secs(30);
+const RETRY_PAUSE: Duration = Duration::from_secs(10);

@@ -1,6 +1,6 @@
 //! What the API server says of a cluster beside its nodes and views. Times are in seconds since 1970.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -11,6 +11,7 @@ use crate::status::acceptance::Accepted;
 use crate::status::disks::data::Scrubs;
 use block_io::statistics::PvcRef;
 use manager::operations::backup::NightlyJob;
+use model::NodeName;
 use upkeep::Waiting;
 
 /// All that a status needs of a cluster.
@@ -58,6 +59,8 @@ pub struct UpkeepFacts {
     pub idle_scrubs: Scrubs,
     /// `None` before the first round, and while the wrapping key cannot be read.
     pub records: Option<RecordFacts>,
+    /// The storage nodes that have not answered since the controller's start.
+    pub unheard: BTreeSet<NodeName>,
 }
 
 /// A Node of the cluster.

@@ -121,8 +121,13 @@ fn persistent_volume_needs_a_secret_and_another_one_is_a_warning() {
 #[test]
 fn controller_that_cannot_write_vouches_for_nothing() {
     let with = |unwritten_s| {
-        let upkeep =
-            Some(UpkeepFacts { round_s: now_s(), unwritten_s, idle_scrubs: Scrubs::Unscheduled, records: None });
+        let upkeep = Some(UpkeepFacts {
+            round_s: now_s(),
+            unwritten_s,
+            idle_scrubs: Scrubs::Unscheduled,
+            records: None,
+            unheard: Default::default(),
+        });
         ControllerFacts { renewed_s: Some(now_s()), upkeep }
     };
     assert!(with(None).keeps_conditions() && with(Some(now_s())).keeps_conditions());
