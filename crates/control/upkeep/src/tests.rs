@@ -452,6 +452,18 @@ fn only_copies_of_whole_or_destroyed_volumes_are_left_over() {
     );
 }
 
+#[test]
+fn copy_stays_that_is_later_than_the_deletion_of_its_volume() {
+    let mut bench = Bench::new("a b c");
+    let volume = bench.add("a");
+    bench.inventory("a").copies.clear();
+    bench.give_copy("c", volume);
+    *bench.view(volume) = bench.view(volume).deleted(model::ViewNumber::NONE);
+    assert_eq!(bench.plan(0).leftovers.len(), 1);
+    bench.site.stale.insert(id(volume));
+    assert_eq!(bench.plan(1).leftovers, []);
+}
+
 /// The controller of a cluster writes to the API server only for a task or for a volume with remarks.
 #[test]
 fn large_site_has_nothing_to_say_at_rest_and_only_of_a_lost_nodes_volumes_afterwards() {

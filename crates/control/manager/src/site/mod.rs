@@ -270,10 +270,15 @@ impl Site {
         &mut self,
         mut read_again: impl FnMut(Uuid) -> Result<Option<ViewNumber>, E>,
     ) -> Result<(), E> {
+        // Other nodes than the members count, too: all copies may have moved since.
+        let mut latest: HashMap<Uuid, ViewNumber> = HashMap::new();
+        for copy in self.nodes.values().filter_map(Node::inventory).flat_map(|inventory| inventory.copies.values()) {
+            let Some(position) = copy.position else { continue };
+            let number = latest.entry(copy.volume).or_default();
+            *number = position.shown.accepted.max(*number);
+        }
         for SiteVolume { view, .. } in &self.volumes {
-            // All copies may have moved to other nodes since.
-            let positions = self.nodes.keys().filter_map(|node| self.listed(node, view.volume)?.position);
-            let accepted = positions.map(|position| position.shown.accepted).max().unwrap_or_default();
+            let accepted = latest.get(&view.volume).copied().unwrap_or_default();
             if accepted > view.number && read_again(view.volume)?.is_some_and(|stored| stored < accepted) {
                 self.stale.insert(view.volume);
             }
