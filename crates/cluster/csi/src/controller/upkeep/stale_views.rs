@@ -13,7 +13,7 @@ use super::{Failure, Round};
 use crate::controller::records::Witnesses;
 use crate::controller::recovery::{examine_copies, views_of};
 use manager::recovery::{Action, Findings, Plan};
-use manager::site::Site;
+use manager::site::{Node, Site, Standing};
 use replication_io::recovery::Freshness;
 
 /// When each outdated view was last examined.
@@ -55,7 +55,7 @@ fn restore(round: &Round<'_>, volume: Uuid, site: &Arc<Site>) -> Result<bool, Fa
         return Ok(false);
     }
     let findings = examine_copies(volume, Some(stored), site, &round.service.tls.current());
-    if !is_complete(&findings) {
+    if !is_complete(&findings) || may_have_other_side(&findings) {
         return Ok(false);
     }
     let Ok(plan) = Plan::rebuild(&findings, Freshness::Lagging, |_| false) else { return Ok(false) };
@@ -77,6 +77,20 @@ fn is_complete(findings: &Findings) -> bool {
     let Some(newest) = findings.newest_view() else { return false };
     let have_all_answered = newest.present().all(|member| findings.copy_on(&member.node).is_some());
     have_all_answered && !findings.copies().iter().any(|copy| copy.state.needs_choice())
+}
+
+/// Whether the newest view has none of the stored members, and one of those may have a copy. A guest may have written to that copy
+/// since the restore, which no examined copy would know.
+fn may_have_other_side(findings: &Findings) -> bool {
+    let (Some(stored), Some(newest)) = (&findings.stored, findings.newest_view()) else { return false };
+    if stored.present().any(|member| newest.member_on(&member.node).is_some()) {
+        return false;
+    }
+    let site = &findings.site;
+    let is_awaited = |node: &Node| node.is_silent() && node.standing != Standing::Gone;
+    stored.present().any(|member| {
+        site.listed(&member.node, stored.volume).is_some() || site.nodes.get(&member.node).is_some_and(is_awaited)
+    })
 }
 
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
