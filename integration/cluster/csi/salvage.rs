@@ -1,5 +1,6 @@
 //! The clones of a PVC outlast its salvage, and a restore of etcd.
 
+use std::process::Command;
 use std::time::Duration;
 use std::{fs, thread};
 
@@ -10,7 +11,6 @@ use support::wait_until;
 use super::bad_days::printed;
 use super::clones::{assert_nothing_is_left, create};
 use super::fixture::{Fixture, SIZE};
-use super::sidecars::text;
 use crate::kubernetes::controller::SYSTEM;
 use crate::volumes::fixture::{NODES, name, succeed};
 
@@ -106,20 +106,10 @@ fn snapshot_stays_for_a_clone_that_a_restore_of_etcd_has_left_without_objects() 
 #[test]
 fn snapshot_stays_whose_volume_has_moved_since_the_backup_of_etcd() {
     let mut fixture = Fixture::start_upkept(&[]);
-    let mut request = fixture.create_request("pvc-1");
-    request.parameters.insert("replicas".to_owned(), "1".to_owned());
-    let id = create(&fixture, &request).volume_id;
-    fixture.import(&id, &pattern(1, MIB));
-    let nodes = |fixture: &Fixture| text(&fixture.object(&id)["status"]["nodes"]).to_owned();
-    let first = nodes(&fixture);
-    let saved = fixture.path("etcd");
-    fixture.cluster.cluster.save_store(&saved);
-    fixture.cluster.cluster.kubectl(&["cordon", &first]);
-    wait_until("the move", || !nodes(&fixture).contains(&first) && fixture.copies().len() == 1);
-    let second = (0..NODES).find(|node| name(*node) == nodes(&fixture)).expect("another node");
+    let MovedVolume { id, second, .. } = move_after_backup_of_etcd(&fixture);
     let snapshot = fixture.controller().snapshot(&id, "late").snapshot_id;
     fixture.kill_driver(&format!("controller-{NODES}"));
-    fixture.cluster.cluster.restore_store(&saved);
+    fixture.cluster.cluster.restore_store(&fixture.path("etcd"));
     fixture.cluster.kill_replica(second);
     fixture.start_controller();
 
@@ -132,6 +122,51 @@ fn snapshot_stays_whose_volume_has_moved_since_the_backup_of_etcd() {
     wait_until("the deletion", || delete(&fixture).is_ok());
     let clone = create(&fixture, &fixture.restore_request("pvc-2", &snapshot)).volume_id;
     fixture.assert_content(&clone, &pattern(1, MIB), SIZE);
+}
+
+#[test]
+fn writes_to_the_old_copy_of_a_moved_volume_stay_after_a_restore_of_etcd() {
+    let mut fixture = Fixture::start_upkept(&[]);
+    let MovedVolume { id, first, second } = move_after_backup_of_etcd(&fixture);
+    // The copy on the second node gets further views.
+    (2..8).for_each(|content| fixture.import(&id, &pattern(content, MIB)));
+    fixture.kill_driver(&format!("controller-{NODES}"));
+    [first, second].into_iter().for_each(|node| fixture.cluster.kill_replica(node));
+    fixture.cluster.cluster.restore_store(&fixture.path("etcd"));
+    succeed(Command::new("cp").arg("--archive").arg(fixture.path("old").join(".")).arg(fixture.cluster.copies(first)));
+    fixture.cluster.start_replica(first);
+    fixture.import(&id, &pattern(9, MIB));
+
+    fixture.cluster.start_replica(second);
+    fixture.start_controller();
+    wait_until("the outdated view", || fixture.object(&id)["status"]["observed"]["upkeep"] == "stale-view");
+    // Upkeep tries every five seconds.
+    thread::sleep(Duration::from_secs(7));
+    assert_eq!(fixture.object(&id)["status"]["view"]["members"][0]["node"], name(first));
+    fixture.assert_content(&id, &pattern(9, MIB), SIZE);
+}
+
+/// A volume whose only copy has moved from the `first` node to the `second`.
+struct MovedVolume {
+    id: String,
+    first: usize,
+    second: usize,
+}
+
+/// Leaves the backup in the fixture's folder `etcd`, and what the first node had at that time in `old`.
+fn move_after_backup_of_etcd(fixture: &Fixture) -> MovedVolume {
+    let mut request = fixture.create_request("pvc-1");
+    request.parameters.insert("replicas".to_owned(), "1".to_owned());
+    let id = create(fixture, &request).volume_id;
+    fixture.import(&id, &pattern(1, MIB));
+    let home = || (0..NODES).find(|node| fixture.object(&id)["status"]["nodes"] == name(*node));
+    let first = home().expect("one node");
+    fixture.cluster.cluster.save_store(&fixture.path("etcd"));
+    succeed(Command::new("cp").arg("--archive").arg(fixture.cluster.copies(first)).arg(fixture.path("old")));
+    fixture.cluster.cluster.kubectl(&["cordon", &name(first)]);
+    wait_until("the move", || home().is_some_and(|node| node != first) && fixture.copies().len() == 1);
+    let second = home().expect("one node");
+    MovedVolume { id, first, second }
 }
 
 const MIB: usize = 1 << 20;

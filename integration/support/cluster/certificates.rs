@@ -87,7 +87,7 @@ fn sign(issuer: &Issuer<'_, KeyPair>, parameters: &CertificateParams, folder: &P
 }
 
 fn new_key() -> KeyPair {
-    KeyPair::generate().expect("a key")
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key")
 }
 
 fn write(path: &Path, text: &str) {

@@ -159,7 +159,10 @@ fn copy_that_is_deleted_under_a_running_machine_is_made_anew() {
     // First the copy of a replica, and then the one in the writer's own process.
     for host in [1, 0] {
         let before = stored_edition(&site, &disk);
-        fs::remove_dir_all(site.copy(host, &disk)).unwrap();
+        // A folder that upkeep sees half deleted is a damaged copy, which another node replaces.
+        let aside = site.copy(host, &disk).parent().unwrap().with_file_name("deleted");
+        fs::rename(site.copy(host, &disk), &aside).unwrap();
+        fs::remove_dir_all(aside).unwrap();
         wait_until("the new directory", || site.copy(host, &disk).exists());
         site.await_all_on([0, 1, 2]);
         assert_ne!(stored_edition(&site, &disk), before);

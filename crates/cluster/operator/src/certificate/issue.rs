@@ -25,7 +25,7 @@ pub struct IssuedPem {
 pub fn issue(names: &[String], life: Duration, now: SystemTime) -> Result<IssuedPem, CertificateError> {
     let begin = now - CLOCK_DIFFERENCE_MAX;
     let end = now + life;
-    let authority_key = KeyPair::generate().map_err(CertificateError::Make)?;
+    let authority_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(CertificateError::Make)?;
     let mut authority = CertificateParams::default();
     authority.distinguished_name = name("sealblk webhook authority");
     authority.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -35,7 +35,7 @@ pub fn issue(names: &[String], life: Duration, now: SystemTime) -> Result<Issued
     let authority_certificate = authority.self_signed(&authority_key).map_err(CertificateError::Make)?;
     let issuer = Issuer::new(authority, authority_key);
 
-    let key = KeyPair::generate().map_err(CertificateError::Make)?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(CertificateError::Make)?;
     let mut parameters = CertificateParams::new(names).map_err(CertificateError::Make)?;
     parameters.distinguished_name = name("sealblk webhook");
     parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
