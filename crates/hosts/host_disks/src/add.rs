@@ -148,6 +148,7 @@ impl<'a> Addition<'a> {
         creation.members = request.members.clone();
         if is_replicated {
             creation.id = Some(Uuid::new_v4());
+            creation.parent = parent.as_ref().and_then(|parent| parent.volume.id().ok());
         }
         let mut key = KeyPlan::Given;
         if request.key.is_none() {

@@ -19,8 +19,8 @@ use disk_format::node_root::{copy_dir, drive_dir};
 use manager::installed::DiskFile;
 use manager::operations::create::discard_empty_copies;
 use manager::wrapped_keys::{self, WrappedKeys};
-use manager::{Handle, Kind, ManagerError};
-use model::{DiskName, DriveName, NewMember};
+use manager::{Handle, Kind, ManagerError, gc};
+use model::{DiskName, DriveName, Member, NewMember};
 use replication_io::copy::recorded_view;
 use view_store::ViewStoreError;
 
@@ -34,6 +34,8 @@ pub struct Creation {
     pub id: Option<Uuid>,
     /// The nodes for the copies. Empty for a volume in one folder, and for a clone on the nodes of its parent.
     pub members: Vec<NewMember>,
+    /// The parent of a replicated clone.
+    pub parent: Option<Uuid>,
     /// The drive for a volume in one folder.
     #[serde(default)]
     pub drive: DriveName,
@@ -61,6 +63,7 @@ impl Creation {
             request,
             id: None,
             members: Vec::new(),
+            parent: None,
             drive: DriveName::Root,
             new_key: None,
             has_volume: false,
@@ -122,13 +125,24 @@ impl Creation {
 
     /// Removes the folder or the empty copies of a volume whose creation was interrupted. Any other folder stays.
     pub fn remove_half_made_volume(&self, host: &Host) -> Result<(), DiskError> {
-        if self.id.is_some() {
+        if let Some(id) = self.id {
+            let parent = self.parent.map(|parent| Handle::of_id(parent, host.options.clone()));
+            let members = match &parent {
+                Some(parent) if self.members.is_empty() => members_of(parent),
+                _ => self.members.clone(),
+            };
             // The settings and the key are written before any copy is made.
             if let Ok(disk) = host.read_disk(&self.name)
                 && let Ok(volume) = host.volume_of(&disk)
-                && let Err(error) = discard_empty_copies(&volume, &self.members)
+                && let Err(error) = discard_empty_copies(&volume, &members)
             {
                 log::warn!("volume {volume} may have left empty copies: {error}");
+            }
+            // The command may have ended before it had stored its hold.
+            if let Some(parent) = parent
+                && let Err(error) = parent.catalog().and_then(|mut catalog| gc::drop_hold(&mut *catalog, id))
+            {
+                log::debug!("no hold of volume {id} is dropped: {error}");
             }
             return Ok(());
         }
@@ -173,6 +187,12 @@ impl Creation {
 /// Whether a folder is the copy of a volume whose creation has ended. Until then no copy is in sync.
 pub fn has_data(copy: &Path, id: Uuid) -> bool {
     matches!(recorded_view(copy, id), Ok(Some(view)) if view.in_sync().next().is_some())
+}
+
+/// The nodes of a replicated volume. Empty if its view cannot be read.
+fn members_of(volume: &Handle) -> Vec<NewMember> {
+    let Ok(Kind::Copies(replicated)) = volume.kind() else { return Vec::new() };
+    replicated.view().map(|view| view.present().map(Member::as_new).collect()).unwrap_or_default()
 }
 
 fn find_in_folder(dir: &Path) -> Found {

@@ -87,6 +87,26 @@ fn empty_copies_of_a_killed_add_are_deleted() {
 }
 
 #[test]
+fn killed_add_of_a_clone_with_copies_leaves_neither_copy_nor_hold() {
+    let set_up = || {
+        let world = World::in_site().with_disk().with_clone();
+        world.remove("c").unwrap();
+        world
+    };
+    let add_clone = |world: &World| world.add_request(&world.clone_request());
+    let view_of_clone = |world: &World| {
+        let id = world.host.journal().creation_of(&name("c"))?.id?;
+        Some(world.path(&format!("srv/views/{id}.json"))).filter(|file| file.exists())
+    };
+    let world = kill::as_soon_as(set_up, add_clone, |world| view_of_clone(world).is_some());
+    // The view is stored last.
+    fs::remove_file(view_of_clone(&world).unwrap()).unwrap();
+    world.remove("c").unwrap();
+    world.remove("a").unwrap();
+    world.assert_has_only(&[]);
+}
+
+#[test]
 fn half_made_folder_of_a_killed_add_is_cleared() {
     for go_on in [add_again, remove_all] {
         let world = with_key_and_no_volume();

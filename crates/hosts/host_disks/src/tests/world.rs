@@ -132,7 +132,11 @@ impl World {
 
     /// The request for the disk `c`, a clone of the folder `a`.
     pub fn clone_request(&self) -> AddRequest {
-        let snapshot = SnapshotRef { disk: self.host.root.folder(&name("a")).into(), name: "v1".parse().unwrap() };
+        let parent = match self.site {
+            Some(_) => self.volume("a").id().unwrap().to_string().into(),
+            None => self.host.root.folder(&name("a")),
+        };
+        let snapshot = SnapshotRef { disk: parent.into(), name: "v1".parse().unwrap() };
         let source_key = Some(source_of(&self.key_file("a")));
         AddRequest { origin: Some(Origin::Snapshot(snapshot)), source_key, ..self.request("c") }
     }
