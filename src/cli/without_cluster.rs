@@ -121,7 +121,7 @@ impl ListedCluster {
         match *self {}
     }
 
-    pub fn note_destroyed(&self, _: Uuid) -> Result<(), CliError> {
+    pub fn note_destroyed(&self, _: &model::View) -> Result<(), CliError> {
         match *self {}
     }
 

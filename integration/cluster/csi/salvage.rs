@@ -11,7 +11,7 @@ use support::wait_until;
 use super::bad_days::printed;
 use super::clones::{assert_nothing_is_left, create};
 use super::fixture::{Fixture, SIZE};
-use crate::kubernetes::controller::SYSTEM;
+use crate::kubernetes::controller::{DEPLOY, SYSTEM};
 use crate::volumes::fixture::{NODES, name, succeed};
 
 #[test]
@@ -92,8 +92,7 @@ fn snapshot_stays_for_a_clone_that_a_restore_of_etcd_has_left_without_objects() 
     wait_until("a refusal that names the node", || {
         delete(&fixture).expect_err("a deletion").message().contains("until node node-c answers")
     });
-    let lease = || fixture.cluster.cluster.kubectl(&["-n", SYSTEM, "get", "leases", "-o=json"]);
-    wait_until("the node in the controller's Lease", || lease().contains(r#"unheard\":[\"node-c"#));
+    await_unheard(&fixture, 2);
     let said =
         printed(&fixture.administer("delete-snapshot").args([&format!("kubernetes:{id}"), "early"]).output().unwrap());
     assert!(said.contains("until node node-c answers"), "{said}");
@@ -106,7 +105,7 @@ fn snapshot_stays_for_a_clone_that_a_restore_of_etcd_has_left_without_objects() 
 #[test]
 fn snapshot_stays_whose_volume_has_moved_since_the_backup_of_etcd() {
     let mut fixture = Fixture::start_upkept(&[]);
-    let MovedVolume { id, second, .. } = move_after_backup_of_etcd(&fixture);
+    let MovedVolume { id, first, second } = move_after_backup_of_etcd(&fixture);
     let snapshot = fixture.controller().snapshot(&id, "late").snapshot_id;
     fixture.kill_driver(&format!("controller-{NODES}"));
     fixture.cluster.cluster.restore_store(&fixture.path("etcd"));
@@ -118,6 +117,18 @@ fn snapshot_stays_whose_volume_has_moved_since_the_backup_of_etcd() {
     wait_until("a refusal that names the node", || {
         delete(&fixture).expect_err("a deletion").message().contains(&format!("until node {} answers", name(second)))
     });
+    await_unheard(&fixture, second);
+    let said = printed(&fixture.administer("delete").args([&format!("kubernetes:{id}"), "--yes"]).output().unwrap());
+    assert!(said.contains("the deletion waits until node"), "{said}");
+
+    // As in a rolling reboot, the two nodes never answer at once.
+    fixture.cluster.kill_replica(first);
+    fixture.cluster.start_replica(second);
+    wait_until("the outdated view", || fixture.object(&id)["status"]["observed"]["upkeep"] == "stale-view");
+    fixture.cluster.kill_replica(second);
+    fixture.cluster.start_replica(first);
+    wait_until("a round without the node", || fixture.object(&id)["status"]["observed"]["upkeep"] != "stale-view");
+    wait_until("a refusal", || delete(&fixture).expect_err("a deletion").message().contains("is outdated"));
     fixture.cluster.start_replica(second);
     wait_until("the deletion", || delete(&fixture).is_ok());
     let clone = create(&fixture, &fixture.restore_request("pvc-2", &snapshot)).volume_id;
@@ -144,6 +155,42 @@ fn writes_to_the_old_copy_of_a_moved_volume_stay_after_a_restore_of_etcd() {
     thread::sleep(Duration::from_secs(7));
     assert_eq!(fixture.object(&id)["status"]["view"]["members"][0]["node"], name(first));
     fixture.assert_content(&id, &pattern(9, MIB), SIZE);
+}
+
+#[test]
+fn moved_copy_outlasts_a_deletion_while_its_drive_is_not_mounted() {
+    let mut fixture = Fixture::start_upkept(&[]);
+    let MovedVolume { id, second, .. } = move_after_backup_of_etcd(&fixture);
+    let root = fixture.cluster.copies(second);
+    let unmounted = root.with_extension("unmounted");
+    fixture.kill_driver(&format!("controller-{NODES}"));
+    fixture.cluster.kill_replica(second);
+    fs::rename(&root, &unmounted).unwrap();
+    fs::create_dir(&root).unwrap();
+    fixture.cluster.start_replica(second);
+    fixture.cluster.cluster.restore_store(&fixture.path("etcd"));
+    fixture.start_controller();
+    let request = DeleteVolumeRequest { volume_id: id, secrets: fixture.secrets.clone() };
+    wait_until("the deletion", || fixture.controller().call::<()>("Controller/DeleteVolume", &request).is_ok());
+
+    fixture.cluster.kill_replica(second);
+    fs::remove_dir_all(&root).unwrap();
+    fs::rename(&unmounted, &root).unwrap();
+    fixture.cluster.start_replica(second);
+    // Upkeep would have deleted the copy by then.
+    thread::sleep(Duration::from_secs(12));
+    assert_eq!(fixture.copies().len(), 1);
+    let mut status = fixture.cluster.command("status");
+    fixture.cluster.cluster.kubectl(&["apply", "-f", &format!("{DEPLOY}/tools/permissions.yaml")]);
+    status.envs(fixture.environment_of_tools());
+    let said = printed(&status.output().unwrap());
+    assert!(said.contains("has copies, and no list of copies"), "{said}");
+}
+
+/// Waits until the controller's Lease says that a node has not answered yet.
+fn await_unheard(fixture: &Fixture, node: usize) {
+    let leases = || fixture.cluster.cluster.kubectl(&["-n", SYSTEM, "get", "leases", "-o=json"]);
+    wait_until("the node in the Lease", || leases().contains(&format!(r#"unheard\":[\"{}"#, name(node))));
 }
 
 /// A volume whose only copy has moved from the `first` node to the `second`.

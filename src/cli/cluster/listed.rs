@@ -73,8 +73,8 @@ impl ListedCluster {
         Ok(self.0.change_accepted(edit).map_err(CommandError::Site)?)
     }
 
-    pub fn note_destroyed(&self, volume: Uuid) -> Result<(), CliError> {
-        Ok(self.0.note_destroyed(volume).map_err(CommandError::Site)?)
+    pub fn note_destroyed(&self, view: &View) -> Result<(), CliError> {
+        Ok(self.0.note_destroyed(view).map_err(CommandError::Site)?)
     }
 
     pub fn note_backups(&mut self, target: &Target, damaged: &HashMap<Uuid, usize>) -> Result<(), CliError> {

@@ -12,7 +12,7 @@ use host_disks::wrapping::loose_folders;
 use keys::names::SYSTEM_NAMESPACE;
 use manager::operations::delete::{self, Data, Deleted, KeyUse, Summary};
 use manager::{Handle, ManagerError, Replicated};
-use model::NodeName;
+use model::{NodeName, View};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -49,7 +49,6 @@ pub fn run(args: &DeleteArgs) -> Result<(), CliError> {
     }
     let key_use = if args.without_key { KeyUse::Lost } else { KeyUse::Load };
     let id = if matches!(volume.kind(), Ok(manager::Kind::Folder(_))) { volume.id().ok() } else { None };
-    check_no_lost_clone(&volume)?;
     delete_and_tell(&volume, key_use, args.yes)?;
     if let Some(id) = id
         && let manager::Kind::Folder(dir) = volume.kind()?
@@ -65,14 +64,25 @@ pub fn delete_and_tell(volume: &Handle, key_use: KeyUse, yes: bool) -> Result<()
     let prepared = delete::prepare(volume, key_use)?;
     let label = prepared.label.clone();
     if let Some(summary) = &prepared.summary {
+        // Without an answer, the copies may have moved, and may have snapshots there.
+        if summary.snapshots > 0 || summary.superblock.is_none() {
+            check_no_lost_clone(volume)?;
+        }
         output::print(&format!("{label}: {}\n", describe(summary)))?;
         confirm(yes, "All its data will be lost. Delete it?")?;
     }
+    let last_view = match volume.kind() {
+        Ok(manager::Kind::Copies(replicated)) if cluster_of_driver(replicated).is_some() => {
+            replicated.store().read().ok()
+        }
+        _ => None,
+    };
     let deleted = prepared.carry_out();
     if matches!(deleted, Ok(Deleted::Gone(_)))
         && let Ok(manager::Kind::Copies(replicated)) = volume.kind()
+        && let Some(view) = &last_view
     {
-        tell_controller(replicated);
+        tell_controller(replicated, view);
     }
     if let Err(ManagerError::CopiesLeft { done, .. }) = &deleted {
         output::print(&deleted_copies(done))?;
@@ -96,9 +106,9 @@ pub fn delete_and_tell(volume: &Handle, key_use: KeyUse, yes: bool) -> Result<()
 }
 
 /// Lets a cluster's controller remove the former copies of a destroyed volume of the driver, and lets its backups expire.
-fn tell_controller(volume: &Replicated) {
+fn tell_controller(volume: &Replicated, last_view: &View) {
     if let Some(cluster) = cluster_of_driver(volume)
-        && let Err(error) = cluster.note_destroyed(volume.id)
+        && let Err(error) = cluster.note_destroyed(last_view)
     {
         log::warn!("the former copies and the backups of volume {} stay: {error}", volume.id);
     }
@@ -108,9 +118,6 @@ fn tell_controller(volume: &Replicated) {
 pub(super) fn check_no_lost_clone(volume: &Handle) -> Result<(), CliError> {
     let Ok(manager::Kind::Copies(replicated)) = volume.kind() else { return Ok(()) };
     let Some(cluster) = cluster_of_driver(replicated) else { return Ok(()) };
-    if replicated.view().is_ok_and(|view| view.snapshots.is_empty()) {
-        return Ok(());
-    }
     cluster.check_no_lost_clone(replicated)
 }
 

@@ -52,7 +52,7 @@ impl ControllerService {
         self.check_binding_is_current(&name, Witnesses::All)
             .map_err(|doubt| Status::unavailable(format!("volume {name} stays: {doubt}")))?;
         self.check_no_lost_clone(&name)?;
-        let call = Call::new(self, Instant::now());
+        let call = Call { deleting: Some(view), ..Call::new(self, Instant::now()) };
         let deleted = call.volume(&name, &found.spec, view).delete(volume_key.as_ref(), secrets);
         deleted.map_err(|error| failure(&name, error, volume_key.is_some()))?;
         Ok(DeleteVolumeResponse {})
@@ -170,11 +170,13 @@ fn is_reclaimed(volume: &PersistentVolume) -> bool {
 pub(super) struct Call<'a> {
     service: &'a ControllerService,
     began: Instant,
+    /// The view in which DeleteVolume has found its volume. The deletion may skip numbers.
+    deleting: Option<&'a View>,
 }
 
 impl<'a> Call<'a> {
     pub(super) fn new(service: &'a ControllerService, began: Instant) -> Call<'a> {
-        Call { service, began }
+        Call { service, began, deleting: None }
     }
 
     /// A volume on which this call works.
@@ -194,7 +196,8 @@ impl Driver for Call<'_> {
     }
 
     fn note_destruction(&self, view: &View) {
-        self.service.note_destroyed(view);
+        let found = self.deleting.filter(|found| found.volume == view.volume).unwrap_or(view);
+        self.service.note_destroyed(&View { number: found.number, ..view.clone() });
     }
 
     fn order(

@@ -99,7 +99,7 @@ impl PvcBackups {
                 log::warn!("no further backups begin to expire: {error}. Apply deploy/backup of this release");
                 Ok(Deletions(HashSet::new()))
             }
-            read => Ok(Deletions(read?)),
+            read => Ok(Deletions(read?.ids())),
         }
     }
 

@@ -55,7 +55,8 @@ impl Survey {
         let mut site = objects.site();
         site.survey(&configs);
         let action = format!("read the ConfigMap {}", destroyed::NAME);
-        site.destroyed = request(&cluster, &action, async |client| destroyed::read(client, &system_namespace()).await)?;
+        let destroyed = request(&cluster, &action, async |client| destroyed::read(client, &system_namespace()).await)?;
+        site.destroyed = destroyed.without_later_copy(&site);
         let ring = wrapping_key::load(&system_namespace(), &cluster)?;
         Ok(Survey { cluster, configs, objects, site: Arc::new(site), ring })
     }

@@ -1,9 +1,10 @@
 //! The list of the volumes that the driver or `volume delete` has destroyed last.
 //!
 //! Neither a copy nor a backup is deleted only because its `Volume` is missing, as a restore of etcd loses objects, too. So the controller
-//! notes each destruction in a ConfigMap: the id is a key, and its value is the time. A word after the time says that no copy is left.
+//! notes each destruction in a ConfigMap: the id is a key, and its value is the time and the number of the last view. A word at the end
+//! says that no copy is left.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -20,16 +21,40 @@ use crate::notices::get_or_create;
 use admin::snapshots::now_s;
 use kubernetes::name::Namespace;
 use manager::site::Site;
-use model::{MemberState, NodeName, View};
+use model::{MemberState, NodeName, View, ViewNumber};
 use process::locks::lock;
 
 /// What upkeep has read of the list.
 #[derive(Default)]
 pub struct Known {
-    destroyed: HashSet<Uuid>,
+    destroyed: Destroyed,
     /// The copies without a `Volume` that the nodes had when the list was read.
     unknown: HashSet<Uuid>,
     read_at: Option<Instant>,
+}
+
+/// The destroyed volumes, each with the number of its last view. Release 0.9.0 has noted no number.
+#[derive(Default)]
+pub struct Destroyed(HashMap<Uuid, Option<ViewNumber>>);
+
+impl Destroyed {
+    pub fn ids(&self) -> HashSet<Uuid> {
+        self.0.keys().copied().collect()
+    }
+
+    /// The volumes whose copies may go. A copy with a later view shows that the deletion went by an outdated one, as after a
+    /// restore of etcd. Such a copy may have snapshots that nobody has deleted.
+    pub fn without_later_copy(&self, site: &Site) -> HashSet<Uuid> {
+        let mut ids = self.ids();
+        for copy in site.nodes.values().filter_map(|node| node.inventory()).flat_map(|found| found.copies.values()) {
+            if let (Some(Some(last)), Some(position)) = (self.0.get(&copy.volume), copy.position)
+                && position.shown.accepted > *last
+            {
+                ids.remove(&copy.volume);
+            }
+        }
+        ids
+    }
 }
 
 impl Known {
@@ -55,28 +80,40 @@ impl Known {
             self.destroyed = request(read(client.clone(), namespace))?;
             self.read_at = Some(Instant::now());
         }
-        site.destroyed = unknown.intersection(&self.destroyed).copied().collect();
+        site.destroyed = unknown.intersection(&self.destroyed.without_later_copy(site)).copied().collect();
         self.unknown = unknown;
         Ok(())
     }
 }
 
 /// Reads the list.
-pub async fn read(client: Client, namespace: &Namespace) -> Result<HashSet<Uuid>, kube::Error> {
+pub async fn read(client: Client, namespace: &Namespace) -> Result<Destroyed, kube::Error> {
     let map = Api::<ConfigMap>::namespaced(client, namespace.as_str()).get_opt(NAME).await?;
     let entries = map.and_then(|map| map.data).unwrap_or_default();
-    Ok(entries.keys().filter_map(|id| id.parse().ok()).collect())
+    Ok(Destroyed(entries.iter().filter_map(|(id, value)| Some((id.parse().ok()?, last_view(value)))).collect()))
+}
+
+/// The number of the last view in the value of an entry.
+fn last_view(value: &str) -> Option<ViewNumber> {
+    let (_, rest) = value.split_once(LAST_VIEW)?;
+    rest.trim_end_matches(NO_COPY_LEFT).parse().ok().map(ViewNumber)
 }
 
 /// Adds a volume to the list. `is_certain` says that no copy of it is left.
-pub async fn add(client: Client, namespace: &Namespace, volume: Uuid, is_certain: bool) -> Result<(), kube::Error> {
+pub async fn add(client: Client, namespace: &Namespace, view: &View, is_certain: bool) -> Result<(), kube::Error> {
     let maps = Api::<ConfigMap>::namespaced(client, namespace.as_str());
-    let mut entries: Vec<_> = get_or_create(&maps, NAME).await?.data.unwrap_or_default().into_iter().collect();
+    let mut entries: Vec<(String, String)> =
+        get_or_create(&maps, NAME).await?.data.unwrap_or_default().into_iter().collect();
+    let id = view.volume.to_string();
+    // A repeated deletion finds the view that the first one has stored.
+    let noted = entries.iter().find(|(key, _)| *key == id);
+    let number = noted.and_then(|(_, value)| last_view(value)).unwrap_or(view.number);
     // The entries for which a node may still wait go last. All times have as many digits.
     entries.sort_by_cached_key(|(_, value)| (!value.ends_with(NO_COPY_LEFT), value.clone()));
     entries.truncate((entries.len() + 1).saturating_sub(ENTRIES_MAX));
     let mut data: Map<String, Value> = entries.into_iter().map(|(oldest, _)| (oldest, Value::Null)).collect();
-    data.insert(volume.to_string(), json!(format!("{}{}", now_s(), if is_certain { NO_COPY_LEFT } else { "" })));
+    let end = if is_certain { NO_COPY_LEFT } else { "" };
+    data.insert(id, json!(format!("{}{LAST_VIEW}{}{end}", now_s(), number.0)));
     maps.patch(NAME, &PatchParams::default(), &Patch::Merge(json!({"data": data}))).await.map(drop)
 }
 
@@ -103,7 +140,7 @@ impl ControllerService {
         // A renewal may have left a former copy since the last round.
         let is_certain = view.upkeep.renewal.is_none()
             && view.members.iter().all(|member| member.state != MemberState::Retired && deletes_all(&member.node));
-        if let Err(error) = self.add_to_destroyed(view.volume, is_certain) {
+        if let Err(error) = self.add_to_destroyed(view, is_certain) {
             log::warn!(
                 "the backups of volume {} do not expire, and a node that is away keeps its copy: {error}",
                 view.volume
@@ -111,13 +148,14 @@ impl ControllerService {
         }
     }
 
-    fn add_to_destroyed(&self, volume: Uuid, is_certain: bool) -> Result<(), Failure> {
+    fn add_to_destroyed(&self, view: &View, is_certain: bool) -> Result<(), Failure> {
         let client = Handle::current().block_on(kubernetes::connect(&self.cluster.access))?;
-        request(add(client, &self.namespace, volume, is_certain))
+        request(add(client, &self.namespace, view, is_certain))
     }
 }
 
 pub const NAME: &str = "sealblk-destroyed";
+const LAST_VIEW: &str = " view ";
 const NO_COPY_LEFT: &str = " gone";
 /// A ConfigMap holds 1 MiB, and an entry takes some 100 bytes with the record of its owner.
 const ENTRIES_MAX: usize = 5000;

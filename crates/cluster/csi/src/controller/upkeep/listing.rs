@@ -34,7 +34,7 @@ use keys::names::SYSTEM_NAMESPACE;
 use kubernetes::name::system_namespace;
 use manager::in_cluster;
 use manager::site::Site;
-use model::NodeName;
+use model::{NodeName, View};
 use tls::Configs;
 use upkeep::VolumeLabel;
 use view_store::kubernetes::{BackupNote, VolumeName, WatchedVolume};
@@ -175,9 +175,9 @@ impl ClusterSite {
     }
 
     /// Tells the controller that a command has destroyed a volume.
-    pub fn note_destroyed(&self, volume: Uuid) -> Result<(), SiteError> {
+    pub fn note_destroyed(&self, view: &View) -> Result<(), SiteError> {
         let action = format!("change the ConfigMap {}", destroyed::NAME);
-        self.request(&action, async |client| destroyed::add(client, &system_namespace(), volume, false).await)
+        self.request(&action, async |client| destroyed::add(client, &system_namespace(), view, false).await)
     }
 
     /// Corrects the notes of backups by what the job's target has now. `damaged` counts for the volumes that were read back.

@@ -30,7 +30,9 @@ pub struct LostClones(HashMap<Uuid, Option<Parent>>);
 
 /// A node that has not answered since the start of the controller.
 #[derive(Debug, thiserror::Error)]
-#[error("its snapshots stay until node {0} answers or is deleted, as that node may have a clone that etcd has lost")]
+#[error(
+    "the deletion waits until node {0} answers or is deleted, as that node may have a clone or a copy that etcd has lost"
+)]
 pub struct UnheardNode(pub(super) NodeName);
 
 impl LostClones {
@@ -76,22 +78,33 @@ impl LostClones {
     }
 }
 
-/// Notes the nodes that have been silent in each round so far.
+/// Notes the nodes that have listed their copies in no round so far.
 fn note_unheard_nodes(round: &Round<'_>) {
-    let silent = round.site.nodes.iter().filter(|(_, node)| node.is_silent() && node.standing != Standing::Gone);
+    let silent =
+        round.site.nodes.iter().filter(|(_, node)| node.inventory().is_none() && node.standing != Standing::Gone);
     let mut unheard = lock(&round.service.upkeep.unheard);
     let was_unheard = |name: &NodeName| unheard.as_ref().is_none_or(|before| before.contains(name));
     *unheard = Some(silent.map(|(name, _)| name.clone()).filter(was_unheard).collect());
 }
 
 /// Notes the volumes with an outdated view that have a copy on a node which that view does not name.
+///
+/// The note outlasts the silence of that node.
 fn note_moved_volumes(round: &Round<'_>) {
     let site = &round.site;
-    let has_moved = |id: &Uuid| {
-        let mut others = site.nodes.keys().filter(|node| round.volumes[id].view.member_on(node).is_none());
-        others.any(|node| site.listed(node, *id).is_some())
+    let is_other_node =
+        |id: &Uuid, node: &NodeName| round.volumes.get(id).is_some_and(|volume| volume.view.member_on(node).is_none());
+    let is_away = |name: &NodeName| {
+        site.nodes.get(name).is_some_and(|node| node.inventory().is_none() && node.standing != Standing::Gone)
     };
-    *lock(&round.service.upkeep.moved) = site.stale.iter().copied().filter(has_moved).collect();
+    let mut moved = lock(&round.service.upkeep.moved);
+    moved.retain(|id, node| is_other_node(id, node) && is_away(node));
+    for id in &site.stale {
+        let mut others = site.nodes.keys().filter(|node| is_other_node(id, node));
+        if let Some(node) = others.find(|node| site.listed(node, *id).is_some()) {
+            moved.insert(*id, node.clone());
+        }
+    }
 }
 
 impl ControllerService {
@@ -106,7 +119,7 @@ impl ControllerService {
                 return Err(Status::unavailable(format!("volume {name}: {}", UnheardNode(node.clone()))));
             }
         }
-        if lock(&self.upkeep.moved).contains(&view.volume) {
+        if lock(&self.upkeep.moved).contains_key(&view.volume) {
             return Err(Status::unavailable(format!(
                 "volume {name} stays while its list of copies is outdated: see `sealblk status`"
             )));

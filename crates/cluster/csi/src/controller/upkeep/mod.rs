@@ -93,8 +93,8 @@ pub struct Upkeep {
     with_remains: Mutex<HashSet<NodeName>>,
     /// The nodes that have not shown their copies to this controller. `None` before its first round.
     unheard: Mutex<Option<BTreeSet<NodeName>>>,
-    /// The volumes whose copies are on other nodes than their outdated views say.
-    moved: Mutex<HashSet<Uuid>>,
+    /// The volumes whose copies are on other nodes than their outdated views say, each with one of those nodes.
+    moved: Mutex<HashMap<Uuid, NodeName>>,
 }
 
 /// What one round knows.
