@@ -5,12 +5,13 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use csi::messages::{DeleteSnapshotRequest, DeleteVolumeRequest};
+use rustix::process::{Signal, kill_process};
 use support::pattern::pattern;
 use support::wait_until;
 
 use super::bad_days::printed;
 use super::clones::{assert_nothing_is_left, create};
-use super::fixture::{Fixture, SIZE};
+use super::fixture::{Fixture, SIZE, server};
 use crate::kubernetes::controller::{DEPLOY, SYSTEM};
 use crate::volumes::fixture::{NODES, name, succeed};
 
@@ -185,6 +186,37 @@ fn moved_copy_outlasts_a_deletion_while_its_drive_is_not_mounted() {
     status.envs(fixture.environment_of_tools());
     let said = printed(&status.output().unwrap());
     assert!(said.contains("has copies, and no list of copies"), "{said}");
+}
+
+#[test]
+fn guest_goes_on_whose_replicas_start_after_a_restore_of_etcd() {
+    let mut fixture = Fixture::start_upkept(&[]);
+    let mut request = fixture.create_request("pvc-1");
+    request.parameters.insert("replicas".to_owned(), "1".to_owned());
+    let id = create(&fixture, &request).volume_id;
+    let home = (0..NODES).find(|node| fixture.object(&id)["status"]["nodes"] == name(*node)).expect("one node");
+    let pod_node = (home + 1) % NODES;
+    fixture.cluster.cluster.save_store(&fixture.path("etcd"));
+    let mut guest = fixture.boot(pod_node, &id);
+    guest.write(0, &pattern(1, MIB));
+    guest.flush();
+    let writer = server(&fixture.disks(pod_node)[0]).expect("the disk's process");
+
+    fixture.kill_driver(&format!("controller-{NODES}"));
+    fixture.cluster.kill_replica(home);
+    fixture.cluster.cluster.restore_store(&fixture.path("etcd"));
+    kill_process(writer, Signal::STOP).unwrap();
+    fixture.cluster.start_replica(home);
+    fixture.start_controller();
+    wait_until("a round of upkeep", || {
+        let status = &fixture.object(&id)["status"];
+        status["observed"]["upkeep"] == "stale-view" || !status["view"]["writer"].is_null()
+    });
+    kill_process(writer, Signal::CONT).unwrap();
+    fixture.await_whole(&id, 1);
+    guest.write(MIB as u64, &pattern(2, MIB));
+    guest.flush();
+    assert!(guest.read(0, MIB) == pattern(1, MIB));
 }
 
 /// Waits until the controller's Lease says that a node has not answered yet.

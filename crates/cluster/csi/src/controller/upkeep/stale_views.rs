@@ -3,7 +3,7 @@
 //! All copies together know the last view that was in force. So upkeep acts only if each member answers, and none has another history.
 //! The new view keeps its writer, whose guest goes on.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -16,16 +16,32 @@ use manager::recovery::{Action, Findings, Plan};
 use manager::site::{Node, Site, Standing};
 use replication_io::recovery::Freshness;
 
-/// When each outdated view was last examined.
+/// What upkeep remembers of the outdated views.
 #[derive(Default)]
-pub struct StaleViews(HashMap<Uuid, Instant>);
+pub struct StaleViews {
+    /// When each was last examined.
+    examined: HashMap<Uuid, Instant>,
+    /// Those that the last examination has left only because their writer was not connected.
+    awaiting_writer: HashSet<Uuid>,
+}
+
+/// What has become of an outdated view.
+#[derive(PartialEq)]
+enum Outcome {
+    Restored,
+    /// Its writer may be about to connect to replicas that have just started. A view without that writer would end its claim.
+    AwaitsWriter,
+    /// The volume needs a person, or a node that is away.
+    Left,
+}
 
 impl StaleViews {
     /// Returns true if a view was stored.
     pub fn update(&mut self, round: &Round<'_>) -> Result<bool, Failure> {
-        self.0.retain(|id, examined| round.site.stale.contains(id) && examined.elapsed() < RETRY_PAUSE);
+        self.examined.retain(|id, examined| round.site.stale.contains(id) && examined.elapsed() < RETRY_PAUSE);
+        self.awaiting_writer.retain(|id| round.site.stale.contains(id));
         let mut due: Vec<Uuid> = round.site.stale.iter().copied().collect();
-        due.retain(|id| round.volumes[id].is_of_driver && !self.0.contains_key(id));
+        due.retain(|id| round.volumes[id].is_of_driver && !self.examined.contains_key(id));
         if due.is_empty() {
             return Ok(false);
         }
@@ -35,33 +51,41 @@ impl StaleViews {
         let began = Instant::now();
         let mut has_stored = false;
         for id in due.into_iter().take_while(|_| began.elapsed() < TIME_IN_A_ROUND) {
-            self.0.insert(id, Instant::now());
-            has_stored |= restore(round, id, &site)?;
+            self.examined.insert(id, Instant::now());
+            let has_waited = self.awaiting_writer.remove(&id);
+            let outcome = restore(round, id, &site, has_waited)?;
+            if outcome == Outcome::AwaitsWriter {
+                self.awaiting_writer.insert(id);
+            }
+            has_stored |= outcome == Outcome::Restored;
         }
         Ok(has_stored)
     }
 }
 
-/// Returns false if the volume needs a person, or a node that is away.
-fn restore(round: &Round<'_>, volume: Uuid, site: &Arc<Site>) -> Result<bool, Failure> {
+/// Stores the view that the copies know. `has_waited` says that the writer has had its time to connect.
+fn restore(round: &Round<'_>, volume: Uuid, site: &Arc<Site>, has_waited: bool) -> Result<Outcome, Failure> {
     let name = &round.volumes[&volume].name;
     let views = views_of(name, volume, &round.service.cluster);
     let stored = views().read()?;
     if stored.is_deleted() {
-        return Ok(false);
+        return Ok(Outcome::Left);
     }
     // The outdated view keeps the pod of an earlier PVC from the data of a later one.
     if !site.is_in_use(&stored) && round.service.check_binding_is_current(name, Witnesses::All).is_err() {
-        return Ok(false);
+        return Ok(Outcome::Left);
     }
     let findings = examine_copies(volume, Some(stored), site, &round.service.tls.current());
     if !is_complete(&findings) || may_have_other_side(&findings) {
-        return Ok(false);
+        return Ok(Outcome::Left);
     }
-    let Ok(plan) = Plan::rebuild(&findings, Freshness::Lagging, |_| false) else { return Ok(false) };
+    let Ok(plan) = Plan::rebuild(&findings, Freshness::Lagging, |_| false) else { return Ok(Outcome::Left) };
     let is_later = plan.stored.as_ref().is_some_and(|stored| stored.number < plan.before.number);
     if plan.action != Action::RestoreView || !is_later {
-        return Ok(false);
+        return Ok(Outcome::Left);
+    }
+    if !has_waited && plan.before.serving_node().is_some() && !site.is_in_use(&plan.before) {
+        return Ok(Outcome::AwaitsWriter);
     }
     let plan = plan.keeping_writer(&findings);
     plan.store(&views)?;
@@ -69,7 +93,7 @@ fn restore(round: &Round<'_>, volume: Uuid, site: &Arc<Site>) -> Result<bool, Fa
         "volume {name}: the list of copies was outdated, and is restored from view {} of the copies",
         plan.before.number
     );
-    Ok(true)
+    Ok(Outcome::Restored)
 }
 
 /// Whether each member has answered, and no copy contradicts the newest view.
