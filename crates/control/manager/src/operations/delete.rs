@@ -7,9 +7,11 @@ use crate::catalog::{Catalog, FolderCatalog, Key, ViewCatalog};
 use crate::copies::delete::Deletion;
 pub use crate::delete::Deleted;
 use crate::delete::delete_volume;
+use crate::site::hosts::HostSite;
 use crate::{Handle, Kind, ManagerError, Replicated, wrapped_keys};
 use disk_format::{Cipher, LockMode, Store, StoreError, Superblock};
 use model::NodeName;
+use tls::Configs;
 
 /// Whether the key of a replicated volume is available. Replicas delete their copies only for a process that has it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,6 +130,9 @@ fn prepare_copies<'a>(
     let host = replicated.host()?;
     let mut store = replicated.store();
     let mut deletion = Deletion::begin(store.read()?, &mut *store, host.tls.current(), TIME_EACH)?;
+    if deletion.superblock.is_none() && !deletion.stored.is_deleted() {
+        check_has_not_moved(replicated, &host.tls.current())?;
+    }
     let mut key = Key::Absent;
     if key_use == KeyUse::Load {
         key = load_key(volume, replicated, deletion.superblock.as_ref())?;
@@ -145,6 +150,15 @@ fn prepare_copies<'a>(
         summary,
         warning_if_kept,
     })
+}
+
+/// Fails if other nodes of a site of hosts have later copies than the stored view knows. Those may have snapshots and clones.
+fn check_has_not_moved(replicated: &Replicated, configs: &Configs) -> Result<(), ManagerError> {
+    let Ok(mut store) = HostSite::open(replicated.options()) else { return Ok(()) };
+    let mut site = store.read()?.site;
+    site.survey(configs);
+    store.find_stale_views(&mut site)?;
+    if site.stale.contains(&replicated.id) { Err(ManagerError::StaleView { volume: replicated.id }) } else { Ok(()) }
 }
 
 /// Loads the key, unless the copies say that the volume has none.
