@@ -106,7 +106,7 @@ fn snapshot_stays_for_a_clone_that_a_restore_of_etcd_has_left_without_objects() 
 #[test]
 fn snapshot_stays_whose_volume_has_moved_since_the_backup_of_etcd() {
     let mut fixture = Fixture::start_upkept(&[]);
-    let MovedVolume { id, first, second } = move_after_backup_of_etcd(&fixture);
+    let MovedVolume { id, first, second } = move_after_backup_of_etcd(&fixture, &[]);
     let snapshot = fixture.controller().snapshot(&id, "late").snapshot_id;
     fixture.kill_driver(&format!("controller-{NODES}"));
     fixture.cluster.cluster.restore_store(&fixture.path("etcd"));
@@ -139,7 +139,7 @@ fn snapshot_stays_whose_volume_has_moved_since_the_backup_of_etcd() {
 #[test]
 fn writes_to_the_old_copy_of_a_moved_volume_stay_after_a_restore_of_etcd() {
     let mut fixture = Fixture::start_upkept(&[]);
-    let MovedVolume { id, first, second } = move_after_backup_of_etcd(&fixture);
+    let MovedVolume { id, first, second } = move_after_backup_of_etcd(&fixture, &[]);
     // The copy on the second node gets further views.
     (2..8).for_each(|content| fixture.import(&id, &pattern(content, MIB)));
     fixture.kill_driver(&format!("controller-{NODES}"));
@@ -160,8 +160,18 @@ fn writes_to_the_old_copy_of_a_moved_volume_stay_after_a_restore_of_etcd() {
 
 #[test]
 fn moved_copy_outlasts_a_deletion_while_its_drive_is_not_mounted() {
+    delete_while_drive_is_not_mounted(&[]);
+}
+
+#[test]
+fn moved_copy_outlasts_the_deletion_of_its_last_known_snapshot_while_its_drive_is_not_mounted() {
+    delete_while_drive_is_not_mounted(&["early"]);
+}
+
+fn delete_while_drive_is_not_mounted(snapshots: &[&str]) {
     let mut fixture = Fixture::start_upkept(&[]);
-    let MovedVolume { id, second, .. } = move_after_backup_of_etcd(&fixture);
+    let MovedVolume { id, second, .. } = move_after_backup_of_etcd(&fixture, snapshots);
+    let snapshot_ids = fixture.controller().snapshots(&id, "");
     let root = fixture.cluster.copies(second);
     let unmounted = root.with_extension("unmounted");
     fixture.kill_driver(&format!("controller-{NODES}"));
@@ -173,6 +183,8 @@ fn moved_copy_outlasts_a_deletion_while_its_drive_is_not_mounted() {
     fixture.start_controller();
     let request = DeleteVolumeRequest { volume_id: id, secrets: fixture.secrets.clone() };
     wait_until("the deletion", || fixture.controller().call::<()>("Controller/DeleteVolume", &request).is_ok());
+    snapshot_ids.iter().for_each(|snapshot| fixture.controller().delete_snapshot(snapshot));
+    wait_until("the end of the Volume", || fixture.objects().is_empty());
 
     fixture.cluster.kill_replica(second);
     fs::remove_dir_all(&root).unwrap();
@@ -232,14 +244,15 @@ struct MovedVolume {
     second: usize,
 }
 
-/// Leaves the backup in the fixture's folder `etcd`, and what the first node had at that time in `old`.
-fn move_after_backup_of_etcd(fixture: &Fixture) -> MovedVolume {
+/// Takes the `snapshots` first. Leaves the backup in the fixture's folder `etcd`, and what the first node had at that time in `old`.
+fn move_after_backup_of_etcd(fixture: &Fixture, snapshots: &[&str]) -> MovedVolume {
     let mut request = fixture.create_request("pvc-1");
     request.parameters.insert("replicas".to_owned(), "1".to_owned());
     let id = create(fixture, &request).volume_id;
     fixture.import(&id, &pattern(1, MIB));
     let home = || (0..NODES).find(|node| fixture.object(&id)["status"]["nodes"] == name(*node));
     let first = home().expect("one node");
+    snapshots.iter().for_each(|snapshot| drop(fixture.controller().snapshot(&id, snapshot)));
     fixture.cluster.cluster.save_store(&fixture.path("etcd"));
     succeed(Command::new("cp").arg("--archive").arg(fixture.cluster.copies(first)).arg(fixture.path("old")));
     fixture.cluster.cluster.kubectl(&["cordon", &name(first)]);

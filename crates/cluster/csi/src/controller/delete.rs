@@ -21,8 +21,8 @@ use manager::catalog::{Driver, DriverTurn};
 use manager::copies::create::NewVolume;
 use manager::driver::{DriverVolume, has_had_view};
 use manager::{ManagerError, in_cluster};
-use model::View;
-use view_store::kubernetes::{Found, Spec, VolumeName};
+use model::{View, ViewNumber};
+use view_store::kubernetes::{Found, Mark, Spec, VolumeName};
 
 impl ControllerService {
     pub fn delete_volume(&self, request: DeleteVolumeRequest) -> Result<DeleteVolumeResponse, Status> {
@@ -51,8 +51,8 @@ impl ControllerService {
         };
         self.check_binding_is_current(&name, Witnesses::All)
             .map_err(|doubt| Status::unavailable(format!("volume {name} stays: {doubt}")))?;
-        self.check_no_lost_clone(&name)?;
-        let call = Call { deleting: Some(view), ..Call::new(self, Instant::now()) };
+        self.protect_lost_clones(&name)?;
+        let call = Call::new(self, Instant::now());
         let deleted = call.volume(&name, &found.spec, view).delete(volume_key.as_ref(), secrets);
         deleted.map_err(|error| failure(&name, error, volume_key.is_some()))?;
         Ok(DeleteVolumeResponse {})
@@ -170,13 +170,11 @@ fn is_reclaimed(volume: &PersistentVolume) -> bool {
 pub(super) struct Call<'a> {
     service: &'a ControllerService,
     began: Instant,
-    /// The view in which DeleteVolume has found its volume. The deletion may skip numbers.
-    deleting: Option<&'a View>,
 }
 
 impl<'a> Call<'a> {
     pub(super) fn new(service: &'a ControllerService, began: Instant) -> Call<'a> {
-        Call { service, began, deleting: None }
+        Call { service, began }
     }
 
     /// A volume on which this call works.
@@ -195,9 +193,17 @@ impl Driver for Call<'_> {
         Some(Box::new(turn))
     }
 
-    fn note_destruction(&self, view: &View) {
-        let found = self.deleting.filter(|found| found.volume == view.volume).unwrap_or(view);
-        self.service.note_destroyed(&View { number: found.number, ..view.clone() });
+    fn note_destruction(&self, volume: &VolumeName, view: &View) {
+        match in_cluster(volume, &self.service.cluster).find() {
+            Ok(found) => {
+                let missed_in = found.and_then(|found| found.marks.get(Mark::MissedIn)?.parse().ok());
+                self.service
+                    .note_destroyed(&View { number: missed_in.map_or(view.number, ViewNumber), ..view.clone() });
+            }
+            Err(error) => log::warn!(
+                "the backups of volume {volume} do not expire, and a node that is away keeps its copy: {error}"
+            ),
+        }
     }
 
     fn order(

@@ -108,7 +108,7 @@ impl ControllerService {
             return Ok(DeleteSnapshotResponse {});
         };
         let _turn = self.await_turn(&id.volume)?;
-        self.check_no_lost_clone(&id.volume)?;
+        self.protect_lost_clones(&id.volume)?;
         self.remove_snapshot(&id, began)?;
         Ok(DeleteSnapshotResponse {})
     }

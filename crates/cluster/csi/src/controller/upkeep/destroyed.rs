@@ -102,18 +102,13 @@ fn last_view(value: &str) -> Option<ViewNumber> {
 /// Adds a volume to the list. `is_certain` says that no copy of it is left.
 pub async fn add(client: Client, namespace: &Namespace, view: &View, is_certain: bool) -> Result<(), kube::Error> {
     let maps = Api::<ConfigMap>::namespaced(client, namespace.as_str());
-    let mut entries: Vec<(String, String)> =
-        get_or_create(&maps, NAME).await?.data.unwrap_or_default().into_iter().collect();
-    let id = view.volume.to_string();
-    // A repeated deletion finds the view that the first one has stored.
-    let noted = entries.iter().find(|(key, _)| *key == id);
-    let number = noted.and_then(|(_, value)| last_view(value)).unwrap_or(view.number);
+    let mut entries: Vec<_> = get_or_create(&maps, NAME).await?.data.unwrap_or_default().into_iter().collect();
     // The entries for which a node may still wait go last. All times have as many digits.
     entries.sort_by_cached_key(|(_, value)| (!value.ends_with(NO_COPY_LEFT), value.clone()));
     entries.truncate((entries.len() + 1).saturating_sub(ENTRIES_MAX));
     let mut data: Map<String, Value> = entries.into_iter().map(|(oldest, _)| (oldest, Value::Null)).collect();
     let end = if is_certain { NO_COPY_LEFT } else { "" };
-    data.insert(id, json!(format!("{}{LAST_VIEW}{}{end}", now_s(), number.0)));
+    data.insert(view.volume.to_string(), json!(format!("{}{LAST_VIEW}{}{end}", now_s(), view.number.0)));
     maps.patch(NAME, &PatchParams::default(), &Patch::Merge(json!({"data": data}))).await.map(drop)
 }
 

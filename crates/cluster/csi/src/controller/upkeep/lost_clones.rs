@@ -21,7 +21,7 @@ use manager::site::Standing;
 use model::{Member, NodeName, Parent, View};
 use process::locks::lock;
 use replication_io::{each, transport};
-use view_store::kubernetes::VolumeName;
+use view_store::kubernetes::{Found, Mark, VolumeName};
 use volume::snapshot::unfilled;
 
 /// The examined volumes that have copies and no `Volume`, each with the parent that may still lack its hold.
@@ -108,11 +108,15 @@ fn note_moved_volumes(round: &Round<'_>) {
 }
 
 impl ControllerService {
-    /// Fails for a volume whose snapshots or holds may be incomplete.
-    pub(in crate::controller) fn check_no_lost_clone(&self, name: &VolumeName) -> Result<(), Status> {
-        let view = in_cluster(name, &self.cluster).find().map_err(of_store)?.and_then(|found| found.view);
-        let Some(view) = view.filter(|view| !view.is_deleted()) else { return Ok(()) };
-        if !view.snapshots.is_empty() || !self.has_copy_in_sync(&view) {
+    /// Prepares a deletion. Fails for a volume whose snapshots or holds may be incomplete, and marks one whose copies are missing.
+    pub(in crate::controller) fn protect_lost_clones(&self, name: &VolumeName) -> Result<(), Status> {
+        let object = in_cluster(name, &self.cluster);
+        let Some(Found { view: Some(view), marks, .. }) = object.find().map_err(of_store)? else { return Ok(()) };
+        if view.is_deleted() {
+            return Ok(());
+        }
+        let has_copy = self.has_copy_in_sync(&view);
+        if !view.snapshots.is_empty() || !has_copy {
             let unheard =
                 self.await_first_round().ok_or_else(|| Status::unavailable("the nodes have not been asked yet"))?;
             if let Some(node) = unheard.first() {
@@ -124,7 +128,11 @@ impl ControllerService {
                 "volume {name} stays while its list of copies is outdated: see `sealblk status`"
             )));
         }
-        Ok(())
+        match (has_copy, marks.get(Mark::MissedIn)) {
+            (false, None) => object.mark(Mark::MissedIn, Some(&view.number.0.to_string())).map_err(of_store),
+            (true, Some(_)) => object.mark(Mark::MissedIn, None).map_err(of_store),
+            _ => Ok(()),
+        }
     }
 
     /// Whether a member that the view has in sync shows its copy.
