@@ -174,7 +174,7 @@ fn copy_that_is_deleted_under_a_running_machine_is_made_anew() {
 
 #[test]
 fn volume_that_has_moved_is_not_deleted_by_an_outdated_view() {
-    let site = start("");
+    let mut site = start("");
     (0..4).for_each(|host| site.enter(host));
     let disk = idle_disk(&site, "vm", &pattern(1, MIB));
     succeed(&mut site.command_as_installed(COMPUTE, "disk set vm --copies 1"));
@@ -188,7 +188,9 @@ fn volume_that_has_moved_is_not_deleted_by_an_outdated_view() {
 
     let refused = fail(&mut site.volume_command(COMPUTE, "delete", &disk, " --yes"));
     assert!(refused.contains("is outdated, so nothing was deleted"), "{refused}");
-    assert_eq!(holders(), [3]);
+    site.kill(3);
+    let refused = fail(&mut site.volume_command(COMPUTE, "delete", &disk, " --yes"));
+    assert!(refused.contains("node node-d may have one"), "{refused}");
 }
 
 #[test]

@@ -8,6 +8,7 @@ use crate::copies::delete::Deletion;
 pub use crate::delete::Deleted;
 use crate::delete::delete_volume;
 use crate::site::hosts::HostSite;
+use crate::site::{Node, Standing};
 use crate::{Handle, Kind, ManagerError, Replicated, wrapped_keys};
 use disk_format::{Cipher, LockMode, Store, StoreError, Superblock};
 use model::NodeName;
@@ -152,13 +153,23 @@ fn prepare_copies<'a>(
     })
 }
 
-/// Fails if other nodes of a site of hosts have later copies than the stored view knows. Those may have snapshots and clones.
+/// Fails if other nodes of a site of hosts may have later copies than the stored view knows. Those may have snapshots and clones.
 fn check_has_not_moved(replicated: &Replicated, configs: &Configs) -> Result<(), ManagerError> {
     let Ok(mut store) = HostSite::open(replicated.options()) else { return Ok(()) };
     let mut site = store.read()?.site;
     site.survey(configs);
     store.find_stale_views(&mut site)?;
-    if site.stale.contains(&replicated.id) { Err(ManagerError::StaleView { volume: replicated.id }) } else { Ok(()) }
+    let volume = replicated.id;
+    if site.stale.contains(&volume) {
+        return Err(ManagerError::StaleView { volume });
+    }
+    let is_awaited = |node: &Node| node.is_silent() && !matches!(node.standing, Standing::Gone | Standing::Unlisted);
+    match site.nodes.iter().find(|(_, node)| is_awaited(node)) {
+        Some((node, _)) => Err(ManagerError::Usage(format!(
+            "no copy of volume {volume} is where its list says, and node {node} may have one: start that node, or remove it from the site"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Loads the key, unless the copies say that the volume has none.
