@@ -87,8 +87,7 @@ fn status_names_a_way_out_for_writes_that_wait_for_a_deleted_node() {
     });
     assert_eq!(said.matches("its writes wait for copies").count(), 1, "{said}");
     let arguments = said.split_once(WAY_OUT).unwrap().1.lines().next().unwrap();
-    // The remedy names the PVC, which this fixture has not made.
-    succeed(fixture.in_tools("set").arg(format!("kubernetes:{id}")).args(arguments.split(' ').skip(1)));
+    succeed(fixture.in_tools("set").args(arguments.split(' ')));
     guest.write(0, &golden()[..4096]);
     guest.flush();
 }

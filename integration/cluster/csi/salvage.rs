@@ -148,9 +148,14 @@ fn writes_to_the_old_copy_of_a_moved_volume_stay_after_a_restore_of_etcd() {
     succeed(Command::new("cp").arg("--archive").arg(fixture.path("old").join(".")).arg(fixture.cluster.copies(first)));
     fixture.cluster.start_replica(first);
     fixture.import(&id, &pattern(9, MIB));
+    fixture.start_controller();
+    let request = DeleteVolumeRequest { volume_id: id.clone(), secrets: fixture.secrets.clone() };
+    wait_until("a refusal that names the node", || {
+        let refused = fixture.controller().call::<()>("Controller/DeleteVolume", &request).expect_err("a deletion");
+        refused.message().contains(&format!("until node {} answers", name(second)))
+    });
 
     fixture.cluster.start_replica(second);
-    fixture.start_controller();
     wait_until("the outdated view", || fixture.object(&id)["status"]["observed"]["upkeep"] == "stale-view");
     // Upkeep tries every five seconds.
     thread::sleep(Duration::from_secs(7));

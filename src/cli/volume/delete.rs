@@ -64,10 +64,7 @@ pub fn delete_and_tell(volume: &Handle, key_use: KeyUse, yes: bool) -> Result<()
     let prepared = delete::prepare(volume, key_use)?;
     let label = prepared.label.clone();
     if let Some(summary) = &prepared.summary {
-        // Without an answer, the copies may have moved, and may have snapshots there.
-        if summary.snapshots > 0 || summary.superblock.is_none() {
-            check_no_lost_clone(volume)?;
-        }
+        check_no_lost_clone(volume)?;
         output::print(&format!("{label}: {}\n", describe(summary)))?;
         confirm(yes, "All its data will be lost. Delete it?")?;
     }

@@ -1,7 +1,7 @@
 //! Keeps a parent's snapshot for each clone that a restore of etcd has left without its objects, and without its hold.
 //!
 //! The copies of such a clone name its parent, so upkeep stores the hold again. Until each node has shown its copies to this
-//! controller, no snapshot is deleted. Neither is a volume whose copies may have moved since the backup, and may have snapshots there.
+//! controller, nothing is deleted: even a volume without snapshots may have moved since the backup, and may have some there.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -116,12 +116,13 @@ impl ControllerService {
             return Ok(());
         }
         let has_copy = self.has_copy_in_sync(&view);
-        if !view.snapshots.is_empty() || !has_copy {
-            let unheard =
-                self.await_first_round().ok_or_else(|| Status::unavailable("the nodes have not been asked yet"))?;
-            if let Some(node) = unheard.first() {
-                return Err(Status::unavailable(format!("volume {name}: {}", UnheardNode(node.clone()))));
-            }
+        let unheard = self.await_first_round();
+        // With the rights of an earlier release, upkeep may have no rounds.
+        if unheard.is_none() && (!view.snapshots.is_empty() || !has_copy) {
+            return Err(Status::unavailable("the nodes have not been asked yet"));
+        }
+        if let Some(node) = unheard.unwrap_or_default().pop_first() {
+            return Err(Status::unavailable(format!("volume {name}: {}", UnheardNode(node))));
         }
         if lock(&self.upkeep.moved).contains_key(&view.volume) {
             return Err(Status::unavailable(format!(

@@ -137,7 +137,7 @@ fn other_name(view: &View, label: &str, source: &Source) -> Option<String> {
     let Source::Cluster(facts) = source else { return view.is_kept.then(|| view.volume.to_string()) };
     let volume = facts.disks.volumes.get(&view.volume)?;
     let object = object_of(view, source)?;
-    (label == object || volume.is_retired).then(|| format!("kubernetes:{object}"))
+    (label == object || volume.is_retired || !volume.is_bound).then(|| format!("kubernetes:{object}"))
 }
 
 /// Adds the volumes that only a drive knows, or whose view cannot be read.
