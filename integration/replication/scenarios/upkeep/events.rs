@@ -188,6 +188,7 @@ fn volume_that_has_moved_is_not_deleted_by_an_outdated_view() {
 
     let refused = fail(&mut site.volume_command(COMPUTE, "delete", &disk, " --yes"));
     assert!(refused.contains("is outdated, so nothing was deleted"), "{refused}");
+    assert_eq!(holders(), [3]);
     site.kill(3);
     let refused = fail(&mut site.volume_command(COMPUTE, "delete", &disk, " --yes"));
     assert!(refused.contains("node node-d may have one"), "{refused}");

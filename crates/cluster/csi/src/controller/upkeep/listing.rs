@@ -168,7 +168,7 @@ impl ClusterSite {
         self.request(&action, async |client| accepted::change(client, edit).await)
     }
 
-    /// A node that keeps the controller from deleting snapshots. `None` also if the controller's Lease cannot be read.
+    /// A node that keeps the controller from deleting volumes and snapshots. `None` also if the controller's Lease cannot be read.
     pub fn unheard_node(&self) -> Option<UnheardNode> {
         let controller = self.request(&format!("read the Lease {}", lead::NAME), lead::read_facts).ok()??;
         controller.upkeep?.unheard.pop_first().map(UnheardNode)

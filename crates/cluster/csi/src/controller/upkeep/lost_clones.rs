@@ -17,7 +17,7 @@ use crate::controller::recovery::{examine_copies, views_of};
 use crate::request::of_store;
 use disk_format::holds::Hold;
 use manager::in_cluster;
-use manager::site::Standing;
+use manager::site::{Node, Standing};
 use model::{Member, NodeName, Parent, View};
 use process::locks::lock;
 use replication_io::{each, transport};
@@ -78,13 +78,17 @@ impl LostClones {
     }
 }
 
+/// Whether a node has not listed its copies, and may still return.
+fn is_away(node: &Node) -> bool {
+    node.inventory().is_none() && node.standing != Standing::Gone
+}
+
 /// Notes the nodes that have listed their copies in no round so far.
 fn note_unheard_nodes(round: &Round<'_>) {
-    let silent =
-        round.site.nodes.iter().filter(|(_, node)| node.inventory().is_none() && node.standing != Standing::Gone);
+    let away = round.site.nodes.iter().filter(|(_, node)| is_away(node));
     let mut unheard = lock(&round.service.upkeep.unheard);
     let was_unheard = |name: &NodeName| unheard.as_ref().is_none_or(|before| before.contains(name));
-    *unheard = Some(silent.map(|(name, _)| name.clone()).filter(was_unheard).collect());
+    *unheard = Some(away.map(|(name, _)| name.clone()).filter(was_unheard).collect());
 }
 
 /// Notes the volumes with an outdated view that have a copy on a node which that view does not name.
@@ -94,11 +98,8 @@ fn note_moved_volumes(round: &Round<'_>) {
     let site = &round.site;
     let is_other_node =
         |id: &Uuid, node: &NodeName| round.volumes.get(id).is_some_and(|volume| volume.view.member_on(node).is_none());
-    let is_away = |name: &NodeName| {
-        site.nodes.get(name).is_some_and(|node| node.inventory().is_none() && node.standing != Standing::Gone)
-    };
     let mut moved = lock(&round.service.upkeep.moved);
-    moved.retain(|id, node| is_other_node(id, node) && is_away(node));
+    moved.retain(|id, node| is_other_node(id, node) && site.nodes.get(node).is_some_and(is_away));
     for id in &site.stale {
         let mut others = site.nodes.keys().filter(|node| is_other_node(id, node));
         if let Some(node) = others.find(|node| site.listed(node, *id).is_some()) {
