@@ -249,7 +249,7 @@ rules:
     verbs: [get]
   - apiGroups: [apps]
     resources: [deployments]
-    resourceNames: [sealblk-controller]
+    resourceNames: [sealblk-controller, sealblk-csi]
     verbs: [get]
   - apiGroups: [batch]
     resources: [cronjobs]

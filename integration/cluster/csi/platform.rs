@@ -29,8 +29,16 @@ impl<'a> Platform<'a> {
         let cluster = &fixture.cluster.cluster;
         // They name a Service, which cannot be reached here. The controller gets the same with its address.
         cluster.kubectl(&["delete", "validatingwebhookconfiguration,mutatingwebhookconfiguration", "--all"]);
-        // The controller runs as a process here, so the status would miss the pods of this Deployment.
-        cluster.kubectl(&["-n", SYSTEM, "delete", "deployment/sealblk-controller", "--ignore-not-found"]);
+        // The controllers run as processes here, so the status would miss their pods.
+        cluster.kubectl(&[
+            "-n",
+            SYSTEM,
+            "delete",
+            "deployment",
+            "sealblk-controller",
+            "sealblk-csi",
+            "--ignore-not-found",
+        ]);
         let manager = cluster.start_controller_manager();
         let platform = Platform { fixture, cluster, controller: Controller::start(cluster, &[]), _manager: manager };
         // The API server reads a new configuration with a short delay.

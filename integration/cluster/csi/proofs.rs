@@ -253,6 +253,9 @@ fn cluster_goes_back(fixture: &mut Fixture, id: &str) {
 
 fn operator_without_a_pod_is_a_problem(fixture: &Fixture) {
     let cluster = &fixture.cluster.cluster;
+    cluster.kubectl(&["-n", SYSTEM, "delete", "deployment/sealblk-controller", "--ignore-not-found"]);
+    cluster.kubectl(&["apply", "-f", &format!("{DEPLOY}/csi/controller.yaml")]);
+    await_problems(fixture, &["no-operator"]);
     cluster.kubectl(&["apply", "-f", &format!("{DEPLOY}/controller.yaml")]);
     for (pods, problems) in [(0, &["no-operator"][..]), (1, &[])] {
         let status =

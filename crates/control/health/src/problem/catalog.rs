@@ -521,7 +521,7 @@ problems! {
     /// No pod `sealblk-controller` is available.
     NoOperator => Service,
         "no pod is available, so no new PVC gets a key, and no certificate is signed",
-        "kubectl -n sealblk-system describe deployment,pods -l app.kubernetes.io/component=controller";
+        "kubectl -n sealblk-system describe deployment,pods -l app.kubernetes.io/component=controller    # if nothing is found, install sealblk again";
     /// The pod `sealblk-csi` that leads has ended no round of upkeep for two minutes.
     ControllerStalls => Service,
         "has not looked at the nodes lately, so no copy is repaired",

@@ -238,14 +238,18 @@ impl ClusterSite {
     }
 }
 
-/// Whether Kubernetes has looked at the Deployment of the operator, and found no available pod.
+/// Whether the Deployment of the operator has no available pod, or is missing beside that of the driver.
 async fn is_operator_down(client: Client) -> Result<bool, kube::Error> {
-    let deployment = Api::<Deployment>::namespaced(client, SYSTEM_NAMESPACE).get_opt(OPERATOR).await?;
-    let Some(status) = deployment.and_then(|deployment| deployment.status) else { return Ok(false) };
+    let deployments = Api::<Deployment>::namespaced(client, SYSTEM_NAMESPACE);
+    let Some(deployment) = deployments.get_opt(OPERATOR).await? else {
+        return Ok(deployments.get_opt(DRIVER).await?.is_some());
+    };
+    let Some(status) = deployment.status else { return Ok(false) };
     Ok(status.observed_generation.is_some() && status.available_replicas.unwrap_or(0) == 0)
 }
 
 const OPERATOR: &str = "sealblk-controller";
+const DRIVER: &str = "sealblk-csi";
 const SAMPLED_KEYS: usize = 50;
 /// The time that a status needs after the trials of keys.
 const TIME_AFTER_KEYS: Duration = Duration::from_millis(1200);

@@ -93,9 +93,14 @@ pub fn judge_accepted(accepted: &AcceptedBlocks, disk: String) -> Option<Problem
 fn prove_ancestors(disk: SiteDisk<'_>, parent: &Parent, prove_image: &ImageProver<'_>) -> Proof {
     let (Some(view), Some(count)) = (disk.site.view_with(parent), disk.health.origin) else {
         let reason = format!("the site has no snapshot {}", parent.name);
-        let volume = parent.object.as_ref().map_or(parent.volume.to_string(), |object| format!("kubernetes:{object}"));
+        let has_view = disk.site.volumes.iter().any(|volume| volume.view.volume == parent.volume);
+        let recovery = match &parent.object {
+            Some(object) if has_view => format!("disk recover kubernetes:{object}"),
+            Some(_) => "site recover".to_owned(),
+            None => format!("disk recover {}", parent.volume),
+        };
         let remedy = format!(
-            "sealblk disk recover {volume}    # if no copy has it, `sealblk disk fill {} --without-origin` gives its data up",
+            "sealblk {recovery}    # if no copy has it, `sealblk disk fill {} --without-origin` gives its data up",
             disk.argument()
         );
         return Problem::OriginLost { reason, remedy }.into();
