@@ -113,7 +113,7 @@ impl ListedCluster {
         match *self {}
     }
 
-    pub fn check_no_lost_clone(&self, _: &manager::Replicated) -> Result<(), CliError> {
+    pub fn unheard_node(&self) -> Option<model::NodeName> {
         match *self {}
     }
 

@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 use std::{fs, thread};
 
-use csi::messages::{DeleteSnapshotRequest, DeleteVolumeRequest};
+use csi::messages::DeleteVolumeRequest;
 use rustix::process::{Signal, kill_process};
 use support::pattern::pattern;
 use support::wait_until;
@@ -88,19 +88,53 @@ fn snapshot_stays_for_a_clone_that_a_restore_of_etcd_has_left_without_objects() 
     fixture.cluster.kill_replica(2);
     fixture.start_controller();
 
-    let request = DeleteSnapshotRequest { snapshot_id, ..Default::default() };
-    let delete = |fixture: &Fixture| fixture.controller().call::<()>("Controller/DeleteSnapshot", &request);
-    wait_until("a refusal that names the node", || {
-        delete(&fixture).expect_err("a deletion").message().contains("until node node-c answers")
-    });
-    await_unheard(&fixture, 2);
-    let said =
-        printed(&fixture.administer("delete-snapshot").args([&format!("kubernetes:{id}"), "early"]).output().unwrap());
-    assert!(said.contains("until node node-c answers"), "{said}");
+    fixture.controller().delete_snapshot(&snapshot_id);
+    let kept = |fixture: &Fixture| printed(&succeed(fixture.administer("gc").arg(format!("kubernetes:{id}"))));
+    let said = kept(&fixture);
+    assert!(said.contains("deleted snapshot") && said.contains("silent node"), "{said}");
     fixture.cluster.start_replica(2);
-    wait_until("the deletion", || delete(&fixture).is_ok());
-    let said = printed(&succeed(fixture.administer("gc").arg(format!("kubernetes:{id}"))));
+    wait_until("the end of the stand-in", || !kept(&fixture).contains("silent node"));
+    let said = kept(&fixture);
     assert!(said.contains("deleted snapshot") && said.contains("stays for clone"), "{said}");
+}
+
+#[test]
+fn deletions_succeed_while_a_node_has_never_answered_and_the_space_returns_with_it() {
+    let mut fixture = Fixture::start_upkept(&[]);
+    fixture.cluster.cluster.kubectl(&["cordon", &name(2)]);
+    let make = |fixture: &Fixture, pvc: &str| {
+        let mut request = fixture.create_request(pvc);
+        request.parameters.insert("replicas".to_owned(), "2".to_owned());
+        create(fixture, &request).volume_id
+    };
+    let [plain, by_command, with_snapshot] = ["pvc-1", "pvc-2", "pvc-3"].map(|pvc| make(&fixture, pvc));
+    fixture.controller().snapshot(&by_command, "other");
+    let early = fixture.controller().snapshot(&with_snapshot, "early").snapshot_id;
+    fixture.kill_driver(&format!("controller-{NODES}"));
+    fixture.cluster.kill_replica(2);
+    fixture.start_controller();
+    await_unheard(&fixture, 2);
+
+    // No restore can have lost a clone of what this controller has made.
+    let late = fixture.controller().snapshot(&with_snapshot, "late").snapshot_id;
+    fixture.controller().delete_snapshot(&late);
+    let snapshots = || fixture.object(&with_snapshot)["status"]["view"]["snapshots"].as_array().unwrap().len();
+    wait_until("the end of the late snapshot", || snapshots() == 1);
+    fixture.delete_volume(&make(&fixture, "pvc-4"));
+    assert_eq!(fixture.objects().lines().count(), 3);
+
+    fixture.delete_volume(&plain);
+    fixture.delete_volume(&with_snapshot);
+    fixture.controller().delete_snapshot(&early);
+    let said = printed(&succeed(fixture.in_tools("delete").args([&format!("kubernetes:{by_command}"), "--yes"])));
+    assert!(said.contains("until node node-c answers"), "{said}");
+    // The controller looks after such volumes each second.
+    thread::sleep(Duration::from_secs(3));
+    assert_eq!(fixture.copies().len(), 6);
+
+    fixture.cluster.start_replica(2);
+    wait_until("the end of all volumes", || fixture.objects().is_empty());
+    assert_nothing_is_left(&fixture);
 }
 
 #[test]
@@ -113,14 +147,9 @@ fn snapshot_stays_whose_volume_has_moved_since_the_backup_of_etcd() {
     fixture.cluster.kill_replica(second);
     fixture.start_controller();
 
+    fixture.delete_volume(&id);
     let request = DeleteVolumeRequest { volume_id: id.clone(), secrets: fixture.secrets.clone() };
     let delete = |fixture: &Fixture| fixture.controller().call::<()>("Controller/DeleteVolume", &request);
-    wait_until("a refusal that names the node", || {
-        delete(&fixture).expect_err("a deletion").message().contains(&format!("until node {} answers", name(second)))
-    });
-    await_unheard(&fixture, second);
-    let said = printed(&fixture.administer("delete").args([&format!("kubernetes:{id}"), "--yes"]).output().unwrap());
-    assert!(said.contains("the deletion waits until node"), "{said}");
 
     // As in a rolling reboot, the two nodes never answer at once.
     fixture.cluster.kill_replica(first);
@@ -145,15 +174,11 @@ fn writes_to_the_old_copy_of_a_moved_volume_stay_after_a_restore_of_etcd() {
     fixture.kill_driver(&format!("controller-{NODES}"));
     [first, second].into_iter().for_each(|node| fixture.cluster.kill_replica(node));
     fixture.cluster.cluster.restore_store(&fixture.path("etcd"));
-    succeed(Command::new("cp").arg("--archive").arg(fixture.path("old").join(".")).arg(fixture.cluster.copies(first)));
+    bring_old_copy_back(&fixture, first);
     fixture.cluster.start_replica(first);
     fixture.import(&id, &pattern(9, MIB));
     fixture.start_controller();
-    let request = DeleteVolumeRequest { volume_id: id.clone(), secrets: fixture.secrets.clone() };
-    wait_until("a refusal that names the node", || {
-        let refused = fixture.controller().call::<()>("Controller/DeleteVolume", &request).expect_err("a deletion");
-        refused.message().contains(&format!("until node {} answers", name(second)))
-    });
+    fixture.delete_volume(&id);
 
     fixture.cluster.start_replica(second);
     wait_until("the outdated view", || fixture.object(&id)["status"]["observed"]["upkeep"] == "stale-view");
@@ -165,17 +190,32 @@ fn writes_to_the_old_copy_of_a_moved_volume_stay_after_a_restore_of_etcd() {
 
 #[test]
 fn moved_copy_outlasts_a_deletion_while_its_drive_is_not_mounted() {
-    delete_while_drive_is_not_mounted(&[]);
+    delete_while_drive_is_not_mounted(&[], OldCopy::Gone);
+}
+
+#[test]
+fn moved_copy_outlasts_the_deletion_of_an_old_copy_with_higher_view_numbers() {
+    delete_while_drive_is_not_mounted(&[], OldCopy::Written);
 }
 
 #[test]
 fn moved_copy_outlasts_the_deletion_of_its_last_known_snapshot_while_its_drive_is_not_mounted() {
-    delete_while_drive_is_not_mounted(&["early"]);
+    delete_while_drive_is_not_mounted(&["early"], OldCopy::Gone);
 }
 
-fn delete_while_drive_is_not_mounted(snapshots: &[&str]) {
+/// What the node has that an outdated view names.
+#[derive(PartialEq)]
+enum OldCopy {
+    Gone,
+    /// Its copy is still there, and is written after the restore.
+    Written,
+}
+
+fn delete_while_drive_is_not_mounted(snapshots: &[&str], old_copy: OldCopy) {
     let mut fixture = Fixture::start_upkept(&[]);
-    let MovedVolume { id, second, .. } = move_after_backup_of_etcd(&fixture, snapshots);
+    let MovedVolume { id, first, second } = move_after_backup_of_etcd(&fixture, snapshots);
+    let view_number = |fixture: &Fixture| fixture.object(&id)["status"]["view"]["number"].as_u64().unwrap();
+    let later_view = view_number(&fixture);
     let snapshot_ids = fixture.controller().snapshots(&id, "");
     let root = fixture.cluster.copies(second);
     let unmounted = root.with_extension("unmounted");
@@ -185,6 +225,12 @@ fn delete_while_drive_is_not_mounted(snapshots: &[&str]) {
     fs::create_dir(&root).unwrap();
     fixture.cluster.start_replica(second);
     fixture.cluster.cluster.restore_store(&fixture.path("etcd"));
+    if old_copy == OldCopy::Written {
+        bring_old_copy_back(&fixture, first);
+        while view_number(&fixture) <= later_view {
+            fixture.import(&id, &pattern(2, MIB));
+        }
+    }
     fixture.start_controller();
     let request = DeleteVolumeRequest { volume_id: id, secrets: fixture.secrets.clone() };
     wait_until("the deletion", || fixture.controller().call::<()>("Controller/DeleteVolume", &request).is_ok());
@@ -264,6 +310,10 @@ fn move_after_backup_of_etcd(fixture: &Fixture, snapshots: &[&str]) -> MovedVolu
     wait_until("the move", || home().is_some_and(|node| node != first) && fixture.copies().len() == 1);
     let second = home().expect("one node");
     MovedVolume { id, first, second }
+}
+
+fn bring_old_copy_back(fixture: &Fixture, node: usize) {
+    succeed(Command::new("cp").arg("--archive").arg(fixture.path("old").join(".")).arg(fixture.cluster.copies(node)));
 }
 
 const MIB: usize = 1 << 20;

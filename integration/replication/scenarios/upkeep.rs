@@ -6,6 +6,7 @@ mod drives;
 mod events;
 mod follow;
 mod old_copies;
+mod outdated_views;
 mod rebalance;
 mod replacement;
 mod rot;

@@ -17,7 +17,7 @@ use health::status::site::cluster::ClusterFacts;
 use keys::Cluster;
 use manager::Replicated;
 use manager::site::Site;
-use model::View;
+use model::{NodeName, View};
 use tls::Configs;
 use upkeep::VolumeLabel;
 
@@ -63,10 +63,8 @@ impl ListedCluster {
         }
     }
 
-    /// Fails while a node may have a clone of this volume that a restore of etcd has lost.
-    pub fn check_no_lost_clone(&self, volume: &Replicated) -> Result<(), CliError> {
-        let Some(unheard) = self.0.unheard_node() else { return Ok(()) };
-        Err(CliError::usage(format!("volume {}: {unheard}", volume.id)))
+    pub fn unheard_node(&self) -> Option<NodeName> {
+        self.0.unheard_node()
     }
 
     pub fn change_accepted(&self, edit: impl FnOnce(&mut Accepted)) -> Result<(), CliError> {

@@ -11,8 +11,8 @@ use disk_format::{Cipher, Superblock};
 use host_disks::wrapping::loose_folders;
 use keys::names::SYSTEM_NAMESPACE;
 use manager::operations::delete::{self, Data, Deleted, KeyUse, Summary};
-use manager::{Handle, ManagerError, Replicated};
-use model::{NodeName, View};
+use manager::{Handle, ManagerError, Replicated, holds};
+use model::{NodeName, SnapshotName, View};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -64,9 +64,11 @@ pub fn delete_and_tell(volume: &Handle, key_use: KeyUse, yes: bool) -> Result<()
     let prepared = delete::prepare(volume, key_use)?;
     let label = prepared.label.clone();
     if let Some(summary) = &prepared.summary {
-        check_no_lost_clone(volume)?;
         output::print(&format!("{label}: {}\n", describe(summary)))?;
         confirm(yes, "All its data will be lost. Delete it?")?;
+        if summary.snapshots > 0 {
+            hold_for_unheard_nodes(volume, None)?;
+        }
     }
     let last_view = match volume.kind() {
         Ok(manager::Kind::Copies(replicated)) if cluster_of_driver(replicated).is_some() => {
@@ -111,11 +113,16 @@ fn tell_controller(volume: &Replicated, last_view: &View) {
     }
 }
 
-/// Fails for a volume of the driver whose snapshots a clone without a `Volume` may need.
-pub(super) fn check_no_lost_clone(volume: &Handle) -> Result<(), CliError> {
+/// Keeps a `snapshot` of a volume of the driver, or with `None` all snapshots, while a node may have a clone that etcd has lost.
+pub(super) fn hold_for_unheard_nodes(volume: &Handle, snapshot: Option<&SnapshotName>) -> Result<(), ManagerError> {
     let Ok(manager::Kind::Copies(replicated)) = volume.kind() else { return Ok(()) };
-    let Some(cluster) = cluster_of_driver(replicated) else { return Ok(()) };
-    cluster.check_no_lost_clone(replicated)
+    let Some(node) = cluster_of_driver(replicated).and_then(|cluster| cluster.unheard_node()) else { return Ok(()) };
+    let mut store = replicated.store();
+    if let Some(hold) = holds::stand_in(&store.read()?, snapshot) {
+        store.add_hold(&hold)?;
+        log::warn!("the data stays until node {node} answers or is deleted, as that node may have a clone");
+    }
+    Ok(())
 }
 
 /// The cluster whose driver has made a volume.

@@ -97,7 +97,7 @@ pub fn list(args: &ListArgs) -> Result<(), CliError> {
 pub fn delete(args: &DeleteArgs) -> Result<(), CliError> {
     let SnapshotRef { disk, name } = args.snapshot.get()?;
     let volume = args.volume.resolve_in_site(&disk)?;
-    super::delete::check_no_lost_clone(&volume)?;
+    super::delete::hold_for_unheard_nodes(&volume, Some(&name))?;
     let removal = snapshots::delete(&volume, &name)?;
     match &removal {
         Removal::Deleted { clones, .. } => {

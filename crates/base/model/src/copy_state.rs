@@ -72,7 +72,7 @@ impl View {
     /// Whether a copy that shows this view is [newer](CopyState::Newer) or [foreign](CopyState::Foreign). A writer asks that
     /// before it knows the copy's position.
     pub fn is_contradicted_by(&self, shown: Shown) -> bool {
-        shown.accepted > self.number || self.history.kinship(shown) == Kinship::Other
+        shown.accepted > self.number || self.history.is_foreign(shown)
     }
 
     /// Whether a copy that cannot be asked may be disputed, although the view does not name its node.

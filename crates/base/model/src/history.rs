@@ -40,7 +40,7 @@ pub struct History {
 pub struct Reign {
     /// The number of the first view of the run.
     pub from: ViewNumber,
-    /// The attachment id of the writer, or `None` for views that a recovery abandoned.
+    /// The attachment id of the writer, or `None` for views that a recovery abandoned, and for a deletion.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attachment: Option<Uuid>,
 }
@@ -124,6 +124,11 @@ impl History {
             Some(next) => Since::Others(next.from),
             None => Since::Nobody,
         }
+    }
+
+    /// Whether a copy belongs to another history, which no recovery has given up.
+    pub fn is_foreign(&self, shown: Shown) -> bool {
+        self.kinship(shown) == Kinship::Other
     }
 
     /// Tells whether a copy belongs to this history, given the last view that the copy has accepted.

@@ -149,16 +149,19 @@ impl View {
         next
     }
 
-    /// Returns the view that deletes the volume. No process can claim the volume afterwards, and no copy can bring it
-    /// back.
+    /// Returns the view that deletes the volume. No process can claim the volume afterwards.
     ///
-    /// The new number is above `known`, the highest view number in use. The members, all marked as removed, are the
-    /// nodes that may still have a copy.
+    /// The new number is above `known`, the highest view number that was seen. The members, all marked as removed, are the
+    /// nodes that may still have a copy. The history ends here, so a copy that has gone further
+    /// [contradicts](Self::is_contradicted_by) the deletion.
     pub fn deleted(&self, known: ViewNumber) -> View {
         let members = self.present().map(|member| Member { state: MemberState::Retired, ..member.clone() });
         let number = self.number.max(known).next();
+        let mut history = self.history.clone();
+        history.begin(number, None);
         View {
             number,
+            history,
             writer: None,
             members: members.collect(),
             snapshots: Vec::new(),
@@ -295,5 +298,17 @@ mod tests {
         let deleted = view.deleted(ViewNumber(7));
         assert_eq!((view.is_deleted(), deleted.is_deleted(), deleted.number), (false, true, ViewNumber(8)));
         assert_eq!((deleted.members.len(), deleted.check()), (3, Ok(())), "only nodes that may have a copy");
+    }
+
+    #[test]
+    fn copy_that_has_gone_further_contradicts_a_deletion() {
+        let writer = Some(Uuid::from_u128(1));
+        let mut view = View { number: ViewNumber(5), ..View::example([Member::example("a", MemberState::Behind)]) };
+        view.history.begin(ViewNumber(2), writer);
+        let deleted = view.deleted(view.number);
+        let contradicts =
+            |number, attachment| deleted.is_contradicted_by(crate::Shown { accepted: ViewNumber(number), attachment });
+        assert_eq!([1, 2, 5, 6, 7].map(|number| contradicts(number, writer)), [false, false, false, true, true]);
+        assert!(contradicts(4, Some(Uuid::from_u128(2))), "another writer of the same view");
     }
 }

@@ -14,7 +14,7 @@ use crate::plan::{State, Step, next_step};
 use crate::{ManagerError, Views};
 use admin::snapshots::{CloneStatus, SnapshotFailure};
 use disk_format::holds::Hold;
-use model::{Parent, Snapshot, SnapshotName};
+use model::{Layer, Parent, Snapshot, SnapshotName, View};
 use ownership::clones::Clones;
 use volume::VolumeError;
 
@@ -35,6 +35,22 @@ pub(crate) fn hold(catalog: &mut dyn Catalog, hold: &Hold, parent: &Parent) -> R
         return Err(VolumeError::Unfit { origin: parent.name.clone(), reason }.into());
     }
     added
+}
+
+/// The hold that stands in for the clones which a silent node may have, and which the store may have lost. It keeps a `snapshot`, or
+/// with `None` the whole volume. Returns `None` if the volume has no such snapshot.
+pub fn stand_in(view: &View, snapshot: Option<&SnapshotName>) -> Option<Hold> {
+    let mut snapshots = view.committed_snapshots();
+    let layer = match snapshot {
+        Some(name) => snapshots.find(|snapshot| snapshot.name == *name)?.layer,
+        None => snapshots.next().map_or(Layer::LOWEST, |snapshot| snapshot.layer),
+    };
+    Some(Hold { clone: Uuid::from_u64_pair(1, layer.0), layer, place: Some(STAND_IN.to_owned()) })
+}
+
+/// Whether a hold is a [stand-in](stand_in).
+pub fn is_stand_in(hold: &Hold) -> bool {
+    hold.place.as_deref() == Some(STAND_IN)
 }
 
 /// Lists the clones that need snapshots of a volume, each with the name of its snapshot.
@@ -149,6 +165,8 @@ fn next_change(state: &mut State, ask: impl Fn(&Hold) -> Need) -> Option<Step> {
     }
 }
 
+/// What lists show in the place of a clone's name.
+const STAND_IN: &str = "(any on a silent node)";
 /// How long a list asks clones for their state. Later clones are listed without it.
 const ASKING_TIME: Duration = Duration::from_secs(2);
 /// How long a list may take. A client of the admin socket waits longer.

@@ -66,7 +66,9 @@ pub(crate) fn find(site: &Site, health: &HashMap<Uuid, Health>) -> Vec<Leftover>
             let is_leftover = match volumes.get(id) {
                 None => site.destroyed.contains(id) && !may_return,
                 Some(volume) if !volume.is_managed => false,
-                Some(volume) if volume.view.is_deleted() => !may_return && !site.stale.contains(id),
+                Some(volume) if volume.view.is_deleted() => {
+                    !may_return && site.nodes_contradicting(&volume.view).next().is_none()
+                }
                 Some(volume) if kind == LeftoverKind::Link => {
                     volume.view.member_on(name).is_none() && !site.stale.contains(id)
                 }

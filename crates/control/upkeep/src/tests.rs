@@ -460,7 +460,10 @@ fn copy_stays_that_is_later_than_the_deletion_of_its_volume() {
     bench.give_copy("c", volume);
     *bench.view(volume) = bench.view(volume).deleted(model::ViewNumber::NONE);
     assert_eq!(bench.plan(0).leftovers.len(), 1);
-    bench.site.stale.insert(id(volume));
+    let accepted = bench.view(volume).number;
+    let copy = bench.inventory("c").copies.get_mut(&id(volume)).unwrap();
+    let shown = model::Shown { accepted, attachment: Some(id(9)) };
+    copy.position = Some(model::Position { shown, checkpoint: model::Checkpoint(1), has_intents: false });
     assert_eq!(bench.plan(1).leftovers, []);
 }
 

@@ -13,7 +13,7 @@ use serde_json::Value;
 use support::clones::{MIB, assert_reads};
 use support::exporter::Exporter;
 use support::guest::Guest;
-use support::nodes::{assert_equal, fail, name, succeed};
+use support::nodes::{assert_equal, fail, succeed};
 use support::pattern::pattern;
 use support::site::{COMPUTE, Disk, Site};
 use support::timing::repeat_if_late;
@@ -170,28 +170,6 @@ fn copy_that_is_deleted_under_a_running_machine_is_made_anew() {
         assert_reads(&mut guest, &content);
     }
     guest.write(0, &content[..4096]);
-}
-
-#[test]
-fn volume_that_has_moved_is_not_deleted_by_an_outdated_view() {
-    let mut site = start("");
-    (0..4).for_each(|host| site.enter(host));
-    let disk = idle_disk(&site, "vm", &pattern(1, MIB));
-    succeed(&mut site.command_as_installed(COMPUTE, "disk set vm --copies 1"));
-    let holders = || Vec::from_iter((0..4).filter(|host| site.copy(*host, &disk).exists()));
-    wait_until("one copy", || holders().len() == 1);
-    let view_file = site.path(&format!("views/{}.json", disk.id));
-    let outdated = fs::read(&view_file).unwrap();
-    succeed(&mut site.command_as_installed(COMPUTE, &format!("disk move vm {} {}", name(holders()[0]), name(3))));
-    wait_until("the move", || holders() == [3]);
-    fs::write(view_file, outdated).unwrap();
-
-    let refused = fail(&mut site.volume_command(COMPUTE, "delete", &disk, " --yes"));
-    assert!(refused.contains("is outdated, so nothing was deleted"), "{refused}");
-    assert_eq!(holders(), [3]);
-    site.kill(3);
-    let refused = fail(&mut site.volume_command(COMPUTE, "delete", &disk, " --yes"));
-    assert!(refused.contains("node node-d may have one"), "{refused}");
 }
 
 #[test]

@@ -21,8 +21,8 @@ use manager::catalog::{Driver, DriverTurn};
 use manager::copies::create::NewVolume;
 use manager::driver::{DriverVolume, has_had_view};
 use manager::{ManagerError, in_cluster};
-use model::{View, ViewNumber};
-use view_store::kubernetes::{Found, Mark, Spec, VolumeName};
+use model::View;
+use view_store::kubernetes::{Found, Spec, VolumeName};
 
 impl ControllerService {
     pub fn delete_volume(&self, request: DeleteVolumeRequest) -> Result<DeleteVolumeResponse, Status> {
@@ -51,9 +51,11 @@ impl ControllerService {
         };
         self.check_binding_is_current(&name, Witnesses::All)
             .map_err(|doubt| Status::unavailable(format!("volume {name} stays: {doubt}")))?;
-        self.protect_lost_clones(&name)?;
+        let is_held = self.hold_for_unheard_nodes(&name, None)?;
         let call = Call::new(self, Instant::now());
-        let deleted = call.volume(&name, &found.spec, view).delete(volume_key.as_ref(), secrets);
+        let volume = call.volume(&name, &found.spec, view);
+        let key = volume_key.as_ref();
+        let deleted = if is_held { volume.retire(key, secrets) } else { volume.delete(key, secrets) };
         deleted.map_err(|error| failure(&name, error, volume_key.is_some()))?;
         Ok(DeleteVolumeResponse {})
     }
@@ -193,17 +195,8 @@ impl Driver for Call<'_> {
         Some(Box::new(turn))
     }
 
-    fn note_destruction(&self, volume: &VolumeName, view: &View) {
-        match in_cluster(volume, &self.service.cluster).find() {
-            Ok(found) => {
-                let missed_in = found.and_then(|found| found.marks.get(Mark::MissedIn)?.parse().ok());
-                self.service
-                    .note_destroyed(&View { number: missed_in.map_or(view.number, ViewNumber), ..view.clone() });
-            }
-            Err(error) => log::warn!(
-                "the backups of volume {volume} do not expire, and a node that is away keeps its copy: {error}"
-            ),
-        }
+    fn note_destruction(&self, view: &View) {
+        self.service.note_destroyed(view);
     }
 
     fn order(

@@ -108,7 +108,7 @@ impl ControllerService {
             return Ok(DeleteSnapshotResponse {});
         };
         let _turn = self.await_turn(&id.volume)?;
-        self.protect_lost_clones(&id.volume)?;
+        self.hold_for_unheard_nodes(&id.volume, Some(&id.name))?;
         self.remove_snapshot(&id, began)?;
         Ok(DeleteSnapshotResponse {})
     }

@@ -188,6 +188,10 @@ problems! {
         "sealblk disk status {disk}    # a sound copy replaces that one; without any, stop nothing before the guest has saved its data";
     /// A drive has a copy of a volume that the store does not know.
     ViewLost { remedy: String } => Copies, "has copies, and no list of copies", "{remedy}";
+    /// A volume was deleted by an outdated list of copies, as after a restore of the store.
+    CopyAfterDeletion { disk: String, node: NodeName } => Warning,
+        "is deleted, and {node} has a later copy, which a clone may need",
+        "sealblk disk recover {disk}    # then recover its clones, and delete it again";
     /// A process that served the disk before a recovery still does.
     WriterOutdated => NotServed,
         "a process from before its recovery still writes to it, and the next backup or repair would take it from that guest",

@@ -40,7 +40,7 @@ pub trait Driver {
     fn try_turn(&self, volume: &VolumeName) -> Option<Box<dyn DriverTurn + '_>>;
 
     /// Records that a volume is being destroyed, so that a node which is away now deletes its copy when it returns.
-    fn note_destruction(&self, volume: &VolumeName, view: &View);
+    fn note_destruction(&self, view: &View);
 
     /// Has the volume's writer make a change, on whichever node that is.
     fn order(
@@ -89,7 +89,7 @@ impl<'a> ObjectCatalog<'a> {
         let view = self.stored_view()?;
         let id = view.volume;
         if let Some(driver) = self.access.driver {
-            driver.note_destruction(&self.object.name, &view);
+            driver.note_destruction(&view);
         }
         let destroyed = self.views.destroy()?;
         // The key goes before the object, because nothing leads to the key once the object is gone.

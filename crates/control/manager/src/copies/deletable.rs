@@ -113,6 +113,8 @@ pub enum NotDeleted {
 pub fn may_delete(copy: OldCopy, members: Members, consent: Consent) -> Result<Deletable, KeepReason> {
     let doubt = match members {
         _ if copy.state == CopyState::Newer => return Err(KeepReason::NewerView),
+        // The deletion has not known of that history, which may have the snapshot of a clone.
+        Members::Gone if copy.state == CopyState::Foreign => Some(KeepReason::MayHaveOtherData),
         Members::Gone => None,
         Members::Undecided => return Err(KeepReason::Choice),
         Members::Lost => return Err(KeepReason::MayBeLast),
@@ -223,7 +225,7 @@ mod tests {
             assert_eq!(goes(Members::Incomplete(Blocks::Intact)), copy.state == Superseded && copy.is_unfinished);
             assert!(!goes(Members::Complete(Blocks::Damaged)) && !goes(Members::Incomplete(Blocks::Damaged)));
             assert!(!goes(Members::Lost) && !goes(Members::Undecided));
-            assert_eq!(goes(Members::Gone), copy.state != Newer);
+            assert_eq!(goes(Members::Gone), !matches!(copy.state, Newer | Foreign));
         }
     }
 

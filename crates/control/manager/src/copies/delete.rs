@@ -5,6 +5,9 @@
 //! 3. [`Deletion::destroy`] stores a view without copies in sync, and has each node delete its copy. That view stays,
 //!    so that a copy that cannot be reached now does not bring the volume back later.
 //!
+//! The store may have gone back in time, and a copy that is away may then have the snapshot of a clone. So a deletion skips no view
+//! numbers: such a copy contradicts the last view, and stays.
+//!
 //! After a crash, or if some nodes could not be reached, all of this can be done again.
 
 use std::sync::Arc;
@@ -18,7 +21,7 @@ use crate::deeds::{Doubt, Registry};
 use crypto::derive::WriterKey;
 use crypto::xts::XtsKey;
 use disk_format::Superblock;
-use model::{ClaimKind, Member, MemberIndex, NodeName, View, ViewNumber};
+use model::{ClaimKind, Member, MemberIndex, NodeName, View};
 use replication::presence::{Availability, Presence};
 use replication_io::recovery::{self, NodeAnswer};
 use replication_io::transport::OpenError;
@@ -33,8 +36,8 @@ pub(crate) struct Deletion {
     pub stored: View,
     /// `None` if no node answers.
     pub superblock: Option<Superblock>,
-    /// The highest view number that any copy may know.
-    known: ViewNumber,
+    /// The newest view among the stored one and those of the copies that have answered.
+    newest: View,
     signer: Option<WriterKey>,
     /// True once this process has been asked to delete the volume. Otherwise it only finishes what the view says.
     is_asked_for: bool,
@@ -89,8 +92,9 @@ impl Deletion {
         let superblock = asked.iter().find_map(|asked| asked.superblock.clone());
         let answers: Vec<NodeAnswer> = asked.into_iter().map(|asked| asked.answer).collect();
         check_view_is_current(&stored, &answers, views)?;
-        let known = recovery::known(Some(&stored), &answers);
-        Ok(Deletion { stored, superblock, known, signer: None, is_asked_for: false, members })
+        let newest = recovery::newest_view(None, &answers).filter(|view| view.number > stored.number);
+        let newest = newest.unwrap_or(&stored).clone();
+        Ok(Deletion { stored, superblock, newest, signer: None, is_asked_for: false, members })
     }
 
     /// Checks and takes the volume's key. Without this call, the replicas keep the copies of an encrypted volume.
@@ -109,13 +113,18 @@ impl Deletion {
         self.members.time_each
     }
 
+    /// The view that destroys the volume. Its history has all writers that this deletion has seen.
+    pub fn last_view(&self) -> View {
+        View { history: self.newest.history.clone(), ..self.stored.clone() }.deleted(self.newest.number)
+    }
+
     /// Stores that the volume is deleted, and signs that if the key is known.
     pub fn mark(&mut self, views: &mut dyn ViewStore) -> Result<(), ManagerError> {
         self.is_asked_for = true;
         let mut registry = Registry::of_store(views)?;
         if let (Some(registry), Some(signer)) = (&mut registry, &self.signer) {
             self.check_is_not_contradicted(registry, signer)?;
-            registry.sign_deletion(&self.stored, signer, self.stored.number.max(self.known).next())?;
+            registry.sign_deletion(&self.stored, signer, self.last_view().number)?;
         }
         self.store_mark(views)?;
         if let (Some(registry), Some(signer)) = (&mut registry, &self.signer) {
@@ -134,7 +143,7 @@ impl Deletion {
         let may_have_clones =
             self.stored.committed_snapshots().next().is_some() || self.stored.may_get_snapshots_back();
         let has_relatives = may_have_clones || self.stored.parent().is_some();
-        let next = if has_relatives { self.stored.kept(self.known) } else { self.stored.deleted(self.known) };
+        let next = if has_relatives { self.stored.kept(self.newest.number) } else { self.last_view() };
         let next = self.signed(next, views);
         self.stored = match views.swap(self.stored.number, &next)? {
             Swap::Stored => next,
@@ -143,6 +152,7 @@ impl Deletion {
             Swap::Conflict(other)
                 if other.writer == self.stored.writer && other.claim_kind() == Some(ClaimKind::Repair) =>
             {
+                self.newest.clone_from(&other);
                 self.stored = other;
                 return self.store_mark(views);
             }
@@ -172,7 +182,7 @@ impl Deletion {
             if let (Some(registry), Some(signer)) = (&mut registry, &self.signer) {
                 self.check_is_not_contradicted(registry, signer)?;
             }
-            let next = self.signed(self.stored.deleted(self.known), views);
+            let next = self.signed(self.last_view(), views);
             self.stored = match views.swap(self.stored.number, &next)? {
                 Swap::Stored => next,
                 Swap::Conflict(other) if other.is_deleted() => other,
@@ -224,16 +234,26 @@ impl Deletion {
 /// Fails if the store of views has gone back in time, and so has forgotten a reason to keep the volume: a snapshot, or
 /// that a deleted volume was brought back.
 fn check_view_is_current(stored: &View, answers: &[NodeAnswer], views: &mut dyn ViewStore) -> Result<(), ManagerError> {
-    let Some(newest) = recovery::newest_view(Some(stored), answers) else { return Ok(()) };
-    let has_new_snapshot = newest.committed_snapshots().any(|new| !stored.snapshots.iter().any(|old| old.is(new)));
-    let is_back = Life::of_view(stored) != Life::Live && Life::of_view(newest) == Life::Live;
-    if !has_new_snapshot && !is_back {
+    let has_new_snapshot =
+        |view: &View| view.committed_snapshots().any(|new| !stored.snapshots.iter().any(|old| old.is(new)));
+    let is_back = |view: &View| {
+        view.number >= stored.number && Life::of_view(stored) != Life::Live && Life::of_view(view) == Life::Live
+    };
+    let copies = answers.iter().flat_map(|answer| &answer.result);
+    let mut later = copies.filter(|copy| stored.is_contradicted_by(copy.shown()));
+    if !later.any(|copy| has_new_snapshot(&copy.view) || is_back(&copy.view)) {
         return Ok(());
     }
-    if views.read()?.number >= newest.number {
-        return Err(ManagerError::Changed { volume: stored.volume });
+    Err(outdated(stored, views))
+}
+
+/// The error for a `stored` view that a copy contradicts. Another process may just have replaced that view.
+pub(crate) fn outdated(stored: &View, views: &mut dyn ViewStore) -> ManagerError {
+    match views.read() {
+        Ok(now) if now.number == stored.number => ManagerError::StaleView { volume: stored.volume },
+        Ok(_) => ManagerError::Changed { volume: stored.volume },
+        Err(error) => error.into(),
     }
-    Err(ManagerError::StaleView { volume: stored.volume })
 }
 
 /// Whether a writer is connected to the copies, even if no virtual machine uses the volume.

@@ -4,11 +4,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::catalog::{Catalog, FolderCatalog, Key, ViewCatalog};
-use crate::copies::delete::Deletion;
+use crate::copies::delete::{Deletion, outdated};
 pub use crate::delete::Deleted;
 use crate::delete::delete_volume;
 use crate::site::hosts::HostSite;
-use crate::site::{Node, Standing};
 use crate::{Handle, Kind, ManagerError, Replicated, wrapped_keys};
 use disk_format::{Cipher, LockMode, Store, StoreError, Superblock};
 use model::NodeName;
@@ -131,8 +130,8 @@ fn prepare_copies<'a>(
     let host = replicated.host()?;
     let mut store = replicated.store();
     let mut deletion = Deletion::begin(store.read()?, &mut *store, host.tls.current(), TIME_EACH)?;
-    if deletion.superblock.is_none() && !deletion.stored.is_deleted() {
-        check_has_not_moved(replicated, &host.tls.current())?;
+    if !deletion.stored.is_deleted() {
+        check_has_not_moved(replicated, &deletion, &host.tls.current())?;
     }
     let mut key = Key::Absent;
     if key_use == KeyUse::Load {
@@ -153,23 +152,16 @@ fn prepare_copies<'a>(
     })
 }
 
-/// Fails if other nodes of a site of hosts may have later copies than the stored view knows. Those may have snapshots and clones.
-fn check_has_not_moved(replicated: &Replicated, configs: &Configs) -> Result<(), ManagerError> {
+/// Fails if another node of a site of hosts shows a later copy than the members do. That copy may have snapshots and clones.
+fn check_has_not_moved(replicated: &Replicated, deletion: &Deletion, configs: &Configs) -> Result<(), ManagerError> {
     let Ok(mut store) = HostSite::open(replicated.options()) else { return Ok(()) };
     let mut site = store.read()?.site;
+    site.nodes.retain(|node, _| deletion.stored.member_on(node).is_none());
     site.survey(configs);
-    store.find_stale_views(&mut site)?;
-    let volume = replicated.id;
-    if site.stale.contains(&volume) {
-        return Err(ManagerError::StaleView { volume });
+    if site.nodes_contradicting(&deletion.last_view()).next().is_none() {
+        return Ok(());
     }
-    let is_awaited = |node: &Node| node.is_silent() && !matches!(node.standing, Standing::Gone | Standing::Unlisted);
-    match site.nodes.iter().find(|(_, node)| is_awaited(node)) {
-        Some((node, _)) => Err(ManagerError::Usage(format!(
-            "no copy of volume {volume} is where its list says, and node {node} may have one: start that node, or remove it from the site"
-        ))),
-        None => Ok(()),
-    }
+    Err(outdated(&deletion.stored, &mut *replicated.store()))
 }
 
 /// Loads the key, unless the copies say that the volume has none.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
-use super::stored::view_to_recover;
+use super::stored::{check_may_return, view_to_recover};
 use crate::deeds::{Registry, Witnesses};
 use crate::site::{Answer, Site, Standing};
 use crate::{ManagerError, Views};
@@ -127,6 +127,9 @@ impl Findings {
         nodes.extend(copies.flat_map(|copy| copy.view.present()).map(Member::as_new));
         // Of two addresses of a node, the first one counts.
         site.survey_more(nodes.into_iter().rev(), configs);
+        if let Some(stored) = &stored {
+            check_may_return(views, stored, &site)?;
+        }
         Ok(Findings { volume, stored, answers, site: Arc::new(site) })
     }
 

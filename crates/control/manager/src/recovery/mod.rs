@@ -24,5 +24,5 @@ pub use plan::{Action, CopyFate, Plan, PlannedCopy};
 pub(crate) use stored::is_lost_name;
 pub use stored::{
     ParentState, check_key_of_object, check_size_of_copy, give_name_up, has_given_name_up, lost_name, orphans,
-    parent_state, rejoin_parent, signing_views, view_to_recover, waiting_clones,
+    parent_state, rejoin_parent, signing_views, waiting_clones,
 };

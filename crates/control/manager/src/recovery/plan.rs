@@ -186,7 +186,11 @@ impl Plan {
         Plan::new(Action::Salvage(node.clone()), findings, next)
     }
 
-    fn new(action: Action, findings: &Findings, next: View) -> Plan {
+    fn new(action: Action, findings: &Findings, mut next: View) -> Plan {
+        // Another disk may have the name of a deleted one.
+        if findings.stored.as_ref().is_some_and(View::is_deleted) {
+            next.name = None;
+        }
         let before = findings.newest_view().unwrap_or(&next).clone();
         assert!(next.number >= before.number || next.diverged().is_some(), "a copy would refuse the recovered view");
         let lost_snapshots = lost_snapshots(findings, &before, &next, &action);

@@ -11,6 +11,7 @@ use crate::catalog::{Catalog, Need, ViewCatalog};
 use crate::copies::origin::views_of;
 use crate::deeds::{KeyedViews, Registry, is_deletion_denied};
 use crate::holds::{is_garbage, status_of};
+use crate::site::Site;
 use crate::{ManagerError, Replicated, Views, VolumeOptions, wrapped_keys};
 use crypto::derive::{WriterKey, key_check};
 use disk_format::Superblock;
@@ -163,9 +164,9 @@ pub fn check_size_of_copy(plan: &Plan, findings: &Findings, configs: &Arc<Config
     Ok(())
 }
 
-/// Reads the view that a recovery starts from. Returns `None` if the view is lost. A deleted volume is refused, unless
-/// clones need it. A deletion that the volume's deed denies counts as the loss of the view.
-pub fn view_to_recover(views: &Views) -> Result<Option<View>, ManagerError> {
+/// Reads the view that a recovery starts from. Returns `None` if the view is lost. A deletion that the volume's deed denies
+/// counts as the loss of the view.
+pub(super) fn view_to_recover(views: &Views) -> Result<Option<View>, ManagerError> {
     let mut store = views();
     match store.load() {
         Ok(view) => Ok(Some(view)),
@@ -175,11 +176,24 @@ pub fn view_to_recover(views: &Views) -> Result<Option<View>, ManagerError> {
         Err(ViewStoreError::NotFound { .. }) => Ok(None),
         // No command moves a key of a site's etcd away.
         Err(ViewStoreError::Damaged { .. }) if Registry::of_store(&*store)?.is_some() => Ok(None),
-        Err(ViewStoreError::Kept { .. }) if !is_garbage(&mut ViewCatalog::for_reading(views.clone()))? => {
-            Ok(Some(store.read()?))
-        }
+        Err(ViewStoreError::Deleted { .. } | ViewStoreError::Kept { .. }) => Ok(Some(store.read()?)),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Fails for a deleted volume, unless clones need it, or the surveyed `site` has a copy of which the deletion has not known.
+pub(super) fn check_may_return(views: &Views, stored: &View, site: &Site) -> Result<(), ManagerError> {
+    let volume = stored.volume;
+    if site.nodes_contradicting(stored).next().is_some() {
+        return Ok(());
+    }
+    if stored.is_deleted() {
+        return Err(ViewStoreError::Deleted { volume }.into());
+    }
+    if stored.is_kept && is_garbage(&mut ViewCatalog::for_reading(views.clone()))? {
+        return Err(ViewStoreError::Kept { volume }.into());
+    }
+    Ok(())
 }
 
 /// Gives a volume that has lost its copies another name, so that a restore can have its name. Returns the new name.

@@ -331,6 +331,16 @@ impl Site {
         unknown
     }
 
+    /// The nodes with a copy or a former copy that [contradicts](View::is_contradicted_by) a view.
+    pub fn nodes_contradicting<'a>(&'a self, view: &'a View) -> impl Iterator<Item = &'a NodeName> {
+        let contradicts = |copy: &ListedCopy| copy.position.is_some_and(|at| view.is_contradicted_by(at.shown));
+        self.nodes.iter().filter_map(move |(name, node)| {
+            let inventory = node.inventory()?;
+            let former = inventory.former.iter().filter(|copy| copy.volume == view.volume);
+            former.chain(inventory.copies.get(&view.volume)).any(contradicts).then_some(name)
+        })
+    }
+
     /// Whether a member's copy has noted damage that no writer has followed up.
     pub fn has_new_damage_notes(&self, view: &View) -> bool {
         view.present().any(|member| {

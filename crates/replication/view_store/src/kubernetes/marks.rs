@@ -24,8 +24,6 @@ pub enum Mark {
     MovedTo,
     /// The name of the last PVC's Secret, whose end the volume's own Secret has outlasted. So that end has shredded nothing.
     Outlasted,
-    /// The number of the view in which a deletion first found no copy. The deletion itself skips numbers.
-    MissedIn,
 }
 
 /// The marks of one `Volume`, with their values.
@@ -42,7 +40,6 @@ impl Mark {
             Mark::Binding => "sealblk.io/binding",
             Mark::MovedTo => "sealblk.io/moved-to",
             Mark::Outlasted => "sealblk.io/outlasted",
-            Mark::MissedIn => "sealblk.io/missed-in-view",
         }
     }
 }
@@ -57,7 +54,6 @@ impl Marks {
             Mark::Binding,
             Mark::MovedTo,
             Mark::Outlasted,
-            Mark::MissedIn,
         ];
         Marks(all.into_iter().filter_map(|mark| Some((mark, annotations.get(mark.annotation())?.clone()))).collect())
     }

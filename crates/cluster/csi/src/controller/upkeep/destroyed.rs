@@ -1,7 +1,7 @@
 //! The list of the volumes that the driver or `volume delete` has destroyed last.
 //!
 //! Neither a copy nor a backup is deleted only because its `Volume` is missing, as a restore of etcd loses objects, too. So the controller
-//! notes each destruction in a ConfigMap: the id is a key, and its value is the time and the number of the last view. A word at the end
+//! notes each destruction in a ConfigMap: the id is a key, and its value is the time and the [last view](LastView). A word at the end
 //! says that no copy is left.
 
 use std::collections::{HashMap, HashSet};
@@ -14,6 +14,7 @@ use serde_json::{Map, Value, json};
 use tokio::runtime::Handle;
 use uuid::Uuid;
 
+use super::last_view::LastView;
 use super::watched::Objects;
 use super::{Failure, request};
 use crate::controller::ControllerService;
@@ -21,7 +22,7 @@ use crate::notices::get_or_create;
 use admin::snapshots::now_s;
 use kubernetes::name::Namespace;
 use manager::site::Site;
-use model::{MemberState, NodeName, View, ViewNumber};
+use model::{MemberState, NodeName, View};
 use process::locks::lock;
 
 /// What upkeep has read of the list.
@@ -33,9 +34,9 @@ pub struct Known {
     read_at: Option<Instant>,
 }
 
-/// The destroyed volumes, each with the number of its last view. Release 0.9.0 has noted no number.
+/// The destroyed volumes, each with its last view. Release 0.9.0 has noted no view.
 #[derive(Default)]
-pub struct Destroyed(HashMap<Uuid, Option<ViewNumber>>);
+pub struct Destroyed(HashMap<Uuid, Option<LastView>>);
 
 impl Destroyed {
     pub fn ids(&self) -> HashSet<Uuid> {
@@ -46,9 +47,9 @@ impl Destroyed {
     /// restore of etcd. Such a copy may have snapshots that nobody has deleted.
     pub fn without_later_copy(&self, site: &Site) -> HashSet<Uuid> {
         let mut ids = self.ids();
-        for copy in site.nodes.values().filter_map(|node| node.inventory()).flat_map(|found| found.copies.values()) {
+        for copy in site.nodes.values().filter_map(|node| node.inventory()).flat_map(|found| found.all_copies()) {
             if let (Some(Some(last)), Some(position)) = (self.0.get(&copy.volume), copy.position)
-                && position.shown.accepted > *last
+                && last.is_contradicted_by(position.shown)
             {
                 ids.remove(&copy.volume);
             }
@@ -93,10 +94,10 @@ pub async fn read(client: Client, namespace: &Namespace) -> Result<Destroyed, ku
     Ok(Destroyed(entries.iter().filter_map(|(id, value)| Some((id.parse().ok()?, last_view(value)))).collect()))
 }
 
-/// The number of the last view in the value of an entry.
-fn last_view(value: &str) -> Option<ViewNumber> {
+/// The last view in the value of an entry.
+fn last_view(value: &str) -> Option<LastView> {
     let (_, rest) = value.split_once(LAST_VIEW)?;
-    rest.trim_end_matches(NO_COPY_LEFT).parse().ok().map(ViewNumber)
+    LastView::parse(rest.trim_end_matches(NO_COPY_LEFT))
 }
 
 /// Adds a volume to the list. `is_certain` says that no copy of it is left.
@@ -108,7 +109,7 @@ pub async fn add(client: Client, namespace: &Namespace, view: &View, is_certain:
     entries.truncate((entries.len() + 1).saturating_sub(ENTRIES_MAX));
     let mut data: Map<String, Value> = entries.into_iter().map(|(oldest, _)| (oldest, Value::Null)).collect();
     let end = if is_certain { NO_COPY_LEFT } else { "" };
-    data.insert(view.volume.to_string(), json!(format!("{}{LAST_VIEW}{}{end}", now_s(), view.number.0)));
+    data.insert(view.volume.to_string(), json!(format!("{}{LAST_VIEW}{}{end}", now_s(), LastView::of(view))));
     maps.patch(NAME, &PatchParams::default(), &Patch::Merge(json!({"data": data}))).await.map(drop)
 }
 
@@ -152,6 +153,6 @@ impl ControllerService {
 pub const NAME: &str = "sealblk-destroyed";
 const LAST_VIEW: &str = " view ";
 const NO_COPY_LEFT: &str = " gone";
-/// A ConfigMap holds 1 MiB, and an entry takes some 100 bytes with the record of its owner.
-const ENTRIES_MAX: usize = 5000;
+/// A ConfigMap holds 1 MiB, and an entry takes up to 250 bytes with the record of its owner.
+const ENTRIES_MAX: usize = 4000;
 const READ_INTERVAL: Duration = Duration::from_secs(600);

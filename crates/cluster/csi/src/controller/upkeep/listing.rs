@@ -11,7 +11,6 @@ use kube::{Api, Client};
 use uuid::Uuid;
 
 use super::fencing::record::{self, Record};
-use super::lost_clones::UnheardNode;
 use super::proofs::key_trials::{KeyTester, Trial};
 use super::proofs::nightly::{BackupJob, JOB};
 use super::proofs::verdicts::stored_key;
@@ -168,10 +167,10 @@ impl ClusterSite {
         self.request(&action, async |client| accepted::change(client, edit).await)
     }
 
-    /// A node that keeps the controller from deleting volumes and snapshots. `None` also if the controller's Lease cannot be read.
-    pub fn unheard_node(&self) -> Option<UnheardNode> {
+    /// A node that has not answered since the start of the controller. `None` also if the controller's Lease cannot be read.
+    pub fn unheard_node(&self) -> Option<NodeName> {
         let controller = self.request(&format!("read the Lease {}", lead::NAME), lead::read_facts).ok()??;
-        controller.upkeep?.unheard.pop_first().map(UnheardNode)
+        controller.upkeep?.unheard.pop_first()
     }
 
     /// Tells the controller that a command has destroyed a volume.

@@ -15,12 +15,14 @@
 //! | `fencing` | deletes the pods of a lost node, so that they start on another |
 //! | `spread` | keeps the two pods of each controller on different nodes |
 //! | `stale_views` | stores views anew after a restore of etcd |
+//! | `lost_clones` | stores the holds of clones that such a restore has lost |
+//! | `unheard` | keeps deleted data until each node has answered |
 //! | `cluster_keys` | the wrapping key, the CA and the KMS |
 //! | `keeper` | keeps the recovery records on the copies right |
 //! | `rebinding` | notices that the copies know a later PVC than etcd |
 //! | `completion` | makes the Secret and the PersistentVolume of a recovered volume |
 //! | `listing` | the site as a command reads it, once |
-//! | `destroyed` | the volumes that the driver has destroyed |
+//! | `destroyed`, `last_view` | the volumes that the driver has destroyed |
 
 pub(super) mod bindings;
 mod cluster_keys;
@@ -30,6 +32,7 @@ mod fencing;
 mod guards;
 mod keeper;
 mod labels;
+mod last_view;
 mod listing;
 mod lost_clones;
 mod offers;
@@ -38,9 +41,10 @@ mod rebinding;
 mod reports;
 mod spread;
 mod stale_views;
+mod unheard;
 pub(super) mod watched;
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::error::Error;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -75,6 +79,7 @@ use proofs::Prover;
 use reports::Reports;
 use spread::Spread;
 use stale_views::StaleViews;
+use unheard::Unheard;
 use upkeep::{Now, Plan, Planner, Policy, Summary, VolumeLabel};
 use view_store::kubernetes::WatchedVolume;
 use watched::{Objects, Watched};
@@ -92,7 +97,7 @@ pub struct Upkeep {
     /// The nodes that had a faulty drive or a former copy in the last round.
     with_remains: Mutex<HashSet<NodeName>>,
     /// The nodes that have not shown their copies to this controller. `None` before its first round.
-    unheard: Mutex<Option<BTreeSet<NodeName>>>,
+    unheard: Mutex<Option<Unheard>>,
     /// The volumes whose copies are on other nodes than their outdated views say, each with one of those nodes.
     moved: Mutex<HashMap<Uuid, NodeName>>,
 }
@@ -258,12 +263,13 @@ impl Rounds {
     }
 
     fn note_progress(&self, service: &ControllerService) {
+        let unheard = lock(&service.upkeep.unheard).as_ref().map(|unheard| unheard.nodes.clone());
         *lock(&service.upkeep.facts) = Some(UpkeepFacts {
             round_s: now_s(),
             unwritten_s: self.unwritten_s,
             idle_scrubs: self.prover.idle_scrubs,
             records: self.records.clone(),
-            unheard: lock(&service.upkeep.unheard).clone().unwrap_or_default(),
+            unheard: unheard.unwrap_or_default(),
         });
     }
 

@@ -114,7 +114,24 @@ pub fn prove_all(state: Option<&SiteState>, hosts: &[SeenHost], report: &mut Rep
         };
         report.add_disk(subject, Some(view.volume), proofs);
     }
+    find_copies_after_deletions(state, report);
     prove_unlisted(state, report);
+}
+
+/// Names the deleted volumes that have a copy of which the deletion has not known.
+fn find_copies_after_deletions(state: &SiteState, report: &mut Report) {
+    let site = &state.reading.site;
+    for view in site.volumes.iter().map(|volume| &*volume.view) {
+        if !view.is_deleted() || state.is_deletion_denied(view) {
+            continue;
+        }
+        let Some(node) = site.nodes_contradicting(view).next().cloned() else { continue };
+        let disk = match object_of(view, &state.source) {
+            Some(object) => format!("kubernetes:{object}"),
+            None => view.volume.to_string(),
+        };
+        report.add(Problem::CopyAfterDeletion { disk, node }.of(format!("volume {}", view.volume)));
+    }
 }
 
 /// What is left of a host's proofs when nothing is known of the disk's other hosts, drives and ancestors.

@@ -1,0 +1,168 @@
+//! Keeps deleted data until each node has shown its copies to this controller.
+//!
+//! A restore of etcd looks like any other start of the controller. A node that has not answered since may have a clone that etcd has
+//! lost, or the copies of a volume that has moved. So a deletion succeeds, and a [stand-in](holds::stand_in) holds the data meanwhile.
+
+use std::collections::{BTreeSet, HashMap};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use tonic::Status;
+use uuid::Uuid;
+
+use super::Round;
+use crate::controller::ControllerService;
+use crate::request::of_store;
+use manager::site::{Node, Site, Standing};
+use manager::{holds, in_cluster};
+use model::{Member, NodeName, SnapshotName, View, ViewNumber};
+use process::locks::lock;
+use replication_io::{each, transport};
+use view_store::kubernetes::{Found, VolumeName};
+
+/// The nodes that have listed their copies in no round so far.
+pub struct Unheard {
+    pub nodes: BTreeSet<NodeName>,
+    /// The volumes that may be older than this controller, each with the last view that may be so old.
+    earlier: HashMap<Uuid, ViewNumber>,
+}
+
+impl Unheard {
+    fn all_of(site: &Site) -> Unheard {
+        let earlier = site.volumes.iter().map(|volume| (volume.view.volume, volume.view.number)).collect();
+        Unheard { nodes: site.nodes.keys().cloned().collect(), earlier }
+    }
+
+    fn note_answers(&mut self, site: &Site) {
+        let answers = self.nodes.iter().filter_map(|node| site.nodes.get(node)?.inventory());
+        for copy in answers.flat_map(|inventory| inventory.copies.values()) {
+            let accepted = copy.position.map_or(ViewNumber::NONE, |position| position.shown.accepted);
+            let last = self.earlier.entry(copy.volume).or_default();
+            *last = accepted.max(*last);
+        }
+        self.nodes.retain(|node| site.nodes.get(node).is_some_and(is_away));
+        if self.nodes.is_empty() {
+            self.earlier = HashMap::new();
+        }
+    }
+
+    /// Whether an unheard node may know more than etcd of a `snapshot`, or with `None` of the volume.
+    fn may_know_more(&self, view: &View, snapshot: Option<&SnapshotName>) -> bool {
+        let Some(last) = self.earlier.get(&view.volume) else { return false };
+        let mut later = view.snapshots.iter().filter(|snapshot| snapshot.is_after(*last));
+        !later.any(|later| Some(&later.name) == snapshot)
+    }
+}
+
+/// Notes which nodes have answered in a round. The holds of their clones must be stored.
+pub(super) fn note_answers(round: &Round<'_>) {
+    let mut unheard = lock(&round.service.upkeep.unheard);
+    unheard.get_or_insert_with(|| Unheard::all_of(&round.site)).note_answers(&round.site);
+}
+
+/// Notes the volumes whose view is contradicted by a copy on a node which that view does not name.
+///
+/// The note outlasts the silence of that node.
+pub(super) fn note_moved_volumes(round: &Round<'_>) {
+    let site = &round.site;
+    let view_of_others = |id: &Uuid, node: &NodeName| {
+        round.volumes.get(id).map(|volume| &volume.view).filter(|view| view.member_on(node).is_none())
+    };
+    let mut moved = lock(&round.service.upkeep.moved);
+    moved.retain(|id, node| view_of_others(id, node).is_some() && site.nodes.get(node).is_some_and(is_away));
+    for (name, node) in &site.nodes {
+        for (id, copy) in node.inventory().iter().flat_map(|inventory| &inventory.copies) {
+            let Some(view) = view_of_others(id, name) else { continue };
+            let is_foreign = copy.position.is_some_and(|position| {
+                position.shown.accepted <= view.number && view.history.is_foreign(position.shown)
+            });
+            if is_foreign || site.stale.contains(id) {
+                moved.insert(*id, name.clone());
+            }
+        }
+    }
+}
+
+/// Whether a node has not listed its copies, and may still return.
+fn is_away(node: &Node) -> bool {
+    node.inventory().is_none() && node.standing != Standing::Gone
+}
+
+impl ControllerService {
+    /// Prepares the deletion of a `snapshot`, or with `None` of the volume. Returns true if a stand-in now holds the data.
+    ///
+    /// Fails for a volume whose view is known to be outdated.
+    pub(in crate::controller) fn hold_for_unheard_nodes(
+        &self,
+        name: &VolumeName,
+        snapshot: Option<&SnapshotName>,
+    ) -> Result<bool, Status> {
+        let object = in_cluster(name, &self.cluster);
+        let Some(Found { view: Some(view), spec, .. }) = object.find().map_err(of_store)? else { return Ok(false) };
+        if view.is_deleted() {
+            return Ok(false);
+        }
+        self.await_first_round();
+        if lock(&self.upkeep.moved).contains_key(&view.volume) {
+            return Err(Status::unavailable(format!(
+                "volume {name} stays while its list of copies is outdated: see `sealblk status`"
+            )));
+        }
+        // A retired volume goes with its last snapshot.
+        let at_stake = if spec.kept_for_snapshots { None } else { snapshot };
+        let by_rounds = lock(&self.upkeep.unheard).as_ref().map(|unheard| unheard.may_know_more(&view, at_stake));
+        // With the rights of an earlier release, upkeep may have no rounds.
+        if !by_rounds.unwrap_or_else(|| !view.snapshots.is_empty() || !self.has_copy_in_sync(&view)) {
+            return Ok(false);
+        }
+        let Some(hold) = holds::stand_in(&view, snapshot) else { return Ok(false) };
+        object.views(view.volume).add_hold(&hold).map_err(of_store)?;
+        log::info!("volume {name} keeps its space until each node has answered this controller, or is deleted");
+        Ok(true)
+    }
+
+    /// Removes the stand-ins of a volume once they are needless. Returns true while they stay.
+    pub(in crate::controller) fn stays_for_unheard_nodes(
+        &self,
+        name: &VolumeName,
+        view: &View,
+    ) -> Result<bool, Status> {
+        let mut store = in_cluster(name, &self.cluster).views(view.volume);
+        let mut stand_ins = store.holds().map_err(of_store)?;
+        stand_ins.retain(holds::is_stand_in);
+        if stand_ins.is_empty() {
+            return Ok(false);
+        }
+        let are_all_heard = lock(&self.upkeep.unheard).as_ref().is_some_and(|unheard| unheard.nodes.is_empty());
+        if !are_all_heard || lock(&self.upkeep.moved).contains_key(&view.volume) {
+            return Ok(true);
+        }
+        // A deletion may have stored its stand-in, and not yet the rest.
+        let Some(_turn) = self.pending.try_enter(&name.to_string()) else { return Ok(true) };
+        for hold in stand_ins {
+            store.remove_hold(hold.clone).map_err(of_store)?;
+        }
+        Ok(false)
+    }
+
+    /// Whether a member that the view has in sync shows its copy.
+    fn has_copy_in_sync(&self, view: &View) -> bool {
+        let configs = self.tls.current();
+        let deadline = Instant::now() + ANSWER_TIME;
+        let in_sync = view.present().filter(|member| view.is_in_sync(&member.node)).collect();
+        let ask = |member: &Member| transport::examine(&member.address, &member.node, &configs, view.volume, deadline);
+        each(in_sync, ask).iter().any(Result::is_ok)
+    }
+
+    /// Waits a while for the first round. The sidecars repeat their pending calls as soon as a controller leads.
+    fn await_first_round(&self) {
+        let deadline = Instant::now() + FIRST_ROUND_TIME;
+        while lock(&self.upkeep.unheard).is_none() && Instant::now() < deadline {
+            thread::sleep(POLL_INTERVAL);
+        }
+    }
+}
+
+const ANSWER_TIME: Duration = Duration::from_secs(3);
+const FIRST_ROUND_TIME: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
