@@ -6,12 +6,14 @@ use std::{fs, thread};
 
 use csi::messages::DeleteVolumeRequest;
 use rustix::process::{Signal, kill_process};
+use serde_json::{Value, json};
 use support::pattern::pattern;
 use support::wait_until;
 
-use super::bad_days::printed;
+use super::bad_days::{RECORD_FILE, printed};
 use super::clones::{assert_nothing_is_left, create};
 use super::fixture::{Fixture, SIZE, server};
+use super::platform::Platform;
 use crate::kubernetes::controller::{DEPLOY, SYSTEM};
 use crate::volumes::fixture::{NODES, name, succeed};
 
@@ -91,9 +93,9 @@ fn snapshot_stays_for_a_clone_that_a_restore_of_etcd_has_left_without_objects() 
     fixture.controller().delete_snapshot(&snapshot_id);
     let kept = |fixture: &Fixture| printed(&succeed(fixture.administer("gc").arg(format!("kubernetes:{id}"))));
     let said = kept(&fixture);
-    assert!(said.contains("deleted snapshot") && said.contains("silent node"), "{said}");
+    assert!(said.contains("has heard each node"), "{said}");
     fixture.cluster.start_replica(2);
-    wait_until("the end of the stand-in", || !kept(&fixture).contains("silent node"));
+    wait_until("the end of the stand-in", || !kept(&fixture).contains("has heard each node"));
     let said = kept(&fixture);
     assert!(said.contains("deleted snapshot") && said.contains("stays for clone"), "{said}");
 }
@@ -120,17 +122,16 @@ fn deletions_succeed_while_a_node_has_never_answered_and_the_space_returns_with_
     fixture.controller().delete_snapshot(&late);
     let snapshots = || fixture.object(&with_snapshot)["status"]["view"]["snapshots"].as_array().unwrap().len();
     wait_until("the end of the late snapshot", || snapshots() == 1);
-    fixture.delete_volume(&make(&fixture, "pvc-4"));
-    assert_eq!(fixture.objects().lines().count(), 3);
-
     fixture.delete_volume(&plain);
+    assert_eq!(fixture.objects().lines().count(), 2);
+
     fixture.delete_volume(&with_snapshot);
     fixture.controller().delete_snapshot(&early);
     let said = printed(&succeed(fixture.in_tools("delete").args([&format!("kubernetes:{by_command}"), "--yes"])));
     assert!(said.contains("until node node-c answers"), "{said}");
     // The controller looks after such volumes each second.
     thread::sleep(Duration::from_secs(3));
-    assert_eq!(fixture.copies().len(), 6);
+    assert_eq!(fixture.copies().len(), 4);
 
     fixture.cluster.start_replica(2);
     wait_until("the end of all volumes", || fixture.objects().is_empty());
@@ -147,9 +148,11 @@ fn snapshot_stays_whose_volume_has_moved_since_the_backup_of_etcd() {
     fixture.cluster.kill_replica(second);
     fixture.start_controller();
 
-    fixture.delete_volume(&id);
     let request = DeleteVolumeRequest { volume_id: id.clone(), secrets: fixture.secrets.clone() };
     let delete = |fixture: &Fixture| fixture.controller().call::<()>("Controller/DeleteVolume", &request);
+    wait_until("a refusal that names the node", || {
+        delete(&fixture).expect_err("a deletion").message().contains(&format!("until node {} answers", name(second)))
+    });
 
     // As in a rolling reboot, the two nodes never answer at once.
     fixture.cluster.kill_replica(first);
@@ -178,7 +181,6 @@ fn writes_to_the_old_copy_of_a_moved_volume_stay_after_a_restore_of_etcd() {
     fixture.cluster.start_replica(first);
     fixture.import(&id, &pattern(9, MIB));
     fixture.start_controller();
-    fixture.delete_volume(&id);
 
     fixture.cluster.start_replica(second);
     wait_until("the outdated view", || fixture.object(&id)["status"]["observed"]["upkeep"] == "stale-view");
@@ -252,6 +254,91 @@ fn delete_while_drive_is_not_mounted(snapshots: &[&str], old_copy: OldCopy) {
 }
 
 #[test]
+fn hold_of_a_lost_clone_outlasts_the_deletion_of_its_moved_parent() {
+    let mut fixture = Fixture::start_upkept(&[]);
+    let MovedVolume { id, first, second } = move_after_backup_of_etcd(&fixture, &["early"]);
+    let early = fixture.controller().snapshots(&id, "").remove(0);
+    let mut request = fixture.clone_request("pvc-2", &id);
+    request.parameters.insert("replicas".to_owned(), "1".to_owned());
+    let clone = create(&fixture, &request).volume_id;
+    fixture.modify(&clone, "replicas", "2").unwrap();
+    wait_until("a second copy of the clone", || fixture.object(&clone)["status"]["inSync"] == "2/2");
+    let hold = format!("clones.sealblk.io/{}", fixture.object(&clone)["status"]["view"]["volume"].as_str().unwrap());
+    fixture.kill_driver(&format!("controller-{NODES}"));
+    fixture.cluster.kill_replica(second);
+    fixture.cluster.cluster.restore_store(&fixture.path("etcd"));
+    bring_old_copy_back(&fixture, first);
+    fixture.start_controller();
+    await_unheard(&fixture, second);
+
+    let has_hold = || fixture.object(&id)["metadata"]["annotations"][&hold].is_string();
+    assert!(has_hold());
+    fixture.delete_volume(&id);
+    fixture.controller().delete_snapshot(&early);
+    assert!(has_hold());
+    succeed(fixture.administer("delete").args([&format!("kubernetes:{id}"), "--yes"]));
+    assert!(has_hold());
+}
+
+#[test]
+fn volume_of_a_later_pvc_outlasts_the_deletion_of_the_earlier_pvc_and_its_snapshot() {
+    let mut fixture = Fixture::start_upkept(&[]);
+    let platform = Platform::start(&fixture);
+    let vms = platform.controller.namespace("vms");
+    let claim = platform.claim((&vms, "old"), &Value::Null, &Value::Null);
+    let volume = platform.sidecars().provision_by(&claim, |request| {
+        let mut request = request.clone();
+        request.parameters.insert("replicas".to_owned(), "1".to_owned());
+        create(&fixture, &request)
+    });
+    platform.fill((&vms, "old"), 1);
+    platform.assert_has((&vms, "old"), &volume, 1);
+    let MovedVolume { id, first, second } = back_up_and_move(&fixture, volume.id.clone(), &["early"]);
+    let early = fixture.controller().snapshots(&id, "").remove(0);
+    platform.change(&volume, &json!({"persistentVolumeReclaimPolicy": "Retain"}));
+    platform.delete(&vms, "pvc/old");
+    platform.change(&volume, &json!({"claimRef": {"name": "new", "uid": null, "resourceVersion": null}}));
+    platform.claim((&vms, "new"), &Value::Null, &json!({"volumeName": volume.name}));
+    platform.assert_has((&vms, "new"), &volume, 1);
+    platform.fill((&vms, "new"), 2);
+    let record = fixture.copies()[0].join(RECORD_FILE);
+    wait_until("the later PVC on the copy", || fs::read_to_string(&record).unwrap().matches("new").count() > 1);
+    drop(platform);
+    fixture.kill_driver(&format!("controller-{NODES}"));
+    fixture.cluster.kill_replica(second);
+    fixture.cluster.cluster.restore_store(&fixture.path("etcd"));
+    bring_old_copy_back(&fixture, first);
+    fixture.start_controller();
+
+    let platform = Platform::start(&fixture);
+    platform.delete(&vms, "pvc/old");
+    let request =
+        DeleteVolumeRequest { volume_id: id.clone(), secrets: platform.sidecars().secrets(SYSTEM, &volume.name) };
+    wait_until("the deletion", || fixture.controller().call::<()>("Controller/DeleteVolume", &request).is_ok());
+    platform.delete("", &format!("pv/{}", volume.name));
+    fixture.controller().delete_snapshot(&early);
+    drop(platform);
+    fixture.cluster.start_replica(second);
+
+    let platform = Platform::start(&fixture);
+    let disk = format!("kubernetes:{id}");
+    wait_until("the later copy", || fixture.object(&id)["status"]["observed"]["upkeep"] == "stale-view");
+    succeed(fixture.in_tools("recover").args([&disk, "--node", &name(second), "--yes"]));
+    let in_tools = |words: &[&str]| {
+        let mut command = fixture.cluster.command(words[0]);
+        printed(&command.args(&words[1..]).envs(fixture.environment_of_tools()).output().unwrap())
+    };
+    wait_until("the later PVC in the status", || in_tools(&["status"]).contains(&format!("has had the PVC {vms}/new")));
+    let said = in_tools(&["site", "recover", "--yes"]);
+    assert!(said.contains(&format!("recovered PVC {vms}/new")), "{said}");
+    let said = in_tools(&["status"]);
+    let (_, revival) = said.split_once("--type=merge -p '").expect(&said);
+    let revival = serde_json::from_str(revival.split('\'').next().unwrap()).unwrap();
+    fixture.cluster.cluster.patch(SYSTEM, &format!("volumes.sealblk.io/{}", volume.name), &revival);
+    platform.assert_has((&vms, "new"), &volume, 2);
+}
+
+#[test]
 fn guest_goes_on_whose_replicas_start_after_a_restore_of_etcd() {
     let mut fixture = Fixture::start_upkept(&[]);
     let mut request = fixture.create_request("pvc-1");
@@ -301,6 +388,10 @@ fn move_after_backup_of_etcd(fixture: &Fixture, snapshots: &[&str]) -> MovedVolu
     request.parameters.insert("replicas".to_owned(), "1".to_owned());
     let id = create(fixture, &request).volume_id;
     fixture.import(&id, &pattern(1, MIB));
+    back_up_and_move(fixture, id, snapshots)
+}
+
+fn back_up_and_move(fixture: &Fixture, id: String, snapshots: &[&str]) -> MovedVolume {
     let home = || (0..NODES).find(|node| fixture.object(&id)["status"]["nodes"] == name(*node));
     let first = home().expect("one node");
     snapshots.iter().for_each(|snapshot| drop(fixture.controller().snapshot(&id, snapshot)));

@@ -66,9 +66,7 @@ pub fn delete_and_tell(volume: &Handle, key_use: KeyUse, yes: bool) -> Result<()
     if let Some(summary) = &prepared.summary {
         output::print(&format!("{label}: {}\n", describe(summary)))?;
         confirm(yes, "All its data will be lost. Delete it?")?;
-        if summary.snapshots > 0 {
-            hold_for_unheard_nodes(volume, None)?;
-        }
+        hold_for_unheard_nodes(volume, None)?;
     }
     let last_view = match volume.kind() {
         Ok(manager::Kind::Copies(replicated)) if cluster_of_driver(replicated).is_some() => {

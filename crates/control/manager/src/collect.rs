@@ -76,8 +76,9 @@ pub fn collect_or_warn(catalog: &mut dyn Catalog) {
 /// Reads the state of a volume. Returns `None` if nothing is stored of the volume.
 pub(crate) fn read_state(catalog: &mut dyn Catalog, asking: Asking) -> Result<Option<State>, ManagerError> {
     let Some(record) = catalog.record()? else { return Ok(None) };
-    // Without a snapshot no hold counts.
-    if record.snapshots.is_empty() && !record.may_get_snapshots_back && asking == Asking::AsNeeded {
+    // Without a snapshot no hold counts, except that a stand-in keeps a retired volume.
+    let may_be_held = !record.snapshots.is_empty() || record.may_get_snapshots_back || record.life == Life::Retired;
+    if !may_be_held && asking == Asking::AsNeeded {
         return Ok(Some(State::new(record, Vec::new())));
     }
     let may_free = record.life != Life::Live || record.snapshots_with(Role::Hidden).next().is_some();

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use crate::ManagerError;
 use crate::catalog::{Catalog, Destroyed, Life, Obstacle, Role};
 use crate::collect::{Asking, Outcome, collect};
+use crate::holds::is_stand_in;
 use admin::snapshots::SnapshotEdit;
 use model::SnapshotName;
 
@@ -36,7 +37,13 @@ pub fn delete_volume(catalog: &mut dyn Catalog) -> Result<Deleted, ManagerError>
 pub fn delete_snapshot(catalog: &mut dyn Catalog, name: &SnapshotName) -> Result<(), ManagerError> {
     let Some(record) = catalog.record()? else { return Ok(()) };
     let is_last = record.snapshots_with(Role::Offered).all(|snapshot| snapshot.name == *name);
-    if record.life != Life::Live && is_last {
+    let is_due = match record.life {
+        Life::Live => false,
+        // A node that has not answered may know of further snapshots.
+        Life::Retired => !catalog.holds()?.iter().any(is_stand_in),
+        Life::Deleted => true,
+    };
+    if is_due && is_last {
         return delete_volume(catalog).map(drop);
     }
     let Some(found) = record.snapshot(name) else { return Ok(()) };

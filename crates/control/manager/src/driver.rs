@@ -44,7 +44,13 @@ impl<'a> DriverVolume<'a> {
         };
         let mut catalog = self.catalog(key).in_callers_turn();
         if may_stay {
-            self.retire_in(&mut catalog, secrets)?;
+            catalog.check_deletable()?;
+            if let Some(secret) = self.key_places().secret_to_make()
+                && !secrets.is_empty()
+            {
+                secret_of_volume::keep(secret, secrets, self.cluster)?;
+            }
+            catalog.retire()?;
         }
         if offered_snapshots(self.view).next().is_some() {
             log::info!("volume {} is deleted, and its copies stay for its snapshots", self.name);
@@ -52,22 +58,6 @@ impl<'a> DriverVolume<'a> {
             log::info!("volume {} is deleted, and its copies stay for its clones", self.name);
         }
         Ok(())
-    }
-
-    /// As [`delete`](Self::delete), but leaves the copies and the key to a later [`collect`](Self::collect).
-    pub fn retire(&self, key: Option<&'a XtsKey>, secrets: HashMap<String, String>) -> Result<(), ManagerError> {
-        let key = key.map_or(Key::Unknown, Key::Borrowed);
-        self.retire_in(&mut self.catalog(key).in_callers_turn(), secrets)
-    }
-
-    fn retire_in(&self, catalog: &mut ObjectCatalog<'_>, secrets: HashMap<String, String>) -> Result<(), ManagerError> {
-        catalog.check_deletable()?;
-        if let Some(secret) = self.key_places().secret_to_make()
-            && !secrets.is_empty()
-        {
-            secret_of_volume::keep(secret, secrets, self.cluster)?;
-        }
-        catalog.retire()
     }
 
     /// Deletes a snapshot, if it exists. The caller has the volume's turn.

@@ -15,7 +15,7 @@ use uuid::Uuid;
 use crate::catalog::{Catalog, FolderCatalog, Life, Need, Obstacle, Role, SnapshotRecord};
 use crate::collect::{Asking, Outcome, collect};
 use crate::delete::delete_snapshot;
-use crate::holds::status_of;
+use crate::holds::{is_stand_in, status_of};
 use crate::installed::{self, DISKS, DiskFile, SettingsChecks, VOLUMES};
 use crate::plan::{HoldState, State, Step};
 use crate::{DiskRef, ManagerError};
@@ -209,11 +209,17 @@ impl Report {
     /// Adds what stays.
     fn describe(&mut self, state: &State) {
         self.deleted = state.record.life != Life::Live;
+        if state.has_stand_in() {
+            let reason =
+                "what is deleted keeps its space until the controller has heard each node: see `sealblk status`";
+            self.obstacle = Some(reason.to_owned());
+        }
         if state.record.may_get_snapshots_back {
             self.waiting_clones = state.holds_on_lost_snapshots().map(HoldingClone::of).collect();
         }
         for SnapshotRecord { snapshot, role } in &state.record.snapshots {
-            let clones: Vec<_> = state.holds_on(snapshot.layer).map(HoldingClone::of).collect();
+            let holds = state.holds_on(snapshot.layer).filter(|held| !is_stand_in(&held.hold));
+            let clones: Vec<_> = holds.map(HoldingClone::of).collect();
             let is_of_retired = *role == Role::Offered && self.deleted;
             if clones.is_empty() && *role != Role::Temporary && !is_of_retired {
                 continue;

@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
-use crate::catalog::{Catalog, FolderCatalog, Life, Need, Record, Role, SnapshotRecord, ViewCatalog};
+use crate::catalog::{Catalog, FolderCatalog, Life, Need, Record, SnapshotRecord, ViewCatalog};
 use crate::collect::{Asking, read_state};
 use crate::plan::{State, Step, next_step};
 use crate::{ManagerError, Views};
 use admin::snapshots::{CloneStatus, SnapshotFailure};
 use disk_format::holds::Hold;
-use model::{Layer, Parent, Snapshot, SnapshotName, View};
+use model::{Parent, Snapshot, SnapshotName, View};
 use ownership::clones::Clones;
 use volume::VolumeError;
 
@@ -28,9 +28,7 @@ pub(crate) fn hold(catalog: &mut dyn Catalog, hold: &Hold, parent: &Parent) -> R
         Some(record) => record.snapshots,
         None => Vec::new(),
     };
-    let can_be_cloned =
-        |record: &SnapshotRecord| parent.is(&record.snapshot) && matches!(record.role, Role::Offered | Role::Temporary);
-    if !snapshots.iter().any(can_be_cloned) {
+    if !snapshots.iter().any(|record| parent.is(&record.snapshot) && record.can_be_cloned()) {
         let reason = "that has just been deleted".to_owned();
         return Err(VolumeError::Unfit { origin: parent.name.clone(), reason }.into());
     }
@@ -38,13 +36,11 @@ pub(crate) fn hold(catalog: &mut dyn Catalog, hold: &Hold, parent: &Parent) -> R
 }
 
 /// The hold that stands in for the clones which a silent node may have, and which the store may have lost. It keeps a `snapshot`, or
-/// with `None` the whole volume. Returns `None` if the volume has no such snapshot.
+/// with `None` the whole volume. Returns `None` if no such snapshot can be cloned.
 pub fn stand_in(view: &View, snapshot: Option<&SnapshotName>) -> Option<Hold> {
-    let mut snapshots = view.committed_snapshots();
-    let layer = match snapshot {
-        Some(name) => snapshots.find(|snapshot| snapshot.name == *name)?.layer,
-        None => snapshots.next().map_or(Layer::LOWEST, |snapshot| snapshot.layer),
-    };
+    let mut records = view.snapshots.iter().map(SnapshotRecord::in_cluster);
+    let is_meant = |record: &SnapshotRecord| snapshot.is_none_or(|name| record.snapshot.name == *name);
+    let layer = records.find(|record| record.can_be_cloned() && is_meant(record))?.snapshot.layer;
     Some(Hold { clone: Uuid::from_u64_pair(1, layer.0), layer, place: Some(STAND_IN.to_owned()) })
 }
 

@@ -13,6 +13,7 @@
 use uuid::Uuid;
 
 use crate::catalog::{Life, Need, Record, Role};
+use crate::holds::is_stand_in;
 use disk_format::holds::Hold;
 use model::{Layer, SnapshotName};
 
@@ -151,6 +152,11 @@ impl State {
         self.holds.iter().filter(|held| !self.has_snapshot_of(held))
     }
 
+    /// Whether a node that has not answered may know more of the volume than its record does.
+    pub fn has_stand_in(&self) -> bool {
+        self.holds.iter().any(|held| is_stand_in(&held.hold))
+    }
+
     fn has_snapshot_of(&self, held: &HoldState) -> bool {
         self.record.snapshots.iter().any(|record| record.snapshot.layer == held.hold.layer)
     }
@@ -162,7 +168,7 @@ impl State {
         }
         // Until the volume is deleted, its record may just be outdated.
         let awaits_snapshot = self.record.may_get_snapshots_back && held.need != Some(Need::NotFound);
-        self.record.life == Life::Deleted && !self.has_snapshot_of(held) && !awaits_snapshot
+        self.record.life == Life::Deleted && !self.has_snapshot_of(held) && !awaits_snapshot && !self.has_stand_in()
     }
 }
 

@@ -36,6 +36,7 @@ use support::wait_until;
 use crate::kubernetes::controller::SYSTEM;
 use crate::volumes::fixture::succeed;
 pub use administrator::printed;
+pub use judge::RECORD_FILE;
 use run::{play, play_and};
 use step::Step::*;
 use step::{Form, Object, Policy};

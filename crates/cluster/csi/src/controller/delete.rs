@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt;
 use tonic::Status;
 
-use super::records::Witnesses;
+use super::records::{NotCurrent, Witnesses};
 use super::snapshots::{SnapshotId, view_is_lost};
 use super::{ControllerService, status};
 use crate::messages::{DeleteVolumeRequest, DeleteVolumeResponse};
@@ -22,7 +22,7 @@ use manager::copies::create::NewVolume;
 use manager::driver::{DriverVolume, has_had_view};
 use manager::{ManagerError, in_cluster};
 use model::View;
-use view_store::kubernetes::{Found, Spec, VolumeName};
+use view_store::kubernetes::{Found, Mark, Spec, VolumeName};
 
 impl ControllerService {
     pub fn delete_volume(&self, request: DeleteVolumeRequest) -> Result<DeleteVolumeResponse, Status> {
@@ -51,11 +51,9 @@ impl ControllerService {
         };
         self.check_binding_is_current(&name, Witnesses::All)
             .map_err(|doubt| Status::unavailable(format!("volume {name} stays: {doubt}")))?;
-        let is_held = self.hold_for_unheard_nodes(&name, None)?;
+        self.hold_for_unheard_nodes(&name, None)?;
         let call = Call::new(self, Instant::now());
-        let volume = call.volume(&name, &found.spec, view);
-        let key = volume_key.as_ref();
-        let deleted = if is_held { volume.retire(key, secrets) } else { volume.delete(key, secrets) };
+        let deleted = call.volume(&name, &found.spec, view).delete(volume_key.as_ref(), secrets);
         deleted.map_err(|error| failure(&name, error, volume_key.is_some()))?;
         Ok(DeleteVolumeResponse {})
     }
@@ -91,13 +89,8 @@ impl ControllerService {
     pub(super) fn remove_snapshot(&self, id: &SnapshotId, began: Instant) -> Result<(), Status> {
         let Some(found) = in_cluster(&id.volume, &self.cluster).find().map_err(of_store)? else { return Ok(()) };
         let Some(view) = &found.view else { return Err(view_is_lost(&id.volume)) };
-        // A person may have applied the deleted PVC again, and the volume would go with its last snapshot.
-        if found.spec.kept_for_snapshots && self.is_claimed_again(&id.volume, &found.spec)? {
-            let volume = &id.volume;
-            return Err(Status::failed_precondition(format!(
-                "volume {volume} is deleted, and a PVC or a PersistentVolume names it again: see `sealblk status`"
-            )));
-        }
+        // The volume would go with its last snapshot.
+        self.check_is_not_wanted_again(&id.volume, &found.spec)?;
         let call = Call::new(self, began);
         let volume = call.volume(&id.volume, &found.spec, view);
         if let Err(error) = volume.delete_snapshot(&id.name) {
@@ -124,6 +117,27 @@ impl ControllerService {
         }
         log::warn!("volume {name} is not deleted, as the PersistentVolume {owner} needs it, too");
         Ok(true)
+    }
+
+    /// Fails for a retired volume that has a PVC again, or that has had a later PVC than the deleted one.
+    pub(super) fn check_is_not_wanted_again(&self, name: &VolumeName, spec: &Spec) -> Result<(), Status> {
+        if !spec.kept_for_snapshots {
+            return Ok(());
+        }
+        if self.is_claimed_again(name, spec)? {
+            return Err(Status::failed_precondition(format!(
+                "volume {name} is deleted, and a PVC or a PersistentVolume names it again: see `sealblk status`"
+            )));
+        }
+        let checked = self.check_binding_is_current(name, Witnesses::Any);
+        // Upkeep compares the bindings only of volumes that have a PersistentVolume.
+        if let Err(NotCurrent::Behind { pvc: Some(pvc) }) = &checked {
+            in_cluster(name, &self.cluster).mark(Mark::MovedTo, Some(pvc)).map_err(of_store)?;
+        }
+        match checked {
+            Ok(()) | Err(NotCurrent::Behind { pvc: None }) => Ok(()),
+            Err(doubt) => Err(Status::unavailable(format!("volume {name} stays: {doubt}"))),
+        }
     }
 
     /// Whether a deleted volume has a PVC again. That PVC may still lack its PersistentVolume.

@@ -50,9 +50,7 @@ impl ControllerService {
     fn collect(&self, name: &VolumeName, round: u64) -> Result<(), Status> {
         let found = in_cluster(name, &self.cluster).find().map_err(of_store)?;
         let Some(Found { spec, view: Some(view), .. }) = found else { return Ok(()) };
-        if self.stays_for_unheard_nodes(name, &view)? {
-            return Ok(());
-        }
+        self.release_stand_ins(name, &spec, &view)?;
         let call = Call::new(self, Instant::now());
         call.volume(name, &spec, &view).collect(round).map_err(|error| failure(name, error, true))
     }

@@ -97,6 +97,10 @@ impl SnapshotRecord {
         SnapshotRecord { snapshot: snapshot.clone(), role }
     }
 
+    pub(crate) fn can_be_cloned(&self) -> bool {
+        matches!(self.role, Role::Offered | Role::Temporary)
+    }
+
     fn in_view(snapshot: &Snapshot) -> SnapshotRecord {
         if snapshot.committed.is_none() {
             return SnapshotRecord { snapshot: snapshot.clone(), role: Role::BeingTaken };
@@ -105,7 +109,7 @@ impl SnapshotRecord {
     }
 
     /// The record of a snapshot in the view of a `Volume` object.
-    pub(super) fn in_cluster(snapshot: &Snapshot) -> SnapshotRecord {
+    pub(crate) fn in_cluster(snapshot: &Snapshot) -> SnapshotRecord {
         let mut record = SnapshotRecord::in_view(snapshot);
         if record.role == Role::Offered && is_temporary(&snapshot.name) {
             record.role = Role::Temporary;

@@ -15,7 +15,10 @@ use view_store::kubernetes::{Found, Mark, VolumeName};
 #[derive(Debug, thiserror::Error)]
 pub enum NotCurrent {
     #[error("its copies know of later changes of its PVC than etcd does: see `sealblk site recover`")]
-    Behind,
+    Behind {
+        /// The PVC that the copies know, as `NAMESPACE/NAME`. `None` if the volume was released at last, and not retained.
+        pvc: Option<String>,
+    },
     #[error("a copy that is away may know of a later PVC: {0}")]
     Silent(#[source] Box<OpenError>),
     #[error(transparent)]
@@ -33,12 +36,14 @@ pub enum Witnesses {
 impl ControllerService {
     /// Fails if upkeep has found a later PVC on the copies. This asks no node, as a frozen guest may be waiting.
     pub(in crate::controller) fn check_has_not_moved(&self, name: &VolumeName) -> Result<(), Status> {
-        match in_cluster(name, &self.cluster).find().map_err(of_store)? {
-            Some(found) if found.marks.get(Mark::MovedTo).is_some() => {
-                Err(Status::failed_precondition(format!("volume {name} is not copied: {}", NotCurrent::Behind)))
-            }
-            _ => Ok(()),
-        }
+        let found = in_cluster(name, &self.cluster).find().map_err(of_store)?;
+        let Some(pvc) = found.and_then(|found| found.marks.get(Mark::MovedTo).map(str::to_owned)) else {
+            return Ok(());
+        };
+        Err(Status::failed_precondition(format!(
+            "volume {name} is not copied: {}",
+            NotCurrent::Behind { pvc: Some(pvc) }
+        )))
     }
 
     /// Fails if the volume has had another PVC or reclaim policy than etcd knows, as after a restore of etcd.
@@ -71,10 +76,11 @@ impl ControllerService {
         }
         // Upkeep counts a change in the object first, so the object is read last.
         let Some(history) = object.find()?.map(|found| BindingHistory::of(&found.marks)) else { return Ok(()) };
-        if history.deciding(&records).is_some_and(|binding| !history.knows(binding.number)) {
-            Err(NotCurrent::Behind)
-        } else {
-            Ok(())
-        }
+        let Some(later) = history.deciding(&records).filter(|binding| !history.knows(binding.number)) else {
+            return Ok(());
+        };
+        let last_holder = later.last_holder(&records).filter(|_| later.is_retained());
+        let pvc = later.pvc_name().or(last_holder.map(|holder| format!("{}/{}", holder.namespace, holder.name)));
+        Err(NotCurrent::Behind { pvc })
     }
 }

@@ -7,7 +7,7 @@ use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::BindingHistory;
+use super::{BindingHistory, Record};
 use keys::names::{
     CSI_DRIVER, DELETION_SECRET_NAME_ANNOTATION, DELETION_SECRET_NAMESPACE_ANNOTATION, KEY_SECRET_ATTRIBUTE,
     KIND_ATTRIBUTE, SECRET_NAME_ANNOTATION, SECRET_NAMESPACE_ANNOTATION,
@@ -94,6 +94,12 @@ impl Binding {
     /// The PVC, as `NAMESPACE/NAME`.
     pub fn pvc_name(&self) -> Option<String> {
         self.pvc.as_ref().map(|pvc| format!("{}/{}", pvc.namespace, pvc.name))
+    }
+
+    /// The PVC that the `Volume` named when the records got this binding.
+    pub fn last_holder<'a>(&self, records: &'a [Record]) -> Option<&'a Holder> {
+        let record = records.iter().find(|record| record.description.binding.as_ref() == Some(self))?;
+        record.description.spec.pvc.as_ref()
     }
 
     pub fn is_retained(&self) -> bool {

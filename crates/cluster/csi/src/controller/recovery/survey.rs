@@ -204,10 +204,12 @@ impl Survey {
         if lacks_secret && is_given_up && may_be_shredded && marks.get(Mark::Recovery).is_none() {
             return Err(Obstacle::MayBeShredded(name.clone()));
         }
+        // The deletion of an earlier PVC may have retired the volume of the later one.
+        let wanted = Spec { kept_for_snapshots: spec.kept_for_snapshots && moved_to.is_none(), ..spec.clone() };
         let mut volume = RecoveredVolume {
             id: view.volume,
             object: name.clone(),
-            description: Description::new(name, spec, binding),
+            description: Description::new(name, &wanted, binding),
             size_bytes: view.size_bytes,
             was_wrapped: records.iter().any(|record| record.wrapping_key.is_some()),
             lacks_object: false,

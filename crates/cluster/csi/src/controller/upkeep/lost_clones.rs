@@ -11,12 +11,19 @@ use uuid::Uuid;
 use super::{Failure, Round, unheard};
 use crate::controller::recovery::{examine_copies, views_of};
 use disk_format::holds::Hold;
-use model::Parent;
+use model::{Parent, ViewNumber};
 use volume::snapshot::unfilled;
 
-/// The examined volumes that have copies and no `Volume`, each with the parent that may still lack its hold.
+/// The examined volumes that have copies and no `Volume`, each with its parent if it is an unfilled clone.
 #[derive(Default)]
-pub struct LostClones(HashMap<Uuid, Option<Parent>>);
+pub struct LostClones(HashMap<Uuid, Option<NeededParent>>);
+
+/// The parent of a lost clone.
+struct NeededParent {
+    parent: Parent,
+    /// The parent's last recovery when the hold was stored. A later one may have made its `Volume` anew.
+    held_since: Option<ViewNumber>,
+}
 
 impl LostClones {
     /// Stores the missing holds of the volumes `without_object`.
@@ -24,15 +31,19 @@ impl LostClones {
         let lost: BTreeSet<Uuid> = without_object.filter(|id| !round.site.destroyed.contains(id)).collect();
         self.0.retain(|id, _| lost.contains(id));
         let is_complete = self.examine(round, &lost);
-        for (&clone, unheld) in &mut self.0 {
-            let Some(parent) = unheld else { continue };
+        for (&clone, needed) in &mut self.0 {
+            let Some(NeededParent { parent, held_since }) = needed else { continue };
             let Some(volume) = round.volumes.get(&parent.volume) else { continue };
+            let recovered = Some(volume.view.history.recovered);
+            if *held_since == recovered {
+                continue;
+            }
             let mut store = views_of(&volume.name, parent.volume, &round.service.cluster)();
             if store.holds()?.iter().all(|hold| hold.clone != clone) {
                 store.add_hold(&Hold { clone, layer: parent.layer, place: None })?;
                 log::warn!("{} stays for its clone {clone}, which has no Volume: see `sealblk status`", parent.name);
             }
-            *unheld = None;
+            *held_since = recovered;
         }
         unheard::note_moved_volumes(round);
         if is_complete {
@@ -54,7 +65,8 @@ impl LostClones {
                 return false;
             }
             if let Some(view) = examine_copies(id, None, &site, &round.service.tls.current()).newest_view() {
-                self.0.insert(id, unfilled(view.origin.as_deref()).and_then(|origin| origin.parent()).cloned());
+                let parent = unfilled(view.origin.as_deref()).and_then(|origin| origin.parent()).cloned();
+                self.0.insert(id, parent.map(|parent| NeededParent { parent, held_since: None }));
             }
         }
         true

@@ -22,7 +22,7 @@ pub fn is_settled(task: &Task<'_>, present: &Binding, records: &[Record]) -> Res
     let object = in_cluster(&task.volume.name, &task.cluster());
     let is_behind = !known.knows(recorded.number);
     // The later PVC may be deleted, too. Its data is then still not for the earlier one.
-    let holder = last_holder(records, recorded);
+    let holder = recorded.last_holder(records);
     let name_of_holder = holder.map(|holder| format!("{}/{}", holder.namespace, holder.name));
     let is_bound = present.pvc.is_some();
     let last_pvc = if is_bound { recorded.pvc_name().or(name_of_holder) } else { recorded.pvc_name() };
@@ -59,12 +59,6 @@ pub fn is_settled(task: &Task<'_>, present: &Binding, records: &[Record]) -> Res
         object.mark(Mark::Binding, Some(&history.to_string()))?;
     }
     Ok(history == known)
-}
-
-/// The PVC that the `Volume` named when the records got this binding.
-fn last_holder<'a>(records: &'a [Record], binding: &Binding) -> Option<&'a Holder> {
-    let record = records.iter().find(|record| record.description.binding.as_ref() == Some(binding))?;
-    record.description.spec.pvc.as_ref()
 }
 
 /// Whether two holders are one PVC. The records have no UIDs, but each PVC has a Secret of its own.

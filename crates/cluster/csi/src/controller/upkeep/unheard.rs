@@ -1,7 +1,8 @@
 //! Keeps deleted data until each node has shown its copies to this controller.
 //!
 //! A restore of etcd looks like any other start of the controller. A node that has not answered since may have a clone that etcd has
-//! lost, or the copies of a volume that has moved. So a deletion succeeds, and a [stand-in](holds::stand_in) holds the data meanwhile.
+//! lost, or the copies of a volume that has moved. So a [stand-in](holds::stand_in) holds deleted snapshots meanwhile, and a volume
+//! is deleted only if its copies confirm its view.
 
 use std::collections::{BTreeSet, HashMap};
 use std::thread;
@@ -18,7 +19,7 @@ use manager::{holds, in_cluster};
 use model::{Member, NodeName, SnapshotName, View, ViewNumber};
 use process::locks::lock;
 use replication_io::{each, transport};
-use view_store::kubernetes::{Found, VolumeName};
+use view_store::kubernetes::{Found, Spec, VolumeName};
 
 /// The nodes that have listed their copies in no round so far.
 pub struct Unheard {
@@ -46,11 +47,11 @@ impl Unheard {
         }
     }
 
-    /// Whether an unheard node may know more than etcd of a `snapshot`, or with `None` of the volume.
-    fn may_know_more(&self, view: &View, snapshot: Option<&SnapshotName>) -> bool {
-        let Some(last) = self.earlier.get(&view.volume) else { return false };
-        let mut later = view.snapshots.iter().filter(|snapshot| snapshot.is_after(*last));
-        !later.any(|later| Some(&later.name) == snapshot)
+    /// An unheard node that may know more than etcd of a `snapshot`, or with `None` of the volume.
+    fn that_may_know_more(&self, view: &View, snapshot: Option<&SnapshotName>) -> Option<&NodeName> {
+        let last = *self.earlier.get(&view.volume)?;
+        let is_new = view.snapshots.iter().any(|known| Some(&known.name) == snapshot && known.is_after(last));
+        if is_new { None } else { self.nodes.first() }
     }
 }
 
@@ -89,18 +90,16 @@ fn is_away(node: &Node) -> bool {
 }
 
 impl ControllerService {
-    /// Prepares the deletion of a `snapshot`, or with `None` of the volume. Returns true if a stand-in now holds the data.
-    ///
-    /// Fails for a volume whose view is known to be outdated.
+    /// Prepares the deletion of a `snapshot`, or with `None` of the volume. Fails for a volume that may have moved.
     pub(in crate::controller) fn hold_for_unheard_nodes(
         &self,
         name: &VolumeName,
         snapshot: Option<&SnapshotName>,
-    ) -> Result<bool, Status> {
+    ) -> Result<(), Status> {
         let object = in_cluster(name, &self.cluster);
-        let Some(Found { view: Some(view), spec, .. }) = object.find().map_err(of_store)? else { return Ok(false) };
+        let Some(Found { view: Some(view), spec, .. }) = object.find().map_err(of_store)? else { return Ok(()) };
         if view.is_deleted() {
-            return Ok(false);
+            return Ok(());
         }
         self.await_first_round();
         if lock(&self.upkeep.moved).contains_key(&view.volume) {
@@ -110,48 +109,52 @@ impl ControllerService {
         }
         // A retired volume goes with its last snapshot.
         let at_stake = if spec.kept_for_snapshots { None } else { snapshot };
-        let by_rounds = lock(&self.upkeep.unheard).as_ref().map(|unheard| unheard.may_know_more(&view, at_stake));
-        // With the rights of an earlier release, upkeep may have no rounds.
-        if !by_rounds.unwrap_or_else(|| !view.snapshots.is_empty() || !self.has_copy_in_sync(&view)) {
-            return Ok(false);
+        let awaited = match &*lock(&self.upkeep.unheard) {
+            Some(unheard) => unheard.that_may_know_more(&view, at_stake).map(|node| format!("node {node}")),
+            None => Some("each node".to_owned()),
+        };
+        let Some(awaited) = awaited else { return Ok(()) };
+        if snapshot.is_none() && !view.is_kept && !self.is_confirmed_by_copies(&view) {
+            return Err(Status::unavailable(format!(
+                "volume {name} may have moved, so its deletion waits until {awaited} answers or is deleted"
+            )));
         }
-        let Some(hold) = holds::stand_in(&view, snapshot) else { return Ok(false) };
-        object.views(view.volume).add_hold(&hold).map_err(of_store)?;
-        log::info!("volume {name} keeps its space until each node has answered this controller, or is deleted");
-        Ok(true)
+        if let Some(hold) = holds::stand_in(&view, snapshot) {
+            object.views(view.volume).add_hold(&hold).map_err(of_store)?;
+            log::info!("volume {name} keeps its snapshots until {awaited} answers or is deleted");
+        }
+        Ok(())
     }
 
-    /// Removes the stand-ins of a volume once they are needless. Returns true while they stay.
-    pub(in crate::controller) fn stays_for_unheard_nodes(
+    /// Removes the stand-ins of a volume once they are needless.
+    pub(in crate::controller) fn release_stand_ins(
         &self,
         name: &VolumeName,
+        spec: &Spec,
         view: &View,
-    ) -> Result<bool, Status> {
-        let mut store = in_cluster(name, &self.cluster).views(view.volume);
-        let mut stand_ins = store.holds().map_err(of_store)?;
-        stand_ins.retain(holds::is_stand_in);
-        if stand_ins.is_empty() {
-            return Ok(false);
-        }
+    ) -> Result<(), Status> {
         let are_all_heard = lock(&self.upkeep.unheard).as_ref().is_some_and(|unheard| unheard.nodes.is_empty());
         if !are_all_heard || lock(&self.upkeep.moved).contains_key(&view.volume) {
-            return Ok(true);
+            return Ok(());
         }
-        // A deletion may have stored its stand-in, and not yet the rest.
-        let Some(_turn) = self.pending.try_enter(&name.to_string()) else { return Ok(true) };
-        for hold in stand_ins {
+        let mut store = in_cluster(name, &self.cluster).views(view.volume);
+        for hold in store.holds().map_err(of_store)?.into_iter().filter(holds::is_stand_in) {
+            self.check_is_not_wanted_again(name, spec)?;
             store.remove_hold(hold.clone).map_err(of_store)?;
         }
-        Ok(false)
+        Ok(())
     }
 
-    /// Whether a member that the view has in sync shows its copy.
-    fn has_copy_in_sync(&self, view: &View) -> bool {
+    /// Whether each member in sync has its copy, and knows no later view. The source of a move has accepted a later one.
+    fn is_confirmed_by_copies(&self, view: &View) -> bool {
         let configs = self.tls.current();
         let deadline = Instant::now() + ANSWER_TIME;
         let in_sync = view.present().filter(|member| view.is_in_sync(&member.node)).collect();
-        let ask = |member: &Member| transport::examine(&member.address, &member.node, &configs, view.volume, deadline);
-        each(in_sync, ask).iter().any(Result::is_ok)
+        let confirms = |member: &Member| {
+            let answer = transport::examine(&member.address, &member.node, &configs, view.volume, deadline);
+            answer.is_ok_and(|(copy, _)| !view.is_contradicted_by(copy.shown()))
+        };
+        each(in_sync, confirms).into_iter().all(|confirms| confirms)
     }
 
     /// Waits a while for the first round. The sidecars repeat their pending calls as soon as a controller leads.
