@@ -93,9 +93,9 @@ fn snapshot_stays_for_a_clone_that_a_restore_of_etcd_has_left_without_objects() 
     fixture.controller().delete_snapshot(&snapshot_id);
     let kept = |fixture: &Fixture| printed(&succeed(fixture.administer("gc").arg(format!("kubernetes:{id}"))));
     let said = kept(&fixture);
-    assert!(said.contains("has heard each node"), "{said}");
+    assert!(said.contains("nodes that are silent"), "{said}");
     fixture.cluster.start_replica(2);
-    wait_until("the end of the stand-in", || !kept(&fixture).contains("has heard each node"));
+    wait_until("the end of the stand-in", || !kept(&fixture).contains("nodes that are silent"));
     let said = kept(&fixture);
     assert!(said.contains("deleted snapshot") && said.contains("stays for clone"), "{said}");
 }

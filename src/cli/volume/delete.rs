@@ -63,10 +63,11 @@ pub fn run(args: &DeleteArgs) -> Result<(), CliError> {
 pub fn delete_and_tell(volume: &Handle, key_use: KeyUse, yes: bool) -> Result<(), CliError> {
     let prepared = delete::prepare(volume, key_use)?;
     let label = prepared.label.clone();
+    let mut is_held = false;
     if let Some(summary) = &prepared.summary {
         output::print(&format!("{label}: {}\n", describe(summary)))?;
         confirm(yes, "All its data will be lost. Delete it?")?;
-        hold_for_unheard_nodes(volume, None)?;
+        is_held = hold_for_unheard_nodes(volume, None)?;
     }
     let last_view = match volume.kind() {
         Ok(manager::Kind::Copies(replicated)) if cluster_of_driver(replicated).is_some() => {
@@ -96,6 +97,7 @@ pub fn delete_and_tell(volume: &Handle, key_use: KeyUse, yes: bool) -> Result<()
             let folder = folder.display();
             format!("deleted {label}. Its clones still read it, in {folder}, which goes with the last of them\n")
         }
+        Deleted::Kept { folder: None } if is_held => format!("{label} is deleted\n"),
         Deleted::Kept { folder: None } => {
             format!("{label} is deleted. Its clones still read its copies, which go with the last of them\n")
         }
@@ -112,15 +114,16 @@ fn tell_controller(volume: &Replicated, last_view: &View) {
 }
 
 /// Keeps a `snapshot` of a volume of the driver, or with `None` all snapshots, while a node may have a clone that etcd has lost.
-pub(super) fn hold_for_unheard_nodes(volume: &Handle, snapshot: Option<&SnapshotName>) -> Result<(), ManagerError> {
-    let Ok(manager::Kind::Copies(replicated)) = volume.kind() else { return Ok(()) };
-    let Some(node) = cluster_of_driver(replicated).and_then(|cluster| cluster.unheard_node()) else { return Ok(()) };
+///
+/// Returns true if the data is kept, and has then told the user.
+pub(super) fn hold_for_unheard_nodes(volume: &Handle, snapshot: Option<&SnapshotName>) -> Result<bool, ManagerError> {
+    let Ok(manager::Kind::Copies(replicated)) = volume.kind() else { return Ok(false) };
+    let Some(node) = cluster_of_driver(replicated).and_then(|cluster| cluster.unheard_node()) else { return Ok(false) };
     let mut store = replicated.store();
-    if let Some(hold) = holds::stand_in(&store.read()?, snapshot) {
-        store.add_hold(&hold)?;
-        log::warn!("the data stays until node {node} answers or is deleted, as that node may have a clone");
-    }
-    Ok(())
+    let Some(hold) = holds::stand_in(&store.read()?, snapshot) else { return Ok(false) };
+    store.add_hold(&hold)?;
+    log::warn!("the data stays until node {node} answers or is deleted, as that node may have a clone");
+    Ok(true)
 }
 
 /// The cluster whose driver has made a volume.

@@ -97,11 +97,14 @@ pub fn list(args: &ListArgs) -> Result<(), CliError> {
 pub fn delete(args: &DeleteArgs) -> Result<(), CliError> {
     let SnapshotRef { disk, name } = args.snapshot.get()?;
     let volume = args.volume.resolve_in_site(&disk)?;
-    super::delete::hold_for_unheard_nodes(&volume, Some(&name))?;
+    let is_held = super::delete::hold_for_unheard_nodes(&volume, Some(&name))?;
     let removal = snapshots::delete(&volume, &name)?;
     match &removal {
         Removal::Deleted { clones, .. } => {
             output::print(&format!("deleted snapshot {name} of {volume}\n"))?;
+            if is_held {
+                return Ok(());
+            }
             if !clones.is_empty() {
                 let clones = named(clones);
                 return output::show(&format!("its space returns with the last clone that needs it: {clones}\n"));

@@ -113,9 +113,10 @@ pub fn choose(access: &Access, configs: &Configs, demand: &Demand<'_>) -> Result
         let remedy = if can_begin { "; to begin without a node, cordon it" } else { "" };
         return Err(unavailable(format!("too few nodes for {count} copies: {}{remedy}", failures.join("; "))));
     }
+    let hint = if class.is_default() { "" } else { "check the name of the class, " };
     Err(Status::resource_exhausted(format!(
         "a volume of {} needs {needed} nodes with as much free space on one drive of the class {class}, and {} have it: \
-         make room, add drives, or label more nodes with {LABEL}",
+         {hint}make room, add drives, or label more nodes with {LABEL}",
         block_io::size::rounded(size_bytes),
         fitting.len()
     )))
