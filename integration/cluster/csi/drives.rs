@@ -122,6 +122,36 @@ fn lost_drive_is_rebuilt_beside_it_and_emptied_when_it_returns() {
 }
 
 #[test]
+fn lost_drive_keeps_the_snapshot_of_a_clone_that_a_restore_of_etcd_has_lost() {
+    let mut fixture = Fixture::start_upkept(&[]);
+    fs::create_dir(fixture.path("drive")).unwrap();
+    let drive = SmallMemory::mount(fixture.path("drive"), 1 << 30);
+    let parent = fixture.create("pvc-1");
+    let snapshot = fixture.controller().snapshot(&parent, "early").snapshot_id;
+    let plugged = BindMount::mount(&drive.path, &mount_point(&fixture, 0, "fast/a"));
+    await_drive(&fixture, 0, "fast/a");
+    fixture.cluster.cluster.save_store(&fixture.path("etcd"));
+    let mut request = of_class("fast", fixture.restore_request("pvc-2", &snapshot));
+    request.parameters.insert("replicas".to_owned(), "1".to_owned());
+    let clone = create(&fixture, &request).volume_id;
+    let hold = format!("clones.sealblk.io/{}", text(&fixture.object(&clone)["status"]["view"]["volume"]));
+    fixture.kill_driver(&format!("controller-{NODES}"));
+    fixture.cluster.kill_replica(0);
+    drop(plugged);
+    fixture.cluster.cluster.restore_store(&fixture.path("etcd"));
+    fixture.cluster.start_replica(0);
+    fixture.start_controller();
+
+    fixture.controller().delete_snapshot(&snapshot);
+    let has_snapshot = || fixture.object(&parent)["status"]["view"]["snapshots"][0].is_object();
+    assert!(has_snapshot());
+    let _plugged = BindMount::mount(&drive.path, &mount_point(&fixture, 0, "fast/a"));
+    let holds = || fixture.object(&parent)["metadata"]["annotations"].to_string();
+    wait_until("the clone's own hold alone", || holds().contains(&hold) && !holds().contains("silent node"));
+    assert!(has_snapshot());
+}
+
+#[test]
 fn class_is_refused_beside_a_replica_of_release_0_8() {
     let mut fixture = Fixture::start();
     let _drives = mount_on_all(&fixture, "hdd/a", 1 << 30);

@@ -93,9 +93,9 @@ fn snapshot_stays_for_a_clone_that_a_restore_of_etcd_has_left_without_objects() 
     fixture.controller().delete_snapshot(&snapshot_id);
     let kept = |fixture: &Fixture| printed(&succeed(fixture.administer("gc").arg(format!("kubernetes:{id}"))));
     let said = kept(&fixture);
-    assert!(said.contains("nodes that are silent"), "{said}");
+    assert!(said.contains("keeps its space until"), "{said}");
     fixture.cluster.start_replica(2);
-    wait_until("the end of the stand-in", || !kept(&fixture).contains("nodes that are silent"));
+    wait_until("the end of the stand-in", || !kept(&fixture).contains("keeps its space until"));
     let said = kept(&fixture);
     assert!(said.contains("deleted snapshot") && said.contains("stays for clone"), "{said}");
 }

@@ -19,7 +19,9 @@ pub enum CountObstacle {
     OutOfRange,
     #[error("the failure mode needs {0} copies: change the failure mode first")]
     FailureMode(u8),
-    #[error("no further node has room on a drive of the class {0}: add a node, or ask for fewer copies")]
+    #[error(
+        "no further node has room on a drive of the class {0}: bring a node back or add one, or ask for fewer copies"
+    )]
     NoNode(DriveClass),
     #[error("each copy may have blocks that the others lack: see `sealblk disk scrub`")]
     Damage,

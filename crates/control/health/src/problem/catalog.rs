@@ -475,7 +475,7 @@ problems! {
         "has the links to all drives, so all copies of the node fail with it",
         "mount it below `_drives` instead";
     /// A node has drives, and keeps copies in its root, which usually lies on the system's drive.
-    CopiesInRoot { copies: String, remedy: String } => Warning, "keeps {copies}, although its node has other drives", "{remedy}";
+    CopiesInRoot { copies: String, remedy: String } => Warning, "keeps {copies}, although its node is meant to use other drives", "{remedy}";
     /// A drive keeps former copies.
     FormerCopies { remedy: String } => Warning, "keeps former copies", "{remedy}";
     /// A drive is being drained, or is drained or removed.

@@ -21,7 +21,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use model::{DriveClass, DriveReport, NewMember, NodeName, Parent, View, ViewNumber, Zone};
+use model::{DriveClass, DriveReport, DriveState, NewMember, NodeName, Parent, View, ViewNumber, Zone};
 pub use replication_io::drive_choice::is_full;
 use replication_io::drive_choice::{self, FULL_BYTES};
 use replication_io::measure::margin_bytes;
@@ -397,6 +397,12 @@ impl Node {
 
     pub fn is_silent(&self) -> bool {
         matches!(self.answer, Answer::Silent)
+    }
+
+    /// Whether the node may have copies that it has not shown: it does not answer, or a drive that nobody has given up is faulty.
+    pub fn may_hide_copies(&self) -> bool {
+        let is_away = |drive: &DriveReport| drive.fault.is_some() && drive.state != DriveState::Removed;
+        self.inventory().is_none_or(|inventory| inventory.drives.iter().any(is_away))
     }
 
     /// What is wrong with the node's root, if its replica has said so.

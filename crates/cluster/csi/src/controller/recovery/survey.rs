@@ -94,9 +94,9 @@ impl Survey {
         Ok(Recovery { cluster: self.cluster, volumes, left_out, silent_nodes })
     }
 
-    /// The storage nodes that have not listed their copies.
+    /// The storage nodes that have not listed the copies on all their drives.
     pub fn silent_nodes(&self) -> Vec<NodeName> {
-        let silent = self.site.nodes.iter().filter(|(_, node)| node.inventory().is_none() && node.is_expected(0));
+        let silent = self.site.nodes.iter().filter(|(_, node)| node.may_hide_copies() && node.is_expected(0));
         silent.map(|(name, _)| name.clone()).collect()
     }
 

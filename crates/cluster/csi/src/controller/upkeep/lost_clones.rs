@@ -30,7 +30,7 @@ impl LostClones {
     pub fn update(&mut self, round: &Round<'_>, without_object: impl Iterator<Item = Uuid>) -> Result<(), Failure> {
         let lost: BTreeSet<Uuid> = without_object.filter(|id| !round.site.destroyed.contains(id)).collect();
         self.0.retain(|id, _| lost.contains(id));
-        let is_complete = self.examine(round, &lost);
+        self.examine(round, &lost);
         for (&clone, needed) in &mut self.0 {
             let Some(NeededParent { parent, held_since }) = needed else { continue };
             let Some(volume) = round.volumes.get(&parent.volume) else { continue };
@@ -46,30 +46,30 @@ impl LostClones {
             *held_since = recovered;
         }
         unheard::note_moved_volumes(round);
-        if is_complete {
-            unheard::note_answers(round);
-        }
+        // Without any `Volume` there is nothing to delete.
+        let mut unexamined = lost;
+        unexamined.retain(|id| !self.0.contains_key(id) && !round.volumes.is_empty());
+        unheard::note_answers(round, &unexamined);
         Ok(())
     }
 
-    /// Finds the parents of the new ones among the `lost` volumes. Returns false if the time was too short for all.
-    fn examine(&mut self, round: &Round<'_>, lost: &BTreeSet<Uuid>) -> bool {
+    /// Finds the parents of the new ones among the `lost` volumes, as far as the time allows.
+    fn examine(&mut self, round: &Round<'_>, lost: &BTreeSet<Uuid>) {
         let new: Vec<Uuid> = lost.iter().copied().filter(|id| !self.0.contains_key(id)).collect();
         if new.is_empty() || round.volumes.is_empty() {
-            return true;
+            return;
         }
         let site = Arc::new(round.site.clone());
         let deadline = Instant::now() + TIME_IN_A_ROUND;
         for id in new {
             if Instant::now() > deadline {
-                return false;
+                return;
             }
             if let Some(view) = examine_copies(id, None, &site, &round.service.tls.current()).newest_view() {
                 let parent = unfilled(view.origin.as_deref()).and_then(|origin| origin.parent()).cloned();
                 self.0.insert(id, parent.map(|parent| NeededParent { parent, held_since: None }));
             }
         }
-        true
     }
 }
 

@@ -1,4 +1,4 @@
-//! Keeps deleted data until each node has shown its copies to this controller.
+//! Keeps deleted data until each node has shown the copies on all its drives to this controller.
 //!
 //! A restore of etcd looks like any other start of the controller. A node that has not answered since may have a clone that etcd has
 //! lost, or the copies of a volume that has moved. So a [stand-in](holds::stand_in) holds deleted snapshots meanwhile, and a volume
@@ -21,7 +21,7 @@ use process::locks::lock;
 use replication_io::{each, transport};
 use view_store::kubernetes::{Found, Spec, VolumeName};
 
-/// The nodes that have listed their copies in no round so far.
+/// The nodes that have shown all their copies in no round so far.
 pub struct Unheard {
     pub nodes: BTreeSet<NodeName>,
     /// The volumes that may be older than this controller, each with the last view that may be so old.
@@ -31,19 +31,29 @@ pub struct Unheard {
 impl Unheard {
     fn all_of(site: &Site) -> Unheard {
         let earlier = site.volumes.iter().map(|volume| (volume.view.volume, volume.view.number)).collect();
-        Unheard { nodes: site.nodes.keys().cloned().collect(), earlier }
+        let mut unheard = Unheard { nodes: site.nodes.keys().cloned().collect(), earlier };
+        site.nodes.values().for_each(|node| unheard.note_copies(node));
+        unheard
     }
 
-    fn note_answers(&mut self, site: &Site) {
-        let answers = self.nodes.iter().filter_map(|node| site.nodes.get(node)?.inventory());
-        for copy in answers.flat_map(|inventory| inventory.copies.values()) {
+    fn note_answers(&mut self, site: &Site, unexamined: &BTreeSet<Uuid>) {
+        self.nodes.retain(|name| site.nodes.contains_key(name));
+        for (name, node) in &site.nodes {
+            let has_unexamined = unexamined.iter().any(|id| has_readable_copy(site, name, *id));
+            if !is_away(node) && !has_unexamined && self.nodes.remove(name) {
+                self.note_copies(node);
+            }
+        }
+        if self.nodes.is_empty() {
+            self.earlier = HashMap::new();
+        }
+    }
+
+    fn note_copies(&mut self, node: &Node) {
+        for copy in node.inventory().iter().flat_map(|inventory| inventory.copies.values()) {
             let accepted = copy.position.map_or(ViewNumber::NONE, |position| position.shown.accepted);
             let last = self.earlier.entry(copy.volume).or_default();
             *last = accepted.max(*last);
-        }
-        self.nodes.retain(|node| site.nodes.get(node).is_some_and(is_away));
-        if self.nodes.is_empty() {
-            self.earlier = HashMap::new();
         }
     }
 
@@ -55,10 +65,10 @@ impl Unheard {
     }
 }
 
-/// Notes which nodes have answered in a round. The holds of their clones must be stored.
-pub(super) fn note_answers(round: &Round<'_>) {
+/// Notes which nodes have answered in a round. The holds of their lost clones must be stored, except for the `unexamined` volumes.
+pub(super) fn note_answers(round: &Round<'_>, unexamined: &BTreeSet<Uuid>) {
     let mut unheard = lock(&round.service.upkeep.unheard);
-    unheard.get_or_insert_with(|| Unheard::all_of(&round.site)).note_answers(&round.site);
+    unheard.get_or_insert_with(|| Unheard::all_of(&round.site)).note_answers(&round.site, unexamined);
 }
 
 /// Notes the volumes whose view is contradicted by a copy on a node which that view does not name.
@@ -70,7 +80,10 @@ pub(super) fn note_moved_volumes(round: &Round<'_>) {
         round.volumes.get(id).map(|volume| &volume.view).filter(|view| view.member_on(node).is_none())
     };
     let mut moved = lock(&round.service.upkeep.moved);
-    moved.retain(|id, node| view_of_others(id, node).is_some() && site.nodes.get(node).is_some_and(is_away));
+    moved.retain(|id, node| {
+        let is_unseen = site.nodes.get(node).is_some_and(is_away) && !has_readable_copy(site, node, *id);
+        is_unseen && view_of_others(id, node).is_some()
+    });
     for (name, node) in &site.nodes {
         for (id, copy) in node.inventory().iter().flat_map(|inventory| &inventory.copies) {
             let Some(view) = view_of_others(id, name) else { continue };
@@ -84,9 +97,13 @@ pub(super) fn note_moved_volumes(round: &Round<'_>) {
     }
 }
 
-/// Whether a node has not listed its copies, and may still return.
+/// Whether a node or one of its drives has not listed its copies, and may still return.
 fn is_away(node: &Node) -> bool {
-    node.inventory().is_none() && node.standing != Standing::Gone
+    node.may_hide_copies() && node.standing != Standing::Gone
+}
+
+fn has_readable_copy(site: &Site, node: &NodeName, volume: Uuid) -> bool {
+    site.listed(node, volume).is_some_and(|copy| copy.position.is_some() && !copy.is_damaged)
 }
 
 impl ControllerService {
@@ -116,12 +133,12 @@ impl ControllerService {
         let Some(awaited) = awaited else { return Ok(()) };
         if snapshot.is_none() && !view.is_kept && !self.is_confirmed_by_copies(&view) {
             return Err(Status::unavailable(format!(
-                "volume {name} may have moved, so its deletion waits until {awaited} answers or is deleted"
+                "volume {name} may have moved, so its deletion waits until {awaited} answers with all its drives, or is deleted"
             )));
         }
         if let Some(hold) = holds::stand_in(&view, snapshot) {
             object.views(view.volume).add_hold(&hold).map_err(of_store)?;
-            log::info!("volume {name} keeps its snapshots until {awaited} answers or is deleted");
+            log::info!("volume {name} keeps its snapshots until {awaited} answers with all its drives, or is deleted");
         }
         Ok(())
     }

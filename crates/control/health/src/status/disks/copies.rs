@@ -99,6 +99,9 @@ fn remedy(disk: SiteDisk<'_>) -> String {
             format!("{further}    # or let writes go on: sealblk disk set {name} --failure-mode soft")
         }
         Some(Outlook::NoNode) => further_node(disk.is_cluster()),
+        Some(Outlook::Halted) => {
+            "sealblk node list    # bring the silent nodes back, or remove and replace those that are lost".to_owned()
+        }
         _ => "sealblk disk list --all    # shows how far the repair is".to_owned(),
     }
 }

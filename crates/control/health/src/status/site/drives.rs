@@ -60,11 +60,15 @@ fn judge_named(replica: AtReplica<'_>, drive: &DriveReport) -> Vec<Finding> {
     findings
 }
 
-/// Finds copies that have come to the root before the node's drives were mounted.
+/// Finds copies that have come to the root while the node had no other drive.
 fn copies_in_root(replica: AtReplica<'_>, drives: &[DriveReport]) -> Option<Finding> {
     let root = drives.iter().find(|drive| drive.state == DriveState::Closed && drive.copies > 0)?;
-    best(drives, root.name.class())?;
-    let problem = Problem::CopiesInRoot { copies: copies(root.copies), remedy: replica.run("drive drain root") };
+    let remedy = match best(drives, root.name.class()) {
+        Some(_) => replica.run("drive drain root"),
+        None if drives.iter().any(|drive| drive.state == DriveState::Active) => return None,
+        None => "mount a drive below `_drives`".to_owned(),
+    };
+    let problem = Problem::CopiesInRoot { copies: copies(root.copies), remedy };
     Some(problem.of(format!("drive {} of {}", root.name, replica.node)))
 }
 

@@ -46,7 +46,9 @@ impl Obstacle {
             Obstacle::ReplicaAnswers | Obstacle::StillServed(_) => {
                 format!("systemctl status kubelet    # on {node}, which still runs")
             }
-            Obstacle::TooFewCopies(pvc) => format!("sealblk disk status {namespace}/{pvc}"),
+            Obstacle::TooFewCopies(pvc) => format!(
+                "sealblk disk status {namespace}/{pvc}    # bring {node} back, or another node whose copy is away"
+            ),
             Obstacle::RequestFailed => {
                 "kubectl -n sealblk-system logs -l app.kubernetes.io/component=csi -c csi".to_owned()
             }
