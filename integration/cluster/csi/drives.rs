@@ -123,32 +123,58 @@ fn lost_drive_is_rebuilt_beside_it_and_emptied_when_it_returns() {
 
 #[test]
 fn lost_drive_keeps_the_snapshot_of_a_clone_that_a_restore_of_etcd_has_lost() {
+    keep_snapshot_of_hidden_clone(Hidden::Drive);
+}
+
+#[test]
+fn copy_that_does_not_open_keeps_the_snapshot_of_a_clone_that_a_restore_of_etcd_has_lost() {
+    keep_snapshot_of_hidden_clone(Hidden::Copy);
+}
+
+/// What a node cannot read for a while.
+enum Hidden {
+    Drive,
+    Copy,
+}
+
+fn keep_snapshot_of_hidden_clone(hidden: Hidden) {
     let mut fixture = Fixture::start_upkept(&[]);
     fs::create_dir(fixture.path("drive")).unwrap();
     let drive = SmallMemory::mount(fixture.path("drive"), 1 << 30);
     let parent = fixture.create("pvc-1");
     let snapshot = fixture.controller().snapshot(&parent, "early").snapshot_id;
-    let plugged = BindMount::mount(&drive.path, &mount_point(&fixture, 0, "fast/a"));
+    let drive_dir = mount_point(&fixture, 0, "fast/a");
+    let mut plugged = Some(BindMount::mount(&drive.path, &drive_dir));
     await_drive(&fixture, 0, "fast/a");
     fixture.cluster.cluster.save_store(&fixture.path("etcd"));
     let mut request = of_class("fast", fixture.restore_request("pvc-2", &snapshot));
     request.parameters.insert("replicas".to_owned(), "1".to_owned());
     let clone = create(&fixture, &request).volume_id;
-    let hold = format!("clones.sealblk.io/{}", text(&fixture.object(&clone)["status"]["view"]["volume"]));
+    let id = text(&fixture.object(&clone)["status"]["view"]["volume"]).to_owned();
+    let hold = format!("clones.sealblk.io/{id}");
     fixture.kill_driver(&format!("controller-{NODES}"));
     fixture.cluster.kill_replica(0);
-    drop(plugged);
+    let empty = fixture.cluster.copies(0).with_extension("empty");
+    fs::create_dir(&empty).unwrap();
+    let mut cover = None;
+    match hidden {
+        Hidden::Drive => plugged = None,
+        Hidden::Copy => cover = Some(BindMount::mount(&empty, &drive_dir.join(&id))),
+    }
     fixture.cluster.cluster.restore_store(&fixture.path("etcd"));
     fixture.cluster.start_replica(0);
     fixture.start_controller();
 
     fixture.controller().delete_snapshot(&snapshot);
-    let has_snapshot = || fixture.object(&parent)["status"]["view"]["snapshots"][0].is_object();
-    assert!(has_snapshot());
-    let _plugged = BindMount::mount(&drive.path, &mount_point(&fixture, 0, "fast/a"));
+    let has_snapshot = |fixture: &Fixture| fixture.object(&parent)["status"]["view"]["snapshots"][0].is_object();
+    assert!(has_snapshot(&fixture));
+    fixture.cluster.kill_replica(0);
+    drop(cover);
+    let _plugged = plugged.unwrap_or_else(|| BindMount::mount(&drive.path, &drive_dir));
+    fixture.cluster.start_replica(0);
     let holds = || fixture.object(&parent)["metadata"]["annotations"].to_string();
     wait_until("the clone's own hold alone", || holds().contains(&hold) && !holds().contains("silent node"));
-    assert!(has_snapshot());
+    assert!(has_snapshot(&fixture));
 }
 
 #[test]

@@ -58,9 +58,7 @@ fn describe(recovery: &Recovery) -> String {
         text += "no volume on the nodes that answer lacks an object\n";
     }
     for node in &recovery.silent_nodes {
-        text += &format!(
-            "{node} does not list the copies on all its drives, and may have further volumes, or know of later PVCs.\n"
-        );
+        text += &format!("{node} does not show all its copies, and may have further volumes, or know of later PVCs.\n");
     }
     text
 }

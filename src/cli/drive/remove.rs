@@ -62,7 +62,11 @@ fn remove_faulty(drive: &OwnDrive, fault: &str, args: &RemoveArgs) -> Result<(),
         confirm(args.yes, &format!("Is drive {name} gone for good?"))?;
     }
     drive.set_state(DriveState::Removed)?;
-    let next = if has_copies { ": `sealblk disk list --all` shows how far its copies are made anew" } else { "" };
+    let next = if has_copies {
+        ": `sealblk disk list --all` shows which copies can be made anew, and how far they are"
+    } else {
+        ""
+    };
     output::print(&format!("drive {name} is removed{next}\n"))
 }
 

@@ -123,7 +123,7 @@ pub(super) fn hold_for_unheard_nodes(volume: &Handle, snapshot: Option<&Snapshot
     let Some(hold) = holds::stand_in(&store.read()?, snapshot) else { return Ok(false) };
     store.add_hold(&hold)?;
     log::warn!(
-        "the data stays until node {node} answers with all its drives, or is deleted, as that node may have a clone"
+        "the data stays until node {node} answers with all its copies, or is deleted, as that node may have a clone"
     );
     Ok(true)
 }

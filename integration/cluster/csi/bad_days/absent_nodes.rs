@@ -49,7 +49,7 @@ fn pvc_from_before_an_outage_waits_for_the_nodes_that_could_have_all_its_copies(
 
     let platform = Platform::start_for_all_namespaces(&fixture);
     let refused = platform.sidecars().try_create(&single).expect_err("an empty volume");
-    assert!(refused.message().contains("waits some minutes for node-c"), "{refused}");
+    assert!(refused.message().contains("waits some minutes for all drives of node-c"), "{refused}");
     platform.sidecars().try_create(&double).expect("a node that answers would have a copy");
     // A PVC has its time of creation in whole seconds.
     sleep(Duration::from_secs(1));

@@ -192,7 +192,7 @@ impl ControllerService {
             {
                 let nodes: Vec<&str> = silent_nodes.iter().map(NodeName::as_str).collect();
                 Err(unavailable(format!(
-                    "the PVC is older than this controller, and waits some minutes for {}, which may have its volume",
+                    "the PVC is older than this controller, and waits some minutes for all drives of {}, which may have its volume",
                     nodes.join(", ")
                 )))
             }

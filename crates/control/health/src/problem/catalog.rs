@@ -238,6 +238,10 @@ problems! {
     OldCopy { node: NodeName, remedy: String } => Warning,
         "{node} keeps an old copy that is damaged, or may have data that the others lack",
         "{remedy}";
+    /// A copy that does not open belongs to no volume that the store knows.
+    UnknownCopy { node: NodeName, remedy: String } => Warning,
+        "has no list of copies, and its copy on {node} does not open. Make that copy readable, or delete its directory if you know that it is needless",
+        "{remedy}";
     /// A copy that is away may have the last writes.
     CopyAhead { node: NodeName } => Warning,
         "the copy on {node} may have writes that the others lack",

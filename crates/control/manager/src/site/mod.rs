@@ -196,6 +196,12 @@ impl Inventory {
         self.drives.iter().find(|drive| drive.id == copy.drive)
     }
 
+    /// The present copies that do not open, although their drives work.
+    pub fn damaged_copies(&self) -> impl Iterator<Item = &ListedCopy> {
+        let is_on_sound_drive = |copy: &&ListedCopy| self.drive_of(copy).is_some_and(|drive| drive.fault.is_none());
+        self.copies.values().filter(|copy| copy.is_damaged).filter(is_on_sound_drive)
+    }
+
     /// The present copies, and then the former ones.
     pub fn all_copies(&self) -> impl Iterator<Item = &ListedCopy> {
         self.copies.values().chain(&self.former)

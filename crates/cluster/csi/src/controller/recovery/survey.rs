@@ -20,7 +20,7 @@ use keys::ring::KeyRing;
 use kubernetes::name::system_namespace;
 use manager::catalog::ObjectKey;
 use manager::recovery::Plan;
-use manager::site::{Site, Standing};
+use manager::site::{Inventory, Node, Site, Standing};
 use model::{NewMember, NodeName, View, ViewNumber};
 use replication_io::recovery::Freshness;
 use tls::Configs;
@@ -94,9 +94,16 @@ impl Survey {
         Ok(Recovery { cluster: self.cluster, volumes, left_out, silent_nodes })
     }
 
-    /// The storage nodes that have not listed the copies on all their drives.
+    /// The storage nodes that have not listed all their copies, or cannot open one of a volume without a view.
     pub fn silent_nodes(&self) -> Vec<NodeName> {
-        let silent = self.site.nodes.iter().filter(|(_, node)| node.may_hide_copies() && node.is_expected(0));
+        let is_lost = |id: Uuid| {
+            !self.site.destroyed.contains(&id) && self.objects.volumes.iter().all(|volume| volume.view.volume != id)
+        };
+        let hides_copies = |node: &Node| {
+            let mut damaged = node.inventory().into_iter().flat_map(Inventory::damaged_copies);
+            node.may_hide_copies() || damaged.any(|copy| is_lost(copy.volume))
+        };
+        let silent = self.site.nodes.iter().filter(|(_, node)| hides_copies(node) && node.is_expected(0));
         silent.map(|(name, _)| name.clone()).collect()
     }
 

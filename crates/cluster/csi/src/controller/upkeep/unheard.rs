@@ -14,7 +14,7 @@ use uuid::Uuid;
 use super::Round;
 use crate::controller::ControllerService;
 use crate::request::of_store;
-use manager::site::{Node, Site, Standing};
+use manager::site::{Inventory, Node, Site, Standing};
 use manager::{holds, in_cluster};
 use model::{Member, NodeName, SnapshotName, View, ViewNumber};
 use process::locks::lock;
@@ -36,11 +36,13 @@ impl Unheard {
         unheard
     }
 
-    fn note_answers(&mut self, site: &Site, unexamined: &BTreeSet<Uuid>) {
+    fn note_answers(&mut self, round: &Round<'_>, unexamined: &BTreeSet<Uuid>) {
+        let site = &round.site;
         self.nodes.retain(|name| site.nodes.contains_key(name));
         for (name, node) in &site.nodes {
-            let has_unexamined = unexamined.iter().any(|id| has_readable_copy(site, name, *id));
-            if !is_away(node) && !has_unexamined && self.nodes.remove(name) {
+            let is_due = self.nodes.contains(name) && !is_away(node);
+            if is_due && !has_unknown_copy(round, name, unexamined) {
+                self.nodes.remove(name);
                 self.note_copies(node);
             }
         }
@@ -68,7 +70,7 @@ impl Unheard {
 /// Notes which nodes have answered in a round. The holds of their lost clones must be stored, except for the `unexamined` volumes.
 pub(super) fn note_answers(round: &Round<'_>, unexamined: &BTreeSet<Uuid>) {
     let mut unheard = lock(&round.service.upkeep.unheard);
-    unheard.get_or_insert_with(|| Unheard::all_of(&round.site)).note_answers(&round.site, unexamined);
+    unheard.get_or_insert_with(|| Unheard::all_of(&round.site)).note_answers(round, unexamined);
 }
 
 /// Notes the volumes whose view is contradicted by a copy on a node which that view does not name.
@@ -102,6 +104,20 @@ fn is_away(node: &Node) -> bool {
     node.may_hide_copies() && node.standing != Standing::Gone
 }
 
+/// Whether a node lists a copy that etcd does not expect there, and whose records are not known.
+fn has_unknown_copy(round: &Round<'_>, node: &NodeName, unexamined: &BTreeSet<Uuid>) -> bool {
+    let site = &round.site;
+    if site.nodes[node].standing == Standing::Gone {
+        return false;
+    }
+    let is_unexpected = |id: &Uuid| match round.volumes.get(id) {
+        Some(volume) => volume.view.member_on(node).is_none(),
+        None => unexamined.contains(id),
+    };
+    let mut damaged = site.nodes[node].inventory().into_iter().flat_map(Inventory::damaged_copies);
+    damaged.any(|copy| is_unexpected(&copy.volume)) || unexamined.iter().any(|id| has_readable_copy(site, node, *id))
+}
+
 fn has_readable_copy(site: &Site, node: &NodeName, volume: Uuid) -> bool {
     site.listed(node, volume).is_some_and(|copy| copy.position.is_some() && !copy.is_damaged)
 }
@@ -133,12 +149,12 @@ impl ControllerService {
         let Some(awaited) = awaited else { return Ok(()) };
         if snapshot.is_none() && !view.is_kept && !self.is_confirmed_by_copies(&view) {
             return Err(Status::unavailable(format!(
-                "volume {name} may have moved, so its deletion waits until {awaited} answers with all its drives, or is deleted"
+                "volume {name} may have moved, so its deletion waits until {awaited} answers with all its copies, or is deleted"
             )));
         }
         if let Some(hold) = holds::stand_in(&view, snapshot) {
             object.views(view.volume).add_hold(&hold).map_err(of_store)?;
-            log::info!("volume {name} keeps its snapshots until {awaited} answers with all its drives, or is deleted");
+            log::info!("volume {name} keeps its snapshots until {awaited} answers with all its copies, or is deleted");
         }
         Ok(())
     }

@@ -181,16 +181,18 @@ fn prove_unlisted(state: &SiteState, report: &mut Report) {
     }
     for (name, node) in &site.nodes {
         let Some(inventory) = node.inventory() else { continue };
-        for copy in inventory.copies.values().filter(|copy| copy.is_damaged) {
-            let is_judged = state.plan.health.contains_key(&copy.volume) || without_view.contains_key(&copy.volume);
-            if !is_judged && inventory.drive_of(copy).is_some_and(|drive| drive.fault.is_none()) {
-                let remedy = if state.is_cluster() {
-                    AtReplica { node: name, is_cluster: true }.run("replica status")
-                } else {
-                    clean_up(name, None)
-                };
-                report.add(Problem::OldCopy { node: name.clone(), remedy }.of(format!("volume {}", copy.volume)));
+        for copy in inventory.damaged_copies() {
+            if state.plan.health.contains_key(&copy.volume) || without_view.contains_key(&copy.volume) {
+                continue;
             }
+            let node = name.clone();
+            let inspection = AtReplica { node: name, is_cluster: state.is_cluster() }.run("replica status");
+            let problem = match state.reading.view_of(copy.volume) {
+                None => Problem::UnknownCopy { node, remedy: inspection },
+                Some(_) if state.is_cluster() => Problem::OldCopy { node, remedy: inspection },
+                Some(_) => Problem::OldCopy { node, remedy: clean_up(name, None) },
+            };
+            report.add(problem.of(format!("volume {}", copy.volume)));
         }
     }
 }

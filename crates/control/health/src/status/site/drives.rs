@@ -65,8 +65,7 @@ fn copies_in_root(replica: AtReplica<'_>, drives: &[DriveReport]) -> Option<Find
     let root = drives.iter().find(|drive| drive.state == DriveState::Closed && drive.copies > 0)?;
     let remedy = match best(drives, root.name.class()) {
         Some(_) => replica.run("drive drain root"),
-        None if drives.iter().any(|drive| drive.state == DriveState::Active) => return None,
-        None => "mount a drive below `_drives`".to_owned(),
+        None => format!("mount a drive with room below `_drives/{}`", root.name.class()),
     };
     let problem = Problem::CopiesInRoot { copies: copies(root.copies), remedy };
     Some(problem.of(format!("drive {} of {}", root.name, replica.node)))
