@@ -3,6 +3,8 @@
 //! Nodes can read annotations and cannot change them, and programs of earlier versions leave them alone. A label lets
 //! the CSI driver list the volumes that have some.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Value, json};
 use uuid::Uuid;
 
@@ -79,6 +81,12 @@ impl ClusterVolume {
             Conversation::open(&self.access, &self.name).await?.change_metadata(patch).await
         }))
     }
+}
+
+/// The holds among the annotations of a `Volume`, as far as they can be read.
+pub(super) fn among(annotations: &BTreeMap<String, String>) -> Vec<Hold> {
+    let holds = annotations.iter().filter(|(name, _)| name.starts_with(PREFIX));
+    holds.filter_map(|(_, text)| Hold::parse(text.as_bytes()).ok()).collect()
 }
 
 fn name(clone: Uuid) -> String {

@@ -24,6 +24,8 @@ pub enum Mark {
     MovedTo,
     /// The name of the last PVC's Secret, whose end the volume's own Secret has outlasted. So that end has shredded nothing.
     Outlasted,
+    /// When the volume has last got a hold that its copies did not know. They have no later time, unless etcd has gone back.
+    Holds,
 }
 
 /// The marks of one `Volume`, with their values.
@@ -40,6 +42,7 @@ impl Mark {
             Mark::Binding => "sealblk.io/binding",
             Mark::MovedTo => "sealblk.io/moved-to",
             Mark::Outlasted => "sealblk.io/outlasted",
+            Mark::Holds => "sealblk.io/holds-changed",
         }
     }
 }
@@ -54,6 +57,7 @@ impl Marks {
             Mark::Binding,
             Mark::MovedTo,
             Mark::Outlasted,
+            Mark::Holds,
         ];
         Marks(all.into_iter().filter_map(|mark| Some((mark, annotations.get(mark.annotation())?.clone()))).collect())
     }

@@ -14,6 +14,7 @@ use uuid::Uuid;
 use super::status::Status;
 use super::{BackupNote, ClusterVolume, Marks, Spec, Verdict, VolumeName};
 use crate::{RecordDamage, ViewStoreError};
+use disk_format::holds::Hold;
 use kubernetes::RequestError;
 use model::{NodeName, View, ViewNumber};
 
@@ -67,6 +68,7 @@ pub struct WatchedVolume {
     pub has_old_conditions: bool,
     pub backup: Option<BackupNote>,
     pub marks: Marks,
+    pub holds: Vec<Hold>,
     /// See [`VolumeName::is_of_driver`].
     pub is_of_driver: bool,
 }
@@ -113,6 +115,7 @@ impl WatchedVolume {
             verdicts,
             backup,
             marks: Marks::among(annotations),
+            holds: super::holds::among(annotations),
             is_of_driver,
         })
     }

@@ -7,7 +7,7 @@ use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{BindingHistory, Record};
+use super::{BindingHistory, Record, RecordedHolds};
 use keys::names::{
     CSI_DRIVER, DELETION_SECRET_NAME_ANNOTATION, DELETION_SECRET_NAMESPACE_ANNOTATION, KEY_SECRET_ATTRIBUTE,
     KIND_ATTRIBUTE, SECRET_NAME_ANNOTATION, SECRET_NAMESPACE_ANNOTATION,
@@ -25,6 +25,8 @@ pub struct Description {
     pub binding: Option<Binding>,
     #[serde(default)]
     pub is_shredded: bool,
+    #[serde(default, skip_serializing_if = "RecordedHolds::is_empty")]
+    pub clones: RecordedHolds,
 }
 
 /// The way in which Kubernetes has had a volume last.
@@ -82,7 +84,7 @@ impl Description {
             holder.uid = None;
             holder.namespace_uid = None;
         }
-        Description { object: object.to_string(), spec, binding, is_shredded: false }
+        Description { object: object.to_string(), spec, binding, is_shredded: false, clones: RecordedHolds::default() }
     }
 
     pub fn pvc(&self) -> Option<&PvcRecord> {

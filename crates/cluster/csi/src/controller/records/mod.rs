@@ -9,6 +9,7 @@
 //! | `record` | signs a description, and opens a record |
 //! | `copies` | stores records on the nodes, and reads them |
 //! | `history` | the bindings that etcd knows of |
+//! | `holds` | the clones that the copies know of |
 //! | `currency` | compares the records with a `Volume`, before a deletion or a backup |
 //! | `saved_key` | the ConfigMap that says which wrapping key a person has saved |
 
@@ -16,12 +17,14 @@ pub mod copies;
 mod currency;
 mod description;
 mod history;
+mod holds;
 mod record;
 pub mod saved_key;
 
 pub use currency::{NotCurrent, Witnesses};
 pub use description::{Binding, Description, PersistentVolumeRecord, PvcRecord, RecoveryRequest, claim_reference};
 pub use history::{BindingHistory, latest_binding};
+pub use holds::RecordedHolds;
 pub use record::{NewRecord, Record};
 
 use view_store::kubernetes::{Mark, Marks, Spec, VolumeName};

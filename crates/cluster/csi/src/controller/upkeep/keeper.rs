@@ -14,7 +14,9 @@ use super::cluster_keys::ClusterKeys;
 use super::labels::PvcPhase;
 use super::watched::BackedUp;
 use super::{Failure, Round, completion, rebinding};
-use crate::controller::records::{self, Binding, BindingHistory, Description, NewRecord, Record, copies};
+use crate::controller::records::{
+    self, Binding, BindingHistory, Description, NewRecord, Record, RecordedHolds, copies,
+};
 use crypto::xts::XtsKey;
 use disk_format::RecordTag;
 use health::status::site::cluster::{RecordFacts, WrappingFacts};
@@ -193,6 +195,9 @@ impl Task<'_> {
             in_cluster(&self.volume.name, &self.cluster()).mark(Mark::Outlasted, Some(secret))?;
             return Ok(None);
         }
+        if !self.are_holds_settled()? {
+            return Ok(None);
+        }
         if self.wish.has_foreign_record {
             return self.update_bindings_only(self.key_in_secret()?);
         }
@@ -243,6 +248,15 @@ impl Task<'_> {
         let mut failures = copies::store(&record, &nodes, &self.round.service.tls.current());
         failures.retain(|error| !error.is_not_understood() && !error.is_absent());
         if failures.is_empty() { Ok(tag) } else { Err(reasons(&failures).into()) }
+    }
+
+    /// Whether the records may get the holds of the `Volume`. A volume without snapshots has none.
+    fn are_holds_settled(&self) -> Result<bool, Failure> {
+        let WatchedVolume { name, view, .. } = self.volume;
+        if view.snapshots.is_empty() && !self.round.site.stale.contains(&view.volume) {
+            return Ok(true);
+        }
+        Ok(self.wish.description.clones.settle(&in_cluster(name, &self.cluster()), view, &self.read_records()?)?)
     }
 
     /// Tells the copies of a change of the PVC, and leaves each wrapped key as it is. Without a `key`, a record may open.
@@ -296,6 +310,7 @@ fn has_records(round: &Round<'_>, volume: &WatchedVolume) -> bool {
 
 fn wish(round: &Round<'_>, volume: &WatchedVolume, wrapping: &WrappingFacts, listed: &[ListedRecord]) -> Wish {
     let mut description = Description::new(&volume.name, &volume.spec, binding(round, volume));
+    description.clones = RecordedHolds::of(&volume.marks, &volume.holds);
     // The operator sets the mark, deletes the volume's Secret, and then removes this UID.
     let has_operator_ended = volume.spec.pvc.as_ref().is_some_and(|holder| holder.namespace_uid.is_none());
     description.is_shredded = volume.marks.is_set(Mark::Shredded) && has_operator_ended;
