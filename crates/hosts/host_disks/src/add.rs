@@ -169,10 +169,10 @@ impl<'a> Addition<'a> {
             return Ok(());
         }
         if self.has_volume_of(&earlier)? {
-            self.creation = Creation { has_volume: true, ..earlier };
+            self.creation = Creation { has_volume: true, is_taken_back: false, ..earlier };
             return Ok(());
         }
-        if !earlier.has_made_no_volume(host, host.service(name).state()?) {
+        if !earlier.has_made_no_volume(host, host.service(name).state()?) && !earlier.has_destroyed_volume(host) {
             return Ok(());
         }
         let key_file = host.root.key_file(name);
@@ -389,10 +389,15 @@ impl<'a> Addition<'a> {
         })
     }
 
-    fn remove_service_and_volume(&self) -> Result<(), DiskError> {
+    fn remove_service_and_volume(&mut self) -> Result<(), DiskError> {
+        self.creation.is_taken_back = true;
+        if let Err(error) = self.host.journal().store_creation(&self.creation) {
+            log::debug!("the same command will not go on if this deletion is interrupted: {error}");
+        }
         let name = &self.request.name;
         self.host.service(name).disable_and_stop()?;
         remove::delete_volume(self.host, &self.host.read_disk(name)?, self.caller)?;
+        crash::point();
         Ok(())
     }
 

@@ -43,6 +43,9 @@ pub struct Creation {
     pub new_key: Option<[u8; 32]>,
     /// True once the volume is whole. The service starts only afterwards.
     pub has_volume: bool,
+    /// True once the command has failed, and has begun to delete its volume.
+    #[serde(default)]
+    pub is_taken_back: bool,
 }
 
 /// What there is at the place of a creation's volume.
@@ -67,6 +70,7 @@ impl Creation {
             drive: DriveName::Root,
             new_key: None,
             has_volume: false,
+            is_taken_back: false,
         }
     }
 
@@ -121,6 +125,14 @@ impl Creation {
             && service == State::default()
             && self.fits_settings(host)
             && matches!(self.find_volume(host), Ok(Found::Nothing))
+    }
+
+    /// Whether the command has failed, has destroyed its replicated volume, and has left the disk's files.
+    pub fn has_destroyed_volume(&self, host: &Host) -> bool {
+        let (Some(id), true) = (self.id, self.is_taken_back) else { return false };
+        let volume = Handle::of_id(id, host.options.clone());
+        let Ok(Kind::Copies(replicated)) = volume.kind() else { return false };
+        matches!(replicated.view(), Err(ManagerError::Views(ViewStoreError::Deleted { .. })))
     }
 
     /// Removes the folder or the empty copies of a volume whose creation was interrupted. Any other folder stays.

@@ -9,6 +9,7 @@ use crate::DiskError;
 use crate::add::AddRequest;
 use crate::files::write_key;
 use keys::generate::new_volume_key;
+use manager::Handle;
 
 fn add(world: &World) -> Result<(), DiskError> {
     world.add("a")
@@ -186,6 +187,22 @@ fn add_that_fails_leaves_nothing() {
         assert!(matches!(add(&world), Err(DiskError::Service(_))));
         world.assert_has_only(&[]);
     }
+}
+
+#[test]
+fn add_that_was_killed_while_it_took_its_volume_back_is_repeated() {
+    let set_up = || {
+        let world = World::in_site();
+        world.systemd.refuse_starts(true);
+        world
+    };
+    let is_deleted = |world: &World| {
+        let id = world.host.journal().creation_of(&name("a")).and_then(|creation| creation.id);
+        id.is_some_and(|id| matches!(Handle::of_id(id, world.host.options.clone()).is_deleted(), Ok(true)))
+    };
+    let world = kill::as_soon_as(set_up, add, is_deleted);
+    world.systemd.refuse_starts(false);
+    add_again(&world);
 }
 
 #[test]
