@@ -113,6 +113,10 @@ impl ListedCluster {
         match *self {}
     }
 
+    pub fn restore_holds(&self, _: &manager::Replicated) -> Result<(), CliError> {
+        match *self {}
+    }
+
     pub fn unheard_node(&self) -> Option<model::NodeName> {
         match *self {}
     }

@@ -11,6 +11,7 @@ mod conformance;
 mod copy_counts;
 mod devices;
 mod drives;
+mod empty_roots;
 mod fencing;
 pub mod fixture;
 pub mod guests;

@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 use std::{fs, thread};
 
-use csi::messages::{DeleteSnapshotRequest, DeleteVolumeRequest};
+use csi::messages::DeleteVolumeRequest;
 use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
 use support::pattern::pattern;
@@ -98,47 +98,6 @@ fn snapshot_stays_for_a_clone_that_a_restore_of_etcd_has_left_without_objects() 
     wait_until("the end of the stand-in", || !kept(&fixture).contains("keeps its space until"));
     let said = kept(&fixture);
     assert!(said.contains("deleted snapshot") && said.contains("stays for clone"), "{said}");
-}
-
-#[test]
-fn snapshot_stays_for_a_lost_clone_whose_node_starts_with_an_empty_root() {
-    let mut fixture = Fixture::start_upkept(&[]);
-    let id = fixture.create("pvc-1");
-    let snapshot = fixture.controller().snapshot(&id, "early").snapshot_id;
-    fixture.cluster.cluster.save_store(&fixture.path("etcd"));
-    let mut request = fixture.restore_request("pvc-2", &snapshot);
-    request.parameters.insert("replicas".to_owned(), "1".to_owned());
-    let clone = fixture.object(&create(&fixture, &request).volume_id)["status"].clone();
-    let clone_id = clone["view"]["volume"].as_str().unwrap();
-    let home = (0..NODES).find(|node| clone["nodes"] == name(*node)).expect("one node");
-    let parent_id = fixture.object(&id)["status"]["view"]["volume"].as_str().unwrap().to_owned();
-    let record = fixture.cluster.copies((home + 1) % NODES).join(parent_id).join(RECORD_FILE);
-    wait_until("the hold on a copy", || fs::read_to_string(&record).is_ok_and(|text| text.contains(clone_id)));
-    fixture.kill_driver(&format!("controller-{NODES}"));
-    fixture.cluster.kill_replica(home);
-    let root = fixture.cluster.copies(home);
-    fs::rename(&root, root.with_extension("unmounted")).unwrap();
-    fs::create_dir(&root).unwrap();
-    fixture.cluster.cluster.restore_store(&fixture.path("etcd"));
-    fixture.cluster.start_replica(home);
-    fixture.start_controller();
-
-    wait_until("the deletion", || {
-        let request = DeleteSnapshotRequest { snapshot_id: snapshot.clone(), ..Default::default() };
-        fixture.controller().call::<()>("Controller/DeleteSnapshot", &request).is_ok()
-    });
-    let gc = || fixture.administer("gc");
-    let disk = format!("kubernetes:{id}");
-    let said = printed(&succeed(gc().arg(&disk)));
-    assert!(said.contains("stays for clone sealblk-system/pvc-2"), "{said}");
-
-    // A hold that a person has dropped does not return.
-    fixture.await_whole(&id, 3);
-    wait_until("the end of the hold", || {
-        gc().args([&disk, "--drop-hold", clone_id, "--yes"]).status().unwrap().success()
-    });
-    wait_until("a record without the hold", || !fs::read_to_string(&record).unwrap().contains(clone_id));
-    assert!(!fixture.object(&id)["metadata"]["annotations"].to_string().contains(clone_id));
 }
 
 #[test]

@@ -63,6 +63,14 @@ impl ListedCluster {
         }
     }
 
+    pub fn restore_holds(&self, volume: &Replicated) -> Result<(), CliError> {
+        let Some(object) = volume.object() else { return Ok(()) };
+        // A command that goes through the socket of the volume's process needs no certificate.
+        let Ok(certificate) = volume.options().certificate() else { return Ok(()) };
+        let configs = certificate.current();
+        Ok(self.0.restore_holds(&object.name, &configs).map_err(CommandError::Site)?)
+    }
+
     pub fn unheard_node(&self) -> Option<NodeName> {
         self.0.unheard_node()
     }

@@ -67,7 +67,7 @@ pub fn delete_and_tell(volume: &Handle, key_use: KeyUse, yes: bool) -> Result<()
     if let Some(summary) = &prepared.summary {
         output::print(&format!("{label}: {}\n", describe(summary)))?;
         confirm(yes, "All its data will be lost. Delete it?")?;
-        is_held = hold_for_unheard_nodes(volume, None)?;
+        is_held = hold_for_lost_clones(volume, None)?;
     }
     let last_view = match volume.kind() {
         Ok(manager::Kind::Copies(replicated)) if cluster_of_driver(replicated).is_some() => {
@@ -113,15 +113,18 @@ fn tell_controller(volume: &Replicated, last_view: &View) {
     }
 }
 
-/// Keeps a `snapshot` of a volume of the driver, or with `None` all snapshots, while a node may have a clone that etcd has lost.
+/// Keeps a `snapshot` of a volume of the driver, or with `None` all snapshots, for the clones that etcd may have lost.
 ///
-/// Returns true if the data is kept, and has then told the user.
-pub(super) fn hold_for_unheard_nodes(volume: &Handle, snapshot: Option<&SnapshotName>) -> Result<bool, ManagerError> {
+/// Returns true if the data is kept for a node that is away, and has then told the user.
+pub(super) fn hold_for_lost_clones(volume: &Handle, snapshot: Option<&SnapshotName>) -> Result<bool, CliError> {
     let Ok(manager::Kind::Copies(replicated)) = volume.kind() else { return Ok(false) };
-    let Some(node) = cluster_of_driver(replicated).and_then(|cluster| cluster.unheard_node()) else { return Ok(false) };
+    let Some(cluster) = cluster_of_driver(replicated) else { return Ok(false) };
     let mut store = replicated.store();
-    let Some(hold) = holds::stand_in(&store.read()?, snapshot) else { return Ok(false) };
-    store.add_hold(&hold)?;
+    let view = store.read().map_err(ManagerError::from)?;
+    let Some(hold) = holds::stand_in(&view, snapshot) else { return Ok(false) };
+    cluster.restore_holds(replicated)?;
+    let Some(node) = cluster.unheard_node() else { return Ok(false) };
+    store.add_hold(&hold).map_err(ManagerError::from)?;
     log::warn!(
         "the data stays until node {node} answers with all its copies, or is deleted, as that node may have a clone"
     );

@@ -97,7 +97,7 @@ pub fn list(args: &ListArgs) -> Result<(), CliError> {
 pub fn delete(args: &DeleteArgs) -> Result<(), CliError> {
     let SnapshotRef { disk, name } = args.snapshot.get()?;
     let volume = args.volume.resolve_in_site(&disk)?;
-    let is_held = super::delete::hold_for_unheard_nodes(&volume, Some(&name))?;
+    let is_held = super::delete::hold_for_lost_clones(&volume, Some(&name))?;
     let removal = snapshots::delete(&volume, &name)?;
     match &removal {
         Removal::Deleted { clones, .. } => {

@@ -232,6 +232,7 @@ pub(super) fn failure(name: &VolumeName, error: ManagerError, has_key: bool) -> 
     match error {
         ManagerError::Order(source) => Status::from_error(source),
         ManagerError::Views(_) | ManagerError::Obstacle(_) => Status::aborted(error.to_string()),
+        ManagerError::StaleView { .. } => Status::unavailable(error.to_string()),
         ManagerError::Key(error) if is_final(&error) => Status::failed_precondition(error.to_string()),
         ManagerError::Key(error) => Status::unavailable(error.to_string()),
         error => status(name, error, has_key),

@@ -4,13 +4,14 @@
 //! first, and then in the records. So a record with a higher number has holds that etcd has lost, and that nobody has removed.
 
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use super::{Record, copies};
-use crate::controller::ControllerService;
 use admin::snapshots::now_s;
 use disk_format::holds::Hold;
 use model::{Member, View};
-use view_store::kubernetes::{Mark, Marks, VolumeName};
+use tls::Configs;
+use view_store::kubernetes::{Found, Mark, Marks, VolumeName};
 use view_store::{ClusterVolume, ViewStoreError};
 
 /// The holds of a volume's clones at one time.
@@ -26,6 +27,10 @@ impl RecordedHolds {
         let number = marks.get(Mark::Holds).and_then(|number| number.parse().ok()).unwrap_or(0);
         let has_object = |hold: &&Hold| hold.place.as_ref().is_some_and(|place| place.parse::<VolumeName>().is_ok());
         RecordedHolds { number, holds: all.iter().filter(has_object).take(HOLDS_MAX).cloned().collect() }
+    }
+
+    pub fn clones(&self) -> impl Iterator<Item = Uuid> {
+        self.holds.iter().map(|hold| hold.clone)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -65,25 +70,16 @@ impl RecordedHolds {
     }
 }
 
-impl ControllerService {
-    /// Stores the holds that only the copies of a volume know. Upkeep would do that too late for a deletion.
-    pub(in crate::controller) fn restore_recorded_holds(
-        &self,
-        object: &ClusterVolume,
-        view: &View,
-        marks: &Marks,
-    ) -> Result<(), ViewStoreError> {
-        if view.snapshots.is_empty() {
-            return Ok(());
-        }
-        let in_sync = view.present().filter(|member| view.is_in_sync(&member.node));
-        let members: Vec<_> = in_sync.map(Member::as_new).collect();
-        let answers = copies::read_each(view.volume, &members, &self.tls.current());
-        let records: Vec<Record> = answers.into_iter().flatten().flatten().collect();
-        let recorded = RecordedHolds::latest(&records);
-        let stored = RecordedHolds::of(marks, &object.views(view.volume).holds()?);
-        if recorded.number > stored.number { stored.take_back(&recorded, object, view) } else { Ok(()) }
-    }
+/// Stores the holds that only the copies of a volume know. Upkeep would do that too late for a deletion.
+pub fn restore_holds(object: &ClusterVolume, configs: &Configs) -> Result<(), ViewStoreError> {
+    let Some(Found { view: Some(view), marks, .. }) = object.find()? else { return Ok(()) };
+    let in_sync = view.present().filter(|member| view.is_in_sync(&member.node));
+    let members: Vec<_> = in_sync.map(Member::as_new).collect();
+    let answers = copies::read_each(view.volume, &members, configs);
+    let records: Vec<Record> = answers.into_iter().flatten().flatten().collect();
+    let recorded = RecordedHolds::latest(&records);
+    let stored = RecordedHolds::of(&marks, &object.views(view.volume).holds()?);
+    if recorded.number > stored.number { stored.take_back(&recorded, object, &view) } else { Ok(()) }
 }
 
 /// A record has at most 64 KiB, and a hold takes up to 200 bytes there.

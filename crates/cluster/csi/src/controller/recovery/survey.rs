@@ -11,6 +11,7 @@ use super::{LeftOut, Obstacle, PlannedPvc, RecoveredVolume, Recovery, examine_co
 use crate::controller::records::{self, BindingHistory, Description, Record, copies};
 use crate::controller::requests::{LIST_SITE, SiteError, request};
 use crate::controller::upkeep::destroyed;
+use crate::controller::upkeep::leftover_clones::LeftoverClones;
 use crate::controller::upkeep::watched::Objects;
 use crypto::xts::XtsKey;
 use keys::Cluster;
@@ -56,7 +57,9 @@ impl Survey {
         site.survey(&configs);
         let action = format!("read the ConfigMap {}", destroyed::NAME);
         let destroyed = request(&cluster, &action, async |client| destroyed::read(client, &system_namespace()).await)?;
-        site.destroyed = destroyed.without_later_copy(&site);
+        let mut needless = destroyed.without_later_copy(&site);
+        LeftoverClones::default().spare_parents(&mut needless, &site, &configs);
+        site.destroyed = needless;
         let ring = wrapping_key::load(&system_namespace(), &cluster)?;
         Ok(Survey { cluster, configs, objects, site: Arc::new(site), ring })
     }

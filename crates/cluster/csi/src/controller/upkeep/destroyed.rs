@@ -15,6 +15,7 @@ use tokio::runtime::Handle;
 use uuid::Uuid;
 
 use super::last_view::LastView;
+use super::leftover_clones::LeftoverClones;
 use super::watched::Objects;
 use super::{Failure, request};
 use crate::controller::ControllerService;
@@ -29,6 +30,7 @@ use process::locks::lock;
 #[derive(Default)]
 pub struct Known {
     destroyed: Destroyed,
+    clones: LeftoverClones,
     /// The copies without a `Volume` that the nodes had when the list was read.
     unknown: HashSet<Uuid>,
     read_at: Option<Instant>,
@@ -69,7 +71,7 @@ impl Known {
     pub fn update(
         &mut self,
         client: &Client,
-        namespace: &Namespace,
+        service: &ControllerService,
         objects: &Objects,
         site: &mut Site,
     ) -> Result<(), Failure> {
@@ -78,10 +80,12 @@ impl Known {
         let unknown: HashSet<Uuid> = listed.map(|copy| copy.volume).filter(|id| !volumes.contains(id)).collect();
         let is_old = self.read_at.is_none_or(|time| time.elapsed() > READ_INTERVAL);
         if !unknown.is_empty() && (is_old || !unknown.is_subset(&self.unknown)) {
-            self.destroyed = request(read(client.clone(), namespace))?;
+            self.destroyed = request(read(client.clone(), &service.namespace))?;
             self.read_at = Some(Instant::now());
         }
-        site.destroyed = unknown.intersection(&self.destroyed.without_later_copy(site)).copied().collect();
+        let mut needless = self.destroyed.without_later_copy(site);
+        self.clones.spare_parents(&mut needless, site, &service.tls.current());
+        site.destroyed = unknown.intersection(&needless).copied().collect();
         self.unknown = unknown;
         Ok(())
     }

@@ -19,6 +19,7 @@ use super::proofs::{accepted, node_facts, unnoted_backup_s, viewless, volume_fac
 use super::watched::Objects;
 use super::{cluster_keys, destroyed};
 use crate::controller::lead;
+use crate::controller::records::restore_holds;
 use crate::controller::records::saved_key::SavedKey;
 use crate::controller::requests::{LIST_SITE, SiteError, request};
 use admin::snapshots::now_s;
@@ -171,6 +172,11 @@ impl ClusterSite {
     pub fn unheard_node(&self) -> Option<NodeName> {
         let controller = self.request(&format!("read the Lease {}", lead::NAME), lead::read_facts).ok()??;
         controller.upkeep?.unheard.pop_first()
+    }
+
+    /// Stores the holds that only the copies of a volume know, as after a restore of etcd.
+    pub fn restore_holds(&self, volume: &VolumeName, configs: &Configs) -> Result<(), SiteError> {
+        Ok(restore_holds(&in_cluster(volume, &self.cluster), configs)?)
     }
 
     /// Tells the controller that a command has destroyed a volume.

@@ -23,6 +23,7 @@
 //! | `completion` | makes the Secret and the PersistentVolume of a recovered volume |
 //! | `listing` | the site as a command reads it, once |
 //! | `destroyed`, `last_view` | the volumes that the driver has destroyed |
+//! | `leftover_clones` | keeps the copy of such a volume for a clone that only its record names |
 
 pub(super) mod bindings;
 mod cluster_keys;
@@ -33,6 +34,7 @@ mod guards;
 mod keeper;
 mod labels;
 mod last_view;
+pub(super) mod leftover_clones;
 mod listing;
 mod lost_clones;
 mod offers;
@@ -219,7 +221,7 @@ impl Rounds {
             Ok(found.and_then(|found| Some(found.view?.number)))
         });
         self.warn("read a view again", checked);
-        let updated = self.destroyed.update(&client, &service.namespace, objects, &mut site);
+        let updated = self.destroyed.update(&client, service, objects, &mut site);
         self.warn("read the list of destroyed volumes", updated);
         let plan = self.planner.plan(&site, Now::since(self.start));
         if plan.is_halted && !self.was_halted {

@@ -13,6 +13,7 @@ use uuid::Uuid;
 
 use super::Round;
 use crate::controller::ControllerService;
+use crate::controller::records::restore_holds;
 use crate::request::of_store;
 use manager::site::{Inventory, Node, Site, Standing};
 use manager::{holds, in_cluster};
@@ -130,11 +131,13 @@ impl ControllerService {
         snapshot: Option<&SnapshotName>,
     ) -> Result<(), Status> {
         let object = in_cluster(name, &self.cluster);
-        let Some(Found { view: Some(view), spec, marks, .. }) = object.find().map_err(of_store)? else { return Ok(()) };
+        let Some(Found { view: Some(view), spec, .. }) = object.find().map_err(of_store)? else { return Ok(()) };
         if view.is_deleted() {
             return Ok(());
         }
-        self.restore_recorded_holds(&object, &view, &marks).map_err(of_store)?;
+        if !view.snapshots.is_empty() {
+            restore_holds(&object, &self.tls.current()).map_err(of_store)?;
+        }
         self.await_first_round();
         if lock(&self.upkeep.moved).contains_key(&view.volume) {
             return Err(Status::unavailable(format!(
