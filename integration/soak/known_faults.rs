@@ -2,8 +2,10 @@
 //!
 //! To mend one, delete its entry, and see the test fail first.
 
-use crate::model::{Model, Vm};
-use crate::step::{BackupAction, CopyPart, DiskAction, DriveFault, Fault, Files, HostAction, Service, Step, VmEvent};
+use crate::model::{Disk, Model, Vm};
+use crate::step::{
+    BackupAction, CopyPart, DiskAction, DriveFault, Fault, Files, HostAction, HostId, Service, Step, VmEvent,
+};
 
 struct KnownFault {
     name: &'static str,
@@ -42,6 +44,16 @@ const KNOWN_FAULTS: &[KnownFault] = &[
     KnownFault {
         name: "the last release refuses a guest although no other guest has written",
         is_met: |model, step| model.setup.has_two_releases() && changes_writer_under_guest(model, step),
+    },
+    KnownFault {
+        name: "a standby of the last release claims a disk at its boot, and leaves no proof that it has not written",
+        is_met: |model, step| {
+            let Step::Fault(fault @ (Fault::PowerCut(_) | Fault::ShutDown(_))) = step else { return false };
+            let is_old_standby =
+                |disk: &Disk, host: &HostId| model.old_hosts.contains(host) && disk.standby.contains(host);
+            let hosts = fault.hosts();
+            model.disks.values().any(|disk| disk.vm != Vm::Off && hosts.iter().any(|host| is_old_standby(disk, host)))
+        },
     },
     KnownFault {
         name: "the last release does not follow the only copy of a served disk to a new address",
