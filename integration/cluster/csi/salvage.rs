@@ -101,6 +101,19 @@ fn snapshot_stays_for_a_clone_that_a_restore_of_etcd_has_left_without_objects() 
 }
 
 #[test]
+fn command_tells_the_controller_of_the_parent_that_goes_with_its_last_clone() {
+    let fixture = Fixture::start_upkept(&[]);
+    let parent = fixture.create("pvc-1");
+    let clone = create(&fixture, &fixture.clone_request("pvc-2", &parent)).volume_id;
+    let ids = [&parent, &clone].map(|volume| fixture.object(volume)["status"]["view"]["volume"].clone());
+    fixture.delete_volume(&parent);
+    succeed(fixture.in_tools("delete").args([&format!("kubernetes:{clone}"), "--yes"]));
+    wait_until("the end of all volumes", || fixture.objects().is_empty());
+    let destroyed = fixture.cluster.cluster.get(SYSTEM, "configmap/sealblk-destroyed");
+    assert!(ids.iter().all(|id| destroyed["data"][id.as_str().unwrap()].is_string()), "{destroyed}");
+}
+
+#[test]
 fn deletions_succeed_while_a_node_has_never_answered_and_the_space_returns_with_it() {
     let mut fixture = Fixture::start_upkept(&[]);
     fixture.cluster.cluster.kubectl(&["cordon", &name(2)]);

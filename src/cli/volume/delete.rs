@@ -10,9 +10,11 @@ use crate::cli::{CliError, output, size, usage};
 use disk_format::{Cipher, Superblock};
 use host_disks::wrapping::loose_folders;
 use keys::names::SYSTEM_NAMESPACE;
+use manager::copies::origin::views_of;
 use manager::operations::delete::{self, Data, Deleted, KeyUse, Summary};
 use manager::{Handle, ManagerError, Replicated, holds};
 use model::{NodeName, SnapshotName, View};
+use view_store::{ViewStore, ViewStoreError};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -69,19 +71,9 @@ pub fn delete_and_tell(volume: &Handle, key_use: KeyUse, yes: bool) -> Result<()
         confirm(yes, "All its data will be lost. Delete it?")?;
         is_held = hold_for_lost_clones(volume, None)?;
     }
-    let last_view = match volume.kind() {
-        Ok(manager::Kind::Copies(replicated)) if cluster_of_driver(replicated).is_some() => {
-            replicated.store().read().ok()
-        }
-        _ => None,
-    };
+    let lineage = Lineage::read(volume);
     let deleted = prepared.carry_out();
-    if matches!(deleted, Ok(Deleted::Gone(_)))
-        && let Ok(manager::Kind::Copies(replicated)) = volume.kind()
-        && let Some(view) = &last_view
-    {
-        tell_controller(replicated, view);
-    }
+    lineage.tell_controller(volume);
     if let Err(ManagerError::CopiesLeft { done, .. }) = &deleted {
         output::print(&deleted_copies(done))?;
     }
@@ -104,12 +96,44 @@ pub fn delete_and_tell(volume: &Handle, key_use: KeyUse, yes: bool) -> Result<()
     })
 }
 
-/// Lets a cluster's controller remove the former copies of a destroyed volume of the driver, and lets its backups expire.
-fn tell_controller(volume: &Replicated, last_view: &View) {
-    if let Some(cluster) = cluster_of_driver(volume)
-        && let Err(error) = cluster.note_destroyed(last_view)
-    {
-        log::warn!("the former copies and the backups of volume {} stay: {error}", volume.id);
+/// The views of a volume of the driver and of its ancestors, before a command that may destroy them. Empty for any other volume.
+pub(super) struct Lineage(Vec<Relative>);
+
+struct Relative {
+    views: Box<dyn ViewStore>,
+    last_view: View,
+}
+
+impl Lineage {
+    pub fn read(volume: &Handle) -> Lineage {
+        let mut next = match volume.kind() {
+            Ok(manager::Kind::Copies(replicated)) if cluster_of_driver(replicated).is_some() => {
+                Some(replicated.store())
+            }
+            _ => None,
+        };
+        let mut relatives: Vec<Relative> = Vec::new();
+        while let Some(mut views) = next.take()
+            && let Ok(last_view) = views.read()
+            && relatives.iter().all(|known| known.last_view.volume != last_view.volume)
+        {
+            next = last_view.parent().and_then(|parent| views_of(&*views, parent).ok()).map(|parent| parent());
+            relatives.push(Relative { views, last_view });
+        }
+        Lineage(relatives)
+    }
+
+    /// Lets the controller remove the former copies of the volumes that are gone now, and lets their backups expire.
+    pub fn tell_controller(self, volume: &Handle) {
+        let Ok(manager::Kind::Copies(replicated)) = volume.kind() else { return };
+        let Some(cluster) = cluster_of_driver(replicated) else { return };
+        for Relative { mut views, last_view } in self.0 {
+            if matches!(views.read(), Err(ViewStoreError::NotFound { .. }))
+                && let Err(error) = cluster.note_destroyed(&last_view)
+            {
+                log::warn!("the former copies and the backups of volume {} stay: {error}", last_view.volume);
+            }
+        }
     }
 }
 

@@ -4,6 +4,7 @@ use clap::Args;
 use serde::Serialize;
 use uuid::Uuid;
 
+use super::delete::Lineage;
 use crate::cli::confirm::confirm;
 use crate::cli::disk_args::{DISK_HELP, VolumeArgs, disk_parser};
 use crate::cli::{CliError, config_check, output, usage};
@@ -96,11 +97,13 @@ fn collect(volume: &Handle, args: &GcArgs) -> Result<Report, CliError> {
         confirm(args.yes, &question)?;
         gc::drop_hold(&mut *catalog, clone)?;
     }
+    let lineage = Lineage::read(volume);
     let mut temporary = Vec::new();
     if args.drop_temporary_snapshots {
         temporary = gc::drop_temporary_snapshots(&mut *catalog)?;
     }
     let mut report = gc::gc(&mut *catalog)?;
+    lineage.tell_controller(volume);
     wrapped_keys::remove_of_destroyed_or_warn(volume);
     report.removed_holds.extend(args.drop_hold);
     report.dropped_snapshots.extend(temporary);

@@ -112,7 +112,7 @@ impl ParentOpener {
 }
 
 /// The views of a clone's parent.
-pub(crate) fn views_of(clone: &dyn ViewStore, parent: &Parent) -> Result<Views, ViewStoreError> {
+pub fn views_of(clone: &dyn ViewStore, parent: &Parent) -> Result<Views, ViewStoreError> {
     views_of_relative(clone, parent.volume, parent.object.clone())
 }
 

@@ -41,7 +41,7 @@ impl LeftoverClones {
         let mut unread = Vec::new();
         for (name, node) in &site.nodes {
             let listed = node.inventory().into_iter().flat_map(|inventory| inventory.copies.values());
-            let with_record = listed.filter(|copy| copy.record.is_some() && !copy.is_damaged);
+            let with_record = listed.filter(|copy| copy.record.is_some());
             for volume in with_record.map(|copy| copy.volume).filter(|volume| destroyed.contains(volume)) {
                 let leftover = Leftover { node: name.clone(), volume };
                 let read = || {
