@@ -65,6 +65,8 @@ fn copies_in_root(replica: AtReplica<'_>, drives: &[DriveReport]) -> Option<Find
     let root = drives.iter().find(|drive| drive.state == DriveState::Closed && drive.copies > 0)?;
     let remedy = match best(drives, root.name.class()) {
         Some(_) => replica.run("drive drain root"),
+        // The root is the place for the class that no drive has.
+        None if drives.iter().any(|drive| drive.state == DriveState::Active) => return None,
         None => format!("mount a drive with room below `_drives/{}`", root.name.class()),
     };
     let problem = Problem::CopiesInRoot { copies: copies(root.copies), remedy };
@@ -128,6 +130,7 @@ mod tests {
 
         let root = DriveReport { id: DriveId::ROOT, state: DriveState::Closed, copies: 2, ..drive("root") };
         assert_eq!(judge(replica, &[root.clone(), drive("hdd/a")]), []);
+        assert!(judge(replica, std::slice::from_ref(&root))[0].remedy.starts_with("mount a drive"));
         let in_cluster = judge(AtReplica { is_cluster: true, ..replica }, &[root, drive("default/a")]);
         assert!(in_cluster[0].remedy.ends_with("spec.nodeName=a) -- sealblk drive drain root"), "{in_cluster:?}");
     }
