@@ -79,7 +79,7 @@ impl ControllerService {
         let Some(later) = history.deciding(&records).filter(|binding| !history.knows(binding.number)) else {
             return Ok(());
         };
-        let last_holder = later.last_holder(&records).filter(|_| later.is_retained());
+        let last_holder = if later.is_retained() { later.last_holder(&records) } else { None };
         let pvc = later.pvc_name().or(last_holder.map(|holder| format!("{}/{}", holder.namespace, holder.name)));
         Err(NotCurrent::Behind { pvc })
     }
