@@ -113,7 +113,7 @@ impl ListedCluster {
         match *self {}
     }
 
-    pub fn restore_holds(&self, _: &manager::Replicated) -> Result<(), CliError> {
+    pub fn restore_holds(&self, _: &manager::Replicated) -> Result<bool, CliError> {
         match *self {}
     }
 

@@ -5,22 +5,28 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use csi::messages::{CreateVolumeRequest, DeleteSnapshotRequest, DeleteVolumeRequest};
+use serde_json::Value;
 use support::wait_until;
 
 use super::bad_days::{RECORD_FILE, printed};
 use super::clones::create;
 use super::fixture::Fixture;
+use super::platform::Platform;
 use super::sidecars::text;
+use super::snapshot_calls::source;
+use crate::kubernetes::controller::{DEPLOY, SYSTEM};
 use crate::volumes::fixture::{NODES, name, succeed};
 
 #[test]
 fn controller_keeps_the_snapshot_until_a_person_drops_the_hold() {
     let mut story = Story::until_restore(3);
     story.fixture.start_controller();
-    story.delete_snapshot();
+    delete_snapshot(&story.fixture, &story.snapshot);
     story.assert_is_held();
 
     let Story { fixture, parent, clone, record, .. } = &story;
+    let said = in_tools(fixture, "status");
+    assert!(said.contains("held-for-lost-clone") && said.contains(&format!("disk gc kubernetes:{parent}")), "{said}");
     fixture.await_whole(parent, 3);
     let drop_hold = [&format!("kubernetes:{parent}"), "--drop-hold", clone, "--yes"];
     wait_until("the end of the hold", || fixture.administer("gc").args(drop_hold).status().unwrap().success());
@@ -41,18 +47,94 @@ fn parent_in_the_same_root_outlasts_its_deletion() {
     story.fixture.start_controller();
     let request = DeleteVolumeRequest { volume_id: story.parent.clone(), secrets: story.fixture.secrets.clone() };
     wait_until("the deletion", || story.fixture.controller().call::<()>("Controller/DeleteVolume", &request).is_ok());
-    story.delete_snapshot();
+    delete_snapshot(&story.fixture, &story.snapshot);
     wait_until("the end of the Volume", || story.fixture.objects().is_empty());
 
     let Story { fixture, home, .. } = &mut story;
-    let root = fixture.cluster.copies(*home);
-    fixture.cluster.kill_replica(*home);
-    fs::remove_dir_all(&root).unwrap();
-    fs::rename(root.with_extension("unmounted"), &root).unwrap();
-    fixture.cluster.start_replica(*home);
+    mount_root(fixture, *home);
     // Upkeep would have deleted the copy by then.
     thread::sleep(Duration::from_secs(12));
     assert_eq!(fixture.copies().len(), 2);
+}
+
+#[test]
+fn recovered_parent_that_nobody_has_opened_outlasts_a_second_restore() {
+    let mut fixture = Fixture::start_upkept(&[]);
+    let platform = Platform::start(&fixture);
+    let vms = platform.controller.namespace("vms");
+    in_tools(&fixture, &format!("key save {}", fixture.path("cluster.key").display()));
+    let provision = |name: &str, source| {
+        let claim = platform.claim((&vms, name), &Value::Null, &Value::Null);
+        platform.sidecars().provision_by(&claim, |request| {
+            let request = CreateVolumeRequest { volume_content_source: Option::clone(&source), ..request.clone() };
+            create(&fixture, &with_copies(1, request))
+        })
+    };
+    let parent = provision("parent", None);
+    platform.fill((&vms, "parent"), 1);
+    let id = text(&fixture.object(&parent.id)["status"]["view"]["volume"]).to_owned();
+    let snapshot = fixture.controller().snapshot(&parent.id, "early").snapshot_id;
+    fixture.cluster.cluster.save_store(&fixture.path("etcd"));
+    let home = (0..NODES).find(|node| fixture.cluster.copies(*node).join(&id).exists()).expect("a copy");
+    cordon_all_but(&fixture, home);
+    provision("clone", Some(source(&snapshot)));
+    drop(platform);
+    restore_etcd(&mut fixture, "etcd");
+    empty_root(&mut fixture, home);
+    fixture.start_controller();
+
+    let platform = Platform::start(&fixture);
+    platform.delete(&vms, "pvc/parent");
+    let secrets = platform.sidecars().secrets(SYSTEM, &parent.name);
+    let request = DeleteVolumeRequest { volume_id: parent.id.clone(), secrets };
+    wait_until("the deletion", || fixture.controller().call::<()>("Controller/DeleteVolume", &request).is_ok());
+    platform.delete("", &format!("pv/{}", parent.name));
+    delete_snapshot(&fixture, &snapshot);
+    wait_until("the end of the Volume", || fixture.objects().is_empty());
+    drop(platform);
+    fixture.cluster.cluster.save_store(&fixture.path("etcd-without-parent"));
+    mount_root(&mut fixture, home);
+
+    let recover = |fixture: &Fixture| {
+        let said = in_tools(fixture, "site recover --yes");
+        assert!(said.contains(&format!("recovered PVC {vms}/parent")), "{said}");
+    };
+    let platform = Platform::start(&fixture);
+    // The controller reads the list of destroyed volumes when it finds their copies.
+    thread::sleep(Duration::from_secs(3));
+    recover(&fixture);
+    let destroyed = ["-n", SYSTEM, "get", "configmap", "sealblk-destroyed", "-o=json"];
+    wait_until("a list without the parent", || !fixture.cluster.cluster.kubectl(&destroyed).contains(&id));
+    in_tools(&fixture, &format!("disk fill {vms}/clone"));
+    let record = fixture.cluster.copies(home).join(&id).join(RECORD_FILE);
+    wait_until("a record without the clone", || !fs::read_to_string(&record).unwrap().contains("layer"));
+    drop(platform);
+    restore_etcd(&mut fixture, "etcd-without-parent");
+    fixture.start_controller();
+
+    let platform = Platform::start(&fixture);
+    // Upkeep would have deleted the copy by then.
+    thread::sleep(Duration::from_secs(8));
+    recover(&fixture);
+    platform.assert_has((&vms, "parent"), &parent, 1);
+}
+
+#[test]
+fn snapshot_is_held_until_a_copy_has_named_its_clones() {
+    let mut fixture = Fixture::start_upkept(&[]);
+    let parent = fixture.create("pvc-1");
+    let snapshot_id = fixture.controller().snapshot(&parent, "early").snapshot_id;
+    fixture.await_whole(&parent, 3);
+    let is_held = |fixture: &Fixture| fixture.object(&parent)["metadata"].to_string().contains("clones.sealblk.io/");
+    (0..NODES).for_each(|node| fixture.cluster.kill_replica(node));
+
+    let request = DeleteSnapshotRequest { snapshot_id, ..Default::default() };
+    fixture.controller().call::<()>("Controller/DeleteSnapshot", &request).unwrap_err();
+
+    thread::sleep(Duration::from_secs(3));
+    assert!(is_held(&fixture));
+    (0..NODES).for_each(|node| fixture.cluster.start_replica(node));
+    wait_until("the end of the hold", || !is_held(&fixture));
 }
 
 struct Story {
@@ -81,35 +163,61 @@ impl Story {
         let snapshot = fixture.controller().snapshot(&parent, "early").snapshot_id;
         fixture.cluster.cluster.save_store(&fixture.path("etcd"));
 
-        for node in (0..NODES).filter(|node| *node != home) {
-            fixture.cluster.cluster.kubectl(&["cordon", &name(node)]);
-        }
+        cordon_all_but(&fixture, home);
         let request = with_copies(1, fixture.restore_request("pvc-2", &snapshot));
         let clone = id_of(&create(&fixture, &request).volume_id);
         assert!(fixture.cluster.copies(home).join(&clone).exists(), "the clone is not on {}", name(home));
-        wait_until("the hold on a copy", || fs::read_to_string(&record).is_ok_and(|text| text.contains(&clone)));
 
-        fixture.kill_driver(&format!("controller-{NODES}"));
-        fixture.cluster.kill_replica(home);
-        let root = fixture.cluster.copies(home);
-        fs::rename(&root, root.with_extension("unmounted")).unwrap();
-        fs::create_dir(&root).unwrap();
-        fixture.cluster.cluster.restore_store(&fixture.path("etcd"));
-        fixture.cluster.start_replica(home);
+        restore_etcd(&mut fixture, "etcd");
+        empty_root(&mut fixture, home);
         Story { fixture, parent, snapshot, clone, home, record }
-    }
-
-    fn delete_snapshot(&self) {
-        let request = DeleteSnapshotRequest { snapshot_id: self.snapshot.clone(), ..Default::default() };
-        wait_until("the deletion", || {
-            self.fixture.controller().call::<()>("Controller/DeleteSnapshot", &request).is_ok()
-        });
     }
 
     fn assert_is_held(&self) {
         let said = printed(&succeed(self.fixture.administer("gc").arg(format!("kubernetes:{}", self.parent))));
         assert!(said.contains("stays for clone sealblk-system/pvc-2"), "{said}");
     }
+}
+
+fn cordon_all_but(fixture: &Fixture, spared: usize) {
+    for node in (0..NODES).filter(|node| *node != spared) {
+        fixture.cluster.cluster.kubectl(&["cordon", &name(node)]);
+    }
+}
+
+/// Ends the controller, and restores the backup with this name.
+fn restore_etcd(fixture: &mut Fixture, backup: &str) {
+    fixture.kill_driver(&format!("controller-{NODES}"));
+    fixture.cluster.cluster.restore_store(&fixture.path(backup));
+}
+
+fn empty_root(fixture: &mut Fixture, node: usize) {
+    let root = fixture.cluster.copies(node);
+    fixture.cluster.kill_replica(node);
+    fs::rename(&root, root.with_extension("unmounted")).unwrap();
+    fs::create_dir(&root).unwrap();
+    fixture.cluster.start_replica(node);
+}
+
+fn mount_root(fixture: &mut Fixture, node: usize) {
+    let root = fixture.cluster.copies(node);
+    fixture.cluster.kill_replica(node);
+    fs::remove_dir_all(&root).unwrap();
+    fs::rename(root.with_extension("unmounted"), &root).unwrap();
+    fixture.cluster.start_replica(node);
+}
+
+fn delete_snapshot(fixture: &Fixture, id: &str) {
+    let request = DeleteSnapshotRequest { snapshot_id: id.to_owned(), ..Default::default() };
+    wait_until("the deletion", || fixture.controller().call::<()>("Controller/DeleteSnapshot", &request).is_ok());
+}
+
+/// Runs a command as in the tools pod, and returns all that it has printed.
+fn in_tools(fixture: &Fixture, line: &str) -> String {
+    fixture.cluster.cluster.kubectl(&["apply", "-f", &format!("{DEPLOY}/tools/permissions.yaml")]);
+    let mut words = line.split(' ');
+    let mut command = fixture.cluster.command(words.next().expect("a subcommand"));
+    printed(&command.args(words).envs(fixture.environment_of_tools()).output().unwrap())
 }
 
 fn with_copies(copies: usize, mut request: CreateVolumeRequest) -> CreateVolumeRequest {

@@ -63,10 +63,11 @@ impl ListedCluster {
         }
     }
 
-    pub fn restore_holds(&self, volume: &Replicated) -> Result<(), CliError> {
-        let Some(object) = volume.object() else { return Ok(()) };
+    /// Stores the holds that only the copies of a volume know. Returns false if no copy could be asked.
+    pub fn restore_holds(&self, volume: &Replicated) -> Result<bool, CliError> {
+        let Some(object) = volume.object() else { return Ok(true) };
         // A command that goes through the socket of the volume's process needs no certificate.
-        let Ok(certificate) = volume.options().certificate() else { return Ok(()) };
+        let Ok(certificate) = volume.options().certificate() else { return Ok(false) };
         let configs = certificate.current();
         Ok(self.0.restore_holds(&object.name, &configs).map_err(CommandError::Site)?)
     }

@@ -139,19 +139,21 @@ impl Lineage {
 
 /// Keeps a `snapshot` of a volume of the driver, or with `None` all snapshots, for the clones that etcd may have lost.
 ///
-/// Returns true if the data is kept for a node that is away, and has then told the user.
+/// Returns true if the data is kept for now, and has then told the user.
 pub(super) fn hold_for_lost_clones(volume: &Handle, snapshot: Option<&SnapshotName>) -> Result<bool, CliError> {
     let Ok(manager::Kind::Copies(replicated)) = volume.kind() else { return Ok(false) };
     let Some(cluster) = cluster_of_driver(replicated) else { return Ok(false) };
     let mut store = replicated.store();
     let view = store.read().map_err(ManagerError::from)?;
     let Some(hold) = holds::stand_in(&view, snapshot) else { return Ok(false) };
-    cluster.restore_holds(replicated)?;
-    let Some(node) = cluster.unheard_node() else { return Ok(false) };
+    let are_holds_complete = cluster.restore_holds(replicated)?;
+    let reason = match cluster.unheard_node() {
+        Some(node) => format!("node {node} answers with all its copies, or is deleted, as that node may have a clone"),
+        None if !are_holds_complete => "the controller has asked the copies for their clones".to_owned(),
+        None => return Ok(false),
+    };
     store.add_hold(&hold).map_err(ManagerError::from)?;
-    log::warn!(
-        "the data stays until node {node} answers with all its copies, or is deleted, as that node may have a clone"
-    );
+    log::warn!("the data stays until {reason}");
     Ok(true)
 }
 

@@ -164,6 +164,11 @@ impl ControllerService {
         self.pending.enter_within(&volume.to_string(), TURN_TIME)
     }
 
+    /// Takes the turn to read and replace the recovery records of a volume. A call on the volume may run meanwhile.
+    fn record_turn(&self, volume: &VolumeName) -> Result<BusyVolume<'_>, Status> {
+        self.pending.enter(&format!("{volume} (its records)"))
+    }
+
     /// Reads the spec and the view of a volume that has copies, also if the copies stay only for snapshots or clones.
     fn with_copies(&self, name: &VolumeName) -> Result<Option<(Spec, View)>, Status> {
         let found = in_cluster(name, &self.cluster).find().map_err(of_store)?;

@@ -14,7 +14,7 @@ use crate::plan::{State, Step, next_step};
 use crate::{ManagerError, Views};
 use admin::snapshots::{CloneStatus, SnapshotFailure};
 use disk_format::holds::Hold;
-use model::{Parent, Snapshot, SnapshotName, View};
+use model::{Layer, Parent, Snapshot, SnapshotName, View};
 use ownership::clones::Clones;
 use volume::VolumeError;
 
@@ -47,6 +47,16 @@ pub fn stand_in(view: &View, snapshot: Option<&SnapshotName>) -> Option<Hold> {
 /// Whether a hold is a [stand-in](stand_in).
 pub fn is_stand_in(hold: &Hold) -> bool {
     hold.place.as_deref() == Some(STAND_IN)
+}
+
+/// The hold for the clones of a snapshot that have lost their own holds. Only a person drops it.
+pub fn for_unknown_clones(layer: Layer) -> Hold {
+    Hold { clone: Uuid::from_u64_pair(0, layer.0), layer, place: Some("unknown".to_owned()) }
+}
+
+/// Whether a hold is [for unknown clones](for_unknown_clones).
+pub fn is_for_unknown_clones(hold: &Hold) -> bool {
+    *hold == for_unknown_clones(hold.layer)
 }
 
 /// Lists the clones that need snapshots of a volume, each with the name of its snapshot.

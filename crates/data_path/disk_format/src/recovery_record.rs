@@ -18,7 +18,7 @@ pub struct RecoveryRecord {
 }
 
 /// What the list of a node's copies says of a [`RecoveryRecord`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RecordTag {
     /// The first bytes of the SHA-256 of the text.
     pub digest: u64,

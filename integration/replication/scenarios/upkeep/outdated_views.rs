@@ -1,14 +1,17 @@
 //! A volume is deleted after a restore of the views, and a node that those do not name has the origin of a clone.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use model::{View, ViewNumber};
 use support::clones::MIB;
+use support::guest::Guest;
 use support::nodes::{fail, name, succeed};
 use support::pattern::pattern;
 use support::site::{COMPUTE, Disk, Site};
-use support::wait_until;
+use support::{PATIENCE, wait_until};
+use view_store::{FileViews, ViewStore};
 
 use super::events::{idle_disk, start, stored_view};
 
@@ -35,6 +38,35 @@ fn later_copy_outlasts_a_deletion_that_finds_an_old_copy_with_higher_view_number
     story.recover_clone();
 }
 
+#[test]
+fn writer_whose_view_has_the_number_of_an_unseen_deletion_brings_its_volume_back_whole() {
+    let mut site = start("");
+    let disk = disk_with_one_copy(&site);
+    let mut views = FileViews::new(&site.path("views"), disk.id.parse().unwrap(), PATIENCE);
+    let outdated = views.read().unwrap();
+    move_to_new_node(&site, &disk);
+    let service = site.serve(NEW_NODE, &disk);
+    let mut guest = Guest::connect(&service.socket);
+    guest.write(0, &pattern(2, MIB));
+    guest.flush();
+    site.kill(NEW_NODE);
+    let served = views.read().unwrap().number;
+
+    fs::remove_file(view_file(&site, &disk)).unwrap();
+    views.create(&View { number: ViewNumber(served.0 - 1), ..outdated }).unwrap();
+    site.volume("delete", &disk, " --yes");
+    assert_eq!(views.read().unwrap().number, served);
+    guest.write(0, &pattern(3, MIB));
+    guest.flush();
+    succeed(&mut site.command(NEW_NODE, &format!("volume snapshot {} later", service.socket.display())));
+    drop(guest);
+    service.process.terminate();
+
+    site.boot(NEW_NODE);
+    succeed(&mut site.command(NEW_NODE, &format!("replica clean {} --yes", name(NEW_NODE))));
+    site.assert_has(COMPUTE, &disk, "", &pattern(3, MIB));
+}
+
 struct Story {
     site: Site,
     parent: Disk,
@@ -48,27 +80,21 @@ impl Story {
     /// After a backup of the views, the parent's only copy moves, and gets a snapshot and a clone.
     fn until_restore() -> Story {
         let site = start("");
-        (0..4).for_each(|host| site.enter(host));
-        let parent = idle_disk(&site, "golden", &pattern(1, MIB));
-        succeed(&mut site.command_as_installed(COMPUTE, "disk set golden --copies 1"));
-        wait_until("one copy", || holders(&site, &parent).len() == 1);
+        let parent = disk_with_one_copy(&site);
         let old_node = holders(&site, &parent)[0];
-        let view_file = |disk: &Disk| site.path(&format!("views/{}.json", disk.id));
-        let outdated = fs::read(view_file(&parent)).unwrap();
+        let outdated = fs::read(view_file(&site, &parent)).unwrap();
         copy_folder(&site.copy(old_node, &parent), &site.path("old-copy"));
 
-        let words = format!("disk move golden {} {}", name(old_node), name(NEW_NODE));
-        succeed(&mut site.command_as_installed(COMPUTE, &words));
-        wait_until("the move", || holders(&site, &parent) == [NEW_NODE]);
+        move_to_new_node(&site, &parent);
         site.import(&parent, &pattern(2, MIB));
         site.volume("snapshot", &parent, "@v1");
         let clone = site.clone_of(&parent, "vm");
         site.volume("snapshot", &clone, "@used");
         let later_view = view_number(&site, &parent);
 
-        fs::write(view_file(&parent), outdated).unwrap();
-        fs::remove_file(view_file(&clone)).unwrap();
-        fs::remove_dir_all(view_file(&parent).with_extension("holds")).unwrap();
+        fs::write(view_file(&site, &parent), outdated).unwrap();
+        fs::remove_file(view_file(&site, &clone)).unwrap();
+        fs::remove_dir_all(view_file(&site, &parent).with_extension("holds")).unwrap();
         Story { site, parent, clone, old_node, later_view }
     }
 
@@ -100,6 +126,25 @@ impl Story {
         });
         wait_until("the end of the parent", || holders(site, parent).is_empty());
     }
+}
+
+/// Enters the nodes, and makes the disk `golden`.
+fn disk_with_one_copy(site: &Site) -> Disk {
+    (0..4).for_each(|host| site.enter(host));
+    let disk = idle_disk(site, "golden", &pattern(1, MIB));
+    succeed(&mut site.command_as_installed(COMPUTE, "disk set golden --copies 1"));
+    wait_until("one copy", || holders(site, &disk).len() == 1);
+    disk
+}
+
+fn move_to_new_node(site: &Site, disk: &Disk) {
+    let words = format!("disk move golden {} {}", name(holders(site, disk)[0]), name(NEW_NODE));
+    succeed(&mut site.command_as_installed(COMPUTE, &words));
+    wait_until("the move", || holders(site, disk) == [NEW_NODE]);
+}
+
+fn view_file(site: &Site, disk: &Disk) -> PathBuf {
+    site.path(&format!("views/{}.json", disk.id))
 }
 
 fn holders(site: &Site, disk: &Disk) -> Vec<usize> {

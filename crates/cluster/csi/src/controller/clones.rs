@@ -11,6 +11,7 @@ use tonic::Status;
 
 use super::fills::Fill;
 use super::parameters::snapshot_name;
+use super::records::{has_records, record_holds};
 use super::snapshots::{SnapshotId, committed, no_snapshot};
 use super::{ControllerService, placement, status};
 use crate::messages::volume_content_source::Type as SourceType;
@@ -22,7 +23,7 @@ use crypto::xts::XtsKey;
 use manager::operations::clone::ClonePlan;
 use manager::operations::fill::{Remedy, fill_here};
 use manager::{ManagerError, in_cluster};
-use model::{Parent, View};
+use model::{Member, Parent, View};
 use view_store::kubernetes::{Size, Spec, VolumeName};
 use volume::VolumeError;
 use volume::origin::FillSettings;
@@ -153,6 +154,25 @@ impl ControllerService {
         let repeat = |error: Status| unavailable(error.message());
         let _turn = self.await_turn(&id.volume).map_err(repeat)?;
         self.remove_snapshot(id, Instant::now()).map_err(repeat)
+    }
+
+    /// Has the copies of a parent record its holds, before a new clone has data that a restore of etcd could lose.
+    pub(super) fn tell_copies_of_parent(&self, parent: &VolumeName) -> Result<(), Status> {
+        let Some((spec, view)) = self.with_copies(parent)? else { return Ok(()) };
+        if !has_records(parent, &spec, self.namespace.as_str()) {
+            return Ok(());
+        }
+        let Some(key) = self.find_key(parent, &spec, &view)? else { return Ok(()) };
+        let in_sync = || view.present().filter(|member| view.is_in_sync(&member.node));
+        // The clones of one parent take turns, so none should wait for a node that is known to be down.
+        let mut members: Vec<_> =
+            in_sync().filter(|member| !self.was_silent(&member.node)).map(Member::as_new).collect();
+        if members.is_empty() {
+            members = in_sync().map(Member::as_new).collect();
+        }
+        let _turn = self.record_turn(parent)?;
+        record_holds(&in_cluster(parent, &self.cluster), view.volume, members, &key, &self.tls.current())
+            .map_err(|error| unavailable(format!("no copy of volume {parent} has noted its new clone: {error}")))
     }
 
     /// Fills a new clone that would read through too many ancestors, or from a parent with fewer copies than its own class

@@ -163,14 +163,14 @@ impl ControllerService {
 
     /// Loads the key of a volume. No call on snapshots brings the key: a VolumeSnapshotClass cannot name a PVC's Secret.
     pub(super) fn key_of(&self, name: &VolumeName, spec: &Spec, view: &View) -> Result<XtsKey, Status> {
+        let lost = format!("the key of volume {name} is lost: restore the Secret that its spec names");
+        self.find_key(name, spec, view)?.ok_or_else(|| Status::failed_precondition(lost))
+    }
+
+    /// Loads the key of a volume. `None` if it is lost.
+    pub(super) fn find_key(&self, name: &VolumeName, spec: &Spec, view: &View) -> Result<Option<XtsKey>, Status> {
         let call = Call::new(self, Instant::now());
-        match call.volume(name, spec, view).find_key() {
-            Ok(Some(key)) => Ok(key),
-            Ok(None) => Err(Status::failed_precondition(format!(
-                "the key of volume {name} is lost: restore the Secret that its spec names"
-            ))),
-            Err(error) => Err(failure(name, error, true)),
-        }
+        call.volume(name, spec, view).find_key().map_err(|error| failure(name, error, true))
     }
 }
 

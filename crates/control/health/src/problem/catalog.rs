@@ -226,6 +226,10 @@ problems! {
     StrayClone { object: String } => Warning,
         "has neither a PVC nor a PersistentVolume, as after the deletion of a pending PVC",
         "sealblk volume delete kubernetes:{object}    # unless you need its data";
+    /// A deleted volume or snapshot keeps its space for a clone that no `Volume` describes.
+    HeldForLostClone { object: String } => Warning,
+        "keeps deleted data for a clone that is not found, or that a silent node may have",
+        "sealblk disk gc kubernetes:{object}    # names the clone, and the way to free the space";
     /// A disk has two copies, and the site has nodes for three.
     TwoCopies { disk: String } => Warning,
         "has two copies, although the site has nodes for three",

@@ -1,12 +1,9 @@
 //! The plan of one recovery. Making it changes nothing.
 
-use uuid::Uuid;
-
 use super::findings::{Findings, FoundCopy, Unusable};
 use super::stored::store;
 use crate::site::wishes::CopyWish;
-use crate::{ManagerError, Views};
-use disk_format::holds::Hold;
+use crate::{ManagerError, Views, holds};
 use model::{CopyState, FormerCopy, NodeName, Snapshot, SnapshotName, View};
 use replication::message::Examination;
 use replication_io::recovery::{self, Freshness, RecoveryError};
@@ -170,8 +167,7 @@ impl Plan {
             self.stored.iter().flat_map(|view| &view.snapshots).any(|own| own.name == snapshot.name)
         };
         for snapshot in self.next.snapshots.iter().filter(|snapshot| snapshot.is_hidden() && !has_all_holds(snapshot)) {
-            let clone = Uuid::from_u64_pair(0, snapshot.layer.0);
-            views().add_hold(&Hold { clone, layer: snapshot.layer, place: Some("unknown".to_owned()) })?;
+            views().add_hold(&holds::for_unknown_clones(snapshot.layer))?;
             log::warn!(
                 "volume {}: the snapshot {} stays for clones that may not be back yet: run `sealblk disk gc` with its disk's name",
                 self.next.volume,

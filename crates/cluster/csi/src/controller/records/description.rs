@@ -12,6 +12,7 @@ use keys::names::{
     CSI_DRIVER, DELETION_SECRET_NAME_ANNOTATION, DELETION_SECRET_NAMESPACE_ANNOTATION, KEY_SECRET_ATTRIBUTE,
     KIND_ATTRIBUTE, SECRET_NAME_ANNOTATION, SECRET_NAMESPACE_ANNOTATION,
 };
+use model::ViewNumber;
 use view_store::kubernetes::{Holder, Size, Spec, VolumeName};
 
 /// The objects of one volume.
@@ -27,6 +28,9 @@ pub struct Description {
     pub is_shredded: bool,
     #[serde(default, skip_serializing_if = "RecordedHolds::is_empty")]
     pub clones: RecordedHolds,
+    /// The number of the volume's last recovery. A copy that nobody has opened since knows nothing else of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovered: Option<ViewNumber>,
 }
 
 /// The way in which Kubernetes has had a volume last.
@@ -84,7 +88,14 @@ impl Description {
             holder.uid = None;
             holder.namespace_uid = None;
         }
-        Description { object: object.to_string(), spec, binding, is_shredded: false, clones: RecordedHolds::default() }
+        Description {
+            object: object.to_string(),
+            spec,
+            binding,
+            is_shredded: false,
+            clones: RecordedHolds::default(),
+            recovered: None,
+        }
     }
 
     pub fn pvc(&self) -> Option<&PvcRecord> {

@@ -24,7 +24,7 @@ pub mod saved_key;
 pub use currency::{NotCurrent, Witnesses};
 pub use description::{Binding, Description, PersistentVolumeRecord, PvcRecord, RecoveryRequest, claim_reference};
 pub use history::{BindingHistory, latest_binding};
-pub use holds::{RecordedHolds, restore_holds};
+pub use holds::{HoldsCheck, RecordedHolds, record_holds, restore_holds};
 pub use record::{NewRecord, Record};
 
 use view_store::kubernetes::{Mark, Marks, Spec, VolumeName};

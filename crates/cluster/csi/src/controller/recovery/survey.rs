@@ -11,7 +11,7 @@ use super::{LeftOut, Obstacle, PlannedPvc, RecoveredVolume, Recovery, examine_co
 use crate::controller::records::{self, BindingHistory, Description, Record, copies};
 use crate::controller::requests::{LIST_SITE, SiteError, request};
 use crate::controller::upkeep::destroyed;
-use crate::controller::upkeep::leftover_clones::LeftoverClones;
+use crate::controller::upkeep::leftovers::Leftovers;
 use crate::controller::upkeep::watched::Objects;
 use crypto::xts::XtsKey;
 use keys::Cluster;
@@ -57,9 +57,7 @@ impl Survey {
         site.survey(&configs);
         let action = format!("read the ConfigMap {}", destroyed::NAME);
         let destroyed = request(&cluster, &action, async |client| destroyed::read(client, &system_namespace()).await)?;
-        let mut needless = destroyed.without_later_copy(&site);
-        LeftoverClones::default().spare_parents(&mut needless, &site, &configs);
-        site.destroyed = needless;
+        site.destroyed = Leftovers::default().needless(&destroyed, &site, &configs);
         let ring = wrapping_key::load(&system_namespace(), &cluster)?;
         Ok(Survey { cluster, configs, objects, site: Arc::new(site), ring })
     }

@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use uuid::Uuid;
 
 use super::last_view::LastView;
-use super::leftover_clones::LeftoverClones;
+use super::leftovers::Leftovers;
 use super::watched::Objects;
 use super::{Failure, request};
 use crate::controller::ControllerService;
@@ -23,14 +23,14 @@ use crate::notices::get_or_create;
 use admin::snapshots::now_s;
 use kubernetes::name::Namespace;
 use manager::site::Site;
-use model::{MemberState, NodeName, View};
+use model::{MemberState, NodeName, View, ViewNumber};
 use process::locks::lock;
 
 /// What upkeep has read of the list.
 #[derive(Default)]
 pub struct Known {
     destroyed: Destroyed,
-    clones: LeftoverClones,
+    leftovers: Leftovers,
     /// The copies without a `Volume` that the nodes had when the list was read.
     unknown: HashSet<Uuid>,
     read_at: Option<Instant>,
@@ -45,9 +45,14 @@ impl Destroyed {
         self.0.keys().copied().collect()
     }
 
+    /// Whether a recovery with this number has brought a destroyed volume back.
+    pub fn has_returned(&self, volume: Uuid, recovered: ViewNumber) -> bool {
+        matches!(self.0.get(&volume), Some(Some(last)) if last.is_undone_by(recovered))
+    }
+
     /// The volumes whose copies may go. A copy with a later view shows that the deletion went by an outdated one, as after a
     /// restore of etcd. Such a copy may have snapshots that nobody has deleted.
-    pub fn without_later_copy(&self, site: &Site) -> HashSet<Uuid> {
+    pub(super) fn without_later_copy(&self, site: &Site) -> HashSet<Uuid> {
         let mut ids = self.ids();
         for copy in site.nodes.values().filter_map(|node| node.inventory()).flat_map(|found| found.all_copies()) {
             if let (Some(Some(last)), Some(position)) = (self.0.get(&copy.volume), copy.position)
@@ -83,10 +88,22 @@ impl Known {
             self.destroyed = request(read(client.clone(), &service.namespace))?;
             self.read_at = Some(Instant::now());
         }
-        let mut needless = self.destroyed.without_later_copy(site);
-        self.clones.spare_parents(&mut needless, site, &service.tls.current());
+        let needless = self.leftovers.needless(&self.destroyed, site, &service.tls.current());
         site.destroyed = unknown.intersection(&needless).copied().collect();
         self.unknown = unknown;
+        self.forget_recovered(client, &service.namespace, objects)
+    }
+
+    /// Takes the volumes off the list that a recovery has brought back.
+    fn forget_recovered(&mut self, client: &Client, namespace: &Namespace, objects: &Objects) -> Result<(), Failure> {
+        for view in objects.volumes.iter().map(|volume| &volume.view) {
+            if !view.is_deleted() && !view.is_kept && self.destroyed.has_returned(view.volume, view.history.recovered) {
+                let maps = Api::<ConfigMap>::namespaced(client.clone(), namespace.as_str());
+                let removal = Patch::Merge(json!({"data": {view.volume.to_string(): null}}));
+                request(maps.patch(NAME, &PatchParams::default(), &removal))?;
+                self.destroyed.0.remove(&view.volume);
+            }
+        }
         Ok(())
     }
 }

@@ -25,7 +25,7 @@ use keys::ring::{KeyId, KeyRing};
 use manager::catalog::ObjectKey;
 use manager::site::{Site, Standing};
 use manager::{in_cluster, reasons};
-use model::NewMember;
+use model::{NewMember, ViewNumber};
 use process::alloc::Wiping;
 use process::wait::Wait;
 use replication_io::each;
@@ -195,7 +195,9 @@ impl Task<'_> {
             in_cluster(&self.volume.name, &self.cluster()).mark(Mark::Outlasted, Some(secret))?;
             return Ok(None);
         }
-        if !self.are_holds_settled()? {
+        let _turn = self.round.service.record_turn(&self.volume.name)?;
+        let object = in_cluster(&self.volume.name, &self.cluster());
+        if !self.wish.description.clones.settle(&object, &self.read_records()?)? {
             return Ok(None);
         }
         if self.wish.has_foreign_record {
@@ -205,7 +207,7 @@ impl Task<'_> {
         let key = match self.key_in_secret()? {
             Some(_) if description.is_shredded => {
                 // A person has restored the Secret.
-                in_cluster(&self.volume.name, &self.cluster()).mark(Mark::Shredded, None)?;
+                object.mark(Mark::Shredded, None)?;
                 return Ok(None);
             }
             Some(key) => key,
@@ -225,7 +227,7 @@ impl Task<'_> {
         let is_wrapped = self.listed.iter().any(|copy| copy.tag.is_some_and(|tag| tag.wrapping_key.is_some()));
         if is_wrapped && !self.volume.spec.has_own_key && self.volume.marks.get(Mark::WrapKey).is_none() {
             // A restore has lost the request. Only the value `false` takes it back.
-            in_cluster(&self.volume.name, &self.cluster()).mark(Mark::WrapKey, Some("true"))?;
+            object.mark(Mark::WrapKey, Some("true"))?;
             return Ok(None);
         }
         if description.binding.is_none() {
@@ -248,15 +250,6 @@ impl Task<'_> {
         let mut failures = copies::store(&record, &nodes, &self.round.service.tls.current());
         failures.retain(|error| !error.is_not_understood() && !error.is_absent());
         if failures.is_empty() { Ok(tag) } else { Err(reasons(&failures).into()) }
-    }
-
-    /// Whether the records may get the holds of the `Volume`. A volume without snapshots has none.
-    fn are_holds_settled(&self) -> Result<bool, Failure> {
-        let WatchedVolume { name, view, .. } = self.volume;
-        if view.snapshots.is_empty() && !self.round.site.stale.contains(&view.volume) {
-            return Ok(true);
-        }
-        Ok(self.wish.description.clones.settle(&in_cluster(name, &self.cluster()), view, &self.read_records()?)?)
     }
 
     /// Tells the copies of a change of the PVC, and leaves each wrapped key as it is. Without a `key`, a record may open.
@@ -311,6 +304,7 @@ fn has_records(round: &Round<'_>, volume: &WatchedVolume) -> bool {
 fn wish(round: &Round<'_>, volume: &WatchedVolume, wrapping: &WrappingFacts, listed: &[ListedRecord]) -> Wish {
     let mut description = Description::new(&volume.name, &volume.spec, binding(round, volume));
     description.clones = RecordedHolds::of(&volume.marks, &volume.holds);
+    description.recovered = Some(volume.view.history.recovered).filter(|number| *number != ViewNumber::NONE);
     // The operator sets the mark, deletes the volume's Secret, and then removes this UID.
     let has_operator_ended = volume.spec.pvc.as_ref().is_some_and(|holder| holder.namespace_uid.is_none());
     description.is_shredded = volume.marks.is_set(Mark::Shredded) && has_operator_ended;

@@ -34,6 +34,11 @@ impl LastView {
         Some(LastView { number, history: History { recovered, reigns, ..History::default() } })
     }
 
+    /// Whether a recovery with this number has come after the deletion.
+    pub fn is_undone_by(&self, recovered: ViewNumber) -> bool {
+        recovered > self.history.recovered
+    }
+
     /// As [`View::is_contradicted_by`].
     pub fn is_contradicted_by(&self, shown: Shown) -> bool {
         shown.accepted > self.number

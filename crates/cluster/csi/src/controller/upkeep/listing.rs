@@ -19,8 +19,8 @@ use super::proofs::{accepted, node_facts, unnoted_backup_s, viewless, volume_fac
 use super::watched::Objects;
 use super::{cluster_keys, destroyed};
 use crate::controller::lead;
-use crate::controller::records::restore_holds;
 use crate::controller::records::saved_key::SavedKey;
+use crate::controller::records::{HoldsCheck, restore_holds};
 use crate::controller::requests::{LIST_SITE, SiteError, request};
 use admin::snapshots::now_s;
 use backup::{Archive, Target};
@@ -174,9 +174,9 @@ impl ClusterSite {
         controller.upkeep?.unheard.pop_first()
     }
 
-    /// Stores the holds that only the copies of a volume know, as after a restore of etcd.
-    pub fn restore_holds(&self, volume: &VolumeName, configs: &Configs) -> Result<(), SiteError> {
-        Ok(restore_holds(&in_cluster(volume, &self.cluster), configs)?)
+    /// Stores the holds that only the copies of a volume know, as after a restore of etcd. Returns false if no copy has answered.
+    pub fn restore_holds(&self, volume: &VolumeName, configs: &Configs) -> Result<bool, SiteError> {
+        Ok(restore_holds(&in_cluster(volume, &self.cluster), configs)? == HoldsCheck::Complete)
     }
 
     /// Tells the controller that a command has destroyed a volume.

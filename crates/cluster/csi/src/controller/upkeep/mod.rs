@@ -23,7 +23,7 @@
 //! | `completion` | makes the Secret and the PersistentVolume of a recovered volume |
 //! | `listing` | the site as a command reads it, once |
 //! | `destroyed`, `last_view` | the volumes that the driver has destroyed |
-//! | `leftover_clones` | keeps the copy of such a volume for a clone that only its record names |
+//! | `leftovers` | keeps the copy of such a volume if its record names a clone, or a later recovery |
 
 pub(super) mod bindings;
 mod cluster_keys;
@@ -34,7 +34,7 @@ mod guards;
 mod keeper;
 mod labels;
 mod last_view;
-pub(super) mod leftover_clones;
+pub(super) mod leftovers;
 mod listing;
 mod lost_clones;
 mod offers;
@@ -98,6 +98,8 @@ pub struct Upkeep {
     facts: Mutex<Option<UpkeepFacts>>,
     /// The nodes that had a faulty drive or a former copy in the last round.
     with_remains: Mutex<HashSet<NodeName>>,
+    /// The nodes that have not answered in the last round.
+    silent: Mutex<HashSet<NodeName>>,
     /// The nodes that have not shown their copies to this controller. `None` before its first round.
     unheard: Mutex<Option<Unheard>>,
     /// The volumes whose copies are on other nodes than their outdated views say, each with one of those nodes.
@@ -159,6 +161,11 @@ impl ControllerService {
         lock(&self.upkeep.unproven).clone()
     }
 
+    /// Whether a storage node has not answered in the last round.
+    pub(super) fn was_silent(&self, node: &NodeName) -> bool {
+        lock(&self.upkeep.silent).contains(node)
+    }
+
     /// What `sealblk status` is told of upkeep. `None` until that begins.
     pub(super) fn upkeep_facts(&self) -> Option<UpkeepFacts> {
         lock(&self.upkeep.facts).clone()
@@ -213,6 +220,8 @@ impl Rounds {
         let mut site = objects.site();
         site.survey(&service.tls.current());
         *lock(&service.upkeep.with_remains) = destroyed::nodes_with_remains(&site);
+        let silent = site.nodes.iter().filter(|(_, node)| node.is_silent());
+        *lock(&service.upkeep.silent) = silent.map(|(name, _)| name.clone()).collect();
         // Of two objects with one volume, the site has the first.
         let volumes: HashMap<Uuid, &WatchedVolume> =
             objects.volumes.iter().rev().map(|volume| (volume.view.volume, &**volume)).collect();

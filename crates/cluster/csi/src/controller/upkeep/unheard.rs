@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use super::Round;
 use crate::controller::ControllerService;
-use crate::controller::records::restore_holds;
+use crate::controller::records::{HoldsCheck, restore_holds};
 use crate::request::of_store;
 use manager::site::{Inventory, Node, Site, Standing};
 use manager::{holds, in_cluster};
@@ -135,8 +135,11 @@ impl ControllerService {
         if view.is_deleted() {
             return Ok(());
         }
-        if !view.snapshots.is_empty() {
-            restore_holds(&object, &self.tls.current()).map_err(of_store)?;
+        if !view.snapshots.is_empty()
+            && restore_holds(&object, &self.tls.current()).map_err(of_store)? == HoldsCheck::Unanswered
+            && let Some(hold) = holds::stand_in(&view, snapshot)
+        {
+            object.views(view.volume).add_hold(&hold).map_err(of_store)?;
         }
         self.await_first_round();
         if lock(&self.upkeep.moved).contains_key(&view.volume) {
@@ -174,9 +177,16 @@ impl ControllerService {
         if !are_all_heard || lock(&self.upkeep.moved).contains_key(&view.volume) {
             return Ok(());
         }
-        let mut store = in_cluster(name, &self.cluster).views(view.volume);
-        for hold in store.holds().map_err(of_store)?.into_iter().filter(holds::is_stand_in) {
-            self.check_is_not_wanted_again(name, spec)?;
+        let object = in_cluster(name, &self.cluster);
+        let mut store = object.views(view.volume);
+        let stand_ins: Vec<_> = store.holds().map_err(of_store)?.into_iter().filter(holds::is_stand_in).collect();
+        if stand_ins.is_empty()
+            || restore_holds(&object, &self.tls.current()).map_err(of_store)? == HoldsCheck::Unanswered
+        {
+            return Ok(());
+        }
+        self.check_is_not_wanted_again(name, spec)?;
+        for hold in stand_ins {
             store.remove_hold(hold.clone).map_err(of_store)?;
         }
         Ok(())

@@ -17,7 +17,7 @@ pub mod nightly;
 pub mod verdicts;
 pub mod viewless;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use uuid::Uuid;
@@ -27,6 +27,7 @@ use super::labels::{BoundPvc, PvcPhase};
 use super::watched::Objects;
 use crate::controller::records;
 use backup::snapshot_name::is_of_backup;
+use disk_format::holds::Hold;
 use health::metrics::controller::Unproven;
 use health::status::disks::SiteDisk;
 use health::status::disks::data::Scrubs;
@@ -124,6 +125,7 @@ pub fn node_facts(objects: &Objects, vacated: &BTreeSet<String>) -> BTreeMap<Str
 
 /// The facts of all volumes. Of two objects with one volume, the first counts, as in the site.
 pub fn volume_facts(objects: &Objects, key_of: impl Fn(&WatchedVolume) -> KeyState) -> HashMap<Uuid, VolumeFacts> {
+    let ids: HashSet<Uuid> = objects.volumes.iter().map(|volume| volume.view.volume).collect();
     let mut all = HashMap::new();
     for volume in objects.volumes.iter().rev() {
         let may_be_shredded = records::secret_that_may_have_shredded(&volume.spec, &volume.marks).is_some();
@@ -141,6 +143,7 @@ pub fn volume_facts(objects: &Objects, key_of: impl Fn(&WatchedVolume) -> KeySta
             is_retired: volume.spec.kept_for_snapshots,
             is_given_up: may_be_shredded && !is_being_recovered && objects.bindings.is_some() && pvcs.is_empty(),
             is_stray_clone: !is_being_recovered && is_stray_clone(objects, volume),
+            is_held_for_lost_clone: holds_on_deleted_data(volume).any(|hold| !ids.contains(&hold.clone)),
             is_shredded: volume.marks.is_set(Mark::Shredded),
             is_pvc_lost: pvcs.iter().any(|pvc| pvc.phase == PvcPhase::Lost && !has_successor(pvc)),
             is_bound: !bound.is_empty(),
@@ -171,6 +174,11 @@ fn is_stray_clone(objects: &Objects, volume: &WatchedVolume) -> bool {
     let pvc = format!("{}/{}", holder.namespace, holder.name);
     let has_pvc = bindings.pvcs.contains_key(&pvc) || bindings.pending.contains_key(&pvc);
     volume.spec.source.is_some() && is_live && !has_pvc && bindings.sources_of(&volume.name).is_empty()
+}
+
+fn holds_on_deleted_data(volume: &WatchedVolume) -> impl Iterator<Item = &Hold> {
+    let deleted = || volume.view.snapshots.iter().filter(|snapshot| volume.view.is_kept || snapshot.is_hidden());
+    volume.holds.iter().filter(move |hold| deleted().any(|snapshot| snapshot.layer == hold.layer))
 }
 
 fn key_wrapping(volume: &WatchedVolume) -> KeyWrapping {

@@ -79,7 +79,9 @@ pub fn prove_volume(disk: SiteDisk<'_>, facts: &DiskFacts) -> DiskProofs {
             .and(twin(volume))
             .and(volume.is_stray_clone.then(|| Problem::StrayClone { object: volume.object() }))
             .and(volume.moved_to.clone().map(|pvc| Problem::PvcMoved { pvc })),
-        copies: copies::prove(disk).and(single_copy(disk, volume)),
+        copies: copies::prove(disk)
+            .and(single_copy(disk, volume))
+            .and(volume.is_held_for_lost_clone.then(|| Problem::HeldForLostClone { object: volume.object() })),
         data: data::prove(disk, scrubs, &|_, node| Proof::unknown(format!("{node} has its image"))),
         key: key::prove(disk, volume, facts.keys.wrapping.as_ref().ok()).and(key::judge_pod_secret(volume)),
         backup: backup::prove(volume, facts),

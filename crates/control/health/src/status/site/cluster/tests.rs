@@ -53,6 +53,7 @@ fn sound_volume() -> VolumeFacts {
         is_retired: false,
         is_given_up: false,
         is_stray_clone: false,
+        is_held_for_lost_clone: false,
         is_shredded: false,
         is_pvc_lost: false,
         is_bound: false,
