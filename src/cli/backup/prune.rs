@@ -242,13 +242,17 @@ impl Pruned {
     /// Logs what stays beyond the rules. Returns what of that lasts until a person acts.
     pub fn log_surplus(&self, reviewed: &Reviewed, target: &Target, retention: Retention) -> Vec<Surplus> {
         let place = shell_word(&target.place().to_string());
-        let prune = format!("sealblk backup prune {place} --disk {}", self.volume);
+        let volume = self.volume;
+        let prune = format!("sealblk backup prune {place} --disk {volume}");
         let mut lasting = Vec::new();
         if let Some(last) = self.unowned.last() {
             let vanished = counted(self.unowned.len(), "backup");
             let surplus = Surplus {
                 description: format!("the target has pieces of {vanished} without a manifest, up to {last}"),
-                remedy: format!("{prune} --unowned    # only if {}/backups cannot be put back", self.volume),
+                remedy: format!(
+                    "{prune} --unowned    # only if {volume}/backups cannot be put back; `sealblk backup delete {volume}@{last} \
+                     {place}` gives up one backup"
+                ),
             };
             self.warn_of(&surplus);
             lasting.push(surplus);

@@ -109,10 +109,10 @@ impl<'a> Archive<'a> {
         self.usable_manifests(&self.backups()?).next().transpose()
     }
 
-    /// Fails if a backup has stored its list and has no manifest. Most likely the target has lost that manifest.
+    /// Fails if a backup has stored its list, has no manifest, and may have finished. The target may have lost that manifest.
     pub fn check_no_manifest_is_lost(&self, backups: &Backups) -> Result<(), BackupError> {
         for &id in &backups.unfinished {
-            if self.has_list(id)? {
+            if !backups.is_marked_unfinished(id) && self.has_list(id)? {
                 return Err(BackupError::Missing { object: self.manifest_name(id) });
             }
         }
@@ -120,7 +120,7 @@ impl<'a> Archive<'a> {
     }
 
     /// Whether a backup has stored its list.
-    pub(crate) fn has_list(&self, id: BackupId) -> Result<bool, BackupError> {
+    pub fn has_list(&self, id: BackupId) -> Result<bool, BackupError> {
         match self.objects.get(&self.list_name(id), 0) {
             Err(BackupError::Missing { .. }) => Ok(false),
             Err(error) if !error.is_of_one_object() => Err(error),

@@ -132,7 +132,7 @@ impl OwnLine<'_> {
     fn sightings(&self) -> BTreeSet<u64> {
         let time_of = |mark: Mark| match mark.kind {
             MarkKind::VolumeGone { seen_s } => Some(seen_s),
-            MarkKind::Protected | MarkKind::Held { .. } | MarkKind::Deleted => None,
+            MarkKind::Protected | MarkKind::Held { .. } | MarkKind::Deleted | MarkKind::Unfinished => None,
         };
         self.backups.marks_on(self.newest.id).filter_map(time_of).collect()
     }

@@ -27,14 +27,21 @@ pub enum MarkKind {
     VolumeGone { seen_s: u64 },
     /// The backup is deleted on purpose, so a sweep may free its space.
     Deleted,
+    /// The backup is about to store its list, and has not finished. So the lack of its manifest is no loss.
+    Unfinished,
 }
 
 impl Mark {
+    pub fn unfinished(backup: BackupId) -> Mark {
+        Mark { backup, kind: MarkKind::Unfinished }
+    }
+
     /// Parses what follows the backup's id and a dot in the name of an object.
     pub fn parse(backup: BackupId, text: &str) -> Option<Mark> {
         let kind = match text.split('-').collect::<Vec<_>>()[..] {
             ["protected"] => MarkKind::Protected,
             ["deleted"] => MarkKind::Deleted,
+            ["unfinished"] => MarkKind::Unfinished,
             ["held", since_s, destination] => MarkKind::Held {
                 since_s: since_s.parse().ok()?,
                 destination: u32::from_str_radix(destination, 16).ok()?,
@@ -64,6 +71,7 @@ impl fmt::Display for MarkKind {
         match self {
             MarkKind::Protected => f.write_str("protected"),
             MarkKind::Deleted => f.write_str("deleted"),
+            MarkKind::Unfinished => f.write_str("unfinished"),
             MarkKind::Held { since_s, destination } => write!(f, "held-{since_s}-{destination:08x}"),
             MarkKind::VolumeGone { seen_s } => write!(f, "gone-{seen_s}"),
         }
@@ -78,6 +86,11 @@ impl Backups {
     /// Whether a backup has a mark that it is deleted on purpose.
     pub(crate) fn is_marked_deleted(&self, id: BackupId) -> bool {
         self.marks.contains(&Mark { backup: id, kind: MarkKind::Deleted })
+    }
+
+    /// Whether a backup without a manifest is known never to have finished.
+    pub(crate) fn is_marked_unfinished(&self, id: BackupId) -> bool {
+        self.marks.contains(&Mark::unfinished(id))
     }
 
     /// Whether a restore reads a backup, or was interrupted and may go on.
@@ -106,6 +119,12 @@ pub(crate) fn end_lapsed_holds(archive: Archive<'_>, now_s: u64) -> Result<(), B
         }
     }
     Ok(())
+}
+
+/// Deletes the marks that finished backups have kept, because they were killed just after storing their manifests.
+pub(crate) fn unmark_finished(archive: Archive<'_>, backups: &Backups) -> Result<(), BackupError> {
+    let mut finished = backups.finished.intersection(&backups.claimed).filter(|id| backups.is_marked_unfinished(**id));
+    finished.try_for_each(|&id| Mark::unfinished(id).delete(archive))
 }
 
 /// Keeps a backup from being pruned, from expiring and from being deleted.

@@ -45,10 +45,6 @@ fn killed_commands_leave_no_snapshots_pieces_or_half_disks() {
         disk.run("backup verify TARGET");
     }
     assert!(kills >= 1, "{kills}");
-    // Each backup that was killed between its list and its manifest looks like one whose manifest is away.
-    let beside_lists = disk.objects().iter().filter(|object| !object.ends_with("list")).count();
-    assert_eq!(beside_lists, 6 + 2, "{:#?}", disk.objects());
-    disk.run("backup prune TARGET --keep-last 1 --unowned");
     assert_eq!(disk.objects().len(), 6 + 3, "{:#?}", disk.objects());
 
     let restore = "backup restore volume TARGET --key file:key --dir restored";

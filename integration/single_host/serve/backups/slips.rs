@@ -2,9 +2,11 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
+use std::process::Command;
 
 use support::loopback::{LoopDevice, Mount};
 use support::nodes::{fail, succeed};
+use support::pattern::pattern;
 
 use super::{Disk, MIB};
 
@@ -25,6 +27,24 @@ fn prune_keeps_the_pieces_of_vanished_backups_until_it_is_asked() {
     assert!(said.contains("deleted the pieces of 1 backup without a manifest"), "{said}");
     let owners = fs::read_dir(archive.join("pieces")).unwrap();
     assert_eq!(owners.flat_map(|owner| fs::read_dir(owner.unwrap().path()).unwrap()).count(), 0);
+}
+
+#[test]
+fn one_vanished_backup_is_given_up_and_the_other_returns() {
+    let mut disk = Disk::with_data();
+    let lost = disk.back_up();
+    disk.import(&pattern(2, MIB));
+    let away = disk.back_up();
+    let archive = fs::read_dir(disk.path("target")).unwrap().next().unwrap().unwrap().path();
+    fs::rename(archive.join("backups"), disk.path("aside")).unwrap();
+    let volume = archive.file_name().unwrap().display();
+    let (_, id) = lost.name.split_once('@').unwrap();
+
+    disk.run(&format!("backup delete {volume}@{id} TARGET"));
+
+    assert!(!archive.join(format!("pieces/{id}/list")).exists());
+    succeed(Command::new("cp").arg("--archive").arg(disk.path("aside/.")).arg(archive.join("backups")));
+    disk.assert_restores(&away.name, &away.content);
 }
 
 #[test]

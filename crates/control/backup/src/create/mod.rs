@@ -16,6 +16,7 @@ use std::io;
 
 use crate::delete::abandon;
 use crate::inventory::Inventory;
+use crate::mark::Mark;
 use crate::review::KnownList;
 use crate::{Archive, Backup, BackupError, BackupId, BackupPermit, Backups, Contents, Disk, Manifest};
 use crate::{Objects, Provenance, Watcher};
@@ -105,7 +106,7 @@ fn give_up_if_full(archive: Archive<'_>, error: &BackupError) -> Result<(), Back
     unfinished.into_iter().try_for_each(|id| abandon(archive, id))
 }
 
-/// Deletes the list of a backup that will get no manifest. A sweep would take the list for that of a lost backup.
+/// Deletes the list of a backup that has lost its claim. A sweep may have deleted the mark that explains that list.
 fn withdraw_list(archive: Archive<'_>, id: BackupId) {
     if let Err(error) = archive.objects.delete(&archive.list_name(id)) {
         log::debug!("{error}");
@@ -132,6 +133,7 @@ fn store_backup(
     let plan = Plan::make(&new, base.as_ref(), stock.as_ref())?;
     let storing = Storing { archive, id, source: new.source, stock: stock.as_ref() };
     let stored = storing.store_all(&plan, watcher)?;
+    Mark::unfinished(id).store(archive)?;
     archive.objects.put(&archive.list_name(id), stored.list.stored())?;
 
     let contents = Contents {
@@ -208,14 +210,13 @@ fn finish(archive: Archive<'_>, manifest: &Manifest, permit: &BackupPermit) -> R
     if !archive.backups()?.claimed.contains(&id) {
         return Err(BackupError::Superseded { id });
     }
-    let stored = archive.objects.put(&name, &manifest.encode(permit).into());
-    if matches!(stored, Err(BackupError::Full { .. } | BackupError::Refused { .. })) && !archive.has_unlisted(&name)? {
-        withdraw_list(archive, id);
-    }
-    stored?;
+    archive.objects.put(&name, &manifest.encode(permit).into())?;
     if !archive.backups()?.claimed.contains(&id) {
         archive.objects.delete(&name)?;
         return Err(BackupError::Superseded { id });
+    }
+    if let Err(error) = Mark::unfinished(id).delete(archive) {
+        log::warn!("backup {id} is finished, and the next prune notes that: {error}");
     }
     Ok(())
 }

@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 
 use crate::delete::{abandon, delete_unless_pinned};
 use crate::earlier_keys::StayingKeys;
-use crate::mark::end_lapsed_holds;
+use crate::mark::{end_lapsed_holds, unmark_finished};
 use crate::{Archive, BackupError, BackupId, Backups, PieceList, Retention, Watcher};
 use choice::Choice;
 pub use record::{CheckRecord, Checked};
@@ -115,6 +115,9 @@ pub fn review(archive: Archive<'_>, request: Review, watcher: &mut dyn Watcher) 
     }
     // These backups were finished before the pieces are listed.
     let backups = archive.backups()?;
+    if may_delete {
+        unmark_finished(archive, &backups)?;
+    }
     let mut record = CheckRecord::read(archive)?.unwrap_or_else(|| CheckRecord::new(request.now_s));
     let without_manifest = find_lost_manifests(archive, &backups, &record)?;
     let mut survey = Survey::begin(archive, request.known_list)?;

@@ -1,8 +1,8 @@
 //! Deletes the objects that no backup needs.
 //!
 //! The absence of a manifest proves nothing: fsck may have moved it, or a copy of the target may not have brought it yet.
-//! So a list without a manifest is **unowned**, unless its backup is known to be deleted on purpose. Such a list stays
-//! with its pieces until a person gives it up. So do the pieces of an archive that has no trace of any backup.
+//! So a list without a manifest is **unowned**, unless a mark says that its backup is deleted on purpose, or has never
+//! finished. Such a list stays with its pieces until a person gives it up. So do the pieces of an archive that has no trace of any backup.
 
 use std::collections::BTreeSet;
 use std::thread;
@@ -56,6 +56,7 @@ pub(super) fn find_unowned(
         absent = survey.inventory.owners_of_uncounted();
     }
     absent.retain(|id| !backups.finished.contains(id) && !backups.claimed.contains(id) && !is_deleted(id));
+    absent.retain(|&id| !backups.is_marked_unfinished(id));
     let mut unowned = BTreeSet::new();
     for id in absent {
         // Another host may have swept since the survey.

@@ -144,7 +144,7 @@ fn run_hosts(seed: u64) {
         assert!(restore(&target, id).unwrap() == Image::of_marks(&marks).bytes, "seed {seed}");
     }
     back_up(&target, &image([1, 2, 0], NOW_S)).unwrap();
-    // A backup that is killed between its list and its manifest looks like one whose manifest is lost.
+    // A backup may store its list after a sweep has deleted its mark, and may then be killed.
     let given_up = GivenUp { is_unowned: true, ..GivenUp::default() };
     assert!(
         matches!(prune_giving_up(&target, "last=1", given_up).unwrap().swept, Some(Swept::Deleted { .. })),

@@ -1,4 +1,6 @@
-//! Manifests that are away for a while.
+//! Manifests that are away for a while, and backups that are killed before they have one.
+
+use std::sync::atomic::{AtomicIsize, Ordering};
 
 use super::volume::Directory;
 use super::*;
@@ -75,4 +77,80 @@ fn later_prune_frees_the_space_of_a_deleted_backup() {
     let pruned = prune(&target, "all").unwrap();
     assert_eq!((pruned.swept, pruned.unowned.len()), (Some(Swept::Deleted { pieces: 1 }), 0));
     assert!(target.names_with(&old.to_string()).is_empty());
+}
+
+#[test]
+fn next_night_frees_the_space_of_a_backup_that_is_killed_at_any_step() {
+    for changes in 0.. {
+        let target = Memory::default();
+        back_up(&target, &Image::of_marks(&[1, 2])).unwrap();
+        let mortal = Mortal { target: &target, changes_left: AtomicIsize::new(changes) };
+        drop(back_up(&mortal, &Image::of_marks(&[3, 4])));
+        target.archive().check_no_manifest_is_lost(&target.archive().backups().unwrap()).unwrap();
+
+        back_up(&target, &Image::of_marks(&[5, 6])).unwrap();
+        let pruned = prune(&target, "last=1").unwrap();
+
+        assert!(pruned.unowned.is_empty(), "after {changes} changes");
+        assert_eq!(target.names().len(), 5, "after {changes} changes: {:#?}", target.names());
+        if mortal.changes_left.into_inner() >= 0 {
+            return assert!(changes > 5);
+        }
+    }
+}
+
+#[test]
+fn backup_that_was_killed_after_its_manifest_counts_as_finished_from_the_next_prune_on() {
+    let target = Memory::default();
+    let image = Image::of_marks(&[1, 2]);
+    let id = back_up(&target, &image).unwrap().manifest.id;
+    crate::mark::Mark::unfinished(id).store(target.archive()).unwrap();
+    prune(&target, "all").unwrap();
+    let aside = set_aside(&target, &[".manifest"]);
+
+    back_up(&target, &Image::of_marks(&[3])).unwrap();
+    assert_eq!(Vec::from_iter(prune(&target, "all").unwrap().unowned), [id]);
+
+    put_back(&target, aside);
+    assert!(restore(&target, id).unwrap() == image.bytes);
+}
+
+/// The target of a command that is killed after some changes.
+struct Mortal<'a> {
+    target: &'a Memory,
+    changes_left: AtomicIsize,
+}
+
+impl Mortal<'_> {
+    fn live_for_a_change(&self) -> Result<(), BackupError> {
+        if self.changes_left.fetch_sub(1, Ordering::Relaxed) > 0 { Ok(()) } else { Err(BackupError::Stopped) }
+    }
+}
+
+impl Objects for Mortal<'_> {
+    fn put(&self, name: &str, content: &Spool) -> Result<(), BackupError> {
+        self.live_for_a_change()?;
+        self.target.put(name, content)
+    }
+
+    fn get(&self, name: &str, bytes_max: u64) -> Result<Spool, BackupError> {
+        self.target.get(name, bytes_max)
+    }
+
+    fn list(&self, directory: &str, visit: &mut Visitor<'_>) -> Result<(), BackupError> {
+        self.target.list(directory, visit)
+    }
+
+    fn directories(&self) -> Result<Vec<String>, BackupError> {
+        self.target.directories()
+    }
+
+    fn delete(&self, name: &str) -> Result<(), BackupError> {
+        self.live_for_a_change()?;
+        self.target.delete(name)
+    }
+
+    fn concurrency(&self) -> usize {
+        1
+    }
 }

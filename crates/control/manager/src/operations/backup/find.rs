@@ -124,11 +124,11 @@ fn newest_of_lines(archive: Archive<'_>) -> Result<Vec<Manifest>, BackupError> {
     Ok(newest)
 }
 
-/// Finds one backup as [`find`] does, or a backup that is running or was interrupted.
+/// Finds one backup as [`find`] does, or a backup that is running, was interrupted, or has lost its manifest.
 pub fn find_even_unfinished<'a>(target: &'a Target, wanted: &BackupRef) -> Result<Found<'a>, ManagerError> {
     for archive in archives_of(target, Some(&wanted.disk))? {
         if let Some(id) = wanted.id
-            && archive.backups()?.unfinished.contains(&id)
+            && (archive.backups()?.unfinished.contains(&id) || archive.has_list(id)?)
         {
             return Ok(Found { archive, id });
         }
