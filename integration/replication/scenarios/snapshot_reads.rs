@@ -1,7 +1,7 @@
 //! Snapshots of a volume with copies are read on any node while its guest runs, and the volume is reverted to them.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::process::Command;
 
 use rustix::process::Signal;
@@ -149,6 +149,29 @@ fn deletion_ends_readers_on_all_nodes_without_wrong_data() {
     }
     assert_eq!(reader.call(0, &Request::read(0, 4096)).status, IOERR);
     server.process.await_line("monday was deleted");
+}
+
+#[test]
+fn revert_reads_only_what_was_written_since_the_snapshot() {
+    let Scene { mut guest, writer: _writer, nodes, monday } = Scene::new();
+    guest.enable(0, false);
+    // No copy can read the first piece that the guest has left alone.
+    let data_files = [0, 1, 2].map(|node| nodes.copy(node).join("data"));
+    let flip_all = || {
+        for path in &data_files {
+            let file = fs::File::options().read(true).write(true).open(path).unwrap();
+            let mut byte = [0];
+            file.read_exact_at(&mut byte, MIB as u64).unwrap();
+            file.write_all_at(&[!byte[0]], MIB as u64).unwrap();
+            file.sync_all().unwrap();
+        }
+    };
+    flip_all();
+
+    succeed(&mut nodes.at_snapshot(DISKLESS, "revert", "monday", &["--key", "file:key", "--discard"]));
+
+    flip_all();
+    assert!(succeed(&mut nodes.image(DISKLESS, "export", "-")).stdout == monday);
 }
 
 #[test]

@@ -91,9 +91,14 @@ impl Revert<'_> {
         if newest != *self.wanted {
             snapshots.newest = Some(self.handle.read_snapshot(&newest)?);
         }
-        let mut comparison =
-            revert::compare(volume.content(), &mut snapshots.sources(), &mut CommandJob::on(id, &mut progress))
-                .map_err(|error| self.refused(error))?;
+        let written = snapshots.wanted.reader().later_writes(volume.content().volume().size_bytes());
+        let mut comparison = revert::compare(
+            volume.content(),
+            &mut snapshots.sources(),
+            written,
+            &mut CommandJob::on(id, &mut progress),
+        )
+        .map_err(|error| self.refused(error))?;
         progress.end_phase();
         let mut tickets = volume.tickets_at(snapshots.wanted.snapshot());
         if comparison.differing_bytes == 0 {

@@ -19,7 +19,7 @@ use model::{Layer, LostRange, Snapshot};
 /// The files of a copy, open for a scrub. Snapshots that are taken later are not covered.
 pub struct Inspection {
     dir: PathBuf,
-    files: Files,
+    pub(super) files: Files,
     size_bytes: u64,
     buffers: PieceBuffers,
     /// How much was read of files that have no usable checksums at all.

@@ -17,7 +17,7 @@ use rustix::io::Errno;
 use super::files::Files;
 use super::layout::SnapshotLayout;
 use super::list::LayerList;
-use super::{SnapshotError, folder, is_unreadable};
+use super::{Inspection, SnapshotError, folder, is_unreadable};
 use crate::{RecordBytes, StoreError, Superblock, damage_notes, read_record};
 use model::{Layer, Snapshot, SnapshotName};
 use process::locks::lock;
@@ -164,14 +164,25 @@ impl SnapshotFiles {
     ///
     /// Returns `None` if `base` does not exist any more.
     pub fn changes_since(&self, base: &Snapshot, page: u64) -> io::Result<Option<Vec<bool>>> {
-        let size_bytes = self.snapshot.size_bytes;
-        let start = page.saturating_mul(CHANGE_PAGE_BYTES).min(size_bytes);
-        let range = start..start.saturating_add(CHANGE_PAGE_BYTES).min(size_bytes);
+        let range = page_range(page, self.snapshot.size_bytes);
         let written = self.checked(|files| files.written_from(base.layer, CHANGE_UNIT_BYTES, &range))?;
         // This comes last: after a deletion of `base`, the changes are merged into the files that were not asked.
         let snapshots = self.present_list()?.snapshots();
         let has_base = snapshots.iter().any(|snapshot| snapshot.is(base) && snapshot.name == base.name);
         Ok((has_base && base.layer <= self.snapshot.layer).then_some(written))
+    }
+
+    /// The numbers of the [units](CHANGE_UNIT_BYTES) in one page in which the copy's present content may differ from the snapshot.
+    ///
+    /// The answer holds only while nothing writes to the copy.
+    pub fn later_writes(&self, page: u64) -> io::Result<Vec<u32>> {
+        let all_layers = Inspection::open(&self.dir).map_err(io::Error::other)?;
+        // The superblock of a copy does not follow a growth.
+        let range = page_range(page, all_layers.files.length_bytes);
+        let written = all_layers.files.written_from(self.snapshot.layer, CHANGE_UNIT_BYTES, &range)?;
+        // This comes last, as in `changes_since`.
+        self.present_list()?;
+        Ok((0..).zip(written).filter_map(|(unit, is_written)| is_written.then_some(unit)).collect())
     }
 
     /// Runs `work` on the files, and checks afterwards that the snapshot still exists. Repeats it if a fill has
@@ -208,4 +219,10 @@ impl SnapshotFiles {
             superblock.id == self.superblock.id && list.snapshots().iter().any(|one| one.is(&self.snapshot));
         if is_listed && self.own.metadata()?.nlink() > 0 { Ok(list) } else { Err(Errno::STALE.into()) }
     }
+}
+
+/// The bytes of a [page](CHANGE_PAGE_BYTES) in a disk of this size.
+fn page_range(page: u64, size_bytes: u64) -> Range<u64> {
+    let start = page.saturating_mul(CHANGE_PAGE_BYTES).min(size_bytes);
+    start..start.saturating_add(CHANGE_PAGE_BYTES).min(size_bytes)
 }

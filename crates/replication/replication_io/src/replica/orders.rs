@@ -105,6 +105,11 @@ pub fn obey<'a>(
             let report = reader.and_then(|reader| reader.changes_since(base, *page));
             Ok(report.unwrap_or_else(Report::Withheld))
         }
+        Order::FindLaterWrites { node, layer, page } => {
+            let reader = Reader::admit(state, connection, volume, *layer, node)?;
+            let report = reader.and_then(|reader| reader.later_writes(*page));
+            Ok(report.unwrap_or_else(Report::Withheld))
+        }
         #[cfg(feature = "testing")]
         Order::Inventory { .. } if !crate::earlier_protocol::knows_upkeep() => Err(WireError::UnknownOrder.into()),
         Order::Inventory { after } => inventory(state, *after),

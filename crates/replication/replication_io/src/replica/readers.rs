@@ -131,6 +131,11 @@ impl<'a> Reader<'a> {
         Ok(Report::Changes { snapshot: self.snapshot().clone(), units: changed.map(numbers) })
     }
 
+    /// Reports where one page of the copy's present content may differ from the snapshot.
+    pub fn later_writes(&self, page: u64) -> Result<Report, Withheld> {
+        Ok(Report::Changes { snapshot: self.snapshot().clone(), units: Some(self.local.later_writes(page)?) })
+    }
+
     /// Answers queries until the connection ends. `configs` are those of its handshake.
     pub fn serve(self, mut connection: Connection, address: SocketAddr, configs: Arc<Configs>) {
         let names = connection.peer().clone();

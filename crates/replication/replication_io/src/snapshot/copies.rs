@@ -16,7 +16,7 @@ use super::own::OwnSnapshot;
 use super::remote::{self, ChangesQuestion, CopyFailure, RemoteSnapshot, is_as_whole};
 use super::{DirectSnapshot, LostBlock, ReadError};
 use crate::own_drive::OwnDrive;
-use crate::wire::{Sought, Withheld};
+use crate::wire::{Order, Sought, Withheld};
 use block_io::buffer::BUFFER_ALIGN;
 use block_io::sums::UNPROVEN;
 use crypto::derive::WriterKey;
@@ -214,6 +214,43 @@ impl SnapshotCopies {
             }
             None => remote::changes_since(member, view, &self.reach, question),
         }
+    }
+
+    /// The units of one page that any copy in sync has written since the snapshot. Returns `None` unless all of them tell.
+    ///
+    /// One answer is not enough: after a crash, a write that only one copy has may still spread to the others.
+    pub(super) fn later_writes(&self, page: u64) -> Option<Vec<u32>> {
+        let view = lock(&self.view).clone();
+        let snapshot = view.snapshots.iter().find(|stored| stored.is(&self.snapshot))?;
+        let mut units = Vec::new();
+        for member in view.present().filter(|member| view.is_in_sync(&member.node)) {
+            match self.ask_for_later_writes(member, &view, snapshot, page) {
+                Ok(told) => units.extend(told?),
+                Err(failure) => {
+                    log::debug!(
+                        "node {} does not tell its writes since snapshot {}: {failure}",
+                        member.node,
+                        snapshot.name
+                    );
+                    return None;
+                }
+            }
+        }
+        Some(units)
+    }
+
+    fn ask_for_later_writes(
+        &self,
+        member: &Member,
+        view: &View,
+        snapshot: &Snapshot,
+        page: u64,
+    ) -> Result<Option<Vec<u32>>, CopyFailure> {
+        if let Some(mut local) = self.open_local(member, view, snapshot)? {
+            return local.ask(move |local| local.later_writes(page)).map(Some);
+        }
+        let order = Order::FindLaterWrites { node: member.node.clone(), layer: snapshot.layer, page };
+        remote::ask_for_units(member, view, &self.reach, snapshot, order)
     }
 
     /// The files of this node's copy, if a free lane uses that copy.

@@ -82,6 +82,11 @@ impl LocalSnapshot {
         self.confirmed(self.files.changes_since(base, page))
     }
 
+    /// Finds what was written after the snapshot: see [`SnapshotFiles::later_writes`].
+    pub fn later_writes(&self, page: u64) -> Result<Vec<u32>, Withheld> {
+        self.confirmed(self.files.later_writes(page))
+    }
+
     pub(super) fn files(&self) -> &SnapshotFiles {
         &self.files
     }

@@ -18,6 +18,7 @@ pub(crate) mod local;
 mod own;
 mod remote;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ use rustix::io::Errno;
 pub use crate::wire::Sought;
 pub use copies::{Reach, SnapshotCopies, StoredView};
 pub use direct::DirectSnapshot;
-use disk_format::layers::{CHANGE_PAGE_BYTES, SnapshotFiles, may_be_loss};
+use disk_format::layers::{CHANGE_PAGE_BYTES, CHANGE_UNIT_BYTES, SnapshotFiles, may_be_loss};
 use model::{NodeName, Snapshot, SnapshotName};
 
 /// Reads the ciphertext of a snapshot. Several threads may read at once.
@@ -110,7 +111,7 @@ impl SnapshotReader {
         }
     }
 
-    /// For each [`CHANGE_UNIT_BYTES`](disk_format::layers::CHANGE_UNIT_BYTES) of the snapshot, whether it may differ
+    /// For each [`CHANGE_UNIT_BYTES`] of the snapshot, whether it may differ
     /// from the earlier snapshot `base`.
     ///
     /// Returns `None` if that is not known, as after the deletion of `base`.
@@ -125,6 +126,22 @@ impl SnapshotReader {
             changed.extend(in_page);
         }
         Ok(Some(changed))
+    }
+
+    /// The offsets of the [units](CHANGE_UNIT_BYTES) in which the volume, now of `size_bytes`, may differ from the snapshot.
+    ///
+    /// The caller must have had the volume to itself since it opened this reader. Returns `None` if a copy does not tell.
+    pub fn later_writes(&self, size_bytes: u64) -> Option<BTreeSet<u64>> {
+        let mut offsets = BTreeSet::new();
+        for page in 0..size_bytes.div_ceil(CHANGE_PAGE_BYTES) {
+            let units = match self {
+                Self::Folder(files) => files.later_writes(page).inspect_err(|error| log::debug!("{error}")).ok()?,
+                Self::Copies(copies) => copies.later_writes(page)?,
+            };
+            let in_page = units.into_iter().map(|unit| page * CHANGE_PAGE_BYTES + u64::from(unit) * CHANGE_UNIT_BYTES);
+            offsets.extend(in_page.filter(|offset| *offset < size_bytes));
+        }
+        Some(offsets)
     }
 
     /// Makes the reader choose its copies again if the volume's view has changed.

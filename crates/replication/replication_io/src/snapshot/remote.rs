@@ -162,8 +162,25 @@ pub(super) fn changes_since(
     question: &ChangesQuestion<'_>,
 ) -> Result<Option<Vec<bool>>, CopyFailure> {
     let ChangesQuestion { snapshot, base, page } = *question;
+    let order = Order::FindChanges { node: member.node.clone(), layer: snapshot.layer, base: base.clone(), page };
+    let Some(units) = ask_for_units(member, view, reach, snapshot, order)? else { return Ok(None) };
+    let page_bytes = (snapshot.size_bytes - page * CHANGE_PAGE_BYTES).min(CHANGE_PAGE_BYTES);
+    let mut changed = vec![false; page_bytes.div_ceil(CHANGE_UNIT_BYTES) as usize];
+    for unit in units {
+        *changed.get_mut(unit as usize).ok_or(WireError::WrongAnswer)? = true;
+    }
+    Ok(Some(changed))
+}
+
+/// Gives the replica of `member` an order about `snapshot` that [`Report::Changes`] answers. `None` if it does not tell the units.
+pub(super) fn ask_for_units(
+    member: &Member,
+    view: &View,
+    reach: &Reach,
+    snapshot: &Snapshot,
+    order: Order,
+) -> Result<Option<Vec<u32>>, CopyFailure> {
     let Member { node, address, .. } = member;
-    let order = Order::FindChanges { node: node.clone(), layer: snapshot.layer, base: base.clone(), page };
     let deadline = Instant::now() + reach.timeout;
     let configs = reach.tls.current();
     let report =
@@ -171,19 +188,12 @@ pub(super) fn changes_since(
             Err(error) if error.is_not_understood() => return Ok(None),
             report => report?,
         };
-    let units = match report {
-        Report::Changes { snapshot: theirs, units } if is_as_whole(&theirs, snapshot) => units,
-        Report::Changes { .. } => return Err(CopyFailure::OtherSnapshot),
-        Report::Withheld(why) => return Err(why.into()),
-        _ => return Err(WireError::WrongAnswer.into()),
-    };
-    let Some(units) = units else { return Ok(None) };
-    let page_bytes = (snapshot.size_bytes - page * CHANGE_PAGE_BYTES).min(CHANGE_PAGE_BYTES);
-    let mut changed = vec![false; page_bytes.div_ceil(CHANGE_UNIT_BYTES) as usize];
-    for unit in units {
-        *changed.get_mut(unit as usize).ok_or(WireError::WrongAnswer)? = true;
+    match report {
+        Report::Changes { snapshot: theirs, units } if is_as_whole(&theirs, snapshot) => Ok(units),
+        Report::Changes { .. } => Err(CopyFailure::OtherSnapshot),
+        Report::Withheld(why) => Err(why.into()),
+        _ => Err(WireError::WrongAnswer.into()),
     }
-    Ok(Some(changed))
 }
 
 /// The snapshots to compare, and the page of the later one.

@@ -92,6 +92,15 @@ pub enum Order {
         /// The part of the snapshot: see [`SnapshotFiles::changes_since`](disk_format::layers::SnapshotFiles).
         page: u64,
     },
+    /// Tell where the copy's present content may differ from a snapshot. Answered by [`Report::Changes`] or [`Report::Withheld`].
+    FindLaterWrites {
+        /// The member whose copy the replica has.
+        node: NodeName,
+        /// The layer that the snapshot began.
+        layer: Layer,
+        /// The part of the volume, as for [`Order::FindChanges`].
+        page: u64,
+    },
     /// List the node's copies. There is no proof. Answered by [`Report::Inventory`].
     Inventory {
         /// The last volume of the page before.

@@ -16,6 +16,7 @@ mod piece;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::mpsc;
 use std::thread;
@@ -25,6 +26,7 @@ use super::{BUFFER_BYTES, HEAD_BYTES, ImageError, Target};
 use crate::room::{LittleRoom, RoomGuard};
 use block_io::holes::is_zero;
 use block_io::pass::{Flight, JobKind, PIECE_BYTES, Pass, Pieces, Stopped, Watcher};
+use disk_format::layers::CHANGE_UNIT_BYTES;
 use model::Layer;
 use piece::Piece;
 
@@ -40,7 +42,7 @@ pub struct Sources<'a> {
 }
 
 /// How a volume differs from the wanted snapshot.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub struct Comparison {
     /// The total size of the sectors that differ.
     pub differing_bytes: u64,
@@ -126,14 +128,22 @@ impl Comparison {
 }
 
 /// Compares `target` with the wanted snapshot. Writes nothing.
+///
+/// `written` has the offsets of the pieces that were written since that snapshot. Without it, all data is read.
 pub fn compare(
     target: &mut dyn Target,
     sources: &mut Sources<'_>,
+    written: Option<BTreeSet<u64>>,
     watcher: &mut dyn Watcher,
 ) -> Result<Comparison, RevertError> {
-    let size_bytes = target.volume().size_bytes();
-    let pieces = Pieces::of(0..size_bytes).found_by(|at| next_piece(target, at));
-    let offsets: Vec<u64> = pieces.map(|piece| piece.map(|piece| piece.start)).collect::<Result<_, _>>()?;
+    let offsets = match written {
+        Some(mut written) => {
+            // The state of the head tells an interrupted revert from a guest's work.
+            written.insert(0);
+            Vec::from_iter(written)
+        }
+        None => pieces_with_data(target)?,
+    };
     let mut comparison = Comparison::default();
     for_each_piece(JobKind::Compare, target, sources, &offsets, watcher, |_, piece| {
         comparison.add(piece);
@@ -181,9 +191,13 @@ pub fn apply(
     }
     let top = sources.top;
     let body = comparison.pieces.strip_prefix(&[0]).unwrap_or(&comparison.pieces);
-    for_each_piece(JobKind::Revert, target, sources, body, watcher, |target, piece| {
-        Ok(change(target, |target| piece.take_steps(target, top))?)
-    })?;
+    if sources.newest.is_none() {
+        remove_pieces(target, top, body, watcher)?;
+    } else {
+        for_each_piece(JobKind::Revert, target, sources, body, watcher, |target, piece| {
+            Ok(change(target, |target| piece.take_steps(target, top))?)
+        })?;
+    }
     change(target, |target| target.sync())?;
 
     piece.read(target, sources, 0)?;
@@ -192,6 +206,23 @@ pub fn apply(
         change(target, |target| piece.take_step(target, sources.top, run, step))?;
     }
     Ok(change(target, |target| target.sync())?)
+}
+
+/// Removes the pieces at `offsets` from the top layer. That reverts them to the newest snapshot without any read.
+fn remove_pieces(
+    target: &mut dyn Target,
+    top: Layer,
+    offsets: &[u64],
+    watcher: &mut dyn Watcher,
+) -> Result<(), RevertError> {
+    let size_bytes = target.volume().size_bytes();
+    let mut pass = Pass::new(JobKind::Revert, Some(offsets.len() as u64 * PIECE_BYTES), watcher);
+    pass.check()?;
+    for &at in offsets {
+        change(target, |target| target.remove_top(top, at..size_bytes.min(at + PIECE_BYTES)))?;
+        pass.advance_by(PIECE_BYTES)?;
+    }
+    Ok(())
 }
 
 /// Does the work of [`reserve`], and adds the offset of each piece that it writes to `reserved`.
@@ -274,6 +305,13 @@ fn clear_head(target: &mut dyn Target, head: &Piece) -> io::Result<()> {
     Ok(())
 }
 
+/// The offsets of the pieces in which any layer may have data.
+fn pieces_with_data(target: &mut dyn Target) -> Result<Vec<u64>, ImageError> {
+    let size_bytes = target.volume().size_bytes();
+    let pieces = Pieces::of(0..size_bytes).found_by(|at| next_piece(target, at));
+    pieces.map(|piece| piece.map(|piece| piece.start)).collect()
+}
+
 /// Returns the offset of the first piece from `at` on in which any layer may have data, or the volume's size if there
 /// is none.
 fn next_piece(target: &mut dyn Target, at: u64) -> Result<u64, ImageError> {
@@ -289,3 +327,4 @@ fn change(target: &mut dyn Target, make: impl FnOnce(&mut dyn Target) -> io::Res
 }
 
 const _: () = assert!(HEAD_BYTES == BUFFER_BYTES, "the head is the first piece");
+const _: () = assert!(CHANGE_UNIT_BYTES == BUFFER_BYTES as u64, "writes are told by the piece");

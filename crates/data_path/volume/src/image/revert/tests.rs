@@ -90,8 +90,18 @@ impl Disk {
         run(&mut target, &mut sources)
     }
 
+    /// The pieces that were written since the first snapshot.
+    fn written(&self) -> Option<BTreeSet<u64>> {
+        let wanted = SnapshotContent::in_folder(&self.dir, &self.snapshots[0].parse().unwrap(), Some(&self.key));
+        wanted.unwrap().reader().later_writes(SIZE as u64)
+    }
+
+    /// Also checks that a comparison of all data finds the same.
     fn compare(&self) -> Comparison {
-        self.stage(|target, sources| compare(target, sources, &mut Unwatched).unwrap())
+        let [of_written, of_all] = [self.written(), None]
+            .map(|written| self.stage(|target, sources| compare(target, sources, written, &mut Unwatched).unwrap()));
+        assert_eq!(of_written, of_all);
+        of_written
     }
 
     fn revert(&self) {
@@ -192,4 +202,19 @@ fn repeated_revert_without_snapshots_leaves_the_same_blocks() {
             assert_eq!(disk.allocated_blocks(), first_night);
         }
     }
+}
+
+#[test]
+fn only_the_pieces_are_compared_that_were_written_or_zeroed_since_the_snapshot() {
+    let mut disk = Disk::new(4);
+    DataFile::writable(&disk.volume).unwrap().write(0, &mut vec![1; SIZE]).unwrap();
+    let wanted = disk.take_snapshot("monday");
+    assert_eq!(disk.written(), Some(BTreeSet::new()));
+    DataFile::writable(&disk.volume).unwrap().zero(MIB as u64 + 4096..MIB as u64 + 8192).unwrap();
+    disk.take_snapshot("tuesday");
+    DataFile::writable(&disk.volume).unwrap().write(SIZE as u64 - 512, &mut [2; 512]).unwrap();
+
+    assert_eq!(disk.written(), Some([MIB as u64, 4 * MIB as u64].into()));
+    disk.revert();
+    assert!(disk.content() == wanted);
 }

@@ -96,6 +96,12 @@ pub(super) fn pinned() -> Vec<Pinned> {
             r#"{"order":"permit","node":"node-b","expires_s":7}"#,
         ),
         order(
+            "order-find-later-writes",
+            Order::FindLaterWrites { node: node.clone(), layer: Layer(4), page: 1 },
+            Some(PROOF),
+            r#"{"order":"find-later-writes","node":"node-b","layer":4,"page":1}"#,
+        ),
+        order(
             "order-find-changes",
             Order::FindChanges { node, layer: Layer(4), base: snapshot.clone(), page: 1 },
             Some(PROOF),
