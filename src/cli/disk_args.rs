@@ -47,6 +47,19 @@ impl SnapshotArg {
     }
 }
 
+/// Fails if two arguments name the same volume.
+pub fn check_are_distinct(volumes: &[Handle]) -> Result<(), CliError> {
+    let mut ids = Vec::new();
+    for volume in volumes {
+        let id = volume.id()?;
+        if ids.contains(&id) {
+            return Err(CliError::Usage(format!("{volume} is named twice")));
+        }
+        ids.push(id);
+    }
+    Ok(())
+}
+
 /// The snapshot that an argument names as `DISK@NAME`. `None` if it names a disk as it is now.
 pub fn snapshot_in(argument: &DiskRef) -> Result<Option<SnapshotRef>, CliError> {
     SnapshotRef::in_argument(argument).map_err(|why| CliError::Usage(format!("{argument}: {why}")))

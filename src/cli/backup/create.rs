@@ -13,9 +13,11 @@ use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, output, size, usage};
 use backup::create::Created;
 use backup::{Archive, Manifest, Target};
+use manager::operations::backup::group::{self, GroupRequest};
 use manager::operations::backup::{BackupJob, BackupRequest, Right, object_of};
+use manager::orders::instant::Flaw;
 use manager::orders::site::SiteCourier;
-use manager::{DiskRef, Handle};
+use manager::{DiskRef, Handle, ManagerError};
 use model::SnapshotName;
 
 #[derive(Args)]
@@ -79,7 +81,18 @@ pub fn run(args: &CreateArgs) -> Result<(), CliError> {
     if jobs.iter().any(|job| job.stores_key() || is_root && job.is_of_disk()) {
         super::note_target(&target);
     }
-    args.freeze.around(|| Ok(jobs.iter_mut().try_for_each(BackupJob::take_snapshot)?))?;
+    let mut prepared: Vec<_> = jobs.into_iter().map(Ok).collect();
+    let request =
+        GroupRequest { unprepared: Vec::new(), is_guest_frozen: args.freeze.is_given(), courier: &SiteCourier };
+    let flaw = args.freeze.around(|| Ok(group::take_snapshots(&mut prepared, request)))?;
+    let jobs: Vec<BackupJob<'_>> = prepared.into_iter().collect::<Result<_, _>>()?;
+    let mut instant = Ok(());
+    match flaw {
+        Some(flaw @ Flaw::Interrupted(_)) => instant = Err(ManagerError::NoInstant(flaw)),
+        // The disks may belong to different VMs.
+        Some(flaw) => log::warn!("{}", ManagerError::NoInstant(flaw)),
+        None => {}
+    }
 
     let is_single = jobs.len() == 1;
     let mut failures = Failures::default();
@@ -115,6 +128,7 @@ pub fn run(args: &CreateArgs) -> Result<(), CliError> {
         losses.iter().for_each(|loss| log::error!("{loss}"));
     }
     failures.into_result("disks could not be backed up")?;
+    instant?;
     if losses.is_empty() { Ok(()) } else { Err(CliError::LostBlocks(losses.join("; "))) }
 }
 

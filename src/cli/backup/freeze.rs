@@ -18,6 +18,10 @@ pub struct FreezeArgs {
 }
 
 impl FreezeArgs {
+    pub fn is_given(&self) -> bool {
+        self.freeze.is_some()
+    }
+
     /// Does some work while the guest is frozen, if the user has given the commands.
     pub fn around<T>(&self, work: impl FnOnce() -> Result<T, CliError>) -> Result<T, CliError> {
         let (Some(freeze), Some(thaw)) = (self.freeze.clone(), self.thaw.clone()) else { return work() };

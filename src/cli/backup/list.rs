@@ -47,6 +47,8 @@ pub(super) struct ListedBackup {
     /// The directory of the volume, as `HOST:PATH`.
     home: Option<String>,
     is_protected: bool,
+    /// The id that the backups of several disks from one instant share.
+    group: Option<Uuid>,
     /// When a check last looked for all pieces.
     checked_s: Option<u64>,
     /// All pieces have been read back since this time.
@@ -73,6 +75,7 @@ impl ListedBackup {
             key_is_saved: manifest.disk.key_is_saved,
             home: home.map(ToString::to_string),
             is_protected,
+            group: manifest.provenance.group.as_ref().map(|group| group.id),
             checked_s: None,
             verified_s: None,
             problem: None,
@@ -151,6 +154,7 @@ fn list(archive: Archive<'_>, failures: &mut Failures) -> Result<Vec<ListedBacku
             (backup.lost_bytes > 0).then(|| format!("LACKS {}", size::rounded(backup.lost_bytes))),
             backup.is_protected.then(|| "protected".to_owned()),
             backups.is_held(backup.backup).then(|| "being restored".to_owned()),
+            backup.group.map(|group| format!("group {:08x}", group.as_fields().0)),
             home.map(|home| format!("from {home}")),
         ];
         backup.notes = notes.into_iter().flatten().collect();
@@ -190,6 +194,7 @@ pub(super) fn example() -> ListedBackup {
         key_is_saved: true,
         home: Some("a".to_owned()),
         is_protected: true,
+        group: Some(Uuid::nil()),
         checked_s: Some(1),
         verified_s: Some(1),
         problem: Some("a".to_owned()),

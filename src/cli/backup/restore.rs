@@ -6,8 +6,8 @@ use std::sync::Arc;
 use clap::Args;
 use uuid::Uuid;
 
-use super::RestoreTargetArg;
 use super::partial::{self, PartialArg};
+use super::{RestoreTargetArg, restore_group};
 use crate::cli::disk::add::{copy_count, usual_copies};
 use crate::cli::disk::host::this_host;
 use crate::cli::disk::install::SocketGroupArg;
@@ -44,12 +44,15 @@ pub struct RestoreArgs {
     /// Restore each disk of this target that this host does not have, from its newest backup
     #[arg(long, value_name = "TARGET", conflicts_with_all = ["backup", "name", "dir", "key"])]
     pub(super) all: Option<TargetPlace>,
+    /// Also restore the disks that were backed up at the same instant. With --dir, each gets a directory in DIR
+    #[arg(long, conflicts_with_all = ["all", "name"])]
+    group: bool,
     /// Name of the new disk [default: the name in the backup]
     #[arg(long, conflicts_with = "dir")]
     name: Option<DiskName>,
     /// Only make a volume in this new directory, without settings and service. This needs no root
     #[arg(long, value_name = "DIR", conflicts_with_all = ["nodes", "socket_group"])]
-    dir: Option<PathBuf>,
+    pub(super) dir: Option<PathBuf>,
     /// Keep this many copies, on nodes of `sealblk node list` [default: as for `sealblk disk add`]
     #[arg(long, value_name = "COUNT", value_parser = copy_count, group = "nodes")]
     copies: Option<usize>,
@@ -87,6 +90,7 @@ pub struct RestoreArgs {
 
 const EXAMPLES: &str = "  \
   sealblk backup restore vm-1 /mnt/backups
+  sealblk backup restore db-system /mnt/backups --group
   sealblk backup restore --all /mnt/backups
   sealblk backup restore vm-1 s3://backups --key file:vm-1.yaml --copies 3
   sealblk backup restore vm-1@20261224T020000Z-5f0c93a1 /mnt/backups \\
@@ -121,14 +125,21 @@ impl RestoreArgs {
 /// Runs `backup restore`. `loss` says when a disk gives its name up for the restore.
 pub fn run(args: &RestoreArgs, loss: Loss) -> Result<(), CliError> {
     let wanted = args.backup.as_ref().ok_or_else(|| CliError::usage("name the disk, or give --all"))?;
+    if args.group {
+        return restore_group::run(args, wanted);
+    }
     let target = args.target.open(None)?;
     let found = find(&target, wanted)?;
-    restore(args, &target, &found, args.given_ring()?.as_ref(), loss)
+    if wanted.id.is_none() && found.archive.manifest(found.id).is_ok_and(|newest| newest.provenance.group.is_some()) {
+        log::warn!("{wanted} was backed up together with other disks: --group restores all from one instant");
+    }
+    restore(args, args.dir.as_deref(), &target, &found, args.given_ring()?.as_ref(), loss)
 }
 
-/// Restores one backup. `given` has the keys of `--wrapping-key`.
+/// Restores one backup, in `dir` or else as a disk. `given` has the keys of `--wrapping-key`.
 pub(super) fn restore(
     args: &RestoreArgs,
+    dir: Option<&Path>,
     target: &Target,
     found: &Found<'_>,
     given: Option<&KeyRing>,
@@ -163,7 +174,7 @@ pub(super) fn restore(
     let on_damage = args.partial.on_damage();
     let list_lost =
         |skipped: &LostRanges| partial::list_lost(&what, &skipped.clone().joined_with(&backup.manifest.contents.lost));
-    if let Some(dir) = &args.dir {
+    if let Some(dir) = dir {
         let own_key = key.try_clone().map_err(ManagerError::from)?;
         let lost = restore_folder(&backup, dir, key, on_damage, &mut OperationProgress::catching_signals())?;
         output::show(&format!("restored {what} in {}\n", dir.display()))?;

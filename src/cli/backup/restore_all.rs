@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use super::Failures;
 use super::restore::{RestoreArgs, restore};
+use super::restore_group::report_passed_over;
 use crate::cli::disk::host::this_host;
 use crate::cli::{CliError, one_line, output, shell_word, signals};
-use backup::{Archive, BackupId, Manifest, Target};
+use backup::{Archive, BackupId, Groups, Manifest, Target};
 use host_disks::lost::Loss;
 use host_disks::restore::is_whole_disk;
-use manager::operations::backup::{BackupRef, find};
+use manager::operations::backup::{BackupRef, Found, find};
 use model::DiskName;
 
 /// The backups of one volume.
@@ -33,6 +34,7 @@ pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
         super::hear_of(&target);
     }
     let stop = signals::stop().map_err(CliError::Signals)?;
+    let mut groups = Groups::of(&target);
     for (name, mut volumes) in by_name {
         if matches!(signals::is_asked(&stop, Duration::ZERO), Ok(true)) {
             return Err(CliError::Backups("stopped: the same command restores the remaining disks".to_owned()));
@@ -53,13 +55,31 @@ pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
             output::show(&format!("left out {name}: this host has that disk\n"))?;
             continue;
         }
-        let wanted = BackupRef { disk: chosen.newest.disk.volume.to_string(), id: None };
-        let found = find(&target, &wanted).map_err(CliError::from);
-        if let Err(error) = found.and_then(|found| restore(args, &target, &found, given.as_ref(), Loss::Proven)) {
+        let found = backup_to_restore(&target, &chosen.newest, &mut groups);
+        if let Err(error) = found.and_then(|found| restore(args, None, &target, &found, given.as_ref(), Loss::Proven)) {
             failures.note(format!("disk {name}: {error}"));
         }
     }
     failures.into_result("disks were not restored")
+}
+
+/// The `newest` backup of a volume. If that has a group, the newest backup whose group is complete.
+fn backup_to_restore<'a>(
+    target: &'a Target,
+    newest: &Manifest,
+    groups: &mut Groups<'_>,
+) -> Result<Found<'a>, CliError> {
+    let volume = newest.disk.volume;
+    let found = find(target, &BackupRef { disk: volume.to_string(), id: None })?;
+    if newest.provenance.group.is_none() {
+        return Ok(found);
+    }
+    let Some(complete) = groups.best_of(volume)? else {
+        log::warn!("{}: not all disks of its VM have a backup of the same instant", one_line(&newest.disk.name));
+        return Ok(found);
+    };
+    report_passed_over(newest, &complete)?;
+    Ok(Found { id: complete.id, ..found })
 }
 
 /// The volumes of a target, by the names in their newest backups.

@@ -10,12 +10,12 @@ use jiff::Timestamp;
 
 use super::operation_progress::OperationProgress;
 use super::{integrity, overwrite};
-use crate::cli::disk_args::{SnapshotArg, VolumeArgs};
+use crate::cli::disk_args::{SnapshotArg, VolumeArgs, check_are_distinct, disk_parser};
 use crate::cli::{CliError, output, signals, size, usage};
 use disk_format::StoreError;
 use manager::handle::Exclusive;
 use manager::operations::CommandJob;
-use manager::{Handle, ManagerError};
+use manager::{DiskRef, Handle, ManagerError};
 use model::SnapshotName;
 use volume::VolumeError;
 use volume::image::content::VolumeContent;
@@ -27,6 +27,9 @@ use volume::snapshot::SnapshotContent;
 pub struct RevertArgs {
     #[command(flatten)]
     snapshot: SnapshotArg,
+    /// Another disk that is reverted to its snapshot of this name; repeat it for each disk
+    #[arg(long, value_name = "DISK", value_parser = disk_parser())]
+    with: Vec<DiskRef>,
     /// Do not keep the present state as a snapshot. What was written since the newest snapshot is lost, and its space
     /// is freed
     #[arg(long)]
@@ -37,18 +40,35 @@ pub struct RevertArgs {
 
 const EXAMPLES: &str = "  \
   sealblk volume revert vm-1@before-upgrade
+  sealblk volume revert db-system@before-upgrade --with db-data
   sealblk volume revert vm-1@clean --discard
   sealblk volume revert disk@before-upgrade --key file:key.yaml";
 
 /// Runs `volume revert`.
 pub fn run(args: &RevertArgs) -> Result<(), CliError> {
     let snapshot = args.snapshot.get()?;
-    let handle = args.volume.resolve_content(&snapshot.disk)?;
-    overwrite::check_unused(&handle)?;
-    // A mistyped name must not take the volume from a process that has it at rest.
-    drop(handle.read_snapshot(&snapshot.name)?);
+    let mut handles = Vec::new();
+    for disk in [&snapshot.disk].into_iter().chain(&args.with) {
+        let handle = args.volume.resolve_content(disk)?;
+        overwrite::check_unused(&handle)?;
+        // A mistyped name must not take the volume from a process that has it at rest.
+        drop(handle.read_snapshot(&snapshot.name)?);
+        handles.push(handle);
+    }
+    check_are_distinct(&handles)?;
+    let mut loss = Ok(());
+    for (done, handle) in handles.iter().enumerate() {
+        let reverted = revert_one(Revert { handle, wanted: &snapshot.name, discard: args.discard });
+        if reverted.is_err() && done > 0 {
+            log::error!("only {done} of the disks are reverted: repeat the command before you start the VM");
+        }
+        loss = loss.and(integrity::fail_if_lost(handle, reverted?.lost_bytes));
+    }
+    loss
+}
 
-    let revert = Revert { handle: &handle, wanted: &snapshot.name, discard: args.discard };
+fn revert_one(revert: Revert<'_>) -> Result<Reverted, CliError> {
+    let handle = revert.handle;
     let finished = match handle.write_content(|volume| revert.carry_out(volume)) {
         Ok(finished) => finished,
         Err(ManagerError::Volume(VolumeError::Store(StoreError::InUse { .. }))) => {
@@ -60,8 +80,8 @@ pub fn run(args: &RevertArgs) -> Result<(), CliError> {
     let reverted = finished.outcome?;
     finished.released.map_err(|error| revert.unfinished(error, reverted.kept.clone()))?;
     let differed = size::rounded(reverted.differing_bytes);
-    output::show(&format!("reverted {handle} to snapshot {}: {differed} differed\n", snapshot.name))?;
-    integrity::fail_if_lost(&handle, reverted.lost_bytes)
+    output::show(&format!("reverted {handle} to snapshot {}: {differed} differed\n", revert.wanted))?;
+    Ok(reverted)
 }
 
 /// One revert of a volume.

@@ -5,13 +5,13 @@ use jiff::Timestamp;
 
 use super::integrity;
 use super::operation_progress::OperationProgress;
-use crate::cli::disk_args::{DiskArg, SnapshotArg, VolumeArgs};
+use crate::cli::disk_args::{DiskArg, SnapshotArg, VolumeArgs, check_are_distinct, disk_parser};
 use crate::cli::{CliError, output, size, usage};
 use admin::snapshots::{CloneStatus, SnapshotFailure, SnapshotList, SnapshotStatus};
 use manager::operations::merge::{Merge, Patience, merge};
 use manager::operations::snapshots::{self, Removal};
 use manager::orders::turn::Turn;
-use manager::{Handle, ManagerError, SnapshotRef};
+use manager::{DiskRef, Handle, ManagerError, SnapshotRef};
 use model::SnapshotName;
 
 #[derive(Args)]
@@ -19,6 +19,9 @@ use model::SnapshotName;
 pub struct TakeArgs {
     #[command(flatten)]
     snapshot: SnapshotArg,
+    /// Another disk of the same VM, which gets its snapshot at the same instant; repeat it for each disk
+    #[arg(long, value_name = "DISK", value_parser = disk_parser())]
+    with: Vec<DiskRef>,
     /// Succeed if there is a snapshot of that name already. For scripts that repeat the command after a failure
     #[arg(long)]
     if_missing: bool,
@@ -28,6 +31,7 @@ pub struct TakeArgs {
 
 const TAKE_EXAMPLES: &str = "  \
   sealblk volume snapshot vm-1@before-upgrade
+  sealblk volume snapshot db-system@before-upgrade --with db-data
   sealblk volume snapshot disk before-upgrade
   sealblk volume snapshot /run/sealblk/vm-1 2026-12-24";
 
@@ -69,6 +73,9 @@ const DELETE_EXAMPLES: &str = "  \
 pub fn take(args: &TakeArgs) -> Result<(), CliError> {
     let SnapshotRef { disk, name } = args.snapshot.get()?;
     let volume = args.volume.resolve_in_site(&disk)?;
+    if !args.with.is_empty() {
+        return take_together(args, volume, &name);
+    }
     let taken = snapshots::take(&volume, &name)?;
     if !taken.is_new {
         let exists = format!("snapshot {name} exists since {}", time(taken.snapshot.taken_s));
@@ -78,9 +85,37 @@ pub fn take(args: &TakeArgs) -> Result<(), CliError> {
         let source = SnapshotFailure::other(format!("{exists}: choose another name, or delete it first"));
         return Err(ManagerError::Snapshots { place: volume.to_string(), source }.into());
     }
-    let mut text = format!("took snapshot {name} of {volume}");
-    if taken.pause_us > 0 {
-        text += &format!(". Writes waited {} ms", taken.pause_us.div_ceil(1000));
+    report_taken(&name, &volume.to_string(), taken.pause_us)
+}
+
+fn take_together(args: &TakeArgs, first: Handle, name: &SnapshotName) -> Result<(), CliError> {
+    let mut volumes = vec![first];
+    for disk in &args.with {
+        volumes.push(args.volume.resolve_in_site(disk)?);
+    }
+    check_are_distinct(&volumes)?;
+    let mut having = Vec::new();
+    for volume in &volumes {
+        if snapshots::names(volume)?.contains(name) {
+            having.push(volume);
+        }
+    }
+    if args.if_missing && having.len() == volumes.len() {
+        return output::print(&format!("all disks have a snapshot {name}\n"));
+    }
+    if let Some(volume) = having.first() {
+        let source = SnapshotFailure::other(format!("snapshot {name} exists: choose another name, or delete it first"));
+        return Err(ManagerError::Snapshots { place: volume.to_string(), source }.into());
+    }
+    let pause_us = snapshots::take_together(&volumes, name)?;
+    let disks: Vec<String> = volumes.iter().map(Handle::to_string).collect();
+    report_taken(name, &disks.join(", "), pause_us)
+}
+
+fn report_taken(name: &SnapshotName, disks: &str, pause_us: u64) -> Result<(), CliError> {
+    let mut text = format!("took snapshot {name} of {disks}");
+    if pause_us > 0 {
+        text += &format!(". Writes waited {} ms", pause_us.div_ceil(1000));
     }
     output::print(&format!("{text}\n"))
 }

@@ -15,6 +15,7 @@
 //! | `key_objects` | the wrapped key of a volume, and the labels of a target |
 //! | `earlier_keys` | the wrapped keys that deleted backups of a PVC leave behind |
 //! | `line` | tells apart the backups of two directories with the same volume |
+//! | `group` | the backups of several disks from one instant |
 //! | `snapshot_name` | the names of the snapshots that are taken for backups |
 //! | `permit` | the right to sign the backups of a volume |
 //! | `create`, `read` | make a backup, and read one |
@@ -46,6 +47,7 @@ pub mod expiry;
 #[cfg(feature = "testing")]
 #[path = "../../../../fuzz/harness/backups.rs"]
 pub mod fuzz;
+mod group;
 mod id;
 mod inventory;
 pub mod key_objects;
@@ -70,6 +72,7 @@ mod tests;
 pub use archive::{Archive, Backups};
 use block_io::pass::Watcher;
 pub use error::BackupError;
+pub use group::{Group, Groups};
 pub use id::BackupId;
 pub use line::Lines;
 use list::PieceList;

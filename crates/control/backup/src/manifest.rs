@@ -8,7 +8,7 @@ use uuid::Uuid;
 use crate::digest::Digest;
 use crate::line::{LineName, Succeeded};
 use crate::permit::Signer;
-use crate::{BackupError, BackupId, BackupPermit, LostRanges, PIECE_BYTES, Pvc};
+use crate::{BackupError, BackupId, BackupPermit, Group, LostRanges, PIECE_BYTES, Pvc};
 use crypto::derive::writer_public_key;
 use crypto::xts::XtsKey;
 use model::{DriveClass, Snapshot};
@@ -87,11 +87,14 @@ pub struct Provenance {
     /// A text that tells the host or cluster whose schedule has made the backup from all others. `None` for a backup by
     /// hand.
     pub schedule: Option<String>,
+    /// `None` unless other disks have got their snapshots at the same instant. Releases up to 0.9.0 ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<Group>,
 }
 
 impl Provenance {
     pub fn new(home: Home, edition: Option<String>, schedule: Option<String>) -> Provenance {
-        Provenance { home: Some(home), branch: None, succeeds: Vec::new(), has_rival: false, edition, schedule }
+        Provenance { home: Some(home), edition, schedule, ..Provenance::default() }
     }
 
     pub(crate) fn home_id(&self) -> &str {
@@ -146,6 +149,11 @@ impl Manifest {
     /// When the backup began, by the clock of its host, in seconds since 1970.
     pub fn begun_s(&self) -> u64 {
         self.contents.read_s
+    }
+
+    /// The time by which a prune goes. It is the same for all backups of a group.
+    pub(crate) fn time_for_rules_s(&self) -> u64 {
+        self.provenance.group.as_ref().map_or(self.begun_s(), |group| group.taken_s)
     }
 
     /// Fails unless `key` is the volume's. Only after this check the manifest is known to come from the volume's owner.

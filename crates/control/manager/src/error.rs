@@ -202,6 +202,8 @@ pub enum ManagerError {
     NoBackup { target: String, wanted: String },
     #[error("{place} was not backed up: {reason}")]
     NotBackedUp { place: String, reason: String },
+    #[error("the disks have not got their snapshots at one instant, as {0}")]
+    NoInstant(crate::orders::instant::Flaw),
     /// The drive of a target is not mounted. `evidence` says why one is expected, and what to do if none is.
     #[error("nothing is mounted on {}, and no backup goes to the drive below it: {evidence}", .mount_point.display())]
     Unmounted { mount_point: PathBuf, evidence: String },

@@ -11,7 +11,7 @@
 //! [`mod@file`] decides between direct and buffered I/O, and [`disk`] on what a failed sync means. [`buffer`] has
 //! aligned buffers, and [`holes`] finds blocks that need not be stored. [`event_queue`] and [`adaptive_poll`] serve
 //! threads that poll. [`mod@replace`] is for small files, which are written as a whole. [`statistics`] counts without
-//! locks what a disk's queues have done, and [`throttle`] limits it. [`pass`] takes a job over a whole volume.
+//! locks what a disk's queues have done, [`throttle`] limits it, and [`pause`] holds it up. [`pass`] takes a job over a whole volume.
 //! [`sums`] turns damage into errors. [`size`] writes sizes for messages.
 
 pub mod adaptive_poll;
@@ -26,6 +26,7 @@ pub mod full_disk;
 pub mod holes;
 pub mod inline;
 pub mod pass;
+pub mod pause;
 pub mod replace;
 pub mod request_queue;
 pub mod segments;

@@ -9,7 +9,7 @@
 //! - When it is told to stop, it takes no more requests, completes those in flight and returns the queue with its
 //!   indices. Requests that wait for room on a full disk go back into the ring.
 //! - While the guest has reached a limit of its disk (see [`Allowance`]), its reads, writes and discards stay in the
-//!   ring.
+//!   ring. During a [pause](Pauses), all its new requests do.
 //! - When the process has lost the volume ([`Detached`]), it answers nothing any more. The next worker repeats the
 //!   requests that were in flight.
 //! - It never ends the process. If the driver breaks the ring, the worker stops serving it, reports that through the
@@ -31,6 +31,7 @@ use super::request::{BlockCommand, BlockRequest, DiskProperties, Parser, Request
 use super::ring::{Ring, RingError};
 use super::{Disk, Serial};
 use block_io::adaptive_poll::AdaptivePoll;
+use block_io::pause::{self, Pauses};
 use block_io::segments::{Cursor, Segment, total};
 use block_io::statistics::{Moment, Recorder, RequestKind, RequestTimer};
 use block_io::throttle::Allowance;
@@ -163,6 +164,9 @@ struct QueueWorker<'a> {
     /// The most chains taken before the worker looks for completions.
     burst_max: usize,
     allowance: Allowance<'a>,
+    pauses: &'a Pauses,
+    /// True while a request waits in the ring for the end of a pause.
+    is_paused: bool,
     flights: Slab<Flight>,
     ended: Vec<Completion>,
     recorder: Recorder,
@@ -201,6 +205,8 @@ impl<'a> QueueWorker<'a> {
             // A driver that always has another chain ready must not hold up completions.
             burst_max: queue.burst_max().min(ring.size().into()),
             allowance: volume.throttle().allowance(),
+            pauses: volume.pauses(),
+            is_paused: false,
             queue,
             limits: disk.limits(),
             ring,
@@ -287,7 +293,7 @@ impl<'a> QueueWorker<'a> {
             if self.flights.len() == usize::from(self.ring.size()) {
                 // The driver has no more descriptors: a request must complete first.
                 self.sleep()?;
-            } else if self.allowance.is_held() {
+            } else if self.allowance.is_held() || self.is_paused {
                 // Requests wait in the ring, so the driver need not kick.
                 self.poll.sleeping();
                 self.sleep()?;
@@ -363,16 +369,21 @@ impl<'a> QueueWorker<'a> {
     fn take_all<const LIMITED: bool>(&mut self) -> Result<bool, ServiceError> {
         // Read the clock once for the whole batch.
         let mut taken = None;
+        self.is_paused = false;
         for _ in 0..self.burst_max {
             if self.flights.len() == usize::from(self.ring.size()) {
                 break;
             }
             // The driver counts the chains of an earlier process as taken: they cannot wait in the ring.
-            let is_left_over = LIMITED && self.ring.has_left_over();
+            let is_left_over = self.ring.has_left_over();
             let parser = &mut self.parser;
             let limits = &self.limits;
             let allowance = &mut self.allowance;
             let parsed = self.ring.pop(|memory, chain| {
+                if self.pauses.are_in_force() && !is_left_over {
+                    self.is_paused = true;
+                    return None;
+                }
                 let parsed = parser.parse(memory, chain, limits);
                 let bytes = if LIMITED { parser.bytes_to_limit(&parsed) } else { None };
                 match bytes {
@@ -536,7 +547,8 @@ impl<'a> QueueWorker<'a> {
             [BorrowedFd::borrow_raw(self.control.wake.as_raw_fd()), BorrowedFd::borrow_raw(self.kick.as_raw_fd())]
         };
         let idle_check = self.queue.free_idle_buffers();
-        let until = self.allowance.next_look().into_iter().chain(self.doubt).chain(idle_check).min();
+        let pause_check = self.is_paused.then(|| Instant::now() + pause::LOOK_INTERVAL);
+        let until = [self.allowance.next_look(), self.doubt, idle_check, pause_check].into_iter().flatten().min();
         self.queue.wait_until(until, &wakers).map_err(ServiceError::QueueIo)?;
         if self.doubt.take_if(|doubt| Instant::now() >= *doubt).is_some() {
             self.log_doubt();

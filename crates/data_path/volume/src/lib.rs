@@ -34,6 +34,7 @@ use uuid::Uuid;
 use block_io::EngineKind;
 use block_io::file::BlockFile;
 use block_io::pass::{JobStatus, board};
+use block_io::pause::Pauses;
 use block_io::statistics::{DeviceStatus, PvcRef, Statistics};
 use block_io::throttle::Throttle;
 use crypto::xts::{Implementation, Xts, XtsKey};
@@ -68,6 +69,7 @@ pub struct Volume {
     served_stack: Mutex<Weak<Stack>>,
     statistics: Statistics,
     throttle: Throttle,
+    pauses: Arc<Pauses>,
 }
 
 /// The properties of a new volume.
@@ -270,6 +272,7 @@ impl Volume {
             store: None,
             statistics: Statistics::default(),
             throttle: Throttle::default(),
+            pauses: Arc::default(),
         })
     }
 
@@ -406,6 +409,11 @@ impl Volume {
     /// The I/O limits for the guests' requests in this process.
     pub fn throttle(&self) -> &Throttle {
         &self.throttle
+    }
+
+    /// What holds the guests' new requests up in this process.
+    pub fn pauses(&self) -> &Arc<Pauses> {
+        &self.pauses
     }
 
     /// Whether the volume's folder has other files than those that this process has open, as after a restore of files.

@@ -56,6 +56,7 @@ impl Workers {
 }
 
 fn work(attachment: Arc<Attachment>, inbox: &Inbox) {
+    let pauses = attachment.volume().pauses().clone();
     let mut served = match Served::new(attachment) {
         Ok(served) => served,
         // `--queues` may leave no queue for this worker. One worker is enough.
@@ -64,7 +65,10 @@ fn work(attachment: Arc<Attachment>, inbox: &Inbox) {
     let mut scratch = Scratch::default();
     loop {
         match inbox.next_job(IDLE_INTERVAL) {
-            Ok(job) => job(&mut served, &mut scratch),
+            Ok(job) => {
+                pauses.await_end();
+                job(&mut served, &mut scratch);
+            }
             Err(RecvTimeoutError::Timeout) => served.drive_idle(),
             Err(RecvTimeoutError::Disconnected) => return,
         }

@@ -26,7 +26,7 @@ use super::messages::{
 use super::replica::RELEASE_TIME;
 use super::replica_status::ReplicaStatus;
 use super::server::CROWDED;
-use super::snapshots::{Cause, Edited, SnapshotEdit, SnapshotFailure, SnapshotList};
+use super::snapshots::{Cause, Edited, PausedEdit, SnapshotEdit, SnapshotFailure, SnapshotList};
 use super::socket::{BESIDE, SocketPlace, process_behind, waits_to_exit};
 use super::volume_status::VolumeStatus;
 use model::Incarnation;
@@ -105,6 +105,32 @@ pub fn edit_snapshots(place: &Path, edit: &SnapshotEdit, turn_time: Duration) ->
         if !is_busy || !pause_until(&mut backoff, deadline) {
             return Ok(answer?);
         }
+    }
+}
+
+/// A process whose guest's new requests wait: see [`AdminRequest::Pause`]. Dropping it ends the pause.
+pub struct Paused(UnixStream);
+
+impl Paused {
+    /// Pauses the process at `place`.
+    pub fn begin(place: &Path) -> Result<Paused, AskError> {
+        let stream = AskError::flatten(send(&writer_at(place)?, &AdminRequest::Pause, PAUSING_TIME))?;
+        match lines::read_answer(&mut BufReader::new(&stream))? {
+            ChangeResult::Done => Ok(Paused(stream)),
+            ChangeResult::Failed { reason } => Err(AskError::Failed(reason)),
+        }
+    }
+
+    /// Has the process begin the edit with which its pause ends.
+    pub fn order(&mut self, edit: &SnapshotEdit) -> Result<(), AskError> {
+        Ok(lines::write(&self.0, &AdminRequest::EditSnapshots { edit: edit.clone() })?)
+    }
+
+    /// Waits for the result of the [ordered](Self::order) edit.
+    pub fn await_edit(self) -> Result<PausedEdit, AskError> {
+        self.0.set_read_timeout(Some(CHANGE_TIME))?;
+        let answer: Result<PausedEdit, SnapshotFailure> = lines::read_answer(&mut BufReader::new(&self.0))?;
+        Ok(answer?)
     }
 }
 
@@ -249,6 +275,8 @@ fn send(place: &SocketPlace, request: &AdminRequest, time: Duration) -> io::Resu
 
 /// The timeout for a process that has exited, and will at best close the connection.
 const EXIT_TIME: Duration = Duration::from_millis(250);
+/// The timeout for the start of a pause. The other disks of the guest may be paused already.
+const PAUSING_TIME: Duration = Duration::from_millis(500);
 const ANSWER_TIME: Duration = Duration::from_secs(5);
 /// The timeout for a writer that is asked to give up its volume. It must finish a flush and close its copy.
 const GIVE_UP_TIME: Duration = Duration::from_secs(1);

@@ -63,6 +63,11 @@ pub enum AdminRequest {
     Snapshots,
     /// Takes or deletes a snapshot. Answered by a `Result` with [`Edited`](super::snapshots::Edited).
     EditSnapshots { edit: SnapshotEdit },
+    /// Keeps the guest's new requests waiting. Answered by a [`ChangeResult`].
+    ///
+    /// The client then sends [`EditSnapshots`](Self::EditSnapshots) on the same connection, and gets a `Result` with a
+    /// [`PausedEdit`](super::snapshots::PausedEdit). The pause ends with that edit, with the connection, or after some seconds.
+    Pause,
     /// Starts the fill of a clone that a machine uses, without the usual delay. Answered by a [`ChangeResult`].
     Fill,
     /// Has a process on standby claim the volume again, if a command such as an import has taken the volume from its

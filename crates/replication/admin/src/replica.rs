@@ -69,6 +69,7 @@ fn answer(client: &Client, request: AdminRequest, replica: &impl Replica) -> io:
         | AdminRequest::RemoveMember { .. }
         | AdminRequest::SetLimits(_)
         | AdminRequest::Fill
+        | AdminRequest::Pause
         | AdminRequest::ClaimBack
         | AdminRequest::Snapshots
         | AdminRequest::EditSnapshots { .. }

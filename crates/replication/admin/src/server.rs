@@ -88,7 +88,7 @@ impl Client {
         let serve = || {
             self.stream.set_nonblocking(false)?;
             self.stream.set_read_timeout(Some(REQUEST_TIME))?;
-            match lines::read_request(&self.stream)? {
+            match self.read_request()? {
                 Ok(request) => answer(&self, request),
                 Err(refused) => self.send(&refused),
             }
@@ -96,6 +96,11 @@ impl Client {
         if let Err(error) = serve() {
             log::debug!("a client of the admin socket was not answered: {error}");
         }
+    }
+
+    /// Reads the next request: see [`lines::read_request`].
+    pub(crate) fn read_request(&self) -> io::Result<Result<AdminRequest, Refused>> {
+        lines::read_request(&self.stream)
     }
 
     /// Sends one line of the answer. Fails if the client has gone.

@@ -89,6 +89,14 @@ pub struct Edited {
     pub pause_us: u64,
 }
 
+/// The result of an edit during a pause.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct PausedEdit {
+    pub edited: Edited,
+    /// False if the guest's requests have gone on before the edit had ended.
+    pub has_pause_lasted: bool,
+}
+
 /// The snapshots of a volume, as `volume snapshots --json` prints them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotList {

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::process::Pid;
@@ -22,10 +23,11 @@ use super::messages::{
     WriterPresence,
 };
 use super::server::{AdminListener, Client};
-use super::snapshots::{Cause, Edited, SnapshotEdit, SnapshotFailure, Snapshots};
+use super::snapshots::{Cause, Edited, PausedEdit, SnapshotEdit, SnapshotFailure, Snapshots};
 use super::socket::{SocketPlace, waits_to_exit};
 use super::volume_status::{ReplicationStatus, VolumeStatus};
 use block_io::pass::JobStatus;
+use block_io::pause::Pauses;
 use block_io::statistics::{DeviceStatus, PvcRef};
 use block_io::throttle::IoLimits;
 use model::{Incarnation, NewMember, NodeName};
@@ -45,6 +47,9 @@ pub trait Process: Snapshots + Send + Sync {
 
     /// Changes the I/O limits of the disk.
     fn set_limits(&self, change: IoLimits) -> Result<(), Failure>;
+
+    /// The pauses of the process's disk. `None` while the process shuts down.
+    fn pauses(&self) -> Option<Arc<Pauses>>;
 
     /// Names the PVC that the volume is for.
     fn set_pvc(&self, pvc: PvcRef);
@@ -352,11 +357,27 @@ fn answer(client: &Client, request: AdminRequest, state: &State) -> io::Result<(
         }
         AdminRequest::Snapshots => client.send(&process.describe()),
         AdminRequest::EditSnapshots { edit } => client.send(&state.edit_snapshots(&edit)),
+        AdminRequest::Pause => edit_in_pause(client, state),
         AdminRequest::Fill => client.send(&ChangeResult::from(process.fill())),
         AdminRequest::ClaimBack => client.send(&ChangeResult::from(process.claim_back())),
         AdminRequest::Presence => client.send(&process.presence()),
         request => answer_as_writer(client, request, state),
     }
+}
+
+/// Pauses the disk until the client's next request, an edit of the snapshots, is carried out.
+fn edit_in_pause(client: &Client, state: &State) -> io::Result<()> {
+    const PAUSE_MAX: Duration = Duration::from_secs(5);
+    let Some(pauses) = state.process.pauses() else { return client.refuse("this process is stopping") };
+    let began = Instant::now();
+    let pause = pauses.begin(began + PAUSE_MAX);
+    client.send(&ChangeResult::Done)?;
+    let Ok(AdminRequest::EditSnapshots { edit }) = client.read_request()? else { return Ok(()) };
+    let edited = state.edit_snapshots(&edit);
+    let has_pause_lasted = pause.has_lasted();
+    drop(pause);
+    let pause_us = began.elapsed().min(PAUSE_MAX).as_micros() as u64;
+    client.send(&edited.map(|edited| PausedEdit { edited: Edited { pause_us, ..edited }, has_pause_lasted }))
 }
 
 /// Answers the requests whose answer depends on whether this process has claimed the volume.
@@ -383,6 +404,7 @@ fn answer_as_writer(client: &Client, request: AdminRequest, state: &State) -> io
         | AdminRequest::Release { .. }
         | AdminRequest::Resize { .. }
         | AdminRequest::Fill
+        | AdminRequest::Pause
         | AdminRequest::ClaimBack
         | AdminRequest::Snapshots
         | AdminRequest::EditSnapshots { .. }
@@ -489,6 +511,10 @@ mod tests {
 
         fn set_limits(&self, _: IoLimits) -> Result<(), Failure> {
             Err("no".into())
+        }
+
+        fn pauses(&self) -> Option<Arc<Pauses>> {
+            None
         }
 
         fn set_pvc(&self, _: PvcRef) {}

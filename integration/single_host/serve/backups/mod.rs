@@ -1,6 +1,7 @@
 //! Backups of a volume in one folder: what they contain, what they read, and what interruptions leave.
 
 mod environment;
+mod groups;
 mod holes;
 mod interruptions;
 mod losses;

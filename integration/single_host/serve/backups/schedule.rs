@@ -11,14 +11,14 @@ use support::served::Served;
 use super::Disk;
 use super::losses::flip_bit;
 
-const RUN: &str = "backup run --disks disks --state .";
+pub(super) const RUN: &str = "backup run --disks disks --state .";
 const NEWEST: &str = "sealblk_backup_newest_timestamp_seconds";
 const FAILED: &str = "sealblk_backup_failed";
 const DAMAGED: &str = "sealblk_backup_damaged";
 
 impl Disk {
     /// A disk with data, whose host has these defaults beside its target.
-    fn scheduled(defaults: &str) -> Disk {
+    pub(super) fn scheduled(defaults: &str) -> Disk {
         let mut disk = Disk::with_data();
         fs::create_dir(disk.path("disks")).unwrap();
         disk.set_defaults(&format!("backup: {}\n{defaults}", disk.path("target").display()));
@@ -32,7 +32,7 @@ impl Disk {
     }
 
     /// Writes the settings of the disk whose volume is in the directory `name`.
-    fn set(&self, name: &str, more: &str) {
+    pub(super) fn set(&self, name: &str, more: &str) {
         let here = self.volume.folder().display();
         let settings = format!("dir: {here}/{name}\nsocket: {here}/{name}.sock\nkey: file:{here}/key\n{more}\n");
         fs::write(self.path(&format!("disks/{name}.yaml")), settings).unwrap();
@@ -53,7 +53,7 @@ impl Disk {
         record[0].clone()
     }
 
-    fn backup_count(&self) -> usize {
+    pub(super) fn backup_count(&self) -> usize {
         self.json("backup list TARGET").as_array().unwrap().len()
     }
 }

@@ -27,14 +27,14 @@ pub fn look_after(group: Vec<&mut NightlyDisk>, schedule: &str, progress: &mut O
         }
         return;
     }
-    let Snapshots { jobs, freeze_failure } = take_snapshots(&members, schedule, note_target);
+    let Snapshots { jobs, failure } = take_snapshots(&members, schedule, note_target);
     let mut backups = Vec::new();
     for job in jobs {
         backups.push(job.and_then(|job| job.run(progress)));
         progress.end_phase();
     }
     for (member, backup) in members.iter_mut().zip(backups) {
-        if let Some(failure) = &freeze_failure {
+        if let Some(failure) = &failure {
             member.disk.fail_because(failure);
         }
         let outcome = finish(member, backup, progress);

@@ -3,6 +3,9 @@
 //! The rules are applied to each line twice: to all its backups, and to its whole backups alone. A backup stays if either
 //! keeps it. So a damaged backup never takes the place of a whole one.
 //!
+//! They are applied once more to the backups of complete [groups](crate::group). So all disks of a VM keep the same instants, also if
+//! one of them has missed some nights.
+//!
 //! A line has **ended** if a newer line has come from the same path of the same host, as after the directory was put back
 //! from a copy. Once a backup of the newer line has been read back whole, the ended line counts as a part of that line.
 //!
@@ -13,6 +16,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use super::survey::{Judged, Verdict};
+use crate::group::GroupState;
 use crate::line::Line;
 use crate::retention::Quota;
 use crate::{BackupError, Backups, DAY_S, Lines, LostRanges, Manifest, Retention};
@@ -56,6 +60,7 @@ struct Place {
 struct Quotas {
     all: Quota,
     whole: Quota,
+    of_whole_vm: Quota,
 }
 
 impl<'a> Choice<'a> {
@@ -167,7 +172,7 @@ impl<'a> Choice<'a> {
         let time_s = match &verdict.manifest {
             Some(manifest) => {
                 self.last_lines = self.lines_of(manifest, verdict);
-                manifest.begun_s()
+                manifest.time_for_rules_s()
             }
             None if is_lasting => verdict.id.begun_s(),
             // It may be the only backup of its line.
@@ -175,9 +180,14 @@ impl<'a> Choice<'a> {
         };
         let mut is_kept = self.last_lines.is_empty();
         for &line in &self.last_lines {
-            let fresh = || Quotas { all: Quota::new(self.retention), whole: Quota::new(self.retention) };
+            let fresh = || Quotas {
+                all: Quota::new(self.retention),
+                whole: Quota::new(self.retention),
+                of_whole_vm: Quota::new(self.retention),
+            };
             let quotas = self.quotas.entry(line).or_insert_with(fresh);
             is_kept |= quotas.all.admit(time_s);
+            is_kept |= keeps_for_group(&mut quotas.of_whole_vm, judged, time_s);
             is_kept |= match verdict.problem {
                 None => quotas.whole.admit(time_s),
                 // Until a whole backup is seen, each damaged one may have what the others lack.
@@ -186,6 +196,23 @@ impl<'a> Choice<'a> {
             };
         }
         is_kept
+    }
+}
+
+/// Whether a backup stays as one of the instants at which all disks of its VM can be restored.
+fn keeps_for_group(quota: &mut Quota, judged: &Judged, time_s: u64) -> bool {
+    let Verdict { manifest, problem, .. } = &judged.verdict;
+    match judged.group {
+        Some(GroupState::Complete) if problem.is_none() => quota.admit(time_s),
+        Some(GroupState::Complete | GroupState::Damaged) => quota.would_admit(time_s),
+        Some(GroupState::Lacking) => false,
+        None => {
+            // The VM has only this disk now. So the groups from before leave in their turn.
+            if problem.is_none() && manifest.as_ref().is_some_and(|manifest| manifest.provenance.schedule.is_some()) {
+                quota.admit(time_s);
+            }
+            false
+        }
     }
 }
 

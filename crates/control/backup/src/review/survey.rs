@@ -4,9 +4,10 @@ use std::collections::{BTreeSet, HashMap};
 
 use super::{CheckRecord, KnownList};
 use crate::archive::WRONG_DIGEST;
+use crate::group::GroupState;
 use crate::inventory::{Condition, Inventory};
 use crate::list::PieceName;
-use crate::{Archive, BackupError, BackupId, Manifest, PieceList};
+use crate::{Archive, BackupError, BackupId, Groups, Manifest, PieceList};
 
 /// What a review has found out about one backup.
 pub struct Verdict {
@@ -24,6 +25,8 @@ pub struct Judged {
     pub verdict: Verdict,
     /// `None` if the manifest or the list cannot be used.
     pub list: Option<PieceList>,
+    /// What the other volumes of the backup's group have. `None` for a backup without a group.
+    pub group: Option<GroupState>,
 }
 
 /// The pieces of an archive, and which of them the backups that stay need.
@@ -37,6 +40,7 @@ pub struct Survey<'a> {
     /// For some pieces that were not listed, whether the target has given them nonetheless.
     unlisted: HashMap<PieceName, bool>,
     known_list: Option<KnownList>,
+    groups: Groups<'a>,
 }
 
 impl<'a> Survey<'a> {
@@ -49,6 +53,7 @@ impl<'a> Survey<'a> {
             unowned: BTreeSet::new(),
             unlisted: HashMap::new(),
             known_list,
+            groups: Groups::of(archive.objects),
         })
     }
 
@@ -61,7 +66,7 @@ impl<'a> Survey<'a> {
             Err(BackupError::Missing { .. }) if verdict.manifest.is_none() => return Ok(None),
             Err(error) if error.is_of_one_object() => {
                 verdict.problem = Some(error);
-                return Ok(Some(Judged { verdict, list: None }));
+                return Ok(Some(Judged { verdict, list: None, group: None }));
             }
             Err(error) => return Err(error),
         };
@@ -80,7 +85,16 @@ impl<'a> Survey<'a> {
             }
         }
         verdict.problem = example.map(|example| BackupError::Incomplete { pieces: lost, example: Box::new(example) });
-        Ok(Some(Judged { verdict, list: Some(list) }))
+        let group = self.state_of_others(&verdict)?;
+        Ok(Some(Judged { verdict, list: Some(list), group }))
+    }
+
+    fn state_of_others(&mut self, verdict: &Verdict) -> Result<Option<GroupState>, BackupError> {
+        let Some(group) = verdict.manifest.as_ref().and_then(|manifest| manifest.provenance.group.as_ref()) else {
+            return Ok(None);
+        };
+        let others = group.volumes.iter().copied().filter(|volume| *volume != self.archive.volume);
+        self.groups.state_of(group, others).map(Some)
     }
 
     /// Notes that the pieces of a backup are needed.

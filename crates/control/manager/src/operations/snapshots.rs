@@ -5,6 +5,7 @@
 use std::path::PathBuf;
 
 use crate::folder_snapshots::{Unserved, look_at};
+use crate::orders::instant::{self, TakenTogether, WantedSnapshot};
 use crate::orders::turn::Turn;
 use crate::orders::{Order, Refusal, Refused, Route, SnapshotOutcome, Subject, Terms, give};
 use crate::{Handle, Kind, ManagerError};
@@ -38,6 +39,34 @@ pub fn take(volume: &Handle, name: &SnapshotName) -> Result<Taken, ManagerError>
     Ok(Taken { snapshot, is_new: edited.is_changed, pause_us: edited.pause_us })
 }
 
+/// Takes a snapshot of each volume, all at one instant. None may have one of that name. Returns how long writes have waited, in µs.
+///
+/// After an error no volume has the snapshot, as far as it could be deleted again.
+pub fn take_together(volumes: &[Handle], name: &SnapshotName) -> Result<u64, ManagerError> {
+    let wanted: Vec<_> = volumes.iter().map(|volume| WantedSnapshot { volume, name }).collect();
+    let TakenTogether { outcomes, flaw } = instant::take_together(&wanted, Terms::default());
+    let mut failure = None;
+    let mut taken = Vec::new();
+    let mut pause_us = 0;
+    for (volume, outcome) in volumes.iter().zip(outcomes) {
+        match outcome {
+            Ok(outcome) => {
+                outcome.log_warnings(volume);
+                pause_us = pause_us.max(outcome.edited.pause_us);
+                taken.push(volume);
+            }
+            Err(error) => failure = failure.or(Some(error)),
+        }
+    }
+    let Some(failure) = failure.or(flaw.map(ManagerError::NoInstant)) else { return Ok(pause_us) };
+    for volume in taken {
+        if let Err(error) = edit(volume, SnapshotEdit::Delete(name.clone()), Terms::default()) {
+            log::warn!("snapshot {name} stays: {error}");
+        }
+    }
+    Err(failure)
+}
+
 /// Lists the snapshots of a volume, each with the clones that need it.
 pub fn list(volume: &Handle) -> Result<SnapshotList, ManagerError> {
     Access::to(volume)?.list_with_clones()
@@ -66,11 +95,9 @@ pub fn delete(volume: &Handle, name: &SnapshotName) -> Result<Removal, ManagerEr
 
 /// Takes or deletes a snapshot, and warns of each file system that was not frozen for it.
 pub fn edit(volume: &Handle, edit: SnapshotEdit, terms: Terms<'_>) -> Result<Edited, ManagerError> {
-    let SnapshotOutcome { edited, warnings } = give(volume, &Order::EditSnapshots(edit), terms)?;
-    for warning in warnings {
-        log::warn!("{volume}: {warning}");
-    }
-    Ok(edited)
+    let outcome: SnapshotOutcome = give(volume, &Order::EditSnapshots(edit), terms)?;
+    outcome.log_warnings(volume);
+    Ok(outcome.edited)
 }
 
 /// The error for a snapshot that does not exist.

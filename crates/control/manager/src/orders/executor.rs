@@ -50,10 +50,13 @@ fn execute_at(place: &Path, order: &Order, terms: Terms<'_>) -> Result<Outcome, 
 fn execute_by_writer(volume: &Handle, order: &Order, terms: Terms<'_>) -> Result<Outcome, ManagerError> {
     let refused = |refusal: Refusal| refusal.of(order, volume);
     let _turn = take_turn(volume, order, terms)?;
-    match find_process(volume, order)? {
-        Some(process) if !process.is_on_standby() => hand_over(&process, order, terms).map_err(refused),
-        _ => Err(refused(Refusal::NotServed)),
-    }
+    let process = local_writer(volume, order)?.ok_or_else(|| refused(Refusal::NotServed))?;
+    hand_over(&process, order, terms).map_err(refused)
+}
+
+/// The process of this host that is the volume's writer.
+pub(super) fn local_writer(volume: &Handle, order: &Order) -> Result<Option<Process>, ManagerError> {
+    Ok(find_process(volume, order)?.filter(|process| !process.is_on_standby()))
 }
 
 fn execute_by_any(volume: &Handle, order: &Order, terms: Terms<'_>) -> Result<Outcome, ManagerError> {

@@ -7,13 +7,14 @@
 //! ```
 //!
 //! Commands, backups and the CSI controller call [`give`]. Upkeep and the CSI driver of a node know the process that
-//! serves a volume, and call [`execute`]. No other code sends a changing request to the admin socket of a writer.
+//! serves a volume, and call [`execute`]. Except for [`instant`], no other code sends a changing request to the admin socket of a writer.
 //!
 //! | module | contents |
 //! | --- | --- |
 //! | `order` | the orders, and their outcomes |
 //! | `refusal` | why an order was not carried out |
 //! | `executor` | takes the turn, freezes what is mounted, and chooses who does the work |
+//! | [`instant`] | takes the snapshots of several volumes at one instant |
 //! | `process` | hands an order to the process that serves the volume |
 //! | `borrowed` | carries an order out in this process |
 //! | `device` | the block device of a volume: its freeze, and its size |
@@ -23,6 +24,7 @@
 mod borrowed;
 mod device;
 mod executor;
+pub mod instant;
 mod order;
 mod process;
 mod refusal;

@@ -4,6 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::Handle;
 use admin::messages::{MemberRepair, ScrubOutcome, ScrubRequest};
 use admin::snapshots::{Edited, SnapshotEdit};
 use admin::volume_status::VolumeStatus;
@@ -140,6 +141,14 @@ pub struct SnapshotOutcome {
     pub edited: Edited,
     /// A sentence for each mounted file system that was not frozen for a new snapshot.
     pub warnings: Vec<String>,
+}
+
+impl SnapshotOutcome {
+    pub(crate) fn log_warnings(&self, volume: &Handle) {
+        for warning in &self.warnings {
+            log::warn!("{volume}: {warning}");
+        }
+    }
 }
 
 /// The type in which the giver of an order expects its outcome.

@@ -3,7 +3,7 @@
 //! Another process may ask for the copy on this node at any time. It gets the copy while no guest runs here, or once it
 //! has replaced this process as the writer. That ends this process's claim.
 
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::Inner;
@@ -14,6 +14,7 @@ use admin::snapshots::{CloneStatus, SnapshotEdit, SnapshotFailure, SnapshotList,
 use admin::volume_status::{ReplicationStatus, StatusSource};
 use admin::writer::Process;
 use block_io::pass::JobStatus;
+use block_io::pause::Pauses;
 use block_io::statistics::{DeviceStatus, PvcRef};
 use block_io::throttle::IoLimits;
 use model::{Incarnation, SnapshotName};
@@ -56,6 +57,10 @@ impl Process for Answers {
     fn set_limits(&self, change: IoLimits) -> Result<(), Failure> {
         let inner = self.0.upgrade().ok_or("this process is stopping")?;
         Ok(inner.plan.volume.throttle().change(change)?)
+    }
+
+    fn pauses(&self) -> Option<Arc<Pauses>> {
+        Some(self.0.upgrade()?.plan.volume.pauses().clone())
     }
 
     fn set_pvc(&self, pvc: PvcRef) {

@@ -28,6 +28,7 @@ use admin::writer::{Process, WriterAdmin};
 use block_io::EngineKind;
 use block_io::full_disk::OnFull;
 use block_io::pass::JobStatus;
+use block_io::pause::Pauses;
 use block_io::statistics::{DeviceStatus, PvcRef};
 use block_io::throttle::IoLimits;
 use disk_format::{
@@ -435,6 +436,10 @@ impl Process for Answers {
 
     fn set_limits(&self, change: IoLimits) -> Result<(), Failure> {
         Ok(self.volume.throttle().change(change)?)
+    }
+
+    fn pauses(&self) -> Option<Arc<Pauses>> {
+        Some(self.volume.pauses().clone())
     }
 
     fn set_pvc(&self, pvc: PvcRef) {

@@ -7,8 +7,10 @@ use super::need::{Need, may_be_in_use};
 use crate::freeze::Frozen;
 use backup::Target;
 use manager::ManagerError;
+use manager::operations::backup::group::{self, GroupMember, GroupRequest};
 use manager::operations::backup::{BackupJob, BackupRequest, FreezeCommands, Right};
 use manager::orders::NoCourier;
+use manager::orders::instant::Flaw;
 
 /// A disk whose target is open.
 pub struct Member<'a> {
@@ -17,39 +19,53 @@ pub struct Member<'a> {
     pub need: Need,
 }
 
+impl Member<'_> {
+    /// `None` for a disk without encryption, which never gets a backup.
+    fn in_group(&self) -> Option<GroupMember<'_>> {
+        let volume = &self.disk.volume;
+        let is_encrypted = !matches!(volume.key(), Ok(None));
+        Some(GroupMember { volume: volume.id().ok().filter(|_| is_encrypted)?, target: self.target.place() })
+    }
+}
+
 /// The backups of a group, ready to run.
 pub struct Snapshots<'a> {
     /// One for each member.
     pub jobs: Vec<Result<BackupJob<'a>, ManagerError>>,
-    /// Why the guest was not frozen or not thawed.
-    pub freeze_failure: Option<String>,
+    /// Why the guest was not frozen or not thawed, or why its snapshots are not of one instant.
+    pub failure: Option<String>,
 }
 
-/// Takes the snapshots of all members while the guest is frozen. `note_target` gets each target that is to store a key.
+/// Takes the snapshots of all members at one instant, while the guest is frozen. `note_target` gets each target that is to store a key.
 pub fn take_snapshots<'a>(members: &'a [Member<'_>], schedule: &'a str, note_target: fn(&Target)) -> Snapshots<'a> {
     let mut jobs: Vec<_> = members.iter().map(|member| prepare(member, schedule, note_target)).collect();
-    let mut freeze_failure = None;
+    let mut failure = None;
     let mut frozen = Vec::new();
     for commands in freeze_commands(members) {
         match Frozen::freeze(commands, Some(FREEZE_LIMIT)) {
             Ok(guest) => frozen.push(guest),
             // A backup as after a power cut is better than none.
-            Err(error) => freeze_failure = Some(format!("the guest is not frozen for its backup: {error}")),
+            Err(error) => failure = Some(format!("the guest is not frozen for its backup: {error}")),
         }
     }
-    for job in &mut jobs {
-        if let Ok(prepared) = job
-            && let Err(error) = prepared.take_snapshot()
-        {
-            *job = Err(error);
-        }
+    let unprepared =
+        members.iter().zip(&jobs).filter(|(_, job)| job.is_err()).filter_map(|(member, _)| member.in_group());
+    let request = GroupRequest {
+        unprepared: unprepared.collect(),
+        is_guest_frozen: !frozen.is_empty() && failure.is_none(),
+        courier: &NoCourier,
+    };
+    match group::take_snapshots(&mut jobs, request) {
+        Some(flaw @ Flaw::EarlierRelease(_)) => log::warn!("{}", ManagerError::NoInstant(flaw)),
+        Some(flaw) => failure = Some(ManagerError::NoInstant(flaw).to_string()),
+        None => {}
     }
     for guest in frozen {
         if let Err(error) = guest.thaw() {
-            freeze_failure = Some(error.to_string());
+            failure = Some(error.to_string());
         }
     }
-    Snapshots { jobs, freeze_failure }
+    Snapshots { jobs, failure }
 }
 
 fn prepare<'a>(

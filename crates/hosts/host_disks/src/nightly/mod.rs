@@ -4,6 +4,7 @@ pub mod group;
 pub mod key;
 pub mod need;
 pub mod record;
+mod vm;
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -17,6 +18,7 @@ use manager::operations::backup::{BackupKey, Schedule, ScheduledDisk, check_moun
 use manager::settings::{self, Settings};
 use manager::words::one_line;
 use manager::{Handle, ManagerError, VolumeOptions, defaults};
+use vm::Vm;
 
 /// The disks of this host.
 pub struct Disks {
@@ -36,6 +38,7 @@ pub struct NightlyDisk {
     pub state: ScheduledDisk,
     /// True if the run does nothing more for this disk.
     pub is_given_up: bool,
+    vm: Vm,
 }
 
 /// What the program knows about the settings of disks.
@@ -96,7 +99,8 @@ impl Disks {
             state.has_failed = true;
             schedule.retention = None;
         }
-        self.scheduled.push(NightlyDisk { volume, schedule, state: state.clone(), is_given_up: false });
+        let vm = Vm::of(&volume);
+        self.scheduled.push(NightlyDisk { volume, schedule, state: state.clone(), is_given_up: false, vm });
         Ok(())
     }
 
@@ -112,7 +116,7 @@ impl Disks {
         let mut groups: Vec<Vec<&mut NightlyDisk>> = Vec::new();
         for disk in self.scheduled.iter_mut().filter(|disk| !disk.is_given_up) {
             let is_its_group = |group: &mut Vec<&mut NightlyDisk>| {
-                group.iter().any(|member| member.schedule.is_grouped_with(&disk.schedule))
+                group.iter().any(|member| member.schedule.is_grouped_with(&disk.schedule) || member.vm.is(&disk.vm))
             };
             let mut joined: Vec<&mut NightlyDisk> = groups.extract_if(.., is_its_group).flatten().collect();
             joined.push(disk);

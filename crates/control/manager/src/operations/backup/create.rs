@@ -10,18 +10,20 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::group::GroupMember;
 use super::leftovers::Run;
 use super::source::{self, Ciphertext};
 use super::{home, mounts};
 use crate::operations::CommandJob;
 use crate::operations::merge::{Patience, merge};
 use crate::operations::{Watcher, snapshots};
+use crate::orders::instant::WantedSnapshot;
 use crate::orders::{Courier, Terms};
 use crate::sealed_json;
 use crate::{Handle, Kind, ManagerError, drive_class, wrapped_keys};
 use admin::snapshots::{SnapshotEdit, now_s};
 use backup::create::{Created, NewBackup, Source, create};
-use backup::{Archive, BackupError, BackupPermit, Disk, Provenance, Pvc, Target, TargetPlace, snapshot_name};
+use backup::{Archive, BackupError, BackupPermit, Disk, Group, Provenance, Pvc, Target, TargetPlace, snapshot_name};
 use crypto::derive::WriterKey;
 use crypto::wrap::Wrapping;
 use crypto::xts::XtsKey;
@@ -102,6 +104,7 @@ pub struct BackupJob<'a> {
     run: Option<Run>,
     /// True from the attempt to take the snapshot until a manifest may name it.
     is_snapshot_unused: bool,
+    group: Option<Group>,
 }
 
 impl<'a> BackupJob<'a> {
@@ -170,6 +173,7 @@ impl<'a> BackupJob<'a> {
             snapshot,
             run,
             is_snapshot_unused: false,
+            group: None,
         };
         job.delete_leftovers(Run::leftovers_at_start)?;
         Ok(job)
@@ -194,11 +198,30 @@ impl<'a> BackupJob<'a> {
         Ok(())
     }
 
+    pub(super) fn needs_snapshot(&self) -> bool {
+        self.run.is_some()
+    }
+
+    /// Leaves the taking of the snapshot to the caller.
+    pub(super) fn hand_snapshot_over(&mut self) -> WantedSnapshot<'_> {
+        self.is_snapshot_unused = true;
+        WantedSnapshot { volume: self.volume, name: &self.snapshot }
+    }
+
+    pub(super) fn as_member(&self) -> GroupMember<'a> {
+        GroupMember { volume: self.disk.volume, target: self.target.place() }
+    }
+
+    pub(super) fn join(&mut self, group: Group) {
+        self.group = Some(group);
+    }
+
     /// Copies the snapshot to the target, and then deletes the snapshot of the backup before.
     pub fn run(mut self, progress: &mut dyn Watcher) -> Result<Created, ManagerError> {
         // The edition comes before any read, so that a repair during the backup leads to another one.
         let edition = source::edition(self.volume)?;
-        let provenance = Provenance::new(home::describe(self.volume)?, edition, self.schedule.map(str::to_owned));
+        let mut provenance = Provenance::new(home::describe(self.volume)?, edition, self.schedule.map(str::to_owned));
+        provenance.group = self.group.take();
         let mut opened_s = now_s();
         let mut source = Ciphertext::open(self.volume, &self.snapshot, self.key)?;
         // Within its first second, a user's snapshot could be replaced by another with the same record. The next backup

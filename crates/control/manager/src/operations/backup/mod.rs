@@ -3,6 +3,7 @@
 //! | file | what it does |
 //! | --- | --- |
 //! | `create` | takes the snapshot for a backup, and deletes the snapshots that no later backup needs |
+//! | `group` | takes the snapshots for the backups of several disks at one instant |
 //! | `leftovers` | decides which those are, while other backups may run |
 //! | `mounts` | notices that the drive of a target is not mounted |
 //! | `source` | reads a snapshot's ciphertext, with the volume's key or without it |
@@ -18,6 +19,7 @@ mod create;
 mod edition;
 mod filling;
 mod find;
+pub mod group;
 mod home;
 mod leftovers;
 mod mounts;

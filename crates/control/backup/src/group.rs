@@ -1,0 +1,106 @@
+//! The backups of several disks from one instant.
+
+use std::collections::hash_map::{Entry, HashMap};
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::review::CheckRecord;
+use crate::{Archive, BackupError, BackupId, Manifest, Objects};
+
+/// What the manifests of a group have in common.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Group {
+    pub id: Uuid,
+    /// When the snapshots were taken, in seconds since 1970.
+    pub taken_s: u64,
+    /// The volumes that were to be backed up to this target.
+    pub volumes: Vec<Uuid>,
+}
+
+/// Whether a target can restore all disks of a group. A better state is greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum GroupState {
+    /// A volume has no backup of the group.
+    Lacking,
+    /// Each volume has its backup, and a check has found one of them damaged. That may have been mended since.
+    Damaged,
+    Complete,
+}
+
+/// The backups of groups in one target. Each archive is read once, when a group first names it.
+pub struct Groups<'a> {
+    objects: &'a dyn Objects,
+    /// For each volume, its backups by the ids of their groups.
+    archives: HashMap<Uuid, HashMap<Uuid, Member>>,
+}
+
+/// The backup that one volume has of a group.
+#[derive(Clone, Copy)]
+struct Member {
+    id: BackupId,
+    is_damaged: bool,
+}
+
+impl<'a> Groups<'a> {
+    pub fn of(objects: &'a dyn Objects) -> Groups<'a> {
+        Groups { objects, archives: HashMap::new() }
+    }
+
+    /// The backup that a volume has of a group.
+    pub fn backup_of(&mut self, volume: Uuid, group: &Group) -> Result<Option<BackupId>, BackupError> {
+        Ok(self.member(volume, group)?.map(|member| member.id))
+    }
+
+    /// The state of a group, as far as these of its `volumes` are concerned.
+    pub(crate) fn state_of(
+        &mut self,
+        group: &Group,
+        volumes: impl Iterator<Item = Uuid>,
+    ) -> Result<GroupState, BackupError> {
+        let mut state = GroupState::Complete;
+        for volume in volumes {
+            match self.member(volume, group)? {
+                None => return Ok(GroupState::Lacking),
+                Some(member) if member.is_damaged => state = GroupState::Damaged,
+                Some(_) => {}
+            }
+        }
+        Ok(state)
+    }
+
+    /// The newest backup of a volume whose group is complete, or else the newest one whose group lacks no backup.
+    pub fn best_of(&mut self, volume: Uuid) -> Result<Option<Manifest>, BackupError> {
+        let archive = Archive::new(self.objects, volume);
+        let mut damaged = None;
+        for manifest in archive.usable_manifests(&archive.backups()?) {
+            let manifest = manifest?;
+            let Some(group) = &manifest.provenance.group else { continue };
+            match self.state_of(group, group.volumes.iter().copied())? {
+                GroupState::Complete => return Ok(Some(manifest)),
+                GroupState::Damaged => damaged = damaged.or(Some(manifest)),
+                GroupState::Lacking => {}
+            }
+        }
+        Ok(damaged)
+    }
+
+    fn member(&mut self, volume: Uuid, group: &Group) -> Result<Option<Member>, BackupError> {
+        let backups = match self.archives.entry(volume) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(backups_by_group(Archive::new(self.objects, volume))?),
+        };
+        Ok(backups.get(&group.id).copied())
+    }
+}
+
+fn backups_by_group(archive: Archive<'_>) -> Result<HashMap<Uuid, Member>, BackupError> {
+    let checked = CheckRecord::read(archive)?.map(|record| record.backups).unwrap_or_default();
+    let mut by_group = HashMap::new();
+    for manifest in archive.usable_manifests(&archive.backups()?) {
+        let Manifest { id, provenance, .. } = manifest?;
+        let is_damaged = checked.get(&id).is_some_and(|checked| checked.problem.is_some());
+        by_group.extend(provenance.group.map(|group| (group.id, Member { id, is_damaged })));
+    }
+    Ok(by_group)
+}

@@ -1,0 +1,73 @@
+//! Takes the snapshots for the backups of one VM's disks, and makes those backups a group.
+
+use uuid::Uuid;
+
+use super::BackupJob;
+use crate::ManagerError;
+use crate::orders::instant::{Flaw, TakenTogether, WantedSnapshot, take_together};
+use crate::orders::{Courier, Refusal, Terms};
+use admin::snapshots::now_s;
+use backup::{Group, TargetPlace};
+
+/// A backup that is ready, or why it is not.
+pub type Prepared<'a> = Result<BackupJob<'a>, ManagerError>;
+
+/// A volume that belongs to a group, whether or not it gets its backup.
+pub struct GroupMember<'a> {
+    pub volume: Uuid,
+    pub target: &'a TargetPlace,
+}
+
+/// What a group needs beside its jobs.
+pub struct GroupRequest<'a> {
+    /// The members whose jobs could not be prepared. Without their backups the group is not complete.
+    pub unprepared: Vec<GroupMember<'a>>,
+    /// True if the guest writes nothing meanwhile, so that its disks need no pause.
+    pub is_guest_frozen: bool,
+    pub courier: &'a dyn Courier,
+}
+
+/// Takes the snapshots of the jobs that need one. A job whose snapshot fails becomes that error.
+///
+/// Returns the reason if the snapshots may be of different instants. The backups are no group then.
+pub fn take_snapshots<'a>(jobs: &mut [Prepared<'a>], request: GroupRequest<'a>) -> Option<Flaw> {
+    let mut due: Vec<&mut Prepared<'a>> =
+        jobs.iter_mut().filter(|job| job.as_ref().is_ok_and(BackupJob::needs_snapshot)).collect();
+    let taken_s = now_s();
+    let (outcomes, flaw) = take_due(due.iter_mut().flat_map(|job| job.as_mut()).collect(), request.courier);
+    let mut members = request.unprepared;
+    for (job, outcome) in due.iter_mut().zip(outcomes) {
+        let is_left_to_other_host =
+            matches!(&outcome, Err(error) if matches!(error.refusal(), Some(Refusal::Elsewhere(_))));
+        if !is_left_to_other_host {
+            members.extend(job.as_ref().map(BackupJob::as_member));
+        }
+        if let Err(error) = outcome {
+            **job = Err(error);
+        }
+    }
+    if flaw.is_some() && !request.is_guest_frozen {
+        return flaw;
+    }
+    let id = Uuid::new_v4();
+    for job in due.into_iter().flatten() {
+        let in_its_target = members.iter().filter(|member| member.target == job.as_member().target);
+        let volumes: Vec<Uuid> = in_its_target.map(|member| member.volume).collect();
+        if members.len() > 1 {
+            job.join(Group { id, taken_s, volumes });
+        }
+    }
+    None
+}
+
+fn take_due(mut jobs: Vec<&mut BackupJob<'_>>, courier: &dyn Courier) -> (Vec<Result<(), ManagerError>>, Option<Flaw>) {
+    if let [job] = &mut jobs[..] {
+        return (vec![job.take_snapshot()], None);
+    }
+    let wanted: Vec<WantedSnapshot<'_>> = jobs.iter_mut().map(|job| job.hand_snapshot_over()).collect();
+    let TakenTogether { outcomes, flaw } = take_together(&wanted, Terms { courier, ..Terms::default() });
+    for (snapshot, outcome) in wanted.iter().zip(&outcomes) {
+        outcome.iter().for_each(|taken| taken.log_warnings(snapshot.volume));
+    }
+    (outcomes.into_iter().map(|outcome| outcome.map(drop)).collect(), flaw)
+}

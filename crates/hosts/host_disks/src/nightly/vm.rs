@@ -1,0 +1,28 @@
+//! Finds out which disks belong to one VM.
+
+use crate::Root;
+use crate::libvirt::definitions;
+use admin::client::volume_status;
+use manager::Handle;
+
+/// What is known of the VM that has a disk.
+pub struct Vm {
+    /// The process that is connected to the disk.
+    process: Option<i32>,
+    /// The name of the domain of libvirt. That VM may be off, and may start during the run.
+    domain: Option<String>,
+}
+
+impl Vm {
+    pub fn of(volume: &Handle) -> Vm {
+        let status = volume.process().ok().flatten().and_then(|place| volume_status(&place).ok()?);
+        let process = status.and_then(|status| status.device.machine).map(|machine| machine.process);
+        let domain = definitions::of_volume(&Root::new("/"), volume).map(|definition| definition.name);
+        Vm { process: process.filter(|process| *process != 0), domain }
+    }
+
+    pub fn is(&self, other: &Vm) -> bool {
+        (self.process.is_some() && self.process == other.process)
+            || (self.domain.is_some() && self.domain == other.domain)
+    }
+}

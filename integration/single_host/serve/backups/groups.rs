@@ -1,0 +1,226 @@
+//! The disks of one VM get their snapshots at one instant, and their backups are pruned and restored together.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use support::guest::Guest;
+use support::nodes::{fail, succeed};
+use support::paths::sealblk_program;
+use support::process::Process;
+use support::{releases, wait_until};
+
+use super::Disk;
+use super::schedule::RUN;
+
+const DISKS: [&str; 2] = ["first", "second"];
+
+/// Two disks with nightly backups, and their processes.
+struct Vm {
+    processes: Vec<Process>,
+    host: Disk,
+}
+
+impl Vm {
+    fn new(defaults: &str) -> Vm {
+        Vm::served_by(Path::new(sealblk_program()), defaults)
+    }
+
+    fn served_by(program: &Path, defaults: &str) -> Vm {
+        let host = Disk::scheduled(defaults);
+        fs::remove_file(host.path("disks/volume.yaml")).unwrap();
+        let serve = |name: &str| {
+            host.run(&format!("volume create {name} --size 1M --key file:key"));
+            host.set(name, "");
+            let socket = host.path(&format!("{name}.sock"));
+            let mut command = Command::new(program);
+            command.arg("serve").arg(host.path(name)).arg("--socket").arg(&socket).args(["--key", "file:key"]);
+            let process = Process::start(name, host.volume.folder(), command.current_dir(host.volume.folder()));
+            wait_until("the socket", || socket.exists());
+            process
+        };
+        Vm { processes: DISKS.map(serve).into(), host }
+    }
+
+    fn connect(&self, disk: &str) -> Guest {
+        Guest::connect(&self.host.path(&format!("{disk}.sock")))
+    }
+
+    /// Runs `work` while a guest writes a count to the first disk, and then the same count to the second one.
+    fn while_counting(&self, work: impl FnOnce()) {
+        let is_over = AtomicBool::new(false);
+        let reached = AtomicU64::new(0);
+        let sockets = DISKS.map(|disk| self.host.path(&format!("{disk}.sock")));
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                let mut guests = sockets.each_ref().map(|socket| Guest::connect(socket));
+                for count in (1..u64::MAX).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+                    guests.iter_mut().for_each(|guest| guest.write(0, &count.to_le_bytes().repeat(512)));
+                    reached.store(count, Ordering::Relaxed);
+                }
+            });
+            let _end = SetOnDrop(&is_over);
+            wait_until("the first count", || reached.load(Ordering::Relaxed) > 0);
+            work();
+        });
+    }
+
+    /// Checks that the two disks with these names have a state that the guest has had. Returns its count.
+    fn count_in(&self, name_of: impl Fn(&str) -> String) -> u64 {
+        let [first, second] = DISKS.map(|disk| {
+            let export = format!("volume export {} - --key file:key", name_of(disk));
+            u64::from_le_bytes(succeed(&mut self.host.command(&export)).stdout[..8].try_into().unwrap())
+        });
+        assert!(first == second || first == second + 1, "the first disk has {first}, and the second has {second}");
+        first
+    }
+
+    /// Restores the group of a backup. Returns its count, and what the command has printed.
+    fn restore(&self, backup: &str) -> (u64, String) {
+        let said = self.host.run(&format!("backup restore {backup} TARGET --group --key file:key --dir restored"));
+        let count = self.count_in(|disk| format!("restored/{disk}"));
+        fs::remove_dir_all(self.host.path("restored")).unwrap();
+        (count, said)
+    }
+}
+
+struct SetOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for SetOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+#[test]
+fn backups_have_one_instant_without_a_setting() {
+    let vm = Vm::new("");
+    vm.while_counting(|| {
+        let mut earlier = 0;
+        for command in [RUN, "backup create first second TARGET --key file:key"].repeat(3) {
+            vm.host.run(command);
+            let (count, _) = vm.restore("second");
+            assert!(count > earlier);
+            earlier = count;
+        }
+    });
+}
+
+#[test]
+fn last_complete_group_outlasts_the_nights_that_one_disk_misses() {
+    let vm = Vm::new("backup-keep: last=1");
+    vm.while_counting(|| {
+        vm.host.run(RUN);
+        let (complete, _) = vm.restore("first");
+        let volume = vm.host.json("backup list TARGET --disk second")[0]["volume"].as_str().unwrap().to_owned();
+        let pieces = vm.host.path(&format!("target/{volume}/pieces"));
+        fs::rename(&pieces, vm.host.path("aside")).unwrap();
+        fs::write(&pieces, "").unwrap();
+        for _ in 0..2 {
+            fail(&mut vm.host.command(RUN));
+        }
+        fs::remove_file(&pieces).unwrap();
+        fs::rename(vm.host.path("aside"), &pieces).unwrap();
+
+        let (count, said) = vm.restore("first");
+        assert_eq!(count, complete);
+        assert!(said.contains("left out the backups of first after"), "{said}");
+        let listed = vm.host.json("backup list TARGET --disk first");
+        let newest = listed[1]["backup"].as_str().unwrap();
+        let refused = fail(&mut vm.host.command(&format!("backup restore first@{newest} TARGET --group --dir other")));
+        assert!(refused.contains(&format!("volume {volume} has no backup")), "{refused}");
+
+        vm.host.run(RUN);
+        assert_eq!(vm.host.backup_count(), 2);
+        assert!(vm.restore("first").0 > complete);
+    });
+}
+
+#[test]
+fn group_leaves_in_its_turn_when_its_vm_has_only_one_disk_left() {
+    let vm = Vm::new("backup-keep: last=1");
+    vm.while_counting(|| drop(vm.host.run(RUN)));
+    vm.host.set("second", "backup: off");
+
+    vm.host.run(RUN);
+
+    assert_eq!(vm.host.json("backup list TARGET --disk first").as_array().unwrap().len(), 1);
+}
+
+#[test]
+fn disks_get_a_snapshot_together_and_are_reverted_together() {
+    let mut vm = Vm::new("");
+    vm.while_counting(|| {
+        for round in 0..5 {
+            vm.host.run(&format!("volume snapshot first@s{round} --with second"));
+            vm.count_in(|disk| format!("{disk}@s{round}"));
+        }
+    });
+    vm.host.run("volume snapshot first@s0 --with second --if-missing");
+    vm.host.run("volume snapshot second@taken");
+    let refused = fail(&mut vm.host.command("volume snapshot first@taken --with second --if-missing"));
+    assert!(refused.contains("snapshot taken exists"), "{refused}");
+    assert!(fail(&mut vm.host.command("volume snapshot first@twice --with ./first")).contains("named twice"));
+    vm.processes.drain(..).for_each(Process::terminate);
+    vm.host.run("volume snapshot first@off --with second");
+
+    let last = vm.count_in(str::to_owned);
+    fail(&mut vm.host.command("volume revert second@taken --with first --key file:key"));
+    assert_eq!(vm.count_in(str::to_owned), last);
+    vm.host.run("volume revert first@s1 --with second --key file:key");
+    assert_eq!(vm.count_in(str::to_owned), vm.count_in(|disk| format!("{disk}@s1")));
+}
+
+#[test]
+fn guest_goes_on_when_the_command_that_has_paused_it_is_killed_or_hangs() {
+    let vm = Vm::new("");
+    let mut guest = vm.connect("first");
+    let pause = || {
+        let mut stream = UnixStream::connect(vm.host.path("first.sock.writer")).unwrap();
+        stream.write_all(b"{\"request\":\"pause\"}\n").unwrap();
+        BufReader::new(&stream).read_line(&mut String::new()).unwrap();
+        stream
+    };
+
+    drop(pause());
+    guest.write(0, &[1; 4096]);
+
+    let began = Instant::now();
+    let _hanging = pause();
+    guest.write(0, &[2; 4096]);
+    assert!(began.elapsed() > Duration::from_secs(1), "the write has not waited");
+}
+
+#[test]
+fn disks_that_the_last_release_serves_get_their_backups_and_no_group() {
+    let vm = Vm::served_by(&releases::program(), "");
+    vm.while_counting(|| {
+        let said = String::from_utf8(succeed(&mut vm.host.command(RUN)).stderr).unwrap();
+        assert!(said.contains("is of an earlier release"), "{said}");
+        assert!(fail(&mut vm.host.command("volume snapshot first@both --with second")).contains("earlier release"));
+    });
+    assert_eq!(vm.host.backup_count(), 2);
+    assert!(fail(&mut vm.host.command("backup restore first TARGET --group --dir new")).contains("leave out --group"));
+    assert!(!vm.host.run("volume snapshots first").contains("both"));
+}
+
+#[test]
+fn last_release_restores_and_prunes_the_backups_of_a_group() {
+    let vm = Vm::new("");
+    vm.while_counting(|| (0..2).for_each(|_| drop(vm.host.run(RUN))));
+    let run_last_release = |words: &str| {
+        succeed(Command::new(releases::program()).args(words.split(' ')).current_dir(vm.host.volume.folder()));
+    };
+
+    run_last_release("backup prune target --keep-last 1");
+    for disk in DISKS {
+        run_last_release(&format!("backup restore {disk} target --key file:key --dir old-{disk}"));
+    }
+
+    assert_eq!(vm.count_in(|disk| format!("old-{disk}")), vm.restore("first").0);
+}

@@ -1,0 +1,76 @@
+//! `sealblk backup restore --group`: restores the disks that were backed up at one instant.
+
+use std::fs;
+
+use super::Failures;
+use super::restore::{RestoreArgs, restore};
+use crate::cli::{CliError, one_line, output};
+use backup::{Archive, Groups, Manifest, Target};
+use host_disks::lost::Loss;
+use manager::operations::backup::{BackupRef, Found, find};
+use model::DiskName;
+
+pub fn run(args: &RestoreArgs, wanted: &BackupRef) -> Result<(), CliError> {
+    let target = args.target.open(None)?;
+    let given = args.given_ring()?;
+    let members = members_of(&target, wanted)?;
+    if let Some(dir) = &args.dir {
+        fs::create_dir_all(dir).map_err(|source| CliError::Open { path: dir.clone(), source })?;
+    }
+    let mut failures = Failures::default();
+    for manifest in &members {
+        let Manifest { id, disk, .. } = manifest;
+        let found = Found { archive: Archive::new(&target, disk.volume), id: *id };
+        let dir = args.dir.as_ref().map(|parent| parent.join(directory_name(manifest, &members)));
+        if let Err(error) = restore(args, dir.as_deref(), &target, &found, given.as_ref(), Loss::Proven) {
+            failures.note(format!("{}@{id}: {error}", disk.name));
+        }
+    }
+    failures.into_result("disks were not restored whole: restore each of them as DISK@BACKUP before you start the VM")
+}
+
+/// The backups of the wanted group. Fails if one is missing.
+fn members_of(target: &Target, wanted: &BackupRef) -> Result<Vec<Manifest>, CliError> {
+    let found = find(target, wanted)?;
+    let mut groups = Groups::of(target);
+    let mut named = found.archive.manifest(found.id)?;
+    if wanted.id.is_none()
+        && let Some(complete) = groups.best_of(found.archive.volume)?
+    {
+        report_passed_over(&named, &complete)?;
+        named = complete;
+    }
+    let label = one_line(&format!("{}@{}", named.disk.name, named.id));
+    let Some(group) = &named.provenance.group else {
+        return Err(CliError::Backups(format!("{label} was not made together with other disks: leave out --group")));
+    };
+    let mut members = Vec::new();
+    for &volume in &group.volumes {
+        let Some(id) = groups.backup_of(volume, group)? else {
+            return Err(CliError::Backups(format!(
+                "volume {volume} has no backup from the instant of {label}: see `sealblk backup list`"
+            )));
+        };
+        members.push(Archive::new(target, volume).manifest(id)?);
+    }
+    Ok(members)
+}
+
+/// Says that a disk gets the backup of a `complete` group in place of its `newest` one.
+pub(super) fn report_passed_over(newest: &Manifest, complete: &Manifest) -> Result<(), CliError> {
+    if newest.id == complete.id {
+        return Ok(());
+    }
+    let name = one_line(&newest.disk.name);
+    output::show(&format!(
+        "left out the backups of {name} after {}, up to {}: not all disks of its VM have whole ones of those instants\n",
+        complete.id, newest.id
+    ))
+}
+
+/// The name of a disk, unless that is no name for a directory, or another member has it, too.
+fn directory_name(manifest: &Manifest, members: &[Manifest]) -> String {
+    let name = &manifest.disk.name;
+    let is_unique = members.iter().filter(|member| member.disk.name == *name).count() == 1;
+    if is_unique && name.parse::<DiskName>().is_ok() { name.clone() } else { manifest.disk.volume.to_string() }
+}
