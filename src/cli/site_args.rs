@@ -87,6 +87,26 @@ pub fn open_to_list(options: VolumeOptions) -> Result<ListAccess, CliError> {
     Ok(ListAccess { source: Source::Hosts(store), tls })
 }
 
+/// Asks all nodes of the site, also the removed ones. The site is empty if the options lead to none.
+pub fn survey(options: &VolumeOptions) -> Result<Site, CliError> {
+    let is_object = options.view.as_ref().is_some_and(|place| place.object().is_some());
+    let options =
+        if is_object { VolumeOptions { view: None, defaults: None, ..options.clone() } } else { options.clone() };
+    if !has_site(&options) {
+        return Ok(Site::default());
+    }
+    let mut access = open_to_list(options)?;
+    let mut site = match access.read() {
+        Err(error) if is_object => {
+            log::warn!("asking only the nodes that the volume names: {error}");
+            Site::default()
+        }
+        read => read?.site,
+    };
+    site.survey(&access.tls.current());
+    Ok(site)
+}
+
 /// Whether options that have the host's defaults lead to a site of hosts, or to a cluster whose nodes they can ask.
 pub fn has_site(options: &VolumeOptions) -> bool {
     options.view.is_some() || (options.tls.is_some() && has_cluster(options))

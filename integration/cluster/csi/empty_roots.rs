@@ -120,11 +120,31 @@ fn recovered_parent_that_nobody_has_opened_outlasts_a_second_restore() {
 }
 
 #[test]
+fn clone_is_filled_if_only_its_own_node_could_record_it() {
+    let mut fixture = Fixture::start_upkept(&[]);
+    let parent = create(&fixture, &with_copies(2, fixture.create_request("pvc-1"))).volume_id;
+    let snapshot = fixture.controller().snapshot(&parent, "early").snapshot_id;
+    let id = text(&fixture.object(&parent)["status"]["view"]["volume"]).to_owned();
+    let holders: Vec<usize> = (0..NODES).filter(|node| fixture.cluster.copies(*node).join(&id).exists()).collect();
+    cordon_all_but(&fixture, holders[0]);
+    let has_origin = |fixture: &Fixture, name: &str| {
+        let clone = create(fixture, &with_copies(1, fixture.restore_request(name, &snapshot))).volume_id;
+        !fixture.object(&clone)["status"]["view"]["origin"].is_null()
+    };
+    assert!(has_origin(&fixture, "pvc-2"));
+
+    fixture.cluster.kill_replica(holders[1]);
+
+    assert!(!has_origin(&fixture, "pvc-3"));
+}
+
+#[test]
 fn snapshot_is_held_until_a_copy_has_named_its_clones() {
     let mut fixture = Fixture::start_upkept(&[]);
     let parent = fixture.create("pvc-1");
     let snapshot_id = fixture.controller().snapshot(&parent, "early").snapshot_id;
-    fixture.await_whole(&parent, 3);
+    let leases = || fixture.cluster.cluster.kubectl(&["-n", SYSTEM, "get", "leases", "-o=json"]);
+    wait_until("a round of upkeep", || leases().contains("covered") && leases().contains(r#"unheard\":[]"#));
     let is_held = |fixture: &Fixture| fixture.object(&parent)["metadata"].to_string().contains("clones.sealblk.io/");
     (0..NODES).for_each(|node| fixture.cluster.kill_replica(node));
 

@@ -7,6 +7,7 @@ use std::{fs, thread};
 use csi::messages::DeleteVolumeRequest;
 use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
+use support::nodes::fail;
 use support::pattern::pattern;
 use support::wait_until;
 
@@ -98,6 +99,10 @@ fn snapshot_stays_for_a_clone_that_a_restore_of_etcd_has_left_without_objects() 
     wait_until("the end of the stand-in", || !kept(&fixture).contains("keeps its space until"));
     let said = kept(&fixture);
     assert!(said.contains("deleted snapshot") && said.contains("stays for clone"), "{said}");
+
+    let clone = said.split_whitespace().last().expect("the id of the clone");
+    let refused = fail(fixture.in_tools("gc").args([&format!("kubernetes:{id}"), "--drop-hold", clone, "--yes"]));
+    assert!(refused.contains("sealblk site recover"), "{refused}");
 }
 
 #[test]

@@ -7,9 +7,9 @@ use uuid::Uuid;
 use super::delete::Lineage;
 use crate::cli::confirm::confirm;
 use crate::cli::disk_args::{DISK_HELP, VolumeArgs, disk_parser};
-use crate::cli::{CliError, config_check, output, usage};
+use crate::cli::{CliError, config_check, output, site_args, usage};
 use manager::gc::{self, CloneState, KeptSnapshot, Report};
-use manager::{DiskRef, Handle, wrapped_keys};
+use manager::{DiskRef, Handle, Kind, ManagerError, wrapped_keys};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -90,6 +90,7 @@ fn collect(volume: &Handle, args: &GcArgs) -> Result<Report, CliError> {
     let mut catalog = volume.catalog()?;
     if let Some(clone) = args.drop_hold {
         let name = output::printable(&gc::check_lost(&mut *catalog, clone)?);
+        check_has_no_copy(volume, clone)?;
         let question = format!(
             "If the clone {name} still exists in another place or comes back from a backup, it loses all that it has \
              not written. Drop its hold?"
@@ -108,6 +109,20 @@ fn collect(volume: &Handle, args: &GcArgs) -> Result<Report, CliError> {
     report.removed_holds.extend(args.drop_hold);
     report.dropped_snapshots.extend(temporary);
     Ok(report)
+}
+
+/// Fails if a clone has lost only its view, so that a recovery can bring it back.
+fn check_has_no_copy(parent: &Handle, clone: Uuid) -> Result<(), CliError> {
+    let Kind::Copies(replicated) = parent.kind()? else { return Ok(()) };
+    let site = site_args::survey(replicated.options())?;
+    let has_view = site.volumes.iter().any(|volume| volume.view.volume == clone);
+    let Some(node) = site.node_with_copy(clone).filter(|_| !has_view) else { return Ok(()) };
+    let is_cluster = replicated.object().is_some();
+    let recovery =
+        if is_cluster { "site recover".to_owned() } else { format!("disk recover --id {clone} --member {node}") };
+    let reason =
+        format!("{node} has a copy of that clone: run `sealblk {recovery}`, and then fill or delete the clone");
+    Err(ManagerError::HoldKept { clone, reason }.into())
 }
 
 impl VolumeReport {

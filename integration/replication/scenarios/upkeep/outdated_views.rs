@@ -67,6 +67,22 @@ fn writer_whose_view_has_the_number_of_an_unseen_deletion_brings_its_volume_back
     site.assert_has(COMPUTE, &disk, "", &pattern(3, MIB));
 }
 
+#[test]
+fn hold_of_a_clone_stays_that_has_lost_only_its_view() {
+    let site = start("");
+    let parent = disk_with_one_copy(&site);
+    site.volume("snapshot", &parent, "@v1");
+    let clone = site.clone_of(&parent, "vm");
+    site.volume("snapshot", &clone, "@used");
+    fs::remove_file(view_file(&site, &clone)).unwrap();
+
+    let refused = fail(&mut site.volume_command(COMPUTE, "gc", &parent, &format!(" --drop-hold {} --yes", clone.id)));
+
+    let remedy = refused.split('`').nth(1).and_then(|line| line.strip_prefix("sealblk ")).expect(&refused);
+    site.run(&format!("{remedy} --yes"));
+    site.assert_has(COMPUTE, &clone, "", &pattern(1, MIB));
+}
+
 struct Story {
     site: Site,
     parent: Disk,

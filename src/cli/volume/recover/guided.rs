@@ -22,7 +22,7 @@ use manager::handle::is_name_of_other_volume;
 use manager::local_drives::{former_copies, inspect};
 use manager::recovery::{Advice, Findings, FoundCopy, Plan, find_without_view, has_given_name_up, lost_name};
 use manager::site::Site;
-use manager::{Handle, Kind, Replicated, VolumeOptions, installed};
+use manager::{Handle, Kind, Replicated, installed};
 use model::{CopyState, DiskName, NodeName, Parent, ViewNumber};
 use replication_io::recovery::RecoveryError;
 
@@ -259,7 +259,7 @@ impl GuidedArgs {
     /// Recovers a disk that this host does not know, as the `error` says.
     fn recover_unknown(&self, name: DiskName, error: CliError) -> Result<(), CliError> {
         let options = self.common.options().with_defaults()?;
-        let site = survey(&options)?;
+        let site = site_args::survey(&options)?;
         let live = || site.volumes.iter().map(|known| &*known.view).filter(|view| !view.is_deleted() && !view.is_kept);
         let named: Vec<Uuid> =
             live().filter(|view| view.name.as_ref() == Some(&name)).map(|view| view.volume).collect();
@@ -323,7 +323,7 @@ impl GuidedArgs {
     }
 
     fn gather(&self, volume: &Replicated) -> Result<Findings, CliError> {
-        let mut findings = self.common.gather(volume, Some(survey(volume.options())?))?;
+        let mut findings = self.common.gather(volume, Some(site_args::survey(volume.options())?))?;
         findings.discount_damaged_copies();
         Ok(findings)
     }
@@ -337,26 +337,6 @@ impl GuidedArgs {
             None => Err(RecoveryError::NotThere { node: node.clone() }),
         }
     }
-}
-
-/// Asks all nodes of the site, also the removed ones. The site is empty if the options lead to none.
-fn survey(options: &VolumeOptions) -> Result<Site, CliError> {
-    let is_object = options.view.as_ref().is_some_and(|place| place.object().is_some());
-    let options =
-        if is_object { VolumeOptions { view: None, defaults: None, ..options.clone() } } else { options.clone() };
-    if !site_args::has_site(&options) {
-        return Ok(Site::default());
-    }
-    let mut access = site_args::open_to_list(options)?;
-    let mut site = match access.read() {
-        Err(error) if is_object => {
-            log::warn!("asking only the nodes that the volume names: {error}");
-            Site::default()
-        }
-        read => read?.site,
-    };
-    site.survey(&access.tls.current());
-    Ok(site)
 }
 
 /// `NAMESPACE/NAME` of a volume's object, in a cluster.

@@ -156,13 +156,15 @@ impl ControllerService {
         self.remove_snapshot(id, Instant::now()).map_err(repeat)
     }
 
-    /// Has the copies of a parent record its holds, before a new clone has data that a restore of etcd could lose.
-    pub(super) fn tell_copies_of_parent(&self, parent: &VolumeName) -> Result<(), Status> {
-        let Some((spec, view)) = self.with_copies(parent)? else { return Ok(()) };
+    /// Has the copies of a parent record the hold of a new `clone`, before that has data which a restore of etcd could lose.
+    ///
+    /// Returns true if one drive could hide the clone and all records of it, while the parent goes on with another copy.
+    fn tell_copies_of_parent(&self, parent: &VolumeName, clone: &View) -> Result<bool, Status> {
+        let Some((spec, view)) = self.with_copies(parent)? else { return Ok(false) };
         if !has_records(parent, &spec, self.namespace.as_str()) {
-            return Ok(());
+            return Ok(false);
         }
-        let Some(key) = self.find_key(parent, &spec, &view)? else { return Ok(()) };
+        let Some(key) = self.find_key(parent, &spec, &view)? else { return Ok(false) };
         let in_sync = || view.present().filter(|member| view.is_in_sync(&member.node));
         // The clones of one parent take turns, so none should wait for a node that is known to be down.
         let mut members: Vec<_> =
@@ -171,21 +173,30 @@ impl ControllerService {
             members = in_sync().map(Member::as_new).collect();
         }
         let _turn = self.record_turn(parent)?;
-        record_holds(&in_cluster(parent, &self.cluster), view.volume, members, &key, &self.tls.current())
-            .map_err(|error| unavailable(format!("no copy of volume {parent} has noted its new clone: {error}")))
+        let witnesses =
+            record_holds(&in_cluster(parent, &self.cluster), view.volume, members, &key, &self.tls.current())
+                .map_err(|error| unavailable(format!("no copy of volume {parent} has noted its new clone: {error}")))?;
+        let [witness] = &witnesses[..] else { return Ok(false) };
+        let is_only_on_witness = |view: &View| view.in_sync().eq(view.place_of(witness));
+        Ok(is_only_on_witness(clone) && view.present().count() > 1)
     }
 
-    /// Fills a new clone that would read through too many ancestors, or from a parent with fewer copies than its own class
-    /// asks for. ABORTED while the fill goes on.
-    pub(super) fn fill_if_needed(&self, name: &VolumeName, parent: &VolumeName, key: XtsKey) -> Result<(), Status> {
+    /// Makes a new clone known to its parent's copies. Fills the clone if it would read through too many ancestors, or if its parent
+    /// is weaker than it. ABORTED while the fill goes on.
+    pub(super) fn secure_clone(&self, name: &VolumeName, parent: &VolumeName, key: XtsKey) -> Result<(), Status> {
         // The view is read second. Otherwise a fill that ends in between would be started again.
         let running = self.fills.of(name);
         let (spec, view) = in_cluster(name, &self.cluster).read().map_err(of_store)?;
         let view = view.ok_or_else(|| Status::aborted("the volume was deleted meanwhile"))?;
         let is_too_deep = view.parent().is_some_and(Parent::is_too_deep);
+        let mut has_weak_parent = false;
+        if view.parent().is_some() && running.is_none() {
+            let is_known_to_one_drive = self.tell_copies_of_parent(parent, &view)?;
+            has_weak_parent = is_known_to_one_drive || self.is_weaker(parent, asked_copies(&spec, &view))?;
+        }
         let fill = match running {
             Some(fill) => fill,
-            None if is_too_deep || view.parent().is_some() && self.is_weaker(parent, asked_copies(&spec, &view))? => {
+            None if is_too_deep || has_weak_parent => {
                 let clone = self.handle(name, &view, key);
                 self.fills.start(name, move |mut fill: &Fill| {
                     fill_here(&clone, Remedy::None, FillSettings::default().rate, &mut fill).map_err(unavailable)
@@ -198,7 +209,8 @@ impl ControllerService {
             // The clone of a weak parent works without the fill, and its status names the risk.
             Some(_) => Ok(()),
             None => {
-                let reason = if is_too_deep { "ends a long line of clones" } else { "has a source with fewer copies" };
+                let reason =
+                    if is_too_deep { "ends a long line of clones" } else { "has a source with too few copies" };
                 let filled = rounded(fill.reached_bytes());
                 Err(Status::aborted(format!("volume {name} {reason}, and is filled first: it has {filled}")))
             }

@@ -85,8 +85,7 @@ impl ControllerService {
         let size_bytes = made?;
         self.store_first_record(&wanted, &key)?;
         if let Some(source) = &wanted.source {
-            self.tell_copies_of_parent(&source.snapshot.volume)?;
-            self.fill_if_needed(name, &source.snapshot.volume, key)?;
+            self.secure_clone(name, &source.snapshot.volume, key)?;
         }
 
         let mut volume = message(name, size_bytes);

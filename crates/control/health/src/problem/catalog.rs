@@ -229,7 +229,7 @@ problems! {
     /// A deleted volume or snapshot keeps its space for a clone that no `Volume` describes.
     HeldForLostClone { object: String } => Warning,
         "keeps deleted data for a clone that is not found, or that a silent node may have",
-        "sealblk disk gc kubernetes:{object}    # names the clone, and the way to free the space";
+        "sealblk disk gc kubernetes:{object}    # says what keeps the space";
     /// A disk has two copies, and the site has nodes for three.
     TwoCopies { disk: String } => Warning,
         "has two copies, although the site has nodes for three",

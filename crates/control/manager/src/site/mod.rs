@@ -382,6 +382,11 @@ impl Site {
         self.nodes.get(node)?.inventory()?.copies.get(&volume)
     }
 
+    /// A node that has listed a copy of a volume.
+    pub fn node_with_copy(&self, volume: Uuid) -> Option<&NodeName> {
+        self.nodes.keys().find(|node| self.listed(node, volume).is_some())
+    }
+
     /// Whether a node has said that its copy of a volume has no key.
     pub fn is_unencrypted_on(&self, node: &NodeName, volume: Uuid) -> bool {
         self.listed(node, volume).is_some_and(|copy| copy.is_unencrypted)

@@ -16,7 +16,7 @@ use crypto::xts::XtsKey;
 use disk_format::holds::Hold;
 use manager::holds::{for_unknown_clones, is_for_unknown_clones};
 use manager::reasons;
-use model::{Member, NewMember};
+use model::{Member, NewMember, NodeName};
 use replication_io::each;
 use replication_io::transport::OpenError;
 use tls::Configs;
@@ -148,21 +148,23 @@ pub fn restore_holds(object: &ClusterVolume, configs: &Configs) -> Result<HoldsC
     Ok(if answers.are_missing() { HoldsCheck::Unanswered } else { HoldsCheck::Complete })
 }
 
-/// Gives the holds of a `Volume` to its records on these `members`. One record is enough, as upkeep sees to the others.
+/// Gives the holds of a `Volume` to its records on these `members`, and returns the nodes that have taken them.
+///
+/// One record is enough, as upkeep sees to the others.
 pub fn record_holds(
     object: &ClusterVolume,
     volume: Uuid,
     members: Vec<NewMember>,
     key: &XtsKey,
     configs: &Configs,
-) -> Result<(), Unrecorded> {
+) -> Result<Vec<NodeName>, Unrecorded> {
     let answers = Answers::of(object, volume, members, configs);
     if answers.are_missing() {
         return Err(Unrecorded::Copies(answers.silences));
     }
     let recorded = RecordedHolds::latest(&answers.records);
     recorded.give_back(object)?;
-    let Some(Found { marks, .. }) = object.find()? else { return Ok(()) };
+    let Some(Found { marks, .. }) = object.find()? else { return Ok(Vec::new()) };
     let mut clones = RecordedHolds::of(&marks, &object.views(volume).holds()?);
     clones.number = advance_number(object, clones.number)?;
 
@@ -172,8 +174,13 @@ pub fn record_holds(
         changed.push((node, NewRecord::after(record, &description, key)?));
     }
     let store = |(node, record): (&NewMember, NewRecord)| copies::store(&record, slice::from_ref(node), configs);
-    let failures: Vec<OpenError> = each(changed, store).into_iter().flatten().collect();
-    if failures.is_empty() || failures.len() < answers.nodes.len() { Ok(()) } else { Err(Unrecorded::Copies(failures)) }
+    let failures = each(changed, store);
+    let taken = answers.nodes.iter().zip(&failures).filter(|(_, failures)| failures.is_empty());
+    let witnesses: Vec<NodeName> = taken.map(|(member, _)| member.node.clone()).collect();
+    if witnesses.is_empty() && !failures.is_empty() {
+        return Err(Unrecorded::Copies(failures.into_iter().flatten().collect()));
+    }
+    Ok(witnesses)
 }
 
 fn number_in(marks: &Marks) -> u64 {

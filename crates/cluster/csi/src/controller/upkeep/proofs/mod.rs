@@ -143,7 +143,7 @@ pub fn volume_facts(objects: &Objects, key_of: impl Fn(&WatchedVolume) -> KeySta
             is_retired: volume.spec.kept_for_snapshots,
             is_given_up: may_be_shredded && !is_being_recovered && objects.bindings.is_some() && pvcs.is_empty(),
             is_stray_clone: !is_being_recovered && is_stray_clone(objects, volume),
-            is_held_for_lost_clone: holds_on_deleted_data(volume).any(|hold| !ids.contains(&hold.clone)),
+            lost_clones: holds_on_deleted_data(volume).map(|hold| hold.clone).filter(|id| !ids.contains(id)).collect(),
             is_shredded: volume.marks.is_set(Mark::Shredded),
             is_pvc_lost: pvcs.iter().any(|pvc| pvc.phase == PvcPhase::Lost && !has_successor(pvc)),
             is_bound: !bound.is_empty(),

@@ -103,8 +103,8 @@ pub struct VolumeFacts {
     pub is_given_up: bool,
     /// True if the volume is a clone that has neither a PVC nor a PersistentVolume.
     pub is_stray_clone: bool,
-    /// True if the volume or one of its snapshots is deleted, and has the hold of a clone without a `Volume`.
-    pub is_held_for_lost_clone: bool,
+    /// The clones without a `Volume` that have holds on this deleted volume, or on its deleted snapshots.
+    pub lost_clones: Vec<Uuid>,
     /// True if the controller or a person has marked the volume as shredded.
     pub is_shredded: bool,
     /// True if the volume's PVC is in the phase `Lost`.

@@ -8,6 +8,8 @@ mod served;
 mod tests;
 mod wrapping;
 
+use uuid::Uuid;
+
 use crate::limits::{ROUND_AGE_MAX_S, SCRUB_EVERY_S};
 use crate::problem::Problem;
 use crate::problem::remedies::{further_node, uncordon};
@@ -79,9 +81,7 @@ pub fn prove_volume(disk: SiteDisk<'_>, facts: &DiskFacts) -> DiskProofs {
             .and(twin(volume))
             .and(volume.is_stray_clone.then(|| Problem::StrayClone { object: volume.object() }))
             .and(volume.moved_to.clone().map(|pvc| Problem::PvcMoved { pvc })),
-        copies: copies::prove(disk)
-            .and(single_copy(disk, volume))
-            .and(volume.is_held_for_lost_clone.then(|| Problem::HeldForLostClone { object: volume.object() })),
+        copies: copies::prove(disk).and(single_copy(disk, volume)).and(space_for_lost_clone(disk, volume)),
         data: data::prove(disk, scrubs, &|_, node| Proof::unknown(format!("{node} has its image"))),
         key: key::prove(disk, volume, facts.keys.wrapping.as_ref().ok()).and(key::judge_pod_secret(volume)),
         backup: backup::prove(volume, facts),
@@ -91,6 +91,12 @@ pub fn prove_volume(disk: SiteDisk<'_>, facts: &DiskFacts) -> DiskProofs {
 fn twin(volume: &VolumeFacts) -> Option<Problem> {
     let one = volume.twin.clone()?;
     Some(Problem::VolumeTwice { one, other: volume.object() })
+}
+
+/// A clone that still has copies is a problem of its own, which a recovery mends.
+fn space_for_lost_clone(disk: SiteDisk<'_>, volume: &VolumeFacts) -> Option<Problem> {
+    let has_no_copy = |clone: &Uuid| disk.site.node_with_copy(*clone).is_none();
+    volume.lost_clones.iter().any(has_no_copy).then(|| Problem::HeldForLostClone { object: volume.object() })
 }
 
 fn single_copy(disk: SiteDisk<'_>, volume: &VolumeFacts) -> Option<Problem> {

@@ -53,7 +53,7 @@ fn sound_volume() -> VolumeFacts {
         is_retired: false,
         is_given_up: false,
         is_stray_clone: false,
-        is_held_for_lost_clone: false,
+        lost_clones: Vec::new(),
         is_shredded: false,
         is_pvc_lost: false,
         is_bound: false,
