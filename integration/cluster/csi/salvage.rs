@@ -101,8 +101,11 @@ fn snapshot_stays_for_a_clone_that_a_restore_of_etcd_has_left_without_objects() 
     assert!(said.contains("deleted snapshot") && said.contains("stays for clone"), "{said}");
 
     let clone = said.split_whitespace().last().expect("the id of the clone");
-    let refused = fail(fixture.in_tools("gc").args([&format!("kubernetes:{id}"), "--drop-hold", clone, "--yes"]));
+    let mut drop_hold = fixture.in_tools("gc");
+    drop_hold.args([&format!("kubernetes:{id}"), "--drop-hold", clone, "--yes"]);
+    let refused = fail(&mut drop_hold);
     assert!(refused.contains("sealblk site recover"), "{refused}");
+    assert!(printed(&succeed(drop_hold.arg("--give-up"))).contains("removed the hold"));
 }
 
 #[test]

@@ -19,6 +19,9 @@ pub struct GcArgs {
     /// Remove the hold of the clone with this id, which is not found and is gone for good
     #[arg(long, value_name = "CLONE", requires = "disk")]
     drop_hold: Option<Uuid>,
+    /// Also remove that hold if a node still has a copy of the clone
+    #[arg(long, requires = "drop_hold")]
+    give_up: bool,
     /// Delete the snapshots for-pvc-... that the CSI driver has left when it was killed
     #[arg(long, requires = "disk")]
     drop_temporary_snapshots: bool,
@@ -90,7 +93,9 @@ fn collect(volume: &Handle, args: &GcArgs) -> Result<Report, CliError> {
     let mut catalog = volume.catalog()?;
     if let Some(clone) = args.drop_hold {
         let name = output::printable(&gc::check_lost(&mut *catalog, clone)?);
-        check_has_no_copy(volume, clone)?;
+        if !args.give_up {
+            check_has_no_copy(volume, clone)?;
+        }
         let question = format!(
             "If the clone {name} still exists in another place or comes back from a backup, it loses all that it has \
              not written. Drop its hold?"
@@ -120,8 +125,9 @@ fn check_has_no_copy(parent: &Handle, clone: Uuid) -> Result<(), CliError> {
     let is_cluster = replicated.object().is_some();
     let recovery =
         if is_cluster { "site recover".to_owned() } else { format!("disk recover --id {clone} --member {node}") };
-    let reason =
-        format!("{node} has a copy of that clone: run `sealblk {recovery}`, and then fill or delete the clone");
+    let reason = format!(
+        "{node} has a copy of that clone: run `sealblk {recovery}`, and then fill or delete the clone. If it cannot be recovered, add --give-up"
+    );
     Err(ManagerError::HoldKept { clone, reason }.into())
 }
 

@@ -163,7 +163,9 @@ impl ControllerService {
 
     /// Loads the key of a volume. No call on snapshots brings the key: a VolumeSnapshotClass cannot name a PVC's Secret.
     pub(super) fn key_of(&self, name: &VolumeName, spec: &Spec, view: &View) -> Result<XtsKey, Status> {
-        let lost = format!("the key of volume {name} is lost: restore the Secret that its spec names");
+        let lost = format!(
+            "the key of volume {name} is lost: restore the Secret that its spec names. The snapshots of a shredded volume go after that volume"
+        );
         self.find_key(name, spec, view)?.ok_or_else(|| Status::failed_precondition(lost))
     }
 

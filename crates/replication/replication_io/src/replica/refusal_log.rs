@@ -1,6 +1,7 @@
 //! Reasons for which a replica refuses a connection, and the log lines about them.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -167,6 +168,11 @@ impl Denied {
             Self::Replica(replica::Refusal::Superseded(view)) => OpeningRefusal::superseded(*view, &self.to_string()),
             Self::Copy(error) if error.is_of_newer_version() => {
                 OpeningRefusal::new(self.code(), "a newer sealblk has written the copy: upgrade sealblk on this node")
+            }
+            Self::Copy(CopyError::Store(StoreError::Io { source, .. }))
+                if source.kind() == io::ErrorKind::FileTooLarge =>
+            {
+                OpeningRefusal::new(self.code(), "the file system there takes no file of the volume's size")
             }
             Self::Copy(_) | Self::Resources(_) | Self::Fence(FenceError::Note(_) | FenceError::Folder(_)) => {
                 OpeningRefusal::new(self.code(), "see the replica's log")
