@@ -61,6 +61,7 @@ fn attributes_class_moves_served_and_idle_volumes_to_other_drives() {
     let fixture = Fixture::start_upkept(&[]);
     let [served, idle] = ["pvc-served", "pvc-idle"].map(|name| fixture.create(name));
     fixture.import(&served, &golden());
+    assert_eq!(fixture.modify(&idle, "driveClass", "hdd").unwrap_err().code(), Code::InvalidArgument, "without data");
     fixture.import(&idle, &golden());
     assert_eq!(fixture.modify(&idle, "driveClass", "hdd").unwrap_err().code(), Code::InvalidArgument);
     assert!(fixture.object(&idle)["spec"]["driveClass"].is_null());

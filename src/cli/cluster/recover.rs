@@ -38,8 +38,13 @@ fn carry_out(recovery: &Recovery) -> Result<usize, CliError> {
     }
     begun.retain(|volume| unfinished.iter().all(|other| other.id != volume.id));
     for volume in &begun {
-        let lack =
-            if recovery.lacks_parent(volume) { ", but its reads WAIT for its parent, which was left out" } else { "" };
+        let lack = if recovery.lacks_parent(volume) {
+            ", but its reads WAIT for its parent, which was left out"
+        } else if recovery.has_lost_origin(volume) {
+            ", but its parent LACKS its snapshot: see `sealblk status`"
+        } else {
+            ""
+        };
         output::show(&format!("recovered {}{lack}\n", volume.label()))?;
     }
     Ok(recovery.volumes.len() - begun.len())

@@ -102,6 +102,11 @@ fn collect(volume: &Handle, args: &GcArgs) -> Result<Report, CliError> {
         );
         confirm(args.yes, &question)?;
         gc::drop_hold(&mut *catalog, clone)?;
+        if args.give_up {
+            log::warn!(
+                "the clone's copies stay: recover it and delete it, or delete the directory {clone} on each node's drive"
+            );
+        }
     }
     let lineage = Lineage::read(volume);
     let mut temporary = Vec::new();

@@ -85,7 +85,8 @@ pub fn choose(access: &Access, configs: &Configs, demand: &Demand<'_>) -> Result
     for batch in order.chunks(ASKED_AT_ONCE) {
         for (member, answer) in measure(batch, configs, class, size_bytes) {
             match answer {
-                Ok(room) if room.free_bytes >= size_bytes => {
+                // A node without a drive of the class has no free byte.
+                Ok(room) if room.free_bytes >= size_bytes.max(1) => {
                     fitting.push(candidate(member, room.free_bytes as f64, room.is_rotting));
                 }
                 Ok(_) => {}

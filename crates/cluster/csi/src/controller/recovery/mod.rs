@@ -24,7 +24,7 @@ use super::records::{Description, PvcRecord};
 use super::requests::SiteError;
 use keys::ring::KeyId;
 use keys::{Cluster, KeyError};
-use manager::recovery::{Findings, Plan};
+use manager::recovery::{Findings, ParentState, Plan, parent_state};
 use manager::site::Site;
 use manager::{ManagerError, Views, in_cluster};
 use model::{ClaimKind, NodeName, View, ViewNumber};
@@ -170,6 +170,13 @@ impl Recovery {
     pub fn lacks_parent(&self, volume: &RecoveredVolume) -> bool {
         let parent = volume.view.as_ref().and_then(|plan| plan.next.parent());
         parent.is_some_and(|parent| self.left_out.iter().any(|one| one.id == parent.volume))
+    }
+
+    /// Whether a volume is an unfilled clone whose parent has dropped its snapshot.
+    pub fn has_lost_origin(&self, volume: &RecoveredVolume) -> bool {
+        let views = views_of(&volume.object, volume.id, &self.cluster);
+        let state = volume.view.as_ref().map(|plan| parent_state(&views, &plan.next));
+        matches!(state, Some(Ok(ParentState::WithoutSnapshot(_))))
     }
 
     /// Makes the objects of one volume that a command may make, and asks the controller for the others.
