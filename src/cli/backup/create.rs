@@ -82,8 +82,7 @@ pub fn run(args: &CreateArgs) -> Result<(), CliError> {
         super::note_target(&target);
     }
     let mut prepared: Vec<_> = jobs.into_iter().map(Ok).collect();
-    let request =
-        GroupRequest { unprepared: Vec::new(), is_guest_frozen: args.freeze.is_given(), courier: &SiteCourier };
+    let request = GroupRequest { absent: Vec::new(), is_guest_frozen: args.freeze.is_given(), courier: &SiteCourier };
     let flaw = args.freeze.around(|| Ok(group::take_snapshots(&mut prepared, request)))?;
     let jobs: Vec<BackupJob<'_>> = prepared.into_iter().collect::<Result<_, _>>()?;
     let mut instant = Ok(());
@@ -98,6 +97,7 @@ pub fn run(args: &CreateArgs) -> Result<(), CliError> {
     let mut failures = Failures::default();
     let mut reports = Vec::new();
     let mut losses = Vec::new();
+    let mut grouped = Vec::new();
     let mut progress = OperationProgress::default();
     for job in jobs {
         let outcome = job.run(&mut progress).and_then(|created| {
@@ -108,6 +108,7 @@ pub fn run(args: &CreateArgs) -> Result<(), CliError> {
         });
         progress.end_phase();
         if let Ok(created) = &outcome {
+            grouped.extend(created.manifest.provenance.group.is_some().then(|| created.manifest.clone()));
             losses.extend(describe_loss(&created.manifest));
         }
         match outcome {
@@ -120,6 +121,9 @@ pub fn run(args: &CreateArgs) -> Result<(), CliError> {
             Err(error) if is_single => return Err(error.into()),
             Err(error) => failures.note(error),
         }
+    }
+    for manifest in grouped.iter().filter(|_| failures.0 == 0) {
+        backup::mark_group_complete(Archive::new(&target, manifest.disk.volume), manifest.id);
     }
     if args.json {
         output::print(&output::json(&reports))?;

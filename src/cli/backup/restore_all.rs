@@ -79,6 +79,16 @@ fn backup_to_restore<'a>(
         return Ok(found);
     };
     report_passed_over(newest, &complete)?;
+    for &other in complete.provenance.group.iter().flat_map(|group| &group.volumes) {
+        if let Some(later) = Archive::new(target, other).newest_usable_manifest()?
+            && later.provenance.group.is_none()
+        {
+            let [other, own] = [&later, newest].map(|manifest| one_line(&manifest.disk.name));
+            log::warn!(
+                "{other} has a later backup without {own}, and gets that: `backup restore --group` gives both one instant"
+            );
+        }
+    }
     Ok(Found { id: complete.id, ..found })
 }
 

@@ -44,6 +44,11 @@ fn members_of(target: &Target, wanted: &BackupRef) -> Result<Vec<Manifest>, CliE
     let Some(group) = &named.provenance.group else {
         return Err(CliError::Backups(format!("{label} was not made together with other disks: leave out --group")));
     };
+    for volume in &group.in_other_targets {
+        log::warn!(
+            "volume {volume} has its backup of this instant in another target: restore it from there, with --group"
+        );
+    }
     let mut members = Vec::new();
     for &volume in &group.volumes {
         let Some(id) = groups.backup_of(volume, group)? else {

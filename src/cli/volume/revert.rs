@@ -52,7 +52,13 @@ pub fn run(args: &RevertArgs) -> Result<(), CliError> {
         let handle = args.volume.resolve_content(disk)?;
         overwrite::check_unused(&handle)?;
         // A mistyped name must not take the volume from a process that has it at rest.
-        drop(handle.read_snapshot(&snapshot.name)?);
+        match handle.read_snapshot(&snapshot.name) {
+            Ok(_) => {}
+            Err(error) if args.with.is_empty() => return Err(error.into()),
+            Err(error) => {
+                return Err(Revert { handle: &handle, wanted: &snapshot.name, discard: args.discard }.refused(error));
+            }
+        }
         handles.push(handle);
     }
     check_are_distinct(&handles)?;

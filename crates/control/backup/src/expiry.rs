@@ -132,7 +132,11 @@ impl OwnLine<'_> {
     fn sightings(&self) -> BTreeSet<u64> {
         let time_of = |mark: Mark| match mark.kind {
             MarkKind::VolumeGone { seen_s } => Some(seen_s),
-            MarkKind::Protected | MarkKind::Held { .. } | MarkKind::Deleted | MarkKind::Unfinished => None,
+            MarkKind::Protected
+            | MarkKind::Held { .. }
+            | MarkKind::Deleted
+            | MarkKind::Unfinished
+            | MarkKind::GroupComplete => None,
         };
         self.backups.marks_on(self.newest.id).filter_map(time_of).collect()
     }

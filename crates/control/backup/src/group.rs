@@ -16,6 +16,8 @@ pub struct Group {
     pub taken_s: u64,
     /// The volumes that were to be backed up to this target.
     pub volumes: Vec<Uuid>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub in_other_targets: Vec<Uuid>,
 }
 
 /// Whether a target can restore all disks of a group. A better state is greater.
@@ -88,7 +90,12 @@ impl<'a> Groups<'a> {
     fn member(&mut self, volume: Uuid, group: &Group) -> Result<Option<Member>, BackupError> {
         let backups = match self.archives.entry(volume) {
             Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => new.insert(backups_by_group(Archive::new(self.objects, volume))?),
+            Entry::Vacant(new) => {
+                // A failure is not repeated for each group.
+                let known = new.insert(HashMap::new());
+                *known = backups_by_group(Archive::new(self.objects, volume))?;
+                known
+            }
         };
         Ok(backups.get(&group.id).copied())
     }

@@ -78,7 +78,7 @@ pub use line::Lines;
 use list::PieceList;
 pub use lost::LostRanges;
 pub use manifest::{Contents, Disk, Home, Manifest, Provenance};
-pub use mark::{Hold, protect, unprotect};
+pub use mark::{Hold, mark_group_complete, protect, unprotect};
 pub use objects::{Listed, Objects, Visitor};
 pub use permit::BackupPermit;
 pub use piece::PIECE_BYTES;

@@ -29,6 +29,8 @@ pub enum MarkKind {
     Deleted,
     /// The backup is about to store its list, and has not finished. So the lack of its manifest is no loss.
     Unfinished,
+    /// A command has seen that each volume of the backup's [group](crate::Group) has its backup.
+    GroupComplete,
 }
 
 impl Mark {
@@ -41,6 +43,7 @@ impl Mark {
         let kind = match text.split('-').collect::<Vec<_>>()[..] {
             ["protected"] => MarkKind::Protected,
             ["deleted"] => MarkKind::Deleted,
+            ["complete"] => MarkKind::GroupComplete,
             ["unfinished"] => MarkKind::Unfinished,
             ["held", since_s, destination] => MarkKind::Held {
                 since_s: since_s.parse().ok()?,
@@ -71,6 +74,7 @@ impl fmt::Display for MarkKind {
         match self {
             MarkKind::Protected => f.write_str("protected"),
             MarkKind::Deleted => f.write_str("deleted"),
+            MarkKind::GroupComplete => f.write_str("complete"),
             MarkKind::Unfinished => f.write_str("unfinished"),
             MarkKind::Held { since_s, destination } => write!(f, "held-{since_s}-{destination:08x}"),
             MarkKind::VolumeGone { seen_s } => write!(f, "gone-{seen_s}"),
@@ -86,6 +90,11 @@ impl Backups {
     /// Whether a backup has a mark that it is deleted on purpose.
     pub(crate) fn is_marked_deleted(&self, id: BackupId) -> bool {
         self.marks.contains(&Mark { backup: id, kind: MarkKind::Deleted })
+    }
+
+    /// Whether a backup's group is known to have been complete.
+    pub(crate) fn was_group_complete(&self, id: BackupId) -> bool {
+        self.marks.contains(&Mark { backup: id, kind: MarkKind::GroupComplete })
     }
 
     /// Whether a backup without a manifest is known never to have finished.
@@ -119,6 +128,13 @@ pub(crate) fn end_lapsed_holds(archive: Archive<'_>, now_s: u64) -> Result<(), B
         }
     }
     Ok(())
+}
+
+/// Notes that a backup's group is complete. A full target may refuse the mark, and must not stop a prune.
+pub fn mark_group_complete(archive: Archive<'_>, backup: BackupId) {
+    if let Err(error) = (Mark { backup, kind: MarkKind::GroupComplete }).store(archive) {
+        log::debug!("{error}");
+    }
 }
 
 /// Deletes the marks that finished backups have kept, because they were killed just after storing their manifests.

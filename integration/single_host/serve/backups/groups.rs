@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
+use std::os::unix::fs::symlink;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::Command;
@@ -147,9 +148,38 @@ fn group_leaves_in_its_turn_when_its_vm_has_only_one_disk_left() {
     vm.while_counting(|| drop(vm.host.run(RUN)));
     vm.host.set("second", "backup: off");
 
-    vm.host.run(RUN);
+    let backups_after = |days| {
+        succeed(&mut vm.host.night(days));
+        vm.host.json("backup list TARGET --disk first").as_array().unwrap().len()
+    };
+    assert_eq!(backups_after(1), 2);
+    assert_eq!(backups_after(8), 1);
+}
 
-    assert_eq!(vm.host.json("backup list TARGET --disk first").as_array().unwrap().len(), 1);
+#[test]
+fn last_complete_group_outlasts_a_dead_drive_and_manifests_that_are_away() {
+    let mut vm = Vm::new("backup-keep: last=1");
+    vm.while_counting(|| drop(vm.host.run(RUN)));
+    let (complete, _) = vm.restore("first");
+    let volume = vm.host.json("backup list TARGET --disk second")[0]["volume"].as_str().unwrap().to_owned();
+    let backups = vm.host.path(&format!("target/{volume}/backups"));
+    vm.processes.drain(..).for_each(Process::terminate);
+
+    fs::rename(vm.host.path("second"), vm.host.path("unmounted")).unwrap();
+    for days in [8, 9] {
+        fail(&mut vm.host.night(days));
+    }
+    fs::rename(&backups, vm.host.path("aside")).unwrap();
+    symlink(&backups, &backups).unwrap();
+    vm.host.run("backup prune TARGET --disk first --keep-last 1");
+    fs::remove_file(&backups).unwrap();
+    fs::rename(vm.host.path("aside"), &backups).unwrap();
+
+    assert_eq!(vm.restore("first").0, complete);
+    fs::rename(vm.host.path("unmounted"), vm.host.path("second")).unwrap();
+    succeed(&mut vm.host.night(10));
+    assert_eq!(vm.host.backup_count(), 2);
+    assert!(!vm.restore("second").1.contains("left out"));
 }
 
 #[test]

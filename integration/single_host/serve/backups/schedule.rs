@@ -39,7 +39,7 @@ impl Disk {
     }
 
     /// The nightly run, with a clock that is so many days ahead.
-    fn night(&self, days: u32) -> Command {
+    pub(super) fn night(&self, days: u32) -> Command {
         let mut run = self.command(RUN);
         // The command `faketime` fails if a test in another PID namespace has the same process id.
         run.env("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1").env("FAKETIME", format!("+{days}d"));

@@ -7,17 +7,21 @@ use admin::snapshots::now_s;
 use backup::create::Created;
 use host_disks::nightly::group::{Member, Snapshots, take_snapshots};
 use host_disks::nightly::need::{Need, open};
-use host_disks::nightly::{NightlyDisk, key};
+use host_disks::nightly::{DiskGroup, key};
 use manager::ManagerError;
 use manager::orders::Refusal;
 
 /// Does the night's work for the disks of a group. `schedule` names this host's schedule.
-pub fn look_after(group: Vec<&mut NightlyDisk>, schedule: &str, progress: &mut OperationProgress) {
+pub fn look_after(group: DiskGroup<'_>, schedule: &str, progress: &mut OperationProgress) {
+    let DiskGroup { disks, mut absent } = group;
     let mut members = Vec::new();
-    for disk in group {
+    for disk in disks {
         match open(disk) {
             Ok((target, need)) => members.push(Member { disk, target, need }),
-            Err(error) => disk.fail(error),
+            Err(error) => {
+                absent.extend(disk.state.volume);
+                disk.fail(error);
+            }
         }
     }
     if members.iter().all(|member| member.need != Need::Backup) {
@@ -27,7 +31,7 @@ pub fn look_after(group: Vec<&mut NightlyDisk>, schedule: &str, progress: &mut O
         }
         return;
     }
-    let Snapshots { jobs, failure } = take_snapshots(&members, schedule, note_target);
+    let Snapshots { jobs, failure } = take_snapshots(&members, absent, schedule, note_target);
     let mut backups = Vec::new();
     for job in jobs {
         backups.push(job.and_then(|job| job.run(progress)));

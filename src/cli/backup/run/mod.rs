@@ -61,7 +61,7 @@ pub fn run(args: &RunArgs) -> Result<(), CliError> {
         if progress.goes_on() {
             group::look_after(group, &schedule, &mut progress);
         } else {
-            group.into_iter().for_each(|disk| disk.fail(BackupError::Stopped.into()));
+            group.disks.into_iter().for_each(|disk| disk.fail(BackupError::Stopped.into()));
         }
     }
     let states = disks.states();

@@ -3,8 +3,8 @@
 //! The rules are applied to each line twice: to all its backups, and to its whole backups alone. A backup stays if either
 //! keeps it. So a damaged backup never takes the place of a whole one.
 //!
-//! They are applied once more to the backups of complete [groups](crate::group). So all disks of a VM keep the same instants, also if
-//! one of them has missed some nights.
+//! They are applied again to the backups whose [group](crate::group) is complete, and to those whose group has been. So all disks of a VM
+//! keep the same instants, also if one of them has missed some nights, or if its manifests are away for a while.
 //!
 //! A line has **ended** if a newer line has come from the same path of the same host, as after the directory was put back
 //! from a copy. Once a backup of the newer line has been read back whole, the ended line counts as a part of that line.
@@ -41,6 +41,8 @@ pub struct Choice<'a> {
     newest_s: Option<u64>,
     /// True once a whole backup was seen that a saved key opens.
     has_saved_key: bool,
+    /// True once a backup of a complete group was seen.
+    has_group: bool,
 }
 
 struct SeenLine {
@@ -60,7 +62,9 @@ struct Place {
 struct Quotas {
     all: Quota,
     whole: Quota,
-    of_whole_vm: Quota,
+    /// A backup without a group counts in these two, so that the groups from before it leave in their turn.
+    complete: Quota,
+    once_complete: Quota,
 }
 
 impl<'a> Choice<'a> {
@@ -77,6 +81,7 @@ impl<'a> Choice<'a> {
             places: HashMap::new(),
             newest_s: None,
             has_saved_key: false,
+            has_group: false,
         }
     }
 
@@ -88,6 +93,7 @@ impl<'a> Choice<'a> {
         let is_kept = self.rules_keep(judged) || self.backups.is_pinned(judged.verdict.id);
         let Some(manifest) = &judged.verdict.manifest else { return is_kept };
         let is_kept = self.is_last_with_saved_key(manifest, &judged.verdict) || is_kept;
+        let is_kept = self.is_last_group(manifest, judged) || is_kept;
         let lost = &manifest.contents.lost;
         let is_supplier = self.supplies(lost, judged.verdict.problem.is_none());
         if is_kept && !lost.is_empty() {
@@ -105,6 +111,15 @@ impl<'a> Choice<'a> {
         }
         self.has_saved_key = verdict.problem.is_none();
         true
+    }
+
+    /// Whether the next backup is the newest one of a complete group, and is recent. One disk may have got backups by hand since.
+    fn is_last_group(&mut self, manifest: &Manifest, judged: &Judged) -> bool {
+        if self.has_group || judged.group != Some(GroupState::Complete) {
+            return false;
+        }
+        self.has_group = true;
+        self.newest_s.is_some_and(|newest_s| newest_s.saturating_sub(manifest.begun_s()) < LAST_GROUP_S)
     }
 
     /// Whether the directory that has made the last backup makes no backups any more.
@@ -183,11 +198,12 @@ impl<'a> Choice<'a> {
             let fresh = || Quotas {
                 all: Quota::new(self.retention),
                 whole: Quota::new(self.retention),
-                of_whole_vm: Quota::new(self.retention),
+                complete: Quota::new(self.retention),
+                once_complete: Quota::new(self.retention),
             };
             let quotas = self.quotas.entry(line).or_insert_with(fresh);
             is_kept |= quotas.all.admit(time_s);
-            is_kept |= keeps_for_group(&mut quotas.of_whole_vm, judged, time_s);
+            is_kept |= quotas.keep_for_group(judged, self.backups, time_s);
             is_kept |= match verdict.problem {
                 None => quotas.whole.admit(time_s),
                 // Until a whole backup is seen, each damaged one may have what the others lack.
@@ -199,22 +215,28 @@ impl<'a> Choice<'a> {
     }
 }
 
-/// Whether a backup stays as one of the instants at which all disks of its VM can be restored.
-fn keeps_for_group(quota: &mut Quota, judged: &Judged, time_s: u64) -> bool {
-    let Verdict { manifest, problem, .. } = &judged.verdict;
-    match judged.group {
-        Some(GroupState::Complete) if problem.is_none() => quota.admit(time_s),
-        Some(GroupState::Complete | GroupState::Damaged) => quota.would_admit(time_s),
-        Some(GroupState::Lacking) => false,
-        None => {
-            // The VM has only this disk now. So the groups from before leave in their turn.
-            if problem.is_none() && manifest.as_ref().is_some_and(|manifest| manifest.provenance.schedule.is_some()) {
-                quota.admit(time_s);
+impl Quotas {
+    /// Whether a backup stays as one of the instants at which all disks of its VM can be restored.
+    fn keep_for_group(&mut self, judged: &Judged, backups: &Backups, time_s: u64) -> bool {
+        let is_whole = judged.verdict.problem.is_none();
+        let Some(state) = judged.group else {
+            if is_whole {
+                self.complete.admit(time_s);
+                self.once_complete.admit(time_s);
             }
-            false
-        }
+            return false;
+        };
+        let is_kept = match state {
+            GroupState::Complete if is_whole => self.complete.admit(time_s),
+            GroupState::Complete | GroupState::Damaged => self.complete.would_admit(time_s),
+            GroupState::Lacking => false,
+        };
+        let was_complete = state > GroupState::Lacking || backups.was_group_complete(judged.verdict.id);
+        (was_complete && self.once_complete.admit(time_s)) || is_kept
     }
 }
 
+/// How long the newest complete group stays beside later backups without a group.
+const LAST_GROUP_S: u64 = 7 * DAY_S;
 /// A line counts as ended if its last backup is older than the newest one of its volume by more than this.
 const IDLE_LINE_S: u64 = 7 * DAY_S;

@@ -21,7 +21,8 @@ use std::collections::BTreeSet;
 
 use crate::delete::{abandon, delete_unless_pinned};
 use crate::earlier_keys::StayingKeys;
-use crate::mark::{end_lapsed_holds, unmark_finished};
+use crate::group::GroupState;
+use crate::mark::{end_lapsed_holds, mark_group_complete, unmark_finished};
 use crate::{Archive, BackupError, BackupId, Backups, PieceList, Retention, Watcher};
 use choice::Choice;
 pub use record::{CheckRecord, Checked};
@@ -136,6 +137,9 @@ pub fn review(archive: Archive<'_>, request: Review, watcher: &mut dyn Watcher) 
             spared.backups += usize::from(!is_kept_anyway);
             spared.of_ended_lines += usize::from(!is_kept_anyway && choice.has_line_ended());
             survey.count(&judged)?;
+            if may_delete && judged.group > Some(GroupState::Lacking) && !backups.was_group_complete(id) {
+                mark_group_complete(archive, id);
+            }
             kept.push(judged.verdict);
         } else {
             dropped.push(judged.verdict);

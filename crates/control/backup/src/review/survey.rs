@@ -85,16 +85,15 @@ impl<'a> Survey<'a> {
             }
         }
         verdict.problem = example.map(|example| BackupError::Incomplete { pieces: lost, example: Box::new(example) });
-        let group = self.state_of_others(&verdict)?;
+        let group = self.state_of_others(&verdict);
         Ok(Some(Judged { verdict, list: Some(list), group }))
     }
 
-    fn state_of_others(&mut self, verdict: &Verdict) -> Result<Option<GroupState>, BackupError> {
-        let Some(group) = verdict.manifest.as_ref().and_then(|manifest| manifest.provenance.group.as_ref()) else {
-            return Ok(None);
-        };
+    /// An archive that cannot be read counts as empty, and is an error of its own review.
+    fn state_of_others(&mut self, verdict: &Verdict) -> Option<GroupState> {
+        let group = verdict.manifest.as_ref()?.provenance.group.as_ref()?;
         let others = group.volumes.iter().copied().filter(|volume| *volume != self.archive.volume);
-        self.groups.state_of(group, others).map(Some)
+        Some(self.groups.state_of(group, others).unwrap_or(GroupState::Lacking))
     }
 
     /// Notes that the pieces of a backup are needed.

@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use uuid::Uuid;
+
 use super::NightlyDisk;
 use super::need::{Need, may_be_in_use};
 use crate::freeze::Frozen;
 use backup::Target;
 use manager::ManagerError;
-use manager::operations::backup::group::{self, GroupMember, GroupRequest};
+use manager::operations::backup::group::{self, GroupRequest};
 use manager::operations::backup::{BackupJob, BackupRequest, FreezeCommands, Right};
 use manager::orders::NoCourier;
 use manager::orders::instant::Flaw;
@@ -21,10 +23,9 @@ pub struct Member<'a> {
 
 impl Member<'_> {
     /// `None` for a disk without encryption, which never gets a backup.
-    fn in_group(&self) -> Option<GroupMember<'_>> {
+    fn encrypted_volume(&self) -> Option<Uuid> {
         let volume = &self.disk.volume;
-        let is_encrypted = !matches!(volume.key(), Ok(None));
-        Some(GroupMember { volume: volume.id().ok().filter(|_| is_encrypted)?, target: self.target.place() })
+        volume.id().ok().filter(|_| !matches!(volume.key(), Ok(None)))
     }
 }
 
@@ -36,8 +37,15 @@ pub struct Snapshots<'a> {
     pub failure: Option<String>,
 }
 
-/// Takes the snapshots of all members at one instant, while the guest is frozen. `note_target` gets each target that is to store a key.
-pub fn take_snapshots<'a>(members: &'a [Member<'_>], schedule: &'a str, note_target: fn(&Target)) -> Snapshots<'a> {
+/// Takes the snapshots of all members at one instant, while the guest is frozen.
+///
+/// `absent` has the volumes of the VM's other disks. `note_target` gets each target that is to store a key.
+pub fn take_snapshots<'a>(
+    members: &'a [Member<'_>],
+    mut absent: Vec<Uuid>,
+    schedule: &'a str,
+    note_target: fn(&Target),
+) -> Snapshots<'a> {
     let mut jobs: Vec<_> = members.iter().map(|member| prepare(member, schedule, note_target)).collect();
     let mut failure = None;
     let mut frozen = Vec::new();
@@ -48,13 +56,10 @@ pub fn take_snapshots<'a>(members: &'a [Member<'_>], schedule: &'a str, note_tar
             Err(error) => failure = Some(format!("the guest is not frozen for its backup: {error}")),
         }
     }
-    let unprepared =
-        members.iter().zip(&jobs).filter(|(_, job)| job.is_err()).filter_map(|(member, _)| member.in_group());
-    let request = GroupRequest {
-        unprepared: unprepared.collect(),
-        is_guest_frozen: !frozen.is_empty() && failure.is_none(),
-        courier: &NoCourier,
-    };
+    let unprepared = members.iter().zip(&jobs).filter(|(_, job)| job.is_err());
+    absent.extend(unprepared.filter_map(|(member, _)| member.encrypted_volume()));
+    let request =
+        GroupRequest { absent, is_guest_frozen: !frozen.is_empty() && failure.is_none(), courier: &NoCourier };
     match group::take_snapshots(&mut jobs, request) {
         Some(flaw @ Flaw::EarlierRelease(_)) => log::warn!("{}", ManagerError::NoInstant(flaw)),
         Some(flaw) => failure = Some(ManagerError::NoInstant(flaw).to_string()),

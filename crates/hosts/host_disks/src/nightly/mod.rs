@@ -41,6 +41,13 @@ pub struct NightlyDisk {
     vm: Vm,
 }
 
+/// The disks of one VM.
+pub struct DiskGroup<'a> {
+    pub disks: Vec<&'a mut NightlyDisk>,
+    /// The volumes of its further disks, which cannot be used tonight.
+    pub absent: Vec<Uuid>,
+}
+
 /// What the program knows about the settings of disks.
 pub struct DiskReader {
     pub options: VolumeOptions,
@@ -111,18 +118,21 @@ impl Disks {
         }
     }
 
-    /// The disks that are not given up, with those of one VM together.
-    pub fn groups(&mut self) -> Vec<Vec<&mut NightlyDisk>> {
+    /// The disks that are not given up, with those of one VM together. Labels each group for the next night.
+    pub fn groups(&mut self) -> Vec<DiskGroup<'_>> {
+        let mut absent: Vec<&mut ScheduledDisk> = self.unusable.iter_mut().collect();
         let mut groups: Vec<Vec<&mut NightlyDisk>> = Vec::new();
-        for disk in self.scheduled.iter_mut().filter(|disk| !disk.is_given_up) {
-            let is_its_group = |group: &mut Vec<&mut NightlyDisk>| {
-                group.iter().any(|member| member.schedule.is_grouped_with(&disk.schedule) || member.vm.is(&disk.vm))
-            };
+        for disk in &mut self.scheduled {
+            if disk.is_given_up {
+                absent.push(&mut disk.state);
+                continue;
+            }
+            let is_its_group = |group: &mut Vec<&mut NightlyDisk>| group.iter().any(|member| member.belongs_to(disk));
             let mut joined: Vec<&mut NightlyDisk> = groups.extract_if(.., is_its_group).flatten().collect();
             joined.push(disk);
             groups.push(joined);
         }
-        groups
+        groups.into_iter().map(|disks| DiskGroup::label(disks, &mut absent)).collect()
     }
 
     pub fn states(&self) -> Vec<ScheduledDisk> {
@@ -133,7 +143,27 @@ impl Disks {
     }
 }
 
+impl<'a> DiskGroup<'a> {
+    /// Gives these disks a new label, and also the `absent` ones that had the label of any of them.
+    fn label(mut disks: Vec<&'a mut NightlyDisk>, absent: &mut Vec<&mut ScheduledDisk>) -> DiskGroup<'a> {
+        let was_member = |state: &mut &mut ScheduledDisk| {
+            state.group.is_some() && disks.iter().any(|disk| disk.state.group == state.group)
+        };
+        let mut missed: Vec<&mut ScheduledDisk> = absent.extract_if(.., was_member).collect();
+        let label = (disks.len() + missed.len() > 1).then(Uuid::new_v4);
+        disks.iter_mut().for_each(|disk| disk.state.group = label);
+        missed.iter_mut().for_each(|state| state.group = label);
+        DiskGroup { disks, absent: missed.iter().filter_map(|state| state.volume).collect() }
+    }
+}
+
 impl NightlyDisk {
+    /// Whether two disks are of one VM. They stay so while nothing shows their VMs, as during the restart of a service.
+    fn belongs_to(&self, other: &NightlyDisk) -> bool {
+        let was_grouped = self.state.group.is_some() && self.state.group == other.state.group;
+        self.schedule.is_grouped_with(&other.schedule) || self.vm.is(&other.vm).unwrap_or(was_grouped)
+    }
+
     /// Logs a failure, and notes it for the metrics.
     pub fn fail(&mut self, error: ManagerError) {
         log_failure(&self.state.name, &error);
@@ -178,8 +208,8 @@ pub fn failed_state(earlier: &[ScheduledDisk], file: &Path) -> ScheduledDisk {
 
 /// Forgets what was learned of another volume, or in another target.
 fn forget_figures(state: &mut ScheduledDisk) {
-    let ScheduledDisk { name, volume, target, .. } = std::mem::take(state);
-    *state = ScheduledDisk { name, volume, target, ..ScheduledDisk::default() };
+    let ScheduledDisk { name, volume, target, group, .. } = std::mem::take(state);
+    *state = ScheduledDisk { name, volume, target, group, ..ScheduledDisk::default() };
 }
 
 fn handle_of(file: &Path, reader: &DiskReader) -> Result<Handle, ManagerError> {

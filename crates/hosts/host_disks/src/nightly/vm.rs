@@ -21,8 +21,10 @@ impl Vm {
         Vm { process: process.filter(|process| *process != 0), domain }
     }
 
-    pub fn is(&self, other: &Vm) -> bool {
-        (self.process.is_some() && self.process == other.process)
-            || (self.domain.is_some() && self.domain == other.domain)
+    /// Whether two disks have the same VM. `None` if that is not known.
+    pub fn is(&self, other: &Vm) -> Option<bool> {
+        let by_process = self.process.zip(other.process).map(|(own, others)| own == others);
+        let by_domain = self.domain.as_ref().zip(other.domain.as_ref()).map(|(own, others)| own == others);
+        by_process.max(by_domain)
     }
 }

@@ -12,16 +12,16 @@ use backup::{Group, TargetPlace};
 /// A backup that is ready, or why it is not.
 pub type Prepared<'a> = Result<BackupJob<'a>, ManagerError>;
 
-/// A volume that belongs to a group, whether or not it gets its backup.
-pub struct GroupMember<'a> {
+/// A volume that belongs to a group, and the target of its backup.
+pub(super) struct GroupMember<'a> {
     pub volume: Uuid,
     pub target: &'a TargetPlace,
 }
 
 /// What a group needs beside its jobs.
 pub struct GroupRequest<'a> {
-    /// The members whose jobs could not be prepared. Without their backups the group is not complete.
-    pub unprepared: Vec<GroupMember<'a>>,
+    /// The volumes of the VM that have no job. Without their backups the group is not complete.
+    pub absent: Vec<Uuid>,
     /// True if the guest writes nothing meanwhile, so that its disks need no pause.
     pub is_guest_frozen: bool,
     pub courier: &'a dyn Courier,
@@ -35,7 +35,7 @@ pub fn take_snapshots<'a>(jobs: &mut [Prepared<'a>], request: GroupRequest<'a>) 
         jobs.iter_mut().filter(|job| job.as_ref().is_ok_and(BackupJob::needs_snapshot)).collect();
     let taken_s = now_s();
     let (outcomes, flaw) = take_due(due.iter_mut().flat_map(|job| job.as_mut()).collect(), request.courier);
-    let mut members = request.unprepared;
+    let mut members = Vec::new();
     for (job, outcome) in due.iter_mut().zip(outcomes) {
         let is_left_to_other_host =
             matches!(&outcome, Err(error) if matches!(error.refusal(), Some(Refusal::Elsewhere(_))));
@@ -49,13 +49,17 @@ pub fn take_snapshots<'a>(jobs: &mut [Prepared<'a>], request: GroupRequest<'a>) 
     if flaw.is_some() && !request.is_guest_frozen {
         return flaw;
     }
+    if members.len() + request.absent.len() < 2 {
+        return None;
+    }
     let id = Uuid::new_v4();
     for job in due.into_iter().flatten() {
-        let in_its_target = members.iter().filter(|member| member.target == job.as_member().target);
-        let volumes: Vec<Uuid> = in_its_target.map(|member| member.volume).collect();
-        if members.len() > 1 {
-            job.join(Group { id, taken_s, volumes });
+        let mut group = Group { id, taken_s, volumes: request.absent.clone(), in_other_targets: Vec::new() };
+        for GroupMember { volume, target } in &members {
+            let list = if *target == job.as_member().target { &mut group.volumes } else { &mut group.in_other_targets };
+            list.push(*volume);
         }
+        job.join(group);
     }
     None
 }

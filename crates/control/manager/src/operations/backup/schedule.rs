@@ -175,6 +175,9 @@ pub struct ScheduledDisk {
     /// The target for which all this holds, as the schedule names it. `None` in a record of release 0.9.0.
     #[serde(default)]
     pub target: Option<String>,
+    /// A label that the disks of one VM have shared in the last night.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<Uuid>,
 }
 
 /// What is known of the wrapped key beside a disk's backups.
