@@ -167,7 +167,7 @@ fn label_counts_only_when_it_changes() {
     assert_eq!(fixture.copies().len(), 3);
 
     label(&fixture, "storageos.com/replicas=3");
-    fixture.await_event(namespace, "CopyCountUnmet", "add a node");
+    fixture.await_event(namespace, "CopyCountUnmet", "bring a node back or add one");
     label(&fixture, "storageos.com/replicas-");
     fixture.await_whole(&id, 3);
 

@@ -105,7 +105,7 @@ fn recovered_parent_that_nobody_has_opened_outlasts_a_second_restore() {
     recover(&fixture);
     let destroyed = ["-n", SYSTEM, "get", "configmap", "sealblk-destroyed", "-o=json"];
     wait_until("a list without the parent", || !fixture.cluster.cluster.kubectl(&destroyed).contains(&id));
-    in_tools(&fixture, &format!("disk fill {vms}/clone"));
+    succeed(fixture.in_tools("fill").arg(format!("{vms}/clone")));
     let record = fixture.cluster.copies(home).join(&id).join(RECORD_FILE);
     wait_until("a record without the clone", || !fs::read_to_string(&record).unwrap().contains("layer"));
     drop(platform);

@@ -310,6 +310,7 @@ impl ControllerService {
         let record = NewRecord::of(view.volume, &description, key, ring.as_ref()).map_err(unavailable)?;
         let members: Vec<NewMember> =
             view.present().filter(|member| view.is_in_sync(&member.node)).map(Member::as_new).collect();
+        let _turn = self.record_turn(name)?;
         let failures = records::copies::store(&record, &members, &self.tls.current());
         let is_due = ring.is_some() && !failures.iter().all(OpenError::is_not_understood);
         if is_due && failures.len() == members.len() {

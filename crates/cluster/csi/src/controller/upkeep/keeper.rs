@@ -289,8 +289,10 @@ impl Task<'_> {
     }
 
     /// Reads the records of the present copies. Those of the copies in sync come first.
+    ///
+    /// A new copy may have got its first record since it was listed.
     pub(super) fn read_records(&self) -> Result<Vec<Record>, Failure> {
-        let present = self.listed.iter().filter(|copy| !copy.is_former && copy.tag.is_some());
+        let present = self.listed.iter().filter(|copy| !copy.is_former && copy.is_record_kept);
         let mut nodes: Vec<NewMember> = present.map(|copy| copy.node.clone()).collect();
         nodes.sort_by_key(|copy| !self.volume.view.is_in_sync(&copy.node));
         Ok(copies::read(self.volume.view.volume, &nodes, &self.round.service.tls.current())?)
