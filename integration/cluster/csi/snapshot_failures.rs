@@ -21,6 +21,8 @@ fn failed_call_makes_no_late_snapshot() {
     let mut fixture = Fixture::start();
     let (driver, id) = (fixture.controller(), fixture.create("pvc-1"));
     let mut guest = guest(&mut fixture, &id);
+    // On a busy drive, the snapshots take minutes.
+    guest.stay();
     guest.write(0, &[1; 4096]);
 
     // The node finds the orders in its watch when it goes on.
