@@ -143,8 +143,8 @@ fn failed_status_of_any_file_costs_no_backup() {
 fn strays_stop_neither_a_backup_nor_the_work_on_another_disk() {
     let disk = Disk::with_data();
     disk.run("volume create other --size 1M --key file:key");
-    for _ in 0..2 {
-        disk.run("backup create volume other TARGET --key file:key");
+    for name in ["volume", "other"].repeat(2) {
+        disk.run(&format!("backup create {name} TARGET --key file:key"));
     }
     let listed = disk.json("backup list TARGET --disk volume");
     let archive = format!("target/{}", listed[0]["volume"].as_str().unwrap());

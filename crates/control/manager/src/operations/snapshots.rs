@@ -9,7 +9,7 @@ use crate::orders::instant::{self, TakenTogether, WantedSnapshot};
 use crate::orders::turn::Turn;
 use crate::orders::{Order, Refusal, Refused, Route, SnapshotOutcome, Subject, Terms, give};
 use crate::{Handle, Kind, ManagerError};
-use admin::client;
+use admin::client::{self, AskError};
 use admin::snapshots::{CloneStatus, Edited, SnapshotEdit, SnapshotFailure, SnapshotList, SnapshotStatus, Snapshots};
 use disk_format::layers::SnapshotError;
 use model::SnapshotName;
@@ -120,7 +120,11 @@ impl Access<'_> {
     /// Lists the snapshots. Only a process that serves the volume adds their clones.
     pub fn list(&self) -> Result<SnapshotList, ManagerError> {
         if let Some(process) = &self.process {
-            return client::snapshots(process).map_err(|error| self.refused(error.into()));
+            match client::snapshots(process) {
+                // The process has just ended, or has stopped listening in the folder as its guest has left.
+                Err(AskError::NotServed) if self.volume.kind().is_ok() => {}
+                listed => return listed.map_err(|error| self.refused(error.into())),
+            }
         }
         match self.volume.kind()? {
             Kind::Folder(dir) | Kind::OneCopy(dir) => {
