@@ -4,7 +4,7 @@
 
 use crate::model::{Disk, Model, Vm};
 use crate::step::{
-    BackupAction, CopyPart, DiskAction, DriveFault, Fault, Files, HostAction, HostId, Service, Step, VmEvent,
+    BackupAction, CopyPart, DiskAction, DriveFault, Fault, Files, HostAction, HostId, Mode, Service, Step, VmEvent,
 };
 
 struct KnownFault {
@@ -56,11 +56,15 @@ const KNOWN_FAULTS: &[KnownFault] = &[
         },
     },
     KnownFault {
-        name: "the last release does not follow the only copy of a served disk to a new address",
+        name: "the last release does not follow a copy to a new address if a served disk cannot write without that copy",
         is_met: |model, step| {
-            let has_single_copy = model.disks.values().any(|disk| disk.copies == 1);
+            let needs_each_copy = |disk: &Disk| match disk.mode {
+                Mode::Hard => disk.copies > 0,
+                Mode::Two => matches!(disk.copies, 1 | 2),
+                Mode::Soft | Mode::AlwaysOn => disk.copies == 1,
+            };
             let is_move = matches!(step, Step::Host { does: HostAction::ChangeAddress, .. });
-            !model.old_hosts.is_empty() && has_single_copy && is_move
+            !model.old_hosts.is_empty() && model.disks.values().any(needs_each_copy) && is_move
         },
     },
     KnownFault {
