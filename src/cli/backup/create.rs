@@ -122,8 +122,10 @@ pub fn run(args: &CreateArgs) -> Result<(), CliError> {
             Err(error) => failures.note(error),
         }
     }
-    for manifest in grouped.iter().filter(|_| failures.0 == 0) {
-        backup::mark_group_complete(Archive::new(&target, manifest.disk.volume), manifest.id);
+    if failures.0 == 0 {
+        for manifest in &grouped {
+            backup::mark_group_complete(Archive::new(&target, manifest.disk.volume), manifest.id);
+        }
     }
     if args.json {
         output::print(&output::json(&reports))?;

@@ -126,7 +126,10 @@ fn check_has_no_copy(parent: &Handle, clone: Uuid) -> Result<(), CliError> {
     let Kind::Copies(replicated) = parent.kind()? else { return Ok(()) };
     let site = site_args::survey(replicated.options())?;
     let has_view = site.volumes.iter().any(|volume| volume.view.volume == clone);
-    let Some(node) = site.node_with_copy(clone).filter(|_| !has_view) else { return Ok(()) };
+    if has_view {
+        return Ok(());
+    }
+    let Some(node) = site.node_with_copy(clone) else { return Ok(()) };
     let is_cluster = replicated.object().is_some();
     let recovery =
         if is_cluster { "site recover".to_owned() } else { format!("disk recover --id {clone} --member {node}") };

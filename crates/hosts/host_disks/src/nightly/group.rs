@@ -25,7 +25,11 @@ impl Member<'_> {
     /// `None` for a disk without encryption, which never gets a backup.
     fn encrypted_volume(&self) -> Option<Uuid> {
         let volume = &self.disk.volume;
-        volume.id().ok().filter(|_| !matches!(volume.key(), Ok(None)))
+        let is_unencrypted = matches!(volume.key(), Ok(None));
+        if is_unencrypted {
+            return None;
+        }
+        volume.id().ok()
     }
 }
 
