@@ -3,8 +3,8 @@
 //! | file | what it does |
 //! | --- | --- |
 //! | `create` | takes the snapshot for a backup, and deletes the snapshots that no later backup needs |
-//! | `group` | takes the snapshots for the backups of several disks at one instant |
 //! | `leftovers` | decides which those are, while other backups may run |
+//! | `group` | takes the snapshots for the backups of several disks at one instant |
 //! | `mounts` | notices that the drive of a target is not mounted |
 //! | `source` | reads a snapshot's ciphertext, with the volume's key or without it |
 //! | `edition` | tells whether bytes that earlier backups have read may have been corrected |
