@@ -57,9 +57,14 @@ impl Mapped {
         self.dir()
     }
 
+    /// Unmounts the file system, also from the mount namespaces that other tests have begun meanwhile.
     pub fn unmount(&self) {
         // A process that another thread has just started may have a file open for a moment.
         wait_until("the unmount", || unmount(self.dir(), UnmountFlags::empty()).is_ok());
+        // The removal of a mount point ends its mounts in all other namespaces.
+        fs::remove_dir(self.dir()).expect("the mount point");
+        fs::create_dir(self.dir()).expect("a mount point");
+        wait_until("a free device", || !self.device.is_mounted());
     }
 
     pub fn open(&self) -> File {
