@@ -10,6 +10,7 @@ use support::wait_until;
 
 use super::bad_days::{RECORD_FILE, printed};
 use super::clones::create;
+use super::fencing::await_status;
 use super::fixture::Fixture;
 use super::platform::Platform;
 use super::sidecars::text;
@@ -81,6 +82,7 @@ fn recovered_parent_that_nobody_has_opened_outlasts_a_second_restore() {
     drop(platform);
     restore_etcd(&mut fixture, "etcd");
     empty_root(&mut fixture, home);
+    forget_drives(&fixture);
     fixture.start_controller();
 
     let platform = Platform::start(&fixture);
@@ -139,6 +141,87 @@ fn clone_is_filled_if_only_its_own_node_could_record_it() {
 }
 
 #[test]
+fn clone_outlasts_empty_roots_on_all_its_nodes_while_a_member_that_missed_its_hold_goes_on() {
+    let mut fixture = Fixture::start_upkept(&[]);
+    let platform = Platform::start(&fixture);
+    let vms = platform.controller.namespace("vms");
+    in_tools(&fixture, &format!("key save {}", fixture.path("cluster.key").display()));
+    let parent = platform.disk((&vms, "parent"), &Value::Null, 1);
+    let snapshot = fixture.controller().snapshot(&parent.id, "early").snapshot_id;
+    platform.fill((&vms, "parent"), 2);
+    fixture.await_whole(&parent.id, 3);
+    drop(platform);
+    fixture.cluster.cluster.save_store(&fixture.path("etcd"));
+    fixture.cluster.cluster.kubectl(&["cordon", &name(2)]);
+    fixture.cluster.kill_replica(2);
+
+    let platform = Platform::start(&fixture);
+    let claim = platform.claim((&vms, "clone"), &Value::Null, &Value::Null);
+    let clone = platform.sidecars().provision_by(&claim, |request| {
+        create(&fixture, &CreateVolumeRequest { volume_content_source: Some(source(&snapshot)), ..request.clone() })
+    });
+    drop(platform);
+    restore_etcd(&mut fixture, "etcd");
+    (0..2).for_each(|node| empty_root(&mut fixture, node));
+    fixture.cluster.start_replica(2);
+    fixture.start_controller();
+    fixture.await_whole(&parent.id, 3);
+    fixture.kill_driver(&format!("controller-{NODES}"));
+    fixture.start_controller();
+    delete_snapshot(&fixture, &snapshot);
+    // The views forget the writers from before the restore.
+    for name in ["one", "two", "three"] {
+        delete_snapshot(&fixture, &fixture.controller().snapshot(&parent.id, name).snapshot_id);
+    }
+    let said = in_tools(&fixture, "status");
+    assert!(said.contains("drive-forgotten"), "{said}");
+    (0..2).for_each(|node| mount_root(&mut fixture, node));
+
+    let platform = Platform::start(&fixture);
+    // Upkeep would have overwritten the returned copies by then.
+    thread::sleep(Duration::from_secs(12));
+    let said = in_tools(&fixture, "site recover --yes");
+    assert!(said.contains(&format!("recovered PVC {vms}/clone")), "{said}");
+    platform.assert_has((&vms, "parent"), &parent, 2);
+    platform.assert_has((&vms, "clone"), &clone, 1);
+    assert!(!in_tools(&fixture, "status").contains("drive-forgotten"));
+}
+
+#[test]
+fn space_waits_for_a_person_only_if_no_controller_has_seen_the_node_before_its_new_drive() {
+    let mut fixture = Fixture::start_upkept(&[]);
+    let id = fixture.create("pvc-1");
+    let [first, second] = ["first", "second"].map(|name| fixture.controller().snapshot(&id, name).snapshot_id);
+    let count_snapshots =
+        |fixture: &Fixture| fixture.object(&id)["status"]["view"]["snapshots"].as_array().map(Vec::len);
+    let noted_drives = |fixture: &Fixture, node| {
+        fixture.cluster.cluster.get("", &format!("node/{}", name(node)))["metadata"]["annotations"][DRIVES].clone()
+    };
+    wait_until("the notes", || (0..NODES).all(|node| !noted_drives(&fixture, node).is_null()));
+    let before = noted_drives(&fixture, 0);
+    empty_root(&mut fixture, 0);
+    wait_until("the new drive", || noted_drives(&fixture, 0) != before);
+    fixture.kill_driver(&format!("controller-{NODES}"));
+    fixture.start_controller();
+    fixture.await_whole(&id, 3);
+    delete_snapshot(&fixture, &first);
+    wait_until("the end of the first snapshot", || count_snapshots(&fixture) == Some(1));
+
+    fixture.kill_driver(&format!("controller-{NODES}"));
+    empty_root(&mut fixture, 1);
+    fixture.start_controller();
+    delete_snapshot(&fixture, &second);
+    fixture.await_whole(&id, 3);
+    let said = await_status(&fixture, "drive-forgotten");
+    assert_eq!(count_snapshots(&fixture), Some(1));
+
+    let remedy = said.lines().find_map(|line| line.split_once("kubectl annotate")).expect("a remedy").1;
+    let words = remedy.split_whitespace().take_while(|word| *word != "#");
+    fixture.cluster.cluster.kubectl(&["annotate"].into_iter().chain(words).collect::<Vec<_>>());
+    wait_until("the end of the second snapshot", || count_snapshots(&fixture).is_none());
+}
+
+#[test]
 fn snapshot_is_held_until_a_copy_has_named_its_clones() {
     let mut fixture = Fixture::start_upkept(&[]);
     let parent = fixture.create("pvc-1");
@@ -156,6 +239,8 @@ fn snapshot_is_held_until_a_copy_has_named_its_clones() {
     (0..NODES).for_each(|node| fixture.cluster.start_replica(node));
     wait_until("the end of the hold", || !is_held(&fixture));
 }
+
+const DRIVES: &str = "sealblk.io/drives";
 
 struct Story {
     fixture: Fixture,
@@ -190,6 +275,7 @@ impl Story {
 
         restore_etcd(&mut fixture, "etcd");
         empty_root(&mut fixture, home);
+        forget_drives(&fixture);
         Story { fixture, parent, snapshot, clone, home, record }
     }
 
@@ -217,6 +303,11 @@ fn empty_root(fixture: &mut Fixture, node: usize) {
     fs::rename(&root, root.with_extension("unmounted")).unwrap();
     fs::create_dir(&root).unwrap();
     fixture.cluster.start_replica(node);
+}
+
+/// As if the Nodes were made anew. Then only the records of the parent's copies tell of the clone.
+fn forget_drives(fixture: &Fixture) {
+    fixture.cluster.cluster.kubectl(&["annotate", "nodes", "--all", &format!("{DRIVES}-")]);
 }
 
 fn mount_root(fixture: &mut Fixture, node: usize) {

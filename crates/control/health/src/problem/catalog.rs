@@ -230,6 +230,10 @@ problems! {
     HeldForLostClone { object: String } => Warning,
         "keeps deleted data for a clone that is not found, or that a silent node may have",
         "sealblk disk gc kubernetes:{object}    # says what keeps the space";
+    /// A node of a cluster has lost a drive before it has first answered the present controller.
+    DriveForgotten { node: String } => Warning,
+        "has come back without one of its drives. Deleted snapshots keep their space, as that drive may have clones that a restore of etcd has lost",
+        "kubectl annotate node {node} sealblk.io/drives-    # if that drive is gone for good, or etcd was not restored. Otherwise mount the drive";
     /// A disk has two copies, and the site has nodes for three.
     TwoCopies { disk: String } => Warning,
         "has two copies, although the site has nodes for three",

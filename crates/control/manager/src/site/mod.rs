@@ -153,11 +153,14 @@ pub struct Inventory {
     pub knows_drives: bool,
     /// False for a replica up to 0.9.0, whose drives may have recovery records that it does not list.
     pub keeps_records: bool,
+    /// The UUID that tells the root from an earlier one. `None` for a replica up to 0.9.0.
+    pub root_mark: Option<Uuid>,
 }
 
 impl Inventory {
     pub fn of(listed: InventoryPage) -> Inventory {
-        let InventoryPage { free_bytes, total_bytes, copies, is_rotting, mut drives, keeps_records, .. } = listed;
+        let InventoryPage { free_bytes, total_bytes, copies, is_rotting, mut drives, keeps_records, root_mark, .. } =
+            listed;
         let knows_drives = !drives.is_empty();
         if !knows_drives {
             // A replica of 0.7 does not tell the size of its file system.
@@ -178,6 +181,7 @@ impl Inventory {
             former,
             knows_drives,
             keeps_records,
+            root_mark,
         }
     }
 

@@ -29,6 +29,8 @@ use process::locks::lock;
 /// A drive whose id is known.
 pub struct Drive {
     pub id: DriveId,
+    /// The UUID in the drive's mark. It differs from the id only for the root.
+    pub mark: Uuid,
     pub trials: Arc<Trials>,
     pub copies: Arc<OpenCopies>,
     pub rot: DriveRot,
@@ -57,6 +59,7 @@ impl Drive {
         let dir = drive_dir(root, &trials.name);
         Drive {
             id,
+            mark,
             trials,
             rot: DriveRot::read(&dir, mark),
             copies: Arc::new(OpenCopies::new(dir, settings.engine, settings.write_behind_bytes).on_drive(root, id)),

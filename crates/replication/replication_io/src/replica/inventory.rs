@@ -95,6 +95,7 @@ fn page_of(
         is_rotting,
         drives,
         keeps_records: true,
+        root_mark: Some(state.drives.root.mark),
     }))
 }
 

@@ -27,6 +27,9 @@ pub struct InventoryPage {
     /// False from a replica up to 0.9.0, which neither lists nor changes the recovery records on its drives.
     #[serde(rename = "records", default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_records: bool,
+    /// The UUID in the root's own mark, which tells a new root from the earlier one. `None` from a replica up to 0.9.0.
+    #[serde(rename = "root", default, skip_serializing_if = "Option::is_none")]
+    pub root_mark: Option<Uuid>,
 }
 
 impl InventoryPage {

@@ -34,7 +34,7 @@ pub struct RecordedHolds {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum HoldsCheck {
     Complete,
-    /// No record was read, and a copy that may have one has not answered.
+    /// A copy that may have a record with further holds is missing, or all such copies are silent.
     Unanswered,
 }
 
@@ -56,6 +56,8 @@ struct Answers {
     nodes: Vec<NewMember>,
     /// The failures of the nodes that may still answer with a record.
     silences: Vec<OpenError>,
+    /// True if a node has answered that its copy is missing or unusable.
+    has_missing_copy: bool,
 }
 
 impl RecordedHolds {
@@ -118,7 +120,8 @@ impl RecordedHolds {
 impl Answers {
     fn of(object: &ClusterVolume, volume: Uuid, members: Vec<NewMember>, configs: &Configs) -> Answers {
         let read = copies::read_each(volume, &members, configs);
-        let mut answers = Answers { records: Vec::new(), nodes: Vec::new(), silences: Vec::new() };
+        let mut answers =
+            Answers { records: Vec::new(), nodes: Vec::new(), silences: Vec::new(), has_missing_copy: false };
         for (member, answer) in members.into_iter().zip(read) {
             match answer {
                 Ok(Some(record)) => {
@@ -126,7 +129,8 @@ impl Answers {
                     answers.nodes.push(member);
                 }
                 Ok(None) => {}
-                Err(error) if error.is_lasting() || error.is_not_understood() => {}
+                Err(error) if error.is_not_understood() => {}
+                Err(error) if error.is_lasting() => answers.has_missing_copy = true,
                 Err(_) if object.views(volume).is_gone(&member.node) => {}
                 Err(error) => answers.silences.push(error),
             }
@@ -137,6 +141,11 @@ impl Answers {
     fn are_missing(&self) -> bool {
         self.records.is_empty() && !self.silences.is_empty()
     }
+
+    /// Whether a hold may be known only to copies that have given no record. The root of a missing copy may not be mounted.
+    fn may_miss_hold(&self) -> bool {
+        self.are_missing() || (self.has_missing_copy && !self.records.is_empty())
+    }
 }
 
 /// Stores the holds that only the copies of a volume know. Upkeep would do that too late for a deletion.
@@ -145,7 +154,7 @@ pub fn restore_holds(object: &ClusterVolume, configs: &Configs) -> Result<HoldsC
     let in_sync = view.present().filter(|member| view.is_in_sync(&member.node));
     let answers = Answers::of(object, view.volume, in_sync.map(Member::as_new).collect(), configs);
     RecordedHolds::latest(&answers.records).give_back(object)?;
-    Ok(if answers.are_missing() { HoldsCheck::Unanswered } else { HoldsCheck::Complete })
+    Ok(if answers.may_miss_hold() { HoldsCheck::Unanswered } else { HoldsCheck::Complete })
 }
 
 /// Gives the holds of a `Volume` to its records on these `members`, and returns the nodes that have taken them.

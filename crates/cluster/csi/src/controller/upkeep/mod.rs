@@ -17,6 +17,7 @@
 //! | `stale_views` | stores views anew after a restore of etcd |
 //! | `lost_clones` | stores the holds of clones that such a restore has lost |
 //! | `unheard` | keeps deleted data until each node has answered |
+//! | `known_drives` | notes the drives that each node has to answer with |
 //! | `cluster_keys` | the wrapping key, the CA and the KMS |
 //! | `keeper` | keeps the recovery records on the copies right |
 //! | `rebinding` | notices that the copies know a later PVC than etcd |
@@ -32,6 +33,7 @@ pub(super) mod destroyed;
 mod fencing;
 mod guards;
 mod keeper;
+mod known_drives;
 mod labels;
 mod last_view;
 pub(super) mod leftovers;
@@ -250,6 +252,7 @@ impl Rounds {
         self.warn("offer repairs to the nodes", offered);
         let held = self.lost_clones.update(&round, self.destroyed.without_object());
         self.warn("keep the snapshot of a clone without a Volume", held);
+        self.warn("note the drives of a node", unheard::note_drives(&round));
         let restored = self.stale_views.update(&round);
         let mut is_busy = round.plan.is_busy || matches!(restored, Ok(true));
         self.warn("restore an outdated list of copies", restored.map(drop));
@@ -274,13 +277,14 @@ impl Rounds {
     }
 
     fn note_progress(&self, service: &ControllerService) {
-        let unheard = lock(&service.upkeep.unheard).as_ref().map(|unheard| unheard.nodes.clone());
+        let unheard = lock(&service.upkeep.unheard);
         *lock(&service.upkeep.facts) = Some(UpkeepFacts {
             round_s: now_s(),
             unwritten_s: self.unwritten_s,
             idle_scrubs: self.prover.idle_scrubs,
             records: self.records.clone(),
-            unheard: unheard.unwrap_or_default(),
+            unheard: unheard.iter().flat_map(|unheard| unheard.nodes.clone()).collect(),
+            without_drive: unheard.iter().flat_map(|unheard| unheard.without_drive.clone()).collect(),
         });
     }
 

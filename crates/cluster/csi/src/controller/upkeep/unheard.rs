@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use tonic::Status;
 use uuid::Uuid;
 
-use super::Round;
+use super::{Failure, Round, known_drives};
 use crate::controller::ControllerService;
 use crate::controller::records::{HoldsCheck, restore_holds};
 use crate::request::of_store;
@@ -25,6 +25,8 @@ use view_store::kubernetes::{Found, Spec, VolumeName};
 /// The nodes that have shown all their copies in no round so far.
 pub struct Unheard {
     pub nodes: BTreeSet<NodeName>,
+    /// Those among them that have answered in the last round, but without a [known drive](known_drives).
+    pub without_drive: BTreeSet<NodeName>,
     /// The volumes that may be older than this controller, each with the last view that may be so old.
     earlier: HashMap<Uuid, ViewNumber>,
 }
@@ -32,7 +34,8 @@ pub struct Unheard {
 impl Unheard {
     fn all_of(site: &Site) -> Unheard {
         let earlier = site.volumes.iter().map(|volume| (volume.view.volume, volume.view.number)).collect();
-        let mut unheard = Unheard { nodes: site.nodes.keys().cloned().collect(), earlier };
+        let mut unheard =
+            Unheard { nodes: site.nodes.keys().cloned().collect(), without_drive: BTreeSet::new(), earlier };
         site.nodes.values().for_each(|node| unheard.note_copies(node));
         unheard
     }
@@ -40,8 +43,10 @@ impl Unheard {
     fn note_answers(&mut self, round: &Round<'_>, unexamined: &BTreeSet<Uuid>) {
         let site = &round.site;
         self.nodes.retain(|name| site.nodes.contains_key(name));
+        self.without_drive =
+            self.nodes.iter().filter(|name| known_drives::is_missing_on(round, name)).cloned().collect();
         for (name, node) in &site.nodes {
-            let is_due = self.nodes.contains(name) && !is_away(node);
+            let is_due = self.nodes.contains(name) && !is_away(node) && !self.without_drive.contains(name);
             if is_due && !has_unknown_copy(round, name, unexamined) {
                 self.nodes.remove(name);
                 self.note_copies(node);
@@ -72,6 +77,12 @@ impl Unheard {
 pub(super) fn note_answers(round: &Round<'_>, unexamined: &BTreeSet<Uuid>) {
     let mut unheard = lock(&round.service.upkeep.unheard);
     unheard.get_or_insert_with(|| Unheard::all_of(&round.site)).note_answers(round, unexamined);
+}
+
+/// Notes the drives of the nodes, once it is known which nodes are heard.
+pub(super) fn note_drives(round: &Round<'_>) -> Result<(), Failure> {
+    let unheard = lock(&round.service.upkeep.unheard).as_ref().map(|unheard| unheard.nodes.clone());
+    unheard.map_or(Ok(()), |unheard| known_drives::update(round, &unheard))
 }
 
 /// Notes the volumes whose view is contradicted by a copy on a node which that view does not name.
@@ -156,7 +167,7 @@ impl ControllerService {
         let Some(awaited) = awaited else { return Ok(()) };
         if snapshot.is_none() && !view.is_kept && !self.is_confirmed_by_copies(&view) {
             return Err(Status::unavailable(format!(
-                "volume {name} may have moved, so its deletion waits until {awaited} answers with all its copies, or is deleted"
+                "volume {name} may have moved, so its deletion waits until {awaited} answers with all its copies, or is deleted: see `sealblk status`"
             )));
         }
         if let Some(hold) = holds::stand_in(&view, snapshot) {

@@ -1,6 +1,6 @@
 //! Keeps the cluster's nodes, volumes, PVCs, guards and backup job in memory, by watches, and makes a [`Site`] of them.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt::Debug;
 use std::pin::pin;
 use std::sync::{Arc, Condvar, Mutex};
@@ -100,6 +100,8 @@ pub struct ClusterNode {
     pub lost_at: Option<Timestamp>,
     /// The last heartbeat of the node's driver.
     pub heartbeat: Option<Heartbeat>,
+    /// The drives that a controller has seen last.
+    pub drives: BTreeSet<Uuid>,
     standing: Standing,
 }
 
@@ -385,6 +387,7 @@ impl Cached for ClusterNode {
             is_cordoned: is_cordoned(node),
             lost_at: lost_at(node),
             heartbeat: heartbeat::last_of(node),
+            drives: super::known_drives::noted_in(node),
             standing,
         })
     }

@@ -75,6 +75,7 @@ pub(super) fn pinned() -> Vec<Pinned> {
             "report-inventory",
             Report::Inventory(InventoryPage {
                 keeps_records: false,
+                root_mark: None,
                 free_bytes: 1,
                 copies: vec![copy],
                 more: true,

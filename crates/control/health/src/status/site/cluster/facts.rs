@@ -61,6 +61,9 @@ pub struct UpkeepFacts {
     pub records: Option<RecordFacts>,
     /// The storage nodes that have not answered since the controller's start.
     pub unheard: BTreeSet<NodeName>,
+    /// Those among them that answer without a drive that they had before.
+    #[serde(default)]
+    pub without_drive: BTreeSet<NodeName>,
 }
 
 /// A Node of the cluster.

@@ -128,6 +128,7 @@ fn controller_that_cannot_write_vouches_for_nothing() {
             idle_scrubs: Scrubs::Unscheduled,
             records: None,
             unheard: Default::default(),
+            without_drive: Default::default(),
         });
         ControllerFacts { renewed_s: Some(now_s()), upkeep }
     };
