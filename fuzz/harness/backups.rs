@@ -3,16 +3,18 @@
 use uuid::Uuid;
 
 use crate::list::ListWriter;
+use crate::map::{Map, SOURCES_MAX};
 use crate::mark::Mark;
+use crate::pack::{BLOCK, Pack, PackWriter};
 use crate::retention::Quota;
 use crate::review::CheckRecord;
-use crate::{BackupId, BackupPermit, Lines, Manifest, PIECE_BYTES, PieceList, Retention, piece};
+use crate::{BackupId, BackupPermit, BlobList, Lines, Manifest, PIECE_BYTES, Retention, piece};
 use crypto::derive::{WriterKey, writer_public_key};
 use crypto::xts::XtsKey;
 
-/// Decodes `bytes` as a manifest, a list, a piece, the record of a check, and the name of a mark.
+/// Decodes `bytes` as a manifest, a list, a piece, a pack, a map, the record of a check, and the name of a mark.
 pub fn decode(bytes: &[u8]) -> bool {
-    manifest(bytes) | list(bytes) | stored_piece(bytes) | record(bytes) | mark(bytes)
+    manifest(bytes) | list(bytes) | stored_piece(bytes) | pack(bytes) | map(bytes) | record(bytes) | mark(bytes)
 }
 
 /// Anybody can sign a manifest, so the first line is also tried with a valid signature.
@@ -34,17 +36,17 @@ fn manifest(bytes: &[u8]) -> bool {
 
     Lines::default().of(&decoded);
     assert!(Quota::new(Retention::ALL).admit(decoded.begun_s()));
-    assert!(decoded.list_bytes_max() / 52 <= decoded.piece_count());
-    if let Some(last) = decoded.piece_count().checked_sub(1) {
+    assert!(decoded.list_bytes_max() / 52 <= decoded.snapshot.size_bytes.saturating_mul(3));
+    if let Some(last) = decoded.snapshot.size_bytes.div_ceil(PIECE_BYTES).checked_sub(1) {
         assert_eq!(piece::range(last, decoded.snapshot.size_bytes).end, decoded.snapshot.size_bytes);
     }
     true
 }
 
 fn list(bytes: &[u8]) -> bool {
-    let Ok(list) = PieceList::decode("fuzz", bytes.to_vec().into(), u64::MAX / PIECE_BYTES) else { return false };
+    let Ok(list) = BlobList::decode("fuzz", bytes.to_vec().into(), u64::MAX) else { return false };
     let mut writer = ListWriter::default();
-    list.entries().for_each(|entry| writer.append(entry.expect("a checked entry")).expect("memory"));
+    list.parts().for_each(|part| writer.append(&part.expect("a checked part")).expect("memory"));
     assert_eq!(writer.finish().expect("memory").sha256(), list.sha256());
     true
 }
@@ -55,6 +57,20 @@ fn stored_piece(bytes: &[u8]) -> bool {
     if let Some(stored) = piece::encode(&ciphertext) {
         assert!(piece::decode(&stored, PIECE_LENGTH) == Some(ciphertext));
     }
+    true
+}
+
+fn pack(bytes: &[u8]) -> bool {
+    let Some(pack) = Pack::decode(bytes.to_vec().into()) else { return false };
+    let mut writer = PackWriter::with_room_for(pack.numbers.len());
+    pack.numbers.iter().zip(pack.blocks.chunks(BLOCK)).for_each(|(number, block)| writer.append(*number, block));
+    assert!(writer.finish() == bytes);
+    true
+}
+
+fn map(bytes: &[u8]) -> bool {
+    let Some(map) = Map::decode(bytes, SOURCES_MAX) else { return false };
+    assert!(map.encode().iter().all(|twin| Map::decode(twin, SOURCES_MAX).as_ref() == Some(&map)));
     true
 }
 

@@ -20,10 +20,10 @@ const PLAN: Plan = Plan { diskless: 1, size_bytes: 16 << 20, ..Plan::USUAL };
 const STORAGE: usize = 1;
 const DISKLESS: usize = 3;
 
-/// Runs `backup create`, and returns how many MiB it has read.
-fn read_mib(command: &mut Command) -> u64 {
+/// Runs `backup create`, and returns how many KiB it has read.
+fn read_kib(command: &mut Command) -> u64 {
     let reports: Value = serde_json::from_slice(&succeed(command.arg("--json")).stdout).unwrap();
-    reports[0]["read_bytes"].as_u64().unwrap() >> 20
+    reports[0]["read_bytes"].as_u64().unwrap() >> 10
 }
 
 #[test]
@@ -37,17 +37,17 @@ fn copies_are_backed_up_on_any_node_and_restored_into_new_copies() {
     let mut content = [pattern(1, 6 * MIB), vec![0; 10 * MIB]].concat();
     guest.write(0, &content[..6 * MIB]);
     let create = format!("create {id} target --key file:key");
-    assert_eq!(read_mib(&mut nodes.backup(0, &create)), 6);
+    assert_eq!(read_kib(&mut nodes.backup(0, &create)), 6 << 10);
     assert_eq!(guest.ranges(WRITE_ZEROES, &[(4096, 8, 1)]), OK);
     content[2 * MIB..][..4096].fill(0);
-    assert_eq!(read_mib(&mut nodes.backup(0, &create)), 1);
+    assert_eq!(read_kib(&mut nodes.backup(0, &create)), 4);
 
     guest.write(9 * MIB as u64, &[7; 4096]);
     content[9 * MIB..][..4096].fill(7);
     nodes.volume(0, "snapshot", &["monday"]).unwrap();
     succeed(&mut nodes.backup(0, &format!("permit {id} --key file:key --output permit")));
     let keyless = format!("create {id}@monday target --permit permit");
-    assert_eq!(read_mib(&mut nodes.backup(STORAGE, &keyless)), 1);
+    assert_eq!(read_kib(&mut nodes.backup(STORAGE, &keyless)), 4);
     assert!(fail(&mut nodes.backup(DISKLESS, &keyless)).contains("no copy in sync can serve"));
     assert!(fail(&mut nodes.backup(STORAGE, &format!("create {id} target --permit permit"))).contains("DISK@NAME"));
 
@@ -57,12 +57,12 @@ fn copies_are_backed_up_on_any_node_and_restored_into_new_copies() {
     assert_eq!(guest.ranges(WRITE_ZEROES, &[(8192, 8, 1)]), OK);
     content[4 * MIB..][..4096].fill(0);
     nodes.volume(0, "snapshot", &["tuesday"]).unwrap();
-    assert_eq!(read_mib(&mut nodes.backup(DISKLESS, &format!("create {id}@tuesday target --key file:key"))), 2);
+    assert_eq!(read_kib(&mut nodes.backup(DISKLESS, &format!("create {id}@tuesday target --key file:key"))), 12);
 
     let members = [0, 1, 2].map(|node| format!("--member {}", nodes.member(node))).join(" ");
     let restore = format!("restore {id} target --key file:key --no-service --name restored {members}");
     // The first attempt fails in the middle, and the second one goes on with the same volume.
-    let found = succeed(Command::new("find").arg(nodes.path("target")).args(["-size", "4352c"])).stdout;
+    let found = succeed(Command::new("find").arg(nodes.path("target")).args(["-size", "4100c"])).stdout;
     let piece = String::from_utf8(found).unwrap().trim().to_owned();
     fs::rename(&piece, nodes.path("piece")).unwrap();
     let failure = fail(&mut nodes.backup(0, &restore));
@@ -114,7 +114,7 @@ fn backup_of_a_disk_or_its_clone_after_a_repair_has_the_repaired_bytes() {
         succeed(Command::new(sealblk_program()).args(words.split(' ')).current_dir(nodes.path(""))).stdout
     };
     for (disk, key) in disks.iter().zip(["key", "clone-key"]) {
-        assert_eq!([(); 2].map(|()| read_mib(&mut nodes.backup(0, &format!("create {disk}")))), [16, 0]);
+        assert_eq!([(); 2].map(|()| read_kib(&mut nodes.backup(0, &format!("create {disk}")))), [16 << 10, 0]);
         in_folder(format!("backup restore {disk} --dir with-{key}"));
         assert!(in_folder(format!("volume export with-{key} - --key file:{key}")) == content);
     }

@@ -5,10 +5,12 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use uuid::Uuid;
 
+use crate::blob::BlobName;
 use crate::digest::Digest;
-use crate::list::PieceName;
+use crate::map::Map;
 use crate::mark::Mark;
-use crate::{Backup, BackupError, BackupId, Manifest, Objects, PieceList, Spool, manifest, piece};
+use crate::part::Part;
+use crate::{Backup, BackupError, BackupId, BlobList, Manifest, Objects, Spool, manifest};
 
 /// All backups of one volume in one target.
 #[derive(Clone, Copy)]
@@ -137,29 +139,35 @@ impl<'a> Archive<'a> {
     }
 
     /// Reads the list that a manifest names.
-    pub(crate) fn list(&self, manifest: &Manifest) -> Result<PieceList, BackupError> {
+    pub(crate) fn list(&self, manifest: &Manifest) -> Result<BlobList, BackupError> {
         let name = self.list_name(manifest.id);
         self.fetch(&name, manifest.list_bytes_max(), |stored| {
-            let list = PieceList::decode(&name, stored, manifest.piece_count())?;
+            let list = BlobList::decode(&name, stored, manifest.snapshot.size_bytes)?;
             check_digest(&name, list.sha256(), manifest.contents.list_sha256)?;
             Ok(list)
         })
     }
 
     /// Reads the list of a backup that has no manifest.
-    pub(crate) fn unowned_list(&self, id: BackupId) -> Result<PieceList, BackupError> {
+    pub(crate) fn unowned_list(&self, id: BackupId) -> Result<BlobList, BackupError> {
         let name = self.list_name(id);
-        self.fetch(&name, UNOWNED_LIST_BYTES_MAX, |stored| PieceList::decode(&name, stored, u64::MAX))
+        self.fetch(&name, UNOWNED_LIST_BYTES_MAX, |stored| BlobList::decode(&name, stored, u64::MAX))
     }
 
-    /// Reads the stored form of a piece, and checks its digest.
-    pub(crate) fn piece(&self, piece: PieceName) -> Result<Bytes, BackupError> {
-        let name = self.piece_name(piece);
-        self.fetch(&name, piece::STORED_BYTES_MAX, |stored| {
+    /// Reads a blob, and checks its digest.
+    pub(crate) fn blob(&self, blob: BlobName) -> Result<Bytes, BackupError> {
+        let name = self.blob_name(blob);
+        self.fetch(&name, blob.kind.bytes_max(), |stored| {
             let content = stored.to_bytes()?;
-            check_digest(&name, Digest::of(&content), piece.digest)?;
+            check_digest(&name, blob.kind.digest(&content), blob.digest)?;
             Ok(content)
         })
+    }
+
+    /// Reads one twin of the map of a part.
+    pub(crate) fn map(&self, twin: BlobName, part: &Part) -> Result<Map, BackupError> {
+        let map = Map::decode(&self.blob(twin)?, part.sources.len());
+        map.ok_or_else(|| BackupError::damaged(&self.blob_name(twin), "it is not a map of its part"))
     }
 
     /// Reads and decodes an object. Tries once more after damage, because the way from the target may be at fault.
@@ -214,13 +222,13 @@ impl<'a> Archive<'a> {
         format!("{}/{PIECES}/{id}/{LIST}", self.volume)
     }
 
-    pub(crate) fn piece_name(&self, piece: PieceName) -> String {
-        format!("{}/{PIECES}/{}/{}", self.volume, piece.owner, piece.digest)
+    pub(crate) fn blob_name(&self, blob: BlobName) -> String {
+        format!("{}/{PIECES}/{blob}", self.volume)
     }
 
-    /// The name of the note that a piece was found damaged.
-    pub(crate) fn note_name(&self, piece: PieceName) -> String {
-        format!("{}/{DAMAGED}/{}/{}", self.volume, piece.owner, piece.digest)
+    /// The name of the note that a blob was found damaged.
+    pub(crate) fn note_name(&self, blob: BlobName) -> String {
+        format!("{}/{DAMAGED}/{blob}", self.volume)
     }
 }
 
@@ -235,7 +243,7 @@ pub const CHECKS: &str = "checks";
 const CLAIM: &str = "claim";
 const MANIFEST: &str = "manifest";
 pub const LIST: &str = "list";
-pub const WRONG_DIGEST: &str = "its SHA-256 is wrong";
+pub const WRONG_DIGEST: &str = "its digest is wrong";
 const LISTS_MAX: usize = 20;
 /// The list of a full disk of 300 TiB fits.
 const UNOWNED_LIST_BYTES_MAX: u64 = 16 << 30;

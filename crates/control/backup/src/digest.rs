@@ -1,17 +1,23 @@
-//! The SHA-256 by which pieces and lists are named and checked.
+//! The digests by which blobs and lists are named and checked.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-/// The SHA-256 of an object. It is displayed in hexadecimal digits.
+/// The digest of an object. It is displayed in hexadecimal digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Digest(#[serde(with = "hex")] pub [u8; 32]);
 
 impl Digest {
-    pub fn of(bytes: &[u8]) -> Digest {
+    pub const DIGITS: usize = 64;
+
+    pub fn sha256(bytes: &[u8]) -> Digest {
         Digest(Sha256::digest(bytes).into())
+    }
+
+    pub fn blake3(bytes: &[u8]) -> Digest {
+        Digest(blake3::hash(bytes).into())
     }
 
     /// Parses the digits as they are displayed. A file with capitals in its name is another object.

@@ -91,7 +91,7 @@ impl Archive<'_> {
             return Ok(false);
         }
         let inventory = Inventory::take(*self)?;
-        Ok(inventory.lists.is_empty() && inventory.pieces().next().is_none())
+        Ok(inventory.lists.is_empty() && inventory.blobs().next().is_none())
     }
 
     /// The name of the object that a wrapping key opens.

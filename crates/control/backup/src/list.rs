@@ -1,72 +1,81 @@
-//! The list of a backup's pieces, and its stored form.
+//! The list of a backup's blobs, and its stored form.
+
+use std::iter;
 
 use sha2::{Digest as _, Sha256};
 
+use crate::blob::{BlobKind, BlobName, NAME_BYTES};
 use crate::digest::Digest;
-use crate::{BackupError, BackupId, Spool, SpoolWriter};
+use crate::part::{Entry, PART_PIECES, Part};
+use crate::{BackupError, Spool, SpoolWriter};
 
-/// The name of a stored piece.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct PieceName {
-    /// The backup that has stored the piece.
-    pub owner: BackupId,
-    pub digest: Digest,
-}
-
-impl PieceName {
-    pub fn encode(self) -> [u8; NAME_BYTES] {
-        let mut stored = [0; NAME_BYTES];
-        stored[..8].copy_from_slice(&self.owner.begun_s().to_le_bytes());
-        stored[8..12].copy_from_slice(&self.owner.random().to_le_bytes());
-        stored[12..].copy_from_slice(&self.digest.0);
-        stored
-    }
-
-    pub fn decode(stored: &[u8]) -> Option<PieceName> {
-        let (begun_s, rest) = stored.split_first_chunk()?;
-        let (random, digest) = rest.split_first_chunk()?;
-        let owner = BackupId::new(u64::from_le_bytes(*begun_s), u32::from_le_bytes(*random))?;
-        Some(PieceName { owner, digest: Digest(digest.try_into().ok()?) })
-    }
-}
-
-/// A piece, and its place in the disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Entry {
-    pub index: u64,
-    pub name: PieceName,
-}
-
-impl Entry {
-    fn decode(stored: &[u8]) -> Option<Entry> {
-        let (index, name) = stored.split_first_chunk()?;
-        Some(Entry { index: u64::from_le_bytes(*index), name: PieceName::decode(name)? })
-    }
-}
-
-/// The pieces of a backup, in the order of the disk. Pieces that are not listed are holes.
+/// The blobs of a backup, part by part. Parts that are not listed are holes.
 #[derive(Clone)]
-pub struct PieceList {
+pub struct BlobList {
     stored: Spool,
     sha256: Digest,
 }
 
-impl PieceList {
-    /// Fails unless the stored `object` is a list for a disk of `piece_count` pieces.
-    pub(crate) fn decode(object: &str, stored: Spool, piece_count: u64) -> Result<PieceList, BackupError> {
+/// An entry, and the number of its part.
+#[derive(Clone, Copy)]
+struct Record {
+    part: u32,
+    entry: Entry,
+}
+
+impl Record {
+    /// The record of a piece begins with the piece's index in the disk, as in format 1.
+    fn encode(self) -> [u8; ENTRY_BYTES] {
+        let Entry { name, detail } = self.entry;
+        let place = match name.kind {
+            BlobKind::Piece => u64::from(self.part) * PART_PIECES as u64 + u64::from(detail),
+            BlobKind::Map | BlobKind::Pack => u64::from(self.part) | u64::from(detail) << u32::BITS,
+        };
+        let mut stored = [0; ENTRY_BYTES];
+        stored[..PLACE_BYTES].copy_from_slice(&place.to_le_bytes()[..PLACE_BYTES]);
+        stored[PLACE_BYTES..].copy_from_slice(&name.encode());
+        stored
+    }
+
+    fn decode(stored: &[u8]) -> Option<Record> {
+        let (place_bytes, name) = stored.split_at_checked(PLACE_BYTES)?;
+        let name = BlobName::decode(name)?;
+        let mut place = [0; 8];
+        place[..PLACE_BYTES].copy_from_slice(place_bytes);
+        let place = u64::from_le_bytes(place);
+        let per_part = PART_PIECES as u64;
+        let (part, detail) = match name.kind {
+            BlobKind::Piece => (u32::try_from(place / per_part).ok()?, place % per_part),
+            BlobKind::Map | BlobKind::Pack => (place as u32, place >> u32::BITS),
+        };
+        Some(Record { part, entry: Entry { name, detail: detail as u16 } })
+    }
+}
+
+impl BlobList {
+    /// Fails unless the stored `object` is a list for a disk of this size.
+    pub(crate) fn decode(object: &str, stored: Spool, disk_bytes: u64) -> Result<BlobList, BackupError> {
+        let wrong = || BackupError::damaged(object, "it is not a list of this disk's pieces");
         let mut hasher = Sha256::new();
-        let mut next_index = 0;
-        for part in stored.parts(ENTRY_BYTES * ENTRIES_IN_PART) {
-            let part = part?;
-            hasher.update(&part);
-            for entry in part.chunks(ENTRY_BYTES) {
-                match Entry::decode(entry) {
-                    Some(entry) if (next_index..piece_count).contains(&entry.index) => next_index = entry.index + 1,
-                    _ => return Err(BackupError::damaged(object, "it is not a list of this disk's pieces")),
+        let mut current: Option<Part> = None;
+        for bytes in stored.parts(ENTRY_BYTES * ENTRIES_AT_ONCE) {
+            let bytes = bytes?;
+            hasher.update(&bytes);
+            for record in bytes.chunks(ENTRY_BYTES) {
+                let record = Record::decode(record).ok_or_else(wrong)?;
+                let ended = current.take_if(|part| part.number != record.part);
+                if ended.is_some_and(|ended| ended.number > record.part || !ended.fits(disk_bytes)) {
+                    return Err(wrong());
+                }
+                if !current.get_or_insert_with(|| Part::empty(record.part)).accept(record.entry) {
+                    return Err(wrong());
                 }
             }
         }
-        Ok(PieceList { stored, sha256: Digest(hasher.finalize().into()) })
+        if current.is_some_and(|last| !last.fits(disk_bytes)) {
+            return Err(wrong());
+        }
+        Ok(BlobList { stored, sha256: Digest(hasher.finalize().into()) })
     }
 
     pub fn entry_count(&self) -> u64 {
@@ -81,12 +90,31 @@ impl PieceList {
         &self.stored
     }
 
-    pub(crate) fn entries(&self) -> impl Iterator<Item = Result<Entry, BackupError>> + use<> {
-        self.stored.records(ENTRY_BYTES, Entry::decode)
+    pub(crate) fn blobs(&self) -> impl Iterator<Item = Result<BlobName, BackupError>> + use<> {
+        self.stored.records(ENTRY_BYTES, |stored| Some(Record::decode(stored)?.entry.name))
+    }
+
+    /// The parts that have data, in the order of the disk.
+    pub(crate) fn parts(&self) -> impl Iterator<Item = Result<Part, BackupError>> + use<> {
+        let mut records = self.stored.records(ENTRY_BYTES, Record::decode).peekable();
+        iter::from_fn(move || {
+            let mut part = match records.peek()? {
+                Ok(first) => Part::empty(first.part),
+                Err(_) => return records.next()?.err().map(Err),
+            };
+            let number = part.number;
+            while let Some(record) = records.next_if(|next| !matches!(next, Ok(next) if next.part != number)) {
+                match record {
+                    Ok(record) => _ = part.accept(record.entry),
+                    Err(error) => return Some(Err(error)),
+                }
+            }
+            Some(Ok(part))
+        })
     }
 }
 
-/// Collects the entries of a new list, in the order of the disk.
+/// Collects the parts of a new list, in the order of the disk.
 #[derive(Default)]
 pub struct ListWriter {
     stored: SpoolWriter,
@@ -94,19 +122,20 @@ pub struct ListWriter {
 }
 
 impl ListWriter {
-    pub fn append(&mut self, entry: Entry) -> Result<(), BackupError> {
-        for field in [&entry.index.to_le_bytes()[..], &entry.name.encode()] {
-            self.hasher.update(field);
-            self.stored.append(field)?;
+    pub fn append(&mut self, part: &Part) -> Result<(), BackupError> {
+        for &entry in part.entries() {
+            let record = Record { part: part.number, entry }.encode();
+            self.hasher.update(record);
+            self.stored.append(&record)?;
         }
         Ok(())
     }
 
-    pub fn finish(self) -> Result<PieceList, BackupError> {
-        Ok(PieceList { stored: self.stored.finish()?, sha256: Digest(self.hasher.finalize().into()) })
+    pub fn finish(self) -> Result<BlobList, BackupError> {
+        Ok(BlobList { stored: self.stored.finish()?, sha256: Digest(self.hasher.finalize().into()) })
     }
 }
 
-pub const NAME_BYTES: usize = 44;
-pub const ENTRY_BYTES: usize = 8 + NAME_BYTES;
-const ENTRIES_IN_PART: usize = 4096;
+const PLACE_BYTES: usize = 6;
+pub const ENTRY_BYTES: usize = PLACE_BYTES + NAME_BYTES;
+const ENTRIES_AT_ONCE: usize = 4096;

@@ -7,8 +7,9 @@ use uuid::Uuid;
 
 use crate::digest::Digest;
 use crate::line::{LineName, Succeeded};
+use crate::lost::BLOCK_BYTES;
 use crate::permit::Signer;
-use crate::{BackupError, BackupId, BackupPermit, Group, LostRanges, PIECE_BYTES, Pvc};
+use crate::{BackupError, BackupId, BackupPermit, Group, LostRanges, Pvc};
 use crypto::derive::writer_public_key;
 use crypto::xts::XtsKey;
 use model::{DriveClass, Snapshot};
@@ -53,13 +54,16 @@ pub struct Disk {
     pub vm: Option<String>,
 }
 
-/// The pieces of a backup.
+/// The data of a backup.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Contents {
     pub(crate) list_sha256: Digest,
-    /// How many pieces the list has.
+    /// How many pieces of the disk have data.
     pub pieces: u64,
-    /// How many bytes of pieces this backup has added to the target.
+    /// How many entries the list has. `None` in formats 1 and 2, whose lists have one for each piece.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) entries: Option<u64>,
+    /// How many bytes of blobs this backup has added to the target.
     pub added_bytes: u64,
     /// The time before the snapshot was opened, by the clock of its host, in seconds since 1970.
     pub(crate) read_s: u64,
@@ -138,8 +142,20 @@ struct Versioned {
 impl Manifest {
     pub(crate) fn new(id: BackupId, disk: Disk, snapshot: Snapshot, contents: Contents, permit: &BackupPermit) -> Self {
         let provenance = Provenance::default();
-        let format = if contents.lost.is_empty() { FORMAT } else { FORMAT_WITH_LOSS };
-        Manifest { format, id, disk, snapshot, contents, provenance, signer: permit.signer() }
+        Manifest { format: FORMAT, id, disk, snapshot, contents, provenance, signer: permit.signer() }
+    }
+
+    /// Whether release 0.9.0 can restore the backup.
+    pub fn is_known_to_last_release(&self) -> bool {
+        self.format < FORMAT
+    }
+
+    /// This manifest in format 1 or 2, for a list with only pieces.
+    #[cfg(test)]
+    pub(crate) fn for_pieces(self, list: &crate::BlobList, permit: &BackupPermit) -> Manifest {
+        let format = if self.contents.lost.is_empty() { 1 } else { 2 };
+        let contents = Contents { list_sha256: list.sha256(), entries: None, ..self.contents };
+        Manifest { format, contents, signer: permit.signer(), ..self }
     }
 
     pub(crate) fn line_name(&self) -> LineName {
@@ -164,13 +180,10 @@ impl Manifest {
         Ok(())
     }
 
-    /// How many pieces the disk has, holes included.
-    pub(crate) fn piece_count(&self) -> u64 {
-        self.snapshot.size_bytes.div_ceil(PIECE_BYTES)
-    }
-
     pub(crate) fn list_bytes_max(&self) -> u64 {
-        self.contents.pieces.min(self.piece_count()) * crate::list::ENTRY_BYTES as u64
+        // Each block could have a source of its own, and each part has two maps.
+        let entries_max = self.snapshot.size_bytes.div_ceil(BLOCK_BYTES) * 3;
+        self.contents.entries.unwrap_or(self.contents.pieces).min(entries_max) * crate::list::ENTRY_BYTES as u64
     }
 
     pub(crate) fn encode(&self, permit: &BackupPermit) -> Vec<u8> {
@@ -186,7 +199,7 @@ impl Manifest {
             return Err(BackupError::damaged(object, "it has no signature"));
         };
         let Versioned { format } = serde_json::from_str(line).map_err(|error| BackupError::damaged(object, error))?;
-        if format != FORMAT && format != FORMAT_WITH_LOSS {
+        if !(1..=FORMAT).contains(&format) {
             return Err(BackupError::Newer { object: object.to_owned(), format });
         }
         let manifest: Manifest = serde_json::from_str(line).map_err(|error| BackupError::damaged(object, error))?;
@@ -203,8 +216,7 @@ impl Manifest {
     }
 }
 
-const FORMAT: u64 = 1;
-/// The format of a backup with lost blocks. Releases up to 0.8.0 do not restore it, and free no space while it exists.
-const FORMAT_WITH_LOSS: u64 = 2;
+/// Formats 1 and 2 have only pieces in their lists, and format 1 has no lost blocks.
+const FORMAT: u64 = 3;
 /// More than Kubernetes allows for the labels of a PVC.
 pub const BYTES_MAX: u64 = 4 << 20;

@@ -117,7 +117,7 @@ impl SpoolWriter {
 }
 
 /// Makes a file in `TMPDIR`, or else in `/var/tmp`, because `/tmp` is often memory.
-fn temporary_file() -> io::Result<File> {
+pub fn temporary_file() -> io::Result<File> {
     if env::var_os("TMPDIR").is_some() {
         return tempfile::tempfile();
     }

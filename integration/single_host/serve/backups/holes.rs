@@ -27,9 +27,9 @@ fn trim_of_a_thin_disk_is_not_read() {
         assert_eq!(guest.ranges(WRITE_ZEROES, &[(start as u64 / 512, 64 * MIB as u32 / 512, 1)]), OK);
     }
     let trimmed = disk.back_up();
-    assert_eq!((trimmed.read_mib, trimmed.added_bytes), (0, 0));
+    assert_eq!((trimmed.read_bytes, trimmed.added_blocks), (0, 0));
     disk.run("backup prune TARGET --keep-last 1");
-    assert_eq!(disk.pieces().len(), 4);
+    assert_eq!(disk.pieces().len(), 1 + 2, "a pack and two maps");
 }
 
 #[test]

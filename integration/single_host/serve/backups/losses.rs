@@ -11,6 +11,8 @@ use support::pattern::pattern;
 
 use super::{CREATE, Disk, MIB};
 
+const PACK_BYTES: usize = 8 * MIB;
+
 impl Disk {
     /// The files of the pieces in the target.
     pub(super) fn pieces(&self) -> Vec<PathBuf> {
@@ -19,11 +21,26 @@ impl Disk {
         pieces
     }
 
-    /// The file of the piece with this index, in the one backup of the target.
-    fn piece(&self, index: usize) -> PathBuf {
+    pub(super) fn packs(&self) -> Vec<PathBuf> {
+        let mut packs = self.objects();
+        packs.retain(|object| object.extension().is_some_and(|suffix| suffix == "pack"));
+        packs
+    }
+
+    /// The file of the pack with this index, in the one backup of the target. The list begins with two maps.
+    fn pack(&self, index: usize) -> PathBuf {
         let list = self.objects().into_iter().find(|object| object.ends_with("list")).unwrap();
-        let digest = &fs::read(&list).unwrap()[index * 52 + 20..][..32];
-        list.with_file_name(digest.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
+        let digest = &fs::read(&list).unwrap()[(2 + index) * 52 + 20..][..32];
+        list.with_file_name(digest.iter().map(|byte| format!("{byte:02x}")).collect::<String>()).with_extension("pack")
+    }
+
+    /// A disk that is not served, and whose data fills so many packs.
+    pub(super) fn with_packs(count: usize) -> Disk {
+        let mut disk = Disk::new(Configuration::USUAL);
+        disk.run(&format!("volume resize volume {} --key file:key", count * PACK_BYTES));
+        disk.content.resize(count * PACK_BYTES, 0);
+        disk.import(&pattern(1, count * PACK_BYTES));
+        disk
     }
 
     /// Runs a script in a mount namespace of its own, in which `sealblk` is the program.
@@ -43,16 +60,19 @@ pub(super) fn flip_bit(file: &Path) {
 
 #[test]
 fn next_backup_mends_pieces_that_are_missing_or_that_verify_has_found_damaged() {
-    let disk = Disk::with_data();
+    let disk = Disk::with_packs(4);
     let first = disk.back_up();
-    fs::remove_file(disk.piece(0)).unwrap();
-    fs::write(disk.piece(1), "").unwrap();
-    flip_bit(&disk.piece(2));
+    fs::remove_file(disk.pack(0)).unwrap();
+    fs::write(disk.pack(1), "").unwrap();
+    flip_bit(&disk.pack(2));
     assert!(fail(&mut disk.command("backup verify TARGET")).contains("1 of 1 backups cannot be restored"));
     assert!(disk.run("backup list TARGET").contains("DAMAGED"));
 
     let report = &disk.json(CREATE)[0];
-    assert_eq!((report["mended_pieces"].as_u64(), report["read_bytes"].as_u64()), (Some(3), Some(3 << 20)));
+    assert_eq!(
+        (report["mended_pieces"].as_u64(), report["read_bytes"].as_u64()),
+        (Some(3), Some(3 * PACK_BYTES as u64))
+    );
     disk.assert_restores(&first.name, &first.content);
     disk.run("backup verify TARGET");
     let listed = &disk.json("backup list TARGET")[0];
@@ -61,14 +81,11 @@ fn next_backup_mends_pieces_that_are_missing_or_that_verify_has_found_damaged() 
 
 #[test]
 fn damaged_backup_is_restored_in_part_on_request_and_goes_on_where_it_stopped() {
-    let mut disk = Disk::new(Configuration::USUAL);
-    disk.run("volume resize volume 64M --key file:key");
-    disk.content.resize(64 * MIB, 0);
-    disk.import(&pattern(1, 64 * MIB));
+    let mut disk = Disk::with_packs(8);
     let made = disk.back_up();
-    flip_bit(&disk.piece(60));
-    fs::remove_file(disk.piece(61)).unwrap();
-    let early = disk.piece(3);
+    flip_bit(&disk.pack(5));
+    fs::remove_file(disk.pack(6)).unwrap();
+    let early = disk.pack(0);
     let restore = format!("backup restore {} TARGET --key file:key --dir restored", made.name);
     assert!(fail(&mut disk.command(&restore)).contains("Add --partial"));
 
@@ -81,11 +98,16 @@ fn damaged_backup_is_restored_in_part_on_request_and_goes_on_where_it_stopped() 
     let said = String::from_utf8(output.stdout).unwrap();
     assert_eq!(output.status.code(), Some(3), "{said}");
     assert!(
-        said.ends_with(&format!("restored\nlost {}: {} bytes at offset {}\n", made.name, 2 * MIB, 60 * MIB)),
+        said.ends_with(&format!(
+            "restored\nlost {}: {} bytes at offset {}\n",
+            made.name,
+            2 * PACK_BYTES,
+            5 * PACK_BYTES
+        )),
         "{said}"
     );
     let mut expected = made.content;
-    expected[60 * MIB..62 * MIB].fill(0);
+    expected[5 * PACK_BYTES..7 * PACK_BYTES].fill(0);
     assert!(succeed(&mut disk.command("volume export restored - --key file:key")).stdout == expected);
     assert!(disk.run("backup prune TARGET --keep-last 1").contains("keeps 1 of 2"));
 }

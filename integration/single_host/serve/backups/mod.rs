@@ -97,8 +97,8 @@ impl Disk {
         Made {
             name: format!("volume@{}", report["backup"].as_str().unwrap()),
             content: self.content.clone(),
-            read_mib: report["read_bytes"].as_u64().unwrap() as usize / MIB,
-            added_bytes: report["added_bytes"].as_u64().unwrap() as usize,
+            read_bytes: report["read_bytes"].as_u64().unwrap() as usize,
+            added_blocks: report["added_bytes"].as_u64().unwrap() as usize / STORED_BLOCK_BYTES,
         }
     }
 
@@ -127,9 +127,13 @@ impl Disk {
 struct Made {
     name: String,
     content: Vec<u8>,
-    read_mib: usize,
-    added_bytes: usize,
+    read_bytes: usize,
+    /// The maps of these small disks take less than one block.
+    added_blocks: usize,
 }
+
+/// A block and its number in a pack.
+const STORED_BLOCK_BYTES: usize = 4100;
 
 const CREATE: &str = "backup create volume TARGET --key file:key";
 
@@ -141,7 +145,7 @@ fn later_backups_read_only_what_was_written_or_discarded() {
         let mut guest = served.guest();
         disk.write(&mut guest, 0, &pattern(1, 6 * MIB));
         let first = disk.back_up();
-        assert_eq!(first.read_mib, 6);
+        assert_eq!(first.read_bytes, 6 * MIB);
 
         // A user's snapshot between two backups hides no change, also while it is merged.
         disk.write(&mut guest, 9 * MIB, &pattern(2, 4096));
@@ -151,16 +155,17 @@ fn later_backups_read_only_what_was_written_or_discarded() {
         disk.zero(&mut guest, 5 * MIB + 4096, sector_size as usize);
         disk.run("volume delete-snapshot volume monday");
         let second = disk.back_up();
-        assert_eq!(second.read_mib, 3);
-        assert_eq!(second.added_bytes, 3 * 256 + 2 * MIB - sector_size as usize);
-        assert_eq!(disk.back_up().read_mib, 0);
+        assert_eq!(second.read_bytes, 3 * 4096);
+        assert_eq!(second.added_blocks, if sector_size == 512 { 2 } else { 1 });
+        assert_eq!(disk.back_up().read_bytes, 0);
 
         let [base] = &disk.snapshots()[..] else { panic!("{:?}", disk.snapshots()) };
         disk.write(&mut guest, 0, &pattern(3, 4096));
         disk.run(&format!("volume delete-snapshot volume {base}"));
         let without_base = disk.back_up();
-        assert!(without_base.read_mib >= 6);
-        assert_eq!(without_base.added_bytes, 256 + MIB);
+        assert!(without_base.read_bytes >= 6 * MIB);
+        let in_part = second.added_blocks + 2 * 255;
+        assert_eq!(without_base.added_blocks, 256 + in_part, "the changed MiB, and those that were stored in part");
 
         for made in [first, second, without_base] {
             disk.assert_restores(&made.name, &made.content);
@@ -181,7 +186,7 @@ fn disk_that_is_off_is_backed_up_after_growth_and_a_revert() {
     disk.content.fill(0);
     disk.content[..monday.content.len()].copy_from_slice(&monday.content);
     let reverted = disk.back_up();
-    assert_eq!(reverted.added_bytes, 0);
+    assert_eq!(reverted.added_blocks, 0);
     assert!(disk.json("volume snapshots volume")["merging_bytes"].is_null());
     for made in [&monday, &grown, &reverted] {
         disk.assert_restores(&made.name, &made.content);
@@ -190,7 +195,7 @@ fn disk_that_is_off_is_backed_up_after_growth_and_a_revert() {
     assert!(disk.run("backup prune TARGET --keep-last 1 --dry-run").contains(&format!("would delete {}", grown.name)));
     assert_eq!(disk.json("backup list TARGET").as_array().unwrap().len(), 3);
     disk.run("backup prune TARGET --keep-last 1");
-    assert_eq!(disk.objects().len(), 6 + 3, "six pieces, a claim, a list and a manifest");
+    assert_eq!(disk.objects().len(), 3 + 3, "a pack, two maps, a claim, a list and a manifest");
     disk.assert_restores("volume", &reverted.content);
 }
 
@@ -212,7 +217,8 @@ fn changes_are_found_in_every_page_of_a_large_disk() {
     }
     assert_eq!(guest.ranges(WRITE_ZEROES, &[((33 << 30) / 512, 8, 1)]), OK);
     let changed = disk.back_up();
-    assert_eq!((changed.read_mib, changed.added_bytes), (4, 4 * 256 + 3 * 512 + 4096));
+    assert_eq!(changed.read_bytes, 4 * 4096);
+    assert_eq!(disk.packs().len(), 1 + 3);
 }
 
 #[test]
@@ -252,7 +258,7 @@ fn damage_and_wrong_keys_are_named_and_restore_nothing() {
     damaged[1000] ^= 1;
     fs::write(&piece, damaged).unwrap();
     assert!(fail(&mut disk.command("backup verify TARGET")).contains("3 of 3 backups cannot be restored"));
-    assert!(restore("key").contains("its SHA-256 is wrong"));
+    assert!(restore("key").contains("its digest is wrong"));
     assert!(!disk.path("new").exists());
 }
 
@@ -274,7 +280,7 @@ fn clone_is_backed_up_whole_before_and_after_its_fill() {
     disk.run("volume snapshot golden v1");
     disk.run("volume clone golden@v1 volume --key file:key --source-key file:origin-key");
     let unwritten = disk.back_up();
-    assert_eq!(unwritten.read_mib, 6);
+    assert_eq!(unwritten.read_bytes, 6 * MIB);
     disk.run("backup permit volume --key file:key --output permit");
     assert!(fail(&mut disk.command("backup create volume TARGET --permit permit")).contains("it is a clone"));
 
@@ -283,12 +289,16 @@ fn clone_is_backed_up_whole_before_and_after_its_fill() {
     disk.write(&mut guest, MIB + 512, &pattern(2, 512));
     disk.zero(&mut guest, 2 * MIB, MIB + 4096);
     let written = disk.back_up();
-    assert_eq!(written.read_mib, 2);
+    assert_eq!(written.read_bytes, 2 * 4096);
     disk.run("volume fill volume --key file:key");
     let [base] = &disk.snapshots()[..] else { panic!("{:?}", disk.snapshots()) };
     disk.run(&format!("volume delete-snapshot volume {base}"));
     let filled = disk.back_up();
-    assert_eq!(filled.added_bytes, 0, "a fill stores the ciphertext that the backups have");
+    assert_eq!(
+        filled.added_blocks,
+        256 + 255,
+        "besides two MiB that were stored in part, a fill stores the ciphertext that the backups have"
+    );
 
     fs::remove_dir_all(disk.path("golden")).unwrap();
     for made in [unwritten, written, filled] {
@@ -301,7 +311,7 @@ fn snapshot_that_was_just_taken_is_the_base_of_the_next_backup() {
     let disk = Disk::with_data();
     disk.run("volume snapshot volume monday");
     disk.run("backup create volume@monday TARGET --key file:key");
-    assert_eq!(disk.back_up().read_mib, 0);
+    assert_eq!(disk.back_up().read_bytes, 0);
 }
 
 #[test]

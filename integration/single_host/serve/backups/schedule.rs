@@ -122,8 +122,8 @@ fn night_finds_rot_and_the_next_night_mends_it() {
     disk.run(RUN);
     let first = disk.json("backup list TARGET")[0].clone();
     assert!(first["verified_s"].is_u64(), "{first}");
-    flip_bit(&disk.pieces()[0]);
-    assert!(fail(&mut disk.night(1)).contains("its SHA-256 is wrong"));
+    flip_bit(&disk.packs()[0]);
+    assert!(fail(&mut disk.night(1)).contains("its digest is wrong"));
     assert_eq!(disk.backup_count(), 2, "no backup is whole, so all stay");
     let exporter = Exporter::start([disk.volume.folder()]);
     exporter.await_value(DAMAGED, "volume", 2.0);

@@ -4,13 +4,19 @@
 //! | --- | --- |
 //! | `claim` | gives the backup its place among the others |
 //! | `ancestry` | finds the earlier backups that this one continues |
-//! | `plan` | decides which pieces are read, and which are taken from the backup before |
-//! | `storing` | reads pieces, and stores those that the target lacks |
+//! | `changes` | finds the pieces that may differ from the backup before |
+//! | `plan` | decides which blocks of a part are read |
+//! | `packing` | reads the blocks for one pack |
+//! | `upload` | stores the blobs that the target lacks |
+//! | `storing` | works on many packs at once, and writes the maps and the list |
 
 mod ancestry;
+mod changes;
 mod claim;
+mod packing;
 mod plan;
 mod storing;
+mod upload;
 
 use std::io;
 
@@ -20,10 +26,12 @@ use crate::mark::Mark;
 use crate::review::KnownList;
 use crate::{Archive, Backup, BackupError, BackupId, BackupPermit, Backups, Contents, Disk, Manifest};
 use crate::{Objects, Provenance, Watcher};
+use changes::Changes;
 pub use claim::Present;
 use model::{Snapshot, SnapshotName};
-use plan::Plan;
-use storing::{Stock, Storing};
+use plan::Planner;
+use storing::Storing;
+use upload::{Stock, Uploader};
 
 /// The ciphertext of the snapshot that is backed up.
 pub trait Source: Sync {
@@ -42,6 +50,9 @@ pub trait Source: Sync {
 
     /// For each piece, whether it may differ from the earlier snapshot `base`. `None` if that is not known.
     fn changed_pieces(&self, base: &Snapshot) -> io::Result<Option<Vec<bool>>>;
+
+    /// The same for each block of the part with this number.
+    fn changed_blocks(&self, base: &Snapshot, part: u32) -> io::Result<Option<Vec<bool>>>;
 }
 
 /// A request for a backup.
@@ -65,7 +76,7 @@ pub struct Created {
     pub manifest: Manifest,
     /// How much of the snapshot was read.
     pub read_bytes: u64,
-    /// How many pieces of the backup before were missing or damaged in the target, and were stored again.
+    /// How many blobs of the backup before were missing or damaged in the target, and were stored again.
     pub mended_pieces: u64,
     /// The archive's newest backup until now, if that is in another line.
     pub parted_from: Option<Box<Manifest>>,
@@ -73,7 +84,7 @@ pub struct Created {
     pub base_list: Option<KnownList>,
 }
 
-/// Makes a backup. After an error, the pieces that were stored serve the next attempt.
+/// Makes a backup. After an error, the blobs that were stored serve the next attempt.
 pub fn create(objects: &dyn Objects, new: NewBackup<'_>, watcher: &mut dyn Watcher) -> Result<Created, BackupError> {
     let archive = Archive::new(objects, new.disk.volume);
     if !new.permit.is_for(new.disk.volume, &new.disk.writer_public_key) {
@@ -113,7 +124,7 @@ fn withdraw_list(archive: Archive<'_>, id: BackupId) {
     }
 }
 
-/// Stores the pieces, the list and the manifest of the backup that has this claim.
+/// Stores the blobs, the list and the manifest of the backup that has this claim.
 fn store_backup(
     archive: Archive<'_>,
     id: BackupId,
@@ -130,16 +141,21 @@ fn store_backup(
         base = open_base(archive, &backups, &new.disk, ancestry.predecessor)?;
         stock = Some(take_stock(inventory, backups, base.as_ref())?);
     }
-    let plan = Plan::make(&new, base.as_ref(), stock.as_ref())?;
-    let storing = Storing { archive, id, source: new.source, stock: stock.as_ref() };
-    let stored = storing.store_all(&plan, watcher)?;
+    let changes = Changes::find(&new, base.as_ref().map(|base| &base.manifest))?;
+    let storing = Storing {
+        planner: Planner { source: new.source, changes: &changes, base: base.as_ref(), stock: stock.as_ref() },
+        uploader: Uploader::new(archive, id, stock.as_ref()),
+        threads: archive.objects.concurrency(),
+    };
+    let stored = storing.store_all(watcher)?;
     Mark::unfinished(id).store(archive)?;
     archive.objects.put(&archive.list_name(id), stored.list.stored())?;
 
     let contents = Contents {
         list_sha256: stored.list.sha256(),
-        pieces: stored.list.entry_count(),
-        added_bytes: stored.totals.added_bytes,
+        pieces: stored.totals.pieces,
+        entries: Some(stored.list.entry_count()),
+        added_bytes: storing.uploader.added_bytes(),
         read_s: new.now_s,
         lost: stored.lost,
     };
@@ -149,7 +165,7 @@ fn store_backup(
     Ok(Created {
         manifest,
         read_bytes: stored.totals.read_bytes,
-        mended_pieces: stored.totals.mended_pieces,
+        mended_pieces: stored.totals.mended_blobs,
         parted_from: ancestry.parted_from,
         base_list: base.map(|base| KnownList { backup: base.manifest.id, list: base.list }),
     })
@@ -197,8 +213,8 @@ fn open_if_own<'a>(archive: Archive<'a>, id: BackupId, disk: &Disk) -> Result<Op
 }
 
 fn take_stock(mut inventory: Inventory, backups: Backups, base: Option<&Backup<'_>>) -> Result<Stock, BackupError> {
-    for entry in base.iter().flat_map(|base| base.list.entries()) {
-        inventory.count(entry?.name);
+    for blob in base.iter().flat_map(|base| base.list.blobs()) {
+        inventory.count(blob?);
     }
     Ok(Stock { inventory, owners: backups.claimed })
 }

@@ -1,131 +1,343 @@
-//! Decides which pieces of a snapshot a backup reads, and which it takes from the backup before.
+//! Decides which blocks of a part a backup reads: those that have changed, and those whose source is damaged or has to go.
 
 use std::io;
-use std::ops::Range;
 
-use super::storing::Stock;
-use super::{NewBackup, Source};
-use crate::list::{Entry, PieceName};
-use crate::snapshot_name::is_of_backup;
-use crate::{Backup, BackupError, Manifest, PIECE_BYTES, PieceList, piece};
+use super::Source;
+use super::changes::{Changes, PieceRanges, has_hidden_change};
+use super::upload::Stock;
+use crate::blob::{BlobKind, BlobName};
+use crate::map::{Fingerprint, Map, PieceMap};
+use crate::part::{Extent, PIECE_BLOCKS, Part};
+use crate::{Backup, BackupError, pack};
 
-/// The pieces of a new backup, before any is read.
-pub struct Plan {
-    base_list: Option<PieceList>,
-    /// For each piece, whether the entry of the base does not serve. `None` if no entry serves.
-    stale: Option<Vec<bool>>,
-    /// The indexes of the pieces to read, in order.
-    to_read: Vec<Range<u64>>,
-    /// How many bytes those pieces have.
-    pub read_bytes: u64,
+/// Makes the plans of one backup.
+pub struct Planner<'a> {
+    pub source: &'a dyn Source,
+    pub changes: &'a Changes,
+    pub base: Option<&'a Backup<'a>>,
+    /// `None` for a full backup.
+    pub stock: Option<&'a Stock>,
 }
 
-/// What a backup does for one piece that is not known to be a hole.
-#[derive(Clone, Copy)]
+/// What a backup does for one part.
 pub enum Step {
-    Keep(Entry),
-    Read(Reading),
+    /// The part stays as the base has it.
+    Keep(Part),
+    Change(Plan),
 }
 
-/// A piece to read.
-#[derive(Clone, Copy)]
+/// The changes of one part.
+pub struct Plan {
+    pub extent: Extent,
+    /// The part in the base, without blobs if its map is lost.
+    pub earlier: Part,
+    /// The map of `earlier`, without the pieces that have become holes.
+    pub map: Map,
+    /// The blobs of the base in this part that are missing or damaged.
+    pub damaged: Vec<BlobName>,
+    /// How many of those the new backup needs.
+    pub mended_blobs: u64,
+    /// The readings for each new pack.
+    pub packs: Vec<Vec<Reading>>,
+}
+
+/// The blocks of one piece that go into one pack, unless they turn out to be holes.
+#[derive(Clone)]
 pub struct Reading {
-    pub index: u64,
-    /// What the base has in this place.
-    pub earlier: Option<PieceName>,
+    /// The position of the piece in its part.
+    pub piece: usize,
+    pub needs: [Need; PIECE_BLOCKS],
+    /// True if the disk has named some blocks of the piece as changed.
+    pub has_changes: bool,
+    /// Set if the piece is read whole. Then all its blocks have changed, unless it equals what the base has.
+    pub comparison: Option<Earlier>,
+    /// How much of the backup's progress the reading stands for.
+    pub progress_bytes: u64,
+}
+
+/// Why a block is stored.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Need {
+    None,
+    /// The block has changed, or its source is damaged.
+    Lacking,
+    /// Its source is good, and is to leave the list.
+    Moved,
+}
+
+/// What the base tells of the content of a whole piece.
+#[derive(Clone, Copy)]
+pub enum Earlier {
+    Unknown,
+    Fingerprint(Fingerprint),
+    /// This blob is the whole piece.
+    Blob(BlobName),
+}
+
+/// What becomes of a source of the base.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fate {
+    Stays,
+    Emptied,
+    Damaged,
+}
+
+impl Planner<'_> {
+    /// Plans the part that the base has as `earlier`.
+    pub fn plan(&self, mut earlier: Part) -> Result<Step, BackupError> {
+        let extent = Extent { part: earlier.number, disk_bytes: self.source.snapshot().size_bytes };
+        let is_damaged = |name: &BlobName| self.stock.is_some_and(|stock| !stock.has(*name));
+        let mut damaged: Vec<BlobName> = earlier.entries().map(|entry| entry.name).filter(is_damaged).collect();
+        let has_shrunk = self.base.is_some_and(|base| base.manifest.snapshot.size_bytes > extent.disk_bytes);
+        if damaged.is_empty() && !has_shrunk && self.changes.first_within(extent.piece_indexes()).is_none() {
+            return Ok(Step::Keep(earlier));
+        }
+
+        let found = self.fetch_map(&earlier, &mut damaged)?;
+        let damaged_maps = damaged.iter().filter(|name| name.kind == BlobKind::Map).count();
+        let mut map;
+        let mut readings;
+        if let Some(found) = found {
+            map = found;
+            map.pieces.truncate(extent.piece_count());
+            readings = self.read_changes(extent, &earlier, &mut map)?;
+        } else {
+            earlier = Part::empty(extent.part);
+            map = Map::default();
+            readings = self.read_all(extent)?;
+        }
+
+        let usage = usage_after(&readings, &map, earlier.sources.len());
+        let fates = choose_fates(&earlier, &usage, &damaged, readings.iter().flatten().map(Reading::new_blocks).sum());
+        let damaged_sources = (0..fates.len()).filter(|&source| fates[source] == Fate::Damaged && usage[source] > 0);
+        let mended_blobs = (damaged_maps + damaged_sources.count()) as u64;
+        let mut packs = Vec::new();
+        let mut plan = Plan { extent, earlier, map, damaged, mended_blobs, packs: Vec::new() };
+        for (source, &fate) in fates.iter().enumerate().filter(|(_, fate)| **fate != Fate::Stays) {
+            if fate == Fate::Damaged && plan.can_repeat(source, &readings) {
+                packs.push(plan.readings_of(source));
+            } else {
+                plan.add_blocks_of(source, fate, &mut readings);
+            }
+        }
+        packs.extend(divide(readings));
+        plan.packs = packs;
+        Ok(Step::Change(plan))
+    }
+
+    /// Returns `None` if both twins of the map are lost. Adds those that fail to `damaged`.
+    fn fetch_map(&self, earlier: &Part, damaged: &mut Vec<BlobName>) -> Result<Option<Map>, BackupError> {
+        let Some(base) = self.base else { return Ok(Some(Map::default())) };
+        if earlier.maps.is_empty() {
+            return Ok(Some(earlier.implied_map(base.manifest.snapshot.size_bytes)));
+        }
+        for name in earlier.maps.iter().map(|entry| entry.name) {
+            match base.archive.map(name, earlier) {
+                Ok(map) => return Ok(Some(map)),
+                Err(error) if !error.is_of_one_object() => return Err(error),
+                Err(_) if damaged.contains(&name) => {}
+                Err(_) => damaged.push(name),
+            }
+        }
+        Ok(None)
+    }
+
+    /// For each piece of a part, the reading of its changes. Takes the pieces out of the `map` that have become holes.
+    fn read_changes(&self, extent: Extent, earlier: &Part, map: &mut Map) -> io::Result<Vec<Option<Reading>>> {
+        let changed_blocks = self.changed_blocks(extent)?;
+        let mut readings = vec![None; extent.piece_count()];
+        for (piece, index) in extent.piece_indexes().enumerate().filter(|(_, index)| self.changes.includes(*index)) {
+            if !self.changes.data.contains(index) {
+                if map.piece(piece).has_data() {
+                    *map.piece_mut(piece) = PieceMap::HOLE;
+                }
+                continue;
+            }
+            let range = extent.piece_range(piece);
+            let reading = readings[piece].insert(Reading::new(piece));
+            reading.progress_bytes = range.end - range.start;
+            let is_told = self.base.is_some_and(|base| !has_hidden_change(index, &base.manifest, extent.disk_bytes));
+            let blocks = piece * PIECE_BLOCKS..piece * PIECE_BLOCKS + extent.block_count(piece);
+            match changed_blocks.as_ref().and_then(|changed| changed.get(blocks)).filter(|_| is_told) {
+                Some(changed) if changed.contains(&false) => {
+                    reading.has_changes = changed.contains(&true);
+                    for (need, _) in reading.needs.iter_mut().zip(changed).filter(|(_, is_changed)| **is_changed) {
+                        *need = Need::Lacking;
+                    }
+                }
+                _ => reading.comparison = Some(Earlier::of(piece, extent, earlier, map)),
+            }
+        }
+        Ok(readings)
+    }
+
+    fn changed_blocks(&self, extent: Extent) -> io::Result<Option<Vec<bool>>> {
+        let indexes = extent.piece_indexes();
+        let has_data = self.changes.data.first_from(indexes.start).is_some_and(|index| index < indexes.end);
+        match self.base {
+            Some(base) if has_data && self.changes.are_known() => {
+                self.source.changed_blocks(&base.manifest.snapshot, extent.part)
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// For each piece of a part that has data, its whole reading.
+    fn read_all(&self, extent: Extent) -> io::Result<Vec<Option<Reading>>> {
+        let indexes = extent.piece_indexes();
+        let data = PieceRanges::with_data(self.source, |from| (from.max(indexes.start)..indexes.end).next())?;
+        let read_whole = |piece| {
+            let range = extent.piece_range(piece);
+            let progress_bytes = range.end - range.start;
+            Reading { comparison: Some(Earlier::Unknown), progress_bytes, ..Reading::new(piece) }
+        };
+        Ok(indexes.enumerate().map(|(piece, index)| data.contains(index).then(|| read_whole(piece))).collect())
+    }
 }
 
 impl Plan {
-    pub fn make(new: &NewBackup<'_>, base: Option<&Backup<'_>>, stock: Option<&Stock>) -> Result<Plan, BackupError> {
-        let mut stale = None;
-        if let (Some(base), Some(stock)) = (base, stock) {
-            stale = stale_pieces(new, base, stock)?;
-        }
-        let base_list = base.map(|base| base.list.clone());
-        let mut plan = Plan { base_list, stale, to_read: Vec::new(), read_bytes: 0 };
-        plan.find_data(new.source)?;
-        Ok(plan)
+    /// Whether a pack has all its blocks in use, and none of them may have changed. Stored again, it mends the earlier backups.
+    fn can_repeat(&self, source: usize, readings: &[Option<Reading>]) -> bool {
+        let entry = self.earlier.sources[source];
+        let is_unchanged = |reading: &Reading, block: usize| {
+            readings[reading.piece]
+                .as_ref()
+                .is_none_or(|other| other.comparison.is_none() && other.needs[block] == Need::None)
+        };
+        let unchanged_in = |reading: &Reading| reading.needed().filter(|&block| is_unchanged(reading, block)).count();
+        let unchanged: usize = self.readings_of(source).iter().map(unchanged_in).sum();
+        entry.name.kind == BlobKind::Pack && unchanged == usize::from(entry.detail)
     }
 
-    /// Finds the stale pieces that are not holes.
-    fn find_data(&mut self, source: &dyn Source) -> io::Result<()> {
-        let size_bytes = source.snapshot().size_bytes;
-        let mut from = 0;
-        while let Some(stale) = self.next_stale(from).filter(|&index| index < size_bytes.div_ceil(PIECE_BYTES)) {
-            let data = source.next_data(stale * PIECE_BYTES)?;
-            if data >= size_bytes {
-                break;
-            }
-            let index = stale.max(data / PIECE_BYTES);
-            from = index + 1;
-            if self.is_stale(index) {
-                let range = piece::range(index, size_bytes);
-                self.read_bytes += range.end - range.start;
-                match self.to_read.last_mut() {
-                    Some(last) if last.end == index => last.end += 1,
-                    _ => self.to_read.push(index..index + 1),
+    /// The readings of all blocks that a damaged source has.
+    fn readings_of(&self, source: usize) -> Vec<Reading> {
+        let mut readings = vec![None; self.extent.piece_count()];
+        self.add_blocks_of(source, Fate::Damaged, &mut readings);
+        readings.into_iter().flatten().collect()
+    }
+
+    fn add_blocks_of(&self, source: usize, fate: Fate, readings: &mut [Option<Reading>]) {
+        let need = if fate == Fate::Damaged { Need::Lacking } else { Need::Moved };
+        for (piece, piece_map) in self.map.pieces.iter().enumerate() {
+            for run in piece_map.runs().filter(|run| run.source == source) {
+                let reading = readings[piece].get_or_insert_with(|| Reading::new(piece));
+                for unneeded in reading.needs[run.blocks].iter_mut().filter(|present| **present == Need::None) {
+                    *unneeded = need;
+                }
+                // A piece that has not changed gets its old name again.
+                if fate == Fate::Damaged
+                    && let earlier @ Earlier::Blob(_) = Earlier::of(piece, self.extent, &self.earlier, &self.map)
+                {
+                    reading.comparison = Some(earlier);
                 }
             }
         }
-        Ok(())
-    }
-
-    fn next_stale(&self, from: u64) -> Option<u64> {
-        let Some(stale) = &self.stale else { return Some(from) };
-        let distance = stale.get(from as usize..)?.iter().position(|&is_stale| is_stale)?;
-        Some(from + distance as u64)
-    }
-
-    fn is_stale(&self, index: u64) -> bool {
-        self.stale.as_ref().is_none_or(|stale| stale.get(index as usize) != Some(&false))
-    }
-
-    /// The steps, in the order of the disk.
-    pub fn steps(&self) -> impl Iterator<Item = Result<Step, BackupError>> {
-        let mut to_read = self.to_read.iter().cloned().flatten().peekable();
-        let mut earlier = self.base_list.iter().flat_map(PieceList::entries).peekable();
-        std::iter::from_fn(move || {
-            loop {
-                let next_read = to_read.peek().copied().unwrap_or(u64::MAX);
-                let is_due = |entry: &Result<Entry, _>| !matches!(entry, Ok(entry) if entry.index > next_read);
-                match earlier.next_if(is_due) {
-                    Some(Err(error)) => return Some(Err(error)),
-                    Some(Ok(entry)) if entry.index == next_read => {
-                        return Some(Ok(Step::Read(Reading { index: to_read.next()?, earlier: Some(entry.name) })));
-                    }
-                    // The piece has become a hole.
-                    Some(Ok(entry)) if self.is_stale(entry.index) => {}
-                    Some(Ok(entry)) => return Some(Ok(Step::Keep(entry))),
-                    None => return Some(Ok(Step::Read(Reading { index: to_read.next()?, earlier: None }))),
-                }
-            }
-        })
     }
 }
 
-/// For each piece, whether it has changed since `base`, has lost blocks, or is not whole in the target.
-/// `None` if the changes are unknown.
-fn stale_pieces(new: &NewBackup<'_>, base: &Backup<'_>, stock: &Stock) -> Result<Option<Vec<bool>>, BackupError> {
-    // The base may have bytes that were corrected on the disk since.
-    if base.manifest.provenance.edition != new.provenance.edition || !is_unmistakable(&base.manifest) {
-        return Ok(None);
+impl Reading {
+    fn new(piece: usize) -> Reading {
+        Reading { piece, needs: [Need::None; PIECE_BLOCKS], has_changes: false, comparison: None, progress_bytes: 0 }
     }
-    let Some(mut stale) = new.source.changed_pieces(&base.manifest.snapshot)? else { return Ok(None) };
-    let size_bytes = new.source.snapshot().size_bytes;
-    for entry in base.list.entries() {
-        let Entry { index, name } = entry?;
-        let Some(is_stale) = stale.get_mut(index as usize) else { break };
-        let has_grown = piece::range(index, size_bytes) != piece::range(index, base.manifest.snapshot.size_bytes);
-        // A block that the base lacks may have been healed, which is no change of the snapshot.
-        let has_loss = base.manifest.contents.lost.within(piece::range(index, size_bytes)).next().is_some();
-        *is_stale |= has_grown || has_loss || !stock.has(name);
+
+    /// The blocks that have a need.
+    pub fn needed(&self) -> impl Iterator<Item = usize> {
+        (0..PIECE_BLOCKS).filter(|&block| self.needs[block] != Need::None)
     }
-    Ok(Some(stale))
+
+    /// The most blocks that the reading adds to its pack.
+    pub fn blocks_max(&self) -> usize {
+        if self.comparison.is_some() { PIECE_BLOCKS } else { self.needed().count() }
+    }
+
+    /// Whether a block is expected to leave its source. A piece that can be compared is expected to be as it was.
+    fn replaces(&self, block: usize) -> bool {
+        matches!(self.comparison, Some(Earlier::Unknown)) || self.needs[block] != Need::None
+    }
+
+    fn new_blocks(&self) -> usize {
+        (0..PIECE_BLOCKS).filter(|&block| self.replaces(block)).count()
+    }
 }
 
-/// Whether no other snapshot can have the record of this backup's snapshot.
+impl Earlier {
+    fn of(piece: usize, extent: Extent, earlier: &Part, map: &Map) -> Earlier {
+        let piece_map = map.piece(piece);
+        let mut runs = piece_map.runs();
+        let whole = runs.next().filter(|run| run.blocks == (0..extent.block_count(piece)));
+        let blob = whole.map(|run| earlier.sources[run.source].name).filter(|name| name.kind == BlobKind::Piece);
+        match (blob, piece_map.fingerprint) {
+            (Some(blob), _) => Earlier::Blob(blob),
+            (None, Some(fingerprint)) => Earlier::Fingerprint(fingerprint),
+            (None, None) => Earlier::Unknown,
+        }
+    }
+}
+
+/// For each source, how many of its blocks stay in use after these readings.
+fn usage_after(readings: &[Option<Reading>], map: &Map, source_count: usize) -> Vec<usize> {
+    let mut usage = map.usage(source_count);
+    for reading in readings.iter().flatten() {
+        for run in map.piece(reading.piece).runs() {
+            usage[run.source] -= run.blocks.filter(|&block| reading.replaces(block)).count();
+        }
+    }
+    usage
+}
+
+/// Chooses the sources that a backup empties, so that a restore fetches few blobs and little that it does not use.
+fn choose_fates(earlier: &Part, usage: &[usize], damaged: &[BlobName], new_blocks: usize) -> Vec<Fate> {
+    let sources = &earlier.sources;
+    let is_pack = |source: usize| sources[source].name.kind == BlobKind::Pack;
+    let size = |source: usize| if is_pack(source) { usize::from(sources[source].detail).max(1) } else { PIECE_BLOCKS };
+    let first_fate = |source: usize| if damaged.contains(&sources[source].name) { Fate::Damaged } else { Fate::Stays };
+    let mut fates: Vec<Fate> = (0..sources.len()).map(first_fate).collect();
+    let mut staying: Vec<usize> = (0..sources.len()).filter(|&at| fates[at] == Fate::Stays && usage[at] > 0).collect();
+
+    let is_small = |source: &usize| is_pack(*source) && size(*source) < pack::BLOCKS_MAX / 2;
+    if staying.iter().copied().filter(is_small).count() > SMALL_PACKS_MAX {
+        for source in staying.extract_if(.., |source| is_small(source)) {
+            fates[source] = Fate::Emptied;
+        }
+    }
+
+    let used_blocks = usage.iter().sum::<usize>() + new_blocks;
+    let unused_in = |source: usize| size(source).saturating_sub(usage[source]);
+    let mut unused_blocks: usize = staying.iter().copied().map(unused_in).sum();
+    staying.sort_by_key(|&source| usage[source] * pack::BLOCKS_MAX / size(source));
+    for source in staying {
+        if unused_blocks * 100 <= used_blocks * UNUSED_PERCENT_MAX {
+            break;
+        }
+        fates[source] = Fate::Emptied;
+        unused_blocks -= unused_in(source);
+    }
+    fates
+}
+
+/// Divides the readings of a part among packs.
 ///
-/// A user's snapshot that is deleted and taken again within one second has the same record as before.
-fn is_unmistakable(base: &Manifest) -> bool {
-    is_of_backup(&base.snapshot.name) || base.contents.read_s > base.snapshot.taken_s
+/// The pieces of a window stay together. So a window that is stored whole has a pack of its own, which a repeated backup finds by its digest.
+fn divide(readings: Vec<Option<Reading>>) -> Vec<Vec<Reading>> {
+    let mut packs: Vec<Vec<Reading>> = Vec::new();
+    let mut room = 0;
+    for window in readings.chunks(pack::BLOCKS_MAX / PIECE_BLOCKS) {
+        let window: Vec<Reading> = window.iter().flatten().cloned().collect();
+        let block_count: usize = window.iter().map(Reading::blocks_max).sum();
+        match packs.last_mut() {
+            Some(last) if block_count <= room => last.extend(window),
+            _ if window.is_empty() => {}
+            _ => {
+                packs.push(window);
+                room = pack::BLOCKS_MAX;
+            }
+        }
+        room -= block_count;
+    }
+    packs
 }
+
+/// With more packs of under half the full size, a part has all of them emptied.
+const SMALL_PACKS_MAX: usize = 32;
+/// How much a restore may fetch beyond the data of a part.
+const UNUSED_PERCENT_MAX: usize = 75;

@@ -1,46 +1,31 @@
-//! Reads pieces, and stores those that the target lacks.
+//! Carries the plans of a backup out, with many packs at once, and writes its list.
 
-use std::collections::BTreeSet;
-use std::io;
+use std::iter;
+use std::sync::{Arc, Mutex};
 use std::thread;
 
-use super::Source;
-use super::plan::{Plan, Reading, Step};
-use crate::digest::Digest;
-use crate::inventory::{Condition, Inventory};
-use crate::list::{Entry, ListWriter, PieceName};
-use crate::lost::{BLOCK_BYTES, RANGES_MAX};
-use crate::{Archive, BackupError, BackupId, LostRanges, PIECE_BYTES, PieceList, Spool, Watcher, piece};
+use super::changes::Changes;
+use super::packing::{Packed, Packer};
+use super::plan::{Plan, Planner, Step};
+use super::upload::Uploader;
+use crate::blob::BlobKind;
+use crate::list::ListWriter;
+use crate::lost::RANGES_MAX;
+use crate::part::{Entry, PART_BYTES, PART_PIECES, Part};
+use crate::{BackupError, BlobList, LostRanges, Watcher};
 use block_io::pass::{Flight, JobKind, Pass, PieceBuffers};
-use block_io::sums::LOST_BLOCK;
+use process::locks::lock;
 
-/// The stored pieces that a new backup may share, because no sweep deletes them while the backup has its claim.
-pub struct Stock {
-    /// The pieces of the base are counted in it.
-    pub inventory: Inventory,
-    /// The backups that had a claim after the new one had its own.
-    pub owners: BTreeSet<BackupId>,
-}
-
-impl Stock {
-    /// Whether a piece of the base is in the target, and not known to be damaged.
-    pub fn has(&self, piece: PieceName) -> bool {
-        self.inventory.condition(piece) == Some(Condition::Good)
-    }
-}
-
-/// Stores the pieces of one backup.
+/// Stores the data of one backup.
 pub struct Storing<'a> {
-    pub archive: Archive<'a>,
-    pub id: BackupId,
-    pub source: &'a dyn Source,
-    /// `None` for a full backup.
-    pub stock: Option<&'a Stock>,
+    pub planner: Planner<'a>,
+    pub uploader: Uploader<'a>,
+    pub threads: usize,
 }
 
 /// The result of [`Storing::store_all`].
 pub struct Stored {
-    pub list: PieceList,
+    pub list: BlobList,
     /// The blocks that the disk has lost.
     pub lost: LostRanges,
     pub totals: Totals,
@@ -49,133 +34,160 @@ pub struct Stored {
 #[derive(Default)]
 pub struct Totals {
     pub read_bytes: u64,
-    pub added_bytes: u64,
-    pub mended_pieces: u64,
+    /// How many pieces have data.
+    pub pieces: u64,
+    pub mended_blobs: u64,
 }
 
-/// The outcome for one piece that was read.
-struct StoredPiece {
-    index: u64,
-    /// `None` for a hole.
-    name: Option<PieceName>,
-    added_bytes: u64,
-    is_mended: bool,
+/// The work of one thread.
+enum Job {
+    Keep(Part),
+    /// The pack at this position in a plan. The thread that ends the last job of a part stores its map.
+    Pack(Arc<OpenPart>, usize),
+    /// A plan without packs.
+    Map(Box<Plan>),
 }
 
-/// A piece that was read and stored, and the blocks that it lacks.
+/// A part whose packs are being stored.
+struct OpenPart {
+    plan: Plan,
+    /// The result for each pack of the plan, once it is there.
+    packed: Mutex<Vec<Option<Packed>>>,
+}
+
+/// The result of a job.
+#[derive(Default)]
 struct Outcome {
-    piece: StoredPiece,
+    progress_bytes: u64,
+    finished: Option<FinishedPart>,
+}
+
+/// A part that the target has.
+#[derive(Default)]
+struct FinishedPart {
+    part: Part,
     lost: LostRanges,
+    read_bytes: u64,
+    mended_blobs: u64,
 }
 
 impl Storing<'_> {
-    pub fn store_all(&self, plan: &Plan, watcher: &mut dyn Watcher) -> Result<Stored, BackupError> {
+    pub fn store_all(&self, watcher: &mut dyn Watcher) -> Result<Stored, BackupError> {
+        let Planner { source, changes, base, .. } = self.planner;
+        let size_bytes = source.snapshot().size_bytes;
         let mut list = ListWriter::default();
         let mut totals = Totals::default();
         let mut lost = LostRanges::default();
-        let mut pass = Pass::new(JobKind::Backup, Some(plan.read_bytes), watcher);
+        let mut pass = Pass::new(JobKind::Backup, Some(changes.data.bytes(size_bytes)), watcher);
         let buffers = PieceBuffers::default();
-        let readings = plan.steps().filter_map(|step| step.map(reading_of).transpose());
+        let parts = parts_with_data(base.map(|base| &base.list), changes, size_bytes);
         thread::scope(|scope| {
-            let threads = self.archive.objects.concurrency();
-            let flight = Flight::start(scope, threads, readings, |reading| self.read_and_store(&reading, &buffers))?;
-            for step in plan.steps() {
-                if let Step::Keep(entry) = step? {
-                    list.append(entry)?;
-                    continue;
+            let planning = Flight::start(scope, self.threads.min(PLANNERS), parts, |part| self.planner.plan(part))?;
+            let jobs = planning.with_depth(PLANNERS).into_results().flat_map(|step| match step {
+                Ok(step) => jobs_of(step).into_iter().map(Ok).collect(),
+                Err(error) => vec![Err(error)],
+            });
+            let flight = Flight::start(scope, self.threads, jobs, |job| self.work(job, &buffers))?;
+            while let Some(outcome) = pass.next_piece(&flight)? {
+                if let Some(finished) = outcome.finished {
+                    list.append(&finished.part)?;
+                    for range in finished.lost.0 {
+                        lost.add(range);
+                    }
+                    if lost.0.len() > RANGES_MAX {
+                        return Err(BackupError::TooManyLosses);
+                    }
+                    totals.read_bytes += finished.read_bytes;
+                    totals.pieces += finished.part.data_pieces();
+                    totals.mended_blobs += finished.mended_blobs;
                 }
-                let outcome = pass.next_piece(&flight)?.expect("the flight has each reading of the plan");
-                let StoredPiece { index, name, added_bytes, is_mended } = outcome.piece;
-                if let Some(name) = name {
-                    list.append(Entry { index, name })?;
-                }
-                for range in outcome.lost.0 {
-                    lost.add(range);
-                }
-                if lost.0.len() > RANGES_MAX {
-                    return Err(BackupError::TooManyLosses);
-                }
-                totals.read_bytes += self.length(index);
-                totals.added_bytes += added_bytes;
-                totals.mended_pieces += u64::from(is_mended);
-                pass.advance_by(self.length(index))?;
+                pass.advance_by(outcome.progress_bytes)?;
             }
             Ok(Stored { list: list.finish()?, lost, totals })
         })
     }
 
-    fn read_and_store(&self, reading: &Reading, buffers: &PieceBuffers) -> Result<Outcome, BackupError> {
-        let mut buffer = buffers.take(piece::range(reading.index, self.source.snapshot().size_bytes));
-        let ciphertext = buffer.bytes();
-        let lost = self.read(reading.index * PIECE_BYTES, ciphertext)?;
-        Ok(Outcome { piece: self.store(reading, ciphertext)?, lost })
+    fn work(&self, job: Job, buffers: &PieceBuffers) -> Result<Outcome, BackupError> {
+        let finished = match job {
+            Job::Keep(part) => FinishedPart { part, ..FinishedPart::default() },
+            Job::Map(plan) => self.finish(&plan, Vec::new())?,
+            Job::Pack(open, position) => return self.pack(&open, position, buffers),
+        };
+        Ok(Outcome { progress_bytes: 0, finished: Some(finished) })
     }
 
-    /// Reads a piece, and returns its lost blocks. Those get a pattern, so that the piece is never a hole.
-    fn read(&self, start: u64, ciphertext: &mut [u8]) -> io::Result<LostRanges> {
-        let mut lost = LostRanges::default();
-        match self.source.read(start, ciphertext) {
-            Err(error) if self.source.is_loss(&error) => {}
-            read => return read.map(|()| lost),
+    fn pack(&self, open: &OpenPart, position: usize, buffers: &PieceBuffers) -> Result<Outcome, BackupError> {
+        let plan = &open.plan;
+        let readings = &plan.packs[position];
+        let source = self.planner.source;
+        let packer = Packer { source, uploader: &self.uploader, buffers, extent: plan.extent, damaged: &plan.damaged };
+        let packed = packer.pack(readings)?;
+        let finished = open.record(position, packed).map(|all| self.finish(plan, all)).transpose()?;
+        Ok(Outcome { progress_bytes: readings.iter().map(|reading| reading.progress_bytes).sum(), finished })
+    }
+
+    /// Stores the map of a part whose packs are stored.
+    fn finish(&self, plan: &Plan, packs: Vec<Packed>) -> Result<FinishedPart, BackupError> {
+        let mut finished = FinishedPart { mended_blobs: plan.mended_blobs, ..FinishedPart::default() };
+        let mut part = Part { maps: Vec::new(), ..plan.earlier.clone() };
+        let mut map = plan.map.clone();
+        for packed in packs {
+            packed.enter(&mut map, part.sources.len());
+            part.sources.extend(packed.pack);
+            finished.read_bytes += packed.read_bytes;
+            finished.lost = finished.lost.joined_with(&LostRanges(packed.lost));
         }
-        for (offset, block) in (start..).step_by(BLOCK_BYTES as usize).zip(ciphertext.chunks_mut(BLOCK_BYTES as usize))
-        {
-            match self.source.read(offset, block) {
-                Err(error) if self.source.is_loss(&error) => {
-                    block.copy_from_slice(&LOST_BLOCK[..block.len()]);
-                    lost.add(offset..offset + block.len() as u64);
-                }
-                read => read?,
+        map.compact(&mut part.sources);
+
+        let has_only_pieces = part.sources.iter().all(|source| source.name.kind == BlobKind::Piece);
+        if !has_only_pieces || map != part.implied_map(plan.extent.disk_bytes) {
+            for twin in map.encode() {
+                let name = self.uploader.provide(BlobKind::Map, twin, &plan.damaged)?;
+                part.maps.push(Entry { name, detail: map.data_pieces() as u16 });
             }
         }
-        Ok(lost)
-    }
-
-    fn store(&self, reading: &Reading, ciphertext: &[u8]) -> Result<StoredPiece, BackupError> {
-        let index = reading.index;
-        let unstored = StoredPiece { index, name: None, added_bytes: 0, is_mended: false };
-        let Some(content) = piece::encode(ciphertext) else { return Ok(unstored) };
-        let digest = Digest::of(&content);
-        let content = Spool::from(content);
-        let added_bytes = content.length_bytes();
-
-        let mut is_mended = false;
-        if let Some(stock) = self.stock {
-            if let Some(lost) = reading.earlier.filter(|&earlier| earlier.digest == digest && !stock.has(earlier)) {
-                is_mended = true;
-                if self.mend(lost, &content) {
-                    return Ok(StoredPiece { index, name: Some(lost), added_bytes, is_mended });
-                }
-            }
-            if let Some(name) = stock.inventory.find(digest, &stock.owners) {
-                return Ok(StoredPiece { name: Some(name), ..unstored });
-            }
-        }
-        let name = PieceName { owner: self.id, digest };
-        self.archive.objects.put(&self.archive.piece_name(name), &content)?;
-        Ok(StoredPiece { index, name: Some(name), added_bytes, is_mended })
-    }
-
-    /// Stores a lost piece under its old name, so that the earlier backups are whole again, too. Returns false if the
-    /// piece needs a new name.
-    fn mend(&self, piece: PieceName, content: &Spool) -> bool {
-        let archive = self.archive;
-        let stored = archive.objects.put(&archive.piece_name(piece), content);
-        // What has damaged the piece may damage it again.
-        let checked = stored.and_then(|()| archive.piece(piece));
-        let mended = checked.and_then(|_| archive.objects.delete(&archive.note_name(piece)));
-        mended.inspect_err(|error| log::debug!("a piece gets a new name: {error}")).is_ok()
-    }
-
-    fn length(&self, index: u64) -> u64 {
-        let range = piece::range(index, self.source.snapshot().size_bytes);
-        range.end - range.start
+        Ok(FinishedPart { part, ..finished })
     }
 }
 
-fn reading_of(step: Step) -> Option<Reading> {
-    match step {
-        Step::Read(reading) => Some(reading),
-        Step::Keep(_) => None,
+impl OpenPart {
+    /// Notes the result for one pack. Returns all results if that was the last one.
+    fn record(&self, position: usize, packed: Packed) -> Option<Vec<Packed>> {
+        let mut all = lock(&self.packed);
+        all[position] = Some(packed);
+        all.iter().all(Option::is_some).then(|| all.drain(..).flatten().collect())
     }
 }
+
+fn jobs_of(step: Step) -> Vec<Job> {
+    let plan = match step {
+        Step::Keep(part) => return vec![Job::Keep(part)],
+        Step::Change(plan) if plan.packs.is_empty() => return vec![Job::Map(Box::new(plan))],
+        Step::Change(plan) => plan,
+    };
+    let pack_count = plan.packs.len();
+    let open = Arc::new(OpenPart { plan, packed: Mutex::new(iter::repeat_with(|| None).take(pack_count).collect()) });
+    (0..pack_count).map(|position| Job::Pack(open.clone(), position)).collect()
+}
+
+/// The parts of a disk of this size that have data in the `base` or in the `changes`, as the base has them.
+fn parts_with_data(
+    base: Option<&BlobList>,
+    changes: &Changes,
+    size_bytes: u64,
+) -> impl Iterator<Item = Result<Part, BackupError>> {
+    let is_beyond_end = move |part: &Part| u64::from(part.number) * PART_BYTES >= size_bytes;
+    let earlier = base.into_iter().flat_map(BlobList::parts);
+    let mut earlier = earlier.take_while(move |part| !part.as_ref().is_ok_and(is_beyond_end)).peekable();
+    let mut next_index = 0;
+    iter::from_fn(move || {
+        let changed = changes.data.first_from(next_index).map(|index| (index / PART_PIECES as u64) as u32);
+        let is_later = |part: &Part| changed.is_some_and(|changed| part.number > changed);
+        let of_base = earlier.next_if(|part| !part.as_ref().is_ok_and(is_later));
+        let part = of_base.or_else(|| changed.map(|number| Ok(Part::empty(number))))?;
+        Some(part.inspect(|part| next_index = (u64::from(part.number) + 1) * PART_PIECES as u64))
+    })
+}
+
+/// How many parts are planned at once. A plan takes up to a MiB.
+const PLANNERS: usize = 8;

@@ -23,7 +23,7 @@ use crate::delete::{abandon, delete_unless_pinned};
 use crate::earlier_keys::StayingKeys;
 use crate::group::GroupState;
 use crate::mark::{end_lapsed_holds, mark_group_complete, unmark_finished};
-use crate::{Archive, BackupError, BackupId, Backups, PieceList, Retention, Watcher};
+use crate::{Archive, BackupError, BackupId, Backups, BlobList, Retention, Watcher};
 use choice::Choice;
 pub use record::{CheckRecord, Checked};
 use survey::Survey;
@@ -56,7 +56,7 @@ pub struct GivenUp {
 /// The list of a backup that the caller has just fetched.
 pub struct KnownList {
     pub(crate) backup: BackupId,
-    pub(crate) list: PieceList,
+    pub(crate) list: BlobList,
 }
 
 /// How far a review checks. Each review looks whether all pieces are there.

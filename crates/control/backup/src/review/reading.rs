@@ -1,4 +1,4 @@
-//! Reads pieces back. A damaged piece gets a note in the target, so that the next backup stores it again.
+//! Reads blobs back. A damaged blob gets a note in the target, so that the next backup stores it again.
 
 use std::sync::Mutex;
 use std::thread;
@@ -6,25 +6,26 @@ use std::thread;
 use super::record::Slices;
 use super::survey::Survey;
 use super::{Check, CheckRecord};
+use crate::blob::BlobName;
 use crate::inventory::{Condition, slice_of};
-use crate::list::PieceName;
-use crate::{Archive, BackupError, Backups, PIECE_BYTES, Watcher};
+use crate::{Archive, BackupError, Backups, Watcher};
 use block_io::pass::{Flight, JobKind, Pass};
 use process::locks::lock;
 
-/// A piece to read.
+/// A blob to read.
 struct Due {
-    piece: PieceName,
+    blob: BlobName,
     was_in_doubt: bool,
 }
 
-/// What the read of one piece has shown.
+/// What the read of one blob has shown.
 struct Finding {
-    piece: PieceName,
+    blob: BlobName,
     condition: Condition,
-    /// True if the piece is damaged, and nobody has known that.
+    read_bytes: u64,
+    /// True if the blob is damaged, and nobody has known that.
     is_new_damage: bool,
-    /// Why the piece's note could not be stored.
+    /// Why the blob's note could not be stored.
     unrecorded: Option<BackupError>,
 }
 
@@ -36,9 +37,9 @@ struct Findings {
     unrecorded: Option<BackupError>,
 }
 
-/// Reads the pieces that are due or in doubt. Returns the first failure to store a note.
+/// Reads the blobs that are due or in doubt. Returns the first failure to store a note.
 ///
-/// What has damaged one piece may have damaged others, so a turn that finds damage goes on to read everything.
+/// What has damaged one blob may have damaged others, so a turn that finds damage goes on to read everything.
 pub fn take_turn(
     survey: &mut Survey<'_>,
     record: &mut CheckRecord,
@@ -59,7 +60,7 @@ pub fn take_turn(
     Ok(first.unrecorded.or(second.unrecorded))
 }
 
-/// Reads the pieces of these slices, and all pieces that are in doubt.
+/// Reads the blobs of these slices, and all blobs that are in doubt.
 fn read_back(
     survey: &mut Survey<'_>,
     slices: &Slices,
@@ -69,37 +70,44 @@ fn read_back(
     let archive = survey.archive;
     let inventory = &mut survey.inventory;
     let total_bytes =
-        inventory.count_pieces(|slice, condition| slices[slice] || condition != Condition::Good) * PIECE_BYTES;
+        inventory.slice_bytes.iter().zip(slices).filter_map(|(bytes, is_due)| is_due.then_some(bytes)).sum();
     let mut pass = Pass::new(JobKind::Verify, Some(total_bytes), watcher);
-    let pieces = inventory.pieces();
+    let blobs = inventory.blobs();
     let inventory = Mutex::new(inventory);
-    let if_due = |piece: PieceName| {
-        let was_in_doubt = lock(&inventory).condition(piece) != Some(Condition::Good);
-        (was_in_doubt || slices[slice_of(piece.digest)]).then_some(Due { piece, was_in_doubt })
+    let if_due = |blob: BlobName| {
+        let was_in_doubt = lock(&inventory).condition(blob) != Some(Condition::Good);
+        (was_in_doubt || slices[slice_of(blob.digest)]).then_some(Due { blob, was_in_doubt })
     };
-    let due = pieces.filter_map(|piece| piece.map(if_due).transpose());
+    let due = blobs.filter_map(|blob| blob.map(if_due).transpose());
     thread::scope(|scope| {
         let flight = Flight::start(scope, archive.objects.concurrency(), due, |due| read(archive, &due, may_write))?;
         let mut findings = Findings::default();
         while let Some(finding) = pass.next_piece(&flight)? {
-            lock(&inventory).set_condition(finding.piece, finding.condition);
+            lock(&inventory).set_condition(finding.blob, finding.condition);
             findings.has_new_damage |= finding.is_new_damage;
             findings.unrecorded = findings.unrecorded.or(finding.unrecorded);
-            pass.advance_by(PIECE_BYTES)?;
+            pass.advance_by(finding.read_bytes)?;
         }
         Ok(findings)
     })
 }
 
 fn read(archive: Archive<'_>, due: &Due, may_write: bool) -> Result<Finding, BackupError> {
-    let piece = due.piece;
-    let error = match archive.piece(piece) {
-        Ok(_) => {
-            // A note that stays costs one more upload of the piece.
+    let blob = due.blob;
+    let error = match archive.blob(blob) {
+        Ok(content) => {
+            // A note that stays costs one more upload of the blob.
             if may_write && due.was_in_doubt {
-                let _ = archive.objects.delete(&archive.note_name(piece));
+                let _ = archive.objects.delete(&archive.note_name(blob));
             }
-            return Ok(Finding { piece, condition: Condition::Good, is_new_damage: false, unrecorded: None });
+            let read_bytes = content.len() as u64;
+            return Ok(Finding {
+                blob,
+                condition: Condition::Good,
+                read_bytes,
+                is_new_damage: false,
+                unrecorded: None,
+            });
         }
         Err(error) if error.is_of_one_object() => error,
         Err(error) => return Err(error),
@@ -110,8 +118,8 @@ fn read(archive: Archive<'_>, due: &Due, may_write: bool) -> Result<Finding, Bac
     }
     let mut unrecorded = None;
     if may_write {
-        unrecorded = archive.objects.put(&archive.note_name(piece), &format!("{error}\n").into_bytes().into()).err();
+        unrecorded = archive.objects.put(&archive.note_name(blob), &format!("{error}\n").into_bytes().into()).err();
     }
     let is_new_damage = !due.was_in_doubt && matches!(error, BackupError::Damaged { .. });
-    Ok(Finding { piece, condition, is_new_damage, unrecorded })
+    Ok(Finding { blob, condition, read_bytes: 0, is_new_damage, unrecorded })
 }

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Check, Verdict};
 use crate::archive::CHECKS;
+use crate::blob::BlobName;
 use crate::inventory::{SLICES, slice_of};
-use crate::list::PieceName;
 use crate::{Archive, BackupError, BackupId, DAY_S};
 
 /// What the checks of an archive have read and found. Times are in seconds since 1970.
@@ -17,7 +17,7 @@ pub struct CheckRecord {
     pub checked_s: u64,
     /// When the first check began.
     first_s: u64,
-    /// For each slice of the pieces, its last reading.
+    /// For each slice of the blobs, its last reading.
     slices: Vec<Option<SliceReading>>,
     /// The backups that the last check has seen.
     pub backups: BTreeMap<BackupId, Checked>,
@@ -35,11 +35,11 @@ pub struct Checked {
 #[derive(Clone, Copy, Serialize, Deserialize)]
 struct SliceReading {
     read_s: u64,
-    /// The newest backup at that time. The pieces of later backups were not read.
+    /// The newest backup at that time. The blobs of later backups were not read.
     newest: BackupId,
 }
 
-/// For each slice of the pieces, whether it is read.
+/// For each slice of the blobs, whether it is read.
 pub type Slices = [bool; SLICES];
 
 impl CheckRecord {
@@ -122,10 +122,10 @@ impl CheckRecord {
         due
     }
 
-    /// Since when a piece has been read. `None` if it never was.
-    pub(super) fn read_s(&self, piece: PieceName) -> Option<u64> {
-        let reading = self.slices[slice_of(piece.digest)]?;
-        (piece.owner <= reading.newest).then_some(reading.read_s)
+    /// Since when a blob has been read. `None` if it never was.
+    pub(super) fn read_s(&self, blob: BlobName) -> Option<u64> {
+        let reading = self.slices[slice_of(blob.digest)]?;
+        (blob.owner <= reading.newest).then_some(reading.read_s)
     }
 
     /// Takes the times of a clock that was ahead for those of yesterday, so that they put no reading off.

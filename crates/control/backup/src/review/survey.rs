@@ -4,10 +4,11 @@ use std::collections::{BTreeSet, HashMap};
 
 use super::{CheckRecord, KnownList};
 use crate::archive::WRONG_DIGEST;
+use crate::blob::BlobName;
 use crate::group::GroupState;
 use crate::inventory::{Condition, Inventory};
-use crate::list::PieceName;
-use crate::{Archive, BackupError, BackupId, Groups, Manifest, PieceList};
+use crate::part::Part;
+use crate::{Archive, BackupError, BackupId, BlobList, Groups, Manifest};
 
 /// What a review has found out about one backup.
 pub struct Verdict {
@@ -16,7 +17,7 @@ pub struct Verdict {
     pub manifest: Option<Manifest>,
     /// Why the backup cannot be restored. `None` for a whole backup.
     pub problem: Option<BackupError>,
-    /// All pieces have been read back since this time, in seconds since 1970. `None` if some never were.
+    /// All blobs have been read back since this time, in seconds since 1970. `None` if some never were.
     pub read_s: Option<u64>,
 }
 
@@ -24,21 +25,21 @@ pub struct Verdict {
 pub struct Judged {
     pub verdict: Verdict,
     /// `None` if the manifest or the list cannot be used.
-    pub list: Option<PieceList>,
+    pub list: Option<BlobList>,
     /// What the other volumes of the backup's group have. `None` for a backup without a group.
     pub group: Option<GroupState>,
 }
 
-/// The pieces of an archive, and which of them the backups that stay need.
+/// The blobs of an archive, and which of them the backups that stay need.
 pub struct Survey<'a> {
     pub archive: Archive<'a>,
     pub inventory: Inventory,
-    /// The backups whose pieces are counted in the inventory.
+    /// The backups whose blobs are counted in the inventory.
     pub counted: BTreeSet<BackupId>,
     /// The backups that a sweep has found [unowned](super::sweep).
     pub unowned: BTreeSet<BackupId>,
-    /// For some pieces that were not listed, whether the target has given them nonetheless.
-    unlisted: HashMap<PieceName, bool>,
+    /// For some blobs that were not listed, whether the target has given them nonetheless.
+    unlisted: HashMap<BlobName, bool>,
     known_list: Option<KnownList>,
     groups: Groups<'a>,
 }
@@ -73,10 +74,12 @@ impl<'a> Survey<'a> {
         let mut lost = 0;
         let mut example = None;
         verdict.read_s = Some(record.checked_s);
-        for entry in list.entries() {
-            let piece = entry?.name;
-            verdict.read_s = verdict.read_s.min(record.read_s(piece));
-            if let Some(problem) = self.problem_of(piece)? {
+        for part in list.parts() {
+            let part = part?;
+            for entry in part.entries() {
+                verdict.read_s = verdict.read_s.min(record.read_s(entry.name));
+            }
+            for problem in self.problems_of(&part)? {
                 lost += 1;
                 // One lasting damage says more than a failure that may pass.
                 if example.as_ref().is_none_or(|example: &BackupError| !example.is_damage()) {
@@ -96,7 +99,7 @@ impl<'a> Survey<'a> {
         Some(self.groups.state_of(group, others).unwrap_or(GroupState::Lacking))
     }
 
-    /// Notes that the pieces of a backup are needed.
+    /// Notes that the blobs of a backup are needed.
     pub fn count(&mut self, judged: &Judged) -> Result<(), BackupError> {
         match &judged.list {
             Some(list) => self.count_list(judged.verdict.id, list),
@@ -104,15 +107,15 @@ impl<'a> Survey<'a> {
         }
     }
 
-    pub fn count_list(&mut self, id: BackupId, list: &PieceList) -> Result<(), BackupError> {
-        for entry in list.entries() {
-            self.inventory.count(entry?.name);
+    pub fn count_list(&mut self, id: BackupId, list: &BlobList) -> Result<(), BackupError> {
+        for blob in list.blobs() {
+            self.inventory.count(blob?);
         }
         self.counted.insert(id);
         Ok(())
     }
 
-    fn list(&mut self, manifest: &Manifest) -> Result<PieceList, BackupError> {
+    fn list(&mut self, manifest: &Manifest) -> Result<BlobList, BackupError> {
         let is_still_listed = self.inventory.lists.contains(&manifest.id);
         match self.known_list.take_if(|known| known.backup == manifest.id && is_still_listed) {
             Some(known) => Ok(known.list),
@@ -120,12 +123,28 @@ impl<'a> Survey<'a> {
         }
     }
 
-    fn problem_of(&mut self, piece: PieceName) -> Result<Option<BackupError>, BackupError> {
-        let condition = self.inventory.condition(piece);
-        if condition == Some(Condition::Good) || (condition.is_none() && self.is_whole_though_unlisted(piece)?) {
+    /// What keeps a part from being restored. One twin of its map is enough.
+    fn problems_of(&mut self, part: &Part) -> Result<Vec<BackupError>, BackupError> {
+        let mut problems = Vec::new();
+        for map in &part.maps {
+            problems.extend(self.problem_of(map.name)?);
+        }
+        if let [problem] = &problems[..] {
+            log::warn!("{problem}, but its twin is whole");
+            problems.clear();
+        }
+        for source in &part.sources {
+            problems.extend(self.problem_of(source.name)?);
+        }
+        Ok(problems)
+    }
+
+    fn problem_of(&mut self, blob: BlobName) -> Result<Option<BackupError>, BackupError> {
+        let condition = self.inventory.condition(blob);
+        if condition == Some(Condition::Good) || (condition.is_none() && self.is_whole_though_unlisted(blob)?) {
             return Ok(None);
         }
-        let object = self.archive.piece_name(piece);
+        let object = self.archive.blob_name(blob);
         Ok(Some(match condition {
             None => BackupError::Missing { object },
             Some(Condition::Unreadable) => BackupError::Unreadable { object, source: "the target fails at it".into() },
@@ -133,20 +152,20 @@ impl<'a> Survey<'a> {
         }))
     }
 
-    /// Asks for a piece that the list of the target has left out. After many such pieces, the list is believed.
-    fn is_whole_though_unlisted(&mut self, piece: PieceName) -> Result<bool, BackupError> {
-        if let Some(&is_whole) = self.unlisted.get(&piece) {
+    /// Asks for a blob that the list of the target has left out. After many such blobs, the list is believed.
+    fn is_whole_though_unlisted(&mut self, blob: BlobName) -> Result<bool, BackupError> {
+        if let Some(&is_whole) = self.unlisted.get(&blob) {
             return Ok(is_whole);
         }
         if self.unlisted.len() >= UNLISTED_MAX {
             return Ok(false);
         }
-        let is_whole = match self.archive.piece(piece) {
+        let is_whole = match self.archive.blob(blob) {
             Ok(_) => true,
             Err(error) if error.is_of_one_object() => false,
             Err(error) => return Err(error),
         };
-        self.unlisted.insert(piece, is_whole);
+        self.unlisted.insert(blob, is_whole);
         Ok(is_whole)
     }
 }

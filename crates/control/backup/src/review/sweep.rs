@@ -2,14 +2,14 @@
 //!
 //! The absence of a manifest proves nothing: fsck may have moved it, or a copy of the target may not have brought it yet.
 //! So a list without a manifest is **unowned**, unless a mark says that its backup is deleted on purpose, or has never
-//! finished. Such a list stays with its pieces until a person gives it up. So do the pieces of an archive that has no trace of any backup.
+//! finished. Such a list stays with its blobs until a person gives it up. So do the blobs of an archive that has no trace of any backup.
 
 use std::collections::BTreeSet;
 use std::thread;
 
 use super::CheckRecord;
 use super::survey::Survey;
-use crate::list::PieceName;
+use crate::blob::BlobName;
 use crate::{Archive, BackupError, BackupId, Backups};
 use block_io::pass::{Flight, JobKind, Pass, Unwatched};
 
@@ -19,9 +19,9 @@ pub enum Swept {
     Deleted {
         pieces: usize,
     },
-    /// No piece was deleted, because this unfinished backup may need any of them.
+    /// No blob was deleted, because this unfinished backup may need any of them.
     WaitsFor(BackupId),
-    /// No piece was deleted, because the manifest or the list of this backup cannot be used.
+    /// No blob was deleted, because the manifest or the list of this backup cannot be used.
     UnsureOf(BackupId),
 }
 
@@ -99,7 +99,7 @@ pub(super) fn finish(survey: &mut Survey<'_>, absences: &Absences<'_>) -> Result
         }
     }
 
-    let pieces = delete_pieces(survey)?;
+    let pieces = delete_blobs(survey)?;
     for &id in survey.inventory.lists.difference(&survey.counted) {
         archive.objects.delete(&archive.list_name(id))?;
     }
@@ -117,7 +117,7 @@ pub(super) fn finish(survey: &mut Survey<'_>, absences: &Absences<'_>) -> Result
     Ok(Swept::Deleted { pieces })
 }
 
-/// Counts the pieces of a backup as needed, unless that is done. Returns the outcome of the sweep if it cannot go on.
+/// Counts the blobs of a backup as needed, unless that is done. Returns the outcome of the sweep if it cannot go on.
 fn count(survey: &mut Survey<'_>, id: BackupId) -> Result<Option<Swept>, BackupError> {
     if survey.counted.contains(&id) {
         return Ok(None);
@@ -138,11 +138,11 @@ fn presumed_deleted(survey: &Survey<'_>, backups: &Backups) -> BTreeSet<BackupId
     &ids - &survey.counted
 }
 
-fn delete_pieces(survey: &Survey<'_>) -> Result<usize, BackupError> {
+fn delete_blobs(survey: &Survey<'_>) -> Result<usize, BackupError> {
     let archive = survey.archive;
     let inventory = &survey.inventory;
-    let delete = |piece: PieceName| archive.objects.delete(&archive.piece_name(piece));
-    let unneeded = inventory.pieces().filter(|piece| !matches!(piece, Ok(piece) if inventory.is_counted(*piece)));
+    let delete = |blob: BlobName| archive.objects.delete(&archive.blob_name(blob));
+    let unneeded = inventory.blobs().filter(|blob| !matches!(blob, Ok(blob) if inventory.is_counted(*blob)));
     thread::scope(|scope| {
         let flight = Flight::start(scope, archive.objects.concurrency(), unneeded, delete)?;
         let mut watcher = Unwatched;
@@ -155,13 +155,13 @@ fn delete_pieces(survey: &Survey<'_>) -> Result<usize, BackupError> {
     })
 }
 
-/// Deletes the notes of damage whose pieces are gone.
+/// Deletes the notes of damage whose blobs are gone.
 fn delete_notes(survey: &Survey<'_>) -> Result<(), BackupError> {
     let archive = survey.archive;
-    for piece in survey.inventory.noted() {
-        let piece = piece?;
-        if !survey.inventory.is_counted(piece) && !archive.has_unlisted(&archive.piece_name(piece))? {
-            archive.objects.delete(&archive.note_name(piece))?;
+    for blob in survey.inventory.noted() {
+        let blob = blob?;
+        if !survey.inventory.is_counted(blob) && !archive.has_unlisted(&archive.blob_name(blob))? {
+            archive.objects.delete(&archive.note_name(blob))?;
         }
     }
     Ok(())

@@ -280,8 +280,8 @@ fn is_absence(error: &io::Error) -> bool {
 
 /// An object is written under the name `NAME#NUMBER` first. No release lists such files.
 const DRAFT_MARK: char = '#';
-/// A piece fits.
-const PART_BYTES: usize = 2 << 20;
+/// A pack fits.
+const PART_BYTES: usize = 9 << 20;
 const CONCURRENCY: usize = 8;
 /// The kernel writes a changed page back well within this time.
 const WRITEBACK_S_MAX: u64 = 300;

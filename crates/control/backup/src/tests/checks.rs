@@ -1,5 +1,6 @@
 //! What the nightly runs find and mend.
 
+use super::earlier::turn_into_pieces;
 use super::volume::Directory;
 use super::*;
 use crate::review::CheckRecord;
@@ -9,6 +10,7 @@ fn lost_piece_is_stored_again_and_mends_the_earlier_backups() {
     let target = Memory::default();
     let mut disk = Directory::new(&[1, 2, 3], "last=3");
     let first = disk.good_night(&target, day(0)).manifest.id;
+    turn_into_pieces(&target, first).unwrap();
     let pieces = target.pieces_of(first).unwrap();
     target.delete(&pieces[0]).unwrap();
     target.set(&pieces[1], Vec::new());
@@ -18,6 +20,22 @@ fn lost_piece_is_stored_again_and_mends_the_earlier_backups() {
     for id in [first, second.manifest.id] {
         assert!(restore(&target, id).unwrap() == disk.bytes());
     }
+}
+
+#[test]
+fn lost_pack_is_stored_again_beside_other_changes_and_mends_the_earlier_backups() {
+    let target = Memory::default();
+    let mut disk = Directory::new(&[1, 2, 0], "last=3");
+    let first = disk.good_night(&target, day(0)).manifest.id;
+    let bytes = disk.bytes();
+    target.delete(&target.names_with(".pack")[0]).unwrap();
+    disk.marks[2] = 3;
+
+    let second = disk.good_night(&target, day(1));
+
+    assert_eq!(second.mended_pieces, 1);
+    assert!(restore(&target, first).unwrap() == bytes);
+    assert!(restore(&target, second.manifest.id).unwrap() == disk.bytes());
 }
 
 #[test]
@@ -104,7 +122,7 @@ fn another_edition_is_read_whole_and_stores_only_what_differs() {
     disk.snapshots[0].marks[1] = 2;
     disk.edition = Some("repaired".to_owned());
     let created = disk.good_night(&target, day(1));
-    assert_eq!(created.manifest.contents.added_bytes, 256 + 512);
+    assert_eq!(target.blocks_stored_by(&created), 1);
     assert!(restore(&target, created.manifest.id).unwrap() == disk.bytes());
     assert_eq!(disk.good_night(&target, day(2)).read_bytes, 0);
 }
@@ -119,7 +137,7 @@ fn night_fetches_no_list_twice_and_reads_no_hole() {
     }
     disk.marks[1] = 0;
     target.fetched.lock().unwrap().clear();
-    assert_eq!(disk.good_night(&target, day(4)).read_bytes, 0);
+    assert_eq!(disk.good_night(&target, day(4)).read_bytes, 512, "the last block of a pack that is emptied");
     let mut lists = target.fetched.lock().unwrap().clone();
     lists.retain(|name| name.ends_with("/list"));
     assert_eq!(lists.len(), 4, "three that stay, and one that goes: {lists:#?}");

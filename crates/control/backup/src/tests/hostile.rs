@@ -8,9 +8,10 @@ use std::collections::HashMap;
 
 use fastrand::Rng;
 
+use super::earlier::turn_into_pieces;
 use super::volume::Directory;
 use super::*;
-use crate::digest::Digest;
+use crate::blob::{BlobKind, BlobName};
 
 /// The target as one night sees it.
 struct Hostile<'a> {
@@ -37,14 +38,19 @@ struct World {
 }
 
 impl World {
-    /// Whether a backup has all its pieces. With `must_read` they must be right, and otherwise have no note of damage.
+    /// Whether a backup has all its sources, and one twin of its map. With `must_read` they must be right, and otherwise have no note
+    /// of damage.
     fn is_whole(&self, id: BackupId, must_read: bool) -> bool {
-        let Ok(pieces) = self.target.pieces_of(id) else { return false };
-        pieces.iter().all(|name| match self.target.content(name) {
-            Some(content) if name.ends_with(&Digest::of(&content).to_string()) => true,
-            Some(_) => !must_read && self.target.content(&name.replace("/pieces/", "/damaged/")).is_none(),
+        let archive = self.target.archive();
+        let Ok(backup) = archive.open(id) else { return false };
+        let is_good = |blob: &BlobName| match self.target.content(&archive.blob_name(*blob)) {
+            Some(content) if blob.kind.digest(&content) == blob.digest => true,
+            Some(_) => !must_read && self.target.content(&archive.note_name(*blob)).is_none(),
             None => false,
-        })
+        };
+        let (maps, sources): (Vec<_>, Vec<_>) =
+            backup.list.blobs().map(Result::unwrap).partition(|blob| blob.kind == BlobKind::Map);
+        sources.iter().all(is_good) && (maps.is_empty() || maps.iter().any(is_good))
     }
 
     fn maker(&self, id: BackupId) -> Option<&'static str> {
@@ -208,6 +214,9 @@ fn run_nights(seed: u64) {
                 && let Ok(restored) = restore(&world.target, created.manifest.id)
             {
                 assert!(restored == directory.bytes(), "seed {seed}: night {number} has stored other data");
+                if !is_calm && random.usize(..8) == 0 {
+                    turn_into_pieces(&world.target, created.manifest.id).unwrap();
+                }
             } else {
                 assert!(
                     number < HOSTILE_NIGHTS + PERIOD_DAYS + 1,

@@ -150,12 +150,9 @@ fn run_hosts(seed: u64) {
         matches!(prune_giving_up(&target, "last=1", given_up).unwrap().swept, Some(Swept::Deleted { .. })),
         "seed {seed}"
     );
-    assert_eq!(
-        target.names().len(),
-        5,
-        "seed {seed}: a claim, a manifest, a list and two pieces: {:#?}",
-        target.names()
-    );
+    let blobs = target.pieces_of(target.finished()[0]).unwrap();
+    let others = target.names().into_iter().filter(|name| !blobs.contains(name));
+    assert_eq!(others.count(), 3, "seed {seed}: a claim, a manifest and a list: {:#?}", target.names());
 }
 
 #[test]

@@ -21,7 +21,7 @@ fn backup_names_its_lost_blocks_in_a_format_that_earlier_releases_refuse() {
     let target = Memory::default();
     let created = back_up_without(&target, &[PIECE_BYTES - 4096, PIECE_BYTES], None);
     assert_eq!(created.manifest.contents.lost.bytes(), 8192);
-    assert!(stored_manifest(&target, &created).starts_with(r#"{"format":2,"#));
+    assert!(stored_manifest(&target, &created).starts_with(r#"{"format":3,"#));
 
     let mut restored = Restored::for_bytes(image().bytes.len());
     let backup = target.archive().open(created.manifest.id).unwrap();
@@ -43,7 +43,7 @@ fn block_stays_lost_in_later_backups_until_it_is_healed() {
     let healed = back_up_without(&target, &[], Some(vec![false; 3]));
     assert!(restore(&target, healed.manifest.id).unwrap() == image().bytes);
     let stored = stored_manifest(&target, &healed);
-    assert!(stored.starts_with(r#"{"format":1,"#) && !stored.contains("lost"), "{stored}");
+    assert!(!stored.contains("lost"), "{stored}");
 }
 
 #[test]

@@ -1,12 +1,15 @@
 //! Backups of disks in memory, in a store in memory.
 
+mod blocks;
 mod checks;
+mod earlier;
 mod formats;
 mod hostile;
 mod hosts;
 mod lines;
 mod lost_blocks;
 mod marks;
+mod packs;
 mod scale;
 mod stories;
 mod unowned;
@@ -15,6 +18,7 @@ mod volume;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use uuid::Uuid;
 
@@ -29,6 +33,8 @@ use model::{Layer, Snapshot};
 
 const VOLUME: Uuid = Uuid::from_u128(7);
 const PIECE: usize = PIECE_BYTES as usize;
+/// A block and its number in a pack.
+const STORED_BLOCK_BYTES: usize = 4100;
 /// 2026-12-24, 02:00 UTC.
 const NOW_S: u64 = 1_798_077_600;
 
@@ -40,6 +46,7 @@ struct Memory {
     fetched: Mutex<Vec<String>>,
     /// The objects that arrive empty the next time they are asked for.
     garbled: Mutex<BTreeSet<String>>,
+    requests: AtomicUsize,
 }
 
 impl Memory {
@@ -53,6 +60,10 @@ impl Memory {
 
     fn content(&self, name: &str) -> Option<Vec<u8>> {
         self.objects.lock().unwrap().get(name).cloned()
+    }
+
+    fn length(&self, name: &str) -> usize {
+        self.objects.lock().unwrap()[name].len()
     }
 
     fn set(&self, name: &str, content: Vec<u8>) {
@@ -74,20 +85,28 @@ impl Memory {
         self.archive().backups().unwrap().finished.into_iter().collect()
     }
 
-    /// The names of the pieces of a backup, in the order of the disk.
+    /// How many blocks a backup has stored in its own packs.
+    fn blocks_stored_by(&self, created: &Created) -> usize {
+        let own = self.names_with(&format!("/pieces/{}/", created.manifest.id));
+        own.iter().filter(|name| name.ends_with(".pack")).map(|pack| self.length(pack) / STORED_BLOCK_BYTES).sum()
+    }
+
+    /// The names of the blobs of a backup, in the order of its list.
     fn pieces_of(&self, id: BackupId) -> Result<Vec<String>, BackupError> {
         let backup = self.archive().open(id)?;
-        backup.list.entries().map(|entry| Ok(self.archive().piece_name(entry?.name))).collect()
+        backup.list.blobs().map(|blob| Ok(self.archive().blob_name(blob?))).collect()
     }
 }
 
 impl Objects for Memory {
     fn put(&self, name: &str, content: &Spool) -> Result<(), BackupError> {
+        self.requests.fetch_add(1, Ordering::Relaxed);
         self.set(name, content.to_bytes()?.into());
         Ok(())
     }
 
     fn get(&self, name: &str, bytes_max: u64) -> Result<Spool, BackupError> {
+        self.requests.fetch_add(1, Ordering::Relaxed);
         self.fetched.lock().unwrap().push(name.to_owned());
         match self.content(name) {
             Some(_) if self.garbled.lock().unwrap().remove(name) => Ok(Vec::new().into()),
@@ -98,6 +117,7 @@ impl Objects for Memory {
     }
 
     fn list(&self, directory: &str, visit: &mut Visitor<'_>) -> Result<(), BackupError> {
+        self.requests.fetch_add(1, Ordering::Relaxed);
         for (name, content) in self.objects.lock().unwrap().iter().filter(|(name, _)| name.starts_with(directory)) {
             visit(Listed { name, length_bytes: Some(content.len() as u64) })?;
         }
@@ -109,6 +129,7 @@ impl Objects for Memory {
     }
 
     fn delete(&self, name: &str) -> Result<(), BackupError> {
+        self.requests.fetch_add(1, Ordering::Relaxed);
         self.objects.lock().unwrap().remove(name);
         Ok(())
     }
@@ -171,6 +192,10 @@ impl Source for Image {
 
     fn changed_pieces(&self, _base: &Snapshot) -> io::Result<Option<Vec<bool>>> {
         Ok(self.changed.clone())
+    }
+
+    fn changed_blocks(&self, _base: &Snapshot, _part: u32) -> io::Result<Option<Vec<bool>>> {
+        Ok(None)
     }
 }
 

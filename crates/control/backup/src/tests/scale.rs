@@ -4,11 +4,13 @@ use std::fs;
 use std::time::Instant;
 
 use super::*;
+use crate::blob::{BlobKind, BlobName};
 use crate::digest::Digest;
-use crate::list::{Entry, ListWriter, PieceName};
+use crate::list::ListWriter;
+use crate::part::{Entry, PART_PIECES, Part};
 use crate::{Contents, Manifest};
 
-/// A target that lists the pieces of a first backup without having their content.
+/// A target that lists the pieces of a first backup in format 1 without having their content.
 struct Large {
     first: BackupId,
     pieces: u64,
@@ -20,11 +22,16 @@ impl Large {
         let first = BackupId::new(NOW_S, 0).unwrap();
         let target = Large { first, pieces: snapshot.size_bytes / PIECE_BYTES, objects: Mutex::default() };
         let mut list = ListWriter::default();
-        (0..target.pieces).for_each(|index| list.append(Entry { index, name: target.piece(index) }).unwrap());
+        for (number, first) in (0..).zip((0..target.pieces).step_by(PART_PIECES)) {
+            let indexes = first..target.pieces.min(first + PART_PIECES as u64);
+            let sources = (0..).zip(indexes).map(|(detail, index)| Entry { name: target.piece(index), detail });
+            list.append(&Part { number, maps: Vec::new(), sources: sources.collect() }).unwrap();
+        }
         let list = list.finish().unwrap();
         let contents = Contents {
             list_sha256: list.sha256(),
             pieces: target.pieces,
+            entries: None,
             added_bytes: 0,
             read_s: NOW_S,
             lost: LostRanges::default(),
@@ -39,8 +46,8 @@ impl Large {
         target
     }
 
-    fn piece(&self, index: u64) -> PieceName {
-        PieceName { owner: self.first, digest: Digest::of(&index.to_le_bytes()) }
+    fn piece(&self, index: u64) -> BlobName {
+        BlobName { owner: self.first, digest: Digest::blake3(&index.to_le_bytes()), kind: BlobKind::Piece }
     }
 }
 
@@ -103,6 +110,10 @@ impl Source for Sprinkled {
 
     fn changed_pieces(&self, _base: &Snapshot) -> io::Result<Option<Vec<bool>>> {
         Ok(Some((0..self.0.size_bytes / PIECE_BYTES).map(|index| index % STRIDE == 0).collect()))
+    }
+
+    fn changed_blocks(&self, _base: &Snapshot, _part: u32) -> io::Result<Option<Vec<bool>>> {
+        Ok(None)
     }
 }
 

@@ -1,21 +1,21 @@
 //! What one host stores, shares and notices.
 
+use super::earlier::back_up_pieces;
 use super::*;
 use crate::review::{Swept, sweep};
 
 #[test]
 fn holes_and_equal_pieces_take_nothing() {
     let target = Memory::default();
-    let first = back_up(&target, &Image::of_marks(&[1, 0, 2, 3])).unwrap().manifest;
-    assert_eq!(first.contents.added_bytes, 3 * (256 + 512));
+    let first = back_up(&target, &Image::of_marks(&[1, 0, 2, 3])).unwrap();
+    assert_eq!(target.blocks_stored_by(&first), 3);
 
     let image = Image::of_marks(&[1, 0, 4, 0]);
-    let second = back_up(&target, &image).unwrap().manifest;
-    assert_eq!((second.contents.pieces, second.contents.added_bytes), (2, 256 + 512));
-    assert!(restore(&target, second.id).unwrap() == image.bytes);
+    let second = back_up(&target, &image).unwrap();
+    assert_eq!((second.manifest.contents.pieces, target.blocks_stored_by(&second)), (2, 1));
+    assert!(restore(&target, second.manifest.id).unwrap() == image.bytes);
 
-    let as_the_first = back_up(&target, &Image::of_marks(&[1, 0, 2, 3])).unwrap().manifest;
-    assert_eq!(as_the_first.contents.added_bytes, 0);
+    assert_eq!(back_up(&target, &image).unwrap().manifest.contents.added_bytes, 0);
 }
 
 #[test]
@@ -34,6 +34,8 @@ fn every_changed_swapped_or_missing_object_fails_the_restore() {
     let target = Memory::default();
     let other = back_up(&target, &Image::of_marks(&[5, 6])).unwrap().manifest.id;
     let id = back_up(&target, &Image::of_marks(&[1, 2])).unwrap().manifest.id;
+    // Its twin would stand in for the other map.
+    target.delete(&target.pieces_of(id).unwrap()[1]).unwrap();
     let all: Vec<String> = target.names().into_iter().filter(|name| !name.ends_with(".claim")).collect();
     let own: Vec<&String> = all.iter().filter(|name| !name.contains(&other.to_string())).collect();
     assert_eq!(own.len(), 4);
@@ -41,8 +43,8 @@ fn every_changed_swapped_or_missing_object_fails_the_restore() {
         let content = target.content(name).unwrap();
         let mut wrong_contents: Vec<Vec<u8>> =
             all.iter().filter(|n| *n != name).map(|n| target.content(n).unwrap()).collect();
-        wrong_contents.push(content[..content.len() - 52].to_vec());
-        for position in (0..content.len() - 1).step_by(7) {
+        wrong_contents.push(content[..content.len().saturating_sub(52)].to_vec());
+        for position in (0..content.len() - 1).step_by(content.len() / 60 + 1) {
             let mut changed = content.clone();
             changed[position] ^= 1;
             wrong_contents.push(changed);
@@ -80,7 +82,7 @@ fn full_backup_ends_the_damage_that_no_check_has_found() {
     let target = Memory::default();
     let image = Image::of_marks(&[1]);
     let first = back_up(&target, &image).unwrap().manifest.id;
-    target.flip_bit(&target.pieces_of(first).unwrap()[0]);
+    target.flip_bit(target.pieces_of(first).unwrap().last().unwrap());
     let permit = permit(&key(0));
     create(&target, NewBackup { is_full: true, ..request(&image, &key(0), &permit) }, &mut Unwatched).unwrap();
     let next = back_up(&target, &image).unwrap().manifest.id;
@@ -128,14 +130,14 @@ fn prune_makes_room_after_a_target_is_full_or_has_refused_two_backups() {
     let full = || BackupError::Full { target: "small".to_owned() };
     let refused = || BackupError::Refused { target: "small".to_owned(), source: "no reason".into() };
     for (refusal, failures) in [(full as fn() -> BackupError, 1), (refused, 2)] {
-        let target = Small { target: Memory::default(), objects_max: 12, refusal };
+        let target = Small { target: Memory::default(), objects_max: 14, refusal };
         back_up(&target, &Image::of_marks(&[1, 2])).unwrap();
         back_up(&target, &Image::of_marks(&[3, 4])).unwrap();
         let image = Image::of_marks(&[5, 6]);
         for _ in 0..failures {
             assert!(back_up(&target, &image).is_err());
         }
-        assert_eq!(prune(&target, "last=1").unwrap().swept, Some(Swept::Deleted { pieces: 3 }));
+        assert_eq!(prune(&target, "last=1").unwrap().swept, Some(Swept::Deleted { pieces: 4 }));
         let id = back_up(&target, &image).unwrap().manifest.id;
         assert!(restore(&target, id).unwrap() == image.bytes);
     }
@@ -181,13 +183,13 @@ fn prune_deletes_no_good_backup_in_favour_of_a_damaged_one() {
     let good = back_up(&target, &Image::of_marks(&[1])).unwrap().manifest.id;
     let lacking = back_up(&target, &Image::of_marks(&[2])).unwrap().manifest.id;
     let newest = back_up(&target, &Image::of_marks(&[3])).unwrap().manifest.id;
-    target.delete(&target.pieces_of(lacking).unwrap()[0]).unwrap();
+    target.delete(target.pieces_of(lacking).unwrap().last().unwrap()).unwrap();
     target.set(&archive.manifest_name(newest), b"{}\n".to_vec());
     assert_eq!(prune(&target, "last=1").unwrap().swept, Some(Swept::UnsureOf(newest)));
     assert_eq!(target.finished(), [good, lacking, newest]);
 
     crate::delete::delete(archive, newest).unwrap();
-    assert_eq!(sweep(archive, &[]).unwrap(), Swept::Deleted { pieces: 1 });
+    assert_eq!(sweep(archive, &[]).unwrap(), Swept::Deleted { pieces: 3 });
 }
 
 #[test]
@@ -201,14 +203,14 @@ fn target_without_its_claims_keeps_its_backups() {
         assert!(restore(&target, id).unwrap() == image.bytes);
     }
     // Release 0.7.0 may be about to delete their pieces.
-    assert_eq!(back_up(&target, &Image::of_marks(&[1, 3])).unwrap().manifest.contents.added_bytes, 2 * (256 + 512));
+    assert_eq!(target.blocks_stored_by(&back_up(&target, &Image::of_marks(&[1, 3])).unwrap()), 2);
 }
 
 #[test]
 fn damaged_backup_gives_all_that_is_whole_and_a_read_goes_on() {
     let target = Memory::default();
     let image = Image::of_marks(&[1, 2, 3, 4, 0, 5]);
-    let id = back_up(&target, &image).unwrap().manifest.id;
+    let id = back_up_pieces(&target, &image);
     let pieces = target.pieces_of(id).unwrap();
     target.flip_bit(&pieces[1]);
     target.delete(&pieces[2]).unwrap();

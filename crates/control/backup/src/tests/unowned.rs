@@ -49,7 +49,7 @@ fn pieces_stay_that_a_vanished_backup_shares_with_a_deleted_one() {
     let images = [Image::of_marks(&[1, 2]), Image::of_marks(&[1, 3]), Image::of_marks(&[4, 5])];
     let ids = images.each_ref().map(|image| back_up(&target, image).unwrap().manifest.id);
     let aside = set_aside(&target, &[&format!("/backups/{}", ids[1])]);
-    assert_eq!(prune(&target, "last=1").unwrap().swept, Some(Swept::Deleted { pieces: 1 }));
+    assert_eq!(prune(&target, "last=1").unwrap().swept, Some(Swept::Deleted { pieces: 2 }), "the first maps");
     put_back(&target, aside);
     assert!(restore(&target, ids[1]).unwrap() == images[1].bytes);
 }
@@ -75,7 +75,7 @@ fn later_prune_frees_the_space_of_a_deleted_backup() {
     back_up(&target, &Image::of_marks(&[2])).unwrap();
     crate::delete::delete(target.archive(), old).unwrap();
     let pruned = prune(&target, "all").unwrap();
-    assert_eq!((pruned.swept, pruned.unowned.len()), (Some(Swept::Deleted { pieces: 1 }), 0));
+    assert_eq!((pruned.swept, pruned.unowned.len()), (Some(Swept::Deleted { pieces: 3 }), 0));
     assert!(target.names_with(&old.to_string()).is_empty());
 }
 
@@ -92,7 +92,7 @@ fn next_night_frees_the_space_of_a_backup_that_is_killed_at_any_step() {
         let pruned = prune(&target, "last=1").unwrap();
 
         assert!(pruned.unowned.is_empty(), "after {changes} changes");
-        assert_eq!(target.names().len(), 5, "after {changes} changes: {:#?}", target.names());
+        assert_eq!(target.names().len(), 6, "after {changes} changes: {:#?}", target.names());
         if mortal.changes_left.into_inner() >= 0 {
             return assert!(changes > 5);
         }

@@ -136,4 +136,8 @@ impl Source for Changes<'_> {
         let taken = self.directory.snapshots.iter().find(|taken| taken.snapshot == *base);
         Ok(taken.map(|taken| taken.marks.iter().zip(&self.directory.marks).map(|(old, new)| old != new).collect()))
     }
+
+    fn changed_blocks(&self, _base: &Snapshot, _part: u32) -> io::Result<Option<Vec<bool>>> {
+        Ok(None)
+    }
 }

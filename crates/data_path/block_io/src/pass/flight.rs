@@ -2,13 +2,13 @@
 
 use std::any::Any;
 use std::collections::VecDeque;
-use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, Condvar, Mutex};
 use std::thread::{self, Scope};
 use std::time::Duration;
+use std::{io, iter};
 
-use super::STEP_PIECES_MAX;
+use super::{LOOK, STEP_PIECES_MAX};
 use process::locks::{lock, unpoisoned};
 
 /// The results of some threads' work. After the first error, or when this is dropped, no thread begins another piece.
@@ -100,6 +100,21 @@ impl<T: Send, E: Send> Flight<T, E> {
 }
 
 impl<T, E> Flight<T, E> {
+    /// Changes how many pieces may be begun and not taken, as for pieces that take much memory.
+    pub fn with_depth(mut self, depth: usize) -> Flight<T, E> {
+        self.depth = depth;
+        self
+    }
+
+    /// The results in their order, for a flight whose results are the pieces of another one.
+    pub fn into_results(self) -> impl Iterator<Item = Result<T, E>> {
+        iter::from_fn(move || {
+            self.allow(usize::MAX);
+            let taken = iter::repeat_with(|| self.take(1, LOOK)).flatten().next()?;
+            taken.map(|mut results| results.pop()).transpose()
+        })
+    }
+
     /// Lets the threads begin up to `count` pieces beyond those that were taken.
     pub(super) fn allow(&self, count: usize) {
         let mut state = lock(&self.shared.state);

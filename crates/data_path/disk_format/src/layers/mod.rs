@@ -87,7 +87,7 @@ pub use list::LayerList;
 pub use loss::may_be_loss;
 pub use merger::merge_at_rest;
 pub use patterns::{begins_lacking, is_ciphertext};
-pub use reader::{CHANGE_PAGE_BYTES, CHANGE_UNIT_BYTES, SnapshotFiles};
+pub use reader::{CHANGE_PAGE_BYTES, CHANGE_PART_BYTES, CHANGE_UNIT_BYTES, ChangeSearch, SnapshotFiles};
 pub use stack::Stack;
 
 /// The feature flag of a `volume.json` that has layers. Programs that do not know snapshots refuse such a volume.

@@ -17,7 +17,7 @@ use rustix::io::Errno;
 use super::files::Files;
 use super::layout::SnapshotLayout;
 use super::list::LayerList;
-use super::{Inspection, SnapshotError, folder, is_unreadable};
+use super::{BLOCK_BYTES, Inspection, SnapshotError, folder, is_unreadable};
 use crate::{RecordBytes, StoreError, Superblock, damage_notes, read_record};
 use model::{Layer, Snapshot, SnapshotName};
 use process::locks::lock;
@@ -26,6 +26,41 @@ use process::locks::lock;
 pub const CHANGE_UNIT_BYTES: u64 = 1 << 20;
 /// How much of a snapshot one search for changes covers.
 pub const CHANGE_PAGE_BYTES: u64 = 16 << 30;
+/// How much of a snapshot one search for changed blocks covers.
+pub const CHANGE_PART_BYTES: u64 = 1 << 30;
+
+/// The range of a snapshot in which changes are sought, and how finely they are told.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ChangeSearch {
+    /// The [units](CHANGE_UNIT_BYTES) of the [page](CHANGE_PAGE_BYTES) with this number.
+    Page(u64),
+    /// The blocks of the [part](CHANGE_PART_BYTES) with this number.
+    Part(u64),
+}
+
+impl ChangeSearch {
+    /// How many answers the search has in a disk of this size.
+    pub fn unit_count(self, size_bytes: u64) -> usize {
+        let range = self.range(size_bytes);
+        (range.end - range.start).div_ceil(self.unit_bytes()) as usize
+    }
+
+    fn unit_bytes(self) -> u64 {
+        match self {
+            ChangeSearch::Page(_) => CHANGE_UNIT_BYTES,
+            ChangeSearch::Part(_) => BLOCK_BYTES,
+        }
+    }
+
+    fn range(self, size_bytes: u64) -> Range<u64> {
+        let (number, length_bytes) = match self {
+            ChangeSearch::Page(page) => (page, CHANGE_PAGE_BYTES),
+            ChangeSearch::Part(part) => (part, CHANGE_PART_BYTES),
+        };
+        let start = number.saturating_mul(length_bytes).min(size_bytes);
+        start..start.saturating_add(length_bytes).min(size_bytes)
+    }
+}
 
 /// A snapshot of one copy, opened for reading. It returns ciphertext, and is thread-safe.
 pub struct SnapshotFiles {
@@ -159,13 +194,12 @@ impl SnapshotFiles {
         self.checked(|files| files.next_unmarked(range.clone()))
     }
 
-    /// For each [`CHANGE_UNIT_BYTES`] in one page of the snapshot, whether it may differ from the earlier snapshot
-    /// `base`. A page has [`CHANGE_PAGE_BYTES`].
+    /// For each unit of a search, whether the snapshot may differ there from the earlier snapshot `base`.
     ///
     /// Returns `None` if `base` does not exist any more.
-    pub fn changes_since(&self, base: &Snapshot, page: u64) -> io::Result<Option<Vec<bool>>> {
-        let range = page_range(page, self.snapshot.size_bytes);
-        let written = self.checked(|files| files.written_from(base.layer, CHANGE_UNIT_BYTES, &range))?;
+    pub fn changes_since(&self, base: &Snapshot, search: ChangeSearch) -> io::Result<Option<Vec<bool>>> {
+        let range = search.range(self.snapshot.size_bytes);
+        let written = self.checked(|files| files.written_from(base.layer, search.unit_bytes(), &range))?;
         // This comes last: after a deletion of `base`, the changes are merged into the files that were not asked.
         let snapshots = self.present_list()?.snapshots();
         let has_base = snapshots.iter().any(|snapshot| snapshot.is(base) && snapshot.name == base.name);
@@ -178,7 +212,7 @@ impl SnapshotFiles {
     pub fn later_writes(&self, page: u64) -> io::Result<Vec<u32>> {
         let all_layers = Inspection::open(&self.dir).map_err(io::Error::other)?;
         // The superblock of a copy does not follow a growth.
-        let range = page_range(page, all_layers.files.length_bytes);
+        let range = ChangeSearch::Page(page).range(all_layers.files.length_bytes);
         let written = all_layers.files.written_from(self.snapshot.layer, CHANGE_UNIT_BYTES, &range)?;
         // This comes last, as in `changes_since`.
         self.present_list()?;
@@ -219,10 +253,4 @@ impl SnapshotFiles {
             superblock.id == self.superblock.id && list.snapshots().iter().any(|one| one.is(&self.snapshot));
         if is_listed && self.own.metadata()?.nlink() > 0 { Ok(list) } else { Err(Errno::STALE.into()) }
     }
-}
-
-/// The bytes of a [page](CHANGE_PAGE_BYTES) in a disk of this size.
-fn page_range(page: u64, size_bytes: u64) -> Range<u64> {
-    let start = page.saturating_mul(CHANGE_PAGE_BYTES).min(size_bytes);
-    start..start.saturating_add(CHANGE_PAGE_BYTES).min(size_bytes)
 }

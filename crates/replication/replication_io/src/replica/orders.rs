@@ -105,6 +105,11 @@ pub fn obey<'a>(
             let report = reader.and_then(|reader| reader.changes_since(base, *page));
             Ok(report.unwrap_or_else(Report::Withheld))
         }
+        Order::FindChangedBlocks { node, layer, base, part } => {
+            let reader = Reader::admit(state, connection, volume, *layer, node)?;
+            let report = reader.and_then(|reader| reader.changed_blocks(base, *part));
+            Ok(report.unwrap_or_else(Report::Withheld))
+        }
         Order::FindLaterWrites { node, layer, page } => {
             let reader = Reader::admit(state, connection, volume, *layer, node)?;
             let report = reader.and_then(|reader| reader.later_writes(*page));

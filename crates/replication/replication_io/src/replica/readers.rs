@@ -20,10 +20,11 @@ use super::refusal_log::Denied;
 use crate::copy::shared_replica::SessionEvent;
 use crate::snapshot::local::LocalSnapshot;
 use crate::transport::{Connection, TransportError};
-use crate::wire::{Finding, ProtocolVersion, Query, READER_IDLE_TIME, Report, Role, WireError, Withheld};
+use crate::wire::{Bitmap, Finding, ProtocolVersion, Query, READER_IDLE_TIME, Report, Role, WireError, Withheld};
 use block_io::buffer::Scratch;
 use block_io::event_queue::EventQueue;
 use block_io::holes::is_zero;
+use disk_format::layers::ChangeSearch;
 use model::{Layer, NodeName, Snapshot};
 use process::locks::lock;
 use replication::replica::ConnectionId;
@@ -126,9 +127,15 @@ impl<'a> Reader<'a> {
 
     /// Reports where one page of the snapshot may differ from the earlier snapshot `base`.
     pub fn changes_since(&self, base: &Snapshot, page: u64) -> Result<Report, Withheld> {
-        let changed = self.local.changes_since(base, page)?;
+        let changed = self.local.changes_since(base, ChangeSearch::Page(page))?;
         let numbers = |changed: Vec<bool>| (0..changed.len() as u32).filter(|&unit| changed[unit as usize]).collect();
         Ok(Report::Changes { snapshot: self.snapshot().clone(), units: changed.map(numbers) })
+    }
+
+    /// Reports which blocks of one part of the snapshot may differ from the earlier snapshot `base`.
+    pub fn changed_blocks(&self, base: &Snapshot, part: u64) -> Result<Report, Withheld> {
+        let changed = self.local.changes_since(base, ChangeSearch::Part(part))?;
+        Ok(Report::ChangedBlocks { snapshot: self.snapshot().clone(), bitmap: changed.as_deref().map(Bitmap::of) })
     }
 
     /// Reports where one page of the copy's present content may differ from the snapshot.

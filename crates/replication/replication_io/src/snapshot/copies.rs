@@ -20,6 +20,7 @@ use crate::wire::{Order, Sought, Withheld};
 use block_io::buffer::BUFFER_ALIGN;
 use block_io::sums::UNPROVEN;
 use crypto::derive::WriterKey;
+use disk_format::layers::ChangeSearch;
 use model::{Member, NodeName, Snapshot, View};
 use process::locks::{lock, try_lock};
 use tls::Reloading;
@@ -180,13 +181,13 @@ impl SnapshotCopies {
         })
     }
 
-    /// Asks one copy after the other for the changes in one page. Returns `None` if no copy tells them.
-    pub(super) fn changes_since(&self, base: &Snapshot, page: u64) -> Option<Vec<bool>> {
+    /// Asks one copy after the other for the changes in one search. Returns `None` if no copy tells them.
+    pub(super) fn changes_since(&self, base: &Snapshot, search: ChangeSearch) -> Option<Vec<bool>> {
         let view = lock(&self.view).clone();
         let snapshot = view.snapshots.iter().find(|stored| stored.is(&self.snapshot))?;
         // A copy may be late in learning that `base` was deleted.
         view.snapshots.iter().find(|stored| stored.is(base))?;
-        let question = ChangesQuestion { snapshot, base, page };
+        let question = ChangesQuestion { snapshot, base, search };
         for member in self.candidates(&view, None) {
             match self.ask_for_changes(member, &view, &question) {
                 Ok(Some(changed)) => return Some(changed),
@@ -209,8 +210,8 @@ impl SnapshotCopies {
         match self.open_local(member, view, question.snapshot)? {
             Some(mut local) => {
                 let base = question.base.clone();
-                let page = question.page;
-                local.ask(move |local| local.changes_since(&base, page))
+                let search = question.search;
+                local.ask(move |local| local.changes_since(&base, search))
             }
             None => remote::changes_since(member, view, &self.reach, question),
         }

@@ -13,7 +13,7 @@ use crate::copy::recorded_view;
 use crate::wire::{Sought, Withheld};
 use block_io::sums::UNPROVEN;
 use disk_format::RegionTableFile;
-use disk_format::layers::{SnapshotFiles, SnapshotLayout, may_be_loss};
+use disk_format::layers::{ChangeSearch, SnapshotFiles, SnapshotLayout, may_be_loss};
 use model::{Checkpoint, DAMAGE_BLOCK_BYTES, Layer, NodeName, Snapshot, Unservable};
 
 /// A snapshot in a copy on this node, open for reading. Each read is checked against the copy's durable records.
@@ -78,8 +78,8 @@ impl LocalSnapshot {
     }
 
     /// Finds what differs from an earlier snapshot: see [`SnapshotFiles::changes_since`].
-    pub fn changes_since(&self, base: &Snapshot, page: u64) -> Result<Option<Vec<bool>>, Withheld> {
-        self.confirmed(self.files.changes_since(base, page))
+    pub fn changes_since(&self, base: &Snapshot, search: ChangeSearch) -> Result<Option<Vec<bool>>, Withheld> {
+        self.confirmed(self.files.changes_since(base, search))
     }
 
     /// Finds what was written after the snapshot: see [`SnapshotFiles::later_writes`].

@@ -28,7 +28,7 @@ use rustix::io::Errno;
 pub use crate::wire::Sought;
 pub use copies::{Reach, SnapshotCopies, StoredView};
 pub use direct::DirectSnapshot;
-use disk_format::layers::{CHANGE_PAGE_BYTES, CHANGE_UNIT_BYTES, SnapshotFiles, may_be_loss};
+use disk_format::layers::{CHANGE_PAGE_BYTES, CHANGE_UNIT_BYTES, ChangeSearch, SnapshotFiles, may_be_loss};
 use model::{NodeName, Snapshot, SnapshotName};
 
 /// Reads the ciphertext of a snapshot. Several threads may read at once.
@@ -118,14 +118,18 @@ impl SnapshotReader {
     pub fn changes_since(&self, base: &Snapshot) -> Result<Option<Vec<bool>>, ReadError> {
         let mut changed = Vec::new();
         for page in 0..self.snapshot().size_bytes.div_ceil(CHANGE_PAGE_BYTES) {
-            let in_page = match self {
-                Self::Folder(files) => files.changes_since(base, page).map_err(|error| self.of_files(error))?,
-                Self::Copies(copies) => copies.changes_since(base, page),
-            };
-            let Some(in_page) = in_page else { return Ok(None) };
+            let Some(in_page) = self.search_changes(base, ChangeSearch::Page(page))? else { return Ok(None) };
             changed.extend(in_page);
         }
         Ok(Some(changed))
+    }
+
+    /// The same for each unit of one search.
+    pub fn search_changes(&self, base: &Snapshot, search: ChangeSearch) -> Result<Option<Vec<bool>>, ReadError> {
+        match self {
+            Self::Folder(files) => files.changes_since(base, search).map_err(|error| self.of_files(error)),
+            Self::Copies(copies) => Ok(copies.changes_since(base, search)),
+        }
     }
 
     /// The offsets of the [units](CHANGE_UNIT_BYTES) in which the volume, now of `size_bytes`, may differ from the snapshot.

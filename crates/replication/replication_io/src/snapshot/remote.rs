@@ -8,7 +8,7 @@ use super::Reach;
 use crate::own_drive::DriveHangs;
 use crate::transport::{self, Connection, OpenError, OrderScope, TransportError};
 use crate::wire::{Finding, Order, Query, READER_IDLE_TIME, Report, Role, Sought, WireError, Withheld};
-use disk_format::layers::{CHANGE_PAGE_BYTES, CHANGE_UNIT_BYTES};
+use disk_format::layers::ChangeSearch;
 use model::{Member, Snapshot, View};
 use replication::message::PAYLOAD_BYTES_MAX;
 
@@ -152,7 +152,7 @@ impl RemoteSnapshot {
     }
 }
 
-/// Asks the replica of `member` where one page of `snapshot` may differ from the earlier snapshot `base`.
+/// Asks the replica of `member` where `snapshot` may differ from the earlier snapshot `base`.
 ///
 /// Returns `None` if the copy lacks `base`, or if the replica is too old for this order.
 pub(super) fn changes_since(
@@ -161,18 +161,22 @@ pub(super) fn changes_since(
     reach: &Reach,
     question: &ChangesQuestion<'_>,
 ) -> Result<Option<Vec<bool>>, CopyFailure> {
-    let ChangesQuestion { snapshot, base, page } = *question;
-    let order = Order::FindChanges { node: member.node.clone(), layer: snapshot.layer, base: base.clone(), page };
+    let ChangesQuestion { snapshot, base, search } = *question;
+    let node = member.node.clone();
+    let layer = snapshot.layer;
+    let order = match search {
+        ChangeSearch::Page(page) => Order::FindChanges { node, layer, base: base.clone(), page },
+        ChangeSearch::Part(part) => Order::FindChangedBlocks { node, layer, base: base.clone(), part },
+    };
     let Some(units) = ask_for_units(member, view, reach, snapshot, order)? else { return Ok(None) };
-    let page_bytes = (snapshot.size_bytes - page * CHANGE_PAGE_BYTES).min(CHANGE_PAGE_BYTES);
-    let mut changed = vec![false; page_bytes.div_ceil(CHANGE_UNIT_BYTES) as usize];
+    let mut changed = vec![false; search.unit_count(snapshot.size_bytes)];
     for unit in units {
         *changed.get_mut(unit as usize).ok_or(WireError::WrongAnswer)? = true;
     }
     Ok(Some(changed))
 }
 
-/// Gives the replica of `member` an order about `snapshot` that [`Report::Changes`] answers. `None` if it does not tell the units.
+/// Gives the replica of `member` an order about `snapshot` that is answered with changes. `None` if it does not tell the units.
 pub(super) fn ask_for_units(
     member: &Member,
     view: &View,
@@ -190,18 +194,21 @@ pub(super) fn ask_for_units(
         };
     match report {
         Report::Changes { snapshot: theirs, units } if is_as_whole(&theirs, snapshot) => Ok(units),
-        Report::Changes { .. } => Err(CopyFailure::OtherSnapshot),
+        Report::ChangedBlocks { snapshot: theirs, bitmap } if is_as_whole(&theirs, snapshot) => {
+            Ok(bitmap.map(|bitmap| bitmap.set_bits().collect()))
+        }
+        Report::Changes { .. } | Report::ChangedBlocks { .. } => Err(CopyFailure::OtherSnapshot),
         Report::Withheld(why) => Err(why.into()),
         _ => Err(WireError::WrongAnswer.into()),
     }
 }
 
-/// The snapshots to compare, and the page of the later one.
+/// The snapshots to compare, and the search in the later one.
 #[derive(Clone, Copy)]
 pub(super) struct ChangesQuestion<'a> {
     pub snapshot: &'a Snapshot,
     pub base: &'a Snapshot,
-    pub page: u64,
+    pub search: ChangeSearch,
 }
 
 /// How many reads are sent before the first answer is awaited, so that the replica's disk and the network work in

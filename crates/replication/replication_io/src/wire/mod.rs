@@ -49,7 +49,7 @@ pub use header::{FrameHeader, FrameKind, HEADER_BYTES, LAYER_BYTES, Role};
 pub use inventory::{InventoryPage, ListedCopy, MirrorStage, PAGE_COPIES_MAX};
 pub use opening::{Answer, MAGIC, Opening, volume_of_first_release};
 pub use order::{
-    FreeSpace, NewLength, Order, OrderFrame, REMAINS_BYTES_MAX, RemainsRequest, Report, SUPERBLOCK_BYTES_MAX,
+    Bitmap, FreeSpace, NewLength, Order, OrderFrame, REMAINS_BYTES_MAX, RemainsRequest, Report, SUPERBLOCK_BYTES_MAX,
 };
 pub use refusal::{OpeningRefusal, REFUSAL_TEXT_BYTES_MAX, RefusalCode};
 pub use reply::{ReplyFrame, encode_reply};

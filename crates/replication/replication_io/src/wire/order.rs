@@ -89,9 +89,11 @@ pub enum Order {
         layer: Layer,
         /// The earlier snapshot.
         base: Snapshot,
-        /// The part of the snapshot: see [`SnapshotFiles::changes_since`](disk_format::layers::SnapshotFiles).
+        /// The part of the snapshot: see [`ChangeSearch`](disk_format::layers::ChangeSearch).
         page: u64,
     },
+    /// The same for the blocks of one part. Answered by [`Report::ChangedBlocks`] or [`Report::Withheld`].
+    FindChangedBlocks { node: NodeName, layer: Layer, base: Snapshot, part: u64 },
     /// Tell where the copy's present content may differ from a snapshot. Answered by [`Report::Changes`] or [`Report::Withheld`].
     FindLaterWrites {
         /// The member whose copy the replica has.
@@ -206,6 +208,13 @@ pub enum Report {
         /// The changed units, counted from the start of the page. `None` if the copy lacks the earlier snapshot.
         units: Option<Vec<u32>>,
     },
+    /// Which blocks of one part of a snapshot may differ from an earlier snapshot.
+    ChangedBlocks {
+        /// The later snapshot's record in the copy's own view.
+        snapshot: Snapshot,
+        /// `None` if the copy lacks the earlier snapshot.
+        bitmap: Option<Bitmap>,
+    },
     /// Stored bytes that nothing has checked.
     Remains {
         #[serde(with = "hex")]
@@ -217,6 +226,21 @@ pub enum Report {
     Record { record: Option<RecoveryRecord> },
     /// Why the copy does not serve a snapshot.
     Withheld(Withheld),
+}
+
+/// One bit for each block, from the lowest bit of the first byte on. The numbers of the blocks would not fit into a report.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Bitmap(#[serde(with = "hex")] Vec<u8>);
+
+impl Bitmap {
+    pub fn of(flags: &[bool]) -> Bitmap {
+        let byte_of = |eight: &[bool]| eight.iter().rev().fold(0, |byte, &flag| byte << 1 | u8::from(flag));
+        Bitmap(flags.chunks(8).map(byte_of).collect())
+    }
+
+    pub fn set_bits(&self) -> impl Iterator<Item = u32> {
+        (0..self.0.len() as u32 * 8).filter(|bit| self.0[*bit as usize / 8] >> (bit % 8) & 1 != 0)
+    }
 }
 
 /// The free space in a replica's folder, and the figures of one copy there.

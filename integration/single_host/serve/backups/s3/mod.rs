@@ -31,7 +31,7 @@ fn backups_outlast_faults_of_the_line_and_long_lists() {
     let first = disk.back_up();
     disk.write(&mut guest, MIB, &pattern(2, MIB));
     let second = disk.back_up();
-    assert_eq!(second.read_mib, 1);
+    assert_eq!(second.read_bytes, MIB);
     disk.assert_restores(&first.name, &first.content);
     disk.run("backup prune TARGET --keep-last 1");
     disk.assert_restores("volume", &second.content);
@@ -44,11 +44,11 @@ fn backups_outlast_faults_of_the_line_and_long_lists() {
 
     // A page of a list has 1000 objects. A prune that saw only the first page would leave pieces.
     line.follow(every(101));
-    disk.run(&format!("volume resize volume {PIECES}M --key file:key"));
+    disk.run(&format!("volume resize volume {PARTS}G --key file:key"));
     drop(guest);
     let mut guest = served.guest();
-    for piece in 0..PIECES {
-        guest.write((piece * MIB) as u64, &[1; 512]);
+    for part in 0..PARTS {
+        guest.write(part << 30, &[1; 512]);
     }
     let large = disk.back_up();
     disk.run("backup verify TARGET");
@@ -56,8 +56,8 @@ fn backups_outlast_faults_of_the_line_and_long_lists() {
     let listed = String::from_utf8(succeed(&mut server.request("backups?list-type=2")).stdout).unwrap();
     assert_eq!(
         listed.matches("<Key>site-a/").count(),
-        12 + 4,
-        "the pieces, a claim, a list, a manifest and a check: {listed}"
+        3 + 2 + 4,
+        "the packs, two maps, a claim, a list, a manifest and a check: {listed}"
     );
     disk.assert_restores("volume", &second.content);
 }
@@ -106,4 +106,5 @@ fn every(period: usize) -> impl FnMut(&Request) -> Fault {
 
 const FAULTS: [Fault; 5] =
     [Fault::Error(503, "SlowDown"), Fault::AnswerLost, Fault::Error(500, ""), Fault::AnswerCut, Fault::Silence];
-const PIECES: usize = 1100;
+/// Each part has a pack and two maps.
+const PARTS: u64 = 340;

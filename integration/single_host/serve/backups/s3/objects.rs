@@ -126,7 +126,7 @@ fn uploads_have_a_checksum_unless_the_server_refuses_it(site: &Site) {
 
 fn large_object_goes_in_parts(site: &Site) {
     let bucket = site.open(&[]);
-    let content = pattern(1, MIB + 1).repeat(8);
+    let content = pattern(1, MIB + 1).repeat(9);
     let spool = Spool::from(content.clone());
     site.line.always("partnumber=2", Fault::Error(507, ""));
     assert!(matches!(bucket.put("a/b", &spool), Err(BackupError::Full { .. })));

@@ -103,7 +103,7 @@ impl Bucket {
     }
 }
 
-/// S3 takes up to 10,000 parts of at least 5 MiB.
-const PART_BYTES: usize = 8 << 20;
+/// S3 takes up to 10,000 parts of at least 5 MiB. A pack fits into one.
+const PART_BYTES: usize = 9 << 20;
 /// Short, because the failed upload has had all the patience.
 const ABORT_PATIENCE: Duration = Duration::from_secs(5);

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use crate::copies::snapshot::{Reading, SUPERBLOCK_TIMEOUT, read_ciphertext};
 use crate::{Handle, Kind, ManagerError};
 use admin::snapshots::now_s;
-use backup::PIECE_BYTES;
 use backup::create::{Present, Source};
+use backup::{PART_BYTES, PIECE_BYTES};
 use crypto::xts::XtsKey;
 use disk_format::Superblock;
-use disk_format::layers::{self, SnapshotFiles};
+use disk_format::layers::{self, ChangeSearch, SnapshotFiles};
 use model::{Snapshot, SnapshotName};
 use replication_io::snapshot::{SnapshotReader, Sought};
 use volume::loss::Loss;
@@ -94,6 +94,11 @@ impl Source for Ciphertext {
     fn changed_pieces(&self, base: &Snapshot) -> io::Result<Option<Vec<bool>>> {
         const { assert!(PIECE_BYTES == layers::CHANGE_UNIT_BYTES) };
         Ok(self.reader().changes_since(base)?)
+    }
+
+    fn changed_blocks(&self, base: &Snapshot, part: u32) -> io::Result<Option<Vec<bool>>> {
+        const { assert!(PART_BYTES == layers::CHANGE_PART_BYTES) };
+        Ok(self.reader().search_changes(base, ChangeSearch::Part(part.into()))?)
     }
 }
 

@@ -103,6 +103,20 @@ pub(super) fn pinned() -> Vec<Pinned> {
             r#"{"order":"find-later-writes","node":"node-b","layer":4,"page":1}"#,
         ),
         order(
+            "order-find-changed-blocks",
+            Order::FindChangedBlocks { node: node.clone(), layer: Layer(4), base: snapshot.clone(), part: 1 },
+            Some(PROOF),
+            &format!(r#"{{"order":"find-changed-blocks","node":"node-b","layer":4,"base":{snapshot_json},"part":1}}"#),
+        ),
+        report(
+            "report-changed-blocks",
+            Report::ChangedBlocks {
+                snapshot: snapshot.clone(),
+                bitmap: Some(crate::wire::Bitmap::of(&[true, false, true])),
+            },
+            &format!(r#"{{"report":"changed-blocks","snapshot":{snapshot_json},"bitmap":"05"}}"#),
+        ),
+        order(
             "order-find-changes",
             Order::FindChanges { node, layer: Layer(4), base: snapshot.clone(), page: 1 },
             Some(PROOF),
