@@ -42,6 +42,10 @@ rules:
   - apiGroups: [""]
     resources: [events]
     verbs: [create]
+  # The guest of a VM is frozen for its snapshots.
+  - apiGroups: [subresources.kubevirt.io]
+    resources: [virtualmachineinstances/freeze, virtualmachineinstances/unfreeze]
+    verbs: [update]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

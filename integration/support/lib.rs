@@ -17,6 +17,7 @@ pub mod configuration;
 pub mod confined;
 pub mod content;
 pub mod copiers;
+pub mod counting;
 pub mod dirty_log;
 pub mod escape;
 pub mod exporter;

@@ -11,7 +11,7 @@ mod protect;
 pub(super) mod prune;
 pub(super) mod restore;
 mod restore_all;
-mod restore_group;
+pub(super) mod restore_group;
 mod run;
 pub(super) mod upkeep;
 mod verify;

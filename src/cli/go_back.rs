@@ -8,7 +8,7 @@ use super::disk::host::this_host;
 use super::volume::integrity;
 use super::{CliError, disk_args, one_line, output, site_args, upkeep, usage};
 use manager::site::Site;
-use site_setup::go_back::{Obstacle, Release, Remedy, disputes, keys, settings, site, volumes};
+use site_setup::go_back::{Obstacle, Release, Remedy, backups, disputes, keys, settings, site, volumes};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -40,6 +40,7 @@ pub fn run(args: &GoBackArgs) -> Result<(), CliError> {
     obstacles.extend(disputes::obstacles(release, survey));
     obstacles.extend(keys::obstacle(&host, release));
     obstacles.extend(keys::unfinished_switches(&host, release)?);
+    obstacles.extend(backups::obstacles(&host, release));
     let needs_person = obstacles.iter().any(|obstacle| matches!(obstacle.remedy, Remedy::ByHand(_)));
     let mut may_undo = !args.dry_run && (args.force || !needs_person);
     let mut left = 0;
@@ -54,6 +55,7 @@ pub fn run(args: &GoBackArgs) -> Result<(), CliError> {
                 }
             },
             Remedy::Undo { description, .. } => format!("sealblk would {description}"),
+            Remedy::Later(advice) => advice,
             Remedy::ByHand(advice) => {
                 left += 1;
                 format!("FIRST {advice}")

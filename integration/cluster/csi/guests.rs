@@ -3,6 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
+use csi::messages::NodeStageVolumeRequest;
 use support::clones::{assert_reads, change};
 use support::guest::Guest;
 
@@ -11,8 +12,13 @@ use super::fixture::Fixture;
 impl Fixture {
     /// Stages a volume on a node, and connects a guest.
     pub fn boot(&self, node: usize, id: &str) -> Guest {
+        self.boot_by(node, &self.stage_request(id))
+    }
+
+    /// The same with any request.
+    pub fn boot_by(&self, node: usize, request: &NodeStageVolumeRequest) -> Guest {
         let before = self.disks(node);
-        self.node(node).succeed::<()>("Node/NodeStageVolume", &self.stage_request(id));
+        self.node(node).succeed::<()>("Node/NodeStageVolume", request);
         let disk = self.disks(node).into_iter().find(|disk| !before.contains(disk));
         let mut guest = Guest::connect(&disk.expect("a new disk").join("blk"));
         guest.stay();

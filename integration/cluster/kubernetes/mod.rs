@@ -10,7 +10,7 @@ pub mod controller;
 pub mod deploy;
 mod errors;
 mod evictions;
-mod https;
+pub mod https;
 mod kms;
 mod large_objects;
 pub mod machines;

@@ -5,6 +5,7 @@ use std::process::Command;
 
 use serde_json::Value;
 use support::clones::MIB;
+use support::counting::{assert_is_one_instant, count_of, while_counting};
 use support::guest::Guest;
 use support::loopback::run;
 use support::mapped::Mapped;
@@ -57,6 +58,29 @@ fn every_order_reaches_a_served_volume() {
 #[test]
 fn every_order_reaches_a_mapped_volume() {
     give_all_orders(State::Mapped);
+}
+
+#[test]
+fn disks_get_one_instant_by_an_order_from_another_host() {
+    let site = start();
+    let disks = ["first", "second"].map(|name| site.create(name, 16 * MIB));
+    let _writers = disks.each_ref().map(|disk| {
+        site.install(HOME, disk);
+        site.serve(HOME, disk)
+    });
+    disks.iter().for_each(|disk| await_wrapped_key(&site, disk));
+    let guests = disks.each_ref().map(|disk| Guest::connect(&site.run_dir(HOME).join(&disk.name)));
+    let run = |words: &str| succeed(&mut site.command_as_installed(COMPUTE, words)).stdout;
+
+    while_counting(guests, || {
+        (0..5).for_each(|round| drop(run(&format!("volume snapshot first@s{round} --with second"))));
+    });
+
+    for round in 0..5 {
+        assert_is_one_instant(
+            ["first", "second"].map(|disk| count_of(&run(&format!("volume export {disk}@s{round} -")))),
+        );
+    }
 }
 
 fn give_all_orders(state: State) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::Failures;
 use super::restore::{RestoreArgs, restore};
-use super::restore_group::report_passed_over;
+use super::restore_group::with_common_instant;
 use crate::cli::disk::host::this_host;
 use crate::cli::{CliError, one_line, output, shell_word, signals};
 use backup::{Archive, BackupId, Groups, Manifest, Target};
@@ -71,25 +71,7 @@ fn backup_to_restore<'a>(
 ) -> Result<Found<'a>, CliError> {
     let volume = newest.disk.volume;
     let found = find(target, &BackupRef { disk: volume.to_string(), id: None })?;
-    if newest.provenance.group.is_none() {
-        return Ok(found);
-    }
-    let Some(complete) = groups.best_of(volume)? else {
-        log::warn!("{}: not all disks of its VM have a backup of the same instant", one_line(&newest.disk.name));
-        return Ok(found);
-    };
-    report_passed_over(newest, &complete)?;
-    for &other in complete.provenance.group.iter().flat_map(|group| &group.volumes) {
-        if let Some(later) = Archive::new(target, other).newest_usable_manifest()?
-            && later.provenance.group.is_none()
-        {
-            let [other, own] = [&later, newest].map(|manifest| one_line(&manifest.disk.name));
-            log::warn!(
-                "{other} has a later backup without {own}, and gets that: `backup restore --group` gives both one instant"
-            );
-        }
-    }
-    Ok(Found { id: complete.id, ..found })
+    Ok(Found { id: with_common_instant(target, newest, groups)?, ..found })
 }
 
 /// The volumes of a target, by the names in their newest backups.

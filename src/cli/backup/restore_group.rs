@@ -5,7 +5,7 @@ use std::fs;
 use super::Failures;
 use super::restore::{RestoreArgs, restore};
 use crate::cli::{CliError, one_line, output};
-use backup::{Archive, Groups, Manifest, Target};
+use backup::{Archive, BackupId, Groups, Manifest, Target};
 use host_disks::lost::Loss;
 use manager::operations::backup::{BackupRef, Found, find};
 use model::DiskName;
@@ -61,8 +61,40 @@ fn members_of(target: &Target, wanted: &BackupRef) -> Result<Vec<Manifest>, CliE
     Ok(members)
 }
 
+/// The backup that a disk gets beside the other disks of its VM: the `newest` one, or if that has a group, the newest whose group is complete.
+pub fn with_common_instant(target: &Target, newest: &Manifest, groups: &mut Groups<'_>) -> Result<BackupId, CliError> {
+    if newest.provenance.group.is_none() {
+        return Ok(newest.id);
+    }
+    let name = one_line(&newest.disk.name);
+    let complete = match groups.best_of(newest.disk.volume) {
+        // A volume may have had another PVC, with another key.
+        Ok(Some(complete)) if newest.disk.pvc.is_none() || complete.disk.name == newest.disk.name => complete,
+        Ok(_) => {
+            log::warn!("{name}: not all disks of its VM have a backup of the same instant");
+            return Ok(newest.id);
+        }
+        Err(error) => {
+            log::warn!("{name}: the other disks of its VM may have no backup of the same instant: {error}");
+            return Ok(newest.id);
+        }
+    };
+    report_passed_over(newest, &complete)?;
+    let Some(group) = &complete.provenance.group else { return Ok(complete.id) };
+    for &other in &group.volumes {
+        if let Some(later) = Archive::new(target, other).newest_usable_manifest()?
+            && later.provenance.group.is_none()
+            && let Some(id) = groups.backup_of(other, group)?
+        {
+            let other = one_line(&later.disk.name);
+            log::warn!("{other} has a later backup without {name}, and gets that. {other}@{id} is of the same instant");
+        }
+    }
+    Ok(complete.id)
+}
+
 /// Says that a disk gets the backup of a `complete` group in place of its `newest` one.
-pub(super) fn report_passed_over(newest: &Manifest, complete: &Manifest) -> Result<(), CliError> {
+fn report_passed_over(newest: &Manifest, complete: &Manifest) -> Result<(), CliError> {
     if newest.id == complete.id {
         return Ok(());
     }

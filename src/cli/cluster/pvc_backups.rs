@@ -10,25 +10,27 @@ use super::CommandError;
 use crate::cli::backup::is_target_of_job;
 use crate::cli::backup::partial::{PartialArg, list_lost};
 use crate::cli::backup::prune::KeepArgs;
+use crate::cli::backup::restore_group::with_common_instant;
 use crate::cli::backup::upkeep::{self, Rules};
 use crate::cli::backup::{Failures, RestoreTargetArg, TargetArg, create, expire};
 use crate::cli::key::saved_file;
 use crate::cli::key_args::ClusterArgs;
 use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, TlsArgs, one_line, output, size, usage};
-use backup::{Archive, BackupError, Manifest, Retention, TargetPlace};
+use backup::{Archive, BackupError, Groups, Manifest, Retention, TargetPlace};
 use csi::controller::backups::{
-    BACKUP_LABEL, GivenKey, Outcome, PvcBackupError, PvcBackupRequest, PvcBackups, PvcName, PvcRestoreRequest,
-    VolumeFate, WantedPvcs, find_pvcs, note_target,
+    BACKUP_LABEL, GivenKey, GroupOutcome, Outcome, PvcBackupError, PvcBackupRequest, PvcBackups, PvcName,
+    PvcRestoreRequest, VolumeFate, WantedPvcs, find_pvcs, note_target,
 };
 use health::status::site::cluster::BackupKey;
 use keys::names::NAMESPACE_KEY_SECRET;
 use keys::ring::KeyRing;
 use keys::{Namespace, ObjectName};
-use manager::VolumeOptions;
 use manager::operations::Watcher;
 use manager::operations::backup::Days;
 use manager::options::{KeyOptions, own_name};
+use manager::orders::instant::Flaw;
+use manager::{ManagerError, VolumeOptions};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(BACKUP_EXAMPLES))]
@@ -126,12 +128,19 @@ pub fn back_up(args: PvcBackupArgs) -> Result<(), CliError> {
     let mut failures = Failures::default();
     let mut progress = OperationProgress::default();
     let mut night = Night { is_of_job: is_nightly, backups: HashMap::new() };
-    for pvc in pvcs {
+    for group in cluster.group(pvcs) {
         if !progress.goes_on() {
             return Err(BackupError::Stopped.into());
         }
-        if let Err(error) = look_after(&cluster, &pvc, &request, rules, &mut night, &mut progress) {
-            failures.note(format!("{pvc}: {error}"));
+        let GroupOutcome { pvcs, flaw } = cluster.back_up(&group, &request, &mut progress);
+        progress.end_phase();
+        if let Some(flaw) = flaw {
+            note_flaw(flaw, &pvcs, &mut failures);
+        }
+        for (pvc, outcome) in pvcs {
+            if let Err(error) = look_after(&cluster, &pvc, outcome, &request, rules, &mut night, &mut progress) {
+                failures.note(format!("{pvc}: {error}"));
+            }
         }
     }
     if let Err(error) = cluster.wrap_earlier_backups(&target, &schedule) {
@@ -144,6 +153,14 @@ pub fn back_up(args: PvcBackupArgs) -> Result<(), CliError> {
     failures.into_result("PVCs could not be backed up and pruned, or have lost blocks or damaged backups")?;
     rules_checked.map_err(BackupError::Rules)?;
     expired
+}
+
+/// Reports a group whose backups are not of one instant. That is no failure while a node has an earlier release.
+fn note_flaw(flaw: Flaw, pvcs: &[(PvcName, Outcome)], failures: &mut Failures) {
+    let names: Vec<String> = pvcs.iter().map(|(pvc, _)| pvc.to_string()).collect();
+    let is_of_earlier_release = flaw.is_of_earlier_release();
+    let text = format!("{}: {}", names.join(", "), ManagerError::NoInstant(flaw));
+    if is_of_earlier_release { log::warn!("{text}") } else { failures.note(text) }
 }
 
 fn let_expire(cluster: &PvcBackups, request: &PvcBackupRequest<'_>, after_s: u64) -> Result<(), CliError> {
@@ -220,18 +237,17 @@ impl Night {
     }
 }
 
-/// Backs one PVC up, and then checks and prunes its backups.
+/// Reports the backup of one PVC, and then checks and prunes its backups.
 fn look_after(
     cluster: &PvcBackups,
     pvc: &PvcName,
+    outcome: Outcome,
     request: &PvcBackupRequest<'_>,
     rules: Rules,
     night: &mut Night,
     progress: &mut OperationProgress,
 ) -> Result<(), CliError> {
-    let outcome = cluster.back_up(pvc, request, progress);
-    progress.end_phase();
-    match outcome.map_err(failed)? {
+    match outcome {
         Outcome::Skipped(reason) => output::show(&format!("skipped {pvc}: {reason}\n")),
         Outcome::BackedUp { created, opened_by } => {
             create::report(&created)?;
@@ -252,7 +268,8 @@ fn look_after(
             }
             Ok(())
         }
-        Outcome::Failed { volume, error } => {
+        Outcome::Failed { volume: None, error } => Err(failed(error)),
+        Outcome::Failed { volume: Some(volume), error } => {
             // The target may be full.
             if let Err(error) = upkeep::run(request.target, volume, night.spare_new(volume, rules), None, progress) {
                 log::warn!("{pvc} was not pruned: {error}");
@@ -268,7 +285,13 @@ pub fn restore(args: PvcRestoreArgs) -> Result<(), CliError> {
         return Err(CliError::usage("--name is for one PVC: name that PVC as NAMESPACE/PVC"));
     }
     let target = args.target.open(args.all.as_ref())?;
-    let found = find_pvcs(&target, &wanted).map_err(failed)?;
+    let mut found = find_pvcs(&target, &wanted).map_err(failed)?;
+    if wanted.name.is_none() {
+        let mut groups = Groups::of(&target);
+        for pvc in &mut found.pvcs {
+            pvc.id = with_common_instant(&target, &pvc.manifest()?, &mut groups)?;
+        }
+    }
     let key = load_given_key(&args)?;
     let cluster = connect(args.tls, &args.cluster)?;
     if cluster.ring().is_ok_and(|ring| ring.is_some())

@@ -128,6 +128,11 @@ pub async fn apply(client: &Client, path: &str, object: Vec<u8>, limit: Duration
     send(client, request.header(CONTENT_TYPE, "application/apply-patch+yaml"), object.into(), limit).await
 }
 
+/// Sends a JSON document to a subresource that stands for an action.
+pub async fn put(client: &Client, path: &str, document: Vec<u8>, limit: Duration) -> Result<Bytes, RequestError> {
+    send(client, Request::put(path).header(CONTENT_TYPE, "application/json"), document.into(), limit).await
+}
+
 /// Deletes the object at `path` if it has this UID.
 ///
 /// # Errors
@@ -158,7 +163,7 @@ async fn answer(client: &Client, request: Request<Body>) -> Result<Bytes, Reques
         Err(error) => return Err(of_transport(error.as_ref())),
     };
     match code {
-        200 | 201 => Ok(body),
+        200..=202 => Ok(body),
         _ => Err(of_status(code, &head.headers, &body)),
     }
 }

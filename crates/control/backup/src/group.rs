@@ -90,12 +90,7 @@ impl<'a> Groups<'a> {
     fn member(&mut self, volume: Uuid, group: &Group) -> Result<Option<Member>, BackupError> {
         let backups = match self.archives.entry(volume) {
             Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => {
-                // A failure is not repeated for each group.
-                let known = new.insert(HashMap::new());
-                *known = backups_by_group(Archive::new(self.objects, volume))?;
-                known
-            }
+            Entry::Vacant(new) => new.insert(backups_by_group(Archive::new(self.objects, volume))?),
         };
         Ok(backups.get(&group.id).copied())
     }

@@ -145,11 +145,6 @@ impl Manifest {
         Manifest { format: FORMAT, id, disk, snapshot, contents, provenance, signer: permit.signer() }
     }
 
-    /// Whether release 0.9.0 can restore the backup.
-    pub fn is_known_to_last_release(&self) -> bool {
-        self.format < FORMAT
-    }
-
     /// This manifest in format 1 or 2, for a list with only pieces.
     #[cfg(test)]
     pub(crate) fn for_pieces(self, list: &crate::BlobList, permit: &BackupPermit) -> Manifest {

@@ -2,4 +2,4 @@
 
 mod fencing;
 mod hotplug;
-mod objects;
+pub mod objects;

@@ -6,10 +6,9 @@ use std::os::unix::fs::symlink;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread;
 use std::time::{Duration, Instant};
 
+use support::counting::{assert_is_one_instant, count_of, while_counting};
 use support::guest::Guest;
 use support::nodes::{fail, succeed};
 use support::paths::sealblk_program;
@@ -52,33 +51,18 @@ impl Vm {
         Guest::connect(&self.host.path(&format!("{disk}.sock")))
     }
 
-    /// Runs `work` while a guest writes a count to the first disk, and then the same count to the second one.
-    fn while_counting(&self, work: impl FnOnce()) {
-        let is_over = AtomicBool::new(false);
-        let reached = AtomicU64::new(0);
-        let sockets = DISKS.map(|disk| self.host.path(&format!("{disk}.sock")));
-        thread::scope(|scope| {
-            scope.spawn(|| {
-                let mut guests = sockets.each_ref().map(|socket| Guest::connect(socket));
-                for count in (1..u64::MAX).take_while(|_| !is_over.load(Ordering::Relaxed)) {
-                    guests.iter_mut().for_each(|guest| guest.write(0, &count.to_le_bytes().repeat(512)));
-                    reached.store(count, Ordering::Relaxed);
-                }
-            });
-            let _end = SetOnDrop(&is_over);
-            wait_until("the first count", || reached.load(Ordering::Relaxed) > 0);
-            work();
-        });
+    fn while_counting(&self, work: impl FnOnce() + Send) {
+        while_counting(DISKS.map(|disk| self.connect(disk)), work);
     }
 
     /// Checks that the two disks with these names have a state that the guest has had. Returns its count.
     fn count_in(&self, name_of: impl Fn(&str) -> String) -> u64 {
-        let [first, second] = DISKS.map(|disk| {
+        let counts = DISKS.map(|disk| {
             let export = format!("volume export {} - --key file:key", name_of(disk));
-            u64::from_le_bytes(succeed(&mut self.host.command(&export)).stdout[..8].try_into().unwrap())
+            count_of(&succeed(&mut self.host.command(&export)).stdout)
         });
-        assert!(first == second || first == second + 1, "the first disk has {first}, and the second has {second}");
-        first
+        assert_is_one_instant(counts);
+        counts[0]
     }
 
     /// Restores the group of a backup. Returns its count, and what the command has printed.
@@ -87,14 +71,6 @@ impl Vm {
         let count = self.count_in(|disk| format!("restored/{disk}"));
         fs::remove_dir_all(self.host.path("restored")).unwrap();
         (count, said)
-    }
-}
-
-struct SetOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for SetOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
     }
 }
 
@@ -237,20 +213,4 @@ fn disks_that_the_last_release_serves_get_their_backups_and_no_group() {
     assert_eq!(vm.host.backup_count(), 2);
     assert!(fail(&mut vm.host.command("backup restore first TARGET --group --dir new")).contains("leave out --group"));
     assert!(!vm.host.run("volume snapshots first").contains("both"));
-}
-
-#[test]
-fn last_release_restores_and_prunes_the_backups_of_a_group() {
-    let vm = Vm::new("");
-    vm.while_counting(|| (0..2).for_each(|_| drop(vm.host.run(RUN))));
-    let run_last_release = |words: &str| {
-        succeed(Command::new(releases::program()).args(words.split(' ')).current_dir(vm.host.volume.folder()));
-    };
-
-    run_last_release("backup prune target --keep-last 1");
-    for disk in DISKS {
-        run_last_release(&format!("backup restore {disk} target --key file:key --dir old-{disk}"));
-    }
-
-    assert_eq!(vm.count_in(|disk| format!("old-{disk}")), vm.restore("first").0);
 }

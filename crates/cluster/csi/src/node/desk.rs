@@ -13,11 +13,13 @@ use super::linger::Plans;
 use crate::controller::replica_address;
 use admin::client::volume_status;
 use admin::snapshots::SnapshotEdit;
+use backup::snapshot_name::is_of_backup;
 use keys::KeySource;
 use manager::copies::origin::Host;
 use manager::orders::site::{Desk, Inquiry, Listener, ServedVolumes};
-use manager::orders::{Order, Refusal};
+use manager::orders::{FoundDevice, Order, Refusal};
 use manager::{Handle, ManagerError, in_cluster};
+use model::SnapshotName;
 use process::log_limit::LogLimit;
 use replication_io::each;
 
@@ -52,13 +54,20 @@ impl NodeDesk {
     }
 }
 
-impl ServedVolumes for NodeService {
-    fn handle(&self, id: Uuid) -> Result<Option<Handle>, ManagerError> {
+impl NodeService {
+    /// The CSI id of the volume with this UUID, if a process of this node serves it.
+    fn served_as(&self, id: Uuid) -> Option<String> {
         let if_served = |volume: String| {
             let status = volume_status(&self.disks.disk(&volume).admin_socket()).ok()??;
             (status.device.volume == id.to_string()).then_some(volume)
         };
-        let Some(volume) = each(self.disks.volumes(), if_served).into_iter().flatten().next() else { return Ok(None) };
+        each(self.disks.volumes(), if_served).into_iter().flatten().next()
+    }
+}
+
+impl ServedVolumes for NodeService {
+    fn handle(&self, id: Uuid) -> Result<Option<Handle>, ManagerError> {
+        let Some(volume) = self.served_as(id) else { return Ok(None) };
         let Ok(name) = volume.parse() else { return Ok(None) };
         let disk = self.disks.disk(&volume);
         let socket = disk.admin_socket();
@@ -78,5 +87,15 @@ impl ServedVolumes for NodeService {
             _ => return None,
         };
         Some(Refusal::Unfit(format!("a pod uses it, so {advice}")))
+    }
+
+    /// Kubernetes need not learn of the snapshots of backups.
+    fn device_for_group(&self, id: Uuid, snapshot: &SnapshotName) -> Result<FoundDevice, Refusal> {
+        let order = Order::EditSnapshots(SnapshotEdit::Take(snapshot.clone()));
+        if let Some(refusal) = self.objection(&order).filter(|_| !is_of_backup(snapshot)) {
+            return Err(refusal);
+        }
+        let volume = self.served_as(id).ok_or(Refusal::NotServed)?;
+        Ok(self.disks.disk(&volume).freezer().map_or(FoundDevice::None, FoundDevice::Known))
     }
 }

@@ -1,6 +1,9 @@
 //! Finds out whether the backups of an archive are whole.
 
 use std::collections::{BTreeSet, HashMap};
+use std::iter;
+
+use uuid::Uuid;
 
 use super::{CheckRecord, KnownList};
 use crate::archive::WRONG_DIGEST;
@@ -42,6 +45,8 @@ pub struct Survey<'a> {
     unlisted: HashMap<BlobName, bool>,
     known_list: Option<KnownList>,
     groups: Groups<'a>,
+    /// The other volumes whose archives have failed. They are not asked again for each group.
+    unreadable: BTreeSet<Uuid>,
 }
 
 impl<'a> Survey<'a> {
@@ -55,6 +60,7 @@ impl<'a> Survey<'a> {
             unlisted: HashMap::new(),
             known_list,
             groups: Groups::of(archive.objects),
+            unreadable: BTreeSet::new(),
         })
     }
 
@@ -95,8 +101,17 @@ impl<'a> Survey<'a> {
     /// An archive that cannot be read counts as empty, and is an error of its own review.
     fn state_of_others(&mut self, verdict: &Verdict) -> Option<GroupState> {
         let group = verdict.manifest.as_ref()?.provenance.group.as_ref()?;
-        let others = group.volumes.iter().copied().filter(|volume| *volume != self.archive.volume);
-        Some(self.groups.state_of(group, others).unwrap_or(GroupState::Lacking))
+        let mut state = GroupState::Complete;
+        for &volume in group.volumes.iter().filter(|volume| **volume != self.archive.volume) {
+            if self.unreadable.contains(&volume) {
+                return Some(GroupState::Lacking);
+            }
+            state = state.min(self.groups.state_of(group, iter::once(volume)).unwrap_or_else(|_| {
+                self.unreadable.insert(volume);
+                GroupState::Lacking
+            }));
+        }
+        Some(state)
     }
 
     /// Notes that the blobs of a backup are needed.

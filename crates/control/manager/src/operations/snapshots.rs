@@ -41,15 +41,20 @@ pub fn take(volume: &Handle, name: &SnapshotName) -> Result<Taken, ManagerError>
 
 /// Takes a snapshot of each volume, all at one instant. None may have one of that name. Returns how long writes have waited, in µs.
 ///
-/// After an error no volume has the snapshot, as far as it could be deleted again.
+/// After an error no volume has the snapshot, as far as this command has taken it, and could delete it again.
 pub fn take_together(volumes: &[Handle], name: &SnapshotName) -> Result<u64, ManagerError> {
-    let wanted: Vec<_> = volumes.iter().map(|volume| WantedSnapshot { volume, name }).collect();
-    let TakenTogether { outcomes, flaw } = instant::take_together(&wanted, Terms::default());
+    let wanted: Vec<_> =
+        volumes.iter().map(|volume| WantedSnapshot { volume, name, terms: Terms::default() }).collect();
+    let TakenTogether { outcomes, flaw } = instant::take_together(&wanted);
     let mut failure = None;
     let mut taken = Vec::new();
     let mut pause_us = 0;
-    for (volume, outcome) in volumes.iter().zip(outcomes) {
+    for (snapshot, outcome) in wanted.iter().zip(outcomes) {
+        let volume = snapshot.volume;
         match outcome {
+            Ok(outcome) if !snapshot.is_own(&outcome) => {
+                log::warn!("snapshot {name} of {volume} stays, as another command may have taken it");
+            }
             Ok(outcome) => {
                 outcome.log_warnings(volume);
                 pause_us = pause_us.max(outcome.edited.pause_us);

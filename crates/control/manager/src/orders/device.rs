@@ -27,6 +27,23 @@ pub enum Device<'a> {
     None,
 }
 
+/// A [`Device`] that has its own freezer.
+pub enum FoundDevice {
+    Search,
+    Known(Freezer),
+    None,
+}
+
+impl FoundDevice {
+    pub(super) fn as_device(&self) -> Device<'_> {
+        match self {
+            FoundDevice::Search => Device::Search,
+            FoundDevice::Known(freezer) => Device::Known(freezer),
+            FoundDevice::None => Device::None,
+        }
+    }
+}
+
 impl Device<'_> {
     /// Freezes the file systems on the device. Returns `None` if the volume has no device.
     pub(super) fn freeze(self, process: &Process, deadline: Option<Instant>) -> Result<Option<Frozen>, Refusal> {

@@ -4,22 +4,30 @@
 //! 2. The others get their turns, and their mounted file systems are frozen.
 //! 3. All their processes pause, and only then each takes its snapshot.
 //!
+//! If those processes are all on another host, that host gets one order, and takes the last two steps.
+//!
 //! A write in any snapshot began before its disk's pause. So each write that the guest had waited for is in the other snapshots.
+
+use serde::{Deserialize, Serialize};
 
 use super::executor::{Addressee, execute, local_writer};
 use super::process::Process;
+use super::site::{GroupMiss, order_together};
 use super::turn::Turn;
 use super::{Answer, Order, Refusal, SnapshotOutcome, Terms, give};
-use crate::{Handle, ManagerError};
+use crate::{Handle, Kind, ManagerError};
 use admin::client::{AskError, Paused};
 use admin::snapshots::SnapshotEdit;
+use backup::snapshot_name::is_of_backup;
 use block_device::freeze::Frozen;
-use model::SnapshotName;
+use model::{ClaimKind, SnapshotName, WriterId};
 
 /// A snapshot that is to be taken.
+#[derive(Clone, Copy)]
 pub struct WantedSnapshot<'a> {
     pub volume: &'a Handle,
     pub name: &'a SnapshotName,
+    pub terms: Terms<'a>,
 }
 
 /// The result of [`take_together`].
@@ -30,27 +38,54 @@ pub struct TakenTogether {
     pub flaw: Option<Flaw>,
 }
 
-/// Why a volume was not paused for its snapshot. Each variant has the volume, as the user has named it.
+/// Why a volume was not paused for its snapshot. A text is the volume, as the user has named it.
 #[derive(Debug, thiserror::Error)]
 pub enum Flaw {
-    #[error("{0} is in use on another host: give the command there")]
+    #[error("{0} is in use on another host than the others")]
     Elsewhere(String),
     #[error("the process of {0} is of an earlier release: reload its service")]
     EarlierRelease(String),
     /// Another attempt may succeed.
     #[error("{0} has not stood still until its snapshot was taken")]
     Interrupted(String),
+    #[error(transparent)]
+    Unordered(GroupMiss),
+}
+
+/// What the serving host has done for one volume of a group.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Taken {
+    /// `None` if it is not known whether the volume has the snapshot.
+    outcome: Option<Result<SnapshotOutcome, Refusal>>,
+    pause: Pause,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum Pause {
+    Lasted,
+    Interrupted,
+    /// The process is of an earlier release.
+    Unsupported,
 }
 
 /// One volume during an attempt.
 struct Member<'a> {
-    volume: &'a Handle,
-    edit: SnapshotEdit,
+    wanted: WantedSnapshot<'a>,
     /// `None` until the snapshot is taken, or has failed.
     outcome: Option<Result<SnapshotOutcome, ManagerError>>,
-    /// True if the snapshot was taken without a process of this host.
-    was_borrowed: bool,
+    role: Role,
     flaw: Option<Flaw>,
+}
+
+/// Who takes the snapshot of a member.
+#[derive(PartialEq)]
+enum Role {
+    /// A process of this host.
+    Served,
+    /// This process. The volume had this last server.
+    Borrowed(Option<WriterId>),
+    Elsewhere,
 }
 
 /// A member whose process is about to pause.
@@ -60,36 +95,67 @@ struct Served<'a, 'b> {
     frozen: Option<Frozen>,
 }
 
-/// Takes the snapshots. After an interruption, it deletes them and tries again.
-pub fn take_together(wanted: &[WantedSnapshot<'_>], terms: Terms<'_>) -> TakenTogether {
-    for _ in 1..ATTEMPTS {
-        let taken = attempt(wanted, terms);
-        let Some(flaw @ Flaw::Interrupted(_)) = &taken.flaw else { return taken };
-        log::warn!("{flaw}. Trying again");
-        for (WantedSnapshot { volume, name }, outcome) in wanted.iter().zip(&taken.outcomes) {
-            let deletion = Order::EditSnapshots(SnapshotEdit::Delete((*name).clone()));
-            if outcome.is_ok()
-                && let Err(error) = give::<SnapshotOutcome>(volume, &deletion, terms)
-            {
-                log::warn!("{error}");
-                return taken;
-            }
-        }
+impl Flaw {
+    /// Whether only an upgrade can give the snapshots one instant.
+    pub fn is_of_earlier_release(&self) -> bool {
+        matches!(self, Flaw::EarlierRelease(_) | Flaw::Unordered(GroupMiss::EarlierRelease(_)))
     }
-    attempt(wanted, terms)
 }
 
-fn attempt(wanted: &[WantedSnapshot<'_>], terms: Terms<'_>) -> TakenTogether {
-    let mut members: Vec<Member<'_>> = wanted.iter().map(Member::new).collect();
-    for member in &mut members {
-        member.take_unless_served(terms);
+impl WantedSnapshot<'_> {
+    /// Whether this command has certainly taken the snapshot of an outcome. The name of a backup's snapshot is unique.
+    pub fn is_own(&self, outcome: &SnapshotOutcome) -> bool {
+        outcome.edited.is_changed || is_of_backup(self.name)
     }
-    take_paused(&mut members, terms);
+}
+
+/// Takes the snapshots. After an interruption, it deletes them and tries again, unless another command may have taken one.
+pub fn take_together(wanted: &[WantedSnapshot<'_>]) -> TakenTogether {
+    for _ in 1..ATTEMPTS {
+        let taken = attempt(wanted);
+        let Some(flaw @ Flaw::Interrupted(_)) = &taken.flaw else { return taken };
+        let existing =
+            || wanted.iter().zip(&taken.outcomes).filter_map(|(one, taken)| Some((one, taken.as_ref().ok()?)));
+        if !existing().all(|(snapshot, outcome)| snapshot.is_own(outcome)) {
+            return taken;
+        }
+        log::warn!("{flaw}. Trying again");
+        let delete = |WantedSnapshot { volume, name, terms }: WantedSnapshot<'_>| {
+            give::<SnapshotOutcome>(volume, &Order::EditSnapshots(SnapshotEdit::Delete(name.clone())), terms).map(drop)
+        };
+        if let Err(error) = existing().try_for_each(|(snapshot, _)| delete(*snapshot)) {
+            log::warn!("{error}");
+            // This takes the deleted snapshots again, and finds the others.
+            return TakenTogether { flaw: taken.flaw, ..attempt(wanted) };
+        }
+    }
+    attempt(wanted)
+}
+
+/// Has the processes of this host take snapshots that another host has ordered. Borrows no volume.
+pub(super) fn take_for_other_host(wanted: &[WantedSnapshot<'_>]) -> Vec<Taken> {
+    let mut members: Vec<Member<'_>> = wanted.iter().copied().map(Member::new).collect();
+    take_paused(members.iter_mut().collect());
+    members.into_iter().map(Member::into_answer).collect()
+}
+
+fn attempt(wanted: &[WantedSnapshot<'_>]) -> TakenTogether {
+    let mut members: Vec<Member<'_>> = wanted.iter().copied().map(Member::new).collect();
+    members.iter_mut().for_each(Member::take_unless_served);
+    if members.iter().any(|member| member.is_due_as(&Role::Served)) {
+        take_paused(members.iter_mut().filter(|member| member.is_due_as(&Role::Served)).collect());
+    } else {
+        take_elsewhere(members.iter_mut().filter(|member| member.is_due_as(&Role::Elsewhere)).collect());
+    }
+    members.iter_mut().for_each(Member::check_has_rested);
     let mut taken = TakenTogether { outcomes: Vec::new(), flaw: None };
     for mut member in members {
-        let order = member.order();
-        let outcome = member.outcome.take().unwrap_or_else(|| give(member.volume, &order, terms));
-        if outcome.is_ok() && !matches!(taken.flaw, Some(Flaw::Interrupted(_))) {
+        let WantedSnapshot { volume, terms, .. } = member.wanted;
+        let outcome = member.outcome.take().unwrap_or_else(|| give(volume, &member.order(), terms));
+        if outcome.as_ref().is_ok_and(|outcome| !member.wanted.is_own(outcome)) {
+            member.flaw.get_or_insert(Flaw::Interrupted(volume.to_string()));
+        }
+        if outcome.is_ok() && !matches!(taken.flaw, Some(Flaw::Interrupted(_) | Flaw::Unordered(_))) {
             taken.flaw = member.flaw.or(taken.flaw);
         }
         taken.outcomes.push(outcome);
@@ -97,20 +163,33 @@ fn attempt(wanted: &[WantedSnapshot<'_>], terms: Terms<'_>) -> TakenTogether {
     taken
 }
 
-/// Has the processes take the snapshots that are still due. A member that is left without an outcome has a flaw.
-fn take_paused(members: &mut [Member<'_>], terms: Terms<'_>) {
-    let (borrowed, others): (Vec<_>, Vec<_>) = members.iter_mut().partition(|member| member.was_borrowed);
-    let mut due: Vec<_> =
-        others.into_iter().filter(|member| member.outcome.is_none() && member.flaw.is_none()).collect();
+/// Has another host take the snapshots, if it serves all these members. A member that is left without an outcome has a flaw.
+fn take_elsewhere(mut due: Vec<&mut Member<'_>>) {
+    if due.is_empty() || !due.iter().all(|member| member.wanted.terms.courier.carries_groups()) {
+        return;
+    }
+    match order_together(&due.iter().map(|member| member.wanted).collect::<Vec<_>>()) {
+        Ok(answers) => due.into_iter().zip(answers).for_each(|(member, answer)| member.accept(answer)),
+        Err(GroupMiss::NoCommonNode) => {}
+        // The guest has just stopped, or is moving to another host.
+        Err(GroupMiss::Refused { refusal: Refusal::NotServed, .. }) => {
+            due.into_iter().for_each(|member| member.flaw = Some(member.interruption()));
+        }
+        Err(miss) => due[0].flaw = Some(Flaw::Unordered(miss)),
+    }
+}
+
+/// Has the processes of this host take the snapshots. A member that is left without an outcome has a flaw.
+fn take_paused(mut due: Vec<&mut Member<'_>>) {
     // Two commands that take their turns in the same order cannot block each other.
-    due.sort_by_cached_key(|member| member.volume.id().ok());
-    let _turns: Vec<_> = due.iter().map(|member| Turn::of_volume(member.volume, terms.deadline)).collect();
-    let mut served: Vec<Served<'_, '_>> = due.into_iter().filter_map(|member| Served::freeze(member, terms)).collect();
+    due.sort_by_cached_key(|member| member.wanted.volume.id().ok());
+    let _turns: Vec<_> = due.iter().map(|member| member.take_turn()).collect();
+    let mut served: Vec<Served<'_, '_>> = due.into_iter().filter_map(Served::freeze).collect();
 
     let mut pauses: Vec<_> = served.iter().map(|one| Paused::begin(&one.process.place)).collect();
     for (one, pause) in served.iter().zip(&mut pauses) {
         if let Ok(paused) = pause
-            && let Err(error) = paused.order(&one.member.edit)
+            && let Err(error) = paused.order(&one.member.edit())
         {
             *pause = Err(error);
         }
@@ -124,54 +203,97 @@ fn take_paused(members: &mut [Member<'_>], terms: Terms<'_>) {
             outcome.warnings = warnings;
         }
     }
-    for member in borrowed {
-        if member.is_in_use_here(terms) {
-            member.flaw = Some(member.interruption());
-        }
-    }
 }
 
 impl<'a> Member<'a> {
-    fn new(wanted: &WantedSnapshot<'a>) -> Member<'a> {
-        let edit = SnapshotEdit::Take(wanted.name.clone());
-        Member { volume: wanted.volume, edit, outcome: None, was_borrowed: false, flaw: None }
+    fn new(wanted: WantedSnapshot<'a>) -> Member<'a> {
+        Member { wanted, outcome: None, role: Role::Served, flaw: None }
+    }
+
+    fn edit(&self) -> SnapshotEdit {
+        SnapshotEdit::Take(self.wanted.name.clone())
     }
 
     fn order(&self) -> Order {
-        Order::EditSnapshots(self.edit.clone())
+        Order::EditSnapshots(self.edit())
+    }
+
+    fn is_due_as(&self, role: &Role) -> bool {
+        self.outcome.is_none() && self.role == *role
     }
 
     fn interruption(&self) -> Flaw {
-        Flaw::Interrupted(self.volume.to_string())
+        Flaw::Interrupted(self.wanted.volume.to_string())
     }
 
-    fn writer(&self, terms: Terms<'_>) -> Result<Option<Process>, ManagerError> {
-        let _turn = Turn::of_volume(self.volume, terms.deadline)?;
-        local_writer(self.volume, &self.order())
+    fn take_turn(&self) -> Result<Option<Turn>, ManagerError> {
+        Turn::of_volume(self.wanted.volume, self.wanted.terms.deadline)
     }
 
-    fn is_in_use_here(&self, terms: Terms<'_>) -> bool {
-        self.writer(terms).map_or(true, |writer| writer.is_some_and(|process| process.front_end().is_some()))
+    fn writer(&self) -> Result<Option<Process>, ManagerError> {
+        let _turn = self.take_turn()?;
+        local_writer(self.wanted.volume, &self.order())
     }
 
-    fn take_unless_served(&mut self, terms: Terms<'_>) {
+    /// The process that has served a volume with copies last, on any host.
+    fn last_server(&self) -> Option<WriterId> {
+        let Ok(Kind::Copies(replicated)) = self.wanted.volume.kind() else { return None };
+        let holder = replicated.view().ok()?.holder()?.clone();
+        (ClaimKind::of(holder.attachment) == ClaimKind::Service).then_some(holder)
+    }
+
+    fn take_unless_served(&mut self) {
+        let WantedSnapshot { volume, terms, .. } = self.wanted;
         let order = self.order();
-        let taken = match self.writer(terms) {
+        let taken = match self.writer() {
             Ok(Some(_)) => return,
-            Ok(None) => execute(Addressee::Any(self.volume), &order, terms),
+            Ok(None) => {
+                self.role = Role::Borrowed(self.last_server());
+                execute(Addressee::Any(volume), &order, terms)
+            }
             Err(error) => Err(error),
         };
         match taken {
             Ok(outcome) => {
-                let wrong = || Refusal::WrongAnswer.of(&order, self.volume);
+                let wrong = || Refusal::WrongAnswer.of(&order, volume);
                 self.outcome = Some(SnapshotOutcome::of(outcome).ok_or_else(wrong));
-                self.was_borrowed = true;
             }
             Err(error) if error.refusal().is_some_and(Refusal::is_for_lack_of_the_writer) => {
-                self.flaw = Some(Flaw::Elsewhere(self.volume.to_string()));
+                self.role = Role::Elsewhere;
+                self.flaw = Some(Flaw::Elsewhere(volume.to_string()));
             }
             Err(error) => self.outcome = Some(Err(error)),
         }
+    }
+
+    /// Notes a flaw if a guest may have begun to use a borrowed volume.
+    fn check_has_rested(&mut self) {
+        let Role::Borrowed(earlier_server) = &self.role else { return };
+        let has_guest = |process: Process| process.front_end().is_some();
+        let is_used_here = self.writer().map_or(true, |writer| writer.is_some_and(has_guest));
+        if is_used_here || self.last_server().is_some_and(|server| Some(server) != *earlier_server) {
+            self.flaw = Some(self.interruption());
+        }
+    }
+
+    fn into_answer(self) -> Taken {
+        let pause = match self.flaw {
+            None => Pause::Lasted,
+            Some(Flaw::EarlierRelease(_)) => Pause::Unsupported,
+            Some(_) => Pause::Interrupted,
+        };
+        Taken { outcome: self.outcome.map(|outcome| outcome.map_err(Refusal::of_error)), pause }
+    }
+
+    /// Takes the answer of the host that serves the volume.
+    fn accept(&mut self, answer: Taken) {
+        let volume = self.wanted.volume;
+        self.flaw = match answer.pause {
+            Pause::Lasted if answer.outcome.is_some() => None,
+            Pause::Unsupported => Some(Flaw::EarlierRelease(volume.to_string())),
+            Pause::Lasted | Pause::Interrupted => Some(self.interruption()),
+        };
+        self.outcome = answer.outcome.map(|outcome| outcome.map_err(|refusal| refusal.of(&self.order(), volume)));
     }
 
     fn await_snapshot(&mut self, pause: Result<Paused, AskError>) {
@@ -180,10 +302,10 @@ impl<'a> Member<'a> {
                 self.flaw = (!answer.has_pause_lasted).then(|| self.interruption());
                 self.outcome = Some(Ok(SnapshotOutcome { edited: answer.edited, warnings: Vec::new() }));
             }
-            Err(AskError::UnknownRequest) => self.flaw = Some(Flaw::EarlierRelease(self.volume.to_string())),
+            Err(AskError::UnknownRequest) => self.flaw = Some(Flaw::EarlierRelease(self.wanted.volume.to_string())),
             // The ordinary order that follows gets the snapshot, or the reason why there is none.
             Err(error) => {
-                log::debug!("{}: {error}", self.volume);
+                log::debug!("{}: {error}", self.wanted.volume);
                 self.flaw = Some(self.interruption());
             }
         }
@@ -192,16 +314,17 @@ impl<'a> Member<'a> {
 
 impl<'a, 'b> Served<'a, 'b> {
     /// Finds the member's process, and freezes its file systems. The caller has the volume's turn.
-    fn freeze(member: &'b mut Member<'a>, terms: Terms<'_>) -> Option<Served<'a, 'b>> {
+    fn freeze(member: &'b mut Member<'a>) -> Option<Served<'a, 'b>> {
+        let WantedSnapshot { volume, terms, .. } = member.wanted;
         let order = member.order();
-        let Ok(Some(process)) = local_writer(member.volume, &order) else {
+        let Ok(Some(process)) = local_writer(volume, &order) else {
             member.flaw = Some(member.interruption());
             return None;
         };
         match terms.device.freeze(&process, terms.deadline) {
             Ok(frozen) => Some(Served { member, process, frozen }),
             Err(refusal) => {
-                member.outcome = Some(Err(refusal.of(&order, member.volume)));
+                member.outcome = Some(Err(refusal.of(&order, volume)));
                 None
             }
         }

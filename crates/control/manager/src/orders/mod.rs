@@ -38,7 +38,7 @@ use uuid::Uuid;
 use crate::{Handle, ManagerError};
 use admin::messages::ScrubLine;
 
-pub use device::Device;
+pub use device::{Device, FoundDevice};
 pub use executor::{Addressee, execute};
 pub use order::{Answer, Order, Outcome, SnapshotOutcome, Subject};
 pub use refusal::{Missed, Refusal, Refused, Route};
@@ -73,6 +73,11 @@ pub trait Courier {
     /// courier has to fail when the order's time is up.
     fn is_persistent(&self) -> bool {
         false
+    }
+
+    /// Whether the orders for [one instant](instant) may go to the node that serves their volumes.
+    fn carries_groups(&self) -> bool {
+        true
     }
 
     /// Whether a job without a person should repeat an order that has failed with this error.
@@ -116,6 +121,10 @@ pub struct NoCourier;
 impl Courier for NoCourier {
     fn carry(&self, _: &Errand<'_>) -> Result<Delivery, ManagerError> {
         Ok(Delivery::NoWriter)
+    }
+
+    fn carries_groups(&self) -> bool {
+        false
     }
 }
 

@@ -101,6 +101,14 @@ pub enum Missed {
 }
 
 impl Refusal {
+    /// What another host is told of an error.
+    pub(super) fn of_error(error: ManagerError) -> Refusal {
+        match error {
+            ManagerError::Refused(refused) => refused.refusal,
+            error => Refusal::Failed(error.to_string()),
+        }
+    }
+
     /// The error of an order that was refused on this host.
     pub fn of(self, order: &Order, volume: impl ToString) -> ManagerError {
         self.by_route(order, volume, Route::Here)

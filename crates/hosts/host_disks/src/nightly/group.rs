@@ -12,7 +12,6 @@ use manager::ManagerError;
 use manager::operations::backup::group::{self, GroupRequest};
 use manager::operations::backup::{BackupJob, BackupRequest, FreezeCommands, Right};
 use manager::orders::NoCourier;
-use manager::orders::instant::Flaw;
 
 /// A disk whose target is open.
 pub struct Member<'a> {
@@ -62,10 +61,9 @@ pub fn take_snapshots<'a>(
     }
     let unprepared = members.iter().zip(&jobs).filter(|(_, job)| job.is_err());
     absent.extend(unprepared.filter_map(|(member, _)| member.encrypted_volume()));
-    let request =
-        GroupRequest { absent, is_guest_frozen: !frozen.is_empty() && failure.is_none(), courier: &NoCourier };
+    let request = GroupRequest { absent, is_guest_frozen: !frozen.is_empty() && failure.is_none() };
     match group::take_snapshots(&mut jobs, request) {
-        Some(flaw @ Flaw::EarlierRelease(_)) => log::warn!("{}", ManagerError::NoInstant(flaw)),
+        Some(flaw) if flaw.is_of_earlier_release() => log::warn!("{}", ManagerError::NoInstant(flaw)),
         Some(flaw) => failure = Some(ManagerError::NoInstant(flaw).to_string()),
         None => {}
     }

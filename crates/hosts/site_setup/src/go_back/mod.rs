@@ -3,6 +3,7 @@
 //! A release that brings a setting, a value or a feature of the disk format adds it to the tables in [`settings`] and
 //! [`volumes`]. Tests check that.
 
+pub mod backups;
 pub mod disputes;
 pub mod keys;
 pub mod settings;
@@ -37,6 +38,8 @@ pub enum Remedy {
     Undo { description: String, work: Box<dyn FnOnce() -> Result<(), GoBackError>> },
     /// A person has to follow this advice.
     ByHand(String),
+    /// The host can go back, and a person should know this afterwards.
+    Later(String),
 }
 
 /// Why an obstacle was not found, or not removed.

@@ -26,6 +26,8 @@ pub enum Mark {
     Outlasted,
     /// When the volume has last got a hold that its copies did not know. They have no later time, unless etcd has gone back.
     Holds,
+    /// The VM or pod that has used the volume last, as `vm/NAME` or `pod/NAME`. Its volumes get their backups together.
+    User,
 }
 
 /// The marks of one `Volume`, with their values.
@@ -43,6 +45,7 @@ impl Mark {
             Mark::MovedTo => "sealblk.io/moved-to",
             Mark::Outlasted => "sealblk.io/outlasted",
             Mark::Holds => "sealblk.io/holds-changed",
+            Mark::User => "sealblk.io/used-by",
         }
     }
 }
@@ -58,6 +61,7 @@ impl Marks {
             Mark::MovedTo,
             Mark::Outlasted,
             Mark::Holds,
+            Mark::User,
         ];
         Marks(all.into_iter().filter_map(|mark| Some((mark, annotations.get(mark.annotation())?.clone()))).collect())
     }

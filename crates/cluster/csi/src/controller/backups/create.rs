@@ -1,4 +1,4 @@
-//! Chooses the PVCs that get backups, and backs one up.
+//! Chooses the PVCs that get backups, and backs a group of them up.
 
 use std::collections::HashSet;
 
@@ -7,6 +7,8 @@ use kube::ResourceExt;
 use uuid::Uuid;
 
 use super::archives::{note_backup_key, note_target};
+use super::freeze::FrozenGuest;
+use super::groups::{GroupMember, PvcGroup};
 use super::objects::phase;
 use super::{BoundVolume, PvcBackupError, PvcBackups, PvcName};
 use crate::controller::in_cluster;
@@ -21,7 +23,9 @@ use backup::{Archive, Manifest, Pvc, PvcRedundancy, Target};
 use health::status::site::cluster::BackupKey;
 use keys::Namespace;
 use manager::operations::Watcher;
+use manager::operations::backup::group::{GroupRequest, Prepared, take_snapshots};
 use manager::operations::backup::{BackupJob, BackupRequest, PvcOfVolume, Right, issue_permit, object_of};
+use manager::orders::instant::Flaw;
 use manager::{ManagerError, wrapped_keys};
 use view_store::kubernetes::{BackupNote, Found, Mark};
 
@@ -46,11 +50,33 @@ pub enum Outcome {
         opened_by: BackupKey,
     },
     Skipped(Skipped),
-    /// The backup of the volume with this id has failed.
     Failed {
-        volume: Uuid,
+        /// `None` if the volume cannot even be found.
+        volume: Option<Uuid>,
         error: PvcBackupError,
     },
+}
+
+/// What has become of the PVCs of a group.
+pub struct GroupOutcome {
+    pub pvcs: Vec<(PvcName, Outcome)>,
+    /// Why the backups are not of one instant.
+    pub flaw: Option<Flaw>,
+}
+
+/// A PVC that is to get a backup.
+struct Due<'a> {
+    name: &'a PvcName,
+    pvc: PersistentVolumeClaim,
+    volume: BoundVolume,
+}
+
+/// What the backup of a PVC records beside the data.
+struct Described {
+    pvc: PvcOfVolume,
+    opened_by: BackupKey,
+    /// What opens the backup without the cluster's wrapping key.
+    opened_otherwise_by: BackupKey,
 }
 
 /// The volumes that the driver has destroyed last.
@@ -137,37 +163,84 @@ impl PvcBackups {
         self.objects.pvcs_in(namespace)
     }
 
-    /// Backs one PVC up. Fails if its volume cannot even be found.
+    /// Takes the snapshots of a group at one instant, and backs them up.
     pub fn back_up(
         &self,
-        name: &PvcName,
+        group: &PvcGroup,
         request: &PvcBackupRequest<'_>,
         progress: &mut dyn Watcher,
-    ) -> Result<Outcome, PvcBackupError> {
+    ) -> GroupOutcome {
         let _runtime = self.runtime.enter();
-        let Some(pvc) = self.objects.pvc(name)? else { return Ok(Outcome::Skipped(Skipped::Deleted)) };
+        let mut pvcs = Vec::new();
+        let mut absent = Vec::new();
+        let mut all_due = Vec::new();
+        let mut descriptions = Vec::new();
+        for GroupMember { pvc: name, volume } in &group.members {
+            let described = self.find_due(name).and_then(|due| match self.describe(&due, request) {
+                Ok(described) => Ok((due, described)),
+                Err(error) => Err(self.failure(&due, error)),
+            });
+            match described {
+                Ok((due, described)) => {
+                    all_due.push(due);
+                    descriptions.push(described);
+                }
+                Err(outcome) => {
+                    absent.extend(volume.filter(|_| matches!(outcome, Outcome::Failed { .. })));
+                    pvcs.push((name.clone(), outcome));
+                }
+            }
+        }
+
+        let couriers: Vec<ByNotices<'_>> = all_due.iter().map(|due| self.courier_of(due)).collect();
+        let mut jobs = Vec::new();
+        for ((due, described), courier) in all_due.iter().zip(&descriptions).zip(&couriers) {
+            let job = prepare(due, described, request, courier);
+            absent.extend(due.volume.handle.id().ok().filter(|_| job.is_err()));
+            jobs.push(job);
+        }
+        let machines = group.machines.iter().filter(|_| jobs.iter().any(Result::is_ok));
+        let frozen: Vec<_> = machines.map(|name| FrozenGuest::freeze(&self.objects, &group.namespace, name)).collect();
+        // KubeVirt may end a freeze by itself, so only the pause proves the instant.
+        let flaw = take_snapshots(&mut jobs, GroupRequest { absent, is_guest_frozen: false });
+        drop(frozen);
+
+        for ((due, described), job) in all_due.iter().zip(&descriptions).zip(jobs) {
+            let outcome = self.finish(job, due, described, request, progress);
+            pvcs.push((due.name.clone(), outcome.unwrap_or_else(|error| self.failure(due, error))));
+        }
+        GroupOutcome { pvcs, flaw }
+    }
+
+    /// Finds the volume of a PVC. The error is the outcome of a PVC that gets no backup.
+    fn find_due<'a>(&self, name: &'a PvcName) -> Result<Due<'a>, Outcome> {
+        let failed = |error| Outcome::Failed { volume: None, error };
+        let pvc = self.objects.pvc(name).map_err(failed)?.ok_or(Outcome::Skipped(Skipped::Deleted))?;
         if is_exempt(&pvc) {
-            return Ok(Outcome::Skipped(Skipped::Exempt));
+            return Err(Outcome::Skipped(Skipped::Exempt));
         }
         if phase(&pvc) == "Pending" {
-            return Ok(Outcome::Skipped(Skipped::Pending));
+            return Err(Outcome::Skipped(Skipped::Pending));
         }
-        let Some(volume) = self.volume_of(&pvc)? else { return Ok(Outcome::Skipped(Skipped::OtherDriver)) };
-        match self.back_up_volume(name, &pvc, &volume, request, progress) {
-            Ok(backed_up) => Ok(backed_up),
-            Err(_) if matches!(self.objects.pvc(name), Ok(None)) => Ok(Outcome::Skipped(Skipped::Deleted)),
-            Err(error) => Ok(Outcome::Failed { volume: volume.handle.id()?, error }),
+        let volume = self.volume_of(&pvc).map_err(failed)?.ok_or(Outcome::Skipped(Skipped::OtherDriver))?;
+        Ok(Due { name, pvc, volume })
+    }
+
+    fn courier_of<'a>(&'a self, due: &'a Due<'_>) -> ByNotices<'a> {
+        ByNotices::new(&self.service, &due.volume.name, &due.volume.spec, None)
+    }
+
+    /// The outcome of a backup that has failed, unless its PVC was deleted meanwhile.
+    fn failure(&self, due: &Due<'_>, error: PvcBackupError) -> Outcome {
+        match self.objects.pvc(due.name) {
+            Ok(None) => Outcome::Skipped(Skipped::Deleted),
+            _ => Outcome::Failed { volume: due.volume.handle.id().ok(), error },
         }
     }
 
-    fn back_up_volume(
-        &self,
-        name: &PvcName,
-        pvc: &PersistentVolumeClaim,
-        volume: &BoundVolume,
-        request: &PvcBackupRequest<'_>,
-        progress: &mut dyn Watcher,
-    ) -> Result<Outcome, PvcBackupError> {
+    /// Describes a PVC, and stores its wrapped key.
+    fn describe(&self, due: &Due<'_>, request: &PvcBackupRequest<'_>) -> Result<Described, PvcBackupError> {
+        let Due { name, pvc, volume } = due;
         self.service.check_binding_is_current(&volume.name, Witnesses::Any)?;
         let key = self.describe_key(name, pvc, volume, request)?;
         let opened_by = self.store_wrapped_key(volume, request.target)?.unwrap_or(key.opened_by);
@@ -184,23 +257,22 @@ impl PvcBackups {
             is_key_kept_apart: !may_wrap(&volume.spec, &volume.marks),
             redundancy,
         };
-        let courier = ByNotices::new(&self.service, &volume.name, &volume.spec, None);
-        let mut job = BackupJob::prepare(BackupRequest {
-            vm: None,
-            volume: &volume.handle,
-            target: request.target,
-            snapshot: None,
-            right: Right::Key,
-            is_full: request.is_full,
-            key_is_saved: opened_by.counts_as_saved(),
-            courier: &courier,
-            pvc: Some(PvcOfVolume { name: name.to_string(), key_source: key.source, record }),
-            schedule: Some(request.schedule),
-        })?;
-        job.take_snapshot()?;
-        let created = Box::new(job.run(progress)?);
+        let pvc = PvcOfVolume { name: name.to_string(), key_source: key.source, record };
+        Ok(Described { pvc, opened_by, opened_otherwise_by: key.opened_by })
+    }
+
+    /// Copies the snapshot of a PVC to the target.
+    fn finish(
+        &self,
+        job: Prepared<'_>,
+        due: &Due<'_>,
+        described: &Described,
+        request: &PvcBackupRequest<'_>,
+        progress: &mut dyn Watcher,
+    ) -> Result<Outcome, PvcBackupError> {
+        let created = Box::new(job?.run(progress)?);
         // Meanwhile a prune may have deleted the key of an archive that had no backup, or a rotation may have ended.
-        let opened_by = self.store_wrapped_key(volume, request.target)?.unwrap_or(key.opened_by);
+        let opened_by = self.store_wrapped_key(&due.volume, request.target)?.unwrap_or(described.opened_otherwise_by);
         Ok(Outcome::BackedUp { created, opened_by })
     }
 
@@ -231,6 +303,26 @@ impl PvcBackups {
         wrapped_keys::archive::put(&ring, archive, key)?;
         Ok(Some(BackupKey::Wrapping(ring.id())))
     }
+}
+
+fn prepare<'a>(
+    due: &'a Due<'_>,
+    described: &Described,
+    request: &PvcBackupRequest<'a>,
+    courier: &'a ByNotices<'_>,
+) -> Prepared<'a> {
+    BackupJob::prepare(BackupRequest {
+        vm: None,
+        volume: &due.volume.handle,
+        target: request.target,
+        snapshot: None,
+        right: Right::Key,
+        is_full: request.is_full,
+        key_is_saved: described.opened_by.counts_as_saved(),
+        courier,
+        pvc: Some(described.pvc.clone()),
+        schedule: Some(request.schedule),
+    })
 }
 
 /// Whether the label of a PVC turns its backups off.

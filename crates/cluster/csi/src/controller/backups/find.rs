@@ -81,6 +81,12 @@ pub struct FoundPvc<'a> {
     pub(super) archive: Archive<'a>,
 }
 
+impl FoundPvc<'_> {
+    pub fn manifest(&self) -> Result<Manifest, BackupError> {
+        self.archive.manifest(self.id)
+    }
+}
+
 /// The result of [`find_pvcs`].
 pub struct FoundPvcs<'a> {
     pub pvcs: Vec<FoundPvc<'a>>,

@@ -6,7 +6,9 @@
 //! | file | contents |
 //! | --- | --- |
 //! | `objects` | the requests to the API server |
-//! | `create` | chooses the PVCs of a namespace, and backs one up |
+//! | `create` | chooses the PVCs of a namespace, and backs a group of them up |
+//! | `groups` | finds the PVCs of one VM or pod |
+//! | `freeze` | freezes the guest of a VM |
 //! | `find` | finds the backups of PVCs in a target |
 //! | `key` | names and wraps a PVC's key for a backup, and finds the key for a restore |
 //! | `saved` | whether a saved key opens a backup |
@@ -18,6 +20,8 @@ mod archives;
 mod create;
 mod error;
 mod find;
+mod freeze;
+mod groups;
 mod helper;
 mod key;
 mod objects;
@@ -41,9 +45,11 @@ use view_store::kubernetes::{Found, Marks, Spec, VolumeName};
 
 pub use archives::{WrappedArchives, note_target, wrap_target};
 pub(super) use create::is_exempt;
-pub use create::{BACKUP_LABEL, Deletions, Outcome, PvcBackupRequest, Skipped, VolumeFate};
+pub use create::{BACKUP_LABEL, Deletions, GroupOutcome, Outcome, PvcBackupRequest, Skipped, VolumeFate};
 pub use error::PvcBackupError;
 pub use find::{FoundPvc, FoundPvcs, LeftOut, PvcName, WantedPvcs, find_pvcs};
+pub use groups::PvcGroup;
+pub(super) use groups::User;
 pub(super) use helper::RestoreNeeds;
 pub use restore::{GivenKey, PvcRestoreRequest, Restored};
 
@@ -78,8 +84,8 @@ impl PvcBackups {
         Ok(PvcBackups { service, objects, _sockets: sockets, runtime })
     }
 
-    /// Finds the volume of a bound PVC. Returns `None` if the volume is one of another driver.
-    fn volume_of(&self, pvc: &PersistentVolumeClaim) -> Result<Option<BoundVolume>, PvcBackupError> {
+    /// Finds the name of a bound PVC's `Volume`. Returns `None` if the volume is one of another driver.
+    fn volume_name_of(&self, pvc: &PersistentVolumeClaim) -> Result<Option<VolumeName>, PvcBackupError> {
         let volume_name = objects::volume_name(pvc).unwrap_or_default();
         let persistent_volume = self.objects.persistent_volume(volume_name)?;
         let Some(persistent_volume) = persistent_volume else {
@@ -87,8 +93,14 @@ impl PvcBackups {
         };
         let source = persistent_volume.spec.and_then(|spec| spec.csi);
         let Some(source) = source.filter(|source| source.driver == CSI_DRIVER) else { return Ok(None) };
-        let absent = || PvcBackupError::NoCopies { volume: source.volume_handle.clone() };
-        let name: VolumeName = source.volume_handle.parse().map_err(|_| absent())?;
+        let name = source.volume_handle.parse();
+        name.map(Some).map_err(|_| PvcBackupError::NoCopies { volume: source.volume_handle })
+    }
+
+    /// Finds the volume of a bound PVC, and loads its key. Returns `None` if the volume is one of another driver.
+    fn volume_of(&self, pvc: &PersistentVolumeClaim) -> Result<Option<BoundVolume>, PvcBackupError> {
+        let Some(name) = self.volume_name_of(pvc)? else { return Ok(None) };
+        let absent = || PvcBackupError::NoCopies { volume: name.to_string() };
         let (spec, view) = self.service.with_copies(&name)?.ok_or_else(absent)?;
         if !spec.encrypted {
             return Err(PvcBackupError::NotEncrypted);

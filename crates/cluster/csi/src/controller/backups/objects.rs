@@ -130,6 +130,11 @@ impl Objects {
         }
     }
 
+    /// Asks for an action, once.
+    pub fn put(&self, path: &str, document: &Value) -> Result<(), RequestError> {
+        self.runtime.block_on(request::put(&self.client, path, document.to_string().into(), CHANGE_TIME)).map(drop)
+    }
+
     fn patch(&self, path: &str, what: &str, patch: &Value) -> Result<(), PvcBackupError> {
         let patched =
             self.runtime.block_on(request::merge_patch(&self.client, path, patch.to_string().into(), CHANGE_TIME));

@@ -13,6 +13,7 @@
 //! | `offers` | the tasks for the nodes, with their permits |
 //! | `guards` | what holds a drain up, and what keeps a replica on a node that is leaving |
 //! | `fencing` | deletes the pods of a lost node, so that they start on another |
+//! | `users` | notes which volumes one VM or pod has |
 //! | `spread` | keeps the two pods of each controller on different nodes |
 //! | `stale_views` | stores views anew after a restore of etcd |
 //! | `lost_clones` | stores the holds of clones that such a restore has lost |
@@ -46,6 +47,7 @@ mod reports;
 mod spread;
 mod stale_views;
 mod unheard;
+mod users;
 pub(super) mod watched;
 
 use std::collections::{HashMap, HashSet};
@@ -85,6 +87,7 @@ use spread::Spread;
 use stale_views::StaleViews;
 use unheard::Unheard;
 use upkeep::{Now, Plan, Planner, Policy, Summary, VolumeLabel};
+use users::Users;
 use view_store::kubernetes::WatchedVolume;
 use watched::{Objects, Watched};
 
@@ -129,6 +132,7 @@ struct Rounds {
     labels: Labels,
     guards: Guards,
     fencing: Fencing,
+    users: Users,
     spread: Spread,
     stale_views: StaleViews,
     lost_clones: LostClones,
@@ -186,6 +190,7 @@ impl ControllerService {
             labels: Labels::default(),
             guards: Guards::default(),
             fencing: Fencing::new(fenced, policy.replace_after),
+            users: Users::default(),
             spread: Spread::default(),
             stale_views: StaleViews::default(),
             lost_clones: LostClones::default(),
@@ -265,6 +270,8 @@ impl Rounds {
         self.warn("withdraw the proofs of a volume without a view", proofs::viewless::withdraw_verdicts(&round));
         let followed = self.labels.update(&round);
         self.warn("follow the labels of PVCs", followed);
+        let noted = self.users.update(&round);
+        self.warn("note the VM or pod of a volume", noted);
         let spread = self.spread.update(&round);
         self.warn("spread the pods of the controllers", spread);
         self.records = keys.facts.wrapping.as_ref().ok().map(|wrapping| self.keeper.facts(&round, wrapping));

@@ -71,6 +71,7 @@ impl VmDefinition {
 }
 
 /// The PVC whose volume is backed up.
+#[derive(Clone)]
 pub struct PvcOfVolume {
     /// `NAMESPACE/NAME`.
     pub name: String,
@@ -205,7 +206,11 @@ impl<'a> BackupJob<'a> {
     /// Leaves the taking of the snapshot to the caller.
     pub(super) fn hand_snapshot_over(&mut self) -> WantedSnapshot<'_> {
         self.is_snapshot_unused = true;
-        WantedSnapshot { volume: self.volume, name: &self.snapshot }
+        WantedSnapshot {
+            volume: self.volume,
+            name: &self.snapshot,
+            terms: Terms { courier: self.courier, ..Terms::default() },
+        }
     }
 
     pub(super) fn as_member(&self) -> GroupMember<'a> {

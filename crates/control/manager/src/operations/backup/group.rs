@@ -4,8 +4,8 @@ use uuid::Uuid;
 
 use super::BackupJob;
 use crate::ManagerError;
+use crate::orders::Refusal;
 use crate::orders::instant::{Flaw, TakenTogether, WantedSnapshot, take_together};
-use crate::orders::{Courier, Refusal, Terms};
 use admin::snapshots::now_s;
 use backup::{Group, TargetPlace};
 
@@ -19,22 +19,21 @@ pub(super) struct GroupMember<'a> {
 }
 
 /// What a group needs beside its jobs.
-pub struct GroupRequest<'a> {
+pub struct GroupRequest {
     /// The volumes of the VM that have no job. Without their backups the group is not complete.
     pub absent: Vec<Uuid>,
     /// True if the guest writes nothing meanwhile, so that its disks need no pause.
     pub is_guest_frozen: bool,
-    pub courier: &'a dyn Courier,
 }
 
 /// Takes the snapshots of the jobs that need one. A job whose snapshot fails becomes that error.
 ///
 /// Returns the reason if the snapshots may be of different instants. The backups are no group then.
-pub fn take_snapshots<'a>(jobs: &mut [Prepared<'a>], request: GroupRequest<'a>) -> Option<Flaw> {
+pub fn take_snapshots<'a>(jobs: &mut [Prepared<'a>], request: GroupRequest) -> Option<Flaw> {
     let mut due: Vec<&mut Prepared<'a>> =
         jobs.iter_mut().filter(|job| job.as_ref().is_ok_and(BackupJob::needs_snapshot)).collect();
     let taken_s = now_s();
-    let (outcomes, flaw) = take_due(due.iter_mut().flat_map(|job| job.as_mut()).collect(), request.courier);
+    let (outcomes, flaw) = take_due(due.iter_mut().flat_map(|job| job.as_mut()).collect());
     let mut members = Vec::new();
     for (job, outcome) in due.iter_mut().zip(outcomes) {
         let is_left_to_other_host =
@@ -64,12 +63,12 @@ pub fn take_snapshots<'a>(jobs: &mut [Prepared<'a>], request: GroupRequest<'a>) 
     None
 }
 
-fn take_due(mut jobs: Vec<&mut BackupJob<'_>>, courier: &dyn Courier) -> (Vec<Result<(), ManagerError>>, Option<Flaw>) {
+fn take_due(mut jobs: Vec<&mut BackupJob<'_>>) -> (Vec<Result<(), ManagerError>>, Option<Flaw>) {
     if let [job] = &mut jobs[..] {
         return (vec![job.take_snapshot()], None);
     }
     let wanted: Vec<WantedSnapshot<'_>> = jobs.iter_mut().map(|job| job.hand_snapshot_over()).collect();
-    let TakenTogether { outcomes, flaw } = take_together(&wanted, Terms { courier, ..Terms::default() });
+    let TakenTogether { outcomes, flaw } = take_together(&wanted);
     for (snapshot, outcome) in wanted.iter().zip(&outcomes) {
         outcome.iter().for_each(|taken| taken.log_warnings(snapshot.volume));
     }

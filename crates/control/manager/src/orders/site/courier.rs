@@ -7,12 +7,11 @@ use std::time::{Duration, Instant};
 use super::address;
 use super::wire::{Letter, Line, Reply, signed_message};
 use crate::orders::{Courier, Delivery, Errand, Missed, Order, Refusal, Route};
-use crate::{Kind, ManagerError, Replicated};
+use crate::{Handle, Kind, ManagerError, Replicated};
 use crypto::derive::WriterKey;
 use model::{NodeName, View};
 use tls::Configs;
 use view_store::ViewStoreError;
-use view_store::site::SiteStore;
 
 /// The courier to another host of a site, or to the driver of a cluster's node. It carries nothing for a volume in one folder.
 pub struct SiteCourier;
@@ -21,9 +20,9 @@ impl Courier for SiteCourier {
     fn carry(&self, errand: &Errand<'_>) -> Result<Delivery, ManagerError> {
         // A process on standby may carry the order out without the view. Otherwise the executor meets the same errors.
         let Ok(Kind::Copies(replicated)) = errand.volume.kind() else { return Ok(Delivery::NoWriter) };
-        let Some(mut store) = replicated.place.site(&replicated.options().etcd) else {
+        if replicated.place.site(&replicated.options().etcd).is_none() {
             return carry_in_cluster(errand, replicated);
-        };
+        }
         let view = match replicated.view() {
             Ok(view) => view,
             // The executor would wait for the store once more.
@@ -34,10 +33,9 @@ impl Courier for SiteCourier {
             }
             Err(_) => return Ok(Delivery::NoWriter),
         };
-        let Some(node) = other_writer(replicated, &view) else { return Ok(Delivery::NoWriter) };
-        let trip = Trip { errand, replicated, node };
-        match trip.look_up(&mut *store).and_then(|address| trip.connect(&address)) {
-            Ok(line) => trip.deliver(line),
+        let Some(trip) = Trip::to_writer(errand.volume, replicated, &view) else { return Ok(Delivery::NoWriter) };
+        match trip.reach() {
+            Ok(line) => trip.deliver(errand, line),
             Err(missed) => Ok(Delivery::Missed(missed)),
         }
     }
@@ -48,40 +46,43 @@ fn carry_in_cluster(errand: &Errand<'_>, replicated: &Replicated) -> Result<Deli
     if replicated.is_for_driver() {
         return Ok(Delivery::NoWriter);
     }
-    let Some(object) = replicated.object() else { return Ok(Delivery::NoWriter) };
     let Ok(view) = replicated.view() else { return Ok(Delivery::NoWriter) };
-    let Some(node) = other_writer(replicated, &view) else { return Ok(Delivery::NoWriter) };
-    // The writer may be a host outside the cluster, or have an earlier release.
-    let Ok(Some(address)) = object.order_address(&node) else { return Ok(Delivery::NoWriter) };
-    let trip = Trip { errand, replicated, node };
-    match trip.connect(&address) {
-        Ok(line) => trip.deliver(line),
-        Err(Missed::Unreachable { node, address, source }) => {
-            Ok(Delivery::Missed(Missed::DriverUnreachable { node, address, source }))
-        }
+    let Some(trip) = Trip::to_writer(errand.volume, replicated, &view) else { return Ok(Delivery::NoWriter) };
+    match trip.reach() {
+        Ok(line) => trip.deliver(errand, line),
+        // The writer may be a host outside the cluster, or have an earlier release.
+        Err(Missed::NoService { .. }) => Ok(Delivery::NoWriter),
         Err(missed) => Ok(Delivery::Missed(missed)),
     }
 }
 
-/// The node whose `sealblk serve` has claimed the volume last, unless that is this host.
-fn other_writer(volume: &Replicated, view: &View) -> Option<NodeName> {
-    let node = view.serving_node()?;
-    let is_own = volume.host().is_ok_and(|host| host.tls.current().names.has(node.as_str()));
-    if is_own { None } else { Some(node.clone()) }
+/// The way to the node that serves a volume.
+pub(super) struct Trip<'a> {
+    volume: &'a Handle,
+    pub replicated: &'a Replicated,
+    pub node: NodeName,
 }
 
-/// The way of one order to one node.
-struct Trip<'a> {
-    errand: &'a Errand<'a>,
-    replicated: &'a Replicated,
-    node: NodeName,
-}
+impl<'a> Trip<'a> {
+    /// The way to the node whose `sealblk serve` has claimed the volume last, unless that is this host.
+    pub fn to_writer(volume: &'a Handle, replicated: &'a Replicated, view: &View) -> Option<Trip<'a>> {
+        let node = view.serving_node()?;
+        let is_own = replicated.host().is_ok_and(|host| host.tls.current().names.has(node.as_str()));
+        (!is_own).then(|| Trip { volume, replicated, node: node.clone() })
+    }
 
-impl Trip<'_> {
-    /// The address at which a host of a site takes orders.
-    fn look_up(&self, store: &mut dyn SiteStore) -> Result<String, Missed> {
-        let address = address::look_up(store, &self.node).map_err(|error| self.unprepared(error.into()))?;
-        address.ok_or_else(|| Missed::NoService { node: self.node.clone() })
+    /// Finds the address of the node, and connects to it.
+    pub fn reach(&self) -> Result<Line, Missed> {
+        let no_service = || Missed::NoService { node: self.node.clone() };
+        if let Some(mut store) = self.replicated.place.site(&self.replicated.options().etcd) {
+            let address = address::look_up(&mut *store, &self.node).map_err(|error| self.unprepared(error.into()))?;
+            return self.connect(&address.ok_or_else(no_service)?);
+        }
+        let address = self.replicated.object().and_then(|object| object.order_address(&self.node).ok()?);
+        self.connect(&address.ok_or_else(no_service)?).map_err(|missed| match missed {
+            Missed::Unreachable { node, address, source } => Missed::DriverUnreachable { node, address, source },
+            missed => missed,
+        })
     }
 
     /// Returns a connection on which the node waits for the order.
@@ -102,18 +103,18 @@ impl Trip<'_> {
         }
     }
 
-    fn deliver(&self, mut line: Line) -> Result<Delivery, ManagerError> {
-        let Errand { volume, order, .. } = self.errand;
+    fn deliver(&self, errand: &Errand<'_>, mut line: Line) -> Result<Delivery, ManagerError> {
+        let Errand { volume, order, .. } = errand;
         // A volume without encryption needs no key, and only the serving host may know which kind this one is.
         let (proof, key_error) = match self.prove(&line) {
             Ok(proof) => (proof, None),
             Err(error) => (None, Some(error)),
         };
         let letter = Letter { volume: self.replicated.id, proof, order: Order::clone(order) };
-        let refusal = match self.converse(&mut line, &letter) {
+        let refusal = match converse(errand, &mut line, &letter) {
             Ok(Reply::Done(outcome)) => return Ok(Delivery::Done(outcome)),
             Ok(Reply::Refused(refusal)) => refusal,
-            Ok(Reply::Ready | Reply::Scrub(_) | Reply::Report(_)) => Refusal::WrongAnswer,
+            Ok(Reply::Ready | Reply::Scrub(_) | Reply::Report(_) | Reply::Taken(_)) => Refusal::WrongAnswer,
             Err(error) => Refusal::Silent(format!("the order may or may not have been carried out: {error}")),
         };
         let node = self.node.clone();
@@ -127,33 +128,33 @@ impl Trip<'_> {
     }
 
     /// Signs the connection with the volume's key. `None` for a volume without encryption.
-    fn prove(&self, line: &Line) -> Result<Option<Vec<u8>>, ManagerError> {
-        let Some(key) = self.errand.volume.key()? else { return Ok(None) };
+    pub fn prove(&self, line: &Line) -> Result<Option<Vec<u8>>, ManagerError> {
+        let Some(key) = self.volume.key()? else { return Ok(None) };
         let volume = self.replicated.id;
         let signature = WriterKey::derive(key, volume)?.sign(&signed_message(&line.tls().exporter, volume));
         Ok(Some(signature.to_vec()))
     }
 
-    /// Sends the order, and returns the reply that ends the conversation.
-    fn converse(&self, line: &mut Line, letter: &Letter) -> io::Result<Reply> {
-        let time = if letter.order == Order::Status { STATUS_TIME } else { ORDER_TIME };
-        line.tls().stream.set_read_timeout(Some(time))?;
-        line.send(letter)?;
-        loop {
-            match line.receive()? {
-                Reply::Scrub(finding) => {
-                    // The serving host ends the scrub when the connection closes.
-                    if !(self.errand.watcher)(finding) {
-                        return Err(io::ErrorKind::BrokenPipe.into());
-                    }
-                }
-                last => return Ok(last),
-            }
-        }
-    }
-
-    fn unprepared(&self, error: ManagerError) -> Missed {
+    pub fn unprepared(&self, error: ManagerError) -> Missed {
         Missed::Unprepared { node: self.node.clone(), source: Box::new(error) }
+    }
+}
+
+/// Sends the order, and returns the reply that ends the conversation.
+fn converse(errand: &Errand<'_>, line: &mut Line, letter: &Letter) -> io::Result<Reply> {
+    let time = if letter.order == Order::Status { STATUS_TIME } else { ORDER_TIME };
+    line.tls().stream.set_read_timeout(Some(time))?;
+    line.send(letter)?;
+    loop {
+        match line.receive()? {
+            Reply::Scrub(finding) => {
+                // The serving host ends the scrub when the connection closes.
+                if !(errand.watcher)(finding) {
+                    return Err(io::ErrorKind::BrokenPipe.into());
+                }
+            }
+            last => return Ok(last),
+        }
     }
 }
 
@@ -186,4 +187,4 @@ const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 const STATUS_TIME: Duration = Duration::from_secs(20);
 /// Longer than the turn, the freeze and the change together, so that the serving host's reason arrives first.
-const ORDER_TIME: Duration = Duration::from_secs(900);
+pub(super) const ORDER_TIME: Duration = Duration::from_secs(900);

@@ -11,13 +11,16 @@ use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
-use super::wire::{Inquiry, Letter, Line, Reply, Request, signed_message};
+use super::wire::{GroupLetter, Inquiry, Letter, Line, Reply, Request, signed_message};
 use crate::copies::lookup;
 use crate::installed::{DiskFile, disk_files};
-use crate::orders::{Addressee, Order, Outcome, Refusal, Terms, execute};
+use crate::orders::instant::{WantedSnapshot, take_for_other_host};
+use crate::orders::{Addressee, FoundDevice, Order, Outcome, Refusal, Terms, execute};
 use crate::{Handle, Kind, ManagerError, VolumeOptions};
 use admin::messages::ScrubLine;
+use admin::snapshots::SnapshotEdit;
 use crypto::derive::{verify_writer, writer_public_key};
+use model::SnapshotName;
 use replication_io::own_drive::do_records_hang;
 use tls::{Established, PeerNames, Reloading, TlsError};
 
@@ -37,6 +40,11 @@ pub trait ServedVolumes: Send + Sync {
     /// Why the host takes no such order, whoever gives it.
     fn objection(&self, _order: &Order) -> Option<Refusal> {
         None
+    }
+
+    /// The device whose file systems are frozen for a snapshot of a group, or why the host takes no such snapshot.
+    fn device_for_group(&self, _volume: Uuid, _snapshot: &SnapshotName) -> Result<FoundDevice, Refusal> {
+        Ok(FoundDevice::Search)
     }
 }
 
@@ -118,6 +126,7 @@ impl Desk {
                 return Ok(line.send(&Reply::Refused(Refusal::Denied("this node is removed".to_owned())))?);
             }
             Request::Order(letter) => letter,
+            Request::Group(GroupLetter { group }) => return self.serve_group(&group, &mut line),
             Request::Inquiry(inquiry) => {
                 let report = (self.reporter)(inquiry, &line.tls().peer);
                 return Ok(line.send(&Reply::Report(report))?);
@@ -126,14 +135,7 @@ impl Desk {
         let volume = match self.admit(&letter, line.tls()) {
             Ok(Some(volume)) => volume,
             Ok(None) => return Ok(line.send(&Reply::Refused(Refusal::NotServed))?),
-            Err(denial) => {
-                let refusal = match denial {
-                    Denial::NoProof => Refusal::NoKey,
-                    _ => Refusal::Denied(denial.to_string()),
-                };
-                line.send(&Reply::Refused(refusal))?;
-                return Err(DeskError::Denied { volume: letter.volume, denial });
-            }
+            Err(denial) => return deny(&mut line, &letter, denial),
         };
         if letter.order != Order::Status {
             let sender = line.tls().peer.iter().next().unwrap_or_default();
@@ -145,10 +147,41 @@ impl Desk {
         let watcher = |finding: ScrubLine| line.borrow_mut().send(&Reply::Scrub(finding)).is_ok();
         let reply = match self.carry_out(&volume, &letter, Terms { watcher: &watcher, ..Terms::default() }) {
             Ok(outcome) => Reply::Done(outcome),
-            Err(ManagerError::Refused(refused)) => Reply::Refused(refused.refusal),
-            Err(error) => Reply::Refused(Refusal::Failed(error.to_string())),
+            Err(error) => Reply::Refused(Refusal::of_error(error)),
         };
         Ok(line.into_inner().send(&reply)?)
+    }
+
+    /// Takes the snapshots of a group at one instant.
+    fn serve_group(&self, letters: &[Letter], line: &mut Line) -> Result<(), DeskError> {
+        let mut members = Vec::new();
+        for letter in letters {
+            let member = match self.admit(letter, line.tls()) {
+                Ok(Some(volume)) => self.join(volume, letter, &members),
+                Ok(None) => Err(Refusal::NotServed),
+                Err(denial) => return deny(line, letter, denial),
+            };
+            match member {
+                Ok(member) => members.push(member),
+                Err(refusal) => return Ok(line.send(&Reply::Refused(refusal))?),
+            }
+        }
+        let sender = line.tls().peer.iter().next().unwrap_or_default();
+        log::info!("node {sender} orders snapshots of {} volumes at one instant", members.len());
+        let deadline = Some(Instant::now() + GROUP_TIME);
+        let wanted: Vec<WantedSnapshot<'_>> = members.iter().map(|member| member.wanted(deadline)).collect();
+        Ok(line.send(&Reply::Taken(take_for_other_host(&wanted)))?)
+    }
+
+    /// Checks one order of a group, after the `earlier` ones.
+    fn join(&self, volume: Handle, letter: &Letter, earlier: &[GroupMember]) -> Result<GroupMember, Refusal> {
+        let Order::EditSnapshots(SnapshotEdit::Take(name)) = &letter.order else { return Err(Refusal::UnknownOrder) };
+        if earlier.iter().any(|member| member.id == letter.volume) {
+            return Err(Refusal::Unfit("a volume is named twice".to_owned()));
+        }
+        status_of(&volume, letter, Terms::default()).map_err(Refusal::of_error)?;
+        let device = self.volumes.device_for_group(letter.volume, name)?;
+        Ok(GroupMember { id: letter.volume, volume, name: name.clone(), device })
     }
 
     /// Returns the volume of an order that the sender may give. `None` if this host does not serve it.
@@ -189,11 +222,7 @@ impl Desk {
     }
 
     fn carry_out(&self, volume: &Handle, letter: &Letter, terms: Terms<'_>) -> Result<Outcome, ManagerError> {
-        // The settings of a disk may have changed since its process has started.
-        let status = execute(Addressee::Writer(volume), &Order::Status, terms)?;
-        if !matches!(&status, Outcome::Status(status) if status.device.volume == letter.volume.to_string()) {
-            return Err(Refusal::NotServed.of(&letter.order, volume));
-        }
+        let status = status_of(volume, letter, terms)?;
         if letter.order == Order::Status {
             return Ok(status);
         }
@@ -202,6 +231,38 @@ impl Desk {
         }
         execute(Addressee::Writer(volume), &letter.order, terms)
     }
+}
+
+/// An order of a group that this host takes.
+struct GroupMember {
+    id: Uuid,
+    volume: Handle,
+    name: SnapshotName,
+    device: FoundDevice,
+}
+
+impl GroupMember {
+    fn wanted(&self, deadline: Option<Instant>) -> WantedSnapshot<'_> {
+        let terms = Terms { deadline, device: self.device.as_device(), ..Terms::default() };
+        WantedSnapshot { volume: &self.volume, name: &self.name, terms }
+    }
+}
+
+/// Tells a sender that it may not give an order.
+fn deny(line: &mut Line, letter: &Letter, denial: Denial) -> Result<(), DeskError> {
+    let refusal = match denial {
+        Denial::NoProof => Refusal::NoKey,
+        _ => Refusal::Denied(denial.to_string()),
+    };
+    line.send(&Reply::Refused(refusal))?;
+    Err(DeskError::Denied { volume: letter.volume, denial })
+}
+
+/// Asks the writer of a letter's volume for its status. The settings of a disk may have changed since its process has started.
+fn status_of(volume: &Handle, letter: &Letter, terms: Terms<'_>) -> Result<Outcome, ManagerError> {
+    let status = execute(Addressee::Writer(volume), &Order::Status, terms)?;
+    let is_of_volume = matches!(&status, Outcome::Status(status) if status.device.volume == letter.volume.to_string());
+    if is_of_volume { Ok(status) } else { Err(Refusal::NotServed.of(&letter.order, volume)) }
 }
 
 /// The key by which proofs for a volume are checked, or `None` if the volume is not encrypted. Other nodes are not
@@ -220,4 +281,6 @@ fn public_key_of(volume: &Handle, id: Uuid) -> Result<Option<[u8; 32]>, ManagerE
 const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
 /// How long the sender may take to send its order, or to read a reply.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// How long the volumes of a group may take to get their turns, and to be frozen.
+const GROUP_TIME: Duration = Duration::from_secs(60);
 const LOOKUP_TIME: Duration = Duration::from_secs(3);

@@ -10,6 +10,7 @@
 //! | module | contents |
 //! | --- | --- |
 //! | `courier` | sends an order |
+//! | `group` | sends the orders for the snapshots of one instant |
 //! | `inquiry` | asks for a host's report |
 //! | `usage` | asks for the virtual machine that has a volume |
 //! | `wire` | the messages |
@@ -23,6 +24,7 @@ mod desk;
 #[cfg(feature = "testing")]
 #[path = "../../../../../../fuzz/harness/orders.rs"]
 pub mod fuzz;
+mod group;
 mod inquiry;
 mod listener;
 mod usage;
@@ -30,6 +32,8 @@ mod wire;
 
 pub use courier::SiteCourier;
 pub use desk::{Desk, HostVolumes, Reporter, ServedVolumes};
+pub use group::GroupMiss;
+pub(super) use group::order_together;
 pub use inquiry::{AskedHost, HostAnswer, InquiryError};
 pub use listener::Listener;
 pub(crate) use usage::SiteMachines;

@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use crate::orders::instant::Taken;
 use crate::orders::{Order, Outcome, Refusal};
 use admin::messages::ScrubLine;
 use model::NodeName;
@@ -19,6 +20,7 @@ use tls::Established;
 #[serde(untagged)]
 pub(super) enum Request {
     Order(Letter),
+    Group(GroupLetter),
     Inquiry(Inquiry),
 }
 
@@ -53,6 +55,12 @@ pub(super) struct Letter {
     pub order: Order,
 }
 
+/// The orders for snapshots that are to be taken at one instant. Release 0.9.0 refuses them.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct GroupLetter {
+    pub group: Vec<Letter>,
+}
+
 /// A message of the serving host.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -61,6 +69,8 @@ pub(super) enum Reply {
     /// The progress or a finding of a scrub. More messages follow.
     Scrub(ScrubLine),
     Done(Outcome),
+    /// One answer for each order of a [`GroupLetter`].
+    Taken(Vec<Taken>),
     /// What the host has found about itself.
     Report(serde_json::Value),
     Refused(Refusal),

@@ -33,7 +33,7 @@ use process::wait::Wait;
 use record::{NodeRecord, Publisher};
 use upkeep::WaitingWorkload;
 use verdict::{Look, Verdict};
-use workload::Workload;
+pub(super) use workload::Workload;
 
 /// The pods that are moved off a lost node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,6 +14,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::{Client, ResourceExt};
 
 use super::machine::{INSTANCE_KIND, Machine};
+use crate::controller::backups::User;
 use crate::controller::upkeep::{Failure, request};
 use crate::pods;
 
@@ -71,6 +72,14 @@ impl<'a> Workload<'a> {
         match &self.machine {
             Some(machine) => format!("VM {}", machine.full_name()),
             None => format!("pod {}", pods::full_name(self.pod)),
+        }
+    }
+
+    /// The workload as the user of its volumes.
+    pub fn user(&self) -> User {
+        match instance_of(self.pod) {
+            Some(instance) => User::Machine(instance.name.clone()),
+            None => User::Pod(self.pod.name_any()),
         }
     }
 

@@ -1,5 +1,8 @@
 //! PVCs of every kind are backed up. Then their cluster is gone, and they come back in a new one.
 
+mod agent;
+mod groups;
+
 use std::path::Path;
 use std::process::{Command, Output};
 use std::{env, fs};
@@ -245,7 +248,7 @@ fn back_up_first_cluster() -> Saved {
     backup_is_proven_while_it_is_fresh_and_scheduled(platform, &vms, &disk);
     write_first_piece(&fixture, &disk);
     let second = printed(&succeed(&mut site.backup("pvcs target --keep-last 2")));
-    assert_eq!((second.matches("read 1 MiB").count(), second.matches("read 0 ").count()), (1, 3), "{second}");
+    assert_eq!((second.matches("read 4 KiB").count(), second.matches("read 0 ").count()), (1, 3), "{second}");
 
     // The snapshot of a backup is none for Kubernetes, and does not keep a deleted volume.
     assert_eq!(fixture.controller().snapshots("", ""), [""; 0]);
@@ -375,7 +378,7 @@ fn what_a_restore_leaves_out_has_its_own_exit_status(site: &Site<'_>, saved: &Sa
     for said in ["lost", "an earlier command"] {
         let output = site.try_restore(&partial);
         assert_eq!(output.status.code(), Some(3), "{output:?}");
-        assert!(printed(&output).contains(said) && printed(&output).contains("without 1 MiB"), "{output:?}");
+        assert!(printed(&output).contains(said) && printed(&output).contains("without 3 MiB"), "{output:?}");
     }
 
     in_archive("block", "truncate -s 10 backups/*.manifest");

@@ -1,0 +1,29 @@
+//! The nightly backups that an earlier release cannot restore.
+//!
+//! The record of the nights tells them, as a target may be away or slow. They keep no host from going back, and only a person deletes them.
+
+use super::{Obstacle, Release, Remedy};
+use host_disks::Host;
+use manager::operations::backup::ScheduledDisk;
+
+pub fn obstacles(host: &Host, release: Release) -> Vec<Obstacle> {
+    if release >= SINCE {
+        return Vec::new();
+    }
+    let of_disk = |disk: ScheduledDisk| {
+        // Only a night of this release has noted the target.
+        let target = disk.target.filter(|_| disk.newest_s > 0)?;
+        let name = disk.name;
+        Some(Obstacle {
+            subject: format!("disk {name}"),
+            what: format!("{release} restores no backup that {SINCE} has made in {target}"),
+            remedy: Remedy::Later(format!(
+                "the nights of {release} make backups, but fail and free no space beside those. `sealblk backup verify {target} --disk {name}` of \
+                 {release} names them, and `sealblk backup delete {name}@BACKUP {target}` deletes one. Their packs go after the next upgrade"
+            )),
+        })
+    };
+    ScheduledDisk::read_all(&host.root.volumes()).into_iter().filter_map(of_disk).collect()
+}
+
+const SINCE: Release = Release::minor(10);
