@@ -26,7 +26,14 @@ struct Sample {
     transactions: usize,
     /// The blocks of 4 KiB that were written since the backup before.
     changed_mib: f64,
-    stored_mib: f64,
+    stored: Stored,
+}
+
+/// What a backup has added to the target.
+struct Stored {
+    mib: f64,
+    /// Each takes one request to store.
+    objects: usize,
 }
 
 pub fn run(settings: &Settings) -> Outcome<()> {
@@ -41,7 +48,7 @@ pub fn run(settings: &Settings) -> Outcome<()> {
 
     let disk = Disk { settings, volume: &volume };
     database.write_back();
-    let full_mib = disk.back_up()?;
+    let full_mib = disk.back_up()?.mib;
     println!("pgbench at scale {scale}: the first backup stores {full_mib:.0} MiB\n");
     let mut samples = Vec::new();
     for _ in 0..settings.rounds {
@@ -49,12 +56,11 @@ pub fn run(settings: &Settings) -> Outcome<()> {
             database.run("pgbench", &["--no-vacuum", "--transactions", &transactions.to_string()]);
             database.write_back();
             let changed_mib = disk.changed_mib()?;
-            let stored_mib = disk.back_up()?;
-            samples.push(Sample { transactions, changed_mib, stored_mib });
+            let stored = disk.back_up()?;
+            samples.push(Sample { transactions, changed_mib, stored });
         }
     }
-    report(&samples);
-    Ok(())
+    report(&samples)
 }
 
 /// The volume, with the directory `target` beside it.
@@ -64,10 +70,15 @@ struct Disk<'a> {
 }
 
 impl Disk<'_> {
-    /// Makes a backup, and returns how many MiB it has added to the target.
-    fn back_up(&self) -> Outcome<f64> {
+    fn back_up(&self) -> Outcome<Stored> {
+        let before = self.count_objects();
         let reports = self.json("backup create volume target --key file:key --json")?;
-        mebibytes(&reports[0]["added_bytes"])
+        Ok(Stored { mib: mebibytes(&reports[0]["added_bytes"])?, objects: self.count_objects() - before })
+    }
+
+    fn count_objects(&self) -> usize {
+        let found = succeed(Command::new("find").arg(self.volume.folder().join("target")).args(["-type", "f"]));
+        String::from_utf8_lossy(&found.stdout).lines().count()
     }
 
     /// How many MiB were written since the last backup, whose snapshot is the only one.
@@ -143,15 +154,23 @@ fn find_postgresql() -> Outcome<PathBuf> {
     Ok(programs.max().ok_or("PostgreSQL is not installed: run `make packages-bench`")?)
 }
 
-fn report(samples: &[Sample]) {
-    println!("| transactions | MiB changed | MiB stored | stored for each byte changed |\n| --- | --- | --- | --- |");
+/// Prints the table, and fails if backups store more than [`RATIO_MAX`] times their changes.
+fn report(samples: &[Sample]) -> Outcome<()> {
+    println!("| transactions | MiB changed | MiB stored | stored for each byte changed | objects stored |");
+    println!("| --- | --- | --- | --- | --- |");
     for transactions in TRANSACTIONS {
         let own = || samples.iter().filter(|sample| sample.transactions == transactions);
         let changed = Spread::of(own().map(|sample| sample.changed_mib));
-        let stored = Spread::of(own().map(|sample| sample.stored_mib));
-        let ratio = Spread::of(own().map(|sample| sample.stored_mib / sample.changed_mib));
-        println!("| {transactions} | {changed:.1} | {stored:.0} | {ratio:.1} |");
+        let stored = Spread::of(own().map(|sample| sample.stored.mib));
+        let ratio = Spread::of(own().map(|sample| sample.stored.mib / sample.changed_mib));
+        let objects = Spread::of(own().map(|sample| sample.stored.objects as f64));
+        println!("| {transactions} | {changed:.1} | {stored:.1} | {ratio:.2} | {objects:.0} |");
     }
+    let stored_mib: f64 = samples.iter().map(|sample| sample.stored.mib).sum();
+    let ratio = stored_mib / samples.iter().map(|sample| sample.changed_mib).sum::<f64>();
+    println!("\nAll these backups have stored {ratio:.2} times their changes. The aim is at most {RATIO_MAX}.");
+    if ratio <= RATIO_MAX { Ok(()) } else { Err("the backups store too much".into()) }
 }
 
+const RATIO_MAX: f64 = 2.0;
 const USER: &str = "postgres";
