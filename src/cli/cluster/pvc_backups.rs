@@ -268,13 +268,13 @@ fn look_after(
             }
             Ok(())
         }
-        Outcome::Failed { volume: None, error } => Err(failed(error)),
+        Outcome::Failed { volume: None, error } => Err(failed(*error)),
         Outcome::Failed { volume: Some(volume), error } => {
             // The target may be full.
             if let Err(error) = upkeep::run(request.target, volume, night.spare_new(volume, rules), None, progress) {
                 log::warn!("{pvc} was not pruned: {error}");
             }
-            Err(failed(error))
+            Err(failed(*error))
         }
     }
 }

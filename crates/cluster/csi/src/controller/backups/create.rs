@@ -53,7 +53,7 @@ pub enum Outcome {
     Failed {
         /// `None` if the volume cannot even be found.
         volume: Option<Uuid>,
-        error: PvcBackupError,
+        error: Box<PvcBackupError>,
     },
 }
 
@@ -67,8 +67,8 @@ pub struct GroupOutcome {
 /// A PVC that is to get a backup.
 struct Due<'a> {
     name: &'a PvcName,
-    pvc: PersistentVolumeClaim,
     volume: BoundVolume,
+    described: Described,
 }
 
 /// What the backup of a PVC records beside the data.
@@ -174,17 +174,9 @@ impl PvcBackups {
         let mut pvcs = Vec::new();
         let mut absent = Vec::new();
         let mut all_due = Vec::new();
-        let mut descriptions = Vec::new();
         for GroupMember { pvc: name, volume } in &group.members {
-            let described = self.find_due(name).and_then(|due| match self.describe(&due, request) {
-                Ok(described) => Ok((due, described)),
-                Err(error) => Err(self.failure(&due, error)),
-            });
-            match described {
-                Ok((due, described)) => {
-                    all_due.push(due);
-                    descriptions.push(described);
-                }
+            match self.find_due(name, request) {
+                Ok(due) => all_due.push(due),
                 Err(outcome) => {
                     absent.extend(volume.filter(|_| matches!(outcome, Outcome::Failed { .. })));
                     pvcs.push((name.clone(), outcome));
@@ -194,8 +186,8 @@ impl PvcBackups {
 
         let couriers: Vec<ByNotices<'_>> = all_due.iter().map(|due| self.courier_of(due)).collect();
         let mut jobs = Vec::new();
-        for ((due, described), courier) in all_due.iter().zip(&descriptions).zip(&couriers) {
-            let job = prepare(due, described, request, courier);
+        for (due, courier) in all_due.iter().zip(&couriers) {
+            let job = prepare(due, request, courier);
             absent.extend(due.volume.handle.id().ok().filter(|_| job.is_err()));
             jobs.push(job);
         }
@@ -205,16 +197,17 @@ impl PvcBackups {
         let flaw = take_snapshots(&mut jobs, GroupRequest { absent, is_guest_frozen: false });
         drop(frozen);
 
-        for ((due, described), job) in all_due.iter().zip(&descriptions).zip(jobs) {
-            let outcome = self.finish(job, due, described, request, progress);
-            pvcs.push((due.name.clone(), outcome.unwrap_or_else(|error| self.failure(due, error))));
+        for (due, job) in all_due.iter().zip(jobs) {
+            let finished = self.finish(job, due, request, progress);
+            let outcome = finished.unwrap_or_else(|error| self.failure(due.name, &due.volume, error));
+            pvcs.push((due.name.clone(), outcome));
         }
         GroupOutcome { pvcs, flaw }
     }
 
     /// Finds the volume of a PVC. The error is the outcome of a PVC that gets no backup.
-    fn find_due<'a>(&self, name: &'a PvcName) -> Result<Due<'a>, Outcome> {
-        let failed = |error| Outcome::Failed { volume: None, error };
+    fn find_due<'a>(&self, name: &'a PvcName, request: &PvcBackupRequest<'_>) -> Result<Due<'a>, Outcome> {
+        let failed = |error| Outcome::Failed { volume: None, error: Box::new(error) };
         let pvc = self.objects.pvc(name).map_err(failed)?.ok_or(Outcome::Skipped(Skipped::Deleted))?;
         if is_exempt(&pvc) {
             return Err(Outcome::Skipped(Skipped::Exempt));
@@ -223,7 +216,9 @@ impl PvcBackups {
             return Err(Outcome::Skipped(Skipped::Pending));
         }
         let volume = self.volume_of(&pvc).map_err(failed)?.ok_or(Outcome::Skipped(Skipped::OtherDriver))?;
-        Ok(Due { name, pvc, volume })
+        let described =
+            self.describe(name, &pvc, &volume, request).map_err(|error| self.failure(name, &volume, error))?;
+        Ok(Due { name, volume, described })
     }
 
     fn courier_of<'a>(&'a self, due: &'a Due<'_>) -> ByNotices<'a> {
@@ -231,16 +226,21 @@ impl PvcBackups {
     }
 
     /// The outcome of a backup that has failed, unless its PVC was deleted meanwhile.
-    fn failure(&self, due: &Due<'_>, error: PvcBackupError) -> Outcome {
-        match self.objects.pvc(due.name) {
+    fn failure(&self, name: &PvcName, volume: &BoundVolume, error: PvcBackupError) -> Outcome {
+        match self.objects.pvc(name) {
             Ok(None) => Outcome::Skipped(Skipped::Deleted),
-            _ => Outcome::Failed { volume: due.volume.handle.id().ok(), error },
+            _ => Outcome::Failed { volume: volume.handle.id().ok(), error: Box::new(error) },
         }
     }
 
     /// Describes a PVC, and stores its wrapped key.
-    fn describe(&self, due: &Due<'_>, request: &PvcBackupRequest<'_>) -> Result<Described, PvcBackupError> {
-        let Due { name, pvc, volume } = due;
+    fn describe(
+        &self,
+        name: &PvcName,
+        pvc: &PersistentVolumeClaim,
+        volume: &BoundVolume,
+        request: &PvcBackupRequest<'_>,
+    ) -> Result<Described, PvcBackupError> {
         self.service.check_binding_is_current(&volume.name, Witnesses::Any)?;
         let key = self.describe_key(name, pvc, volume, request)?;
         let opened_by = self.store_wrapped_key(volume, request.target)?.unwrap_or(key.opened_by);
@@ -266,13 +266,13 @@ impl PvcBackups {
         &self,
         job: Prepared<'_>,
         due: &Due<'_>,
-        described: &Described,
         request: &PvcBackupRequest<'_>,
         progress: &mut dyn Watcher,
     ) -> Result<Outcome, PvcBackupError> {
         let created = Box::new(job?.run(progress)?);
         // Meanwhile a prune may have deleted the key of an archive that had no backup, or a rotation may have ended.
-        let opened_by = self.store_wrapped_key(&due.volume, request.target)?.unwrap_or(described.opened_otherwise_by);
+        let opened_by =
+            self.store_wrapped_key(&due.volume, request.target)?.unwrap_or(due.described.opened_otherwise_by);
         Ok(Outcome::BackedUp { created, opened_by })
     }
 
@@ -305,12 +305,7 @@ impl PvcBackups {
     }
 }
 
-fn prepare<'a>(
-    due: &'a Due<'_>,
-    described: &Described,
-    request: &PvcBackupRequest<'a>,
-    courier: &'a ByNotices<'_>,
-) -> Prepared<'a> {
+fn prepare<'a>(due: &'a Due<'_>, request: &PvcBackupRequest<'a>, courier: &'a ByNotices<'_>) -> Prepared<'a> {
     BackupJob::prepare(BackupRequest {
         vm: None,
         volume: &due.volume.handle,
@@ -318,9 +313,9 @@ fn prepare<'a>(
         snapshot: None,
         right: Right::Key,
         is_full: request.is_full,
-        key_is_saved: described.opened_by.counts_as_saved(),
+        key_is_saved: due.described.opened_by.counts_as_saved(),
         courier,
-        pvc: Some(described.pvc.clone()),
+        pvc: Some(due.described.pvc.clone()),
         schedule: Some(request.schedule),
     })
 }
