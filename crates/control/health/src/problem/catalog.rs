@@ -231,9 +231,9 @@ problems! {
         "keeps deleted data for a clone that is not found, or that a silent node may have",
         "sealblk disk gc kubernetes:{object}    # says what keeps the space";
     /// A node of a cluster has lost a drive before it has first answered the present controller.
-    DriveForgotten { node: String } => Warning,
-        "has come back without one of its drives. Deleted snapshots keep their space, as that drive may have clones that a restore of etcd has lost",
-        "kubectl annotate node {node} sealblk.io/drives-    # if that drive is gone for good, or etcd was not restored. Otherwise mount the drive";
+    DriveForgotten { node: String, count: usize } => Warning,
+        "has come back without {count} of its drives, of which its root is one. Deletions of snapshots and volumes wait, even if you accept this warning, as such a drive may have clones that a restore of etcd has lost",
+        "kubectl annotate node {node} sealblk.io/drives-    # this gives up all missing drives, so first mount those that still exist";
     /// A disk has two copies, and the site has nodes for three.
     TwoCopies { disk: String } => Warning,
         "has two copies, although the site has nodes for three",

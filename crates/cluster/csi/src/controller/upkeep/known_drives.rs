@@ -22,10 +22,10 @@ pub fn noted_in(node: &NodeObject) -> BTreeSet<Uuid> {
     ids.filter_map(|id| id.parse().ok()).collect()
 }
 
-/// Whether a node has answered without a drive that its Node names.
-pub fn is_missing_on(round: &Round<'_>, node: &NodeName) -> bool {
+/// How many of the drives that its Node names are missing in the answer of a node.
+pub fn count_missing(round: &Round<'_>, node: &NodeName) -> usize {
     let noted = round.objects.nodes.get(node.as_str()).map(|object| &object.drives);
-    noted.zip(shown_by(round, node, |_| true)).is_some_and(|(noted, shown)| !noted.is_subset(&shown))
+    noted.zip(shown_by(round, node, |_| true)).map_or(0, |(noted, shown)| noted.difference(&shown).count())
 }
 
 /// Corrects the annotations. That of an `unheard` node with a missing drive stays until the drive is back, or a person removes it.
@@ -34,7 +34,7 @@ pub fn update(round: &Round<'_>, unheard: &BTreeSet<NodeName>) -> Result<(), Fai
     for node in round.site.nodes.keys() {
         let Some(object) = round.objects.nodes.get(node.as_str()) else { continue };
         let Some(drives) = shown_by(round, node, |state| state != DriveState::Removed) else { continue };
-        let is_awaited = unheard.contains(node) && is_missing_on(round, node);
+        let is_awaited = unheard.contains(node) && count_missing(round, node) > 0;
         if drives != object.drives && !is_awaited {
             let ids: Vec<String> = drives.iter().map(Uuid::to_string).collect();
             let patch = Patch::Merge(json!({"metadata": {"annotations": {DRIVES: ids.join(",")}}}));

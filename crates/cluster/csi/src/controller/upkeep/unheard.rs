@@ -4,7 +4,7 @@
 //! lost, or the copies of a volume that has moved. So a [stand-in](holds::stand_in) holds deleted snapshots meanwhile, and a volume
 //! is deleted only if its copies confirm its view.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -25,8 +25,8 @@ use view_store::kubernetes::{Found, Spec, VolumeName};
 /// The nodes that have shown all their copies in no round so far.
 pub struct Unheard {
     pub nodes: BTreeSet<NodeName>,
-    /// Those among them that have answered in the last round, but without a [known drive](known_drives).
-    pub without_drive: BTreeSet<NodeName>,
+    /// Those among them that have answered in the last round, but without so many [known drives](known_drives).
+    pub without_drive: BTreeMap<NodeName, usize>,
     /// The volumes that may be older than this controller, each with the last view that may be so old.
     earlier: HashMap<Uuid, ViewNumber>,
 }
@@ -35,7 +35,7 @@ impl Unheard {
     fn all_of(site: &Site) -> Unheard {
         let earlier = site.volumes.iter().map(|volume| (volume.view.volume, volume.view.number)).collect();
         let mut unheard =
-            Unheard { nodes: site.nodes.keys().cloned().collect(), without_drive: BTreeSet::new(), earlier };
+            Unheard { nodes: site.nodes.keys().cloned().collect(), without_drive: BTreeMap::new(), earlier };
         site.nodes.values().for_each(|node| unheard.note_copies(node));
         unheard
     }
@@ -43,10 +43,10 @@ impl Unheard {
     fn note_answers(&mut self, round: &Round<'_>, unexamined: &BTreeSet<Uuid>) {
         let site = &round.site;
         self.nodes.retain(|name| site.nodes.contains_key(name));
-        self.without_drive =
-            self.nodes.iter().filter(|name| known_drives::is_missing_on(round, name)).cloned().collect();
+        let missing = self.nodes.iter().map(|name| (name.clone(), known_drives::count_missing(round, name)));
+        self.without_drive = missing.filter(|(_, count)| *count > 0).collect();
         for (name, node) in &site.nodes {
-            let is_due = self.nodes.contains(name) && !is_away(node) && !self.without_drive.contains(name);
+            let is_due = self.nodes.contains(name) && !is_away(node) && !self.without_drive.contains_key(name);
             if is_due && !has_unknown_copy(round, name, unexamined) {
                 self.nodes.remove(name);
                 self.note_copies(node);

@@ -61,9 +61,9 @@ pub struct UpkeepFacts {
     pub records: Option<RecordFacts>,
     /// The storage nodes that have not answered since the controller's start.
     pub unheard: BTreeSet<NodeName>,
-    /// Those among them that answer without a drive that they had before.
+    /// Those among them that answer without drives that they had before, each with the number of those drives.
     #[serde(default)]
-    pub without_drive: BTreeSet<NodeName>,
+    pub without_drive: BTreeMap<NodeName, usize>,
 }
 
 /// A Node of the cluster.

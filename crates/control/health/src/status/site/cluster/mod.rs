@@ -42,8 +42,8 @@ pub(super) fn judge(facts: &ClusterFacts, report: &mut Report) {
         report.add(problem.of(format!("disk {namespace}/{name}")));
     }
     let upkeep = facts.controller.as_ref().ok().and_then(|controller| controller.as_ref()?.upkeep.as_ref());
-    for node in upkeep.iter().flat_map(|upkeep| &upkeep.without_drive) {
-        report.add(Problem::DriveForgotten { node: node.to_string() }.of(format!("node {node}")));
+    for (node, &count) in upkeep.iter().flat_map(|upkeep| &upkeep.without_drive) {
+        report.add(Problem::DriveForgotten { node: node.to_string(), count }.of(format!("node {node}")));
     }
     // A cluster whose volumes were all made by hand needs no driver.
     let needs_driver = !facts.pending_pvcs.is_empty() || facts.disks.volumes.values().any(|volume| volume.is_of_driver);
