@@ -71,7 +71,7 @@ fn backup_to_restore<'a>(
 ) -> Result<Found<'a>, CliError> {
     let volume = newest.disk.volume;
     let found = find(target, &BackupRef { disk: volume.to_string(), id: None })?;
-    Ok(Found { id: with_common_instant(target, newest, groups)?, ..found })
+    Ok(Found { id: with_common_instant(newest, groups)?, ..found })
 }
 
 /// The volumes of a target, by the names in their newest backups.

@@ -62,35 +62,27 @@ fn members_of(target: &Target, wanted: &BackupRef) -> Result<Vec<Manifest>, CliE
 }
 
 /// The backup that a disk gets beside the other disks of its VM: the `newest` one, or if that has a group, the newest whose group is complete.
-pub fn with_common_instant(target: &Target, newest: &Manifest, groups: &mut Groups<'_>) -> Result<BackupId, CliError> {
-    if newest.provenance.group.is_none() {
-        return Ok(newest.id);
-    }
+pub fn with_common_instant(newest: &Manifest, groups: &mut Groups<'_>) -> Result<BackupId, CliError> {
     let name = one_line(&newest.disk.name);
-    let complete = match groups.best_of(newest.disk.volume) {
-        // A volume may have had another PVC, with another key.
-        Ok(Some(complete)) if newest.disk.pvc.is_none() || complete.disk.name == newest.disk.name => complete,
-        Ok(_) => {
-            log::warn!("{name}: not all disks of its VM have a backup of the same instant");
-            return Ok(newest.id);
+    let is_grouped = newest.provenance.group.is_some();
+    let complete = groups.best_of(newest.disk.volume).unwrap_or_else(|error| {
+        log::warn!("{name}: the backups of the other disks of its VM cannot be read: {error}");
+        None
+    });
+    // A volume may have had another PVC, with another key.
+    match complete.filter(|complete| newest.disk.pvc.is_none() || complete.disk.name == newest.disk.name) {
+        Some(complete) if is_grouped => {
+            report_passed_over(newest, &complete)?;
+            return Ok(complete.id);
         }
-        Err(error) => {
-            log::warn!("{name}: the other disks of its VM may have no backup of the same instant: {error}");
-            return Ok(newest.id);
-        }
-    };
-    report_passed_over(newest, &complete)?;
-    let Some(group) = &complete.provenance.group else { return Ok(complete.id) };
-    for &other in &group.volumes {
-        if let Some(later) = Archive::new(target, other).newest_usable_manifest()?
-            && later.provenance.group.is_none()
-            && let Some(id) = groups.backup_of(other, group)?
-        {
-            let other = one_line(&later.disk.name);
-            log::warn!("{other} has a later backup without {name}, and gets that. {other}@{id} is of the same instant");
-        }
+        Some(complete) => log::warn!(
+            "{name} gets a backup that may not fit the other disks of its VM. Their last common instant is {name}@{}",
+            complete.id
+        ),
+        None if is_grouped => log::warn!("{name}: not all disks of its VM have a backup of the same instant"),
+        None => {}
     }
-    Ok(complete.id)
+    Ok(newest.id)
 }
 
 /// Says that a disk gets the backup of a `complete` group in place of its `newest` one.

@@ -289,7 +289,7 @@ pub fn restore(args: PvcRestoreArgs) -> Result<(), CliError> {
     if wanted.name.is_none() {
         let mut groups = Groups::of(&target);
         for pvc in &mut found.pvcs {
-            pvc.id = with_common_instant(&target, &pvc.manifest()?, &mut groups)?;
+            pvc.id = with_common_instant(&pvc.manifest()?, &mut groups)?;
         }
     }
     let key = load_given_key(&args)?;

@@ -5,12 +5,13 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use uuid::Uuid;
 
-use crate::blob::BlobName;
+use crate::blob::{BlobKind, BlobName};
 use crate::digest::Digest;
 use crate::map::Map;
 use crate::mark::Mark;
-use crate::part::Part;
-use crate::{Backup, BackupError, BackupId, BlobList, Manifest, Objects, Spool, manifest};
+use crate::pack::Pack;
+use crate::part::{Entry, PIECE_BLOCKS, Part};
+use crate::{Backup, BackupError, BackupId, BlobList, Manifest, Objects, PIECE_BYTES, Spool, manifest, piece};
 
 /// All backups of one volume in one target.
 #[derive(Clone, Copy)]
@@ -162,6 +163,24 @@ impl<'a> Archive<'a> {
             check_digest(&name, blob.kind.digest(&content), blob.digest)?;
             Ok(content)
         })
+    }
+
+    /// Reads a source. A piece becomes a pack with all its blocks.
+    pub(crate) fn source(&self, entry: Entry) -> Result<Pack, BackupError> {
+        let stored = self.blob(entry.name)?;
+        let pack = if entry.name.kind == BlobKind::Piece {
+            let first = u32::from(entry.detail) * PIECE_BLOCKS as u32;
+            let numbers = (first..first + PIECE_BLOCKS as u32).collect();
+            piece::decode(&stored, PIECE_BYTES as usize).map(|blocks| Pack { numbers, blocks: blocks.into() })
+        } else {
+            Pack::decode(stored)
+        };
+        pack.ok_or_else(|| BackupError::damaged(&self.blob_name(entry.name), "it has no blocks of a disk"))
+    }
+
+    /// Stores the note that a blob has failed with this error, so that the next backup does without that blob.
+    pub(crate) fn note_damage(&self, blob: BlobName, error: &BackupError) -> Result<(), BackupError> {
+        self.objects.put(&self.note_name(blob), &format!("{error}\n").into_bytes().into())
     }
 
     /// Reads one twin of the map of a part.

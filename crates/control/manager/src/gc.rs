@@ -210,7 +210,7 @@ impl Report {
     fn describe(&mut self, state: &State) {
         self.deleted = state.record.life != Life::Live;
         if state.has_stand_in() {
-            let reason = "what is deleted keeps its space until each node, drive and copy that `sealblk status` cannot read is back or removed";
+            let reason = "what is deleted keeps its space until each node, drive and copy that `sealblk status` misses is back or given up";
             self.obstacle = Some(reason.to_owned());
         }
         if state.record.may_get_snapshots_back {

@@ -87,6 +87,10 @@ fn pvcs_of_a_pod_stay_a_group_without_it_and_a_label_joins_others() {
 
     cluster.kubectl(&["-n", &vms, "label", "pvc", "--all", "sealblk.io/backup-group=shop"]);
     assert!(fail(&mut site.backup(&night)).contains("is in use on another host than the others"));
+    let later = site.platform.controller.namespace("later");
+    let said =
+        String::from_utf8(site.restore(&format!("restore-pvcs {vms} target --namespace {later}")).stderr).unwrap();
+    assert!(said.contains(&format!("Their last common instant is {vms}/log@")), "{said}");
 
     cluster.kubectl(&["-n", &vms, "delete", "pod", "db-0", "--force"]);
     for volume in [&data, &log] {

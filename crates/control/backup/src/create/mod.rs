@@ -7,6 +7,7 @@
 //! | `changes` | finds the pieces that may differ from the backup before |
 //! | `plan` | decides which blocks of a part are read |
 //! | `packing` | reads the blocks for one pack |
+//! | `repacking` | moves the last blocks of nearly unused packs |
 //! | `upload` | stores the blobs that the target lacks |
 //! | `storing` | works on many packs at once, and writes the maps and the list |
 
@@ -15,10 +16,12 @@ mod changes;
 mod claim;
 mod packing;
 mod plan;
+mod repacking;
 mod storing;
 mod upload;
 
 use std::io;
+use std::sync::atomic::AtomicBool;
 
 use crate::delete::abandon;
 use crate::inventory::Inventory;
@@ -145,7 +148,8 @@ fn store_backup(
     let storing = Storing {
         planner: Planner { source: new.source, changes: &changes, base: base.as_ref(), stock: stock.as_ref() },
         uploader: Uploader::new(archive, id, stock.as_ref()),
-        threads: archive.objects.concurrency(),
+        archive,
+        is_over: AtomicBool::new(false),
     };
     let stored = storing.store_all(watcher)?;
     Mark::unfinished(id).store(archive)?;

@@ -4,7 +4,7 @@ use std::io;
 use std::ops::Range;
 
 use super::Source;
-use super::plan::{Earlier, Need, Reading};
+use super::plan::{Earlier, Reading};
 use super::upload::Uploader;
 use crate::blob::{BlobKind, BlobName};
 use crate::map::{Fingerprint, Map, PieceMap};
@@ -55,7 +55,8 @@ enum Place {
 #[derive(Clone, Copy)]
 enum Content {
     AsBefore,
-    ChangedInPart,
+    /// Some blocks were stored without the others. Even a block that has not changed may have rotted on the disk.
+    Uncompared,
     New(Fingerprint),
 }
 
@@ -66,7 +67,7 @@ impl Packed {
             let piece = map.piece_mut(update.piece);
             match update.content {
                 Content::AsBefore => {}
-                Content::ChangedInPart => piece.fingerprint = None,
+                Content::Uncompared => piece.fingerprint = None,
                 Content::New(fingerprint) => {
                     *piece = PieceMap::HOLE;
                     piece.fingerprint = Some(fingerprint);
@@ -106,32 +107,25 @@ impl Packer<'_> {
         let block_count = self.extent.block_count(reading.piece);
         let wanted: Vec<usize> = match reading.comparison {
             Some(_) => (0..block_count).collect(),
-            None => reading.needed().filter(|&block| block < block_count).collect(),
+            None => reading.lacking().filter(|&block| block < block_count).collect(),
         };
         let mut lost = Vec::new();
         for near in wanted.chunk_by(|one, next| next - one <= GAP_BLOCKS_MAX) {
             packed.read_bytes += self.read(range.start, near, ciphertext, &mut lost)?;
         }
 
-        let mut needs = reading.needs;
-        let content = match reading.comparison {
-            Some(earlier) => self.compare(ciphertext, earlier, &mut needs),
-            None if reading.has_changes => Content::ChangedInPart,
-            None if lost.iter().any(|&block| needs[block] == Need::Lacking) => Content::ChangedInPart,
-            None => Content::AsBefore,
-        };
-        for &block in &lost {
-            if reading.comparison.is_none() && needs[block] == Need::Moved {
-                // The target has the only good copy of this block.
-                needs[block] = Need::None;
-            } else {
-                let bytes = block_range(block, ciphertext.len());
-                packed.lost.push(range.start + bytes.start as u64..range.start + bytes.end as u64);
-            }
+        for bytes in lost.into_iter().map(|block| block_range(block, ciphertext.len())) {
+            packed.lost.push(range.start + bytes.start as u64..range.start + bytes.end as u64);
         }
 
+        let mut is_lacking = reading.is_lacking;
+        let content = match reading.comparison {
+            Some(earlier) => self.compare(ciphertext, earlier, &mut is_lacking),
+            None if wanted.is_empty() => Content::AsBefore,
+            None => Content::Uncompared,
+        };
         let mut places = [Place::AsBefore; PIECE_BLOCKS];
-        for block in wanted.into_iter().filter(|&block| needs[block] != Need::None) {
+        for block in wanted.into_iter().filter(|&block| is_lacking[block]) {
             let bytes = &ciphertext[block_range(block, ciphertext.len())];
             if is_zero(bytes) {
                 places[block] = Place::Hole;
@@ -169,14 +163,14 @@ impl Packer<'_> {
         Ok(span_bytes)
     }
 
-    /// Compares a whole piece with what the base has, and corrects the `needs` of its blocks.
-    fn compare(&self, ciphertext: &[u8], earlier: Earlier, needs: &mut [Need; PIECE_BLOCKS]) -> Content {
+    /// Compares a whole piece with what the base has, and corrects which blocks the target lacks.
+    fn compare(&self, ciphertext: &[u8], earlier: Earlier, is_lacking: &mut [bool; PIECE_BLOCKS]) -> Content {
         if let Earlier::Blob(name) = earlier
             && let Some(stored) = piece::encode(ciphertext)
             && name.kind.digest(&stored) == name.digest
         {
             if self.damaged.contains(&name) && self.uploader.mend(name, &stored.into()) {
-                needs.fill(Need::None);
+                is_lacking.fill(false);
             }
             return Content::AsBefore;
         }
@@ -184,7 +178,7 @@ impl Packer<'_> {
         if matches!(earlier, Earlier::Fingerprint(same) if same == fingerprint) {
             return Content::AsBefore;
         }
-        needs.fill(Need::Lacking);
+        is_lacking.fill(true);
         Content::New(fingerprint)
     }
 }

@@ -1,4 +1,4 @@
-//! Decides which blocks of a part a backup reads: those that have changed, and those whose source is damaged or has to go.
+//! Decides which blocks of a part a backup reads: those that have changed, and those whose source is damaged.
 
 use std::io;
 
@@ -46,23 +46,12 @@ pub struct Plan {
 pub struct Reading {
     /// The position of the piece in its part.
     pub piece: usize,
-    pub needs: [Need; PIECE_BLOCKS],
-    /// True if the disk has named some blocks of the piece as changed.
-    pub has_changes: bool,
+    /// For each block, whether it has changed or its source is damaged.
+    pub is_lacking: [bool; PIECE_BLOCKS],
     /// Set if the piece is read whole. Then all its blocks have changed, unless it equals what the base has.
     pub comparison: Option<Earlier>,
     /// How much of the backup's progress the reading stands for.
     pub progress_bytes: u64,
-}
-
-/// Why a block is stored.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Need {
-    None,
-    /// The block has changed, or its source is damaged.
-    Lacking,
-    /// Its source is good, and is to leave the list.
-    Moved,
 }
 
 /// What the base tells of the content of a whole piece.
@@ -72,14 +61,6 @@ pub enum Earlier {
     Fingerprint(Fingerprint),
     /// This blob is the whole piece.
     Blob(BlobName),
-}
-
-/// What becomes of a source of the base.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Fate {
-    Stays,
-    Emptied,
-    Damaged,
 }
 
 impl Planner<'_> {
@@ -107,21 +88,20 @@ impl Planner<'_> {
             readings = self.read_all(extent)?;
         }
 
-        let usage = usage_after(&readings, &map, earlier.sources.len());
-        let fates = choose_fates(&earlier, &usage, &damaged, readings.iter().flatten().map(Reading::new_blocks).sum());
-        let damaged_sources = (0..fates.len()).filter(|&source| fates[source] == Fate::Damaged && usage[source] > 0);
-        let mended_blobs = (damaged_maps + damaged_sources.count()) as u64;
-        let mut packs = Vec::new();
+        let usage = map.usage(earlier.sources.len());
+        let is_missed = |source: &usize| usage[*source] > 0 && damaged.contains(&earlier.sources[*source].name);
+        let missed: Vec<usize> = (0..usage.len()).filter(is_missed).collect();
+        let mended_blobs = (damaged_maps + missed.len()) as u64;
         let mut plan = Plan { extent, earlier, map, damaged, mended_blobs, packs: Vec::new() };
-        for (source, &fate) in fates.iter().enumerate().filter(|(_, fate)| **fate != Fate::Stays) {
-            if fate == Fate::Damaged && plan.can_repeat(source, &readings) {
-                packs.push(plan.readings_of(source));
+        for source in missed {
+            if plan.can_repeat(source, &readings) {
+                let repeated = plan.readings_of(source);
+                plan.packs.push(repeated);
             } else {
-                plan.add_blocks_of(source, fate, &mut readings);
+                plan.add_blocks_of(source, &mut readings);
             }
         }
-        packs.extend(divide(readings));
-        plan.packs = packs;
+        plan.packs.extend(divide(readings));
         Ok(Step::Change(plan))
     }
 
@@ -160,10 +140,7 @@ impl Planner<'_> {
             let blocks = piece * PIECE_BLOCKS..piece * PIECE_BLOCKS + extent.block_count(piece);
             match changed_blocks.as_ref().and_then(|changed| changed.get(blocks)).filter(|_| is_told) {
                 Some(changed) if changed.contains(&false) => {
-                    reading.has_changes = changed.contains(&true);
-                    for (need, _) in reading.needs.iter_mut().zip(changed).filter(|(_, is_changed)| **is_changed) {
-                        *need = Need::Lacking;
-                    }
+                    reading.is_lacking[..changed.len()].copy_from_slice(changed)
                 }
                 _ => reading.comparison = Some(Earlier::of(piece, extent, earlier, map)),
             }
@@ -200,11 +177,9 @@ impl Plan {
     fn can_repeat(&self, source: usize, readings: &[Option<Reading>]) -> bool {
         let entry = self.earlier.sources[source];
         let is_unchanged = |reading: &Reading, block: usize| {
-            readings[reading.piece]
-                .as_ref()
-                .is_none_or(|other| other.comparison.is_none() && other.needs[block] == Need::None)
+            readings[reading.piece].as_ref().is_none_or(|other| other.comparison.is_none() && !other.is_lacking[block])
         };
-        let unchanged_in = |reading: &Reading| reading.needed().filter(|&block| is_unchanged(reading, block)).count();
+        let unchanged_in = |reading: &Reading| reading.lacking().filter(|&block| is_unchanged(reading, block)).count();
         let unchanged: usize = self.readings_of(source).iter().map(unchanged_in).sum();
         entry.name.kind == BlobKind::Pack && unchanged == usize::from(entry.detail)
     }
@@ -212,22 +187,17 @@ impl Plan {
     /// The readings of all blocks that a damaged source has.
     fn readings_of(&self, source: usize) -> Vec<Reading> {
         let mut readings = vec![None; self.extent.piece_count()];
-        self.add_blocks_of(source, Fate::Damaged, &mut readings);
+        self.add_blocks_of(source, &mut readings);
         readings.into_iter().flatten().collect()
     }
 
-    fn add_blocks_of(&self, source: usize, fate: Fate, readings: &mut [Option<Reading>]) {
-        let need = if fate == Fate::Damaged { Need::Lacking } else { Need::Moved };
+    fn add_blocks_of(&self, source: usize, readings: &mut [Option<Reading>]) {
         for (piece, piece_map) in self.map.pieces.iter().enumerate() {
             for run in piece_map.runs().filter(|run| run.source == source) {
                 let reading = readings[piece].get_or_insert_with(|| Reading::new(piece));
-                for unneeded in reading.needs[run.blocks].iter_mut().filter(|present| **present == Need::None) {
-                    *unneeded = need;
-                }
+                reading.is_lacking[run.blocks].fill(true);
                 // A piece that has not changed gets its old name again.
-                if fate == Fate::Damaged
-                    && let earlier @ Earlier::Blob(_) = Earlier::of(piece, self.extent, &self.earlier, &self.map)
-                {
+                if let earlier @ Earlier::Blob(_) = Earlier::of(piece, self.extent, &self.earlier, &self.map) {
                     reading.comparison = Some(earlier);
                 }
             }
@@ -237,26 +207,17 @@ impl Plan {
 
 impl Reading {
     fn new(piece: usize) -> Reading {
-        Reading { piece, needs: [Need::None; PIECE_BLOCKS], has_changes: false, comparison: None, progress_bytes: 0 }
+        Reading { piece, is_lacking: [false; PIECE_BLOCKS], comparison: None, progress_bytes: 0 }
     }
 
-    /// The blocks that have a need.
-    pub fn needed(&self) -> impl Iterator<Item = usize> {
-        (0..PIECE_BLOCKS).filter(|&block| self.needs[block] != Need::None)
+    /// The blocks that the target is known to lack.
+    pub fn lacking(&self) -> impl Iterator<Item = usize> {
+        (0..PIECE_BLOCKS).filter(|&block| self.is_lacking[block])
     }
 
     /// The most blocks that the reading adds to its pack.
     pub fn blocks_max(&self) -> usize {
-        if self.comparison.is_some() { PIECE_BLOCKS } else { self.needed().count() }
-    }
-
-    /// Whether a block is expected to leave its source. A piece that can be compared is expected to be as it was.
-    fn replaces(&self, block: usize) -> bool {
-        matches!(self.comparison, Some(Earlier::Unknown)) || self.needs[block] != Need::None
-    }
-
-    fn new_blocks(&self) -> usize {
-        (0..PIECE_BLOCKS).filter(|&block| self.replaces(block)).count()
+        if self.comparison.is_some() { PIECE_BLOCKS } else { self.lacking().count() }
     }
 }
 
@@ -272,47 +233,6 @@ impl Earlier {
             (None, None) => Earlier::Unknown,
         }
     }
-}
-
-/// For each source, how many of its blocks stay in use after these readings.
-fn usage_after(readings: &[Option<Reading>], map: &Map, source_count: usize) -> Vec<usize> {
-    let mut usage = map.usage(source_count);
-    for reading in readings.iter().flatten() {
-        for run in map.piece(reading.piece).runs() {
-            usage[run.source] -= run.blocks.filter(|&block| reading.replaces(block)).count();
-        }
-    }
-    usage
-}
-
-/// Chooses the sources that a backup empties, so that a restore fetches few blobs and little that it does not use.
-fn choose_fates(earlier: &Part, usage: &[usize], damaged: &[BlobName], new_blocks: usize) -> Vec<Fate> {
-    let sources = &earlier.sources;
-    let is_pack = |source: usize| sources[source].name.kind == BlobKind::Pack;
-    let size = |source: usize| if is_pack(source) { usize::from(sources[source].detail).max(1) } else { PIECE_BLOCKS };
-    let first_fate = |source: usize| if damaged.contains(&sources[source].name) { Fate::Damaged } else { Fate::Stays };
-    let mut fates: Vec<Fate> = (0..sources.len()).map(first_fate).collect();
-    let mut staying: Vec<usize> = (0..sources.len()).filter(|&at| fates[at] == Fate::Stays && usage[at] > 0).collect();
-
-    let is_small = |source: &usize| is_pack(*source) && size(*source) < pack::BLOCKS_MAX / 2;
-    if staying.iter().copied().filter(is_small).count() > SMALL_PACKS_MAX {
-        for source in staying.extract_if(.., |source| is_small(source)) {
-            fates[source] = Fate::Emptied;
-        }
-    }
-
-    let used_blocks = usage.iter().sum::<usize>() + new_blocks;
-    let unused_in = |source: usize| size(source).saturating_sub(usage[source]);
-    let mut unused_blocks: usize = staying.iter().copied().map(unused_in).sum();
-    staying.sort_by_key(|&source| usage[source] * pack::BLOCKS_MAX / size(source));
-    for source in staying {
-        if unused_blocks * 100 <= used_blocks * UNUSED_PERCENT_MAX {
-            break;
-        }
-        fates[source] = Fate::Emptied;
-        unused_blocks -= unused_in(source);
-    }
-    fates
 }
 
 /// Divides the readings of a part among packs.
@@ -336,8 +256,3 @@ fn divide(readings: Vec<Option<Reading>>) -> Vec<Vec<Reading>> {
     }
     packs
 }
-
-/// With more packs of under half the full size, a part has all of them emptied.
-const SMALL_PACKS_MAX: usize = 32;
-/// How much a restore may fetch beyond the data of a part.
-const UNUSED_PERCENT_MAX: usize = 75;

@@ -1,18 +1,20 @@
 //! Carries the plans of a backup out, with many packs at once, and writes its list.
 
 use std::iter;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
 use super::changes::Changes;
 use super::packing::{Packed, Packer};
 use super::plan::{Plan, Planner, Step};
+use super::repacking::Repacker;
 use super::upload::Uploader;
 use crate::blob::BlobKind;
 use crate::list::ListWriter;
 use crate::lost::RANGES_MAX;
 use crate::part::{Entry, PART_BYTES, PART_PIECES, Part};
-use crate::{BackupError, BlobList, LostRanges, Watcher};
+use crate::{Archive, BackupError, BlobList, LostRanges, Watcher};
 use block_io::pass::{Flight, JobKind, Pass, PieceBuffers};
 use process::locks::lock;
 
@@ -20,7 +22,9 @@ use process::locks::lock;
 pub struct Storing<'a> {
     pub planner: Planner<'a>,
     pub uploader: Uploader<'a>,
-    pub threads: usize,
+    pub archive: Archive<'a>,
+    /// Set when the threads are to end.
+    pub is_over: AtomicBool,
 }
 
 /// The result of [`Storing::store_all`].
@@ -75,35 +79,20 @@ impl Storing<'_> {
     pub fn store_all(&self, watcher: &mut dyn Watcher) -> Result<Stored, BackupError> {
         let Planner { source, changes, base, .. } = self.planner;
         let size_bytes = source.snapshot().size_bytes;
-        let mut list = ListWriter::default();
-        let mut totals = Totals::default();
-        let mut lost = LostRanges::default();
-        let mut pass = Pass::new(JobKind::Backup, Some(changes.data.bytes(size_bytes)), watcher);
+        let pass = Pass::new(JobKind::Backup, Some(changes.data.bytes(size_bytes)), watcher);
+        let threads = self.archive.objects.concurrency();
         let buffers = PieceBuffers::default();
         let parts = parts_with_data(base.map(|base| &base.list), changes, size_bytes);
         thread::scope(|scope| {
-            let planning = Flight::start(scope, self.threads.min(PLANNERS), parts, |part| self.planner.plan(part))?;
+            let planning = Flight::start(scope, threads.min(PLANNERS), parts, |part| self.planner.plan(part))?;
             let jobs = planning.with_depth(PLANNERS).into_results().flat_map(|step| match step {
                 Ok(step) => jobs_of(step).into_iter().map(Ok).collect(),
                 Err(error) => vec![Err(error)],
             });
-            let flight = Flight::start(scope, self.threads, jobs, |job| self.work(job, &buffers))?;
-            while let Some(outcome) = pass.next_piece(&flight)? {
-                if let Some(finished) = outcome.finished {
-                    list.append(&finished.part)?;
-                    for range in finished.lost.0 {
-                        lost.add(range);
-                    }
-                    if lost.0.len() > RANGES_MAX {
-                        return Err(BackupError::TooManyLosses);
-                    }
-                    totals.read_bytes += finished.read_bytes;
-                    totals.pieces += finished.part.data_pieces();
-                    totals.mended_blobs += finished.mended_blobs;
-                }
-                pass.advance_by(outcome.progress_bytes)?;
-            }
-            Ok(Stored { list: list.finish()?, lost, totals })
+            let flight = Flight::start(scope, threads, jobs, |job| self.work(job, &buffers))?;
+            let stored = collect(&flight.with_depth(JOBS_AHEAD), pass);
+            self.is_over.store(true, Ordering::Relaxed);
+            stored
         })
     }
 
@@ -126,7 +115,7 @@ impl Storing<'_> {
         Ok(Outcome { progress_bytes: readings.iter().map(|reading| reading.progress_bytes).sum(), finished })
     }
 
-    /// Stores the map of a part whose packs are stored.
+    /// Ends a part whose new packs are stored: empties old ones, and stores the map.
     fn finish(&self, plan: &Plan, packs: Vec<Packed>) -> Result<FinishedPart, BackupError> {
         let mut finished = FinishedPart { mended_blobs: plan.mended_blobs, ..FinishedPart::default() };
         let mut part = Part { maps: Vec::new(), ..plan.earlier.clone() };
@@ -137,6 +126,8 @@ impl Storing<'_> {
             finished.read_bytes += packed.read_bytes;
             finished.lost = finished.lost.joined_with(&LostRanges(packed.lost));
         }
+        let repacker = Repacker { archive: self.archive, uploader: &self.uploader, is_over: &self.is_over };
+        repacker.repack(&mut map, &mut part.sources, plan.earlier.sources.len())?;
         map.compact(&mut part.sources);
 
         let has_only_pieces = part.sources.iter().all(|source| source.name.kind == BlobKind::Piece);
@@ -157,6 +148,29 @@ impl OpenPart {
         all[position] = Some(packed);
         all.iter().all(Option::is_some).then(|| all.drain(..).flatten().collect())
     }
+}
+
+/// Writes the list of the parts, as their jobs end.
+fn collect(flight: &Flight<Outcome, BackupError>, mut pass: Pass<'_>) -> Result<Stored, BackupError> {
+    let mut list = ListWriter::default();
+    let mut totals = Totals::default();
+    let mut lost = LostRanges::default();
+    while let Some(outcome) = pass.next_piece(flight)? {
+        if let Some(finished) = outcome.finished {
+            list.append(&finished.part)?;
+            for range in finished.lost.0 {
+                lost.add(range);
+            }
+            if lost.0.len() > RANGES_MAX {
+                return Err(BackupError::TooManyLosses);
+            }
+            totals.read_bytes += finished.read_bytes;
+            totals.pieces += finished.part.data_pieces();
+            totals.mended_blobs += finished.mended_blobs;
+        }
+        pass.advance_by(outcome.progress_bytes)?;
+    }
+    Ok(Stored { list: list.finish()?, lost, totals })
 }
 
 fn jobs_of(step: Step) -> Vec<Job> {
@@ -191,3 +205,5 @@ fn parts_with_data(
 
 /// How many parts are planned at once. A plan takes up to a MiB.
 const PLANNERS: usize = 8;
+/// The other threads go on with several parts while one ends its part.
+const JOBS_AHEAD: usize = 256;

@@ -6,11 +6,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::{mem, thread};
 
-use crate::blob::BlobKind;
 use crate::map::Map;
-use crate::pack::{BLOCK, Pack};
-use crate::part::{Extent, PIECE_BLOCKS, Part};
-use crate::{Archive, BackupError, BlobList, LostRanges, Manifest, PIECE_BYTES, Watcher, piece};
+use crate::pack::Pack;
+use crate::part::{Extent, Part};
+use crate::{Archive, BackupError, BlobList, LostRanges, Manifest, PIECE_BYTES, Watcher};
 use assembly::{Assembled, Assembly, Schedule};
 use block_io::pass::{Flight, JobKind, Pass};
 
@@ -150,21 +149,17 @@ impl Backup<'_> {
         Ok(Fetched { fetch, pack })
     }
 
-    /// Fetches a source. A piece becomes a pack with all its blocks.
     fn fetch_source(&self, schedule: &Schedule, position: usize) -> Result<Pack, BackupError> {
         let used = schedule.uses[position];
         let entry = schedule.part.sources[used.source];
-        let stored = self.archive.blob(entry.name)?;
-        let pack = if entry.name.kind == BlobKind::Piece {
-            let first = u32::from(entry.detail) * PIECE_BLOCKS as u32;
-            let numbers = (first..first + PIECE_BLOCKS as u32).collect();
-            piece::decode(&stored, PIECE_BLOCKS * BLOCK).map(|blocks| Pack { numbers, blocks: blocks.into() })
-        } else {
-            Pack::decode(stored)
-        };
-        let misfit =
-            || BackupError::damaged(&self.archive.blob_name(entry.name), "it does not fit its place in the disk");
-        pack.filter(|pack| schedule.is_served_by(used, pack)).ok_or_else(misfit)
+        let pack = self.archive.source(entry)?;
+        if !schedule.is_served_by(used, &pack) {
+            return Err(BackupError::damaged(
+                &self.archive.blob_name(entry.name),
+                "it does not fit its place in the disk",
+            ));
+        }
+        Ok(pack)
     }
 
     /// Returns `None` for a blob that is lost, and that the read may skip.

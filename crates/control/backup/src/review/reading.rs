@@ -118,7 +118,7 @@ fn read(archive: Archive<'_>, due: &Due, may_write: bool) -> Result<Finding, Bac
     }
     let mut unrecorded = None;
     if may_write {
-        unrecorded = archive.objects.put(&archive.note_name(blob), &format!("{error}\n").into_bytes().into()).err();
+        unrecorded = archive.note_damage(blob, &error).err();
     }
     let is_new_damage = !due.was_in_doubt && matches!(error, BackupError::Damaged { .. });
     Ok(Finding { blob, condition, read_bytes: 0, is_new_damage, unrecorded })

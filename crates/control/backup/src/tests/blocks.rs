@@ -68,6 +68,11 @@ impl BlockDisk {
         self.changed.extend(self.versions.extract_if(blocks, |_, _| true).map(|(block, _)| block));
     }
 
+    /// Changes a block without a trace.
+    pub fn rot(&mut self, block: u64) {
+        self.versions.insert(block, u64::MAX);
+    }
+
     /// Changes the size. The rest of a short last block appears without a write.
     pub fn resize(&mut self, size_bytes: u64) {
         self.snapshot.size_bytes = size_bytes;

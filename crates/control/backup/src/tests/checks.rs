@@ -137,7 +137,7 @@ fn night_fetches_no_list_twice_and_reads_no_hole() {
     }
     disk.marks[1] = 0;
     target.fetched.lock().unwrap().clear();
-    assert_eq!(disk.good_night(&target, day(4)).read_bytes, 512, "the last block of a pack that is emptied");
+    assert_eq!(disk.good_night(&target, day(4)).read_bytes, 0);
     let mut lists = target.fetched.lock().unwrap().clone();
     lists.retain(|name| name.ends_with("/list"));
     assert_eq!(lists.len(), 4, "three that stay, and one that goes: {lists:#?}");

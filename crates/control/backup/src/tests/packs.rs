@@ -115,20 +115,50 @@ fn lost_pack_with_overwritten_blocks_is_replaced_from_the_disk() {
 }
 
 #[test]
-fn block_that_the_disk_has_lost_keeps_its_pack_although_that_is_emptied() {
+fn emptied_pack_brings_neither_the_rot_nor_the_losses_of_the_disk_into_the_backup() {
     let target = Memory::default();
     let mut disk = disk_with(1);
     disk.back_up(&target);
     let pack = target.names_with(".pack").remove(0);
-    disk.discard(2..MIB_BLOCKS);
-    disk.write(5..6);
+    disk.write(2..MIB_BLOCKS);
+    let sound = disk.clone();
     disk.lost.insert(0);
+    disk.rot(1);
 
     let created = disk.back_up(&target);
 
     assert!(created.manifest.contents.lost.is_empty());
-    assert!(target.pieces_of(created.manifest.id).unwrap().contains(&pack));
-    disk.compare(&target, created.manifest.id).unwrap();
+    assert!(!target.pieces_of(created.manifest.id).unwrap().contains(&pack));
+    sound.compare(&target, created.manifest.id).unwrap();
+}
+
+#[test]
+fn pack_that_turns_out_damaged_when_it_is_emptied_is_replaced_by_the_next_backup() {
+    let target = Memory::default();
+    let mut disk = disk_with(1);
+    disk.back_up(&target);
+    target.flip_bit(&target.names_with(".pack")[0]);
+    disk.write(2..MIB_BLOCKS);
+    let second = disk.back_up(&target).manifest.id;
+    assert!(!prune(&target, "all").unwrap().has_whole(second));
+    let third = disk.back_up(&target).manifest.id;
+    disk.compare(&target, third).unwrap();
+}
+
+#[test]
+fn rot_that_has_replaced_a_lost_pack_leaves_with_the_next_comparison() {
+    let target = Memory::default();
+    let mut repaired = disk_with(1);
+    repaired.back_up(&target);
+    target.delete(&target.names_with(".pack")[0]).unwrap();
+    let mut rotten = repaired.clone();
+    rotten.rot(1);
+    rotten.back_up(&target);
+
+    repaired.tells = Telling::Nothing;
+    let id = repaired.back_up(&target).manifest.id;
+
+    repaired.compare(&target, id).unwrap();
 }
 
 #[test]
@@ -192,6 +222,10 @@ fn run_backups(random: &mut Rng) {
         let id = disk.back_up(&target).manifest.id;
         disk.compare(&target, id).unwrap();
         made.push((id, disk.clone()));
+        let packs = target.pieces_of(id).unwrap().into_iter().filter(|blob| blob.ends_with(".pack"));
+        let has_pieces = target.pieces_of(id).unwrap().iter().any(|blob| !blob.contains('.'));
+        let packed_bytes: usize = packs.map(|pack| target.length(&pack)).sum();
+        assert!(has_pieces || packed_bytes as u64 <= 2 * disk.data_bytes());
         match random.usize(..8) {
             0 => turn_into_pieces(&target, id).unwrap(),
             1 | 2 => target.pieces_of(id).unwrap().iter().filter(|_| random.usize(..3) == 0).for_each(|blob| {

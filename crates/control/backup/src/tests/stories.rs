@@ -7,12 +7,12 @@ use crate::review::{Swept, sweep};
 #[test]
 fn holes_and_equal_pieces_take_nothing() {
     let target = Memory::default();
-    let first = back_up(&target, &Image::of_marks(&[1, 0, 2, 3])).unwrap();
-    assert_eq!(target.blocks_stored_by(&first), 3);
+    let first = back_up(&target, &Image::of_marks(&[1, 0, 2, 3, 5])).unwrap();
+    assert_eq!(target.blocks_stored_by(&first), 4);
 
-    let image = Image::of_marks(&[1, 0, 4, 0]);
+    let image = Image::of_marks(&[1, 0, 4, 0, 5]);
     let second = back_up(&target, &image).unwrap();
-    assert_eq!((second.manifest.contents.pieces, target.blocks_stored_by(&second)), (2, 1));
+    assert_eq!((second.manifest.contents.pieces, target.blocks_stored_by(&second)), (3, 1));
     assert!(restore(&target, second.manifest.id).unwrap() == image.bytes);
 
     assert_eq!(back_up(&target, &image).unwrap().manifest.contents.added_bytes, 0);

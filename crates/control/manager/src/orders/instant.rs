@@ -100,6 +100,16 @@ impl Flaw {
     pub fn is_of_earlier_release(&self) -> bool {
         matches!(self, Flaw::EarlierRelease(_) | Flaw::Unordered(GroupMiss::EarlierRelease(_)))
     }
+
+    /// Of several flaws, the heaviest is reported. A failed order explains why its volumes are left elsewhere.
+    fn weight(&self) -> u8 {
+        match self {
+            Flaw::EarlierRelease(_) => 0,
+            Flaw::Elsewhere(_) => 1,
+            Flaw::Unordered(_) => 2,
+            Flaw::Interrupted(_) => 3,
+        }
+    }
 }
 
 impl WantedSnapshot<'_> {
@@ -155,9 +165,8 @@ fn attempt(wanted: &[WantedSnapshot<'_>]) -> TakenTogether {
         if outcome.as_ref().is_ok_and(|outcome| !member.wanted.is_own(outcome)) {
             member.flaw.get_or_insert(Flaw::Interrupted(volume.to_string()));
         }
-        if outcome.is_ok() && !matches!(taken.flaw, Some(Flaw::Interrupted(_) | Flaw::Unordered(_))) {
-            taken.flaw = member.flaw.or(taken.flaw);
-        }
+        let flaws = [member.flaw.filter(|_| outcome.is_ok()), taken.flaw];
+        taken.flaw = flaws.into_iter().flatten().max_by_key(Flaw::weight);
         taken.outcomes.push(outcome);
     }
     taken

@@ -18,8 +18,8 @@ pub fn obstacles(host: &Host, release: Release) -> Vec<Obstacle> {
             subject: format!("disk {name}"),
             what: format!("{release} restores no backup that {SINCE} has made in {target}"),
             remedy: Remedy::Later(format!(
-                "the nights of {release} make backups, but fail and free no space beside those. `sealblk backup verify {target} --disk {name}` of \
-                 {release} names them, and `sealblk backup delete {name}@BACKUP {target}` deletes one. Their packs go after the next upgrade"
+                "make a backup with {release} at once. Its nights fail and free no space beside the others. Then `sealblk backup verify {target} \
+                 --disk {name}` names those, and `sealblk backup delete {name}@BACKUP {target}` deletes one. Their packs go after the next upgrade"
             )),
         })
     };

@@ -48,10 +48,10 @@ fn carry_in_cluster(errand: &Errand<'_>, replicated: &Replicated) -> Result<Deli
     }
     let Ok(view) = replicated.view() else { return Ok(Delivery::NoWriter) };
     let Some(trip) = Trip::to_writer(errand.volume, replicated, &view) else { return Ok(Delivery::NoWriter) };
-    match trip.reach() {
+    // The writer may be a host outside the cluster, or have an earlier release.
+    let Ok(address) = trip.look_up() else { return Ok(Delivery::NoWriter) };
+    match trip.connect(&address) {
         Ok(line) => trip.deliver(errand, line),
-        // The writer may be a host outside the cluster, or have an earlier release.
-        Err(Missed::NoService { .. }) => Ok(Delivery::NoWriter),
         Err(missed) => Ok(Delivery::Missed(missed)),
     }
 }
@@ -73,22 +73,30 @@ impl<'a> Trip<'a> {
 
     /// Finds the address of the node, and connects to it.
     pub fn reach(&self) -> Result<Line, Missed> {
-        let no_service = || Missed::NoService { node: self.node.clone() };
-        if let Some(mut store) = self.replicated.place.site(&self.replicated.options().etcd) {
-            let address = address::look_up(&mut *store, &self.node).map_err(|error| self.unprepared(error.into()))?;
-            return self.connect(&address.ok_or_else(no_service)?);
-        }
-        let address = self.replicated.object().and_then(|object| object.order_address(&self.node).ok()?);
-        self.connect(&address.ok_or_else(no_service)?).map_err(|missed| match missed {
-            Missed::Unreachable { node, address, source } => Missed::DriverUnreachable { node, address, source },
-            missed => missed,
-        })
+        self.connect(&self.look_up()?)
+    }
+
+    /// The address at which the node takes orders.
+    fn look_up(&self) -> Result<String, Missed> {
+        let address = match self.replicated.place.site(&self.replicated.options().etcd) {
+            Some(mut store) => address::look_up(&mut *store, &self.node),
+            None => self.replicated.object().map_or(Ok(None), |object| object.order_address(&self.node)),
+        };
+        let address = address.map_err(|error| self.unprepared(error.into()))?;
+        address.ok_or_else(|| Missed::NoService { node: self.node.clone() })
     }
 
     /// Returns a connection on which the node waits for the order.
     fn connect(&self, address: &str) -> Result<Line, Missed> {
         let configs = self.replicated.host().map_err(|error| self.unprepared(error))?.tls.current();
-        let unreachable = |source| Missed::Unreachable { node: self.node.clone(), address: address.to_owned(), source };
+        let unreachable = |source| {
+            let node = self.node.clone();
+            let address = address.to_owned();
+            match self.replicated.place.object() {
+                Some(_) => Missed::DriverUnreachable { node, address, source },
+                None => Missed::Unreachable { node, address, source },
+            }
+        };
         let stream = open(address).map_err(unreachable)?;
         let mut line = self.shake_hands(stream, &configs)?;
         await_ready(&mut line, HANDSHAKE_TIME).map_err(unreachable)?;
