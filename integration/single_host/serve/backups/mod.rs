@@ -165,7 +165,8 @@ fn later_backups_read_only_what_was_written_or_discarded() {
         let without_base = disk.back_up();
         assert!(without_base.read_bytes >= 6 * MIB);
         let in_part = second.added_blocks + 2 * 255;
-        assert_eq!(without_base.added_blocks, 256 + in_part, "the changed MiB, and those that were stored in part");
+        let (changed, moved) = (256, 2 * 256);
+        assert_eq!(without_base.added_blocks, changed + in_part + moved, "the rest of the first pack has moved");
 
         for made in [first, second, without_base] {
             disk.assert_restores(&made.name, &made.content);
@@ -218,7 +219,7 @@ fn changes_are_found_in_every_page_of_a_large_disk() {
     assert_eq!(guest.ranges(WRITE_ZEROES, &[((33 << 30) / 512, 8, 1)]), OK);
     let changed = disk.back_up();
     assert_eq!(changed.read_bytes, 4 * 4096);
-    assert_eq!(disk.packs().len(), 1 + 3);
+    assert_eq!(disk.packs().len(), 1 + 3 + 1, "the first, three with changes, and the rest of the first");
 }
 
 #[test]
