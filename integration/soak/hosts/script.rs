@@ -56,6 +56,13 @@ pub fn of_step(step: &Step, model: &Model, facts: &Facts) -> Vec<Line> {
     for line in lines.iter_mut().filter(|line| model.old_hosts.contains(&line.host)) {
         line.text = format!("({}) && sync /etc/systemd/system/multi-user.target.wants", line.text);
     }
+    // Nor does it make the removal of a disk's folder durable.
+    if let Step::Disk { disk, does: DiskAction::Remove | DiskAction::Erase } = step
+        && let home = model.disks[disk].host
+        && model.old_hosts.contains(&home)
+    {
+        lines.push(line(home, "timeout 5 sync /var/lib/sealblk /var/lib/sealblk/_drives/*/*; true".to_owned()));
+    }
     lines
 }
 

@@ -57,6 +57,11 @@ fn new_services_outlast_a_power_cut() {
 }
 
 #[test]
+fn removed_disk_stays_away_after_a_power_cut() {
+    play(include_str!("removed_disk_stays_away_after_a_power_cut.story"));
+}
+
+#[test]
 fn name_of_a_removed_restore_is_free() {
     play(include_str!("name_of_a_removed_restore_is_free.story"));
 }

@@ -101,8 +101,16 @@ pub fn finish_deletion(dir: &Path) -> Result<bool, StoreError> {
     }
     sync(&folder, dir)?;
     remove(&dir.join(DELETED_FILE))?;
+    let above = dir.join("..").canonicalize().map_err(StoreError::io(dir, "resolve"))?;
     // This fails if there are other files, or if a disk is mounted here.
-    Ok(fs::remove_dir(dir).is_ok())
+    if fs::remove_dir(dir).is_err() {
+        return sync(&folder, dir).map(|()| false);
+    }
+    // A user may have the right to change a folder without the right to open it.
+    if let Ok(parent) = File::open(&above) {
+        sync(&parent, &above)?;
+    }
+    Ok(true)
 }
 
 /// Whether a clone may hold the volume. One without layers has no clones, and is deleted on a full disk, too.

@@ -16,6 +16,7 @@ use crate::new_settings::Place;
 use crate::systemd::State;
 use crate::{DiskError, Host, crash};
 use disk_format::node_root::{copy_dir, drive_dir};
+use manager::durable::sync_folder_of;
 use manager::installed::DiskFile;
 use manager::operations::create::discard_empty_copies;
 use manager::wrapped_keys::{self, WrappedKeys};
@@ -240,7 +241,8 @@ fn remove_half_made(dir: &Path) -> io::Result<()> {
             fs::remove_file(entry.path())?;
         }
     }
-    fs::remove_dir_all(dir)
+    fs::remove_dir_all(dir)?;
+    sync_folder_of(dir)
 }
 
 /// The first file that the creation of a volume writes. Its last step renames that file.

@@ -25,6 +25,7 @@ use disk_format::layers::LayerList;
 use disk_format::mirror::{Mirror, MirrorError};
 use disk_format::node_root::drive_dir;
 use disk_format::{LockMode, Store, StoreError};
+use manager::durable::sync_folder_of;
 use manager::installed::{DiskFile, is_same};
 use manager::local_drives::FolderFault;
 use manager::operations::rename::FolderMove;
@@ -353,7 +354,10 @@ fn relocation_of(host: &Host, name: &DiskName) -> Option<Relocation> {
 
 fn remove_folder(dir: &Path) -> Result<(), DiskError> {
     crash::point();
-    if is_taken(dir) { fs::remove_dir_all(dir).map_err(not_changed(dir)) } else { Ok(()) }
+    if !is_taken(dir) {
+        return Ok(());
+    }
+    fs::remove_dir_all(dir).and_then(|()| sync_folder_of(dir)).map_err(not_changed(dir))
 }
 
 fn refusal(name: &DiskName, reason: RelocateRefusal) -> DiskError {
