@@ -5,14 +5,11 @@ use std::time::Duration;
 
 use super::Failures;
 use super::restore::{RestoreArgs, restore};
-use super::restore_group::with_common_instant;
-use crate::cli::disk::host::this_host;
+use super::restore_group::{has_disk, with_common_instant};
 use crate::cli::{CliError, one_line, output, shell_word, signals};
 use backup::{Archive, BackupId, Groups, Manifest, Target};
 use host_disks::lost::Loss;
-use host_disks::restore::is_whole_disk;
 use manager::operations::backup::{BackupRef, Found, find};
-use model::DiskName;
 
 /// The backups of one volume.
 struct Candidate {
@@ -35,6 +32,8 @@ pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
     }
     let stop = signals::stop().map_err(CliError::Signals)?;
     let mut groups = Groups::of(&target);
+    let on_host = by_name.iter().filter(|(name, _)| has_disk(name)).flat_map(|(_, volumes)| volumes);
+    let on_host: Vec<Manifest> = on_host.map(|volume| volume.newest.clone()).collect();
     for (name, mut volumes) in by_name {
         if matches!(signals::is_asked(&stop, Duration::ZERO), Ok(true)) {
             return Err(CliError::Backups("stopped: the same command restores the remaining disks".to_owned()));
@@ -51,11 +50,11 @@ pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
             ))?;
             continue;
         }
-        if name.parse::<DiskName>().is_ok_and(|name| is_whole_disk(&this_host(), &name)) {
+        if has_disk(&name) {
             output::show(&format!("left out {name}: this host has that disk\n"))?;
             continue;
         }
-        let found = backup_to_restore(&target, &chosen.newest, &mut groups);
+        let found = backup_to_restore(&target, &chosen.newest, &on_host, &mut groups);
         if let Err(error) = found.and_then(|found| restore(args, None, &target, &found, given.as_ref(), Loss::Proven)) {
             failures.note(format!("disk {name}: {error}"));
         }
@@ -64,14 +63,30 @@ pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
 }
 
 /// The `newest` backup of a volume. If that has a group, the newest backup whose group is complete.
+///
+/// `on_host` has the newest backups of the disks that the host had before. Their instants are not known.
 fn backup_to_restore<'a>(
     target: &'a Target,
     newest: &Manifest,
+    on_host: &[Manifest],
     groups: &mut Groups<'_>,
 ) -> Result<Found<'a>, CliError> {
     let volume = newest.disk.volume;
     let found = find(target, &BackupRef { disk: volume.to_string(), id: None })?;
-    Ok(Found { id: with_common_instant(newest, groups)?, ..found })
+    let id = with_common_instant(newest, groups)?;
+    let Some(group) = found.archive.manifest(id)?.provenance.group else { return Ok(Found { id, ..found }) };
+    for other in on_host.iter().filter(|other| group.volumes.contains(&other.disk.volume)) {
+        let Some(fitting) = groups.backup_of(other.disk.volume, &group)? else { continue };
+        let name = one_line(&other.disk.name);
+        if fitting != other.id {
+            return Err(CliError::Backups(format!(
+                "this host has the disk {name} of its VM, perhaps from a later backup than {name}@{fitting}. Remove that disk and repeat the \
+                 command, or restore {volume}@{id} by itself"
+            )));
+        }
+        log::warn!("{} fits the disk {name} only if that has come from {name}@{fitting}", one_line(&newest.disk.name));
+    }
+    Ok(Found { id, ..found })
 }
 
 /// The volumes of a target, by the names in their newest backups.

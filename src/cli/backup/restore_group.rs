@@ -4,9 +4,11 @@ use std::fs;
 
 use super::Failures;
 use super::restore::{RestoreArgs, restore};
+use crate::cli::disk::host::this_host;
 use crate::cli::{CliError, one_line, output};
 use backup::{Archive, BackupId, Groups, Manifest, Target};
 use host_disks::lost::Loss;
+use host_disks::restore::is_whole_disk;
 use manager::operations::backup::{BackupRef, Found, find};
 use model::DiskName;
 
@@ -14,6 +16,12 @@ pub fn run(args: &RestoreArgs, wanted: &BackupRef) -> Result<(), CliError> {
     let target = args.target.open(None)?;
     let given = args.given_ring()?;
     let members = members_of(&target, wanted)?;
+    if let Some(taken) = members.iter().find(|member| args.dir.is_none() && has_disk(&member.disk.name)) {
+        let name = one_line(&taken.disk.name);
+        return Err(CliError::Backups(format!(
+            "this host has a disk {name}, and a restore overwrites nothing: rename or remove that disk, or add --dir"
+        )));
+    }
     if let Some(dir) = &args.dir {
         fs::create_dir_all(dir).map_err(|source| CliError::Open { path: dir.clone(), source })?;
     }
@@ -27,6 +35,11 @@ pub fn run(args: &RestoreArgs, wanted: &BackupRef) -> Result<(), CliError> {
         }
     }
     failures.into_result("disks were not restored whole: restore each of them as DISK@BACKUP before you start the VM")
+}
+
+/// Whether this host has a whole disk with the name in a backup.
+pub(super) fn has_disk(name: &str) -> bool {
+    name.parse::<DiskName>().is_ok_and(|name| is_whole_disk(&this_host(), &name))
 }
 
 /// The backups of the wanted group. Fails if one is missing.

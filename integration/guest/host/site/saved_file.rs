@@ -10,6 +10,7 @@ fn saved_file_opens_what_the_commands_say_and_nothing_that_was_erased() {
     key_on_a_stick_is_wrapped_only_on_request(&site);
     removed_disk_stays_in_its_backups_unless_it_is_erased(&site);
     typed_key_restores_all_disks_on_a_new_host(&site);
+    disks_of_a_group_are_not_mixed_with_those_of_the_host(&site);
     earlier_file_opens_old_things_and_replaces_nothing(&site);
     file_with_a_passphrase_opens_only_with_it(&site);
 }
@@ -135,6 +136,17 @@ fn typed_key_restores_all_disks_on_a_new_host(site: &Site) {
     assert!(
         site.fail(B, "sealblk backup restore --all /backups").contains("may be of another disk with the same name")
     );
+}
+
+fn disks_of_a_group_are_not_mixed_with_those_of_the_host(site: &Site) {
+    site.run(B, "mkdir /groups && sealblk disk add base --size 4M && sealblk disk add log --size 4M");
+    let back_up = "sealblk backup create base log /groups";
+    site.run(B, &format!("{back_up} && sleep 1 && {back_up} && sealblk disk remove log --yes"));
+    assert!(site.fail(B, "sealblk backup restore log /groups --group").contains("this host has a disk base"));
+
+    site.run(B, "rm $(grep -lr '\"name\": *\"log\"' /groups/*/backups | sort | tail -n 1 | sed 's/[.][^/]*$//')*");
+    assert!(site.fail(B, "sealblk backup restore --all /groups").contains("this host has the disk base of its VM"));
+    site.run(B, "sealblk disk remove base --yes && sealblk backup restore --all /groups");
 }
 
 fn earlier_file_opens_old_things_and_replaces_nothing(site: &Site) {
