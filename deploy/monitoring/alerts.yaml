@@ -326,7 +326,7 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: "{{ $value }} backups of {{ $labels.name }} cannot be restored"
-      description: "`sealblk backup list` names them. `systemctl start sealblk-backup` mends what the disk still has."
+      description: "`sealblk backup list` names them. `systemctl start sealblk-backup` makes a whole backup, and may mend them."
   - alert: SealblkBackupPiecesLost
     expr: max by (volume, name) (sealblk_backup_mended_pieces) > 0
     for: 15m

@@ -161,7 +161,7 @@ pub fn run(args: &VerifyArgs) -> Result<(), CliError> {
             count(Cause::DamagedKey)
         ))),
         all if bad > 0 => Err(CliError::Backups(format!(
-            "{bad} of {all} backups cannot be restored. The next backup mends what the disk still has, and `sealblk backup \
+            "{bad} of {all} backups cannot be restored. The next backup is whole and may mend them, and `sealblk backup \
              restore --partial` restores all that is whole"
         ))),
         all if with_loss > 0 => Err(CliError::LostBlocks(format!(

@@ -29,6 +29,7 @@ use crate::mark::Mark;
 use crate::review::KnownList;
 use crate::{Archive, Backup, BackupError, BackupId, BackupPermit, Backups, Contents, Disk, Manifest};
 use crate::{Objects, Provenance, Watcher};
+use block_io::pass::PieceBuffers;
 use changes::Changes;
 pub use claim::Present;
 use model::{Snapshot, SnapshotName};
@@ -150,6 +151,7 @@ fn store_backup(
         uploader: Uploader::new(archive, id, stock.as_ref()),
         archive,
         is_over: AtomicBool::new(false),
+        buffers: PieceBuffers::default(),
     };
     let stored = storing.store_all(watcher)?;
     Mark::unfinished(id).store(archive)?;

@@ -95,7 +95,7 @@ impl Planner<'_> {
         let mut plan = Plan { extent, earlier, map, damaged, mended_blobs, packs: Vec::new() };
         for source in missed {
             if plan.can_repeat(source, &readings) {
-                let repeated = plan.readings_of(source);
+                let repeated = readings_of(source, &plan.map);
                 plan.packs.push(repeated);
             } else {
                 plan.add_blocks_of(source, &mut readings);
@@ -180,26 +180,19 @@ impl Plan {
             readings[reading.piece].as_ref().is_none_or(|other| other.comparison.is_none() && !other.is_lacking[block])
         };
         let unchanged_in = |reading: &Reading| reading.lacking().filter(|&block| is_unchanged(reading, block)).count();
-        let unchanged: usize = self.readings_of(source).iter().map(unchanged_in).sum();
+        let unchanged: usize = readings_of(source, &self.map).iter().map(unchanged_in).sum();
         entry.name.kind == BlobKind::Pack && unchanged == usize::from(entry.detail)
     }
 
-    /// The readings of all blocks that a damaged source has.
-    fn readings_of(&self, source: usize) -> Vec<Reading> {
-        let mut readings = vec![None; self.extent.piece_count()];
-        self.add_blocks_of(source, &mut readings);
-        readings.into_iter().flatten().collect()
-    }
-
+    /// Adds the blocks of a damaged source to the `readings` of their pieces.
     fn add_blocks_of(&self, source: usize, readings: &mut [Option<Reading>]) {
-        for (piece, piece_map) in self.map.pieces.iter().enumerate() {
-            for run in piece_map.runs().filter(|run| run.source == source) {
-                let reading = readings[piece].get_or_insert_with(|| Reading::new(piece));
-                reading.is_lacking[run.blocks].fill(true);
-                // A piece that has not changed gets its old name again.
-                if let earlier @ Earlier::Blob(_) = Earlier::of(piece, self.extent, &self.earlier, &self.map) {
-                    reading.comparison = Some(earlier);
-                }
+        for of_source in readings_of(source, &self.map) {
+            let piece = of_source.piece;
+            let reading = readings[piece].get_or_insert_with(|| Reading::new(piece));
+            of_source.lacking().for_each(|block| reading.is_lacking[block] = true);
+            // A piece that has not changed gets its old name again.
+            if let earlier @ Earlier::Blob(_) = Earlier::of(piece, self.extent, &self.earlier, &self.map) {
+                reading.comparison = Some(earlier);
             }
         }
     }
@@ -233,6 +226,15 @@ impl Earlier {
             (None, None) => Earlier::Unknown,
         }
     }
+}
+
+/// The readings of all blocks that have this source in a map.
+pub fn readings_of(source: usize, map: &Map) -> Vec<Reading> {
+    let reading_in = |(piece, piece_map): (usize, &PieceMap)| {
+        let is_lacking = std::array::from_fn(|block| piece_map.source(block) == Some(source));
+        is_lacking.contains(&true).then(|| Reading { is_lacking, ..Reading::new(piece) })
+    };
+    map.pieces.iter().enumerate().filter_map(reading_in).collect()
 }
 
 /// Divides the readings of a part among packs.

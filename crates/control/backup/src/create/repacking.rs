@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::upload::Uploader;
 use crate::blob::BlobKind;
 use crate::map::Map;
-use crate::pack::{self, BLOCK, PackWriter};
+use crate::pack::{self, BLOCK, Pack, PackWriter};
 use crate::part::{Entry, PIECE_BLOCKS};
 use crate::{Archive, BackupError};
 
@@ -24,7 +24,10 @@ pub struct Repacker<'a> {
 
 impl Repacker<'_> {
     /// Empties those of the first `old_count` sources that are due. The new packs join the `sources`.
-    pub fn repack(&self, map: &mut Map, sources: &mut Vec<Entry>, old_count: usize) -> Result<(), BackupError> {
+    ///
+    /// Returns the positions of the sources that have turned out to be damaged. One that cannot be read may be good, and just stays.
+    pub fn repack(&self, map: &mut Map, sources: &mut Vec<Entry>, old_count: usize) -> Result<Vec<usize>, BackupError> {
+        let mut damaged = Vec::new();
         let usage = map.usage(sources.len());
         let mut blocks = BTreeMap::new();
         for source in choose(&sources[..old_count], &usage) {
@@ -34,24 +37,18 @@ impl Repacker<'_> {
             if blocks.len() + usage[source] > pack::BLOCKS_MAX {
                 self.store(std::mem::take(&mut blocks), map, sources)?;
             }
-            blocks.extend(self.used_blocks(sources[source], source, map)?);
-        }
-        self.store(blocks, map, sources)
-    }
-
-    /// The blocks of which an entry is the `source`, by their positions in the part. A damaged source gives none, and gets a note.
-    fn used_blocks(&self, entry: Entry, source: usize, map: &Map) -> Result<Vec<(usize, Bytes)>, BackupError> {
-        let pack = match self.archive.source(entry) {
-            Err(error) if error.is_of_one_object() => {
-                log::warn!("{error}");
-                return self.archive.note_damage(entry.name, &error).map(|()| Vec::new());
+            match self.archive.source(sources[source]) {
+                Ok(pack) => blocks.extend(used_blocks(&pack, source, map)),
+                Err(error) if error.is_damage() => {
+                    self.archive.note_damage(sources[source].name, &error)?;
+                    damaged.push(source);
+                }
+                Err(error) if error.is_of_one_object() => log::warn!("{error}"),
+                Err(error) => return Err(error),
             }
-            pack => pack?,
-        };
-        let numbers = pack.numbers.iter().map(|&number| number as usize);
-        let is_used = |number: usize| map.piece(number / PIECE_BLOCKS).source(number % PIECE_BLOCKS) == Some(source);
-        let used = numbers.zip(pack.blocks.chunks(BLOCK)).filter(|(number, _)| is_used(*number));
-        Ok(used.map(|(number, block)| (number, Bytes::copy_from_slice(block))).collect())
+        }
+        self.store(blocks, map, sources)?;
+        Ok(damaged)
     }
 
     /// Stores a pack, and makes it the source of its blocks.
@@ -74,6 +71,14 @@ impl Repacker<'_> {
         sources.push(Entry { name: self.uploader.provide(BlobKind::Pack, writer.finish(), &[])?, detail });
         Ok(())
     }
+}
+
+/// The blocks of which a pack is the `source`, by their positions in the part.
+fn used_blocks(pack: &Pack, source: usize, map: &Map) -> Vec<(usize, Bytes)> {
+    let numbers = pack.numbers.iter().map(|&number| number as usize);
+    let is_used = |number: usize| map.piece(number / PIECE_BLOCKS).source(number % PIECE_BLOCKS) == Some(source);
+    let used = numbers.zip(pack.blocks.chunks(BLOCK)).filter(|(number, _)| is_used(*number));
+    used.map(|(number, block)| (number, Bytes::copy_from_slice(block))).collect()
 }
 
 /// The positions of the `old` sources that are to be emptied. `usage` has the used blocks of all sources of the part.

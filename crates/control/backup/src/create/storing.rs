@@ -7,12 +7,13 @@ use std::thread;
 
 use super::changes::Changes;
 use super::packing::{Packed, Packer};
-use super::plan::{Plan, Planner, Step};
+use super::plan::{Plan, Planner, Step, readings_of};
 use super::repacking::Repacker;
 use super::upload::Uploader;
 use crate::blob::BlobKind;
 use crate::list::ListWriter;
 use crate::lost::RANGES_MAX;
+use crate::map::Map;
 use crate::part::{Entry, PART_BYTES, PART_PIECES, Part};
 use crate::{Archive, BackupError, BlobList, LostRanges, Watcher};
 use block_io::pass::{Flight, JobKind, Pass, PieceBuffers};
@@ -25,6 +26,7 @@ pub struct Storing<'a> {
     pub archive: Archive<'a>,
     /// Set when the threads are to end.
     pub is_over: AtomicBool,
+    pub buffers: PieceBuffers,
 }
 
 /// The result of [`Storing::store_all`].
@@ -81,7 +83,6 @@ impl Storing<'_> {
         let size_bytes = source.snapshot().size_bytes;
         let pass = Pass::new(JobKind::Backup, Some(changes.data.bytes(size_bytes)), watcher);
         let threads = self.archive.objects.concurrency();
-        let buffers = PieceBuffers::default();
         let parts = parts_with_data(base.map(|base| &base.list), changes, size_bytes);
         thread::scope(|scope| {
             let planning = Flight::start(scope, threads.min(PLANNERS), parts, |part| self.planner.plan(part))?;
@@ -89,45 +90,49 @@ impl Storing<'_> {
                 Ok(step) => jobs_of(step).into_iter().map(Ok).collect(),
                 Err(error) => vec![Err(error)],
             });
-            let flight = Flight::start(scope, threads, jobs, |job| self.work(job, &buffers))?;
+            let flight = Flight::start(scope, threads, jobs, |job| self.work(job))?;
             let stored = collect(&flight.with_depth(JOBS_AHEAD), pass);
             self.is_over.store(true, Ordering::Relaxed);
             stored
         })
     }
 
-    fn work(&self, job: Job, buffers: &PieceBuffers) -> Result<Outcome, BackupError> {
+    fn work(&self, job: Job) -> Result<Outcome, BackupError> {
         let finished = match job {
             Job::Keep(part) => FinishedPart { part, ..FinishedPart::default() },
             Job::Map(plan) => self.finish(&plan, Vec::new())?,
-            Job::Pack(open, position) => return self.pack(&open, position, buffers),
+            Job::Pack(open, position) => return self.pack(&open, position),
         };
         Ok(Outcome { progress_bytes: 0, finished: Some(finished) })
     }
 
-    fn pack(&self, open: &OpenPart, position: usize, buffers: &PieceBuffers) -> Result<Outcome, BackupError> {
+    fn pack(&self, open: &OpenPart, position: usize) -> Result<Outcome, BackupError> {
         let plan = &open.plan;
         let readings = &plan.packs[position];
-        let source = self.planner.source;
-        let packer = Packer { source, uploader: &self.uploader, buffers, extent: plan.extent, damaged: &plan.damaged };
-        let packed = packer.pack(readings)?;
+        let packed = self.packer(plan).pack(readings)?;
         let finished = open.record(position, packed).map(|all| self.finish(plan, all)).transpose()?;
         Ok(Outcome { progress_bytes: readings.iter().map(|reading| reading.progress_bytes).sum(), finished })
     }
 
+    fn packer<'a>(&'a self, plan: &'a Plan) -> Packer<'a> {
+        let Storing { planner, uploader, buffers, .. } = self;
+        Packer { source: planner.source, uploader, buffers, extent: plan.extent, damaged: &plan.damaged }
+    }
+
     /// Ends a part whose new packs are stored: empties old ones, and stores the map.
     fn finish(&self, plan: &Plan, packs: Vec<Packed>) -> Result<FinishedPart, BackupError> {
-        let mut finished = FinishedPart { mended_blobs: plan.mended_blobs, ..FinishedPart::default() };
-        let mut part = Part { maps: Vec::new(), ..plan.earlier.clone() };
+        let part = Part { maps: Vec::new(), ..plan.earlier.clone() };
+        let mut finished = FinishedPart { part, mended_blobs: plan.mended_blobs, ..FinishedPart::default() };
         let mut map = plan.map.clone();
         for packed in packs {
-            packed.enter(&mut map, part.sources.len());
-            part.sources.extend(packed.pack);
-            finished.read_bytes += packed.read_bytes;
-            finished.lost = finished.lost.joined_with(&LostRanges(packed.lost));
+            finished.add(packed, &mut map);
         }
         let repacker = Repacker { archive: self.archive, uploader: &self.uploader, is_over: &self.is_over };
-        repacker.repack(&mut map, &mut part.sources, plan.earlier.sources.len())?;
+        for damaged in repacker.repack(&mut map, &mut finished.part.sources, plan.earlier.sources.len())? {
+            finished.add(self.packer(plan).pack(&readings_of(damaged, &map))?, &mut map);
+            finished.mended_blobs += 1;
+        }
+        let part = &mut finished.part;
         map.compact(&mut part.sources);
 
         let has_only_pieces = part.sources.iter().all(|source| source.name.kind == BlobKind::Piece);
@@ -137,7 +142,17 @@ impl Storing<'_> {
                 part.maps.push(Entry { name, detail: map.data_pieces() as u16 });
             }
         }
-        Ok(FinishedPart { part, ..finished })
+        Ok(finished)
+    }
+}
+
+impl FinishedPart {
+    /// Makes a new pack a source of the part, which has this map.
+    fn add(&mut self, packed: Packed, map: &mut Map) {
+        packed.enter(map, self.part.sources.len());
+        self.part.sources.extend(packed.pack);
+        self.read_bytes += packed.read_bytes;
+        self.lost = LostRanges(packed.lost).joined_with(&self.lost);
     }
 }
 

@@ -46,6 +46,8 @@ struct Memory {
     fetched: Mutex<Vec<String>>,
     /// The objects that arrive empty the next time they are asked for.
     garbled: Mutex<BTreeSet<String>>,
+    /// The objects that the store does not give.
+    unreadable: Mutex<BTreeSet<String>>,
     requests: AtomicUsize,
 }
 
@@ -109,6 +111,9 @@ impl Objects for Memory {
         self.requests.fetch_add(1, Ordering::Relaxed);
         self.fetched.lock().unwrap().push(name.to_owned());
         match self.content(name) {
+            Some(_) if self.unreadable.lock().unwrap().contains(name) => {
+                Err(BackupError::Unreadable { object: name.to_owned(), source: "bad sector".into() })
+            }
             Some(_) if self.garbled.lock().unwrap().remove(name) => Ok(Vec::new().into()),
             Some(content) if content.len() as u64 > bytes_max => Err(BackupError::oversized(name, bytes_max)),
             Some(content) => Ok(content.into()),

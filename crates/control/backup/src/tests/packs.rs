@@ -133,16 +133,29 @@ fn emptied_pack_brings_neither_the_rot_nor_the_losses_of_the_disk_into_the_backu
 }
 
 #[test]
-fn pack_that_turns_out_damaged_when_it_is_emptied_is_replaced_by_the_next_backup() {
+fn pack_that_turns_out_damaged_when_it_is_emptied_is_replaced_from_the_disk() {
     let target = Memory::default();
     let mut disk = disk_with(1);
     disk.back_up(&target);
     target.flip_bit(&target.names_with(".pack")[0]);
     disk.write(2..MIB_BLOCKS);
-    let second = disk.back_up(&target).manifest.id;
-    assert!(!prune(&target, "all").unwrap().has_whole(second));
-    let third = disk.back_up(&target).manifest.id;
-    disk.compare(&target, third).unwrap();
+    let second = disk.back_up(&target);
+    assert_eq!(second.mended_pieces, 1);
+    disk.compare(&target, second.manifest.id).unwrap();
+}
+
+#[test]
+fn pack_that_cannot_be_read_when_it_is_to_be_emptied_stays() {
+    let target = Memory::default();
+    let mut disk = disk_with(1);
+    disk.back_up(&target);
+    target.unreadable.lock().unwrap().extend(target.names_with(".pack"));
+    disk.write(2..MIB_BLOCKS);
+    let sound = disk.clone();
+    disk.rot(1);
+    disk.back_up(&target);
+    target.unreadable.lock().unwrap().clear();
+    sound.compare(&target, disk.back_up(&target).manifest.id).unwrap();
 }
 
 #[test]

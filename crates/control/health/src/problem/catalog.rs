@@ -392,7 +392,7 @@ problems! {
     /// A check has found backups that are not whole.
     BackupDamaged { backups: String, target: String } => Backup,
         "{backups} cannot be restored",
-        "systemctl start sealblk-backup    # mends what the disk still has; if damage stays, `sealblk backup verify {target}` names what to `sealblk backup delete`";
+        "systemctl start sealblk-backup    # makes a whole backup, and may mend the others; if damage stays, `sealblk backup verify {target}` names what to `sealblk backup delete`";
     /// A backup has failed, the newest is over 30 hours old, or the last check over 54.
     BackupFails { reason: String } => Backup, "{reason}", "{BACK_UP}";
     /// No nightly run has reached the disk within 30 hours.
