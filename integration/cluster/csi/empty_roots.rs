@@ -194,10 +194,7 @@ fn space_waits_for_a_person_only_if_no_controller_has_seen_the_node_before_its_n
     let [first, second] = ["first", "second"].map(|name| fixture.controller().snapshot(&id, name).snapshot_id);
     let count_snapshots =
         |fixture: &Fixture| fixture.object(&id)["status"]["view"]["snapshots"].as_array().map(Vec::len);
-    let noted_drives = |fixture: &Fixture, node| {
-        fixture.cluster.cluster.get("", &format!("node/{}", name(node)))["metadata"]["annotations"][DRIVES].clone()
-    };
-    wait_until("the notes", || (0..NODES).all(|node| !noted_drives(&fixture, node).is_null()));
+    await_noted_drives(&fixture);
     let before = noted_drives(&fixture, 0);
     empty_root(&mut fixture, 0);
     wait_until("the new drive", || noted_drives(&fixture, 0) != before);
@@ -241,6 +238,14 @@ fn snapshot_is_held_until_a_copy_has_named_its_clones() {
 }
 
 const DRIVES: &str = "sealblk.io/drives";
+
+fn noted_drives(fixture: &Fixture, node: usize) -> Value {
+    fixture.cluster.cluster.get("", &format!("node/{}", name(node)))["metadata"]["annotations"][DRIVES].clone()
+}
+
+pub(super) fn await_noted_drives(fixture: &Fixture) {
+    wait_until("the notes", || (0..NODES).all(|node| !noted_drives(fixture, node).is_null()));
+}
 
 struct Story {
     fixture: Fixture,
@@ -306,7 +311,7 @@ fn empty_root(fixture: &mut Fixture, node: usize) {
 }
 
 /// As if the Nodes were made anew. Then only the records of the parent's copies tell of the clone.
-fn forget_drives(fixture: &Fixture) {
+pub(super) fn forget_drives(fixture: &Fixture) {
     fixture.cluster.cluster.kubectl(&["annotate", "nodes", "--all", &format!("{DRIVES}-")]);
 }
 

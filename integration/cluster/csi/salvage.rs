@@ -13,6 +13,7 @@ use support::wait_until;
 
 use super::bad_days::{RECORD_FILE, printed};
 use super::clones::{assert_nothing_is_left, create};
+use super::empty_roots::{await_noted_drives, forget_drives};
 use super::fixture::{Fixture, SIZE, server};
 use super::platform::Platform;
 use crate::kubernetes::controller::{DEPLOY, SYSTEM};
@@ -236,6 +237,7 @@ enum OldCopy {
 
 fn delete_while_drive_is_not_mounted(snapshots: &[&str], old_copy: OldCopy) {
     let mut fixture = Fixture::start_upkept(&[]);
+    await_noted_drives(&fixture);
     let MovedVolume { id, first, second } = move_after_backup_of_etcd(&fixture, snapshots);
     let view_number = |fixture: &Fixture| fixture.object(&id)["status"]["view"]["number"].as_u64().unwrap();
     let later_view = view_number(&fixture);
@@ -256,7 +258,13 @@ fn delete_while_drive_is_not_mounted(snapshots: &[&str], old_copy: OldCopy) {
     }
     fixture.start_controller();
     let request = DeleteVolumeRequest { volume_id: id, secrets: fixture.secrets.clone() };
-    wait_until("the deletion", || fixture.controller().call::<()>("Controller/DeleteVolume", &request).is_ok());
+    let delete = || fixture.controller().call::<()>("Controller/DeleteVolume", &request);
+    if old_copy == OldCopy::Gone {
+        let awaited = format!("until node {} answers with all its copies", name(second));
+        wait_until("a refusal that names the node", || delete().expect_err("a deletion").message().contains(&awaited));
+    }
+    forget_drives(&fixture);
+    wait_until("the deletion", || delete().is_ok());
     snapshot_ids.iter().for_each(|snapshot| fixture.controller().delete_snapshot(snapshot));
     wait_until("the end of the Volume", || fixture.objects().is_empty());
 
