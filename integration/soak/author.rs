@@ -7,8 +7,8 @@ use fastrand::Rng;
 use crate::known_faults;
 use crate::model::{Model, Vm};
 use crate::step::{
-    BackupAction, Class, CopyPart, DiskAction, DriveFault, Fault, Files, Forgery, HostAction, HostId, Mode, Name,
-    Release, Service, ServiceFault, Step, VmEvent,
+    BackupAction, Class, CopyPart, DiskAction, DriveFault, Fault, Files, Forgery, GroupAction, HostAction, HostId,
+    Mode, Name, Release, Service, ServiceFault, Step, VmEvent,
 };
 use crate::story::{Setup, Story};
 
@@ -138,6 +138,13 @@ impl Author {
                     self.add(Step::disk(disk, Detach(host)));
                 }
             }
+            Step::Group { disks, does } => {
+                self.bring_together(disks);
+                if let GroupAction::Revert(snapshot) = does {
+                    self.add(Step::Group { disks: disks.clone(), does: GroupAction::Snapshot(snapshot.clone()) });
+                    disks.iter().for_each(|disk| _ = self.add(Step::vm(disk, VmEvent::ShutDown)));
+                }
+            }
             Step::Host { host, does: HostAction::Reinstall } => {
                 for (name, _) in self.model.disks.clone().iter().filter(|(_, disk)| disk.host == *host) {
                     self.add(Step::vm(name, VmEvent::ShutDown));
@@ -156,6 +163,14 @@ impl Author {
         }
     }
 
+    /// Moves the VM of the second disk to the host of the first.
+    fn bring_together(&mut self, [first, second]: &[Name; 2]) {
+        let host = self.model.disks[first].host;
+        self.add(Step::disk(second, DiskAction::Attach(host)));
+        self.add(Step::vm(second, VmEvent::Migrate(host)));
+        self.add(Step::vm(second, VmEvent::Boot(host)));
+    }
+
     fn add(&mut self, step: Step) -> bool {
         let is_possible = self.model.allows(&step) && known_faults::met_by(&self.model, &step).is_none();
         if is_possible {
@@ -166,11 +181,12 @@ impl Author {
     }
 
     fn activity(&mut self) -> Option<Step> {
-        match self.random.usize(..20) {
+        match self.random.usize(..23) {
             0 => self.new_disk(),
             1..=3 => self.vm_event(),
             4..=5 => self.backup_action(),
             6..=8 => self.host_action(),
+            9..=11 => self.group_action(),
             _ => self.disk_action(),
         }
     }
@@ -227,6 +243,14 @@ impl Author {
             _ => WriteMapped,
         };
         Some(Step::disk(&self.disk()?, action))
+    }
+
+    fn group_action(&mut self) -> Option<Step> {
+        use GroupAction::*;
+        let snapshot = format!("s{}", self.random.usize(..2));
+        let back_up = BackUp([self.backup_name(), self.backup_name()]);
+        let does = self.pick([Snapshot(snapshot.clone()), Revert(snapshot), back_up.clone(), back_up]);
+        Some(Step::Group { disks: [self.disk()?, self.disk()?], does })
     }
 
     fn backup_action(&mut self) -> Option<Step> {
@@ -300,7 +324,7 @@ impl Author {
     }
 
     fn backup_name(&mut self) -> Name {
-        format!("b{}", self.random.usize(..3))
+        format!("b{}", self.random.usize(..5))
     }
 
     fn copies(&mut self) -> usize {

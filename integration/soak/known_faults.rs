@@ -111,7 +111,7 @@ fn changes_writer_under_guest(model: &Model, step: &Step) -> bool {
     match step {
         Step::Vm { does: VmEvent::Save | VmEvent::Pause, .. } => true,
         Step::Disk { disk, does: DiskAction::Replicate { .. } } => model.disks[disk].vm != Vm::Off,
-        Step::Disk { .. } => has_ended_serve,
+        Step::Disk { .. } | Step::Group { .. } => has_ended_serve,
         // A writer that loses its copies while it starts fails, and the next one follows.
         Step::Fault(fault) => has_ended_serve && (ends_serve(fault) || fault.harms_copies()),
         _ => false,

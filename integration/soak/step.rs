@@ -34,6 +34,11 @@ pub enum Step {
         disk: Name,
         does: DiskAction,
     },
+    /// One command concerns two disks of a host, at one instant.
+    Group {
+        disks: [Name; 2],
+        does: GroupAction,
+    },
     Backup {
         backup: Name,
         does: BackupAction,
@@ -128,6 +133,16 @@ pub enum DiskAction {
         name: Name,
         is_nightly: bool,
     },
+}
+
+/// What an administrator does to the disks of a group.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum GroupAction {
+    Snapshot(Name),
+    Revert(Name),
+    /// The backups get these names, in the order of the disks.
+    BackUp([Name; 2]),
 }
 
 /// How a disk comes to depend on an old copy. Each variant is named after what is left.
@@ -368,6 +383,17 @@ impl Step {
 
     pub fn backup(backup: &str, does: BackupAction) -> Step {
         Step::Backup { backup: backup.to_owned(), does }
+    }
+}
+
+impl GroupAction {
+    /// What happens to each of the disks, in their order.
+    pub fn on_members(&self) -> [DiskAction; 2] {
+        [0, 1].map(|member| match self {
+            GroupAction::Snapshot(name) => DiskAction::Snapshot(name.clone()),
+            GroupAction::Revert(name) => DiskAction::Revert { snapshot: name.clone(), discards: false },
+            GroupAction::BackUp(names) => DiskAction::BackUp { name: names[member].clone(), is_nightly: false },
+        })
     }
 }
 

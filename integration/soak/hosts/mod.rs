@@ -64,6 +64,7 @@ struct FailedAttempt {
 /// A line of `backup list`.
 #[derive(Deserialize)]
 struct ListedBackup {
+    disk: Name,
     volume: String,
     backup: String,
 }
@@ -127,19 +128,29 @@ impl Hosts {
             return;
         }
         self.job.failed = None;
-        if let Some(name) = self.job.lines.pop_front().and_then(|line| line.lists_backup) {
-            self.learn_backup(name, &exit.stdout);
+        if let Some(line) = self.job.lines.pop_front().filter(|line| !line.lists_backups.is_empty()) {
+            self.learn_backups(line, &exit.stdout);
         }
     }
 
-    /// Notes the id of the newest backup. Those that interrupted attempts have made are deleted.
-    fn learn_backup(&mut self, name: Name, list: &str) {
-        let listed: Vec<ListedBackup> = serde_json::from_str(list).expect("a list of backups");
-        let mut new: Vec<String> = listed.iter().map(|listed| format!("{}@{}", listed.volume, listed.backup)).collect();
-        new.retain(|backup| self.seen_backups.insert(backup.clone()));
-        new.sort();
-        self.facts.backups.insert(name, new.pop().expect("the command has made a backup"));
-        self.job.lines.extend(new.iter().map(|backup| script::delete_backup(HostId::FIRST, backup)));
+    /// Notes the id of each disk's newest backup. Those that interrupted attempts have made are deleted.
+    fn learn_backups(&mut self, line: Line, list: &str) {
+        let mut new: Vec<ListedBackup> = serde_json::from_str(list).expect("a list of backups");
+        new.retain(|listed| self.seen_backups.insert(listed.reference()));
+        new.sort_by_key(ListedBackup::reference);
+        for made in line.lists_backups {
+            let newest =
+                new.iter().rposition(|listed| listed.disk == made.disk).expect("the command has made a backup");
+            self.facts.backups.insert(made.name, new.remove(newest).reference());
+        }
+        self.job.lines.extend(new.iter().map(|listed| script::delete_backup(line.host, &listed.reference())));
+    }
+}
+
+impl ListedBackup {
+    /// The backup as `VOLUME@ID`.
+    fn reference(&self) -> String {
+        format!("{}@{}", self.volume, self.backup)
     }
 }
 

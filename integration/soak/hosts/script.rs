@@ -1,11 +1,12 @@
 //! The commands that the manual gives for each step of an administrator.
 
 use std::collections::BTreeMap;
+use std::iter::zip;
 use std::net::Ipv4Addr;
 
 use super::node::SLOTS;
 use crate::model::{DISK_BYTES, GROWTH_BYTES, Model};
-use crate::step::{BackupAction, Class, DiskAction, HostAction, HostId, Mode, Name, Release, Step};
+use crate::step::{BackupAction, Class, DiskAction, GroupAction, HostAction, HostId, Mode, Name, Release, Step};
 
 /// A command line, which is given until it succeeds.
 pub struct Line {
@@ -13,8 +14,14 @@ pub struct Line {
     pub text: String,
     /// The errors by which the command says that an earlier attempt has done the work.
     pub repeated: &'static [&'static str],
-    /// The name of the step's new backup, if the line lists that backup.
-    pub lists_backup: Option<Name>,
+    /// The step's new backups, if the line lists them.
+    pub lists_backups: Vec<NewBackup>,
+}
+
+/// A backup that a step has made.
+pub struct NewBackup {
+    pub disk: Name,
+    pub name: Name,
 }
 
 /// What the commands need to know beyond the model.
@@ -75,6 +82,7 @@ fn commands_of(step: &Step, model: &Model, facts: &Facts) -> Vec<Line> {
             vec![line(*host, add).unless(EXISTS)]
         }
         Step::Disk { disk, does } => on_disk(disk, does, model, facts),
+        Step::Group { disks, does } => on_group(disks, does, model),
         Step::Backup { backup, does } => vec![on_backup(&facts.backups[backup], does, model)],
         Step::Host { host, does } => on_host(*host, *does, model, facts),
         _ => Vec::new(),
@@ -203,14 +211,41 @@ fn on_disk(name: &str, action: &DiskAction, model: &Model, facts: &Facts) -> Vec
             } else {
                 anywhere(by_hand)
             };
-            let list = at_home(format!("sealblk backup list {TARGET} --json"));
-            vec![create, Line { lists_backup: Some(backup.clone()), ..list }]
+            vec![create, list_backups(vec![NewBackup { disk: name.to_owned(), name: backup.clone() }], model)]
         }
     }
 }
 
+fn on_group(disks: &[Name; 2], action: &GroupAction, model: &Model) -> Vec<Line> {
+    let [first, second] = disks;
+    let at_home = |text: String| line(model.disks[first].host, text);
+    match action {
+        GroupAction::Snapshot(snapshot) => {
+            // An interrupted command may have left the snapshot of one disk.
+            let delete =
+                disks.each_ref().map(|disk| format!("sealblk disk delete-snapshot {disk}@{snapshot} --if-exists"));
+            let take = format!("sealblk disk snapshot {first}@{snapshot} --with {second} --if-missing");
+            vec![at_home(format!("{take} || {{ {}; false; }}", delete.join("; ")))]
+        }
+        GroupAction::Revert(snapshot) => {
+            vec![at_home(format!("sealblk disk revert {first}@{snapshot} --with {second}"))]
+        }
+        GroupAction::BackUp(names) => {
+            let new = zip(disks, names).map(|(disk, name)| NewBackup { disk: disk.clone(), name: name.clone() });
+            vec![
+                at_home(format!("sealblk backup create {first} {second} {TARGET}")),
+                list_backups(new.collect(), model),
+            ]
+        }
+    }
+}
+
+fn list_backups(new: Vec<NewBackup>, model: &Model) -> Line {
+    Line { lists_backups: new, ..line(model.backup_host(), format!("sealblk backup list {TARGET} --json")) }
+}
+
 fn on_backup(backup: &str, action: &BackupAction, model: &Model) -> Line {
-    let host = model.setup.host_ids().find(|host| model.is_on(*host)).unwrap_or(HostId::FIRST);
+    let host = model.backup_host();
     match action {
         BackupAction::Restore { name, host, copies } => {
             let place = if *copies == 0 { "--no-copies".to_owned() } else { format!("--copies {copies}") };
@@ -318,7 +353,7 @@ fn mode_name(mode: Mode) -> &'static str {
 }
 
 pub fn line(host: HostId, text: String) -> Line {
-    Line { host, text, repeated: &[], lists_backup: None }
+    Line { host, text, repeated: &[], lists_backups: Vec::new() }
 }
 
 impl Line {

@@ -1,6 +1,7 @@
 //! How each step changes the model.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::zip;
 
 use super::{Backup, DISK_BYTES, Disk, GROWTH_BYTES, Model, Origin, Shape, Snapshot, Vm, VolumeNumber};
 use crate::step::{
@@ -25,6 +26,9 @@ impl Model {
             }
             Step::Vm { disk, does } => self.disk_mut(disk).apply(*does),
             Step::Disk { disk, does } => self.apply_to_disk(disk, does),
+            Step::Group { disks, does } => {
+                zip(disks, does.on_members()).for_each(|(disk, does)| self.apply_to_disk(disk, &does));
+            }
             Step::Backup { backup, does } => self.apply_to_backup(backup, does),
             Step::Host { host, does } => self.apply_to_host(*host, *does),
             Step::Fault(fault) => self.apply_fault(fault),
@@ -116,8 +120,21 @@ impl Model {
             }
             DiskAction::BackUp { name: backup, .. } => {
                 let Disk { shape, class, volume, key, .. } = self.disks[name];
+                let is_present = |host| !self.old_hosts.contains(&host);
+                let is_packed =
+                    self.setup.host_ids().any(|host| self.disks[name].is_attached_on(host) && is_present(host));
+                self.has_packs |= is_packed;
                 let name = backup.clone();
-                self.backups.push(Backup { name, is_protected: false, is_erased: false, key, shape, class, volume });
+                self.backups.push(Backup {
+                    name,
+                    is_protected: false,
+                    is_erased: false,
+                    is_packed,
+                    key,
+                    shape,
+                    class,
+                    volume,
+                });
             }
             DiskAction::Reload
             | DiskAction::UnwrapKey

@@ -26,6 +26,8 @@ pub struct Model {
     pub recent_faults: Vec<Fault>,
     /// Whether a command may have left copies out of sync since the site was last seen to be well.
     is_syncing: bool,
+    /// Whether the present release may have made a backup.
+    has_packs: bool,
     volumes_made: u32,
 }
 
@@ -82,6 +84,8 @@ pub struct Backup {
     pub name: Name,
     pub is_protected: bool,
     pub is_erased: bool,
+    /// Whether the present release may have made the backup, in a format that the last one does not read.
+    is_packed: bool,
     key: VolumeNumber,
     shape: Shape,
     class: Class,
@@ -103,6 +107,7 @@ impl Model {
             faults: Vec::new(),
             recent_faults: Vec::new(),
             is_syncing: false,
+            has_packs: false,
             volumes_made: 0,
         }
     }
@@ -156,6 +161,21 @@ impl Model {
 
     pub fn backup(&self, name: &str) -> Option<&Backup> {
         self.backups.iter().find(|backup| backup.name == name)
+    }
+
+    /// The host that manages the target: one with the present release if there is any, and if possible one that is on.
+    pub fn backup_host(&self) -> HostId {
+        let hosts = self.setup.host_ids();
+        hosts.min_by_key(|host| (self.old_hosts.contains(host), !self.is_on(*host))).expect("a host")
+    }
+
+    pub fn can_restore(&self, host: HostId, backup: &Backup) -> bool {
+        !backup.is_packed || !self.old_hosts.contains(&host)
+    }
+
+    /// Whether the release of a host can check and prune all that the target has.
+    fn knows_all_formats(&self, host: HostId) -> bool {
+        !self.has_packs || !self.old_hosts.contains(&host)
     }
 
     fn may_have_struck_all_copies(&self, disk: &Disk) -> bool {

@@ -1,8 +1,11 @@
 //! Which steps can be taken: those that the manual allows, and faults that leave each flushed write on some drive.
 
+use std::iter::zip;
+
 use super::{Disk, Model, Vm};
 use crate::step::{
-    BackupAction, Class, DiskAction, Fault, Files, HostAction, HostId, Mode, Release, Service, Step, VmEvent,
+    BackupAction, Class, DiskAction, Fault, Files, GroupAction, HostAction, HostId, Mode, Name, Release, Service, Step,
+    VmEvent,
 };
 
 impl Model {
@@ -14,6 +17,7 @@ impl Model {
             Step::Vm { disk, does } => self.disks.get(disk).is_some_and(|disk| self.allows_vm(disk, *does)),
             Step::Disk { disk, does: DiskAction::Add { host, .. } } => self.is_free(disk) && self.is_on(*host),
             Step::Disk { disk, does } => self.disks.get(disk).is_some_and(|disk| self.allows_on_disk(disk, does)),
+            Step::Group { disks, does } => self.allows_on_group(disks, does),
             Step::Backup { backup, does } => self.allows_on_backup(backup, does),
             Step::Host { host, does } => self.allows_on_host(*host, *does),
             Step::Fault(fault) => *fault != Fault::KillCommand && self.allows_fault(fault),
@@ -34,7 +38,7 @@ impl Model {
             Step::Host { does: HostAction::Reinstall, .. } => false,
             // The step edits the disk's settings as no person would beside a fault.
             Step::Disk { does: DiskAction::UnwrapKey, .. } => false,
-            Step::Disk { .. } | Step::Backup { .. } | Step::Host { .. } => true,
+            Step::Disk { .. } | Step::Group { .. } | Step::Backup { .. } | Step::Host { .. } => true,
             _ => false,
         };
         fits && self.allows_fault(fault) && after.allows_fault(fault)
@@ -105,15 +109,32 @@ impl Model {
             }
             DiskAction::Snapshot(name) => !disk.snapshots.contains_key(name),
             DiskAction::Revert { snapshot, .. } => !disk.has_connected_vm() && disk.snapshots.contains_key(snapshot),
-            DiskAction::BackUp { name, .. } => self.backup(name).is_none(),
+            DiskAction::BackUp { name, is_nightly } => {
+                self.backup(name).is_none() && (!is_nightly || self.knows_all_formats(disk.host))
+            }
             DiskAction::Reload | DiskAction::SetIops(_) | DiskAction::Grow => true,
         }
+    }
+
+    fn allows_on_group(&self, disks: &[Name; 2], action: &GroupAction) -> bool {
+        let mut after = self.clone();
+        for (disk, does) in zip(disks, action.on_members()) {
+            let step = Step::disk(disk, does);
+            if !after.allows(&step) {
+                return false;
+            }
+            after.apply(&step);
+        }
+        let [host, other_host] = disks.each_ref().map(|disk| self.disks[disk].host);
+        disks[0] != disks[1] && host == other_host && !self.old_hosts.contains(&host)
     }
 
     fn allows_on_backup(&self, name: &str, action: &BackupAction) -> bool {
         let Some(backup) = self.backup(name) else { return false };
         match action {
-            BackupAction::Restore { name, host, .. } => !backup.is_erased && self.is_free(name) && self.is_on(*host),
+            BackupAction::Restore { name, host, .. } => {
+                !backup.is_erased && self.is_free(name) && self.is_on(*host) && self.can_restore(*host, backup)
+            }
             BackupAction::FailToRestore => backup.is_erased,
             BackupAction::Protect | BackupAction::Delete => !backup.is_protected,
             BackupAction::Unprotect => backup.is_protected,
@@ -131,7 +152,9 @@ impl Model {
         match action {
             HostAction::Install(release) => {
                 let is_other = self.old_hosts.contains(&host) == (release == Release::Present);
-                self.setup.has_two_releases() && is_other && self.is_settled()
+                let is_only_reader = self.has_packs && self.old_hosts.len() + 1 == self.setup.hosts;
+                let strands_backups = release == Release::Last && is_only_reader;
+                self.setup.has_two_releases() && is_other && self.is_settled() && !strands_backups
             }
             HostAction::Drain => can_drain && has_spare_node,
             HostAction::Rejoin => {
@@ -143,6 +166,7 @@ impl Model {
             HostAction::ChangeAddress | HostAction::Rebalance => self.is_settled(),
             HostAction::Lock => !self.locked_hosts.contains(&host),
             HostAction::Unlock => self.locked_hosts.contains(&host),
+            HostAction::PruneBackups | HostAction::VerifyBackups if !self.knows_all_formats(host) => false,
             HostAction::PruneBackups => !self.backups.is_empty(),
             HostAction::VerifyBackups => {
                 !self.backups.is_empty() && !self.backups.iter().any(|backup| backup.is_erased)

@@ -70,6 +70,7 @@ impl Run<'_> {
             }
             // A removal keeps a key file that opens another volume, and a later backup of this name may have another key.
             let name = format!("restored-{}-{}", backup.name, self.steps_begun);
+            let host = if self.model.can_restore(host, &backup) { host } else { self.model.backup_host() };
             let restore = BackupAction::Restore { name: name.clone(), host, copies: 0 };
             self.take(&Step::backup(&backup.name, restore))?;
             self.take(&Step::disk(&name, DiskAction::Export { snapshot: None }))?;

@@ -9,6 +9,7 @@ mod status;
 mod vms;
 
 use std::collections::BTreeMap;
+use std::iter::zip;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -128,6 +129,11 @@ impl<'a> Run<'a> {
                 self.prepare_data(disk, does);
                 self.command(step)?;
                 self.follow_disk_action(disk, does)?;
+            }
+            Step::Group { disks, does } => {
+                zip(disks, does.on_members()).for_each(|(disk, does)| self.prepare_data(disk, &does));
+                self.command(step)?;
+                zip(disks, does.on_members()).try_for_each(|(disk, does)| self.follow_disk_action(disk, &does))?;
             }
             Step::Backup { backup, does } => {
                 self.command(step)?;

@@ -62,6 +62,11 @@ fn removed_disk_stays_away_after_a_power_cut() {
 }
 
 #[test]
+fn group_outlasts_kills_and_a_power_cut() {
+    play(include_str!("group_outlasts_kills_and_a_power_cut.story"));
+}
+
+#[test]
 fn name_of_a_removed_restore_is_free() {
     play(include_str!("name_of_a_removed_restore_is_free.story"));
 }
