@@ -1,5 +1,6 @@
 //! Backups to a real S3 server, SeaweedFS, over a line that throttles, fails and breaks.
 
+mod database;
 mod line;
 mod objects;
 mod server;
