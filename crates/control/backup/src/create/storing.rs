@@ -129,7 +129,9 @@ impl Storing<'_> {
         }
         let repacker = Repacker { archive: self.archive, uploader: &self.uploader, is_over: &self.is_over };
         for damaged in repacker.repack(&mut map, &mut finished.part.sources, plan.earlier.sources.len())? {
-            finished.add(self.packer(plan).pack(&readings_of(damaged, &map))?, &mut map);
+            let names = [plan.damaged.as_slice(), &[finished.part.sources[damaged].name]].concat();
+            let packer = Packer { damaged: &names, ..self.packer(plan) };
+            finished.add(packer.pack(&readings_of(damaged, &map))?, &mut map);
             finished.mended_blobs += 1;
         }
         let part = &mut finished.part;

@@ -145,6 +145,21 @@ fn pack_that_turns_out_damaged_when_it_is_emptied_is_replaced_from_the_disk() {
 }
 
 #[test]
+fn damaged_pack_whose_blocks_are_all_in_use_is_mended_when_it_is_emptied() {
+    let target = Memory::default();
+    let mut disk = disk_with(1);
+    let first = disk.clone();
+    let first_id = disk.back_up(&target).manifest.id;
+    target.flip_bit(&target.names_with(".pack")[0]);
+    let mending = (MIB_BLOCKS..MIB_BLOCKS + 40).find_map(|block| {
+        disk.write(block..block + 1);
+        Some(disk.back_up(&target)).filter(|created| created.mended_pieces == 1)
+    });
+    disk.compare(&target, mending.unwrap().manifest.id).unwrap();
+    first.compare(&target, first_id).unwrap();
+}
+
+#[test]
 fn pack_that_cannot_be_read_when_it_is_to_be_emptied_stays() {
     let target = Memory::default();
     let mut disk = disk_with(1);
