@@ -35,6 +35,13 @@ fn service_backs_a_disk_up_and_one_command_restores_it() {
     assert!(host.fail(restore).contains("--name"));
     host.run("sealblk disk remove vm-1 --yes && rm -f /etc/sealblk/keys/*");
 
+    host.run("cp -a /srv/backups /srv/damaged && rm /srv/damaged/*/pieces/*/*.pack");
+    host.fail(&restore.replace("/srv/backups", "/srv/damaged"));
+    let status = host.run("sealblk status; true");
+    assert!(status.contains("restore has not ended") && !status.contains("disk attach"), "{status}");
+    let attach = "sealblk disk attach /var/lib/sealblk/.vm-1.restoring --name half --key file:/root/saved.yaml";
+    assert!(host.fail(attach).contains("its restore has not ended"));
+
     assert!(host.run(restore).contains("disk vm-1 is served on /run/sealblk/vm-1"));
     assert!(Guest::connect(&host.path("run/sealblk/vm-1")).read(5 << 20, data.len()) == data);
 }

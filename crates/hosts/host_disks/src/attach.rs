@@ -382,6 +382,8 @@ pub enum AttachRefusal {
     NoCopies,
     #[error("it is one copy of a replicated volume: give its name or its id, or see `sealblk site recover`")]
     OneCopy,
+    #[error("its restore has not ended, so it lacks data: repeat that restore, if need be with --partial")]
+    UnfinishedRestore,
     #[error("it is deleted, and stays only for its clones")]
     OnlyForClones,
     #[error("{0}. If you do not need its data, run `sealblk volume delete` for it")]

@@ -14,7 +14,7 @@ use crate::wrapping::loose_folders;
 use crate::{DiskError, Host};
 use admin::discovery::drive_dirs;
 use manager::catalog::FolderCatalog;
-use manager::operations::backup::ScheduledDisk;
+use manager::operations::backup::{ScheduledDisk, is_restore_draft};
 use manager::settings_edit::Change;
 use manager::wrapped_keys::{self, folder};
 use manager::{ManagerError, installed, local_drives, shared_settings};
@@ -30,6 +30,9 @@ pub(crate) fn attach(host: &Host, request: &AttachRequest, dir: &Path) -> Result
     let refusal = |reason| DiskError::NotAttached { name: name.clone(), reason };
     if installed::is_copy(dir) {
         return Err(refusal(AttachRefusal::OneCopy));
+    }
+    if is_restore_draft(dir) {
+        return Err(refusal(AttachRefusal::UnfinishedRestore));
     }
     let _lock = host.lock_settled(name)?;
     crate::links::guard(host, None);

@@ -15,6 +15,7 @@ use admin::integrity::NoChecksums;
 use admin::volume_status::{StatusSource, VolumeStatus};
 use manager::catalog::FolderCatalog;
 use manager::installed::DiskFile;
+use manager::operations::backup::is_restore_draft;
 use manager::words::shell_word;
 use manager::{settings, times};
 
@@ -41,12 +42,8 @@ impl<'a> LocalDisk<'a> {
             // A process with another socket may stand in for the service.
             let file = file.or_else(|| files.values().copied().find(|file| seen.is_expected && is_of(file, seen)));
             let disk = LocalDisk::of(seen, file, look);
-            if seen.is_expected
-                || disk
-                    .stored
-                    .as_ref()
-                    .is_some_and(|stored| !stored.is_copy && !disk_format::is_interrupted(&stored.dir))
-            {
+            let is_whole = |dir: &Path| !disk_format::is_interrupted(dir) && !is_restore_draft(dir);
+            if seen.is_expected || disk.stored.as_ref().is_some_and(|stored| !stored.is_copy && is_whole(&stored.dir)) {
                 disks.push(disk);
             }
         }

@@ -36,7 +36,8 @@ pub use home::{is_deleted, object_of, schedule_of_host};
 pub use leftovers::is_under_way;
 pub use mounts::check_mounted;
 pub use restore::{
-    RestoredCopies, RestoredVolume, UnfinishedRestore, restore_copies, restore_folder, unfinished_restores,
+    RestoredCopies, RestoredVolume, UnfinishedRestore, is_restore_draft, restore_copies, restore_folder,
+    unfinished_restores,
 };
 pub use schedule::{
     BackupKey, Days, FreezeCommands, NightlyJob, Schedule, ScheduledDisk, ScheduledExpiry, ScheduledTarget, Surplus,

@@ -82,8 +82,7 @@ pub struct UnfinishedRestore {
 /// Finds the unfinished restores whose volumes or journals are in a directory.
 pub fn unfinished_restores(dir: &Path) -> Vec<UnfinishedRestore> {
     let restore_at = |path: PathBuf| {
-        let name = path.file_name()?.to_str()?.strip_prefix('.')?.strip_suffix(UNFINISHED)?;
-        let name: DiskName = name.parse().ok()?;
+        let name: DiskName = final_name(&path)?.parse().ok()?;
         if path.is_dir() {
             return Some(UnfinishedRestore { name: name.to_string(), removal: format!("rm -r {}", path.display()) });
         }
@@ -93,6 +92,16 @@ pub fn unfinished_restores(dir: &Path) -> Vec<UnfinishedRestore> {
     };
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries.filter_map(|entry| restore_at(entry.path())).collect()
+}
+
+/// Whether a folder is the draft of a restore, which has only some of the data.
+pub fn is_restore_draft(dir: &Path) -> bool {
+    final_name(dir).is_some()
+}
+
+/// The name that the volume of a draft or journal is to get.
+fn final_name(path: &Path) -> Option<&str> {
+    path.file_name()?.to_str()?.strip_prefix('.')?.strip_suffix(UNFINISHED)
 }
 
 fn is_full(error: &io::Error) -> bool {
