@@ -119,6 +119,29 @@ fn last_complete_group_outlasts_the_nights_that_one_disk_misses() {
 }
 
 #[test]
+fn common_instant_of_two_targets_outlasts_a_night_that_one_of_them_misses() {
+    let vm = Vm::new("backup-keep: last=1");
+    let other = vm.host.path("other");
+    fs::create_dir(&other).unwrap();
+    vm.host.set("first", "backup-group: vm");
+    vm.host.set("second", &format!("backup-group: vm\nbackup: {}", other.display()));
+    vm.while_counting(|| {
+        vm.host.run(RUN);
+        let common = vm.host.json("backup list other")[0].clone();
+        let pieces = other.join(common["volume"].as_str().unwrap()).join("pieces");
+        fs::rename(&pieces, vm.host.path("aside")).unwrap();
+        fs::write(&pieces, "").unwrap();
+        fail(&mut vm.host.command(RUN));
+        assert_eq!(vm.host.json("backup list TARGET")[0]["group"], common["group"]);
+
+        fs::remove_file(&pieces).unwrap();
+        fs::rename(vm.host.path("aside"), &pieces).unwrap();
+        vm.host.run(RUN);
+        assert_eq!(vm.host.backup_count(), 1);
+    });
+}
+
+#[test]
 fn group_leaves_in_its_turn_when_its_vm_has_only_one_disk_left() {
     let vm = Vm::new("backup-keep: last=1");
     vm.while_counting(|| drop(vm.host.run(RUN)));
