@@ -133,13 +133,24 @@ pub fn run(args: &RestoreArgs, loss: Loss) -> Result<(), CliError> {
     if wanted.id.is_none() && found.archive.manifest(found.id).is_ok_and(|newest| newest.provenance.group.is_some()) {
         log::warn!("{wanted} was backed up together with other disks: --group restores all from one instant");
     }
-    restore(args, args.dir.as_deref(), &target, &found, args.given_ring()?.as_ref(), loss)
+    let destination = args.dir.as_deref().map_or(Destination::Disk { name: None }, Destination::Directory);
+    restore(args, destination, &target, &found, args.given_ring()?.as_ref(), loss)
 }
 
-/// Restores one backup, in `dir` or else as a disk. `given` has the keys of `--wrapping-key`.
+/// What a restore makes.
+#[derive(Clone, Copy)]
+pub(super) enum Destination<'a> {
+    Directory(&'a Path),
+    /// A disk of this host. Without `name` and `--name`, it gets the name in the backup.
+    Disk {
+        name: Option<&'a str>,
+    },
+}
+
+/// Restores one backup. `given` has the keys of `--wrapping-key`.
 pub(super) fn restore(
     args: &RestoreArgs,
-    dir: Option<&Path>,
+    destination: Destination<'_>,
     target: &Target,
     found: &Found<'_>,
     given: Option<&KeyRing>,
@@ -174,17 +185,19 @@ pub(super) fn restore(
     let on_damage = args.partial.on_damage();
     let list_lost =
         |skipped: &LostRanges| partial::list_lost(&what, &skipped.clone().joined_with(&backup.manifest.contents.lost));
-    if let Some(dir) = dir {
-        let own_key = key.try_clone().map_err(ManagerError::from)?;
-        let lost = restore_folder(&backup, dir, key, on_damage, &mut OperationProgress::catching_signals())?;
-        output::show(&format!("restored {what} in {}\n", dir.display()))?;
-        if options.key.source.is_none() {
-            store_key(&options, given, dir, &own_key)?;
+    let name = match destination {
+        Destination::Disk { name } => new_name(args, name.unwrap_or(&backup.manifest.disk.name))?,
+        Destination::Directory(dir) => {
+            let own_key = key.try_clone().map_err(ManagerError::from)?;
+            let lost = restore_folder(&backup, dir, key, on_damage, &mut OperationProgress::catching_signals())?;
+            output::show(&format!("restored {what} in {}\n", dir.display()))?;
+            if options.key.source.is_none() {
+                store_key(&options, given, dir, &own_key)?;
+            }
+            list_lost(&lost)?;
+            return partial::into_result(&backup.manifest, &lost);
         }
-        list_lost(&lost)?;
-        return partial::into_result(&backup.manifest, &lost);
-    }
-    let name = new_name(args, &backup.manifest)?;
+    };
     lost::make_way(&this_host(), &name, loss, &key)?;
     let class = class_of(args, &backup.manifest);
     let has_choice = args.copies.is_some() || !args.members.is_empty() || args.no_copies;
@@ -356,11 +369,10 @@ fn missing_key(target: &Target, archive: Archive<'_>, manifest: &Manifest) -> Cl
     ))
 }
 
-fn new_name(args: &RestoreArgs, manifest: &Manifest) -> Result<DiskName, CliError> {
+fn new_name(args: &RestoreArgs, earlier: &str) -> Result<DiskName, CliError> {
     if let Some(name) = &args.name {
         return Ok(name.clone());
     }
-    let earlier = &manifest.disk.name;
     earlier.parse().map_err(|_| CliError::Usage(format!("{earlier} cannot be the name of a disk: give --name")))
 }
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Failures;
-use super::restore::{RestoreArgs, restore};
-use super::restore_group::{has_disk, with_common_instant};
+use super::restore::{Destination, RestoreArgs, restore};
+use super::restore_group::{has_disk, warn_of_other_targets, with_common_instant};
 use crate::cli::{CliError, one_line, output, shell_word, signals};
 use backup::{Archive, BackupId, Groups, Manifest, Target};
 use host_disks::lost::Loss;
@@ -55,7 +55,9 @@ pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
             continue;
         }
         let found = backup_to_restore(&target, &chosen.newest, &on_host, &mut groups);
-        if let Err(error) = found.and_then(|found| restore(args, None, &target, &found, given.as_ref(), Loss::Proven)) {
+        // The disk may have had another name at the instant of its group.
+        let disk = Destination::Disk { name: Some(&name) };
+        if let Err(error) = found.and_then(|found| restore(args, disk, &target, &found, given.as_ref(), Loss::Proven)) {
             failures.note(format!("disk {name}: {error}"));
         }
     }
@@ -75,6 +77,7 @@ fn backup_to_restore<'a>(
     let found = find(target, &BackupRef { disk: volume.to_string(), id: None })?;
     let id = with_common_instant(newest, groups)?;
     let Some(group) = found.archive.manifest(id)?.provenance.group else { return Ok(Found { id, ..found }) };
+    warn_of_other_targets(&group);
     for other in on_host.iter().filter(|other| group.volumes.contains(&other.disk.volume)) {
         let Some(fitting) = groups.backup_of(other.disk.volume, &group)? else { continue };
         let name = one_line(&other.disk.name);

@@ -1,12 +1,13 @@
 //! `sealblk backup restore --group`: restores the disks that were backed up at one instant.
 
 use std::fs;
+use std::time::Duration;
 
 use super::Failures;
-use super::restore::{RestoreArgs, restore};
+use super::restore::{Destination, RestoreArgs, restore};
 use crate::cli::disk::host::this_host;
-use crate::cli::{CliError, one_line, output};
-use backup::{Archive, BackupId, Groups, Manifest, Target};
+use crate::cli::{CliError, one_line, output, signals};
+use backup::{Archive, BackupId, Group, Groups, Manifest, Target};
 use host_disks::lost::Loss;
 use host_disks::restore::is_whole_disk;
 use manager::operations::backup::{BackupRef, Found, find};
@@ -26,11 +27,17 @@ pub fn run(args: &RestoreArgs, wanted: &BackupRef) -> Result<(), CliError> {
         fs::create_dir_all(dir).map_err(|source| CliError::Open { path: dir.clone(), source })?;
     }
     let mut failures = Failures::default();
+    let stop = signals::stop().map_err(CliError::Signals)?;
     for manifest in &members {
         let Manifest { id, disk, .. } = manifest;
+        if matches!(signals::is_asked(&stop, Duration::ZERO), Ok(true)) {
+            failures.note(format!("{}@{id}: stopped", disk.name));
+            continue;
+        }
         let found = Found { archive: Archive::new(&target, disk.volume), id: *id };
         let dir = args.dir.as_ref().map(|parent| parent.join(directory_name(manifest, &members)));
-        if let Err(error) = restore(args, dir.as_deref(), &target, &found, given.as_ref(), Loss::Proven) {
+        let destination = dir.as_deref().map_or(Destination::Disk { name: None }, Destination::Directory);
+        if let Err(error) = restore(args, destination, &target, &found, given.as_ref(), Loss::Proven) {
             failures.note(format!("{}@{id}: {error}", disk.name));
         }
     }
@@ -57,11 +64,7 @@ fn members_of(target: &Target, wanted: &BackupRef) -> Result<Vec<Manifest>, CliE
     let Some(group) = &named.provenance.group else {
         return Err(CliError::Backups(format!("{label} was not made together with other disks: leave out --group")));
     };
-    for volume in &group.in_other_targets {
-        log::warn!(
-            "volume {volume} has its backup of this instant in another target: restore it from there, with --group"
-        );
-    }
+    warn_of_other_targets(group);
     let mut members = Vec::new();
     for &volume in &group.volumes {
         let Some(id) = groups.backup_of(volume, group)? else {
@@ -72,6 +75,16 @@ fn members_of(target: &Target, wanted: &BackupRef) -> Result<Vec<Manifest>, CliE
         members.push(Archive::new(target, volume).manifest(id)?);
     }
     Ok(members)
+}
+
+pub(super) fn warn_of_other_targets(group: &Group) {
+    for volume in &group.in_other_targets {
+        log::warn!(
+            "volume {volume} of this VM has another target: it fits only with a backup of the group {}. If `sealblk backup list` shows none there, \
+             take an earlier group that both targets have",
+            group.id
+        );
+    }
 }
 
 /// The backup that a disk gets beside the other disks of its VM: the `newest` one, or if that has a group, the newest whose group is complete.
@@ -86,6 +99,7 @@ pub fn with_common_instant(newest: &Manifest, groups: &mut Groups<'_>) -> Result
     match complete.filter(|complete| newest.disk.pvc.is_none() || complete.disk.name == newest.disk.name) {
         Some(complete) if is_grouped => {
             report_passed_over(newest, &complete)?;
+            warn_of_later_groups(&complete, groups);
             return Ok(complete.id);
         }
         Some(complete) => log::warn!(
@@ -96,6 +110,21 @@ pub fn with_common_instant(newest: &Manifest, groups: &mut Groups<'_>) -> Result
         None => {}
     }
     Ok(newest.id)
+}
+
+/// Warns if other disks in the group of a backup have since been in a complete group without its disk.
+fn warn_of_later_groups(chosen: &Manifest, groups: &mut Groups<'_>) {
+    let Some(group) = &chosen.provenance.group else { return };
+    let of_members = group.volumes.iter().filter_map(|&volume| groups.best_of(volume).ok().flatten());
+    for other in of_members.filter(|other| other.provenance.group.as_ref().is_some_and(|later| later.id != group.id)) {
+        log::warn!(
+            "{}@{} is from another instant than {}@{}, although the two disks were once backed up together",
+            one_line(&chosen.disk.name),
+            chosen.id,
+            one_line(&other.disk.name),
+            other.id
+        );
+    }
 }
 
 /// Says that a disk gets the backup of a `complete` group in place of its `newest` one.

@@ -140,13 +140,14 @@ fn typed_key_restores_all_disks_on_a_new_host(site: &Site) {
 
 fn disks_of_a_group_are_not_mixed_with_those_of_the_host(site: &Site) {
     site.run(B, "mkdir /groups && sealblk disk add base --size 4M && sealblk disk add log --size 4M");
-    let back_up = "sealblk backup create base log /groups";
-    site.run(B, &format!("{back_up} && sleep 1 && {back_up} && sealblk disk remove log --yes"));
-    assert!(site.fail(B, "sealblk backup restore log /groups --group").contains("this host has a disk base"));
+    site.run(B, "sealblk backup create base log /groups && sealblk disk rename base system && sleep 1");
+    site.run(B, "sealblk backup create system log /groups && sealblk disk remove log --yes");
+    assert!(site.fail(B, "sealblk backup restore log /groups --group").contains("this host has a disk system"));
 
     site.run(B, "rm $(grep -lr '\"name\": *\"log\"' /groups/*/backups | sort | tail -n 1 | sed 's/[.][^/]*$//')*");
-    assert!(site.fail(B, "sealblk backup restore --all /groups").contains("this host has the disk base of its VM"));
-    site.run(B, "sealblk disk remove base --yes && sealblk backup restore --all /groups");
+    assert!(site.fail(B, "sealblk backup restore --all /groups").contains("this host has the disk system of its VM"));
+    site.run(B, "sealblk disk remove system --yes && sealblk backup restore --all /groups");
+    site.run(B, "sealblk disk info system && sealblk backup restore --all /groups");
 }
 
 fn earlier_file_opens_old_things_and_replaces_nothing(site: &Site) {
