@@ -20,6 +20,9 @@ fn service_backs_a_disk_up_and_one_command_restores_it() {
     assert!(guest.read(5 << 20, data.len()) == data);
     drop(guest);
 
+    let said = host.run("sealblk go-back 0.9.0 --dry-run 2>&1");
+    assert!(said.contains("restores no backup") && said.contains("/srv/backups --disk vm-1"), "{said}");
+
     // sealblk reads `backup.env`, because systemd would log a wrong line with its secret.
     host.run("echo 'set AWS_SECRET_ACCESS_KEY=hush' > /etc/sealblk/backup.env");
     let journal = host.run("systemctl start sealblk-backup && journalctl --sync && journalctl");

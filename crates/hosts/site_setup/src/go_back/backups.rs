@@ -1,9 +1,10 @@
-//! The nightly backups that an earlier release cannot restore.
+//! The backups that an earlier release cannot restore.
 //!
-//! The record of the nights tells them, as a target may be away or slow. They keep no host from going back, and only a person deletes them.
+//! The host's records name their targets, as a target may be away or slow. They keep no host from going back, and only a person deletes them.
 
 use super::{Obstacle, Release, Remedy};
 use host_disks::Host;
+use host_disks::wrapping::ledger::{KnownTarget, Ledger};
 use manager::operations::backup::ScheduledDisk;
 
 pub fn obstacles(host: &Host, release: Release) -> Vec<Obstacle> {
@@ -23,7 +24,15 @@ pub fn obstacles(host: &Host, release: Release) -> Vec<Obstacle> {
             )),
         })
     };
-    ScheduledDisk::read_all(&host.root.volumes()).into_iter().filter_map(of_disk).collect()
+    let of_target = |KnownTarget { place, .. }| Obstacle {
+        subject: format!("target {place}"),
+        what: format!("{release} restores no backup that {SINCE} has made in {place}"),
+        remedy: Remedy::Later(format!("make a backup of each of its disks with {release}")),
+    };
+    let disks = ScheduledDisk::read_all(&host.root.volumes());
+    let mut by_hand = Ledger::of(&host.root).targets().unwrap_or_default();
+    by_hand.retain(|known| !disks.iter().any(|disk| disk.target.as_ref() == Some(&known.place)));
+    disks.into_iter().filter_map(of_disk).chain(by_hand.into_iter().map(of_target)).collect()
 }
 
 const SINCE: Release = Release::minor(10);
