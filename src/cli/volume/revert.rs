@@ -47,6 +47,7 @@ const EXAMPLES: &str = "  \
 /// Runs `volume revert`.
 pub fn run(args: &RevertArgs) -> Result<(), CliError> {
     let snapshot = args.snapshot.get()?;
+    let began = Timestamp::now();
     let mut handles = Vec::new();
     for disk in [&snapshot.disk].into_iter().chain(&args.with) {
         let handle = args.volume.resolve_content(disk)?;
@@ -56,7 +57,9 @@ pub fn run(args: &RevertArgs) -> Result<(), CliError> {
             Ok(_) => {}
             Err(error) if args.with.is_empty() => return Err(error.into()),
             Err(error) => {
-                return Err(Revert { handle: &handle, wanted: &snapshot.name, discard: args.discard }.refused(error));
+                return Err(
+                    Revert { handle: &handle, wanted: &snapshot.name, discard: args.discard, began }.refused(error)
+                );
             }
         }
         handles.push(handle);
@@ -64,7 +67,7 @@ pub fn run(args: &RevertArgs) -> Result<(), CliError> {
     check_are_distinct(&handles)?;
     let mut loss = Ok(());
     for (done, handle) in handles.iter().enumerate() {
-        let reverted = revert_one(Revert { handle, wanted: &snapshot.name, discard: args.discard });
+        let reverted = revert_one(Revert { handle, wanted: &snapshot.name, discard: args.discard, began });
         if reverted.is_err() && done > 0 {
             log::error!("only {done} of the disks are reverted: repeat the command before you start the VM");
         }
@@ -97,6 +100,8 @@ struct Revert<'a> {
     wanted: &'a SnapshotName,
     /// True if the present state is not to be kept.
     discard: bool,
+    /// When the command began. All its disks keep their present state under this time, so that one command brings it back.
+    began: Timestamp,
 }
 
 /// The result of a revert.
@@ -178,10 +183,11 @@ impl Revert<'_> {
         Err(self.refused(format!("{error}, or give up the present state with --discard")))
     }
 
-    /// Takes a snapshot that is named after the present time, and returns its name.
+    /// Takes a snapshot that is named after the time of the command, and returns its name.
     fn keep_present_state(&self, volume: &mut dyn Exclusive) -> Result<SnapshotName, CliError> {
+        let mut time = self.began;
         loop {
-            let name = format!("{KEPT_PREFIX}{}", Timestamp::now().strftime("%Y%m%dT%H%M%SZ"));
+            let name = format!("{KEPT_PREFIX}{}", time.strftime("%Y%m%dT%H%M%SZ"));
             let name: SnapshotName = name.parse().expect("letters, digits and hyphens");
             let unkept = |source| CliError::RevertUnkept { place: self.handle.to_string(), source };
             if volume.take_snapshot(&name).map_err(unkept)?.is_changed {
@@ -189,6 +195,7 @@ impl Revert<'_> {
             }
             // Another revert has begun in this second.
             thread::sleep(Duration::from_millis(100));
+            time = Timestamp::now();
         }
     }
 
