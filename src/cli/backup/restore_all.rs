@@ -18,6 +18,23 @@ struct Candidate {
     is_withdrawn: bool,
 }
 
+/// The newest backups of the volumes that the command does not restore.
+struct OtherDisks {
+    /// The host had these disks before. Their instants are not known.
+    on_host: Vec<Manifest>,
+    /// A later volume has the name of each, as after a rekey.
+    replaced: Vec<Manifest>,
+}
+
+impl OtherDisks {
+    fn of(by_name: &BTreeMap<String, Vec<Candidate>>) -> OtherDisks {
+        let on_host = by_name.iter().filter(|(name, _)| has_disk(name)).flat_map(|(_, volumes)| volumes);
+        let replaced = by_name.values().flat_map(|volumes| volumes.iter().rev().skip(1));
+        let newest = |volume: &Candidate| volume.newest.clone();
+        OtherDisks { on_host: on_host.map(newest).collect(), replaced: replaced.map(newest).collect() }
+    }
+}
+
 pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
     let target = args.target.open(args.all.as_ref())?;
     let given = args.given_ring()?;
@@ -32,13 +49,11 @@ pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
     }
     let stop = signals::stop().map_err(CliError::Signals)?;
     let mut groups = Groups::of(&target);
-    let on_host = by_name.iter().filter(|(name, _)| has_disk(name)).flat_map(|(_, volumes)| volumes);
-    let on_host: Vec<Manifest> = on_host.map(|volume| volume.newest.clone()).collect();
+    let others = OtherDisks::of(&by_name);
     for (name, mut volumes) in by_name {
         if matches!(signals::is_asked(&stop, Duration::ZERO), Ok(true)) {
             return Err(CliError::Backups("stopped: the same command restores the remaining disks".to_owned()));
         }
-        volumes.sort_by_key(|volume| volume.newest.snapshot.taken_s);
         let Some(chosen) = volumes.pop() else { continue };
         for other in volumes.iter().filter(|other| !other.is_withdrawn) {
             report_other(&target, other, &chosen, &mut failures)?;
@@ -54,7 +69,7 @@ pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
             output::show(&format!("left out {name}: this host has that disk\n"))?;
             continue;
         }
-        let found = backup_to_restore(&target, &chosen.newest, &on_host, &mut groups);
+        let found = backup_to_restore(&target, &chosen.newest, &others, &mut groups);
         // The disk may have had another name at the instant of its group.
         let disk = Destination::Disk { name: Some(&name) };
         if let Err(error) = found.and_then(|found| restore(args, disk, &target, &found, given.as_ref(), Loss::Proven)) {
@@ -65,12 +80,10 @@ pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
 }
 
 /// The `newest` backup of a volume. If that has a group, the newest backup whose group is complete.
-///
-/// `on_host` has the newest backups of the disks that the host had before. Their instants are not known.
 fn backup_to_restore<'a>(
     target: &'a Target,
     newest: &Manifest,
-    on_host: &[Manifest],
+    others: &OtherDisks,
     groups: &mut Groups<'_>,
 ) -> Result<Found<'a>, CliError> {
     let volume = newest.disk.volume;
@@ -78,7 +91,16 @@ fn backup_to_restore<'a>(
     let id = with_common_instant(newest, groups)?;
     let Some(group) = found.archive.manifest(id)?.provenance.group else { return Ok(Found { id, ..found }) };
     warn_of_other_targets(&group);
-    for other in on_host.iter().filter(|other| group.volumes.contains(&other.disk.volume)) {
+    let is_member = |other: &&Manifest| group.volumes.contains(&other.disk.volume);
+    for other in others.replaced.iter().filter(is_member) {
+        log::warn!(
+            "{}@{id} is from another instant than the disk {}: it was backed up together with the earlier volume {} of that name",
+            one_line(&newest.disk.name),
+            one_line(&other.disk.name),
+            other.disk.volume
+        );
+    }
+    for other in others.on_host.iter().filter(is_member) {
         let Some(fitting) = groups.backup_of(other.disk.volume, &group)? else { continue };
         let name = one_line(&other.disk.name);
         if fitting != other.id {
@@ -92,7 +114,7 @@ fn backup_to_restore<'a>(
     Ok(Found { id, ..found })
 }
 
-/// The volumes of a target, by the names in their newest backups.
+/// The volumes of a target, by the names in their newest backups. The latest volume of a name comes last.
 fn candidates(target: &Target, failures: &mut Failures) -> Result<BTreeMap<String, Vec<Candidate>>, CliError> {
     let mut by_name: BTreeMap<String, Vec<Candidate>> = BTreeMap::new();
     for archive in Archive::all(target)? {
@@ -102,6 +124,7 @@ fn candidates(target: &Target, failures: &mut Failures) -> Result<BTreeMap<Strin
             Err(error) => failures.note_of_archive(archive, target, error)?,
         }
     }
+    by_name.values_mut().for_each(|volumes| volumes.sort_by_key(|volume| volume.newest.snapshot.taken_s));
     Ok(by_name)
 }
 

@@ -148,6 +148,14 @@ fn disks_of_a_group_are_not_mixed_with_those_of_the_host(site: &Site) {
     assert!(site.fail(B, "sealblk backup restore --all /groups").contains("this host has the disk system of its VM"));
     site.run(B, "sealblk disk remove system --yes && sealblk backup restore --all /groups");
     site.run(B, "sealblk disk info system && sealblk backup restore --all /groups");
+
+    site.run(B, "mkdir /rekeyed && sealblk backup create system log /rekeyed && sealblk disk rekey system --yes");
+    site.run(B, "sleep 1 && sealblk backup create system /rekeyed");
+    site.run(B, "sealblk disk remove system --yes && sealblk disk remove log --yes");
+    assert!(
+        site.run(B, "sealblk backup restore --all /rekeyed 2>&1").contains("from another instant than the disk system")
+    );
+    assert!(site.run(B, "sealblk go-back 0.9.0 --dry-run 2>&1; true").contains("has made in /rekeyed"));
 }
 
 fn earlier_file_opens_old_things_and_replaces_nothing(site: &Site) {
