@@ -20,10 +20,25 @@ pub struct Group {
     pub in_other_targets: Vec<Uuid>,
 }
 
+impl Group {
+    pub(crate) fn has_other_targets(&self) -> bool {
+        !self.in_other_targets.is_empty()
+    }
+
+    /// Whether each volume of the group, in any target, has its backup among these.
+    pub fn is_complete_with(&self, manifests: &[&Manifest]) -> bool {
+        let is_member =
+            |manifest: &Manifest| manifest.provenance.group.as_ref().is_some_and(|group| group.id == self.id);
+        let has_backup =
+            |volume: &Uuid| manifests.iter().any(|manifest| manifest.disk.volume == *volume && is_member(manifest));
+        self.volumes.iter().chain(&self.in_other_targets).all(has_backup)
+    }
+}
+
 /// Whether a target can restore all disks of a group. A better state is greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum GroupState {
-    /// A volume has no backup of the group.
+    /// A volume has no backup of the group, or none that is known, as it would be in another target.
     Lacking,
     /// Each volume has its backup, and a check has found one of them damaged. That may have been mended since.
     Damaged,
@@ -42,6 +57,8 @@ pub struct Groups<'a> {
 struct Member {
     id: BackupId,
     is_damaged: bool,
+    /// Whether a command has seen all backups of the group.
+    was_complete: bool,
 }
 
 impl<'a> Groups<'a> {
@@ -64,6 +81,7 @@ impl<'a> Groups<'a> {
         for volume in volumes {
             match self.member(volume, group)? {
                 None => return Ok(GroupState::Lacking),
+                Some(member) if group.has_other_targets() && !member.was_complete => return Ok(GroupState::Lacking),
                 Some(member) if member.is_damaged => state = GroupState::Damaged,
                 Some(_) => {}
             }
@@ -99,10 +117,12 @@ impl<'a> Groups<'a> {
 fn backups_by_group(archive: Archive<'_>) -> Result<HashMap<Uuid, Member>, BackupError> {
     let checked = CheckRecord::read(archive)?.map(|record| record.backups).unwrap_or_default();
     let mut by_group = HashMap::new();
-    for manifest in archive.usable_manifests(&archive.backups()?) {
+    let backups = archive.backups()?;
+    for manifest in archive.usable_manifests(&backups) {
         let Manifest { id, provenance, .. } = manifest?;
         let is_damaged = checked.get(&id).is_some_and(|checked| checked.problem.is_some());
-        by_group.extend(provenance.group.map(|group| (group.id, Member { id, is_damaged })));
+        let member = Member { id, is_damaged, was_complete: backups.was_group_complete(id) };
+        by_group.extend(provenance.group.map(|group| (group.id, member)));
     }
     Ok(by_group)
 }

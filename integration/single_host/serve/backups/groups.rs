@@ -119,7 +119,7 @@ fn last_complete_group_outlasts_the_nights_that_one_disk_misses() {
 }
 
 #[test]
-fn common_instant_of_two_targets_outlasts_a_night_that_one_of_them_misses() {
+fn common_instant_of_two_targets_outlasts_the_nights_that_one_of_them_misses() {
     let vm = Vm::new("backup-keep: last=1");
     let other = vm.host.path("other");
     fs::create_dir(&other).unwrap();
@@ -132,13 +132,30 @@ fn common_instant_of_two_targets_outlasts_a_night_that_one_of_them_misses() {
         fs::rename(&pieces, vm.host.path("aside")).unwrap();
         fs::write(&pieces, "").unwrap();
         fail(&mut vm.host.command(RUN));
-        assert_eq!(vm.host.json("backup list TARGET")[0]["group"], common["group"]);
+        fs::rename(&other, vm.host.path("unmounted")).unwrap();
+        fail(&mut vm.host.command(RUN));
+        fs::rename(vm.host.path("unmounted"), &other).unwrap();
+        vm.host.run("backup prune TARGET --keep-last 1");
+        let kept = vm.host.json("backup list TARGET")[0].clone();
+        assert_eq!(kept["group"], common["group"]);
+        let said = vm.host.run("backup restore first TARGET --group --key file:key --dir restored");
+        assert!(said.contains(&format!("restored first@{}", kept["backup"].as_str().unwrap())), "{said}");
 
         fs::remove_file(&pieces).unwrap();
         fs::rename(vm.host.path("aside"), &pieces).unwrap();
         vm.host.run(RUN);
         assert_eq!(vm.host.backup_count(), 1);
     });
+}
+
+#[test]
+fn nightly_thaw_that_is_terminated_is_repeated() {
+    let vm = Vm::new("");
+    let [begun, thawed] = ["begun", "thawed"].map(|name| vm.host.path(name).display().to_string());
+    let thaw = format!("test -e {begun} || {{ touch {begun}; kill $PPID; sleep 60; }}; touch {thawed}");
+    DISKS.iter().for_each(|disk| vm.host.set(disk, &format!("backup-freeze: 'true'\nbackup-thaw: '{thaw}'")));
+    vm.while_counting(|| drop(vm.host.run(RUN)));
+    assert!(vm.host.path("thawed").exists());
 }
 
 #[test]
@@ -201,8 +218,11 @@ fn disks_get_a_snapshot_together_and_are_reverted_together() {
     let last = vm.count_in(str::to_owned);
     fail(&mut vm.host.command("volume revert second@taken --with first --key file:key"));
     assert_eq!(vm.count_in(str::to_owned), last);
-    vm.host.run("volume revert first@s1 --with second --key file:key");
+    let said = vm.host.run("volume revert first@s1 --with second --key file:key");
     assert_eq!(vm.count_in(str::to_owned), vm.count_in(|disk| format!("{disk}@s1")));
+    let kept = said.split_whitespace().find(|word| word.starts_with("before-revert-")).unwrap();
+    vm.host.run(&format!("volume revert first@{kept} --with second --key file:key"));
+    assert_eq!(vm.count_in(str::to_owned), last);
 }
 
 #[test]

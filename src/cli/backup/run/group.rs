@@ -4,8 +4,8 @@ use crate::cli::backup::{create, note_target, upkeep};
 use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, output};
 use admin::snapshots::now_s;
-use backup::TargetPlace;
 use backup::create::Created;
+use backup::{Archive, Manifest};
 use host_disks::nightly::group::{Member, Snapshots, take_snapshots};
 use host_disks::nightly::need::{Need, open};
 use host_disks::nightly::{DiskGroup, key};
@@ -38,7 +38,7 @@ pub fn look_after(group: DiskGroup<'_>, schedule: &str, progress: &mut Operation
         backups.push(job.and_then(|job| job.run(progress)));
         progress.end_phase();
     }
-    keep_instants_across_targets(&mut members, &backups);
+    mark_if_complete(&members, &backups);
     for (member, backup) in members.iter_mut().zip(backups) {
         if let Some(failure) = &failure {
             member.disk.fail_because(failure);
@@ -48,23 +48,16 @@ pub fn look_after(group: DiskGroup<'_>, schedule: &str, progress: &mut Operation
     }
 }
 
-/// Leaves out the prune of each disk whose group lacks a backup in another target, as a prune sees only its own target.
-fn keep_instants_across_targets(members: &mut [Member<'_>], backups: &[Result<Created, ManagerError>]) {
-    let has_failed = |backup: &Result<Created, ManagerError>| {
-        backup.as_ref().is_err_and(|error| left_to_other_host(error).is_none())
-    };
-    let failed = members.iter().zip(backups).filter(|(_, backup)| has_failed(backup));
-    let lacking: Vec<TargetPlace> = failed.map(|(member, _)| member.target.place().clone()).collect();
-    for (member, backup) in members.iter_mut().zip(backups) {
-        // The prune after a failed backup may have to make room.
-        if backup.is_ok() && lacking.iter().any(|target| target != member.target.place()) {
-            member.disk.schedule.retention = None;
+/// Marks the backups of a complete group. A prune sees only its own target, and learns of the others by that mark.
+fn mark_if_complete(members: &[Member<'_>], backups: &[Result<Created, ManagerError>]) {
+    let manifests: Vec<&Manifest> = backups.iter().flatten().map(|created| &created.manifest).collect();
+    for (member, backup) in members.iter().zip(backups) {
+        if let Ok(Created { manifest, .. }) = backup
+            && manifest.provenance.group.as_ref().is_some_and(|group| group.is_complete_with(&manifests))
+        {
+            backup::mark_group_complete(Archive::new(&member.target, manifest.disk.volume), manifest.id);
         }
     }
-}
-
-fn left_to_other_host(error: &ManagerError) -> Option<&Refusal> {
-    error.refusal().filter(|refusal| matches!(refusal, Refusal::Elsewhere(_)))
 }
 
 /// Notes the outcome of a disk's night, and tries the wrapped key of its backups.
@@ -99,8 +92,8 @@ fn finish(
             create::report(&created)?;
             review(member, Some(created), progress)
         }
-        Err(ref error) if let Some(refusal) = left_to_other_host(error) => {
-            output::show(&format!("{} is left to another host: {refusal}\n", member.disk.volume))
+        Err(ManagerError::Refused(refused)) if matches!(refused.refusal, Refusal::Elsewhere(_)) => {
+            output::show(&format!("{} is left to another host: {}\n", member.disk.volume, refused.refusal))
         }
         Err(error) => {
             member.disk.fail(error);

@@ -102,7 +102,10 @@ impl<'a> Survey<'a> {
     fn state_of_others(&mut self, verdict: &Verdict) -> Option<GroupState> {
         let group = verdict.manifest.as_ref()?.provenance.group.as_ref()?;
         let mut state = GroupState::Complete;
-        for &volume in group.volumes.iter().filter(|volume| **volume != self.archive.volume) {
+        // Only a mark tells of the backups in other targets, and this backup has one, too.
+        let counts = |volume: &&Uuid| **volume != self.archive.volume || group.has_other_targets();
+        let volumes: Vec<Uuid> = group.volumes.iter().filter(counts).copied().collect();
+        for volume in volumes {
             if self.unreadable.contains(&volume) {
                 return Some(GroupState::Lacking);
             }
