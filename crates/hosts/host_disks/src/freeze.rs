@@ -50,11 +50,11 @@ impl Frozen {
 
 /// Freezes, says so, waits for the end of its input, and thaws. The commands write to standard error.
 ///
-/// systemd ends a service with SIGTERM to all its processes, which `timeout` does not ignore. A thaw that has died of it is repeated.
+/// systemd ends a service with SIGTERM to all its processes, which `timeout` does not ignore. So a thaw that fails within its time is repeated.
 const SCRIPT: &str = r#"
 trap '' PIPE HUP INT TERM
 $3 sh -c "$1" </dev/null >&2 && echo frozen
 exec >&2
 read -r _
-$3 sh -c "$2" </dev/null || { [ $? = 143 ] && $3 sh -c "$2" </dev/null; }
+$3 sh -c "$2" </dev/null || { [ $? != 124 ] && $3 sh -c "$2" </dev/null; }
 "#;
