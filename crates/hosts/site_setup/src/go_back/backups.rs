@@ -13,7 +13,7 @@ pub fn obstacles(host: &Host, release: Release) -> Vec<Obstacle> {
     }
     let of_disk = |disk: ScheduledDisk| {
         // Only a night of this release has noted the target.
-        let target = disk.target.filter(|_| disk.newest_s > 0)?;
+        let target = disk.target?;
         let name = disk.name;
         Some(Obstacle {
             subject: format!("disk {name}"),
@@ -29,7 +29,8 @@ pub fn obstacles(host: &Host, release: Release) -> Vec<Obstacle> {
         what: format!("{release} restores no backup that {SINCE} has made in {place}"),
         remedy: Remedy::Later(format!("make a backup of each of its disks with {release}")),
     };
-    let disks = ScheduledDisk::read_all(&host.root.volumes());
+    let mut disks = ScheduledDisk::read_all(&host.root.volumes());
+    disks.retain(|disk| disk.newest_s > 0);
     let mut by_hand = Ledger::of(&host.root).targets().unwrap_or_default();
     by_hand.retain(|known| !disks.iter().any(|disk| disk.target.as_ref() == Some(&known.place)));
     disks.into_iter().filter_map(of_disk).chain(by_hand.into_iter().map(of_target)).collect()
