@@ -48,6 +48,7 @@ const EXAMPLES: &str = "  \
 pub fn run(args: &RevertArgs) -> Result<(), CliError> {
     let snapshot = args.snapshot.get()?;
     let began = Timestamp::now();
+    let has_others = !args.with.is_empty();
     let mut handles = Vec::new();
     for disk in [&snapshot.disk].into_iter().chain(&args.with) {
         let handle = args.volume.resolve_content(disk)?;
@@ -55,11 +56,16 @@ pub fn run(args: &RevertArgs) -> Result<(), CliError> {
         // A mistyped name must not take the volume from a process that has it at rest.
         match handle.read_snapshot(&snapshot.name) {
             Ok(_) => {}
-            Err(error) if args.with.is_empty() => return Err(error.into()),
+            Err(error) if !has_others => return Err(error.into()),
             Err(error) => {
-                return Err(
-                    Revert { handle: &handle, wanted: &snapshot.name, discard: args.discard, began }.refused(error)
-                );
+                return Err(Revert {
+                    handle: &handle,
+                    wanted: &snapshot.name,
+                    discard: args.discard,
+                    began,
+                    has_others,
+                }
+                .refused(error));
             }
         }
         handles.push(handle);
@@ -67,7 +73,7 @@ pub fn run(args: &RevertArgs) -> Result<(), CliError> {
     check_are_distinct(&handles)?;
     let mut loss = Ok(());
     for (done, handle) in handles.iter().enumerate() {
-        let reverted = revert_one(Revert { handle, wanted: &snapshot.name, discard: args.discard, began });
+        let reverted = revert_one(Revert { handle, wanted: &snapshot.name, discard: args.discard, began, has_others });
         if reverted.is_err() && done > 0 {
             log::error!("only {done} of the disks are reverted: repeat the command before you start the VM");
         }
@@ -102,6 +108,8 @@ struct Revert<'a> {
     discard: bool,
     /// When the command began. All its disks keep their present state under this time, so that one command brings it back.
     began: Timestamp,
+    /// True if the command reverts other disks, too.
+    has_others: bool,
 }
 
 /// The result of a revert.
@@ -137,8 +145,8 @@ impl Revert<'_> {
         }
 
         // An interrupted revert has kept the state from before already, and has added only sectors of the wanted
-        // snapshot since.
-        let is_kept = newest.as_str().starts_with(KEPT_PREFIX) && comparison.is_on_its_way();
+        // snapshot since. A finished one looks the same, and its state may not fit the one that the other disks have now.
+        let is_kept = !self.has_others && newest.as_str().starts_with(KEPT_PREFIX) && comparison.is_on_its_way();
         let kept = if self.discard {
             self.check_room(&comparison, volume)?;
             None
