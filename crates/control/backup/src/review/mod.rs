@@ -206,7 +206,7 @@ fn keep_keys(archive: Archive<'_>, kept: &[Verdict], dropped: &mut Vec<Verdict>)
 
 /// The verdicts on backups that were finished, and have only their claim now.
 ///
-/// A prune that was interrupted leaves the same, but hardly of a protected backup, or of the newest one at the last check.
+/// An interrupted prune that could not mark the backup leaves the same, but hardly of a protected backup, or of the newest one at the last check.
 fn find_lost_manifests(
     archive: Archive<'_>,
     backups: &Backups,
@@ -216,8 +216,9 @@ fn find_lost_manifests(
     let mut verdicts = Vec::new();
     for &id in &backups.unfinished {
         let object = archive.manifest_name(id);
-        let was_finished = backups.is_protected(id) || record.backups.contains_key(&id);
-        if !was_finished || archive.has_unlisted(&object)? || !archive.has_unlisted(&archive.claim_name(id))? {
+        let is_expected =
+            backups.is_protected(id) || (record.backups.contains_key(&id) && !backups.is_marked_deleted(id));
+        if !is_expected || archive.has_unlisted(&object)? || !archive.has_unlisted(&archive.claim_name(id))? {
             continue;
         }
         let problem = BackupError::Missing { object };

@@ -80,6 +80,25 @@ fn later_prune_frees_the_space_of_a_deleted_backup() {
 }
 
 #[test]
+fn prune_that_is_killed_at_any_step_leaves_no_damaged_backup() {
+    for changes in 0.. {
+        let target = Memory::default();
+        back_up(&target, &Image::of_marks(&[1])).unwrap();
+        prune(&target, "last=1").unwrap();
+        back_up(&target, &Image::of_marks(&[2])).unwrap();
+        let mortal = Mortal { target: &target, changes_left: AtomicIsize::new(changes) };
+        drop(prune(&mortal, "last=1"));
+
+        let kept = prune(&target, "last=1").unwrap().kept;
+
+        assert!(kept.iter().all(|verdict| verdict.problem.is_none()), "after {changes} changes");
+        if mortal.changes_left.into_inner() >= 0 {
+            return assert!(changes > 2);
+        }
+    }
+}
+
+#[test]
 fn next_night_frees_the_space_of_a_backup_that_is_killed_at_any_step() {
     for changes in 0.. {
         let target = Memory::default();
