@@ -137,6 +137,13 @@ pub fn back_up(args: PvcBackupArgs) -> Result<(), CliError> {
         if let Some(flaw) = flaw {
             note_flaw(flaw, &pvcs, &mut failures);
         }
+        for (pvc, outcome) in &pvcs {
+            if let Outcome::BackedUp { created, .. } = outcome
+                && let Err(error) = upkeep::check_ahead(&target, created, rules.check, &mut progress)
+            {
+                failures.note(format!("{pvc}: {error}"));
+            }
+        }
         for (pvc, outcome) in pvcs {
             if let Err(error) = look_after(&cluster, &pvc, outcome, &request, rules, &mut night, &mut progress) {
                 failures.note(format!("{pvc}: {error}"));

@@ -16,6 +16,7 @@ use support::process::Process;
 use support::{releases, wait_until};
 
 use super::Disk;
+use super::losses::flip_bit;
 use super::schedule::RUN;
 
 const DISKS: [&str; 2] = ["first", "second"];
@@ -149,6 +150,24 @@ fn common_instant_of_two_targets_outlasts_the_nights_that_one_of_them_misses() {
 }
 
 #[test]
+fn last_whole_group_outlasts_the_night_that_finds_rot_in_its_last_disk() {
+    let vm = Vm::new("backup-keep: last=2\nbackup-verify: 1d");
+    DISKS.iter().for_each(|disk| vm.host.set(disk, "backup-group: vm"));
+    vm.while_counting(|| ());
+    vm.host.run(RUN);
+    let (whole, _) = vm.restore("first");
+    let earlier = vm.host.packs();
+    // This block is in the second and third backup of the disk.
+    vm.connect("second").write(8192, &[1; 4096]);
+    vm.host.run(RUN);
+    vm.host.packs().iter().filter(|pack| !earlier.contains(pack)).for_each(|pack| flip_bit(pack));
+
+    fail(&mut vm.host.night(1));
+
+    assert_eq!(vm.restore("first").0, whole);
+}
+
+#[test]
 fn nightly_thaw_that_is_terminated_is_repeated() {
     let vm = Vm::new("");
     let [begun, thawed] = ["begun", "thawed"].map(|name| vm.host.path(name).display().to_string());
@@ -220,9 +239,14 @@ fn disks_get_a_snapshot_together_and_are_reverted_together() {
     assert_eq!(vm.count_in(str::to_owned), last);
     let said = vm.host.run("volume revert first@s1 --with second --key file:key");
     assert_eq!(vm.count_in(str::to_owned), vm.count_in(|disk| format!("{disk}@s1")));
-    let kept = said.split_whitespace().find(|word| word.starts_with("before-revert-")).unwrap();
-    vm.host.run(&format!("volume revert first@{kept} --with second --key file:key"));
-    assert_eq!(vm.count_in(str::to_owned), last);
+    let undo = |said: &str| {
+        let kept = said.split_whitespace().find(|word| word.starts_with("before-revert-")).unwrap();
+        vm.host.run(&format!("volume revert first@{kept} --with second --key file:key"));
+        vm.count_in(str::to_owned)
+    };
+    let said_again = vm.host.run("volume revert first@s1 --with second --key file:key");
+    assert_eq!(undo(&said_again), vm.count_in(|disk| format!("{disk}@s1")));
+    assert_eq!(undo(&said), last);
 }
 
 #[test]

@@ -6,10 +6,11 @@ use std::process::Command;
 use support::exporter::Exporter;
 use support::nodes::{fail, succeed};
 use support::paths::sealblk_program;
+use support::pattern::pattern;
 use support::served::Served;
 
-use super::Disk;
 use super::losses::flip_bit;
+use super::{Disk, MIB};
 
 pub(super) const RUN: &str = "backup run --disks disks --state .";
 const NEWEST: &str = "sealblk_backup_newest_timestamp_seconds";
@@ -132,6 +133,17 @@ fn night_finds_rot_and_the_next_night_mends_it() {
     let metrics = exporter.await_value(DAMAGED, "volume", 0.0);
     assert_eq!([metrics.values(FAILED, ""), metrics.values("sealblk_backup_mended_pieces", "")], [[0.0], [1.0]]);
     disk.assert_restores("volume", &disk.content);
+}
+
+#[test]
+fn night_that_misses_one_piece_reads_all_the_others() {
+    let mut disk = Disk::scheduled("backup-keep: last=1");
+    disk.import(&pattern(2, 12 * MIB));
+    disk.run(RUN);
+    let packs = disk.packs();
+    fs::remove_file(&packs[0]).unwrap();
+    flip_bit(&packs[1]);
+    assert!(fail(&mut disk.command(RUN)).contains("its digest is wrong"));
 }
 
 #[test]

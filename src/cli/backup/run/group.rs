@@ -38,7 +38,7 @@ pub fn look_after(group: DiskGroup<'_>, schedule: &str, progress: &mut Operation
         backups.push(job.and_then(|job| job.run(progress)));
         progress.end_phase();
     }
-    mark_if_complete(&members, &backups);
+    check_together(&mut members, &backups, progress);
     for (member, backup) in members.iter_mut().zip(backups) {
         if let Some(failure) = &failure {
             member.disk.fail_because(failure);
@@ -48,12 +48,23 @@ pub fn look_after(group: DiskGroup<'_>, schedule: &str, progress: &mut Operation
     }
 }
 
-/// Marks the backups of a complete group. A prune sees only its own target, and learns of the others by that mark.
-fn mark_if_complete(members: &[Member<'_>], backups: &[Result<Created, ManagerError>]) {
-    let manifests: Vec<&Manifest> = backups.iter().flatten().map(|created| &created.manifest).collect();
+/// Checks all members, and marks their new backups if those are a complete group. A prune learns of other targets only by that mark.
+fn check_together(
+    members: &mut [Member<'_>],
+    backups: &[Result<Created, ManagerError>],
+    progress: &mut OperationProgress,
+) {
+    let mut whole: Vec<&Manifest> = Vec::new();
+    for (member, backup) in members.iter_mut().zip(backups) {
+        let Ok(created) = backup else { continue };
+        match upkeep::check_ahead(&member.target, created, member.disk.schedule.check, progress) {
+            Ok(is_whole) => whole.extend(is_whole.then_some(&created.manifest)),
+            Err(error) => member.disk.fail_because(error),
+        }
+    }
     for (member, backup) in members.iter().zip(backups) {
         if let Ok(Created { manifest, .. }) = backup
-            && manifest.provenance.group.as_ref().is_some_and(|group| group.is_complete_with(&manifests))
+            && manifest.provenance.group.as_ref().is_some_and(|group| group.is_complete_with(&whole))
         {
             backup::mark_group_complete(Archive::new(&member.target, manifest.disk.volume), manifest.id);
         }
