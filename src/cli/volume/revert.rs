@@ -13,8 +13,8 @@ use super::{integrity, overwrite};
 use crate::cli::disk_args::{SnapshotArg, VolumeArgs, check_are_distinct, disk_parser};
 use crate::cli::{CliError, output, signals, size, usage};
 use disk_format::StoreError;
-use manager::handle::Exclusive;
-use manager::operations::CommandJob;
+use manager::handle::{Exclusive, Finished};
+use manager::operations::{CommandJob, snapshots};
 use manager::{DiskRef, Handle, ManagerError};
 use model::SnapshotName;
 use volume::VolumeError;
@@ -47,8 +47,6 @@ const EXAMPLES: &str = "  \
 /// Runs `volume revert`.
 pub fn run(args: &RevertArgs) -> Result<(), CliError> {
     let snapshot = args.snapshot.get()?;
-    let began = Timestamp::now();
-    let has_others = !args.with.is_empty();
     let mut handles = Vec::new();
     for disk in [&snapshot.disk].into_iter().chain(&args.with) {
         let handle = args.volume.resolve_content(disk)?;
@@ -56,24 +54,20 @@ pub fn run(args: &RevertArgs) -> Result<(), CliError> {
         // A mistyped name must not take the volume from a process that has it at rest.
         match handle.read_snapshot(&snapshot.name) {
             Ok(_) => {}
-            Err(error) if !has_others => return Err(error.into()),
+            Err(error) if args.with.is_empty() => return Err(error.into()),
             Err(error) => {
-                return Err(Revert {
-                    handle: &handle,
-                    wanted: &snapshot.name,
-                    discard: args.discard,
-                    began,
-                    has_others,
-                }
-                .refused(error));
+                return Err(Revert { handle: &handle, wanted: &snapshot.name, discard: args.discard }.refused(error));
             }
         }
         handles.push(handle);
     }
     check_are_distinct(&handles)?;
+    if handles.len() > 1 && !args.discard {
+        keep_present_states(&handles, &snapshot.name)?;
+    }
     let mut loss = Ok(());
     for (done, handle) in handles.iter().enumerate() {
-        let reverted = revert_one(Revert { handle, wanted: &snapshot.name, discard: args.discard, began, has_others });
+        let reverted = revert_one(Revert { handle, wanted: &snapshot.name, discard: args.discard });
         if reverted.is_err() && done > 0 {
             log::error!("only {done} of the disks are reverted: repeat the command before you start the VM");
         }
@@ -82,16 +76,43 @@ pub fn run(args: &RevertArgs) -> Result<(), CliError> {
     loss
 }
 
+/// Keeps the state of several disks under one name, before any is changed, unless an interrupted command has done so.
+fn keep_present_states(handles: &[Handle], wanted: &SnapshotName) -> Result<(), CliError> {
+    let mut kept = Vec::new();
+    let mut taken_names = Vec::new();
+    for handle in handles {
+        let revert = Revert { handle, wanted, discard: false };
+        let finished = revert.exclusively(|volume| revert.find_kept_state(volume))?;
+        kept.push(finished.outcome?);
+        finished.released.map_err(|error| revert.refused(error))?;
+        taken_names.extend(snapshots::names(handle)?);
+    }
+    if kept.iter().all(|name| name.is_some() && *name == kept[0]) {
+        return Ok(());
+    }
+    let mut name = kept_name();
+    while taken_names.contains(&name) {
+        thread::sleep(Duration::from_millis(100));
+        name = kept_name();
+    }
+    snapshots::take_together(handles, &name)?;
+    output::show(&format!("kept the present state of all disks as snapshot {name}\n"))
+}
+
+/// Whether the `newest` snapshot of a volume has the state from before the revert.
+fn has_state_from_before(newest: &SnapshotName, comparison: &Comparison) -> bool {
+    newest.as_str().starts_with(KEPT_PREFIX) && comparison.is_on_its_way()
+}
+
+/// The name for a snapshot of the present state.
+fn kept_name() -> SnapshotName {
+    let name = format!("{KEPT_PREFIX}{}", Timestamp::now().strftime("%Y%m%dT%H%M%SZ"));
+    name.parse().expect("letters, digits and hyphens")
+}
+
 fn revert_one(revert: Revert<'_>) -> Result<Reverted, CliError> {
     let handle = revert.handle;
-    let finished = match handle.write_content(|volume| revert.carry_out(volume)) {
-        Ok(finished) => finished,
-        Err(ManagerError::Volume(VolumeError::Store(StoreError::InUse { .. }))) => {
-            return Err(CliError::RevertServed { volume: handle.to_string() });
-        }
-        Err(ManagerError::Content(error)) => return Err(revert.refused(error)),
-        Err(error) => return Err(error.into()),
-    };
+    let finished = revert.exclusively(|volume| revert.carry_out(volume))?;
     let reverted = finished.outcome?;
     finished.released.map_err(|error| revert.unfinished(error, reverted.kept.clone()))?;
     let differed = size::rounded(reverted.differing_bytes);
@@ -106,10 +127,13 @@ struct Revert<'a> {
     wanted: &'a SnapshotName,
     /// True if the present state is not to be kept.
     discard: bool,
-    /// When the command began. All its disks keep their present state under this time, so that one command brings it back.
-    began: Timestamp,
-    /// True if the command reverts other disks, too.
-    has_others: bool,
+}
+
+/// How a volume differs from the wanted snapshot.
+struct Compared {
+    snapshots: OpenSnapshots,
+    newest: SnapshotName,
+    comparison: Comparison,
 }
 
 /// The result of a revert.
@@ -122,8 +146,18 @@ struct Reverted {
 }
 
 impl Revert<'_> {
-    fn carry_out(&self, volume: &mut dyn Exclusive) -> Result<Reverted, CliError> {
-        let mut progress = OperationProgress::until(signals::stop().map_err(CliError::Signals)?);
+    /// Does some work while the command has the volume to itself.
+    fn exclusively<T>(&self, work: impl FnOnce(&mut dyn Exclusive) -> T) -> Result<Finished<T>, CliError> {
+        self.handle.write_content(work).map_err(|error| match error {
+            ManagerError::Volume(VolumeError::Store(StoreError::InUse { .. })) => {
+                CliError::RevertServed { volume: self.handle.to_string() }
+            }
+            ManagerError::Content(error) => self.refused(error),
+            error => error.into(),
+        })
+    }
+
+    fn compare(&self, volume: &mut dyn Exclusive, progress: &mut OperationProgress) -> Result<Compared, CliError> {
         let id = volume.content().volume().id();
         let mut snapshots = OpenSnapshots { wanted: self.handle.read_snapshot(self.wanted)?, newest: None };
         let newest = self.newest_snapshot(volume)?;
@@ -131,22 +165,34 @@ impl Revert<'_> {
             snapshots.newest = Some(self.handle.read_snapshot(&newest)?);
         }
         let written = snapshots.wanted.reader().later_writes(volume.content().volume().size_bytes());
-        let mut comparison = revert::compare(
-            volume.content(),
-            &mut snapshots.sources(),
-            written,
-            &mut CommandJob::on(id, &mut progress),
-        )
-        .map_err(|error| self.refused(error))?;
+        let comparison =
+            revert::compare(volume.content(), &mut snapshots.sources(), written, &mut CommandJob::on(id, progress))
+                .map_err(|error| self.refused(error))?;
         progress.end_phase();
+        Ok(Compared { snapshots, newest, comparison })
+    }
+
+    /// The snapshot in which an earlier command has kept the state from before.
+    fn find_kept_state(&self, volume: &mut dyn Exclusive) -> Result<Option<SnapshotName>, CliError> {
+        if !self.newest_snapshot(volume)?.as_str().starts_with(KEPT_PREFIX) {
+            return Ok(None);
+        }
+        let Compared { newest, comparison, .. } = self.compare(volume, &mut OperationProgress::default())?;
+        Ok(has_state_from_before(&newest, &comparison).then_some(newest))
+    }
+
+    fn carry_out(&self, volume: &mut dyn Exclusive) -> Result<Reverted, CliError> {
+        let mut progress = OperationProgress::until(signals::stop().map_err(CliError::Signals)?);
+        let id = volume.content().volume().id();
+        let Compared { mut snapshots, newest, mut comparison } = self.compare(volume, &mut progress)?;
         let mut tickets = volume.tickets_at(snapshots.wanted.snapshot());
         if comparison.differing_bytes == 0 {
             tickets.extend(volume.tickets().iter());
         }
 
         // An interrupted revert has kept the state from before already, and has added only sectors of the wanted
-        // snapshot since. A finished one looks the same, and its state may not fit the one that the other disks have now.
-        let is_kept = !self.has_others && newest.as_str().starts_with(KEPT_PREFIX) && comparison.is_on_its_way();
+        // snapshot since.
+        let is_kept = has_state_from_before(&newest, &comparison);
         let kept = if self.discard {
             self.check_room(&comparison, volume)?;
             None
@@ -191,19 +237,16 @@ impl Revert<'_> {
         Err(self.refused(format!("{error}, or give up the present state with --discard")))
     }
 
-    /// Takes a snapshot that is named after the time of the command, and returns its name.
+    /// Takes a snapshot that is named after the present time, and returns its name.
     fn keep_present_state(&self, volume: &mut dyn Exclusive) -> Result<SnapshotName, CliError> {
-        let mut time = self.began;
         loop {
-            let name = format!("{KEPT_PREFIX}{}", time.strftime("%Y%m%dT%H%M%SZ"));
-            let name: SnapshotName = name.parse().expect("letters, digits and hyphens");
+            let name = kept_name();
             let unkept = |source| CliError::RevertUnkept { place: self.handle.to_string(), source };
             if volume.take_snapshot(&name).map_err(unkept)?.is_changed {
                 return Ok(name);
             }
             // Another revert has begun in this second.
             thread::sleep(Duration::from_millis(100));
-            time = Timestamp::now();
         }
     }
 
