@@ -1,6 +1,6 @@
 //! `sealblk backup prune` and `sealblk backup delete`: delete backups, and free their space.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use clap::{ArgGroup, Args};
 use serde::Serialize;
@@ -10,7 +10,7 @@ use super::{Failures, TargetArg, note_archive};
 use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, one_line, output, shell_word, usage};
 use admin::snapshots::now_s;
-use backup::review::{Check, GivenUp, Review, Reviewed, Swept, review, sweep};
+use backup::review::{Check, GivenUp, Review, Reviewed, Swept, review, review_beside, sweep};
 use backup::{Archive, BackupError, BackupId, Retention, Target};
 use host_disks::wrapping::{ArchiveEvent, known_damage};
 use manager::operations::backup::{BackupRef, Surplus, archives_of, find_even_unfinished};
@@ -126,9 +126,11 @@ pub fn run(args: &PruneArgs) -> Result<(), CliError> {
         super::note_missing_archives(&target);
         super::note_in_cluster(&target, &HashMap::new());
     }
-    for archive in archives_of(&target, args.disk.as_deref())? {
-        let pruned =
-            count_given_up(archive, args).and_then(|given_up| Ok((given_up, prune(archive, retention, args)?)));
+    let archives = archives_of(&target, args.disk.as_deref())?;
+    let damaged_in_groups = find_damage_in_groups(&target, &archives);
+    for archive in archives {
+        let pruned = count_given_up(archive, args)
+            .and_then(|given_up| Ok((given_up, prune(archive, retention, &damaged_in_groups, args)?)));
         let (given_up, reviewed) = match pruned {
             Ok(both) => both,
             Err(error) => {
@@ -176,7 +178,36 @@ fn count_given_up(archive: Archive<'_>, args: &PruneArgs) -> Result<usize, Backu
     Ok(review(archive, request, &mut OperationProgress::default())?.unowned.len())
 }
 
-fn prune(archive: Archive<'_>, retention: Retention, args: &PruneArgs) -> Result<Reviewed, BackupError> {
+/// The damaged backups of all volumes that share a group with these archives. The prune of an archive reports its errors.
+fn find_damage_in_groups(target: &Target, archives: &[Archive<'_>]) -> BTreeSet<BackupId> {
+    let mut volumes = BTreeSet::new();
+    for archive in archives {
+        let Ok(backups) = archive.backups() else { continue };
+        let groups = archive.usable_manifests(&backups).flatten().filter_map(|manifest| manifest.provenance.group);
+        volumes.extend(groups.flat_map(|group| group.volumes));
+    }
+    let mut damaged = BTreeSet::new();
+    for volume in volumes {
+        let request = Review {
+            check: Check::Unrecorded,
+            retention: None,
+            is_dry_run: true,
+            now_s: now_s(),
+            known_list: None,
+            given_up: GivenUp::default(),
+        };
+        let reviewed = review(Archive::new(target, volume), request, &mut OperationProgress::default());
+        damaged.extend(reviewed.iter().flat_map(Reviewed::damaged));
+    }
+    damaged
+}
+
+fn prune(
+    archive: Archive<'_>,
+    retention: Retention,
+    damaged_in_groups: &BTreeSet<BackupId>,
+    args: &PruneArgs,
+) -> Result<Reviewed, BackupError> {
     let request = Review {
         check: Check::Unrecorded,
         retention: Some(retention),
@@ -185,20 +216,19 @@ fn prune(archive: Archive<'_>, retention: Retention, args: &PruneArgs) -> Result
         known_list: None,
         given_up: GivenUp { is_unowned: args.unowned, is_other_lines: args.across_directories },
     };
-    review(archive, request, &mut OperationProgress::default())
+    review_beside(archive, request, damaged_in_groups, &mut OperationProgress::default())
 }
 
 impl Pruned {
     pub fn of(archive: Archive<'_>, reviewed: &Reviewed, is_dry_run: bool) -> Pruned {
         let newest = reviewed.kept.iter().rev().find_map(|verdict| verdict.manifest.as_ref());
-        let damaged = reviewed.kept.iter().filter(|verdict| verdict.problem.is_some());
         Pruned {
             volume: archive.volume,
             disk: newest.map(|manifest| manifest.disk.name.clone()),
             kept: reviewed.kept.iter().map(|verdict| verdict.id).collect(),
             deleted: reviewed.deleted.iter().copied().collect(),
             waits_for: if let Some(Swept::WaitsFor(id)) = reviewed.swept { Some(id) } else { None },
-            damaged: damaged.map(|verdict| verdict.id).collect(),
+            damaged: reviewed.damaged().collect(),
             unowned: reviewed.unowned.iter().copied().collect(),
             of_other_directories: reviewed.spared.backups,
             unsure_of: if let Some(Swept::UnsureOf(id)) = reviewed.swept { Some(id) } else { None },

@@ -1,4 +1,6 @@
-//! What a schedule does for a volume after each backup: it checks the volume's backups, and prunes them.
+//! What a schedule does after the backups of a VM's disks: it checks all their backups, and prunes them.
+
+use std::collections::BTreeSet;
 
 use uuid::Uuid;
 
@@ -8,8 +10,8 @@ use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, output};
 use admin::snapshots::now_s;
 use backup::create::Created;
-use backup::review::{Check, GivenUp, Review, review};
-use backup::{Archive, BackupError, Retention, Target};
+use backup::review::{Check, GivenUp, KnownList, Review, Reviewed, review_beside};
+use backup::{Archive, BackupError, BackupId, Manifest, Retention, Target};
 use manager::operations::Watcher;
 use manager::operations::backup::Surplus;
 
@@ -30,94 +32,129 @@ pub struct Outcome {
     pub result: Result<(), CliError>,
 }
 
-/// Checks the backups of a volume whose new one has a group. This comes before any disk of that group is pruned, as each prune goes by
-/// what is known of the others. Returns whether the new backup is whole, or has no group.
+/// A volume whose backups are to be checked and pruned.
+pub struct Work<'a> {
+    pub target: &'a Target,
+    pub volume: Uuid,
+    pub rules: Rules,
+    /// Tonight's backup.
+    pub created: Option<Created>,
+}
+
+/// Checks and prunes the backups of the disks of one VM, and prints the results.
 ///
-/// [`run`] reports all that this finds, except for the error that it returns.
-pub fn check_ahead(
-    target: &Target,
-    created: &Created,
-    check: Check,
-    progress: &mut OperationProgress,
-) -> Result<bool, CliError> {
-    if !has_group(created) {
-        return Ok(true);
+/// A prune keeps the instants at which all disks are whole. So of several disks, all are checked before any is pruned.
+pub fn run(mut works: Vec<Work<'_>>, progress: &mut OperationProgress) -> Vec<Result<Outcome, CliError>> {
+    if let [work] = &mut works[..] {
+        let reviewed = work.check(work.rules.retention, progress);
+        return vec![reviewed.and_then(|reviewed| work.report(&reviewed, None))];
     }
-    let request = Review {
-        check: check_after(created, check),
-        retention: None,
-        is_dry_run: false,
-        now_s: now_s(),
-        known_list: None,
-        given_up: GivenUp::default(),
-    };
-    let reviewed = review(Archive::new(target, created.manifest.disk.volume), request, progress);
-    progress.end_phase();
-    match reviewed {
-        Ok(reviewed) if reviewed.has_lost_newest => Err(vanished()),
-        Ok(reviewed) => Ok(reviewed.has_whole(created.manifest.id)),
-        Err(_) => Ok(false),
+    let checks: Vec<_> = works.iter_mut().map(|work| work.check(None, progress)).collect();
+    mark_if_complete(&works, &checks);
+    let damaged: BTreeSet<BackupId> = checks.iter().flatten().flat_map(Reviewed::damaged).collect();
+    let mut outcomes = Vec::new();
+    for (work, checked) in works.iter().zip(checks) {
+        outcomes.push(checked.and_then(|checked| {
+            let pruned = work.prune(&checked, &damaged, progress)?;
+            work.report(&checked, pruned.as_ref())
+        }));
+    }
+    outcomes
+}
+
+/// Marks the new backups if they are a whole group. A prune learns of other targets only by that mark.
+fn mark_if_complete(works: &[Work<'_>], checks: &[Result<Reviewed, CliError>]) {
+    let mut whole = Vec::new();
+    for (work, checked) in works.iter().zip(checks) {
+        whole.extend(work.manifest().filter(|new| checked.as_ref().is_ok_and(|checked| checked.has_whole(new.id))));
+    }
+    for work in works {
+        if let Some(manifest) = work.manifest()
+            && manifest.provenance.group.as_ref().is_some_and(|group| group.is_complete_with(&whole))
+        {
+            backup::mark_group_complete(work.archive(), manifest.id);
+        }
     }
 }
 
-fn has_group(created: &Created) -> bool {
-    created.manifest.provenance.group.is_some()
-}
-
-/// What has damaged the pieces that a backup has stored again may have damaged others.
-fn check_after(created: &Created, usual: Check) -> Check {
-    if created.mended_pieces > 0 && matches!(usual, Check::InTurns { .. }) { Check::Everything } else { usual }
-}
-
-fn vanished() -> CliError {
-    CliError::Backups("backups have vanished from the target".to_owned())
-}
-
-/// Checks and prunes the backups of one volume, and prints the result. `created` is tonight's backup.
-pub fn run(
-    target: &Target,
-    volume: Uuid,
-    rules: Rules,
-    created: Option<Created>,
-    progress: &mut OperationProgress,
-) -> Result<Outcome, CliError> {
-    if !progress.goes_on() {
-        return Err(BackupError::Stopped.into());
+impl Work<'_> {
+    fn archive(&self) -> Archive<'_> {
+        Archive::new(self.target, self.volume)
     }
-    let archive = Archive::new(target, volume);
-    let new = created.as_ref().map(|created| created.manifest.id);
-    let loss = created.as_ref().and_then(|created| describe_loss(&created.manifest));
-    let unchecked = created.as_ref().filter(|created| !has_group(created));
-    let request = Review {
-        check: unchecked.map_or(rules.check, |created| check_after(created, rules.check)),
-        retention: rules.retention,
-        is_dry_run: false,
-        now_s: now_s(),
-        known_list: created.and_then(|created| created.base_list),
-        given_up: GivenUp::default(),
-    };
-    let reviewed = review(archive, request, progress);
-    progress.end_phase();
-    let reviewed = reviewed?;
-    let pruned = Pruned::of(archive, &reviewed, false);
-    if rules.retention.is_some() {
-        output::show(&pruned.lines())?;
-    }
-    let surplus = pruned.log_surplus(&reviewed, target, rules.retention.unwrap_or(Retention::ALL));
-    let damaged = pruned.log_damage(&reviewed);
 
-    let mut result = Ok(());
-    if let Some(id) = new
-        && !reviewed.has_whole(id)
-    {
-        let what = format!("the new backup {id} is not whole in the target: the next backup mends it");
-        result = Err(CliError::Backups(what));
-    } else if reviewed.has_lost_newest {
-        result = Err(vanished());
-    } else if let Some(loss) = loss {
-        result = Err(CliError::LostBlocks(loss));
-    } else if let Some(error) = reviewed.unrecorded {
-        result = Err(CliError::Backups(format!("the check is not recorded: {error}")));
+    fn manifest(&self) -> Option<&Manifest> {
+        self.created.as_ref().map(|created| &created.manifest)
     }
-    Ok(Outcome { damaged, surplus, result })
+
+    /// Checks the backups, and prunes them if there is a `retention`.
+    fn check(&mut self, retention: Option<Retention>, progress: &mut OperationProgress) -> Result<Reviewed, CliError> {
+        let has_mended = self.created.as_ref().is_some_and(|created| created.mended_pieces > 0);
+        let check = match self.rules.check {
+            // What has damaged the pieces that the backup has stored again may have damaged others.
+            Check::InTurns { .. } if has_mended => Check::Everything,
+            usual => usual,
+        };
+        let known_list = self.created.as_mut().and_then(|created| created.base_list.take());
+        self.review(Rules { retention, check }, known_list, &BTreeSet::new(), progress)
+    }
+
+    /// Prunes the backups after they were `checked`. Returns `None` if there is no prune.
+    fn prune(
+        &self,
+        checked: &Reviewed,
+        damaged: &BTreeSet<BackupId>,
+        progress: &mut OperationProgress,
+    ) -> Result<Option<Reviewed>, CliError> {
+        // The prune would take a damaged piece without its note for a good one.
+        let has_unnoted_damage = checked.unrecorded.is_some() && checked.damaged().next().is_some();
+        if self.rules.retention.is_none() || has_unnoted_damage {
+            return Ok(None);
+        }
+        self.review(Rules { check: Check::Unrecorded, ..self.rules }, None, damaged, progress).map(Some)
+    }
+
+    fn review(
+        &self,
+        rules: Rules,
+        known_list: Option<KnownList>,
+        damaged: &BTreeSet<BackupId>,
+        progress: &mut OperationProgress,
+    ) -> Result<Reviewed, CliError> {
+        if !progress.goes_on() {
+            return Err(BackupError::Stopped.into());
+        }
+        let Rules { retention, check } = rules;
+        let request =
+            Review { check, retention, is_dry_run: false, now_s: now_s(), known_list, given_up: GivenUp::default() };
+        let reviewed = review_beside(self.archive(), request, damaged, progress);
+        progress.end_phase();
+        Ok(reviewed?)
+    }
+
+    /// Prints what the check has found, and what it or a `later_prune` has deleted.
+    fn report(&self, checked: &Reviewed, later_prune: Option<&Reviewed>) -> Result<Outcome, CliError> {
+        let last = later_prune.unwrap_or(checked);
+        let pruned = Pruned::of(self.archive(), last, false);
+        if self.rules.retention.is_some() {
+            output::show(&pruned.lines())?;
+        }
+        let surplus = pruned.log_surplus(last, self.target, self.rules.retention.unwrap_or(Retention::ALL));
+        pruned.log_damage(checked);
+        let damaged = checked.damaged().filter(|id| !last.deleted.contains(id)).count() as u64;
+
+        let mut result = Ok(());
+        if let Some(Manifest { id, .. }) = self.manifest()
+            && !checked.has_whole(*id)
+        {
+            let what = format!("the new backup {id} is not whole in the target: the next backup mends it");
+            result = Err(CliError::Backups(what));
+        } else if checked.has_lost_newest || last.has_lost_newest {
+            result = Err(CliError::Backups("backups have vanished from the target".to_owned()));
+        } else if let Some(loss) = self.manifest().and_then(describe_loss) {
+            result = Err(CliError::LostBlocks(loss));
+        } else if let Some(error) = &checked.unrecorded {
+            result = Err(CliError::Backups(format!("the check is not recorded: {error}")));
+        }
+        Ok(Outcome { damaged, surplus, result })
+    }
 }

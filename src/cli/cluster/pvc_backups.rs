@@ -11,13 +11,14 @@ use crate::cli::backup::is_target_of_job;
 use crate::cli::backup::partial::{PartialArg, list_lost};
 use crate::cli::backup::prune::KeepArgs;
 use crate::cli::backup::restore_group::with_common_instant;
-use crate::cli::backup::upkeep::{self, Rules};
+use crate::cli::backup::upkeep::{self, Rules, Work};
 use crate::cli::backup::{Failures, RestoreTargetArg, TargetArg, create, expire};
 use crate::cli::key::saved_file;
 use crate::cli::key_args::ClusterArgs;
 use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, TlsArgs, one_line, output, size, usage};
-use backup::{Archive, BackupError, Groups, Manifest, Retention, TargetPlace};
+use backup::create::Created;
+use backup::{Archive, BackupError, Groups, Manifest, Retention, Target, TargetPlace};
 use csi::controller::backups::{
     BACKUP_LABEL, GivenKey, GroupOutcome, Outcome, PvcBackupError, PvcBackupRequest, PvcBackups, PvcName,
     PvcRestoreRequest, VolumeFate, WantedPvcs, find_pvcs, note_target,
@@ -127,7 +128,7 @@ pub fn back_up(args: PvcBackupArgs) -> Result<(), CliError> {
     let is_nightly = is_target_of_job(&target).unwrap_or(args.namespaces.is_empty());
     let mut failures = Failures::default();
     let mut progress = OperationProgress::default();
-    let mut night = Night { is_of_job: is_nightly, backups: HashMap::new() };
+    let mut night = Night { cluster: &cluster, target: &target, rules, is_of_job: is_nightly, backups: HashMap::new() };
     for group in cluster.group(pvcs) {
         if !progress.goes_on() {
             return Err(BackupError::Stopped.into());
@@ -137,18 +138,7 @@ pub fn back_up(args: PvcBackupArgs) -> Result<(), CliError> {
         if let Some(flaw) = flaw {
             note_flaw(flaw, &pvcs, &mut failures);
         }
-        for (pvc, outcome) in &pvcs {
-            if let Outcome::BackedUp { created, .. } = outcome
-                && let Err(error) = upkeep::check_ahead(&target, created, rules.check, &mut progress)
-            {
-                failures.note(format!("{pvc}: {error}"));
-            }
-        }
-        for (pvc, outcome) in pvcs {
-            if let Err(error) = look_after(&cluster, &pvc, outcome, &request, rules, &mut night, &mut progress) {
-                failures.note(format!("{pvc}: {error}"));
-            }
-        }
+        night.look_after(pvcs, &mut failures, &mut progress);
     }
     if let Err(error) = cluster.wrap_earlier_backups(&target, &schedule) {
         log::warn!("the backups of deleted PVCs may lack their wrapped keys: {error}");
@@ -228,61 +218,88 @@ fn choose_pvcs(cluster: &PvcBackups, args: &PvcBackupArgs) -> Result<Vec<PvcName
 }
 
 /// One run over the PVCs.
-struct Night {
+struct Night<'a> {
+    cluster: &'a PvcBackups,
+    target: &'a Target,
+    rules: Rules,
     /// True if the target is that of the nightly job.
     is_of_job: bool,
     /// How many backups the run has made of each volume.
     backups: HashMap<Uuid, usize>,
 }
 
-impl Night {
-    /// Widens the rules so that they keep this run's backups of a volume. With two PVCs, each backup has another name and key.
-    fn spare_new(&self, volume: Uuid, rules: Rules) -> Rules {
-        let new = self.backups.get(&volume).copied().unwrap_or(0);
-        let retention = rules.retention.map(|retention| Retention { last: retention.last.max(new), ..retention });
-        Rules { retention, ..rules }
-    }
+/// A PVC whose backups are to be checked and pruned.
+struct DuePvc {
+    name: PvcName,
+    /// `None` if the backup has failed.
+    backup: Option<NewBackup>,
 }
 
-/// Reports the backup of one PVC, and then checks and prunes its backups.
-fn look_after(
-    cluster: &PvcBackups,
-    pvc: &PvcName,
-    outcome: Outcome,
-    request: &PvcBackupRequest<'_>,
-    rules: Rules,
-    night: &mut Night,
-    progress: &mut OperationProgress,
-) -> Result<(), CliError> {
-    match outcome {
-        Outcome::Skipped(reason) => output::show(&format!("skipped {pvc}: {reason}\n")),
-        Outcome::BackedUp { created, opened_by } => {
-            create::report(&created)?;
-            remind_of_key(pvc, &created.manifest, opened_by);
-            let manifest = created.manifest.clone();
-            *night.backups.entry(manifest.disk.volume).or_default() += 1;
-            let rules = night.spare_new(manifest.disk.volume, rules);
-            let outcome = upkeep::run(request.target, manifest.disk.volume, rules, Some(*created), progress)?;
-            if night.is_of_job {
-                cluster.note_backup(&manifest, opened_by, outcome.damaged > 0);
+struct NewBackup {
+    manifest: Manifest,
+    opened_by: BackupKey,
+}
+
+impl<'a> Night<'a> {
+    /// Reports the backups of the PVCs of one group, and then checks and prunes their backups.
+    fn look_after(&mut self, pvcs: Vec<(PvcName, Outcome)>, failures: &mut Failures, progress: &mut OperationProgress) {
+        let mut due = Vec::new();
+        let mut works = Vec::new();
+        for (name, outcome) in pvcs {
+            let mut reported = Ok(());
+            match outcome {
+                Outcome::Skipped(reason) => reported = output::show(&format!("skipped {name}: {reason}\n")),
+                Outcome::BackedUp { created, opened_by } => {
+                    reported = create::report(&created);
+                    let manifest = created.manifest.clone();
+                    remind_of_key(&name, &manifest, opened_by);
+                    *self.backups.entry(manifest.disk.volume).or_default() += 1;
+                    works.push(self.work(manifest.disk.volume, Some(*created)));
+                    due.push(DuePvc { name: name.clone(), backup: Some(NewBackup { manifest, opened_by }) });
+                }
+                Outcome::Failed { volume, error } => {
+                    failures.note(format!("{name}: {}", failed(*error)));
+                    // The target may be full.
+                    if let Some(volume) = volume {
+                        works.push(self.work(volume, None));
+                        due.push(DuePvc { name: name.clone(), backup: None });
+                    }
+                }
             }
-            outcome.result?;
-            if outcome.damaged > 0 {
-                return Err(CliError::Backups(format!(
-                    "{} of its backups are damaged: see `sealblk backup verify` and `sealblk backup delete`",
-                    outcome.damaged
-                )));
+            if let Err(error) = reported {
+                failures.note(format!("{name}: {error}"));
             }
-            Ok(())
         }
-        Outcome::Failed { volume: None, error } => Err(failed(*error)),
-        Outcome::Failed { volume: Some(volume), error } => {
-            // The target may be full.
-            if let Err(error) = upkeep::run(request.target, volume, night.spare_new(volume, rules), None, progress) {
-                log::warn!("{pvc} was not pruned: {error}");
+        for (DuePvc { name, backup }, outcome) in due.into_iter().zip(upkeep::run(works, progress)) {
+            if let Some(backup) = backup {
+                if let Err(error) = outcome.and_then(|outcome| self.note_review(&backup, outcome)) {
+                    failures.note(format!("{name}: {error}"));
+                }
+            } else if let Err(error) = outcome {
+                log::warn!("{name} was not pruned: {error}");
             }
-            Err(failed(*error))
         }
+    }
+
+    /// The rules are widened to keep this run's backups of the volume. With two PVCs, each backup has another name and key.
+    fn work(&self, volume: Uuid, created: Option<Created>) -> Work<'a> {
+        let new = self.backups.get(&volume).copied().unwrap_or(0);
+        let retention = self.rules.retention.map(|retention| Retention { last: retention.last.max(new), ..retention });
+        Work { target: self.target, volume, rules: Rules { retention, ..self.rules }, created }
+    }
+
+    fn note_review(&self, backup: &NewBackup, outcome: upkeep::Outcome) -> Result<(), CliError> {
+        if self.is_of_job {
+            self.cluster.note_backup(&backup.manifest, backup.opened_by, outcome.damaged > 0);
+        }
+        outcome.result?;
+        if outcome.damaged > 0 {
+            return Err(CliError::Backups(format!(
+                "{} of its backups are damaged: see `sealblk backup verify` and `sealblk backup delete`",
+                outcome.damaged
+            )));
+        }
+        Ok(())
     }
 }
 

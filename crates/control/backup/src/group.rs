@@ -1,5 +1,6 @@
 //! The backups of several disks from one instant.
 
+use std::collections::BTreeSet;
 use std::collections::hash_map::{Entry, HashMap};
 
 use serde::{Deserialize, Serialize};
@@ -50,6 +51,8 @@ pub struct Groups<'a> {
     objects: &'a dyn Objects,
     /// For each volume, its backups by the ids of their groups.
     archives: HashMap<Uuid, HashMap<Uuid, Member>>,
+    /// The backups that are known to be damaged, whatever the records of checks say.
+    pub(crate) damaged: BTreeSet<BackupId>,
 }
 
 /// The backup that one volume has of a group.
@@ -63,7 +66,7 @@ struct Member {
 
 impl<'a> Groups<'a> {
     pub fn of(objects: &'a dyn Objects) -> Groups<'a> {
-        Groups { objects, archives: HashMap::new() }
+        Groups { objects, archives: HashMap::new(), damaged: BTreeSet::new() }
     }
 
     /// The backup that a volume has of a group.
@@ -82,7 +85,7 @@ impl<'a> Groups<'a> {
             match self.member(volume, group)? {
                 None => return Ok(GroupState::Lacking),
                 Some(member) if group.has_other_targets() && !member.was_complete => return Ok(GroupState::Lacking),
-                Some(member) if member.is_damaged => state = GroupState::Damaged,
+                Some(member) if member.is_damaged || self.damaged.contains(&member.id) => state = GroupState::Damaged,
                 Some(_) => {}
             }
         }

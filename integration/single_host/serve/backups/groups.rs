@@ -168,6 +168,30 @@ fn last_whole_group_outlasts_the_night_that_finds_rot_in_its_last_disk() {
 }
 
 #[test]
+fn prune_by_hand_keeps_the_last_whole_group_whichever_disk_has_lost_a_pack() {
+    for disk in DISKS {
+        let vm = Vm::new("");
+        let back_up = || vm.host.run("backup create first second TARGET --key file:key");
+        vm.while_counting(|| ());
+        back_up();
+        let (whole, _) = vm.restore("first");
+        let earlier = vm.host.packs();
+        vm.connect(disk).write(8192, &[1; 4096]);
+        back_up();
+        vm.host.packs().iter().filter(|pack| !earlier.contains(pack)).for_each(|pack| fs::remove_file(pack).unwrap());
+        fail(&mut vm.host.command("backup prune TARGET --keep-last 1"));
+
+        // This backup has no group, and does not mend the lost pack.
+        vm.connect(disk).write(8192, &[2; 4096]);
+        vm.host.run(&format!("backup create {disk} TARGET --key file:key"));
+        fail(&mut vm.host.command("backup verify TARGET"));
+        vm.host.command("backup prune TARGET --keep-last 1").output().unwrap();
+
+        assert_eq!(vm.restore("first").0, whole);
+    }
+}
+
+#[test]
 fn nightly_thaw_that_is_terminated_is_repeated() {
     let vm = Vm::new("");
     let [begun, thawed] = ["begun", "thawed"].map(|name| vm.host.path(name).display().to_string());
@@ -244,6 +268,8 @@ fn disks_get_a_snapshot_together_and_are_reverted_together() {
         vm.host.run(&format!("volume revert first@{kept} --with second --key file:key"));
         vm.count_in(str::to_owned)
     };
+    assert!(!vm.host.run("volume revert first@s1 --with second --key file:key").contains("kept the present state"));
+    vm.host.run("volume snapshot first@later");
     let said_again = vm.host.run("volume revert first@s1 --with second --key file:key");
     assert_eq!(undo(&said_again), vm.count_in(|disk| format!("{disk}@s1")));
     assert_eq!(undo(&said), last);

@@ -1,14 +1,17 @@
 //! Backs up, checks and prunes the disks of one VM.
 
+use uuid::Uuid;
+
+use crate::cli::backup::upkeep::{Outcome, Rules, Work};
 use crate::cli::backup::{create, note_target, upkeep};
 use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, output};
 use admin::snapshots::now_s;
+use backup::Target;
 use backup::create::Created;
-use backup::{Archive, Manifest};
 use host_disks::nightly::group::{Member, Snapshots, take_snapshots};
 use host_disks::nightly::need::{Need, open};
-use host_disks::nightly::{DiskGroup, key};
+use host_disks::nightly::{DiskGroup, NightlyDisk, key};
 use manager::ManagerError;
 use manager::orders::Refusal;
 
@@ -25,102 +28,99 @@ pub fn look_after(group: DiskGroup<'_>, schedule: &str, progress: &mut Operation
             }
         }
     }
-    if members.iter().all(|member| member.need != Need::Backup) {
-        for member in &mut members {
-            let outcome = skip(member, progress);
-            conclude(member, outcome);
+    let backups = if members.iter().any(|member| member.need == Need::Backup) {
+        back_up(&mut members, absent, schedule, progress)
+    } else {
+        Vec::new()
+    };
+    let mut backups = backups.into_iter();
+    let mut works = Vec::new();
+    let mut reviewed = Vec::new();
+    for Member { disk, target, need } in &mut members {
+        match report(disk, target, *need, backups.next()) {
+            Ok(Some(work)) => {
+                works.push(work);
+                reviewed.push(disk);
+            }
+            Ok(None) => {}
+            Err(error) => fail(disk, error),
         }
-        return;
     }
-    let Snapshots { jobs, failure } = take_snapshots(&members, absent, schedule, note_target);
+    for (disk, outcome) in reviewed.into_iter().zip(upkeep::run(works, progress)) {
+        if let Err(error) = outcome.and_then(|outcome| note_review(disk, outcome)) {
+            fail(disk, error);
+        }
+    }
+    for member in &mut members {
+        key::prove(member.disk, &member.target, note_target);
+    }
+}
+
+fn back_up(
+    members: &mut [Member<'_>],
+    absent: Vec<Uuid>,
+    schedule: &str,
+    progress: &mut OperationProgress,
+) -> Vec<Result<Created, ManagerError>> {
+    let Snapshots { jobs, failure } = take_snapshots(members, absent, schedule, note_target);
     let mut backups = Vec::new();
     for job in jobs {
         backups.push(job.and_then(|job| job.run(progress)));
         progress.end_phase();
     }
-    check_together(&mut members, &backups, progress);
-    for (member, backup) in members.iter_mut().zip(backups) {
-        if let Some(failure) = &failure {
-            member.disk.fail_because(failure);
+    if let Some(failure) = &failure {
+        members.iter_mut().for_each(|member| member.disk.fail_because(failure));
+    }
+    backups
+}
+
+/// Reports a disk's backup, which is `None` if none was due. Returns the review that is to follow on this host.
+fn report<'a>(
+    disk: &mut NightlyDisk,
+    target: &'a Target,
+    need: Need,
+    backup: Option<Result<Created, ManagerError>>,
+) -> Result<Option<Work<'a>>, CliError> {
+    let created = match backup {
+        None => {
+            output::show(&format!("{} has a recent backup\n", disk.volume))?;
+            if need == Need::Check {
+                // The host that has made the backup has pruned by its own rules.
+                disk.schedule.retention = None;
+            }
+            None
         }
-        let outcome = finish(member, backup, progress);
-        conclude(member, outcome);
-    }
-}
-
-/// Checks all members, and marks their new backups if those are a complete group. A prune learns of other targets only by that mark.
-fn check_together(
-    members: &mut [Member<'_>],
-    backups: &[Result<Created, ManagerError>],
-    progress: &mut OperationProgress,
-) {
-    let mut whole: Vec<&Manifest> = Vec::new();
-    for (member, backup) in members.iter_mut().zip(backups) {
-        let Ok(created) = backup else { continue };
-        match upkeep::check_ahead(&member.target, created, member.disk.schedule.check, progress) {
-            Ok(is_whole) => whole.extend(is_whole.then_some(&created.manifest)),
-            Err(error) => member.disk.fail_because(error),
-        }
-    }
-    for (member, backup) in members.iter().zip(backups) {
-        if let Ok(Created { manifest, .. }) = backup
-            && manifest.provenance.group.as_ref().is_some_and(|group| group.is_complete_with(&whole))
-        {
-            backup::mark_group_complete(Archive::new(&member.target, manifest.disk.volume), manifest.id);
-        }
-    }
-}
-
-/// Notes the outcome of a disk's night, and tries the wrapped key of its backups.
-fn conclude(member: &mut Member<'_>, outcome: Result<(), CliError>) {
-    match outcome {
-        Ok(()) => {}
-        Err(CliError::Manager(error)) => member.disk.fail(error),
-        Err(error) => member.disk.fail_because(error),
-    }
-    key::prove(member.disk, &member.target, note_target);
-}
-
-fn skip(member: &mut Member<'_>, progress: &mut OperationProgress) -> Result<(), CliError> {
-    output::show(&format!("{} has a recent backup\n", member.disk.volume))?;
-    if member.need == Need::Check {
-        // The host that has made the backup has pruned by its own rules.
-        member.disk.schedule.retention = None;
-    }
-    review(member, None, progress)
-}
-
-/// Reports a backup, and then checks and prunes the disk's backups.
-fn finish(
-    member: &mut Member<'_>,
-    backup: Result<Created, ManagerError>,
-    progress: &mut OperationProgress,
-) -> Result<(), CliError> {
-    match backup {
-        Ok(created) => {
-            member.disk.state.newest_s = created.manifest.snapshot.taken_s;
-            member.disk.state.mended_pieces = created.mended_pieces;
+        Some(Ok(created)) => {
+            disk.state.newest_s = created.manifest.snapshot.taken_s;
+            disk.state.mended_pieces = created.mended_pieces;
             create::report(&created)?;
-            review(member, Some(created), progress)
+            Some(created)
         }
-        Err(ManagerError::Refused(refused)) if matches!(refused.refusal, Refusal::Elsewhere(_)) => {
-            output::show(&format!("{} is left to another host: {}\n", member.disk.volume, refused.refusal))
+        Some(Err(ManagerError::Refused(refused))) if matches!(refused.refusal, Refusal::Elsewhere(_)) => {
+            output::show(&format!("{} is left to another host: {}\n", disk.volume, refused.refusal))?;
+            return Ok(None);
         }
-        Err(error) => {
-            member.disk.fail(error);
-            // The target may be full.
-            review(member, None, progress)
+        // The target may be full, so the prune still runs.
+        Some(Err(error)) => {
+            disk.fail(error);
+            None
         }
-    }
+    };
+    let rules = Rules { retention: disk.schedule.retention, check: disk.schedule.check };
+    Ok(Some(Work { target, volume: disk.volume.id()?, rules, created }))
 }
 
-fn review(member: &mut Member<'_>, created: Option<Created>, progress: &mut OperationProgress) -> Result<(), CliError> {
-    let disk = &mut *member.disk;
-    let rules = upkeep::Rules { retention: disk.schedule.retention, check: disk.schedule.check };
-    let outcome = upkeep::run(&member.target, disk.volume.id()?, rules, created, progress)?;
+fn note_review(disk: &mut NightlyDisk, outcome: Outcome) -> Result<(), CliError> {
     disk.state.damaged = outcome.damaged;
     // The host that prunes reports what stays beyond its rules.
     disk.state.surplus = outcome.surplus;
     disk.state.checked_s = now_s();
     outcome.result
+}
+
+fn fail(disk: &mut NightlyDisk, error: CliError) {
+    match error {
+        CliError::Manager(error) => disk.fail(error),
+        error => disk.fail_because(error),
+    }
 }

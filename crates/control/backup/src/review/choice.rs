@@ -115,7 +115,7 @@ impl<'a> Choice<'a> {
 
     /// Whether the next backup is the newest one of a complete group, and is recent. One disk may have got backups by hand since.
     fn is_last_group(&mut self, manifest: &Manifest, judged: &Judged) -> bool {
-        if self.has_group || judged.group != Some(GroupState::Complete) {
+        if self.has_group || judged.group != Some(GroupState::Complete) || judged.verdict.problem.is_some() {
             return false;
         }
         self.has_group = true;

@@ -98,6 +98,11 @@ pub struct Spared {
 }
 
 impl Reviewed {
+    /// The backups that stay, and are not whole.
+    pub fn damaged(&self) -> impl Iterator<Item = BackupId> {
+        self.kept.iter().filter(|verdict| verdict.problem.is_some()).map(|verdict| verdict.id)
+    }
+
     /// Whether a backup is whole, or has made way for a later one of another host.
     pub fn has_whole(&self, id: BackupId) -> bool {
         self.kept.iter().any(|verdict| verdict.id >= id && verdict.problem.is_none())
@@ -107,6 +112,16 @@ impl Reviewed {
 
 /// Reviews the backups of one archive. Damage is no error: see [`Verdict::problem`].
 pub fn review(archive: Archive<'_>, request: Review, watcher: &mut dyn Watcher) -> Result<Reviewed, BackupError> {
+    review_beside(archive, request, &BTreeSet::new(), watcher)
+}
+
+/// Reviews one archive, whose groups may have these `damaged` backups in other archives.
+pub fn review_beside(
+    archive: Archive<'_>,
+    request: Review,
+    damaged: &BTreeSet<BackupId>,
+    watcher: &mut dyn Watcher,
+) -> Result<Reviewed, BackupError> {
     if let Some(retention) = &request.retention {
         retention.check().map_err(BackupError::Rules)?;
     }
@@ -122,6 +137,7 @@ pub fn review(archive: Archive<'_>, request: Review, watcher: &mut dyn Watcher) 
     let mut record = CheckRecord::read(archive)?.unwrap_or_else(|| CheckRecord::new(request.now_s));
     let without_manifest = find_lost_manifests(archive, &backups, &record)?;
     let mut survey = Survey::begin(archive, request.known_list)?;
+    survey.groups.damaged = damaged.clone();
     let mut unrecorded = reading::take_turn(&mut survey, &mut record, &backups, request.check, request.now_s, watcher)?;
 
     let retention = request.retention.unwrap_or(Retention::ALL);

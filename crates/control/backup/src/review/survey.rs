@@ -44,7 +44,7 @@ pub struct Survey<'a> {
     /// For some blobs that were not listed, whether the target has given them nonetheless.
     unlisted: HashMap<BlobName, bool>,
     known_list: Option<KnownList>,
-    groups: Groups<'a>,
+    pub groups: Groups<'a>,
     /// The other volumes whose archives have failed. They are not asked again for each group.
     unreadable: BTreeSet<Uuid>,
 }
