@@ -192,6 +192,21 @@ fn prune_by_hand_keeps_the_last_whole_group_whichever_disk_has_lost_a_pack() {
 }
 
 #[test]
+fn group_that_is_restored_in_part_outlasts_a_prune() {
+    let vm = Vm::new("backup-keep: last=1");
+    vm.while_counting(|| drop(vm.host.run(RUN)));
+    let id = vm.host.json("backup list TARGET --disk first")[0]["backup"].as_str().unwrap().to_owned();
+    fs::create_dir_all(vm.host.path("taken/second")).unwrap();
+    fail(&mut vm.host.command("backup restore first TARGET --group --key file:key --dir taken"));
+
+    vm.host.run(RUN);
+    vm.restore(&format!("first@{id}"));
+
+    vm.host.run(RUN);
+    assert_eq!(vm.host.backup_count(), 2);
+}
+
+#[test]
 fn nightly_thaw_that_is_terminated_is_repeated() {
     let vm = Vm::new("");
     let [begun, thawed] = ["begun", "thawed"].map(|name| vm.host.path(name).display().to_string());
