@@ -105,9 +105,7 @@ impl Work<'_> {
         damaged: &BTreeSet<BackupId>,
         progress: &mut OperationProgress,
     ) -> Result<Option<Reviewed>, CliError> {
-        // The prune would take a damaged piece without its note for a good one.
-        let has_unnoted_damage = checked.unrecorded.is_some() && checked.damaged().next().is_some();
-        if self.rules.retention.is_none() || has_unnoted_damage {
+        if self.rules.retention.is_none() || checked.has_unnoted_damage {
             return Ok(None);
         }
         self.review(Rules { check: Check::Unrecorded, ..self.rules }, None, damaged, progress).map(Some)

@@ -267,6 +267,11 @@ fn judge(
     if let Some(error) = reviewed.unrecorded {
         log::warn!("the list and the next backup do not learn of this check: {error}");
     }
+    if reviewed.has_unnoted_damage {
+        log::warn!(
+            "nor does a prune: before you prune, `sealblk backup protect` a whole backup, or `sealblk backup delete` the damaged ones"
+        );
+    }
     if is_read {
         let damaged = reviewed.kept.iter().filter(|found| found.problem.is_some()).count() as u64;
         note_archive(target, archive, ArchiveEvent::Verified { damaged });

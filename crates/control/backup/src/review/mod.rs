@@ -87,6 +87,8 @@ pub struct Reviewed {
     pub spared: Spared,
     /// Why the findings could not be stored in the target.
     pub unrecorded: Option<BackupError>,
+    /// True if a damaged piece has got no note, so that a later prune would take it for a good one.
+    pub has_unnoted_damage: bool,
 }
 
 /// How many backups stay only because the rules apply to each directory of a volume by itself.
@@ -183,6 +185,11 @@ pub fn review_beside(
             deleted.extend(dropped.iter().map(|verdict| verdict.id));
         }
     }
+    // The prune may have made room.
+    if unrecorded.is_some() && may_delete {
+        unrecorded = reading::note_all_damage(&survey).err();
+    }
+    let has_unnoted_damage = unrecorded.is_some();
     let unowned = std::mem::take(&mut survey.unowned);
     let was_newest = |&id: &BackupId| Some(id) > backups.last_id() || record.backups.keys().next_back() == Some(&id);
     let has_lost_newest = survey.inventory.lists.intersection(&unowned).any(was_newest);
@@ -190,10 +197,11 @@ pub fn review_beside(
     forget_deleted_meanwhile(archive, &mut kept)?;
     kept.extend(without_manifest);
     kept.sort_by_key(|verdict| verdict.id);
-    if request.check != Check::Unrecorded && !kept.is_empty() {
-        unrecorded = unrecorded.or(record.store(archive, &kept, request.now_s).err());
+    // Without the record, the next check reads the same pieces, and finds the damage again.
+    if request.check != Check::Unrecorded && !kept.is_empty() && !has_unnoted_damage {
+        unrecorded = record.store(archive, &kept, request.now_s).err();
     }
-    Ok(Reviewed { kept, deleted, swept, unowned, has_lost_newest, spared, unrecorded })
+    Ok(Reviewed { kept, deleted, swept, unowned, has_lost_newest, spared, unrecorded, has_unnoted_damage })
 }
 
 /// Stores the keys that would be lost with the `dropped` backups. Takes out and returns each backup whose key cannot be stored.

@@ -60,6 +60,19 @@ pub fn take_turn(
     Ok(first.unrecorded.or(second.unrecorded))
 }
 
+/// Stores a note for each blob that is not good.
+pub fn note_all_damage(survey: &Survey<'_>) -> Result<(), BackupError> {
+    let Survey { archive, inventory, .. } = survey;
+    for blob in inventory.blobs() {
+        let blob = blob?;
+        if inventory.condition(blob) != Some(Condition::Good) {
+            archive
+                .note_damage(blob, &BackupError::damaged(&archive.blob_name(blob), "a check has failed to read it"))?;
+        }
+    }
+    Ok(())
+}
+
 /// Reads the blobs of these slices, and all blobs that are in doubt.
 fn read_back(
     survey: &mut Survey<'_>,

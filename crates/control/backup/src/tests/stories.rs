@@ -144,6 +144,25 @@ fn prune_makes_room_after_a_target_is_full_or_has_refused_two_backups() {
 }
 
 #[test]
+fn damage_that_a_full_target_takes_no_note_of_is_found_again_before_the_next_prune() {
+    let refusal = || BackupError::Full { target: "small".to_owned() };
+    let mut target = Small { target: Memory::default(), objects_max: usize::MAX, refusal };
+    let [_, whole, damaged] = [1, 2, 3].map(|mark| back_up(&target, &Image::of_marks(&[mark])).unwrap().manifest.id);
+    let packs = target.target.names_with(".pack");
+    target.target.flip_bit(packs.iter().find(|pack| pack.contains(&damaged.to_string())).unwrap());
+    target.objects_max = target.target.names().len();
+
+    for check in [Check::Everything, Check::InTurns { period_s: 30 * DAY_S }] {
+        let retention = Some("last=1".parse().unwrap());
+        let given_up = GivenUp::default();
+        let request = Review { check, retention, is_dry_run: false, now_s: NOW_S, known_list: None, given_up };
+        review(Archive::new(&target, VOLUME), request, &mut Unwatched).unwrap();
+    }
+
+    assert!(restore(&target, whole).unwrap() == Image::of_marks(&[2]).bytes);
+}
+
+#[test]
 fn full_target_loses_no_wrapped_key_of_a_pvc() {
     let refusal = || BackupError::Full { target: "small".to_owned() };
     let mut target = Small { target: Memory::default(), objects_max: usize::MAX, refusal };
