@@ -277,12 +277,19 @@ fn on_host(host: HostId, action: HostAction, model: &Model, facts: &Facts) -> Ve
             ]
         }
         HostAction::Drain => vec![drain, line(other, format!("sealblk node add {host} {address}"))],
-        HostAction::Rejoin => vec![
-            drain,
-            line(other, format!("sealblk node remove {host} --yes")),
-            here("sealblk site leave").unless(&["is not part of a site"]),
-            invite(other, host, facts),
-        ],
+        HostAction::Rejoin => {
+            let mut lines = vec![
+                drain,
+                line(other, format!("sealblk node remove {host} --yes")),
+                here("sealblk site leave").unless(&["is not part of a site"]),
+                invite(other, host, facts),
+            ];
+            // A rotation names what a removed node has had, until that is given up.
+            if !model.old_hosts.contains(&host) {
+                lines.push(here(&format!("sealblk key rotate --forget-node {host}")));
+            }
+            lines
+        }
         HostAction::DrainDrive => {
             ["drain", "remove", "add"].map(|verb| here(&format!("sealblk drive {verb} {}", SLOTS[0].name))).into()
         }
