@@ -47,6 +47,7 @@ const EXAMPLES: &str = "  \
 /// Runs `volume revert`.
 pub fn run(args: &RevertArgs) -> Result<(), CliError> {
     let snapshot = args.snapshot.get()?;
+    let is_in_group = !args.with.is_empty();
     let mut handles = Vec::new();
     for disk in [&snapshot.disk].into_iter().chain(&args.with) {
         let handle = args.volume.resolve_content(disk)?;
@@ -54,20 +55,21 @@ pub fn run(args: &RevertArgs) -> Result<(), CliError> {
         // A mistyped name must not take the volume from a process that has it at rest.
         match handle.read_snapshot(&snapshot.name) {
             Ok(_) => {}
-            Err(error) if args.with.is_empty() => return Err(error.into()),
+            Err(error) if !is_in_group => return Err(error.into()),
             Err(error) => {
-                return Err(Revert { handle: &handle, wanted: &snapshot.name, discard: args.discard }.refused(error));
+                return Err(Revert { handle: &handle, wanted: &snapshot.name, discard: args.discard, is_in_group }
+                    .refused(error));
             }
         }
         handles.push(handle);
     }
     check_are_distinct(&handles)?;
-    if handles.len() > 1 && !args.discard {
+    if is_in_group && !args.discard {
         keep_present_states(&handles, &snapshot.name)?;
     }
     let mut loss = Ok(());
     for (done, handle) in handles.iter().enumerate() {
-        let reverted = revert_one(Revert { handle, wanted: &snapshot.name, discard: args.discard });
+        let reverted = revert_one(Revert { handle, wanted: &snapshot.name, discard: args.discard, is_in_group });
         if reverted.is_err() && done > 0 {
             log::error!("only {done} of the disks are reverted: repeat the command before you start the VM");
         }
@@ -81,14 +83,16 @@ fn keep_present_states(handles: &[Handle], wanted: &SnapshotName) -> Result<(), 
     let mut kept = Vec::new();
     let mut taken_names = Vec::new();
     for handle in handles {
-        let revert = Revert { handle, wanted, discard: false };
+        let revert = Revert { handle, wanted, discard: false, is_in_group: true };
         let finished = revert.exclusively(|volume| revert.find_kept_state(volume))?;
         kept.push(finished.outcome?);
         finished.released.map_err(|error| revert.refused(error))?;
         taken_names.extend(snapshots::names(handle)?);
     }
-    if kept.iter().all(|name| name.is_some() && *name == kept[0]) {
-        return Ok(());
+    if let Some(name) = &kept[0]
+        && kept.iter().all(|other| other.as_ref() == Some(name))
+    {
+        return report_kept_already(name);
     }
     let mut name = kept_name();
     while taken_names.contains(&name) {
@@ -97,6 +101,10 @@ fn keep_present_states(handles: &[Handle], wanted: &SnapshotName) -> Result<(), 
     }
     snapshots::take_together(handles, &name)?;
     output::show(&format!("kept the present state of all disks as snapshot {name}\n"))
+}
+
+fn report_kept_already(name: &SnapshotName) -> Result<(), CliError> {
+    output::show(&format!("kept the state from before as snapshot {name} already\n"))
 }
 
 /// Whether the `newest` snapshot of a volume has the state from before the revert.
@@ -127,6 +135,8 @@ struct Revert<'a> {
     wanted: &'a SnapshotName,
     /// True if the present state is not to be kept.
     discard: bool,
+    /// True if the command reverts several disks, and has reported their kept state.
+    is_in_group: bool,
 }
 
 /// How a volume differs from the wanted snapshot.
@@ -198,7 +208,9 @@ impl Revert<'_> {
             None
         } else if is_kept {
             self.check_room(&comparison, volume)?;
-            output::show(&format!("kept the state from before as snapshot {newest} already\n"))?;
+            if !self.is_in_group {
+                report_kept_already(&newest)?;
+            }
             Some(newest)
         } else {
             comparison = comparison.above_new_snapshot();

@@ -185,7 +185,8 @@ fn prune_by_hand_keeps_the_last_whole_group_whichever_disk_has_lost_a_pack() {
         vm.connect(disk).write(8192, &[2; 4096]);
         vm.host.run(&format!("backup create {disk} TARGET --key file:key"));
         fail(&mut vm.host.command("backup verify TARGET"));
-        vm.host.command("backup prune TARGET --keep-last 1").output().unwrap();
+        let pruned = vm.host.command("backup prune TARGET --keep-last 1").output().unwrap();
+        assert_eq!(String::from_utf8_lossy(&pruned.stdout).matches(" keeps ").count(), DISKS.len());
 
         assert_eq!(vm.restore("first").0, whole);
     }
@@ -278,6 +279,7 @@ fn disks_get_a_snapshot_together_and_are_reverted_together() {
     assert_eq!(vm.count_in(str::to_owned), last);
     let said = vm.host.run("volume revert first@s1 --with second --key file:key");
     assert_eq!(vm.count_in(str::to_owned), vm.count_in(|disk| format!("{disk}@s1")));
+    assert!(!said.contains("already"), "{said}");
     let undo = |said: &str| {
         let kept = said.split_whitespace().find(|word| word.starts_with("before-revert-")).unwrap();
         vm.host.run(&format!("volume revert first@{kept} --with second --key file:key"));
