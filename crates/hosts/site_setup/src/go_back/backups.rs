@@ -1,6 +1,6 @@
 //! The backups that an earlier release cannot restore.
 //!
-//! The host's records name their targets, as a target may be away or slow. They keep no host from going back, and only a person deletes them.
+//! A target may be away or slow, so only the host's own records are read. Such a backup keeps no host from going back, and only a person deletes it.
 
 use super::{Obstacle, Release, Remedy};
 use host_disks::Host;
