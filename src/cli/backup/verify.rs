@@ -269,7 +269,7 @@ fn judge(
     }
     if reviewed.has_unnoted_damage {
         log::warn!(
-            "nor does a prune: before you prune, `sealblk backup protect` a whole backup, or `sealblk backup delete` the damaged ones"
+            "a prune would take the damaged backups for whole ones: `sealblk backup delete` them before you prune"
         );
     }
     if is_read {

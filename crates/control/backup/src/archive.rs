@@ -180,10 +180,7 @@ impl<'a> Archive<'a> {
 
     /// Stores the note that a blob has failed with this error, so that the next backup does without that blob.
     pub(crate) fn note_damage(&self, blob: BlobName, error: &BackupError) -> Result<(), BackupError> {
-        let name = self.note_name(blob);
-        let stored = self.objects.put(&name, &format!("{error}\n").into_bytes().into());
-        // A full file system still takes an empty file.
-        stored.or_else(|_| self.objects.put(&name, &Vec::new().into()))
+        self.objects.put(&self.note_name(blob), &format!("{error}\n").into_bytes().into())
     }
 
     /// Reads one twin of the map of a part.

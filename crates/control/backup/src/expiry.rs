@@ -136,6 +136,7 @@ impl OwnLine<'_> {
             | MarkKind::Held { .. }
             | MarkKind::Deleted
             | MarkKind::Unfinished
+            | MarkKind::Damaged
             | MarkKind::GroupComplete => None,
         };
         self.backups.marks_on(self.newest.id).filter_map(time_of).collect()

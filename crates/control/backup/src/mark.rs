@@ -31,6 +31,8 @@ pub enum MarkKind {
     Unfinished,
     /// A command has seen that each volume of the backup's [group](crate::Group) has its backup.
     GroupComplete,
+    /// A check has found the backup damaged, and had no room for the notes that name the pieces. A mark needs no block.
+    Damaged,
 }
 
 impl Mark {
@@ -44,6 +46,7 @@ impl Mark {
             ["protected"] => MarkKind::Protected,
             ["deleted"] => MarkKind::Deleted,
             ["complete"] => MarkKind::GroupComplete,
+            ["damaged"] => MarkKind::Damaged,
             ["unfinished"] => MarkKind::Unfinished,
             ["held", since_s, destination] => MarkKind::Held {
                 since_s: since_s.parse().ok()?,
@@ -75,6 +78,7 @@ impl fmt::Display for MarkKind {
             MarkKind::Protected => f.write_str("protected"),
             MarkKind::Deleted => f.write_str("deleted"),
             MarkKind::GroupComplete => f.write_str("complete"),
+            MarkKind::Damaged => f.write_str("damaged"),
             MarkKind::Unfinished => f.write_str("unfinished"),
             MarkKind::Held { since_s, destination } => write!(f, "held-{since_s}-{destination:08x}"),
             MarkKind::VolumeGone { seen_s } => write!(f, "gone-{seen_s}"),
@@ -95,6 +99,11 @@ impl Backups {
     /// Whether a backup's group is known to have been complete.
     pub(crate) fn was_group_complete(&self, id: BackupId) -> bool {
         self.marks.contains(&Mark { backup: id, kind: MarkKind::GroupComplete })
+    }
+
+    /// The marks of damage that has no notes.
+    pub(crate) fn marks_of_damage(&self) -> impl Iterator<Item = Mark> {
+        self.marks.iter().copied().filter(|mark| mark.kind == MarkKind::Damaged)
     }
 
     /// Whether a backup without a manifest is known never to have finished.

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use support::configuration::Configuration;
+use support::loopback::{self, LoopDevice, Mount};
 use support::nodes::{fail, succeed};
 use support::paths::sealblk_program;
 use support::pattern::pattern;
@@ -215,4 +216,27 @@ fn protected_backup_stays_until_its_protection_ends() {
     disk.run(&format!("backup unprotect {name} TARGET"));
     assert!(fail(&mut disk.command("backup prune TARGET --keep-last 0")).contains("would delete all backups but one"));
     assert!(disk.run("backup prune TARGET --keep-last 1").contains("keeps 1 of 2"));
+}
+
+#[test]
+fn rot_that_a_check_has_found_in_a_full_ext4_costs_no_whole_backup() {
+    let mut disk = Disk::with_data();
+    let folder = disk.volume.folder().to_owned();
+    let mount = Mount::ext4(LoopDevice::attach(&folder, 64 << 20, 512), &folder);
+    disk.target = mount.path.display().to_string();
+    let files_with = |pattern: &str| loopback::run(Command::new("find").arg(&mount.path).args(["-path", pattern]));
+    let whole = disk.back_up();
+    disk.import(&pattern(2, MIB));
+    let rotten = disk.back_up();
+    let id = rotten.name.split_once('@').unwrap().1;
+    flip_bit(Path::new(files_with(&format!("*/{id}/*.pack")).trim()));
+    let filler = loopback::fill(&mount.path);
+
+    assert!(fail(&mut disk.command("backup verify TARGET")).contains("is full"));
+    fail(&mut disk.command("backup prune TARGET --keep-last 1"));
+    disk.assert_restores(&whole.name, &whole.content);
+
+    fs::remove_file(filler).unwrap();
+    fail(&mut disk.command("backup verify TARGET"));
+    assert_eq!(files_with("*.damaged").trim(), "");
 }

@@ -87,7 +87,7 @@ pub struct Reviewed {
     pub spared: Spared,
     /// Why the findings could not be stored in the target.
     pub unrecorded: Option<BackupError>,
-    /// True if a damaged piece has got no note, so that a later prune would take it for a good one.
+    /// True if a damaged piece has got neither a note nor a mark, so that a later prune would take it for a good one.
     pub has_unnoted_damage: bool,
 }
 
@@ -189,7 +189,12 @@ pub fn review_beside(
     if unrecorded.is_some() && may_delete {
         unrecorded = reading::note_all_damage(&survey).err();
     }
-    let has_unnoted_damage = unrecorded.is_some();
+    let lacks_notes = unrecorded.is_some();
+    let has_unnoted_damage = lacks_notes && reading::mark_damage(archive, &kept).is_err();
+    if !lacks_notes && request.check != Check::Unrecorded {
+        // A mark that stays costs the next review another reading.
+        backups.marks_of_damage().for_each(|mark| drop(mark.delete(archive)));
+    }
     let unowned = std::mem::take(&mut survey.unowned);
     let was_newest = |&id: &BackupId| Some(id) > backups.last_id() || record.backups.keys().next_back() == Some(&id);
     let has_lost_newest = survey.inventory.lists.intersection(&unowned).any(was_newest);
@@ -197,8 +202,8 @@ pub fn review_beside(
     forget_deleted_meanwhile(archive, &mut kept)?;
     kept.extend(without_manifest);
     kept.sort_by_key(|verdict| verdict.id);
-    // Without the record, the next check reads the same pieces, and finds the damage again.
-    if request.check != Check::Unrecorded && !kept.is_empty() && !has_unnoted_damage {
+    // The record would count the damaged pieces as read.
+    if request.check != Check::Unrecorded && !kept.is_empty() && !lacks_notes {
         unrecorded = record.store(archive, &kept, request.now_s).err();
     }
     Ok(Reviewed { kept, deleted, swept, unowned, has_lost_newest, spared, unrecorded, has_unnoted_damage })

@@ -5,9 +5,10 @@ use std::thread;
 
 use super::record::Slices;
 use super::survey::Survey;
-use super::{Check, CheckRecord};
+use super::{Check, CheckRecord, Verdict};
 use crate::blob::BlobName;
 use crate::inventory::{Condition, slice_of};
+use crate::mark::{Mark, MarkKind};
 use crate::{Archive, BackupError, Backups, Watcher};
 use block_io::pass::{Flight, JobKind, Pass};
 use process::locks::lock;
@@ -40,6 +41,7 @@ struct Findings {
 /// Reads the blobs that are due or in doubt. Returns the first failure to store a note.
 ///
 /// What has damaged one blob may have damaged others, so a turn that finds damage goes on to read everything.
+/// If a backup has only a mark of damage, all blobs are due.
 pub fn take_turn(
     survey: &mut Survey<'_>,
     record: &mut CheckRecord,
@@ -49,6 +51,7 @@ pub fn take_turn(
     watcher: &mut dyn Watcher,
 ) -> Result<Option<BackupError>, BackupError> {
     let may_write = check != Check::Unrecorded;
+    let check = if backups.marks_of_damage().next().is_some() { Check::Everything } else { check };
     let due = record.take_turn(check, &backups.finished, now_s);
     let first = read_back(survey, &due, may_write, watcher)?;
     if !first.has_new_damage || !matches!(check, Check::InTurns { .. }) {
@@ -60,14 +63,20 @@ pub fn take_turn(
     Ok(first.unrecorded.or(second.unrecorded))
 }
 
+/// Marks the damaged ones of these backups, so that each later review reads all blobs until the damage has its notes.
+pub fn mark_damage(archive: Archive<'_>, kept: &[Verdict]) -> Result<(), BackupError> {
+    let mut damaged = kept.iter().filter(|verdict| verdict.problem.is_some());
+    damaged.try_for_each(|verdict| Mark { backup: verdict.id, kind: MarkKind::Damaged }.store(archive))
+}
+
 /// Stores a note for each blob that is not good.
 pub fn note_all_damage(survey: &Survey<'_>) -> Result<(), BackupError> {
     let Survey { archive, inventory, .. } = survey;
     for blob in inventory.blobs() {
         let blob = blob?;
         if inventory.condition(blob) != Some(Condition::Good) {
-            archive
-                .note_damage(blob, &BackupError::damaged(&archive.blob_name(blob), "a check has failed to read it"))?;
+            let error = BackupError::damaged(&archive.blob_name(blob), "a check has failed to read it");
+            archive.note_damage(blob, &error)?;
         }
     }
     Ok(())

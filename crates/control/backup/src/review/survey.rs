@@ -102,7 +102,7 @@ impl<'a> Survey<'a> {
     fn state_of_others(&mut self, verdict: &Verdict) -> Option<GroupState> {
         let group = verdict.manifest.as_ref()?.provenance.group.as_ref()?;
         let mut state = GroupState::Complete;
-        // Only a mark tells of the backups in other targets, and this backup has one, too.
+        // With other targets, the mark on this very backup has to say that the group was complete.
         let counts = |volume: &&Uuid| **volume != self.archive.volume || group.has_other_targets();
         let volumes: Vec<Uuid> = group.volumes.iter().filter(counts).copied().collect();
         for volume in volumes {
