@@ -185,10 +185,6 @@ pub fn review_beside(
             deleted.extend(dropped.iter().map(|verdict| verdict.id));
         }
     }
-    // The prune may have made room.
-    if unrecorded.is_some() && may_delete {
-        unrecorded = reading::note_all_damage(&survey).err();
-    }
     let lacks_notes = unrecorded.is_some();
     let has_unnoted_damage = lacks_notes && reading::mark_damage(archive, &kept).is_err();
     if !lacks_notes && request.check != Check::Unrecorded {

@@ -69,19 +69,6 @@ pub fn mark_damage(archive: Archive<'_>, kept: &[Verdict]) -> Result<(), BackupE
     damaged.try_for_each(|verdict| Mark { backup: verdict.id, kind: MarkKind::Damaged }.store(archive))
 }
 
-/// Stores a note for each blob that is not good.
-pub fn note_all_damage(survey: &Survey<'_>) -> Result<(), BackupError> {
-    let Survey { archive, inventory, .. } = survey;
-    for blob in inventory.blobs() {
-        let blob = blob?;
-        if inventory.condition(blob) != Some(Condition::Good) {
-            let error = BackupError::damaged(&archive.blob_name(blob), "a check has failed to read it");
-            archive.note_damage(blob, &error)?;
-        }
-    }
-    Ok(())
-}
-
 /// Reads the blobs of these slices, and all blobs that are in doubt.
 fn read_back(
     survey: &mut Survey<'_>,

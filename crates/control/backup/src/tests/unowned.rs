@@ -84,7 +84,10 @@ fn prune_that_is_killed_at_any_step_leaves_no_damaged_backup() {
     for changes in 0.. {
         let target = Memory::default();
         back_up(&target, &Image::of_marks(&[1])).unwrap();
-        prune(&target, "last=1").unwrap();
+        let given_up = GivenUp::default();
+        let check = Check::Presence;
+        let request = Review { check, retention: None, is_dry_run: false, now_s: NOW_S, known_list: None, given_up };
+        review(target.archive(), request, &mut Unwatched).unwrap();
         back_up(&target, &Image::of_marks(&[2])).unwrap();
         let mortal = Mortal { target: &target, changes_left: AtomicIsize::new(changes) };
         drop(prune(&mortal, "last=1"));
