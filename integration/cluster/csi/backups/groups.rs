@@ -15,7 +15,7 @@ use crate::csi::fencing::Tenant;
 use crate::csi::fixture::Fixture;
 use crate::csi::kubevirt::objects::{Disks, Machine, define_kinds};
 use crate::csi::sidecars::{Volume, text};
-use crate::kubernetes::controller::SYSTEM;
+use crate::kubernetes::controller::{SYSTEM, await_key};
 use crate::volumes::fixture::{name, succeed};
 
 #[test]
@@ -129,7 +129,7 @@ impl Site<'_> {
     }
 
     fn count_in(&self, namespace: &str, pvc: &str) -> u64 {
-        let bound = self.platform.cluster.get(namespace, &format!("pvc/{pvc}"));
+        let bound = await_key(self.platform.cluster, namespace, pvc);
         let volume = format!("kubernetes:{SYSTEM}/{}", text(&bound["spec"]["volumeName"]));
         let mut export = self.platform.fixture.administer("export");
         count_of(&succeed(export.args([&volume, "-", &format!("--key=pvc:{namespace}/{pvc}")])).stdout)
