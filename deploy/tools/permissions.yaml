@@ -46,6 +46,9 @@ rules:
   - apiGroups: [subresources.kubevirt.io]
     resources: [virtualmachineinstances/freeze, virtualmachineinstances/unfreeze]
     verbs: [update]
+  - apiGroups: [subresources.kubevirt.io]
+    resources: [virtualmachineinstances/guestosinfo]
+    verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

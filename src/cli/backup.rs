@@ -9,6 +9,7 @@ pub(super) mod partial;
 mod permit;
 mod protect;
 pub(super) mod prune;
+pub(super) mod queue;
 pub(super) mod restore;
 mod restore_all;
 pub(super) mod restore_group;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Failures;
+use super::queue::QueuedBackups;
 use super::restore::{Destination, RestoreArgs, restore};
 use super::restore_group::{has_disk, warn_of_other_targets, with_common_instant};
 use crate::cli::{CliError, one_line, output, shell_word, signals};
@@ -50,10 +51,9 @@ pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
     let stop = signals::stop().map_err(CliError::Signals)?;
     let mut groups = Groups::of(&target);
     let others = OtherDisks::of(&by_name);
+    let mut queued = QueuedBackups::default();
+    let mut due = BTreeMap::new();
     for (name, mut volumes) in by_name {
-        if matches!(signals::is_asked(&stop, Duration::ZERO), Ok(true)) {
-            return Err(CliError::Backups("stopped: the same command restores the remaining disks".to_owned()));
-        }
         let Some(chosen) = volumes.pop() else { continue };
         for other in volumes.iter().filter(|other| !other.is_withdrawn) {
             report_other(&target, other, &chosen, &mut failures)?;
@@ -69,12 +69,28 @@ pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
             output::show(&format!("left out {name}: this host has that disk\n"))?;
             continue;
         }
-        let found = backup_to_restore(&target, &chosen.newest, &others, &mut groups);
-        // The disk may have had another name at the instant of its group.
-        let disk = Destination::Disk { name: Some(&name) };
-        if let Err(error) = found.and_then(|found| restore(args, disk, &target, &found, given.as_ref(), Loss::Proven)) {
-            failures.note(format!("disk {name}: {error}"));
+        match backup_to_restore(&target, &chosen.newest, &others, &mut groups) {
+            Ok(found) => {
+                queued.add(found.archive, found.id);
+                due.insert(name, found);
+            }
+            Err(error) => failures.note(format!("disk {name}: {error}")),
         }
+    }
+    let mut is_all_restored = true;
+    for (name, found) in &due {
+        if matches!(signals::is_asked(&stop, Duration::ZERO), Ok(true)) {
+            return Err(CliError::Backups("stopped: the same command restores the remaining disks".to_owned()));
+        }
+        // The disk may have had another name at the instant of its group.
+        let disk = Destination::Disk { name: Some(name) };
+        if let Err(error) = restore(args, disk, &target, found, given.as_ref(), Loss::Proven) {
+            failures.note(format!("disk {name}: {error}"));
+            is_all_restored = false;
+        }
+    }
+    if is_all_restored {
+        queued.release();
     }
     failures.into_result("disks were not restored")
 }

@@ -4,11 +4,11 @@ use std::fs;
 use std::time::Duration;
 
 use super::Failures;
+use super::queue::QueuedBackups;
 use super::restore::{Destination, RestoreArgs, restore};
 use crate::cli::disk::host::this_host;
 use crate::cli::{CliError, one_line, output, signals};
-use admin::snapshots::now_s;
-use backup::{Archive, BackupId, Group, Groups, Hold, Manifest, Target};
+use backup::{Archive, BackupId, Group, Groups, Manifest, Target};
 use host_disks::lost::Loss;
 use host_disks::restore::is_whole_disk;
 use manager::operations::backup::{BackupRef, Found, find};
@@ -29,7 +29,10 @@ pub fn run(args: &RestoreArgs, wanted: &BackupRef) -> Result<(), CliError> {
     }
     let mut failures = Failures::default();
     let stop = signals::stop().map_err(CliError::Signals)?;
-    let holds = hold_all(&target, &members);
+    let mut queued = QueuedBackups::default();
+    for Manifest { id, disk, .. } in &members {
+        queued.add(Archive::new(&target, disk.volume), *id);
+    }
     for manifest in &members {
         let Manifest { id, disk, .. } = manifest;
         if matches!(signals::is_asked(&stop, Duration::ZERO), Ok(true)) {
@@ -44,28 +47,9 @@ pub fn run(args: &RestoreArgs, wanted: &BackupRef) -> Result<(), CliError> {
         }
     }
     if failures.0 == 0 {
-        release(holds);
+        queued.release();
     }
     failures.into_result("disks were not restored whole: restore each of them as DISK@BACKUP before you start the VM")
-}
-
-/// Keeps prunes from the backups that wait for their turn. The restore of each warns if its target takes no hold.
-fn hold_all<'a>(target: &'a Target, manifests: &[Manifest]) -> Vec<Hold<'a>> {
-    let mut holds = Vec::new();
-    for Manifest { id, disk, .. } in manifests {
-        let mut hold = Hold::new(Archive::new(target, disk.volume), *id, &format!("the turn of {id}"));
-        if hold.renew(now_s()).is_ok() {
-            holds.push(hold);
-        }
-    }
-    holds
-}
-
-/// Ends holds. One that stays lapses after a week.
-fn release(holds: Vec<Hold<'_>>) {
-    for error in holds.into_iter().filter_map(|hold| hold.release().err()) {
-        log::debug!("a hold stays: {error}");
-    }
 }
 
 /// Whether this host has a whole disk with the name in a backup.

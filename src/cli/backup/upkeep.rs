@@ -10,7 +10,7 @@ use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, output};
 use admin::snapshots::now_s;
 use backup::create::Created;
-use backup::review::{Check, GivenUp, KnownList, Review, Reviewed, review_beside};
+use backup::review::{Check, GivenUp, KnownList, Review, Reviewed, Verdict, free_overtaken, review_beside};
 use backup::{Archive, BackupError, BackupId, Manifest, Retention, Target};
 use manager::operations::Watcher;
 use manager::operations::backup::Surplus;
@@ -50,8 +50,10 @@ pub fn run(mut works: Vec<Work<'_>>, progress: &mut OperationProgress) -> Vec<Re
         return vec![reviewed.and_then(|reviewed| work.report(&reviewed, None))];
     }
     let checks: Vec<_> = works.iter_mut().map(|work| work.check(None, progress)).collect();
-    mark_if_complete(&works, &checks);
-    let damaged: BTreeSet<BackupId> = checks.iter().flatten().flat_map(Reviewed::damaged).collect();
+    let verdicts: Vec<&Verdict> = checks.iter().flatten().flat_map(|checked| &checked.kept).collect();
+    mark_complete_groups(&works, &verdicts);
+    let mut damaged = with_damage_in_group(&verdicts);
+    damaged.extend(checks.iter().flatten().flat_map(Reviewed::damaged));
     let mut outcomes = Vec::new();
     for (work, checked) in works.iter().zip(checks) {
         outcomes.push(checked.and_then(|checked| {
@@ -62,19 +64,29 @@ pub fn run(mut works: Vec<Work<'_>>, progress: &mut OperationProgress) -> Vec<Re
     outcomes
 }
 
-/// Marks the new backups if they are a whole group. A prune learns of other targets only by that mark.
-fn mark_if_complete(works: &[Work<'_>], checks: &[Result<Reviewed, CliError>]) {
-    let mut whole = Vec::new();
-    for (work, checked) in works.iter().zip(checks) {
-        whole.extend(work.manifest().filter(|new| checked.as_ref().is_ok_and(|checked| checked.has_whole(new.id))));
-    }
+/// Marks the backups whose whole groups the checks have seen. A prune learns of other targets only by that mark.
+fn mark_complete_groups(works: &[Work<'_>], verdicts: &[&Verdict]) {
+    let whole = verdicts.iter().filter(|verdict| verdict.problem.is_none());
+    let whole: Vec<&Manifest> = whole.filter_map(|verdict| verdict.manifest.as_ref()).collect();
     for work in works {
-        if let Some(manifest) = work.manifest()
-            && manifest.provenance.group.as_ref().is_some_and(|group| group.is_complete_with(&whole))
-        {
-            backup::mark_group_complete(work.archive(), manifest.id);
+        // The prune reports an archive that cannot be listed.
+        let Ok(backups) = work.archive().backups() else { continue };
+        for manifest in whole.iter().filter(|manifest| manifest.disk.volume == work.volume) {
+            let is_complete = manifest.provenance.group.as_ref().is_some_and(|group| group.is_complete_with(&whole));
+            if is_complete && !backups.was_group_complete(manifest.id) {
+                backup::mark_group_complete(work.archive(), manifest.id);
+            }
         }
     }
+}
+
+/// All backups of the groups that have a damaged one, in any target.
+fn with_damage_in_group(verdicts: &[&Verdict]) -> BTreeSet<BackupId> {
+    let group_of = |verdict: &Verdict| Some(verdict.manifest.as_ref()?.provenance.group.as_ref()?.id);
+    let damaged = verdicts.iter().filter(|verdict| verdict.problem.is_some());
+    let damaged_groups: BTreeSet<Uuid> = damaged.filter_map(|verdict| group_of(verdict)).collect();
+    let is_hit = |verdict: &Verdict| group_of(verdict).is_some_and(|group| damaged_groups.contains(&group));
+    verdicts.iter().filter(|verdict| is_hit(verdict)).map(|verdict| verdict.id).collect()
 }
 
 impl Work<'_> {
@@ -86,6 +98,16 @@ impl Work<'_> {
         self.created.as_ref().map(|created| &created.manifest)
     }
 
+    /// Frees the space of interrupted backups if no prune does so. The credentials may only allow additions.
+    fn tidy(&self, checked: &Reviewed) {
+        if self.rules.retention.is_none()
+            && self.manifest().is_some_and(|new| checked.has_whole(new.id))
+            && let Err(error) = free_overtaken(self.archive())
+        {
+            log::warn!("an interrupted backup of volume {} keeps its space: {error}", self.volume);
+        }
+    }
+
     /// Checks the backups, and prunes them if there is a `retention`.
     fn check(&mut self, retention: Option<Retention>, progress: &mut OperationProgress) -> Result<Reviewed, CliError> {
         let has_mended = self.created.as_ref().is_some_and(|created| created.mended_pieces > 0);
@@ -95,7 +117,9 @@ impl Work<'_> {
             usual => usual,
         };
         let known_list = self.created.as_mut().and_then(|created| created.base_list.take());
-        self.review(Rules { retention, check }, known_list, &BTreeSet::new(), progress)
+        let checked = self.review(Rules { retention, check }, known_list, &BTreeSet::new(), progress)?;
+        self.tidy(&checked);
+        Ok(checked)
     }
 
     /// Prunes the backups after they were `checked`. Returns `None` if there is no prune.

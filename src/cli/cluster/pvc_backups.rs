@@ -10,6 +10,7 @@ use super::CommandError;
 use crate::cli::backup::is_target_of_job;
 use crate::cli::backup::partial::{PartialArg, list_lost};
 use crate::cli::backup::prune::KeepArgs;
+use crate::cli::backup::queue::QueuedBackups;
 use crate::cli::backup::restore_group::with_common_instant;
 use crate::cli::backup::upkeep::{self, Rules, Work};
 use crate::cli::backup::{Failures, RestoreTargetArg, TargetArg, create, expire};
@@ -326,6 +327,10 @@ pub fn restore(args: PvcRestoreArgs) -> Result<(), CliError> {
     let mut failures = Failures::default();
     let mut progress = OperationProgress::default();
     let mut partial_pvcs = 0;
+    let mut queued = QueuedBackups::default();
+    if wanted.name.is_none() {
+        found.pvcs.iter().for_each(|pvc| queued.add(pvc.archive, pvc.id));
+    }
     for backup in &found.pvcs {
         if !progress.goes_on() {
             return Err(BackupError::Stopped.into());
@@ -360,6 +365,7 @@ pub fn restore(args: PvcRestoreArgs) -> Result<(), CliError> {
         log::error!("{}", one_line(&left_out.to_string()));
     }
     failures.into_result("PVCs could not be restored")?;
+    queued.release();
     match (found.left_out.len(), partial_pvcs) {
         (0, 0) => Ok(()),
         (0, partial) => {

@@ -137,6 +137,7 @@ impl OwnLine<'_> {
             | MarkKind::Deleted
             | MarkKind::Unfinished
             | MarkKind::Damaged
+            | MarkKind::Sound
             | MarkKind::GroupComplete => None,
         };
         self.backups.marks_on(self.newest.id).filter_map(time_of).collect()

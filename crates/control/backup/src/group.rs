@@ -62,6 +62,7 @@ struct Member {
     is_damaged: bool,
     /// Whether a command has seen all backups of the group.
     was_complete: bool,
+    is_protected: bool,
 }
 
 impl<'a> Groups<'a> {
@@ -90,6 +91,12 @@ impl<'a> Groups<'a> {
             }
         }
         Ok(state)
+    }
+
+    /// Whether a volume's backup of a group is protected. Asks only what [`Groups::state_of`] has read.
+    pub(crate) fn is_protected(&self, volume: Uuid, group: &Group) -> bool {
+        let member = self.archives.get(&volume).and_then(|backups| backups.get(&group.id));
+        member.is_some_and(|member| member.is_protected)
     }
 
     /// The newest backup of a volume whose group is complete, or else the newest one whose group lacks no backup.
@@ -124,7 +131,8 @@ fn backups_by_group(archive: Archive<'_>) -> Result<HashMap<Uuid, Member>, Backu
     for manifest in archive.usable_manifests(&backups) {
         let Manifest { id, provenance, .. } = manifest?;
         let is_damaged = checked.get(&id).is_some_and(|checked| checked.problem.is_some());
-        let member = Member { id, is_damaged, was_complete: backups.was_group_complete(id) };
+        let was_complete = backups.was_group_complete(id);
+        let member = Member { id, is_damaged, was_complete, is_protected: backups.is_protected(id) };
         by_group.extend(provenance.group.map(|group| (group.id, member)));
     }
     Ok(by_group)

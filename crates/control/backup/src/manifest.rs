@@ -145,6 +145,11 @@ impl Manifest {
         Manifest { format: FORMAT, id, disk, snapshot, contents, provenance, signer: permit.signer() }
     }
 
+    /// Whether the backup has format 3 or a later one.
+    pub(crate) fn has_packs(&self) -> bool {
+        self.format >= 3
+    }
+
     /// This manifest in format 1 or 2, for a list with only pieces.
     #[cfg(test)]
     pub(crate) fn for_pieces(self, list: &crate::BlobList, permit: &BackupPermit) -> Manifest {

@@ -33,11 +33,18 @@ pub enum MarkKind {
     GroupComplete,
     /// A check has found the backup damaged, and had no room for the notes that name the pieces. A mark needs no block.
     Damaged,
+    /// No check has found damage that lacks its notes. A backup of format 3 begins with this mark, as a target that takes no
+    /// object at all still lets a check delete one.
+    Sound,
 }
 
 impl Mark {
     pub fn unfinished(backup: BackupId) -> Mark {
         Mark { backup, kind: MarkKind::Unfinished }
+    }
+
+    pub fn sound(backup: BackupId) -> Mark {
+        Mark { backup, kind: MarkKind::Sound }
     }
 
     /// Parses what follows the backup's id and a dot in the name of an object.
@@ -47,6 +54,7 @@ impl Mark {
             ["deleted"] => MarkKind::Deleted,
             ["complete"] => MarkKind::GroupComplete,
             ["damaged"] => MarkKind::Damaged,
+            ["sound"] => MarkKind::Sound,
             ["unfinished"] => MarkKind::Unfinished,
             ["held", since_s, destination] => MarkKind::Held {
                 since_s: since_s.parse().ok()?,
@@ -79,6 +87,7 @@ impl fmt::Display for MarkKind {
             MarkKind::Deleted => f.write_str("deleted"),
             MarkKind::GroupComplete => f.write_str("complete"),
             MarkKind::Damaged => f.write_str("damaged"),
+            MarkKind::Sound => f.write_str("sound"),
             MarkKind::Unfinished => f.write_str("unfinished"),
             MarkKind::Held { since_s, destination } => write!(f, "held-{since_s}-{destination:08x}"),
             MarkKind::VolumeGone { seen_s } => write!(f, "gone-{seen_s}"),
@@ -97,13 +106,8 @@ impl Backups {
     }
 
     /// Whether a backup's group is known to have been complete.
-    pub(crate) fn was_group_complete(&self, id: BackupId) -> bool {
+    pub fn was_group_complete(&self, id: BackupId) -> bool {
         self.marks.contains(&Mark { backup: id, kind: MarkKind::GroupComplete })
-    }
-
-    /// The marks of damage that has no notes.
-    pub(crate) fn marks_of_damage(&self) -> impl Iterator<Item = Mark> {
-        self.marks.iter().copied().filter(|mark| mark.kind == MarkKind::Damaged)
     }
 
     /// Whether a backup without a manifest is known never to have finished.

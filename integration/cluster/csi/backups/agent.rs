@@ -15,7 +15,8 @@ use crate::kubernetes::controller::SYSTEM;
 use crate::kubernetes::https::Pair;
 use support::cluster::Cluster;
 
-/// The server. Its threads end with the test program. A VM with the name `paused` cannot be frozen.
+/// The server. Its threads end with the test program. A VM with the name `paused` cannot be frozen, and one with the
+/// name `frozen` is frozen already.
 pub struct Agents {
     /// For each request, `VM/ACTION` and the body.
     calls: Arc<Mutex<Vec<String>>>,
@@ -70,6 +71,8 @@ fn answer(tls: &SslAcceptor, stream: TcpStream, calls: &Mutex<Vec<String>>) -> O
     let path = head.first()?.split(' ').nth(1)?;
     let discovery = json!({"kind": "APIResourceList", "groupVersion": "subresources.kubevirt.io/v1", "resources": []});
     let (code, content) = match path.split_once("/virtualmachineinstances/") {
+        Some((_, "frozen/guestosinfo")) => (200, json!({"fsFreezeStatus": "frozen"}).to_string()),
+        Some((_, call)) if call.ends_with("/guestosinfo") => (200, json!({"fsFreezeStatus": "thawed"}).to_string()),
         Some((_, call)) => {
             calls.lock().unwrap().push(format!("{call} {body}"));
             (if call == "paused/freeze" { 500 } else { 200 }, String::new())

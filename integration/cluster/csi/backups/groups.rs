@@ -1,6 +1,7 @@
 //! The PVCs of one VM or pod are backed up at one instant, and come back together.
 
 use std::fs;
+use std::process::Command;
 
 use csi::messages::NodeStageVolumeRequest;
 use serde_json::{Value, json};
@@ -29,11 +30,13 @@ fn disks_of_a_vm_are_frozen_backed_up_and_restored_together() {
     let tenant = Tenant { cluster, namespace: &vms };
     define_kinds(&tenant);
     let agents = Agents::start(cluster);
-    let [data, log, other] = ["data", "log", "other"].map(|pvc| site.provision_small(&vms, pvc));
+    let [data, log, other, still] = ["data", "log", "other", "still"].map(|pvc| site.provision_small(&vms, pvc));
     Machine::define(&tenant, "db", None, Disks { fixed: &["data"], hotplugged: &["log"] }).run_on(&[0]);
     Machine::define(&tenant, "paused", None, Disks { fixed: &["other"], hotplugged: &[] }).run_on(&[0]);
+    Machine::define(&tenant, "frozen", None, Disks { fixed: &["still"], hotplugged: &[] }).run_on(&[0]);
     let guests = [&data, &log].map(|volume| site.boot(0, volume));
-    let _paused = site.boot(0, &other);
+    let _idle = [&other, &still].map(|volume| site.boot(0, volume));
+    site.await_user(&still, "vm/frozen");
     [&data, &log].into_iter().for_each(|volume| site.await_user(volume, "vm/db"));
     site.await_user(&other, "vm/paused");
     site.await_desk(0);
@@ -58,6 +61,11 @@ fn disks_of_a_vm_are_frozen_backed_up_and_restored_together() {
     let said = printed(&site.restore(&format!("restore-pvcs {vms} target --namespace {restored}")));
     assert!(said.contains(&format!("left out the backups of {vms}/data after")), "{said}");
     assert_is_one_instant(["data", "log"].map(|pvc| site.count_in(&restored, pvc)));
+
+    // No restore begins, as the namespace is missing. The backups stay for the next attempt.
+    fail(&mut site.backup(&format!("restore-pvcs {vms} target --namespace missing")));
+    let marks = succeed(Command::new("find").arg(folder.path().join("target")).args(["-name", "*.held-*"]));
+    assert_eq!(String::from_utf8(marks.stdout).unwrap().lines().count(), 4);
 }
 
 #[test]

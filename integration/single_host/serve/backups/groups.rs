@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::symlink;
 use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -165,6 +165,48 @@ fn last_whole_group_outlasts_the_night_that_finds_rot_in_its_last_disk() {
     fail(&mut vm.host.night(1));
 
     assert_eq!(vm.restore("first").0, whole);
+}
+
+#[test]
+fn last_whole_group_outlasts_rot_in_another_target_and_a_mark_that_a_kill_has_cost() {
+    let vm = Vm::new("backup-keep: last=2\nbackup-verify: 1d");
+    let other = vm.host.path("other");
+    fs::create_dir(&other).unwrap();
+    vm.host.set("first", "backup-group: vm");
+    vm.host.set("second", &format!("backup-group: vm\nbackup: {}", other.display()));
+    let find = |folder: &str, pattern: &str| -> Vec<PathBuf> {
+        let found = succeed(Command::new("find").arg(vm.host.path(folder)).args(["-name", pattern])).stdout;
+        String::from_utf8(found).unwrap().lines().map(PathBuf::from).collect()
+    };
+    vm.while_counting(|| ());
+    vm.host.run(RUN);
+    let whole = vm.host.json("backup list other")[0]["group"].clone();
+    fs::remove_file(&find("target", "*.complete")[0]).unwrap();
+    let earlier = find("other", "*.pack");
+    vm.connect("second").write(8192, &[1; 4096]);
+    vm.host.run(RUN);
+    find("other", "*.pack").iter().filter(|pack| !earlier.contains(pack)).for_each(|pack| flip_bit(pack));
+
+    fail(&mut vm.host.night(1));
+
+    assert_eq!(vm.host.json("backup list TARGET")[0]["group"], whole);
+    assert_eq!(vm.host.json("backup list other")[0]["group"], whole);
+}
+
+#[test]
+fn protected_backup_keeps_its_group() {
+    let vm = Vm::new("backup-keep: last=1");
+    vm.while_counting(|| {
+        vm.host.run(RUN);
+        let id = vm.host.json("backup list TARGET --disk first")[0]["backup"].as_str().unwrap().to_owned();
+        vm.host.run(&format!("backup protect first@{id} TARGET"));
+        vm.host.run(RUN);
+        vm.restore(&format!("first@{id}"));
+
+        vm.host.run(&format!("backup unprotect first@{id} TARGET"));
+        vm.host.run(RUN);
+        assert_eq!(vm.host.backup_count(), 2);
+    });
 }
 
 #[test]

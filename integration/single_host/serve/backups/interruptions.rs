@@ -9,6 +9,7 @@ use support::pattern::pattern;
 use support::process::Process;
 use support::wait_until;
 
+use super::schedule::RUN;
 use super::{CREATE, Disk, MIB};
 
 /// Runs a command, and kills it when one of its threads makes a system call for the nth time. False if it has ended
@@ -52,6 +53,23 @@ fn killed_commands_leave_no_snapshots_pieces_or_half_disks() {
     assert!(!disk.path("restored").exists());
     disk.assert_restores("volume", &disk.content);
     assert!(!disk.path(".restored.restoring").exists());
+}
+
+#[test]
+fn night_that_keeps_all_backups_frees_a_killed_one() {
+    let mut disk = Disk::scheduled("");
+    disk.import(&pattern(2, 6 * MIB));
+    let mut nth = 1;
+    while disk.packs().is_empty() {
+        assert!(kill_at(&disk, CREATE, "fsync", nth));
+        nth += 1;
+    }
+    disk.import(&pattern(3, 6 * MIB));
+
+    disk.run(RUN);
+
+    assert_eq!(disk.packs().len(), 1);
+    disk.assert_restores("volume", &disk.content);
 }
 
 #[test]

@@ -238,5 +238,5 @@ fn rot_that_a_check_has_found_in_a_full_ext4_costs_no_whole_backup() {
 
     fs::remove_file(filler).unwrap();
     fail(&mut disk.command("backup verify TARGET"));
-    assert_eq!(files_with("*.damaged").trim(), "");
+    assert_eq!(files_with("*.sound").lines().count(), 2);
 }

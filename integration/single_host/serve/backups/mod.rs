@@ -118,8 +118,9 @@ impl Disk {
     /// The files in the directory `target`.
     fn objects(&self) -> Vec<PathBuf> {
         let found = succeed(Command::new("find").arg(self.path("target")).args(["-type", "f"])).stdout;
-        // The records of checks come and go.
-        String::from_utf8(found).unwrap().lines().filter(|file| !file.contains("/checks/")).map(PathBuf::from).collect()
+        // The records and marks of checks come and go.
+        let is_of_check = |file: &str| file.contains("/checks/") || file.ends_with(".sound");
+        String::from_utf8(found).unwrap().lines().filter(|file| !is_of_check(file)).map(PathBuf::from).collect()
     }
 }
 

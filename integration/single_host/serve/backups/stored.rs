@@ -42,6 +42,7 @@ fn last_release_does_no_harm_to_packs_that_build_on_its_pieces() {
     let verified = released(&disk, "backup verify TARGET --disk volume");
     let id = packed.name.split_once('@').unwrap().1;
     assert!(String::from_utf8_lossy(&[verified.stdout, verified.stderr].concat()).contains(id));
+    assert!(!disk.run("backup list TARGET").contains("DAMAGED"));
     assert!(!released(&disk, "backup restore volume TARGET --key file:key --dir restored").status.success());
     assert!(released(&disk, CREATE).status.success());
     released(&disk, "backup prune TARGET --keep-last 1 --unowned");

@@ -154,6 +154,7 @@ fn store_backup(
         buffers: PieceBuffers::default(),
     };
     let stored = storing.store_all(watcher)?;
+    Mark::sound(id).store(archive)?;
     Mark::unfinished(id).store(archive)?;
     archive.objects.put(&archive.list_name(id), stored.list.stored())?;
 

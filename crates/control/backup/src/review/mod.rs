@@ -7,6 +7,7 @@
 //! | --- | --- |
 //! | `survey` | finds out whether a backup is whole |
 //! | `reading` | reads pieces back, and leaves a note for each damaged one |
+//! | `unnoted` | remembers damage for whose notes the target has no room |
 //! | `record` | what the last check has found, and which pieces are due to be read |
 //! | `choice` | decides which backups stay |
 //! | `sweep` | deletes the objects that no backup needs |
@@ -16,6 +17,7 @@ mod reading;
 mod record;
 mod survey;
 mod sweep;
+mod unnoted;
 
 use std::collections::BTreeSet;
 
@@ -30,6 +32,7 @@ use survey::Survey;
 pub use survey::Verdict;
 use sweep::Absences;
 pub use sweep::{Swept, sweep};
+use unnoted::Signs;
 
 /// A request for a review.
 pub struct Review {
@@ -140,7 +143,9 @@ pub fn review_beside(
     let without_manifest = find_lost_manifests(archive, &backups, &record)?;
     let mut survey = Survey::begin(archive, request.known_list)?;
     survey.groups.damaged = damaged.clone();
-    let mut unrecorded = reading::take_turn(&mut survey, &mut record, &backups, request.check, request.now_s, watcher)?;
+    let signs = Signs::find(archive, &backups)?;
+    let mut unrecorded =
+        reading::take_turn(&mut survey, &mut record, &backups, &signs, request.check, request.now_s, watcher)?;
 
     let retention = request.retention.unwrap_or(Retention::ALL);
     let mut choice = Choice::new(retention, &backups, request.given_up.is_other_lines);
@@ -186,10 +191,11 @@ pub fn review_beside(
         }
     }
     let lacks_notes = unrecorded.is_some();
-    let has_unnoted_damage = lacks_notes && reading::mark_damage(archive, &kept).is_err();
-    if !lacks_notes && request.check != Check::Unrecorded {
-        // A mark that stays costs the next review another reading.
-        backups.marks_of_damage().for_each(|mark| drop(mark.delete(archive)));
+    let has_unnoted_damage = lacks_notes && !unnoted::leave_sign(archive, &kept);
+    let has_written_notes = request.check != Check::Unrecorded && !lacks_notes;
+    let needs_no_notes = may_delete && kept.iter().all(|verdict| verdict.problem.is_none());
+    if has_written_notes || needs_no_notes {
+        signs.remove(archive, &kept);
     }
     let unowned = std::mem::take(&mut survey.unowned);
     let was_newest = |&id: &BackupId| Some(id) > backups.last_id() || record.backups.keys().next_back() == Some(&id);
@@ -203,6 +209,20 @@ pub fn review_beside(
         unrecorded = record.store(archive, &kept, request.now_s).err();
     }
     Ok(Reviewed { kept, deleted, swept, unowned, has_lost_newest, spared, unrecorded, has_unnoted_damage })
+}
+
+/// Frees the space of interrupted backups that a later one has replaced. Does nothing while any manifest may be away.
+pub fn free_overtaken(archive: Archive<'_>) -> Result<(), BackupError> {
+    let backups = archive.backups()?;
+    if backups.unfinished.is_empty() || backups.unfinished.last() > backups.finished.last() {
+        return Ok(());
+    }
+    match archive.check_no_manifest_is_lost(&backups) {
+        Err(BackupError::Missing { .. }) => return Ok(()),
+        other => other?,
+    }
+    abandon_overtaken(archive, &backups)?;
+    sweep(archive, &[]).map(drop)
 }
 
 /// Stores the keys that would be lost with the `dropped` backups. Takes out and returns each backup whose key cannot be stored.

@@ -5,10 +5,10 @@ use std::thread;
 
 use super::record::Slices;
 use super::survey::Survey;
-use super::{Check, CheckRecord, Verdict};
+use super::unnoted::Signs;
+use super::{Check, CheckRecord};
 use crate::blob::BlobName;
 use crate::inventory::{Condition, slice_of};
-use crate::mark::{Mark, MarkKind};
 use crate::{Archive, BackupError, Backups, Watcher};
 use block_io::pass::{Flight, JobKind, Pass};
 use process::locks::lock;
@@ -41,17 +41,18 @@ struct Findings {
 /// Reads the blobs that are due or in doubt. Returns the first failure to store a note.
 ///
 /// What has damaged one blob may have damaged others, so a turn that finds damage goes on to read everything.
-/// If a backup has only a mark of damage, all blobs are due.
+/// All blobs are due while there are `signs` of damage without notes.
 pub fn take_turn(
     survey: &mut Survey<'_>,
     record: &mut CheckRecord,
     backups: &Backups,
+    signs: &Signs,
     check: Check,
     now_s: u64,
     watcher: &mut dyn Watcher,
 ) -> Result<Option<BackupError>, BackupError> {
     let may_write = check != Check::Unrecorded;
-    let check = if backups.marks_of_damage().next().is_some() { Check::Everything } else { check };
+    let check = if signs.is_empty() { check } else { Check::Everything };
     let due = record.take_turn(check, &backups.finished, now_s);
     let first = read_back(survey, &due, may_write, watcher)?;
     if !first.has_new_damage || !matches!(check, Check::InTurns { .. }) {
@@ -61,12 +62,6 @@ pub fn take_turn(
     record.take_turn(Check::Everything, &backups.finished, now_s);
     let second = read_back(survey, &due.map(|is_read| !is_read), may_write, watcher)?;
     Ok(first.unrecorded.or(second.unrecorded))
-}
-
-/// Marks the damaged ones of these backups, so that each later review reads all blobs until the damage has its notes.
-pub fn mark_damage(archive: Archive<'_>, kept: &[Verdict]) -> Result<(), BackupError> {
-    let mut damaged = kept.iter().filter(|verdict| verdict.problem.is_some());
-    damaged.try_for_each(|verdict| Mark { backup: verdict.id, kind: MarkKind::Damaged }.store(archive))
 }
 
 /// Reads the blobs of these slices, and all blobs that are in doubt.

@@ -32,6 +32,13 @@ pub struct Checked {
     pub problem: Option<String>,
 }
 
+impl Checked {
+    /// Whether an earlier release has failed at the backup's format, and so has checked nothing.
+    fn is_void(&self) -> bool {
+        self.problem.as_ref().is_some_and(|problem| problem.ends_with("format version 3: upgrade sealblk on this host"))
+    }
+}
+
 #[derive(Clone, Copy, Serialize, Deserialize)]
 struct SliceReading {
     read_s: u64,
@@ -64,11 +71,12 @@ impl CheckRecord {
 
     /// Parses the stored record `object`.
     pub(crate) fn decode(object: &str, stored: &[u8]) -> Result<CheckRecord, BackupError> {
-        let record: CheckRecord =
+        let mut record: CheckRecord =
             serde_json::from_slice(stored).map_err(|error| BackupError::damaged(object, error))?;
         if record.slices.len() != SLICES {
             return Err(BackupError::damaged(object, "it has another number of slices"));
         }
+        record.backups.retain(|_, checked| !checked.is_void());
         Ok(record)
     }
 

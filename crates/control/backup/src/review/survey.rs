@@ -31,6 +31,8 @@ pub struct Judged {
     pub list: Option<BlobList>,
     /// What the other volumes of the backup's group have. `None` for a backup without a group.
     pub group: Option<GroupState>,
+    /// True if a user has protected a backup of that group.
+    pub is_group_protected: bool,
 }
 
 /// The blobs of an archive, and which of them the backups that stay need.
@@ -73,7 +75,7 @@ impl<'a> Survey<'a> {
             Err(BackupError::Missing { .. }) if verdict.manifest.is_none() => return Ok(None),
             Err(error) if error.is_of_one_object() => {
                 verdict.problem = Some(error);
-                return Ok(Some(Judged { verdict, list: None, group: None }));
+                return Ok(Some(Judged { verdict, list: None, group: None, is_group_protected: false }));
             }
             Err(error) => return Err(error),
         };
@@ -95,7 +97,13 @@ impl<'a> Survey<'a> {
         }
         verdict.problem = example.map(|example| BackupError::Incomplete { pieces: lost, example: Box::new(example) });
         let group = self.state_of_others(&verdict);
-        Ok(Some(Judged { verdict, list: Some(list), group }))
+        let is_group_protected = self.is_group_protected(&verdict);
+        Ok(Some(Judged { verdict, list: Some(list), group, is_group_protected }))
+    }
+
+    fn is_group_protected(&self, verdict: &Verdict) -> bool {
+        let group = verdict.manifest.as_ref().and_then(|manifest| manifest.provenance.group.as_ref());
+        group.is_some_and(|group| group.volumes.iter().any(|&volume| self.groups.is_protected(volume, group)))
     }
 
     /// An archive that cannot be read counts as empty, and is an error of its own review.
@@ -107,7 +115,8 @@ impl<'a> Survey<'a> {
         let volumes: Vec<Uuid> = group.volumes.iter().filter(counts).copied().collect();
         for volume in volumes {
             if self.unreadable.contains(&volume) {
-                return Some(GroupState::Lacking);
+                state = GroupState::Lacking;
+                continue;
             }
             state = state.min(self.groups.state_of(group, iter::once(volume)).unwrap_or_else(|_| {
                 self.unreadable.insert(volume);

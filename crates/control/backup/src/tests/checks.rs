@@ -142,3 +142,28 @@ fn night_fetches_no_list_twice_and_reads_no_hole() {
     lists.retain(|name| name.ends_with("/list"));
     assert_eq!(lists.len(), 4, "three that stay, and one that goes: {lists:#?}");
 }
+
+#[test]
+fn rot_that_a_check_has_found_beyond_a_quota_costs_no_whole_backup() {
+    let target = Memory::default();
+    let whole = back_up(&target, &Image::of_marks(&[1])).unwrap().manifest.id;
+    let rotten = back_up(&target, &Image::of_marks(&[2])).unwrap().manifest.id;
+    target.flip_bit(target.pieces_of(rotten).unwrap().last().unwrap());
+    let verify = || {
+        let (check, given_up) = (Check::Everything, GivenUp::default());
+        let request = Review { check, retention: None, is_dry_run: false, now_s: NOW_S, known_list: None, given_up };
+        review(target.archive(), request, &mut Unwatched).unwrap()
+    };
+    target.is_full.store(true, Ordering::Relaxed);
+    assert!(!verify().has_unnoted_damage);
+    target.is_full.store(false, Ordering::Relaxed);
+
+    prune(&target, "last=1").unwrap();
+    assert_eq!(target.finished(), [whole, rotten]);
+
+    verify();
+    target.fetched.lock().unwrap().clear();
+    prune(&target, "last=1").unwrap();
+    let pack = target.pieces_of(whole).unwrap().pop().unwrap();
+    assert!(!target.fetched.lock().unwrap().contains(&pack), "the damage has its note");
+}

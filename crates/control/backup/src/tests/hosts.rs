@@ -152,7 +152,7 @@ fn run_hosts(seed: u64) {
     );
     let blobs = target.pieces_of(target.finished()[0]).unwrap();
     let others = target.names().into_iter().filter(|name| !blobs.contains(name));
-    assert_eq!(others.count(), 3, "seed {seed}: a claim, a manifest and a list: {:#?}", target.names());
+    assert_eq!(others.count(), 4, "seed {seed}: a claim, a mark, a manifest and a list: {:#?}", target.names());
 }
 
 #[test]

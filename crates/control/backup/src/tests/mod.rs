@@ -18,7 +18,7 @@ mod volume;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use uuid::Uuid;
 
@@ -48,6 +48,8 @@ struct Memory {
     garbled: Mutex<BTreeSet<String>>,
     /// The objects that the store does not give.
     unreadable: Mutex<BTreeSet<String>>,
+    /// True if the store takes no object, not even an empty one, as beyond a quota.
+    is_full: AtomicBool,
     requests: AtomicUsize,
 }
 
@@ -103,6 +105,9 @@ impl Memory {
 impl Objects for Memory {
     fn put(&self, name: &str, content: &Spool) -> Result<(), BackupError> {
         self.requests.fetch_add(1, Ordering::Relaxed);
+        if self.is_full.load(Ordering::Relaxed) {
+            return Err(BackupError::Target { target: "memory".to_owned(), source: "quota exceeded".into() });
+        }
         self.set(name, content.to_bytes()?.into());
         Ok(())
     }

@@ -38,7 +38,7 @@ impl Large {
         };
         let permit = permit(&key(0));
         let disk = request(&Image::of_marks(&[1]), &key(0), &permit).disk;
-        let manifest = Manifest::new(first, disk, snapshot.clone(), contents, &permit);
+        let manifest = Manifest::new(first, disk, snapshot.clone(), contents, &permit).for_pieces(&list, &permit);
         let archive = Archive::new(&target, VOLUME);
         target.put(&archive.claim_name(first), &Vec::new().into()).unwrap();
         target.put(&archive.list_name(first), list.stored()).unwrap();

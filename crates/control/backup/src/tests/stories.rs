@@ -36,7 +36,8 @@ fn every_changed_swapped_or_missing_object_fails_the_restore() {
     let id = back_up(&target, &Image::of_marks(&[1, 2])).unwrap().manifest.id;
     // Its twin would stand in for the other map.
     target.delete(&target.pieces_of(id).unwrap()[1]).unwrap();
-    let all: Vec<String> = target.names().into_iter().filter(|name| !name.ends_with(".claim")).collect();
+    let is_read = |name: &String| !name.ends_with(".claim") && !name.ends_with(".sound");
+    let all: Vec<String> = target.names().into_iter().filter(is_read).collect();
     let own: Vec<&String> = all.iter().filter(|name| !name.contains(&other.to_string())).collect();
     assert_eq!(own.len(), 4);
     for name in own {
@@ -130,7 +131,7 @@ fn prune_makes_room_after_a_target_is_full_or_has_refused_two_backups() {
     let full = || BackupError::Full { target: "small".to_owned() };
     let refused = || BackupError::Refused { target: "small".to_owned(), source: "no reason".into() };
     for (refusal, failures) in [(full as fn() -> BackupError, 1), (refused, 2)] {
-        let target = Small { target: Memory::default(), objects_max: 14, refusal };
+        let target = Small { target: Memory::default(), objects_max: 16, refusal };
         back_up(&target, &Image::of_marks(&[1, 2])).unwrap();
         back_up(&target, &Image::of_marks(&[3, 4])).unwrap();
         let image = Image::of_marks(&[5, 6]);

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicIsize, Ordering};
 
 use super::volume::Directory;
 use super::*;
-use crate::review::Swept;
+use crate::review::{Swept, free_overtaken};
 
 /// Takes the objects with one of these texts in their names out of a target.
 fn set_aside(target: &Memory, texts: &[&str]) -> Vec<(String, Spool)> {
@@ -114,10 +114,32 @@ fn next_night_frees_the_space_of_a_backup_that_is_killed_at_any_step() {
         let pruned = prune(&target, "last=1").unwrap();
 
         assert!(pruned.unowned.is_empty(), "after {changes} changes");
-        assert_eq!(target.names().len(), 6, "after {changes} changes: {:#?}", target.names());
+        assert_eq!(target.names().len(), 7, "after {changes} changes: {:#?}", target.names());
         if mortal.changes_left.into_inner() >= 0 {
             return assert!(changes > 5);
         }
+    }
+}
+
+#[test]
+fn killed_backup_is_freed_without_a_prune_and_one_whose_manifest_is_away_stays() {
+    for changes in 0.. {
+        let target = Memory::default();
+        let image = Image::of_marks(&[1, 2]);
+        let away = back_up(&target, &image).unwrap().manifest.id;
+        let mortal = Mortal { target: &target, changes_left: AtomicIsize::new(changes) };
+        if back_up(&mortal, &Image::of_marks(&[3, 4])).is_ok() || target.finished().len() > 1 {
+            return assert!(changes > 5);
+        }
+        back_up(&target, &Image::of_marks(&[5, 6])).unwrap();
+
+        let aside = set_aside(&target, &[&format!("{away}.manifest")]);
+        free_overtaken(target.archive()).unwrap();
+        put_back(&target, aside);
+        free_overtaken(target.archive()).unwrap();
+
+        assert!(restore(&target, away).unwrap() == image.bytes, "after {changes} changes");
+        assert_eq!(target.names_with(".pack").len(), 2, "after {changes} changes");
     }
 }
 

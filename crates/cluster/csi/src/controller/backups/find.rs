@@ -78,7 +78,7 @@ impl fmt::Display for WantedPvcs {
 pub struct FoundPvc<'a> {
     pub name: PvcName,
     pub id: BackupId,
-    pub(super) archive: Archive<'a>,
+    pub archive: Archive<'a>,
 }
 
 impl FoundPvc<'_> {

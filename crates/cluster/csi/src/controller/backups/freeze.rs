@@ -19,7 +19,11 @@ pub(super) struct FrozenGuest<'a> {
 
 impl<'a> FrozenGuest<'a> {
     /// Returns `None` for a VM that is off, is paused, or has no agent. Its backup is as after a power cut.
+    /// Also returns `None` for a guest that another program has frozen, whose freeze a thaw would end.
     pub fn freeze(objects: &'a Objects, namespace: &'a Namespace, name: &'a ObjectName) -> Option<FrozenGuest<'a>> {
+        if is_frozen(objects, namespace, name) {
+            return None;
+        }
         let limit = json!({"unfreezeTimeout": format!("{}s", FROZEN_TIME_MAX.as_secs())});
         match objects.put(&path_of(namespace, name, "freeze"), &limit) {
             Ok(()) => return Some(FrozenGuest { objects, namespace, name }),
@@ -42,6 +46,12 @@ impl Drop for FrozenGuest<'_> {
             log::warn!("VM {namespace}/{name} stays frozen for up to {} s: {error}", FROZEN_TIME_MAX.as_secs());
         }
     }
+}
+
+/// Whether the agent says that the guest is frozen. The freeze reports an agent that does not answer.
+fn is_frozen(objects: &Objects, namespace: &Namespace, name: &ObjectName) -> bool {
+    let info = objects.get_once(&path_of(namespace, name, "guestosinfo"));
+    info.is_ok_and(|info| info["fsFreezeStatus"] == "frozen")
 }
 
 fn path_of(namespace: &Namespace, name: &ObjectName, action: &str) -> String {

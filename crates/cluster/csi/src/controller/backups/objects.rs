@@ -135,6 +135,11 @@ impl Objects {
         self.runtime.block_on(request::put(&self.client, path, document.to_string().into(), CHANGE_TIME)).map(drop)
     }
 
+    /// Reads a document, without a second attempt.
+    pub fn get_once(&self, path: &str) -> Result<Value, RequestError> {
+        self.runtime.block_on(request::get(&self.client, path, CHANGE_TIME)).and_then(parse)
+    }
+
     fn patch(&self, path: &str, what: &str, patch: &Value) -> Result<(), PvcBackupError> {
         let patched =
             self.runtime.block_on(request::merge_patch(&self.client, path, patch.to_string().into(), CHANGE_TIME));
