@@ -51,7 +51,7 @@ pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
     let stop = signals::stop().map_err(CliError::Signals)?;
     let mut groups = Groups::of(&target);
     let others = OtherDisks::of(&by_name);
-    let mut queued = QueuedBackups::default();
+    let mut queued = QueuedBackups::on_host(None);
     let mut due = BTreeMap::new();
     for (name, mut volumes) in by_name {
         let Some(chosen) = volumes.pop() else { continue };

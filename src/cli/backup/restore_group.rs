@@ -29,7 +29,7 @@ pub fn run(args: &RestoreArgs, wanted: &BackupRef) -> Result<(), CliError> {
     }
     let mut failures = Failures::default();
     let stop = signals::stop().map_err(CliError::Signals)?;
-    let mut queued = QueuedBackups::default();
+    let mut queued = QueuedBackups::on_host(args.dir.as_deref());
     for Manifest { id, disk, .. } in &members {
         queued.add(Archive::new(&target, disk.volume), *id);
     }

@@ -102,7 +102,7 @@ impl Work<'_> {
     fn tidy(&self, checked: &Reviewed) {
         if self.rules.retention.is_none()
             && self.manifest().is_some_and(|new| checked.has_whole(new.id))
-            && let Err(error) = free_overtaken(self.archive())
+            && let Err(error) = free_overtaken(self.archive(), now_s())
         {
             log::warn!("an interrupted backup of volume {} keeps its space: {error}", self.volume);
         }

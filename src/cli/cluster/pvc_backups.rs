@@ -327,7 +327,8 @@ pub fn restore(args: PvcRestoreArgs) -> Result<(), CliError> {
     let mut failures = Failures::default();
     let mut progress = OperationProgress::default();
     let mut partial_pvcs = 0;
-    let mut queued = QueuedBackups::default();
+    let namespace = args.namespace.as_ref().map(Namespace::to_string).unwrap_or_default();
+    let mut queued = QueuedBackups::to(format!("{} {namespace}", cluster.schedule().unwrap_or_default()));
     if wanted.name.is_none() {
         found.pvcs.iter().for_each(|pvc| queued.add(pvc.archive, pvc.id));
     }

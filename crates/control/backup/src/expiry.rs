@@ -10,7 +10,7 @@ use crate::delete::{abandon, delete_unless_pinned};
 use crate::line::Line;
 use crate::mark::{Mark, MarkKind};
 use crate::review::{Swept, sweep};
-use crate::{Archive, BackupError, BackupId, Backups, DAY_S, Lines, Manifest};
+use crate::{Archive, BackupError, BackupId, Backups, DAY_S, Groups, Lines, Manifest};
 
 /// The terms on which backups expire.
 #[derive(Clone, Copy)]
@@ -36,7 +36,7 @@ pub struct OwnLine<'a> {
 pub enum Expired {
     /// They stay until this time, in seconds since 1970.
     NotBefore(u64),
-    /// These are deleted. Protected backups stay.
+    /// These are deleted. Protected backups stay, with their groups.
     Deleted(Vec<BackupId>),
 }
 
@@ -112,13 +112,14 @@ impl OwnLine<'_> {
             }
         }
         for &id in &self.backups.unfinished {
-            if now_s.saturating_sub(id.begun_s()) > UNFINISHED_S {
+            if id.is_too_old_to_run(now_s) {
                 abandon(archive, id)?;
             }
         }
         let mut deleted = Vec::new();
+        let mut groups = Groups::of(archive.objects);
         for &id in &self.ids {
-            if delete_unless_pinned(archive, id)? {
+            if !groups.keeps(&archive.manifest(id)?, &self.backups)? && delete_unless_pinned(archive, id)? {
                 deleted.push(id);
             }
         }
@@ -150,5 +151,3 @@ impl OwnLine<'_> {
 
 /// The least time between the two runs that find the waiting time over.
 const CONFIRMATION_S: u64 = DAY_S / 2;
-/// The age at which an unfinished backup of a deleted volume is taken for dead.
-const UNFINISHED_S: u64 = DAY_S;

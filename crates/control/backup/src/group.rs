@@ -6,8 +6,9 @@ use std::collections::hash_map::{Entry, HashMap};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use crate::inventory::Inventory;
 use crate::review::CheckRecord;
-use crate::{Archive, BackupError, BackupId, Manifest, Objects};
+use crate::{Archive, BackupError, BackupId, Backups, DAY_S, Manifest, Objects};
 
 /// What the manifests of a group have in common.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,10 +50,18 @@ pub enum GroupState {
 /// The backups of groups in one target. Each archive is read once, when a group first names it.
 pub struct Groups<'a> {
     objects: &'a dyn Objects,
-    /// For each volume, its backups by the ids of their groups.
-    archives: HashMap<Uuid, HashMap<Uuid, Member>>,
+    archives: HashMap<Uuid, Members>,
     /// The backups that are known to be damaged, whatever the records of checks say.
     pub(crate) damaged: BTreeSet<BackupId>,
+}
+
+/// What one archive has of groups.
+struct Members {
+    by_group: HashMap<Uuid, Member>,
+    /// The backups whose manifests are away, or cannot be read.
+    unread: BTreeSet<BackupId>,
+    /// True if the archive has lists, and no trace of their backups.
+    is_hidden: bool,
 }
 
 /// The backup that one volume has of a group.
@@ -93,10 +102,21 @@ impl<'a> Groups<'a> {
         Ok(state)
     }
 
-    /// Whether a volume's backup of a group is protected. Asks only what [`Groups::state_of`] has read.
-    pub(crate) fn is_protected(&self, volume: Uuid, group: &Group) -> bool {
-        let member = self.archives.get(&volume).and_then(|backups| backups.get(&group.id));
-        member.is_some_and(|member| member.is_protected)
+    /// Whether a backup among the `own` ones has to stay, whatever the rules say: another backup of its group is protected, or is
+    /// out of sight for now.
+    pub(crate) fn keeps(&mut self, manifest: &Manifest, own: &Backups) -> Result<bool, BackupError> {
+        let Some(group) = &manifest.provenance.group else { return Ok(false) };
+        for &volume in group.volumes.iter().filter(|&&volume| volume != manifest.disk.volume) {
+            let members = self.members(volume)?;
+            let is_kept = match members.by_group.get(&group.id) {
+                Some(member) => member.is_protected,
+                None => own.was_group_complete(manifest.id) && members.may_hide(group),
+            };
+            if is_kept {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// The newest backup of a volume whose group is complete, or else the newest one whose group lacks no backup.
@@ -116,24 +136,44 @@ impl<'a> Groups<'a> {
     }
 
     fn member(&mut self, volume: Uuid, group: &Group) -> Result<Option<Member>, BackupError> {
-        let backups = match self.archives.entry(volume) {
+        Ok(self.members(volume)?.by_group.get(&group.id).copied())
+    }
+
+    fn members(&mut self, volume: Uuid) -> Result<&Members, BackupError> {
+        Ok(match self.archives.entry(volume) {
             Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => new.insert(backups_by_group(Archive::new(self.objects, volume))?),
-        };
-        Ok(backups.get(&group.id).copied())
+            Entry::Vacant(new) => new.insert(Members::read(Archive::new(self.objects, volume))?),
+        })
     }
 }
 
-fn backups_by_group(archive: Archive<'_>) -> Result<HashMap<Uuid, Member>, BackupError> {
-    let checked = CheckRecord::read(archive)?.map(|record| record.backups).unwrap_or_default();
-    let mut by_group = HashMap::new();
-    let backups = archive.backups()?;
-    for manifest in archive.usable_manifests(&backups) {
-        let Manifest { id, provenance, .. } = manifest?;
-        let is_damaged = checked.get(&id).is_some_and(|checked| checked.problem.is_some());
-        let was_complete = backups.was_group_complete(id);
-        let member = Member { id, is_damaged, was_complete, is_protected: backups.is_protected(id) };
-        by_group.extend(provenance.group.map(|group| (group.id, member)));
+impl Members {
+    fn read(archive: Archive<'_>) -> Result<Members, BackupError> {
+        let checked = CheckRecord::read(archive)?.map(|record| record.backups).unwrap_or_default();
+        let backups = archive.backups()?;
+        let mut unread = backups.finished.clone();
+        let mut by_group = HashMap::new();
+        for manifest in archive.usable_manifests(&backups) {
+            let manifest = manifest?;
+            let id = manifest.id;
+            unread.remove(&id);
+            let has_problem = checked.get(&id).is_some_and(|checked| checked.problem.is_some());
+            let member = Member {
+                id,
+                is_damaged: has_problem || backups.has_lost_soundness(&manifest),
+                was_complete: backups.was_group_complete(id),
+                is_protected: backups.is_protected(id),
+            };
+            by_group.extend(manifest.provenance.group.map(|group| (group.id, member)));
+        }
+        let marked = backups.marks.iter().map(|mark| mark.backup).filter(|&id| backups.was_group_complete(id));
+        unread.extend(marked.filter(|&id| !backups.finished.contains(&id) && !backups.is_marked_deleted(id)));
+        let is_hidden = backups == Backups::default() && !Inventory::take(archive)?.lists.is_empty();
+        Ok(Members { by_group, unread, is_hidden })
     }
-    Ok(by_group)
+
+    /// Whether a backup that is out of sight may belong to a group. The backups of a group begin within a day of its instant.
+    fn may_hide(&self, group: &Group) -> bool {
+        self.is_hidden || self.unread.iter().any(|id| id.begun_s().abs_diff(group.taken_s) < DAY_S)
+    }
 }

@@ -42,6 +42,11 @@ impl BackupId {
         self.begun.as_second().unsigned_abs()
     }
 
+    /// Whether an unfinished backup with this id is taken for dead.
+    pub(crate) fn is_too_old_to_run(self, now_s: u64) -> bool {
+        now_s.saturating_sub(self.begun_s()) > crate::DAY_S
+    }
+
     fn begun(self) -> DateTime {
         Offset::UTC.to_datetime(self.begun)
     }

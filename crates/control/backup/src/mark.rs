@@ -7,7 +7,7 @@ use std::fmt;
 
 use sha2::{Digest as _, Sha256};
 
-use crate::{Archive, BackupError, BackupId, Backups, DAY_S};
+use crate::{Archive, BackupError, BackupId, Backups, DAY_S, Manifest};
 
 /// A mark on one backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -108,6 +108,11 @@ impl Backups {
     /// Whether a backup's group is known to have been complete.
     pub fn was_group_complete(&self, id: BackupId) -> bool {
         self.marks.contains(&Mark { backup: id, kind: MarkKind::GroupComplete })
+    }
+
+    /// Whether a backup lacks the mark of soundness with which it has begun. Formats 1 and 2 have never had that mark.
+    pub(crate) fn has_lost_soundness(&self, manifest: &Manifest) -> bool {
+        manifest.has_packs() && !self.marks.contains(&Mark::sound(manifest.id))
     }
 
     /// Whether a backup without a manifest is known never to have finished.

@@ -27,6 +27,23 @@ struct Vm {
     host: Disk,
 }
 
+/// A backup, and the directory of its volume in the target.
+struct Stored {
+    name: String,
+    id: String,
+    archive: PathBuf,
+}
+
+impl Stored {
+    fn manifest(&self) -> PathBuf {
+        self.archive.join(format!("backups/{}.manifest", self.id))
+    }
+
+    fn list(&self) -> PathBuf {
+        self.archive.join(format!("pieces/{}/list", self.id))
+    }
+}
+
 impl Vm {
     fn new(defaults: &str) -> Vm {
         Vm::served_by(Path::new(sealblk_program()), defaults)
@@ -50,6 +67,23 @@ impl Vm {
 
     fn connect(&self, disk: &str) -> Guest {
         Guest::connect(&self.host.path(&format!("{disk}.sock")))
+    }
+
+    fn newest_backup(&self, disk: &str) -> Stored {
+        let listed = self.host.json(&format!("backup list TARGET --disk {disk}"));
+        let newest = listed.as_array().unwrap().last().unwrap();
+        let id = newest["backup"].as_str().unwrap().to_owned();
+        let archive = self.host.path("target").join(newest["volume"].as_str().unwrap());
+        Stored { name: format!("{disk}@{id}"), id, archive }
+    }
+
+    /// Does some work while each access to a path fails.
+    fn while_unreadable(&self, path: &Path, work: impl FnOnce()) {
+        fs::rename(path, self.host.path("aside")).unwrap();
+        symlink(path, path).unwrap();
+        work();
+        fs::remove_file(path).unwrap();
+        fs::rename(self.host.path("aside"), path).unwrap();
     }
 
     fn while_counting(&self, work: impl FnOnce() + Send) {
@@ -163,6 +197,8 @@ fn last_whole_group_outlasts_the_night_that_finds_rot_in_its_last_disk() {
     vm.host.packs().iter().filter(|pack| !earlier.contains(pack)).for_each(|pack| flip_bit(pack));
 
     fail(&mut vm.host.night(1));
+    let archive = vm.newest_backup("second").archive;
+    vm.while_unreadable(&archive, || drop(fail(&mut vm.host.night(2))));
 
     assert_eq!(vm.restore("first").0, whole);
 }
@@ -194,19 +230,46 @@ fn last_whole_group_outlasts_rot_in_another_target_and_a_mark_that_a_kill_has_co
 }
 
 #[test]
-fn protected_backup_keeps_its_group() {
+fn protected_backup_keeps_its_group_whatever_is_out_of_sight_for_a_night() {
     let vm = Vm::new("backup-keep: last=1");
     vm.while_counting(|| {
         vm.host.run(RUN);
-        let id = vm.host.json("backup list TARGET --disk first")[0]["backup"].as_str().unwrap().to_owned();
-        vm.host.run(&format!("backup protect first@{id} TARGET"));
-        vm.host.run(RUN);
-        vm.restore(&format!("first@{id}"));
+        let [first, second] = DISKS.map(|disk| vm.newest_backup(disk));
+        vm.host.run(&format!("backup protect {} TARGET", first.name));
+        for path in [first.manifest(), first.archive.join("backups"), second.list()] {
+            vm.while_unreadable(&path, || drop(vm.host.command(RUN).output()));
+        }
+        for path in [first.manifest(), first.archive.join("backups")] {
+            fs::rename(&path, vm.host.path("aside")).unwrap();
+            vm.host.command("backup prune TARGET --keep-last 1").output().unwrap();
+            fs::rename(vm.host.path("aside"), &path).unwrap();
+        }
+        vm.restore(&first.name);
 
-        vm.host.run(&format!("backup unprotect first@{id} TARGET"));
+        vm.host.run(&format!("backup unprotect {} TARGET", first.name));
         vm.host.run(RUN);
         assert_eq!(vm.host.backup_count(), 2);
     });
+}
+
+#[test]
+fn group_of_a_protected_backup_does_not_expire() {
+    let mut vm = Vm::new("backup-expire: 1d");
+    vm.while_counting(|| (0..2).for_each(|_| drop(vm.host.run(RUN))));
+    let protected = vm.newest_backup("first").name;
+    vm.host.run(&format!("backup protect {protected} TARGET"));
+    vm.processes.drain(..).for_each(Process::terminate);
+    for disk in DISKS {
+        fs::remove_dir_all(vm.host.path(disk)).unwrap();
+        fs::remove_file(vm.host.path(&format!("disks/{disk}.yaml"))).unwrap();
+    }
+
+    for days in [1, 3, 4] {
+        succeed(&mut vm.host.night(days));
+    }
+
+    assert_eq!(vm.host.backup_count(), 2);
+    vm.restore(&protected);
 }
 
 #[test]
@@ -239,8 +302,9 @@ fn group_that_is_restored_in_part_outlasts_a_prune() {
     let vm = Vm::new("backup-keep: last=1");
     vm.while_counting(|| drop(vm.host.run(RUN)));
     let id = vm.host.json("backup list TARGET --disk first")[0]["backup"].as_str().unwrap().to_owned();
-    fs::create_dir_all(vm.host.path("taken/second")).unwrap();
-    fail(&mut vm.host.command("backup restore first TARGET --group --key file:key --dir taken"));
+    fs::create_dir_all(vm.host.path("restored/second")).unwrap();
+    fail(&mut vm.host.command("backup restore first TARGET --group --key file:key --dir restored"));
+    fs::remove_dir_all(vm.host.path("restored")).unwrap();
 
     vm.host.run(RUN);
     vm.restore(&format!("first@{id}"));
@@ -286,11 +350,7 @@ fn last_complete_group_outlasts_a_dead_drive_and_manifests_that_are_away() {
     for days in [8, 9] {
         fail(&mut vm.host.night(days));
     }
-    fs::rename(&backups, vm.host.path("aside")).unwrap();
-    symlink(&backups, &backups).unwrap();
-    vm.host.run("backup prune TARGET --disk first --keep-last 1");
-    fs::remove_file(&backups).unwrap();
-    fs::rename(vm.host.path("aside"), &backups).unwrap();
+    vm.while_unreadable(&backups, || drop(vm.host.run("backup prune TARGET --disk first --keep-last 1")));
 
     assert_eq!(vm.restore("first").0, complete);
     fs::rename(vm.host.path("unmounted"), vm.host.path("second")).unwrap();

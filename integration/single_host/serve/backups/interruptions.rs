@@ -9,7 +9,6 @@ use support::pattern::pattern;
 use support::process::Process;
 use support::wait_until;
 
-use super::schedule::RUN;
 use super::{CREATE, Disk, MIB};
 
 /// Runs a command, and kills it when one of its threads makes a system call for the nth time. False if it has ended
@@ -66,7 +65,7 @@ fn night_that_keeps_all_backups_frees_a_killed_one() {
     }
     disk.import(&pattern(3, 6 * MIB));
 
-    disk.run(RUN);
+    succeed(&mut disk.night(2));
 
     assert_eq!(disk.packs().len(), 1);
     disk.assert_restores("volume", &disk.content);

@@ -26,7 +26,7 @@ use std::sync::atomic::AtomicBool;
 use crate::delete::abandon;
 use crate::inventory::Inventory;
 use crate::mark::Mark;
-use crate::review::KnownList;
+use crate::review::{KnownList, note_known_damage};
 use crate::{Archive, Backup, BackupError, BackupId, BackupPermit, Backups, Contents, Disk, Manifest};
 use crate::{Objects, Provenance, Watcher};
 use block_io::pass::PieceBuffers;
@@ -135,6 +135,7 @@ fn store_backup(
     new: NewBackup<'_>,
     watcher: &mut dyn Watcher,
 ) -> Result<Created, BackupError> {
+    let is_sound = note_known_damage(archive, new.now_s, watcher)?;
     let backups = archive.backups()?;
     let ancestry = ancestry::find(archive, &backups, id, &new)?;
     let inventory = Inventory::take(archive)?;
@@ -154,7 +155,9 @@ fn store_backup(
         buffers: PieceBuffers::default(),
     };
     let stored = storing.store_all(watcher)?;
-    Mark::sound(id).store(archive)?;
+    if is_sound {
+        Mark::sound(id).store(archive)?;
+    }
     Mark::unfinished(id).store(archive)?;
     archive.objects.put(&archive.list_name(id), stored.list.stored())?;
 

@@ -4,7 +4,7 @@
 //! keeps it. So a damaged backup never takes the place of a whole one.
 //!
 //! They are applied again to the backups whose [group](crate::group) is complete, and to those whose group has been. So all disks of a VM
-//! keep the same instants, also if one of them has missed some nights, or if its manifests are away for a while. A protected backup keeps its whole group.
+//! keep the same instants, also if one of them has missed some nights, or if its manifests are away for a while. A backup that is protected or out of sight keeps its whole group.
 //!
 //! A line has **ended** if a newer line has come from the same path of the same host, as after the directory was put back
 //! from a copy. Once a backup of the newer line has been read back whole, the ended line counts as a part of that line.
@@ -90,7 +90,7 @@ impl<'a> Choice<'a> {
         if self.is_remnant(judged) {
             return false;
         }
-        let is_kept = self.rules_keep(judged) || self.backups.is_pinned(judged.verdict.id) || judged.is_group_protected;
+        let is_kept = self.rules_keep(judged) || self.backups.is_pinned(judged.verdict.id) || judged.is_kept_by_group;
         let Some(manifest) = &judged.verdict.manifest else { return is_kept };
         let is_kept = self.is_last_with_saved_key(manifest, &judged.verdict) || is_kept;
         let is_kept = self.is_last_group(manifest, judged) || is_kept;

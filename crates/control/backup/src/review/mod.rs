@@ -154,7 +154,7 @@ pub fn review_beside(
     let mut kept = Vec::new();
     let mut dropped = Vec::new();
     for &id in backups.finished.iter().rev() {
-        let Some(judged) = survey.judge(id, &record)? else { continue };
+        let Some(judged) = survey.judge(id, &backups, &record)? else { continue };
         let is_kept_anyway = as_one_line.keeps(&judged);
         if choice.keeps(&judged) {
             spared.backups += usize::from(!is_kept_anyway);
@@ -211,10 +211,27 @@ pub fn review_beside(
     Ok(Reviewed { kept, deleted, swept, unowned, has_lost_newest, spared, unrecorded, has_unnoted_damage })
 }
 
-/// Frees the space of interrupted backups that a later one has replaced. Does nothing while any manifest may be away.
-pub fn free_overtaken(archive: Archive<'_>) -> Result<(), BackupError> {
+/// Gives its notes to damage that an earlier review has had no room to note. Returns whether no such damage is left.
+pub(crate) fn note_known_damage(
+    archive: Archive<'_>,
+    now_s: u64,
+    watcher: &mut dyn Watcher,
+) -> Result<bool, BackupError> {
+    if Signs::find(archive, &archive.backups()?)?.is_empty() {
+        return Ok(true);
+    }
+    let check = Check::Everything;
+    let given_up = GivenUp::default();
+    let request = Review { check, retention: None, is_dry_run: false, now_s, known_list: None, given_up };
+    Ok(review(archive, request, watcher)?.unrecorded.is_none())
+}
+
+/// Frees the space of interrupted backups that a later one has replaced. Does nothing while a backup may still run, or a manifest
+/// may be away.
+pub fn free_overtaken(archive: Archive<'_>, now_s: u64) -> Result<(), BackupError> {
     let backups = archive.backups()?;
-    if backups.unfinished.is_empty() || backups.unfinished.last() > backups.finished.last() {
+    let Some(last) = backups.unfinished.last() else { return Ok(()) };
+    if Some(last) > backups.finished.last() || !last.is_too_old_to_run(now_s) {
         return Ok(());
     }
     match archive.check_no_manifest_is_lost(&backups) {

@@ -11,7 +11,7 @@ use crate::blob::BlobName;
 use crate::group::GroupState;
 use crate::inventory::{Condition, Inventory};
 use crate::part::Part;
-use crate::{Archive, BackupError, BackupId, BlobList, Groups, Manifest};
+use crate::{Archive, BackupError, BackupId, Backups, BlobList, Groups, Manifest};
 
 /// What a review has found out about one backup.
 pub struct Verdict {
@@ -31,8 +31,8 @@ pub struct Judged {
     pub list: Option<BlobList>,
     /// What the other volumes of the backup's group have. `None` for a backup without a group.
     pub group: Option<GroupState>,
-    /// True if a user has protected a backup of that group.
-    pub is_group_protected: bool,
+    /// See [`Groups::keeps`].
+    pub is_kept_by_group: bool,
 }
 
 /// The blobs of an archive, and which of them the backups that stay need.
@@ -67,7 +67,12 @@ impl<'a> Survey<'a> {
     }
 
     /// Checks one backup. Returns `None` if it has been deleted.
-    pub fn judge(&mut self, id: BackupId, record: &CheckRecord) -> Result<Option<Judged>, BackupError> {
+    pub fn judge(
+        &mut self,
+        id: BackupId,
+        backups: &Backups,
+        record: &CheckRecord,
+    ) -> Result<Option<Judged>, BackupError> {
         let mut verdict = Verdict { id, manifest: None, problem: None, read_s: None };
         let opened = self.archive.manifest(id).and_then(|manifest| self.list(verdict.manifest.insert(manifest)));
         let list = match opened {
@@ -75,7 +80,7 @@ impl<'a> Survey<'a> {
             Err(BackupError::Missing { .. }) if verdict.manifest.is_none() => return Ok(None),
             Err(error) if error.is_of_one_object() => {
                 verdict.problem = Some(error);
-                return Ok(Some(Judged { verdict, list: None, group: None, is_group_protected: false }));
+                return Ok(Some(self.with_group(verdict, None, backups)));
             }
             Err(error) => return Err(error),
         };
@@ -96,14 +101,22 @@ impl<'a> Survey<'a> {
             }
         }
         verdict.problem = example.map(|example| BackupError::Incomplete { pieces: lost, example: Box::new(example) });
-        let group = self.state_of_others(&verdict);
-        let is_group_protected = self.is_group_protected(&verdict);
-        Ok(Some(Judged { verdict, list: Some(list), group, is_group_protected }))
+        Ok(Some(self.with_group(verdict, Some(list), backups)))
     }
 
-    fn is_group_protected(&self, verdict: &Verdict) -> bool {
-        let group = verdict.manifest.as_ref().and_then(|manifest| manifest.provenance.group.as_ref());
-        group.is_some_and(|group| group.volumes.iter().any(|&volume| self.groups.is_protected(volume, group)))
+    fn with_group(&mut self, verdict: Verdict, list: Option<BlobList>, backups: &Backups) -> Judged {
+        let group = self.state_of_others(&verdict);
+        let is_kept_by_group = verdict.manifest.as_ref().is_some_and(|manifest| self.group_keeps(manifest, backups));
+        Judged { verdict, list, group, is_kept_by_group }
+    }
+
+    /// An archive that cannot be read may have a backup of each group that has been complete.
+    fn group_keeps(&mut self, manifest: &Manifest, backups: &Backups) -> bool {
+        let mut volumes = manifest.provenance.group.iter().flat_map(|group| &group.volumes);
+        if volumes.any(|volume| self.unreadable.contains(volume)) {
+            return backups.was_group_complete(manifest.id);
+        }
+        self.groups.keeps(manifest, backups).unwrap_or(true)
     }
 
     /// An archive that cannot be read counts as empty, and is an error of its own review.

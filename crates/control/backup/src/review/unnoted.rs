@@ -17,8 +17,7 @@ impl Signs {
         let mut unsound = Vec::new();
         for &id in backups.finished.iter().filter(|&&id| !backups.marks.contains(&Mark::sound(id))) {
             match archive.manifest(id) {
-                Ok(manifest) if manifest.has_packs() => unsound.push(id),
-                // Formats 1 and 2 have never had the mark.
+                Ok(manifest) if backups.has_lost_soundness(&manifest) => unsound.push(id),
                 Ok(_) => {}
                 Err(error) if error.is_of_one_object() => {}
                 Err(error) => return Err(error),

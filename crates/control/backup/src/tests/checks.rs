@@ -161,9 +161,9 @@ fn rot_that_a_check_has_found_beyond_a_quota_costs_no_whole_backup() {
     prune(&target, "last=1").unwrap();
     assert_eq!(target.finished(), [whole, rotten]);
 
-    verify();
+    let mended = back_up(&target, &Image::of_marks(&[2])).unwrap();
+    assert!(restore(&target, mended.manifest.id).unwrap() == Image::of_marks(&[2]).bytes);
     target.fetched.lock().unwrap().clear();
     prune(&target, "last=1").unwrap();
-    let pack = target.pieces_of(whole).unwrap().pop().unwrap();
-    assert!(!target.fetched.lock().unwrap().contains(&pack), "the damage has its note");
+    assert!(!target.fetched.lock().unwrap().iter().any(|name| name.ends_with(".pack")), "no sign of damage is left");
 }

@@ -132,11 +132,14 @@ fn killed_backup_is_freed_without_a_prune_and_one_whose_manifest_is_away_stays()
             return assert!(changes > 5);
         }
         back_up(&target, &Image::of_marks(&[5, 6])).unwrap();
+        let names = target.names();
+        free_overtaken(target.archive(), NOW_S + 3600).unwrap();
+        assert_eq!(target.names(), names, "the backup may still run");
 
         let aside = set_aside(&target, &[&format!("{away}.manifest")]);
-        free_overtaken(target.archive()).unwrap();
+        free_overtaken(target.archive(), day(2)).unwrap();
         put_back(&target, aside);
-        free_overtaken(target.archive()).unwrap();
+        free_overtaken(target.archive(), day(2)).unwrap();
 
         assert!(restore(&target, away).unwrap() == image.bytes, "after {changes} changes");
         assert_eq!(target.names_with(".pack").len(), 2, "after {changes} changes");

@@ -41,7 +41,7 @@ pub(super) fn describe(volume: &Handle) -> Result<Home, ManagerError> {
     })
 }
 
-pub(super) fn host_name() -> String {
+pub fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 

@@ -32,7 +32,7 @@ pub use create::{BackupJob, BackupRequest, PvcOfVolume, Right, VmDefinition, iss
 pub use edition::edition;
 pub use filling::{Bookmark, Filling};
 pub use find::{BackupRef, Found, archives_of, find, find_even_unfinished, is_place_of};
-pub use home::{is_deleted, object_of, schedule_of_host};
+pub use home::{host_name, is_deleted, object_of, schedule_of_host};
 pub use leftovers::is_under_way;
 pub use mounts::check_mounted;
 pub use restore::{
