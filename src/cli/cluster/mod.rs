@@ -8,6 +8,7 @@ mod error;
 mod listed;
 mod namespace_keys;
 mod pvc_backups;
+mod pvc_instants;
 mod recover;
 mod tls_request;
 mod wrapping_key;

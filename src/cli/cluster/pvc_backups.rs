@@ -6,12 +6,11 @@ use std::path::PathBuf;
 use clap::Args;
 use uuid::Uuid;
 
-use super::CommandError;
+use super::{CommandError, pvc_instants};
 use crate::cli::backup::is_target_of_job;
 use crate::cli::backup::partial::{PartialArg, list_lost};
 use crate::cli::backup::prune::KeepArgs;
 use crate::cli::backup::queue::QueuedBackups;
-use crate::cli::backup::restore_group::with_common_instant;
 use crate::cli::backup::upkeep::{self, Rules, Work};
 use crate::cli::backup::{Failures, RestoreTargetArg, TargetArg, create, expire};
 use crate::cli::key::saved_file;
@@ -19,7 +18,7 @@ use crate::cli::key_args::ClusterArgs;
 use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, TlsArgs, one_line, output, size, usage};
 use backup::create::Created;
-use backup::{Archive, BackupError, Groups, Manifest, Retention, Target, TargetPlace};
+use backup::{Archive, BackupError, Manifest, Retention, Target, TargetPlace};
 use csi::controller::backups::{
     BACKUP_LABEL, GivenKey, GroupOutcome, Outcome, PvcBackupError, PvcBackupRequest, PvcBackups, PvcName,
     PvcRestoreRequest, VolumeFate, WantedPvcs, find_pvcs, note_target,
@@ -311,14 +310,15 @@ pub fn restore(args: PvcRestoreArgs) -> Result<(), CliError> {
     }
     let target = args.target.open(args.all.as_ref())?;
     let mut found = find_pvcs(&target, &wanted).map_err(failed)?;
-    if wanted.name.is_none() {
-        let mut groups = Groups::of(&target);
-        for pvc in &mut found.pvcs {
-            pvc.id = with_common_instant(&pvc.manifest()?, &mut groups)?;
-        }
-    }
     let key = load_given_key(&args)?;
     let cluster = connect(args.tls, &args.cluster)?;
+    let destination_of = |original: &PvcName| PvcName {
+        namespace: args.namespace.as_ref().unwrap_or(&original.namespace).clone(),
+        name: args.name.as_ref().unwrap_or(&original.name).clone(),
+    };
+    if wanted.name.is_none() {
+        pvc_instants::choose(&mut found.pvcs, &destination_of, &cluster, &target)?;
+    }
     if cluster.ring().is_ok_and(|ring| ring.is_some())
         && let Err(error) = note_target(&target, &args.cluster.cluster())
     {
@@ -336,10 +336,7 @@ pub fn restore(args: PvcRestoreArgs) -> Result<(), CliError> {
         if !progress.goes_on() {
             return Err(BackupError::Stopped.into());
         }
-        let destination = PvcName {
-            namespace: args.namespace.as_ref().unwrap_or(&backup.name.namespace).clone(),
-            name: args.name.as_ref().unwrap_or(&backup.name.name).clone(),
-        };
+        let destination = destination_of(&backup.name);
         let class = args.storage_class.as_deref();
         let on_damage = args.partial.on_damage();
         let request =

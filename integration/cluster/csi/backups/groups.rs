@@ -43,10 +43,12 @@ fn disks_of_a_vm_are_frozen_backed_up_and_restored_together() {
     let night = format!("pvcs target --namespace {vms} --key-is-saved --keep-last 1");
 
     while_counting(guests, || {
-        let said = String::from_utf8(succeed(&mut site.backup(&night)).stderr).unwrap();
-        assert!(said.contains(&format!("VM {vms}/paused is not frozen")) && !said.contains("instant"), "{said}");
+        let done = succeed(site.backup(&night).env("RUST_LOG", "warn,manager::orders=debug"));
+        let said = String::from_utf8(done.stderr).unwrap();
+        assert!(said.contains(&format!("VM {vms}/paused is not frozen")) && !said.contains("one instant"), "{said}");
         let freeze = |vm: &str| format!(r#"{vm}/freeze {{"unfreezeTimeout":"5s"}}"#);
         assert_eq!(agents.take_calls(), [freeze("db"), "db/unfreeze {}".to_owned(), freeze("paused")]);
+        assert!(!said.contains("cannot be borrowed"), "each attempt keeps the guest frozen for two seconds: {said}");
 
         let pieces = folder.path().join("target").join(text(&fixture.object(&log.id)["status"]["view"]["volume"]));
         let (pieces, aside) = (pieces.join("pieces"), folder.path().join("aside"));
@@ -109,6 +111,40 @@ fn pvcs_of_a_pod_stay_a_group_without_it_and_a_label_joins_others() {
     cluster.kubectl(&["-n", &vms, "label", "pvc", "--all", "sealblk.io/backup-group-"]);
     succeed(&mut site.backup(&night));
     assert_eq!(site.group_sizes().iter().filter(|size| **size == 2).count(), 2);
+}
+
+#[test]
+fn instant_outlasts_an_interrupted_restore_and_a_lost_persistent_volume() {
+    let folder = folder_with_target();
+    let mut fixture = Fixture::start();
+    fixture.start_node_as_kubelet(0);
+    let site = Site::start(&fixture, folder.path());
+    let cluster = site.platform.cluster;
+    let vms = site.platform.controller.namespace("vms");
+    let [data, log] = ["data", "log"].map(|pvc| site.provision_small(&vms, pvc));
+    let guests = [&data, &log].map(|volume| site.boot(0, volume));
+    site.await_desk(0);
+    let night = format!("pvcs target --namespace {vms} --key-is-saved --keep-last 1");
+    let restored = site.platform.controller.namespace("restored");
+    let restore = format!("restore-pvcs {vms} target --namespace {restored}");
+
+    while_counting(guests, || {
+        let said = String::from_utf8(succeed(&mut site.backup(&night)).stderr).unwrap();
+        assert!(said.contains(&format!("{vms}/data, {vms}/log are backed up apart")), "{said}");
+        cluster.kubectl(&["-n", &vms, "label", "pvc", "--all", "sealblk.io/backup-group=shop"]);
+        succeed(&mut site.backup(&night));
+        // This command holds both backups, and restores none. The next one stands for its first half.
+        fail(&mut site.backup(&format!("restore-pvcs {vms} target --namespace missing")));
+        site.restore(&format!("restore-pvcs {vms}/data target --namespace {restored}"));
+        succeed(&mut site.backup(&night));
+    });
+    site.restore(&restore);
+    assert_is_one_instant(["data", "log"].map(|pvc| site.count_in(&restored, pvc)));
+
+    cluster.kubectl(&["delete", "pv", &log.name, "--wait=false"]);
+    cluster.kubectl(&["patch", "pv", &log.name, "--type=merge", "-p", r#"{"metadata":{"finalizers":null}}"#]);
+    assert!(fail(&mut site.backup(&night)).contains("does not exist"));
+    assert_eq!(site.group_sizes(), [2; 5]);
 }
 
 impl Site<'_> {

@@ -338,6 +338,15 @@ fn group_leaves_in_its_turn_when_its_vm_has_only_one_disk_left() {
 }
 
 #[test]
+fn instant_of_three_disks_outlasts_backups_of_two_of_them() {
+    let vm = Vm::new("");
+    vm.host.run("backup create first second volume TARGET --key file:key");
+    vm.host.run("backup create first second TARGET --key file:key");
+    vm.host.run("backup prune TARGET --keep-last 1");
+    vm.host.run("backup restore volume TARGET --group --key file:key --dir restored");
+}
+
+#[test]
 fn last_complete_group_outlasts_a_dead_drive_and_manifests_that_are_away() {
     let mut vm = Vm::new("backup-keep: last=1");
     vm.while_counting(|| drop(vm.host.run(RUN)));

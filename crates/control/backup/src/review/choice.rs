@@ -15,6 +15,8 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use uuid::Uuid;
+
 use super::survey::{Judged, Verdict};
 use crate::group::GroupState;
 use crate::line::Line;
@@ -41,8 +43,8 @@ pub struct Choice<'a> {
     newest_s: Option<u64>,
     /// True once a whole backup was seen that a saved key opens.
     has_saved_key: bool,
-    /// True once a backup of a complete group was seen.
-    has_group: bool,
+    /// The volumes of each complete group that was seen, unless a newer group has had them all.
+    groups: Vec<BTreeSet<Uuid>>,
 }
 
 struct SeenLine {
@@ -81,7 +83,7 @@ impl<'a> Choice<'a> {
             places: HashMap::new(),
             newest_s: None,
             has_saved_key: false,
-            has_group: false,
+            groups: Vec::new(),
         }
     }
 
@@ -113,12 +115,16 @@ impl<'a> Choice<'a> {
         true
     }
 
-    /// Whether the next backup is the newest one of a complete group, and is recent. One disk may have got backups by hand since.
+    /// Whether the next backup is the newest one of a complete group with all its volumes, and is recent. Some of those may have
+    /// got backups without the others since.
     fn is_last_group(&mut self, manifest: &Manifest, judged: &Judged) -> bool {
-        if self.has_group || judged.group != Some(GroupState::Complete) || judged.verdict.problem.is_some() {
+        let is_whole = judged.group == Some(GroupState::Complete) && judged.verdict.problem.is_none();
+        let Some(group) = manifest.provenance.group.as_ref().filter(|_| is_whole) else { return false };
+        let volumes: BTreeSet<Uuid> = group.volumes.iter().chain(&group.in_other_targets).copied().collect();
+        if self.groups.iter().any(|newer| newer.is_superset(&volumes)) {
             return false;
         }
-        self.has_group = true;
+        self.groups.push(volumes);
         self.newest_s.is_some_and(|newest_s| newest_s.saturating_sub(manifest.begun_s()) < LAST_GROUP_S)
     }
 
@@ -236,7 +242,7 @@ impl Quotas {
     }
 }
 
-/// How long the newest complete group stays beside later backups without a group.
+/// How long the newest complete group stays beside later backups without a group, or with a smaller one.
 const LAST_GROUP_S: u64 = 7 * DAY_S;
 /// A line counts as ended if its last backup is older than the newest one of its volume by more than this.
 const IDLE_LINE_S: u64 = 7 * DAY_S;

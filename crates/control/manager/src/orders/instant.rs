@@ -4,7 +4,8 @@
 //! 2. The others get their turns, and their mounted file systems are frozen.
 //! 3. All their processes pause, and only then each takes its snapshot.
 //!
-//! If those processes are all on another host, that host gets one order, and takes the last two steps.
+//! If those processes are all on another host, that host gets one order, and takes the last two steps. Such an order is tried first,
+//! as the first step takes seconds to find that a volume is in use, and the guest may be frozen meanwhile.
 //!
 //! A write in any snapshot began before its disk's pause. So each write that the guest had waited for is in the other snapshots.
 
@@ -151,11 +152,8 @@ pub(super) fn take_for_other_host(wanted: &[WantedSnapshot<'_>]) -> Vec<Taken> {
 
 fn attempt(wanted: &[WantedSnapshot<'_>]) -> TakenTogether {
     let mut members: Vec<Member<'_>> = wanted.iter().copied().map(Member::new).collect();
-    members.iter_mut().for_each(Member::take_unless_served);
-    if members.iter().any(|member| member.is_due_as(&Role::Served)) {
-        take_paused(members.iter_mut().filter(|member| member.is_due_as(&Role::Served)).collect());
-    } else {
-        take_elsewhere(members.iter_mut().filter(|member| member.is_due_as(&Role::Elsewhere)).collect());
+    if !take_all_elsewhere(&mut members) {
+        take_by_roles(&mut members);
     }
     members.iter_mut().for_each(Member::check_has_rested);
     let mut taken = TakenTogether { outcomes: Vec::new(), flaw: None };
@@ -170,6 +168,32 @@ fn attempt(wanted: &[WantedSnapshot<'_>]) -> TakenTogether {
         taken.outcomes.push(outcome);
     }
     taken
+}
+
+/// Has another host take all snapshots, if it serves all members. Returns false if that host has certainly taken none.
+fn take_all_elsewhere(members: &mut [Member<'_>]) -> bool {
+    if members.is_empty() || !members.iter().all(|member| member.wanted.terms.courier.carries_groups()) {
+        return false;
+    }
+    match order_together(&members.iter().map(|member| member.wanted).collect::<Vec<_>>()) {
+        Ok(answers) => members.iter_mut().zip(answers).for_each(|(member, answer)| member.accept(answer)),
+        Err(miss @ GroupMiss::Refused { refusal: Refusal::Silent(_) | Refusal::WrongAnswer, .. }) => {
+            members.iter_mut().for_each(|member| member.flaw = Some(Flaw::Elsewhere(member.wanted.volume.to_string())));
+            members[0].flaw = Some(Flaw::Unordered(miss));
+        }
+        Err(_) => return false,
+    }
+    true
+}
+
+/// Finds out who can take the snapshot of each member, and has it taken.
+fn take_by_roles(members: &mut [Member<'_>]) {
+    members.iter_mut().for_each(Member::take_unless_served);
+    if members.iter().any(|member| member.is_due_as(&Role::Served)) {
+        take_paused(members.iter_mut().filter(|member| member.is_due_as(&Role::Served)).collect());
+    } else {
+        take_elsewhere(members.iter_mut().filter(|member| member.is_due_as(&Role::Elsewhere)).collect());
+    }
 }
 
 /// Has another host take the snapshots, if it serves all these members. A member that is left without an outcome has a flaw.
@@ -268,6 +292,7 @@ impl<'a> Member<'a> {
                 self.outcome = Some(SnapshotOutcome::of(outcome).ok_or_else(wrong));
             }
             Err(error) if error.refusal().is_some_and(Refusal::is_for_lack_of_the_writer) => {
+                log::debug!("{volume} cannot be borrowed: {error}");
                 self.role = Role::Elsewhere;
                 self.flaw = Some(Flaw::Elsewhere(volume.to_string()));
             }

@@ -87,7 +87,9 @@ pub enum Missed {
         "Node {node} takes no orders at {address}: {source}. Check the firewall, and that sealblk-upkeep of 0.8 or later runs there"
     )]
     Unreachable { node: NodeName, address: String, source: io::Error },
-    #[error("Node {node} takes no orders at {address}: {source}. Check the firewall, and that sealblk-csi runs there")]
+    #[error(
+        "Node {node} takes no orders at {address}: {source}. Check the firewall, and that sealblk-csi of 0.10 or later runs there"
+    )]
     DriverUnreachable { node: NodeName, address: String, source: io::Error },
     #[error("The order has not reached node {node}: {source}")]
     Tls { node: NodeName, source: TlsError },

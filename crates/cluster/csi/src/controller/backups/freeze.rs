@@ -2,7 +2,7 @@
 //!
 //! See `docs/freeze.md` in KubeVirt's repository.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::json;
 
@@ -15,6 +15,7 @@ pub(super) struct FrozenGuest<'a> {
     objects: &'a Objects,
     namespace: &'a Namespace,
     name: &'a ObjectName,
+    since: Instant,
 }
 
 impl<'a> FrozenGuest<'a> {
@@ -26,7 +27,7 @@ impl<'a> FrozenGuest<'a> {
         }
         let limit = json!({"unfreezeTimeout": format!("{}s", FROZEN_TIME_MAX.as_secs())});
         match objects.put(&path_of(namespace, name, "freeze"), &limit) {
-            Ok(()) => return Some(FrozenGuest { objects, namespace, name }),
+            Ok(()) => return Some(FrozenGuest { objects, namespace, name, since: Instant::now() }),
             Err(RequestError::NotFound { .. } | RequestError::NoSuchKind { .. }) => {}
             Err(error @ RequestError::Forbidden { .. }) => {
                 log::warn!("VM {namespace}/{name} is not frozen: {error}. Apply deploy/tools of this release");
@@ -41,7 +42,12 @@ impl<'a> FrozenGuest<'a> {
 
 impl Drop for FrozenGuest<'_> {
     fn drop(&mut self) {
-        let FrozenGuest { objects, namespace, name } = self;
+        let FrozenGuest { objects, namespace, name, since } = self;
+        if since.elapsed() > FROZEN_TIME_MAX {
+            log::warn!(
+                "VM {namespace}/{name} may have thawed before its snapshots: its backup is as after a power cut"
+            );
+        }
         if let Err(error) = objects.put(&path_of(namespace, name, "unfreeze"), &json!({})) {
             log::warn!("VM {namespace}/{name} stays frozen for up to {} s: {error}", FROZEN_TIME_MAX.as_secs());
         }

@@ -1,5 +1,6 @@
 //! Finds the PVCs whose backups have one instant: those of one VM or pod, or with the same label.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use kube::ResourceExt;
@@ -9,7 +10,8 @@ use super::create::is_exempt;
 use super::{PvcBackupError, PvcBackups, PvcName};
 use keys::{Namespace, ObjectName};
 use manager::{ManagerError, in_cluster};
-use view_store::kubernetes::{Found, Mark};
+use model::NodeName;
+use view_store::kubernetes::{Found, Mark, VolumeName};
 
 /// The label that puts the PVCs of a namespace with the same value into one group, whoever uses them.
 pub const GROUP_LABEL: &str = "sealblk.io/backup-group";
@@ -45,12 +47,21 @@ enum Tie {
     User(User),
 }
 
+/// What PVCs have in common that one VM or pod may be using.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Neighbours {
+    namespace: String,
+    node: NodeName,
+}
+
 /// What is read of one PVC.
 #[derive(Default)]
 struct Belonging {
     volume: Option<Uuid>,
     user: Option<User>,
     label: Option<String>,
+    /// The node that may be serving the volume.
+    node: Option<NodeName>,
 }
 
 impl User {
@@ -77,13 +88,18 @@ impl PvcBackups {
     pub fn group(&self, pvcs: Vec<PvcName>) -> Vec<PvcGroup> {
         let _runtime = self.runtime.enter();
         let mut groups: Vec<PvcGroup> = Vec::new();
+        let mut unnoted: BTreeMap<Neighbours, Vec<String>> = BTreeMap::new();
         for pvc in pvcs {
-            let Belonging { volume, user, label } = self.read_belonging(&pvc).unwrap_or_else(|error| {
+            let Belonging { volume, user, label, node } = self.read_belonging(&pvc).unwrap_or_else(|error| {
                 log::warn!("{pvc} gets its backup without any other PVC of its VM or pod: {error}");
                 Belonging::default()
             });
             let machine = if let Some(User::Machine(name)) = &user { name.parse().ok() } else { None };
             let tie = label.map(Tie::Label).or(user.map(Tie::User));
+            if let Some(node) = node.filter(|_| tie.is_none()) {
+                let neighbours = Neighbours { namespace: pvc.namespace.to_string(), node };
+                unnoted.entry(neighbours).or_default().push(pvc.to_string());
+            }
             // Two PVCs of one volume get their backups one after the other.
             let takes_it = |group: &PvcGroup| {
                 let is_new = group.members.iter().all(|member| member.volume != volume);
@@ -98,6 +114,13 @@ impl PvcBackups {
             group.members.push(GroupMember { pvc, volume });
             group.machines.extend(machine.filter(|machine| !group.machines.contains(machine)));
         }
+        for names in unnoted.values().filter(|names| names.len() > 1) {
+            log::warn!(
+                "{} are backed up apart, as the driver's controller has not noted what uses them. If that is one VM or pod, check \
+                 that a controller of this release runs",
+                names.join(", ")
+            );
+        }
         groups
     }
 
@@ -106,6 +129,11 @@ impl PvcBackups {
         let object = match self.volume_name_of(&pvc) {
             Ok(Some(object)) => object,
             Err(error @ PvcBackupError::Request { .. }) => return Err(error),
+            // The driver gives a `Volume` the name of its PersistentVolume. The group is incomplete without that volume.
+            Err(PvcBackupError::NoPersistentVolume(name)) => match name.parse() {
+                Ok(object) => VolumeName::from((self.service.namespace.clone(), object)),
+                Err(_) => return Ok(Belonging::default()),
+            },
             // The backup says what the PVC lacks.
             Ok(None) | Err(_) => return Ok(Belonging::default()),
         };
@@ -113,6 +141,7 @@ impl PvcBackups {
             Some(Found { view: Some(view), spec, marks, .. }) if spec.encrypted => Ok(Belonging {
                 volume: Some(view.volume),
                 user: marks.get(Mark::User).and_then(User::parse),
+                node: view.serving_node().filter(|_| !view.history.is_handed_back()).cloned(),
                 label: pvc.labels().get(GROUP_LABEL).cloned(),
             }),
             _ => Ok(Belonging::default()),

@@ -13,7 +13,7 @@ use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use super::objects::{Objects, phase, volume_name};
-use super::{PvcBackupError, PvcName};
+use super::{PvcBackupError, PvcName, WantedPvcs};
 use crate::controller::placement::LABEL as STORAGE_NODE_LABEL;
 use crate::controller::redundancy::{FAILURE_MODE, REPLICAS};
 use crate::notices::tag;
@@ -233,6 +233,11 @@ impl<'a> Helper<'a> {
 /// Whether a PVC is, or was, made from this backup.
 pub(super) fn is_restore_of(pvc: &PersistentVolumeClaim, backup: &str) -> bool {
     pvc.annotations().get(BACKUP_ANNOTATION).is_some_and(|annotated| annotated == backup)
+}
+
+/// The backup from which a PVC was restored.
+pub(super) fn origin_of(pvc: &PersistentVolumeClaim) -> Option<WantedPvcs> {
+    pvc.annotations().get(BACKUP_ANNOTATION)?.parse().ok()
 }
 
 /// How many bytes the restore of a PVC has left out.

@@ -6,9 +6,9 @@
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde_json::{Value, json};
 
-use super::helper::{Helper, Order, is_restore_of, lost_bytes};
+use super::helper::{Helper, Order, is_restore_of, lost_bytes, origin_of};
 use super::objects::{Objects, phase, volume_name};
-use super::{BoundVolume, FoundPvc, PvcBackupError, PvcBackups, PvcName};
+use super::{BoundVolume, FoundPvc, PvcBackupError, PvcBackups, PvcName, WantedPvcs};
 use backup::{BackupError, LostRanges, Manifest, OnDamage, Pvc};
 use crypto::xts::XtsKey;
 use keys::NamespaceKeys;
@@ -116,6 +116,12 @@ impl PvcBackups {
             self.objects.pvc(destination)?.ok_or_else(|| PvcBackupError::Driver("the new PVC was deleted".into()))?;
         helper.hand_over(&filled, &created, progress)?;
         Ok(Restored { is_earlier: false, lost_bytes: lost.bytes(), lost })
+    }
+
+    /// The backup from which an existing PVC was restored.
+    pub fn origin_of(&self, pvc: &PvcName) -> Result<Option<WantedPvcs>, PvcBackupError> {
+        let _runtime = self.runtime.enter();
+        Ok(self.objects.pvc(pvc)?.as_ref().and_then(origin_of))
     }
 
     /// Says so if a new volume begins without some of its copies, as while a node is cordoned.

@@ -1,4 +1,4 @@
-//! Notes on each `Volume` which VM or pod uses it with others, so that the backup job needs no right on pods.
+//! Notes on each `Volume` which VM or pod uses it, so that the backup job needs no right on pods.
 //!
 //! The pods of a node are read when a volume gets a new writer there. A note outlasts its pod, so the disks of a VM that is off stay together.
 
@@ -72,7 +72,7 @@ fn note_users(round: &Round<'_>, node: &NodeName, volumes: &[&WatchedVolume]) ->
         sharings.push(joined);
     }
     for sharing in &sharings {
-        let note = sharing.note();
+        let note = sharing.users.first().map(User::to_string);
         for volume in sharing.volumes.iter().map(|id| round.volumes[id]) {
             if volume.marks.get(Mark::User) != note.as_deref() {
                 in_cluster(&volume.name, &round.service.cluster).mark(Mark::User, note.as_deref())?;
@@ -80,14 +80,6 @@ fn note_users(round: &Round<'_>, node: &NodeName, volumes: &[&WatchedVolume]) ->
         }
     }
     Ok(())
-}
-
-impl Sharing {
-    /// `None` for the only volume of a pod, whose backup needs no note.
-    fn note(&self) -> Option<String> {
-        let user = self.users.first()?;
-        (matches!(user, User::Machine(_)) || self.volumes.len() > 1).then(|| user.to_string())
-    }
 }
 
 /// A pod may follow another one on the same node without a new writer.
