@@ -2,12 +2,17 @@
 
 use crate::mark::{Mark, MarkKind};
 use crate::review::sweep;
-use crate::{Archive, BackupError, BackupId, manifest};
+use crate::{Archive, BackupError, BackupId, Groups, manifest};
 
 /// Deletes a backup that a user has named, finished or not. Fails if the backup is protected.
 pub fn delete(archive: Archive<'_>, id: BackupId) -> Result<(), BackupError> {
     if archive.backups()?.is_protected(id) {
         return Err(BackupError::Protected { id });
+    }
+    if let Ok(manifest) = archive.manifest(id)
+        && Groups::of(archive.objects).is_protected(&manifest).unwrap_or(false)
+    {
+        log::warn!("a protected backup of another disk has the instant of {id}, and loses its group");
     }
     let mut unstored = None;
     if let Ok(manifest) = archive.manifest(id)

@@ -102,6 +102,11 @@ impl<'a> Groups<'a> {
         Ok(state)
     }
 
+    /// Whether another backup of a backup's group is protected.
+    pub(crate) fn is_protected(&mut self, manifest: &Manifest) -> Result<bool, BackupError> {
+        self.keeps(manifest, &Backups::default())
+    }
+
     /// Whether a backup among the `own` ones has to stay, whatever the rules say: another backup of its group is protected, or is
     /// out of sight for now.
     pub(crate) fn keeps(&mut self, manifest: &Manifest, own: &Backups) -> Result<bool, BackupError> {

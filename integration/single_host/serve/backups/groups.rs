@@ -270,6 +270,8 @@ fn group_of_a_protected_backup_does_not_expire() {
 
     assert_eq!(vm.host.backup_count(), 2);
     vm.restore(&protected);
+    let deleted = succeed(&mut vm.host.command(&format!("backup delete {} TARGET", vm.newest_backup("second").name)));
+    assert!(String::from_utf8_lossy(&deleted.stderr).contains("loses its group"));
 }
 
 #[test]

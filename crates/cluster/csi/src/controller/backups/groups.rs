@@ -8,6 +8,7 @@ use uuid::Uuid;
 
 use super::create::is_exempt;
 use super::{PvcBackupError, PvcBackups, PvcName};
+use crate::controller::parameters::object_name;
 use keys::{Namespace, ObjectName};
 use manager::{ManagerError, in_cluster};
 use model::NodeName;
@@ -130,10 +131,9 @@ impl PvcBackups {
             Ok(Some(object)) => object,
             Err(error @ PvcBackupError::Request { .. }) => return Err(error),
             // The driver gives a `Volume` the name of its PersistentVolume. The group is incomplete without that volume.
-            Err(PvcBackupError::NoPersistentVolume(name)) => match name.parse() {
-                Ok(object) => VolumeName::from((self.service.namespace.clone(), object)),
-                Err(_) => return Ok(Belonging::default()),
-            },
+            Err(PvcBackupError::NoPersistentVolume(name)) => {
+                VolumeName::from((self.service.namespace.clone(), object_name(&name)))
+            }
             // The backup says what the PVC lacks.
             Ok(None) | Err(_) => return Ok(Belonging::default()),
         };
