@@ -137,6 +137,7 @@ impl OwnLine<'_> {
             | MarkKind::Held { .. }
             | MarkKind::Deleted
             | MarkKind::Unfinished
+            | MarkKind::Companion
             | MarkKind::Damaged
             | MarkKind::Sound
             | MarkKind::GroupComplete => None,

@@ -55,6 +55,12 @@ pub struct Groups<'a> {
     pub(crate) damaged: BTreeSet<BackupId>,
 }
 
+/// The backup of another volume in a backup's group.
+pub(crate) struct Companion<'a> {
+    pub archive: Archive<'a>,
+    pub id: BackupId,
+}
+
 /// What one archive has of groups.
 struct Members {
     by_group: HashMap<Uuid, Member>,
@@ -102,6 +108,17 @@ impl<'a> Groups<'a> {
         Ok(state)
     }
 
+    /// The other backups of a backup's group that this target shows.
+    pub(crate) fn companions_of(&mut self, manifest: &Manifest) -> Result<Vec<Companion<'a>>, BackupError> {
+        let Some(group) = &manifest.provenance.group else { return Ok(Vec::new()) };
+        let mut companions = Vec::new();
+        for &volume in group.volumes.iter().filter(|&&volume| volume != manifest.disk.volume) {
+            let archive = Archive::new(self.objects, volume);
+            companions.extend(self.backup_of(volume, group)?.map(|id| Companion { archive, id }));
+        }
+        Ok(companions)
+    }
+
     /// Whether another backup of a backup's group is protected.
     pub(crate) fn is_protected(&mut self, manifest: &Manifest) -> Result<bool, BackupError> {
         self.keeps(manifest, &Backups::default())
@@ -113,12 +130,14 @@ impl<'a> Groups<'a> {
         let Some(group) = &manifest.provenance.group else { return Ok(false) };
         for &volume in group.volumes.iter().filter(|&&volume| volume != manifest.disk.volume) {
             let members = self.members(volume)?;
-            let is_kept = match members.by_group.get(&group.id) {
-                Some(member) => member.is_protected,
-                None => own.was_group_complete(manifest.id) && members.may_hide(group),
-            };
-            if is_kept {
-                return Ok(true);
+            let id = manifest.id;
+            match members.by_group.get(&group.id) {
+                Some(member) if member.is_protected => return Ok(true),
+                None if own.is_companion(id) || (own.was_group_complete(id) && members.may_hide(group)) => {
+                    log::info!("backup {id} is kept while its group's backup of volume {volume} cannot be read");
+                    return Ok(true);
+                }
+                _ => {}
             }
         }
         Ok(false)

@@ -7,7 +7,8 @@ use std::fmt;
 
 use sha2::{Digest as _, Sha256};
 
-use crate::{Archive, BackupError, BackupId, Backups, DAY_S, Manifest};
+use crate::group::Companion;
+use crate::{Archive, BackupError, BackupId, Backups, DAY_S, Groups, Manifest};
 
 /// A mark on one backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,6 +32,8 @@ pub enum MarkKind {
     Unfinished,
     /// A command has seen that each volume of the backup's [group](crate::Group) has its backup.
     GroupComplete,
+    /// A user has protected another backup of the group. The mark counts while that backup is out of sight.
+    Companion,
     /// A check has found the backup damaged, and had no room for the notes that name the pieces. A mark needs no block.
     Damaged,
     /// No check has found damage that lacks its notes. A backup of format 3 begins with this mark, as a target that takes no
@@ -53,6 +56,7 @@ impl Mark {
             ["protected"] => MarkKind::Protected,
             ["deleted"] => MarkKind::Deleted,
             ["complete"] => MarkKind::GroupComplete,
+            ["companion"] => MarkKind::Companion,
             ["damaged"] => MarkKind::Damaged,
             ["sound"] => MarkKind::Sound,
             ["unfinished"] => MarkKind::Unfinished,
@@ -86,6 +90,7 @@ impl fmt::Display for MarkKind {
             MarkKind::Protected => f.write_str("protected"),
             MarkKind::Deleted => f.write_str("deleted"),
             MarkKind::GroupComplete => f.write_str("complete"),
+            MarkKind::Companion => f.write_str("companion"),
             MarkKind::Damaged => f.write_str("damaged"),
             MarkKind::Sound => f.write_str("sound"),
             MarkKind::Unfinished => f.write_str("unfinished"),
@@ -108,6 +113,10 @@ impl Backups {
     /// Whether a backup's group is known to have been complete.
     pub fn was_group_complete(&self, id: BackupId) -> bool {
         self.marks.contains(&Mark { backup: id, kind: MarkKind::GroupComplete })
+    }
+
+    pub(crate) fn is_companion(&self, id: BackupId) -> bool {
+        self.marks.contains(&Mark { backup: id, kind: MarkKind::Companion })
     }
 
     /// Whether a backup lacks the mark of soundness with which it has begun. Formats 1 and 2 have never had that mark.
@@ -156,20 +165,39 @@ pub fn mark_group_complete(archive: Archive<'_>, backup: BackupId) {
 }
 
 /// Deletes the marks that finished backups have kept, because they were killed just after storing their manifests.
-pub(crate) fn unmark_finished(archive: Archive<'_>, backups: &Backups) -> Result<(), BackupError> {
+pub(crate) fn unmark_finished(archive: Archive<'_>, backups: &Backups) {
     let mut finished = backups.finished.intersection(&backups.claimed).filter(|id| backups.is_marked_unfinished(**id));
-    finished.try_for_each(|&id| Mark::unfinished(id).delete(archive))
+    // Credentials that may only add objects are enough for rules that keep all backups.
+    if let Err(error) = finished.try_for_each(|&id| Mark::unfinished(id).delete(archive)) {
+        log::debug!("{error}");
+    }
 }
 
-/// Keeps a backup from being pruned, from expiring and from being deleted.
+/// Keeps a backup from being pruned, from expiring and from being deleted. No prune deletes the other backups of its group.
 pub fn protect(archive: Archive<'_>, id: BackupId) -> Result<(), BackupError> {
     Mark { backup: id, kind: MarkKind::Protected }.store(archive)?;
-    archive.manifest(id).map(drop)
+    let manifest = archive.manifest(id)?;
+    for Companion { archive, id } in Groups::of(archive.objects).companions_of(&manifest)? {
+        Mark { backup: id, kind: MarkKind::Companion }.store(archive)?;
+    }
+    Ok(())
 }
 
 /// Ends the protection of a backup.
 pub fn unprotect(archive: Archive<'_>, id: BackupId) -> Result<(), BackupError> {
-    Mark { backup: id, kind: MarkKind::Protected }.delete(archive)
+    Mark { backup: id, kind: MarkKind::Protected }.delete(archive)?;
+    let manifest = match archive.manifest(id) {
+        Err(error) if error.is_of_one_object() => return Ok(()),
+        read => read?,
+    };
+    let mut groups = Groups::of(archive.objects);
+    if manifest.provenance.group.is_none() || groups.is_protected(&manifest)? {
+        return Ok(());
+    }
+    for Companion { archive, id } in groups.companions_of(&manifest)?.into_iter().chain([Companion { archive, id }]) {
+        Mark { backup: id, kind: MarkKind::Companion }.delete(archive)?;
+    }
+    Ok(())
 }
 
 /// Keeps a backup from being pruned while it is restored. It outlasts the process, so that the restore can go on later.

@@ -239,10 +239,16 @@ fn protected_backup_keeps_its_group_whatever_is_out_of_sight_for_a_night() {
         for path in [first.manifest(), first.archive.join("backups"), second.list()] {
             vm.while_unreadable(&path, || drop(vm.host.command(RUN).output()));
         }
-        for path in [first.manifest(), first.archive.join("backups")] {
+        for path in [first.manifest(), first.archive.clone()] {
             fs::rename(&path, vm.host.path("aside")).unwrap();
             vm.host.command("backup prune TARGET --keep-last 1").output().unwrap();
             fs::rename(vm.host.path("aside"), &path).unwrap();
+        }
+        let backups = first.archive.join("backups");
+        fs::rename(&backups, vm.host.path("lost+found")).unwrap();
+        vm.host.command(RUN).output().unwrap();
+        for file in fs::read_dir(vm.host.path("lost+found")).unwrap().flatten() {
+            fs::rename(file.path(), backups.join(file.file_name())).unwrap();
         }
         vm.restore(&first.name);
 

@@ -242,7 +242,7 @@ fn finish(archive: Archive<'_>, manifest: &Manifest, permit: &BackupPermit) -> R
         return Err(BackupError::Superseded { id });
     }
     if let Err(error) = Mark::unfinished(id).delete(archive) {
-        log::warn!("backup {id} is finished, and the next prune notes that: {error}");
+        log::debug!("backup {id} is finished, and the next prune notes that: {error}");
     }
     Ok(())
 }

@@ -137,7 +137,7 @@ pub fn review_beside(
     // These backups were finished before the pieces are listed.
     let backups = archive.backups()?;
     if may_delete {
-        unmark_finished(archive, &backups)?;
+        unmark_finished(archive, &backups);
     }
     let mut record = CheckRecord::read(archive)?.unwrap_or_else(|| CheckRecord::new(request.now_s));
     let without_manifest = find_lost_manifests(archive, &backups, &record)?;

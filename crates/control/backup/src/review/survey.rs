@@ -114,7 +114,7 @@ impl<'a> Survey<'a> {
     fn group_keeps(&mut self, manifest: &Manifest, backups: &Backups) -> bool {
         let mut volumes = manifest.provenance.group.iter().flat_map(|group| &group.volumes);
         if volumes.any(|volume| self.unreadable.contains(volume)) {
-            return backups.was_group_complete(manifest.id);
+            return backups.was_group_complete(manifest.id) || backups.is_companion(manifest.id);
         }
         self.groups.keeps(manifest, backups).unwrap_or(true)
     }

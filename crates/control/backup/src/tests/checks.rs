@@ -167,3 +167,15 @@ fn rot_that_a_check_has_found_beyond_a_quota_costs_no_whole_backup() {
     prune(&target, "last=1").unwrap();
     assert!(!target.fetched.lock().unwrap().iter().any(|name| name.ends_with(".pack")), "no sign of damage is left");
 }
+
+#[test]
+fn nights_that_keep_all_backups_need_no_right_to_delete() {
+    let target = Memory::default();
+    target.is_append_only.store(true, Ordering::Relaxed);
+    let mut disk = Directory::new(&[1], "all");
+    for number in 0..3 {
+        disk.marks[0] += 1;
+        disk.good_night(&target, day(number));
+    }
+    assert_eq!(target.finished().len(), 3);
+}

@@ -50,6 +50,8 @@ struct Memory {
     unreadable: Mutex<BTreeSet<String>>,
     /// True if the store takes no object, not even an empty one, as beyond a quota.
     is_full: AtomicBool,
+    /// True if the credentials allow no deletion.
+    is_append_only: AtomicBool,
     requests: AtomicUsize,
 }
 
@@ -140,6 +142,9 @@ impl Objects for Memory {
 
     fn delete(&self, name: &str) -> Result<(), BackupError> {
         self.requests.fetch_add(1, Ordering::Relaxed);
+        if self.is_append_only.load(Ordering::Relaxed) {
+            return Err(BackupError::Target { target: "memory".to_owned(), source: "forbidden".into() });
+        }
         self.objects.lock().unwrap().remove(name);
         Ok(())
     }
