@@ -82,7 +82,7 @@ pub fn run(args: &CreateArgs) -> Result<(), CliError> {
         super::note_target(&target);
     }
     let mut prepared: Vec<_> = jobs.into_iter().map(Ok).collect();
-    let request = GroupRequest { absent: Vec::new(), is_guest_frozen: args.freeze.is_given() };
+    let request = GroupRequest { absent: Vec::new(), is_guest_frozen: args.freeze.is_given(), freeze_guest: &|| () };
     let flaw = args.freeze.around(|| Ok(group::take_snapshots(&mut prepared, request)))?;
     let jobs: Vec<BackupJob<'_>> = prepared.into_iter().collect::<Result<_, _>>()?;
     let mut instant = Ok(());

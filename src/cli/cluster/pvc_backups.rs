@@ -127,6 +127,7 @@ pub fn back_up(args: PvcBackupArgs) -> Result<(), CliError> {
     let rules = Rules { retention, check: args.verify.check() };
     let is_nightly = is_target_of_job(&target).unwrap_or(args.namespaces.is_empty());
     let mut failures = Failures::default();
+    let mut flaws = Failures::default();
     let mut progress = OperationProgress::default();
     let mut night = Night { cluster: &cluster, target: &target, rules, is_of_job: is_nightly, backups: HashMap::new() };
     for group in cluster.group(pvcs) {
@@ -136,7 +137,7 @@ pub fn back_up(args: PvcBackupArgs) -> Result<(), CliError> {
         let GroupOutcome { pvcs, flaw } = cluster.back_up(&group, &request, &mut progress);
         progress.end_phase();
         if let Some(flaw) = flaw {
-            note_flaw(flaw, &pvcs, &mut failures);
+            note_flaw(flaw, &pvcs, &mut flaws);
         }
         night.look_after(pvcs, &mut failures, &mut progress);
     }
@@ -148,6 +149,7 @@ pub fn back_up(args: PvcBackupArgs) -> Result<(), CliError> {
         expired = let_expire(&cluster, &request, after_s);
     }
     failures.into_result("PVCs could not be backed up and pruned, or have lost blocks or damaged backups")?;
+    flaws.into_result("groups have got backups of different instants")?;
     rules_checked.map_err(BackupError::Rules)?;
     expired
 }

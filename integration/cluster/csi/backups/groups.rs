@@ -40,6 +40,9 @@ fn disks_of_a_vm_are_frozen_backed_up_and_restored_together() {
     [&data, &log].into_iter().for_each(|volume| site.await_user(volume, "vm/db"));
     site.await_user(&other, "vm/paused");
     site.await_desk(0);
+    // The disk `log` follows its VM into this group, which also has an idle PVC.
+    site.provision_small(&vms, "idle");
+    cluster.kubectl(&["-n", &vms, "label", "pvc", "data", "idle", "sealblk.io/backup-group=db"]);
     let night = format!("pvcs target --namespace {vms} --key-is-saved --keep-last 1");
 
     while_counting(guests, || {
@@ -48,7 +51,8 @@ fn disks_of_a_vm_are_frozen_backed_up_and_restored_together() {
         assert!(said.contains(&format!("VM {vms}/paused is not frozen")) && !said.contains("one instant"), "{said}");
         let freeze = |vm: &str| format!(r#"{vm}/freeze {{"unfreezeTimeout":"5s"}}"#);
         assert_eq!(agents.take_calls(), [freeze("db"), "db/unfreeze {}".to_owned(), freeze("paused")]);
-        assert!(!said.contains("cannot be borrowed"), "each attempt keeps the guest frozen for two seconds: {said}");
+        assert!(!said.contains("cannot be borrowed"), "each such attempt takes two seconds: {said}");
+        assert_eq!(site.group_sizes(), [3; 3]);
 
         let pieces = folder.path().join("target").join(text(&fixture.object(&log.id)["status"]["view"]["volume"]));
         let (pieces, aside) = (pieces.join("pieces"), folder.path().join("aside"));
@@ -67,7 +71,7 @@ fn disks_of_a_vm_are_frozen_backed_up_and_restored_together() {
     // No restore begins, as the namespace is missing. The backups stay for the next attempt.
     fail(&mut site.backup(&format!("restore-pvcs {vms} target --namespace missing")));
     let marks = succeed(Command::new("find").arg(folder.path().join("target")).args(["-name", "*.held-*"]));
-    assert_eq!(String::from_utf8(marks.stdout).unwrap().lines().count(), 4);
+    assert_eq!(String::from_utf8(marks.stdout).unwrap().lines().count(), 5);
 }
 
 #[test]
@@ -130,7 +134,7 @@ fn instant_outlasts_an_interrupted_restore_and_a_lost_persistent_volume() {
 
     while_counting(guests, || {
         let said = String::from_utf8(succeed(&mut site.backup(&night)).stderr).unwrap();
-        assert!(said.contains(&format!("{vms}/data, {vms}/log are backed up apart")), "{said}");
+        assert!(said.contains(&format!("{vms}/data is backed up by itself")), "{said}");
         cluster.kubectl(&["-n", &vms, "label", "pvc", "--all", "sealblk.io/backup-group=shop"]);
         succeed(&mut site.backup(&night));
         // This command holds both backups, and restores none. The next one stands for its first half.

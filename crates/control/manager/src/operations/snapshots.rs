@@ -45,7 +45,7 @@ pub fn take(volume: &Handle, name: &SnapshotName) -> Result<Taken, ManagerError>
 pub fn take_together(volumes: &[Handle], name: &SnapshotName) -> Result<u64, ManagerError> {
     let wanted: Vec<_> =
         volumes.iter().map(|volume| WantedSnapshot { volume, name, terms: Terms::default() }).collect();
-    let TakenTogether { outcomes, flaw } = instant::take_together(&wanted);
+    let TakenTogether { outcomes, flaw } = instant::take_together(&wanted, &|| ());
     let mut failure = None;
     let mut taken = Vec::new();
     let mut pause_us = 0;

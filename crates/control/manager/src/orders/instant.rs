@@ -4,8 +4,7 @@
 //! 2. The others get their turns, and their mounted file systems are frozen.
 //! 3. All their processes pause, and only then each takes its snapshot.
 //!
-//! If those processes are all on another host, that host gets one order, and takes the last two steps. Such an order is tried first,
-//! as the first step takes seconds to find that a volume is in use, and the guest may be frozen meanwhile.
+//! If those processes are all on another host, that host gets one order, and takes the last two steps.
 //!
 //! A write in any snapshot began before its disk's pause. So each write that the guest had waited for is in the other snapshots.
 
@@ -13,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::executor::{Addressee, execute, local_writer};
 use super::process::Process;
-use super::site::{GroupMiss, order_together};
+use super::site::{GroupMiss, is_used_elsewhere, order_together};
 use super::turn::Turn;
 use super::{Answer, Order, Refusal, SnapshotOutcome, Terms, give};
 use crate::{Handle, Kind, ManagerError};
@@ -121,9 +120,11 @@ impl WantedSnapshot<'_> {
 }
 
 /// Takes the snapshots. After an interruption, it deletes them and tries again, unless another command may have taken one.
-pub fn take_together(wanted: &[WantedSnapshot<'_>]) -> TakenTogether {
+///
+/// Each attempt calls `freeze_guest` after its first step, which may take seconds.
+pub fn take_together(wanted: &[WantedSnapshot<'_>], freeze_guest: &dyn Fn()) -> TakenTogether {
     for _ in 1..ATTEMPTS {
-        let taken = attempt(wanted);
+        let taken = attempt(wanted, freeze_guest);
         let Some(flaw @ Flaw::Interrupted(_)) = &taken.flaw else { return taken };
         let existing =
             || wanted.iter().zip(&taken.outcomes).filter_map(|(one, taken)| Some((one, taken.as_ref().ok()?)));
@@ -137,10 +138,10 @@ pub fn take_together(wanted: &[WantedSnapshot<'_>]) -> TakenTogether {
         if let Err(error) = existing().try_for_each(|(snapshot, _)| delete(*snapshot)) {
             log::warn!("{error}");
             // This takes the deleted snapshots again, and finds the others.
-            return TakenTogether { flaw: taken.flaw, ..attempt(wanted) };
+            return TakenTogether { flaw: taken.flaw, ..attempt(wanted, freeze_guest) };
         }
     }
-    attempt(wanted)
+    attempt(wanted, freeze_guest)
 }
 
 /// Has the processes of this host take snapshots that another host has ordered. Borrows no volume.
@@ -150,10 +151,14 @@ pub(super) fn take_for_other_host(wanted: &[WantedSnapshot<'_>]) -> Vec<Taken> {
     members.into_iter().map(Member::into_answer).collect()
 }
 
-fn attempt(wanted: &[WantedSnapshot<'_>]) -> TakenTogether {
+fn attempt(wanted: &[WantedSnapshot<'_>], freeze_guest: &dyn Fn()) -> TakenTogether {
     let mut members: Vec<Member<'_>> = wanted.iter().copied().map(Member::new).collect();
-    if !take_all_elsewhere(&mut members) {
-        take_by_roles(&mut members);
+    members.iter_mut().for_each(Member::take_unless_served);
+    freeze_guest();
+    if members.iter().any(|member| member.is_due_as(&Role::Served)) {
+        take_paused(members.iter_mut().filter(|member| member.is_due_as(&Role::Served)).collect());
+    } else {
+        take_elsewhere(members.iter_mut().filter(|member| member.is_due_as(&Role::Elsewhere)).collect());
     }
     members.iter_mut().for_each(Member::check_has_rested);
     let mut taken = TakenTogether { outcomes: Vec::new(), flaw: None };
@@ -168,32 +173,6 @@ fn attempt(wanted: &[WantedSnapshot<'_>]) -> TakenTogether {
         taken.outcomes.push(outcome);
     }
     taken
-}
-
-/// Has another host take all snapshots, if it serves all members. Returns false if that host has certainly taken none.
-fn take_all_elsewhere(members: &mut [Member<'_>]) -> bool {
-    if members.is_empty() || !members.iter().all(|member| member.wanted.terms.courier.carries_groups()) {
-        return false;
-    }
-    match order_together(&members.iter().map(|member| member.wanted).collect::<Vec<_>>()) {
-        Ok(answers) => members.iter_mut().zip(answers).for_each(|(member, answer)| member.accept(answer)),
-        Err(miss @ GroupMiss::Refused { refusal: Refusal::Silent(_) | Refusal::WrongAnswer, .. }) => {
-            members.iter_mut().for_each(|member| member.flaw = Some(Flaw::Elsewhere(member.wanted.volume.to_string())));
-            members[0].flaw = Some(Flaw::Unordered(miss));
-        }
-        Err(_) => return false,
-    }
-    true
-}
-
-/// Finds out who can take the snapshot of each member, and has it taken.
-fn take_by_roles(members: &mut [Member<'_>]) {
-    members.iter_mut().for_each(Member::take_unless_served);
-    if members.iter().any(|member| member.is_due_as(&Role::Served)) {
-        take_paused(members.iter_mut().filter(|member| member.is_due_as(&Role::Served)).collect());
-    } else {
-        take_elsewhere(members.iter_mut().filter(|member| member.is_due_as(&Role::Elsewhere)).collect());
-    }
 }
 
 /// Has another host take the snapshots, if it serves all these members. A member that is left without an outcome has a flaw.
@@ -280,6 +259,10 @@ impl<'a> Member<'a> {
         let order = self.order();
         let taken = match self.writer() {
             Ok(Some(_)) => return,
+            // An attempt to borrow the volume would wait two seconds for its guest to stop.
+            Ok(None) if terms.courier.carries_groups() && is_used_elsewhere(volume) => {
+                return self.leave_to_other_host();
+            }
             Ok(None) => {
                 self.role = Role::Borrowed(self.last_server());
                 execute(Addressee::Any(volume), &order, terms)
@@ -293,11 +276,15 @@ impl<'a> Member<'a> {
             }
             Err(error) if error.refusal().is_some_and(Refusal::is_for_lack_of_the_writer) => {
                 log::debug!("{volume} cannot be borrowed: {error}");
-                self.role = Role::Elsewhere;
-                self.flaw = Some(Flaw::Elsewhere(volume.to_string()));
+                self.leave_to_other_host();
             }
             Err(error) => self.outcome = Some(Err(error)),
         }
+    }
+
+    fn leave_to_other_host(&mut self) {
+        self.role = Role::Elsewhere;
+        self.flaw = Some(Flaw::Elsewhere(self.wanted.volume.to_string()));
     }
 
     /// Notes a flaw if a guest may have begun to use a borrowed volume.

@@ -61,7 +61,8 @@ pub fn take_snapshots<'a>(
     }
     let unprepared = members.iter().zip(&jobs).filter(|(_, job)| job.is_err());
     absent.extend(unprepared.filter_map(|(member, _)| member.encrypted_volume()));
-    let request = GroupRequest { absent, is_guest_frozen: !frozen.is_empty() && failure.is_none() };
+    let is_guest_frozen = !frozen.is_empty() && failure.is_none();
+    let request = GroupRequest { absent, is_guest_frozen, freeze_guest: &|| () };
     match group::take_snapshots(&mut jobs, request) {
         Some(flaw) if flaw.is_of_earlier_release() => log::warn!("{}", ManagerError::NoInstant(flaw)),
         Some(flaw) => failure = Some(ManagerError::NoInstant(flaw).to_string()),

@@ -1,5 +1,6 @@
 //! Chooses the PVCs that get backups, and backs a group of them up.
 
+use std::cell::LazyCell;
 use std::collections::HashSet;
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -191,10 +192,14 @@ impl PvcBackups {
             absent.extend(due.volume.handle.id().ok().filter(|_| job.is_err()));
             jobs.push(job);
         }
-        let machines = group.machines.iter().filter(|_| jobs.iter().any(Result::is_ok));
-        let frozen: Vec<_> = machines.map(|name| FrozenGuest::freeze(&self.objects, &group.namespace, name)).collect();
+        let is_any_due = jobs.iter().any(Result::is_ok);
+        let frozen = LazyCell::new(|| {
+            let machines = group.machines.iter().filter(|_| is_any_due);
+            machines.map(|name| FrozenGuest::freeze(&self.objects, &group.namespace, name)).collect::<Vec<_>>()
+        });
+        let freeze_guest = &|| _ = LazyCell::force(&frozen);
         // KubeVirt may end a freeze by itself, so only the pause proves the instant.
-        let flaw = take_snapshots(&mut jobs, GroupRequest { absent, is_guest_frozen: false });
+        let flaw = take_snapshots(&mut jobs, GroupRequest { absent, is_guest_frozen: false, freeze_guest });
         drop(frozen);
 
         for (due, job) in all_due.iter().zip(jobs) {

@@ -1,6 +1,5 @@
 //! Finds the PVCs whose backups have one instant: those of one VM or pod, or with the same label.
 
-use std::collections::BTreeMap;
 use std::fmt;
 
 use kube::ResourceExt;
@@ -48,13 +47,6 @@ enum Tie {
     User(User),
 }
 
-/// What PVCs have in common that one VM or pod may be using.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Neighbours {
-    namespace: String,
-    node: NodeName,
-}
-
 /// What is read of one PVC.
 #[derive(Default)]
 struct Belonging {
@@ -63,6 +55,33 @@ struct Belonging {
     label: Option<String>,
     /// The node that may be serving the volume.
     node: Option<NodeName>,
+}
+
+/// A PVC of this run.
+struct Known {
+    pvc: PvcName,
+    belonging: Belonging,
+}
+
+impl Known {
+    /// A PVC without a label follows the label of another PVC of its user.
+    fn tie(&self, all: &[Known]) -> Option<Tie> {
+        let Belonging { label, user, .. } = &self.belonging;
+        let mut of_user = self.others_in_namespace(all).filter(|other| user.is_some() && other.user == *user);
+        let label = label.clone().or_else(|| of_user.find_map(|other| other.label.clone()));
+        label.map(Tie::Label).or_else(|| user.clone().map(Tie::User))
+    }
+
+    /// Whether another PVC of the namespace may be in use on the same node.
+    fn has_neighbour(&self, all: &[Known]) -> bool {
+        let node = &self.belonging.node;
+        node.is_some() && self.others_in_namespace(all).any(|other| other.node == *node)
+    }
+
+    fn others_in_namespace<'a>(&self, all: &'a [Known]) -> impl Iterator<Item = &'a Belonging> {
+        let is_other = |other: &&Known| other.pvc.namespace == self.pvc.namespace && other.pvc != self.pvc;
+        all.iter().filter(is_other).map(|other| &other.belonging)
+    }
 }
 
 impl User {
@@ -88,18 +107,25 @@ impl PvcBackups {
     /// Divides PVCs into groups.
     pub fn group(&self, pvcs: Vec<PvcName>) -> Vec<PvcGroup> {
         let _runtime = self.runtime.enter();
-        let mut groups: Vec<PvcGroup> = Vec::new();
-        let mut unnoted: BTreeMap<Neighbours, Vec<String>> = BTreeMap::new();
-        for pvc in pvcs {
-            let Belonging { volume, user, label, node } = self.read_belonging(&pvc).unwrap_or_else(|error| {
+        let read = |pvc: PvcName| {
+            let belonging = self.read_belonging(&pvc).unwrap_or_else(|error| {
                 log::warn!("{pvc} gets its backup without any other PVC of its VM or pod: {error}");
                 Belonging::default()
             });
-            let machine = if let Some(User::Machine(name)) = &user { name.parse().ok() } else { None };
-            let tie = label.map(Tie::Label).or(user.map(Tie::User));
-            if let Some(node) = node.filter(|_| tie.is_none()) {
-                let neighbours = Neighbours { namespace: pvc.namespace.to_string(), node };
-                unnoted.entry(neighbours).or_default().push(pvc.to_string());
+            Known { pvc, belonging }
+        };
+        let all: Vec<Known> = pvcs.into_iter().map(read).collect();
+        let mut groups: Vec<PvcGroup> = Vec::new();
+        for known in &all {
+            let Known { pvc, belonging: Belonging { volume, user, .. } } = known;
+            let volume = *volume;
+            let machine = if let Some(User::Machine(name)) = user { name.parse().ok() } else { None };
+            let tie = known.tie(&all);
+            if tie.is_none() && known.has_neighbour(&all) {
+                log::warn!(
+                    "{pvc} is backed up by itself, as the driver's controller has not noted what uses it. If its VM or pod has other \
+                     PVCs, check that a controller of this release runs"
+                );
             }
             // Two PVCs of one volume get their backups one after the other.
             let takes_it = |group: &PvcGroup| {
@@ -112,15 +138,8 @@ impl PvcBackups {
                 groups.push(PvcGroup { namespace, tie, members: Vec::new(), machines: Vec::new() });
             }
             let group = &mut groups[position];
-            group.members.push(GroupMember { pvc, volume });
+            group.members.push(GroupMember { pvc: pvc.clone(), volume });
             group.machines.extend(machine.filter(|machine| !group.machines.contains(machine)));
-        }
-        for names in unnoted.values().filter(|names| names.len() > 1) {
-            log::warn!(
-                "{} are backed up apart, as the driver's controller has not noted what uses them. If that is one VM or pod, check \
-                 that a controller of this release runs",
-                names.join(", ")
-            );
         }
         groups
     }

@@ -19,21 +19,23 @@ pub(super) struct GroupMember<'a> {
 }
 
 /// What a group needs beside its jobs.
-pub struct GroupRequest {
+pub struct GroupRequest<'a> {
     /// The volumes of the VM that have no job. Without their backups the group is not complete.
     pub absent: Vec<Uuid>,
     /// True if the guest writes nothing meanwhile, so that its disks need no pause.
     pub is_guest_frozen: bool,
+    /// Is called at the last moment before the snapshots of the disks in use, and perhaps again.
+    pub freeze_guest: &'a dyn Fn(),
 }
 
 /// Takes the snapshots of the jobs that need one. A job whose snapshot fails becomes that error.
 ///
 /// Returns the reason if the snapshots may be of different instants. The backups are no group then.
-pub fn take_snapshots<'a>(jobs: &mut [Prepared<'a>], request: GroupRequest) -> Option<Flaw> {
+pub fn take_snapshots<'a>(jobs: &mut [Prepared<'a>], request: GroupRequest<'_>) -> Option<Flaw> {
     let mut due: Vec<&mut Prepared<'a>> =
         jobs.iter_mut().filter(|job| job.as_ref().is_ok_and(BackupJob::needs_snapshot)).collect();
     let taken_s = now_s();
-    let (outcomes, flaw) = take_due(due.iter_mut().flat_map(|job| job.as_mut()).collect());
+    let (outcomes, flaw) = take_due(due.iter_mut().flat_map(|job| job.as_mut()).collect(), request.freeze_guest);
     let mut members = Vec::new();
     for (job, outcome) in due.iter_mut().zip(outcomes) {
         let is_left_to_other_host =
@@ -63,12 +65,16 @@ pub fn take_snapshots<'a>(jobs: &mut [Prepared<'a>], request: GroupRequest) -> O
     None
 }
 
-fn take_due(mut jobs: Vec<&mut BackupJob<'_>>) -> (Vec<Result<(), ManagerError>>, Option<Flaw>) {
+fn take_due(
+    mut jobs: Vec<&mut BackupJob<'_>>,
+    freeze_guest: &dyn Fn(),
+) -> (Vec<Result<(), ManagerError>>, Option<Flaw>) {
     if let [job] = &mut jobs[..] {
+        freeze_guest();
         return (vec![job.take_snapshot()], None);
     }
     let wanted: Vec<WantedSnapshot<'_>> = jobs.iter_mut().map(|job| job.hand_snapshot_over()).collect();
-    let TakenTogether { outcomes, flaw } = take_together(&wanted);
+    let TakenTogether { outcomes, flaw } = take_together(&wanted, freeze_guest);
     for (snapshot, outcome) in wanted.iter().zip(&outcomes) {
         outcome.iter().for_each(|taken| taken.log_warnings(snapshot.volume));
     }

@@ -111,7 +111,7 @@ impl<'a> Trip<'a> {
         }
     }
 
-    fn deliver(&self, errand: &Errand<'_>, mut line: Line) -> Result<Delivery, ManagerError> {
+    pub fn deliver(&self, errand: &Errand<'_>, mut line: Line) -> Result<Delivery, ManagerError> {
         let Errand { volume, order, .. } = errand;
         // A volume without encryption needs no key, and only the serving host may know which kind this one is.
         let (proof, key_error) = match self.prove(&line) {

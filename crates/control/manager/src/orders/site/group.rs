@@ -3,7 +3,7 @@
 use super::courier::{ORDER_TIME, Trip};
 use super::wire::{GroupLetter, Letter, Reply};
 use crate::orders::instant::{Taken, WantedSnapshot};
-use crate::orders::{Missed, Order, Refusal};
+use crate::orders::{Delivery, Errand, Missed, Order, Outcome, Refusal};
 use crate::{Handle, Kind};
 use admin::snapshots::SnapshotEdit;
 use model::NodeName;
@@ -50,6 +50,14 @@ pub(in crate::orders) fn order_together(wanted: &[WantedSnapshot<'_>]) -> Result
         Err(error) => Refusal::Silent(error.to_string()),
     };
     Err(GroupMiss::Refused { node, refusal })
+}
+
+/// Whether another host says that a guest is using a volume there.
+pub(in crate::orders) fn is_used_elsewhere(volume: &Handle) -> bool {
+    let Some(trip) = trip_of(volume) else { return false };
+    let Ok(line) = trip.reach() else { return false };
+    let delivered = trip.deliver(&Errand::new(volume, &Order::Status, &|_| true), line);
+    matches!(delivered, Ok(Delivery::Done(Outcome::Status(status))) if status.device.machine.is_some())
 }
 
 /// `None` unless the view of a volume names another host as its server.

@@ -33,7 +33,7 @@ mod wire;
 pub use courier::SiteCourier;
 pub use desk::{Desk, HostVolumes, Reporter, ServedVolumes};
 pub use group::GroupMiss;
-pub(super) use group::order_together;
+pub(super) use group::{is_used_elsewhere, order_together};
 pub use inquiry::{AskedHost, HostAnswer, InquiryError};
 pub use listener::Listener;
 pub(crate) use usage::SiteMachines;
