@@ -83,6 +83,28 @@ fn disks_get_one_instant_by_an_order_from_another_host() {
     }
 }
 
+#[test]
+fn frozen_guest_waits_for_only_one_order_that_cannot_reach_its_host() {
+    let site = start();
+    let disks = ["first", "second"].map(|name| site.create(name, MIB));
+    // This host runs no upkeep, and so takes no orders.
+    let writers = disks.each_ref().map(|disk| {
+        site.install(HOME, disk);
+        site.serve(COMPUTE, disk)
+    });
+    let mut guests = writers.each_ref().map(|writer| Guest::connect(&writer.socket));
+    guests.iter_mut().for_each(|guest| guest.write(0, &[1; BLOCK]));
+    fs::create_dir(site.path("backups")).unwrap();
+
+    let mut create = site.command_as_installed(HOME, "backup create first second backups --freeze true");
+    let said = fail(create.args(["--thaw", "echo THAWED >&2"]).env("RUST_LOG", "warn,manager::orders=debug"));
+
+    let (frozen, thawed) = said.split_once("THAWED").unwrap();
+    assert_eq!(frozen.matches("cannot be borrowed").count(), 1, "{said}");
+    assert!(!frozen.contains("the next backup deletes it"), "{said}");
+    assert!(thawed.contains("takes no orders from other hosts"), "{said}");
+}
+
 fn give_all_orders(state: State) {
     let site = start();
     let disk = site.create("vm", 16 * MIB);

@@ -83,7 +83,7 @@ pub fn run(args: &CreateArgs) -> Result<(), CliError> {
     }
     let mut prepared: Vec<_> = jobs.into_iter().map(Ok).collect();
     let request = GroupRequest { absent: Vec::new(), is_guest_frozen: args.freeze.is_given(), freeze_guest: &|| () };
-    let flaw = args.freeze.around(|| Ok(group::take_snapshots(&mut prepared, request)))?;
+    let flaw = args.freeze.around(|| Ok(group::take_snapshots(&mut prepared, request)))?.into_flaw();
     let jobs: Vec<BackupJob<'_>> = prepared.into_iter().collect::<Result<_, _>>()?;
     let mut instant = Ok(());
     match flaw {

@@ -8,13 +8,15 @@
 //!
 //! A write in any snapshot began before its disk's pause. So each write that the guest had waited for is in the other snapshots.
 
+use std::ops::ControlFlow;
+
 use serde::{Deserialize, Serialize};
 
 use super::executor::{Addressee, execute, local_writer};
 use super::process::Process;
 use super::site::{GroupMiss, is_used_elsewhere, order_together};
 use super::turn::Turn;
-use super::{Answer, Order, Refusal, SnapshotOutcome, Terms, give};
+use super::{Answer, Order, Refusal, Route, SnapshotOutcome, Terms, give};
 use crate::{Handle, Kind, ManagerError};
 use admin::client::{AskError, Paused};
 use admin::snapshots::SnapshotEdit;
@@ -153,7 +155,10 @@ pub(super) fn take_for_other_host(wanted: &[WantedSnapshot<'_>]) -> Vec<Taken> {
 
 fn attempt(wanted: &[WantedSnapshot<'_>], freeze_guest: &dyn Fn()) -> TakenTogether {
     let mut members: Vec<Member<'_>> = wanted.iter().copied().map(Member::new).collect();
-    members.iter_mut().for_each(Member::take_unless_served);
+    let mut remaining = members.iter_mut();
+    if remaining.try_for_each(Member::take_unless_served).is_break() {
+        remaining.for_each(Member::give_up);
+    }
     freeze_guest();
     if members.iter().any(|member| member.is_due_as(&Role::Served)) {
         take_paused(members.iter_mut().filter(|member| member.is_due_as(&Role::Served)).collect());
@@ -254,32 +259,52 @@ impl<'a> Member<'a> {
         (ClaimKind::of(holder.attachment) == ClaimKind::Service).then_some(holder)
     }
 
-    fn take_unless_served(&mut self) {
+    /// Breaks if the volume is in use on a host that no order reaches. Each further attempt would keep a frozen guest waiting.
+    fn take_unless_served(&mut self) -> ControlFlow<()> {
+        let WantedSnapshot { volume, terms, .. } = self.wanted;
+        match self.writer() {
+            Ok(Some(_)) => return ControlFlow::Continue(()),
+            Ok(None) => {}
+            Err(error) => {
+                self.outcome = Some(Err(error));
+                return ControlFlow::Continue(());
+            }
+        }
+        // An attempt to borrow a volume in use would wait two seconds for its guest to stop.
+        let is_used = if terms.courier.carries_groups() { is_used_elsewhere(volume) } else { Ok(false) };
+        if matches!(is_used, Ok(true)) {
+            self.leave_to_other_host();
+            return ControlFlow::Continue(());
+        }
+        match (self.take_borrowed(), is_used) {
+            (Err(ManagerError::Refused(mut refused)), is_used) if refused.refusal.is_for_lack_of_the_writer() => {
+                log::debug!("{volume} cannot be borrowed: {}", refused.refusal);
+                self.leave_to_other_host();
+                // A persistent courier has another way to that host.
+                if let Err(missed) = is_used
+                    && !terms.courier.is_persistent()
+                {
+                    refused.route = Route::Missed(missed);
+                    self.outcome = Some(Err(ManagerError::Refused(refused)));
+                    return ControlFlow::Break(());
+                }
+            }
+            (taken, _) => self.outcome = Some(taken),
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn take_borrowed(&mut self) -> Result<SnapshotOutcome, ManagerError> {
         let WantedSnapshot { volume, terms, .. } = self.wanted;
         let order = self.order();
-        let taken = match self.writer() {
-            Ok(Some(_)) => return,
-            // An attempt to borrow the volume would wait two seconds for its guest to stop.
-            Ok(None) if terms.courier.carries_groups() && is_used_elsewhere(volume) => {
-                return self.leave_to_other_host();
-            }
-            Ok(None) => {
-                self.role = Role::Borrowed(self.last_server());
-                execute(Addressee::Any(volume), &order, terms)
-            }
-            Err(error) => Err(error),
-        };
-        match taken {
-            Ok(outcome) => {
-                let wrong = || Refusal::WrongAnswer.of(&order, volume);
-                self.outcome = Some(SnapshotOutcome::of(outcome).ok_or_else(wrong));
-            }
-            Err(error) if error.refusal().is_some_and(Refusal::is_for_lack_of_the_writer) => {
-                log::debug!("{volume} cannot be borrowed: {error}");
-                self.leave_to_other_host();
-            }
-            Err(error) => self.outcome = Some(Err(error)),
-        }
+        self.role = Role::Borrowed(self.last_server());
+        let outcome = execute(Addressee::Any(volume), &order, terms)?;
+        SnapshotOutcome::of(outcome).ok_or_else(|| Refusal::WrongAnswer.of(&order, volume))
+    }
+
+    fn give_up(&mut self) {
+        let refusal = Refusal::Unfit("another disk of its group is out of reach".to_owned());
+        self.outcome = Some(Err(refusal.of(&self.order(), self.wanted.volume)));
     }
 
     fn leave_to_other_host(&mut self) {

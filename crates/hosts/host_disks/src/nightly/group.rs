@@ -63,16 +63,17 @@ pub fn take_snapshots<'a>(
     absent.extend(unprepared.filter_map(|(member, _)| member.encrypted_volume()));
     let is_guest_frozen = !frozen.is_empty() && failure.is_none();
     let request = GroupRequest { absent, is_guest_frozen, freeze_guest: &|| () };
-    match group::take_snapshots(&mut jobs, request) {
+    let taken = group::take_snapshots(&mut jobs, request);
+    let mut unthawed = None;
+    for guest in frozen {
+        unthawed = guest.thaw().err().or(unthawed);
+    }
+    match taken.into_flaw() {
         Some(flaw) if flaw.is_of_earlier_release() => log::warn!("{}", ManagerError::NoInstant(flaw)),
         Some(flaw) => failure = Some(ManagerError::NoInstant(flaw).to_string()),
         None => {}
     }
-    for guest in frozen {
-        if let Err(error) = guest.thaw() {
-            failure = Some(error.to_string());
-        }
-    }
+    failure = unthawed.map(|error| error.to_string()).or(failure);
     Snapshots { jobs, failure }
 }
 

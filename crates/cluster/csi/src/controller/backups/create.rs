@@ -199,8 +199,9 @@ impl PvcBackups {
         });
         let freeze_guest = &|| _ = LazyCell::force(&frozen);
         // KubeVirt may end a freeze by itself, so only the pause proves the instant.
-        let flaw = take_snapshots(&mut jobs, GroupRequest { absent, is_guest_frozen: false, freeze_guest });
+        let taken = take_snapshots(&mut jobs, GroupRequest { absent, is_guest_frozen: false, freeze_guest });
         drop(frozen);
+        let flaw = taken.into_flaw();
 
         for (due, job) in all_due.iter().zip(jobs) {
             let finished = self.finish(job, due, request, progress);

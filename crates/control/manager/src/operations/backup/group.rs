@@ -28,15 +28,27 @@ pub struct GroupRequest<'a> {
     pub freeze_guest: &'a dyn Fn(),
 }
 
+/// The result of [`take_snapshots`]. Drop it after the thaw: a failed job then tries to delete its snapshot, which may take seconds.
+pub struct GroupSnapshots<'a> {
+    flaw: Option<Flaw>,
+    _failed: Vec<Prepared<'a>>,
+}
+
+impl GroupSnapshots<'_> {
+    /// The reason if the snapshots may be of different instants. The backups are no group then.
+    pub fn into_flaw(self) -> Option<Flaw> {
+        self.flaw
+    }
+}
+
 /// Takes the snapshots of the jobs that need one. A job whose snapshot fails becomes that error.
-///
-/// Returns the reason if the snapshots may be of different instants. The backups are no group then.
-pub fn take_snapshots<'a>(jobs: &mut [Prepared<'a>], request: GroupRequest<'_>) -> Option<Flaw> {
+pub fn take_snapshots<'a>(jobs: &mut [Prepared<'a>], request: GroupRequest<'_>) -> GroupSnapshots<'a> {
     let mut due: Vec<&mut Prepared<'a>> =
         jobs.iter_mut().filter(|job| job.as_ref().is_ok_and(BackupJob::needs_snapshot)).collect();
     let taken_s = now_s();
     let (outcomes, flaw) = take_due(due.iter_mut().flat_map(|job| job.as_mut()).collect(), request.freeze_guest);
     let mut members = Vec::new();
+    let mut failed = Vec::new();
     for (job, outcome) in due.iter_mut().zip(outcomes) {
         let is_left_to_other_host =
             matches!(&outcome, Err(error) if matches!(error.refusal(), Some(Refusal::Elsewhere(_))));
@@ -44,14 +56,14 @@ pub fn take_snapshots<'a>(jobs: &mut [Prepared<'a>], request: GroupRequest<'_>) 
             members.extend(job.as_ref().map(BackupJob::as_member));
         }
         if let Err(error) = outcome {
-            **job = Err(error);
+            failed.push(std::mem::replace(*job, Err(error)));
         }
     }
     if flaw.is_some() && !request.is_guest_frozen {
-        return flaw;
+        return GroupSnapshots { flaw, _failed: failed };
     }
     if members.len() + request.absent.len() < 2 {
-        return None;
+        return GroupSnapshots { flaw: None, _failed: failed };
     }
     let id = Uuid::new_v4();
     for job in due.into_iter().flatten() {
@@ -62,7 +74,7 @@ pub fn take_snapshots<'a>(jobs: &mut [Prepared<'a>], request: GroupRequest<'_>) 
         }
         job.join(group);
     }
-    None
+    GroupSnapshots { flaw: None, _failed: failed }
 }
 
 fn take_due(

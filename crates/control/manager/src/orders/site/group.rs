@@ -52,12 +52,11 @@ pub(in crate::orders) fn order_together(wanted: &[WantedSnapshot<'_>]) -> Result
     Err(GroupMiss::Refused { node, refusal })
 }
 
-/// Whether another host says that a guest is using a volume there.
-pub(in crate::orders) fn is_used_elsewhere(volume: &Handle) -> bool {
-    let Some(trip) = trip_of(volume) else { return false };
-    let Ok(line) = trip.reach() else { return false };
-    let delivered = trip.deliver(&Errand::new(volume, &Order::Status, &|_| true), line);
-    matches!(delivered, Ok(Delivery::Done(Outcome::Status(status))) if status.device.machine.is_some())
+/// Whether another host says that a guest is using a volume there. Fails if the host that the view names cannot be asked.
+pub(in crate::orders) fn is_used_elsewhere(volume: &Handle) -> Result<bool, Missed> {
+    let Some(trip) = trip_of(volume) else { return Ok(false) };
+    let delivered = trip.deliver(&Errand::new(volume, &Order::Status, &|_| true), trip.reach()?);
+    Ok(matches!(delivered, Ok(Delivery::Done(Outcome::Status(status))) if status.device.machine.is_some()))
 }
 
 /// `None` unless the view of a volume names another host as its server.
