@@ -101,7 +101,7 @@ fn frozen_guest_waits_for_only_one_order_that_cannot_reach_its_host() {
 
     let (frozen, thawed) = said.split_once("THAWED").unwrap();
     assert_eq!(frozen.matches("cannot be borrowed").count(), 1, "{said}");
-    assert!(!frozen.contains("the next backup deletes it"), "{said}");
+    assert!(!frozen.contains("a later backup deletes it"), "{said}");
     assert!(thawed.contains("takes no orders from other hosts"), "{said}");
 }
 

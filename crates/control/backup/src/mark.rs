@@ -185,7 +185,11 @@ pub fn protect(archive: Archive<'_>, id: BackupId) -> Result<(), BackupError> {
 
 /// Ends the protection of a backup.
 pub fn unprotect(archive: Archive<'_>, id: BackupId) -> Result<(), BackupError> {
+    let before = archive.backups()?;
     Mark { backup: id, kind: MarkKind::Protected }.delete(archive)?;
+    if !before.is_protected(id) {
+        return Ok(());
+    }
     let manifest = match archive.manifest(id) {
         Err(error) if error.is_of_one_object() => return Ok(()),
         read => read?,

@@ -241,6 +241,7 @@ fn protected_backup_keeps_its_group_whatever_is_out_of_sight_for_a_night() {
         }
         for path in [first.manifest(), first.archive.clone()] {
             fs::rename(&path, vm.host.path("aside")).unwrap();
+            vm.host.run(&format!("backup unprotect {} TARGET", second.name));
             vm.host.command("backup prune TARGET --keep-last 1").output().unwrap();
             fs::rename(vm.host.path("aside"), &path).unwrap();
         }

@@ -53,7 +53,9 @@ impl Large {
 
 impl Objects for Large {
     fn put(&self, name: &str, content: &Spool) -> Result<(), BackupError> {
-        self.objects.lock().unwrap().insert(name.to_owned(), content.clone());
+        // A pack of one block comes in a buffer for 256, which a real target does not keep.
+        let kept = if name.ends_with(".pack") { content.to_bytes()?.to_vec().into() } else { content.clone() };
+        self.objects.lock().unwrap().insert(name.to_owned(), kept);
         Ok(())
     }
 

@@ -311,7 +311,7 @@ impl Drop for BackupJob<'_> {
         if self.is_snapshot_unused
             && let Err(error) = self.order(SnapshotEdit::Delete(self.snapshot.clone()))
         {
-            log::warn!("if snapshot {} was taken, the next backup deletes it: {error}", self.snapshot);
+            log::warn!("if snapshot {} was taken, a later backup deletes it: {error}", self.snapshot);
         }
     }
 }
