@@ -57,8 +57,8 @@ fn backups_outlast_faults_of_the_line_and_long_lists() {
     let listed = String::from_utf8(succeed(&mut server.request("backups?list-type=2")).stdout).unwrap();
     assert_eq!(
         listed.matches("<Key>site-a/").count(),
-        3 + 2 + 4,
-        "the packs, two maps, a claim, a list, a manifest and a check: {listed}"
+        3 + 2 + 5,
+        "the packs, two maps, a claim, a mark, a list, a manifest and a check: {listed}"
     );
     disk.assert_restores("volume", &second.content);
 }
