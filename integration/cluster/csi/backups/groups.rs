@@ -48,7 +48,7 @@ fn disks_of_a_vm_are_frozen_backed_up_and_restored_together() {
     while_counting(guests, || {
         let done = succeed(site.backup(&night).env("RUST_LOG", "warn,manager::orders=debug"));
         let said = String::from_utf8(done.stderr).unwrap();
-        assert!(said.contains(&format!("VM {vms}/paused is not frozen")) && !said.contains("one instant"), "{said}");
+        assert!(said.contains(&format!("VM {vms}/paused is not frozen")) && !said.contains("instant"), "{said}");
         let freeze = |vm: &str| format!(r#"{vm}/freeze {{"unfreezeTimeout":"5s"}}"#);
         assert_eq!(agents.take_calls(), [freeze("db"), "db/unfreeze {}".to_owned(), freeze("paused")]);
         assert!(!said.contains("cannot be borrowed"), "each such attempt takes two seconds: {said}");

@@ -45,7 +45,7 @@ fn killed_commands_leave_no_snapshots_pieces_or_half_disks() {
         disk.run("backup verify TARGET");
     }
     assert!(kills >= 1, "{kills}");
-    assert_eq!(disk.objects().len(), 3 + 3, "{:#?}", disk.objects());
+    assert_eq!(disk.objects().len(), 3 + 4, "{:#?}", disk.objects());
 
     let restore = "backup restore volume TARGET --key file:key --dir restored";
     assert!(kill_at(&disk, restore, "pwrite64", 3));

@@ -118,9 +118,8 @@ impl Disk {
     /// The files in the directory `target`.
     fn objects(&self) -> Vec<PathBuf> {
         let found = succeed(Command::new("find").arg(self.path("target")).args(["-type", "f"])).stdout;
-        // The records and marks of checks come and go.
-        let is_of_check = |file: &str| file.contains("/checks/") || file.ends_with(".sound");
-        String::from_utf8(found).unwrap().lines().filter(|file| !is_of_check(file)).map(PathBuf::from).collect()
+        // The records of checks come and go.
+        String::from_utf8(found).unwrap().lines().filter(|file| !file.contains("/checks/")).map(PathBuf::from).collect()
     }
 }
 
@@ -197,7 +196,7 @@ fn disk_that_is_off_is_backed_up_after_growth_and_a_revert() {
     assert!(disk.run("backup prune TARGET --keep-last 1 --dry-run").contains(&format!("would delete {}", grown.name)));
     assert_eq!(disk.json("backup list TARGET").as_array().unwrap().len(), 3);
     disk.run("backup prune TARGET --keep-last 1");
-    assert_eq!(disk.objects().len(), 3 + 3, "a pack, two maps, a claim, a list and a manifest");
+    assert_eq!(disk.objects().len(), 3 + 4, "a pack, two maps, a claim, a mark, a list and a manifest");
     disk.assert_restores("volume", &reverted.content);
 }
 
