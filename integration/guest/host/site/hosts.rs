@@ -55,7 +55,7 @@ impl Site {
     }
 
     pub fn set_up(&self) {
-        let [setup, _, _, _] = blocks(THREE_HOSTS, "Set up the site");
+        let [setup] = blocks(THREE_HOSTS, "Set up the site");
         setup.lines().for_each(|command| _ = self.run(A, command));
     }
 

@@ -33,7 +33,7 @@ use hosts::{A, B, C, D, Site, patiently};
 #[test]
 fn site_is_set_up_in_five_commands_and_survives_the_loss_of_its_first_host() {
     let mut site = Site::boot();
-    let [setup, _, _, _] = blocks(THREE_HOSTS, "Set up the site");
+    let [setup] = blocks(THREE_HOSTS, "Set up the site");
     assert_eq!(setup.matches("sealblk ").count(), 5);
     setup.lines().for_each(|command| _ = site.run(A, command));
     assert_eq!(site.voters(A), "node-a node-b node-c");

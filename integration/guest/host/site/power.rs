@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use super::super::copies::{THREE_HOSTS, blocks};
+use super::super::copies::blocks;
 use super::super::libvirt::PACKAGES;
 use super::hosts::{A, B, C, D, Site, patiently};
 use super::libvirt::installation;
@@ -184,7 +184,7 @@ fn guest_writes_until_it_is_saved_when_all_hosts_shut_down_and_goes_on_after_the
 #[test]
 fn guest_of_two_hosts_and_a_witness_outlasts_either_of_the_others() {
     let mut site = Site::boot();
-    let [commands] = blocks(THREE_HOSTS, "Two hosts and a witness");
+    let [commands] = blocks(include_str!("../../../../docs/hosts/nodes.md"), "Two hosts and a witness");
     site.run(A, &format!("set -e\n{}", commands.replace("10G", "4M")));
     patiently("three voters", || site.voters(A) == "node-a node-b witness");
     site.run(C, "test -z \"$(ls /var/lib/sealblk)\"");

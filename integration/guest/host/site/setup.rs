@@ -7,7 +7,7 @@ use super::hosts::{A, B, C, D, Site};
 #[test]
 fn mistakes_in_the_setup_change_nothing_or_are_undone() {
     let mut site = Site::boot();
-    let [setup, _, _, _] = blocks(THREE_HOSTS, "Set up the site");
+    let [setup] = blocks(THREE_HOSTS, "Set up the site");
     let commands: Vec<&str> = setup.lines().collect();
     killed_init_is_finished_by_the_same_command(&site.hosts[A], commands[0]);
     // This disk knows only the first member of etcd.
