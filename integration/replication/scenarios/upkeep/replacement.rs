@@ -44,8 +44,8 @@ fn all_nodes_are_drained_and_removed_one_by_one() {
 #[test]
 fn all_nodes_die_one_by_one() {
     let mut site = Site::new("--interval 500ms --replace-after 1s");
-    let volumes = Volumes::create(&mut site, 0);
     site.share_wrapping_key();
+    let volumes = Volumes::create(&mut site, 0);
     start_upkeep(&mut site);
     // The deleted parent has no disk. The key of its clone leads to its key.
     let records = || fs::read_dir(site.path("views/keys")).into_iter().flatten().flatten();
