@@ -8,7 +8,7 @@ use super::disk::host::this_host;
 use super::volume::integrity;
 use super::{CliError, disk_args, one_line, output, site_args, upkeep, usage};
 use manager::site::Site;
-use site_setup::go_back::{Obstacle, Release, Remedy, backups, disputes, keys, settings, site, volumes};
+use site_setup::go_back::{Obstacle, Release, Remedy, backups, disputes, dumps, keys, settings, site, volumes};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -35,8 +35,10 @@ pub fn run(args: &GoBackArgs) -> Result<(), CliError> {
     obstacles.extend(volumes::copies_on_drives(release));
     obstacles.extend(volumes::unusable_own_copies(release)?);
     obstacles.extend(volumes::unfinished_moves(&host, release)?);
+    obstacles.extend(volumes::marks_that_need_twins(release)?);
     obstacles.extend(settings::obstacles(release, upkeep::SETTINGS)?);
     obstacles.extend(site::obstacles(&host, release)?);
+    obstacles.extend(dumps::obstacles(&host, release)?);
     obstacles.extend(disputes::obstacles(release, survey));
     obstacles.extend(keys::obstacle(&host, release));
     obstacles.extend(keys::unfinished_switches(&host, release)?);

@@ -6,6 +6,8 @@
 use std::env;
 use std::path::{Path, PathBuf};
 
+use serde_saphyr::Spanned;
+
 use crate::operations::backup::{Days, ScheduledTarget};
 use crate::settings::{self, Settings};
 use crate::{ManagerError, ViewPlace};
@@ -27,6 +29,8 @@ pub fn file() -> Option<PathBuf> {
 }
 
 /// Reads and checks the defaults. Relative paths in them begin at the file's folder, as commands run anywhere.
+///
+/// `backup-keys: off` also counts in the comment that `sealblk go-back` has made of it.
 pub fn read(file: &Path) -> Result<Settings, ManagerError> {
     let mut defaults = settings::read(file)?;
     let absolute = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
@@ -34,9 +38,32 @@ pub fn read(file: &Path) -> Result<Settings, ManagerError> {
         let value = with_absolute_path(name, &setting.value, &absolute);
         setting.value = value.map_err(|what| settings::mistake(file, setting, what))?;
     }
+    if let Some(setting) = hidden_backup_keys(file)
+        && settings::boolean(&setting.value) == Some(false)
+    {
+        defaults.entry(BACKUP_KEYS.to_owned()).or_insert(setting);
+    }
     check_complete(file, &defaults, CERTIFICATE)?;
     check_complete(file, &defaults, ETCD_IDENTITY)?;
     Ok(defaults)
+}
+
+/// The setting `backup-keys`, if `sealblk go-back` has turned it into a comment.
+fn hidden_backup_keys(file: &Path) -> Option<Spanned<String>> {
+    let content = settings::read_content(file).ok()?;
+    let text = String::from_utf8_lossy(&content);
+    let hidden: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("# needs 0.9.0: ")).collect();
+    // The value may be on the next line. Other lines are left out, as a command of `on-status` need not be valid YAML.
+    let single_lines = hidden.iter().map(|line| (*line).to_owned());
+    let pairs_of_lines = hidden.windows(2).map(|pair| pair.join("\n"));
+    for yaml in single_lines.chain(pairs_of_lines) {
+        if let Ok(mut settings) = serde_saphyr::from_str::<Settings>(&yaml)
+            && let Some(setting) = settings.remove(BACKUP_KEYS)
+        {
+            return Some(setting);
+        }
+    }
+    None
 }
 
 /// The place where the service of a disk finds its view. `None` unless the service finds a certificate, too.
@@ -64,7 +91,7 @@ pub fn wrapping_key_file(defaults: &Settings) -> Option<PathBuf> {
 
 /// Whether backups get the key of their volume in wrapped form.
 pub fn allows_keys_in_backups(defaults: &Settings) -> bool {
-    settings::value(defaults, "backup-keys").and_then(settings::boolean) != Some(false)
+    settings::value(defaults, BACKUP_KEYS).and_then(settings::boolean) != Some(false)
 }
 
 /// The value of a default, with its path made absolute. The error says why the file cannot contain this setting.
@@ -126,5 +153,6 @@ pub const NAMES: &[&str] = &[
     "backup-keys",
     "on-status",
 ];
+const BACKUP_KEYS: &str = "backup-keys";
 pub(crate) const CERTIFICATE: &[&str] = &["tls-cert", "tls-key", "tls-ca"];
 pub(crate) const ETCD_IDENTITY: &[&str] = &["etcd-cert", "etcd-key"];

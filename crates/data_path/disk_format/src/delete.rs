@@ -134,20 +134,14 @@ fn remove_data(dir: &Path) -> Result<(), StoreError> {
 }
 
 impl Store {
-    /// Removes the files that releases before 0.9.0 do not know, and would not delete with the volume. Later releases make
-    /// them anew. The caller must hold the exclusive locks.
+    /// Removes the files that releases before 0.9.0 do not know, and would not delete with the volume, except for the
+    /// [twins](layers::twin_removal). Later releases make them anew. The caller must hold the exclusive locks.
     pub fn remove_files_of_0_9(&self) -> Result<(), StoreError> {
         let layers = self.dir().join(layers::folder::FOLDER);
-        // The twins count only beside this file.
-        remove(&layers.join("0.marks"))?;
-        if let Ok(folder) = File::open(&layers) {
-            sync(&folder, &layers)?;
-        }
         let entries = [self.dir(), &layers].into_iter().flat_map(fs::read_dir).flatten().flatten();
         for entry in entries {
             let name = entry.file_name().to_string_lossy().into_owned();
-            let is_of_layer = entry.path().starts_with(&layers)
-                && [".twin", ".changing", ".flight"].iter().any(|end| name.ends_with(end));
+            let is_of_layer = entry.path().starts_with(&layers) && name.ends_with(".flight");
             if is_of_layer || name == "data.flight" || name == crate::last_flush::LAST_FLUSH_FILE {
                 remove(&entry.path())?;
             }

@@ -23,6 +23,8 @@ fn rotation_does_not_begin_beside_a_host_that_has_gone_back_to_release_0_8() {
     site.run(C, "dpkg --install /released.deb && systemctl restart sealblk-replica sealblk-upkeep");
     assert!(site.fail(A, "sealblk key rotate /root/new.key --yes").contains("node-c cannot take part"));
     site.run(A, "test ! -e /root/new.key");
+    // That release would never bring the dump up to date.
+    site.run(C, "test ! -e /var/lib/sealblk/.site-dump.json && systemctl is-enabled sealblk-site");
 }
 
 fn renew_go_back_and_recover(release: Release) {

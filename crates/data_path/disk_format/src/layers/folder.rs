@@ -554,7 +554,7 @@ pub(crate) fn allocated_bytes(file: &Metadata) -> u64 {
     file.blocks() * STAT_BLOCK_BYTES
 }
 
-fn length_of(path: &Path) -> Result<u64, StoreError> {
+pub(super) fn length_of(path: &Path) -> Result<u64, StoreError> {
     Ok(path.metadata().map_err(StoreError::io(path, "measure"))?.len())
 }
 

@@ -66,6 +66,11 @@ impl Pair {
         }
     }
 
+    /// Whether the first record is damaged, and the twin has another one.
+    pub(super) fn needs_twin(&self) -> bool {
+        self.twin.is_some_and(|twin| twin != self.first) && self.is_first_damaged(Agreement::Certain)
+    }
+
     /// Whether only the twin has marks, and the first record is all zeros.
     pub(super) fn is_first_blank(&self) -> bool {
         self.first == BLANK && self.parsed_twin().is_some_and(|twin| twin != Bits::NONE)

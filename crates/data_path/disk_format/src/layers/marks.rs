@@ -176,6 +176,26 @@ impl Marks {
         Ok(())
     }
 
+    /// Whether the first file is damaged where the twin has something else. Reads the first file from the drive, and notes
+    /// its damage, so that the next writer mends it.
+    pub(super) fn need_twin(&self) -> io::Result<bool> {
+        if self.first.is_missing() || self.first.path.metadata()?.len() < self.chunks * RECORD_BYTES as u64 {
+            return Ok(true);
+        }
+        self.first.forget_cached();
+        for page in self.stored_pages()? {
+            for pair in self.pairs_of(page)?.iter().filter(|pair| pair.needs_twin()) {
+                // The first read may have seen half of another process's change.
+                thread::sleep(PAUSE);
+                if self.pair(pair.place.chunk)? == *pair {
+                    self.note_damage(&self.first);
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
     /// Logs the damage in `chunk`, and returns the error for a read that depends on an unknown mark there.
     pub(super) fn unknown_error(&self, chunk: u64) -> io::Error {
         if self.logged_chunk.swap(chunk, Ordering::Relaxed) != chunk {

@@ -73,6 +73,7 @@ mod stack;
 #[cfg(test)]
 mod tests;
 mod twin;
+pub mod twin_removal;
 mod write;
 
 use std::ops::Range;

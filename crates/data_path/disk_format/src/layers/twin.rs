@@ -170,10 +170,25 @@ pub(super) fn remove(dir: &Path, layer: Layer) -> Result<(), StoreError> {
 
 /// Removes all twins, and their seal.
 pub(super) fn remove_all(dir: &Path) -> Result<(), StoreError> {
+    remove_files(dir)?;
+    folder::remove_file(&seal_path(dir))
+}
+
+/// Removes all twins, with their flags and drafts.
+pub(super) fn remove_files(dir: &Path) -> Result<(), StoreError> {
     for file in files_of_twins(dir)? {
         folder::remove_file(&file.path)?;
     }
-    folder::remove_file(&seal_path(dir))
+    Ok(())
+}
+
+/// Durably removes the seal, without which no twin counts.
+pub(super) fn unseal(dir: &Path) -> Result<(), StoreError> {
+    if !seal_path(dir).exists() {
+        return Ok(());
+    }
+    folder::remove_file(&seal_path(dir))?;
+    sync_folder(dir).map_err(StoreError::io(dir, "sync the layers of"))
 }
 
 pub(super) fn twin_path(dir: &Path, layer: Layer) -> PathBuf {

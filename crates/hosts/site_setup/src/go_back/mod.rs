@@ -5,6 +5,7 @@
 
 pub mod backups;
 pub mod disputes;
+pub mod dumps;
 pub mod keys;
 pub mod settings;
 pub mod site;

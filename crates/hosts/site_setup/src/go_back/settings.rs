@@ -1,7 +1,8 @@
 //! The settings and values that earlier releases refuse.
 //!
 //! A value that an earlier release can express is written in that release's words. Any other setting becomes a comment, which
-//! the package turns back into a setting at the next upgrade.
+//! the package turns back into a setting at the next upgrade. This release still [obeys](defaults::read) `backup-keys: off` in such
+//! a comment, as it may make backups before the earlier release is installed.
 
 use std::path::{Path, PathBuf};
 
@@ -215,6 +216,22 @@ mod tests {
             work().unwrap();
         }
         fs::read_to_string(&path).unwrap()
+    }
+
+    #[test]
+    fn backups_get_no_keys_after_their_setting_has_become_a_comment() {
+        let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
+        let allows_keys = |text: &str| {
+            fs::write(&path, text).unwrap();
+            defaults::allows_keys_in_backups(&defaults::read(&path).unwrap())
+        };
+        for text in ["backup-keys: off\n", "  'backup-keys': No # mine\n  on-status: a\n", "backup-keys:\n  off\n"] {
+            let hidden = gone_back(text, Reader::Disk, 8);
+            assert!(hidden.starts_with("# ") && !allows_keys(&hidden), "{hidden}");
+        }
+        assert!(allows_keys(&gone_back("backup-keys: on\n", Reader::Disk, 8)));
+        assert!(allows_keys("# backup-keys: off\n"));
+        assert!(allows_keys("# needs 0.9.0: backup-keys: off\nbackup-keys: on\n"));
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use super::{GoBackError, Obstacle, Release, Remedy};
 use admin::discovery::drive_dirs;
 use admin::integrity::Integrity;
+use disk_format::layers::twin_removal;
 use disk_format::node_root::{drives_of_copies, is_former};
 use disk_format::{LockMode, REGIONS_FILE, RegionTableFile, Store, features, kept_folder, layers, origin_link, sums};
 use host_disks::Host;
@@ -37,6 +38,8 @@ const FEATURES: &[Feature] = &[
 ];
 const CHOOSE_SIDE: &str = "choose one side with `sealblk disk recover`";
 pub(super) const DROP_CLASS: &str = "run `sealblk disk set --class default` for it";
+const REPAIR_MARKS: &str =
+    "have that file repaired: take a snapshot of an idle disk, and else restart the disk's service or the replica";
 const FILL: &str = "fill all clones with `sealblk disk fill`";
 const DELETE_SNAPSHOTS: &str = "delete its snapshots with `sealblk disk delete-snapshot --wait`";
 
@@ -52,7 +55,7 @@ pub fn obstacles(host: &Host, release: Release, integrity_of: IntegrityOf) -> Re
         return Ok(obstacles);
     }
     for (dir, disk) in folders()? {
-        let subject = disk.as_ref().map_or_else(|| dir.display().to_string(), |disk| format!("disk {}", disk.name));
+        let subject = subject_of(&dir, disk.as_ref());
         let flags = match features::of_folder(&dir) {
             Ok(flags) => flags,
             Err(error) => {
@@ -156,18 +159,50 @@ fn is_damaged_copy(dir: &Path) -> bool {
     }
 }
 
-/// Removes the files that a release would leave behind when it deletes a volume. They do no other harm, so a volume that is
-/// in use keeps them.
+/// The volumes with damaged marks, for which a twin stands in. Releases up to 0.8.0 read no twin.
+pub fn marks_that_need_twins(release: Release) -> Result<Vec<Obstacle>, GoBackError> {
+    let mut obstacles = Vec::new();
+    if release >= Release::minor(9) {
+        return Ok(obstacles);
+    }
+    for (dir, disk) in folders()? {
+        // The twins stay where the marks cannot be checked.
+        let Ok(Some(marks)) = twin_removal::marks_that_need_twin(&dir) else { continue };
+        obstacles.push(Obstacle {
+            subject: subject_of(&dir, disk.as_ref()),
+            what: format!("{release} would read {}, which is damaged, without its twin", marks.display()),
+            remedy: Remedy::ByHand(REPAIR_MARKS.to_owned()),
+        });
+    }
+    Ok(obstacles)
+}
+
+/// Removes the files that a release would leave behind when it deletes a volume. A volume that is in use loses only its twins,
+/// as its process needs the other files after a crash.
 pub fn remove_unknown_files(release: Release) -> Result<(), GoBackError> {
     if release >= Release::minor(9) {
         return Ok(());
     }
-    for dir in folders()?.into_keys().filter(|dir| disk_format::user_of(dir).is_none()) {
+    for dir in folders()?.into_keys() {
+        if let Err(error) = twin_removal::remove_unneeded(&dir) {
+            log::warn!("the twins of the marks stay: {error}");
+        }
+        if disk_format::user_of(&dir).is_some() {
+            continue;
+        }
         if let Err(error) = Store::open(&dir, LockMode::Exclusive).and_then(|store| store.remove_files_of_0_9()) {
             log::debug!("{error}");
         }
     }
     Ok(())
+}
+
+/// What a line of the report calls the volume in a folder.
+fn subject_of(dir: &Path, disk: Option<&DiskFile>) -> String {
+    match disk {
+        Some(disk) => format!("disk {}", disk.name),
+        None => dir.display().to_string(),
+    }
 }
 
 /// The folders of this host's disks and copies, of the volumes beside them, and of all their ancestors.

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 
 use super::*;
+use crate::layers::twin_removal;
 
 /// A disk with the number 1 in its first 32 sectors and in its second chunk, and a snapshot. Block 1 was discarded
 /// after that.
@@ -45,6 +46,35 @@ fn is_unreadable(stack: &Stack, sector: u64) -> bool {
 /// Takes steps for as long as any merge can need, and returns whether all have ended.
 fn try_to_merge(stack: &Stack) -> bool {
     (0..50).any(|_| stack.merge_step(&|| false).unwrap().is_none())
+}
+
+#[test]
+fn twins_are_removed_beside_a_writer_that_goes_on() {
+    let (disk, stack) = discarded_over_a_snapshot();
+    twin_removal::remove_unneeded(&disk.dir).unwrap();
+    for name in ["0.marks", "1.marks.twin", "1.marks.changing"] {
+        assert!(!disk.dir.join("layers").join(name).exists(), "{name}");
+    }
+    stack.discard(16..24);
+    stack.snap("b");
+    assert_eq!(disk.snapshot("b", 8..24), [0; 16]);
+    drop(stack);
+    assert_eq!(disk.stack().numbers(8..24), [0; 16]);
+}
+
+#[test]
+fn twin_with_the_only_good_record_is_not_removed() {
+    let (disk, stack) = discarded_over_a_snapshot();
+    drop(stack);
+    let marks = disk.dir.join("layers/1.marks");
+    let zeros = vec![0; fs::read(&marks).unwrap().len()];
+    for damage in [RUBBISH, &zeros] {
+        overwrite(&disk, "1.marks", damage);
+        assert_eq!(twin_removal::marks_that_need_twin(&disk.dir).unwrap().as_ref(), Some(&marks));
+        twin_removal::remove_unneeded(&disk.dir).unwrap();
+        assert_eq!(disk.stack().numbers(8..16), [0; 8]);
+        assert_eq!(twin_removal::marks_that_need_twin(&disk.dir).unwrap(), None, "the writer has mended the marks");
+    }
 }
 
 #[test]
