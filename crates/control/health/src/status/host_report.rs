@@ -86,6 +86,9 @@ pub struct DiskReport {
     pub is_replicated: bool,
     pub role: Role,
     pub guest: Guest,
+    /// The name that the connected VM has told the disk's process. Empty if it has told none.
+    #[serde(default)]
+    pub machine: Option<String>,
     pub scrubs: Scrubs,
     /// True if the disk's process misses the checksums of some data.
     pub lacks_checksums: bool,

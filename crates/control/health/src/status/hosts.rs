@@ -110,6 +110,7 @@ fn unproven_disks(report: &HostReport, warning: &Finding, site: &SiteState) -> V
         is_replicated: site.view_of(id).is_some(),
         role: if report.served.contains(id) { Role::Standby } else { Role::Stopped },
         guest: Guest::None,
+        machine: None,
         scrubs: Scrubs::Unscheduled,
         lacks_checksums: false,
         proofs: DiskProofs { served: unproven.clone().and(stop_of(id)), ..DiskProofs::all(unproven.clone()) },

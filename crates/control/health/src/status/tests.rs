@@ -124,6 +124,7 @@ fn disk(role: Role, guest: Guest) -> DiskReport {
         is_replicated: true,
         role,
         guest,
+        machine: None,
         scrubs,
         lacks_checksums: false,
         proofs,

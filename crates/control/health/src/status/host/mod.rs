@@ -111,12 +111,14 @@ pub fn report(survey: &Survey, options: &VolumeOptions, access: Access, asker: A
 
 fn report_of(disk: &LocalDisk<'_>, mut proofs: DiskProofs, vms: &Vms<'_>) -> DiskReport {
     proofs.name(&format!("disk {}", disk.name()), None);
+    let machine = disk.status().and_then(|status| status.device.machine.as_ref());
     DiskReport {
         name: disk.name().to_owned(),
         volume: disk.volume,
         is_replicated: disk.is_replicated,
         role: disk.role(),
         guest: vms.guest_of(disk),
+        machine: machine.map(|machine| machine.name.clone()),
         scrubs: disk.scrubs(),
         lacks_checksums: disk.lacks_checksums(),
         proofs,
