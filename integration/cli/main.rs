@@ -5,6 +5,7 @@
 
 mod archived_image;
 mod compatibility;
+mod completion;
 mod controller;
 mod docs;
 mod export;

@@ -1,7 +1,8 @@
 //! Commands find a disk by its name, its folder and its socket alike.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
+use std::os::unix::fs::FileExt;
 use std::process::{Child, Command, Stdio};
 
 use serde_json::Value;
@@ -37,13 +38,73 @@ fn disk_has_the_subcommands_of_volume_and_snapshots_are_named_in_one_word() {
     host.run("disk snapshot vm-1 tuesday");
     host.run("disk resize vm-1 2M");
     assert_eq!(host.run("disk info vm-1"), host.run("volume info data"));
-    assert_eq!(host.run("disk list ."), host.run("volume list ."));
+    assert_eq!(host.run("disk list . --json"), host.run("volume list . --json"));
     host.run("disk revert vm-1 tuesday --discard");
     host.run("disk revert vm-1@monday --discard");
     host.run("disk delete-snapshot vm-1@monday");
     assert_eq!(host.snapshots("vm-1"), ["tuesday"]);
     host.bench.fails(2, "disk snapshot data", &["DISK@NAME", "sealblk disk snapshot --help"]);
     host.bench.fails(2, "disk delete data", &["did you mean 'remove'"]);
+}
+
+#[test]
+fn disk_commands_say_disk_and_its_name_and_volume_commands_do_not() {
+    let host = Host::with_disk("--size 1M");
+    host.bench.write("other-key", random(64));
+    let list = host.run("disk list .");
+    assert!(list.starts_with("DISK ") && list.contains("\nvm-1 ") && list.ends_with("1 disk in .\n"), "{list}");
+    assert!(host.run("volume list .").starts_with("VOLUME "));
+
+    let export = "export vm-1 out --key file:other-key";
+    host.fails(1, &format!("disk {export}"), "this is not the key of disk vm-1: ");
+    host.fails(1, &format!("volume {export}"), "this is not the key of volume /");
+    host.fails(1, "disk resize vm-1 512K", "the disk has 1 MiB");
+
+    let status = host.command("disk status vm-1").output().unwrap();
+    let said = String::from_utf8([status.stdout, status.stderr].concat()).unwrap();
+    assert!(said.starts_with("disk          vm-1\nsize          1 MiB"), "{said}");
+    assert!(said.contains("no virtual machine uses the disk vm-1"), "{said}");
+}
+
+#[test]
+fn verb_behind_snapshot_gets_the_right_command_unless_a_disk_has_that_name() {
+    let host = Host::with_disk("--size 1M");
+    for line in ["list", "list vm-1", "list vm-1 --json"] {
+        host.fails(2, &format!("disk snapshot {line}"), "did you mean 'sealblk disk snapshots DISK'?");
+    }
+    host.fails(2, "disk snapshot delete vm-1@a", "did you mean 'sealblk disk delete-snapshot DISK@NAME'?");
+
+    let disks = host.bench.path("etc/sealblk/disks");
+    fs::copy(disks.join("vm-1.yaml"), disks.join("list.yaml")).unwrap();
+    host.run("disk snapshot list monday");
+    host.run("disk snapshot vm-1 list");
+    assert_eq!(host.snapshots("list"), ["monday", "list"]);
+}
+
+#[test]
+fn going_back_deletes_the_twins_of_a_served_disk_unless_its_marks_need_them() {
+    let host = Host::with_disk("--size 1M");
+    host.run("disk snapshot vm-1@monday");
+    let server = host.serve("vm-1 --socket vm.sock");
+    let twin = host.bench.path("data/layers/1.marks.twin");
+    host.run("go-back 0.9.0");
+    assert!(twin.exists());
+    host.run("go-back 0.8.0");
+    assert!(!twin.exists());
+
+    drop(server);
+    host.run("disk snapshot vm-1@tuesday");
+    let marks = File::options().write(true).open(host.bench.path("data/layers/1.marks")).unwrap();
+    marks.write_all_at(&[0x5a; 100], 0).unwrap();
+    drop(marks);
+    let refused = host.command("go-back 0.8.0").output().unwrap();
+    assert!(String::from_utf8_lossy(&refused.stdout).contains("FIRST have that file repaired"), "{refused:?}");
+    host.run("go-back 0.8.0 --force");
+    assert!(twin.exists());
+    let _server = host.serve("vm-1 --socket vm.sock");
+    host.run("disk snapshot vm-1@wednesday");
+    host.run("go-back 0.8.0");
+    assert!(!twin.exists());
 }
 
 #[test]
@@ -92,6 +153,8 @@ fn help_begins_with_disk_add_and_has_one_name_for_a_disk() {
     let bench = Bench::new();
     let help = |command: &str| String::from_utf8(bench.run(&format!("{command} --help"))).unwrap();
     assert!(help("").starts_with("sealblk disk add "));
+    assert!(help("key").starts_with("sealblk key save "));
+    assert!(help("disk resize").starts_with("Make a disk larger"));
     let volume = help("volume");
     assert!(volume.contains("\n  create ") && !volume.contains("\n  salvage "), "{volume}");
     let lists = volume + &help("disk");
@@ -111,8 +174,8 @@ fn help_begins_with_disk_add_and_has_one_name_for_a_disk() {
 }
 
 /// A host with an `/etc` of its own, in which the disk `vm-1` has the folder `data` and the socket `vm.sock`.
-struct Host {
-    bench: Bench,
+pub struct Host {
+    pub bench: Bench,
 }
 
 /// A running `sealblk serve`.
@@ -120,7 +183,7 @@ struct Server(Child);
 
 impl Host {
     /// `options` are those of `volume create`. They may name the file `image`.
-    fn with_disk(options: &str) -> Host {
+    pub fn with_disk(options: &str) -> Host {
         let bench = Bench::new();
         bench.write("image", random(1 << 20));
         bench.run(&format!("volume create data {options} --key file:key"));
@@ -132,17 +195,29 @@ impl Host {
 
     /// The command with arguments separated by spaces. It needs root.
     fn command(&self, arguments: &str) -> Command {
+        let mut command = self.enter(sealblk_program());
+        command.args(arguments.split_whitespace());
+        command
+    }
+
+    /// A program on this host, which sees none of the machine's own volumes.
+    pub fn enter(&self, program: &str) -> Command {
+        let script = r#"mount --bind etc /etc && mount -t tmpfs none /var/lib && exec "$@""#;
         let mut command = Command::new("unshare");
-        command.args(["--mount", "sh", "-c", r#"mount --bind etc /etc && exec "$@""#, "sh"]);
-        command.arg(sealblk_program()).args(arguments.split_whitespace());
+        command.args(["--mount", "sh", "-c", script, "sh", program]);
         command.current_dir(self.bench.path("")).env_remove("SEALBLK_DEFAULTS").stdin(Stdio::null());
         command
     }
 
-    fn run(&self, arguments: &str) -> String {
+    pub fn run(&self, arguments: &str) -> String {
         let output = self.command(arguments).output().unwrap();
         assert!(output.status.success(), "{arguments}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).unwrap()
+    }
+
+    fn fails(&self, status: i32, arguments: &str, part: &str) {
+        let output = self.command(arguments).output().unwrap();
+        self.bench.check_failure(&output, status, arguments, &[part]);
     }
 
     fn snapshots(&self, disk: &str) -> Vec<String> {

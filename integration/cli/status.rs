@@ -26,7 +26,7 @@ fn status_of_unused_volume_says_what_there_is_and_fails() {
     };
     let id = info["id"].as_str().unwrap();
     let expected = format!(
-        "volume        disk ({id})\ndisk          10 GiB, encrypted, 0 bytes used on disk\nVM            none\n\
+        "volume        disk ({id})\nsize          10 GiB, encrypted, 0 bytes used on disk\nVM            none\n\
          checksums     on, for all data\n"
     );
     let text = shown("volume status disk");

@@ -11,6 +11,7 @@ use clap::builder::Resettable;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgMatches, Command, CommandFactory, Parser, value_parser};
 
+use super::similar_commands::SnapshotVerb;
 use super::{Cli, CliError, help_groups, usage};
 use manager::ManagerError;
 use manager::settings::{self, Settings};
@@ -71,11 +72,14 @@ impl CommandLine {
 
     /// The help that the line asks for, with the commands in groups. Formatting these would slow every command down.
     pub fn help(&self) -> Option<clap::Error> {
-        help_groups::apply(Cli::command()).try_get_matches_from(&self.words).err()
+        help_groups::apply(Cli::for_people()).try_get_matches_from(&self.words).err()
     }
 
     /// The error for the user. If a setting has caused it, it names the file and the line.
     pub fn complaint(&self, error: &clap::Error) -> CliError {
+        if let Some(verb) = SnapshotVerb::in_line(&self.words) {
+            return CliError::Usage(verb.add_to(&usage::sentence(error)));
+        }
         let what = usage::sentence(error);
         let Some(file) = self.file.clone() else { return CliError::Usage(what) };
         let line = line_of(&self.settings, error);

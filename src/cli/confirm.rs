@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, IsTerminal, Write};
 
-use super::CliError;
+use super::{CliError, wording};
 
 /// Asks a question on the terminal, unless the user has confirmed with `--yes`. Fails unless the answer is yes, and
 /// also if there is no terminal.
@@ -11,7 +11,7 @@ pub fn confirm(yes: bool, question: &str) -> Result<(), CliError> {
         return Ok(());
     }
     check_can_ask(yes)?;
-    eprint!("{question} Type yes: ");
+    eprint!("{} Type yes: ", wording::apply(question));
     let _ = std::io::stderr().flush();
     let mut answer = String::new();
     let read = std::io::stdin().lock().read_line(&mut answer);

@@ -30,21 +30,21 @@ use super::volume::aliases::VolumeAlias;
 
 #[derive(Subcommand)]
 pub enum DiskCommand {
-    /// Create a key, a volume and its settings, and serve the disk from now on
+    /// Create a disk with its key and its settings, and serve it from now on
     Add(Box<add::AddArgs>),
     /// Print what a hypervisor needs for a disk: libvirt's XML, or the arguments of virt-install, QEMU or Cloud Hypervisor
     Print(print::PrintArgs),
-    /// Stop serving a disk, and delete its volume, settings and key
+    /// Stop serving a disk, and delete its data, settings and key
     Remove(remove::RemoveArgs),
-    /// Serve an existing replicated volume on this host from now on
+    /// Serve an existing replicated disk on this host from now on
     Attach(attach::AttachArgs),
-    /// Take a replicated disk off this host, and keep its volume
+    /// Take a replicated disk off this host, and keep its data
     Detach(detach::DetachArgs),
     /// Make a disk a block device of this host from now on, for a file system or a container
     Map(map::MapArgs),
     /// Remove the block device of a disk
     Unmap(map::UnmapArgs),
-    /// Give a disk another name, with its volume, settings, key, socket and service
+    /// Give a disk another name, with its directory, settings, key, socket and service
     Rename(rename::RenameArgs),
     /// Encrypt a disk with a new key (key rotation), also while its VM runs. The disk's snapshots are deleted
     Rekey(rekey::RekeyArgs),

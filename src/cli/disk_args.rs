@@ -7,7 +7,7 @@ use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 
 use super::etcd_args::EtcdArgs;
-use super::{CliError, KeyArgs, TlsArgs, cluster, config_check, serve};
+use super::{CliError, KeyArgs, TlsArgs, cluster, config_check, serve, wording};
 use cluster_names::name::system_namespace;
 use manager::options::Hooks;
 use manager::{DiskRef, Handle, SnapshotRef, ViewPlace, VolumeOptions, defaults};
@@ -37,6 +37,11 @@ pub struct SnapshotArg {
 }
 
 impl SnapshotArg {
+    /// The first of the arguments, as it was written.
+    pub fn first_word(&self) -> &DiskRef {
+        &self.disk
+    }
+
     /// The snapshot, in whichever way it was written.
     pub fn get(&self) -> Result<SnapshotRef, CliError> {
         if let Some(name) = &self.name {
@@ -134,6 +139,7 @@ pub fn options() -> VolumeOptions {
         // Only a writer notes new addresses in a view, and a deleted parent never has a writer. So in a cluster this
         // process follows the notices of the CSI driver.
         found_in_cluster: |access| cluster::follow_noted_moves(access, &system_namespace()),
+        found_by_name: wording::note_name,
     };
     VolumeOptions { defaults: defaults::file(), hooks, ..VolumeOptions::default() }
 }

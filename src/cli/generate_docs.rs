@@ -5,11 +5,11 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use clap::builder::{Resettable, StyledStr};
-use clap::{Args, Command, CommandFactory};
-use clap_complete::{Shell, generate};
+use clap::{Args, Command};
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, roman};
 
+use super::completion::Script;
 use super::{Cli, CliError, usage};
 
 /// Where to write them.
@@ -25,17 +25,16 @@ const EXAMPLES: &str = "  \
   sealblk generate-docs /usr/local/share";
 
 pub fn run(args: &GenerateDocsArgs) -> Result<(), CliError> {
-    let mut root = Cli::command().disable_help_subcommand(true);
+    let mut root = Cli::for_people().disable_help_subcommand(true);
     root.build();
     let write = |place: &str, text: &[u8]| {
         let path = args.dir.join(place);
         let written = fs::create_dir_all(path.parent().unwrap_or(Path::new("."))).and_then(|()| fs::write(&path, text));
         written.map_err(|source| CliError::Open { path, source })
     };
-    for (shell, place) in COMPLETIONS {
-        let mut text = Vec::new();
-        generate(shell, &mut root.clone(), "sealblk", &mut text);
-        write(place, &text)?;
+    for script in Script::ALL {
+        let text = script.text().map_err(CliError::Output)?;
+        write(script.place, &text)?;
     }
     let mut commands = vec![root];
     while let Some(command) = commands.pop() {
@@ -64,9 +63,3 @@ fn page(command: &Command) -> io::Result<(String, Vec<u8>)> {
     text.flush()?;
     Ok((man.get_filename(), text))
 }
-
-const COMPLETIONS: [(Shell, &str); 3] = [
-    (Shell::Bash, "bash-completion/completions/sealblk"),
-    (Shell::Zsh, "zsh/vendor-completions/_sealblk"),
-    (Shell::Fish, "fish/vendor_completions.d/sealblk.fish"),
-];

@@ -11,10 +11,13 @@ struct Group {
     commands: &'static [&'static str],
 }
 
-/// Gives the help of `sealblk`, `sealblk disk` and `sealblk volume` their headings.
+/// Gives the help of `sealblk` and of its larger commands their headings.
 pub fn apply(root: Command) -> Command {
-    let root = root.mut_subcommand("disk", |disk| grouped(disk, OF_DISKS));
-    let root = root.mut_subcommand("volume", |volume| grouped(volume.mut_subcommands(hide_twin), OF_DISKS));
+    let root = root.mut_subcommand("volume", |volume| volume.mut_subcommands(hide_twin));
+    let root = root.mut_subcommands(|command| match groups_of(command.get_name()) {
+        Some(groups) => grouped(command, groups),
+        None => command,
+    });
     grouped(root, OF_PROGRAM)
 }
 
@@ -44,12 +47,25 @@ fn grouped(mut command: Command, groups: &[Group]) -> Command {
     command.help_template(format!("{HEAD}{}\n\n{options}", list.trim_end()))
 }
 
+/// The groups of the subcommands of a command. `None` for a command that has too few.
+fn groups_of(command: &str) -> Option<&'static [Group]> {
+    match command {
+        "disk" | "volume" => Some(OF_DISKS),
+        "backup" => Some(OF_BACKUPS),
+        "key" => Some(OF_KEYS),
+        "site" => Some(OF_SITES),
+        _ => None,
+    }
+}
+
 const HEAD: &str = "{before-help}{about-with-newline}\n{usage-heading} {usage}";
+const DAILY: &str = "Daily work";
+const RARE: &str = "Rarely needed";
 
 const OF_PROGRAM: &[Group] = &[
-    Group { heading: "Daily work", commands: &["status", "disk", "backup", "top"] },
-    Group { heading: "Several hosts", commands: &["site", "node", "drive", "tls"] },
-    Group { heading: "Single steps", commands: &["volume", "key", "check-config", "go-back", "benchmark"] },
+    Group { heading: DAILY, commands: &["status", "disk", "backup", "key", "top"] },
+    Group { heading: "Several hosts", commands: &["site", "node", "drive"] },
+    Group { heading: RARE, commands: &["check-config", "go-back", "benchmark", "volume", "tls"] },
     Group {
         heading: "Services, which systemd or Kubernetes start",
         commands: &["serve", "map", "replica", "upkeep", "metrics", "controller", "csi"],
@@ -59,19 +75,36 @@ const OF_PROGRAM: &[Group] = &[
 /// `sealblk disk` and `sealblk volume` each have a part of these commands.
 const OF_DISKS: &[Group] = &[
     Group {
-        heading: "Daily work",
+        heading: DAILY,
         commands: &["add", "create", "print", "list", "status", "info", "set", "resize", "rename", "remove", "delete"],
     },
     Group {
         heading: "Snapshots and clones",
-        commands: &["snapshot", "snapshots", "mount", "revert", "delete-snapshot", "clone", "fill", "gc"],
+        commands: &["snapshot", "snapshots", "mount", "revert", "delete-snapshot", "clone", "fill"],
     },
-    Group { heading: "Content", commands: &["import", "export", "map", "unmap", "rekey"] },
-    Group {
-        heading: "Several hosts",
-        commands: &["attach", "detach", "replicate", "move", "add-member", "remove-member"],
-    },
-    Group { heading: "Repairs", commands: &["scrub", "recover", "restore-view", "salvage"] },
+    Group { heading: "Content", commands: &["import", "export", "map", "unmap"] },
+    Group { heading: "Several hosts", commands: &["attach", "detach", "replicate", "move"] },
+    Group { heading: "After damage or a leak", commands: &["scrub", "recover", "rekey"] },
+    Group { heading: RARE, commands: &["add-member", "remove-member", "restore-view", "salvage", "gc"] },
+];
+
+const OF_BACKUPS: &[Group] = &[
+    Group { heading: DAILY, commands: &["create", "list", "restore", "verify"] },
+    Group { heading: "What a target keeps", commands: &["prune", "delete", "protect", "unprotect"] },
+    Group { heading: "Kubernetes", commands: &["pvcs", "restore-pvcs"] },
+    Group { heading: RARE, commands: &["run", "permit"] },
+];
+
+const OF_KEYS: &[Group] = &[
+    Group { heading: "The saved file", commands: &["save", "load", "rotate"] },
+    Group { heading: "Against the theft of a drive", commands: &["lock", "unlock"] },
+    Group { heading: RARE, commands: &["wrap", "unwrap", "generate", "rotate-namespace", "verify"] },
+];
+
+const OF_SITES: &[Group] = &[
+    Group { heading: "Setup", commands: &["init", "invite", "join"] },
+    Group { heading: "After a loss or a theft", commands: &["recover", "shut-out"] },
+    Group { heading: RARE, commands: &["move", "renew", "replace-ca", "leave"] },
 ];
 
 #[cfg(test)]
@@ -84,8 +117,10 @@ mod tests {
     #[test]
     fn help_lists_every_command_under_its_heading() {
         let root = apply(Cli::command());
-        let of = |name| root.find_subcommand(name).unwrap().clone();
-        for (mut command, groups) in [(root.clone(), OF_PROGRAM), (of("disk"), OF_DISKS), (of("volume"), OF_DISKS)] {
+        let is_large = |command: &&Command| command.get_subcommands().filter(|sub| !sub.is_hide_set()).count() > 6;
+        let large = root.get_subcommands().filter(|command| is_large(command) || command.get_name() == "volume");
+        for mut command in large.chain([&root]).cloned() {
+            let groups = groups_of(command.get_name()).unwrap_or(OF_PROGRAM);
             let help = command.clone().render_help().to_string();
             for subcommand in command.get_subcommands_mut().filter(|subcommand| !subcommand.is_hide_set()) {
                 let name = subcommand.get_name();

@@ -77,6 +77,9 @@ pub struct GenerateArgs {
     cluster: ClusterArgs,
 }
 
+/// The first line of the help.
+pub const FIRST_STEP: &str = "sealblk key save FILE    writes the one file that brings all disks back";
+
 const GENERATE_EXAMPLES: &str = "  \
   sealblk key generate --output key.yaml
   sealblk key generate --namespace vms --pvc disk-0 \\

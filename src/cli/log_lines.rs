@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use log::Level;
 
-use super::{journal, output};
+use super::{journal, output, wording};
 
 /// Starts the log, from level `info` on or as RUST_LOG says.
 ///
@@ -34,7 +34,7 @@ pub fn start(is_daemon: bool, is_verbose: bool) -> io::Result<()> {
     builder
         .format(move |line, record| {
             let priority = journal::priority(record.level());
-            let text = one_line(record.args().to_string());
+            let text = one_line(wording::apply(&record.args().to_string()));
             let mut level = match record.level() {
                 level if is_daemon => level.to_string(),
                 Level::Warn => "warning: ".to_owned(),

@@ -1,7 +1,7 @@
 //! The command line: one file a subcommand, with its arguments, its questions and its output.
 //!
 //! A command line is parsed once. [`disk_args`] hands its options to the manager, which finds the volume and fills in
-//! the host's defaults.
+//! the host's defaults. For `sealblk disk`, [`wording`] turns the volumes in all texts into disks.
 //!
 //! Exit status 0 means done, 1 that the work failed, 2 wrong usage. A failure is one line on standard error: what
 //! failed, on which object, and what to do. When the reader of standard output has closed the pipe, a command ends
@@ -12,6 +12,7 @@ mod benchmark;
 mod check_config;
 #[cfg_attr(not(feature = "cluster"), path = "without_cluster.rs")]
 mod cluster;
+mod completion;
 mod config;
 mod config_check;
 mod confirm;
@@ -61,6 +62,7 @@ mod upkeep;
 mod upkeep_args;
 mod usage;
 mod volume;
+mod wording;
 
 use std::io::{self, Write};
 use std::sync::OnceLock;
@@ -68,7 +70,7 @@ use std::sync::OnceLock;
 use self::backup::BackupCommand;
 use self::backup::environment::DefaultFile;
 use clap::error::ErrorKind;
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 
 use config::CommandLine;
 pub use error::CliError;
@@ -80,7 +82,7 @@ use tls_args::TlsArgs;
 #[derive(Parser)]
 #[command(name = "sealblk", version = version(), before_help = FIRST_STEP, after_help = usage::examples(EXAMPLES))]
 struct Cli {
-    /// Also log the views and the connections of a volume that the command opens
+    /// Also log the views and the connections of a disk that the command opens
     #[arg(long, global = true, display_order = 1000)]
     verbose: bool,
     #[command(subcommand)]
@@ -91,7 +93,7 @@ struct Cli {
 enum Command {
     /// Say whether all is well on this host and in its site, and how to mend what is not
     Status(Box<status::StatusArgs>),
-    /// Add a disk to this host, with its key, volume, settings and service; list, snapshot, resize or remove disks
+    /// Add, list, snapshot, resize and remove disks
     #[command(subcommand)]
     Disk(disk::DiskCommand),
     /// Back disks up to a directory or to S3, as ciphertext; list, verify, prune and restore backups
@@ -111,8 +113,8 @@ enum Command {
     /// Create, clone and delete volumes that have no settings or service. Its other commands are those of `disk`
     #[command(subcommand)]
     Volume(volume::VolumeCommand),
-    /// Create keys, and check or rotate the keys of a Kubernetes namespace
-    #[command(subcommand)]
+    /// Save the one file that brings all disks back; rotate keys, or lock them with a TPM or a server
+    #[command(subcommand, before_help = key::FIRST_STEP)]
     Key(key::KeyCommand),
     /// Create the certificates by which nodes trust each other
     #[command(subcommand)]
@@ -158,6 +160,13 @@ enum Command {
     /// Write manual pages and shell completions into a directory
     #[command(hide = true)]
     GenerateDocs(generate_docs::GenerateDocsArgs),
+}
+
+impl Cli {
+    /// The definition of the command line for help, manual pages and completions. Parsing does without its cost.
+    fn for_people() -> clap::Command {
+        wording::in_help(Cli::command())
+    }
 }
 
 impl Command {
@@ -231,6 +240,11 @@ fn exit(status: u8) -> ! {
 /// Keeps this process out of core dumps before anything can touch a key. Then parses and runs the command.
 fn protected() -> Result<u8, CliError> {
     keys::protection::protect().map_err(CliError::Protect)?;
+    if completion::is_asked() {
+        completion::answer();
+        return Ok(0);
+    }
+    wording::begin(std::env::args_os());
     let line = CommandLine::new(std::env::args_os())?;
     let Cli { mut command, verbose } = match line.parse() {
         Ok(cli) => cli,
@@ -320,8 +334,6 @@ mod released;
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
 
     #[test]

@@ -6,7 +6,7 @@ use std::os::fd::AsFd;
 
 use serde::Serialize;
 
-use super::{CliError, journal, log_lines, one_line, usage};
+use super::{CliError, journal, log_lines, one_line, usage, wording};
 
 /// Writes a text to standard output without a buffer in between: it may hold a key, and a buffer
 /// would keep a copy.
@@ -14,9 +14,9 @@ pub fn print(text: &str) -> Result<(), CliError> {
     standard_output().and_then(|mut output| output.write_all(text.as_bytes())).map_err(CliError::Output)
 }
 
-/// Writes a text that has parts from other programs: control characters that a terminal would obey are replaced.
+/// Writes a text for people, in [their words](wording). Control characters that a terminal would obey are replaced.
 pub fn show(text: &str) -> Result<(), CliError> {
-    print(&printable(text))
+    print(&printable(&wording::apply(text)))
 }
 
 /// Formats a value as indented JSON, with a line break at its end.
@@ -36,7 +36,7 @@ pub fn printable(text: &str) -> String {
 
 /// Says on standard error why a command has failed. Does not wait long for a terminal that is closed or paused.
 pub fn complain(error: &CliError) {
-    let text = one_line(&error.to_string());
+    let text = one_line(&wording::apply(&error.to_string()));
     let text = match error {
         CliError::Usage(_) | CliError::Config { .. } => usage::with_help(&text, std::env::args_os()),
         _ => text,

@@ -1,6 +1,8 @@
 //! The commands that a user may have meant by a word of other programs (`volume rm`), or by a word in the wrong place
 //! (`sealblk list`). The parser itself finds only misspellings.
 
+use std::ffi::OsString;
+
 use clap::error::{ContextKind, ContextValue};
 use clap::{Command, CommandFactory};
 
@@ -16,6 +18,9 @@ pub fn of(error: &clap::Error) -> Vec<String> {
     let mut parent = &root;
     for word in usage.lines().next().unwrap_or_default().split(' ') {
         parent = parent.find_subcommand(word).unwrap_or(parent);
+    }
+    if parent.get_name() == "disk" && word == "clone" {
+        return vec!["sealblk disk add NEW --from DISK@SNAPSHOT".to_owned()];
     }
     let mut names = vec![word.as_str()];
     for (words, own_names) in OTHER_WORDS {
@@ -41,6 +46,42 @@ fn paths(command: &Command, names: &[&str]) -> Vec<String> {
         found.extend(paths(subcommand, names).iter().map(|path| format!("{name} {path}")));
     }
     found
+}
+
+/// A verb in the place of the disk, as in `disk snapshot list`. A disk may have such a name, so the verb only explains a failure.
+pub struct SnapshotVerb {
+    /// The command that does what the verb says.
+    meant: &'static str,
+}
+
+impl SnapshotVerb {
+    pub fn parse(word: &str) -> Option<SnapshotVerb> {
+        let meant = match word {
+            "list" | "ls" => "sealblk disk snapshots DISK",
+            "create" | "add" | "take" => "sealblk disk snapshot DISK@NAME",
+            "delete" | "remove" | "rm" => "sealblk disk delete-snapshot DISK@NAME",
+            "revert" | "restore" | "rollback" => "sealblk disk revert DISK@NAME",
+            _ => return None,
+        };
+        Some(SnapshotVerb { meant })
+    }
+
+    /// The verb in a command line of `disk snapshot` or `volume snapshot`.
+    pub fn in_line(words: &[OsString]) -> Option<SnapshotVerb> {
+        let [_program, group, command, verb, ..] = words else { return None };
+        if (group != "disk" && group != "volume") || command != "snapshot" {
+            return None;
+        }
+        SnapshotVerb::parse(verb.to_str()?)
+    }
+
+    /// Adds the command that was meant to a sentence about a mistake, unless that has a suggestion.
+    pub fn add_to(&self, mistake: &str) -> String {
+        if mistake.ends_with('?') {
+            return mistake.to_owned();
+        }
+        format!("{mistake}: did you mean '{}'?", self.meant)
+    }
 }
 
 /// Words of other programs, and sealblk's names for them.

@@ -131,6 +131,7 @@ mod tests {
             ("sealblk volume rm disk", "did you mean 'delete'?"),
             ("sealblk volume remove disk", "did you mean 'remove-member' or 'delete'?"),
             ("sealblk disk delete vm-7", "did you mean 'remove'?"),
+            ("sealblk disk clone a@b c", "did you mean 'sealblk disk add NEW --from DISK@SNAPSHOT'?"),
             ("sealblk disk create vm-7", "did you mean 'add'?"),
             (
                 "sealblk list",

@@ -26,7 +26,7 @@ fn disk_is_attached_with_its_key_and_leaves_a_running_machine_alone() {
     let before = host.everything();
     for (arguments, error) in [
         ("s", "names no `wrapping-key`"),
-        ("s --key file:/srv/wrong", "this is not the key of volume"),
+        ("s --key file:/srv/wrong", "this is not the key of disk s"),
         ("s --no-encryption", "is encrypted"),
         ("t", "no replicated volume of that name"),
     ] {
@@ -39,7 +39,7 @@ fn disk_is_attached_with_its_key_and_leaves_a_running_machine_alone() {
     let said = host.run(ATTACH);
     assert!(said.contains("is on standby on /run/sealblk/s: node node-b"), "{said}");
     assert_eq!(host.run("cat /etc/sealblk/disks/s.yaml"), settings);
-    assert!(host.fail("sealblk disk attach s --name t").contains("disk s has that volume"));
+    assert!(host.fail("sealblk disk attach s --name t").contains("disk s has the same volume"));
     assert!(other_guest.read(1 << 20, 4096) == pattern(1, 4096));
     other_guest.write(1 << 20, &pattern(2, 4096));
 

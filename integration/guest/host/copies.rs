@@ -1,4 +1,4 @@
-//! Disks with copies on three nodes with etcd, set up by the blocks of `docs/hosts/three-hosts.md`.
+//! Disks with copies on three nodes with etcd, set up by the blocks of `docs/hosts/by-hand.md`.
 //! The first node also runs the others' processes.
 
 use std::fs;
@@ -18,7 +18,7 @@ fn documented_nodes_serve_disks_with_copies_by_their_names() {
     let host = Host(support::host::Host::boot_with("debian-etcd", ETCD_PACKAGES, layer.path().to_str().unwrap()));
     host.install_package();
     host.run("echo g kvm - | systemd-sysusers -");
-    let [bootstrap, etcd, defaults, replica, start, add, settings] = blocks(THREE_HOSTS, "Set up the nodes by hand");
+    let [bootstrap, etcd, defaults, replica, start, add, settings] = blocks(BY_HAND, "Set up the nodes by hand");
     assert!(host.fail(add).contains("needs `view` and this node's certificate in /etc/sealblk/defaults.yaml"));
     host.run(&format!(
         "ip link add lan up type bridge && ip address add 10.0.0.1/24 dev lan && cd /srv && {bootstrap}"
@@ -34,7 +34,7 @@ fn documented_nodes_serve_disks_with_copies_by_their_names() {
     let before = host.everything();
 
     let status = host.run(&format!("set -e; {add}"));
-    assert!(status.contains("volume        vm-7 (") && status.contains("3 of 3"), "{status}");
+    assert!(status.contains("disk          vm-7\n") && status.contains("3 of 3"), "{status}");
     let written = host.run("cat /etc/sealblk/disks/vm-7.yaml");
     assert!(written.starts_with("id: ") && written.lines().skip(1).eq(settings.lines().skip(1)), "{written}");
     host.run("echo image | sealblk volume import vm-7 - --raw");
@@ -138,4 +138,5 @@ pub fn blocks<const COUNT: usize>(page: &'static str, heading: &str) -> [&'stati
 
 pub const ETCD_PACKAGES: &str = support::host::ETCD_PACKAGES;
 pub const THREE_HOSTS: &str = include_str!("../../../docs/hosts/three-hosts.md");
+const BY_HAND: &str = include_str!("../../../docs/hosts/by-hand.md");
 const REPLICATE: &str = include_str!("../../../docs/hosts/copies.md");

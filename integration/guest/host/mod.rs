@@ -150,9 +150,13 @@ fn package_has_units_manual_and_completions() {
         (
             "bash",
             ". /usr/share/bash-completion/bash_completion; _completion_loader sealblk; COMP_WORDS=(sealblk volume cr); \
-             COMP_CWORD=2; _sealblk sealblk cr volume; echo ${COMPREPLY[@]}",
+             COMP_CWORD=2; _clap_complete_sealblk sealblk cr volume; echo ${COMPREPLY[@]}",
         ),
-        ("zsh", "autoload -Uz compinit; compinit -u -D; autoload +X _sealblk; whence -f $_comps[sealblk]"),
+        (
+            "zsh",
+            "autoload -Uz compinit; compinit -u -D; _describe() { print -l ${(P)3} }; words=(sealblk volume cr); CURRENT=3; \
+             $_comps[sealblk]",
+        ),
         ("fish", "complete --do-complete 'sealblk volume cr'"),
     ] {
         let output = host.enter(shell).args(["-c", completion]).output().unwrap();

@@ -35,7 +35,7 @@ pub struct AddArgs {
     /// once
     #[arg(long, value_name = "ORIGIN", value_parser = origin, conflicts_with = "device", group = "origin")]
     from: Option<Origin>,
-    /// Key of the snapshot's volume, in the same forms as --key [default: from the settings of its disk]
+    /// Key of the snapshot's disk, in the same forms as --key [default: from the settings of that disk]
     #[arg(long, value_name = "SOURCE", requires = "origin")]
     source_key: Option<String>,
     /// Size of a sector in bytes: 512 or 4096 [default: 512]
@@ -47,7 +47,7 @@ pub struct AddArgs {
     /// Block device to store the disk on, instead of a sparse file
     #[arg(long, value_name = "PATH", conflicts_with = "nodes")]
     device: Option<PathBuf>,
-    /// Use the device even if it contains a file system, another volume or other data, which the guest can overwrite
+    /// Use the device even if it contains a file system, another disk or other data, which the guest can overwrite
     #[arg(long, requires = "device", conflicts_with_all = ["nodes", "from", "class"])]
     force: bool,
     /// Use this key instead of a new one: file:PATH, kubernetes:NAMESPACE/NAME or pvc:NAMESPACE/NAME

@@ -8,7 +8,7 @@ use super::host::{Terminal, host_of};
 use crate::cli::confirm::confirm;
 use crate::cli::volume::delete::with_snapshots;
 use crate::cli::volume::snapshots::named;
-use crate::cli::{CliError, one_line, output, size, usage};
+use crate::cli::{CliError, one_line, output, size, usage, wording};
 use host_disks::Host;
 use host_disks::erase::{Erasure, FoundBackups};
 use host_disks::old_keys;
@@ -27,7 +27,7 @@ pub struct RemoveArgs {
     /// Keep the key, which backups of the volume need
     #[arg(long)]
     keep_key: bool,
-    /// Keep the volume and its key, for example because another host continues to serve the disk
+    /// Keep the data and the key, for example because another host continues to serve the disk
     #[arg(long)]
     keep_volume: bool,
     /// Also make the disk's backups unreadable: delete its wrapped keys in all targets, and its keys from before a rekey
@@ -51,6 +51,9 @@ pub fn run(args: &RemoveArgs) -> Result<(), CliError> {
         keep_volume: args.keep_volume,
         erases: args.erase,
     };
+    if let Ok(settings) = host.read_disk(&args.name) {
+        wording::note_settings(&args.name, &settings);
+    }
     let removal = remove::plan(&host, &request)?;
     output::show(&summary(&removal))?;
     let remains = Remains::of(&host, &removal);
@@ -160,7 +163,7 @@ pub fn summary(removal: &Removal<'_>) -> String {
             format!("{copy} stays, as it is one copy of a replicated volume, or a backup of one")
         }
     };
-    let mut text = format!("volume    {volume}\n");
+    let mut text = format!("data      {volume}\n");
     text += &format!("key       {}\n", describe_key(&removal.key));
     text += &format!("settings  {}\n", removal.disk.file.display());
     if let Some(changes) = removal.service_changes() {
@@ -173,8 +176,10 @@ pub fn summary(removal: &Removal<'_>) -> String {
 }
 
 fn describe_volume(disk: &DiskFile) -> String {
-    let id = disk.replicated_id().map(|id| id.to_string());
-    if let Some(volume) = id.or(disk.object.clone()) {
+    if disk.replicated_id().is_some() {
+        return format!("disk {}, with its copies on all nodes and any snapshots", disk.name);
+    }
+    if let Some(volume) = &disk.object {
         return format!("{volume}, with its copies on all nodes and any snapshots");
     }
     let Some(dir) = &disk.dir else { return "none".to_owned() };

@@ -97,6 +97,6 @@ This page lists every command with its arguments. `sealblk COMMAND --help` print
 installs it as manual pages. See also [Settings](settings.md), [JSON output](json.md) and [Exit statuses](exit-statuses.md).
 
 Most subcommands of `sealblk volume` also work under `sealblk disk`. For example, `sealblk disk status vm-1` is the same as
-`sealblk volume status vm-1`.
+`sealblk volume status vm-1`, and names the disk in place of its volume.
 
-Every command takes `--verbose`, with which it also logs the views and the connections of a volume that it opens.";
+Every command takes `--verbose`, with which it also logs the views and the connections of a disk that it opens.";

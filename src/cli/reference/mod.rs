@@ -14,7 +14,7 @@ mod settings;
 use std::path::Path;
 use std::{env, fs};
 
-use clap::{Command, CommandFactory, Subcommand};
+use clap::{Command, Subcommand};
 
 use super::Cli;
 use super::volume::aliases::VolumeAlias;
@@ -48,7 +48,7 @@ fn reference_pages_are_current() {
 
 /// The definition of the whole command line, without the options and the subcommand that print help.
 fn program() -> Command {
-    let mut program = Cli::command().disable_help_subcommand(true).disable_help_flag(true);
+    let mut program = Cli::for_people().disable_help_subcommand(true).disable_help_flag(true);
     program.build();
     program
 }

@@ -15,7 +15,7 @@ pub fn for_people(device: &DeviceStatus, lately: &Activity, storage: &'static st
     let mut text = String::new();
     let encryption = if device.encrypted { "encrypted" } else { "NOT ENCRYPTED" };
     let _ =
-        writeln!(text, "disk          {}, {encryption}, process {}", size::rounded(device.size_bytes), device.process);
+        writeln!(text, "size          {}, {encryption}, process {}", size::rounded(device.size_bytes), device.process);
     text += &origin(device.origin.as_ref());
     if let Some(limits) = limits(&device.limits) {
         let _ = writeln!(text, "limits        {limits}");
@@ -151,7 +151,7 @@ pub mod tests {
         let lately = serde_json::from_str(text).unwrap();
         let text = for_people(&device(), &lately, "disk");
         for line in [
-            "disk          10 GiB, encrypted, process 812",
+            "size          10 GiB, encrypted, process 812",
             "VM            vm-1 (process 900), connected for 2 hours, 4 queues",
             "time spent    limit 50 %, disk 40 %, encryption 8 %, busy queue 2 %",
             "read                 100      400 KiB    128 µs    128 µs    2.0 ms",

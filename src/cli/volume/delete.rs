@@ -67,7 +67,7 @@ pub fn delete_and_tell(volume: &Handle, key_use: KeyUse, yes: bool) -> Result<()
     let label = prepared.label.clone();
     let mut is_held = false;
     if let Some(summary) = &prepared.summary {
-        output::print(&format!("{label}: {}\n", describe(summary)))?;
+        output::show(&format!("{label}: {}\n", describe(summary)))?;
         confirm(yes, "All its data will be lost. Delete it?")?;
         is_held = hold_for_lost_clones(volume, None)?;
     }

@@ -41,6 +41,7 @@ pub struct ImportArgs {
 }
 
 const IMPORT_EXAMPLES: &str = "  \
+  sealblk volume import vm-1 debian-13-generic-amd64.qcow2
   sealblk volume import disk debian-13-generic-amd64.qcow2 --key file:key.yaml
   sealblk volume import node-a/* debian-13-generic-amd64.qcow2 \\
       --key file:key.yaml --view file:views \\
@@ -66,8 +67,8 @@ pub struct ExportArgs {
 }
 
 const EXPORT_EXAMPLES: &str = "  \
+  sealblk volume export vm-1@monday backup.raw
   sealblk volume export disk backup.raw --key file:key.yaml
-  sealblk volume export disk@monday backup.raw --key file:key.yaml
   sealblk volume export disk - --key file:key.yaml | zstd >backup.raw.zst";
 
 /// Runs `volume import`.

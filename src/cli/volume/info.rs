@@ -23,8 +23,8 @@ pub struct InfoArgs {
 }
 
 const EXAMPLES: &str = "  \
-  sealblk volume info disk
-  sealblk volume info disk --json";
+  sealblk volume info vm-1
+  sealblk volume info vm-1 --json";
 
 /// Runs `volume info`.
 pub fn run(args: &InfoArgs) -> Result<(), CliError> {

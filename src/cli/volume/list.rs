@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::list_all;
 use crate::cli::site_args::SiteArgs;
-use crate::cli::{CliError, disk_args, output, size, unseen, usage};
+use crate::cli::{CliError, disk_args, output, size, unseen, usage, wording};
 use admin::client::replica_status;
 use admin::discovery::{SERVED, search};
 use admin::volume_status::VolumeStatus;
@@ -17,7 +17,7 @@ use host_disks::Root;
 use host_disks::libvirt::Domain;
 use manager::catalog::FolderCatalog;
 use manager::handle::{DeletedVolumes, is_name_of_other_volume};
-use manager::installed::VOLUMES;
+use manager::installed::{DISKS, DiskFile, VOLUMES, disk_files};
 use manager::options::EtcdOptions;
 use manager::words::counted;
 use model::NodeName;
@@ -25,13 +25,13 @@ use model::NodeName;
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct ListArgs {
-    /// Where to look for volumes and for sockets of `sealblk serve`, including subdirectories
+    /// Where to look for the volumes and for sockets of `sealblk serve`, including subdirectories
     #[arg(value_name = "DIR", default_values = [SERVED, VOLUMES])]
     dirs: Vec<PathBuf>,
     /// Print JSON
     #[arg(long)]
     json: bool,
-    /// List the replicated volumes of all hosts, and ask the nodes which of their copies answer
+    /// List the replicated volumes of all hosts with their VMs, and ask the nodes which of their copies answer
     #[arg(long, conflicts_with = "dirs")]
     all: bool,
     #[command(flatten)]
@@ -138,6 +138,9 @@ pub fn run(args: &ListArgs) -> Result<(), CliError> {
     let mut volumes: Vec<Listed> = by_id.into_values().collect();
     take_names_from_deleted(&mut volumes);
     forget_absent_writers(&mut volumes);
+    if wording::says_disk() && !args.json {
+        name_by_settings(&mut volumes);
+    }
     volumes.sort_by(|one, other| one.name.cmp(&other.name));
 
     unseen::report(&args.dirs, volumes.len(), unseen::sentence(&found.unread, &found.unanswered))?;
@@ -145,7 +148,9 @@ pub fn run(args: &ListArgs) -> Result<(), CliError> {
         return output::print(&output::json(&volumes));
     }
     let table = table(&volumes, found.unanswered.is_empty());
-    output::show(&format!("{table}\n{} in {}\n", counted(volumes.len(), "volume"), unseen::searched(&args.dirs)))
+    let count = counted(volumes.len(), wording::noun());
+    // Names and paths stay as they are.
+    output::print(&output::printable(&format!("{table}\n{count} in {}\n", unseen::searched(&args.dirs))))
 }
 
 /// Lists a deleted volume by its id if another volume has taken its name. The record of its copy still has the name.
@@ -159,6 +164,24 @@ fn take_names_from_deleted(volumes: &mut [Listed]) {
         if is_taken && deleted.contains(id) {
             listed.name = listed.volume.clone();
             listed.deleted = true;
+        }
+    }
+}
+
+/// Gives the name of its disk to each volume that has only its folder as a name.
+fn name_by_settings(volumes: &mut [Listed]) {
+    let mut names = BTreeMap::new();
+    for file in disk_files(Path::new(DISKS)).unwrap_or_default() {
+        if let Ok(DiskFile { dir: Some(dir), name, is_read_only: false, .. }) = DiskFile::read(&file) {
+            names.insert(dir, name);
+        }
+    }
+    for listed in volumes.iter_mut().filter(|listed| listed.name.contains('/')) {
+        // Links are not followed, as their drives may hang.
+        if let Ok(dir) = std::path::absolute(&listed.name)
+            && let Some(name) = names.remove(&dir)
+        {
+            listed.name = name;
         }
     }
 }
@@ -178,10 +201,11 @@ fn forget_absent_writers(volumes: &mut [Listed]) {
 
 /// Formats the list.
 fn table(volumes: &[Listed], all_have_answered: bool) -> String {
-    let width = volumes.iter().map(|listed| listed.name.chars().count()).fold("VOLUME".len(), usize::max);
+    let heading = wording::noun().to_uppercase();
+    let width = volumes.iter().map(|listed| listed.name.chars().count()).fold(heading.len(), usize::max);
     let machines: Vec<String> = volumes.iter().map(|listed| vm_column(listed, all_have_answered)).collect();
     let vm_width = machines.iter().map(|machine| machine.chars().count()).fold(16, usize::max);
-    let mut text = format!("{:width$}  {:>8}  {:vm_width$}  SOCKET\n", "VOLUME", "SIZE", "VM");
+    let mut text = format!("{:width$}  {:>8}  {:vm_width$}  SOCKET\n", heading, "SIZE", "VM");
     for (listed, machine) in volumes.iter().zip(machines) {
         let socket = listed.socket.as_deref().unwrap_or("-");
         let size = size::rounded(listed.size_bytes);

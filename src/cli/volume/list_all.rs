@@ -1,4 +1,4 @@
-//! `sealblk volume list --all`: the replicated volumes of the whole site, with the copies that answer now.
+//! `sealblk volume list --all`: the replicated volumes of the whole site, with their VMs and the copies that answer now.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -6,8 +6,9 @@ use std::path::Path;
 use serde::Serialize;
 use uuid::Uuid;
 
+use super::machines::Machines;
 use crate::cli::site_args::{SiteArgs, check_complete, pvc_name};
-use crate::cli::{CliError, output, size, table};
+use crate::cli::{CliError, output, size, table, wording};
 use admin::discovery::SERVED;
 use health::survey::upkeep as summary_file;
 use manager::site::Site;
@@ -21,6 +22,9 @@ use upkeep::{Condition, CopyCount, CopyHealth, Health, VolumeLabel};
 struct Listed<'a> {
     #[serde(skip)]
     label: String,
+    /// The cell `VM`.
+    #[serde(skip)]
+    machine: String,
     volume: Uuid,
     name: Option<&'a DiskName>,
     /// In a cluster, the PVC as `NAMESPACE/NAME`.
@@ -54,11 +58,13 @@ pub fn run(site: &SiteArgs, json: bool) -> Result<(), CliError> {
     reading.survey(&access.tls.current(), &[]);
     access.find_stale_views(&mut reading.site)?;
     let plan = reading.judge_repairs(&overdue());
+    let machines = if json { Machines::default() } else { Machines::ask(&mut access, &reading.site)? };
     let mut volumes = Vec::new();
     for volume in &reading.site.volumes {
         if let Some(health) = plan.health.get(&volume.view.volume) {
             let mut listed = Listed::of(&volume.view, health, access.label(&volume.view));
             listed.note_lost_origin(&volume.view, &reading.site);
+            listed.machine = machines.cell(&volume.view, &reading.site);
             volumes.push(listed);
         }
     }
@@ -66,7 +72,7 @@ pub fn run(site: &SiteArgs, json: bool) -> Result<(), CliError> {
     if json {
         output::print(&output::json(&volumes))?;
     } else {
-        output::show(&for_people(&volumes))?;
+        output::print(&output::printable(&for_people(&volumes)))?;
     }
     // A view that cannot be read is not lost, and has its own error.
     if !json && reading.unreadable.is_empty() {
@@ -97,6 +103,7 @@ impl<'a> Listed<'a> {
         let pvc = pvc_name(&label, view);
         Listed {
             label: pvc.clone().unwrap_or(label.name),
+            machine: String::new(),
             pvc,
             volume: view.volume,
             name: view.name.as_ref(),
@@ -124,11 +131,14 @@ impl<'a> Listed<'a> {
 }
 
 fn for_people(volumes: &[Listed<'_>]) -> String {
-    let mut rows = vec![["VOLUME", "SIZE", "COPIES", "ORIGIN", "IN SYNC ON", "WRITER", "REMARKS"].map(str::to_owned)];
+    let heading = wording::noun().to_uppercase();
+    let mut rows =
+        vec![[&heading, "SIZE", "VM", "COPIES", "ORIGIN", "IN SYNC ON", "WRITER", "REMARKS"].map(str::to_owned)];
     for listed in volumes {
         rows.push([
             listed.label.clone(),
             size::rounded_or(listed.size_bytes, "?"),
+            listed.machine.clone(),
             listed.count.to_string(),
             match (listed.origin, listed.needed_image) {
                 (Some(count), _) => count.to_string(),
@@ -137,11 +147,11 @@ fn for_people(volumes: &[Listed<'_>]) -> String {
             },
             if listed.nodes.is_empty() { "-".to_owned() } else { listed.nodes.join(",") },
             listed.writer.map_or("-".to_owned(), NodeName::to_string),
-            listed.remarks.clone(),
+            wording::apply(&listed.remarks),
         ]);
     }
     let incomplete = volumes.iter().filter(|listed| !listed.count.is_complete()).count();
-    format!("{}\n{}, {incomplete} incomplete\n", table::format(&rows), counted(volumes.len(), "volume"))
+    format!("{}\n{}, {incomplete} incomplete\n", table::format(&rows), counted(volumes.len(), wording::noun()))
 }
 
 #[cfg(test)]
@@ -163,6 +173,7 @@ pub mod tests {
         let count = CopyCount { in_sync: 1, wanted: 1 };
         let listed = Listed {
             label: String::new(),
+            machine: String::new(),
             volume: Uuid::nil(),
             name: Some(&name),
             pvc: Some("a/a".to_owned()),

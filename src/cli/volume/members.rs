@@ -51,7 +51,7 @@ pub struct RemoveMemberArgs {
 }
 
 const REMOVE_EXAMPLES: &str = "  \
-  sealblk volume remove-member disk.sock node-b
+  sealblk volume remove-member vm-7 node-b
   sealblk volume remove-member disk.sock node-b --volume kubernetes:vms/disk-0";
 
 /// The options for a volume of a cluster, whose spec names its members, too.

@@ -17,6 +17,7 @@ pub(super) mod info;
 pub mod integrity;
 pub(super) mod list;
 pub(super) mod list_all;
+mod machines;
 mod members;
 mod mount;
 pub(super) mod operation_progress;
@@ -56,7 +57,7 @@ pub enum VolumeCommand {
     Create(Box<CreateArgs>),
     /// Show the size, encryption and disk usage of a volume, also while it is served
     Info(InfoArgs),
-    /// List the volumes of this host, with their VMs, or all volumes with their copies
+    /// List the volumes of this host, or of all hosts, with their VMs
     List(Box<ListArgs>),
     /// Show what a disk is doing, where its time goes, and which of its copies are in sync
     Status(StatusArgs),

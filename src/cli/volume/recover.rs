@@ -73,7 +73,7 @@ pub fn restore(args: &RecoverArgs) -> Result<(), CliError> {
         Some(plan) => carry_out(&plan, &findings, &volume, args.yes),
         None => {
             rejoin(&findings, &volume.views())?;
-            output::print(&format!(
+            output::show(&format!(
                 "volume {}: nothing to restore, as no copy knows a later view than the stored one\n",
                 volume.id
             ))
@@ -99,16 +99,16 @@ fn carry_out(plan: &Plan, findings: &Findings, volume: &Replicated, yes: bool) -
     plan.store(views)?;
     let id = plan.next.volume;
     let advice = if is_salvage { ", and have the guest check its file systems" } else { " as usual" };
-    output::print(&format!("volume {id}: view {} is stored. Serve the volume{advice}\n", plan.next.number))?;
+    output::show(&format!("volume {id}: view {} is stored. Serve the volume{advice}\n", plan.next.number))?;
     let wanted = plan.before.wanted_copies();
     let left = plan.next.wanted_copies();
     if plan.owed_copies().is_some_and(|wish| crate::cli::copy_wishes::note_debt(volume, wish)) {
-        output::print(&format!(
+        output::show(&format!(
             "It keeps {left} of its {wanted} copies, and upkeep adds the others on the nodes that answer\n"
         ))?;
     } else if plan.action != Action::RestoreView && left < wanted {
         let remedy = format!("sealblk disk set {id} --copies {wanted}");
-        output::print(&format!(
+        output::show(&format!(
             "It keeps only {left} of its {wanted} copies. To get the others back, run `{remedy}`\n"
         ))?;
     }

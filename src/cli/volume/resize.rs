@@ -21,7 +21,7 @@ pub struct ResizeArgs {
 }
 
 const EXAMPLES: &str = "  \
-  sealblk volume resize disk 20G
+  sealblk volume resize vm-1 20G
   sealblk volume resize /run/sealblk/vm-1 20G";
 
 pub fn run(args: &ResizeArgs) -> Result<(), CliError> {
@@ -32,5 +32,5 @@ pub fn run(args: &ResizeArgs) -> Result<(), CliError> {
     if loses_checksums {
         log::warn!("{volume} has no checksums any more, because {}", integrity::size_limit());
     }
-    output::print(&format!("{volume} has {} now\n", size::exact(args.size)))
+    output::show(&format!("{volume} has {} now\n", size::exact(args.size)))
 }

@@ -36,7 +36,7 @@ pub struct ScrubArgs {
 }
 
 const EXAMPLES: &str = "  \
-  sealblk volume scrub disk.sock
+  sealblk volume scrub vm-1
   sealblk volume scrub disk.sock --repair --rate 100M";
 
 /// Runs `volume scrub`.

@@ -65,7 +65,7 @@ pub enum Switch {
 }
 
 const EXAMPLES: &str = "  \
-  sealblk volume set disk.sock --iops 1000 --iops-burst 3000
+  sealblk volume set vm-7 --iops 1000 --iops-burst 3000
   sealblk volume set disk.sock --iops 0 --bandwidth 100M
   sealblk volume set vm-7 --checksums on
   sealblk volume set vm-7 --copies 3

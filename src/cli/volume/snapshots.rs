@@ -6,6 +6,7 @@ use jiff::Timestamp;
 use super::integrity;
 use super::operation_progress::OperationProgress;
 use crate::cli::disk_args::{DiskArg, SnapshotArg, VolumeArgs, check_are_distinct, disk_parser};
+use crate::cli::similar_commands::SnapshotVerb;
 use crate::cli::{CliError, output, size, usage};
 use admin::snapshots::{CloneStatus, SnapshotFailure, SnapshotList, SnapshotStatus};
 use manager::operations::merge::{Merge, Patience, merge};
@@ -32,7 +33,7 @@ pub struct TakeArgs {
 const TAKE_EXAMPLES: &str = "  \
   sealblk volume snapshot vm-1@before-upgrade
   sealblk volume snapshot db-system@before-upgrade --with db-data
-  sealblk volume snapshot disk before-upgrade
+  sealblk volume snapshot vm-1 before-upgrade
   sealblk volume snapshot /run/sealblk/vm-1 2026-12-24";
 
 #[derive(Args)]
@@ -48,7 +49,7 @@ pub struct ListArgs {
 }
 
 const LIST_EXAMPLES: &str = "  \
-  sealblk volume snapshots disk
+  sealblk volume snapshots vm-1
   sealblk volume snapshots /run/sealblk/vm-1 --json";
 
 #[derive(Args)]
@@ -68,9 +69,10 @@ pub struct DeleteArgs {
 
 const DELETE_EXAMPLES: &str = "  \
   sealblk volume delete-snapshot vm-1@before-upgrade --if-exists
-  sealblk volume delete-snapshot disk before-upgrade --wait";
+  sealblk volume delete-snapshot vm-1 before-upgrade --wait";
 
 pub fn take(args: &TakeArgs) -> Result<(), CliError> {
+    check_disk_is_no_verb(args)?;
     let SnapshotRef { disk, name } = args.snapshot.get()?;
     let volume = args.volume.resolve_in_site(&disk)?;
     if !args.with.is_empty() {
@@ -86,6 +88,18 @@ pub fn take(args: &TakeArgs) -> Result<(), CliError> {
         return Err(ManagerError::Snapshots { place: volume.to_string(), source }.into());
     }
     report_taken(&name, &volume.to_string(), taken.pause_us)
+}
+
+/// Fails with the right command for a line such as `disk snapshot list vm-1`, unless there is a disk called `list`.
+fn check_disk_is_no_verb(args: &TakeArgs) -> Result<(), CliError> {
+    let word = args.snapshot.first_word();
+    let Some(verb) = SnapshotVerb::parse(&word.to_string()) else { return Ok(()) };
+    if let Ok(volume) = Handle::resolve_in_site(word, args.volume.options())
+        && (volume.disk().is_some() || volume.id().is_ok())
+    {
+        return Ok(());
+    }
+    Err(CliError::Usage(verb.add_to(&format!("found no disk called {word}"))))
 }
 
 fn take_together(args: &TakeArgs, first: Handle, name: &SnapshotName) -> Result<(), CliError> {
@@ -117,7 +131,7 @@ fn report_taken(name: &SnapshotName, disks: &str, pause_us: u64) -> Result<(), C
     if pause_us > 0 {
         text += &format!(". Writes waited {} ms", pause_us.div_ceil(1000));
     }
-    output::print(&format!("{text}\n"))
+    output::show(&format!("{text}\n"))
 }
 
 pub fn list(args: &ListArgs) -> Result<(), CliError> {
@@ -136,7 +150,7 @@ pub fn delete(args: &DeleteArgs) -> Result<(), CliError> {
     let removal = snapshots::delete(&volume, &name)?;
     match &removal {
         Removal::Deleted { clones, .. } => {
-            output::print(&format!("deleted snapshot {name} of {volume}\n"))?;
+            output::show(&format!("deleted snapshot {name} of {volume}\n"))?;
             if is_held {
                 return Ok(());
             }
@@ -148,7 +162,7 @@ pub fn delete(args: &DeleteArgs) -> Result<(), CliError> {
         // An earlier command has deleted the snapshot, and has not waited.
         Removal::Absent { is_merging: true } if args.wait => {}
         Removal::Absent { .. } if args.if_exists => {
-            return output::print(&format!("{volume} has no snapshot {name}\n"));
+            return output::show(&format!("{volume} has no snapshot {name}\n"));
         }
         Removal::Absent { .. } => return Err(snapshots::unknown(&volume, &name).into()),
     }

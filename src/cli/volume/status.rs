@@ -16,7 +16,7 @@ use crate::cli::etcd_args::EtcdArgs;
 use crate::cli::key_args::ClusterArgs;
 use crate::cli::replica::status::time_left;
 use crate::cli::status::of_disk::PendingProofs;
-use crate::cli::{CliError, duration, output, progress, signals, size, usage};
+use crate::cli::{CliError, duration, output, progress, signals, size, usage, wording};
 use admin::client::replica_status;
 use admin::integrity::Integrity;
 use admin::volume_status::{
@@ -39,7 +39,7 @@ pub struct StatusArgs {
     #[arg(value_name = "DISK", value_parser = disk_parser(), help = DISK_HELP,
           required_unless_present_any = ["volume", "id"])]
     disk: Option<DiskRef>,
-    /// Show this volume or PVC of a Kubernetes cluster, as recorded in the Volume object: kubernetes:NAMESPACE/NAME
+    /// Show this Volume or PVC of a Kubernetes cluster, as recorded in the Volume object: kubernetes:NAMESPACE/NAME
     #[arg(long, value_name = "VOLUME", value_parser = volume_name, conflicts_with_all = ["disk", "view", "id"])]
     volume: Option<VolumeName>,
     /// Where the list of copies is kept, if the volume is not served on this node: file:DIR, etcd:URL,... or
@@ -87,6 +87,9 @@ struct Seen {
     /// The jobs of the process that serves the volume, and those of commands on this host.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     jobs: Vec<JobStatus>,
+    /// The name of the disk's settings, if the user has given that name.
+    #[serde(skip)]
+    disk_name: Option<String>,
     /// Lines about a deleted volume, or about this node's copy.
     #[serde(skip)]
     remarks: String,
@@ -114,6 +117,7 @@ pub fn run(args: &StatusArgs) -> Result<(), CliError> {
         if args.disk.is_some() && seen.lacks_writer(args.json) {
             seen = seen.with(handle.state_elsewhere())?;
         }
+        seen.disk_name = handle.disk().map(|disk| disk.name.clone());
         if let Ok(id) = handle.id() {
             seen.jobs.extend(jobs_of_commands(id));
         }
@@ -202,7 +206,8 @@ impl Screen<'_> {
         if earlier.is_none() && matches!(seen.device, Some(DeviceStatus { machine: Some(_), .. })) {
             return Ok(false);
         }
-        let mut text = output::printable(&seen.for_people(earlier.as_ref()));
+        let text = wording::apply(&seen.for_people(earlier.as_ref()));
+        let mut text = output::printable(&text);
         if output::is_coloured(&std::io::stdout()) {
             text = highlight(&text);
         }
@@ -286,7 +291,7 @@ impl Seen {
             let mut storage = "copies";
             if self.copies.is_none() {
                 storage = "disk";
-                let _ = writeln!(text, "volume        {} ({})", device.name, device.volume);
+                text += &title(self.disk_name.as_deref(), &format!("{} ({})", device.name, device.volume));
             }
             let lately = match earlier {
                 Some(earlier) => device.activity.since(earlier),
@@ -298,8 +303,8 @@ impl Seen {
             let encryption = if info.is_encrypted() { "encrypted" } else { "NOT ENCRYPTED" };
             let size = size::rounded(info.size_bytes);
             let used = size::rounded(info.allocated_bytes);
-            let _ = writeln!(text, "volume        {} ({})", dir.display(), info.id);
-            let _ = writeln!(text, "disk          {size}, {encryption}, {used} used on disk");
+            text += &title(self.disk_name.as_deref(), &format!("{} ({})", dir.display(), info.id));
+            let _ = writeln!(text, "size          {size}, {encryption}, {used} used on disk");
             text += &activity::origin(info.origin.as_ref());
             text += "VM            none\n";
         }
@@ -367,9 +372,9 @@ fn for_people(status: &ReplicationStatus) -> String {
             text += "For the current state, give --view, or ask on the node that serves the volume.\n";
         }
     }
-    let _ = match &status.name {
-        Some(name) => writeln!(text, "volume        {name} ({})", status.volume),
-        None => writeln!(text, "volume        {}", status.volume),
+    text += &match &status.name {
+        Some(name) => title(Some(name.as_str()), &format!("{name} ({})", status.volume)),
+        None => title(None, &status.volume),
     };
     let served = if status.source == StatusSource::Writer { "served by  " } else { "last writer" };
     let _ = writeln!(text, "{served}   {writer}, in view {}", status.view);
@@ -424,6 +429,12 @@ fn for_people(status: &ReplicationStatus) -> String {
         let _ = writeln!(text, "removed       {}", removed.join(", "));
     }
     text
+}
+
+/// The line that says whose status this is. For `sealblk disk` the disk's name is enough, and else it is `volume`, with the id.
+fn title(disk_name: Option<&str>, volume: &str) -> String {
+    let subject = disk_name.filter(|_| wording::says_disk()).unwrap_or(volume);
+    format!("{:14}{subject}\n", wording::noun())
 }
 
 fn member_line(member: &MemberStatus, source: StatusSource) -> String {

@@ -81,7 +81,7 @@ pub enum ManagerError {
     )]
     ServedElsewhere { socket: PathBuf, name: String },
     /// The copy on this node knows a name that its volume has no longer.
-    #[error("volume {volume} is no longer named {name}: see `sealblk disk list`")]
+    #[error("the volume with the id {volume} is no longer named {name}: see `sealblk disk list`")]
     Renamed { volume: Uuid, name: DiskName },
     #[error(
         "{} is one copy of a replicated volume: give --view, for the volume itself with all its copies; `sealblk replica clean` deletes copies that no volume needs, and `rm -r` a backup",
@@ -229,7 +229,7 @@ pub enum ManagerError {
     StaleView { volume: Uuid },
     /// The view of a volume has a name that its deed lacks.
     #[error(
-        "the site lists volume {volume} as {name}, but its key has signed {}, so a host without keys may have changed that. If you are sure, run `sealblk volume rename {volume} {name}`",
+        "the site lists the id {volume} as {name}, but its key has signed {}, so a host without keys may have changed that. If you are sure, run `sealblk volume rename {volume} {name}`",
         .signed.as_ref().map_or_else(|| "no name".to_owned(), |signed| format!("the name {signed}"))
     )]
     UnsignedName { volume: Uuid, name: model::DiskName, signed: Option<model::DiskName> },

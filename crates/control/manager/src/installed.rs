@@ -12,6 +12,7 @@ use admin::client::replica_status;
 use disk_format::StoreError;
 use disk_format::node_root::{in_root, volume_of};
 use model::DiskName;
+use volume::Location;
 
 /// The folder with the settings of each disk, as `NAME.yaml`, which the service `sealblk@NAME` reads.
 pub const DISKS: &str = "/etc/sealblk/disks";
@@ -135,6 +136,14 @@ impl DiskFile {
             return Some(dir.clone());
         }
         Some(self.root.join(self.id?.to_string()))
+    }
+
+    /// The folder or the id by which the settings name the volume. `None` for a `Volume` object.
+    pub fn location(&self) -> Option<Location> {
+        match &self.dir {
+            Some(dir) => Some(Location::Folder(dir.clone())),
+            None => self.id.map(Location::Remote),
+        }
     }
 
     /// The file with the key. `None` for a key from a cluster.

@@ -23,6 +23,7 @@ use manager::wrapped_keys::WrappedKeys;
 use manager::{Handle, Kind, ManagerError, Replicated, deeds, defaults, settings, shared_settings};
 use model::{DiskName, ImageFile, NodeName, OriginSource, View};
 use view_store::site::AllViews;
+use volume::Location;
 
 /// A request to serve an existing volume on this host.
 pub struct AttachRequest {
@@ -118,6 +119,7 @@ impl<'a> Attachment<'a> {
             Some(name) => name,
             None => name_in_view(host, id)?,
         };
+        (host.options.hooks.found_by_name)(&name, Location::Remote(id));
         let attachment = Attachment { host, request, name, id };
         match serving {
             Some(other) if other != attachment.name => {
@@ -388,7 +390,7 @@ pub enum AttachRefusal {
     OnlyForClones,
     #[error("{0}. If you do not need its data, run `sealblk volume delete` for it")]
     Faulty(Box<manager::local_drives::FolderFault>),
-    #[error("disk {disk} has that volume")]
+    #[error("disk {disk} has the same volume")]
     OtherName { disk: DiskName },
     #[error("this host has another disk of that name: choose a name with --name")]
     NameTaken,

@@ -86,6 +86,44 @@ fn status_reports_the_disk_of_a_drained_host_that_has_died() {
 }
 
 #[test]
+fn list_and_completion_know_the_disks_and_nodes_of_other_hosts() {
+    let mut site = Site::new("--interval 300ms");
+    for host in 0..3 {
+        site.boot(host);
+        site.enter(host);
+    }
+    let disk = site.create("vm", 1 << 20);
+    let await_vm = |host, expected: &str| {
+        wait_until(&format!("the VM {expected} in the list"), || {
+            let list = succeed(&mut site.command_as_installed(host, "disk list --all")).stdout;
+            let list = String::from_utf8(list).unwrap();
+            println!("{list}");
+            let words: Vec<&str> = list.lines().nth(1).unwrap().split_whitespace().collect();
+            list.starts_with("DISK ") && words[..4] == ["vm", "1", "MiB", expected]
+        });
+    };
+    await_vm(1, "-");
+    let service = site.serve(0, &disk);
+    let mut guest = Guest::connect(&service.socket);
+    guest.write(0, &[1; 4096]);
+    let status: Value =
+        serde_json::from_str(&site.run(&format!("disk status {} --json", service.socket.display()))).unwrap();
+    for host in [0, 1] {
+        await_vm(host, status["device"]["machine"]["name"].as_str().unwrap());
+    }
+
+    site.volume("snapshot", &disk, "@monday");
+    for (line, expected) in
+        [("disk attach v", "vm\n"), ("disk revert v", "vm@monday\n"), ("node drain node-b", "node-b\n")]
+    {
+        wait_until(line, || {
+            let mut completion = site.command(COMPUTE, &format!("-- sealblk {line}"));
+            succeed(completion.env("SEALBLK_COMPLETE", "fish")).stdout == expected.as_bytes()
+        });
+    }
+}
+
+#[test]
 fn status_fails_if_all_copies_have_gone_back_behind_the_view() {
     let mut site = Site::new("--interval 300ms");
     for host in 0..3 {

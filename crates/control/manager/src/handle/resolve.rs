@@ -21,6 +21,7 @@ use crate::options::volume_name;
 use crate::{ManagerError, VolumeOptions};
 use disk_format::node_root::in_root;
 use model::DiskName;
+use volume::Location;
 
 impl Handle {
     /// Makes the handle of the volume that an argument names.
@@ -40,6 +41,9 @@ impl Handle {
         if let Some(name) = &name
             && let Some(disk) = names::disk(name, &options)?
         {
+            if let Some(location) = disk.location() {
+                (options.hooks.found_by_name)(name, location);
+            }
             return Handle::of_disk(disk, options);
         }
         if let Ok(id) = Uuid::try_parse(text) {
@@ -49,7 +53,7 @@ impl Handle {
         if let Some(name) = name
             && let Some(volume) = names::replicated(&name, &options)?
         {
-            let mut handle = Handle::new(Target::Name(name, volume.id), options);
+            let mut handle = Handle::of_name(name, volume.id, options);
             handle.socket = volume.socket;
             return Ok(handle);
         }
@@ -71,7 +75,7 @@ impl Handle {
             && let Ok(name) = argument.to_string().parse::<DiskName>()
             && let Some(id) = names::in_site(&name, &handle.options)?
         {
-            handle = Handle::new(Target::Name(name, id), handle.options);
+            handle = Handle::of_name(name, id, handle.options);
         }
         // No disk's settings say where this node keeps its copy.
         if handle.disk.is_none() && matches!(handle.target, Target::Id(_) | Target::Name(..)) {
@@ -123,6 +127,11 @@ impl Handle {
             Kind::Copies(replicated) => disk.replicated_id() == Some(replicated.id),
         };
         Ok(self.disk.clone().or_else(|| find_disk(|disk| !disk.is_read_only && has_volume(disk))))
+    }
+
+    fn of_name(name: DiskName, id: Uuid, options: VolumeOptions) -> Handle {
+        (options.hooks.found_by_name)(&name, Location::Remote(id));
+        Handle::new(Target::Name(name, id), options)
     }
 
     fn of_settings(disk: DiskFile, options: VolumeOptions) -> Result<Handle, ManagerError> {

@@ -17,7 +17,7 @@ use crate::installed::VOLUMES;
 use crate::{ManagerError, Views};
 use cluster_names::Access;
 use keys::Cluster;
-use model::NodeName;
+use model::{DiskName, NodeName};
 use replication::writer::StopReason;
 use tls::{Reloading, TlsPaths};
 use volume::Location;
@@ -59,6 +59,8 @@ pub struct Hooks {
     pub writer_stopped: fn(&Location, StopReason),
     /// Called when an argument has turned out to be a volume of this cluster.
     pub found_in_cluster: fn(&Access),
+    /// Called when an argument has turned out to be the name of the volume at this location.
+    pub found_by_name: fn(&DiskName, Location),
 }
 
 impl Default for Hooks {
@@ -66,6 +68,7 @@ impl Default for Hooks {
         Hooks {
             writer_stopped: |volume, reason| log::warn!("volume {volume} has stopped: {reason}"),
             found_in_cluster: |_| {},
+            found_by_name: |_, _| {},
         }
     }
 }
