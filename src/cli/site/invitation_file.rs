@@ -9,7 +9,7 @@ use std::path::Path;
 use crate::cli::disk::host::this_host;
 use crate::cli::key::saved_file;
 use crate::cli::{CliError, output};
-use block_io::replace::OWNER_ONLY;
+use process::durable::OWNER_ONLY;
 use process::small_file::Content;
 use site_setup::SiteError;
 use site_setup::invitation::{END, Invitation};

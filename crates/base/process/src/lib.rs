@@ -7,6 +7,7 @@
 //! | [`selinux`] | SELinux labels that let containers use the socket and memory of the process |
 //! | [`accept`] | accepts the connections of a small server |
 //! | [`backoff`] | the pauses between retries |
+//! | [`durable`] | creates, replaces, renames and removes files so that the change survives a power cut |
 //! | [`locks`] | locks that a panic does not poison |
 //! | [`log_limit`] | limits how often a log line is repeated |
 //! | [`mount_table`] | reads which file systems are mounted |
@@ -18,6 +19,7 @@
 pub mod accept;
 pub mod alloc;
 pub mod backoff;
+pub mod durable;
 pub mod locks;
 pub mod log_limit;
 pub mod mount_table;

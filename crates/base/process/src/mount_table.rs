@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use rustix::fs::Dev;
+use rustix::fs::{AtFlags, CWD, Dev, StatxAttributes, StatxFlags, statx};
 use rustix::io::Errno;
 
 /// A line of `/proc/self/mountinfo`: see proc_pid_mountinfo(5).
@@ -48,6 +48,20 @@ impl Mounted {
 /// Reads a table, such as `/proc/self/mountinfo`. The uppermost mounts come last.
 pub fn read(file: &Path) -> io::Result<Vec<Mounted>> {
     Ok(fs::read(file)?.split(|&byte| byte == b'\n').filter_map(parse).collect())
+}
+
+/// Whether a file system is mounted on a folder, so that the folder cannot be renamed.
+pub fn is_mount_point(dir: &Path) -> bool {
+    // Only this attribute shows a bind mount within one file system.
+    if let Ok(status) = statx(CWD, dir, AtFlags::empty(), StatxFlags::empty())
+        && status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)
+    {
+        return true;
+    }
+    match (dir.metadata(), dir.join("..").metadata()) {
+        (Ok(own), Ok(above)) => own.dev() != above.dev(),
+        _ => false,
+    }
 }
 
 fn parse(line: &[u8]) -> Option<Mounted> {

@@ -25,7 +25,6 @@
 //! | [`wrapped_keys`] | the keys that are kept with the data, under the wrapping key of a host or a site |
 //! | [`deeds`] | what the key of a volume has signed of it, in a site whose nodes can all write to etcd |
 //! | [`times`], [`words`] | times, numbers and commands in texts for people |
-//! | [`durable`] | renames and removals that survive a power cut |
 
 pub mod catalog;
 pub mod collect;
@@ -35,7 +34,6 @@ pub mod defaults;
 pub mod delete;
 pub mod drive_class;
 pub mod driver;
-pub mod durable;
 mod error;
 pub mod folder_clone;
 pub mod folder_snapshots;

@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 
 use crate::ManagerError;
 use crate::drive_class::ClassRefusal;
-use crate::durable::is_mount_point;
 use crate::installed::is_copy;
 use admin::client::replica_status;
 use admin::discovery::drive_dirs;
 use disk_format::node_root::{DRIVES, drive_dir, former_copies_in, former_dir};
 use disk_format::{LockMode, Store, StoreError};
 use model::{DriveClass, DriveName, DriveReport, DriveState, FormerCopy, View};
+use process::mount_table::is_mount_point;
 use replication_io::copy::recorded_view;
 use replication_io::drive_reads::{can_read, reads_nothing};
 use replication_io::own_drive::does_drive_hang;

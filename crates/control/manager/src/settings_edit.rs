@@ -8,7 +8,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::settings;
-use block_io::replace::{Draft, OWNER_ONLY};
+use process::durable::{Draft, OWNER_ONLY};
 
 /// The new value of one setting.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

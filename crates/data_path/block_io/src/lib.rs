@@ -10,7 +10,7 @@
 //!
 //! [`mod@file`] decides between direct and buffered I/O, and [`disk`] on what a failed sync means. [`buffer`] has
 //! aligned buffers, and [`holes`] finds blocks that need not be stored. [`event_queue`] and [`adaptive_poll`] serve
-//! threads that poll. [`mod@replace`] is for small files, which are written as a whole. [`statistics`] counts without
+//! threads that poll. [`statistics`] counts without
 //! locks what a disk's queues have done, [`throttle`] limits it, and [`pause`] holds it up. [`pass`] takes a job over a whole volume.
 //! [`sums`] turns damage into errors. [`size`] writes sizes for messages.
 
@@ -27,7 +27,6 @@ pub mod holes;
 pub mod inline;
 pub mod pass;
 pub mod pause;
-pub mod replace;
 pub mod request_queue;
 pub mod segments;
 pub mod sigbus;

@@ -16,10 +16,10 @@ use super::{
     DATA_FILE, LockMode, NEW_SUPERBLOCK_FILE, ORIGIN_LINK, SUPERBLOCK_FILE, StoreError, Superblock, length_bytes, lock,
     open_data, open_folder, origin_link, sums, superblock_file,
 };
-use block_io::replace::{Draft, OWNER_ONLY};
 use block_io::size;
 use block_io::sums::LENGTH_BYTES_MAX;
 use model::{Layer, Origin};
+use process::durable::{Draft, OWNER_ONLY};
 
 /// The folder and the data of a volume, both locked exclusively.
 #[derive(Debug)]

@@ -12,7 +12,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use super::{DATA_FILE, StoreError};
-use block_io::replace::{Draft, OWNER_ONLY};
+use process::durable::{Draft, OWNER_ONLY};
 
 /// The identifiers of a block device, by their kind. There may be none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

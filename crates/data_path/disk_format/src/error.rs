@@ -5,8 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::{GeometryError, SuperblockError, is_interrupted, superblock_file};
-use block_io::replace::ReplaceError;
 use block_io::size;
+use process::durable::ReplaceError;
 
 /// The reason why a volume's folder could not be created, opened, changed or measured.
 #[derive(Debug, thiserror::Error)]

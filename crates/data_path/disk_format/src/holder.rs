@@ -11,7 +11,7 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use block_io::replace::{Draft, OWNER_ONLY, ReplaceError};
+use process::durable::{Draft, OWNER_ONLY, ReplaceError};
 
 /// The process that holds the lock of a volume. Dropping the value that [`record`](Self::record) returned removes the
 /// file.

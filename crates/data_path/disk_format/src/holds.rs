@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{StoreError, checksum};
-use block_io::replace::{Draft, OWNER_ONLY};
 use model::Layer;
+use process::durable::{Draft, OWNER_ONLY};
 
 /// The record that a clone needs one snapshot of its parent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,9 +9,9 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
 use super::give_to_owner;
-use block_io::replace::OWNER_ONLY;
 use block_io::sums::sum_of;
 use model::{FlushNumber, ViewNumber};
+use process::durable::OWNER_ONLY;
 
 /// The open file `last-flush`.
 #[derive(Debug)]

@@ -451,7 +451,7 @@ fn length_bytes(data: &File) -> io::Result<u64> {
 pub const SUPERBLOCK_FILE: &str = "volume.json";
 /// The file with the volume's key in wrapped form.
 pub const WRAPPED_KEY_FILE: &str = "wrapped-key.json";
-/// The superblock's [`Draft`](block_io::replace::Draft).
+/// The superblock's [`Draft`](process::durable::Draft).
 const NEW_SUPERBLOCK_FILE: &str = "volume.json.new";
 /// The name of the file with the oldest sectors.
 pub const DATA_FILE: &str = "data";

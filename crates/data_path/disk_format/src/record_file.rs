@@ -21,7 +21,7 @@ use rustix::io::Errno;
 use super::layers::is_unreadable;
 use super::reserve::{Reserve, RoomError, Share, allocate};
 use super::{checksum, damage_notes, give_to_owner};
-use block_io::replace::{Draft, OWNER_ONLY, ReplaceError};
+use process::durable::{Draft, OWNER_ONLY, ReplaceError};
 
 /// Opens a file for reading, with these further flags. A new access time would wait for a hung drive, even in a read from the
 /// cache or by an `io_uring`.

@@ -47,9 +47,9 @@ use read::{Loaded, NewestHeader, read_header, read_rows};
 
 use super::damage_notes;
 use super::reserve::{RoomError, allocate_whole};
-use block_io::replace::{Draft, OWNER_ONLY, ReplaceError};
 pub use error::RegionTableError;
 pub use merge::MergedTable;
+use process::durable::{Draft, OWNER_ONLY, ReplaceError};
 
 /// The open region table of a copy. Its owner must also hold the folder's [`Store`](super::Store) exclusively.
 #[derive(Debug)]

@@ -12,8 +12,8 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use super::{Store, give_to_owner, with_reserve};
-use block_io::replace::OWNER_ONLY;
 use model::Layer;
+use process::durable::OWNER_ONLY;
 
 impl Store {
     /// Durably appends stored bytes of the copy to the file.

@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 
 use crate::layers::folder::allocated_bytes;
 use crate::{checksum, give_to_owner};
-use block_io::replace::{Draft, OWNER_ONLY, ReplaceError};
+use process::durable::{Draft, OWNER_ONLY, ReplaceError};
 
 /// The file for a value of the type `T`. Only one caller at a time may write it.
 pub struct StateFile<T> {

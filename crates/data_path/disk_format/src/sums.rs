@@ -23,9 +23,9 @@ use super::{
 use crate::features::Features;
 use block_io::Errno;
 use block_io::file::BlockFile;
-use block_io::replace::OWNER_ONLY;
 use block_io::sums::{Content, Holding, LENGTH_BYTES_MAX, OnUnproven, Rules, SumFiles};
 use model::AcceptedBlocks;
+use process::durable::OWNER_ONLY;
 
 /// The feature flag of a `volume.json` whose copy has sums.
 pub const FEATURE: &str = "sums";

@@ -13,8 +13,8 @@ use serde::Deserialize;
 use super::record_file::RecordFile;
 use super::reserve::Reserve;
 use super::{RegionTableFile, StoreError, checksum};
-use block_io::replace::ReplaceError;
 use model::View;
+use process::durable::ReplaceError;
 
 /// The longest record.
 pub const VIEW_RECORD_BYTES_MAX: usize = 64 * 1024;

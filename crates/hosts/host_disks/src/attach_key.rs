@@ -8,7 +8,6 @@ use crate::attach::{AttachRefusal, NoWrappedKey};
 use crate::error::not_changed;
 use crate::files::{is_key_in_file, is_taken, remove_file, source_of};
 use crate::{DiskError, Host, Root, crash, lock};
-use block_io::replace::replace;
 use crypto::xts::XtsKey;
 use keys::KeySource;
 use keys::generate::disk_key_manifest;
@@ -17,6 +16,7 @@ use manager::installed::DiskFile;
 use manager::operations::rekey::short;
 use manager::wrapped_keys::WrappedKeys;
 use model::DiskName;
+use process::durable::replace;
 
 /// A key that has not been checked against its volume yet.
 pub struct DiskKey {

@@ -16,12 +16,12 @@ use crate::new_settings::Place;
 use crate::systemd::State;
 use crate::{DiskError, Host, crash};
 use disk_format::node_root::{copy_dir, drive_dir};
-use manager::durable::sync_folder_of;
 use manager::installed::DiskFile;
 use manager::operations::create::discard_empty_copies;
 use manager::wrapped_keys::{self, WrappedKeys};
 use manager::{Handle, Kind, ManagerError, gc};
 use model::{DiskName, DriveName, Member, NewMember};
+use process::durable::sync_folder_of;
 use replication_io::copy::recorded_view;
 use view_store::ViewStoreError;
 

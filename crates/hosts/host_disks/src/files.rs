@@ -10,14 +10,13 @@ use uuid::Uuid;
 
 use crate::error::{UsageError, not_changed};
 use crate::{DiskError, Root, crash, lock};
-use block_io::replace::OWNER_ONLY;
 use crypto::derive::key_check;
 use crypto::xts::XtsKey;
 use keys::generate::disk_key_manifest;
 use keys::{Cluster, KeySource};
-use manager::durable::{move_durably, remove_durably, shred, sync_folder_of};
 use manager::settings_edit::{self, Change};
 use model::DiskName;
+use process::durable::{OWNER_ONLY, move_durably, remove_durably, shred, sync_folder_of};
 
 /// Whether a file or a living socket has this path. A path on a failing drive counts as taken.
 pub fn is_taken(path: &Path) -> bool {

@@ -29,11 +29,10 @@ use crate::rekey::Rekey;
 use crate::relocate::Relocation;
 use crate::rename::Rename;
 use crate::{DiskError, Root, crash};
-use block_io::replace::replace;
-use manager::durable::sync_folder_of;
 use manager::installed::all_files;
 use manager::operations::rename::FolderMove;
 use model::{DiskName, DriveClass};
+use process::durable::{replace, sync_folder_of};
 
 /// The journal of a host. Only the holder of a name's lock may change the records for that name.
 pub(crate) struct Journal<'a> {

@@ -6,9 +6,9 @@ use crate::wrapping::ledger::Ledger;
 use crate::{Root, lock};
 use backup::key_objects;
 use block_device::fstab;
-use manager::durable::is_mount_point;
 use manager::installed::{DiskFile, disk_files};
 use manager::{defaults, settings};
+use process::mount_table::is_mount_point;
 
 /// Why a file must not get a key.
 #[derive(Debug, thiserror::Error)]

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use crate::error::not_changed;
 use crate::{DiskError, Host};
-use block_io::replace::Draft;
 use disk_format::links::{LIST, LinkList, add_line, line_of_folder, line_of_link};
 use disk_format::{DATA_FILE, read_superblock};
+use process::durable::Draft;
 
 /// Makes the list, unless the host has one. It guards the folders of the disks and copies, and names the links that are there.
 pub fn begin(host: &Host) -> Result<(), DiskError> {

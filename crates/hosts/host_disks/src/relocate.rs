@@ -25,7 +25,6 @@ use disk_format::layers::LayerList;
 use disk_format::mirror::{Mirror, MirrorError};
 use disk_format::node_root::drive_dir;
 use disk_format::{LockMode, Store, StoreError};
-use manager::durable::sync_folder_of;
 use manager::installed::{DiskFile, is_same};
 use manager::local_drives::FolderFault;
 use manager::operations::rename::FolderMove;
@@ -33,6 +32,7 @@ use manager::operations::snapshots;
 use manager::settings_edit::{self, Change};
 use manager::{ManagerError, local_drives};
 use model::{DiskName, DriveClass, DriveName, SnapshotName};
+use process::durable::sync_folder_of;
 
 /// Why a disk stays on its drive.
 #[derive(Debug, thiserror::Error)]

@@ -20,11 +20,12 @@ use crate::systemd::State;
 use crate::users::{InUse, await_reconnection, user_of};
 use crate::{DiskError, Host, Service, crash};
 use manager::ManagerError;
-use manager::durable::{is_mount_point, sync_folder_of};
 use manager::installed::{self, DiskFile};
 use manager::operations::rename::{self, FolderMove};
 use manager::settings_edit::{self, Change};
 use model::DiskName;
+use process::durable::sync_folder_of;
+use process::mount_table::is_mount_point;
 
 /// A disk that has its new name.
 pub struct Renamed {

@@ -6,8 +6,8 @@ use crate::{SiteError, SiteFiles, install};
 use admin::client::volume_status;
 use admin::volume_status::StatusSource;
 use host_disks::{Host, Service};
-use manager::durable::remove_durably;
 use manager::installed::{self, DiskFile};
+use process::durable::remove_durably;
 
 /// How the services are to get new defaults.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -14,12 +14,12 @@ use crate::roster::Roster;
 use crate::{SiteError, SiteNode, files};
 use admin::client::replica_status;
 use admin::discovery::drive_dirs;
-use block_io::replace::OWNER_ONLY;
 use disk_format::checksum;
 use disk_format::node_root::{KnownDrive, drive_link};
 use manager::deeds::on_drive;
-use manager::durable::is_mount_point;
 use model::{DriveId, NodeName};
+use process::durable::OWNER_ONLY;
+use process::mount_table::is_mount_point;
 use view_store::dump::Dump;
 
 /// The content of the file: JSON with a checksum.

@@ -10,9 +10,8 @@ use zeroize::Zeroizing;
 
 use crate::SiteError;
 use crate::error::of_file;
-use block_io::replace::{Draft, ReplaceError};
 use host_disks::Root;
-use manager::durable::sync_folder_of;
+use process::durable::{Draft, ReplaceError, sync_folder_of};
 use process::small_file;
 
 /// The paths of a site's files on one host.

@@ -23,12 +23,12 @@ use crypto::xts::XtsKey;
 use host_disks::{Host, wrapping};
 use keys::KeyError;
 use keys::ring::{KeyId, load_key};
-use manager::durable::remove_durably;
 use manager::options::EtcdOptions;
 use manager::site::detached::Detached;
 use manager::site::hosts::HostSite;
 use manager::wrapped_keys::load_ring;
 use manager::{ManagerError, VolumeOptions};
+use process::durable::remove_durably;
 use tls::certificate::Certificate;
 use view_store::site::RecordKind;
 

@@ -15,12 +15,12 @@ use crate::secrets::certificate_paths;
 use crate::{SiteError, SiteFiles, SiteNode, files, install, stand_in};
 use host_disks::Host;
 use manager::VolumeOptions;
-use manager::durable::{move_durably, remove_durably};
 use manager::installed::{self, DiskFile};
 use manager::settings_edit::Change;
 use manager::site::Standing;
 use manager::site::hosts::HostSite;
 use model::NodeName;
+use process::durable::{move_durably, remove_durably};
 
 /// A host that has left its site.
 pub struct Left {

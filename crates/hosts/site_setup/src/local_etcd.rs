@@ -19,8 +19,8 @@ use crate::{SiteError, SiteFiles, SiteNode, revocation, room};
 use host_disks::systemd::State;
 use host_disks::{Host, Service};
 use manager::ViewPlace;
-use manager::durable::{move_durably, remove_durably};
 use manager::options::EtcdOptions;
+use process::durable::{move_durably, remove_durably};
 use view_store::membership::{EtcdMember, EtcdSurvey};
 
 /// The etcd of this host.

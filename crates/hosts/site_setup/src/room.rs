@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{FallocateFlags, OFlags, fallocate, statvfs};
 
-use block_io::replace::OWNER_ONLY;
+use process::durable::OWNER_ONLY;
 
 /// Allocates what is missing of the database and of the reserve, beside etcd's folder `data`.
 pub(crate) fn set_aside(data: &Path) -> io::Result<()> {

@@ -9,10 +9,10 @@ use zeroize::Zeroizing;
 
 use crate::files::{self, NewFile, PUBLIC};
 use crate::{SiteError, SiteFiles, SiteNode};
-use block_io::replace::OWNER_ONLY;
 use crypto::xts::XtsKey;
 use host_disks::lock;
 use keys::saved::{self, new_wrapping_key};
+use process::durable::OWNER_ONLY;
 use process::small_file;
 use tls::TlsPaths;
 use tls::authority::{Authority, Life};

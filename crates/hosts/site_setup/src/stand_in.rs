@@ -15,9 +15,9 @@ use crate::roster::Roster;
 use crate::secrets::certificate_paths;
 use crate::{SiteError, SiteFiles, SiteNode, files, install};
 use host_disks::Host;
-use manager::durable::remove_durably;
 use manager::settings_edit::Change;
 use model::NodeName;
+use process::durable::remove_durably;
 use replication_io::each;
 use tls::certificate::Certificate;
 

@@ -23,7 +23,7 @@ use zeroize::Zeroizing;
 
 use super::authority::{Authority, AuthorityError, Life};
 use super::peer::is_node_name;
-use block_io::replace::{Draft, OWNER_ONLY, ReplaceError};
+use process::durable::{Draft, OWNER_ONLY, ReplaceError};
 
 /// A node that needs a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]

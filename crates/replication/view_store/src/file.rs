@@ -30,10 +30,10 @@ use uuid::Uuid;
 
 use super::record::{self, RECORD_BYTES_MAX};
 use super::{Swap, ViewStore, ViewStoreError, check_next, check_storable};
-use block_io::replace::{ReplaceError, replace};
 use disk_format::holds::{Hold, HoldFolder};
 use model::{NodeName, View, ViewNumber};
 use process::backoff::Backoff;
+use process::durable::{ReplaceError, replace};
 pub use site::FileSite;
 
 /// The view of one volume, in a folder on this machine.

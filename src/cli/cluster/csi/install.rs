@@ -14,7 +14,7 @@ use clap::Args;
 
 use crate::cli::cluster::CommandError;
 use crate::cli::{CliError, kubelet, one_line, usage};
-use block_io::replace::{Draft, ReplaceError};
+use process::durable::{Draft, ReplaceError};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]

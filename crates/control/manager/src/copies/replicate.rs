@@ -20,7 +20,6 @@ use uuid::Uuid;
 
 use super::ManagerError;
 use super::create::{Maker, NewVolume};
-use crate::durable::move_durably;
 use crate::local_drives;
 use crypto::xts::XtsKey;
 use disk_format::holds::HoldFolder;
@@ -29,6 +28,7 @@ use disk_format::{Claims, RegionTableFile, Store, StoreError};
 use model::{
     Checkpoint, DiskName, DriveName, Incarnation, Member, MemberState, NewMember, NodeName, Upkeep, View, ViewNumber,
 };
+use process::durable::move_durably;
 use replication::region::{Regions, Row, Stamp};
 use replication_io::copy::{CopyError, record_view, recorded_view};
 use view_store::kubernetes::Spec;

@@ -6,12 +6,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use super::{Unwrapped, is_in_cluster, opening_ring_of, ring_of};
-use crate::durable::{move_durably, remove_durably, shred, sync_folder_of};
 use crate::{Handle, ManagerError, VolumeOptions};
 use crypto::xts::XtsKey;
 use disk_format::{Cipher, WRAPPED_KEY_FILE};
 use keys::ring::{KeyId, KeyRing};
 use keys::wrapped::{UnwrapError, WrappedKey};
+use process::durable::{move_durably, remove_durably, shred, sync_folder_of};
 use process::small_file;
 use volume::Volume;
 

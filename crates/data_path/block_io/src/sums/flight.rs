@@ -18,8 +18,8 @@ use rustix::fs::FallocateFlags;
 
 use super::sum::Sum;
 use super::{ZONE_BLOCKS, ZONE_BYTES};
-use crate::replace::OWNER_ONLY;
 use crate::{cache_seal, sigbus};
+use process::durable::OWNER_ONLY;
 
 /// The log of this process, mapped into memory: two words for each slot, and then one for each zone.
 pub(super) struct FlightLog {

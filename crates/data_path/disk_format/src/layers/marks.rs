@@ -28,8 +28,8 @@ use super::mark_record::{Place, RECORD_BYTES};
 use super::twin::{self, Twin};
 use crate::{DamageNotes, LockHolder, damage_notes, give_to_owner};
 use block_io::holes::is_zero;
-use block_io::replace::OWNER_ONLY;
 use model::Layer;
+use process::durable::OWNER_ONLY;
 use process::locks::lock;
 
 /// The open marks of a layer file.

@@ -34,8 +34,8 @@ use super::tests::journal;
 use crate::reserve::{Reserve, Share, allocate_whole};
 use crate::{StoreError, give_to_owner};
 use block_io::holes::is_zero;
-use block_io::replace::{Draft, OWNER_ONLY, ReplaceError};
 use model::Layer;
+use process::durable::{Draft, OWNER_ONLY, ReplaceError};
 use process::locks::lock;
 
 /// The open twin of one file of marks.

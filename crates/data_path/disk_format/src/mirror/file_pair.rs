@@ -14,7 +14,7 @@ use super::unless_gone;
 use crate::{StoreError, open_without_access_time};
 use block_io::buffer::{BUFFER_ALIGN, Scratch};
 use block_io::holes::is_zero;
-use block_io::replace::OWNER_ONLY;
+use process::durable::OWNER_ONLY;
 
 /// A file of the source, and its twin in the target.
 pub(super) struct FilePair {

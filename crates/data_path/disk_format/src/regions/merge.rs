@@ -8,7 +8,7 @@ use uuid::Uuid;
 use super::block::{ROWS_PER_BLOCK, TableHeader, rows_to_block};
 use super::{HEADER_PLACES, REGIONS_FILE, RegionTableError, RegionTableFile};
 use super::{block_rows, peek_header, place_of, runs_of};
-use block_io::replace::{Draft, OWNER_ONLY, ReplaceError};
+use process::durable::{Draft, OWNER_ONLY, ReplaceError};
 
 /// A table with larger regions. It is durable under a temporary name, and is removed if it is dropped.
 #[derive(Debug)]

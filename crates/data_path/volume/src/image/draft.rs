@@ -17,7 +17,7 @@ use rustix::fs::{CWD, FlockOperation, IFlags, Mode, OFlags, ResolveFlags, XattrF
 use rustix::io::Errno;
 
 use super::export::is_unfinished;
-use block_io::replace::OWNER_ONLY;
+use process::durable::OWNER_ONLY;
 
 /// The temporary file of an export. Dropping it removes the file, unless it was installed.
 #[derive(Debug)]

@@ -16,7 +16,7 @@ use super::draft::{Draft, NoDraft};
 use super::export::{check, export, fits};
 use super::{ExportError, Image, ImageError, Remains};
 use block_io::pass::Watcher;
-use block_io::replace::OWNER_ONLY;
+use process::durable::OWNER_ONLY;
 use process::locks::lock;
 
 /// The target of one export. One thread writes it, and another one may [abandon](Self::abandon) it.

@@ -13,12 +13,12 @@ use crate::error::{not_changed, not_opened};
 use crate::files::{is_taken, link, move_file, shred_file};
 use crate::wrapping::WrappingError;
 use crate::{DiskError, Root, crash};
-use block_io::replace::OWNER_ONLY;
 use keys::KeyError;
 use keys::locked::{self, LockedFile};
 use keys::ring::{KeyId, earlier_files, loaded_files, without_links};
 use manager::defaults;
 use manager::installed::{DiskFile, all_files};
+use process::durable::OWNER_ONLY;
 use process::small_file::{self, Content};
 
 /// A file with a key, in either form.

@@ -17,12 +17,11 @@ use crate::files::{is_empty_file, is_taken, write_new};
 use crate::systemd::State;
 use crate::wrapping::WrappingError;
 use crate::{DiskError, Host, key_place};
-use block_io::replace::OWNER_ONLY;
 use crypto::xts::XtsKey;
 use keys::generate::new_volume_key;
 use keys::locked::{self, LockedFile, RECOVERY_HEADING};
 use keys::ring::KeyId;
-use manager::durable::sync_folder_of;
+use process::durable::{OWNER_ONLY, sync_folder_of};
 use process::small_file;
 
 /// The arguments of `key lock`.

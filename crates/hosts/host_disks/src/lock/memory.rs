@@ -9,11 +9,11 @@ use super::key_files::{KeyFile, Ownership};
 use crate::error::not_changed;
 use crate::files::{is_taken, remove_file, shred_file};
 use crate::{DiskError, Host, Root, Service};
-use block_io::replace::{Draft, OWNER_ONLY};
 use crypto::xts::XtsKey;
 use keys::locked::{LENT_SUFFIX, host_key_file};
 use keys::ring::{KeyId, load_key};
 use manager::installed::all_files;
+use process::durable::{Draft, OWNER_ONLY};
 
 /// The open keys of a host.
 pub(super) struct Memory {

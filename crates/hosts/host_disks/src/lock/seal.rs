@@ -12,10 +12,10 @@ use uuid::Uuid;
 use super::{KeysInUse, LockError, Pcrs, SealError, Sealer};
 use crate::error::{not_changed, not_opened};
 use crate::{DiskError, Host, Root, crash};
-use block_io::replace::replace;
 use crypto::xts::XtsKey;
 use keys::ring::KeyId;
 use keys::wrapped::WrappedKey;
+use process::durable::replace;
 
 /// A host key in sealed form. Only root may read it, as a Tang server opens it for anyone.
 #[derive(Serialize, Deserialize)]

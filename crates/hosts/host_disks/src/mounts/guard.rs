@@ -10,7 +10,7 @@ use std::{fs, io};
 use super::{MountKind, WantedMount, wanted};
 use crate::Root;
 use block_device::mount_point::MountPoint;
-use block_io::replace::replace;
+use process::durable::replace;
 
 /// The guard of one host's mount points.
 pub struct Guard {

@@ -16,10 +16,10 @@ use super::{WRAPPING_SERVICE, WrappingError, in_targets, on_drive, with_own_defa
 use crate::error::{not_changed, not_opened};
 use crate::{DiskError, Host, Root, Service, crash};
 use backup::{Archive, Target, key_objects};
-use block_io::replace::replace;
 use keys::ring::KeyId;
 use manager::ManagerError;
 use manager::wrapped_keys::{self, archive};
+use process::durable::replace;
 
 /// The file with the [`Entries`].
 pub struct Ledger {

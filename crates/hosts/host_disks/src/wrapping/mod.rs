@@ -34,7 +34,6 @@ use crate::error::not_changed;
 use crate::files::{change_settings, is_key_in_file, is_taken, link, opens_folder, shred_file, write_new};
 use crate::{DiskError, Host, crash, lock};
 use admin::discovery::walk;
-use block_io::replace::{self, OWNER_ONLY};
 use crypto::xts::XtsKey;
 use keys::ring::{self, KeyId, KeyRing};
 use keys::saved::{self, new_wrapping_key};
@@ -43,6 +42,7 @@ use manager::defaults;
 use manager::settings_edit::Change;
 use manager::wrapped_keys::{self, WrappedKeys};
 use model::DiskName;
+use process::durable::{self, OWNER_ONLY};
 
 pub use evidence::{ArchiveEvent, is_key_lost, known_damage, note_archive, note_missing_archives};
 pub use unopened::{UnopenedBackup, unopened_backups};
@@ -220,7 +220,7 @@ fn write_key(host: &Host, file: &Path, key: &XtsKey) -> Result<(), DiskError> {
     fs::create_dir_all(dir).map_err(not_changed(dir))?;
     let stored = lock::stored_form(&host.root, file, saved::for_host(key)?.as_bytes())?;
     crash::point();
-    replace::replace(dir, &name, &stored).map_err(|error| not_changed(file)(error.into_parts().1))
+    durable::replace(dir, &name, &stored).map_err(|error| not_changed(file)(error.into_parts().1))
 }
 
 fn name_in_defaults(host: &Host, file: &Path) -> Result<(), DiskError> {

@@ -16,11 +16,11 @@ use admin::discovery::drive_dirs;
 use backup::{Archive, BackupError, Manifest, Target, TargetPlace, key_objects};
 use crypto::xts::XtsKey;
 use keys::ring::{KeyId, KeyRing, without_links};
-use manager::durable::sync_folder_of;
 use manager::installed::{self, DiskFile};
 use manager::operations::backup::Schedule;
 use manager::wrapped_keys::{self, WrappedKeys, archive, folder};
 use manager::{ManagerError, defaults};
+use process::durable::sync_folder_of;
 
 /// The outcome of [`wrap_all`].
 #[derive(Default)]

@@ -5,10 +5,10 @@ use std::path::Path;
 use super::{GoBackError, Obstacle, Release, Remedy};
 use host_disks::lock::{self, LockState};
 use host_disks::{Host, rekey, wrapping};
-use manager::durable::remove_durably;
 use manager::installed::{DISKS, DiskFile, disk_files};
 use manager::{Handle, ManagerError};
 use model::DiskName;
+use process::durable::remove_durably;
 use volume::Volume;
 
 pub fn obstacle(host: &Host, release: Release) -> Option<Obstacle> {

@@ -45,7 +45,6 @@ use uuid::Uuid;
 use crate::drive_reads::reads_nothing;
 use block_io::cache_seal;
 use block_io::disk::DiskState;
-use block_io::replace::ReplaceError;
 use block_io::request_queue::Target;
 use block_io::{Engine, EngineKind, Engines};
 use disk_format::layers::{LayerList, ServedStack, Stack};
@@ -54,6 +53,7 @@ use disk_format::{
     Superblock, VIEW_RECORD_FILE, keep_room_for_views, read_superblock, read_view_record, replace_view_record,
 };
 use model::{Checkpoint, FlushNumber, Incarnation, MemberState, NodeName, View, ViewNumber};
+use process::durable::ReplaceError;
 use process::locks::lock;
 use replication::message::{ROWS_MAX, Request};
 use replication::region::{Completeness, RegionIndex, Regions, Row};

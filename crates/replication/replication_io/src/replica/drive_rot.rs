@@ -14,8 +14,8 @@ use uuid::Uuid;
 
 use crate::measure::made_s;
 use admin::snapshots::now_s;
-use block_io::replace::replace;
 use model::{ROTTING_TIME_S, View};
+use process::durable::replace;
 use process::locks::{lock, try_lock};
 use tls::PeerNames;
 

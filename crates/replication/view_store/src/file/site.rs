@@ -10,7 +10,7 @@ use uuid::Uuid;
 use crate::ViewStoreError;
 use crate::record::RECORD_BYTES_MAX;
 use crate::site::{AllViews, RecordKind, SiteRecord, SiteStore};
-use block_io::replace::replace;
+use process::durable::replace;
 
 /// The store of a site in a folder on this machine.
 #[derive(Clone, Debug)]

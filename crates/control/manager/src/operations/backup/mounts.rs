@@ -13,10 +13,10 @@ use std::{env, fs};
 use sha2::{Digest, Sha256};
 
 use super::source;
-use crate::durable::is_mount_point;
 use crate::{Handle, ManagerError};
 use backup::{Archive, BackupError, Target, TargetPlace, snapshot_name};
 use model::{Snapshot, SnapshotName};
+use process::mount_table::is_mount_point;
 
 /// Fails if a target is a directory on a drive that is not mounted now.
 pub fn check_mounted(volume: &Handle, target: &Target) -> Result<(), ManagerError> {

@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{Bookmark, Filling};
-use crate::durable::move_durably;
 use crate::operations::Watcher;
 use crate::operations::create::{NewCopies, NewDisk, NewPlace, create, discard_empty_copies};
 use crate::operations::rename::rename;
@@ -19,6 +18,7 @@ use backup::{Backup, BackupError, BackupId, LostRanges, OnDamage};
 use crypto::xts::XtsKey;
 use disk_format::{LockMode, SectorSize, StateFile, StateKind, Store};
 use model::{DiskName, DriveClass, FailureMode, NewMember};
+use process::durable::move_durably;
 use view_store::ViewStoreError;
 use volume::{Creation, Volume};
 

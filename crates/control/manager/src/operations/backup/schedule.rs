@@ -14,9 +14,9 @@ use crate::settings::{self, Settings};
 use crate::{ManagerError, times};
 use backup::review::Check;
 use backup::{Retention, TargetPlace};
-use block_io::replace::OWNER_ONLY;
 use disk_format::{StateFile, StateKind};
 use keys::ring::KeyId;
+use process::durable::OWNER_ONLY;
 
 /// The value of the setting `backup`. `None` stands for `off`.
 #[derive(Clone, Debug)]

@@ -8,9 +8,9 @@ use std::path::Path;
 use crate::ManagerError;
 use crate::catalog::Catalog;
 use crate::collect::release;
-use crate::durable::move_durably;
 use disk_format::{LockMode, Store, StoreError};
 use model::SnapshotName;
+use process::durable::move_durably;
 
 /// Whether a snapshot is the newest one of the volume in `dir`, and the volume still has its content and size.
 pub(super) fn is_unchanged_since(dir: &Path, name: &SnapshotName) -> Result<bool, ManagerError> {

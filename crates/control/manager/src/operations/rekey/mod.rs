@@ -37,12 +37,12 @@ use super::{Unwatched, Watcher, rename};
 use crate::catalog::{Catalog, FolderCatalog, Life};
 use crate::collect::{collect_or_warn, release};
 use crate::copies::count::good_copies;
-use crate::durable::is_mount_point;
 use crate::folder_snapshots::Unserved;
 use crate::{Handle, Kind, ManagerError, Replicated, wrapped_keys};
 use admin::snapshots::{SnapshotEdit, SnapshotFailure, Snapshots};
 use disk_format::{Cipher, Claims, LockMode, Store};
 use model::{DiskName, Member, MemberState, OriginSource, SnapshotName, Tickets, View};
+use process::mount_table::is_mount_point;
 use view_store::ViewStoreError;
 use volume::Volume;
 

@@ -22,10 +22,11 @@ use uuid::Uuid;
 
 use crate::ManagerError;
 use crate::catalog::{Catalog, FolderCatalog, Need};
-use crate::durable::{is_mount_point, move_durably, remove_durably};
 use crate::installed::is_same;
 use disk_format::layers::read_list;
 use disk_format::{Store, kept_folder, origin_link, read_superblock};
+use process::durable::{move_durably, remove_durably};
+use process::mount_table::is_mount_point;
 use volume::origin::parent_folder;
 
 /// The move of a volume's folder. Both paths are absolute, and contain no links.

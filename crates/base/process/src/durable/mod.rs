@@ -5,7 +5,9 @@ use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+mod draft;
+
+pub use draft::{Draft, OWNER_ONLY, ReplaceError, replace};
 
 /// Renames a file or folder, and flushes the folders of both names.
 pub fn move_durably(from: &Path, to: &Path) -> io::Result<()> {
@@ -28,20 +30,6 @@ pub fn sync_folder_of(path: &Path) -> io::Result<()> {
     let absolute = std::path::absolute(path)?;
     let folder = absolute.parent().unwrap_or(&absolute);
     File::open(folder)?.sync_all()
-}
-
-/// Whether a file system is mounted on a folder, so that the folder cannot be renamed.
-pub fn is_mount_point(dir: &Path) -> bool {
-    // Only this attribute shows a bind mount within one file system.
-    if let Ok(status) = statx(CWD, dir, AtFlags::empty(), StatxFlags::empty())
-        && status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)
-    {
-        return true;
-    }
-    match (dir.metadata(), dir.join("..").metadata()) {
-        (Ok(own), Ok(above)) => own.dev() != above.dev(),
-        _ => false,
-    }
 }
 
 /// Removes a file with a key, as [`remove_durably`] does, and then overwrites its blocks unless it has another name. A
