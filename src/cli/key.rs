@@ -8,10 +8,8 @@ pub(super) mod saved_file;
 mod watch;
 pub(super) mod wrapping;
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::io::Write;
+use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
@@ -22,6 +20,7 @@ use super::{CliError, cluster, output, usage};
 use keys::generate::{self, KeyRequest, Namespace, PvcLabel};
 use manager::VolumeOptions;
 use manager::options::{is_in_cluster, namespace_source};
+use process::durable::{self, Access};
 
 #[derive(Subcommand)]
 pub enum KeyCommand {
@@ -138,29 +137,9 @@ fn generate(args: GenerateArgs) -> Result<(), CliError> {
     match &args.output {
         Some(path) => {
             let stored = host_disks::lock::stored_form(&this_host().root, path, manifest.as_bytes())?;
-            write_new(path, &stored).map_err(|source| CliError::KeyFile { path: path.clone(), source })
+            let written = durable::create(path, Access::PRIVATE, |file| file.write_all(&stored));
+            written.map_err(|source| CliError::KeyFile { path: path.clone(), source })
         }
         None => output::print(&manifest),
-    }
-}
-
-/// Writes a manifest durably to a new file that only its owner can read. Leaves no file behind if that fails.
-fn write_new(path: &Path, manifest: &[u8]) -> io::Result<()> {
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-    let written = write_durably(&mut file, path, manifest);
-    if written.is_err() {
-        let _ = fs::remove_file(path);
-    }
-    written
-}
-
-fn write_durably(file: &mut File, path: &Path, manifest: &[u8]) -> io::Result<()> {
-    file.write_all(manifest)?;
-    file.sync_all()?;
-    // After a power cut a volume must not be there without its key. But a user may write to a folder, and not read it.
-    let folder = std::path::absolute(path)?.with_file_name("");
-    match File::open(folder) {
-        Ok(folder) => folder.sync_all(),
-        Err(_) => Ok(()),
     }
 }

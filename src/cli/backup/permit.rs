@@ -1,8 +1,6 @@
 //! `sealblk backup permit`: makes the file with which a node signs backups without the disk's key.
 
-use std::fs::OpenOptions;
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -11,6 +9,7 @@ use crate::cli::disk_args::{DiskArg, VolumeArgs};
 use crate::cli::{CliError, output, usage};
 use backup::BackupPermit;
 use manager::operations::backup::issue_permit;
+use process::durable::{self, Access};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -34,8 +33,7 @@ Then, on a node with a copy of the disk:
 pub fn run(args: &PermitArgs) -> Result<(), CliError> {
     let volume = args.volume.resolve_content(&args.disk.disk)?;
     let text = output::json(&issue_permit(&volume)?);
-    let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&args.output);
-    let written = created.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()));
+    let written = durable::create(&args.output, Access::PRIVATE, |file| file.write_all(text.as_bytes()));
     written.map_err(|source| CliError::Open { path: args.output.clone(), source })?;
     output::show(&format!("wrote a permit for the backups of {volume} to {}\n", args.output.display()))
 }

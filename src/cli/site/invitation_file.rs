@@ -1,15 +1,14 @@
 //! Writes an invitation to a file or a pipe, and reads it from a file, a pipe or a terminal.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, IsTerminal, Read, Write};
 use std::os::fd::AsFd;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use crate::cli::disk::host::this_host;
 use crate::cli::key::saved_file;
 use crate::cli::{CliError, output};
-use process::durable::OWNER_ONLY;
+use process::durable::{self, Access};
 use process::small_file::Content;
 use site_setup::SiteError;
 use site_setup::invitation::{END, Invitation};
@@ -28,12 +27,8 @@ pub fn write(invitation: &Invitation, file: Option<&Path>) -> Result<(), CliErro
         }
         return Ok(());
     };
-    let write_new = || {
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(OWNER_ONLY).open(path)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()
-    };
-    write_new().map_err(|source| SiteError::File { path: path.to_owned(), source })?;
+    let written = durable::create(path, Access::PRIVATE, |file| file.write_all(text.as_bytes()));
+    written.map_err(|source| SiteError::File { path: path.to_owned(), source })?;
     output::show(&format!("{} invites {}. {secret}.\n", path.display(), invitation.node))
 }
 

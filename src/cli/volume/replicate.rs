@@ -3,9 +3,7 @@
 //! For a disk that is named by its name, the command also writes the volume's id into the settings. That comes last,
 //! and the same command finishes what an interrupted one has begun.
 
-use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -24,7 +22,7 @@ use manager::copies::replicate::{Replication, drive_for_copy};
 use manager::installed::{DiskFile, VOLUMES};
 use manager::{DiskRef, Handle, ViewPlace, defaults, drive_class, in_cluster, settings};
 use model::{DiskName, FailureMode, NewMember};
-use process::durable::{Draft, OWNER_ONLY};
+use process::durable::{Access, Draft, Ownership, ReplaceError};
 use replication_io::copy::recorded_view;
 use replication_io::replica::leftover::copies_in;
 use view_store::ClusterVolume;
@@ -222,17 +220,13 @@ fn write_id(file: &Path, id: Uuid, root: &Path) -> io::Result<()> {
         let is_dir = line.strip_prefix(b"dir").is_some_and(|rest| rest.trim_ascii_start().starts_with(b":"));
         text.extend_from_slice(if is_dir { setting.as_bytes() } else { line });
     }
-    let fill = |new: &mut fs::File| {
-        fchown(&*new, Some(old.uid()), Some(old.gid()))?;
-        new.set_permissions(old.permissions())?;
-        new.write_all(&text)
-    };
+    let access = Access::Owned(Ownership::of(&old));
     let (dir, name) = (file.parent().unwrap_or(&file), file.file_name().unwrap_or_default().to_string_lossy());
-    let mut draft = Draft::write(dir, &name, OWNER_ONLY, fill).map_err(|error| error.into_parts().1)?;
+    let mut draft = Draft::write(dir, &name, access, |new| new.write_all(&text)).map_err(ReplaceError::into_source)?;
     if !DiskFile::read(draft.new_path()).is_ok_and(|disk| disk.id == Some(id) && disk.dir.is_none()) {
         return Err(io::Error::other("write `dir: FOLDER` on a line of its own"));
     }
-    draft.sync().and_then(|()| draft.install()).map_err(|error| error.into_parts().1)
+    draft.sync().and_then(|()| draft.install()).map_err(ReplaceError::into_source)
 }
 
 /// How long a node may take to create its copy.

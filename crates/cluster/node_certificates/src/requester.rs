@@ -35,7 +35,7 @@ use kubernetes::name::Namespace;
 use kubernetes::{self, Access, ConnectError};
 use model::NodeName;
 use process::backoff::Backoff;
-use process::durable::{Draft, OWNER_ONLY, ReplaceError};
+use process::durable::{self, Draft, ReplaceError};
 use process::small_file::{self, PEM_MEBIBYTES_MAX, as_plain_pem};
 use tls::authority::{AuthorityError, Life, SigningRequest};
 use tls::{self, FilesError, NodeIdentity, TlsPaths};
@@ -375,7 +375,7 @@ impl Requester {
     }
 
     fn draft(&self, name: &str, content: &[u8]) -> Result<Draft, ReplaceError> {
-        Draft::write(&self.options.folder, name, OWNER_ONLY, |file| file.write_all(content))
+        Draft::write(&self.options.folder, name, durable::Access::PRIVATE, |file| file.write_all(content))
     }
 
     fn requests(&self) -> Api<CertificateSigningRequest> {

@@ -1,14 +1,12 @@
 //! Changes single settings in a file. The other lines, the comments, the owner and the permissions stay.
 
-use std::fs::File;
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
 use crate::settings;
-use process::durable::{Draft, OWNER_ONLY};
+use process::durable::{Access, Draft, Ownership, ReplaceError};
 
 /// The new value of one setting.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,8 +61,8 @@ impl Change {
 /// Makes all changes at one instant, durably.
 pub fn rewrite(file: &Path, changes: &[Change]) -> io::Result<()> {
     let mut draft = write_draft(file, changes)?;
-    draft.sync().map_err(|error| error.into_parts().1)?;
-    draft.install().map_err(|error| error.into_parts().1)
+    draft.sync().map_err(ReplaceError::into_source)?;
+    draft.install().map_err(ReplaceError::into_source)
 }
 
 /// Fails if [`rewrite`] would fail, and leaves the file as it is.
@@ -77,14 +75,10 @@ fn write_draft(file: &Path, changes: &[Change]) -> io::Result<Draft> {
     let file = file.canonicalize()?;
     let metadata = file.metadata()?;
     let text = changed_text(&settings::read_content(&file)?, changes);
-    let fill = |new: &mut File| {
-        fchown(&*new, Some(metadata.uid()), Some(metadata.gid()))?;
-        new.set_permissions(metadata.permissions())?;
-        new.write_all(&text)
-    };
+    let access = Access::Owned(Ownership::of(&metadata));
     let dir = file.parent().unwrap_or(&file);
     let name = file.file_name().unwrap_or_default().to_string_lossy();
-    let draft = Draft::write(dir, &name, OWNER_ONLY, fill).map_err(|error| error.into_parts().1)?;
+    let draft = Draft::write(dir, &name, access, |new| new.write_all(&text)).map_err(ReplaceError::into_source)?;
 
     // YAML has other ways to write a setting than one line that begins with its name.
     let written = settings::read(draft.new_path());

@@ -19,7 +19,7 @@ use super::{
 use block_io::size;
 use block_io::sums::LENGTH_BYTES_MAX;
 use model::{Layer, Origin};
-use process::durable::{Draft, OWNER_ONLY};
+use process::durable::{Access, Draft, sync_folder_of};
 
 /// The folder and the data of a volume, both locked exclusively.
 #[derive(Debug)]
@@ -71,7 +71,7 @@ pub fn create(
     lock(&folder, LockMode::Exclusive, dir)?;
     clear_interrupted(dir)?;
 
-    let mut new_superblock = Draft::write(dir, SUPERBLOCK_FILE, OWNER_ONLY, |file| {
+    let mut new_superblock = Draft::write(dir, SUPERBLOCK_FILE, Access::PRIVATE, |file| {
         file.write_all(&superblock.render_with(&list, has_sums))
     })?;
     new_superblock.sync()?;
@@ -114,7 +114,7 @@ pub fn create(
             make_first_layer(dir, has_sums)?;
         }
         new_superblock.install()?;
-        sync_parent(dir)
+        sync_folder_of(dir).map_err(StoreError::io(dir, "sync the directory above"))
     };
     if let Err(error) = finish() {
         if origin.is_some() {
@@ -232,17 +232,6 @@ fn new_sparse_file(path: &Path, size_bytes: u64) -> io::Result<()> {
 
 fn sync(folder: &File, dir: &Path) -> Result<(), StoreError> {
     folder.sync_all().map_err(StoreError::io(dir, "sync"))
-}
-
-fn sync_parent(dir: &Path) -> Result<(), StoreError> {
-    let sync = || {
-        let absolute = std::path::absolute(dir)?;
-        match absolute.parent() {
-            Some(parent) => File::open(parent)?.sync_all(),
-            None => Ok(()),
-        }
-    };
-    sync().map_err(StoreError::io(dir, "sync the directory above"))
 }
 
 #[cfg(test)]

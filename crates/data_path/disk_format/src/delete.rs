@@ -20,6 +20,7 @@ use super::{
     DATA_FILE, LockHolder, LockMode, SUPERBLOCK_FILE, Store, StoreError, Superblock, layers, lock, open_data,
     open_folder, origin_link, read_record, read_superblock, superblock_file,
 };
+use process::durable;
 
 /// What the folder of a volume says of the volume's family, also while the volume is being deleted.
 pub struct FolderRecord {
@@ -163,9 +164,9 @@ pub fn keep_for_clones(dir: &Path) -> Result<PathBuf, StoreError> {
         let taken = io::Error::other(format!("{} has another copy of this volume: delete that first", kept.display()));
         return Err(StoreError::io(&dir, "move")(taken));
     }
-    fs::rename(&dir, &kept).map_err(StoreError::io(&dir, "move"))?;
+    let renamed = durable::rename(&dir, &kept).map_err(StoreError::io(&dir, "move"))?;
     let above = kept.parent().unwrap_or(&kept);
-    sync(&open_folder(above)?, above)?;
+    renamed.sync(&open_folder(above)?).map_err(StoreError::io(above, "sync"))?;
     Ok(kept)
 }
 

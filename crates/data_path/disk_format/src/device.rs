@@ -12,7 +12,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use super::{DATA_FILE, StoreError};
-use process::durable::{Draft, OWNER_ONLY};
+use process::durable::{Access, replace_with};
 
 /// The identifiers of a block device, by their kind. There may be none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -164,12 +164,11 @@ pub fn record(dir: &Path, data: &File) -> Result<(), StoreError> {
             Ok(())
         }
         Some(identity) => {
-            let mut draft = Draft::write(dir, DEVICE_FILE, OWNER_ONLY, |file| {
+            let fill = |file: &mut File| {
                 crate::give_to_owner(dir, file);
                 file.write_all(identity.render().as_bytes())
-            })?;
-            draft.sync()?;
-            Ok(draft.install()?)
+            };
+            Ok(replace_with(dir, DEVICE_FILE, Access::PRIVATE, fill)?)
         }
         None => Ok(()),
     }

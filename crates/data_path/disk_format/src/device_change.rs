@@ -3,7 +3,7 @@
 //! A wrong device would be overwritten by the guest, and an outdated copy would lose its last writes. So the new device is
 //! first [compared](DeviceChange::compare) with the old device, or else with the volume's sums.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::os::unix::fs::{FileExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
@@ -13,6 +13,7 @@ use super::{DATA_FILE, LockMode, StoreError, delete, layers, lock, lock_folder, 
 use super::{read_superblock, sums};
 use block_io::pass::{JobKind, Watcher};
 use block_io::sums::{BLOCK_BYTES, StoredSums};
+use process::durable;
 
 /// A change of a volume's device that is not made yet. The volume and both devices are locked.
 pub struct DeviceChange {
@@ -99,12 +100,12 @@ impl DeviceChange {
             // The link's owner gets the volume's new files. Only root may set it, and others have no need to.
             let _ = std::os::unix::fs::lchown(&draft, Some(old.uid()), Some(old.gid()));
         }
-        fs::rename(&draft, &link).map_err(StoreError::io(&link, "replace"))?;
-        self.sync_folder()?;
+        let renamed = durable::rename(&draft, &link).map_err(StoreError::io(&link, "replace"))?;
+        renamed.sync(&self.folder).map_err(StoreError::io(&self.dir, "sync"))?;
         crate::links::name_own(&self.dir, read_superblock(&self.dir)?.id);
         layers::folder::remove_file(&self.dir.join(DEVICE_FILE))?;
         device::record(&self.dir, &self.new.file)?;
-        self.sync_folder()
+        self.folder.sync_all().map_err(StoreError::io(&self.dir, "sync"))
     }
 
     /// Reads all blocks of the new device. `is_equal` returns `None` for a block that it cannot judge.
@@ -139,10 +140,6 @@ impl DeviceChange {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
             opened => opened.map_err(StoreError::io(&link, "read the checksums of")),
         }
-    }
-
-    fn sync_folder(&self) -> Result<(), StoreError> {
-        self.folder.sync_all().map_err(StoreError::io(&self.dir, "sync"))
     }
 }
 

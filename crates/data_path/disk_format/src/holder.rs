@@ -11,7 +11,7 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use process::durable::{Draft, OWNER_ONLY, ReplaceError};
+use process::durable::{Access, ReplaceError, replace_unsynced};
 
 /// The process that holds the lock of a volume. Dropping the value that [`record`](Self::record) returned removes the
 /// file.
@@ -41,8 +41,7 @@ impl LockHolder {
             start_time(pid).map_err(|source| LockHolderError { action: "write", path: path.clone(), source })?;
         // Without a sync: after a power loss, the process is gone, too.
         let line = format!("{pid} {started}\n");
-        let written = Draft::write(dir, HOLDER_FILE, OWNER_ONLY, |file| write(file, line.as_bytes()))
-            .and_then(|mut note| note.install());
+        let written = replace_unsynced(dir, HOLDER_FILE, Access::PRIVATE, |file| write(file, line.as_bytes()));
         let note = match written.map_err(ReplaceError::into_parts) {
             Ok(()) => Some(path),
             Err((_, full)) if matches!(full.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {

@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 use super::{StoreError, checksum};
 use model::Layer;
-use process::durable::{Draft, OWNER_ONLY};
+use process::durable::{Access, replace_with};
 
 /// The record that a clone needs one snapshot of its parent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,13 +89,11 @@ impl HoldFolder {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             made => give(&made.and_then(|()| File::open(&self.0)).map_err(StoreError::io(&self.0, "create"))?),
         }
-        let mut draft = Draft::write(&self.0, &hold.clone.to_string(), OWNER_ONLY, |file| {
+        replace_with(&self.0, &hold.clone.to_string(), Access::PRIVATE, |file| {
             give(file);
             file.write_all(&checksum::render_line(hold))?;
             writeln!(file)
         })?;
-        draft.sync()?;
-        draft.install()?;
         above.sync_all().map_err(StoreError::io(&self.0, "sync"))
     }
 

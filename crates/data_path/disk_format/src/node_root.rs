@@ -25,6 +25,7 @@ use uuid::Uuid;
 
 use crate::{StoreError, with_node_reserve};
 use model::{DriveId, DriveName, FormerCopy};
+use process::durable::{self, sync_folder};
 
 /// The name of the folder below which drives are mounted. No disk can have this name.
 pub const DRIVES: &str = "_drives";
@@ -138,7 +139,7 @@ impl RootLink {
             RootLink::Copy { volume, drive } => (copy_dir(root, *volume), format!("{IDS}/{}/{volume}", drive.0)),
             RootLink::Drive(KnownDrive { id, name, is_barred }) => {
                 fs::create_dir_all(root.join(IDS))?;
-                File::open(root.join(DRIVES))?.sync_all()?;
+                sync_folder(&root.join(DRIVES))?;
                 let dead_end = root.join(IDS).join(BARRED);
                 if !dead_end.is_symlink() {
                     with_node_reserve(root, || symlink(BARRED, &dead_end))?;
@@ -148,13 +149,13 @@ impl RootLink {
             }
         };
         let draft = link.with_file_name(".link.new");
-        with_node_reserve(root, || {
+        let renamed = with_node_reserve(root, || {
             // Only a crash leaves a draft.
             let _ = fs::remove_file(&draft);
             symlink(&target, &draft)?;
-            fs::rename(&draft, &link)
+            durable::rename(&draft, &link)
         })?;
-        File::open(link.with_file_name("."))?.sync_all()
+        renamed.sync(&File::open(link.with_file_name("."))?)
     }
 }
 

@@ -21,7 +21,7 @@ use rustix::io::Errno;
 use super::layers::is_unreadable;
 use super::reserve::{Reserve, RoomError, Share, allocate};
 use super::{checksum, damage_notes, give_to_owner};
-use process::durable::{Draft, OWNER_ONLY, ReplaceError};
+use process::durable::{Access, OWNER_ONLY, ReplaceError, replace_with, sync_folder};
 
 /// Opens a file for reading, with these further flags. A new access time would wait for a hung drive, even in a read from the
 /// cache or by an `io_uring`.
@@ -116,7 +116,7 @@ impl RecordFile<'_> {
     pub(crate) fn refresh_spare(&self) {
         let Some(content) = self.read().ok().filter(|content| checksum::verify(content).is_ok()) else { return };
         // An earlier process may have ended in the middle of an exchange.
-        if self.read_spare().as_ref() != Some(&content) && self.sync_folder().is_ok() {
+        if self.read_spare().as_ref() != Some(&content) && sync_folder(self.dir).is_ok() {
             self.copy_to_spare(&content);
         }
     }
@@ -149,14 +149,12 @@ impl RecordFile<'_> {
     }
 
     fn replace_by_new_file(&self, content: &[u8]) -> Result<(), ReplaceError> {
-        let mut draft = Draft::write(self.dir, self.name, OWNER_ONLY, |file| {
+        replace_with(self.dir, self.name, Access::PRIVATE, |file| {
             give_to_owner(self.dir, file);
             // It may become the spare, and then has to take a record that is a little longer.
             allocate(file, (content.len() + GROWTH_BYTES) as u64)?;
             file.write_all(content)
-        })?;
-        draft.sync()?;
-        draft.install()
+        })
     }
 
     fn replace_by_spare(&self, content: &[u8]) -> Result<(), ReplaceError> {
@@ -167,7 +165,7 @@ impl RecordFile<'_> {
 
     fn write_spare(&self, content: &[u8]) -> io::Result<()> {
         // An earlier process may have ended in the middle of an exchange.
-        self.sync_folder()?;
+        sync_folder(self.dir)?;
         self.fill_spare(content)?.sync_all()
     }
 
@@ -198,7 +196,7 @@ impl RecordFile<'_> {
             }
             exchanged => exchanged?,
         }
-        self.sync_folder()
+        sync_folder(self.dir)
     }
 
     fn open_spare(&self) -> io::Result<File> {
@@ -207,10 +205,6 @@ impl RecordFile<'_> {
         let spare = options.open(self.spare_path())?;
         give_to_owner(self.dir, &spare);
         Ok(spare)
-    }
-
-    fn sync_folder(&self) -> io::Result<()> {
-        File::open(self.dir)?.sync_all()
     }
 }
 

@@ -49,7 +49,7 @@ use super::damage_notes;
 use super::reserve::{RoomError, allocate_whole};
 pub use error::RegionTableError;
 pub use merge::MergedTable;
-use process::durable::{Draft, OWNER_ONLY, ReplaceError};
+use process::durable::{Access, replace_with};
 
 /// The open region table of a copy. Its owner must also hold the folder's [`Store`](super::Store) exclusively.
 #[derive(Debug)]
@@ -79,19 +79,15 @@ impl RegionTableFile {
         if path.symlink_metadata().is_ok() {
             return Err(RegionTableError::Exists { path });
         }
-        let make = || {
-            let mut draft = Draft::write(dir, REGIONS_FILE, OWNER_ONLY, |file| {
-                crate::give_to_owner(dir, file);
-                file.set_len(table_bytes(count))?;
-                for place in HEADER_PLACES {
-                    file.write_all_at(&header.to_block(place), offset_of(place))?;
-                }
-                Ok(())
-            })?;
-            draft.sync()?;
-            draft.install()
+        let fill = |file: &mut File| {
+            crate::give_to_owner(dir, file);
+            file.set_len(table_bytes(count))?;
+            for place in HEADER_PLACES {
+                file.write_all_at(&header.to_block(place), offset_of(place))?;
+            }
+            Ok(())
         };
-        make().map_err(|error: ReplaceError| {
+        replace_with(dir, REGIONS_FILE, Access::PRIVATE, fill).map_err(|error| {
             let (path, source) = error.into_parts();
             RegionTableError::Io { action: "make", path, source }
         })?;

@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 
 use super::{Store, give_to_owner, with_reserve};
 use model::Layer;
-use process::durable::OWNER_ONLY;
+use process::durable::{OWNER_ONLY, sync_folder};
 
 impl Store {
     /// Durably appends stored bytes of the copy to the file.
@@ -46,7 +46,7 @@ fn append(dir: &Path, record: &[u8]) -> io::Result<()> {
     let end = length.next_multiple_of(LINE_BYTES as u64);
     file.write_all_at(record, end).inspect_err(|_| _ = file.set_len(length))?;
     file.sync_data()?;
-    if length == 0 { File::open(dir)?.sync_all() } else { Ok(()) }
+    if length == 0 { sync_folder(dir) } else { Ok(()) }
 }
 
 /// Whether a file was written so lately that the next record belongs to the same incident.

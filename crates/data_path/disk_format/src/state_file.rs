@@ -3,10 +3,10 @@
 //! No volume needs such a file to be read. So a file that is missing or damaged is no error, and has no value.
 
 use std::ffi::OsStr;
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File};
 use std::io::{self, Write};
 use std::marker::PhantomData;
-use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 
 use crate::layers::folder::allocated_bytes;
 use crate::{checksum, give_to_owner};
-use process::durable::{Draft, OWNER_ONLY, ReplaceError};
+use process::durable::{Access, OWNER_ONLY, ReplaceError, replace_unsynced, replace_with, sync_folder};
 
 /// The file for a value of the type `T`. Only one caller at a time may write it.
 pub struct StateFile<T> {
@@ -60,7 +60,7 @@ impl<T: Serialize + DeserializeOwned> StateFile<T> {
     pub fn write(&self, value: &T) -> io::Result<()> {
         match self.kind {
             StateKind::Report | StateKind::DurableReport => self.replace(&serde_json::to_vec(value)?, READABLE_BY_ALL),
-            StateKind::Record => self.replace(&checksum::render_line(value), OWNER_ONLY),
+            StateKind::Record => self.replace(&checksum::render_line(value), Access::PRIVATE),
             StateKind::RecordInPlace => {
                 // A power cut may keep a new content with the old length. So the length seldom changes.
                 let mut content = checksum::render_line(value);
@@ -86,7 +86,7 @@ impl<T: Serialize + DeserializeOwned> StateFile<T> {
         let _ = fs::remove_file(self.path.with_added_extension("new"));
         match fs::remove_file(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            Ok(()) if self.is_durable() => File::open(self.dir())?.sync_all(),
+            Ok(()) if self.is_durable() => sync_folder(self.dir()),
             removed => removed,
         }
     }
@@ -112,22 +112,20 @@ impl<T: Serialize + DeserializeOwned> StateFile<T> {
         }
     }
 
-    fn replace(&self, content: &[u8], mode: u32) -> io::Result<()> {
+    fn replace(&self, content: &[u8], access: Access) -> io::Result<()> {
         let name = self.path.file_name().and_then(OsStr::to_str).ok_or(io::ErrorKind::InvalidFilename)?;
         let fill = |file: &mut File| {
-            if mode == READABLE_BY_ALL {
-                // The umask of a service would keep other services from reading.
-                file.set_permissions(Permissions::from_mode(mode))?;
-            } else {
+            if self.kind == StateKind::Record {
                 give_to_owner(self.dir(), file);
             }
             file.write_all(content)
         };
-        let mut draft = Draft::write(self.dir(), name, mode, fill).map_err(ReplaceError::into_source)?;
-        if self.is_durable() {
-            draft.sync().map_err(ReplaceError::into_source)?;
-        }
-        draft.install().map_err(ReplaceError::into_source)
+        let replaced = if self.is_durable() {
+            replace_with(self.dir(), name, access, fill)
+        } else {
+            replace_unsynced(self.dir(), name, access, fill)
+        };
+        replaced.map_err(ReplaceError::into_source)
     }
 
     fn overwrite(&self, mut content: Vec<u8>) -> io::Result<()> {
@@ -151,7 +149,8 @@ impl<T: Serialize + DeserializeOwned> StateFile<T> {
 }
 
 const SECTOR_BYTES: usize = 512;
-const READABLE_BY_ALL: u32 = 0o644;
+/// The umask of a service would keep other services from reading.
+const READABLE_BY_ALL: Access = Access::Exactly(0o644);
 /// The largest file is upkeep's report, which grows with the volumes of a site.
 const FILE_MEBIBYTES_MAX: u64 = 64;
 

@@ -25,7 +25,7 @@ use block_io::Errno;
 use block_io::file::BlockFile;
 use block_io::sums::{Content, Holding, LENGTH_BYTES_MAX, OnUnproven, Rules, SumFiles};
 use model::AcceptedBlocks;
-use process::durable::OWNER_ONLY;
+use process::durable::{OWNER_ONLY, sync_folder};
 
 /// The feature flag of a `volume.json` whose copy has sums.
 pub const FEATURE: &str = "sums";
@@ -260,7 +260,7 @@ fn beside(path: &Path, suffix: &str) -> PathBuf {
 }
 
 fn sync_folder_of(path: &Path) -> io::Result<()> {
-    File::open(path.parent().unwrap_or(path))?.sync_all()
+    sync_folder(path.parent().unwrap_or(path))
 }
 
 const MAP: &str = "sums";

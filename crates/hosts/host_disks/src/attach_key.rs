@@ -90,7 +90,7 @@ impl DiskKey {
         let dir = file.parent().unwrap_or(file);
         let name = file.file_name().unwrap_or_default().to_string_lossy();
         crash::point();
-        replace(dir, &name, &stored).map_err(|error| not_changed(file)(error.into_parts().1))
+        replace(dir, &name, &stored).map_err(|error| not_changed(file)(error.into_source()))
     }
 
     /// Removes the file that [`write_file`](Self::write_file) has made.

@@ -1,8 +1,8 @@
 //! Questions about the files of a disk, and changes to them that survive a power cut.
 
-use std::fs::{self, OpenOptions};
+use std::fs;
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 
@@ -16,7 +16,7 @@ use keys::generate::disk_key_manifest;
 use keys::{Cluster, KeySource};
 use manager::settings_edit::{self, Change};
 use model::DiskName;
-use process::durable::{OWNER_ONLY, move_durably, remove_durably, shred, sync_folder_of};
+use process::durable::{self, Access, OWNER_ONLY, move_durably, remove_durably, shred, sync_folder_of};
 
 /// Whether a file or a living socket has this path. A path on a failing drive counts as taken.
 pub fn is_taken(path: &Path) -> bool {
@@ -42,18 +42,10 @@ pub fn are_links_of_one_file(one: &Path, other: &Path) -> bool {
 /// Writes a file that does not exist yet. After an error there is no new file.
 pub fn write_new(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     crash::point();
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
-    crash::point();
-    let mut write = || {
-        file.write_all(content)?;
-        file.sync_all()?;
-        sync_folder_of(path)
-    };
-    let written = write();
-    if written.is_err() {
-        let _ = fs::remove_file(path);
-    }
-    written
+    durable::create(path, Access::AtMost(mode), |file| {
+        crash::point();
+        file.write_all(content)
+    })
 }
 
 /// Removes a file, if it exists.

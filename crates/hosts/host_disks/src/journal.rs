@@ -32,7 +32,7 @@ use crate::{DiskError, Root, crash};
 use manager::installed::all_files;
 use manager::operations::rename::FolderMove;
 use model::{DiskName, DriveClass};
-use process::durable::{replace, sync_folder_of};
+use process::durable::{ReplaceError, replace, sync_folder_of};
 
 /// The journal of a host. Only the holder of a name's lock may change the records for that name.
 pub(crate) struct Journal<'a> {
@@ -164,7 +164,7 @@ impl Journal<'_> {
             let _folder = self.lock_folder()?;
             DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
             sync_folder_of(&dir)?;
-            replace(&dir, &format!("{name}.{suffix}"), &content).map_err(|error| error.into_parts().1)
+            replace(&dir, &format!("{name}.{suffix}"), &content).map_err(ReplaceError::into_source)
         };
         store().map_err(not_changed(&dir))
     }

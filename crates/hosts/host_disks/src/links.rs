@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::io::Write;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
@@ -9,7 +10,7 @@ use crate::error::not_changed;
 use crate::{DiskError, Host};
 use disk_format::links::{LIST, LinkList, add_line, line_of_folder, line_of_link};
 use disk_format::{DATA_FILE, read_superblock};
-use process::durable::Draft;
+use process::durable::{Access, replace_with};
 
 /// Makes the list, unless the host has one. It guards the folders of the disks and copies, and names the links that are there.
 pub fn begin(host: &Host) -> Result<(), DiskError> {
@@ -20,15 +21,8 @@ pub fn begin(host: &Host) -> Result<(), DiskError> {
     let mut lines: BTreeSet<String> = guarded.iter().flat_map(|folder| links_below(folder, DEPTH)).collect();
     lines.extend(guarded.iter().map(|folder| line_of_folder(folder)));
     let text: String = lines.iter().map(|line| format!("{line}\n")).collect();
-    let write = || {
-        let mut draft = Draft::write(dir, "links", 0o644, |file| {
-            std::io::Write::write_all(file, text.as_bytes())?;
-            file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o644))
-        })?;
-        draft.sync()?;
-        draft.install()
-    };
-    write().map_err(|error| not_changed(&file)(error.into_parts().1))
+    let written = replace_with(dir, "links", Access::Exactly(0o644), |new| new.write_all(text.as_bytes()));
+    written.map_err(|error| not_changed(&file)(error.into_source()))
 }
 
 /// Guards the folder of a volume that a person makes a disk of this host. A link to a block device is taken as meant.

@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 use crate::SiteError;
 use crate::error::of_file;
 use host_disks::Root;
-use process::durable::{Draft, ReplaceError, sync_folder_of};
+use process::durable::{Access, Draft, ReplaceError, sync_folder_of};
 use process::small_file;
 
 /// The paths of a site's files on one host.
@@ -185,14 +185,13 @@ impl NewFile<'_> {
         let dir = self.path.parent().expect("the paths of a site are absolute");
         let name = self.path.file_name().expect("the paths of a site name files").to_string_lossy();
         let fill = |file: &mut File| -> io::Result<()> {
-            file.set_permissions(Permissions::from_mode(self.mode))?;
             if let Some(owner) = owner {
                 fchown(&*file, Some(owner.uid.as_raw()), Some(owner.gid.as_raw()))?;
             }
             file.write_all(self.content)?;
             file.sync_all()
         };
-        Draft::write(dir, &name, self.mode, fill)
+        Draft::write(dir, &name, Access::Exactly(self.mode), fill)
     }
 }
 

@@ -23,7 +23,7 @@ use zeroize::Zeroizing;
 
 use super::authority::{Authority, AuthorityError, Life};
 use super::peer::is_node_name;
-use process::durable::{Draft, OWNER_ONLY, ReplaceError};
+use process::durable::{Access, OWNER_ONLY, replace_with};
 
 /// A node that needs a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -192,12 +192,8 @@ fn read(path: &Path) -> Result<Option<Zeroizing<String>>, BootstrapError> {
 }
 
 fn write(folder: &Path, name: &str, content: &str, mode: u32) -> Result<(), BootstrapError> {
-    let write = || {
-        let mut draft = Draft::write(folder, name, mode, |file| file.write_all(content.as_bytes()))?;
-        draft.sync()?;
-        draft.install()
-    };
-    write().map_err(|error: ReplaceError| {
+    let written = replace_with(folder, name, Access::AtMost(mode), |file| file.write_all(content.as_bytes()));
+    written.map_err(|error| {
         let (path, source) = error.into_parts();
         BootstrapError::File { path, source }
     })

@@ -1,6 +1,6 @@
 //! Certificates in a folder, for tests.
 
-use std::fs;
+use std::io::Write;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
@@ -10,6 +10,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::authority::{Authority, Issued, Life};
 use super::configs::Configs;
 use super::files::TlsPaths;
+use process::durable::{Access, replace_unsynced};
 
 /// A folder with an authority, and files named after nodes.
 pub struct Fixture {
@@ -27,10 +28,8 @@ impl Fixture {
 
     /// Replaces a file by a rename, as programs that renew certificates do.
     pub fn write(&self, file: &str, content: impl AsRef<[u8]>) -> PathBuf {
-        let path = self.root.path().join(file);
-        fs::write(path.with_extension("new"), content).unwrap();
-        fs::rename(path.with_extension("new"), &path).unwrap();
-        path
+        replace_unsynced(self.root.path(), file, Access::AtMost(0o666), |new| new.write_all(content.as_ref())).unwrap();
+        self.root.path().join(file)
     }
 
     pub fn write_issued(&self, name: &str, issued: &Issued) -> TlsPaths {

@@ -14,7 +14,7 @@ use clap::Args;
 
 use crate::cli::cluster::CommandError;
 use crate::cli::{CliError, kubelet, one_line, usage};
-use process::durable::{Draft, ReplaceError};
+use process::durable::{Access, ReplaceError, replace_with};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -237,9 +237,7 @@ fn node_path(text: &str) -> Result<String, String> {
 }
 
 fn write(dir: &str, name: &str, mode: u32, fill: impl FnOnce(&mut File) -> io::Result<()>) -> Result<(), InstallError> {
-    let mut draft = Draft::write(Path::new(dir), name, mode, fill)?;
-    draft.sync()?;
-    Ok(draft.install()?)
+    Ok(replace_with(Path::new(dir), name, Access::AtMost(mode), fill)?)
 }
 
 fn systemctl(arguments: &[&str]) -> Result<(), InstallError> {

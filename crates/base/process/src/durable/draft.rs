@@ -4,10 +4,12 @@
 //! rename leaves the old file in force. After a failure from the rename on, either file may be there after a crash, and
 //! the error says so.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+
+use super::{Access, rename};
 
 /// Puts `content` into the file `name` of a folder, durably, whether the file exists or not. Only its owner may read
 /// it. Only one caller at a time may do this for one file.
@@ -16,9 +18,29 @@ use std::path::{Path, PathBuf};
 ///
 /// [`ReplaceError`], which tells whether the old file is certainly still in force.
 pub fn replace(dir: &Path, name: &str, content: &[u8]) -> Result<(), ReplaceError> {
-    let mut draft = Draft::write(dir, name, OWNER_ONLY, |file| file.write_all(content))?;
+    replace_with(dir, name, Access::PRIVATE, |file| file.write_all(content))
+}
+
+/// As [`replace`], with this `access`, and with the content that `fill` writes.
+pub fn replace_with(
+    dir: &Path,
+    name: &str,
+    access: Access,
+    fill: impl FnOnce(&mut File) -> io::Result<()>,
+) -> Result<(), ReplaceError> {
+    let mut draft = Draft::write(dir, name, access, fill)?;
     draft.sync()?;
     draft.install()
+}
+
+/// As [`replace_with`], without a sync: for a file that means nothing after a reboot.
+pub fn replace_unsynced(
+    dir: &Path,
+    name: &str,
+    access: Access,
+    fill: impl FnOnce(&mut File) -> io::Result<()>,
+) -> Result<(), ReplaceError> {
+    Draft::write(dir, name, access, fill)?.install()
 }
 
 /// A new file under its temporary name, which is the final name plus `.new`. Dropping a draft that was not installed
@@ -34,12 +56,12 @@ pub struct Draft {
 }
 
 impl Draft {
-    /// Creates the temporary file with permissions `mode`, and calls `fill` to write the content. A failure leaves the
+    /// Creates the temporary file with this `access`, and calls `fill` to write the content. A failure leaves the
     /// old file untouched.
     pub fn write(
         dir: &Path,
         name: &str,
-        mode: u32,
+        access: Access,
         fill: impl FnOnce(&mut File) -> io::Result<()>,
     ) -> Result<Draft, ReplaceError> {
         let path = dir.join(name);
@@ -50,13 +72,12 @@ impl Draft {
             if new_path.is_symlink() {
                 fs::remove_file(&new_path)?;
             }
-            let mut options = OpenOptions::new();
-            options.write(true).create(true).truncate(true).mode(mode).custom_flags(libc::O_NOFOLLOW);
-            let file = options.open(&new_path)?;
+            let file = access.options().create(true).truncate(true).custom_flags(libc::O_NOFOLLOW).open(&new_path)?;
             Ok((folder, file))
         };
         let (folder, file) = open().map_err(ReplaceError::untouched(&new_path))?;
         let mut draft = Draft { folder, file, path, new_path, is_installed: false, is_durable: false };
+        access.give_to(&draft.file).map_err(ReplaceError::untouched(&draft.new_path))?;
         fill(&mut draft.file).map_err(ReplaceError::untouched(&draft.new_path))?;
         Ok(draft)
     }
@@ -80,9 +101,9 @@ impl Draft {
     ///
     /// [`ReplaceError::Uncertain`]: either the old or the new file may be in force.
     pub fn install(&mut self) -> Result<(), ReplaceError> {
-        let renamed = fs::rename(&self.new_path, &self.path);
+        let renamed = rename(&self.new_path, &self.path);
         self.is_installed = renamed.is_ok();
-        let synced = renamed.and_then(|()| if self.is_durable { self.folder.sync_all() } else { Ok(()) });
+        let synced = renamed.and_then(|renamed| if self.is_durable { renamed.sync(&self.folder) } else { Ok(()) });
         synced.map_err(|source| ReplaceError::Uncertain { path: self.path.clone(), source })
     }
 }
@@ -130,8 +151,6 @@ impl ReplaceError {
     }
 }
 
-/// The permissions of a file that only its owner may read.
-pub const OWNER_ONLY: u32 = 0o600;
 const NEW_SUFFIX: &str = ".new";
 
 #[cfg(test)]
@@ -139,6 +158,20 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
+    use crate::durable::{OWNER_ONLY, Ownership};
+
+    #[test]
+    fn exact_permissions_and_ownership_do_not_depend_on_the_umask_or_an_old_draft() {
+        let dir = tempfile::tempdir().unwrap();
+        let ownership = || Ownership::of(&dir.path().join("report").metadata().unwrap());
+        fs::write(dir.path().join("report.new"), b"left over").unwrap();
+        replace_unsynced(dir.path(), "report", Access::Exactly(0o666), |_| Ok(())).unwrap();
+        assert_eq!(ownership().mode, 0o666);
+
+        let wanted = Ownership { mode: 0o662, ..ownership() };
+        replace_with(dir.path(), "report", Access::Owned(wanted), |_| Ok(())).unwrap();
+        assert_eq!(ownership(), wanted);
+    }
 
     #[test]
     fn link_in_the_place_of_the_draft_is_not_followed() {
@@ -179,13 +212,13 @@ mod tests {
     fn a_draft_has_its_permissions_from_the_start_and_goes_when_it_is_not_installed() {
         let dir = tempfile::tempdir().unwrap();
         let new_path = dir.path().join("key.new");
-        let draft = Draft::write(dir.path(), "key", OWNER_ONLY, |file| {
+        let draft = Draft::write(dir.path(), "key", Access::PRIVATE, |file| {
             assert_eq!(file.metadata()?.permissions().mode() & 0o777, OWNER_ONLY);
             file.write_all(b"secret")
         });
         assert!(new_path.exists());
         drop(draft);
-        let failed = Draft::write(dir.path(), "key", OWNER_ONLY, |_| Err(io::ErrorKind::StorageFull.into()));
+        let failed = Draft::write(dir.path(), "key", Access::PRIVATE, |_| Err(io::ErrorKind::StorageFull.into()));
         assert!(matches!(failed, Err(ReplaceError::Untouched { .. })));
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     }

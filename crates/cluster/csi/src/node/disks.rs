@@ -64,7 +64,7 @@ use crate::request::{BusyVolumes, of_device};
 use device::fuse::connection::{self, AllowedUsers};
 use device::vhost::listener;
 use disk_log::DiskLog;
-use process::durable::{Draft, ReplaceError};
+use process::durable::{Access, ReplaceError, replace_unsynced};
 use process::locks::lock;
 use process::log_limit::LogLimit;
 use replication_io::transport::Moves;
@@ -322,8 +322,8 @@ impl NodeDisk<'_> {
 
     /// Replaces a file in the disk's folder atomically.
     fn write(&self, name: &str, text: &str) -> io::Result<()> {
-        let draft = Draft::write(&self.dir, name, 0o644, |file| file.write_all(text.as_bytes()));
-        draft.and_then(|mut draft| draft.install()).map_err(ReplaceError::into_source)
+        let fill = |file: &mut File| file.write_all(text.as_bytes());
+        replace_unsynced(&self.dir, name, Access::AtMost(0o644), fill).map_err(ReplaceError::into_source)
     }
 
     /// The file with the volume's key.

@@ -3,7 +3,6 @@
 //! A volume that is deleted while it has holds moves to a [hidden folder](disk_format::kept_folder) beside its own, so
 //! that its name is free. A volume without holds is marked as deleted where it is.
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -17,6 +16,7 @@ use admin::snapshots::SnapshotEdit;
 use disk_format::holds::{Hold, HoldFolder};
 use disk_format::{FolderRecord, StoreError, kept_folder};
 use model::Origin;
+use process::durable::sync_folder;
 
 /// The [`Catalog`] of a volume in one folder.
 pub struct FolderCatalog {
@@ -239,7 +239,7 @@ fn is_kept_folder(dir: &Path, id: Uuid) -> bool {
 
 /// Whether a clone is filled, and stays so after a power loss. Its process may have died before it synced the record.
 fn is_durably_filled(origin: &Origin, dir: &Path) -> bool {
-    origin.is_filled() && File::open(dir).and_then(|folder| folder.sync_all()).is_ok()
+    origin.is_filled() && sync_folder(dir).is_ok()
 }
 
 /// How long a destruction waits for other processes to close the volume.

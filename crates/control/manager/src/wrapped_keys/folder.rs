@@ -1,8 +1,7 @@
 //! The wrapped key in the folder of a volume. It goes where the folder goes, and is deleted with the volume.
 
-use std::fs::{File, OpenOptions, Permissions};
-use std::io::{self, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::fs::File;
+use std::io;
 use std::path::Path;
 
 use super::{Unwrapped, is_in_cluster, opening_ring_of, ring_of};
@@ -11,7 +10,7 @@ use crypto::xts::XtsKey;
 use disk_format::{Cipher, WRAPPED_KEY_FILE};
 use keys::ring::{KeyId, KeyRing};
 use keys::wrapped::{UnwrapError, WrappedKey};
-use process::durable::{move_durably, remove_durably, shred, sync_folder_of};
+use process::durable::{Access, create_for_move, move_durably, remove_durably, shred, sync_folder_of};
 use process::small_file;
 use volume::Volume;
 
@@ -119,10 +118,7 @@ pub fn put(ring: &KeyRing, dir: &Path, key: &XtsKey, serial: Option<&str>) -> Re
         turn.iter().try_for_each(File::lock)?;
         // The folder may belong to another user, whose link must not lead root to another file.
         remove_durably(&draft)?;
-        let mut file = OpenOptions::new().write(true).create_new(true).open(&draft)?;
-        file.set_permissions(Permissions::from_mode(0o644))?;
-        file.write_all(&content)?;
-        file.sync_all()?;
+        create_for_move(&draft, Access::Exactly(0o644), &content)?;
         move_durably(&draft, &path)
     };
     write().map_err(|source| ManagerError::Open { path: path.clone(), source })

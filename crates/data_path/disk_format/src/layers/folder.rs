@@ -30,6 +30,7 @@ use crate::{
 use block_io::file::{BlockFile, Caching};
 use block_io::holes::is_zero;
 use model::{Layer, SnapshotName};
+use process::durable::sync_folder;
 
 /// The space that the snapshots of a copy take.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -566,7 +567,7 @@ pub(crate) fn remove_file(path: &Path) -> Result<(), StoreError> {
 }
 
 fn sync(folder: &Path) -> Result<(), StoreError> {
-    File::open(folder).and_then(|folder| folder.sync_all()).map_err(StoreError::io(folder, "sync"))
+    sync_folder(folder).map_err(StoreError::io(folder, "sync"))
 }
 
 pub(crate) const FOLDER: &str = "layers";

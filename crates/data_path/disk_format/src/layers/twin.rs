@@ -35,7 +35,7 @@ use crate::reserve::{Reserve, Share, allocate_whole};
 use crate::{StoreError, give_to_owner};
 use block_io::holes::is_zero;
 use model::Layer;
-use process::durable::{Draft, OWNER_ONLY, ReplaceError};
+use process::durable::{self, Access, Draft, OWNER_ONLY, ReplaceError};
 use process::locks::lock;
 
 /// The open twin of one file of marks.
@@ -214,9 +214,9 @@ fn copy(dir: &Path, layer: Layer, marks: &MarkFile, length_bytes: u64) -> io::Re
         }
         Ok(())
     };
-    let cause = |error: ReplaceError| error.into_parts().1;
+    let cause = ReplaceError::into_source;
     let name = format!("{layer}{}.{TWIN}", folder::MARKS);
-    let mut draft = Draft::write(&folder::path(dir), &name, OWNER_ONLY, fill).map_err(cause)?;
+    let mut draft = Draft::write(&folder::path(dir), &name, Access::PRIVATE, fill).map_err(cause)?;
     // The twin of a new layer needs no sync, for which the guest would wait: the first flag makes its name durable.
     if has_marks || twin_path(dir, layer).exists() {
         marks.sync()?;
@@ -263,7 +263,7 @@ fn create_empty(dir: &Path, path: &Path) -> io::Result<File> {
 }
 
 fn sync_folder(dir: &Path) -> io::Result<()> {
-    File::open(folder::path(dir))?.sync_all()
+    durable::sync_folder(&folder::path(dir))
 }
 
 fn modified(path: &Path) -> Option<SystemTime> {

@@ -23,6 +23,7 @@ use crate::{LockMode, REGIONS_FILE, RegionTableFile, Store, StoreError, damage_n
 use block_io::cache_seal;
 use file_pair::{FilePair, copy_attributes};
 use model::Layer;
+use process::durable::sync_folder;
 
 /// A second folder that catches up with the folder of a volume.
 pub struct Mirror {
@@ -77,7 +78,7 @@ impl Mirror {
             self.copy_sectors(path, may_differ, goes_on)?;
         }
         for dir in folders {
-            File::open(&dir).and_then(|folder| folder.sync_all()).map_err(StoreError::io(&dir, "sync"))?;
+            sync_folder(&dir).map_err(StoreError::io(&dir, "sync"))?;
         }
         self.copied = Some(now);
         Ok(())

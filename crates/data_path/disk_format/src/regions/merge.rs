@@ -8,7 +8,7 @@ use uuid::Uuid;
 use super::block::{ROWS_PER_BLOCK, TableHeader, rows_to_block};
 use super::{HEADER_PLACES, REGIONS_FILE, RegionTableError, RegionTableFile};
 use super::{block_rows, peek_header, place_of, runs_of};
-use process::durable::{Draft, OWNER_ONLY, ReplaceError};
+use process::durable::{Access, Draft, ReplaceError};
 
 /// A table with larger regions. It is durable under a temporary name, and is removed if it is dropped.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ impl MergedTable {
             (place, rows_to_block(&block_rows(&rows, number), place))
         });
         let runs = runs_of(headers.chain(blocks));
-        let mut draft = Draft::write(dir, REGIONS_FILE, OWNER_ONLY, |file| {
+        let mut draft = Draft::write(dir, REGIONS_FILE, Access::PRIVATE, |file| {
             crate::give_to_owner(dir, file);
             runs.iter().try_for_each(|run| file.write_all_at(&run.bytes, run.offset))
         })

@@ -1,8 +1,7 @@
 //! The definitions of VMs that go with the backups of their disks.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{ErrorKind, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
 use super::Domain;
@@ -10,6 +9,7 @@ use crate::error::not_changed;
 use crate::{DiskError, Root};
 use manager::Handle;
 use manager::operations::backup::VmDefinition;
+use process::durable::{self, Access, sync_folder_of};
 
 /// The definition of the VM that has a disk: of the one that runs, or else of the one that was defined first.
 pub fn of_volume(root: &Root, volume: &Handle) -> Option<VmDefinition> {
@@ -23,15 +23,13 @@ pub fn of_volume(root: &Root, volume: &Handle) -> Option<VmDefinition> {
 pub fn give_back(root: &Root, vm: &VmDefinition) -> Result<PathBuf, DiskError> {
     let dir = root.settings().join("vms");
     fs::create_dir_all(&dir).map_err(not_changed(&dir))?;
+    sync_folder_of(&dir).map_err(not_changed(&dir))?;
     let name = vm.name.replace(|char: char| !char.is_alphanumeric() && !"-_".contains(char), "_");
     let mut file = dir.join(format!("{name}.xml"));
     for number in 2.. {
         // The definition may have passwords.
-        match File::options().write(true).create_new(true).mode(0o600).open(&file) {
-            Ok(mut new) => {
-                new.write_all(vm.xml.as_bytes()).and_then(|()| new.sync_all()).map_err(not_changed(&file))?;
-                break;
-            }
+        match durable::create(&file, Access::PRIVATE, |new| new.write_all(vm.xml.as_bytes())) {
+            Ok(()) => break,
             Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(not_changed(&file)(error)),
             Err(_) if fs::read_to_string(&file).is_ok_and(|text| text == vm.xml) => break,
             Err(_) => file = dir.join(format!("{name}.{number}.xml")),

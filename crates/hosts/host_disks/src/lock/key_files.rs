@@ -3,9 +3,8 @@
 //! sealblk locks only files in `/etc/sealblk`. A file elsewhere may be a saved copy, or belong to other hosts, too.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File, Metadata, OpenOptions, Permissions};
-use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf, absolute};
 
 use super::drive::is_exposed;
@@ -18,7 +17,7 @@ use keys::locked::{self, LockedFile};
 use keys::ring::{KeyId, earlier_files, loaded_files, without_links};
 use manager::defaults;
 use manager::installed::{DiskFile, all_files};
-use process::durable::OWNER_ONLY;
+use process::durable::{Access, Ownership, create_for_move};
 use process::small_file::{self, Content};
 
 /// A file with a key, in either form.
@@ -29,14 +28,6 @@ pub(super) struct KeyFile {
     /// `None` for a plain file.
     pub locked: Option<LockedFile>,
     content: Content,
-}
-
-/// The owner, the group and the permissions of a file.
-#[derive(Clone, Copy)]
-pub(super) struct Ownership {
-    user: u32,
-    group: u32,
-    mode: u32,
 }
 
 /// The plain key files of a host.
@@ -120,7 +111,8 @@ impl KeyFile {
         if locked.is_none() && !has_key {
             return Ok(None);
         }
-        Ok(Some(KeyFile { path: path.to_owned(), ownership: Ownership::of(&status), locked, content }))
+        let ownership = Ownership { mode: status.mode() & 0o777, ..Ownership::of(&status) };
+        Ok(Some(KeyFile { path: path.to_owned(), ownership, locked, content }))
     }
 
     /// Whether sealblk may lock this plain file. Other programs read the key of an authority that was made by hand.
@@ -143,7 +135,7 @@ impl KeyFile {
     pub fn rewrite(&self, content: &[u8]) -> Result<(), DiskError> {
         let next = hidden(&self.path, NEXT);
         crash::point();
-        self.write_next(&next, content).map_err(not_changed(&next))?;
+        create_for_move(&next, Access::Owned(self.ownership), content).map_err(not_changed(&next))?;
         let written = small_file::read(&next, MEBIBYTES_MAX).map_err(not_opened(&next))?;
         if locked::opened(&next, written)? != self.open()? {
             return Err(WrappingError::NotReadBack(next).into());
@@ -153,32 +145,6 @@ impl KeyFile {
         link(&self.path, &former)?;
         move_file(&next, &self.path).map_err(not_changed(&self.path))?;
         shred_file(&former)
-    }
-
-    fn write_next(&self, next: &Path, content: &[u8]) -> io::Result<()> {
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(OWNER_ONLY).open(next)?;
-        self.ownership.give_to(&file)?;
-        file.write_all(content)?;
-        file.sync_all()
-    }
-}
-
-impl Ownership {
-    fn of(status: &Metadata) -> Ownership {
-        Ownership { user: status.uid(), group: status.gid(), mode: status.mode() & 0o777 }
-    }
-
-    /// Whether the file is meant for another user than root.
-    pub fn lets_others_read(&self) -> bool {
-        let group_may_read = self.mode & 0o040 != 0;
-        let all_may_read = self.mode & 0o004 != 0;
-        self.user != 0 || (self.group != 0 && group_may_read) || all_may_read
-    }
-
-    /// Gives an open file this ownership.
-    pub fn give_to(&self, file: &File) -> io::Result<()> {
-        fchown(file, Some(self.user), Some(self.group))?;
-        file.set_permissions(Permissions::from_mode(self.mode))
     }
 }
 

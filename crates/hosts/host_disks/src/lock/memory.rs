@@ -1,11 +1,11 @@
 //! The directory in which an unlocked host has its host key. It is a ramfs, whose pages are never swapped.
 
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, Write};
+use std::io::Write;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use super::key_files::{KeyFile, Ownership};
+use super::key_files::KeyFile;
 use crate::error::not_changed;
 use crate::files::{is_taken, remove_file, shred_file};
 use crate::{DiskError, Host, Root, Service};
@@ -13,7 +13,7 @@ use crypto::xts::XtsKey;
 use keys::locked::{LENT_SUFFIX, host_key_file};
 use keys::ring::{KeyId, load_key};
 use manager::installed::all_files;
-use process::durable::{Draft, OWNER_ONLY};
+use process::durable::{Access, replace_unsynced};
 
 /// The open keys of a host.
 pub(super) struct Memory {
@@ -53,7 +53,7 @@ impl Memory {
     }
 
     pub fn put(&self, host_key: &XtsKey) -> Result<(), DiskError> {
-        self.write(&host_key_file(&self.dir, KeyId::of(host_key)), host_key.bytes(), None)
+        self.write(&host_key_file(&self.dir, KeyId::of(host_key)), host_key.bytes(), Access::PRIVATE)
     }
 
     /// Destroys all host keys but this one.
@@ -75,7 +75,7 @@ impl Memory {
             if let Some(locked) = &file.locked
                 && let Ok(plain) = locked.open()
             {
-                self.write(&locked.lent_file(), &plain, Some(file.ownership))?;
+                self.write(&locked.lent_file(), &plain, Access::Owned(file.ownership))?;
                 lent.push(locked.lent_file());
             }
         }
@@ -90,7 +90,7 @@ impl Memory {
     }
 
     pub fn note_failure(&self, failure: &str) -> Result<(), DiskError> {
-        self.write(&self.dir.join(FAILURE), failure.as_bytes(), None)
+        self.write(&self.dir.join(FAILURE), failure.as_bytes(), Access::PRIVATE)
     }
 
     pub fn forget_failure(&self) {
@@ -104,21 +104,20 @@ impl Memory {
 
     pub fn note_renewal(&self, failure: Option<&DiskError>) -> Result<(), DiskError> {
         let file = self.dir.join(RENEWAL_FAILURE);
-        failure.map_or_else(|| remove_file(&file), |failure| self.write(&file, failure.to_string().as_bytes(), None))
+        match failure {
+            Some(failure) => self.write(&file, failure.to_string().as_bytes(), Access::PRIVATE),
+            None => remove_file(&file),
+        }
     }
 
-    /// Replaces a file at one instant. Without an `ownership`, only root can read it.
-    fn write(&self, file: &Path, content: &[u8], ownership: Option<Ownership>) -> Result<(), DiskError> {
+    /// Replaces a file at one instant.
+    fn write(&self, file: &Path, content: &[u8], access: Access) -> Result<(), DiskError> {
         let name = file.file_name().unwrap_or_default().to_string_lossy();
-        let fill = |draft: &mut File| -> io::Result<()> {
-            ownership.map_or(Ok(()), |ownership| ownership.give_to(draft))?;
-            draft.write_all(content)
-        };
         // Commands and services write here at the same time.
         let dir = File::open(&self.dir).map_err(not_changed(&self.dir))?;
         dir.lock().map_err(not_changed(&self.dir))?;
-        let installed = Draft::write(&self.dir, &name, OWNER_ONLY, fill).and_then(|mut draft| draft.install());
-        installed.map_err(|error| not_changed(file)(error.into_parts().1))
+        let installed = replace_unsynced(&self.dir, &name, access, |draft| draft.write_all(content));
+        installed.map_err(|error| not_changed(file)(error.into_source()))
     }
 }
 

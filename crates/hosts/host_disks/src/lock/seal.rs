@@ -94,7 +94,7 @@ impl Seal {
         let path = Seal::path(root);
         let content = serde_json::to_vec_pretty(self).map_err(|error| not_changed(&path)(error.into()))?;
         crash::point();
-        replace(&root.settings(), FILE, &content).map_err(|error| not_changed(&path)(error.into_parts().1))
+        replace(&root.settings(), FILE, &content).map_err(|error| not_changed(&path)(error.into_source()))
     }
 
     /// Has the sealer open the host key.

@@ -266,7 +266,7 @@ impl Ledger {
         }
         let content = serde_json::to_vec_pretty(&entries).expect("a record of strings");
         crash::point();
-        replace(&self.dir, FILE, &content).map_err(|error| not_changed(&self.dir.join(FILE))(error.into_parts().1))
+        replace(&self.dir, FILE, &content).map_err(|error| not_changed(&self.dir.join(FILE))(error.into_source()))
     }
 }
 

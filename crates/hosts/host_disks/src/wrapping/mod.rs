@@ -220,7 +220,7 @@ fn write_key(host: &Host, file: &Path, key: &XtsKey) -> Result<(), DiskError> {
     fs::create_dir_all(dir).map_err(not_changed(dir))?;
     let stored = lock::stored_form(&host.root, file, saved::for_host(key)?.as_bytes())?;
     crash::point();
-    durable::replace(dir, &name, &stored).map_err(|error| not_changed(file)(error.into_parts().1))
+    durable::replace(dir, &name, &stored).map_err(|error| not_changed(file)(error.into_source()))
 }
 
 fn name_in_defaults(host: &Host, file: &Path) -> Result<(), DiskError> {

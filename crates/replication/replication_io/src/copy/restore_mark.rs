@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use super::{CopyError, Row};
 use disk_format::RegionTableFile;
 use model::View;
+use process::durable::sync_folder;
 use process::wait::Wait;
 
 /// Notes that another program has written over or replaced a file of the copy in `dir`.
@@ -26,7 +27,7 @@ pub(super) fn set_behind(dir: &Path) {
 fn create(dir: &Path, name: &str) {
     let path = dir.join(name);
     if path.symlink_metadata().is_err()
-        && let Err(error) = File::create_new(&path).and_then(|_| File::open(dir)?.sync_all())
+        && let Err(error) = File::create_new(&path).and_then(|_| sync_folder(dir))
     {
         log::warn!("cannot make {}: {error}", path.display());
     }
@@ -66,7 +67,7 @@ pub(super) fn clear(dir: &Path, table: &mut RegionTableFile, view: Option<&View>
 /// Removes the mark without a trace, as the files of the copy are its own again.
 pub(super) fn remove(dir: &Path) {
     for path in [BEHIND_FILE, FILE].map(|name| dir.join(name)).iter().filter(|path| path.exists()) {
-        if let Err(error) = fs::remove_file(path).and_then(|()| File::open(dir)?.sync_all()) {
+        if let Err(error) = fs::remove_file(path).and_then(|()| sync_folder(dir)) {
             log::warn!("cannot remove {}: {error}", path.display());
         }
     }

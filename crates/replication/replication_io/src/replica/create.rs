@@ -23,6 +23,7 @@ use crate::wire::Report;
 use disk_format::node_root::volume_of;
 use disk_format::{RegionTableFile, Store, StoreError, Superblock};
 use model::{DriveId, NodeName, View};
+use process::durable;
 use process::locks::lock;
 use replication::region::Regions;
 
@@ -109,8 +110,9 @@ pub fn clear(root: &Path) -> io::Result<()> {
 /// After an error the copy is either intact, or the next start removes the rest.
 pub fn remove(root: &Path, dir: &Path) -> Result<(), Denied> {
     let draft = unique_draft(root);
-    disk_format::with_node_reserve(root, || std::fs::rename(dir, &draft)).map_err(failed("rename", dir))?;
-    File::open(root).and_then(|root| root.sync_all()).map_err(failed("sync", root))?;
+    let renamed = disk_format::with_node_reserve(root, || durable::rename(dir, &draft));
+    let renamed = renamed.map_err(failed("rename", dir))?;
+    File::open(root).and_then(|root| renamed.sync(&root)).map_err(failed("sync", root))?;
     remove_draft(&draft)
 }
 

@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use process::durable;
+
 /// The place of a replica's note, and what the note would say now.
 pub(super) struct NotePlace {
     pub file: PathBuf,
@@ -78,8 +80,8 @@ impl NotePlace {
             File::options().write(true).create(true).truncate(true).custom_flags(libc::O_NOFOLLOW).open(&draft)?;
         file.write_all(&serde_json::to_vec(&note)?)?;
         file.sync_all()?;
-        fs::rename(draft, &self.file)?;
-        File::open(self.file.with_file_name("."))?.sync_all()
+        let renamed = durable::rename(&draft, &self.file)?;
+        renamed.sync(&File::open(self.file.with_file_name("."))?)
     }
 
     fn read(&self) -> Option<Note> {

@@ -1,6 +1,6 @@
 //! Changes the [links](disk_format::node_root) in the root, which say on which drive each copy is.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,6 +10,7 @@ use uuid::Uuid;
 
 use disk_format::node_root::{self, RootLink, copy_dir, drive_link};
 use model::DriveId;
+use process::durable::sync_folder;
 use process::locks::lock;
 use process::sandbox::helper::{self, Linker};
 
@@ -72,7 +73,7 @@ impl LinkEditor<'_> {
             return Ok(());
         }
         fs::remove_file(link)?;
-        File::open(self.root)?.sync_all()
+        sync_folder(self.root)
     }
 
     pub fn unlink_drive(&self, drive: DriveId) -> io::Result<()> {

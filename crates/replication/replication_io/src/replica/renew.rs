@@ -5,7 +5,7 @@
 //!
 //! Invariant: a former copy is never opened, and only a request that names it deletes it.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::num::NonZeroU32;
 use std::path::Path;
 use std::thread;
@@ -25,6 +25,7 @@ use crate::wire::Report;
 use disk_format::node_root::{RootLink, copy_dir, former_name};
 use disk_format::{Superblock, with_node_reserve};
 use model::{DriveId, FormerCopy, View, ViewNumber};
+use process::durable;
 use process::locks::lock;
 use replication::replica::Refusal;
 
@@ -156,7 +157,7 @@ pub fn install(
 ) -> Result<(), Denied> {
     let dir = copy_dir(&folder.path(), volume);
     let rename = || {
-        let renamed = fs::rename(source, &dir).and_then(|()| folder.0.sync_all());
+        let renamed = durable::rename(source, &dir).and_then(|renamed| renamed.sync(&folder.0));
         renamed.map_err(failed("move a copy to its place in", target.copies.root()))
     };
     if !target.id.is_root() {
@@ -187,8 +188,9 @@ pub fn set_aside(drive: &Drive, folder: &DriveFolder, volume: Uuid) -> Result<()
     let tag = NonZeroU32::new(Uuid::new_v4().as_fields().0).unwrap_or(NonZeroU32::MIN);
     let top = folder.path();
     let former = top.join(former_name(FormerCopy { volume, drive: drive.id, tag }));
-    let renamed = with_node_reserve(&top, || fs::rename(copy_dir(&top, volume), &former));
-    renamed.and_then(|()| folder.0.sync_all()).map_err(failed("set a copy aside in", drive.copies.root()))?;
+    let renamed = with_node_reserve(&top, || durable::rename(&copy_dir(&top, volume), &former));
+    let synced = renamed.and_then(|renamed| renamed.sync(&folder.0));
+    synced.map_err(failed("set a copy aside in", drive.copies.root()))?;
     log::info!("drive {} keeps a former copy of volume {volume}", drive.name());
     Ok(())
 }

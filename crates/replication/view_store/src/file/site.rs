@@ -10,7 +10,7 @@ use uuid::Uuid;
 use crate::ViewStoreError;
 use crate::record::RECORD_BYTES_MAX;
 use crate::site::{AllViews, RecordKind, SiteRecord, SiteStore};
-use process::durable::replace;
+use process::durable::{replace, sync_folder};
 
 /// The store of a site in a folder on this machine.
 #[derive(Clone, Debug)]
@@ -94,7 +94,7 @@ impl SiteStore for FileSite {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
             Err(error) => return Err(unavailable(&path, error)),
         }
-        let synced = File::open(&folder).and_then(|folder| folder.sync_all());
+        let synced = sync_folder(&folder);
         synced.map_err(|error| ViewStoreError::Unknown { place: path.display().to_string(), source: error.into() })
     }
 }
