@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use log::Level;
 
 use super::{journal, output, wording};
+use process::wait;
 
 /// Starts the log, from level `info` on or as RUST_LOG says.
 ///
@@ -129,7 +130,7 @@ impl LogLines {
                     return;
                 }
                 entry = again;
-                thread::sleep(Duration::from_millis(1));
+                wait::pause(Duration::from_millis(1));
             }
         }
         let _ = reached.recv_timeout(deadline.saturating_duration_since(Instant::now()));

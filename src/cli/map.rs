@@ -16,6 +16,7 @@ use block_device::freeze::helper;
 use block_device::loop_device::{LoopDevice, OpenLoop};
 use block_device::mapping::Mapping;
 use process::sandbox::{self, Needs, Network};
+use process::wait;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -127,7 +128,7 @@ fn detach_at_signal(device: LoopDevice, switch: Switch) -> io::Result<()> {
                 Ok(()) => log::info!("{} ends as soon as it is unmounted and closed", device.path().display()),
                 Err(error) => log::error!("{error}"),
             }
-            thread::sleep(DISK_PATIENCE);
+            wait::pause(DISK_PATIENCE);
             switch.give_up_if_disk_is_away();
         }
     };

@@ -17,6 +17,7 @@ use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, Shutdown
 use device::vhost::listener;
 use device::vhost::parking::ConnectionStore;
 use device::vhost::socket::{FileIdentity, Socket};
+use process::wait;
 
 /// Whether a service manager waits for this process to be ready.
 pub fn is_there() -> bool {
@@ -39,7 +40,7 @@ pub fn extend_stop(stop: BorrowedFd<'_>) -> io::Result<()> {
         while rustix::event::poll(&mut [PollFd::new(&stop, PollFlags::IN)], None) == Err(rustix::io::Errno::INTR) {}
         for _ in 0..STOP_SECONDS_MAX {
             tell("EXTEND_TIMEOUT_USEC=5000000");
-            thread::sleep(Duration::from_secs(1));
+            wait::pause(Duration::from_secs(1));
         }
     };
     thread::Builder::new().name("extend-stop".to_owned()).spawn(extend).map(drop)

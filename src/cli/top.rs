@@ -5,7 +5,6 @@ use std::io::{self, IsTerminal, Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -18,6 +17,7 @@ use admin::discovery::{SERVED, search};
 use admin::volume_status::VolumeStatus;
 use block_io::statistics::{Activity, Requests};
 use manager::words::counted;
+use process::wait;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -36,7 +36,7 @@ pub fn run(args: &TopArgs) -> Result<(), CliError> {
     let mut disks = Disks::default();
     disks.look(&args.dirs);
     if !io::stdout().is_terminal() || !io::stdin().is_terminal() {
-        thread::sleep(INTERVAL);
+        wait::pause(INTERVAL);
         disks.look(&args.dirs);
         unseen::report(&args.dirs, disks.rows.len(), disks.unseen.take())?;
         return output::show(&(disks.lines(Order::Requests).join("\n") + "\n"));

@@ -25,6 +25,7 @@ use manager::installed::VOLUMES;
 use manager::site::hosts::HostSite;
 use model::View;
 use process::sandbox::helper;
+use process::wait;
 use upkeep::hosts::{Round, Service, ServiceSettings};
 use upkeep::{Summary, VolumeLabel};
 
@@ -158,7 +159,7 @@ impl Threads {
                 if let Err(error) = work() {
                     log::debug!("cannot note the state of {name}: {error}");
                 }
-                thread::sleep(pause);
+                wait::pause(pause);
             }
         };
         thread::Builder::new().name(name.to_owned()).spawn(run).map_err(CliError::Signals)?;
@@ -195,7 +196,7 @@ fn make_rounds(mut service: Service, interval: Duration, metrics_dir: &Path, has
             log::warn!("`sealblk metrics` lacks the figures of upkeep: {}: {error}", metrics_dir.display());
         }
         has_warned = noted.is_err();
-        thread::sleep(pause);
+        wait::pause(pause);
     }
 }
 

@@ -32,6 +32,7 @@ use health::metrics;
 use keys::Namespace;
 use keys::names::SYSTEM_NAMESPACE;
 use manager::options::own_name;
+use process::wait;
 
 /// Either run the driver, or install it on a node.
 #[derive(Args)]
@@ -278,7 +279,7 @@ fn look_after_disks(node: &Arc<NodeService>, namespace: Namespace, port: u16) ->
         theirs.disks.upgrade(&theirs.pending);
         loop {
             theirs.disks.mend(&theirs.pending);
-            thread::sleep(MEND_INTERVAL);
+            wait::pause(MEND_INTERVAL);
         }
     })?;
     let theirs = node.clone();
@@ -286,7 +287,7 @@ fn look_after_disks(node: &Arc<NodeService>, namespace: Namespace, port: u16) ->
     spawn("unstaging", move || {
         loop {
             theirs.disks.finish_unstaging(&theirs.pending);
-            thread::sleep(MEND_INTERVAL);
+            wait::pause(MEND_INTERVAL);
         }
     })?;
     let theirs = node.clone();

@@ -1,13 +1,13 @@
 //! `sealblk drive add`: makes a drive active again, or opens a closed root. A new drive is active as soon as it is mounted.
 
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use clap::Args;
 
 use super::{DriveArg, Namesake, OwnDrive};
 use crate::cli::{CliError, output, size, usage};
 use model::DriveState;
+use process::wait::poll_while;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -35,14 +35,8 @@ pub fn run(args: &AddArgs) -> Result<(), CliError> {
 
 /// Gives the replica the time to notice a drive that was just mounted.
 fn await_sound(named: &DriveArg) -> Result<OwnDrive, CliError> {
-    let deadline = Instant::now() + NOTICE_TIME;
-    loop {
-        let found = named.find(Namesake::Sound).and_then(|drive| drive.check_sound().map(|()| drive));
-        match found {
-            Err(CliError::Drive { .. }) if Instant::now() < deadline => thread::sleep(INTERVAL),
-            found => return found,
-        }
-    }
+    let find = || named.find(Namesake::Sound).and_then(|drive| drive.check_sound().map(|()| drive));
+    poll_while(INTERVAL, NOTICE_TIME, find, |found| matches!(found, Err(CliError::Drive { .. })))
 }
 
 const NOTICE_TIME: Duration = Duration::from_secs(4);

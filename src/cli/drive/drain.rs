@@ -1,6 +1,5 @@
 //! `sealblk drive drain`: has all copies moved off a drive, and waits for that.
 
-use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -14,6 +13,7 @@ use crate::cli::{CliError, output, usage};
 use host_disks::relocate::disks_on;
 use manager::site::hosts::Reading;
 use model::DriveState;
+use process::wait;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -84,7 +84,7 @@ fn await_empty(named: &DriveArg, mut site: Option<ListAccess>) -> Result<(), Cli
             remainder
                 .log(&drive, "the drain goes on. If it waits, `kubectl describe volumes` or `sealblk status` says why");
         }
-        thread::sleep(INTERVAL);
+        wait::pause(INTERVAL);
     }
 }
 

@@ -1,7 +1,6 @@
 //! `sealblk key rotate`: replaces the wrapping key of a site, or of a single host.
 
 use std::path::{Path, PathBuf};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -21,6 +20,7 @@ use host_disks::wrapping::{self, Wrapped, WrappingError, loose_folders};
 use keys::ring::KeyId;
 use keys::saved::new_wrapping_key;
 use model::NodeName;
+use process::wait;
 use site_setup::rotate::{self, Awaited};
 use site_setup::{SiteError, places, site_key};
 
@@ -179,7 +179,7 @@ fn wait(look: impl Fn() -> Result<Vec<Awaited>, SiteError>) -> Result<(), CliErr
             Err(error) if last_progress.elapsed() > PATIENCE => return Err(error.into()),
             Err(_) => {}
         }
-        thread::sleep(LOOK_INTERVAL);
+        wait::pause(LOOK_INTERVAL);
     }
 }
 

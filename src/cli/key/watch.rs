@@ -1,13 +1,13 @@
 //! `sealblk key watch`: the service that unlocks a host at boot, and sees each day that its seal still opens, and renews that seal.
 
 use std::os::fd::AsFd;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::cli::disk::host::this_host;
 use crate::cli::{CliError, service_manager, signals};
 use host_disks::Host;
 use host_disks::lock::{self, LockState};
+use process::wait;
 
 /// Runs until a signal stops it.
 pub fn run() -> Result<(), CliError> {
@@ -43,7 +43,7 @@ fn watch() {
         {
             log::warn!("the seal stays as it is: {error}");
         }
-        thread::sleep(match opened {
+        wait::pause(match opened {
             Ok(_) => CHECK_INTERVAL,
             Err(_) if is_open => RECHECK_INTERVAL,
             Err(_) => RETRY_INTERVAL,

@@ -1,6 +1,5 @@
 //! `sealblk node drain`: has all copies moved off a node, and waits for that.
 
-use std::thread;
 use std::time::Duration;
 
 use clap::Args;
@@ -14,6 +13,7 @@ use manager::site::Standing;
 use manager::site::hosts::{Reading, label};
 use manager::words::counted;
 use model::NodeName;
+use process::wait;
 use view_store::site::NodeState;
 
 #[derive(Args)]
@@ -90,7 +90,7 @@ fn await_empty(access: &mut SiteAccess, name: &NodeName) -> Result<Reading, CliE
         }
         let transfers: Vec<_> = reading.volumes_on(name).map(|view| Transfer { view, from: name, to: None }).collect();
         progress.log(&reading, &transfers);
-        thread::sleep(INTERVAL);
+        wait::pause(INTERVAL);
     }
 }
 

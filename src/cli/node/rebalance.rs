@@ -1,7 +1,6 @@
 //! `sealblk node rebalance`: has copies moved from the fullest nodes to the emptiest, and waits for that.
 
 use std::collections::BTreeMap;
-use std::thread;
 use std::time::Duration;
 
 use clap::Args;
@@ -13,6 +12,7 @@ use manager::site::hosts::{Reading, label};
 use manager::site::{Move, Standing};
 use manager::words::counted;
 use model::NodeName;
+use process::wait;
 use upkeep::choose_moves;
 use upkeep::hosts::Judge;
 
@@ -147,7 +147,7 @@ fn await_end(access: &mut SiteAccess) -> Result<Reading, CliError> {
             }
         }
         progress.log(&reading, &transfers);
-        thread::sleep(INTERVAL);
+        wait::pause(INTERVAL);
     }
 }
 

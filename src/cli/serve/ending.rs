@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use crate::cli::signals;
 use ownership::copies::Copies;
+use process::wait;
 
 /// Starts a thread that logs what the guest's writes wait for, if the process still runs a moment after it was told to
 /// stop.
 pub fn say_what_it_waits_for(stop: UnixStream, copies: Copies) {
     let watch = move || {
         while !signals::is_asked(&stop, LONG).unwrap_or(true) {}
-        thread::sleep(MOMENT);
+        wait::pause(MOMENT);
         if let Some(why) = copies.waits_for() {
             log::warn!("stopping is delayed by the guest's requests in progress: writes {why}");
         }

@@ -2,11 +2,11 @@
 
 use std::fs::File;
 use std::os::fd::AsFd;
-use std::thread;
 use std::time::Duration;
 
 use crate::cli::disk::host::this_host;
 use crate::cli::{CliError, signals};
+use process::wait;
 use site_setup::SiteFiles;
 use site_setup::tend::{Pace, Tender};
 
@@ -32,7 +32,7 @@ fn make_rounds() {
             log::warn!("{trouble}");
         }
         logged = troubles;
-        thread::sleep(match round.pace {
+        wait::pause(match round.pace {
             Pace::Settled => IDLE_INTERVAL,
             Pace::Busy => BUSY_INTERVAL,
         });

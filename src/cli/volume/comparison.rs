@@ -1,7 +1,6 @@
 //! Compares the copies of a disk before a command removes one that no other replaces. That copy may have the only good data.
 
 use std::cell::{Cell, RefCell};
-use std::thread;
 use std::time::Duration;
 
 use super::copy_watch::status;
@@ -12,6 +11,7 @@ use block_io::pass::{JobKind, Watcher};
 use manager::orders::{Order, Refusal, Terms, give};
 use manager::{Handle, ManagerError};
 use model::NodeName;
+use process::wait;
 use replication::writer::Outcome;
 
 /// Why no copy may be removed.
@@ -93,7 +93,7 @@ fn compare(handle: &Handle, on_damage: OnDamage, on_found: &dyn Fn(&FoundRange))
             log::info!("waiting to compare the copies, as another command is at work on the disk");
             has_told = true;
         }
-        thread::sleep(BUSY_INTERVAL);
+        wait::pause(BUSY_INTERVAL);
     }
 }
 

@@ -17,6 +17,7 @@ use manager::operations::jobs_of_commands;
 use manager::orders::{Order, Refusal, Terms, give};
 use manager::{Handle, Kind, ManagerError};
 use model::NodeName;
+use process::wait;
 
 /// The state of a volume's copies: as its process knows it, or else as it is stored.
 pub(super) struct CopiesReport {
@@ -127,7 +128,7 @@ impl<'a> CopyWatch<'a> {
         if status.source != StatusSource::Writer {
             self.catch_up()?;
         }
-        thread::sleep(pause);
+        wait::pause(pause);
         Ok(())
     }
 

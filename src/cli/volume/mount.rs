@@ -28,6 +28,7 @@ use block_device::partitions::{self, FILE_SYSTEMS, Partition};
 use block_device::udev;
 use manager::{DiskRef, SnapshotRef};
 use process::poll::first_ready;
+use process::wait;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -108,7 +109,7 @@ impl WorkFolder {
             if server.try_wait()?.is_some() {
                 return Err(self.last_words());
             }
-            thread::sleep(POLL_INTERVAL);
+            wait::pause(POLL_INTERVAL);
         }
 
         udev::ignore_foreign_devices().map_err(io::Error::other)?;

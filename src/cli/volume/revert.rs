@@ -2,7 +2,6 @@
 //!
 //! The command has the volume to itself from the comparison until the last flush, so no write is lost between.
 
-use std::thread;
 use std::time::Duration;
 
 use clap::Args;
@@ -17,6 +16,7 @@ use manager::handle::{Exclusive, Finished};
 use manager::operations::{CommandJob, snapshots};
 use manager::{DiskRef, Handle, ManagerError};
 use model::SnapshotName;
+use process::wait;
 use volume::VolumeError;
 use volume::image::content::VolumeContent;
 use volume::image::revert::{self, Comparison, Sources};
@@ -96,7 +96,7 @@ fn keep_present_states(handles: &[Handle], wanted: &SnapshotName) -> Result<(), 
     }
     let mut name = kept_name();
     while taken_names.contains(&name) {
-        thread::sleep(Duration::from_millis(100));
+        wait::pause(Duration::from_millis(100));
         name = kept_name();
     }
     snapshots::take_together(handles, &name)?;
@@ -258,7 +258,7 @@ impl Revert<'_> {
                 return Ok(name);
             }
             // Another revert has begun in this second.
-            thread::sleep(Duration::from_millis(100));
+            wait::pause(Duration::from_millis(100));
         }
     }
 

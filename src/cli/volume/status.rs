@@ -31,6 +31,7 @@ use manager::options::volume_name;
 use manager::{DiskRef, Handle, ViewPlace, VolumeOptions};
 use model::View;
 use ownership::folder;
+use process::wait;
 use view_store::kubernetes::VolumeName;
 
 #[derive(Args)]
@@ -136,7 +137,7 @@ pub fn run(args: &StatusArgs) -> Result<(), CliError> {
             Some(stop) if signals::is_asked(stop, INTERVAL).map_err(CliError::Signals)? => break,
             Some(_) => {}
             None if is_shown => break,
-            None => std::thread::sleep(INTERVAL),
+            None => wait::pause(INTERVAL),
         }
     }
     if let Some(bars) = screen.bars {

@@ -5,8 +5,9 @@
 //! retry at different times.
 
 use std::io::{self, ErrorKind};
-use std::thread;
 use std::time::{Duration, Instant};
+
+use crate::wait;
 
 /// The backoff state of one client.
 #[derive(Clone, Debug)]
@@ -42,7 +43,7 @@ impl Backoff {
     /// Sleeps for what is left of the pause since the last failure.
     pub fn wait(&mut self) {
         if let Some(moment) = self.not_before.take() {
-            thread::sleep(moment.saturating_duration_since(Instant::now()));
+            wait::pause(moment.saturating_duration_since(Instant::now()));
         }
     }
 
@@ -64,7 +65,7 @@ pub fn ask_again_if_disconnected<T>(mut ask: impl FnMut() -> io::Result<T>) -> i
                     ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe
                 ) =>
             {
-                thread::sleep(DISCONNECTED_PAUSE);
+                wait::pause(DISCONNECTED_PAUSE);
             }
             answered => return answered,
         }

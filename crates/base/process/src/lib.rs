@@ -13,7 +13,7 @@
 //! | [`mount_table`] | reads which file systems are mounted |
 //! | [`poll`] | waits for one of several file descriptors |
 //! | [`small_file`] | reads settings and certificates whole, up to a limit |
-//! | [`wait`] | waits that tests can shorten |
+//! | [`wait`] | waits for a condition or for a time |
 //! | [`writeback`] | keeps a process that serves a block device from waiting for its own work |
 
 pub mod accept;

@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::Views;
@@ -19,6 +18,7 @@ use disk_format::node_root::copy_dir;
 use model::{NodeName, View};
 use ownership::contract::ClaimError;
 use ownership::copies::repair::{RepairClaim, RepairPlan};
+use process::wait;
 use replication_io::measure::Measurement;
 use replication_io::permit::{Permit, WriteRight};
 use replication_io::writer::{ReplicatedVolume, Setup};
@@ -144,7 +144,7 @@ pub fn await_resync(writer: &ReplicatedVolume, receiver: Option<&NodeName>) -> R
         if last_progress.elapsed() > STALL_TIME {
             return Err(stall(&status));
         }
-        thread::sleep(LOOK);
+        wait::pause(LOOK);
     }
     Ok(Resync::Unfinished)
 }

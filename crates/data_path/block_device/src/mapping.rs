@@ -13,7 +13,6 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -21,6 +20,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::loop_device::{LoopDevice, LoopFiles};
 use crate::users::Obstacle;
 use crate::{DeviceError, lock_file};
+use process::wait::{self, poll_until, poll_while};
 
 /// The place of one block device. The device need not exist.
 #[derive(Clone, Debug)]
@@ -100,7 +100,7 @@ impl Mapping {
             if Instant::now() >= deadline {
                 return Err(DeviceError::InUse { device: device.path(), obstacle: Obstacle::of(device) });
             }
-            thread::sleep(POLL_INTERVAL * 10);
+            wait::pause(POLL_INTERVAL * 10);
         }
         self.await_bridge_end(USER_PATIENCE);
         self.abandon()
@@ -134,14 +134,9 @@ impl Mapping {
         }
         let path = self.lock_path();
         // A look at the state locks the file for a moment.
-        let deadline = Instant::now() + LOOK_PATIENCE;
-        let mut file = loop {
-            match lock_file::lock(&path).map_err(DeviceError::of("create", &path))? {
-                Some(file) => break file,
-                None if Instant::now() >= deadline => return Err(taken()),
-                None => thread::sleep(POLL_INTERVAL),
-            }
-        };
+        let try_lock = || lock_file::lock(&path);
+        let locked = poll_while(POLL_INTERVAL, LOOK_PATIENCE, try_lock, |locked| matches!(locked, Ok(None)));
+        let Some(mut file) = locked.map_err(DeviceError::of("create", &path))? else { return Err(taken()) };
         let written = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
         written.map_err(DeviceError::of("write", &path))?;
         self.forget_device()?;
@@ -219,14 +214,7 @@ impl Mapping {
 
     /// Returns false if the bridge still runs after this time.
     fn await_bridge_end(&self, time: Duration) -> bool {
-        let deadline = Instant::now() + time;
-        while self.has_bridge() {
-            if Instant::now() >= deadline {
-                return false;
-            }
-            thread::sleep(POLL_INTERVAL);
-        }
-        true
+        poll_until(POLL_INTERVAL, time, || !self.has_bridge())
     }
 
     fn lock_path(&self) -> PathBuf {

@@ -17,6 +17,7 @@ use crate::mapping::{Mapping, MappingState};
 use crate::mounts::{self, Mounted};
 use crate::tools::Tools;
 use crate::users::{Process, processes};
+use process::wait;
 
 /// Ends the users of these block devices and of these other file systems, unmounts all, and ends the devices.
 ///
@@ -73,7 +74,7 @@ fn end_users(numbers: &[Dev]) {
                 let _ = kill_process(user.0, Signal::TERM);
             }
         }
-        thread::sleep(POLL_INTERVAL);
+        wait::pause(POLL_INTERVAL);
     }
 }
 

@@ -19,14 +19,14 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::fs::{Advice, AtFlags, OFlags, StatxFlags};
 
 use super::buffer::{BUFFER_ALIGN, BUFFER_BYTES_MAX, BufferPool};
 use super::full_disk::is_no_room;
 use super::sums::SharedChecks;
+use process::wait::poll_while;
 
 /// An open file with what is known about its alignment.
 #[derive(Debug)]
@@ -201,21 +201,15 @@ impl BlockFile {
 pub fn open(path: &Path, read_only: bool, flags: i32) -> io::Result<File> {
     let is_device = std::fs::metadata(path).is_ok_and(|metadata| metadata.file_type().is_block_device());
     let exclusive = if is_device && !read_only { libc::O_EXCL } else { 0 };
-    let deadline = Instant::now() + BUSY_TIMEOUT;
-    loop {
-        match OpenOptions::new().read(true).write(!read_only).custom_flags(flags | exclusive).open(path) {
-            Err(error) if error.kind() == io::ErrorKind::ResourceBusy && exclusive != 0 => {
-                if Instant::now() >= deadline {
-                    let what = format!(
-                        "{error}: it is mounted, or in use by another program or the kernel: see lsblk and \
-                            lsof"
-                    );
-                    return Err(io::Error::new(error.kind(), what));
-                }
-                thread::sleep(BUSY_STEP);
-            }
-            opened => return opened,
+    let open = || OpenOptions::new().read(true).write(!read_only).custom_flags(flags | exclusive).open(path);
+    let is_busy = |error: &io::Error| error.kind() == io::ErrorKind::ResourceBusy && exclusive != 0;
+    match poll_while(BUSY_STEP, BUSY_TIMEOUT, open, |opened| opened.as_ref().is_err_and(is_busy)) {
+        Err(error) if is_busy(&error) => {
+            let what =
+                format!("{error}: it is mounted, or in use by another program or the kernel: see lsblk and lsof");
+            Err(io::Error::new(error.kind(), what))
         }
+        opened => opened,
     }
 }
 

@@ -4,10 +4,10 @@
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use process::locks::lock;
+use process::wait::{FOREVER, poll_until};
 
 /// How often a paused queue looks whether it may go on.
 pub const LOOK_INTERVAL: Duration = Duration::from_millis(1);
@@ -44,9 +44,7 @@ impl Pauses {
 
     /// Blocks while new requests have to wait.
     pub fn await_end(&self) {
-        while self.are_in_force() {
-            thread::sleep(LOOK_INTERVAL);
-        }
+        poll_until(LOOK_INTERVAL, FOREVER, || !self.are_in_force());
     }
 
     #[cold]

@@ -23,7 +23,6 @@ mod target;
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::BorrowedFd;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use slab::Slab;
@@ -40,6 +39,7 @@ use super::segments::{Cursor, Segment, clear, total};
 use super::timer::Timer;
 use super::zeroing::Zeroing;
 use super::{Completion, Engine, Errno, Operation, SEGMENTS_MAX, sigbus};
+use process::wait;
 
 /// The request queue of one thread. `T` is the token by which the thread identifies a request.
 pub struct RequestQueue<D, T = u64> {
@@ -250,7 +250,7 @@ impl<D: Target, T> RequestQueue<D, T> {
             Ok(timer) => self.engine.wait(&[wakers, &[timer][..]].concat()),
             // The process has no descriptor left for a timer.
             Err(_) => {
-                thread::sleep(WITHOUT_TIMER);
+                wait::pause(WITHOUT_TIMER);
                 Ok(())
             }
         }

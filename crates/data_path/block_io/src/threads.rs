@@ -16,6 +16,7 @@ use super::file::BlockFile;
 use super::segments::Segment;
 use super::{Completion, Engine, FileEngine, Operation};
 use process::locks::{lock, unpoisoned};
+use process::wait;
 
 /// Threads that carry out the operations of all queues.
 pub struct ThreadPool {
@@ -153,7 +154,7 @@ impl Shared {
                 // A job may wait for an operation that only the calling thread can end, so it cannot run here.
                 Err(error) => {
                     log::error!("requests wait, because no thread can be started: {error}");
-                    thread::sleep(START_PAUSE);
+                    wait::pause(START_PAUSE);
                     continue;
                 }
             }
@@ -232,7 +233,7 @@ impl Drop for ThreadEngine {
         while self.in_flight > 0 {
             // Waiting needs a descriptor, which the process may lack.
             if self.wait(&[]).is_err() {
-                thread::sleep(POLL_PAUSE);
+                wait::pause(POLL_PAUSE);
             }
             self.reap(&mut completions);
         }

@@ -93,6 +93,7 @@ pub use error::StoreError;
 pub use holder::{LockHolder, LockHolderError};
 pub use last_flush::LastFlushFile;
 use model::Origin;
+use process::wait;
 pub use record_bytes::RecordBytes;
 pub use record_file::open_without_access_time;
 pub use recovery_record::{RecordTag, RecoveryRecord};
@@ -378,7 +379,7 @@ fn lock_folder(folder: &File, access: LockMode, dir: &Path) -> Result<(), StoreE
                 if request.is_none() {
                     request = layers::folder::want_lock(dir);
                 }
-                std::thread::sleep(Duration::from_millis(1));
+                wait::pause(Duration::from_millis(1));
             }
             locked => return locked,
         }
@@ -468,14 +469,8 @@ const MERGE_PATIENCE: Duration = Duration::from_secs(2);
 /// calls `exec`.
 #[cfg(any(test, feature = "testing"))]
 pub fn once_free<T, E: std::fmt::Display>(open: impl Fn() -> Result<T, E>) -> T {
-    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(30);
-    loop {
-        match open() {
-            Ok(opened) => return opened,
-            Err(error) => assert!(std::time::Instant::now() < deadline, "{error}"),
-        }
-        std::thread::sleep(std::time::Duration::from_millis(1));
-    }
+    let opened = process::wait::poll_while(Duration::from_millis(1), Duration::from_secs(30), open, Result::is_err);
+    opened.unwrap_or_else(|error| panic!("{error}"))
 }
 
 #[cfg(test)]

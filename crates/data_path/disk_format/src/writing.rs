@@ -11,21 +11,21 @@ use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::path::Path;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::is_on_server;
+use process::wait::poll_until;
 
 /// Waits until the file is not open for writing any more. Returns false if that takes longer than `timeout`.
 ///
 /// The kernel grants a read lease on a regular file under exactly this condition.
 pub fn await_writes(data: &Path, timeout: Duration) -> bool {
-    let deadline = Instant::now() + timeout;
     let Ok(file) = File::open(data) else { return true };
     if !file.metadata().is_ok_and(|metadata| metadata.is_file()) || is_on_server(&file) {
         return true;
     }
-    loop {
+    // The kernel has no event for the last close.
+    poll_until(STEP, timeout, || {
         // If another process opens the file now, the kernel breaks the lease and sends a signal. SIGURG is ignored by
         // default.
         // SAFETY: no memory is involved. The lease ends with `file`.
@@ -41,12 +41,8 @@ pub fn await_writes(data: &Path, timeout: Duration) -> bool {
             log::warn!("{}: cannot check whether another program still writes to it: {error}", data.display());
             return true;
         }
-        if Instant::now() >= deadline {
-            return false;
-        }
-        // The kernel has no event for the last close.
-        thread::sleep(STEP);
-    }
+        false
+    })
 }
 
 const STEP: Duration = Duration::from_millis(1);

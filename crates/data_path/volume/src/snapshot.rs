@@ -10,7 +10,6 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use rustix::fs::SeekFrom;
@@ -32,6 +31,7 @@ use crypto::xts::XtsKey;
 use disk_format::layers::SnapshotFiles;
 use disk_format::{SectorFile, read_view_record};
 use model::{Layer, Origin, Parent, Snapshot, SnapshotName};
+use process::wait;
 use replication_io::snapshot::{DirectSnapshot, ReadError, SnapshotReader, Sought};
 
 /// Reads the plaintext of a snapshot, for one thread.
@@ -269,7 +269,7 @@ impl SnapshotSectors {
                 Err(Failure::Own(error)) => return Err(error.into()),
                 // The clone may just have been filled, and have released its origin. Refresh the reader once.
                 Err(Failure::Origin(_)) if !is_fresh => {}
-                Err(Failure::Origin(OriginError::Away(_))) if Instant::now() < deadline => thread::sleep(origin::RETRY),
+                Err(Failure::Origin(OriginError::Away(_))) if Instant::now() < deadline => wait::pause(origin::RETRY),
                 Err(Failure::Origin(error)) => return Err(error.into()),
             }
             self.reader.refresh()?;

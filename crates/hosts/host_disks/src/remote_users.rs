@@ -3,7 +3,6 @@
 //! The copies know only a writer. A machine has none while its service restarts, and a paused machine may have none.
 
 use std::path::Path;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use uuid::Uuid;
@@ -17,6 +16,7 @@ use manager::orders::site::{Inquiry, RemoteUsage, Usage};
 use manager::wrapped_keys::site_of;
 use manager::{Handle, Kind, ManagerError};
 use model::NodeName;
+use process::wait;
 use view_store::ViewStoreError;
 
 /// The use of a volume on this host. `None` if no machine has it.
@@ -93,7 +93,7 @@ fn await_answers(volume: &Handle) -> Result<Option<NodeName>, DiskError> {
         if let Some(remote) = usages.into_iter().find(counts) {
             return Ok(Some(remote.node));
         }
-        thread::sleep(LOOK);
+        wait::pause(LOOK);
     }
 }
 

@@ -1,7 +1,6 @@
 //! Finds the virtual machine or the block device that uses a disk.
 
 use std::path::Path;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::backlog::waiting_at;
@@ -15,6 +14,7 @@ use block_io::statistics::Machine;
 use manager::ManagerError;
 use manager::installed::DiskFile;
 use model::NodeName;
+use process::wait::{self, FOREVER, poll_until, poll_while};
 
 /// The user of a disk, as the reason why a command cannot go on.
 #[derive(Debug, thiserror::Error)]
@@ -43,16 +43,15 @@ impl From<Machine> for InUse {
 /// unused meanwhile. Fails if the start takes too long, and a machine waits for it.
 pub(crate) fn await_reconnection(service: &Service, disk: &DiskFile) -> Result<(), InUse> {
     // systemd limits the time of a stop.
-    while service.property("ActiveState").is_ok_and(|state| state == "deactivating") {
-        thread::sleep(RESTART_LOOK);
-    }
+    let is_stopping = || service.property("ActiveState").is_ok_and(|state| state == "deactivating");
+    poll_until(RESTART_LOOK, FOREVER, || !is_stopping());
     let deadline = Instant::now() + RESTART_PATIENCE;
     while Instant::now() < deadline {
         let Ok(Some(since_restart)) = service.time_since_restart() else { return Ok(()) };
         if since_restart >= RECONNECTION_TIME || (!since_restart.is_zero() && has_running_guest(disk)) {
             return Ok(());
         }
-        thread::sleep(RESTART_LOOK);
+        wait::pause(RESTART_LOOK);
     }
     match disk.socket.as_deref().and_then(waiting_at) {
         Some(1..) => Err(InUse::Waiting),
@@ -83,14 +82,7 @@ pub fn libvirt_vm_of(root: &Root, disk: &DiskFile) -> Option<InUse> {
 ///
 /// It waits briefly for a `sealblk map` to leave, because that process disconnects only after its device has gone.
 pub fn machine_of(disk: &DiskFile) -> Result<Option<InUse>, DiskError> {
-    let deadline = Instant::now() + BRIDGE_PATIENCE;
-    loop {
-        let user = connected_to(disk)?;
-        if !matches!(user, Some(InUse::Bridge { .. })) || Instant::now() >= deadline {
-            return Ok(user);
-        }
-        thread::sleep(PAUSE);
-    }
+    poll_while(PAUSE, BRIDGE_PATIENCE, || connected_to(disk), |user| matches!(user, Ok(Some(InUse::Bridge { .. }))))
 }
 
 fn connected_to(disk: &DiskFile) -> Result<Option<InUse>, DiskError> {

@@ -1,11 +1,11 @@
 //! Checks what etcd's list of members does not show: that each voter has a vote, and that all have the same data.
 
-use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::SiteError;
 use crate::local_etcd::LocalEtcd;
 use manager::options::EtcdOptions;
+use process::wait;
 use view_store::dump::Dump;
 use view_store::membership::{Agreement, EtcdMember, EtcdSurvey, MemberId, Membership};
 use view_store::site::RecordKind;
@@ -47,7 +47,7 @@ impl Audit {
             self.proven_voters = listed;
             return Ok(());
         }
-        thread::sleep(LOG_LAG);
+        wait::pause(LOG_LAG);
         let Some(roles) = local.raft_roles(survey, options)? else { return Ok(()) };
         for member in &mut survey.members {
             member.lacks_vote |= member.votes && roles.is_learner(member.id.0);

@@ -17,6 +17,7 @@ use manager::settings_edit::{self, Change};
 use manager::site::hosts::HostSite;
 use manager::{VolumeOptions, defaults, settings};
 use model::Zone;
+use process::wait::poll_while;
 use replication_io::transport;
 use tls::Configs;
 use view_store::membership::Membership;
@@ -119,13 +120,7 @@ pub(crate) fn read_roster(host: &Host) -> Result<Roster, SiteError> {
 
 /// As [`read_roster`], while the members of etcd restart in turn.
 pub(crate) fn read_roster_patiently(host: &Host) -> Result<Roster, SiteError> {
-    let deadline = Instant::now() + RESTART_TIME;
-    loop {
-        match read_roster(host) {
-            Err(_) if Instant::now() < deadline => std::thread::sleep(Duration::from_secs(1)),
-            read => return read,
-        }
-    }
+    poll_while(Duration::from_secs(1), RESTART_TIME, || read_roster(host), Result::is_err)
 }
 
 /// Starts the replica, and fails unless it answers.

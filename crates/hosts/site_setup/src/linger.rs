@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
@@ -23,6 +22,7 @@ use manager::orders::site::{AskedHost, HostAnswer, Inquiry, InquiryError};
 use manager::site::hosts::label;
 use manager::wrapped_keys::site_of;
 use model::{NodeName, View};
+use process::wait;
 use view_store::site::{RecordKind, SiteStore};
 
 /// A host's answer to [`Inquiry::Guests`].
@@ -84,7 +84,7 @@ pub fn linger(host: &Host) -> Result<(), SiteError> {
             said = awaited.join(", ");
             log::info!("waiting for the guests that cannot do without this host: {said}");
         }
-        thread::sleep(LOOK);
+        wait::pause(LOOK);
     }
     log::warn!("this host shuts down, although guests still need it");
     Ok(())

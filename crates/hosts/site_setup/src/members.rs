@@ -1,7 +1,6 @@
 //! Carries out the decisions of the [`Seating`]: changes etcd's members, starts or stops this host's member, and keeps the
 //! members' addresses in the defaults.
 
-use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::audit::Audit;
@@ -13,6 +12,7 @@ use crate::seating::{Seat, SeatChange, Seating};
 use crate::{SiteError, SiteFiles, SiteNode, install};
 use host_disks::Host;
 use manager::settings_edit::Change;
+use process::wait;
 use view_store::membership::{EtcdMember, MemberId, Membership};
 use view_store::site::NodeState;
 
@@ -275,7 +275,7 @@ pub fn await_settled(host: &Host) -> Result<Option<Seating>, SiteError> {
             log::info!("waiting, as {error}");
             has_told = true;
         }
-        thread::sleep(LOOK_INTERVAL);
+        wait::pause(LOOK_INTERVAL);
     }
 }
 

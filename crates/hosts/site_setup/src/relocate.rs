@@ -4,7 +4,6 @@
 //! majority, the last of them [builds etcd anew](crate::recover), and gives nothing up.
 
 use std::net::IpAddr;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::disks::{self, Refresh};
@@ -19,6 +18,7 @@ use crate::{SiteError, SiteFiles, SiteNode, install, renew};
 use host_disks::Host;
 use manager::settings_edit::Change;
 use model::NodeName;
+use process::wait;
 
 /// How far a move has come.
 pub enum Moved {
@@ -107,7 +107,7 @@ fn enter_with_majority(host: &Host, node: &SiteNode) -> Result<bool, SiteError> 
         } else if begun.elapsed() > MAJORITY_TIME {
             return Ok(false);
         }
-        thread::sleep(LOOK_INTERVAL);
+        wait::pause(LOOK_INTERVAL);
     }
 }
 

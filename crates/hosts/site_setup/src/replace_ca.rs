@@ -7,7 +7,6 @@
 //! has no key of the successor, which invitations bring instead.
 
 use std::slice;
-use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use serde::{Deserialize, Serialize};
@@ -23,6 +22,7 @@ use host_disks::Host;
 use manager::site::hosts::HostSite;
 use manager::wrapped_keys::load_ring;
 use model::NodeName;
+use process::wait;
 use tls::authority::{Authority, Life};
 use tls::certificate::Certificate;
 use view_store::dump::Dump;
@@ -99,7 +99,7 @@ pub(crate) fn await_end(host: &Host) -> Result<(), SiteError> {
     let mut awaited = Vec::new();
     let mut last_progress = Instant::now();
     while last_progress.elapsed() < PATIENCE {
-        thread::sleep(LOOK_INTERVAL);
+        wait::pause(LOOK_INTERVAL);
         // etcd restarts on each host in turn.
         let Ok(roster) = install::read_roster(host) else { continue };
         let handover = Memory::read(&files)?.handover.and_then(|handover| handover.authority());

@@ -12,7 +12,6 @@ use std::io::{self, BufReader};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
@@ -31,6 +30,7 @@ use super::socket::{BESIDE, SocketPlace, process_behind, waits_to_exit};
 use super::volume_status::VolumeStatus;
 use model::Incarnation;
 use process::backoff::{Backoff, ask_again_if_disconnected};
+use process::wait;
 use replication::presence::Presence;
 
 /// Why a process has not done what it was asked.
@@ -257,7 +257,7 @@ fn pause_until(backoff: &mut Backoff, deadline: Instant) -> bool {
     if Instant::now() + pause >= deadline {
         return false;
     }
-    thread::sleep(pause);
+    wait::pause(pause);
     true
 }
 

@@ -9,7 +9,6 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::Duration;
 
 use serde::Serialize;
@@ -18,6 +17,7 @@ use super::lines;
 use super::messages::{AdminRequest, Refused};
 use super::socket::SocketPlace;
 use process::log_limit::LogLimit;
+use process::wait;
 
 /// A listening admin socket. Closing or dropping it removes the socket file.
 pub struct AdminListener {
@@ -69,7 +69,7 @@ impl AdminListener {
                     }
                     // Out of file descriptors, the client stays queued, and the caller's next poll would return at
                     // once.
-                    thread::sleep(FAILURE_PAUSE);
+                    wait::pause(FAILURE_PAUSE);
                     return None;
                 }
             };

@@ -15,6 +15,7 @@ use disk_format::SUPERBLOCK_FILE;
 use disk_format::node_root::drive_of;
 use model::DriveId;
 use process::locks::lock;
+use process::wait::{FOREVER, poll_until};
 
 /// A copy's folder, and the drive that the copy was on when this value was made.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,9 +65,7 @@ impl OwnDrive {
 
     /// Waits for the work that was left behind, which may have the copy's lock.
     pub(crate) fn await_overdue_work(&self) {
-        while self.has_overdue_work() {
-            std::thread::sleep(OVERDUE_LOOK);
-        }
+        poll_until(OVERDUE_LOOK, FOREVER, || !self.has_overdue_work());
     }
 
     /// Whether some work of this process still waits for the drive.

@@ -21,7 +21,6 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use rustix::fs::FlockOperation;
@@ -34,6 +33,7 @@ use disk_format::holds::{Hold, HoldFolder};
 use model::{NodeName, View, ViewNumber};
 use process::backoff::Backoff;
 use process::durable::{ReplaceError, replace};
+use process::wait;
 pub use site::FileSite;
 
 /// The view of one volume, in a folder on this machine.
@@ -77,7 +77,7 @@ impl FileViews {
                 let message = format!("{} has been locked for {:?}", path.display(), self.lock_wait);
                 return Err(self.unavailable(io::Error::new(io::ErrorKind::TimedOut, message)));
             }
-            thread::sleep(backoff.pause().min(left));
+            wait::pause(backoff.pause().min(left));
         }
     }
 

@@ -18,6 +18,8 @@ use std::time::Duration;
 
 use io_uring::{IoUring, opcode, types};
 
+use crate::wait::{self, FOREVER, poll_until};
+
 /// Starts the test thread before the process is restricted, because an old thread is as useful to an attacker as a new
 /// one. The thread waits until the returned sender is dropped.
 pub fn prepare() -> Option<Sender<()>> {
@@ -31,15 +33,13 @@ pub fn prepare() -> Option<Sender<()>> {
         // Nothing is ever sent.
         let _ = is_restricted.recv();
         let folder = Path::new(&folder);
-        while !folder.join("now").exists() {
-            thread::sleep(Duration::from_millis(10));
-        }
+        poll_until(Duration::from_millis(10), FOREVER, || folder.join("now").exists());
         attempts(folder);
         log::info!("escape: the end");
     });
     if is_slow {
         // Give the thread time to start hanging.
-        thread::sleep(Duration::from_millis(200));
+        wait::pause(Duration::from_millis(200));
     }
     Some(restricted)
 }

@@ -14,6 +14,8 @@ use std::sync::atomic::{AtomicI32, AtomicU32, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::wait;
+
 /// The capability to use files whatever their permissions.
 pub const CAP_DAC_OVERRIDE: u32 = 1 << 1;
 /// The capability to read files whatever their permissions.
@@ -116,7 +118,7 @@ fn await_all(mut threads: Vec<i32>) {
             );
             is_said = true;
         }
-        thread::sleep(if is_said { LATE_LOOK } else { LOOK });
+        wait::pause(if is_said { LATE_LOOK } else { LOOK });
     }
 }
 

@@ -3,8 +3,7 @@
 //! All attributes go into the volume's spec. The node that serves the volume [follows](crate::node::changes) the limits
 //! and the class of drives there. Upkeep adds, removes and moves the copies after the call has ended.
 
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tonic::{Code, Status};
 
@@ -16,6 +15,7 @@ use crate::request::{missing, no_volume, of_store, unavailable, volume_name};
 use manager::in_cluster;
 use manager::orders::{NoCourier, Order, Terms, give};
 use model::{DriveClass, View};
+use process::wait::poll_while;
 use view_store::kubernetes::{Attributes, VolumeName};
 
 impl ControllerService {
@@ -62,19 +62,17 @@ impl ControllerService {
 
     /// Waits until the volume's node has stored the class in the view. Borrows a volume that no node serves.
     fn await_class(&self, name: &VolumeName, class: &DriveClass) -> Result<(), Status> {
-        let deadline = Instant::now() + NODE_TIME;
-        loop {
-            let (spec, view) = self.read_offered(name)?;
-            if view.class() == class {
-                return Ok(());
-            }
-            if view.serving_node().is_none() || Instant::now() >= deadline {
-                let volume = self.handle(name, &view, self.key_of(name, &spec, &view)?);
-                let terms = Terms { courier: &NoCourier, ..Terms::default() };
-                return give(&volume, &Order::set_class(class.clone()), terms).map_err(unavailable);
-            }
-            thread::sleep(POLL_INTERVAL);
+        let awaits_node = |view: &View| view.class() != class && view.serving_node().is_some();
+        let read = || self.read_offered(name);
+        let last =
+            poll_while(POLL_INTERVAL, NODE_TIME, read, |read| matches!(read, Ok((_, view)) if awaits_node(view)));
+        let (spec, view) = last?;
+        if view.class() == class {
+            return Ok(());
         }
+        let volume = self.handle(name, &view, self.key_of(name, &spec, &view)?);
+        let terms = Terms { courier: &NoCourier, ..Terms::default() };
+        give(&volume, &Order::set_class(class.clone()), terms).map_err(unavailable)
     }
 }
 

@@ -8,7 +8,6 @@
 //! process was killed, leaves nothing that a node would carry out later.
 
 use std::cell::Cell;
-use std::thread;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use tonic::{Code, Status};
@@ -22,6 +21,7 @@ use manager::operations::snapshots;
 use manager::orders::{Courier, Delivery, Errand, Order, Refusal, Terms, Unsettled};
 use manager::{Handle, ManagerError, in_cluster};
 use model::{ClaimKind, Layer, View};
+use process::wait;
 use replication::presence::Availability;
 use replication_io::presence;
 use view_store::kubernetes::{ClusterVolume, Found, SnapshotRefusal, Spec, VolumeName};
@@ -153,7 +153,7 @@ impl OpenOrder<'_> {
                 may_borrow = self.unsettled().is_none();
                 next_attempt = Instant::now() + REPETITION;
             }
-            thread::sleep((given.elapsed() / 8).clamp(POLL_INTERVAL_MIN, REPETITION));
+            wait::pause((given.elapsed() / 8).clamp(POLL_INTERVAL_MIN, REPETITION));
             let Stored { view, refusal } = self.courier.read_object()?;
             self.view = view;
             if self.is_carried_out() {

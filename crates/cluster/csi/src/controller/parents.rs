@@ -3,7 +3,6 @@
 //! The node that fills a clone has no right to change the parent. So the controller runs the manager's
 //! [plan](manager::plan) at intervals, for all parents.
 
-use std::thread;
 use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
@@ -14,7 +13,7 @@ use super::delete::{Call, failure};
 use crate::request::of_store;
 use manager::in_cluster;
 use process::alloc::Wiping;
-use process::wait::Wait;
+use process::wait::{self, Wait};
 use view_store::kubernetes::{Found, VolumeName, list_parents};
 
 impl ControllerService {
@@ -22,7 +21,7 @@ impl ControllerService {
     pub fn look_after_parents(&self) {
         let _wiping = Wiping::start();
         for round in 0..=u64::MAX {
-            thread::sleep(INTERVAL.duration());
+            wait::pause(INTERVAL.duration());
             self.collect_all(round);
         }
     }

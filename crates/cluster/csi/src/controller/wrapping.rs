@@ -3,7 +3,6 @@
 //! A command changes only the Secret and its ConfigMap. The controller then wraps the keys on the drives, and reports in its Lease what
 //! the nodes have listed since.
 
-use std::thread;
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::Namespace;
@@ -19,6 +18,7 @@ use keys::cluster::wrapping_key;
 use keys::ring::{KeyId, KeyRing};
 use keys::{Cluster, KeyError};
 use kubernetes::name::system_namespace;
+use process::wait::{self, poll_while};
 
 /// The wrapping key of one cluster. Its methods block.
 pub struct ClusterKey {
@@ -76,15 +76,10 @@ impl ClusterKey {
 
     /// Repeats a change of the Secret until the controller has made that, which it does when the ConfigMap names a key.
     fn await_secret(&self, change: impl Fn() -> Result<(), KeyError>) -> Result<(), SiteError> {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            match change() {
-                Err(KeyError::Cluster(error)) if error.is_no_secret() && Instant::now() < deadline => {}
-                Err(KeyError::Cluster(error)) if error.is_no_secret() => return Err(SiteError::NoController),
-                changed => return Ok(changed?),
-            }
-            thread::sleep(LOOK_INTERVAL);
-        }
+        let lacks_secret =
+            |changed: &Result<(), KeyError>| matches!(changed, Err(KeyError::Cluster(error)) if error.is_no_secret());
+        let changed = poll_while(LOOK_INTERVAL, PATIENCE, change, lacks_secret);
+        if lacks_secret(&changed) { Err(SiteError::NoController) } else { Ok(changed?) }
     }
 
     /// Waits for a new report of the controller on the drives with these `keys`, until that report `is_final` or stops changing.
@@ -115,7 +110,7 @@ impl ClusterKey {
                 facts if changed.elapsed() > PATIENCE => return facts.ok_or(SiteError::NoController),
                 _ => {}
             }
-            thread::sleep(LOOK_INTERVAL);
+            wait::pause(LOOK_INTERVAL);
         }
     }
 }

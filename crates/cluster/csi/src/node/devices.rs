@@ -14,8 +14,7 @@
 
 use std::fs;
 use std::path::Path;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tonic::Status;
 
@@ -29,6 +28,7 @@ use block_device::file_system::{FileSystem, Past};
 use block_device::loop_device::{LoopDevice, LoopSettings};
 use block_device::mapping::MappingState;
 use block_device::mounts;
+use process::wait::try_poll_until;
 use view_store::kubernetes::VolumeName;
 
 /// The device of a staged volume, for one call. The device need not exist yet.
@@ -112,12 +112,9 @@ impl Device<'_> {
         let MappingState::Working(device) = self.disk.mapping().state() else {
             return Err(not_grown("its block device has failed: start its pod again"));
         };
-        let deadline = Instant::now() + GROWTH_TIME_MAX;
-        while device.size_bytes().map_err(of_device)? < size_bytes {
-            if Instant::now() >= deadline {
-                return Err(not_grown("its block device does not have the new size yet"));
-            }
-            thread::sleep(POLL_INTERVAL);
+        let has_grown = || device.size_bytes().map(|present_bytes| present_bytes >= size_bytes);
+        if !try_poll_until(POLL_INTERVAL, GROWTH_TIME_MAX, has_grown).map_err(of_device)? {
+            return Err(not_grown("its block device does not have the new size yet"));
         }
         let Some(kind) = file_system_of(self.disk.kind()) else {
             return device.stacked().into_iter().try_for_each(LoopDevice::follow_file).map_err(of_device);

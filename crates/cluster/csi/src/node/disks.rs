@@ -50,8 +50,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
-use std::thread;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use rustix::fs::{FlockOperation, flock};
 use rustix::mount::{MountFlags, mount};
@@ -67,6 +66,7 @@ use disk_log::DiskLog;
 use process::durable::{Access, ReplaceError, replace_unsynced};
 use process::locks::lock;
 use process::log_limit::LogLimit;
+use process::wait::{self, poll_until, try_poll_until};
 use replication_io::transport::Moves;
 use view_store::kubernetes::VolumeKind;
 
@@ -127,7 +127,7 @@ impl Disks {
             let _turn = loop {
                 match pending.try_enter(&volume) {
                     Some(turn) => break turn,
-                    None => thread::sleep(POLL_INTERVAL),
+                    None => wait::pause(POLL_INTERVAL),
                 }
             };
             let disk = self.disk(&volume);
@@ -237,17 +237,18 @@ impl NodeDisk<'_> {
     ///
     /// INTERNAL, with the last line of the log, if `serve` ends. DEADLINE_EXCEEDED if `serve` takes long and goes on.
     pub fn await_socket(&self) -> Result<(), Status> {
-        let deadline = Instant::now() + START_TIME_MAX;
-        while !self.is_ready() {
-            if !self.is_served() {
-                let what = format!("volume {} cannot be served: {}", self.volume, self.log().last_words());
-                return Err(Status::internal(what));
+        let is_ready = || {
+            if self.is_ready() {
+                return Ok(true);
             }
-            if Instant::now() >= deadline {
-                let what = format!("volume {} is not ready yet ({}): try again", self.volume, self.log().last_words());
-                return Err(Status::deadline_exceeded(what));
+            if self.is_served() {
+                return Ok(false);
             }
-            thread::sleep(POLL_INTERVAL);
+            Err(Status::internal(format!("volume {} cannot be served: {}", self.volume, self.log().last_words())))
+        };
+        if !try_poll_until(POLL_INTERVAL, START_TIME_MAX, is_ready)? {
+            let what = format!("volume {} is not ready yet ({}): try again", self.volume, self.log().last_words());
+            return Err(Status::deadline_exceeded(what));
         }
         // If this fails, `Disks::mend` tries again and logs the reason.
         let _ = self.keep_folder();
@@ -299,22 +300,23 @@ impl NodeDisk<'_> {
 
     /// Ends `serve`, and with it the folder that pods see.
     fn end_process(&self) -> Result<(), Status> {
-        let deadline = Instant::now() + END_TIME_MAX;
         // Another process may take over meanwhile. Each process gets one signal.
         let mut signalled = None;
-        while self.is_served() {
+        let has_ended = poll_until(POLL_INTERVAL, END_TIME_MAX, || {
+            if !self.is_served() {
+                return true;
+            }
             if let Some(process) = self.process()
                 && signalled != Some(process)
                 && kill_process(process, Signal::TERM).is_ok()
             {
                 signalled = Some(process);
             }
-            if Instant::now() >= deadline {
-                let what =
-                    format!("volume {} is still written to ({}): try again", self.volume, self.log().last_words());
-                return Err(Status::deadline_exceeded(what));
-            }
-            thread::sleep(POLL_INTERVAL);
+            false
+        });
+        if !has_ended {
+            let what = format!("volume {} is still written to ({}): try again", self.volume, self.log().last_words());
+            return Err(Status::deadline_exceeded(what));
         }
         lock(&self.disks.folders).remove(&self.volume);
         Ok(())
@@ -457,15 +459,14 @@ impl NodeDisk<'_> {
         self.spawn(NEXT_LOCK, |command| {
             command.arg("--replace").stdout(Stdio::null());
         })?;
-        let deadline = Instant::now() + END_TIME_MAX;
-        while self.is_locked(LOCK) {
-            if !self.is_locked(NEXT_LOCK) {
-                return Err(Status::internal(self.log().last_words()));
+        let has_ended = || {
+            if !self.is_locked(LOCK) {
+                return Ok(true);
             }
-            if Instant::now() >= deadline {
-                return Err(Status::deadline_exceeded("the old process has not ended yet"));
-            }
-            thread::sleep(POLL_INTERVAL);
+            if self.is_locked(NEXT_LOCK) { Ok(false) } else { Err(Status::internal(self.log().last_words())) }
+        };
+        if !try_poll_until(POLL_INTERVAL, END_TIME_MAX, has_ended)? {
+            return Err(Status::deadline_exceeded("the old process has not ended yet"));
         }
         if self.is_served() { Ok(()) } else { Err(Status::internal(self.log().last_words())) }
     }

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
@@ -16,6 +15,7 @@ use admin::replica_status::LocalCopyState;
 use disk_format::node_root::copy_dir;
 use manager::orders::site::{AskedHost, Inquiry};
 use model::{Member, View};
+use process::wait;
 use replication_io::copy::recorded_view;
 use tls::Configs;
 
@@ -54,7 +54,7 @@ pub fn linger(root: &Path, configs: &Configs, port: u16) {
             said = awaited.join(", ");
             log::info!("keeping the copies for the pods on {said}");
         }
-        thread::sleep(LOOK);
+        wait::pause(LOOK);
     }
 }
 

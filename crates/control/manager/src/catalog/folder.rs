@@ -4,7 +4,6 @@
 //! that its name is free. A volume without holds is marked as deleted where it is.
 
 use std::path::{Path, PathBuf};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use uuid::Uuid;
@@ -17,6 +16,7 @@ use disk_format::holds::{Hold, HoldFolder};
 use disk_format::{FolderRecord, StoreError, kept_folder};
 use model::Origin;
 use process::durable::sync_folder;
+use process::wait;
 
 /// The [`Catalog`] of a volume in one folder.
 pub struct FolderCatalog {
@@ -177,7 +177,7 @@ impl Catalog for FolderCatalog {
                 // The processes of two clones that end together keep each other out, so each waits for a random time.
                 Err(StoreError::Open { .. } | StoreError::InUse { .. }) if Instant::now() < deadline => {
                     let milliseconds = Uuid::new_v4().as_bytes()[0];
-                    thread::sleep(Duration::from_millis(milliseconds.into()));
+                    wait::pause(Duration::from_millis(milliseconds.into()));
                 }
                 // Another process was faster.
                 Err(_) if self.find()?.is_none() => break,

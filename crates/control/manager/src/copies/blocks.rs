@@ -1,13 +1,13 @@
 //! Has the members of a volume read its blocks, before an old copy is deleted. A block can rot without anybody noticing.
 
 use std::sync::Mutex;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use super::deletable::KeepReason;
 use disk_format::layers::Verified;
 use model::{Member, View};
 use process::locks::lock;
+use process::wait;
 use replication_io::transport::{self, OpenError};
 use tls::Configs;
 
@@ -79,7 +79,7 @@ fn order_gently(member: &Member, view: &View, offset: u64, configs: &Configs) ->
     let verified = transport::verify(&member.address, &member.node, configs, view.volume, offset, began + ANSWER_TIME)?;
     drop(turn);
     if matches!(verified, Verified::Pause { .. }) {
-        thread::sleep(began.elapsed());
+        wait::pause(began.elapsed());
     }
     Ok(verified)
 }

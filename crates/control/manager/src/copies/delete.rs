@@ -11,7 +11,6 @@
 //! After a crash, or if some nodes could not be reached, all of this can be done again.
 
 use std::sync::Arc;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use super::open::writer_key;
@@ -22,6 +21,7 @@ use crypto::derive::WriterKey;
 use crypto::xts::XtsKey;
 use disk_format::Superblock;
 use model::{ClaimKind, Member, MemberIndex, NodeName, View};
+use process::wait;
 use replication::presence::{Availability, Presence};
 use replication_io::recovery::{self, NodeAnswer};
 use replication_io::transport::OpenError;
@@ -86,7 +86,7 @@ impl Deletion {
                 };
                 return Err(ManagerError::Served { volume: stored.volume, node });
             }
-            thread::sleep(RETRY);
+            wait::pause(RETRY);
             asked = ask(&stored, &members);
         }
         let superblock = asked.iter().find_map(|asked| asked.superblock.clone());

@@ -5,7 +5,6 @@
 //! and only another member's answer would show that.
 
 use std::path::Path;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use uuid::Uuid;
@@ -13,6 +12,7 @@ use uuid::Uuid;
 use super::snapshot::SUPERBLOCK_TIMEOUT;
 use disk_format::{Superblock, SuperblockError};
 use model::{Member, NodeName, View};
+use process::wait;
 use replication_io::each;
 use replication_io::own_drive::OwnDrive;
 use replication_io::transport::{self, OpenError};
@@ -66,7 +66,7 @@ pub(super) fn must_bypass_own_drive(view: &View, node: &NodeName, dir: &Path, tl
             log::warn!("volume {}: waiting, as {hangs}, and nor does another copy in sync", view.volume);
             is_logged = true;
         }
-        thread::sleep(RETRY);
+        wait::pause(RETRY);
     }
     false
 }
@@ -122,6 +122,7 @@ const RETRY: Duration = Duration::from_secs(1);
 #[cfg(test)]
 mod tests {
     use std::net::{Ipv4Addr, TcpListener};
+    use std::thread;
 
     use super::*;
     use disk_format::SectorSize;

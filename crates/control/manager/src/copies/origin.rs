@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
-use std::thread;
 use std::time::Duration;
 
 use uuid::Uuid;
@@ -18,6 +17,7 @@ use disk_format::holds::Hold;
 use disk_format::node_root::copy_dir;
 use model::{ImageFile, NodeName, Origin, OriginSource, Parent, View};
 use process::locks::lock;
+use process::wait;
 use tls::Reloading;
 use view_store::{ViewStore, ViewStoreError};
 use volume::origin::{OriginError, Way, parent_key};
@@ -85,7 +85,7 @@ impl ParentOpener {
         let opened = self.open_with(None, parent, key);
         if opened.is_err() {
             // Each try asks the store of the views, and there may be hundreds of clones.
-            thread::sleep(FAILURE_PAUSE);
+            wait::pause(FAILURE_PAUSE);
         }
         opened
     }

@@ -11,10 +11,10 @@
 //! Until it has the record, the folder is an ordinary volume and may be used. After a crash at any point the same call
 //! goes on.
 
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
-use std::{io, thread};
+use std::time::Duration;
 
 use uuid::Uuid;
 
@@ -29,6 +29,7 @@ use model::{
     Checkpoint, DiskName, DriveName, Incarnation, Member, MemberState, NewMember, NodeName, Upkeep, View, ViewNumber,
 };
 use process::durable::move_durably;
+use process::wait::poll_until;
 use replication::region::{Regions, Row, Stamp};
 use replication_io::copy::{CopyError, record_view, recorded_view};
 use view_store::kubernetes::Spec;
@@ -119,10 +120,7 @@ impl Replication<'_> {
         move_durably(&dir, &copy_dir(&home, superblock.id)).map_err(failed("move", &dir))?;
         let copy = copy_dir(self.root, superblock.id);
         // The replica makes the link to a copy on a drive after its next trial of that drive.
-        let deadline = Instant::now() + LINK_TIME;
-        while !copy.exists() && Instant::now() < deadline {
-            thread::sleep(LINK_LOOK);
-        }
+        poll_until(LINK_LOOK, LINK_TIME, || copy.exists());
         copy.metadata().map_err(failed("find the replica's link", &copy))?;
         Ok(copy)
     }

@@ -2,8 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
-use std::thread;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use uuid::Uuid;
 
@@ -18,6 +17,7 @@ use crypto::derive::{WriterKey, writer_public_key};
 use crypto::xts::XtsKey;
 use keys::wrapped::WrappedKey;
 use model::{DiskName, View, ViewNumber};
+use process::wait::poll_until;
 use replication_io::each;
 use replication_io::view_signature::{is_signed, sign};
 use tls::Configs;
@@ -304,15 +304,11 @@ pub(crate) fn await_key_on_drive(
         return Ok(true);
     }
     let root = replica_root(options);
-    let deadline = Instant::now() + DUMP_PATIENCE;
-    loop {
+    let is_kept = || {
         let dump = read_drive(&root);
-        let is_kept = on_drive::signed_key(&dump, &volume.to_string()).is_some_and(|record| opens(record.as_bytes()));
-        if is_kept || Instant::now() >= deadline {
-            return Ok(is_kept);
-        }
-        thread::sleep(DUMP_INTERVAL);
-    }
+        on_drive::signed_key(&dump, &volume.to_string()).is_some_and(|record| opens(record.as_bytes()))
+    };
+    Ok(poll_until(DUMP_INTERVAL, DUMP_PATIENCE, is_kept))
 }
 
 /// Reads the dump in a replica's folder. It is empty if the drive hangs.

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::path::Path;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use super::process::is_coming_to_rest;
@@ -14,6 +13,7 @@ use admin::snapshots::{Edited, SnapshotEdit, SnapshotFailure, SnapshotList, Snap
 use crypto::xts::XtsKey;
 use disk_format::{Claims, LockMode, Store, StoreError};
 use model::{Snapshot, SnapshotName, Tickets};
+use process::wait;
 use volume::image::Target;
 use volume::image::content::{DataFile, VolumeContent};
 use volume::{Volume, VolumeError};
@@ -107,7 +107,7 @@ fn open_folder(dir: &Path, key: Option<&XtsKey>, mode: LockMode) -> Result<Volum
         } else if last_reason_to_wait.elapsed() > UNLOCK_TIME {
             return Ok(opened?);
         }
-        thread::sleep(POLL_INTERVAL);
+        wait::pause(POLL_INTERVAL);
     }
 }
 

@@ -6,7 +6,6 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use super::Watcher;
@@ -24,6 +23,7 @@ use crypto::xts::XtsKey;
 use disk_format::layers::read_list;
 use disk_format::{Claims, LockMode, StoreError};
 use model::{Origin, View};
+use process::wait;
 use replication::presence::Availability;
 use replication::writer::ResyncRate;
 use volume::Volume;
@@ -158,7 +158,7 @@ fn await_process(volume: &Handle, process: &Path, progress: &mut dyn Watcher) ->
             }
             (Some(_), Some(_)) => {}
         }
-        thread::sleep(POLL_INTERVAL);
+        wait::pause(POLL_INTERVAL);
     }
     Ok(())
 }

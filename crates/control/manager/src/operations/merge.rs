@@ -5,7 +5,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::path::Path;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use super::Watcher;
@@ -15,6 +14,7 @@ use crate::orders::turn::Turn;
 use crate::{Handle, Kind, ManagerError};
 use block_io::pass::{Countdown, JobKind};
 use disk_format::{LockMode, Store, layers};
+use process::wait;
 
 /// How long the caller waits for a merge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,7 +82,7 @@ pub(super) fn merge_folder(dir: &Path, patience: Patience, progress: &mut dyn Wa
         // Another process wants the lock. If that process keeps the lock, it goes on with the merge.
         drop(store);
         drop(turn);
-        thread::sleep(POLL_INTERVAL);
+        wait::pause(POLL_INTERVAL);
     }
 }
 
@@ -104,7 +104,7 @@ fn await_merge(volume: &Handle, access: &Access<'_>, progress: &mut dyn Watcher)
                 progress.trouble("the drive of the copy on this node does not answer");
                 last_advance = Instant::now();
             }
-            thread::sleep(POLL_INTERVAL);
+            wait::pause(POLL_INTERVAL);
             continue;
         }
         let Some(left_bytes) = list.merging_bytes else { return Ok(()) };
@@ -126,7 +126,7 @@ fn await_merge(volume: &Handle, access: &Access<'_>, progress: &mut dyn Watcher)
             last_advance = Instant::now();
         }
         progress.advanced(countdown.progress(JobKind::Merge, left_bytes));
-        thread::sleep(POLL_INTERVAL);
+        wait::pause(POLL_INTERVAL);
     }
 }
 

@@ -23,6 +23,7 @@ use model::{ClaimKind, NodeName};
 use ownership::contract::{ChangeError, ClaimError, Ownership};
 use ownership::copies::repair::RepairClaim;
 use ownership::folder;
+use process::wait::{FOREVER, poll_until};
 use replication::writer::{StopReason, ViewSettings};
 use replication_io::permit::WriteRight;
 
@@ -107,9 +108,7 @@ impl Borrower<'_> {
         store.set_sums(has_sums, &[])?;
         // The sums are computed while the files are open. A process that is to serve the volume goes on with that.
         let stack = Stack::open(&store, false)?;
-        while stack.is_learning() && disk_format::user_of(dir).is_none() {
-            std::thread::sleep(LEARNING_LOOK);
-        }
+        poll_until(LEARNING_LOOK, FOREVER, || !stack.is_learning() || disk_format::user_of(dir).is_some());
         Ok(Outcome::Done)
     }
 

@@ -3,7 +3,6 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use super::process::{Process, time_left};
@@ -15,6 +14,7 @@ use admin::discovery::SERVED;
 use admin::snapshots::SnapshotEdit;
 use block_device::freeze::{Freezer, Frozen};
 use block_device::mapping::Mapping;
+use process::wait::poll_until;
 
 /// How the executor finds the block device of a volume.
 #[derive(Clone, Copy)]
@@ -57,13 +57,9 @@ impl Device<'_> {
     /// Waits until the device has followed its volume to this size, so that its file system can be grown at once.
     pub(super) fn await_size(self, process: &Process, size_bytes: u64) {
         let Some(Freezer { device, .. }) = self.find(process) else { return };
-        let deadline = Instant::now() + GROWTH_TIME;
-        while device.size_bytes().is_ok_and(|present_bytes| present_bytes < size_bytes) {
-            if Instant::now() >= deadline {
-                log::warn!("{} has not grown yet, as requests wait for the disk", device.path().display());
-                return;
-            }
-            thread::sleep(POLL_INTERVAL);
+        let is_too_small = || device.size_bytes().is_ok_and(|present_bytes| present_bytes < size_bytes);
+        if !poll_until(POLL_INTERVAL, GROWTH_TIME, || !is_too_small()) {
+            log::warn!("{} has not grown yet, as requests wait for the disk", device.path().display());
         }
     }
 

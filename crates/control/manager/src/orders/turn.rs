@@ -8,13 +8,13 @@ use std::io;
 use std::os::fd::AsFd;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use uuid::Uuid;
 
 use crate::{Handle, ManagerError};
+use process::wait;
 
 /// This command's turn, until it is dropped. No data depends on it: commands without a turn only refuse each other.
 pub struct Turn(UnixListener);
@@ -49,7 +49,7 @@ impl Turn {
                 Ok(holder) if !is_trusted(&holder) => return None,
                 // The holder never answers. The connection becomes readable when the holder's turn ends.
                 Ok(holder) => _ = is_readable(&holder, deadline.saturating_duration_since(Instant::now())),
-                Err(_) => thread::sleep(RETRY),
+                Err(_) => wait::pause(RETRY),
             }
         }
         None

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::family::{Event, Family, ParentSnapshot};
 use super::world::{Stored, TIMEOUT};
+use process::wait::poll_until;
 
 impl Family<'_> {
     /// Checks that every usable clone has a snapshot to read in each of its ancestors.
@@ -54,11 +54,8 @@ impl Family<'_> {
     pub fn check_plain(&self, disk: usize) {
         let id = self.disks[disk].id;
         let folders = self.world.folders(id);
-        let deadline = Instant::now() + TIMEOUT;
-        while folders.iter().any(|folder| folder.join("layers").exists()) {
-            assert!(Instant::now() < deadline, "disk {disk} keeps layers");
-            thread::sleep(Duration::from_millis(20));
-        }
+        let is_merged = || !folders.iter().any(|folder| folder.join("layers").exists());
+        assert!(poll_until(Duration::from_millis(20), TIMEOUT, is_merged), "disk {disk} keeps layers");
         assert_eq!(folders.len(), self.world.copies(id), "the copies of disk {disk}");
         let contents: BTreeSet<_> = folders.iter().map(|folder| fs::read(folder.join("data")).unwrap()).collect();
         assert_eq!(contents.len(), 1, "the copies of disk {disk} differ");

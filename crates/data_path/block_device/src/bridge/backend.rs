@@ -6,7 +6,6 @@ use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
 use vhost::VhostBackend;
@@ -25,6 +24,7 @@ use device_layout::config::{CONFIG_BYTES, SECTOR_BYTES};
 use device_layout::features::has;
 use device_layout::inflight_memory::InflightMemory;
 use process::poll::first_ready;
+use process::wait;
 
 /// The way to the disk, and what has to outlive each of its processes.
 pub struct Backend {
@@ -86,8 +86,8 @@ impl Backend {
     pub fn reconnect(&mut self) -> Result<Connection, DeviceError> {
         loop {
             match self.connect() {
-                Err(DeviceError::NoDisk { .. }) => thread::sleep(PAUSE_WITHOUT_PROCESS),
-                Err(DeviceError::Refused { .. }) => thread::sleep(PAUSE_AFTER_REFUSAL),
+                Err(DeviceError::NoDisk { .. }) => wait::pause(PAUSE_WITHOUT_PROCESS),
+                Err(DeviceError::Refused { .. }) => wait::pause(PAUSE_AFTER_REFUSAL),
                 result => return result,
             }
         }

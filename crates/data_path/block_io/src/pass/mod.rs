@@ -20,8 +20,9 @@ mod progress;
 #[cfg(test)]
 mod tests;
 
-use std::thread;
 use std::time::{Duration, Instant};
+
+use process::wait;
 
 pub use flight::Flight;
 pub use memory::{PieceBuffer, PieceBuffers};
@@ -188,7 +189,7 @@ impl<'a> Pass<'a> {
                 self.step_began = Instant::now();
                 return Ok(());
             }
-            thread::sleep(left.min(LOOK));
+            wait::pause(left.min(LOOK));
         }
     }
 

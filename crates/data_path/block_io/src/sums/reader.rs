@@ -11,7 +11,6 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use super::flight::LastFlights;
@@ -30,6 +29,7 @@ use crate::buffer::Scratch;
 use crate::file::BlockFile;
 use crate::segments::{Cursor, Segment, total};
 use crate::{Errno, Operation};
+use process::wait;
 
 /// The sums of a file, open for reading.
 pub(super) struct Reader {
@@ -202,7 +202,7 @@ impl Reader {
                 Record::Closed { total, .. } => self.map.total(zone) == total,
                 Record::Open { .. } if self.table.is_checking() => {
                     if unchanged_since.elapsed() < WRITE_TIME_MAX {
-                        thread::sleep(LOOK);
+                        wait::pause(LOOK);
                         continue;
                     }
                     true

@@ -16,6 +16,7 @@ use rustix::fs::Advice;
 use super::flight::LastFlights;
 use super::sum::Sum;
 use super::{Content, ZONE_BYTES, bytes_of_zone};
+use process::wait;
 
 /// The table of one file.
 pub(super) struct ZoneTable(File);
@@ -234,7 +235,7 @@ impl ZoneTable {
             if Instant::now() >= deadline {
                 return Err(io::Error::new(io::ErrorKind::ResourceBusy, "another process writes its checksums"));
             }
-            std::thread::sleep(Duration::from_millis(1));
+            wait::pause(Duration::from_millis(1));
         }
         Ok(())
     }

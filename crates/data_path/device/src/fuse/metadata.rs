@@ -13,13 +13,13 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
-use std::thread;
 use std::time::{Duration, SystemTime};
 
 use super::directory::BLOCK_BYTES;
 use crate::Disk;
 use ownership::contract::{ClaimError, Description};
 use process::locks::lock;
+use process::wait;
 
 pub struct Metadata {
     disk: Arc<Disk>,
@@ -128,7 +128,7 @@ impl Metadata {
         let second = last.modified.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let rest = Duration::from_secs(second).saturating_add(WAIT_MAX).saturating_sub(now);
-        thread::sleep(rest.min(WAIT_MAX));
+        wait::pause(rest.min(WAIT_MAX));
     }
 
     fn of_file(&self, description: Description) -> FileDescription {

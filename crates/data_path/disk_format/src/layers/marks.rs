@@ -16,7 +16,6 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread;
 use std::time::Duration;
 
 use super::CHUNK_BYTES;
@@ -31,6 +30,7 @@ use block_io::holes::is_zero;
 use model::Layer;
 use process::durable::OWNER_ONLY;
 use process::locks::lock;
+use process::wait;
 
 /// The open marks of a layer file.
 pub(super) struct Marks {
@@ -291,7 +291,7 @@ impl Marks {
             if (is_steady && !may_change) || tries == TRIES {
                 break;
             }
-            thread::sleep(PAUSE);
+            wait::pause(PAUSE);
         }
         let counted = Pair { twin: twin.and(pair.twin), ..pair };
         let agreement = if is_flagged || !is_steady { Agreement::Uncertain } else { Agreement::Certain };

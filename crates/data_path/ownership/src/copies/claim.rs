@@ -4,7 +4,6 @@
 //! [`presence`]).
 
 use std::sync::Arc;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use uuid::Uuid;
@@ -17,6 +16,7 @@ use crate::contract::{ClaimError, Guest};
 use admin::messages::Successor;
 use model::{ClaimKind, NodeName, Since, Ticket, View};
 use process::locks::lock;
+use process::wait::{self, poll_while};
 use replication::presence::Availability;
 use replication::writer::StopReason;
 use replication_io::presence::{self, Heard};
@@ -105,13 +105,13 @@ impl Copies {
                 && previous.as_ref() != Some(&self.0.plan.setup.node)
                 && free_since.get_or_insert_with(Instant::now).elapsed() < RECONNECTION_TIME.duration();
             match availability {
-                Availability::Free if may_return => thread::sleep(LOOK),
+                Availability::Free if may_return => wait::pause(LOOK),
                 Availability::Free if self.0.has_machine_at_home(&view, &heard) => {
                     return Ok(Some(Begun::Standby(previous)));
                 }
                 Availability::Free => break (Stored { views, view, heard }, previous),
                 Availability::AtRest | Availability::Running => return Ok(Some(Begun::Standby(previous))),
-                Availability::Unknown if wait(in_sync(&view)) => thread::sleep(LOOK),
+                Availability::Unknown if wait(in_sync(&view)) => wait::pause(LOOK),
                 Availability::Unknown => return Ok(Some(Begun::Stopped)),
             }
         };
@@ -208,7 +208,7 @@ impl Inner {
             if kind == ClaimKind::Service {
                 match self.check_no_machine(&stored, guest) {
                     Err(_) if Instant::now() < rest => {
-                        thread::sleep(LOOK);
+                        wait::pause(LOOK);
                         continue;
                     }
                     checked => checked?,
@@ -220,11 +220,11 @@ impl Inner {
                 if Instant::now() >= deadline {
                     return Err(failed(AttachError::Waiting { nodes: missing.join(", ") }));
                 }
-                thread::sleep(LOOK);
+                wait::pause(LOOK);
                 continue;
             }
             match self.attach(stored, guest, kind, false) {
-                Err(error) if error.is_in_use() && Instant::now() < rest => thread::sleep(RETRY),
+                Err(error) if error.is_in_use() && Instant::now() < rest => wait::pause(RETRY),
                 attached => return attached.map_err(failed),
             }
         }
@@ -293,7 +293,7 @@ impl Inner {
                 Availability::Unknown if now >= deadline => {
                     return Err(failed(AttachError::Waiting { nodes: in_sync(&view).join(", ") }));
                 }
-                Availability::Running | Availability::Unknown => thread::sleep(RETRY),
+                Availability::Running | Availability::Unknown => wait::pause(RETRY),
             }
         }
     }
@@ -320,14 +320,7 @@ impl Inner {
     /// Asks the copies whether the volume may be claimed, and repeats that briefly, because they need a moment to
     /// notice a killed writer.
     fn settled(&self, view: &View) -> (Availability, Vec<Heard>) {
-        let deadline = Instant::now() + END_PATIENCE;
-        loop {
-            let (availability, heard) = self.ask(view);
-            if availability == Availability::Free || Instant::now() >= deadline {
-                return (availability, heard);
-            }
-            thread::sleep(RETRY);
-        }
+        poll_while(RETRY, END_PATIENCE, || self.ask(view), |(availability, _)| *availability != Availability::Free)
     }
 
     /// Opens the store of views, and reads the volume's view.

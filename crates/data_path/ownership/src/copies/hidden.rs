@@ -11,7 +11,7 @@ use super::Inner;
 use admin::snapshots::SnapshotFailure;
 use model::Snapshot;
 use process::locks::{lock, unpoisoned};
-use process::wait::Wait;
+use process::wait::{self, Wait};
 use replication_io::writer::ReplicatedVolume;
 
 impl Inner {
@@ -59,7 +59,7 @@ impl Inner {
 }
 
 fn collect_after_interval(inner: &Weak<Inner>) {
-    thread::sleep(INTERVAL.duration());
+    wait::pause(INTERVAL.duration());
     let Some(inner) = inner.upgrade() else { return };
     inner.with_claimed_copies(|copies| {
         if copies.is_served() {

@@ -10,7 +10,6 @@
 //! machine can resume, too.
 
 use std::sync::Arc;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use uuid::Uuid;
@@ -22,6 +21,7 @@ use crate::contract::{ClaimError, Guest};
 use model::{ClaimKind, Since, View, WriterId};
 use process::backoff::Backoff;
 use process::locks::lock;
+use process::wait::{self, poll_while};
 use replication::writer::StopReason;
 use replication_io::presence::{self, Heard};
 use replication_io::writer::{AttachError, Setup};
@@ -82,7 +82,7 @@ impl Inner {
             }
             self.hand_back();
             attempt?;
-            thread::sleep(backoff.pause());
+            wait::pause(backoff.pause());
         }
         Err(ClaimError::Busy.into())
     }
@@ -185,7 +185,7 @@ impl Inner {
             if Instant::now() >= deadline {
                 return Err(ClaimError::Busy);
             }
-            thread::sleep(backoff.pause());
+            wait::pause(backoff.pause());
         }
     }
 
@@ -223,14 +223,8 @@ impl Inner {
     /// Reads the stored view, and waits briefly while it names a loan. After that a guest takes the volume from the
     /// borrower. Nothing waits for a repair.
     pub(super) fn load_between_loans(&self) -> Result<(Box<dyn ViewStore>, View), ViewStoreError> {
-        let deadline = Instant::now() + LOAN_PATIENCE;
-        loop {
-            let (views, view) = self.load()?;
-            if view.claim_kind() != Some(ClaimKind::Loan) || Instant::now() >= deadline {
-                return Ok((views, view));
-            }
-            thread::sleep(PAUSE_MIN);
-        }
+        let is_lent = |view: &View| view.claim_kind() == Some(ClaimKind::Loan);
+        poll_while(PAUSE_MIN, LOAN_PATIENCE, || self.load(), |loaded| matches!(loaded, Ok((_, view)) if is_lent(view)))
     }
 
     /// Whether the volume's writer is connected to the copies, and has no guest.

@@ -19,7 +19,7 @@ use crate::changes::Change;
 use admin::writer::Writer;
 use model::{ClaimKind, ViewNumber};
 use process::locks::lock;
-use process::wait::Wait;
+use process::wait::{self, Wait};
 use replication_io::writer::ReplicatedVolume;
 
 /// How far the process has come with a copy on its node that its claim lacks.
@@ -117,7 +117,7 @@ impl Inner {
 fn watch(inner: &Weak<Inner>) {
     let mut pause = LOOK;
     loop {
-        thread::sleep(pause.duration());
+        wait::pause(pause.duration());
         let Some(inner) = inner.upgrade() else { return };
         let mut state = lock(&inner.state);
         if state.claimed.is_none() {

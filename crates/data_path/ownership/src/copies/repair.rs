@@ -4,7 +4,6 @@
 //! then goes on under the new writer. Like any [loan](super::loan), a repair hands the volume back at its end.
 
 use std::path::Path;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use uuid::Uuid;
@@ -14,7 +13,7 @@ use super::lender::Lender;
 use super::loan::{ANSWER_TIME, Loan, Watch, check_not_diverged, writer_node};
 use crate::contract::ClaimError;
 use model::{ClaimKind, View, WriterId};
-use process::wait::Wait;
+use process::wait::{self, Wait};
 use replication::writer::StopReason;
 use replication_io::presence::{self, Heard};
 use replication_io::writer::{AttachError, AttachOptions, ReplicatedVolume, Setup};
@@ -117,7 +116,7 @@ impl RepairPlan<'_> {
             if unchanged_for >= patience {
                 return Ok((view, heard));
             }
-            thread::sleep(PAUSE);
+            wait::pause(PAUSE);
         }
         Err(ClaimError::InUse { owner: "another process".to_owned() })
     }

@@ -12,8 +12,7 @@ use std::fs::Metadata;
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock};
-use std::thread;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use uuid::Uuid;
 
@@ -37,6 +36,7 @@ use disk_format::{
 use idle_merge::IdleMerge;
 use model::{GuestWrites, Incarnation, SnapshotName, Ticket};
 use process::locks::lock;
+use process::wait::poll_while;
 use replication_io::writer::ScrubSchedule;
 use scrubber::Scrubber;
 use volume::Volume;
@@ -198,23 +198,20 @@ impl Folder {
     fn lock(&self, store: &Store) -> Result<(), ClaimError> {
         let access = if self.read_only { LockMode::Shared } else { LockMode::Exclusive };
         drop(lock(&self.idle_merge).take());
-        let deadline = Instant::now() + REST_PATIENCE;
-        loop {
-            match store.lock(access) {
-                Ok(size_bytes) => {
-                    self.volume.set_size(size_bytes);
-                    return Ok(());
-                }
-                Err(StoreError::InUse { .. }) if Instant::now() < deadline => thread::sleep(RETRY),
-                Err(StoreError::InUse { .. }) => {
-                    let owner = match LockHolder::read(store.dir()) {
-                        Ok(Some(holder)) if holder.is_alive() => format!("process {}", holder.pid()),
-                        _ => "another process".to_owned(),
-                    };
-                    return Err(ClaimError::InUse { owner });
-                }
-                Err(error) => return Err(ClaimError::Failed(error.into())),
+        let try_lock = || store.lock(access);
+        match poll_while(RETRY, REST_PATIENCE, try_lock, |locked| matches!(locked, Err(StoreError::InUse { .. }))) {
+            Ok(size_bytes) => {
+                self.volume.set_size(size_bytes);
+                Ok(())
             }
+            Err(StoreError::InUse { .. }) => {
+                let owner = match LockHolder::read(store.dir()) {
+                    Ok(Some(holder)) if holder.is_alive() => format!("process {}", holder.pid()),
+                    _ => "another process".to_owned(),
+                };
+                Err(ClaimError::InUse { owner })
+            }
+            Err(error) => Err(ClaimError::Failed(error.into())),
         }
     }
 

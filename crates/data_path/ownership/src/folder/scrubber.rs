@@ -19,6 +19,7 @@ use block_io::size::rounded;
 use disk_format::{LockHolder, ScrubFile};
 use model::{LOST_RANGES_MAX, LostRanges};
 use process::backoff::Backoff;
+use process::wait;
 use replication_io::writer::ScrubSchedule;
 use volume::Volume;
 
@@ -158,7 +159,7 @@ impl Work {
                 self.rechecks.succeeded();
                 self.recheck_at = Instant::now() + RECHECK_PAUSE_MIN;
                 // A guest may repeat the read as fast as it fails.
-                thread::sleep(EXAMINE_PAUSE);
+                wait::pause(EXAMINE_PAUSE);
                 Ok(())
             }
             Err(RecvTimeoutError::Timeout) => Ok(()),

@@ -12,7 +12,6 @@ use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
-use std::thread;
 use std::time::{Duration, SystemTime};
 
 use rustix::fs::{Access, SeekFrom, access};
@@ -27,6 +26,7 @@ use super::{HEAD_BYTES, Image, ImageError, UNFINISHED};
 use disk_format::SectorSize;
 use model::ImageFile;
 use process::locks::lock;
+use process::wait;
 use replication_io::snapshot::Sought;
 
 /// A raw or qcow2 image, opened for random reads. Thread-safe.
@@ -155,7 +155,7 @@ impl FileDisk {
         let changed = self.found.modified().map_err(|error| self.bytes.image.read_error(error))?;
         let rest = Duration::from_secs(1) + CLOCK_LAG - Duration::from_nanos(self.nanoseconds().into());
         if let Ok(age) = SystemTime::now().duration_since(changed) {
-            thread::sleep(rest.saturating_sub(age));
+            wait::pause(rest.saturating_sub(age));
         }
         self.checked(Ok(()))
     }

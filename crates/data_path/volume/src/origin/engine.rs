@@ -10,7 +10,6 @@
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use slab::Slab;
@@ -25,6 +24,7 @@ use block_io::segments::Segment;
 use block_io::threads::{ThreadEngine, ThreadPool};
 use block_io::{Completion, Engine, Errno, Operation};
 use model::OriginSource;
+use process::wait;
 
 /// Creates the engines of a clone's queues, and holds what they share.
 pub struct CloneEngines {
@@ -262,7 +262,7 @@ impl Blocking for OriginReader {
                 return Err(Errno(libc::EIO));
             }
             Err(OriginError::Away(_)) => {
-                thread::sleep(RETRY / 10);
+                wait::pause(RETRY / 10);
                 return Err(AWAY);
             }
         }

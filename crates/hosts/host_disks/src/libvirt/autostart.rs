@@ -4,7 +4,6 @@
 //! among them perhaps the router that the disk needs. So its start fails at once, and a service of its own tries again.
 
 use std::fs;
-use std::thread;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -17,6 +16,7 @@ use super::{Domain, VmRefusal, virsh};
 use crate::namesakes::Names;
 use crate::{DiskError, Host, Root, Service};
 use model::NodeName;
+use process::wait::{self, FOREVER, poll_until};
 
 /// A VM that waits for its disks.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -137,7 +137,7 @@ pub fn start_when_ready(host: &Host, vm: Uuid) -> Result<(), DiskError> {
             log::warn!("the VM {} waits: {reason}", domain.name);
             Waiting { reason, ..waiting }.leave(&notes)?;
         }
-        thread::sleep(pause);
+        wait::pause(pause);
     }
     notes.take(Note::Waiting);
     if service.state()?.is_enabled {
@@ -149,9 +149,7 @@ pub fn start_when_ready(host: &Host, vm: Uuid) -> Result<(), DiskError> {
 /// Starts `libvirt-guests` again, which has failed with the VM's start. It would otherwise not look after the guests at the next shutdown.
 fn revive_libvirt_guests(host: &Host) -> Result<(), DiskError> {
     let service = libvirt_guests(host);
-    while is_resuming(host) {
-        thread::sleep(PAUSE);
-    }
+    poll_until(PAUSE, FOREVER, || !is_resuming(host));
     if service.property("ActiveState")? == "failed" {
         service.start_in_background()?;
     }

@@ -2,7 +2,6 @@
 //!
 //! `serve` refuses a second guest by itself, but only once that guest runs.
 
-use std::thread;
 use std::time::{Duration, Instant};
 
 use super::VmRefusal;
@@ -13,6 +12,7 @@ use manager::orders::site::{RemoteUsage, Usage};
 use manager::wrapped_keys::site_of;
 use manager::{Handle, Kind, VolumeOptions};
 use model::ClaimKind;
+use process::wait::{self, poll_while};
 use replication::presence::Availability;
 use view_store::ViewStoreError;
 use view_store::site::RecordKind;
@@ -33,13 +33,9 @@ pub(super) fn can_change_hosts(disk: &DiskFile) -> bool {
 /// Fails unless the store of views answers soon. The death of a host may have left etcd without a leader for a moment.
 pub(super) fn await_store(options: &VolumeOptions) -> Result<(), DiskError> {
     let Some(mut store) = site_of(options)? else { return Ok(()) };
-    let deadline = Instant::now() + ELECTION_TIME;
-    loop {
-        match store.list(RecordKind::Host) {
-            Err(ViewStoreError::Unavailable { .. }) if Instant::now() < deadline => thread::sleep(LOOK),
-            listed => return Ok(listed.map(drop)?),
-        }
-    }
+    let list = || store.list(RecordKind::Host);
+    poll_while(LOOK, ELECTION_TIME, list, |listed| matches!(listed, Err(ViewStoreError::Unavailable { .. })))?;
+    Ok(())
 }
 
 /// As [`find_rival`], for a volume that need not be attached.
@@ -64,7 +60,7 @@ pub(super) fn find_elsewhere(volume: &Handle) -> Result<Option<VmRefusal>, DiskE
         if has_lease_ended {
             return Ok(Some(VmRefusal::InUseElsewhere { node }));
         }
-        thread::sleep(LOOK);
+        wait::pause(LOOK);
     }
 }
 
@@ -88,7 +84,7 @@ pub(super) fn ask_hosts(volume: &Handle) -> Result<Option<VmRefusal>, DiskError>
         if node < own_node || Instant::now() >= deadline {
             return Ok(Some(VmRefusal::StartsElsewhere { node }));
         }
-        thread::sleep(LOOK);
+        wait::pause(LOOK);
     }
 }
 

@@ -4,8 +4,7 @@
 //! any other guest does.
 
 use std::path::Path;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use uuid::Uuid;
 
@@ -22,6 +21,7 @@ use admin::volume_status::{StatusSource, VolumeStatus};
 use manager::Handle;
 use manager::installed::{DiskFile, is_same};
 use model::DiskName;
+use process::wait::{poll_while, try_poll_until};
 use replication_io::each;
 
 /// A VM that is to start on this host.
@@ -229,15 +229,11 @@ impl VmStart<'_> {
     /// Starts the service of a disk. A start that is under way may wait for the network or for other nodes, so it gets only a moment.
     fn start_service(&self, name: &DiskName, socket: &Path) -> Result<(), DiskError> {
         let service = self.host.service(name);
-        let is_starting = || {
-            Ok::<_, DiskError>(service.property("ActiveState")? == "activating" || !service.property("Job")?.is_empty())
+        let is_settled = || {
+            Ok::<_, DiskError>(service.property("ActiveState")? != "activating" && service.property("Job")?.is_empty())
         };
-        let deadline = Instant::now() + START_TIME;
-        while is_starting()? {
-            if Instant::now() >= deadline {
-                return Err(refused(socket, VmRefusal::NotReady));
-            }
-            thread::sleep(LOOK);
+        if !try_poll_until(LOOK, START_TIME, is_settled)? {
+            return Err(refused(socket, VmRefusal::NotReady));
         }
         let _lock = self.host.lock_settled(name)?;
         Ok(service.start()?)
@@ -272,14 +268,8 @@ fn all_at_once(
 
 /// The status of a socket's process, once that has had the time to see a VM go. `None` without an answer.
 pub(super) fn settled_status(socket: &Path) -> Option<VolumeStatus> {
-    let deadline = Instant::now() + LEAVING_TIME;
-    loop {
-        let status = sockets::status_behind(socket).ok()??;
-        if status.device.machine.is_none() || Instant::now() >= deadline {
-            return Some(status);
-        }
-        thread::sleep(LOOK);
-    }
+    let status = || sockets::status_behind(socket).ok().flatten();
+    poll_while(LOOK, LEAVING_TIME, status, |status| matches!(status, Some(status) if status.device.machine.is_some()))
 }
 
 pub(super) fn is_writer(status: &VolumeStatus) -> bool {

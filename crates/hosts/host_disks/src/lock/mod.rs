@@ -30,8 +30,7 @@ use std::io;
 use std::ops::Deref;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use zeroize::Zeroizing;
 
@@ -41,6 +40,7 @@ use crate::{DiskError, Host, Root, Service};
 use keys::locked::LockedFile;
 use keys::ring::KeyId;
 use memory::Memory;
+use process::wait::poll_while;
 use seal::Seal;
 
 pub use drive::{is_exposed, share_a_drive};
@@ -170,14 +170,11 @@ impl KeysInUse {
     fn take_alone(host: &Host) -> Result<KeysInUse, DiskError> {
         let locks = host.root.locks();
         let file = KeysInUse::open(&host.root).map_err(not_changed(&locks))?;
-        let begun = Instant::now();
-        loop {
-            match file.try_lock() {
-                Ok(()) => break,
-                Err(TryLockError::WouldBlock) if begun.elapsed() < PATIENCE => thread::sleep(LOOK_INTERVAL),
-                Err(TryLockError::WouldBlock) => return Err(LockError::Busy.into()),
-                Err(TryLockError::Error(source)) => return Err(not_changed(&locks)(source)),
-            }
+        let is_busy = |locked: &Result<(), TryLockError>| matches!(locked, Err(TryLockError::WouldBlock));
+        match poll_while(LOOK_INTERVAL, PATIENCE, || file.try_lock(), is_busy) {
+            Ok(()) => {}
+            Err(TryLockError::WouldBlock) => return Err(LockError::Busy.into()),
+            Err(TryLockError::Error(source)) => return Err(not_changed(&locks)(source)),
         }
         host.journal().check_no_changes()?;
         Ok(KeysInUse { _file: file })

@@ -21,6 +21,7 @@ use zeroize::Zeroizing;
 
 use crypto::xts::XtsKey;
 use keys::locked;
+use process::wait;
 
 /// What seals a host key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -182,7 +183,7 @@ fn wait(child: &mut Child, deadline: Instant) -> io::Result<Option<ExitStatus>> 
         if let Some(status) = child.try_wait()? {
             return Ok(Some(status));
         }
-        thread::sleep(LOOK_INTERVAL);
+        wait::pause(LOOK_INTERVAL);
     }
     kill_process_group(Pid::from_child(child), Signal::KILL)?;
     child.wait()?;

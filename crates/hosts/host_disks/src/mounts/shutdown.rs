@@ -3,10 +3,10 @@
 //! systemd does not know which services use a disk that was mounted by hand, or by a kubelet. But it stops everything
 //! else meanwhile. Once no other job runs, only the disks and what they need are left.
 
-use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::systemd::systemctl;
+use process::wait;
 
 /// The unit that releases the disks of the CSI driver.
 pub const DRIVER_UNIT: &str = "sealblk-csi-shutdown.service";
@@ -33,7 +33,7 @@ pub fn await_other_services(replica: Option<&str>) {
     let mut quiet_looks = 0;
     // systemd answers a question before it begins the next job, so one look is not enough.
     while quiet_looks < QUIET_LOOKS && start.elapsed() < PATIENCE {
-        thread::sleep(POLL_INTERVAL);
+        wait::pause(POLL_INTERVAL);
         let jobs = systemctl(&["list-jobs", "--no-legend", "--plain", "--full"], None).unwrap_or_default();
         quiet_looks = if jobs.lines().any(|job| is_running_for_other(job, replica)) { 0 } else { quiet_looks + 1 };
     }

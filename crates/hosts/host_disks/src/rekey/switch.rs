@@ -12,8 +12,7 @@
 //! is deleted, and otherwise leaves the service to the old volume. So the disk comes back without the command, which
 //! only waits for the fill, or discards the attempt.
 
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -23,6 +22,7 @@ use crate::{Caller, DiskError, Host, crash};
 use manager::operations::Unwatched;
 use manager::operations::rekey::{Absence, RETURN_TIME, await_fill, check_ready, scrub_and_await_backups};
 use model::DiskName;
+use process::wait::{poll_until, try_poll_until};
 
 /// The part of a [`Rekey`] that only a disk in use has.
 #[derive(Clone, Serialize, Deserialize)]
@@ -96,11 +96,9 @@ pub(super) fn settle(host: &Host, name: &DiskName) -> Result<(), DiskError> {
 
 /// Waits until a service that is being restarted runs, or seems to fail for good.
 fn await_service(host: &Host, name: &DiskName) -> Result<(), DiskError> {
-    let deadline = Instant::now() + START_PATIENCE;
     let service = host.service(name);
-    while service.property("ActiveState")?.ends_with("activating") && Instant::now() < deadline {
-        thread::sleep(LOOK);
-    }
+    let is_settled = || service.property("ActiveState").map(|state| !state.ends_with("activating"));
+    try_poll_until(LOOK, START_PATIENCE, is_settled)?;
     Ok(())
 }
 
@@ -156,10 +154,7 @@ impl Rekey {
     /// for unused, and stop its service.
     pub(super) fn await_guest(&self, old: &OldDisk<'_>) {
         let Some(Switch { guest, .. }) = &self.switch else { return };
-        let deadline = Instant::now() + RETURN_TIME;
-        while guest.absence() != Absence::Ended && !matches!(old.guest(), Ok(Some(_))) && Instant::now() < deadline {
-            thread::sleep(LOOK);
-        }
+        poll_until(LOOK, RETURN_TIME, || guest.absence() == Absence::Ended || matches!(old.guest(), Ok(Some(_))));
     }
 
     /// Waits until the clone that has replaced the old volume is filled.

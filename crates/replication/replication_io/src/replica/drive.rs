@@ -25,6 +25,7 @@ use crate::measure;
 use disk_format::node_root::{drive_dir, former_copies_in};
 use model::{DriveId, DriveName, DriveReport};
 use process::locks::lock;
+use process::wait;
 
 /// A drive whose id is known.
 pub struct Drive {
@@ -134,7 +135,7 @@ impl Drive {
                     copies.open_for_merges();
                 }
                 drop(copies);
-                thread::sleep(TICK);
+                wait::pause(TICK);
             }
         };
         thread::Builder::new().name("idle-copies".to_owned()).spawn(tend).map(drop)

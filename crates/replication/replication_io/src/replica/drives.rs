@@ -24,6 +24,7 @@ use disk_format::node_root::{self, DRIVES, KnownDrive};
 use disk_format::{StateFile, StateKind, StoreError};
 use model::{DriveClass, DriveId, DriveName, DriveReport, DriveState, View};
 use process::locks::lock;
+use process::wait;
 
 /// The root of a replica, and the drives below it.
 pub struct Drives {
@@ -74,7 +75,7 @@ impl Drives {
         let watched = Arc::downgrade(&drives);
         let keep_trying = move || {
             loop {
-                thread::sleep(trial::INTERVAL.duration());
+                wait::pause(trial::INTERVAL.duration());
                 let Some(drives) = watched.upgrade() else { return };
                 drives.try_root(&folder);
             }
@@ -243,7 +244,7 @@ impl Drives {
             let mut may_end = true;
             while may_end && !thread.is_finished() {
                 may_end = Instant::now() < deadline && drive.trials.fault() != Some(Fault::Hanging);
-                thread::sleep(CLOSING_LOOK);
+                wait::pause(CLOSING_LOOK);
             }
             let closed = if thread.is_finished() { thread.join().ok() } else { None };
             result =

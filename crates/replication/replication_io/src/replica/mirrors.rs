@@ -25,6 +25,7 @@ use disk_format::mirror::{Mirror, MirrorError};
 use disk_format::node_root::copy_dir;
 use model::{DriveId, ViewNumber};
 use process::locks::lock;
+use process::wait;
 
 /// The mirrors under way, by volume.
 #[derive(Default)]
@@ -77,7 +78,7 @@ pub fn begin(drives: &Arc<Drives>, volume: Uuid, from: DriveId, to: DriveId) -> 
             let target = drives.get(to).map_or("its new drive".to_owned(), |drive| format!("drive {}", drive.name()));
             log::error!("the copy of volume {volume} cannot move to {target}: {error}");
             drives.mirrors.set_stage(volume, MirrorStage::Failed);
-            thread::sleep(RETRY_PAUSE);
+            wait::pause(RETRY_PAUSE);
         }
         lock(&drives.mirrors.0).remove(&volume);
     };

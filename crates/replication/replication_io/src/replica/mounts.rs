@@ -23,6 +23,7 @@ use disk_format::node_root::{DRIVES, KnownDrive, RootLink, drive_dir, drives_of_
 use model::{DriveId, DriveName, DriveState};
 use process::locks::lock;
 use process::mount_table::{self, Mounted};
+use process::wait::{self, FOREVER, poll_until};
 
 /// The mounts that a replica has found.
 #[derive(Default)]
@@ -96,14 +97,12 @@ pub fn watch(drives: &Arc<Drives>) -> io::Result<()> {
         return Ok(());
     }
     follow_table(drives);
-    while drives.mounts.all().iter().any(|mount| mount.trials.is_undecided()) {
-        thread::sleep(START_LOOK);
-    }
+    poll_until(START_LOOK, FOREVER, || !drives.mounts.all().iter().any(|mount| mount.trials.is_undecided()));
     keep_links(drives);
     let watched = Arc::downgrade(drives);
     let follow = move || {
         loop {
-            thread::sleep(TICK);
+            wait::pause(TICK);
             let Some(drives) = watched.upgrade().filter(|drives| !drives.links.is_stopped()) else { return };
             follow_table(&drives);
             keep_links(&drives);
@@ -190,7 +189,7 @@ impl Mount {
                 due = Instant::now() + trial::INTERVAL.duration();
             }
             drop(drives);
-            thread::sleep(TICK);
+            wait::pause(TICK);
         }
         // The paths of these copies lead nowhere, and their locks would be in the way if the drive returns.
         if let Some(drive) = self.drive.get()
@@ -273,10 +272,7 @@ impl Mount {
         let here = KnownDrive { id: drive.id, name: drive.name().clone(), is_barred: false };
         // Of a drive and its clone, the one at the known place comes first. Two drives that have swapped wait for each other.
         if let Some(known) = KnownDrive::read(drives.root_dir(), drive.id).filter(|known| known.name != here.name) {
-            let deadline = Instant::now() + TICK;
-            while drives.mounts.unidentified_at(&known.name).is_some() && Instant::now() < deadline {
-                thread::sleep(START_LOOK);
-            }
+            poll_until(START_LOOK, TICK, || drives.mounts.unidentified_at(&known.name).is_none());
         }
         let editor = drives.links.edit()?;
         if let Some(other) = drives.mounts.with_id(drive.id) {

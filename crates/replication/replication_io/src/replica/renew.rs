@@ -8,7 +8,6 @@
 use std::fs::File;
 use std::num::NonZeroU32;
 use std::path::Path;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use rustix::fs::FlockOperation;
@@ -27,6 +26,7 @@ use disk_format::{Superblock, with_node_reserve};
 use model::{DriveId, FormerCopy, View, ViewNumber};
 use process::durable;
 use process::locks::lock;
+use process::wait::poll_while;
 use replication::replica::Refusal;
 
 /// Carries out [`Order::Renew`](crate::wire::Order::Renew), whose sender was checked.
@@ -119,12 +119,10 @@ pub fn while_locked(
     let deadline = Instant::now() + CLOSING_TIME;
     old.copies.while_closed(volume, deadline, || {
         let dir = old.copies.dir(volume);
-        let _unused = loop {
-            match lock_folder(&dir) {
-                Err(Denied::InUse { .. }) if Instant::now() < deadline => thread::sleep(CLOSING_LOOK),
-                locked => break locked?,
-            }
-        };
+        let patience = deadline.saturating_duration_since(Instant::now());
+        let try_lock = || lock_folder(&dir);
+        let _unused =
+            poll_while(CLOSING_LOOK, patience, try_lock, |locked| matches!(locked, Err(Denied::InUse { .. })))?;
         check_accepted(newest, recorded_view(&dir, volume).ok().flatten().map(|view| view.number))?;
         replace()?;
         let _naming = lock(&old.naming);

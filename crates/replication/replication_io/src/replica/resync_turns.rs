@@ -6,9 +6,9 @@
 //! gives its copy up. A turn ends after a while, or when no pieces come.
 
 use std::sync::{Mutex, PoisonError};
-use std::thread;
 use std::time::{Duration, Instant};
 
+use process::wait;
 use replication::replica::ConnectionId;
 
 /// The copy whose turn it is, if any.
@@ -33,7 +33,7 @@ impl Turns {
             if left.is_zero() {
                 return;
             }
-            thread::sleep(PAUSE.min(left));
+            wait::pause(PAUSE.min(left));
         }
     }
 }

@@ -16,6 +16,7 @@ use std::thread;
 use rustix::fs::FlockOperation;
 
 use super::{ReplicaError, TICK};
+use process::wait;
 
 /// The folder, with the lock that keeps a second replica away.
 pub struct Root {
@@ -64,7 +65,7 @@ fn watch(path: PathBuf, held: [u64; 2]) -> io::Result<Arc<AtomicBool>> {
                 noted.store(true, Ordering::Relaxed);
             }
             drop(noted);
-            thread::sleep(TICK);
+            wait::pause(TICK);
         }
     };
     thread::Builder::new().name("root".to_owned()).spawn(look)?;

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use uuid::Uuid;
@@ -15,6 +14,7 @@ use admin::messages::{ChangeResult, Released, Successor};
 use block_io::EngineKind;
 use disk_format::{LockHolder, LockMode, RegionTableFile, Store, StoreError};
 use model::{NodeName, ViewNumber};
+use process::wait;
 use replication::replica::Refusal;
 
 /// A writer's request for a copy, after authentication.
@@ -41,7 +41,7 @@ pub fn open(dir: &Path, engine: Option<EngineKind>, claim: WriterRequest<'_>) ->
             if began.elapsed() > CLOSING_TIMEOUT && !(claim.has_key && is_new(dir)) {
                 break;
             }
-            thread::sleep(NEW_STEP);
+            wait::pause(NEW_STEP);
         }
         opened = OpenCopy::open_in(dir, engine, given_up.and_then(|released| released.incarnation));
     }

@@ -8,7 +8,6 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use super::local::LocalSnapshot;
@@ -23,6 +22,7 @@ use crypto::derive::WriterKey;
 use disk_format::layers::ChangeSearch;
 use model::{Member, NodeName, Snapshot, View};
 use process::locks::{lock, try_lock};
+use process::wait;
 use tls::Reloading;
 
 /// What a process needs to reach the copies of a volume: its identity, its credentials and its timeouts.
@@ -383,7 +383,7 @@ impl SnapshotCopies {
             if is_last {
                 return Err(ReadError::NoCopy { name: self.snapshot.name.clone(), reasons: reasons.join("; ") });
             }
-            thread::sleep(RETRY);
+            wait::pause(RETRY);
         }
     }
 

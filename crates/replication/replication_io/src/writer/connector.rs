@@ -20,6 +20,7 @@ use crate::wire::NewLength;
 use crate::wire::ProtocolVersion;
 use model::{Member, MemberIndex, MemberState, NodeName, ViewNumber, WriterId};
 use process::locks::lock;
+use process::wait::{self, FOREVER, poll_until};
 use replication::message::{Hello, Welcome};
 use replication::region::Completeness;
 use replication::writer::ChannelId;
@@ -132,9 +133,7 @@ impl Connector {
             };
             let Err(error) = spawn() else { continue };
             log::error!("cannot start a thread that connects to a replica: {error}: trying again");
-            while !shared.is_closing() && spawn().is_err() {
-                thread::sleep(RETRY_PAUSE);
-            }
+            poll_until(RETRY_PAUSE, FOREVER, || shared.is_closing() || spawn().is_ok());
         }
     }
 
@@ -221,7 +220,7 @@ impl Connector {
                     Err(error) if error.superseded().is_some() => return Err(error),
                     Err(error) => {
                         self.log_failed(&call.peer.node, &error);
-                        thread::sleep(RETRY_PAUSE);
+                        wait::pause(RETRY_PAUSE);
                     }
                 }
             }

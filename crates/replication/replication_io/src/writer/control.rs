@@ -14,6 +14,7 @@ use super::local_replica::LocalReplica;
 use super::shared::Shared;
 use super::slow_copies::SlowCopies;
 use model::{MemberIndex, ViewNumber, WriterId};
+use process::wait;
 use replication::message::Hello;
 use replication::replica::ConnectionId;
 use replication::writer::ChannelId;
@@ -76,7 +77,7 @@ impl Control {
             if let Err(error) = self.turn() {
                 // The guest's requests have channels of their own and go on. This is tried again.
                 log::error!("the control channel failed: {error}");
-                thread::sleep(Duration::from_millis(100));
+                wait::pause(Duration::from_millis(100));
             }
         }
         self.leave_local();

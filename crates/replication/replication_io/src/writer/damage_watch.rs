@@ -27,7 +27,7 @@ use disk_format::DamageNotes;
 use model::{AcceptedBlocks, CopyDamage, NewMember, NodeName, ScrubRecord, View};
 use process::backoff::Backoff;
 use process::locks::lock;
-use process::wait::Wait;
+use process::wait::{Wait, poll_until};
 use replication::writer::{Time, UpkeepRecords};
 
 /// The state that the thread shares with the clients of the admin socket.
@@ -354,10 +354,7 @@ pub(super) fn recheck_lost(shared: &Arc<Shared>) {
 
 /// Waits briefly until the writer has checked all ranges that some copy could not read.
 pub(super) fn await_checks(shared: &Shared) {
-    let deadline = Instant::now() + CHECK_TIME;
-    while shared.look(|state| state.writer.has_unchecked_ranges()) && Instant::now() < deadline {
-        std::thread::sleep(CHECK_LOOK);
-    }
+    poll_until(CHECK_LOOK, CHECK_TIME, || !shared.look(|state| state.writer.has_unchecked_ranges()));
 }
 
 /// Waits briefly until the view in force has all records. Returns false if it has not.

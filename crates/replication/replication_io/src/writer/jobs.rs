@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use super::ReplicatedVolume;
@@ -12,6 +11,7 @@ use admin::volume_status::ReplicationStatus;
 use block_io::pass::{Countdown, JobKind, JobMeter, JobStatus};
 use disk_format::SectorFile;
 use model::{MemberIndex, NodeName};
+use process::wait;
 use replication::writer::{SyncState, Writer};
 
 /// Measures the resyncs, the comparison after a crash, and the scrub of a writer.
@@ -127,7 +127,7 @@ impl ReplicatedVolume {
                     range.start = end;
                     asked = Instant::now();
                 }
-                None => thread::sleep(SURVEY_LOOK.max(asked.elapsed() / 4)),
+                None => wait::pause(SURVEY_LOOK.max(asked.elapsed() / 4)),
             }
         }
         range.start

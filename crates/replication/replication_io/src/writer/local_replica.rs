@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::disk_thread::{DiskReport, LocalConnection};
 use super::take_copy::{OwnCopy, reopen};
@@ -24,6 +24,7 @@ use block_io::event_queue::EventQueue;
 use disk_format::node_root::{in_root, on_drive};
 use model::Incarnation;
 use process::locks::lock;
+use process::wait::poll_until;
 use replication::message::Hello;
 use replication::open_limit::OpenLimit;
 use replication::replica::ConnectionId;
@@ -275,10 +276,7 @@ impl LocalReplica {
 
     /// Waits until no thread works on the copy, at most for `time`.
     pub(super) fn await_unused(&self, time: Duration) {
-        let deadline = Instant::now() + time;
-        while self.is_used() && Instant::now() < deadline {
-            thread::sleep(UNUSED_LOOK);
-        }
+        poll_until(UNUSED_LOOK, time, || !self.is_used());
     }
 
     /// Syncs and closes the copy. If a thread still works on it, its lock stays until that thread has ended.

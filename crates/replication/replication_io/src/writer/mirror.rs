@@ -1,7 +1,6 @@
 //! Has a member move its copy to another of its drives, while the copy stays in sync.
 
 use std::sync::Arc;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use super::members::{COPY_TIME, EDIT_TIME, FIND_TIME, Members, MembersError, member_on};
@@ -9,6 +8,7 @@ use super::shared::Shared;
 use crate::transport::{self, OrderScope};
 use crate::wire::Order;
 use model::{MemberIndex, NodeName};
+use process::wait::{self, poll_until};
 use replication::writer::EditRefusal;
 
 impl Members {
@@ -50,10 +50,7 @@ impl Members {
         }
         let switched = self.order_mirror(shared, node, Order::SwitchToMirror);
         shared.with_writer(None, |state, now| state.writer.take_back(now, index));
-        let deadline = Instant::now() + EDIT_TIME;
-        while !shared.look(|state| state.writer.is_linked(index)) && !shared.is_closing() && Instant::now() < deadline {
-            thread::sleep(LOOK);
-        }
+        poll_until(LOOK, EDIT_TIME, || shared.look(|state| state.writer.is_linked(index)) || shared.is_closing());
         switched?;
         log::info!("node {node} has moved its copy to another drive");
         Ok(())
@@ -67,7 +64,7 @@ fn suspend(shared: &Arc<Shared>, index: MemberIndex) -> Result<(), MembersError>
         if Instant::now() >= deadline || shared.is_closing() {
             return Err(EditRefusal::Busy.into());
         }
-        thread::sleep(LOOK);
+        wait::pause(LOOK);
     }
     Ok(())
 }

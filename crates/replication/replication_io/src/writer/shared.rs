@@ -36,6 +36,7 @@ use block_io::segments::Segment;
 use crypto::derive::WriterKey;
 use disk_format::SectorFile;
 use model::{MEMBERS_MAX, Member, MemberIndex, NodeName, Shown, ViewNumber};
+use process::wait::poll_until;
 use replication::message::Welcome;
 use replication::replica::ConnectionId;
 use replication::writer::{ChannelId, EditRefusal, GuestOperation, MemberEdit, StopReason, Time, Writer};
@@ -493,12 +494,9 @@ impl Shared {
 
     /// Probes the copies in sync, and waits for a limited time until those that fail have left the view.
     pub(crate) fn probe_copies(self: &Arc<Self>) {
-        let deadline = Instant::now() + PROBE_TIME_MAX;
         let is_done =
             |state: &mut SharedState, now| state.writer.probe_copies(now) && state.writer.view_to_come().is_none();
-        while !self.with_writer(None, is_done) && Instant::now() < deadline {
-            std::thread::sleep(PROBE_LOOK);
-        }
+        poll_until(PROBE_LOOK, PROBE_TIME_MAX, || self.with_writer(None, is_done));
     }
 
     /// Wakes all threads that wait for a change of the state.

@@ -1,6 +1,7 @@
 //! Views in a folder: concurrent changes, damage, and failures of the disk.
 
 use std::collections::BTreeMap;
+use std::thread;
 
 use super::super::RecordDamage;
 use super::super::tests::first_view;

@@ -5,7 +5,6 @@
 //! from the name of the final PVC, so that a repeated restore finds it.
 
 use std::collections::BTreeMap;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -23,6 +22,7 @@ use keys::names::CSI_DRIVER;
 use keys::{Namespace, ObjectName};
 use manager::operations::Watcher;
 use model::FailureMode;
+use process::wait;
 use serde::{Deserialize, Serialize};
 
 /// The helper PVC for one final PVC. It need not exist.
@@ -260,7 +260,7 @@ fn wait_for<T>(
         if !progress.goes_on() {
             return Err(BackupError::Stopped.into());
         }
-        thread::sleep(POLL_INTERVAL);
+        wait::pause(POLL_INTERVAL);
     }
     Err(PvcBackupError::Stuck {
         what,

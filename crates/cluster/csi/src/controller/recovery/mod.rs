@@ -28,6 +28,7 @@ use manager::recovery::{Findings, ParentState, Plan, parent_state};
 use manager::site::Site;
 use manager::{ManagerError, Views, in_cluster};
 use model::{ClaimKind, NodeName, View, ViewNumber};
+use process::wait;
 use replication_io::each;
 use replication_io::recovery::{NodeAnswer, RecoveryError, newest_view};
 use replication_io::transport::{self, OpenError};
@@ -188,7 +189,7 @@ impl Recovery {
     pub fn await_end<'a>(&self, mut volumes: Vec<&'a RecoveredVolume>) -> Result<Vec<&'a RecoveredVolume>, SiteError> {
         let mut progressed = Instant::now();
         while !volumes.is_empty() && progressed.elapsed() < PATIENCE {
-            std::thread::sleep(LOOK_INTERVAL);
+            wait::pause(LOOK_INTERVAL);
             let mut unfinished = Vec::new();
             for volume in volumes {
                 if steps::is_finished(volume, &self.cluster)? {

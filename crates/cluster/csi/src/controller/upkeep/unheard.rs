@@ -5,7 +5,6 @@
 //! is deleted only if its copies confirm its view.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use tonic::Status;
@@ -19,6 +18,7 @@ use manager::site::{Inventory, Node, Site, Standing};
 use manager::{holds, in_cluster};
 use model::{Member, NodeName, SnapshotName, View, ViewNumber};
 use process::locks::lock;
+use process::wait::poll_until;
 use replication_io::{each, transport};
 use view_store::kubernetes::{Found, Spec, VolumeName};
 
@@ -217,10 +217,7 @@ impl ControllerService {
 
     /// Waits a while for the first round. The sidecars repeat their pending calls as soon as a controller leads.
     fn await_first_round(&self) {
-        let deadline = Instant::now() + FIRST_ROUND_TIME;
-        while lock(&self.upkeep.unheard).is_none() && Instant::now() < deadline {
-            thread::sleep(POLL_INTERVAL);
-        }
+        poll_until(POLL_INTERVAL, FIRST_ROUND_TIME, || lock(&self.upkeep.unheard).is_some());
     }
 }
 

@@ -1,10 +1,10 @@
 //! Repeats a request after a passing failure, with growing pauses.
 
-use std::thread;
 use std::time::{Duration, Instant};
 
 use super::failure::Failure;
 use process::backoff::Backoff;
+use process::wait;
 
 /// For how long a request is repeated. That outlasts a restart of the server.
 pub const PATIENCE: Duration = Duration::from_secs(180);
@@ -22,7 +22,7 @@ pub fn repeat<T>(patience: Duration, mut attempt: impl FnMut() -> Result<T, Fail
             outcome => return outcome,
         };
         log::debug!("repeating a request: {failure}");
-        thread::sleep(backoff.pause());
+        wait::pause(backoff.pause());
         is_first = false;
     }
 }

@@ -4,7 +4,6 @@
 //! run deletes the [snapshots that no backup needs](super::leftovers), such as those of a killed run.
 
 use std::io;
-use std::thread;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -29,6 +28,7 @@ use crypto::wrap::Wrapping;
 use crypto::xts::XtsKey;
 use keys::ring::KeyRing;
 use model::SnapshotName;
+use process::wait;
 use volume::Volume;
 
 /// A request for a backup.
@@ -232,7 +232,7 @@ impl<'a> BackupJob<'a> {
         // Within its first second, a user's snapshot could be replaced by another with the same record. The next backup
         // could then not build on this one.
         if self.run.is_none() && source.snapshot().taken_s == opened_s {
-            thread::sleep(Duration::from_secs(1));
+            wait::pause(Duration::from_secs(1));
             opened_s = now_s();
             source = Ciphertext::open(self.volume, &self.snapshot, self.key)?;
         }
@@ -300,7 +300,7 @@ impl<'a> BackupJob<'a> {
                 Err(error) if self.courier.may_pass(&error) => log::warn!("{error}. Trying again"),
                 result => return result.map(drop),
             }
-            thread::sleep(PAUSE);
+            wait::pause(PAUSE);
         }
         snapshots::edit(self.volume, edit, terms).map(drop)
     }

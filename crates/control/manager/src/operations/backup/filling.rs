@@ -5,7 +5,6 @@
 
 use std::fmt::Display;
 use std::io;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use super::restore::sector_size;
@@ -16,6 +15,7 @@ use admin::snapshots::now_s;
 use backup::{Backup, BackupError, Destination, Hold, LostRanges, OnDamage, PIECE_BYTES, Piece};
 use block_io::holes;
 use crypto::xts::{Xts, XtsKey};
+use process::wait;
 use volume::image::Target;
 use volume::image::content::Plaintext;
 
@@ -87,7 +87,7 @@ impl<'a> Filling<'a> {
             if !progress.goes_on() {
                 return Err(ManagerError::from(BackupError::Stopped).into());
             }
-            thread::sleep(PAUSE);
+            wait::pause(PAUSE);
         }
     }
 

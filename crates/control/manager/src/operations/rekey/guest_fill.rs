@@ -5,7 +5,6 @@
 //! writes of another guest.
 
 use std::path::PathBuf;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::operations::Watcher;
@@ -15,6 +14,7 @@ use admin::client::volume_status;
 use block_io::pass::JobKind;
 use disk_format::layers::read_list;
 use model::Origin;
+use process::wait;
 use replication::presence::Availability;
 
 /// What it means if the guest does not use the volume.
@@ -62,7 +62,7 @@ pub fn await_fill(
                 Absence::Temporary | Absence::Unknown => {}
             }
         }
-        thread::sleep(LOOK);
+        wait::pause(LOOK);
     }
     Ok(())
 }

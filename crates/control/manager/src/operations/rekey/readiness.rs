@@ -1,7 +1,6 @@
 //! Checks that the fill will succeed, before a clone replaces a volume that is in use. There is no way back afterwards.
 
 use std::cell::RefCell;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::operations::{Watcher, backup};
@@ -13,6 +12,7 @@ use block_io::size;
 use disk_format::LockMode;
 use disk_format::layers::read_list;
 use model::{Member, NodeName};
+use process::wait::{FOREVER, try_poll_until};
 use replication_io::each;
 use replication_io::transport::{self, OpenError};
 use volume::Volume;
@@ -90,9 +90,8 @@ pub fn scrub_and_await_backups(volume: &Handle, progress: &mut dyn Watcher) -> R
     if backup::is_under_way(volume)? {
         progress.borrow_mut().trouble("waiting for the end of a backup");
     }
-    while backup::is_under_way(volume)? {
-        thread::sleep(BACKUP_LOOK);
-    }
+    let has_ended = || backup::is_under_way(volume).map(|is_under_way| !is_under_way);
+    try_poll_until(BACKUP_LOOK, FOREVER, has_ended)?;
     Ok(())
 }
 

@@ -1,7 +1,6 @@
 //! The last step of a change of key: sees that the old key opens nothing on the drives any more.
 
 use std::path::Path;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use super::{Rekeying, folder};
@@ -15,6 +14,7 @@ use crate::{Handle, Kind, ManagerError, Replicated, holds, wrapped_keys};
 use crypto::xts::XtsKey;
 use disk_format::kept_folder;
 use model::Member;
+use process::wait;
 use replication_io::transport::OpenError;
 
 /// What the old key still opens.
@@ -101,7 +101,7 @@ fn destroy(catalog: &mut dyn Catalog) -> Result<Option<Remains>, ManagerError> {
                 return Ok(Some(Remains::ForClones(state.holds.iter().map(name).collect())));
             }
             Err(ManagerError::CopiesLeft { left, .. }) => return Ok(Some(Remains::Copies(left))),
-            _ if Instant::now() < deadline => thread::sleep(RETRY),
+            _ if Instant::now() < deadline => wait::pause(RETRY),
             Ok(Outcome::Blocked { .. }) => return Ok(Some(Remains::Volume(catalog.label()))),
             Err(error) => return Err(error),
         }

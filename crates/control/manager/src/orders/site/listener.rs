@@ -17,6 +17,7 @@ use model::NodeName;
 use process::alloc::Wiping;
 use process::locks::lock;
 use process::log_limit::LogLimit;
+use process::wait;
 use replication_io::replica::HandshakeLimit;
 use view_store::site::SiteStore;
 
@@ -138,7 +139,7 @@ fn accept(socket: &TcpListener, limit: &Arc<HandshakeLimit>, desk: &Mutex<Desk>)
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => return,
             // Without a free descriptor, the connection stays in the queue.
             Err(_) => {
-                thread::sleep(FAILURE_PAUSE);
+                wait::pause(FAILURE_PAUSE);
                 continue;
             }
         };
