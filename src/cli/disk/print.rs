@@ -3,7 +3,6 @@
 //! Nothing is printed unless all sockets answer, because QEMU freezes its VM while it waits for a socket.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use clap::{Args, ValueEnum};
 
@@ -15,6 +14,7 @@ use host_disks::users::InUse;
 use host_disks::{DiskError, sockets};
 use manager::installed::DiskFile;
 use manager::settings;
+use process::program;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -202,7 +202,7 @@ fn for_qemu(disks: &[Served], memory_mib: Option<u64>, reconnect: &str) -> Vec<S
 /// What this host's QEMU says of its version. Empty without a QEMU.
 fn qemu_version() -> String {
     let programs = [format!("qemu-system-{}", std::env::consts::ARCH), "/usr/libexec/qemu-kvm".to_owned()];
-    let output = programs.iter().find_map(|program| Command::new(program).arg("--version").output().ok());
+    let output = programs.iter().find_map(|program| program::ask_version(program).ok());
     output.map_or(String::new(), |output| String::from_utf8_lossy(&output.stdout).into_owned())
 }
 

@@ -7,14 +7,13 @@
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use clap::Args;
 
 use crate::cli::{CliError, output};
 use manager::catalog::ParentLink;
+use process::program;
 use volume::{Volume, VolumeError};
 
 #[derive(Args)]
@@ -46,8 +45,8 @@ pub(super) fn start_helper(volume: &Volume, dir: &Path) -> Result<(), CliError> 
 /// Returns the socket to a new helper, once that has found the parent. The helper ends when the socket is closed.
 fn spawn_helper(dir: &Path) -> io::Result<UnixStream> {
     let (ours, theirs) = UnixStream::pair()?;
-    let mut helper = Command::new("/proc/self/exe");
-    helper.arg0("sealblk").args(["release-parent", "--"]).arg(dir).env_remove("NOTIFY_SOCKET");
+    let mut helper = program::sealblk("/proc/self/exe");
+    helper.args(["release-parent", "--"]).arg(dir);
     helper.stdin(OwnedFd::from(theirs.try_clone()?)).stdout(OwnedFd::from(theirs)).spawn()?;
     // This closes the helper's end of the socket in this process.
     drop(helper);

@@ -6,7 +6,9 @@
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
+
+use process::program;
 
 /// Describes the content of a device or file, such as "a file system (ext4)". `None` if nothing is recognised. Other
 /// volumes are searched for in `/var/lib/sealblk`, and beside `dir`, the folder of the new volume.
@@ -15,21 +17,18 @@ pub fn known_content(path: &Path, dir: &Path) -> io::Result<Option<String>> {
     if let Some(volume) = volume_on(path, dir) {
         return Ok(Some(format!("the data of volume {}", volume.display())));
     }
-    // Ordinary users' shells do not look there.
-    for program in ["blkid", "/usr/sbin/blkid", "/sbin/blkid"] {
-        let mut probe = Command::new(program);
-        probe.args(["--probe", "--output", "export", "--"]).arg(path).stdin(Stdio::null()).stderr(Stdio::null());
-        match probe.output() {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error),
-            Ok(output) => match (describe(&String::from_utf8_lossy(&output.stdout)), output.status.code()) {
-                (None, Some(NOTHING)) => return Ok(None),
-                (None, Some(AMBIVALENT)) => return Ok(Some("traces of several file systems".to_owned())),
-                // The program of that name in BusyBox ends well, whatever it was asked.
-                (None, _) => break,
-                (content, _) => return Ok(content),
-            },
-        }
+    let mut probe = program::command("blkid");
+    probe.args(["--probe", "--output", "export", "--"]).arg(path).stdin(Stdio::null()).stderr(Stdio::null());
+    match probe.output() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) => return Err(error),
+        Ok(output) => match (describe(&String::from_utf8_lossy(&output.stdout)), output.status.code()) {
+            (None, Some(NOTHING)) => return Ok(None),
+            (None, Some(AMBIVALENT)) => return Ok(Some("traces of several file systems".to_owned())),
+            // The program of that name in BusyBox ends well, whatever it was asked.
+            (None, _) => {}
+            (content, _) => return Ok(content),
+        },
     }
     // Without that program, as in a small container, only a device that begins with zeros is certainly free.
     let mut start = Vec::new();

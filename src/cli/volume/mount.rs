@@ -28,6 +28,7 @@ use block_device::partitions::{self, FILE_SYSTEMS, Partition};
 use block_device::udev;
 use manager::{DiskRef, SnapshotRef};
 use process::poll::first_ready;
+use process::program;
 use process::wait;
 
 #[derive(Args)]
@@ -129,8 +130,8 @@ impl WorkFolder {
     /// The command for a process that outlives this one.
     fn command(&self) -> io::Result<Command> {
         let log = File::options().append(true).create(true).open(self.0.join(LOG))?;
-        let mut command = Command::new("/proc/self/exe");
-        command.arg0("sealblk").env_remove("NOTIFY_SOCKET").stderr(log).process_group(0);
+        let mut command = program::sealblk("/proc/self/exe");
+        command.stderr(log).process_group(0);
         Ok(command)
     }
 

@@ -12,6 +12,7 @@
 //! | [`log_limit`] | limits how often a log line is repeated |
 //! | [`mount_table`] | reads which file systems are mounted |
 //! | [`poll`] | waits for one of several file descriptors |
+//! | [`program`] | starts other programs |
 //! | [`small_file`] | reads settings and certificates whole, up to a limit |
 //! | [`wait`] | waits for a condition or for a time |
 //! | [`writeback`] | keeps a process that serves a block device from waiting for its own work |
@@ -26,6 +27,7 @@ pub mod mount_table;
 pub mod poll;
 #[cfg(feature = "testing")]
 pub mod probe;
+pub mod program;
 pub mod sandbox;
 pub mod selinux;
 pub mod small_file;

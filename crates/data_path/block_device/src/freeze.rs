@@ -31,6 +31,7 @@ use crate::loop_device::LoopDevice;
 use crate::mapping::{Mapping, MappingState};
 use crate::{DeviceError, lock_file};
 use messages::{Report, Request, Task};
+use process::program;
 
 /// The program of the running process.
 pub const THIS_PROGRAM: &str = "/proc/self/exe";
@@ -137,8 +138,8 @@ impl Freezer {
 
 /// The command that starts the helper. `program` is sealblk.
 pub fn helper_command(program: &Path) -> Command {
-    let mut command = Command::new(program);
-    command.arg0("sealblk").arg("freeze").env_remove("NOTIFY_SOCKET").stderr(Stdio::null());
+    let mut command = program::sealblk(program);
+    command.arg("freeze").stderr(Stdio::null());
     // Ctrl-C ends the caller alone.
     command.process_group(0);
     command

@@ -3,12 +3,12 @@
 //! Such a program may outlive the process that has started it. So each program inherits a locked file, and no second
 //! program starts on the same device meanwhile.
 
-use std::ffi::OsString;
 use std::fs::File;
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 
 use crate::{DeviceError, lock_file};
+use process::program;
 
 /// A program of the host, and the Debian package that has it.
 #[derive(Clone, Copy, Debug)]
@@ -57,9 +57,8 @@ impl Tools {
             Some(lock) => lock.try_clone().map_err(missing)?.into(),
             None => Stdio::null(),
         };
-        let search_path = search_path(std::env::var_os("PATH"));
-        let mut command = Command::new(program);
-        command.args(options).args(paths).env("PATH", search_path).env("LC_ALL", "C").stdin(input);
+        let mut command = program::command(program);
+        command.args(options).args(paths).env("LC_ALL", "C").stdin(input);
         command.output().map_err(missing)
     }
 
@@ -87,13 +86,6 @@ impl Drop for Tools {
     }
 }
 
-/// The user's search path, followed by the system's. It has no empty part, which would stand for the present directory.
-fn search_path(of_user: Option<OsString>) -> OsString {
-    let of_user = of_user.unwrap_or_default();
-    let folders = std::env::split_paths(&of_user).chain(std::env::split_paths(SYSTEM_PATH));
-    std::env::join_paths(folders.filter(|folder| folder.is_absolute())).unwrap_or_else(|_| SYSTEM_PATH.into())
-}
-
 /// The error for a program that has failed.
 pub(crate) fn failure(tool: Tool, output: &Output) -> DeviceError {
     DeviceError::Tool { program: tool.program, reason: last_words(output) }
@@ -109,18 +101,5 @@ pub(crate) fn last_words(output: &Output) -> String {
     words[words.len().saturating_sub(WORDS_MAX)..].join(" ")
 }
 
-/// The folders with these programs, which the search path of a user may lack.
-const SYSTEM_PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 const BLKID_FOUND_NOTHING: i32 = 2;
 const WORDS_MAX: usize = 60;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn programs_are_never_looked_for_in_the_present_directory() {
-        assert_eq!(search_path(None), SYSTEM_PATH);
-        assert_eq!(search_path(Some(":/opt:.:".into())), OsString::from(format!("/opt:{SYSTEM_PATH}")));
-    }
-}

@@ -2,10 +2,11 @@
 
 use std::io;
 use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use manager::operations::backup::FreezeCommands;
+use process::program;
 
 /// A guest that is frozen, until the standard input of the shell ends. So the guest thaws however this process ends.
 pub struct Frozen {
@@ -27,8 +28,8 @@ impl Frozen {
     /// Freezes the guest. After an error the guest is thawed. A command that takes longer than `limit` is ended.
     pub fn freeze(commands: &FreezeCommands, limit: Option<Duration>) -> Result<Frozen, FreezeError> {
         let runner = limit.map(|limit| format!("timeout -k 10 {}", limit.as_secs())).unwrap_or_default();
-        let mut command = Command::new("sh");
-        command.args(["-c", SCRIPT, "sh", &commands.freeze, &commands.thaw, &runner]);
+        let mut command = program::shell(SCRIPT);
+        command.args(["sh", &commands.freeze, &commands.thaw, &runner]);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         // Ctrl-C must not reach the shell.
         let mut shell = command.process_group(0).spawn()?;

@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
+use process::program;
 use process::sandbox::helper;
 
 use rustix::time::{ClockId, clock_gettime};
@@ -296,7 +297,7 @@ pub(crate) fn systemctl(arguments: &[&str], unit: Option<&str>) -> Result<String
 }
 
 pub(crate) fn systemctl_command(arguments: &[&str], unit: Option<&str>) -> Command {
-    let mut systemctl = Command::new("systemctl");
+    let mut systemctl = program::command("systemctl");
     systemctl.args(["--quiet", "--no-ask-password"]).args(arguments).arg("--").args(unit).stdin(Stdio::null());
     systemctl
 }

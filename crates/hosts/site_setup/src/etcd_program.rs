@@ -3,8 +3,8 @@
 //! Debian's package has a unit that fits. For any other etcd on the path, sealblk writes a unit of the same name.
 
 use std::env;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::Mutex;
 use std::time::SystemTime;
 
@@ -15,6 +15,7 @@ use crate::files::{self, PUBLIC};
 use crate::{SiteError, SiteFiles};
 use host_disks::Service;
 use process::locks::lock;
+use process::program;
 
 /// The first two numbers of a version of etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,7 +67,10 @@ impl EtcdProgram {
         if let Some(known) = known.as_ref().filter(|known| known.file == self.0 && known.modified == modified) {
             return Ok(known.text.clone());
         }
-        let output = Command::new(&self.0).arg("--version").output().map_err(|_| SiteError::NoEtcd)?;
+        let output = program::ask_version(&self.0).map_err(|error| match error.kind() {
+            ErrorKind::TimedOut => SiteError::BrokenEtcd,
+            _ => SiteError::NoEtcd,
+        })?;
         let said = String::from_utf8_lossy(&output.stdout);
         let text = said.lines().find_map(|line| line.strip_prefix("etcd Version: ")).ok_or(SiteError::BrokenEtcd)?;
         *known = Some(KnownVersion { file: self.0.clone(), modified, text: text.to_owned() });
@@ -100,7 +104,7 @@ fn provide_user() -> Result<(), SiteError> {
     if matches!(User::from_name("etcd"), Ok(Some(_))) {
         return Ok(());
     }
-    let mut command = Command::new("useradd");
+    let mut command = program::command("useradd");
     command.args(["--system", "--user-group", "--home-dir=/var/lib/etcd", "--shell=/sbin/nologin", "etcd"]);
     let output = command.output().map_err(of_file(Path::new("useradd")))?;
     if output.status.success() {

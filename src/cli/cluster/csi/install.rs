@@ -15,6 +15,7 @@ use clap::Args;
 use crate::cli::cluster::CommandError;
 use crate::cli::{CliError, kubelet, one_line, usage};
 use process::durable::{Access, ReplaceError, replace_with};
+use process::program;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -203,7 +204,7 @@ fn is_equal(one: &File, other: &File) -> io::Result<bool> {
 }
 
 fn try_program(path: &str) -> Result<(), String> {
-    succeed(Command::new(path).arg("--version"))
+    succeed(program::command(path).arg("--version"))
 }
 
 /// Puts the program on the administrators' path, unless another one is there or the node's `/usr` is read-only.
@@ -241,7 +242,7 @@ fn write(dir: &str, name: &str, mode: u32, fill: impl FnOnce(&mut File) -> io::R
 }
 
 fn systemctl(arguments: &[&str]) -> Result<(), InstallError> {
-    let mut command = Command::new("systemctl");
+    let mut command = program::command("systemctl");
     command.args(arguments).env("PATH", "/usr/bin:/bin");
     // Otherwise systemctl would take this process for one that builds an image.
     command.env("SYSTEMD_IGNORE_CHROOT", "1");

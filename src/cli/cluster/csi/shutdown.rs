@@ -7,7 +7,7 @@ use std::ffi::OsString;
 use std::fs;
 use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::atomic::Ordering;
 use std::thread;
 
@@ -19,6 +19,7 @@ use csi::node::NodeService;
 use csi::node::disks::Disks;
 use csi::node::linger::linger;
 use host_disks::mounts::shutdown::{self, DRIVER_UNIT};
+use process::program;
 
 #[derive(Args)]
 pub struct ReleaseArgs {
@@ -81,7 +82,7 @@ pub fn register(run_dir: &Path, options: &[OsString]) {
 pub fn follow_announcements(node: &NodeService, port: u16) -> io::Result<()> {
     let signal = "type=signal,sender=org.freedesktop.login1,member=PrepareForShutdown";
     // The driver's unit leaves other processes running.
-    let mut command = Command::new("setpriv");
+    let mut command = program::command("setpriv");
     command.args(["--pdeathsig", "KILL", "busctl", "monitor", "--json=short", "--match", signal]);
     let mut monitor = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
     for line in monitor.stdout.take().into_iter().flat_map(|output| BufReader::new(output).lines()) {
@@ -99,8 +100,8 @@ fn start_unit(run_dir: &Path, options: &[OsString]) -> io::Result<()> {
     let program = env::current_exe()?;
     let run_dir = std::path::absolute(run_dir)?;
     // The unit of an earlier driver may name another program. This fails if there is none.
-    Command::new("systemctl").args(["stop", DRIVER_UNIT]).stderr(Stdio::null()).status()?;
-    let mut command = Command::new("systemd-run");
+    program::command("systemctl").args(["stop", DRIVER_UNIT]).stderr(Stdio::null()).status()?;
+    let mut command = program::command("systemd-run");
     command.args(["--quiet", "--no-block", "--collect", "--service-type=oneshot", "--remain-after-exit"]);
     command.args(["--unit", DRIVER_UNIT, "--description=End of the disks of pods at a shutdown"]);
     // Longer than the command waits for other services, and then for processes.

@@ -11,13 +11,13 @@ use std::net::{TcpListener, TcpStream};
 use std::os::fd::RawFd;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::process::Command;
 use std::sync::mpsc::{Sender, channel};
 use std::thread;
 use std::time::Duration;
 
 use io_uring::{IoUring, opcode, types};
 
+use crate::program;
 use crate::wait::{self, FOREVER, poll_until};
 
 /// Starts the test thread before the process is restricted, because an old thread is as useful to an attacker as a new
@@ -66,7 +66,7 @@ fn attempts(folder: &Path) {
             _ => Ok(()),
         }
     };
-    try_to("run a program", || Command::new("/bin/true").status().map(drop));
+    try_to("run a program", || program::command("/bin/true").status().map(drop));
     try_to("read /etc/shadow", || fs::read("/etc/shadow").map(drop));
     try_to("read /etc/shadow by io_uring", || open_by_io_uring(c"/etc/shadow"));
     try_to("read another volume", || File::open(folder.join("volume/data")).map(drop));

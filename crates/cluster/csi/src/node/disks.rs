@@ -66,6 +66,7 @@ use disk_log::DiskLog;
 use process::durable::{Access, ReplaceError, replace_unsynced};
 use process::locks::lock;
 use process::log_limit::LogLimit;
+use process::program;
 use process::wait::{self, poll_until, try_poll_until};
 use replication_io::transport::Moves;
 use view_store::kubernetes::VolumeKind;
@@ -492,7 +493,7 @@ impl NodeDisk<'_> {
         let mut key_source = OsString::from("file:");
         key_source.push(self.key());
 
-        let mut command = Command::new(&self.disks.program);
+        let mut command = program::command(&self.disks.program);
         command.args(["serve", "--volume", &format!("kubernetes:{}", self.volume)]);
         command.arg("--socket").arg(self.socket());
         if self.kind().is_disk() {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitStatus, Stdio};
+use std::process::{ExitStatus, Stdio};
 use std::{env, io};
 
 use serde::{Deserialize, Serialize};
@@ -13,6 +13,7 @@ use crate::metrics::StatusSummary;
 use crate::survey::findings;
 use disk_format::{StateFile, StateKind};
 use manager::{defaults, settings};
+use process::program;
 
 /// The kinds of the problems in a status. All is well without any.
 type Kinds = BTreeSet<String>;
@@ -85,8 +86,8 @@ impl Memory {
 }
 
 fn tell(command: &str, text: &str, is_well: bool) -> Result<(), RecordError> {
-    let mut shell = Command::new("sh");
-    shell.args(["-c", command]).env("SEALBLK_STATUS", if is_well { "well" } else { "bad" });
+    let mut shell = program::shell(command);
+    shell.env("SEALBLK_STATUS", if is_well { "well" } else { "bad" });
     let mut child = shell.stdin(Stdio::piped()).spawn()?;
     let mut input = child.stdin.take().expect("the input is a pipe");
     // The command need not read its input.

@@ -1,9 +1,11 @@
 //! Gives libvirt orders. The hook must not, as libvirt would wait for it.
 
 use std::io::{self, Write};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use uuid::Uuid;
+
+use process::program;
 
 /// Why libvirt has not carried an order out.
 #[derive(Debug, thiserror::Error)]
@@ -31,7 +33,7 @@ pub fn start(vm: Uuid) -> Result<(), VirshError> {
 }
 
 fn run(arguments: &[&str], input: &str) -> Result<(), VirshError> {
-    let mut virsh = Command::new("virsh");
+    let mut virsh = program::command("virsh");
     virsh.args(["--quiet", "--connect", "qemu:///system"]).args(arguments);
     let mut child = virsh.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
     // A virsh that has ended early says why.

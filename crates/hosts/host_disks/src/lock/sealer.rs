@@ -8,19 +8,19 @@ use std::fmt;
 use std::io::{self, Read, Write};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::str::FromStr;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process_group};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use zeroize::Zeroizing;
 
 use crypto::xts::XtsKey;
 use keys::locked;
+use process::program::{self, SYSTEM_PATH};
 use process::wait;
 
 /// What seals a host key.
@@ -133,14 +133,14 @@ fn systemd_creds(arguments: &[&str], device: Option<&str>) -> Command {
 }
 
 pub(super) fn command(program: impl AsRef<Path>, arguments: &[&str]) -> Command {
-    let mut command = Command::new(program.as_ref());
+    let mut command = program::command(program.as_ref());
     command.args(arguments);
     command
 }
 
 /// Runs a program within the time limit, and returns its output, which is not empty.
 pub(super) fn run(mut command: Command, input: &[u8], scratch: &Path) -> Result<Output, SealError> {
-    command.env_clear().env("PATH", SEARCH_PATH).env("HOME", "/root").env("TMPDIR", scratch);
+    command.env_clear().env("PATH", SYSTEM_PATH).env("HOME", "/root").env("TMPDIR", scratch);
     command.current_dir("/").process_group(0);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let program = command.get_program().display().to_string();
@@ -152,7 +152,7 @@ pub(super) fn run(mut command: Command, input: &[u8], scratch: &Path) -> Result<
     // The input fits into the pipe. A program that does not read it gives a wrong result.
     let _ = child.stdin.take().expect("a pipe").write_all(input);
 
-    let status = wait(&mut child, deadline).map_err(not_run)?.ok_or(SealError::Silent)?;
+    let status = program::wait_or_kill(&mut child, TIME_LIMIT).map_err(not_run)?.ok_or(SealError::Silent)?;
     let said = Said::of(&errors.recv_timeout(LAST_WORDS_TIME).unwrap_or_default());
     if !status.success() {
         return Err(SealError::Failed { status, said });
@@ -175,19 +175,6 @@ fn collect(pipe: impl Read + Send + 'static) -> Receiver<Output> {
         let _ = sender.send(content);
     });
     receiver
-}
-
-/// Waits for the end of a program. At the deadline it kills the program with its children, and returns `None`.
-fn wait(child: &mut Child, deadline: Instant) -> io::Result<Option<ExitStatus>> {
-    while Instant::now() < deadline {
-        if let Some(status) = child.try_wait()? {
-            return Ok(Some(status));
-        }
-        wait::pause(LOOK_INTERVAL);
-    }
-    kill_process_group(Pid::from_child(child), Signal::KILL)?;
-    child.wait()?;
-    Ok(None)
 }
 
 impl Said {
@@ -282,13 +269,10 @@ impl TryFrom<String> for Sealer {
     }
 }
 
-/// The search path that systemd gives to services.
-const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 const PCR_COUNT: u8 = 24;
 const TIME_LIMIT: Duration = Duration::from_secs(20);
 /// How long the pipes of a program that has ended may stay open.
 const LAST_WORDS_TIME: Duration = Duration::from_secs(1);
-const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 const OUTPUT_BYTES_MAX: usize = 32 << 10;
 const SAID_WORDS_MAX: usize = 30;
 /// The length of 32 bytes in base64.

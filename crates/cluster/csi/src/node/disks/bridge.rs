@@ -4,7 +4,7 @@
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::thread;
 
 use tonic::Status;
@@ -17,6 +17,7 @@ use block_device::mapping::{Mapping, MappingState};
 use block_device::tools::Tools;
 use block_device::{mounts, udev};
 use process::locks::lock;
+use process::program;
 
 impl NodeDisk<'_> {
     /// The place of the disk's block device.
@@ -31,7 +32,7 @@ impl NodeDisk<'_> {
             log::warn!("udev may take labels and volume groups in volume {} for this node's: {error}", self.volume);
         }
         let mapping = self.mapping();
-        let mut command = Command::new(&self.disks.program);
+        let mut command = program::command(&self.disks.program);
         command.arg("map").arg(self.socket()).arg("--link").arg(mapping.link()).env_remove("NOTIFY_SOCKET");
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(self.log().open().map_err(failed)?);
         let mut bridge = command.process_group(0).spawn().map_err(failed)?;
