@@ -3,6 +3,8 @@
 //! All hosts are processes on this machine, and each disk has three copies and a wrapped key. `DISKS` (400) gives their number.
 //! Fails if the status takes a second.
 
+#![allow(clippy::disallowed_methods)]
+
 #[path = "harness/mod.rs"]
 mod harness;
 

@@ -39,6 +39,8 @@
 //! The feature `cluster` is on by default. Without it the program has neither `csi`, `operator`, `node_certificates` nor
 //! `kubernetes`, and files named `without_cluster` take the place of the modules that use them or etcd.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 mod cli;
 #[cfg(any(test, feature = "testing"))]
 #[path = "../fuzz/harness/mod.rs"]

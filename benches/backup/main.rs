@@ -16,6 +16,8 @@
 //! | `SECTORS` | `512,4096` | the sector sizes in `pages` |
 //! | `SCALE` | 20 | the scale of `pgbench`: each unit is 15 MiB of tables |
 
+#![allow(clippy::disallowed_methods)]
+
 mod database;
 #[path = "../harness/mod.rs"]
 mod harness;

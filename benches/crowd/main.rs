@@ -3,6 +3,8 @@
 //! Each machine has a `serve` of its own, and all read the same file: as read-only disks, or through their clones.
 //! `DIR`, `ROUNDS`, `SECONDS` and `MIB` in the environment change where and how long it measures.
 
+#![allow(clippy::disallowed_methods)]
+
 #[path = "../harness/mod.rs"]
 mod harness;
 mod machines;

@@ -11,6 +11,8 @@
 //!
 //! It runs on a disk and then on tmpfs, where only CPU time counts. [`setting`] lists the environment variables.
 
+#![allow(clippy::disallowed_methods)]
+
 mod backend;
 mod daemon;
 #[path = "../harness/mod.rs"]

@@ -10,6 +10,8 @@
 //! | `DIR` | the build's own temporary folder | where to put the disks |
 //! | `SEALBLK` | the program of this build | the program to measure |
 
+#![allow(clippy::disallowed_methods)]
+
 #[path = "../harness/mod.rs"]
 mod harness;
 #[path = "../sums/pairs.rs"]

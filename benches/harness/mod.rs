@@ -3,6 +3,7 @@
 
 // Each benchmark uses a part of this module.
 #![allow(dead_code)]
+#![allow(clippy::disallowed_methods)]
 
 pub mod comparison;
 pub mod disks;

@@ -6,6 +6,8 @@
 //! A function that has grown by more than 3 % since `benches/instructions.txt` was written fails the benchmark, unless
 //! another compiler or valgrind wrote the file. `UPDATE=1 cargo bench --bench instructions` writes it anew.
 
+#![allow(clippy::disallowed_methods)]
+
 mod functions;
 #[path = "../harness/mod.rs"]
 mod harness;

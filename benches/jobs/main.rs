@@ -17,6 +17,8 @@
 //!
 //! Needs root, to drop the page cache before each job. Fails if an aim is missed.
 
+#![allow(clippy::disallowed_methods)]
+
 #[path = "../harness/mod.rs"]
 mod harness;
 mod story;

@@ -7,6 +7,8 @@
 //! | `MOVES` | 4 | how often each guest moves |
 //! | `BACKENDS` | all | some of them: parts of their ids, with commas between |
 
+#![allow(clippy::disallowed_methods)]
+
 mod daemons;
 #[path = "../harness/mod.rs"]
 mod harness;

@@ -10,6 +10,8 @@
 //!
 //! Fails if upkeep reaches less than 0.7 of the rate of `cp`.
 
+#![allow(clippy::disallowed_methods)]
+
 #[path = "../harness/mod.rs"]
 mod harness;
 

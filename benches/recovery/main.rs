@@ -16,6 +16,8 @@
 //! | `SEALBLK` | the program of this build | the program to measure |
 //! | `BEFORE` | none | a program to compare with |
 
+#![allow(clippy::disallowed_methods)]
+
 mod counters;
 mod events;
 mod guest;

@@ -24,6 +24,8 @@
 //! | `CEPH` | 0 | 1 adds Ceph to the back ends |
 //! | `SEALBLK` | the program of this build | the program to measure |
 
+#![allow(clippy::disallowed_methods)]
+
 mod aims;
 mod backend;
 mod ceph;

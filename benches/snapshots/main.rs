@@ -7,6 +7,8 @@
 //! All disks have the default settings, and so checksums. **The aim** is that first random writes after a snapshot, and to a
 //! new clone, reach 0.9 of `fio` on a new sparse file.
 
+#![allow(clippy::disallowed_methods)]
+
 mod disk;
 #[path = "../harness/mod.rs"]
 mod harness;

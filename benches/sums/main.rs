@@ -17,6 +17,8 @@
 //! | `WORKLOADS` | all | some of them: parts of their ids, with commas between |
 //! | `SEALBLK` | the program of this build | the program to measure |
 
+#![allow(clippy::disallowed_methods)]
+
 mod disk;
 #[path = "../harness/mod.rs"]
 mod harness;

@@ -12,6 +12,8 @@
 //! Environment: `IDLE_SECONDS` (60), `PACED_SECONDS` a round (5), `VOLUMES` (200), `DIR` for the
 //! volumes (the build's own temporary folder).
 
+#![allow(clippy::disallowed_methods)]
+
 #[path = "../harness/mod.rs"]
 mod harness;
 mod process;

@@ -17,6 +17,7 @@ pub fn head_file(root: &Path) -> Option<PathBuf> {
 }
 
 /// What git says about the repository of this folder. An archive may have been unpacked inside of another repository.
+#[allow(clippy::disallowed_methods, reason = "runs in the compiler, and in a test")]
 pub fn git(root: &Path, arguments: &[&str]) -> Option<String> {
     if !root.join(".git").exists() {
         return None;

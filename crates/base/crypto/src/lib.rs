@@ -10,6 +10,8 @@
 //! | [`self_test`] | compares the cipher with an independent implementation before a volume trusts it |
 //! | [`benchmark`] | measures the cipher on this machine |
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 pub mod benchmark;
 pub mod derive;
 mod locked;

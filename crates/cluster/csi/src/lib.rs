@@ -21,6 +21,8 @@
 //! encrypted. Their keys come with the calls: for a new volume from the Secret that the StorageClass names, and later
 //! from the copy of that Secret beside the `Volume`.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 pub mod controller;
 mod error;
 mod events;

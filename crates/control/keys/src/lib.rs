@@ -8,6 +8,8 @@
 //! Invariant: no error and no log line contains a byte of a key, encoded or not. Errors name the file, the Secret and
 //! the field, and say what to do.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 #[cfg_attr(not(feature = "cluster"), path = "without_cluster.rs")]
 pub mod cluster;
 mod error;

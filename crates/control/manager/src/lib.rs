@@ -26,6 +26,8 @@
 //! | [`deeds`] | what the key of a volume has signed of it, in a site whose nodes can all write to etcd |
 //! | [`times`], [`words`] | times, numbers and commands in texts for people |
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 pub mod catalog;
 pub mod collect;
 pub mod copies;

@@ -10,9 +10,11 @@
 //!
 //! [`mod@file`] decides between direct and buffered I/O, and [`disk`] on what a failed sync means. [`buffer`] has
 //! aligned buffers, and [`holes`] finds blocks that need not be stored. [`event_queue`] and [`adaptive_poll`] serve
-//! threads that poll. [`statistics`] counts without
-//! locks what a disk's queues have done, [`throttle`] limits it, and [`pause`] holds it up. [`pass`] takes a job over a whole volume.
+//! threads that poll. [`statistics`] counts without locks what a disk's queues have done, [`throttle`] limits it, and
+//! [`pause`] holds it up. [`pass`] takes a job over a whole volume.
 //! [`sums`] turns damage into errors. [`size`] writes sizes for messages.
+
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 pub mod adaptive_poll;
 pub mod blocking;

@@ -59,6 +59,7 @@ impl FolderRecord {
 /// # Errors
 ///
 /// [`StoreError::Held`] while the volume has holds. After [`StoreError::Io`] the volume may be marked or not.
+#[expect(clippy::disallowed_methods, reason = "the sync also covers the rename of an interrupted deletion")]
 pub fn mark_deleted(dir: &Path) -> Result<(), StoreError> {
     let folder = lock_unused(dir)?;
     let data_path = dir.join(DATA_FILE);

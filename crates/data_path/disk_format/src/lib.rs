@@ -36,6 +36,8 @@
 //!   data.
 //! - No key ever reaches this crate. The superblock contains only two values that were derived from the key.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 pub mod checksum;
 mod claims;
 mod create;

@@ -188,6 +188,7 @@ impl RecordFile<'_> {
         Ok(spare)
     }
 
+    #[expect(clippy::disallowed_methods, reason = "exchanges two names")]
     fn exchange(&self) -> io::Result<()> {
         match rustix::fs::renameat_with(CWD, self.spare_path(), CWD, self.path(), RenameFlags::EXCHANGE) {
             // There is no record yet, or the file system cannot exchange names.

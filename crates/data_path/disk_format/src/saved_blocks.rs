@@ -30,6 +30,7 @@ pub(crate) fn save(dir: &Path, layer: Layer, offset: u64, bytes: &[u8]) -> io::R
     with_reserve(dir, || append(dir, &record))
 }
 
+#[expect(clippy::disallowed_methods, reason = "one sync covers the rename and the new file")]
 fn append(dir: &Path, record: &[u8]) -> io::Result<()> {
     let path = dir.join(SAVED_FILE);
     if path.metadata().is_ok_and(|file| file.len() >= FILE_BYTES_MAX && !is_recent(&file)) {

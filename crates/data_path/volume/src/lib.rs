@@ -8,6 +8,8 @@
 //! crates below it get only ciphertext. No other crate looks for the sectors of a disk by itself: it asks the
 //! [`Volume`], or the [`Attachment`](attachment::Attachment) while the disk is in service.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 pub mod attachment;
 mod error;
 pub mod image;

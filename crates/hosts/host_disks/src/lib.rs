@@ -33,6 +33,7 @@
 //! | `attach_key`, `rekey_keys` | the key files of a disk that is attached, or gets a new key |
 //! | `files`, `crash` | durable changes of files, and the points at which tests kill a command |
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
 
 pub mod add;

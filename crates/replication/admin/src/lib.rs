@@ -18,6 +18,8 @@
 //! | `server` | accepts clients, a few at a time |
 //! | [`writer`], [`replica`] | what each of the two processes answers, and the traits for that |
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 pub mod client;
 pub mod discovery;
 pub mod failed_devices;

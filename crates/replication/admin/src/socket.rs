@@ -60,6 +60,7 @@ impl SocketPlace {
     ///
     /// A socket that a dead process has left is replaced. With `replaces` any socket is: the caller then knows that no
     /// process answers on it.
+    #[expect(clippy::disallowed_methods, reason = "must not replace a socket, which needs no sync")]
     pub fn listen(&self, replaces: bool) -> io::Result<UnixListener> {
         let folder = open(&self.dir)?;
         // Bind under a random name, because another process may be doing the same at this moment.

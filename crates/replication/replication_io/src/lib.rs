@@ -20,6 +20,8 @@
 //!
 //! Everything here sees only ciphertext.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 pub mod copy;
 pub mod drive_choice;
 pub mod drive_reads;

@@ -24,6 +24,8 @@
 //! | [`certificate`] | what a certificate says, and revocation lists |
 //! | [`bootstrap`] | makes a folder of certificates for a cluster without an authority |
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 pub mod authority;
 pub mod bootstrap;
 pub mod certificate;

@@ -219,6 +219,7 @@ impl NodeDisk<'_> {
     }
 
     /// Whether a process serves the disk.
+    #[expect(clippy::disallowed_methods, reason = "a lock means nothing after a reboot")]
     pub fn is_served(&self) -> bool {
         if !self.is_locked(LOCK) && self.is_locked(NEXT_LOCK) {
             // The process that took over is the only one now.

@@ -48,6 +48,7 @@ impl Directory {
         Ok(parent)
     }
 
+    #[expect(clippy::disallowed_methods, reason = "no path may lead out of the open directory")]
     fn write_file(&self, name: &str, content: &Spool) -> io::Result<()> {
         let (directory, file_name) = name.rsplit_once('/').expect("each object is in the directory of a volume");
         let directory = self.provide_directory(directory)?;

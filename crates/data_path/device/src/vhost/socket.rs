@@ -260,6 +260,7 @@ impl Draft {
     }
 
     /// Renames the socket to `path`, in the same folder. Fails if that exists.
+    #[expect(clippy::disallowed_methods, reason = "must not replace a socket, which needs no sync")]
     fn publish(self, path: &Path) -> io::Result<UnixListener> {
         let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
         let DraftPlace { folder, name: draft } = &self.place;

@@ -216,6 +216,7 @@ pub(super) fn begin(dir: &Path, layer: Layer, below: &Files) -> Result<LayerFile
 }
 
 /// Durably creates the empty file of a new layer, and its file of marks.
+#[expect(clippy::disallowed_methods, reason = "one sync covers both renames, and the guest waits for it")]
 pub(crate) fn make(dir: &Path, layer: Layer, has_sums: bool) -> Result<(), SnapshotError> {
     prepare_with_reserve(dir)?;
     let folder = dir.join(FOLDER);

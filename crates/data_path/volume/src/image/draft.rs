@@ -79,6 +79,7 @@ impl Draft {
     }
 
     /// Durably renames the draft to its final name. Its content must already be durable.
+    #[expect(clippy::disallowed_methods, reason = "a user's folder may not allow a sync")]
     pub fn install(&mut self) -> io::Result<()> {
         fs::rename(&self.path, &self.target)?;
         self.is_installed = true;

@@ -36,6 +36,7 @@ impl Notes {
         Notes { dir: root.below(NOTES), vm }
     }
 
+    #[expect(clippy::disallowed_methods, reason = "each process has its own draft, and no note outlasts a reboot")]
     pub fn leave(&self, note: Note, text: &str) -> Result<(), DiskError> {
         let file = self.file_of(note);
         let draft = file.with_added_extension(std::process::id().to_string());

@@ -21,7 +21,6 @@ use zeroize::Zeroizing;
 use crypto::xts::XtsKey;
 use keys::locked;
 use process::program::{self, SYSTEM_PATH};
-use process::wait;
 
 /// What seals a host key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
